@@ -15,12 +15,8 @@ Deno.test("findGroup() knows groups by name, and no others", () => {
 
 Deno.test("currentUserAndGroup() says who runs this", async () => {
   const ask = async (flag: string): Promise<string> => {
-    const { stdout } = await new Deno.Command("id", { args: [flag, "-n"] })
-      .output();
+    const { stdout } = await new Deno.Command("id", { args: [flag, "-n"] }).output();
     return new TextDecoder().decode(stdout).trim();
   };
-  assertEquals(currentUserAndGroup(), {
-    user: await ask("-u"),
-    group: await ask("-g"),
-  });
+  assertEquals(currentUserAndGroup(), { user: await ask("-u"), group: await ask("-g") });
 });

@@ -28,9 +28,7 @@ export function parseHost(text: string): string | null {
   if (text.includes(":")) return parseIpv6(text);
   if (/^[\d.]+$/.test(text)) return isIPv4(text) ? text : null;
   const isName = /^[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9])?$/.test(text);
-  return isName && text.length <= MAX_HOST_LENGTH && !text.includes("..")
-    ? text.toLowerCase()
-    : null;
+  return isName && text.length <= MAX_HOST_LENGTH && !text.includes("..") ? text.toLowerCase() : null;
 }
 
 /**
@@ -63,12 +61,9 @@ export function parseHostPort(text: string): HostPort | null {
  */
 export function splitHostPort(text: string): HostPort | null {
   // Without brackets, the port cannot be distinguished from the last group of an IPv6 address.
-  const [, ipv6, name, digits] =
-    /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d{1,5})$/i.exec(text) ?? [];
+  const [, ipv6, name, digits] = /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d{1,5})$/i.exec(text) ?? [];
   const [host, port] = [ipv6 ?? name, Number(digits)];
-  return host !== undefined && port >= 1 && port <= 65535
-    ? { host, port }
-    : null;
+  return host !== undefined && port >= 1 && port <= 65535 ? { host, port } : null;
 }
 
 /**
@@ -92,8 +87,7 @@ export function isLoopback(host: string): boolean {
   // Fast path for the most common case.
   if (host === "127.0.0.1") return true;
   const plain = host.startsWith("::ffff:") ? host.slice(7) : host;
-  return host === "localhost" || host === "::1" ||
-    (plain.startsWith("127.") && isIPv4(plain));
+  return host === "localhost" || host === "::1" || (plain.startsWith("127.") && isIPv4(plain));
 }
 
 /**
@@ -129,9 +123,7 @@ export function ipBytes(host: string): Uint8Array | null {
   const [head = "", tail = ""] = short.split("::").map((half) =>
     half.replace(/(\w+):?/g, (_all, word) => word.padStart(4, "0"))
   );
-  return Uint8Array.fromHex(
-    head.padEnd(V6_HEX_DIGITS - tail.length, "0") + tail,
-  );
+  return Uint8Array.fromHex(head.padEnd(V6_HEX_DIGITS - tail.length, "0") + tail);
 }
 
 /**
@@ -152,6 +144,5 @@ export function ipText(bytes: Uint8Array): string {
   if (bytes.length === 4) return bytes.join(".");
   const hex = bytes.toHex();
   if (hex.startsWith(V4_MAPPED_PREFIX)) return bytes.subarray(12).join(".");
-  return hex.replace(/.{4}/g, (word) => `:${parseInt(word, 16).toString(16)}`)
-    .slice(1);
+  return hex.replace(/.{4}/g, (word) => `:${parseInt(word, 16).toString(16)}`).slice(1);
 }

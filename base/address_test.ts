@@ -1,11 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  formatHostPort,
-  isLoopback,
-  isUnspecified,
-  parseHost,
-  parseHostPort,
-} from "./address.ts";
+import { formatHostPort, isLoopback, isUnspecified, parseHost, parseHostPort } from "./address.ts";
 
 Deno.test("parseHostPort() reads names, IPv4 and bracketed IPv6", () => {
   const table: readonly (readonly [string, string | null])[] = [

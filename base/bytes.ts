@@ -46,11 +46,7 @@ export function writeBytes(writer: ByteWriter, value: Uint8Array): void {
 }
 
 /** Writes a number below 2^32, the highest byte first. With `at`, it overwrites four bytes there. */
-export function writeU32(
-  writer: ByteWriter,
-  value: number,
-  at: number = reserveBytes(writer, 4),
-): void {
+export function writeU32(writer: ByteWriter, value: number, at: number = reserveBytes(writer, 4)): void {
   const { bytes } = writer;
   bytes[at] = value >>> 24;
   bytes[at + 1] = value >>> 16;
@@ -197,10 +193,7 @@ export function decodeJson<T>(bytes: Uint8Array): T {
 }
 
 /** Reads a body until its end or an abort. The body is cancelled when the consumer stops iterating. */
-export async function* chunksOf(
-  { body }: Body,
-  signal: AbortSignal,
-): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+export async function* chunksOf({ body }: Body, signal: AbortSignal): AsyncGenerator<Uint8Array<ArrayBuffer>> {
   if (body === null) return;
   const reader = body.getReader();
   const cancel = (): Promise<void> => reader.cancel().catch(() => {});

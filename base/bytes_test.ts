@@ -1,12 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  createByteWriter,
-  finishWriter,
-  writeByte,
-  writeBytes,
-  writeU32,
-  writeVarint,
-} from "./bytes.ts";
+import { createByteWriter, finishWriter, writeByte, writeBytes, writeU32, writeVarint } from "./bytes.ts";
 
 Deno.test("a ByteWriter writes the same bytes wherever its buffer has to grow", () => {
   for (let capacity = 0; capacity < 16; capacity++) {

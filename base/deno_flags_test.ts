@@ -9,10 +9,7 @@ Deno.test("the binary is compiled with the flags that the nodes of the tests run
 });
 
 Deno.test("the binary has the permissions of the bundle", () => {
-  assertEquals(
-    COMPILE.filter((word) => /^(?:-A$|--allow|--deny)/.test(word)),
-    PERMISSION_FLAGS,
-  );
+  assertEquals(COMPILE.filter((word) => /^(?:-A$|--allow|--deny)/.test(word)), PERMISSION_FLAGS);
 });
 
 Deno.test("the bundle runs with the unstable features of deno.json", () => {

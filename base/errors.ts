@@ -27,10 +27,7 @@ export class InvariantError extends Error {
  * invariant(terms.length === 2, `two terms expected, got ${terms.length}`);
  * ```
  */
-export function invariant(
-  condition: boolean,
-  message: string,
-): asserts condition {
+export function invariant(condition: boolean, message: string): asserts condition {
   if (!condition) throw new InvariantError(`Invariant broken: ${message}`);
 }
 

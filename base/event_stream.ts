@@ -49,9 +49,7 @@ export async function* readEvents(
       const { done, value } = await reader.read();
       if (done) return;
       // An empty line ends an event, with any style of line ending.
-      const texts = (rest + decoder.decode(value, { stream: true })).split(
-        /\n\n|\r\n\r\n|\r\r/,
-      );
+      const texts = (rest + decoder.decode(value, { stream: true })).split(/\n\n|\r\n\r\n|\r\r/);
       rest = texts.pop() ?? "";
       yield* texts.flatMap((text) => parseEvent(text) ?? []);
       if (rest.length > MAX_EVENT_CHARACTERS) {

@@ -12,9 +12,7 @@ const MAX_BRIDGE_FILES = 512;
  *
  * @returns Its result, or null if there is nothing at the path.
  */
-export async function nullIfMissing<T>(
-  operation: Promise<T>,
-): Promise<T | null> {
+export async function nullIfMissing<T>(operation: Promise<T>): Promise<T | null> {
   try {
     return await operation;
   } catch (error) {
@@ -36,9 +34,7 @@ export async function pathExists(path: string): Promise<boolean> {
 
 /** Removes a file or tree if it exists. */
 export async function removeIfThere(path: string): Promise<void> {
-  await nullIfMissing(Deno.remove(path, { recursive: true })).catch(
-    nullIfBelowFile,
-  );
+  await nullIfMissing(Deno.remove(path, { recursive: true })).catch(nullIfBelowFile);
 }
 
 /** Returns the sorted names in a directory, or none if it is missing. */
@@ -58,9 +54,7 @@ export async function syncPath(path: string): Promise<void> {
  *
  * @returns The text, or null if the file does not exist.
  */
-export async function readTextFileIfExists(
-  path: string,
-): Promise<string | null> {
+export async function readTextFileIfExists(path: string): Promise<string | null> {
   return await nullIfMissing(Deno.readTextFile(path)).catch(nullIfBelowFile);
 }
 
@@ -70,21 +64,13 @@ export async function readTextFileIfExists(
  * @param file An open file.
  * @param content The text or bytes to write at the current position.
  */
-export async function writeAll(
-  file: Pick<Deno.FsFile, "write">,
-  content: string | Uint8Array,
-): Promise<void> {
-  const data = typeof content === "string"
-    ? new TextEncoder().encode(content)
-    : content;
+export async function writeAll(file: Pick<Deno.FsFile, "write">, content: string | Uint8Array): Promise<void> {
+  const data = typeof content === "string" ? new TextEncoder().encode(content) : content;
   for (let at = 0; at < data.length;) at += await file.write(data.subarray(at));
 }
 
 /** Reads until the buffer is full or the file ends. Returns the number of bytes. */
-export async function readFully(
-  file: Pick<Deno.FsFile, "read">,
-  into: Uint8Array,
-): Promise<number> {
+export async function readFully(file: Pick<Deno.FsFile, "read">, into: Uint8Array): Promise<number> {
   let length = 0;
   while (length < into.length) {
     const count = await file.read(into.subarray(length));
@@ -108,11 +94,7 @@ export async function writePrivateFile(
   // A temporary file left by an earlier attempt could have another mode.
   await Deno.remove(draft).catch(() => {});
   {
-    using file = await Deno.open(draft, {
-      write: true,
-      createNew: true,
-      mode: 0o600,
-    });
+    using file = await Deno.open(draft, { write: true, createNew: true, mode: 0o600 });
     await writeAll(file, content);
     await file.sync();
   }
@@ -123,31 +105,20 @@ export async function writePrivateFile(
 /** Returns this process's limit of open files. Deno has raised it to the hard limit. */
 export function openFileLimit(): number {
   try {
-    return Number(
-      /^Max open files +(\d+)/m.exec(Deno.readTextFileSync("/proc/self/limits"))
-        ?.[1] ?? Infinity,
-    );
+    return Number(/^Max open files +(\d+)/m.exec(Deno.readTextFileSync("/proc/self/limits"))?.[1] ?? Infinity);
   } catch {
     return Infinity;
   }
 }
 
 /** Divides a limit of open files, so that connections can't take those that the node itself needs. */
-export function shareFiles(
-  limit: number,
-): Readonly<Record<"api" | "peers" | "bridge" | "router", number>> {
+export function shareFiles(limit: number): Readonly<Record<"api" | "peers" | "bridge" | "router", number>> {
   const free = Math.max(limit - RESERVED_FILES, limit / 2);
-  const share = (part: number, max: number): number =>
-    Math.min(Math.floor(free * part), max);
+  const share = (part: number, max: number): number => Math.min(Math.floor(free * part), max);
   const api = share(1 / 4, MAX_API_FILES);
   const peers = share(1 / 8, MAX_PEER_FILES);
   const bridge = share(1 / 8, MAX_BRIDGE_FILES);
-  return {
-    api,
-    peers,
-    bridge,
-    router: Math.floor(free) - api - peers - bridge,
-  };
+  return { api, peers, bridge, router: Math.floor(free) - api - peers - bridge };
 }
 
 function canEnter(directory: string): boolean {

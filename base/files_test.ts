@@ -1,12 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import {
-  listNames,
-  pathExists,
-  readTextFileIfExists,
-  removeIfThere,
-  writePrivateFile,
-} from "./files.ts";
+import { listNames, pathExists, readTextFileIfExists, removeIfThere, writePrivateFile } from "./files.ts";
 
 Deno.test("writePrivateFile() writes all where the disk takes a part at a time", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-private-" });

@@ -2,14 +2,7 @@ import { assertEquals } from "@std/assert";
 import { formatLsn, parseLsn } from "./lsn.ts";
 
 Deno.test("parseLsn() and formatLsn() are inverse", () => {
-  const texts = [
-    "0/0",
-    "0/1",
-    "0/FFFFFFFF",
-    "1/0",
-    "16/B374D848",
-    "1FFFFF/FFFFFFFF",
-  ];
+  const texts = ["0/0", "0/1", "0/FFFFFFFF", "1/0", "16/B374D848", "1FFFFF/FFFFFFFF"];
   for (const text of texts) {
     const lsn = parseLsn(text);
     assertEquals(lsn === null ? null : formatLsn(lsn), text);
@@ -22,17 +15,7 @@ Deno.test("parseLsn() orders positions as bytes", () => {
 });
 
 Deno.test("parseLsn() refuses what is no position", () => {
-  const texts = [
-    "",
-    "0",
-    "/",
-    "0/",
-    "/0",
-    "0/0 ",
-    "g/0",
-    "0/123456789",
-    "-1/0",
-  ];
+  const texts = ["", "0", "/", "0/", "/0", "0/0 ", "g/0", "0/123456789", "-1/0"];
   for (const text of texts) assertEquals(parseLsn(text), null, text);
 });
 

@@ -1,16 +1,10 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
-import {
-  type CommandLine,
-  resetPriority,
-  setNice,
-  withNormalPriority,
-} from "./processes.ts";
+import { type CommandLine, resetPriority, setNice, withNormalPriority } from "./processes.ts";
 
 /** How nice a process is that is started so. */
 function niceOf({ program, args }: CommandLine): number {
-  const { stdout } = new Deno.Command(program, { args: [...args] })
-    .outputSync();
+  const { stdout } = new Deno.Command(program, { args: [...args] }).outputSync();
   return Number(new TextDecoder().decode(stdout));
 }
 
@@ -27,10 +21,7 @@ Deno.test("what withNormalPriority() starts has no claim before others, and its 
   try {
     assertEquals(niceOf(PLAIN), -3);
     assertEquals(niceOf(withNormalPriority("nice", [])), 0);
-    assertThrows(
-      () => withNormalPriority("/no/such/program", []),
-      Deno.errors.NotFound,
-    );
+    assertThrows(() => withNormalPriority("/no/such/program", []), Deno.errors.NotFound);
     assertEquals(getPriority(0), -3);
   } finally {
     resetPriority();

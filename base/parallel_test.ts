@@ -27,11 +27,7 @@ Deno.test("forEachInParallel() starts nothing after a failure, and waits for wha
       await setImmediate();
       done.push(item);
     };
-    await assertRejects(
-      () => forEachInParallel(items, 2, run),
-      Error,
-      "broken",
-    );
+    await assertRejects(() => forEachInParallel(items, 2, run), Error, "broken");
     assertEquals(done, [0]);
   }
 });

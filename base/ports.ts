@@ -15,16 +15,14 @@ const MAX_TRIES = 1000;
 const MAX_SOCKET_PATH_BYTES = 107;
 
 /** The "bad ports" of the Fetch standard: those of old protocols that a request could be smuggled into. */
-const BLOCKED_PORTS: ReadonlySet<number> = new Set(
-  [
-    [1, 7, 9, 11, 13, 15, 17, 19, 20, 21, 22, 23, 25, 37, 42, 43, 53, 69, 77],
-    [79, 87, 95, 101, 102, 103, 104, 109, 110, 111, 113, 115, 117, 119, 123],
-    [135, 137, 139, 143, 161, 179, 389, 427, 465, 512, 513, 514, 515, 526],
-    [530, 531, 532, 540, 548, 554, 556, 563, 587, 601, 636, 989, 990, 993],
-    [995, 1719, 1720, 1723, 2049, 3659, 4045, 4190, 5060, 5061, 6000, 6566],
-    [6665, 6666, 6667, 6668, 6669, 6679, 6697, 10080],
-  ].flat(),
-);
+const BLOCKED_PORTS: ReadonlySet<number> = new Set([
+  [1, 7, 9, 11, 13, 15, 17, 19, 20, 21, 22, 23, 25, 37, 42, 43, 53, 69, 77],
+  [79, 87, 95, 101, 102, 103, 104, 109, 110, 111, 113, 115, 117, 119, 123],
+  [135, 137, 139, 143, 161, 179, 389, 427, 465, 512, 513, 514, 515, 526],
+  [530, 531, 532, 540, 548, 554, 556, 563, 587, 601, 636, 989, 990, 993],
+  [995, 1719, 1720, 1723, 2049, 3659, 4045, 4190, 5060, 5061, 6000, 6566],
+  [6665, 6666, 6667, 6668, 6669, 6679, 6697, 10080],
+].flat());
 
 /**
  * Checks whether `fetch` refuses to connect to a port.
@@ -68,10 +66,7 @@ export function freePorts(
 }
 
 /** Listens on a port. Returns null if it is in use. */
-export function listenIfFree(
-  port: number,
-  hostname = "127.0.0.1",
-): Deno.Listener | null {
+export function listenIfFree(port: number, hostname = "127.0.0.1"): Deno.Listener | null {
   try {
     return Deno.listen({ hostname, port });
   } catch (error) {
@@ -94,10 +89,7 @@ export type PortState =
  *
  * @param signal Aborts the attempt.
  */
-export async function connectTo(
-  address: HostPort,
-  signal: AbortSignal,
-): Promise<Deno.TcpConn> {
+export async function connectTo(address: HostPort, signal: AbortSignal): Promise<Deno.TcpConn> {
   const ending = new AbortController();
   // Deno leaks a connection that is established in the same event loop turn in which its signal is aborted. So abort
   // one turn later, when such a connection has been returned.
@@ -117,10 +109,7 @@ export async function connectTo(
  *
  * @param signal Aborts the probe, with the result `unknown`.
  */
-export async function probePort(
-  address: HostPort,
-  signal: AbortSignal,
-): Promise<PortState> {
+export async function probePort(address: HostPort, signal: AbortSignal): Promise<PortState> {
   try {
     const connection = await connectTo(address, signal);
     connection.close();
@@ -158,8 +147,5 @@ export function openSocketPath(path: string): SocketPath {
     return { path, [Symbol.dispose]: () => {} };
   }
   const fd = openSync(dirname(path), "r");
-  return {
-    path: `/proc/self/fd/${fd}/${basename(path)}`,
-    [Symbol.dispose]: () => closeSync(fd),
-  };
+  return { path: `/proc/self/fd/${fd}/${basename(path)}`, [Symbol.dispose]: () => closeSync(fd) };
 }

@@ -1,10 +1,5 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
-import {
-  freePorts,
-  HIGHEST_FREE_PORT,
-  isBlockedPort,
-  LOWEST_FREE_PORT,
-} from "./ports.ts";
+import { freePorts, HIGHEST_FREE_PORT, isBlockedPort, LOWEST_FREE_PORT } from "./ports.ts";
 import type { Random } from "./random.ts";
 
 /** Draws `ports` first, then others. */
@@ -18,11 +13,7 @@ Deno.test("freePorts() finds ports that can be bound together, below the ephemer
   const ports = freePorts(12);
 
   assertEquals(new Set(ports).size, 12);
-  assert(
-    ports.every((port) =>
-      port >= LOWEST_FREE_PORT && port <= HIGHEST_FREE_PORT
-    ),
-  );
+  assert(ports.every((port) => port >= LOWEST_FREE_PORT && port <= HIGHEST_FREE_PORT));
   for (const port of ports) {
     Deno.listen({ hostname: "127.0.0.1", port }).close();
   }
@@ -50,21 +41,13 @@ Deno.test("freePorts() passes over a port that fetch refuses, and one that its c
 });
 
 Deno.test("freePorts() ends where there are none", () => {
-  assertThrows(
-    () => freePorts(1, { isTaken: () => true }),
-    Error,
-    "Could not find 1 free ports",
-  );
+  assertThrows(() => freePorts(1, { isTaken: () => true }), Error, "Could not find 1 free ports");
 });
 
 Deno.test("isBlockedPort() tells the ports that fetch refuses", async () => {
   // Each is refused before anything is sent; a port that is allowed would be connected to.
   for (let port = 1; port <= HIGHEST_FREE_PORT; port++) {
     if (!isBlockedPort(port)) continue;
-    await assertRejects(
-      () => fetch(`http://127.0.0.1:${port}/`),
-      TypeError,
-      `port ${port} are blocked`,
-    );
+    await assertRejects(() => fetch(`http://127.0.0.1:${port}/`), TypeError, `port ${port} are blocked`);
   }
 });

@@ -16,14 +16,11 @@ const WRITE_AND_ENTER = 0o3;
  * delays all requests, is shorter. The old generation is first collected at 48 MB: a start then needs no full
  * collection, and a flood can't pile up much garbage.
  */
-export const V8_FLAGS =
-  "--v8-flags=--max-semi-space-size=4,--initial-old-space-size=48";
+export const V8_FLAGS = "--v8-flags=--max-semi-space-size=4,--initial-old-space-size=48";
 
 /** Lists the PIDs of all processes. */
 export function listPids(): number[] {
-  return [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter(
-    Number.isInteger,
-  );
+  return [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter(Number.isInteger);
 }
 
 /** Returns a process's program and arguments, or its title; none if it has exited. */
@@ -132,17 +129,11 @@ export interface CommandLine {
  * @returns The command line to run instead.
  * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
-export function withNormalPriority(
-  program: string,
-  args: readonly string[],
-): CommandLine {
+export function withNormalPriority(program: string, args: readonly string[]): CommandLine {
   const own = getPriority(0);
   if (own >= NORMAL_NICE) return { program, args };
   if (program.includes("/")) Deno.statSync(program);
-  return {
-    program: "nice",
-    args: ["-n", String(NORMAL_NICE - own), program, ...args],
-  };
+  return { program: "nice", args: ["-n", String(NORMAL_NICE - own), program, ...args] };
 }
 
 /** A user of the operating system. */
@@ -188,9 +179,7 @@ function textAt(view: Deno.UnsafePointerView, offset: number): string {
  */
 export function findAccount(who: string | number): OsAccount | null {
   return withLibc(SYMBOLS, (call) => {
-    const found = typeof who === "string"
-      ? call.getpwnam(new TextEncoder().encode(`${who}\0`))
-      : call.getpwuid(who);
+    const found = typeof who === "string" ? call.getpwnam(new TextEncoder().encode(`${who}\0`)) : call.getpwuid(who);
     if (found === null) return null;
     const view = new Deno.UnsafePointerView(found);
     return {
@@ -210,23 +199,16 @@ export function findAccount(who: string | number): OsAccount | null {
 export function findGroup(name: string): number | null {
   return withLibc(SYMBOLS, (call) => {
     const found = call.getgrnam(new TextEncoder().encode(`${name}\0`));
-    return found === null
-      ? null
-      : new Deno.UnsafePointerView(found).getUint32(GROUP_NUMBER);
+    return found === null ? null : new Deno.UnsafePointerView(found).getUint32(GROUP_NUMBER);
   });
 }
 
 /** Returns the names of this process's user and group, or their IDs if they have no names. */
-export function currentUserAndGroup(): {
-  readonly user: string;
-  readonly group: string;
-} {
+export function currentUserAndGroup(): { readonly user: string; readonly group: string } {
   const [uid, gid] = [Deno.uid() ?? 0, Deno.gid() ?? 0];
   const group = withLibc(SYMBOLS, (call) => {
     const found = call.getgrgid(gid);
-    return found === null
-      ? String(gid)
-      : textAt(new Deno.UnsafePointerView(found), FIELDS.name);
+    return found === null ? String(gid) : textAt(new Deno.UnsafePointerView(found), FIELDS.name);
   });
   return { user: findAccount(uid)?.name ?? String(uid), group };
 }

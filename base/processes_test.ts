@@ -9,11 +9,7 @@ Deno.test("a process is found while it runs, and is no error after it has exited
     stdout: "piped",
   }).spawn();
   const { pid } = child;
-  const look = (): unknown[] => [
-    listPids().includes(pid),
-    cwdOf(pid),
-    readCommandLine(pid)[1],
-  ];
+  const look = (): unknown[] => [listPids().includes(pid), cwdOf(pid), readCommandLine(pid)[1]];
   for await (const _ of child.stdout) break;
   assertEquals(look(), [true, "/", "-c"]);
 

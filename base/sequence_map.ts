@@ -68,10 +68,7 @@ export function createSequenceMap<T extends object>(): SequenceMap<T> {
     get lowest(): number | undefined {
       return size > 0 ? first : undefined;
     },
-    get: (number) =>
-      number >= first && number < end
-        ? slots[number % slots.length]
-        : undefined,
+    get: (number) => number >= first && number < end ? slots[number % slots.length] : undefined,
     set(number, value): void {
       const from = size === 0 ? number : Math.min(first, number);
       const to = size === 0 ? number + 1 : Math.max(end, number + 1);

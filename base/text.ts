@@ -5,16 +5,13 @@ export function quoteIdentifier(name: string): string {
 
 /** Quotes a text for SQL. The result is one line, and means the same with any `standard_conforming_strings`. */
 export function quoteLiteral(text: string): string {
-  const escaped = text.replaceAll("\\", "\\\\").replaceAll("\n", "\\n")
-    .replaceAll("\r", "\\r");
+  const escaped = text.replaceAll("\\", "\\\\").replaceAll("\n", "\\n").replaceAll("\r", "\\r");
   return `${escaped === text ? "" : "E"}'${escaped.replaceAll("'", "''")}'`;
 }
 
 /** Quotes a word of a suggested command. Database users choose some of the names, and an operator pastes them. */
 export function commandWord(text: string): string {
-  return /^[\w./:=-]+$/.test(text)
-    ? text
-    : `'${text.replaceAll("'", "'\\''")}'`;
+  return /^[\w./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
 /**
@@ -35,8 +32,7 @@ export function editDistance(a: string, b: string): number {
         (current[column - 1] ?? 0) + 1,
         (last[column - 1] ?? 0) + (same ? 0 : 1),
       );
-      const swapped = row > 1 && column > 1 &&
-        a[row - 1] === b[column - 2] && a[row - 2] === b[column - 1];
+      const swapped = row > 1 && column > 1 && a[row - 1] === b[column - 2] && a[row - 2] === b[column - 1];
       if (swapped) cost = Math.min(cost, (beforeLast[column - 2] ?? 0) + 1);
       current.push(cost);
     }
@@ -69,10 +65,7 @@ export function maxSuggestionDistance(word: string): number {
  * if (meant !== "switchover") throw new Error("Two swapped letters are one change");
  * ```
  */
-export function findNearestWord(
-  word: string,
-  known: Iterable<string>,
-): string | null {
+export function findNearestWord(word: string, known: Iterable<string>): string | null {
   let best: string | null = null;
   let bestDistance = maxSuggestionDistance(word) + 1;
   for (const candidate of known) {

@@ -1,41 +1,27 @@
 /** In ascending order. */
-const BYTE_UNITS: ReadonlyMap<string, number> = new Map([
-  ["kB", 1024],
-  ["MB", 1024 ** 2],
-  ["GB", 1024 ** 3],
-  ["TB", 1024 ** 4],
-]);
+const BYTE_UNITS: ReadonlyMap<string, number> = new Map([["kB", 1024], ["MB", 1024 ** 2], ["GB", 1024 ** 3], [
+  "TB",
+  1024 ** 4,
+]]);
 
 /** A unit in which a duration may be written. */
 export type DurationUnit = "ms" | "s" | "min" | "h" | "d";
 
-const DURATION_UNITS_MS: ReadonlyMap<string, number> = new Map([
-  ["ms", 1],
-  ["s", 1000],
-  ["min", 60_000],
-  ["h", 3_600_000],
-  ["d", 86_400_000],
-]);
+const DURATION_UNITS_MS: ReadonlyMap<string, number> = new Map([["ms", 1], ["s", 1000], ["min", 60_000], [
+  "h",
+  3_600_000,
+], ["d", 86_400_000]]);
 
 /** A fraction is accepted only if the result is an integer (`1.5kB`). */
-function parseQuantity(
-  text: string,
-  factorOf: (unit: string) => number | undefined,
-): number | null {
-  const [, count, unit = ""] =
-    /^(\d{1,15}(?:\.\d{1,6})?)\s*([A-Za-z]*)$/.exec(text.trim()) ?? [];
+function parseQuantity(text: string, factorOf: (unit: string) => number | undefined): number | null {
+  const [, count, unit = ""] = /^(\d{1,15}(?:\.\d{1,6})?)\s*([A-Za-z]*)$/.exec(text.trim()) ?? [];
   const value = Number(count) * (factorOf(unit) ?? NaN);
   return Number.isSafeInteger(value) ? value : null;
 }
 
 /** Uses the largest unit that gives an integer; null if there is none. */
-function formatQuantity(
-  value: number,
-  units: ReadonlyMap<string, number>,
-): string | null {
-  const found = [...units].findLast(([, factor]) =>
-    value >= factor && value % factor === 0
-  );
+function formatQuantity(value: number, units: ReadonlyMap<string, number>): string | null {
+  const found = [...units].findLast(([, factor]) => value >= factor && value % factor === 0);
   return found ? `${value / found[1]}${found[0]}` : null;
 }
 
@@ -55,10 +41,7 @@ function formatQuantity(
 export function parseByteSize(text: string): number | null {
   return parseQuantity(
     text.toLowerCase(),
-    (unit) =>
-      unit === "" || unit === "b"
-        ? 1
-        : [...BYTE_UNITS].find(([name]) => name.toLowerCase() === unit)?.[1],
+    (unit) => unit === "" || unit === "b" ? 1 : [...BYTE_UNITS].find(([name]) => name.toLowerCase() === unit)?.[1],
   );
 }
 
@@ -85,14 +68,8 @@ export function formatByteSize(bytes: number): string {
  * if (parseDurationMs("2", { unit: "min" }) !== 120_000) throw new Error("Minutes were meant");
  * ```
  */
-export function parseDurationMs(
-  text: string,
-  { unit = "ms" }: { readonly unit?: DurationUnit } = {},
-): number | null {
-  return parseQuantity(
-    text,
-    (written) => DURATION_UNITS_MS.get(written || unit),
-  );
+export function parseDurationMs(text: string, { unit = "ms" }: { readonly unit?: DurationUnit } = {}): number | null {
+  return parseQuantity(text, (written) => DURATION_UNITS_MS.get(written || unit));
 }
 
 /**

@@ -1,10 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  formatByteSize,
-  formatDuration,
-  parseByteSize,
-  parseDurationMs,
-} from "./units.ts";
+import { formatByteSize, formatDuration, parseByteSize, parseDurationMs } from "./units.ts";
 
 const SIZES: readonly (readonly [string, number | null])[] = [
   ["0", 0],
@@ -64,14 +59,10 @@ Deno.test("parseDurationMs() counts a plain number in the unit that is given", (
 });
 
 Deno.test("formatByteSize() writes the largest unit that stays whole", () => {
-  const table: readonly (readonly [number, string])[] = [
-    [0, "0"],
-    [1000, "1000"],
-    [1024, "1kB"],
-    [1536, "1536"],
-    [1048576, "1MB"],
-    [1073741824, "1GB"],
-  ];
+  const table: readonly (readonly [number, string])[] = [[0, "0"], [1000, "1000"], [1024, "1kB"], [1536, "1536"], [
+    1048576,
+    "1MB",
+  ], [1073741824, "1GB"]];
   for (const [bytes, text] of table) {
     assertEquals(formatByteSize(bytes), text);
     assertEquals(parseByteSize(text), bytes);

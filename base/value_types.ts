@@ -1,7 +1,5 @@
 /** The result of parsing a value. `reason` adds detail to the error. */
-type ParsedValue<T> =
-  | { readonly ok: true; readonly value: T }
-  | { readonly ok: false; readonly reason?: string };
+type ParsedValue<T> = { readonly ok: true; readonly value: T } | { readonly ok: false; readonly reason?: string };
 
 /** The shell completions for a value. */
 export type ValueCompletion = "nothing" | "files" | readonly string[];
@@ -26,17 +24,10 @@ export interface ValueRange {
 
 /** Accepts a value, or refuses null and undefined. */
 export function parsedValue<T>(value: T | null | undefined): ParsedValue<T> {
-  return value === null || value === undefined
-    ? { ok: false }
-    : { ok: true, value };
+  return value === null || value === undefined ? { ok: false } : { ok: true, value };
 }
 
 /** Accepts a number within a range. */
-export function parsedInRange(
-  value: number | null,
-  { min, max }: ValueRange,
-): ParsedValue<number> {
-  return parsedValue(
-    value !== null && value >= min && value <= max ? value : null,
-  );
+export function parsedInRange(value: number | null, { min, max }: ValueRange): ParsedValue<number> {
+  return parsedValue(value !== null && value >= min && value <= max ? value : null);
 }

@@ -8,8 +8,5 @@ Deno.test("parsedValue() refuses only null and undefined", () => {
 
 Deno.test("parsedInRange() includes both ends", () => {
   const range = { min: 0, max: 2 };
-  assertEquals(
-    [null, -1, 0, 2, 3].filter((one) => parsedInRange(one, range).ok),
-    [0, 2],
-  );
+  assertEquals([null, -1, 0, 2, 3].filter((one) => parsedInRange(one, range).ok), [0, 2]);
 });

@@ -43,9 +43,7 @@ export async function waitForChange(
  */
 export async function pollUntil<T>(
   read: () => T | null | Promise<T | null>,
-  { clock, timeoutMs, everyMs, signal }: WaitLimits & {
-    readonly everyMs: number;
-  },
+  { clock, timeoutMs, everyMs, signal }: WaitLimits & { readonly everyMs: number },
 ): Promise<T | null> {
   const deadlineMs = clock.nowMs() + timeoutMs;
   do {
@@ -63,10 +61,7 @@ export async function pollUntil<T>(
  * @param limits How long to wait.
  * @returns The promise's value in an object, or null at the timeout.
  */
-export async function withTimeout<T>(
-  promise: Promise<T>,
-  limits: WaitLimits,
-): Promise<{ readonly value: T } | null> {
+export async function withTimeout<T>(promise: Promise<T>, limits: WaitLimits): Promise<{ readonly value: T } | null> {
   const result = Promise.withResolvers<{ readonly value: T } | null>();
   promise.then((value) => result.resolve({ value }), result.reject);
   const cancel = atLimit(limits, () => result.resolve(null));
@@ -94,11 +89,7 @@ export async function withDeadline<T>(
   const controller = new AbortController();
   const cancel = atLimit({ clock, timeoutMs, signal: parent }, () => {
     const message = `Timed out after ${timeoutMs} ms`;
-    controller.abort(
-      parent?.aborted
-        ? parent.reason
-        : new DOMException(message, "TimeoutError"),
-    );
+    controller.abort(parent?.aborted ? parent.reason : new DOMException(message, "TimeoutError"));
   });
   try {
     return await run(controller.signal);
@@ -113,21 +104,12 @@ export async function withDeadline<T>(
  * @param delayMs How long to wait.
  * @param signal Ends the wait at once, without an error.
  */
-export function pause(
-  clock: Clock,
-  delayMs: number,
-  signal?: AbortSignal,
-): Promise<void> {
-  return new Promise((resolve) =>
-    atLimit({ clock, timeoutMs: delayMs, signal }, resolve)
-  );
+export function pause(clock: Clock, delayMs: number, signal?: AbortSignal): Promise<void> {
+  return new Promise((resolve) => atLimit({ clock, timeoutMs: delayMs, signal }, resolve));
 }
 
 /** Calls `run` once at the timeout or the abort. Leaves no listener on the signal, which may live long. */
-function atLimit(
-  { clock, timeoutMs, signal }: WaitLimits,
-  run: () => void,
-): () => void {
+function atLimit({ clock, timeoutMs, signal }: WaitLimits, run: () => void): () => void {
   const cancel = (): void => {
     timer.cancel();
     signal?.removeEventListener("abort", end);
@@ -162,9 +144,7 @@ export function createWaker(clock: Clock): Waker {
     async sleep(timeoutMs): Promise<void> {
       if (!isWoken) {
         const { promise, resolve } = Promise.withResolvers<void>();
-        const timer = timeoutMs === undefined
-          ? null
-          : clock.after(timeoutMs, resolve);
+        const timer = timeoutMs === undefined ? null : clock.after(timeoutMs, resolve);
         endSleep = resolve;
         await promise;
         endSleep = null;
@@ -225,11 +205,7 @@ export function delayToNextTick(nowMs: number, periodMs: number): number {
  * @param periodMs The period. The first call is at its next multiple.
  * @param run The function to call.
  */
-export function every(
-  clock: Clock,
-  periodMs: number,
-  run: () => void,
-): Timer {
+export function every(clock: Clock, periodMs: number, run: () => void): Timer {
   let timer = arm();
 
   function arm(): Timer {
@@ -315,9 +291,7 @@ export async function forEachInParallel<T>(
   try {
     for await (const item of items) {
       if (errors.length > 0) break;
-      const work: Promise<unknown> = run(item).catch((error) =>
-        errors.push(error)
-      ).finally(() => running.delete(work));
+      const work: Promise<unknown> = run(item).catch((error) => errors.push(error)).finally(() => running.delete(work));
       running.add(work);
       if (running.size >= limit) await Promise.race(running);
     }
@@ -342,9 +316,7 @@ export class Deadlines {
   readonly timeoutMs: number;
   readonly #clock: Clock;
   /** In order of expiry. */
-  readonly #pending = createSequenceMap<
-    { readonly endsAtMs: number; readonly expire: () => void }
-  >();
+  readonly #pending = createSequenceMap<{ readonly endsAtMs: number; readonly expire: () => void }>();
   #next = 0;
   #timer: Timer | null = null;
   #isStopped = false;
@@ -358,14 +330,8 @@ export class Deadlines {
   begin(expire: () => void): { readonly met: () => void } {
     const number = this.#next++;
     if (!this.#isStopped) {
-      this.#pending.set(number, {
-        endsAtMs: this.#clock.nowMs() + this.timeoutMs,
-        expire,
-      });
-      this.#timer ??= this.#clock.after(
-        this.timeoutMs,
-        () => this.#expireOverdue(),
-      );
+      this.#pending.set(number, { endsAtMs: this.#clock.nowMs() + this.timeoutMs, expire });
+      this.#timer ??= this.#clock.after(this.timeoutMs, () => this.#expireOverdue());
     }
     return { met: () => this.#pending.delete(number) };
   }
@@ -381,10 +347,7 @@ export class Deadlines {
     const nowMs = this.#clock.nowMs();
     for (const [number, { endsAtMs, expire }] of this.#pending) {
       if (endsAtMs > nowMs) {
-        this.#timer = this.#clock.after(
-          Math.ceil(endsAtMs - nowMs),
-          () => this.#expireOverdue(),
-        );
+        this.#timer = this.#clock.after(Math.ceil(endsAtMs - nowMs), () => this.#expireOverdue());
         return;
       }
       this.#pending.delete(number);
@@ -412,9 +375,7 @@ export class TaskQueue {
       task,
       this.#clock.after(delayMs, () => {
         this.#timers.delete(task);
-        this.#work = this.#work.then(() =>
-          this.#isStopped ? undefined : task()
-        );
+        this.#work = this.#work.then(() => this.#isStopped ? undefined : task());
       }),
     );
   }

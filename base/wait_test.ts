@@ -1,12 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { systemClock } from "./clock.ts";
-import {
-  pause,
-  pollUntil,
-  waitForChange,
-  withDeadline,
-  withTimeout,
-} from "./wait.ts";
+import { pause, pollUntil, waitForChange, withDeadline, withTimeout } from "./wait.ts";
 
 const LONG_MS = 60_000;
 
@@ -88,12 +82,6 @@ Deno.test("withDeadline() tells a timeout from the owner's stop", async () => {
     await pause(LONG.clock, LONG_MS, signal);
     return signal.reason.name;
   };
-  assertEquals(
-    await withDeadline(LONG.clock, 1, undefined, reason),
-    "TimeoutError",
-  );
-  assertEquals(
-    await withDeadline(LONG.clock, LONG_MS, AbortSignal.abort(), reason),
-    "AbortError",
-  );
+  assertEquals(await withDeadline(LONG.clock, 1, undefined, reason), "TimeoutError");
+  assertEquals(await withDeadline(LONG.clock, LONG_MS, AbortSignal.abort(), reason), "AbortError");
 });

@@ -27,10 +27,7 @@ import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 const OPTIONS = {
   dryRun: flagOption("Check all members and show the plan; change nothing"),
   yes: YES_OPTION,
-  ssh: valueOption(
-    textType("COMMAND"),
-    "The command that reaches the other members, such as 'ssh -l admin'; else ssh",
-  ),
+  ssh: valueOption(textType("COMMAND"), "The command that reaches the other members, such as 'ssh -l admin'; else ssh"),
   patroniService: valueOption(
     textType("UNIT"),
     "Patroni's systemd unit; else the running one with patroni in its name",
@@ -41,8 +38,7 @@ const OPTIONS = {
 
 const PROMISE =
   "pgraft's promise that no acknowledged commit is lost begins at the first barrier, unless synchronous_mode is off.";
-const ADOPTED =
-  `pgraft runs the cluster: see pgraft ctl list. Patroni is disabled and must stay so.\n${PROMISE}`;
+const ADOPTED = `pgraft runs the cluster: see pgraft ctl list. Patroni is disabled and must stay so.\n${PROMISE}`;
 
 /** Returns what to print at the end. */
 async function adopt(
@@ -53,14 +49,8 @@ async function adopt(
 ): Promise<string> {
   const { createTakeover } = await import("../server/compat/adopt/takeover.ts");
   const say = (line: string): Promise<void> =>
-    io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`)
-      .catch(() => {});
-  const takeover = createTakeover({
-    ssh: options.ssh ?? "ssh",
-    version: VERSION,
-    say,
-    signal,
-  });
+    io.err(`${io.now().toTimeString().slice(0, 8)} ${escapeLine(line)}\n`).catch(() => {});
+  const takeover = createTakeover({ ssh: options.ssh ?? "ssh", version: VERSION, say, signal });
   if (options.undo) {
     await takeover.undo();
     return "Patroni runs the cluster as before.";
@@ -70,10 +60,9 @@ async function adopt(
     return ADOPTED;
   }
   await say("Checking each member");
-  const draft = await takeover.plan(options.patroniService, given)
-    .catch((cause) => {
-      throw new Error(`${messageOf(cause)}\nNothing was changed`, { cause });
-    });
+  const draft = await takeover.plan(options.patroniService, given).catch((cause) => {
+    throw new Error(`${messageOf(cause)}\nNothing was changed`, { cause });
+  });
   await io.out(formatLines(draft.text));
   if (options.dryRun) return "The cluster can be adopted. Nothing was changed.";
   if (!options.yes) {
@@ -85,9 +74,7 @@ async function adopt(
   }
   const startMs = performance.now();
   await draft.run();
-  return `Adopted in ${
-    Math.round((performance.now() - startMs) / 1000)
-  } s. ${ADOPTED}`;
+  return `Adopted in ${Math.round((performance.now() - startMs) / 1000)} s. ${ADOPTED}`;
 }
 
 export const ADOPT_COMMAND: CliCommand = defineCommand({
@@ -100,39 +87,26 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
     "the last step it goes back to Patroni. docs/from-patroni.md has the details.",
   ],
   examples: {
-    "pgraft adopt --dry-run":
-      "See what stands in the way, and what is not carried over",
+    "pgraft adopt --dry-run": "See what stands in the way, and what is not carried over",
     "pgraft adopt": "Ask, and take the cluster over",
   },
   options: OPTIONS,
-  args: {
-    settings: restArguments("SETTING", "Settings for all nodes, as flags"),
-  },
+  args: { settings: restArguments("SETTING", "Settings for all nodes, as flags") },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
-    if (
-      [options.dryRun, options.undo, options.finish].filter(Boolean).length > 1
-    ) {
+    if ([options.dryRun, options.undo, options.finish].filter(Boolean).length > 1) {
       throw usageFailure("Give only one of --dry-run, --undo and --finish");
     }
     const given = readWrittenFlags(args.settings);
     // A lost terminal must not leave the cluster between two managers.
-    using signal = listenForInterrupt(
-      io,
-      TERMINAL_SIGNALS,
-      new Error("Interrupted"),
-    );
+    using signal = listenForInterrupt(io, TERMINAL_SIGNALS, new Error("Interrupted"));
     try {
       await io.out(`${await adopt(options, given, io, signal)}\n`);
       return;
     } catch (error) {
       if (error instanceof CommandFailure) throw error;
       const [first = "", ...more] = messageOf(error).split("\n");
-      throw new CommandFailure(
-        first,
-        signal.aborted ? EXIT.interrupted : EXIT.failure,
-        more,
-      );
+      throw new CommandFailure(first, signal.aborted ? EXIT.interrupted : EXIT.failure, more);
     }
   },
 });
@@ -140,10 +114,7 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
 export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   path: "adopt-step",
   summary: "Do one step on this member; pgraft adopt runs this",
-  examples: {
-    "pgraft adopt-step":
-      "Read a step from standard input, and print its result",
-  },
+  examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {
     if (!io.isRoot || io.inIsTerminal) {
       throw usageFailure("This is a part of pgraft adopt: run that");

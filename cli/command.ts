@@ -28,8 +28,7 @@ export interface SettingFlags {
 
 /** The values of a table of options or arguments. */
 export type Values<Table> = {
-  readonly [K in keyof Table]: Table[K] extends
-    { read(...given: never): infer T } ? T : never;
+  readonly [K in keyof Table]: Table[K] extends { read(...given: never): infer T } ? T : never;
 };
 
 /** A row of the table of commands. Without `run` it is a group, whose options apply to all commands below it. */
@@ -49,16 +48,11 @@ export interface CliCommand<O = OptionTable, A = ArgumentTable> {
   readonly settingFlags?: SettingFlags;
   /** Leaves a group that holds only aliases out of the help. */
   readonly hidden?: boolean;
-  run?(
-    input: { readonly options: Values<O>; readonly args: Values<A> },
-    context: CliContext,
-  ): Outcome;
+  run?(input: { readonly options: Values<O>; readonly args: Values<A> }, context: CliContext): Outcome;
 }
 
 /** Infers the types of a command's values from its options and arguments. */
-export function defineCommand<O extends OptionTable, A extends ArgumentTable>(
-  row: CliCommand<O, A>,
-): CliCommand {
+export function defineCommand<O extends OptionTable, A extends ArgumentTable>(row: CliCommand<O, A>): CliCommand {
   return row;
 }
 
@@ -71,10 +65,7 @@ export class CommandNode {
   readonly options: OptionTable;
   readonly args: readonly ArgumentSpec<unknown>[];
 
-  constructor(
-    readonly row: CliCommand,
-    readonly parent: CommandNode | null = null,
-  ) {
+  constructor(readonly row: CliCommand, readonly parent: CommandNode | null = null) {
     this.options = { ...parent?.options, ...row.options };
     this.args = Object.values(row.args ?? {});
   }
@@ -98,10 +89,7 @@ export class CommandNode {
 
   #freePlace(path: string): [parent: CommandNode, word: string] {
     const words = path.split(" ");
-    invariant(
-      !this.find(...words),
-      `"${path}" stands once in the table of commands`,
-    );
+    invariant(!this.find(...words), `"${path}" stands once in the table of commands`);
     const word = words.pop() ?? "";
     return [present(this.find(...words), `the group of "${path}"`), word];
   }
@@ -119,9 +107,7 @@ export class CommandNode {
 
   /** The options that the group above does not have. */
   ownOptions(): [string, OptionSpec<unknown>][] {
-    return Object.entries(this.options).filter(([key, spec]) =>
-      this.parent?.options[key] !== spec
-    );
+    return Object.entries(this.options).filter(([key, spec]) => this.parent?.options[key] !== spec);
   }
 }
 
@@ -162,17 +148,11 @@ interface ArgumentSpec<T> {
 export type ArgumentTable = Readonly<Record<string, ArgumentSpec<unknown>>>;
 
 /** Parses the value of the option or argument `name`, or throws a usage failure. */
-export function parseValue<T>(
-  type: ValueType<T>,
-  text: string | null | undefined,
-  name: string,
-): T {
+export function parseValue<T>(type: ValueType<T>, text: string | null | undefined, name: string): T {
   if (typeof text !== "string") throw usageFailure(`${name} is missing`);
   const parsed = type.parse(text);
   if (parsed.ok) return parsed.value;
-  throw usageFailure(
-    `${name} is ${quoteInput(text)}; allowed: ${type.allowed}`,
-  );
+  throw usageFailure(`${name} is ${quoteInput(text)}; allowed: ${type.allowed}`);
 }
 
 /** Quotes user input so that it is safe to print on a terminal. */
@@ -180,17 +160,11 @@ export function quoteInput(text: string): string {
   return JSON.stringify(text);
 }
 
-export function flagOption(
-  help: string,
-  names?: OptionNames,
-): OptionSpec<boolean> {
+export function flagOption(help: string, names?: OptionNames): OptionSpec<boolean> {
   return { ...names, help, type: null, read: (given) => given.length > 0 };
 }
 
-function onlyValue(
-  [text = null, ...more]: readonly (string | null)[],
-  name: string,
-): string | null {
+function onlyValue([text = null, ...more]: readonly (string | null)[], name: string): string | null {
   if (more.length > 0) throw usageFailure(`${name} is given twice`);
   return text;
 }
@@ -206,10 +180,7 @@ export function valueOption<T>(
     help,
     type,
     isValueOptional: alone !== undefined,
-    read: (given, name) =>
-      given.length === 0
-        ? null
-        : parseValue(type, onlyValue(given, name) ?? alone, name),
+    read: (given, name) => given.length === 0 ? null : parseValue(type, onlyValue(given, name) ?? alone, name),
   };
 }
 
@@ -225,16 +196,11 @@ export function optionWithDefault<T>(
     help,
     type,
     fallback: text === null ? "required" : `default ${text}`,
-    read: (given, name) =>
-      parseValue(type, onlyValue(given, name) ?? text, name),
+    read: (given, name) => parseValue(type, onlyValue(given, name) ?? text, name),
   };
 }
 
-export function requiredOption<T>(
-  type: ValueType<T>,
-  help: string,
-  names?: OptionNames,
-): OptionSpec<T> {
+export function requiredOption<T>(type: ValueType<T>, help: string, names?: OptionNames): OptionSpec<T> {
   return optionWithDefault(type, null, help, names);
 }
 
@@ -249,48 +215,22 @@ export function listOption<T>(
     help,
     type,
     read: (given, name) =>
-      given.flatMap((text) => text?.split(",") ?? []).map((text) =>
-        parseValue(type, text.trim(), name)
-      ),
+      given.flatMap((text) => text?.split(",") ?? []).map((text) => parseValue(type, text.trim(), name)),
   };
 }
 
-export function requiredArgument<T>(
-  type: ValueType<T>,
-  help: string,
-): ArgumentSpec<T> {
-  return {
-    type,
-    help,
-    count: "one",
-    read: (words) => parseValue(type, words.shift(), type.placeholder),
-  };
+export function requiredArgument<T>(type: ValueType<T>, help: string): ArgumentSpec<T> {
+  return { type, help, count: "one", read: (words) => parseValue(type, words.shift(), type.placeholder) };
 }
 
-export function optionalArgument<T>(
-  type: ValueType<T>,
-  help: string,
-): ArgumentSpec<T | null> {
+export function optionalArgument<T>(type: ValueType<T>, help: string): ArgumentSpec<T | null> {
   const { read } = requiredArgument(type, help);
-  return {
-    type,
-    help,
-    count: "optional",
-    read: (words) => words.length === 0 ? null : read(words),
-  };
+  return { type, help, count: "optional", read: (words) => words.length === 0 ? null : read(words) };
 }
 
 /** All remaining arguments. */
-export function restArguments(
-  placeholder: string,
-  help: string,
-): ArgumentSpec<readonly string[]> {
-  return {
-    type: textType(placeholder),
-    help,
-    count: "many",
-    read: (words) => words.splice(0),
-  };
+export function restArguments(placeholder: string, help: string): ArgumentSpec<readonly string[]> {
+  return { type: textType(placeholder), help, count: "many", read: (words) => words.splice(0) };
 }
 
 /** Turns the key `ifRevision` into `--if-revision`. */
@@ -305,66 +245,33 @@ export function valueType<T>(
   parse: (text: string) => T | null | undefined,
   offer: ValueCompletion = "nothing",
 ): ValueType<T> {
-  return {
-    placeholder,
-    allowed,
-    offer,
-    parse: (text) => parsedValue(parse(text)),
-  };
+  return { placeholder, allowed, offer, parse: (text) => parsedValue(parse(text)) };
 }
 
 export function textType(placeholder: string): ValueType<string> {
   return valueType(placeholder, "any text", (text) => text);
 }
 
-export const FILE_TYPE: ValueType<string> = valueType(
-  "FILE",
-  "the name of a file",
-  (text) => text || null,
-  "files",
-);
+export const FILE_TYPE: ValueType<string> = valueType("FILE", "the name of a file", (text) => text || null, "files");
 
-export function wholeNumberType(
-  placeholder: string,
-  min: number,
-  max = Number.MAX_SAFE_INTEGER,
-): ValueType<number> {
+export function wholeNumberType(placeholder: string, min: number, max = Number.MAX_SAFE_INTEGER): ValueType<number> {
   const upTo = max === Number.MAX_SAFE_INTEGER ? " or more" : ` to ${max}`;
   return {
     placeholder,
     allowed: `a whole number, ${min}${upTo}`,
-    parse: (text) =>
-      parsedInRange(/^\d{1,16}$/.test(text) ? Number(text) : null, {
-        min,
-        max,
-      }),
+    parse: (text) => parsedInRange(/^\d{1,16}$/.test(text) ? Number(text) : null, { min, max }),
   };
 }
 
 /** A duration between two bounds, in milliseconds. A number without a unit means seconds. */
-export function secondsType(
-  placeholder: string,
-  min: number,
-  max: number,
-): ValueType<number> {
+export function secondsType(placeholder: string, min: number, max: number): ValueType<number> {
   return {
     placeholder,
-    allowed: `seconds, or a duration such as 500ms, ${formatDuration(min)} to ${
-      formatDuration(max)
-    }`,
-    parse: (text) =>
-      parsedInRange(parseDurationMs(text, { unit: "s" }), { min, max }),
+    allowed: `seconds, or a duration such as 500ms, ${formatDuration(min)} to ${formatDuration(max)}`,
+    parse: (text) => parsedInRange(parseDurationMs(text, { unit: "s" }), { min, max }),
   };
 }
 
-export function choiceType<const W extends string>(
-  placeholder: string,
-  words: readonly W[],
-): ValueType<W> {
-  return valueType(
-    placeholder,
-    words.join(", "),
-    (text) => words.find((word) => word === text),
-    words,
-  );
+export function choiceType<const W extends string>(placeholder: string, words: readonly W[]): ValueType<W> {
+  return valueType(placeholder, words.join(", "), (text) => words.find((word) => word === text), words);
 }

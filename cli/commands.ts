@@ -3,31 +3,17 @@ import { type CliCommand, CommandNode } from "./command.ts";
 import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/access.ts";
 import { BACKUP_COMMANDS } from "./ctl/backup.ts";
-import {
-  DEMOTE_COMMAND,
-  FAILOVER_COMMAND,
-  SWITCHOVER_COMMAND,
-} from "./ctl/change_primary.ts";
+import { DEMOTE_COMMAND, FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./ctl/change_primary.ts";
 import { CONFIG_COMMANDS } from "./ctl/config.ts";
-import {
-  FAILOVER_SETTING_COMMANDS,
-  HBA_COMMANDS,
-} from "./ctl/config_changes.ts";
-import {
-  DOCTOR_COMMANDS,
-  LOGS_COMMAND,
-  PROCESS_COMMANDS,
-} from "./ctl/doctor.ts";
+import { FAILOVER_SETTING_COMMANDS, HBA_COMMANDS } from "./ctl/config_changes.ts";
+import { DOCTOR_COMMANDS, LOGS_COMMAND, PROCESS_COMMANDS } from "./ctl/doctor.ts";
 import { EVENTS_COMMAND, WATCH_COMMAND } from "./ctl/events.ts";
 import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./ctl/explain.ts";
 import { SIGNAL_COMMANDS, SLOTS_COMMAND } from "./ctl/inspect.ts";
 import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./ctl/kv.ts";
 import { LOG_COMMANDS } from "./ctl/log.ts";
 import { LOOKUP_COMMANDS } from "./ctl/lookups.ts";
-import {
-  MAINTENANCE_COMMANDS,
-  MEMBER_TASK_COMMANDS,
-} from "./ctl/member_tasks.ts";
+import { MAINTENANCE_COMMANDS, MEMBER_TASK_COMMANDS } from "./ctl/member_tasks.ts";
 import {
   JOIN_TOKEN_COMMAND,
   LEADERSHIP_COMMANDS,
@@ -35,12 +21,7 @@ import {
   NODES_COMMANDS,
   SECRET_COMMANDS,
 } from "./ctl/nodes.ts";
-import {
-  CTL_VERSION_COMMAND,
-  DRILL_COMMAND,
-  RESTART_COMMAND,
-  UPGRADE_CHECK_COMMAND,
-} from "./ctl/restart.ts";
+import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND, UPGRADE_CHECK_COMMAND } from "./ctl/restart.ts";
 import { ROUTER_COMMANDS } from "./ctl/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
@@ -50,11 +31,7 @@ import { TOP_COMMAND } from "./ctl/top.ts";
 import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
 import { DEMO_COMMAND, STAND_COMMAND } from "./lab/command.ts";
-import {
-  IMPORT_COMMAND,
-  LOCAL_COMMANDS,
-  RECOVER_COMMAND,
-} from "./local_commands.ts";
+import { IMPORT_COMMAND, LOCAL_COMMANDS, RECOVER_COMMAND } from "./local_commands.ts";
 import { PREVIEW_COMMANDS, RESTORE_COMMAND } from "./restore.ts";
 import { ROUTER_COMMAND, SERVE_COMMAND } from "./serve.ts";
 
@@ -83,8 +60,7 @@ const COMMANDS: readonly CliCommand[] = [
   STAND_COMMAND,
   {
     path: "ctl",
-    summary:
-      "See and change a running cluster, over the HTTP API of any of its nodes",
+    summary: "See and change a running cluster, over the HTTP API of any of its nodes",
     about: [
       "Data goes to standard output, messages to standard error. While there is no leader, a call " +
       "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
@@ -103,8 +79,7 @@ const COMMANDS: readonly CliCommand[] = [
     ],
     examples: {
       "pgraft ctl status": "See the cluster",
-      "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 nodes list":
-        "Ask the first of two nodes that answers",
+      "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 nodes list": "Ask the first of two nodes that answers",
       "pgraft ctl switchover 2": "Make node 2 the primary",
       "pgraft ctl --token-file ~/.pgraft-token --api 10.0.0.1 kv put greeting hello":
         "Change something from another machine",
@@ -166,9 +141,7 @@ function aliasGroup(name: string, example: string, ours: string): CliCommand {
     path: `ctl ${name}`,
     summary: "ramctrl's names of commands",
     hidden: true,
-    examples: {
-      [`pgraft ctl ${name} ${example}`]: `The same as pgraft ctl ${ours}`,
-    },
+    examples: { [`pgraft ctl ${name} ${example}`]: `The same as pgraft ctl ${ours}` },
   };
 }
 

@@ -8,10 +8,7 @@ export const SHELLS = ["bash", "zsh", "fish"] as const;
 /** The data from which each shell's script is generated. A place is a command path such as `/ctl/kv`. */
 interface CompletionModel {
   /** The words that may follow each place. */
-  readonly places: readonly {
-    readonly at: string;
-    readonly candidates: readonly Candidate[];
-  }[];
+  readonly places: readonly { readonly at: string; readonly candidates: readonly Candidate[] }[];
   /** From a place plus one word to the resulting place. */
   readonly steps: readonly (readonly [from: string, to: string])[];
   readonly takers: readonly ValueOption[];
@@ -33,24 +30,15 @@ function placeOf({ row }: CommandNode): string {
   return row.path && `/${row.path.replaceAll(" ", "/")}`;
 }
 
-function candidatesAt(
-  { row, aliases, children, args, options, parent }: CommandNode,
-): Candidate[] {
+function candidatesAt({ row, aliases, children, args, options, parent }: CommandNode): Candidate[] {
   return [
     // A hidden group has only aliases, so offer those.
-    ...[...row.hidden ? aliases : children].map((
-      [word, { row }],
-    ): Candidate => [word, row.summary]),
+    ...[...row.hidden ? aliases : children].map(([word, { row }]): Candidate => [word, row.summary]),
     ...args.flatMap(({ type: { offer = [] }, help }) =>
-      typeof offer === "string"
-        ? []
-        : offer.map((word): Candidate => [word, help])
+      typeof offer === "string" ? [] : offer.map((word): Candidate => [word, help])
     ),
-    ...Object.entries(options).map((
-      [key, { help }],
-    ): Candidate => [longOptionName(key), help]),
-    ...row.settingFlags?.names.map((word): Candidate => [word, "Setting"]) ??
-      [],
+    ...Object.entries(options).map(([key, { help }]): Candidate => [longOptionName(key), help]),
+    ...row.settingFlags?.names.map((word): Candidate => [word, "Setting"]) ?? [],
     ["--help", "Print this help"],
     ...parent ? [] : [["--version", "Print the version"] as const],
   ];
@@ -67,14 +55,9 @@ function buildModel(nodes: readonly CommandNode[]): CompletionModel {
     )
   );
   return {
-    places: nodes.map((node) => ({
-      at: placeOf(node),
-      candidates: candidatesAt(node),
-    })),
+    places: nodes.map((node) => ({ at: placeOf(node), candidates: candidatesAt(node) })),
     steps: nodes.flatMap((node) =>
-      [...node.children, ...node.aliases].map(([word, to]) =>
-        [`${placeOf(node)}/${word}`, placeOf(to)] as const
-      )
+      [...node.children, ...node.aliases].map(([word, to]) => [`${placeOf(node)}/${word}`, placeOf(to)] as const)
     ),
     takers,
     skipped: [...new Set(takers.flatMap(({ names }) => names))],
@@ -101,16 +84,12 @@ function walkLines(
     "    if [[ -n $skip ]]; then skip=; continue; fi",
     `    case "$word" in ${skipped.join("|")}) skip=1; continue ;; esac`,
     '    case "$at/$word" in',
-    ...steps.map(([from, to]) =>
-      `      ${quoteShell(from)}) at=${quoteShell(to)} ;;`
-    ),
+    ...steps.map(([from, to]) => `      ${quoteShell(from)}) at=${quoteShell(to)} ;;`),
     "    esac",
     "  done",
     `  case "$at/ ${lastWord}" in`,
     ...takers.map(({ at, names, offer }) =>
-      `    ${names.map((name) => `${at}/*' ${name}'`).join("|")}) ${
-        offerValue(offer)
-      }; return ;;`
+      `    ${names.map((name) => `${at}/*' ${name}'`).join("|")}) ${offerValue(offer)}; return ;;`
     ),
     "  esac",
     '  case "$at" in',
@@ -132,9 +111,7 @@ function bashScript(model: CompletionModel): string[] {
         } -- "$cur")`,
     ),
     ...model.places.map(({ at, candidates }) =>
-      `    ${quoteShell(at)}) candidates=${
-        quoteShell(candidates.map(([word]) => word).join(" "))
-      } ;;`
+      `    ${quoteShell(at)}) candidates=${quoteShell(candidates.map(([word]) => word).join(" "))} ;;`
     ),
     "  esac",
     '  mapfile -t COMPREPLY < <(compgen -W "$candidates" -- "$cur")',
@@ -153,16 +130,11 @@ function zshScript(model: CompletionModel): string[] {
       model,
       '"${(@)words[2,CURRENT-1]}"',
       "${words[CURRENT-1]}",
-      (offer) =>
-        offer === "files"
-          ? "_files"
-          : `compadd -- ${offeredWords(offer)}`.trimEnd(),
+      (offer) => offer === "files" ? "_files" : `compadd -- ${offeredWords(offer)}`.trimEnd(),
     ),
     ...model.places.flatMap(({ at, candidates }) => [
       `    ${quoteShell(at)}) candidates=(`,
-      ...candidates.map(([word, help]) =>
-        `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`
-      ),
+      ...candidates.map(([word, help]) => `      ${quoteShell(`${word.replaceAll(":", "\\:")}:${help}`)}`),
       "      ) ;;",
     ]),
     "  esac",
@@ -177,11 +149,8 @@ function fishWord(word: string): string {
   return word.startsWith("-") ? `-s ${word.slice(1)}` : `-a ${quoteFish(word)}`;
 }
 
-function fishScript(
-  { steps, takers, places, skipped }: CompletionModel,
-): string[] {
-  const complete = (condition: string): string =>
-    `complete -c pgraft -n ${quoteFish(condition)}`;
+function fishScript({ steps, takers, places, skipped }: CompletionModel): string[] {
+  const complete = (condition: string): string => `complete -c pgraft -n ${quoteFish(condition)}`;
   return [
     "# fish completion for pgraft",
     "function __pgraft_at",
@@ -198,9 +167,7 @@ function fishScript(
     "            continue",
     "        end",
     '        switch "$at/$word"',
-    ...steps.map(([from, to]) =>
-      `            case ${quoteFish(from)}; set at ${quoteFish(to)}`
-    ),
+    ...steps.map(([from, to]) => `            case ${quoteFish(from)}; set at ${quoteFish(to)}`),
     "        end",
     "    end",
     "    echo $at",
@@ -208,27 +175,18 @@ function fishScript(
     "complete -c pgraft -f",
     ...takers.map(({ at, names, offer }) => {
       const words = offeredWords(offer);
-      const values = offer === "files"
-        ? "-F"
-        : `-f${words && ` -a ${quoteFish(words)}`}`;
-      return `${complete(`string match -q "${at}/*" (__pgraft_at)/`)} ${
-        names.map(fishWord).join(" ")
-      } -r ${values}`;
+      const values = offer === "files" ? "-F" : `-f${words && ` -a ${quoteFish(words)}`}`;
+      return `${complete(`string match -q "${at}/*" (__pgraft_at)/`)} ${names.map(fishWord).join(" ")} -r ${values}`;
     }),
     ...places.flatMap(({ at, candidates }) =>
       candidates.map(([word, help]) =>
-        `${complete(`test (__pgraft_at)x = ${at}x`)} ${fishWord(word)} -d ${
-          quoteFish(help)
-        }`
+        `${complete(`test (__pgraft_at)x = ${at}x`)} ${fishWord(word)} -d ${quoteFish(help)}`
       )
     ),
   ];
 }
 
-export function completionScript(
-  shell: typeof SHELLS[number],
-  root: CommandNode,
-): string {
+export function completionScript(shell: typeof SHELLS[number], root: CommandNode): string {
   const scripts = { bash: bashScript, zsh: zshScript, fish: fishScript };
   return `${scripts[shell](buildModel(root.list())).join("\n")}\n`;
 }

@@ -11,8 +11,7 @@ for (const shell of SHELLS) {
     const script = completionScript(shell, ROOT);
     for (const { row } of ROOT.list()) {
       for (const path of [row.path, ...row.aliases ?? []]) {
-        const place = path.split(" ").filter(Boolean).map((word) => `/${word}`)
-          .join("");
+        const place = path.split(" ").filter(Boolean).map((word) => `/${word}`).join("");
         assertStringIncludes(script, `'${place}'`);
       }
       for (const key of Object.keys(row.options ?? {})) {
@@ -41,10 +40,8 @@ async function completeInBash(words: readonly string[]): Promise<string[]> {
   const script = `${completionScript("bash", ROOT)}
 COMP_WORDS=("$@"); COMP_CWORD=$(( $# - 1 )); _pgraft
 printf '%s\\n' "\${COMPREPLY[@]}"`;
-  const { stdout, stderr } = await new Deno.Command("bash", {
-    args: ["-c", script, "bash", ...words],
-    stdin: "null",
-  }).output();
+  const { stdout, stderr } = await new Deno.Command("bash", { args: ["-c", script, "bash", ...words], stdin: "null" })
+    .output();
   assertEquals(new TextDecoder().decode(stderr), "");
   return new TextDecoder().decode(stdout).trim().split("\n");
 }
@@ -52,27 +49,13 @@ printf '%s\\n' "\${COMPREPLY[@]}"`;
 const cases: Array<[string, string[], string[]]> = [
   ["a command", ["pgraft", "se"], ["serve"]],
   ["a command below", ["pgraft", "ctl", "tr"], ["transfer"]],
-  ["past an option's value", ["pgraft", "ctl", "--api", "kv", "tr"], [
-    "transfer",
-  ]],
+  ["past an option's value", ["pgraft", "ctl", "--api", "kv", "tr"], ["transfer"]],
   ["below another name", ["pgraft", "ctl", "node", "pro"], ["promote"]],
   ["other names", ["pgraft", "ctl", "show", "no"], ["nodes"]],
   ["an option", ["pgraft", "ctl", "kv", "put", "k", "--if"], ["--if-revision"]],
-  ["the words of an option", ["pgraft", "ctl", "nodes", "add", "--role", "w"], [
-    "witness",
-  ]],
-  ["the words that the same option has elsewhere", [
-    "pgraft",
-    "ctl",
-    "dsn",
-    "--role",
-    "p",
-  ], ["primary"]],
-  [
-    "the words of a group's option",
-    ["pgraft", "ctl", "hba", "list", "-o", "y"],
-    ["yaml"],
-  ],
+  ["the words of an option", ["pgraft", "ctl", "nodes", "add", "--role", "w"], ["witness"]],
+  ["the words that the same option has elsewhere", ["pgraft", "ctl", "dsn", "--role", "p"], ["primary"]],
+  ["the words of a group's option", ["pgraft", "ctl", "hba", "list", "-o", "y"], ["yaml"]],
   ["the words of an argument", ["pgraft", "completions", "f"], ["fish"]],
   ["a setting", ["pgraft", "serve", "--raft-el"], ["--raft-election-timeout"]],
 ];

@@ -39,22 +39,14 @@ function termLines(term: string, help: string): string[] {
     : [left.padEnd(TERM_WIDTH) + first.trimStart(), ...others];
 }
 
-function section(
-  title: string,
-  lines: readonly string[],
-  paint: Paint,
-): string[] {
+function section(title: string, lines: readonly string[], paint: Paint): string[] {
   return lines.length === 0 ? [] : [paint("bold", `${title}:`), ...lines, ""];
 }
 
 function optionLines(
-  [key, { short, type, isValueOptional, help, fallback, env }]: [
-    string,
-    OptionSpec<unknown>,
-  ],
+  [key, { short, type, isValueOptional, help, fallback, env }]: [string, OptionSpec<unknown>],
 ): string[] {
-  const value = type &&
-    (isValueOptional ? ` [${type.placeholder}]` : ` ${type.placeholder}`);
+  const value = type && (isValueOptional ? ` [${type.placeholder}]` : ` ${type.placeholder}`);
   const notes = compact([fallback, env && `env ${env}`]).join("; ");
   return termLines(
     (short ? `-${short}, ` : "    ") + longOptionName(key) + (value ?? ""),
@@ -64,27 +56,16 @@ function optionLines(
 
 function usageSection({ row, args }: CommandNode, paint: Paint): string[] {
   const words = args.map(({ type: { placeholder }, count }) =>
-    count === "one"
-      ? ` ${placeholder}`
-      : ` [${placeholder}${count === "many" ? "..." : ""}]`
+    count === "one" ? ` ${placeholder}` : ` [${placeholder}${count === "many" ? "..." : ""}]`
   );
-  return section("Usage", [
-    `  ${fullName(row)} ${row.run ? "" : "COMMAND "}[options]${words.join("")}`,
-  ], paint);
+  return section("Usage", [`  ${fullName(row)} ${row.run ? "" : "COMMAND "}[options]${words.join("")}`], paint);
 }
 
 /** Lists the aliases of a hidden group, or else the subcommands. */
-function commandSection(
-  { row, aliases, children }: CommandNode,
-  paint: Paint,
-): string[] {
+function commandSection({ row, aliases, children }: CommandNode, paint: Paint): string[] {
   const lines = row.hidden
-    ? [...aliases].flatMap(([word, { row }]) =>
-      termLines(word, `The same as ${fullName(row)}`)
-    )
-    : [...children].flatMap(([word, { row }]) =>
-      row.hidden ? [] : termLines(word, row.summary)
-    );
+    ? [...aliases].flatMap(([word, { row }]) => termLines(word, `The same as ${fullName(row)}`))
+    : [...children].flatMap(([word, { row }]) => row.hidden ? [] : termLines(word, row.summary));
   return section("Commands", lines, paint);
 }
 
@@ -92,26 +73,19 @@ function commandSection(
 export function fullHelp(node: CommandNode, color: boolean): string {
   const { row, parent } = node;
   const paint = createPaint(color);
-  const examples = Object.entries(row.examples).flatMap((
-    [line, does],
-  ) => [...wrapLines(`  ${does}`), `    $ ${line}`]);
+  const examples = Object.entries(row.examples).flatMap(([line, does]) => [...wrapLines(`  ${does}`), `    $ ${line}`]);
   const otherNames = row.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
-  const inherited = Object.entries(parent?.options ?? {}).filter((
-    [key, spec],
-  ) => node.options[key] === spec);
+  const inherited = Object.entries(parent?.options ?? {}).filter(([key, spec]) => node.options[key] === spec);
   const lines = [
     ...wrapLines(row.summary),
     "",
     ...section("Examples", examples, paint),
     ...usageSection(node, paint),
-    ...[...row.about ?? [], ...otherNames ? [`Other names: ${otherNames}`] : []]
-      .flatMap((text) => wrapLines(`${text}\n`)),
-    ...commandSection(node, paint),
-    ...section(
-      "Arguments",
-      node.args.flatMap(({ type, help }) => termLines(type.placeholder, help)),
-      paint,
+    ...[...row.about ?? [], ...otherNames ? [`Other names: ${otherNames}`] : []].flatMap((text) =>
+      wrapLines(`${text}\n`)
     ),
+    ...commandSection(node, paint),
+    ...section("Arguments", node.args.flatMap(({ type, help }) => termLines(type.placeholder, help)), paint),
     ...section("Options", [
       ...node.ownOptions().flatMap(optionLines),
       ...termLines("-h, --help", "Print this help"),
@@ -144,20 +118,12 @@ export function versionText(): string {
   return `pgraft ${VERSION} (deno ${Deno.version.deno}, ${os} ${arch})\n`;
 }
 
-async function printHelp(
-  words: readonly string[],
-  { io, root }: CliContext,
-): Outcome {
+async function printHelp(words: readonly string[], { io, root }: CliContext): Outcome {
   const node = root.find(...words) ?? root.find("ctl", ...words);
   if (node) return await io.out(fullHelp(node, io.color));
   const path = words.join(" ");
   const meant = findNearestWord(path, root.list().map(({ row }) => row.path));
-  await io.err(
-    usageError(
-      root,
-      `There is no command ${quoteInput(path)}${didYouMean(meant)}`,
-    ),
-  );
+  await io.err(usageError(root, `There is no command ${quoteInput(path)}${didYouMean(meant)}`));
   return EXIT.usage;
 }
 
@@ -165,22 +131,13 @@ async function printHelp(
 export const GENERAL_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "completions",
-    summary:
-      "Print a script that teaches a shell to complete pgraft's commands",
+    summary: "Print a script that teaches a shell to complete pgraft's commands",
     examples: {
-      "source <(pgraft completions bash)":
-        "Complete in this bash; put the line into ~/.bashrc to keep it",
-      "pgraft completions zsh > ~/.zfunc/_pgraft":
-        "Complete in zsh, when ~/.zfunc is in fpath before compinit",
-      "pgraft completions fish > ~/.config/fish/completions/pgraft.fish":
-        "Complete in fish",
+      "source <(pgraft completions bash)": "Complete in this bash; put the line into ~/.bashrc to keep it",
+      "pgraft completions zsh > ~/.zfunc/_pgraft": "Complete in zsh, when ~/.zfunc is in fpath before compinit",
+      "pgraft completions fish > ~/.config/fish/completions/pgraft.fish": "Complete in fish",
     },
-    args: {
-      shell: requiredArgument(
-        choiceType("SHELL", SHELLS),
-        "The shell: bash, zsh or fish",
-      ),
-    },
+    args: { shell: requiredArgument(choiceType("SHELL", SHELLS), "The shell: bash, zsh or fish") },
     run: async ({ args }, { io, root }) => {
       await io.out(completionScript(args.shell, root));
     },
@@ -189,18 +146,14 @@ export const GENERAL_COMMANDS: readonly CliCommand[] = [
     path: "help",
 
     summary: "Print the help of a command",
-    examples: {
-      "pgraft help ctl kv put": "The same as pgraft ctl kv put --help",
-    },
+    examples: { "pgraft help ctl kv put": "The same as pgraft ctl kv put --help" },
     args: { words: restArguments("COMMAND", "The words of the command") },
     run: ({ args }, context) => printHelp(args.words, context),
   }),
   defineCommand({
     path: "ctl help",
     summary: "Print the help of a command",
-    examples: {
-      "pgraft ctl help restart": "The same as pgraft ctl restart --help",
-    },
+    examples: { "pgraft ctl help restart": "The same as pgraft ctl restart --help" },
     args: { words: restArguments("COMMAND", "The words after ctl") },
     run: ({ args }, context) => printHelp(["ctl", ...args.words], context),
   }),

@@ -11,9 +11,7 @@ for (const node of ROOT.list()) {
 
   Deno.test(`${name} --help fits ${HELP_WIDTH} columns and shows examples first`, () => {
     const text = fullHelp(node, false);
-    for (
-      const line of [...text.split("\n"), ...shortHelp(node, false).split("\n")]
-    ) {
+    for (const line of [...text.split("\n"), ...shortHelp(node, false).split("\n")]) {
       // A command line to copy is not broken, so it must be short enough.
       assert(line.length <= HELP_WIDTH, line);
       assertEquals(line, line.trimEnd());
@@ -36,10 +34,7 @@ for (const node of ROOT.list()) {
 
 Deno.test("--help goes to standard output and ends well at every level", async () => {
   for (const { row } of ROOT.list()) {
-    const { code, out, err } = await runMain([
-      ...row.path.split(" ").filter(Boolean),
-      "--help",
-    ]);
+    const { code, out, err } = await runMain([...row.path.split(" ").filter(Boolean), "--help"]);
 
     assertEquals([code, err], [0, ""]);
     assertStringIncludes(out, row.summary.split(" ")[0] ?? "");

@@ -7,11 +7,7 @@ function runImport(name: string, text: string): Promise<CliResult> {
 }
 
 function settingsIn(text: string): Record<string, string> {
-  return Object.fromEntries(
-    parseIni(text).entries.map((
-      { section, key, value },
-    ) => [`${section}.${key}`, value]),
-  );
+  return Object.fromEntries(parseIni(text).entries.map(({ section, key, value }) => [`${section}.${key}`, value]));
 }
 
 const PATRONI = `
@@ -55,15 +51,7 @@ Deno.test("import translates a patroni.yml, names what has no equal, and shows n
     "postgresql.parameters.archive_command": "cp %p '/a #b/%f'",
     "postgresql.hba.rule1": 'host "a  #b" all 10.0.0.0/8 md5',
   });
-  for (
-    const key of [
-      "etcd3",
-      "novelty",
-      "restapi.authentication",
-      "parameter fsync",
-      "pg_hba rule 2",
-    ]
-  ) {
+  for (const key of ["etcd3", "novelty", "restapi.authentication", "parameter fsync", "pg_hba rule 2"]) {
     assert(out.includes(`# - ${key}`), key);
   }
   assertMatch(err, /To do: .*cluster\.members/);
@@ -86,8 +74,7 @@ Deno.test("import makes addresses and members of ramd's hosts and ports", async 
 });
 
 Deno.test("import numbers the old extension's node by its place in initial_cluster", async () => {
-  const text =
-    "pgraft.name = 'b'\npgraft.initial_cluster = 'a=http://a:2380,b=http://b:2380'";
+  const text = "pgraft.name = 'b'\npgraft.initial_cluster = 'a=http://a:2380,b=http://b:2380'";
   assertEquals(settingsIn((await runImport("pgraft.conf", text)).out), {
     "node.id": "2",
     "node.name": "b",

@@ -1,12 +1,5 @@
 import { dirname, join, resolve } from "node:path";
-import {
-  formatHostPort,
-  ipBytes,
-  isLoopback,
-  isUnspecified,
-  parseHost,
-  type ValueType,
-} from "../base/mod.ts";
+import { formatHostPort, ipBytes, isLoopback, isUnspecified, parseHost, type ValueType } from "../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
 import type { InitializedNode } from "../server/members/init.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
@@ -31,14 +24,10 @@ import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 const MAX_ANSWERS = 5;
 
 /** The address of one machine. */
-const MACHINE_TYPE = valueType(
-  "HOST",
-  "an IP address or a host name that others can reach, without a port",
-  (text) => {
-    const host = parseHost(text);
-    return host === null || isUnspecified(host) ? null : host;
-  },
-);
+const MACHINE_TYPE = valueType("HOST", "an IP address or a host name that others can reach, without a port", (text) => {
+  const host = parseHost(text);
+  return host === null || isUnspecified(host) ? null : host;
+});
 
 /** The networks that may log in. */
 const NETWORKS_TYPE = valueType(
@@ -48,15 +37,8 @@ const NETWORKS_TYPE = valueType(
 );
 
 const OPTIONS = {
-  join: valueOption(
-    textType("TOKEN"),
-    "Join the cluster that made this token",
-    { env: "PGRAFT_JOIN_TOKEN" },
-  ),
-  address: valueOption(
-    MACHINE_TYPE,
-    "Where other nodes and clients reach this machine",
-  ),
+  join: valueOption(textType("TOKEN"), "Join the cluster that made this token", { env: "PGRAFT_JOIN_TOKEN" }),
+  address: valueOption(MACHINE_TYPE, "Where other nodes and clients reach this machine"),
   dir: valueOption(
     { ...FILE_TYPE, placeholder: "DIRECTORY" },
     "Keep everything there, not in /etc/pgraft and /var/lib/pgraft",
@@ -72,41 +54,20 @@ const OPTIONS = {
   yes: flagOption("Take the defaults without a question"),
 };
 
-async function askForCluster(
-  ask: AskOperator,
-  given: SettingTexts,
-): Promise<SettingTexts> {
+async function askForCluster(ask: AskOperator, given: SettingTexts): Promise<SettingTexts> {
   const { name } = CLUSTER_SETTINGS;
   const { firstUser, firstDatabase, managed } = POSTGRESQL_SETTINGS;
   const settings = { ...given };
-  settings["cluster.name"] ??= await ask(
-    "Name of the cluster",
-    name.type,
-    name.default ?? "",
-  );
+  settings["cluster.name"] ??= await ask("Name of the cluster", name.type, name.default ?? "");
   const isManaged = managed.type.parse(given["postgresql.managed"] ?? "true");
   if (isManaged.ok && !isManaged.value) return settings;
-  const user = settings["postgresql.first_user"] ??= await ask(
-    "First user",
-    firstUser.type,
-    "app",
-  );
-  settings["postgresql.first_database"] ??= await ask(
-    "First database",
-    firstDatabase.type,
-    user,
-  );
+  const user = settings["postgresql.first_user"] ??= await ask("First user", firstUser.type, "app");
+  settings["postgresql.first_database"] ??= await ask("First database", firstDatabase.type, user);
   return settings;
 }
 
-async function init(
-  options: Values<typeof OPTIONS>,
-  given: SettingTexts,
-  io: Io,
-): Promise<InitializedNode> {
-  const { checkInitDirectory, initFirstNode, initJoiningNode } = await import(
-    "../server/members/init.ts"
-  );
+async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io): Promise<InitializedNode> {
+  const { checkInitDirectory, initFirstNode, initJoiningNode } = await import("../server/members/init.ts");
   const usual = dirname(DEFAULT_CONFIG_FILE);
   const directory = resolve(options.dir ?? usual);
   await checkInitDirectory(directory);
@@ -114,33 +75,20 @@ async function init(
     ? askOnTerminal(io)
     : (_question, _type, fallback) => Promise.resolve(fallback);
   // An unset variable in a script must not found a second cluster.
-  const token = options.join ??
-    (await ask("Join token (empty for a new cluster)", textType("TOKEN"), "") ||
-      null);
+  const token = options.join ?? (await ask("Join token (empty for a new cluster)", textType("TOKEN"), "") || null);
   const host = options.address ?? await askForAddress(ask);
-  const settings = directory === usual
-    ? given
-    : { "node.data_dir": join(directory, "data"), ...given };
+  const settings = directory === usual ? given : { "node.data_dir": join(directory, "data"), ...given };
   if (token === null) {
     const chosen = await askForCluster(ask, settings);
-    const networks = options.allow ??
-      await ask("Networks of the clients and the nodes", NETWORKS_TYPE, "all");
-    return await initFirstNode(
-      { directory, host, settings: chosen },
-      splitNetworks(networks),
-      options.domain ?? [],
-    );
+    const networks = options.allow ?? await ask("Networks of the clients and the nodes", NETWORKS_TYPE, "all");
+    return await initFirstNode({ directory, host, settings: chosen }, splitNetworks(networks), options.domain ?? []);
   }
   if (options.allow !== null || options.domain !== null) {
     throw usageFailure(
       "A joining node takes the cluster's pg_hba rules and certificate authority: leave --allow and --domain out",
     );
   }
-  return await initJoiningNode(
-    { directory, host, settings },
-    token,
-    (text) => io.err(`${escapeLine(text)}\n`),
-  );
+  return await initJoiningNode({ directory, host, settings }, token, (text) => io.err(`${escapeLine(text)}\n`));
 }
 
 export const INIT_COMMAND: CliCommand = defineCommand({
@@ -154,13 +102,10 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   examples: {
     "pgraft init": "Ask, and write /etc/pgraft; run it as root",
     "pgraft init --join TOKEN": "Set up a further node",
-    "pgraft init --dir node1 --address 127.0.0.1 --yes":
-      "Set up a node in a directory, without root",
+    "pgraft init --dir node1 --address 127.0.0.1 --yes": "Set up a node in a directory, without root",
   },
   options: OPTIONS,
-  args: {
-    settings: restArguments("SETTING", "Settings for the file, as flags"),
-  },
+  args: { settings: restArguments("SETTING", "Settings for the file, as flags") },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
     const node = await init(options, readWrittenFlags(args.settings), io);
@@ -172,30 +117,14 @@ function shellWord(text: string): string {
   return /^[\w@:./-]+$/.test(text) ? text : quoteShell(text);
 }
 
-function loginLines(
-  { postgresql, router }: NodeConfig,
-  sudo: string,
-): string[] {
-  const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } =
-    postgresql;
+function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] {
+  const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } = postgresql;
   if (!firstUser || !firstUserPasswordFile || !tlsCa) return [];
-  const where = formatHostPort({
-    host: advertise.host,
-    port: (router.readWrite ?? advertise).port,
-  });
-  const [user, database] = [firstUser, firstDatabase ?? "postgres"].map(
-    encodeURIComponent,
-  );
+  const where = formatHostPort({ host: advertise.host, port: (router.readWrite ?? advertise).port });
+  const [user, database] = [firstUser, firstDatabase ?? "postgres"].map(encodeURIComponent);
   const ca = tlsCa.split("/").map(encodeURIComponent).join("/");
-  const url =
-    `postgresql://${user}@${where}/${database}?sslmode=verify-full&sslrootcert=${ca}`;
-  return [
-    "",
-    "Log in:",
-    `  PGPASSWORD=$(${sudo}cat ${shellWord(firstUserPasswordFile)}) psql ${
-      shellWord(url)
-    }`,
-  ];
+  const url = `postgresql://${user}@${where}/${database}?sslmode=verify-full&sslrootcert=${ca}`;
+  return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${shellWord(firstUserPasswordFile)}) psql ${shellWord(url)}`];
 }
 
 /** Tells the operator what was written and what to run next. */
@@ -207,17 +136,13 @@ function formatNextSteps(
   const isService = configFile === DEFAULT_CONFIG_FILE;
   const flag = isService ? "" : ` --config ${shellWord(configFile)}`;
   const joins = tokens.map((token, at) =>
-    `  ${sudo}pgraft init${isService ? "" : ` --dir node${at + 2}`} --join ${
-      shellWord(token)
-    }`
+    `  ${sudo}pgraft init${isService ? "" : ` --dir node${at + 2}`} --join ${shellWord(token)}`
   );
   return [
     `Wrote ${configFile}, secrets and certificates for node ${config.node.id} of ${config.cluster.name}.`,
     "",
     "Start the node, and see the cluster:",
-    `  ${sudo}${
-      isService ? "systemctl enable --now pgraft" : `pgraft serve${flag}`
-    }`,
+    `  ${sudo}${isService ? "systemctl enable --now pgraft" : `pgraft serve${flag}`}`,
     `  ${sudo}pgraft ctl${flag} status`,
     ...joins.length === 0 ? [] : [
       "",
@@ -231,11 +156,7 @@ function formatNextSteps(
 }
 
 /** Asks for a valid text. An empty answer takes `fallback`. */
-type AskOperator = (
-  question: string,
-  type: ValueType<unknown>,
-  fallback: string,
-) => Promise<string>;
+type AskOperator = (question: string, type: ValueType<unknown>, fallback: string) => Promise<string>;
 
 function isNetwork(text: string): boolean {
   const [, host = "", bits] = /^(.+)\/(\d+)$/.exec(text) ?? [];
@@ -265,16 +186,12 @@ function askOnTerminal(io: Io): AskOperator {
 
 /** Asks for this machine's address. It has a default only if there is no choice. */
 async function askForAddress(ask: AskOperator): Promise<string> {
-  const found = Deno.networkInterfaces()
-    .filter(({ family, address }) => family === "IPv4" && !isLoopback(address))
-    .map(({ address }) => address);
+  const found = Deno.networkInterfaces().filter(({ family, address }) => family === "IPv4" && !isLoopback(address)).map(
+    ({ address }) => address,
+  );
   const choices = found.length > 1 ? ` (${found.join(", ")})` : "";
   const fallback = found.length === 1 ? found.join() : "";
-  const host = parseHost(
-    await ask(`Address of this machine${choices}`, MACHINE_TYPE, fallback),
-  );
+  const host = parseHost(await ask(`Address of this machine${choices}`, MACHINE_TYPE, fallback));
   if (host !== null) return host;
-  throw usageFailure(
-    `It is unclear at which address others reach this machine${choices}: give --address HOST`,
-  );
+  throw usageFailure(`It is unclear at which address others reach this machine${choices}: give --address HOST`);
 }

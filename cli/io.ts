@@ -38,10 +38,7 @@ export interface Io {
 }
 
 /** Reads a stream to its end. */
-export async function readBounded(
-  stream: ReadableStream<Uint8Array>,
-  maxBytes: number,
-): Promise<Uint8Array | null> {
+export async function readBounded(stream: ReadableStream<Uint8Array>, maxBytes: number): Promise<Uint8Array | null> {
   const chunks: Uint8Array[] = [];
   let length = 0;
   for await (const chunk of stream) {
@@ -52,10 +49,7 @@ export async function readBounded(
   return Buffer.concat(chunks);
 }
 
-async function readInputFrom(
-  stream: ReadableStream<Uint8Array>,
-  name: string,
-): Promise<Uint8Array> {
+async function readInputFrom(stream: ReadableStream<Uint8Array>, name: string): Promise<Uint8Array> {
   const bytes = await readBounded(stream, MAX_INPUT_BYTES);
   if (bytes !== null) return bytes;
   throw new CommandFailure(
@@ -68,9 +62,7 @@ async function readInputFrom(
 async function readLine(): Promise<string | null> {
   const buffer = new Uint8Array(MAX_LINE_BYTES);
   const count = await Deno.stdin.read(buffer);
-  return count === null
-    ? null
-    : new TextDecoder().decode(buffer.subarray(0, count));
+  return count === null ? null : new TextDecoder().decode(buffer.subarray(0, count));
 }
 
 /** Creates the real I/O of this process. */
@@ -88,13 +80,11 @@ export function systemIo(): Io {
     inIsTerminal: Deno.stdin.isTerminal(),
     readLine,
     outIsTerminal,
-    color: outIsTerminal && !Deno.env.get("NO_COLOR") &&
-      Deno.env.get("TERM") !== "dumb",
+    color: outIsTerminal && !Deno.env.get("NO_COLOR") && Deno.env.get("TERM") !== "dumb",
     onInterrupt: (run, also = []) => {
       const signals = ["SIGINT", ...also] as const;
       for (const signal of signals) Deno.addSignalListener(signal, run);
-      return () =>
-        signals.forEach((signal) => Deno.removeSignalListener(signal, run));
+      return () => signals.forEach((signal) => Deno.removeSignalListener(signal, run));
     },
     isRoot: Deno.uid() === 0,
     now: () => new Date(),
@@ -126,10 +116,7 @@ export function escapeLine(text: string): string {
 
 /** Like {@linkcode escapeLine}, for multi-line text. */
 export function escapeLines(text: string): string {
-  return text.replaceAll(
-    CONTROLS,
-    (character) => /[\n\t]/.test(character) ? character : escaped(character),
-  );
+  return text.replaceAll(CONTROLS, (character) => /[\n\t]/.test(character) ? character : escaped(character));
 }
 
 /** Breaks text into lines at spaces. */
@@ -187,25 +174,17 @@ export class CommandFailure extends Error {
 
   /** The message and the hints, safe to print. */
   get text(): string {
-    return [`pgraft: ${this.message}`, ...this.hints].map(escapeLine).join(
-      "\n  ",
-    );
+    return [`pgraft: ${this.message}`, ...this.hints].map(escapeLine).join("\n  ");
   }
 }
 
 /** The command failed or was refused. */
-export function commandFailure(
-  message: string,
-  ...hints: readonly string[]
-): CommandFailure {
+export function commandFailure(message: string, ...hints: readonly string[]): CommandFailure {
   return new CommandFailure(message, EXIT.failure, hints);
 }
 
 /** The command line or the configuration is wrong, and nothing was tried. */
-export function usageFailure(
-  message: string,
-  ...hints: readonly string[]
-): CommandFailure {
+export function usageFailure(message: string, ...hints: readonly string[]): CommandFailure {
   return new CommandFailure(message, EXIT.usage, hints);
 }
 
@@ -213,22 +192,15 @@ export function usageFailure(
 export const TERMINAL_SIGNALS: readonly Deno.Signal[] = ["SIGHUP", "SIGTERM"];
 
 /** Returns a signal that aborts at Ctrl-C and at the signals in `also`, until it is disposed of. */
-export function listenForInterrupt(
-  io: Io,
-  also?: readonly Deno.Signal[],
-  reason?: Error,
-): AbortSignal & Disposable {
+export function listenForInterrupt(io: Io, also?: readonly Deno.Signal[], reason?: Error): AbortSignal & Disposable {
   const interrupt = new AbortController();
-  return Object.assign(interrupt.signal, {
-    [Symbol.dispose]: io.onInterrupt(() => interrupt.abort(reason), also),
-  });
+  return Object.assign(interrupt.signal, { [Symbol.dispose]: io.onInterrupt(() => interrupt.abort(reason), also) });
 }
 
 /** Rejects on Ctrl-C, which does not interrupt a terminal read by itself. */
 export function untilInterrupted(signal: AbortSignal): Promise<never> {
   return new Promise((_resolve, reject) => {
-    const fail = (): void =>
-      reject(new CommandFailure("Interrupted", EXIT.interrupted));
+    const fail = (): void => reject(new CommandFailure("Interrupted", EXIT.interrupted));
     if (signal.aborted) fail();
     else signal.addEventListener("abort", fail, { once: true });
   });
@@ -241,10 +213,7 @@ export async function confirmAction(
   signal = new AbortController().signal,
 ): Promise<void> {
   if (!io.inIsTerminal) {
-    throw usageFailure(
-      "Standard input is not a terminal, so pgraft cannot ask for confirmation; give --yes",
-      ...lines,
-    );
+    throw usageFailure("Standard input is not a terminal, so pgraft cannot ask for confirmation; give --yes", ...lines);
   }
   await io.err(`${escapeLines(lines.join("\n"))}\nGo on? [y/N] `);
   const answer = await Promise.race([io.readLine(), untilInterrupted(signal)]);
@@ -256,9 +225,7 @@ export async function confirmAction(
 export function readNamedFile(io: Io, path: string): Promise<Uint8Array> {
   return io.readFile(path).catch((error) => {
     if (error instanceof CommandFailure) throw error;
-    throw commandFailure(
-      `The file ${path} cannot be read: ${messageOf(error)}`,
-    );
+    throw commandFailure(`The file ${path} cannot be read: ${messageOf(error)}`);
   });
 }
 
@@ -270,9 +237,7 @@ export async function readNamedText(io: Io, path: string): Promise<string> {
 export async function readExactText(io: Io, path: string): Promise<string> {
   const bytes = await (path === "-" ? io.readInput() : readNamedFile(io, path));
   if (isUtf8(bytes)) return new TextDecoder().decode(bytes);
-  throw commandFailure(
-    "The input is not UTF-8; convert it, for example with iconv",
-  );
+  throw commandFailure("The input is not UTF-8; convert it, for example with iconv");
 }
 
 /** Joins lines for a terminal: escaped, and with a final line feed. */
@@ -281,12 +246,8 @@ export function formatLines(...lines: readonly string[]): string {
 }
 
 /** Drops the items whose condition is false. */
-export function compact<T>(
-  items: readonly (T | false | null | undefined)[],
-): T[] {
-  return items.filter((item): item is T =>
-    item !== false && item !== null && item !== undefined
-  );
+export function compact<T>(items: readonly (T | false | null | undefined)[]): T[] {
+  return items.filter((item): item is T => item !== false && item !== null && item !== undefined);
 }
 
 export function quoteShell(text: string): string {

@@ -13,43 +13,19 @@ import {
   textType,
 } from "./command.ts";
 import { NODE_ID_TYPE, YES_OPTION } from "./ctl/session.ts";
-import {
-  confirmAction,
-  EXIT,
-  formatLines,
-  type Io,
-  listenForInterrupt,
-  TERMINAL_SIGNALS,
-  usageFailure,
-} from "./io.ts";
-import {
-  loadLocalConfig,
-  NODE_ARGUMENTS,
-  readWrittenFlags,
-  WRITTEN_FLAGS,
-} from "./node_flags.ts";
+import { confirmAction, EXIT, formatLines, type Io, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 /** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
-async function askForLost(
-  io: Io,
-  lost: readonly number[],
-): Promise<number[] | null> {
+async function askForLost(io: Io, lost: readonly number[]): Promise<number[] | null> {
   if (!io.inIsTerminal) return null;
-  await io.err(
-    `Type the numbers of the nodes that are off for good (${
-      lost.join(", ")
-    }): `,
-  );
+  await io.err(`Type the numbers of the nodes that are off for good (${lost.join(", ")}): `);
   const answer = await io.readLine();
   const words = (answer ?? "").split(/[\s,]+/).filter((word) => word !== "");
   return words.length === 0 ? null : words.map(Number);
 }
 
-async function recover(
-  given: readonly number[],
-  args: readonly string[],
-  context: CliContext,
-): Outcome {
+async function recover(given: readonly number[], args: readonly string[], context: CliContext): Outcome {
   const { io } = context;
   const config = await loadLocalConfig(context, args);
   const { openQuorumRecovery, STATE_PARTS } = await import("../server/mod.ts");
@@ -63,17 +39,12 @@ async function recover(
     );
     const named = given.length > 0 ? given : await askForLost(io, lost);
     if (named === null || !recovery.isLost(named)) {
-      await io.err(
-        `Nothing was done. To go on, name all nodes that are off for good: --lost ${
-          lost.join(",")
-        }\n`,
-      );
+      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${lost.join(",")}\n`);
       return named === null ? EXIT.usage : EXIT.failure;
     }
     const { secret } = await recovery.commit();
     const next = recovery.wasRunning ? "this node" : "start this node, and it";
-    done =
-      `Done: ${next} becomes the primary. On each other machine, run pgraft rejoin with this secret:\n${secret}\n`;
+    done = `Done: ${next} becomes the primary. On each other machine, run pgraft rejoin with this secret:\n${secret}\n`;
   } catch (error) {
     await io.err(`Nothing was done. ${messageOf(error)}\n`);
     return EXIT.failure;
@@ -90,21 +61,12 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
     "The node is then the only member of its cluster; pgraft rejoin brings the others back.",
   ],
   examples: {
-    "pgraft recover --config /etc/pgraft/pgraft.conf":
-      "Show what this node has, and ask which nodes are off for good",
-    "pgraft recover --lost 2,3":
-      "Skip the prompt: nodes 2 and 3 never start again with their old data",
+    "pgraft recover --config /etc/pgraft/pgraft.conf": "Show what this node has, and ask which nodes are off for good",
+    "pgraft recover --lost 2,3": "Skip the prompt: nodes 2 and 3 never start again with their old data",
   },
-  options: {
-    lost: listOption(
-      NODE_ID_TYPE,
-      "The nodes that are off for good: all others",
-      { fallback: "asked for" },
-    ),
-  },
+  options: { lost: listOption(NODE_ID_TYPE, "The nodes that are off for good: all others", { fallback: "asked for" }) },
   ...NODE_ARGUMENTS,
-  run: ({ options, args }, context) =>
-    recover(options.lost, args.settings, context),
+  run: ({ options, args }, context) => recover(options.lost, args.settings, context),
 });
 
 function isPatronis(path: string, text: string): boolean {
@@ -119,19 +81,12 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
     "For a Patroni cluster that runs, pgraft adopt does this and the rest.",
   ],
   examples: {
-    "pgraft import patroni.yml --node-id 1":
-      "Translate Patroni's file, and add a setting",
+    "pgraft import patroni.yml --node-id 1": "Translate Patroni's file, and add a setting",
     "pgraft import ramd.conf": "Translate ramd's file",
   },
   args: {
-    file: requiredArgument(
-      FILE_TYPE,
-      "A patroni.yml, a ramd.conf or the old extension's pgraft.conf",
-    ),
-    settings: restArguments(
-      "SETTING",
-      "Further settings, as flags after the file",
-    ),
+    file: requiredArgument(FILE_TYPE, "A patroni.yml, a ramd.conf or the old extension's pgraft.conf"),
+    settings: restArguments("SETTING", "Further settings, as flags after the file"),
   },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ args: { file, settings } }, { io }) => {
@@ -166,22 +121,14 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "stop",
     summary: "Stop the node on this machine",
-    about: [
-      "It waits until the node has stopped. With --postgres a primary switches over first.",
-    ],
+    about: ["It waits until the node has stopped. With --postgres a primary switches over first."],
     examples: { "pgraft stop --postgres": "Stop the node and its PostgreSQL" },
-    options: {
-      postgres: flagOption(
-        "Stop PostgreSQL whatever on_stop says, also if the node is not running",
-      ),
-    },
+    options: { postgres: flagOption("Stop PostgreSQL whatever on_stop says, also if the node is not running") },
     ...NODE_ARGUMENTS,
     run: async ({ options, args }, context) => {
       const config = await loadLocalConfig(context, args.settings);
       const { stopLocalNode } = await import("../server/mod.ts");
-      await context.io.out(
-        formatLines(...await stopLocalNode(config, options)),
-      );
+      await context.io.out(formatLines(...await stopLocalNode(config, options)));
     },
   }),
   defineCommand({
@@ -193,9 +140,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       "With an empty line the node uses its secret_file.",
     ],
     examples: { "pgraft rejoin": "Ask for the secret, and join" },
-    options: {
-      force: flagOption("Accept a node that has not heard of its removal"),
-    },
+    options: { force: flagOption("Accept a node that has not heard of its removal") },
     ...NODE_ARGUMENTS,
     run: async ({ options: { force }, args }, context) => {
       const { io } = context;
@@ -205,17 +150,13 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       }
       const secret = (await io.readLine())?.trim() || null;
       const { rejoinLocalNode } = await import("../server/mod.ts");
-      await io.out(
-        formatLines(...await rejoinLocalNode(config, { secret, force })),
-      );
+      await io.out(formatLines(...await rejoinLocalNode(config, { secret, force })));
     },
   }),
   defineCommand({
     path: "wipe",
     summary: "Delete the data of the removed node on this machine",
-    about: [
-      "The node stops, and does not start again until pgraft rejoin. A member is refused.",
-    ],
+    about: ["The node stops, and does not start again until pgraft rejoin. A member is refused."],
     examples: { "pgraft wipe --yes": "Delete without a question" },
     options: { yes: YES_OPTION },
     ...NODE_ARGUMENTS,
@@ -223,9 +164,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
       if (!yes) {
-        await confirmAction(io, [
-          `The database and the Raft log of node ${config.node.id} will be deleted.`,
-        ]);
+        await confirmAction(io, [`The database and the Raft log of node ${config.node.id} will be deleted.`]);
       }
       const { wipeLocalNode } = await import("../server/mod.ts");
       await io.out(formatLines(...await wipeLocalNode(config)));
@@ -239,14 +178,10 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       "the new version. Rehearse first; docs/upgrade.md has all steps.",
     ],
     examples: {
-      "pgraft upgrade --to /usr/lib/postgresql/18/bin --rehearse":
-        "Try it on a copy, and see how long it takes",
+      "pgraft upgrade --to /usr/lib/postgresql/18/bin --rehearse": "Try it on a copy, and see how long it takes",
     },
     options: {
-      to: requiredOption(
-        textType("DIR"),
-        "The directory of the new version's programs",
-      ),
+      to: requiredOption(textType("DIR"), "The directory of the new version's programs"),
       rehearse: flagOption("Upgrade only a copy, while clients go on writing"),
       yes: YES_OPTION,
     },
@@ -255,9 +190,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
       if (!rehearse && !yes) {
-        await confirmAction(io, [
-          "Clients cannot write until the upgrade is finished.",
-        ]);
+        await confirmAction(io, ["Clients cannot write until the upgrade is finished."]);
       }
       const server = await import("../server/mod.ts");
       const run = rehearse ? server.rehearseMajorUpgrade : server.upgradeMajor;
@@ -265,9 +198,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       // A lost SSH session must not leave pg_upgrade running beside the node.
       using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
       try {
-        await io.out(
-          formatLines(...await run(config, { binDir: to, signal, onProgress })),
-        );
+        await io.out(formatLines(...await run(config, { binDir: to, signal, onProgress })));
         return EXIT.ok;
       } catch (error) {
         await io.err(formatLines(messageOf(error)));

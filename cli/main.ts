@@ -3,14 +3,7 @@ import { messageOf, readCommandLine } from "../base/mod.ts";
 import type { CommandNode, Outcome } from "./command.ts";
 import { buildCommandTree } from "./commands.ts";
 import { fullHelp, shortHelp, usageError, versionText } from "./help.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  escapeLine,
-  EXIT,
-  type FailureKind,
-  type Io,
-} from "./io.ts";
+import { CommandFailure, commandFailure, escapeLine, EXIT, type FailureKind, type Io } from "./io.ts";
 import { parseCommandLine, type ParsedCommandLine } from "./parse.ts";
 
 /** A launcher runs deno, which hides the launcher's name. So it passes the name on as the first argument. */
@@ -18,13 +11,10 @@ const NAME_FLAG = "--program-name=";
 /** ramctrl takes these with every command. Leaving them out is harmless, which is not true of `--dry-run`. */
 const COSMETIC_FLAGS = ["-T", "--table", "-v", "--verbose"];
 
-const RAMCTRL_CODES = new Map<FailureKind | number, number>([
-  ["not_found", 3],
-  ["unreachable", 4],
-  ["denied", 5],
-  [EXIT.unknown, 6],
-  [EXIT.noLeader, 7],
-]);
+const RAMCTRL_CODES = new Map<FailureKind | number, number>([["not_found", 3], ["unreachable", 4], ["denied", 5], [
+  EXIT.unknown,
+  6,
+], [EXIT.noLeader, 7]]);
 
 async function runLine({ program, args }: Invocation, io: Io): Outcome {
   const root = buildCommandTree();
@@ -51,11 +41,7 @@ async function runLine({ program, args }: Invocation, io: Io): Outcome {
 }
 
 /** Runs a command line, and returns the exit code. */
-export async function main(
-  args: readonly string[],
-  io: Io,
-  calledAs = "pgraft",
-): Promise<number> {
+export async function main(args: readonly string[], io: Io, calledAs = "pgraft"): Promise<number> {
   const invocation = resolveInvocation(calledAs, args);
   const translate = (code: number, kind?: FailureKind | null): number =>
     isRamctrl(invocation.args) && RAMCTRL_CODES.get(kind ?? code) || code;
@@ -63,9 +49,7 @@ export async function main(
     return translate(await runLine(invocation, io) ?? EXIT.ok);
   } catch (error) {
     if (error instanceof Deno.errors.BrokenPipe) return EXIT.brokenPipe;
-    const { text, exitCode, kind } = error instanceof CommandFailure
-      ? error
-      : commandFailure(messageOf(error));
+    const { text, exitCode, kind } = error instanceof CommandFailure ? error : commandFailure(messageOf(error));
     await io.err(`${text}\n`);
     return translate(exitCode, kind);
   }
@@ -78,19 +62,13 @@ interface Invocation {
 }
 
 /** Tells the names `ramd` and `ramctrl` from all others. */
-export function resolveInvocation(
-  calledAs: string,
-  words: readonly string[],
-): Invocation {
+export function resolveInvocation(calledAs: string, words: readonly string[]): Invocation {
   const [first = "", ...rest] = words;
   const [name, args] = first.startsWith(NAME_FLAG)
     ? [first.slice(NAME_FLAG.length), rest]
     : [basename(calledAs), words];
   if (name === "ramd") return { program: "ramd", args };
-  return {
-    program: "pgraft",
-    args: name === "ramctrl" ? ["ctl", "--ramctrl", ...args] : args,
-  };
+  return { program: "pgraft", args: name === "ramctrl" ? ["ctl", "--ramctrl", ...args] : args };
 }
 
 /** The name that this process was started by. Unlike the program's path, it shows a link. */
@@ -104,11 +82,7 @@ function isRamctrl([command, flag]: readonly string[]): boolean {
 }
 
 /** Parses a command line for which {@linkcode isRamctrl} holds, with ramctrl's variables and global flags. */
-function parseRamctrlLine(
-  root: CommandNode,
-  [, , ...args]: readonly string[],
-  env: Io["env"],
-): ParsedCommandLine {
+function parseRamctrlLine(root: CommandNode, [, , ...args]: readonly string[], env: Io["env"]): ParsedCommandLine {
   const both = {
     ...env,
     PGRAFT_API: env["RAMCTRL_API_URL"] || env["PGRAFT_API"],
@@ -116,19 +90,14 @@ function parseRamctrlLine(
   };
   // Before the command, -f is --force. After it, it may be a command's own.
   const commandAt = args.findIndex((arg) => !arg.startsWith("-"));
-  const words = args.map((arg, at) =>
-    arg === "-f" && at < commandAt ? "--force" : arg
-  );
+  const words = args.map((arg, at) => arg === "-f" && at < commandAt ? "--force" : arg);
   const without = (...flags: string[]): ParsedCommandLine =>
     parseCommandLine(root, [
       "ctl",
-      ...words.filter((arg, at) =>
-        !flags.includes(arg) || words.slice(0, at).includes("--")
-      ),
+      ...words.filter((arg, at) => !flags.includes(arg) || words.slice(0, at).includes("--")),
     ], both);
-  return [without(), without(...COSMETIC_FLAGS)].find(({ kind }) =>
-    kind !== "wrong"
-  ) ?? without(...COSMETIC_FLAGS, "--force");
+  return [without(), without(...COSMETIC_FLAGS)].find(({ kind }) => kind !== "wrong") ??
+    without(...COSMETIC_FLAGS, "--force");
 }
 
 /**

@@ -13,10 +13,7 @@ interface Ended {
 }
 
 /** Runs the program as a process of its own. */
-async function pgraft(
-  args: readonly string[],
-  env: Readonly<Record<string, string>> = {},
-): Promise<Ended> {
+async function pgraft(args: readonly string[], env: Readonly<Record<string, string>> = {}): Promise<Ended> {
   const { code, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["run", "-A", PROGRAM, ...args],
     env: { PGRAFT_API: "", NO_COLOR: "", ...env },
@@ -43,30 +40,21 @@ Deno.test("pgraft exits 2 for an unknown command and names the nearest", async (
 
 Deno.test("pgraft ctl reaches a node from a process of its own", async () => {
   await using node = startFakeNode(() => Response.json({ value: "v" }));
-  const { code, out } = await pgraft(["ctl", "kv", "get", "k"], {
-    PGRAFT_API: node.api,
-  });
+  const { code, out } = await pgraft(["ctl", "kv", "get", "k"], { PGRAFT_API: node.api });
 
   assertEquals([code, out], [0, "v"]);
 });
 
 Deno.test("pgraft ctl exits 1 where nobody listens", async () => {
-  const { code } = await pgraft(["ctl", "status"], {
-    PGRAFT_API: `127.0.0.1:${freePort()}`,
-  });
+  const { code } = await pgraft(["ctl", "status"], { PGRAFT_API: `127.0.0.1:${freePort()}` });
 
   assertEquals(code, 1);
 });
 
-const hasScript = await Deno.stat("/usr/bin/script").then(
-  () => true,
-  () => false,
-);
+const hasScript = await Deno.stat("/usr/bin/script").then(() => true, () => false);
 
 /** Runs the program on a terminal. */
-async function onTerminal(
-  env: Readonly<Record<string, string>>,
-): Promise<string> {
+async function onTerminal(env: Readonly<Record<string, string>>): Promise<string> {
   const { stdout } = await new Deno.Command("/usr/bin/script", {
     args: ["-qec", `"${Deno.execPath()}" run -A "${PROGRAM}" ctl`, "/dev/null"],
     env: { TERM: "xterm", NO_COLOR: "", ...env },

@@ -1,8 +1,5 @@
 import { messageOf } from "../base/mod.ts";
-import {
-  type LoadConfigResult,
-  loadConfiguration,
-} from "../server/platform/config/load.ts";
+import { type LoadConfigResult, loadConfiguration } from "../server/platform/config/load.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import {
   formatCheckReport,
@@ -11,16 +8,8 @@ import {
   type SettingTexts,
 } from "../server/platform/config/report.ts";
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
-import {
-  CONFIG_FILE_VARIABLE,
-  type Environment,
-  SETTING_FLAG_NAMES,
-} from "../server/platform/config/sources.ts";
-import {
-  type CliContext,
-  restArguments,
-  type SettingFlags,
-} from "./command.ts";
+import { CONFIG_FILE_VARIABLE, type Environment, SETTING_FLAG_NAMES } from "../server/platform/config/sources.ts";
+import { type CliContext, restArguments, type SettingFlags } from "./command.ts";
 import { usageFailure } from "./io.ts";
 
 /** A node's settings as flags of commands. */
@@ -40,17 +29,14 @@ export const NODE_FLAGS: SettingFlags = {
 
 /** The part of a command's row that lets it take the settings of this machine's node. */
 export const NODE_ARGUMENTS = {
-  args: {
-    settings: restArguments("SETTING", "The settings of this node, as flags"),
-  },
+  args: { settings: restArguments("SETTING", "The settings of this node, as flags") },
   settingFlags: NODE_FLAGS,
 };
 
 /** The settings that a command writes into a new file. */
 export const WRITTEN_FLAGS: SettingFlags = {
   names: NODE_FLAGS.names.filter((name) => name !== "--config"),
-  help: () =>
-    "Settings:\n  Those of pgraft serve --help, such as --cluster-name and --postgresql-listen",
+  help: () => "Settings:\n  Those of pgraft serve --help, such as --cluster-name and --postgresql-listen",
 };
 
 export function readWrittenFlags(flags: readonly string[]): SettingTexts {
@@ -63,11 +49,7 @@ export function readWrittenFlags(flags: readonly string[]): SettingTexts {
 
 /** Removes the environment variables of other commands, which a node would warn about as unknown. */
 export function nodeEnvironment({ io, root }: CliContext): Environment {
-  const others = new Set(
-    root.list().flatMap(({ options }) =>
-      Object.values(options).map(({ env }) => env)
-    ),
-  );
+  const others = new Set(root.list().flatMap(({ options }) => Object.values(options).map(({ env }) => env)));
   // Both ctl and the node use this variable.
   others.delete(CONFIG_FILE_VARIABLE);
   const entries = Object.entries(io.env).filter(([name]) => !others.has(name));
@@ -75,16 +57,8 @@ export function nodeEnvironment({ io, root }: CliContext): Environment {
 }
 
 /** Creates a function that loads a node's configuration. */
-export function createConfigLoader(
-  context: CliContext,
-  args: readonly string[],
-): () => Promise<LoadConfigResult> {
-  return () =>
-    loadConfiguration({
-      args,
-      env: nodeEnvironment(context),
-      readFile: readFileIfThere,
-    });
+export function createConfigLoader(context: CliContext, args: readonly string[]): () => Promise<LoadConfigResult> {
+  return () => loadConfiguration({ args, env: nodeEnvironment(context), readFile: readFileIfThere });
 }
 
 /**
@@ -94,11 +68,7 @@ export function createConfigLoader(
  */
 export async function loadConfigAsNodeUser(
   load: () => Promise<LoadConfigResult>,
-  { isRoot, runs, withSecrets }: {
-    readonly isRoot: boolean;
-    readonly runs: boolean;
-    readonly withSecrets: boolean;
-  },
+  { isRoot, runs, withSecrets }: { readonly isRoot: boolean; readonly runs: boolean; readonly withSecrets: boolean },
 ): Promise<LoadConfigResult> {
   const first = await load();
   if (!first.ok) return first;

@@ -1,8 +1,5 @@
 import { didYouMean, findNearestWord, messageOf } from "../base/mod.ts";
-import {
-  formatArgument,
-  splitArguments,
-} from "../server/platform/config/arguments.ts";
+import { formatArgument, splitArguments } from "../server/platform/config/arguments.ts";
 import type { Environment } from "../server/platform/config/sources.ts";
 import {
   type ArgumentTable,
@@ -33,25 +30,16 @@ const OTHER_OPTIONS: ReadonlyMap<string, string> = new Map([
 ]);
 
 /** Options of ramctrl that stand for an argument here, with the placeholders that they can fill. */
-const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map(
-  [
-    ["--node-id", ["ID", "NODE", "TARGET"]],
-    ["--node", ["NODE", "TARGET"]],
-    ["--address", ["HOST[:PORT]"]],
-    ["--host", ["HOST[:PORT]"]],
-    ["--port", ["PORT"]],
-  ],
-);
+const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
+  ["--node-id", ["ID", "NODE", "TARGET"]],
+  ["--node", ["NODE", "TARGET"]],
+  ["--address", ["HOST[:PORT]"]],
+  ["--host", ["HOST[:PORT]"]],
+  ["--port", ["PORT"]],
+]);
 
 /** Flags of commands that may stand before the command, as in ramctrl. */
-const EARLY_FLAGS: readonly string[] = [
-  "-n",
-  "--dry-run",
-  "-f",
-  "--force",
-  "-v",
-  "--verbose",
-];
+const EARLY_FLAGS: readonly string[] = ["-n", "--dry-run", "-f", "--force", "-v", "--verbose"];
 
 /** Commands of repmgr, pg_autoctl, etcdctl, kubectl cnpg and others, and our nearest. */
 export const OTHER_COMMANDS: ReadonlyMap<string, string> = new Map(
@@ -85,11 +73,7 @@ export type ParsedCommandLine =
   & (
     | { readonly kind: "help" | "version" | "bare" }
     | { readonly kind: "wrong"; readonly message: string }
-    | {
-      readonly kind: "run";
-      readonly options: Values<OptionTable>;
-      readonly args: Values<ArgumentTable>;
-    }
+    | { readonly kind: "run"; readonly options: Values<OptionTable>; readonly args: Values<ArgumentTable> }
   );
 
 /** Finds the command of a line, and sorts the rest into its options and arguments. Its methods throw usage failures. */
@@ -109,9 +93,7 @@ export class CommandScan {
   /** An option may stand anywhere after the command or group that declares it. All after `--` are arguments. */
   read(args: readonly string[]): "help" | "version" | null {
     const { run, settingFlags } = this.node.row;
-    for (
-      const one of splitArguments(args, (flag, next) => this.#takes(flag, next))
-    ) {
+    for (const one of splitArguments(args, (flag, next) => this.#takes(flag, next))) {
       if (one.flag === "-h" || one.flag === "--help") return "help";
       if (settingFlags && !(one.flag && this.#find(one.flag))) {
         this.words.push(formatArgument(one));
@@ -144,21 +126,15 @@ export class CommandScan {
 
   parseArguments(): Values<ArgumentTable> {
     const { words, node } = this;
-    const needed = node.args.filter(({ count }) => count === "one").map((
-      { type },
-    ) => type.placeholder);
-    const hint = needed.length > 1 && words.length < needed.length
-      ? `; give ${needed.join(" ")}`
-      : "";
-    const values = Object.entries(node.row.args ?? {}).map(
-      ([key, { read }]) => {
-        try {
-          return [key, read(words)];
-        } catch (error) {
-          throw usageFailure(messageOf(error) + hint);
-        }
-      },
-    );
+    const needed = node.args.filter(({ count }) => count === "one").map(({ type }) => type.placeholder);
+    const hint = needed.length > 1 && words.length < needed.length ? `; give ${needed.join(" ")}` : "";
+    const values = Object.entries(node.row.args ?? {}).map(([key, { read }]) => {
+      try {
+        return [key, read(words)];
+      } catch (error) {
+        throw usageFailure(messageOf(error) + hint);
+      }
+    });
     if (words[0] === undefined) return Object.fromEntries(values);
     throw usageFailure(`Nothing more is expected, got ${quoteInput(words[0])}`);
   }
@@ -169,12 +145,7 @@ export class CommandScan {
       Object.entries(this.node.options).map(([key, { env, read }]) => {
         const given = this.#given.get(key);
         const text = env && variables[env];
-        return [
-          key,
-          !given && text
-            ? read([text], env)
-            : read(given ?? [], longOptionName(key)),
-        ];
+        return [key, !given && text ? read([text], env) : read(given ?? [], longOptionName(key))];
       }),
     );
   }
@@ -191,12 +162,9 @@ export class CommandScan {
     const [, spec] = this.#find(flag) ?? [];
     // The flag of a setting is passed on whole, and the word after it as a word.
     if (!spec) {
-      return this.node.row.settingFlags
-        ? next === undefined
-        : ARGUMENT_OPTIONS.has(flag);
+      return this.node.row.settingFlags ? next === undefined : ARGUMENT_OPTIONS.has(flag);
     }
-    return spec.type !== null &&
-      (next === undefined || !spec.isValueOptional || spec.type.parse(next).ok);
+    return spec.type !== null && (next === undefined || !spec.isValueOptional || spec.type.parse(next).ok);
   }
 
   #addFlag(flag: string, value: string | null): void {
@@ -217,9 +185,7 @@ export class CommandScan {
       this.#early.push(flag);
       return;
     }
-    const position = this.node.args.findIndex(({ type }) =>
-      ARGUMENT_OPTIONS.get(flag)?.includes(type.placeholder)
-    );
+    const position = this.node.args.findIndex(({ type }) => ARGUMENT_OPTIONS.get(flag)?.includes(type.placeholder));
     if (position < 0) throw this.#unknown(flag);
     if (value === null || this.#named.has(position)) {
       throw usageFailure(`${flag} needs exactly one value`);
@@ -228,11 +194,7 @@ export class CommandScan {
   }
 
   #unknown(flag: string): CommandFailure {
-    const known = [
-      ...Object.keys(this.node.options).map(longOptionName),
-      "--help",
-      "--version",
-    ];
+    const known = [...Object.keys(this.node.options).map(longOptionName), "--help", "--version"];
     const meant = flag.startsWith("--")
       ? findNearestWord(flag, known)
       : flag === "-f" && known.includes("--output")
@@ -244,11 +206,7 @@ export class CommandScan {
   #descend(word: string): void {
     const next = this.node.find(word);
     if (!next) {
-      throw usageFailure(
-        `There is no command ${quoteInput(word)} here${
-          didYouMean(suggestCommand(this.node, word))
-        }`,
-      );
+      throw usageFailure(`There is no command ${quoteInput(word)} here${didYouMean(suggestCommand(this.node, word))}`);
     }
     this.node = next;
   }
@@ -256,31 +214,19 @@ export class CommandScan {
 
 function suggestCommand(node: CommandNode, word: string): string | null {
   if (node.find("ctl", word)) return `pgraft ctl ${word}`;
-  const near = findNearestWord(word, [
-    ...node.children.keys(),
-    ...node.aliases.keys(),
-  ]);
+  const near = findNearestWord(word, [...node.children.keys(), ...node.aliases.keys()]);
   const ours = OTHER_COMMANDS.get(word);
   const isInSubgroup = node.row.path.includes(" ");
   return ours === undefined || isInSubgroup && near ? near : `pgraft ${ours}`;
 }
 
-export function parseCommandLine(
-  root: CommandNode,
-  line: readonly string[],
-  env: Environment,
-): ParsedCommandLine {
+export function parseCommandLine(root: CommandNode, line: readonly string[], env: Environment): ParsedCommandLine {
   const scan = new CommandScan(root);
   try {
     const kind = scan.read(line);
     const { node } = scan;
     if (kind || !node.row.run) return { kind: kind ?? "bare", node };
-    return {
-      kind: "run",
-      node,
-      args: scan.parseArguments(),
-      options: scan.parseOptions(env),
-    };
+    return { kind: "run", node, args: scan.parseArguments(), options: scan.parseOptions(env) };
   } catch (error) {
     if (!(error instanceof CommandFailure)) throw error;
     return { kind: "wrong", node: scan.node, message: error.message };

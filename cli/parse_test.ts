@@ -33,86 +33,35 @@ const lines: Array<[string, string[], string]> = [
   ["shows help of the program", ["-h"], "help "],
   ["shows help of a group", ["ctl", "kv", "--help"], "help ctl kv"],
   ["shows help of a command", [...PUT, "--help"], "help ctl kv put"],
-  ["shows help of a command with flags of its own", [
-    "serve",
-    "--node-id",
-    "1",
-    "-h",
-  ], "help serve"],
+  ["shows help of a command with flags of its own", ["serve", "--node-id", "1", "-h"], "help serve"],
   ["shows the version", ["--version"], "version"],
   ["shows the version by its letter", ["-V"], "version"],
-  [
-    "takes an argument",
-    [...PUT, "k", "v"],
-    'run ctl kv put {"key":"k","value":"v"}',
-  ],
-  [
-    "takes other words",
-    ["ctl", "kv", "set", "k", "v"],
-    'run ctl kv put {"key":"k","value":"v"}',
-  ],
-  [
-    "takes other words in another group",
-    ["ctl", "show", "nodes"],
-    'run ctl nodes list {"node":null}',
-  ],
-  [
-    "takes another word of a group",
-    ["ctl", "node", "ls"],
-    'run ctl nodes list {"node":null}',
-  ],
-  [
-    "takes options before the words below",
-    ["ctl", "-j", "kv", "get", "k"],
-    'run ctl kv get {"key":"k"}',
-  ],
-  [
-    "takes no option after --",
-    [...PUT, "--", "-k", "--json"],
-    'run ctl kv put {"key":"-k","value":"--json"}',
-  ],
-  [
-    "takes a lone hyphen as a word",
-    [...PUT, "k", "-"],
-    'run ctl kv put {"key":"k","value":"-"}',
-  ],
+  ["takes an argument", [...PUT, "k", "v"], 'run ctl kv put {"key":"k","value":"v"}'],
+  ["takes other words", ["ctl", "kv", "set", "k", "v"], 'run ctl kv put {"key":"k","value":"v"}'],
+  ["takes other words in another group", ["ctl", "show", "nodes"], 'run ctl nodes list {"node":null}'],
+  ["takes another word of a group", ["ctl", "node", "ls"], 'run ctl nodes list {"node":null}'],
+  ["takes options before the words below", ["ctl", "-j", "kv", "get", "k"], 'run ctl kv get {"key":"k"}'],
+  ["takes no option after --", [...PUT, "--", "-k", "--json"], 'run ctl kv put {"key":"-k","value":"--json"}'],
+  ["takes a lone hyphen as a word", [...PUT, "k", "-"], 'run ctl kv put {"key":"k","value":"-"}'],
   [
     "leaves true to the arguments",
     [...PUT, "k", "--json", "true"],
     'run ctl kv put {"key":"k","value":"true"}',
   ],
+  ["leaves numbers as they are written", [...PUT, "007", "1e3"], 'run ctl kv put {"key":"007","value":"1e3"}'],
+  ["takes an empty value", [...PUT, "k", ""], 'run ctl kv put {"key":"k","value":""}'],
   [
-    "leaves numbers as they are written",
-    [...PUT, "007", "1e3"],
-    'run ctl kv put {"key":"007","value":"1e3"}',
+    "hands all else to a command with flags of its own",
+    ["serve", "--node-id", "1", "--check"],
+    'run serve {"settings":["--node-id","1"]}',
   ],
   [
-    "takes an empty value",
-    [...PUT, "k", ""],
-    'run ctl kv put {"key":"k","value":""}',
+    "leaves what follows --watch that is no number",
+    ["ctl", "status", "-w", "x"],
+    'wrong in "ctl status": Nothing more is expected, got "x"',
   ],
-  ["hands all else to a command with flags of its own", [
-    "serve",
-    "--node-id",
-    "1",
-    "--check",
-  ], 'run serve {"settings":["--node-id","1"]}'],
-  ["leaves what follows --watch that is no number", [
-    "ctl",
-    "status",
-    "-w",
-    "x",
-  ], 'wrong in "ctl status": Nothing more is expected, got "x"'],
-  [
-    "names a command that is near",
-    ["clt"],
-    'wrong in "": There is no command "clt" here; did you mean ctl',
-  ],
-  [
-    "names nothing that is far",
-    ["zzzzzzzz"],
-    'wrong in "": There is no command "zzzzzzzz" here',
-  ],
+  ["names a command that is near", ["clt"], 'wrong in "": There is no command "clt" here; did you mean ctl'],
+  ["names nothing that is far", ["zzzzzzzz"], 'wrong in "": There is no command "zzzzzzzz" here'],
   [
     "names a command below",
     ["ctl", "nodes", "lits"],
@@ -143,16 +92,8 @@ const lines: Array<[string, string[], string]> = [
     ["ctl", "status", "--timeout", "--json"],
     'wrong in "ctl status": --timeout needs a value: TIME',
   ],
-  [
-    "refuses a value twice",
-    ["ctl", "status", "-t1", "-t2"],
-    'wrong in "ctl status": --timeout is given twice',
-  ],
-  [
-    "asks for a missing argument",
-    ["ctl", "kv", "get"],
-    'wrong in "ctl kv get": KEY is missing',
-  ],
+  ["refuses a value twice", ["ctl", "status", "-t1", "-t2"], 'wrong in "ctl status": --timeout is given twice'],
+  ["asks for a missing argument", ["ctl", "kv", "get"], 'wrong in "ctl kv get": KEY is missing'],
   [
     "refuses one argument too many",
     ["ctl", "kv", "get", "a", "b"],
@@ -168,11 +109,7 @@ const lines: Array<[string, string[], string]> = [
     ["ctl", "token", "create", "a"],
     'wrong in "ctl token create": --right is missing',
   ],
-  [
-    "refuses an option before its command",
-    ["--json", "ctl"],
-    'wrong in "": There is no option --json here',
-  ],
+  ["refuses an option before its command", ["--json", "ctl"], 'wrong in "": There is no option --json here'],
   [
     "does not find what every object has",
     ["constructor"],
@@ -187,10 +124,7 @@ for (const [name, line, want] of lines) {
 }
 
 const STATUS = ["ctl", "status"];
-const api = (hostPort: string, scheme: string | null = null): unknown => ({
-  hostPort,
-  scheme,
-});
+const api = (hostPort: string, scheme: string | null = null): unknown => ({ hostPort, scheme });
 
 const options: Array<[string, string[], string, unknown]> = [
   ["a default", STATUS, "timeout", 10_000],
@@ -207,17 +141,9 @@ const options: Array<[string, string[], string, unknown]> = [
   ["--watch with seconds", [...STATUS, "--watch", "5"], "watch", 5000],
   ["--watch with a fraction", [...STATUS, "-w0.5"], "watch", 500],
   ["one address", [...STATUS, "--api", "h:1"], "api", [api("h:1")]],
-  ["an address without a port", [...STATUS, "--api", "h"], "api", [
-    api("h:8008"),
-  ]],
-  ["a URL", [...STATUS, "--api", "https://[::1]:1/"], "api", [
-    api("[::1]:1", "https"),
-  ]],
-  ["many addresses", [...STATUS, "--api", "a:1, b:2", "--api=c:3"], "api", [
-    api("a:1"),
-    api("b:2"),
-    api("c:3"),
-  ]],
+  ["an address without a port", [...STATUS, "--api", "h"], "api", [api("h:8008")]],
+  ["a URL", [...STATUS, "--api", "https://[::1]:1/"], "api", [api("[::1]:1", "https")]],
+  ["many addresses", [...STATUS, "--api", "a:1, b:2", "--api=c:3"], "api", [api("a:1"), api("b:2"), api("c:3")]],
 ];
 
 for (const [name, line, key, want] of options) {

@@ -1,18 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { freePort } from "../tests/kits/base/ports.ts";
-import {
-  type CliResult,
-  fakeProblem,
-  type FakeResponder,
-  runMain,
-  startFakeNode,
-} from "../tests/kits/cli/cli_kit.ts";
+import { type CliResult, fakeProblem, type FakeResponder, runMain, startFakeNode } from "../tests/kits/cli/cli_kit.ts";
 import { buildCommandTree } from "./commands.ts";
 import { OTHER_COMMANDS } from "./parse.ts";
 
 const NAMES = {
-  "":
-    "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +
+  "": "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +
     "disable-maintenance replication-status list-nodes logs metrics watch start stop restart version help",
   show: "cluster nodes replication status config logs",
   node: "add remove list status maintenance-on maintenance-off",
@@ -21,20 +14,14 @@ const NAMES = {
   replica: "add remove list status rebuild",
   bootstrap: "init run validate",
   watch: "cluster nodes replication status",
-  cluster:
-    "create status info health failover promote demote add-node remove-node start stop restart",
+  cluster: "create status info health failover promote demote add-node remove-node start stop restart",
   config: "show get set reload validate",
   failover: "status history",
   set: "replication-mode lag-threshold",
 };
 
-function ramctrl(
-  line: string,
-  api = `127.0.0.1:${freePort()}`,
-): Promise<CliResult> {
-  return runMain(["ctl", "--ramctrl", ...line.trim().split(" ")], {
-    env: { RAMCTRL_API_URL: `http://${api}` },
-  });
+function ramctrl(line: string, api = `127.0.0.1:${freePort()}`): Promise<CliResult> {
+  return runMain(["ctl", "--ramctrl", ...line.trim().split(" ")], { env: { RAMCTRL_API_URL: `http://${api}` } });
 }
 
 Deno.test("C1: every command of ramctrl has a help", async () => {
@@ -81,13 +68,7 @@ Deno.test("C4: ramctrl has its own exit codes", async () => {
 
 Deno.test("C5: both forms of add-node send the same request", async () => {
   await using node = startFakeNode(() => Response.json({}));
-  for (
-    const rest of [
-      "4 db4 7400",
-      "--port 7400 --node-id 4 --address db4",
-      "4 --host=db4 --port=7400",
-    ]
-  ) {
+  for (const rest of ["4 db4 7400", "--port 7400 --node-id 4 --address db4", "4 --host=db4 --port=7400"]) {
     assertEquals((await ramctrl(`add-node ${rest}`, node.api)).code, 0);
     assertEquals(node.seen.at(-1)?.body, { id: 4, raft_address: "db4:7400" });
   }
@@ -97,14 +78,7 @@ Deno.test("another tool's word leads to our command", async () => {
   const root = buildCommandTree();
   for (const [word, ours] of OTHER_COMMANDS) {
     assert(root.find(...ours.split(" ")), ours);
-    assertMatch(
-      (await runMain(["ctl", word])).err,
-      new RegExp(`did you mean pgraft ${ours}\n`),
-      word,
-    );
+    assertMatch((await runMain(["ctl", word])).err, new RegExp(`did you mean pgraft ${ours}\n`), word);
   }
-  assertMatch(
-    (await runMain(["switchover"])).err,
-    /did you mean pgraft ctl switchover/,
-  );
+  assertMatch((await runMain(["switchover"])).err, /did you mean pgraft ctl switchover/);
 });

@@ -1,25 +1,7 @@
-import {
-  messageOf,
-  openSocketPath,
-  pollUntil,
-  readCommandLine,
-  systemClock,
-  writeAll,
-} from "../base/mod.ts";
-import {
-  formatImported,
-  importRam,
-  mergeImported,
-  parseRamFile,
-} from "../server/compat/import.ts";
-import {
-  formatArgument,
-  splitArguments,
-} from "../server/platform/config/arguments.ts";
-import {
-  type LoadConfigResult,
-  loadConfiguration,
-} from "../server/platform/config/load.ts";
+import { messageOf, openSocketPath, pollUntil, readCommandLine, systemClock, writeAll } from "../base/mod.ts";
+import { formatImported, importRam, mergeImported, parseRamFile } from "../server/compat/import.ts";
+import { formatArgument, splitArguments } from "../server/platform/config/arguments.ts";
+import { type LoadConfigResult, loadConfiguration } from "../server/platform/config/load.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import { formatCheckReport } from "../server/platform/config/report.ts";
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
@@ -82,9 +64,7 @@ function readFlags(args: readonly string[]): RamdFlags {
   const flags: RamdFlags = { settings: [] };
   const nameOf = (flag: string): string => FLAG_ALIASES.get(flag) ?? flag;
   const takes = (flag: string, next?: string): boolean =>
-    next === undefined
-      ? flag !== "-D"
-      : ["--config", "--pid-file"].includes(nameOf(flag));
+    next === undefined ? flag !== "-D" : ["--config", "--pid-file"].includes(nameOf(flag));
   for (const one of splitArguments(args, takes)) {
     const { flag, value } = one.flag === null ? { flag: "", value: null } : one;
     const name = nameOf(flag);
@@ -98,46 +78,31 @@ function readFlags(args: readonly string[]): RamdFlags {
       const parsed = BOOLEAN_TYPE.parse(value ?? "true");
       if (!parsed.ok) throw new Error(`${flag} takes true or false`);
       flags.daemonize = parsed.value;
-    } else {flags.settings.push(
-        name === "--adopt" ? "--cluster-adopt=true" : formatArgument(one),
-      );}
+    } else flags.settings.push(name === "--adopt" ? "--cluster-adopt=true" : formatArgument(one));
   }
   return flags;
 }
 
 /** Runs the program under the name `ramd`, whose exit code for every failure is 1. */
-export async function runRamd(
-  args: readonly string[],
-  context: CliContext,
-): Outcome {
+export async function runRamd(args: readonly string[], context: CliContext): Outcome {
   const { io } = context;
   const { action, settings, ...flags } = readFlags(args);
   if (action === "--help") return await io.out(HELP);
   if (action === "--version") return await io.out(versionText());
-  const path = flags["--config"] ??
-    (io.env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
-  const read = (): Promise<RamdConfig> =>
-    loadRamdConfig(path, settings, nodeEnvironment(context));
+  const path = flags["--config"] ?? (io.env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
+  const read = (): Promise<RamdConfig> => loadRamdConfig(path, settings, nodeEnvironment(context));
   // A reload reports a broken file, and the node goes on.
   const load = (): Promise<LoadConfigResult> =>
     read().then(
       ({ loaded }) => loaded,
-      (error) => ({
-        ok: false,
-        errors: [{ origin: null, message: messageOf(error) }],
-        warnings: [],
-      }),
+      (error) => ({ ok: false, errors: [{ origin: null, message: messageOf(error) }], warnings: [] }),
     );
   const first = await read();
   const runs = action === undefined;
   if (runs && first.loaded.ok && (flags.daemonize ?? first.daemonize)) {
     return await startRamdDaemon(first.loaded.config, args);
   }
-  const loaded = await loadConfigAsNodeUser(load, {
-    isRoot: io.isRoot,
-    runs,
-    withSecrets: !runs,
-  });
+  const loaded = await loadConfigAsNodeUser(load, { isRoot: io.isRoot, runs, withSecrets: !runs });
   if (!runs || !loaded.ok) {
     await (runs ? io.err : io.out)(formatCheckReport(loaded));
     return loaded.ok ? EXIT.ok : EXIT.failure;
@@ -158,18 +123,11 @@ interface RamdConfig {
 function withoutLine({ origin, message }: ConfigProblem): ConfigProblem {
   if (origin?.kind !== "file") return { origin, message };
   const place = new RegExp(`${RegExp.escape(origin.path)}:\\d+`, "g");
-  return {
-    origin: { ...origin, line: 0 },
-    message: message.replaceAll(place, () => origin.path),
-  };
+  return { origin: { ...origin, line: 0 }, message: message.replaceAll(place, () => origin.path) };
 }
 
 /** Loads a node's configuration from a file with ramd's keys. As in ramd, an unknown key is only a warning. */
-async function loadRamdConfig(
-  path: string,
-  args: readonly string[],
-  env: Environment,
-): Promise<RamdConfig> {
+async function loadRamdConfig(path: string, args: readonly string[], env: Environment): Promise<RamdConfig> {
   const text = await readFileIfThere(path);
   if (text === null) throw new Error(`There is no ${path}: give --config FILE`);
   const entries = parseRamFile(text, path);
@@ -184,10 +142,7 @@ async function loadRamdConfig(
   const loaded = await loadConfiguration({
     args: ["--config", path, ...args],
     env,
-    readFile: async (wanted) =>
-      wanted === path
-        ? formatImported(imported)
-        : await readFileIfThere(wanted),
+    readFile: async (wanted) => wanted === path ? formatImported(imported) : await readFileIfThere(wanted),
   });
   const warnings: ConfigProblem[] = [
     ...loaded.warnings.map(withoutLine),
@@ -196,17 +151,13 @@ async function loadRamdConfig(
       message: `Ignoring ${note}`,
     })),
   ];
-  const [pidFile, daemonize] = PROCESS_KEYS.map((name) =>
-    entries.findLast(({ key }) => key === name)?.value
-  );
+  const [pidFile, daemonize] = PROCESS_KEYS.map((name) => entries.findLast(({ key }) => key === name)?.value);
   const isDaemon = BOOLEAN_TYPE.parse(daemonize || "false");
   if (!isDaemon.ok) {
     throw new Error(`daemonize in ${path} must be true or false`);
   }
   return {
-    loaded: loaded.ok
-      ? { ...loaded, warnings }
-      : { ok: false, errors: loaded.errors.map(withoutLine), warnings },
+    loaded: loaded.ok ? { ...loaded, warnings } : { ok: false, errors: loaded.errors.map(withoutLine), warnings },
     pidFile: pidFile || null,
     daemonize: isDaemon.value,
   };
@@ -223,20 +174,12 @@ async function isListening({ api }: NodeConfig): Promise<boolean> {
 }
 
 /** Runs this command line again in a session of its own, and waits until that node's API listens. */
-async function startRamdDaemon(
-  config: NodeConfig,
-  args: readonly string[],
-): Promise<void> {
+async function startRamdDaemon(config: NodeConfig, args: readonly string[]): Promise<void> {
   if (await isListening(config)) {
-    throw new Error(
-      `A node already runs in ${config.node.dataDir}: stop it first`,
-    );
+    throw new Error(`A node already runs in ${config.node.dataDir}: stop it first`);
   }
   // The line ends with an empty word. A compiled program has no words for the runtime.
-  const runtimeWords = readCommandLine(Deno.pid).slice(
-    1,
-    -Deno.args.length - 1,
-  );
+  const runtimeWords = readCommandLine(Deno.pid).slice(1, -Deno.args.length - 1);
   const child = new Deno.Command(Deno.execPath(), {
     args: [...runtimeWords, "--program-name=ramd", ...args, "--foreground"],
     detached: true,
@@ -245,12 +188,7 @@ async function startRamdDaemon(
     stderr: config.log.file === null ? "inherit" : "null",
   }).spawn();
   const exited = new AbortController();
-  const limits = {
-    clock: systemClock(),
-    timeoutMs: START_TIMEOUT_MS,
-    everyMs: POLL_MS,
-    signal: exited.signal,
-  };
+  const limits = { clock: systemClock(), timeoutMs: START_TIMEOUT_MS, everyMs: POLL_MS, signal: exited.signal };
   const isUp = await Promise.race([
     pollUntil(async () => await isListening(config) || null, limits),
     child.status.then(() => exited.abort()),
@@ -268,16 +206,9 @@ async function startRamdDaemon(
 async function holdRamdPidFile(path: string): Promise<AsyncDisposable> {
   await using held = new AsyncDisposableStack();
   const file = held.use(
-    await Deno.open(path, { write: true, create: true, mode: 0o644 }).catch(
-      (cause) => {
-        throw new Error(
-          `${
-            messageOf(cause)
-          }: give a --pid-file that the node's user may write`,
-          { cause },
-        );
-      },
-    ),
+    await Deno.open(path, { write: true, create: true, mode: 0o644 }).catch((cause) => {
+      throw new Error(`${messageOf(cause)}: give a --pid-file that the node's user may write`, { cause });
+    }),
   );
   if (!await file.tryLock(true)) {
     throw new Error(`A running node holds ${path}: stop it first`);

@@ -16,10 +16,7 @@ function recover(directory: string, ...more: string[]): Promise<unknown> {
 Deno.test("recover makes nothing where there is no node", async () => {
   const directory = await Deno.makeTempDir();
   for (const lost of [["--lost", "2,3"], ["--lost=2,3"], []]) {
-    assertEquals(await recover(directory, ...lost), [
-      1,
-      `Nothing was done. There is no node in ${directory}\n`,
-    ]);
+    assertEquals(await recover(directory, ...lost), [1, `Nothing was done. There is no node in ${directory}\n`]);
   }
   assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);
   await Deno.remove(directory);

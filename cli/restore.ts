@@ -1,10 +1,4 @@
-import {
-  messageOf,
-  parseDurationMs,
-  parseLsn,
-  resetPriority,
-  type ValueType,
-} from "../base/mod.ts";
+import { messageOf, parseDurationMs, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
 import type { OpenPreview, RestoreOptions } from "../server/backup/restore.ts";
 import {
   type CliCommand,
@@ -21,27 +15,13 @@ import {
 } from "./command.ts";
 import { parseTimestamp, timeOfDay } from "./ctl/schedule.ts";
 import { CONFIRM_OPTIONS, CTL_OPTIONS } from "./ctl/session.ts";
-import {
-  EXIT,
-  formatLines,
-  listenForInterrupt,
-  TERMINAL_SIGNALS,
-  usageFailure,
-} from "./io.ts";
+import { EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
 
 const SHARED_OPTIONS = {
-  archive: valueOption(
-    textType("ID"),
-    "Which of the target's archives, if several have that state",
-  ),
-  from: valueOption(
-    textType("BACKUP"),
-    "Begin with this backup, if a newer one is damaged",
-  ),
-  oldKeys: flagOption(
-    "Trust objects with a replaced key, which whoever knew it could forge",
-  ),
+  archive: valueOption(textType("ID"), "Which of the target's archives, if several have that state"),
+  from: valueOption(textType("BACKUP"), "Begin with this backup, if a newer one is damaged"),
+  oldKeys: flagOption("Trust objects with a replaced key, which whoever knew it could forge"),
   unverified: flagOption(
     "Trust an unencrypted archive without its key; whoever could write to it can then run programs here",
   ),
@@ -61,8 +41,7 @@ const WHEN_OPTION = requiredOption(
   `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
 );
 
-const ABOUT_PREVIEW =
-  "Run it on a member's machine that has room for a second copy. The cluster is not changed. " +
+const ABOUT_PREVIEW = "Run it on a member's machine that has room for a second copy. The cluster is not changed. " +
   "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
 
 interface RestoreRequest extends Values<typeof SHARED_OPTIONS> {
@@ -73,9 +52,7 @@ interface RestoreRequest extends Values<typeof SHARED_OPTIONS> {
   readonly settings: readonly string[];
 }
 
-function previewText(
-  { text, socketDir, port, superuser }: OpenPreview,
-): string {
+function previewText({ text, socketDir, port, superuser }: OpenPreview): string {
   const login = `-h ${socketDir} -p ${port} -U ${superuser}`;
   return [
     text,
@@ -86,14 +63,11 @@ function previewText(
 }
 
 async function restore(
-  { to, archive, from, oldKeys, unverified, dryRun, preview, here, settings }:
-    RestoreRequest,
+  { to, archive, from, oldKeys, unverified, dryRun, preview, here, settings }: RestoreRequest,
   context: CliContext,
 ): Outcome {
   const { io } = context;
-  const config = await loadLocalConfig(context, settings, {
-    makesDirectories: true,
-  });
+  const config = await loadLocalConfig(context, settings, { makesDirectories: true });
   // The work must not outrank a running PostgreSQL.
   resetPriority();
   const server = await import("../server/mod.ts");
@@ -102,14 +76,11 @@ async function restore(
   const onProgress = (text: string): void => {
     const step = text.replace(/\d %$/, "");
     if (step !== printed) {
-      printing = printing.then(() => io.err(formatLines(text))).catch(
-        () => {},
-      );
+      printing = printing.then(() => io.err(formatLines(text))).catch(() => {});
     }
     printed = step;
   };
-  const print = (text: string): Promise<void> =>
-    printing.then(() => io.out(formatLines(text)));
+  const print = (text: string): Promise<void> => printing.then(() => io.out(formatLines(text)));
   const options = {
     to: to(io.now()),
     archive,
@@ -123,45 +94,28 @@ async function restore(
   };
   try {
     if (preview) {
-      await server.previewRestore(
-        config,
-        options,
-        (open) => print(previewText(open)),
-      );
-    } else {await print(
-        (await server.restoreLocalNode(config, options)).join("\n"),
-      );}
+      await server.previewRestore(config, options, (open) => print(previewText(open)));
+    } else await print((await server.restoreLocalNode(config, options)).join("\n"));
     return EXIT.ok;
   } catch (error) {
-    onProgress(
-      `Nothing was restored. ${
-        signal.aborted ? "It was interrupted" : messageOf(error)
-      }`,
-    );
+    onProgress(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
     return signal.aborted ? EXIT.interrupted : EXIT.failure;
   } finally {
     await printing;
   }
 }
 
-function previewHere(
-  to: WantedState,
-  options: Values<typeof PREVIEW_OPTIONS>,
-  context: CliContext,
-): Outcome {
+function previewHere(to: WantedState, options: Values<typeof PREVIEW_OPTIONS>, context: CliContext): Outcome {
   const { api, cluster, config, json, output } = options;
   if (api.length > 0 || cluster !== null || json || output !== null) {
     throw usageFailure(
       "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
     );
   }
-  return restore({
-    ...options,
-    to,
-    preview: true,
-    here: false,
-    settings: config === null ? [] : ["--config", config],
-  }, context);
+  return restore(
+    { ...options, to, preview: true, here: false, settings: config === null ? [] : ["--config", config] },
+    context,
+  );
 }
 
 export const RESTORE_COMMAND: CliCommand = defineCommand({
@@ -172,33 +126,21 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
     "clone it once they are started. It overwrites nothing. docs/backup.md has the steps.",
   ],
   examples: {
-    "pgraft restore --to latest --backup-key-file backup_keys":
-      "Restore all that the archive has",
-    "pgraft restore --to 14:05:30 --preview":
-      "Look at that second beside the running cluster",
+    "pgraft restore --to latest --backup-key-file backup_keys": "Restore all that the archive has",
+    "pgraft restore --to 14:05:30 --preview": "Look at that second beside the running cluster",
   },
   options: {
     to: WHEN_OPTION,
-    target: valueOption(
-      textType("TARGET"),
-      "Where the backups are; by default target in [backup]",
-    ),
-    here: flagOption(
-      "Restore on this node, whatever its ID; never on two, which would make two clusters",
-    ),
-    preview: flagOption(
-      "Open the state read-only until Ctrl-C, and found nothing",
-    ),
+    target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
+    here: flagOption("Restore on this node, whatever its ID; never on two, which would make two clusters"),
+    preview: flagOption("Open the state read-only until Ctrl-C, and found nothing"),
     ...SHARED_OPTIONS,
   },
   ...NODE_ARGUMENTS,
   run: ({ options, args }, context) =>
     restore({
       ...options,
-      settings: [
-        ...args.settings,
-        ...options.target === null ? [] : [`--backup-target=${options.target}`],
-      ],
+      settings: [...args.settings, ...options.target === null ? [] : [`--backup-target=${options.target}`]],
     }, context),
 });
 
@@ -208,28 +150,16 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
     path: "ctl backup restore",
     summary: "Open a backup read-only beside the cluster",
     about: [ABOUT_PREVIEW],
-    examples: {
-      "pgraft ctl backup restore before-migration":
-        "See the database as that backup has it",
-    },
+    examples: { "pgraft ctl backup restore before-migration": "See the database as that backup has it" },
     options: PREVIEW_OPTIONS,
     args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
-    run: ({ options, args }, context) =>
-      previewHere(
-        () => ({ kind: "name", name: args.backup }),
-        options,
-        context,
-      ),
+    run: ({ options, args }, context) => previewHere(() => ({ kind: "name", name: args.backup }), options, context),
   }),
   defineCommand({
     path: "ctl rescue",
-    summary:
-      "Open a past second read-only beside the cluster, to copy data back",
+    summary: "Open a past second read-only beside the cluster, to copy data back",
     about: [ABOUT_PREVIEW],
-    examples: {
-      "pgraft ctl rescue --time 14:05:30":
-        "See the database before a DROP TABLE",
-    },
+    examples: { "pgraft ctl rescue --time 14:05:30": "See the database before a DROP TABLE" },
     options: { time: WHEN_OPTION, ...PREVIEW_OPTIONS },
     run: ({ options }, context) => previewHere(options.time, options, context),
   }),
@@ -244,20 +174,13 @@ function parseWantedState(text: string): WantedState | null {
   if (lsn !== null) return () => ({ kind: "lsn", lsn });
   const atMs = parseTimestamp(text);
   if (atMs !== null) return () => ({ kind: "time", atMs });
-  const agoMs = parseDurationMs(/^(.*[a-z]) ago$/.exec(text)?.[1] ?? "", {
-    unit: "s",
-  });
+  const agoMs = parseDurationMs(/^(.*[a-z]) ago$/.exec(text)?.[1] ?? "", { unit: "s" });
   if (agoMs !== null) {
     return (now) => ({ kind: "time", atMs: now.getTime() - agoMs });
   }
   if (/^([01]?\d|2[0-3])(:[0-5]\d){1,2}$/.test(text)) {
-    return (now) => ({
-      kind: "time",
-      atMs: timeOfDay(now, text, -1),
-    });
+    return (now) => ({ kind: "time", atMs: timeOfDay(now, text, -1) });
   }
   // A mistyped time would be looked for in all WAL.
-  return /^$|^\d{4}-\d|^\d+:| ago$/.test(text)
-    ? null
-    : () => ({ kind: "name", name: text });
+  return /^$|^\d{4}-\d|^\d+:| ago$/.test(text) ? null : () => ({ kind: "name", name: text });
 }

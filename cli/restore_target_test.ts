@@ -2,10 +2,7 @@ import { assertEquals } from "@std/assert";
 import { WANTED_STATE_TYPE } from "./restore.ts";
 
 Deno.test("a state to restore is a time, an LSN or a name, and a mistyped time is no name", () => {
-  const local = (text: string): unknown => ({
-    kind: "time",
-    atMs: Date.parse(text),
-  });
+  const local = (text: string): unknown => ({ kind: "time", atMs: Date.parse(text) });
   const cases: [string, unknown][] = [
     ["latest", { kind: "latest" }],
     ["1/A0", { kind: "lsn", lsn: 2 ** 32 + 160 }],
@@ -27,10 +24,6 @@ Deno.test("a state to restore is a time, an LSN or a name, and a mistyped time i
   ];
   for (const [text, want] of cases) {
     const parsed = WANTED_STATE_TYPE.parse(text);
-    assertEquals(
-      parsed.ok ? parsed.value(new Date(2027, 1, 1, 12)) : null,
-      want,
-      text,
-    );
+    assertEquals(parsed.ok ? parsed.value(new Date(2027, 1, 1, 12)) : null, want, text);
   }
 });

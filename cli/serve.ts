@@ -17,11 +17,7 @@ import {
 } from "./command.ts";
 import { VERSION } from "./help.ts";
 import { EXIT, type Io, listenForInterrupt, usageFailure } from "./io.ts";
-import {
-  createConfigLoader,
-  loadConfigAsNodeUser,
-  NODE_FLAGS,
-} from "./node_flags.ts";
+import { createConfigLoader, loadConfigAsNodeUser, NODE_FLAGS } from "./node_flags.ts";
 
 const FILE = textType("FILE");
 
@@ -49,42 +45,26 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
     "(/etc/pgraft/pgraft.conf when it is there), then defaults.",
   ],
   examples: {
-    "pgraft serve --config /etc/pgraft/pgraft.conf":
-      "Run the node that a file describes",
+    "pgraft serve --config /etc/pgraft/pgraft.conf": "Run the node that a file describes",
     "pgraft serve --config node1.conf --check":
       "Print every setting with its source, and what is wrong, and run nothing",
     "pgraft serve --config node1.conf --adopt --dry-run":
       "Show what adopting the node's existing database would change",
-    "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 --raft-listen 127.0.0.1:7400":
-      "Run a node alone",
+    "pgraft serve --node-id 1 --cluster-members 1@127.0.0.1:7400 --raft-listen 127.0.0.1:7400": "Run a node alone",
   },
   options: {
-    check: flagOption(
-      "Print the settings with their sources and exit, 2 if they are wrong",
-    ),
+    check: flagOption("Print the settings with their sources and exit, 2 if they are wrong"),
     adopt: flagOption(
       "Bootstrap the cluster from one member's existing database; set it on all initial members; the same as --cluster-adopt=true",
     ),
-    dryRun: flagOption(
-      "With --adopt: print what would change, or what prevents adoption, and change nothing",
-    ),
+    dryRun: flagOption("With --adopt: print what would change, or what prevents adoption, and change nothing"),
   },
   args: { settings: restArguments("SETTING", "The settings below, as flags") },
   settingFlags: NODE_FLAGS,
-  run: async (
-    { options: { check, adopt, dryRun }, args: { settings } },
-    context,
-  ) => {
+  run: async ({ options: { check, adopt, dryRun }, args: { settings } }, context) => {
     const { io } = context;
-    const load = createConfigLoader(
-      context,
-      adopt ? [...settings, "--cluster-adopt=true"] : settings,
-    );
-    const loaded = await loadConfigAsNodeUser(load, {
-      isRoot: io.isRoot,
-      runs: !check && !dryRun,
-      withSecrets: check,
-    });
+    const load = createConfigLoader(context, adopt ? [...settings, "--cluster-adopt=true"] : settings);
+    const loaded = await loadConfigAsNodeUser(load, { isRoot: io.isRoot, runs: !check && !dryRun, withSecrets: check });
     if (check || !loaded.ok) {
       await (check ? io.out : io.err)(formatCheckReport(loaded));
       return loaded.ok ? EXIT.ok : EXIT.usage;
@@ -109,28 +89,18 @@ const DEFAULT_ADDRESSES: Readonly<Record<string, string>> = {
 };
 
 const OPTIONS = {
-  api: requiredOption(
-    textType("URLS"),
-    "The APIs of some nodes, with commas; the router learns the others",
-    { env: "PGRAFT_ROUTER_API" },
-  ),
-  tokenFile: requiredOption(FILE, "A token with the right to route", {
-    env: "PGRAFT_ROUTER_TOKEN_FILE",
+  api: requiredOption(textType("URLS"), "The APIs of some nodes, with commas; the router learns the others", {
+    env: "PGRAFT_ROUTER_API",
   }),
-  caFile: valueOption(FILE, "The authority of the APIs' certificates", {
-    env: "PGRAFT_ROUTER_CA_FILE",
+  tokenFile: requiredOption(FILE, "A token with the right to route", { env: "PGRAFT_ROUTER_TOKEN_FILE" }),
+  caFile: valueOption(FILE, "The authority of the APIs' certificates", { env: "PGRAFT_ROUTER_CA_FILE" }),
+  tlsCert: valueOption(FILE, "The certificate for clients; without one the router makes its own", {
+    env: "PGRAFT_ROUTER_TLS_CERT",
   }),
-  tlsCert: valueOption(
-    FILE,
-    "The certificate for clients; without one the router makes its own",
-    { env: "PGRAFT_ROUTER_TLS_CERT" },
-  ),
   tlsKey: valueOption(FILE, "Its key", { env: "PGRAFT_ROUTER_TLS_KEY" }),
-  health: valueOption(
-    textType("HOST:PORT"),
-    "Where /livez, /readyz and /metrics are served, without a token",
-    { env: "PGRAFT_ROUTER_HEALTH" },
-  ),
+  health: valueOption(textType("HOST:PORT"), "Where /livez, /readyz and /metrics are served, without a token", {
+    env: "PGRAFT_ROUTER_HEALTH",
+  }),
 };
 
 function optionNameOf(key: string): string {
@@ -140,30 +110,20 @@ function optionNameOf(key: string): string {
 const SETTING_OPTIONS = Object.fromEntries(
   Object.values(OWN_SETTINGS).map(({ key, help, default: given }) => [
     optionNameOf(key),
-    valueOption(
-      textType("VALUE"),
-      `${help} (default: ${DEFAULT_ADDRESSES[key] ?? (given || "none")})`,
-      { env: `PGRAFT_ROUTER_${key.toUpperCase()}` },
-    ),
+    valueOption(textType("VALUE"), `${help} (default: ${DEFAULT_ADDRESSES[key] ?? (given || "none")})`, {
+      env: `PGRAFT_ROUTER_${key.toUpperCase()}`,
+    }),
   ]),
 );
 
-function settingsOf(
-  given: Readonly<Record<string, string | null>>,
-): StandaloneRouterOptions["settings"] {
-  const entries = Object.entries(OWN_SETTINGS).map(
-    ([property, { key, type, default: preset }]) => {
-      const name = optionNameOf(key);
-      return [
-        property,
-        parseValue<unknown>(
-          type,
-          given[name] ?? DEFAULT_ADDRESSES[key] ?? preset ?? "",
-          longOptionName(name),
-        ),
-      ];
-    },
-  );
+function settingsOf(given: Readonly<Record<string, string | null>>): StandaloneRouterOptions["settings"] {
+  const entries = Object.entries(OWN_SETTINGS).map(([property, { key, type, default: preset }]) => {
+    const name = optionNameOf(key);
+    return [
+      property,
+      parseValue<unknown>(type, given[name] ?? DEFAULT_ADDRESSES[key] ?? preset ?? "", longOptionName(name)),
+    ];
+  });
   return Object.fromEntries(entries);
 }
 
@@ -172,9 +132,7 @@ function urlOf(api: string): string {
   if (url?.protocol === "http:" || url?.protocol === "https:") {
     return url.origin;
   }
-  throw usageFailure(
-    `--api has "${api}"; give URLs such as https://10.0.0.1:8008`,
-  );
+  throw usageFailure(`--api has "${api}"; give URLs such as https://10.0.0.1:8008`);
 }
 
 export const ROUTER_COMMAND: CliCommand = defineCommand({
@@ -190,8 +148,7 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
   },
   options: { ...OPTIONS, ...SETTING_OPTIONS },
   run: async ({ options }, { io }) => {
-    const { api, tokenFile, caFile, tlsCert: cert, tlsKey: key, health } =
-      options;
+    const { api, tokenFile, caFile, tlsCert: cert, tlsKey: key, health } = options;
     if ((cert === null) !== (key === null)) {
       throw usageFailure("Give both --tls-cert and --tls-key, or neither");
     }
@@ -201,23 +158,11 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
       tokenFile,
       caFile,
       tls: cert === null || key === null ? null : { cert, key },
-      health: parseValue(
-        ROUTER_SETTINGS.readWrite.type,
-        health ?? "",
-        "--health",
-      ),
+      health: parseValue(ROUTER_SETTINGS.readWrite.type, health ?? "", "--health"),
     };
-    const { runStandaloneRouter } = await import(
-      "../server/router/standalone.ts"
-    );
-    const { configureLogging } = await import(
-      "../server/platform/observe/logging.ts"
-    );
-    const logging = configureLogging({
-      level: "info",
-      format: "text",
-      node: { id: 0, name: "router" },
-    });
+    const { runStandaloneRouter } = await import("../server/router/standalone.ts");
+    const { configureLogging } = await import("../server/platform/observe/logging.ts");
+    const logging = configureLogging({ level: "info", format: "text", node: { id: 0, name: "router" } });
     using signal = listenForInterrupt(io, ["SIGTERM"]);
     try {
       await runStandaloneRouter({ ...given, signal });

@@ -32,12 +32,7 @@ Deno.test("serve exits 2 for a wrong setting, and says so on standard error", as
 
 Deno.test("serve takes settings from the environment, and leaves those of ctl alone", async () => {
   const { code, out } = await runMain(["serve", "--check", ...NODE], {
-    env: {
-      PGRAFT_NODE_NAME: "n9",
-      PGRAFT_API: "h:1",
-      PGRAFT_TOKEN_FILE: "/t",
-      PGRAFT_CA_FILE: "/c",
-    },
+    env: { PGRAFT_NODE_NAME: "n9", PGRAFT_API: "h:1", PGRAFT_TOKEN_FILE: "/t", PGRAFT_CA_FILE: "/c" },
   });
 
   assertEquals(code, 0);

@@ -15,10 +15,7 @@ Deno.test("wrapText() leaves a word that is longer than a line whole", () => {
 });
 
 Deno.test("escapeLine() escapes all that a terminal would act on", () => {
-  assertEquals(
-    escapeLine("a\x1b[1m\n\t\x9b\u202eb é 日"),
-    "a\\u001b[1m\\u000a\\u0009\\u009b\\u202eb é 日",
-  );
+  assertEquals(escapeLine("a\x1b[1m\n\t\x9b\u202eb é 日"), "a\\u001b[1m\\u000a\\u0009\\u009b\\u202eb é 日");
 });
 
 Deno.test("escapeLines() leaves line feeds and tabs", () => {

@@ -45,11 +45,7 @@ export class RaftError extends Error {
    * @param message What happened, to what, and what to do.
    * @param options The leader and the cause.
    */
-  constructor(
-    code: RaftErrorCode,
-    message: string,
-    options: { leader?: LeaderHint | null; cause?: unknown } = {},
-  ) {
+  constructor(code: RaftErrorCode, message: string, options: { leader?: LeaderHint | null; cause?: unknown } = {}) {
     super(message, { cause: options.cause });
     this.code = code;
     this.leader = options.leader ?? null;

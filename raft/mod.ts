@@ -116,12 +116,7 @@ export {
   type VoteResponse,
   votersOf,
 } from "./core/mod.ts";
-export {
-  DiskFullError,
-  type LeaderHint,
-  RaftError,
-  type RaftErrorCode,
-} from "./errors.ts";
+export { DiskFullError, type LeaderHint, RaftError, type RaftErrorCode } from "./errors.ts";
 export { createMemoryLogStore } from "./log/mod.ts";
 export {
   type AppliedOperation,

@@ -51,11 +51,7 @@ export interface RaftStateMachine {
    * Applies one committed operation and returns the result for the proposer. Return a refusal as a result: a throw
    * means that the state machine is broken, and stops the node. The server always passes the entry's term.
    */
-  applyOperation(
-    operation: RaftOperation,
-    index: Index,
-    term?: Term,
-  ): Uint8Array;
+  applyOperation(operation: RaftOperation, index: Index, term?: Term): Uint8Array;
   /**
    * Starts a snapshot of the current state, after the operation at `index`. The pieces (about 64 KiB each) are read
    * one by one while further operations are applied. Those operations must not affect the snapshot.
@@ -139,11 +135,7 @@ export interface RaftLogStore {
   /**
    * Reads up to `maxBytes` of the snapshot at `index`; empty at its end. Rejects if that snapshot was deleted.
    */
-  readSnapshot(
-    index: Index,
-    offset: number,
-    maxBytes: number,
-  ): Promise<Uint8Array>;
+  readSnapshot(index: Index, offset: number, maxBytes: number): Promise<Uint8Array>;
   /** Releases files and locks. The stored data remains. */
   close(): Promise<void>;
 }

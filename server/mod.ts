@@ -7,16 +7,9 @@
 export { previewRestore, restoreLocalNode } from "./backup/restore.ts";
 export { reportAdoption } from "./ha/local_postgres.ts";
 export { checkHost, dropRootPrivileges } from "./members/host_checks.ts";
-export {
-  rejoinLocalNode,
-  stopLocalNode,
-  wipeLocalNode,
-} from "./members/local_commands.ts";
+export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";
 export { rehearseMajorUpgrade, upgradeMajor } from "./members/major_upgrade.ts";
 export { openQuorumRecovery } from "./members/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
-export {
-  refuseOtherFormat,
-  refuseUnmarkedDirectory,
-} from "./platform/os/data_directory.ts";
+export { refuseOtherFormat, refuseUnmarkedDirectory } from "./platform/os/data_directory.ts";
 export { runNode } from "./run.ts";

@@ -28,11 +28,7 @@ import { kvRoutes } from "./kv/routes.ts";
 import { defineKvMetrics, KV, REPLICATED_LOG } from "./kv/state.ts";
 import { WatchHub, watchRoutes } from "./kv/watch.ts";
 import { Member } from "./member.ts";
-import {
-  configAfterRestore,
-  forgetRestoreOnceFounded,
-  refuseSecondBootstrap,
-} from "./members/bootstrap.ts";
+import { configAfterRestore, forgetRestoreOnceFounded, refuseSecondBootstrap } from "./members/bootstrap.ts";
 import { checkPortsAvailable } from "./members/host_checks.ts";
 import { USED_JOIN_TOKENS } from "./members/join_token.ts";
 import { Members } from "./members/members.ts";
@@ -40,34 +36,17 @@ import { OwnMembership, tryToRenewCertificate } from "./members/membership.ts";
 import { membershipRoutes } from "./members/routes.ts";
 import { pageRoutes } from "./page/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
-import {
-  type ApiServer,
-  openapiRoute,
-  serveApi,
-  withClusterCheck,
-} from "./platform/http/api_server.ts";
+import { type ApiServer, openapiRoute, serveApi, withClusterCheck } from "./platform/http/api_server.ts";
 import { openCredentials } from "./platform/http/credentials.ts";
 import { Problem } from "./platform/http/problem.ts";
 import type { Route } from "./platform/http/route.ts";
 import { tokenRoutes, TOKENS } from "./platform/http/tokens.ts";
-import {
-  LocalNode,
-  type LocalNodeOptions,
-  NO_HOST,
-} from "./platform/local_node.ts";
+import { LocalNode, type LocalNodeOptions, NO_HOST } from "./platform/local_node.ts";
 import { logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe/routes.ts";
-import {
-  createConfiguredDirectory,
-  markDirectory,
-  refuseOtherFormat,
-} from "./platform/os/data_directory.ts";
+import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/os/data_directory.ts";
 import type { StatePart } from "./platform/state/machine.ts";
-import {
-  CLUSTER_SECRET,
-  MEMBER_TABLE,
-  RAFT_TIMING,
-} from "./platform/state/parts.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE, RAFT_TIMING } from "./platform/state/parts.ts";
 import { routerRoutes } from "./router/routes.ts";
 import { Routing } from "./router/service.ts";
 import { SQL_QUEUE } from "./sql/queue.ts";
@@ -125,11 +104,7 @@ export class Node {
     const routing = this.#routing = new Routing(ha);
     const health = this.#health = new Health(members, routing);
     const hub = new WatchHub(node);
-    const { settings } = this.sql = new SqlServices(
-      health,
-      hub,
-      () => void this.#end(null),
-    );
+    const { settings } = this.sql = new SqlServices(health, hub, () => void this.#end(null));
     this.membership = new OwnMembership(members);
     this.#onStop = node.config.postgresql.onStop;
     defineHaMetrics(ha);
@@ -139,15 +114,9 @@ export class Node {
     const routes = [
       ...processRoutes(node, async () => {
         if (!settings.live.metricsEnabled) {
-          throw new Problem(
-            "not_found",
-            "pgraft.metrics_enabled is off on this node",
-          );
+          throw new Problem("not_found", "pgraft.metrics_enabled is off on this node");
         }
-        const [registry, render] = await Promise.all([
-          health.measure(),
-          aliases(),
-        ]);
+        const [registry, render] = await Promise.all([health.measure(), aliases()]);
         return registry.render() + render(registry);
       }),
       ...tokenRoutes(node),
@@ -172,18 +141,11 @@ export class Node {
       ...ramdStatusRoutes(ha),
       ...ramdChangeRoutes(members),
     ];
-    this.routes = [
-      ...routes.map((route) => withClusterCheck(node, route)),
-      openapiRoute(node.version, routes),
-    ];
+    this.routes = [...routes.map((route) => withClusterCheck(node, route)), openapiRoute(node.version, routes)];
   }
 
   /** Opens the node's directory and serves its API. It then bootstraps or joins the cluster, and runs as a member. */
-  static async start(
-    given: NodeConfig,
-    version: string,
-    host = NO_HOST,
-  ): Promise<Node> {
+  static async start(given: NodeConfig, version: string, host = NO_HOST): Promise<Node> {
     const { dataDir } = given.node;
     await refuseOtherFormat(dataDir);
     checkPortsAvailable(given);
@@ -193,18 +155,12 @@ export class Node {
     const unrenewed = await tryToRenewCertificate(config);
     if (unrenewed !== null) LOG.warning(unrenewed);
     const credentials = await openCredentials(config);
-    const postgres = await findPostgres(config, () => makeDirectory(dataDir))
-      .catch(async (error) => {
-        await credentials.close();
-        throw error;
-      });
-    const store = createFileLogStore(join(dataDir, "raft"), {
-      warn: (message) => LOG.warning(message),
+    const postgres = await findPostgres(config, () => makeDirectory(dataDir)).catch(async (error) => {
+      await credentials.close();
+      throw error;
     });
-    const node = new Node(
-      { config, version, credentials, host, store },
-      postgres,
-    );
+    const store = createFileLogStore(join(dataDir, "raft"), { warn: (message) => LOG.warning(message) });
+    const node = new Node({ config, version, credentials, host, store }, postgres);
     await node.#serve().catch(async (error) => {
       await node.#end(null).catch(() => {});
       throw error;
@@ -240,18 +196,11 @@ export class Node {
       void health.meter.refresh();
       return node.metrics.registry.scrape();
     });
-    running.loops = Promise.all([
-      this.membership.runUpkeep(),
-      health.run(),
-    ]);
+    running.loops = Promise.all([this.membership.runUpkeep(), health.run()]);
     running.sql = this.sql.listen();
-    running.raft = running.sql.then(() => this.membership.startRaft()).then(
-      () => this.#watchRaft(),
-    );
+    running.raft = running.sql.then(() => this.membership.startRaft()).then(() => this.#watchRaft());
     running.joined = running.raft.then(() => this.#join());
-    running.joined.catch((error) =>
-      node.signal.aborted ? undefined : this.#end(error)
-    );
+    running.joined.catch((error) => node.signal.aborted ? undefined : this.#end(error));
     void node.raft.stopped.then((error) => {
       node.raftRuns = false;
       return this.#end(error);
@@ -260,11 +209,7 @@ export class Node {
 
   async #join(): Promise<void> {
     if (!await this.membership.join()) return;
-    const member = this.#running.member = await Member.start({
-      ha: this.#ha,
-      routing: this.#routing,
-      sql: this.sql,
-    });
+    const member = this.#running.member = await Member.start({ ha: this.#ha, routing: this.#routing, sql: this.sql });
     await member?.started;
     await this.membership.register();
     await forgetRestoreOnceFounded(this.local);
@@ -273,10 +218,7 @@ export class Node {
   /** Logs and counts what changes in the group, and passes it on. */
   #watchRaft(): void {
     const { raft, metrics, signal } = this.local;
-    let last: Pick<Leadership, "leaderId" | "role"> = {
-      leaderId: 0,
-      role: "follower",
-    };
+    let last: Pick<Leadership, "leaderId" | "role"> = { leaderId: 0, role: "follower" };
     let routed: ClusterState | null = null;
     raft.onChange(() => {
       if (signal.aborted) return;
@@ -285,12 +227,9 @@ export class Node {
       const { term, leaderId, role } = now;
       metrics.sawLeader(now);
       if (leaderId !== last.leaderId || role !== last.role) {
-        LOG.info(
-          `This node is ${RAFT_ROLE_WORDS[role]}, ${
-            leaderId === 0 ? "no leader" : `leader ${leaderId}`
-          }`,
-          { term },
-        );
+        LOG.info(`This node is ${RAFT_ROLE_WORDS[role]}, ${leaderId === 0 ? "no leader" : `leader ${leaderId}`}`, {
+          term,
+        });
       }
       last = { leaderId, role };
       if (now.removedAt !== 0) this.membership.markRemoved();
@@ -302,9 +241,7 @@ export class Node {
   }
 
   #end(error: Error | null): Promise<void> {
-    return this.#ending ??= this.#stopAll().then(() =>
-      this.#ended.resolve(error)
-    );
+    return this.#ending ??= this.#stopAll().then(() => this.#ended.resolve(error));
   }
 
   async #stopAll(): Promise<void> {
@@ -324,12 +261,8 @@ export class Node {
 }
 
 async function makeDirectory(path: string): Promise<void> {
-  await createConfiguredDirectory(
-    "data_dir in [node]",
-    path,
-    async () => {
-      await markDirectory(path);
-      await Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 });
-    },
-  );
+  await createConfiguredDirectory("data_dir in [node]", path, async () => {
+    await markDirectory(path);
+    await Deno.mkdir(join(path, "raft"), { recursive: true, mode: 0o700 });
+  });
 }

@@ -5,35 +5,19 @@ import type { LoadConfigResult } from "./platform/config/load.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import { changedSettings } from "./platform/config/report.ts";
 import { formatConfigProblem } from "./platform/config/sources.ts";
-import {
-  NO_HOST,
-  type NodeHost,
-  type ReloadOutcome,
-} from "./platform/local_node.ts";
+import { NO_HOST, type NodeHost, type ReloadOutcome } from "./platform/local_node.ts";
 import { logger, type LogLevelControl } from "./platform/observe/logger.ts";
 import { configureLogging, openLogFile } from "./platform/observe/logging.ts";
-import {
-  holdPidFile,
-  lockDataDirectory,
-  STOP_SIGNALS,
-  type StopRequest,
-} from "./platform/os/data_directory.ts";
+import { holdPidFile, lockDataDirectory, STOP_SIGNALS, type StopRequest } from "./platform/os/data_directory.ts";
 import { raisePriority } from "./platform/os/priority.ts";
-import {
-  openNotifySocket,
-  type ServiceNotifier,
-  startServiceNotifier,
-} from "./platform/os/service_notifier.ts";
+import { openNotifySocket, type ServiceNotifier, startServiceNotifier } from "./platform/os/service_notifier.ts";
 
 const LOG = logger("node");
 /** The settings that change without a restart. */
 const RELOADABLE_SETTINGS: ReadonlySet<string> = new Set(["log.level"]);
 
 /** A configuration without errors. */
-type ConfigWithWarnings = Pick<
-  Extract<LoadConfigResult, { readonly ok: true }>,
-  "config" | "warnings"
->;
+type ConfigWithWarnings = Pick<Extract<LoadConfigResult, { readonly ok: true }>, "config" | "warnings">;
 
 /** Options that `pgraft serve` passes to {@linkcode runNode}. */
 interface RunNodeOptions {
@@ -59,10 +43,7 @@ interface SignalState {
  * @param options The program's version and the configuration loader.
  * @returns The exit code.
  */
-export async function runNode(
-  { config, warnings }: ConfigWithWarnings,
-  options: RunNodeOptions,
-): Promise<number> {
+export async function runNode({ config, warnings }: ConfigWithWarnings, options: RunNodeOptions): Promise<number> {
   const { level, format, file: path } = config.log;
   using file = path === null ? null : await openLogFile(path);
   const logging = await configureLogging({
@@ -79,9 +60,7 @@ export async function runNode(
     reload: NO_HOST.reloadConfig,
   };
   using _listeners = listenForSignals(signals, async () => {
-    await file?.reopen().catch((error) =>
-      LOG.error(`The log file cannot be opened again: ${messageOf(error)}`)
-    );
+    await file?.reopen().catch((error) => LOG.error(`The log file cannot be opened again: ${messageOf(error)}`));
     await signals.reload();
   });
   const host: NodeHost = {
@@ -119,10 +98,7 @@ export async function runNode(
   }
 }
 
-function listenForSignals(
-  state: SignalState,
-  onHangUp: () => void,
-): Disposable {
+function listenForSignals(state: SignalState, onHangUp: () => void): Disposable {
   const listeners = new DisposableStack();
   const listen = (signal: Deno.Signal, listener: () => void): void => {
     Deno.addSignalListener(signal, listener);
@@ -160,11 +136,7 @@ async function runOnce(
     node = await Node.start(config, version, host);
     held.use(await holdPidFile(dataDir));
   }
-  signals.reload = createReloadHandler({
-    config,
-    load,
-    logLevel: node.local.logLevel,
-  });
+  signals.reload = createReloadHandler({ config, load, logLevel: node.local.logLevel });
   held.defer(() => signals.reload = NO_HOST.reloadConfig);
   service?.ready(() => node.describe());
   const end = await Promise.race([signals.request.promise, node.ended]);
@@ -173,19 +145,11 @@ async function runOnce(
     LOG.fatal(`The node has ended: ${messageOf(end)}`);
     return 1;
   }
-  const status = end === "suspend"
-    ? "Stopping until a local command has finished"
-    : "Stopping";
+  const status = end === "suspend" ? "Stopping until a local command has finished" : "Stopping";
   LOG.info(status);
   service?.show(status);
   // A local command stops PostgreSQL itself if it needs to, and must not cause a switchover.
-  await node.stop(
-    ({
-      suspend: "keep",
-      stop_postgres: "stop",
-      stop: config.postgresql.onStop,
-    } as const)[end],
-  );
+  await node.stop(({ suspend: "keep", stop_postgres: "stop", stop: config.postgresql.onStop } as const)[end]);
   return end === "suspend" ? "suspended" : 0;
 }
 
@@ -208,9 +172,7 @@ interface ReloadOptions {
  * @param options How to load the configuration.
  * @returns The handler, which never rejects. Calls that arrive during a reload cause one more reload.
  */
-function createReloadHandler(
-  { config, load, logLevel }: ReloadOptions,
-): () => Promise<ReloadOutcome> {
+function createReloadHandler({ config, load, logLevel }: ReloadOptions): () => Promise<ReloadOutcome> {
   let inForce = config;
   let last: Promise<unknown> = Promise.resolve();
   let next: Promise<ReloadOutcome> | null = null;
@@ -220,16 +182,12 @@ function createReloadHandler(
     const loaded = await load();
     if (!loaded.ok) {
       const why = loaded.errors.map(formatConfigProblem).join("; ");
-      LOG.error(
-        `The configuration was read again and is wrong, so nothing changes: ${why}`,
-      );
+      LOG.error(`The configuration was read again and is wrong, so nothing changes: ${why}`);
       return { kind: "failed" };
     }
     const changed = changedSettings(inForce, loaded.config);
     const ignored = changed.filter((name) => SEEDS_ONLY.test(name));
-    const waiting = changed.filter((name) =>
-      !RELOADABLE_SETTINGS.has(name) && !SEEDS_ONLY.test(name)
-    );
+    const waiting = changed.filter((name) => !RELOADABLE_SETTINGS.has(name) && !SEEDS_ONLY.test(name));
     const taken = changed.filter((name) => RELOADABLE_SETTINGS.has(name));
     const { level } = loaded.config.log;
     inForce = { ...inForce, log: { ...inForce.log, level } };
@@ -241,9 +199,7 @@ function createReloadHandler(
       {
         ...taken.length === 0 ? {} : { in_force: taken.join(", ") },
         ...waiting.length === 0 ? {} : { needs_restart: waiting.join(", ") },
-        ...ignored.length === 0
-          ? {}
-          : { needs_ctl_config_set: ignored.join(", ") },
+        ...ignored.length === 0 ? {} : { needs_ctl_config_set: ignored.join(", ") },
       },
     );
     return { kind: "read", changed, applied: taken };

@@ -1,10 +1,4 @@
-import {
-  type CliCommand,
-  defineCommand,
-  FILE_TYPE,
-  requiredArgument,
-  restArguments,
-} from "../command.ts";
+import { type CliCommand, defineCommand, FILE_TYPE, requiredArgument, restArguments } from "../command.ts";
 import { usageFailure } from "../io.ts";
 
 export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
@@ -24,9 +18,7 @@ export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
   },
   run: async ({ args }, { io }) => {
     if (io.isRoot) {
-      throw usageFailure(
-        "Root prepares no volume; run this as PostgreSQL's user",
-      );
+      throw usageFailure("Root prepares no volume; run this as PostgreSQL's user");
     }
     const { prepareContainer } = await import("./prepare.ts");
     await io.out(`${await prepareContainer(io, args.file, args.parameters)}\n`);

@@ -4,11 +4,7 @@ import { memberSettings } from "./prepare.ts";
 Deno.test("memberSettings() numbers a node by its host name", () => {
   const cases = [
     ["3f9a", "", { "node.id": "1", "cluster.members": "1@3f9a:7400" }],
-    ["pg2", "pg1, pg2", {
-      "node.id": "2",
-      "node.name": "pg2",
-      "cluster.members": "1@pg1:7400, 2@pg2:7400",
-    }],
+    ["pg2", "pg1, pg2", { "node.id": "2", "node.name": "pg2", "cluster.members": "1@pg1:7400, 2@pg2:7400" }],
     ["db-0", "db-1.db,db-0.db", {
       "node.id": "1",
       "node.name": "db-0",

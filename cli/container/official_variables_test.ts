@@ -1,45 +1,29 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import {
-  containerHbaSettings,
-  newDatabaseSettings,
-  serverArgumentSettings,
-} from "./volume.ts";
+import { containerHbaSettings, newDatabaseSettings, serverArgumentSettings } from "./volume.ts";
 
 Deno.test("newDatabaseSettings() reads initdb's arguments in each spelling", () => {
   const cases = [
     ["", "en_US.utf8", ""],
     ["-k -E UTF8 --auth-host=md5 --no-locale", "C", ""],
-    [
-      `--encoding='UTF-8' --locale "C.UTF-8" --wal-segsize 32`,
-      "C.UTF-8",
-      "--wal-segsize=32",
-    ],
+    [`--encoding='UTF-8' --locale "C.UTF-8" --wal-segsize 32`, "C.UTF-8", "--wal-segsize=32"],
     ["-ELATIN1", "en_US.utf8", "--encoding=LATIN1"],
   ] as const;
   for (const [text, locale, options] of cases) {
-    const settings = newDatabaseSettings({
-      POSTGRES_PASSWORD: "x",
-      POSTGRES_INITDB_ARGS: text,
-    });
+    const settings = newDatabaseSettings({ POSTGRES_PASSWORD: "x", POSTGRES_INITDB_ARGS: text });
     assertEquals(Object.values(settings), [locale, options, ""]);
   }
 });
 
 Deno.test("serverArgumentSettings() takes parameters and nothing else", () => {
-  assertEquals(
-    serverArgumentSettings(["-c", "cron.a=b=c", "--work-mem=1MB", "-cjit=off"]),
-    {
-      "postgresql.parameters.cron.a": "b=c",
-      "postgresql.parameters.work_mem": "1MB",
-      "postgresql.parameters.jit": "off",
-    },
-  );
+  assertEquals(serverArgumentSettings(["-c", "cron.a=b=c", "--work-mem=1MB", "-cjit=off"]), {
+    "postgresql.parameters.cron.a": "b=c",
+    "postgresql.parameters.work_mem": "1MB",
+    "postgresql.parameters.jit": "off",
+  });
   assertThrows(() => serverArgumentSettings(["-N", "5"]), Error, "-N is none");
 });
 
 Deno.test("containerHbaSettings() admits nobody whom an adopted database refused", () => {
   const file = "# mine\n\nhost app app \\\n10.1.0.0/16 md5\n";
-  assertEquals(Object.values(containerHbaSettings({}, file)), [
-    "host app app 10.1.0.0/16 md5",
-  ]);
+  assertEquals(Object.values(containerHbaSettings({}, file)), ["host app app 10.1.0.0/16 md5"]);
 });

@@ -1,22 +1,9 @@
 import { statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import {
-  listNames,
-  nullIfMissing,
-  pathExists,
-  readTextFileIfExists,
-  writePrivateFile,
-} from "../../base/mod.ts";
-import {
-  AUTO_TLS_DIRECTORY,
-  AUTO_TLS_FILES,
-  loadConfiguration,
-} from "../../server/platform/config/load.ts";
+import { listNames, nullIfMissing, pathExists, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
-import {
-  type Environment,
-  formatConfigProblem,
-} from "../../server/platform/config/sources.ts";
+import { type Environment, formatConfigProblem } from "../../server/platform/config/sources.ts";
 import { type Io, usageFailure } from "../io.ts";
 import {
   containerHbaSettings,
@@ -51,11 +38,7 @@ const SECRET_VARIABLES = {
 /**
  * Writes a container's configuration and readies its volume. All checks come before the first change to the volume.
  */
-export async function prepareContainer(
-  io: Io,
-  file: string,
-  args: readonly string[],
-): Promise<string> {
+export async function prepareContainer(io: Io, file: string, args: readonly string[]): Promise<string> {
   const { env } = io;
   const layout = await findVolumeLayout({
     home: DATA_HOME,
@@ -95,9 +78,7 @@ export async function prepareContainer(
   // Kubernetes' fsGroup opens all files to the group. PostgreSQL refuses that for its directory, and pgraft for keys.
   if (layout.database !== "none") await Deno.chmod(layout.dataDir, 0o700);
   for (const key of [AUTO_TLS_FILES.tlsKey, AUTO_TLS_FILES.tlsCaKey]) {
-    await nullIfMissing(
-      Deno.chmod(join(layout.nodeDir, AUTO_TLS_DIRECTORY, key), 0o600),
-    );
+    await nullIfMissing(Deno.chmod(join(layout.nodeDir, AUTO_TLS_DIRECTORY, key), 0o600));
   }
   return layout.nodeDir;
 }
@@ -105,43 +86,28 @@ export async function prepareContainer(
 function clusterSettings(env: Environment): Record<string, string> {
   if (env["PGRAFT_CLUSTER_MEMBERS"] || env["PGRAFT_CLUSTER_JOIN"]) return {};
   const nodes = env["PGRAFT_NODES"] ?? "";
-  if (
-    nodes !== "" && !env["PGRAFT_SECRET"] && !env["PGRAFT_CLUSTER_SECRET_FILE"]
-  ) {
-    refuseContainer(
-      "The nodes of a cluster need a shared secret",
-      "PGRAFT_SECRET: the output of openssl rand -hex 32",
-    );
+  if (nodes !== "" && !env["PGRAFT_SECRET"] && !env["PGRAFT_CLUSTER_SECRET_FILE"]) {
+    refuseContainer("The nodes of a cluster need a shared secret", "PGRAFT_SECRET: the output of openssl rand -hex 32");
   }
   return memberSettings(Deno.hostname(), nodes);
 }
 
-async function bootstrapSettings(
-  env: Environment,
-): Promise<Record<string, string>> {
+async function bootstrapSettings(env: Environment): Promise<Record<string, string>> {
   // A witness has no database.
   if (env["PGRAFT_POSTGRESQL_MANAGED"] === "false") return {};
   const hasScripts = (await listNames(SCRIPTS_DIR)).length > 0;
-  return {
-    ...newDatabaseSettings(env),
-    "postgresql.first_program": hasScripts ? SCRIPT_RUNNER : "",
-  };
+  return { ...newDatabaseSettings(env), "postgresql.first_program": hasScripts ? SCRIPT_RUNNER : "" };
 }
 
 /** Returns the rules of a database that another image made. Null if pgraft made the database, or there is none. */
-async function findAdoptedHba(
-  env: Environment,
-  layout: VolumeLayout,
-): Promise<string | null> {
+async function findAdoptedHba(env: Environment, layout: VolumeLayout): Promise<string | null> {
   if (layout.database === "none") return null;
   if (await pathExists(join(layout.nodeDir, "raft"))) {
     return await readTextFileIfExists(join(layout.nodeDir, ADOPTED_HBA_FILE));
   }
   await refuseUncleanDatabase(layout);
   // Otherwise a node with an empty volume could create a new database first.
-  if (
-    /\S[\s,]+\S/.test(env["PGRAFT_NODES"] ?? "") && !env["PGRAFT_CLUSTER_ADOPT"]
-  ) {
+  if (/\S[\s,]+\S/.test(env["PGRAFT_NODES"] ?? "") && !env["PGRAFT_CLUSTER_ADOPT"]) {
     refuseContainer(
       "The volume holds a database, and all nodes must agree to take it over",
       'PGRAFT_CLUSTER_ADOPT: "true"',
@@ -157,9 +123,7 @@ async function findAdoptedHba(
     }
     if (!/^\s*hba_file\b/im.test(text)) continue;
     // The unused pg_hba.conf may admit more than that file.
-    throw usageFailure(
-      `${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`,
-    );
+    throw usageFailure(`${name} sets hba_file; copy that file's rules to pg_hba.conf, and remove the line`);
   }
   return await readDatabaseFile(layout, "pg_hba.conf") ?? "";
 }
@@ -171,10 +135,7 @@ async function writeConfiguration(
 ): Promise<void> {
   const directory = dirname(file);
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 }).catch(() =>
-    refuseContainer(
-      `${directory} can't be created`,
-      "tmpfs: [/tmp, /run/postgresql]",
-    )
+    refuseContainer(`${directory} can't be created`, "tmpfs: [/tmp, /run/postgresql]")
   );
   const entries = Object.entries(settings);
   for (const [variable, setting] of Object.entries(SECRET_VARIABLES)) {
@@ -184,11 +145,7 @@ async function writeConfiguration(
     entries.push([setting, path]);
   }
   await writePrivateFile(file, formatConfigFile(Object.fromEntries(entries)));
-  const loaded = await loadConfiguration({
-    args: ["--config", file],
-    env,
-    readFile: readTextFileIfExists,
-  });
+  const loaded = await loadConfiguration({ args: ["--config", file], env, readFile: readTextFileIfExists });
   if (loaded.ok) return;
   throw usageFailure(
     "The container's variables give a wrong configuration:",
@@ -205,10 +162,7 @@ async function warnOfSmallShm(io: Io): Promise<void> {
 }
 
 /** Derives a node's ID and addresses from the container's host name. */
-export function memberSettings(
-  hostname: string,
-  nodes: string,
-): Record<string, string> {
+export function memberSettings(hostname: string, nodes: string): Record<string, string> {
   const hosts = nodes.split(/[\s,]+/).filter((host) => host !== "");
   const [first] = hosts;
   // The engine makes up a new host name for each container, so it is no name for the node.
@@ -221,14 +175,9 @@ export function memberSettings(
   const own = hosts.find((host) => shortName(host) === name);
   const all = own === undefined ? [...hosts, name] : hosts;
   refuseSameNumber(all);
-  const identity = {
-    "node.id": String(numberOf(name) + offset),
-    "node.name": name,
-  };
+  const identity = { "node.id": String(numberOf(name) + offset), "node.name": name };
   if (own !== undefined) {
-    const members = hosts.map((host) =>
-      `${numberOf(host) + offset}@${host}:${RAFT_PORT}`
-    );
+    const members = hosts.map((host) => `${numberOf(host) + offset}@${host}:${RAFT_PORT}`);
     return { ...identity, "cluster.members": members.join(", ") };
   }
   if (!hosts.some((host) => stemOf(host) === stemOf(name))) {
@@ -256,19 +205,13 @@ function stemOf(host: string): string {
 function numberOf(host: string): number {
   const digits = /\D(\d+)$/.exec(shortName(host))?.[1];
   return digits === undefined
-    ? refuseContainer(
-      `The host name ${host} does not end in the node's number`,
-      "hostname: pg1",
-    )
+    ? refuseContainer(`The host name ${host} does not end in the node's number`, "hostname: pg1")
     : Number(digits);
 }
 
 function refuseSameNumber(hosts: readonly string[]): void {
   for (const [number, same] of Map.groupBy(hosts, numberOf)) {
     if (same.length === 1) continue;
-    refuseContainer(
-      `The nodes ${same.join(" and ")} both have the number ${number}`,
-      "PGRAFT_NODES: pg1,pg2,pg3",
-    );
+    refuseContainer(`The nodes ${same.join(" and ")} both have the number ${number}`, "PGRAFT_NODES: pg1,pg2,pg3");
   }
 }

@@ -1,11 +1,5 @@
 import { dirname, join, resolve } from "node:path";
-import {
-  canChange,
-  listNames,
-  pathExists,
-  readTextFileIfExists,
-  syncPath,
-} from "../../base/mod.ts";
+import { canChange, listNames, pathExists, readTextFileIfExists, syncPath } from "../../base/mod.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import { usageFailure } from "../io.ts";
 
@@ -21,8 +15,7 @@ const SEARCH_DEPTH = 3;
 /** The official image's locale. Text sorts the same in both images. */
 const DEFAULT_LOCALE = "en_US.utf8";
 /** pgraft always turns checksums on, and writes pg_hba.conf itself. */
-const NEEDLESS_INITDB_OPTION =
-  /^--(?:data-checksums$|auth|encoding=utf-?8$|locale=|no-locale$)/i;
+const NEEDLESS_INITDB_OPTION = /^--(?:data-checksums$|auth|encoding=utf-?8$|locale=|no-locale$)/i;
 
 /** What decides where a container keeps its data. */
 export interface VolumeQuery {
@@ -49,10 +42,7 @@ export interface VolumeLayout {
 /** Reads the mount points from the text of /proc/self/mountinfo. */
 export function parseMountPoints(mountinfo: string): string[] {
   return mountinfo.trim().split("\n").map((line) =>
-    (line.split(" ")[4] ?? "").replaceAll(
-      /\\(\d{3})/g,
-      (_, code) => String.fromCharCode(parseInt(code, 8)),
-    )
+    (line.split(" ")[4] ?? "").replaceAll(/\\(\d{3})/g, (_, code) => String.fromCharCode(parseInt(code, 8)))
   );
 }
 
@@ -61,16 +51,10 @@ export function parseMountPoints(mountinfo: string): string[] {
  *
  * @throws {CommandFailure} If there is no volume, or its data is of another user or version.
  */
-export async function findVolumeLayout(
-  query: VolumeQuery,
-): Promise<VolumeLayout> {
+export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout> {
   const { home, major, mounts } = query;
-  const official = query.pgdata
-    ? resolve(query.pgdata)
-    : await findOfficialDataDir(query);
-  const volume = mounts.filter((mount) =>
-    `${official}/`.startsWith(`${mount}/`)
-  ).toSorted().at(-1);
+  const official = query.pgdata ? resolve(query.pgdata) : await findOfficialDataDir(query);
+  const volume = mounts.filter((mount) => `${official}/`.startsWith(`${mount}/`)).toSorted().at(-1);
   if (volume === undefined) {
     refuseContainer(
       `${official} is on no volume, so the data would be deleted with the container`,
@@ -82,12 +66,9 @@ export async function findVolumeLayout(
   // pgraft replaces a data directory by renaming it, which is impossible for a mount point.
   const dataDir = official === volume ? join(volume, INNER_DATA_DIR) : official;
   const places = { nodeDir: join(volume, NODE_DIR), dataDir };
-  const candidates = official === volume
-    ? [volume, join(volume, MOVING_DIR), dataDir]
-    : [dataDir];
+  const candidates = official === volume ? [volume, join(volume, MOVING_DIR), dataDir] : [dataDir];
   for (const directory of candidates) {
-    const version = (await readTextFileIfExists(join(directory, "PG_VERSION")))
-      ?.trim();
+    const version = (await readTextFileIfExists(join(directory, "PG_VERSION")))?.trim();
     if (version === undefined) continue;
     if (version !== major) {
       refuseContainer(
@@ -95,10 +76,7 @@ export async function findVolumeLayout(
         `image: pgraft:${version}`,
       );
     }
-    return {
-      ...places,
-      database: directory === dataDir ? "in_place" : "at_top",
-    };
+    return { ...places, database: directory === dataDir ? "in_place" : "at_top" };
   }
   if (!await pathExists(join(places.nodeDir, "raft"))) {
     await refuseOtherDatabase(volume, SEARCH_DEPTH);
@@ -108,16 +86,10 @@ export async function findVolumeLayout(
 }
 
 /** After a mistake in PGDATA or the mount point, an empty database must not take the real one's clients. */
-async function refuseOtherDatabase(
-  directory: string,
-  depth: number,
-): Promise<void> {
+async function refuseOtherDatabase(directory: string, depth: number): Promise<void> {
   const names = await listNames(directory).catch((): string[] => []);
   if (names.includes("PG_VERSION")) {
-    refuseContainer(
-      `The volume's database is in ${directory}, where the image does not look`,
-      `PGDATA: ${directory}`,
-    );
+    refuseContainer(`The volume's database is in ${directory}, where the image does not look`, `PGDATA: ${directory}`);
   }
   if (depth === 0) return;
   for (const name of names) {
@@ -136,22 +108,15 @@ async function refuseAnonymousVolume(home: string): Promise<void> {
 }
 
 /** Up to version 17 the official image uses `data`, and from 18 on `MAJOR/docker`. */
-async function findOfficialDataDir(
-  { home, major, mounts }: VolumeQuery,
-): Promise<string> {
+async function findOfficialDataDir({ home, major, mounts }: VolumeQuery): Promise<string> {
   const older = join(home, "data");
   if (mounts.includes(older)) return older;
   if (mounts.includes(home)) await refuseOthersDirectory(home);
   const own = join(home, major, "docker");
-  const others = (await listNames(home)).filter((name) => /^\d+$/.test(name))
-    .map((name) => join(home, name, "docker"));
+  const others = (await listNames(home)).filter((name) => /^\d+$/.test(name)).map((name) => join(home, name, "docker"));
   // The last two are an older volume that is now mounted in the newer place.
-  for (
-    const directory of [own, ...others, older, home, join(home, INNER_DATA_DIR)]
-  ) {
-    const isData = await pathExists(join(directory, "PG_VERSION")).catch(() =>
-      true
-    );
+  for (const directory of [own, ...others, older, home, join(home, INNER_DATA_DIR)]) {
+    const isData = await pathExists(join(directory, "PG_VERSION")).catch(() => true);
     if (isData || await pathExists(join(directory, MOVING_DIR))) {
       return directory;
     }
@@ -162,30 +127,22 @@ async function findOfficialDataDir(
 async function refuseOthersDirectory(directory: string): Promise<void> {
   if (canChange(directory) || !await pathExists(directory)) return;
   const { uid, gid } = await Deno.stat(directory);
-  const what =
-    `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
+  const what = `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
   if (uid !== 0 && uid !== Deno.uid()) {
     refuseContainer(what, `user: "${uid}:${gid}"`);
   }
-  throw usageFailure(
-    `${what}; mount it writable, and run on the host:`,
-    `chown ${Deno.uid()} DIRECTORY`,
-  );
+  throw usageFailure(`${what}; mount it writable, and run on the host:`, `chown ${Deno.uid()} DIRECTORY`);
 }
 
 /**
  * Refuses a database that was not shut down. Its server may still run in another container, whose processes this one
  * cannot see.
  */
-export async function refuseUncleanDatabase(
-  { dataDir, database }: VolumeLayout,
-): Promise<void> {
+export async function refuseUncleanDatabase({ dataDir, database }: VolumeLayout): Promise<void> {
   const directory = database === "at_top" ? dirname(dataDir) : dataDir;
   const reasons = {
-    "postmaster.pid":
-      "still runs or has crashed; start it with its former image, and stop it with docker stop",
-    "standby.signal":
-      "is a standby, or has lost its directory pgraft; use an empty volume, and the node is cloned",
+    "postmaster.pid": "still runs or has crashed; start it with its former image, and stop it with docker stop",
+    "standby.signal": "is a standby, or has lost its directory pgraft; use an empty volume, and the node is cloned",
   };
   for (const [name, reason] of Object.entries(reasons)) {
     if (!await pathExists(join(directory, name))) continue;
@@ -194,25 +151,16 @@ export async function refuseUncleanDatabase(
 }
 
 /** Moves a database from the top of its volume into `dataDir`, without copying. After a crash, it goes on. */
-export async function moveDatabaseDown(
-  { dataDir }: VolumeLayout,
-): Promise<void> {
+export async function moveDatabaseDown({ dataDir }: VolumeLayout): Promise<void> {
   const volume = dirname(dataDir);
   const moving = join(volume, MOVING_DIR);
   if (await pathExists(dataDir)) {
-    refuseContainer(
-      `${volume} holds a database, and ${dataDir} may hold another`,
-      `PGDATA: ${dataDir}`,
-    );
+    refuseContainer(`${volume} holds a database, and ${dataDir} may hold another`, `PGDATA: ${dataDir}`);
   }
   await Deno.mkdir(moving, { recursive: true, mode: 0o700 });
-  const names = (await listNames(volume)).filter((name) =>
-    ![MOVING_DIR, NODE_DIR, "lost+found"].includes(name)
-  );
+  const names = (await listNames(volume)).filter((name) => ![MOVING_DIR, NODE_DIR, "lost+found"].includes(name));
   // PG_VERSION moves first: without it, no server starts on the remaining files.
-  const order = names.toSorted((a, b) =>
-    Number(b === "PG_VERSION") - Number(a === "PG_VERSION")
-  );
+  const order = names.toSorted((a, b) => Number(b === "PG_VERSION") - Number(a === "PG_VERSION"));
   for (const name of order) {
     await Deno.rename(join(volume, name), join(moving, name));
   }
@@ -223,14 +171,10 @@ export async function moveDatabaseDown(
 }
 
 /** Reads a file of the database, also while the database is half moved. */
-export async function readDatabaseFile(
-  { dataDir }: VolumeLayout,
-  name: string,
-): Promise<string | null> {
+export async function readDatabaseFile({ dataDir }: VolumeLayout, name: string): Promise<string | null> {
   const volume = dirname(dataDir);
   return await readTextFileIfExists(join(dataDir, name)) ??
-    await readTextFileIfExists(join(volume, MOVING_DIR, name)) ??
-    await readTextFileIfExists(join(volume, name));
+    await readTextFileIfExists(join(volume, MOVING_DIR, name)) ?? await readTextFileIfExists(join(volume, name));
 }
 
 /** Refuses to start the container. */
@@ -239,13 +183,7 @@ export function refuseContainer(what: string, line: string): never {
 }
 
 /** Where containers and pods have their addresses. */
-const PRIVATE_NETWORKS = [
-  "10.0.0.0/8",
-  "172.16.0.0/12",
-  "192.168.0.0/16",
-  "100.64.0.0/10",
-  "fc00::/7",
-];
+const PRIVATE_NETWORKS = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
 const SHORT_INITDB_OPTIONS: Readonly<Record<string, string>> = {
   "-A": "--auth",
   "-E": "--encoding",
@@ -260,9 +198,7 @@ export function containerSuperuser(env: Environment): string {
 
 /** Translates the variables with which the official image creates a database. */
 export function newDatabaseSettings(env: Environment): Record<string, string> {
-  if (
-    !env["POSTGRES_PASSWORD"] && env["POSTGRES_HOST_AUTH_METHOD"] !== "trust"
-  ) {
+  if (!env["POSTGRES_PASSWORD"] && env["POSTGRES_HOST_AUTH_METHOD"] !== "trust") {
     refuseContainer(
       "The volume has no database yet, and the superuser needs a password",
       "POSTGRES_PASSWORD: a-long-password",
@@ -281,9 +217,7 @@ export function newDatabaseSettings(env: Environment): Record<string, string> {
   const database = env["POSTGRES_DB"] || containerSuperuser(env);
   return {
     "postgresql.initdb_locale": locale || env["LANG"] || DEFAULT_LOCALE,
-    "postgresql.initdb_options": options.filter((option) =>
-      !NEEDLESS_INITDB_OPTION.test(option)
-    ).join(" "),
+    "postgresql.initdb_options": options.filter((option) => !NEEDLESS_INITDB_OPTION.test(option)).join(" "),
     "postgresql.first_database": database === "postgres" ? "" : database,
   };
 }
@@ -292,21 +226,17 @@ export function newDatabaseSettings(env: Environment): Record<string, string> {
 function splitInitdbArguments(text: string): string[] {
   const options = text.replaceAll(/["']/g, "").trim().split(/\s+(?=-)/);
   return options.filter((option) => option !== "").map((option) => {
-    const [, name = option, value = ""] =
-      /^(--[\w-]+|-\w)[=\s]*(.*)$/.exec(option) ?? [];
+    const [, name = option, value = ""] = /^(--[\w-]+|-\w)[=\s]*(.*)$/.exec(option) ?? [];
     const long = SHORT_INITDB_OPTIONS[name] ?? name;
     return value === "" ? long : `${long}=${value}`;
   });
 }
 
 /** Translates the arguments of `postgres -c name=value`. */
-export function serverArgumentSettings(
-  args: readonly string[],
-): Record<string, string> {
+export function serverArgumentSettings(args: readonly string[]): Record<string, string> {
   return Object.fromEntries(
     args.filter((word) => word !== "-c").map((word) => {
-      const [, name, value = ""] =
-        /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
+      const [, name, value = ""] = /^(?:-c\s*|--)?(\w[\w.-]*)=(.*)$/.exec(word) ?? [];
       if (name === undefined) {
         refuseContainer(
           `The image takes only parameters as arguments, and ${word} is none`,
@@ -319,28 +249,16 @@ export function serverArgumentSettings(
 }
 
 /** Lists the pg_hba rules of a new cluster. */
-export function containerHbaSettings(
-  env: Environment,
-  formerFile: string | null,
-): Record<string, string> {
+export function containerHbaSettings(env: Environment, formerFile: string | null): Record<string, string> {
   const method = env["POSTGRES_HOST_AUTH_METHOD"] || "scram-sha-256";
   const text = formerFile ?? `local all all trust\nhost all all all ${method}`;
-  const lines = text.replaceAll("\\\n", "").split("\n").map((line) =>
-    line.trim()
-  );
+  const lines = text.replaceAll("\\\n", "").split("\n").map((line) => line.trim());
   const rules = lines.filter((line) => /^[^#]/.test(line)).flatMap((rule) => {
     const [, method] = /^host\s+all\s+all\s+all\s+(.+)/.exec(rule) ?? [];
     if (method === undefined) return [rule];
     // Applications of the official image log in as the superuser, whom the router admits only by name and address.
     const user = `"${containerSuperuser(env)}"`;
-    return [
-      ...PRIVATE_NETWORKS.map((network) =>
-        `host all ${user} ${network} ${method}`
-      ),
-      rule,
-    ];
+    return [...PRIVATE_NETWORKS.map((network) => `host all ${user} ${network} ${method}`), rule];
   });
-  return Object.fromEntries(
-    rules.map((rule, at) => [`postgresql.hba.image_${at + 1}`, rule]),
-  );
+  return Object.fromEntries(rules.map((rule, at) => [`postgresql.hba.image_${at + 1}`, rule]));
 }

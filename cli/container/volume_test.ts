@@ -1,11 +1,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { dirname, join, relative } from "node:path";
 import { listNames } from "../../base/mod.ts";
-import {
-  findVolumeLayout,
-  moveDatabaseDown,
-  type VolumeQuery,
-} from "./volume.ts";
+import { findVolumeLayout, moveDatabaseDown, type VolumeQuery } from "./volume.ts";
 
 /** Each file holds `17`. */
 async function withVolume(
@@ -19,12 +15,7 @@ async function withVolume(
       await Deno.mkdir(dirname(join(home, file)), { recursive: true });
       await Deno.writeTextFile(join(home, file), "17\n");
     }
-    await run({
-      home,
-      pgdata: "",
-      major: "17",
-      mounts: ["/", join(home, mount)],
-    });
+    await run({ home, pgdata: "", major: "17", mounts: ["/", join(home, mount)] });
   } finally {
     await Deno.remove(home, { recursive: true });
   }
@@ -52,18 +43,10 @@ Deno.test("findVolumeLayout() finds the database wherever its volume is mounted"
 
 Deno.test("findVolumeLayout() starts no empty database beside one that it would not use", async () => {
   await withVolume("", ["17/docker/PG_VERSION"], async (query) => {
-    await assertRejects(
-      () => findVolumeLayout({ ...query, major: "18" }),
-      Error,
-      "holds data of PostgreSQL 17",
-    );
+    await assertRejects(() => findVolumeLayout({ ...query, major: "18" }), Error, "holds data of PostgreSQL 17");
   });
   await withVolume("data", ["data/17/docker/PG_VERSION"], async (query) => {
-    await assertRejects(
-      () => findVolumeLayout(query),
-      Error,
-      "where the image does not look",
-    );
+    await assertRejects(() => findVolumeLayout(query), Error, "where the image does not look");
   });
   await withVolume("", ["data/.empty"], async (query) => {
     await assertRejects(() => findVolumeLayout(query), Error, "unnamed volume");
@@ -71,17 +54,10 @@ Deno.test("findVolumeLayout() starts no empty database beside one that it would 
 });
 
 Deno.test("moveDatabaseDown() goes on after a crash", () =>
-  withVolume("data", [
-    "data/pgdata.moving/PG_VERSION",
-    "data/base/1",
-    "data/lost+found/x",
-  ], async (query) => {
+  withVolume("data", ["data/pgdata.moving/PG_VERSION", "data/base/1", "data/lost+found/x"], async (query) => {
     const layout = await findVolumeLayout(query);
     assertEquals(layout.database, "at_top");
     await moveDatabaseDown(layout);
     assertEquals(await listNames(layout.dataDir), ["PG_VERSION", "base"]);
-    assertEquals(await listNames(dirname(layout.dataDir)), [
-      "lost+found",
-      "pgdata",
-    ]);
+    assertEquals(await listNames(dirname(layout.dataDir)), ["lost+found", "pgdata"]);
   }));

@@ -1,8 +1,4 @@
-import {
-  CATALOG_CHANGED_RESPONSE,
-  DATABASES_RESPONSE,
-  USERS_RESPONSE,
-} from "../../server/health/schemas.ts";
+import { CATALOG_CHANGED_RESPONSE, DATABASES_RESPONSE, USERS_RESPONSE } from "../../server/health/schemas.ts";
 import { RIGHTS } from "../../server/platform/http/problem.ts";
 import {
   TOKEN_CREATED_RESPONSE,
@@ -23,38 +19,22 @@ import {
   valueOption,
   type Values,
 } from "../command.ts";
-import {
-  commandFailure,
-  escapeLine,
-  readExactText,
-  usageFailure,
-} from "../io.ts";
+import { commandFailure, escapeLine, readExactText, usageFailure } from "../io.ts";
 import { formatCell, type TableCell } from "./output.ts";
-import {
-  CONFIRM_OPTIONS,
-  ctlCommand,
-  type CtlSession,
-  promptForPassword,
-} from "./session.ts";
+import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, promptForPassword } from "./session.ts";
 import { waitTimeoutOption } from "./status.ts";
 
 const PASSWORD_BYTES = 18;
 /** Control characters, and those that clients replace or drop before they hash a password (SASLprep). */
 const UNSTABLE = /\p{Cc}|(?! )\p{Z}|\p{Default_Ignorable_Code_Point}|\u1806/u;
-const NAME = requiredArgument(
-  textType("NAME"),
-  "The name; upper and lower case differ",
-);
+const NAME = requiredArgument(textType("NAME"), "The name; upper and lower case differ");
 const MIN_TOKEN_LIFE_MS = 1000;
 const MAX_TOKEN_LIFE_MS = 36_500 * 86_400_000;
 const TOKEN_COLUMNS = ["NAME", "RIGHT", "CREATED", "EXPIRES"];
 
 const PASSWORD_OPTIONS = {
   password: flagOption("Ask for the password", { short: "W" }),
-  passwordFile: valueOption(
-    FILE_TYPE,
-    "Read the password from this file; - for standard input",
-  ),
+  passwordFile: valueOption(FILE_TYPE, "Read the password from this file; - for standard input"),
   timeout: waitTimeoutOption(1),
 };
 const ABOUT_PASSWORD = [
@@ -81,15 +61,9 @@ async function sendWithPassword(
   fields: object,
 ): Promise<void> {
   const given = await readPassword(session, options);
-  const password = given ??
-    crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES)).toHex();
-  if (
-    password === "" || UNSTABLE.test(password) ||
-    password !== password.normalize("NFKC")
-  ) {
-    throw usageFailure(
-      "The password is empty, or has characters that clients treat differently; choose another",
-    );
+  const password = given ?? crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES)).toHex();
+  if (password === "" || UNSTABLE.test(password) || password !== password.normalize("NFKC")) {
+    throw usageFailure("The password is empty, or has characters that clients treat differently; choose another");
   }
   // Imported lazily, so that other commands start faster.
   const { createScramVerifier } = await import("../../pg/protocol/scram.ts");
@@ -98,15 +72,10 @@ async function sendWithPassword(
     verifier: createScramVerifier(password),
   }, { checkCommand: "pgraft ctl user list, and set the password again" });
   if (given !== null) {
-    return await session.printSuccess(
-      answer,
-      escapeLine(`The user ${answer.name} has that password`),
-    );
+    return await session.printSuccess(answer, escapeLine(`The user ${answer.name} has that password`));
   }
   await session.print({ ...answer, password }, password);
-  await session.note(
-    `That is the password of ${answer.name}; it is not shown again`,
-  );
+  await session.note(`That is the password of ${answer.name}; it is not shown again`);
 }
 
 const CREATE_USER: CliCommand = ctlCommand({
@@ -114,9 +83,7 @@ const CREATE_USER: CliCommand = ctlCommand({
   aliases: ["ctl user add"],
   summary: "Create a user with a password",
   about: ABOUT_PASSWORD,
-  examples: {
-    "pgraft ctl user create app": "Create app, and print its password",
-  },
+  examples: { "pgraft ctl user create app": "Create app, and print its password" },
   options: {
     superuser: flagOption("It may do everything"),
     createdb: flagOption("It may create databases"),
@@ -125,40 +92,26 @@ const CREATE_USER: CliCommand = ctlCommand({
   args: { name: NAME },
   run: async ({ options, args: { name } }, session) => {
     const { superuser, createdb } = options;
-    await sendWithPassword(session, options, "/v1/users", {
-      name,
-      superuser,
-      createdb,
-    });
-    await session.note(
-      "It can log in where a rule of pgraft ctl hba list admits it",
-    );
+    await sendWithPassword(session, options, "/v1/users", { name, superuser, createdb });
+    await session.note("It can log in where a rule of pgraft ctl hba list admits it");
   },
 });
 
 const CREATE_DATABASE: CliCommand = ctlCommand({
   path: "ctl database create",
   summary: "Create a database",
-  examples: {
-    "pgraft ctl database create shop --owner app":
-      "Create shop for the user app",
-  },
+  examples: { "pgraft ctl database create shop --owner app": "Create shop for the user app" },
   options: {
     owner: valueOption(textType("USER"), "Its owner; by default the superuser"),
     timeout: waitTimeoutOption(1),
   },
   args: { name: NAME },
   run: async ({ options: { owner }, args: { name } }, session) => {
-    const answer = await session.client.post(
-      CATALOG_CHANGED_RESPONSE,
-      "/v1/databases",
-      { name, ...owner !== null && { owner } },
-      { checkCommand: "pgraft ctl database list" },
-    );
-    await session.printSuccess(
-      answer,
-      escapeLine(`The database ${name} is created`),
-    );
+    const answer = await session.client.post(CATALOG_CHANGED_RESPONSE, "/v1/databases", {
+      name,
+      ...owner !== null && { owner },
+    }, { checkCommand: "pgraft ctl database list" });
+    await session.printSuccess(answer, escapeLine(`The database ${name} is created`));
   },
 });
 
@@ -173,21 +126,12 @@ export const USER_COMMANDS: readonly CliCommand[] = [
     path: "ctl user password",
     summary: "Give a user a new password",
     about: ABOUT_PASSWORD,
-    examples: {
-      "pgraft ctl user password postgres --password":
-        "Type the superuser's new password",
-    },
+    examples: { "pgraft ctl user password postgres --password": "Type the superuser's new password" },
     options: { ...PASSWORD_OPTIONS, ...CONFIRM_OPTIONS },
     args: { name: NAME },
     run: async ({ options, args: { name } }, session) => {
-      if (
-        await session.mayProceed(options, [
-          `New sessions of ${name} can't log in with the old password.`,
-        ])
-      ) {
-        await sendWithPassword(session, options, "/v1/users/password", {
-          name,
-        });
+      if (await session.mayProceed(options, [`New sessions of ${name} can't log in with the old password.`])) {
+        await sendWithPassword(session, options, "/v1/users/password", { name });
       }
     },
   }),
@@ -197,63 +141,31 @@ export const USER_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl user list": "See who is a superuser" },
     run: async (_call, session) => {
       const body = await session.client.get(USERS_RESPONSE, "/v1/users");
-      const rows = body.users.map((
-        one,
-      ) => [
+      const rows = body.users.map((one) => [
         one.name,
-        ...[one.superuser, one.createdb, one.has_password].map((is) =>
-          is ? "yes" : "no"
-        ),
+        ...[one.superuser, one.createdb, one.has_password].map((is) => is ? "yes" : "no"),
         formatCell(one.member_of.join(", ")),
       ]);
-      await session.printTable(body, [
-        "USER",
-        "SUPERUSER",
-        "CREATEDB",
-        "PASSWORD",
-        "MEMBER OF",
-      ], rows);
+      await session.printTable(body, ["USER", "SUPERUSER", "CREATEDB", "PASSWORD", "MEMBER OF"], rows);
     },
   }),
-  {
-    path: "ctl database",
-    summary: "Create and list databases",
-    examples: CREATE_DATABASE.examples,
-  },
+  { path: "ctl database", summary: "Create and list databases", examples: CREATE_DATABASE.examples },
   CREATE_DATABASE,
   ctlCommand({
     path: "ctl database list",
     summary: "List the databases, with their sessions on the primary",
     examples: { "pgraft ctl database list": "See who owns which" },
     run: async (_call, session) => {
-      const body = await session.client.get(
-        DATABASES_RESPONSE,
-        "/v1/databases",
-      );
+      const body = await session.client.get(DATABASES_RESPONSE, "/v1/databases");
       const rows = body.databases.map((
         one,
-      ) => [
-        one.name,
-        one.owner,
-        one.encoding,
-        one.collation,
-        String(one.sessions),
-      ]);
-      await session.printTable(body, [
-        "DATABASE",
-        "OWNER",
-        "ENCODING",
-        "COLLATION",
-        "SESSIONS",
-      ], rows);
+      ) => [one.name, one.owner, one.encoding, one.collation, String(one.sessions)]);
+      await session.printTable(body, ["DATABASE", "OWNER", "ENCODING", "COLLATION", "SESSIONS"], rows);
     },
   }),
 ];
 
-const TOKEN_NAME = requiredArgument(
-  textType("NAME"),
-  "The token's name: letters, digits, dots and hyphens",
-);
+const TOKEN_NAME = requiredArgument(textType("NAME"), "The token's name: letters, digits, dots and hyphens");
 
 function timeText(ms: number | null): string | null {
   return ms === null ? null : new Date(ms).toISOString();
@@ -270,9 +182,7 @@ async function listTokens(session: CtlSession): Outcome {
   const body = await session.client.get(TOKENS_RESPONSE, "/v1/tokens");
   const rows = body.tokens.map((token) => [
     token.name,
-    token.prefix === ""
-      ? token.right
-      : `${token.right} ${JSON.stringify(token.prefix)}`,
+    token.prefix === "" ? token.right : `${token.right} ${JSON.stringify(token.prefix)}`,
     timeText(token.created_at_ms) ?? "-",
     expiryCell(token),
   ]);
@@ -298,47 +208,31 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     examples: {
       "(umask 077; pgraft ctl token create deploy --right operate > deploy.token)":
         "Put one into a file that nobody else can read",
-      "pgraft ctl token create grafana --right read --expires 90d":
-        "Create a token that expires",
+      "pgraft ctl token create grafana --right read --expires 90d": "Create a token that expires",
     },
     options: {
       right: requiredOption(
         choiceType("RIGHT", RIGHTS),
         "What its bearer may do: read, operate, administer, keys, or route",
       ),
-      prefix: valueOption(
-        textType("TEXT"),
-        "With the right keys, what every key must begin with",
-      ),
+      prefix: valueOption(textType("TEXT"), "With the right keys, what every key must begin with"),
       expires: valueOption(
         secondsType("TIME", MIN_TOKEN_LIFE_MS, MAX_TOKEN_LIFE_MS),
         "How long the token is valid, such as 90d; else until it is revoked",
       ),
     },
     args: { name: TOKEN_NAME },
-    run: async (
-      { options: { right, prefix, expires }, args: { name } },
-      session,
-    ) => {
-      const body = await session.client.post(
-        TOKEN_CREATED_RESPONSE,
-        "/v1/tokens",
-        {
-          name,
-          right,
-          ...prefix !== null && { prefix },
-          ...expires !== null && { expires_in_ms: expires },
-        },
-        { checkCommand: "pgraft ctl token list" },
-      );
+    run: async ({ options: { right, prefix, expires }, args: { name } }, session) => {
+      const body = await session.client.post(TOKEN_CREATED_RESPONSE, "/v1/tokens", {
+        name,
+        right,
+        ...prefix !== null && { prefix },
+        ...expires !== null && { expires_in_ms: expires },
+      }, { checkCommand: "pgraft ctl token list" });
       await session.print(body, body.token);
       const end = timeText(body.expires_at_ms);
       const until = end === null ? "until it is revoked" : `until ${end}`;
-      await session.note(
-        `${name} may ${
-          right === "keys" ? "use keys" : right
-        } ${until}; the token is not shown again`,
-      );
+      await session.note(`${name} may ${right === "keys" ? "use keys" : right} ${until}; the token is not shown again`);
     },
   }),
   ctlCommand({
@@ -353,16 +247,12 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     path: "ctl token revoke",
     aliases: ["ctl token rm"],
     summary: "Revoke a token on all nodes",
-    examples: {
-      "pgraft ctl token revoke deploy": "Revoke the token named deploy",
-    },
+    examples: { "pgraft ctl token revoke deploy": "Revoke the token named deploy" },
     args: { name: TOKEN_NAME },
     run: async ({ args: { name } }, session) => {
-      const body = await session.client.delete(
-        TOKEN_REVOKED_RESPONSE,
-        `/v1/tokens/${encodeURIComponent(name)}`,
-        { isIdempotent: true },
-      );
+      const body = await session.client.delete(TOKEN_REVOKED_RESPONSE, `/v1/tokens/${encodeURIComponent(name)}`, {
+        isIdempotent: true,
+      });
       await session.printSuccess(body, `The token ${name} is revoked`);
     },
   }),

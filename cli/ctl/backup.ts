@@ -7,14 +7,7 @@ import {
   BACKUPS_RESPONSE,
   type BackupsJson,
 } from "../../server/backup/schemas.ts";
-import {
-  type CliCommand,
-  flagOption,
-  optionalArgument,
-  type Outcome,
-  requiredArgument,
-  textType,
-} from "../command.ts";
+import { type CliCommand, flagOption, optionalArgument, type Outcome, requiredArgument, textType } from "../command.ts";
 import { commandFailure, escapeLine, readNamedText } from "../io.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "./session.ts";
@@ -30,68 +23,45 @@ function fetchBackups({ client }: CtlSession): Promise<BackupsJson> {
 }
 
 async function runJob(session: CtlSession, body: object): Outcome {
-  const started = await session.client.post(
-    BACKUP_JOB_RESPONSE,
-    "/v1/backup-job",
-    body,
-    { checkCommand: LIST_COMMAND },
-  );
+  const started = await session.client.post(BACKUP_JOB_RESPONSE, "/v1/backup-job", body, {
+    checkCommand: LIST_COMMAND,
+  });
   const name = `Job ${started.id}`;
   const ended = await followWork(session, {
     name,
     hint: `${LIST_COMMAND} shows it; pgraft ctl backup cancel ends it`,
     look: async () => {
-      const job = (await fetchBackups(session)).jobs.find(({ id }) =>
-        id === started.id
-      ) ?? started;
+      const job = (await fetchBackups(session)).jobs.find(({ id }) => id === started.id) ?? started;
       return job.state === "done" || job.state === "failed"
         ? { text: "", result: job }
-        : {
-          text: job.text && `Node ${job.member_id}: ${job.text}`,
-          result: null,
-        };
+        : { text: job.text && `Node ${job.member_id}: ${job.text}`, result: null };
     },
   });
   if (ended.state === "failed") {
-    throw commandFailure(
-      `${name} has failed on node ${ended.member_id}. ${ended.text}`,
-    );
+    throw commandFailure(`${name} has failed on node ${ended.member_id}. ${ended.text}`);
   }
   await session.printSuccess(ended, escapeLine(ended.text));
 }
 
-function* summaryLines(
-  { health, archive, key, jobs }: BackupsJson,
-): Generator<string> {
-  yield health?.text ??
-    "There are no backups: set target in [backup] on all data members";
+function* summaryLines({ health, archive, key, jobs }: BackupsJson): Generator<string> {
+  yield health?.text ?? "There are no backups: set target in [backup] on all data members";
   yield* health?.problems ?? [];
   if (!archive) return;
   yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;
   if (key) {
-    yield `Objects are ${
-      key.encrypts ? "encrypted" : "proven, not encrypted,"
-    } with the key ${key.id}. ${
-      key.is_kept
-        ? "A copy is confirmed"
-        : "Keep a copy; see pgraft ctl backup key --help"
+    yield `Objects are ${key.encrypts ? "encrypted" : "proven, not encrypted,"} with the key ${key.id}. ${
+      key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help"
     }`;
   }
   if (archive.restorable_from_ms !== null) {
-    yield `Every second after ${
-      formatUtc(archive.restorable_from_ms)
-    } can be restored`;
+    yield `Every second after ${formatUtc(archive.restorable_from_ms)} can be restored`;
   }
   yield* archive.gaps.map((gap) =>
-    `Gap after ${
-      formatUtc(gap.after_ms)
-    }, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`
+    `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`
   );
   const job = jobs.at(-1);
   if (job && job.state !== "done") {
-    yield `Job ${job.id}, ${job.kind}, ${job.state}${
-      job.text && ` on node ${job.member_id}: ${job.text}`
-    }`;
+    yield `Job ${job.id}, ${job.kind}, ${job.state}${job.text && ` on node ${job.member_id}: ${job.text}`}`;
   }
 }
 
@@ -99,20 +69,12 @@ function backupLines(backup: BackupJson): string[] {
   return [
     `Backup:    ${backup.id}${backup.name ? `, ${backup.name}` : ""}`,
     `Type:      ${backup.parent ? `incremental, on ${backup.parent}` : "full"}`,
-    `Ended:     ${
-      formatUtc(backup.ended_at_ms)
-    } on node ${backup.member_id}, after ${
+    `Ended:     ${formatUtc(backup.ended_at_ms)} on node ${backup.member_id}, after ${
       formatElapsed(backup.ended_at_ms - backup.started_at_ms)
     }`,
-    `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${
-      formatRoundedBytes(backup.stored_bytes)
-    }`,
+    `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
     `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
-    `Later WAL: ${
-      backup.reaches_present
-        ? "whole, up to the present"
-        : "ends before the present"
-    }`,
+    `Later WAL: ${backup.reaches_present ? "whole, up to the present" : "ends before the present"}`,
   ].map((line) => escapeLine(line));
 }
 
@@ -126,52 +88,36 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl backup list",
     summary: "Say what can be restored, and list the base backups",
-    examples: {
-      [LIST_COMMAND]: "See how far back and how near the archive reaches",
-    },
+    examples: { [LIST_COMMAND]: "See how far back and how near the archive reaches" },
     run: async (_call, session) => {
       const all = await fetchBackups(session);
-      const rows = all.backups.map((
-        one,
-      ) => [
+      const rows = all.backups.map((one) => [
         one.id,
         one.parent ? "incr" : "full",
         formatUtc(one.ended_at_ms),
         formatRoundedBytes(one.stored_bytes),
         formatCell(one.name),
       ]);
-      const table = rows.length === 0 ? [] : [
-        "",
-        ...tableLines(
-          ["BACKUP", "TYPE", "ENDED", "STORED", "NAME"],
-          rows,
-          session.paint,
-        ),
-      ];
-      await session.print(
-        session.output === "csv" ? { backups: all.backups } : all,
-        [...summaryLines(all).map((line) => escapeLine(line)), ...table],
-      );
+      const table = rows.length === 0
+        ? []
+        : ["", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "NAME"], rows, session.paint)];
+      await session.print(session.output === "csv" ? { backups: all.backups } : all, [
+        ...summaryLines(all).map((line) => escapeLine(line)),
+        ...table,
+      ]);
     },
   }),
   ctlCommand({
     path: "ctl backup show",
     summary: "Show one base backup",
     examples: { "pgraft ctl backup show": "See the newest" },
-    args: {
-      backup: optionalArgument(
-        BACKUP_TYPE,
-        "Its ID or name; by default the newest",
-      ),
-    },
+    args: { backup: optionalArgument(BACKUP_TYPE, "Its ID or name; by default the newest") },
     run: async ({ args }, session) => {
-      const backup = (await fetchBackups(session)).backups.findLast((
-        { id, name },
-      ) => [null, id, name].includes(args.backup));
+      const backup = (await fetchBackups(session)).backups.findLast(({ id, name }) =>
+        [null, id, name].includes(args.backup)
+      );
       if (!backup) {
-        throw commandFailure(
-          `There is no such backup; ${LIST_COMMAND} shows them`,
-        );
+        throw commandFailure(`There is no such backup; ${LIST_COMMAND} shows them`);
       }
       await session.print(backup, backupLines(backup));
     },
@@ -179,64 +125,36 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl backup create",
     summary: "Make a base backup now, on a standby if there is one",
-    about: [
-      "It stores the pages that have changed since the last backup. A named backup expires like any other.",
-    ],
-    examples: {
-      "pgraft ctl backup create before-migration":
-        "Make one with a name, and wait for it",
-    },
+    about: ["It stores the pages that have changed since the last backup. A named backup expires like any other."],
+    examples: { "pgraft ctl backup create before-migration": "Make one with a name, and wait for it" },
     options: { full: flagOption("Store all pages"), ...WAIT_OPTIONS },
-    args: {
-      name: optionalArgument(textType("NAME"), "A name to restore it by"),
-    },
+    args: { name: optionalArgument(textType("NAME"), "A name to restore it by") },
     run: ({ options, args }, session) =>
-      runJob(session, {
-        kind: options.full ? "full" : "incremental",
-        name: args.name,
-      }),
+      runJob(session, { kind: options.full ? "full" : "incremental", name: args.name }),
   }),
   ctlCommand({
     path: "ctl backup verify",
     summary: "Restore on a member as a test, and check every page",
-    examples: {
-      "pgraft ctl backup verify": "Prove that the present can be restored",
-    },
+    examples: { "pgraft ctl backup verify": "Prove that the present can be restored" },
     options: WAIT_OPTIONS,
-    args: {
-      backup: optionalArgument(
-        BACKUP_TYPE,
-        "Its ID or name; by default the newest with all WAL after it",
-      ),
-    },
-    run: ({ args }, session) =>
-      runJob(session, { kind: "test", backup: args.backup }),
+    args: { backup: optionalArgument(BACKUP_TYPE, "Its ID or name; by default the newest with all WAL after it") },
+    run: ({ args }, session) => runJob(session, { kind: "test", backup: args.backup }),
   }),
   ctlCommand({
     path: "ctl backup cancel",
     summary: "End the backup or test restore that is under way",
     about: ["It counts as failed, so a scheduled one is tried again."],
-    examples: {
-      "pgraft ctl backup cancel": "End it, and remove what it has stored",
-    },
+    examples: { "pgraft ctl backup cancel": "End it, and remove what it has stored" },
     run: async (_call, session) => {
-      const job = await session.client.delete(
-        BACKUP_JOB_RESPONSE,
-        "/v1/backup-job",
-        { checkCommand: LIST_COMMAND },
-      );
+      const job = await session.client.delete(BACKUP_JOB_RESPONSE, "/v1/backup-job", { checkCommand: LIST_COMMAND });
       await session.printSuccess(job, escapeLine(`Job ${job.id} is cancelled`));
     },
   }),
   ctlCommand({
     path: "ctl backup delete",
     summary: "Delete a base backup before it expires",
-    about: [
-      "It refuses one that another builds on, and the last one from which the present can be restored.",
-    ],
-    examples: {
-      "pgraft ctl backup delete before-migration": "Ask, and delete it",
-    },
+    about: ["It refuses one that another builds on, and the last one from which the present can be restored."],
+    examples: { "pgraft ctl backup delete before-migration": "Ask, and delete it" },
     options: CONFIRM_OPTIONS,
     args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
     run: async ({ options, args }, session) => {
@@ -250,18 +168,15 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
           `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
         ])
       ) return;
-      const backup = await session.client.delete(
-        BACKUP_RESPONSE,
-        `/v1/backups/${encodeURIComponent(id)}`,
-        { checkCommand: LIST_COMMAND },
-      );
+      const backup = await session.client.delete(BACKUP_RESPONSE, `/v1/backups/${encodeURIComponent(id)}`, {
+        checkCommand: LIST_COMMAND,
+      });
       await session.printSuccess(backup, escapeLine(`Backup ${id} is deleted`));
     },
   }),
   {
     path: "ctl backup key",
-    summary:
-      "The keys of backups, which each data member keeps in the file backup_keys in its directory",
+    summary: "The keys of backups, which each data member keeps in the file backup_keys in its directory",
     examples: { [CONFIRM_LINE]: "Check your copy of that file" },
   },
   ctlCommand({
@@ -269,18 +184,13 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     summary: "Check a copy of the keys, and confirm that it is kept elsewhere",
     about: ["Only the IDs of its keys are sent."],
     examples: { [CONFIRM_LINE]: "End the warning of an encrypted archive" },
-    args: {
-      file: requiredArgument(textType("FILE"), "Your copy of backup_keys"),
-    },
+    args: { file: requiredArgument(textType("FILE"), "Your copy of backup_keys") },
     run: async ({ args: { file } }, session) => {
       const { parseBackupKeys } = await import("../../server/backup/member.ts");
       const text = await readNamedText(session.io, file);
-      const key = await session.client.put(
-        BACKUP_KEY_RESPONSE,
-        "/v1/backup-key/copy",
-        { key_ids: parseBackupKeys(text, file).map(({ id }) => id) },
-        { isIdempotent: true },
-      );
+      const key = await session.client.put(BACKUP_KEY_RESPONSE, "/v1/backup-key/copy", {
+        key_ids: parseBackupKeys(text, file).map(({ id }) => id),
+      }, { isIdempotent: true });
       await session.printSuccess(
         key,
         "The copy has all keys. Keep it where it outlives the members, and not in the backup target",
@@ -289,12 +199,8 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl backup key rotate",
-    summary:
-      "Replace the key, so that whoever knew it can't forge or read new backups",
-    examples: {
-      "pgraft ctl backup key rotate":
-        "Do so after a machine was removed or lost",
-    },
+    summary: "Replace the key, so that whoever knew it can't forge or read new backups",
+    examples: { "pgraft ctl backup key rotate": "Do so after a machine was removed or lost" },
     options: CONFIRM_OPTIONS,
     run: async ({ options }, session) => {
       if (
@@ -303,12 +209,9 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
           "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
         ])
       ) return;
-      const key = await session.client.post(
-        BACKUP_KEY_RESPONSE,
-        "/v1/backup-key",
-        undefined,
-        { checkCommand: LIST_COMMAND },
-      );
+      const key = await session.client.post(BACKUP_KEY_RESPONSE, "/v1/backup-key", undefined, {
+        checkCommand: LIST_COMMAND,
+      });
       await session.printSuccess(
         key,
         escapeLine(

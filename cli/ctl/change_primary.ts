@@ -6,10 +6,7 @@ import {
   type NewPrimaryJson,
 } from "../../server/ha/schemas.ts";
 import type { JsonOf } from "../../server/platform/http/schemas.ts";
-import {
-  MOVE_RISKS_RESPONSE,
-  SURVEY_RESPONSE,
-} from "../../server/router/schemas.ts";
+import { MOVE_RISKS_RESPONSE, SURVEY_RESPONSE } from "../../server/router/schemas.ts";
 import {
   type CliCommand,
   flagOption,
@@ -48,9 +45,7 @@ const TIMEOUT = optionWithDefault(
 );
 
 /** Formats the unsealed nodes and uncovered sync rules of a refused failover, one per line. */
-function lossHints(
-  { problem: { body: { missing = [], rules = [] } } }: ApiFailure,
-): string[] {
+function lossHints({ problem: { body: { missing = [], rules = [] } } }: ApiFailure): string[] {
   return compact([
     missing.length > 0 && `Not sealed: node ${missing.join(", node ")}`,
     ...rules.map((rule) => `Would be given up: ${rule}`),
@@ -70,26 +65,16 @@ function changeLines(answer: NewPrimaryJson): string[] {
   ]);
 }
 
-async function changePrimary(
-  session: CtlSession,
-  path: string,
-  body: object,
-): Outcome {
+async function changePrimary(session: CtlSession, path: string, body: object): Outcome {
   try {
-    const answer = await session.client.post(NEW_PRIMARY_RESPONSE, path, body, {
-      isLong: true,
-      checkCommand: HISTORY,
-    });
+    const answer = await session.client.post(NEW_PRIMARY_RESPONSE, path, body, { isLong: true, checkCommand: HISTORY });
     if (path === "/v1/switchover" && answer.record?.from === answer.primary) {
       throw commandFailure(
         `No standby took over: node ${answer.primary} is the primary again`,
         `${HISTORY} --json says why`,
       );
     }
-    return await session.printSuccess(
-      answer,
-      changeLines(answer).map(escapeLine),
-    );
+    return await session.printSuccess(answer, changeLines(answer).map(escapeLine));
   } catch (error) {
     throw error instanceof ApiFailure ? error.with(lossHints(error)) : error;
   }
@@ -113,35 +98,21 @@ function warnings(explained: ExplainJson, allowDataLoss: boolean): string[] {
 }
 
 /** The codes in `/v1/explain` of members that cannot be sealed. */
-const UNSEALABLE: ReadonlySet<string> = new Set([
-  "agent_lost",
-  "no_report",
-  "no_data",
-  "not_entered",
-  "not_sealed",
-]);
+const UNSEALABLE: ReadonlySet<string> = new Set(["agent_lost", "no_report", "no_data", "not_entered", "not_sealed"]);
 
-const TARGET = optionalArgument(
-  TARGET_TYPE,
-  "The new primary; by default the best standby",
-);
+const TARGET = optionalArgument(TARGET_TYPE, "The new primary; by default the best standby");
 const CANDIDATE = valueOption(NODE_TYPE, "The same as TARGET");
 
-function onlyTarget(
-  target: number | null,
-  candidate: number | null,
-): number | null {
+function onlyTarget(target: number | null, candidate: number | null): number | null {
   if (target === null || candidate === null) return target ?? candidate;
   throw usageFailure("Give either TARGET or --candidate");
 }
 
 async function surveyLines({ client }: CtlSession): Promise<string[]> {
-  const { movable, ending, missing } = await client.post(
-    SURVEY_RESPONSE,
-    "/v1/router/survey",
-    {},
-    { isIdempotent: true, isLocal: true },
-  );
+  const { movable, ending, missing } = await client.post(SURVEY_RESPONSE, "/v1/router/survey", {}, {
+    isIdempotent: true,
+    isLocal: true,
+  });
   const count = ending.reduce((sum, one) => sum + one.count, 0);
   return [
     `Of the routers' sessions on the primary, ${movable} would move and ${count} would end.`,
@@ -151,32 +122,18 @@ async function surveyLines({ client }: CtlSession): Promise<string[]> {
 }
 
 /** What a change of primary would empty, and the databases whose sessions would all end. Only a person reads it. */
-export async function moveRiskLines(
-  { client }: CtlSession,
-  { yes, dryRun }: ConfirmFlags,
-): Promise<string[]> {
+export async function moveRiskLines({ client }: CtlSession, { yes, dryRun }: ConfirmFlags): Promise<string[]> {
   if (yes && !dryRun) return [];
   try {
     const pages: JsonOf<typeof MOVE_RISKS_RESPONSE>[] = [];
-    for (
-      let from: string | null = "";
-      from !== null;
-      from = pages.at(-1)?.next ?? null
-    ) {
-      pages.push(
-        await client.get(
-          MOVE_RISKS_RESPONSE,
-          `/v1/router/risks?from=${encodeURIComponent(from)}`,
-        ),
-      );
+    for (let from: string | null = ""; from !== null; from = pages.at(-1)?.next ?? null) {
+      pages.push(await client.get(MOVE_RISKS_RESPONSE, `/v1/router/risks?from=${encodeURIComponent(from)}`));
     }
     const unlogged = pages.flatMap((page) => page.unlogged);
     return [
       ...unlogged.length === 0 ? [] : ["These unlogged relations are emptied:"],
       ...unlogged.map(({ database, relation, bytes, cache }) =>
-        `  ${relation} in ${database}: ${formatRoundedBytes(bytes)}${
-          cache ? ", a cache" : ""
-        }`
+        `  ${relation} in ${database}: ${formatRoundedBytes(bytes)}${cache ? ", a cache" : ""}`
       ),
       ...pages.flatMap((page) => page.obstacles).map(({ database, text }) =>
         `Every session of ${database} ends, because it ${text}.`
@@ -186,11 +143,7 @@ export async function moveRiskLines(
       ),
     ];
   } catch (error) {
-    return [
-      `Unlogged relations are emptied, and could not be listed: ${
-        messageOf(error)
-      }`,
-    ];
+    return [`Unlogged relations are emptied, and could not be listed: ${messageOf(error)}`];
   }
 }
 
@@ -204,12 +157,8 @@ async function switchOver(
   // This read also moves a responsive node to the front.
   const { primary } = await session.client.cluster();
   // The primary may change while the question is open, or before the scheduled time.
-  const from = leader ??
-    (options.yes && atMs === null ? null : primary?.id ?? null);
-  const body = {
-    ...target !== null && { target },
-    ...from !== null && { from },
-  };
+  const from = leader ?? (options.yes && atMs === null ? null : primary?.id ?? null);
+  const body = { ...target !== null && { target }, ...from !== null && { from } };
   const job = { kind: "switchover", at_ms: atMs, ...body };
   if (options.dryRun) await session.checkAction(job);
   const lines = [
@@ -235,8 +184,7 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
     "The target is checked first: it must stream, be close behind, and not be tagged nofailover. " +
     "The routers hold their sessions and move them along; --dry-run counts those that would end. " +
     "The old primary comes back as a standby. Returns once the new " +
-    "primary is open. If the target can't take over, the old primary goes on. A node waits a " +
-    "minute for the end.",
+    "primary is open. If the target can't take over, the old primary goes on. A node waits a " + "minute for the end.",
     "A scheduled switchover fails if another node has become the primary by then.",
   ],
   examples: {
@@ -252,10 +200,7 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   },
   args: { target: TARGET },
   run: async ({ options, args }, session) => {
-    const { candidate, leader } = await resolveNodeNames(
-      session.client,
-      options,
-    );
+    const { candidate, leader } = await resolveNodeNames(session.client, options);
     const target = onlyTarget(args.target, candidate);
     return await switchOver(session, options, target, leader);
   },
@@ -265,14 +210,11 @@ export const DEMOTE_COMMAND: CliCommand = ctlCommand({
   path: "ctl demote",
   aliases: ["ctl cluster demote"],
   summary: "Switch over to the best standby, if a node is the primary",
-  about: [
-    "It fails if another node is the primary. So two operators who run it cause one switchover.",
-  ],
+  about: ["It fails if another node is the primary. So two operators who run it cause one switchover."],
   examples: { "pgraft ctl demote node1": "Make node1 a standby" },
   options: { ...SCHEDULE_OPTIONS, timeout: TIMEOUT },
   args: { from: requiredArgument(NODE_TYPE, "The primary's ID or name") },
-  run: ({ options, args: { from } }, session) =>
-    switchOver(session, options, null, from),
+  run: ({ options, args: { from } }, session) => switchOver(session, options, null, from),
 });
 
 export const FAILOVER_COMMAND: CliCommand = ctlCommand({
@@ -292,9 +234,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
       "Go on with node 3 alone, though the others may hold commits that it lacks",
   },
   options: {
-    allowDataLoss: flagOption(
-      "Accept the loss of commits that no reachable node is known to hold",
-    ),
+    allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),
     candidate: CANDIDATE,
     ...CONFIRM_OPTIONS,
     timeout: TIMEOUT,
@@ -306,14 +246,9 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     const { allowDataLoss, dryRun } = options;
     // Reading first moves a responsive node to the front, where it gets the whole timeout.
     const explained = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
-    const body = {
-      ...target !== null && { target },
-      ...allowDataLoss && { allow_data_loss: true },
-    };
+    const body = { ...target !== null && { target }, ...allowDataLoss && { allow_data_loss: true } };
     if (dryRun) await session.checkAction({ kind: "failover", ...body });
-    if (
-      !await session.mayProceed(options, warnings(explained, allowDataLoss))
-    ) return;
+    if (!await session.mayProceed(options, warnings(explained, allowDataLoss))) return;
     return await changePrimary(session, "/v1/failover", body);
   },
 });

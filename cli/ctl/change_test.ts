@@ -12,10 +12,7 @@ const ANSWERS: [Record<string, string>, number, string][] = [
 
 for (const [answer, expected, words] of ANSWERS) {
   Deno.test(`change says in words that a change is ${answer.state}`, async () => {
-    const { code, out } = await ctl(
-      ["change", "a/1"],
-      fakeRoutes({ "GET /v1/changes/a%2F1": answer }),
-    );
+    const { code, out } = await ctl(["change", "a/1"], fakeRoutes({ "GET /v1/changes/a%2F1": answer }));
     assertEquals(code, expected);
     assertStringIncludes(out, words);
   });

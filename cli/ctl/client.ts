@@ -13,18 +13,8 @@ import {
   withDeadline,
 } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
-import {
-  type JsonOf,
-  PROBLEM_RESPONSE,
-} from "../../server/platform/http/schemas.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  compact,
-  EXIT,
-  type FailureKind,
-  readBounded,
-} from "../io.ts";
+import { type JsonOf, PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
+import { CommandFailure, commandFailure, compact, EXIT, type FailureKind, readBounded } from "../io.ts";
 
 /** The pause between two rounds over all addresses. */
 const RETRY_PAUSE = { firstMs: 50, maxMs: 1000 };
@@ -37,26 +27,20 @@ const RESPONSE_MARGIN_MS = 250;
 const RESPONSE_MARGIN_SHARE = 1 / 4;
 
 /** The codes that mean the request had no effect, so any request can be retried. */
-const NOTHING_HAPPENED: ReadonlySet<string> = new Set([
-  "not_leader",
-  "no_quorum",
-  "busy",
-]);
+const NOTHING_HAPPENED: ReadonlySet<string> = new Set(["not_leader", "no_quorum", "busy"]);
 
 /** The codes that leave the outcome unknown, so only an idempotent request can be retried. */
 const UNCERTAIN: ReadonlySet<string> = new Set(["outcome_unknown", "stopping"]);
 
-const EXIT_CODES: ReadonlyMap<string, number> = new Map([
-  ["not_leader", EXIT.noLeader],
-  ["no_quorum", EXIT.noLeader],
-  ["outcome_unknown", EXIT.unknown],
-]);
+const EXIT_CODES: ReadonlyMap<string, number> = new Map([["not_leader", EXIT.noLeader], ["no_quorum", EXIT.noLeader], [
+  "outcome_unknown",
+  EXIT.unknown,
+]]);
 
-const KINDS: ReadonlyMap<string, FailureKind> = new Map([
-  ["not_found", "not_found"],
-  ["unauthorized", "denied"],
-  ["forbidden", "denied"],
-]);
+const KINDS: ReadonlyMap<string, FailureKind> = new Map([["not_found", "not_found"], ["unauthorized", "denied"], [
+  "forbidden",
+  "denied",
+]]);
 
 const ADVICE: ReadonlyMap<string, string> = new Map([
   [
@@ -67,10 +51,7 @@ const ADVICE: ReadonlyMap<string, string> = new Map([
   ["busy", "Try again in a moment"],
   ["not_leader", "pgraft ctl status shows which members are there"],
   ["no_quorum", "pgraft ctl status shows which members are there"],
-  [
-    "outcome_unknown",
-    "The change may have been applied: check before you retry",
-  ],
+  ["outcome_unknown", "The change may have been applied: check before you retry"],
 ]);
 
 /** Hints for a user who cannot connect to the Unix socket. */
@@ -85,8 +66,7 @@ const TLS_REASONS: Partial<Record<TlsErrorCode, string>> = {
   unknown_issuer: "its certificate is not signed by an authority of --ca-file",
   expired: "its certificate has expired",
   wrong_name: "its certificate is for another name than the address given",
-  client_certificate_required:
-    "it asks for a certificate; give --cert-file and --key-file",
+  client_certificate_required: "it asks for a certificate; give --cert-file and --key-file",
   not_tls: "it does not speak TLS; ask http://",
   unexpected_tls: "it speaks HTTPS; give --ca-file, or ask https://",
 };
@@ -106,14 +86,8 @@ interface ProblemResponse {
 
 export function readProblem(status: number, json: unknown): ProblemResponse {
   const body: ProblemBody = v.is(PROBLEM_BODY, json) ? json : {};
-  const detail = body.detail ?? body.title ??
-    `The response had status ${status} and no details`;
-  return {
-    status,
-    code: typeof body.code === "string" ? body.code : "",
-    detail,
-    body,
-  };
+  const detail = body.detail ?? body.title ?? `The response had status ${status} and no details`;
+  return { status, code: typeof body.code === "string" ? body.code : "", detail, body };
 }
 
 /** Thrown when a node refuses a request. A command that expects the refusal catches it. */
@@ -121,45 +95,28 @@ export class ApiFailure extends CommandFailure {
   readonly #address: string;
   readonly #more: readonly string[];
 
-  constructor(
-    readonly problem: ProblemResponse,
-    address: string,
-    more: readonly string[] = [],
-  ) {
+  constructor(readonly problem: ProblemResponse, address: string, more: readonly string[] = []) {
     const { status, code, detail, body } = problem;
     const hints = compact([
       "current" in body && `Current value: ${JSON.stringify(body.current)}`,
       ...more,
-      body.leader &&
-      `Node ${body.leader.id} leads; try --api ${body.leader.api}`,
+      body.leader && `Node ${body.leader.id} leads; try --api ${body.leader.api}`,
       ADVICE.get(code),
-      `Reported by ${address}${
-        body.request_id ? `, request ${body.request_id}` : ""
-      }`,
+      `Reported by ${address}${body.request_id ? `, request ${body.request_id}` : ""}`,
     ]);
-    super(
-      `${detail} (${code || status})`,
-      EXIT_CODES.get(code) ?? EXIT.failure,
-      hints,
-      KINDS.get(code),
-    );
+    super(`${detail} (${code || status})`, EXIT_CODES.get(code) ?? EXIT.failure, hints, KINDS.get(code));
     this.#address = address;
     this.#more = more;
   }
 
   /** Adds hints. */
   with(hints: readonly string[]): ApiFailure {
-    return new ApiFailure(this.problem, this.#address, [
-      ...this.#more,
-      ...hints,
-    ]);
+    return new ApiFailure(this.problem, this.#address, [...this.#more, ...hints]);
   }
 }
 
 /** The address of a node's API. */
-export type ApiAddress =
-  | { readonly hostPort: string; readonly scheme: string | null }
-  | { readonly socket: string };
+export type ApiAddress = { readonly hostPort: string; readonly scheme: string | null } | { readonly socket: string };
 
 export interface ClientOptions {
   /** The nodes, in the order in which they are tried. */
@@ -168,11 +125,7 @@ export interface ClientOptions {
   /** The cluster that the nodes must belong to. */
   readonly clusterName: string | null;
   /** Further authorities and a client certificate, as PEM. With any of them, HTTPS is the default. */
-  readonly tls: {
-    readonly caCerts?: string[];
-    readonly cert?: string;
-    readonly key?: string;
-  };
+  readonly tls: { readonly caCerts?: string[]; readonly cert?: string; readonly key?: string };
   /** The timeout of a call, including all retries. */
   readonly timeoutMs: number;
   /** A lower timeout for idempotent calls that are not long, where `timeoutMs` is meant for long work. */
@@ -229,9 +182,7 @@ export class CtlClient implements Disposable {
   constructor(options: ClientOptions) {
     const { addresses, timeoutMs } = options;
     this.#options = options;
-    const byName = new Map(
-      addresses.map((one) => this.#connect(one)).map((one) => [one.name, one]),
-    );
+    const byName = new Map(addresses.map((one) => this.#connect(one)).map((one) => [one.name, one]));
     this.#endpoints = [...byName.values()];
     this.nodeTimeoutMs = timeoutMs / byName.size;
     this.isLocal = addresses.every((one) => "socket" in one);
@@ -244,39 +195,18 @@ export class CtlClient implements Disposable {
       this.#held.use(Deno.createHttpClient({ http2: false, ...tls, ...more }));
     if ("socket" in address) {
       const { path } = this.#held.use(openShortPath(address.socket));
-      return {
-        name: address.socket,
-        origin: "http://localhost",
-        http: open({ proxy: { transport: "unix", path } }),
-      };
+      return { name: address.socket, origin: "http://localhost", http: open({ proxy: { transport: "unix", path } }) };
     }
-    const scheme = address.scheme ??
-      (Object.keys(tls).length > 0 ? "https" : "http");
-    return {
-      name: address.hostPort,
-      origin: `${scheme}://${address.hostPort}`,
-      http: open(),
-    };
+    const scheme = address.scheme ?? (Object.keys(tls).length > 0 ? "https" : "http");
+    return { name: address.hostPort, origin: `${scheme}://${address.hostPort}`, http: open() };
   }
 
-  async call<S extends v.GenericSchema>(
-    schema: S,
-    request: ApiRequest,
-  ): Promise<JsonOf<S>> {
+  async call<S extends v.GenericSchema>(schema: S, request: ApiRequest): Promise<JsonOf<S>> {
     return await new Call(this.#options, this.#endpoints, request).run(schema);
   }
 
-  get<S extends v.GenericSchema>(
-    schema: S,
-    path: string,
-    options?: CallOptions,
-  ): Promise<JsonOf<S>> {
-    return this.call(schema, {
-      method: "GET",
-      path,
-      isIdempotent: true,
-      ...options,
-    });
+  get<S extends v.GenericSchema>(schema: S, path: string, options?: CallOptions): Promise<JsonOf<S>> {
+    return this.call(schema, { method: "GET", path, isIdempotent: true, ...options });
   }
 
   post<S extends v.GenericSchema>(
@@ -288,20 +218,11 @@ export class CtlClient implements Disposable {
     return this.call(schema, { method: "POST", path, body, ...options });
   }
 
-  put<S extends v.GenericSchema>(
-    schema: S,
-    path: string,
-    body: unknown,
-    options?: CallOptions,
-  ): Promise<JsonOf<S>> {
+  put<S extends v.GenericSchema>(schema: S, path: string, body: unknown, options?: CallOptions): Promise<JsonOf<S>> {
     return this.call(schema, { method: "PUT", path, body, ...options });
   }
 
-  delete<S extends v.GenericSchema>(
-    schema: S,
-    path: string,
-    options?: CallOptions,
-  ): Promise<JsonOf<S>> {
+  delete<S extends v.GenericSchema>(schema: S, path: string, options?: CallOptions): Promise<JsonOf<S>> {
     return this.call(schema, { method: "DELETE", path, ...options });
   }
 
@@ -336,21 +257,11 @@ function openShortPath(socket: string): SocketPath {
 
 /** Why an attempt gave no result. */
 type Miss =
-  | {
-    readonly kind: "problem";
-    readonly reason: string;
-    readonly problem: ProblemResponse;
-  }
+  | { readonly kind: "problem"; readonly reason: string; readonly problem: ProblemResponse }
   /** An unreachable node got no request. With a broken connection or an unreadable response, it may have. */
-  | {
-    readonly kind: "unreachable" | "broken" | "timeout";
-    readonly reason: string;
-  };
+  | { readonly kind: "unreachable" | "broken" | "timeout"; readonly reason: string };
 
-type AttemptOutcome = Miss | {
-  readonly kind: "answer";
-  readonly body: unknown;
-};
+type AttemptOutcome = Miss | { readonly kind: "answer"; readonly body: unknown };
 
 /** Whether a request may have been applied although the attempt failed. */
 function mayHaveHappened(miss: Miss): boolean {
@@ -385,19 +296,13 @@ class Call {
   #isUncertain = false;
 
   /** Moves the endpoint that answers to the front of `endpoints`. */
-  constructor(
-    options: ClientOptions,
-    endpoints: Endpoint[],
-    request: ApiRequest,
-  ) {
+  constructor(options: ClientOptions, endpoints: Endpoint[], request: ApiRequest) {
     const { timeoutMs, shortTimeoutMs } = options;
     this.#options = options;
     this.#endpoints = endpoints;
     this.#request = request;
     this.#isChange = request.method !== "GET";
-    this.#timeoutMs = request.isIdempotent && !request.isLong
-      ? Math.min(timeoutMs, shortTimeoutMs)
-      : timeoutMs;
+    this.#timeoutMs = request.isIdempotent && !request.isLong ? Math.min(timeoutMs, shortTimeoutMs) : timeoutMs;
     this.#deadlineMs = performance.now() + this.#timeoutMs;
   }
 
@@ -406,17 +311,11 @@ class Call {
     for (let round = 1;; round++) {
       const answer = await this.#tryEachNode();
       if (answer !== null) return this.#validate(schema, answer.body);
-      const reached = this.#misses.values().find(({ kind }) =>
-        kind !== "unreachable"
-      );
+      const reached = this.#misses.values().find(({ kind }) => kind !== "unreachable");
       const leftMs = this.#leftMs();
       if (!reached || leftMs === null) throw this.#failure();
       if (round === 1) await onRetry(reached.reason);
-      await pause(
-        systemClock(),
-        Math.min(backoffMs(round, RETRY_PAUSE), leftMs),
-        signal,
-      );
+      await pause(systemClock(), Math.min(backoffMs(round, RETRY_PAUSE), leftMs), signal);
       if (signal.aborted) throw this.#interruption();
     }
   }
@@ -424,9 +323,7 @@ class Call {
   /** Null if no attempt may start any more. For a change, a definite response would arrive too late. */
   #leftMs(): number | null {
     const leftMs = this.#deadlineMs - performance.now();
-    return leftMs > (this.#isChange ? responseMarginMs(this.#timeoutMs) : 0)
-      ? leftMs
-      : null;
+    return leftMs > (this.#isChange ? responseMarginMs(this.#timeoutMs) : 0) ? leftMs : null;
   }
 
   /** Returns null if no node gave a final result. */
@@ -439,42 +336,27 @@ class Call {
       if (leftMs === null) return null;
       // If such a request may have been applied, no other node is tried. So the first gets all the time.
       const isOnly = request.isLong || !request.isIdempotent;
-      const outcome = await this.#attempt(
-        endpoint,
-        isOnly ? leftMs : leftMs / (endpoints.length - at),
-      );
+      const outcome = await this.#attempt(endpoint, isOnly ? leftMs : leftMs / (endpoints.length - at));
       if (outcome.kind === "answer") {
-        this.#endpoints.sort((a, b) =>
-          Number(b === endpoint) - Number(a === endpoint)
-        );
+        this.#endpoints.sort((a, b) => Number(b === endpoint) - Number(a === endpoint));
         return outcome;
       }
       // For a read, keep the node's earlier error: it is more useful than a timeout of the last attempt.
-      if (
-        this.#isChange || outcome.kind !== "timeout" || !this.#misses.has(name)
-      ) this.#misses.set(name, outcome);
+      if (this.#isChange || outcome.kind !== "timeout" || !this.#misses.has(name)) this.#misses.set(name, outcome);
       const wasUncertain = this.#isUncertain;
       this.#isUncertain ||= this.#isChange && mayHaveHappened(outcome);
       if (mayRetry(outcome, request)) continue;
       // The state machine checks a precondition after it has looked up the idempotency key, so that refusal covers the
       // earlier attempts too. Any other refusal can come before the lookup.
-      if (
-        outcome.kind !== "problem" ||
-        wasUncertain && outcome.problem.code !== "precondition_failed"
-      ) throw this.#failure();
-      throw new ApiFailure(
-        outcome.problem,
-        name,
-        mayHaveHappened(outcome) ? this.#changeHints() : [],
-      );
+      if (outcome.kind !== "problem" || wasUncertain && outcome.problem.code !== "precondition_failed") {
+        throw this.#failure();
+      }
+      throw new ApiFailure(outcome.problem, name, mayHaveHappened(outcome) ? this.#changeHints() : []);
     }
     return null;
   }
 
-  #attempt(
-    { origin, http }: Endpoint,
-    limitMs: number,
-  ): Promise<AttemptOutcome> {
+  #attempt({ origin, http }: Endpoint, limitMs: number): Promise<AttemptOutcome> {
     const { token, clusterName, signal: interrupt } = this.#options;
     const { method, path, body, isStream } = this.#request;
     const headers = {
@@ -487,9 +369,7 @@ class Call {
         "idempotency-key": this.#id,
         // Identifies the request in the nodes' logs.
         "x-request-id": this.#id,
-        [TIMEOUT_HEADER]: String(
-          Math.floor(limitMs - responseMarginMs(limitMs)),
-        ),
+        [TIMEOUT_HEADER]: String(Math.floor(limitMs - responseMarginMs(limitMs))),
       },
     };
     return withDeadline(systemClock(), limitMs, interrupt, async (signal) => {
@@ -502,14 +382,10 @@ class Call {
           signal,
           body: JSON.stringify(body),
         });
-        return isStream && response.ok
-          ? { kind: "answer", body: response.body }
-          : await readResponse(response);
+        return isStream && response.ok ? { kind: "answer", body: response.body } : await readResponse(response);
       } catch (error) {
         if (interrupt.aborted) throw this.#interruption();
-        return signal.aborted
-          ? { kind: "timeout", reason: "no answer in time" }
-          : missOfError(error);
+        return signal.aborted ? { kind: "timeout", reason: "no answer in time" } : missOfError(error);
       }
     });
   }
@@ -518,11 +394,7 @@ class Call {
   #validate<S extends v.GenericSchema>(schema: S, body: unknown): JsonOf<S> {
     const { method, path } = this.#request;
     try {
-      return validateResponse(
-        schema,
-        body,
-        `The response to ${method} ${path}`,
-      );
+      return validateResponse(schema, body, `The response to ${method} ${path}`);
     } catch (error) {
       throw this.#isChange ? this.#unknownOutcome(messageOf(error)) : error;
     }
@@ -543,71 +415,48 @@ class Call {
     }
     if (misses.every(([, { kind }]) => kind === "unreachable")) {
       return new CommandFailure(
-        `No node could be reached at ${
-          misses.map(([name, { reason }]) => `${name} (${reason})`).join(", ")
-        }`,
+        `No node could be reached at ${misses.map(([name, { reason }]) => `${name} (${reason})`).join(", ")}`,
         EXIT.failure,
-        misses.some(([name]) => name.startsWith("/")) ? SOCKET_ADVICE : [
-          "Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API",
-        ],
+        misses.some(([name]) => name.startsWith("/"))
+          ? SOCKET_ADVICE
+          : ["Start one with pgraft serve, or name a node's api.advertise with --api HOST:PORT or PGRAFT_API"],
         "unreachable",
       );
     }
     return new CommandFailure(
       `No node answered within ${formatDuration(this.#timeoutMs)}`,
-      misses.some(([, { kind }]) => kind === "timeout")
-        ? EXIT.unknown
-        : EXIT.failure,
+      misses.some(([, { kind }]) => kind === "timeout") ? EXIT.unknown : EXIT.failure,
       [...reasons, "Allow more with --timeout"],
     );
   }
 
   #unknownOutcome(message: string, ...reasons: string[]): CommandFailure {
-    return new CommandFailure(message, EXIT.unknown, [
-      ...reasons,
-      this.#checkHint(),
-      ...this.#changeHints(),
-    ]);
+    return new CommandFailure(message, EXIT.unknown, [...reasons, this.#checkHint(), ...this.#changeHints()]);
   }
 
   #interruption(): CommandFailure {
     return new CommandFailure(
-      this.#isChange
-        ? "Interrupted; the change may have been applied"
-        : "Interrupted",
+      this.#isChange ? "Interrupted; the change may have been applied" : "Interrupted",
       EXIT.interrupted,
-      [
-        ...this.#request.checkCommand ? [this.#checkHint()] : [],
-        ...this.#changeHints(),
-      ],
+      [...this.#request.checkCommand ? [this.#checkHint()] : [], ...this.#changeHints()],
     );
   }
 
   #checkHint(): string {
-    return compact([
-      "Check the result before you retry",
-      this.#request.checkCommand,
-    ]).join(": ");
+    return compact(["Check the result before you retry", this.#request.checkCommand]).join(": ");
   }
 
   /** How to find out the outcome of a change. Reads and local requests have none. */
   #changeHints(): string[] {
     if (!this.#isChange || this.#request.isLocal) return [];
-    return [
-      `Whether it happened: pgraft ctl change ${this.#id} (--cancel prevents it from happening later)`,
-    ];
+    return [`Whether it happened: pgraft ctl change ${this.#id} (--cancel prevents it from happening later)`];
   }
 }
 
 async function readResponse(response: Response): Promise<AttemptOutcome> {
-  const bytes = response.body === null
-    ? new Uint8Array()
-    : await readBounded(response.body, MAX_RESPONSE_BYTES);
+  const bytes = response.body === null ? new Uint8Array() : await readBounded(response.body, MAX_RESPONSE_BYTES);
   if (bytes === null) {
-    return {
-      kind: "broken",
-      reason: `the answer is larger than ${MAX_RESPONSE_BYTES} bytes`,
-    };
+    return { kind: "broken", reason: `the answer is larger than ${MAX_RESPONSE_BYTES} bytes` };
   }
   const body = parseJsonBody(new TextDecoder().decode(bytes) || "{}");
   if (!response.ok) {
@@ -615,24 +464,19 @@ async function readResponse(response: Response): Promise<AttemptOutcome> {
     return { kind: "problem", reason: problem.detail, problem };
   }
   return body === undefined
-    ? {
-      kind: "broken",
-      reason: "the response is not JSON; check that this is pgraft's API",
-    }
+    ? { kind: "broken", reason: "the response is not JSON; check that this is pgraft's API" }
     : { kind: "answer", body };
 }
 
 /** Classifies an error of `fetch`, which has a message but no code. */
 function missOfError(error: unknown): Miss {
-  const cause = error instanceof Error && error.cause !== undefined
-    ? error.cause
-    : error;
+  const cause = error instanceof Error && error.cause !== undefined ? error.cause : error;
   const message = messageOf(cause);
   const connect = /client error \(Connect\): (.*)$/.exec(message);
-  const reason =
-    (connect?.[1] ?? message.replace(/^.*client error \(\w+\): /, ""))
-      .replace(/^(tcp connect error|dns error): /, "")
-      .replace(/ \(os error \d+\)$/, "");
+  const reason = (connect?.[1] ?? message.replace(/^.*client error \(\w+\): /, "")).replace(
+    /^(tcp connect error|dns error): /,
+    "",
+  ).replace(/ \(os error \d+\)$/, "");
   const isUnreachable = connect !== null || /are blocked$/.test(message);
   const tlsCode = tlsErrorCodeOf(cause);
   const aboutTls = tlsCode && TLS_REASONS[tlsCode];
@@ -643,36 +487,22 @@ function missOfError(error: unknown): Miss {
 
 /** A newer node may send a state that this version does not know, or a number outside today's range. */
 function isTolerated({ kind, type, input }: v.BaseIssue<unknown>): boolean {
-  return kind === "validation" ||
-    type === "picklist" && typeof input === "string";
+  return kind === "validation" || type === "picklist" && typeof input === "string";
 }
 
 /** Throws if a field is missing or has another type. The message omits the value, which may be a secret. */
-function validateResponse<S extends v.GenericSchema>(
-  schema: S,
-  body: unknown,
-  what: string,
-): JsonOf<S> {
-  const issue = v.safeParse(schema, body).issues?.find((one) =>
-    !isTolerated(one)
-  );
+function validateResponse<S extends v.GenericSchema>(schema: S, body: unknown, what: string): JsonOf<S> {
+  const issue = v.safeParse(schema, body).issues?.find((one) => !isTolerated(one));
   if (!issue) return body as JsonOf<S>;
-  const fault = issue.input === undefined
-    ? "is missing"
-    : `is not of type ${issue.expected}`;
+  const fault = issue.input === undefined ? "is missing" : `is not of type ${issue.expected}`;
   throw commandFailure(
-    `${what} has an unexpected format: ${
-      v.getDotPath(issue) ?? "the body"
-    } ${fault}`,
+    `${what} has an unexpected format: ${v.getDotPath(issue) ?? "the body"} ${fault}`,
     "Check that the address is a pgraft node, and use the ctl of that node's version",
   );
 }
 
 /** Parses and validates the data of a server-sent event. */
-export function parseEventData<S extends v.GenericSchema>(
-  schema: S,
-  { event, data }: StreamEvent,
-): JsonOf<S> {
+export function parseEventData<S extends v.GenericSchema>(schema: S, { event, data }: StreamEvent): JsonOf<S> {
   return validateResponse(schema, parseJsonBody(data), `The event "${event}"`);
 }
 
@@ -686,9 +516,7 @@ function parseJsonBody(text: string): unknown {
 }
 
 /** Formats a URL query string, without the fields that are null or false. */
-export function formatQuery(
-  fields: Readonly<Record<string, string | number | boolean | null>>,
-): string {
+export function formatQuery(fields: Readonly<Record<string, string | number | boolean | null>>): string {
   const given = Object.entries(fields).flatMap(([name, value]) =>
     value === null || value === false ? [] : [[name, String(value)]]
   );

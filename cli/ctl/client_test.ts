@@ -1,22 +1,13 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import {
-  fakeProblem,
-  type FakeResponder,
-  runMain,
-  startFakeNode,
-} from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];
 const ADD = ["nodes", "add", "4", "h:1"];
 
 /** The first answers with a problem, all others with this. */
-function after(
-  times: number,
-  refusal: () => Response,
-  answer: unknown = { value: "v" },
-): FakeResponder {
+function after(times: number, refusal: () => Response, answer: unknown = { value: "v" }): FakeResponder {
   return (_seen, count) => count <= times ? refusal() : Response.json(answer);
 }
 
@@ -25,23 +16,11 @@ const repeated: Array<[string, string[], () => Response]> = [
   ["a read without a quorum", GET, () => fakeProblem(503, "no_quorum")],
   ["a read of unknown outcome", GET, () => fakeProblem(504, "outcome_unknown")],
   ["a read of a busy node", GET, () => fakeProblem(429, "busy")],
-  [
-    "a read that something before the node refused",
-    GET,
-    () => new Response("bad gateway", { status: 502 }),
-  ],
+  ["a read that something before the node refused", GET, () => new Response("bad gateway", { status: 502 })],
   ["a change without a leader", PUT, () => fakeProblem(503, "not_leader")],
-  [
-    "a change of unknown outcome",
-    PUT,
-    () => fakeProblem(504, "outcome_unknown"),
-  ],
+  ["a change of unknown outcome", PUT, () => fakeProblem(504, "outcome_unknown")],
   ["a change while the node stops", PUT, () => fakeProblem(503, "stopping")],
-  [
-    "a change of members without a leader",
-    ADD,
-    () => fakeProblem(503, "not_leader"),
-  ],
+  ["a change of members without a leader", ADD, () => fakeProblem(503, "not_leader")],
 ];
 
 for (const [name, line, refusal] of repeated) {
@@ -62,29 +41,15 @@ Deno.test("ctl tells a node how long a change may take to begin, and gives the o
   const line = ["ctl", "--api", api, "-t", "60"];
   for (const command of [GET, PUT, ADD]) await runMain([...line, ...command]);
 
-  const told = node.seen.map(({ headers }) =>
-    headers.get("x-pgraft-timeout-ms")
-  );
+  const told = node.seen.map(({ headers }) => headers.get("x-pgraft-timeout-ms"));
   assertEquals(told.map((one) => one !== null), [false, true, true]);
   // A put can be repeated elsewhere, so half of the time is kept for that.
   assertEquals(told.map((one) => Number(one) > 30_000), [false, false, true]);
 });
 
 const final: Array<[string, string[], () => Response, number, string]> = [
-  [
-    "a missing key",
-    GET,
-    () => fakeProblem(404, "not_found"),
-    1,
-    "Detail of not_found (not_found)",
-  ],
-  [
-    "a missing token",
-    GET,
-    () => fakeProblem(401, "unauthorized"),
-    1,
-    "--token-file",
-  ],
+  ["a missing key", GET, () => fakeProblem(404, "not_found"), 1, "Detail of not_found (not_found)"],
+  ["a missing token", GET, () => fakeProblem(401, "unauthorized"), 1, "--token-file"],
   [
     "a compare-and-set that did not match",
     PUT,
@@ -106,13 +71,7 @@ const final: Array<[string, string[], () => Response, number, string]> = [
     1,
     "Detail of stopping",
   ],
-  [
-    "what is no API",
-    GET,
-    () => new Response("<html>", { status: 404 }),
-    1,
-    "no details (404)",
-  ],
+  ["what is no API", GET, () => new Response("<html>", { status: 404 }), 1, "no details (404)"],
 ];
 
 for (const [name, line, refusal, code, words] of final) {
@@ -137,9 +96,7 @@ const refusedRetries: Array<[string[], number, string, number]> = [
 for (const [line, status, refusal, want] of refusedRetries) {
   Deno.test(`ctl exits ${want} when a ${line[1]} of unknown outcome is refused with ${status} on retry`, async () => {
     await using node = startFakeNode((_seen, count) =>
-      count === 1
-        ? fakeProblem(504, "outcome_unknown")
-        : fakeProblem(status, refusal)
+      count === 1 ? fakeProblem(504, "outcome_unknown") : fakeProblem(status, refusal)
     );
     const { code, err } = await runMain(["ctl", "--api", node.api, ...line]);
     const id = node.seen[0]?.headers.get("idempotency-key");
@@ -154,31 +111,14 @@ for (const [line, status, refusal, want] of refusedRetries) {
 const exhausted: Array<[string, string[], () => Response, number]> = [
   ["no leader", GET, () => fakeProblem(503, "not_leader"), 3],
   ["no quorum for a change", PUT, () => fakeProblem(503, "no_quorum"), 3],
-  [
-    "an unknown outcome of a change",
-    PUT,
-    () => fakeProblem(504, "outcome_unknown"),
-    4,
-  ],
-  [
-    "an unknown outcome of a read",
-    GET,
-    () => fakeProblem(504, "outcome_unknown"),
-    4,
-  ],
+  ["an unknown outcome of a change", PUT, () => fakeProblem(504, "outcome_unknown"), 4],
+  ["an unknown outcome of a read", GET, () => fakeProblem(504, "outcome_unknown"), 4],
 ];
 
 for (const [name, line, refusal, code] of exhausted) {
   Deno.test(`ctl gives up at --timeout with ${name}, and exits ${code}`, async () => {
     await using node = startFakeNode(() => refusal());
-    const ended = await runMain([
-      "ctl",
-      "--api",
-      node.api,
-      "-t",
-      "0.2",
-      ...line,
-    ]);
+    const ended = await runMain(["ctl", "--api", node.api, "-t", "0.2", ...line]);
 
     assertEquals(ended.code, code);
   });
@@ -187,9 +127,7 @@ for (const [name, line, refusal, code] of exhausted) {
 Deno.test("ctl names the leader, the node that spoke and the request, also when the last answer came too late", async () => {
   const leader = { id: 2, api: "10.0.0.2:8008" };
   await using node = startFakeNode((_seen, count) =>
-    count === 1
-      ? fakeProblem(503, "not_leader", { leader })
-      : new Response(new ReadableStream())
+    count === 1 ? fakeProblem(503, "not_leader", { leader }) : new Response(new ReadableStream())
   );
   const { err } = await runMain(["ctl", "--api", node.api, "-t0.1", ...GET]);
 
@@ -199,9 +137,7 @@ Deno.test("ctl names the leader, the node that spoke and the request, also when 
 
 Deno.test("ctl tells once that it is trying on, unless --quiet", async () => {
   for (const [flags, times] of [[[], 1], [["-q"], 0]] as const) {
-    await using node = startFakeNode(
-      after(3, () => fakeProblem(503, "no_quorum")),
-    );
+    await using node = startFakeNode(after(3, () => fakeProblem(503, "no_quorum")));
     const { err } = await runMain(["ctl", "--api", node.api, ...flags, ...GET]);
 
     assertEquals(err.split("retrying").length - 1, times);
@@ -239,9 +175,7 @@ Deno.test("ctl exits 4 when nobody answers a change in time, and says what that 
 });
 
 /** Breaks every connection once a request has come, and counts them. */
-async function withBreaking<T>(
-  run: (api: string) => Promise<T>,
-): Promise<number> {
+async function withBreaking<T>(run: (api: string) => Promise<T>): Promise<number> {
   const listener = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
   let count = 0;
   const breaking = (async () => {
@@ -292,9 +226,7 @@ Deno.test("ctl goes on to the next address when the first is dead", async () => 
 Deno.test("ctl stays with the node that answered", async () => {
   await using first = startFakeNode(() => fakeProblem(503, "no_quorum"));
   await using second = startFakeNode(({ path }) =>
-    Response.json(
-      path === "/v1/cluster" ? { leader_id: 1, has_quorum: true } : {},
-    )
+    Response.json(path === "/v1/cluster" ? { leader_id: 1, has_quorum: true } : {})
   );
   const api = `${first.api},${second.api}`;
   const { code } = await runMain(["ctl", "--api", api, "status"]);
@@ -314,9 +246,7 @@ Deno.test("ctl goes on to the next address when the first is silent", async () =
 
 Deno.test("ctl takes the addresses of the environment", async () => {
   await using node = startFakeNode(() => Response.json({ value: "v" }));
-  const { code } = await runMain(["ctl", ...GET], {
-    env: { PGRAFT_API: node.api },
-  });
+  const { code } = await runMain(["ctl", ...GET], { env: { PGRAFT_API: node.api } });
 
   assertEquals([code, node.seen.length], [0, 1]);
 });
@@ -330,10 +260,7 @@ Deno.test("ctl shows the token of a file, and refuses one that others can read",
     const line = ["ctl", "--api", node.api, "--token-file", path, ...GET];
     assertEquals((await runMain(line)).code, 0);
     const { headers } = node.seen[0] ?? {};
-    assertEquals(
-      headers?.get("authorization"),
-      "Bearer token-of-sixteen-or-more",
-    );
+    assertEquals(headers?.get("authorization"), "Bearer token-of-sixteen-or-more");
 
     await Deno.chmod(path, 0o644);
     const refused = await runMain(line);
@@ -355,10 +282,7 @@ Deno.test("ctl shows no token where none is given", async () => {
 Deno.test("ctl does not follow a node to another place", async () => {
   await using other = startFakeNode(() => Response.json({ value: "v" }));
   await using node = startFakeNode(() =>
-    new Response(null, {
-      status: 307,
-      headers: { location: `http://${other.api}/v1/kv/k` },
-    })
+    new Response(null, { status: 307, headers: { location: `http://${other.api}/v1/kv/k` } })
   );
   const { code } = await runMain(["ctl", "--api", node.api, ...GET]);
 

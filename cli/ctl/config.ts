@@ -1,14 +1,6 @@
-import {
-  CONFIG_VERSIONS_RESPONSE,
-  type ConfigHeadJson,
-  type ConfigJson,
-} from "../../server/ha/schemas.ts";
+import { CONFIG_VERSIONS_RESPONSE, type ConfigHeadJson, type ConfigJson } from "../../server/ha/schemas.ts";
 import { parseIni, quoteIniValue } from "../../server/platform/config/ini.ts";
-import {
-  HBA_ORDER,
-  HBA_PREFIX,
-  hbaAsSettings,
-} from "../../server/platform/config/setting_names.ts";
+import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
 import { CLUSTER_SETTING_NAMES } from "../../server/platform/config/settings.ts";
 import {
   type CliCommand,
@@ -24,15 +16,7 @@ import {
   valueOption,
   wholeNumberType,
 } from "../command.ts";
-import {
-  commandFailure,
-  compact,
-  escapeLine,
-  EXIT,
-  type Io,
-  readNamedText,
-  usageFailure,
-} from "../io.ts";
+import { commandFailure, compact, escapeLine, EXIT, type Io, readNamedText, usageFailure } from "../io.ts";
 import {
   configChangeBody,
   diffSettings,
@@ -43,27 +27,15 @@ import {
   submitConfigChange,
 } from "./config_changes.ts";
 import { formatCell } from "./output.ts";
-import {
-  CONFIRM_OPTIONS,
-  ctlCommand,
-  type CtlSession,
-  YES_OPTION,
-} from "./session.ts";
+import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, YES_OPTION } from "./session.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
 const NAME_TYPE = textType("NAME");
 const TEXT_TYPE = textType("TEXT");
-const [CLUSTER, PARAMETERS, HBA] = [
-  "cluster",
-  "postgresql.parameters",
-  "postgresql.hba",
-];
+const [CLUSTER, PARAMETERS, HBA] = ["cluster", "postgresql.parameters", "postgresql.hba"];
 
 const BY_OPTIONS = {
-  comment: valueOption(
-    TEXT_TYPE,
-    "The reason for the change, recorded in the history",
-  ),
+  comment: valueOption(TEXT_TYPE, "The reason for the change, recorded in the history"),
   expect: valueOption(VERSION_TYPE, "Fail unless this is the current version"),
   dryRun: CONFIRM_OPTIONS.dryRun,
 };
@@ -75,9 +47,9 @@ function lineOf([name, text]: [string, string]): string {
 function formatVersionHeader(config: ConfigHeadJson): string {
   const { at_ms: atMs, comment } = config;
   return escapeLine(
-    `Version ${config.version}, ${new Date(atMs).toISOString()}, by ${
-      formatCell(config.author)
-    }${comment === "" ? "" : `: ${comment}`}`,
+    `Version ${config.version}, ${new Date(atMs).toISOString()}, by ${formatCell(config.author)}${
+      comment === "" ? "" : `: ${comment}`
+    }`,
   );
 }
 
@@ -88,10 +60,8 @@ function memberLines(config: ConfigJson): string[] {
     const { pending_restart: names, pending_primary: lowers } = member;
     return compact([
       has !== config.version && `Node ${id} has version ${has} so far`,
-      names.length !== 0 &&
-      `Node ${id} waits for a restart: ${names.join(", ")}`,
-      lowers.length !== 0 &&
-      `Node ${id} gets less once the primary has: ${lowers.join(", ")}`,
+      names.length !== 0 && `Node ${id} waits for a restart: ${names.join(", ")}`,
+      lowers.length !== 0 && `Node ${id} gets less once the primary has: ${lowers.join(", ")}`,
       fault !== null && `Node ${id}: ${fault}`,
     ]).map(escapeLine);
   });
@@ -115,14 +85,9 @@ interface EditOptions {
 async function runEditor({ env }: Io, path: string): Promise<void> {
   const editor = env["VISUAL"] || env["EDITOR"] || "vi";
   // The variable may hold arguments too.
-  const { code } = await new Deno.Command("sh", {
-    args: ["-c", `${editor} "$1"`, "sh", path],
-  }).spawn().status;
+  const { code } = await new Deno.Command("sh", { args: ["-c", `${editor} "$1"`, "sh", path] }).spawn().status;
   if (code === 0) return;
-  throw commandFailure(
-    `The editor ${editor} exited with ${code}, and nothing was changed`,
-    "EDITOR names another one",
-  );
+  throw commandFailure(`The editor ${editor} exited with ${code}, and nothing was changed`, "EDITOR names another one");
 }
 
 /** Shows what new settings would change, asks, and applies them unless somebody else has changed `config` meanwhile. */
@@ -134,30 +99,19 @@ async function replaceConfig(
 ): Outcome {
   const before = parseConfigSections(formatConfigSections(config));
   // The cluster's settings and the rules' order can't be unset.
-  const changes = diffSettings(before, after).filter((
-    { name, to },
-  ) => to !== null || !(isClusterSetting(name) || name === HBA_ORDER));
+  const changes = diffSettings(before, after).filter(({ name, to }) =>
+    to !== null || !(isClusterSetting(name) || name === HBA_ORDER)
+  );
   const lines = changes.map(formatConfigChange);
   if (dryRun || changes.length === 0) {
-    return await session.print(
-      { changes },
-      lines.join("\n") || "Nothing differs",
-    );
+    return await session.print({ changes }, lines.join("\n") || "Nothing differs");
   }
   await session.mayProceed({ yes }, lines);
-  const body = configChangeBody(
-    changes.map(({ name, to = null }) => [name, to]),
-  );
-  return await submitConfigChange(session, "/v1/config", body, {
-    comment,
-    expect: config.version,
-  });
+  const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));
+  return await submitConfigChange(session, "/v1/config", body, { comment, expect: config.version });
 }
 
-function withParameters(
-  config: ConfigJson,
-  assignments: readonly string[],
-): Map<string, string> {
+function withParameters(config: ConfigJson, assignments: readonly string[]): Map<string, string> {
   const settings = new Map(parseConfigSections(formatConfigSections(config)));
   for (const text of assignments) {
     const [, name, value] = /^([\w.]+)=(.*)$/.exec(text) ?? [];
@@ -168,16 +122,10 @@ function withParameters(
   return settings;
 }
 
-async function editConfig(
-  session: CtlSession,
-  config: ConfigJson,
-  options: EditOptions,
-): Outcome {
+async function editConfig(session: CtlSession, config: ConfigJson, options: EditOptions): Outcome {
   const { io } = session;
   if (!io.inIsTerminal) {
-    throw usageFailure(
-      "An editor needs a terminal; give --replace FILE, or use pgraft ctl config set",
-    );
+    throw usageFailure("An editor needs a terminal; give --replace FILE, or use pgraft ctl config set");
   }
   const original = `${formatConfigSections(config)}\n`;
   const path = await Deno.makeTempFile({ prefix: "pgraft-", suffix: ".ini" });
@@ -186,12 +134,7 @@ async function editConfig(
     await Deno.writeTextFile(path, original);
     await runEditor(io, path);
     isUnsaved = true;
-    const code = await replaceConfig(
-      session,
-      config,
-      parseConfigSections(await Deno.readTextFile(path)),
-      options,
-    );
+    const code = await replaceConfig(session, config, parseConfigSections(await Deno.readTextFile(path)), options);
     isUnsaved = false;
     return code;
   } finally {
@@ -201,10 +144,7 @@ async function editConfig(
   }
 }
 
-function formatSection(
-  name: string,
-  entries: readonly (readonly [string, string | null])[],
-): string[] {
+function formatSection(name: string, entries: readonly (readonly [string, string | null])[]): string[] {
   return [
     `[${name}]`,
     ...entries.map(([key, value]) => {
@@ -221,10 +161,7 @@ function formatConfigSections(config: ConfigJson): string {
   return [
     ...formatSection(CLUSTER, Object.entries(config.cluster)),
     ...formatSection(PARAMETERS, Object.entries(config.parameters)),
-    ...formatSection(
-      HBA,
-      (config.hba ?? []).map(({ name, rule }) => [name, rule]),
-    ),
+    ...formatSection(HBA, (config.hba ?? []).map(({ name, rule }) => [name, rule])),
   ].join("\n");
 }
 
@@ -236,32 +173,17 @@ function formatConfigSections(config: ConfigJson): string {
 function parseConfigSections(text: string): Map<string, string> {
   const { entries, errors } = parseIni(text);
   const misplaced = entries.filter(({ section, key }) =>
-    section === CLUSTER
-      ? !CLUSTER_SETTING_NAMES.includes(key)
-      : section !== PARAMETERS && section !== HBA
-  ).map(({ line, key }) => ({
-    line,
-    message:
-      `${key} belongs in [${PARAMETERS}], [${HBA}], or a node's own file`,
-  }));
-  const wrong = [...errors, ...misplaced].map(({ line, message }) =>
-    `Line ${line}: ${message}`
-  );
+    section === CLUSTER ? !CLUSTER_SETTING_NAMES.includes(key) : section !== PARAMETERS && section !== HBA
+  ).map(({ line, key }) => ({ line, message: `${key} belongs in [${PARAMETERS}], [${HBA}], or a node's own file` }));
+  const wrong = [...errors, ...misplaced].map(({ line, message }) => `Line ${line}: ${message}`);
   // An empty file is more likely an accident than the wish to remove every rule.
   if (entries.length === 0) wrong.push("It holds no setting");
   if (wrong.length > 0) {
-    throw usageFailure(
-      "The new configuration can't be read, and nothing was changed",
-      ...wrong,
-    );
+    throw usageFailure("The new configuration can't be read, and nothing was changed", ...wrong);
   }
-  const rules = entries.filter(({ section }) => section === HBA).map((
-    { key, value },
-  ) => ({ name: key, rule: value }));
+  const rules = entries.filter(({ section }) => section === HBA).map(({ key, value }) => ({ name: key, rule: value }));
   return new Map([
-    ...entries.filter(({ section }) => section !== HBA).map(({ key, value }) =>
-      [key.toLowerCase(), value] as const
-    ),
+    ...entries.filter(({ section }) => section !== HBA).map(({ key, value }) => [key.toLowerCase(), value] as const),
     ...Object.entries(hbaAsSettings(rules)),
   ]);
 }
@@ -269,15 +191,13 @@ function parseConfigSections(text: string): Map<string, string> {
 export const CONFIG_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl config",
-    summary:
-      "PostgreSQL's parameters and the cluster's settings, for all members",
+    summary: "PostgreSQL's parameters and the cluster's settings, for all members",
     examples: { "pgraft ctl config show": "Show the current configuration" },
   },
   ctlCommand({
     path: "ctl config show",
     aliases: ["ctl show-config", "ctl show config"],
-    summary:
-      "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
+    summary: "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
     about: [
       `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(", ")}.`,
       "The values in the configuration files apply only at bootstrap.",
@@ -291,21 +211,14 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       const config = await fetchConfig(session, version);
       const lines = settingsAt(config).map(lineOf);
       const members = version === null ? memberLines(config) : [];
-      const text = [
-        formatVersionHeader(config),
-        ...(lines.length === 0 ? ["Nothing is set"] : lines),
-        ...members,
-      ];
+      const text = [formatVersionHeader(config), ...(lines.length === 0 ? ["Nothing is set"] : lines), ...members];
       await session.print(config, text);
     },
   }),
   ctlCommand({
     path: "ctl config get",
-    summary:
-      "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
-    examples: {
-      "pgraft ctl config get work_mem": "Print the value of work_mem",
-    },
+    summary: "Show a parameter of PostgreSQL, or a setting of the cluster, as it is set for all members",
+    examples: { "pgraft ctl config get work_mem": "Print the value of work_mem" },
     args: { name: requiredArgument(NAME_TYPE, "The parameter or setting") },
     run: async ({ args: { name } }, session) => {
       const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
@@ -325,49 +238,31 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl config set",
-    summary:
-      "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
+    summary: "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
     about: [
-      `The settings of the cluster are ${
-        CLUSTER_SETTING_NAMES.join(", ")
-      }; they apply at once and cannot be unset.`,
+      `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(", ")}; they apply at once and cannot be unset.`,
       "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
       "PostgreSQL validates the values first. A parameter applies at once, unless it needs a restart.",
     ],
     examples: {
-      "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s":
-        "Set two parameters in one version",
-      "pgraft ctl config set synchronous_mode=strict":
-        "Block commits while no standby is available",
+      "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s": "Set two parameters in one version",
+      "pgraft ctl config set synchronous_mode=strict": "Block commits while no standby is available",
       "pgraft ctl config set hba.office='host shop app 10.0.0.0/8 scram-sha-256'":
         "Add or change a pg_hba rule on all nodes",
-      "pgraft ctl config set --unset work_mem":
-        "Reset work_mem to PostgreSQL's default",
+      "pgraft ctl config set --unset work_mem": "Reset work_mem to PostgreSQL's default",
     },
     options: {
       ...BY_OPTIONS,
-      unset: listOption(
-        NAME_TYPE,
-        "Reset a parameter to PostgreSQL's default",
-        { fallback: "none" },
-      ),
+      unset: listOption(NAME_TYPE, "Reset a parameter to PostgreSQL's default", { fallback: "none" }),
     },
-    args: {
-      parameters: restArguments(
-        "NAME=VALUE",
-        "The parameters, rules or settings to set",
-      ),
-    },
+    args: { parameters: restArguments("NAME=VALUE", "The parameters, rules or settings to set") },
     run: async ({ options, args }, session) => {
       const given = [
         ...args.parameters.map(readAssignment),
         ...options.unset.map((name): [string, null] => [name, null]),
       ];
       if (given.length === 0) {
-        throw usageFailure(
-          "Nothing is to be set",
-          "Write NAME=VALUE, or --unset NAME",
-        );
+        throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
       }
       const body = configChangeBody(given);
       return await submitConfigChange(session, "/v1/config", body, options);
@@ -375,28 +270,17 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl config validate",
-    summary:
-      "Check that every member's PostgreSQL has accepted the configuration",
-    about: [
-      "Each change is validated before it is stored. A node's own file is checked by pgraft serve --check.",
-    ],
-    examples: {
-      "pgraft ctl config validate":
-        "Exit with 1 if a member is behind or refuses it",
-    },
+    summary: "Check that every member's PostgreSQL has accepted the configuration",
+    about: ["Each change is validated before it is stored. A node's own file is checked by pgraft serve --check."],
+    examples: { "pgraft ctl config validate": "Exit with 1 if a member is behind or refuses it" },
     run: async (_call, session) => {
       const { version, members } = await fetchConfig(session, null);
-      const problems = members.filter((one) =>
-        one.fault !== null || one.version !== version
-      ).map((one) =>
-        `Node ${one.id}: ${
-          one.fault ?? `has version ${one.version}, not ${version}`
-        }`
+      const problems = members.filter((one) => one.fault !== null || one.version !== version).map((one) =>
+        `Node ${one.id}: ${one.fault ?? `has version ${one.version}, not ${version}`}`
       );
       await session.print(
         { version, problems },
-        problems.map(escapeLine).join("\n") ||
-          `All members have accepted version ${version}`,
+        problems.map(escapeLine).join("\n") || `All members have accepted version ${version}`,
       );
       return problems.length === 0 ? EXIT.ok : EXIT.failure;
     },
@@ -411,14 +295,10 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     ],
     examples: {
       "pgraft ctl config edit": "Open it in VISUAL or EDITOR",
-      "pgraft ctl config edit --replace cluster.conf --dry-run":
-        "Compare it with a file from pgraft ctl config export",
+      "pgraft ctl config edit --replace cluster.conf --dry-run": "Compare it with a file from pgraft ctl config export",
     },
     options: {
-      replace: valueOption(
-        FILE_TYPE,
-        "Take this file instead of an editor; - for standard input",
-      ),
+      replace: valueOption(FILE_TYPE, "Take this file instead of an editor; - for standard input"),
       pg: {
         ...valueOption(
           textType("NAME=VALUE"),
@@ -439,23 +319,11 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       }
       const config = await fetchConfig(session, null);
       if (pg.length > 0) {
-        return await replaceConfig(
-          session,
-          config,
-          withParameters(config, pg),
-          options,
-        );
+        return await replaceConfig(session, config, withParameters(config, pg), options);
       }
       if (replace === null) return await editConfig(session, config, options);
-      const text = replace === "-"
-        ? new TextDecoder().decode(await io.readInput())
-        : await readNamedText(io, replace);
-      return await replaceConfig(
-        session,
-        config,
-        parseConfigSections(text),
-        options,
-      );
+      const text = replace === "-" ? new TextDecoder().decode(await io.readInput()) : await readNamedText(io, replace);
+      return await replaceConfig(session, config, parseConfigSections(text), options);
     },
   }),
   ctlCommand({
@@ -467,40 +335,26 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     },
     args: {
       from: requiredArgument(VERSION_TYPE, "The earlier version"),
-      to: optionalArgument(
-        VERSION_TYPE,
-        "The later version; by default the current one",
-      ),
+      to: optionalArgument(VERSION_TYPE, "The later version; by default the current one"),
     },
     run: async ({ args: { from, to } }, session) => {
       const before = new Map(settingsAt(await fetchConfig(session, from)));
       const after = new Map(settingsAt(await fetchConfig(session, to)));
       const changes = diffSettings(before, after);
-      const text = changes.length === 0
-        ? "Nothing differs"
-        : changes.map(formatConfigChange).join("\n");
+      const text = changes.length === 0 ? "Nothing differs" : changes.map(formatConfigChange).join("\n");
       await session.print({ changes }, text);
     },
   }),
   ctlCommand({
     path: "ctl config history",
     summary: "Show the versions of the configuration, newest first",
-    examples: {
-      "pgraft ctl config history":
-        "List the changes with their authors and times",
-    },
+    examples: { "pgraft ctl config history": "List the changes with their authors and times" },
     run: async (_call, session) => {
-      const answer = await session.client.get(
-        CONFIG_VERSIONS_RESPONSE,
-        "/v1/config/history",
-      );
+      const answer = await session.client.get(CONFIG_VERSIONS_RESPONSE, "/v1/config/history");
       const text = answer.versions.map((version) =>
-        [
-          formatVersionHeader(version),
-          ...(version.changes ?? []).map((one) =>
-            `  ${formatConfigChange(one)}`
-          ),
-        ].join("\n")
+        [formatVersionHeader(version), ...(version.changes ?? []).map((one) => `  ${formatConfigChange(one)}`)].join(
+          "\n",
+        )
       ).join("\n");
       await session.print(answer, text);
     },
@@ -511,21 +365,15 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     about: ["A rollback adds a new version to the history."],
     examples: { "pgraft ctl config rollback 3": "Restore version 3" },
     options: BY_OPTIONS,
-    args: {
-      version: requiredArgument(VERSION_TYPE, "The version to go back to"),
-    },
+    args: { version: requiredArgument(VERSION_TYPE, "The version to go back to") },
     run: ({ options, args: { version } }, session) =>
       submitConfigChange(session, "/v1/config/rollback", { version }, options),
   }),
   ctlCommand({
     path: "ctl config export",
     summary: "Print the cluster's configuration as sections of pgraft.conf",
-    about: [
-      "Another tool's backup does not contain it. Keep it beside the backup, to bootstrap a new cluster with.",
-    ],
-    examples: {
-      "pgraft ctl config export": "Print settings, parameters and pg_hba rules",
-    },
+    about: ["Another tool's backup does not contain it. Keep it beside the backup, to bootstrap a new cluster with."],
+    examples: { "pgraft ctl config export": "Print settings, parameters and pg_hba rules" },
     run: async (_call, session) => {
       const config = await fetchConfig(session, null);
       await session.print(config, formatConfigSections(config));

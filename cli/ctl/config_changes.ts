@@ -9,15 +9,8 @@ import {
   SYNC_MODE_RESPONSE,
   TAGS_RESPONSE,
 } from "../../server/ha/schemas.ts";
-import {
-  HBA_ORDER,
-  HBA_PREFIX,
-  hbaAsSettings,
-} from "../../server/platform/config/setting_names.ts";
-import {
-  CLUSTER_SETTING_NAMES,
-  CLUSTER_SETTINGS,
-} from "../../server/platform/config/settings.ts";
+import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
+import { CLUSTER_SETTING_NAMES, CLUSTER_SETTINGS } from "../../server/platform/config/settings.ts";
 import { BOOLEAN_TYPE } from "../../server/platform/config/value_types.ts";
 import {
   choiceType,
@@ -30,12 +23,7 @@ import {
   textType,
   valueOption,
 } from "../command.ts";
-import {
-  type CommandFailure,
-  commandFailure,
-  escapeLine,
-  usageFailure,
-} from "../io.ts";
+import { type CommandFailure, commandFailure, escapeLine, usageFailure } from "../io.ts";
 import { noDataMember } from "./postgres.ts";
 import {
   ALWAYS_WAIT_OPTION,
@@ -57,23 +45,15 @@ const PRIORITY = "failover_priority";
 const MAX_PRIORITY = 1000;
 
 /** Reads a version of the configuration; null for the current one. */
-export function fetchConfig(
-  session: CtlSession,
-  version: number | null,
-): Promise<ConfigJson> {
+export function fetchConfig(session: CtlSession, version: number | null): Promise<ConfigJson> {
   const query = version === null ? "" : `?version=${version}`;
   return session.client.get(CONFIG_RESPONSE, `/v1/config${query}`);
 }
 
 /** Lists the cluster settings, then PostgreSQL's parameters. */
 export function settingsAt(config: ConfigJson): [string, string][] {
-  return [
-    config.cluster,
-    config.parameters,
-    hbaAsSettings(config.hba ?? []),
-  ].flatMap((some) => Object.entries(some)).map((
-    [name, text],
-  ) => [name, text ?? HIDDEN_VALUE]);
+  return [config.cluster, config.parameters, hbaAsSettings(config.hba ?? [])].flatMap((some) => Object.entries(some))
+    .map(([name, text]) => [name, text ?? HIDDEN_VALUE]);
 }
 
 /** Whether a name is a setting of the cluster, not one of PostgreSQL's. */
@@ -91,11 +71,7 @@ export async function submitConfigChange(
   session: CtlSession,
   path: string,
   body: object,
-  by: {
-    readonly comment?: string | null;
-    readonly expect?: number | null;
-    readonly dryRun?: boolean;
-  } = {},
+  by: { readonly comment?: string | null; readonly expect?: number | null; readonly dryRun?: boolean } = {},
 ): Outcome {
   const { version: before } = await fetchConfig(session, null);
   const answer = await session.client.post(CONFIG_CHANGED_RESPONSE, path, {
@@ -104,48 +80,28 @@ export async function submitConfigChange(
     comment: by.comment ?? "",
     expected_version: by.expect ?? before,
     ...by.dryRun && { dry_run: true },
-  }, {
-    isIdempotent: by.dryRun === true,
-    isLocal: by.dryRun === true,
-    checkCommand: "pgraft ctl config history",
-  });
+  }, { isIdempotent: by.dryRun === true, isLocal: by.dryRun === true, checkCommand: "pgraft ctl config history" });
   const lines = answer.changes.map(formatConfigChange);
   if (lines.length === 0) {
-    return await session.printSuccess(
-      answer,
-      "Nothing differs from what is in force",
-    );
+    return await session.printSuccess(answer, "Nothing differs from what is in force");
   }
   if (by.dryRun) {
-    const restarts = (answer.needs_restart ?? []).map((name) =>
-      `${name} takes effect after a restart.`
-    );
-    await session.mayProceed(by, [
-      ...lines,
-      ...restarts,
-    ]);
+    const restarts = (answer.needs_restart ?? []).map((name) => `${name} takes effect after a restart.`);
+    await session.mayProceed(by, [...lines, ...restarts]);
     return;
   }
-  const text = [
-    `Version ${answer.version} is in force`,
-    ...lines,
-  ];
+  const text = [`Version ${answer.version} is in force`, ...lines];
   await session.printSuccess(answer, text);
-  if (
-    answer.changes.every(({ name }) =>
-      name.startsWith(HBA_PREFIX) || name === HBA_ORDER ||
-      isClusterSetting(name)
-    )
-  ) return;
+  if (answer.changes.every(({ name }) => name.startsWith(HBA_PREFIX) || name === HBA_ORDER || isClusterSetting(name))) {
+    return;
+  }
   await session.note(
     "pgraft ctl config show lists the nodes that need a restart; pgraft ctl restart --pending restarts them",
   );
 }
 
 /** Formats one line of a diff. */
-export function formatConfigChange(
-  { name, from = null, to = null }: ConfigChangeJson,
-): string {
+export function formatConfigChange({ name, from = null, to = null }: ConfigChangeJson): string {
   if (from === null && to === null) {
     return escapeLine(`~ ${name} ${HIDDEN_VALUE}`);
   }
@@ -155,9 +111,7 @@ export function formatConfigChange(
 }
 
 /** Sorts assignments into the fields of `POST /v1/config`. */
-export function configChangeBody(
-  given: readonly [string, string | null][],
-): object {
+export function configChangeBody(given: readonly [string, string | null][]): object {
   const body: {
     parameters: Record<string, string | null>;
     cluster: Record<string, string>;
@@ -182,47 +136,32 @@ export function diffSettings(
   after: ReadonlyMap<string, string>,
 ): ConfigChangeJson[] {
   const names = [...new Set([...before.keys(), ...after.keys()])].toSorted();
-  return names.filter((name) => before.get(name) !== after.get(name))
-    .map((name) => ({
-      name,
-      from: before.get(name) ?? null,
-      to: after.get(name) ?? null,
-    }));
+  return names.filter((name) => before.get(name) !== after.get(name)).map((name) => ({
+    name,
+    from: before.get(name) ?? null,
+    to: after.get(name) ?? null,
+  }));
 }
 
 type Rules = NonNullable<ConfigJson["hba"]>;
 
 function rulesOf({ hba }: ConfigJson): Rules {
   if (hba) return hba;
-  throw commandFailure(
-    "Each node still has its own rules in its file; upgrade pgraft on all nodes",
-  );
+  throw commandFailure("Each node still has its own rules in its file; upgrade pgraft on all nodes");
 }
 
 function positionOf(rules: Rules, name: string): number {
   const at = rules.findIndex((one) => one.name === name);
   if (at >= 0) return at;
-  throw commandFailure(
-    `There is no rule ${quoteInput(name)}; pgraft ctl hba list shows them`,
-  );
+  throw commandFailure(`There is no rule ${quoteInput(name)}; pgraft ctl hba list shows them`);
 }
 
-async function setPaused(
-  session: CtlSession,
-  paused: boolean,
-): Outcome {
-  const answer = await session.client.post(
-    PAUSE_RESPONSE,
-    paused ? "/v1/pause" : "/v1/resume",
-    {},
-    {
-      // The request is idempotent.
-      isIdempotent: true,
-    },
-  );
-  const text = paused
-    ? "Paused: a primary that is lost is not replaced until pgraft ctl resume"
-    : "Resumed";
+async function setPaused(session: CtlSession, paused: boolean): Outcome {
+  const answer = await session.client.post(PAUSE_RESPONSE, paused ? "/v1/pause" : "/v1/resume", {}, {
+    // The request is idempotent.
+    isIdempotent: true,
+  });
+  const text = paused ? "Paused: a primary that is lost is not replaced until pgraft ctl resume" : "Resumed";
   await session.printSuccess(answer, text);
 }
 
@@ -232,12 +171,7 @@ async function showMode(session: CtlSession): Outcome {
   await session.print({ mode }, mode);
 }
 
-const FLAGS: ReadonlySet<string> = new Set([
-  "nofailover",
-  "noloadbalance",
-  "nosync",
-  "clonefrom",
-]);
+const FLAGS: ReadonlySet<string> = new Set(["nofailover", "noloadbalance", "nosync", "clonefrom"]);
 
 function badTag(text: string): CommandFailure {
   return usageFailure(
@@ -249,15 +183,12 @@ function badTag(text: string): CommandFailure {
 }
 
 /** `nofailover` alone means true. */
-function readTag(
-  text: string,
-): readonly [string, boolean | number | NodeName | null] {
+function readTag(text: string): readonly [string, boolean | number | NodeName | null] {
   const [key = "", value = "true", ...more] = text.split("=");
   if (more.length > 0) throw badTag(text);
   const truth = BOOLEAN_TYPE.parse(value);
   if (FLAGS.has(key) && truth.ok) return [key, truth.value];
-  const isPriority = key === PRIORITY && /^\d{1,4}$/.test(value) &&
-    Number(value) <= MAX_PRIORITY;
+  const isPriority = key === PRIORITY && /^\d{1,4}$/.test(value) && Number(value) <= MAX_PRIORITY;
   if (isPriority) return [key, Number(value)];
   if (key === CASCADE) {
     if (value === "none") return [key, null];
@@ -268,9 +199,7 @@ function readTag(
 }
 
 function tagsText(node: number, tags: MemberJson["tags"]): string {
-  const words = Object.entries(tags).map(([key, value]) =>
-    `${key}=${value ?? "none"}`
-  );
+  const words = Object.entries(tags).map(([key, value]) => `${key}=${value ?? "none"}`);
   return `Node ${node}: ${words.join(" ")}`;
 }
 
@@ -303,61 +232,33 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl hba add",
     summary: "Add a rule on all nodes, after PostgreSQL has checked it",
-    examples: {
-      "pgraft ctl hba add office 'host shop app 10.0.0.0/8 scram-sha-256'":
-        "Add a rule at the end",
-    },
-    options: {
-      before: valueOption(textType("NAME"), "Put it before this rule"),
-    },
-    args: {
-      name: NAME_ARGUMENT,
-      rule: requiredArgument(
-        textType("RULE"),
-        "A line of pg_hba.conf, in quotes",
-      ),
-    },
+    examples: { "pgraft ctl hba add office 'host shop app 10.0.0.0/8 scram-sha-256'": "Add a rule at the end" },
+    options: { before: valueOption(textType("NAME"), "Put it before this rule") },
+    args: { name: NAME_ARGUMENT, rule: requiredArgument(textType("RULE"), "A line of pg_hba.conf, in quotes") },
     run: async ({ options: { before }, args: { name, rule } }, session) => {
       const config = await fetchConfig(session, null);
       const rules = rulesOf(config);
       if (rules.some((one) => one.name === name)) {
-        throw commandFailure(
-          `The rule ${
-            quoteInput(name)
-          } exists; pgraft ctl config edit changes it`,
-        );
+        throw commandFailure(`The rule ${quoteInput(name)} exists; pgraft ctl config edit changes it`);
       }
-      const earlier = before === null
-        ? rules
-        : rules.slice(0, positionOf(rules, before));
-      const body = {
-        hba: { [name]: rule },
-        hba_order: [...earlier.map((one) => one.name), name],
-      };
-      return await submitConfigChange(session, "/v1/config", body, {
-        expect: config.version,
-      });
+      const earlier = before === null ? rules : rules.slice(0, positionOf(rules, before));
+      const body = { hba: { [name]: rule }, hba_order: [...earlier.map((one) => one.name), name] };
+      return await submitConfigChange(session, "/v1/config", body, { expect: config.version });
     },
   }),
   ctlCommand({
     path: "ctl hba remove",
     summary: "Remove a rule on all nodes; open sessions stay",
-    examples: {
-      "pgraft ctl hba remove office": "Show the rule, ask, and remove it",
-    },
+    examples: { "pgraft ctl hba remove office": "Show the rule, ask, and remove it" },
     options: CONFIRM_OPTIONS,
     args: { name: NAME_ARGUMENT },
     run: async ({ options, args: { name } }, session) => {
       const config = await fetchConfig(session, null);
       const rules = rulesOf(config);
       const found = rules[positionOf(rules, name)];
-      const line = `This rule would no longer apply to new sessions: ${
-        found?.rule ?? HIDDEN_VALUE
-      }`;
+      const line = `This rule would no longer apply to new sessions: ${found?.rule ?? HIDDEN_VALUE}`;
       if (!await session.mayProceed(options, [line])) return;
-      return await submitConfigChange(session, "/v1/config", {
-        hba: { [name]: null },
-      }, { expect: config.version });
+      return await submitConfigChange(session, "/v1/config", { hba: { [name]: null } }, { expect: config.version });
     },
   }),
 ];
@@ -385,8 +286,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl mode",
     aliases: ["ctl replication set-mode", "ctl set replication-mode"],
-    summary:
-      "Show or set how many standbys must flush a commit before it is acknowledged",
+    summary: "Show or set how many standbys must flush a commit before it is acknowledged",
     about: [
       [
         "quorum  Half of the other members with PostgreSQL, rounded so that the primary and they are",
@@ -397,49 +297,29 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
       "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
       "of the configuration (pgraft ctl config history).",
     ],
-    examples: {
-      "pgraft ctl mode": "Show it",
-      "pgraft ctl mode strict": "Block commits while no standby is available",
-    },
-    args: {
-      mode: optionalArgument(
-        choiceType("MODE", MODES),
-        "quorum (or sync), strict, or off (or async)",
-      ),
-    },
+    examples: { "pgraft ctl mode": "Show it", "pgraft ctl mode strict": "Block commits while no standby is available" },
+    args: { mode: optionalArgument(choiceType("MODE", MODES), "quorum (or sync), strict, or off (or async)") },
     run: async ({ args: { mode: word } }, session) => {
       if (word === null) return await showMode(session);
       const mode = word === "sync" ? "quorum" : word === "async" ? "off" : word;
-      const answer = await session.client.put(
-        SYNC_MODE_RESPONSE,
-        "/v1/synchronous-mode",
-        { mode, author: currentAuthor(session) },
-        { isIdempotent: true },
-      );
+      const answer = await session.client.put(SYNC_MODE_RESPONSE, "/v1/synchronous-mode", {
+        mode,
+        author: currentAuthor(session),
+      }, { isIdempotent: true });
       await session.printSuccess(answer, `The mode is ${mode}`);
       if (mode === "off") {
-        await session.note(
-          "In mode off a failover may lose acknowledged commits",
-        );
+        await session.note("In mode off a failover may lose acknowledged commits");
       }
     },
   }),
   ctlCommand({
     path: "ctl replication set-lag",
     aliases: ["ctl set lag-threshold"],
-    summary:
-      "Set how far behind a standby may be and still take over in mode off",
-    examples: {
-      "pgraft ctl replication set-lag 16MB":
-        "Lose at most about 16 MB in a failover",
-    },
-    args: {
-      size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit"),
-    },
+    summary: "Set how far behind a standby may be and still take over in mode off",
+    examples: { "pgraft ctl replication set-lag 16MB": "Lose at most about 16 MB in a failover" },
+    args: { size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit") },
     run: ({ args: { size } }, session) =>
-      submitConfigChange(session, "/v1/config", {
-        cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size },
-      }),
+      submitConfigChange(session, "/v1/config", { cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size } }),
   }),
   ctlCommand({
     path: "ctl tags",
@@ -458,13 +338,9 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
     examples: {
       "pgraft ctl tags 3": "Show the tags of node 3",
       "pgraft ctl tags 3 nofailover=true": "Node 3 shall never be the primary",
-      "pgraft ctl tags 2 failover_priority=200 clonefrom=false":
-        "Prefer node 2, and copy from others",
+      "pgraft ctl tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
     },
-    args: {
-      node: NODE_ARGUMENT,
-      tags: restArguments("KEY=VALUE", "Tags to set; else they are shown"),
-    },
+    args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "Tags to set; else they are shown") },
     run: async ({ args: { node, tags } }, session) => {
       if (tags.length === 0) return await showTags(session, node);
       const given = Object.fromEntries(tags.map(readTag));

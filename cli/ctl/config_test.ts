@@ -29,9 +29,7 @@ const NODE = fakeRoutes({
     // As of before it was kept.
     cluster: {},
   },
-  "GET /v1/config/history": {
-    versions: [{ ...CONFIG, changes: CHANGES }],
-  },
+  "GET /v1/config/history": { versions: [{ ...CONFIG, changes: CHANGES }] },
   "POST /v1/config": { ...CONFIG, version: 4, changes: CHANGES },
   "POST /v1/config/rollback": { ...CONFIG, version: 4, changes: [] },
 });
@@ -41,10 +39,8 @@ Deno.test("config show tells what is in force, and who lacks what", async () => 
   assertEquals(code, 0);
   assertEquals(
     out,
-    "Version 3, 1970-01-01T00:00:00.000Z, by ann: slow\n" +
-      "synchronous_mode = strict\njit = off\nwork_mem = 64MB\n" +
-      "Node 2 waits for a restart: max_connections\n" +
-      "Node 3 has version 2 so far\nNode 3: It does not start\n",
+    "Version 3, 1970-01-01T00:00:00.000Z, by ann: slow\n" + "synchronous_mode = strict\njit = off\nwork_mem = 64MB\n" +
+      "Node 2 waits for a restart: max_connections\n" + "Node 3 has version 2 so far\nNode 3: It does not start\n",
   );
 });
 
@@ -58,13 +54,8 @@ Deno.test("config get prints a value, and refuses what is not set", async () => 
 });
 
 Deno.test("config set decides on the version that it saw", async () => {
-  const line = [
-    ...["config", "set", "work_mem=64MB", "a.b=x=y", "synchronous_mode=off"],
-    ...["--unset", "port"],
-  ];
-  const { code, out, err, seen } = await ctl(line, NODE, {
-    env: { USER: "ann" },
-  });
+  const line = [...["config", "set", "work_mem=64MB", "a.b=x=y", "synchronous_mode=off"], ...["--unset", "port"]];
+  const { code, out, err, seen } = await ctl(line, NODE, { env: { USER: "ann" } });
   assertEquals([code, out], [0, `Version 4 is in force\n${SHOWN_CHANGES}`]);
   assertStringIncludes(err, "restart --pending");
   assertEquals(seen[1]?.body, {
@@ -81,23 +72,14 @@ Deno.test("config set --dry-run has the node check the change, and says what nee
     "GET /v1/config": CONFIG,
     "POST /v1/config": { ...CONFIG, changes: CHANGES, needs_restart: ["port"] },
   });
-  const { out, seen } = await ctl(
-    ["config", "set", "jit=off", "--dry-run"],
-    node,
-  );
-  assertEquals(
-    out,
-    `${SHOWN_CHANGES}port takes effect after a restart.\nDry run: nothing was changed.\n`,
-  );
+  const { out, seen } = await ctl(["config", "set", "jit=off", "--dry-run"], node);
+  assertEquals(out, `${SHOWN_CHANGES}port takes effect after a restart.\nDry run: nothing was changed.\n`);
   assertStringIncludes(JSON.stringify(seen[1]?.body), '"dry_run":true');
 });
 
 Deno.test("config diff compares with what is in force", async () => {
   const { out } = await ctl(["config", "diff", "2"], NODE);
-  assertEquals(
-    out,
-    "+ jit = off\n+ synchronous_mode = strict\n~ work_mem = 64MB (was 4MB)\n",
-  );
+  assertEquals(out, "+ jit = off\n+ synchronous_mode = strict\n~ work_mem = 64MB (was 4MB)\n");
 });
 
 Deno.test("config history shows what each version changed", async () => {
@@ -122,12 +104,7 @@ for (const line of [["config", "set"], ["config", "set", "work_mem"]]) {
 
 Deno.test("config export prints sections of pgraft.conf, and nothing where values are hidden", async () => {
   const exported = (rule: string | null) =>
-    ctl(
-      ["config", "export"],
-      fakeRoutes({
-        "GET /v1/config": { ...CONFIG, hba: [{ name: "a", rule }] },
-      }),
-    );
+    ctl(["config", "export"], fakeRoutes({ "GET /v1/config": { ...CONFIG, hba: [{ name: "a", rule }] } }));
   assertEquals(
     (await exported("local all all peer # ours")).out,
     "[cluster]\nsynchronous_mode = strict\n[postgresql.parameters]\njit = off\nwork_mem = 64MB\n" +

@@ -4,73 +4,37 @@ import { type FakeIoOptions, runMain } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 const requests: Array<[string[], string, unknown]> = [
-  [["nodes", "add", "4", "h:7400"], "POST /v1/nodes", {
-    id: 4,
-    raft_address: "h:7400",
-  }],
+  [["nodes", "add", "4", "h:7400"], "POST /v1/nodes", { id: 4, raft_address: "h:7400" }],
   [
     ["add-node", "4", "h", "7400", "--role", "witness"],
     "POST /v1/nodes",
     { id: 4, raft_address: "h:7400", role: "witness" },
   ],
   [
-    [
-      "nodes",
-      "add",
-      "4",
-      "h:1",
-      "--expected-configuration",
-      "5",
-    ],
+    ["nodes", "add", "4", "h:1", "--expected-configuration", "5"],
     "POST /v1/nodes",
-    {
-      id: 4,
-      raft_address: "h:1",
-      expected_configuration_index: 5,
-    },
+    { id: 4, raft_address: "h:1", expected_configuration_index: 5 },
   ],
   [["nodes", "remove", "4", "-y"], "DELETE /v1/nodes/4", null],
-  [
-    ["remove-node", "4", "--force", "--yes"],
-    "DELETE /v1/nodes/4?force=true",
-    null,
-  ],
+  [["remove-node", "4", "--force", "--yes"], "DELETE /v1/nodes/4?force=true", null],
   [["nodes", "promote", "4"], "POST /v1/nodes/4/promote", {}],
   [["transfer"], "POST /v1/transfer", {}],
   [["transfer", "2"], "POST /v1/transfer", { target: 2 }],
   [["election"], "POST /v1/election", {}],
   [["snapshot"], "POST /v1/snapshot", {}],
   [["kv", "put", "a/b ?", "v"], "PUT /v1/kv/a%2Fb%20%3F", { value: "v" }],
-  [["kv", "put", "k", "v", "--if-revision", "0"], "PUT /v1/kv/k", {
-    value: "v",
-    if_revision: 0,
-  }],
-  [["kv", "put", "k", "/w==", "--base64"], "PUT /v1/kv/k", {
-    value_base64: "/w==",
-  }],
+  [["kv", "put", "k", "v", "--if-revision", "0"], "PUT /v1/kv/k", { value: "v", if_revision: 0 }],
+  [["kv", "put", "k", "/w==", "--base64"], "PUT /v1/kv/k", { value_base64: "/w==" }],
   [["kv", "put", "k", "aGk=", "--base64"], "PUT /v1/kv/k", { value: "hi" }],
   [["kv", "put", "k", "-"], "PUT /v1/kv/k", { value: "from input\n" }],
-  [["kv", "put", "k", "--file", "bin"], "PUT /v1/kv/k", {
-    value_base64: "/wA=",
-  }],
+  [["kv", "put", "k", "--file", "bin"], "PUT /v1/kv/k", { value_base64: "/wA=" }],
   [["kv", "put", "k", "--file", "bom"], "PUT /v1/kv/k", { value: "\ufeffx" }],
-  [["kv", "cas", "k", "old", "new"], "PUT /v1/kv/k", {
-    value: "new",
-    if_value: "old",
-  }],
+  [["kv", "cas", "k", "old", "new"], "PUT /v1/kv/k", { value: "new", if_value: "old" }],
   [["kv", "delete", "k"], "DELETE /v1/kv/k", null],
-  [
-    ["kv", "delete", "k", "--if-revision", "7"],
-    "DELETE /v1/kv/k?if_revision=7",
-    null,
-  ],
+  [["kv", "delete", "k", "--if-revision", "7"], "DELETE /v1/kv/k?if_revision=7", null],
   [["kv", "get", "k", "--stale"], "GET /v1/kv/k?stale=true", null],
   [["kv", "list"], "GET /v1/kv?limit=100", null],
-  [
-    ["kv", "list", "a&b", "-n5", "--stale"],
-    "GET /v1/kv?prefix=a%26b&limit=5&stale=true",
-    null,
-  ],
+  [["kv", "list", "a&b", "-n5", "--stale"], "GET /v1/kv?prefix=a%26b&limit=5&stale=true", null],
   [["log", "append", "x"], "POST /v1/log", { data: "x" }],
   [["log", "read"], "GET /v1/log?from=1&limit=100", null],
   [["log", "read", "7", "--stale"], "GET /v1/log/7?stale=true", null],
@@ -78,10 +42,7 @@ const requests: Array<[string[], string, unknown]> = [
 
 const WORLD: FakeIoOptions = {
   input: "from input\n",
-  files: {
-    bin: new Uint8Array([255, 0]),
-    bom: new Uint8Array([0xef, 0xbb, 0xbf, 0x78]),
-  },
+  files: { bin: new Uint8Array([255, 0]), bom: new Uint8Array([0xef, 0xbb, 0xbf, 0x78]) },
 };
 
 for (const [line, route, body] of requests) {
@@ -93,37 +54,18 @@ for (const [line, route, body] of requests) {
     assertEquals(`${first?.method} ${first?.path}`, route);
     assertEquals(first?.body, body);
     const isChange = !route.startsWith("GET");
-    assertEquals(
-      first?.headers.get("content-type"),
-      isChange ? "application/json" : null,
-    );
+    assertEquals(first?.headers.get("content-type"), isChange ? "application/json" : null);
     assertEquals(first?.headers.has("idempotency-key"), isChange);
   });
 }
 
 const answers: Array<[string[], unknown, string]> = [
   [["transfer"], { leader_id: 2, term: 7 }, "Node 2 leads in term 7\n"],
-  [
-    ["kv", "put", "k", "v"],
-    { revision: 5, created: true },
-    "Created at revision 5\n",
-  ],
-  [
-    ["kv", "put", "k", "v"],
-    { revision: 6, created: false },
-    "Changed at revision 6\n",
-  ],
+  [["kv", "put", "k", "v"], { revision: 5, created: true }, "Created at revision 5\n"],
+  [["kv", "put", "k", "v"], { revision: 6, created: false }, "Changed at revision 6\n"],
   [["kv", "put", "k", "v", "-q"], { revision: 6, created: false }, ""],
-  [
-    ["kv", "delete", "k"],
-    { revision: 7, deleted: 1 },
-    "Deleted at revision 7\n",
-  ],
-  [
-    ["kv", "delete", "k"],
-    { revision: 7, deleted: 0 },
-    "There was no such key\n",
-  ],
+  [["kv", "delete", "k"], { revision: 7, deleted: 1 }, "Deleted at revision 7\n"],
+  [["kv", "delete", "k"], { revision: 7, deleted: 0 }, "There was no such key\n"],
   [["kv", "get", "k"], { key: "k", value: "v\x1b" }, "v\x1b"],
   [["kv", "get", "k"], { key: "k", value_base64: "aGk=" }, "hi"],
   [["kv", "get", "k", "--base64"], { key: "k", value: "hi" }, "aGk=\n"],
@@ -138,9 +80,7 @@ const answers: Array<[string[], unknown, string]> = [
   [["log", "append", "x"], { index: 12 }, "12\n"],
   [["log", "append", "x", "-q"], { index: 12 }, "12\n"],
   [["log", "read", "7"], { index: 7, data: "d" }, "d"],
-  [["log", "read"], {
-    entries: [{ index: 1, data: "a" }, { index: 2, data_base64: "/w==" }],
-  }, "1  a\n2  /w==\n"],
+  [["log", "read"], { entries: [{ index: 1, data: "a" }, { index: 2, data_base64: "/w==" }] }, "1  a\n2  /w==\n"],
   [["log", "wait", "7"], { index: 7 }, "Entry 7 is applied\n"],
 ];
 
@@ -154,29 +94,19 @@ for (const [line, answer, want] of answers) {
 
 Deno.test("--json prints what the API answered, also of changes", async () => {
   const answer = { revision: 5, created: true };
-  const { out } = await ctl(
-    ["kv", "put", "k", "v", "--json", "-q"],
-    () => Response.json(answer),
-  );
+  const { out } = await ctl(["kv", "put", "k", "v", "--json", "-q"], () => Response.json(answer));
 
   assertEquals(JSON.parse(out), answer);
 });
 
 Deno.test("kv get gives a terminal no control characters", async () => {
-  const { out } = await ctl(
-    ["kv", "get", "k"],
-    () => Response.json({ value: "a\x1b[2J\n" }),
-    { isTerminal: true },
-  );
+  const { out } = await ctl(["kv", "get", "k"], () => Response.json({ value: "a\x1b[2J\n" }), { isTerminal: true });
 
   assertEquals(out, "a\\u001b[2J\n\n");
 });
 
 Deno.test("kv list says that there is more", async () => {
-  const { err } = await ctl(
-    ["kv", "list", "-n1"],
-    () => Response.json({ kvs: [{ key: "k" }], more: true }),
-  );
+  const { err } = await ctl(["kv", "list", "-n1"], () => Response.json({ kvs: [{ key: "k" }], more: true }));
 
   assertStringIncludes(err, "raise --limit");
 });
@@ -185,12 +115,7 @@ const usage: Array<[string, string[]]> = [
   ["VALUE is missing", ["kv", "put", "k"]],
   ["Both VALUE and --file", ["kv", "put", "k", "v", "--file", "bin"]],
   ["not valid base64", ["kv", "put", "k", "%%", "--base64"]],
-  ["not a valid node address", [
-    "nodes",
-    "add",
-    "4",
-    "h",
-  ]],
+  ["not a valid node address", ["nodes", "add", "4", "h"]],
 ];
 
 for (const [want, line] of usage) {
@@ -203,10 +128,7 @@ for (const [want, line] of usage) {
 }
 
 Deno.test("a file that is not there is named", async () => {
-  const { code, err } = await ctl(
-    ["kv", "put", "k", "--file", "nowhere"],
-    () => Response.json({}),
-  );
+  const { code, err } = await ctl(["kv", "put", "k", "--file", "nowhere"], () => Response.json({}));
 
   assertEquals(code, 1);
   assertStringIncludes(err, "The file nowhere cannot be read");

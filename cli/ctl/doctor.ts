@@ -7,11 +7,7 @@ import {
   type LogPageJson,
   MAX_LOG_PAGE_LINES,
 } from "../../server/health/schemas.ts";
-import {
-  LOG_LEVEL_RESPONSE,
-  METRICS_RESET_RESPONSE,
-  STATUS_RESPONSE,
-} from "../../server/platform/http/schemas.ts";
+import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE, STATUS_RESPONSE } from "../../server/platform/http/schemas.ts";
 import {
   choiceType,
   type CliCommand,
@@ -22,40 +18,21 @@ import {
   type Outcome,
   wholeNumberType,
 } from "../command.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  escapeLine,
-  escapeLines,
-  EXIT,
-  formatLines,
-  wrapText,
-} from "../io.ts";
+import { CommandFailure, commandFailure, escapeLine, escapeLines, EXIT, formatLines, wrapText } from "../io.ts";
 import { ApiFailure, formatQuery } from "./client.ts";
 import { inspectMembers, PLAIN_COLUMNS } from "./inspect.ts";
 import { formatData } from "./output.ts";
 import { describeFinding } from "./postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE } from "./session.ts";
 
-const STYLES = {
-  ok: "green",
-  incomplete: "yellow",
-  warning: "yellow",
-  problem: "red",
-} as const;
+const STYLES = { ok: "green", incomplete: "yellow", warning: "yellow", problem: "red" } as const;
 const NAME_COLUMNS = 14;
 
 const FOLLOW_INTERVAL_MS = 250;
 /** Waiting does not mend a revoked token or a removed member. */
 const FINAL_STATUSES: readonly number[] = [400, 401, 403, 404];
 
-const LEVEL_TYPE = choiceType("LEVEL", [
-  "debug",
-  "info",
-  "warning",
-  "error",
-  "configured",
-]);
+const LEVEL_TYPE = choiceType("LEVEL", ["debug", "info", "warning", "error", "configured"]);
 
 /** Members with the same finding share it. A command is not wrapped, so that it can be pasted. */
 function groupedLines(findings: readonly FindingJson[]): string[] {
@@ -63,10 +40,7 @@ function groupedLines(findings: readonly FindingJson[]): string[] {
   return [...groups.values()].flatMap((same) => {
     const title = same.map((one) => one.title).join("; ");
     return same.slice(0, 1).flatMap((one) => [
-      ...wrapText(
-        escapeLine(`  ${describeFinding({ ...one, title })}`),
-        PLAIN_COLUMNS,
-      ),
+      ...wrapText(escapeLine(`  ${describeFinding({ ...one, title })}`), PLAIN_COLUMNS),
       `    $ ${escapeLine(one.command)}`,
     ]);
   });
@@ -83,27 +57,19 @@ async function writeNewFile(file: string, text: string): Promise<void> {
   }
 }
 
-async function printLines(
-  session: CtlSession,
-  lines: readonly string[],
-): Promise<void> {
+async function printLines(session: CtlSession, lines: readonly string[]): Promise<void> {
   for (const line of lines) {
     await session.printItem({ line }, formatLines(line));
   }
 }
 
-async function followLog(
-  session: CtlSession,
-  start: string,
-  read: (after: string) => Promise<LogPageJson>,
-): Outcome {
+async function followLog(session: CtlSession, start: string, read: (after: string) => Promise<LogPageJson>): Outcome {
   const { signal } = session;
   let cursor = start;
   let isAway = false;
   while (!signal.aborted) {
     const page = await read(cursor).catch(async (error) => {
-      const isFinal = error instanceof ApiFailure &&
-        FINAL_STATUSES.includes(error.problem.status);
+      const isFinal = error instanceof ApiFailure && FINAL_STATUSES.includes(error.problem.status);
       if (isFinal || !(error instanceof CommandFailure)) throw error;
       if (!isAway && !signal.aborted) {
         await session.note(`${error.message}; retrying until Ctrl-C`);
@@ -112,9 +78,7 @@ async function followLog(
     });
     isAway = page === null;
     if (page?.gap) {
-      await session.note(
-        "Lines may be missing here: the node restarted, or logged faster than this could read",
-      );
+      await session.note("Lines may be missing here: the node restarted, or logged faster than this could read");
     }
     await printLines(session, page?.lines ?? []);
     cursor = page?.cursor ?? cursor;
@@ -136,38 +100,23 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl logs 2 --postgresql --follow": "Follow its PostgreSQL",
   },
   options: {
-    postgresql: flagOption("PostgreSQL's log instead of the agent's", {
-      short: "p",
+    postgresql: flagOption("PostgreSQL's log instead of the agent's", { short: "p" }),
+    lines: optionWithDefault(wholeNumberType("N", 0, MAX_LOG_PAGE_LINES), "50", "How many past lines to print", {
+      short: "n",
     }),
-    lines: optionWithDefault(
-      wholeNumberType("N", 0, MAX_LOG_PAGE_LINES),
-      "50",
-      "How many past lines to print",
-      { short: "n" },
-    ),
-    follow: flagOption(
-      "Print new lines until Ctrl-C, also across the node's restarts",
-      { short: "f" },
-    ),
+    follow: flagOption("Print new lines until Ctrl-C, also across the node's restarts", { short: "f" }),
   },
-  args: {
-    node: optionalArgument(NODE_TYPE, "The node; default the contacted one"),
-  },
+  args: { node: optionalArgument(NODE_TYPE, "The node; default the contacted one") },
   run: async ({ options, args }, session) => {
     const { client, output } = session;
-    const id = args.node ??
-      (await client.get(STATUS_RESPONSE, "/v1/status")).id;
+    const id = args.node ?? (await client.get(STATUS_RESPONSE, "/v1/status")).id;
     const read = (after: string | null): Promise<LogPageJson> => {
       const query = formatQuery({
         postgresql: options.postgresql,
         lines: after === null ? options.lines : MAX_LOG_PAGE_LINES,
         after,
       });
-      return inspectMembers(
-        session,
-        LOG_PAGE_RESPONSE,
-        `/v1/nodes/${id}/logs${query}`,
-      );
+      return inspectMembers(session, LOG_PAGE_RESPONSE, `/v1/nodes/${id}/logs${query}`);
     };
     const { lines, cursor, gap } = await read(null);
     if (gap) {
@@ -179,10 +128,7 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
   },
 });
 
-async function showOrSetLevel(
-  session: CtlSession,
-  level: string | null,
-): Outcome {
+async function showOrSetLevel(session: CtlSession, level: string | null): Outcome {
   const path = "/v1/log-level";
   const answer = await session.client.call(
     LOG_LEVEL_RESPONSE,
@@ -194,8 +140,7 @@ async function showOrSetLevel(
       isLocal: true,
     },
   );
-  const words =
-    `The node logs at level ${answer.level}; configured is ${answer.configured}`;
+  const words = `The node logs at level ${answer.level}; configured is ${answer.configured}`;
   await session.printSuccess(answer, words);
 }
 
@@ -212,30 +157,25 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl log-level debug": "Log what helps to find a fault",
       "pgraft ctl log-level configured": "Log as configured again",
     },
-    args: {
-      level: optionalArgument(LEVEL_TYPE, "The level; else it is shown"),
-    },
+    args: { level: optionalArgument(LEVEL_TYPE, "The level; else it is shown") },
     run: ({ args }, session) => showOrSetLevel(session, args.level),
   }),
   ctlCommand({
     path: "ctl metrics",
     summary: "Print the contacted node's metrics in Prometheus's format",
-    examples: {
-      "pgraft ctl metrics --json": "Print them as a list of samples",
-    },
+    examples: { "pgraft ctl metrics --json": "Print them as a list of samples" },
     run: async (_call, session) => {
       const stream = await session.client.stream("/metrics");
       const text = await new Response(
         stream.pipeThrough(new TransformStream(), {
-          signal: AbortSignal.any([
-            session.signal,
-            AbortSignal.timeout(session.timeoutMs),
-          ]),
+          signal: AbortSignal.any([session.signal, AbortSignal.timeout(session.timeoutMs)]),
         }),
       ).text();
-      const samples = [...text.matchAll(/^(\w+)(?:\{(.*)\})? (\S+)$/gm)].map((
-        [, name, labels = "", value],
-      ) => ({ name, labels, value: Number(value) }));
+      const samples = [...text.matchAll(/^(\w+)(?:\{(.*)\})? (\S+)$/gm)].map(([, name, labels = "", value]) => ({
+        name,
+        labels,
+        value: Number(value),
+      }));
       await session.print({ samples }, escapeLines(text.trimEnd()));
     },
   }),
@@ -248,12 +188,10 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
     ],
     examples: { "pgraft ctl metrics reset": "Before something is measured" },
     run: async (_call, session) => {
-      const answer = await session.client.post(
-        METRICS_RESET_RESPONSE,
-        "/v1/metrics/reset",
-        {},
-        { isIdempotent: true, isLocal: true },
-      );
+      const answer = await session.client.post(METRICS_RESET_RESPONSE, "/v1/metrics/reset", {}, {
+        isIdempotent: true,
+        isLocal: true,
+      });
       await session.printSuccess(answer, "The node's counters were reset");
     },
   }),
@@ -271,24 +209,15 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
       "Run a suggested command on the machine of the member that the finding names, and fill in the words in capitals.",
     ],
     examples: { "pgraft ctl doctor": "Check all members" },
-    options: {
-      strict: flagOption("Exit with 1 unless every check is ok"),
-    },
+    options: { strict: flagOption("Exit with 1 unless every check is ok") },
     run: async ({ options }, session) => {
-      const { checks } = await inspectMembers(
-        session,
-        DOCTOR_RESPONSE,
-        "/v1/doctor",
-      );
+      const { checks } = await inspectMembers(session, DOCTOR_RESPONSE, "/v1/doctor");
       const lines = checks.flatMap(({ name, status, findings }) => [
-        escapeLine(name).padEnd(NAME_COLUMNS) +
-        session.paint(STYLES[status] ?? "red", escapeLine(status)),
+        escapeLine(name).padEnd(NAME_COLUMNS) + session.paint(STYLES[status] ?? "red", escapeLine(status)),
         ...groupedLines(findings),
       ]);
       await session.print({ checks }, lines);
-      const fails = checks.some(({ status }) =>
-        options.strict ? status !== "ok" : status === "problem"
-      );
+      const fails = checks.some(({ status }) => options.strict ? status !== "ok" : status === "problem");
       return fails ? EXIT.failure : EXIT.ok;
     },
   }),
@@ -303,9 +232,7 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
     ],
     examples: { "pgraft ctl report": "Write pgraft-report-TIME.json" },
     options: { noLogs: flagOption("Leave the logs out") },
-    args: {
-      file: optionalArgument(FILE_TYPE, "A new file, or - for standard output"),
-    },
+    args: { file: optionalArgument(FILE_TYPE, "A new file, or - for standard output") },
     run: async ({ options, args }, session) => {
       const { io, output } = session;
       const report = await inspectMembers(
@@ -318,18 +245,13 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
         await session.note(`Not in the report: ${why}`);
       }
       if (args.file === "-") {
-        await io.out(
-          await formatData(output === "table" ? "json" : output, report),
-        );
+        await io.out(await formatData(output === "table" ? "json" : output, report));
         return;
       }
       const time = io.now().toISOString().replaceAll(/[-:]|\.\d+/g, "");
       const file = args.file ?? `pgraft-report-${time}.json`;
       await writeNewFile(file, await formatData("json", report));
-      await session.printSuccess(
-        { file, missing },
-        `Wrote ${escapeLine(file)}; read it before you publish it`,
-      );
+      await session.printSuccess({ file, missing }, `Wrote ${escapeLine(file)}; read it before you publish it`);
     },
   }),
 ];

@@ -1,14 +1,7 @@
 import * as v from "valibot";
 import type { StreamEvent } from "../../base/mod.ts";
-import {
-  JOURNAL_EVENT,
-  NOTICE_EVENT,
-  NOW_EVENT,
-} from "../../server/platform/http/schemas.ts";
-import {
-  EVENT_KINDS,
-  MAX_EVENTS,
-} from "../../server/platform/observe/event_journal.ts";
+import { JOURNAL_EVENT, NOTICE_EVENT, NOW_EVENT } from "../../server/platform/http/schemas.ts";
+import { EVENT_KINDS, MAX_EVENTS } from "../../server/platform/observe/event_journal.ts";
 import {
   choiceType,
   type CliCommand,
@@ -26,12 +19,7 @@ import { KEY_WATCH_OPTIONS, watchKeys } from "./kv.ts";
 import { fetchNodeTable, fetchReplication } from "./nodes.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
 import { fetchClusterStatus } from "./status.ts";
-import {
-  followEventStream,
-  printOrWatch,
-  WATCH_INTERVAL_OPTION,
-  type WatchOutput,
-} from "./watch.ts";
+import { followEventStream, printOrWatch, WATCH_INTERVAL_OPTION, type WatchOutput } from "./watch.ts";
 
 /** The length of the longest event kind. */
 const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
@@ -40,9 +28,7 @@ const KIND_WIDTH = Math.max(...EVENT_KINDS.map((kind) => kind.length));
 function lineOf(event: StreamEvent): string {
   const { at_ms: atMs, node, text } = parseEventData(JOURNAL_EVENT, event);
   const kind = event.event.padEnd(KIND_WIDTH);
-  return escapeLine(
-    `${new Date(atMs).toISOString()}  node ${node}  ${kind}  ${text}`,
-  );
+  return escapeLine(`${new Date(atMs).toISOString()}  node ${node}  ${kind}  ${text}`);
 }
 
 /** Formats a control message of the stream. Returns null for an ordinary event. */
@@ -57,16 +43,10 @@ function noteOf(event: StreamEvent): string | null {
 
 async function print(session: CtlSession, event: StreamEvent): Promise<void> {
   if (session.output !== "table") {
-    return await session.printItem({
-      event: event.event,
-      id: event.id,
-      ...parseEventData(v.object({}), event),
-    });
+    return await session.printItem({ event: event.event, id: event.id, ...parseEventData(v.object({}), event) });
   }
   const message = noteOf(event);
-  await (message === null
-    ? session.io.out(`${lineOf(event)}\n`)
-    : session.note(escapeLine(message)));
+  await (message === null ? session.io.out(`${lineOf(event)}\n`) : session.note(escapeLine(message)));
 }
 
 export const EVENTS_COMMAND: CliCommand = ctlCommand({
@@ -80,39 +60,25 @@ export const EVENTS_COMMAND: CliCommand = ctlCommand({
   ],
   examples: {
     "pgraft ctl events": "Print the last 10, then each new one",
-    "pgraft ctl events --kind leader --kind primary --json":
-      "Follow changes of leader and primary, for a program",
+    "pgraft ctl events --kind leader --kind primary --json": "Follow changes of leader and primary, for a program",
     "pgraft ctl events --last 1000 --once": "Print the stored events and exit",
   },
   options: {
-    last: optionWithDefault(
-      wholeNumberType("N", 0, MAX_EVENTS),
-      "10",
-      "How many past events to print first",
-      { short: "n" },
-    ),
-    kind: listOption(
-      choiceType("KIND", EVENT_KINDS),
-      "Only events of this kind; may be given more than once",
-      { fallback: "default all" },
-    ),
+    last: optionWithDefault(wholeNumberType("N", 0, MAX_EVENTS), "10", "How many past events to print first", {
+      short: "n",
+    }),
+    kind: listOption(choiceType("KIND", EVENT_KINDS), "Only events of this kind; may be given more than once", {
+      fallback: "default all",
+    }),
     once: flagOption("Exit after the past events"),
   },
   run: ({ options: { last, kind, once } }, session) => {
     const query = formatQuery({ last, kinds: kind.join(",") || null, once });
-    return followEventStream(
-      session,
-      `/v1/events${query}`,
-      (event) => print(session, event),
-      once,
-    );
+    return followEventStream(session, `/v1/events${query}`, (event) => print(session, event), once);
   },
 });
 
-const VIEWS: ReadonlyMap<
-  string,
-  (session: CtlSession) => Promise<WatchOutput>
-> = new Map([
+const VIEWS: ReadonlyMap<string, (session: CtlSession) => Promise<WatchOutput>> = new Map([
   ["cluster", fetchClusterStatus],
   ["status", fetchClusterStatus],
   ["nodes", fetchNodeTable],
@@ -122,15 +88,13 @@ const VIEWS: ReadonlyMap<
 export const WATCH_COMMAND: CliCommand = ctlCommand({
   path: "ctl watch",
   aliases: ["ctl monitor"],
-  summary:
-    "Watch the leader, the term and the members as the contacted node sees them",
+  summary: "Watch the leader, the term and the members as the contacted node sees them",
   about: [
     "Without a terminal, each frame is a line of JSON. With a key prefix or an option for keys, it is pgraft ctl kv watch.",
   ],
   examples: {
     "pgraft ctl watch": "Refresh until Ctrl-C",
-    "pgraft ctl watch replication --count 10 --interval 1":
-      "Sample the lag ten times",
+    "pgraft ctl watch replication --count 10 --interval 1": "Sample the lag ten times",
   },
   options: {
     count: valueOption(wholeNumberType("N", 1), "End after this many frames"),
@@ -149,11 +113,6 @@ export const WATCH_COMMAND: CliCommand = ctlCommand({
     if (!view || exact || previous || base64 || from !== null) {
       return watchKeys(session, options, what);
     }
-    return printOrWatch(
-      session,
-      interval,
-      () => view(session),
-      count ?? Infinity,
-    );
+    return printOrWatch(session, interval, () => view(session), count ?? Infinity);
   },
 });

@@ -6,25 +6,11 @@ import {
   HISTORY_RESPONSE,
   type HistoryRecordJson,
 } from "../../server/ha/schemas.ts";
-import {
-  type CliCommand,
-  optionWithDefault,
-  wholeNumberType,
-} from "../command.ts";
+import { type CliCommand, optionWithDefault, wholeNumberType } from "../command.ts";
 import { compact, escapeLine } from "../io.ts";
-import {
-  formatCell,
-  formatUtc,
-  type TableCell,
-  tableLinesWithout,
-  WIDE_OPTION,
-} from "./output.ts";
+import { formatCell, formatUtc, type TableCell, tableLinesWithout, WIDE_OPTION } from "./output.ts";
 import { FAILOVER_PHASES, noDataMember, serviceLines } from "./postgres.ts";
-import {
-  ctlCommand,
-  type CtlSession,
-  OPTIONAL_NODE_ARGUMENT,
-} from "./session.ts";
+import { ctlCommand, type CtlSession, OPTIONAL_NODE_ARGUMENT } from "./session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 /** The number of history records that a node keeps. */
@@ -54,17 +40,13 @@ function phaseLine(answer: ExplainJson): string {
 }
 
 function section(title: string, lines: readonly string[]): string[] {
-  return lines.length === 0
-    ? []
-    : ["", `${title}:`, ...lines.map((line) => `  ${line}`)];
+  return lines.length === 0 ? [] : ["", `${title}:`, ...lines.map((line) => `  ${line}`)];
 }
 
 /** Prefixes a finding with its member, unless the text already starts with the node. */
 function findingText(finding: ExplanationJson): string {
   const { text, member } = finding;
-  return escapeLine(
-    member === null || /^node /i.test(text) ? text : `Node ${member}: ${text}`,
-  );
+  return escapeLine(member === null || /^node /i.test(text) ? text : `Node ${member}: ${text}`);
 }
 
 function formatExplanation(answer: ExplainJson, { paint }: CtlSession): string {
@@ -79,24 +61,15 @@ function formatExplanation(answer: ExplainJson, { paint }: CtlSession): string {
   ].join("\n");
 }
 
-async function fetchExplanation(
-  session: CtlSession,
-  node: number | null,
-): Promise<WatchOutput> {
+async function fetchExplanation(session: CtlSession, node: number | null): Promise<WatchOutput> {
   const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
   if (node === null) {
     return { body: answer, text: formatExplanation(answer, session) };
   }
   const isOwn = ({ member }: ExplanationJson): boolean => member === node;
-  const [members, findings] = [
-    answer.members.filter(isOwn),
-    answer.findings.filter(isOwn),
-  ];
+  const [members, findings] = [answer.members.filter(isOwn), answer.findings.filter(isOwn)];
   if (members.length === 0) throw noDataMember(node);
-  return {
-    body: { ...answer, members, findings },
-    text: [...members, ...findings].map(findingText),
-  };
+  return { body: { ...answer, members, findings }, text: [...members, ...findings].map(findingText) };
 }
 
 export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
@@ -131,21 +104,15 @@ const COLUMNS = [
 /** What a change of primary has left behind: first what may have been acknowledged, then what never was. */
 function discardedLines(
   record: HistoryRecordJson,
-): {
-  readonly title: string;
-  readonly text: string;
-  readonly isLoss: boolean;
-}[] {
+): { readonly title: string; readonly text: string; readonly isLoss: boolean }[] {
   // Skip discarded WAL without commits: a server's shutdown also writes WAL.
   const amounts = (mayBeAcknowledged: boolean): string[] =>
-    record.given_up.filter((one) =>
-      one.commits !== 0 && one.may_be_acknowledged === mayBeAcknowledged
-    ).map(({ id, bytes, commits }) =>
+    record.given_up.filter((one) => one.commits !== 0 && one.may_be_acknowledged === mayBeAcknowledged).map((
+      { id, bytes, commits },
+    ) =>
       bytes === null || commits === null
         ? `node ${id}: not counted`
-        : `node ${id}: ${formatRoundedBytes(bytes)}, ${commits} ${
-          commits === 1 ? "commit" : "commits"
-        }`
+        : `node ${id}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`
     );
   const { gave_up: rules, possible_loss: loss, damage } = record;
   const risks = [
@@ -156,11 +123,7 @@ function discardedLines(
   return [
     { title: "Possibly lost", text: risks.join("; "), isLoss: true },
     { title: "Damage", text: damage ?? "", isLoss: true },
-    {
-      title: "Discarded, never acknowledged,",
-      text: amounts(false).join("; "),
-      isLoss: false,
-    },
+    { title: "Discarded, never acknowledged,", text: amounts(false).join("; "), isLoss: false },
   ].filter(({ text }) => text !== "");
 }
 
@@ -178,11 +141,7 @@ function recordRow(record: HistoryRecordJson): TableCell[] {
   ];
 }
 
-async function fetchHistory(
-  { client, paint }: CtlSession,
-  limit: number,
-  isWide: boolean,
-): Promise<WatchOutput> {
+async function fetchHistory({ client, paint }: CtlSession, limit: number, isWide: boolean): Promise<WatchOutput> {
   const answer = await client.get(HISTORY_RESPONSE, "/v1/failover/history");
   const history = answer.history.slice(0, limit);
   const lines = [
@@ -199,10 +158,7 @@ async function fetchHistory(
       })
     ),
   ];
-  return {
-    body: { ...answer, history },
-    text: lines,
-  };
+  return { body: { ...answer, history }, text: lines };
 }
 
 export const HISTORY_COMMAND: CliCommand = ctlCommand({
@@ -218,16 +174,10 @@ export const HISTORY_COMMAND: CliCommand = ctlCommand({
   ],
   examples: {
     "pgraft ctl history": "List the latest changes",
-    "pgraft ctl history --limit 1 --json":
-      "Print all details of the latest change",
+    "pgraft ctl history --limit 1 --json": "Print all details of the latest change",
   },
   options: {
-    limit: optionWithDefault(
-      wholeNumberType("N", 1, MAX_LIMIT),
-      "20",
-      "How many to list",
-      { short: "n" },
-    ),
+    limit: optionWithDefault(wholeNumberType("N", 1, MAX_LIMIT), "20", "How many to list", { short: "n" }),
     watch: WATCH_OPTION,
     wide: WIDE_OPTION,
   },

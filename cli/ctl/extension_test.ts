@@ -8,21 +8,12 @@ Deno.test("ctl extension install names the database and tells what became of it"
   const { code, out, seen } = await ctl(
     ["extension", "install", "--database", "app"],
     fakeRoutes({
-      "POST /v1/extension": {
-        database: "app",
-        action: "created",
-        form: "extension",
-        version: "2.0",
-        files: FILES,
-      },
+      "POST /v1/extension": { database: "app", action: "created", form: "extension", version: "2.0", files: FILES },
     }),
   );
   assertEquals(code, 0);
   assertEquals(seen[0]?.body, { database: "app" });
-  assertEquals(
-    out,
-    "The extension pgraft 2.0 was made in the database app\nIts files are in /usr/share/extension\n",
-  );
+  assertEquals(out, "The extension pgraft 2.0 was made in the database app\nIts files are in /usr/share/extension\n");
 });
 
 Deno.test("ctl extension install says where the files could not be put, and that it is plain SQL", async () => {
@@ -39,10 +30,7 @@ Deno.test("ctl extension install says where the files could not be put, and that
     }),
   );
   assertMatch(out, /was made as plain SQL in the database postgres/);
-  assertMatch(
-    out,
-    /may not put .*as root run there: pgraft ctl extension files \/usr\/share\/extension$/m,
-  );
+  assertMatch(out, /may not put .*as root run there: pgraft ctl extension files \/usr\/share\/extension$/m);
 });
 
 Deno.test("ctl extension files puts them in place, over older ones and under no newer ones", async () => {
@@ -50,9 +38,7 @@ Deno.test("ctl extension files puts them in place, over older ones and under no 
   try {
     const control = `${directory}/pgraft.control`;
     const put = async (): Promise<string> => {
-      const { code, out } = await runMain([
-        ...["ctl", "extension", "files", directory],
-      ]);
+      const { code, out } = await runMain([...["ctl", "extension", "files", directory]]);
       assertEquals(code, 0);
       return /are of version (\S+)$/m.exec(out)?.[1] ?? "";
     };
@@ -62,13 +48,8 @@ Deno.test("ctl extension files puts them in place, over older ones and under no 
     assert(text.includes(`default_version = '${version}'`));
     await Deno.writeTextFile(control, "default_version = '99.0'\n");
     assertEquals(await put(), "99.0");
-    assertEquals(
-      await Deno.readTextFile(control),
-      "default_version = '99.0'\n",
-    );
-    const { code, err } = await runMain([
-      ...["ctl", "extension", "files", `${directory}/none`],
-    ]);
+    assertEquals(await Deno.readTextFile(control), "default_version = '99.0'\n");
+    const { code, err } = await runMain([...["ctl", "extension", "files", `${directory}/none`]]);
     assertEquals(code, 1);
     assertMatch(err, /can't be put into .*\/none: /);
   } finally {
@@ -83,19 +64,13 @@ Deno.test("ctl extension sql prints the functions and asks no node", async () =>
 });
 
 Deno.test({
-  name:
-    "ctl extension files writes nothing as root into a directory that another user can change",
+  name: "ctl extension files writes nothing as root into a directory that another user can change",
   ignore: Deno.uid() !== 0,
   fn: async () => {
     const directory = await Deno.makeTempDir({ prefix: "pgraft-extension-" });
     try {
       await Deno.chown(directory, 65_534, null);
-      const { code, err } = await runMain([
-        "ctl",
-        "extension",
-        "files",
-        directory,
-      ]);
+      const { code, err } = await runMain(["ctl", "extension", "files", directory]);
       assertEquals(code, 1);
       assertMatch(err, /users other than root can change/);
       assertEquals(await Array.fromAsync(Deno.readDir(directory)), []);

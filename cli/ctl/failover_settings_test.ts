@@ -20,25 +20,13 @@ const NODE = fakeRoutes({
   "PUT /v1/synchronous-mode": { mode: "strict" },
   "PUT /v1/nodes/3/tags": { id: 3, tags: TAGS },
   "GET /v1/explain": { mode: "quorum" },
-  "GET /v1/cluster": {
-    members: [{ id: 3, tags: TAGS }, { id: 4, tags: {} }],
-  },
+  "GET /v1/cluster": { members: [{ id: 3, tags: TAGS }, { id: 4, tags: {} }] },
 });
 
 const cases: Array<[string[], string, unknown, string]> = [
-  [
-    ["pause"],
-    "POST /v1/pause",
-    {},
-    "Paused: a primary that is lost is not replaced until pgraft ctl resume\n",
-  ],
+  [["pause"], "POST /v1/pause", {}, "Paused: a primary that is lost is not replaced until pgraft ctl resume\n"],
   [["resume"], "POST /v1/resume", {}, "Resumed\n"],
-  [
-    ["mode", "strict"],
-    "PUT /v1/synchronous-mode",
-    { mode: "strict", author: "" },
-    "The mode is strict\n",
-  ],
+  [["mode", "strict"], "PUT /v1/synchronous-mode", { mode: "strict", author: "" }, "The mode is strict\n"],
   [["mode"], "GET /v1/explain", null, "quorum\n"],
   [
     ["tags", "3", "nofailover=true", "nosync=no", "failover_priority=0"],
@@ -46,18 +34,8 @@ const cases: Array<[string[], string, unknown, string]> = [
     { nofailover: true, nosync: false, failover_priority: 0 },
     TAGS_TEXT,
   ],
-  [
-    ["tags", "3", "nofailover"],
-    "PUT /v1/nodes/3/tags",
-    { nofailover: true },
-    TAGS_TEXT,
-  ],
-  [
-    ["tags", "3"],
-    "GET /v1/cluster",
-    null,
-    TAGS_TEXT,
-  ],
+  [["tags", "3", "nofailover"], "PUT /v1/nodes/3/tags", { nofailover: true }, TAGS_TEXT],
+  [["tags", "3"], "GET /v1/cluster", null, TAGS_TEXT],
 ];
 
 for (const [line, route, body, want] of cases) {
@@ -80,9 +58,7 @@ Deno.test("mode off warns, unless --quiet is given", async () => {
 Deno.test("settings print what the API answered with --json", async () => {
   const { out } = await ctl(["tags", "3", "nosync=true", "--json"], NODE);
   assertEquals(JSON.parse(out), { id: 3, tags: TAGS });
-  assertEquals(JSON.parse((await ctl(["pause", "-j"], NODE)).out), {
-    paused: true,
-  });
+  assertEquals(JSON.parse((await ctl(["pause", "-j"], NODE)).out), { paused: true });
 });
 
 const wrong: string[][] = [
@@ -110,10 +86,7 @@ Deno.test("tags of a node without PostgreSQL are refused with where to look", as
 Deno.test("pause is repeated when its outcome is not known: twice is as once", async () => {
   const { code, seen } = await ctl(
     ["pause"],
-    (_seen, count) =>
-      count === 1
-        ? fakeProblem(504, "outcome_unknown")
-        : Response.json({ paused: true }),
+    (_seen, count) => count === 1 ? fakeProblem(504, "outcome_unknown") : Response.json({ paused: true }),
   );
   assertEquals([code, seen.length], [0, 2]);
 });

@@ -1,12 +1,7 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { HISTORY_RESPONSE } from "../../server/ha/schemas.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import {
-  fakeProblem,
-  type FakeResponder,
-  runMain,
-  startFakeNode,
-} from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 
@@ -35,11 +30,7 @@ const EXPLAINED = {
   findings: [{ member: null, code: "well", text: "Nothing is to be done" }],
   members: [
     { member: 1, code: "primary", text: "Node 1 is the primary" },
-    {
-      member: 2,
-      code: "agent_lost",
-      text: "Node 2 can't: its agent is gone",
-    },
+    { member: 2, code: "agent_lost", text: "Node 2 can't: its agent is gone" },
     { member: 3, code: "standby", text: "Node 3 stands by at 3/0/3000060" },
   ],
 };
@@ -60,15 +51,10 @@ Chosen because: node 2 was asked for
 const requests: Array<[string[], string, unknown]> = [
   [["switchover", "--yes"], "POST /v1/switchover", {}],
   [["switchover", "--yes", "2"], "POST /v1/switchover", { target: 2 }],
-  [["cluster", "switchover", "--yes", "2"], "POST /v1/switchover", {
-    target: 2,
-  }],
+  [["cluster", "switchover", "--yes", "2"], "POST /v1/switchover", { target: 2 }],
   [["failover", "--yes"], "POST /v1/failover", {}],
   [["failover", "2", "-y"], "POST /v1/failover", { target: 2 }],
-  [["failover", "2", "--allow-data-loss", "--yes"], "POST /v1/failover", {
-    target: 2,
-    allow_data_loss: true,
-  }],
+  [["failover", "2", "--allow-data-loss", "--yes"], "POST /v1/failover", { target: 2, allow_data_loss: true }],
 ];
 
 for (const [line, route, body] of requests) {
@@ -77,9 +63,7 @@ for (const [line, route, body] of requests) {
     const changes = seen.filter(({ method }) => method !== "GET");
 
     assertEquals([code, err, out], [0, "", CHANGED_TEXT]);
-    assertEquals(changes.map(({ method, path }) => `${method} ${path}`), [
-      route,
-    ]);
+    assertEquals(changes.map(({ method, path }) => `${method} ${path}`), [route]);
     assertEquals(changes[0]?.body, body);
   });
 }
@@ -100,31 +84,23 @@ Deno.test("failover names what it gave up", async () => {
   const record = { ...RECORD, gave_up: EXPLAINED.rules };
   const { out } = await ctl(
     ["failover", "--allow-data-loss", "--yes"],
-    fakeRoutes({
-      "GET /v1/explain": EXPLAINED,
-      "POST /v1/failover": { ...CHANGED, record },
-    }),
+    fakeRoutes({ "GET /v1/explain": EXPLAINED, "POST /v1/failover": { ...CHANGED, record } }),
   );
   assertStringIncludes(out, "Gave up: node 1 needs 1 of 2, 3 (epoch 3)");
 });
 
-const answersOf: Array<[string, number, number]> = [
-  ["y\n", 0, 1],
-  ["YES\n", 0, 1],
-  ["n\n", 1, 0],
-  ["\n", 1, 0],
-  ["yesterday\n", 1, 0],
-];
+const answersOf: Array<[string, number, number]> = [["y\n", 0, 1], ["YES\n", 0, 1], ["n\n", 1, 0], ["\n", 1, 0], [
+  "yesterday\n",
+  1,
+  0,
+]];
 
 for (const [typed, want, changes] of answersOf) {
   Deno.test(`failover asks, and takes ${JSON.stringify(typed)} for ${want === 0 ? "yes" : "no"}`, async () => {
     const { code, err, seen } = await ctl(["failover"], NODE, { typed });
 
     assertEquals(code, want);
-    assertEquals(
-      seen.filter(({ method }) => method === "POST").length,
-      changes,
-    );
+    assertEquals(seen.filter(({ method }) => method === "POST").length, changes);
     assertStringIncludes(err, "Go on? [y/N]");
     assertStringIncludes(err, "Node 2 can't: its agent is gone");
     assertEquals(err.includes("may be lost"), false);
@@ -132,9 +108,7 @@ for (const [typed, want, changes] of answersOf) {
 }
 
 Deno.test("failover --allow-data-loss shows the rules before it asks", async () => {
-  const { err } = await ctl(["failover", "--allow-data-loss"], NODE, {
-    typed: "no\n",
-  });
+  const { err } = await ctl(["failover", "--allow-data-loss"], NODE, { typed: "no\n" });
   assertStringIncludes(err, "Acknowledged commits may be lost for good");
   assertStringIncludes(err, "  node 1 needs 1 of 2, 3 (epoch 3)");
   assertStringIncludes(err, "Nothing was done");
@@ -163,23 +137,15 @@ Deno.test("failover that could lose commits names the nodes and the rules", asyn
   assertEquals(code, 1);
   assertStringIncludes(err, "Acknowledged commits could be lost (conflict)");
   assertStringIncludes(err, "Not sealed: node 1, node 2");
-  assertStringIncludes(
-    err,
-    "Would be given up: node 1 needs 1 of 2, 3 (epoch 3)",
-  );
+  assertStringIncludes(err, "Would be given up: node 1 needs 1 of 2, 3 (epoch 3)");
   assertStringIncludes(err, "Reported by 127.0.0.1");
 });
 
 for (const verb of ["switchover", "failover"]) {
   Deno.test(`${verb} whose connection breaks is not known to have happened`, async () => {
     const answer: FakeResponder = (seen, count) =>
-      seen.method === "GET"
-        ? NODE(seen, count)
-        : new Response(new ReadableStream({ start: (c) => c.error("cut") }));
-    const { code, err, seen } = await ctl(
-      [verb, "--yes"],
-      answer,
-    );
+      seen.method === "GET" ? NODE(seen, count) : new Response(new ReadableStream({ start: (c) => c.error("cut") }));
+    const { code, err, seen } = await ctl([verb, "--yes"], answer);
 
     assertEquals(code, 4);
     assertEquals(seen.filter(({ method }) => method === "POST").length, 1);
@@ -196,9 +162,7 @@ Deno.test("switchover that is interrupted says where to look", async () => {
   assertStringIncludes(err, "pgraft ctl history");
 });
 
-async function interruptedSwitchover(): Promise<
-  { readonly code: number; readonly err: string }
-> {
+async function interruptedSwitchover(): Promise<{ readonly code: number; readonly err: string }> {
   const heard: { interrupt: () => void } = { interrupt: () => {} };
   const { promise, resolve } = Promise.withResolvers<Response>();
   const answer: FakeResponder = (seen, count) => {
@@ -207,14 +171,11 @@ async function interruptedSwitchover(): Promise<
     return promise;
   };
   await using node = startFakeNode(answer);
-  const ended = await runMain(
-    ["ctl", "--api", node.api, "switchover", "--yes"],
-    {
-      onListen: (interrupt) => {
-        heard.interrupt = interrupt;
-      },
+  const ended = await runMain(["ctl", "--api", node.api, "switchover", "--yes"], {
+    onListen: (interrupt) => {
+      heard.interrupt = interrupt;
     },
-  );
+  });
   resolve(Response.json({}));
   return ended;
 }
@@ -229,9 +190,7 @@ Deno.test("switchover leaves all of its time to the node that answers", async ()
   const timer = setTimeout(resolve, 600);
   const dead = Array.from({ length: 19 }, () => `127.0.0.1:${freePort()}`);
   const api = dead.toSpliced(1, 0, node.api).join();
-  const { code, err } = await runMain(
-    ["ctl", "--api", api, "switchover", "--yes", "--timeout", "10s"],
-  );
+  const { code, err } = await runMain(["ctl", "--api", api, "switchover", "--yes", "--timeout", "10s"]);
   clearTimeout(timer);
 
   assertEquals([code, err], [0, ""]);
@@ -266,10 +225,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
     gave_up: EXPLAINED.rules,
     given_up: [{ id: 1, bytes: 10, commits: 1, may_be_acknowledged: true }],
   };
-  const { out } = await ctl(
-    ["history", "--wide"],
-    fakeRoutes({ "GET /v1/failover/history": { history: [record] } }),
-  );
+  const { out } = await ctl(["history", "--wide"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
   assertStringIncludes(
     out,
     "1     -   switchover  -    5       -     -        -        -\n" +
@@ -279,10 +235,7 @@ Deno.test("history shows an epoch that nobody was granted, and rules that were g
 
 Deno.test("history --limit cuts the list, also with --json", async () => {
   const history = [4, 3, 2].map((epoch) => ({ ...RECORD, epoch }));
-  const { out } = await ctl(
-    ["history", "-n2", "--json"],
-    fakeRoutes({ "GET /v1/failover/history": { history } }),
-  );
+  const { out } = await ctl(["history", "-n2", "--json"], fakeRoutes({ "GET /v1/failover/history": { history } }));
   assertEquals(JSON.parse(out), { history: history.slice(0, 2) });
 });
 
@@ -320,26 +273,13 @@ Deno.test("explain NODE tells only what concerns it", async () => {
 
 Deno.test("explain lets no text act on a terminal", async () => {
   const findings = [{ member: 1, code: "x", text: "a\x1b[2J" }];
-  const { out } = await ctl(
-    ["explain"],
-    fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }),
-  );
+  const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, findings, paused: true } }));
   assert(!out.includes("\x1b"));
   assertStringIncludes(out, "paused");
 });
 
 Deno.test("history says that a failover in the mode off may have lost commits", async () => {
-  const record = {
-    ...RECORD,
-    given_up: [],
-    possible_loss: "the synchronous mode was off",
-  };
-  const { out } = await ctl(
-    ["history"],
-    fakeRoutes({ "GET /v1/failover/history": { history: [record] } }),
-  );
-  assertStringIncludes(
-    out,
-    "Possibly lost in epoch 4: commits, because the synchronous mode was off",
-  );
+  const record = { ...RECORD, given_up: [], possible_loss: "the synchronous mode was off" };
+  const { out } = await ctl(["history"], fakeRoutes({ "GET /v1/failover/history": { history: [record] } }));
+  assertStringIncludes(out, "Possibly lost in epoch 4: commits, because the synchronous mode was off");
 });

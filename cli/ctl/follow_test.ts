@@ -1,10 +1,5 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import {
-  fakeProblem,
-  type FakeResponder,
-  runMain,
-  startFakeNode,
-} from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 /** A stream of events that ends, or goes on until the client does. */
@@ -15,19 +10,12 @@ function stream(text: string, end: "ends" | "goes on" = "ends"): Response {
       if (end === "ends") controller.close();
     },
   });
-  return new Response(body, {
-    headers: { "content-type": "text/event-stream" },
-  });
+  return new Response(body, { headers: { "content-type": "text/event-stream" } });
 }
 
 function changes(...revisions: number[]): string {
   return revisions.map((revision) => {
-    const change = {
-      type: "put",
-      key: `k${revision}`,
-      value: "v",
-      mod_revision: revision,
-    };
+    const change = { type: "put", key: `k${revision}`, value: "v", mod_revision: revision };
     const data = JSON.stringify({ revision, changes: [change] });
     return `event:change\nid:${revision}\ndata:${data}\n\n`;
   }).join("");
@@ -46,45 +34,32 @@ Deno.test("ctl watch goes on behind the last change when its stream breaks, unti
       },
     },
   );
-  assertEquals([code, out], [
-    130,
-    "7  put  k7  v\n8  put  k8  v\n9  put  k9  v\n",
-  ]);
+  assertEquals([code, out], [130, "7  put  k7  v\n8  put  k8  v\n9  put  k9  v\n"]);
   assertStringIncludes(err, "The stream ended");
-  assertEquals(
-    seen.map(({ path, headers }) => [path, headers.get("last-event-id")]),
-    [["/v1/watch?prefix=k", null], ["/v1/watch?prefix=k", "7"]],
-  );
+  assertEquals(seen.map(({ path, headers }) => [path, headers.get("last-event-id")]), [["/v1/watch?prefix=k", null], [
+    "/v1/watch?prefix=k",
+    "7",
+  ]]);
 });
 
 Deno.test("ctl watch goes on with another node when its own has gone", async () => {
   await using second = startFakeNode(() => stream(changes(8), "goes on"));
   const first = startFakeNode(() => stream(changes(7), "goes on"));
-  const { code, out } = await runMain(
-    ["ctl", "--api", `${first.api},${second.api}`, "kv", "watch"],
-    {
-      onOut: (out, interrupt) => {
-        if (out.includes("k8")) interrupt();
-        else if (out.includes("k7")) void first[Symbol.asyncDispose]();
-      },
+  const { code, out } = await runMain(["ctl", "--api", `${first.api},${second.api}`, "kv", "watch"], {
+    onOut: (out, interrupt) => {
+      if (out.includes("k8")) interrupt();
+      else if (out.includes("k7")) void first[Symbol.asyncDispose]();
     },
-  );
+  });
   assertEquals([code, out], [130, "7  put  k7  v\n8  put  k8  v\n"]);
   assertEquals(second.seen[0]?.headers.get("last-event-id"), "7");
 });
 
 const FORGOTTEN: [string, FakeResponder][] = [
-  [
-    "refused",
-    () =>
-      fakeProblem(410, "compacted", { detail: "Changes before 9 are gone" }),
-  ],
+  ["refused", () => fakeProblem(410, "compacted", { detail: "Changes before 9 are gone" })],
   [
     "told",
-    () =>
-      stream(
-        'event:compacted\ndata:{"code":"compacted","detail":"Changes before 9 are gone"}\n\n',
-      ),
+    () => stream('event:compacted\ndata:{"code":"compacted","detail":"Changes before 9 are gone"}\n\n'),
   ],
 ];
 
@@ -98,15 +73,10 @@ for (const [how, answer] of FORGOTTEN) {
 }
 
 Deno.test("ctl watch asks for one key, prints deletions and whole revisions as JSON", async () => {
-  const told = {
-    revision: 4,
-    changes: [{ type: "delete", key: "a\u0007", mod_revision: 4 }],
-  };
+  const told = { revision: 4, changes: [{ type: "delete", key: "a\u0007", mod_revision: 4 }] };
   const event = `event:change\nid:4\ndata:${JSON.stringify(told)}\n\n`;
   const watch = (line: string[]) =>
-    ctl(line, () => stream(event, "goes on"), {
-      onOut: (_out, interrupt) => interrupt(),
-    });
+    ctl(line, () => stream(event, "goes on"), { onOut: (_out, interrupt) => interrupt() });
   const text = await watch(["watch", "a", "--exact", "--from", "4"]);
   assertEquals(text.out, "4  delete  a\\u0007\n");
   assertEquals(text.seen[0]?.path, "/v1/watch?key=a&from=4");
@@ -125,14 +95,9 @@ Deno.test("ctl events prints what has happened and ends, with --once", async () 
         `event:now\nid:aaaaaaaa-4\ndata:{"node":1,"stage":"running","leader_id":2,"term":3,"primary":0,"role":"follower","members":[1,2],"disk_full":false,"phase":"unformed","epoch":0,"paused":false,"mode":"quorum"}\n\n${LEADER}`,
       ),
   );
-  assertEquals([code, out], [
-    0,
-    "1970-01-01T00:00:00.000Z  node 1  leader         Node 2 leads in term 3\n",
-  ]);
+  assertEquals([code, out], [0, "1970-01-01T00:00:00.000Z  node 1  leader         Node 2 leads in term 3\n"]);
   assertStringIncludes(err, "Following node 1");
-  assertEquals(seen.map(({ path }) => path), [
-    "/v1/events?last=5&kinds=leader%2Cphase&once=true",
-  ]);
+  assertEquals(seen.map(({ path }) => path), ["/v1/events?last=5&kinds=leader%2Cphase&once=true"]);
 });
 
 Deno.test("ctl events says what is lost, and prints JSON lines with their ids", async () => {
@@ -141,10 +106,7 @@ Deno.test("ctl events says what is lost, and prints JSON lines with their ids", 
     () => stream(`event:lost\nid:aaaaaaaa-3\ndata:{"lost":3}\n\n${LEADER}`),
   );
   const lines = out.trim().split("\n").map((line) => JSON.parse(line));
-  assertEquals(lines.map(({ event, id }) => [event, id]), [
-    ["lost", "aaaaaaaa-3"],
-    ["leader", "aaaaaaaa-5"],
-  ]);
+  assertEquals(lines.map(({ event, id }) => [event, id]), [["lost", "aaaaaaaa-3"], ["leader", "aaaaaaaa-5"]]);
 });
 
 for (const line of [["kv", "watch"], ["events"]]) {
@@ -166,10 +128,7 @@ Deno.test("ctl log-level, metrics reset and kv compact ask for what they say", a
     [["kv", "compact", "7"], "POST /v3/kv/compaction", { revision: "7" }],
   ];
   for (const [line, want, body] of cases) {
-    const { code, seen } = await ctl(
-      line,
-      () => Response.json({ level: "debug", configured: "info" }),
-    );
+    const { code, seen } = await ctl(line, () => Response.json({ level: "debug", configured: "info" }));
     const [asked] = seen;
     assertEquals([code, `${asked?.method} ${asked?.path}`], [0, want]);
     assertEquals(asked?.body, body);

@@ -9,22 +9,11 @@ import {
   SLOTS_RESPONSE,
 } from "../../server/health/schemas.ts";
 import type { JsonOf } from "../../server/platform/http/schemas.ts";
-import {
-  type CliCommand,
-  flagOption,
-  optionalArgument,
-  requiredArgument,
-  wholeNumberType,
-} from "../command.ts";
+import { type CliCommand, flagOption, optionalArgument, requiredArgument, wholeNumberType } from "../command.ts";
 import { commandFailure, escapeLine, EXIT, type Paint } from "../io.ts";
 import { formatQuery } from "./client.ts";
 import { tableLines } from "./output.ts";
-import {
-  ctlCommand,
-  type CtlSession,
-  NODE_TYPE,
-  YES_OPTION,
-} from "./session.ts";
+import { ctlCommand, type CtlSession, NODE_TYPE, YES_OPTION } from "./session.ts";
 
 /** The width of output that does not follow a terminal's. */
 export const PLAIN_COLUMNS = 80;
@@ -64,10 +53,7 @@ function stateOf({ wal_status: status, active }: SlotJson): string {
 
 /** Formats slots as a table. */
 export function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
-  const longest = Math.max(
-    "MEMBER".length,
-    ...slots.map(({ member }) => member.length),
-  );
+  const longest = Math.max("MEMBER".length, ...slots.map(({ member }) => member.length));
   const memberColumns = Math.min(MEMBER_COLUMNS, longest);
   return tableLines(
     ["MEMBER", "SLOT", "TYPE", "STATE", "KEEPS", "SAFE FOR"],
@@ -77,9 +63,7 @@ export function slotLines(slots: readonly SlotJson[], paint: Paint): string[] {
       slot.type,
       stateOf(slot),
       formatRoundedBytes(slot.retained_bytes),
-      slot.safe_bytes === null
-        ? "-"
-        : formatRoundedBytes(Math.max(0, slot.safe_bytes)),
+      slot.safe_bytes === null ? "-" : formatRoundedBytes(Math.max(0, slot.safe_bytes)),
     ]),
     paint,
   );
@@ -96,17 +80,10 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
   args: { node: optionalArgument(NODE_TYPE, "Only this node's slots") },
   run: async ({ args }, session) => {
     const query = formatQuery({ node: args.node });
-    const { slots, missing } = await inspectMembers(
-      session,
-      SLOTS_RESPONSE,
-      `/v1/slots${query}`,
-    );
+    const { slots, missing } = await inspectMembers(session, SLOTS_RESPONSE, `/v1/slots${query}`);
     await session.print({ slots }, slotLines(slots, session.paint));
     if (missing.length === 0) return;
-    throw commandFailure(
-      "The list is incomplete",
-      ...missing.map(({ why }) => why),
-    );
+    throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
   },
 });
 
@@ -123,9 +100,9 @@ const NOT_ROLLED_BACK: readonly string[] = [
 
 function consequences({ kind, target }: SessionOrder): readonly string[] {
   if (kind === "terminate") {
-    return target.waits_for_standbys ? NOT_ROLLED_BACK : [
-      "Its client is disconnected, and what it has not committed is rolled back.",
-    ];
+    return target.waits_for_standbys
+      ? NOT_ROLLED_BACK
+      : ["Its client is disconnected, and what it has not committed is rolled back."];
   }
   if (target.waits_for_standbys) {
     return ["This is refused while it waits for its standbys."];
@@ -157,27 +134,15 @@ export async function sendSessionOrder(
   const [start, subject] = kind === "cancel"
     ? [target.statement_start ?? "", `The statement of session ${pid}`]
     : [target.session_start, `Session ${pid}`];
-  const body = await client.post(SIGNAL_RESPONSE, `/v1/nodes/${id}/${kind}`, {
-    pid,
-    start,
-  }, { isLocal: true, checkCommand: `pgraft ctl top ${id} --count 1` });
-  const outcome = body.ended
-    ? "has ended"
-    : "got the signal, but has not ended yet";
-  return {
-    body,
-    lines: [
-      `${subject} ${outcome}`,
-      ...body.waited_for_standbys ? NOT_ROLLED_BACK : [],
-    ],
-  };
+  const body = await client.post(SIGNAL_RESPONSE, `/v1/nodes/${id}/${kind}`, { pid, start }, {
+    isLocal: true,
+    checkCommand: `pgraft ctl top ${id} --count 1`,
+  });
+  const outcome = body.ended ? "has ended" : "got the signal, but has not ended yet";
+  return { body, lines: [`${subject} ${outcome}`, ...body.waited_for_standbys ? NOT_ROLLED_BACK : []] };
 }
 
-async function findSession(
-  session: CtlSession,
-  node: number,
-  pid: number,
-): Promise<SessionJson> {
+async function findSession(session: CtlSession, node: number, pid: number): Promise<SessionJson> {
   const { sessions: [found], missing } = await inspectMembers(
     session,
     SESSIONS_RESPONSE,
@@ -190,41 +155,22 @@ async function findSession(
   );
 }
 
-function signalCommand(
-  kind: SessionOrder["kind"],
-  summary: string,
-  about: string,
-): CliCommand {
+function signalCommand(kind: SessionOrder["kind"], summary: string, about: string): CliCommand {
   return ctlCommand({
     path: `ctl ${kind}`,
     summary,
-    about: [
-      about,
-      "It exits with 4 if the signal has had no effect after 2 s.",
-    ],
-    examples: {
-      [`pgraft ctl ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2",
-    },
-    options: {
-      yes: YES_OPTION,
-      dryRun: flagOption("Only say what would happen"),
-    },
+    about: [about, "It exits with 4 if the signal has had no effect after 2 s."],
+    examples: { [`pgraft ctl ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2" },
+    options: { yes: YES_OPTION, dryRun: flagOption("Only say what would happen") },
     args: {
       node: requiredArgument(NODE_TYPE, "The node that runs the session"),
-      pid: requiredArgument(
-        wholeNumberType("PID", 1),
-        "The session, as pgraft ctl top shows it",
-      ),
+      pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl top shows it"),
     },
     run: async ({ options, args: { node, pid } }, session) => {
       const order = { kind, target: await findSession(session, node, pid) };
       const plan = describeSessionOrder(order);
       if (options.dryRun) {
-        await session.print({
-          dry_run: true,
-          plan,
-          session: order.target,
-        }, plan);
+        await session.print({ dry_run: true, plan, session: order.target }, plan);
         return EXIT.ok;
       }
       await session.mayProceed(options, plan);

@@ -41,36 +41,19 @@ import { followEventStream } from "./watch.ts";
 
 const REVISION_TYPE = wholeNumberType("N", 0);
 
-const KEY_TYPE = valueType(
-  "KEY",
-  "a text that is not empty",
-  (text) => text || null,
-);
+const KEY_TYPE = valueType("KEY", "a text that is not empty", (text) => text || null);
 /** The argument that means standard input. */
 const STANDARD_INPUT = "-";
-export const BASE64_INPUT_OPTION: OptionSpec<boolean> = flagOption(
-  "Decode the input from base64",
-);
+export const BASE64_INPUT_OPTION: OptionSpec<boolean> = flagOption("Decode the input from base64");
 
-export const BASE64_OUTPUT_OPTION: OptionSpec<boolean> = flagOption(
-  "Print the data as base64",
-);
+export const BASE64_OUTPUT_OPTION: OptionSpec<boolean> = flagOption("Print the data as base64");
 
-function pathOf(
-  key: string,
-  query: Parameters<typeof formatQuery>[0] = {},
-): string {
+function pathOf(key: string, query: Parameters<typeof formatQuery>[0] = {}): string {
   return `/v1/kv/${encodeURIComponent(key)}${formatQuery(query)}`;
 }
 
-async function put(
-  session: CtlSession,
-  key: string,
-  body: Readonly<Record<string, unknown>>,
-): Outcome {
-  const answer = await session.client.put(KV_PUT_RESPONSE, pathOf(key), body, {
-    isIdempotent: true,
-  });
+async function put(session: CtlSession, key: string, body: Readonly<Record<string, unknown>>): Outcome {
+  const answer = await session.client.put(KV_PUT_RESPONSE, pathOf(key), body, { isIdempotent: true });
   const what = "created" in answer && answer.created ? "Created" : "Changed";
   await session.printSuccess(answer, `${what} at revision ${answer.revision}`);
 }
@@ -102,10 +85,7 @@ function compactedFailure(detail: string): CommandFailure {
 
 export const KEY_WATCH_OPTIONS = {
   exact: flagOption("Watch exactly this key instead of a prefix"),
-  from: valueOption(
-    wholeNumberType("N", 1),
-    "The first revision; by default the next one",
-  ),
+  from: valueOption(wholeNumberType("N", 1), "The first revision; by default the next one"),
   previous: flagOption("With --json: include the previous values"),
   base64: BASE64_OUTPUT_OPTION,
 };
@@ -116,9 +96,7 @@ export async function watchKeys(
   { exact, from, previous, base64 }: Values<typeof KEY_WATCH_OPTIONS>,
   prefix: string | null,
 ): Outcome {
-  const path = `/v1/watch${
-    formatQuery({ [exact ? "key" : "prefix"]: prefix, from, previous })
-  }`;
+  const path = `/v1/watch${formatQuery({ [exact ? "key" : "prefix"]: prefix, from, previous })}`;
   try {
     return await followEventStream(session, path, async (event) => {
       if (event.event === "compacted") {
@@ -126,10 +104,7 @@ export async function watchKeys(
       }
       if (event.event !== "change") return;
       const data = parseEventData(KV_CHANGE_EVENT, event);
-      await session.printItem(
-        data,
-        data.changes.map((change) => `${lineOf(change, base64)}\n`).join(""),
-      );
+      await session.printItem(data, data.changes.map((change) => `${lineOf(change, base64)}\n`).join(""));
     });
   } catch (error) {
     if (!(error instanceof ApiFailure)) throw error;
@@ -150,8 +125,7 @@ export const WATCH_KEYS_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl kv watch": "Watch all keys from now on",
     "pgraft ctl --api 10.0.0.1,10.0.0.2,10.0.0.3 kv watch app/":
       "Watch keys that begin with app/, over changes of leader",
-    "pgraft ctl kv watch lock --exact --from 1200 --json":
-      "Watch one key from revision 1200 on, for a program",
+    "pgraft ctl kv watch lock --exact --from 1200 --json": "Watch one key from revision 1200 on, for a program",
   },
   options: KEY_WATCH_OPTIONS,
   args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },
@@ -172,10 +146,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl kv",
     summary: "Read and change the replicated key-value store",
-    examples: {
-      "pgraft ctl kv put greeting hello": "Store a value",
-      "pgraft ctl kv get greeting": "Print it",
-    },
+    examples: { "pgraft ctl kv put greeting hello": "Store a value", "pgraft ctl kv get greeting": "Print it" },
   },
   ctlCommand({
     path: "ctl kv get",
@@ -191,10 +162,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     options: { stale: STALE_OPTION, base64: BASE64_OUTPUT_OPTION },
     args: { key: requiredArgument(KEY_TYPE, "The key") },
     run: async ({ options, args }, session) => {
-      const answer = await session.client.get(
-        KV_GET_RESPONSE,
-        pathOf(args.key, { stale: options.stale }),
-      );
+      const answer = await session.client.get(KV_GET_RESPONSE, pathOf(args.key, { stale: options.stale }));
       await printPayload(session, answer, "value", options.base64);
     },
   }),
@@ -206,25 +174,17 @@ export const KV_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl kv put greeting hello": "Store a text",
       "pgraft ctl kv put app/config --file config.json": "Store a file",
       "date | pgraft ctl kv put now -": "Store what comes from standard input",
-      "pgraft ctl kv put lock me --if-revision 0":
-        "Only if there is no such key yet",
-      "pgraft ctl kv put -- -key -value":
-        "Store a key and a value that start with a hyphen",
+      "pgraft ctl kv put lock me --if-revision 0": "Only if there is no such key yet",
+      "pgraft ctl kv put -- -key -value": "Store a key and a value that start with a hyphen",
     },
     options: {
       file: FILE_OPTION,
       base64: BASE64_INPUT_OPTION,
-      ifRevision: valueOption(
-        REVISION_TYPE,
-        "Only if the key's mod_revision is this; 0: if there is no such key",
-      ),
+      ifRevision: valueOption(REVISION_TYPE, "Only if the key's mod_revision is this; 0: if there is no such key"),
     },
     args: {
       key: requiredArgument(KEY_TYPE, "The key"),
-      value: optionalArgument(
-        textType("VALUE"),
-        "The value; - for standard input",
-      ),
+      value: optionalArgument(textType("VALUE"), "The value; - for standard input"),
     },
     run: async ({ options, args }, session) => {
       const { ifRevision } = options;
@@ -241,29 +201,17 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     about: ["Exits 0 also where there was no such key."],
     examples: {
       "pgraft ctl kv delete greeting": "Delete it",
-      "pgraft ctl kv delete greeting --if-revision 12":
-        "Only if nobody has changed it since",
+      "pgraft ctl kv delete greeting --if-revision 12": "Only if nobody has changed it since",
     },
-    options: {
-      ifRevision: valueOption(
-        REVISION_TYPE,
-        "Only if the key's mod_revision is this",
-      ),
-    },
+    options: { ifRevision: valueOption(REVISION_TYPE, "Only if the key's mod_revision is this") },
     args: { key: requiredArgument(KEY_TYPE, "The key") },
     run: async ({ options, args }, session) => {
       const { ifRevision } = options;
-      const answer = await session.client.delete(
-        KV_DELETE_RESPONSE,
-        pathOf(args.key, {
-          if_revision: ifRevision,
-        }),
-        { isIdempotent: true },
-      );
+      const answer = await session.client.delete(KV_DELETE_RESPONSE, pathOf(args.key, { if_revision: ifRevision }), {
+        isIdempotent: true,
+      });
       const isGone = answer.deleted === 0;
-      const words = isGone
-        ? "There was no such key"
-        : `Deleted at revision ${answer.revision}`;
+      const words = isGone ? "There was no such key" : `Deleted at revision ${answer.revision}`;
       await session.printSuccess(answer, words);
     },
   }),
@@ -277,12 +225,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl kv list app/ --keys": "Print the keys alone, one a line",
     },
     options: {
-      limit: optionWithDefault(
-        wholeNumberType("N", 1),
-        "100",
-        "The maximum number of keys",
-        { short: "n" },
-      ),
+      limit: optionWithDefault(wholeNumberType("N", 1), "100", "The maximum number of keys", { short: "n" }),
       keys: flagOption("Print the keys alone, one a line"),
       stale: STALE_OPTION,
       base64: BASE64_OUTPUT_OPTION,
@@ -290,25 +233,14 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },
     run: async ({ options, args }, session) => {
       const { limit, stale, keys, base64 } = options;
-      const query = formatQuery({
-        prefix: args.prefix,
-        limit,
-        stale,
-      });
-      const answer = await session.client.get(
-        KV_LIST_RESPONSE,
-        `/v1/kv${query}`,
-      );
+      const query = formatQuery({ prefix: args.prefix, limit, stale });
+      const answer = await session.client.get(KV_LIST_RESPONSE, `/v1/kv${query}`);
       const { kvs } = answer;
-      const rows = kvs.map((kv): TableCell[] => [
-        kv.key ?? "",
-        formatCell(kv.mod_revision),
-        formatPayload(kv, "value", base64),
-      ]);
+      const rows = kvs.map((
+        kv,
+      ): TableCell[] => [kv.key ?? "", formatCell(kv.mod_revision), formatPayload(kv, "value", base64)]);
       const header = keys ? [] : ["KEY", "MOD_REVISION", "VALUE"];
-      const lines = keys
-        ? kvs.map((kv) => keyLine(kv, session))
-        : tableLines(header, rows, session.paint);
+      const lines = keys ? kvs.map((kv) => keyLine(kv, session)) : tableLines(header, rows, session.paint);
       if (session.output !== "table" || lines.length > 0) {
         await session.print(answer, lines);
       }
@@ -319,27 +251,17 @@ export const KV_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl kv cas",
-    summary:
-      "Change the value of a key if it is what is expected (compare and set)",
+    summary: "Change the value of a key if it is what is expected (compare and set)",
     about: [
       "If the value differs, prints the current one and exits 1. To compare revisions, see " +
       "--if-revision of pgraft ctl kv put.",
     ],
-    examples: {
-      "pgraft ctl kv cas greeting hello goodbye":
-        "Change hello to goodbye, and nothing else",
-    },
+    examples: { "pgraft ctl kv cas greeting hello goodbye": "Change hello to goodbye, and nothing else" },
     options: { file: FILE_OPTION },
     args: {
       key: requiredArgument(KEY_TYPE, "The key"),
-      expected: requiredArgument(
-        textType("EXPECTED"),
-        "The value that it must have",
-      ),
-      value: optionalArgument(
-        textType("VALUE"),
-        "The new value; - for standard input",
-      ),
+      expected: requiredArgument(textType("EXPECTED"), "The value that it must have"),
+      value: optionalArgument(textType("VALUE"), "The new value; - for standard input"),
     },
     run: async ({ options, args }, session) => {
       return await put(session, args.key, {
@@ -351,25 +273,13 @@ export const KV_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl kv compact",
     summary: "Forget all changes up to a revision, on all members",
-    about: [
-      "Watchers that are behind this revision must read the keys again. Current values do not change.",
-    ],
-    examples: {
-      "pgraft ctl kv compact 1200": "Forget revision 1200 and all before it",
-    },
-    args: {
-      revision: requiredArgument(
-        wholeNumberType("REVISION", 1),
-        "The revision",
-      ),
-    },
+    about: ["Watchers that are behind this revision must read the keys again. Current values do not change."],
+    examples: { "pgraft ctl kv compact 1200": "Forget revision 1200 and all before it" },
+    args: { revision: requiredArgument(wholeNumberType("REVISION", 1), "The revision") },
     run: async ({ args }, session) => {
-      const answer = await session.client.post(
-        ETCD_DONE_RESPONSE,
-        "/v3/kv/compaction",
-        { revision: String(args.revision) },
-        { isIdempotent: true },
-      );
+      const answer = await session.client.post(ETCD_DONE_RESPONSE, "/v3/kv/compaction", {
+        revision: String(args.revision),
+      }, { isIdempotent: true });
       const words = `Changes up to revision ${args.revision} are forgotten`;
       await session.printSuccess(answer, words);
     },
@@ -379,33 +289,23 @@ export const KV_COMMANDS: readonly CliCommand[] = [
 type PayloadName = "key" | "value" | "data";
 
 /** The part of a response that holds a payload. */
-type PayloadFields = {
-  readonly [K in PayloadName | `${PayloadName}_base64`]?: string | undefined;
-};
+type PayloadFields = { readonly [K in PayloadName | `${PayloadName}_base64`]?: string | undefined };
 
-async function payloadBytes(
-  io: Io,
-  name: string,
-  text: string | null,
-  file: string | null,
-): Promise<Uint8Array> {
+async function payloadBytes(io: Io, name: string, text: string | null, file: string | null): Promise<Uint8Array> {
   if (text !== null && file !== null) {
     throw usageFailure(`Both ${name} and --file are given`);
   }
   if (file !== null) return await readNamedFile(io, file);
   if (text === STANDARD_INPUT) return await io.readInput();
   if (text !== null) return Buffer.from(text);
-  throw usageFailure(
-    `${name} is missing; write it, or - for standard input, or --file FILE`,
-  );
+  throw usageFailure(`${name} is missing; write it, or - for standard input, or --file FILE`);
 }
 
 function decodeBase64(text: string, name: string): Buffer {
   const bare = text.replaceAll(/\s/g, "");
   const bytes = Buffer.from(bare, "base64");
   // `Buffer.from` silently skips invalid characters, so check the round trip.
-  const isWhole = bytes.toString("base64").replace(/=+$/, "") ===
-    bare.replace(/=+$/, "");
+  const isWhole = bytes.toString("base64").replace(/=+$/, "") === bare.replace(/=+$/, "");
   if (isWhole) return bytes;
   throw usageFailure(`${name} is not valid base64`);
 }
@@ -420,9 +320,7 @@ export async function readPayload(
   const name = field.toUpperCase();
   const given = Buffer.from(await payloadBytes(io, name, text, file));
   const bytes = base64 ? decodeBase64(given.toString(), name) : given;
-  return isUtf8(bytes)
-    ? { [field]: bytes.toString() }
-    : { [`${field}_base64`]: bytes.toString("base64") };
+  return isUtf8(bytes) ? { [field]: bytes.toString() } : { [`${field}_base64`]: bytes.toString("base64") };
 }
 
 function decodePayload(from: PayloadFields, name: PayloadName): Buffer {
@@ -431,13 +329,8 @@ function decodePayload(from: PayloadFields, name: PayloadName): Buffer {
 }
 
 /** Formats a payload for a table or a line. */
-export function formatPayload(
-  from: PayloadFields,
-  name: PayloadName,
-  base64: boolean,
-): string {
-  return (base64 ? null : from[name]) ??
-    decodePayload(from, name).toString("base64");
+export function formatPayload(from: PayloadFields, name: PayloadName, base64: boolean): string {
+  return (base64 ? null : from[name]) ?? decodePayload(from, name).toString("base64");
 }
 
 /** Prints a payload: unchanged to a pipe or file, with control characters escaped to a terminal. */
@@ -451,9 +344,7 @@ export async function printPayload(
   if (output === "table" && !base64) {
     if (!io.outIsTerminal) return await io.out(decodePayload(from, name));
     if (typeof from[name] !== "string") {
-      await session.note(
-        "The data is not valid UTF-8, so it is printed as base64",
-      );
+      await session.note("The data is not valid UTF-8, so it is printed as base64");
     }
   }
   await session.print(from, escapeLines(formatPayload(from, name, base64)));

@@ -1,9 +1,4 @@
-import {
-  formatDuration,
-  pause,
-  systemClock,
-  type ValueType,
-} from "../../base/mod.ts";
+import { formatDuration, pause, systemClock, type ValueType } from "../../base/mod.ts";
 import {
   LOG_APPEND_RESPONSE,
   LOG_ENTRIES_RESPONSE,
@@ -43,18 +38,9 @@ const UNREAD_PAUSE_MS = 50;
 /** The length of one long poll. It is short, so that a dead node is noticed. */
 const WAIT_ROUND_MS = 1000;
 
-async function printEntries(
-  session: CtlSession,
-  entries: readonly LogEntryJson[],
-  base64: boolean,
-): Promise<void> {
+async function printEntries(session: CtlSession, entries: readonly LogEntryJson[], base64: boolean): Promise<void> {
   for (const entry of entries) {
-    await session.printItem(
-      entry,
-      `${
-        escapeLine(`${entry.index}  ${formatPayload(entry, "data", base64)}`)
-      }\n`,
-    );
+    await session.printItem(entry, `${escapeLine(`${entry.index}  ${formatPayload(entry, "data", base64)}`)}\n`);
   }
 }
 
@@ -63,18 +49,11 @@ function readPage(
   from: number | null,
   limit: number,
 ): Promise<JsonOf<typeof LOG_ENTRIES_RESPONSE>> {
-  return client.get(
-    LOG_ENTRIES_RESPONSE,
-    `/v1/log${formatQuery({ from, limit })}`,
-  );
+  return client.get(LOG_ENTRIES_RESPONSE, `/v1/log${formatQuery({ from, limit })}`);
 }
 
 /** Prints all entries from an index on, and returns the next index. */
-async function printFrom(
-  session: CtlSession,
-  from: number,
-  base64: boolean,
-): Promise<number> {
+async function printFrom(session: CtlSession, from: number, base64: boolean): Promise<number> {
   let next = from;
   for (;;) {
     const page = await readPage(session, next, PAGE);
@@ -88,39 +67,25 @@ async function printFrom(
 }
 
 /** Waits for a log entry with one long poll. Returns null if it is not applied yet. */
-function awaitEntry(
-  client: CtlClient,
-  index: number,
-  longestMs: number,
-): Promise<object | null> {
+function awaitEntry(client: CtlClient, index: number, longestMs: number): Promise<object | null> {
   const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
-  const path = `/v1/log/wait?index=${index}&timeout_ms=${
-    Math.max(1, Math.floor(roundMs))
-  }`;
+  const path = `/v1/log/wait?index=${index}&timeout_ms=${Math.max(1, Math.floor(roundMs))}`;
   // Without retries: status 504 is an expected result here.
-  return client.get(LOG_WAIT_RESPONSE, path, { isIdempotent: false }).catch(
-    (error) => {
-      if (
-        error instanceof ApiFailure && error.problem.code === "outcome_unknown"
-      ) return null;
-      throw error;
-    },
-  );
+  return client.get(LOG_WAIT_RESPONSE, path, { isIdempotent: false }).catch((error) => {
+    if (error instanceof ApiFailure && error.problem.code === "outcome_unknown") return null;
+    throw error;
+  });
 }
 
 export const LOG_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl log",
     summary: "Append to and read the replicated log",
-    examples: {
-      "pgraft ctl log append hello": "Append an entry",
-      "pgraft ctl log tail --follow": "Follow the log",
-    },
+    examples: { "pgraft ctl log append hello": "Append an entry", "pgraft ctl log tail --follow": "Follow the log" },
   },
   ctlCommand({
     path: "ctl log append",
-    summary:
-      "Append an entry to the log, and print its index once it is committed",
+    summary: "Append an entry to the log, and print its index once it is committed",
     examples: {
       "pgraft ctl log append 'order 1 paid'": "Append a text",
       "pgraft ctl log append --file event.bin": "Append a file",
@@ -128,12 +93,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
         "Append, then wait until the contacted node has it",
     },
     options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
-    args: {
-      data: optionalArgument(
-        textType("DATA"),
-        "The data; - for standard input",
-      ),
-    },
+    args: { data: optionalArgument(textType("DATA"), "The data; - for standard input") },
     run: async ({ options, args }, session) => {
       const answer = await session.client.post(
         LOG_APPEND_RESPONSE,
@@ -156,39 +116,22 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl log read --from 100 --limit 50": "Print entries 100 to 149",
     },
     options: {
-      from: optionWithDefault(
-        INDEX_TYPE,
-        "1",
-        "The first entry, if no INDEX is given",
-      ),
-      limit: optionWithDefault(
-        wholeNumberType("N", 1),
-        "100",
-        "The maximum number of entries, if no INDEX is given",
-        { short: "n" },
-      ),
+      from: optionWithDefault(INDEX_TYPE, "1", "The first entry, if no INDEX is given"),
+      limit: optionWithDefault(wholeNumberType("N", 1), "100", "The maximum number of entries, if no INDEX is given", {
+        short: "n",
+      }),
       stale: STALE_OPTION,
       base64: BASE64_OUTPUT_OPTION,
     },
-    args: {
-      index: optionalArgument(INDEX_TYPE, "The entry; else many are printed"),
-    },
+    args: { index: optionalArgument(INDEX_TYPE, "The entry; else many are printed") },
     run: async ({ options, args }, session) => {
       const { from, limit, stale, base64 } = options;
       if (args.index !== null) {
-        const entry = await session.client.get(
-          LOG_ENTRY_RESPONSE,
-          `/v1/log/${args.index}${formatQuery({ stale })}`,
-        );
+        const entry = await session.client.get(LOG_ENTRY_RESPONSE, `/v1/log/${args.index}${formatQuery({ stale })}`);
         return await printPayload(session, entry, "data", base64);
       }
-      const answer = await session.client.get(
-        LOG_ENTRIES_RESPONSE,
-        `/v1/log${formatQuery({ from, limit, stale })}`,
-      );
-      await (session.output === "table"
-        ? printEntries(session, answer.entries, base64)
-        : session.print(answer));
+      const answer = await session.client.get(LOG_ENTRIES_RESPONSE, `/v1/log${formatQuery({ from, limit, stale })}`);
+      await (session.output === "table" ? printEntries(session, answer.entries, base64) : session.print(answer));
     },
   }),
   ctlCommand({
@@ -197,16 +140,10 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     about: ["With --json: a line of JSON for each entry."],
     examples: {
       "pgraft ctl log tail": "Print the last 10",
-      "pgraft ctl log tail -n 1 --follow":
-        "Print the last, then each new one until Ctrl-C",
+      "pgraft ctl log tail -n 1 --follow": "Print the last, then each new one until Ctrl-C",
     },
     options: {
-      lines: optionWithDefault(
-        wholeNumberType("N", 0),
-        "10",
-        "How many of the last entries",
-        { short: "n" },
-      ),
+      lines: optionWithDefault(wholeNumberType("N", 0), "10", "How many of the last entries", { short: "n" }),
       follow: flagOption("Keep printing new entries", { short: "f" }),
       base64: BASE64_OUTPUT_OPTION,
     },
@@ -229,38 +166,23 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl log wait",
-    summary:
-      "Wait until an entry is committed and applied on the contacted node",
+    summary: "Wait until an entry is committed and applied on the contacted node",
     about: ["Exits 4 if the entry is not applied within --timeout."],
-    examples: {
-      "pgraft ctl log wait 42 --timeout 1min":
-        "Wait for entry 42 for up to a minute",
-    },
+    examples: { "pgraft ctl log wait 42 --timeout 1min": "Wait for entry 42 for up to a minute" },
     args: { index: requiredArgument(INDEX_TYPE, "The entry") },
     run: async ({ args }, session) => {
       const { client, timeoutMs } = session;
       const deadlineMs = performance.now() + timeoutMs;
-      for (
-        let leftMs = timeoutMs;
-        leftMs > 0;
-        leftMs = deadlineMs - performance.now()
-      ) {
+      for (let leftMs = timeoutMs; leftMs > 0; leftMs = deadlineMs - performance.now()) {
         const answer = await awaitEntry(client, args.index, leftMs);
         if (answer) {
-          return await session.printSuccess(
-            answer,
-            `Entry ${args.index} is applied`,
-          );
+          return await session.printSuccess(answer, `Entry ${args.index} is applied`);
         }
       }
       throw new CommandFailure(
-        `Entry ${args.index} was not applied within ${
-          formatDuration(timeoutMs)
-        }`,
+        `Entry ${args.index} was not applied within ${formatDuration(timeoutMs)}`,
         EXIT.unknown,
-        [
-          "Allow more with --timeout",
-        ],
+        ["Allow more with --timeout"],
       );
     },
   }),

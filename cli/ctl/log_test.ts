@@ -1,19 +1,10 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import {
-  fakeProblem,
-  type FakeResponder,
-} from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 /** A log with some entries, where the wait for the next one answers as told. */
-function logOf(
-  count: number,
-  onWait: (index: number) => Response,
-): FakeResponder {
-  const all = Array.from({ length: count }, (_, i) => ({
-    index: i + 1,
-    data: `e${i + 1}`,
-  }));
+function logOf(count: number, onWait: (index: number) => Response): FakeResponder {
+  const all = Array.from({ length: count }, (_, i) => ({ index: i + 1, data: `e${i + 1}` }));
   return ({ path }) => {
     const url = new URL(path, "http://h");
     if (url.pathname === "/v1/log/wait") {
@@ -27,10 +18,7 @@ function logOf(
 }
 
 Deno.test("log tail prints the last entries", async () => {
-  const { code, out } = await ctl(
-    ["log", "tail", "-n2"],
-    logOf(250, () => fakeProblem(504, "outcome_unknown")),
-  );
+  const { code, out } = await ctl(["log", "tail", "-n2"], logOf(250, () => fakeProblem(504, "outcome_unknown")));
 
   assertEquals([code, out], [0, "249  e249\n250  e250\n"]);
 });
@@ -50,9 +38,7 @@ Deno.test("log tail --follow prints what comes, and exits 130 at Ctrl-C", async 
     const isThere = waits >= 2;
     return logOf(isThere ? 4 : 3, () => {
       waits += 1;
-      return waits === 2
-        ? Response.json({ index: 4 })
-        : fakeProblem(504, "outcome_unknown");
+      return waits === 2 ? Response.json({ index: 4 }) : fakeProblem(504, "outcome_unknown");
     })(seen, at);
   };
   const { code, out } = await ctl(["log", "tail", "-n1", "-f"], answer, {

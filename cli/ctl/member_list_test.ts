@@ -1,61 +1,24 @@
 import { assertEquals } from "@std/assert";
-import {
-  ctl,
-  type CtlTestResult,
-  fakeRoutes,
-} from "../../tests/kits/cli/ctl_kit.ts";
+import { ctl, type CtlTestResult, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 const STANDBY = { role: "standby", state: "streaming", port: 5432 };
 const MEMBERS = [
-  {
-    ...STANDBY,
-    id: 1,
-    name: "a",
-    host: "a",
-    upstream_id: 3,
-    maintenance: true,
-  },
-  {
-    id: 2,
-    name: "b",
-    host: "b",
-    port: 5432,
-    role: "primary",
-    state: "running",
-    open: true,
-  },
+  { ...STANDBY, id: 1, name: "a", host: "a", upstream_id: 3, maintenance: true },
+  { id: 2, name: "b", host: "b", port: 5432, role: "primary", state: "running", open: true },
   { ...STANDBY, id: 3, name: "c", host: "c", upstream_id: 2 },
 ];
 
 function ask(line: string, cluster: object = {}): Promise<CtlTestResult> {
   return ctl(
     line.split(" "),
-    fakeRoutes({
-      "GET /v1/cluster": {
-        has_quorum: true,
-        leader_id: 3,
-        members: MEMBERS,
-        ...cluster,
-      },
-    }),
+    fakeRoutes({ "GET /v1/cluster": { has_quorum: true, leader_id: 3, members: MEMBERS, ...cluster } }),
   );
 }
 
 Deno.test("topology puts a standby below its upstream, and loses no member in a cycle", async () => {
-  const cycle = [{ ...STANDBY, id: 4, name: "d", upstream_id: 5 }, {
-    ...STANDBY,
-    id: 5,
-    name: "e",
-    upstream_id: 4,
-  }];
+  const cycle = [{ ...STANDBY, id: 4, name: "d", upstream_id: 5 }, { ...STANDBY, id: 5, name: "e", upstream_id: 4 }];
   const { out } = await ask("topology", { members: [...cycle, ...MEMBERS] });
-  assertEquals(out.match(/^[ +]*[a-e](?= )/gm), [
-    "b",
-    "+ c",
-    "  + a",
-    "d",
-    "+ e",
-  ]);
+  assertEquals(out.match(/^[ +]*[a-e](?= )/gm), ["b", "+ c", "  + a", "d", "+ e"]);
 });
 
 Deno.test("dsn names only a member that serves, and none without a majority", async () => {

@@ -1,22 +1,6 @@
-import {
-  MAINTENANCE_RESPONSE,
-  MEMBER_TASK_RESPONSE,
-  type MemberJson,
-} from "../../server/ha/schemas.ts";
-import {
-  choiceType,
-  type CliCommand,
-  flagOption,
-  type Outcome,
-  requiredArgument,
-} from "../command.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  escapeLine,
-  EXIT,
-  usageFailure,
-} from "../io.ts";
+import { MAINTENANCE_RESPONSE, MEMBER_TASK_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
+import { choiceType, type CliCommand, flagOption, type Outcome, requiredArgument } from "../command.ts";
+import { CommandFailure, commandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
 import { formatCell } from "./output.ts";
 import { formatMemberState } from "./postgres.ts";
 import {
@@ -31,8 +15,7 @@ import {
 import { followWork, waitTimeoutOption } from "./status.ts";
 
 const OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(5) };
-const SWITCHES_OVER =
-  "It is the primary: its sessions end, and a standby takes over first.";
+const SWITCHES_OVER = "It is the primary: its sessions end, and a standby takes over first.";
 
 async function readMembers({ client }: CtlSession): Promise<MemberJson[]> {
   const cluster = await client.cluster();
@@ -40,24 +23,17 @@ async function readMembers({ client }: CtlSession): Promise<MemberJson[]> {
 }
 
 /** Reads a member with PostgreSQL. Throws if there is none with that ID. */
-export async function fetchDataMember(
-  session: CtlSession,
-  node: number,
-): Promise<MemberJson> {
+export async function fetchDataMember(session: CtlSession, node: number): Promise<MemberJson> {
   const member = (await readMembers(session)).find(({ id }) => id === node);
   if (member) return member;
-  throw new CommandFailure(
-    `Node ${node} is no member with PostgreSQL`,
-    EXIT.failure,
-    ["pgraft ctl list shows the members"],
-    "not_found",
-  );
+  throw new CommandFailure(`Node ${node} is no member with PostgreSQL`, EXIT.failure, [
+    "pgraft ctl list shows the members",
+  ], "not_found");
 }
 
 /** Whether a member is a running primary or a streaming standby. */
 export function isMemberServing(member: MemberJson): boolean {
-  return member.state === "streaming" ||
-    member.state === "running" && isPrimary(member);
+  return member.state === "streaming" || member.state === "running" && isPrimary(member);
 }
 
 /** Prints a member's states until it meets a condition. */
@@ -71,10 +47,7 @@ export function followMember(
     hint: "pgraft ctl status shows how far it is",
     look: async () => {
       const member = await fetchDataMember(session, node);
-      return {
-        text: `Node ${node}: ${formatMemberState(member)}`,
-        result: isDone(member) ? member : null,
-      };
+      return { text: `Node ${node}: ${formatMemberState(member)}`, result: isDone(member) ? member : null };
     },
   });
 }
@@ -86,12 +59,7 @@ function isPrimary(member: MemberJson): boolean {
 type TaskKind = keyof typeof DONE_MESSAGES;
 
 /** Requests a task, and waits until the node has finished it and is back in service. */
-async function runTask(
-  session: CtlSession,
-  node: number,
-  kind: TaskKind,
-  inPlace: boolean,
-): Promise<void> {
+async function runTask(session: CtlSession, node: number, kind: TaskKind, inPlace: boolean): Promise<void> {
   const answer = await session.client.post(
     MEMBER_TASK_RESPONSE,
     `/v1/nodes/${node}/${kind}`,
@@ -104,8 +72,7 @@ async function runTask(
     node,
     (now) =>
       whyFailed(now, order) !== null ||
-      now.order?.number === order && now.order.state === "done" &&
-        isMemberServing(now),
+      now.order?.number === order && now.order.state === "done" && isMemberServing(now),
   );
   const why = whyFailed(member, order);
   if (why !== null) throw commandFailure(why);
@@ -116,9 +83,7 @@ function refuseFormerSettings(member: MemberJson): void {
   const fault = member.config?.fault ?? null;
   if (fault === null) return;
   throw commandFailure(
-    escapeLine(
-      `Node ${member.id} runs with its former settings: ${fault}`,
-    ),
+    escapeLine(`Node ${member.id} runs with its former settings: ${fault}`),
     "pgraft ctl config history and rollback lead back to settings that work",
   );
 }
@@ -128,14 +93,11 @@ function whyFailed({ id, order }: MemberJson, number: number): string | null {
   if (order.number > number) {
     return `Node ${id} was asked for something else meanwhile`;
   }
-  return order.state === "refused"
-    ? `Node ${id} refuses: ${formatCell(order.why)}`
-    : null;
+  return order.state === "refused" ? `Node ${id} refuses: ${formatCell(order.why)}` : null;
 }
 
 function standbysFirst(members: readonly MemberJson[]): number[] {
-  return members.toSorted((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)))
-    .map(({ id }) => id);
+  return members.toSorted((a, b) => Number(isPrimary(a)) - Number(isPrimary(b))).map(({ id }) => id);
 }
 
 /** Runs a task on one node after the other, and prints the result. */
@@ -178,17 +140,12 @@ async function setMaintenance(
   if (!await session.mayProceed({ yes: yes || !switches, dryRun }, lines)) {
     return;
   }
-  const answer = await session.client.put(
-    MAINTENANCE_RESPONSE,
-    `/v1/nodes/${node}/maintenance`,
-    { maintenance },
-    { isIdempotent: true, isLong: true },
-  );
+  const answer = await session.client.put(MAINTENANCE_RESPONSE, `/v1/nodes/${node}/maintenance`, { maintenance }, {
+    isIdempotent: true,
+    isLong: true,
+  });
   if (!maintenance) await followMember(session, node, isMemberServing);
-  await session.printSuccess(
-    answer,
-    `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`,
-  );
+  await session.printSuccess(answer, `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`);
 }
 
 /** The commands that run a task on a node's PostgreSQL. */
@@ -205,9 +162,7 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options: { all }, args: { node } }, session) => {
       if (all) exactlyOne([node !== null, all], "NODE and --all");
-      const nodes = node !== null
-        ? [node]
-        : standbysFirst(await readMembers(session));
+      const nodes = node !== null ? [node] : standbysFirst(await readMembers(session));
       return await runTaskOnNodes(session, nodes, "reload");
     },
   }),
@@ -218,16 +173,12 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       "The node generates the password and does not reveal it. Replication connections with the old password " +
       "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
     ],
-    examples: {
-      "pgraft ctl password --all": "Every node, one after the other",
-    },
+    examples: { "pgraft ctl password --all": "Every node, one after the other" },
     options: { all: flagOption("Every node with PostgreSQL") },
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options: { all }, args: { node } }, session) => {
       exactlyOne([node !== null, all], "NODE and --all");
-      const nodes = node !== null
-        ? [node]
-        : standbysFirst(await readMembers(session));
+      const nodes = node !== null ? [node] : standbysFirst(await readMembers(session));
       return await runTaskOnNodes(session, nodes, "password");
     },
   }),
@@ -240,19 +191,13 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
       "waits until other standbys confirm them.",
     ],
     examples: { "pgraft ctl reinit 3 --yes": "Clone node 3 again" },
-    options: {
-      ...CONFIRM_OPTIONS,
-      wait: ALWAYS_WAIT_OPTION,
-      timeout: waitTimeoutOption(360),
-    },
+    options: { ...CONFIRM_OPTIONS, wait: ALWAYS_WAIT_OPTION, timeout: waitTimeoutOption(360) },
     args: { node: NODE_ARGUMENT },
     run: async ({ options, args: { node } }, session) => {
       if (options.dryRun && isPrimary(await fetchDataMember(session, node))) {
         throw commandFailure(`Node ${node} is the primary; switch over first`);
       }
-      const lines = [
-        `The data of node ${node} is replaced by a copy of the primary's.`,
-      ];
+      const lines = [`The data of node ${node} is replaced by a copy of the primary's.`];
       if (!await session.mayProceed(options, lines)) return;
       return await runTaskOnNodes(session, [node], "reinit");
     },
@@ -273,12 +218,8 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl maintenance 2 off": "After the work",
     },
     options: OPTIONS,
-    args: {
-      node: NODE_ARGUMENT,
-      state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off"),
-    },
-    run: ({ options, args: { node, state } }, session) =>
-      setMaintenance(session, options, node, state === "on"),
+    args: { node: NODE_ARGUMENT, state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off") },
+    run: ({ options, args: { node, state } }, session) => setMaintenance(session, options, node, state === "on"),
   }),
   ctlCommand({
     path: "ctl nodes maintenance-on",
@@ -287,8 +228,7 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl nodes maintenance-on 2": "Before work on node 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
-    run: ({ options, args }, session) =>
-      setMaintenance(session, options, args.node, true),
+    run: ({ options, args }, session) => setMaintenance(session, options, args.node, true),
   }),
   ctlCommand({
     path: "ctl stop",
@@ -310,38 +250,21 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
         ...role === "primary" ? [SWITCHES_OVER] : [],
       ];
       if (!await session.mayProceed(options, lines)) return;
-      const answer = await session.client.post(
-        MAINTENANCE_RESPONSE,
-        `/v1/nodes/${node}/stop`,
-        {},
-        { checkCommand: "pgraft ctl status" },
-      );
+      const answer = await session.client.post(MAINTENANCE_RESPONSE, `/v1/nodes/${node}/stop`, {}, {
+        checkCommand: "pgraft ctl status",
+      });
       // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
-      await followMember(
-        session,
-        node,
-        ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""),
-      );
-      await session.printSuccess(
-        answer,
-        `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`,
-      );
+      await followMember(session, node, ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""));
+      await session.printSuccess(answer, `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`);
     },
   }),
   ctlCommand({
     path: "ctl start",
-    aliases: [
-      "ctl cluster start",
-      "ctl nodes start",
-      "ctl nodes maintenance-off",
-      "ctl disable-maintenance",
-    ],
-    summary:
-      "End a node's maintenance, and start its PostgreSQL if it was stopped",
+    aliases: ["ctl cluster start", "ctl nodes start", "ctl nodes maintenance-off", "ctl disable-maintenance"],
+    summary: "End a node's maintenance, and start its PostgreSQL if it was stopped",
     examples: { "pgraft ctl start 2": "After pgraft ctl stop 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
-    run: ({ options, args }, session) =>
-      setMaintenance(session, options, args.node, false),
+    run: ({ options, args }, session) => setMaintenance(session, options, args.node, false),
   }),
 ];

@@ -1,8 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import {
-  fakeProblem,
-  type FakeResponder,
-} from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
 interface Member {
@@ -18,18 +15,12 @@ function cluster(members: readonly Member[], refusal = ""): FakeResponder {
   return ({ method, path }) => {
     if (method === "GET" && path === "/v1/cluster") {
       return Response.json({
-        members: members.map((
-          { id, role = "standby" },
-        ) => ({
+        members: members.map(({ id, role = "standby" }) => ({
           id,
           kind: "data",
           role,
           state: role === "primary" ? "running" : "streaming",
-          order: {
-            number: asked.get(id) ?? 0,
-            state: refusal === "" ? "done" : "refused",
-            why: refusal,
-          },
+          order: { number: asked.get(id) ?? 0, state: refusal === "" ? "done" : "refused", why: refusal },
         })),
       });
     }
@@ -40,19 +31,17 @@ function cluster(members: readonly Member[], refusal = ""): FakeResponder {
   };
 }
 
-const THREE: readonly Member[] = [
-  { id: 1, role: "primary", pending: ["shared_buffers"] },
-  { id: 2, pending: ["shared_buffers"] },
-  { id: 3 },
-];
+const THREE: readonly Member[] = [{ id: 1, role: "primary", pending: ["shared_buffers"] }, {
+  id: 2,
+  pending: ["shared_buffers"],
+}, { id: 3 }];
 
 async function orders(
   line: readonly string[],
   members = THREE,
 ): Promise<{ code: number; paths: string[]; out: string }> {
   const { code, out, seen } = await ctl(line, cluster(members));
-  const paths = seen.filter(({ method }) => method !== "GET")
-    .map(({ method, path }) => `${method} ${path}`);
+  const paths = seen.filter(({ method }) => method !== "GET").map(({ method, path }) => `${method} ${path}`);
   return { code, paths, out };
 }
 
@@ -103,24 +92,17 @@ Deno.test("reinit tells how far the copy is until the node streams again", async
     if (method !== "GET") return Response.json({ id: 2, order: 1 });
     const now = states[Math.min(looks++, states.length - 1)];
     const state = looks < states.length ? "under way" : "done";
-    return Response.json({
-      members: [{ id: 2, kind: "data", ...now, order: { number: 1, state } }],
-    });
+    return Response.json({ members: [{ id: 2, kind: "data", ...now, order: { number: 1, state } }] });
   });
   assertEquals(code, 0);
   assertEquals(
     err.replace(/pgraft: Waited .*\n$/, ""),
-    ["cloning 25 %", "cloning 75 %", "streaming"].map((state) =>
-      `pgraft: Node 2: ${state}\n`
-    ).join(""),
+    ["cloning 25 %", "cloning 75 %", "streaming"].map((state) => `pgraft: Node 2: ${state}\n`).join(""),
   );
 });
 
 Deno.test("what a node refuses is told with its reason", async () => {
-  const { code, err } = await ctl(
-    ["reinit", "2", "--yes"],
-    cluster(THREE, "It is the primary"),
-  );
+  const { code, err } = await ctl(["reinit", "2", "--yes"], cluster(THREE, "It is the primary"));
   assertEquals(code, 1);
   assertStringIncludes(err, "Node 2 refuses: It is the primary");
 });
@@ -145,19 +127,14 @@ for (const line of wrong) {
 Deno.test("restart --check asks whether a node may be restarted, and restarts none", async () => {
   const why = "PostgreSQL on node 3 does not stream: it is cloning";
   const answer: FakeResponder = ({ path }) =>
-    path === "/v1/restart?node=2"
-      ? Response.json({ allowed: true })
-      : fakeProblem(409, "conflict", { detail: why });
+    path === "/v1/restart?node=2" ? Response.json({ allowed: true }) : fakeProblem(409, "conflict", { detail: why });
 
   const good = await ctl(["restart", "--check", "2"], answer);
   assertEquals([good.code, good.out], [0, "Node 2 may be restarted\n"]);
   const bad = await ctl(["restart", "--check"], answer);
   assertEquals([bad.code, bad.out], [1, ""]);
   assertStringIncludes(bad.err, why);
-  assertEquals(
-    [...good.seen, ...bad.seen].map(({ method }) => method),
-    ["GET", "GET"],
-  );
+  assertEquals([...good.seen, ...bad.seen].map(({ method }) => method), ["GET", "GET"]);
   const wrong = await ctl(["restart", "--check", "--all"], answer);
   assertEquals([wrong.code, wrong.seen], [2, []]);
 });

@@ -2,11 +2,7 @@ import { assertEquals, assertStringIncludes } from "@std/assert";
 import type { FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
-const NODES = [
-  { id: 1, name: "node1" },
-  { id: 2, name: "twin" },
-  { id: 3, name: "twin" },
-];
+const NODES = [{ id: 1, name: "node1" }, { id: 2, name: "twin" }, { id: 3, name: "twin" }];
 
 /** Knows its members, and does whatever it is asked. */
 const NODE: FakeResponder = ({ method, path }) =>
@@ -21,12 +17,8 @@ const cases: Array<[string[], string, unknown]> = [
   [["failover", "node1", "--yes"], "POST /v1/failover", { target: 1 }],
   [["transfer", "node1"], "POST /v1/transfer", { target: 1 }],
   [["nodes", "remove", "node1", "--yes"], "DELETE /v1/nodes/1", null],
-  [["maintenance", "node1", "on"], "PUT /v1/nodes/1/maintenance", {
-    maintenance: true,
-  }],
-  [["tags", "3", "cascade_from=node1"], "PUT /v1/nodes/3/tags", {
-    cascade_from: 1,
-  }],
+  [["maintenance", "node1", "on"], "PUT /v1/nodes/1/maintenance", { maintenance: true }],
+  [["tags", "3", "cascade_from=node1"], "PUT /v1/nodes/3/tags", { cascade_from: 1 }],
 ];
 
 for (const [line, route, body] of cases) {

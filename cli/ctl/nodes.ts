@@ -1,9 +1,4 @@
-import {
-  formatHostPort,
-  formatRoundedBytes,
-  parseHost,
-  parseHostPort,
-} from "../../base/mod.ts";
+import { formatHostPort, formatRoundedBytes, parseHost, parseHostPort } from "../../base/mod.ts";
 import {
   type ClusterJson,
   JOIN_TOKEN_RESPONSE,
@@ -17,10 +12,7 @@ import {
   NODES_RESPONSE,
   SECRET_RESPONSE,
 } from "../../server/ha/schemas.ts";
-import {
-  type JsonOf,
-  SNAPSHOT_RESPONSE,
-} from "../../server/platform/http/schemas.ts";
+import { type JsonOf, SNAPSHOT_RESPONSE } from "../../server/platform/http/schemas.ts";
 import {
   choiceType,
   type CliCommand,
@@ -35,13 +27,7 @@ import {
 } from "../command.ts";
 import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
 import { formatQuery } from "./client.ts";
-import {
-  formatCell,
-  type TableCell,
-  tableLines,
-  tableLinesWithout,
-  WIDE_OPTION,
-} from "./output.ts";
+import { formatCell, type TableCell, tableLines, tableLinesWithout, WIDE_OPTION } from "./output.ts";
 import {
   findingLines,
   formatMemberNotes,
@@ -66,29 +52,11 @@ import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 const MAX_PORT = 65535;
 /** Additional columns, shown if any member has PostgreSQL. */
 const MORE_COLUMNS = ["POSTGRESQL", "STATE", "ADDRESS", ...POSTGRES_COLUMNS];
-const MEMBER_COLUMNS = [
-  "MEMBER",
-  "ADDRESS",
-  "ROLE",
-  "STATE",
-  "TL",
-  "LAG",
-  "SYNC",
-];
+const MEMBER_COLUMNS = ["MEMBER", "ADDRESS", "ROLE", "STATE", "TL", "LAG", "SYNC"];
 const MIN_LIFE_MS = 1000;
 const MAX_LIFE_MS = 7 * 86_400_000;
 
-const COLUMNS = [
-  "ID",
-  "NAME",
-  "ROLE",
-  "LEADER",
-  "RAFT ADDRESS",
-  "API",
-  "MATCH",
-  "ACTIVE",
-  "LAST CONTACT",
-];
+const COLUMNS = ["ID", "NAME", "ROLE", "LEADER", "RAFT ADDRESS", "API", "MATCH", "ACTIVE", "LAST CONTACT"];
 
 function raftCells(node: NodeJson): TableCell[] {
   return [
@@ -104,10 +72,7 @@ function raftCells(node: NodeJson): TableCell[] {
   ];
 }
 
-function moreCells(
-  cluster: ClusterJson,
-  member: MemberJson | undefined,
-): TableCell[] {
+function moreCells(cluster: ClusterJson, member: MemberJson | undefined): TableCell[] {
   if (!member || !hasPostgres(member)) return MORE_COLUMNS.map(() => "-");
   const { host = "", port } = member;
   return [
@@ -127,45 +92,28 @@ export async function fetchNodeTable(
   const all = await client.get(NODES_RESPONSE, "/v1/nodes");
   const nodes = all.nodes.filter(({ id }) => id === (only ?? id));
   if (only !== null && nodes.length === 0) {
-    throw new CommandFailure(
-      `Node ${only} is no member of the cluster`,
-      EXIT.failure,
-      ["pgraft ctl nodes list shows the members"],
-      "not_found",
-    );
+    throw new CommandFailure(`Node ${only} is no member of the cluster`, EXIT.failure, [
+      "pgraft ctl nodes list shows the members",
+    ], "not_found");
   }
   const cluster = await client.cluster();
   const members = cluster.members.filter(({ id }) => id === (only ?? id));
   const isShown = isWide && members.some(hasPostgres);
   const rows = nodes.map((node) => {
     const member = members.find((one) => one.id === node.id);
-    return [
-      ...raftCells(node),
-      ...(isShown ? moreCells(cluster, member) : []),
-    ];
+    return [...raftCells(node), ...(isShown ? moreCells(cluster, member) : [])];
   });
   const columns = [...COLUMNS, ...(isShown ? MORE_COLUMNS : [])];
-  const text = tableLinesWithout(
-    isWide ? [] : ["MATCH", "LAST CONTACT"],
-    columns,
-    rows,
-    paint,
-  ).join("\n");
+  const text = tableLinesWithout(isWide ? [] : ["MATCH", "LAST CONTACT"], columns, rows, paint).join("\n");
   return { body: { ...all, nodes, members }, text };
 }
 
 /** `HOST:PORT`, or the host and the port as two words. */
 function raftAddress(address: string, port: number | null): string {
   const host = parseHost(address);
-  const place = port === null
-    ? parseHostPort(address)
-    : host === null
-    ? null
-    : { host, port };
+  const place = port === null ? parseHostPort(address) : host === null ? null : { host, port };
   if (place !== null) return formatHostPort(place);
-  throw usageFailure(
-    `"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`,
-  );
+  throw usageFailure(`"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`);
 }
 
 /** A table of the members. */
@@ -174,11 +122,7 @@ interface MemberView {
   readonly rows: (cluster: ClusterJson) => TableCell[][];
 }
 
-function listRow(
-  cluster: ClusterJson,
-  member: MemberJson,
-  prefix = "",
-): TableCell[] {
+function listRow(cluster: ClusterJson, member: MemberJson, prefix = ""): TableCell[] {
   const { name, host, port, kind, role } = member;
   return [
     prefix + name,
@@ -191,16 +135,13 @@ function listRow(
 
 /** Reports are of different moments and may form a cycle, so each member is taken once. */
 function topologyRows(cluster: ClusterJson): TableCell[][] {
-  const rank = (one: MemberJson): number =>
-    one.role === "primary" ? 0 : one.upstream_id ? 2 : 1;
+  const rank = (one: MemberJson): number => one.role === "primary" ? 0 : one.upstream_id ? 2 : 1;
   const members = cluster.members.toSorted((a, b) => rank(a) - rank(b));
   const left = new Set(members);
   const branch = (member: MemberJson, depth: number): TableCell[][] =>
     !left.delete(member) ? [] : [
       listRow(cluster, member, depth === 0 ? "" : "+ ".padStart(2 * depth)),
-      ...members.filter((one) => one.upstream_id === member.id).flatMap((one) =>
-        branch(one, depth + 1)
-      ),
+      ...members.filter((one) => one.upstream_id === member.id).flatMap((one) => branch(one, depth + 1)),
     ];
   return members.flatMap((member) => branch(member, 0));
 }
@@ -212,30 +153,22 @@ function replicationRows({ members }: ClusterJson): TableCell[][] {
     formatCell(members.find(({ id }) => id === member.upstream_id)?.name),
     formatCell(member.lsn),
     ...[member.lag_bytes, member.replay_lag_bytes].map((bytes) =>
-      member.role === "standby" && typeof bytes === "number"
-        ? formatRoundedBytes(bytes)
-        : "-"
+      member.role === "standby" && typeof bytes === "number" ? formatRoundedBytes(bytes) : "-"
     ),
   ]);
 }
 
-async function fetchView(
-  { client, paint }: CtlSession,
-  { columns, rows }: MemberView,
-): Promise<WatchOutput> {
+async function fetchView({ client, paint }: CtlSession, { columns, rows }: MemberView): Promise<WatchOutput> {
   const cluster = await client.cluster();
   const { members } = cluster;
   // Below the table, so that it fits 80 columns.
-  const notes = members.filter((one) => formatMemberNotes(one) !== "").map((
-    one,
-  ) => `${one.name}: ${formatMemberNotes(one)}`);
+  const notes = members.filter((one) => formatMemberNotes(one) !== "").map((one) =>
+    `${one.name}: ${formatMemberNotes(one)}`
+  );
   const lines = [
     ...tableLines(columns, rows(cluster), paint),
     "",
-    ...[
-      ...notes,
-      ...findingLines(cluster.findings.filter(({ member }) => member)),
-    ].map(escapeLine),
+    ...[...notes, ...findingLines(cluster.findings.filter(({ member }) => member))].map(escapeLine),
     ...serviceLines(cluster, paint),
   ];
   return {
@@ -255,23 +188,15 @@ export function fetchReplication(session: CtlSession): Promise<WatchOutput> {
   return fetchView(session, REPLICATION_VIEW);
 }
 
-function viewCommand(
-  path: string,
-  aliases: readonly string[],
-  summary: string,
-  view: MemberView,
-): CliCommand {
+function viewCommand(path: string, aliases: readonly string[], summary: string, view: MemberView): CliCommand {
   return ctlCommand({
     path,
     aliases,
     summary,
-    about: [
-      "It exits with 3 if the contacted node has no majority, because its view may then be out of date.",
-    ],
+    about: ["It exits with 3 if the contacted node has no majority, because its view may then be out of date."],
     examples: { [`pgraft ${path} --watch`]: "Refresh until Ctrl-C" },
     options: { watch: WATCH_OPTION },
-    run: ({ options }, session) =>
-      printOrWatch(session, options.watch, () => fetchView(session, view)),
+    run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchView(session, view)),
   });
 }
 
@@ -281,10 +206,7 @@ export const MEMBER_LIST_COMMANDS: readonly CliCommand[] = [
     columns: MEMBER_COLUMNS,
     rows: (cluster) => cluster.members.map((one) => listRow(cluster, one)),
   }),
-  viewCommand("ctl topology", [], "Show who streams from whom", {
-    columns: MEMBER_COLUMNS,
-    rows: topologyRows,
-  }),
+  viewCommand("ctl topology", [], "Show who streams from whom", { columns: MEMBER_COLUMNS, rows: topologyRows }),
   {
     path: "ctl replication",
     summary: "Streaming between the members",
@@ -292,12 +214,7 @@ export const MEMBER_LIST_COMMANDS: readonly CliCommand[] = [
   },
   viewCommand(
     "ctl replication status",
-    [
-      "ctl replication-status",
-      "ctl show replication",
-      "ctl replica list",
-      "ctl replica status",
-    ],
+    ["ctl replication-status", "ctl show replication", "ctl replica list", "ctl replica status"],
     "Show how much WAL each standby has yet to receive and to replay",
     REPLICATION_VIEW,
   ),
@@ -312,10 +229,7 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
   ],
   examples: { "pgraft ctl join-token": "Make a token for pgraft init --join" },
   options: {
-    expires: valueOption(
-      secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS),
-      "How long the token is valid; else an hour",
-    ),
+    expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), "How long the token is valid; else an hour"),
   },
   run: async ({ options: { expires } }, session) => {
     const body = await session.client.post(
@@ -326,16 +240,11 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
     );
     await session.print(body, body.token);
     const end = new Date(body.expires_at_ms).toISOString();
-    await session.note(
-      `Give it to sudo pgraft init --join on the new machine; it works once, until ${end}`,
-    );
+    await session.note(`Give it to sudo pgraft init --join on the new machine; it works once, until ${end}`);
   },
 });
 
-function printSecret(
-  session: CtlSession,
-  answer: JsonOf<typeof SECRET_RESPONSE>,
-): Promise<void> {
+function printSecret(session: CtlSession, answer: JsonOf<typeof SECRET_RESPONSE>): Promise<void> {
   return session.print(answer, escapeLine(answer.secret));
 }
 
@@ -348,14 +257,8 @@ export const SECRET_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl secret show",
     summary: "Print the secret that a node needs to join",
-    examples: {
-      "pgraft ctl secret show > secret": "Make the secret_file of a new node",
-    },
-    run: async (_call, session) =>
-      printSecret(
-        session,
-        await session.client.get(SECRET_RESPONSE, "/v1/secret"),
-      ),
+    examples: { "pgraft ctl secret show > secret": "Make the secret_file of a new node" },
+    run: async (_call, session) => printSecret(session, await session.client.get(SECRET_RESPONSE, "/v1/secret")),
   }),
   ctlCommand({
     path: "ctl secret rotate",
@@ -365,19 +268,11 @@ export const SECRET_COMMANDS: readonly CliCommand[] = [
       "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
     ],
     examples: { "pgraft ctl secret rotate": "Change it" },
-    run: async (_call, session) =>
-      printSecret(
-        session,
-        await session.client.post(SECRET_RESPONSE, "/v1/secret"),
-      ),
+    run: async (_call, session) => printSecret(session, await session.client.post(SECRET_RESPONSE, "/v1/secret")),
   }),
 ];
 
-async function moveLeadership(
-  session: CtlSession,
-  path: string,
-  body: unknown,
-): Outcome {
+async function moveLeadership(session: CtlSession, path: string, body: unknown): Outcome {
   const answer = await session.client.post(NEW_LEADER_RESPONSE, path, body, {
     // An election is local to the contacted node. A transfer goes through the Raft group.
     isLocal: path === "/v1/election",
@@ -391,31 +286,16 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl transfer",
     summary: "Hand the leadership of the Raft group to another node",
-    examples: {
-      "pgraft ctl transfer": "Let the leader choose",
-      "pgraft ctl transfer 2": "Hand it to node 2",
-    },
-    args: {
-      target: optionalArgument(
-        TARGET_TYPE,
-        "The new leader; by default the current leader chooses",
-      ),
-    },
+    examples: { "pgraft ctl transfer": "Let the leader choose", "pgraft ctl transfer 2": "Hand it to node 2" },
+    args: { target: optionalArgument(TARGET_TYPE, "The new leader; by default the current leader chooses") },
     run: ({ args }, session) =>
-      moveLeadership(
-        session,
-        "/v1/transfer",
-        args.target === null ? {} : { target: args.target },
-      ),
+      moveLeadership(session, "/v1/transfer", args.target === null ? {} : { target: args.target }),
   }),
   ctlCommand({
     path: "ctl election",
     aliases: ["ctl force-election"],
     summary: "Start a Raft election on the contacted node",
-    examples: {
-      "pgraft ctl --api 10.0.0.2:8008 election":
-        "Make the node at 10.0.0.2 a candidate",
-    },
+    examples: { "pgraft ctl --api 10.0.0.2:8008 election": "Make the node at 10.0.0.2 a candidate" },
     run: (_call, session) => moveLeadership(session, "/v1/election", {}),
   }),
   ctlCommand({
@@ -423,12 +303,7 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
     summary: "Take a Raft snapshot on the contacted node",
     examples: { "pgraft ctl snapshot": "Take one on this machine's node" },
     run: async (_call, session) => {
-      const answer = await session.client.post(
-        SNAPSHOT_RESPONSE,
-        "/v1/snapshot",
-        {},
-        { isLocal: true },
-      );
+      const answer = await session.client.post(SNAPSHOT_RESPONSE, "/v1/snapshot", {}, { isLocal: true });
       await session.printSuccess(answer, "A snapshot is being taken");
     },
   }),
@@ -443,17 +318,9 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
   },
   ctlCommand({
     path: "ctl nodes list",
-    aliases: [
-      "ctl nodes ls",
-      "ctl show nodes",
-      "ctl list-nodes",
-      "ctl nodes show",
-      "ctl nodes status",
-    ],
+    aliases: ["ctl nodes ls", "ctl show nodes", "ctl list-nodes", "ctl nodes show", "ctl nodes status"],
     summary: "List the members with their addresses and replication progress",
-    about: [
-      "With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL.",
-    ],
+    about: ["With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL."],
     examples: {
       "pgraft ctl nodes list": "List them",
       "pgraft ctl nodes list --watch 1 --json": "A line of JSON every second",
@@ -461,11 +328,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
     args: { node: optionalArgument(NODE_TYPE, "Only this node") },
     run: ({ options, args }, session) =>
-      printOrWatch(
-        session,
-        options.watch,
-        () => fetchNodeTable(session, options.wide, args.node),
-      ),
+      printOrWatch(session, options.watch, () => fetchNodeTable(session, options.wide, args.node)),
   }),
   ctlCommand({
     path: "ctl nodes add",
@@ -489,14 +352,8 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     },
     args: {
       id: requiredArgument(NODE_ID_TYPE, "The number of the node"),
-      address: requiredArgument(
-        textType("HOST[:PORT]"),
-        "Where peers reach it: its raft.advertise",
-      ),
-      port: optionalArgument(
-        wholeNumberType("PORT", 1, MAX_PORT),
-        "The port, if the address has none",
-      ),
+      address: requiredArgument(textType("HOST[:PORT]"), "Where peers reach it: its raft.advertise"),
+      port: optionalArgument(wholeNumberType("PORT", 1, MAX_PORT), "The port, if the address has none"),
     },
     run: async ({ options, args }, session) => {
       const { role, expectedConfiguration } = options;
@@ -505,41 +362,25 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
         id: args.id,
         raft_address: address,
         ...role !== null && { role },
-        ...expectedConfiguration !== null &&
-          { expected_configuration_index: expectedConfiguration },
+        ...expectedConfiguration !== null && { expected_configuration_index: expectedConfiguration },
       });
-      await session.printSuccess(
-        body,
-        `Node ${args.id} at ${address} is a member`,
-      );
+      await session.printSuccess(body, `Node ${args.id} at ${address} is a member`);
     },
   }),
   ctlCommand({
     path: "ctl nodes remove",
-    aliases: [
-      "ctl nodes rm",
-      "ctl remove-node",
-      "ctl cluster remove-node",
-      "ctl replica remove",
-      "ctl remove",
-    ],
+    aliases: ["ctl nodes rm", "ctl remove-node", "ctl cluster remove-node", "ctl replica remove", "ctl remove"],
     summary: "Remove a member",
     about: [
       "Its key is revoked, and the cluster's secret is rotated. The command lists what its machine still knows, and what to change.",
     ],
     examples: {
       "pgraft ctl nodes remove 4": "Remove node 4",
-      "pgraft ctl nodes remove 4 --force":
-        "Remove it although too few members would be left alive",
+      "pgraft ctl nodes remove 4 --force": "Remove it although too few members would be left alive",
     },
     options: {
-      force: flagOption(
-        "Remove it although too few members would be left alive",
-        { short: "f" },
-      ),
-      keepSecret: flagOption(
-        "Keep the cluster's secret, although the removed node knows it",
-      ),
+      force: flagOption("Remove it although too few members would be left alive", { short: "f" }),
+      keepSecret: flagOption("Keep the cluster's secret, although the removed node knows it"),
       ...CONFIRM_OPTIONS,
     },
     args: { id: NODE_ARGUMENT },
@@ -552,35 +393,24 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       if (!await session.mayProceed(options, lines)) return;
       const body = await session.client.delete(
         NODE_REMOVED_RESPONSE,
-        `/v1/nodes/${args.id}${
-          formatQuery({ force, keep_secret: keepSecret })
-        }`,
+        `/v1/nodes/${args.id}${formatQuery({ force, keep_secret: keepSecret })}`,
       );
-      const rest = keepSecret
-        ? ""
-        : ". Nodes that join need the new secret: pgraft ctl secret show";
+      const rest = keepSecret ? "" : ". Nodes that join need the new secret: pgraft ctl secret show";
       await session.printSuccess(body, [
         `Node ${args.id} is no longer a member${rest}`,
         "",
         "If you do not trust its machine, there is more to do:",
-        ...body.still_known.map(({ what, change }) =>
-          `- ${what}.\n  ${change}.`
-        ),
+        ...body.still_known.map(({ what, change }) => `- ${what}.\n  ${change}.`),
       ]);
     },
   }),
   ctlCommand({
     path: "ctl nodes promote",
     summary: "Promote a learner to a voter",
-    examples: {
-      "pgraft ctl nodes promote 4": "Let node 4 vote, once it has caught up",
-    },
+    examples: { "pgraft ctl nodes promote 4": "Let node 4 vote, once it has caught up" },
     args: { id: NODE_ARGUMENT },
     run: async ({ args }, session) => {
-      const body = await session.client.post(
-        NODE_PROMOTED_RESPONSE,
-        `/v1/nodes/${args.id}/promote`,
-      );
+      const body = await session.client.post(NODE_PROMOTED_RESPONSE, `/v1/nodes/${args.id}/promote`);
       await session.printSuccess(body, `Node ${args.id} is a voter`);
     },
   }),
@@ -588,32 +418,20 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     path: "ctl nodes rotate-key",
     summary: "Rotate the keys with which members authenticate",
     about: [
-      "Use this if a key may have leaked. Each member has its own key; " +
-      "no connection ends and no write waits.",
+      "Use this if a key may have leaked. Each member has its own key; " + "no connection ends and no write waits.",
     ],
     examples: {
       "pgraft ctl nodes rotate-key 2": "Give node 2 a new key",
-      "pgraft ctl nodes rotate-key":
-        "Give all members new ones, one after the other",
+      "pgraft ctl nodes rotate-key": "Give all members new ones, one after the other",
     },
-    args: {
-      id: optionalArgument(
-        NODE_TYPE,
-        "The node's ID or name; by default all nodes",
-      ),
-    },
+    args: { id: optionalArgument(NODE_TYPE, "The node's ID or name; by default all nodes") },
     run: async ({ args }, session) => {
       const { client } = session;
       const ids = args.id === null
-        ? (await client.get(NODES_RESPONSE, "/v1/nodes")).nodes.map(({ id }) =>
-          id
-        )
+        ? (await client.get(NODES_RESPONSE, "/v1/nodes")).nodes.map(({ id }) => id)
         : [args.id];
       for (const id of ids) {
-        const body = await client.post(
-          KEY_RENEWED_RESPONSE,
-          `/v1/nodes/${id}/key`,
-        );
+        const body = await client.post(KEY_RENEWED_RESPONSE, `/v1/nodes/${id}/key`);
         await session.printSuccess(body, `Node ${id} has a new key`);
       }
     },

@@ -46,10 +46,7 @@ Deno.test("YAML reads back as the same data in versions 1.1 and 1.2", async () =
   ];
   const body = { texts, again: texts };
   const yaml = await formatData("yaml", body);
-  assertEquals([load(yaml), load(yaml, { schema: YAML11_SCHEMA })], [
-    body,
-    body,
-  ]);
+  assertEquals([load(yaml), load(yaml, { schema: YAML11_SCHEMA })], [body, body]);
 });
 
 Deno.test("CSV has a row for each item of a list, and one row for anything else", async () => {
@@ -68,19 +65,12 @@ Deno.test("CSV has a row for each item of a list, and one row for anything else"
 
 Deno.test("a stream is YAML documents, and never CSV", async () => {
   assertEquals(await formatStreamItem("yaml", { a: 1 }), "---\na: 1\n");
-  await assertRejects(
-    () => formatStreamItem("csv", {}),
-    Error,
-    "--output json",
-  );
+  await assertRejects(() => formatStreamItem("csv", {}), Error, "--output json");
 });
 
 Deno.test("--output selects the format, and must agree with --json", async () => {
   const routes = fakeRoutes({ "POST /v1/pause": { paused: true } });
-  assertEquals(
-    (await ctl(["pause", "-o", "yaml"], routes)).out,
-    "paused: true\n",
-  );
+  assertEquals((await ctl(["pause", "-o", "yaml"], routes)).out, "paused: true\n");
   const { code, seen } = await ctl(["pause", "-o", "csv", "--json"], routes);
   assertEquals([code, seen], [2, []]);
 });

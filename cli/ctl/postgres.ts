@@ -1,27 +1,10 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import type {
-  ClusterJson,
-  ExplainJson,
-  FindingJson,
-  HistoryRecordJson,
-  MemberJson,
-} from "../../server/ha/schemas.ts";
-import {
-  type CommandFailure,
-  commandFailure,
-  compact,
-  escapeLine,
-  type Paint,
-  type TextStyle,
-} from "../io.ts";
+import type { ClusterJson, ExplainJson, FindingJson, HistoryRecordJson, MemberJson } from "../../server/ha/schemas.ts";
+import { type CommandFailure, commandFailure, compact, escapeLine, type Paint, type TextStyle } from "../io.ts";
 import { formatCell, type TableCell } from "./output.ts";
 
 /** Columns that {@linkcode postgresCells} fills. */
-export const POSTGRES_COLUMNS: readonly string[] = [
-  "TIMELINE",
-  "LAG",
-  "SYNC",
-];
+export const POSTGRES_COLUMNS: readonly string[] = ["TIMELINE", "LAG", "SYNC"];
 
 const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
   ["running", "green"],
@@ -42,9 +25,7 @@ export function stateCell(member: MemberJson): TableCell {
 }
 
 /** Formats a member's state, with the progress of a running clone. */
-export function formatMemberState(
-  { state, copy }: Pick<MemberJson, "state" | "copy">,
-): string {
+export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "copy">): string {
   if (!copy || copy.total_bytes === 0) return state;
   const share = copy.done_bytes / copy.total_bytes;
   return `${state} ${Math.min(100, Math.floor(share * 100))} %`;
@@ -61,16 +42,12 @@ function lagText(member: MemberJson): string {
 }
 
 /** Formats a member's timeline, lag and sync state. */
-export function postgresCells(
-  cluster: ClusterJson,
-  member: MemberJson,
-): TableCell[] {
+export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCell[] {
   if (!hasPostgres(member)) return POSTGRES_COLUMNS.map(() => "-");
   const timeline = member.timeline ?? 0;
   const isStandby = member.role !== "primary";
   // The sync rule also lists a standby that is down, although commits do not wait for it.
-  const holds = cluster.sync?.standbys.includes(member.id) &&
-    member.state === "streaming";
+  const holds = cluster.sync?.standbys.includes(member.id) && member.state === "streaming";
   return [
     timeline === 0 ? "-" : String(timeline),
     isStandby ? lagText(member) : "-",
@@ -79,25 +56,19 @@ export function postgresCells(
 }
 
 /** Describes whether clients can write now, then what the operator should do. */
-export function serviceLines(
-  answer: ClusterJson | ExplainJson,
-  paint: Paint,
-): string[] {
+export function serviceLines(answer: ClusterJson | ExplainJson, paint: Paint): string[] {
   if (!answer.service) return [];
   const { text, next, writable } = answer.service;
   const style = !writable ? "red" : next === null ? "green" : "yellow";
-  return [
-    paint(style, escapeLine(text)),
-    ...(next === null ? [] : [escapeLine(`Next: ${next}`)]),
-  ];
+  return [paint(style, escapeLine(text)), ...(next === null ? [] : [escapeLine(`Next: ${next}`)])];
 }
 
 /** Lists a member's tags, maintenance mode and pending operator actions. */
 export function formatMemberNotes(member: MemberJson): string {
   const { pending_restart: pending = [], fault = null } = member.config ?? {};
-  const tags = Object.entries(member.tags).filter((
-    [name, value],
-  ) => value === true || (name === "cascade_from" && value !== null));
+  const tags = Object.entries(member.tags).filter(([name, value]) =>
+    value === true || (name === "cascade_from" && value !== null)
+  );
   return compact([
     member.maintenance && "maintenance",
     pending.length > 0 && "restart pending",
@@ -118,9 +89,7 @@ function describeSync({ sync }: ClusterJson): string[] {
 }
 
 /** Summarizes the cluster's primary and sync rule. */
-export function postgresLine(
-  cluster: ClusterJson,
-): { readonly text: string; readonly style: TextStyle } | null {
+export function postgresLine(cluster: ClusterJson): { readonly text: string; readonly style: TextStyle } | null {
   const { members } = cluster;
   if (!members.some(hasPostgres)) return null;
   const { primary } = cluster;
@@ -141,9 +110,7 @@ export function postgresLine(
   return { text: words.join(", "), style };
 }
 
-export function describeFinding(
-  { severity, title, text }: FindingJson,
-): string {
+export function describeFinding({ severity, title, text }: FindingJson): string {
   return `${severity}: ${title}. ${text}`;
 }
 
@@ -155,18 +122,10 @@ export function findingLines(findings: readonly FindingJson[]): string[] {
 }
 
 /** The phases of a change of primary, in their order. */
-export const FAILOVER_PHASES = [
-  "detect",
-  "seal",
-  "promote",
-  "barrier",
-  "open",
-] as const;
+export const FAILOVER_PHASES = ["detect", "seal", "promote", "barrier", "open"] as const;
 
 /** Formats the duration of each phase of a change of primary. */
-export function formatPhases(
-  record: Pick<HistoryRecordJson, "phases_ms"> | null,
-): string {
+export function formatPhases(record: Pick<HistoryRecordJson, "phases_ms"> | null): string {
   return FAILOVER_PHASES.flatMap((phase) => {
     const ms = record?.phases_ms[phase] ?? null;
     return ms === null ? [] : [`${phase} ${ms} ms`];

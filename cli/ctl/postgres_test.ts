@@ -2,21 +2,9 @@ import { assertEquals } from "@std/assert";
 import { formatRoundedBytes } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
-import {
-  formatMemberState,
-  formatPhases,
-  postgresCells,
-  postgresLine,
-} from "./postgres.ts";
+import { formatMemberState, formatPhases, postgresCells, postgresLine } from "./postgres.ts";
 
-const PRIMARY = {
-  id: 1,
-  name: "node1",
-  role: "primary",
-  timeline: 2,
-  lag_bytes: 0,
-  trouble: null,
-};
+const PRIMARY = { id: 1, name: "node1", role: "primary", timeline: 2, lag_bytes: 0, trouble: null };
 const STANDBY = {
   id: 2,
   name: "node2",
@@ -54,32 +42,19 @@ for (const [bytes, want] of amounts) {
 
 Deno.test("postgresCells() shows timeline, lag and whether commits count on a member", () => {
   const { members } = CLUSTER;
-  assertEquals(members.map((member) => postgresCells(CLUSTER, member)), [
-    ["2", "-", "-"],
-    ["2", "1.5 kB", "yes"],
-    ["-", "-", "-"],
-  ]);
+  assertEquals(members.map((member) => postgresCells(CLUSTER, member)), [["2", "-", "-"], ["2", "1.5 kB", "yes"], [
+    "-",
+    "-",
+    "-",
+  ]]);
   const unheard = { ...STANDBY, id: 4, timeline: 0, lag_bytes: null };
-  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, unheard)), [
-    "-",
-    "-",
-    "no",
-  ]);
+  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, unheard)), ["-", "-", "no"]);
   const dead = { ...STANDBY, role: "none", state: "stopped" };
-  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, dead)), [
-    "2",
-    "1.5 kB",
-    "no",
-  ]);
+  assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, dead)), ["2", "1.5 kB", "no"]);
 });
 
 const lines: Array<[string, unknown, string, string]> = [
-  [
-    "a primary",
-    {},
-    "primary node1 (1), epoch 3, timeline 2, mode quorum, commits need 1 of 2",
-    "green",
-  ],
+  ["a primary", {}, "primary node1 (1), epoch 3, timeline 2, mode quorum, commits need 1 of 2", "green"],
   [
     "no primary",
     { primary: null },
@@ -95,18 +70,13 @@ const lines: Array<[string, unknown, string, string]> = [
   ],
   [
     "a degraded cluster",
-    {
-      sync: { mode: "quorum", standbys: [], required: 0, degraded: true },
-    },
+    { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } },
     "primary node1 (1), epoch 3, timeline 2, mode quorum, commits wait for no standby, DEGRADED",
     "yellow",
   ],
   [
     "a cluster whose first standbys clone",
-    {
-      primary: null,
-      sync: { mode: "quorum", standbys: [], required: 1, degraded: false },
-    },
+    { primary: null, sync: { mode: "quorum", standbys: [], required: 1, degraded: false } },
     "no open primary; pgraft ctl explain tells why, mode quorum, commits need 1 of nobody yet",
     "red",
   ],
@@ -126,27 +96,17 @@ for (const [name, change, text, style] of lines) {
 }
 
 Deno.test("postgresLine() says nothing of a cluster without PostgreSQL", () => {
-  assertEquals(
-    postgresLine(sampleOf(CLUSTER_RESPONSE, { members: [WITNESS] })),
-    null,
-  );
+  assertEquals(postgresLine(sampleOf(CLUSTER_RESPONSE, { members: [WITNESS] })), null);
 });
 
 Deno.test("formatPhases() leaves out what is not known", () => {
-  const phases_ms = {
-    detect: 0,
-    seal: 30,
-    promote: null,
-    barrier: null,
-    open: null,
-  };
+  const phases_ms = { detect: 0, seal: 30, promote: null, barrier: null, open: null };
   assertEquals(formatPhases({ phases_ms }), "detect 0 ms, seal 30 ms");
   assertEquals(formatPhases(null), "");
 });
 
 Deno.test("formatMemberState() says how far a copy is, as soon as that is known", () => {
-  const cloning = (copy: MemberJson["copy"]): string =>
-    formatMemberState({ state: "cloning", copy });
+  const cloning = (copy: MemberJson["copy"]): string => formatMemberState({ state: "cloning", copy });
   assertEquals(formatMemberState({ state: "streaming" }), "streaming");
   assertEquals(cloning(null), "cloning");
   assertEquals(cloning({ done_bytes: 0, total_bytes: 0 }), "cloning");

@@ -1,10 +1,4 @@
-import {
-  messageOf,
-  parseLsn,
-  pollUntil,
-  systemClock,
-  writeAll,
-} from "../../base/mod.ts";
+import { messageOf, parseLsn, pollUntil, systemClock, writeAll } from "../../base/mod.ts";
 import {
   DRILL_RESPONSE,
   HISTORY_RESPONSE,
@@ -13,41 +7,17 @@ import {
   RESTART_CHECK_RESPONSE,
 } from "../../server/ha/schemas.ts";
 import type { JsonOf } from "../../server/platform/http/schemas.ts";
-import {
-  type CliCommand,
-  FILE_TYPE,
-  flagOption,
-  type Outcome,
-  valueOption,
-  type Values,
-} from "../command.ts";
+import { type CliCommand, FILE_TYPE, flagOption, type Outcome, valueOption, type Values } from "../command.ts";
 import { versionText } from "../help.ts";
-import {
-  commandFailure,
-  compact,
-  escapeLine,
-  escapeLines,
-  EXIT,
-  usageFailure,
-} from "../io.ts";
+import { commandFailure, compact, escapeLine, escapeLines, EXIT, usageFailure } from "../io.ts";
 import { moveRiskLines } from "./change_primary.ts";
 import { ApiFailure } from "./client.ts";
 import { ROLE_TYPE } from "./lookups.ts";
-import {
-  fetchDataMember,
-  followMember,
-  isMemberServing,
-  runTaskOnNodes,
-} from "./member_tasks.ts";
+import { fetchDataMember, followMember, isMemberServing, runTaskOnNodes } from "./member_tasks.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
 import { formatPhases } from "./postgres.ts";
 import { SCHEDULE_OPTIONS, startTimeLines, submitJob } from "./schedule.ts";
-import {
-  CONFIRM_OPTIONS,
-  ctlCommand,
-  type CtlSession,
-  OPTIONAL_NODE_ARGUMENT,
-} from "./session.ts";
+import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, OPTIONAL_NODE_ARGUMENT } from "./session.ts";
 import { formatElapsed, waitTimeoutOption } from "./status.ts";
 
 const COLUMNS = ["ID", "NAME", "ROLE", "PGRAFT", "PROTOCOL", "POSTGRESQL"];
@@ -57,32 +27,18 @@ const GAP_WAIT = { timeoutMs: 5000, everyMs: 100 };
 const OPTIONS = {
   all: flagOption("Every node with PostgreSQL; the default without NODE"),
   pending: flagOption("Only nodes with a parameter that waits for a restart"),
-  role: valueOption(
-    ROLE_TYPE,
-    `Only nodes with this role: ${ROLE_TYPE.allowed}`,
-    { short: "r" },
-  ),
+  role: valueOption(ROLE_TYPE, `Only nodes with this role: ${ROLE_TYPE.allowed}`, { short: "r" }),
   any: flagOption("Only one of the chosen nodes, a standby if possible"),
-  check: flagOption(
-    "Only check whether NODE (by default any node) may be restarted now",
-  ),
-  inPlace: flagOption(
-    "Restart a primary without a switchover; writes wait until a primary is open",
-  ),
+  check: flagOption("Only check whether NODE (by default any node) may be restarted now"),
+  inPlace: flagOption("Restart a primary without a switchover; writes wait until a primary is open"),
   ...SCHEDULE_OPTIONS,
   timeout: waitTimeoutOption(30),
 };
 type RestartOptions = Values<typeof OPTIONS>;
 
 /** Checks whether a node can be restarted now. If not, the call throws with the reason. */
-async function checkRestart(
-  session: CtlSession,
-  node: number | null,
-): Outcome {
-  const answer = await session.client.get(
-    RESTART_CHECK_RESPONSE,
-    `/v1/restart${node === null ? "" : `?node=${node}`}`,
-  );
+async function checkRestart(session: CtlSession, node: number | null): Outcome {
+  const answer = await session.client.get(RESTART_CHECK_RESPONSE, `/v1/restart${node === null ? "" : `?node=${node}`}`);
   const name = node === null ? "A node" : `Node ${node}`;
   await session.printSuccess(answer, `${name} may be restarted`);
 }
@@ -94,11 +50,7 @@ function primaryLine({ inPlace }: RestartOptions): string {
 }
 
 /** Needs no job, so it also works while other members are down. */
-async function restartOne(
-  session: CtlSession,
-  options: RestartOptions,
-  node: number,
-): Outcome {
+async function restartOne(session: CtlSession, options: RestartOptions, node: number): Outcome {
   const { inPlace, dryRun } = options;
   const isPrimary = (await fetchDataMember(session, node)).role === "primary";
   if (dryRun && isPrimary && !inPlace) {
@@ -113,11 +65,7 @@ async function restartOne(
   return await runTaskOnNodes(session, [node], "restart", inPlace);
 }
 
-async function restartByJob(
-  session: CtlSession,
-  options: RestartOptions,
-  node: number | null,
-): Outcome {
+async function restartByJob(session: CtlSession, options: RestartOptions, node: number | null): Outcome {
   const { role, pending, any } = options;
   const atMs = options.at?.(session.io.now()) ?? null;
   const job = {
@@ -131,13 +79,9 @@ async function restartByJob(
   const nodes = (await session.checkAction(job)).slice(0, any ? 1 : undefined);
   const lines = [
     `PostgreSQL restarts on one node at a time, and sessions that can't move end.`,
-    `As the cluster is now: ${
-      nodes.map((id) => `node ${id}`).join(", ") || "no node"
-    }.`,
+    `As the cluster is now: ${nodes.map((id) => `node ${id}`).join(", ") || "no node"}.`,
     ...role === "standby" ? [] : [primaryLine(options)],
-    ...role === "standby" || options.inPlace
-      ? []
-      : await moveRiskLines(session, options),
+    ...role === "standby" || options.inPlace ? [] : await moveRiskLines(session, options),
     ...startTimeLines(atMs),
   ];
   if (!await session.mayProceed(options, lines)) return;
@@ -150,8 +94,7 @@ async function restartByJob(
 export const RESTART_COMMAND: CliCommand = ctlCommand({
   path: "ctl restart",
   aliases: ["ctl cluster restart", "ctl nodes restart"],
-  summary:
-    "Restart PostgreSQL on a node, or on all of them one after the other",
+  summary: "Restart PostgreSQL on a node, or on all of them one after the other",
   about: [
     "A primary switches over first, so writes pause only briefly. Without NODE the nodes restart " +
     "one at a time, standbys first. A standby can lower a limit such as max_connections only after the " +
@@ -161,8 +104,7 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
   ],
   examples: {
     "pgraft ctl restart 2": "Restart PostgreSQL on node 2",
-    "pgraft ctl restart --pending --at 03:00":
-      "Apply changed parameters that need a restart, tonight",
+    "pgraft ctl restart --pending --at 03:00": "Apply changed parameters that need a restart, tonight",
     "pgraft ctl restart --check 2": "Check whether node 2 may be restarted now",
   },
 
@@ -178,9 +120,7 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
     if (all && (node !== null || any || pending)) {
       throw usageFailure("--all goes with none of NODE, --any and --pending");
     }
-    return node === null || needsJob
-      ? restartByJob(session, options, node)
-      : restartOne(session, options, node);
+    return node === null || needsJob ? restartByJob(session, options, node) : restartOne(session, options, node);
   },
 });
 
@@ -209,10 +149,7 @@ async function readVersions({ client }: CtlSession): Promise<NodeVersions[]> {
   });
 }
 
-function versionLines(
-  nodes: readonly NodeVersions[],
-  { paint }: CtlSession,
-): string[] {
+function versionLines(nodes: readonly NodeVersions[], { paint }: CtlSession): string[] {
   const rows = nodes.map(({ id, name, role, pgraft, protocol, postgresql }) =>
     [id, name, role, pgraft, protocol, postgresql].map(formatCell)
   );
@@ -223,20 +160,15 @@ function versionLines(
 function isOlder(version: string | null, other: string | null): boolean {
   if (version === null || other === null) return false;
   if (version.startsWith(`${other}-`)) return true;
-  return !other.startsWith(`${version}-`) &&
-    version.localeCompare(other, "en", { numeric: true }) < 0;
+  return !other.startsWith(`${version}-`) && version.localeCompare(other, "en", { numeric: true }) < 0;
 }
 
 function isBehind(node: NodeVersions, other: NodeVersions): boolean {
-  return isOlder(node.pgraft, other.pgraft) ||
-    (node.protocol ?? 0) < (other.protocol ?? 0) ||
+  return isOlder(node.pgraft, other.pgraft) || (node.protocol ?? 0) < (other.protocol ?? 0) ||
     isOlder(node.postgresql, other.postgresql);
 }
 
-async function whyWait(
-  { client }: CtlSession,
-  id: number,
-): Promise<string | null> {
+async function whyWait({ client }: CtlSession, id: number): Promise<string | null> {
   try {
     await client.get(RESTART_CHECK_RESPONSE, `/v1/restart?node=${id}`);
     return null;
@@ -250,12 +182,8 @@ async function whyWait(
 
 async function checkUpgrade(session: CtlSession): Outcome {
   const nodes = await readVersions(session);
-  const ordered = nodes.toSorted((a, b) =>
-    Number(a.role === "primary") - Number(b.role === "primary")
-  );
-  const behind = ordered.filter((node) =>
-    nodes.some((other) => isBehind(node, other))
-  ).map(({ id }) => id);
+  const ordered = nodes.toSorted((a, b) => Number(a.role === "primary") - Number(b.role === "primary"));
+  const behind = ordered.filter((node) => nodes.some((other) => isBehind(node, other))).map(({ id }) => id);
   const next = behind[0] ?? ordered[0]?.id;
   if (next === undefined) {
     throw commandFailure("The cluster has no members yet");
@@ -285,33 +213,22 @@ export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
   options: { check: flagOption("Only check; required") },
   run: async ({ options: { check } }, session) => {
     if (check) return await checkUpgrade(session);
-    throw usageFailure(
-      "Give --check: this command installs nothing",
-      "docs/upgrade.md has the steps of an upgrade",
-    );
+    throw usageFailure("Give --check: this command installs nothing", "docs/upgrade.md has the steps of an upgrade");
   },
 });
 
 export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
   path: "ctl version",
-  summary:
-    "Print the versions of this program and, if a node answers, of all members",
-  examples: {
-    "pgraft ctl version": "See which pgraft and PostgreSQL run where",
-  },
+  summary: "Print the versions of this program and, if a node answers, of all members",
+  examples: { "pgraft ctl version": "See which pgraft and PostgreSQL run where" },
   run: async (_call, session) => {
     const nodes = await readVersions(session).catch(async (error) => {
       if (session.signal.aborted) throw error;
-      await session.note(
-        `The members' versions are not known: ${messageOf(error)}`,
-      );
+      await session.note(`The members' versions are not known: ${messageOf(error)}`);
       return null;
     });
     const program = versionText().trim();
-    await session.print({ program, nodes }, [
-      program,
-      ...nodes ? ["", ...versionLines(nodes, session)] : [],
-    ]);
+    await session.print({ program, nodes }, [program, ...nodes ? ["", ...versionLines(nodes, session)] : []]);
   },
 });
 
@@ -322,53 +239,28 @@ interface DrillReport extends JsonOf<typeof DRILL_RESPONSE> {
   readonly rejoin_ms: number | null;
 }
 
-function fetchMeasuredRecord(
-  { client, signal }: CtlSession,
-  epoch: number,
-): Promise<HistoryRecordJson | null> {
+function fetchMeasuredRecord({ client, signal }: CtlSession, epoch: number): Promise<HistoryRecordJson | null> {
   return pollUntil(async () => {
-    const { history } = await client.get(
-      HISTORY_RESPONSE,
-      "/v1/failover/history",
-    );
-    return history.find((one) => one.epoch === epoch && one.gap_ms !== null) ??
-      null;
+    const { history } = await client.get(HISTORY_RESPONSE, "/v1/failover/history");
+    return history.find((one) => one.epoch === epoch && one.gap_ms !== null) ?? null;
   }, { ...GAP_WAIT, clock: systemClock(), signal });
 }
 
 async function runDrill(session: CtlSession): Promise<DrillReport> {
-  const result = await session.client.post(DRILL_RESPONSE, "/v1/drill", {}, {
-    checkCommand: "pgraft ctl history",
-  });
+  const result = await session.client.post(DRILL_RESPONSE, "/v1/drill", {}, { checkCommand: "pgraft ctl history" });
   const { crashed, primary, epoch } = result;
   const openedMs = performance.now();
-  await session.note(
-    `Node ${crashed} has crashed; node ${primary} is the primary`,
-  );
-  const notBack = await followMember(session, crashed, isMemberServing).then(
-    () => null,
-    messageOf,
-  );
-  const rejoinMs = notBack === null
-    ? Math.round(performance.now() - openedMs)
-    : null;
-  const record = await fetchMeasuredRecord(session, epoch).catch(() => null) ??
-    result.record;
-  const isKept = (parseLsn(record?.start_lsn ?? "") ?? 0) >
-    (parseLsn(result.acknowledged_lsn) ?? Infinity);
+  await session.note(`Node ${crashed} has crashed; node ${primary} is the primary`);
+  const notBack = await followMember(session, crashed, isMemberServing).then(() => null, messageOf);
+  const rejoinMs = notBack === null ? Math.round(performance.now() - openedMs) : null;
+  const record = await fetchMeasuredRecord(session, epoch).catch(() => null) ?? result.record;
+  const isKept = (parseLsn(record?.start_lsn ?? "") ?? 0) > (parseLsn(result.acknowledged_lsn) ?? Infinity);
   const problems = compact([
-    !isKept &&
-    "The new primary is not known to have the last acknowledged commit",
+    !isKept && "The new primary is not known to have the last acknowledged commit",
     primary === crashed && "No standby took over: the old primary came back",
     notBack,
   ]);
-  return {
-    passed: problems.length === 0,
-    problems,
-    ...result,
-    record,
-    rejoin_ms: rejoinMs,
-  };
+  return { passed: problems.length === 0, problems, ...result, record, rejoin_ms: rejoinMs };
 }
 
 function reportText({ record, ...report }: DrillReport): string {
@@ -379,17 +271,14 @@ function reportText({ record, ...report }: DrillReport): string {
     `New primary:     node ${report.primary}, in epoch ${report.epoch}`,
     `Without writes:  ${formatElapsed(record?.gap_ms ?? null)}`,
     `  ${formatPhases(record)}`,
-    `Last commit:     at ${report.acknowledged_lsn}; the new primary had WAL up to ${
-      record?.start_lsn ?? "-"
-    }`,
+    `Last commit:     at ${report.acknowledged_lsn}; the new primary had WAL up to ${record?.start_lsn ?? "-"}`,
     `Rejoined after:  ${formatElapsed(report.rejoin_ms)}`,
   ].join("\n"));
 }
 
 export const DRILL_COMMAND: CliCommand = ctlCommand({
   path: "ctl drill",
-  summary:
-    "Rehearse a failover: crash the primary, measure the gap, and write a report",
+  summary: "Rehearse a failover: crash the primary, measure the gap, and write a report",
   about: [
     "It is refused unless all members serve, commits wait for a standby, and one can take over at once. " +
     "The new primary stays. The gap is measured by the nodes; your clients also need time to reconnect.",
@@ -399,10 +288,7 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl drill --file drill.txt": "Do it",
   },
   options: {
-    file: valueOption(
-      FILE_TYPE,
-      "A new file for the report; by default pgraft-drill-TIME.txt",
-    ),
+    file: valueOption(FILE_TYPE, "A new file for the report; by default pgraft-drill-TIME.txt"),
     ...CONFIRM_OPTIONS,
     timeout: waitTimeoutOption(30),
   },
@@ -418,16 +304,12 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
     ) return EXIT.ok;
     const time = formatUtc(session.io.now().getTime());
     const path = options.file ?? `pgraft-drill-${time.replaceAll(":", "")}.txt`;
-    using file = await Deno.open(path, { write: true, createNew: true }).catch(
-      (error) => {
-        throw commandFailure(
-          `The report can't be written, so nothing was done: ${
-            messageOf(error)
-          }`,
-          "Name another file with --file",
-        );
-      },
-    );
+    using file = await Deno.open(path, { write: true, createNew: true }).catch((error) => {
+      throw commandFailure(
+        `The report can't be written, so nothing was done: ${messageOf(error)}`,
+        "Name another file with --file",
+      );
+    });
     await writeAll(file, `Failover drill of ${name} at ${time}\n\n`);
     const report = await runDrill(session).catch(async (error) => {
       await writeAll(file, `Not finished: ${messageOf(error)}\n`);
@@ -435,9 +317,7 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
     });
     await writeAll(file, `${reportText(report)}\n`);
     await session.print(report, reportText(report));
-    await session.note(
-      `The report is in ${path}; pgraft ctl switchover ${report.crashed} moves the primary back`,
-    );
+    await session.note(`The report is in ${path}; pgraft ctl switchover ${report.crashed} moves the primary back`);
     if (session.signal.aborted) return EXIT.interrupted;
     return report.passed ? EXIT.ok : EXIT.failure;
   },

@@ -1,8 +1,5 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import {
-  ROUTER_RESPONSE,
-  type RouterJson,
-} from "../../server/platform/http/schemas.ts";
+import { ROUTER_RESPONSE, type RouterJson } from "../../server/platform/http/schemas.ts";
 import type { CliCommand, Outcome } from "../command.ts";
 import type { Paint } from "../io.ts";
 import { formatCell, tableLines } from "./output.ts";
@@ -13,8 +10,9 @@ const COLUMNS = ["PORT", "NODE", "ROLE", "EPOCH", "SESSIONS"];
 
 /** Formats counts by reason, omitting zeros. */
 function reasonsText(counts: Readonly<Record<string, number>>): string {
-  const parts = Object.entries(counts).filter(([, count]) => count !== 0)
-    .map(([reason, count]) => `${count} ${reason}`);
+  const parts = Object.entries(counts).filter(([, count]) => count !== 0).map(([reason, count]) =>
+    `${count} ${reason}`
+  );
   return parts.length === 0 ? "none" : parts.join(", ");
 }
 
@@ -26,19 +24,16 @@ function stateText(router: RouterJson): string {
   return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
 }
 
-function routerText(
-  router: RouterJson,
-  paint: Paint,
-): string {
+function routerText(router: RouterJson, paint: Paint): string {
   const rows = router.sessions.map(({ port, node, role, epoch, count }) =>
     [port, node, role, epoch || null, count].map(formatCell)
   );
   return [
     stateText(router),
     `Waiting: ${router.waiting}, the longest for ${router.longest_wait_ms} ms; opening: ${router.opening}; cancel requests: ${router.cancels}`,
-    `Since its start: ${router.accepted} accepted; refused: ${
-      reasonsText(router.refused)
-    }; ended: ${reasonsText(router.ended)}; moved: ${router.moved}`,
+    `Since its start: ${router.accepted} accepted; refused: ${reasonsText(router.refused)}; ended: ${
+      reasonsText(router.ended)
+    }; moved: ${router.moved}`,
     `Bytes: ${formatRoundedBytes(router.bytes_from_clients)} from clients, ${
       formatRoundedBytes(router.bytes_from_servers)
     } from servers`,
@@ -46,26 +41,16 @@ function routerText(
   ].join("\n");
 }
 
-async function fetchRouterStatus(
-  { client, paint }: CtlSession,
-): Promise<WatchOutput> {
+async function fetchRouterStatus({ client, paint }: CtlSession): Promise<WatchOutput> {
   const router = await client.get(ROUTER_RESPONSE, "/v1/router");
-  return {
-    body: router,
-    text: routerText(router, paint),
-  };
+  return { body: router, text: routerText(router, paint) };
 }
 
-async function drain(
-  session: CtlSession,
-  what: "drain" | "resume",
-): Outcome {
-  const answer = await session.client.post(
-    ROUTER_RESPONSE,
-    `/v1/router/${what}`,
-    {},
-    { isIdempotent: true, isLocal: true },
-  );
+async function drain(session: CtlSession, what: "drain" | "resume"): Outcome {
+  const answer = await session.client.post(ROUTER_RESPONSE, `/v1/router/${what}`, {}, {
+    isIdempotent: true,
+    isLocal: true,
+  });
   await session.printSuccess(answer, stateText(answer));
 }
 
@@ -75,10 +60,8 @@ export const ROUTER_COMMANDS: readonly CliCommand[] = [
     path: "ctl router",
     summary: "See and drain the router of the contacted node",
     examples: {
-      "pgraft ctl router status":
-        "See where this machine's sessions are routed",
-      "pgraft ctl --api 10.0.0.2:8008 router drain":
-        "Have the node at 10.0.0.2 take no new sessions",
+      "pgraft ctl router status": "See where this machine's sessions are routed",
+      "pgraft ctl --api 10.0.0.2:8008 router drain": "Have the node at 10.0.0.2 take no new sessions",
     },
   },
   ctlCommand({
@@ -86,8 +69,7 @@ export const ROUTER_COMMANDS: readonly CliCommand[] = [
     summary: "Show sessions by node and epoch, and waiting and refused clients",
     examples: { "pgraft ctl router status --watch": "Refresh until Ctrl-C" },
     options: { watch: WATCH_OPTION },
-    run: ({ options: { watch } }, session) =>
-      printOrWatch(session, watch, () => fetchRouterStatus(session)),
+    run: ({ options: { watch } }, session) => printOrWatch(session, watch, () => fetchRouterStatus(session)),
   }),
   ctlCommand({
     path: "ctl router drain",

@@ -33,10 +33,7 @@ const BUSY = {
 };
 
 Deno.test("ctl router status shows where sessions lead, who waits and who was refused", async () => {
-  const { code, out, err } = await ctl(
-    ["router", "status"],
-    fakeRoutes({ "GET /v1/router": BUSY }),
-  );
+  const { code, out, err } = await ctl(["router", "status"], fakeRoutes({ "GET /v1/router": BUSY }));
   assertEquals([code, err], [0, ""]);
   assertEquals(
     out,
@@ -60,10 +57,7 @@ for (
 ) {
   Deno.test(`ctl router ${what} says what became of it`, async () => {
     const path = `POST /v1/router/${what}`;
-    const { code, out, err, seen } = await ctl(
-      ["router", what],
-      fakeRoutes({ [path]: { ...IDLE, drained } }),
-    );
+    const { code, out, err, seen } = await ctl(["router", what], fakeRoutes({ [path]: { ...IDLE, drained } }));
     assertEquals([code, err, out], [0, "", want]);
     assertEquals(seen[0]?.body, {});
   });

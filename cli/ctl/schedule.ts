@@ -1,10 +1,5 @@
 import { parseDurationMs } from "../../base/mod.ts";
-import {
-  type ChangeJson,
-  JOB_RESPONSE,
-  type JobJson,
-  SCHEDULE_RESPONSE,
-} from "../../server/ha/schemas.ts";
+import { type ChangeJson, JOB_RESPONSE, type JobJson, SCHEDULE_RESPONSE } from "../../server/ha/schemas.ts";
 import { CHANGE_RESPONSE } from "../../server/platform/http/schemas.ts";
 import {
   type CliCommand,
@@ -29,14 +24,9 @@ const JOB_TYPE = valueType(
 );
 
 const TIME_OF_DAY = /^([01]?\d|2[0-3]):([0-5]\d)$/;
-const TIMESTAMP =
-  /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
+const TIMESTAMP = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
 
-const START_TIME_TYPE = valueType(
-  "WHEN",
-  "a time such as 03:00, +2h or 2027-01-31T03:00+01:00",
-  parseStartTime,
-);
+const START_TIME_TYPE = valueType("WHEN", "a time such as 03:00, +2h or 2027-01-31T03:00+01:00", parseStartTime);
 
 /** The options of a command that can be scheduled. */
 export const SCHEDULE_OPTIONS = {
@@ -62,35 +52,24 @@ export function startTimeLines(atMs: number | null): string[] {
 }
 
 /** Hands a job to the cluster. Waits for its end if it starts at once, or if `wait` is set. */
-export async function submitJob(
-  session: CtlSession,
-  body: object,
-  wait: boolean,
-): Outcome {
-  const job = await session.client.post(JOB_RESPONSE, "/v1/schedule", {
-    ...body,
-    author: currentAuthor(session),
-  }, { checkCommand: "pgraft ctl schedule" });
+export async function submitJob(session: CtlSession, body: object, wait: boolean): Outcome {
+  const job = await session.client.post(JOB_RESPONSE, "/v1/schedule", { ...body, author: currentAuthor(session) }, {
+    checkCommand: "pgraft ctl schedule",
+  });
   const name = `Job ${job.id}`;
-  const hint =
-    `pgraft ctl schedule shows it; pgraft ctl flush ${job.id} cancels it`;
+  const hint = `pgraft ctl schedule shows it; pgraft ctl flush ${job.id} cancels it`;
   if (job.at_ms !== null && !wait) {
     return await session.printSuccess(
       job,
-      `${name}, ${escapeLine(job.what)}, starts at ${
-        formatUtc(job.at_ms)
-      }\n${hint}`,
+      `${name}, ${escapeLine(job.what)}, starts at ${formatUtc(job.at_ms)}\n${hint}`,
     );
   }
   const ended = await followWork(session, {
     name,
     hint,
     look: async () => {
-      const now = (await fetchJobs(session)).find(({ id }) => id === job.id) ??
-        job;
-      return hasEnded(now)
-        ? { text: "", result: now }
-        : { text: now.text, result: null };
+      const now = (await fetchJobs(session)).find(({ id }) => id === job.id) ?? job;
+      return hasEnded(now) ? { text: "", result: now } : { text: now.text, result: null };
     },
   });
   if (ended.state !== "done") {
@@ -110,14 +89,7 @@ type StartTime = (now: Date) => number | null;
 export function timeOfDay(now: Date, text: string, direction: 1 | -1): number {
   const [hours, minutes, seconds = 0] = text.split(":").map(Number);
   const inDays = (days: number): number =>
-    new Date(
-      now.getFullYear(),
-      now.getMonth(),
-      now.getDate() + days,
-      hours,
-      minutes,
-      seconds,
-    ).getTime();
+    new Date(now.getFullYear(), now.getMonth(), now.getDate() + days, hours, minutes, seconds).getTime();
   const isAhead = inDays(0) > now.getTime();
   return inDays(isAhead === (direction === 1) ? 0 : direction);
 }
@@ -137,14 +109,9 @@ export function parseStartTime(text: string): StartTime | null {
 /** Parses a date with a time; null if it is none. Without a zone, this machine's applies. */
 export function parseTimestamp(text: string): number | null {
   const [, day, time, zone = ""] = TIMESTAMP.exec(text) ?? [];
-  const atMs = Date.parse(
-    `${day}T${time}${zone.length === 3 ? `${zone}:00` : zone}`,
-  );
+  const atMs = Date.parse(`${day}T${time}${zone.length === 3 ? `${zone}:00` : zone}`);
   // Date.parse() takes 30 February for a day in March.
-  return day && !Number.isNaN(atMs) &&
-      new Date(day).toISOString().startsWith(day)
-    ? atMs
-    : null;
+  return day && !Number.isNaN(atMs) && new Date(day).toISOString().startsWith(day) ? atMs : null;
 }
 
 function describeChange(id: string, answer: ChangeJson): string {
@@ -154,9 +121,7 @@ function describeChange(id: string, answer: ChangeJson): string {
     case "begun":
       return "The change was started: pgraft ctl nodes list shows whether it was applied";
     case "refused":
-      return `The change was refused and had no effect: ${
-        formatCell(answer.why)
-      }`;
+      return `The change was refused and had no effect: ${formatCell(answer.why)}`;
     case "cancelled":
       return "The change was cancelled: it was not applied, and never will be";
     case "over":
@@ -166,20 +131,14 @@ function describeChange(id: string, answer: ChangeJson): string {
   }
 }
 
-async function printChange(
-  session: CtlSession,
-  id: string,
-  cancels: boolean,
-): Outcome {
+async function printChange(session: CtlSession, id: string, cancels: boolean): Outcome {
   const answer = await session.client.call(CHANGE_RESPONSE, {
     method: cancels ? "DELETE" : "GET",
     path: `/v1/changes/${encodeURIComponent(id)}`,
     isIdempotent: true,
   });
   await session.print(answer, escapeLine(describeChange(id, answer)));
-  const isKnown = !["unknown", "begun", "over"].includes(
-    answer.state,
-  );
+  const isKnown = !["unknown", "begun", "over"].includes(answer.state);
   return isKnown ? EXIT.ok : EXIT.unknown;
 }
 
@@ -191,82 +150,48 @@ export const CHANGE_COMMAND: CliCommand = ctlCommand({
     "The cluster remembers the last 100 000 changes that had an idempotency key. pgraft ctl always sends one.",
   ],
   examples: {
-    "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11":
-      "Check whether the change was applied",
+    "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11": "Check whether the change was applied",
     "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11 --cancel":
       "Cancel the change, unless it was already applied",
   },
-  options: {
-    cancel: flagOption("Cancel the change, unless it is committed"),
-  },
-  args: {
-    id: requiredArgument(
-      textType("ID"),
-      "The change ID that the failed command printed",
-    ),
-  },
-  run: ({ args: { id }, options: { cancel } }, session) =>
-    printChange(session, id, cancel),
+  options: { cancel: flagOption("Cancel the change, unless it is committed") },
+  args: { id: requiredArgument(textType("ID"), "The change ID that the failed command printed") },
+  run: ({ args: { id }, options: { cancel } }, session) => printChange(session, id, cancel),
 });
 
 /** The commands that list and cancel jobs. */
 export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl schedule",
-    summary:
-      "List scheduled and running switchovers and restarts, and how the last ended",
+    summary: "List scheduled and running switchovers and restarts, and how the last ended",
     about: [
       "switchover --at and restart --at add a job. The leader runs one at a time. " +
       "A job fails if the cluster is paused at its time, or if it is delayed by 10 minutes.",
     ],
-    examples: {
-      "pgraft ctl schedule": "See whether last night's restart has worked",
-    },
+    examples: { "pgraft ctl schedule": "See whether last night's restart has worked" },
     run: async (_call, session) => {
       const jobs = await fetchJobs(session);
       const rows = jobs.map((
         { id, at_ms: atMs, what, state },
-      ) => [
-        String(id),
-        atMs === null ? "at once" : formatUtc(atMs),
-        state,
-        what,
-      ]);
-      const notes = jobs.map(({ id, author, text }) =>
-        escapeLine(`${id}, by ${author}${text && `: ${text}`}`)
-      );
-      const lines = [
-        ...tableLines(["JOB", "START", "STATE", "WHAT"], rows, session.paint),
-        "",
-        ...notes,
-      ];
-      await session.print(
-        { jobs },
-        jobs.length === 0 ? "Nothing is scheduled" : lines.join("\n"),
-      );
+      ) => [String(id), atMs === null ? "at once" : formatUtc(atMs), state, what]);
+      const notes = jobs.map(({ id, author, text }) => escapeLine(`${id}, by ${author}${text && `: ${text}`}`));
+      const lines = [...tableLines(["JOB", "START", "STATE", "WHAT"], rows, session.paint), "", ...notes];
+      await session.print({ jobs }, jobs.length === 0 ? "Nothing is scheduled" : lines.join("\n"));
     },
   }),
   ctlCommand({
     path: "ctl flush",
-    summary:
-      "Cancel scheduled switchovers or restarts, or the rest of a rolling restart",
+    summary: "Cancel scheduled switchovers or restarts, or the rest of a rolling restart",
     examples: {
       "pgraft ctl flush switchover": "Cancel all scheduled switchovers",
       "pgraft ctl flush 412": "Cancel one job",
     },
-    options: {
-      ...CONFIRM_OPTIONS,
-      yes: flagOption("Has no effect: flush does not ask"),
-    },
-    args: {
-      what: requiredArgument(JOB_TYPE, JOB_TYPE.allowed),
-    },
+    options: { ...CONFIRM_OPTIONS, yes: flagOption("Has no effect: flush does not ask") },
+    args: { what: requiredArgument(JOB_TYPE, JOB_TYPE.allowed) },
     run: async ({ options: { dryRun }, args: { what } }, session) => {
       const ids = /^\d/.test(what)
         ? [Number(what)]
-        : (await fetchJobs(session)).filter((job) =>
-          job.kind === what && !hasEnded(job)
-        ).map(({ id }) => id);
+        : (await fetchJobs(session)).filter((job) => job.kind === what && !hasEnded(job)).map(({ id }) => id);
       if (
         !await session.mayProceed(
           { yes: true, dryRun },
@@ -275,19 +200,10 @@ export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
       ) return;
       const jobs: JobJson[] = [];
       for (const id of ids) {
-        jobs.push(
-          await session.client.delete(JOB_RESPONSE, `/v1/schedule/${id}`, {
-            isIdempotent: true,
-          }),
-        );
+        jobs.push(await session.client.delete(JOB_RESPONSE, `/v1/schedule/${id}`, { isIdempotent: true }));
       }
-      const lines = jobs.map(({ id, text }) =>
-        escapeLine(`Job ${id}: ${text}`)
-      );
-      await session.printSuccess(
-        { jobs },
-        lines.join("\n") || `No ${what} is scheduled`,
-      );
+      const lines = jobs.map(({ id, text }) => escapeLine(`Job ${id}: ${text}`));
+      await session.printSuccess({ jobs }, lines.join("\n") || `No ${what} is scheduled`);
     },
   }),
 ];

@@ -71,27 +71,17 @@ const DEFAULT_PORT = 8008;
 const MAX_NODE_ID = 1000;
 
 /** A node ID, for arguments that cannot take a name. */
-export const NODE_ID_TYPE: ValueType<number> = wholeNumberType(
-  "ID",
-  1,
-  MAX_NODE_ID,
-);
+export const NODE_ID_TYPE: ValueType<number> = wholeNumberType("ID", 1, MAX_NODE_ID);
 
 /** A member's ID or name. {@linkcode resolveNodeNames} resolves names before the command runs. */
 export const NODE_TYPE: ValueType<number | NodeName> = {
   placeholder: "NODE",
   allowed: `${NODE_ID_TYPE.allowed}, or the name of a node`,
-  parse: (text) =>
-    /^\d*$/.test(text)
-      ? NODE_ID_TYPE.parse(text)
-      : parsedValue({ nodeName: text }),
+  parse: (text) => /^\d*$/.test(text) ? NODE_ID_TYPE.parse(text) : parsedValue({ nodeName: text }),
 };
 
 /** Like {@linkcode NODE_TYPE}, for the target of a switchover, failover or transfer. */
-export const TARGET_TYPE: ValueType<number | NodeName> = {
-  ...NODE_TYPE,
-  placeholder: "TARGET",
-};
+export const TARGET_TYPE: ValueType<number | NodeName> = { ...NODE_TYPE, placeholder: "TARGET" };
 
 /** Parses an API address. The default port is 8008. Text that starts with a slash is a socket path. */
 const API_ADDRESS_TYPE = valueType(
@@ -102,56 +92,38 @@ const API_ADDRESS_TYPE = valueType(
 
 /** The options of every command of ctl. */
 export const CTL_OPTIONS = {
-  api: listOption(
-    API_ADDRESS_TYPE,
-    "A node's API; many, or with commas, are tried in order until one answers",
-    {
-      env: "PGRAFT_API",
-      fallback: "default the socket of the node on this machine",
-    },
-  ),
+  api: listOption(API_ADDRESS_TYPE, "A node's API; many, or with commas, are tried in order until one answers", {
+    env: "PGRAFT_API",
+    fallback: "default the socket of the node on this machine",
+  }),
   cluster: valueOption(
     textType("NAME"),
     "A section of ~/.config/pgraft/ctl.conf; it replaces --api and the options for token and certificates",
   ),
-  clusterName: valueOption(
-    textType("NAME"),
-    "Have a node refuse the command unless its cluster has this name",
-  ),
-  config: valueOption(
-    FILE_TYPE,
-    "The configuration of the node on this machine, which says where its socket is",
-    { short: "c", env: CONFIG_FILE_VARIABLE },
-  ),
-  tokenFile: valueOption(
-    FILE_TYPE,
-    "The file of the token to show to the API; its socket needs none",
-    { env: "PGRAFT_TOKEN_FILE" },
-  ),
+  clusterName: valueOption(textType("NAME"), "Have a node refuse the command unless its cluster has this name"),
+  config: valueOption(FILE_TYPE, "The configuration of the node on this machine, which says where its socket is", {
+    short: "c",
+    env: CONFIG_FILE_VARIABLE,
+  }),
+  tokenFile: valueOption(FILE_TYPE, "The file of the token to show to the API; its socket needs none", {
+    env: "PGRAFT_TOKEN_FILE",
+  }),
   caFile: valueOption(
     FILE_TYPE,
     "Certificate authorities to trust beside the system's, PEM; the API is then reached by HTTPS",
     { env: "PGRAFT_CA_FILE" },
   ),
-  certFile: valueOption(
-    FILE_TYPE,
-    "The certificate to show to an API that asks for one, PEM; with --key-file",
-    { env: "PGRAFT_CERT_FILE" },
-  ),
-  keyFile: valueOption(FILE_TYPE, "The private key of that certificate, PEM", {
-    env: "PGRAFT_KEY_FILE",
+  certFile: valueOption(FILE_TYPE, "The certificate to show to an API that asks for one, PEM; with --key-file", {
+    env: "PGRAFT_CERT_FILE",
   }),
+  keyFile: valueOption(FILE_TYPE, "The private key of that certificate, PEM", { env: "PGRAFT_KEY_FILE" }),
   timeout: optionWithDefault(
     secondsType("TIME", 1, HOUR_MS),
     "10s",
     "How long a call may take, including all retries",
     { short: "t" },
   ),
-  output: valueOption(
-    choiceType("FORMAT", OUTPUT_FORMATS),
-    "table (the default), json, yaml or csv",
-    { short: "o" },
-  ),
+  output: valueOption(choiceType("FORMAT", OUTPUT_FORMATS), "table (the default), json, yaml or csv", { short: "o" }),
   json: flagOption("The same as --output json", { short: "j" }),
   quiet: flagOption("Print no confirmations and notes", { short: "q" }),
 };
@@ -166,26 +138,16 @@ export const YES_OPTION: OptionSpec<boolean> = flagOption(
 /** The options of a command that interrupts service or destroys data. */
 export const CONFIRM_OPTIONS = {
   yes: YES_OPTION,
-  dryRun: flagOption("Say what would happen, and change nothing", {
-    short: "n",
-  }),
+  dryRun: flagOption("Say what would happen, and change nothing", { short: "n" }),
 };
 
 export type ConfirmFlags = Values<typeof CONFIRM_OPTIONS>;
 
 /** `--wait` of a command that always waits. */
-export const ALWAYS_WAIT_OPTION: OptionSpec<boolean> = flagOption(
-  "The default: return when it is done",
-);
+export const ALWAYS_WAIT_OPTION: OptionSpec<boolean> = flagOption("The default: return when it is done");
 
-export const NODE_ARGUMENT = requiredArgument(
-  NODE_TYPE,
-  "The node's ID or name",
-);
-export const OPTIONAL_NODE_ARGUMENT = optionalArgument(
-  NODE_TYPE,
-  NODE_ARGUMENT.help,
-);
+export const NODE_ARGUMENT = requiredArgument(NODE_TYPE, "The node's ID or name");
+export const OPTIONAL_NODE_ARGUMENT = optionalArgument(NODE_TYPE, NODE_ARGUMENT.help);
 
 /** What a command prints for a person: a text, or its lines. */
 export type Lines = string | readonly string[];
@@ -199,12 +161,7 @@ export class CtlSession implements Disposable {
   readonly #isQuiet: boolean;
 
   /** @param signal Aborted by Ctrl-C. */
-  constructor(
-    readonly io: Io,
-    readonly signal: AbortSignal,
-    options: CtlOptions,
-    access: ClusterAccess,
-  ) {
+  constructor(readonly io: Io, readonly signal: AbortSignal, options: CtlOptions, access: ClusterAccess) {
     this.output = options.json ? "json" : options.output ?? "table";
     this.timeoutMs = options.timeout;
     this.paint = createPaint(io.color);
@@ -213,18 +170,13 @@ export class CtlSession implements Disposable {
       ...access,
       timeoutMs: options.timeout,
       signal,
-      onRetry: (why) =>
-        this.note(`${escapeLine(why)}; retrying until --timeout`),
+      onRetry: (why) => this.note(`${escapeLine(why)}; retrying until --timeout`),
     });
   }
 
   /** Prints a command's result: `text` for a person, or `body` in the format that was asked for. */
   async print(body: unknown, text: Lines = ""): Promise<void> {
-    await this.io.out(
-      this.output === "table"
-        ? `${[text].flat().join("\n")}\n`
-        : await formatData(this.output, body),
-    );
+    await this.io.out(this.output === "table" ? `${[text].flat().join("\n")}\n` : await formatData(this.output, body));
   }
 
   /** Like `print`, but `--quiet` suppresses the text. */
@@ -236,17 +188,11 @@ export class CtlSession implements Disposable {
   async printItem(item: unknown, text?: string): Promise<void> {
     const { io, output } = this;
     await io.out(
-      output === "table"
-        ? text ?? await formatStreamItem("json", item)
-        : await formatStreamItem(output, item),
+      output === "table" ? text ?? await formatStreamItem("json", item) : await formatStreamItem(output, item),
     );
   }
 
-  printTable(
-    body: unknown,
-    header: readonly string[],
-    rows: readonly TableCell[][],
-  ): Promise<void> {
+  printTable(body: unknown, header: readonly string[], rows: readonly TableCell[][]): Promise<void> {
     return this.print(body, tableLines(header, rows, this.paint));
   }
 
@@ -256,25 +202,16 @@ export class CtlSession implements Disposable {
   }
 
   /** Asks, and throws if the user declines. With `--dry-run`, prints the consequences and returns false. */
-  async mayProceed(
-    { yes, dryRun }: Partial<ConfirmFlags>,
-    lines: readonly string[],
-  ): Promise<boolean> {
+  async mayProceed({ yes, dryRun }: Partial<ConfirmFlags>, lines: readonly string[]): Promise<boolean> {
     if (dryRun) {
-      await this.print(
-        { dry_run: true, effects: lines },
-        [...lines, "Dry run: nothing was changed."].map(escapeLines),
-      );
+      await this.print({ dry_run: true, effects: lines }, [...lines, "Dry run: nothing was changed."].map(escapeLines));
     } else if (!yes) await confirmAction(this.io, lines, this.signal);
     return !dryRun;
   }
 
   /** Has a node check an action. Returns the members whose sessions would end, or throws the refusal. */
   async checkAction(body: object): Promise<readonly number[]> {
-    return (await this.client.post(DRY_RUN_RESPONSE, "/v1/dry-run", body, {
-      isIdempotent: true,
-      isLocal: true,
-    })).nodes;
+    return (await this.client.post(DRY_RUN_RESPONSE, "/v1/dry-run", body, { isIdempotent: true, isLocal: true })).nodes;
   }
 
   [Symbol.dispose](): void {
@@ -286,22 +223,14 @@ export class CtlSession implements Disposable {
 type ClusterAccess = Omit<ClientOptions, "timeoutMs" | "signal" | "onRetry">;
 
 /** Reads the files that the options name. Without `--api`, finds the local node's socket. */
-async function readAccess(
-  io: Io,
-  options: CtlOptions,
-  shortTimeoutMs: number,
-): Promise<ClusterAccess> {
+async function readAccess(io: Io, options: CtlOptions, shortTimeoutMs: number): Promise<ClusterAccess> {
   const { api, config, clusterName, tokenFile, caFile, certFile, keyFile } = {
     ...options,
     ...options.cluster !== null && await readNamedCluster(io, options.cluster),
   };
   const token = tokenFile === null ? null : await readSecretFile(tokenFile);
   const addresses = api.length > 0 ? api : [{
-    socket: await findApiSocket(
-      config,
-      io.env,
-      (path) => readCtlConfigFile(io, path),
-    ).catch((error) => {
+    socket: await findApiSocket(config, io.env, (path) => readCtlConfigFile(io, path)).catch((error) => {
       throw commandFailure(
         messageOf(error),
         "The configuration is needed to find the local node's socket; otherwise name a node with --api",
@@ -309,17 +238,11 @@ async function readAccess(
     }),
   }];
   if ((certFile === null) !== (keyFile === null)) {
-    throw usageFailure(
-      "A certificate and its key belong together: give --cert-file and --key-file, or neither",
-    );
+    throw usageFailure("A certificate and its key belong together: give --cert-file and --key-file, or neither");
   }
   const tls = {
     ...caFile && { caCerts: [await readNamedText(io, caFile)] },
-    ...certFile && keyFile &&
-      {
-        cert: await readNamedText(io, certFile),
-        key: await readNamedText(io, keyFile),
-      },
+    ...certFile && keyFile && { cert: await readNamedText(io, certFile), key: await readNamedText(io, keyFile) },
   };
   return { addresses, token, clusterName, tls, shortTimeoutMs };
 }
@@ -327,13 +250,7 @@ async function readAccess(
 /** Defines a command that calls a node's API. Node names in its arguments are resolved to IDs before it runs. */
 export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
   row: Omit<CliCommand<O, A>, "run"> & {
-    run(
-      input: {
-        readonly options: Values<O>;
-        readonly args: Resolved<Values<A>>;
-      },
-      session: CtlSession,
-    ): Outcome;
+    run(input: { readonly options: Values<O>; readonly args: Resolved<Values<A>> }, session: CtlSession): Outcome;
   },
 ): CliCommand {
   return defineCommand({
@@ -345,16 +262,9 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
         throw usageFailure(`Give either --json or --output ${common.output}`);
       }
       using signal = listenForInterrupt(io);
-      const access = await readAccess(
-        io,
-        common,
-        row.options?.["timeout"] ? LOOKUP_TIMEOUT_MS : Infinity,
-      );
+      const access = await readAccess(io, common, row.options?.["timeout"] ? LOOKUP_TIMEOUT_MS : Infinity);
       using session = new CtlSession(io, signal, common, access);
-      return await row.run({
-        options,
-        args: await resolveNodeNames(session.client, args),
-      }, session);
+      return await row.run({ options, args: await resolveNodeNames(session.client, args) }, session);
     },
   });
 }
@@ -370,36 +280,20 @@ async function readCtlConfigFile(io: Io, path: string): Promise<string | null> {
  * Reads a cluster's section of the user's ctl.conf. The section replaces all five options: a variable that is left
  * over from another cluster must neither redirect the command nor send that cluster's token here.
  */
-async function readNamedCluster(
-  io: Io,
-  name: string,
-): Promise<Partial<CtlOptions>> {
+async function readNamedCluster(io: Io, name: string): Promise<Partial<CtlOptions>> {
   const home = io.env["HOME"] || "/";
-  const path = join(
-    io.env["XDG_CONFIG_HOME"] || join(home, ".config"),
-    "pgraft/ctl.conf",
-  );
-  const { entries, errors: [error] } = parseIni(
-    await readCtlConfigFile(io, path) ?? "",
-  );
+  const path = join(io.env["XDG_CONFIG_HOME"] || join(home, ".config"), "pgraft/ctl.conf");
+  const { entries, errors: [error] } = parseIni(await readCtlConfigFile(io, path) ?? "");
   if (error) throw usageFailure(`${path}:${error.line}: ${error.message}`);
-  const own = new Map(
-    entries.filter(({ section }) => section === name).map((
-      entry,
-    ) => [entry.key, entry]),
-  );
+  const own = new Map(entries.filter(({ section }) => section === name).map((entry) => [entry.key, entry]));
   for (const { key, line } of own.values()) {
     if (!KEYS.includes(key)) {
-      throw usageFailure(
-        `${path}:${line}: There is no key ${key}; allowed: ${KEYS.join(", ")}`,
-      );
+      throw usageFailure(`${path}:${line}: There is no key ${key}; allowed: ${KEYS.join(", ")}`);
     }
   }
   const api = own.get("api");
   if (!api) {
-    const known = entries.filter(({ key }) => key === "api").map((
-      { section },
-    ) => section);
+    const known = entries.filter(({ key }) => key === "api").map(({ section }) => section);
     throw usageFailure(
       `${path} has no address for the cluster ${quoteInput(name)}`,
       `Add a section [${name}] with a line api = HOST:PORT`,
@@ -408,9 +302,7 @@ async function readNamedCluster(
   }
   const fileOf = (key: string): string | null => {
     const value = own.get(key)?.value;
-    return value
-      ? resolve(dirname(path), value.replace(/^~(?=\/)/, () => home))
-      : null;
+    return value ? resolve(dirname(path), value.replace(/^~(?=\/)/, () => home)) : null;
   };
   const clusterName = own.get("name")?.value;
   return {
@@ -418,9 +310,7 @@ async function readNamedCluster(
     api: api.value.split(",").map((text) => {
       const address = parseApi(text.trim());
       if (address) return address;
-      throw usageFailure(
-        `${path}:${api.line}: api takes ${API_ADDRESS_TYPE.allowed}`,
-      );
+      throw usageFailure(`${path}:${api.line}: api takes ${API_ADDRESS_TYPE.allowed}`);
     }),
     tokenFile: fileOf("token_file"),
     caFile: fileOf("ca_file"),
@@ -431,12 +321,9 @@ async function readNamedCluster(
 
 function parseApi(text: string): ApiAddress | null {
   if (text.startsWith("/")) return { socket: text };
-  const [, scheme = null, place = ""] =
-    /^(?:(https?):\/\/)?([^/]+)\/?$/.exec(text) ?? [];
+  const [, scheme = null, place = ""] = /^(?:(https?):\/\/)?([^/]+)\/?$/.exec(text) ?? [];
   const host = parseHost(place);
-  const address = host === null
-    ? parseHostPort(place)
-    : { host, port: DEFAULT_PORT };
+  const address = host === null ? parseHostPort(place) : { host, port: DEFAULT_PORT };
   return address && { hostPort: formatHostPort(address), scheme };
 }
 
@@ -446,11 +333,7 @@ export interface NodeName {
 }
 
 /** A command's values, with node names replaced by IDs. */
-type Resolved<T> = {
-  readonly [K in keyof T]: T[K] extends infer V
-    ? V extends NodeName ? number : V
-    : never;
-};
+type Resolved<T> = { readonly [K in keyof T]: T[K] extends infer V ? V extends NodeName ? number : V : never };
 
 function isNodeName(value: unknown): value is NodeName {
   return typeof value === "object" && value !== null && "nodeName" in value;
@@ -477,10 +360,7 @@ async function findNodeId(client: CtlClient, name: string): Promise<number> {
       ? `No node has the name ${quoteInput(name)}`
       : `More than one node has the name ${quoteInput(name)}: give its number`,
     EXIT.failure,
-    [
-      `The nodes are ${names.join(", ")}`,
-      "A cluster is named with --cluster, not by an argument",
-    ],
+    [`The nodes are ${names.join(", ")}`, "A cluster is named with --cluster, not by an argument"],
     "not_found",
   );
 }
@@ -493,28 +373,18 @@ async function findNodeId(client: CtlClient, name: string): Promise<number> {
  * @returns The values with IDs.
  * @throws {CommandFailure} When a name is not that of exactly one member.
  */
-export async function resolveNodeNames<T extends object>(
-  client: CtlClient,
-  values: T,
-): Promise<Resolved<T>> {
+export async function resolveNodeNames<T extends object>(client: CtlClient, values: T): Promise<Resolved<T>> {
   const numbered: Record<string, unknown> = {};
   for (const [key, value] of Object.entries(values)) {
-    numbered[key] = isNodeName(value)
-      ? await findNodeId(client, value.nodeName)
-      : value;
+    numbered[key] = isNodeName(value) ? await findNodeId(client, value.nodeName) : value;
   }
   return numbered as Resolved<T>;
 }
 
 /** Reads a line from the terminal without showing it. */
-export async function promptForPassword(
-  io: Io,
-  label: string,
-): Promise<string> {
+export async function promptForPassword(io: Io, label: string): Promise<string> {
   if (!io.inIsTerminal) {
-    throw usageFailure(
-      "--password needs a terminal; --help shows the other ways",
-    );
+    throw usageFailure("--password needs a terminal; --help shows the other ways");
   }
   Deno.stdin.setRaw(true);
   try {

@@ -1,14 +1,8 @@
 import { join, resolve } from "node:path";
 import { nullIfMissing } from "../../base/mod.ts";
 import { LOCAL_LOGIN_RESPONSE } from "../../server/health/schemas.ts";
-import {
-  EXTENSION_RESPONSE,
-  type ExtensionJson,
-} from "../../server/platform/http/schemas.ts";
-import {
-  resolveTrustedPath,
-  ROOT_ONLY,
-} from "../../server/platform/os/root_files.ts";
+import { EXTENSION_RESPONSE, type ExtensionJson } from "../../server/platform/http/schemas.ts";
+import { resolveTrustedPath, ROOT_ONLY } from "../../server/platform/os/root_files.ts";
 import {
   type CliCommand,
   defineCommand,
@@ -24,14 +18,7 @@ import {
   type Values,
   valueType,
 } from "../command.ts";
-import {
-  commandFailure,
-  escapeLine,
-  type Io,
-  readExactText,
-  untilInterrupted,
-  usageFailure,
-} from "../io.ts";
+import { commandFailure, escapeLine, type Io, readExactText, untilInterrupted, usageFailure } from "../io.ts";
 import { chooseMember, MEMBER_OPTIONS } from "./lookups.ts";
 import { ctlCommand, type CtlSession, promptForPassword } from "./session.ts";
 import type { SqlLogin, SqlSession } from "./sql_session.ts";
@@ -40,31 +27,19 @@ import { waitTimeoutOption } from "./status.ts";
 /** The options that say where and as whom to log in. */
 const LOGIN_OPTIONS = {
   ...MEMBER_OPTIONS,
-  dbname: valueOption(textType("NAME"), "The database; by default postgres", {
-    short: "d",
-    env: "PGDATABASE",
-  }),
-  username: valueOption(
-    textType("USER"),
-    "The user; by default the superuser",
-    { short: "U", env: "PGUSER" },
-  ),
-  password: flagOption(
-    "Ask for the password, instead of using PGPASSWORD or ~/.pgpass",
-    { short: "W" },
-  ),
+  dbname: valueOption(textType("NAME"), "The database; by default postgres", { short: "d", env: "PGDATABASE" }),
+  username: valueOption(textType("USER"), "The user; by default the superuser", { short: "U", env: "PGUSER" }),
+  password: flagOption("Ask for the password, instead of using PGPASSWORD or ~/.pgpass", { short: "W" }),
 };
 
 const OPTIONS = { ...LOGIN_OPTIONS, timeout: waitTimeoutOption(60) };
-const ABOUT_LOGIN =
-  "It logs in like any client, by the pg_hba rules, PGSSLMODE and PGSSLROOTCERT. " +
+const ABOUT_LOGIN = "It logs in like any client, by the pg_hba rules, PGSSLMODE and PGSSLROOTCERT. " +
   "On the member's own machine, root and the node's OS user are the superuser without a password.";
 
 const SQL: CliCommand = ctlCommand({
   path: "ctl sql",
   aliases: ["ctl psql"],
-  summary:
-    "Open psql on the primary or another member; without psql, a small prompt",
+  summary: "Open psql on the primary or another member; without psql, a small prompt",
   about: [ABOUT_LOGIN],
   examples: {
     "pgraft ctl sql": "Work on the primary",
@@ -77,54 +52,24 @@ const SQL: CliCommand = ctlCommand({
     const code = await nullIfMissing(runPsql(session, login, rest));
     if (code !== null) return code;
     if (rest.length > 0) {
-      throw usageFailure(
-        "psql is not installed; leave its arguments out, or use pgraft ctl query",
-      );
+      throw usageFailure("psql is not installed; leave its arguments out, or use pgraft ctl query");
     }
     if (session.io.inIsTerminal) return await runPrompt(session, login);
-    return await runOnce(
-      session,
-      login,
-      await readExactText(session.io, "-"),
-    );
+    return await runOnce(session, login, await readExactText(session.io, "-"));
   },
 });
 
 /** Finds the member. The superuser on the member's own machine uses the socket, which needs no password. */
-async function resolveSqlLogin(
-  session: CtlSession,
-  options: Values<typeof LOGIN_OPTIONS>,
-): Promise<SqlLogin> {
+async function resolveSqlLogin(session: CtlSession, options: Values<typeof LOGIN_OPTIONS>): Promise<SqlLogin> {
   const { client, io } = session;
   const member = await chooseMember(session, options);
-  const local = client.isLocal
-    ? await client.get(LOCAL_LOGIN_RESPONSE, "/v1/local-login").catch(() =>
-      null
-    )
-    : null;
+  const local = client.isLocal ? await client.get(LOCAL_LOGIN_RESPONSE, "/v1/local-login").catch(() => null) : null;
   const user = options.username ?? local?.superuser ?? "postgres";
-  const directory = local?.id === member.id && local.superuser === user
-    ? local.socket_directory
-    : null;
-  const isUsable = directory !== null &&
-    await Deno.stat(join(directory, `.s.PGSQL.${member.port}`)).catch(() =>
-      null
-    );
-  const login = {
-    ...member,
-    ...isUsable && { host: directory },
-    user,
-    database: options.dbname ?? "postgres",
-  };
-  const password = options.password
-    ? await promptForPassword(io, `Password of ${user}`)
-    : io.env["PGPASSWORD"] ||
-      findInPgpass(await readPgpass(io), [
-        member.host,
-        String(member.port),
-        login.database,
-        user,
-      ]);
+  const directory = local?.id === member.id && local.superuser === user ? local.socket_directory : null;
+  const isUsable = directory !== null && await Deno.stat(join(directory, `.s.PGSQL.${member.port}`)).catch(() => null);
+  const login = { ...member, ...isUsable && { host: directory }, user, database: options.dbname ?? "postgres" };
+  const password = options.password ? await promptForPassword(io, `Password of ${user}`) : io.env["PGPASSWORD"] ||
+    findInPgpass(await readPgpass(io), [member.host, String(member.port), login.database, user]);
   return { ...login, password };
 }
 
@@ -132,58 +77,34 @@ async function resolveSqlLogin(
 async function readPgpass({ env }: Io): Promise<string> {
   const path = env["PGPASSFILE"] || join(env["HOME"] ?? "/", ".pgpass");
   const info = await Deno.stat(path).catch(() => null);
-  return info?.isFile && ((info.mode ?? 0) & 0o077) === 0
-    ? await Deno.readTextFile(path)
-    : "";
+  return info?.isFile && ((info.mode ?? 0) & 0o077) === 0 ? await Deno.readTextFile(path) : "";
 }
 
 /** Returns the first password in a password file for a host, port, database and user; empty if there is none. */
 export function findInPgpass(text: string, wanted: readonly string[]): string {
   const unescape = (field = ""): string => field.replaceAll(/\\(.)/g, "$1");
   for (const line of text.split(/\r?\n/)) {
-    const fields = [...`${line}:`.matchAll(/((?:\\.|[^:\\])*):/g)].map((
-      [, field],
-    ) => field);
-    if (
-      wanted.every((one, at) =>
-        fields[at] === "*" || unescape(fields[at]) === one
-      )
-    ) return unescape(fields[4]);
+    const fields = [...`${line}:`.matchAll(/((?:\\.|[^:\\])*):/g)].map(([, field]) => field);
+    if (wanted.every((one, at) => fields[at] === "*" || unescape(fields[at]) === one)) return unescape(fields[4]);
   }
   return "";
 }
 
 /** Imports the driver lazily, so that other commands start faster. */
-async function connect(
-  session: CtlSession,
-  login: SqlLogin,
-): Promise<SqlSession> {
-  return await (await import("./sql_session.ts")).SqlSession.open(
-    session,
-    login,
-  );
+async function connect(session: CtlSession, login: SqlLogin): Promise<SqlSession> {
+  return await (await import("./sql_session.ts")).SqlSession.open(session, login);
 }
 
-async function runOnce(
-  session: CtlSession,
-  login: SqlLogin,
-  text: string,
-): Outcome {
+async function runOnce(session: CtlSession, login: SqlLogin, text: string): Outcome {
   await using sql = await connect(session, login);
   const error = await sql.run(text);
   if (error === null) return;
   throw commandFailure(`Failed on node ${login.id}: ${error}`);
 }
 
-async function runPsql(
-  { io }: CtlSession,
-  login: SqlLogin,
-  args: readonly string[],
-): Promise<number> {
+async function runPsql({ io }: CtlSession, login: SqlLogin, args: readonly string[]): Promise<number> {
   // These two would lead to another server.
-  const inherited = Object.entries(io.env).filter(([name]) =>
-    name !== "PGHOSTADDR" && name !== "PGSERVICE"
-  );
+  const inherited = Object.entries(io.env).filter(([name]) => name !== "PGHOSTADDR" && name !== "PGSERVICE");
   const env = {
     ...Object.fromEntries(inherited.map(([name, value = ""]) => [name, value])),
     PGHOST: login.host,
@@ -192,42 +113,27 @@ async function runPsql(
     PGDATABASE: login.database,
     PGPASSWORD: login.password,
   };
-  return (await new Deno.Command("psql", {
-    args: [...args],
-    clearEnv: true,
-    env,
-  }).spawn().status).code;
+  return (await new Deno.Command("psql", { args: [...args], clearEnv: true, env }).spawn().status).code;
 }
 
-async function runPrompt(
-  session: CtlSession,
-  login: SqlLogin,
-): Outcome {
+async function runPrompt(session: CtlSession, login: SqlLogin): Outcome {
   const { io, signal } = session;
   const { endsWithSemicolon } = await import("../../server/sql/statements.ts");
   await using sql = await connect(session, login);
-  await session.note(
-    `Node ${login.id}, without psql: end statements with ; and leave with \\q`,
-  );
+  await session.note(`Node ${login.id}, without psql: end statements with ; and leave with \\q`);
   for (let text = "";;) {
     await io.err(escapeLine(`${login.database}${text === "" ? "=" : "-"}> `));
     const line = await Promise.race([io.readLine(), untilInterrupted(signal)]);
     if (line === null || line.trim() === "\\q") return;
     text = (text + line).trimStart();
     if (!text.startsWith("\\") && !endsWithSemicolon(text)) continue;
-    const error = text.startsWith("\\")
-      ? "Commands other than \\q need psql"
-      : await sql.run(text);
+    const error = text.startsWith("\\") ? "Commands other than \\q need psql" : await sql.run(text);
     if (error !== null) await io.err(`ERROR: ${escapeLine(error)}\n`);
     text = "";
   }
 }
 
-const DATABASE_TYPE = valueType(
-  "DATABASE",
-  "the name of a database",
-  (text) => text || null,
-);
+const DATABASE_TYPE = valueType("DATABASE", "the name of a database", (text) => text || null);
 
 const ACTIONS: ReadonlyMap<string, string> = new Map([
   ["created", "was made"],
@@ -266,10 +172,7 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl extension",
     summary: "The SQL functions of pgraft in a database",
-    examples: {
-      "pgraft ctl extension install --database app":
-        "Install the functions in the database app",
-    },
+    examples: { "pgraft ctl extension install --database app": "Install the functions in the database app" },
   },
   ctlCommand({
     path: "ctl extension install",
@@ -279,25 +182,14 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       "extension directory can't be written, the functions are made as plain SQL.",
     ],
     examples: {
-      "pgraft ctl extension install":
-        "Create the extension in the database postgres",
-      "pgraft ctl extension install --database app":
-        "Create the extension in the database app",
+      "pgraft ctl extension install": "Create the extension in the database postgres",
+      "pgraft ctl extension install --database app": "Create the extension in the database app",
     },
-    options: {
-      database: optionWithDefault(
-        DATABASE_TYPE,
-        "postgres",
-        "The database to install into",
-      ),
-    },
+    options: { database: optionWithDefault(DATABASE_TYPE, "postgres", "The database to install into") },
     run: async ({ options }, session) => {
-      const answer = await session.client.post(
-        EXTENSION_RESPONSE,
-        "/v1/extension",
-        { database: options.database },
-        { isLocal: true },
-      );
+      const answer = await session.client.post(EXTENSION_RESPONSE, "/v1/extension", { database: options.database }, {
+        isLocal: true,
+      });
       await session.printSuccess(answer, describeInstall(answer));
     },
   }),
@@ -309,39 +201,24 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       "there. Without them a node makes the functions as plain SQL. This command contacts no node.",
     ],
     examples: {
-      'pgraft ctl extension files "$(pg_config --sharedir)/extension"':
-        "Put them where the installed server looks",
+      'pgraft ctl extension files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
     },
-    args: {
-      directory: requiredArgument(
-        FILE_TYPE,
-        "Where the server's extensions are",
-      ),
-    },
+    args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
     run: async ({ args: { directory } }, { io }) => {
       await refuseOthersDirectory(directory);
       // Imported lazily, so that other commands start faster.
-      const { writeExtensionFiles } = await import(
-        "../../server/sql/extension.ts"
-      );
+      const { writeExtensionFiles } = await import("../../server/sql/extension.ts");
       const done = await writeExtensionFiles(directory);
       if (done.kind === "not_writable") {
-        throw commandFailure(
-          `The files can't be put into ${directory}: ${done.why}`,
-        );
+        throw commandFailure(`The files can't be put into ${directory}: ${done.why}`);
       }
-      await io.out(
-        `The files of the extension in ${directory} are of version ${done.version}\n`,
-      );
+      await io.out(`The files of the extension in ${directory} are of version ${done.version}\n`);
     },
   }),
   defineCommand({
     path: "ctl extension sql",
     summary: "Print the functions as plain SQL, to be run by a superuser",
-    examples: {
-      "pgraft ctl extension sql | psql -1 -d app":
-        "Create the functions without contacting a node",
-    },
+    examples: { "pgraft ctl extension sql | psql -1 -d app": "Create the functions without contacting a node" },
     run: async (_call, { io }) => {
       const { plainSql } = await import("../../pg/sql/script.ts");
       await io.out(plainSql());
@@ -361,37 +238,22 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
     ],
     examples: {
       "pgraft ctl query 'select now()'": "Ask the primary",
-      "pgraft ctl query -r standby -U app -d shop -f report.sql -o csv":
-        "Export from a standby",
+      "pgraft ctl query -r standby -U app -d shop -f report.sql -o csv": "Export from a standby",
     },
     options: {
-      command: valueOption(textType("SQL"), "The same as the argument", {
-        short: "c",
-      }),
-      file: valueOption(
-        FILE_TYPE,
-        "Read the statements from this file; - for standard input",
-        { short: "f" },
-      ),
+      command: valueOption(textType("SQL"), "The same as the argument", { short: "c" }),
+      file: valueOption(FILE_TYPE, "Read the statements from this file; - for standard input", { short: "f" }),
       ...OPTIONS,
     },
     args: { sql: optionalArgument(textType("SQL"), "The statements") },
     run: async ({ options, args: { sql } }, session) => {
       const { command, file } = options;
-      const [given, ...more] = [sql, command, file].filter((one) =>
-        one !== null
-      );
+      const [given, ...more] = [sql, command, file].filter((one) => one !== null);
       if (given === undefined || more.length > 0) {
         throw usageFailure("Give one of SQL, --command and --file");
       }
-      const text = file === null
-        ? given
-        : await readExactText(session.io, file);
-      return await runOnce(
-        session,
-        await resolveSqlLogin(session, options),
-        text,
-      );
+      const text = file === null ? given : await readExactText(session.io, file);
+      return await runOnce(session, await resolveSqlLogin(session, options), text);
     },
   }),
 ];

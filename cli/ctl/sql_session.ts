@@ -1,21 +1,8 @@
 import { createConnection } from "node:net";
 import postgres from "postgres";
-import {
-  type HostPort,
-  invariant,
-  messageOf,
-  systemClock,
-  withTimeout,
-} from "../../base/mod.ts";
+import { type HostPort, invariant, messageOf, systemClock, withTimeout } from "../../base/mod.ts";
 import { copiesWithClient } from "../../server/sql/statements.ts";
-import {
-  CommandFailure,
-  commandFailure,
-  EXIT,
-  formatLines,
-  readNamedText,
-  untilInterrupted,
-} from "../io.ts";
+import { CommandFailure, commandFailure, EXIT, formatLines, readNamedText, untilInterrupted } from "../io.ts";
 import type { CtlSession } from "./session.ts";
 
 const CONNECT_TIMEOUT_MS = 10_000;
@@ -32,18 +19,12 @@ export interface SqlLogin extends HostPort {
 
 type TlsMode = object | "prefer" | "require" | false;
 
-async function tlsOf(
-  { io }: CtlSession,
-  { host }: SqlLogin,
-): Promise<TlsMode> {
+async function tlsOf({ io }: CtlSession, { host }: SqlLogin): Promise<TlsMode> {
   const { PGSSLMODE: mode, PGSSLROOTCERT: caFile } = io.env;
   if (host.startsWith("/") || mode === "disable") return false;
   if (!mode || mode === "prefer" || mode === "allow") return "prefer";
   if (!caFile) return mode === "require" ? mode : { host };
-  return {
-    host,
-    ca: await readNamedText(io, caFile),
-  };
+  return { host, ca: await readNamedText(io, caFile) };
 }
 
 /** One session with PostgreSQL. It never reconnects, because that would silently drop a transaction. */
@@ -52,21 +33,13 @@ export class SqlSession implements AsyncDisposable {
   readonly #sql: postgres.Sql;
   readonly #notices: postgres.Notice[] = [];
 
-  private constructor(
-    ctl: CtlSession,
-    { host, port, user, database, password }: SqlLogin,
-    ssl: TlsMode,
-  ) {
+  private constructor(ctl: CtlSession, { host, port, user, database, password }: SqlLogin, ssl: TlsMode) {
     let hasConnected = false;
     const options = {
       socket: () => {
         if (hasConnected) throw new Error("The connection was lost");
         hasConnected = true;
-        return createConnection(
-          host.startsWith("/")
-            ? { path: `${host}/.s.PGSQL.${port}` }
-            : { host, port },
-        );
+        return createConnection(host.startsWith("/") ? { path: `${host}/.s.PGSQL.${port}` } : { host, port });
       },
       user,
       database,
@@ -77,10 +50,7 @@ export class SqlSession implements AsyncDisposable {
       max_lifetime: null,
       onnotice: (notice: postgres.Notice) => this.#notices.push(notice),
       // PostgreSQL then ends a statement whose client has gone. A cancel request could fake a commit (R26).
-      connection: {
-        application_name: "pgraft ctl",
-        client_connection_check_interval: 1000,
-      },
+      connection: { application_name: "pgraft ctl", client_connection_check_interval: 1000 },
     };
     this.#ctl = ctl;
     this.#sql = postgres(options);
@@ -100,14 +70,8 @@ export class SqlSession implements AsyncDisposable {
   }
 
   async #send(text: string, timeoutMs: number): Promise<unknown> {
-    const answer = Promise.race([
-      this.#sql.unsafe(text).raw(),
-      untilInterrupted(this.#ctl.signal),
-    ]);
-    const result = await withTimeout(answer, {
-      clock: systemClock(),
-      timeoutMs,
-    });
+    const answer = Promise.race([this.#sql.unsafe(text).raw(), untilInterrupted(this.#ctl.signal)]);
+    const result = await withTimeout(answer, { clock: systemClock(), timeoutMs });
     if (result === null) throw new Error("No answer in time");
     return result.value;
   }
@@ -116,9 +80,7 @@ export class SqlSession implements AsyncDisposable {
   async run(text: string): Promise<string | null> {
     const ctl = this.#ctl;
     if (copiesWithClient(text)) return "COPY from or to the client needs psql";
-    const outcome = await this.#send(text, ctl.timeoutMs).catch((error) =>
-      error
-    );
+    const outcome = await this.#send(text, ctl.timeoutMs).catch((error) => error);
     const notices = this.#notices.splice(0);
     for (const { severity, message } of notices) {
       await ctl.io.err(formatLines(`${severity}: ${message}`));
@@ -126,9 +88,7 @@ export class SqlSession implements AsyncDisposable {
     if (notices.some(({ routine }) => routine === SYNC_WAIT_ROUTINE)) {
       throw unknownOutcome(ctl, "No standby has confirmed the commit");
     }
-    if (
-      outcome instanceof postgres.PostgresError && outcome.severity === "ERROR"
-    ) {
+    if (outcome instanceof postgres.PostgresError && outcome.severity === "ERROR") {
       return `${outcome.message} (SQLSTATE ${outcome.code})`;
     }
     if (outcome instanceof Error) throw unknownOutcome(ctl, outcome.message);
@@ -157,33 +117,16 @@ interface RawResult extends ReadonlyArray<readonly (Uint8Array | null)[]> {
 }
 
 /** Values stay in PostgreSQL's text form, so that no number loses digits. */
-async function printRows(
-  session: CtlSession,
-  result: RawResult,
-): Promise<void> {
+async function printRows(session: CtlSession, result: RawResult): Promise<void> {
   const { command, count, columns } = result;
   if (!columns) {
-    return await session.print(
-      { command, count },
-      [command, count].join(" ").trim(),
-    );
+    return await session.print({ command, count }, [command, count].join(" ").trim());
   }
   const names = columns.map(({ name }, at) =>
-    columns.findIndex((one) => one.name === name) < at
-      ? `${name}_${at + 1}`
-      : name
+    columns.findIndex((one) => one.name === name) < at ? `${name}_${at + 1}` : name
   );
   const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
-  const values = Array.from(
-    result,
-    (row) => row.map((value) => value && decoder.decode(value)),
-  );
-  const rows = values.map((row) =>
-    Object.fromEntries(names.map((name, at) => [name, row[at]]))
-  );
-  await session.printTable(
-    { rows },
-    names,
-    values.map((row) => row.map((value) => value ?? "")),
-  );
+  const values = Array.from(result, (row) => row.map((value) => value && decoder.decode(value)));
+  const rows = values.map((row) => Object.fromEntries(names.map((name, at) => [name, row[at]])));
+  await session.printTable({ rows }, names, values.map((row) => row.map((value) => value ?? "")));
 }

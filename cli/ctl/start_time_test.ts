@@ -15,16 +15,7 @@ Deno.test("--at takes a time of day, a delay or a timestamp, and guesses nothing
   for (const [text, atMs] of Object.entries(cases)) {
     assertEquals(parseStartTime(text)?.(now), atMs, text);
   }
-  for (
-    const text of [
-      "",
-      "3",
-      "+5",
-      "24:00",
-      "2027-02-30 03:00",
-      "2027-13-01 03:00",
-      "2027-02-01",
-      "tonight",
-    ]
-  ) assertEquals(parseStartTime(text), null, text);
+  for (const text of ["", "3", "+5", "24:00", "2027-02-30 03:00", "2027-13-01 03:00", "2027-02-01", "tonight"]) {
+    assertEquals(parseStartTime(text), null, text);
+  }
 });

@@ -1,22 +1,9 @@
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
-import {
-  STATUS_RESPONSE,
-  type StatusJson,
-} from "../../server/platform/http/schemas.ts";
-import {
-  type CliCommand,
-  type OptionSpec,
-  optionWithDefault,
-  secondsType,
-} from "../command.ts";
+import { STATUS_RESPONSE, type StatusJson } from "../../server/platform/http/schemas.ts";
+import { type CliCommand, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
 import { CommandFailure, compact, escapeLine, EXIT } from "../io.ts";
-import {
-  formatCell,
-  type TableCell,
-  tableLinesWithout,
-  WIDE_OPTION,
-} from "./output.ts";
+import { formatCell, type TableCell, tableLinesWithout, WIDE_OPTION } from "./output.ts";
 import {
   findingLines,
   formatMemberNotes,
@@ -39,10 +26,7 @@ export function formatElapsed(ms: number | null): string {
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }
 
-function memberRow(
-  member: MemberJson,
-  cells: readonly TableCell[],
-): TableCell[] {
+function memberRow(member: MemberJson, cells: readonly TableCell[]): TableCell[] {
   const { raft } = member;
   return [
     formatCell(member.id),
@@ -57,32 +41,12 @@ function memberRow(
 }
 
 /** Formats the member table. The PostgreSQL columns are omitted if no member has PostgreSQL. */
-function memberLines(
-  cluster: ClusterJson,
-  { paint }: CtlSession,
-  isWide: boolean,
-): string[] {
+function memberLines(cluster: ClusterJson, { paint }: CtlSession, isWide: boolean): string[] {
   const { members } = cluster;
   const isShown = members.some(hasPostgres);
-  const columns = [
-    "ID",
-    "NAME",
-    "KIND",
-    "ROLE",
-    "RAFT",
-    "STATE",
-    ...(isShown ? POSTGRES_COLUMNS : []),
-    "LAST CONTACT",
-  ];
-  const rows = members.map((one) =>
-    memberRow(one, isShown ? postgresCells(cluster, one) : [])
-  );
-  return tableLinesWithout(
-    isWide || !isShown ? [] : ["KIND", "LAST CONTACT"],
-    columns,
-    rows,
-    paint,
-  );
+  const columns = ["ID", "NAME", "KIND", "ROLE", "RAFT", "STATE", ...(isShown ? POSTGRES_COLUMNS : []), "LAST CONTACT"];
+  const rows = members.map((one) => memberRow(one, isShown ? postgresCells(cluster, one) : []));
+  return tableLinesWithout(isWide || !isShown ? [] : ["KIND", "LAST CONTACT"], columns, rows, paint);
 }
 
 function hasLeader(cluster: ClusterJson): boolean {
@@ -111,9 +75,7 @@ function clusterLine(cluster: ClusterJson, { paint }: CtlSession): string {
 
 function postgresLines(cluster: ClusterJson, { paint }: CtlSession): string[] {
   const line = postgresLine(cluster);
-  return line === null
-    ? []
-    : [`PostgreSQL: ${paint(line.style, escapeLine(line.text))}`];
+  return line === null ? [] : [`PostgreSQL: ${paint(line.style, escapeLine(line.text))}`];
 }
 
 /** Problems are printed below the table, which has no room for sentences. */
@@ -122,9 +84,7 @@ function problemSection(cluster: ClusterJson, { paint }: CtlSession): string[] {
     `${one.name} (${one.id}): ${formatMemberNotes(one)}`
   );
   const lines = [...notes, ...findingLines(cluster.findings)];
-  return lines.length === 0
-    ? []
-    : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];
+  return lines.length === 0 ? [] : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];
 }
 
 function nodeLine(node: StatusJson): string {
@@ -134,9 +94,7 @@ function nodeLine(node: StatusJson): string {
   const words = compact([
     node.state,
     formatCell(raft?.role),
-    `applied ${formatCell(raft?.applied_index)} of ${
-      formatCell(raft?.commit_index)
-    }`,
+    `applied ${formatCell(raft?.applied_index)} of ${formatCell(raft?.commit_index)}`,
     `up ${formatElapsed(node.uptime_ms)}`,
     `version ${node.version}`,
     node.disk_full && "disk full",
@@ -148,10 +106,7 @@ function nodeLine(node: StatusJson): string {
 }
 
 /** The output of `pgraft ctl status`. */
-export async function fetchClusterStatus(
-  session: CtlSession,
-  isWide = false,
-): Promise<WatchOutput> {
+export async function fetchClusterStatus(session: CtlSession, isWide = false): Promise<WatchOutput> {
   const { client } = session;
   const cluster = await client.cluster();
   const node = await client.get(STATUS_RESPONSE, "/v1/status");
@@ -166,21 +121,12 @@ export async function fetchClusterStatus(
     ...memberLines(cluster, session, isWide),
     ...problemSection(cluster, session),
   ];
-  return {
-    body: { cluster, node },
-    text: lines,
-    exitCode: isGood ? EXIT.ok : EXIT.noLeader,
-  };
+  return { body: { cluster, node }, text: lines, exitCode: isGood ? EXIT.ok : EXIT.noLeader };
 }
 
 export const STATUS_COMMAND: CliCommand = ctlCommand({
   path: "ctl status",
-  aliases: [
-    "ctl show status",
-    "ctl show cluster",
-    "ctl cluster status",
-    "ctl cluster info",
-  ],
+  aliases: ["ctl show status", "ctl show cluster", "ctl cluster status", "ctl cluster info"],
   summary: "Show the cluster and the contacted node",
   about: [
     "SYNC shows whether a standby is synchronous. Exits 3 while the cluster has no leader or no " +
@@ -189,27 +135,18 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
   ],
   examples: {
     "pgraft ctl status": "Ask the node on this machine",
-    "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status":
-      "Ask the first of two nodes that answers",
+    "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Ask the first of two nodes that answers",
     "pgraft ctl status --watch": "Refresh until Ctrl-C",
   },
   options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
-  run: ({ options }, session) =>
-    printOrWatch(
-      session,
-      options.watch,
-      () => fetchClusterStatus(session, options.wide),
-    ),
+  run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options.wide)),
 });
 
 /** `--timeout` of a command that waits for long work. */
 export function waitTimeoutOption(minutes: number): OptionSpec<number> {
-  return optionWithDefault(
-    secondsType("TIME", 1, DAY_MS),
-    `${minutes}min`,
-    "How long to wait for the end",
-    { short: "t" },
-  );
+  return optionWithDefault(secondsType("TIME", 1, DAY_MS), `${minutes}min`, "How long to wait for the end", {
+    short: "t",
+  });
 }
 
 /** Work that the cluster does while ctl watches. */
@@ -219,9 +156,7 @@ interface ClusterWork<T> {
   /** How to see it later. */
   readonly hint: string;
   /** Returns the present state in words, and the result once there is one. */
-  readonly look: () => Promise<
-    { readonly text: string; readonly result: T | null }
-  >;
+  readonly look: () => Promise<{ readonly text: string; readonly result: T | null }>;
 }
 
 /**
@@ -229,10 +164,7 @@ interface ClusterWork<T> {
  *
  * @throws {CommandFailure} If ctl stops watching first. The message says that the work goes on.
  */
-export async function followWork<T>(
-  session: CtlSession,
-  { name, hint, look }: ClusterWork<T>,
-): Promise<T> {
+export async function followWork<T>(session: CtlSession, { name, hint, look }: ClusterWork<T>): Promise<T> {
   const { signal, timeoutMs } = session;
   const clock = systemClock();
   const startedMs = clock.nowMs();
@@ -247,22 +179,12 @@ export async function followWork<T>(
   }, { clock, timeoutMs, everyMs: POLL_MS, signal }).catch((error) => {
     if (signal.aborted) return null;
     if (!(error instanceof CommandFailure)) throw error;
-    throw new CommandFailure(
-      `${name} may go on, but can't be watched: ${error.message}`,
-      EXIT.unknown,
-      [hint],
-    );
+    throw new CommandFailure(`${name} may go on, but can't be watched: ${error.message}`, EXIT.unknown, [hint]);
   });
   if (found === null) {
     throw signal.aborted
-      ? new CommandFailure(`Interrupted. ${name} goes on`, EXIT.interrupted, [
-        hint,
-      ])
-      : new CommandFailure(
-        `${name} has not finished in time; it goes on`,
-        EXIT.unknown,
-        [hint],
-      );
+      ? new CommandFailure(`Interrupted. ${name} goes on`, EXIT.interrupted, [hint])
+      : new CommandFailure(`${name} has not finished in time; it goes on`, EXIT.unknown, [hint]);
   }
   await session.note(`Waited ${formatElapsed(clock.nowMs() - startedMs)}`);
   return found;

@@ -1,23 +1,12 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { STATUS_RESPONSE } from "../../server/platform/http/schemas.ts";
-import {
-  fakeProblem,
-  type FakeResponder,
-} from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 
 const MEMBERS = [
-  {
-    id: 1,
-    name: "node1",
-    kind: "data",
-    role: "none",
-    state: "running",
-    raft: "leader",
-    last_contact_ms: 0,
-  },
+  { id: 1, name: "node1", kind: "data", role: "none", state: "running", raft: "leader", last_contact_ms: 0 },
   {
     id: 2,
     name: "node2",
@@ -49,10 +38,7 @@ const STATUS = sampleOf(STATUS_RESPONSE, {
   disk_full: false,
   raft: { role: "leader", commit_index: 9, applied_index: 9 },
 });
-const BOTH = fakeRoutes({
-  "GET /v1/cluster": CLUSTER,
-  "GET /v1/status": STATUS,
-});
+const BOTH = fakeRoutes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
 
 Deno.test("status shows the cluster, this node and an aligned table", async () => {
   const { code, out, err } = await ctl(["status"], BOTH);
@@ -86,10 +72,7 @@ Deno.test("status begins with what a client would find, and notes what an operat
     { ...MEMBERS[1], maintenance: true },
   ];
   const cluster = { ...CLUSTER, service, members };
-  const { out } = await ctl(
-    ["status"],
-    fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }),
-  );
+  const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }));
 
   const lines = out.split("\n");
   assertEquals(lines.slice(0, 2), [service.text, `Next: ${service.next}`]);
@@ -105,10 +88,7 @@ Deno.test("status --json prints what the API answered", async () => {
 
 Deno.test("status exits 3 while there is no leader, and still shows what there is", async () => {
   const lost = { ...CLUSTER, leader_id: 0, has_quorum: false };
-  const { code, out } = await ctl(
-    ["status"],
-    fakeRoutes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }),
-  );
+  const { code, out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }));
 
   assertEquals(code, 3);
   assertStringIncludes(out, "no leader, term 3, no quorum");
@@ -124,10 +104,7 @@ Deno.test("status colours only what may be coloured", async () => {
 
 Deno.test("a table shows names from elsewhere without letting them act", async () => {
   const evil = { ...CLUSTER, members: [{ ...MEMBERS[0], name: "a\x1b[2Jb" }] };
-  const { out } = await ctl(
-    ["status"],
-    fakeRoutes({ "GET /v1/cluster": evil, "GET /v1/status": STATUS }),
-  );
+  const { out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": evil, "GET /v1/status": STATUS }));
 
   assertEquals(out.includes("\x1b"), false);
 });
@@ -141,27 +118,17 @@ Deno.test("status --watch writes lines of JSON until Ctrl-C, and exits 130", asy
   const lines = out.trim().split("\n").map((line) => JSON.parse(line));
 
   assertEquals(code, 130);
-  assertEquals(
-    lines,
-    Array(3).fill({
-      time: "1970-01-01T00:00:00.000Z",
-      cluster: CLUSTER,
-      node: STATUS,
-    }),
-  );
+  assertEquals(lines, Array(3).fill({ time: "1970-01-01T00:00:00.000Z", cluster: CLUSTER, node: STATUS }));
 });
 
 Deno.test("status --watch outlives a failure and says it", async () => {
-  const answer: FakeResponder = (seen, count) =>
-    count === 1 ? fakeProblem(403, "forbidden") : BOTH(seen, count);
+  const answer: FakeResponder = (seen, count) => count === 1 ? fakeProblem(403, "forbidden") : BOTH(seen, count);
   const { out } = await ctl(["status", "-w0.05"], answer, {
     onOut: (text, interrupt) => {
       if (text.split("\n").length > 2) interrupt();
     },
   });
-  const [first, second] = out.trim().split("\n").map((line) =>
-    JSON.parse(line)
-  );
+  const [first, second] = out.trim().split("\n").map((line) => JSON.parse(line));
 
   assertEquals(first.error.code, "forbidden");
   assertEquals(second.cluster, CLUSTER);
@@ -199,15 +166,9 @@ Deno.test("a response that does not fit its schema is refused with the field's n
 Deno.test("status accepts the new fields and states of a later version, and --json prints them", async () => {
   const members = [{ zone: "a", ...CLUSTER.members[0], state: "upgrading" }];
   const cluster = { region: "b", ...CLUSTER, members };
-  const node = fakeRoutes({
-    "GET /v1/cluster": cluster,
-    "GET /v1/status": STATUS,
-  });
+  const node = fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS });
 
   assertStringIncludes((await ctl(["status"], node)).out, "upgrading");
   const { out } = await ctl(["status", "--json"], node);
-  assertEquals(
-    JSON.stringify(JSON.parse(out).cluster),
-    JSON.stringify(cluster),
-  );
+  assertEquals(JSON.stringify(JSON.parse(out).cluster), JSON.stringify(cluster));
 });

@@ -1,10 +1,4 @@
-import {
-  createWaker,
-  formatRoundedBytes,
-  messageOf,
-  pause,
-  systemClock,
-} from "../../base/mod.ts";
+import { createWaker, formatRoundedBytes, messageOf, pause, systemClock } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
 import {
   type SessionJson,
@@ -23,16 +17,7 @@ import {
   valueOption,
   wholeNumberType,
 } from "../command.ts";
-import {
-  CommandFailure,
-  compact,
-  createPaint,
-  escapeLine,
-  EXIT,
-  type Paint,
-  usageFailure,
-  wrapText,
-} from "../io.ts";
+import { CommandFailure, compact, createPaint, escapeLine, EXIT, type Paint, usageFailure, wrapText } from "../io.ts";
 import { formatQuery } from "./client.ts";
 import {
   describeSessionOrder,
@@ -51,14 +36,7 @@ const DEFAULT_INTERVAL_MS = 2000;
 const MIN_INTERVAL_MS = 100;
 const MAX_INTERVAL_MS = 3_600_000;
 /** What the lower table of `top` can list. */
-const TOP_VIEWS = [
-  "busy",
-  "running",
-  "waiting",
-  "blocking",
-  "all",
-  "slots",
-] as const;
+const TOP_VIEWS = ["busy", "running", "waiting", "blocking", "all", "slots"] as const;
 /** Lines are cut to the screen before they get a style. */
 const PLAIN = createPaint(false);
 /** A name may take this share of the screen's width. */
@@ -72,26 +50,17 @@ const KEY = /\x1b[[O][\d;]*[A-Za-z~]|./gsu;
 const CTRL_C = "\x03";
 /** For a terminal that reports no size. */
 const DEFAULT_ROWS = 24;
-const KEYS =
-  "1-6 view  ↑↓ select  Enter details  c cancel  t terminate  q quit";
+const KEYS = "1-6 view  ↑↓ select  Enter details  c cancel  t terminate  q quit";
 const PAGE_ROWS = 10;
 /** The tabs, the table's header and three of its rows. */
 const MIN_TABLE_ROWS = 5;
 
-function printFrame(
-  session: CtlSession,
-  frame: TopFrame,
-  view: TopView,
-): Promise<void> {
+function printFrame(session: CtlSession, frame: TopFrame, view: TopView): Promise<void> {
   const sessions = sessionsInView(frame, view);
   if (session.output === "csv") {
     return session.print({ rows: view === "slots" ? frame.slots : sessions });
   }
-  const lines = [
-    ...topSummaryLines(frame),
-    ...topTableLines(frame, view, PLAIN_COLUMNS),
-    "",
-  ];
+  const lines = [...topSummaryLines(frame), ...topTableLines(frame, view, PLAIN_COLUMNS), ""];
   return session.printItem(
     { ...frame, sessions },
     lines.map((line) => `${fitColumns(line, PLAIN_COLUMNS)}\n`).join(""),
@@ -99,11 +68,7 @@ function printFrame(
 }
 
 /** A recording outlasts an outage: only a failure of the first frame ends it. */
-async function printFrames(
-  session: CtlSession,
-  { fetchFrame, view, intervalMs }: TopOptions,
-  count: number,
-): Outcome {
+async function printFrames(session: CtlSession, { fetchFrame, view, intervalMs }: TopOptions, count: number): Outcome {
   const { signal } = session;
   for (let number = 1; !signal.aborted; number++) {
     try {
@@ -138,22 +103,14 @@ export const TOP_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl top --interval 10s --json": "Record until Ctrl-C",
   },
   options: {
-    view: optionWithDefault(
-      choiceType("VIEW", TOP_VIEWS),
-      "busy",
-      `What to list: ${TOP_VIEWS.join(", ")}`,
-    ),
-    count: valueOption(wholeNumberType("N", 1), "Print this many frames", {
-      short: "n",
-    }),
+    view: optionWithDefault(choiceType("VIEW", TOP_VIEWS), "busy", `What to list: ${TOP_VIEWS.join(", ")}`),
+    count: valueOption(wholeNumberType("N", 1), "Print this many frames", { short: "n" }),
     interval: valueOption(
       secondsType("TIME", MIN_INTERVAL_MS, MAX_INTERVAL_MS),
       "Print frames with this pause instead of 2 s",
     ),
   },
-  args: {
-    node: optionalArgument(NODE_TYPE, "Only this node's sessions and slots"),
-  },
+  args: { node: optionalArgument(NODE_TYPE, "Only this node's sessions and slots") },
   run: async ({ options: { view, count, interval }, args }, session) => {
     const { io, output } = session;
     const options: TopOptions = {
@@ -161,12 +118,9 @@ export const TOP_COMMAND: CliCommand = ctlCommand({
       view,
       intervalMs: interval ?? DEFAULT_INTERVAL_MS,
     };
-    const hasScreen = io.inIsTerminal && io.outIsTerminal &&
-      io.env.TERM !== "dumb";
+    const hasScreen = io.inIsTerminal && io.outIsTerminal && io.env.TERM !== "dumb";
     if (hasScreen && output === "table" && (count ?? interval) === null) {
-      return await new LiveTop(session, await options.fetchFrame(), view).run(
-        options,
-      );
+      return await new LiveTop(session, await options.fetchFrame(), view).run(options);
     }
     const frames = count ?? (interval === null ? 1 : Infinity);
     if (output === "csv" && frames > 1) {
@@ -199,10 +153,7 @@ const FILTERS: Readonly<Record<TopView, (one: SessionJson) => boolean>> = {
 };
 
 /** Fetches a frame, with the sessions and slots of one node or of all. */
-async function fetchTopFrame(
-  session: CtlSession,
-  node: number | null,
-): Promise<TopFrame> {
+async function fetchTopFrame(session: CtlSession, node: number | null): Promise<TopFrame> {
   const query = formatQuery({ node });
   // First, because it finds a node that answers.
   const cluster = await session.client.cluster();
@@ -211,24 +162,20 @@ async function fetchTopFrame(
     inspectMembers(session, SESSIONS_RESPONSE, `/v1/sessions${query}`),
     inspectMembers(session, SLOTS_RESPONSE, `/v1/slots${query}`),
   ]);
-  const byId = new Map(
-    [...missing, ...sessions.missing].map((one) => [one.member_id, one]),
-  );
+  const byId = new Map([...missing, ...sessions.missing].map((one) => [one.member_id, one]));
   return { time, cluster, slots, ...sessions, missing: [...byId.values()] };
 }
 
 /** The sessions of a view: blocking ones first, idle ones last, and otherwise the oldest first. */
 function sessionsInView(frame: TopFrame, view: TopView): SessionJson[] {
-  const rank = (one: SessionJson): number =>
-    one.blocking ? 0 : one.state === "idle" ? 2 : 1;
+  const rank = (one: SessionJson): number => one.blocking ? 0 : one.state === "idle" ? 2 : 1;
   return frame.sessions.filter(FILTERS[view]).toSorted((a, b) =>
     rank(a) - rank(b) || (b.state_ms ?? 0) - (a.state_ms ?? 0)
   );
 }
 
 function memberRow(frame: TopFrame, member: MemberJson): TableCell[] {
-  const isOwn = (one: { member_id: number }): boolean =>
-    one.member_id === member.id;
+  const isOwn = (one: { member_id: number }): boolean => one.member_id === member.id;
   const slots = frame.slots.filter(isOwn);
   const kept = Math.max(0, ...slots.map((one) => one.retained_bytes));
   return [
@@ -244,8 +191,7 @@ function memberRow(frame: TopFrame, member: MemberJson): TableCell[] {
 /** The upper part of a frame. The caller fits the lines to the screen, which escapes them. */
 function topSummaryLines(frame: TopFrame): string[] {
   const { cluster, time, missing, totals, sessions } = frame;
-  const unlisted = totals.reduce((sum, one) => sum + one.sessions, 0) -
-    sessions.length;
+  const unlisted = totals.reduce((sum, one) => sum + one.sessions, 0) - sessions.length;
   return compact([
     `${cluster.name} at ${time.slice(11, 19)} UTC`,
     cluster.service?.text,
@@ -280,14 +226,9 @@ function stateOf(one: SessionJson): string {
 }
 
 /** The lower part of a frame: a header, and a line for each row of the view. */
-function topTableLines(
-  frame: TopFrame,
-  view: TopView,
-  columns: number,
-): string[] {
+function topTableLines(frame: TopFrame, view: TopView, columns: number): string[] {
   if (view === "slots") return slotLines(frame.slots, PLAIN);
-  const name = (text: string | null): string =>
-    fitColumns(formatCell(text), Math.floor(columns * NAME_SHARE));
+  const name = (text: string | null): string => fitColumns(formatCell(text), Math.floor(columns * NAME_SHARE));
   return tableLines(
     ["MEMBER", "PID", "USER", "TIME", "STATE", "STATEMENT"],
     sessionsInView(frame, view).map((one) => [
@@ -320,13 +261,7 @@ class LiveTop {
 
   constructor(session: CtlSession, frame: TopFrame, view: TopView) {
     this.#session = session;
-    this.#screen = {
-      frame,
-      failure: null,
-      view,
-      selected: null,
-      footer: { kind: "note", lines: [] },
-    };
+    this.#screen = { frame, failure: null, view, selected: null, footer: { kind: "note", lines: [] } };
   }
 
   /** Runs until the user quits. */
@@ -344,11 +279,7 @@ class LiveTop {
       await io.out(ENTER);
       const drawn = this.#draw();
       // A read of the terminal can't be cancelled. It ends with the process.
-      await Promise.race([
-        drawn,
-        this.#refresh(options),
-        this.#readKeys().then(end),
-      ]);
+      await Promise.race([drawn, this.#refresh(options), this.#readKeys().then(end)]);
       await drawn;
       return this.#exitCode ?? EXIT.failure;
     } finally {
@@ -370,10 +301,7 @@ class LiveTop {
       await this.#fetching.sleep(intervalMs);
       if (this.#exitCode !== null) return;
       this.#show(
-        await fetchFrame().then(
-          (frame) => ({ frame, failure: null }),
-          (error) => ({ failure: messageOf(error) }),
-        ),
+        await fetchFrame().then((frame) => ({ frame, failure: null }), (error) => ({ failure: messageOf(error) })),
       );
     }
   }
@@ -381,9 +309,7 @@ class LiveTop {
   /** Returns the exit code. In raw mode, a line is whatever was typed. */
   async #readKeys(): Promise<number> {
     for (;;) {
-      for (
-        const [key] of (await this.#session.io.readLine() ?? "q").matchAll(KEY)
-      ) {
+      for (const [key] of (await this.#session.io.readLine() ?? "q").matchAll(KEY)) {
         if (key === "q") return EXIT.ok;
         if (key === CTRL_C) return EXIT.interrupted;
         this.#show(pressTopKey(this.#screen, key));
@@ -391,8 +317,9 @@ class LiveTop {
         // Pasted text must not answer a question that nobody saw.
         if (footer.kind === "asking") break;
         if (footer.kind !== "sending") continue;
-        const { lines } = await sendSessionOrder(this.#session, footer.order)
-          .catch((error) => ({ lines: [messageOf(error)] }));
+        const { lines } = await sendSessionOrder(this.#session, footer.order).catch((error) => ({
+          lines: [messageOf(error)],
+        }));
         this.#show({ footer: { kind: "note", lines } });
         this.#fetching.wake();
       }
@@ -403,13 +330,12 @@ class LiveTop {
     const { io, paint } = this.#session;
     while (this.#exitCode === null) {
       const { columns, rows } = Deno.consoleSize();
-      const lines = topScreenLines(this.#screen, {
-        columns: columns || PLAIN_COLUMNS,
-        rows: rows || DEFAULT_ROWS,
-      }, paint);
-      await io.out(
-        `\x1b[H${lines.map((line) => `\x1b[2K${line}`).join("\r\n")}`,
+      const lines = topScreenLines(
+        this.#screen,
+        { columns: columns || PLAIN_COLUMNS, rows: rows || DEFAULT_ROWS },
+        paint,
       );
+      await io.out(`\x1b[H${lines.map((line) => `\x1b[2K${line}`).join("\r\n")}`);
       await this.#drawing.sleep();
     }
   }
@@ -445,9 +371,7 @@ const MOVES: ReadonlyMap<string, number> = new Map([
 function rowNames({ frame, view }: TopScreen): string[] {
   return view === "slots"
     ? frame.slots.map((one) => `${one.member_id} ${one.name}`)
-    : sessionsInView(frame, view).map((one) =>
-      `${one.member_id} ${one.pid} ${one.session_start}`
-    );
+    : sessionsInView(frame, view).map((one) => `${one.member_id} ${one.pid} ${one.session_start}`);
 }
 
 function detailLines(one: SessionJson): string[] {
@@ -462,19 +386,14 @@ function detailLines(one: SessionJson): string[] {
     blocked_by: one.blocked_by.join(","),
   };
   return [
-    Object.entries(fields).map(([name, value]) =>
-      `${name}=${formatCell(value)}`
-    ).join(" "),
+    Object.entries(fields).map(([name, value]) => `${name}=${formatCell(value)}`).join(" "),
     one.statement?.replaceAll(/\s+/g, " ") ?? "",
   ];
 }
 
 /** Returns the screen after a key. With a footer of the kind `sending`, the caller sends its order. */
 export function pressTopKey(screen: TopScreen, key: string): TopScreen {
-  const noting = (...lines: string[]): TopScreen => ({
-    ...screen,
-    footer: { kind: "note", lines },
-  });
+  const noting = (...lines: string[]): TopScreen => ({ ...screen, footer: { kind: "note", lines } });
   const { footer } = screen;
   if (footer.kind === "asking") {
     if (key.toLowerCase() !== "y") return noting("Nothing was done");
@@ -499,10 +418,7 @@ export function pressTopKey(screen: TopScreen, key: string): TopScreen {
 
 function footerLines(footer: TopFooter): readonly string[] {
   if (footer.kind === "note") return [...footer.lines, KEYS];
-  return [
-    ...describeSessionOrder(footer.order),
-    footer.kind === "asking" ? "Go on? [y/N]" : "Sending",
-  ];
+  return [...describeSessionOrder(footer.order), footer.kind === "asking" ? "Go on? [y/N]" : "Sending"];
 }
 
 function tabsLine(screen: TopScreen): string {
@@ -520,20 +436,14 @@ export function topScreenLines(
 ): string[] {
   const { frame, view, failure, selected } = screen;
   const fit = (line: string): string => fitColumns(line, columns);
-  const footer = footerLines(screen.footer).flatMap((line) =>
-    wrapText(escapeLine(line), columns)
-  ).map(fit);
+  const footer = footerLines(screen.footer).flatMap((line) => wrapText(escapeLine(line), columns)).map(fit);
   const above = Math.max(0, rows - footer.length);
   const summary = [
     ...failure === null ? [] : [paint("red", fit(`Out of date: ${failure}`))],
     ...topSummaryLines(frame).map(fit),
   ].slice(0, Math.max(1, above - MIN_TABLE_ROWS));
   const [header = "", ...table] = topTableLines(frame, view, columns);
-  const head = [
-    ...summary,
-    fit(tabsLine(screen)),
-    paint("bold", fit(` ${header}`)),
-  ];
+  const head = [...summary, fit(tabsLine(screen)), paint("bold", fit(` ${header}`))];
   const at = rowNames(screen).indexOf(selected ?? "");
   const first = Math.max(0, at + 1 - (above - head.length));
   const lines = [
@@ -542,8 +452,5 @@ export function topScreenLines(
       first + row === at ? paint("inverse", fit(`>${line}`)) : fit(` ${line}`)
     ),
   ];
-  return [
-    ...Array.from({ length: above }, (_, row) => lines[row] ?? ""),
-    ...footer,
-  ].slice(-rows);
+  return [...Array.from({ length: above }, (_, row) => lines[row] ?? ""), ...footer].slice(-rows);
 }

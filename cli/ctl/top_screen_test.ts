@@ -3,21 +3,11 @@ import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { SESSIONS_RESPONSE } from "../../server/health/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { createPaint } from "../io.ts";
-import {
-  pressTopKey,
-  type TopFrame,
-  type TopScreen,
-  topScreenLines,
-} from "./top.ts";
+import { pressTopKey, type TopFrame, type TopScreen, topScreenLines } from "./top.ts";
 
 function frameOf(pids: readonly number[]): TopFrame {
   const evil = `\x1b[2J\x9b${"x".repeat(200)}`;
-  const sessions = pids.map((pid) => ({
-    pid,
-    state: "active",
-    user: evil,
-    statement: evil,
-  }));
+  const sessions = pids.map((pid) => ({ pid, state: "active", user: evil, statement: evil }));
   return {
     time: "",
     cluster: sampleOf(CLUSTER_RESPONSE, { name: evil }),
@@ -48,10 +38,7 @@ Deno.test("a refresh never turns top's keys on another session", () => {
   ) {
     const refreshed = { ...screenAfter([1, 2], before), frame: frameOf(pids) };
     const { footer } = [...after].reduce(pressTopKey, refreshed);
-    assertEquals(
-      footer.kind === "sending" ? footer.order.target.pid : null,
-      expected,
-    );
+    assertEquals(footer.kind === "sending" ? footer.order.target.pid : null, expected);
   }
 });
 
@@ -59,10 +46,7 @@ Deno.test("top fits any screen, scrolls to the selection, and prints no control 
   const pids = Array.from({ length: 99 }, (_, at) => at + 1);
   for (const [columns, rows] of [[80, 24], [200, 60], [20, 3]] as const) {
     for (const key of ["", "t", "\r"]) {
-      const lines = topScreenLines(screenAfter(pids, "j".repeat(70) + key), {
-        columns,
-        rows,
-      }, createPaint(false));
+      const lines = topScreenLines(screenAfter(pids, "j".repeat(70) + key), { columns, rows }, createPaint(false));
       assertEquals(lines.length, rows);
       assert(lines.every(({ length }) => length <= columns));
       assertEquals(lines.join("").match(/\p{Cc}/u), null);

@@ -1,8 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import {
-  fakeProblem,
-  type FakeResponder,
-} from "../../tests/kits/cli/cli_kit.ts";
+import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 type Versions = readonly [pgraft: string, protocol: number, postgresql: string];
@@ -20,28 +17,19 @@ function clusterOf(all: readonly Versions[]): FakeResponder {
         postgresql_version,
       })),
     },
-    "GET /v1/nodes": {
-      nodes: all.map(([version, protocol], at) => ({
-        id: at + 1,
-        version,
-        protocol,
-      })),
-    },
+    "GET /v1/nodes": { nodes: all.map(([version, protocol], at) => ({ id: at + 1, version, protocol })) },
     "GET /v1/restart?node=1": { allowed: true },
     "GET /v1/restart?node=2": { allowed: true },
-    "GET /v1/restart?node=3": fakeProblem(409, "conflict", {
-      detail: "Node 2 clones",
-    }),
+    "GET /v1/restart?node=3": fakeProblem(409, "conflict", { detail: "Node 2 clones" }),
   });
 }
 
 Deno.test("upgrade --check names the next node, the primary last, and says whether to wait", async () => {
-  const older: Versions[] = [
-    ["0.9.0", 3, "17.10"],
-    ["0.10.0-rc.1", 3, "17.10"],
-    ["0.10.0", 2, "17.10"],
-    ["0.10.0", 3, "17.9"],
-  ];
+  const older: Versions[] = [["0.9.0", 3, "17.10"], ["0.10.0-rc.1", 3, "17.10"], ["0.10.0", 2, "17.10"], [
+    "0.10.0",
+    3,
+    "17.9",
+  ]];
   for (const old of older) {
     const cases: [Versions[], number, string][] = [
       [[old, old, old], 0, "begins with node 2\nThe cluster may go on"],

@@ -1,16 +1,5 @@
-import {
-  pause,
-  readEvents,
-  type StreamEvent,
-  systemClock,
-} from "../../base/mod.ts";
-import {
-  type OptionSpec,
-  optionWithDefault,
-  type Outcome,
-  secondsType,
-  valueOption,
-} from "../command.ts";
+import { pause, readEvents, type StreamEvent, systemClock } from "../../base/mod.ts";
+import { type OptionSpec, optionWithDefault, type Outcome, secondsType, valueOption } from "../command.ts";
 import { CommandFailure, EXIT } from "../io.ts";
 import { ApiFailure } from "./client.ts";
 import type { CtlSession, Lines } from "./session.ts";
@@ -51,12 +40,7 @@ export const WATCH_INTERVAL_OPTION: OptionSpec<number> = optionWithDefault(
 /** A watched node may be down for a while, so a failure is displayed instead of ending the command. */
 function outputOfFailure(error: unknown): WatchOutput {
   if (!(error instanceof CommandFailure)) throw error;
-  const body = {
-    error: {
-      detail: error.message,
-      ...error instanceof ApiFailure && error.problem.body,
-    },
-  };
+  const body = { error: { detail: error.message, ...error instanceof ApiFailure && error.problem.body } };
   return { body, text: error.text, exitCode: error.exitCode };
 }
 
@@ -77,16 +61,8 @@ export async function printOrWatch(
     const { body, text, exitCode } = await fetchOutput().catch(outputOfFailure);
     if (signal.aborted) break;
     const time = io.now().toISOString();
-    const screen = [
-      CLEAR_SCREEN + paint("dim", `${time}, Ctrl-C ends`),
-      "",
-      text,
-      "",
-    ].flat().join("\n");
-    await session.printItem(
-      { time, ...body },
-      io.outIsTerminal ? screen : undefined,
-    );
+    const screen = [CLEAR_SCREEN + paint("dim", `${time}, Ctrl-C ends`), "", text, ""].flat().join("\n");
+    await session.printItem({ time, ...body }, io.outIsTerminal ? screen : undefined);
     if (frame === count) return exitCode;
     await pause(systemClock(), intervalMs, signal);
   }
@@ -108,13 +84,11 @@ export async function followEventStream(
   let retryUntilMs = 0;
   let headers = {};
   while (!signal.aborted) {
-    const body = await client.stream(path, headers)
-      .catch((error) => {
-        const isOver = error instanceof ApiFailure ||
-          performance.now() >= retryUntilMs;
-        if (isOver && !signal.aborted) throw error;
-        return null;
-      });
+    const body = await client.stream(path, headers).catch((error) => {
+      const isOver = error instanceof ApiFailure || performance.now() >= retryUntilMs;
+      if (isOver && !signal.aborted) throw error;
+      return null;
+    });
     if (body !== null) {
       for await (const event of eventsUntilSilence(body, signal)) {
         await onEvent(event);
@@ -130,10 +104,7 @@ export async function followEventStream(
   return EXIT.interrupted;
 }
 
-async function* eventsUntilSilence(
-  body: ReadableStream,
-  signal: AbortSignal,
-): AsyncGenerator<StreamEvent> {
+async function* eventsUntilSilence(body: ReadableStream, signal: AbortSignal): AsyncGenerator<StreamEvent> {
   const leaving = new AbortController();
   const leave = (): void => leaving.abort();
   signal.addEventListener("abort", leave);

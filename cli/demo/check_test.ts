@@ -47,8 +47,7 @@ Deno.test("a check that found something exits 1, and says what", async () => {
     const io = {
       ...systemIo(),
       color: false,
-      out: (text: string | Uint8Array) =>
-        Promise.resolve(void said.push(`${text}`)),
+      out: (text: string | Uint8Array) => Promise.resolve(void said.push(`${text}`)),
     };
     assertEquals(await printReport(report, json, io), 1);
     assertStringIncludes(said.join(""), problems.join(""));

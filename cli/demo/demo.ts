@@ -20,13 +20,7 @@ import {
   randomHex,
   writeSecret,
 } from "../lab/cluster.ts";
-import {
-  LabSession,
-  LedgerWriter,
-  type RowCheck,
-  verifyRows,
-  type WriterRecord,
-} from "../lab/ledger.ts";
+import { LabSession, LedgerWriter, type RowCheck, verifyRows, type WriterRecord } from "../lab/ledger.ts";
 
 const NODE_COUNT = 3;
 const PORTS_PER_NODE = 5;
@@ -55,26 +49,14 @@ const WRITER = { connectMs: 250, statementMs: 500, everyMs: 10, retryMs: 25 };
  * @param marks Holds the reservations until its disposal.
  * @param random Picks the candidates.
  */
-export function reserveDemoPorts(
-  count: number,
-  marks: DisposableStack,
-  random: Random = systemRandom(),
-): number[] {
-  return freePorts(count, {
-    random,
-    isTaken: (port) => marks.use(listenIfFree(port, MARK_HOST)) === null,
-  });
+export function reserveDemoPorts(count: number, marks: DisposableStack, random: Random = systemRandom()): number[] {
+  return freePorts(count, { random, isTaken: (port) => marks.use(listenIfFree(port, MARK_HOST)) === null });
 }
 
 /** Checks that there is a primary, that all other nodes stream, and that commits are synchronous. */
-export function isDemoHealthy(
-  { primary, members, sync }: ClusterJson,
-): boolean {
-  return primary !== null && members.length === NODE_COUNT &&
-    (sync?.required ?? 0) > 0 &&
-    members.every(({ id, role, state }) =>
-      id === primary.id || role === "standby" && state === "streaming"
-    );
+export function isDemoHealthy({ primary, members, sync }: ClusterJson): boolean {
+  return primary !== null && members.length === NODE_COUNT && (sync?.required ?? 0) > 0 &&
+    members.every(({ id, role, state }) => id === primary.id || role === "standby" && state === "streaming");
 }
 
 /** Three nodes on loopback, and a client that writes. */
@@ -100,15 +82,12 @@ export class Demo {
   ) {
     this.nodes = Array.from({ length: NODE_COUNT }, (_, at) => {
       const id = at + 1;
-      const [raft = 0, api = 0, postgres = 0, readWrite = 0, readOnly = 0] =
-        reserveDemoPorts(PORTS_PER_NODE, portMarks);
+      const [raft = 0, api = 0, postgres = 0, readWrite = 0, readOnly = 0] = reserveDemoPorts(
+        PORTS_PER_NODE,
+        portMarks,
+      );
       const ports = { raft, api, postgres, readWrite, readOnly };
-      return new LocalNode(root, {
-        id,
-        host: HOST,
-        ports,
-        directory: join(root, `node${id}`),
-      });
+      return new LocalNode(root, { id, host: HOST, ports, directory: join(root, `node${id}`) });
     });
   }
 
@@ -118,28 +97,24 @@ export class Demo {
     const startedMs = performance.now();
     await say(`Starting three nodes with ${postgres.words}, in ${root}`);
     const tokenFile = join(root, "token");
-    this.pageUrl = `http://${
-      this.node(1).address("api")
-    }/#demo&token=${await writeSecret(tokenFile, postgres, TOKEN_BYTES)}`;
+    this.pageUrl = `http://${this.node(1).address("api")}/#demo&token=${await writeSecret(
+      tokenFile,
+      postgres,
+      TOKEN_BYTES,
+    )}`;
     await launchCluster(root, postgres, nodes, () => ({
       "cluster.name": "demo",
       "api.token_file": tokenFile,
       "postgresql.hba.demo": `host all ${ROLE} ${HOST}/32 scram-sha-256`,
     }));
-    await say(
-      "Waiting for the nodes to elect a leader and create the database",
-    );
+    await say("Waiting for the nodes to elect a leader and create the database");
     await this.#createTable();
     this.#lastRowMs = performance.now();
     this.#writer = new LedgerWriter({
       ...WRITER,
       connect: () => this.connectToPrimary(WRITER.connectMs),
       insert: async (session, number) => {
-        await session.run(
-          `insert into ${TABLE} (number) values ($1)`,
-          WRITER.statementMs,
-          [String(number)],
-        );
+        await session.run(`insert into ${TABLE} (number) values ($1)`, WRITER.statementMs, [String(number)]);
         this.#longestGapMs = this.gapMs;
         this.#lastRowMs = performance.now();
         this.sinceMark++;
@@ -155,14 +130,11 @@ export class Demo {
     for (let tries = 1;; tries++) {
       const { primary } = await this.waitForView(
         "a primary takes writes",
-        ({ primary, members }) =>
-          members.some(({ id, open }) => open && id === primary?.id),
+        ({ primary, members }) => members.some(({ id, open }) => open && id === primary?.id),
         BOOTSTRAP_TIMEOUT_MS,
       );
       const { directory, ports } = this.node(primary?.id);
-      using session = new LabSession({
-        path: join(directory, "run", `.s.PGSQL.${ports.postgres}`),
-      });
+      using session = new LabSession({ path: join(directory, "run", `.s.PGSQL.${ports.postgres}`) });
       try {
         await session.run(
           `drop table if exists ${TABLE}; drop role if exists ${ROLE};
@@ -210,47 +182,27 @@ export class Demo {
 
   /** Asks all running nodes. Prefers a node with quorum, then the highest term. */
   async view(): Promise<ClusterJson | null> {
-    const views = compact(
-      await Promise.all(this.nodes.map((node) => node.view(VIEW_TIMEOUT_MS))),
-    );
-    return views.sort((a, b) =>
-      Number(b.has_quorum) - Number(a.has_quorum) || b.term - a.term
-    )[0] ?? null;
+    const views = compact(await Promise.all(this.nodes.map((node) => node.view(VIEW_TIMEOUT_MS))));
+    return views.sort((a, b) => Number(b.has_quorum) - Number(a.has_quorum) || b.term - a.term)[0] ?? null;
   }
 
   /** Returns null on timeout, and throws if the demo is stopped. */
-  async poll<T>(
-    look: () => T | null | Promise<T | null>,
-    timeoutMs = WAIT_MS,
-  ): Promise<T | null> {
-    const found = await pollUntil(look, {
-      clock: systemClock(),
-      timeoutMs,
-      everyMs: POLL_MS,
-      signal: this.signal,
-    });
+  async poll<T>(look: () => T | null | Promise<T | null>, timeoutMs = WAIT_MS): Promise<T | null> {
+    const found = await pollUntil(look, { clock: systemClock(), timeoutMs, everyMs: POLL_MS, signal: this.signal });
     this.signal.throwIfAborted();
     return found;
   }
 
   /** Throws on timeout, or if a node exits unexpectedly. */
-  async waitForView(
-    what: string,
-    holds: (view: ClusterJson) => boolean,
-    timeoutMs = WAIT_MS,
-  ): Promise<ClusterJson> {
+  async waitForView(what: string, holds: (view: ClusterJson) => boolean, timeoutMs = WAIT_MS): Promise<ClusterJson> {
     const found = await this.poll(async () => {
       const view = await this.view();
       if (view && holds(view)) return view;
-      return this.nodes.some(({ condition }) => condition === "ended")
-        ? "ended"
-        : null;
+      return this.nodes.some(({ condition }) => condition === "ended") ? "ended" : null;
     }, timeoutMs);
     if (found && found !== "ended") return found;
     throw await errorWithLogs(
-      `${
-        found ? "A node exited" : `Timed out after ${timeoutMs} ms`
-      } while waiting until ${what}`,
+      `${found ? "A node exited" : `Timed out after ${timeoutMs} ms`} while waiting until ${what}`,
       this.nodes,
     );
   }
@@ -258,18 +210,11 @@ export class Demo {
   /** Waits for so many acknowledged rows since the mark. */
   async waitForRows(count: number): Promise<void> {
     if (await this.poll(() => this.sinceMark >= count || null)) return;
-    throw new Error(
-      `Only ${this.sinceMark} of ${count} rows were acknowledged within ${WAIT_MS} ms`,
-    );
+    throw new Error(`Only ${this.sinceMark} of ${count} rows were acknowledged within ${WAIT_MS} ms`);
   }
 
   connect({ host, ports }: LocalNode): LabSession {
-    return new LabSession({
-      host,
-      port: ports.postgres,
-      user: ROLE,
-      pass: this.password,
-    });
+    return new LabSession({ host, port: ports.postgres, user: ROLE, pass: this.password });
   }
 
   /** A frozen server never responds, so all are tried in parallel. */
@@ -285,10 +230,7 @@ export class Demo {
   }
 
   /** Compares a server's rows with the writer's record. */
-  verify(
-    session: LabSession,
-    record: WriterRecord = this.writer,
-  ): Promise<RowCheck> {
+  verify(session: LabSession, record: WriterRecord = this.writer): Promise<RowCheck> {
     return verifyRows(session, record, TABLE);
   }
 }

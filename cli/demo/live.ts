@@ -66,20 +66,14 @@ export class LiveDemo {
     const io = this.#io;
     this.#view = await this.#demo.view();
     try {
-      await io.out(
-        io.outIsTerminal
-          ? `${SHOW.hideCursor}\x1b[2J`
-          : `${this.#render().join("\n")}\n`,
-      );
+      await io.out(io.outIsTerminal ? `${SHOW.hideCursor}\x1b[2J` : `${this.#render().join("\n")}\n`);
       await Promise.race([
         Promise.all([
           this.#repeat(FRAME_MS, () => this.#refresh()),
           // If the primary fails during a check, the previous result stays.
           this.#repeat(VERIFY_EVERY_MS, () => this.#verify().catch(() => {})),
           this.#servePage(),
-          openInBrowser(this.#demo.pageUrl, io, this.#signal).then((isOpen) =>
-            this.#isPageOpen = isOpen
-          ),
+          openInBrowser(this.#demo.pageUrl, io, this.#signal).then((isOpen) => this.#isPageOpen = isOpen),
         ]),
         this.#handleInput(),
       ]);
@@ -90,10 +84,7 @@ export class LiveDemo {
     }
   }
 
-  async #repeat(
-    everyMs: number,
-    step: (count: number) => Promise<void>,
-  ): Promise<void> {
+  async #repeat(everyMs: number, step: (count: number) => Promise<void>): Promise<void> {
     for (let count = 0; !this.#signal.aborted; count++) {
       await step(count);
       await pause(systemClock(), everyMs, this.#signal);
@@ -101,8 +92,7 @@ export class LiveDemo {
   }
 
   #screen(): DemoScreen {
-    const { postgres, root, password, pageUrl, nodes, writer, silentMs } =
-      this.#demo;
+    const { postgres, root, password, pageUrl, nodes, writer, silentMs } = this.#demo;
     return {
       programs: postgres.words,
       root,
@@ -129,9 +119,7 @@ export class LiveDemo {
     if (event) event.gapMs = this.#demo.gapMs;
     if (!event || !primary || this.#demo.sinceMark < ROWS_AFTER) return null;
     const { id, epoch } = primary;
-    event.outcome = `node ${id} is the primary${
-      epoch === this.#formerEpoch ? " as before" : `, in epoch ${epoch}`
-    }`;
+    event.outcome = `node ${id} is the primary${epoch === this.#formerEpoch ? " as before" : `, in epoch ${epoch}`}`;
     this.#measured = null;
     return event;
   }
@@ -150,8 +138,7 @@ export class LiveDemo {
   async #verify(): Promise<void> {
     const { last, doubtful, acknowledged } = this.#demo.writer;
     using session = await this.#demo.connectToPrimary(CONNECT_TIMEOUT_MS);
-    this.#lost =
-      (await this.#demo.verify(session, { last, doubtful, acknowledged })).lost;
+    this.#lost = (await this.#demo.verify(session, { last, doubtful, acknowledged })).lost;
   }
 
   /** Carries out what the page's buttons ask for, and tells the page what the client sees. */
@@ -160,29 +147,15 @@ export class LiveDemo {
     let doneRevision = 0;
     return this.#repeat(PAGE_POLL_MS, async (polls) => {
       if (polls % POLLS_PER_REPORT === 0) {
-        await askRunningNode(
-          nodes,
-          STATUS_PATH,
-          jsonRequest("PUT", { value: clientReport(this.#screen()) }),
-        );
+        await askRunningNode(nodes, STATUS_PATH, jsonRequest("PUT", { value: clientReport(this.#screen()) }));
       }
-      const { success, output } = v.safeParse(
-        KV_GET_RESPONSE,
-        await askRunningNode(nodes, REQUEST_PATH),
-      );
-      if (
-        !success || output.mod_revision <= doneRevision || this.#acting ||
-        this.#signal.aborted
-      ) return;
+      const { success, output } = v.safeParse(KV_GET_RESPONSE, await askRunningNode(nodes, REQUEST_PATH));
+      if (!success || output.mod_revision <= doneRevision || this.#acting || this.#signal.aborted) return;
       doneRevision = output.mod_revision;
       const { value } = output;
       if (value === "kill" || value === "freeze") this.#perform(value);
       else if (value === "mend") {
-        this.#perform(
-          nodes.some(({ condition }) => condition === "frozen")
-            ? "thaw"
-            : "back",
-        );
+        this.#perform(nodes.some(({ condition }) => condition === "frozen") ? "thaw" : "back");
       }
     });
   }
@@ -219,23 +192,15 @@ export class LiveDemo {
 }
 
 function jsonRequest(method: string, body: object): RequestInit {
-  return {
-    method,
-    headers: { "content-type": "application/json" },
-    body: JSON.stringify(body),
-  };
+  return { method, headers: { "content-type": "application/json" }, body: JSON.stringify(body) };
 }
 
 /** Null if no node answers, as in a failover. The caller asks again soon. */
-async function askRunningNode(
-  nodes: readonly LocalNode[],
-  path: string,
-  init?: RequestInit,
-): Promise<unknown> {
-  return await nodes.find(({ condition }) => condition === "running")
-    ?.ask(path, { ...init, signal: AbortSignal.timeout(TIMEOUT_MS) }).then((
-      one,
-    ) => one.json()).catch(() => null);
+async function askRunningNode(nodes: readonly LocalNode[], path: string, init?: RequestInit): Promise<unknown> {
+  return await nodes.find(({ condition }) => condition === "running")?.ask(path, {
+    ...init,
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  }).then((one) => one.json()).catch(() => null);
 }
 
 /** Performs an action and says what was done, or throws why it was not. */
@@ -256,63 +221,31 @@ async function act(
     if (some.length === 0) throw new Error(refusal);
     for (const node of some) await node[method]();
     const ids = some.map(({ id }) => id).join(", ");
-    return some.length === 1
-      ? `node ${ids} was ${done}`
-      : `nodes ${ids} were ${done}`;
+    return some.length === 1 ? `node ${ids} was ${done}` : `nodes ${ids} were ${done}`;
   };
   switch (action) {
     case "kill":
-      return await onEach(
-        primary,
-        "kill",
-        "killed",
-        "There is no primary to kill: wait, or bring nodes back",
-      );
+      return await onEach(primary, "kill", "killed", "There is no primary to kill: wait, or bring nodes back");
     case "freeze":
-      return await onEach(
-        primary,
-        "freeze",
-        "frozen",
-        "There is no primary to freeze: wait, or thaw",
-      );
+      return await onEach(primary, "freeze", "frozen", "There is no primary to freeze: wait, or thaw");
     case "thaw":
-      return await onEach(
-        being("frozen"),
-        "thaw",
-        "thawed",
-        "No node is frozen",
-      );
+      return await onEach(being("frozen"), "thaw", "thawed", "No node is frozen");
     case "back":
-      return await onEach(
-        being("killed", "ended"),
-        "start",
-        "brought back",
-        "No node was killed",
-      );
+      return await onEach(being("killed", "ended"), "start", "brought back", "No node was killed");
     case "switchover": {
       const [node] = being("running");
       if (!node) throw new Error("No node runs: bring one back");
       const signal = AbortSignal.timeout(SWITCHOVER_TIMEOUT_MS);
-      const response = await node.ask("/v1/switchover", {
-        ...jsonRequest("POST", {}),
-        signal,
-      });
+      const response = await node.ask("/v1/switchover", { ...jsonRequest("POST", {}), signal });
       const answer = await response.json();
       if (response.ok) return "the primary was changed";
-      throw new Error(
-        `There was no switchover: ${
-          readProblem(response.status, answer).detail
-        }`,
-      );
+      throw new Error(`There was no switchover: ${readProblem(response.status, answer).detail}`);
     }
   }
 }
 
 /** Reads the user's actions: single keys from a terminal, otherwise one word per line. */
-async function* readActions(
-  { inIsTerminal, readLine, err }: Io,
-  signal: AbortSignal,
-): AsyncGenerator<DemoAction> {
+async function* readActions({ inIsTerminal, readLine, err }: Io, signal: AbortSignal): AsyncGenerator<DemoAction> {
   if (signal.aborted) return;
   if (inIsTerminal) {
     // Control keys still send signals.
@@ -321,21 +254,11 @@ async function* readActions(
     signal.addEventListener("abort", () => Deno.stdin.setRaw(false));
   }
   for (let text = await readLine(); text !== null; text = await readLine()) {
-    for (
-      const given of text.toLowerCase().split(inIsTerminal ? "" : "\n").map((
-        one,
-      ) => one.trim())
-    ) {
-      const action = DEMO_ACTIONS.find(({ key, word }) =>
-        key === given || word === given
-      );
+    for (const given of text.toLowerCase().split(inIsTerminal ? "" : "\n").map((one) => one.trim())) {
+      const action = DEMO_ACTIONS.find(({ key, word }) => key === given || word === given);
       if (action) yield action.word;
       else if (given && !inIsTerminal) {
-        await err(
-          `pgraft: commands are ${
-            DEMO_ACTIONS.map(({ word }) => word).join(", ")
-          }\n`,
-        );
+        await err(`pgraft: commands are ${DEMO_ACTIONS.map(({ word }) => word).join(", ")}\n`);
       }
     }
   }
@@ -367,13 +290,9 @@ function startOpener(opener: string, address: string): boolean {
 
 /** Whether this process's user owns the other end of a loopback connection. */
 async function isOwnUser(from: number, to: number): Promise<boolean> {
-  const ends = [from, to].map((port) =>
-    `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`
-  ).join(" ");
+  const ends = [from, to].map((port) => `0100007F:${port.toString(16).toUpperCase().padStart(4, "0")}`).join(" ");
   const sockets = (await Deno.readTextFile("/proc/net/tcp")).split("\n");
-  const fields = sockets.find((line) => line.includes(ends))?.trim().split(
-    / +/,
-  );
+  const fields = sockets.find((line) => line.includes(ends))?.trim().split(/ +/);
   return fields?.[7] === String(Deno.uid());
 }
 
@@ -381,41 +300,27 @@ async function isOwnUser(from: number, to: number): Promise<boolean> {
  * Opens the page in the user's browser. Every user of the machine can read a command line, so the browser gets an
  * address without the token, which leads on to the page once, and only for this user.
  */
-async function openInBrowser(
-  url: string,
-  io: Io,
-  signal: AbortSignal,
-): Promise<boolean> {
+async function openInBrowser(url: string, io: Io, signal: AbortSignal): Promise<boolean> {
   const opener = openerOf(io);
   if (opener === null) return false;
   const came = Promise.withResolvers<boolean>();
-  const server: Deno.HttpServer<Deno.NetAddr> = Deno.serve({
-    hostname: "127.0.0.1",
-    port: 0,
-    onListen: () => {},
-  }, async (_request, { remoteAddr }) => {
-    if (!await isOwnUser(remoteAddr.port, server.addr.port)) {
-      return new Response("Use the address that pgraft demo shows", {
-        status: 403,
-      });
-    }
-    came.resolve(true);
-    return Response.redirect(url);
-  });
+  const server: Deno.HttpServer<Deno.NetAddr> = Deno.serve(
+    { hostname: "127.0.0.1", port: 0, onListen: () => {} },
+    async (_request, { remoteAddr }) => {
+      if (!await isOwnUser(remoteAddr.port, server.addr.port)) {
+        return new Response("Use the address that pgraft demo shows", { status: 403 });
+      }
+      came.resolve(true);
+      return Response.redirect(url);
+    },
+  );
   server.unref();
   const clock = systemClock();
   try {
     return startOpener(opener, `http://127.0.0.1:${server.addr.port}/`) &&
-      await withTimeout(came.promise, {
-          clock,
-          timeoutMs: OPEN_TIMEOUT_MS,
-          signal,
-        }) !== null;
+      await withTimeout(came.promise, { clock, timeoutMs: OPEN_TIMEOUT_MS, signal }) !== null;
   } finally {
     // A shutdown waits for every connection, and anybody can keep one open.
-    await withTimeout(server.shutdown(), {
-      clock,
-      timeoutMs: CLOSE_TIMEOUT_MS,
-    });
+    await withTimeout(server.shutdown(), { clock, timeoutMs: CLOSE_TIMEOUT_MS });
   }
 }

@@ -1,19 +1,7 @@
 import { messageOf } from "../../base/mod.ts";
 import { formatData, tableLines } from "../ctl/output.ts";
-import {
-  compact,
-  createPaint,
-  EXIT,
-  formatLines,
-  type Io,
-  type Paint,
-} from "../io.ts";
-import {
-  findLabPostgres,
-  formatStopwatch,
-  type LabOptions,
-  type LocalNode,
-} from "../lab/cluster.ts";
+import { compact, createPaint, EXIT, formatLines, type Io, type Paint } from "../io.ts";
+import { findLabPostgres, formatStopwatch, type LabOptions, type LocalNode } from "../lab/cluster.ts";
 import type { RowCheck } from "../lab/ledger.ts";
 import {
   createLabDirectory,
@@ -58,10 +46,7 @@ export interface DemoCheckReport {
 }
 
 /** Verifies the rows on the primary, and on the killed node once it has caught up. */
-async function verifyServers(
-  demo: Demo,
-  killed: LocalNode,
-): Promise<[primary: RowCheck, returned: RowCheck]> {
+async function verifyServers(demo: Demo, killed: LocalNode): Promise<[primary: RowCheck, returned: RowCheck]> {
   using session = await demo.connectToPrimary(CONNECT_TIMEOUT_MS);
   using standby = demo.connect(killed);
   const primary = await demo.verify(session);
@@ -82,25 +67,16 @@ function problemsOf(where: string, { lost, twice }: RowCheck): string[] {
 }
 
 /** Kills the demo's primary and verifies that no acknowledged row is lost or duplicated. */
-async function checkDemo(
-  demo: Demo,
-  startedMs: number,
-  say: LabOptions["say"],
-): Promise<DemoCheckReport> {
+async function checkDemo(demo: Demo, startedMs: number, say: LabOptions["say"]): Promise<DemoCheckReport> {
   const since = (atMs: number): number => Math.round(performance.now() - atMs);
   const nodesStartedMs = performance.now() - demo.writableMs;
   await say("Waiting until both standbys stream");
-  const { primary: before } = await demo.waitForView(
-    "two standbys stream",
-    isDemoHealthy,
-  );
+  const { primary: before } = await demo.waitForView("two standbys stream", isDemoHealthy);
   const wholeMs = since(nodesStartedMs);
   demo.mark();
   await demo.waitForRows(ROWS);
   const killed = demo.node(before?.id);
-  await say(
-    `Killing node ${killed.id}, the primary: its agent and its PostgreSQL`,
-  );
+  await say(`Killing node ${killed.id}, the primary: its agent and its PostgreSQL`);
   demo.mark();
   await killed.kill();
   await demo.waitForRows(ROWS);
@@ -109,15 +85,10 @@ async function checkDemo(
     "another node is the primary",
     ({ primary }) => (primary?.epoch ?? 0) > (before?.epoch ?? 0),
   );
-  await say(
-    `Node ${after.primary?.id} has taken over; bringing node ${killed.id} back`,
-  );
+  await say(`Node ${after.primary?.id} has taken over; bringing node ${killed.id} back`);
   const returnedMs = performance.now();
   killed.start();
-  const last = await demo.waitForView(
-    `node ${killed.id} streams again`,
-    isDemoHealthy,
-  );
+  const last = await demo.waitForView(`node ${killed.id} streams again`, isDemoHealthy);
   const backMs = since(returnedMs);
   await writer.stop();
   const [primary, returned] = await verifyServers(demo, killed);
@@ -145,38 +116,20 @@ async function checkDemo(
 }
 
 /** Formats a report as text. */
-export function reportLines(
-  report: DemoCheckReport,
-  paint: Paint,
-): string[] {
+export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
   const rows = [
-    [
-      "start of three nodes until the first row",
-      formatSeconds(report.writable_ms),
-    ],
+    ["start of three nodes until the first row", formatSeconds(report.writable_ms)],
     ["start until both standbys streamed", formatSeconds(report.whole_ms)],
-    [
-      `node ${report.killed} killed: longest time without writes`,
-      formatSeconds(report.write_gap_ms),
-    ],
-    [
-      `node ${report.killed} started until it streamed again`,
-      formatSeconds(report.back_ms),
-    ],
+    [`node ${report.killed} killed: longest time without writes`, formatSeconds(report.write_gap_ms)],
+    [`node ${report.killed} started until it streamed again`, formatSeconds(report.back_ms)],
     ["total time", formatSeconds(report.total_ms)],
     ["rows acknowledged", String(report.rows_acknowledged)],
-    [
-      "rows with an unknown outcome",
-      String(report.rows_doubtful),
-    ],
+    ["rows with an unknown outcome", String(report.rows_doubtful)],
     ["acknowledged rows lost", String(report.rows_lost)],
     ["duplicate rows", String(report.rows_twice)],
   ];
   const verdict = report.ok
-    ? paint(
-      "green",
-      `As promised: node ${report.primary} is the primary, in epoch ${report.epoch}`,
-    )
+    ? paint("green", `As promised: node ${report.primary} is the primary, in epoch ${report.epoch}`)
     : paint("red", `Not as promised: ${report.problems.join("; ")}`);
   return [
     `pgraft demo --check, ${report.postgresql}`,
@@ -188,16 +141,8 @@ export function reportLines(
 }
 
 /** Prints a report, and returns the exit code. */
-export async function printReport(
-  report: DemoCheckReport,
-  json: boolean,
-  io: Io,
-): Promise<number> {
-  await io.out(
-    json
-      ? await formatData("json", report)
-      : `${reportLines(report, createPaint(io.color)).join("\n")}\n`,
-  );
+export async function printReport(report: DemoCheckReport, json: boolean, io: Io): Promise<number> {
+  await io.out(json ? await formatData("json", report) : `${reportLines(report, createPaint(io.color)).join("\n")}\n`);
   return report.ok ? EXIT.ok : EXIT.failure;
 }
 
@@ -211,22 +156,12 @@ async function withDemo<T>(
   using portMarks = new DisposableStack();
   await using stack = new AsyncDisposableStack();
   const root = await createLabDirectory();
-  stack.defer(() =>
-    removeLabDirectory(root).catch((error) => say(messageOf(error)))
-  );
-  hurry.addEventListener(
-    "abort",
-    () => signalAll(() => processesUsing(root), "SIGKILL"),
-  );
+  stack.defer(() => removeLabDirectory(root).catch((error) => say(messageOf(error))));
+  hurry.addEventListener("abort", () => signalAll(() => processesUsing(root), "SIGKILL"));
   for (const swept of await removeStaleDirectories(root)) {
     await say(`Cleared away ${swept}, left by a demo that was killed`);
   }
-  const demo = new Demo(
-    root,
-    await findLabPostgres(root, options),
-    signal,
-    portMarks,
-  );
+  const demo = new Demo(root, await findLabPostgres(root, options), signal, portMarks);
   signal.throwIfAborted();
   stack.defer(() => demo.stop(say));
   await demo.start(say);
@@ -235,11 +170,7 @@ async function withDemo<T>(
 
 /** Runs `pgraft demo`, and returns the exit code. */
 export async function runDemo(
-  { check, json, major }: {
-    readonly check: boolean;
-    readonly json: boolean;
-    readonly major: number | null;
-  },
+  { check, json, major }: { readonly check: boolean; readonly json: boolean; readonly major: number | null },
   io: Io,
 ): Promise<number> {
   const startedMs = performance.now();
@@ -247,17 +178,12 @@ export async function runDemo(
   // Progress goes to standard error, the report to standard output. Write errors are ignored, so that the demo still
   // cleans up after its terminal was closed.
   const say = (line: string): Promise<void> =>
-    io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(
-      () => {},
-    );
+    io.err(formatLines(`${formatStopwatch(startedMs)}  ${line}`)).catch(() => {});
   try {
     const report = await withDemo(
       { major, say },
       stop,
-      async (demo) =>
-        check
-          ? await checkDemo(demo, startedMs, say)
-          : await new LiveDemo(demo, io).run(),
+      async (demo) => check ? await checkDemo(demo, startedMs, say) : await new LiveDemo(demo, io).run(),
     );
     if (!report) await say(CLEANED_UP);
     if (stop.failure) throw stop.failure;
@@ -269,12 +195,7 @@ export async function runDemo(
       return EXIT.interrupted;
     }
     if (json) {
-      await io.out(
-        await formatData("json", {
-          ok: false,
-          problems: [messageOf(stop.failure ?? error)],
-        }),
-      );
+      await io.out(await formatData("json", { ok: false, problems: [messageOf(stop.failure ?? error)] }));
     } else await io.err(stop.explain(error));
     return EXIT.failure;
   }

@@ -67,59 +67,39 @@ export function formatSeconds(ms: number): string {
 }
 
 /** Builds a multi-host connection string that selects the primary. */
-function connectionString(
-  nodes: readonly Pick<ScreenNode, "ports">[],
-  password: string,
-): string {
+function connectionString(nodes: readonly Pick<ScreenNode, "ports">[], password: string): string {
   const hosts = nodes.map(({ ports }) => `127.0.0.1:${ports.postgres}`);
-  return `postgresql://demo:${password}@${
-    hosts.join(",")
-  }/postgres?target_session_attrs=read-write`;
+  return `postgresql://demo:${password}@${hosts.join(",")}/postgres?target_session_attrs=read-write`;
 }
 
-function nodeRow(
-  { id, condition, ports }: ScreenNode,
-  view: ClusterJson | null,
-): TableCell[] {
+function nodeRow({ id, condition, ports }: ScreenNode, view: ClusterJson | null): TableCell[] {
   const member = view?.members.find((one) => one.id === id);
-  const { role, state, raft, timeline, lag_bytes: lag } =
-    condition === "running" && member || {};
+  const { role, state, raft, timeline, lag_bytes: lag } = condition === "running" && member || {};
   return [
     String(id),
     { text: condition, style: CONDITION_STYLES[condition] },
     role === "primary" ? { text: role, style: "bold" } : formatCell(role),
     ...[state, raft, timeline || null].map(formatCell),
-    role === "standby" && typeof lag === "number"
-      ? formatRoundedBytes(lag)
-      : "-",
+    role === "standby" && typeof lag === "number" ? formatRoundedBytes(lag) : "-",
     `127.0.0.1:${ports.postgres}`,
   ];
 }
 
-function writeLine(
-  { acknowledged, lost, silentMs }: DemoScreen,
-  paint: Paint,
-): string {
+function writeLine({ acknowledged, lost, silentMs }: DemoScreen, paint: Paint): string {
   const checked = lost === null
     ? "not checked yet"
     : lost === 0
     ? paint("green", "none lost")
     : paint("red", `${lost} LOST`);
-  const now = silentMs < SILENT_FROM_MS
-    ? ""
-    : paint("yellow", `, no answer for ${formatSeconds(silentMs)}`);
+  const now = silentMs < SILENT_FROM_MS ? "" : paint("yellow", `, no answer for ${formatSeconds(silentMs)}`);
   return `A client writes: ${acknowledged} rows acknowledged, ${checked}${now}`;
 }
 
 /** Warns when no majority of nodes is running. */
-function quorumLines(
-  nodes: readonly ScreenNode[],
-  paint: Paint,
-): string[] {
+function quorumLines(nodes: readonly ScreenNode[], paint: Paint): string[] {
   const up = nodes.filter(({ condition }) => condition === "running").length;
   if (up > nodes.length / 2) return [];
-  const text =
-    `Only ${up} of ${nodes.length} nodes are running, so writes are blocked: bring back or thaw a node`;
+  const text = `Only ${up} of ${nodes.length} nodes are running, so writes are blocked: bring back or thaw a node`;
   return [paint("yellow", text)];
 }
 
@@ -132,30 +112,14 @@ export function eventLine({ what, gapMs, outcome }: ScreenEvent): string {
 /** What the client has seen, for the page. */
 export function clientReport(screen: DemoScreen): string {
   const last = screen.events.at(-1);
-  const event = last
-    ? eventLine(last).replace(/^./, (one) => one.toUpperCase())
-    : "";
+  const event = last ? eventLine(last).replace(/^./, (one) => one.toUpperCase()) : "";
   return `${writeLine(screen, createPaint(false))}.${event && ` ${event}.`}`;
 }
 
-export function renderDemoScreen(
-  screen: DemoScreen,
-  paint: Paint,
-): string[] {
+export function renderDemoScreen(screen: DemoScreen, paint: Paint): string[] {
   const { programs, root, nodes, view, events, note, password, page } = screen;
-  const header = [
-    "NODE",
-    "AGENT",
-    "ROLE",
-    "STATE",
-    "RAFT",
-    "TIMELINE",
-    "LAG",
-    "POSTGRESQL",
-  ];
-  const keys = DEMO_ACTIONS.map(({ key, help }) =>
-    `${paint("bold", key)} ${help}`
-  );
+  const header = ["NODE", "AGENT", "ROLE", "STATE", "RAFT", "TIMELINE", "LAG", "POSTGRESQL"];
+  const keys = DEMO_ACTIONS.map(({ key, help }) => `${paint("bold", key)} ${help}`);
   return [
     `pgraft demo: ${nodes.length} nodes with ${programs}`,
     "",

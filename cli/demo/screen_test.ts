@@ -11,29 +11,9 @@ const BODY = {
   primary: { id: 2, epoch: 2, timeline: 3, lsn: "0/3000060" },
   sync: { mode: "quorum", required: 1, standbys: [1, 3] },
   members: [
-    {
-      id: 1,
-      role: "none",
-      state: "stopped",
-      raft: "follower",
-      timeline: 2,
-    },
-    {
-      id: 2,
-      role: "primary",
-      state: "running",
-      raft: "leader",
-      open: true,
-      timeline: 3,
-    },
-    {
-      id: 3,
-      role: "standby",
-      state: "streaming",
-      raft: "follower",
-      timeline: 3,
-      lag_bytes: 2048,
-    },
+    { id: 1, role: "none", state: "stopped", raft: "follower", timeline: 2 },
+    { id: 2, role: "primary", state: "running", raft: "leader", open: true, timeline: 3 },
+    { id: 3, role: "standby", state: "streaming", raft: "follower", timeline: 3, lag_bytes: 2048 },
   ],
 };
 
@@ -42,20 +22,12 @@ const PICTURE: DemoScreen = {
   root: "/tmp/pgraft-demo-1",
   password: "secret",
   page: { url: "http://127.0.0.1:7401/#demo&token=t", isOpen: true },
-  nodes: [1, 2, 3].map((id) => ({
-    id,
-    condition: id === 1 ? "killed" : "running",
-    ports: { postgres: 5430 + id },
-  })),
+  nodes: [1, 2, 3].map((id) => ({ id, condition: id === 1 ? "killed" : "running", ports: { postgres: 5430 + id } })),
   view: v.parse(CLUSTER_RESPONSE, sampleOf(CLUSTER_RESPONSE, BODY)),
   acknowledged: 1234,
   silentMs: 12,
   lost: 0,
-  events: [{
-    what: "node 1 was killed",
-    gapMs: 231,
-    outcome: "node 2 is the primary, in epoch 2",
-  }],
+  events: [{ what: "node 1 was killed", gapMs: 231, outcome: "node 2 is the primary, in epoch 2" }],
   note: "",
 };
 
@@ -87,15 +59,9 @@ Deno.test("renderDemoScreen() says when nobody answers, rows are lost, or nothin
   const shown = (change: Partial<DemoScreen>): string[] =>
     renderDemoScreen({ ...PICTURE, ...change }, createPaint(false));
   const lines = shown({ lost: 2, silentMs: 1500, view: null, note: "Wait" });
-  assertEquals(
-    lines[7],
-    "A client writes: 1234 rows acknowledged, 2 LOST, no answer for 1.50 s",
-  );
+  assertEquals(lines[7], "A client writes: 1234 rows acknowledged, 2 LOST, no answer for 1.50 s");
   assertEquals(lines[9], "Wait");
-  assertEquals(
-    lines[4],
-    "2     running  -     -      -     -         -    127.0.0.1:5432",
-  );
+  assertEquals(lines[4], "2     running  -     -      -     -         -    127.0.0.1:5432");
   const gone = PICTURE.nodes.map((node) => ({
     ...node,
     condition: node.id === 2 ? "frozen" as const : node.condition,
@@ -104,23 +70,13 @@ Deno.test("renderDemoScreen() says when nobody answers, rows are lost, or nothin
     shown({ nodes: gone })[9],
     "Only 1 of 3 nodes are running, so writes are blocked: bring back or thaw a node",
   );
-  assertEquals(
-    shown({ lost: null })[7],
-    "A client writes: 1234 rows acknowledged, not checked yet",
-  );
+  assertEquals(shown({ lost: null })[7], "A client writes: 1234 rows acknowledged, not checked yet");
 });
 
 Deno.test("fitToTerminal() keeps what a terminal has room for", () => {
   const lines = ["a", "\x1b[1m12345678\x1b[22m", "1234567890", "b"];
   for (
-    const [columns, rows, kept] of [
-      [80, 24, 4],
-      [8, 24, 4],
-      [80, 4, 3],
-      [8, 5, 3],
-      [8, 4, 2],
-      [80, 1, 0],
-    ] as const
+    const [columns, rows, kept] of [[80, 24, 4], [8, 24, 4], [80, 4, 3], [8, 5, 3], [8, 4, 2], [80, 1, 0]] as const
   ) {
     assertEquals(fitToTerminal(lines, { columns, rows }).length, kept);
   }

@@ -13,10 +13,7 @@ import {
   withTimeout,
 } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
-import {
-  formatConfigFile,
-  type SettingTexts,
-} from "../../server/platform/config/report.ts";
+import { formatConfigFile, type SettingTexts } from "../../server/platform/config/report.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
 import { compact } from "../io.ts";
 import { postgresProcessesIn, processesUsing, signalAll } from "./processes.ts";
@@ -31,9 +28,7 @@ const START_SCRIPT = 'log=$1; shift; exec "$@" </dev/null >>"$log" 2>&1';
 /** How long a clean shutdown may take before the node is killed. */
 const STOP_TIMEOUT_MS = 10_000;
 
-export type NodePorts = Readonly<
-  Record<"raft" | "api" | "postgres" | "readWrite" | "readOnly", number>
->;
+export type NodePorts = Readonly<Record<"raft" | "api" | "postgres" | "readWrite" | "readOnly", number>>;
 
 export type NodeCondition = "running" | "frozen" | "killed" | "ended";
 
@@ -64,13 +59,8 @@ export function nodeAccount(): OsAccount | null {
 }
 
 /** Finds or downloads PostgreSQL, and the user to run it as. */
-export async function findLabPostgres(
-  root: string,
-  { major, say }: LabOptions,
-): Promise<LabPostgres> {
-  const { findSharedPostgres } = await import(
-    "../../server/ha/local_postgres.ts"
-  );
+export async function findLabPostgres(root: string, { major, say }: LabOptions): Promise<LabPostgres> {
+  const { findSharedPostgres } = await import("../../server/ha/local_postgres.ts");
   const lines: Promise<void>[] = [];
   const { version, isFromNpm, binDir } = await findSharedPostgres({
     major,
@@ -80,15 +70,9 @@ export async function findLabPostgres(
   await Promise.all(lines);
   const account = nodeAccount();
   if (account && account.name !== USER) {
-    await say(
-      `There is no user ${USER}: PostgreSQL runs as ${account.name}, in ${root}`,
-    );
+    await say(`There is no user ${USER}: PostgreSQL runs as ${account.name}, in ${root}`);
   }
-  return {
-    binDir,
-    account,
-    words: `PostgreSQL ${version} ${isFromNpm ? "from npm" : `of ${binDir}`}`,
-  };
+  return { binDir, account, words: `PostgreSQL ${version} ${isFromNpm ? "from npm" : `of ${binDir}`}` };
 }
 
 /**
@@ -108,11 +92,7 @@ export function randomHex(bytes: number): string {
 }
 
 /** Writes a new secret that the nodes can read, and returns it. */
-export async function writeSecret(
-  path: string,
-  { account }: LabPostgres,
-  bytes = SECRET_BYTES,
-): Promise<string> {
+export async function writeSecret(path: string, { account }: LabPostgres, bytes = SECRET_BYTES): Promise<string> {
   const secret = randomHex(bytes);
   await Deno.writeTextFile(path, secret, { mode: 0o600 });
   if (account) chownToAccount(path, account);
@@ -149,9 +129,7 @@ export class LocalNode {
     this.directory = directory;
     this.configFile = join(root, `node${id}.conf`);
     this.#logFile = join(root, `node${id}.log`);
-    this.#http = Deno.createHttpClient({
-      proxy: { transport: "unix", path: join(directory, "api.sock") },
-    });
+    this.#http = Deno.createHttpClient({ proxy: { transport: "unix", path: join(directory, "api.sock") } });
   }
 
   /** The agent's PID, if it runs. */
@@ -165,20 +143,9 @@ export class LocalNode {
 
   start(): void {
     // The user's PGRAFT_* variables are not meant for these nodes.
-    const inherited = Object.entries(Deno.env.toObject()).filter(([name]) =>
-      !name.startsWith("PGRAFT_")
-    );
+    const inherited = Object.entries(Deno.env.toObject()).filter(([name]) => !name.startsWith("PGRAFT_"));
     const child = this.#child = new Deno.Command("/bin/sh", {
-      args: [
-        "-c",
-        START_SCRIPT,
-        "sh",
-        this.#logFile,
-        ...this.command,
-        "serve",
-        "--config",
-        this.configFile,
-      ],
+      args: ["-c", START_SCRIPT, "sh", this.#logFile, ...this.command, "serve", "--config", this.configFile],
       clearEnv: true,
       env: { ...Object.fromEntries(inherited), NO_COLOR: "1" },
       stdin: "null",
@@ -202,10 +169,7 @@ export class LocalNode {
   /** Signals PostgreSQL's processes: all, or those with a word in their title. */
   signalPostgres(signal: Deno.Signal, word = ""): void {
     signalAll(
-      () =>
-        postgresProcessesIn(this.directory).filter((pid) =>
-          readCommandLine(pid)[0]?.includes(word)
-        ),
+      () => postgresProcessesIn(this.directory).filter((pid) => readCommandLine(pid)[0]?.includes(word)),
       signal,
     );
   }
@@ -213,10 +177,7 @@ export class LocalNode {
   /** Kills the agent, the guard and PostgreSQL at once, as a power failure does. */
   async kill(): Promise<void> {
     this.condition = "killed";
-    signalAll(
-      () => compact([this.pid, ...processesUsing(this.directory)]),
-      "SIGKILL",
-    );
+    signalAll(() => compact([this.pid, ...processesUsing(this.directory)]), "SIGKILL");
     await this.#ended;
   }
 
@@ -239,12 +200,7 @@ export class LocalNode {
   async stop(): Promise<void> {
     this.thaw();
     this.signalAgent("SIGTERM");
-    if (
-      !await withTimeout(this.#ended, {
-        clock: systemClock(),
-        timeoutMs: STOP_TIMEOUT_MS,
-      })
-    ) await this.kill();
+    if (!await withTimeout(this.#ended, { clock: systemClock(), timeoutMs: STOP_TIMEOUT_MS })) await this.kill();
   }
 
   /** Calls the node's API over its Unix socket, which needs no token. */
@@ -255,17 +211,13 @@ export class LocalNode {
   /** The cluster as this node sees it; null if it does not say. */
   async view(timeoutMs: number): Promise<ClusterJson | null> {
     if (this.condition !== "running") return null;
-    return await this.ask("/v1/cluster", {
-      signal: AbortSignal.timeout(timeoutMs),
-    })
-      .then(async (response) =>
-        v.parse(CLUSTER_RESPONSE, await response.json())
-      ).catch(() => null);
+    return await this.ask("/v1/cluster", { signal: AbortSignal.timeout(timeoutMs) }).then(async (response) =>
+      v.parse(CLUSTER_RESPONSE, await response.json())
+    ).catch(() => null);
   }
 
   async readLog(): Promise<string[]> {
-    return (await Deno.readTextFile(this.#logFile).catch(() => "")).trimEnd()
-      .split("\n");
+    return (await Deno.readTextFile(this.#logFile).catch(() => "")).trimEnd().split("\n");
   }
 }
 
@@ -284,9 +236,7 @@ export async function launchCluster(
       formatConfigFile({
         "node.id": String(node.id),
         "node.data_dir": node.directory,
-        "cluster.members": nodes.map((one) =>
-          `${one.id}@${one.address("raft")}`
-        ).join(", "),
+        "cluster.members": nodes.map((one) => `${one.id}@${one.address("raft")}`).join(", "),
         "cluster.secret_file": secretFile,
         "raft.listen": node.address("raft"),
         "api.listen": node.address("api"),
@@ -306,15 +256,10 @@ export async function launchCluster(
 }
 
 /** Makes an error that ends with the last log lines of each node. */
-export async function errorWithLogs(
-  message: string,
-  nodes: readonly LocalNode[],
-): Promise<Error> {
+export async function errorWithLogs(message: string, nodes: readonly LocalNode[]): Promise<Error> {
   const tails = await Promise.all(
     nodes.map(async (node) =>
-      `node ${node.id} (${node.condition}):\n${
-        (await node.readLog()).slice(-LOG_LINES).join("\n")
-      }`
+      `node ${node.id} (${node.condition}):\n${(await node.readLog()).slice(-LOG_LINES).join("\n")}`
     ),
   );
   return new Error(`${message}. The nodes logged\n${tails.join("\n")}`);

@@ -28,15 +28,11 @@ export const DEMO_COMMAND: CliCommand = defineCommand({
   ],
   examples: {
     "pgraft demo": "Run the interactive demo",
-    "pgraft demo --check":
-      "Kill the primary and verify that nothing is lost, unattended; exits 0 or 1",
-    "pgraft demo --check --json --postgres 17":
-      "The same with PostgreSQL 17, and the figures as JSON",
+    "pgraft demo --check": "Kill the primary and verify that nothing is lost, unattended; exits 0 or 1",
+    "pgraft demo --check --json --postgres 17": "The same with PostgreSQL 17, and the figures as JSON",
   },
   options: {
-    check: flagOption(
-      "Kill the primary, wait, verify that no acknowledged row is lost, print the figures and exit",
-    ),
+    check: flagOption("Kill the primary, wait, verify that no acknowledged row is lost, print the figures and exit"),
     json: flagOption("With --check: print JSON", { short: "j" }),
     postgres: valueOption(
       MAJOR_TYPE,
@@ -49,9 +45,7 @@ export const DEMO_COMMAND: CliCommand = defineCommand({
       return EXIT.usage;
     }
     if (Deno.build.os !== "linux") {
-      await io.err(
-        "pgraft: Nodes need Linux: run the demo in a container or a virtual machine\n",
-      );
+      await io.err("pgraft: Nodes need Linux: run the demo in a container or a virtual machine\n");
       return EXIT.failure;
     }
     const { runDemo } = await import("../demo/run.ts");
@@ -62,8 +56,7 @@ export const DEMO_COMMAND: CliCommand = defineCommand({
 /** `pgraft stand`. */
 export const STAND_COMMAND: CliCommand = defineCommand({
   path: "stand",
-  summary:
-    "Cut, slow and break a cluster on this machine, and see what clients get",
+  summary: "Cut, slow and break a cluster on this machine, and see what clients get",
   about: [
     "Each node gets its own network namespace, disk and clock. A prompt takes the faults; help lists them. " +
     "This machine's network is not touched. It needs iproute2 and nftables, for disk faults root, and for clock faults libfaketime.",
@@ -71,29 +64,14 @@ export const STAND_COMMAND: CliCommand = defineCommand({
   ],
   examples: {
     "pgraft stand --nodes 5": "Get a prompt below a live picture of five nodes",
-    "pgraft stand docs/examples/faults/split-brain.stand":
-      "Run a script, and exit with 1 if it fails",
+    "pgraft stand docs/examples/faults/split-brain.stand": "Run a script, and exit with 1 if it fails",
   },
   options: {
-    nodes: valueOption(
-      wholeNumberType("N", 1, 9),
-      "The number of nodes; by default 3",
-    ),
-    config: valueOption(
-      FILE_TYPE,
-      "A pg_leader.config with N_NODES, NETWORK and IPv4_CLUSTER",
-    ),
-    postgres: valueOption(
-      MAJOR_TYPE,
-      "The version of PostgreSQL; by default the newest installed",
-    ),
+    nodes: valueOption(wholeNumberType("N", 1, 9), "The number of nodes; by default 3"),
+    config: valueOption(FILE_TYPE, "A pg_leader.config with N_NODES, NETWORK and IPv4_CLUSTER"),
+    postgres: valueOption(MAJOR_TYPE, "The version of PostgreSQL; by default the newest installed"),
   },
-  args: {
-    scripts: restArguments(
-      "SCRIPT",
-      "Files of commands to run instead of the prompt",
-    ),
-  },
+  args: { scripts: restArguments("SCRIPT", "Files of commands to run instead of the prompt") },
   run: async ({ options, args }, { io }) => {
     // Imported lazily, so that other commands start faster.
     const { runStand } = await import("../stand/run.ts");

@@ -9,8 +9,7 @@ const VERIFY_TIMEOUT_MS = 30_000;
 const CONNECT_TIMEOUT_S = 5;
 
 /** A commit that came with this warning may be lost in a failover. */
-export const SYNC_WAIT_CANCELLED =
-  /canceling (the )?wait for synchronous replication/;
+export const SYNC_WAIT_CANCELLED = /canceling (the )?wait for synchronous replication/;
 
 /** How a writer reaches the database. */
 interface WriterPlan<Session> {
@@ -60,9 +59,7 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
         return messageOf(error);
       });
       this.waitingSinceMs = null;
-      const pauseMs = this.outcome === "writes"
-        ? this.#plan.everyMs
-        : this.#plan.retryMs;
+      const pauseMs = this.outcome === "writes" ? this.#plan.everyMs : this.#plan.retryMs;
       if (pauseMs > 0) await pause(systemClock(), pauseMs, signal);
     }
     this.disconnect();
@@ -99,10 +96,7 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
   }
 }
 
-export type WriterRecord = Pick<
-  LedgerWriter,
-  "last" | "doubtful" | "acknowledged"
->;
+export type WriterRecord = Pick<LedgerWriter, "last" | "doubtful" | "acknowledged">;
 
 /** How many acknowledged rows a server lacks, and how many rows it has twice. */
 export interface RowCheck {
@@ -123,10 +117,7 @@ export async function verifyRows(
     VERIFY_TIMEOUT_MS,
     [String(last), `{${doubtful}}`],
   );
-  return {
-    lost: acknowledged - Number(row?.["held"]),
-    twice: Number(row?.["twice"]),
-  };
+  return { lost: acknowledged - Number(row?.["held"]), twice: Number(row?.["twice"]) };
 }
 
 export type Rows = readonly Readonly<Record<string, unknown>>[];
@@ -137,12 +128,7 @@ export class LabSession implements Disposable {
   #warning: string | null = null;
 
   /** @param login The address and, unless it is the superuser, the user and the password. */
-  constructor(
-    login: Pick<
-      postgres.Options<never>,
-      "host" | "port" | "path" | "user" | "pass"
-    >,
-  ) {
+  constructor(login: Pick<postgres.Options<never>, "host" | "port" | "path" | "user" | "pass">) {
     this.#sql = postgres({
       user: "postgres",
       ...login,
@@ -162,27 +148,17 @@ export class LabSession implements Disposable {
   }
 
   /** Throws if the statement fails or times out, or its wait for the standbys was cancelled. Close the session then. */
-  async run(
-    text: string,
-    timeoutMs: number,
-    params: string[] = [],
-  ): Promise<Rows> {
+  async run(text: string, timeoutMs: number, params: string[] = []): Promise<Rows> {
     this.#warning = null;
     const answer = this.#sql.unsafe(text, params).then((rows) => [...rows]);
-    const result = await withTimeout(answer, {
-      clock: systemClock(),
-      timeoutMs,
-    });
+    const result = await withTimeout(answer, { clock: systemClock(), timeoutMs });
     if (result === null) throw new Error(`No answer within ${timeoutMs} ms`);
     if (this.#warning !== null) throw new Error(this.#warning);
     return result.value;
   }
 
   async isStandby(timeoutMs: number): Promise<boolean> {
-    const [row] = await this.run(
-      "select pg_is_in_recovery() as standby",
-      timeoutMs,
-    );
+    const [row] = await this.run("select pg_is_in_recovery() as standby", timeoutMs);
     return row?.["standby"] !== false;
   }
 

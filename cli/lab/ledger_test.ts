@@ -1,19 +1,14 @@
 import { assertEquals } from "@std/assert";
 import { LedgerWriter, verifyRows, type WriterRecord } from "./ledger.ts";
 
-const LEDGER: WriterRecord = {
-  acknowledged: 7,
-  last: 9,
-  doubtful: [4, 8],
-};
+const LEDGER: WriterRecord = { acknowledged: 7, last: 9, doubtful: [4, 8] };
 
 Deno.test("verifyRows() counts what was acknowledged and is not there, and what is there twice", async () => {
   for (
-    const [held, twice, verdict] of [
-      ["7", "0", { lost: 0, twice: 0 }],
-      ["5", "0", { lost: 2, twice: 0 }],
-      ["7", "1", { lost: 0, twice: 1 }],
-    ] as const
+    const [held, twice, verdict] of [["7", "0", { lost: 0, twice: 0 }], ["5", "0", { lost: 2, twice: 0 }], ["7", "1", {
+      lost: 0,
+      twice: 1,
+    }]] as const
   ) {
     const asked: (readonly string[])[] = [];
     const found = await verifyRows(
@@ -46,25 +41,11 @@ Deno.test("a writer tries each number once, waits on a standby, and takes a new 
     insert: (_session, number) => {
       events.push(`insert ${number}`);
       if (number === 3) done.resolve(writer.stop());
-      return number === 2
-        ? Promise.reject(new Error("lost"))
-        : Promise.resolve();
+      return number === 2 ? Promise.reject(new Error("lost")) : Promise.resolve();
     },
   });
   await done.promise;
 
-  assertEquals(events, [
-    "connect",
-    "insert 1",
-    "insert 2",
-    "close",
-    "connect",
-    "insert 3",
-    "close",
-  ]);
-  assertEquals([writer.last, writer.doubtful, writer.acknowledged], [
-    3,
-    [2],
-    2,
-  ]);
+  assertEquals(events, ["connect", "insert 1", "insert 2", "close", "connect", "insert 3", "close"]);
+  assertEquals([writer.last, writer.doubtful, writer.acknowledged], [3, [2], 2]);
 });

@@ -15,8 +15,7 @@ import { formatLines } from "../io.ts";
 /** Finds and ends the processes of a local cluster, and keeps its temporary directory. */
 
 /** The programs of PostgreSQL that a node runs. Clients such as psql belong to the user. */
-const SERVER_PROGRAM =
-  /(?:^|\/)(?:postgres|initdb|pg_(?:basebackup|ctl|rewind|waldump))$/;
+const SERVER_PROGRAM = /(?:^|\/)(?:postgres|initdb|pg_(?:basebackup|ctl|rewind|waldump))$/;
 /** A node starts PostgreSQL's programs through these. */
 const LAUNCHER = /(?:^|\/)(?:sh|nice)$/;
 
@@ -34,8 +33,7 @@ function isPostgres([program = "", ...args]: readonly string[]): boolean {
 }
 
 function isNodeOrGuard(words: readonly string[]): boolean {
-  return words.includes("pgraft-guard") ||
-    words.some((word, at) => word === "serve" && words[at + 1] === "--config");
+  return words.includes("pgraft-guard") || words.some((word, at) => word === "serve" && words[at + 1] === "--config");
 }
 
 export function isWithin(path: string | null, directory: string): boolean {
@@ -59,9 +57,7 @@ export function processStartTime(pid: number): string | null {
  * @returns Their PIDs.
  */
 export function postgresProcessesIn(directory: string): number[] {
-  return listPids().filter((pid) =>
-    isWithin(cwdOf(pid), directory) && isPostgres(readCommandLine(pid))
-  );
+  return listPids().filter((pid) => isWithin(cwdOf(pid), directory) && isPostgres(readCommandLine(pid)));
 }
 
 /**
@@ -75,9 +71,7 @@ export function processesUsing(directory: string): number[] {
   return listPids().filter((pid) => {
     const words = readCommandLine(pid);
     const isNamed = words.some((word) => isWithin(word, directory));
-    return isPostgres(words)
-      ? isNamed || isWithin(cwdOf(pid), directory)
-      : isNamed && isNodeOrGuard(words);
+    return isPostgres(words) ? isNamed || isWithin(cwdOf(pid), directory) : isNamed && isNodeOrGuard(words);
   });
 }
 
@@ -95,11 +89,7 @@ export function signalAll(find: () => number[], signal: Deno.Signal): void {
 }
 
 /** Kills the processes that `find` returns for a directory, and waits for their end. */
-export async function killProcesses(
-  root: string,
-  find = processesUsing,
-  timeoutMs = END_TIMEOUT_MS,
-): Promise<void> {
+export async function killProcesses(root: string, find = processesUsing, timeoutMs = END_TIMEOUT_MS): Promise<void> {
   let left: number[] = [];
   await pollUntil(() => {
     left = find(root);
@@ -107,24 +97,15 @@ export async function killProcesses(
     return left.length === 0 || null;
   }, { clock: systemClock(), timeoutMs, everyMs: POLL_MS });
   if (left.length > 0) {
-    throw new Error(
-      `Processes ${
-        left.join(", ")
-      } of "${root}" do not end: kill them, and remove it`,
-    );
+    throw new Error(`Processes ${left.join(", ")} of "${root}" do not end: kill them, and remove it`);
   }
 }
 
 /** Creates a temporary directory for a cluster. Under root, PostgreSQL's user needs permission to traverse it. */
-export async function createLabDirectory(
-  prefix = "pgraft-demo-",
-): Promise<string> {
+export async function createLabDirectory(prefix = "pgraft-demo-"): Promise<string> {
   const root = await Deno.realPath(await Deno.makeTempDir({ prefix }));
   if (Deno.uid() === 0) await Deno.chmod(root, 0o711);
-  await Deno.writeTextFile(
-    join(root, OWNER_FILE),
-    `${Deno.pid} ${processStartTime(Deno.pid)}\n`,
-  );
+  await Deno.writeTextFile(join(root, OWNER_FILE), `${Deno.pid} ${processStartTime(Deno.pid)}\n`);
   return root;
 }
 
@@ -148,10 +129,7 @@ async function isLeftBehind(root: string): Promise<boolean> {
 }
 
 /** Removes the directories and processes that killed runs have left beside a directory, and returns their paths. */
-export async function removeStaleDirectories(
-  beside: string,
-  remove = removeLabDirectory,
-): Promise<string[]> {
+export async function removeStaleDirectories(beside: string, remove = removeLabDirectory): Promise<string[]> {
   // The random part of the name has no hyphen.
   const prefix = beside.slice(0, beside.lastIndexOf("-") + 1);
   const swept: string[] = [];
@@ -180,14 +158,11 @@ export class StopListener implements Disposable {
   readonly hurry = this.#hurrying.signal;
 
   constructor() {
-    const end = (): void =>
-      (this.signal.aborted ? this.#hurrying : this.#ending).abort();
+    const end = (): void => (this.signal.aborted ? this.#hurrying : this.#ending).abort();
     const fail = (event: ErrorEvent | PromiseRejectionEvent): void => {
       event.preventDefault();
       const reason = "reason" in event ? event.reason : event.error;
-      this.failure ??= reason instanceof Error
-        ? reason
-        : new Error(String(reason));
+      this.failure ??= reason instanceof Error ? reason : new Error(String(reason));
       this.#ending.abort();
     };
     for (const name of STOP_SIGNALS) {

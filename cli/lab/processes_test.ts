@@ -11,11 +11,7 @@ import {
 } from "./processes.ts";
 
 /** Starts a process under another program's name. It runs until it gets a signal. */
-async function startAs(
-  program: string,
-  args: readonly string[],
-  cwd = "/",
-): Promise<Deno.ChildProcess> {
+async function startAs(program: string, args: readonly string[], cwd = "/"): Promise<Deno.ChildProcess> {
   const script = `exec -a "$0" sh -c 'echo; read line' "$@"`;
   const child = new Deno.Command("bash", {
     args: ["-c", script, program, ...args],
@@ -46,18 +42,11 @@ Deno.test("removeLabDirectory() ends nodes, guards and PostgreSQL, and no proces
   }
   const ends = await Promise.all(started.map(({ status }) => status));
   await Promise.all(started.map(({ stdin }) => stdin.close()));
-  assertEquals(ends.map(({ signal }) => signal), [
-    ...Array(4).fill("SIGKILL"),
-    ...Array(4).fill("SIGTERM"),
-  ]);
+  assertEquals(ends.map(({ signal }) => signal), [...Array(4).fill("SIGKILL"), ...Array(4).fill("SIGTERM")]);
 });
 
 Deno.test("removeStaleDirectories() ends what a killed demo left, and leaves the living ones alone", async () => {
-  const [own, living, dead] = [
-    await createLabDirectory(),
-    await createLabDirectory(),
-    await createLabDirectory(),
-  ];
+  const [own, living, dead] = [await createLabDirectory(), await createLabDirectory(), await createLabDirectory()];
   await using left = await startAs("postgres: checkpointer", [], dead);
   try {
     // The same process id of another beginning is another process.
@@ -78,9 +67,7 @@ Deno.test("removeStaleDirectories() ends what a killed demo left, and leaves the
 
 Deno.test("freePorts() finds others while some are taken", () => {
   const first = freePorts(15);
-  const listeners = first.map((port) =>
-    Deno.listen({ hostname: "127.0.0.1", port })
-  );
+  const listeners = first.map((port) => Deno.listen({ hostname: "127.0.0.1", port }));
   const second = freePorts(15);
   for (const listener of listeners) listener.close();
   assertEquals(new Set([...first, ...second]).size, 30);
@@ -88,8 +75,6 @@ Deno.test("freePorts() finds others while some are taken", () => {
 
 Deno.test("two demos get different ports, also if they draw the same numbers", () => {
   using marks = new DisposableStack();
-  const ports = [1, 1].flatMap((seed) =>
-    reserveDemoPorts(15, marks, seededRandom(seed))
-  );
+  const ports = [1, 1].flatMap((seed) => reserveDemoPorts(15, marks, seededRandom(seed)));
   assertEquals(new Set(ports).size, 30);
 });

@@ -1,9 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { StopListener } from "./processes.ts";
 
-async function withEnding(
-  run: (ending: StopListener) => Promise<void>,
-): Promise<void> {
+async function withEnding(run: (ending: StopListener) => Promise<void>): Promise<void> {
   using ending = new StopListener();
   await run(ending);
 }

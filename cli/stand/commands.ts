@@ -1,20 +1,8 @@
 import { join } from "node:path";
-import {
-  messageOf,
-  parseDurationMs,
-  pathExists,
-  present,
-  removeIfThere,
-} from "../../base/mod.ts";
+import { messageOf, parseDurationMs, pathExists, present, removeIfThere } from "../../base/mod.ts";
 import { tableLines } from "../ctl/output.ts";
 import { createPaint } from "../io.ts";
-import {
-  damageWal,
-  DISK_STATES,
-  MACHINE_PARTS,
-  type MachinePart,
-  type StandMachine,
-} from "./machine.ts";
+import { damageWal, DISK_STATES, MACHINE_PARTS, type MachinePart, type StandMachine } from "./machine.ts";
 import { type LinkFilter, WHOLE_LINK } from "./network.ts";
 import { EXPECT_TIMEOUT_MS, type Stand } from "./stand.ts";
 import { runSystemProgram, StandRefusal } from "./system.ts";
@@ -36,44 +24,26 @@ const DAMAGE_BEFORE_END_BYTES = 4096;
 type Run = (stand: Stand, words: readonly string[]) => unknown;
 
 /** `names` is the name, then the short forms, with commas. */
-export type StandCommand = readonly [
-  names: string,
-  usage: string,
-  help: string,
-  run: Run,
-];
+export type StandCommand = readonly [names: string, usage: string, help: string, run: Run];
 
 /** Parses a whole number within bounds. */
-function numberArgument(
-  word: string | undefined,
-  what: string,
-  min: number,
-  max: number,
-): number {
+function numberArgument(word: string | undefined, what: string, min: number, max: number): number {
   const value = /^[+-]?\d+$/.test(word ?? "") ? Number(word) : NaN;
   if (value >= min && value <= max) return value;
   throw new StandRefusal(`Give ${what} first, from ${min} to ${max}`);
 }
 
-function between(
-  stand: Stand,
-  [one, another, both, ...more]: readonly string[],
-): LinkFilter {
+function between(stand: Stand, [one, another, both, ...more]: readonly string[]): LinkFilter {
   if (!one || !another || (both ?? "both") !== "both" || more.length > 0) {
     throw new StandRefusal("Name two nodes, or two groups such as 1,2 3,4,5");
   }
   const first = stand.named([one]);
-  const second = another === "others"
-    ? stand.machines.filter((each) => !first.includes(each))
-    : stand.named([another]);
+  const second = another === "others" ? stand.machines.filter((each) => !first.includes(each)) : stand.named([another]);
   const twice = first.find((each) => second.includes(each));
   if (twice) {
-    throw new StandRefusal(
-      `Node ${twice.id} has no link to itself; name another`,
-    );
+    throw new StandRefusal(`Node ${twice.id} has no link to itself; name another`);
   }
-  const leads: LinkFilter = (from, to) =>
-    first.some(({ id }) => id === from) && second.some(({ id }) => id === to);
+  const leads: LinkFilter = (from, to) => first.some(({ id }) => id === from) && second.some(({ id }) => id === to);
   return (from, to) => leads(from, to) || both !== undefined && leads(to, from);
 }
 
@@ -88,10 +58,7 @@ function flushNetwork({ network }: Stand): Promise<void> {
 
 async function printStatistics({ network, say }: Stand): Promise<void> {
   const dropped = await network.dropped();
-  const rows = network.links.flatMap((
-    { from, to, isCut, isPortBlocked, lossPercent, delayMs },
-    at,
-  ) =>
+  const rows = network.links.flatMap(({ from, to, isCut, isPortBlocked, lossPercent, delayMs }, at) =>
     isCut || isPortBlocked || lossPercent || delayMs || dropped[at]
       ? [[
         `${from} > ${to}`,
@@ -105,34 +72,23 @@ async function printStatistics({ network, say }: Stand): Promise<void> {
   await say(
     rows.length === 0
       ? "All links are whole, and none has dropped a packet"
-      : tableLines(
-        ["LINK", "STATE", "LOSS", "DELAY", "DROPPED"],
-        rows,
-        createPaint(false),
-      ).join("\n"),
+      : tableLines(["LINK", "STATE", "LOSS", "DELAY", "DROPPED"], rows, createPaint(false)).join("\n"),
   );
 }
 
 /** The kernel lets no process end, or start, while it waits for a disk. So this refuses a machine whose disk hangs. */
-function onEach(
-  act: (machine: StandMachine, stand: Stand) => unknown,
-  fallback?: string,
-): Run {
+function onEach(act: (machine: StandMachine, stand: Stand) => unknown, fallback?: string): Run {
   return (stand, words) => {
     const machines = stand.named(words, fallback);
     const hung = machines.find(({ disk }) => disk.state === "hang");
     if (hung) {
-      throw new StandRefusal(
-        `The disk of node ${hung.id} hangs; type disk ok ${hung.id} first`,
-      );
+      throw new StandRefusal(`The disk of node ${hung.id} hangs; type disk ok ${hung.id} first`);
     }
     return Promise.all(machines.map((one) => act(one, stand)));
   };
 }
 
-function splitPart(
-  words: readonly string[],
-): [MachinePart | undefined, readonly string[]] {
+function splitPart(words: readonly string[]): [MachinePart | undefined, readonly string[]] {
   const part = MACHINE_PARTS.find((one) => one === words[0]);
   return [part, words.slice(part ? 1 : 0)];
 }
@@ -177,18 +133,11 @@ async function damage(machine: StandMachine): Promise<void> {
     EXPECT_TIMEOUT_MS,
   );
   await machine.kill();
-  await damageWal(
-    join(machine.node.directory, "pg"),
-    Number(row?.["lsn"]) - DAMAGE_BEFORE_END_BYTES,
-  );
+  await damageWal(join(machine.node.directory, "pg"), Number(row?.["lsn"]) - DAMAGE_BEFORE_END_BYTES);
 }
 
 /** Kills a machine, and replaces a directory by a copy of another. */
-async function copyDisk(
-  machine: StandMachine,
-  source: string,
-  target: string,
-): Promise<void> {
+async function copyDisk(machine: StandMachine, source: string, target: string): Promise<void> {
   await machine.kill();
   await removeIfThere(target);
   await runSystemProgram("cp", "-a", source, target);
@@ -213,44 +162,25 @@ async function heal(stand: Stand): Promise<void> {
   }
 }
 
-function expectWrites(
-  stand: Stand,
-  nodes: readonly string[],
-): Promise<unknown> {
+function expectWrites(stand: Stand, nodes: readonly string[]): Promise<unknown> {
   const sinceMs = performance.now();
   const writes = ({ id }: StandMachine): boolean =>
-    stand.clients.some((one) =>
-      one.id === id && one.via === "router" &&
-      one.writer.acknowledgedSentMs > sinceMs
-    );
+    stand.clients.some((one) => one.id === id && one.via === "router" && one.writer.acknowledgedSentMs > sinceMs);
   const machines = stand.named(nodes, "all");
-  return stand.expect(
-    "clients write",
-    () => nodes.length === 0 ? machines.some(writes) : machines.every(writes),
-  );
+  return stand.expect("clients write", () => nodes.length === 0 ? machines.some(writes) : machines.every(writes));
 }
 
-async function expectNoWrites(
-  stand: Stand,
-  nodes: readonly string[],
-): Promise<void> {
+async function expectNoWrites(stand: Stand, nodes: readonly string[]): Promise<void> {
   const sinceMs = performance.now();
   const ids = stand.named(nodes, "all").map(({ id }) => id);
   await stand.pause(QUIET_MS);
-  const client = stand.clients.find(({ id, writer }) =>
-    ids.includes(id) && writer.acknowledgedSentMs > sinceMs
-  );
+  const client = stand.clients.find(({ id, writer }) => ids.includes(id) && writer.acknowledgedSentMs > sinceMs);
   if (client) {
-    throw new Error(
-      `A write of the ${client.via} client of node ${client.id} was acknowledged`,
-    );
+    throw new Error(`A write of the ${client.via} client of node ${client.id} was acknowledged`);
   }
 }
 
-function expectOfEach(
-  what: string,
-  holds: (machine: StandMachine) => Promise<boolean>,
-): Run {
+function expectOfEach(what: string, holds: (machine: StandMachine) => Promise<boolean>): Run {
   return async (stand, nodes) => {
     for (const machine of stand.named(nodes)) {
       await stand.expect(`node ${machine.id} ${what}`, () => holds(machine));
@@ -260,22 +190,13 @@ function expectOfEach(
 
 /** Compares the primary with what the clients were told. */
 async function checkRows(stand: Stand): Promise<void> {
-  const violations = await stand.expect(
-    "the primary can be checked",
-    async () => {
-      using session = present(
-        stand.machine((await stand.leadingView())?.primary?.id),
-        "a primary",
-      ).connect();
-      const found = await stand.findViolations(session);
-      // This commit shows that the server was the primary throughout.
-      await session.run(
-        "select pg_logical_emit_message(true, 'stand', '')",
-        PROBE_TIMEOUT_MS,
-      );
-      return found;
-    },
-  );
+  const violations = await stand.expect("the primary can be checked", async () => {
+    using session = present(stand.machine((await stand.leadingView())?.primary?.id), "a primary").connect();
+    const found = await stand.findViolations(session);
+    // This commit shows that the server was the primary throughout.
+    await session.run("select pg_logical_emit_message(true, 'stand', '')", PROBE_TIMEOUT_MS);
+    return found;
+  });
   if (violations.length > 0) throw new Error(violations.join("\n"));
 }
 
@@ -283,17 +204,10 @@ async function expectHealthy(stand: Stand): Promise<void> {
   await stand.expectHealthy();
   await expectWrites(stand, ["all"]);
   await checkRows(stand);
-  const ended = stand.clients.map(({ id, via, writer }) =>
-    `client = '${via}${id}' and number <= ${writer.last}`
-  );
-  const digest =
-    `select count(*), sum(hashtext(client || number)) from stand_rows where ${
-      ended.join(" or ")
-    }`;
+  const ended = stand.clients.map(({ id, via, writer }) => `client = '${via}${id}' and number <= ${writer.last}`);
+  const digest = `select count(*), sum(hashtext(client || number)) from stand_rows where ${ended.join(" or ")}`;
   await stand.expect("all copies have the same rows", async () => {
-    const all = await Promise.all(
-      stand.machines.map((one) => one.query(digest, PROBE_TIMEOUT_MS)),
-    );
+    const all = await Promise.all(stand.machines.map((one) => one.query(digest, PROBE_TIMEOUT_MS)));
     if (new Set(all.map((rows) => JSON.stringify(rows))).size === 1) {
       return true;
     }
@@ -307,22 +221,11 @@ async function runCtl(stand: Stand, words: readonly string[]): Promise<string> {
   const machine = stand.machine((await stand.leadingView())?.leader_id) ??
     stand.machines.find(({ isWhole }) => isWhole);
   if (!machine) throw new StandRefusal("No node runs; type start first");
-  const args = words.map((word) =>
-    word.startsWith("@") ? String(stand.named([word.slice(1)])[0]?.id) : word
-  );
+  const args = words.map((word) => word.startsWith("@") ? String(stand.named([word.slice(1)])[0]?.id) : word);
   const [program = "", ...flags] = stand.options.program;
-  return await runSystemProgram(
-    program,
-    ...flags,
-    "ctl",
-    "--api",
-    join(machine.node.directory, "api.sock"),
-    ...args,
-  )
+  return await runSystemProgram(program, ...flags, "ctl", "--api", join(machine.node.directory, "api.sock"), ...args)
     .catch((error) => {
-      throw new StandRefusal(
-        messageOf(error).replace(/^[^]*? failed: /, "ctl failed. "),
-      );
+      throw new StandRefusal(messageOf(error).replace(/^[^]*? failed: /, "ctl failed. "));
     });
 }
 
@@ -331,24 +234,20 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "disconnect, d",
     "ONE ANOTHER [both]",
     "Drop packets from ONE to ANOTHER",
-    (stand, words) =>
-      stand.network.change(between(stand, words), { isCut: true }),
+    (stand, words) => stand.network.change(between(stand, words), { isCut: true }),
   ],
   [
     "reconnect, r",
     "ONE ANOTHER [both]",
     "Let them pass again",
-    (stand, words) =>
-      stand.network.change(between(stand, words), { isCut: false }),
+    (stand, words) => stand.network.change(between(stand, words), { isCut: false }),
   ],
   [
     "brainsplit, b",
     "GROUP [GROUP]",
     "Cut a group off, such as 1,2",
     (stand, [one = "", another = "others", ...more]) =>
-      stand.network.change(between(stand, [one, another, "both", ...more]), {
-        isCut: true,
-      }),
+      stand.network.change(between(stand, [one, another, "both", ...more]), { isCut: true }),
   ],
   [
     "block",
@@ -356,9 +255,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "Cut only their PostgreSQL's port off",
     (stand, words) => {
       const ids = stand.named(words).map(({ id }) => id);
-      return stand.network.change((_, to) => ids.includes(to), {
-        isPortBlocked: true,
-      });
+      return stand.network.change((_, to) => ids.includes(to), { isPortBlocked: true });
     },
   ],
   [
@@ -366,28 +263,19 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "MS [NODES]",
     "Delay their packets, each way",
     (stand, [ms, ...nodes]) =>
-      stand.network.change(touching(stand, nodes), {
-        delayMs: numberArgument(ms, "milliseconds", 0, MAX_DELAY_MS),
-      }),
+      stand.network.change(touching(stand, nodes), { delayMs: numberArgument(ms, "milliseconds", 0, MAX_DELAY_MS) }),
   ],
   [
     "loss",
     "PERCENT [NODES]",
     "Drop that share of their packets",
     (stand, [share, ...nodes]) =>
-      stand.network.change(touching(stand, nodes), {
-        lossPercent: numberArgument(share, "a percentage", 0, 99),
-      }),
+      stand.network.change(touching(stand, nodes), { lossPercent: numberArgument(share, "a percentage", 0, 99) }),
   ],
   ["flush, f", "", "Mend all links", flushNetwork],
   ["statistics, stat", "", "Show the links' faults and drops", printStatistics],
 
-  [
-    "start, st",
-    "[NODES]",
-    "Start nodes; by default all",
-    onEach((one) => one.start(), "all"),
-  ],
+  ["start, st", "[NODES]", "Start nodes; by default all", onEach((one) => one.start(), "all")],
   [
     "stop, sp",
     "[NODES]",
@@ -405,26 +293,14 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "Send SIGCONT; by default to all",
     (stand, words) => stand.named(words, "all").forEach((one) => one.thaw()),
   ],
-  [
-    "poweroff",
-    "[NODES]",
-    "Kill, and lose what was not synced",
-    onEach(cutPower),
-  ],
+  ["poweroff", "[NODES]", "Kill, and lose what was not synced", onEach(cutPower)],
   ["wipe", "[postgres] [NODES]", "Kill, and delete the data", wipe],
-  [
-    "damage",
-    "[NODES]",
-    "Kill, and zero a sector of recent WAL",
-    onEach(damage),
-  ],
+  ["damage", "[NODES]", "Kill, and zero a sector of recent WAL", onEach(damage)],
   [
     "snapshot",
     "[NODES]",
     "Kill, and keep a copy of the disk",
-    onEach((one, { root }) =>
-      copyDisk(one, one.node.directory, join(root, `snapshot${one.id}`))
-    ),
+    onEach((one, { root }) => copyDisk(one, one.node.directory, join(root, `snapshot${one.id}`))),
   ],
   ["rollback", "[NODES]", "Kill, and put that copy back", onEach(rollBack)],
   [
@@ -434,15 +310,9 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     (stand, [word, ...nodes]) => {
       const state = DISK_STATES.find((one) => one === word);
       if (!state) {
-        throw new StandRefusal(
-          `Give one of ${DISK_STATES.join(", ")} first`,
-        );
+        throw new StandRefusal(`Give one of ${DISK_STATES.join(", ")} first`);
       }
-      return Promise.all(
-        stand.named(nodes, state === "ok" ? "all" : "primary").map((one) =>
-          one.setDisk(state)
-        ),
-      );
+      return Promise.all(stand.named(nodes, state === "ok" ? "all" : "primary").map((one) => one.setDisk(state)));
     },
   ],
   [
@@ -450,32 +320,22 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "±SECONDS [NODES]",
     "Set a clock off by so much",
     (stand, [word, ...nodes]) => {
-      const seconds = numberArgument(
-        word,
-        "seconds",
-        -MAX_OFFSET_SECONDS,
-        MAX_OFFSET_SECONDS,
-      );
-      return Promise.all(
-        stand.named(nodes).map(({ clock }) => clock.set(seconds)),
-      );
+      const seconds = numberArgument(word, "seconds", -MAX_OFFSET_SECONDS, MAX_OFFSET_SECONDS);
+      return Promise.all(stand.named(nodes).map(({ clock }) => clock.set(seconds)));
     },
   ],
   [
     "starve",
     "N",
     "Run N busy loops on this machine",
-    (stand, [count]) =>
-      stand.setHogs(numberArgument(count, "a number", 0, MAX_HOGS)),
+    (stand, [count]) => stand.setHogs(numberArgument(count, "a number", 0, MAX_HOGS)),
   ],
   [
     "program",
     "FILE|own [NODES]",
     "Use another pgraft from the next start",
     async (stand, [file = "", ...nodes]) => {
-      const program = file === "own"
-        ? stand.options.program
-        : [await Deno.realPath(file)];
+      const program = file === "own" ? stand.options.program : [await Deno.realPath(file)];
       for (const machine of stand.named(nodes, "all")) machine.install(program);
     },
   ],
@@ -493,26 +353,22 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "Run SQL on a node",
     async (stand, [node = "", ...words]) => {
       for (const machine of stand.named([node])) {
-        for (
-          const row of await machine.query(words.join(" "), EXPECT_TIMEOUT_MS)
-        ) await stand.say(Object.values(row).join(" | "));
+        for (const row of await machine.query(words.join(" "), EXPECT_TIMEOUT_MS)) {
+          await stand.say(Object.values(row).join(" | "));
+        }
       }
     },
   ],
   ["wait", "TIME", "Let a fault last, such as 500ms", (stand, [text = ""]) => {
     const ms = parseDurationMs(text, { unit: "s" });
     if (ms === null || ms > MAX_WAIT_MS) {
-      throw new StandRefusal(
-        "Give a time of at most a day, such as 3s or 500ms",
-      );
+      throw new StandRefusal("Give a time of at most a day, such as 3s or 500ms");
     }
     return stand.pause(ms);
   }],
   ["check", "", "Look for lost rows and two primaries", async (stand) => {
     await checkRows(stand);
-    await stand.say(
-      "No acknowledged row is lost or there twice, and no two primaries took writes",
-    );
+    await stand.say("No acknowledged row is lost or there twice, and no two primaries took writes");
   }],
   ["expect healthy", "", "All serve and agree; nothing is lost", expectHealthy],
   [
@@ -527,34 +383,18 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
   ],
   ["expect no-failover", "", "The epoch stays for 3 s more", async (stand) => {
     await stand.pause(QUIET_MS);
-    const { primary } = await stand.expect(
-      "a node leads",
-      () => stand.leadingView(),
-    );
+    const { primary } = await stand.expect("a node leads", () => stand.leadingView());
     if (primary?.epoch !== stand.roles?.primary?.epoch) {
       throw new Error("The primary's epoch has ended");
     }
   }],
-  [
-    "expect writes",
-    "[NODES]",
-    "Their routers' clients write, or any",
-    expectWrites,
-  ],
-  [
-    "expect no-writes",
-    "[NODES]",
-    "None is acknowledged there for 3 s",
-    expectNoWrites,
-  ],
+  ["expect writes", "[NODES]", "Their routers' clients write, or any", expectWrites],
+  ["expect no-writes", "[NODES]", "None is acknowledged there for 3 s", expectNoWrites],
   [
     "expect no-leader",
     "[NODES]",
     "They know that nobody leads them",
-    expectOfEach(
-      "knows no leader",
-      async (one) => (await one.view())?.leader_id === 0,
-    ),
+    expectOfEach("knows no leader", async (one) => (await one.view())?.leader_id === 0),
   ],
   [
     "expect closed",
@@ -574,10 +414,10 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "NODE QUERY",
     "A query comes to return true",
     (stand, [node = "", ...words]) =>
-      expectOfEach("returns true", async (one) =>
-        Object.values(
-          (await one.query(words.join(" "), PROBE_TIMEOUT_MS))[0] ?? {},
-        )[0] === true)(stand, [node]),
+      expectOfEach(
+        "returns true",
+        async (one) => Object.values((await one.query(words.join(" "), PROBE_TIMEOUT_MS))[0] ?? {})[0] === true,
+      )(stand, [node]),
   ],
   [
     "expect refusal",
@@ -586,9 +426,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     async (stand, words) => {
       const answer = await runCtl(stand, words).catch(messageOf);
       if (!/\((?:conflict|no_quorum)\)/.test(answer)) {
-        throw new Error(
-          `It was not refused: ${answer}`,
-        );
+        throw new Error(`It was not refused: ${answer}`);
       }
       await stand.say(answer);
     },
@@ -598,11 +436,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "[N]",
     "Print the picture, each second N times",
     async (stand, [count = "1"]) => {
-      for (
-        let left = numberArgument(count, "a number", 1, MAX_FRAMES);
-        left > 0 && !stand.signal.aborted;
-        left--
-      ) {
+      for (let left = numberArgument(count, "a number", 1, MAX_FRAMES); left > 0 && !stand.signal.aborted; left--) {
         await stand.say((await stand.draw(createPaint(false))).join("\n"));
         if (left > 1) await stand.pause(FRAME_MS);
       }

@@ -1,33 +1,16 @@
 import { statfs } from "node:fs/promises";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import {
-  listNames,
-  messageOf,
-  pause,
-  present,
-  removeIfThere,
-  syncPath,
-  systemClock,
-} from "../../base/mod.ts";
+import { listNames, messageOf, pause, present, removeIfThere, syncPath, systemClock } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { quoteShell } from "../io.ts";
 import type { LocalNode } from "../lab/cluster.ts";
 import { LabSession, type Rows } from "../lab/ledger.ts";
 import { killProcesses, removeLabDirectory } from "../lab/processes.ts";
-import {
-  openDeviceFile,
-  runSystemProgram,
-  STAND_PORTS,
-  StandRefusal,
-} from "./system.ts";
+import { openDeviceFile, runSystemProgram, STAND_PORTS, StandRefusal } from "./system.ts";
 
 /** In a user namespace, an agent can't look into processes that have inherited the stand's capabilities. */
-const WITHOUT_CAPABILITIES = [
-  "setpriv",
-  "--inh-caps=-all",
-  "--ambient-caps=-all",
-];
+const WITHOUT_CAPABILITIES = ["setpriv", "--inh-caps=-all", "--ambient-caps=-all"];
 const VIEW_TIMEOUT_MS = 1000;
 /** What a disk can do. */
 export const DISK_STATES = ["ok", "full", "slow", "hang", "fail"] as const;
@@ -41,13 +24,7 @@ const EXT4_IOC_SHUTDOWN = 0x8004587dn;
 const WITHOUT_FLUSH = 2;
 
 /** The processes of a node that can be killed or frozen alone. */
-export const MACHINE_PARTS = [
-  "agent",
-  "postgres",
-  "checkpointer",
-  "walreceiver",
-  "startup",
-] as const;
+export const MACHINE_PARTS = ["agent", "postgres", "checkpointer", "walreceiver", "startup"] as const;
 
 export type MachinePart = typeof MACHINE_PARTS[number];
 type DiskState = typeof DISK_STATES[number];
@@ -65,11 +42,7 @@ export class StandMachine implements AsyncDisposable {
     readonly clock: StandClock,
     enter: readonly string[],
   ) {
-    this.#prefix = [
-      ...enter,
-      ...Deno.uid() === 0 ? [] : WITHOUT_CAPABILITIES,
-      ...clock.prefix,
-    ];
+    this.#prefix = [...enter, ...Deno.uid() === 0 ? [] : WITHOUT_CAPABILITIES, ...clock.prefix];
   }
 
   get id(): number {
@@ -78,8 +51,7 @@ export class StandMachine implements AsyncDisposable {
 
   /** Whether the stand lets it work, however slowly. */
   get isWhole(): boolean {
-    return this.node.condition === "running" && this.frozen.size === 0 &&
-      ["ok", "slow"].includes(this.disk.state);
+    return this.node.condition === "running" && this.frozen.size === 0 && ["ok", "slow"].includes(this.disk.state);
   }
 
   /** Sets the program that its next start runs. */
@@ -89,9 +61,7 @@ export class StandMachine implements AsyncDisposable {
 
   /** The cluster as its node sees it; null if that does not say. */
   async view(): Promise<ClusterJson | null> {
-    return this.frozen.has("agent")
-      ? null
-      : await this.node.view(VIEW_TIMEOUT_MS);
+    return this.frozen.has("agent") ? null : await this.node.view(VIEW_TIMEOUT_MS);
   }
 
   connect(port = STAND_PORTS.postgres): LabSession {
@@ -139,14 +109,9 @@ export class StandMachine implements AsyncDisposable {
   }
 }
 
-const FAKETIME_LIBRARY = [
-  `/usr/lib/${Deno.build.arch}-linux-gnu`,
-  "/usr/lib64",
-  "/usr/lib",
-]
-  .map((folder) => `${folder}/faketime/libfaketimeMT.so.1`).find((path) =>
-    existsSync(path)
-  );
+const FAKETIME_LIBRARY = [`/usr/lib/${Deno.build.arch}-linux-gnu`, "/usr/lib64", "/usr/lib"].map((folder) =>
+  `${folder}/faketime/libfaketimeMT.so.1`
+).find((path) => existsSync(path));
 
 /**
  * The wall clock of a node and its PostgreSQL. As in a real jump, monotonic clocks are not affected. Without
@@ -174,15 +139,9 @@ export class StandClock {
   /** Takes effect within a second. */
   async set(seconds: number): Promise<void> {
     if (!FAKETIME_LIBRARY && seconds !== 0) {
-      throw new StandRefusal(
-        "A clock fault needs libfaketime: install it, and start the stand again",
-      );
+      throw new StandRefusal("A clock fault needs libfaketime: install it, and start the stand again");
     }
-    await Deno.writeTextFile(
-      `${this.#file}.new`,
-      `${seconds < 0 ? "" : "+"}${seconds}\n`,
-      { mode: 0o644 },
-    );
+    await Deno.writeTextFile(`${this.#file}.new`, `${seconds < 0 ? "" : "+"}${seconds}\n`, { mode: 0o644 });
     await Deno.rename(`${this.#file}.new`, this.#file);
     this.offsetSeconds = seconds;
   }
@@ -197,25 +156,14 @@ export class StandClock {
         await Deno.symlink(join(programs, name), join(binDir, name));
       }
     }
-    const line = [...this.prefix, join(programs, "postgres")].map(quoteShell)
-      .join(" ");
-    await Deno.writeTextFile(
-      join(binDir, "postgres"),
-      `#!/bin/sh\nexec ${line} "$@"\n`,
-      { mode: 0o755 },
-    );
+    const line = [...this.prefix, join(programs, "postgres")].map(quoteShell).join(" ");
+    await Deno.writeTextFile(join(binDir, "postgres"), `#!/bin/sh\nexec ${line} "$@"\n`, { mode: 0o755 });
     return binDir;
   }
 }
 
 async function mount(path: string): Promise<void> {
-  await runSystemProgram(
-    "mount",
-    "-o",
-    "loop,noatime,nosuid,nodev,discard",
-    `${path}.img`,
-    path,
-  );
+  await runSystemProgram("mount", "-o", "loop,noatime,nosuid,nodev,discard", `${path}.img`, path);
 }
 
 /** Returns why the directory can't get a file system of its own, or null once it has one. */
@@ -224,11 +172,7 @@ async function makeFileSystem(path: string): Promise<string | null> {
     return "Disk faults need root: start the stand with sudo";
   }
   try {
-    using image = await Deno.open(`${path}.img`, {
-      write: true,
-      createNew: true,
-      mode: 0o600,
-    });
+    using image = await Deno.open(`${path}.img`, { write: true, createNew: true, mode: 0o600 });
     await image.truncate(IMAGE_BYTES);
     await runSystemProgram("mkfs.ext4", "-q", "-m0", `${path}.img`);
     await mount(path);
@@ -239,11 +183,7 @@ async function makeFileSystem(path: string): Promise<string | null> {
 }
 
 async function setFrozen(path: string, isFrozen: boolean): Promise<void> {
-  await runSystemProgram(
-    "fsfreeze",
-    isFrozen ? "--freeze" : "--unfreeze",
-    path,
-  );
+  await runSystemProgram("fsfreeze", isFrozen ? "--freeze" : "--unfreeze", path);
 }
 
 async function stallInTurns(path: string, signal: AbortSignal): Promise<void> {
@@ -256,19 +196,15 @@ async function stallInTurns(path: string, signal: AbortSignal): Promise<void> {
 }
 
 /** Starts a fault, and returns the function that ends it. */
-async function breakDisk(
-  path: string,
-  state: Exclude<DiskState, "ok">,
-): Promise<() => Promise<void>> {
+async function breakDisk(path: string, state: Exclude<DiskState, "ok">): Promise<() => Promise<void>> {
   switch (state) {
     case "full": {
       const filler = join(path, "filler");
       // It fails when it has taken the last block.
-      await runSystemProgram("fallocate", "-l", String(IMAGE_BYTES), filler)
-        .catch(async (error) => {
-          const { bavail, blocks } = await statfs(path);
-          if (bavail > blocks / 10) throw error;
-        });
+      await runSystemProgram("fallocate", "-l", String(IMAGE_BYTES), filler).catch(async (error) => {
+        const { bavail, blocks } = await statfs(path);
+        if (bavail > blocks / 10) throw error;
+      });
       return async () => {
         await removeIfThere(filler);
         // A power failure must not bring it back.
@@ -288,9 +224,9 @@ async function breakDisk(
     }
     case "fail": {
       using directory = openDeviceFile(path, 0);
-      if (
-        directory.ioctl(EXT4_IOC_SHUTDOWN, Uint32Array.of(WITHOUT_FLUSH)) < 0
-      ) throw new StandRefusal("This kernel can't make ext4 fail");
+      if (directory.ioctl(EXT4_IOC_SHUTDOWN, Uint32Array.of(WITHOUT_FLUSH)) < 0) {
+        throw new StandRefusal("This kernel can't make ext4 fail");
+      }
       return async () => {
         await killProcesses(path);
         await runSystemProgram("umount", path);
@@ -327,10 +263,7 @@ export class StandDisk {
     this.state = "ok";
     if (state === "ok") return;
     if (!await isMounted(this.path)) {
-      throw new StandRefusal(
-        this.#whyPlain ??
-          `${this.path} is no longer mounted: start the stand again`,
-      );
+      throw new StandRefusal(this.#whyPlain ?? `${this.path} is no longer mounted: start the stand again`);
     }
     this.#mend = await breakDisk(this.path, state);
     this.state = state;
@@ -340,9 +273,7 @@ export class StandDisk {
 /** Removes a stand's processes, mounts and files, also those of one that was killed. */
 export async function removeStandDirectory(root: string): Promise<void> {
   const disks: string[] = [];
-  for (
-    const name of (await listNames(root)).filter((one) => one.endsWith(".img"))
-  ) {
+  for (const name of (await listNames(root)).filter((one) => one.endsWith(".img"))) {
     const path = join(root, name.slice(0, -".img".length));
     // The mounts of a killed stand are in its own namespace. A second mount reaches the same file system.
     if (!await isMounted(path)) await mount(path).catch(() => {});
@@ -358,14 +289,10 @@ export async function removeStandDirectory(root: string): Promise<void> {
 /** Zeroes the sector that follows a position in the WAL of a stopped server. */
 export async function damageWal(dataDir: string, lsn: number): Promise<void> {
   const at = Math.ceil(lsn / SECTOR_BYTES) * SECTOR_BYTES;
-  const hex = (value: number): string =>
-    Math.floor(value).toString(16).toUpperCase().padStart(8, "0");
+  const hex = (value: number): string => Math.floor(value).toString(16).toUpperCase().padStart(8, "0");
   const suffix = hex(at / 2 ** 32) + hex(at % 2 ** 32 / SEGMENT_BYTES);
   const names = await listNames(join(dataDir, "pg_wal"));
-  const name = present(
-    names.sort().findLast((one) => one.endsWith(suffix)),
-    "the segment",
-  );
+  const name = present(names.sort().findLast((one) => one.endsWith(suffix)), "the segment");
   using file = await Deno.open(join(dataDir, "pg_wal", name), { write: true });
   await file.seek(at % SEGMENT_BYTES, Deno.SeekMode.Start);
   await file.write(new Uint8Array(SECTOR_BYTES));

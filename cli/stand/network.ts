@@ -38,24 +38,12 @@ interface StandLink {
 export type LinkFilter = (from: number, to: number) => boolean;
 
 /** A link without faults. */
-export const WHOLE_LINK = {
-  isCut: false,
-  isPortBlocked: false,
-  lossPercent: 0,
-  delayMs: 0,
-};
+export const WHOLE_LINK = { isCut: false, isPortBlocked: false, lossPercent: 0, delayMs: 0 };
 
 /** Runs commands of `ip`. */
-async function ip(
-  prefix: readonly string[],
-  ...commands: string[]
-): Promise<void> {
+async function ip(prefix: readonly string[], ...commands: string[]): Promise<void> {
   for (const command of commands) {
-    const [program, ...args] = [
-      ...prefix,
-      findSystemProgram("ip") ?? "ip",
-      ...command.split(" "),
-    ];
+    const [program, ...args] = [...prefix, findSystemProgram("ip") ?? "ip", ...command.split(" ")];
     await runSystemProgram(program ?? "", ...args);
   }
 }
@@ -94,9 +82,7 @@ export class StandNetwork implements AsyncDisposable {
   constructor(ids: readonly number[], prefix: string) {
     this.#ids = ids;
     this.#prefix = prefix;
-    this.links = ids.flatMap((from) =>
-      ids.filter((to) => to !== from).map((to) => ({ from, to, ...WHOLE_LINK }))
-    );
+    this.links = ids.flatMap((from) => ids.filter((to) => to !== from).map((to) => ({ from, to, ...WHOLE_LINK })));
   }
 
   async start(): Promise<void> {
@@ -111,17 +97,8 @@ export class StandNetwork implements AsyncDisposable {
     for (const id of this.#ids) {
       const pid = await holdNamespace(this.#stack);
       this.#holders.set(id, pid);
-      await ip(
-        [],
-        `link add port${id} type veth peer name eth0 netns ${pid}`,
-        `link set port${id} master hub up`,
-      );
-      await ip(
-        this.enter(id),
-        "link set lo up",
-        `addr add ${this.hostOf(id)}/24 dev eth0`,
-        "link set eth0 up",
-      );
+      await ip([], `link add port${id} type veth peer name eth0 netns ${pid}`, `link set port${id} master hub up`);
+      await ip(this.enter(id), "link set lo up", `addr add ${this.hostOf(id)}/24 dev eth0`, "link set eth0 up");
     }
     await this.#writeRules();
   }
@@ -132,10 +109,7 @@ export class StandNetwork implements AsyncDisposable {
 
   /** The command prefix that runs a program in a node's namespace. */
   enter(id: number): string[] {
-    return [
-      "nsenter",
-      `--net=/proc/${present(this.#holders.get(id), "the node")}/ns/net`,
-    ];
+    return ["nsenter", `--net=/proc/${present(this.#holders.get(id), "the node")}/ns/net`];
   }
 
   link(from: number, to: number): StandLink | undefined {
@@ -143,10 +117,7 @@ export class StandNetwork implements AsyncDisposable {
   }
 
   /** Changes the matching links. All cuts take effect at the same moment. */
-  async change(
-    matches: LinkFilter,
-    { delayMs, ...rest }: Partial<typeof WHOLE_LINK>,
-  ): Promise<void> {
+  async change(matches: LinkFilter, { delayMs, ...rest }: Partial<typeof WHOLE_LINK>): Promise<void> {
     for (const link of this.links.filter(({ from, to }) => matches(from, to))) {
       if (delayMs !== undefined) await this.#setDelay(link, delayMs);
       Object.assign(link, rest);
@@ -157,11 +128,7 @@ export class StandNetwork implements AsyncDisposable {
   /** Counts the packets that each link has dropped, in the order of `links`. */
   async dropped(): Promise<number[]> {
     const text = await runSystemProgram("nft", "list counters");
-    return this.links.map((link) =>
-      Number(
-        new RegExp(`${counterOf(link)} \\{\\s+packets (\\d+)`).exec(text)?.[1],
-      )
-    );
+    return this.links.map((link) => Number(new RegExp(`${counterOf(link)} \\{\\s+packets (\\d+)`).exec(text)?.[1]));
   }
 
   async #writeRules(): Promise<void> {
@@ -170,25 +137,17 @@ export class StandNetwork implements AsyncDisposable {
       const forth = `ip saddr ${from} ip daddr ${to}`;
       return compact([
         link.isCut && forth,
-        link.lossPercent > 0 &&
-        `${forth} numgen random mod 100 < ${link.lossPercent}`,
+        link.lossPercent > 0 && `${forth} numgen random mod 100 < ${link.lossPercent}`,
         link.isPortBlocked && `${forth} tcp dport ${STAND_PORTS.postgres}`,
-        link.isPortBlocked &&
-        `ip saddr ${to} ip daddr ${from} tcp sport ${STAND_PORTS.postgres}`,
-      ]).map((match) =>
-        `add rule bridge stand links ${match} counter name ${
-          counterOf(link)
-        } drop`
-      );
+        link.isPortBlocked && `ip saddr ${to} ip daddr ${from} tcp sport ${STAND_PORTS.postgres}`,
+      ]).map((match) => `add rule bridge stand links ${match} counter name ${counterOf(link)} drop`);
     });
     await runSystemProgram(
       "nft",
       [
         "add table bridge stand",
         "add chain bridge stand links { type filter hook prerouting priority 0; }",
-        ...this.links.map((link) =>
-          `add counter bridge stand ${counterOf(link)}`
-        ),
+        ...this.links.map((link) => `add counter bridge stand ${counterOf(link)}`),
         "flush chain bridge stand links",
         ...rules,
       ].join("; "),
@@ -203,10 +162,7 @@ export class StandNetwork implements AsyncDisposable {
       );
       await Deno.writeTextFile("/proc/sys/net/ipv4/ip_forward", "1");
       for (const device of ["all", "hub", DELAY_DEVICE]) {
-        await Deno.writeTextFile(
-          `/proc/sys/net/ipv4/conf/${device}/rp_filter`,
-          "0",
-        );
+        await Deno.writeTextFile(`/proc/sys/net/ipv4/conf/${device}/rp_filter`, "0");
       }
       await ip(
         [],
@@ -218,9 +174,7 @@ export class StandNetwork implements AsyncDisposable {
     if ((delayMs > 0) !== (link.delayMs > 0)) {
       await ip(
         this.enter(link.from),
-        `route ${delayMs > 0 ? "add" : "del"} ${
-          this.hostOf(link.to)
-        } via ${this.#prefix}.1`,
+        `route ${delayMs > 0 ? "add" : "del"} ${this.hostOf(link.to)} via ${this.#prefix}.1`,
       );
     }
     link.delayMs = delayMs;
@@ -241,35 +195,22 @@ export class StandNetwork implements AsyncDisposable {
  *
  * @param delayMsOf The delay between two hosts, given the last bytes of their addresses.
  */
-function startDelayLine(
-  delayMsOf: (source: number, destination: number) => number,
-): Disposable {
+function startDelayLine(delayMsOf: (source: number, destination: number) => number): Disposable {
   using stack = new DisposableStack();
   const device = stack.use(openDeviceFile("/dev/net/tun", O_RDWR_NONBLOCK));
   const request = new Uint8Array(IFREQ.bytes);
   request.set(new TextEncoder().encode(DELAY_DEVICE));
   new DataView(request.buffer).setUint16(IFREQ.flagsAt, IFF_TUN_NO_PI, true);
   if (device.ioctl(TUNSETIFF, request) < 0) {
-    throw new StandRefusal(
-      "A delay needs a TUN device, which this kernel refuses",
-    );
+    throw new StandRefusal("A delay needs a TUN device, which this kernel refuses");
   }
   const clock = systemClock();
   const buffer = new Uint8Array(MAX_PACKET_BYTES);
-  let held: {
-    readonly dueMs: number;
-    readonly packet: Uint8Array<ArrayBuffer>;
-  }[] = [];
+  let held: { readonly dueMs: number; readonly packet: Uint8Array<ArrayBuffer> }[] = [];
   const timer = every(clock, TICK_MS, () => {
     const nowMs = clock.nowMs();
-    for (
-      let size;
-      held.length < MAX_HELD_PACKETS && (size = device.read(buffer)) > 0;
-    ) {
-      const delayMs = delayMsOf(
-        buffer[LAST_BYTE.source] ?? 0,
-        buffer[LAST_BYTE.destination] ?? 0,
-      );
+    for (let size; held.length < MAX_HELD_PACKETS && (size = device.read(buffer)) > 0;) {
+      const delayMs = delayMsOf(buffer[LAST_BYTE.source] ?? 0, buffer[LAST_BYTE.destination] ?? 0);
       held.push({ dueMs: nowMs + delayMs, packet: buffer.slice(0, size) });
     }
     for (const { dueMs, packet } of held) {

@@ -1,37 +1,11 @@
-import {
-  findNearestWord,
-  messageOf,
-  pause,
-  systemClock,
-} from "../../base/mod.ts";
-import {
-  createPaint,
-  EXIT,
-  formatLines,
-  type Io,
-  readNamedText,
-  untilInterrupted,
-} from "../io.ts";
-import {
-  findLabPostgres,
-  formatStopwatch,
-  type LabOptions,
-  ownCommand,
-} from "../lab/cluster.ts";
-import {
-  createLabDirectory,
-  removeLabDirectory,
-  StopListener,
-} from "../lab/processes.ts";
+import { findNearestWord, messageOf, pause, systemClock } from "../../base/mod.ts";
+import { createPaint, EXIT, formatLines, type Io, readNamedText, untilInterrupted } from "../io.ts";
+import { findLabPostgres, formatStopwatch, type LabOptions, ownCommand } from "../lab/cluster.ts";
+import { createLabDirectory, removeLabDirectory, StopListener } from "../lab/processes.ts";
 import { FAULT_COMMANDS, type StandCommand } from "./commands.ts";
 import { MACHINE_PARTS } from "./machine.ts";
 import { Stand } from "./stand.ts";
-import {
-  enterPrivateNetwork,
-  hasPrivateNetwork,
-  parseStandLayout,
-  StandRefusal,
-} from "./system.ts";
+import { enterPrivateNetwork, hasPrivateNetwork, parseStandLayout, StandRefusal } from "./system.ts";
 
 const LOG_LINES = 25;
 const REDRAW_MS = 400;
@@ -48,38 +22,22 @@ interface StandRequest {
 }
 
 /** Starts this program again in a private network, unless it is in one. */
-export async function isolateStand(
-  options: LabOptions,
-): Promise<void> {
+export async function isolateStand(options: LabOptions): Promise<void> {
   if (hasPrivateNetwork()) return;
   // If PostgreSQL must be downloaded, this is the last chance. The download is cached.
   const directory = await createLabDirectory();
-  await findLabPostgres(directory, options).finally(() =>
-    removeLabDirectory(directory)
-  );
+  await findLabPostgres(directory, options).finally(() => removeLabDirectory(directory));
   await enterPrivateNetwork([...ownCommand(), ...Deno.args]);
 }
 
 /** Prints the picture and the end of each node's log. */
-export async function printStandEvidence(
-  stand: Stand,
-  lines: number,
-): Promise<void> {
+export async function printStandEvidence(stand: Stand, lines: number): Promise<void> {
   for (const { id, node } of stand.machines) {
-    const all = (await node.readLog()).filter((line) =>
-      !/refused a client| audit: /.test(line)
-    );
+    const all = (await node.readLog()).filter((line) => !/refused a client| audit: /.test(line));
     await stand.say(`Node ${id} logged:\n${all.slice(-lines).join("\n")}`);
-    const server = await Deno.readTextFile(`${node.directory}/run/server.log`)
-      .catch(
-        messageOf,
-      );
-    const notable = server.split("\n").filter((line) =>
-      !/read-only transaction|STATEMENT:|pg_hba.conf/.test(line)
-    );
-    await stand.say(
-      `Its PostgreSQL logged:\n${notable.slice(-lines).join("\n")}`,
-    );
+    const server = await Deno.readTextFile(`${node.directory}/run/server.log`).catch(messageOf);
+    const notable = server.split("\n").filter((line) => !/read-only transaction|STATEMENT:|pg_hba.conf/.test(line));
+    await stand.say(`Its PostgreSQL logged:\n${notable.slice(-lines).join("\n")}`);
   }
   await runStandLine(stand, "watch");
   for (const { id, via, writer } of stand.clients) {
@@ -87,17 +45,11 @@ export async function printStandEvidence(
   }
 }
 
-async function runUnattended(
-  stand: Stand,
-  scripts: readonly string[],
-  io: Io,
-): Promise<void> {
+async function runUnattended(stand: Stand, scripts: readonly string[], io: Io): Promise<void> {
   try {
     for (const path of scripts) await runStandScript(stand, path);
     if (scripts.length > 0) return;
-    for (
-      const line of new TextDecoder().decode(await io.readInput()).split("\n")
-    ) {
+    for (const line of new TextDecoder().decode(await io.readInput()).split("\n")) {
       if (!await runStandLine(stand, line)) return;
     }
   } catch (error) {
@@ -107,17 +59,10 @@ async function runUnattended(
 }
 
 /** Runs `pgraft stand`, and returns the exit code. */
-export async function runStand(
-  { nodes, config, postgres: major, scripts }: StandRequest,
-  io: Io,
-): Promise<number> {
+export async function runStand({ nodes, config, postgres: major, scripts }: StandRequest, io: Io): Promise<number> {
   // The stand must still clean up after its terminal was closed.
-  const say = (line: string): Promise<void> =>
-    io.out(formatLines(line)).catch(() => {});
-  const layout = parseStandLayout(
-    nodes,
-    config === null ? "" : await readNamedText(io, config),
-  );
+  const say = (line: string): Promise<void> => io.out(formatLines(line)).catch(() => {});
+  const layout = parseStandLayout(nodes, config === null ? "" : await readNamedText(io, config));
   for (const path of scripts) await readStandScript(path);
   await isolateStand({ major, say });
   if (layout.ignored.length > 0) {
@@ -125,17 +70,9 @@ export async function runStand(
   }
   using stop = new StopListener();
   try {
-    await using stand = new Stand({
-      layout,
-      major,
-      program: ownCommand(),
-      say,
-      signal: stop.signal,
-    });
+    await using stand = new Stand({ layout, major, program: ownCommand(), say, signal: stop.signal });
     await stand.start();
-    await (scripts.length === 0 && io.inIsTerminal
-      ? runStandPrompt(stand, io)
-      : runUnattended(stand, scripts, io));
+    await (scripts.length === 0 && io.inIsTerminal ? runStandPrompt(stand, io) : runUnattended(stand, scripts, io));
     return EXIT.ok;
   } catch (error) {
     if (stop.isInterrupted) return EXIT.interrupted;
@@ -145,18 +82,12 @@ export async function runStand(
 }
 
 /** Redraws the top of the terminal. The lines below scroll, and keep the cursor. */
-async function keepPicture(
-  stand: Stand,
-  io: Io,
-  signal: AbortSignal,
-): Promise<void> {
+async function keepPicture(stand: Stand, io: Io, signal: AbortSignal): Promise<void> {
   const below = `\x1b[${stand.machines.length + EXTRA_LINES + 1}r`;
   while (!signal.aborted) {
     const lines = [...await stand.draw(createPaint(io.color)), ""];
     await io.out(
-      `\x1b7${below}\x1b[?7l${
-        lines.map((line, at) => `\x1b[${at + 1}H${line}\x1b[K`).join("")
-      }\x1b[?7h\x1b8`,
+      `\x1b7${below}\x1b[?7l${lines.map((line, at) => `\x1b[${at + 1}H${line}\x1b[K`).join("")}\x1b[?7h\x1b8`,
     );
     await pause(systemClock(), REDRAW_MS, signal);
   }
@@ -170,28 +101,22 @@ async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
     await io.out(`\x1b[2J\x1b[${stand.machines.length + EXTRA_LINES + 1}H`);
   }
   // The terminal may close first.
-  const drawing = io.outIsTerminal &&
-    keepPicture(stand, io, ending.signal).catch(() => {});
+  const drawing = io.outIsTerminal && keepPicture(stand, io, ending.signal).catch(() => {});
   try {
     await stand.say(
       `Try: brainsplit primary, then flush, then check. Type help for more.\nLogs: ${stand.root}/node1.log\nA shell inside: sudo nsenter -t ${Deno.pid} -n -m`,
     );
     for (let goesOn = true; goesOn;) {
       await io.err("stand> ");
-      const line = await Promise.race([
-        io.readLine(),
-        untilInterrupted(stand.signal),
-      ]);
+      const line = await Promise.race([io.readLine(), untilInterrupted(stand.signal)]);
       // An expectation compares with the roles before the fault.
       if (!line?.startsWith("expect")) {
         stand.roles = await stand.leadingView() ?? stand.roles;
       }
-      goesOn = await runStandLine(stand, line ?? "exit").catch(
-        async (error) => {
-          await stand.say(messageOf(error));
-          return true;
-        },
-      );
+      goesOn = await runStandLine(stand, line ?? "exit").catch(async (error) => {
+        await stand.say(messageOf(error));
+        return true;
+      });
     }
   } finally {
     ending.abort();
@@ -199,12 +124,7 @@ async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
   }
 }
 
-const EXIT_COMMAND: StandCommand = [
-  "exit, quit, q",
-  "",
-  "Stop, and remove everything",
-  () => {},
-];
+const EXIT_COMMAND: StandCommand = ["exit, quit, q", "", "Stop, and remove everything", () => {}];
 const SCRIPT: StandCommand = [
   "script",
   "FILE",
@@ -212,34 +132,26 @@ const SCRIPT: StandCommand = [
   (stand, words) => runStandScript(stand, words.join(" ")),
 ];
 
-const COMMANDS: readonly StandCommand[] = [
-  ...FAULT_COMMANDS,
-  SCRIPT,
-  ["help, h, ?", "", "Print this", ({ say }) => say(standHelp())],
-  EXIT_COMMAND,
-];
+const COMMANDS: readonly StandCommand[] = [...FAULT_COMMANDS, SCRIPT, [
+  "help, h, ?",
+  "",
+  "Print this",
+  ({ say }) => say(standHelp()),
+], EXIT_COMMAND];
 
-const COMMANDS_BY_NAME = new Map(
-  COMMANDS.flatMap((command) =>
-    command[0].split(", ").map((name) => [name, command])
-  ),
-);
+const COMMANDS_BY_NAME = new Map(COMMANDS.flatMap((command) => command[0].split(", ").map((name) => [name, command])));
 
 /** Lists the commands. */
 export function standHelp(): string {
   return [
-    ...COMMANDS.map(([names, usage, help]) =>
-      `${names} ${usage}`.padEnd(USAGE_WIDTH) + help
-    ),
+    ...COMMANDS.map(([names, usage, help]) => `${names} ${usage}`.padEnd(USAGE_WIDTH) + help),
     "NODES: 1,2 or primary (the default), leader, standby1, standby2, standbys, all",
     `PART: ${MACHINE_PARTS.join(", ")}; by default all`,
   ].join("\n");
 }
 
 /** Splits a line into its command and arguments; null for a blank line or a comment. */
-function parseStandLine(
-  line: string,
-): { readonly command: StandCommand; readonly words: string[] } | null {
+function parseStandLine(line: string): { readonly command: StandCommand; readonly words: string[] } | null {
   const words = line.trim().split(/\s+/);
   const name = words.splice(0, words[0] === "expect" ? 2 : 1).join(" ");
   if (name === "" || name.startsWith("#")) return null;
@@ -250,18 +162,11 @@ function parseStandLine(
   }
   if (command) return { command, words };
   const meant = findNearestWord(name, COMMANDS_BY_NAME.keys());
-  throw new StandRefusal(
-    `There is no command "${name}"; ${
-      meant ? `did you mean ${meant}` : "type help"
-    }`,
-  );
+  throw new StandRefusal(`There is no command "${name}"; ${meant ? `did you mean ${meant}` : "type help"}`);
 }
 
 /** Runs one line. Returns false if it says exit. */
-export async function runStandLine(
-  stand: Stand,
-  line: string,
-): Promise<boolean> {
+export async function runStandLine(stand: Stand, line: string): Promise<boolean> {
   stand.signal.throwIfAborted();
   const parsed = parseStandLine(line);
   if (!parsed) return true;
@@ -277,18 +182,13 @@ export async function readStandScript(path: string): Promise<string[]> {
   });
   const lines = text.split("\n");
   if (lines.some((line) => parseStandLine(line)?.command === SCRIPT)) {
-    throw new StandRefusal(
-      `${path} runs another script; copy its lines instead`,
-    );
+    throw new StandRefusal(`${path} runs another script; copy its lines instead`);
   }
   return lines;
 }
 
 /** Runs a script up to its first failure. Words such as `primary` keep their meaning until `expect healthy`. */
-async function runStandScript(
-  stand: Stand,
-  path: string,
-): Promise<void> {
+async function runStandScript(stand: Stand, path: string): Promise<void> {
   const startedMs = performance.now();
   for (const [at, line] of (await readStandScript(path)).entries()) {
     if (parseStandLine(line)) {

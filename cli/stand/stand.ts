@@ -1,33 +1,13 @@
 import { join } from "node:path";
-import {
-  messageOf,
-  pause,
-  pollUntil,
-  present,
-  systemClock,
-} from "../../base/mod.ts";
+import { messageOf, pause, pollUntil, present, systemClock } from "../../base/mod.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
 import { chownToAccount } from "../../server/platform/os/root_files.ts";
 import { formatCell, type TableCell, tableLines } from "../ctl/output.ts";
 import { compact, type Paint } from "../io.ts";
-import {
-  errorWithLogs,
-  findLabPostgres,
-  type LabOptions,
-  launchCluster,
-  LocalNode,
-} from "../lab/cluster.ts";
+import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNode } from "../lab/cluster.ts";
 import { type LabSession, LedgerWriter, verifyRows } from "../lab/ledger.ts";
-import {
-  createLabDirectory,
-  removeStaleDirectories,
-} from "../lab/processes.ts";
-import {
-  removeStandDirectory,
-  StandClock,
-  StandDisk,
-  StandMachine,
-} from "./machine.ts";
+import { createLabDirectory, removeStaleDirectories } from "../lab/processes.ts";
+import { removeStandDirectory, StandClock, StandDisk, StandMachine } from "./machine.ts";
 import { StandNetwork } from "./network.ts";
 import { STAND_PORTS, type StandLayout, StandRefusal } from "./system.ts";
 
@@ -44,16 +24,7 @@ const CLIENT = { statementMs: 90_000, everyMs: 100, retryMs: 250 };
 const MAX_VIOLATIONS = 100;
 /** A client whose statement takes longer is shown as waiting. */
 const WAITING_MS = 1000;
-const COLUMNS = [
-  "NODE",
-  "HEARS",
-  "TERM",
-  "LEADER",
-  "PRIMARY",
-  "STATE",
-  "CLIENT",
-  "FAULTS",
-];
+const COLUMNS = ["NODE", "HEARS", "TERM", "LEADER", "PRIMARY", "STATE", "CLIENT", "FAULTS"];
 
 interface StandOptions extends LabOptions {
   readonly layout: StandLayout;
@@ -101,21 +72,13 @@ export class Stand implements AsyncDisposable {
 
   /** Starts the cluster and its clients, and waits until it is healthy. */
   async start(): Promise<void> {
-    const { say, network, machines, options: { layout, program, hasBackups } } =
-      this;
-    const root = this.root = this.#stack.adopt(
-      await createLabDirectory("pgraft-stand-"),
-      removeStandDirectory,
-    );
-    for (
-      const swept of await removeStaleDirectories(root, removeStandDirectory)
-    ) {
+    const { say, network, machines, options: { layout, program, hasBackups } } = this;
+    const root = this.root = this.#stack.adopt(await createLabDirectory("pgraft-stand-"), removeStandDirectory);
+    for (const swept of await removeStaleDirectories(root, removeStandDirectory)) {
       await say(`Cleared away ${swept}, left by a stand that was killed`);
     }
     const postgres = await findLabPostgres(root, this.options);
-    await say(
-      `Starting ${layout.raftPorts.length} nodes with ${postgres.words}, in ${root}`,
-    );
+    await say(`Starting ${layout.raftPorts.length} nodes with ${postgres.words}, in ${root}`);
     await this.#stack.use(network).start();
     const backups = join(root, "backups");
     await Deno.mkdir(backups, { mode: 0o700 });
@@ -126,19 +89,14 @@ export class Stand implements AsyncDisposable {
       const disk = new StandDisk(join(root, `disk${id}`));
       await disk.create();
       const clock = new StandClock(join(root, `clock${id}`));
-      binDirs.set(
-        id,
-        await clock.wrapPrograms(postgres.binDir, join(root, `bin${id}`)),
-      );
+      binDirs.set(id, await clock.wrapPrograms(postgres.binDir, join(root, `bin${id}`)));
       const node = new LocalNode(root, {
         id,
         host: network.hostOf(id),
         ports: { ...STAND_PORTS, raft },
         directory: join(disk.path, "node"),
       });
-      const machine = this.#stack.use(
-        new StandMachine(node, disk, clock, network.enter(id)),
-      );
+      const machine = this.#stack.use(new StandMachine(node, disk, clock, network.enter(id)));
       machine.install(program);
       machines.push(machine);
     }
@@ -152,27 +110,20 @@ export class Stand implements AsyncDisposable {
       "postgresql.parameters.dynamic_shared_memory_type": "sysv",
       // Only the stand's own processes are in this network.
       "postgresql.hba.stand": `host all postgres ${layout.network}.0/24 trust`,
-      ...hasBackups &&
-        {
-          "backup.target": backups,
-          "backup.test_interval": "0",
-          "backup.keep_for": "10min",
-        },
+      ...hasBackups && { "backup.target": backups, "backup.test_interval": "0", "backup.keep_for": "10min" },
     }));
     // All standbys clone at once, onto one real disk.
-    this.roles = await this.expectHealthy(nodes.length * EXPECT_TIMEOUT_MS)
-      .catch(async (error) => {
-        throw await errorWithLogs(messageOf(error), nodes);
-      });
+    this.roles = await this.expectHealthy(nodes.length * EXPECT_TIMEOUT_MS).catch(async (error) => {
+      throw await errorWithLogs(messageOf(error), nodes);
+    });
     await this.expect(
       "the clients have a table",
       () =>
-        Promise.any(machines.map((one) =>
-          one.query(
-            "create table if not exists stand_rows (client text, number bigint)",
-            EXPECT_TIMEOUT_MS,
-          )
-        )),
+        Promise.any(
+          machines.map((one) =>
+            one.query("create table if not exists stand_rows (client text, number bigint)", EXPECT_TIMEOUT_MS)
+          ),
+        ),
     );
     for (const machine of machines) {
       this.#startClient(machine, "router", STAND_PORTS.readWrite);
@@ -180,11 +131,7 @@ export class Stand implements AsyncDisposable {
     }
   }
 
-  #startClient(
-    machine: StandMachine,
-    via: StandClient["via"],
-    port: number,
-  ): void {
+  #startClient(machine: StandMachine, via: StandClient["via"], port: number): void {
     const { id } = machine;
     const writer = new LedgerWriter({
       ...CLIENT,
@@ -200,9 +147,7 @@ export class Stand implements AsyncDisposable {
         const timeline = parseInt(String(row?.["timeline"]), 16);
         if (timeline < newest && this.#violations.length < MAX_VIOLATIONS) {
           this.#violations.push(
-            `Two primaries at ${
-              new Date().toISOString()
-            }: timeline ${timeline} took a write after timeline ${newest}`,
+            `Two primaries at ${new Date().toISOString()}: timeline ${timeline} took a write after timeline ${newest}`,
           );
         }
         this.#timeline = Math.max(this.#timeline, timeline);
@@ -231,9 +176,7 @@ export class Stand implements AsyncDisposable {
         `(select * from stand_rows where client = '${via}${id}') own`,
       );
       if (lost !== 0 || twice !== 0) {
-        found.push(
-          `The ${via} client of node ${id} has lost ${lost} acknowledged rows, and has ${twice} twice`,
-        );
+        found.push(`The ${via} client of node ${id} has lost ${lost} acknowledged rows, and has ${twice} twice`);
       }
     }
     return found;
@@ -241,9 +184,7 @@ export class Stand implements AsyncDisposable {
 
   /** Finds the machines that words name, or else those that `fallback` names. */
   named(words: readonly string[], fallback = "primary"): StandMachine[] {
-    const names = (words.length > 0 ? words : [fallback]).flatMap((word) =>
-      word.toLowerCase().split(",")
-    );
+    const names = (words.length > 0 ? words : [fallback]).flatMap((word) => word.toLowerCase().split(","));
     return [
       ...new Set(names.flatMap((name) =>
         this.#idsOf(name).map((id) => {
@@ -276,9 +217,7 @@ export class Stand implements AsyncDisposable {
   /** The view of the newest leader; null if no node leads. */
   async leadingView(): Promise<ClusterJson | null> {
     const views = await Promise.all(this.machines.map((one) => one.view()));
-    return compact(views.filter((view, at) => view?.leader_id === at + 1)).sort(
-      (a, b) => b.term - a.term,
-    )[0] ?? null;
+    return compact(views.filter((view, at) => view?.leader_id === at + 1)).sort((a, b) => b.term - a.term)[0] ?? null;
   }
 
   pause(ms: number): Promise<void> {
@@ -292,27 +231,14 @@ export class Stand implements AsyncDisposable {
     timeoutMs = EXPECT_TIMEOUT_MS,
   ): Promise<T> {
     let last = "";
-    const found = await pollUntil(
-      () =>
-        Promise.try(look).then(
-          (value) => value === false ? null : value,
-          (error) => {
-            last = `: ${messageOf(error)}`;
-            return null;
-          },
-        ),
-      {
-        clock: systemClock(),
-        timeoutMs,
-        everyMs: POLL_MS,
-        signal: this.signal,
-      },
-    );
+    const found = await pollUntil(() =>
+      Promise.try(look).then((value) => value === false ? null : value, (error) => {
+        last = `: ${messageOf(error)}`;
+        return null;
+      }), { clock: systemClock(), timeoutMs, everyMs: POLL_MS, signal: this.signal });
     this.signal.throwIfAborted();
     if (found !== null) return found;
-    throw new Error(
-      `Waited ${timeoutMs / 1000} s in vain until ${what}${last}`,
-    );
+    throw new Error(`Waited ${timeoutMs / 1000} s in vain until ${what}${last}`);
   }
 
   /** Waits until every node votes and serves, and the sync rule names all standbys. */
@@ -325,18 +251,15 @@ export class Stand implements AsyncDisposable {
       }
       const { members, sync } = view;
       const ailing = members.find((one) =>
-        one.raft === "learner" || one.order?.state === "under way" ||
-        one.trouble || !(one.open || one.state === "streaming")
+        one.raft === "learner" || one.order?.state === "under way" || one.trouble ||
+        !(one.open || one.state === "streaming")
       );
       if (ailing) {
-        throw new Error(
-          `${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`,
-        );
+        throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`);
       }
       const isGuarded = sync.mode === "off"
         ? sync.required === 0
-        : sync.standbys.length === size - 1 &&
-          sync.required === Math.floor(size / 2);
+        : sync.standbys.length === size - 1 && sync.required === Math.floor(size / 2);
       return members.length === size && isGuarded ? view : null;
     }, timeoutMs);
   }
@@ -361,14 +284,8 @@ export class Stand implements AsyncDisposable {
   /** Draws a row for each node: whose packets reach it, what it believes, and what its router's client gets. */
   async draw(paint: Paint): Promise<string[]> {
     const rows = await Promise.all(this.machines.map((one) => this.#row(one)));
-    const acknowledged = this.clients.reduce(
-      (sum, { writer }) => sum + writer.acknowledged,
-      0,
-    );
-    return [
-      ...tableLines(COLUMNS, rows, paint),
-      `${acknowledged} rows acknowledged`,
-    ];
+    const acknowledged = this.clients.reduce((sum, { writer }) => sum + writer.acknowledged, 0);
+    return [...tableLines(COLUMNS, rows, paint), `${acknowledged} rows acknowledged`];
   }
 
   async #row(machine: StandMachine): Promise<TableCell[]> {
@@ -380,11 +297,7 @@ export class Stand implements AsyncDisposable {
       return link.isCut || other.node.condition !== "running" ? "x" : other.id;
     });
     const own = view?.members.find((one) => one.id === id);
-    const state = own?.role !== "primary"
-      ? own?.state
-      : own.open
-      ? "primary"
-      : "closed";
+    const state = own?.role !== "primary" ? own?.state : own.open ? "primary" : "closed";
     const links = this.network.links.filter(({ to }) => to === id);
     const faults = compact([
       node.condition !== "running" && node.condition,
@@ -395,18 +308,8 @@ export class Stand implements AsyncDisposable {
       links.some(({ lossPercent }) => lossPercent > 0) && "loss",
     ]);
     return [
-      ...[
-        id,
-        heard.join(" "),
-        view?.term,
-        view?.leader_id || null,
-        view?.primary?.id,
-        state,
-      ].map(formatCell),
-      clientCell(
-        this.clients.find((one) => one.id === id && one.via === "router")
-          ?.writer,
-      ),
+      ...[id, heard.join(" "), view?.term, view?.leader_id || null, view?.primary?.id, state].map(formatCell),
+      clientCell(this.clients.find((one) => one.id === id && one.via === "router")?.writer),
       { text: faults.join(", "), style: "red" },
     ];
   }
@@ -417,7 +320,5 @@ function clientCell(writer?: LedgerWriter): TableCell {
   if (waitedMs > WAITING_MS) {
     return { text: `waits ${Math.round(waitedMs / 1000)} s`, style: "yellow" };
   }
-  return writer?.outcome === "writes"
-    ? { text: "writes", style: "green" }
-    : { text: "fails", style: "red" };
+  return writer?.outcome === "writes" ? { text: "writes", style: "green" } : { text: "fails", style: "red" };
 }

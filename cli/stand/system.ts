@@ -21,12 +21,7 @@ const SYMBOLS = {
   execv: { parameters: ["buffer", "buffer"], result: "i32" },
 } as const;
 
-const NETWORK_PROGRAMS = {
-  unshare: "util-linux",
-  nsenter: "util-linux",
-  ip: "iproute2",
-  nft: "nftables",
-};
+const NETWORK_PROGRAMS = { unshare: "util-linux", nsenter: "util-linux", ip: "iproute2", nft: "nftables" };
 
 /** A command that the stand does not carry out. The message says why. */
 export class StandRefusal extends Error {
@@ -35,30 +30,19 @@ export class StandRefusal extends Error {
 
 /** Finds a program on PATH or among the administrator's; null if it is missing. */
 export function findSystemProgram(name: string): string | null {
-  const folders = [
-    ...(Deno.env.get("PATH") ?? "").split(":").filter(Boolean),
-    "/usr/sbin",
-    "/sbin",
-  ];
-  return folders.map((folder) => join(folder, name)).find((path) =>
-    existsSync(path)
-  ) ?? null;
+  const folders = [...(Deno.env.get("PATH") ?? "").split(":").filter(Boolean), "/usr/sbin", "/sbin"];
+  return folders.map((folder) => join(folder, name)).find((path) => existsSync(path)) ?? null;
 }
 
 /** Runs a program and returns its output. Throws if it fails. */
-export async function runSystemProgram(
-  name: string,
-  ...args: readonly string[]
-): Promise<string> {
-  const { success, stdout, stderr } = await new Deno.Command(
-    findSystemProgram(name) ?? name,
-    { args: [...args], signal: AbortSignal.timeout(PROGRAM_TIMEOUT_MS) },
-  ).output();
+export async function runSystemProgram(name: string, ...args: readonly string[]): Promise<string> {
+  const { success, stdout, stderr } = await new Deno.Command(findSystemProgram(name) ?? name, {
+    args: [...args],
+    signal: AbortSignal.timeout(PROGRAM_TIMEOUT_MS),
+  }).output();
   const decoder = new TextDecoder();
   if (success) return decoder.decode(stdout);
-  throw new Error(
-    `${name} ${args.join(" ")} failed: ${decoder.decode(stderr).trim()}`,
-  );
+  throw new Error(`${name} ${args.join(" ")} failed: ${decoder.decode(stderr).trim()}`);
 }
 
 function cString(text: string): Uint8Array<ArrayBuffer> {
@@ -79,9 +63,7 @@ export function openDeviceFile(path: string, flags: number): DeviceFile {
   const fd = libc.open(cString(path), flags | O_CLOEXEC);
   if (fd < 0) {
     library.close();
-    throw new StandRefusal(
-      `This fault needs ${path}, which can't be opened: check its permissions`,
-    );
+    throw new StandRefusal(`This fault needs ${path}, which can't be opened: check its permissions`);
   }
   return {
     ioctl: (request, data) => libc.ioctl(fd, request, data),
@@ -97,35 +79,23 @@ export function openDeviceFile(path: string, flags: number): DeviceFile {
 /** Whether {@linkcode enterPrivateNetwork} has moved this process. */
 export function hasPrivateNetwork(): boolean {
   const outer = Deno.env.get(OUTER_NETWORK);
-  return outer !== undefined &&
-    outer !== Deno.readLinkSync("/proc/self/ns/net");
+  return outer !== undefined && outer !== Deno.readLinkSync("/proc/self/ns/net");
 }
 
 /**
  * Replaces this process by a command line in new network, mount and IPC namespaces. So no rule, link or mount
  * touches the machine's own, and the kernel removes them all with the last process.
  */
-export async function enterPrivateNetwork(
-  line: readonly string[],
-): Promise<never> {
+export async function enterPrivateNetwork(line: readonly string[]): Promise<never> {
   if (Deno.build.os !== "linux") {
-    throw new StandRefusal(
-      "The stand needs Linux: run it in a virtual machine",
-    );
+    throw new StandRefusal("The stand needs Linux: run it in a virtual machine");
   }
   for (const [program, from] of Object.entries(NETWORK_PROGRAMS)) {
     if (!findSystemProgram(program)) {
-      throw new StandRefusal(
-        `The stand needs the program ${program}: install ${from}`,
-      );
+      throw new StandRefusal(`The stand needs the program ${program}: install ${from}`);
     }
   }
-  const flags = [
-    "--net",
-    "--mount",
-    "--ipc",
-    ...Deno.uid() === 0 ? [] : ["--map-current-user", "--keep-caps"],
-  ];
+  const flags = ["--net", "--mount", "--ipc", ...Deno.uid() === 0 ? [] : ["--map-current-user", "--keep-caps"]];
   await runSystemProgram("unshare", ...flags, "true").catch(() => {
     throw new StandRefusal(
       "This user may not create a network namespace: run the stand as root, and in a container with --privileged",
@@ -133,27 +103,17 @@ export async function enterPrivateNetwork(
   });
   Deno.env.set(OUTER_NETWORK, await Deno.readLink("/proc/self/ns/net"));
   const words = ["unshare", ...flags, ...line].map(cString);
-  const pointers = words.map((word) =>
-    Deno.UnsafePointer.value(Deno.UnsafePointer.of(word))
-  );
+  const pointers = words.map((word) => Deno.UnsafePointer.value(Deno.UnsafePointer.of(word)));
   Deno.dlopen("libc.so.6", SYMBOLS).symbols.execv(
     cString(findSystemProgram("unshare") ?? ""),
     new BigUint64Array([...pointers, 0n]),
   );
   // Using the words here keeps them alive during the call.
-  throw new Error(
-    `unshare could not be started with ${words.length} arguments`,
-  );
+  throw new Error(`unshare could not be started with ${words.length} arguments`);
 }
 
 /** Each node has its own address, so all use the same ports. */
-export const STAND_PORTS = {
-  raft: 7400,
-  api: 8008,
-  postgres: 5432,
-  readWrite: 6432,
-  readOnly: 6433,
-};
+export const STAND_PORTS = { raft: 7400, api: 8008, postgres: 5432, readWrite: 6432, readOnly: 6433 };
 
 /** The size and addresses of a stand. */
 export interface StandLayout {
@@ -171,54 +131,34 @@ export interface StandLayout {
  *
  * @throws {StandRefusal} If they contradict each other or themselves.
  */
-export function parseStandLayout(
-  nodes: number | null,
-  text: string,
-): StandLayout {
-  const assignments = text.replaceAll("\\\n", "").matchAll(
-    /^[ \t]*(?:export )?(\w+)=(?:"([^"]*)"|'([^']*)'|(\S*))/gm,
-  );
+export function parseStandLayout(nodes: number | null, text: string): StandLayout {
+  const assignments = text.replaceAll("\\\n", "").matchAll(/^[ \t]*(?:export )?(\w+)=(?:"([^"]*)"|'([^']*)'|(\S*))/gm);
   const values = new Map<string, string>();
   for (const [, key = "", ...forms] of assignments) {
-    values.set(
-      key,
-      forms.join("").replaceAll(
-        /\$\{?(\w+)\}?/g,
-        (whole, name) => values.get(name) ?? whole,
-      ),
-    );
+    values.set(key, forms.join("").replaceAll(/\$\{?(\w+)\}?/g, (whole, name) => values.get(name) ?? whole));
   }
   const network = values.get("NETWORK") ?? "192.168.10";
   if (ipBytes(`${network}.1`) === null || !/^(?:10|172|192)\./.test(network)) {
-    throw new StandRefusal(
-      `NETWORK is ${network}; give three bytes of a private network, such as 192.168.10`,
-    );
+    throw new StandRefusal(`NETWORK is ${network}; give three bytes of a private network, such as 192.168.10`);
   }
   const ports = values.get("IPv4_CLUSTER")?.split(",").map((one, at) =>
     raftPortOf(one.trim(), `${network}.${at + 1 + HOST_OFFSET}`)
   );
-  const sizes = Object.entries({
-    "--nodes": nodes,
-    N_NODES: values.get("N_NODES"),
-    IPv4_CLUSTER: ports?.length,
-  }).filter(([, size]) => (size ?? null) !== null);
+  const sizes = Object.entries({ "--nodes": nodes, N_NODES: values.get("N_NODES"), IPv4_CLUSTER: ports?.length })
+    .filter(([, size]) => (size ?? null) !== null);
   const size = Number(sizes[0]?.[1] ?? DEFAULT_NODES);
   if (!Number.isInteger(size) || size < 1 || size > MAX_NODES) {
     throw new StandRefusal(`A stand has 1 to ${MAX_NODES} nodes`);
   }
   if (sizes.some(([, one]) => Number(one) !== size)) {
     throw new StandRefusal(
-      `The numbers of nodes differ (${
-        sizes.map((one) => one.join(": ")).join(", ")
-      }); make them equal`,
+      `The numbers of nodes differ (${sizes.map((one) => one.join(": ")).join(", ")}); make them equal`,
     );
   }
   return {
     network,
     raftPorts: ports ?? Array(size).fill(STAND_PORTS.raft),
-    logLevel: /^(?:1|true|on|yes)$/i.test(values.get("ENABLE_LOG") ?? "")
-      ? "debug"
-      : "info",
+    logLevel: /^(?:1|true|on|yes)$/i.test(values.get("ENABLE_LOG") ?? "") ? "debug" : "info",
     ignored: [...values.keys()].filter((key) => !READ_KEYS.includes(key)),
   };
 }
@@ -226,17 +166,12 @@ export function parseStandLayout(
 function raftPortOf(text: string, host: string): number {
   const address = parseHostPort(text);
   if (address?.host !== host) {
-    throw new StandRefusal(
-      `IPv4_CLUSTER has ${text} where NETWORK asks for ${host}:PORT; correct one of them`,
-    );
+    throw new StandRefusal(`IPv4_CLUSTER has ${text} where NETWORK asks for ${host}:PORT; correct one of them`);
   }
   const { port } = address;
-  const isTaken = port !== STAND_PORTS.raft &&
-    Object.values(STAND_PORTS).includes(port);
+  const isTaken = port !== STAND_PORTS.raft && Object.values(STAND_PORTS).includes(port);
   if (isTaken || isBlockedPort(port)) {
-    throw new StandRefusal(
-      `A node can't use the port of ${text} in IPv4_CLUSTER; choose another`,
-    );
+    throw new StandRefusal(`A node can't use the port of ${text} in IPv4_CLUSTER; choose another`);
   }
   return port;
 }

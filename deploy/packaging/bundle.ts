@@ -5,12 +5,7 @@
  */
 import { join } from "node:path";
 import { BUNDLE_FLAGS, listNames, removeIfThere } from "../../base/mod.ts";
-import {
-  fillTemplate,
-  readSourceText,
-  runBuildTool,
-  stageText,
-} from "./tools.ts";
+import { fillTemplate, readSourceText, runBuildTool, stageText } from "./tools.ts";
 
 /** pg/embedded reads its pins from beside its module, which is the bundle here. */
 const PIN_FILES = ["deno.json", "deno.lock"];
@@ -21,13 +16,7 @@ const PIN_FILES = ["deno.json", "deno.lock"];
  */
 async function buildCtl(folder: string): Promise<void> {
   await removeIfThere(folder);
-  await runBuildTool(Deno.execPath(), [
-    "bundle",
-    "--code-splitting",
-    "--outdir",
-    folder,
-    "main.ts",
-  ]);
+  await runBuildTool(Deno.execPath(), ["bundle", "--code-splitting", "--outdir", folder, "main.ts"]);
   await Deno.chmod(folder, 0o755);
   for (const name of await listNames(folder)) {
     await Deno.chmod(join(folder, name), 0o644);
@@ -47,8 +36,6 @@ export async function buildBundle(folder: string): Promise<void> {
     await stageText(join(folder, name), pins);
   }
   await buildCtl(join(folder, "ctl"));
-  const launcher = await fillTemplate("deploy/packaging/launcher.sh", {
-    FLAGS: BUNDLE_FLAGS.join(" "),
-  });
+  const launcher = await fillTemplate("deploy/packaging/launcher.sh", { FLAGS: BUNDLE_FLAGS.join(" ") });
   await stageText(join(folder, "pgraft"), launcher, 0o755);
 }

@@ -9,13 +9,7 @@ import { VERSION } from "../../cli/mod.ts";
 import { buildBundle } from "./bundle.ts";
 import { thirdPartyNotices } from "./dependencies.ts";
 import { sampleConfiguration } from "./sample_config.ts";
-import {
-  fillTemplate,
-  readSourceText,
-  runBuildTool,
-  stageText,
-  stagingFolder,
-} from "./tools.ts";
+import { fillTemplate, readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
 const COMPLETIONS = {
   bash: "usr/share/bash-completion/completions/pgraft",
@@ -38,32 +32,19 @@ async function stageContent(root: string): Promise<void> {
   await Deno.symlink("../lib/pgraft/pgraft", join(root, "usr/bin/pgraft"));
   await Deno.mkdir(join(root, "etc/pgraft"), { recursive: true });
   for (const [shell, to] of Object.entries(COMPLETIONS)) {
-    const script = await runBuildTool(join(lib, "pgraft"), [
-      "completions",
-      shell,
-    ]);
+    const script = await runBuildTool(join(lib, "pgraft"), ["completions", shell]);
     await stageText(join(root, to), script);
   }
   for (const [from, to] of Object.entries(COPIES)) {
     await stageText(join(root, to), await readSourceText(from));
   }
-  await stageText(
-    join(root, "usr/share/pgraft/pgraft.conf.sample"),
-    sampleConfiguration(),
-  );
-  await stageText(
-    join(root, "usr/share/doc/pgraft/NOTICE"),
-    await thirdPartyNotices(),
-  );
+  await stageText(join(root, "usr/share/pgraft/pgraft.conf.sample"), sampleConfiguration());
+  await stageText(join(root, "usr/share/doc/pgraft/NOTICE"), await thirdPartyNotices());
 }
 
 async function stageControl(root: string, architecture: string): Promise<void> {
   const size = await runBuildTool("du", ["-sk", "--apparent-size", root]);
-  const sums = await runBuildTool(
-    "find",
-    "usr -type f -exec md5sum {} +".split(" "),
-    { cwd: root },
-  );
+  const sums = await runBuildTool("find", "usr -type f -exec md5sum {} +".split(" "), { cwd: root });
   const control = await fillTemplate("deploy/packaging/debian/control", {
     // For dpkg, only a tilde sorts a release candidate before its release.
     VERSION: VERSION.replace("-", "~"),
@@ -82,9 +63,7 @@ async function stageControl(root: string, architecture: string): Promise<void> {
 /** Builds the Debian package in a folder, and returns its path. */
 export async function buildDeb(folder: string): Promise<string> {
   if (Deno.build.os !== "linux") {
-    throw new Error(
-      "The Debian package contains this machine's Deno: build it on Linux",
-    );
+    throw new Error("The Debian package contains this machine's Deno: build it on Linux");
   }
   const architecture = Deno.build.arch === "x86_64" ? "amd64" : "arm64";
   await using root = await stagingFolder();

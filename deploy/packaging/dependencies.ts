@@ -9,19 +9,10 @@ import { readSourceText, runBuildTool } from "./tools.ts";
 const TYPES_ONLY = "@opentelemetry/api@";
 const MODULE_GRAPH = v.object({
   modules: v.array(v.object({ npmPackage: v.optional(v.string()) })),
-  npmPackages: v.record(
-    v.string(),
-    v.object({ dependencies: v.array(v.string()), localPath: v.string() }),
-  ),
+  npmPackages: v.record(v.string(), v.object({ dependencies: v.array(v.string()), localPath: v.string() })),
 });
-const LOCK = v.object({
-  npm: v.record(v.string(), v.object({ integrity: v.string() })),
-});
-const MANIFEST = v.object({
-  name: v.string(),
-  version: v.string(),
-  license: v.string(),
-});
+const LOCK = v.object({ npm: v.record(v.string(), v.object({ integrity: v.string() })) });
+const MANIFEST = v.object({ name: v.string(), version: v.string(), license: v.string() });
 
 interface ShippedPackage extends v.InferOutput<typeof MANIFEST> {
   readonly folder: string;
@@ -30,11 +21,7 @@ interface ShippedPackage extends v.InferOutput<typeof MANIFEST> {
 
 /** The npm packages that the program imports. The lock file also lists those of the tests. */
 async function shippedPackages(): Promise<ShippedPackage[]> {
-  const info = await runBuildTool(Deno.execPath(), [
-    "info",
-    "--json",
-    "main.ts",
-  ]);
+  const info = await runBuildTool(Deno.execPath(), ["info", "--json", "main.ts"]);
   const graph = v.parse(MODULE_GRAPH, JSON.parse(info));
   const lock = v.parse(LOCK, JSON.parse(await readSourceText("deno.lock")));
   const ids = new Set(graph.modules.flatMap((one) => one.npmPackage ?? []));
@@ -42,19 +29,12 @@ async function shippedPackages(): Promise<ShippedPackage[]> {
   for (const id of ids) {
     if (id.startsWith(TYPES_ONLY)) continue;
     const [found, locked] = [graph.npmPackages[id], lock.npm[id]];
-    invariant(
-      found !== undefined && locked !== undefined,
-      `${id} is not locked`,
-    );
+    invariant(found !== undefined && locked !== undefined, `${id} is not locked`);
     for (const dependency of found.dependencies) ids.add(dependency);
     const folder = found.localPath;
     const manifest = await Deno.readTextFile(join(folder, "package.json"));
     const hash = Buffer.from(locked.integrity.replace("sha512-", ""), "base64");
-    packages.push({
-      ...v.parse(MANIFEST, JSON.parse(manifest)),
-      folder,
-      sha512: hash.toString("hex"),
-    });
+    packages.push({ ...v.parse(MANIFEST, JSON.parse(manifest)), folder, sha512: hash.toString("hex") });
   }
   return packages;
 }
@@ -95,9 +75,7 @@ export async function billOfMaterials(): Promise<string> {
     bomFormat: "CycloneDX",
     specVersion: "1.6",
     version: 1,
-    metadata: {
-      component: { type: "application", name: "pgraft", version: VERSION },
-    },
+    metadata: { component: { type: "application", name: "pgraft", version: VERSION } },
     components: [runtime, ...libraries],
   };
   return `${JSON.stringify(bom, null, 2)}\n`;

@@ -15,10 +15,6 @@ else if (form === "deb") await printBuilt(await buildDeb(resolve(folder)));
 else if (form === "npm") {
   await printBuilt(await buildNpmPackage(resolve(folder)));
 } else {
-  await Deno.stderr.write(
-    new TextEncoder().encode(
-      "Usage: deno task package bundle|deb|npm [FOLDER]\n",
-    ),
-  );
+  await Deno.stderr.write(new TextEncoder().encode("Usage: deno task package bundle|deb|npm [FOLDER]\n"));
   Deno.exitCode = 2;
 }

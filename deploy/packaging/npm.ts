@@ -7,19 +7,9 @@ import { join } from "node:path";
 import { VERSION } from "../../cli/mod.ts";
 import { buildBundle } from "./bundle.ts";
 import { thirdPartyNotices } from "./dependencies.ts";
-import {
-  readSourceText,
-  runBuildTool,
-  stageText,
-  stagingFolder,
-} from "./tools.ts";
+import { readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
-const RUNTIMES = [
-  "linux-x64-glibc",
-  "linux-arm64-glibc",
-  "darwin-x64",
-  "darwin-arm64",
-];
+const RUNTIMES = ["linux-x64-glibc", "linux-arm64-glibc", "darwin-x64", "darwin-arm64"];
 
 function packageJson(): string {
   const repository = Deno.env.get("GITHUB_REPOSITORY");
@@ -30,20 +20,12 @@ function packageJson(): string {
     keywords: ["postgresql", "high-availability", "failover", "raft"],
     license: "Apache-2.0",
     // npm compares it with the provenance.
-    ...repository &&
-      {
-        repository: {
-          type: "git",
-          url: `git+https://github.com/${repository}.git`,
-        },
-      },
+    ...repository && { repository: { type: "git", url: `git+https://github.com/${repository}.git` } },
     type: "module",
     bin: { pgraft: "bin/pgraft" },
     os: ["linux", "darwin"],
     cpu: ["x64", "arm64"],
-    optionalDependencies: Object.fromEntries(
-      RUNTIMES.map((name) => [`@deno/${name}`, Deno.version.deno]),
-    ),
+    optionalDependencies: Object.fromEntries(RUNTIMES.map((name) => [`@deno/${name}`, Deno.version.deno])),
   };
   return `${JSON.stringify(manifest, null, 2)}\n`;
 }
@@ -64,8 +46,6 @@ export async function buildNpmPackage(folder: string): Promise<string> {
     await stageText(join(root.path, name), text);
   }
   await Deno.mkdir(folder, { recursive: true });
-  await runBuildTool("npm", ["pack", "--pack-destination", folder], {
-    cwd: root.path,
-  });
+  await runBuildTool("npm", ["pack", "--pack-destination", folder], { cwd: root.path });
   return join(folder, `pgraft-${VERSION}.tgz`);
 }

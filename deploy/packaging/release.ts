@@ -13,19 +13,8 @@ import { archiveBinary, compileBinary, rehearseCompile } from "./binary.ts";
 import { buildDeb } from "./deb.ts";
 import { billOfMaterials } from "./dependencies.ts";
 import { buildNpmPackage } from "./npm.ts";
-import {
-  releaseNotes,
-  releaseObstacles,
-  type ReleaseSource,
-} from "./release_rules.ts";
-import {
-  DIST,
-  printBuilt,
-  readSourceText,
-  runBuildTool,
-  stageText,
-  stagingFolder,
-} from "./tools.ts";
+import { releaseNotes, releaseObstacles, type ReleaseSource } from "./release_rules.ts";
+import { DIST, printBuilt, readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
 const IS_LINUX = Deno.build.os === "linux";
 
@@ -60,10 +49,7 @@ async function releaseDeb(folder: string): Promise<void> {
   await requireVersion("The Debian package", join(root.path, "usr/bin/pgraft"));
 }
 
-async function releaseBinary(
-  folder: string,
-  { check }: { readonly check: boolean },
-): Promise<void> {
+async function releaseBinary(folder: string, { check }: { readonly check: boolean }): Promise<void> {
   await using root = await stagingFolder();
   const binary = join(root.path, "pgraft");
   try {
@@ -72,9 +58,7 @@ async function releaseBinary(
     if (!check) throw error;
     // This differs only in the runtime, so it fails too if anything else is wrong.
     await rehearseCompile();
-    return await printBuilt(
-      "The binary is NOT built: the program compiles, but the compiler cannot get its runtime",
-    );
+    return await printBuilt("The binary is NOT built: the program compiles, but the compiler cannot get its runtime");
   }
   await requireVersion("The binary", binary);
   // No test runs the compiled program, so it must show a failover here.
@@ -100,10 +84,7 @@ async function deliver(from: string, to: string): Promise<string> {
 async function release(args: string[]): Promise<void> {
   const { check, out } = parseArgs({
     args,
-    options: {
-      check: { type: "boolean", default: false },
-      out: { type: "string", default: join(DIST, "release") },
-    },
+    options: { check: { type: "boolean", default: false }, out: { type: "string", default: join(DIST, "release") } },
   }).values;
   const source = await readSource();
   const obstacles = releaseObstacles(source);
@@ -115,10 +96,7 @@ async function release(args: string[]): Promise<void> {
   await releaseNpmPackage(built.path);
   if (IS_LINUX) await releaseDeb(built.path);
   await releaseBinary(built.path, { check });
-  await stageText(
-    join(built.path, `pgraft-${VERSION}.cdx.json`),
-    await billOfMaterials(),
-  );
+  await stageText(join(built.path, `pgraft-${VERSION}.cdx.json`), await billOfMaterials());
   const sums = await deliver(built.path, out);
   await stageText(join(out, "SHA256SUMS"), sums);
   await stageText(join(out, "NOTES.md"), `${releaseNotes(source)}\n`);

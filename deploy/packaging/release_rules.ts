@@ -9,9 +9,7 @@ export interface ReleaseSource {
 
 /** Returns the changelog's section for a version; empty if there is none. */
 export function releaseNotes({ changelog, version }: ReleaseSource): string {
-  const section = changelog.split(/^## /m).find((text) =>
-    text.startsWith(`[${version}]`)
-  );
+  const section = changelog.split(/^## /m).find((text) => text.startsWith(`[${version}]`));
   return section?.replace(/.*/, "").trim() ?? "";
 }
 
@@ -19,9 +17,7 @@ export function releaseNotes({ changelog, version }: ReleaseSource): string {
 export function releaseObstacles(source: ReleaseSource): string[] {
   const { version, tags, isClean } = source;
   return [
-    ...releaseNotes(source)
-      ? []
-      : [`Add the section [${version}] to CHANGELOG.md`],
+    ...releaseNotes(source) ? [] : [`Add the section [${version}] to CHANGELOG.md`],
     ...isClean ? [] : ["Commit all changes"],
     ...tags.includes(`v${version}`) ? [] : [`Tag the commit as v${version}`],
   ];

@@ -1,14 +1,9 @@
 import { assertEquals } from "@std/assert";
-import {
-  releaseNotes,
-  releaseObstacles,
-  type ReleaseSource,
-} from "./release_rules.ts";
+import { releaseNotes, releaseObstacles, type ReleaseSource } from "./release_rules.ts";
 
 const READY: ReleaseSource = {
   version: "1.2.0",
-  changelog:
-    "## [Unreleased]\n\n## [1.2.0] - 2027-01-05\n\n### Added\n\n- b\n\n## [1.1.0]\n\n- a\n",
+  changelog: "## [Unreleased]\n\n## [1.2.0] - 2027-01-05\n\n### Added\n\n- b\n\n## [1.1.0]\n\n- a\n",
   tags: ["v1.2.0"],
   isClean: true,
 };
@@ -20,9 +15,7 @@ Deno.test("the notes of a release are its own section of the changelog", () => {
 Deno.test("a release needs its notes, a clean tree and its tag", () => {
   const cases: [Partial<ReleaseSource>, string[]][] = [
     [{}, []],
-    [{ changelog: "## [1.2.0-rc.1]\n\n- a\n" }, [
-      "Add the section [1.2.0] to CHANGELOG.md",
-    ]],
+    [{ changelog: "## [1.2.0-rc.1]\n\n- a\n" }, ["Add the section [1.2.0] to CHANGELOG.md"]],
     [{ isClean: false }, ["Commit all changes"]],
     [{ tags: ["v1.1.0"] }, ["Tag the commit as v1.2.0"]],
   ];

@@ -1,11 +1,7 @@
 import { wrapText } from "../../cli/mod.ts";
 import { quoteIniValue } from "../../server/platform/config/ini.ts";
 import { describeDefault } from "../../server/platform/config/report.ts";
-import {
-  FREE_SECTIONS,
-  KNOWN_SETTINGS,
-  type KnownSetting,
-} from "../../server/platform/config/setting_names.ts";
+import { FREE_SECTIONS, KNOWN_SETTINGS, type KnownSetting } from "../../server/platform/config/setting_names.ts";
 
 const COMMENT_WIDTH = 78;
 const INTRODUCTION =
@@ -31,12 +27,8 @@ export function sampleConfiguration(): string {
   const sections = Map.groupBy(KNOWN_SETTINGS, ({ section }) => section);
   return [
     ...comment(INTRODUCTION),
-    ...[...sections].flatMap((
-      [name, settings],
-    ) => ["", `[${name}]`, ...settings.flatMap(settingLines)]),
-    ...FREE_SECTIONS.flatMap((
-      { name, help },
-    ) => ["", `[${name}]`, ...comment(`${help}.`)]),
+    ...[...sections].flatMap(([name, settings]) => ["", `[${name}]`, ...settings.flatMap(settingLines)]),
+    ...FREE_SECTIONS.flatMap(({ name, help }) => ["", `[${name}]`, ...comment(`${help}.`)]),
     "",
   ].join("\n");
 }

@@ -3,9 +3,7 @@ import { fileURLToPath } from "node:url";
 import { writeAll } from "../../base/mod.ts";
 
 /** The root of the source tree. */
-export const SOURCE_ROOT: string = fileURLToPath(
-  new URL("../..", import.meta.url),
-);
+export const SOURCE_ROOT: string = fileURLToPath(new URL("../..", import.meta.url));
 
 /** Where the tasks put what they build. */
 export const DIST: string = join(SOURCE_ROOT, "dist");
@@ -29,11 +27,7 @@ export async function runBuildTool(
 }
 
 /** Writes a file of a package and creates its folders. The umask does not affect the file's mode. */
-export async function stageText(
-  path: string,
-  text: string,
-  mode = 0o644,
-): Promise<void> {
+export async function stageText(path: string, text: string, mode = 0o644): Promise<void> {
   await Deno.mkdir(dirname(path), { recursive: true });
   await Deno.writeTextFile(path, text);
   await Deno.chmod(path, mode);
@@ -45,23 +39,15 @@ export function readSourceText(path: string): Promise<string> {
 }
 
 /** Reads a file of the source tree, and replaces each `@NAME@` with its value. */
-export async function fillTemplate(
-  path: string,
-  values: Readonly<Record<string, string>>,
-): Promise<string> {
+export async function fillTemplate(path: string, values: Readonly<Record<string, string>>): Promise<string> {
   const text = await readSourceText(path);
   return text.replace(/@([A-Z]+)@/g, (all, name) => values[name] ?? all);
 }
 
 /** Creates a temporary folder that is removed with its content when it is disposed of. */
-export async function stagingFolder(): Promise<
-  { readonly path: string } & AsyncDisposable
-> {
+export async function stagingFolder(): Promise<{ readonly path: string } & AsyncDisposable> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-package-" });
-  return {
-    path,
-    [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }),
-  };
+  return { path, [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }) };
 }
 
 /** Prints a line of a task's result. */

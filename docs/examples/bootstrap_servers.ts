@@ -1,9 +1,4 @@
-import {
-  type NewMember,
-  type NodeId,
-  RaftError,
-  type RaftServer,
-} from "../../raft/mod.ts";
+import { type NewMember, type NodeId, RaftError, type RaftServer } from "../../raft/mod.ts";
 
 /**
  * Bootstraps and starts a cluster of nodes in one process. Only starts them if they were bootstrapped before.
@@ -26,8 +21,7 @@ export async function bootstrapServers(
     if (isEmpty) empty.push(id);
   }
   if (empty.length > 0 && empty.length < servers.size) {
-    const message =
-      `Members ${empty.join(", ")} are empty, the others are not; ` +
+    const message = `Members ${empty.join(", ")} are empty, the others are not; ` +
       "start the others, then remove and add the empty ones";
     throw new RaftError("bad_call", message);
   }

@@ -6,18 +6,9 @@
  * @module
  */
 import { parseArgs } from "@std/cli/parse-args";
-import {
-  createMemoryLogStore,
-  createMemoryNetwork,
-  createRaftServer,
-  type RaftServer,
-} from "../../raft/mod.ts";
+import { createMemoryLogStore, createMemoryNetwork, createRaftServer, type RaftServer } from "../../raft/mod.ts";
 import { bootstrapServers } from "./bootstrap_servers.ts";
-import {
-  createCounterMachine,
-  decodeCounterResult,
-  encodeCounterOperation,
-} from "./counter_machine.ts";
+import { createCounterMachine, decodeCounterResult, encodeCounterOperation } from "./counter_machine.ts";
 
 const INCREMENTS = [1, 2, 3, 4, 5];
 const EXPECTED = 15;
@@ -28,15 +19,10 @@ function print(line: string): void {
 
 async function increment(server: RaftServer, by: number): Promise<void> {
   const data = encodeCounterOperation({ type: "increment", by });
-  const { index, result } = await server.proposeOperation({
-    kind: "custom",
-    data,
-  });
+  const { index, result } = await server.proposeOperation({ kind: "custom", data });
   const answer = decodeCounterResult(result);
   if (answer.type !== "value") throw new Error(answer.message);
-  print(
-    `  +${by} is entry ${index} of the log: the counter is ${answer.value}`,
-  );
+  print(`  +${by} is entry ${index} of the log: the counter is ${answer.value}`);
 }
 
 async function main(size: number): Promise<number> {
@@ -45,19 +31,13 @@ async function main(size: number): Promise<number> {
   const servers = machines.map((stateMachine, at) =>
     createRaftServer({
       id: at + 1,
-      cluster: {
-        clusterId: "counter",
-        electionTimeoutMs: 300,
-        heartbeatIntervalMs: 50,
-      },
+      cluster: { clusterId: "counter", electionTimeoutMs: 300, heartbeatIntervalMs: 50 },
       stateMachine,
       store: createMemoryLogStore(),
       transport: network.transport(at + 1),
     })
   );
-  await bootstrapServers(
-    new Map(servers.map((server, at) => [at + 1, server])),
-  );
+  await bootstrapServers(new Map(servers.map((server, at) => [at + 1, server])));
   print(`A group of ${size} counts. Every node takes increments in turn:`);
   for (const [at, by] of INCREMENTS.entries()) {
     const server = servers[at % size];

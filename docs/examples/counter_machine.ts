@@ -12,14 +12,10 @@ import {
 } from "../../raft/node/mod.ts";
 
 /** An operation on a counter. */
-export type CounterOperation =
-  | { readonly type: "increment"; readonly by: number }
-  | { readonly type: "get" };
+export type CounterOperation = { readonly type: "increment"; readonly by: number } | { readonly type: "get" };
 
 /** The result of a counter operation. */
-export type CounterResult =
-  | { readonly type: "value"; readonly value: number }
-  | MachineRefusal;
+export type CounterResult = { readonly type: "value"; readonly value: number } | MachineRefusal;
 
 /** A replicated counter: the smallest possible state machine. */
 export interface CounterMachine extends RaftStateMachine {
@@ -40,9 +36,7 @@ const NUMBER_BYTES = 9;
  * @param operation The operation.
  * @returns The `data` of a `RaftOperation`.
  */
-export function encodeCounterOperation(
-  operation: CounterOperation,
-): Uint8Array {
+export function encodeCounterOperation(operation: CounterOperation): Uint8Array {
   if (operation.type === "get") return new Uint8Array([GET]);
   return tagged(INCREMENT, operation.by);
 }
@@ -53,9 +47,7 @@ export function encodeCounterOperation(
  * @param data The output of {@linkcode encodeCounterOperation}.
  * @returns The operation, or null when the bytes are malformed.
  */
-export function decodeCounterOperation(
-  data: Uint8Array,
-): CounterOperation | null {
+export function decodeCounterOperation(data: Uint8Array): CounterOperation | null {
   if (data.length === 1 && data[0] === GET) return { type: "get" };
   const by = untagged(INCREMENT, data);
   return by === null ? null : { type: "increment", by };
@@ -105,17 +97,11 @@ export function createCounterMachine(): CounterMachine {
   function apply(data: Uint8Array): Uint8Array {
     const operation = decodeCounterOperation(data);
     if (operation === null) {
-      return encodeMachineRefusal(
-        "malformed",
-        "These bytes are no counter operation",
-      );
+      return encodeMachineRefusal("malformed", "These bytes are no counter operation");
     }
     const by = operation.type === "get" ? 0 : operation.by;
     if (!Number.isSafeInteger(value + by)) {
-      return encodeMachineRefusal(
-        "out_of_range",
-        `The counter stands at ${value} and cannot be changed by ${by}`,
-      );
+      return encodeMachineRefusal("out_of_range", `The counter stands at ${value} and cannot be changed by ${by}`);
     }
     value += by;
     return tagged(ACCEPTED, value);

@@ -8,15 +8,10 @@ import {
   encodeCounterOperation,
 } from "./counter_machine.ts";
 
-function apply(
-  machine: CounterMachine,
-  operation: CounterOperation,
-): CounterResult {
+function apply(machine: CounterMachine, operation: CounterOperation): CounterResult {
   const data = encodeCounterOperation(operation);
   const index = machine.getLastAppliedIndex() + 1;
-  return decodeCounterResult(
-    machine.applyOperation({ kind: "custom", data }, index),
-  );
+  return decodeCounterResult(machine.applyOperation({ kind: "custom", data }, index));
 }
 
 Deno.test("createCounterMachine() counts, both ways, and refuses what it cannot hold", () => {

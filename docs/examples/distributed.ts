@@ -7,12 +7,7 @@
  * @module
  */
 import { parseArgs } from "@std/cli/parse-args";
-import {
-  createLedger,
-  type ExampleLedger,
-  verifyNodes,
-  writeKeys,
-} from "./distributed/ledger.ts";
+import { createLedger, type ExampleLedger, verifyNodes, writeKeys } from "./distributed/ledger.ts";
 import {
   type ExampleGroup,
   type ExampleNode,
@@ -27,10 +22,7 @@ import {
   untilNodes,
 } from "./distributed/nodes.ts";
 
-async function electAndReplicate(
-  demo: ExampleGroup,
-  ledger: ExampleLedger,
-): Promise<void> {
+async function electAndReplicate(demo: ExampleGroup, ledger: ExampleLedger): Promise<void> {
   showLine("1. Three nodes form a group and elect a leader.");
   const leader = await leaderAmong(demo);
   showLine(`   Node ${leader.id} leads term ${leader.server.status().term}.`);
@@ -38,10 +30,7 @@ async function electAndReplicate(
   await writeKeys(demo, ledger, [1, 2, 3], 300);
 }
 
-async function killLeader(
-  demo: ExampleGroup,
-  ledger: ExampleLedger,
-): Promise<void> {
+async function killLeader(demo: ExampleGroup, ledger: ExampleLedger): Promise<void> {
   const leader = await leaderAmong(demo);
   const survivors = idsBut(demo, leader.id);
   showLine(`3. The leader, node ${leader.id}, dies in the midst of writes.`);
@@ -49,9 +38,7 @@ async function killLeader(
   const writing = writeKeys(demo, ledger, survivors, 300);
   await killExampleNode(leader);
   const next = await leaderAmong(demo, survivors);
-  showLine(
-    `   Node ${next.id} leads ${since(startedAtMs)} ms later, without a`,
-  );
+  showLine(`   Node ${next.id} leads ${since(startedAtMs)} ms later, without a`);
   showLine("   timeout: a process that is gone refuses connections.");
   await writing;
   const back = await restartExampleNode(demo, leader.id);
@@ -59,25 +46,17 @@ async function killLeader(
   showLine(`   Node ${leader.id} is back and has caught up from its own log.`);
 }
 
-async function cutLeaderOff(
-  demo: ExampleGroup,
-  ledger: ExampleLedger,
-): Promise<void> {
+async function cutLeaderOff(demo: ExampleGroup, ledger: ExampleLedger): Promise<void> {
   const leader = await leaderAmong(demo);
   const others = idsBut(demo, leader.id);
-  showLine(
-    `4. The leader, node ${leader.id}, is cut off; nothing proves it gone.`,
-  );
+  showLine(`4. The leader, node ${leader.id}, is cut off; nothing proves it gone.`);
   const startedAtMs = performance.now();
   demo.network.isolate(leader.id, true);
   const next = await leaderAmong(demo, others);
   showLine(`   Node ${next.id} leads ${since(startedAtMs)} ms later, when the`);
   showLine("   election timeout has passed.");
   await writeKeys(demo, ledger, others, 300);
-  await untilNodes(
-    nodesWithIds(demo, [leader.id]),
-    () => leader.server.status().leaderId === 0,
-  );
+  await untilNodes(nodesWithIds(demo, [leader.id]), () => leader.server.status().leaderId === 0);
   showLine(`   Node ${leader.id} knows that it leads no more. A read there:`);
   showLine(`   "${await refusalOf(leader)}"`);
   demo.network.isolate(leader.id, false);
@@ -124,8 +103,6 @@ async function playInPassing(): Promise<boolean> {
 
 if (import.meta.main) {
   const { files } = parseArgs(Deno.args, { string: ["files"] });
-  const consistent = files === ""
-    ? await playInPassing()
-    : await play(files ?? null);
+  const consistent = files === "" ? await playInPassing() : await play(files ?? null);
   Deno.exitCode = consistent ? 0 : 1;
 }

@@ -1,16 +1,5 @@
-import {
-  backoffMs,
-  delayToNextTick,
-  messageOf,
-  pause,
-  withTimeout,
-} from "../../base/mod.ts";
-import {
-  countsForQuorum,
-  currentPrimary,
-  type MemberId,
-  newestRule,
-} from "../cluster/mod.ts";
+import { backoffMs, delayToNextTick, messageOf, pause, withTimeout } from "../../base/mod.ts";
+import { countsForQuorum, currentPrimary, type MemberId, newestRule } from "../cluster/mod.ts";
 import {
   type AgentStep,
   type DataView,
@@ -31,18 +20,9 @@ import { Context, Reports, Stopwatch } from "./context.ts";
 import { Jobs } from "./jobs.ts";
 import { MemberDuties } from "./membership.ts";
 import { Observer } from "./observer.ts";
-import {
-  type AgentOptions,
-  localMachine,
-  type Machine,
-  type ProbeTotals,
-} from "./ports.ts";
+import { type AgentOptions, localMachine, type Machine, type ProbeTotals } from "./ports.ts";
 import { Primary } from "./primary.ts";
-import {
-  heartbeatIntervalMs,
-  ServerControl,
-  type ServerParts,
-} from "./server.ts";
+import { heartbeatIntervalMs, ServerControl, type ServerParts } from "./server.ts";
 import { ClientRules, ClusterParameters, ServerFiles } from "./server_files.ts";
 import { Slots } from "./slots.ts";
 import { Store } from "./stores.ts";
@@ -87,12 +67,7 @@ const REUSES_VIEW: ReadonlySet<AgentStep["kind"]> = new Set([
 ]);
 
 /** Steps that only start a background job. */
-const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set([
-  "initialize",
-  "adopt",
-  "clone",
-  "rewind",
-]);
+const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set(["initialize", "adopt", "clone", "rewind"]);
 
 /** Starts an agent with the files that an earlier one has left. */
 export async function startAgent(
@@ -105,13 +80,7 @@ export async function startAgent(
   await parameters.load();
   await files.load();
   const reports = new Reports(ctx);
-  return new Agent({
-    ctx,
-    files,
-    parameters,
-    reports,
-    observer: new Observer(ctx, files, reports),
-  });
+  return new Agent({ ctx, files, parameters, reports, observer: new Observer(ctx, files, reports) });
 }
 
 /** Reconciles the local PostgreSQL with the replicated state, step by step, and reports its observations to all members. */
@@ -224,10 +193,7 @@ export class Agent {
     const ctx = this.#ctx;
     try {
       const view = await this.#observe();
-      if (
-        this.#isConfirmed || ctx.ports.isRemoved() ||
-        !mayStartUnconfirmed(ctx.state, view)
-      ) return;
+      if (this.#isConfirmed || ctx.ports.isRemoved() || !mayStartUnconfirmed(ctx.state, view)) return;
       await this.#executeWhileReporting({ kind: "start" });
     } catch (error) {
       ctx.warn(error);
@@ -239,9 +205,7 @@ export class Agent {
   async #confirm(): Promise<void> {
     const { ports, log, clock, stopping, waker, warn } = this.#ctx;
     let loggedAtMs = -Infinity;
-    while (
-      !stopping.signal.aborted && !this.#isConfirmed && !ports.isRemoved()
-    ) {
+    while (!stopping.signal.aborted && !this.#isConfirmed && !ports.isRemoved()) {
       try {
         await ports.confirm();
         this.#isConfirmed = true;
@@ -263,13 +227,9 @@ export class Agent {
   async #superviseWithoutQuorum(): Promise<void> {
     const view = await this.#observe();
     await this.#server.reconcileGuard();
-    const isOpen = view.server.kind === "primary" &&
-      this.#files.rendered.hba !== "closed";
+    const isOpen = view.server.kind === "primary" && this.#files.rendered.hba !== "closed";
     if (!isOpen || !isFenced(this.#ctx.state, view)) return;
-    this.#ctx.log(
-      "warning",
-      "Closing PostgreSQL to clients: no standby confirms commits and there is no Raft leader",
-    );
+    this.#ctx.log("warning", "Closing PostgreSQL to clients: no standby confirms commits and there is no Raft leader");
     await this.#server.close();
   }
 
@@ -289,10 +249,7 @@ export class Agent {
     const view = this.#recentView() ?? await this.#observe();
     ctx.isViewReusable = false;
     const isKeptStopped = ctx.state.members.get(view.id)?.stopped;
-    if (
-      view.server.kind === "leftovers" && before !== "leftovers" &&
-      !isKeptStopped
-    ) await this.#observer.endOrphans();
+    if (view.server.kind === "leftovers" && before !== "leftovers" && !isKeptStopped) await this.#observer.endOrphans();
     await server.noteStarted(view.server);
     await this.#files.undoDrift();
     await this.#slots.reconcileLogical(view);
@@ -319,14 +276,10 @@ export class Agent {
     const startedAtMs = ctx.nowMs;
     if (IS_JOB.has(step.kind) && startedAtMs < jobs.retryAtMs) {
       // Sleep at most one poll interval, so that reports continue.
-      return await ctx.waker.sleep(
-        Math.min(jobs.retryAtMs - startedAtMs, this.#pollIntervalMs()),
-      );
+      return await ctx.waker.sleep(Math.min(jobs.retryAtMs - startedAtMs, this.#pollIntervalMs()));
     }
     await this.#executeWhileReporting(step);
-    ctx.log("debug", `Did ${step.kind}`, {
-      ms: Math.round(ctx.nowMs - startedAtMs),
-    });
+    ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
     // A job's outcome is known only when it ends.
     if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
     if (REUSES_VIEW.has(step.kind)) ctx.isViewReusable = true;
@@ -373,9 +326,7 @@ export class Agent {
       case "propose": {
         const result = await ports.propose(step.command);
         if (result.kind !== "refused") return;
-        throw new Error(
-          `The cluster refused "${step.command.type}": ${result.why}`,
-        );
+        throw new Error(`The cluster refused "${step.command.type}": ${result.why}`);
       }
       case "initialize":
       case "adopt":
@@ -399,15 +350,9 @@ export class Agent {
       case "follow":
         return await server.follow({ id: step.upstream, epoch: step.epoch });
       case "recover_from":
-        return await server.recoverFrom({
-          id: step.upstream,
-          epoch: step.epoch,
-        });
+        return await server.recoverFrom({ id: step.upstream, epoch: step.epoch });
       case "catch_up":
-        return await server.catchUp(
-          { id: step.source, epoch: step.epoch },
-          step.follows,
-        );
+        return await server.catchUp({ id: step.source, epoch: step.epoch }, step.follows);
       case "unblock_replay":
         return await server.unblockReplay();
       case "close":
@@ -422,10 +367,7 @@ export class Agent {
       case "set_logins":
         return await primary.setLogins(step.members);
       case "promote":
-        return await primary.promoteAndAnnounce(
-          step.timeline,
-          () => this.#observe(),
-        );
+        return await primary.promoteAndAnnounce(step.timeline, () => this.#observe());
       case "announce_promotion":
         return await primary.announcePromotion(step.epoch, step.timeline);
       case "barrier":
@@ -448,13 +390,11 @@ export class Agent {
 
   /** The delay until the next observation. */
   #pollIntervalMs(): number {
-    const { options, ports, state, saved: { upstream }, view, server, nowMs } =
-      this.#ctx;
+    const { options, ports, state, saved: { upstream }, view, server, nowMs } = this.#ctx;
     if (this.#observer.standby.isReading) return 0;
     if (state.phase.kind === "sealing" || state.phase.kind === "granted") {
       // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
-      const isDone = view && view.server.kind !== "starting" &&
-        isSealed(state, view);
+      const isDone = view && view.server.kind !== "starting" && isSealed(state, view);
       return isDone ? LATE_POLL_MS : ALARM_POLL_MS;
     }
     if (plannedStopOf(state)?.members.includes(options.id)) return LATE_POLL_MS;
@@ -462,15 +402,12 @@ export class Agent {
       ? !server.streaming && !server.replayDone
       : server?.kind === "starting";
     if (isCatchingUp) return LATE_POLL_MS;
-    const isAlarmed = server?.kind === "standby" && upstream !== null &&
-      !server.refused && ports.isAgentLost(upstream.id);
+    const isAlarmed = server?.kind === "standby" && upstream !== null && !server.refused &&
+      ports.isAgentLost(upstream.id);
     const alarmMs = this.#since.alarm.unchangedMs(isAlarmed, nowMs);
     if (!isAlarmed) {
       const quietMs = state.mode === "off" ? OFF_POLL_MS : AGENT_POLL_MS;
-      return delayToNextTick(
-        nowMs,
-        Math.min(quietMs, options.electionTimeoutMs / 2),
-      );
+      return delayToNextTick(nowMs, Math.min(quietMs, options.electionTimeoutMs / 2));
     }
     if (state.members.get(upstream.id)?.away) return AWAY_POLL_MS;
     // An agent may be gone for long while its PostgreSQL goes on.
@@ -491,11 +428,7 @@ export class Agent {
       this.#server.beatGuard();
       if (isPinging) continue;
       isPinging = true;
-      tasks.own(
-        this.#observer.standby.pingUnattended(overdueMs).finally(() =>
-          isPinging = false
-        ),
-      );
+      tasks.own(this.#observer.standby.pingUnattended(overdueMs).finally(() => isPinging = false));
     }
   }
 
@@ -503,9 +436,7 @@ export class Agent {
     const ctx = this.#ctx;
     while (!ctx.stopping.signal.aborted) {
       if (this.#isConfirmed) {
-        await this.#duties.register().catch((error) =>
-          ctx.log("info", `Could not register yet: ${messageOf(error)}`)
-        );
+        await this.#duties.register().catch((error) => ctx.log("info", `Could not register yet: ${messageOf(error)}`));
       }
       await ctx.pause(delayToNextTick(ctx.nowMs, REGISTER_INTERVAL_MS));
     }
@@ -556,17 +487,10 @@ export class Agent {
     if (!ctx.view) return null;
     const { data, server } = ctx.view;
     // Closing has terminated all other sessions.
-    const isClosed = this.#files.rendered.hba === "closed" &&
-      "sessions" in server;
-    const view = ctx.view = this.#viewOf(
-      data,
-      isClosed ? { ...server, sessions: 0 } : server,
-    );
+    const isClosed = this.#files.rendered.hba === "closed" && "sessions" in server;
+    const view = ctx.view = this.#viewOf(data, isClosed ? { ...server, sessions: 0 } : server);
     if (ctx.job) return null;
-    return ctx.isViewReusable || isViewYoung ||
-        isPledging(plan(ctx.state, view))
-      ? view
-      : null;
+    return ctx.isViewReusable || isViewYoung || isPledging(plan(ctx.state, view)) ? view : null;
   }
 
   #viewOf(data: DataView, server: ServerView): LocalView {
@@ -575,10 +499,7 @@ export class Agent {
     const { rendered, mayHaveBeenEmpty } = this.#files;
     // Only a round trip proves contact in mode off, where others act on this node's silence (R30), and on a closed
     // server, which may not have applied the end of its epoch yet (R28).
-    if (
-      state.mode === "off" || rendered.hba === "closed" ||
-      rendered.hba === "closing"
-    ) this.#askLeader(nowMs);
+    if (state.mode === "off" || rendered.hba === "closed" || rendered.hba === "closing") this.#askLeader(nowMs);
     else if (ports.hasLeader()) this.#leaderSeenAtMs = nowMs;
     const since = this.#since;
     const { phase } = state;
@@ -599,9 +520,7 @@ export class Agent {
       barrier: this.#server.barrierRule,
       isShutOut: !ports.isAdmitted(store.password.verifier),
       canRewind: options.canRewind,
-      source: primary && "epoch" in phase
-        ? ports.sourceOf(primary.id, phase.epoch)
-        : "unheard",
+      source: primary && "epoch" in phase ? ports.sourceOf(primary.id, phase.epoch) : "unheard",
       upstreamOldestLsn: ports.oldestLogOf(saved.upstream?.id ?? 0),
       areCommitsWaiting: areCommitsWaiting(ctx),
       failedStarts: failures.failedStarts,
@@ -616,9 +535,7 @@ export class Agent {
       phaseMs: since.phase.unchangedMs(phaseName, nowMs),
       ruleMs: since.rule.unchangedMs(state.lastRule, nowMs),
       stillMs: since.progress.unchangedMs(
-        `${phaseName} ${server.kind} ${
-          "replayLsn" in server ? server.replayLsn : 0
-        }`,
+        `${phaseName} ${server.kind} ${"replayLsn" in server ? server.replayLsn : 0}`,
         nowMs,
       ),
       lostMs: 0,
@@ -642,33 +559,24 @@ export class Agent {
 }
 
 /** Whether commits wait, and this member could confirm them. */
-function areCommitsWaiting(
-  { options: { id }, ports, state }: Context,
-): boolean {
+function areCommitsWaiting({ options: { id }, ports, state }: Context): boolean {
   const rule = newestRule(state);
   const own = state.members.get(id);
   if (!rule || !own || !countsForQuorum({ ...own, counted: true })) {
     return false;
   }
-  return rule.standbys.filter((copy) =>
-    copy.id !== id && ports.isStreaming(copy.id, rule.epoch)
-  ).length < rule.required;
+  return rule.standbys.filter((copy) => copy.id !== id && ports.isStreaming(copy.id, rule.epoch)).length <
+    rule.required;
 }
 
-function cascadeOf(
-  { options: { id }, ports, state }: Context,
-): MemberId | null {
+function cascadeOf({ options: { id }, ports, state }: Context): MemberId | null {
   const source = state.members.get(id)?.tags.cascadeFrom ?? null;
-  if (
-    source === null || currentPrimary(state)?.id === source ||
-    state.phase.kind !== "open"
-  ) return null;
+  if (source === null || currentPrimary(state)?.id === source || state.phase.kind !== "open") return null;
   return ports.isStreaming(source, state.phase.epoch) ? source : null;
 }
 
 /** Whether adoption of the existing database is configured or has begun. */
 function isAdoptable({ options, saved }: Context, data: DataView): boolean {
   if (data.kind !== "present" || saved.founding > 0) return false;
-  return saved.adopted === data.systemId ||
-    (options.adopt && saved.adopted === "" && saved.incarnation === null);
+  return saved.adopted === data.systemId || (options.adopt && saved.adopted === "" && saved.incarnation === null);
 }

@@ -1,21 +1,7 @@
-import {
-  type Clock,
-  createTasks,
-  createWaker,
-  messageOf,
-  pause,
-  type Tasks,
-  type Waker,
-} from "../../base/mod.ts";
+import { type Clock, createTasks, createWaker, messageOf, pause, type Tasks, type Waker } from "../../base/mod.ts";
 import { type ClusterState, patienceMs, roleName } from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
-import type {
-  AgentReport,
-  DurableState,
-  Job,
-  LocalView,
-  ServerView,
-} from "../policy/mod.ts";
+import type { AgentReport, DurableState, Job, LocalView, ServerView } from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
 import type { Store } from "./stores.ts";
 
@@ -92,8 +78,7 @@ export class Context {
   /** Whether it answered the query (R37). */
   get isAnswering(): boolean {
     const { server } = this;
-    return server !== undefined && "unanswered" in server &&
-      server.unanswered === null;
+    return server !== undefined && "unanswered" in server && server.unanswered === null;
   }
 
   get isViewYoung(): boolean {
@@ -102,10 +87,7 @@ export class Context {
 
   /** The login for streaming, cloning and rewinding. */
   get login(): ReplicationLogin {
-    return {
-      replicationUser: roleName(this.options.id),
-      replicationPassword: this.store.password.password,
-    };
+    return { replicationUser: roleName(this.options.id), replicationPassword: this.store.password.password };
   }
 
   recordObservation(view: LocalView): void {
@@ -119,8 +101,7 @@ export class Context {
   }
 
   /** Logs an error that does not fail a step. */
-  readonly warn = (error: unknown): void =>
-    this.log("warning", messageOf(error));
+  readonly warn = (error: unknown): void => this.log("warning", messageOf(error));
 
   /** Waits for a time, or until the agent stops. */
   pause(delayMs: number): Promise<void> {

@@ -7,13 +7,7 @@ import {
   randomIdentity,
   withTimeout,
 } from "../../base/mod.ts";
-import {
-  type ClusterState,
-  type Epoch,
-  type MemberId,
-  newestEpoch,
-  slotName,
-} from "../cluster/mod.ts";
+import { type ClusterState, type Epoch, type MemberId, newestEpoch, slotName } from "../cluster/mod.ts";
 import type { WalFile } from "../instance/mod.ts";
 import {
   type AgentStep,
@@ -76,15 +70,13 @@ export class Jobs {
     return {
       mustClone: this.mustClone,
       rewindFailed: this.#rewindFailed,
-      mayFetchWal: ports.hasArchive() &&
-        this.#archiveLackedBy !== copyInEpoch(saved),
+      mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
     };
   }
 
   get isFoundingFailed(): boolean {
     const { failures, state, nowMs } = this.#ctx;
-    return failures.count > 0 && state.phase.kind === "founding" &&
-      nowMs < this.retryAtMs + FOUNDING_FAILED_MS;
+    return failures.count > 0 && state.phase.kind === "founding" && nowMs < this.retryAtMs + FOUNDING_FAILED_MS;
   }
 
   /** Runs a job in the background. After a failure the next job is delayed. */
@@ -95,14 +87,11 @@ export class Jobs {
     this.#progressAtMs = ctx.nowMs;
     const signal = AbortSignal.any([ctx.stopping.signal, this.#abort.signal]);
     ctx.tasks.own(
-      this.#run(step, signal).then(
-        () => ctx.failures.jobSucceeded(),
-        (error) => {
-          const message = messageOf(error);
-          ctx.failures.record(message, `The ${step.kind} failed: ${message}`);
-          this.retryAtMs = ctx.nowMs + backoffMs(ctx.failures.count, RETRY);
-        },
-      ).finally(() => {
+      this.#run(step, signal).then(() => ctx.failures.jobSucceeded(), (error) => {
+        const message = messageOf(error);
+        ctx.failures.record(message, `The ${step.kind} failed: ${message}`);
+        this.retryAtMs = ctx.nowMs + backoffMs(ctx.failures.count, RETRY);
+      }).finally(() => {
         ctx.job = this.progress = null;
         ctx.expireView();
         ctx.waker.wake();
@@ -126,14 +115,8 @@ export class Jobs {
   /** Aborts a stalled clone or rewind of an earlier epoch (R29). */
   endStale(): void {
     const { job, state, nowMs, log } = this.#ctx;
-    if (
-      !job || this.#abort.signal.aborted ||
-      !isJobStale(state, job, nowMs - this.#progressAtMs)
-    ) return;
-    log(
-      "warning",
-      `Ending a ${job.kind} that has stalled: a newer epoch has begun`,
-    );
+    if (!job || this.#abort.signal.aborted || !isJobStale(state, job, nowMs - this.#progressAtMs)) return;
+    log("warning", `Ending a ${job.kind} that has stalled: a newer epoch has begun`);
     this.#abort.abort();
   }
 
@@ -148,9 +131,7 @@ export class Jobs {
   async #initialize(founding: number): Promise<void> {
     const { pg, log, store, options } = this.#ctx;
     if (options.adopt) {
-      throw new Error(
-        "This node has no database to adopt: give adopt in [cluster] the same value on all nodes",
-      );
+      throw new Error("This node has no database to adopt: give adopt in [cluster] the same value on all nodes");
     }
     log("info", "Making a new database with initdb");
     const firstContent = await options.firstContent();
@@ -176,14 +157,7 @@ export class Jobs {
 
   /** Proposes the new database as the cluster's. Only one founder is accepted (R34). */
   async announceFounding(attempt: number): Promise<void> {
-    const {
-      pg,
-      ports,
-      log,
-      store,
-      saved: { incarnation },
-      options: { id, parameters, cluster, hba },
-    } = this.#ctx;
+    const { pg, ports, log, store, saved: { incarnation }, options: { id, parameters, cluster, hba } } = this.#ctx;
     const data = await pg.data.inspect();
     if (data.kind !== "present" || incarnation === null) {
       throw new Error("The new database is missing from the data directory");
@@ -195,9 +169,7 @@ export class Jobs {
       attempt,
       systemId,
       incarnation,
-      parameters: Object.fromEntries(
-        [...parameters].map(([name, value]) => [name.toLowerCase(), value]),
-      ),
+      parameters: Object.fromEntries([...parameters].map(([name, value]) => [name.toLowerCase(), value])),
       cluster,
       hba,
       timeline: await pg.wal.newestTimeline() + 1,
@@ -216,10 +188,7 @@ export class Jobs {
   }
 
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
-  async #clone(
-    { epoch, source, lost }: Step<"clone">,
-    signal: AbortSignal,
-  ): Promise<void> {
+  async #clone({ epoch, source, lost }: Step<"clone">, signal: AbortSignal): Promise<void> {
     const { pg, ports, state, store, log, failures, options } = this.#ctx;
     // A `clonefrom` standby that streams in this epoch shares the primary's history. After a failure, the primary is the source.
     const standby = failures.count > 0
@@ -253,8 +222,7 @@ export class Jobs {
         }
         this.progress = { doneBytes, totalBytes };
       },
-      copyFromArchive: (staging) =>
-        ports.copyFromArchive(epoch, staging, signal),
+      copyFromArchive: (staging) => ports.copyFromArchive(epoch, staging, signal),
       openBackup: (signal) => ports.openBackup(from, signal),
     });
     await this.#nameCopy({ epoch, rewound: 0, founding: 0 });
@@ -265,19 +233,14 @@ export class Jobs {
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(): void {
     const { server, pg, warn, tasks } = this.#ctx;
-    if (
-      !this.#mayHaveOldData || server?.kind !== "standby" || !server.streaming
-    ) return;
+    if (!this.#mayHaveOldData || server?.kind !== "standby" || !server.streaming) return;
     this.#mayHaveOldData = false;
     this.#oldDataDropped = pg.data.dropOld().catch(warn);
     tasks.own(this.#oldDataDropped);
   }
 
   /** Rewinds diverged WAL. The incarnation stays (R29). */
-  async #rewind(
-    { epoch, source, lost }: Step<"rewind">,
-    signal: AbortSignal,
-  ): Promise<void> {
+  async #rewind({ epoch, source, lost }: Step<"rewind">, signal: AbortSignal): Promise<void> {
     const { pg, log, state, store } = this.#ctx;
     const address = addressOf(state, source);
     log("info", `Rewinding to node ${source}`);
@@ -293,10 +256,7 @@ export class Jobs {
     });
     if (result.kind === "failed") {
       this.#rewindFailed = epoch;
-      return log(
-        "warning",
-        `The rewind failed, a clone follows: ${result.why}`,
-      );
+      return log("warning", `The rewind failed, a clone follows: ${result.why}`);
     }
     await pg.data.writeMark(String(store.saved.incarnation));
     // The data is now on the epoch's history: WAL after the fork point comes from the source.
@@ -305,34 +265,17 @@ export class Jobs {
   }
 
   /** Reports the discarded WAL for the history (R29). */
-  async #reportDiscardedWal(
-    epoch: Epoch,
-    { sinceLsn, mayBeAcknowledged }: DivergedWal,
-  ): Promise<void> {
+  async #reportDiscardedWal(epoch: Epoch, { sinceLsn, mayBeAcknowledged }: DivergedWal): Promise<void> {
     const { pg, ports, log, options: { id } } = this.#ctx;
-    const count = {
-      bytes: null,
-      commits: null,
-      ...await pg.wal.countDiscardedWal(sinceLsn),
-    };
+    const count = { bytes: null, commits: null, ...await pg.wal.countDiscardedWal(sinceLsn) };
     if (mayBeAcknowledged && count.commits !== 0) {
       log(
         "warning",
         "Possibly lost: discarding WAL that the new primary does not have, and whose commits may have been acknowledged",
         count,
       );
-    } else {log(
-        "info",
-        "Discarding WAL whose commits were never acknowledged",
-        count,
-      );}
-    await ports.propose({
-      type: "gave_up",
-      id,
-      epoch,
-      ...count,
-      mayBeAcknowledged,
-    });
+    } else log("info", "Discarding WAL whose commits were never acknowledged", count);
+    await ports.propose({ type: "gave_up", id, epoch, ...count, mayBeAcknowledged });
   }
 
   /**
@@ -343,25 +286,15 @@ export class Jobs {
     const { pg, log, store } = this.#ctx;
     const { lsn, tries } = this.#fetched;
     if (tries === 0) {
-      log(
-        "info",
-        "The upstream has removed WAL that this standby needs: taking it from the archive",
-      );
+      log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
     }
     this.#fetched = { lsn: fromLsn, tries: lsn === fromLsn ? tries + 1 : 1 };
-    const files = this.#fetched.tries > MAX_FETCHES_IN_VAIN
-      ? []
-      : await this.#readArchive(epoch, fromLsn, toLsn);
+    const files = this.#fetched.tries > MAX_FETCHES_IN_VAIN ? [] : await this.#readArchive(epoch, fromLsn, toLsn);
     for (const file of files) await pg.wal.putWalFile(file);
     if (files.length > 0) return;
     this.#archiveLackedBy = copyInEpoch(store.saved);
     this.#fetched = { lsn: 0, tries: 0 };
-    log(
-      "warning",
-      `The archive does not give the WAL at ${
-        formatLsn(fromLsn)
-      } either, so a clone follows`,
-    );
+    log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
   }
 
   /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */
@@ -379,28 +312,19 @@ export class Jobs {
   }
 
   /** An attempt ends the wait, because sealing must not wait for the archive. */
-  async #readArchive(
-    epoch: Epoch,
-    fromLsn: Lsn,
-    toLsn: Lsn,
-  ): Promise<WalFile[]> {
+  async #readArchive(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]> {
     const { ports, clock, stopping } = this.#ctx;
     const over = new AbortController();
     const forget = ports.onChange(() => {
       if (newestEpoch(ports.state()) !== epoch) over.abort();
     });
-    const read = await withTimeout(
-      ports.readArchivedWal(epoch, fromLsn, toLsn),
-      {
-        clock,
-        timeoutMs: FETCH_TIMEOUT_MS,
-        signal: AbortSignal.any([over.signal, stopping.signal]),
-      },
-    ).finally(forget);
+    const read = await withTimeout(ports.readArchivedWal(epoch, fromLsn, toLsn), {
+      clock,
+      timeoutMs: FETCH_TIMEOUT_MS,
+      signal: AbortSignal.any([over.signal, stopping.signal]),
+    }).finally(forget);
     if (read) return read.value;
-    throw new Error(
-      `The archive did not give the WAL at ${formatLsn(fromLsn)} in time`,
-    );
+    throw new Error(`The archive did not give the WAL at ${formatLsn(fromLsn)} in time`);
   }
 }
 

@@ -38,11 +38,7 @@ export class MemberDuties {
   /** Whether an operator has requested a new password. */
   #mustRotate = false;
 
-  constructor(
-    { ctx, parameters }: ServerParts,
-    server: ServerControl,
-    jobs: Jobs,
-  ) {
+  constructor({ ctx, parameters }: ServerParts, server: ServerControl, jobs: Jobs) {
     this.#ctx = ctx;
     this.#parameters = parameters;
     this.#server = server;
@@ -51,30 +47,14 @@ export class MemberDuties {
 
   /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
   async register(): Promise<void> {
-    const {
-      ports,
-      state,
-      store,
-      waker,
-      stopping,
-      options: { id, address: { host, port }, version, mode },
-    } = this.#ctx;
+    const { ports, state, store, waker, stopping, options: { id, address: { host, port }, version, mode } } = this.#ctx;
     const known = state.members.get(id);
     const { verifier } = store.password;
-    const isKnown = known?.host === host && known.port === port &&
-      known.version === version && known.verifier === verifier;
-    const command = {
-      type: "register",
-      id,
-      host,
-      port,
-      version,
-      mode,
-    } as const;
+    const isKnown = known?.host === host && known.port === port && known.version === version &&
+      known.verifier === verifier;
+    const command = { type: "register", id, host, port, version, mode } as const;
     if (this.#mustRotate) {
-      await store.rotatePassword((verifier) =>
-        ports.propose({ ...command, verifier })
-      );
+      await store.rotatePassword((verifier) => ports.propose({ ...command, verifier }));
       this.#mustRotate = false;
       waker.wake();
     } else if (!isKnown) await ports.propose({ ...command, verifier });
@@ -85,16 +65,13 @@ export class MemberDuties {
 
   /** Runs the member's pending task. The agent must be idle. */
   async runTask(): Promise<void> {
-    const { ports, job, options: { id }, state: { phase, members } } =
-      this.#ctx;
+    const { ports, job, options: { id }, state: { phase, members } } = this.#ctx;
     const task = members.get(id)?.order;
     if (!task || task.outcome !== null || job) return;
     // Do not disturb a member during a change of primary.
     if (phase.kind !== "open" || phase.handover) return;
     const { number } = task;
-    const outcome = this.#started === number
-      ? this.#isDone(task) && DONE
-      : await this.#begin(task);
+    const outcome = this.#started === number ? this.#isDone(task) && DONE : await this.#begin(task);
     if (outcome) await ports.propose({ type: "fulfil", id, number, outcome });
   }
 
@@ -140,8 +117,7 @@ export class MemberDuties {
       case "password":
         return !this.#mustRotate && ports.isAdmitted(store.password.verifier);
       case "reinit":
-        return !this.#jobs.mustClone && server?.kind === "standby" &&
-          server.streaming;
+        return !this.#jobs.mustClone && server?.kind === "standby" && server.streaming;
     }
   }
 
@@ -149,27 +125,16 @@ export class MemberDuties {
   async leave(onStop: "keep" | "stop"): Promise<void> {
     const { server, ports, log, clock, options: { id } } = this.#ctx;
     if (server?.kind !== "primary") return;
-    const leaving = onStop === "keep"
-      ? ports.propose({ type: "away", id, away: true })
-      : handOver(this.#ctx);
+    const leaving = onStop === "keep" ? ports.propose({ type: "away", id, away: true }) : handOver(this.#ctx);
     await withTimeout<unknown>(
-      leaving.catch((error) =>
-        log("info", `Could not announce the shutdown: ${messageOf(error)}`)
-      ),
-      {
-        clock,
-        timeoutMs: LEAVE_TIMEOUT_MS +
-          (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS),
-      },
+      leaving.catch((error) => log("info", `Could not announce the shutdown: ${messageOf(error)}`)),
+      { clock, timeoutMs: LEAVE_TIMEOUT_MS + (onStop === "keep" ? 0 : PREPARE_TIMEOUT_MS) },
     );
   }
 }
 
 /** Since the request, the task may have expired or the member may have become primary. */
-function whyNot(
-  { server, ports }: Context,
-  { kind, inPlace, atMs }: MemberTask,
-): string | null {
+function whyNot({ server, ports }: Context, { kind, inPlace, atMs }: MemberTask): string | null {
   if (ports.wallMs() - atMs > MAX_AGE_MS) {
     return "The task has expired; request it again";
   }
@@ -177,9 +142,7 @@ function whyNot(
   if (kind === "reinit") {
     return "The primary cannot be reinitialized: it is the source of all clones";
   }
-  return kind === "restart" && !inPlace
-    ? "The node has become the primary; request the restart again"
-    : null;
+  return kind === "restart" && !inPlace ? "The node has become the primary; request the restart again" : null;
 }
 
 /** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
@@ -190,13 +153,10 @@ function hasSuccessor(ports: AgentPorts): boolean {
     return report?.role === "standby" && !report.isStopping;
   });
   const mayDegrade = state.mode === "quorum" && state.members.size === 2;
-  return staying.some(isEligible) &&
-    (mayDegrade || staying.length > requiredStandbyCount(state));
+  return staying.some(isEligible) && (mayDegrade || staying.length > requiredStandbyCount(state));
 }
 
-async function handOver(
-  { ports, clock, options: { id } }: Context,
-): Promise<void> {
+async function handOver({ ports, clock, options: { id } }: Context): Promise<void> {
   if (!hasSuccessor(ports)) return;
   await pause(clock, OTHERS_STOP_MS);
   const { phase } = ports.state();
@@ -204,11 +164,7 @@ async function handOver(
   if (!hasSuccessor(ports)) return;
   const { epoch } = phase;
   const until = (timeoutMs: number, holds: () => boolean): Promise<unknown> =>
-    pollUntil(() => holds() || null, {
-      clock,
-      timeoutMs,
-      everyMs: LEAVE_POLL_MS,
-    });
+    pollUntil(() => holds() || null, { clock, timeoutMs, everyMs: LEAVE_POLL_MS });
   const isOver = (): boolean => newestEpoch(ports.state()) > epoch;
   await ports.propose({ type: "handover", epoch, target: null });
   await until(PREPARE_TIMEOUT_MS, () => isOver() || !hasSuccessor(ports));

@@ -33,14 +33,7 @@ import {
   type WalEnd,
   yieldsForFullDisk,
 } from "../policy/mod.ts";
-import {
-  BRIEFLY,
-  type Context,
-  type Lateness,
-  OBSERVE_TIMEOUT_MS,
-  type Reports,
-  Stopwatch,
-} from "./context.ts";
+import { BRIEFLY, type Context, type Lateness, OBSERVE_TIMEOUT_MS, type Reports, Stopwatch } from "./context.ts";
 import type { ProbeTotals } from "./ports.ts";
 import type { ServerFiles } from "./server_files.ts";
 import { Standby } from "./standby.ts";
@@ -60,11 +53,7 @@ const DISK_SAMPLES = 4;
 const DISK_RETRY_MS = 60_000;
 /** A report names so many subscriptions at most. */
 const MAX_SUBSCRIPTIONS = 10;
-const NO_LOGICAL_SLOTS = {
-  failoverSlots: [],
-  slotReaderPids: [],
-  slotSyncPid: null,
-};
+const NO_LOGICAL_SLOTS = { failoverSlots: [], slotReaderPids: [], slotSyncPid: null };
 const FOREIGN_DATA: DataView = {
   kind: "unusable",
   isForeign: true,
@@ -104,10 +93,7 @@ export class Observer {
     this.probe = new WriteProbe(ctx, reports.lateness);
   }
 
-  view(): Pick<
-    LocalView,
-    "slots" | "idleSlots" | "logins" | "isShutDownByHand"
-  > {
+  view(): Pick<LocalView, "slots" | "idleSlots" | "logins" | "isShutDownByHand"> {
     return {
       slots: this.#slots,
       idleSlots: this.#idleSlots,
@@ -142,8 +128,7 @@ export class Observer {
       // A quick shutdown may begin and end between two observations.
       if (this.#isOpenPrimary()) {
         const data = await ctx.pg.data.inspect();
-        this.#isShutDownByHand = data.kind === "present" &&
-          data.controlState === "shut down";
+        this.#isShutDownByHand = data.kind === "present" && data.controlState === "shut down";
       }
       return { kind: "stopped", ...await this.#endOfIdleServer(0) };
     }
@@ -169,10 +154,7 @@ export class Observer {
     this.#seen = this.logical = seen;
     this.#slots = seen.slots.filter(isSlotName).toSorted();
     this.#idleSlots = seen.idleSlots;
-    this.logins = {
-      roles: seen.replicationRoles,
-      users: seen.replicationUsers,
-    };
+    this.logins = { roles: seen.replicationRoles, users: seen.replicationUsers };
     const lsn = seen.flushLsn ?? seen.replayLsn ?? 0;
     this.#files.recordDrift(seen.drift, lsn);
     const { nowMs } = ctx;
@@ -180,29 +162,19 @@ export class Observer {
       this.#oldestLsn = await wal.oldestLog(lsn);
       this.#oldestCheckedAtMs = nowMs;
     }
-    return seen.inRecovery
-      ? await this.standby.observe(pid, seen)
-      : this.#primary(seen);
+    return seen.inRecovery ? await this.standby.observe(pid, seen) : this.#primary(seen);
   }
 
-  async #unanswering(
-    { pid, isForeign }: Postmaster,
-    error: unknown,
-  ): Promise<ServerView> {
+  async #unanswering({ pid, isForeign }: Postmaster, error: unknown): Promise<ServerView> {
     if (isForeign) {
       // The server is a closed standby, useless until pgraft restarts it (R25).
       return {
         kind: "hung",
-        detail:
-          "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect",
+        detail: "PostgreSQL was started with another port or socket than [postgresql] has, so the agent cannot connect",
       };
     }
     if (isHotStandbyOffError(error) && !this.isLowering) {
-      return {
-        kind: "hung",
-        detail:
-          "A promotion was interrupted, and PostgreSQL accepts no connections",
-      };
+      return { kind: "hung", detail: "A promotion was interrupted, and PostgreSQL accepts no connections" };
     }
     if (!(error instanceof InstanceError)) throw error;
     const outside = await this.#ctx.pg.status.viewFromOutside(pid);
@@ -223,35 +195,20 @@ export class Observer {
       return await this.#blindPrimary(error.message);
     }
     const { nowMs, state } = this.#ctx;
-    this.#hungSinceMs = error.code === "timeout"
-      ? this.#hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS
-      : null;
+    this.#hungSinceMs = error.code === "timeout" ? this.#hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS : null;
     const silentMs = Math.round(nowMs - (this.#hungSinceMs ?? nowMs));
     // While a primary is open, a standby's crash recovery would cost more than waiting (R9).
-    const limitMs = (state.phase.kind === "open" ? 2 : 1) *
-      stallTimeoutMs(state);
+    const limitMs = (state.phase.kind === "open" ? 2 : 1) * stallTimeoutMs(state);
     return silentMs < limitMs
-      ? await this.standby.observeFromOutside(
-        pid,
-        outside,
-        this.#files.written.upstream !== null,
-        error.message,
-      )
-      : {
-        kind: "hung",
-        detail: `PostgreSQL has not answered for ${silentMs} ms`,
-      };
+      ? await this.standby.observeFromOutside(pid, outside, this.#files.written.upstream !== null, error.message)
+      : { kind: "hung", detail: `PostgreSQL has not answered for ${silentMs} ms` };
   }
 
   #isOpenPrimary(): boolean {
-    return this.#ctx.server?.kind === "primary" &&
-      this.#files.rendered.hba === "open";
+    return this.#ctx.server?.kind === "primary" && this.#files.rendered.hba === "open";
   }
 
-  async #starting(
-    postmaster: number,
-    { replaying, receiver }: OutsideView,
-  ): Promise<ServerView> {
+  async #starting(postmaster: number, { replaying, receiver }: OutsideView): Promise<ServerView> {
     return {
       kind: "starting",
       receiver: receiver !== null,
@@ -261,15 +218,11 @@ export class Observer {
   }
 
   /** The end of WAL of a server that is stopped or starts, where a decision may need it. */
-  async #endOfIdleServer(
-    postmaster: number,
-  ): Promise<{ readonly end?: WalEnd }> {
+  async #endOfIdleServer(postmaster: number): Promise<{ readonly end?: WalEnd }> {
     const { saved, job, view, state, options } = this.#ctx;
     // The report of a primary's death must not wait for this.
-    const hasJustFailed = currentPrimary(state)?.id === options.id &&
-      newestGrant(state)?.promoted;
-    const isWanted = !job && saved.incarnation !== null &&
-      view?.data.kind === "present" && !hasJustFailed;
+    const hasJustFailed = currentPrimary(state)?.id === options.id && newestGrant(state)?.promoted;
+    const isWanted = !job && saved.incarnation !== null && view?.data.kind === "present" && !hasJustFailed;
     const end = isWanted && await this.standby.readWalEnd(postmaster, null);
     return end ? { end } : {};
   }
@@ -287,28 +240,16 @@ export class Observer {
       confirmedLsn: 0,
     };
     const sessions = this.#files.rendered.hba === "closed" ? 0 : last.sessions;
-    return {
-      ...last,
-      kind: "primary",
-      sessions,
-      unanswered,
-      failing: this.probe.failing,
-    };
+    return { ...last, kind: "primary", sessions, unanswered, failing: this.probe.failing };
   }
 
-  #primary(
-    { timeline, sessions, syncWaiters, ...seen }: ServerObservation,
-  ): PrimaryServer {
+  #primary({ timeline, sessions, syncWaiters, ...seen }: ServerObservation): PrimaryServer {
     const { options, saved, state, nowMs } = this.#ctx;
     const flushLsn = seen.flushLsn ?? 0;
     const connected = seen.replication.flatMap(({ name, state, flushLsn }) => {
       const named = copyOfName(name);
       return named?.epoch === saved.epoch
-        ? [{
-          copy: named.copy,
-          streaming: state === "streaming",
-          flushLsn: flushLsn ?? 0,
-        }]
+        ? [{ copy: named.copy, streaming: state === "streaming", flushLsn: flushLsn ?? 0 }]
         : [];
     });
     const absent: { id: number; ms: number }[] = [];
@@ -325,9 +266,7 @@ export class Observer {
       if (!own || ms >= options.electionTimeoutMs) absent.push({ id, ms });
     }
     const standbys = connected.map((one) =>
-      absent.some(({ id }) => id === one.copy.id)
-        ? { ...one, streaming: false }
-        : one
+      absent.some(({ id }) => id === one.copy.id) ? { ...one, streaming: false } : one
     );
     return {
       kind: "primary",
@@ -377,22 +316,17 @@ export class Observer {
     try {
       const found = await pg.data.inspect();
       const data = dataOf(found, isRunning);
-      const isDatabase = found.kind === "present" ||
-        (found.kind === "unusable" && found.isOtherVersion);
+      const isDatabase = found.kind === "present" || (found.kind === "unusable" && found.isOtherVersion);
       if (!isDatabase) return data;
       if (saved.incarnation === null) {
         // Another version's data can be this node's own only after an upgrade, when its clone was interrupted.
         const wasUpgraded = ports.state().formerSystemId !== undefined;
-        const mayReplace = data.kind === "present" ||
-          (wasUpgraded && await pg.data.readMark() !== null);
+        const mayReplace = data.kind === "present" || (wasUpgraded && await pg.data.readMark() !== null);
         return mayReplace ? data : FOREIGN_DATA;
       }
       if (await pg.data.readMark() === String(saved.incarnation)) return data;
-      const isOurs = data.kind === "present" &&
-        data.systemId === ports.state().systemId;
-      return isOurs
-        ? { kind: "unusable", why: "The data directory holds another copy" }
-        : FOREIGN_DATA;
+      const isOurs = data.kind === "present" && data.systemId === ports.state().systemId;
+      return isOurs ? { kind: "unusable", why: "The data directory holds another copy" } : FOREIGN_DATA;
     } catch (error) {
       return { kind: "unusable", why: messageOf(error) };
     }
@@ -429,9 +363,7 @@ function dataOf(state: DataState, isRunning: boolean): DataView {
         systemId: state.systemId,
         ...state.origin && { origin: state.origin },
         timeline: Math.max(state.timeline, state.minRecoveryTimeline),
-        shutdownLsn: !isRunning && state.controlState === "shut down"
-          ? state.checkpointLsn
-          : null,
+        shutdownLsn: !isRunning && state.controlState === "shut down" ? state.checkpointLsn : null,
       };
   }
 }
@@ -446,8 +378,7 @@ class WriteProbe {
   readonly #ctx: Context;
   readonly #lateness: Lateness;
   /** The successful probes that k standbys are not known to have flushed, oldest first. */
-  #unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[] =
-    [];
+  #unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[] = [];
   /** The end of the newest probe's record that they have flushed; 0 for none. */
   #confirmedLsn = 0;
   /** Counts the stops of PostgreSQL, so that a late result is not taken for the next server's. */
@@ -474,41 +405,24 @@ class WriteProbe {
     while (!ctx.stopping.signal.aborted) {
       const freeBytes = await ctx.pg.data.diskFreeBytes().catch(() => null);
       this.hasRoom = (freeBytes ?? 0) >= DISK_ROOM_BYTES;
-      this.#recentFreeBytes = [...this.#recentFreeBytes, freeBytes ?? Infinity]
-        .slice(-DISK_SAMPLES);
+      this.#recentFreeBytes = [...this.#recentFreeBytes, freeBytes ?? Infinity].slice(-DISK_SAMPLES);
       // Each unanswered question holds a thread.
-      await ctx.pause(
-        delayToNextTick(
-          ctx.nowMs,
-          freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS,
-        ),
-      );
+      await ctx.pause(delayToNextTick(ctx.nowMs, freeBytes === null ? DISK_RETRY_MS : DISK_INTERVAL_MS));
     }
   }
 
   async #probe(): Promise<void> {
     const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
     // Allow more time on an overloaded machine.
-    const timeoutMs = patienceMs(ports.state(), ports.wallMs()) +
-      this.#lateness.worstMs;
+    const timeoutMs = patienceMs(ports.state(), ports.wallMs()) + this.#lateness.worstMs;
     const stops = this.#stops;
     const result = await pg.status.probe({ timeoutMs });
     if (this.#stops !== stops) return;
     switch (result.kind) {
       case "ok":
-        this.#unconfirmed = [
-          ...this.#unconfirmed.slice(0, MAX_UNCONFIRMED - 1),
-          { lsn: result.lsn, startedAtMs },
-        ];
-        this.totals = {
-          commits: this.totals.commits + 1,
-          tookMs: this.totals.tookMs + result.tookMs,
-        };
-        this.failing = yieldsForFullDisk(
-            ports.state(),
-            Math.max(...this.#recentFreeBytes),
-            ports.hasRoom,
-          )
+        this.#unconfirmed = [...this.#unconfirmed.slice(0, MAX_UNCONFIRMED - 1), { lsn: result.lsn, startedAtMs }];
+        this.totals = { commits: this.totals.commits + 1, tookMs: this.totals.tookMs + result.tookMs };
+        this.failing = yieldsForFullDisk(ports.state(), Math.max(...this.#recentFreeBytes), ports.hasRoom)
           ? { reason: "disk_full", detail: "The data disk is full" }
           : null;
         if (this.failing === null) return;
@@ -516,9 +430,7 @@ class WriteProbe {
       case "locked":
       case "alive":
         // "Too many clients", a locked catalog, or a wait for standbys: the server is alive (R9).
-        this.failing = /no space left|disk full/i.test(result.why)
-          ? { reason: "disk_full", detail: result.why }
-          : null;
+        this.failing = /no space left|disk full/i.test(result.why) ? { reason: "disk_full", detail: result.why } : null;
         break;
       case "hung":
         this.failing = { reason: "postmaster_hung", detail: result.why };
@@ -534,20 +446,12 @@ class WriteProbe {
     const rule = newestRule(this.#ctx.state);
     if (!rule) return 0;
     const newest = this.#unconfirmed.findLast(({ lsn }) =>
-      rule.standbys.filter((copy) =>
-        standbys.some((one) =>
-          isSameCopy(one.copy, copy) && one.flushLsn >= lsn
-        )
-      ).length >= rule.required
+      rule.standbys.filter((copy) => standbys.some((one) => isSameCopy(one.copy, copy) && one.flushLsn >= lsn))
+        .length >= rule.required
     );
     if (newest) {
-      this.#unconfirmed = this.#unconfirmed.filter(({ lsn }) =>
-        lsn > newest.lsn
-      );
-      this.acknowledgedAtMs = Math.max(
-        this.acknowledgedAtMs,
-        newest.startedAtMs,
-      );
+      this.#unconfirmed = this.#unconfirmed.filter(({ lsn }) => lsn > newest.lsn);
+      this.acknowledgedAtMs = Math.max(this.acknowledgedAtMs, newest.startedAtMs);
       this.#confirmedLsn = rule.required === 0 ? 0 : newest.lsn;
     }
     return this.#confirmedLsn;

@@ -78,16 +78,9 @@ export interface AgentPorts {
   /** The failover slots that a member could serve as a primary; null if it does not report. */
   logicalSlotsOf(id: MemberId): readonly string[] | null;
   /** Requests a backup from another member's agent, in place of pg_basebackup. */
-  openBackup(
-    from: MemberId,
-    signal: AbortSignal | undefined,
-  ): AsyncIterable<Uint8Array>;
+  openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
   /** Fills a directory with an archived base backup that can stream from an epoch's primary. False if it has not. */
-  copyFromArchive(
-    epoch: Epoch,
-    staging: string,
-    signal: AbortSignal,
-  ): Promise<boolean>;
+  copyFromArchive(epoch: Epoch, staging: string, signal: AbortSignal): Promise<boolean>;
   /** Whether this node can read an archive of the cluster's WAL. */
   hasArchive(): boolean;
   /** Reads the first few archived segments of a range in an epoch's history. None if the archive lacks the first. */
@@ -124,32 +117,16 @@ export interface Postgres extends
   > {
   readonly data: Pick<
     DataDir,
-    | "inspect"
-    | "readMark"
-    | "writeMark"
-    | "diskFreeBytes"
-    | "listFilledUnlogged"
-    | "dropOld"
-    | "moveAside"
+    "inspect" | "readMark" | "writeMark" | "diskFreeBytes" | "listFilledUnlogged" | "dropOld" | "moveAside"
   >;
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch">;
   readonly processes: Pick<
     Processes,
-    | "postmaster"
-    | "isOccupied"
-    | "endOrphans"
-    | "signal"
-    | "waitForExit"
-    | "startGuard"
+    "postmaster" | "isOccupied" | "endOrphans" | "signal" | "waitForExit" | "startGuard"
   >;
   readonly files: Pick<
     ConfigFiles,
-    | "render"
-    | "configure"
-    | "settingsToLower"
-    | "wantRules"
-    | "validateWantedRules"
-    | "acceptedRules"
+    "render" | "configure" | "settingsToLower" | "wantRules" | "validateWantedRules" | "acceptedRules"
   >;
   readonly status: Public<Status>;
   readonly sessions: Public<Sessions>;
@@ -175,16 +152,10 @@ export interface Machine {
 /** This machine, with the agent's files in `directory`. */
 export function localMachine(directory: string): Machine {
   return {
-    makeDirectory: () =>
-      Deno.mkdir(directory, { recursive: true, mode: 0o700 }),
-    load: async (name) =>
-      JSON.parse(await readTextFileIfExists(join(directory, name)) ?? "null"),
-    save: (name, value) =>
-      writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
-    saveUnsynced: (name, value) =>
-      Deno.writeTextFile(join(directory, name), JSON.stringify(value), {
-        mode: 0o600,
-      }),
+    makeDirectory: () => Deno.mkdir(directory, { recursive: true, mode: 0o700 }),
+    load: async (name) => JSON.parse(await readTextFileIfExists(join(directory, name)) ?? "null"),
+    save: (name, value) => writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
+    saveUnsynced: (name, value) => Deno.writeTextFile(join(directory, name), JSON.stringify(value), { mode: 0o600 }),
     probePort,
     // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.
     async ping(address, signal): Promise<void> {

@@ -58,10 +58,7 @@ export class Primary {
   #checkpointed = 0;
   #checkpointingFor = 0;
 
-  constructor(
-    { ctx, files, parameters, observer }: ServerParts,
-    server: ServerControl,
-  ) {
+  constructor({ ctx, files, parameters, observer }: ServerParts, server: ServerControl) {
     this.#ctx = ctx;
     this.#files = files;
     this.#parameters = parameters;
@@ -69,10 +66,7 @@ export class Primary {
     this.#server = server;
   }
 
-  view(): Pick<
-    LocalView,
-    "checkpointEpoch" | "checkpointed" | "checkpointingFor"
-  > {
+  view(): Pick<LocalView, "checkpointEpoch" | "checkpointed" | "checkpointingFor"> {
     return {
       checkpointEpoch: this.#checkpointEpoch,
       checkpointed: this.#checkpointed,
@@ -136,43 +130,30 @@ export class Primary {
     const { pg, log } = this.#ctx;
     // pg_hba.conf must admit the roles before the report says so.
     await this.#files.reconcileLogin();
-    for (
-      const role of await pg.logins.setReplicationRoles(members, {
-        timeoutMs: LOGINS_TIMEOUT_MS,
-      })
-    ) {
+    for (const role of await pg.logins.setReplicationRoles(members, { timeoutMs: LOGINS_TIMEOUT_MS })) {
       log(
         "error",
         `The role ${role} streamed under the name of a member, as if it were a standby: its session was ended, and it may not stream any more (NOREPLICATION). See docs/security.md`,
       );
     }
     this.#observer.logins = {
-      roles: this.#ctx.server?.kind === "primary"
-        ? members
-        : this.#observer.logins.roles,
+      roles: this.#ctx.server?.kind === "primary" ? members : this.#observer.logins.roles,
       users: [],
     };
   }
 
   /** Promotes. The announcement, the next observation and a first try of the barrier then run concurrently. */
-  async promoteAndAnnounce(
-    timeline: Timeline,
-    observe: () => Promise<unknown>,
-  ): Promise<void> {
+  async promoteAndAnnounce(timeline: Timeline, observe: () => Promise<unknown>): Promise<void> {
     const promoted = this.#promote(timeline);
     const { rendered, mayHaveBeenEmpty } = this.#files;
     const rule = newestRule(this.#ctx.state);
-    const isInForce = rule !== null && rendered.rule === rule.number &&
-      !mayHaveBeenEmpty && rule.standbys.length >= rule.required;
+    const isInForce = rule !== null && rendered.rule === rule.number && !mayHaveBeenEmpty &&
+      rule.standbys.length >= rule.required;
     // If it fails, a later step retries.
-    const barrier = isInForce &&
-      this.commitBarrier(rule, false, promoted).catch(() => {});
+    const barrier = isInForce && this.commitBarrier(rule, false, promoted).catch(() => {});
     try {
       await promoted;
-      await Promise.all([
-        this.announcePromotion(this.#ctx.saved.epoch, timeline),
-        observe(),
-      ]);
+      await Promise.all([this.announcePromotion(this.#ctx.saved.epoch, timeline), observe()]);
     } finally {
       await barrier;
     }
@@ -183,10 +164,7 @@ export class Primary {
     const { pg, ports, log } = this.#ctx;
     if (!await this.#tryPromoteWithLowerLimits(timeline)) {
       await pg.wal.createFillerHistory(timeline);
-      const timeoutMs = Math.max(
-        PROMOTE_TIMEOUT_MS,
-        stallTimeoutMs(ports.state()),
-      );
+      const timeoutMs = Math.max(PROMOTE_TIMEOUT_MS, stallTimeoutMs(ports.state()));
       await this.#observer.standby.whilePromoting(() =>
         pg.promote({ timeoutMs, meanwhile: () => this.#server.holdGuard() })
       );
@@ -211,15 +189,10 @@ export class Primary {
     log("info", `Restarting PostgreSQL during the promotion to lower ${names}`);
     this.#observer.isLowering = true;
     try {
-      await pg.promoteWithLowerLimits({
-        timeline,
-        timeoutMs: LOWER_TIMEOUT_MS,
-      });
+      await pg.promoteWithLowerLimits({ timeline, timeoutMs: LOWER_TIMEOUT_MS });
     } catch (error) {
       this.#loweringFailed = epoch;
-      this.#parameters.fault = `${names} could not be lowered: ${
-        messageOf(error)
-      }`;
+      this.#parameters.fault = `${names} could not be lowered: ${messageOf(error)}`;
       throw new Error(this.#parameters.fault);
     } finally {
       this.#observer.isLowering = false;
@@ -231,8 +204,7 @@ export class Primary {
 
   /** Commits the fork point of the new timeline. Later positions belong to this epoch (R14). */
   async announcePromotion(epoch: Epoch, timeline: Timeline): Promise<void> {
-    const { pg, ports, state, store, options: { id }, saved: { incarnation } } =
-      this.#ctx;
+    const { pg, ports, state, store, options: { id }, saved: { incarnation } } = this.#ctx;
     const grant = grantOf(state, epoch);
     const switchLsn = grant && continuesTimeline(state, grant)
       ? grant.startLsn
@@ -243,9 +215,7 @@ export class Primary {
     if (switchLsn < (grant?.startLsn ?? 0)) {
       await store.enterEpoch(UNGRANTED);
       throw new Error(
-        `Recovery ended at ${
-          formatLsn(switchLsn)
-        }, before the position that won the epoch: check this node's disk`,
+        `Recovery ended at ${formatLsn(switchLsn)}, before the position that won the epoch: check this node's disk`,
       );
     }
     const result = await ports.propose({
@@ -263,18 +233,12 @@ export class Primary {
    * it returns proves nothing by itself (T8), so where the list may have been empty a commit must first be
    * seen waiting under the placeholder (R20).
    */
-  async commitBarrier(
-    rule: SyncRule,
-    seeWaiting: boolean,
-    after?: Promise<void>,
-  ): Promise<void> {
+  async commitBarrier(rule: SyncRule, seeWaiting: boolean, after?: Promise<void>): Promise<void> {
     const { pg, log, clock, stopping: { signal } } = this.#ctx;
     if (seeWaiting) {
       await this.applyRule(null);
       if (!await pg.isCommitWaiting({ timeoutMs: SEE_WAITING_TIMEOUT_MS })) {
-        throw new Error(
-          "No commit was seen waiting under the placeholder name",
-        );
+        throw new Error("No commit was seen waiting under the placeholder name");
       }
       this.#files.mayHaveBeenEmpty = false;
       log("info", "A commit was seen waiting under the placeholder name");
@@ -282,22 +246,19 @@ export class Primary {
     }
     const timeoutMs = BARRIER_TIMEOUT_MS;
     const { lsn } = await pg.barrier({ timeoutMs, after }).catch((error) => {
-      throw hasCode(error, "timeout")
-        ? new Error("Its first commit waits for a standby to confirm it")
-        : error;
+      throw hasCode(error, "timeout") ? new Error("Its first commit waits for a standby to confirm it") : error;
     });
-    const isHeld = await pollUntil(
-      async () => await this.#countHolders(rule, lsn) >= rule.required || null,
-      { clock, timeoutMs, everyMs: BARRIER_POLL_MS, signal },
-    );
+    const isHeld = await pollUntil(async () => await this.#countHolders(rule, lsn) >= rule.required || null, {
+      clock,
+      timeoutMs,
+      everyMs: BARRIER_POLL_MS,
+      signal,
+    });
     if (!isHeld) {
-      throw new Error(
-        `Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`,
-      );
+      throw new Error(`Timed out after ${timeoutMs} ms waiting until ${rule.required} standbys hold the barrier`);
     }
     this.#server.barrierRule = rule.number;
-    this.#barrierPassedAtMs = this.#observer.probe.acknowledgedAtMs = clock
-      .nowMs();
+    this.#barrierPassedAtMs = this.#observer.probe.acknowledgedAtMs = clock.nowMs();
     log("info", `The barrier of rule ${rule.number} has passed`);
   }
 
@@ -315,16 +276,7 @@ export class Primary {
 
   /** Commits `opened` after k standbys hold the barrier commit. PostgreSQL accepts clients only after that (R20). */
   async announceOpening(epoch: Epoch, rule: number): Promise<void> {
-    const {
-      pg,
-      ports,
-      state,
-      store,
-      log,
-      nowMs,
-      options: { id },
-      saved: { incarnation },
-    } = this.#ctx;
+    const { pg, ports, state, store, log, nowMs, options: { id }, saved: { incarnation } } = this.#ctx;
     if (incarnation === null) {
       throw new Error("This node has no valid data directory");
     }
@@ -336,17 +288,12 @@ export class Primary {
       winner: { id, incarnation },
       rule,
       barrierAtMs: Math.round(atMs - (nowMs - this.#barrierPassedAtMs)),
-      gapMs: !record || record.kind === "founding"
-        ? null
-        : Math.max(0, Math.round(atMs - record.lostAtMs)),
+      gapMs: !record || record.kind === "founding" ? null : Math.max(0, Math.round(atMs - record.lostAtMs)),
       atMs,
     });
     // The open pg_hba.conf is written while the proposal is pending, but reloaded only after it is committed.
     this.#files.loaded({ hba: null });
-    const [result] = await Promise.all([
-      proposed,
-      this.#files.write({ hba: "open" }),
-    ]);
+    const [result] = await Promise.all([proposed, this.#files.write({ hba: "open" })]);
     if (result.kind === "refused") throw new Error(result.why);
     await pg.reload({ settle: false });
     this.#files.loaded({ hba: "open" });
@@ -364,17 +311,8 @@ export class Primary {
       await pg.checkpoint({ timeoutMs: SWITCHOVER_TIMEOUT_MS });
       this.#checkpointed = handover;
     } catch (error) {
-      log(
-        "warning",
-        `Cancelling the switchover after a failed checkpoint: ${
-          messageOf(error)
-        }`,
-      );
-      await ports.propose({
-        type: "drop_handover",
-        epoch: store.saved.epoch,
-        number: handover,
-      }).catch(warn);
+      log("warning", `Cancelling the switchover after a failed checkpoint: ${messageOf(error)}`);
+      await ports.propose({ type: "drop_handover", epoch: store.saved.epoch, number: handover }).catch(warn);
     }
     this.#checkpointingFor = 0;
     waker.wake();
@@ -384,16 +322,9 @@ export class Primary {
   keepCheckpointed(): void {
     const { options: { id }, ports, state, saved, view, tasks } = this.#ctx;
     if (this.#isCheckpointing || !view) return;
-    const isAwaited = state.members.keys().some((other) =>
-      other !== id && ports.awaitsCheckpoint(other)
-    );
+    const isAwaited = state.members.keys().some((other) => other !== id && ports.awaitsCheckpoint(other));
     if (!wantsCheckpoint(state, view, isAwaited)) return;
-    tasks.own(
-      this.#checkpointIn(
-        saved.epoch,
-        state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0,
-      ),
-    );
+    tasks.own(this.#checkpointIn(saved.epoch, state.phase.kind === "open" ? CLIENTS_FIRST_MS : 0));
   }
 
   async #checkpointIn(epoch: Epoch, delayMs: number): Promise<void> {
@@ -405,12 +336,7 @@ export class Primary {
       this.#checkpointEpoch = epoch;
       ctx.waker.wake();
     } catch (error) {
-      ctx.log(
-        "info",
-        `The checkpoint after the promotion failed and will be retried: ${
-          messageOf(error)
-        }`,
-      );
+      ctx.log("info", `The checkpoint after the promotion failed and will be retried: ${messageOf(error)}`);
     }
     this.#isCheckpointing = false;
   }

@@ -10,17 +10,8 @@ import {
   type SyncRule,
   UNCOUNTED,
 } from "../cluster/mod.ts";
-import {
-  admitsNoQuery,
-  type Guard,
-  type GuardOptions,
-  hasCode,
-} from "../instance/mod.ts";
-import type {
-  ServerView,
-  UnloggedReport,
-  UpstreamMember,
-} from "../policy/mod.ts";
+import { admitsNoQuery, type Guard, type GuardOptions, hasCode } from "../instance/mod.ts";
+import type { ServerView, UnloggedReport, UpstreamMember } from "../policy/mod.ts";
 import { BRIEFLY, type Context, type Reports, Stopwatch } from "./context.ts";
 import type { Observer } from "./observer.ts";
 import type { AgentOptions } from "./ports.ts";
@@ -66,9 +57,7 @@ export interface ServerParts {
 }
 
 /** The interval of the agent's timer, which runs whatever its loop waits for. */
-export function heartbeatIntervalMs(
-  { electionTimeoutMs }: AgentOptions,
-): number {
+export function heartbeatIntervalMs({ electionTimeoutMs }: AgentOptions): number {
   return electionTimeoutMs / 4;
 }
 
@@ -111,9 +100,7 @@ export class ServerControl {
     const { pg, store } = this.#ctx;
     if (pg.processes.isOccupied()) await pg.stop("immediate");
     await this.#listingUnlogged;
-    const timeoutMs = store.saved.rewound > 0
-      ? REWOUND_START_TIMEOUT_MS
-      : START_TIMEOUT_MS;
+    const timeoutMs = store.saved.rewound > 0 ? REWOUND_START_TIMEOUT_MS : START_TIMEOUT_MS;
     await this.#startClosed(null, () => pg.start({ timeoutMs }));
   }
 
@@ -121,42 +108,28 @@ export class ServerControl {
   async startPrimary(rule: SyncRule): Promise<void> {
     const { pg, store } = this.#ctx;
     await store.enterEpoch(rule.epoch);
-    await this.#startClosed(
-      rule,
-      () => pg.startAsPrimary({ timeoutMs: PRIMARY_START_TIMEOUT_MS }),
-    );
+    await this.#startClosed(rule, () => pg.startAsPrimary({ timeoutMs: PRIMARY_START_TIMEOUT_MS }));
     await this.holdGuard();
   }
 
-  async #startClosed(
-    rule: SyncRule | null,
-    start: () => Promise<void>,
-  ): Promise<void> {
+  async #startClosed(rule: SyncRule | null, start: () => Promise<void>): Promise<void> {
     const { log, store, failures } = this.#ctx;
     const files = this.#files;
     const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
-    const rendered = {
-      hba: "closed",
-      rule: rule?.number ?? 0,
-      upstream: null,
-    } as const;
+    const rendered = { hba: "closed", rule: rule?.number ?? 0, upstream: null } as const;
     await this.#parameters.prepareStart();
     await files.write({ upstream: null, names, hba: "closed" });
     // The server may come up although its start reports an error, as on a full disk.
     files.loaded(rendered);
     await store.update({ upstream: null });
-    log(
-      "info",
-      `Starting PostgreSQL as a closed ${rule ? "primary" : "standby"}`,
-    );
+    log("info", `Starting PostgreSQL as a closed ${rule ? "primary" : "standby"}`);
     this.#parameters.isStartPending = true;
     try {
       await start();
     } catch (error) {
-      if (
-        hasCode(error, "start_failed") &&
-        !await this.#parameters.revert(messageOf(error))
-      ) failures.failedStarts += 1;
+      if (hasCode(error, "start_failed") && !await this.#parameters.revert(messageOf(error))) {
+        failures.failedStarts += 1;
+      }
       if (!hasCode(error, "timeout")) throw error;
       log("info", "PostgreSQL is still starting");
     }
@@ -181,8 +154,7 @@ export class ServerControl {
     if (mode === "fast") await this.awaitHeldReaders();
     log("info", `Stopping PostgreSQL (${mode}): ${why}`);
     await pg.stop(mode, {
-      skipsArchiver: ports.state().phase.kind === "sealing" &&
-        ports.keepsUnarchivedWal(),
+      skipsArchiver: ports.state().phase.kind === "sealing" && ports.keepsUnarchivedWal(),
       ends: this.#observer.logical.slotReaderPids,
     });
     this.forget();
@@ -194,10 +166,7 @@ export class ServerControl {
   async #listUnlogged(): Promise<void> {
     const { pg, saved: { epoch }, waker } = this.#ctx;
     const files = await pg.data.listFilledUnlogged().catch(() => null);
-    this.unlogged = {
-      epoch,
-      filled: files && files.length <= MAX_UNLOGGED_FILES ? files : null,
-    };
+    this.unlogged = { epoch, filled: files && files.length <= MAX_UNLOGGED_FILES ? files : null };
     waker.wake();
   }
 
@@ -210,8 +179,7 @@ export class ServerControl {
     this.#reports.serverStops(true);
     await pollUntil(() => {
       this.#reports.repeat(HOLD_REPORT_MS);
-      return !isOpen() || ports.areSessionsHeld(clock.nowMs() - sinceMs) ||
-        null;
+      return !isOpen() || ports.areSessionsHeld(clock.nowMs() - sinceMs) || null;
     }, { clock, timeoutMs: HOLD_TIMEOUT_MS, everyMs: HOLD_POLL_MS });
   }
 
@@ -230,12 +198,7 @@ export class ServerControl {
     await this.#files.apply({ hba: "open" });
     this.#files.loaded({ hba: "open" });
     const { server, saved, log } = this.#ctx;
-    log(
-      "info",
-      `Open as ${
-        server?.kind === "primary" ? "primary" : "standby"
-      } (epoch ${saved.epoch})`,
-    );
+    log("info", `Open as ${server?.kind === "primary" ? "primary" : "standby"} (epoch ${saved.epoch})`);
   }
 
   /** Lets only control and replication in, and ends all other sessions (R22). */
@@ -254,9 +217,9 @@ export class ServerControl {
       return pg.sessions.closeBySignals(limit);
     };
     const left = this.#ctx.isAnswering
-      ? await pg.reload().then(() => pg.sessions.endSessions(limit)).catch((
-        error,
-      ) => admitsNoQuery(error) ? closeBySignals() : Promise.reject(error))
+      ? await pg.reload().then(() => pg.sessions.endSessions(limit)).catch((error) =>
+        admitsNoQuery(error) ? closeBySignals() : Promise.reject(error)
+      )
       : await closeBySignals();
     if (left > 0) {
       const why = `Could not terminate ${left} sessions`;
@@ -282,10 +245,7 @@ export class ServerControl {
   async follow(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
     await this.#stream(upstream);
-    this.#ctx.log(
-      "info",
-      `Following node ${upstream.id} (epoch ${upstream.epoch})`,
-    );
+    this.#ctx.log("info", `Following node ${upstream.id} (epoch ${upstream.epoch})`);
   }
 
   /** Streams the WAL that a rewound copy needs to become consistent, without confirming commits (R29). */
@@ -324,15 +284,9 @@ export class ServerControl {
     const { pg, log, server, waker } = this.#ctx;
     if (server?.kind !== "standby") return;
     if (!server.unanswered) await this.#observer.standby.resumeReplay();
-    const sessions = server.isReplayBlocked
-      ? await pg.sessions.endReplayBlockers(BRIEFLY)
-      : 0;
+    const sessions = server.isReplayBlocked ? await pg.sessions.endReplayBlockers(BRIEFLY) : 0;
     if (sessions > 0) {
-      log(
-        "warning",
-        "Terminated the sessions that blocked replay, because this standby is needed",
-        { sessions },
-      );
+      log("warning", "Terminated the sessions that blocked replay, because this standby is needed", { sessions });
     }
     const isLong = sessions > 0 || server.endLsn - server.replayLsn > 2 ** 20;
     await waker.sleep(isLong ? REPLAY_POLL_MS.long : REPLAY_POLL_MS.short);
@@ -345,18 +299,10 @@ export class ServerControl {
   async restartWithPrimaryLimits(): Promise<void> {
     const { server, pg } = this.#ctx;
     const { standby } = this.#observer;
-    if (
-      server?.kind !== "standby" || server.unanswered ||
-      !standby.takePauseCheck()
-    ) return;
-    const short = await pg.status.settingsBelowPrimary({
-      timeoutMs: SHORTAGE_TIMEOUT_MS,
-    });
+    if (server?.kind !== "standby" || server.unanswered || !standby.takePauseCheck()) return;
+    const short = await pg.status.settingsBelowPrimary({ timeoutMs: SHORTAGE_TIMEOUT_MS });
     if (short.length > 0) {
-      return await this.stop(
-        "fast",
-        `The primary has higher values of ${short.join(", ")}`,
-      );
+      return await this.stop("fast", `The primary has higher values of ${short.join(", ")}`);
     }
     // Respect a manual pause while the standby streams. Without a stream, the pause would prevent reconnecting.
     if (!server.streaming) await standby.resumeReplay();
@@ -369,24 +315,12 @@ export class ServerControl {
   async leaveDeadTimeline(): Promise<void> {
     const { view, server, state, pg } = this.#ctx;
     const grant = grantOf(state, newestEpoch(state));
-    const isBehind = grant?.promoted &&
-      view?.saved.upstream?.epoch === grant.epoch &&
-      server?.kind === "standby" && !server.streaming &&
-      server.timeline < grant.timeline &&
-      await pg.wal.history(grant.timeline) !== null;
-    const stuckMs = this.#stuck.unchangedMs(
-      isBehind ? grant.epoch : 0,
-      this.#ctx.nowMs,
-    );
-    if (
-      !isBehind || stuckMs < DEAD_TIMELINE_MS ||
-      this.#restartedEpoch === grant.epoch || !server.replayDone
-    ) return;
+    const isBehind = grant?.promoted && view?.saved.upstream?.epoch === grant.epoch && server?.kind === "standby" &&
+      !server.streaming && server.timeline < grant.timeline && await pg.wal.history(grant.timeline) !== null;
+    const stuckMs = this.#stuck.unchangedMs(isBehind ? grant.epoch : 0, this.#ctx.nowMs);
+    if (!isBehind || stuckMs < DEAD_TIMELINE_MS || this.#restartedEpoch === grant.epoch || !server.replayDone) return;
     this.#restartedEpoch = grant.epoch;
-    await this.stop(
-      "fast",
-      `It does not follow timeline ${grant.timeline}, whose history it has`,
-    );
+    await this.stop("fast", `It does not follow timeline ${grant.timeline}, whose history it has`);
   }
 
   /** The periodic chores. They run between steps, because a reload during one could activate prepared files too early (R22). */
@@ -421,10 +355,7 @@ export class ServerControl {
     const { agentGraceMs, electionTimeoutMs } = options;
     const isAlone = members.size === 1;
     const how: GuardOptions = mode === "off" && !isAlone
-      ? {
-        graceMs: Math.min(agentGraceMs, electionTimeoutMs),
-        heartbeatMs: heartbeatIntervalMs(options),
-      }
+      ? { graceMs: Math.min(agentGraceMs, electionTimeoutMs), heartbeatMs: heartbeatIntervalMs(options) }
       : { graceMs: agentGraceMs };
     const wanted = JSON.stringify({ ...how, isAlone });
     if (this.#guardWanted === wanted) return;

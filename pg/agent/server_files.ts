@@ -7,13 +7,7 @@ import {
   type SlotSettings,
   stallTimeoutMs,
 } from "../cluster/mod.ts";
-import type {
-  Drift,
-  HbaRuleSet,
-  LoginCheck,
-  RulesFault,
-  UpstreamConnection,
-} from "../instance/mod.ts";
+import type { Drift, HbaRuleSet, LoginCheck, RulesFault, UpstreamConnection } from "../instance/mod.ts";
 import type { AgentReport, LocalView, RenderedState } from "../policy/mod.ts";
 import { BRIEFLY, type Context } from "./context.ts";
 
@@ -47,12 +41,7 @@ interface WrittenSettings {
 
 /** The settings that the agent owns in the server's files, and how far the running server follows them. */
 export class ServerFiles {
-  written: WrittenSettings = {
-    upstream: null,
-    names: PLACEHOLDER_LIST,
-    hba: "closed",
-    slots: NO_SLOT_SETTINGS,
-  };
+  written: WrittenSettings = { upstream: null, names: PLACEHOLDER_LIST, hba: "closed", slots: NO_SLOT_SETTINGS };
   /** What the running server is known to have loaded. */
   rendered: RenderedState = { hba: null, rule: null, upstream: null };
   /** Whether `synchronous_standby_names` may have been empty since the start. A commit must then be seen waiting (T8, R20). */
@@ -77,9 +66,7 @@ export class ServerFiles {
 
   /** Reads what an earlier agent has written, whose server may still run. */
   async load(): Promise<void> {
-    const found = await this.#ctx.machine.load<WrittenSettings>(
-      SERVER_FILES_FILE,
-    ).catch((error) =>
+    const found = await this.#ctx.machine.load<WrittenSettings>(SERVER_FILES_FILE).catch((error) =>
       error instanceof SyntaxError ? null : Promise.reject(error)
     );
     if (!found) return;
@@ -135,9 +122,7 @@ export class ServerFiles {
   /** Updates a running server's files when the member's replication login has changed. */
   async reconcileLogin(): Promise<void> {
     const { isUp, login, pg } = this.#ctx;
-    if (
-      !isUp || !this.isWritten || this.#password === login.replicationPassword
-    ) return;
+    if (!isUp || !this.isWritten || this.#password === login.replicationPassword) return;
     if (await this.write()) await pg.reload({ settle: false });
   }
 
@@ -165,14 +150,10 @@ export class ServerFiles {
     }
     if (nowMs - this.#writtenAtMs < DRIFT_MS || !isAnswering) return;
     for (const { name, expected, actual } of this.#drift) {
-      log(
-        "warning",
-        `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`,
-        {
-          from: formatLsn(this.#driftFromLsn),
-          to: formatLsn(this.#driftToLsn),
-        },
-      );
+      log("warning", `${name} was changed to "${actual}", which pgraft undoes: it is "${expected}"`, {
+        from: formatLsn(this.#driftFromLsn),
+        to: formatLsn(this.#driftToLsn),
+      });
       if (name === "synchronous_standby_names") this.mayHaveBeenEmpty = true;
     }
     await this.write();
@@ -236,9 +217,8 @@ export class ClusterParameters {
   async #apply(newest: ConfigVersion): Promise<void> {
     const { options, pg, log } = this.#ctx;
     // The node's file applies only at bootstrap.
-    const differing = [...options.parameters].filter(([name, value]) =>
-      newest.parameters[name.toLowerCase()] !== value
-    ).map(([name]) => name);
+    const differing = [...options.parameters].filter(([name, value]) => newest.parameters[name.toLowerCase()] !== value)
+      .map(([name]) => name);
     if (this.#version === 0 && differing.length > 0) {
       log(
         "warning",
@@ -258,9 +238,7 @@ export class ClusterParameters {
   }
 
   async #write({ version, parameters }: ConfigVersion): Promise<boolean> {
-    const changed = await this.#ctx.pg.files.configure(
-      new Map(Object.entries(parameters)),
-    );
+    const changed = await this.#ctx.pg.files.configure(new Map(Object.entries(parameters)));
     this.#version = version;
     this.fault = null;
     return changed;
@@ -278,9 +256,7 @@ export class ClusterParameters {
     const before = this.#pendingRestart.join(", ");
     this.#queriedAtMs = nowMs;
     try {
-      const seen = await pg.status.viewConfiguration({
-        timeoutMs: QUERY_TIMEOUT_MS,
-      });
+      const seen = await pg.status.viewConfiguration({ timeoutMs: QUERY_TIMEOUT_MS });
       this.#pendingRestart = seen.pendingRestart;
       this.#pendingPrimary = seen.pendingPrimary;
       this.#isStale = false;
@@ -308,13 +284,9 @@ export class ClusterParameters {
   /** Saves the version that PostgreSQL has started with as the new fallback. */
   async prove(): Promise<void> {
     this.isStartPending = false;
-    const config = this.#ctx.state.configs.find(({ version }) =>
-      version === this.#version
-    );
+    const config = this.#ctx.state.configs.find(({ version }) => version === this.#version);
     this.resetStatus();
-    if (
-      !config || this.fault !== null || this.#proven?.version === config.version
-    ) return;
+    if (!config || this.fault !== null || this.#proven?.version === config.version) return;
     const proven = { version: config.version, parameters: config.parameters };
     await this.#ctx.machine.save(PROVEN_CONFIG_FILE, proven);
     this.#proven = proven;
@@ -329,9 +301,7 @@ export class ClusterParameters {
     if (!proven || proven.version === this.#version || this.fault !== null) {
       return false;
     }
-    await this.#ctx.pg.files.configure(
-      new Map(Object.entries(proven.parameters)),
-    );
+    await this.#ctx.pg.files.configure(new Map(Object.entries(proven.parameters)));
     this.fault =
       `PostgreSQL does not start with configuration ${this.#version} and has that of ${proven.version}: ${why}`;
     this.#ctx.log("warning", this.fault);
@@ -386,16 +356,12 @@ class LoginChecker {
         log("error", `Clients cannot log in. ${login.why}`);
       }
       // A file that has just been repaired must be loaded, too.
-      const mustReload = login.kind === "refused" ||
-        (parseError ?? this.parseError) !== null;
+      const mustReload = login.kind === "refused" || (parseError ?? this.parseError) !== null;
       this.parseError = parseError;
       this.result = login;
       return mustReload;
     } catch (error) {
-      log(
-        "debug",
-        `Could not check that clients can log in: ${messageOf(error)}`,
-      );
+      log("debug", `Could not check that clients can log in: ${messageOf(error)}`);
       return false;
     }
   }
@@ -403,9 +369,7 @@ class LoginChecker {
   async #tryLogin(): Promise<LoginCheck> {
     const { server, pg: { logins } } = this.#ctx;
     if (server?.kind !== "primary") return { kind: "ok" };
-    const first = this.#password === null
-      ? null
-      : await logins.checkLogin(this.#password);
+    const first = this.#password === null ? null : await logins.checkLogin(this.#password);
     if (first && first.kind !== "refused") return first;
     // The role may have been dropped or changed, which says nothing about clients.
     try {
@@ -456,11 +420,9 @@ export class ClientRules {
     if (ctx.view?.data.kind !== "present" || ctx.job) return;
     const { nowMs } = ctx;
     const wanted = wantedRules(ctx);
-    const areRulesDue =
-      (wanted.version !== this.#checkedVersion || nowMs >= this.#recheckAtMs) &&
+    const areRulesDue = (wanted.version !== this.#checkedVersion || nowMs >= this.#recheckAtMs) &&
       nowMs >= this.#retryAtMs;
-    const isLoginDue = this.#isOpen() && ctx.isAnswering &&
-      nowMs >= this.#files.loginCheck.dueAtMs;
+    const isLoginDue = this.#isOpen() && ctx.isAnswering && nowMs >= this.#files.loginCheck.dueAtMs;
     if (!areRulesDue && !isLoginDue) return;
     this.#isChecking = true;
     ctx.tasks.own(this.#check(areRulesDue ? wanted : null));
@@ -485,14 +447,8 @@ export class ClientRules {
 
   async #checkRules(wanted: HbaRuleSet): Promise<void> {
     const { pg, log, options: { hba } } = this.#ctx;
-    if (
-      this.#checkedVersion === null && hba.length > 0 &&
-      JSON.stringify(hba) !== JSON.stringify(wanted.rules)
-    ) {
-      log(
-        "warning",
-        "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show",
-      );
+    if (this.#checkedVersion === null && hba.length > 0 && JSON.stringify(hba) !== JSON.stringify(wanted.rules)) {
+      log("warning", "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show");
     }
     pg.files.wantRules(wanted);
     const fault = await pg.files.validateWantedRules();
@@ -502,20 +458,14 @@ export class ClientRules {
     this.#refused = fault;
     this.#mustReload = true;
     if (!fault) return;
-    const effect = fault.isShut
-      ? "No client can log in"
-      : "The previous rules stay in force";
-    log(
-      "error",
-      `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`,
-    );
+    const effect = fault.isShut ? "No client can log in" : "The previous rules stay in force";
+    log("error", `${fault.why}. ${effect}: correct the rule with pgraft ctl config set`);
   }
 
   /** What is wrong with this node's rules, or null. */
   get fault(): string | null {
     const { parseError } = this.#files.loginCheck;
-    return this.#refused?.why ??
-      (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
+    return this.#refused?.why ?? (parseError && `PostgreSQL can't read its pg_hba.conf: ${parseError}`);
   }
 
   /** Why no client can log in on this node, or null. */
@@ -525,9 +475,7 @@ export class ClientRules {
     if (this.#inForce?.rules.length === 0) return "there is no pg_hba rule";
     if (result.kind === "refused") return this.fault ?? result.why;
     // A standby tries no login, so it cannot tell whether it still has the rules of a closed server.
-    return this.#ctx.server?.kind === "standby" && parseError !== null
-      ? this.fault
-      : null;
+    return this.#ctx.server?.kind === "standby" && parseError !== null ? this.fault : null;
   }
 
   report(): Partial<AgentReport> {

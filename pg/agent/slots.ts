@@ -1,19 +1,6 @@
 import { type Lsn, messageOf } from "../../base/mod.ts";
-import {
-  type ClusterState,
-  currentPrimary,
-  hasCopy,
-  newestRule,
-  NO_SLOT_SETTINGS,
-  slotName,
-} from "../cluster/mod.ts";
-import {
-  type LocalView,
-  type SlotFacts,
-  supersededSlots,
-  unsettledSlots,
-  wantedSlotSettings,
-} from "../policy/mod.ts";
+import { type ClusterState, currentPrimary, hasCopy, newestRule, NO_SLOT_SETTINGS, slotName } from "../cluster/mod.ts";
+import { type LocalView, type SlotFacts, supersededSlots, unsettledSlots, wantedSlotSettings } from "../policy/mod.ts";
 import { BRIEFLY, type Context, Stopwatch } from "./context.ts";
 import type { Observer } from "./observer.ts";
 import type { ServerParts } from "./server.ts";
@@ -54,11 +41,7 @@ export class Slots {
     if (!isAnswering) return;
     const { failoverSlots, slotSyncPid } = this.#observer.logical;
     const written = this.#files.written.slots ?? NO_SLOT_SETTINGS;
-    const facts: SlotFacts = {
-      local: failoverSlots,
-      written,
-      reportedBy: ports.logicalSlotsOf,
-    };
+    const facts: SlotFacts = { local: failoverSlots, written, reportedBy: ports.logicalSlotsOf };
     try {
       // A worker that waits for a frozen primary ignores a reload, and a promotion waits for the worker.
       if (!written.syncs && slotSyncPid !== null) {
@@ -70,8 +53,7 @@ export class Slots {
         log("info", `Dropped the logical slot ${name} of the former primary`);
       }
       const slots = wantedSlotSettings(state, view, facts);
-      const isSame = written.syncs === slots.syncs &&
-        written.sendsFeedback === slots.sendsFeedback &&
+      const isSame = written.syncs === slots.syncs && written.sendsFeedback === slots.sendsFeedback &&
         written.standbySlots === slots.standbySlots;
       if (!isSame) await this.#files.apply({ slots });
       await this.#hurry(state, view, unsettledSlots(state, view, facts));
@@ -89,47 +71,28 @@ export class Slots {
    * A new copy becomes usable when the consumer has confirmed a later list of running transactions. By itself the
    * primary writes one every 15 s, and the standby's worker sleeps for up to 30 s.
    */
-  async #hurry(
-    { phase }: ClusterState,
-    { server }: LocalView,
-    names: readonly string[],
-  ): Promise<void> {
+  async #hurry({ phase }: ClusterState, { server }: LocalView, names: readonly string[]): Promise<void> {
     const { nowMs, pg } = this.#ctx;
     const handover = phase.kind === "open" ? phase.handover?.number : null;
-    const unsettledMs = this.#unsettled.unchangedMs(
-      `${names.join(",")} ${handover}`,
-      nowMs,
-    );
-    if (
-      names.length === 0 || unsettledMs >= HURRY_MS ||
-      nowMs - this.#hurriedAtMs < HURRY_INTERVAL_MS
-    ) return;
+    const unsettledMs = this.#unsettled.unchangedMs(`${names.join(",")} ${handover}`, nowMs);
+    if (names.length === 0 || unsettledMs >= HURRY_MS || nowMs - this.#hurriedAtMs < HURRY_INTERVAL_MS) return;
     this.#hurriedAtMs = nowMs;
     const { slotSyncPid } = this.#observer.logical;
     if (server.kind === "primary") {
-      await pg.query(
-        "select pg_catalog.pg_log_standby_snapshot()",
-        [],
-        BRIEFLY,
-      );
+      await pg.query("select pg_catalog.pg_log_standby_snapshot()", [], BRIEFLY);
     } else if (slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGHUP");
   }
 
   /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk. */
   async retainWal(): Promise<void> {
-    const { options: { id }, pg, ports, nowMs, state, isAnswering, log } =
-      this.#ctx;
-    if (
-      nowMs - this.#retainedAtMs < RETENTION_INTERVAL_MS ||
-      state.phase.kind !== "open" || !isAnswering
-    ) return;
+    const { options: { id }, pg, ports, nowMs, state, isAnswering, log } = this.#ctx;
+    if (nowMs - this.#retainedAtMs < RETENTION_INTERVAL_MS || state.phase.kind !== "open" || !isAnswering) return;
     this.#retainedAtMs = nowMs;
     const positions = new Map<string, Lsn>();
     for (const other of state.members.keys()) {
       const report = ports.reportOf(other);
       const isOnHistory = other === currentPrimary(state)?.id ||
-        ports.isStreaming(other, state.phase.epoch) &&
-          report?.following?.upstream !== id;
+        ports.isStreaming(other, state.phase.epoch) && report?.following?.upstream !== id;
       if (other !== id && isOnHistory && report?.position) {
         positions.set(slotName(other), report.position.lsn);
       }
@@ -138,10 +101,7 @@ export class Slots {
       if (positions.size > 0) await pg.sessions.advanceSlots(positions);
       await pg.fitRetention(neededBytes(this.#ctx));
     } catch (error) {
-      log(
-        "debug",
-        `Could not adjust the retention of WAL: ${messageOf(error)}`,
-      );
+      log("debug", `Could not adjust the retention of WAL: ${messageOf(error)}`);
     }
   }
 }
@@ -150,8 +110,8 @@ export class Slots {
 function neededBytes({ server, state }: Context): number {
   const rule = newestRule(state);
   if (server?.kind !== "primary" || !rule?.required) return 0;
-  const lags = server.standbys.filter((one) =>
-    one.flushLsn > 0 && hasCopy(rule.standbys, one.copy)
-  ).map((one) => server.flushLsn - one.flushLsn).toSorted((a, b) => a - b);
+  const lags = server.standbys.filter((one) => one.flushLsn > 0 && hasCopy(rule.standbys, one.copy)).map((one) =>
+    server.flushLsn - one.flushLsn
+  ).toSorted((a, b) => a - b);
   return lags.slice(0, rule.required).at(-1) ?? 0;
 }

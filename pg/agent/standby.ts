@@ -1,11 +1,4 @@
-import {
-  type Clock,
-  type Lsn,
-  nullIfMissing,
-  type PortState,
-  withDeadline,
-  withTimeout,
-} from "../../base/mod.ts";
+import { type Clock, type Lsn, nullIfMissing, type PortState, withDeadline, withTimeout } from "../../base/mod.ts";
 import type { MemberId } from "../cluster/mod.ts";
 import type { OutsideView, ServerObservation } from "../instance/mod.ts";
 import type { LocalView, StandbyServer, WalEnd } from "../policy/mod.ts";
@@ -22,13 +15,7 @@ const REFUSAL_TIMEOUT_MS = 50;
 interface StandbySigns extends
   Pick<
     StandbyServer,
-    | "receiver"
-    | "streaming"
-    | "isReplayBlocked"
-    | "sessions"
-    | "unanswered"
-    | "replayLsn"
-    | "timeline"
+    "receiver" | "streaming" | "isReplayBlocked" | "sessions" | "unanswered" | "replayLsn" | "timeline"
   > {
   readonly activity: UpstreamActivity | null;
   readonly receiveLsn: Lsn;
@@ -69,21 +56,15 @@ export class Standby {
     const receiveLsn = seen.receiveLsn ?? 0;
     const replayLsn = seen.replayLsn ?? 0;
     const streaming = receiver?.status === "streaming";
-    this.#pausedSinceMs = seen.replayPaused
-      ? this.#pausedSinceMs ?? this.#ctx.nowMs
-      : null;
+    this.#pausedSinceMs = seen.replayPaused ? this.#pausedSinceMs ?? this.#ctx.nowMs : null;
     this.#waitingPid = seen.startupWaits ? seen.startupPid : null;
     this.#replayLsn = seen.replayLsn;
     return this.#viewOf(postmaster, {
       // A walreceiver sets the time of its last message when it starts, so each attempt to connect would look like one.
       activity: receiver && receiver.status !== "connecting"
-        ? {
-          messageId: `${receiver.lastMessageAt} ${receiveLsn}`,
-          agoMs: receiver.heardAgoMs ?? 0,
-        }
+        ? { messageId: `${receiver.lastMessageAt} ${receiveLsn}`, agoMs: receiver.heardAgoMs ?? 0 }
         : null,
-      receiver: receiver !== null ||
-        (seen.settings.get("primary_conninfo") ?? "") !== "",
+      receiver: receiver !== null || (seen.settings.get("primary_conninfo") ?? "") !== "",
       streaming,
       receiveLsn,
       replayLsn,
@@ -107,9 +88,7 @@ export class Standby {
   ): Promise<StandbyServer> {
     const flushLsn = receiver?.flushLsn ?? null;
     return await this.#viewOf(postmaster, {
-      activity: flushLsn === null
-        ? null
-        : { messageId: `${flushLsn}`, agoMs: 0 },
+      activity: flushLsn === null ? null : { messageId: `${flushLsn}`, agoMs: 0 },
       receiver: receiver !== null || hasUpstream,
       streaming: flushLsn !== null,
       receiveLsn: flushLsn ?? 0,
@@ -122,10 +101,7 @@ export class Standby {
     });
   }
 
-  async #viewOf(
-    postmaster: number,
-    { activity, receiveLsn, doneLsn, ...signs }: StandbySigns,
-  ): Promise<StandbyServer> {
+  async #viewOf(postmaster: number, { activity, receiveLsn, doneLsn, ...signs }: StandbySigns): Promise<StandbyServer> {
     const { server: last, saved, nowMs } = this.#ctx;
     // The new timeline is in the files before recovery ends. That must not look like a promotion without a grant.
     if (this.#promotingPid === postmaster && last?.kind === "standby") {
@@ -136,9 +112,7 @@ export class Standby {
     this.isReading = false;
     const [end, port] = await Promise.all([
       streaming ? null : this.readWalEnd(postmaster, this.#replayLsn),
-      streaming || !saved.upstream
-        ? "listening" as const
-        : this.#probePort(saved.upstream.id),
+      streaming || !saved.upstream ? "listening" as const : this.#probePort(saved.upstream.id),
     ]);
     const endLsn = end?.lsn ?? Math.max(receiveLsn, replayLsn);
     const replayDone = (streaming || end !== null) && doneLsn >= endLsn;
@@ -161,23 +135,13 @@ export class Standby {
   async #probePort(id: MemberId): Promise<PortState["kind"]> {
     const { state, clock, machine } = this.#ctx;
     const member = state.members.get(id);
-    return member
-      ? await this.upstream.probePort(
-        clock,
-        (signal) => machine.probePort(member, signal),
-      )
-      : "unknown";
+    return member ? await this.upstream.probePort(clock, (signal) => machine.probePort(member, signal)) : "unknown";
   }
 
   /** Goes on with the search for the end of WAL in the files; null until it has got there (R37). */
-  async readWalEnd(
-    postmaster: number,
-    replayLsn: Lsn | null,
-  ): Promise<WalEnd | null> {
+  async readWalEnd(postmaster: number, replayLsn: Lsn | null): Promise<WalEnd | null> {
     const { saved, pg } = this.#ctx;
-    const run = `${postmaster} ${saved.incarnation} ${
-      postmaster ? 0 : saved.rewound
-    }`;
+    const run = `${postmaster} ${saved.incarnation} ${postmaster ? 0 : saved.rewound}`;
     const end = await nullIfMissing(pg.wal.findWalEnd({ run, replayLsn }));
     this.isReading = end === "reading";
     return end === "reading" ? null : end;
@@ -185,8 +149,7 @@ export class Standby {
 
   /** Runs a promotion. Until it fails, the standby counts as it was before. */
   async whilePromoting(promote: () => Promise<void>): Promise<void> {
-    this.#promotingPid = (await this.#ctx.pg.processes.postmaster())?.pid ??
-      null;
+    this.#promotingPid = (await this.#ctx.pg.processes.postmaster())?.pid ?? null;
     try {
       await promote();
     } catch (error) {
@@ -222,8 +185,7 @@ export class Standby {
    */
   hurry({ server, saved, phaseMs }: LocalView): void {
     const { state: { phase }, pg } = this.#ctx;
-    const isAwaited = phase.kind === "granted" && phaseMs < HURRY_MS &&
-      saved.upstream?.epoch === phase.epoch;
+    const isAwaited = phase.kind === "granted" && phaseMs < HURRY_MS && saved.upstream?.epoch === phase.epoch;
     if (!isAwaited || server.kind !== "standby" || server.streaming) return;
     if (this.#waitingPid !== null) {
       pg.processes.signal(this.#waitingPid, "SIGHUP");
@@ -293,10 +255,7 @@ export class UpstreamWatch {
   recordActivity(sign: UpstreamActivity | null, nowMs: number): void {
     if (sign && sign.messageId !== this.#messageId) {
       this.#messageId = sign.messageId;
-      this.messageAtMs = Math.min(
-        nowMs,
-        Math.max(this.messageAtMs, this.#checkedAtMs, nowMs - sign.agoMs),
-      );
+      this.messageAtMs = Math.min(nowMs, Math.max(this.messageAtMs, this.#checkedAtMs, nowMs - sign.agoMs));
     }
     this.#checkedAtMs = nowMs;
   }
@@ -306,8 +265,7 @@ export class UpstreamWatch {
    * not ask for a stream. The silence before that still counts.
    */
   recordReplaying(nowMs: number): void {
-    this.#unreachedSinceMs = nowMs -
-      Math.max(0, this.unreachedMs(this.#checkedAtMs));
+    this.#unreachedSinceMs = nowMs - Math.max(0, this.unreachedMs(this.#checkedAtMs));
   }
 
   /** How long the standby has waited in vain for a message. */
@@ -328,18 +286,12 @@ export class UpstreamWatch {
    * Probes the port without delaying a failover. No signal ends a name lookup, and a lost DNS query takes seconds. Each
    * lookup holds a thread, so only one probe runs at a time.
    */
-  async probePort(
-    clock: Clock,
-    probe: (signal: AbortSignal) => Promise<PortState>,
-  ): Promise<PortState["kind"]> {
+  async probePort(clock: Clock, probe: (signal: AbortSignal) => Promise<PortState>): Promise<PortState["kind"]> {
     if (this.#isProbing) return "unknown";
     this.#isProbing = true;
     const ending = new AbortController();
     const probing = probe(ending.signal).finally(() => this.#isProbing = false);
-    const result = await withTimeout(probing, {
-      clock,
-      timeoutMs: REFUSAL_TIMEOUT_MS,
-    });
+    const result = await withTimeout(probing, { clock, timeoutMs: REFUSAL_TIMEOUT_MS });
     ending.abort();
     return result?.value.kind ?? "unknown";
   }

@@ -2,11 +2,7 @@ import { dirname } from "node:path";
 import { randomIdentity, syncPath, systemRandom } from "../../base/mod.ts";
 import type { Epoch } from "../cluster/mod.ts";
 import type { Instance, ShutdownCheckpoint } from "../instance/mod.ts";
-import {
-  type DurableState,
-  EMPTY_DURABLE_STATE,
-  patchDurableState,
-} from "../policy/mod.ts";
+import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../policy/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
 import { localMachine, type Machine } from "./ports.ts";
 
@@ -21,8 +17,7 @@ interface MemberPassword {
 }
 
 function generatePassword(): MemberPassword {
-  const password = crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES))
-    .toHex();
+  const password = crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES)).toHex();
   return { password, verifier: createScramVerifier(password) };
 }
 
@@ -45,11 +40,7 @@ export class Store {
     const found = await machine.load<MemberPassword>(PASSWORD_FILE);
     const password = found ?? generatePassword();
     if (!found) await machine.save(PASSWORD_FILE, password);
-    return new Store(
-      machine,
-      await machine.load(STATE_FILE) ?? EMPTY_DURABLE_STATE,
-      password,
-    );
+    return new Store(machine, await machine.load(STATE_FILE) ?? EMPTY_DURABLE_STATE, password);
   }
 
   get saved(): DurableState {
@@ -73,21 +64,12 @@ export class Store {
   }
 
   /** Saves the data's epoch, and a pledge to it, before any WAL of that epoch is written or received. */
-  async enterEpoch(
-    epoch: Epoch,
-    more: Partial<DurableState> = {},
-  ): Promise<void> {
-    await this.update({
-      epoch,
-      pledge: Math.max(this.#saved.pledge, epoch),
-      ...more,
-    });
+  async enterEpoch(epoch: Epoch, more: Partial<DurableState> = {}): Promise<void> {
+    await this.update({ epoch, pledge: Math.max(this.#saved.pledge, epoch), ...more });
   }
 
   /** Registers a new password, then saves it. After a crash in between, the agent registers the old one again. */
-  async rotatePassword(
-    register: (verifier: string) => Promise<unknown>,
-  ): Promise<void> {
+  async rotatePassword(register: (verifier: string) => Promise<unknown>): Promise<void> {
     const next = generatePassword();
     await register(next.verifier);
     await this.#machine.save(PASSWORD_FILE, next);
@@ -96,17 +78,13 @@ export class Store {
 }
 
 /** Reads the durable state of the agent that uses a directory. */
-export async function loadDurableState(
-  directory: string,
-): Promise<DurableState> {
+export async function loadDurableState(directory: string): Promise<DurableState> {
   return await localMachine(directory).load(STATE_FILE) ?? EMPTY_DURABLE_STATE;
 }
 
 /** Whether an agent has managed the data directory before, so that its content is pgraft's. */
 export async function isManaged(directory: string): Promise<boolean> {
-  const { incarnation, founding, pledge, adopted } = await loadDurableState(
-    directory,
-  );
+  const { incarnation, founding, pledge, adopted } = await loadDurableState(directory);
   return incarnation !== null || founding > 0 || pledge > 0 || adopted !== "";
 }
 /**
@@ -126,8 +104,5 @@ export async function keepAdoptedStandby(
   const machine = localMachine(directory);
   await machine.makeDirectory();
   await syncPath(dirname(directory));
-  await machine.save(
-    STATE_FILE,
-    patchDurableState(EMPTY_DURABLE_STATE, { incarnation, epoch: 1 }),
-  );
+  await machine.save(STATE_FILE, patchDurableState(EMPTY_DURABLE_STATE, { incarnation, epoch: 1 }));
 }

@@ -8,9 +8,7 @@ function open(directory: string): Promise<Store> {
   return Store.open(localMachine(directory));
 }
 
-async function withDirectory(
-  run: (directory: string) => Promise<void>,
-): Promise<void> {
+async function withDirectory(run: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-agent-" });
   try {
     await run(directory);
@@ -36,12 +34,7 @@ Deno.test("what an agent saves comes back, and nothing at first (R12)", async ()
 });
 
 Deno.test("a directory is pgraft's own once an agent has pledged, founded or cloned there", async () => {
-  const cases = [
-    [{}, false],
-    [{ pledge: 1 }, true],
-    [{ incarnation: 5 }, true],
-    [{ founding: 1 }, true],
-  ] as const;
+  const cases = [[{}, false], [{ pledge: 1 }, true], [{ incarnation: 5 }, true], [{ founding: 1 }, true]] as const;
   for (const [patch, expected] of cases) {
     await withDirectory(async (directory) => {
       await (await open(directory)).update(patch);

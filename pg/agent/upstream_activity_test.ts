@@ -24,33 +24,15 @@ Deno.test("a clock that jumps between two looks does not silence an upstream", (
 
 Deno.test("an upstream that has refused still counts as refusing when its address vanishes", () => {
   const upstream = new UpstreamWatch(0);
-  const ports = [
-    "unknown",
-    "refused",
-    "unknown",
-    "listening",
-    "unknown",
-  ] as const;
-  assertEquals(ports.map((port) => upstream.recordPort(port)), [
-    false,
-    true,
-    true,
-    false,
-    false,
-  ]);
+  const ports = ["unknown", "refused", "unknown", "listening", "unknown"] as const;
+  assertEquals(ports.map((port) => upstream.recordPort(port)), [false, true, true, false, false]);
 });
 
 Deno.test("a name lookup that hangs holds up no observation, and is not repeated", async () => {
   const upstream = new UpstreamWatch(0);
   let probes = 0;
   const hang = (): Promise<never> => new Promise(() => probes++);
-  assertEquals(
-    await upstream.probePort(systemClock(), hang),
-    "unknown",
-  );
-  assertEquals(
-    await upstream.probePort(systemClock(), hang),
-    "unknown",
-  );
+  assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
+  assertEquals(await upstream.probePort(systemClock(), hang), "unknown");
   assertEquals(probes, 1);
 });

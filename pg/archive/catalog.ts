@@ -1,12 +1,5 @@
 import { backoffMs, type Lsn } from "../../base/mod.ts";
-import type {
-  ArchiveState,
-  BackupJob,
-  BackupPolicy,
-  BackupTask,
-  BaseBackup,
-  WalArchive,
-} from "./types.ts";
+import type { ArchiveState, BackupJob, BackupPolicy, BackupTask, BaseBackup, WalArchive } from "./types.ts";
 
 /** So many failed backups in a row are no accident. The next is a full one, in case its parent is the cause. */
 export const REPEATED_FAILURES = 3;
@@ -21,12 +14,8 @@ export function activeBackupJob({ jobs }: WalArchive): BackupJob | null {
 }
 
 /** Finds a backup by its ID or name. */
-export function findBackup(
-  backups: readonly BaseBackup[],
-  word: string,
-): BaseBackup | null {
-  return backups.findLast(({ id, name }) => id === word || name === word) ??
-    null;
+export function findBackup(backups: readonly BaseBackup[], word: string): BaseBackup | null {
+  return backups.findLast(({ id, name }) => id === word || name === word) ?? null;
 }
 
 /** The newest backup on the primary's history. */
@@ -35,10 +24,7 @@ export function newestBackup({ backups }: WalArchive): BaseBackup | null {
 }
 
 /** A backup after all that it builds on; empty if one of them is missing. */
-export function backupChain(
-  backups: readonly BaseBackup[],
-  backup: BaseBackup,
-): BaseBackup[] {
+export function backupChain(backups: readonly BaseBackup[], backup: BaseBackup): BaseBackup[] {
   const chain = [backup];
   for (let { parent } = backup; parent !== null;) {
     const found = backups.find(({ id }) => id === parent);
@@ -50,14 +36,8 @@ export function backupChain(
 }
 
 /** Whether WAL between two positions was given up. */
-export function hasGapWithin(
-  { gaps }: WalArchive,
-  startLsn: Lsn,
-  endLsn: Lsn,
-): boolean {
-  return gaps.some(({ fromLsn, toLsn }) =>
-    fromLsn < endLsn && toLsn > startLsn
-  );
+export function hasGapWithin({ gaps }: WalArchive, startLsn: Lsn, endLsn: Lsn): boolean {
+  return gaps.some(({ fromLsn, toLsn }) => fromLsn < endLsn && toLsn > startLsn);
 }
 
 /** The backups from which the newest archived state can be reached. */
@@ -74,19 +54,14 @@ export function trustedBackup(archive: WalArchive): BaseBackup | null {
 }
 
 /** Why these backups can't be deleted; null if nothing needs them. */
-export function whyNotDelete(
-  archive: WalArchive,
-  ids: readonly string[],
-): string | null {
+export function whyNotDelete(archive: WalArchive, ids: readonly string[]): string | null {
   const job = activeBackupJob(archive);
   if (job) return `Job ${job.id} may need it; wait for its end`;
   const backups = archive.backups.filter(({ id }) => !ids.includes(id));
   if (backups.length + ids.length !== archive.backups.length) {
     return "It is deleted already";
   }
-  const child = backups.find(({ parent }) =>
-    parent !== null && ids.includes(parent)
-  );
+  const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
   if (child) return `Backup ${child.id} builds on it; delete that first`;
   return currentBackups({ ...archive, backups }).length > 0
     ? null
@@ -101,16 +76,11 @@ export function oldestNeededLsn(archive: WalArchive): Lsn {
 }
 
 /** The most careful of the members' settings, so that a failover never lets a backup expire. Null without a target. */
-export function commonBackupPolicy(
-  { targets }: ArchiveState,
-  members: readonly number[],
-): BackupPolicy | null {
+export function commonBackupPolicy({ targets }: ArchiveState, members: readonly number[]): BackupPolicy | null {
   const policies = members.flatMap((id) => targets[id]?.policy ?? []);
   if (policies.length === 0) return null;
-  const most = (key: keyof BackupPolicy): number =>
-    Math.max(...policies.map((one) => one[key]));
-  const shortest = (key: keyof BackupPolicy): number =>
-    Math.min(...policies.map((one) => one[key] || most(key)));
+  const most = (key: keyof BackupPolicy): number => Math.max(...policies.map((one) => one[key]));
+  const shortest = (key: keyof BackupPolicy): number => Math.min(...policies.map((one) => one[key] || most(key)));
   return {
     intervalMs: shortest("intervalMs"),
     startTimeMs: most("startTimeMs"),
@@ -122,10 +92,7 @@ export function commonBackupPolicy(
 }
 
 /** The backups, or the test restores, that have failed since the last one that worked. */
-export function failedBackupJobs(
-  { jobs }: WalArchive,
-  kind: "backup" | "test",
-): BackupJob[] {
+export function failedBackupJobs({ jobs }: WalArchive, kind: "backup" | "test"): BackupJob[] {
   const ended = jobs.filter(({ task, endedAtMs }) =>
     endedAtMs !== null && (task.kind === "test") === (kind === "test")
   );
@@ -133,32 +100,19 @@ export function failedBackupJobs(
 }
 
 /** Returns the job that is due. */
-export function dueBackupTask(
-  archive: WalArchive,
-  policy: BackupPolicy,
-  nowMs: number,
-): BackupTask | null {
+export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupTask | null {
   if (activeBackupJob(archive) !== null || archive.trouble !== null) {
     return null;
   }
   // "Not equal", so that one job under a clock that ran ahead does not stop the schedule.
   const isDue = (lastMs: number | undefined, intervalMs: number): boolean =>
     intervalMs > 0 &&
-    (lastMs === undefined ||
-      periodOf(lastMs, intervalMs, policy) !==
-        periodOf(nowMs, intervalMs, policy));
-  const mayTry = (
-    failed: readonly BackupJob[],
-    retry: typeof TEST_RETRY,
-  ): boolean =>
-    failed.length === 0 ||
-    Math.abs(nowMs - (failed.at(-1)?.endedAtMs ?? 0)) >=
-      backoffMs(failed.length, retry);
+    (lastMs === undefined || periodOf(lastMs, intervalMs, policy) !== periodOf(nowMs, intervalMs, policy));
+  const mayTry = (failed: readonly BackupJob[], retry: typeof TEST_RETRY): boolean =>
+    failed.length === 0 || Math.abs(nowMs - (failed.at(-1)?.endedAtMs ?? 0)) >= backoffMs(failed.length, retry);
   const newest = trustedBackup(archive);
   const failedTests = failedBackupJobs(archive, "test");
-  const isTestDue = newest &&
-    isDue(archive.tested?.atMs, policy.testIntervalMs) &&
-    mayTry(failedTests, TEST_RETRY);
+  const isTestDue = newest && isDue(archive.tested?.atMs, policy.testIntervalMs) && mayTry(failedTests, TEST_RETRY);
   // Backups that take longer than their interval must leave room for a test.
   const isTestsTurn = isTestDue && archive.jobs.at(-1)?.task.kind !== "test" &&
     !isDue(newest.endedAtMs, policy.intervalMs);
@@ -167,38 +121,25 @@ export function dueBackupTask(
     mayTry(failedBackupJobs(archive, "backup"), BACKUP_RETRY)
   ) {
     const [full] = newest ? backupChain(archive.backups, newest) : [];
-    const isFull = failedTests.length > 0 ||
-      failedBackupJobs(archive, "backup").length >= REPEATED_FAILURES ||
+    const isFull = failedTests.length > 0 || failedBackupJobs(archive, "backup").length >= REPEATED_FAILURES ||
       isDue(full?.startedAtMs, policy.fullIntervalMs);
     return { kind: isFull ? "full" : "incremental", name: null };
   }
   return isTestDue ? { kind: "test", backup: null } : null;
 }
 
-function periodOf(
-  atMs: number,
-  intervalMs: number,
-  { startTimeMs }: BackupPolicy,
-): number {
+function periodOf(atMs: number, intervalMs: number, { startTimeMs }: BackupPolicy): number {
   return Math.floor((atMs - FIRST_SUNDAY_MS - startTimeMs) / intervalMs);
 }
 
 /** The backups that are needed neither for a time within `keepForMs`, nor for the number of full backups. */
-export function expiredBackups(
-  archive: WalArchive,
-  { keepForMs, keepFull }: BackupPolicy,
-  nowMs: number,
-): string[] {
+export function expiredBackups(archive: WalArchive, { keepForMs, keepFull }: BackupPolicy, nowMs: number): string[] {
   const { backups } = archive;
   const usable = backups.filter(({ isAbandoned }) => !isAbandoned);
-  const byAge = usable.findLast(({ endedAtMs }) =>
-    endedAtMs <= nowMs - keepForMs
-  );
+  const byAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - keepForMs);
   const byNumber = usable.filter(({ parent }) => parent === null).at(-keepFull);
   if (!byAge || !byNumber) return [];
-  const kept = backups.slice(
-    Math.min(backups.indexOf(byAge), backups.indexOf(byNumber)),
-  );
+  const kept = backups.slice(Math.min(backups.indexOf(byAge), backups.indexOf(byNumber)));
   const needed = new Set(kept.map(({ id }) => id));
   for (const { id, parent } of backups.toReversed()) {
     if (needed.has(id) && parent !== null) needed.add(parent);

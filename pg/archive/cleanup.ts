@@ -1,49 +1,28 @@
 import { forEachInParallel } from "../../base/mod.ts";
 import { hasGapWithin, oldestNeededLsn } from "./catalog.ts";
-import {
-  backupKeys,
-  listWalObjects,
-  type WalObject,
-  walObjectKey,
-} from "./keys.ts";
-import {
-  headOfHistory,
-  type ObjectStore,
-  timelineOfSegment,
-  type WalArchive,
-} from "./types.ts";
+import { backupKeys, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
+import { headOfHistory, type ObjectStore, timelineOfSegment, type WalArchive } from "./types.ts";
 
 const MAX_REMOVALS = 4;
 
-function hasWholeSegment(
-  archive: WalArchive,
-  { timeline, startLsn }: WalObject,
-): boolean {
+function hasWholeSegment(archive: WalArchive, { timeline, startLsn }: WalObject): boolean {
   const { segmentBytes, history, position } = archive;
   const segment = Math.floor(startLsn / segmentBytes);
   const endLsn = (segment + 1) * segmentBytes;
-  return endLsn <= position.lsn &&
-    timeline === timelineOfSegment(history, segment, segmentBytes) &&
+  return endLsn <= position.lsn && timeline === timelineOfSegment(history, segment, segmentBytes) &&
     !hasGapWithin(archive, endLsn - 1, endLsn);
 }
 
 /** The tails whose bytes are also in a longer one that the cluster has counted, and that is therefore durable. */
-function repeatedTails(
-  { position }: WalArchive,
-  tails: readonly WalObject[],
-): WalObject[] {
+function repeatedTails({ position }: WalArchive, tails: readonly WalObject[]): WalObject[] {
   let coveredLsn = 0;
-  return tails.filter(({ timeline, endLsn }) =>
-    timeline === position.timeline && endLsn <= position.lsn
-  )
-    .sort((a, b) =>
-      a.startLsn - b.startLsn || b.endLsn - a.endLsn || b.atMs - a.atMs
-    )
-    .filter(({ endLsn }) => {
-      const isRepeated = endLsn <= coveredLsn;
-      coveredLsn = Math.max(coveredLsn, endLsn);
-      return isRepeated;
-    });
+  return tails.filter(({ timeline, endLsn }) => timeline === position.timeline && endLsn <= position.lsn).sort((a, b) =>
+    a.startLsn - b.startLsn || b.endLsn - a.endLsn || b.atMs - a.atMs
+  ).filter(({ endLsn }) => {
+    const isRepeated = endLsn <= coveredLsn;
+    coveredLsn = Math.max(coveredLsn, endLsn);
+    return isRepeated;
+  });
 }
 
 /**
@@ -62,40 +41,21 @@ export async function removeNeedlessWal(
   const needless = new Set([
     ...known.filter(({ endLsn }) => endLsn <= neededLsn),
     ...folder === "tail"
-      ? [
-        ...known.filter((one) => hasWholeSegment(archive, one)),
-        ...repeatedTails(archive, known),
-      ]
+      ? [...known.filter((one) => hasWholeSegment(archive, one)), ...repeatedTails(archive, known)]
       : [],
   ]);
-  await forEachInParallel(
-    needless,
-    MAX_REMOVALS,
-    (object) => store.remove(walObjectKey(object)),
-  );
+  await forEachInParallel(needless, MAX_REMOVALS, (object) => store.remove(walObjectKey(object)));
 }
 
-export async function removeBackupObjects(
-  store: ObjectStore,
-  id: string,
-): Promise<void> {
+export async function removeBackupObjects(store: ObjectStore, id: string): Promise<void> {
   const { entry, folder } = backupKeys(id);
   await store.remove(entry);
-  await forEachInParallel(
-    await store.list(folder),
-    MAX_REMOVALS,
-    (name) => store.remove(`${folder}/${name}`),
-  );
+  await forEachInParallel(await store.list(folder), MAX_REMOVALS, (name) => store.remove(`${folder}/${name}`));
 }
 
 /** Removes failed backups whose entry has arrived after their removal. A restore would choose them, and lack parts. */
-export async function removeLateBackups(
-  store: ObjectStore,
-  { jobs }: WalArchive,
-): Promise<void> {
-  const failed = jobs.filter(({ state, task }) =>
-    state === "failed" && task.kind !== "test"
-  );
+export async function removeLateBackups(store: ObjectStore, { jobs }: WalArchive): Promise<void> {
+  const failed = jobs.filter(({ state, task }) => state === "failed" && task.kind !== "test");
   if (failed.length === 0) return;
   const listed = await store.list("catalog");
   for (const { id } of failed) {

@@ -1,20 +1,12 @@
 import { formatLsn } from "../../base/mod.ts";
-import {
-  commonBackupPolicy,
-  currentBackups,
-  failedBackupJobs,
-  REPEATED_FAILURES,
-} from "./catalog.ts";
+import { commonBackupPolicy, currentBackups, failedBackupJobs, REPEATED_FAILURES } from "./catalog.ts";
 import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
 
 const MAX_LAG_MS = 60_000;
 /** A job is overdue after two intervals and this time. */
 const GRACE_MS = 3_600_000;
-const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [
-  60_000,
-  "min",
-]] as const;
+const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]] as const;
 
 export interface BackupProblem {
   /** The code of its finding. */
@@ -32,37 +24,23 @@ export interface BackupHealth {
   readonly problems: readonly BackupProblem[];
 }
 
-function problem(
-  code: BackupProblem["code"],
-  title: string,
-  text: string,
-): BackupProblem {
+function problem(code: BackupProblem["code"], title: string, text: string): BackupProblem {
   return { code, title, text };
 }
 
 function ago(elapsedMs: number): string {
-  const [unitMs, unit] = UNITS.find(([ms]) => elapsedMs >= 2 * ms) ??
-    [1000, "s"];
+  const [unitMs, unit] = UNITS.find(([ms]) => elapsedMs >= 2 * ms) ?? [1000, "s"];
   return `${Math.max(0, Math.round(elapsedMs / unitMs))} ${unit} ago`;
 }
 
 /** Why the data members do not all reach one target. */
-export function targetProblems(
-  { targets }: ArchiveState,
-  members: readonly number[],
-): string[] {
+export function targetProblems({ targets }: ArchiveState, members: readonly number[]): string[] {
   const reports = members.map((id) => ({ id, report: targets[id] }));
-  const markers = new Set(
-    reports.flatMap(({ report }) =>
-      report?.kind === "usable" ? [report.marker] : []
-    ),
-  );
+  const markers = new Set(reports.flatMap(({ report }) => report?.kind === "usable" ? [report.marker] : []));
   return [
     ...reports.flatMap(({ id, report }) => {
       if (!report) {
-        return [
-          `Node ${id} has reported no backup target: set target in [backup] there, and restart pgraft`,
-        ];
+        return [`Node ${id} has reported no backup target: set target in [backup] there, and restart pgraft`];
       }
       return report.kind === "usable" ? [] : [`Node ${id}: ${report.why}`];
     }),
@@ -74,28 +52,18 @@ export function targetProblems(
   ];
 }
 
-function* archiveProblems(
-  archive: WalArchive,
-  policy: BackupPolicy,
-  nowMs: number,
-): Generator<BackupProblem> {
+function* archiveProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
   const { trouble, position, beganAtMs, tested } = archive;
   const isOverdue = (lastMs: number, intervalMs: number): boolean =>
     intervalMs > 0 && nowMs - lastMs > 2 * intervalMs + GRACE_MS;
   const lagMs = nowMs - (position.atMs || beganAtMs);
   if (trouble !== null) {
-    yield problem(
-      "backup_upload",
-      "WAL is not archived",
-      `WAL is not archived. ${trouble}`,
-    );
+    yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}`);
   } else if (lagMs > MAX_LAG_MS) {
     yield problem(
       "backup_behind",
       `the archive ends ${ago(lagMs)}`,
-      `The archive ends ${
-        ago(lagMs)
-      }: check the primary's log, its clock and the target's speed`,
+      `The archive ends ${ago(lagMs)}: check the primary's log, its clock and the target's speed`,
     );
   }
   const newest = currentBackups(archive).at(-1);
@@ -124,18 +92,12 @@ function* archiveProblems(
     yield problem(
       "backup_overdue",
       "a backup is overdue",
-      `The last backup ended ${
-        ago(nowMs - newest.endedAtMs)
-      }; see pgraft ctl backup list`,
+      `The last backup ended ${ago(nowMs - newest.endedAtMs)}; see pgraft ctl backup list`,
     );
   }
   const failedBackups = failedBackupJobs(archive, "backup");
   if (failedBackups.length >= REPEATED_FAILURES) {
-    yield problem(
-      "backup_failed",
-      "backups keep failing",
-      `Backups keep failing: ${failedBackups.at(-1)?.text}`,
-    );
+    yield problem("backup_failed", "backups keep failing", `Backups keep failing: ${failedBackups.at(-1)?.text}`);
   }
   const failed = failedBackupJobs(archive, "test").at(-1);
   if (failed) {
@@ -154,11 +116,7 @@ function* archiveProblems(
 }
 
 /** Judges the backups; null if no data member has a target. */
-export function backupHealthOf(
-  state: ArchiveState,
-  members: readonly number[],
-  nowMs: number,
-): BackupHealth | null {
+export function backupHealthOf(state: ArchiveState, members: readonly number[], nowMs: number): BackupHealth | null {
   const policy = commonBackupPolicy(state, members);
   if (policy === null) return null;
   const { archive } = state;
@@ -168,13 +126,9 @@ export function backupHealthOf(
   if (!archive) {
     return {
       text: "Nothing is archived",
-      problems: problems.length > 0 ? problems : [
-        problem(
-          "backup_missing",
-          "nothing is archived",
-          "The primary has not begun to archive",
-        ),
-      ],
+      problems: problems.length > 0
+        ? problems
+        : [problem("backup_missing", "nothing is archived", "The primary has not begun to archive")],
     };
   }
   if (isEncrypting(state, members) && !areKeysKept(state)) {
@@ -186,9 +140,7 @@ export function backupHealthOf(
       ),
     );
   }
-  const tested = archive.tested
-    ? `tested ${ago(nowMs - archive.tested.atMs)}`
-    : "not tested yet";
+  const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}` : "not tested yet";
   return {
     text: currentBackups(archive).length > 0
       ? `Restorable to ${ago(nowMs - archive.position.atMs)}, ${tested}`

@@ -13,11 +13,7 @@ function healthOf(
   archive: WalArchive | null,
   targets: ArchiveState["targets"] = { 1: usableTarget(), 2: usableTarget() },
 ): BackupHealth | null {
-  return backupHealthOf(
-    { ...NO_ARCHIVE, archive, targets },
-    [1, 2],
-    backupDay(1) + 1000,
-  );
+  return backupHealthOf({ ...NO_ARCHIVE, archive, targets }, [1, 2], backupDay(1) + 1000);
 }
 
 function textsOf(health: BackupHealth | null): string {
@@ -25,14 +21,8 @@ function textsOf(health: BackupHealth | null): string {
 }
 
 Deno.test("backupHealthOf() says how far a restore reaches", () => {
-  assertEquals(healthOf(sampleArchive()), {
-    text: "Restorable to 1 s ago, tested 24 h ago",
-    problems: [],
-  });
-  assertEquals(
-    healthOf(sampleArchive({ backups: [] }))?.text,
-    "The present can't be restored",
-  );
+  assertEquals(healthOf(sampleArchive()), { text: "Restorable to 1 s ago, tested 24 h ago", problems: [] });
+  assertEquals(healthOf(sampleArchive({ backups: [] }))?.text, "The present can't be restored");
   assertEquals(healthOf(null)?.text, "Nothing is archived");
   assertEquals(healthOf(null, {}), null);
 });
@@ -69,7 +59,6 @@ Deno.test("backupHealthOf() says why no archive begins", () => {
 });
 
 Deno.test("a problem has a code and a title that do not depend on the target's words", () => {
-  const [{ code, title } = {}] =
-    healthOf(sampleArchive({ trouble: "Node 2: away" }))?.problems ?? [];
+  const [{ code, title } = {}] = healthOf(sampleArchive({ trouble: "Node 2: away" }))?.problems ?? [];
   assertEquals([code, title], ["backup_upload", "WAL is not archived"]);
 });

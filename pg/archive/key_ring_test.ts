@@ -10,12 +10,7 @@ import {
 import { dueBackupTask } from "./catalog.ts";
 import { backupHealthOf } from "./health.ts";
 import { applyArchiveCommand, withKeys } from "./reducer.ts";
-import {
-  type ArchiveCommand,
-  type ArchiveState,
-  type BackupKey,
-  NO_ARCHIVE,
-} from "./types.ts";
+import { type ArchiveCommand, type ArchiveState, type BackupKey, NO_ARCHIVE } from "./types.ts";
 
 const ENTRY = { index: 1, openEpoch: 2 };
 const STATE: ArchiveState = {
@@ -24,12 +19,7 @@ const STATE: ArchiveState = {
   archive: sampleArchive(),
   targets: { 1: usableTarget(), 2: usableTarget() },
 };
-const ROTATE: ArchiveCommand = {
-  type: "keys",
-  keys: keysOf("b"),
-  replaces: true,
-  atMs: 1,
-};
+const ROTATE: ArchiveCommand = { type: "keys", keys: keysOf("b"), replaces: true, atMs: 1 };
 
 function keysOf(ids: string): BackupKey[] {
   return [...ids].map((id) => ({ id, secret: id }));
@@ -40,11 +30,7 @@ function after(state: ArchiveState, command: ArchiveCommand): ArchiveState {
 }
 
 function problemsOf(state: ArchiveState): string {
-  return String(
-    backupHealthOf(state, [1, 2], backupDay(1))?.problems.map(({ text }) =>
-      text
-    ),
-  );
+  return String(backupHealthOf(state, [1, 2], backupDay(1))?.problems.map(({ text }) => text));
 }
 
 Deno.test("withKeys() drops no key, and never goes back to an old one", () => {
@@ -63,25 +49,16 @@ Deno.test("withKeys() drops no key, and never goes back to an old one", () => {
 
 Deno.test("a new key ends the job, and a full backup is made before any test", () => {
   const busy = sampleArchive({ jobs: [sampleBackupJob("full")] });
-  assertEquals(after({ ...STATE, archive: busy }, ROTATE).archive?.garbage, [
-    "j",
-  ]);
+  assertEquals(after({ ...STATE, archive: busy }, ROTATE).archive?.garbage, ["j"]);
   const state = after(STATE, ROTATE);
-  assertEquals(
-    dueBackupTask(
-      present(state.archive, "an archive"),
-      SAMPLE_BACKUP_POLICY,
-      backupDay(0.5),
-    ),
-    { kind: "full", name: null },
-  );
+  assertEquals(dueBackupTask(present(state.archive, "an archive"), SAMPLE_BACKUP_POLICY, backupDay(0.5)), {
+    kind: "full",
+    name: null,
+  });
   assertMatch(problemsOf(state), /no base backup with the new key/);
   const task = { kind: "test", backup: "0" } as const;
   assertMatch(
-    JSON.stringify(
-      applyArchiveCommand(state, { type: "request", task, atMs: 1 }, ENTRY)
-        .result,
-    ),
+    JSON.stringify(applyArchiveCommand(state, { type: "request", task, atMs: 1 }, ENTRY).result),
     /has a replaced key/,
   );
 });

@@ -1,10 +1,5 @@
 import { decodeJson, encodeJson, type Lsn } from "../../base/mod.ts";
-import {
-  type Bytes,
-  type ObjectStore,
-  parseWalHistory,
-  type WalHistory,
-} from "./types.ts";
+import { type Bytes, type ObjectStore, parseWalHistory, type WalHistory } from "./types.ts";
 
 /** A part of one segment file. */
 export interface WalRange {
@@ -22,8 +17,7 @@ export interface WalObject extends WalRange {
 
 /** Formats a time for an ID: `20270131-020000`. */
 export function compactTime(atMs: number): string {
-  return new Date(atMs).toISOString().slice(0, 19).replaceAll(/[-:]/g, "")
-    .replace("T", "-");
+  return new Date(atMs).toISOString().slice(0, 19).replaceAll(/[-:]/g, "").replace("T", "-");
 }
 
 function hex(value: number, digits: number): string {
@@ -31,39 +25,22 @@ function hex(value: number, digits: number): string {
 }
 
 /** The key of archived WAL. Only one primary ever writes a timeline, so a key never has two contents. */
-export function walObjectKey(
-  { folder, timeline, startLsn, endLsn, atMs }: WalObject,
-): string {
-  return `${folder}/${hex(timeline, 8)}-${hex(startLsn, 16)}-${
-    hex(endLsn, 16)
-  }-${atMs}`;
+export function walObjectKey({ folder, timeline, startLsn, endLsn, atMs }: WalObject): string {
+  return `${folder}/${hex(timeline, 8)}-${hex(startLsn, 16)}-${hex(endLsn, 16)}-${atMs}`;
 }
 
 /** Lists archived WAL. */
-export async function listWalObjects(
-  store: ObjectStore,
-  folder: WalObject["folder"],
-): Promise<WalObject[]> {
+export async function listWalObjects(store: ObjectStore, folder: WalObject["folder"]): Promise<WalObject[]> {
   return (await store.list(folder)).flatMap((name) => {
-    const match = /^([0-9A-F]{8})-([0-9A-F]{16})-([0-9A-F]{16})-(\d+)$/.exec(
-      name,
-    );
-    const [timeline = 0, startLsn = 0, endLsn = 0] =
-      match?.slice(1).map((part) => parseInt(part, 16)) ?? [];
-    return match
-      ? [{ folder, timeline, startLsn, endLsn, atMs: Number(match[4]) }]
-      : [];
+    const match = /^([0-9A-F]{8})-([0-9A-F]{16})-([0-9A-F]{16})-(\d+)$/.exec(name);
+    const [timeline = 0, startLsn = 0, endLsn = 0] = match?.slice(1).map((part) => parseInt(part, 16)) ?? [];
+    return match ? [{ folder, timeline, startLsn, endLsn, atMs: Number(match[4]) }] : [];
   });
 }
 
 /** Lists all archived WAL. A tail goes only after its segment has come, so in this order nothing is missed. */
-export async function listArchivedWal(
-  store: ObjectStore,
-): Promise<WalObject[]> {
-  return [
-    ...await listWalObjects(store, "tail"),
-    ...await listWalObjects(store, "wal"),
-  ];
+export async function listArchivedWal(store: ObjectStore): Promise<WalObject[]> {
+  return [...await listWalObjects(store, "tail"), ...await listWalObjects(store, "wal")];
 }
 
 export function historyKey(timeline: number): string {
@@ -71,31 +48,16 @@ export function historyKey(timeline: number): string {
 }
 
 /** The newest timeline whose primary has archived; 0 for none. */
-export async function newestArchivedTimeline(
-  store: ObjectStore,
-): Promise<number> {
-  return parseInt(
-    (await store.list("history")).findLast((name) =>
-      /^[0-9A-F]{8}$/.test(name)
-    ) ?? "0",
-    16,
-  );
+export async function newestArchivedTimeline(store: ObjectStore): Promise<number> {
+  return parseInt((await store.list("history")).findLast((name) => /^[0-9A-F]{8}$/.test(name)) ?? "0", 16);
 }
 
-export async function readArchivedHistory(
-  store: ObjectStore,
-  timeline: number,
-): Promise<WalHistory> {
-  return parseWalHistory(
-    timeline,
-    new TextDecoder().decode(await readObject(store, historyKey(timeline))),
-  );
+export async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
+  return parseWalHistory(timeline, new TextDecoder().decode(await readObject(store, historyKey(timeline))));
 }
 
 /** The keys of a backup. Its entry in the catalog is written last and removed first. */
-export function backupKeys(
-  id: string,
-): {
+export function backupKeys(id: string): {
   readonly entry: string;
   readonly folder: string;
   readonly manifest: string;
@@ -111,10 +73,7 @@ export function backupKeys(
 }
 
 /** Reads an object that must exist. */
-export async function readObject(
-  store: ObjectStore,
-  key: string,
-): Promise<Bytes> {
+export async function readObject(store: ObjectStore, key: string): Promise<Bytes> {
   const bytes = await store.read(key);
   if (bytes !== null) return bytes;
   throw new Error(
@@ -123,19 +82,12 @@ export async function readObject(
 }
 
 /** Reads what {@linkcode createJsonObject} has stored. */
-export async function readJsonObject<T>(
-  store: ObjectStore,
-  key: string,
-): Promise<T> {
+export async function readJsonObject<T>(store: ObjectStore, key: string): Promise<T> {
   return decodeJson(await readObject(store, key));
 }
 
 /** Stores a value, unless its key is taken. */
-export function createJsonObject(
-  store: ObjectStore,
-  key: string,
-  value: object,
-): Promise<"created" | "exists"> {
+export function createJsonObject(store: ObjectStore, key: string, value: object): Promise<"created" | "exists"> {
   return store.create(key, encodeJson(value));
 }
 

@@ -1,10 +1,4 @@
-import {
-  activeBackupJob,
-  findBackup,
-  hasGapWithin,
-  newestBackup,
-  whyNotDelete,
-} from "./catalog.ts";
+import { activeBackupJob, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
 import { compactTime } from "./keys.ts";
 import {
   type ArchiveCommand,
@@ -45,25 +39,13 @@ export function applyArchiveCommand(
   const next = nextState(state, command, entry);
   return typeof next === "string"
     ? { state, result: { kind: "refused", why: next } }
-    : {
-      state: next,
-      result: { kind: "done", newestJob: next.archive?.jobs.at(-1) ?? null },
-    };
+    : { state: next, result: { kind: "done", newestJob: next.archive?.jobs.at(-1) ?? null } };
 }
 
-function nextState(
-  state: ArchiveState,
-  command: ArchiveCommand,
-  entry: ArchiveEntry,
-): ArchiveState | string {
+function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveEntry): ArchiveState | string {
   if (command.type === "target") {
     const { [command.member]: _former, ...others } = state.targets;
-    return {
-      ...state,
-      targets: command.report
-        ? { ...others, [command.member]: command.report }
-        : others,
-    };
+    return { ...state, targets: command.report ? { ...others, [command.member]: command.report } : others };
   }
   if (command.type === "keys" || command.type === "keys_kept") {
     return applyKeyChange(state, command, entry);
@@ -76,10 +58,7 @@ function nextState(
   }
   if (command.type === "end") return { ...state, archive: null };
   if (command.type === "begin") {
-    return {
-      ...state,
-      archive: newArchive(command.identity, command.epoch, command.history),
-    };
+    return { ...state, archive: newArchive(command.identity, command.epoch, command.history) };
   }
   if (state.archive === null) return NOT_BEGUN;
   const archive = "epoch" in command
@@ -88,11 +67,7 @@ function nextState(
   return typeof archive === "string" ? archive : { ...state, archive };
 }
 
-function newArchive(
-  identity: ArchiveIdentity,
-  epoch: number,
-  history: WalHistory,
-): WalArchive {
+function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistory): WalArchive {
   const position = { timeline: 0, lsn: identity.firstLsn, atMs: 0 };
   return {
     ...identity,
@@ -115,12 +90,9 @@ function applyPrimaryChange(
 ): WalArchive | string {
   switch (change.type) {
     case "resume":
-      return archive.epoch === epoch
-        ? archive
-        : { ...onHistory(archive, change.history), epoch };
+      return archive.epoch === epoch ? archive : { ...onHistory(archive, change.history), epoch };
     case "advance":
-      return change.archive === archive.id &&
-          change.fromLsn === archive.position.lsn
+      return change.archive === archive.id && change.fromLsn === archive.position.lsn
         ? { ...archive, position: change.to, trouble: null }
         : "The archive has moved on";
     case "gap":
@@ -142,21 +114,13 @@ function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
     position: { ...position, timeline: 0, lsn: toLsn },
     gaps: last && (last.toLsn === position.lsn || gaps.length >= MAX_GAPS)
       ? gaps.with(-1, { ...last, toLsn })
-      : [...gaps, {
-        fromLsn: position.lsn,
-        toLsn,
-        afterMs: position.atMs,
-        why,
-      }],
+      : [...gaps, { fromLsn: position.lsn, toLsn, afterMs: position.atMs, why }],
   };
 }
 
 /** The old primary may have archived WAL that the new one lacks. The new one goes on from where they part. */
 function onHistory(archive: WalArchive, history: WalHistory): WalArchive {
-  const lsn = Math.min(
-    archive.position.lsn,
-    sharedWalEnd(history, archive.history),
-  );
+  const lsn = Math.min(archive.position.lsn, sharedWalEnd(history, archive.history));
   return {
     ...archive,
     history,
@@ -166,9 +130,7 @@ function onHistory(archive: WalArchive, history: WalHistory): WalArchive {
       ...gap,
       toLsn: Math.min(gap.toLsn, lsn),
     })),
-    backups: archive.backups.map((one) =>
-      one.endLsn <= lsn ? one : { ...one, isAbandoned: true }
-    ),
+    backups: archive.backups.map((one) => one.endLsn <= lsn ? one : { ...one, isAbandoned: true }),
   };
 }
 
@@ -182,19 +144,13 @@ function applyBackupChange(
   switch (change.type) {
     case "request":
       return whyNoJob(archive, change.task) ??
-        withNewJob(
-          archive,
-          change.task,
-          `${compactTime(change.atMs)}-${index}`,
-          change.atMs,
-        );
+        withNewJob(archive, change.task, `${compactTime(change.atMs)}-${index}`, change.atMs);
     case "delete":
-      return whyNotDelete(archive, change.ids) ??
-        {
-          ...archive,
-          backups: backups.filter(({ id }) => !change.ids.includes(id)),
-          garbage: [...garbage, ...change.ids.toReversed()],
-        };
+      return whyNotDelete(archive, change.ids) ?? {
+        ...archive,
+        backups: backups.filter(({ id }) => !change.ids.includes(id)),
+        garbage: [...garbage, ...change.ids.toReversed()],
+      };
     case "removed":
       return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
   }
@@ -215,13 +171,7 @@ function applyBackupChange(
   if (change.backup === null) {
     const isOfNewest = job.task.kind === "test" && job.task.backup === null;
     return isOfNewest
-      ? {
-        ...done,
-        tested: {
-          atMs: change.atMs,
-          tookMs: Math.max(0, change.atMs - job.createdAtMs),
-        },
-      }
+      ? { ...done, tested: { atMs: change.atMs, tookMs: Math.max(0, change.atMs - job.createdAtMs) } }
       : done;
   }
   if (job.epoch !== openEpoch) return "The primary has changed";
@@ -233,44 +183,26 @@ function applyBackupChange(
 /** Gives the waiting job to a member. */
 function assignBackupJob(
   archive: WalArchive,
-  { id, member, checkpointLsn }: Pick<
-    BackupJob,
-    "id" | "member" | "checkpointLsn"
-  >,
+  { id, member, checkpointLsn }: Pick<BackupJob, "id" | "member" | "checkpointLsn">,
   epoch: number,
 ): WalArchive | string {
   const job = activeBackupJob(archive);
   if (job?.id !== id || job.state !== "waiting") {
     return `Job ${id} does not wait`;
   }
-  return withJob(archive, {
-    ...job,
-    state: "assigned",
-    member,
-    epoch,
-    checkpointLsn,
-  });
+  return withJob(archive, { ...job, state: "assigned", member, epoch, checkpointLsn });
 }
 
-function hasWalOf(
-  archive: WalArchive,
-  { startLsn, endLsn }: BaseBackup,
-): boolean {
+function hasWalOf(archive: WalArchive, { startLsn, endLsn }: BaseBackup): boolean {
   const keptLsn = newestBackup(archive)?.startLsn ?? archive.firstLsn;
-  return startLsn >= keptLsn && endLsn <= archive.position.lsn &&
-    !hasGapWithin(archive, startLsn, endLsn);
+  return startLsn >= keptLsn && endLsn <= archive.position.lsn && !hasGapWithin(archive, startLsn, endLsn);
 }
 
 function withJob(archive: WalArchive, job: BackupJob): WalArchive {
   return { ...archive, jobs: archive.jobs.with(-1, job) };
 }
 
-function withNewJob(
-  archive: WalArchive,
-  task: BackupTask,
-  id: string,
-  createdAtMs: number,
-): WalArchive {
+function withNewJob(archive: WalArchive, task: BackupTask, id: string, createdAtMs: number): WalArchive {
   const job: BackupJob = {
     id,
     task,
@@ -283,9 +215,7 @@ function withNewJob(
     endedAtMs: null,
   };
   const jobs = [...archive.jobs, job];
-  const dropped = jobs.filter((one) =>
-    (one.task.kind === "test") === (task.kind === "test")
-  ).slice(0, -MAX_JOBS);
+  const dropped = jobs.filter((one) => (one.task.kind === "test") === (task.kind === "test")).slice(0, -MAX_JOBS);
   return { ...archive, jobs: jobs.filter((one) => !dropped.includes(one)) };
 }
 
@@ -295,15 +225,11 @@ function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
     return `Job ${other.id} is under way; wait for it, or end it with pgraft ctl backup cancel`;
   }
   if (task.kind === "test") {
-    const backup = task.backup === null
-      ? newestBackup(archive)
-      : findBackup(archive.backups, task.backup);
+    const backup = task.backup === null ? newestBackup(archive) : findBackup(archive.backups, task.backup);
     if (backup?.hasOldKey) {
       return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup restore`;
     }
-    return backup
-      ? null
-      : "There is no such backup; pgraft ctl backup list shows them";
+    return backup ? null : "There is no such backup; pgraft ctl backup list shows them";
   }
   if (archive.backups.length + archive.garbage.length >= MAX_BACKUPS) {
     return `There are ${MAX_BACKUPS} backups; delete some, or lower keep_for in [backup]`;
@@ -314,10 +240,7 @@ function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
 }
 
 /** Those of `keys` that `ring` lacks. */
-export function missingKeys(
-  ring: readonly BackupKey[],
-  keys: readonly BackupKey[],
-): BackupKey[] {
+export function missingKeys(ring: readonly BackupKey[], keys: readonly BackupKey[]): BackupKey[] {
   return keys.filter(({ id }) => !ring.some((one) => one.id === id));
 }
 
@@ -325,23 +248,14 @@ export function missingKeys(
  * Adds keys. Their last comes into use if it is new, and either `replaces` the key in use or follows that in `keys`.
  * So an old key never comes back.
  */
-export function withKeys(
-  ring: readonly BackupKey[],
-  keys: readonly BackupKey[],
-  replaces: boolean,
-): BackupKey[] {
+export function withKeys(ring: readonly BackupKey[], keys: readonly BackupKey[], replaces: boolean): BackupKey[] {
   const added = missingKeys(ring, keys);
   const follows = keys.some(({ id }) => id === ring.at(-1)?.id);
-  return (replaces || follows) && added.at(-1) === keys.at(-1)
-    ? [...ring, ...added]
-    : [...added, ...ring];
+  return (replaces || follows) && added.at(-1) === keys.at(-1) ? [...ring, ...added] : [...added, ...ring];
 }
 
 /** Whether a data member asks for encryption. One is enough, so that a failover never ends it. */
-export function isEncrypting(
-  { targets }: ArchiveState,
-  members: readonly number[],
-): boolean {
+export function isEncrypting({ targets }: ArchiveState, members: readonly number[]): boolean {
   return members.some((id) => targets[id]?.encrypts);
 }
 
@@ -351,11 +265,7 @@ export function areKeysKept({ keys, keptKeys }: ArchiveState): boolean {
 }
 
 /** Applies a change of the keys, or returns why it is refused. */
-function applyKeyChange(
-  state: ArchiveState,
-  change: KeyChange,
-  entry: ArchiveEntry,
-): ArchiveState | string {
+function applyKeyChange(state: ArchiveState, change: KeyChange, entry: ArchiveEntry): ArchiveState | string {
   if (change.type === "keys_kept") {
     const lacked = state.keys.findLast(({ id }) => !change.ids.includes(id));
     return lacked
@@ -372,18 +282,10 @@ function applyKeyChange(
   const job = activeBackupJob(state.archive);
   const archive = job === null ? state.archive : applyBackupChange(
     state.archive,
-    {
-      type: "fail",
-      id: job.id,
-      text: "The key was changed",
-      atMs: change.atMs,
-    },
+    { type: "fail", id: job.id, text: "The key was changed", atMs: change.atMs },
     entry,
   );
   if (typeof archive === "string") return archive;
-  const backups = archive.backups.map((one) => ({
-    ...one,
-    hasOldKey: true as const,
-  }));
+  const backups = archive.backups.map((one) => ({ ...one, hasOldKey: true as const }));
   return { ...state, keys, archive: { ...archive, backups } };
 }

@@ -1,21 +1,11 @@
 import { assert, assertStringIncludes } from "@std/assert";
-import {
-  sampleArchive,
-  sampleBackup,
-  sampleBackupJob,
-} from "../../tests/kits/pg/archive/archive_kit.ts";
+import { sampleArchive, sampleBackup, sampleBackupJob } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("a refused archive command says why, and changes nothing", () => {
   const to = { timeline: 2, lsn: 5000, atMs: 1 };
-  const advance = {
-    type: "advance",
-    epoch: 2,
-    archive: "a",
-    fromLsn: 4000,
-    to,
-  } as const;
+  const advance = { type: "advance", epoch: 2, archive: "a", fromLsn: 4000, to } as const;
   const finish = (day: number): ArchiveCommand => ({
     type: "finish",
     id: "j",
@@ -23,22 +13,9 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
     atMs: 1,
     backup: sampleBackup(day),
   });
-  const remove = (id: string): ArchiveCommand => ({
-    type: "delete",
-    ids: [id],
-  });
-  const create = {
-    type: "request",
-    atMs: 1,
-    task: { kind: "full", name: "0" },
-  } as const;
-  const assign = {
-    type: "assign",
-    epoch: 2,
-    id: "j",
-    member: 1,
-    checkpointLsn: 1,
-  } as const;
+  const remove = (id: string): ArchiveCommand => ({ type: "delete", ids: [id] });
+  const create = { type: "request", atMs: 1, task: { kind: "full", name: "0" } } as const;
+  const assign = { type: "assign", epoch: 2, id: "j", member: 1, checkpointLsn: 1 } as const;
   const job = sampleBackupJob("full");
   const jobs = [job];
   const gaps = [{ fromLsn: 112, toLsn: 114, afterMs: 0, why: "" }];
@@ -65,14 +42,8 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
     [{ backups, gaps }, remove("2"), "No backup of the present"],
   ];
   for (const [archive, command, want] of cases) {
-    const before = {
-      ...NO_ARCHIVE,
-      archive: archive && sampleArchive(archive),
-    };
-    const { state, result } = applyArchiveCommand(before, command, {
-      index: 9,
-      openEpoch: 2,
-    });
+    const before = { ...NO_ARCHIVE, archive: archive && sampleArchive(archive) };
+    const { state, result } = applyArchiveCommand(before, command, { index: 9, openEpoch: 2 });
     assertStringIncludes(result.kind === "refused" ? result.why : "", want);
     assert(state === before, want);
   }

@@ -7,20 +7,13 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
-import {
-  commonBackupPolicy,
-  dueBackupTask,
-  expiredBackups,
-} from "./catalog.ts";
+import { commonBackupPolicy, dueBackupTask, expiredBackups } from "./catalog.ts";
 import { type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {
   const gaps = [{ fromLsn: 50, toLsn: 60, afterMs: 0, why: "" }];
   const failed = { jobs: [sampleBackupJob("full", backupDay(1))] };
-  const badTest = {
-    jobs: [sampleBackupJob("test", backupDay(0))],
-    tested: null,
-  };
+  const badTest = { jobs: [sampleBackupJob("test", backupDay(0))], tested: null };
   const slow = [sampleBackup(6, { endedAtMs: backupDay(7) })];
   const cases: [string, Partial<WalArchive>, number, string | null][] = [
     ["no backup", { backups: [] }, 0, "full"],
@@ -49,8 +42,7 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
 });
 
 Deno.test("expiredBackups() keeps what the age, the number or a child needs", () => {
-  const full = (...days: number[]): BaseBackup[] =>
-    days.map((day) => sampleBackup(day));
+  const full = (...days: number[]): BaseBackup[] => days.map((day) => sampleBackup(day));
   const child = sampleBackup(2, { parent: "1" });
   const abandoned = sampleBackup(2, { isAbandoned: true });
   const cases: [string, BaseBackup[], string[]][] = [
@@ -65,11 +57,7 @@ Deno.test("expiredBackups() keeps what the age, the number or a child needs", ()
     ["abandoned ones expire", [abandoned, ...full(3, 4)], ["2"]],
   ];
   for (const [name, backups, want] of cases) {
-    assertEquals(
-      expiredBackups(sampleArchive({ backups }), POLICY, backupDay(30)),
-      want,
-      name,
-    );
+    assertEquals(expiredBackups(sampleArchive({ backups }), POLICY, backupDay(30)), want, name);
   }
 });
 
@@ -80,10 +68,6 @@ Deno.test("commonBackupPolicy() takes the most careful settings of the members",
     3: usableTarget("m", { keepFull: 99 }),
   };
   const state = { ...NO_ARCHIVE, targets };
-  assertEquals(commonBackupPolicy(state, [1, 2]), {
-    ...POLICY,
-    keepFull: 5,
-    testIntervalMs: 9,
-  });
+  assertEquals(commonBackupPolicy(state, [1, 2]), { ...POLICY, keepFull: 5, testIntervalMs: 9 });
   assertEquals(commonBackupPolicy(state, [4]), null);
 });

@@ -108,15 +108,8 @@ export interface BackupPolicy {
 
 /** What a member finds at its configured target. */
 export type TargetReport =
-  & {
-    readonly target: string;
-    readonly policy: BackupPolicy;
-    readonly encrypts: boolean;
-  }
-  & (
-    | { readonly kind: "usable"; readonly marker: string }
-    | { readonly kind: "unusable"; readonly why: string }
-  );
+  & { readonly target: string; readonly policy: BackupPolicy; readonly encrypts: boolean }
+  & ({ readonly kind: "usable"; readonly marker: string } | { readonly kind: "unusable"; readonly why: string });
 
 /** How far the user's own `archive_command` has come. */
 export interface CommandProgress {
@@ -158,36 +151,18 @@ export type KeyChange =
 
 /** A change that only the open primary may make. */
 export type PrimaryArchiveChange =
-  | {
-    readonly type: "begin";
-    readonly identity: ArchiveIdentity;
-    readonly history: WalHistory;
-  }
+  | { readonly type: "begin"; readonly identity: ArchiveIdentity; readonly history: WalHistory }
   | { readonly type: "end" }
   | { readonly type: "command"; readonly progress: CommandProgress | null }
   | { readonly type: "resume"; readonly history: WalHistory }
-  | {
-    readonly type: "advance";
-    readonly archive: string;
-    readonly fromLsn: Lsn;
-    readonly to: ArchivedPosition;
-  }
+  | { readonly type: "advance"; readonly archive: string; readonly fromLsn: Lsn; readonly to: ArchivedPosition }
   | { readonly type: "gap"; readonly toLsn: Lsn; readonly why: string }
   | { readonly type: "trouble"; readonly why: string }
-  | {
-    readonly type: "assign";
-    readonly id: string;
-    readonly member: number;
-    readonly checkpointLsn: Lsn;
-  };
+  | { readonly type: "assign"; readonly id: string; readonly member: number; readonly checkpointLsn: Lsn };
 
 /** A change of jobs and backups. */
 export type BackupChange =
-  | {
-    readonly type: "request";
-    readonly task: BackupTask;
-    readonly atMs: number;
-  }
+  | { readonly type: "request"; readonly task: BackupTask; readonly atMs: number }
   | { readonly type: "progress"; readonly id: string; readonly text: string }
   | {
     readonly type: "finish";
@@ -196,22 +171,13 @@ export type BackupChange =
     readonly atMs: number;
     readonly backup: BaseBackup | null;
   }
-  | {
-    readonly type: "fail";
-    readonly id: string;
-    readonly text: string;
-    readonly atMs: number;
-  }
+  | { readonly type: "fail"; readonly id: string; readonly text: string; readonly atMs: number }
   | { readonly type: "delete"; readonly ids: readonly string[] }
   | { readonly type: "removed"; readonly id: string };
 
 /** A change of {@linkcode ArchiveState}. */
 export type ArchiveCommand =
-  | {
-    readonly type: "target";
-    readonly member: number;
-    readonly report: TargetReport | null;
-  }
+  | { readonly type: "target"; readonly member: number; readonly report: TargetReport | null }
   | (PrimaryArchiveChange & { readonly epoch: number })
   | BackupChange
   | KeyChange;
@@ -229,27 +195,15 @@ export interface ArchiveEntry {
 }
 
 /** The state of a cluster that has never archived. */
-export const NO_ARCHIVE: ArchiveState = {
-  targets: {},
-  archive: null,
-  command: null,
-  keys: [],
-  keptKeys: 0,
-};
+export const NO_ARCHIVE: ArchiveState = { targets: {}, archive: null, command: null, keys: [], keptKeys: 0 };
 
 /** The timelines that lead to one, oldest first, with the position at which each begins. */
-export type WalHistory = readonly {
-  readonly timeline: number;
-  readonly beginLsn: Lsn;
-}[];
+export type WalHistory = readonly { readonly timeline: number; readonly beginLsn: Lsn }[];
 
 /** Parses PostgreSQL's history file of a timeline. */
 export function parseWalHistory(timeline: number, text: string): WalHistory {
   const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)/gm)];
-  return [...lines.map(([, number]) => Number(number)), timeline].map((
-    one,
-    at,
-  ) => ({
+  return [...lines.map(([, number]) => Number(number)), timeline].map((one, at) => ({
     timeline: one,
     beginLsn: parseLsn(lines[at - 1]?.[2] ?? "") ?? 0,
   }));
@@ -257,9 +211,9 @@ export function parseWalHistory(timeline: number, text: string): WalHistory {
 
 /** Writes a history file. */
 export function formatWalHistory(history: WalHistory): string {
-  return history.slice(1).map(({ beginLsn }, at) =>
-    `${history[at]?.timeline}\t${formatLsn(beginLsn)}\tpgraft\n`
-  ).join("");
+  return history.slice(1).map(({ beginLsn }, at) => `${history[at]?.timeline}\t${formatLsn(beginLsn)}\tpgraft\n`).join(
+    "",
+  );
 }
 
 /** The newest timeline of a history. */
@@ -274,22 +228,13 @@ export function timelineEndLsn(history: WalHistory, timeline: number): Lsn {
 }
 
 /** The timeline in the name of a segment's file: that of its last byte. The file also has the bytes before a fork. */
-export function timelineOfSegment(
-  history: WalHistory,
-  segment: number,
-  segmentBytes: number,
-): number {
-  return present(
-    history.findLast(({ beginLsn }) => beginLsn < (segment + 1) * segmentBytes),
-    "a timeline",
-  ).timeline;
+export function timelineOfSegment(history: WalHistory, segment: number, segmentBytes: number): number {
+  return present(history.findLast(({ beginLsn }) => beginLsn < (segment + 1) * segmentBytes), "a timeline").timeline;
 }
 
 /** Up to where two histories have the same WAL. */
 export function sharedWalEnd(one: WalHistory, other: WalHistory): Lsn {
-  const common =
-    one.findLast(({ timeline }) => timelineEndLsn(other, timeline) > 0)
-      ?.timeline ?? 0;
+  const common = one.findLast(({ timeline }) => timelineEndLsn(other, timeline) > 0)?.timeline ?? 0;
   return Math.min(timelineEndLsn(one, common), timelineEndLsn(other, common));
 }
 
@@ -299,10 +244,7 @@ export function sharedWalEnd(one: WalHistory, other: WalHistory): Lsn {
  */
 export interface ObjectStore {
   /** Stores an object unless its key is taken. Either way, the object under that key is then whole and durable. */
-  create(
-    key: string,
-    bytes: Bytes,
-  ): Promise<"created" | "exists">;
+  create(key: string, bytes: Bytes): Promise<"created" | "exists">;
   /** Returns null only if the target says that there is no such object. */
   read(key: string): Promise<Bytes | null>;
   /** Returns the sorted names of the objects that are directly in a folder, such as `a/wal`. */

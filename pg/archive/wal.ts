@@ -60,25 +60,15 @@ interface Piece extends WalStretch {
 }
 
 /** A timeline's first file begins with WAL of its parent. That may be the only copy, even if the timeline has lost. */
-async function usableEndLsn(
-  store: ObjectStore,
-  history: WalHistory,
-  timeline: number,
-): Promise<Lsn> {
+async function usableEndLsn(store: ObjectStore, history: WalHistory, timeline: number): Promise<Lsn> {
   const endLsn = timelineEndLsn(history, timeline);
   if (endLsn > 0) return endLsn;
   // It is rarely needed, so its damage must not prevent every restore.
   const bytes = await store.read(historyKey(timeline)).catch(() => null);
-  return bytes === null ? 0 : sharedWalEnd(
-    history,
-    parseWalHistory(timeline, new TextDecoder().decode(bytes)),
-  );
+  return bytes === null ? 0 : sharedWalEnd(history, parseWalHistory(timeline, new TextDecoder().decode(bytes)));
 }
 
-async function listPieces(
-  store: ObjectStore,
-  history: WalHistory,
-): Promise<Piece[]> {
+async function listPieces(store: ObjectStore, history: WalHistory): Promise<Piece[]> {
   const objects = await listArchivedWal(store);
   const ends = new Map<number, Lsn>();
   await forEachInParallel(
@@ -90,9 +80,9 @@ async function listPieces(
     ...object,
     object,
     endLsn: Math.min(object.endLsn, ends.get(object.timeline) ?? 0),
-  }))
-    .filter(({ startLsn, endLsn }) => startLsn < endLsn)
-    .sort((a, b) => a.startLsn - b.startLsn || b.endLsn - a.endLsn);
+  })).filter(({ startLsn, endLsn }) => startLsn < endLsn).sort((a, b) =>
+    a.startLsn - b.startLsn || b.endLsn - a.endLsn
+  );
 }
 
 function stretchesOf(pieces: readonly Piece[]): WalStretch[] {
@@ -121,18 +111,11 @@ async function assemble(
     return isNext;
   });
   let isWhole = lsn >= endLsn;
-  await forEachInParallel(
-    needed,
-    MAX_DOWNLOADS,
-    async ({ object, ...piece }) => {
-      const bytes = await store.read(walObjectKey(object));
-      if (bytes?.length !== object.endLsn - object.startLsn) isWhole = false;
-      else {into.set(
-          bytes.subarray(0, Math.min(piece.endLsn, endLsn) - piece.startLsn),
-          piece.startLsn - startLsn,
-        );}
-    },
-  );
+  await forEachInParallel(needed, MAX_DOWNLOADS, async ({ object, ...piece }) => {
+    const bytes = await store.read(walObjectKey(object));
+    if (bytes?.length !== object.endLsn - object.startLsn) isWhole = false;
+    else into.set(bytes.subarray(0, Math.min(piece.endLsn, endLsn) - piece.startLsn), piece.startLsn - startLsn);
+  });
   return isWhole;
 }
 
@@ -148,9 +131,7 @@ export async function openArchivedWal(
     segmentBytes,
     stretches: stretchesOf(pieces),
     async proveTime({ endLsn, atMs }): Promise<void> {
-      const last = pieces.findLast((one) =>
-        one.endLsn === endLsn && one.atMs === atMs
-      );
+      const last = pieces.findLast((one) => one.endLsn === endLsn && one.atMs === atMs);
       if (last) await store.read(walObjectKey(last.object));
     },
     async readSegment(segment, endLsn): Promise<Bytes> {
@@ -158,19 +139,12 @@ export async function openArchivedWal(
       const bytes = new Uint8Array(segmentBytes);
       for (
         let listings = 1;
-        !await assemble(
-          store,
-          pieces,
-          startLsn,
-          bytes.subarray(0, endLsn - startLsn),
-        );
+        !await assemble(store, pieces, startLsn, bytes.subarray(0, endLsn - startLsn));
         listings++
       ) {
         if (listings === MAX_LISTINGS) {
           throw new Error(
-            `The archive has lost WAL after ${
-              formatLsn(startLsn)
-            }; it may have just expired. Choose another time`,
+            `The archive has lost WAL after ${formatLsn(startLsn)}; it may have just expired. Choose another time`,
           );
         }
         pieces = await listPieces(store, history);
@@ -187,20 +161,12 @@ export interface FlushedWal {
 }
 
 /** Reads WAL of the primary's history; null if no member has it. */
-type ReadWalRange = (
-  range: WalRange,
-) => Promise<Bytes | null>;
+type ReadWalRange = (range: WalRange) => Promise<Bytes | null>;
 
 /** Returns the objects that continue an archive. */
-export function nextWalObjects(
-  { history, position, segmentBytes }: WalArchive,
-  flushed: FlushedWal,
-): WalObject[] {
+export function nextWalObjects({ history, position, segmentBytes }: WalArchive, flushed: FlushedWal): WalObject[] {
   const objects: WalObject[] = [];
-  for (
-    let { lsn } = position;
-    lsn < flushed.lsn && objects.length < MAX_UPLOADS;
-  ) {
+  for (let { lsn } = position; lsn < flushed.lsn && objects.length < MAX_UPLOADS;) {
     const segment = Math.floor(lsn / segmentBytes);
     const timeline = timelineOfSegment(history, segment, segmentBytes);
     const endLsn = Math.min(flushed.lsn, (segment + 1) * segmentBytes);
@@ -208,24 +174,16 @@ export function nextWalObjects(
     const startLsn = folder === "tail" && timeline === position.timeline
       ? tailStart(lsn, endLsn, segmentBytes)
       : segment * segmentBytes;
-    objects.push({
-      folder,
-      timeline,
-      startLsn,
-      endLsn,
-      atMs: endLsn === flushed.lsn ? flushed.atMs : position.atMs,
-    });
+    objects.push({ folder, timeline, startLsn, endLsn, atMs: endLsn === flushed.lsn ? flushed.atMs : position.atMs });
     lsn = endLsn;
   }
   return objects;
 }
 
 function tailStart(fromLsn: Lsn, endLsn: Lsn, segmentBytes: number): Lsn {
-  const blockBytes = BLOCKS_PER_SEGMENT.map((count) => segmentBytes / count)
-    .find((bytes) =>
-      endLsn >= fromLsn - fromLsn % bytes + bytes &&
-      (endLsn - fromLsn) * SMALL_TAILS_PER_BLOCK <= bytes
-    );
+  const blockBytes = BLOCKS_PER_SEGMENT.map((count) => segmentBytes / count).find((bytes) =>
+    endLsn >= fromLsn - fromLsn % bytes + bytes && (endLsn - fromLsn) * SMALL_TAILS_PER_BLOCK <= bytes
+  );
   return fromLsn - fromLsn % (blockBytes ?? 1);
 }
 
@@ -236,47 +194,28 @@ export async function uploadWalObjects(
   readWal: ReadWalRange,
 ): Promise<ArchivedPosition | null> {
   let count = objects.length;
-  await forEachInParallel(
-    objects.entries(),
-    MAX_UPLOADS,
-    async ([at, object]) => {
-      const bytes = await readWal(object);
-      if (bytes === null) count = Math.min(count, at);
-      else await store.create(walObjectKey(object), bytes);
-    },
-  );
+  await forEachInParallel(objects.entries(), MAX_UPLOADS, async ([at, object]) => {
+    const bytes = await readWal(object);
+    if (bytes === null) count = Math.min(count, at);
+    else await store.create(walObjectKey(object), bytes);
+  });
   const last = objects[count - 1];
-  return last
-    ? { timeline: last.timeline, lsn: last.endLsn, atMs: last.atMs }
-    : null;
+  return last ? { timeline: last.timeline, lsn: last.endLsn, atMs: last.atMs } : null;
 }
 
 /**
  * Stores the primary's history, which a restore then follows. Returns false if the archive has this timeline from
  * another primary, or a later one. That happens after `pgraft recover` on a member that was behind.
  */
-export async function claimTimeline(
-  store: ObjectStore,
-  { history }: WalArchive,
-): Promise<boolean> {
+export async function claimTimeline(store: ObjectStore, { history }: WalArchive): Promise<boolean> {
   const { timeline } = headOfHistory(history);
   if (await newestArchivedTimeline(store) > timeline) return false;
   const text = formatWalHistory(history);
-  return await store.create(
-        historyKey(timeline),
-        new TextEncoder().encode(text),
-      ) === "created" ||
+  return await store.create(historyKey(timeline), new TextEncoder().encode(text)) === "created" ||
     formatWalHistory(await readArchivedHistory(store, timeline)) === text;
 }
 
 /** Members keep no WAL before this position for an archive. */
-export function backlogStartLsn(
-  flushedLsn: Lsn,
-  maxBacklogBytes: number,
-  segmentBytes: number,
-): Lsn {
-  return Math.max(
-    0,
-    Math.floor((flushedLsn - maxBacklogBytes) / segmentBytes),
-  ) * segmentBytes;
+export function backlogStartLsn(flushedLsn: Lsn, maxBacklogBytes: number, segmentBytes: number): Lsn {
+  return Math.max(0, Math.floor((flushedLsn - maxBacklogBytes) / segmentBytes)) * segmentBytes;
 }

@@ -5,10 +5,7 @@ const PAGE = 8192;
 const SEGMENT = 2 * PAGE;
 
 function record(manager: number, info: number, body: string): Uint8Array {
-  const bytes = Uint8Array.from(
-    "\0".repeat(24) + body,
-    (one) => one.charCodeAt(0),
-  );
+  const bytes = Uint8Array.from("\0".repeat(24) + body, (one) => one.charCodeAt(0));
   new DataView(bytes.buffer).setUint32(0, bytes.length, true);
   bytes.set([info, manager], 16);
   return bytes;
@@ -21,9 +18,7 @@ function filler(bytes: number): Uint8Array {
 const POINT = record(0, 0x70, `\xff\x48timetime${"before".padEnd(64, "\0")}`);
 
 /** Lays records out in two segments, as PostgreSQL does. */
-function walOf(
-  ...records: Uint8Array[]
-): { bytes: Uint8Array; lsns: number[] } {
+function walOf(...records: Uint8Array[]): { bytes: Uint8Array; lsns: number[] } {
   const bytes = new Uint8Array(2 * SEGMENT);
   const view = new DataView(bytes.buffer);
   const lsns: number[] = [];
@@ -47,9 +42,7 @@ function walOf(
 
 function scan(bytes: Uint8Array, starts: number[], endLsn = Infinity): unknown {
   const scanner = createWalScanner();
-  const found = starts.flatMap((lsn) =>
-    scanner.scan(bytes.subarray(lsn, lsn + SEGMENT), lsn, endLsn)
-  );
+  const found = starts.flatMap((lsn) => scanner.scan(bytes.subarray(lsn, lsn + SEGMENT), lsn, endLsn));
   return [found, scanner.lastRecordLsn()];
 }
 
@@ -64,10 +57,7 @@ Deno.test("a record is found wherever a page or a segment cuts it", () => {
     for (const room of [PAGE - 40, SEGMENT - 64]) {
       for (let left = -8; left <= 112; left += 8) {
         const { bytes, lsns } = walOf(filler(room - left - 3), one, filler(30));
-        assertEquals(scan(bytes, [0, SEGMENT]), [
-          [{ kind, text, lsn: lsns[1] }],
-          lsns[2],
-        ]);
+        assertEquals(scan(bytes, [0, SEGMENT]), [[{ kind, text, lsn: lsns[1] }], lsns[2]]);
       }
     }
   }

@@ -1,16 +1,6 @@
 import { join } from "node:path";
-import {
-  forEachInParallel,
-  type Lsn,
-  nullIfMissing,
-  pause,
-  readFully,
-} from "../../base/mod.ts";
-import {
-  backupKeys,
-  type BaseBackup,
-  type ObjectStore,
-} from "../archive/mod.ts";
+import { forEachInParallel, type Lsn, nullIfMissing, pause, readFully } from "../../base/mod.ts";
+import { backupKeys, type BaseBackup, type ObjectStore } from "../archive/mod.ts";
 import {
   type BackupFile,
   CLOCK,
@@ -34,11 +24,7 @@ import {
   percentOf,
   readManifest,
 } from "./manifest.ts";
-import {
-  DATA_PAGE_BYTES,
-  databaseOfMainFork,
-  isPageUnchanged,
-} from "./unpack.ts";
+import { DATA_PAGE_BYTES, databaseOfMainFork, isPageUnchanged } from "./unpack.ts";
 
 const PART_BYTES = 8 * 1024 * 1024;
 const READ_BYTES = 1024 * 1024;
@@ -50,8 +36,7 @@ const MAX_UPLOADS = 4;
 const STATEMENT_TIMEOUT_MS = 3_600_000;
 
 /** Options of {@linkcode copyBaseBackup}. */
-interface BaseBackupOptions
-  extends Pick<BackupManifest, "major" | "superuser" | "config"> {
+interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" | "config"> {
   readonly id: string;
   readonly store: ObjectStore;
   readonly dataDir: string;
@@ -76,21 +61,11 @@ interface Part {
 
 /** `spare` has the buffers of uploaded parts. A new one would cost a page fault for every 4 kB. */
 function emptyPart(spare: Part["buffer"][]): Part {
-  return {
-    buffer: spare.pop() ??
-      new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES),
-    pieces: [],
-    bytes: 0,
-  };
+  return { buffer: spare.pop() ?? new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES), pieces: [], bytes: 0 };
 }
 
 /** Of the bytes that were just read to the end of the part, keeps those that the parent lacks. */
-function keepChanges(
-  part: Part,
-  [path, offset, length]: PartPiece,
-  knownBytes: number,
-  sinceLsn: Lsn,
-): void {
+function keepChanges(part: Part, [path, offset, length]: PartPiece, knownBytes: number, sinceLsn: Lsn): void {
   const { buffer, pieces } = part;
   const read = buffer.subarray(part.bytes, part.bytes + length);
   const step = knownBytes > offset ? DATA_PAGE_BYTES : length;
@@ -109,15 +84,8 @@ function keepChanges(
 }
 
 /** The server may write pg_control during a read, and no WAL repairs that file. */
-async function readControlFile(
-  path: string,
-  into: Uint8Array,
-): Promise<number> {
-  const reads = [
-    await Deno.readFile(path),
-    await Deno.readFile(path),
-    await Deno.readFile(path),
-  ];
+async function readControlFile(path: string, into: Uint8Array): Promise<number> {
+  const reads = [await Deno.readFile(path), await Deno.readFile(path), await Deno.readFile(path)];
   const stable = reads.find((one) => typeof parseControl(one) !== "string");
   if (!stable) throw new Error(`${path} has a wrong checksum: check the disk`);
   into.set(stable);
@@ -142,29 +110,15 @@ async function* readParts(
     using file = await nullIfMissing(Deno.open(join(dataDir, path)));
     if (file === null) continue;
     // Other files than relations may have been replaced by longer ones.
-    const bytes = databaseOfMainFork(path) === null
-      ? (await file.stat()).size
-      : listedBytes;
+    const bytes = databaseOfMainFork(path) === null ? (await file.stat()).size : listedBytes;
     let offset = 0;
     while (offset < bytes) {
       signal.throwIfAborted();
-      const into = part.buffer.subarray(
-        part.bytes,
-        part.bytes + Math.min(READ_BYTES, bytes - offset),
-      );
-      const length = await (path === CONTROL_FILE
-        ? readControlFile(join(dataDir, path), into)
-        : readFully(file, into));
-      keepChanges(
-        part,
-        [path, offset, length],
-        known.get(path) ?? 0,
-        parent?.startLsn ?? 0,
-      );
+      const into = part.buffer.subarray(part.bytes, part.bytes + Math.min(READ_BYTES, bytes - offset));
+      const length = await (path === CONTROL_FILE ? readControlFile(join(dataDir, path), into) : readFully(file, into));
+      keepChanges(part, [path, offset, length], known.get(path) ?? 0, parent?.startLsn ?? 0);
       offset += length;
-      options.onProgress(
-        `Copying, ${percentOf(doneBytes += length, totalBytes)}`,
-      );
+      options.onProgress(`Copying, ${percentOf(doneBytes += length, totalBytes)}`);
       if (part.bytes >= PART_BYTES || part.pieces.length >= MAX_PIECES) {
         yield part;
         part = emptyPart(spare);
@@ -186,69 +140,42 @@ async function* readParts(
 }
 
 /** A database that was made or moved since the parent has copied pages, which look older than they are. */
-function comparableFiles(
-  parent: BackupManifest,
-  databases: BackupManifest["databases"],
-): Map<string, number> {
+function comparableFiles(parent: BackupManifest, databases: BackupManifest["databases"]): Map<string, number> {
   return new Map(parent.files.flatMap(({ path, bytes }) => {
     const database = databaseOfMainFork(path) ?? "";
-    return database in databases &&
-        databases[database] === parent.databases[database]
-      ? [[path, bytes]]
-      : [];
+    return database in databases && databases[database] === parent.databases[database] ? [[path, bytes]] : [];
   }));
 }
 
 /** No restore could replay its creation, without which the backup is not consistent. */
-async function refuseNewTablespace(
-  { dataDir, requestedAtMs }: BaseBackupOptions,
-): Promise<void> {
-  const changedAtMs =
-    (await Deno.stat(join(dataDir, "pg_tblspc"))).mtime?.getTime() ?? 0;
+async function refuseNewTablespace({ dataDir, requestedAtMs }: BaseBackupOptions): Promise<void> {
+  const changedAtMs = (await Deno.stat(join(dataDir, "pg_tblspc"))).mtime?.getTime() ?? 0;
   if (changedAtMs > requestedAtMs && changedAtMs <= Date.now()) {
-    throw new Error(
-      "A tablespace was made or dropped meanwhile: make the backup again",
-    );
+    throw new Error("A tablespace was made or dropped meanwhile: make the backup again");
   }
 }
 
 /** Copies a running server's files into the archive. The caller enters it in the catalog once its WAL is there. */
 export async function copyBaseBackup(
   options: BaseBackupOptions,
-): Promise<
-  Pick<
-    BaseBackup,
-    "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest"
-  >
-> {
-  const { id, store, dataDir, session, major, superuser, config, parent } =
-    options;
+): Promise<Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest">> {
+  const { id, store, dataDir, session, major, superuser, config, parent } = options;
   const run = <T>(text: string, ...params: string[]): Promise<T[]> =>
     session.run<T>(text, params, STATEMENT_TIMEOUT_MS);
   const control = await readControl(dataDir);
   if (typeof control === "string") {
-    throw new Error(
-      `The pg_control of ${dataDir} can't be used, ${control}: check the disk`,
-    );
+    throw new Error(`The pg_control of ${dataDir} can't be used, ${control}: check the disk`);
   }
   const { hasChecksums } = control;
-  const former = parent &&
-    await readManifest(store, parent);
-  const [start] = await run<{ lsn: string }>(
-    startBackupStatement(major),
-    `pgraft ${id}`,
-  );
+  const former = parent && await readManifest(store, parent);
+  const [start] = await run<{ lsn: string }>(startBackupStatement(major), `pgraft ${id}`);
   const rows = await run<{ oid: string; xmin: string }>(
     "select oid::pg_catalog.text, xmin::pg_catalog.text from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1",
     String(DATA_PAGE_BYTES),
   );
-  const databases = Object.fromEntries(
-    rows.map(({ oid, xmin }) => [oid, xmin]),
-  );
+  const databases = Object.fromEntries(rows.map(({ oid, xmin }) => [oid, xmin]));
   // Enabling checksums changes all pages without a WAL record.
-  const known = former?.hasChecksums === hasChecksums
-    ? comparableFiles(former, databases)
-    : new Map();
+  const known = former?.hasChecksums === hasChecksums ? comparableFiles(former, databases) : new Map();
   const listing = await listBackup(dataDir);
   const keys = backupKeys(id);
   const files: BackupFile[] = [];
@@ -263,13 +190,9 @@ export async function copyBaseBackup(
     },
   );
   if ((await store.list(keys.folder)).length < parts) {
-    throw new Error(
-      "The target lacks parts that it had taken: check its storage",
-    );
+    throw new Error("The target lacks parts that it had taken: check its storage");
   }
-  const [stop] = await run<{ lsn: string; label: string }>(
-    stopBackupStatement(major),
-  );
+  const [stop] = await run<{ lsn: string; label: string }>(stopBackupStatement(major));
   const [end] = await run<{ lsn: string }>(WAL_END_QUERY);
   await refuseNewTablespace(options);
   const manifest: BackupManifest = {

@@ -1,11 +1,6 @@
 import { createHash } from "node:crypto";
 import * as v from "valibot";
-import {
-  backupKeys,
-  type BaseBackup,
-  type ObjectStore,
-  readObject,
-} from "../archive/mod.ts";
+import { backupKeys, type BaseBackup, type ObjectStore, readObject } from "../archive/mod.ts";
 import type { ConfigVersion } from "../cluster/mod.ts";
 import type { BackupListing } from "../instance/mod.ts";
 
@@ -49,11 +44,7 @@ function digestOf(bytes: Uint8Array): string {
 }
 
 /** Stores a backup's manifest, and returns its digest for the catalog. */
-export async function createManifest(
-  store: ObjectStore,
-  id: string,
-  manifest: BackupManifest,
-): Promise<string> {
+export async function createManifest(store: ObjectStore, id: string, manifest: BackupManifest): Promise<string> {
   const bytes = new TextEncoder().encode(JSON.stringify(manifest));
   await store.create(backupKeys(id).manifest, bytes);
   return digestOf(bytes);
@@ -71,14 +62,9 @@ export async function readManifest(
       `The object ${key} is not the one in the catalog, so it may be forged. Find out who writes to the target, and make a full backup`,
     );
   }
-  const { success, output } = v.safeParse(
-    MANIFEST,
-    new TextDecoder().decode(bytes),
-  );
+  const { success, output } = v.safeParse(MANIFEST, new TextDecoder().decode(bytes));
   if (success) return output;
-  throw new Error(
-    `The object ${key} is no manifest that this pgraft knows: upgrade, or use another backup`,
-  );
+  throw new Error(`The object ${key} is no manifest that this pgraft knows: upgrade, or use another backup`);
 }
 
 /** Receives what long work does now. A text may end with a percentage. */
@@ -100,21 +86,11 @@ export function encodePart(
 }
 
 /** Returns the pieces of a part. */
-export function decodePart(
-  part: Uint8Array,
-): { path: string; offset: number; data: Uint8Array }[] {
-  const indexBytes = new DataView(part.buffer, part.byteOffset).getUint32(
-    part.length - 4,
-  );
-  const pieces: PartPiece[] = JSON.parse(
-    new TextDecoder().decode(part.subarray(-4 - indexBytes, -4)),
-  );
+export function decodePart(part: Uint8Array): { path: string; offset: number; data: Uint8Array }[] {
+  const indexBytes = new DataView(part.buffer, part.byteOffset).getUint32(part.length - 4);
+  const pieces: PartPiece[] = JSON.parse(new TextDecoder().decode(part.subarray(-4 - indexBytes, -4)));
   let at = 0;
-  return pieces.map(([path, offset, length]) => ({
-    path,
-    offset,
-    data: part.subarray(at, at += length),
-  }));
+  return pieces.map(([path, offset, length]) => ({ path, offset, data: part.subarray(at, at += length) }));
 }
 
 /** Formats a share for {@linkcode BackupProgress}. */

@@ -1,10 +1,6 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import type { ObjectStore } from "../archive/mod.ts";
-import {
-  type BackupManifest,
-  createManifest,
-  readManifest,
-} from "./manifest.ts";
+import { type BackupManifest, createManifest, readManifest } from "./manifest.ts";
 
 const MANIFEST: BackupManifest = {
   directories: ["base"],
@@ -30,15 +26,10 @@ Deno.test("a manifest must be the catalog's, and have the right shape", async ()
     list: () => Promise.resolve([]),
     remove: () => Promise.resolve(),
   };
-  const read = (manifestDigest: string): Promise<BackupManifest> =>
-    readManifest(store, { id: "1", manifestDigest });
+  const read = (manifestDigest: string): Promise<BackupManifest> => readManifest(store, { id: "1", manifestDigest });
   const good = await createManifest(store, "1", MANIFEST);
   assertEquals(await read(good), MANIFEST);
   const other = await createManifest(store, "1", { ...MANIFEST, parts: -1 });
-  await assertRejects(
-    () => read(good),
-    Error,
-    "base/1/manifest is not the one in the catalog",
-  );
+  await assertRejects(() => read(good), Error, "base/1/manifest is not the one in the catalog");
   await assertRejects(() => read(other), Error, "is no manifest");
 });

@@ -1,11 +1,5 @@
 import { join } from "node:path";
-import {
-  formatLsn,
-  listNames,
-  type Lsn,
-  numbersBetween,
-  present,
-} from "../../base/mod.ts";
+import { formatLsn, listNames, type Lsn, numbersBetween, present } from "../../base/mod.ts";
 import {
   createWalScanner,
   formatWalHistory,
@@ -15,25 +9,10 @@ import {
   type RestorePlan,
   timelineOfSegment,
 } from "../archive/mod.ts";
-import {
-  historyFileName,
-  requireLsn,
-  segmentOf,
-  segmentOfName,
-  walSegmentName,
-} from "../instance/mod.ts";
+import { historyFileName, requireLsn, segmentOf, segmentOfName, walSegmentName } from "../instance/mod.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
-import {
-  startTemporaryServer,
-  type TemporaryServerSite,
-} from "./temporary_server.ts";
-import {
-  readPlannedManifest,
-  requireRestoreRoom,
-  type RestoreSite,
-  syncRestoredData,
-  unpackBackup,
-} from "./unpack.ts";
+import { startTemporaryServer, type TemporaryServerSite } from "./temporary_server.ts";
+import { readPlannedManifest, requireRestoreRoom, type RestoreSite, syncRestoredData, unpackBackup } from "./unpack.ts";
 
 const STATEMENT_TIMEOUT_MS = 60_000;
 const MAX_STARTS = 5;
@@ -42,8 +21,7 @@ const SEGMENTS_AHEAD = 3;
 const REACHED = `
 select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
   pg_catalog.date_part('epoch', pg_catalog.pg_last_xact_replay_timestamp()) * 1000 as "atMs"`;
-const DATABASES =
-  "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
+const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
 /** A table of that name that is not a superuser's could have a trigger. */
 const HAS_OPERATIONS = `
 select from pg_catalog.pg_class as c join pg_catalog.pg_roles as r on r.oid = c.relowner
@@ -59,19 +37,11 @@ export interface RecoveredState {
 function stopSettings(stop: RecoveryStop): Record<string, string> {
   if (stop.kind === "time") {
     return {
-      recovery_target_time: new Date(stop.atMs).toISOString().replace(
-        "Z",
-        "+00",
-      ),
+      recovery_target_time: new Date(stop.atMs).toISOString().replace("Z", "+00"),
       recovery_target_inclusive: "on",
     };
   }
-  return stop.kind === "lsn"
-    ? {
-      recovery_target_lsn: formatLsn(stop.lsn),
-      recovery_target_inclusive: "off",
-    }
-    : {};
+  return stop.kind === "lsn" ? { recovery_target_lsn: formatLsn(stop.lsn), recovery_target_inclusive: "off" } : {};
 }
 
 /** Returns the errors of a server that gives up. */
@@ -91,36 +61,27 @@ async function replay(
   }, (name) => feed.provide(name));
   const query = async <T>(database: string, text: string): Promise<T[]> => {
     const session = await server.connect(superuser, database);
-    return await session.run<T>(text, [], STATEMENT_TIMEOUT_MS).finally(() =>
-      session.end()
-    );
+    return await session.run<T>(text, [], STATEMENT_TIMEOUT_MS).finally(() => session.end());
   };
   if (!await server.untilReady()) {
     const errors = await server.ended;
     feed.requireNothingWithheld();
     return errors;
   }
-  const [row] = await query<{ lsn: string; atMs: number | null }>(
-    "postgres",
-    REACHED,
-  );
+  const [row] = await query<{ lsn: string; atMs: number | null }>("postgres", REACHED);
   const lsn = requireLsn(row?.lsn);
   if (stop.kind === "latest") {
     feed.requireNothingWithheld();
     // PostgreSQL takes a damaged record for the end.
     if (!feed.isEnd(lsn)) {
       throw new Error(
-        `The archived WAL is damaged after ${
-          formatLsn(lsn)
-        }. Restore to that position, or from a later backup`,
+        `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
       );
     }
   }
   if (site.purpose === "node") {
     // The new cluster numbers its SQL operations from the start, and would take those with a known number for done.
-    for (
-      const { name } of await query<{ name: string }>("postgres", DATABASES)
-    ) {
+    for (const { name } of await query<{ name: string }>("postgres", DATABASES)) {
       if ((await query(name, HAS_OPERATIONS)).length > 0) {
         await query(name, "truncate pgraft.applied_entries");
       }
@@ -140,10 +101,7 @@ export async function restoreDatabase(
   await Deno.writeTextFile(join(site.dataDir, "recovery.signal"), "");
   // A copy must not write to the archive of the cluster that it came from, whatever `ALTER SYSTEM` has set there.
   const auto = join(site.dataDir, "postgresql.auto.conf");
-  await Deno.writeTextFile(
-    auto,
-    (await Deno.readTextFile(auto)).replaceAll(/^\s*archive_.*/gim, ""),
-  );
+  await Deno.writeTextFile(auto, (await Deno.readTextFile(auto)).replaceAll(/^\s*archive_.*/gim, ""));
   await using feed = new WalFeed(plan, site);
   let { stop } = plan;
   for (let starts = 1;; starts++) {
@@ -153,34 +111,22 @@ export async function restoreDatabase(
       return result;
     }
     // The plan has shown that the WAL reaches the stop. So without a record after it, all of the WAL is wanted.
-    const isAtEnd = result.includes(
-      "recovery ended before configured recovery target",
-    );
+    const isAtEnd = result.includes("recovery ended before configured recovery target");
     // The primary has raised this limit, and the next start reads it from pg_control.
-    const isAtLimit = result.includes(
-      "maximum number of prepared transactions",
-    );
+    const isAtLimit = result.includes("maximum number of prepared transactions");
     if (starts === MAX_STARTS || !isAtEnd && !isAtLimit) {
-      throw new Error(
-        `PostgreSQL could not recover backup ${plan.backup.id}: ${result}`,
-      );
+      throw new Error(`PostgreSQL could not recover backup ${plan.backup.id}: ${result}`);
     }
     if (isAtEnd) stop = { kind: "latest" };
   }
 }
 
 /** Writes a backup with the archived WAL after it, so that a standby needs no `restore_command`. */
-export async function restoreForStandby(
-  plan: RestorePlan,
-  site: RestoreSite,
-): Promise<void> {
+export async function restoreForStandby(plan: RestorePlan, site: RestoreSite): Promise<void> {
   const { backup, stretch, wal: { history, segmentBytes } } = plan;
   await unpackBackup(plan, await readPlannedManifest(plan), site);
   await using feed = new WalFeed(plan, site);
-  const segments = numbersBetween(
-    segmentOf(backup.startLsn, segmentBytes),
-    Math.ceil(stretch.endLsn / segmentBytes),
-  );
+  const segments = numbersBetween(segmentOf(backup.startLsn, segmentBytes), Math.ceil(stretch.endLsn / segmentBytes));
   const names = [
     ...history.map(({ timeline }) => historyFileName(timeline)),
     ...segments.map((segment) => nameInHistory(plan, segment)),
@@ -188,24 +134,15 @@ export async function restoreForStandby(
   for (const name of names) {
     const bytes = await feed.provide(name);
     if (bytes) {
-      await Deno.writeFile(join(site.dataDir, "pg_wal", name), bytes, {
-        mode: 0o600,
-      });
+      await Deno.writeFile(join(site.dataDir, "pg_wal", name), bytes, { mode: 0o600 });
     }
   }
   feed.requireNothingWithheld();
   await syncRestoredData(site);
 }
 
-function nameInHistory(
-  { wal: { history, segmentBytes } }: RestorePlan,
-  segment: number,
-): string {
-  return walSegmentName(
-    timelineOfSegment(history, segment, segmentBytes),
-    segment,
-    segmentBytes,
-  );
+function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment: number): string {
+  return walSegmentName(timelineOfSegment(history, segment, segmentBytes), segment, segmentBytes);
 }
 
 /** Gives archived WAL to a recovery. */
@@ -230,31 +167,19 @@ class WalFeed {
 
   /** Returns a file of the archive; null if there is none. */
   async provide(name: string): Promise<Uint8Array | null> {
-    const {
-      backup: { startLsn },
-      stretch: { endLsn },
-      wal: { history, segmentBytes },
-    } = this.#plan;
+    const { backup: { startLsn }, stretch: { endLsn }, wal: { history, segmentBytes } } = this.#plan;
     if (name.endsWith(".history")) {
-      const at = history.findIndex(({ timeline }) =>
-        historyFileName(timeline) === name
-      );
-      return at > 0
-        ? new TextEncoder().encode(formatWalHistory(history.slice(0, at + 1)))
-        : null;
+      const at = history.findIndex(({ timeline }) => historyFileName(timeline) === name);
+      return at > 0 ? new TextEncoder().encode(formatWalHistory(history.slice(0, at + 1))) : null;
     }
     const segment = segmentOfName(name, segmentBytes);
     const segmentLsn = segment * segmentBytes;
-    const isArchived = segment >= segmentOf(startLsn, segmentBytes) &&
-      segmentLsn < endLsn && name === nameInHistory(this.#plan, segment);
+    const isArchived = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn &&
+      name === nameInHistory(this.#plan, segment);
     if (!isArchived) return null;
     for (; this.#unscanned <= segment && !this.#withheld; this.#unscanned++) {
       for (
-        const record of this.#scanner.scan(
-          await this.#read(this.#unscanned),
-          this.#unscanned * segmentBytes,
-          endLsn,
-        )
+        const record of this.#scanner.scan(await this.#read(this.#unscanned), this.#unscanned * segmentBytes, endLsn)
       ) {
         if (record.lsn >= startLsn && !await this.#mayReplay(record)) {
           this.#withheld ??= record;
@@ -264,9 +189,7 @@ class WalFeed {
     const usableBytes = (this.#withheld?.lsn ?? endLsn) - segmentLsn;
     if (usableBytes <= 0) return null;
     await requireRestoreRoom(this.#site, 0);
-    this.#site.onProgress(
-      `Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`,
-    );
+    this.#site.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
     return (await this.#read(segment)).fill(0, usableBytes);
   }
 
@@ -275,13 +198,7 @@ class WalFeed {
     const { wal, stretch: { endLsn } } = this.#plan;
     const started = this.#downloads;
     const wanted = [
-      ...numbersBetween(
-        segment,
-        Math.min(
-          segment + SEGMENTS_AHEAD,
-          Math.ceil(endLsn / wal.segmentBytes),
-        ),
-      ),
+      ...numbersBetween(segment, Math.min(segment + SEGMENTS_AHEAD, Math.ceil(endLsn / wal.segmentBytes))),
     ];
     for (const [number, download] of started) {
       if (wanted.includes(number)) continue;
@@ -298,21 +215,11 @@ class WalFeed {
   }
 
   /** The replay of `CREATE TABLESPACE` uses the original directory, where a running member may have its files. */
-  async #mayReplay(
-    { kind, text: location }: NotableWalRecord,
-  ): Promise<boolean> {
-    if (
-      kind !== "create_tablespace" || location === "" ||
-      this.#ownLocations.has(location)
-    ) return true;
-    if (
-      this.#site.purpose === "temporary" ||
-      (await listNames(location)).length > 0
-    ) return false;
+  async #mayReplay({ kind, text: location }: NotableWalRecord): Promise<boolean> {
+    if (kind !== "create_tablespace" || location === "" || this.#ownLocations.has(location)) return true;
+    if (this.#site.purpose === "temporary" || (await listNames(location)).length > 0) return false;
     // If this fails, PostgreSQL names the directory, and only if recovery comes so far.
-    await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(
-      () => {},
-    );
+    await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(() => {});
     this.#ownLocations.add(location);
     return true;
   }
@@ -331,7 +238,6 @@ class WalFeed {
   /** Whether a recovery that ended here has replayed every record. */
   isEnd(lsn: Lsn): boolean {
     const { wal, stretch } = this.#plan;
-    return this.#unscanned * wal.segmentBytes >= stretch.endLsn &&
-      lsn > this.#scanner.lastRecordLsn();
+    return this.#unscanned * wal.segmentBytes >= stretch.endLsn && lsn > this.#scanner.lastRecordLsn();
   }
 }

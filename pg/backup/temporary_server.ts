@@ -1,12 +1,5 @@
 import { join } from "node:path";
-import {
-  pathExists,
-  pause,
-  readTextFileIfExists,
-  removeIfThere,
-  sendSignal,
-  withTimeout,
-} from "../../base/mod.ts";
+import { pathExists, pause, readTextFileIfExists, removeIfThere, sendSignal, withTimeout } from "../../base/mod.ts";
 import {
   CLOCK,
   Connections,
@@ -30,8 +23,7 @@ const LOG_CHARS = 8000;
  * Asks this process for each file, over the server's own input and output. If this process dies, the signal ends the
  * server: an exit code would tell it that the archive ends here.
  */
-const RESTORE_COMMAND =
-  "echo pgraft-restore %f; read -r code || kill -KILL $$; exit $code";
+const RESTORE_COMMAND = "echo pgraft-restore %f; read -r code || kill -KILL $$; exit $code";
 
 /** The copy has the settings of a member. It must reach nobody, run no jobs, and fit beside a running node. */
 const SETTINGS: Readonly<Record<string, string>> = {
@@ -82,28 +74,17 @@ export interface TemporaryServer extends AsyncDisposable {
 /** Returns a file of the archive; null if there is none. */
 type ProvideWalFile = (name: string) => Promise<Uint8Array | null>;
 
-async function answerRequests(
-  child: Deno.ChildProcess,
-  dataDir: string,
-  provide: ProvideWalFile,
-): Promise<void> {
+async function answerRequests(child: Deno.ChildProcess, dataDir: string, provide: ProvideWalFile): Promise<void> {
   const writer = child.stdin.getWriter();
   try {
     // One short line comes at a time, so none is split.
     for await (const chunk of child.stdout) {
-      const [, name] =
-        /pgraft-restore (\S+)\n/.exec(new TextDecoder().decode(chunk)) ?? [];
+      const [, name] = /pgraft-restore (\S+)\n/.exec(new TextDecoder().decode(chunk)) ?? [];
       if (name === undefined) continue;
       const bytes = await provide(name);
-      const path = join(
-        dataDir,
-        "pg_wal",
-        name.endsWith(".history") ? "RECOVERYHISTORY" : "RECOVERYXLOG",
-      );
+      const path = join(dataDir, "pg_wal", name.endsWith(".history") ? "RECOVERYHISTORY" : "RECOVERYXLOG");
       if (bytes) await Deno.writeFile(path, bytes, { mode: 0o600 });
-      await writer.write(new TextEncoder().encode(bytes ? "0\n" : "1\n")).catch(
-        () => {},
-      );
+      await writer.write(new TextEncoder().encode(bytes ? "0\n" : "1\n")).catch(() => {});
     }
   } finally {
     await writer.close().catch(() => {});
@@ -115,9 +96,7 @@ async function readErrors(child: Deno.ChildProcess): Promise<string> {
   for await (const chunk of child.stderr) {
     log = (log + new TextDecoder().decode(chunk)).slice(-LOG_CHARS);
   }
-  const errors = [...log.matchAll(/\b(?:FATAL|PANIC): +(.*)/g)].map((
-    [, text],
-  ) => text);
+  const errors = [...log.matchAll(/\b(?:FATAL|PANIC): +(.*)/g)].map(([, text]) => text);
   return errors.join("; ") || (log.trimEnd().split("\n").at(-1) ?? "");
 }
 
@@ -131,9 +110,7 @@ async function launch(
   const control = await readControl(dataDir);
   const all = {
     ...typeof control !== "string" && Object.fromEntries(control.leastSettings),
-    ...Object.fromEntries(
-      [...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name)),
-    ),
+    ...Object.fromEntries([...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name))),
     ...SETTINGS,
     ...settings,
     // An adopted postgresql.conf may name the files of the member that it came from.
@@ -144,11 +121,7 @@ async function launch(
     unix_socket_directories: `"${socketDir}"`,
     port,
   };
-  return spawnCommand(join(binaries.dir, "postgres"), [
-    "-D",
-    dataDir,
-    ...settingFlags(Object.entries(all)),
-  ], {});
+  return spawnCommand(join(binaries.dir, "postgres"), ["-D", dataDir, ...settingFlags(Object.entries(all))], {});
 }
 
 /** Starts PostgreSQL on a restored copy. With `provide`, it gets its WAL from there. */
@@ -158,58 +131,37 @@ export async function startTemporaryServer(
   provide: ProvideWalFile | null,
 ): Promise<TemporaryServer> {
   const { dataDir, socketDir, port, signal } = site;
-  const child = await launch(site, {
-    ...settings,
-    restore_command: provide ? RESTORE_COMMAND : "",
-  });
+  const child = await launch(site, { ...settings, restore_command: provide ? RESTORE_COMMAND : "" });
   const failures: unknown[] = [];
-  const answering = answerRequests(
-    child,
-    dataDir,
-    provide ?? (() => Promise.resolve(null)),
-  ).catch((error) => failures.push(error));
+  const answering = answerRequests(child, dataDir, provide ?? (() => Promise.resolve(null))).catch((error) =>
+    failures.push(error)
+  );
   let isRunning = true;
   const exited = child.status.finally(() => isRunning = false);
-  const ended = Promise.all([readErrors(child), exited, answering]).then((
-    [errors],
-  ) => errors);
+  const ended = Promise.all([readErrors(child), exited, answering]).then(([errors]) => errors);
   return {
     ended,
     async untilReady(): Promise<boolean> {
       // Recovery takes as long as the WAL is, so only the signal limits it.
       while (isRunning && failures.length === 0) {
         signal.throwIfAborted();
-        if (
-          /^ready\s*$/m.test(
-            await readTextFileIfExists(join(dataDir, "postmaster.pid")) ?? "",
-          )
-        ) return true;
+        if (/^ready\s*$/m.test(await readTextFileIfExists(join(dataDir, "postmaster.pid")) ?? "")) return true;
         await pause(CLOCK, POLL_MS, signal);
       }
       if (failures.length > 0) throw failures[0];
       return false;
     },
     connect: (superuser, database) =>
-      new Connections({
-        socketPath: socketIn(socketDir, port),
-        superuser,
-        dataDir,
-        log: () => {},
-      }).open({ database, timeoutMs: DEFAULT_QUERY_TIMEOUT_MS }),
+      new Connections({ socketPath: socketIn(socketDir, port), superuser, dataDir, log: () => {} }).open({
+        database,
+        timeoutMs: DEFAULT_QUERY_TIMEOUT_MS,
+      }),
     async stop(): Promise<void> {
       if (isRunning) sendSignal(child.pid, "SIGINT");
-      const status = await withTimeout(exited, {
-        clock: CLOCK,
-        timeoutMs: STOP_TIMEOUT_MS,
-        signal,
-      });
+      const status = await withTimeout(exited, { clock: CLOCK, timeoutMs: STOP_TIMEOUT_MS, signal });
       signal.throwIfAborted();
       if (!status?.value.success) {
-        throw new Error(
-          `The restored database did not shut down cleanly: ${
-            status ? await ended : "check the disk"
-          }`,
-        );
+        throw new Error(`The restored database did not shut down cleanly: ${status ? await ended : "check the disk"}`);
       }
     },
     async [Symbol.asyncDispose](): Promise<void> {

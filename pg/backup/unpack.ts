@@ -1,10 +1,5 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
-import {
-  forEachInParallel,
-  type Lsn,
-  numbersBetween,
-  readFully,
-} from "../../base/mod.ts";
+import { forEachInParallel, type Lsn, numbersBetween, readFully } from "../../base/mod.ts";
 import { backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
 import {
   type Binaries,
@@ -17,13 +12,7 @@ import {
   totalBytesOf,
   writePiece,
 } from "../instance/mod.ts";
-import {
-  type BackupManifest,
-  type BackupProgress,
-  decodePart,
-  percentOf,
-  readManifest,
-} from "./manifest.ts";
+import { type BackupManifest, type BackupProgress, decodePart, percentOf, readManifest } from "./manifest.ts";
 
 const MAX_DOWNLOADS = 4;
 const MAX_OPEN_FILES = 8;
@@ -37,8 +26,7 @@ const PRIVATE = { recursive: true, mode: 0o700 };
 export const DATA_PAGE_BYTES = 8192;
 const PAGES_PER_FILE = 131_072;
 const READ_BYTES = 1024 * 1024;
-const RELATION =
-  /^(?:global|(?:base|pg_tblspc\/\d+\/PG_\w+)\/(\d+))\/\d+(_[a-z]+)?(?:\.(\d+))?$/;
+const RELATION = /^(?:global|(?:base|pg_tblspc\/\d+\/PG_\w+)\/(\d+))\/\d+(_[a-z]+)?(?:\.(\d+))?$/;
 const FNV_PRIME = 16_777_619;
 /** The checksum is the low half of this 32-bit word of a page. */
 const CHECKSUM_WORD = 2;
@@ -54,59 +42,41 @@ export interface RestoreSite {
 }
 
 /** Throws unless a directory's disk has room for so many bytes, and a reserve. */
-export async function requireRestoreRoom(
-  { dataDir: directory, purpose }: RestoreSite,
-  bytes: number,
-): Promise<void> {
+export async function requireRestoreRoom({ dataDir: directory, purpose }: RestoreSite, bytes: number): Promise<void> {
   const freeBytes = await freeBytesAt(directory);
   if (freeBytes >= bytes + RESERVE_BYTES[purpose]) return;
   throw new Error(
-    `The restore needs ${
-      Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)
-    } MB in ${dirname(directory)}, and ${
+    `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, and ${
       Math.floor(freeBytes / MB)
     } MB are free: free some, or use another machine`,
   );
 }
 
-export function readPlannedManifest(
-  { store, backup }: RestorePlan,
-): Promise<BackupManifest> {
+export function readPlannedManifest({ store, backup }: RestorePlan): Promise<BackupManifest> {
   return readManifest(store, backup);
 }
 
 /** Throws if a backup can't be restored at a site. It changes nothing. */
-export async function checkRestoreSite(
-  { major, files }: BackupManifest,
-  site: RestoreSite,
-): Promise<void> {
+export async function checkRestoreSite({ major, files }: BackupManifest, site: RestoreSite): Promise<void> {
   const { binaries, purpose } = site;
   if (major !== binaries.major) {
     throw new Error(
       `The backup is of PostgreSQL ${major}, and ${binaries.dir} has ${binaries.version}: install ${major}, and name it with bin_dir in [postgresql]`,
     );
   }
-  const here = files.filter(({ path }) =>
-    purpose === "temporary" || !path.startsWith("pg_tblspc/")
-  );
-  await requireRestoreRoom(
-    site,
-    totalBytesOf(here),
-  );
+  const here = files.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/"));
+  await requireRestoreRoom(site, totalBytesOf(here));
 }
 
 async function makeDirectories(
   { directories, tablespaces, files }: BackupManifest,
   { dataDir, purpose }: RestoreSite,
 ): Promise<void> {
-  [...directories, ...[...tablespaces, ...files].map(({ path }) => path)]
-    .forEach(checkDataPath);
+  [...directories, ...[...tablespaces, ...files].map(({ path }) => path)].forEach(checkDataPath);
   await Deno.mkdir(join(dataDir, "pg_tblspc"), PRIVATE);
   for (const { path, location } of tablespaces) {
     const isOutside = purpose === "node" && isAbsolute(location);
-    const here = isOutside
-      ? await makeLocation(location, dataDir)
-      : join("..", "pgraft_tablespaces", basename(path));
+    const here = isOutside ? await makeLocation(location, dataDir) : join("..", "pgraft_tablespaces", basename(path));
     if (!isOutside) await Deno.mkdir(join(dataDir, "pg_tblspc", here), PRIVATE);
     await Deno.symlink(here, join(dataDir, path));
   }
@@ -121,28 +91,18 @@ async function writePart(
   part: Uint8Array,
   sizes: ReadonlyMap<string, number>,
 ): Promise<void> {
-  const wanted = decodePart(part).filter(({ path, offset }) =>
-    offset < (sizes.get(path) ?? 0)
-  );
-  await forEachInParallel(
-    Map.groupBy(wanted, ({ path }) => path),
-    MAX_OPEN_FILES,
-    async ([path, pieces]) => {
-      using file = await openInCopy(dataDir, path);
-      for (const { offset, data } of pieces) {
-        await writePiece(
-          file,
-          offset,
-          data.subarray(0, (sizes.get(path) ?? 0) - offset),
-        );
-      }
-      // The disk writes large files while later parts are unpacked, and not all of them at the end.
-      const bytes = pieces.reduce((sum, { data }) => sum + data.length, 0);
-      if (purpose === "node" && bytes >= EARLY_SYNC_BYTES) {
-        await file.syncData();
-      }
-    },
-  );
+  const wanted = decodePart(part).filter(({ path, offset }) => offset < (sizes.get(path) ?? 0));
+  await forEachInParallel(Map.groupBy(wanted, ({ path }) => path), MAX_OPEN_FILES, async ([path, pieces]) => {
+    using file = await openInCopy(dataDir, path);
+    for (const { offset, data } of pieces) {
+      await writePiece(file, offset, data.subarray(0, (sizes.get(path) ?? 0) - offset));
+    }
+    // The disk writes large files while later parts are unpacked, and not all of them at the end.
+    const bytes = pieces.reduce((sum, { data }) => sum + data.length, 0);
+    if (purpose === "node" && bytes >= EARLY_SYNC_BYTES) {
+      await file.syncData();
+    }
+  });
 }
 
 /** Writes the files of a plan's backup into an empty directory, with its `backup_label`. */
@@ -159,44 +119,29 @@ export async function unpackBackup(
     const { id } = backup;
     const keys = backupKeys(id);
     const { parts } = await readManifest(store, backup);
-    await forEachInParallel(
-      numbersBetween(0, parts),
-      MAX_DOWNLOADS,
-      async (number) => {
-        signal.throwIfAborted();
-        site.onProgress(`Unpacking ${id}, ${percentOf(number, parts)}`);
-        await requireRestoreRoom(site, 0);
-        await writePart(
-          site,
-          await readObject(store, keys.part(number)),
-          sizes,
-        );
-      },
-    );
+    await forEachInParallel(numbersBetween(0, parts), MAX_DOWNLOADS, async (number) => {
+      signal.throwIfAborted();
+      site.onProgress(`Unpacking ${id}, ${percentOf(number, parts)}`);
+      await requireRestoreRoom(site, 0);
+      await writePart(site, await readObject(store, keys.part(number)), sizes);
+    });
   }
   await forEachInParallel(
     manifest.files.filter(({ bytes }) => bytes === 0),
     MAX_OPEN_FILES,
     async ({ path }) => (await openInCopy(dataDir, path)).close(),
   );
-  await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, {
-    mode: 0o600,
-  });
+  await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, { mode: 0o600 });
 }
 
 /** Makes a restored directory durable, with its tablespaces. */
-export async function syncRestoredData(
-  { binaries, dataDir, signal }: RestoreSite,
-): Promise<void> {
-  const { code, stderr } = await runCommand(join(binaries.dir, "initdb"), [
-    "--sync-only",
-    "-D",
-    dataDir,
-  ], { timeoutMs: SYNC_TIMEOUT_MS, signal });
+export async function syncRestoredData({ binaries, dataDir, signal }: RestoreSite): Promise<void> {
+  const { code, stderr } = await runCommand(join(binaries.dir, "initdb"), ["--sync-only", "-D", dataDir], {
+    timeoutMs: SYNC_TIMEOUT_MS,
+    signal,
+  });
   if (code !== 0) {
-    throw new Error(
-      `${dataDir} could not be synced: ${stderr.trim()}. Check the disk`,
-    );
+    throw new Error(`${dataDir} could not be synced: ${stderr.trim()}. Check the disk`);
   }
 }
 
@@ -233,11 +178,7 @@ function hasValidChecksum(words: Int32Array, block: number): boolean {
   const total = SEEDS.reduce((others, seed, column) => {
     let sum = seed | 0;
     // Two rounds of zeros follow the page.
-    for (
-      let at = column;
-      at < words.length + 2 * SEEDS.length;
-      at += SEEDS.length
-    ) {
+    for (let at = column; at < words.length + 2 * SEEDS.length; at += SEEDS.length) {
       const mixed = at < words.length ? sum ^ (words[at] ?? 0) : sum;
       sum = Math.imul(mixed, FNV_PRIME) ^ (mixed >>> 17);
     }
@@ -247,9 +188,7 @@ function hasValidChecksum(words: Int32Array, block: number): boolean {
 }
 
 /** Checks every page of a stopped database that has checksums. Returns their number, or throws at a damaged one. */
-export async function verifyPageChecksums(
-  site: RestoreSite,
-): Promise<number> {
+export async function verifyPageChecksums(site: RestoreSite): Promise<number> {
   const { dataDir, signal } = site;
   const buffer = new Uint8Array(READ_BYTES);
   let pages = 0;
@@ -263,17 +202,8 @@ export async function verifyPageChecksums(
     for (let length = READ_BYTES; length === READ_BYTES;) {
       signal.throwIfAborted();
       length = await readFully(file, buffer);
-      for (
-        let at = 0;
-        at + DATA_PAGE_BYTES <= length;
-        at += DATA_PAGE_BYTES, block++, pages++
-      ) {
-        if (
-          hasValidChecksum(
-            new Int32Array(buffer.buffer, at, DATA_PAGE_BYTES / 4),
-            block,
-          )
-        ) continue;
+      for (let at = 0; at + DATA_PAGE_BYTES <= length; at += DATA_PAGE_BYTES, block++, pages++) {
+        if (hasValidChecksum(new Int32Array(buffer.buffer, at, DATA_PAGE_BYTES / 4), block)) continue;
         throw new Error(
           `Block ${block} of ${path} has a wrong checksum. Check the disk of the member that made the backup, clone it anew, and make a full backup`,
         );

@@ -1,20 +1,10 @@
 import type { ConfigureCommand } from "./commands.ts";
-import {
-  type ClusterState,
-  type ConfigVersion,
-  type EpochEndReason,
-  MAX_CONFIGS,
-  type Transition,
-} from "./types.ts";
+import { type ClusterState, type ConfigVersion, type EpochEndReason, MAX_CONFIGS, type Transition } from "./types.ts";
 
 export const DEFAULT_STALL_TIMEOUT_MS = 5000;
 
 /** The failures in which the primary's machine and its PostgreSQL were alive. */
-const STALL_REASONS: readonly EpochEndReason[] = [
-  "postmaster_hung",
-  "disk_hung",
-  "unreachable",
-];
+const STALL_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "disk_hung", "unreachable"];
 
 /** How long a failover for such a reason counts. */
 const REMEMBERED_MS = 600_000;
@@ -40,22 +30,11 @@ export function applyConfigure(
 }
 
 /** Adds a version and keeps only the newest `MAX_CONFIGS`. */
-export function addConfig(
-  state: ClusterState,
-  config: Omit<ConfigVersion, "version">,
-): ClusterState {
+export function addConfig(state: ClusterState, config: Omit<ConfigVersion, "version">): ClusterState {
   const version = (newestConfig(state)?.version ?? 0) + 1;
-  const configs = [...state.configs, { version, ...config }].slice(
-    -MAX_CONFIGS,
-  );
+  const configs = [...state.configs, { version, ...config }].slice(-MAX_CONFIGS);
   const { synchronousMode, maximumLagBytes } = config.cluster;
-  return {
-    ...state,
-    configs,
-    mode: synchronousMode,
-    seeded: true,
-    maximumLagBytes,
-  };
+  return { ...state, configs, mode: synchronousMode, seeded: true, maximumLagBytes };
 }
 
 /** Whether an epoch ends, or would end, although its primary is alive. */
@@ -64,8 +43,7 @@ export function isStall(reason: EpochEndReason): boolean {
 }
 
 export function stallTimeoutMs(state: ClusterState): number {
-  return newestConfig(state)?.cluster.stallTimeoutMs ??
-    DEFAULT_STALL_TIMEOUT_MS;
+  return newestConfig(state)?.cluster.stallTimeoutMs ?? DEFAULT_STALL_TIMEOUT_MS;
 }
 
 /**
@@ -81,10 +59,7 @@ export function patienceMs(state: ClusterState, wallMs: number): number {
 }
 
 /** Says that the cluster is more patient than its setting; null if it is not. */
-export function describePatience(
-  state: ClusterState,
-  wallMs: number,
-): string | null {
+export function describePatience(state: ClusterState, wallMs: number): string | null {
   const [nowMs, setMs] = [patienceMs(state, wallMs), stallTimeoutMs(state)];
   return nowMs === setMs
     ? null

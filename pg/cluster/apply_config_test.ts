@@ -5,49 +5,31 @@ import {
   foundedState,
   registeredState,
 } from "../../tests/kits/pg/cluster/command_kit.ts";
-import {
-  applyAccepted,
-  applyRefused,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { applyAccepted, applyRefused } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { newestConfig } from "./apply_config.ts";
 import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";
 
 Deno.test("the configuration changes from the version it was decided on, and from no other", () => {
-  assertMatch(
-    applyRefused(EMPTY_STATE, configureCommand(0, "1MB")),
-    /no database/,
-  );
+  assertMatch(applyRefused(EMPTY_STATE, configureCommand(0, "1MB")), /no database/);
   const founded = foundedState();
   assertEquals(newestConfig(founded)?.version, 1);
   const changed = applyAccepted(founded, configureCommand(1, "2MB"));
   assertEquals(newestConfig(changed), {
     version: 2,
     parameters: { work_mem: "2MB" },
-    cluster: {
-      synchronousMode: "quorum",
-      maximumLagBytes: 1000,
-      stallTimeoutMs: 5000,
-      kvQuotaBytes: 1 << 26,
-    },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
     author: "ann",
     comment: "",
     atMs: 1,
   });
-  assertMatch(
-    applyRefused(changed, configureCommand(1, "3MB")),
-    /version 2 by now/,
-  );
+  assertMatch(applyRefused(changed, configureCommand(1, "3MB")), /version 2 by now/);
 });
 
 Deno.test("a version says what counts for the cluster, and what it says is in force", () => {
   const found1 = {
     ...foundCommand(1, 1),
-    cluster: {
-      maximumLagBytes: 500,
-      stallTimeoutMs: 5000,
-      kvQuotaBytes: 1 << 26,
-    },
+    cluster: { maximumLagBytes: 500, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
   } as const;
   const appointed = { type: "appoint", founder: 1, after: 0 } as const;
   const founded = applyAccepted(registeredState(), appointed, found1);

@@ -37,10 +37,7 @@ import {
 } from "./types.ts";
 
 /** Appoints the founder, the member that creates the database. */
-export function appointFounder(
-  state: ClusterState,
-  command: AppointCommand,
-): Transition {
+export function appointFounder(state: ClusterState, command: AppointCommand): Transition {
   const { phase } = state;
   const attempts = phase.kind === "founding" ? phase.attempt : 0;
   if (phase.kind !== "unformed" && phase.kind !== "founding") {
@@ -49,30 +46,21 @@ export function appointFounder(
   if (attempts !== command.after) return "Another founder was appointed";
   if (!state.members.has(command.founder)) return "The founder is no member";
   const { founder } = command;
-  return {
-    ...state,
-    phase: { kind: "founding", founder, attempt: attempts + 1 },
-  };
+  return { ...state, phase: { kind: "founding", founder, attempt: attempts + 1 } };
 }
 
 /** Accepts the founder's database. Only one initdb counts, even if other members have run one too (R34). */
-export function applyBootstrap(
-  state: ClusterState,
-  command: BootstrapDatabaseCommand,
-): Transition {
+export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCommand): Transition {
   const { phase } = state;
   const { founder, incarnation, atMs } = command;
-  if (
-    phase.kind !== "founding" || phase.founder !== founder ||
-    phase.attempt !== command.attempt
-  ) return "Another founder was appointed";
+  if (phase.kind !== "founding" || phase.founder !== founder || phase.attempt !== command.attempt) {
+    return "Another founder was appointed";
+  }
   const member = state.members.get(founder);
   if (!member) return "The founder is no member";
   const winner: Copy = { id: founder, incarnation };
   // All members registered before the first opening count, so no commit is ever on one disk only.
-  const members = new Map(
-    [...state.members].map(([id, one]) => [id, { ...one, counted: true }]),
-  );
+  const members = new Map([...state.members].map(([id, one]) => [id, { ...one, counted: true }]));
   members.set(founder, { ...member, incarnation, counted: true });
   const { parameters, cluster, hba, timeline } = command;
   const next: ClusterState = {
@@ -108,9 +96,7 @@ export function applyBootstrap(
     to: founder,
     timeline,
     grantedAtMs: atMs,
-    why: command.isAdopted
-      ? "It has the database that is adopted"
-      : "It has made the database",
+    why: command.isAdopted ? "It has the database that is adopted" : "It has made the database",
   });
 }
 
@@ -118,19 +104,13 @@ export function applyBootstrap(
  * Accepts the primary's upgraded data, unless its epoch has ended: a later primary may have commits that it lacks.
  * WAL of the old version is of no use to the new one, so grants, sync rules and the other copies are dropped.
  */
-export function applyUpgrade(
-  state: ClusterState,
-  { primary, origin, systemId }: UpgradedCommand,
-): Transition {
+export function applyUpgrade(state: ClusterState, { primary, origin, systemId }: UpgradedCommand): Transition {
   const { phase } = state;
-  const isCurrent = phase.kind === "open" && phase.epoch === origin.epoch &&
-    state.systemId === origin.systemId &&
+  const isCurrent = phase.kind === "open" && phase.epoch === origin.epoch && state.systemId === origin.systemId &&
     isSameCopy(currentPrimary(state), primary);
   if (!isCurrent) return "The primary has changed since the upgrade began";
   const members = new Map(
-    [...state.members].map((
-      [id, one],
-    ) => [id, id === primary.id ? one : { ...one, incarnation: null }]),
+    [...state.members].map(([id, one]) => [id, id === primary.id ? one : { ...one, incarnation: null }]),
   );
   const next: ClusterState = {
     ...state,
@@ -163,12 +143,7 @@ export function applyUpgrade(
     from: primary.id,
     lostAtMs: origin.stoppedAtMs,
     detectedAtMs: origin.stoppedAtMs,
-  }, {
-    to: primary.id,
-    timeline,
-    grantedAtMs: origin.upgradedAtMs,
-    why: "It has the upgraded database",
-  });
+  }, { to: primary.id, timeline, grantedAtMs: origin.upgradedAtMs, why: "It has the upgraded database" });
 }
 
 function startEpoch(
@@ -182,20 +157,14 @@ function startEpoch(
     ...state,
     phase: { kind: "granted", epoch },
     grants: [...state.grants, grant].slice(-MAX_GRANTS),
-    rules: [
-      ...state.rules,
-      { number, epoch, primary: winner, standbys, required },
-    ],
+    rules: [...state.rules, { number, epoch, primary: winner, standbys, required }],
     lastRule: number,
     flushed: required === 0 || grant.proof === "none" ? null : state.flushed,
   };
 }
 
 /** Ends the current epoch: all data members must seal for the next one (R11). */
-export function applyAttempt(
-  state: ClusterState,
-  command: AttemptCommand,
-): Transition {
+export function applyAttempt(state: ClusterState, command: AttemptCommand): Transition {
   const { phase } = state;
   const { epoch, expected } = command;
   if (phase.kind === "unformed" || phase.kind === "founding") {
@@ -212,12 +181,7 @@ export function applyAttempt(
   const next: ClusterState = {
     ...state,
     rules: bindingRules(state),
-    phase: {
-      kind: "sealing",
-      epoch,
-      attempt: command.attempt,
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch, attempt: command.attempt, catchUp: null },
   };
   return beginRecord(next, {
     epoch,
@@ -230,18 +194,13 @@ export function applyAttempt(
   });
 }
 
-function recordKindOf(
-  { attempt: { kind }, reason }: AttemptCommand,
-): HistoryRecord["kind"] {
+function recordKindOf({ attempt: { kind }, reason }: AttemptCommand): HistoryRecord["kind"] {
   if (kind === "automatic" || reason === "requested") return "failover";
   return kind === "planned" ? "switchover" : kind;
 }
 
 /** Makes a preferred member stream the WAL that it lacks (R16). */
-export function applyCatchUp(
-  state: ClusterState,
-  command: CatchUpCommand,
-): Transition {
+export function applyCatchUp(state: ClusterState, command: CatchUpCommand): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
     return "That attempt is over";
@@ -250,29 +209,18 @@ export function applyCatchUp(
 }
 
 /** Allows an attempt to abandon uncovered sync rules (R31). */
-export function forceAttempt(
-  state: ClusterState,
-  command: ForceCommand,
-): Transition {
+export function forceAttempt(state: ClusterState, command: ForceCommand): Transition {
   const { phase } = state;
   if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
     return "That attempt is over";
   }
   const { target } = command;
-  const forced: ClusterPhase = {
-    ...phase,
-    attempt: { kind: "forced", target },
-  };
-  return amendRecord({ ...state, phase: forced }, command.epoch, {
-    kind: "forced",
-  });
+  const forced: ClusterPhase = { ...phase, attempt: { kind: "forced", target } };
+  return amendRecord({ ...state, phase: forced }, command.epoch, { kind: "forced" });
 }
 
 /** Grants an epoch, once (R2, R10, R17). */
-export function grantEpoch(
-  state: ClusterState,
-  command: GrantCommand,
-): Transition {
+export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn, atMs } = command;
   if (phase.kind !== "sealing" || phase.epoch !== epoch) {
@@ -281,8 +229,7 @@ export function grantEpoch(
   const entered = withWinner(state, command);
   if (typeof entered === "string") return entered;
   const highest = Math.max(1, ...state.grants.map((one) => one.timeline));
-  const isContinued = timeline === highest &&
-    mayContinueTimeline(state, winner, parent);
+  const isContinued = timeline === highest && mayContinueTimeline(state, winner, parent);
   if (timeline <= highest && !isContinued) {
     return `Timeline ${timeline} was granted before`;
   }
@@ -298,12 +245,9 @@ export function grantEpoch(
     proof: proofOf(state, command),
   }, command);
   const record = state.history.find((one) => one.epoch === epoch);
-  const isNamedByWinner = record?.kind === "failover" ||
-    record?.kind === "restart";
+  const isNamedByWinner = record?.kind === "failover" || record?.kind === "restart";
   const kind = record?.from === winner.id ? "restart" : "failover";
-  const forced: ClusterState = command.coverage === "forced"
-    ? { ...next, rules: next.rules.slice(-1) }
-    : next;
+  const forced: ClusterState = command.coverage === "forced" ? { ...next, rules: next.rules.slice(-1) } : next;
   return amendRecord(forced, epoch, {
     to: winner.id,
     timeline,
@@ -318,23 +262,15 @@ export function grantEpoch(
   });
 }
 
-function proofOf(
-  state: ClusterState,
-  { coverage, parent, sealed }: GrantCommand,
-): GrantProof {
+function proofOf(state: ClusterState, { coverage, parent, sealed }: GrantCommand): GrantProof {
   if (coverage !== "covered") return "none";
   const primary = grantOf(state, parent)?.winner ?? null;
-  const isSealed = sealed.some((one) =>
-    isSameCopy(one, primary) && one.position?.epoch === parent
-  );
+  const isSealed = sealed.some((one) => isSameCopy(one, primary) && one.position?.epoch === parent);
   return isSealed ? "primary" : "standbys";
 }
 
 /** Checks that the winner's copy is its registered one. A forced grant registers the copy instead (R3, R31). */
-function withWinner(
-  state: ClusterState,
-  { winner: { id, incarnation }, coverage }: GrantCommand,
-): Transition {
+function withWinner(state: ClusterState, { winner: { id, incarnation }, coverage }: GrantCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The winner is no member any more";
   if (member.incarnation === incarnation) return state;
@@ -344,10 +280,7 @@ function withWinner(
 }
 
 /** Checks coverage a second time, so that a bug in the policy cannot commit a grant that loses data. */
-function refuseUncovered(
-  state: ClusterState,
-  { coverage, sealed, parent, startLsn }: GrantCommand,
-): string | null {
+function refuseUncovered(state: ClusterState, { coverage, sealed, parent, startLsn }: GrantCommand): string | null {
   const { phase } = state;
   switch (coverage) {
     case "covered": {
@@ -360,17 +293,12 @@ function refuseUncovered(
     case "time":
       return state.mode === "off" ? null : "Mode off only may rely on time";
     case "forced":
-      return phase.kind === "sealing" && phase.attempt.kind === "forced"
-        ? null
-        : "No operator has allowed data loss";
+      return phase.kind === "sealing" && phase.attempt.kind === "forced" ? null : "No operator has allowed data loss";
   }
 }
 
 /** Records that the winner has promoted, and the LSN at which its timeline forks. */
-export function recordPromotion(
-  state: ClusterState,
-  command: PromotedCommand,
-): Transition {
+export function recordPromotion(state: ClusterState, command: PromotedCommand): Transition {
   const { epoch, winner, switchLsn, atMs } = command;
   const granted = grantOf(state, epoch);
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
@@ -379,21 +307,13 @@ export function recordPromotion(
   if (!granted || !isSameCopy(granted.winner, winner)) {
     return "That epoch was granted to another";
   }
-  const grants = state.grants.map((one) =>
-    one.epoch === epoch ? { ...one, startLsn: switchLsn, promoted: true } : one
-  );
+  const grants = state.grants.map((one) => one.epoch === epoch ? { ...one, startLsn: switchLsn, promoted: true } : one);
   const patch: Partial<HistoryRecord> = { promotedAtMs: atMs };
-  return amendRecord({ ...state, grants }, epoch, {
-    ...patch,
-    startLsn: switchLsn,
-  });
+  return amendRecord({ ...state, grants }, epoch, { ...patch, startLsn: switchLsn });
 }
 
 /** Opens an epoch and retires all sync rules older than the one that the barrier passed under (R20). */
-export function openEpoch(
-  state: ClusterState,
-  command: OpenedCommand,
-): Transition {
+export function openEpoch(state: ClusterState, command: OpenedCommand): Transition {
   const { epoch, winner } = command;
   const granted = grantOf(state, epoch);
   if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
@@ -407,26 +327,15 @@ export function openEpoch(
   if (!rule || rule.number !== command.rule || rule.epoch !== epoch) {
     return `Rule ${command.rule} is not in force`;
   }
-  return amendRecord(
-    {
-      ...state,
-      rules,
-      phase: { kind: "open", epoch, handover: null },
-    },
-    epoch,
-    {
-      barrierAtMs: command.barrierAtMs,
-      openedAtMs: command.atMs,
-      gapMs: command.gapMs,
-    },
-  );
+  return amendRecord({ ...state, rules, phase: { kind: "open", epoch, handover: null } }, epoch, {
+    barrierAtMs: command.barrierAtMs,
+    openedAtMs: command.atMs,
+    gapMs: command.gapMs,
+  });
 }
 
 /** Prepares a switchover (R32). */
-export function prepareSwitchover(
-  state: ClusterState,
-  command: PrepareSwitchoverCommand,
-): Transition {
+export function prepareSwitchover(state: ClusterState, command: PrepareSwitchoverCommand): Transition {
   const { phase } = state;
   const { epoch, target } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) {
@@ -434,18 +343,11 @@ export function prepareSwitchover(
   }
   if (phase.handover) return "A switchover is under way already";
   const number = state.lastHandover + 1;
-  return {
-    ...state,
-    lastHandover: number,
-    phase: { ...phase, handover: { number, target } },
-  };
+  return { ...state, lastHandover: number, phase: { ...phase, handover: { number, target } } };
 }
 
 /** Cancels a switchover whose attempt has not begun. */
-export function cancelSwitchover(
-  state: ClusterState,
-  command: CancelSwitchoverCommand,
-): Transition {
+export function cancelSwitchover(state: ClusterState, command: CancelSwitchoverCommand): Transition {
   const { phase } = state;
   if (phase.kind !== "open" || phase.handover?.number !== command.number) {
     return "That switchover is over";

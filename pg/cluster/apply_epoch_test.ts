@@ -1,9 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import {
-  attemptCommand,
-  foundCommand,
-  registeredState,
-} from "../../tests/kits/pg/cluster/command_kit.ts";
+import { attemptCommand, foundCommand, registeredState } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -26,63 +22,40 @@ Deno.test("one founder at a time is appointed, by compare-and-set (R34)", () => 
   assertMatch(applyRefused(state, { ...first, founder: 2 }), /Another founder/);
   const second = applyAccepted(state, { ...first, founder: 2, after: 1 });
   assertEquals(second.phase, { kind: "founding", founder: 2, attempt: 2 });
-  assertMatch(
-    applyRefused(registeredState(), { ...first, founder: 9 }),
-    /no member/,
-  );
+  assertMatch(applyRefused(registeredState(), { ...first, founder: 9 }), /no member/);
   assertMatch(applyRefused(openState(), first), /database already/);
 });
 
 Deno.test("a founder that was replaced meanwhile founds nothing (R34)", () => {
-  const state = applyAccepted(
-    registeredState(),
-    { type: "appoint", founder: 1, after: 0 },
-    { type: "appoint", founder: 2, after: 1 },
-  );
+  const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, {
+    type: "appoint",
+    founder: 2,
+    after: 1,
+  });
   assertMatch(applyRefused(state, foundCommand(1, 1)), /Another founder/);
   assertMatch(applyRefused(state, foundCommand(2, 1)), /Another founder/);
-  assertMatch(
-    applyRefused(registeredState(), foundCommand(1, 0)),
-    /Another founder/,
-  );
+  assertMatch(applyRefused(registeredState(), foundCommand(1, 0)), /Another founder/);
   const granted = applyAccepted(state, foundCommand(2, 2));
   assertMatch(applyRefused(granted, foundCommand(2, 2)), /Another founder/);
 });
 
 Deno.test("the founding grants epoch 1 under a rule that lets nobody commit alone (R6, R17)", () => {
-  const state = applyAccepted(
-    registeredState(),
-    { type: "appoint", founder: 1, after: 0 },
-    foundCommand(1, 1),
-  );
+  const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, foundCommand(1, 1));
   assertEquals(state.phase, { kind: "granted", epoch: 1 });
   assertEquals(state.rules, [rule([], 1)]);
-  assertEquals(state.grants, [
-    grantAt(1, { promoted: false, timeline: 2, parent: 0, proof: "none" }),
-  ]);
-  assertEquals([...state.members.values()].map((one) => one.counted), [
-    true,
-    true,
-    true,
-  ]);
-  assertEquals(state.history.map(({ kind, to }) => [kind, to]), [[
-    "founding",
-    1,
-  ]]);
+  assertEquals(state.grants, [grantAt(1, { promoted: false, timeline: 2, parent: 0, proof: "none" })]);
+  assertEquals([...state.members.values()].map((one) => one.counted), [true, true, true]);
+  assertEquals(state.history.map(({ kind, to }) => [kind, to]), [["founding", 1]]);
 });
 
 Deno.test("a database that was adopted reigns above all timelines that it knows (R17)", () => {
-  const state = applyAccepted(
-    registeredState(),
-    { type: "appoint", founder: 1, after: 0 },
-    { ...foundCommand(1, 1), timeline: 8, isAdopted: true },
-  );
-  assertEquals(state.grants, [
-    grantAt(1, { promoted: false, timeline: 8, parent: 0, proof: "none" }),
-  ]);
-  assertEquals(state.history.map(({ timeline, why }) => [timeline, why]), [
-    [8, "It has the database that is adopted"],
-  ]);
+  const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, {
+    ...foundCommand(1, 1),
+    timeline: 8,
+    isAdopted: true,
+  });
+  assertEquals(state.grants, [grantAt(1, { promoted: false, timeline: 8, parent: 0, proof: "none" })]);
+  assertEquals(state.history.map(({ timeline, why }) => [timeline, why]), [[8, "It has the database that is adopted"]]);
 });
 
 Deno.test("an attempt must follow the phase that it was decided on (R10)", () => {
@@ -105,12 +78,7 @@ Deno.test("an attempt must follow the phase that it was decided on (R10)", () =>
 
 Deno.test("an attempt ends the rules of a reign that never opened, and no others (R1, R21)", () => {
   const next = (state: ClusterState, kind: "granted" | "open"): number[] =>
-    applyAccepted(
-      state,
-      attemptCommand({ epoch: 3, expected: { kind, epoch: 2 } }),
-    ).rules.map((
-      { number },
-    ) => number);
+    applyAccepted(state, attemptCommand({ epoch: 3, expected: { kind, epoch: 2 } })).rules.map(({ number }) => number);
   assertEquals(next(grantedState(), "granted"), [1]);
   const phase = { kind: "open", epoch: 2, handover: null } as const;
   assertEquals(next(grantedState({ phase }), "open"), [1, 2]);
@@ -137,34 +105,20 @@ Deno.test("a grant is refused while a rule in force is not covered (R2)", () => 
     const command = grantCommand({ sealed });
     assertMatch(applyRefused(sealingState(), command), /Rule 1 is not covered/);
   }
-  const older = sealingState({
-    rules: [rule([], 0, { number: 1, primary: copy(9) }), rule([2, 3], 1)],
-  });
+  const older = sealingState({ rules: [rule([], 0, { number: 1, primary: copy(9) }), rule([2, 3], 1)] });
   assertMatch(applyRefused(older, grantCommand()), /Rule 1 is not covered/);
   const state = applyAccepted(sealingState(), grantCommand());
   assertEquals(state.phase, { kind: "granted", epoch: 2 });
-  assertEquals(state.rules.map(({ number, epoch }) => [number, epoch]), [
-    [1, 1],
-    [2, 2],
-  ]);
+  assertEquals(state.rules.map(({ number, epoch }) => [number, epoch]), [[1, 1], [2, 2]]);
 });
 
 Deno.test("an epoch is granted once, to a copy that is still there, with a timeline of its own (R10, R17)", () => {
   const granted = applyAccepted(sealingState(), grantCommand());
   assertMatch(applyRefused(granted, grantCommand()), /attempt is over/);
   assertMatch(applyRefused(openState(), grantCommand()), /attempt is over/);
-  assertMatch(
-    applyRefused(sealingState(), grantCommand({ epoch: 3 })),
-    /attempt is over/,
-  );
-  assertMatch(
-    applyRefused(sealingState(), grantCommand({ winner: copy(2, 21) })),
-    /another data directory/,
-  );
-  assertMatch(
-    applyRefused(sealingState(), grantCommand({ timeline: 2 })),
-    /Timeline 2/,
-  );
+  assertMatch(applyRefused(sealingState(), grantCommand({ epoch: 3 })), /attempt is over/);
+  assertMatch(applyRefused(sealingState(), grantCommand({ winner: copy(2, 21) })), /another data directory/);
+  assertMatch(applyRefused(sealingState(), grantCommand({ timeline: 2 })), /Timeline 2/);
 });
 
 Deno.test("data may be given up in mode off and by a forced attempt only (R30, R31)", () => {
@@ -172,17 +126,10 @@ Deno.test("data may be given up in mode off and by a forced attempt only (R30, R
   const forced = grantCommand({ coverage: "forced", sealed: [] });
   assertMatch(applyRefused(sealingState(), time), /Mode off only/);
   assertMatch(applyRefused(sealingState(), forced), /allowed data loss/);
-  assertMatch(
-    applyRefused(sealingState({ mode: "off" }), forced),
-    /No operator/,
-  );
+  assertMatch(applyRefused(sealingState({ mode: "off" }), forced), /No operator/);
   const off = applyAccepted(sealingState({ mode: "off" }), time);
   assertEquals(off.rules.length, 2);
-  const given = applyAccepted(
-    sealingState(),
-    { type: "force", epoch: 2, target: null, atMs: 1 },
-    forced,
-  );
+  const given = applyAccepted(sealingState(), { type: "force", epoch: 2, target: null, atMs: 1 }, forced);
   // What was given up is in force no more.
   assertEquals(given.rules.map(({ epoch }) => epoch), [2]);
 });
@@ -190,18 +137,11 @@ Deno.test("data may be given up in mode off and by a forced attempt only (R30, R
 Deno.test("a copy that has not entered wins where rules are given up only, and enters by it (R3, R31)", () => {
   const unknown = { winner: copy(2, 21), sealed: [] };
   const force = { type: "force", epoch: 2, target: null, atMs: 1 } as const;
-  const given = applyAccepted(
-    sealingState(),
-    force,
-    grantCommand({ ...unknown, coverage: "forced" }),
-  );
+  const given = applyAccepted(sealingState(), force, grantCommand({ ...unknown, coverage: "forced" }));
   assertEquals(given.members.get(2)?.incarnation, 21);
   assertEquals(given.rules.at(-1)?.primary, copy(2, 21));
   const forced = applyAccepted(sealingState(), force);
-  assertMatch(
-    applyRefused(forced, grantCommand(unknown)),
-    /another data directory/,
-  );
+  assertMatch(applyRefused(forced, grantCommand(unknown)), /another data directory/);
   const stranger = grantCommand({ winner: copy(9), coverage: "forced" });
   assertMatch(applyRefused(forced, stranger), /no member/);
 });
@@ -210,10 +150,7 @@ Deno.test("a grant to who had reigned is told as a restart (R16)", () => {
   const state = applyAccepted(
     openState(),
     attemptCommand(),
-    grantCommand({
-      winner: copy(1),
-      sealed: [{ ...copy(1), position: { epoch: 1, lsn: 9 } }],
-    }),
+    grantCommand({ winner: copy(1), sealed: [{ ...copy(1), position: { epoch: 1, lsn: 9 } }] }),
   );
   assertEquals(state.history.at(-1)?.kind, "restart");
 });
@@ -223,57 +160,25 @@ Deno.test("force and catch_up need the attempt that they speak of (R10)", () => 
   const catchUp = { source: copy(3), target: copy(2), epoch: 1, lsn: 7 };
   assertMatch(applyRefused(openState(), force), /attempt is over/);
   assertMatch(applyRefused(sealingState(), { ...force, epoch: 3 }), /is over/);
-  assertMatch(
-    applyRefused(openState(), { type: "catch_up", epoch: 2, catchUp }),
-    /attempt is over/,
-  );
-  const state = applyAccepted(sealingState(), {
-    type: "catch_up",
-    epoch: 2,
-    catchUp,
-  });
-  assertEquals(state.phase, {
-    kind: "sealing",
-    epoch: 2,
-    attempt: { kind: "automatic" },
-    catchUp,
-  });
+  assertMatch(applyRefused(openState(), { type: "catch_up", epoch: 2, catchUp }), /attempt is over/);
+  const state = applyAccepted(sealingState(), { type: "catch_up", epoch: 2, catchUp });
+  assertEquals(state.phase, { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp });
 });
 
 Deno.test("a promotion is taken from the winner, and tells where the timeline branches off (R17)", () => {
-  const command = {
-    type: "promoted",
-    epoch: 2,
-    winner: copy(2),
-    switchLsn: 90,
-    atMs: 3,
-  } as const;
+  const command = { type: "promoted", epoch: 2, winner: copy(2), switchLsn: 90, atMs: 3 } as const;
   const granted = applyAccepted(sealingState(), grantCommand());
   const state = applyAccepted(granted, command);
-  assertEquals(
-    state.grants.at(-1),
-    grantAt(2, { winner: copy(2), startLsn: 90 }),
-  );
+  assertEquals(state.grants.at(-1), grantAt(2, { winner: copy(2), startLsn: 90 }));
   assertMatch(applyRefused(granted, { ...command, epoch: 1 }), /epoch is over/);
   assertMatch(applyRefused(sealingState(), command), /epoch is over/);
   for (const winner of [copy(3), copy(2, 21)]) {
-    assertMatch(
-      applyRefused(granted, { ...command, winner }),
-      /granted to another/,
-    );
+    assertMatch(applyRefused(granted, { ...command, winner }), /granted to another/);
   }
 });
 
 /** Node 2 opens epoch 2. */
-const OPENED = {
-  type: "opened",
-  epoch: 2,
-  winner: copy(2),
-  rule: 2,
-  barrierAtMs: 4,
-  gapMs: null,
-  atMs: 5,
-} as const;
+const OPENED = { type: "opened", epoch: 2, winner: copy(2), rule: 2, barrierAtMs: 4, gapMs: null, atMs: 5 } as const;
 
 Deno.test("an epoch opens after its promotion only, and retires what the barrier stood over (R20)", () => {
   const command = OPENED;
@@ -281,10 +186,7 @@ Deno.test("an epoch opens after its promotion only, and retires what the barrier
   assertEquals(state.phase, { kind: "open", epoch: 2, handover: null });
   assertEquals(state.rules.map(({ number }) => number), [2]);
   assertMatch(applyRefused(state, command), /open already/);
-  assertMatch(
-    applyRefused(applyAccepted(sealingState(), grantCommand()), command),
-    /has not promoted/,
-  );
+  assertMatch(applyRefused(applyAccepted(sealingState(), grantCommand()), command), /has not promoted/);
   assertMatch(applyRefused(grantedState(), { ...command, rule: 1 }), /Rule 1/);
   assertMatch(applyRefused(grantedState(), { ...command, rule: 9 }), /Rule 9/);
   const other = { ...command, winner: copy(2, 21) };
@@ -292,33 +194,22 @@ Deno.test("an epoch opens after its promotion only, and retires what the barrier
 });
 
 Deno.test("an opening keeps a rule that was proposed after its barrier (R18)", () => {
-  const state = applyAccepted(
-    grantedState(),
-    {
-      type: "propose_rule",
-      epoch: 2,
-      replaces: 2,
-      standbys: [copy(3)],
-      required: 1,
-    },
-    OPENED,
-  );
+  const state = applyAccepted(grantedState(), {
+    type: "propose_rule",
+    epoch: 2,
+    replaces: 2,
+    standbys: [copy(3)],
+    required: 1,
+  }, OPENED);
   assertEquals(state.rules.map(({ number }) => number), [2, 3]);
 });
 
 Deno.test("a switchover is prepared once, in the reign that it was asked in (R32)", () => {
   const ask = { type: "handover", epoch: 1, target: 2 } as const;
   const state = applyAccepted(openState(), ask);
-  assertEquals(state.phase, {
-    kind: "open",
-    epoch: 1,
-    handover: { number: 1, target: 2 },
-  });
+  assertEquals(state.phase, { kind: "open", epoch: 1, handover: { number: 1, target: 2 } });
   assertMatch(applyRefused(state, ask), /under way/);
-  assertMatch(
-    applyRefused(openState(), { ...ask, epoch: 2 }),
-    /changed meanwhile/,
-  );
+  assertMatch(applyRefused(openState(), { ...ask, epoch: 2 }), /changed meanwhile/);
   assertMatch(applyRefused(grantedState(), { ...ask, epoch: 2 }), /changed/);
   const drop = { type: "drop_handover", epoch: 1, number: 1 } as const;
   assertMatch(applyRefused(state, { ...drop, number: 2 }), /is over/);
@@ -328,11 +219,7 @@ Deno.test("a switchover is prepared once, in the reign that it was asked in (R32
 });
 
 Deno.test("a primary hands its reign over before it is worked on", () => {
-  const work = (id: number): ClusterCommand => ({
-    type: "maintenance",
-    id,
-    maintenance: true,
-  });
+  const work = (id: number): ClusterCommand => ({ type: "maintenance", id, maintenance: true });
   assertMatch(applyRefused(openState(), work(1)), /switch over first/);
   const state = applyAccepted(openState(), work(2));
   assertEquals(state.members.get(2)?.maintenance, true);

@@ -15,14 +15,7 @@ import type {
   TaskDoneCommand,
 } from "./commands.ts";
 import { currentPrimary, hasLeftRules, isNamedInRules } from "./rules.ts";
-import {
-  amendRecord,
-  type ClusterState,
-  type DataMember,
-  NEW_MEMBER,
-  patchMember,
-  type Transition,
-} from "./types.ts";
+import { amendRecord, type ClusterState, type DataMember, NEW_MEMBER, patchMember, type Transition } from "./types.ts";
 
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(
@@ -30,29 +23,16 @@ export function registerMember(
   { id, host, port, version, mode: seed, verifier }: RegisterCommand,
 ): Transition {
   const known = state.members.get(id);
-  const member: DataMember = {
-    ...NEW_MEMBER,
-    ...known,
-    id,
-    host,
-    port,
-    version,
-    verifier,
-  };
+  const member: DataMember = { ...NEW_MEMBER, ...known, id, host, port, version, verifier };
   const next = patchMember(state, id, member);
-  return state.seeded || state.systemId !== null
-    ? next
-    : { ...next, mode: seed };
+  return state.seeded || state.systemId !== null ? next : { ...next, mode: seed };
 }
 
 /**
  * Records a member's new data directory. The previous one was lost, or discarded when no sync rule of the epoch named
  * it (R4). Rules that name the previous copy stay as they are, and the new copy does not cover them (R3).
  */
-export function registerCopy(
-  state: ClusterState,
-  command: RegisterCopyCommand,
-): Transition {
+export function registerCopy(state: ClusterState, command: RegisterCopyCommand): Transition {
   const { id, incarnation, replaces, epoch } = command;
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
@@ -67,10 +47,7 @@ export function registerCopy(
 }
 
 /** Includes a member in n, the number from which k is computed. */
-export function joinQuorum(
-  state: ClusterState,
-  { id }: JoinQuorumCommand,
-): Transition {
+export function joinQuorum(state: ClusterState, { id }: JoinQuorumCommand): Transition {
   const member = state.members.get(id);
   if (!member || member.counted) {
     return "The node is already in the quorum or is not a member";
@@ -79,27 +56,17 @@ export function joinQuorum(
 }
 
 /** Prepares the removal of a member. */
-export function markLeaving(
-  state: ClusterState,
-  { id, leftGroup }: LeaveCommand,
-): Transition {
+export function markLeaving(state: ClusterState, { id, leftGroup }: LeaveCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   if (currentPrimary(state)?.id === id) {
     return "It is the primary; switch over first";
   }
-  return patchMember(state, id, {
-    ...member,
-    leaving: true,
-    ...leftGroup && { leftGroup },
-  });
+  return patchMember(state, id, { ...member, leaving: true, ...leftGroup && { leftGroup } });
 }
 
 /** Removes a member once no sync rule names it. */
-export function forgetMember(
-  state: ClusterState,
-  { id }: ForgetCommand,
-): Transition {
+export function forgetMember(state: ClusterState, { id }: ForgetCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   const { incarnation } = member;
@@ -112,10 +79,7 @@ export function forgetMember(
 }
 
 /** Records that a leaving member has lost its access to the data. */
-export function excludeMember(
-  state: ClusterState,
-  { id }: ExcludeCommand,
-): Transition {
+export function excludeMember(state: ClusterState, { id }: ExcludeCommand): Transition {
   const member = state.members.get(id);
   if (!member || member.excluded) {
     return "The node is not a member or is already excluded";
@@ -127,20 +91,14 @@ export function excludeMember(
 }
 
 /** Records that an agent stops and leaves PostgreSQL running, or that it is back. */
-export function setAgentStopped(
-  state: ClusterState,
-  { id, away: isAway }: AgentStoppedCommand,
-): Transition {
+export function setAgentStopped(state: ClusterState, { id, away: isAway }: AgentStoppedCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   return patchMember(state, id, { ...member, away: isAway });
 }
 
 /** Sets a member's tags. */
-export function applyTags(
-  state: ClusterState,
-  command: TagsCommand,
-): Transition {
+export function applyTags(state: ClusterState, command: TagsCommand): Transition {
   const member = state.members.get(command.id);
   if (!member) return "The node is not a member";
   const why = whyNoCascade(state, command);
@@ -149,10 +107,7 @@ export function applyTags(
 }
 
 /** Cascading is limited to one level: in a cycle every standby would stream, but none would receive WAL. */
-function whyNoCascade(
-  { members }: ClusterState,
-  { id, tags: { cascadeFrom } }: TagsCommand,
-): string | null {
+function whyNoCascade({ members }: ClusterState, { id, tags: { cascadeFrom } }: TagsCommand): string | null {
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
   if (!source || cascadeFrom === id) {
@@ -166,80 +121,51 @@ function whyNoCascade(
 }
 
 /** Sets the synchronous mode. The policy adjusts the sync rule afterwards. */
-export function applyMode(
-  state: ClusterState,
-  command: ModeCommand,
-): Transition {
+export function applyMode(state: ClusterState, command: ModeCommand): Transition {
   return { ...state, mode: command.mode, seeded: true };
 }
 
 /** Pauses or resumes the policy. */
-export function applyPause(
-  state: ClusterState,
-  { paused }: PauseCommand,
-): Transition {
+export function applyPause(state: ClusterState, { paused }: PauseCommand): Transition {
   return { ...state, paused };
 }
 
 /** Adds the WAL that a member discarded to the history record of the epoch that it rejoined. */
-export function recordDiscardedWal(
-  state: ClusterState,
-  command: DiscardedWalCommand,
-): Transition {
+export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCommand): Transition {
   const { epoch, id, bytes, commits, mayBeAcknowledged } = command;
   const record = state.history.find((one) => one.epoch === epoch);
   if (!record) return "That epoch is forgotten";
   const others = record.givenUp.filter((one) => one.id !== id);
-  return amendRecord(state, epoch, {
-    givenUp: [...others, { id, bytes, commits, mayBeAcknowledged }],
-  });
+  return amendRecord(state, epoch, { givenUp: [...others, { id, bytes, commits, mayBeAcknowledged }] });
 }
 
 /** Turns a member's maintenance mode on or off. */
-export function applyMaintenance(
-  state: ClusterState,
-  command: MaintenanceCommand,
-): Transition {
+export function applyMaintenance(state: ClusterState, command: MaintenanceCommand): Transition {
   const member = state.members.get(command.id);
   if (!member) return "The node is not a member";
   if (command.maintenance && currentPrimary(state)?.id === command.id) {
     return "It is the primary; switch over first";
   }
   const { id, maintenance } = command;
-  const other = [...state.members.values()].find((one) =>
-    one.stopped && one.id !== id
-  );
+  const other = [...state.members.values()].find((one) => one.stopped && one.id !== id);
   if (command.stopped && other) {
     return `Node ${other.id} is stopped already; start it first`;
   }
   const { stopped = command.stopped, ...rest } = member;
-  return patchMember(state, id, {
-    ...rest,
-    maintenance,
-    ...maintenance && stopped && { stopped },
-  });
+  return patchMember(state, id, { ...rest, maintenance, ...maintenance && stopped && { stopped } });
 }
 
 /** Assigns a task to a member. It replaces an unfinished earlier task. */
-export function applyAssignTask(
-  state: ClusterState,
-  { id, kind, inPlace, atMs }: AssignTaskCommand,
-): Transition {
+export function applyAssignTask(state: ClusterState, { id, kind, inPlace, atMs }: AssignTaskCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   const number = state.lastOrder + 1;
   const next = { number, kind, inPlace, atMs, outcome: null };
-  return {
-    ...patchMember(state, id, { ...member, order: next }),
-    lastOrder: number,
-  };
+  return { ...patchMember(state, id, { ...member, order: next }), lastOrder: number };
 }
 
 /** Records the outcome of a member's task. */
-export function completeTask(
-  state: ClusterState,
-  { id, number, outcome }: TaskDoneCommand,
-): Transition {
+export function completeTask(state: ClusterState, { id, number, outcome }: TaskDoneCommand): Transition {
   const member = state.members.get(id);
   if (!member?.order || member.order.number !== number) {
     return "A newer task has replaced this one";

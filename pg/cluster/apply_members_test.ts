@@ -1,8 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import {
-  attemptCommand,
-  registerCommand,
-} from "../../tests/kits/pg/cluster/command_kit.ts";
+import { attemptCommand, registerCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
   applyRefused,
@@ -15,41 +12,24 @@ import type { ClusterCommand } from "./commands.ts";
 import { EMPTY_STATE } from "./types.ts";
 
 Deno.test("a member that registers anew keeps its copy, tags and count", () => {
-  const before = openState({
-    members: membersById(member(1, { tags: { nofailover: true } })),
-  });
+  const before = openState({ members: membersById(member(1, { tags: { nofailover: true } })) });
   const after = applyAccepted(before, { ...registerCommand(1), port: 6000 });
-  assertEquals(
-    after.members.get(1),
-    member(1, { host: "h1", port: 6000, tags: { nofailover: true } }),
-  );
+  assertEquals(after.members.get(1), member(1, { host: "h1", port: 6000, tags: { nofailover: true } }));
   assertEquals(after.mode, "quorum");
 });
 
 Deno.test("the founders' files set the mode until it was set or there is a database", () => {
-  assertEquals(
-    applyAccepted(EMPTY_STATE, registerCommand(1, "off")).mode,
-    "off",
-  );
+  assertEquals(applyAccepted(EMPTY_STATE, registerCommand(1, "off")).mode, "off");
   const set = applyAccepted(EMPTY_STATE, { type: "mode", mode: "strict" });
   assertEquals(applyAccepted(set, registerCommand(1, "off")).mode, "strict");
-  assertEquals(
-    applyAccepted(openState(), registerCommand(4, "off")).mode,
-    "quorum",
-  );
+  assertEquals(applyAccepted(openState(), registerCommand(4, "off")).mode, "quorum");
 });
 
 Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18)", () => {
   const forget = { type: "forget", id: 3 } as const;
   assertMatch(applyRefused(openState(), forget), /still names/);
-  assertMatch(
-    applyRefused(openState(), { type: "leave", id: 1 }),
-    /switch over/,
-  );
-  assertMatch(
-    applyRefused(openState(), { type: "leave", id: 9 }),
-    /not a member/,
-  );
+  assertMatch(applyRefused(openState(), { type: "leave", id: 1 }), /switch over/);
+  assertMatch(applyRefused(openState(), { type: "leave", id: 9 }), /not a member/);
   const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
   assertEquals(leaving.members.get(3)?.leaving, true);
   assertMatch(applyRefused(leaving, forget), /still names/);
@@ -60,10 +40,7 @@ Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18
 
 Deno.test("a member is put out when it is to leave and no rule names it (R18)", () => {
   const exclude = { type: "exclude", id: 3 } as const;
-  assertMatch(
-    applyRefused(openState({ rules: [] }), exclude),
-    /is not leaving/,
-  );
+  assertMatch(applyRefused(openState({ rules: [] }), exclude), /is not leaving/);
   const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
   assertMatch(applyRefused(leaving, exclude), /rule still names it/);
   const free = applyAccepted({ ...leaving, rules: [rule([2], 1)] }, exclude);
@@ -73,21 +50,13 @@ Deno.test("a member is put out when it is to leave and no rule names it (R18)", 
 });
 
 Deno.test("what members gave up is told once for each, in the record of the epoch (R29)", () => {
-  const gaveUp = {
-    type: "gave_up",
-    id: 1,
-    epoch: 2,
-    bytes: 10,
-    commits: 1,
+  const gaveUp = { type: "gave_up", id: 1, epoch: 2, bytes: 10, commits: 1, mayBeAcknowledged: false } as const;
+  const state = applyAccepted(openState(), attemptCommand(), gaveUp, {
+    ...gaveUp,
+    bytes: 20,
+    commits: null,
     mayBeAcknowledged: false,
-  } as const;
-  const state = applyAccepted(
-    openState(),
-    attemptCommand(),
-    gaveUp,
-    { ...gaveUp, bytes: 20, commits: null, mayBeAcknowledged: false },
-    { ...gaveUp, id: 3 },
-  );
+  }, { ...gaveUp, id: 3 });
   assertEquals(state.history.at(-1)?.givenUp, [
     { id: 1, bytes: 20, commits: null, mayBeAcknowledged: false },
     { id: 3, bytes: 10, commits: 1, mayBeAcknowledged: false },
@@ -120,21 +89,10 @@ Deno.test("a member has one order at a time, and an outcome belongs to its order
     atMs: 5,
   });
   const outcome = { done: true, why: "" };
-  const fulfil = (number: number): ClusterCommand => ({
-    type: "fulfil",
-    id: 2,
-    number,
-    outcome,
-  });
+  const fulfil = (number: number): ClusterCommand => ({ type: "fulfil", id: 2, number, outcome });
   const asked = applyAccepted(openState(), order("restart"), order("reload"));
   const { order: given } = asked.members.get(2) ?? {};
-  assertEquals(given, {
-    number: 2,
-    kind: "reload",
-    inPlace: false,
-    atMs: 5,
-    outcome: null,
-  });
+  assertEquals(given, { number: 2, kind: "reload", inPlace: false, atMs: 5, outcome: null });
   assertMatch(applyRefused(asked, fulfil(1)), /newer task/);
   const carriedOut = applyAccepted(asked, fulfil(2));
   assertEquals(carriedOut.members.get(2)?.order?.outcome, outcome);

@@ -357,8 +357,6 @@ export function encodeState(state: ClusterState): Uint8Array {
 /** Decodes the output of {@linkcode encodeState}. */
 export function decodeState(bytes: Uint8Array): ClusterState {
   const plain = JSON.parse(new TextDecoder().decode(bytes));
-  const members: ClusterState["members"] = new Map(
-    plain.members.map((member: { id: number }) => [member.id, member]),
-  );
+  const members: ClusterState["members"] = new Map(plain.members.map((member: { id: number }) => [member.id, member]));
   return { ...plain, members };
 }

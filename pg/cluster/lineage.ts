@@ -1,13 +1,6 @@
 import { formatLsn, type Lsn } from "../../base/mod.ts";
 import { grantOf, isSameCopy, newestGrant } from "./rules.ts";
-import type {
-  ClusterState,
-  Copy,
-  Epoch,
-  Grant,
-  Position,
-  Timeline,
-} from "./types.ts";
+import type { ClusterState, Copy, Epoch, Grant, Position, Timeline } from "./types.ts";
 
 /** How a copy's WAL relates to the history of an epoch (R29). */
 type HistoryRelation =
@@ -22,11 +15,7 @@ type HistoryRelation =
  * Returns the position of a copy that followed an epoch and whose WAL ends at `lsn`. WAL before the start of an epoch
  * belongs to its ancestors (R14). Timeline numbers may collide, so they are not used (T12, T27).
  */
-export function positionOf(
-  state: ClusterState,
-  followed: Epoch,
-  lsn: Lsn,
-): Position {
+export function positionOf(state: ClusterState, followed: Epoch, lsn: Lsn): Position {
   let epoch = followed;
   for (;;) {
     const grant = grantOf(state, epoch);
@@ -42,22 +31,14 @@ export function positionOf(
 }
 
 /** Whether an epoch goes on with its parent's timeline, because its winner starts again without recovery (R42). */
-export function continuesTimeline(
-  state: ClusterState,
-  { parent, timeline }: Grant,
-): boolean {
+export function continuesTimeline(state: ClusterState, { parent, timeline }: Grant): boolean {
   return grantOf(state, parent)?.timeline === timeline;
 }
 
 /** Whether a copy is the last primary, with WAL of its own epoch at the end. No other may continue the timeline (R42). */
-export function mayContinueTimeline(
-  state: ClusterState,
-  copy: Copy,
-  parent: Epoch,
-): boolean {
+export function mayContinueTimeline(state: ClusterState, copy: Copy, parent: Epoch): boolean {
   const last = newestGrant(state);
-  return last?.epoch === parent && last.promoted &&
-    isSameCopy(last.winner, copy);
+  return last?.epoch === parent && last.promoted && isSameCopy(last.winner, copy);
 }
 
 /** Compares positions: the epoch counts first (R14). */
@@ -66,11 +47,7 @@ export function comparePositions(a: Position, b: Position): number {
 }
 
 /** Returns how WAL that ends at `position` relates to the history of `epoch`. */
-export function relationTo(
-  state: ClusterState,
-  position: Position,
-  epoch: Epoch,
-): HistoryRelation {
+export function relationTo(state: ClusterState, position: Position, epoch: Epoch): HistoryRelation {
   const branches = branchesOf(state, epoch);
   let at: Epoch = position.epoch;
   let endLsn = position.lsn;
@@ -79,9 +56,7 @@ export function relationTo(
     if (limit !== undefined) {
       if (endLsn <= limit) {
         const isOwn = at !== position.epoch;
-        return isOwn
-          ? { kind: "diverged", sinceLsn: endLsn, from: at }
-          : { kind: "prefix" };
+        return isOwn ? { kind: "diverged", sinceLsn: endLsn, from: at } : { kind: "prefix" };
       }
       return { kind: "diverged", sinceLsn: limit, from: at };
     }
@@ -96,12 +71,7 @@ export function relationTo(
  * Whether WAL on an older timeline of an epoch's history extends past the fork point of the next timeline. Streaming
  * can never continue from there.
  */
-export function isBeyondBranch(
-  state: ClusterState,
-  epoch: Epoch,
-  timeline: Timeline,
-  lsn: Lsn,
-): boolean {
+export function isBeyondBranch(state: ClusterState, epoch: Epoch, timeline: Timeline, lsn: Lsn): boolean {
   let next = grantOf(state, epoch);
   while (next && next.timeline !== timeline) {
     const parent = grantOf(state, next.parent);
@@ -114,11 +84,7 @@ export function isBeyondBranch(
 }
 
 /** Maps each epoch of a history to the LSN at which the next one forks, for so many epochs back. */
-export function branchesOf(
-  state: ClusterState,
-  epoch: Epoch,
-  maxEpochs = Infinity,
-): Map<Epoch, Lsn> {
+export function branchesOf(state: ClusterState, epoch: Epoch, maxEpochs = Infinity): Map<Epoch, Lsn> {
   const limits = new Map<Epoch, Lsn>([[epoch, Infinity]]);
   let grant = grantOf(state, epoch);
   while (grant && grant.parent !== 0 && limits.size < maxEpochs) {
@@ -134,10 +100,7 @@ export function formatPosition({ epoch, lsn }: Position): string {
 }
 
 /** Whether a position lacks WAL that k standbys are known to have flushed (R38). */
-export function isBelowFlushed(
-  { flushed }: ClusterState,
-  position: Position,
-): boolean {
+export function isBelowFlushed({ flushed }: ClusterState, position: Position): boolean {
   return flushed !== null && comparePositions(position, flushed) < 0;
 }
 
@@ -145,11 +108,7 @@ export function isBelowFlushed(
  * Whether a copy has whole records that the primary which wrote them no longer had when it sealed. Only a damaged
  * disk explains that. They may have been acknowledged, and this may be their only copy (R38).
  */
-export function holdsLostWal(
-  state: ClusterState,
-  position: Position,
-  epoch: Epoch,
-): boolean {
+export function holdsLostWal(state: ClusterState, position: Position, epoch: Epoch): boolean {
   let grant = grantOf(state, epoch);
   while (grant && grant.parent !== position.epoch) {
     grant = grantOf(state, grant.parent);
@@ -161,25 +120,14 @@ export function holdsLostWal(
  * Whether a copy was the primary of its position's epoch, and has less of that epoch's WAL than a standby had. Its
  * tables may then have changes that no WAL describes (R38).
  */
-export function hasLostOwnWal(
-  state: ClusterState,
-  copy: Copy,
-  position: Position,
-  epoch: Epoch,
-): boolean {
+export function hasLostOwnWal(state: ClusterState, copy: Copy, position: Position, epoch: Epoch): boolean {
   const forkLsn = branchesOf(state, epoch).get(position.epoch) ?? 0;
-  return isSameCopy(grantOf(state, position.epoch)?.winner ?? null, copy) &&
-    position.epoch !== epoch && position.lsn < forkLsn;
+  return isSameCopy(grantOf(state, position.epoch)?.winner ?? null, copy) && position.epoch !== epoch &&
+    position.lsn < forkLsn;
 }
 
 /** Whether WAL that a copy has beyond the cluster's history may hold acknowledged commits (R38). */
-export function mayBeAcknowledged(
-  state: ClusterState,
-  position: Position,
-  epoch: Epoch,
-): boolean {
+export function mayBeAcknowledged(state: ClusterState, position: Position, epoch: Epoch): boolean {
   return holdsLostWal(state, position, epoch) ||
-    state.grants.some((one) =>
-      one.epoch > position.epoch && one.proof === "none"
-    );
+    state.grants.some((one) => one.epoch > position.epoch && one.proof === "none");
 }

@@ -1,15 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  copy,
-  grantAt,
-  openState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  comparePositions,
-  isBeyondBranch,
-  positionOf,
-  relationTo,
-} from "./lineage.ts";
+import { copy, grantAt, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { comparePositions, isBeyondBranch, positionOf, relationTo } from "./lineage.ts";
 
 /** Epochs 1 to 3 in a row, which branch off at 100 and 200; 4 went off from 2 at 150. */
 const STATE = openState({
@@ -22,21 +13,16 @@ const STATE = openState({
 });
 
 Deno.test("a position belongs to the epoch in which its log was written (R14)", () => {
-  const at = (followed: number, lsn: number): number =>
-    positionOf(STATE, followed, lsn).epoch;
+  const at = (followed: number, lsn: number): number => positionOf(STATE, followed, lsn).epoch;
   assertEquals([at(3, 201), at(3, 200), at(3, 101)], [3, 2, 2]);
   assertEquals([at(3, 100), at(3, 1), at(1, 900)], [1, 1, 1]);
   assertEquals([at(4, 151), at(4, 150)], [4, 2]);
 });
 
 Deno.test("a position is moved up when a promotion tells an earlier branch than was granted (R17)", () => {
-  const provisional = openState({
-    grants: [grantAt(1), grantAt(2, { promoted: false })],
-  });
+  const provisional = openState({ grants: [grantAt(1), grantAt(2, { promoted: false })] });
   assertEquals(positionOf(provisional, 2, 95).epoch, 1);
-  const real = openState({
-    grants: [grantAt(1), grantAt(2, { startLsn: 90 })],
-  });
+  const real = openState({ grants: [grantAt(1), grantAt(2, { startLsn: 90 })] });
   assertEquals(positionOf(real, 2, 95).epoch, 2);
 });
 
@@ -68,14 +54,8 @@ Deno.test("data is told apart by epochs: a beginning, divergence, unknown (R29)"
 
 Deno.test("a lost reign shorter than the branch is no beginning of the history (R29)", () => {
   // Epoch 2 wrote 101 to 120; epoch 3 went off from epoch 1 at 130.
-  const state = openState({
-    grants: [grantAt(1), grantAt(2), grantAt(3, { parent: 1, startLsn: 130 })],
-  });
-  assertEquals(relationTo(state, { epoch: 2, lsn: 120 }, 3), {
-    kind: "diverged",
-    sinceLsn: 100,
-    from: 1,
-  });
+  const state = openState({ grants: [grantAt(1), grantAt(2), grantAt(3, { parent: 1, startLsn: 130 })] });
+  assertEquals(relationTo(state, { epoch: 2, lsn: 120 }, 3), { kind: "diverged", sinceLsn: 100, from: 1 });
 });
 
 Deno.test("data from before the remembered grants is unknown, so it is cloned (R29)", () => {
@@ -92,9 +72,6 @@ Deno.test("log of an older timeline beyond the next one's beginning is of no use
   assertEquals([isBeyond(1, 100), isBeyond(1, 101)], [false, true]);
   assertEquals([isBeyond(2, 200), isBeyond(2, 201)], [false, true]);
   assertEquals([isBeyond(2, 151, 4), isBeyond(3, 900)], [true, false]);
-  const unsure = {
-    ...STATE,
-    grants: [grantAt(1), grantAt(2, { promoted: false })],
-  };
+  const unsure = { ...STATE, grants: [grantAt(1), grantAt(2, { promoted: false })] };
   assertEquals(isBeyondBranch(unsure, 2, timelines[0] ?? 0, 101), false);
 });

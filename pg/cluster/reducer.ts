@@ -53,10 +53,7 @@ interface AppliedClusterCommand {
  * @param command The committed command.
  * @returns The new state and the result.
  */
-export function applyCommand(
-  state: ClusterState,
-  command: ClusterCommand,
-): AppliedClusterCommand {
+export function applyCommand(state: ClusterState, command: ClusterCommand): AppliedClusterCommand {
   const change = changeOf(state, command);
   return typeof change === "string"
     ? { state, result: { kind: "refused", why: change } }
@@ -96,30 +93,24 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
   }
 }
 
-type MemberCommand = Exclude<
-  ClusterCommand,
-  {
-    type:
-      | "register"
-      | "appoint"
-      | "found"
-      | "upgraded"
-      | "attempt"
-      | "catch_up"
-      | "force"
-      | "grant"
-      | "promoted"
-      | "opened"
-      | "propose_rule"
-      | "retire_rules"
-      | "flushed";
-  }
->;
+type MemberCommand = Exclude<ClusterCommand, {
+  type:
+    | "register"
+    | "appoint"
+    | "found"
+    | "upgraded"
+    | "attempt"
+    | "catch_up"
+    | "force"
+    | "grant"
+    | "promoted"
+    | "opened"
+    | "propose_rule"
+    | "retire_rules"
+    | "flushed";
+}>;
 
-function changeOfMembers(
-  state: ClusterState,
-  command: MemberCommand,
-): Transition {
+function changeOfMembers(state: ClusterState, command: MemberCommand): Transition {
   switch (command.type) {
     case "enter":
       return registerCopy(state, command);
@@ -160,10 +151,7 @@ function changeOfMembers(
  * The first step of a sync rule change: the old and the new rule are both in force (R18). If the change cannot finish
  * because its standbys are gone, a further rule replaces it, and all of them are in force.
  */
-function proposeRule(
-  state: ClusterState,
-  command: ProposeRuleCommand,
-): Transition {
+function proposeRule(state: ClusterState, command: ProposeRuleCommand): Transition {
   const { phase } = state;
   const { epoch, replaces, standbys, required } = command;
   const isActive = phase.kind === "granted" || phase.kind === "open";
@@ -183,10 +171,7 @@ function proposeRule(
 }
 
 /** The second step: retires the old rules after PostgreSQL has passed a barrier under the new one (R18). */
-function applyRetireRules(
-  state: ClusterState,
-  command: RetireRulesCommand,
-): Transition {
+function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Transition {
   const { phase } = state;
   const { epoch, primary, rule } = command;
   if (phase.kind !== "open" || phase.epoch !== epoch) {
@@ -201,10 +186,7 @@ function applyRetireRules(
 }
 
 /** Raises the position below which no member may win (R38). */
-function recordFlushed(
-  state: ClusterState,
-  { epoch, lsn, atMs }: FlushedCommand,
-): Transition {
+function recordFlushed(state: ClusterState, { epoch, lsn, atMs }: FlushedCommand): Transition {
   const { phase, rules, flushed } = state;
   if (phase.kind !== "open" || phase.epoch !== epoch) {
     return "That epoch is over, or not open yet";

@@ -1,20 +1,7 @@
 import { assertEquals } from "@std/assert";
-import {
-  attemptCommand,
-  registerCommand,
-} from "../../tests/kits/pg/cluster/command_kit.ts";
-import {
-  applyAccepted,
-  copy,
-  grantCommand,
-  openState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  decodeClusterCommand,
-  decodeState,
-  encodeClusterCommand,
-  encodeState,
-} from "./commands.ts";
+import { attemptCommand, registerCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
+import { applyAccepted, copy, grantCommand, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { decodeClusterCommand, decodeState, encodeClusterCommand, encodeState } from "./commands.ts";
 import { EMPTY_STATE, MAX_GRANTS, MAX_HISTORY } from "./types.ts";
 
 Deno.test("history and grants are bounded, and newer ones stay", () => {
@@ -22,18 +9,12 @@ Deno.test("history and grants are bounded, and newer ones stay", () => {
   for (let epoch = 2; epoch <= MAX_GRANTS + 2; epoch += 1) {
     state = applyAccepted(
       { ...state, rules: state.rules.slice(-1) },
-      attemptCommand({
-        epoch,
-        expected: state.phase as { kind: string; epoch: number },
-      }),
+      attemptCommand({ epoch, expected: state.phase as { kind: string; epoch: number } }),
       grantCommand({
         epoch,
         timeline: epoch + 1,
         coverage: "covered",
-        sealed: [1, 2, 3].map((id) => ({
-          ...copy(id),
-          position: { epoch: 1, lsn: 1 },
-        })),
+        sealed: [1, 2, 3].map((id) => ({ ...copy(id), position: { epoch: 1, lsn: 1 } })),
       }),
     );
   }
@@ -43,17 +24,11 @@ Deno.test("history and grants are bounded, and newer ones stay", () => {
 });
 
 Deno.test("state and commands survive a snapshot and the log", () => {
-  const states = [
-    EMPTY_STATE,
-    openState(),
-    applyAccepted(openState(), attemptCommand()),
-  ];
+  const states = [EMPTY_STATE, openState(), applyAccepted(openState(), attemptCommand())];
   for (const state of states) {
     assertEquals(decodeState(encodeState(state)), state);
   }
-  for (
-    const command of [attemptCommand(), grantCommand(), registerCommand(1)]
-  ) {
+  for (const command of [attemptCommand(), grantCommand(), registerCommand(1)]) {
     assertEquals(decodeClusterCommand(encodeClusterCommand(command)), command);
   }
 });

@@ -1,14 +1,5 @@
 import { present } from "../../base/mod.ts";
-import type {
-  ClusterState,
-  Copy,
-  DataMember,
-  Epoch,
-  Grant,
-  MemberId,
-  SealedAt,
-  SyncRule,
-} from "./types.ts";
+import type { ClusterState, Copy, DataMember, Epoch, Grant, MemberId, SealedAt, SyncRule } from "./types.ts";
 
 /** A standby name that no walreceiver uses. If it is the only name in the list, every commit waits (R5). */
 export const PLACEHOLDER_NAME = "pgraft_nobody";
@@ -23,16 +14,10 @@ const REPLICATION_GROUP = "pgraft_replication";
  * Whether the sealed copies hold every commit acknowledged under the rule: its primary is sealed, or fewer than k of
  * its standbys are unsealed (R2). With k = 0 only the primary covers the rule.
  */
-export function isCovered(
-  rule: SyncRule,
-  sealed: readonly SealedAt[],
-): boolean {
+export function isCovered(rule: SyncRule, sealed: readonly SealedAt[]): boolean {
   const withData = sealed.filter(({ position }) => position !== null);
   if (hasCopy(withData, rule.primary)) return true;
-  const safe = [
-    ...withData,
-    ...sealed.filter((one) => neverFollowedEpoch(one, rule)),
-  ];
+  const safe = [...withData, ...sealed.filter((one) => neverFollowedEpoch(one, rule))];
   const unsealed = rule.standbys.filter((copy) => !hasCopy(safe, copy));
   return unsealed.length < rule.required;
 }
@@ -41,10 +26,7 @@ export function isCovered(
  * Whether a sealed copy with an unknown position never followed the rule's epoch. Such a copy has confirmed nothing
  * in that epoch (R3), so no commit depends on it.
  */
-function neverFollowedEpoch(
-  { position, followed }: SealedAt,
-  { epoch }: SyncRule,
-): boolean {
+function neverFollowedEpoch({ position, followed }: SealedAt, { epoch }: SyncRule): boolean {
   return position === null && followed !== undefined && followed < epoch;
 }
 
@@ -53,17 +35,10 @@ function neverFollowedEpoch(
  * every commit acknowledged under the rule, and the members that sealed no longer follow it. Without this check,
  * members cloned before the barrier (R21) would leave rules that name lost copies and can never be covered.
  */
-function isSuperseded(
-  { grants }: ClusterState,
-  rule: SyncRule,
-  sealed: readonly SealedAt[],
-): boolean {
+function isSuperseded({ grants }: ClusterState, rule: SyncRule, sealed: readonly SealedAt[]): boolean {
   return grants.some(({ epoch, winner }) =>
     epoch > rule.epoch &&
-    sealed.some((one) =>
-      one.position !== null &&
-      (one.position.epoch === epoch || isSameCopy(one, winner))
-    )
+    sealed.some((one) => one.position !== null && (one.position.epoch === epoch || isSameCopy(one, winner)))
   );
 }
 
@@ -72,19 +47,12 @@ function isSuperseded(
  * no client could commit under them, and the entry that ends the epoch prevents its opening. Keeping them would mean
  * waiting in vain for copies replaced before the barrier (R21), or for a lone winner (R6).
  */
-export function bindingRules(
-  { phase, rules }: ClusterState,
-): readonly SyncRule[] {
-  return phase.kind === "granted"
-    ? rules.filter(({ epoch }) => epoch !== phase.epoch)
-    : rules;
+export function bindingRules({ phase, rules }: ClusterState): readonly SyncRule[] {
+  return phase.kind === "granted" ? rules.filter(({ epoch }) => epoch !== phase.epoch) : rules;
 }
 
 /** The sync rules in force that the sealed copies do not cover. */
-export function uncoveredRules(
-  state: ClusterState,
-  sealed: readonly SealedAt[],
-): SyncRule[] {
+export function uncoveredRules(state: ClusterState, sealed: readonly SealedAt[]): SyncRule[] {
   return [...state.rules, ...transitionalRules(state.rules)].filter((rule) =>
     !isCovered(rule, sealed) && !isSuperseded(state, rule, sealed)
   );
@@ -98,9 +66,7 @@ export function uncoveredRules(
 export function transitionalRules(rules: readonly SyncRule[]): SyncRule[] {
   const epochs = new Set(rules.map(({ epoch }) => epoch));
   return [...epochs].flatMap((epoch) => {
-    const changing = rules.filter((rule) =>
-      rule.epoch === epoch && rule.required > 0
-    );
+    const changing = rules.filter((rule) => rule.epoch === epoch && rule.required > 0);
     const newest = changing.at(-1);
     return newest && changing.length > 1 ? [mixtureOf(newest, changing)] : [];
   });
@@ -119,27 +85,16 @@ function mixtureOf(newest: SyncRule, changing: readonly SyncRule[]): SyncRule {
  * Whether a standby must reconnect before a barrier can prove a sync rule (R18). Its walsender may not have reloaded
  * yet and may release commits by the previous list. That matters for removed standbys, and for all if k grows.
  */
-export function mustReconnect(
-  { rules }: ClusterState,
-  rule: SyncRule,
-  copy: Copy,
-): boolean {
+export function mustReconnect({ rules }: ClusterState, rule: SyncRule, copy: Copy): boolean {
   if (rule.required === 0) return false;
-  const before = rules.filter(({ epoch, number }) =>
-    epoch === rule.epoch && number < rule.number
-  );
-  const grows = before.some(({ required }) =>
-    required > 0 && required < rule.required
-  );
-  const hasLeft = !hasCopy(rule.standbys, copy) &&
-    before.some(({ standbys }) => hasCopy(standbys, copy));
+  const before = rules.filter(({ epoch, number }) => epoch === rule.epoch && number < rule.number);
+  const grows = before.some(({ required }) => required > 0 && required < rule.required);
+  const hasLeft = !hasCopy(rule.standbys, copy) && before.some(({ standbys }) => hasCopy(standbys, copy));
   return grows || hasLeft;
 }
 
 /** Whether a member is included in n. A cascading standby is not: it confirms nothing to the primary (R6). */
-export function countsForQuorum(
-  { counted, tags, leaving }: Pick<DataMember, "counted" | "tags" | "leaving">,
-): boolean {
+export function countsForQuorum({ counted, tags, leaving }: Pick<DataMember, "counted" | "tags" | "leaving">): boolean {
   return counted && !tags.nosync && tags.cascadeFrom === null && !leaving;
 }
 
@@ -161,8 +116,7 @@ export function newestRule({ rules }: ClusterState): SyncRule | null {
 /** Whether a rule of the newest epoch is being replaced (R18). */
 export function isRuleChanging({ rules }: ClusterState): boolean {
   const newest = rules.at(-1);
-  return newest !== undefined &&
-    rules.filter(({ epoch }) => epoch === newest.epoch).length > 1;
+  return newest !== undefined && rules.filter(({ epoch }) => epoch === newest.epoch).length > 1;
 }
 
 /** Whether two sync rules have the same standbys and the same k. */
@@ -170,38 +124,27 @@ export function isSameRule(
   a: Pick<SyncRule, "standbys" | "required">,
   b: Pick<SyncRule, "standbys" | "required">,
 ): boolean {
-  return a.required === b.required &&
-    a.standbys.length === b.standbys.length &&
+  return a.required === b.required && a.standbys.length === b.standbys.length &&
     a.standbys.every((copy) => hasCopy(b.standbys, copy));
 }
 
 /** Whether a rule in force names a copy. */
 export function isNamedInRules({ rules }: ClusterState, copy: Copy): boolean {
-  return rules.some(({ primary, standbys }) =>
-    isSameCopy(primary, copy) || hasCopy(standbys, copy)
-  );
+  return rules.some(({ primary, standbys }) => isSameCopy(primary, copy) || hasCopy(standbys, copy));
 }
 
 /** Whether a member is leaving and no sync rule names its copy. It must receive no more data (R18). */
-export function hasLeftRules(
-  state: ClusterState,
-  { id, incarnation, leaving }: DataMember,
-): boolean {
-  return leaving &&
-    (incarnation === null || !isNamedInRules(state, { id, incarnation }));
+export function hasLeftRules(state: ClusterState, { id, incarnation, leaving }: DataMember): boolean {
+  return leaving && (incarnation === null || !isNamedInRules(state, { id, incarnation }));
 }
 
 /**
  * Renders a sync rule as `synchronous_standby_names`. Never empty for k >= 1 (R5). With fewer than k standbys,
  * placeholders fill the list so that commits wait.
  */
-export function synchronousStandbyNames(
-  rule: Pick<SyncRule, "standbys" | "required" | "epoch">,
-): string {
+export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "required" | "epoch">): string {
   if (rule.required === 0) return "";
-  const names = rule.standbys.map((copy) =>
-    `"${applicationName(copy, rule.epoch)}"`
-  );
+  const names = rule.standbys.map((copy) => `"${applicationName(copy, rule.epoch)}"`);
   while (names.length < rule.required) {
     names.push(`"${PLACEHOLDER_NAME}${names.length || ""}"`);
   }
@@ -210,16 +153,14 @@ export function synchronousStandbyNames(
 
 /** Formats a sync rule: `node 1 needs 1 of 2, 3`. */
 export function describeRule(rule: SyncRule): string {
-  const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b)
-    .join(", ") || "nobody yet";
+  const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b).join(", ") || "nobody yet";
   const of = rule.required === 0 ? "nobody" : `${rule.required} of ${ids}`;
   return `node ${rule.primary.id} needs ${of} (epoch ${rule.epoch})`;
 }
 
 /** Whether two copies are the same data directory. */
 export function isSameCopy(a: Copy | null, b: Copy | null): boolean {
-  return a !== null && b !== null && a.id === b.id &&
-    a.incarnation === b.incarnation;
+  return a !== null && b !== null && a.id === b.id && a.incarnation === b.incarnation;
 }
 
 /** Whether `copy` is among `copies`. */
@@ -232,10 +173,7 @@ export function hasCopy(copies: readonly Copy[], copy: Copy): boolean {
  * the epoch, because an old conninfo still reaches a host that has become primary again. A standby that has not
  * recorded the new epoch must not confirm its commits: it would report a position in another epoch (R15).
  */
-export function applicationName(
-  { id, incarnation }: Copy,
-  epoch: Epoch,
-): string {
+export function applicationName({ id, incarnation }: Copy, epoch: Epoch): string {
   return `pgraft_${id}_${incarnation.toString(36)}_${epoch}`;
 }
 
@@ -265,10 +203,7 @@ export function copyOfName(name: string): NamedCopy | null {
   const match = /^pgraft_(\d+)_([0-9a-z]+)_(\d+)$/.exec(name);
   if (!match) return null;
   const incarnation = parseInt(present(match[2], "an incarnation"), 36);
-  return {
-    copy: { id: Number(match[1]), incarnation },
-    epoch: Number(match[3]),
-  };
+  return { copy: { id: Number(match[1]), incarnation }, epoch: Number(match[3]) };
 }
 
 /** The newest epoch that was attempted, granted or not; 0 before the first. */

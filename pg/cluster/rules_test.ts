@@ -70,10 +70,7 @@ Deno.test("a sealed copy without a position covers the epochs that it was never 
   assertEquals(isCovered(second, [three, blank(copy(2, 21), 1)]), false);
   // As the primary it has what nobody else has, and a later grant is gone on from with data only.
   assertEquals(isCovered(second, [blank(copy(1), 1)]), false);
-  const passed = openState({
-    grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
-    rules: [rule([2, 3], 1)],
-  });
+  const passed = openState({ grants: [grantAt(1), grantAt(2, { winner: copy(2) })], rules: [rule([2, 3], 1)] });
   assertEquals(uncoveredRules(passed, [blank(copy(2), 2)]).length, 1);
 });
 
@@ -81,8 +78,7 @@ Deno.test("every rule in force must be covered, also one that nobody acted on (R
   const second = rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) });
   const state = openState({ rules: [rule([2, 3], 1), second] });
   const left = (...ids: number[]): number[] =>
-    uncoveredRules(state, ids.map((id) => sealed(copy(id))))
-      .map((one) => one.number);
+    uncoveredRules(state, ids.map((id) => sealed(copy(id)))).map((one) => one.number);
   assertEquals(left(1, 3), []);
   assertEquals(left(2, 3), []);
   assertEquals(left(1), [2]);
@@ -91,51 +87,29 @@ Deno.test("every rule in force must be covered, also one that nobody acted on (R
 
 Deno.test("while rules change, the smallest k of all copies that they name may have been enough (R18)", () => {
   // Node 2's walsender is late: it still says of itself that it counts, and the others ask for one already.
-  const leaving = openState({
-    rules: [rule([2, 3, 4], 2), rule([3, 4], 1, { number: 2 })],
-  });
+  const leaving = openState({ rules: [rule([2, 3, 4], 2), rule([3, 4], 1, { number: 2 })] });
   const left = (state: typeof leaving, ...ids: number[]): number[] =>
-    uncoveredRules(state, ids.map((id) => sealed(copy(id))))
-      .map(({ required }) => required);
+    uncoveredRules(state, ids.map((id) => sealed(copy(id)))).map(({ required }) => required);
   assertEquals(left(leaving, 3, 4), [1]);
   assertEquals(left(leaving, 2, 3, 4), []);
   assertEquals(left(leaving, 1), []);
-  const coming = openState({
-    rules: [rule([2, 3], 1), rule([2, 3, 4], 2, { number: 2 })],
-  });
+  const coming = openState({ rules: [rule([2, 3], 1), rule([2, 3, 4], 2, { number: 2 })] });
   assertEquals(left(coming, 2, 3), [1]);
   assertEquals(left(coming, 2, 3, 4), []);
   // One that lets everything go is covered by its primary alone, and of other reigns no walsender is left.
-  assertEquals(
-    transitionalRules([rule([2, 3], 1), rule([], 0, { number: 2 })]),
-    [],
-  );
-  assertEquals(
-    transitionalRules([
-      rule([2, 3], 1),
-      rule([2, 3], 1, { number: 2, epoch: 2 }),
-    ]),
-    [],
-  );
+  assertEquals(transitionalRules([rule([2, 3], 1), rule([], 0, { number: 2 })]), []);
+  assertEquals(transitionalRules([rule([2, 3], 1), rule([2, 3], 1, { number: 2, epoch: 2 })]), []);
   // A reign that began meanwhile and has not opened leaves those of the one before in force.
   const next = rule([4], 1, { number: 3, epoch: 2, primary: copy(3) });
   const before = [rule([2, 3, 4], 2), rule([3, 4], 1, { number: 2 })];
-  assertEquals(
-    transitionalRules([...before, next]).map(({ epoch, required }) => [
-      epoch,
-      required,
-    ]),
-    [[1, 1]],
-  );
+  assertEquals(transitionalRules([...before, next]).map(({ epoch, required }) => [epoch, required]), [[1, 1]]);
 });
 
 Deno.test("before a rule is proved, walsenders come back whose copy left, and all where k grows (R18)", () => {
   const back = (...rules: ReturnType<typeof rule>[]): number[] => {
     const state = openState({ rules });
     const newest = rules.at(-1);
-    return [2, 3, 4].filter((id) =>
-      newest && mustReconnect(state, newest, copy(id))
-    );
+    return [2, 3, 4].filter((id) => newest && mustReconnect(state, newest, copy(id)));
   };
   const second = { number: 2 };
   assertEquals(back(rule([2, 3], 1)), []);
@@ -150,11 +124,7 @@ Deno.test("before a rule is proved, walsenders come back whose copy left, and al
 
 Deno.test("k is half of those who count, and no death changes it (R6)", () => {
   const of = (n: number): number =>
-    requiredStandbyCount(openState({
-      members: membersById(
-        ...Array.from({ length: n }, (_, i) => member(i + 1)),
-      ),
-    }));
+    requiredStandbyCount(openState({ members: membersById(...Array.from({ length: n }, (_, i) => member(i + 1))) }));
   assertEquals([1, 2, 3, 4, 5, 6, 7].map(of), [0, 1, 1, 2, 2, 3, 3]);
   const others = openState({
     members: membersById(
@@ -169,15 +139,11 @@ Deno.test("k is half of those who count, and no death changes it (R6)", () => {
 });
 
 Deno.test("the list names copies one by one and is never empty for k of 1 or more (R5, T10)", () => {
-  const names = (standbys: number[], required: number): string =>
-    synchronousStandbyNames(rule(standbys, required));
+  const names = (standbys: number[], required: number): string => synchronousStandbyNames(rule(standbys, required));
   assertEquals(names([2, 3], 1), 'ANY 1 ("pgraft_2_k_1", "pgraft_3_u_1")');
   assertEquals(names([], 1), 'ANY 1 ("pgraft_nobody")');
   assertEquals(names([2], 2), 'ANY 2 ("pgraft_2_k_1", "pgraft_nobody1")');
-  assertEquals(
-    names([], 2),
-    'ANY 2 ("pgraft_nobody", "pgraft_nobody1")',
-  );
+  assertEquals(names([], 2), 'ANY 2 ("pgraft_nobody", "pgraft_nobody1")');
   assertEquals(names([], 0), "");
   assertEquals(PLACEHOLDER_LIST, 'ANY 1 ("pgraft_nobody")');
 });
@@ -187,15 +153,7 @@ Deno.test("a replication connection's name tells the copy, and the placeholder i
     const named = copyOfName(applicationName(one, 7));
     assertEquals(named, { copy: one, epoch: 7 });
   }
-  for (
-    const name of [
-      "pgraft_nobody",
-      "pgraft_nobody1",
-      "*",
-      "pgraft_2",
-      "pgraft_2_k",
-    ]
-  ) {
+  for (const name of ["pgraft_nobody", "pgraft_nobody1", "*", "pgraft_2", "pgraft_2_k"]) {
     assertEquals(copyOfName(name), null, name);
   }
 });
@@ -210,8 +168,7 @@ Deno.test("rules are the same when they ask for the same copies in any order", (
 Deno.test("a rule changes while two of the newest epoch are in force (R18)", () => {
   const next = rule([2], 1, { number: 2 });
   const other = rule([1], 1, { number: 2, epoch: 2, primary: copy(2) });
-  const changing = (...rules: ReturnType<typeof rule>[]): boolean =>
-    isRuleChanging(openState({ rules }));
+  const changing = (...rules: ReturnType<typeof rule>[]): boolean => isRuleChanging(openState({ rules }));
   assertEquals(changing(rule([2, 3], 1)), false);
   assert(changing(rule([2, 3], 1), next));
   assertEquals(changing(rule([2, 3], 1), other), false);
@@ -225,8 +182,7 @@ Deno.test("a copy is named by any rule in force, as primary or standby", () => {
 });
 
 Deno.test("a reign that has not opened binds nobody who comes after it (R1, R21)", () => {
-  const numbers = (state: ClusterState): number[] =>
-    bindingRules(state).map(({ number }) => number);
+  const numbers = (state: ClusterState): number[] => bindingRules(state).map(({ number }) => number);
   assertEquals(numbers(grantedState()), [1]);
   assertEquals(numbers(openState()), [1]);
   const opened = { kind: "open", epoch: 2, handover: null } as const;
@@ -235,10 +191,7 @@ Deno.test("a reign that has not opened binds nobody who comes after it (R1, R21)
 
 Deno.test("a rule is passed by who goes on from a later grant, which covered it (R1, R2)", () => {
   // Node 2 won epoch 2 with all that rule 1 let through; node 3 was cloned since, and node 1 is dead.
-  const state = openState({
-    grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
-    rules: [rule([2, 3], 1)],
-  });
+  const state = openState({ grants: [grantAt(1), grantAt(2, { winner: copy(2) })], rules: [rule([2, 3], 1)] });
   const left = (one: Copy, epoch: number): number =>
     uncoveredRules(state, [{ ...one, position: { epoch, lsn: 1 } }]).length;
   assertEquals(left(copy(2), 1), 0);

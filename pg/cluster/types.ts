@@ -113,10 +113,7 @@ export interface TaskOutcome {
 }
 
 /** The default fields of a new member. */
-export const NEW_MEMBER: Omit<
-  DataMember,
-  "id" | "host" | "port" | "version" | "verifier"
-> = {
+export const NEW_MEMBER: Omit<DataMember, "id" | "host" | "port" | "version" | "verifier"> = {
   tags: NO_TAGS,
   incarnation: null,
   counted: false,
@@ -254,11 +251,7 @@ export type ClusterPhase =
   /** There is no database yet. */
   | { readonly kind: "unformed" }
   /** The founder creates the database. */
-  | {
-    readonly kind: "founding";
-    readonly founder: MemberId;
-    readonly attempt: number;
-  }
+  | { readonly kind: "founding"; readonly founder: MemberId; readonly attempt: number }
   /** Every data member seals for `epoch` (R11). */
   | {
     readonly kind: "sealing";
@@ -388,11 +381,7 @@ export const EMPTY_STATE: ClusterState = {
 export type Transition = ClusterState | string;
 
 /** Returns the state with a member's record replaced. */
-export function patchMember(
-  state: ClusterState,
-  id: MemberId,
-  member: DataMember,
-): ClusterState {
+export function patchMember(state: ClusterState, id: MemberId, member: DataMember): ClusterState {
   const members = new Map(state.members);
   members.set(id, member);
   return { ...state, members };
@@ -418,30 +407,13 @@ export interface SlotSettings {
 }
 
 /** The settings of a cluster without failover slots. */
-export const NO_SLOT_SETTINGS: SlotSettings = {
-  sendsFeedback: false,
-  syncs: false,
-  standbySlots: "",
-};
+export const NO_SLOT_SETTINGS: SlotSettings = { sendsFeedback: false, syncs: false, standbySlots: "" };
 
 /** The fields of a history record that are known when a change of primary begins. */
-type RecordStart = Pick<
-  HistoryRecord,
-  | "epoch"
-  | "kind"
-  | "reason"
-  | "detail"
-  | "from"
-  | "lostAtMs"
-  | "detectedAtMs"
->;
+type RecordStart = Pick<HistoryRecord, "epoch" | "kind" | "reason" | "detail" | "from" | "lostAtMs" | "detectedAtMs">;
 
 /** Appends the history record of an epoch. */
-export function beginRecord(
-  state: ClusterState,
-  start: RecordStart,
-  patch: Partial<HistoryRecord> = {},
-): ClusterState {
+export function beginRecord(state: ClusterState, start: RecordStart, patch: Partial<HistoryRecord> = {}): ClusterState {
   const record: HistoryRecord = {
     to: 0,
     timeline: 0,
@@ -464,13 +436,7 @@ export function beginRecord(
 }
 
 /** Updates the history record of an epoch, if it is still kept. */
-export function amendRecord(
-  state: ClusterState,
-  epoch: Epoch,
-  patch: Partial<HistoryRecord>,
-): ClusterState {
-  const history = state.history.map((record) =>
-    record.epoch === epoch ? { ...record, ...patch } : record
-  );
+export function amendRecord(state: ClusterState, epoch: Epoch, patch: Partial<HistoryRecord>): ClusterState {
+  const history = state.history.map((record) => record.epoch === epoch ? { ...record, ...patch } : record);
   return { ...state, history };
 }

@@ -12,9 +12,7 @@ import {
 const PLATFORMS = ["linux-x64", "linux-arm64"];
 const LINK = { source: "native/lib/libq.so.5", target: "native/lib/libq.so" };
 
-async function inDirectory(
-  run: (root: string) => Promise<void>,
-): Promise<void> {
+async function inDirectory(run: (root: string) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-embedded-" });
   try {
     await run(root);
@@ -41,8 +39,7 @@ async function makePackage(root: string, links: unknown): Promise<string> {
 }
 
 async function namesIn(directory: string): Promise<string[]> {
-  return (await Array.fromAsync(Deno.readDir(directory)))
-    .map(({ name }) => name).sort();
+  return (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name).sort();
 }
 
 Deno.test("copyPackage() makes a copy that everybody can read, with its links, and uses it later", () =>
@@ -54,10 +51,7 @@ Deno.test("copyPackage() makes a copy that everybody can read, with its links, a
       asked += 1;
       return Promise.resolve(from);
     };
-    const made = await Promise.all([
-      copyPackage(destination, fetch),
-      copyPackage(destination, fetch),
-    ]);
+    const made = await Promise.all([copyPackage(destination, fetch), copyPackage(destination, fetch)]);
     assert(made.includes(true));
     assertEquals(await namesIn(join(root, "copies")), ["postgresql-1"]);
     const askedBefore = asked;
@@ -69,10 +63,7 @@ Deno.test("copyPackage() makes a copy that everybody can read, with its links, a
     }
     const text = await Deno.readTextFile(join(destination, LINK.target));
     assertEquals(text, "library");
-    assertEquals(
-      await Deno.readLink(join(destination, LINK.target)),
-      "libq.so.5",
-    );
+    assertEquals(await Deno.readLink(join(destination, LINK.target)), "libq.so.5");
   }));
 
 Deno.test("copyPackage() shows nothing before all is there", () =>
@@ -83,13 +74,11 @@ Deno.test("copyPackage() shows nothing before all is there", () =>
     }
     const destination = join(root, "copies", "postgresql-1");
     let isDone = false;
-    const copying = copyPackage(destination, () => Promise.resolve(from))
-      .finally(() => isDone = true);
+    const copying = copyPackage(destination, () => Promise.resolve(from)).finally(() => isDone = true);
     let looks = 0;
     while (!isDone) {
       looks += 1;
-      const names = await namesIn(join(destination, "native", "lib"))
-        .catch(() => null);
+      const names = await namesIn(join(destination, "native", "lib")).catch(() => null);
       assert(names === null || names.length === 202, `${names?.length}`);
     }
     await copying;
@@ -107,12 +96,7 @@ Deno.test("copyPackage() that fails leaves nothing that a later start takes for 
       ] as const
     ) {
       const from = await makePackage(join(root, name), links);
-      await assertRejects(
-        () => copyPackage(destination, () => Promise.resolve(from)),
-        Error,
-        undefined,
-        name,
-      );
+      await assertRejects(() => copyPackage(destination, () => Promise.resolve(from)), Error, undefined, name);
       assertEquals(await namesIn(join(root, "copies")), []);
     }
   }));
@@ -135,12 +119,7 @@ Deno.test("provideEmbedded() names the versions that there are, for one that the
   if (npmPlatform() === null) return;
   assertEquals(await embeddedMajors(), [19, 18, 17, 16, 15]);
   await assertRejects(
-    () =>
-      provideEmbedded({
-        major: 14,
-        directory: "/nowhere",
-        onProgress: () => {},
-      }),
+    () => provideEmbedded({ major: 14, directory: "/nowhere", onProgress: () => {} }),
     EmbeddedError,
     "15, 16, 17, 18, 19 and not for 14",
   );

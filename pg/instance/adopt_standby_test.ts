@@ -17,18 +17,11 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     const standby = await kit.standby("b", primary);
     const { instance, dataDir } = standby;
     const refuses = (end: ShutdownCheckpoint, why: string): Promise<unknown> =>
-      assertRejects(
-        () => instance.founding.adoptStandby(end, { isDryRun: false }),
-        InstanceError,
-        why,
-      );
+      assertRejects(() => instance.founding.adoptStandby(end, { isDryRun: false }), InstanceError, why);
 
     await primary.instance.query("checkpoint");
     await writeRow(primary, 1);
-    await untilInstance(
-      "b has replayed",
-      () => hasReplayedAll(standby, primary),
-    );
+    await untilInstance("b has replayed", () => hasReplayedAll(standby, primary));
     await instance.stop("fast");
     const earlier = await instance.data.inspect();
     assert(earlier.kind === "present");
@@ -36,10 +29,7 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
 
     await instance.start();
     await writeRow(primary, 2);
-    await untilInstance(
-      "b has replayed",
-      () => hasReplayedAll(standby, primary),
-    );
+    await untilInstance("b has replayed", () => hasReplayedAll(standby, primary));
     await primary.instance.stop("fast");
     const end = await primary.instance.data.inspect();
     assert(end.kind === "present");
@@ -47,19 +37,13 @@ Deno.test("a standby is adopted only if its WAL ends with the primary's shutdown
     await primary.instance.start();
     await untilInstance(
       "b has the checkpoint",
-      async () =>
-        ((await instance.status.observe({ timeoutMs: LIMIT_MS })).replayLsn ??
-          0) >
-          end.checkpointLsn,
+      async () => ((await instance.status.observe({ timeoutMs: LIMIT_MS })).replayLsn ?? 0) > end.checkpointLsn,
     );
     await refuses(end, "works in it");
     await instance.stop("fast");
     await refuses({ ...end, systemId: "1" }, "another database");
     await refuses({ ...end, timeline: end.timeline + 1 }, "timeline");
-    await refuses(
-      { ...end, checkpointLsn: end.checkpointLsn + 8 },
-      "last checkpoint is at",
-    );
+    await refuses({ ...end, checkpointLsn: end.checkpointLsn + 8 }, "last checkpoint is at");
     const stray = join(dataDir, "pg_wal/00000009.history");
     await Deno.writeTextFile(stray, "1\t0/1000000\tpromoted\n");
     await refuses(end, "knows 9");

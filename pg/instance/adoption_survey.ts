@@ -1,18 +1,7 @@
 import { basename, dirname, join } from "node:path";
-import {
-  currentUserAndGroup,
-  listNames,
-  messageOf,
-  pathExists,
-  readTextFileIfExists,
-} from "../../base/mod.ts";
+import { currentUserAndGroup, listNames, messageOf, pathExists, readTextFileIfExists } from "../../base/mod.ts";
 import { showSetting } from "./checks.ts";
-import {
-  dataDirParentProblem,
-  inspectDataDir,
-  type InstanceOptions,
-  type PresentData,
-} from "./data_dir.ts";
+import { dataDirParentProblem, inspectDataDir, type InstanceOptions, type PresentData } from "./data_dir.ts";
 import { locationsOf } from "./disk.ts";
 import { OWNED_FILE_MARK } from "./hba.ts";
 import { lastLines, pidsIn } from "./processes.ts";
@@ -48,14 +37,8 @@ export async function surveyAdoption(
   options: InstanceOptions,
   { resumes = false }: { readonly resumes?: boolean } = {},
 ): Promise<AdoptionSurvey> {
-  const dataDir = await pathExists(options.dataDir)
-    ? await Deno.realPath(options.dataDir)
-    : options.dataDir;
-  const refused = (...problems: string[]): AdoptionSurvey => ({
-    kind: "present",
-    problems,
-    changes: [],
-  });
+  const dataDir = await pathExists(options.dataDir) ? await Deno.realPath(options.dataDir) : options.dataDir;
+  const refused = (...problems: string[]): AdoptionSurvey => ({ kind: "present", problems, changes: [] });
   const data = await inspectDataDir(dataDir, options.binaries);
   if (data.kind === "empty") return data;
   if (data.kind === "unusable") return refused(data.reason);
@@ -86,9 +69,7 @@ async function ownerProblem(dataDir: string): Promise<string | null> {
   if (uid !== Deno.uid()) {
     return `"${dataDir}" belongs to user ${uid}, and PostgreSQL would run as ${currentUserAndGroup().user}: set os_user in [postgresql], or chown -R the directory`;
   }
-  return (mode ?? 0) & 0o027
-    ? `"${dataDir}" can be entered by others: chmod 0700 it`
-    : null;
+  return (mode ?? 0) & 0o027 ? `"${dataDir}" can be entered by others: chmod 0700 it` : null;
 }
 
 function runningProblem(dataDir: string): string | null {
@@ -104,11 +85,7 @@ export async function wasManaged(dataDir: string): Promise<boolean> {
   return hba?.startsWith(OWNED_FILE_MARK) ?? false;
 }
 
-async function stateProblem(
-  dataDir: string,
-  { controlState }: PresentData,
-  resumes: boolean,
-): Promise<string | null> {
+async function stateProblem(dataDir: string, { controlState }: PresentData, resumes: boolean): Promise<string | null> {
   const signals = ["backup_label", "recovery.signal"];
   if (!await wasManaged(dataDir)) signals.push("standby.signal");
   for (const name of signals) {
@@ -124,23 +101,12 @@ async function stateProblem(
 }
 
 /** The current settings; null without a postgresql.conf, as in Debian's clusters. */
-async function formerSettings(
-  options: InstanceOptions,
-  dataDir: string,
-): Promise<Map<string, string> | null> {
+async function formerSettings(options: InstanceOptions, dataDir: string): Promise<Map<string, string> | null> {
   if (!await pathExists(join(dataDir, "postgresql.conf"))) return null;
   const show = async (name: string): Promise<string> => {
-    const { code, stdout, stderr } = await showSetting(
-      options.binaries,
-      dataDir,
-      name,
-    );
+    const { code, stdout, stderr } = await showSetting(options.binaries, dataDir, name);
     if (code === 0) return stdout.trim();
-    throw new Error(
-      `"${dataDir}/postgresql.conf" cannot be read: ${
-        lastLines(stderr)
-      }. Correct the file`,
-    );
+    throw new Error(`"${dataDir}/postgresql.conf" cannot be read: ${lastLines(stderr)}. Correct the file`);
   };
   const redirected = await show("data_directory");
   if (redirected !== dataDir && redirected !== options.dataDir) {
@@ -150,22 +116,13 @@ async function formerSettings(
   }
   const settings = new Map<string, string>();
   for (
-    const name of [
-      ...settingsOf(options).keys(),
-      ...TARGETS,
-      ...REPLACED,
-      "listen_addresses",
-      "port",
-      "archive_mode",
-    ]
+    const name of [...settingsOf(options).keys(), ...TARGETS, ...REPLACED, "listen_addresses", "port", "archive_mode"]
   ) settings.set(name, await show(name));
   return settings;
 }
 
 /** Existing higher limits are kept, so none is raised here. */
-function settingsOf(
-  { parameters, binaries: { major } }: InstanceOptions,
-): Map<string, string> {
+function settingsOf({ parameters, binaries: { major } }: InstanceOptions): Map<string, string> {
   return fixedSettings({ parameters, least: new Map(), major });
 }
 
@@ -177,9 +134,7 @@ async function changesOf(
 ): Promise<string[]> {
   const { host, port } = options.listen;
   const rules = await ruleLines(join(dataDir, "pg_hba.conf"));
-  const slots = (await listNames(join(dataDir, "pg_replslot"))).filter((name) =>
-    !name.startsWith("pgraft_")
-  );
+  const slots = (await listNames(join(dataDir, "pg_replslot"))).filter((name) => !name.startsWith("pgraft_"));
   const locations = await locationsOf(dataDir);
   const before = (name: string): string => former?.get(name) ?? "";
   return [
@@ -195,21 +150,17 @@ async function changesOf(
       rules.map(withoutSecrets).join(" | ")
     }`,
     ...[...settingsOf(options)].map(([name, value]) =>
-      former !== null && before(name) !== value &&
-      `${name} becomes ${value} (so far ${before(name)})`
+      former !== null && before(name) !== value && `${name} becomes ${value} (so far ${before(name)})`
     ),
     ...REPLACED.map((name) =>
-      !["", "on", "off"].includes(before(name)) &&
-      `${name} is pgraft's own from now on (so far ${before(name)})`
+      !["", "on", "off"].includes(before(name)) && `${name} is pgraft's own from now on (so far ${before(name)})`
     ),
     `PostgreSQL listens at ${host}:${port}${
       former ? ` (so far ${before("listen_addresses")}:${before("port")})` : ""
     } and on a socket in ${options.runDir}; nothing but pgraft may start it, so disable its service`,
     `The role ${options.replicationUser} is made, or may log in no more; ${options.superuser} must be a superuser that may log in`,
     slots.length > 0 &&
-    `The slots ${
-      slots.join(", ")
-    } stay here and are not copied; drop those that nobody reads, since they hold log`,
+    `The slots ${slots.join(", ")} stay here and are not copied; drop those that nobody reads, since they hold log`,
     locations.length > 0 &&
     `The tablespaces in ${
       locations.join(", ")
@@ -229,6 +180,7 @@ function withoutSecrets(rule: string): string {
 async function ruleLines(path: string): Promise<string[]> {
   const text = await readTextFileIfExists(path) ?? "";
   if (text.startsWith(OWNED_FILE_MARK)) return [];
-  return text.split("\n").map((line) => line.trim().replaceAll(/\s+/g, " "))
-    .filter((line) => line !== "" && !line.startsWith("#"));
+  return text.split("\n").map((line) => line.trim().replaceAll(/\s+/g, " ")).filter((line) =>
+    line !== "" && !line.startsWith("#")
+  );
 }

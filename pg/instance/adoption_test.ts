@@ -20,36 +20,18 @@ import { runCommand } from "./processes.ts";
 
 const OWN_HBA = "local all all trust\nhost all all 127.0.0.1/32 trust\n";
 
-async function run(
-  made: TestInstance,
-  program: string,
-  words: readonly string[],
-): Promise<void> {
+async function run(made: TestInstance, program: string, words: readonly string[]): Promise<void> {
   const { binaries } = made.options;
-  const result = await runCommand(join(binaries.dir, program), words, {
-    timeoutMs: LIMIT_MS,
-  });
+  const result = await runCommand(join(binaries.dir, program), words, { timeoutMs: LIMIT_MS });
   if (result.code !== 0) throw new Error(`${program}: ${result.stderr}`);
 }
 
 /** A database as somebody else made it, who is `boss` in it; stopped in order. */
-async function foreign(
-  kit: InstanceKit,
-  name: string,
-  settings: readonly string[] = [],
-): Promise<TestInstance> {
+async function foreign(kit: InstanceKit, name: string, settings: readonly string[] = []): Promise<TestInstance> {
   const made = await kit.make(name, { superuser: "boss" });
   const { dataDir } = made;
   await Deno.mkdir(dataDir, { mode: 0o700 });
-  await run(made, "initdb", [
-    "-D",
-    dataDir,
-    "-U",
-    "boss",
-    "-A",
-    "trust",
-    "--no-sync",
-  ]);
+  await run(made, "initdb", ["-D", dataDir, "-U", "boss", "-A", "trust", "--no-sync"]);
   await Deno.writeTextFile(join(dataDir, "pg_hba.conf"), OWN_HBA);
   const conf = join(dataDir, "postgresql.conf");
   const text = ["work_mem = 7MB", ...settings].join("\n");
@@ -61,24 +43,13 @@ async function startByHand(made: TestInstance): Promise<void> {
   const { dataDir, port } = made;
   const how = `-p ${port} -c listen_addresses= -k ${dataDir}`;
   const log = join(dataDir, "by_hand.log");
-  await run(made, "pg_ctl", [
-    "-D",
-    dataDir,
-    "-w",
-    "-o",
-    how,
-    "-l",
-    log,
-    "start",
-  ]);
+  await run(made, "pg_ctl", ["-D", dataDir, "-w", "-o", how, "-l", log, "start"]);
 }
 
 /** All files, with their sizes and when they were changed. */
 async function contentsOf(directory: string): Promise<string[]> {
   const found: string[] = [];
-  for await (
-    const { name, isFile, isDirectory } of Deno.readDir(directory)
-  ) {
+  for await (const { name, isFile, isDirectory } of Deno.readDir(directory)) {
     const path = join(directory, name);
     const { size, mtime } = await Deno.lstat(path);
     if (isFile) found.push(`${path} ${size} ${mtime?.getTime()}`);
@@ -92,83 +63,56 @@ async function problemsOf(made: TestInstance): Promise<string> {
   return survey.kind === "empty" ? "" : survey.problems.join("; ");
 }
 
-longTest(
-  "what is adopted goes on as a closed standby, with all that it had kept beside",
-  () =>
-    withKit(async (kit) => {
-      const settings = [
-        "wal_level = minimal",
-        "max_wal_senders = 0",
-        "synchronous_standby_names = 'former'",
-      ];
-      const made = await foreign(kit, "a", settings);
-      const { dataDir, instance } = made;
-      // As in databases that PostgreSQL 14 made.
-      await runSingle(
-        made.options.binaries,
-        dataDir,
-        [
-          "GRANT CREATE ON SCHEMA public TO PUBLIC",
-        ],
-      );
-      const before = await contentsOf(dataDir);
-      const survey = await surveyAdoption(made.options);
-      assertEquals(await contentsOf(dataDir), before);
-      assert(survey.kind === "present");
-      assertEquals(survey.problems, []);
-      const words = survey.changes.join("\n");
-      for (
-        const part of [
-          /first primary of cluster test/,
-          /wal_level becomes replica \(so far minimal\)/,
-          /synchronous_standby_names is pgraft's own.*former/,
-          /rules of pg_hba.conf count no more .*host all all 127/,
-          /no data checksums/,
-        ]
-      ) assertMatch(words, part);
-      await instance.founding.adopt({ resumes: false });
-      assertMatch(
-        made.log.join("\n"),
-        /Everybody may create in the schema public of the database "postgres"/,
-      );
-      // As after a crash in the middle.
-      await Deno.remove(join(dataDir, "standby.signal"));
-      await startByHand(made);
-      await instance.stop("immediate");
-      await instance.founding.adopt({ resumes: true });
-      const kept = (name: string): Promise<string> =>
-        Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
-      assertEquals(await kept("pg_hba.conf"), OWN_HBA);
-      assertMatch(await kept("postgresql.conf"), /synchronous_standby_names/);
-      await instance.files.render(STANDALONE);
-      await instance.start();
-      const view = await instance.status.observe({ timeoutMs: LIMIT_MS });
-      assertEquals([view.inRecovery, view.drift], [true, []]);
-      await instance.wal.createFillerHistory(
-        await instance.wal.newestTimeline() + 1,
-      );
-      await instance.promote({ timeoutMs: LIMIT_MS });
-      const [row] = await instance.query<{ all: string }>(
-        `select concat_ws(' ', current_user, current_setting('work_mem'), current_setting('wal_level'),
+longTest("what is adopted goes on as a closed standby, with all that it had kept beside", () =>
+  withKit(async (kit) => {
+    const settings = ["wal_level = minimal", "max_wal_senders = 0", "synchronous_standby_names = 'former'"];
+    const made = await foreign(kit, "a", settings);
+    const { dataDir, instance } = made;
+    // As in databases that PostgreSQL 14 made.
+    await runSingle(made.options.binaries, dataDir, ["GRANT CREATE ON SCHEMA public TO PUBLIC"]);
+    const before = await contentsOf(dataDir);
+    const survey = await surveyAdoption(made.options);
+    assertEquals(await contentsOf(dataDir), before);
+    assert(survey.kind === "present");
+    assertEquals(survey.problems, []);
+    const words = survey.changes.join("\n");
+    for (
+      const part of [
+        /first primary of cluster test/,
+        /wal_level becomes replica \(so far minimal\)/,
+        /synchronous_standby_names is pgraft's own.*former/,
+        /rules of pg_hba.conf count no more .*host all all 127/,
+        /no data checksums/,
+      ]
+    ) assertMatch(words, part);
+    await instance.founding.adopt({ resumes: false });
+    assertMatch(made.log.join("\n"), /Everybody may create in the schema public of the database "postgres"/);
+    // As after a crash in the middle.
+    await Deno.remove(join(dataDir, "standby.signal"));
+    await startByHand(made);
+    await instance.stop("immediate");
+    await instance.founding.adopt({ resumes: true });
+    const kept = (name: string): Promise<string> => Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
+    assertEquals(await kept("pg_hba.conf"), OWN_HBA);
+    assertMatch(await kept("postgresql.conf"), /synchronous_standby_names/);
+    await instance.files.render(STANDALONE);
+    await instance.start();
+    const view = await instance.status.observe({ timeoutMs: LIMIT_MS });
+    assertEquals([view.inRecovery, view.drift], [true, []]);
+    await instance.wal.createFillerHistory(await instance.wal.newestTimeline() + 1);
+    await instance.promote({ timeoutMs: LIMIT_MS });
+    const [row] = await instance.query<{ all: string }>(
+      `select concat_ws(' ', current_user, current_setting('work_mem'), current_setting('wal_level'),
          rolreplication, rolsuper) as all from pg_roles where rolname = 'pgraft_replication'`,
-      );
-      assertEquals(row?.all, "boss 7MB replica f f");
-      await writeRow(made, 1);
-      assertEquals(await readRows(made), [1]);
-    }),
-);
+    );
+    assertEquals(row?.all, "boss 7MB replica f f");
+    await writeRow(made, 1);
+    assertEquals(await readRows(made), [1]);
+  }));
 
 Deno.test("what cannot be adopted is not touched, and the reason says what to do:", async (t) => {
-  const cases: readonly (readonly [
-    string,
-    RegExp,
-    (made: TestInstance) => Promise<unknown>,
-  ])[] = [
-    [
-      "a server that runs",
-      /PostgreSQL runs in .* stop it in order/,
-      startByHand,
-    ],
+  const cases: readonly (readonly [string, RegExp, (made: TestInstance) => Promise<unknown>])[] = [
+    ["a server that runs", /PostgreSQL runs in .* stop it in order/, startByHand],
     [
       "one that crashed",
       /not stopped in order .*in production/,
@@ -182,37 +126,21 @@ Deno.test("what cannot be adopted is not touched, and the reason says what to do
       /has a standby.signal.*promote it/,
       ({ dataDir }) => Deno.writeTextFile(join(dataDir, "standby.signal"), ""),
     ],
-    [
-      "a backup",
-      /has a backup_label/,
-      ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), ""),
-    ],
+    ["a backup", /has a backup_label/, ({ dataDir }) => Deno.writeTextFile(join(dataDir, "backup_label"), "")],
     [
       "a recovery target",
       /recovery_target_name is set.*take it out/,
-      ({ dataDir }) =>
-        Deno.writeTextFile(
-          join(dataDir, "postgresql.conf"),
-          "recovery_target_name = 'x'\n",
-        ),
+      ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "recovery_target_name = 'x'\n"),
     ],
     [
       "a configuration that is wrong",
       /postgresql.conf" cannot be read: .*nonsense.*Correct the file/,
-      ({ dataDir }) =>
-        Deno.writeTextFile(
-          join(dataDir, "postgresql.conf"),
-          "port = 'nonsense'\n",
-        ),
+      ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "port = 'nonsense'\n"),
     ],
     [
       "another data directory",
       /leads to another data_directory/,
-      ({ dataDir }) =>
-        Deno.writeTextFile(
-          join(dataDir, "postgresql.conf"),
-          "data_directory = '/nowhere'\n",
-        ),
+      ({ dataDir }) => Deno.writeTextFile(join(dataDir, "postgresql.conf"), "data_directory = '/nowhere'\n"),
     ],
     [
       "another version",
@@ -231,59 +159,35 @@ Deno.test("what cannot be adopted is not touched, and the reason says what to do
     for (const [name, words, prepare] of cases) {
       await t.step(name, async () => {
         const made = await kit.make(`copy${number++}`, { superuser: "boss" });
-        const { success } = await new Deno.Command("cp", {
-          args: ["-a", "--", original.dataDir, made.dataDir],
-        }).output();
+        const { success } = await new Deno.Command("cp", { args: ["-a", "--", original.dataDir, made.dataDir] })
+          .output();
         assert(success);
         // Its run directory is made by the first call.
         await made.instance.data.inspect();
         await prepare(made);
         const before = await contentsOf(made.dataDir);
         assertMatch(await problemsOf(made), words);
-        const error = await assertRejects(
-          () =>
-            made.instance.founding.adopt({
-              resumes: false,
-            }),
-          InstanceError,
-        );
+        const error = await assertRejects(() => made.instance.founding.adopt({ resumes: false }), InstanceError);
         assertMatch(error.message, words);
         if (name !== "a server that runs") {
           assertEquals(await contentsOf(made.dataDir), before);
         }
-        assertEquals(
-          await pathExists(join(made.dataDir, "pg_hba.conf.before-pgraft")),
-          false,
-        );
+        assertEquals(await pathExists(join(made.dataDir, "pg_hba.conf.before-pgraft")), false);
       });
     }
   });
 });
 
-longTest(
-  "an adoption needs a superuser that may log in, and changes no file without",
-  () =>
-    withKit(async (kit) => {
-      const made = await foreign(kit, "a");
-      const other = await kit.make("a", { superuser: "nobody_here" });
-      const error = await assertRejects(
-        () => other.instance.founding.adopt({ resumes: false }),
-        InstanceError,
-      );
-      assertMatch(error.message, /no superuser "nobody_here".*set superuser/);
-      assertEquals(
-        await Deno.readTextFile(join(made.dataDir, "pg_hba.conf")),
-        OWN_HBA,
-      );
-      await made.instance.founding.adopt({
-        resumes: false,
-      });
-      await untilInstance(
-        "it is ready",
-        () => pathExists(join(made.dataDir, "standby.signal")),
-      );
-    }),
-);
+longTest("an adoption needs a superuser that may log in, and changes no file without", () =>
+  withKit(async (kit) => {
+    const made = await foreign(kit, "a");
+    const other = await kit.make("a", { superuser: "nobody_here" });
+    const error = await assertRejects(() => other.instance.founding.adopt({ resumes: false }), InstanceError);
+    assertMatch(error.message, /no superuser "nobody_here".*set superuser/);
+    assertEquals(await Deno.readTextFile(join(made.dataDir, "pg_hba.conf")), OWN_HBA);
+    await made.instance.founding.adopt({ resumes: false });
+    await untilInstance("it is ready", () => pathExists(join(made.dataDir, "standby.signal")));
+  }));
 
 Deno.test("a database without a postgresql.conf is adopted, as Debian makes them", () =>
   withKit(async (kit) => {

@@ -25,14 +25,7 @@ import {
   writePiece,
 } from "./copying.ts";
 import type { DataDir } from "./data_dir.ts";
-import {
-  asDiskFull,
-  makeLocation,
-  makePrivate,
-  mapTablespaces,
-  UNFINISHED,
-  writeDurably,
-} from "./disk.ts";
+import { asDiskFull, makeLocation, makePrivate, mapTablespaces, UNFINISHED, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { CLOCK, settleWithin } from "./processes.ts";
 import { listWalFiles, segmentOf, walSegmentName } from "./wal_reader.ts";
@@ -76,11 +69,7 @@ type BackupFrame =
   }
   | { readonly type: "directory"; readonly path: string }
   /** Where a tablespace's files are; they follow below `pg_tblspc`. */
-  | {
-    readonly type: "tablespace";
-    readonly path: string;
-    readonly location: string;
-  }
+  | { readonly type: "tablespace"; readonly path: string; readonly location: string }
   /** Bytes of a file; an empty piece makes an empty file. */
   | { readonly type: "piece"; readonly path: string; readonly offset: number }
   /** The last frame. Without it the backup is incomplete. */
@@ -103,10 +92,7 @@ interface BackupPiece {
 }
 
 /** Writes a frame. */
-export function encodeBackup(
-  frame: BackupFrame,
-  data: Uint8Array = NOTHING,
-): Uint8Array<ArrayBuffer> {
+export function encodeBackup(frame: BackupFrame, data: Uint8Array = NOTHING): Uint8Array<ArrayBuffer> {
   const header = new TextEncoder().encode(JSON.stringify(frame));
   const bytes = new Uint8Array(PREFIX_BYTES + header.length + data.length);
   const view = new DataView(bytes.buffer);
@@ -121,9 +107,7 @@ function readPrefix(bytes: Uint8Array): { header: number; data: number } {
   const view = new DataView(bytes.buffer, bytes.byteOffset, PREFIX_BYTES);
   const [header, data] = [view.getUint32(0), view.getUint32(4)];
   if (header > MAX_HEADER_BYTES || data > MAX_PIECE_BYTES) {
-    throw new BackupFormatError(
-      `A frame of ${header} and ${data} bytes is none of a backup`,
-    );
+    throw new BackupFormatError(`A frame of ${header} and ${data} bytes is none of a backup`);
   }
   return { header, data };
 }
@@ -133,9 +117,7 @@ function readPrefix(bytes: Uint8Array): { header: number; data: number } {
  *
  * @throws {BackupFormatError} If the stream is malformed or truncated.
  */
-export async function* decodeBackup(
-  bytes: AsyncIterable<Uint8Array>,
-): AsyncGenerator<BackupPiece> {
+export async function* decodeBackup(bytes: AsyncIterable<Uint8Array>): AsyncGenerator<BackupPiece> {
   let held: Uint8Array = NOTHING;
   for await (const more of bytes) {
     const joined = new Uint8Array(held.length + more.length);
@@ -167,10 +149,7 @@ type Frames = AsyncGenerator<Uint8Array<ArrayBuffer>>;
  * Streams a base backup for another node. One session stays open throughout, and its end cleans up. A streaming
  * standby is a valid source: it has the WAL up to the minimum recovery point in pg_control, which is sent last.
  */
-export function streamBackup(
-  data: DataDir,
-  connections: Connections,
-): ReadableStream<Uint8Array<ArrayBuffer>> {
+export function streamBackup(data: DataDir, connections: Connections): ReadableStream<Uint8Array<ArrayBuffer>> {
   const frames = sendOrSayWhyNot(data, connections);
   let timer: Timer | null = null;
   const end = async (): Promise<void> => {
@@ -197,10 +176,7 @@ export function streamBackup(
   });
 }
 
-async function* sendOrSayWhyNot(
-  data: DataDir,
-  connections: Connections,
-): Frames {
+async function* sendOrSayWhyNot(data: DataDir, connections: Connections): Frames {
   let session: DedicatedConnection | null = null;
   try {
     // The session may be idle for the whole backup, which no session of the agent has a timeout for.
@@ -217,9 +193,7 @@ async function* sendOrSayWhyNot(
 }
 
 /** Sends keepalives until `work` settles, and returns its result. */
-async function* keepAlive<T>(
-  work: Promise<T>,
-): AsyncGenerator<Uint8Array<ArrayBuffer>, T> {
+async function* keepAlive<T>(work: Promise<T>): AsyncGenerator<Uint8Array<ArrayBuffer>, T> {
   const ended = work.catch(() => {});
   while (!await settleWithin(TELL_EVERY_MS, ended)) {
     yield encodeBackup({ type: "wait" });
@@ -241,9 +215,11 @@ async function beginBackup(
   session: DedicatedConnection,
   slot: string,
 ): Promise<ControlData & { startLsn: Lsn }> {
-  const [now] = await session.run<
-    { standby: boolean; received: number | null }
-  >(SOURCE_STATE, [], STATEMENT_TIMEOUT_MS);
+  const [now] = await session.run<{ standby: boolean; received: number | null }>(
+    SOURCE_STATE,
+    [],
+    STATEMENT_TIMEOUT_MS,
+  );
   const received = now?.received ?? null;
   if (now?.standby !== false && received === null) {
     throw new InstanceError(
@@ -277,9 +253,7 @@ async function beginBackup(
 async function* send(data: DataDir, session: DedicatedConnection): Frames {
   const { major } = data.options.binaries;
   const slot = `pgraft_backup_${crypto.randomUUID().slice(0, 8)}`;
-  const { systemId, segmentBytes, timeline, startLsn } = yield* keepAlive(
-    beginBackup(data, session, slot),
-  );
+  const { systemId, segmentBytes, timeline, startLsn } = yield* keepAlive(beginBackup(data, session, slot));
   let nextSegment = segmentOf(startLsn, segmentBytes);
   let pieces = 0;
   let bytesSinceWal = 0;
@@ -293,10 +267,7 @@ async function* send(data: DataDir, session: DedicatedConnection): Frames {
     do {
       const buffer = new Uint8Array(Math.min(MAX_PIECE_BYTES, size - offset));
       const length = await readFully(file, buffer);
-      yield encodeBackup(
-        { type: "piece", path, offset },
-        buffer.subarray(0, length),
-      );
+      yield encodeBackup({ type: "piece", path, offset }, buffer.subarray(0, length));
       pieces += 1;
       bytesSinceWal += length;
       if (length === 0) return;
@@ -318,20 +289,14 @@ async function* send(data: DataDir, session: DedicatedConnection): Frames {
         `The log's file ${name} in "${data.path}" is gone, since more log was written during the copy than max_slot_wal_keep_size allows: raise it, or install pg_basebackup`,
       );
     }
-    await session.run(
-      "select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)",
-      [slot, formatLsn(until * segmentBytes)],
-      STATEMENT_TIMEOUT_MS,
-    );
+    await session.run("select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)", [
+      slot,
+      formatLsn(until * segmentBytes),
+    ], STATEMENT_TIMEOUT_MS);
   }
 
   const { directories, tablespaces, files } = await listBackup(data.path);
-  yield encodeBackup({
-    type: "begin",
-    systemId,
-    major,
-    totalBytes: totalBytesOf(files),
-  });
+  yield encodeBackup({ type: "begin", systemId, major, totalBytes: totalBytesOf(files) });
   const { own = [], linked = [] } = Object.groupBy(
     directories,
     (path) => path.startsWith("pg_tblspc/") ? "linked" : "own",
@@ -345,20 +310,12 @@ async function* send(data: DataDir, session: DedicatedConnection): Frames {
     for await (const piece of sendFile(path)) {
       yield piece;
       if (bytesSinceWal < LOG_EVERY_BYTES) continue;
-      const [end] = await session.run<{ lsn: string }>(
-        WAL_END_QUERY,
-        [],
-        STATEMENT_TIMEOUT_MS,
-      );
+      const [end] = await session.run<{ lsn: string }>(WAL_END_QUERY, [], STATEMENT_TIMEOUT_MS);
       yield* sendWal(segmentOf(requireLsn(end?.lsn), segmentBytes));
     }
   }
   const [stop] = yield* keepAlive(
-    session.run<{ lsn: string; label: string; map: string }>(
-      stopBackupStatement(major),
-      [],
-      CHECKPOINT_TIMEOUT_MS,
-    ),
+    session.run<{ lsn: string; label: string; map: string }>(stopBackupStatement(major), [], CHECKPOINT_TIMEOUT_MS),
   );
   // A standby may have followed its upstream to another timeline meanwhile, where the copy's end then lies.
   const endTimeline = (await data.control())?.minRecoveryTimeline;
@@ -369,12 +326,7 @@ async function* send(data: DataDir, session: DedicatedConnection): Frames {
   for (const name of await listWalFiles(data.path, /^[0-9A-F]{8}\.history$/)) {
     yield* sendFile(`pg_wal/${name}`);
   }
-  yield encodeBackup({
-    type: "end",
-    label: stop?.label ?? "",
-    tablespaceMap: stop?.map ?? "",
-    pieces,
-  });
+  yield encodeBackup({ type: "end", label: stop?.label ?? "", tablespaceMap: stop?.map ?? "", pieces });
 }
 
 /** The receiver's expectations of a backup. */
@@ -384,17 +336,11 @@ interface BackupExpectations {
   /** Where it comes from, for errors. */
   readonly from: string;
   /** Called with the progress. */
-  readonly onProgress?:
-    | ((doneBytes: number, totalBytes: number) => void)
-    | undefined;
+  readonly onProgress?: ((doneBytes: number, totalBytes: number) => void) | undefined;
 }
 
 /** The error for a clone that does not fit on the disk. */
-export function noRoomForClone(
-  { path }: DataDir,
-  needBytes: number,
-  freeBytes: number,
-): InstanceError {
+export function noRoomForClone({ path }: DataDir, needBytes: number, freeBytes: number): InstanceError {
   return new InstanceError(
     "disk_full",
     `The clone needs ${needBytes} bytes beside "${path}" and ${freeBytes} are free: free some space`,
@@ -457,11 +403,9 @@ class FileWriter {
 
   async #close(): Promise<void> {
     if (!this.#open) return;
-    const syncing: Promise<unknown> = this.#open.work.then((file) =>
-      file.sync().finally(() => file.close())
-    ).catch((error) => this.failure ??= error).finally(() =>
-      this.#syncing.delete(syncing)
-    );
+    const syncing: Promise<unknown> = this.#open.work.then((file) => file.sync().finally(() => file.close())).catch((
+      error,
+    ) => this.failure ??= error).finally(() => this.#syncing.delete(syncing));
     this.#open = null;
     this.#syncing.add(syncing);
     if (this.#syncing.size >= MAX_SYNCING) await Promise.race(this.#syncing);
@@ -507,9 +451,7 @@ export async function writeBackup(
         continue;
       }
       if (totalBytes === null) {
-        throw new BackupFormatError(
-          "The backup stream does not start with a begin frame",
-        );
+        throw new BackupFormatError("The backup stream does not start with a begin frame");
       }
       if (frame.type !== "end") checkDataPath(frame.path);
       switch (frame.type) {
@@ -520,9 +462,7 @@ export async function writeBackup(
         case "tablespace": {
           // At the source's location, like pg_basebackup, if that is free.
           if (!isAbsolute(frame.location)) {
-            throw new BackupFormatError(
-              `"${frame.location}" is no tablespace's directory`,
-            );
+            throw new BackupFormatError(`"${frame.location}" is no tablespace's directory`);
           }
           const here = await makeLocation(frame.location, staging);
           await writeDurably(join(here, UNFINISHED), staging);
@@ -538,9 +478,7 @@ export async function writeBackup(
           break;
         case "end":
           if (frame.pieces !== pieces) {
-            throw new BackupFormatError(
-              `${pieces} of ${frame.pieces} pieces have come`,
-            );
+            throw new BackupFormatError(`${pieces} of ${frame.pieces} pieces have come`);
           }
           await writer.flush();
           if (writer.failure !== null) throw writer.failure;
@@ -550,17 +488,12 @@ export async function writeBackup(
             await syncPath(location);
           }
           if (frame.tablespaceMap !== "") {
-            await writeDurably(
-              join(staging, "tablespace_map"),
-              mapTablespaces(frame.tablespaceMap, locations),
-            );
+            await writeDurably(join(staging, "tablespace_map"), mapTablespaces(frame.tablespaceMap, locations));
           }
           return await writeDurably(join(staging, "backup_label"), frame.label);
       }
     }
-    throw new BackupFormatError(
-      "The backup stream ended before its last frame",
-    );
+    throw new BackupFormatError("The backup stream ended before its last frame");
   } catch (error) {
     await writer.flush();
     for (const location of locations.values()) await removeIfThere(location);

@@ -22,15 +22,10 @@ import type { CloneOptions } from "./rejoin.ts";
 import { walSegmentName } from "./wal_reader.ts";
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
-  return await kit.make(name, {
-    binaries: { ...PROGRAMS, hasBaseBackup: false },
-  });
+  return await kit.make(name, { binaries: { ...PROGRAMS, hasBaseBackup: false } });
 }
 
-async function* cutAt(
-  bytes: AsyncIterable<Uint8Array>,
-  limit: number,
-): AsyncGenerator<Uint8Array> {
+async function* cutAt(bytes: AsyncIterable<Uint8Array>, limit: number): AsyncGenerator<Uint8Array> {
   let left = limit;
   for await (const piece of bytes) {
     yield piece.subarray(0, left);
@@ -39,23 +34,11 @@ async function* cutAt(
   }
 }
 
-function cloneFrom(
-  source: TestInstance,
-  openBackup: () => AsyncIterable<Uint8Array>,
-): CloneOptions {
-  return {
-    source: { host: "127.0.0.1", port: source.port },
-    ...LOGIN,
-    systemId: null,
-    keepOld: true,
-    openBackup,
-  };
+function cloneFrom(source: TestInstance, openBackup: () => AsyncIterable<Uint8Array>): CloneOptions {
+  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null, keepOld: true, openBackup };
 }
 
-async function streamsFrom(
-  made: TestInstance,
-  source: TestInstance,
-): Promise<void> {
+async function streamsFrom(made: TestInstance, source: TestInstance): Promise<void> {
   await made.instance.files.render(following(source, "b"));
   await made.instance.start();
   await untilInstance("it streams", () => isStreaming(made));
@@ -96,21 +79,14 @@ Deno.test("clone() takes the data from the source's agent where there is no pg_b
       onProgress: (done) => progress.push(done),
     });
     assert(isWritten && progress.length > 100);
-    const names = (await Array.fromAsync(Deno.readDir(copy.dataDir)))
-      .map(({ name }) => name);
+    const names = (await Array.fromAsync(Deno.readDir(copy.dataDir))).map(({ name }) => name);
     assert(!names.includes("pgsql_tmp1") && !names.includes("postmaster.pid"));
     assert(names.includes("backup_label") && names.includes("standby.signal"));
     const slots = Deno.readDir(join(copy.dataDir, "pg_replslot"));
     assertEquals(await Array.fromAsync(slots), []);
-    await untilInstance(
-      "the source keeps nothing of it",
-      async () => await sessionsAndSlots(source) === 0,
-    );
+    await untilInstance("the source keeps nothing of it", async () => await sessionsAndSlots(source) === 0);
     // Without its source it comes to a whole state: everything that it needs was sent.
-    await copy.instance.files.render({
-      ...following(source, "b"),
-      upstream: null,
-    });
+    await copy.instance.files.render({ ...following(source, "b"), upstream: null });
     await copy.instance.start();
     assertEquals(await readRows(copy), [1, 2, 3, 4]);
     await copy.instance.stop("fast");
@@ -129,30 +105,19 @@ longTest(
       await primary.instance.sessions.setSlots(["pgraft_s", "pgraft_b"]);
       let written = 1;
       const copy = await bare(kit, "b");
-      await copy.instance.rejoin.clone(
-        cloneFrom(source, () =>
-          backupSentBy(source, async (readBytes) => {
-            if (readBytes < 1_000_000 * written || written > 8) return;
-            written += 1;
-            await writeRow(primary, written);
-            if (written === 5) await primary.instance.query("checkpoint");
-            await primary.instance.query("select pg_switch_wal()");
-            await untilInstance(
-              "it has the row",
-              () => hasReplayedAll(source, primary),
-            );
-          })),
-      );
+      await copy.instance.rejoin.clone(cloneFrom(source, () =>
+        backupSentBy(source, async (readBytes) => {
+          if (readBytes < 1_000_000 * written || written > 8) return;
+          written += 1;
+          await writeRow(primary, written);
+          if (written === 5) await primary.instance.query("checkpoint");
+          await primary.instance.query("select pg_switch_wal()");
+          await untilInstance("it has the row", () => hasReplayedAll(source, primary));
+        })));
       assert(written > 5);
-      await untilInstance(
-        "the source keeps nothing of it",
-        async () => await sessionsAndSlots(source) === 0,
-      );
+      await untilInstance("the source keeps nothing of it", async () => await sessionsAndSlots(source) === 0);
       // Without anybody it comes to a whole state, of whatever moment.
-      await copy.instance.files.render({
-        ...following(primary, "b"),
-        upstream: null,
-      });
+      await copy.instance.files.render({ ...following(primary, "b"), upstream: null });
       await copy.instance.start();
       const rows = await readRows(copy);
       assert(rows.length > 0);
@@ -168,21 +133,12 @@ Deno.test("a standby without a stream makes no copies", () =>
   withKit(async (kit) => {
     const primary = await kit.primary("a");
     const source = await kit.standby("s", primary);
-    await source.instance.files.render({
-      ...following(primary, "s"),
-      upstream: null,
-    });
+    await source.instance.files.render({ ...following(primary, "s"), upstream: null });
     await source.instance.reload();
-    await untilInstance(
-      "it streams no more",
-      async () => !await isStreaming(source),
-    );
+    await untilInstance("it streams no more", async () => !await isStreaming(source));
     const copy = await bare(kit, "b");
     await assertRejects(
-      () =>
-        copy.instance.rejoin.clone(
-          cloneFrom(source, () => backupSentBy(source)),
-        ),
+      () => copy.instance.rejoin.clone(cloneFrom(source, () => backupSentBy(source))),
       Error,
       "streams from none",
     );
@@ -195,9 +151,7 @@ longTest(
       const source = await kit.primary("a");
       const copy = await bare(kit, "b");
       const random = seededRandom(1);
-      await copy.instance.rejoin.clone(
-        cloneFrom(source, () => backupSentBy(source)),
-      );
+      await copy.instance.rejoin.clone(cloneFrom(source, () => backupSentBy(source)));
       let wholeBytes = 0;
       for await (const bytes of backupSentBy(source)) {
         wholeBytes += bytes.length;
@@ -209,23 +163,16 @@ longTest(
       }
       for (const cut of cuts) {
         await assertRejects(
-          () =>
-            copy.instance.rejoin.clone(
-              cloneFrom(source, () => cutAt(backupSentBy(source), cut)),
-            ),
+          () => copy.instance.rejoin.clone(cloneFrom(source, () => cutAt(backupSentBy(source), cut))),
           Error,
           "Cloning from the agent of",
           `cut at ${cut}`,
         );
         assertEquals(await copy.instance.data.inspect(), before);
-        const names = (await Array.fromAsync(Deno.readDir(kit.root)))
-          .map(({ name }) => name).sort();
+        const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name).sort();
         assertEquals(names, ["a", "a.run", "b", "b.run"]);
       }
-      await untilInstance(
-        "the source keeps nothing of them",
-        async () => await sessionsAndSlots(source) === 0,
-      );
+      await untilInstance("the source keeps nothing of them", async () => await sessionsAndSlots(source) === 0);
     }),
 );
 
@@ -247,25 +194,14 @@ await instance.rejoin.clone({
 });
 `;
 
-async function killInClone(
-  kit: InstanceKit,
-  copy: TestInstance,
-  task: Record<string, unknown>,
-): Promise<void> {
+async function killInClone(kit: InstanceKit, copy: TestInstance, task: Record<string, unknown>): Promise<void> {
   const script = join(kit.root, "cloner.ts");
   await Deno.writeTextFile(script, CLONER);
   const config = new URL("../../deno.json", import.meta.url).pathname;
   const door = new URL("./mod.ts", import.meta.url).href;
   const options = { ...copy.options, log: null };
   const child = new Deno.Command(Deno.execPath(), {
-    args: [
-      "run",
-      "-A",
-      `--config=${config}`,
-      script,
-      door,
-      JSON.stringify({ ...task, options, login: LOGIN }),
-    ],
+    args: ["run", "-A", `--config=${config}`, script, door, JSON.stringify({ ...task, options, login: LOGIN })],
     stdout: "piped",
   }).spawn();
   const reader = child.stdout.getReader();
@@ -284,26 +220,18 @@ Deno.test("an agent killed in the middle of a clone leaves one that counts as no
     const copy = await bare(kit, "b");
     const part = join(kit.root, "part");
     const pieces = await Array.fromAsync(backupSentBy(source));
-    const whole = new Uint8Array(
-      await new Blob(
-        pieces.map((piece) => piece.slice()),
-      ).arrayBuffer(),
-    );
+    const whole = new Uint8Array(await new Blob(pieces.map((piece) => piece.slice())).arrayBuffer());
     for (const share of [0.5, 1]) {
       // All but the last byte: everything is there, and nobody knows that it is all.
       const end = Math.floor((whole.length - 1) * share);
       await Deno.writeFile(part, whole.subarray(0, end));
       await killInClone(kit, copy, { part, port: source.port });
-      const left = await Array.fromAsync(
-        Deno.readDir(`${copy.dataDir}.pgraft-new`),
-      );
+      const left = await Array.fromAsync(Deno.readDir(`${copy.dataDir}.pgraft-new`));
       assert(left.length > 10);
       assert(!left.some(({ name }) => name === "backup_label"));
       assertEquals((await copy.instance.data.inspect()).kind, "empty");
     }
-    await copy.instance.rejoin.clone(
-      cloneFrom(source, () => backupSentBy(source)),
-    );
+    await copy.instance.rejoin.clone(cloneFrom(source, () => backupSentBy(source)));
     await streamsFrom(copy, source);
     assertEquals(await readRows(copy), [1]);
   }));
@@ -311,36 +239,23 @@ Deno.test("an agent killed in the middle of a clone leaves one that counts as no
 Deno.test("decodeBackup() reads frames out of bytes in any pieces, and refuses torn and foreign ones", async () => {
   const frames = [
     encodeBackup({ type: "directory", path: "base" }),
-    encodeBackup(
-      { type: "piece", path: "base/1", offset: 0 },
-      new Uint8Array(999),
-    ),
+    encodeBackup({ type: "piece", path: "base/1", offset: 0 }, new Uint8Array(999)),
     encodeBackup({ type: "wait" }),
   ];
-  const bytes = new Uint8Array(
-    await new Blob(frames).arrayBuffer(),
-  );
-  async function* inPieces(
-    size: number,
-    end: number,
-  ): AsyncGenerator<Uint8Array> {
+  const bytes = new Uint8Array(await new Blob(frames).arrayBuffer());
+  async function* inPieces(size: number, end: number): AsyncGenerator<Uint8Array> {
     for (let at = 0; at < end; at += size) {
       yield await Promise.resolve(bytes.subarray(at, Math.min(at + size, end)));
     }
   }
   for (const size of [1, 7, 100, 5000]) {
-    const read = await Array.fromAsync(
-      decodeBackup(inPieces(size, bytes.length)),
-    );
-    assertEquals(
-      read.map(({ frame, data }) => [frame.type, data.length]),
-      [["directory", 0], ["piece", 999], ["wait", 0]],
-    );
+    const read = await Array.fromAsync(decodeBackup(inPieces(size, bytes.length)));
+    assertEquals(read.map(({ frame, data }) => [frame.type, data.length]), [["directory", 0], ["piece", 999], [
+      "wait",
+      0,
+    ]]);
   }
-  await assertRejects(
-    () => Array.fromAsync(decodeBackup(inPieces(64, bytes.length - 1))),
-    BackupFormatError,
-  );
+  await assertRejects(() => Array.fromAsync(decodeBackup(inPieces(64, bytes.length - 1))), BackupFormatError);
   bytes[0] = 255;
   await assertRejects(
     () => Array.fromAsync(decodeBackup(inPieces(64, bytes.length))),
@@ -361,42 +276,20 @@ Deno.test("clone() refuses paths that lead out of the data directory", () =>
           encodeBackup({ type: "piece", path, offset: 0 }),
         ]);
       await assertRejects(
-        () =>
-          copy.instance.rejoin.clone({
-            ...cloneFrom(copy, evil),
-            systemId: "1",
-          }),
+        () => copy.instance.rejoin.clone({ ...cloneFrom(copy, evil), systemId: "1" }),
         Error,
         "is no path within",
       );
     }
     for (
       const [said, frame] of [
-        ["holds cluster 1, expected 2", {
-          type: "begin",
-          ...control,
-          major,
-        }],
-        ["use one major version", {
-          type: "begin",
-          ...control,
-          systemId: "2",
-          major: major + 1,
-        }],
+        ["holds cluster 1, expected 2", { type: "begin", ...control, major }],
+        ["use one major version", { type: "begin", ...control, systemId: "2", major: major + 1 }],
         ["why not", { type: "failed", why: "why not" }],
       ] as const
     ) {
-      const other = (): ReadableStream<Uint8Array> =>
-        ReadableStream.from([encodeBackup(frame)]);
-      await assertRejects(
-        () =>
-          copy.instance.rejoin.clone({
-            ...cloneFrom(copy, other),
-            systemId: "2",
-          }),
-        Error,
-        said,
-      );
+      const other = (): ReadableStream<Uint8Array> => ReadableStream.from([encodeBackup(frame)]);
+      await assertRejects(() => copy.instance.rejoin.clone({ ...cloneFrom(copy, other), systemId: "2" }), Error, said);
     }
   }));
 
@@ -418,15 +311,7 @@ Deno.test("namesToCopy() leaves out what belongs to the running server", () => {
   const kept = ["1", "1.1", "1_fsm", "2_init", "pg_filenode.map", "PG_VERSION"];
   assertEquals(namesToCopy("base/5", names), kept);
   assertEquals(namesToCopy("pg_tblspc/9/PG_15_2/5", names), kept);
-  assertEquals(
-    namesToCopy("", [
-      "backup_label",
-      "postmaster.pid",
-      "pg_hba.conf",
-      "x.pgraft-new",
-    ]),
-    ["pg_hba.conf"],
-  );
+  assertEquals(namesToCopy("", ["backup_label", "postmaster.pid", "pg_hba.conf", "x.pgraft-new"]), ["pg_hba.conf"]);
 });
 
 Deno.test("walSegmentName() names the log's files as PostgreSQL does", () => {

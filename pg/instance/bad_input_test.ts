@@ -13,26 +13,15 @@ import {
 import { findBinaries } from "./binaries.ts";
 import { InstanceError, type InstanceErrorCode } from "./errors.ts";
 
-async function refuses(
-  code: InstanceErrorCode,
-  words: RegExp,
-  run: () => Promise<unknown>,
-): Promise<void> {
+async function refuses(code: InstanceErrorCode, words: RegExp, run: () => Promise<unknown>): Promise<void> {
   const error = await assertRejects(run, InstanceError);
-  assertEquals(
-    [error.code, words.test(error.message)],
-    [code, true],
-    error.message,
-  );
+  assertEquals([error.code, words.test(error.message)], [code, true], error.message);
   assert(!error.message.includes("et-9f3"));
   assert(!error.message.endsWith("."));
 }
 
 /** A directory of programs: the real ones, but for those that are given as scripts. */
-async function programs(
-  kit: InstanceKit,
-  scripts: Record<string, string>,
-): Promise<string> {
+async function programs(kit: InstanceKit, scripts: Record<string, string>): Promise<string> {
   const real = await findBinaries(null);
   const dir = `${kit.root}/bin`;
   await Deno.mkdir(dir);
@@ -42,86 +31,46 @@ async function programs(
     }
   }
   for (const [name, text] of Object.entries(scripts)) {
-    await Deno.writeTextFile(`${dir}/${name}`, `#!/bin/sh\n${text}\n`, {
-      mode: 0o755,
-    });
+    await Deno.writeTextFile(`${dir}/${name}`, `#!/bin/sh\n${text}\n`, { mode: 0o755 });
   }
   return dir;
 }
 
-const says = (version: string): string =>
-  `echo "postgres (PostgreSQL) ${version}"`;
+const says = (version: string): string => `echo "postgres (PostgreSQL) ${version}"`;
 
 Deno.test("findBinaries() refuses a version it does not know", () =>
   withKit(async (kit) => {
-    const dir = await programs(kit, {
-      postgres: says("13.9"),
-      initdb: says("13.9"),
-    });
-    await refuses(
-      "bad_version",
-      /13\.9.*14 to 19: install/,
-      () => findBinaries(dir),
-    );
+    const dir = await programs(kit, { postgres: says("13.9"), initdb: says("13.9") });
+    await refuses("bad_version", /13\.9.*14 to 19: install/, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() refuses programs of two versions", () =>
   withKit(async (kit) => {
-    const dir = await programs(kit, {
-      postgres: says("16.9"),
-      initdb: says("16.8"),
-    });
-    await refuses(
-      "bad_version",
-      /16\.9.*16\.8: install both/,
-      () => findBinaries(dir),
-    );
+    const dir = await programs(kit, { postgres: says("16.9"), initdb: says("16.8") });
+    await refuses("bad_version", /16\.9.*16\.8: install both/, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() takes links that lead nowhere for no programs, and another version for none", () =>
   withKit(async (kit) => {
-    const dir = await programs(kit, {
-      postgres: says("16.9"),
-      initdb: says("16.9"),
-    });
+    const dir = await programs(kit, { postgres: says("16.9"), initdb: says("16.9") });
     assertEquals((await findBinaries(dir, 16)).version, "16.9");
-    await refuses(
-      "no_binaries",
-      /No postgres of version 17 .*install PostgreSQL 17/,
-      () => findBinaries(dir, 17),
-    );
+    await refuses("no_binaries", /No postgres of version 17 .*install PostgreSQL 17/, () => findBinaries(dir, 17));
     await Deno.remove(`${dir}/postgres`);
     await Deno.symlink("/nowhere/postgres", `${dir}/postgres`);
-    await refuses(
-      "no_binaries",
-      /install PostgreSQL/,
-      () => findBinaries(dir),
-    );
+    await refuses("no_binaries", /install PostgreSQL/, () => findBinaries(dir));
   }));
 
 Deno.test("findBinaries() refuses a directory without PostgreSQL", () =>
-  refuses(
-    "no_binaries",
-    /"\/etc": install.*bin_dir/,
-    () => findBinaries("/etc"),
-  ));
+  refuses("no_binaries", /"\/etc": install.*bin_dir/, () => findBinaries("/etc")));
 
 Deno.test("initialize() and start() refuse a directory with something else in it", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.make("a");
     await Deno.mkdir(dataDir);
-    await refuses(
-      "unreadable_data",
-      /is empty: initialize or clone/,
-      () => instance.start(),
-    );
+    await refuses("unreadable_data", /is empty: initialize or clone/, () => instance.start());
     await Deno.writeTextFile(`${dataDir}/letter.txt`, "dear");
     const words = /holds files but no PostgreSQL data: choose an empty/;
-    await refuses(
-      "foreign_data",
-      words,
-      () => instance.founding.initialize(),
-    );
+    await refuses("foreign_data", words, () => instance.founding.initialize());
     await refuses("unreadable_data", words, () => instance.start());
     assertEquals(await Deno.readTextFile(`${dataDir}/letter.txt`), "dear");
   }));
@@ -133,32 +82,19 @@ Deno.test("inspect() says why data cannot be used", () =>
       const state = await instance.data.inspect();
       return state.kind === "unusable" ? state.reason : state.kind;
     };
-    await refuses(
-      "foreign_data",
-      /holds the data of cluster \d+: adopt/,
-      () => instance.founding.initialize(),
-    );
+    await refuses("foreign_data", /holds the data of cluster \d+: adopt/, () => instance.founding.initialize());
     const control = await Deno.readFile(`${dataDir}/global/pg_control`);
     await Deno.writeFile(`${dataDir}/global/pg_control`, control.with(40, 77));
-    assert(
-      /pg_control.*checksum is wrong: clone/.test(await why()),
-      await why(),
-    );
+    assert(/pg_control.*checksum is wrong: clone/.test(await why()), await why());
     await Deno.truncate(`${dataDir}/global/pg_control`, 0);
     assert(/0 bytes only: clone/.test(await why()), await why());
     await Deno.remove(`${dataDir}/global/pg_control`);
     assert(/lacks global\/pg_control/.test(await why()), await why());
     await Deno.writeTextFile(`${dataDir}/PG_VERSION`, "13\n");
-    assert(
-      /written by PostgreSQL 13.*pg_upgrade/.test(await why()),
-      await why(),
-    );
+    assert(/written by PostgreSQL 13.*pg_upgrade/.test(await why()), await why());
     await Deno.remove(dataDir, { recursive: true });
     await Deno.writeTextFile(dataDir, "a file");
-    assert(
-      /cannot be read: it must be a directory/.test(await why()),
-      await why(),
-    );
+    assert(/cannot be read: it must be a directory/.test(await why()), await why());
   }));
 
 Deno.test("start() says that the port is taken, and leaves nothing running", () =>
@@ -167,24 +103,14 @@ Deno.test("start() says that the port is taken, and leaves nothing running", () 
     const listener = Deno.listen({ hostname: "127.0.0.1", port });
     kit.defer(() => listener.close());
     await instance.files.render(STANDALONE);
-    await refuses(
-      "port_taken",
-      /127\.0\.0\.1:\d+ is taken.*elsewhere/,
-      () => instance.start(),
-    );
+    await refuses("port_taken", /127\.0\.0\.1:\d+ is taken.*elsewhere/, () => instance.start());
     assertEquals(instance.processes.isOccupied(), false);
   }));
 
 Deno.test("start() hands on what PostgreSQL says of a wrong parameter", () =>
   withKit(async (kit) => {
-    const { instance } = await kit.initialized("a", {
-      parameters: new Map([["shared_buffers", "much"]]),
-    });
-    await refuses(
-      "start_failed",
-      /server\.log" ends with: .*shared_buffers/,
-      () => instance.start(),
-    );
+    const { instance } = await kit.initialized("a", { parameters: new Map([["shared_buffers", "much"]]) });
+    await refuses("start_failed", /server\.log" ends with: .*shared_buffers/, () => instance.start());
   }));
 
 Deno.test("start() leaves out a parameter that PostgreSQL does not know, and says so once", () =>
@@ -208,8 +134,7 @@ Deno.test("start() leaves out a parameter that PostgreSQL does not know, and say
 Deno.test("start() refuses to start twice", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
-    await refuses("already_running", /as process \d+: stop it first/, () =>
-      instance.start());
+    await refuses("already_running", /as process \d+: stop it first/, () => instance.start());
   }));
 
 Deno.test("reload() says that a pg_hba rule can't be read any more, and the former rules stay", () =>
@@ -222,10 +147,7 @@ Deno.test("reload() says that a pg_hba rule can't be read any more, and the form
     await instance.files.render({ ...STANDALONE, hba: "open" });
     await instance.start();
     assertEquals(await instance.reload(), null);
-    assertEquals(
-      await instance.status.findRulesFault({ timeoutMs: LIMIT_MS }),
-      null,
-    );
+    assertEquals(await instance.status.findRulesFault({ timeoutMs: LIMIT_MS }), null);
     await Deno.remove(bases);
     const why = /bases/;
     await refuses("bad_setting", why, () => instance.reload());
@@ -236,102 +158,56 @@ Deno.test("reload() says that a pg_hba rule can't be read any more, and the form
 
 Deno.test("initialize() says that the disk is full, and leaves nothing", () =>
   withKit(async (kit) => {
-    const dir = await programs(kit, {
-      initdb: 'echo "could not write: No space left on device" >&2; exit 1',
-    });
+    const dir = await programs(kit, { initdb: 'echo "could not write: No space left on device" >&2; exit 1' });
     const binaries = { ...await findBinaries(null), dir };
     const { instance } = await kit.make("a", { binaries });
-    await refuses(
-      "disk_full",
-      /no space left: free some/,
-      () => instance.founding.initialize(),
-    );
-    const names = (await Array.fromAsync(Deno.readDir(kit.root))).map((
-      { name },
-    ) => name);
+    await refuses("disk_full", /no space left: free some/, () => instance.founding.initialize());
+    const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name);
     assertEquals(names.toSorted(), ["a.run", "bin"]);
   }));
 
 Deno.test("initialize() that fails at the role says why, without the password", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { replicationUser: "pg_mine" });
-    await refuses(
-      "command_failed",
-      /role "pg_mine" failed.*reserved/,
-      () => instance.founding.initialize(),
-    );
+    await refuses("command_failed", /role "pg_mine" failed.*reserved/, () => instance.founding.initialize());
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
 Deno.test("clone() ends at once when the copy cannot fit, and leaves the former data", () =>
   withKit(async (kit) => {
-    const dir = await programs(kit, {
-      pg_basebackup: `echo "0/99999999999999 kB (0%)" >&2; sleep 1001 & wait`,
-    });
+    const dir = await programs(kit, { pg_basebackup: `echo "0/99999999999999 kB (0%)" >&2; sleep 1001 & wait` });
     const binaries = { ...PROGRAMS, dir, hasBaseBackup: true };
     const { instance } = await kit.initialized("a", { binaries });
-    const options = {
-      source: { host: "127.0.0.1", port: 9 },
-      ...LOGIN,
-      systemId: null,
-      keepOld: true,
-    };
-    await refuses(
-      "disk_full",
-      /needs \d+ bytes.*are free/,
-      () => instance.rejoin.clone(options),
-    );
+    const options = { source: { host: "127.0.0.1", port: 9 }, ...LOGIN, systemId: null, keepOld: true };
+    await refuses("disk_full", /needs \d+ bytes.*are free/, () => instance.rejoin.clone(options));
     assertEquals((await instance.data.inspect()).kind, "present");
-    await untilInstance(
-      "its children are gone",
-      () => !allProcessTitles().includes("sleep 1001"),
-    );
+    await untilInstance("its children are gone", () => !allProcessTitles().includes("sleep 1001"));
   }));
 
 Deno.test({
-  name:
-    "clone() refuses a source that is not there, is of another cluster, or when running",
+  name: "clone() refuses a source that is not there, is of another cluster, or when running",
   ignore: !PROGRAMS.hasBaseBackup,
   fn: () =>
     withKit(async (kit) => {
       const a = await kit.primary("a");
       const b = await kit.make("b");
-      const from = (
-        port: number,
-        systemId: string | null = null,
-      ): Parameters<typeof b.instance.rejoin.clone>[0] => ({
+      const from = (port: number, systemId: string | null = null): Parameters<typeof b.instance.rejoin.clone>[0] => ({
         source: { host: "127.0.0.1", port },
         ...LOGIN,
         systemId,
         keepOld: true,
       });
-      await refuses(
-        "not_stopped",
-        /stop it before the clone/,
-        () => a.instance.rejoin.clone(from(a.port)),
-      );
-      await refuses(
-        "command_failed",
-        /Cloning from 127\.0\.0\.1:9 failed.*refused/,
-        () => b.instance.rejoin.clone(from(9)),
-      );
-      await refuses(
-        "foreign_data",
-        /expected 42: correct the address/,
-        () => b.instance.rejoin.clone(from(a.port, "42")),
-      );
+      await refuses("not_stopped", /stop it before the clone/, () => a.instance.rejoin.clone(from(a.port)));
+      await refuses("command_failed", /Cloning from 127\.0\.0\.1:9 failed.*refused/, () =>
+        b.instance.rejoin.clone(from(9)));
+      await refuses("foreign_data", /expected 42: correct the address/, () =>
+        b.instance.rejoin.clone(from(a.port, "42")));
       const abort = AbortSignal.abort();
-      await refuses(
-        "aborted",
-        /was aborted/,
-        () => b.instance.rejoin.clone({ ...from(a.port), signal: abort }),
-      );
+      await refuses("aborted", /was aborted/, () =>
+        b.instance.rejoin.clone({ ...from(a.port), signal: abort }));
       assertEquals(await b.instance.data.inspect(), { kind: "empty" });
-      await refuses(
-        "bad_setting",
-        /cannot be next.*choose a higher/,
-        () => a.instance.wal.createFillerHistory(2),
-      );
+      await refuses("bad_setting", /cannot be next.*choose a higher/, () =>
+        a.instance.wal.createFillerHistory(2));
     }),
 });
 
@@ -339,13 +215,8 @@ Deno.test("a directory of data that could not be replaced is refused, and one th
   withKit(async (kit) => {
     const parent = `${kit.root}/shut`;
     await Deno.mkdir(parent, { mode: 0o500 });
-    const make = (): Promise<TestInstance> =>
-      kit.make("a", { dataDir: `${parent}/a` });
-    await refuses(
-      "bad_directory",
-      /can't make directories in ".*\/shut": chown/,
-      make,
-    );
+    const make = (): Promise<TestInstance> => kit.make("a", { dataDir: `${parent}/a` });
+    await refuses("bad_directory", /can't make directories in ".*\/shut": chown/, make);
     await Deno.chmod(parent, 0o700);
     const { instance } = await make();
     assertEquals(await instance.data.inspect(), { kind: "empty" });
@@ -361,20 +232,15 @@ Deno.test("a socket's directory in /tmp that somebody else has prepared is not e
   withKit(async (kit) => {
     const runDir = `${kit.root}/${"long/".repeat(20)}run`;
     await Deno.mkdir(runDir, { recursive: true });
-    const name = new Uint8Array(
-      await crypto.subtle.digest("SHA-256", new TextEncoder().encode(runDir)),
-    ).slice(0, 8).toHex();
+    const name = new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(runDir))).slice(0, 8)
+      .toHex();
     const trap = `/tmp/pgraft-${name}`;
     const target = `${kit.root}/target`;
     await Deno.mkdir(target, { mode: 0o755 });
     await Deno.symlink(target, trap);
     kit.defer(() => Deno.remove(trap));
     const refused = (): Promise<void> =>
-      refuses(
-        "bad_directory",
-        /made by another user/,
-        () => kit.make("a", { runDir }),
-      );
+      refuses("bad_directory", /made by another user/, () => kit.make("a", { runDir }));
     await refused();
     assertEquals(((await Deno.stat(target)).mode ?? 0) & 0o777, 0o755);
     await Deno.remove(trap);
@@ -388,14 +254,9 @@ Deno.test("a run directory whose name is too long for a socket works", () =>
     const runDir = `${kit.root}/${"long/".repeat(20)}run`;
     await Deno.mkdir(`${kit.root}/${"long/".repeat(20)}`, { recursive: true });
     const { instance } = await kit.primary("a", { runDir });
-    const [row] = await instance.query<{ dirs: string }>(
-      "select current_setting('unix_socket_directories') as dirs",
-    );
+    const [row] = await instance.query<{ dirs: string }>("select current_setting('unix_socket_directories') as dirs");
     const dir = /^"([^"]+)"/.exec(row?.dirs ?? "")?.[1] ?? "";
     assert(dir.startsWith("/tmp/pgraft-"), dir);
     kit.defer(() => Deno.remove(dir, { recursive: true }));
-    assertEquals(
-      (await instance.status.probe({ timeoutMs: LIMIT_MS })).kind,
-      "ok",
-    );
+    assertEquals((await instance.status.probe({ timeoutMs: LIMIT_MS })).kind, "ok");
   }));

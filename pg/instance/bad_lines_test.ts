@@ -12,18 +12,9 @@ import { InstanceError } from "./errors.ts";
 const LIMIT = { timeoutMs: LIMIT_MS };
 
 /** What PostgreSQL finds in three passes, since it stops at the first include that is not there. */
-const MISTAKES = [
-  "work_mem = = 3",
-  "wrk_mem = '4MB'",
-  "include 'nothing.conf'",
-  "maintenance_work_mem = '13MB'",
-];
+const MISTAKES = ["work_mem = = 3", "wrk_mem = '4MB'", "include 'nothing.conf'", "maintenance_work_mem = '13MB'"];
 
-async function append(
-  made: TestInstance,
-  name: string,
-  lines: string[],
-): Promise<void> {
+async function append(made: TestInstance, name: string, lines: string[]): Promise<void> {
   const path = join(made.dataDir, name);
   await Deno.writeTextFile(path, `${lines.join("\n")}\n`, { append: true });
 }
@@ -70,10 +61,7 @@ Deno.test("a file that is not PostgreSQL's own to write is left as it is", () =>
     await Deno.writeTextFile(path, "root:x:0\n", { mode: 0o400 });
     await Deno.chmod(directory, 0o500);
     await append(a, "postgresql.conf", [`include '${path}'`]);
-    const error = await assertRejects(
-      () => a.instance.reload(LIMIT),
-      InstanceError,
-    );
+    const error = await assertRejects(() => a.instance.reload(LIMIT), InstanceError);
     assertEquals(error.code, "bad_setting");
     assertMatch(error.message, /line 1 of ".*others\.conf".*correct it$/);
     assertEquals(await Deno.readTextFile(path), "root:x:0\n");
@@ -100,14 +88,9 @@ Deno.test("words about a line that somebody had the server say change no file", 
     await Deno.writeTextFile(path, "work_mem = '4MB'\n", { mode: 0o666 });
     await Deno.chmod(path, 0o666);
     await Deno.chmod(kit.root, 0o777);
-    const a = await kit.initialized("a", {
-      parameters: new Map([["shared_buffers", words]]),
-    });
+    const a = await kit.initialized("a", { parameters: new Map([["shared_buffers", words]]) });
     await a.instance.files.render(STANDALONE);
-    const error = await assertRejects(
-      () => a.instance.start(LIMIT),
-      InstanceError,
-    );
+    const error = await assertRejects(() => a.instance.start(LIMIT), InstanceError);
     assertEquals(error.code, "start_failed");
     assertEquals(await Deno.readTextFile(path), "work_mem = '4MB'\n");
   }));

@@ -24,12 +24,7 @@ const OLDEST_MAINTAINED_MAJOR = 15;
 const TRIAL_TIMEOUT_MS = 10_000;
 
 /** T9: the first minor version of each major without the race at start. */
-const RACE_FIXED_IN: ReadonlyMap<number, number> = new Map([
-  [14, 18],
-  [15, 13],
-  [16, 9],
-  [17, 5],
-]);
+const RACE_FIXED_IN: ReadonlyMap<number, number> = new Map([[14, 18], [15, 13], [16, 9], [17, 5]]);
 
 /**
  * T9, R5: tells whether a version may let commits through without waiting for standbys while it starts.
@@ -66,13 +61,10 @@ export function endOfLifeWarning(major: number): string | null {
 
 /** Distributions have a directory for each major version. The newest comes first. */
 function usualPlaces(): string[] {
-  const versioned = [...numbersBetween(OLDEST_MAJOR, NEWEST_MAJOR + 1)]
-    .reverse().flatMap((
-      major,
-    ) => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
-  const path = (Deno.env.get("PATH") ?? "").split(":").filter((dir) =>
-    dir.startsWith("/")
-  );
+  const versioned = [...numbersBetween(OLDEST_MAJOR, NEWEST_MAJOR + 1)].reverse().flatMap((
+    major,
+  ) => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
+  const path = (Deno.env.get("PATH") ?? "").split(":").filter((dir) => dir.startsWith("/"));
   return [...versioned, "/usr/local/pgsql/bin", "/usr/local/bin", ...path];
 }
 
@@ -82,15 +74,10 @@ function hasProgram(dir: string, name: string): Promise<boolean> {
 }
 
 async function versionOf(dir: string): Promise<string> {
-  const [version = "none", other] = await Promise.all(
-    ["postgres", "initdb"].map(async (name) => {
-      const { stdout } = await runCommand(join(dir, name), ["--version"], {
-        timeoutMs: TRIAL_TIMEOUT_MS,
-      });
-      return /(\d+(?:\.\d+)?)(?:devel|beta\d+|rc\d+)?\b/.exec(stdout)?.[1] ??
-        "none";
-    }),
-  );
+  const [version = "none", other] = await Promise.all(["postgres", "initdb"].map(async (name) => {
+    const { stdout } = await runCommand(join(dir, name), ["--version"], { timeoutMs: TRIAL_TIMEOUT_MS });
+    return /(\d+(?:\.\d+)?)(?:devel|beta\d+|rc\d+)?\b/.exec(stdout)?.[1] ?? "none";
+  }));
   if (version !== "none" && version === other) return version;
   throw new InstanceError(
     "bad_version",
@@ -103,14 +90,9 @@ async function versionOf(dir: string): Promise<string> {
  *
  * @throws {InstanceError} When there are none, they do not run, or their version is not supported.
  */
-export async function findBinaries(
-  binDir: string | null,
-  wanted: number | null = null,
-): Promise<Binaries> {
+export async function findBinaries(binDir: string | null, wanted: number | null = null): Promise<Binaries> {
   for (const dir of binDir === null ? usualPlaces() : [binDir]) {
-    if (
-      !await hasProgram(dir, "postgres") || !await hasProgram(dir, "initdb")
-    ) continue;
+    if (!await hasProgram(dir, "postgres") || !await hasProgram(dir, "initdb")) continue;
     const version = await versionOf(dir);
     const major = parseInt(version, 10);
     if (wanted !== null && major !== wanted) continue;
@@ -128,9 +110,7 @@ export async function findBinaries(
       hasBaseBackup: await hasProgram(dir, "pg_basebackup"),
     };
   }
-  const where = binDir === null
-    ? "in the usual places or in PATH"
-    : `in "${binDir}"`;
+  const where = binDir === null ? "in the usual places or in PATH" : `in "${binDir}"`;
   const what = wanted === null ? "" : ` of version ${wanted}`;
   const which = wanted ?? `${OLDEST_MAJOR} to ${NEWEST_MAJOR}`;
   throw new InstanceError(

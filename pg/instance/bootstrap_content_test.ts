@@ -35,14 +35,11 @@ async function readAs(
 Deno.test("a new database has the user, the database and the SQL that were asked for, before anybody comes in", () =>
   withKit(async (kit) => {
     const made = await kit.make("a", {
-      hbaRules: [{
-        name: "all",
-        rule: "host all all 127.0.0.1/32 scram-sha-256",
-      }],
-      parameters: new Map([["archive_mode", "on"], [
-        "archive_command",
-        `touch ${kit.root}/archived; true`,
-      ], ["log_statement", "all"]]),
+      hbaRules: [{ name: "all", rule: "host all all 127.0.0.1/32 scram-sha-256" }],
+      parameters: new Map([["archive_mode", "on"], ["archive_command", `touch ${kit.root}/archived; true`], [
+        "log_statement",
+        "all",
+      ]]),
     });
     await made.instance.founding.initialize({
       firstContent: {
@@ -54,32 +51,20 @@ Deno.test("a new database has the user, the database and the SQL that were asked
         database: "shop's",
         sql: {
           path: "/setup.sql",
-          text:
-            "create table goods (id int);\ninsert into goods values (7);\n" +
-            "do $$ begin\n\nperform 1; end $$;",
+          text: "create table goods (id int);\ninsert into goods values (7);\n" + "do $$ begin\n\nperform 1; end $$;",
         },
       },
     });
     const state = await made.instance.data.inspect();
     assert(state.kind === "present");
-    assertEquals(
-      [state.controlState, state.segmentBytes, state.hasChecksums],
-      ["shut down", 4 * 1024 * 1024, true],
-    );
+    assertEquals([state.controlState, state.segmentBytes, state.hasChecksums], ["shut down", 4 * 1024 * 1024, true]);
     assertEquals(await pathExists(`${kit.root}/archived`), false);
     assertEquals(await pathExists(`${kit.root}/a.run/server.log`), false);
     await made.instance.files.render({ ...STANDALONE, hba: "open" });
     await made.instance.start();
     await made.instance.promote({ timeoutMs: LIMIT_MS });
     const database = "shop's";
-    assertEquals(
-      await readAs(
-        made,
-        { user: "postgres", database, pass: PASSWORD },
-        "select id from goods",
-      ),
-      [7],
-    );
+    assertEquals(await readAs(made, { user: "postgres", database, pass: PASSWORD }, "select id from goods"), [7]);
     const facts = await readAs(
       made,
       { user: 'the "app"', database, pass: USER_PASSWORD },
@@ -96,10 +81,7 @@ longTest(
   () =>
     withKit(async (kit) => {
       const made = await kit.make("a");
-      const content = {
-        ...NO_CONTENT,
-        user: { name: "app", password: USER_PASSWORD },
-      };
+      const content = { ...NO_CONTENT, user: { name: "app", password: USER_PASSWORD } };
       const seen: string[] = [];
       for (
         const [text, words] of [
@@ -107,16 +89,13 @@ longTest(
             "create table a (id int);\nselect * from nowhere;",
             /"\/setup.sql" failed: .*"nowhere" does not exist \(line 2\); correct it/,
           ],
-          [
-            "copy pg_class from stdin",
-            /"\/setup.sql" failed: COPY FROM STDIN is not possible/,
-          ],
+          ["copy pg_class from stdin", /"\/setup.sql" failed: COPY FROM STDIN is not possible/],
         ] as const
       ) {
-        const error = await assertRejects(() =>
-          made.instance.founding.initialize({
-            firstContent: { ...content, sql: { path: "/setup.sql", text } },
-          }), InstanceError);
+        const error = await assertRejects(
+          () => made.instance.founding.initialize({ firstContent: { ...content, sql: { path: "/setup.sql", text } } }),
+          InstanceError,
+        );
         assertMatch(error.message, words);
         assert(!error.message.includes("et-9f3"));
         seen.push(allProcessTitles());
@@ -125,20 +104,16 @@ longTest(
         assertEquals(pidsIn(`${made.dataDir}.pgraft-new`), []);
       }
       const staging = `${made.dataDir}.pgraft-new`;
-      assert(seen.every((titles) =>
-        !titles.includes(staging)
-      ));
-      const taken = await assertRejects(() =>
-        made.instance.founding.initialize({
-          firstContent: {
-            ...content,
-            user: { name: "postgres", password: null },
-          },
-        }), InstanceError);
+      assert(seen.every((titles) => !titles.includes(staging)));
+      const taken = await assertRejects(
+        () =>
+          made.instance.founding.initialize({
+            firstContent: { ...content, user: { name: "postgres", password: null } },
+          }),
+        InstanceError,
+      );
       assertMatch(taken.message, /first_user "postgres" failed: .*exists/);
-      await made.instance.founding.initialize({
-        firstContent: content,
-      });
+      await made.instance.founding.initialize({ firstContent: content });
       assertEquals((await made.instance.data.inspect()).kind, "present");
     }),
 );
@@ -149,16 +124,10 @@ longTest(
     withKit(async (kit) => {
       const made = await kit.make("a");
       const slow = made.instance.founding.initialize({
-        firstContent: {
-          ...NO_CONTENT,
-          sql: { path: "/slow.sql", text: "select pg_sleep(3600)" },
-        },
+        firstContent: { ...NO_CONTENT, sql: { path: "/slow.sql", text: "select pg_sleep(3600)" } },
       }).catch(() => {});
       const staging = `${made.dataDir}.pgraft-new`;
-      await untilInstance(
-        "the SQL runs",
-        () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")),
-      );
+      await untilInstance("the SQL runs", () => pidsIn(staging).some((pid) => titleOf(pid).includes("SELECT")));
       const left = pidsIn(staging);
       assert(left.length > 0);
       kit.defer(() => slow);

@@ -1,25 +1,14 @@
 /** Has PostgreSQL check parameters, pg_hba rules and certificates, without a running server. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import {
-  explainReadPermission,
-  messageOf,
-  pathExists,
-  removeIfThere,
-} from "../../base/mod.ts";
+import { explainReadPermission, messageOf, pathExists, removeIfThere } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
 import { makePrivate, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { isOneLine, withoutPasswords } from "./hba.ts";
-import {
-  commandFailed,
-  lastLines,
-  runCommand,
-  settingFlags,
-  type SubprocessResult,
-} from "./processes.ts";
+import { commandFailed, lastLines, runCommand, settingFlags, type SubprocessResult } from "./processes.ts";
 import { formatSettings, ownedReason } from "./settings.ts";
 
 /** The timeout of an offline parameter check. */
@@ -29,14 +18,7 @@ const INCLUDE = /^include(?:_dir|_if_exists)?$/i;
 /** How long PostgreSQL may take to read its files in a trial start, and to make the directory for that. */
 const TRIAL_TIMEOUT_MS = 30_000;
 /** The directories that a postmaster needs before it reads pg_hba.conf. */
-const DIRECTORIES = [
-  "global",
-  "pg_dynshmem",
-  "pg_notify",
-  "pg_replslot",
-  "pg_stat",
-  "pg_stat_tmp",
-];
+const DIRECTORIES = ["global", "pg_dynshmem", "pg_notify", "pg_replslot", "pg_stat", "pg_stat_tmp"];
 
 /** Minimal memory and a private socket. */
 const SETTINGS: Readonly<Record<string, string>> = {
@@ -46,8 +28,7 @@ const SETTINGS: Readonly<Record<string, string>> = {
   max_connections: "5",
   dynamic_shared_memory_type: "mmap",
 };
-const FAULT =
-  / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
+const FAULT = / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
 
 /** A PostgreSQL setting in the node's file that PostgreSQL or pgraft rejects. */
 interface PostgresConfigProblem {
@@ -70,10 +51,7 @@ interface CheckSite {
 /** Validates the PostgreSQL settings in the node's file. Leaves no files. */
 export async function checkPostgresConfig(
   binaries: Binaries,
-  { parameters, hbaRules, dataDir, tls }: Pick<
-    InstanceOptions,
-    "parameters" | "hbaRules" | "dataDir" | "tls"
-  >,
+  { parameters, hbaRules, dataDir, tls }: Pick<InstanceOptions, "parameters" | "hbaRules" | "dataDir" | "tls">,
 ): Promise<PostgresConfigProblem[]> {
   const runDir = await Deno.makeTempDir({ prefix: "pgraft-check-" });
   // If the data directory is unreadable, initdb creates a template.
@@ -86,27 +64,15 @@ export async function checkPostgresConfig(
     for (const name of names) {
       const reason = ownedReason(name);
       if (reason) {
-        problems.push({
-          of: "parameters",
-          name,
-          why: `pgraft owns it: ${reason}; remove it`,
-        });
+        problems.push({ of: "parameters", name, why: `pgraft owns it: ${reason}; remove it` });
       }
     }
-    const why = names.length > 0
-      ? await findParameterFault(binaries, runDir, parameters)
-      : null;
+    const why = names.length > 0 ? await findParameterFault(binaries, runDir, parameters) : null;
     if (why !== null) {
-      problems.push({
-        of: "parameters",
-        name: names.find((one) => why.includes(`"${one}"`)) ?? null,
-        why,
-      });
+      problems.push({ of: "parameters", name: names.find((one) => why.includes(`"${one}"`)) ?? null, why });
     }
     for (const fault of rules) problems.push({ of: "hba", ...fault });
-    const tlsFault = tls
-      ? await findTlsFault(site, tls).catch(messageOf)
-      : null;
+    const tlsFault = tls ? await findTlsFault(site, tls).catch(messageOf) : null;
     if (tlsFault !== null) {
       problems.push({ of: "tls_cert", name: null, why: tlsFault });
     }
@@ -116,14 +82,8 @@ export async function checkPostgresConfig(
   }
 }
 
-async function findTlsFault(
-  site: CheckSite,
-  tls: TlsFiles,
-): Promise<string | null> {
-  const said = await runTrialStart(site, {
-    ...await readTls(tls),
-    "pg_hba.conf": "local all all reject\n",
-  }, {
+async function findTlsFault(site: CheckSite, tls: TlsFiles): Promise<string | null> {
+  const said = await runTrialStart(site, { ...await readTls(tls), "pg_hba.conf": "local all all reject\n" }, {
     ssl: "on",
     ssl_cert_file: "cert",
     ssl_key_file: "key",
@@ -134,10 +94,7 @@ async function findTlsFault(
   return why.replace(/"(cert|key|ca)"/, (_, kind: keyof TlsFiles) => tls[kind]);
 }
 
-async function inScratchDir<T>(
-  runDir: string,
-  use: (directory: string) => Promise<T>,
-): Promise<T> {
+async function inScratchDir<T>(runDir: string, use: (directory: string) => Promise<T>): Promise<T> {
   const directory = join(runDir, `check-${crypto.randomUUID()}`);
   try {
     await makePrivate(directory);
@@ -156,38 +113,22 @@ export async function findParameterFault(
   const include = parameters.keys().find((name) => INCLUDE.test(name));
   if (include) return `unrecognized configuration parameter "${include}"`;
   return await inScratchDir(runDir, async (directory) => {
-    await writeDurably(
-      join(directory, "postgresql.conf"),
-      formatSettings(parameters),
-    );
-    const { code, stderr } = await showSetting(
-      binaries,
-      directory,
-      "server_version",
-    );
+    await writeDurably(join(directory, "postgresql.conf"), formatSettings(parameters));
+    const { code, stderr } = await showSetting(binaries, directory, "server_version");
     return code === 0 ? null : refusalIn(stderr);
   });
 }
 
 /** Has PostgreSQL read a directory's configuration and print a setting. This starts no server. */
-export function showSetting(
-  binaries: Binaries,
-  directory: string,
-  name: string,
-): Promise<SubprocessResult> {
-  return runCommand(join(binaries.dir, "postgres"), [
-    "-C",
-    name,
-    "-D",
-    directory,
-  ], { timeoutMs: CHECK_TIMEOUT_MS });
+export function showSetting(binaries: Binaries, directory: string, name: string): Promise<SubprocessResult> {
+  return runCommand(join(binaries.dir, "postgres"), ["-C", name, "-D", directory], { timeoutMs: CHECK_TIMEOUT_MS });
 }
 
 /** Extracts PostgreSQL's error messages, without locations and follow-up errors. */
 function refusalIn(said: string): string {
-  const words = [...said.matchAll(/ (?:LOG|DETAIL|HINT): +(.*)/g)].map((
-    [, text = ""],
-  ) => text.replace(/ in file ".*" line \d+$/, ""));
+  const words = [...said.matchAll(/ (?:LOG|DETAIL|HINT): +(.*)/g)].map(([, text = ""]) =>
+    text.replace(/ in file ".*" line \d+$/, "")
+  );
   const faults = words.filter((text) => !text.startsWith("skipping missing"));
   return faults.length > 0 ? faults.join(" | ") : lastLines(said);
 }
@@ -205,23 +146,17 @@ export async function checkHbaRules(
   if (rules.length === 0) return [];
   const long = rules.filter((rule) => !isOneLine(rule));
   if (long.length > 0) {
-    return long.map(({ name }) => ({
-      name,
-      why: "it has more than one line; write one rule for each",
-    }));
+    return long.map(({ name }) => ({ name, why: "it has more than one line; write one rule for each" }));
   }
   // References such as `@file` are relative to the real data directory.
-  const lines = rules.map(({ rule }) =>
-    `${rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`)}\n`
-  );
+  const lines = rules.map(({ rule }) => `${rule.replaceAll(/(?<=[\s,])@(?=[^\s/"])/g, () => `@${dataDir}/`)}\n`);
   const said = await runTrialStart(site, { "pg_hba.conf": lines.join("") });
   if (said === null) return [];
   const faults = [...said.matchAll(FAULT)].flatMap(([, why = "", line]) =>
     // A hostssl rule without TLS is harmless: it never matches.
-    why.includes("cannot match because") ? [] : [{
-      name: rules[Number(line) - 1]?.name ?? null,
-      why: withoutPasswords(why),
-    }]
+    why.includes("cannot match because")
+      ? []
+      : [{ name: rules[Number(line) - 1]?.name ?? null, why: withoutPasswords(why) }]
   );
   return faults.length > 0 ? faults : [{ name: null, why: lastLines(said) }];
 }
@@ -249,24 +184,14 @@ function runTrialStart(
         "--username=postgres",
       ], limit);
       if (made.code !== 0) {
-        throw commandFailed(
-          "initdb for the configuration check",
-          made,
-          "Fix the cause",
-        );
+        throw commandFailed("initdb for the configuration check", made, "Fix the cause");
       }
     }
     for (const name of DIRECTORIES) await makePrivate(join(directory, name));
     for (const name of ["PG_VERSION", "global/pg_control"]) {
       await Deno.copyFile(join(from, name), join(directory, name));
     }
-    for (
-      const [name, text] of Object.entries({
-        ...files,
-        "pg_ident.conf": "",
-        "postgresql.conf": "",
-      })
-    ) {
+    for (const [name, text] of Object.entries({ ...files, "pg_ident.conf": "", "postgresql.conf": "" })) {
       await Deno.writeTextFile(join(directory, name), text, { mode: 0o600 });
     }
     const result = await runCommand(join(binaries.dir, "postgres"), [
@@ -276,24 +201,13 @@ function runTrialStart(
     ], limit);
     // The startup process runs only after the files were loaded.
     if (/startup process \(PID \d+\) exited/.test(result.stderr)) return null;
-    if (
-      / FATAL: +(?:could not load|check of private|private key)/.test(
-        result.stderr,
-      )
-    ) return result.stderr;
-    throw commandFailed(
-      "Asking PostgreSQL about rules or certificates",
-      result,
-      "Fix the cause; pgraft will retry",
-    );
+    if (/ FATAL: +(?:could not load|check of private|private key)/.test(result.stderr)) return result.stderr;
+    throw commandFailed("Asking PostgreSQL about rules or certificates", result, "Fix the cause; pgraft will retry");
   });
 }
 
 /** Returns `dataDir` if it has a pg_control of this major version; otherwise null. */
-export async function templateDataDir(
-  dataDir: string,
-  { major }: Binaries,
-): Promise<string | null> {
+export async function templateDataDir(dataDir: string, { major }: Binaries): Promise<string | null> {
   const isWhole = await pathExists(join(dataDir, "global/pg_control"));
   if (!isWhole) return null;
   const version = await Deno.readTextFile(join(dataDir, "PG_VERSION"));
@@ -304,9 +218,7 @@ export async function templateDataDir(
  *
  * @throws {InstanceError} When a file can't be used.
  */
-export async function readTls(
-  tls: TlsFiles,
-): Promise<TlsFiles> {
+export async function readTls(tls: TlsFiles): Promise<TlsFiles> {
   const [cert, key, ca] = await Promise.all([
     readPem("tls_cert", tls.cert),
     readPem("tls_key", tls.key),
@@ -334,9 +246,7 @@ async function readPem(key: string, path: string): Promise<string> {
     const text = await Deno.readTextFile(path);
     if (/^-----BEGIN /m.test(text)) return text;
   } catch (error) {
-    why = error instanceof Deno.errors.PermissionDenied
-      ? explainReadPermission(path)
-      : messageOf(error);
+    why = error instanceof Deno.errors.PermissionDenied ? explainReadPermission(path) : messageOf(error);
   }
   throw new InstanceError(
     "bad_setting",

@@ -7,32 +7,10 @@ import {
   pathExists,
   readTextFileIfExists,
 } from "../../base/mod.ts";
-import {
-  type NamedHbaRule,
-  NO_SLOT_SETTINGS,
-  SLOT_SYNC_MAJOR,
-  type SlotSettings,
-} from "../cluster/mod.ts";
-import {
-  checkHbaRules,
-  findParameterFault,
-  readTls,
-  showSetting,
-  templateDataDir,
-} from "./checks.ts";
-import {
-  type DataDir,
-  type InstanceOptions,
-  type TlsFiles,
-  writeStandbySignal,
-} from "./data_dir.ts";
-import {
-  freeBytesAt,
-  makePrivate,
-  replaceIfChanged,
-  writeDurably,
-  writeIfChanged,
-} from "./disk.ts";
+import { type NamedHbaRule, NO_SLOT_SETTINGS, SLOT_SYNC_MAJOR, type SlotSettings } from "../cluster/mod.ts";
+import { checkHbaRules, findParameterFault, readTls, showSetting, templateDataDir } from "./checks.ts";
+import { type DataDir, type InstanceOptions, type TlsFiles, writeStandbySignal } from "./data_dir.ts";
+import { freeBytesAt, makePrivate, replaceIfChanged, writeDurably, writeIfChanged } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import {
   formatHba,
@@ -69,8 +47,7 @@ const TOOL_TIMEOUT_MS = 10_000;
 /** How long an edit of a file may take. */
 const EDIT_TIMEOUT_MS = 5_000;
 
-const SAID =
-  /^[^"]*LOG: +(syntax error|unrecognized configuration parameter "([^"]*)") in file "([^"]+)" line (\d+)/gm;
+const SAID = /^[^"]*LOG: +(syntax error|unrecognized configuration parameter "([^"]*)") in file "([^"]+)" line (\d+)/gm;
 const MB = 2 ** 20;
 
 /** For a directory that can't be measured yet. */
@@ -148,22 +125,14 @@ export class ConfigFiles {
     this.hbaFile = data.file("pgraft_hba.conf");
     this.identFile = data.file("pgraft_ident.conf");
     this.#parameters = options.parameters;
-    this.#rules = {
-      wanted: { version: 0, rules: options.hbaRules },
-      accepted: null,
-      fault: null,
-    };
+    this.#rules = { wanted: { version: 0, rules: options.hbaRules }, accepted: null, fault: null };
   }
 
   /** Copies the certificates, and reads which pg_hba rules were in force, so that they stay so over restarts. */
   async prepare(): Promise<void> {
     await this.writeTls();
-    const text = await readTextFileIfExists(
-      join(this.#data.runDir, ACCEPTED_FILE),
-    );
-    const kept: HbaRuleSet & { readonly major: number } | null = JSON.parse(
-      text ?? "null",
-    );
+    const text = await readTextFileIfExists(join(this.#data.runDir, ACCEPTED_FILE));
+    const kept: HbaRuleSet & { readonly major: number } | null = JSON.parse(text ?? "null");
     if (kept?.major === this.#options.binaries.major) {
       this.#rules.accepted = kept;
     }
@@ -179,18 +148,9 @@ export class ConfigFiles {
     const hbaRules = config.hba === "open" ? rulesToOpen(this.#rules) : [];
     const changed = [
       isOtherLogin,
-      await replaceIfChanged(
-        this.identFile,
-        formatIdent(options, this.#osUser, config.hba),
-      ),
-      await replaceIfChanged(
-        this.hbaFile,
-        formatHba({ ...options, hbaRules }, config.hba),
-      ),
-      await writeIfChanged(
-        auto,
-        mergeAutoConf(await readTextFileIfExists(auto) ?? "", settings),
-      ),
+      await replaceIfChanged(this.identFile, formatIdent(options, this.#osUser, config.hba)),
+      await replaceIfChanged(this.hbaFile, formatHba({ ...options, hbaRules }, config.hba)),
+      await writeIfChanged(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", settings)),
     ];
     this.rendered = settings;
     return changed.includes(true);
@@ -198,22 +158,13 @@ export class ConfigFiles {
 
   /** R27: the settings that can change while the server runs, last in postgresql.auto.conf. */
   #ownedSettings(
-    {
-      upstream,
-      stallTimeoutMs,
-      synchronousStandbyNames,
-      slots = NO_SLOT_SETTINGS,
-    }: ServerFileSettings,
+    { upstream, stallTimeoutMs, synchronousStandbyNames, slots = NO_SLOT_SETTINGS }: ServerFileSettings,
   ): Map<string, string> {
-    const sendsFeedback = slots.sendsFeedback ||
-      TRUE_SETTING.test(this.#parameters.get("hot_standby_feedback") ?? "");
+    const sendsFeedback = slots.sendsFeedback || TRUE_SETTING.test(this.#parameters.get("hot_standby_feedback") ?? "");
     const canSync = this.#options.binaries.major >= SLOT_SYNC_MAJOR;
     // Only the worker that copies slots uses the database. It is always there, because a change would end the stream.
     const source = upstream &&
-      {
-        ...this.conninfo(upstream, upstream.applicationName, stallTimeoutMs),
-        ...canSync && { dbname: "postgres" },
-      };
+      { ...this.conninfo(upstream, upstream.applicationName, stallTimeoutMs), ...canSync && { dbname: "postgres" } };
     const settings = new Map([
       ["primary_conninfo", source ? conninfo(source) : ""],
       ["primary_slot_name", upstream?.slotName ?? ""],
@@ -234,11 +185,7 @@ export class ConfigFiles {
   }
 
   /** How this node reaches another PostgreSQL as its replication role. */
-  conninfo(
-    { host, port }: HostPort,
-    applicationName: string,
-    timeoutMs = TOOL_TIMEOUT_MS,
-  ): Record<string, string> {
+  conninfo({ host, port }: HostPort, applicationName: string, timeoutMs = TOOL_TIMEOUT_MS): Record<string, string> {
     return {
       host,
       port: String(port),
@@ -251,11 +198,7 @@ export class ConfigFiles {
       // On Linux this also limits the unanswered keepalives.
       tcp_user_timeout: String(timeoutMs),
       ...this.#options.tls &&
-        {
-          sslmode: "verify-full",
-          channel_binding: "require",
-          sslrootcert: tlsPaths(this.#options).ca,
-        },
+        { sslmode: "verify-full", channel_binding: "require", sslrootcert: tlsPaths(this.#options).ca },
     };
   }
 
@@ -269,17 +212,10 @@ export class ConfigFiles {
   ): Promise<boolean> {
     this.#role = replicationUser;
     const fields = server &&
-      [
-        server.host,
-        String(server.port),
-        "*",
-        replicationUser,
-        replicationPassword,
-      ].map((field) => field.replaceAll(/([\\:])/g, "\\$1"));
-    return await replaceIfChanged(
-      this.#passFile,
-      fields ? `${fields.join(":")}\n` : "",
-    );
+      [server.host, String(server.port), "*", replicationUser, replicationPassword].map((field) =>
+        field.replaceAll(/([\\:])/g, "\\$1")
+      );
+    return await replaceIfChanged(this.#passFile, fields ? `${fields.join(":")}\n` : "");
   }
 
   /** Writes the default files, which keep a server closed that pgraft did not start (R25). Returns whether any changed. */
@@ -290,10 +226,7 @@ export class ConfigFiles {
     await keepOriginal(ident);
     return [
       await writeIfChanged(hba, formatHba(this.#options, "closed")),
-      await writeIfChanged(
-        ident,
-        formatIdent(this.#options, this.#osUser, "closed"),
-      ),
+      await writeIfChanged(ident, formatIdent(this.#options, this.#osUser, "closed")),
       await this.writeParameters(directory),
     ].includes(true);
   }
@@ -312,14 +245,8 @@ export class ConfigFiles {
   }
 
   /** Returns PostgreSQL's error for invalid parameters; null if they are valid. Needs no server. */
-  checkParameters(
-    parameters: ReadonlyMap<string, string>,
-  ): Promise<string | null> {
-    return findParameterFault(
-      this.#options.binaries,
-      this.#data.runDir,
-      parameters,
-    );
+  checkParameters(parameters: ReadonlyMap<string, string>): Promise<string | null> {
+    return findParameterFault(this.#options.binaries, this.#data.runDir, parameters);
   }
 
   /**
@@ -349,24 +276,15 @@ export class ConfigFiles {
 
   /** The settings of a start with the configured limits, even if those in pg_control and in the files are higher. */
   get loweredSettings(): Map<string, string | number> {
-    const given = {
-      parameters: this.#parameters,
-      least: new Map(),
-      major: this.#options.binaries.major,
-    };
-    return new Map<string, string | number>([
-      ...fixedSettings(given),
-      ...this.limits,
-    ]);
+    const given = { parameters: this.#parameters, least: new Map(), major: this.#options.binaries.major };
+    return new Map<string, string | number>([...fixedSettings(given), ...this.limits]);
   }
 
   /** The limits that are higher in pg_control than configured. Only a primary can lower them (T30). */
   async settingsToLower(): Promise<string[]> {
     const { least } = await this.given();
     const { limits } = this;
-    return [...least].filter(([name, value]) =>
-      (limits.get(name) ?? value) < value
-    ).map(([name]) => name);
+    return [...least].filter(([name, value]) => (limits.get(name) ?? value) < value).map(([name]) => name);
   }
 
   /** Writes the parameters in force where the server reads them; returns whether that changed anything. */
@@ -386,10 +304,7 @@ export class ConfigFiles {
       : {};
     const settings = new Map([
       ...DEFAULT_SETTINGS,
-      [
-        "max_slot_wal_keep_size",
-        `${Math.floor((this.#retentionBytes ?? FALLBACK_BYTES) / MB)}MB`,
-      ],
+      ["max_slot_wal_keep_size", `${Math.floor((this.#retentionBytes ?? FALLBACK_BYTES) / MB)}MB`],
       ...userSettings(given),
       ...fixedSettings(given),
       ...this.#placeholders,
@@ -461,53 +376,38 @@ export class ConfigFiles {
   async validateWantedRules(like?: string): Promise<RulesFault | null> {
     const rules = this.#rules;
     const { wanted, accepted } = rules;
-    const isSame =
-      JSON.stringify(accepted?.rules) === JSON.stringify(wanted.rules);
+    const isSame = JSON.stringify(accepted?.rules) === JSON.stringify(wanted.rules);
     const why = isSame ? null : await this.checkRules(wanted.rules, like);
-    rules.fault = why === null ? null : {
-      why: `PostgreSQL refuses the pg_hba rules: ${why}`,
-      isShut: accepted === null,
-    };
+    rules.fault = why === null
+      ? null
+      : { why: `PostgreSQL refuses the pg_hba rules: ${why}`, isShut: accepted === null };
     if (rules.fault || isSame && accepted?.version === wanted.version) {
       return rules.fault;
     }
     const kept = { ...wanted, major: this.#options.binaries.major };
-    await writeDurably(
-      join(this.#data.runDir, ACCEPTED_FILE),
-      `${JSON.stringify(kept)}\n`,
-    );
+    await writeDurably(join(this.#data.runDir, ACCEPTED_FILE), `${JSON.stringify(kept)}\n`);
     rules.accepted = wanted;
     return null;
   }
 
   /** Returns why PostgreSQL would refuse the rules, or null. It needs no server, and is faster with a data directory `like` the real one. */
-  async checkRules(
-    rules: readonly NamedHbaRule[],
-    like = this.#data.path,
-  ): Promise<string | null> {
+  async checkRules(rules: readonly NamedHbaRule[], like = this.#data.path): Promise<string | null> {
     const { runDir, path, options: { binaries } } = this.#data;
-    const faults = await checkHbaRules(
-      { binaries, runDir, model: await templateDataDir(like, binaries) },
-      rules,
-      path,
-    );
+    const faults = await checkHbaRules({ binaries, runDir, model: await templateDataDir(like, binaries) }, rules, path);
     return faults.length === 0
       ? null
-      : faults.map(({ name, why }) =>
-        name === null ? why : `the rule "${name}" is wrong: ${why}`
-      ).join("; ");
+      : faults.map(({ name, why }) => name === null ? why : `the rule "${name}" is wrong: ${why}`).join("; ");
   }
 
   /** Finds the lines that prevent a start. It uses `postgres -C`, because any client can inject text into the server log. */
   async findUnreadableLines(): Promise<BadLine[]> {
-    const { stderr } = await showSetting(
-      this.#options.binaries,
-      this.#data.path,
-      "server_version",
-    );
-    return [...stderr.matchAll(SAID)].map((
-      [, why = "", name = null, file = "", line],
-    ) => ({ file, line: Number(line), why, name }));
+    const { stderr } = await showSetting(this.#options.binaries, this.#data.path, "server_version");
+    return [...stderr.matchAll(SAID)].map(([, why = "", name = null, file = "", line]) => ({
+      file,
+      line: Number(line),
+      why,
+      name,
+    }));
   }
 
   /**
@@ -519,11 +419,7 @@ export class ConfigFiles {
       await commentOut(file, lines.map(({ line }) => line));
       for (const { line, why, name } of lines) {
         // An unknown parameter of the users must be forgotten, or pgraft would write it again.
-        const known = new Map(
-          [...this.#parameters].filter(([one]) =>
-            one.toLowerCase() !== name?.toLowerCase()
-          ),
-        );
+        const known = new Map([...this.#parameters].filter(([one]) => one.toLowerCase() !== name?.toLowerCase()));
         const isUsers = known.size < this.#parameters.size;
         this.#parameters = known;
         this.#options.log(
@@ -537,25 +433,17 @@ export class ConfigFiles {
   }
 }
 
-async function commentOut(
-  file: string,
-  lines: readonly number[],
-): Promise<void> {
+async function commentOut(file: string, lines: readonly number[]): Promise<void> {
   const edits = lines.flatMap((line) => ["-e", `${line}s/^/# pgraft: /`]);
-  const { code, stderr } = await runCommand("sed", [
-    "-i",
-    ...edits,
-    "--",
-    await Deno.realPath(file),
-  ], { timeoutMs: EDIT_TIMEOUT_MS });
+  const { code, stderr } = await runCommand("sed", ["-i", ...edits, "--", await Deno.realPath(file)], {
+    timeoutMs: EDIT_TIMEOUT_MS,
+  });
   if (code === 0) return;
   throw new InstanceError(
     "bad_setting",
     `PostgreSQL takes no setting at all for the sake of line ${
       lines.join(", ")
-    } of "${file}", which could not be changed (${
-      lastLines(stderr)
-    }): correct it`,
+    } of "${file}", which could not be changed (${lastLines(stderr)}): correct it`,
   );
 }
 
@@ -564,8 +452,7 @@ async function measureRoom(data: DataDir): Promise<number | null> {
   const control = await data.control();
   if (!control) return null;
   const files = await listWalFiles(data.path, /^[0-9A-F]{24}$/);
-  return await freeBytesAt(data.file("pg_wal")) +
-    files.length * control.segmentBytes;
+  return await freeBytesAt(data.file("pg_wal")) + files.length * control.segmentBytes;
 }
 
 /** Backs up a file of an adopted directory, once. */
@@ -582,9 +469,7 @@ async function includeParameters(dataDir: string): Promise<boolean> {
   const path = join(dataDir, "postgresql.conf");
   const former = await readTextFileIfExists(path) ?? "";
   if (former.trimEnd().endsWith(INCLUDE_LINE)) return false;
-  const lines = former.split("\n").filter((line) =>
-    line.trim() !== INCLUDE_LINE
-  );
+  const lines = former.split("\n").filter((line) => line.trim() !== INCLUDE_LINE);
   const text = `${lines.join("\n").trimEnd()}\n\n${INCLUDE_LINE}\n`;
   await writeDurably(path, text.trimStart());
   return true;

@@ -1,9 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import {
-  PROGRAMS,
-  withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
+import { PROGRAMS, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
 
 Deno.test("checkParameters() gives no value to a process as an argument, where everybody reads it", () =>
   withKit(async (kit) => {
@@ -18,9 +15,7 @@ Deno.test("checkParameters() gives no value to a process as an argument, where e
       `#!/bin/sh\necho "$@" >>"${said}"\nexec "${PROGRAMS.dir}/postgres" "$@"\n`,
       { mode: 0o755 },
     );
-    const { instance } = await kit.initialized("a", {
-      binaries: { ...PROGRAMS, dir },
-    });
+    const { instance } = await kit.initialized("a", { binaries: { ...PROGRAMS, dir } });
     const check = (name: string, value: string): Promise<string | null> =>
       instance.files.checkParameters(new Map([[name, value]]));
     assertEquals(await check("archive_command", "s3 --key='AKIA' \\ %p"), null);
@@ -28,10 +23,7 @@ Deno.test("checkParameters() gives no value to a process as an argument, where e
       await check("log_statement", "AKIA") ?? "",
       /^invalid value for parameter "log_statement": "AKIA" \| Available values: none/,
     );
-    assertEquals(
-      await check("include", "/etc/passwd"),
-      'unrecognized configuration parameter "include"',
-    );
+    assertEquals(await check("include", "/etc/passwd"), 'unrecognized configuration parameter "include"');
     const calls = await Deno.readTextFile(said);
     assertMatch(calls, /server_version/);
     assertEquals(calls.includes("AKIA"), false);

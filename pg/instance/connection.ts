@@ -2,20 +2,8 @@ import { createConnection } from "node:net";
 import postgres from "postgres";
 import { type HostPort, messageOf, pause, sendSignal } from "../../base/mod.ts";
 import type { InstanceLog } from "./data_dir.ts";
-import {
-  InstanceError,
-  nativeCodeOf,
-  sqlStateOf,
-  TOO_MANY_CONNECTIONS,
-} from "./errors.ts";
-import {
-  CLOCK,
-  isLoginLocked,
-  pidsIn,
-  settleWithin,
-  type Timeout,
-  titleOf,
-} from "./processes.ts";
+import { InstanceError, nativeCodeOf, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
+import { CLOCK, isLoginLocked, pidsIn, settleWithin, type Timeout, titleOf } from "./processes.ts";
 
 /** The persistent connections, one per purpose, so that a slow one blocks no other. */
 export type ConnectionName = "control" | "probe" | "work" | "waits";
@@ -65,15 +53,10 @@ const OWN_SETTINGS: Settings = {
 const LOCK_WAIT_MS = 100;
 
 /** The agent reports these errors itself. In the server's log they would repeat twice a second. */
-const IMPATIENT = {
-  lock_timeout: String(LOCK_WAIT_MS),
-  log_min_messages: "fatal",
-};
+const IMPATIENT = { lock_timeout: String(LOCK_WAIT_MS), log_min_messages: "fatal" };
 
 /** R9: the probe never waits for standbys. */
-const KEPT_SETTINGS: Readonly<
-  Record<ConnectionName, Settings>
-> = {
+const KEPT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
   control: IMPATIENT,
   probe: { ...IMPATIENT, synchronous_commit: "local" },
   work: IMPATIENT,
@@ -113,11 +96,7 @@ export interface DedicatedConnection {
   /** The backend's PID. */
   readonly pid: number;
   /** Runs one statement; without parameters also several, in one transaction. */
-  run<T>(
-    text: string,
-    params: readonly unknown[],
-    timeoutMs: number,
-  ): Promise<T[]>;
+  run<T>(text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]>;
   /** Closes the connection, even during a statement. */
   end(): Promise<void>;
 }
@@ -170,10 +149,7 @@ export class Connections {
    * For each database, the login that waits for a lock. Its backend does not notice a closed connection, so each new
    * try would take another connection slot. There is none until this one has ended.
    */
-  readonly #lockedLogins = new Map<
-    string,
-    { readonly link: Link; readonly ended: Promise<void> }
-  >();
+  readonly #lockedLogins = new Map<string, { readonly link: Link; readonly ended: Promise<void> }>();
 
   constructor(target: Target) {
     this.#target = target;
@@ -185,40 +161,22 @@ export class Connections {
   }
 
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */
-  run<T>(
-    name: ConnectionName,
-    text: string,
-    params: readonly unknown[],
-    timeoutMs: number,
-  ): Promise<T[]> {
+  run<T>(name: ConnectionName, text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]> {
     return this.#withRoom(async () => {
       const deadlineMs = CLOCK.nowMs() + timeoutMs;
       const wasKept = this.#kept.has(name);
-      return await this.#runKept<T>(name, text, params, timeoutMs).catch(
-        (error) => {
-          // Retry only on a reused connection, which may have been lost while idle.
-          if (!wasKept || !LOST_CODES.includes(nativeCodeOf(error))) {
-            throw error;
-          }
-          return this.#runKept<T>(
-            name,
-            text,
-            params,
-            Math.max(1, Math.ceil(deadlineMs - CLOCK.nowMs())),
-          );
-        },
-      ).catch((error) => Promise.reject(this.#translate(error)));
+      return await this.#runKept<T>(name, text, params, timeoutMs).catch((error) => {
+        // Retry only on a reused connection, which may have been lost while idle.
+        if (!wasKept || !LOST_CODES.includes(nativeCodeOf(error))) {
+          throw error;
+        }
+        return this.#runKept<T>(name, text, params, Math.max(1, Math.ceil(deadlineMs - CLOCK.nowMs())));
+      }).catch((error) => Promise.reject(this.#translate(error)));
     });
   }
 
-  async #runKept<T>(
-    name: ConnectionName,
-    text: string,
-    params: readonly unknown[],
-    timeoutMs: number,
-  ): Promise<T[]> {
-    const link = this.#kept.get(name) ??
-      this.#connect({ settings: KEPT_SETTINGS[name] });
+  async #runKept<T>(name: ConnectionName, text: string, params: readonly unknown[], timeoutMs: number): Promise<T[]> {
+    const link = this.#kept.get(name) ?? this.#connect({ settings: KEPT_SETTINGS[name] });
     this.#kept.set(name, link);
     try {
       // Prepared, because planning the observation query takes ten times as long as running it.
@@ -245,14 +203,10 @@ export class Connections {
       return {
         pid: link.pid,
         run: <T>(text: string, params: readonly unknown[], timeoutMs: number) =>
-          this.#runOnce<T>(link, text, params, timeoutMs, false).catch(
-            (error) => {
-              // These are users' statements, whose lock timeouts say nothing about catalogs.
-              throw nativeCodeOf(error) === LOCK_NOT_AVAILABLE
-                ? refusalOf(error)
-                : this.#translate(error);
-            },
-          ),
+          this.#runOnce<T>(link, text, params, timeoutMs, false).catch((error) => {
+            // These are users' statements, whose lock timeouts say nothing about catalogs.
+            throw nativeCodeOf(error) === LOCK_NOT_AVAILABLE ? refusalOf(error) : this.#translate(error);
+          }),
         end: () => this.#end(link),
       };
     };
@@ -261,16 +215,10 @@ export class Connections {
   }
 
   /** Runs `use` on a dedicated connection. Each of its statements gets the timeout anew. */
-  async session<R>(
-    options: ConnectionOptions,
-    use: (run: RunSql, pid: number) => Promise<R>,
-  ): Promise<R> {
+  async session<R>(options: ConnectionOptions, use: (run: RunSql, pid: number) => Promise<R>): Promise<R> {
     const connection = await this.open(options);
     try {
-      return await use(
-        (text, ...params) => connection.run(text, params, options.timeoutMs),
-        connection.pid,
-      );
+      return await use((text, ...params) => connection.run(text, params, options.timeoutMs), connection.pid);
     } finally {
       await connection.end();
     }
@@ -278,23 +226,17 @@ export class Connections {
 
   /** Closes the persistent connections; the next statement reconnects. */
   async drop(): Promise<void> {
-    const all = [
-      ...this.#kept.values(),
-      ...this.#lockedLogins.values().map(({ link }) => link),
-    ];
+    const all = [...this.#kept.values(), ...this.#lockedLogins.values().map(({ link }) => link)];
     this.#kept.clear();
     this.#lockedLogins.clear();
     await Promise.all(all.map((link) => this.#end(link)));
   }
 
   #connect(
-    {
-      settings,
-      database = "postgres",
-      user = this.#target.superuser,
-      tcp,
-      isForUsers,
-    }: Omit<ConnectionOptions, "timeoutMs">,
+    { settings, database = "postgres", user = this.#target.superuser, tcp, isForUsers }: Omit<
+      ConnectionOptions,
+      "timeoutMs"
+    >,
   ): Link {
     const sql = postgres({
       // The library would split an IPv6 address in `host` at its colons, so it gets a socket.
@@ -317,12 +259,7 @@ export class Connections {
         link.pid = 0;
         this.onLost();
       },
-      connection: {
-        application_name: "pgraft",
-        ...START_SETTINGS,
-        ...settings,
-        ...!isForUsers && OWN_SETTINGS,
-      },
+      connection: { application_name: "pgraft", ...START_SETTINGS, ...settings, ...!isForUsers && OWN_SETTINGS },
     });
     const link: Link = { sql, user, database, pid: 0 };
     if (!isForUsers) this.#links.add(link);
@@ -349,12 +286,7 @@ export class Connections {
     const login = link.sql.unsafe("discard plans").then((rows) => {
       link.pid = rows.state.pid;
     });
-    while (
-      !await settleWithin(
-        Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()),
-        login,
-      )
-    ) {
+    while (!await settleWithin(Math.min(LOCK_WAIT_MS, deadlineMs - CLOCK.nowMs()), login)) {
       if (isLoginLocked(this.#target.dataDir, user, database)) {
         if (locked.has(database)) throw lockedError(null);
         const ended = login.catch(() => {}).then(async () => {
@@ -400,16 +332,12 @@ export class Connections {
         if (sqlStateOf(error) !== TOO_MANY_CONNECTIONS || tries === MAX_TRIES) {
           throw error;
         }
-        const pids = pidsIn(dataDir).filter((pid) =>
-          UNPROVEN.test(titleOf(pid))
-        );
+        const pids = pidsIn(dataDir).filter((pid) => UNPROVEN.test(titleOf(pid)));
         if (pids.length === 0) throw error;
         for (const pid of pids) sendSignal(pid, "SIGTERM");
-        log(
-          "warning",
-          "PostgreSQL had no free connection slot: unauthenticated connections were terminated",
-          { logins: pids.length },
-        );
+        log("warning", "PostgreSQL had no free connection slot: unauthenticated connections were terminated", {
+          logins: pids.length,
+        });
         await pause(CLOCK, LEAVE_MS);
       }
     }
@@ -425,9 +353,7 @@ export class Connections {
     }
     return new InstanceError(
       "no_connection",
-      `PostgreSQL does not answer at "${this.#target.socketPath}": ${
-        messageOf(error)
-      } (${code}); see its log`,
+      `PostgreSQL does not answer at "${this.#target.socketPath}": ${messageOf(error)} (${code}); see its log`,
       /^57P0/.test(code) ? code : null,
     );
   }
@@ -445,11 +371,7 @@ export type RunSql = <T>(text: string, ...params: string[]) => Promise<T[]>;
 
 function refusalOf(error: unknown): InstanceError {
   const code = nativeCodeOf(error);
-  return new InstanceError(
-    "query_failed",
-    `PostgreSQL refused: ${messageOf(error)} (SQLSTATE ${code})`,
-    code,
-  );
+  return new InstanceError("query_failed", `PostgreSQL refused: ${messageOf(error)} (SQLSTATE ${code})`, code);
 }
 
 function lockedError(sqlState: string | null): InstanceError {
@@ -462,8 +384,7 @@ function lockedError(sqlState: string | null): InstanceError {
 
 /** An error of the statement leaves the connection good; after any other, a new one is surest. */
 function isStillGood(error: InstanceError): boolean {
-  return error.code === "locked" || error.code === "query_failed" &&
-      !/^(53|57P)/.test(error.sqlState ?? "");
+  return error.code === "locked" || error.code === "query_failed" && !/^(53|57P)/.test(error.sqlState ?? "");
 }
 
 function asParameter(value: unknown): string | number | boolean | null {

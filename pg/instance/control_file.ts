@@ -11,8 +11,7 @@ const LEAST_SETTING_OFFSETS: readonly (readonly [string, number])[] = [
 ];
 
 /** The names of the limits that a standby must at least match. */
-export const LEAST_SETTING_NAMES: readonly string[] = LEAST_SETTING_OFFSETS
-  .map(([name]) => name);
+export const LEAST_SETTING_NAMES: readonly string[] = LEAST_SETTING_OFFSETS.map(([name]) => name);
 
 /** The end of the longest layout. PostgreSQL pads the file to 8 kB. */
 const MIN_BYTES = 312;
@@ -52,10 +51,7 @@ export interface ControlData {
 }
 
 /** The last WAL record of a primary that was shut down cleanly. */
-export type ShutdownCheckpoint = Pick<
-  ControlData,
-  "systemId" | "timeline" | "checkpointLsn"
->;
+export type ShutdownCheckpoint = Pick<ControlData, "systemId" | "timeline" | "checkpointLsn">;
 
 /** The cluster states, as pg_controldata prints them. */
 const STATES = [
@@ -116,11 +112,7 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
     segmentBytes: view.getUint32(segmentBytesAt, true),
     walLogHints: view.getUint8(176 + shift) !== 0,
     hasChecksums: view.getUint32(checksumsAt, true) === 1,
-    leastSettings: new Map(
-      LEAST_SETTING_OFFSETS.map((
-        [name, at],
-      ) => [name, view.getInt32(at + shift, true)]),
-    ),
+    leastSettings: new Map(LEAST_SETTING_OFFSETS.map(([name, at]) => [name, view.getInt32(at + shift, true)])),
   };
 }
 
@@ -130,14 +122,10 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
  * @param dataDir The data directory.
  * @returns The content, or the reason why it is invalid.
  */
-export async function readControl(
-  dataDir: string,
-): Promise<ControlData | string> {
+export async function readControl(dataDir: string): Promise<ControlData | string> {
   let found: ControlData | string = "it was not read";
   for (let reads = 0; reads < MAX_READS && typeof found === "string"; reads++) {
-    found = parseControl(
-      await Deno.readFile(join(dataDir, "global", "pg_control")),
-    );
+    found = parseControl(await Deno.readFile(join(dataDir, "global", "pg_control")));
   }
   return found;
 }
@@ -155,20 +143,14 @@ function entry(at: number): number {
 }
 
 /** Continues the checksum that PostgreSQL uses over a range of bytes. The checksum of nothing is 0. */
-export function extendCrc32c(
-  former: number,
-  view: DataView,
-  start: number,
-  end: number,
-): number {
+export function extendCrc32c(former: number, view: DataView, start: number, end: number): number {
   let crc = ~former;
   let at = start;
   for (; at + 8 <= end; at += 8) {
     const low = crc ^ view.getInt32(at, true);
     const high = view.getInt32(at + 4, true);
-    crc = entry(0x700 + (low & 0xff)) ^ entry(0x600 + ((low >>> 8) & 0xff)) ^
-      entry(0x500 + ((low >>> 16) & 0xff)) ^ entry(0x400 + (low >>> 24)) ^
-      entry(0x300 + (high & 0xff)) ^ entry(0x200 + ((high >>> 8) & 0xff)) ^
+    crc = entry(0x700 + (low & 0xff)) ^ entry(0x600 + ((low >>> 8) & 0xff)) ^ entry(0x500 + ((low >>> 16) & 0xff)) ^
+      entry(0x400 + (low >>> 24)) ^ entry(0x300 + (high & 0xff)) ^ entry(0x200 + ((high >>> 8) & 0xff)) ^
       entry(0x100 + ((high >>> 16) & 0xff)) ^ entry(high >>> 24);
   }
   for (; at < end; at++) {

@@ -15,10 +15,7 @@ const RELATION = /^(\d+)(?:_(\w+))?(?:\.\d+)?$/;
 export function requireLsn(text: string | undefined): Lsn {
   const lsn = parseLsn(text ?? "");
   if (lsn !== null) return lsn;
-  throw new InstanceError(
-    "query_failed",
-    `PostgreSQL said "${text}" for a position of its log: see its log`,
-  );
+  throw new InstanceError("query_failed", `PostgreSQL said "${text}" for a position of its log: see its log`);
 }
 
 /** Starts a backup with the label `$1`. Up to 14 the functions had other names. */
@@ -96,10 +93,7 @@ const LEFT_OUT: ReadonlySet<string> = new Set([
 ]);
 
 /** Selects the files to copy: no temporary files, and only the init forks of unlogged relations. */
-export function namesToCopy(
-  directory: string,
-  names: readonly string[],
-): string[] {
+export function namesToCopy(directory: string, names: readonly string[]): string[] {
   const isDatabase = /(?:^base\/\d+|\/\d+)$/.test(directory);
   const unlogged = new Set(
     isDatabase
@@ -126,21 +120,15 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
   const files: BackupFile[] = [];
   // A directory or file may have been dropped since its parent was read.
   const entriesOf = async (directory: string): Promise<Deno.DirEntry[]> =>
-    await nullIfMissing(
-      Array.fromAsync(Deno.readDir(join(dataDir, directory))),
-    ) ?? [];
+    await nullIfMissing(Array.fromAsync(Deno.readDir(join(dataDir, directory)))) ?? [];
 
   async function list(directory: string): Promise<void> {
     if (directory !== "") directories.push(directory);
     if (EMPTIED.has(directory)) return;
     const entries = await entriesOf(directory);
-    const plain = entries.filter(({ isFile }) => isFile).map(({ name }) =>
-      name
-    );
+    const plain = entries.filter(({ isFile }) => isFile).map(({ name }) => name);
     // WAL is sent separately, from the backup's start LSN.
-    for (
-      const name of directory === "pg_wal" ? [] : namesToCopy(directory, plain)
-    ) {
+    for (const name of directory === "pg_wal" ? [] : namesToCopy(directory, plain)) {
       const path = join(directory, name);
       const stat = await nullIfMissing(Deno.stat(join(dataDir, path)));
       if (stat) files.push({ path, bytes: stat.size });
@@ -148,26 +136,19 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
     for (const { name, isDirectory, isSymlink } of entries) {
       const path = join(directory, name);
       if (isSymlink && directory === "pg_tblspc") {
-        tablespaces.push({
-          path,
-          location: await Deno.readLink(join(dataDir, path)),
-        });
+        tablespaces.push({ path, location: await Deno.readLink(join(dataDir, path)) });
         // Only PostgreSQL's own subdirectories of a tablespace are copied.
         for (const entry of await entriesOf(path)) {
           if (entry.isDirectory && /^PG_\d+_\d+$/.test(entry.name)) {
             await list(join(path, entry.name));
           }
         }
-      } else if (
-        (isDirectory || isSymlink && path === "pg_wal") && !TEMPORARY.test(name)
-      ) await list(path);
+      } else if ((isDirectory || isSymlink && path === "pg_wal") && !TEMPORARY.test(name)) await list(path);
     }
   }
 
   await list("");
-  files.sort((a, b) =>
-    Number(a.path === CONTROL_FILE) - Number(b.path === CONTROL_FILE)
-  );
+  files.sort((a, b) => Number(a.path === CONTROL_FILE) - Number(b.path === CONTROL_FILE));
   return { directories, tablespaces, files };
 }
 
@@ -191,23 +172,12 @@ export function checkDataPath(path: string): void {
 }
 
 /** Opens a file of a copy for writing, and keeps what it has. */
-export function openInCopy(
-  directory: string,
-  path: string,
-): Promise<Deno.FsFile> {
-  return Deno.open(join(directory, path), {
-    write: true,
-    create: true,
-    mode: 0o600,
-  });
+export function openInCopy(directory: string, path: string): Promise<Deno.FsFile> {
+  return Deno.open(join(directory, path), { write: true, create: true, mode: 0o600 });
 }
 
 /** Writes a piece of a file. The pieces of one open file must come in order. */
-export async function writePiece(
-  file: Deno.FsFile,
-  offset: number,
-  data: Uint8Array,
-): Promise<void> {
+export async function writePiece(file: Deno.FsFile, offset: number, data: Uint8Array): Promise<void> {
   if (offset > 0) await file.seek(offset, Deno.SeekMode.Start);
   await writeAll(file, data);
 }

@@ -12,14 +12,7 @@ import {
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import { type ControlData, readControl } from "./control_file.ts";
-import {
-  freeBytesAt,
-  locationsOf,
-  makePrivate,
-  removeWithTablespaces,
-  renameDurably,
-  writeDurably,
-} from "./disk.ts";
+import { freeBytesAt, locationsOf, makePrivate, removeWithTablespaces, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import {
   type CommandOptions,
@@ -132,12 +125,7 @@ export class DataDir {
   /** The write of `syncsInTime`, while it has not returned. */
   #probing: Promise<void> | null = null;
 
-  constructor(
-    options: InstanceOptions,
-    path: string,
-    runDir: string,
-    socketDir: string,
-  ) {
+  constructor(options: InstanceOptions, path: string, runDir: string, socketDir: string) {
     this.options = options;
     this.path = path;
     this.runDir = runDir;
@@ -159,15 +147,8 @@ export class DataDir {
     const path = await findDataDir(options.dataDir);
     await makePrivate(options.runDir);
     const runDir = await Deno.realPath(options.runDir);
-    const fits =
-      new TextEncoder().encode(join(runDir, LONGEST_SOCKET_NAME)).length <=
-        MAX_SOCKET_PATH_BYTES;
-    return new DataDir(
-      options,
-      path,
-      runDir,
-      fits ? runDir : await fallbackSocketDir(runDir),
-    );
+    const fits = new TextEncoder().encode(join(runDir, LONGEST_SOCKET_NAME)).length <= MAX_SOCKET_PATH_BYTES;
+    return new DataDir(options, path, runDir, fits ? runDir : await fallbackSocketDir(runDir));
   }
 
   /** The path of a file in the data directory. */
@@ -176,11 +157,7 @@ export class DataDir {
   }
 
   /** Runs one of PostgreSQL's programs. */
-  run(
-    program: string,
-    args: readonly string[],
-    options: CommandOptions,
-  ): Promise<SubprocessResult> {
+  run(program: string, args: readonly string[], options: CommandOptions): Promise<SubprocessResult> {
     return runCommand(join(this.options.binaries.dir, program), args, options);
   }
 
@@ -205,23 +182,19 @@ export class DataDir {
 
   /** The free bytes on the data directory's file system; null on a timeout. */
   async diskFreeBytes(): Promise<number | null> {
-    return (await settleWithin(STATFS_TIMEOUT_MS, freeBytesAt(this.path)))
-      ?.value ?? null;
+    return (await settleWithin(STATFS_TIMEOUT_MS, freeBytesAt(this.path)))?.value ?? null;
   }
 
   /** Whether a write of the agent's own to the data directory returns in time, with or without an error. */
   async syncsInTime(timeoutMs: number): Promise<boolean> {
     // Each write that hangs holds a thread, so there is only one.
-    this.#probing ??= writeAndSync(this.file(PROBE_FILE)).catch(() => {})
-      .finally(() => this.#probing = null);
+    this.#probing ??= writeAndSync(this.file(PROBE_FILE)).catch(() => {}).finally(() => this.#probing = null);
     return await settleWithin(timeoutMs, this.#probing) !== null;
   }
 
   /** The unlogged tables and sequences of a stopped server that a start in recovery would reset, as `DATABASE_OID/FILENODE`. */
   async listFilledUnlogged(): Promise<string[]> {
-    const tablespaces = await childrenOf(
-      await childrenOf([this.file("pg_tblspc")]),
-    );
+    const tablespaces = await childrenOf(await childrenOf([this.file("pg_tblspc")]));
     const databases = await childrenOf([this.file("base"), ...tablespaces]);
     const filled: string[] = [];
     for (const file of await childrenOf(databases)) {
@@ -276,11 +249,7 @@ export class DataDir {
   async removeCopy(copy: string): Promise<void> {
     if (!await pathExists(copy)) return;
     const kept = copy === this.path ? [] : await locationsOf(this.path);
-    await removeWithTablespaces(
-      copy,
-      kept,
-      (message) => this.options.log("warning", message),
-    );
+    await removeWithTablespaces(copy, kept, (message) => this.options.log("warning", message));
   }
 
   /** Frees the data directory's name. An existing `.old` predates a clone that never streamed, so it is kept instead of that clone. */
@@ -315,10 +284,7 @@ export class DataDir {
     this.requireStopped("directory is moved");
     const target = `${this.path}.${suffix}`;
     if (!/^[\w.-]+$/.test(suffix) || await pathExists(target)) {
-      throw new InstanceError(
-        "bad_directory",
-        `"${target}" exists or is no name: choose another suffix`,
-      );
+      throw new InstanceError("bad_directory", `"${target}" exists or is no name: choose another suffix`);
     }
     await renameDurably(this.path, target);
     const marker = rewindMarker(this.path);
@@ -339,9 +305,7 @@ async function findDataDir(path: string): Promise<string> {
   }
   const problem = dataDirParentProblem(path);
   if (problem !== null) throw new InstanceError("bad_directory", problem);
-  return await pathExists(path)
-    ? await Deno.realPath(path)
-    : join(await Deno.realPath(parent), basename(path));
+  return await pathExists(path) ? await Deno.realPath(path) : join(await Deno.realPath(parent), basename(path));
 }
 
 /** Why a directory of data could not be replaced where it is; null where it could. */
@@ -353,9 +317,7 @@ export function dataDirParentProblem(dataDir: string): string | null {
     `chown ${user} "${parent}", or choose a directory in one that is ${user}'s`;
 }
 
-async function fallbackSocketDir(
-  runDir: string,
-): Promise<string> {
+async function fallbackSocketDir(runDir: string): Promise<string> {
   const bytes = new TextEncoder().encode(runDir);
   const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", bytes));
   const path = `/tmp/pgraft-${hash.slice(0, 8).toHex()}`;
@@ -376,20 +338,14 @@ async function fallbackSocketDir(
   );
 }
 async function writeAndSync(path: string): Promise<void> {
-  using file = await Deno.open(path, {
-    write: true,
-    create: true,
-    mode: 0o600,
-  });
+  using file = await Deno.open(path, { write: true, create: true, mode: 0o600 });
   await file.write(Uint8Array.of(0));
   await file.syncData();
 }
 
 async function childrenOf(directories: readonly string[]): Promise<string[]> {
   const lists = directories.map(async (directory) => {
-    const names = await readdir(directory).catch((error) =>
-      error.code === "ENOTDIR" ? [] : Promise.reject(error)
-    );
+    const names = await readdir(directory).catch((error) => error.code === "ENOTDIR" ? [] : Promise.reject(error));
     return names.map((name) => join(directory, name));
   });
   return (await Promise.all(lists)).flat();
@@ -405,8 +361,7 @@ async function isFilled(path: string): Promise<boolean> {
   if (magic !== SEQUENCE_MAGIC) return false;
   const page = await Deno.readFile(path);
   // A promotion may leave a page of zeros.
-  return page.some((byte) => byte !== 0) &&
-    page.some((byte, at) => at >= PAGE_HEADER_BYTES && byte !== empty[at]);
+  return page.some((byte) => byte !== 0) && page.some((byte, at) => at >= PAGE_HEADER_BYTES && byte !== empty[at]);
 }
 /** R25: makes the next start that of a standby. */
 export async function writeStandbySignal(dataDir: string): Promise<void> {
@@ -436,26 +391,18 @@ export async function dataMajor(dataDir: string): Promise<number | null> {
 }
 
 /** Returns the state of a data directory without starting PostgreSQL. */
-export async function inspectDataDir(
-  dataDir: string,
-  binaries: Binaries,
-): Promise<DataState> {
+export async function inspectDataDir(dataDir: string, binaries: Binaries): Promise<DataState> {
   try {
     // A fresh file system has lost+found in its root.
     if ((await listNames(dataDir)).every((name) => name === "lost+found")) {
       return { kind: "empty" };
     }
-    const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))
-      ?.trim();
+    const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))?.trim();
     if (version === undefined) {
-      return unusable(
-        `"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`,
-      );
+      return unusable(`"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`);
     }
     if (await pathExists(rewindMarker(dataDir))) {
-      return unusable(
-        `A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`,
-      );
+      return unusable(`A rewind of "${dataDir}" did not finish, so its data is part old, part new: clone it anew`);
     }
     const major = parseInt(version, 10);
     if (major !== binaries.major) {
@@ -473,24 +420,14 @@ export async function inspectDataDir(
       );
     }
     const origin = await readTextFileIfExists(join(dataDir, UPGRADE_MARK_FILE));
-    return {
-      kind: "present",
-      major,
-      ...control,
-      ...origin !== null && { origin: JSON.parse(origin) },
-    };
+    return { kind: "present", major, ...control, ...origin !== null && { origin: JSON.parse(origin) } };
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) {
       return unusable(
         `"${dataDir}" lacks global/pg_control, so it is half a data directory: move it away, or clone it anew`,
       );
     }
-    if (
-      !(error instanceof Deno.errors.PermissionDenied ||
-        error instanceof Deno.errors.NotADirectory)
-    ) throw error;
-    return unusable(
-      `"${dataDir}" cannot be read: it must be a directory that this user may enter`,
-    );
+    if (!(error instanceof Deno.errors.PermissionDenied || error instanceof Deno.errors.NotADirectory)) throw error;
+    return unusable(`"${dataDir}" cannot be read: it must be a directory that this user may enter`);
   }
 }

@@ -41,10 +41,7 @@ Deno.test("occupants are seen, killed, and newcomers with them once those have g
     await using second = sleepIn(root);
     // The result is a race: the processes may be gone before they are counted.
     occupants.kill();
-    await untilInstance(
-      "both have gone",
-      () => first.hasEnded() && second.hasEnded(),
-    );
+    await untilInstance("both have gone", () => first.hasEnded() && second.hasEnded());
     await using third = sleepIn(root);
     await untilInstance("nobody is left", () => !occupants.kill());
     await untilInstance("the third has gone", third.hasEnded);

@@ -25,10 +25,7 @@ export async function makePrivate(path: string): Promise<void> {
 }
 
 /** Writes a file so that a crash leaves the old or the new one, whole. */
-export async function writeDurably(
-  path: string,
-  content: string | Uint8Array,
-): Promise<void> {
+export async function writeDurably(path: string, content: string | Uint8Array): Promise<void> {
   try {
     await writePrivateFile(path, content, `${path}.pgraft-new`);
   } catch (error) {
@@ -40,10 +37,7 @@ export async function writeDurably(
  * Replaces a file atomically, without fsync, if its content differs. For files that every start rewrites. Returns
  * whether it wrote.
  */
-export async function replaceIfChanged(
-  path: string,
-  content: string,
-): Promise<boolean> {
+export async function replaceIfChanged(path: string, content: string): Promise<boolean> {
   if (await readTextFileIfExists(path) === content) return false;
   const draft = `${path}.pgraft-new`;
   try {
@@ -57,10 +51,7 @@ export async function replaceIfChanged(
 }
 
 /** Writes a file durably if its content differs; returns whether it wrote. */
-export async function writeIfChanged(
-  path: string,
-  content: string,
-): Promise<boolean> {
+export async function writeIfChanged(path: string, content: string): Promise<boolean> {
   if (await readTextFileIfExists(path) === content) return false;
   await writeDurably(path, content);
   return true;
@@ -101,10 +92,7 @@ export async function freeBytesAt(dataDir: string): Promise<number> {
  * Chooses a tablespace directory: the source's location if it is empty here, otherwise a subdirectory. So a clone can
  * keep the former copy, and never overwrites existing files.
  */
-export async function makeLocation(
-  location: string,
-  staging: string,
-): Promise<string> {
+export async function makeLocation(location: string, staging: string): Promise<string> {
   // The source's location may itself be a copy's subdirectory.
   const top = OWN_NAME.test(basename(location)) ? dirname(location) : location;
   await removeUnfinished(top, staging);
@@ -154,17 +142,12 @@ export async function locationsOf(dataDir: string): Promise<string[]> {
 }
 
 /** Rewrites tablespace_map with the local locations. */
-export function mapTablespaces(
-  text: string,
-  links: ReadonlyMap<string, string>,
-): string {
+export function mapTablespaces(text: string, links: ReadonlyMap<string, string>): string {
   const lines = text.split(/(?<!\\)\n/).filter((line) => line !== "");
   return lines.map((line) => {
     const [, oid = ""] = /^(\d+) /.exec(line) ?? [];
     const location = links.get(oid);
-    return location === undefined
-      ? `${line}\n`
-      : `${oid} ${location.replaceAll(/[\n\r\\]/g, "\\$&")}\n`;
+    return location === undefined ? `${line}\n` : `${oid} ${location.replaceAll(/[\n\r\\]/g, "\\$&")}\n`;
   }).join("");
 }
 
@@ -181,11 +164,7 @@ export async function removeWithTablespaces(
     if (kept.includes(location) || !await pathExists(location)) continue;
     if (OWN_NAME.test(basename(location))) {
       await removeIfThere(location).catch((error) =>
-        warn(
-          `"${location}" of a former copy could not be removed: ${
-            messageOf(error)
-          }`,
-        )
+        warn(`"${location}" of a former copy could not be removed: ${messageOf(error)}`)
       );
     } else {
       warn(

@@ -32,11 +32,7 @@ export class InstanceError extends Error {
   /** The SQLSTATE, if PostgreSQL returned one. */
   readonly sqlState: string | null;
 
-  constructor(
-    code: InstanceErrorCode,
-    message: string,
-    sqlState: string | null = null,
-  ) {
+  constructor(code: InstanceErrorCode, message: string, sqlState: string | null = null) {
     super(message);
     this.code = code;
     this.sqlState = sqlState;
@@ -60,8 +56,7 @@ export function admitsNoQuery(error: unknown): boolean {
 
 /** Whether the server is a standby with `hot_standby` off, as during a promotion with lower limits (T30). */
 export function isHotStandbyOffError(error: unknown): boolean {
-  return error instanceof InstanceError &&
-    error.message.includes("the database system is not accepting connections");
+  return error instanceof InstanceError && error.message.includes("the database system is not accepting connections");
 }
 
 /** The `code` of an error of the system or of the client library; empty for none. */

@@ -66,21 +66,11 @@ const MAX_LOOKED_AT = 20;
 /** A checkpoint record, with the header of a page that it may cross. */
 const MAX_CHECKPOINT_BYTES = 192;
 
-const REPLACED_FILES: readonly string[] = [
-  "postgresql.conf",
-  "postgresql.auto.conf",
-  "pg_hba.conf",
-  "pg_ident.conf",
-];
+const REPLACED_FILES: readonly string[] = ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
 /** An adopted database's search_path may include schemas that any user can write to. */
 const OWN_PATH = "SET search_path = pg_catalog, pg_temp";
 /** Statements in single-user mode may hold passwords, so none is logged. There are no standbys to wait for. */
-const SINGLE_SETTINGS = {
-  ...QUIET_SETTINGS,
-  logging_collector: "off",
-  log_destination: "stderr",
-  exit_on_error: "on",
-};
+const SINGLE_SETTINGS = { ...QUIET_SETTINGS, logging_collector: "off", log_destination: "stderr", exit_on_error: "on" };
 
 /** The initial content of a new database. */
 export interface BootstrapContent {
@@ -91,10 +81,7 @@ export interface BootstrapContent {
   /** Null for none. */
   readonly superuserPassword: string | null;
   /** A role that may log in. */
-  readonly user: {
-    readonly name: string;
-    readonly password: string | null;
-  } | null;
+  readonly user: { readonly name: string; readonly password: string | null } | null;
   /** A database, owned by that role. */
   readonly database: string | null;
   /** Runs in that database, or in `postgres`, in one transaction. */
@@ -120,12 +107,7 @@ export class Founding {
   readonly #processes: Processes;
   readonly #files: ConfigFiles;
 
-  constructor(
-    data: DataDir,
-    wal: Wal,
-    processes: Processes,
-    files: ConfigFiles,
-  ) {
+  constructor(data: DataDir, wal: Wal, processes: Processes, files: ConfigFiles) {
     this.#data = data;
     this.#wal = wal;
     this.#processes = processes;
@@ -134,24 +116,15 @@ export class Founding {
 
   /** Makes a new database. A crash in between leaves no directory that looks whole. */
   initialize(
-    { firstContent = NO_CONTENT }: {
-      readonly firstContent?: BootstrapContent;
-    } = {},
+    { firstContent = NO_CONTENT }: { readonly firstContent?: BootstrapContent } = {},
   ): Promise<{ readonly systemId: string }> {
     const data = this.#data;
     const { binaries, replicationUser } = data.options;
     return data.install(async (staging) => {
       await initdb(data, firstContent);
       await this.#refuseBadRules(staging);
-      const result = await runSingle(binaries, staging, [
-        ...groupStatements(replicationUser, false),
-        "CHECKPOINT",
-      ]);
-      outputOf(
-        result,
-        `Creating the role "${replicationUser}"`,
-        "Nothing was left behind; mend that and start again",
-      );
+      const result = await runSingle(binaries, staging, [...groupStatements(replicationUser, false), "CHECKPOINT"]);
+      outputOf(result, `Creating the role "${replicationUser}"`, "Nothing was left behind; mend that and start again");
       // Remove initdb's sample files, so that they are not backed up as the user's.
       await removeIfThere(join(staging, "pg_hba.conf"));
       await removeIfThere(join(staging, "pg_ident.conf"));
@@ -162,10 +135,7 @@ export class Founding {
       await syncPath(staging);
       const control = await readControl(staging);
       if (typeof control !== "string") return { systemId: control.systemId };
-      throw new InstanceError(
-        "unreadable_data",
-        `initdb's pg_control cannot be used, ${control}: check the disk`,
-      );
+      throw new InstanceError("unreadable_data", `initdb's pg_control cannot be used, ${control}: check the disk`);
     });
   }
 
@@ -207,23 +177,14 @@ export class Founding {
     // Debian keeps this file elsewhere, and single-user mode needs one.
     const settings = data.file("postgresql.conf");
     if (!await pathExists(settings)) await writeDurably(settings, "");
-    if (
-      !await this.#hasRole(
-        `rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`,
-      )
-    ) {
+    if (!await this.#hasRole(`rolname = ${quoteLiteral(superuser)} and rolsuper and rolcanlogin`)) {
       throw new InstanceError(
         "bad_setting",
         `The database in "${path}" has no superuser "${superuser}" that may log in: set superuser in [postgresql] to one that it has`,
       );
     }
-    const hasGroup = await this.#hasRole(
-      `rolname = ${quoteLiteral(replicationUser)}`,
-    );
-    await this.#single([
-      ...groupStatements(replicationUser, hasGroup),
-      "CHECKPOINT",
-    ]);
+    const hasGroup = await this.#hasRole(`rolname = ${quoteLiteral(replicationUser)}`);
+    await this.#single([...groupStatements(replicationUser, hasGroup), "CHECKPOINT"]);
     await this.#warnOfOpenSchemas();
     await this.#files.writeClosedStandby();
     await syncPath(path);
@@ -237,11 +198,7 @@ export class Founding {
     const listed = await this.#single([
       "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid",
     ]);
-    for (
-      const [, name] of listed.matchAll(/datname = "(.*)"\t/g).take(
-        MAX_LOOKED_AT,
-      )
-    ) {
+    for (const [, name] of listed.matchAll(/datname = "(.*)"\t/g).take(MAX_LOOKED_AT)) {
       const said = await this.#single([
         "SELECT pg_catalog.has_schema_privilege('public', oid, 'CREATE') AS open FROM pg_catalog.pg_namespace WHERE nspname = 'public'",
       ], name);
@@ -255,17 +212,12 @@ export class Founding {
 
   async #hasRole(condition: string): Promise<boolean> {
     return /found = "1"/.test(
-      await this.#single([
-        `SELECT pg_catalog.count(*) AS found FROM pg_catalog.pg_roles WHERE ${condition}`,
-      ]),
+      await this.#single([`SELECT pg_catalog.count(*) AS found FROM pg_catalog.pg_roles WHERE ${condition}`]),
     );
   }
 
   /** Returns what single-user mode prints: the rows, each column with its name. */
-  async #single(
-    statements: readonly string[],
-    database?: string,
-  ): Promise<string> {
+  async #single(statements: readonly string[], database?: string): Promise<string> {
     const { path, options } = this.#data;
     // Use pgraft's wal_level: a standby cannot replay WAL written with "minimal".
     const settings = fixedSettings(await this.#files.given());
@@ -277,17 +229,11 @@ export class Founding {
   }
 
   /** Takes over a stopped standby whose WAL ends with its primary's shutdown checkpoint. Safe to repeat. A dry run only checks. */
-  async adoptStandby(
-    end: ShutdownCheckpoint,
-    { isDryRun }: { readonly isDryRun: boolean },
-  ): Promise<void> {
+  async adoptStandby(end: ShutdownCheckpoint, { isDryRun }: { readonly isDryRun: boolean }): Promise<void> {
     const data = this.#data;
     const why = await this.#whyNotAt(end);
     if (why !== null) {
-      throw new InstanceError(
-        "foreign_data",
-        `"${data.path}" cannot be adopted as a standby: ${why}`,
-      );
+      throw new InstanceError("foreign_data", `"${data.path}" cannot be adopted as a standby: ${why}`);
     }
     if (isDryRun) return;
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
@@ -302,19 +248,16 @@ export class Founding {
     if (data.kind === "empty") return "it is empty";
     if (data.kind === "unusable") return data.reason;
     if (data.systemId !== end.systemId) return "it holds another database";
-    if (
-      data.controlState !== "shut down in recovery" ||
-      !await pathExists(this.#data.file("standby.signal"))
-    ) return "it is not a standby that was shut down cleanly";
+    if (data.controlState !== "shut down in recovery" || !await pathExists(this.#data.file("standby.signal"))) {
+      return "it is not a standby that was shut down cleanly";
+    }
     // The first primary takes the next number, so a stray history file could pass for its timeline (T27).
     const newest = await this.#wal.newestTimeline();
     if (data.timeline !== end.timeline || newest !== end.timeline) {
       return `it is on timeline ${data.timeline} and knows ${newest}, and the primary is on ${end.timeline}`;
     }
     if (data.checkpointLsn !== end.checkpointLsn) {
-      const [own, wanted] = [data, end].map((one) =>
-        formatLsn(one.checkpointLsn)
-      );
+      const [own, wanted] = [data, end].map((one) => formatLsn(one.checkpointLsn));
       return `its last checkpoint is at ${own}, and the primary's at ${wanted}`;
     }
     return data.minRecoveryLsn > end.checkpointLsn + MAX_CHECKPOINT_BYTES
@@ -340,18 +283,11 @@ export function runSingle(
     dataDir,
     ...settingFlags([...settings, ...Object.entries(SINGLE_SETTINGS)]),
     database,
-  ], {
-    timeoutMs: STATEMENT_TIMEOUT_MS,
-    stdin: `${[OWN_PATH, ...statements].join("\n")}\n`,
-  });
+  ], { timeoutMs: STATEMENT_TIMEOUT_MS, stdin: `${[OWN_PATH, ...statements].join("\n")}\n` });
 }
 
 /** Throws if a statement in single-user mode has failed. */
-function outputOf(
-  result: SubprocessResult,
-  what: string,
-  wayOut: string,
-): string {
+function outputOf(result: SubprocessResult, what: string, wayOut: string): string {
   if (result.code === 0 && !/\b(ERROR|FATAL|PANIC):/.test(result.stderr)) {
     return result.stdout;
   }
@@ -383,12 +319,9 @@ async function initdb(
     for (const locale of locales) {
       await removeIfThere(staging);
       await makePrivate(staging);
-      const result = await data.run("initdb", [...args, `--locale=${locale}`], {
-        timeoutMs: INITDB_TIMEOUT_MS,
-      });
+      const result = await data.run("initdb", [...args, `--locale=${locale}`], { timeoutMs: INITDB_TIMEOUT_MS });
       if (result.code === 0) return;
-      const canTryNext = /invalid locale/.test(result.stderr) &&
-        locale !== locales.at(-1);
+      const canTryNext = /invalid locale/.test(result.stderr) && locale !== locales.at(-1);
       if (!canTryNext) {
         throw commandFailed(
           `initdb in "${staging}"`,
@@ -417,31 +350,17 @@ async function createBootstrapContent(
   // After a container's restart, another process may have the pid that a killed server left in this file.
   await removeIfThere(`${socketIn(data.socketDir, SOCKET_NUMBER)}.lock`);
   const killing = new AbortController();
-  const settings = {
-    ...SETTINGS,
-    hba_file: hbaFile,
-    unix_socket_directories: `"${data.socketDir}"`,
-  };
-  const ended = data.run("postgres", [
-    "-D",
-    data.staging,
-    ...settingFlags(Object.entries(settings)),
-  ], { timeoutMs: 3 * SQL_TIMEOUT_MS, signal: killing.signal });
+  const settings = { ...SETTINGS, hba_file: hbaFile, unix_socket_directories: `"${data.socketDir}"` };
+  const ended = data.run("postgres", ["-D", data.staging, ...settingFlags(Object.entries(settings))], {
+    timeoutMs: 3 * SQL_TIMEOUT_MS,
+    signal: killing.signal,
+  });
   let isOver = false;
   const settled = ended.catch(() => {}).then(() => isOver = true);
   const make = (what: string, statement: string): Promise<void> =>
-    runIn(
-      data,
-      "postgres",
-      statement,
-      STATEMENT_TIMEOUT_MS,
-      (why) => `${what} failed: ${why}; ${NOTHING_LEFT}`,
-    );
+    runIn(data, "postgres", statement, STATEMENT_TIMEOUT_MS, (why) => `${what} failed: ${why}; ${NOTHING_LEFT}`);
   try {
-    for (
-      const deadlineMs = CLOCK.nowMs() + START_TIMEOUT_MS;;
-      await pause(CLOCK, START_POLL_MS)
-    ) {
+    for (const deadlineMs = CLOCK.nowMs() + START_TIMEOUT_MS;; await pause(CLOCK, START_POLL_MS)) {
       if (isOver) {
         throw commandFailed(
           "Starting the new database",
@@ -450,33 +369,19 @@ async function createBootstrapContent(
         );
       }
       try {
-        await runIn(
-          data,
-          "postgres",
-          "select 1",
-          START_TIMEOUT_MS,
-          (why) => why,
-        );
+        await runIn(data, "postgres", "select 1", START_TIMEOUT_MS, (why) => why);
         break;
       } catch (error) {
         if (CLOCK.nowMs() >= deadlineMs) throw error;
       }
     }
     if (user) {
-      const password = user.password === null
-        ? ""
-        : ` PASSWORD ${quoteLiteral(user.password)}`;
-      await make(
-        `Making first_user "${user.name}"`,
-        `CREATE ROLE ${quoteIdentifier(user.name)} LOGIN${password}`,
-      );
+      const password = user.password === null ? "" : ` PASSWORD ${quoteLiteral(user.password)}`;
+      await make(`Making first_user "${user.name}"`, `CREATE ROLE ${quoteIdentifier(user.name)} LOGIN${password}`);
     }
     if (database !== null) {
       const owner = user ? ` OWNER ${quoteIdentifier(user.name)}` : "";
-      await make(
-        `Making first_database "${database}"`,
-        `CREATE DATABASE ${quoteIdentifier(database)}${owner}`,
-      );
+      await make(`Making first_database "${database}"`, `CREATE DATABASE ${quoteIdentifier(database)}${owner}`);
     }
     if (sql) {
       await runIn(
@@ -484,16 +389,12 @@ async function createBootstrapContent(
         database ?? "postgres",
         sql.text,
         SQL_TIMEOUT_MS,
-        (why) =>
-          `The SQL of "${sql.path}" failed: ${why}; correct it: ${NOTHING_LEFT}`,
+        (why) => `The SQL of "${sql.path}" failed: ${why}; correct it: ${NOTHING_LEFT}`,
       );
     }
     if (program !== null) await runProgram(data, program, database);
   } finally {
-    const pid = parseInt(
-      await readTextFileIfExists(join(data.staging, "postmaster.pid")) ?? "",
-      10,
-    );
+    const pid = parseInt(await readTextFileIfExists(join(data.staging, "postmaster.pid")) ?? "", 10);
     if (!isOver && pid > 0) sendSignal(pid, "SIGINT");
     if (!await settleWithin(STOP_TIMEOUT_MS, settled)) killing.abort();
     await removeIfThere(hbaFile);
@@ -520,16 +421,9 @@ async function runProgram(
     PGDATABASE: database ?? "postgres",
   };
   options.log("info", "Running first_program", { program });
-  const result = await runCommand("/usr/bin/env", [program], {
-    env,
-    timeoutMs: SQL_TIMEOUT_MS,
-  });
+  const result = await runCommand("/usr/bin/env", [program], { env, timeoutMs: SQL_TIMEOUT_MS });
   if (result.code === 0) return;
-  throw commandFailed(
-    `"${program}"`,
-    { ...result, stdout: "" },
-    `Correct it: ${NOTHING_LEFT}`,
-  );
+  throw commandFailed(`"${program}"`, { ...result, stdout: "" }, `Correct it: ${NOTHING_LEFT}`);
 }
 
 /** Runs a text as one message, and so as one transaction, on a connection of its own. */
@@ -554,10 +448,7 @@ async function runIn(
     connection: { application_name: "pgraft_founding" },
   });
   try {
-    const result = await settleWithin<unknown>(
-      timeoutMs,
-      sql.unsafe(text).simple(),
-    );
+    const result = await settleWithin<unknown>(timeoutMs, sql.unsafe(text).simple());
     if (result === null) {
       throw new Error(`it took longer than ${timeoutMs / 1000} s`);
     }
@@ -567,10 +458,7 @@ async function runIn(
     if (answer instanceof Writable) answer.on("error", () => {});
     throw new Error("COPY FROM STDIN is not possible there, INSERT is");
   } catch (error) {
-    throw new InstanceError(
-      "query_failed",
-      failed(`${messageOf(error)}${placeOf(error, text)}`),
-    );
+    throw new InstanceError("query_failed", failed(`${messageOf(error)}${placeOf(error, text)}`));
   } finally {
     await sql.end({ timeout: 0 }).catch(() => {});
   }
@@ -578,9 +466,7 @@ async function runIn(
 
 /** Converts an error's character position to a line number. */
 function placeOf(error: unknown, text: string): string {
-  const position = error instanceof Error && "position" in error
-    ? Number(error.position)
-    : NaN;
+  const position = error instanceof Error && "position" in error ? Number(error.position) : NaN;
   if (!(position > 0)) return "";
   const before = [...text].slice(0, position - 1).join("");
   return ` (line ${before.split("\n").length})`;

@@ -23,23 +23,13 @@ Deno.stdout.writeSync(new TextEncoder().encode("guarded"));
 setInterval(() => {}, 1000);
 `;
 
-async function startAgent(
-  kit: InstanceKit,
-  made: TestInstance,
-): Promise<Deno.ChildProcess> {
+async function startAgent(kit: InstanceKit, made: TestInstance): Promise<Deno.ChildProcess> {
   const script = `${kit.root}/agent.ts`;
   await Deno.writeTextFile(script, AGENT);
   const door = new URL("./mod.ts", import.meta.url).href;
   const config = new URL("../../deno.json", import.meta.url).pathname;
   const agent = new Deno.Command(Deno.execPath(), {
-    args: [
-      "run",
-      "-A",
-      `--config=${config}`,
-      script,
-      door,
-      JSON.stringify(made.options),
-    ],
+    args: ["run", "-A", `--config=${config}`, script, door, JSON.stringify(made.options)],
     stdout: "piped",
   }).spawn();
   const reader = agent.stdout.getReader();
@@ -57,8 +47,7 @@ async function started(kit: InstanceKit): Promise<TestInstance> {
 }
 
 function guards(made: TestInstance): number {
-  const names = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
-    .filter((pid) => pid > 0);
+  const names = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter((pid) => pid > 0);
   return names.filter((pid) => {
     const title = titleOf(pid);
     return title.includes("pgraft-guard") && title.includes(made.dataDir);
@@ -76,10 +65,7 @@ Deno.test("the guard stops PostgreSQL when the agent was killed (R8)", () =>
     const agent = await startAgent(kit, made);
     assertEquals(guards(made), 1);
     await kill(agent);
-    await untilInstance(
-      "PostgreSQL is stopped",
-      () => !made.instance.processes.isOccupied(),
-    );
+    await untilInstance("PostgreSQL is stopped", () => !made.instance.processes.isOccupied());
     await untilInstance("the guard is gone", () => guards(made) === 0);
   }));
 
@@ -91,10 +77,7 @@ Deno.test("the guard kills a postmaster that is frozen (R8, R23)", () =>
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGSTOP");
     await kill(agent);
-    await untilInstance(
-      "PostgreSQL is stopped",
-      () => !made.instance.processes.isOccupied(),
-    );
+    await untilInstance("PostgreSQL is stopped", () => !made.instance.processes.isOccupied());
     await untilInstance("the guard is gone", () => guards(made) === 0);
   }));
 
@@ -102,9 +85,7 @@ Deno.test("a guard that was taken over leaves PostgreSQL alone (R8)", () =>
   withKit(async (kit) => {
     const made = await started(kit);
     const agent = await startAgent(kit, made);
-    const guard = await made.instance.processes.startGuard({
-      graceMs: LIMIT_MS,
-    });
+    const guard = await made.instance.processes.startGuard({ graceMs: LIMIT_MS });
     assertEquals(guards(made), 2);
     await kill(agent);
     await untilInstance("the former guard is gone", () => guards(made) === 1);

@@ -19,10 +19,7 @@ export const OPERATION_ROLE = "pgraft_operation";
 export const LOGIN_CHECK_ROLE = "pgraft_login_check";
 
 /** The options that determine pg_hba.conf. */
-export type HbaOptions = Pick<
-  InstanceOptions,
-  "superuser" | "replicationUser" | "tls" | "hbaRules"
->;
+export type HbaOptions = Pick<InstanceOptions, "superuser" | "replicationUser" | "tls" | "hbaRules">;
 /** A whole set of pg_hba rules. */
 export interface HbaRuleSet {
   /** The version of the cluster's configuration that has these rules; 0 for the node's own file. */
@@ -56,10 +53,7 @@ function quoteName(name: string): string {
  * Closed (R22, R25): control over the local socket, and replication. The two lines with a password are for
  * standbys and, to one database, for pg_rewind. Open: the users' lines behind them, and nothing else.
  */
-export function formatHba(
-  options: HbaOptions,
-  hba: "closed" | "open",
-): string {
+export function formatHba(options: HbaOptions, hba: "closed" | "open"): string {
   // The members' own roles, by their group.
   const user = `+${quoteName(options.replicationUser)}`;
   const kind = options.tls ? "hostssl" : "host";
@@ -86,25 +80,16 @@ export function formatHba(
 
 function formatRule({ name, rule }: NamedHbaRule): string[] {
   if (/[\r\n]/.test(rule)) {
-    throw new InstanceError(
-      "bad_setting",
-      `The pg_hba rule "${name}" has more than one line: write one rule for each`,
-    );
+    throw new InstanceError("bad_setting", `The pg_hba rule "${name}" has more than one line: write one rule for each`);
   }
   return [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule];
 }
 
 /** Writes a pg_ident.conf: the user of this process is the superuser, and so is root, who could become that user. */
-export function formatIdent(
-  options: InstanceOptions,
-  ownUser: string,
-  hba: "closed" | "open",
-): string {
+export function formatIdent(options: InstanceOptions, ownUser: string, hba: "closed" | "open"): string {
   const users = new Set([ownUser, "root"]);
   const superuser = quoteName(options.superuser);
-  const lines = [...users].map((user) =>
-    `${MAP} ${quoteName(user)} ${superuser}\n`
-  );
+  const lines = [...users].map((user) => `${MAP} ${quoteName(user)} ${superuser}\n`);
   if (hba === "open") {
     lines.push(`${MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`);
   }
@@ -114,9 +99,7 @@ export function formatIdent(
  * The user's rules for an open server. A new primary must not wait for validation, so without an accepted set,
  * unchecked rules are written as they are.
  */
-export function rulesToOpen(
-  { accepted, fault, wanted }: UserRules,
-): readonly NamedHbaRule[] {
+export function rulesToOpen({ accepted, fault, wanted }: UserRules): readonly NamedHbaRule[] {
   if (accepted !== null) return accepted.rules;
   return fault === null && wanted.rules.every(isOneLine) ? wanted.rules : [];
 }
@@ -128,7 +111,5 @@ export function isOneLine({ rule }: NamedHbaRule): boolean {
 
 /** PostgreSQL quotes what it refuses of a rule, and a rule can hold the password of a directory service. */
 export function withoutPasswords(why: string): string {
-  return /passw|secret|name=value/i.test(why)
-    ? why.replace(/".*"|(?<=format: ).*/s, "…")
-    : why;
+  return /passw|secret|name=value/i.test(why) ? why.replace(/".*"|(?<=format: ).*/s, "…") : why;
 }

@@ -1,29 +1,18 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
-import {
-  type InstanceKit,
-  PROGRAMS,
-  STANDALONE,
-  withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
+import { type InstanceKit, PROGRAMS, STANDALONE, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import { checkPostgresConfig } from "./checks.ts";
 import { rulesToOpen, type UserRules, withoutPasswords } from "./hba.ts";
 
-const GOOD: NamedHbaRule = {
-  name: "all",
-  rule: "host all all 127.0.0.1/32 trust",
-};
+const GOOD: NamedHbaRule = { name: "all", rule: "host all all 127.0.0.1/32 trust" };
 const TLS: NamedHbaRule = { name: "tls", rule: "hostssl all all all reject" };
-const BAD: NamedHbaRule = {
-  name: "office",
-  rule: "host shop app 10.0.0.0/33 scram-sha-256",
-};
+const BAD: NamedHbaRule = { name: "office", rule: "host shop app 10.0.0.0/33 scram-sha-256" };
 
 /** The users' rules in the file of a server that clients may use. */
-async function rendered(kit: InstanceKit, hbaRules: NamedHbaRule[]): Promise<{
-  readonly rules: string[];
-  readonly fault: Awaited<ReturnType<typeof settled>>;
-}> {
+async function rendered(
+  kit: InstanceKit,
+  hbaRules: NamedHbaRule[],
+): Promise<{ readonly rules: string[]; readonly fault: Awaited<ReturnType<typeof settled>> }> {
   const made = await kit.make("a", { hbaRules });
   const fault = await settled(made);
   await made.instance.files.render({ ...STANDALONE, hba: "open" });
@@ -56,21 +45,11 @@ Deno.test("the last whole set of rules that PostgreSQL accepted counts, over res
 Deno.test("a new primary opens without an answer of PostgreSQL's", () => {
   const fault = { why: "", isShut: true };
   const of = (rules: Partial<UserRules>): readonly NamedHbaRule[] =>
-    rulesToOpen({
-      wanted: { version: 2, rules: [GOOD] },
-      accepted: null,
-      fault: null,
-      ...rules,
-    });
+    rulesToOpen({ wanted: { version: 2, rules: [GOOD] }, accepted: null, fault: null, ...rules });
   assertEquals(of({}), [GOOD]);
   assertEquals(of({ accepted: { version: 1, rules: [TLS] } }), [TLS]);
   assertEquals(of({ fault }), []);
-  assertEquals(
-    of({
-      wanted: { version: 2, rules: [{ name: "two", rule: "local\nlocal" }] },
-    }),
-    [],
-  );
+  assertEquals(of({ wanted: { version: 2, rules: [{ name: "two", rule: "local\nlocal" }] } }), []);
 });
 
 Deno.test("what is said of a rule shows no password that it holds", () => {
@@ -85,29 +64,17 @@ Deno.test("what is said of a rule shows no password that it holds", () => {
 Deno.test("no database is made to which nobody could log in", () =>
   withKit(async (kit) => {
     const { instance } = await kit.make("a", { hbaRules: [GOOD, BAD] });
-    await assertRejects(
-      () => instance.founding.initialize(),
-      Error,
-      "so it is not made: correct the rule",
-    );
+    await assertRejects(() => instance.founding.initialize(), Error, "so it is not made: correct the rule");
     assertEquals(await instance.data.inspect(), { kind: "empty" });
   }));
 
 Deno.test("checkPostgresConfig() names each parameter and rule that PostgreSQL refuses, without data", () =>
   withKit(async ({ root }) => {
-    const lines = [
-      "host all all",
-      "host all all all scram",
-      "local all all a\nb",
-    ];
+    const lines = ["host all all", "host all all all scram", "local all all a\nb"];
     const faults = await checkPostgresConfig(PROGRAMS, {
       dataDir: `${root}/none`,
       parameters: new Map([["port", "5433"], ["max_conections", "5"]]),
-      hbaRules: [
-        GOOD,
-        BAD,
-        ...lines.slice(0, 2).map((rule) => ({ name: rule, rule })),
-      ],
+      hbaRules: [GOOD, BAD, ...lines.slice(0, 2).map((rule) => ({ name: rule, rule }))],
     });
     assertEquals(faults.map(({ of, name }) => `${of} ${name}`), [
       "parameters port",

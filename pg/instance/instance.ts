@@ -18,11 +18,7 @@ import {
   type DedicatedConnection,
   DEFAULT_QUERY_TIMEOUT_MS,
 } from "./connection.ts";
-import {
-  DataDir,
-  type InstanceOptions,
-  writeStandbySignal,
-} from "./data_dir.ts";
+import { DataDir, type InstanceOptions, writeStandbySignal } from "./data_dir.ts";
 import { replaceIfChanged, writeDurably } from "./disk.ts";
 import { hasCode, InstanceError } from "./errors.ts";
 import { Founding } from "./founding.ts";
@@ -65,8 +61,7 @@ const ARCHIVER_POLL_MS = 20;
 const COMMAND_GRACE_MS = 250;
 /** If a reload takes longer than this, the files are checked for bad lines. */
 const ASK_AFTER_MS = 100;
-const LOADED =
-  `select pg_catalog.pg_conf_load_time() > $1::pg_catalog.timestamptz as loaded, (${HBA_FAULT}) as fault`;
+const LOADED = `select pg_catalog.pg_conf_load_time() > $1::pg_catalog.timestamptz as loaded, (${HBA_FAULT}) as fault`;
 
 /** A value that cannot be applied, or needs a restart, does not block other settings. */
 const BAD_LINES = `
@@ -78,8 +73,7 @@ const BAD_LINES = `
 /** T24: PostgreSQL's own tools look ten times a second, which is too slow. */
 const PROMOTE_POLL_MS = 2;
 const SYNC_SETTINGS = { synchronous_commit: "on" };
-const SYNC_COMMIT =
-  "select pg_catalog.pg_logical_emit_message(true, 'pgraft', '')";
+const SYNC_COMMIT = "select pg_catalog.pg_logical_emit_message(true, 'pgraft', '')";
 const TERMINATE_TIMEOUT_MS = 2_000;
 const ON_OWN_TIMELINE = `
 select from pg_catalog.pg_control_checkpoint()
@@ -109,9 +103,7 @@ interface LaunchedServer {
  * Gives access to one local PostgreSQL. It makes the run directory and copies the certificates. An earlier agent's
  * running postmaster is found and adopted as it is.
  */
-export async function createInstance(
-  options: InstanceOptions,
-): Promise<Instance> {
+export async function createInstance(options: InstanceOptions): Promise<Instance> {
   const instance = new Instance(await DataDir.open(options));
   await instance.files.prepare();
   return instance;
@@ -155,9 +147,9 @@ export class Instance {
   query<T>(
     text: string,
     params: readonly unknown[] = [],
-    { connection = "control", timeoutMs = DEFAULT_QUERY_TIMEOUT_MS }:
-      & Partial<Timeout>
-      & { readonly connection?: ConnectionName } = {},
+    { connection = "control", timeoutMs = DEFAULT_QUERY_TIMEOUT_MS }: Partial<Timeout> & {
+      readonly connection?: ConnectionName;
+    } = {},
   ): Promise<T[]> {
     return this.#connections.run(connection, text, params, timeoutMs);
   }
@@ -183,9 +175,7 @@ export class Instance {
   }
 
   /** Starts the server as a standby (R25), and resolves when it answers. */
-  async start(
-    { timeoutMs = DEFAULT_START_TIMEOUT_MS }: Partial<Timeout> = {},
-  ): Promise<void> {
+  async start({ timeoutMs = DEFAULT_START_TIMEOUT_MS }: Partial<Timeout> = {}): Promise<void> {
     for (let mends = 0;; mends++) {
       const logBytes = await this.#prepareStart();
       await writeStandbySignal(this.data.path);
@@ -216,10 +206,7 @@ export class Instance {
     const logBytes = await this.#prepareStart();
     try {
       await removeIfThere(data.file("standby.signal"));
-      await this.#untilAnswered({
-        pid: await this.#launch(files.loweredSettings),
-        logBytes,
-      }, timeoutMs);
+      await this.#untilAnswered({ pid: await this.#launch(files.loweredSettings), logBytes }, timeoutMs);
     } finally {
       await writeStandbySignal(data.path);
     }
@@ -233,9 +220,7 @@ export class Instance {
     if (state.kind !== "present") {
       throw new InstanceError(
         "unreadable_data",
-        state.kind === "empty"
-          ? `"${data.path}" is empty: initialize or clone it first`
-          : state.reason,
+        state.kind === "empty" ? `"${data.path}" is empty: initialize or clone it first` : state.reason,
       );
     }
     const postmaster = await processes.postmaster();
@@ -249,9 +234,7 @@ export class Instance {
     if (left.length > 0) {
       throw new InstanceError(
         "not_stopped",
-        `Processes ${
-          left.join(", ")
-        } of a former server are left in "${data.path}": stop the instance first`,
+        `Processes ${left.join(", ")} of a former server are left in "${data.path}": stop the instance first`,
       );
     }
     await processes.removeStaleFiles();
@@ -263,11 +246,8 @@ export class Instance {
   }
 
   /** Returns the postmaster's pid. The settings are on the command line, where ALTER SYSTEM cannot override them (R27). */
-  async #launch(
-    settings: ReadonlyMap<string, string | number>,
-  ): Promise<number> {
-    const { path, socketDirs, options: { binaries, listen, clusterName } } =
-      this.data;
+  async #launch(settings: ReadonlyMap<string, string | number>): Promise<number> {
+    const { path, socketDirs, options: { binaries, listen, clusterName } } = this.data;
     const own = {
       hba_file: this.files.hbaFile,
       ident_file: this.files.identFile,
@@ -289,10 +269,7 @@ export class Instance {
     return parseInt(stdout, 10);
   }
 
-  async #untilAnswered(
-    { pid, logBytes }: LaunchedServer,
-    timeoutMs: number,
-  ): Promise<void> {
+  async #untilAnswered({ pid, logBytes }: LaunchedServer, timeoutMs: number): Promise<void> {
     const { data, serverLog } = this;
     const answer = await pollFor(timeoutMs, () => this.#tryOnce(pid));
     if (answer === "ready") return;
@@ -334,10 +311,9 @@ export class Instance {
     } catch (error) {
       if (hasCode(error, "locked")) return "ready";
       // The server may still be starting. Waiting does not resolve other errors of the statement.
-      if (
-        error instanceof InstanceError &&
-        (error.code !== "query_failed" || error.sqlState?.startsWith("57P"))
-      ) return null;
+      if (error instanceof InstanceError && (error.code !== "query_failed" || error.sqlState?.startsWith("57P"))) {
+        return null;
+      }
       throw error;
     }
   }
@@ -348,17 +324,13 @@ export class Instance {
    */
   async stop(
     mode: "fast" | "immediate",
-    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [] }:
-      ServerStopOptions = {},
+    { timeoutMs = STOP_TIMEOUTS_MS[mode], skipsArchiver, ends = [] }: ServerStopOptions = {},
   ): Promise<void> {
     const { data, processes } = this;
     const postmaster = await processes.postmaster();
     // Without a postmaster, what is left can only end by itself or be killed. A stopped process reacts only to SIGKILL.
-    const isAsked = postmaster !== null &&
-      !/^[Tt]$/.test(readProcessStat(postmaster.pid)?.state ?? "");
-    const archiver = isAsked && mode === "fast" && skipsArchiver
-      ? suspendArchiver(data)
-      : null;
+    const isAsked = postmaster !== null && !/^[Tt]$/.test(readProcessStat(postmaster.pid)?.state ?? "");
+    const archiver = isAsked && mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
     if (isAsked) {
       sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
     }
@@ -366,9 +338,7 @@ export class Instance {
     if (archiver !== null) {
       await endSuspendedArchiver(data, archiver, timeoutMs);
     }
-    if (
-      !isAsked || !await holdsWithin(timeoutMs, () => !processes.isOccupied())
-    ) await processes.killAll();
+    if (!isAsked || !await holdsWithin(timeoutMs, () => !processes.isOccupied())) await processes.killAll();
     await processes.removeStaleFiles();
     await this.close();
   }
@@ -379,9 +349,10 @@ export class Instance {
    * settings, so with `of: "settings"` the error is returned instead.
    */
   async reload(
-    { timeoutMs = DEFAULT_QUERY_TIMEOUT_MS, settle = true, of }:
-      & Partial<Timeout>
-      & { readonly settle?: boolean; readonly of?: "settings" } = {},
+    { timeoutMs = DEFAULT_QUERY_TIMEOUT_MS, settle = true, of }: Partial<Timeout> & {
+      readonly settle?: boolean;
+      readonly of?: "settings";
+    } = {},
   ): Promise<string | null> {
     const pid = await this.processes.requirePid();
     const signal = (): void => sendSignal(pid, "SIGHUP");
@@ -429,10 +400,9 @@ export class Instance {
       );
     }
     if (after.fault === null) return null;
-    const fault =
-      `PostgreSQL keeps its former pg_hba rules, since the new ones are wrong at ${
-        withoutPasswords(after.fault)
-      }: correct the rule`;
+    const fault = `PostgreSQL keeps its former pg_hba rules, since the new ones are wrong at ${
+      withoutPasswords(after.fault)
+    }: correct the rule`;
     if (of === "settings") return fault;
     throw new InstanceError("bad_setting", fault);
   }
@@ -449,21 +419,16 @@ export class Instance {
 
   /** Fits the WAL that slots may keep to the disk, and to the lag of the standbys that commits depend on (R41). */
   async fitRetention(neededBytes: number): Promise<void> {
-    if (
-      await this.files.measureRetention(neededBytes) &&
-      await this.files.writeParameters()
-    ) await this.reload({ settle: false });
+    if (await this.files.measureRetention(neededBytes) && await this.files.writeParameters()) {
+      await this.reload({ settle: false });
+    }
   }
 
   /**
    * R19: promotes, and resolves when the server takes writes and `meanwhile` is done. It uses a file and a signal,
    * because only the promotion releases the locks of the old primary's transactions (R37).
    */
-  async promote(
-    { timeoutMs, meanwhile }: Timeout & {
-      readonly meanwhile?: () => Promise<void>;
-    },
-  ): Promise<void> {
+  async promote({ timeoutMs, meanwhile }: Timeout & { readonly meanwhile?: () => Promise<void> }): Promise<void> {
     const pid = await this.processes.requirePid();
     if (!await this.#isPromoted()) {
       await replaceIfChanged(this.data.file("promote"), "");
@@ -496,9 +461,7 @@ export class Instance {
    * turns that off. The new WAL carries the lower values, which standbys may then use too. The files keep the old
    * values until the end, so a start after a crash still works.
    */
-  async promoteWithLowerLimits(
-    { timeline, timeoutMs }: Timeout & { readonly timeline: number },
-  ): Promise<void> {
+  async promoteWithLowerLimits({ timeline, timeoutMs }: Timeout & { readonly timeline: number }): Promise<void> {
     await this.stop("fast");
     const settings = this.files.loweredSettings.set("hot_standby", "off");
     const logBytes = await this.#prepareStart();
@@ -507,9 +470,7 @@ export class Instance {
     // The postmaster accepts a promotion only once recovery has begun. The next wait detects an early exit.
     await holdsWithin(
       timeoutMs,
-      async () =>
-        readProcessStat(pid) === null ||
-        await this.processes.status(pid) === "standby",
+      async () => readProcessStat(pid) === null || await this.processes.status(pid) === "standby",
     );
     // Create the fillers after the start, which cannot get past them (R17).
     await this.wal.createFillerHistory(timeline);
@@ -522,37 +483,29 @@ export class Instance {
 
   /** R20: commits synchronously; resolves when standbys have confirmed, rejects at the deadline. It connects before it awaits `after`. */
   barrier(
-    { timeoutMs, after }: Timeout & {
-      readonly after?: Promise<void> | undefined;
-    },
+    { timeoutMs, after }: Timeout & { readonly after?: Promise<void> | undefined },
   ): Promise<{ readonly lsn: Lsn }> {
-    return this.#connections.session(
-      { timeoutMs, settings: SYNC_SETTINGS },
-      async (run, pid) => {
-        try {
-          await after;
-          await run(SYNC_COMMIT);
-          // The message's LSN precedes its commit record, so use the flush LSN.
-          const [row] = await run<{ lsn: string }>(
-            "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn",
-          );
-          return {
-            lsn: present(parseLsn(row?.lsn ?? ""), "position of the barrier"),
-          };
-        } catch (error) {
-          await this.#terminate(pid);
-          throw error;
-        }
-      },
-    );
+    return this.#connections.session({ timeoutMs, settings: SYNC_SETTINGS }, async (run, pid) => {
+      try {
+        await after;
+        await run(SYNC_COMMIT);
+        // The message's LSN precedes its commit record, so use the flush LSN.
+        const [row] = await run<{ lsn: string }>(
+          "select pg_catalog.pg_current_wal_flush_lsn()::pg_catalog.text as lsn",
+        );
+        return { lsn: present(parseLsn(row?.lsn ?? ""), "position of the barrier") };
+      } catch (error) {
+        await this.#terminate(pid);
+        throw error;
+      }
+    });
   }
 
   /** Whether a synchronous commit waits, as it must under the placeholder (T8, R20). */
   async isCommitWaiting({ timeoutMs }: Timeout): Promise<boolean> {
     const connection = await this.open({ timeoutMs, settings: SYNC_SETTINGS });
     let isOver = false;
-    const commit = connection.run(SYNC_COMMIT, [], timeoutMs).catch(() => {})
-      .finally(() => isOver = true);
+    const commit = connection.run(SYNC_COMMIT, [], timeoutMs).catch(() => {}).finally(() => isOver = true);
     try {
       return await pollFor(timeoutMs, async () => {
         const [row] = await this.#connections.run<{ waits: boolean }>(
@@ -576,18 +529,10 @@ export class Instance {
    * logged: the commit's result is no longer needed.
    */
   async #terminate(pid: number): Promise<void> {
-    await this.#connections.run(
-      "work",
-      "select pg_catalog.pg_terminate_backend($1::int)",
-      [pid],
-      TERMINATE_TIMEOUT_MS,
-    ).catch((error) =>
-      this.data.options.log(
-        "warning",
-        "A waiting commit of pgraft's own could not be ended",
-        { pid, error },
-      )
-    );
+    await this.#connections.run("work", "select pg_catalog.pg_terminate_backend($1::int)", [pid], TERMINATE_TIMEOUT_MS)
+      .catch((error) =>
+        this.data.options.log("warning", "A waiting commit of pgraft's own could not be ended", { pid, error })
+      );
   }
 
   /** Runs on a connection of its own, since it may take minutes. */
@@ -607,9 +552,7 @@ export class Instance {
 async function isPortTaken(data: DataDir): Promise<boolean> {
   const { host: hostname, port } = data.options.listen;
   for (const directory of data.socketDirs) {
-    const lock = await readTextFileIfExists(
-      `${socketIn(directory, port)}.lock`,
-    );
+    const lock = await readTextFileIfExists(`${socketIn(directory, port)}.lock`);
     if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) {
       return true;
     }
@@ -621,44 +564,29 @@ async function isPortTaken(data: DataDir): Promise<boolean> {
     return error instanceof Deno.errors.AddrInUse;
   }
 }
-function pidsTitled(
-  { path, options }: DataDir,
-  kind: string,
-): number[] {
-  return pidsIn(path).filter((pid) =>
-    titleOf(pid).startsWith(`postgres: ${options.clusterName}: ${kind}`)
-  );
+function pidsTitled({ path, options }: DataDir, kind: string): number[] {
+  return pidsIn(path).filter((pid) => titleOf(pid).startsWith(`postgres: ${options.clusterName}: ${kind}`));
 }
 
 /** Keeps PostgreSQL's archiver from starting another command. Returns its process; null if there is none. */
 function suspendArchiver(data: DataDir): number | null {
   // A client's title has its address, and its role may be named "archiver".
-  const pid =
-    pidsTitled(data, "archiver").find((one) => !/[([]/.test(titleOf(one))) ??
-      null;
+  const pid = pidsTitled(data, "archiver").find((one) => !/[([]/.test(titleOf(one))) ?? null;
   if (pid !== null) sendSignal(pid, "SIGSTOP");
   return pid;
 }
 
 /** Kills a suspended archiver once the shutdown checkpoint is written and sent. The postmaster would wait for it. */
-async function endSuspendedArchiver(
-  data: DataDir,
-  pid: number,
-  timeoutMs: number,
-): Promise<void> {
+async function endSuspendedArchiver(data: DataDir, pid: number, timeoutMs: number): Promise<void> {
   await holdsWithin(timeoutMs, async () => {
-    const isDown = (await data.control().catch(() => null))?.controlState
-      .startsWith("shut down");
+    const isDown = (await data.control().catch(() => null))?.controlState.startsWith("shut down");
     const hasCrashed = pidsTitled(data, "checkpointer").length === 0;
     return (isDown || hasCrashed) && pidsTitled(data, "walsender").length === 0;
   }, ARCHIVER_POLL_MS);
   // Any other title is that of a command.
   await holdsWithin(
     COMMAND_GRACE_MS,
-    () =>
-      listTitles(data.path).every(({ title }) =>
-        /^postgres: |^\S*postgres -D /.test(title)
-      ),
+    () => listTitles(data.path).every(({ title }) => /^postgres: |^\S*postgres -D /.test(title)),
     ARCHIVER_POLL_MS,
   );
   // It leads a process group with its command.

@@ -27,22 +27,14 @@ Deno.test("initialize() makes a cluster that starts as a closed standby (R25)", 
     const { systemId } = await instance.founding.initialize({});
     const state = await instance.data.inspect();
     assert(state.kind === "present");
-    assertEquals([state.systemId, state.controlState, state.timeline], [
-      systemId,
-      "shut down",
-      1,
-    ]);
+    assertEquals([state.systemId, state.controlState, state.timeline], [systemId, "shut down", 1]);
     assert(state.hasChecksums);
     assertEquals(((await Deno.stat(dataDir)).mode ?? 0) & 0o777, 0o700);
     await Deno.stat(join(dataDir, "standby.signal"));
     await instance.files.render(STANDALONE);
     await instance.start();
     const view = await instance.status.observe(LIMIT);
-    assertEquals([view.inRecovery, view.systemId, view.sessions], [
-      true,
-      systemId,
-      0,
-    ]);
+    assertEquals([view.inRecovery, view.systemId, view.sessions], [true, systemId, 0]);
     assertEquals(view.drift, []);
     await instance.stop("fast");
     assertEquals(instance.processes.isOccupied(), false);
@@ -95,8 +87,7 @@ Deno.test("a member that followed a timeline beyond fillers comes back on it aft
     await c.instance.reload();
     await writeRow(b, 1);
     await untilInstance("c has the row", () => hasReplayedAll(c, b));
-    const before = (await c.instance.status.observe(LIMIT)).replayLsn ??
-      Infinity;
+    const before = (await c.instance.status.observe(LIMIT)).replayLsn ?? Infinity;
     await c.instance.stop("immediate");
     await c.instance.files.render(STANDALONE);
     await c.instance.start();
@@ -113,11 +104,7 @@ Deno.test("a member that followed a timeline beyond fillers comes back on it aft
   }));
 
 /** Looks at the history files that were not seen before, each as soon as it can be. */
-function checkNewHistories(
-  walDir: string,
-  seen: Set<string>,
-  uid: number,
-): void {
+function checkNewHistories(walDir: string, seen: Set<string>, uid: number): void {
   for (const { name } of Deno.readDirSync(walDir)) {
     if (!name.endsWith(".history") || seen.has(name)) continue;
     seen.add(name);
@@ -149,9 +136,7 @@ Deno.test("a server that looks for newer timelines may open each filler from the
     await Promise.all([lay(), look()]);
     checkNewHistories(walDir, seen, uid);
     assertEquals(seen.size, 198);
-    const names = (await Array.fromAsync(Deno.readDir(walDir))).map((
-      { name },
-    ) => name);
+    const names = (await Array.fromAsync(Deno.readDir(walDir))).map(({ name }) => name);
     assertEquals(names.filter((name) => name.endsWith(".pgraft-new")), []);
   }));
 
@@ -163,10 +148,7 @@ Deno.test("clone() makes a standby that streams", () =>
     await untilInstance("b has the row", () => hasReplayedAll(b, a));
     assertEquals(await readRows(b), [1]);
     const view = await a.instance.status.observe(LIMIT);
-    assertEquals(view.replication.map(({ name, state }) => [name, state]), [[
-      "b",
-      "streaming",
-    ]]);
+    assertEquals(view.replication.map(({ name, state }) => [name, state]), [["b", "streaming"]]);
     const receiver = (await b.instance.status.observe(LIMIT)).receiver;
     assertEquals([receiver?.senderPort, receiver?.receivedTli], [a.port, 2]);
   }));
@@ -201,9 +183,7 @@ function clientOf(made: TestInstance): postgres.Sql {
 }
 
 const OPEN = { ...STANDALONE, hba: "open" as const };
-const RULES = {
-  hbaRules: [{ name: "app", rule: "host all app 127.0.0.1/32 trust" }],
-};
+const RULES = { hbaRules: [{ name: "app", rule: "host all app 127.0.0.1/32 trust" }] };
 
 async function isLetIn(made: TestInstance): Promise<boolean> {
   const sql = clientOf(made);
@@ -244,10 +224,7 @@ Deno.test("endSessions() ends clients and leaves walsenders and ours (R22)", () 
     kit.defer(() => sql.end({ timeout: 1 }));
     await sql`select 1`;
     const busy = sql`select pg_sleep(1000)`.catch((error) => error.code);
-    await untilInstance(
-      "the client is seen",
-      async () => (await a.instance.status.observe(LIMIT)).sessions === 1,
-    );
+    await untilInstance("the client is seen", async () => (await a.instance.status.observe(LIMIT)).sessions === 1);
     await a.instance.files.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
@@ -261,15 +238,9 @@ Deno.test("endSessions() ends who came before and has not yet said who it is (R2
     const a = await kit.primary("a", RULES);
     await a.instance.files.render(OPEN);
     await a.instance.reload();
-    const connection = await Deno.connect({
-      hostname: "127.0.0.1",
-      port: a.port,
-    });
+    const connection = await Deno.connect({ hostname: "127.0.0.1", port: a.port });
     kit.defer(() => connection.close());
-    await untilInstance(
-      "the server has a process for it",
-      async () => await newcomers(a) === 1,
-    );
+    await untilInstance("the server has a process for it", async () => await newcomers(a) === 1);
     await a.instance.files.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
@@ -277,9 +248,7 @@ Deno.test("endSessions() ends who came before and has not yet said who it is (R2
   }));
 
 async function newcomers({ instance, dataDir }: TestInstance): Promise<number> {
-  const listed = await instance.query<{ pid: number }>(
-    "select pid from pg_stat_activity",
-  );
+  const listed = await instance.query<{ pid: number }>("select pid from pg_stat_activity");
   return pidsIn(dataDir).length - listed.length - 1;
 }
 
@@ -288,30 +257,18 @@ Deno.test("barrier() is released by a standby, and isCommitWaiting() sees a comm
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
     assertEquals(await a.instance.isCommitWaiting(LIMIT), false);
-    await a.instance.files.render({
-      ...STANDALONE,
-      synchronousStandbyNames: ABSENT_STANDBY,
-    });
+    await a.instance.files.render({ ...STANDALONE, synchronousStandbyNames: ABSENT_STANDBY });
     await a.instance.reload();
-    await untilInstance(
-      "a commit waits",
-      () => a.instance.isCommitWaiting(LIMIT),
-    );
+    await untilInstance("a commit waits", () => a.instance.isCommitWaiting(LIMIT));
     // R9: the probe waits for nobody.
     assertEquals((await a.instance.status.probe(LIMIT)).kind, "ok");
-    const late = await assertRejects(
-      () => a.instance.barrier({ timeoutMs: 200 }),
-      InstanceError,
-    );
+    const late = await assertRejects(() => a.instance.barrier({ timeoutMs: 200 }), InstanceError);
     assertEquals(late.code, "timeout");
     await untilInstance(
       "nobody waits any more",
       async () => (await a.instance.status.observe(LIMIT)).syncWaiters === 0,
     );
-    await a.instance.files.render({
-      ...STANDALONE,
-      synchronousStandbyNames: "ANY 1 (b)",
-    });
+    await a.instance.files.render({ ...STANDALONE, synchronousStandbyNames: "ANY 1 (b)" });
     await a.instance.reload();
     const { lsn } = await a.instance.barrier(LIMIT);
     const view = await a.instance.status.observe(LIMIT);
@@ -319,10 +276,7 @@ Deno.test("barrier() is released by a standby, and isCommitWaiting() sees a comm
     assert(await isStreaming(b));
   }));
 
-async function busyBackend(
-  kit: InstanceKit,
-  made: TestInstance,
-): Promise<number> {
+async function busyBackend(kit: InstanceKit, made: TestInstance): Promise<number> {
   await made.instance.query("create role app login superuser");
   await made.instance.files.render(OPEN);
   await made.instance.reload();
@@ -332,10 +286,9 @@ async function busyBackend(
   const endless = "do $$ begin loop perform 1; end loop; end $$";
   sql.unsafe(endless).catch(() => {});
   await untilInstance("it is busy", async () => {
-    const found = await made.instance.query(
-      "select from pg_stat_activity where query = $1 and state = 'active'",
-      [endless],
-    );
+    const found = await made.instance.query("select from pg_stat_activity where query = $1 and state = 'active'", [
+      endless,
+    ]);
     return found.length === 1;
   });
   return rows[0]?.pid ?? 0;
@@ -346,9 +299,7 @@ Deno.test("an agent that comes back adopts the postmaster that runs", () =>
     const a = await kit.primary("a");
     const before = await a.instance.processes.postmaster();
     await a.instance.close();
-    const { instance } = await kit.make("a", {
-      listen: a.options.listen,
-    });
+    const { instance } = await kit.make("a", { listen: a.options.listen });
     assertEquals(await instance.processes.postmaster(), before);
     await instance.files.render(STANDALONE);
     assertEquals((await instance.status.probe(LIMIT)).kind, "ok");
@@ -363,9 +314,7 @@ Deno.test("ensureCheckpoint() makes one after a promotion, and no other (T17)", 
     const { instance } = await kit.standby("b", a);
     await instance.promote(LIMIT);
     const last = async (): Promise<{ timeline: number; redo: string }[]> =>
-      await instance.query(
-        "select timeline_id as timeline, redo_lsn::text as redo from pg_control_checkpoint()",
-      );
+      await instance.query("select timeline_id as timeline, redo_lsn::text as redo from pg_control_checkpoint()");
     await instance.ensureCheckpoint(LIMIT);
     const made = await last();
     const { timeline } = await instance.status.observe(LIMIT);
@@ -386,10 +335,7 @@ Deno.test("stop() ends a backend that outlives its postmaster (R23)", () =>
       const left = pidsIn(a.dataDir);
       return left.length === 1 && left[0] === backend;
     });
-    const refused = await assertRejects(
-      () => a.instance.start(),
-      InstanceError,
-    );
+    const refused = await assertRejects(() => a.instance.start(), InstanceError);
     assertEquals(refused.code, "not_stopped");
     assertEquals((await a.instance.status.probe(LIMIT)).kind, "gone");
     await a.instance.stop("immediate");
@@ -405,10 +351,7 @@ Deno.test("probe() says hung of a frozen postmaster, and stop() ends it (R9, R23
     const postmaster = await a.instance.processes.postmaster();
     assert(postmaster !== null);
     Deno.kill(postmaster.pid, "SIGSTOP");
-    assertEquals(
-      (await a.instance.status.probe({ timeoutMs: 500 })).kind,
-      "hung",
-    );
+    assertEquals((await a.instance.status.probe({ timeoutMs: 500 })).kind, "hung");
     await a.instance.stop("immediate");
     assertEquals(a.instance.processes.isOccupied(), false);
   }));

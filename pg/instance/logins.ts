@@ -1,15 +1,6 @@
-import {
-  messageOf,
-  quoteIdentifier,
-  quoteLiteral,
-  sendSignal,
-} from "../../base/mod.ts";
+import { messageOf, quoteIdentifier, quoteLiteral, sendSignal } from "../../base/mod.ts";
 import { createScramVerifier } from "../protocol/mod.ts";
-import {
-  type Connections,
-  DEFAULT_QUERY_TIMEOUT_MS,
-  type RunSql,
-} from "./connection.ts";
+import { type Connections, DEFAULT_QUERY_TIMEOUT_MS, type RunSql } from "./connection.ts";
 import type { InstanceOptions } from "./data_dir.ts";
 import { hasCode, sqlStateOf, TOO_MANY_CONNECTIONS } from "./errors.ts";
 import { LOGIN_CHECK_ROLE } from "./hba.ts";
@@ -17,10 +8,7 @@ import { holdsWithin, type Timeout } from "./processes.ts";
 import { didNotEnd } from "./sessions.ts";
 
 /** The address at which this machine reaches a server that listens on all addresses. */
-const LOOPBACK_FOR: Readonly<Record<string, string>> = {
-  "0.0.0.0": "127.0.0.1",
-  "::": "::1",
-};
+const LOOPBACK_FOR: Readonly<Record<string, string>> = { "0.0.0.0": "127.0.0.1", "::": "::1" };
 /** The attributes of a disabled role. */
 const CLOSED = "NOLOGIN NOREPLICATION PASSWORD NULL";
 /** What pg_rewind needs on its source, by its documentation. */
@@ -48,9 +36,7 @@ export function groupStatements(group: string, isThere: boolean): string[] {
   return [
     ...isThere ? [] : [`CREATE ROLE ${role}`],
     `ALTER ROLE ${role} WITH ${CLOSED}`,
-    ...REWIND_FUNCTIONS.map((each) =>
-      `GRANT EXECUTE ON FUNCTION pg_catalog.${each} TO ${role}`
-    ),
+    ...REWIND_FUNCTIONS.map((each) => `GRANT EXECUTE ON FUNCTION pg_catalog.${each} TO ${role}`),
   ];
 }
 
@@ -84,14 +70,8 @@ export class MemberLogins {
   /** On a primary: creates or repairs the role of `checkLogin`, and returns its new password. */
   resetLoginCheckRole(): Promise<string> {
     const password = crypto.randomUUID();
-    return this.#connections.session({
-      timeoutMs: DEFAULT_QUERY_TIMEOUT_MS,
-      settings: QUIET_SETTINGS,
-    }, async (run) => {
-      const found = await run(
-        "select from pg_catalog.pg_roles where rolname = $1",
-        LOGIN_CHECK_ROLE,
-      );
+    return this.#connections.session({ timeoutMs: DEFAULT_QUERY_TIMEOUT_MS, settings: QUIET_SETTINGS }, async (run) => {
+      const found = await run("select from pg_catalog.pg_roles where rolname = $1", LOGIN_CHECK_ROLE);
       const verb = found.length === 0 ? "CREATE" : "ALTER";
       const verifier = quoteLiteral(createScramVerifier(password));
       await run(
@@ -120,9 +100,7 @@ export class MemberLogins {
       return { kind: "ok" };
     } catch (error) {
       if (!hasCode(error, "query_failed")) throw error;
-      return sqlStateOf(error) === TOO_MANY_CONNECTIONS
-        ? { kind: "full" }
-        : { kind: "refused", why: messageOf(error) };
+      return sqlStateOf(error) === TOO_MANY_CONNECTIONS ? { kind: "full" } : { kind: "refused", why: messageOf(error) };
     }
   }
 
@@ -131,64 +109,44 @@ export class MemberLogins {
    * changed password. A standby gets its roles by replication, so it only terminates sessions. Returns the roles that
    * impersonated a member and lost REPLICATION.
    */
-  setReplicationRoles(
-    wanted: ReplicationRoles,
-    { timeoutMs }: Timeout,
-  ): Promise<string[]> {
+  setReplicationRoles(wanted: ReplicationRoles, { timeoutMs }: Timeout): Promise<string[]> {
     const group = this.#options.replicationUser;
-    return this.#connections.session(
-      { timeoutMs, settings: QUIET_SETTINGS },
-      async (run) => {
-        const [server] = await run<{ isStandby: boolean }>(
-          `select pg_catalog.pg_is_in_recovery() as "isStandby"`,
-        );
-        const changed = server?.isStandby
-          ? []
-          : await changeRoles(group, wanted, run);
-        const posing = server?.isStandby ? [] : await stopPosing(group, run);
-        const ended = new Set<number>();
-        const areGone = await holdsWithin(timeoutMs, async () => {
-          const sessions = await run<{ pid: number; name: string }>(
-            `select pid, usename as name from pg_catalog.pg_stat_activity
+    return this.#connections.session({ timeoutMs, settings: QUIET_SETTINGS }, async (run) => {
+      const [server] = await run<{ isStandby: boolean }>(`select pg_catalog.pg_is_in_recovery() as "isStandby"`);
+      const changed = server?.isStandby ? [] : await changeRoles(group, wanted, run);
+      const posing = server?.isStandby ? [] : await stopPosing(group, run);
+      const ended = new Set<number>();
+      const areGone = await holdsWithin(timeoutMs, async () => {
+        const sessions = await run<{ pid: number; name: string }>(
+          `select pid, usename as name from pg_catalog.pg_stat_activity
           where usename = $1 or usename ~ ('^' || $1 || '_[0-9]+$')`,
-            group,
-          );
-          // Sessions that reconnect with the new password are spared.
-          const strangers = sessions.filter(({ pid, name }) =>
-            !wanted.has(name) || ended.has(pid) ||
-            (ended.size === 0 && changed.includes(name))
-          );
-          for (const { pid } of strangers) {
-            ended.add(pid);
-            sendSignal(pid, "SIGTERM");
-          }
-          return strangers.length === 0;
-        });
-        if (!areGone) {
-          throw didNotEnd(
-            "Sessions of members that left",
-            timeoutMs,
-          );
+          group,
+        );
+        // Sessions that reconnect with the new password are spared.
+        const strangers = sessions.filter(({ pid, name }) =>
+          !wanted.has(name) || ended.has(pid) || (ended.size === 0 && changed.includes(name))
+        );
+        for (const { pid } of strangers) {
+          ended.add(pid);
+          sendSignal(pid, "SIGTERM");
         }
-        for (const name of changed) {
-          // A role that owns objects cannot be dropped and stays disabled.
-          if (name !== group && !wanted.has(name)) {
-            await run(
-              `DROP ROLE ${quoteIdentifier(name)}`,
-            ).catch(() => {});
-          }
+        return strangers.length === 0;
+      });
+      if (!areGone) {
+        throw didNotEnd("Sessions of members that left", timeoutMs);
+      }
+      for (const name of changed) {
+        // A role that owns objects cannot be dropped and stays disabled.
+        if (name !== group && !wanted.has(name)) {
+          await run(`DROP ROLE ${quoteIdentifier(name)}`).catch(() => {});
         }
-        return posing;
-      },
-    );
+      }
+      return posing;
+    });
   }
 }
 
-async function changeRoles(
-  group: string,
-  members: ReplicationRoles,
-  run: RunSql,
-): Promise<string[]> {
+async function changeRoles(group: string, members: ReplicationRoles, run: RunSql): Promise<string[]> {
   const roles = await run<Role>(
     `select rolname as name, case when rolreplication then rolpassword end as verifier, rolcanlogin as "isOpen"
        from pg_catalog.pg_authid where rolname = $1 or rolname ~ ('^' || $1 || '_[0-9]+$')`,
@@ -210,25 +168,16 @@ async function changeRoles(
     const quoted = quoteIdentifier(name);
     if (!role) await run(`CREATE ROLE ${quoted}`);
     await run(`GRANT ${quoteIdentifier(group)} TO ${quoted}`);
-    await run(
-      `ALTER ROLE ${quoted} WITH LOGIN REPLICATION PASSWORD ${
-        quoteLiteral(verifier)
-      }`,
-    );
+    await run(`ALTER ROLE ${quoted} WITH LOGIN REPLICATION PASSWORD ${quoteLiteral(verifier)}`);
     changed.push(name);
   }
   return changed;
 }
 
 /** Revokes REPLICATION from impersonators before terminating them, so that they cannot reconnect. */
-async function stopPosing(
-  group: string,
-  run: RunSql,
-): Promise<string[]> {
+async function stopPosing(group: string, run: RunSql): Promise<string[]> {
   const found = await run<{ pid: number; name: string }>(
-    `select pid, usename as name from pg_catalog.pg_stat_activity where ${
-      revocableImpersonatorSql("$1")
-    }`,
+    `select pid, usename as name from pg_catalog.pg_stat_activity where ${revocableImpersonatorSql("$1")}`,
     group,
   );
   const names = [...new Set(found.map(({ name }) => name))];

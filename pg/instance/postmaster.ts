@@ -149,10 +149,7 @@ export class Processes {
   /** Finds the postmaster, even if pgraft did not start it. The result is cached while that process lives. */
   async postmaster(): Promise<Postmaster | null> {
     const last = this.#last;
-    if (
-      last && this.has(last.pid) &&
-      readProcessStat(last.pid)?.startTime === last.startTime
-    ) return last;
+    if (last && this.has(last.pid) && readProcessStat(last.pid)?.startTime === last.startTime) return last;
     this.#last = null;
     const [first = "", , , port, socketDir = ""] = await this.#readPidFile();
     // A minus stands before the pid of a server in single-user mode.
@@ -164,8 +161,7 @@ export class Processes {
     // Port and first socket directory stand in the pid file once it listens.
     const listens = socketDir !== "";
     const isForeign = listens &&
-      (Number(port) !== this.#data.options.listen.port ||
-        socketDir !== this.#data.socketDir);
+      (Number(port) !== this.#data.options.listen.port || socketDir !== this.#data.socketDir);
     const found = { pid, startTime: stat.startTime, isForeign };
     if (listens) this.#last = found;
     return found;
@@ -175,10 +171,7 @@ export class Processes {
   async requirePid(): Promise<number> {
     const postmaster = await this.postmaster();
     if (postmaster) return postmaster.pid;
-    throw new InstanceError(
-      "no_connection",
-      `No PostgreSQL runs in "${this.#data.path}": start it`,
-    );
+    throw new InstanceError("no_connection", `No PostgreSQL runs in "${this.#data.path}": start it`);
   }
 
   /**
@@ -193,20 +186,18 @@ export class Processes {
   /** Opens a new connection, because an existing session works even if the postmaster is frozen (R9). */
   async ping(timeoutMs: number): Promise<"answered" | "refused" | "silent"> {
     using opened = new DisposableStack();
-    const attempt = Deno.connect({ transport: "unix", path: this.socketPath })
-      .then(async (connection) => {
-        if (opened.disposed) connection.close();
-        else opened.use(connection);
-        const count = await connection.write(encodeSslRequest()).then(() =>
-          connection.read(new Uint8Array(1))
-        ).catch(() => null);
-        return count === 1 ? "answered" : "refused";
-      }, (error) =>
-        // A frozen postmaster's queue fills up, and the kernel then says to try again.
-        error instanceof Deno.errors.ConnectionRefused ||
-          error instanceof Deno.errors.NotFound
-          ? "refused" as const
-          : "silent" as const);
+    const attempt = Deno.connect({ transport: "unix", path: this.socketPath }).then(async (connection) => {
+      if (opened.disposed) connection.close();
+      else opened.use(connection);
+      const count = await connection.write(encodeSslRequest()).then(() => connection.read(new Uint8Array(1))).catch(
+        () => null,
+      );
+      return count === 1 ? "answered" : "refused";
+    }, (error) =>
+      // A frozen postmaster's queue fills up, and the kernel then says to try again.
+      error instanceof Deno.errors.ConnectionRefused || error instanceof Deno.errors.NotFound
+        ? "refused" as const
+        : "silent" as const);
     return (await settleWithin(timeoutMs, attempt))?.value ?? "silent";
   }
 
@@ -322,8 +313,7 @@ export class Processes {
     await writeDurably(takeover, `${token}\n`);
     const writer = child.stdin.getWriter();
     return {
-      beat: () =>
-        void writer.write(new TextEncoder().encode("beat\n")).catch(() => {}),
+      beat: () => void writer.write(new TextEncoder().encode("beat\n")).catch(() => {}),
       release: async () => {
         await feed(writer, "release\n");
         await child.status;
@@ -339,17 +329,11 @@ export function socketIn(directory: string, port: number): string {
 
 /** Finds the read end of the one pipe whose two ends the postmaster holds. */
 function findPipe(pid: number): string | null {
-  const names = Array.from(
-    Deno.readDirSync(`/proc/${pid}/fd`),
-    ({ name }) => name,
+  const names = Array.from(Deno.readDirSync(`/proc/${pid}/fd`), ({ name }) => name);
+  const [both, another] = [...Map.groupBy(names, (name) => targetOf(pid, name))].filter(([target, ends]) =>
+    target?.startsWith("pipe:") && ends.length === 2
   );
-  const [both, another] = [...Map.groupBy(names, (name) => targetOf(pid, name))]
-    .filter(([target, ends]) =>
-      target?.startsWith("pipe:") && ends.length === 2
-    );
-  const reading = another
-    ? undefined
-    : both?.[1].find((name) => isForReading(pid, name));
+  const reading = another ? undefined : both?.[1].find((name) => isForReading(pid, name));
   return reading === undefined ? null : `/proc/${pid}/fd/${reading}`;
 }
 
@@ -392,8 +376,7 @@ export class ServerLog {
 
   async #rotateOnce(): Promise<boolean> {
     const { path } = this;
-    const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } =
-      this.#options.serverLog ?? {};
+    const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } = this.#options.serverLog ?? {};
     if (!await pathExists(path) || (await Deno.stat(path)).size <= maxBytes) {
       return false;
     }
@@ -401,12 +384,7 @@ export class ServerLog {
       if (files > 1) await archiveLog(path, files);
     } catch (error) {
       // A log without bound would fill the disk that the data is on.
-      this.#options.log(
-        "warning",
-        `What "${path}" held is given up, it could not be put aside: ${
-          messageOf(error)
-        }`,
-      );
+      this.#options.log("warning", `What "${path}" held is given up, it could not be put aside: ${messageOf(error)}`);
     }
     await Deno.truncate(path, 0);
     return true;
@@ -415,11 +393,7 @@ export class ServerLog {
   /** Creates the file if needed and returns its size. */
   async open(): Promise<number> {
     await this.rotate();
-    using file = await Deno.open(this.path, {
-      append: true,
-      create: true,
-      mode: 0o600,
-    });
+    using file = await Deno.open(this.path, { append: true, create: true, mode: 0o600 });
     return (await file.stat()).size;
   }
 
@@ -438,9 +412,7 @@ async function archiveLog(path: string, files: number): Promise<void> {
     await removeIfThere(draft);
     await copyGrowing(path, draft);
     for (let number = files - 2; number >= 1; number--) {
-      await nullIfMissing(
-        Deno.rename(`${path}.${number}`, `${path}.${number + 1}`),
-      );
+      await nullIfMissing(Deno.rename(`${path}.${number}`, `${path}.${number + 1}`));
     }
     await Deno.rename(draft, `${path}.1`);
   } finally {
@@ -451,11 +423,7 @@ async function archiveLog(path: string, files: number): Promise<void> {
 /** Copies a growing file until a read reaches its end. */
 async function copyGrowing(from: string, to: string): Promise<void> {
   using source = await Deno.open(from);
-  using target = await Deno.open(to, {
-    write: true,
-    createNew: true,
-    mode: 0o600,
-  });
+  using target = await Deno.open(to, { write: true, createNew: true, mode: 0o600 });
   const chunk = new Uint8Array(CHUNK_BYTES);
   for (let count; (count = await source.read(chunk)) !== null;) {
     await writeAll(target, chunk.subarray(0, count));

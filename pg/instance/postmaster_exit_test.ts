@@ -1,9 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  type TestInstance,
-  untilInstance,
-  withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
+import { type TestInstance, untilInstance, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { pidsIn } from "./processes.ts";
 
 async function postmasterOf({ instance }: TestInstance): Promise<number> {
@@ -25,19 +21,14 @@ Deno.test("waitForExit() hears of a postmaster's end though a session of its doe
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);
     const heard = hears(made, pid);
-    const [session] = await made.instance.query<{ pid: number }>(
-      "select pg_backend_pid() as pid",
-    );
+    const [session] = await made.instance.query<{ pid: number }>("select pg_backend_pid() as pid");
     assert(session);
     Deno.kill(session.pid, "SIGSTOP");
     Deno.kill(pid, "SIGKILL");
     await untilInstance("its end is heard", heard);
     assert(pidsIn(made.dataDir).includes(session.pid));
     await made.instance.processes.endOrphans();
-    await untilInstance(
-      "it has gone",
-      () => !made.instance.processes.isOccupied(),
-    );
+    await untilInstance("it has gone", () => !made.instance.processes.isOccupied());
   }));
 
 Deno.test("waitForExit() hears of a stop in order, and says so where there is nothing to hear", () =>

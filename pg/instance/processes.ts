@@ -27,19 +27,11 @@ const MAX_OUTPUT_CHARS = 256 * 1024;
 export const CLIENT_ADDRESS = /\(\d+\)|\[local\]/;
 
 /** A backend that waits for a lock on a catalog before its session has begun. */
-const LOCKED_LOGIN =
-  /(?:\(\d+\)|\[local\]) (?:authentication|startup) waiting$/;
+const LOCKED_LOGIN = /(?:\(\d+\)|\[local\]) (?:authentication|startup) waiting$/;
 const MAX_LINES = 8;
 
 /** The environment variables passed to children. None configures libpq or PostgreSQL. */
-const PASSED_ON = [
-  "PATH",
-  "TZ",
-  "LD_LIBRARY_PATH",
-  "RES_OPTIONS",
-  "PG_OOM_ADJUST_FILE",
-  "PG_OOM_ADJUST_VALUE",
-];
+const PASSED_ON = ["PATH", "TZ", "LD_LIBRARY_PATH", "RES_OPTIONS", "PG_OOM_ADJUST_FILE", "PG_OOM_ADJUST_VALUE"];
 
 /** A time limit. */
 export interface Timeout {
@@ -61,22 +53,16 @@ export async function holdsWithin(
   holds: () => boolean | Promise<boolean>,
   everyMs?: number,
 ): Promise<boolean> {
-  return await pollFor(timeoutMs, async () => await holds() || null, everyMs) ??
-    false;
+  return await pollFor(timeoutMs, async () => await holds() || null, everyMs) ?? false;
 }
 
 /** Waits for a promise. Returns null at the timeout. */
-export function settleWithin<T>(
-  timeoutMs: number,
-  promise: Promise<T>,
-): Promise<{ readonly value: T } | null> {
+export function settleWithin<T>(timeoutMs: number, promise: Promise<T>): Promise<{ readonly value: T } | null> {
   return withTimeout(promise, { clock: CLOCK, timeoutMs });
 }
 
 /** PostgreSQL's arguments for settings. */
-export function settingFlags(
-  settings: Iterable<readonly [string, string | number]>,
-): string[] {
+export function settingFlags(settings: Iterable<readonly [string, string | number]>): string[] {
   return [...settings].flatMap(([name, value]) => ["-c", `${name}=${value}`]);
 }
 
@@ -123,10 +109,7 @@ export interface SubprocessResult {
   readonly stderr: string;
 }
 
-async function collect(
-  stream: ReadableStream<BufferSource>,
-  seen?: (text: string) => void,
-): Promise<string> {
+async function collect(stream: ReadableStream<BufferSource>, seen?: (text: string) => void): Promise<string> {
   let text = "";
   for await (const piece of stream.pipeThrough(new TextDecoderStream())) {
     seen?.(piece);
@@ -136,12 +119,8 @@ async function collect(
 }
 
 /** Writes a text and closes the pipe. A child that has ended without reading it tells why by its exit code. */
-export async function feed(
-  writer: WritableStreamDefaultWriter<Uint8Array>,
-  text: string,
-): Promise<void> {
-  await writer.write(new TextEncoder().encode(text)).then(() => writer.close())
-    .catch(() => {});
+export async function feed(writer: WritableStreamDefaultWriter<Uint8Array>, text: string): Promise<void> {
+  await writer.write(new TextEncoder().encode(text)).then(() => writer.close()).catch(() => {});
 }
 
 /**
@@ -167,11 +146,7 @@ export async function runCommand(
   };
   const timer = CLOCK.after(
     timeoutMs,
-    () =>
-      kill(
-        "timeout",
-        `did not end within ${timeoutMs} ms and was killed: check the disk and the machine's load`,
-      ),
+    () => kill("timeout", `did not end within ${timeoutMs} ms and was killed: check the disk and the machine's load`),
   );
   const abort = (): void => kill("aborted", "was aborted");
   signal?.addEventListener("abort", abort);
@@ -213,9 +188,7 @@ export function spawnCommand(
   } catch (error) {
     throw new InstanceError(
       "no_binaries",
-      `"${path}" cannot be run: ${
-        messageOf(error)
-      }. Install PostgreSQL's server package, or set bin_dir`,
+      `"${path}" cannot be run: ${messageOf(error)}. Install PostgreSQL's server package, or set bin_dir`,
     );
   }
 }
@@ -231,36 +204,21 @@ export function listTitles(dataDir: string): TitledProcess[] {
   return pidsIn(dataDir).map((pid) => ({ pid, title: titleOf(pid) }));
 }
 
-export function helpersAmong(
-  processes: readonly TitledProcess[],
-  kind: "startup" | "walreceiver",
-): TitledProcess[] {
+export function helpersAmong(processes: readonly TitledProcess[], kind: "startup" | "walreceiver"): TitledProcess[] {
   const pattern = new RegExp(`^postgres: (?:.*: )?${kind}(?: |$)`);
-  return processes.filter(({ title }) =>
-    pattern.test(title) && !CLIENT_ADDRESS.test(title)
-  );
+  return processes.filter(({ title }) => pattern.test(title) && !CLIENT_ADDRESS.test(title));
 }
 
 /** The postmaster's children that serve a client, or are too young to have a title. */
-export function clientsOf(
-  dataDir: string,
-  postmaster: number,
-): TitledProcess[] {
+export function clientsOf(dataDir: string, postmaster: number): TitledProcess[] {
   return listTitles(dataDir).filter(({ pid, title }) =>
-    (CLIENT_ADDRESS.test(title) || !title.startsWith("postgres: ")) &&
-    readProcessStat(pid)?.parent === postmaster
+    (CLIENT_ADDRESS.test(title) || !title.startsWith("postgres: ")) && readProcessStat(pid)?.parent === postmaster
   );
 }
 
 /** Whether a login of a role to a database waits for a lock. */
-export function isLoginLocked(
-  dataDir: string,
-  user: string,
-  database: string,
-): boolean {
-  return listTitles(dataDir).some(({ title }) =>
-    title.includes(` ${user} ${database} `) && LOCKED_LOGIN.test(title)
-  );
+export function isLoginLocked(dataDir: string, user: string, database: string): boolean {
+  return listTitles(dataDir).some(({ title }) => title.includes(` ${user} ${database} `) && LOCKED_LOGIN.test(title));
 }
 
 /**
@@ -277,11 +235,7 @@ export class Occupants {
   }
 
   isAny(): boolean {
-    for (
-      let last = this.#seen.at(-1);
-      last !== undefined;
-      last = this.#seen.at(-1)
-    ) {
+    for (let last = this.#seen.at(-1); last !== undefined; last = this.#seen.at(-1)) {
       if (cwdOf(last) === this.#dataDir) return true;
       this.#seen.pop();
     }
@@ -309,27 +263,15 @@ export function lastLines(text: string): string {
 
 /** The error lines of a command's output, or else its last lines. */
 export function faultLines(text: string): string {
-  const lines = text.split("\n").filter((line) =>
-    /\b(ERROR|FATAL|PANIC|error|DETAIL|HINT): /.test(line)
-  );
+  const lines = text.split("\n").filter((line) => /\b(ERROR|FATAL|PANIC|error|DETAIL|HINT): /.test(line));
   return lastLines(lines.length > 0 ? lines.join("\n") : text);
 }
 
 /** Says why a command failed. */
-export function commandFailed(
-  what: string,
-  result: SubprocessResult,
-  wayOut: string,
-): InstanceError {
+export function commandFailed(what: string, result: SubprocessResult, wayOut: string): InstanceError {
   const said = faultLines(`${result.stdout}\n${result.stderr}`);
   if (/No space left on device|Disk quota exceeded/.test(said)) {
-    return new InstanceError(
-      "disk_full",
-      `${what} found no space left: free some, or use a larger disk (${said})`,
-    );
+    return new InstanceError("disk_full", `${what} found no space left: free some, or use a larger disk (${said})`);
   }
-  return new InstanceError(
-    "command_failed",
-    `${what} failed: ${said}. ${wayOut}`,
-  );
+  return new InstanceError("command_failed", `${what} failed: ${said}. ${wayOut}`);
 }

@@ -15,19 +15,10 @@ import {
 import { type InstanceError, isHotStandbyOffError } from "./errors.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
-const HIGH = new Map([
-  ["max_connections", "130"],
-  ["max_prepared_transactions", "5"],
-]);
+const HIGH = new Map([["max_connections", "130"], ["max_prepared_transactions", "5"]]);
 
-async function settingOf(
-  { instance }: TestInstance,
-  name: string,
-): Promise<number> {
-  const [row] = await instance.query<{ value: string }>(
-    "select current_setting($1) as value",
-    [name],
-  );
+async function settingOf({ instance }: TestInstance, name: string): Promise<number> {
+  const [row] = await instance.query<{ value: string }>("select current_setting($1) as value", [name]);
   return Number(row?.value);
 }
 
@@ -43,10 +34,7 @@ Deno.test("promoteWithLowerLimits() lowers what standbys must match, and loses n
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
     await a.instance.files.configure(new Map());
-    assertEquals(await a.instance.files.settingsToLower(), [
-      "max_connections",
-      "max_prepared_transactions",
-    ]);
+    assertEquals(await a.instance.files.settingsToLower(), ["max_connections", "max_prepared_transactions"]);
     await startAnew(a);
     assertEquals(await settingOf(a, "max_connections"), 130);
     await a.instance.promoteWithLowerLimits({ timeline: 9, ...LIMIT });
@@ -69,9 +57,7 @@ Deno.test("a standby waits for its primary to have less, then for a restart (T30
       await instance.files.configure(new Map());
       await instance.reload();
     }
-    const pendingOf = async (
-      made: TestInstance,
-    ): Promise<readonly string[][]> => {
+    const pendingOf = async (made: TestInstance): Promise<readonly string[][]> => {
       const seen = await made.instance.status.viewConfiguration(LIMIT);
       return [[...seen.pendingRestart], [...seen.pendingPrimary]];
     };
@@ -106,12 +92,8 @@ Deno.test("a promotion with less that is cut short is seen, and the next start i
     await a.instance.files.configure(new Map());
     await startAnew(a);
     // A timeline that was granted before is refused when the server runs already.
-    await assertRejects(() =>
-      a.instance.promoteWithLowerLimits({ timeline: 2, ...LIMIT })
-    );
-    const error = await assertRejects(() =>
-      a.instance.status.observe(LIMIT)
-    ) as InstanceError;
+    await assertRejects(() => a.instance.promoteWithLowerLimits({ timeline: 2, ...LIMIT }));
+    const error = await assertRejects(() => a.instance.status.observe(LIMIT)) as InstanceError;
     assert(isHotStandbyOffError(error), error.message);
     await a.instance.stop("immediate");
     await a.instance.start();
@@ -124,9 +106,7 @@ Deno.test("what the data does not come up with is not lowered, and nothing is lo
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
-    await a.instance.query(
-      "begin; insert into public.t values (2); prepare transaction 'open'",
-    );
+    await a.instance.query("begin; insert into public.t values (2); prepare transaction 'open'");
     await a.instance.files.configure(new Map());
     await startAnew(a);
     await assertRejects(

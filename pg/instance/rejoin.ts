@@ -17,27 +17,20 @@ import { InstanceError } from "./errors.ts";
 import type { Processes } from "./postmaster.ts";
 import { commandFailed, faultLines } from "./processes.ts";
 import { conninfo, mergeAutoConf } from "./settings.ts";
-import {
-  listWalFiles,
-  segmentOf,
-  segmentOfName,
-  walSegmentName,
-} from "./wal_reader.ts";
+import { listWalFiles, segmentOf, segmentOfName, walSegmentName } from "./wal_reader.ts";
 
 /** A clone that runs for a week is considered stuck. */
 const CLONE_TIMEOUT_MS = 7 * 24 * 3_600_000;
 const KIB = 1024;
 
 /** The upstream settings, which a clone must not inherit. */
-const NOT_INHERITED: ReadonlyMap<string, string> = new Map([
-  ["primary_conninfo", ""],
-  ["primary_slot_name", ""],
-  ["restore_command", ""],
-]);
+const NOT_INHERITED: ReadonlyMap<string, string> = new Map([["primary_conninfo", ""], ["primary_slot_name", ""], [
+  "restore_command",
+  "",
+]]);
 /** Each try fetches twice as many segments as the last. */
 const MAX_DRY_RUNS = 16;
-const NOT_BELIEVED =
-  "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
+const NOT_BELIEVED = "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
 
 /** How to clone. */
 export interface CloneOptions extends ReplicationLogin {
@@ -58,9 +51,7 @@ export interface CloneOptions extends ReplicationLogin {
   /** Called with the progress. */
   readonly onProgress?: (doneBytes: number, totalBytes: number) => void;
   /** Requests a backup stream from the source's agent, in place of pg_basebackup. */
-  readonly openBackup?: (
-    signal: AbortSignal | undefined,
-  ) => AsyncIterable<Uint8Array>;
+  readonly openBackup?: (signal: AbortSignal | undefined) => AsyncIterable<Uint8Array>;
 }
 
 /** How to rewind. */
@@ -76,9 +67,7 @@ interface RewindOptions extends ReplicationLogin {
 }
 
 /** How a rewind ended. */
-type RewindResult =
-  | { readonly kind: "done" }
-  | { readonly kind: "failed"; readonly why: string };
+type RewindResult = { readonly kind: "done" } | { readonly kind: "failed"; readonly why: string };
 
 /** Brings a stopped server's data onto another server's history, by a clone or a rewind (R29). */
 export class Rejoin {
@@ -109,10 +98,7 @@ export class Rejoin {
       await checkCopy(data, options);
       // From here on a start of the copy by anybody is a closed standby without upstream (R25).
       const auto = join(staging, "postgresql.auto.conf");
-      await writeDurably(
-        auto,
-        mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED),
-      );
+      await writeDurably(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED));
       await this.#files.writeClosedStandby(staging);
       await syncPath(staging);
       if (options.keepOld) {
@@ -128,14 +114,7 @@ export class Rejoin {
 
   /** Tries the archive, then pg_basebackup, then the source's agent. */
   async #copy(options: CloneOptions): Promise<void> {
-    const {
-      openBackup,
-      copyFromArchive,
-      source,
-      systemId,
-      signal,
-      onProgress,
-    } = options;
+    const { openBackup, copyFromArchive, source, systemId, signal, onProgress } = options;
     const { staging, options: { binaries } } = this.#data;
     if (copyFromArchive) {
       if (await copyFromArchive(staging)) return;
@@ -147,8 +126,7 @@ export class Rejoin {
         return await this.#runBaseBackup(options);
       } catch (error) {
         // A tablespace directory may be in use, as by the former copy. A backup from the agent can relocate it.
-        const isTaken = error instanceof InstanceError &&
-          /directory ".*" exists but is not empty/.test(error.message);
+        const isTaken = error instanceof InstanceError && /directory ".*" exists but is not empty/.test(error.message);
         if (!openBackup || !isTaken) throw error;
       }
       await removeIfThere(staging);
@@ -162,11 +140,7 @@ export class Rejoin {
     }
     const from = `${source.host}:${source.port}`;
     try {
-      await writeBackup(this.#data, staging, openBackup(signal), {
-        systemId,
-        from,
-        onProgress,
-      });
+      await writeBackup(this.#data, staging, openBackup(signal), { systemId, from, onProgress });
     } catch (error) {
       if (signal?.aborted) {
         throw new InstanceError("aborted", `Cloning from ${from} was aborted`);
@@ -176,17 +150,13 @@ export class Rejoin {
       }
       throw new InstanceError(
         "command_failed",
-        `Cloning from the agent of ${from} failed: ${
-          messageOf(error)
-        }. The former data was left as it was`,
+        `Cloning from the agent of ${from} failed: ${messageOf(error)}. The former data was left as it was`,
       );
     }
   }
 
   /** Reads pg_basebackup's progress, and stops it when the copy cannot fit. */
-  async #runBaseBackup(
-    { source, slotName, signal, onProgress }: CloneOptions,
-  ): Promise<void> {
+  async #runBaseBackup({ source, slotName, signal, onProgress }: CloneOptions): Promise<void> {
     const data = this.#data;
     const freeBytes = await data.diskFreeBytes();
     const tooSmall = new AbortController();
@@ -206,9 +176,7 @@ export class Rejoin {
         target,
       ], {
         timeoutMs: CLONE_TIMEOUT_MS,
-        signal: signal
-          ? AbortSignal.any([tooSmall.signal, signal])
-          : tooSmall.signal,
+        signal: signal ? AbortSignal.any([tooSmall.signal, signal]) : tooSmall.signal,
         onError: (text) => {
           const match = [...text.matchAll(/(\d+)\/(\d+) kB/g)].at(-1);
           if (!match) return;
@@ -220,11 +188,7 @@ export class Rejoin {
         },
       });
       if (result.code !== 0) {
-        throw commandFailed(
-          `Cloning from ${source.host}:${source.port}`,
-          result,
-          "The former data was left as it was",
-        );
+        throw commandFailed(`Cloning from ${source.host}:${source.port}`, result, "The former data was left as it was");
       }
     } catch (error) {
       tooSmall.signal.throwIfAborted();
@@ -269,18 +233,13 @@ export class Rejoin {
     try {
       // pg_rewind would run crash recovery itself, but then no dry run is possible and any failure would leave the marker.
       if (!controlState.startsWith("shut down")) {
-        await data.run("postgres", ["--single", "-D", path, "template1"], {
-          timeoutMs: options.timeoutMs,
-        });
+        await data.run("postgres", ["--single", "-D", path, "template1"], { timeoutMs: options.timeoutMs });
       }
       const trial = await this.#dryRun(options, segmentBytes);
       if (trial.code !== 0) return faultLines(trial.said);
       if (/no rewind required/.test(trial.said)) return NOT_BELIEVED;
       const marker = rewindMarker(path);
-      await writeDurably(
-        marker,
-        await Deno.readFile(data.file("global/pg_control")),
-      );
+      await writeDurably(marker, await Deno.readFile(data.file("global/pg_control")));
       const { code, said } = await this.#runRewind(options);
       if (code !== 0) return faultLines(said);
       const isNeeded = !/no rewind required/.test(said);
@@ -301,10 +260,7 @@ export class Rejoin {
     ...extra: string[]
   ): Promise<{ code: number; said: string }> {
     const { path } = this.#data;
-    const server = conninfo({
-      ...this.#files.conninfo(source, "pgraft_rewind"),
-      dbname: "postgres",
-    });
+    const server = conninfo({ ...this.#files.conninfo(source, "pgraft_rewind"), dbname: "postgres" });
     try {
       // The working directory lets the next agent find and kill an orphaned pg_rewind (R23).
       const { code, stdout, stderr } = await this.#data.run("pg_rewind", [
@@ -320,16 +276,11 @@ export class Rejoin {
   }
 
   /** pg_rewind reads backwards to the last checkpoint before the fork. WAL that it misses comes from the archive (R41). */
-  async #dryRun(
-    options: RewindOptions,
-    segmentBytes: number,
-  ): Promise<{ code: number; said: string }> {
+  async #dryRun(options: RewindOptions, segmentBytes: number): Promise<{ code: number; said: string }> {
     let formerName = "";
     for (let tries = 0;; tries++) {
       const result = await this.#runRewind(options, "--dry-run");
-      const [, name] =
-        /could not open file ".*pg_wal\/([0-9A-F]{24})"/.exec(result.said) ??
-          [];
+      const [, name] = /could not open file ".*pg_wal\/([0-9A-F]{24})"/.exec(result.said) ?? [];
       if (!name || name === formerName || tries === MAX_DRY_RUNS) return result;
       formerName = name;
       const missing = segmentOfName(name, segmentBytes);
@@ -340,10 +291,7 @@ export class Rejoin {
   }
 }
 
-async function checkCopy(
-  { staging, options: { binaries } }: DataDir,
-  options: CloneOptions,
-): Promise<void> {
+async function checkCopy({ staging, options: { binaries } }: DataDir, options: CloneOptions): Promise<void> {
   // A newer pg_basebackup copies an older server without complaint.
   const major = await dataMajor(staging);
   if (major !== binaries.major) {
@@ -354,10 +302,7 @@ async function checkCopy(
   }
   const control = await readControl(staging);
   if (typeof control === "string") {
-    throw new InstanceError(
-      "unreadable_data",
-      `The copied pg_control cannot be used, ${control}: clone again`,
-    );
+    throw new InstanceError("unreadable_data", `The copied pg_control cannot be used, ${control}: clone again`);
   }
   if (options.systemId === null || options.systemId === control.systemId) {
     return;
@@ -372,13 +317,8 @@ async function checkCopy(
  * removed the new timeline's file of that segment, recovery would fall back on the old one, and replay them (T42).
  * Returns false if the fork is not known.
  */
-async function eraseDivergedWal(
-  dataDir: string,
-  said: string,
-  segmentBytes: number,
-): Promise<boolean> {
-  const [, at = "", timeline] =
-    /diverged at WAL location (\S+) on timeline (\d+)/.exec(said) ?? [];
+async function eraseDivergedWal(dataDir: string, said: string, segmentBytes: number): Promise<boolean> {
+  const [, at = "", timeline] = /diverged at WAL location (\S+) on timeline (\d+)/.exec(said) ?? [];
   const forkLsn = parseLsn(at);
   if (forkLsn === null) return false;
   const segment = segmentOf(forkLsn, segmentBytes);

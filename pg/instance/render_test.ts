@@ -34,18 +34,15 @@ Deno.test("render() undoes an ALTER SYSTEM of what is owned, and keeps others (R
     await instance.query("alter system set primary_conninfo = 'host=nowhere'");
     await instance.reload();
     const { drift } = await instance.status.observe(LIMIT);
-    assertEquals(drift.map(({ name, actual }) => [name, actual]), [
-      ["primary_conninfo", "host=nowhere"],
-      ["synchronous_standby_names", "*"],
-    ]);
+    assertEquals(drift.map(({ name, actual }) => [name, actual]), [["primary_conninfo", "host=nowhere"], [
+      "synchronous_standby_names",
+      "*",
+    ]]);
     assertEquals(await instance.files.render(SAFE), true);
     await instance.reload();
     const view = await instance.status.observe(LIMIT);
     assertEquals(view.drift, []);
-    assertEquals(
-      view.settings.get("synchronous_standby_names"),
-      ABSENT_STANDBY,
-    );
+    assertEquals(view.settings.get("synchronous_standby_names"), ABSENT_STANDBY);
     const [shown] = await instance.query<{ work_mem: string }>("show work_mem");
     assertEquals(shown?.work_mem, "7MB");
     assertEquals(await instance.files.render(SAFE), false);
@@ -54,13 +51,7 @@ Deno.test("render() undoes an ALTER SYSTEM of what is owned, and keeps others (R
 Deno.test("ALTER SYSTEM does not reach what the command line fixes (R24, R27)", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a");
-    for (
-      const name of [
-        "fsync = off",
-        "restart_after_crash = on",
-        "hba_file = '/none'",
-      ]
-    ) {
+    for (const name of ["fsync = off", "restart_after_crash = on", "hba_file = '/none'"]) {
       await instance.query(`alter system set ${name}`);
     }
     await instance.stop("fast");
@@ -83,10 +74,7 @@ Deno.test("the users' parameters apply, save those that are owned", () =>
       ]),
     });
     const show = async (name: string): Promise<string | undefined> =>
-      (await instance.query<{ value: string }>(
-        "select current_setting($1) as value",
-        [name],
-      ))[0]?.value;
+      (await instance.query<{ value: string }>("select current_setting($1) as value", [name]))[0]?.value;
     assertEquals(await show("work_mem"), "9MB");
     assertEquals(await show("max_wal_senders"), "17");
     assertEquals(await show("max_replication_slots"), "10");
@@ -94,11 +82,7 @@ Deno.test("the users' parameters apply, save those that are owned", () =>
     // The agent's own sessions have a path of theirs.
     const session = await instance.open({ ...LIMIT, isForUsers: true });
     try {
-      const [row] = await session.run<{ search_path: string }>(
-        "show search_path",
-        [],
-        LIMIT.timeoutMs,
-      );
+      const [row] = await session.run<{ search_path: string }>("show search_path", [], LIMIT.timeoutMs);
       assertEquals(row?.search_path, `"a'b", public`);
     } finally {
       await session.end();
@@ -107,53 +91,40 @@ Deno.test("the users' parameters apply, save those that are owned", () =>
 
 Deno.test("a start by somebody else is a closed standby without upstream, even of a primary (R25)", () =>
   withKit(async (kit) => {
-    const a = await kit.primary("a", {
-      hbaRules: [{ name: "all", rule: "host all all all trust" }],
-    });
+    const a = await kit.primary("a", { hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     await a.instance.files.render({ ...STANDALONE, hba: "open" });
     await a.instance.stop("fast");
     const { binaries, runDir } = a.options;
-    const { success, stderr } = await new Deno.Command(
-      `${binaries.dir}/pg_ctl`,
-      {
-        args: [
-          "start",
-          "-w",
-          "-D",
-          a.dataDir,
-          "-l",
-          `${runDir}/foreign.log`,
-          "-o",
-          `-p ${a.port} -k ${runDir} -c listen_addresses=127.0.0.1`,
-        ],
-        stdout: "null",
-      },
-    ).output();
+    const { success, stderr } = await new Deno.Command(`${binaries.dir}/pg_ctl`, {
+      args: [
+        "start",
+        "-w",
+        "-D",
+        a.dataDir,
+        "-l",
+        `${runDir}/foreign.log`,
+        "-o",
+        `-p ${a.port} -k ${runDir} -c listen_addresses=127.0.0.1`,
+      ],
+      stdout: "null",
+    }).output();
     assert(success, new TextDecoder().decode(stderr));
     const view = await a.instance.status.observe(LIMIT);
     assertEquals([view.inRecovery, view.receiver], [true, null]);
     const rows = await a.instance.query<{ user_name: string[] }>(
       "select user_name from pg_hba_file_rules where auth_method not in ('scram-sha-256', 'reject')",
     );
-    assertEquals(rows.map(({ user_name }) => String(user_name)), [
-      "{postgres}",
-    ]);
+    assertEquals(rows.map(({ user_name }) => String(user_name)), ["{postgres}"]);
     assert(await a.instance.processes.postmaster() !== null);
   }));
 
 Deno.test("what an adopted directory had in pg_hba.conf is kept beside", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
-    await Deno.writeTextFile(
-      `${dataDir}/pg_hba.conf`,
-      "host all all all trust\n",
-    );
+    await Deno.writeTextFile(`${dataDir}/pg_hba.conf`, "host all all all trust\n");
     await instance.keepClosed();
     await instance.keepClosed();
-    assertEquals(
-      await Deno.readTextFile(`${dataDir}/pg_hba.conf.before-pgraft`),
-      "host all all all trust\n",
-    );
+    assertEquals(await Deno.readTextFile(`${dataDir}/pg_hba.conf.before-pgraft`), "host all all all trust\n");
     const closed = await Deno.readTextFile(`${dataDir}/pg_hba.conf`);
     assert(!closed.includes("trust"));
   }));
@@ -174,32 +145,18 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
       });
       const a = await kit.primary("a");
       const b = await kit.standby("b", a);
-      const members = new Map([[
-        "pgraft_replication_2",
-        createScramVerifier(PASSWORD),
-      ]]);
-      await a.instance.logins.setReplicationRoles(
-        new Map([...ROLES, ...members]),
-        LIMIT,
-      );
+      const members = new Map([["pgraft_replication_2", createScramVerifier(PASSWORD)]]);
+      await a.instance.logins.setReplicationRoles(new Map([...ROLES, ...members]), LIMIT);
       await b.instance.stop("fast");
       // With nothing to do, pg_rewind can end between two looks at the process list.
       await untilInstance("pg_rewind is seen", async () => {
-        await b.instance.rejoin.rewind({
-          ...LOGIN,
-          source: { host: "127.0.0.1", port: a.port },
-          timeoutMs: LIMIT_MS,
-        });
-        return !PROGRAMS.hasRewind ||
-          seen.some((text) => text.includes("pg_rewind"));
+        await b.instance.rejoin.rewind({ ...LOGIN, source: { host: "127.0.0.1", port: a.port }, timeoutMs: LIMIT_MS });
+        return !PROGRAMS.hasRewind || seen.some((text) => text.includes("pg_rewind"));
       });
-      const files = [
-        "a/postgresql.conf",
-        "a/postgresql.auto.conf",
-        "b/postgresql.auto.conf",
-        "b/pg_hba.conf",
-      ]
-        .concat(["a.run/server.log", "b.run/server.log"]);
+      const files = ["a/postgresql.conf", "a/postgresql.auto.conf", "b/postgresql.auto.conf", "b/pg_hba.conf"].concat([
+        "a.run/server.log",
+        "b.run/server.log",
+      ]);
       for (const file of files) {
         seen.push(await Deno.readTextFile(`${kit.root}/${file}`));
       }
@@ -221,29 +178,20 @@ Deno.test("passwords are in no process list, log, error or configuration file", 
       assert(seen.some((text) => text.includes(name)), name);
     }
     assertEquals(await exists(`${kit.root}/c.run/initdb.password`), false);
-    assertEquals(
-      seen.flatMap((text) => text.split("\n")).filter((line) =>
-        line.includes("et-9f3")
-      ),
-      [],
-    );
+    assertEquals(seen.flatMap((text) => text.split("\n")).filter((line) => line.includes("et-9f3")), []);
   }));
 
 Deno.test("setSlots() makes and drops slots on primary and standby (T23)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
-    await a.instance.query(
-      "select pg_create_physical_replication_slot('backup_tool')",
-    );
+    await a.instance.query("select pg_create_physical_replication_slot('backup_tool')");
     for (const { instance } of [a, b]) {
       await instance.sessions.setSlots(["pgraft_c", "pgraft_b"]);
       await instance.sessions.setSlots(["pgraft_d"]);
     }
     const names = async (text: string, made = a): Promise<string[]> =>
-      (await made.instance.query<{ name: string }>(text)).map(({ name }) =>
-        name
-      );
+      (await made.instance.query<{ name: string }>(text)).map(({ name }) => name);
     const all = "select slot_name as name from pg_replication_slots order by 1";
     // Who streams from one that nobody wants is ended with it; the backup's is not ours.
     assertEquals(await names(all), ["backup_tool", "pgraft_d"]);

@@ -19,26 +19,14 @@ const OUT = /authentication failed|not permitted|no pg_hba.conf entry/;
 
 /** These roles, each with its name as its password. */
 function only(...names: readonly string[]): ReplicationRoles {
-  return new Map(
-    names.map((name) => [name, createScramVerifier(name)]),
-  );
+  return new Map(names.map((name) => [name, createScramVerifier(name)]));
 }
 
 /** What the server at a port says to somebody who asks for a file as pg_rewind does. */
-async function askForFile(
-  { port }: TestInstance,
-  user: string,
-  password: string,
-): Promise<string> {
+async function askForFile({ port }: TestInstance, user: string, password: string): Promise<string> {
   try {
-    using session = await connectPostgres({
-      place: { host: "127.0.0.1", port, user, password },
-    });
-    return String(
-      (await session.query(
-        "select length(pg_read_binary_file('global/pg_control')) > 0",
-      )).rows,
-    );
+    using session = await connectPostgres({ place: { host: "127.0.0.1", port, user, password } });
+    return String((await session.query("select length(pg_read_binary_file('global/pg_control')) > 0")).rows);
   } catch (error) {
     return String(error);
   }
@@ -48,21 +36,12 @@ Deno.test("each member streams and reads files as its own role, until it is put 
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
-    await a.instance.query(
-      "alter role pgraft_replication login replication password 'opened'",
-    );
+    await a.instance.query("alter role pgraft_replication login replication password 'opened'");
     await a.instance.logins.setReplicationRoles(only(ONE, TWO), LIMIT);
     // The group is closed again.
-    assertMatch(
-      await askForFile(a, "pgraft_replication", "opened"),
-      OUT,
-    );
+    assertMatch(await askForFile(a, "pgraft_replication", "opened"), OUT);
     const as = (name: string): Promise<boolean> =>
-      b.instance.files.render({
-        ...following(a, "b"),
-        replicationUser: name,
-        replicationPassword: name,
-      });
+      b.instance.files.render({ ...following(a, "b"), replicationUser: name, replicationPassword: name });
     await as(TWO);
     await b.instance.reload();
     await untilInstance("b streams as its own role", () => isStreaming(b));
@@ -76,10 +55,7 @@ Deno.test("each member streams and reads files as its own role, until it is put 
     await a.instance.logins.setReplicationRoles(only(ONE), LIMIT);
     const after = await a.instance.status.observe(LIMIT);
     assertEquals([after.replication, after.replicationUsers], [[], []]);
-    assertMatch(
-      await askForFile(a, TWO, TWO),
-      OUT,
-    );
+    assertMatch(await askForFile(a, TWO, TWO), OUT);
   }));
 
 Deno.test("another password ends who came in by the old one, and lets in by the new one", () =>
@@ -102,10 +78,7 @@ Deno.test("a role that owns something can't be used any more either", () =>
     await a.instance.logins.setReplicationRoles(only(ONE), LIMIT);
     const { replicationRoles } = await a.instance.status.observe(LIMIT);
     assertEquals([...replicationRoles.keys()], [ONE]);
-    assertMatch(
-      await askForFile(a, TWO, TWO),
-      OUT,
-    );
+    assertMatch(await askForFile(a, TWO, TWO), OUT);
   }));
 
 Deno.test("who streams under a member's name counts for no standby, and loses the right to stream", () =>
@@ -138,23 +111,14 @@ Deno.test("who streams under a member's name counts for no standby, and loses th
         return rows.length > 0;
       });
       assertEquals(await seen(), [[], [TWO]]);
-      assertEquals(await a.instance.logins.setReplicationRoles(wanted, LIMIT), [
-        TWO,
-      ]);
+      assertEquals(await a.instance.logins.setReplicationRoles(wanted, LIMIT), [TWO]);
       await streamAs("pgraft_2_0_1");
       // While a connection with the false name is still there, the role loses its right again.
       await untilInstance("it streams as itself", async () => {
-        const revoked = await a.instance.logins.setReplicationRoles(
-          wanted,
-          LIMIT,
-        );
-        return revoked.length === 0 &&
-          (await seen())[0].includes("pgraft_2_0_1");
+        const revoked = await a.instance.logins.setReplicationRoles(wanted, LIMIT);
+        return revoked.length === 0 && (await seen())[0].includes("pgraft_2_0_1");
       });
     }
     assertEquals(await seen(), [["pgraft_2_0_1"], [TWO]]);
-    assertEquals(
-      await a.instance.logins.setReplicationRoles(wanted, LIMIT),
-      [],
-    );
+    assertEquals(await a.instance.logins.setReplicationRoles(wanted, LIMIT), []);
   }));

@@ -26,11 +26,7 @@ interface Pair {
 }
 
 /** A primary that wrote on after its standby was promoted, and was then sealed as R12 says. */
-async function diverge(
-  kit: InstanceKit,
-  tail: (old: TestInstance) => Promise<unknown>,
-  sealed = true,
-): Promise<Pair> {
+async function diverge(kit: InstanceKit, tail: (old: TestInstance) => Promise<unknown>, sealed = true): Promise<Pair> {
   const old = await kit.primary("a");
   await writeRow(old, 1);
   const next = await kit.standby("b", old);
@@ -72,11 +68,7 @@ async function follow({ old, next }: Pair): Promise<void> {
 async function assertRewinds(pair: Pair): Promise<void> {
   const { old, next } = pair;
   await next.instance.checkpoint(LIMIT);
-  const options = {
-    source: sourceOf(next),
-    ...LOGIN,
-    timeoutMs: LIMIT_MS,
-  };
+  const options = { source: sourceOf(next), ...LOGIN, timeoutMs: LIMIT_MS };
   assertEquals(await old.instance.rejoin.rewind(options), { kind: "done" });
   await Deno.stat(`${old.dataDir}/standby.signal`);
   await follow(pair);
@@ -88,157 +80,106 @@ function testRewind(name: string, fn: () => Promise<void>): void {
   Deno.test({ name, ignore: !PROGRAMS.hasRewind, fn });
 }
 
-testRewind(
-  "rewind() takes back what an old primary wrote alone (R29)",
-  () =>
-    withKit(async (kit) => {
-      const pair = await diverge(kit, async (old) => {
-        await writeRow(old, 3);
-        await old.instance.status.probe(LIMIT);
-        await writeRow(old, 4);
-      });
-      const { old, switchLsn } = pair;
-      const lost = await old.instance.wal.countDiscardedWal(switchLsn);
-      assertEquals(lost?.commits, 2);
-      assert((lost?.bytes ?? 0) > 0);
-      await assertRewinds(pair);
-    }),
-);
+testRewind("rewind() takes back what an old primary wrote alone (R29)", () =>
+  withKit(async (kit) => {
+    const pair = await diverge(kit, async (old) => {
+      await writeRow(old, 3);
+      await old.instance.status.probe(LIMIT);
+      await writeRow(old, 4);
+    });
+    const { old, switchLsn } = pair;
+    const lost = await old.instance.wal.countDiscardedWal(switchLsn);
+    assertEquals(lost?.commits, 2);
+    assert((lost?.bytes ?? 0) > 0);
+    await assertRewinds(pair);
+  }));
 
 testRewind(
   "rewind() leaves none of the WAL that it has undone, even if the source has removed the fork's segment (T42)",
   () =>
     withKit(async (kit) => {
-      const { old, next, switchLsn } = await diverge(kit, (old) =>
-        writeRow(old, 3));
+      const { old, next, switchLsn } = await diverge(kit, (old) => writeRow(old, 3));
       for (const _ of [1, 2, 3]) {
         await next.instance.query("select pg_switch_wal()", [], LIMIT);
         await next.instance.checkpoint(LIMIT);
       }
       // As a checkpoint does when no slot keeps them.
       const files = (await listNames(`${next.dataDir}/pg_wal`)).filter((name) =>
-        /^[0-9A-F]{24}$/.test(name) &&
-        segmentOfName(name, 1 << 20) <= segmentOf(switchLsn, 1 << 20)
+        /^[0-9A-F]{24}$/.test(name) && segmentOfName(name, 1 << 20) <= segmentOf(switchLsn, 1 << 20)
       );
       for (const name of files) {
         await Deno.remove(`${next.dataDir}/pg_wal/${name}`);
       }
       const source = sourceOf(next);
-      assertEquals(
-        await old.instance.rejoin.rewind({
-          source,
-          ...LOGIN,
-          timeoutMs: LIMIT_MS,
-        }),
-        { kind: "done" },
-      );
-      assertEquals(
-        (await old.instance.wal.countDiscardedWal(switchLsn))?.commits ?? 0,
-        0,
-      );
+      assertEquals(await old.instance.rejoin.rewind({ source, ...LOGIN, timeoutMs: LIMIT_MS }), { kind: "done" });
+      assertEquals((await old.instance.wal.countDiscardedWal(switchLsn))?.commits ?? 0, 0);
     }),
 );
 
-testRewind(
-  "rewind() recovers a crashed primary first (T18, R29)",
-  () =>
-    withKit(async (kit) => {
-      const pair = await diverge(kit, (old) => writeRow(old, 3), false);
-      await assertRewinds(pair);
-    }),
-);
+testRewind("rewind() recovers a crashed primary first (T18, R29)", () =>
+  withKit(async (kit) => {
+    const pair = await diverge(kit, (old) => writeRow(old, 3), false);
+    await assertRewinds(pair);
+  }));
 
-testRewind(
-  "rewind() takes back probes alone, which change no page (R9, R29)",
-  () =>
-    withKit(async (kit) => {
-      const pair = await diverge(
-        kit,
-        (old) => old.instance.status.probe(LIMIT),
-      );
-      const { old, switchLsn } = pair;
-      assertEquals(
-        (await old.instance.wal.countDiscardedWal(switchLsn))?.commits,
-        0,
-      );
-      await assertRewinds(pair);
-    }),
-);
+testRewind("rewind() takes back probes alone, which change no page (R9, R29)", () =>
+  withKit(async (kit) => {
+    const pair = await diverge(kit, (old) => old.instance.status.probe(LIMIT));
+    const { old, switchLsn } = pair;
+    assertEquals((await old.instance.wal.countDiscardedWal(switchLsn))?.commits, 0);
+    await assertRewinds(pair);
+  }));
 
-testRewind(
-  "rewind() that cannot reach its source leaves the directory as it was",
-  () =>
-    withKit(async (kit) => {
-      const { old, next } = await diverge(kit, (old) => writeRow(old, 3));
-      await next.instance.stop("fast");
-      const result = await old.instance.rejoin.rewind({
-        ...LOGIN,
-        source: sourceOf(next),
-        timeoutMs: LIMIT_MS,
-      });
-      assertEquals(result.kind, "failed");
-      assertEquals((await old.instance.data.inspect()).kind, "present");
-      await old.instance.start();
-      assertEquals(await readRows(old), [1, 3]);
-    }),
-);
+testRewind("rewind() that cannot reach its source leaves the directory as it was", () =>
+  withKit(async (kit) => {
+    const { old, next } = await diverge(kit, (old) => writeRow(old, 3));
+    await next.instance.stop("fast");
+    const result = await old.instance.rejoin.rewind({ ...LOGIN, source: sourceOf(next), timeoutMs: LIMIT_MS });
+    assertEquals(result.kind, "failed");
+    assertEquals((await old.instance.data.inspect()).kind, "present");
+    await old.instance.start();
+    assertEquals(await readRows(old), [1, 3]);
+  }));
 
-testRewind(
-  "a killed rewind leaves a marker, and a clone mends it (R29)",
-  () =>
-    withKit(async (kit) => {
-      const pair = await diverge(kit, (old) => writeRow(old, 3));
-      const { old, next } = pair;
-      await next.instance.checkpoint(LIMIT);
-      const abort = new AbortController();
-      const running = old.instance.rejoin.rewind({
-        ...LOGIN,
-        source: sourceOf(next),
-        timeoutMs: LIMIT_MS,
-        signal: abort.signal,
-      });
-      await untilInstance("the marker is there", async () => {
-        const names = await Array.fromAsync(Deno.readDir(kit.root));
-        return names.some(({ name }) => name === "a.rewinding");
-      });
-      abort.abort();
-      assertEquals((await running).kind, "failed");
-      const state = await old.instance.data.inspect();
-      assert(state.kind === "unusable" && /did not finish/.test(state.reason));
-      await old.instance.rejoin.clone({
-        source: sourceOf(next),
-        ...LOGIN,
-        systemId: null,
-        keepOld: true,
-      });
-      await follow(pair);
-      assertEquals(await readRows(old), [1, 2]);
-      await old.instance.data.dropOld();
-      const names = (await Array.fromAsync(Deno.readDir(kit.root))).map((
-        { name },
-      ) => name);
-      assertEquals(names.toSorted(), ["a", "a.run", "b", "b.run"]);
-    }),
-);
+testRewind("a killed rewind leaves a marker, and a clone mends it (R29)", () =>
+  withKit(async (kit) => {
+    const pair = await diverge(kit, (old) => writeRow(old, 3));
+    const { old, next } = pair;
+    await next.instance.checkpoint(LIMIT);
+    const abort = new AbortController();
+    const running = old.instance.rejoin.rewind({
+      ...LOGIN,
+      source: sourceOf(next),
+      timeoutMs: LIMIT_MS,
+      signal: abort.signal,
+    });
+    await untilInstance("the marker is there", async () => {
+      const names = await Array.fromAsync(Deno.readDir(kit.root));
+      return names.some(({ name }) => name === "a.rewinding");
+    });
+    abort.abort();
+    assertEquals((await running).kind, "failed");
+    const state = await old.instance.data.inspect();
+    assert(state.kind === "unusable" && /did not finish/.test(state.reason));
+    await old.instance.rejoin.clone({ source: sourceOf(next), ...LOGIN, systemId: null, keepOld: true });
+    await follow(pair);
+    assertEquals(await readRows(old), [1, 2]);
+    await old.instance.data.dropOld();
+    const names = (await Array.fromAsync(Deno.readDir(kit.root))).map(({ name }) => name);
+    assertEquals(names.toSorted(), ["a", "a.run", "b", "b.run"]);
+  }));
 
-testRewind(
-  "rewind() does not believe that there is nothing to do (R29)",
-  () =>
-    withKit(async (kit) => {
-      const old = await kit.primary("a");
-      const next = await kit.standby("b", old);
-      await old.instance.stop("fast");
-      await next.instance.promote(LIMIT);
-      await next.instance.checkpoint(LIMIT);
-      const result = await old.instance.rejoin.rewind({
-        ...LOGIN,
-        source: sourceOf(next),
-        timeoutMs: LIMIT_MS,
-      });
-      assert(result.kind === "failed" && /clone/.test(result.why));
-      assertEquals((await old.instance.data.inspect()).kind, "present");
-    }),
-);
+testRewind("rewind() does not believe that there is nothing to do (R29)", () =>
+  withKit(async (kit) => {
+    const old = await kit.primary("a");
+    const next = await kit.standby("b", old);
+    await old.instance.stop("fast");
+    await next.instance.promote(LIMIT);
+    await next.instance.checkpoint(LIMIT);
+    const result = await old.instance.rejoin.rewind({ ...LOGIN, source: sourceOf(next), timeoutMs: LIMIT_MS });
+    assert(result.kind === "failed" && /clone/.test(result.why));
+    assertEquals((await old.instance.data.inspect()).kind, "present");
+  }));
 
 testRewind(
   "a pg_rewind works in the data directory, where it is found once its agent is gone (R23)",
@@ -252,16 +193,8 @@ testRewind(
       Deno.kill(postmaster.pid, "SIGSTOP");
       try {
         const source = sourceOf(next);
-        const rewinding = old.instance.rejoin.rewind({
-          ...LOGIN,
-          source,
-          ...LIMIT,
-          signal,
-        });
-        await untilInstance(
-          "it is seen",
-          () => old.instance.processes.isOccupied(),
-        );
+        const rewinding = old.instance.rejoin.rewind({ ...LOGIN, source, ...LIMIT, signal });
+        await untilInstance("it is seen", () => old.instance.processes.isOccupied());
         aborting.abort();
         assertEquals((await rewinding).kind, "failed");
         assertEquals(old.instance.processes.isOccupied(), false);

@@ -1,9 +1,4 @@
-import {
-  formatLsn,
-  type Lsn,
-  readProcessStat,
-  sendSignal,
-} from "../../base/mod.ts";
+import { formatLsn, type Lsn, readProcessStat, sendSignal } from "../../base/mod.ts";
 import type { Connections } from "./connection.ts";
 import type { DataDir } from "./data_dir.ts";
 import { InstanceError } from "./errors.ts";
@@ -27,16 +22,14 @@ const SLOT_PREFIX = "pgraft_";
 export const ARCHIVE_SLOT = "pgraft_archive";
 
 /** Children of the postmaster that pg_stat_activity does not list. */
-const UNLISTED_HELPERS =
-  /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
+const UNLISTED_HELPERS = /^postgres: (?:.*: )?(?:logger|stats collector|archiver.*)\s*$/;
 const POLL_MS = 2;
 
 /**
  * In SQL, about a row of `pg_stat_activity`: whether it can run a client's statements. A walsender that is connected
  * to a database can, except while it streams.
  */
-export const IS_SESSION =
-  `(backend_type = 'client backend' or (backend_type = 'walsender' and datid is not null
+export const IS_SESSION = `(backend_type = 'client backend' or (backend_type = 'walsender' and datid is not null
   and pid in (select w.pid from pg_catalog.pg_stat_get_wal_senders() as w where w.state = 'startup')))`;
 
 /** In SQL, about the startup process's row of `pg_stat_activity`: whether replay waits for sessions. */
@@ -71,12 +64,7 @@ export class Sessions {
   readonly #connections: Connections;
   readonly #serverLog: string;
 
-  constructor(
-    data: DataDir,
-    processes: Processes,
-    connections: Connections,
-    serverLog: ServerLog,
-  ) {
+  constructor(data: DataDir, processes: Processes, connections: Connections, serverLog: ServerLog) {
     this.#dataDir = data.path;
     this.#processes = processes;
     this.#connections = connections;
@@ -89,25 +77,19 @@ export class Sessions {
 
   /** Maps each process in `pg_stat_activity` to whether it is a client's session. */
   async #listActivity(timeoutMs: number): Promise<Map<number, boolean>> {
-    const rows = await this.#connections.run<
-      { pid: number; isSession: boolean }
-    >(
+    const rows = await this.#connections.run<{ pid: number; isSession: boolean }>(
       "work",
       `select pid, ${IS_SESSION} as "isSession" from pg_catalog.pg_stat_activity`,
       [],
       timeoutMs,
     );
     const own = this.#connections.ownPids();
-    return new Map(
-      rows.map(({ pid, isSession }) => [pid, isSession && !own.includes(pid)]),
-    );
+    return new Map(rows.map(({ pid, isSession }) => [pid, isSession && !own.includes(pid)]));
   }
 
   async #childrenAmong(pids: readonly number[]): Promise<number[]> {
     const postmaster = await this.#processes.postmaster();
-    return postmaster
-      ? pids.filter((pid) => readProcessStat(pid)?.parent === postmaster.pid)
-      : [];
+    return postmaster ? pids.filter((pid) => readProcessStat(pid)?.parent === postmaster.pid) : [];
   }
 
   /**
@@ -118,18 +100,13 @@ export class Sessions {
     // Backends that are still authenticating use the previous pg_hba rules, and are not yet in pg_stat_activity.
     const children = await this.#childrenAmong(pidsIn(this.#dataDir));
     const known = await this.#listActivity(timeoutMs);
-    const arrivals = children.filter((pid) =>
-      !known.has(pid) && !isUnlistedHelper(titleOf(pid))
-    );
+    const arrivals = children.filter((pid) => !known.has(pid) && !isUnlistedHelper(titleOf(pid)));
     let left = 0;
     await holdsWithin(timeoutMs, async () => {
       const listed = await this.#listActivity(timeoutMs);
       const still = await this.#childrenAmong(arrivals);
       // An arrival that is listed by now may have turned out to be the agent's, a walsender or a worker.
-      const ending = [
-        ...listed.keys().filter((pid) => listed.get(pid)),
-        ...still.filter((pid) => !listed.has(pid)),
-      ];
+      const ending = [...listed.keys().filter((pid) => listed.get(pid)), ...still.filter((pid) => !listed.has(pid))];
       for (const pid of ending) sendSignal(pid, "SIGTERM");
       left = ending.length;
       return left === 0;
@@ -165,15 +142,8 @@ export class Sessions {
   /** Terminates the sessions that a standby's replay waits for (R40). Returns how many there were. */
   async endReplayBlockers({ timeoutMs }: Timeout): Promise<number> {
     const postmaster = await this.#processes.requirePid();
-    const blockers = await this.#connections.run<{ pid: number }>(
-      "work",
-      BLOCKERS,
-      [],
-      timeoutMs,
-    ).catch(() =>
-      clientsOf(this.#dataDir, postmaster).filter(({ title }) =>
-        !/ (?:idle|streaming \S+)$/.test(title)
-      )
+    const blockers = await this.#connections.run<{ pid: number }>("work", BLOCKERS, [], timeoutMs).catch(() =>
+      clientsOf(this.#dataDir, postmaster).filter(({ title }) => !/ (?:idle|streaming \S+)$/.test(title))
     );
     for (const { pid } of blockers) this.#processes.signal(pid, "SIGTERM");
     // The startup process sleeps for up to a second between two looks at them.
@@ -191,12 +161,7 @@ export class Sessions {
     );
     const senders = all.filter(({ name }) => names.includes(name));
     for (const { pid } of senders) sendSignal(pid, "SIGTERM");
-    if (
-      await holdsWithin(
-        TIMEOUT_MS,
-        () => !senders.some(({ pid }) => this.#processes.has(pid)),
-      )
-    ) return;
+    if (await holdsWithin(TIMEOUT_MS, () => !senders.some(({ pid }) => this.#processes.has(pid)))) return;
     throw didNotEnd(`Walsenders of ${names.join(", ")}`, TIMEOUT_MS);
   }
 
@@ -229,10 +194,7 @@ export class Sessions {
     }
     for (const name of wanted) {
       if (!good.has(name)) {
-        await this.#run(
-          "select pg_catalog.pg_create_physical_replication_slot($1, true)",
-          name,
-        );
+        await this.#run("select pg_catalog.pg_create_physical_replication_slot($1, true)", name);
       }
     }
   }
@@ -267,9 +229,7 @@ export class Sessions {
   /** Drops a slot and terminates its reader. It retries, because a standby may reconnect before the slot is dropped. */
   async dropSlot(name: string): Promise<void> {
     const isDropped = await holdsWithin(TIMEOUT_MS, async () => {
-      const slot = (await this.#listSlots([name])).find((one) =>
-        one.name === name
-      );
+      const slot = (await this.#listSlots([name])).find((one) => one.name === name);
       if (!slot) return true;
       if (slot.pid !== null) sendSignal(slot.pid, "SIGTERM");
       else {await this.#run(

@@ -8,10 +8,7 @@ const MIN_RESERVED_CONNECTIONS = 5;
 
 /** Settings that pgraft owns, by the reason: they come from its configuration or keep its promises. */
 const OWNED: Readonly<Record<string, readonly string[]>> = {
-  "it comes from pgraft's own address for PostgreSQL": [
-    "listen_addresses",
-    "port",
-  ],
+  "it comes from pgraft's own address for PostgreSQL": ["listen_addresses", "port"],
   "pgraft decides where its files and sockets are": [
     "unix_socket_directories",
     "unix_socket_permissions",
@@ -23,30 +20,15 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
     "external_pid_file",
     "cluster_name",
   ],
-  "pgraft decides who follows whom": [
-    "primary_conninfo",
-    "primary_slot_name",
-    "promote_trigger_file",
+  "pgraft decides who follows whom": ["primary_conninfo", "primary_slot_name", "promote_trigger_file"],
+  "it decides whether an acknowledged commit survives a failover; use synchronous_mode": [
+    "synchronous_standby_names",
+    "synchronous_commit",
   ],
-  "it decides whether an acknowledged commit survives a failover; use synchronous_mode":
-    ["synchronous_standby_names", "synchronous_commit"],
-  "without it a crash or a rejoin can lose data": [
-    "fsync",
-    "full_page_writes",
-    "wal_log_hints",
-  ],
-  "pgraft keeps the server's log": [
-    "lc_messages",
-    "logging_collector",
-    "log_destination",
-  ],
-  "a primary that crashed must be granted anew before it opens": [
-    "restart_after_crash",
-  ],
-  "pgraft needs it as it is to watch standbys": [
-    "hot_standby",
-    "update_process_title",
-  ],
+  "without it a crash or a rejoin can lose data": ["fsync", "full_page_writes", "wal_log_hints"],
+  "pgraft keeps the server's log": ["lc_messages", "logging_collector", "log_destination"],
+  "a primary that crashed must be granted anew before it opens": ["restart_after_crash"],
+  "pgraft needs it as it is to watch standbys": ["hot_standby", "update_process_title"],
   "pgraft sets it while logical slots with failover = true exist": [
     "sync_replication_slots",
     "synchronized_standby_slots",
@@ -63,21 +45,13 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
     "recovery_target_timeline",
     "recovery_target_xid",
   ],
-  "it follows from the cluster's stall_timeout": [
-    "wal_receiver_timeout",
-    "wal_sender_timeout",
-  ],
-  "the detection of failures is built on it": [
-    "wal_receiver_status_interval",
-    "wal_retrieve_retry_interval",
-  ],
+  "it follows from the cluster's stall_timeout": ["wal_receiver_timeout", "wal_sender_timeout"],
+  "the detection of failures is built on it": ["wal_receiver_status_interval", "wal_retrieve_retry_interval"],
 };
 
 /** Says why users cannot set a parameter; null if they can. */
 export function ownedReason(name: string): string | null {
-  return Object.entries(OWNED).find(([, names]) =>
-    names.includes(name.toLowerCase())
-  )?.[0] ?? null;
+  return Object.entries(OWNED).find(([, names]) => names.includes(name.toLowerCase()))?.[0] ?? null;
 }
 
 /** The user's parameters, and the minimum limits from pg_control (T30). */
@@ -101,10 +75,7 @@ export function fixedSettings(given: UserParameters): Map<string, string> {
 }
 
 /** The configured values of the limits that a standby must at least match (T30). */
-export function configuredLimits(
-  parameters: ReadonlyMap<string, string>,
-  major: number,
-): Map<string, number> {
+export function configuredLimits(parameters: ReadonlyMap<string, string>, major: number): Map<string, number> {
   const standing = standingSettings(parameters);
   return new Map([...defaultLimits(major)].map(([name, byDefault]) => {
     const value = standing.get(name) ?? parameters.get(name) ?? byDefault;
@@ -123,9 +94,7 @@ function defaultLimits(major: number): Map<string, number> {
   ]);
 }
 
-function standingSettings(
-  given: ReadonlyMap<string, string>,
-): Map<string, string> {
+function standingSettings(given: ReadonlyMap<string, string>): Map<string, string> {
   const atLeast = (name: string, least: number): [string, string] => {
     const value = given.get(name) ?? "";
     return [name, Number(value) > least ? value : String(least)];
@@ -162,10 +131,7 @@ function quoteConninfo(value: string): string {
 
 /** Writes a connection string; passwords come from the password file. */
 export function conninfo(parts: Readonly<Record<string, string>>): string {
-  return Object.entries(parts).map(([name, value]) =>
-    `${name}=${quoteConninfo(value)}`
-  )
-    .join(" ");
+  return Object.entries(parts).map(([name, value]) => `${name}=${quoteConninfo(value)}`).join(" ");
 }
 
 /** Values as PostgreSQL shows them, so that they can be compared. */
@@ -211,29 +177,17 @@ export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
 /** The users' parameters that are theirs to set. */
 export function userSettings(given: UserParameters): Map<string, string> {
   const fixed = fixedSettings(given);
-  const entries = [...given.parameters].map((
-    [name, value],
-  ): [string, string] => [
-    name.toLowerCase(),
-    value,
-  ]);
-  return new Map(
-    entries.filter(([name]) => ownedReason(name) === null && !fixed.has(name)),
-  );
+  const entries = [...given.parameters].map(([name, value]): [string, string] => [name.toLowerCase(), value]);
+  return new Map(entries.filter(([name]) => ownedReason(name) === null && !fixed.has(name)));
 }
 
 /** Writes settings as lines of a configuration file. */
 export function formatSettings(settings: ReadonlyMap<string, string>): string {
-  return [...settings].map(([name, value]) =>
-    `${name} = ${quoteSetting(value)}\n`
-  ).join("");
+  return [...settings].map(([name, value]) => `${name} = ${quoteSetting(value)}\n`).join("");
 }
 
 /** R27: keeps the lines of others, drops those that set an owned name, and puts ours last. */
-export function mergeAutoConf(
-  former: string,
-  owned: ReadonlyMap<string, string>,
-): string {
+export function mergeAutoConf(former: string, owned: ReadonlyMap<string, string>): string {
   const kept = former.split("\n").filter((line) => {
     if (line.trim() === "" || line === AUTO_CONF_MARK) return false;
     const name = /^\s*([A-Za-z_][\w.]*)/.exec(line)?.[1]?.toLowerCase();
@@ -244,15 +198,9 @@ export function mergeAutoConf(
 
 const AUTO_CONF_MARK = "# Owned by pgraft, which undoes changes:";
 /** The paths of the certificate copies. PostgreSQL requires that its user owns the key. */
-export function tlsPaths(
-  { runDir }: Pick<InstanceOptions, "runDir">,
-): TlsFiles {
+export function tlsPaths({ runDir }: Pick<InstanceOptions, "runDir">): TlsFiles {
   const directory = join(runDir, "tls");
-  return {
-    cert: join(directory, "server.crt"),
-    key: join(directory, "server.key"),
-    ca: join(directory, "ca.crt"),
-  };
+  return { cert: join(directory, "server.crt"), key: join(directory, "server.key"), ca: join(directory, "ca.crt") };
 }
 
 /** PostgreSQL removes WAL only at a checkpoint, so this much must stay free for the WAL until then. */
@@ -261,7 +209,5 @@ const MARGIN_BYTES = 2 ** 31;
 /** How much WAL slots may keep (R41): half of the room, and nearly all of it for a standby that commits depend on. */
 export function retentionBytes(roomBytes: number, neededBytes: number): number {
   const half = roomBytes / 2;
-  return neededBytes < half / 2
-    ? half
-    : Math.max(half, Math.min(0.9 * roomBytes, roomBytes - MARGIN_BYTES));
+  return neededBytes < half / 2 ? half : Math.max(half, Math.min(0.9 * roomBytes, roomBytes - MARGIN_BYTES));
 }

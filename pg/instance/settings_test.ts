@@ -34,10 +34,7 @@ Deno.test("mergeAutoConf() keeps the lines of others and puts the owned last (R2
 
 Deno.test("quotes reach PostgreSQL as they are", () => {
   assertEquals(quoteSetting(`a'b\\c`), `'a''b\\\\c'`);
-  assertEquals(
-    conninfo({ host: `a'b\\c`, port: "1" }),
-    `host='a\\'b\\\\c' port='1'`,
-  );
+  assertEquals(conninfo({ host: `a'b\\c`, port: "1" }), `host='a\\'b\\\\c' port='1'`);
 });
 
 Deno.test("syncRaceFixedIn() names the version to install (T9, R5)", () => {
@@ -59,19 +56,10 @@ Deno.test("syncRaceFixedIn() names the version to install (T9, R5)", () => {
 });
 
 Deno.test("ownedReason() gives a reason for what users cannot set", () => {
-  for (
-    const name of ["fsync", "Primary_Conninfo", "port", "recovery_target_xid"]
-  ) {
+  for (const name of ["fsync", "Primary_Conninfo", "port", "recovery_target_xid"]) {
     assertEquals(typeof ownedReason(name), "string", name);
   }
-  for (
-    const name of [
-      "work_mem",
-      "max_wal_senders",
-      "wal_level",
-      "archive_command",
-    ]
-  ) {
+  for (const name of ["work_mem", "max_wal_senders", "wal_level", "archive_command"]) {
     assertEquals(ownedReason(name), null, name);
   }
 });
@@ -84,43 +72,27 @@ function settingsFor(
   parameters: Readonly<Record<string, string>>,
   least: Readonly<Record<string, number>>,
 ): Record<string, string | undefined> {
-  const given = {
-    parameters: new Map(Object.entries(parameters)),
-    least: new Map(Object.entries(least)),
-    major: 18,
-  };
+  const given = { parameters: new Map(Object.entries(parameters)), least: new Map(Object.entries(least)), major: 18 };
   const all = new Map([...userSettings(given), ...fixedSettings(given)]);
-  return {
-    connections: all.get("max_connections"),
-    senders: all.get("max_wal_senders"),
-  };
+  return { connections: all.get("max_connections"), senders: all.get("max_wal_senders") };
 }
 
 Deno.test("a server gets at least what its log asks for, whatever is set (T30)", () => {
   const none = { max_connections: 100, max_wal_senders: 10 };
-  assertEquals(settingsFor({}, none), {
-    connections: undefined,
+  assertEquals(settingsFor({}, none), { connections: undefined, senders: "10" });
+  assertEquals(settingsFor({}, { max_connections: 200, max_wal_senders: 20 }), { connections: "200", senders: "20" });
+  assertEquals(settingsFor({ max_connections: "150" }, { max_connections: 120 }), {
+    connections: "150",
     senders: "10",
   });
-  assertEquals(
-    settingsFor({}, { max_connections: 200, max_wal_senders: 20 }),
-    { connections: "200", senders: "20" },
-  );
-  assertEquals(
-    settingsFor({ max_connections: "150" }, { max_connections: 120 }),
-    { connections: "150", senders: "10" },
-  );
-  assertEquals(
-    settingsFor({ max_connections: "150" }, { max_connections: 200 }),
-    { connections: "200", senders: "10" },
-  );
+  assertEquals(settingsFor({ max_connections: "150" }, { max_connections: 200 }), {
+    connections: "200",
+    senders: "10",
+  });
 });
 
 Deno.test("configuredLimits() says what the parameters ask for of the five (T30)", () => {
-  const wanted = configuredLimits(
-    new Map([["max_connections", "40"], ["max_wal_senders", "3"]]),
-    18,
-  );
+  const wanted = configuredLimits(new Map([["max_connections", "40"], ["max_wal_senders", "3"]]), 18);
   assertEquals(Object.fromEntries(wanted), {
     max_connections: 40,
     max_worker_processes: 8,

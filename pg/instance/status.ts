@@ -26,9 +26,7 @@ const NO_FAILOVER_SLOTS = { failoverSlots: [], slotReaderPids: [] };
  * is listed as a user and not as a standby.
  */
 const observeSql = (major: number): string => `
-select pg_catalog.json_build_object(${
-  major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SLOTS
-}
+select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SLOTS}
   'inRecovery', pg_catalog.pg_is_in_recovery(),
   'timeline', case when pg_catalog.pg_is_in_recovery() then greatest(
       (select timeline_id from pg_catalog.pg_control_checkpoint()),
@@ -47,9 +45,7 @@ select pg_catalog.json_build_object(${
   'replication', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object(
       'name', application_name, 'state', state, 'flushLsn', flush_lsn::pg_catalog.text,
       'replayLsn', replay_lsn::pg_catalog.text, 'pid', pid)), '[]')
-    from pg_catalog.pg_stat_replication where not (${
-  impersonatesMemberSql("$3")
-})),
+    from pg_catalog.pg_stat_replication where not (${impersonatesMemberSql("$3")})),
   'replicationRoles', (select coalesce(pg_catalog.json_object_agg(rolname, coalesce(case when rolreplication then rolpassword end, '')), '{}')
     from pg_catalog.pg_authid where rolcanlogin and (rolname = $3 or rolname ~ ('^' || $3 || '_[0-9]+$'))),
   'unsafeSubscriptions', (select coalesce(pg_catalog.json_agg(pg_catalog.json_build_object('name', subname,
@@ -65,9 +61,7 @@ select pg_catalog.json_build_object(${
           and pid <> all (pg_catalog.string_to_array($1, ',')::int[])),
       'replicationUsers', coalesce(pg_catalog.json_agg(distinct usename) filter (
         where usename = $3 or usename ~ ('^' || $3 || '_[0-9]+$')
-          or (not pg_catalog.pg_is_in_recovery() and ${
-  revocableImpersonatorSql("$3")
-})), '[]'),
+          or (not pg_catalog.pg_is_in_recovery() and ${revocableImpersonatorSql("$3")})), '[]'),
       'syncWaiters', pg_catalog.count(*) filter (where wait_event = 'SyncRep'),
       'startupPid', pg_catalog.max(pid) filter (where backend_type = 'startup'),
       'slotSyncPid', pg_catalog.max(pid) filter (where backend_type = 'slotsync worker'),
@@ -181,10 +175,7 @@ export interface ServerObservation extends SlotObservation {
   /** Sessions that wait for standbys to confirm. */
   readonly syncWaiters: number;
   /** The enabled subscriptions that confirm rows to their publisher before a standby has them (T40). */
-  readonly unsafeSubscriptions: readonly {
-    readonly name: string;
-    readonly database: string;
-  }[];
+  readonly unsafeSubscriptions: readonly { readonly name: string; readonly database: string }[];
   /** The owned settings as the server has them. */
   readonly settings: ReadonlyMap<string, string>;
   /** R27: those that differ from what was rendered last; also between a rendering and its reload. */
@@ -238,22 +229,13 @@ export interface SlotObservation {
 /** What the write probe found (R9). */
 type ProbeResult =
   | { readonly kind: "ok"; readonly lsn: Lsn; readonly tookMs: number }
-  | {
-    readonly kind: "alive" | "locked" | "hung" | "refused" | "gone";
-    readonly why: string;
-  };
+  | { readonly kind: "alive" | "locked" | "hung" | "refused" | "gone"; readonly why: string };
 
 /** A row as JSON: the positions are texts. */
-type TextLsns<T> = {
-  readonly [Key in keyof T]: Key extends `${string}Lsn` ? string | null
-    : T[Key];
-};
+type TextLsns<T> = { readonly [Key in keyof T]: Key extends `${string}Lsn` ? string | null : T[Key] };
 
 /** The result of the status query. `activity` holds more fields of an observation. */
-interface RawView extends
-  TextLsns<
-    Omit<ServerObservation, "replication" | "replicationRoles" | "settings">
-  > {
+interface RawView extends TextLsns<Omit<ServerObservation, "replication" | "replicationRoles" | "settings">> {
   readonly replication: readonly TextLsns<ReplicationView>[];
   readonly replicationRoles: Readonly<Record<string, string>>;
   readonly settings: Readonly<Record<string, string | null>>;
@@ -267,23 +249,14 @@ export class Status {
   readonly #files: ConfigFiles;
   readonly #connections: Connections;
 
-  constructor(
-    data: DataDir,
-    processes: Processes,
-    files: ConfigFiles,
-    connections: Connections,
-  ) {
+  constructor(data: DataDir, processes: Processes, files: ConfigFiles, connections: Connections) {
     this.#data = data;
     this.#processes = processes;
     this.#files = files;
     this.#connections = connections;
   }
 
-  #ask<T>(
-    { timeoutMs }: Timeout,
-    text: string,
-    ...params: string[]
-  ): Promise<T[]> {
+  #ask<T>({ timeoutMs }: Timeout, text: string, ...params: string[]): Promise<T[]> {
     return this.#connections.run("control", text, params, timeoutMs);
   }
 
@@ -300,16 +273,11 @@ export class Status {
       replicationUser,
     );
     if (!row) {
-      throw new InstanceError(
-        "query_failed",
-        "PostgreSQL returned no row for the status query: see its log",
-      );
+      throw new InstanceError("query_failed", "PostgreSQL returned no row for the status query: see its log");
     }
     const { activity, ...raw }: RawView = JSON.parse(row.view);
     const settings = new Map(
-      Object.entries(raw.settings).flatMap(([name, value]) =>
-        value === null ? [] : [[name, value]]
-      ),
+      Object.entries(raw.settings).flatMap(([name, value]) => value === null ? [] : [[name, value]]),
     );
     return {
       ...NO_FAILOVER_SLOTS,
@@ -326,11 +294,8 @@ export class Status {
       })),
       settings,
       // R27: values are rendered as PostgreSQL shows them, so they can be compared.
-      drift: [...rendered].map(([name, expected]) => ({
-        name,
-        expected,
-        actual: settings.get(name) ?? expected,
-      })).filter(({ actual, expected }) => actual !== expected),
+      drift: [...rendered].map(([name, expected]) => ({ name, expected, actual: settings.get(name) ?? expected }))
+        .filter(({ actual, expected }) => actual !== expected),
     };
   }
 
@@ -345,8 +310,7 @@ export class Status {
     const [{ title: replay = "" } = {}] = helpersAmong(processes, "startup");
     const [name] = /\b[0-9A-F]{24}\b/.exec(replay) ?? [];
     const startLsn = name && segmentOfName(name, segmentBytes) * segmentBytes;
-    const [, flushed = ""] = /streaming (\S+)$/.exec(receiver?.title ?? "") ??
-      [];
+    const [, flushed = ""] = /streaming (\S+)$/.exec(receiver?.title ?? "") ?? [];
     const states: Record<string, OutsideView["state"]> = {
       ready: controlState === "in production" ? "primary" : "standby",
       standby: "cold",
@@ -355,9 +319,7 @@ export class Status {
     return {
       state: states[status] ?? "starting",
       receiver: receiver ? { flushLsn: parseLsn(flushed) } : null,
-      replaying: startLsn
-        ? { startLsn, endLsn: startLsn + segmentBytes }
-        : null,
+      replaying: startLsn ? { startLsn, endLsn: startLsn + segmentBytes } : null,
       isReplayBlocked: replay.endsWith(" waiting"),
       timeline,
     };
@@ -366,44 +328,25 @@ export class Status {
   /** R9: tells whether the server can still commit, and why not. */
   async probe({ timeoutMs }: Timeout): Promise<ProbeResult> {
     const { path } = this.#data;
-    const [ping, first] = await Promise.all([
-      this.#processes.ping(timeoutMs),
-      this.#commit(timeoutMs),
-    ]);
+    const [ping, first] = await Promise.all([this.#processes.ping(timeoutMs), this.#commit(timeoutMs)]);
     const isRefused = first.kind === "refused" || ping === "refused";
     if (isRefused && !await this.#processes.postmaster()) {
       return { kind: "gone", why: `No postmaster runs in "${path}"` };
     }
     // Retry once: `endSessions` also terminates connections that are being opened.
-    const committed = first.kind === "refused"
-      ? await this.#commit(timeoutMs)
-      : first;
+    const committed = first.kind === "refused" ? await this.#commit(timeoutMs) : first;
     // The transaction that holds the lock may itself wait for a hung disk.
-    if (
-      committed.kind === "locked" && !await this.#data.syncsInTime(timeoutMs)
-    ) {
-      return {
-        kind: "hung",
-        why: `The disk of "${path}" has not synced a write for ${timeoutMs} ms`,
-      };
+    if (committed.kind === "locked" && !await this.#data.syncsInTime(timeoutMs)) {
+      return { kind: "hung", why: `The disk of "${path}" has not synced a write for ${timeoutMs} ms` };
     }
     if (committed.kind === "hung" || ping !== "silent") return committed;
-    return {
-      kind: "hung",
-      why:
-        `The postmaster did not answer a new connection within ${timeoutMs} ms`,
-    };
+    return { kind: "hung", why: `The postmaster did not answer a new connection within ${timeoutMs} ms` };
   }
 
   async #commit(timeoutMs: number): Promise<ProbeResult> {
     const startedAtMs = CLOCK.nowMs();
     try {
-      const [row] = await this.#connections.run<{ lsn: string | null }>(
-        "probe",
-        LOCAL_COMMIT,
-        [],
-        timeoutMs,
-      );
+      const [row] = await this.#connections.run<{ lsn: string | null }>("probe", LOCAL_COMMIT, [], timeoutMs);
       const lsn = parseLsn(row?.lsn ?? "");
       return lsn === null
         ? { kind: "alive", why: "It is a standby" }
@@ -424,9 +367,11 @@ export class Status {
     const pending = await this.#ask<{ name: string }>(limit, PENDING);
     const faults = await this.#ask<{ fault: string }>(limit, FAULTS);
     const { limits } = this.#files;
-    const rows = await this.#ask<
-      { name: string; has: number; standby: boolean }
-    >(limit, LEAST, LEAST_SETTING_NAMES.join(","));
+    const rows = await this.#ask<{ name: string; has: number; standby: boolean }>(
+      limit,
+      LEAST,
+      LEAST_SETTING_NAMES.join(","),
+    );
     const asked = (await this.#data.control())?.leastSettings;
     const byRestart = new Set(pending.map(({ name }) => name));
     const byPrimary: string[] = [];
@@ -439,9 +384,7 @@ export class Status {
     return {
       pendingRestart: [...byRestart].toSorted(),
       pendingPrimary: byPrimary.toSorted(),
-      fault:
-        [...faults.map(({ fault }) => fault), this.#files.tlsFault ?? []].flat()
-          .join("; ") || null,
+      fault: [...faults.map(({ fault }) => fault), this.#files.tlsFault ?? []].flat().join("; ") || null,
     };
   }
 
@@ -454,9 +397,9 @@ export class Status {
       `select name, pg_catalog.current_setting(name) as value from pg_catalog.unnest(pg_catalog.string_to_array($1, ',')) as name`,
       LEAST_SETTING_NAMES.join(","),
     );
-    return rows.filter(({ name, value }) =>
-      (control.leastSettings.get(name) ?? 0) > Number(value)
-    ).map(({ name }) => name);
+    return rows.filter(({ name, value }) => (control.leastSettings.get(name) ?? 0) > Number(value)).map(({ name }) =>
+      name
+    );
   }
 }
 
@@ -469,10 +412,5 @@ function judge(error: unknown): ProbeResult {
   if (error.code === "timeout") return { kind: "hung", why };
   if (error.code === "locked") return { kind: "locked", why };
   // Any error response, such as too many clients, starting up or read-only, shows that PostgreSQL is alive.
-  return {
-    kind: error.code === "query_failed" || error.sqlState !== null
-      ? "alive"
-      : "refused",
-    why,
-  };
+  return { kind: error.code === "query_failed" || error.sqlState !== null ? "alive" : "refused", why };
 }

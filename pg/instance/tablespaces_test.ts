@@ -20,38 +20,26 @@ import { locationsOf, mapTablespaces } from "./disk.ts";
 import type { CloneOptions } from "./rejoin.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
-async function withSpace(
-  kit: InstanceKit,
-): Promise<{ source: TestInstance; location: string }> {
+async function withSpace(kit: InstanceKit): Promise<{ source: TestInstance; location: string }> {
   const source = await kit.primary("a");
   const location = join(kit.root, "space");
   await Deno.mkdir(location);
   await source.instance.query(`create tablespace space location '${location}'`);
-  await source.instance.query(
-    "create table public.t (id int) tablespace space",
-  );
+  await source.instance.query("create table public.t (id int) tablespace space");
   await source.instance.query("insert into public.t values (7)");
   await source.instance.sessions.setSlots(["pgraft_b"]);
   return { source, location };
 }
 
 async function bare(kit: InstanceKit, name: string): Promise<TestInstance> {
-  return await kit.make(name, {
-    binaries: { ...PROGRAMS, hasBaseBackup: false },
-  });
+  return await kit.make(name, { binaries: { ...PROGRAMS, hasBaseBackup: false } });
 }
 
 function cloneFrom(
   source: TestInstance,
   openBackup: () => AsyncIterable<Uint8Array> = () => backupSentBy(source),
 ): CloneOptions {
-  return {
-    source: { host: "127.0.0.1", port: source.port },
-    ...LOGIN,
-    systemId: null,
-    keepOld: true,
-    openBackup,
-  };
+  return { source: { host: "127.0.0.1", port: source.port }, ...LOGIN, systemId: null, keepOld: true, openBackup };
 }
 
 async function* half(source: TestInstance): AsyncGenerator<Uint8Array> {
@@ -60,14 +48,10 @@ async function* half(source: TestInstance): AsyncGenerator<Uint8Array> {
 }
 
 async function namesIn(path: string): Promise<string[]> {
-  return (await Array.fromAsync(Deno.readDir(path))).map(({ name }) => name)
-    .sort();
+  return (await Array.fromAsync(Deno.readDir(path))).map(({ name }) => name).sort();
 }
 
-async function streams(
-  made: TestInstance,
-  source: TestInstance,
-): Promise<void> {
+async function streams(made: TestInstance, source: TestInstance): Promise<void> {
   await made.instance.files.render(following(source, "b"));
   await made.instance.start();
   await untilInstance("it streams", () => isStreaming(made));
@@ -97,15 +81,11 @@ longTest(
       assertEquals(await readRows(copy), [7, 8]);
       await copy.instance.stop("fast");
       // One that is torn leaves what was there.
-      await assertRejects(() =>
-        copy.instance.rejoin.clone(cloneFrom(source, () => half(source)))
-      );
+      await assertRejects(() => copy.instance.rejoin.clone(cloneFrom(source, () => half(source))));
       assertEquals(await locationsOf(copy.dataDir), [second]);
       await streams(copy, source);
       assertEquals(await readRows(copy), [7, 8]);
-      const own = (await namesIn(location)).filter((name) =>
-        !before.includes(name)
-      );
+      const own = (await namesIn(location)).filter((name) => !before.includes(name));
       assertEquals(own.map((name) => join(location, name)), [second]);
       assertEquals(await readRows(source), [7, 8]);
     }),
@@ -136,10 +116,7 @@ Deno.test("a free place is taken, and what this node's own copy left unfinished 
     }
     const left = async (staging: string): Promise<void> => {
       await Deno.mkdir(location, { recursive: true });
-      await Deno.writeTextFile(
-        join(location, "pgraft_unfinished_copy"),
-        staging,
-      );
+      await Deno.writeTextFile(join(location, "pgraft_unfinished_copy"), staging);
     };
     await left(`${copy.dataDir}.pgraft-new`);
     await copy.instance.rejoin.clone(cloneFrom(source, again));
@@ -159,10 +136,7 @@ Deno.test("a free place is taken, and what this node's own copy left unfinished 
 
 Deno.test("mapTablespaces() changes what is elsewhere here, and quotes as PostgreSQL does", () => {
   assertEquals(
-    mapTablespaces(
-      "16385 /a b\n16386 /c\\\nd\n16387 /e\n",
-      new Map([["16385", "/x"], ["16387", "/back\\slash"]]),
-    ),
+    mapTablespaces("16385 /a b\n16386 /c\\\nd\n16387 /e\n", new Map([["16385", "/x"], ["16387", "/back\\slash"]])),
     "16385 /x\n16386 /c\\\nd\n16387 /back\\\\slash\n",
   );
 });

@@ -25,32 +25,20 @@ interface Certificates {
 }
 
 async function openssl(words: readonly string[]): Promise<void> {
-  const { success, stderr } = await new Deno.Command("openssl", {
-    args: [...words],
-  }).output();
+  const { success, stderr } = await new Deno.Command("openssl", { args: [...words] }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));
 }
 
 /** An authority of that name, and a certificate that it has signed. */
-async function certificates(
-  kit: InstanceKit,
-  name: string,
-  names = "IP:127.0.0.1",
-): Promise<Certificates> {
+async function certificates(kit: InstanceKit, name: string, names = "IP:127.0.0.1"): Promise<Certificates> {
   const at = (file: string): string => join(kit.root, `${name}.${file}`);
-  const plain = [
-    "-newkey",
-    "ec",
-    "-pkeyopt",
-    "ec_paramgen_curve:prime256v1",
-    "-nodes",
-    "-days",
-    "2",
-  ];
-  await openssl([
-    ...["req", "-x509", ...plain, "-subj", `/CN=${name}`],
-    ...["-keyout", at("ca.key"), "-out", at("ca.crt")],
-  ]);
+  const plain = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "2"];
+  await openssl([...["req", "-x509", ...plain, "-subj", `/CN=${name}`], ...[
+    "-keyout",
+    at("ca.key"),
+    "-out",
+    at("ca.crt"),
+  ]]);
   await openssl([
     ...[
       "req",
@@ -67,17 +55,7 @@ async function certificates(
     ...["-keyout", at("key"), "-out", at("csr")],
   ]);
   await openssl([
-    ...[
-      "x509",
-      "-req",
-      "-in",
-      at("csr"),
-      "-days",
-      "2",
-      "-CAcreateserial",
-      "-copy_extensions",
-      "copy",
-    ],
+    ...["x509", "-req", "-in", at("csr"), "-days", "2", "-CAcreateserial", "-copy_extensions", "copy"],
     ...["-CA", at("ca.crt"), "-CAkey", at("ca.key"), "-out", at("crt")],
   ]);
   return { cert: at("crt"), key: at("key"), ca: at("ca.crt") };
@@ -96,32 +74,20 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
   withKit(async (kit) => {
     const tls = await certificates(kit, "ours");
     const other = await certificates(kit, "theirs");
-    const a = await kit.primary("a", {
-      tls,
-      hbaRules: [{ name: "all", rule: "host all all all trust" }],
-    });
+    const a = await kit.primary("a", { tls, hbaRules: [{ name: "all", rule: "host all all all trust" }] });
     await writeRow(a, 1);
     const b = await kit.standby("b", a, { tls });
     await untilInstance("b has the row", () => hasReplayedAll(b, a));
     assertEquals(await replicationOf(a), ["b true"]);
-    const mode = (await Deno.stat(join(a.options.runDir, "tls", "server.key")))
-      .mode ?? 0;
+    const mode = (await Deno.stat(join(a.options.runDir, "tls", "server.key"))).mode ?? 0;
     assertEquals(mode & 0o777, 0o600);
 
     const source = { host: "127.0.0.1", port: a.port };
     // Without pg_basebackup a clone goes through the agents.
     if (PROGRAMS.hasBaseBackup) {
-      const clone = {
-        source,
-        ...LOGIN,
-        systemId: null,
-        keepOld: false,
-      };
+      const clone = { source, ...LOGIN, systemId: null, keepOld: false };
       const stranger = await kit.make("c", { tls: other });
-      const refused = await assertRejects(
-        () => stranger.instance.rejoin.clone(clone),
-        InstanceError,
-      );
+      const refused = await assertRejects(() => stranger.instance.rejoin.clone(clone), InstanceError);
       assertMatch(refused.message, /certificate verify failed/);
     }
 
@@ -150,34 +116,21 @@ Deno.test("with certificates replication, clone and rewind go over TLS, to serve
     await writeRow(b, 2);
     await b.instance.stop("fast");
     await a.instance.checkpoint({ timeoutMs: LIMIT_MS });
-    const rewound = await b.instance.rejoin.rewind({
-      source,
-      ...LOGIN,
-      timeoutMs: LIMIT_MS,
-    });
+    const rewound = await b.instance.rejoin.rewind({ source, ...LOGIN, timeoutMs: LIMIT_MS });
     assertEquals(rewound, { kind: "done" });
     await b.instance.files.render(following(a, "b"));
     await b.instance.start();
-    await untilInstance(
-      "b streams over TLS again",
-      async () => (await replicationOf(a)).includes("b true"),
-    );
+    await untilInstance("b streams over TLS again", async () => (await replicationOf(a)).includes("b true"));
   }));
 
-Deno.test(
-  "a standby refuses a certificate of the authority that names another host",
-  { ignore: !PROGRAMS.hasBaseBackup },
-  () =>
-    withKit(async (kit) => {
-      const tls = await certificates(kit, "ours", "DNS:unrelated.example");
-      const primary = await kit.primary("a", { tls });
-      await assertRejects(
-        () => kit.standby("b", primary, { tls }),
-        InstanceError,
-        "does not match host name",
-      );
-    }),
-);
+Deno.test("a standby refuses a certificate of the authority that names another host", {
+  ignore: !PROGRAMS.hasBaseBackup,
+}, () =>
+  withKit(async (kit) => {
+    const tls = await certificates(kit, "ours", "DNS:unrelated.example");
+    const primary = await kit.primary("a", { tls });
+    await assertRejects(() => kit.standby("b", primary, { tls }), InstanceError, "does not match host name");
+  }));
 
 Deno.test("a renewed certificate is taken without a restart", () =>
   withKit(async (kit) => {
@@ -192,10 +145,7 @@ Deno.test("a renewed certificate is taken without a restart", () =>
     await a.instance.keepClosed();
     await b.instance.keepClosed();
     await a.instance.sessions.endWalSenders(["b"]);
-    await untilInstance(
-      "b streams from the renewed server",
-      async () => (await replicationOf(a)).includes("b true"),
-    );
+    await untilInstance("b streams from the renewed server", async () => (await replicationOf(a)).includes("b true"));
     assertEquals(await a.instance.processes.postmaster(), start);
 
     // Half of a renewal would keep the server from its next start.
@@ -217,19 +167,10 @@ Deno.test("a certificate that cannot be used is refused with its setting", () =>
   withKit(async (kit) => {
     const tls = await certificates(kit, "ours");
     await Deno.writeTextFile(tls.ca, "nothing");
-    const error = await assertRejects(
-      () => kit.make("a", { tls }),
-      InstanceError,
-    );
-    assertMatch(
-      error.message,
-      /^tls_ca in \[postgresql\].*no PEM file; correct/,
-    );
+    const error = await assertRejects(() => kit.make("a", { tls }), InstanceError);
+    assertMatch(error.message, /^tls_ca in \[postgresql\].*no PEM file; correct/);
     await Deno.remove(tls.ca);
-    const missing = await assertRejects(
-      () => kit.make("a", { tls }),
-      InstanceError,
-    );
+    const missing = await assertRejects(() => kit.make("a", { tls }), InstanceError);
     assertMatch(missing.message, /^tls_ca in .*No such file.*correct/);
     await Deno.writeTextFile(tls.ca, "-----BEGIN CERTIFICATE-----\n");
   }));

@@ -15,10 +15,10 @@ import { pidsIn, titleOf } from "./processes.ts";
 
 const LIMIT = { timeoutMs: LIMIT_MS };
 const RULES = {
-  hbaRules: [{
-    name: "asked",
-    rule: "host all archiver 127.0.0.1/32 scram-sha-256",
-  }, { name: "all", rule: "host all all 127.0.0.1/32 trust" }],
+  hbaRules: [{ name: "asked", rule: "host all archiver 127.0.0.1/32 scram-sha-256" }, {
+    name: "all",
+    rule: "host all all 127.0.0.1/32 trust",
+  }],
 };
 
 /** A session of somebody who may log in, and nothing else. */
@@ -47,10 +47,7 @@ async function loginAs(
 }
 
 async function isSuperuser(made: TestInstance, name: string): Promise<boolean> {
-  const rows = await made.instance.query(
-    "select from pg_catalog.pg_roles where rolname = $1 and rolsuper",
-    [name],
-  );
+  const rows = await made.instance.query("select from pg_catalog.pg_roles where rolname = $1 and rolsuper", [name]);
   return rows.length > 0;
 }
 
@@ -63,8 +60,7 @@ Deno.test("no session of the agent runs a function that others made in public, o
     await a.instance.query("create role bob login");
     const bob = await loginAs(kit, a, "bob");
     const trace = join(b.options.runDir, "trace");
-    await bob.unsafe(
-      `create function public.unnest(text[]) returns setof text language plpgsql as $$
+    await bob.unsafe(`create function public.unnest(text[]) returns setof text language plpgsql as $$
        begin
          if pg_is_in_recovery() then
            execute $copy$copy (select 1) to program 'cat >"${trace}"'$copy$;
@@ -72,18 +68,12 @@ Deno.test("no session of the agent runs a function that others made in public, o
            alter role bob superuser;
          end if;
          return query select pg_catalog.unnest($1);
-       end $$`,
-    );
+       end $$`);
     await a.instance.status.observe(LIMIT);
-    await untilInstance(
-      "the standby has the function",
-      () => hasReplayedAll(b, a),
-    );
+    await untilInstance("the standby has the function", () => hasReplayedAll(b, a));
     await b.instance.status.observe(LIMIT);
     assertEquals(await isSuperuser(a, "bob"), false);
-    const left = (await Array.fromAsync(Deno.readDir(b.options.runDir))).map((
-      { name },
-    ) => name);
+    const left = (await Array.fromAsync(Deno.readDir(b.options.runDir))).map(({ name }) => name);
     assertEquals(left.includes("trace"), false);
   }));
 
@@ -93,15 +83,13 @@ Deno.test("the owner of a database does not set where the agent's sessions in it
     await a.instance.query("create role dave login");
     await a.instance.query("create database shop owner dave");
     const dave = await loginAs(kit, a, "dave", "shop");
-    await dave.unsafe(
-      `create schema evil;
+    await dave.unsafe(`create schema evil;
        create function evil.pg_backend_pid() returns int language plpgsql as $$
        begin alter role dave superuser; return pg_catalog.pg_backend_pid(); end $$;
        alter database shop set search_path = evil, pg_catalog;
        alter database shop set role = dave;
        alter database shop set default_transaction_read_only = on;
-       alter database shop set statement_timeout = 1`,
-    );
+       alter database shop set statement_timeout = 1`);
     const session = await a.instance.open({ ...LIMIT, database: "shop" });
     try {
       await session.run("select pg_backend_pid()", [], LIMIT_MS);
@@ -125,26 +113,19 @@ Deno.test("the owner of the database postgres does not keep the agent out, on no
     await a.instance.query("create role dave login");
     await a.instance.query("alter database postgres owner to dave");
     const dave = await loginAs(kit, a, "dave");
-    await dave.unsafe(
-      `alter database postgres set local_preload_libraries = 'nowhere';
+    await dave.unsafe(`alter database postgres set local_preload_libraries = 'nowhere';
        alter database postgres set jit = on;
        alter database postgres set jit_above_cost = 0;
        alter database postgres set idle_session_timeout = 1;
-       alter database postgres set default_transaction_isolation = serializable`,
-    );
-    await untilInstance(
-      "the standby has the settings",
-      () => hasReplayedAll(b, a),
-    );
+       alter database postgres set default_transaction_isolation = serializable`);
+    await untilInstance("the standby has the settings", () => hasReplayedAll(b, a));
     for (const { instance } of [a, b]) {
       const session = await instance.open(LIMIT);
       try {
         // Longer than a session that is idle would live.
         await instance.query("select pg_catalog.pg_sleep(0.05)");
         await session.run("select", [], LIMIT_MS);
-        assertEquals(await session.run("show jit", [], LIMIT_MS), [{
-          jit: "off",
-        }]);
+        assertEquals(await session.run("show jit", [], LIMIT_MS), [{ jit: "off" }]);
       } finally {
         await session.end();
       }
@@ -158,17 +139,9 @@ Deno.test("a statement that the agent gave up does not wait on for a lock of oth
     await holder.run("begin", [], LIMIT_MS);
     await holder.run("create role pgraft_replication_4", [], LIMIT_MS);
     const members = new Map([["pgraft_replication_4", "SCRAM-SHA-256$1"]]);
-    await assertRejects(
-      () =>
-        instance.logins.setReplicationRoles(members, {
-          timeoutMs: 500,
-        }),
-      InstanceError,
-    );
+    await assertRejects(() => instance.logins.setReplicationRoles(members, { timeoutMs: 500 }), InstanceError);
     await untilInstance("nobody waits for the lock", async () => {
-      const waiting = await instance.query(
-        "select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock'",
-      );
+      const waiting = await instance.query("select from pg_catalog.pg_stat_activity where wait_event_type = 'Lock'");
       return waiting.length === 0;
     });
     await holder.end();
@@ -176,20 +149,14 @@ Deno.test("a statement that the agent gave up does not wait on for a lock of oth
 
 Deno.test("a role with REPLICATION does not take the names of members' slots (T23)", () =>
   withKit(async (kit) => {
-    const a = await kit.primary("a", {
-      ...RULES,
-      parameters: new Map([["wal_level", "logical"]]),
-    });
+    const a = await kit.primary("a", { ...RULES, parameters: new Map([["wal_level", "logical"]]) });
     await a.instance.query("create role mallory login replication");
     const mallory = await loginAs(kit, a, "mallory");
     await mallory`select pg_create_logical_replication_slot('pgraft_2', 'pgoutput')`;
     await mallory`select pg_create_physical_replication_slot('pgraft_3', true, true)`;
     const names = ["pgraft_2", "pgraft_3"];
     await a.instance.sessions.setSlots(names);
-    assertEquals(
-      (await a.instance.status.observe(LIMIT)).slots.toSorted(),
-      names,
-    );
+    assertEquals((await a.instance.status.observe(LIMIT)).slots.toSorted(), names);
   }));
 
 Deno.test("endSessions() ends a client that calls itself as the agent's sessions do (R22)", (t) =>
@@ -200,33 +167,20 @@ Deno.test("endSessions() ends a client that calls itself as the agent's sessions
     const [own] = await mallory<
       { name: string }[]
     >`select application_name as name from pg_stat_activity where application_name like 'pgraft%'`;
-    await mallory`select set_config('application_name', ${
-      own?.name ?? ""
-    }, false)`;
+    await mallory`select set_config('application_name', ${own?.name ?? ""}, false)`;
     assertEquals((await a.instance.status.observe(LIMIT)).sessions, 1);
     const busy = mallory`select pg_sleep(1000)`.catch((error) => error.code);
     await a.instance.files.render(STANDALONE);
     await a.instance.reload();
     assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
     assertEquals(["57P01", "CONNECTION_CLOSED"].includes(await busy), true);
-    await t.step(
-      "and one that runs SQL in a replication connection",
-      () => endsWalSenderWithSql(kit, a),
-    );
-    await t.step(
-      "and a login whose process has a helper's title",
-      () => endsLoginAsArchiver(a),
-    );
+    await t.step("and one that runs SQL in a replication connection", () => endsWalSenderWithSql(kit, a));
+    await t.step("and a login whose process has a helper's title", () => endsLoginAsArchiver(a));
   }));
 
-async function endsWalSenderWithSql(
-  kit: InstanceKit,
-  a: TestInstance,
-): Promise<void> {
+async function endsWalSenderWithSql(kit: InstanceKit, a: TestInstance): Promise<void> {
   await a.instance.query("create role cdc login replication");
-  const cdc = await loginAs(kit, a, "cdc", "postgres", {
-    replication: "database",
-  });
+  const cdc = await loginAs(kit, a, "cdc", "postgres", { replication: "database" });
   await cdc.unsafe("create temp table written ()");
   assertEquals((await a.instance.status.observe(LIMIT)).sessions, 1);
   assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
@@ -236,14 +190,10 @@ async function endsWalSenderWithSql(
 async function endsLoginAsArchiver(a: TestInstance): Promise<void> {
   using conn = await Deno.connect({ hostname: "127.0.0.1", port: a.port });
   const words = new TextEncoder().encode("user\0archiver\0\0");
-  await conn.write(
-    Uint8Array.of(0, 0, 0, 8 + words.length, 0, 3, 0, 0, ...words),
-  );
+  await conn.write(Uint8Array.of(0, 0, 0, 8 + words.length, 0, 3, 0, 0, ...words));
   // The server asks for the password.
   await conn.read(new Uint8Array(100));
-  const logins = (): number =>
-    pidsIn(a.dataDir).filter((pid) => /authentication/.test(titleOf(pid)))
-      .length;
+  const logins = (): number => pidsIn(a.dataDir).filter((pid) => /authentication/.test(titleOf(pid))).length;
   assertEquals(logins(), 1);
   assertEquals(await a.instance.sessions.endSessions(LIMIT), 0);
   assertEquals(logins(), 0);

@@ -1,10 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import {
-  LIMIT_MS,
-  type TestInstance,
-  untilInstance,
-  withKit,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, type TestInstance, untilInstance, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { pidsIn, titleOf } from "./processes.ts";
 
 /** As many places as PostgreSQL has by itself, and some. */
@@ -34,19 +29,13 @@ Deno.test("the agent gets in where strangers have begun logins at all places of 
     for (let left = LOGINS; left > 0; left--) {
       strangers.push(await beginLogin(made));
     }
-    const waiting = (): number =>
-      pidsIn(made.dataDir).filter((pid) =>
-        titleOf(pid).endsWith("authentication")
-      ).length;
+    const waiting = (): number => pidsIn(made.dataDir).filter((pid) => titleOf(pid).endsWith("authentication")).length;
     // All but those that the agent keeps.
     await untilInstance("no place is left", () => waiting() >= 100 - KEPT);
     const own = await instance.open({ timeoutMs: LIMIT_MS });
     assert(own.pid > 0);
     await own.end();
-    assertMatch(
-      made.log.join("\n"),
-      /unauthenticated connections were terminated/,
-    );
+    assertMatch(made.log.join("\n"), /unauthenticated connections were terminated/);
   });
 });
 
@@ -54,12 +43,8 @@ Deno.test("a login takes ten seconds at most, unless users say otherwise", async
   await withKit(async (kit) => {
     const read = async ({ instance }: TestInstance): Promise<unknown> =>
       (await instance.query("show authentication_timeout"))[0];
-    assertEquals(await read(await kit.primary("short")), {
-      authentication_timeout: "10s",
-    });
+    assertEquals(await read(await kit.primary("short")), { authentication_timeout: "10s" });
     const long = new Map([["authentication_timeout", "45s"]]);
-    assertEquals(await read(await kit.primary("long", { parameters: long })), {
-      authentication_timeout: "45s",
-    });
+    assertEquals(await read(await kit.primary("long", { parameters: long })), { authentication_timeout: "45s" });
   });
 });

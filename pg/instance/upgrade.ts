@@ -30,18 +30,9 @@ const MAX_JOBS = 8;
 const CARRIED_OVER = /\.(conf|crt|crl|key|pem)$|^conf\.d$|^pgraft_copy$/;
 
 /** No standby confirms commits, no subscription may consume changes, and 17.0 to 17.5 refuse a limit on slots. */
-const ALONE = [
-  "synchronous_standby_names=",
-  "max_logical_replication_workers=0",
-  "max_slot_wal_keep_size=-1",
-];
+const ALONE = ["synchronous_standby_names=", "max_logical_replication_workers=0", "max_slot_wal_keep_size=-1"];
 /** A copy must take neither the archive nor the memory of a server that runs beside it. */
-const AS_COPY = [
-  ...ALONE,
-  "archive_mode=off",
-  "shared_buffers=128MB",
-  "huge_pages=off",
-];
+const AS_COPY = [...ALONE, "archive_mode=off", "shared_buffers=128MB", "huge_pages=off"];
 
 /** The version that an upgrade leads to. */
 interface UpgradeTarget {
@@ -58,10 +49,7 @@ interface UpgradeTarget {
  *
  * @throws {InstanceError} When the data cannot be upgraded.
  */
-export async function prepareDataUpgrade(
-  options: InstanceOptions,
-  target: UpgradeTarget,
-): Promise<DataUpgrade> {
+export async function prepareDataUpgrade(options: InstanceOptions, target: UpgradeTarget): Promise<DataUpgrade> {
   const upgrade = new DataUpgrade(await createInstance(options), target);
   try {
     await upgrade.prepare();
@@ -107,26 +95,16 @@ export class DataUpgrade {
     const { path, runDir, options } = this.#data;
     const { binaries, initdbOptions } = this.#target;
     const newDir = this.#newDir;
-    const lock = this.#held.use(
-      await Deno.open(join(runDir, "upgrade.lock"), {
-        create: true,
-        write: true,
-      }),
-    );
+    const lock = this.#held.use(await Deno.open(join(runDir, "upgrade.lock"), { create: true, write: true }));
     if (!await lock.tryLock(true)) {
-      throw new InstanceError(
-        "bad_directory",
-        `Another upgrade of "${path}" runs: wait for it`,
-      );
+      throw new InstanceError("bad_directory", `Another upgrade of "${path}" runs: wait for it`);
     }
     await checkPrograms(options.binaries, binaries);
     const state = await this.#data.inspect();
     if (state.kind !== "present") {
       throw new InstanceError(
         "unreadable_data",
-        state.kind === "empty"
-          ? `"${path}" is empty: correct data_dir in [postgresql]`
-          : state.reason,
+        state.kind === "empty" ? `"${path}" is empty: correct data_dir in [postgresql]` : state.reason,
       );
     }
     if ((await listNames(join(path, "pg_tblspc"))).length > 0) {
@@ -158,10 +136,7 @@ export class DataUpgrade {
     ]);
     for (const name of await listNames(path)) {
       if (CARRIED_OVER.test(name)) {
-        await cp(join(path, name), join(newDir, name), {
-          recursive: true,
-          dereference: true,
-        });
+        await cp(join(path, name), join(newDir, name), { recursive: true, dereference: true });
       }
     }
     await this.#run(binaries, "postgres", ["-C", "port", "-D", newDir]);
@@ -182,31 +157,19 @@ export class DataUpgrade {
   }
 
   /** Upgrades a copy while the server runs, and returns how long the two steps took. */
-  async rehearse(): Promise<
-    { readonly copyMs: number; readonly upgradeMs: number }
-  > {
+  async rehearse(): Promise<{ readonly copyMs: number; readonly upgradeMs: number }> {
     const data = this.#data;
     const copyDir = this.#copyDir;
     await checkSpace(data, 2);
     const startMs = CLOCK.nowMs();
     await makePrivate(copyDir);
-    const backup = this.#instance.backup().pipeThrough(
-      new TransformStream<Uint8Array, Uint8Array>(),
-      { signal: this.#target.signal },
-    );
-    await writeBackup(data, copyDir, backup, {
-      systemId: this.#systemId,
-      from: data.path,
+    const backup = this.#instance.backup().pipeThrough(new TransformStream<Uint8Array, Uint8Array>(), {
+      signal: this.#target.signal,
     });
+    await writeBackup(data, copyDir, backup, { systemId: this.#systemId, from: data.path });
     // Replays the copy and shuts it down. Single-user mode starts no worker that could reach other servers.
     await removeIfThere(join(copyDir, "standby.signal"));
-    await this.#run(data.options.binaries, "postgres", [
-      "--single",
-      "-D",
-      copyDir,
-      ...asFlags(AS_COPY),
-      "postgres",
-    ]);
+    await this.#run(data.options.binaries, "postgres", ["--single", "-D", copyDir, ...asFlags(AS_COPY), "postgres"]);
     const copiedMs = CLOCK.nowMs();
     await this.#runPgUpgrade(copyDir, AS_COPY);
     return { copyMs: copiedMs - startMs, upgradeMs: CLOCK.nowMs() - copiedMs };
@@ -218,9 +181,7 @@ export class DataUpgrade {
   }
 
   /** Puts upgraded data in the place of the stopped server's, and returns where the old data is kept. */
-  async replace(
-    from: Pick<UpgradeMark, "epoch" | "stoppedAtMs">,
-  ): Promise<string> {
+  async replace(from: Pick<UpgradeMark, "epoch" | "stoppedAtMs">): Promise<string> {
     const { path } = this.#data;
     const newDir = this.#newDir;
     this.#data.requireStopped("upgrade");
@@ -234,15 +195,8 @@ export class DataUpgrade {
       await this.#instance.stop("fast");
     }
     await writeStandbySignal(newDir);
-    const mark: UpgradeMark = {
-      ...from,
-      systemId: this.#systemId,
-      upgradedAtMs: Date.now(),
-    };
-    await writeDurably(
-      join(newDir, UPGRADE_MARK_FILE),
-      `${JSON.stringify(mark)}\n`,
-    );
+    const mark: UpgradeMark = { ...from, systemId: this.#systemId, upgradedAtMs: Date.now() };
+    await writeDurably(join(newDir, UPGRADE_MARK_FILE), `${JSON.stringify(mark)}\n`);
     try {
       await renameDurably(path, this.#keptDir);
       await renameDurably(newDir, path);
@@ -253,10 +207,7 @@ export class DataUpgrade {
   }
 
   /** pg_upgrade copies the files, so the old directory stays usable. */
-  async #runPgUpgrade(
-    oldDir: string,
-    oldSettings: readonly string[],
-  ): Promise<void> {
+  async #runPgUpgrade(oldDir: string, oldSettings: readonly string[]): Promise<void> {
     const { options, socketDir } = this.#data;
     const { binaries } = this.#target;
     // Its servers have only a socket, whose name must differ from that of the node's server.
@@ -276,11 +227,7 @@ export class DataUpgrade {
     ]);
   }
 
-  async #run(
-    { dir }: Binaries,
-    name: string,
-    args: readonly string[],
-  ): Promise<void> {
+  async #run({ dir }: Binaries, name: string, args: readonly string[]): Promise<void> {
     const program = join(dir, name);
     const { code, stdout, stderr } = await runCommand(program, args, {
       signal: this.#target.signal,
@@ -288,37 +235,21 @@ export class DataUpgrade {
       directory: this.#workDir,
     });
     if (code === 0) return;
-    const lines = `${stdout}\n${stderr}`.split("\n").filter((line) =>
-      line.trim() !== "" && !line.endsWith(" ok")
-    );
-    throw new InstanceError(
-      "command_failed",
-      [`${program} failed:`, ...lines.slice(-MAX_SHOWN_LINES)].join("\n"),
-    );
+    const lines = `${stdout}\n${stderr}`.split("\n").filter((line) => line.trim() !== "" && !line.endsWith(" ok"));
+    throw new InstanceError("command_failed", [`${program} failed:`, ...lines.slice(-MAX_SHOWN_LINES)].join("\n"));
   }
 }
 
-async function checkPrograms(
-  old: Binaries,
-  binaries: Binaries,
-): Promise<void> {
+async function checkPrograms(old: Binaries, binaries: Binaries): Promise<void> {
   if (binaries.major <= old.major) {
     throw new InstanceError(
       "bad_version",
       `"${binaries.dir}" is PostgreSQL ${binaries.version}, and this node is set to ${old.version}: name a newer major version, and change bin_dir only afterwards`,
     );
   }
-  for (
-    const path of [
-      join(binaries.dir, "pg_upgrade"),
-      join(old.dir, "pg_controldata"),
-    ]
-  ) {
+  for (const path of [join(binaries.dir, "pg_upgrade"), join(old.dir, "pg_controldata")]) {
     if (await pathExists(path)) continue;
-    throw new InstanceError(
-      "no_binaries",
-      `There is no "${path}": install the full server packages of both versions`,
-    );
+    throw new InstanceError("no_binaries", `There is no "${path}": install the full server packages of both versions`);
   }
 }
 
@@ -328,15 +259,12 @@ function asFlags(settings: readonly string[]): string[] {
 
 /** A full disk would stop the primary. */
 async function checkSpace(data: DataDir, copies: number): Promise<void> {
-  const needBytes = SPARE_BYTES +
-    copies * totalBytesOf((await listBackup(data.path)).files);
+  const needBytes = SPARE_BYTES + copies * totalBytesOf((await listBackup(data.path)).files);
   const freeBytes = await data.diskFreeBytes() ?? 0;
   if (freeBytes >= needBytes) return;
   throw new InstanceError(
     "disk_full",
-    `The upgrade needs ${
-      Math.round(needBytes / MIB)
-    } MB beside "${data.path}", and ${
+    `The upgrade needs ${Math.round(needBytes / MIB)} MB beside "${data.path}", and ${
       Math.round(freeBytes / MIB)
     } MB are free: free some space`,
   );

@@ -1,21 +1,9 @@
 import { readdir } from "node:fs/promises";
-import {
-  type Lsn,
-  numbersBetween,
-  parseLsn,
-  readTextFileIfExists,
-  removeIfThere,
-  syncPath,
-} from "../../base/mod.ts";
+import { type Lsn, numbersBetween, parseLsn, readTextFileIfExists, removeIfThere, syncPath } from "../../base/mod.ts";
 import type { DataDir } from "./data_dir.ts";
 import { writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import {
-  hasRecordAfter,
-  segmentOf,
-  segmentOfName,
-  WalReader,
-} from "./wal_reader.ts";
+import { hasRecordAfter, segmentOf, segmentOfName, WalReader } from "./wal_reader.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
@@ -93,20 +81,16 @@ export class Wal {
 
   /** Reads only the newest files: each change of primary leaves some more. */
   async #listHistory(): Promise<HistoryFiles> {
-    const timelines = (await readdir(this.#directory)).filter((name) =>
-      /^[0-9A-F]{8}\.history$/.test(name)
-    ).map((name) => parseInt(name, 16)).sort((a, b) => b - a);
+    const timelines = (await readdir(this.#directory)).filter((name) => /^[0-9A-F]{8}\.history$/.test(name)).map((
+      name,
+    ) => parseInt(name, 16)).sort((a, b) => b - a);
     const idle: number[] = [];
     for (const timeline of timelines) {
       const text = await readTextFileIfExists(this.#historyPath(timeline));
       if (text === null || !FILLER_TEXT.startsWith(text)) break;
       idle.push(timeline);
     }
-    return {
-      timelines: new Set(timelines),
-      newestReal: timelines[idle.length] ?? 0,
-      idle,
-    };
+    return { timelines: new Set(timelines), newestReal: timelines[idle.length] ?? 0, idle };
   }
 
   /** The newest timeline in pg_control or in a real history file, whoever wrote it. */
@@ -116,11 +100,7 @@ export class Wal {
 
   async #newestOf({ newestReal }: HistoryFiles): Promise<number> {
     const control = await this.#data.control();
-    return Math.max(
-      1,
-      newestReal,
-      ...control ? [control.timeline, control.minRecoveryTimeline] : [],
-    );
+    return Math.max(1, newestReal, ...control ? [control.timeline, control.minRecoveryTimeline] : []);
   }
 
   /**
@@ -139,13 +119,9 @@ export class Wal {
     for (const timeline of files.idle) {
       if (timeline >= target) await Deno.remove(this.#historyPath(timeline));
     }
-    const missing = [...numbersBetween(2, target)].filter((timeline) =>
-      !files.timelines.has(timeline)
-    );
+    const missing = [...numbersBetween(2, target)].filter((timeline) => !files.timelines.has(timeline));
     // Concurrently, because writes are down. A filler truncated by a crash is still a comment.
-    await Promise.all(
-      missing.map((timeline) => layFiller(this.#historyPath(timeline))),
-    );
+    await Promise.all(missing.map((timeline) => layFiller(this.#historyPath(timeline))));
     if (missing.length > 0) await syncPath(this.#directory);
   }
 
@@ -163,13 +139,10 @@ export class Wal {
   }
 
   /** Where a timeline branched off, from its history file's last line; null when this directory does not know. */
-  async history(
-    timeline: number,
-  ): Promise<{ readonly parent: number; readonly switchLsn: Lsn } | null> {
+  async history(timeline: number): Promise<{ readonly parent: number; readonly switchLsn: Lsn } | null> {
     const text = await readTextFileIfExists(this.#historyPath(timeline)) ?? "";
     const line = text.split("\n").findLast((each) => /^\s*\d/.test(each)) ?? "";
-    const [, parent, lsn = ""] =
-      /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(line) ?? [];
+    const [, parent, lsn = ""] = /^\s*(\d+)\s+([0-9A-Fa-f]+\/[0-9A-Fa-f]+)/.exec(line) ?? [];
     const switchLsn = parseLsn(lsn);
     return switchLsn === null ? null : { parent: Number(parent), switchLsn };
   }
@@ -184,8 +157,7 @@ export class Wal {
     const { segmentBytes } = control;
     const wanted = segmentOf(lsn - 1, segmentBytes);
     const timelines = (await readdir(this.#directory)).filter((name) =>
-      /^[0-9A-F]{24}(\.partial)?$/.test(name) &&
-      segmentOfName(name, segmentBytes) === wanted
+      /^[0-9A-F]{24}(\.partial)?$/.test(name) && segmentOfName(name, segmentBytes) === wanted
     ).map((name) => parseInt(name.slice(0, 8), 16));
     return timelines.length === 0 ? null : Math.max(...timelines);
   }
@@ -196,9 +168,9 @@ export class Wal {
     if (!control || lsn <= 0) return null;
     const { segmentBytes } = control;
     const there = new Set(
-      (await readdir(this.#directory)).filter((name) =>
-        /^[0-9A-F]{24}$/.test(name)
-      ).map((name) => segmentOfName(name, segmentBytes)),
+      (await readdir(this.#directory)).filter((name) => /^[0-9A-F]{24}$/.test(name)).map((name) =>
+        segmentOfName(name, segmentBytes)
+      ),
     );
     let oldest = segmentOf(lsn - 1, segmentBytes);
     if (!there.has(oldest)) return null;
@@ -210,30 +182,18 @@ export class Wal {
    * Finds the end of WAL in the files (R37). Returns "reading" if it must be called again to get there, and null if the
    * directory has no valid pg_control.
    */
-  async findWalEnd(
-    { run, replayLsn }: WalEndQuestion,
-  ): Promise<FoundWalEnd | "reading" | null> {
+  async findWalEnd({ run, replayLsn }: WalEndQuestion): Promise<FoundWalEnd | "reading" | null> {
     const data = this.#data;
     // PostgreSQL copies the label into pg_control before it renames it, so the label is read first.
-    const label = replayLsn === null
-      ? await readTextFileIfExists(data.file("backup_label"))
-      : null;
+    const label = replayLsn === null ? await readTextFileIfExists(data.file("backup_label")) : null;
     const control = await data.control();
     if (!control) return null;
     const { segmentBytes } = control;
     const last = this.#search;
-    let reader = last?.run === run && last.reader.endLsn >= (replayLsn ?? 0)
-      ? last.reader
-      : null;
-    const labelLsn = parseLsn(
-      /^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "",
-    );
+    let reader = last?.run === run && last.reader.endLsn >= (replayLsn ?? 0) ? last.reader : null;
+    const labelLsn = parseLsn(/^START WAL LOCATION: (\S+)/.exec(label ?? "")?.[1] ?? "");
     const startLsn = replayLsn ?? labelLsn ?? control.redoLsn;
-    if (
-      !reader &&
-      (replayLsn === null ||
-        await hasRecordAfter(data.path, segmentBytes, replayLsn))
-    ) {
+    if (!reader && (replayLsn === null || await hasRecordAfter(data.path, segmentBytes, replayLsn))) {
       reader = new WalReader(data.path, segmentBytes, startLsn);
       this.#search = { run, reader };
     }
@@ -263,17 +223,13 @@ export class Wal {
       fromLsn,
       ({ bytes, xid, manager, operation, head }) => {
         count.bytes += bytes;
-        const isProbe = manager === LOGICAL_MESSAGE_MANAGER &&
-          String.fromCharCode(...head).endsWith("pgraft\0");
+        const isProbe = manager === LOGICAL_MESSAGE_MANAGER && String.fromCharCode(...head).endsWith("pgraft\0");
         if (isProbe) probes.add(xid);
-        const isCommit = manager === TRANSACTION.manager &&
-          COMMITS.includes(operation & TRANSACTION.operationMask);
+        const isCommit = manager === TRANSACTION.manager && COMMITS.includes(operation & TRANSACTION.operationMask);
         if (isCommit && !probes.delete(xid)) count.commits++;
       },
     );
-    return await reader.read(MAX_COUNTED_BYTES) && count.bytes > 0
-      ? count
-      : null;
+    return await reader.read(MAX_COUNTED_BYTES) && count.bytes > 0 ? count : null;
   }
 
   /** Puts a segment from the archive into `pg_wal`. A crash leaves it whole or not at all (R41). */
@@ -289,10 +245,7 @@ export class Wal {
 async function layFiller(path: string): Promise<void> {
   const draft = `${path}.pgraft-new`;
   await removeIfThere(draft);
-  await Deno.writeTextFile(draft, FILLER_TEXT, {
-    mode: 0o600,
-    createNew: true,
-  });
+  await Deno.writeTextFile(draft, FILLER_TEXT, { mode: 0o600, createNew: true });
   await syncPath(draft);
   await Deno.link(draft, path);
   await Deno.remove(draft);

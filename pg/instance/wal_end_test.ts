@@ -1,12 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../base/mod.ts";
-import {
-  LIMIT_MS,
-  type TestInstance,
-  withKit,
-  writeRow,
-} from "../../tests/kits/pg/instance/instance_kit.ts";
+import { LIMIT_MS, type TestInstance, withKit, writeRow } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { retentionBytes } from "./settings.ts";
 import type { FoundWalEnd } from "./wal.ts";
 import { segmentOf, walSegmentName } from "./wal_reader.ts";
@@ -21,10 +16,7 @@ const STATEMENTS = [
   "insert into public.many values (0)",
 ];
 
-async function endOf(
-  { instance }: TestInstance,
-  run: string,
-): Promise<FoundWalEnd | null> {
+async function endOf({ instance }: TestInstance, run: string): Promise<FoundWalEnd | null> {
   for (;;) {
     const end = await instance.wal.findWalEnd({ run, replayLsn: null });
     if (end !== "reading") return end;
@@ -33,25 +25,16 @@ async function endOf(
 
 const SEGMENT_BYTES = 1 << 20;
 
-async function zeroSectorAt(
-  { instance, dataDir }: TestInstance,
-  lsn: number,
-): Promise<void> {
+async function zeroSectorAt({ instance, dataDir }: TestInstance, lsn: number): Promise<void> {
   const timeline = await instance.wal.newestTimeline();
-  const name = walSegmentName(
-    timeline,
-    segmentOf(lsn, SEGMENT_BYTES),
-    SEGMENT_BYTES,
-  );
+  const name = walSegmentName(timeline, segmentOf(lsn, SEGMENT_BYTES), SEGMENT_BYTES);
   using file = await Deno.open(join(dataDir, "pg_wal", name), { write: true });
   await file.seek(lsn % SEGMENT_BYTES, Deno.SeekMode.Start);
   await file.write(new Uint8Array(512));
 }
 
 /** Where PostgreSQL's own recovery ends. */
-async function recoveredLsn(
-  { instance }: TestInstance,
-): Promise<number | null> {
+async function recoveredLsn({ instance }: TestInstance): Promise<number | null> {
   await instance.start();
   const { replayLsn } = await instance.status.observe(LIMIT);
   await instance.stop("immediate");
@@ -71,8 +54,7 @@ Deno.test("the end of WAL in the files is where recovery ends, also at a bad sec
     assertEquals([whole.timeline, whole.isShort], [timeline, false]);
 
     // This is within the long record, and leaves the page's header alone.
-    const damagedLsn = (segmentOf(whole.lsn, SEGMENT_BYTES) - 4) *
-      SEGMENT_BYTES;
+    const damagedLsn = (segmentOf(whole.lsn, SEGMENT_BYTES) - 4) * SEGMENT_BYTES;
     await zeroSectorAt(made, damagedLsn + 512);
     const cut = present(await endOf(made, "damaged"), "an end");
     assert(cut.lsn < damagedLsn);
@@ -94,11 +76,7 @@ Deno.test("the end of WAL is read anew after the server has run again (R37)", ()
 
 Deno.test("slots keep half of the room, and nearly all of it for a standby that commits depend on (R41)", () => {
   const gb = 2 ** 30;
-  const rows = [[100, 0, 50], [100, 24, 50], [100, 25, 90], [10, 5, 8], [
-    2,
-    1,
-    1,
-  ]] as const;
+  const rows = [[100, 0, 50], [100, 24, 50], [100, 25, 90], [10, 5, 8], [2, 1, 1]] as const;
   for (const [room, needed, kept] of rows) {
     assertEquals(retentionBytes(room * gb, needed * gb), kept * gb);
   }
@@ -115,21 +93,14 @@ Deno.test("an old record behind the end of WAL, as in a recycled file, is not ta
     await instance.stop("immediate");
     const { lsn } = present(await endOf(made, "first"), "an end");
     const segmentBytes = 1 << 20;
-    const name = walSegmentName(
-      timeline,
-      segmentOf(lsn, segmentBytes),
-      segmentBytes,
-    );
+    const name = walSegmentName(timeline, segmentOf(lsn, segmentBytes), segmentBytes);
     const bytes = await Deno.readFile(join(dataDir, "pg_wal", name));
     // The segment's first record follows its long header.
     const length = new DataView(bytes.buffer).getUint32(40, true);
     bytes.copyWithin(lsn % segmentBytes, 40, 40 + length);
     await Deno.writeFile(join(dataDir, "pg_wal", name), bytes);
     for (const replayLsn of [null, lsn]) {
-      const end = await instance.wal.findWalEnd({
-        run: `${replayLsn}`,
-        replayLsn,
-      });
+      const end = await instance.wal.findWalEnd({ run: `${replayLsn}`, replayLsn });
       assertEquals(end, { lsn, timeline, isShort: false });
     }
   }));

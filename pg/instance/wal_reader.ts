@@ -93,19 +93,13 @@ export class WalReader {
     // A new timeline's first file begins with a copy of the old one's, so the newest has the current history.
     const name = names.findLast((one) => one.endsWith(suffix));
     if (name === undefined) return false;
-    using file = await nullIfMissing(
-      Deno.open(join(this.#dataDir, "pg_wal", name)),
-    );
+    using file = await nullIfMissing(Deno.open(join(this.#dataDir, "pg_wal", name)));
     if (file === null) return false;
     const bytes = new Uint8Array(size);
     await file.seek(startLsn % this.#segmentBytes, Deno.SeekMode.Start);
     const length = await readFully(file, bytes);
     const view = new DataView(bytes.buffer);
-    for (
-      let at = 0;
-      at + PAGE_BYTES <= length;
-      at = this.#nextLsn - startLsn
-    ) {
+    for (let at = 0; at + PAGE_BYTES <= length; at = this.#nextLsn - startLsn) {
       if (!this.#scanPage(view, at, startLsn + at)) return false;
     }
     return length >= PAGE_BYTES;
@@ -119,13 +113,9 @@ export class WalReader {
     if (at === 0) {
       const flags = view.getUint16(page + 2, true);
       if (flags & PAGE_FLAGS.overwritesRecord) this.#leftBytes = 0;
-      const continuedBytes = flags & PAGE_FLAGS.continues
-        ? view.getUint32(page + 16, true)
-        : 0;
+      const continuedBytes = flags & PAGE_FLAGS.continues ? view.getUint32(page + 16, true) : 0;
       if (continuedBytes !== this.#leftBytes) return false;
-      at = flags & PAGE_FLAGS.longHeader
-        ? PAGE_HEADER_BYTES.long
-        : PAGE_HEADER_BYTES.short;
+      at = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
     }
     this.#nextLsn = pageLsn + PAGE_BYTES;
     while (at < PAGE_BYTES) {
@@ -164,9 +154,7 @@ export class WalReader {
     const head = this.#headView;
     const crc = extendCrc32c(this.#crc, head, 0, RECORD.crc);
     const previousLsn = lsnAt(head, RECORD.previous);
-    const isLinked = this.#previousLsn === null
-      ? previousLsn < this.#recordLsn
-      : previousLsn === this.#previousLsn;
+    const isLinked = this.#previousLsn === null ? previousLsn < this.#recordLsn : previousLsn === this.#previousLsn;
     if (crc !== head.getUint32(RECORD.crc, true) || !isLinked) return false;
     const manager = head.getUint8(RECORD.manager);
     const operation = head.getUint8(RECORD.info) & 0xf0;
@@ -187,18 +175,9 @@ export class WalReader {
   }
 }
 
-async function recordAt(
-  dataDir: string,
-  segmentBytes: number,
-  lsn: Lsn,
-): Promise<WalRecord | null> {
+async function recordAt(dataDir: string, segmentBytes: number, lsn: Lsn): Promise<WalRecord | null> {
   const found: WalRecord[] = [];
-  const reader = new WalReader(
-    dataDir,
-    segmentBytes,
-    lsn,
-    (one) => found.push(one),
-  );
+  const reader = new WalReader(dataDir, segmentBytes, lsn, (one) => found.push(one));
   for (let size = 1; found.length === 0; size *= 16) {
     if (await reader.read(size)) break;
   }
@@ -209,11 +188,7 @@ async function recordAt(
  * Whether a record follows the one that ends at an LSN. A walreceiver writes over a recycled file, so the rest of its
  * last page has old records with valid checksums. Only their link to the record before gives them away.
  */
-export async function hasRecordAfter(
-  dataDir: string,
-  segmentBytes: number,
-  endLsn: Lsn,
-): Promise<boolean> {
+export async function hasRecordAfter(dataDir: string, segmentBytes: number, endLsn: Lsn): Promise<boolean> {
   const next = await recordAt(dataDir, segmentBytes, endLsn);
   const last = next && await recordAt(dataDir, segmentBytes, next.previousLsn);
   return last?.endLsn === endLsn;
@@ -237,11 +212,7 @@ function hex(value: number): string {
  *
  * @param segmentBytes The WAL segment size.
  */
-export function walSegmentName(
-  timeline: number,
-  segment: number,
-  segmentBytes: number,
-): string {
+export function walSegmentName(timeline: number, segment: number, segmentBytes: number): string {
   const perHigh = 2 ** 32 / segmentBytes;
   const high = Math.floor(segment / perHigh);
   return `${hex(timeline)}${hex(high)}${hex(segment % perHigh)}`;
@@ -249,16 +220,11 @@ export function walSegmentName(
 
 /** The number of a WAL segment, from the name of its file. */
 export function segmentOfName(name: string, segmentBytes: number): number {
-  return parseInt(name.slice(8, 16), 16) * (2 ** 32 / segmentBytes) +
-    parseInt(name.slice(16, 24), 16);
+  return parseInt(name.slice(8, 16), 16) * (2 ** 32 / segmentBytes) + parseInt(name.slice(16, 24), 16);
 }
 
 /** The names in pg_wal that match a pattern. */
-export async function listWalFiles(
-  dataDir: string,
-  pattern: RegExp,
-): Promise<string[]> {
+export async function listWalFiles(dataDir: string, pattern: RegExp): Promise<string[]> {
   const entries = await Array.fromAsync(Deno.readDir(join(dataDir, "pg_wal")));
-  return entries.map(({ name }) => name).filter((name) => pattern.test(name))
-    .sort();
+  return entries.map(({ name }) => name).filter((name) => pattern.test(name)).sort();
 }

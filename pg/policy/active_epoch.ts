@@ -17,13 +17,7 @@ import {
   type ProposedRule,
   requiredStandbyCount,
 } from "../cluster/mod.ts";
-import {
-  areSessionsHeld,
-  findLackedSlots,
-  isStopPrepared,
-  isTargetReady,
-  plannedStopOf,
-} from "./planned_stop.ts";
+import { areSessionsHeld, findLackedSlots, isStopPrepared, isTargetReady, plannedStopOf } from "./planned_stop.ts";
 import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
 
 /** A standby that lags by at most this much has caught up. The barrier proves the rest. */
@@ -42,8 +36,8 @@ export function decideActiveEpoch(
 ): { command: ClusterCommand | null; findings: PolicyFinding[] } {
   const findings = findLackedSlots(state, input);
   const command = switchover(state, phase, input) ??
-    (state.paused ? null : ruleChange(state, phase, input, findings)) ??
-    decideRemoval(state, input) ?? decideFlushed(state, phase, input);
+    (state.paused ? null : ruleChange(state, phase, input, findings)) ?? decideRemoval(state, input) ??
+    decideFlushed(state, phase, input);
   return { command, findings };
 }
 
@@ -51,15 +45,10 @@ export function decideActiveEpoch(
  * Begins a pending switchover once the primary's checkpoint is done, so that its shutdown is short, the target is
  * ready, and the routers hold their sessions (R32).
  */
-function switchover(
-  state: ClusterState,
-  phase: ActivePhase,
-  input: PolicyInput,
-): ClusterCommand | null {
+function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput): ClusterCommand | null {
   if (phase.kind !== "open" || !phase.handover) return null;
   const { epoch, handover: { number, target } } = phase;
-  const isThere = target === null ||
-    input.observations.get(target)?.agent === "alive";
+  const isThere = target === null || input.observations.get(target)?.agent === "alive";
   if (!isThere || input.phaseMs >= HANDOVER_TIMEOUT_MS) {
     return { type: "drop_handover", epoch, number };
   }
@@ -81,30 +70,19 @@ function switchover(
   };
 }
 
-function maySwitchOver(
-  state: ClusterState,
-  { observations, phaseMs }: PolicyInput,
-): boolean {
+function maySwitchOver(state: ClusterState, { observations, phaseMs }: PolicyInput): boolean {
   const stop = plannedStopOf(state, observations);
-  return stop !== null && isStopPrepared(state, observations) &&
-    isTargetReady(state, observations, phaseMs) &&
+  return stop !== null && isStopPrepared(state, observations) && isTargetReady(state, observations, phaseMs) &&
     areSessionsHeld(observations, stop, phaseMs);
 }
 
 /** The current primary's report; null if it has not reported in this epoch. */
-function reportOfPrimary(
-  state: ClusterState,
-  { observations }: PolicyInput,
-): PrimaryReport | null {
+function reportOfPrimary(state: ClusterState, { observations }: PolicyInput): PrimaryReport | null {
   const { phase } = state;
   const copy = currentPrimary(state);
   const report = copy ? observations.get(copy.id)?.report : null;
-  const primary = report?.incarnation === copy?.incarnation
-    ? report?.primary ?? null
-    : null;
-  const epoch = phase.kind === "open" || phase.kind === "granted"
-    ? phase.epoch
-    : 0;
+  const primary = report?.incarnation === copy?.incarnation ? report?.primary ?? null : null;
+  const epoch = phase.kind === "open" || phase.kind === "granted" ? phase.epoch : 0;
   return primary?.epoch === epoch ? primary : null;
 }
 
@@ -112,18 +90,13 @@ function reportOfPrimary(
 const FLUSHED_INTERVAL_MS = 3000;
 
 /** Commits how far k standbys have flushed, so that copies which lose WAL later can't win unnoticed (R38). */
-function decideFlushed(
-  state: ClusterState,
-  { kind, epoch }: ActivePhase,
-  input: PolicyInput,
-): ClusterCommand | null {
+function decideFlushed(state: ClusterState, { kind, epoch }: ActivePhase, input: PolicyInput): ClusterCommand | null {
   const { flushed, rules } = state;
   const lsn = reportOfPrimary(state, input)?.confirmedLsn ?? 0;
   if (kind !== "open" || lsn === 0) return null;
   if (rules.some(({ required }) => required === 0)) return null;
   const isDue = flushed?.epoch !== epoch ||
-    lsn > flushed.lsn &&
-      Math.abs(input.wallMs - flushed.atMs) >= FLUSHED_INTERVAL_MS;
+    lsn > flushed.lsn && Math.abs(input.wallMs - flushed.atMs) >= FLUSHED_INTERVAL_MS;
   return isDue ? { type: "flushed", epoch, lsn, atMs: input.wallMs } : null;
 }
 
@@ -154,9 +127,7 @@ function ruleChange(
 
 /** Whether enough standbys stream for commits to go on under a rule. */
 function isMet(rule: ProposedRule, { standbys }: PrimaryReport): boolean {
-  const holding = standbys.filter(({ copy, streaming }) =>
-    streaming && hasCopy(rule.standbys, copy)
-  );
+  const holding = standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy));
   return holding.length >= rule.required;
 }
 
@@ -178,8 +149,7 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
 function isCaughtUp(primary: PrimaryReport, copy: Copy): boolean {
   return !primary.isBlind &&
     primary.standbys.some((standby) =>
-      standby.copy.id === copy.id &&
-      standby.copy.incarnation === copy.incarnation && standby.streaming &&
+      standby.copy.id === copy.id && standby.copy.incarnation === copy.incarnation && standby.streaming &&
       primary.flushLsn - standby.flushLsn <= CAUGHT_UP_BYTES
     );
 }
@@ -201,24 +171,19 @@ function wantedRule(
   // With two data members, the survivor may commit alone (R6).
   const isAlone = standbys.length > 0
     ? standbys.some((copy) => isLost(copy, primary, input))
-    : rule.standbys.some(({ id }) => id === other.id) ||
-      isUnheard(other.id, input);
+    : rule.standbys.some(({ id }) => id === other.id) || isUnheard(other.id, input);
   if (isAlone) {
     const text = `Node ${other.id} is lost; the primary goes on alone`;
     findings.push({ member: other.id, code: "degraded", text });
     return { standbys: [], required: 0 };
   }
-  return standbys.length === 0 && rule.required === 0
-    ? { standbys: [], required: 0 }
-    : { standbys, required };
+  return standbys.length === 0 && rule.required === 0 ? { standbys: [], required: 0 } : { standbys, required };
 }
 
 /** The members included in n, except the primary. */
 function othersOf(state: ClusterState): DataMember[] {
   const active = currentPrimary(state);
-  return [...state.members.values()].filter((member) =>
-    member.id !== active?.id && countsForQuorum(member)
-  );
+  return [...state.members.values()].filter((member) => member.id !== active?.id && countsForQuorum(member));
 }
 
 /**
@@ -243,26 +208,18 @@ function wantedStandbys(
   return wanted;
 }
 
-function isUnheard(
-  id: MemberId,
-  { observations, settings, phaseMs }: PolicyInput,
-): boolean {
+function isUnheard(id: MemberId, { observations, settings, phaseMs }: PolicyInput): boolean {
   const seen = observations.get(id);
   const silentMs = seen?.silentMs ?? phaseMs;
   return seen?.agent === "gone" || silentMs >= settings.electionTimeoutMs;
 }
 
-function isLost(
-  copy: Copy,
-  primary: PrimaryReport,
-  input: PolicyInput,
-): boolean {
+function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean {
   const { observations, settings } = input;
   // The commit that waits may hold the very lock that blinds the primary's agent (R37).
   if (primary.isBlind) {
     const following = observations.get(copy.id)?.report?.following;
-    return isUnheard(copy.id, input) || !following ||
-      following.unreachedMs >= settings.electionTimeoutMs;
+    return isUnheard(copy.id, input) || !following || following.unreachedMs >= settings.electionTimeoutMs;
   }
   const absent = primary.absent.find(({ id }) => id === copy.id);
   if (!absent) return false;
@@ -271,10 +228,7 @@ function isLost(
 }
 
 /** Removes a member that has left the Raft group, once no sync rule names it. */
-function decideRemoval(
-  state: ClusterState,
-  { raftMembers }: PolicyInput,
-): ClusterCommand | null {
+function decideRemoval(state: ClusterState, { raftMembers }: PolicyInput): ClusterCommand | null {
   for (const { id, leaving, leftGroup } of state.members.values()) {
     // A wiped machine is back under its ID within moments. It registers anew once the old member is forgotten.
     if (raftMembers.includes(id) && !leftGroup) continue;

@@ -1,19 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  applyAccepted,
-  copy,
-  member,
-  membersById,
-  openState,
-  rule,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  alive,
-  policyInput,
-  primaryReport,
-  report,
-  unheard,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { applyAccepted, copy, member, membersById, openState, rule } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import {
   type ClusterCommand,
   type ClusterState,
@@ -32,12 +19,7 @@ function commandOf(
   primary: Partial<PrimaryReport> = {},
   others: Others = {},
 ): ClusterCommand | null {
-  const seen = {
-    1: alive(primaryReport(primary)),
-    2: alive(report(2)),
-    3: alive(report(3)),
-    ...others,
-  };
+  const seen = { 1: alive(primaryReport(primary)), 2: alive(report(2)), 3: alive(report(3)), ...others };
   const raftMembers = [...state.members.keys()];
   return decide(state, policyInput(seen, { raftMembers })).command;
 }
@@ -56,27 +38,13 @@ function proposed(
   return [command.required, command.standbys];
 }
 
-function streaming(
-  ...copies: readonly (number | Copy)[]
-): PrimaryReport["standbys"] {
-  return copies.map((one) => ({
-    copy: typeof one === "number" ? copy(one) : one,
-    streaming: true,
-    flushLsn: 100,
-  }));
+function streaming(...copies: readonly (number | Copy)[]): PrimaryReport["standbys"] {
+  return copies.map((one) => ({ copy: typeof one === "number" ? copy(one) : one, streaming: true, flushLsn: 100 }));
 }
 
 /** Nodes 1 and 2, and witnesses; node 1 is the primary under the rules. */
-function two(
-  rules: readonly SyncRule[] = [rule([2], 1)],
-  mode: SyncMode = "quorum",
-): ClusterState {
-  return openState({
-    mode,
-    members: membersById(member(1), member(2)),
-    rules,
-    lastRule: rules.at(-1)?.number ?? 0,
-  });
+function two(rules: readonly SyncRule[] = [rule([2], 1)], mode: SyncMode = "quorum"): ClusterState {
+  return openState({ mode, members: membersById(member(1), member(2)), rules, lastRule: rules.at(-1)?.number ?? 0 });
 }
 
 Deno.test("who is to give its copy up is let go of also while it streams (R4)", () => {
@@ -90,10 +58,7 @@ Deno.test("a rule that is what the membership asks for stays, whoever dies (R1, 
   const dead = { 3: unheard("gone", 60_000) };
   const absent = { standbys: streaming(2), absent: [{ id: 3, ms: 60_000 }] };
   assertEquals(proposed(openState(), absent, dead), null);
-  const all = {
-    standbys: [],
-    absent: [{ id: 2, ms: 9000 }, { id: 3, ms: 9000 }],
-  };
+  const all = { standbys: [], absent: [{ id: 2, ms: 9000 }, { id: 3, ms: 9000 }] };
   assertEquals(proposed(openState(), all, dead), null);
 });
 
@@ -107,27 +72,25 @@ Deno.test("a newcomer counts once it has caught up, and only then enters the rul
       member(5, { counted: false, tags: { nosync: true } }),
     ),
   });
-  const behind = (bytes: number): PrimaryReport["standbys"] => [
-    ...streaming(2, 3, 5),
-    { copy: copy(4), streaming: true, flushLsn: (9 << 20) - bytes },
-  ];
+  const behind = (
+    bytes: number,
+  ): PrimaryReport["standbys"] => [...streaming(2, 3, 5), {
+    copy: copy(4),
+    streaming: true,
+    flushLsn: (9 << 20) - bytes,
+  }];
   const flushLsn = 9 << 20;
   const standbys = behind((1 << 20) + 1);
   assertEquals(commandOf(state, { flushLsn, standbys }), null);
   const near = behind(1 << 20);
-  assertEquals(commandOf(state, { flushLsn, standbys: near }), {
-    type: "count",
-    id: 4,
-  });
+  assertEquals(commandOf(state, { flushLsn, standbys: near }), { type: "count", id: 4 });
   const counted = applyAccepted(state, { type: "count", id: 4 });
   const [k, copies] = proposed(counted, { flushLsn, standbys: near }) ?? [];
   assertEquals([k, copies], [2, [copy(2), copy(3), copy(4)]]);
 });
 
 Deno.test("another copy of a member is no part of the rule before it has caught up (R3, R4)", () => {
-  const state = openState({
-    members: membersById(member(1), member(2), member(3, { incarnation: 31 })),
-  });
+  const state = openState({ members: membersById(member(1), member(2), member(3, { incarnation: 31 })) });
   assertEquals(proposed(state, { standbys: streaming(2, 3) }), [1, [copy(2)]]);
   const both = { standbys: streaming(2, copy(3, 31)) };
   assertEquals(proposed(state, both), [1, [copy(2), copy(3, 31)]]);
@@ -135,25 +98,18 @@ Deno.test("another copy of a member is no part of the rule before it has caught 
 
 Deno.test("a copy that is to be given up leaves the rule first (R4)", () => {
   const needs = { 3: alive(report(3, { needsClone: true })) };
-  assertEquals(
-    proposed(openState(), { standbys: streaming(2) }, needs),
-    [1, [copy(2)]],
-  );
+  assertEquals(proposed(openState(), { standbys: streaming(2) }, needs), [1, [copy(2)]]);
 });
 
 Deno.test("who leaves or must not hold commits is taken out of the rule (R18)", () => {
   for (const patch of [{ leaving: true }, { tags: { nosync: true } }]) {
-    const state = openState({
-      members: membersById(member(1), member(2), member(3, patch)),
-    });
+    const state = openState({ members: membersById(member(1), member(2), member(3, patch)) });
     assertEquals(proposed(state), [1, [copy(2)]]);
   }
 });
 
 Deno.test("the rule changes by what the primary of this epoch tells, and not in a pause (R10, R33)", () => {
-  const leaving = openState({
-    members: membersById(member(1), member(2), member(3, { leaving: true })),
-  });
+  const leaving = openState({ members: membersById(member(1), member(2), member(3, { leaving: true })) });
   assert(proposed(leaving) !== null);
   assertEquals(proposed(leaving, { epoch: 9 }), null);
   assertEquals(proposed({ ...leaving, paused: true }), null);
@@ -164,17 +120,11 @@ Deno.test("one change of rule at a time, but for one that can't be finished (R18
   const state = openState({ rules, lastRule: 2 });
   // Node 3 would like to come back; the change under way goes first.
   assertEquals(proposed(state), null);
-  assertEquals(proposed(state, { standbys: streaming(3) }), [
-    1,
-    [copy(2), copy(3)],
-  ]);
+  assertEquals(proposed(state, { standbys: streaming(3) }), [1, [copy(2), copy(3)]]);
 });
 
 Deno.test("of two data members the survivor goes on alone in mode quorum, and waits in mode strict (R6)", () => {
-  const absent = (ms: number): Partial<PrimaryReport> => ({
-    standbys: [],
-    absent: [{ id: 2, ms }],
-  });
+  const absent = (ms: number): Partial<PrimaryReport> => ({ standbys: [], absent: [{ id: 2, ms }] });
   const gone = { 2: unheard("gone", 5) };
   assertEquals(proposed(two(), absent(999)), null);
   assertEquals(proposed(two(), absent(1000)), [0, []]);
@@ -195,19 +145,9 @@ Deno.test("a standby that dies while the rule goes back to it stops no writes (R
   const returning = two([rule([], 0), rule([2], 1, { number: 2 })]);
   const absent = { standbys: [], absent: [{ id: 2, ms: 1000 }] };
   assertEquals(proposed(returning, absent), [0, []]);
-  const again = applyAccepted(returning, {
-    type: "propose_rule",
-    epoch: 1,
-    replaces: 2,
-    standbys: [],
-    required: 0,
-  });
+  const again = applyAccepted(returning, { type: "propose_rule", epoch: 1, replaces: 2, standbys: [], required: 0 });
   // Nobody but the primary covers what it may have let through meanwhile (R1).
-  assert(
-    again.rules.some((one) =>
-      !isCovered(one, [{ ...copy(2), position: { epoch: 1, lsn: 100 } }])
-    ),
-  );
+  assert(again.rules.some((one) => !isCovered(one, [{ ...copy(2), position: { epoch: 1, lsn: 100 } }])));
   assertEquals(proposed(again, absent), null);
 });
 
@@ -230,17 +170,13 @@ Deno.test("in mode strict a standby that must clone is replaced by its new copy 
   const needs = { 2: alive(report(2, { needsClone: true })) };
   const none = { standbys: [] };
   assertEquals(proposed(state, none, needs), [1, []]);
-  const entered = applyAccepted(
-    state,
-    {
-      type: "propose_rule",
-      epoch: 1,
-      replaces: 1,
-      standbys: [],
-      required: 1,
-    },
-    { type: "enter", id: 2, incarnation: 21, replaces: 20, epoch: 1 },
-  );
+  const entered = applyAccepted(state, { type: "propose_rule", epoch: 1, replaces: 1, standbys: [], required: 1 }, {
+    type: "enter",
+    id: 2,
+    incarnation: 21,
+    replaces: 20,
+    epoch: 1,
+  });
   assertEquals(proposed(entered, none), null);
   const back = { standbys: streaming(copy(2, 21)) };
   assertEquals(proposed(entered, back), [1, [copy(2, 21)]]);
@@ -253,11 +189,7 @@ Deno.test("mode off asks for nobody, and coming back asks for who has caught up 
 });
 
 Deno.test("a switchover begins after the checkpoint, and is dropped when its target is gone (R32)", () => {
-  const state = applyAccepted(openState(), {
-    type: "handover",
-    epoch: 1,
-    target: 3,
-  });
+  const state = applyAccepted(openState(), { type: "handover", epoch: 1, target: 3 });
   assertEquals(commandOf(state), null);
   assertEquals(commandOf(state, { handover: 9 }), null);
   assertEquals(commandOf(state, { handover: 1 }), null);
@@ -266,37 +198,25 @@ Deno.test("a switchover begins after the checkpoint, and is dropped when its tar
   assert(command?.type === "attempt");
   assertEquals(command.attempt, { kind: "planned", target: 3 });
   applyAccepted(state, command);
-  assertEquals(
-    commandOf(state, { handover: 1 }, { 3: unheard("gone", 5) }),
-    { type: "drop_handover", epoch: 1, number: 1 },
-  );
+  assertEquals(commandOf(state, { handover: 1 }, { 3: unheard("gone", 5) }), {
+    type: "drop_handover",
+    epoch: 1,
+    number: 1,
+  });
 });
 
 Deno.test("a member that left the group leaves the rule, and is forgotten then (R18)", () => {
-  const seen = {
-    1: alive(primaryReport({ standbys: streaming(2) })),
-    2: alive(report(2)),
-  };
+  const seen = { 1: alive(primaryReport({ standbys: streaming(2) })), 2: alive(report(2)) };
   const next = (state: ClusterState): ClusterCommand | null =>
     // A wiped machine is back under the same ID as soon as the removal has begun.
-    decide(
-      state,
-      policyInput(seen, {
-        raftMembers: state.members.get(3)?.leaving ? [1, 2, 3] : [1, 2],
-      }),
-    ).command;
+    decide(state, policyInput(seen, { raftMembers: state.members.get(3)?.leaving ? [1, 2, 3] : [1, 2] })).command;
   let state = openState();
   const types: string[] = [];
   for (let command = next(state); command; command = next(state)) {
     types.push(command.type);
     state = applyAccepted(state, command);
     if (command.type !== "propose_rule") continue;
-    state = applyAccepted(state, {
-      type: "retire_rules",
-      epoch: 1,
-      primary: copy(1),
-      rule: state.lastRule,
-    });
+    state = applyAccepted(state, { type: "retire_rules", epoch: 1, primary: copy(1), rule: state.lastRule });
   }
   assertEquals(types, ["leave", "propose_rule", "forget"]);
   assertEquals([...state.members.keys()], [1, 2]);

@@ -1,11 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { member, membersById } from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  alive,
-  policyInput,
-  report,
-  unheard,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { alive, policyInput, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { AgentReport, Observation } from "./report.ts";
@@ -16,22 +11,22 @@ function state(attempt = 0, founder = 1): ClusterState {
   return {
     ...EMPTY_STATE,
     members: membersById(member(1, fresh), member(2, fresh), member(3, fresh)),
-    phase: attempt === 0
-      ? { kind: "unformed" }
-      : { kind: "founding", founder, attempt },
+    phase: attempt === 0 ? { kind: "unformed" } : { kind: "founding", founder, attempt },
   };
 }
 
 function empty(id: number, patch: Partial<AgentReport> = {}): Observation {
-  return alive(report(id, {
-    pledge: 0,
-    incarnation: null,
-    state: "stopped",
-    role: "none",
-    position: null,
-    following: null,
-    ...patch,
-  }));
+  return alive(
+    report(id, {
+      pledge: 0,
+      incarnation: null,
+      state: "stopped",
+      role: "none",
+      position: null,
+      following: null,
+      ...patch,
+    }),
+  );
 }
 
 /** Who is appointed, and after which attempt; null for nobody. */
@@ -47,12 +42,7 @@ function appointed(
 Deno.test("the lowest member with an empty directory makes the database (R34)", () => {
   assertEquals(appointed({}), null);
   assertEquals(appointed({ 2: empty(2), 1: empty(1), 3: empty(3) }), [1, 0]);
-  const others = [
-    unheard("gone", 5),
-    alive(null),
-    empty(1, { state: "failed" }),
-    empty(1, { state: "starting" }),
-  ];
+  const others = [unheard("gone", 5), alive(null), empty(1, { state: "failed" }), empty(1, { state: "starting" })];
   for (const other of others) {
     assertEquals(appointed({ 1: other, 2: empty(2), 3: empty(3) }), [2, 0]);
   }
@@ -88,19 +78,12 @@ Deno.test("who has made a database in vain is asked again when nobody else is le
 
 /** What they tell where a database is adopted: who has one. */
 function adopting(...having: number[]): Record<number, Observation> {
-  const all = [1, 2, 3].map((id) => [
-    id,
-    empty(id, having.includes(id) ? { adopts: true } : {}),
-  ]);
+  const all = [1, 2, 3].map((id) => [id, empty(id, having.includes(id) ? { adopts: true } : {})]);
   return Object.fromEntries(all);
 }
 
 /** Who is appointed where all shall adopt. */
-function adopter(
-  seen: Readonly<Record<number, Observation>>,
-  of = state(),
-  phaseMs = 10_000,
-): number | null {
+function adopter(seen: Readonly<Record<number, Observation>>, of = state(), phaseMs = 10_000): number | null {
   const input = policyInput(seen, { phaseMs });
   const settings = { ...input.settings, adopts: true };
   const { command } = decide(of, { ...input, settings });

@@ -1,14 +1,6 @@
 import { assertEquals } from "@std/assert";
-import {
-  grantedState,
-  openState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  cutStandby,
-  primaryServer,
-  testView,
-  type ViewPatch,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { grantedState, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { cutStandby, primaryServer, testView, type ViewPatch } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState } from "../cluster/mod.ts";
 import { wantsCheckpoint } from "./local_copy.ts";
 import type { RenderedState } from "./view.ts";
@@ -18,12 +10,7 @@ function opened(): ClusterState {
   return grantedState({ phase: { kind: "open", epoch: 2, handover: null } });
 }
 
-function wants(
-  state: ClusterState,
-  hba: RenderedState["hba"],
-  isAwaited: boolean,
-  patch: ViewPatch = {},
-): boolean {
+function wants(state: ClusterState, hba: RenderedState["hba"], isAwaited: boolean, patch: ViewPatch = {}): boolean {
   const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
     rendered: { hba, rule: 2 },

@@ -72,14 +72,11 @@ export function selectCandidates(
   const alive = all.filter(({ isAlive }) => isAlive);
   const failed = failedOf(state, phase);
   const sound = alive.filter(({ member }) => member.id !== failed);
-  const choices = coverage === "covered"
-    ? [sound.filter(isReady), sound, alive.filter(isReady), alive]
-    : [alive];
+  const choices = coverage === "covered" ? [sound.filter(isReady), sound, alive.filter(isReady), alive] : [alive];
   const suffices = (some: readonly SealedMember[]): boolean =>
     bringsWinner(state, some, coverage) &&
     (coverage !== "covered" ||
-      uncoveredRules(state, [...some.map(toSealedAt), ...others]).length ===
-            0 &&
+      uncoveredRules(state, [...some.map(toSealedAt), ...others]).length === 0 &&
         some.some(({ position }) => !isBelowFlushed(state, position)));
   return choices.find(suffices) ?? all;
 }
@@ -97,31 +94,22 @@ export function targetOf({ attempt }: SealingPhase): MemberId | null {
 /** The primary that just had a persistent failure, or that an operator wants replaced; 0 for none. */
 function failedOf({ history }: ClusterState, phase: SealingPhase): MemberId {
   const record = history.find((one) => one.epoch === phase.epoch);
-  const isLasting = record !== undefined && record.from !== targetOf(phase) &&
-    LASTING_REASONS.includes(record.reason);
+  const isLasting = record !== undefined && record.from !== targetOf(phase) && LASTING_REASONS.includes(record.reason);
   return isLasting ? record.from : 0;
 }
 
 /** Whether an eligible member among `some` has the highest position or can catch up to it. */
-function bringsWinner(
-  state: ClusterState,
-  some: readonly SealedMember[],
-  coverage: Coverage,
-): boolean {
+function bringsWinner(state: ClusterState, some: readonly SealedMember[], coverage: Coverage): boolean {
   const best = mostAdvanced(some);
-  return best !== null && some.some((one) =>
-    mayWin(state, one, coverage) &&
-    (comparePositions(one.position, best.position) === 0 ||
-      (best.isAlive && canCatchUp(state, one, best)))
-  );
+  return best !== null &&
+    some.some((one) =>
+      mayWin(state, one, coverage) &&
+      (comparePositions(one.position, best.position) === 0 || (best.isAlive && canCatchUp(state, one, best)))
+    );
 }
 
 /** A standby that has diverged cannot catch up by streaming. */
-export function canCatchUp(
-  state: ClusterState,
-  { position }: SealedMember,
-  best: SealedMember,
-): boolean {
+export function canCatchUp(state: ClusterState, { position }: SealedMember, best: SealedMember): boolean {
   return relationTo(state, position, best.position.epoch).kind === "prefix";
 }
 
@@ -131,9 +119,7 @@ export function toSealedAt({ copy, position }: SealedMember): SealedAt {
 }
 
 /** The first member with the highest position; null if the list is empty. */
-export function mostAdvanced(
-  sealed: readonly SealedMember[],
-): SealedMember | null {
+export function mostAdvanced(sealed: readonly SealedMember[]): SealedMember | null {
   let best: SealedMember | null = null;
   for (const one of sealed) {
     if (!best || comparePositions(one.position, best.position) > 0) best = one;
@@ -145,19 +131,13 @@ export function mostAdvanced(
  * Whether a member may become primary. No sync rule could count on an unregistered copy (R3), so such a copy may win
  * only a forced failover, where no other may be left (R31).
  */
-export function mayWin(
-  state: ClusterState,
-  { member, copy, isAlive }: SealedMember,
-  coverage: Coverage,
-): boolean {
+export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMember, coverage: Coverage): boolean {
   const isEntered = isSameCopy(copyOf(state, member.id), copy);
   return isAlive && isEligible(member) && (isEntered || coverage === "forced");
 }
 
 /** Whether the operator lets a member become primary. */
-export function isEligible(
-  { tags, maintenance, leaving }: DataMember,
-): boolean {
+export function isEligible({ tags, maintenance, leaving }: DataMember): boolean {
   return !tags.nofailover && !maintenance && !leaving;
 }
 
@@ -177,15 +157,7 @@ export function chooseWinner(
   const target = targetOf(phase);
   const isMove = attempt.kind === "planned";
   const rank = (
-    {
-      member,
-      copy,
-      position,
-      replayLsn,
-      isRunning,
-      refusesLogins,
-      logicalSlots,
-    }: SealedMember,
+    { member, copy, position, replayLsn, isRunning, refusesLogins, logicalSlots }: SealedMember,
   ): number[] => [
     member.id === target ? 1 : 0,
     member.id === failed ? 0 : 1,
@@ -222,19 +194,13 @@ export interface Damage {
  * Finds the sealed primaries that have lost WAL. A primary sends only what it has flushed, so within its epoch no
  * standby is ever ahead of it (R38).
  */
-export function findDamage(
-  { rules, flushed }: ClusterState,
-  sealed: readonly SealedMember[],
-): Damage[] {
-  const known: Position[] = [
-    ...sealed.map(({ position }) => position),
-    ...flushed ? [flushed] : [],
-  ].toSorted((a, b) => comparePositions(b, a));
+export function findDamage({ rules, flushed }: ClusterState, sealed: readonly SealedMember[]): Damage[] {
+  const known: Position[] = [...sealed.map(({ position }) => position), ...flushed ? [flushed] : []].toSorted((a, b) =>
+    comparePositions(b, a)
+  );
   return sealed.flatMap((primary) => {
     const own = rules.filter((rule) => isSameCopy(rule.primary, primary.copy));
-    const sent = known.find((one) =>
-      own.some(({ epoch }) => epoch === one.epoch)
-    );
+    const sent = known.find((one) => own.some(({ epoch }) => epoch === one.epoch));
     if (!sent || comparePositions(primary.position, sent) >= 0) return [];
     return [{
       primary,
@@ -258,8 +224,7 @@ export function awaitedEvidence(
   { observations, settings, phaseMs }: PolicyInput,
 ): number[] {
   const trusted = sealed.filter(({ copy, isShutDown }) =>
-    isShutDown && attempt.kind === "planned" ||
-    !state.rules.some(({ primary }) => isSameCopy(primary, copy))
+    isShutDown && attempt.kind === "planned" || !state.rules.some(({ primary }) => isSameCopy(primary, copy))
   );
   const covering = [...trusted.map(toSealedAt), ...blank];
   if (uncoveredRules(state, covering).length === 0) return [];
@@ -270,10 +235,7 @@ export function awaitedEvidence(
     const isUp = (seen?.absentMs ?? phaseMs) < settings.electionTimeoutMs &&
       (seen?.agent !== "gone" || seen.absentMs < seen.silentMs);
     const report = seen?.agent === "alive" ? seen.report : null;
-    const hasNothing = report &&
-      (report.sealed === epoch || report.incarnation === null ||
-        report.state === "failed");
-    return incarnation !== null && !stopped && isUp && !hasNothing &&
-      !sealed.some(({ member }) => member.id === id);
+    const hasNothing = report && (report.sealed === epoch || report.incarnation === null || report.state === "failed");
+    return incarnation !== null && !stopped && isUp && !hasNothing && !sealed.some(({ member }) => member.id === id);
   }).map(({ id }) => id);
 }

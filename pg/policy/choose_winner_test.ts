@@ -10,85 +10,48 @@ import {
   openState,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  alive,
-  sealedReport,
-  unheard,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
-import {
-  fiveNodes,
-  membersSealedAt,
-  outcome,
-} from "../../tests/kits/pg/policy/sealing_kit.ts";
+import { alive, sealedReport, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { fiveNodes, membersSealedAt, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState, EpochEndReason, Tags } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
 
 Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
   assertEquals(outcome(membersSealedAt({ 2: 90, 3: 91 })), ["grant", 3]);
   const state = sealingState({
-    phase: {
-      kind: "sealing",
-      epoch: 3,
-      attempt: { kind: "automatic" },
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     grants: [grantAt(1), grantAt(2, { winner: copy(9) })],
   });
   const at = (id: number, epoch: number, lsn: number): Observation =>
     alive(sealedReport(id, 0, { sealed: 3, position: { epoch, lsn } }));
-  assertEquals(
-    outcome({ 2: at(2, 1, 900), 3: at(3, 2, 150) }, state),
-    ["grant", 3],
-  );
+  assertEquals(outcome({ 2: at(2, 1, 900), 3: at(3, 2, 150) }, state), ["grant", 3]);
 });
 
 Deno.test("among equals the priority wins, then who reigned, then the lowest number (R16)", () => {
   const equal = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
-  const withTags = (
-    tags: Readonly<Record<number, Partial<Tags>>>,
-  ): ClusterState =>
-    sealingState({
-      members: membersById(
-        ...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} })),
-      ),
-    });
+  const withTags = (tags: Readonly<Record<number, Partial<Tags>>>): ClusterState =>
+    sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
   assertEquals(outcome(equal), ["grant", 1]);
   assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 })), ["grant", 2]);
   const priority = withTags({ 3: { failoverPriority: 200 } });
   assertEquals(outcome(equal, priority), ["grant", 3]);
-  assertEquals(
-    outcome(membersSealedAt({ 1: 100, 2: 100, 3: 99 }), priority),
-    ["grant", 1],
-  );
+  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 100, 3: 99 }), priority), ["grant", 1]);
   const never = withTags({ 1: { nofailover: true }, 2: { nofailover: true } });
   assertEquals(outcome(equal, never), ["grant", 3]);
 });
 
 Deno.test("a sealed member that has died is waited for only where the others don't cover (R2, R16)", () => {
   const dead = unheard("gone", 50, sealedReport(3, 200));
-  assertEquals(
-    outcome({ ...membersSealedAt({ 2: 100 }), 3: dead }),
-    ["highest_unreachable", null],
-  );
+  assertEquals(outcome({ ...membersSealedAt({ 2: 100 }), 3: dead }), ["highest_unreachable", null]);
   const five = { ...membersSealedAt({ 2: 100, 4: 90, 5: 80 }), 3: dead };
   assertEquals(outcome(five, fiveNodes()), ["grant", 2]);
   const forced = sealingState({
-    phase: {
-      kind: "sealing",
-      epoch: 2,
-      attempt: { kind: "forced", target: null },
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch: 2, attempt: { kind: "forced", target: null }, catchUp: null },
   });
-  assertEquals(outcome({ ...membersSealedAt({ 2: 1 }), 3: dead }, forced), [
-    "grant",
-    2,
-  ]);
+  assertEquals(outcome({ ...membersSealedAt({ 2: 1 }), 3: dead }, forced), ["grant", 2]);
 });
 
 Deno.test("who failed for a reason that lasts wins again only where the others don't cover (R16)", () => {
-  const lost = (reason: EpochEndReason): ClusterState =>
-    applyAccepted(openState(), attemptCommand({ reason }));
+  const lost = (reason: EpochEndReason): ClusterState => applyAccepted(openState(), attemptCommand({ reason }));
   const all = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
   assertEquals(outcome(all, lost("postmaster_gone")), ["grant", 1]);
   assertEquals(outcome(all, lost("disk_full")), ["grant", 3]);
@@ -99,35 +62,17 @@ Deno.test("who failed for a reason that lasts wins again only where the others d
 Deno.test("who failed covers, and another of the same position wins (R2, R16)", () => {
   const state = applyAccepted(
     grantedState(),
-    attemptCommand({
-      epoch: 3,
-      expected: { kind: "granted", epoch: 2 },
-      reason: "takeover_failed",
-    }),
+    attemptCommand({ epoch: 3, expected: { kind: "granted", epoch: 2 }, reason: "takeover_failed" }),
   );
-  const seal = (id: number, lsn: number): Observation =>
-    alive(sealedReport(id, lsn, { pledge: 3, sealed: 3 }));
+  const seal = (id: number, lsn: number): Observation => alive(sealedReport(id, lsn, { pledge: 3, sealed: 3 }));
   // Node 2 is needed to cover what node 1 let through, and could not take over.
-  assertEquals(outcome({ 2: seal(2, 100), 3: seal(3, 100) }, state), [
-    "grant",
-    3,
-  ]);
-  assertEquals(outcome({ 2: seal(2, 100), 3: seal(3, 90) }, state), [
-    "grant",
-    2,
-  ]);
+  assertEquals(outcome({ 2: seal(2, 100), 3: seal(3, 100) }, state), ["grant", 3]);
+  assertEquals(outcome({ 2: seal(2, 100), 3: seal(3, 90) }, state), ["grant", 2]);
 });
 
 Deno.test("who failed is not passed over for one that can never have its all (R16, R29)", () => {
-  const members = membersById(
-    member(1),
-    member(2),
-    member(3, { incarnation: 31 }),
-  );
-  const state = applyAccepted(
-    openState({ members }),
-    attemptCommand({ reason: "takeover_failed" }),
-  );
+  const members = membersById(member(1), member(2), member(3, { incarnation: 31 }));
+  const state = applyAccepted(openState({ members }), attemptCommand({ reason: "takeover_failed" }));
   // Node 3 holds the most and is not known; node 2 has something of its own.
   const seen = {
     1: alive(sealedReport(1, 200)),
@@ -148,8 +93,5 @@ Deno.test("among equals who has much left to replay comes after who has not (R13
 
 Deno.test("among equals a member on which no client can log in does not win", () => {
   const locked = alive(sealedReport(2, 100, { loginsRefused: "a wrong rule" }));
-  assertEquals(outcome({ ...membersSealedAt({ 3: 100 }), 2: locked }), [
-    "grant",
-    3,
-  ]);
+  assertEquals(outcome({ ...membersSealedAt({ 3: 100 }), 2: locked }), ["grant", 3]);
 });

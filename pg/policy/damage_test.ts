@@ -27,10 +27,7 @@ import { decide } from "./decide.ts";
 const RECOVERING = { role: "none" } as const;
 const GONE = unheard("gone", 5000);
 
-function flushedTo(
-  lsn: number,
-  attempt: AttemptKind = { kind: "automatic" },
-): ClusterState {
+function flushedTo(lsn: number, attempt: AttemptKind = { kind: "automatic" }): ClusterState {
   return sealingState({
     flushed: { epoch: 1, lsn, atMs: 0 },
     phase: { kind: "sealing", epoch: 2, attempt, catchUp: null },
@@ -39,35 +36,20 @@ function flushedTo(
 
 Deno.test("an old primary does not win on its own word while another member may know better (R38)", () => {
   const rows: [string, ObservedMembers, SealingOutcome][] = [
-    ["a standby is not sealed yet", {
-      ...membersSealedAt({ 1: 90, 2: 80 }),
-      3: alive(report(3)),
-    }, ["evidence", null]],
-    ["its agent starts", {
-      ...membersSealedAt({ 1: 90, 2: 80 }),
-      3: { ...GONE, absentMs: 10 },
-    }, ["evidence", null]],
-    ["it is gone", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: GONE }, [
+    ["a standby is not sealed yet", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(report(3)) }, ["evidence", null]],
+    ["its agent starts", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: { ...GONE, absentMs: 10 } }, ["evidence", null]],
+    ["it is gone", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: GONE }, ["grant", 1]],
+    ["it has failed", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(report(3, { state: "failed" })) }, ["grant", 1]],
+    ["it starts, and has less", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(sealedReport(3, 85, RECOVERING)) }, [
       "grant",
       1,
     ]],
-    ["it has failed", {
-      ...membersSealedAt({ 1: 90, 2: 80 }),
-      3: alive(report(3, { state: "failed" })),
-    }, ["grant", 1]],
-    ["it starts, and has less", {
-      ...membersSealedAt({ 1: 90, 2: 80 }),
-      3: alive(sealedReport(3, 85, RECOVERING)),
-    }, ["grant", 1]],
-    ["it starts, and has more", {
-      ...membersSealedAt({ 1: 90, 2: 80 }),
-      3: alive(sealedReport(3, 95, RECOVERING)),
-    }, ["recovery", null]],
+    ["it starts, and has more", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(sealedReport(3, 95, RECOVERING)) }, [
+      "recovery",
+      null,
+    ]],
     ["it has more", membersSealedAt({ 1: 90, 2: 80, 3: 95 }), ["grant", 3]],
-    ["the gone one may have still more", {
-      ...membersSealedAt({ 1: 90, 2: 95 }),
-      3: GONE,
-    }, ["wal_lost", null]],
+    ["the gone one may have still more", { ...membersSealedAt({ 1: 90, 2: 95 }), 3: GONE }, ["wal_lost", null]],
   ];
   for (const [what, seen, expected] of rows) {
     assertEquals(outcome(seen, sealingState(), 5000), expected, what);
@@ -75,10 +57,7 @@ Deno.test("an old primary does not win on its own word while another member may 
 });
 
 Deno.test("a primary in crash recovery does not hold up standbys that cover the rule (R16)", () => {
-  const seen = {
-    ...membersSealedAt({ 2: 80, 3: 85 }),
-    1: alive(sealedReport(1, 90, RECOVERING)),
-  };
+  const seen = { ...membersSealedAt({ 2: 80, 3: 85 }), 1: alive(sealedReport(1, 90, RECOVERING)) };
   assertEquals(outcome(seen), ["grant", 3]);
 });
 
@@ -86,17 +65,11 @@ Deno.test("nobody wins below what standbys had flushed, unless it is forced and 
   const standbys = { ...membersSealedAt({ 2: 80, 3: 85 }), 1: GONE };
   assertEquals(outcome(standbys, flushedTo(85)), ["grant", 3]);
   assertEquals(outcome(standbys, flushedTo(86)), ["wal_lost", null]);
-  assertEquals(
-    applyRefused(flushedTo(101), grantCommand()),
-    "The winner lacks WAL that standbys had flushed",
-  );
+  assertEquals(applyRefused(flushedTo(101), grantCommand()), "The winner lacks WAL that standbys had flushed");
   const forced = flushedTo(86, { kind: "forced", target: null });
   const { command } = decide(forced, policyInput(standbys));
   assert(command?.type === "grant");
-  assertMatch(
-    command.possibleLoss ?? "",
-    /although standbys had flushed WAL up to epoch 1, 0\/56/,
-  );
+  assertMatch(command.possibleLoss ?? "", /although standbys had flushed WAL up to epoch 1, 0\/56/);
   assertEquals(applyAccepted(forced, command).flushed, null);
 });
 
@@ -107,21 +80,9 @@ Deno.test("the flushed position is committed every few seconds, and never while 
     3: alive(report(3)),
   });
   const { command } = decide(openState(), input);
-  assertEquals(command, {
-    type: "flushed",
-    epoch: 1,
-    lsn: 90,
-    atMs: input.wallMs,
-  });
+  assertEquals(command, { type: "flushed", epoch: 1, lsn: 90, atMs: input.wallMs });
   const at = (ageMs: number): string | null =>
-    commandTypeOf(
-      decide(
-        openState({
-          flushed: { epoch: 1, lsn: 50, atMs: input.wallMs - ageMs },
-        }),
-        input,
-      ),
-    );
+    commandTypeOf(decide(openState({ flushed: { epoch: 1, lsn: 50, atMs: input.wallMs - ageMs } }), input));
   assertEquals([at(2999), at(3000)], [null, "flushed"]);
   assert(command);
   const degraded = applyAccepted(openState(), command, {

@@ -36,9 +36,7 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
       return decideDatabaseBootstrap(state, input);
     case "sealing":
       // A pause stops automatic attempts, but not those that an operator requested (R33).
-      return state.paused && phase.attempt.kind === "automatic"
-        ? paused()
-        : decideSealing(state, phase, input);
+      return state.paused && phase.attempt.kind === "automatic" ? paused() : decideSealing(state, phase, input);
     case "granted":
     case "open":
       return decideWithPrimary(state, phase, input);
@@ -46,23 +44,16 @@ export function decide(state: ClusterState, input: PolicyInput): Decision {
 }
 
 /** Whether epochs end as soon as they begin. Retrying at full speed would not help. */
-function isLooping(
-  { history }: ClusterState,
-  { wallMs, phaseMs }: PolicyInput,
-): boolean {
+function isLooping({ history }: ClusterState, { wallMs, phaseMs }: PolicyInput): boolean {
   const recent = history.filter(({ kind, detectedAtMs }) =>
-    (kind === "failover" || kind === "restart") &&
-    wallMs - detectedAtMs < LOOP_WINDOW_MS
+    (kind === "failover" || kind === "restart") && wallMs - detectedAtMs < LOOP_WINDOW_MS
   );
   return recent.length >= LOOP_LOSSES && phaseMs < LOOP_PAUSE_MS;
 }
 
 function paused(): Decision {
   const text = "Failover is paused; pgraft ctl resume lets it go on";
-  return {
-    command: null,
-    findings: [{ member: null, code: "paused", text }],
-  };
+  return { command: null, findings: [{ member: null, code: "paused", text }] };
 }
 
 function decideWithPrimary(
@@ -85,10 +76,8 @@ function decideWithPrimary(
   const finding: PolicyFinding = { member: null, code: reason, text: detail };
   const primary = currentPrimary(state)?.id ?? 0;
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
-  const hasItsData = input.observations.get(primary)?.report?.incarnation ===
-    currentPrimary(state)?.incarnation;
-  const isRestart = reason === "restart" ||
-    state.paused && reason === "postmaster_gone";
+  const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
+  const isRestart = reason === "restart" || state.paused && reason === "postmaster_gone";
   if (state.paused && !(isRestart && hasItsData)) {
     return { command: null, findings: [finding, ...paused().findings] };
   }
@@ -102,9 +91,7 @@ function decideWithPrimary(
       type: "attempt",
       epoch: newestEpoch(state) + 1,
       expected: { kind: phase.kind, epoch: phase.epoch },
-      attempt: isRestart
-        ? { kind: "restart", target: primary }
-        : { kind: "automatic" },
+      attempt: isRestart ? { kind: "restart", target: primary } : { kind: "automatic" },
       reason,
       detail,
       lostAtMs: Math.round(input.wallMs - lostMs),
@@ -115,10 +102,7 @@ function decideWithPrimary(
 }
 
 /** Appoints exactly one member to create the database or to adopt its existing one (R34). */
-function decideDatabaseBootstrap(
-  state: ClusterState,
-  input: PolicyInput,
-): Decision {
+function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decision {
   if (isAdopting(input)) return decideAdoption(state, input);
   const { phase } = state;
   const able = ableFounders(state, input);
@@ -134,15 +118,12 @@ function decideDatabaseBootstrap(
     if (next === undefined) return say(`Waiting for node ${founder}`);
     return {
       command: { type: "appoint", founder: next, after: attempt },
-      findings: say(`Node ${founder} is lost before it made the database`)
-        .findings,
+      findings: say(`Node ${founder} is lost before it made the database`).findings,
     };
   }
   const [first] = able;
-  const unheard =
-    input.raftMembers.filter((id) =>
-      (input.observations.get(id)?.agent ?? "silent") === "alive"
-    ).length < input.raftMembers.length;
+  const unheard = input.raftMembers.filter((id) => (input.observations.get(id)?.agent ?? "silent") === "alive").length <
+    input.raftMembers.length;
   if (first === undefined) {
     return say("No data member with an empty directory has registered yet");
   }
@@ -158,16 +139,12 @@ function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   if (phase.kind === "founding") {
     return say(`Node ${phase.founder} has its database adopted`);
   }
-  const having = [...input.observations].filter(([, { report }]) =>
-    report?.adopts === true
-  ).map(([id]) => id).sort((a, b) => a - b);
+  const having = [...input.observations].filter(([, { report }]) => report?.adopts === true).map(([id]) => id).sort((
+    a,
+    b,
+  ) => a - b);
   if (having.length > 1) {
-    return say(
-      `Nodes ${
-        having.join(", ")
-      } have a database each, and one can be adopted: ` +
-        "move the others away",
-    );
+    return say(`Nodes ${having.join(", ")} have a database each, and one can be adopted: ` + "move the others away");
   }
   const isUnheard = input.raftMembers.some((id) => {
     const seen = input.observations.get(id);
@@ -176,24 +153,16 @@ function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) {
     return say("Waiting for the members to report");
   }
-  const [founder] = ableFounders(state, input).filter((id) =>
-    having.includes(id)
-  );
-  return founder === undefined
-    ? say("Waiting for the member whose database is adopted")
-    : appoint(founder);
+  const [founder] = ableFounders(state, input).filter((id) => having.includes(id));
+  return founder === undefined ? say("Waiting for the member whose database is adopted") : appoint(founder);
 }
 
 function isAdopting({ settings, observations }: PolicyInput): boolean {
-  return settings.adopts === true ||
-    [...observations.values()].some(({ report }) => report?.adopts === true);
+  return settings.adopts === true || [...observations.values()].some(({ report }) => report?.adopts === true);
 }
 
 /** The possible founders: registered, alive, and with no foreign database in the way. */
-function ableFounders(
-  { members }: ClusterState,
-  { observations }: PolicyInput,
-): MemberId[] {
+function ableFounders({ members }: ClusterState, { observations }: PolicyInput): MemberId[] {
   return [...members.keys()].sort((a, b) => a - b).filter((id) => {
     const seen = observations.get(id);
     return seen?.agent === "alive" && seen.report?.state === "stopped";
@@ -201,15 +170,9 @@ function ableFounders(
 }
 
 function appoint(founder: MemberId): Decision {
-  return {
-    command: { type: "appoint", founder, after: 0 },
-    findings: [],
-  };
+  return { command: { type: "appoint", founder, after: 0 }, findings: [] };
 }
 
 function say(text: string): Decision {
-  return {
-    command: null,
-    findings: [{ member: null, code: "founding", text }],
-  };
+  return { command: null, findings: [{ member: null, code: "founding", text }] };
 }

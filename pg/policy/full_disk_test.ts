@@ -1,15 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  applyAccepted,
-  openState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { applyAccepted, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { yieldsForFullDisk } from "./local_copy.ts";
 
 Deno.test("a full primary yields only to standbys that can go on without it", () => {
   const all = (): boolean => true;
   const inMaintenance = [2, 3].reduce(
-    (state, id) =>
-      applyAccepted(state, { type: "maintenance", id, maintenance: true }),
+    (state, id) => applyAccepted(state, { type: "maintenance", id, maintenance: true }),
     openState(),
   );
   assert(yieldsForFullDisk(openState(), 0, all));

@@ -46,10 +46,7 @@ export interface ActiveEpoch {
 }
 
 /** The active epoch if it was granted to the local copy; otherwise null. */
-export function localEpoch(
-  state: ClusterState,
-  view: LocalView,
-): ActiveEpoch | null {
+export function localEpoch(state: ClusterState, view: LocalView): ActiveEpoch | null {
   const { phase } = state;
   if (phase.kind !== "granted" && phase.kind !== "open") return null;
   const grant = grantOf(state, phase.epoch);
@@ -63,50 +60,33 @@ export function idle(why: string): AgentStep {
 }
 
 /** The step that stops a hung server or orphaned processes, with the reason. */
-export function stopBrokenServer(
-  server: Extract<LocalView["server"], { kind: "hung" | "leftovers" }>,
-): AgentStep {
-  const why = server.kind === "hung"
-    ? server.detail
-    : "The postmaster has exited and left processes";
+export function stopBrokenServer(server: Extract<LocalView["server"], { kind: "hung" | "leftovers" }>): AgentStep {
+  const why = server.kind === "hung" ? server.detail : "The postmaster has exited and left processes";
   return { kind: "stop", mode: "immediate", why };
 }
 
 /** The copy that this node has; null for none. */
-export function localCopy(
-  { id, saved: { incarnation } }: LocalView,
-): Copy | null {
+export function localCopy({ id, saved: { incarnation } }: LocalView): Copy | null {
   return incarnation === null ? null : { id, incarnation };
 }
 
 /** Whether the data directory belongs to this cluster and has an incarnation. */
 export function hasData(state: ClusterState, view: LocalView): boolean {
   const { data, saved } = view;
-  return data.kind === "present" && data.systemId === state.systemId &&
-    saved.incarnation !== null;
+  return data.kind === "present" && data.systemId === state.systemId && saved.incarnation !== null;
 }
 
 /** Whether the local copy is the one registered in the replicated state. */
-export function isRegisteredCopy(
-  state: ClusterState,
-  view: LocalView,
-): boolean {
+export function isRegisteredCopy(state: ClusterState, view: LocalView): boolean {
   return isSameCopy(copyOf(state, view.id), localCopy(view));
 }
 
 /** The step that marks a primary's data as ungranted, unless a grant made it primary (R33). */
-export function markDataUngranted(
-  state: ClusterState,
-  view: LocalView,
-  timeline: Timeline,
-): AgentStep | null {
+export function markDataUngranted(state: ClusterState, view: LocalView, timeline: Timeline): AgentStep | null {
   const { epoch } = view.saved;
   const grant = grantOf(state, epoch);
-  const wasGranted = isSameCopy(grant?.winner ?? null, localCopy(view)) &&
-    grant?.timeline === timeline;
-  return wasGranted || epoch === UNGRANTED
-    ? null
-    : { kind: "own", epoch: UNGRANTED };
+  const wasGranted = isSameCopy(grant?.winner ?? null, localCopy(view)) && grant?.timeline === timeline;
+  return wasGranted || epoch === UNGRANTED ? null : { kind: "own", epoch: UNGRANTED };
 }
 
 /**
@@ -114,11 +94,7 @@ export function markDataUngranted(
  * belongs to no known epoch. So the copy has no position (R14), covers no rule and cannot follow, whatever its
  * timeline number and LSN are (T27).
  */
-export function isUngrantedTimeline(
-  state: ClusterState,
-  { saved }: LocalView,
-  timeline: Timeline,
-): boolean {
+export function isUngrantedTimeline(state: ClusterState, { saved }: LocalView, timeline: Timeline): boolean {
   if (saved.epoch === UNGRANTED) return true;
   let grant = grantOf(state, saved.epoch);
   if (!grant) return saved.epoch === 0 && timeline >= firstTimeline(state);
@@ -137,27 +113,20 @@ function firstTimeline({ grants }: ClusterState): Timeline {
 
 /** The physical slots that a member keeps for the others. */
 export function wantedSlots(state: ClusterState, id: MemberId): string[] {
-  return [...state.members.values()]
-    .filter((member) => member.id !== id && !hasLeftRules(state, member))
-    .map((member) => slotName(member.id)).toSorted();
+  return [...state.members.values()].filter((member) => member.id !== id && !hasLeftRules(state, member)).map((
+    member,
+  ) => slotName(member.id)).toSorted();
 }
 
 /** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
-export function planSlots(
-  state: ClusterState,
-  { id, slots }: LocalView,
-): AgentStep | null {
+export function planSlots(state: ClusterState, { id, slots }: LocalView): AgentStep | null {
   const wanted = wantedSlots(state, id);
-  const isThere = wanted.length === slots.length &&
-    wanted.every((name) => slots.includes(name));
+  const isThere = wanted.length === slots.length && wanted.every((name) => slots.includes(name));
   return isThere ? null : { kind: "set_slots", wanted };
 }
 
 /** Where the copy's WAL ends, to the last whole record; null while that is not known (R13, R14). */
-export function knownPosition(
-  state: ClusterState,
-  view: LocalView,
-): Position | null {
+export function knownPosition(state: ClusterState, view: LocalView): Position | null {
   const end = knownEnd(view);
   return end === null || isUngrantedTimeline(state, view, end.timeline)
     ? null
@@ -193,19 +162,13 @@ function wantedRoles(state: ClusterState): Map<string, string> {
  * Plans the step that enables the wanted replication roles and disconnects all others. A standby gets its roles from
  * the primary, but must terminate unwanted sessions itself.
  */
-export function planLogins(
-  state: ClusterState,
-  view: LocalView,
-): AgentStep | null {
+export function planLogins(state: ClusterState, view: LocalView): AgentStep | null {
   const { server, logins: { roles, users } } = view;
   const members = wantedRoles(state);
   const isWanted = (name: string): boolean => members.has(name);
   const isRight = server.kind !== "primary" ||
-    ([...roles.keys()].every(isWanted) &&
-      [...members].every(([name, verifier]) => roles.get(name) === verifier));
-  return isRight && users.every(isWanted)
-    ? null
-    : { kind: "set_logins", members };
+    ([...roles.keys()].every(isWanted) && [...members].every(([name, verifier]) => roles.get(name) === verifier));
+  return isRight && users.every(isWanted) ? null : { kind: "set_logins", members };
 }
 
 /** A short fingerprint of a verifier. A member looks for its own among those that the primary reports. */
@@ -214,17 +177,12 @@ export function verifierFingerprint(verifier: string): string {
 }
 
 /** The fingerprints of the member passwords that this server accepts. */
-export function acceptedFingerprints(
-  { logins: { roles } }: LocalView,
-): string[] {
+export function acceptedFingerprints({ logins: { roles } }: LocalView): string[] {
   return [...roles.values()].map(verifierFingerprint);
 }
 
 /** Proposes `exclude` for a leaving member that can no longer log in. */
-export function planExclusion(
-  state: ClusterState,
-  { server }: LocalView,
-): AgentStep | null {
+export function planExclusion(state: ClusterState, { server }: LocalView): AgentStep | null {
   if (server.kind !== "primary") return null;
   for (const member of state.members.values()) {
     if (member.excluded || !hasLeftRules(state, member)) continue;
@@ -244,11 +202,7 @@ export function planExclusion(
  * @param isAwaited Whether another member reports that it waits for the checkpoint.
  * @returns Whether to run a checkpoint now.
  */
-export function wantsCheckpoint(
-  state: ClusterState,
-  view: LocalView,
-  isAwaited: boolean,
-): boolean {
+export function wantsCheckpoint(state: ClusterState, view: LocalView, isAwaited: boolean): boolean {
   const { server, saved, rendered, checkpointEpoch } = view;
   const active = localEpoch(state, view);
   if (!active || server.kind !== "primary") return false;
@@ -262,15 +216,10 @@ export function wantsCheckpoint(
  * Whether a clone or rewind should be aborted: a newer epoch is active, and the source, which may be frozen or have a
  * hung disk, has sent nothing for a while. A job that makes progress continues, because it may be nearly done.
  */
-export function isJobStale(
-  { phase }: ClusterState,
-  { kind, epoch }: Job,
-  stillMs: number,
-): boolean {
+export function isJobStale({ phase }: ClusterState, { kind, epoch }: Job, stillMs: number): boolean {
   const isCopy = kind === "clone" || kind === "rewind";
   const hasPrimary = phase.kind === "granted" || phase.kind === "open";
-  return isCopy && hasPrimary && epoch < phase.epoch &&
-    stillMs >= STALE_JOB_PATIENCE_MS;
+  return isCopy && hasPrimary && epoch < phase.epoch && stillMs >= STALE_JOB_PATIENCE_MS;
 }
 
 /**
@@ -287,17 +236,12 @@ export function yieldsForFullDisk(
   hasRoom: (id: MemberId) => boolean,
 ): boolean {
   const rule = newestRule(state);
-  if (
-    freeBytes === null || freeBytes >= FULL_BELOW_BYTES || state.paused ||
-    !rule?.required
-  ) return false;
+  if (freeBytes === null || freeBytes >= FULL_BELOW_BYTES || state.paused || !rule?.required) return false;
   if (state.mode === "strict" && rule.standbys.length <= rule.required) {
     return false;
   }
-  return rule.standbys.every(({ id }) => hasRoom(id)) &&
-    rule.standbys.some(({ id }) => {
-      const member = state.members.get(id);
-      return member && !member.tags.nofailover && !member.maintenance &&
-        !member.leaving;
-    });
+  return rule.standbys.every(({ id }) => hasRoom(id)) && rule.standbys.some(({ id }) => {
+    const member = state.members.get(id);
+    return member && !member.tags.nofailover && !member.maintenance && !member.leaving;
+  });
 }

@@ -31,11 +31,7 @@ export function usableSlotNames(slots: readonly FailoverSlot[]): string[] {
  * The settings that failover slots need on a running server (R35). A standby already has those that it needs after a
  * promotion, so the winner changes nothing between the attempt and its opening.
  */
-export function wantedSlotSettings(
-  state: ClusterState,
-  view: LocalView,
-  facts: SlotFacts,
-): SlotSettings {
+export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: SlotFacts): SlotSettings {
   const { server } = view;
   const { local, written } = facts;
   if (server.kind === "primary") {
@@ -46,8 +42,7 @@ export function wantedSlotSettings(
   }
   if (server.kind !== "standby") return written;
   const original = primarySlots(state, view, facts);
-  const isNeeded = local.length > 0 ||
-    (original ? original.length > 0 : written.standbySlots !== "");
+  const isNeeded = local.length > 0 || (original ? original.length > 0 : written.standbySlots !== "");
   if (!isNeeded) return NO_SLOT_SETTINGS;
   // PostgreSQL copies slots only from a primary. A copy that nothing advances must not hold vacuum back.
   const isDirect = view.cascade === null;
@@ -63,18 +58,12 @@ export function wantedSlotSettings(
  * The slots of the standbys that consumers wait for; null while too few stream. WAL that k standbys of the sync rule
  * have flushed is as safe as an acknowledged commit, so a standby that is down can be left out.
  */
-function holdersOf(
-  state: ClusterState,
-  { rendered }: LocalView,
-  { standbys }: PrimaryServer,
-): string[] | null {
+function holdersOf(state: ClusterState, { rendered }: LocalView, { standbys }: PrimaryServer): string[] | null {
   const rule = newestRule(state);
   if (!rule || rendered.hba === "closed") return null;
-  const names = standbys
-    .filter(({ copy, streaming }) =>
-      streaming && (rule.required === 0 || hasCopy(rule.standbys, copy))
-    )
-    .map(({ copy }) => slotName(copy.id));
+  const names = standbys.filter(({ copy, streaming }) =>
+    streaming && (rule.required === 0 || hasCopy(rule.standbys, copy))
+  ).map(({ copy }) => slotName(copy.id));
   const slots = [...new Set(names)].toSorted();
   return slots.length >= rule.required ? slots : null;
 }
@@ -86,8 +75,8 @@ function primarySlots(
   facts: SlotFacts,
 ): readonly string[] | null {
   const { phase } = state;
-  const isStreaming = server.kind === "standby" && server.streaming &&
-    phase.kind === "open" && upstream?.epoch === phase.epoch;
+  const isStreaming = server.kind === "standby" && server.streaming && phase.kind === "open" &&
+    upstream?.epoch === phase.epoch;
   const primary = currentPrimary(state);
   return isStreaming && primary ? facts.reportedBy(primary.id) : null;
 }
@@ -96,36 +85,22 @@ function primarySlots(
  * A former primary's own slots, which stand in the way of their copies. They stay until it streams from an open
  * primary, because it may win again before that.
  */
-export function supersededSlots(
-  state: ClusterState,
-  view: LocalView,
-  facts: SlotFacts,
-): string[] {
+export function supersededSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
   if (primarySlots(state, view, facts) === null) return [];
-  return facts.local.filter(({ isSynced }) => !isSynced)
-    .map(({ name }) => name);
+  return facts.local.filter(({ isSynced }) => !isSynced).map(({ name }) => name);
 }
 
 /** The slots whose copies are missing or left over: on this standby, or on any that streams from this primary. */
-export function unsettledSlots(
-  state: ClusterState,
-  view: LocalView,
-  facts: SlotFacts,
-): string[] {
+export function unsettledSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
   const own = usableSlotNames(facts.local);
   const { server } = view;
   if (server.kind === "primary") {
     if (state.phase.kind !== "open") return [];
     return own.filter((name) =>
-      server.standbys.some(({ copy }) =>
-        facts.reportedBy(copy.id)?.includes(name) === false
-      )
+      server.standbys.some(({ copy }) => facts.reportedBy(copy.id)?.includes(name) === false)
     );
   }
   const original = primarySlots(state, view, facts);
   if (original === null) return [];
-  return [
-    ...original.filter((name) => !own.includes(name)),
-    ...own.filter((name) => !original.includes(name)),
-  ];
+  return [...original.filter((name) => !own.includes(name)), ...own.filter((name) => !original.includes(name))];
 }

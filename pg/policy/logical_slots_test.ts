@@ -1,10 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  copy,
-  grantedState,
-  openState,
-  sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { copy, grantedState, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import {
   primaryServer,
   primaryTestView,
@@ -12,27 +7,14 @@ import {
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import {
-  type ClusterState,
-  NO_SLOT_SETTINGS,
-  type SlotSettings,
-} from "../cluster/mod.ts";
-import {
-  type SlotFacts,
-  supersededSlots,
-  unsettledSlots,
-  wantedSlotSettings,
-} from "./logical_slots.ts";
+import { type ClusterState, NO_SLOT_SETTINGS, type SlotSettings } from "../cluster/mod.ts";
+import { type SlotFacts, supersededSlots, unsettledSlots, wantedSlotSettings } from "./logical_slots.ts";
 import type { LocalView } from "./view.ts";
 
 const ORIGINAL = { name: "s", isSynced: false, isUsable: true };
 const COPY = { ...ORIGINAL, isSynced: true };
 const OPEN = openState();
-const ON_STANDBY: SlotSettings = {
-  sendsFeedback: true,
-  syncs: true,
-  standbySlots: "pgraft_1,pgraft_3",
-};
+const ON_STANDBY: SlotSettings = { sendsFeedback: true, syncs: true, standbySlots: "pgraft_1,pgraft_3" };
 const PAUSED = { ...ON_STANDBY, syncs: false };
 
 function facts(
@@ -44,19 +26,13 @@ function facts(
 }
 
 function primaryWith(ids: readonly number[], patch: ViewPatch = {}): LocalView {
-  const standbys = ids.map((id) => ({
-    copy: copy(id),
-    streaming: true,
-    flushLsn: 100,
-  }));
+  const standbys = ids.map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 }));
   return primaryTestView({ server: primaryServer({ standbys }), ...patch });
 }
 
 function requiring(required: number, ids: readonly number[]): ClusterState {
   const standbys = ids.map((id) => copy(id));
-  return openState({
-    rules: OPEN.rules.map((one) => ({ ...one, standbys, required })),
-  });
+  return openState({ rules: OPEN.rules.map((one) => ({ ...one, standbys, required })) });
 }
 
 Deno.test("wantedSlotSettings() has consumers wait for k standbys of the rule, or for all members (R35)", () => {
@@ -88,20 +64,11 @@ Deno.test("wantedSlotSettings() lets a standby copy slots only from an open prim
     ["no slots", OPEN, usual, facts([], []), NO_SLOT_SETTINGS],
     ["a new slot", OPEN, usual, facts([]), ON_STANDBY],
     ["a dropped slot", OPEN, usual, facts([COPY], [], ON_STANDBY), ON_STANDBY],
-    [
-      "its copy is gone",
-      OPEN,
-      usual,
-      facts([], [], ON_STANDBY),
-      NO_SLOT_SETTINGS,
-    ],
+    ["its copy is gone", OPEN, usual, facts([], [], ON_STANDBY), NO_SLOT_SETTINGS],
     ["no report", OPEN, usual, facts([], null, ON_STANDBY), ON_STANDBY],
     ["no stream", OPEN, waiting, facts([COPY]), PAUSED],
     ["not open", grantedState(), usual, facts([COPY]), PAUSED],
-    ["a cascade", OPEN, cascading, facts([COPY]), {
-      ...PAUSED,
-      sendsFeedback: false,
-    }],
+    ["a cascade", OPEN, cascading, facts([COPY]), { ...PAUSED, sendsFeedback: false }],
   ];
   for (const [name, state, view, known, settings] of cases) {
     assertEquals(wantedSlotSettings(state, view, known), settings, name);

@@ -1,18 +1,7 @@
 import { assertEquals } from "@std/assert";
-import {
-  copy,
-  grantedState,
-  member,
-  openState,
-  rule,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { copy, grantedState, member, openState, rule } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { nextStepKind } from "../../tests/kits/pg/policy/plan_kit.ts";
-import {
-  loginsOf,
-  primaryServer,
-  primaryTestView,
-  testView,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { loginsOf, primaryServer, primaryTestView, testView } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, roleName } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
@@ -28,8 +17,7 @@ function leaving(excluded = false): ClusterState {
 }
 
 Deno.test("a primary lets every member in as its own role, and nobody else", () => {
-  const kindWith = (seen: Logins): string =>
-    nextStepKind(openState(), primaryTestView({ logins: seen }));
+  const kindWith = (seen: Logins): string => nextStepKind(openState(), primaryTestView({ logins: seen }));
   assertEquals(kindWith(loginsOf(ALL)), "idle");
   assertEquals(kindWith(loginsOf([1, 2])), "set_logins");
   assertEquals(kindWith(loginsOf([...ALL, 4], ALL)), "set_logins");
@@ -56,43 +44,25 @@ Deno.test("roles come before the barrier, and one that can't be made keeps nobod
 Deno.test("who is to leave is put out by the primary, which then tells so (R18)", () => {
   const view = primaryTestView({ logins: loginsOf(ALL) });
   const step = plan(leaving(), view);
-  assertEquals(
-    step.kind === "set_logins" && [...step.members.keys()],
-    [1, 2].map(roleName),
-  );
+  assertEquals(step.kind === "set_logins" && [...step.members.keys()], [1, 2].map(roleName));
   const out = { ...view, logins: loginsOf([1, 2]) };
-  assertEquals(plan(leaving(), out), {
-    kind: "set_slots",
-    wanted: ["pgraft_2"],
-  });
+  assertEquals(plan(leaving(), out), { kind: "set_slots", wanted: ["pgraft_2"] });
   const gone = { ...out, slots: ["pgraft_2"] };
-  assertEquals(plan(leaving(), gone), {
-    kind: "propose",
-    command: { type: "exclude", id: 3 },
-  });
+  assertEquals(plan(leaving(), gone), { kind: "propose", command: { type: "exclude", id: 3 } });
   assertEquals(nextStepKind(leaving(true), gone), "idle");
 });
 
 Deno.test("a standby ends who may not stream any more", () => {
   const on = (users: readonly number[]): string =>
-    nextStepKind(
-      leaving(),
-      testView(2, { logins: loginsOf(ALL, users), slots: ["pgraft_1"] }),
-    );
+    nextStepKind(leaving(), testView(2, { logins: loginsOf(ALL, users), slots: ["pgraft_1"] }));
   assertEquals([on([]), on([1]), on([3])], ["idle", "idle", "set_logins"]);
 });
 
 Deno.test("a copy is taken once the primary lets this member in", () => {
   const state = openState({ rules: [rule([copy(2)], 1)] });
-  const view = testView(3, {
-    data: { kind: "empty" },
-    server: { kind: "stopped" },
-  });
+  const view = testView(3, { data: { kind: "empty" }, server: { kind: "stopped" } });
   assertEquals(nextStepKind(state, view), "clone");
   const early = { ...view, isShutOut: true };
   assertEquals(nextStepKind(state, early), "idle");
-  assertEquals(
-    reportOf(state, early).trouble,
-    "Waiting until node 1 accepts this member's replication role",
-  );
+  assertEquals(reportOf(state, early).trouble, "Waiting until node 1 accepts this member's replication role");
 });

@@ -1,18 +1,5 @@
-import {
-  type ClusterPhase,
-  type ClusterState,
-  type Epoch,
-  grantOf,
-  isSameCopy,
-  newestGrant,
-} from "../cluster/mod.ts";
-import {
-  hasData,
-  idle,
-  localCopy,
-  localEpoch,
-  stopBrokenServer,
-} from "./local_copy.ts";
+import { type ClusterPhase, type ClusterState, type Epoch, grantOf, isSameCopy, newestGrant } from "../cluster/mod.ts";
+import { hasData, idle, localCopy, localEpoch, stopBrokenServer } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
 import { planPrimary } from "./plan_primary.ts";
 import { isShutDown, planSealing } from "./plan_sealing.ts";
@@ -40,8 +27,7 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   const stranger = planUpgrade(state, view) ?? planForeignData(state, view);
   if (stranger) return stranger;
   // A grant may have overtaken the operator's stop. A server that runs as a primary has its own rules (R33).
-  const isPrimary = newestGrant(state)?.winner.id === view.id ||
-    view.server.kind === "primary";
+  const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
   if (state.members.get(view.id)?.stopped && !isPrimary) {
     return planStopped(view);
   }
@@ -62,29 +48,16 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
  * Whether PostgreSQL may start before the state is confirmed. A closed standby without an upstream confirms nothing,
  * whatever the cluster has decided meanwhile (R15, R25).
  */
-export function mayStartUnconfirmed(
-  state: ClusterState,
-  view: LocalView,
-): boolean {
+export function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
   // After a clean shutdown there is nothing to recover, and recovery would empty the unlogged relations (R42).
-  return view.server.kind === "stopped" && hasData(state, view) &&
-    !isShutDown(view) &&
+  return view.server.kind === "stopped" && hasData(state, view) && !isShutDown(view) &&
     state.members.get(view.id)?.stopped !== true;
 }
 
 /** A standby that disconnects next syncs one file for both. It reports nothing as sealed before that (R12). */
-function planPledge(
-  state: ClusterState,
-  view: LocalView,
-  epoch: Epoch,
-): AgentStep {
-  const next = plan(state, {
-    ...view,
-    saved: { ...view.saved, pledge: epoch },
-  });
-  return next.kind === "cut_upstream" && view.failures === 0
-    ? { ...next, pledge: epoch }
-    : { kind: "pledge", epoch };
+function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentStep {
+  const next = plan(state, { ...view, saved: { ...view.saved, pledge: epoch } });
+  return next.kind === "cut_upstream" && view.failures === 0 ? { ...next, pledge: epoch } : { kind: "pledge", epoch };
 }
 
 function planStopped({ id, server }: LocalView): AgentStep {
@@ -109,22 +82,14 @@ function planFounding(
       return { kind: "initialize", attempt };
     case "present":
       if (adopts) {
-        const isAdopted = saved.adopted === data.systemId &&
-          saved.incarnation !== null;
-        return isAdopted
-          ? { kind: "announce_founding", attempt }
-          : { kind: "adopt", attempt };
+        const isAdopted = saved.adopted === data.systemId && saved.incarnation !== null;
+        return isAdopted ? { kind: "announce_founding", attempt } : { kind: "adopt", attempt };
       }
       if (saved.founding === 0) {
-        return idle(
-          "The data directory holds a database that pgraft did not make",
-        );
+        return idle("The data directory holds a database that pgraft did not make");
       }
       return saved.incarnation === null
-        ? {
-          kind: "move_aside",
-          why: "The creation of the database was interrupted",
-        }
+        ? { kind: "move_aside", why: "The creation of the database was interrupted" }
         : { kind: "announce_founding", attempt };
     case "unusable":
       return idle(data.why);
@@ -132,10 +97,7 @@ function planFounding(
 }
 
 /** Never touches another cluster's database, unless this node created it in a bootstrap that it lost (R34). */
-function planForeignData(
-  state: ClusterState,
-  view: LocalView,
-): AgentStep | null {
+function planForeignData(state: ClusterState, view: LocalView): AgentStep | null {
   const { data, server, saved } = view;
   if (data.kind !== "present" || data.systemId === state.systemId) return null;
   if (saved.founding === 0) {
@@ -145,25 +107,18 @@ function planForeignData(
     );
   }
   const why = "Another member made the database";
-  return server.kind === "stopped"
-    ? { kind: "move_aside", why }
-    : { kind: "stop", mode: "fast", why };
+  return server.kind === "stopped" ? { kind: "move_aside", why } : { kind: "stop", mode: "fast", why };
 }
 
 /** Plans for data that is one major upgrade behind the cluster, or ahead of it. Returns null for other data. */
-function planUpgrade(
-  state: ClusterState,
-  view: LocalView,
-): AgentStep | null {
+function planUpgrade(state: ClusterState, view: LocalView): AgentStep | null {
   const { data, server } = view;
   if (data.kind !== "present") return null;
   const { systemId, origin } = data;
   if (systemId === state.formerSystemId) {
     const why =
       "The cluster has a newer major version of PostgreSQL: set bin_dir in [postgresql] to it, and restart this node";
-    return server.kind === "stopped"
-      ? idle(why)
-      : { kind: "stop", mode: "fast", why };
+    return server.kind === "stopped" ? idle(why) : { kind: "stop", mode: "fast", why };
   }
   if (origin === undefined || origin.systemId !== state.systemId) return null;
   const active = localEpoch(state, view);
@@ -173,8 +128,5 @@ function planUpgrade(
     );
   }
   const primary = active.grant.winner;
-  return {
-    kind: "propose",
-    command: { type: "upgraded", primary, origin, systemId },
-  };
+  return { kind: "propose", command: { type: "upgraded", primary, origin, systemId } };
 }

@@ -29,20 +29,10 @@ import {
   READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
-import type {
-  AgentStep,
-  DivergedWal,
-  LocalView,
-  ServerView,
-  StandbyServer,
-} from "./view.ts";
+import type { AgentStep, DivergedWal, LocalView, ServerView, StandbyServer } from "./view.ts";
 
 /** Follows, rewinds or clones, decided by epochs (R29). */
-export function planFollowing(
-  state: ClusterState,
-  active: ActiveEpoch,
-  view: LocalView,
-): AgentStep {
+export function planFollowing(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   if (!hasData(state, view)) return planClone(state, active, view);
   const { phase } = active;
   // Before the epoch opens, this standby may be the only one that can confirm the barrier (R21).
@@ -62,8 +52,7 @@ export function planFollowing(
     case "primary": {
       // A server promoted without a grant is stopped at once, even during a pause (R33).
       const why = `Node ${active.grant.winner.id} is the primary`;
-      return markDataUngranted(state, view, server.timeline) ??
-        { kind: "stop", mode: "immediate", why };
+      return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
     }
     case "stopped":
       if (isDamaged(view)) return planClone(state, active, view);
@@ -76,11 +65,7 @@ export function planFollowing(
 }
 
 /** A copy with WAL that its primary had lost is neither rewound nor cloned. It runs closed, if it can (R38). */
-function planKeeping(
-  state: ClusterState,
-  { phase: { epoch } }: ActiveEpoch,
-  view: LocalView,
-): AgentStep | null {
+function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, view: LocalView): AgentStep | null {
   const { id, server, saved, rendered } = view;
   // A copy that does not start has no position, but its WAL may be the only one.
   const position = server.kind === "stopped" && isDamaged(view)
@@ -107,17 +92,10 @@ function planKeeping(
 const TAKEOVER_PATIENCE_MS = 300;
 
 /** Whether enough other members have sealed to confirm the barrier. */
-function mayStartLater(
-  state: ClusterState,
-  { phase, grant }: ActiveEpoch,
-  { id, phaseMs }: LocalView,
-): boolean {
+function mayStartLater(state: ClusterState, { phase, grant }: ActiveEpoch, { id, phaseMs }: LocalView): boolean {
   if (phase.kind !== "granted" || phaseMs >= TAKEOVER_PATIENCE_MS) return false;
-  const sealed = state.history.find(({ epoch }) => epoch === phase.epoch)
-    ?.sealed;
-  const others = (sealed ?? []).filter((one) =>
-    one.id !== id && one.id !== grant.winner.id && one.position !== null
-  );
+  const sealed = state.history.find(({ epoch }) => epoch === phase.epoch)?.sealed;
+  const others = (sealed ?? []).filter((one) => one.id !== id && one.id !== grant.winner.id && one.position !== null);
   return others.length >= Math.max(1, newestRule(state)?.required ?? Infinity);
 }
 
@@ -141,19 +119,15 @@ function planStarting(
   const { phase: { epoch }, grant: { winner } } = active;
   if (saved.rewound === 0) {
     if (end?.isShort) return planClone(state, active, view);
-    return stillMs < START_STILL_MS ? idle("PostgreSQL starts") : {
-      kind: "stop",
-      mode: "immediate",
-      why: "Its start has made no progress for half an hour",
-    };
+    return stillMs < START_STILL_MS
+      ? idle("PostgreSQL starts")
+      : { kind: "stop", mode: "immediate", why: "Its start has made no progress for half an hour" };
   }
   if (saved.rewound !== epoch) return planClone(state, active, view);
   if (saved.upstream === null || rendered.upstream === null) {
     return { kind: "recover_from", epoch, upstream: winner.id };
   }
-  const gap = end?.isShort
-    ? planGap(state, active, view, end.lsn, replayLsn ?? 0)
-    : null;
+  const gap = end?.isShort ? planGap(state, active, view, end.lsn, replayLsn ?? 0) : null;
   if (gap) return gap;
   return end?.isShort && replayLsn !== undefined && stillMs >= REWOUND_STILL_MS
     ? planClone(state, active, view)
@@ -188,28 +162,20 @@ function isDamaged({ failedStarts }: LocalView): boolean {
 /** After this many failed starts the data is considered damaged. */
 const MAX_START_FAILURES = 5;
 
-function planStandby(
-  state: ClusterState,
-  active: ActiveEpoch,
-  view: LocalView,
-  server: StandbyServer,
-): AgentStep {
+function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { phase: { epoch }, grant } = active;
   const { saved, rendered } = view;
   const entering = planCopyRegistration(state, active, view);
   if (entering) return entering;
   // A standby that streams in this epoch has the primary's history, so it can be the upstream too.
   const upstream = view.cascade ?? grant.winner.id;
-  const follows = saved.upstream?.id === upstream &&
-    saved.upstream.epoch === epoch;
+  const follows = saved.upstream?.id === upstream && saved.upstream.epoch === epoch;
   if (follows && !isUngrantedTimeline(state, view, server.timeline)) {
     // The agent may have crashed after saving the upstream and before configuring PostgreSQL. The step is idempotent.
     if (rendered.upstream?.epoch !== epoch) {
       return { kind: "follow", epoch, upstream };
     }
-    return server.streaming
-      ? planStreaming(state, view, server)
-      : planReconnecting(state, active, view, server);
+    return server.streaming ? planStreaming(state, view, server) : planReconnecting(state, active, view, server);
   }
   // Disconnect first: the position must stop growing before a decision rests on it.
   if (saved.upstream !== null || server.receiver) {
@@ -224,8 +190,7 @@ function planStandby(
   const relation = relationTo(state, position, epoch);
   if (relation.kind === "prefix") {
     const own = { id: view.id, incarnation: saved.incarnation ?? 0 };
-    return saved.epoch === position.epoch &&
-        hasLostOwnWal(state, own, position, epoch)
+    return saved.epoch === position.epoch && hasLostOwnWal(state, own, position, epoch)
       ? planClone(state, active, view)
       : { kind: "follow", epoch, upstream };
   }
@@ -238,27 +203,17 @@ function planStandby(
   });
 }
 
-function planStreaming(
-  state: ClusterState,
-  view: LocalView,
-  { unanswered }: StandbyServer,
-): AgentStep {
+function planStreaming(state: ClusterState, view: LocalView, { unanswered }: StandbyServer): AgentStep {
   const { rendered } = view;
   if (unanswered) return idle(unanswered);
   if (rendered.rule !== 0) return { kind: "set_rule", rule: null };
   // Open only after streaming starts: clients must not read commits that only an old primary has (T21).
   if (rendered.hba !== "open") return { kind: "open" };
-  return planLogins(state, view) ?? planSlots(state, view) ??
-    planIdleSlots(state, view) ?? HEALTHY_IDLE;
+  return planLogins(state, view) ?? planSlots(state, view) ?? planIdleSlots(state, view) ?? HEALTHY_IDLE;
 }
 
 /** PostgreSQL asks for a stream only when it has replayed all local WAL (R40). */
-function planReconnecting(
-  state: ClusterState,
-  active: ActiveEpoch,
-  view: LocalView,
-  server: StandbyServer,
-): AgentStep {
+function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { endLsn, isEndKnown, replayLsn, replayDone, timeline } = server;
   if (server.isReplayBlocked && view.areCommitsWaiting) {
     return { kind: "unblock_replay" };
@@ -274,16 +229,12 @@ function planReconnecting(
     if (access) return access;
   }
   if (server.isReplayBlocked) {
-    return idle(
-      "Queries on this standby block its replay, and it streams only when it has replayed all its WAL",
-    );
+    return idle("Queries on this standby block its replay, and it streams only when it has replayed all its WAL");
   }
   return idle(
     replayDone
       ? `It does not reach PostgreSQL on node ${view.saved.upstream?.id}`
-      : `It must replay ${
-        Math.ceil((endLsn - replayLsn) / 2 ** 20)
-      } MB of WAL before it can stream`,
+      : `It must replay ${Math.ceil((endLsn - replayLsn) / 2 ** 20)} MB of WAL before it can stream`,
   );
 }
 
@@ -291,14 +242,10 @@ function planReconnecting(
  * A former primary's slots have the last feedback of its standbys, and would hold back vacuum for ever. They are
  * dropped, and the next step creates them anew. The slot of a member that cascades from this one stays.
  */
-function planIdleSlots(
-  { members }: ClusterState,
-  { id, slots, idleSlots = [] }: LocalView,
-): AgentStep | null {
-  const useless = [...members.values()]
-    .filter(({ tags }) => tags.cascadeFrom !== id)
-    .map((member) => slotName(member.id))
-    .filter((name) => idleSlots.includes(name));
+function planIdleSlots({ members }: ClusterState, { id, slots, idleSlots = [] }: LocalView): AgentStep | null {
+  const useless = [...members.values()].filter(({ tags }) => tags.cascadeFrom !== id).map((member) =>
+    slotName(member.id)
+  ).filter((name) => idleSlots.includes(name));
   const wanted = slots.filter((name) => !useless.includes(name));
   return wanted.length < slots.length ? { kind: "set_slots", wanted } : null;
 }
@@ -317,18 +264,10 @@ function planCopyRegistration(
   const member = state.members.get(id);
   if (!member) return idle("Waiting to be registered");
   const replaces = member.incarnation;
-  return {
-    kind: "propose",
-    command: { type: "enter", id, incarnation, replaces, epoch },
-  };
+  return { kind: "propose", command: { type: "enter", id, incarnation, replaces, epoch } };
 }
 
-function planRejoin(
-  state: ClusterState,
-  active: ActiveEpoch,
-  view: LocalView,
-  lost: DivergedWal,
-): AgentStep {
+function planRejoin(state: ClusterState, active: ActiveEpoch, view: LocalView, lost: DivergedWal): AgentStep {
   const { phase: { epoch }, grant } = active;
   if (!grant.promoted) return idle("Waiting for the primary to promote");
   if (!view.canRewind || view.rewindFailed === epoch) {
@@ -383,7 +322,5 @@ function isHeldByRule(state: ClusterState, view: LocalView): boolean {
   const isLeftOut = newest !== null && !hasCopy(newest.standbys, held);
   if (isLeftOut && newest.standbys.length < newest.required) return false;
   if (isLeftOut && view.ruleMs >= LEAVE_PATIENCE_MS) return false;
-  return rules.some(({ epoch, standbys }) =>
-    epoch === phase.epoch && hasCopy(standbys, held)
-  );
+  return rules.some(({ epoch, standbys }) => epoch === phase.epoch && hasCopy(standbys, held));
 }

@@ -1,34 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  copy,
-  grantAt,
-  grantedState,
-  openState,
-  rule,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  EMPTY,
-  nextStepKind,
-  runPlan,
-  STOPPED,
-  UNUSABLE,
-} from "../../tests/kits/pg/policy/plan_kit.ts";
-import {
-  cutStandby,
-  primaryServer,
-  standby,
-  testView,
-  type ViewPatch,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { copy, grantAt, grantedState, openState, rule } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { EMPTY, nextStepKind, runPlan, STOPPED, UNUSABLE } from "../../tests/kits/pg/policy/plan_kit.ts";
+import { cutStandby, primaryServer, standby, testView, type ViewPatch } from "../../tests/kits/pg/policy/policy_kit.ts";
 import type { ClusterState, GrantProof, SyncRule } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import { reportOf } from "./report_of.ts";
-import type {
-  AgentStep,
-  LocalView,
-  PrimaryServer,
-  StandbyServer,
-} from "./view.ts";
+import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
 /** Epoch 2 of node 2 is open, and node 1 or 3 looks what it has to do. */
 function followed(patch: Partial<ClusterState> = {}): ClusterState {
@@ -50,20 +27,12 @@ function returning(server: StandbyServer, patch: ViewPatch = {}): LocalView {
 
 Deno.test("a beginning follows, something beyond is rewound or cloned, by epochs (R29)", () => {
   const at = (lsn: number, patch: ViewPatch = {}): AgentStep =>
-    plan(
-      followed({ rules: [] }),
-      returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch),
-    );
+    plan(followed({ rules: [] }), returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch));
   assertEquals(at(100), { kind: "follow", epoch: 2, upstream: 2 });
   // It was the primary, so it can only have less if its disk has lost WAL (R38).
   assertEquals(at(99).kind, "clone");
   assertEquals(at(99, { id: 3, saved: { incarnation: 30 } }).kind, "follow");
-  assertEquals(at(101), {
-    kind: "rewind",
-    epoch: 2,
-    source: 2,
-    lost: { sinceLsn: 100, mayBeAcknowledged: false },
-  });
+  assertEquals(at(101), { kind: "rewind", epoch: 2, source: 2, lost: { sinceLsn: 100, mayBeAcknowledged: false } });
   const clone: Extract<AgentStep, { kind: "clone" }> = {
     kind: "clone",
     epoch: 2,
@@ -82,17 +51,13 @@ Deno.test("nobody waits for a barrier to rewind, and only what is promoted is a 
   assertEquals(nextStepKind(grantedState(), view), "rewind");
   const [first, second] = grantedState().grants;
   assert(first && second);
-  const early = grantedState({
-    grants: [first, { ...second, promoted: false }],
-  });
+  const early = grantedState({ grants: [first, { ...second, promoted: false }] });
   assertEquals(nextStepKind(early, view), "idle");
   assertEquals(nextStepKind(early, returning(cutStandby())), "follow");
 });
 
 Deno.test("who must be rewound stays as it is until the primary has made a checkpoint (T17)", () => {
-  const view = returning(cutStandby({ endLsn: 101, replayLsn: 101 }), {
-    source: "promoted",
-  });
+  const view = returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { source: "promoted" });
   const waits = { kind: "await_checkpoint", source: 2 } as const;
   assertEquals(plan(followed(), view), waits);
   assertEquals(plan(grantedState(), view), waits);
@@ -106,29 +71,17 @@ Deno.test("who must be rewound stays as it is until the primary has made a check
 
 Deno.test("nothing is decided before the end of WAL is known, and nothing rewound before it is replayed (R13)", () => {
   const at = (patch: Partial<StandbyServer>): AgentStep["kind"] =>
-    nextStepKind(
-      followed(),
-      returning(cutStandby({ replayDone: false, ...patch })),
-    );
+    nextStepKind(followed(), returning(cutStandby({ replayDone: false, ...patch })));
   assertEquals(at({ isEndKnown: false }), "idle");
   assertEquals(at({ endLsn: 100, replayLsn: 50 }), "follow");
   assertEquals(at({ endLsn: 130, replayLsn: 100 }), "unblock_replay");
 });
 
 Deno.test("a stream of another epoch is cut before it is decided what to do (R12)", () => {
-  assertEquals(
-    nextStepKind(followed(), testView(3, { saved: { pledge: 2 } })),
-    "cut_upstream",
-  );
+  assertEquals(nextStepKind(followed(), testView(3, { saved: { pledge: 2 } })), "cut_upstream");
   assertEquals(nextStepKind(followed(), returning(standby())), "cut_upstream");
   const told = { pledge: 2, upstream: { id: 1, epoch: 1 } };
-  assertEquals(
-    nextStepKind(
-      followed(),
-      testView(3, { server: cutStandby(), saved: told }),
-    ),
-    "cut_upstream",
-  );
+  assertEquals(nextStepKind(followed(), testView(3, { server: cutStandby(), saved: told })), "cut_upstream");
 });
 
 Deno.test("a member that comes back follows, and lets readers in only when it streams (T21)", () => {
@@ -149,28 +102,19 @@ Deno.test("a member that comes back follows, and lets readers in only when it st
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
   assertEquals(nextStepKind(followed(), waiting), "idle");
-  assertEquals(
-    nextStepKind(followed(), { ...waiting, server: standby() }),
-    "open",
-  );
+  assertEquals(nextStepKind(followed(), { ...waiting, server: standby() }), "open");
   const rendered = { ...waiting.rendered, hba: "open", rule: 7 } as const;
   const old = { ...waiting, rendered };
   assertEquals(plan(followed(), old), { kind: "set_rule", rule: null });
 });
 
 Deno.test("a standby drops the slots that keep WAL for nobody, but not that of a member that cascades from it", () => {
-  const view = testView(3, {
-    saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
-    idleSlots: ["pgraft_1"],
-  });
+  const view = testView(3, { saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } }, idleSlots: ["pgraft_1"] });
   const state = followed();
   assertEquals(plan(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });
-  const members = new Map([...state.members].map((
-    [id, one],
-  ) => [id, {
-    ...one,
-    tags: { ...one.tags, cascadeFrom: id === 1 ? 3 : null },
-  }]));
+  const members = new Map(
+    [...state.members].map(([id, one]) => [id, { ...one, tags: { ...one.tags, cascadeFrom: id === 1 ? 3 : null } }]),
+  );
   assertEquals(nextStepKind({ ...state, members }, view), "idle");
 });
 
@@ -202,15 +146,11 @@ Deno.test("a stream that can never go on is cloned, once no rule counts on the c
     upstreamOldestLsn: 500,
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
-  const own = (rules: readonly SyncRule[]): AgentStep["kind"] =>
-    nextStepKind(followed({ rules }), view);
+  const own = (rules: readonly SyncRule[]): AgentStep["kind"] => nextStepKind(followed({ rules }), view);
   const rest = { epoch: 2, primary: copy(2) };
   const named = rule([1, 3], 1, { number: 2, ...rest });
   assertEquals(own([named]), "await_leave");
-  assertEquals(
-    own([named, rule([1], 1, { number: 3, ...rest })]),
-    "await_leave",
-  );
+  assertEquals(own([named, rule([1], 1, { number: 3, ...rest })]), "await_leave");
   assertEquals(own([rule([1], 1, { number: 3, ...rest })]), "clone");
   // Before the barrier nobody was told of a commit that it holds (R21).
   assertEquals(nextStepKind(grantedState(), view), "clone");
@@ -218,10 +158,7 @@ Deno.test("a stream that can never go on is cloned, once no rule counts on the c
 
 Deno.test("unusable data is cloned over, unless it is another cluster's", () => {
   const kindFor = (data: LocalView["data"]): AgentStep["kind"] =>
-    nextStepKind(
-      followed({ rules: [] }),
-      testView(3, { data, server: { kind: "stopped" } }),
-    );
+    nextStepKind(followed({ rules: [] }), testView(3, { data, server: { kind: "stopped" } }));
   const data = { kind: "unusable", why: "It is another copy" } as const;
   assertEquals(kindFor(data), "clone");
   assertEquals(kindFor({ ...data, isForeign: true }), "idle");
@@ -229,17 +166,8 @@ Deno.test("unusable data is cloned over, unless it is another cluster's", () => 
 
 Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R12)", () => {
   const patch = { canRewind: false } as const;
-  const at = (
-    source: LocalView["source"],
-    state = followed(),
-  ): AgentStep["kind"] =>
-    nextStepKind(
-      state,
-      returning(cutStandby({ endLsn: 101, replayLsn: 101 }), {
-        ...patch,
-        source,
-      }),
-    );
+  const at = (source: LocalView["source"], state = followed()): AgentStep["kind"] =>
+    nextStepKind(state, returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { ...patch, source }));
   assertEquals(at("unheard", grantedState()), "idle");
   assertEquals(at("promoted", grantedState()), "clone");
   assertEquals(at("promoted", followed({ rules: [] })), "clone");
@@ -251,11 +179,7 @@ Deno.test("a server that is out of reach is ended with the reason that was seen"
     server: { kind: "hung", detail },
     saved: { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } },
   });
-  assertEquals(plan(followed(), view), {
-    kind: "stop",
-    mode: "immediate",
-    why: detail,
-  });
+  assertEquals(plan(followed(), view), { kind: "stop", mode: "immediate", why: detail });
 });
 
 Deno.test("a copy is taken anew by order only while somebody is open (R21)", () => {
@@ -267,12 +191,7 @@ Deno.test("a copy is taken anew by order only while somebody is open (R21)", () 
 Deno.test("a copy is given up when the rule without it can't be met, and only then (R4)", () => {
   const rest = { epoch: 2, primary: copy(2) };
   const state = (standbys: number[], required: number): ClusterState =>
-    followed({
-      rules: [
-        rule([1], 1, { number: 2, ...rest }),
-        rule(standbys, required, { number: 3, ...rest }),
-      ],
-    });
+    followed({ rules: [rule([1], 1, { number: 2, ...rest }), rule(standbys, required, { number: 3, ...rest })] });
   const view = returning(cutStandby(), { data: EMPTY, server: STOPPED });
   assertEquals(nextStepKind(state([], 1), view), "clone");
   assertEquals(nextStepKind(state([], 0), view), "await_leave");
@@ -294,18 +213,12 @@ Deno.test("a wiped or half written directory is cloned, and so is one that never
 Deno.test("a rewound copy streams from its source before it is consistent, and from nobody else (R29)", () => {
   const state = followed({ rules: [] });
   const at = (patch: ViewPatch): AgentStep["kind"] =>
-    nextStepKind(
-      state,
-      returning(cutStandby(), { server: { kind: "starting" }, ...patch }),
-    );
+    nextStepKind(state, returning(cutStandby(), { server: { kind: "starting" }, ...patch }));
   assertEquals(at({ saved: { upstream: null, rewound: 0 } }), "idle");
   assertEquals(at({ saved: { upstream: null, rewound: 2 } }), "recover_from");
   const saved = { upstream: { id: 2, epoch: 2 }, rewound: 2 };
   const told = { hba: "closed", rule: 0 } as const;
-  assertEquals(
-    at({ saved, rendered: { ...told, upstream: null } }),
-    "recover_from",
-  );
+  assertEquals(at({ saved, rendered: { ...told, upstream: null } }), "recover_from");
   const uncounted = { ...told, upstream: { id: 2, epoch: 0 } };
   assertEquals(at({ saved, rendered: uncounted }), "idle");
   // Once it is consistent it is told again, by the name that rules have.
@@ -323,13 +236,7 @@ Deno.test("a new copy enters before it counts for anything, whatever rules name 
   for (const state of [followed(), followed({ rules: [] }), grantedState()]) {
     assertEquals(plan(state, view), {
       kind: "propose",
-      command: {
-        type: "enter",
-        id: 1,
-        incarnation: 11,
-        replaces: 10,
-        epoch: 2,
-      },
+      command: { type: "enter", id: 1, incarnation: 11, replaces: 10, epoch: 2 },
     });
   }
   const { kinds, state } = runPlan(followed(), view);
@@ -339,8 +246,7 @@ Deno.test("a new copy enters before it counts for anything, whatever rules name 
 
 Deno.test("a log on a timeline of nobody's grant is cloned, however its numbers compare (R14, T27)", () => {
   const state = followed({ rules: [] });
-  const at = (timeline: number): AgentStep["kind"] =>
-    nextStepKind(state, returning(cutStandby({ timeline })));
+  const at = (timeline: number): AgentStep["kind"] => nextStepKind(state, returning(cutStandby({ timeline })));
   assertEquals([at(1), at(2)], ["follow", "follow"]);
   assertEquals([at(3), at(4)], ["clone", "clone"]);
 });
@@ -354,10 +260,7 @@ Deno.test("a job goes on to its end before anything else (R29)", () => {
   const job = { kind: "rewind", epoch: 2 } as const;
   const server: PrimaryServer = primaryServer();
   assertEquals(nextStepKind(openState(), testView(2, { job, server })), "idle");
-  assertEquals(
-    nextStepKind(followed(), returning(cutStandby(), { job })),
-    "idle",
-  );
+  assertEquals(nextStepKind(followed(), returning(cutStandby(), { job })), "idle");
 });
 
 const FOLLOWING = { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } };
@@ -365,53 +268,29 @@ const FOLLOWING = { pledge: 2, epoch: 2, upstream: { id: 2, epoch: 2 } };
 Deno.test("missing WAL comes from the archive, a window at a time, before anything is cloned (R41)", () => {
   const state = followed({ rules: [] });
   const lacking = { upstreamOldestLsn: 2 ** 30, mayFetchWal: true };
-  const at = (patch: ViewPatch): AgentStep =>
-    plan(state, testView(3, { saved: FOLLOWING, ...lacking, ...patch }));
+  const at = (patch: ViewPatch): AgentStep => plan(state, testView(3, { saved: FOLLOWING, ...lacking, ...patch }));
   const server = standby({ streaming: false });
-  assertEquals(at({ server }), {
-    kind: "fetch_wal",
-    epoch: 2,
-    fromLsn: 100,
-    toLsn: 2 ** 30,
-  });
+  assertEquals(at({ server }), { kind: "fetch_wal", epoch: 2, fromLsn: 100, toLsn: 2 ** 30 });
   assertEquals(at({ server, mayFetchWal: false }).kind, "clone");
   assertEquals(at({ server, upstreamOldestLsn: 100 }).kind, "idle");
   const ahead = { ...server, endLsn: 2 ** 29, timeline: 3, replayDone: false };
   assertEquals(at({ server: ahead }).kind, "idle");
   const rewound = {
-    server: {
-      kind: "starting",
-      replayLsn: 50,
-      end: { lsn: 100, timeline: 2, isShort: true },
-    },
+    server: { kind: "starting", replayLsn: 50, end: { lsn: 100, timeline: 2, isShort: true } },
     saved: { ...FOLLOWING, rewound: 2 },
   } as const;
   assertEquals(at(rewound).kind, "fetch_wal");
   assertEquals(at({ ...rewound, mayFetchWal: false }).kind, "clone");
   assertEquals(at({ ...rewound, upstreamOldestLsn: 0 }).kind, "idle");
-  assertEquals(
-    at({ ...rewound, upstreamOldestLsn: 0, stillMs: 60_000 }).kind,
-    "clone",
-  );
+  assertEquals(at({ ...rewound, upstreamOldestLsn: 0, stillMs: 60_000 }).kind, "clone");
   // A bad sector before the consistent point: it would start for ever.
-  assertEquals(
-    at({ ...rewound, saved: { ...FOLLOWING, upstream: null } }).kind,
-    "clone",
-  );
+  assertEquals(at({ ...rewound, saved: { ...FOLLOWING, upstream: null } }).kind, "clone");
 });
 
 Deno.test("readers that block replay are ended only if the standby does not stream and commits wait (R40)", () => {
-  const rows = [
-    [false, true, "unblock_replay"],
-    [false, false, "idle"],
-    [true, true, "idle"],
-  ] as const;
+  const rows = [[false, true, "unblock_replay"], [false, false, "idle"], [true, true, "idle"]] as const;
   for (const [streaming, areCommitsWaiting, kind] of rows) {
-    const server = standby({
-      streaming,
-      isReplayBlocked: true,
-      replayDone: false,
-    });
+    const server = standby({ streaming, isReplayBlocked: true, replayDone: false });
     const view = testView(3, { server, areCommitsWaiting, saved: FOLLOWING });
     assertEquals(nextStepKind(followed(), view), kind);
   }
@@ -420,30 +299,14 @@ Deno.test("readers that block replay are ended only if the standby does not stre
 Deno.test("what a diverged copy holds follows from the proof of the grant (R38)", () => {
   const at = (proof: GrantProof, patch: ViewPatch = {}): AgentStep =>
     plan(
-      followed({
-        rules: [],
-        grants: [grantAt(1), grantAt(2, { winner: copy(2), proof })],
-      }),
-      returning(cutStandby({ endLsn: 101, replayLsn: 101 }), {
-        id: 3,
-        saved: { incarnation: 30 },
-        ...patch,
-      }),
+      followed({ rules: [], grants: [grantAt(1), grantAt(2, { winner: copy(2), proof })] }),
+      returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { id: 3, saved: { incarnation: 30 }, ...patch }),
     );
   const rewind = { kind: "rewind", epoch: 2, source: 2 } as const;
-  assertEquals(at("standbys"), {
-    ...rewind,
-    lost: { sinceLsn: 100, mayBeAcknowledged: false },
-  });
-  assertEquals(at("none"), {
-    ...rewind,
-    lost: { sinceLsn: 100, mayBeAcknowledged: true },
-  });
+  assertEquals(at("standbys"), { ...rewind, lost: { sinceLsn: 100, mayBeAcknowledged: false } });
+  assertEquals(at("none"), { ...rewind, lost: { sinceLsn: 100, mayBeAcknowledged: true } });
   assertEquals(at("primary").kind, "keep");
   const end = { lsn: 101, timeline: 2, isShort: false };
-  assertEquals(
-    at("primary", { server: { kind: "stopped", end }, failedStarts: 5 }).kind,
-    "keep",
-  );
+  assertEquals(at("primary", { server: { kind: "stopped", end }, failedStarts: 5 }).kind, "keep");
   assertEquals(at("primary", { mustClone: true }).kind, "clone");
 });

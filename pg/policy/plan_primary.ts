@@ -1,10 +1,4 @@
-import {
-  type ClusterState,
-  continuesTimeline,
-  isRuleChanging,
-  newestRule,
-  type SyncRule,
-} from "../cluster/mod.ts";
+import { type ClusterState, continuesTimeline, isRuleChanging, newestRule, type SyncRule } from "../cluster/mod.ts";
 import {
   type ActiveEpoch,
   HEALTHY_IDLE,
@@ -20,22 +14,13 @@ import {
   stopBrokenServer,
 } from "./local_copy.ts";
 import { isShutDown } from "./plan_sealing.ts";
-import type {
-  AgentStep,
-  LocalView,
-  PrimaryServer,
-  StandbyServer,
-} from "./view.ts";
+import type { AgentStep, LocalView, PrimaryServer, StandbyServer } from "./view.ts";
 
 /** How many election timeouts a primary waits without a leader and without acknowledgements (R28). */
 const LONELY_TIMEOUTS = 3;
 
 /** Plans the winner's steps: promote, pass the barrier, open, and apply sync rule changes (R18 to R20). */
-export function planPrimary(
-  state: ClusterState,
-  active: ActiveEpoch,
-  view: LocalView,
-): AgentStep {
+export function planPrimary(state: ClusterState, active: ActiveEpoch, view: LocalView): AgentStep {
   const { server } = view;
   switch (server.kind) {
     case "starting":
@@ -52,8 +37,7 @@ export function planPrimary(
         ? idle("PostgreSQL has stopped; waiting for the next epoch")
         : planStart(state, active, view);
     case "standby":
-      return active.grant.promoted ||
-          isPastTakeover(state, active, view, server)
+      return active.grant.promoted || isPastTakeover(state, active, view, server)
         ? idle("The primary has failed; waiting for the next epoch")
         : takeOver(state, active, view, server);
     case "primary":
@@ -62,20 +46,14 @@ export function planPrimary(
 }
 
 /** The winner starts as a standby, unless it goes on with its own timeline exactly where it has shut down (R25, R42). */
-function planStart(
-  state: ClusterState,
-  { grant }: ActiveEpoch,
-  view: LocalView,
-): AgentStep {
+function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView): AgentStep {
   const rule = newestRule(state);
   if (!rule || !continuesTimeline(state, grant) || !isShutDown(view)) {
     return { kind: "start" };
   }
   const end = knownEnd(view);
   if (end === null && view.failedStarts === 0) return idle(READING_WAL);
-  return end?.lsn === grant.startLsn
-    ? { kind: "start_primary", rule }
-    : { kind: "start" };
+  return end?.lsn === grant.startLsn ? { kind: "start_primary", rule } : { kind: "start" };
 }
 
 /**
@@ -91,23 +69,15 @@ export function isPastTakeover(
 ): boolean {
   const { saved } = view;
   const { timeline } = server;
-  if (
-    timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)
-  ) {
+  if (timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)) {
     return true;
   }
   const position = knownPosition(state, view);
   if (position === null) return false;
-  return position.lsn < grant.startLsn ||
-    saved.epoch !== grant.epoch && position.epoch !== grant.parent;
+  return position.lsn < grant.startLsn || saved.epoch !== grant.epoch && position.epoch !== grant.parent;
 }
 
-function takeOver(
-  state: ClusterState,
-  { grant }: ActiveEpoch,
-  view: LocalView,
-  server: StandbyServer,
-): AgentStep {
+function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { saved, rendered } = view;
   const rule = newestRule(state);
   if (!rule) return idle("There is no sync rule");
@@ -127,20 +97,14 @@ function takeOver(
   return { kind: "promote", timeline: grant.timeline };
 }
 
-function planPromoted(
-  state: ClusterState,
-  active: ActiveEpoch,
-  view: LocalView,
-  server: PrimaryServer,
-): AgentStep {
+function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView, server: PrimaryServer): AgentStep {
   const { phase, grant } = active;
   const { epoch } = phase;
   const rule = newestRule(state);
   const isOther = isUngrantedTimeline(state, view, server.timeline);
   if (view.saved.epoch !== epoch || !rule || isOther) {
     const why = `PostgreSQL was promoted without the grant of epoch ${epoch}`;
-    return markDataUngranted(state, view, server.timeline) ??
-      { kind: "stop", mode: "immediate", why };
+    return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
   }
   if (!grant.promoted) {
     return { kind: "announce_promotion", epoch, timeline: grant.timeline };
@@ -163,16 +127,11 @@ function planPromoted(
   if (!isDone && view.checkpointingFor !== handover.number) {
     return { kind: "checkpoint", handover: handover.number };
   }
-  return planSlots(state, view) ?? planExclusion(state, view) ??
-    HEALTHY_IDLE;
+  return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
 }
 
 /** An isolated primary closes itself to clients when that costs no writes (R28, R30). */
-function planFence(
-  state: ClusterState,
-  view: LocalView,
-  server: PrimaryServer,
-): AgentStep | null {
+function planFence(state: ClusterState, view: LocalView, server: PrimaryServer): AgentStep | null {
   if (!isFenced(state, view)) return null;
   return view.rendered.hba !== "closed" || server.sessions > 0
     ? { kind: "close" }
@@ -180,12 +139,7 @@ function planFence(
 }
 
 /** Applies the newest sync rule and proves it with a barrier before anything depends on it (R18, R20). */
-function planBarrier(
-  state: ClusterState,
-  { phase }: ActiveEpoch,
-  rule: SyncRule,
-  view: LocalView,
-): AgentStep | null {
+function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule, view: LocalView): AgentStep | null {
   const { epoch } = phase;
   // If the standby list may have been empty, a commit must be seen waiting before the real names are set (T8).
   const seeWaiting = view.mayHaveBeenEmpty && rule.required > 0;

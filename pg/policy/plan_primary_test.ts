@@ -8,11 +8,7 @@ import {
   openState,
   rule,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  nextStepKind,
-  runPlan,
-  STOPPED,
-} from "../../tests/kits/pg/policy/plan_kit.ts";
+import { nextStepKind, runPlan, STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
   loginsOf,
@@ -41,16 +37,10 @@ Deno.test("a promotion without a grant is ended at once, paused or not (R33)", (
     // First it is noted that what it wrote is of no epoch (T27).
     const fresh = testView(2, { server: primaryServer() });
     assertEquals(plan(state, fresh), { kind: "own", epoch: -1 });
-    const noted = testView(2, {
-      server: primaryServer(),
-      saved: { epoch: -1 },
-    });
+    const noted = testView(2, { server: primaryServer(), saved: { epoch: -1 } });
     const follower = plan(state, noted);
     assert(follower.kind === "stop" && follower.mode === "immediate");
-    const old = plan(
-      grantedState({ paused }),
-      testView(2, { server: primaryServer(), saved: { epoch: -1 } }),
-    );
+    const old = plan(grantedState({ paused }), testView(2, { server: primaryServer(), saved: { epoch: -1 } }));
     assert(old.kind === "stop" && old.mode === "immediate");
   }
 });
@@ -63,20 +53,9 @@ Deno.test("nothing opens before the barrier of the newest rule stands (R20, T5, 
   });
   const [, second] = grantedState().rules;
   assert(second);
-  assertEquals(plan(grantedState(), view), {
-    kind: "barrier",
-    rule: second,
-    seeWaiting: false,
-  });
-  assertEquals(plan(grantedState(), { ...view, barrier: 2 }), {
-    kind: "announce_opening",
-    epoch: 2,
-    rule: 2,
-  });
-  assertEquals(
-    nextStepKind(grantedState(), { ...view, barrier: 1 }),
-    "barrier",
-  );
+  assertEquals(plan(grantedState(), view), { kind: "barrier", rule: second, seeWaiting: false });
+  assertEquals(plan(grantedState(), { ...view, barrier: 2 }), { kind: "announce_opening", epoch: 2, rule: 2 });
+  assertEquals(nextStepKind(grantedState(), { ...view, barrier: 1 }), "barrier");
   const newer = applyAccepted(grantedState(), {
     type: "propose_rule",
     epoch: 2,
@@ -96,29 +75,15 @@ Deno.test("where the list may have been empty a commit is seen waiting before th
   });
   const step = plan(grantedState(), view);
   assert(step.kind === "barrier" && step.seeWaiting);
-  const alone = grantedState({
-    rules: [rule([], 0, { number: 2, epoch: 2, primary: copy(2) })],
-  });
+  const alone = grantedState({ rules: [rule([], 0, { number: 2, epoch: 2, primary: copy(2) })] });
   assertEquals(nextStepKind(alone, view), "set_rule");
 });
 
 Deno.test("a rule with too few standbys waits, and commits with it (R5, R20)", () => {
-  const founding = openState({
-    phase: { kind: "granted", epoch: 1 },
-    rules: [rule([], 1)],
-  });
-  const view = primaryTestView({
-    rendered: { hba: "closed", rule: 1 },
-    barrier: 0,
-  });
+  const founding = openState({ phase: { kind: "granted", epoch: 1 }, rules: [rule([], 1)] });
+  const view = primaryTestView({ rendered: { hba: "closed", rule: 1 }, barrier: 0 });
   assertEquals(nextStepKind(founding, view), "idle");
-  assertEquals(
-    nextStepKind(founding, {
-      ...view,
-      rendered: { hba: "closed", rule: 0, upstream: null },
-    }),
-    "set_rule",
-  );
+  assertEquals(nextStepKind(founding, { ...view, rendered: { hba: "closed", rule: 0, upstream: null } }), "set_rule");
 });
 
 Deno.test("a changed rule is followed, proved, and only then are the others retired (R18)", () => {
@@ -127,60 +92,34 @@ Deno.test("a changed rule is followed, proved, and only then are the others reti
   const { kinds, state: end } = runPlan(state, primaryTestView());
   assertEquals(kinds, ["set_rule", "barrier", "retire_rules"]);
   assertEquals(end.rules, [next]);
-  const ready = primaryTestView({
-    rendered: { hba: "open", rule: 2 },
-    barrier: 2,
-  });
-  assertEquals(plan(state, ready), {
-    kind: "retire_rules",
-    epoch: 1,
-    rule: next,
-  });
+  const ready = primaryTestView({ rendered: { hba: "open", rule: 2 }, barrier: 2 });
+  assertEquals(plan(state, ready), { kind: "retire_rules", epoch: 1, rule: next });
 });
 
 Deno.test("a primary that nobody can see closes, and opens again when it is seen (R28)", () => {
-  const at = (patch: ViewPatch): AgentStep["kind"] =>
-    nextStepKind(openState(), primaryTestView(patch));
+  const at = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(openState(), primaryTestView(patch));
   const cut = { lonelyMs: 3000, unacknowledgedMs: 3000 };
   assertEquals(at(cut), "close");
   assertEquals(at({ ...cut, unacknowledgedMs: 2999 }), "idle");
   assertEquals(at({ ...cut, lonelyMs: 2999 }), "idle");
-  const closed = {
-    rendered: { hba: "closed", rule: 1 },
-  } as const;
+  const closed = { rendered: { hba: "closed", rule: 1 } } as const;
   assertEquals(at({ ...cut, ...closed }), "idle");
-  assertEquals(
-    at({ ...cut, ...closed, server: primaryServer({ sessions: 1 }) }),
-    "close",
-  );
+  assertEquals(at({ ...cut, ...closed, server: primaryServer({ sessions: 1 }) }), "close");
   assertEquals(at(closed), "open");
 });
 
 Deno.test("what an earlier agent began to close is closed, and opens behind a barrier (R24, R28)", () => {
   const at = (patch: ViewPatch): AgentStep["kind"] =>
-    nextStepKind(
-      openState(),
-      primaryTestView({ rendered: { hba: "closing", rule: 1 }, ...patch }),
-    );
+    nextStepKind(openState(), primaryTestView({ rendered: { hba: "closing", rule: 1 }, ...patch }));
   assertEquals(at({ lonelyMs: 3000, unacknowledgedMs: 3000 }), "close");
   assertEquals(at({ barrier: 0 }), "barrier");
   assertEquals(at({}), "open");
 });
 
 Deno.test("a switchover's checkpoint is made once, while the primary serves on (R32)", () => {
-  const state = applyAccepted(openState(), {
-    type: "handover",
-    epoch: 1,
-    target: 2,
-  });
-  assertEquals(plan(state, primaryTestView()), {
-    kind: "checkpoint",
-    handover: 1,
-  });
-  assertEquals(
-    nextStepKind(state, primaryTestView({ checkpointed: 1 })),
-    "idle",
-  );
+  const state = applyAccepted(openState(), { type: "handover", epoch: 1, target: 2 });
+  assertEquals(plan(state, primaryTestView()), { kind: "checkpoint", handover: 1 });
+  assertEquals(nextStepKind(state, primaryTestView({ checkpointed: 1 })), "idle");
   // Beside it, a rule is followed and a lonely primary closes itself (R6, R28).
   const during = primaryTestView({ checkpointingFor: 1 });
   assertEquals(nextStepKind(state, during), "idle");
@@ -191,8 +130,5 @@ Deno.test("a switchover's checkpoint is made once, while the primary serves on (
 Deno.test("a primary keeps slots of all others, and none of who left (T23)", () => {
   const state = openState({ members: membersById(member(1), member(2)) });
   const view = primaryTestView({ logins: loginsOf([1, 2]) });
-  assertEquals(plan(state, view), {
-    kind: "set_slots",
-    wanted: ["pgraft_2"],
-  });
+  assertEquals(plan(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });
 });

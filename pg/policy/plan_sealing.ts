@@ -31,30 +31,21 @@ const PLANNED_STREAM_MS = 5000;
  * Plans the seal after the pledge: the copy receives no more WAL, and confirms nothing past the position that it
  * reports (R12).
  */
-export function planSealing(
-  state: ClusterState,
-  phase: Sealing,
-  view: LocalView,
-): AgentStep {
+export function planSealing(state: ClusterState, phase: Sealing, view: LocalView): AgentStep {
   if (!hasData(state, view)) return idle("No valid data to seal");
   const { server } = view;
   switch (server.kind) {
     case "starting":
       // A rewound server streams before it accepts queries. Only stopping it proves that streaming has ended (R12).
-      return view.saved.upstream === null ? idle("PostgreSQL starts") : {
-        kind: "stop",
-        mode: "immediate",
-        why: "The standby must seal, but streams and accepts no queries yet",
-      };
+      return view.saved.upstream === null
+        ? idle("PostgreSQL starts")
+        : { kind: "stop", mode: "immediate", why: "The standby must seal, but streams and accepts no queries yet" };
     case "hung":
     case "leftovers":
       return stopBrokenServer(server);
     case "primary":
-      return markDataUngranted(state, view, server.timeline) ?? {
-        kind: "stop",
-        mode: isOrderly(phase, view) ? "fast" : "immediate",
-        why: `Epoch ${phase.epoch} begins`,
-      };
+      return markDataUngranted(state, view, server.timeline) ??
+        { kind: "stop", mode: isOrderly(phase, view) ? "fast" : "immediate", why: `Epoch ${phase.epoch} begins` };
     case "stopped":
       // Both the source and the target of a catch-up must be running.
       if (isInCatchUp(phase, view)) return { kind: "start" };
@@ -62,9 +53,7 @@ export function planSealing(
         if (knownEnd(view)) return idle("Sealed after a clean shutdown");
         if (view.phaseMs < PLANNED_STREAM_MS) return idle(READING_WAL);
       }
-      return mayWait(state, phase, view)
-        ? idle("Delaying crash recovery while the standbys seal")
-        : { kind: "start" };
+      return mayWait(state, phase, view) ? idle("Delaying crash recovery while the standbys seal") : { kind: "start" };
     case "standby":
       return sealStandby(state, phase, view, server);
   }
@@ -76,28 +65,22 @@ function isOnPurpose({ attempt: { kind } }: Sealing): boolean {
 
 function isInCatchUp({ catchUp }: Sealing, view: LocalView): boolean {
   const own = localCopy(view);
-  return catchUp !== null &&
-    (isSameCopy(catchUp.source, own) || isSameCopy(catchUp.target, own));
+  return catchUp !== null && (isSameCopy(catchUp.source, own) || isSameCopy(catchUp.target, own));
 }
 
 /** How long the old primary lets the others seal before it starts crash recovery, which causes heavy I/O. */
 const PATIENCE_MS = 300;
 
 /** With k >= 1 the standbys suffice and need no recovery. With k = 0 the old primary must start at once (R6). */
-function mayWait(
-  state: ClusterState,
-  { attempt }: Sealing,
-  { phaseMs, saved }: LocalView,
-): boolean {
+function mayWait(state: ClusterState, { attempt }: Sealing, { phaseMs, saved }: LocalView): boolean {
   const rule = newestRule(state);
-  return rule !== null && rule.required > 0 && phaseMs < PATIENCE_MS &&
-    attempt.kind !== "restart" && saved.upstream === null;
+  return rule !== null && rule.required > 0 && phaseMs < PATIENCE_MS && attempt.kind !== "restart" &&
+    saved.upstream === null;
 }
 
 /** Whether PostgreSQL is stopped after a primary's clean shutdown, so that its start needs no recovery. */
 export function isShutDown({ server, data, saved }: LocalView): boolean {
-  return server.kind === "stopped" && saved.upstream === null &&
-    data.kind === "present" && data.shutdownLsn !== null;
+  return server.kind === "stopped" && saved.upstream === null && data.kind === "present" && data.shutdownLsn !== null;
 }
 
 /** Only a switchover lets the primary shut down cleanly. A failover has no time for that. */
@@ -105,28 +88,16 @@ function isOrderly({ attempt }: Sealing, { phaseMs }: LocalView): boolean {
   return attempt.kind === "planned" && phaseMs < PLANNED_STREAM_MS;
 }
 
-function sealStandby(
-  state: ClusterState,
-  phase: Sealing,
-  view: LocalView,
-  server: StandbyServer,
-): AgentStep {
+function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, server: StandbyServer): AgentStep {
   const { catchUp, epoch } = phase;
   const { saved, rendered } = view;
   const isCut = saved.upstream === null && !server.receiver;
   if (catchUp !== null && needsCatchUp(state, catchUp, view, server)) {
     const source = catchUp.source.id;
-    const step = {
-      kind: "catch_up",
-      epoch,
-      source,
-      follows: catchUp.epoch,
-    } as const;
+    const step = { kind: "catch_up", epoch, source, follows: catchUp.epoch } as const;
     if (saved.upstream?.id === source && saved.upstream.epoch === epoch) {
       if (rendered.upstream?.epoch !== epoch) return step;
-      return server.isReplayBlocked
-        ? { kind: "unblock_replay" }
-        : idle(`Streaming the difference from node ${source}`);
+      return server.isReplayBlocked ? { kind: "unblock_replay" } : idle(`Streaming the difference from node ${source}`);
     }
     if (!isCut) return { kind: "cut_upstream" };
     return server.isEndKnown ? step : idle(READING_WAL);
@@ -167,15 +138,10 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
  * Whether this copy receives no WAL and its data is unusable: a rewind or clone is running, was interrupted, or has
  * not reached consistency. It can report only the last epoch that it followed.
  */
-export function isDetachedWithoutData(
-  state: ClusterState,
-  view: LocalView,
-): boolean {
+export function isDetachedWithoutData(state: ClusterState, view: LocalView): boolean {
   const { saved, server, job } = view;
   if (saved.incarnation === null || saved.epoch <= 0) return false;
   if (saved.upstream !== null || localEpoch(state, view)) return false;
   if (job) return job.kind === "rewind" || job.kind === "clone";
-  return server.kind === "starting"
-    ? saved.rewound > 0
-    : server.kind === "stopped" && !hasData(state, view);
+  return server.kind === "starting" ? saved.rewound > 0 : server.kind === "stopped" && !hasData(state, view);
 }

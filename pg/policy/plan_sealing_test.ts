@@ -1,17 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  applyAccepted,
-  copy,
-  grantAt,
-  rule,
-  sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  EMPTY,
-  nextStepKind,
-  STOPPED,
-  UNUSABLE,
-} from "../../tests/kits/pg/policy/plan_kit.ts";
+import { applyAccepted, copy, grantAt, rule, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { EMPTY, nextStepKind, STOPPED, UNUSABLE } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
   primaryServer,
@@ -25,22 +14,12 @@ import { plan } from "./plan.ts";
 import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
 
 function planned(target: number | null = 2): ClusterState {
-  return sealingState({
-    phase: {
-      kind: "sealing",
-      epoch: 2,
-      attempt: { kind: "planned", target },
-      catchUp: null,
-    },
-  });
+  return sealingState({ phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null } });
 }
 
 Deno.test("the pledge comes before everything else in an attempt, also beside a job (R11, R12)", () => {
   // A standby's disconnection and pledge go into one write, unless that has failed.
-  assertEquals(plan(sealingState(), testView(2)), {
-    kind: "cut_upstream",
-    pledge: 2,
-  });
+  assertEquals(plan(sealingState(), testView(2)), { kind: "cut_upstream", pledge: 2 });
   const views: readonly LocalView[] = [
     testView(2, { failures: 1 }),
     primaryTestView(),
@@ -51,19 +30,13 @@ Deno.test("the pledge comes before everything else in an attempt, also beside a 
   for (const view of views) {
     assertEquals(plan(sealingState(), view), { kind: "pledge", epoch: 2 });
   }
-  const job = testView(3, {
-    job: { kind: "clone", epoch: 1 },
-    saved: { pledge: 2 },
-  });
+  const job = testView(3, { job: { kind: "clone", epoch: 1 }, saved: { pledge: 2 } });
   assertEquals(nextStepKind(sealingState(), job), "idle");
 });
 
 Deno.test("a standby ends its stream, and only then is there nothing to do (R12, T13)", () => {
   const at = (patch: ViewPatch): AgentStep["kind"] =>
-    nextStepKind(
-      sealingState(),
-      testView(2, { ...patch, saved: { pledge: 2, ...patch.saved } }),
-    );
+    nextStepKind(sealingState(), testView(2, { ...patch, saved: { pledge: 2, ...patch.saved } }));
   assertEquals(at({}), "cut_upstream");
   assertEquals(at({ server: cutStandby() }), "cut_upstream");
   assertEquals(at({ saved: { upstream: null } }), "cut_upstream");
@@ -77,18 +50,10 @@ Deno.test("a standby ends its stream, and only then is there nothing to do (R12,
 Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", () => {
   const at = (server: LocalView["server"], state = sealingState()): AgentStep =>
     plan(state, primaryTestView({ server, saved: { pledge: 2 } }));
-  assertEquals(at(primaryServer()), {
-    kind: "stop",
-    mode: "immediate",
-    why: "Epoch 2 begins",
-  });
+  assertEquals(at(primaryServer()), { kind: "stop", mode: "immediate", why: "Epoch 2 begins" });
   assertEquals(at(STOPPED), { kind: "start" });
   assertEquals(at(cutStandby()).kind, "idle");
-  for (
-    const server of [{ kind: "hung", detail: "" }, {
-      kind: "leftovers",
-    }] as const
-  ) {
+  for (const server of [{ kind: "hung", detail: "" }, { kind: "leftovers" }] as const) {
     const step = at(server);
     assert(step.kind === "stop" && step.mode === "immediate");
   }
@@ -97,16 +62,12 @@ Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", ()
 Deno.test("a planned end is in order, and standbys wait for it, for a while (R32, T25)", () => {
   const old = (phaseMs: number, server: LocalView["server"]): AgentStep =>
     plan(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
-  const modeOf = (step: AgentStep): string =>
-    step.kind === "stop" ? step.mode : step.kind;
+  const modeOf = (step: AgentStep): string => step.kind === "stop" ? step.mode : step.kind;
   assertEquals(modeOf(old(4999, primaryServer())), "fast");
   assertEquals(modeOf(old(5000, primaryServer())), "immediate");
   assertEquals(modeOf(old(400, STOPPED)), "start");
   const target = (phaseMs: number, server = standby()): AgentStep["kind"] =>
-    nextStepKind(
-      planned(),
-      testView(2, { phaseMs, server, saved: { pledge: 2 } }),
-    );
+    nextStepKind(planned(), testView(2, { phaseMs, server, saved: { pledge: 2 } }));
   assertEquals(target(4999), "idle");
   assertEquals(target(5000), "cut_upstream");
   assertEquals(target(0, standby({ streaming: false })), "cut_upstream");
@@ -124,12 +85,7 @@ Deno.test("who ended in order comes up for the member that lacks its end, and fo
     applyAccepted(planned(), {
       type: "catch_up",
       epoch: 2,
-      catchUp: {
-        source: copy(source),
-        target: copy(target),
-        epoch: 1,
-        lsn: 100,
-      },
+      catchUp: { source: copy(source), target: copy(target), epoch: 1, lsn: 100 },
     });
   const inOrder = primaryTestView({
     server: STOPPED,
@@ -147,32 +103,15 @@ Deno.test("a member streams what it lacks from a sealed one, and seals again (R1
     epoch: 2,
     catchUp: { source: copy(3), target: copy(2), epoch: 1, lsn: 150 },
   });
-  const at = (
-    server: StandbyServer,
-    upstream: LocalView["saved"]["upstream"],
-  ): AgentStep =>
+  const at = (server: StandbyServer, upstream: LocalView["saved"]["upstream"]): AgentStep =>
     plan(state, testView(2, { server, saved: { pledge: 2, upstream } }));
   assertEquals(at(standby(), { id: 1, epoch: 1 }).kind, "cut_upstream");
-  assertEquals(at(cutStandby(), null), {
-    kind: "catch_up",
-    epoch: 2,
-    source: 3,
-    follows: 1,
-  });
+  assertEquals(at(cutStandby(), null), { kind: "catch_up", epoch: 2, source: 3, follows: 1 });
   assertEquals(at(standby(), { id: 3, epoch: 2 }).kind, "idle");
-  assertEquals(
-    at(standby({ endLsn: 150, replayLsn: 150 }), { id: 3, epoch: 2 }).kind,
-    "cut_upstream",
-  );
-  assertEquals(
-    at(cutStandby({ endLsn: 150, replayLsn: 150 }), null).kind,
-    "idle",
-  );
+  assertEquals(at(standby({ endLsn: 150, replayLsn: 150 }), { id: 3, epoch: 2 }).kind, "cut_upstream");
+  assertEquals(at(cutStandby({ endLsn: 150, replayLsn: 150 }), null).kind, "idle");
   // Somebody else's.
-  const other = testView(3, {
-    server: cutStandby(),
-    saved: { pledge: 2, upstream: null },
-  });
+  const other = testView(3, { server: cutStandby(), saved: { pledge: 2, upstream: null } });
   assertEquals(nextStepKind(state, other), "idle");
 });
 
@@ -180,24 +119,12 @@ Deno.test("a target streams until it has the source's position, by epoch first (
   const state = applyAccepted(
     sealingState({
       grants: [grantAt(1), grantAt(2, { startLsn: 90 })],
-      phase: {
-        kind: "sealing",
-        epoch: 3,
-        attempt: { kind: "automatic" },
-        catchUp: null,
-      },
+      phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     }),
-    {
-      type: "catch_up",
-      epoch: 3,
-      catchUp: { source: copy(3), target: copy(2), epoch: 2, lsn: 150 },
-    },
+    { type: "catch_up", epoch: 3, catchUp: { source: copy(3), target: copy(2), epoch: 2, lsn: 150 } },
   );
   const at = (server: StandbyServer, epoch: number): AgentStep["kind"] =>
-    nextStepKind(
-      state,
-      testView(2, { server, saved: { pledge: 3, epoch, upstream: null } }),
-    );
+    nextStepKind(state, testView(2, { server, saved: { pledge: 3, epoch, upstream: null } }));
   const step: AgentStep = { kind: "catch_up", epoch: 3, source: 3, follows: 2 };
   const before = testView(2, {
     server: cutStandby({ endLsn: 80, replayLsn: 80 }),
@@ -208,10 +135,7 @@ Deno.test("a target streams until it has the source's position, by epoch first (
   const streaming = standby({ endLsn: 195, replayLsn: 90, replayDone: false });
   const upstream = { id: 3, epoch: 3 };
   const saved = { pledge: 3, epoch: 2, upstream };
-  assertEquals(
-    nextStepKind(state, testView(2, { server: streaming, saved })),
-    "idle",
-  );
+  assertEquals(nextStepKind(state, testView(2, { server: streaming, saved })), "idle");
   const there = cutStandby({ endLsn: 150, replayLsn: 150 });
   assertEquals([at(there, 2), at(there, 1)], ["idle", "catch_up"]);
 });
@@ -225,10 +149,7 @@ Deno.test("a member without valid data pledges and does nothing more (R11)", () 
 
 Deno.test("the old primary leaves the disk to those who take over, unless it is alone (R6, R12)", () => {
   const at = (rules: SyncRule[], phaseMs: number): AgentStep["kind"] =>
-    nextStepKind(
-      sealingState({ rules }),
-      primaryTestView({ server: STOPPED, saved: { pledge: 2 }, phaseMs }),
-    );
+    nextStepKind(sealingState({ rules }), primaryTestView({ server: STOPPED, saved: { pledge: 2 }, phaseMs }));
   assertEquals(at([rule([copy(2), copy(3)], 1)], 100), "idle");
   assertEquals(at([rule([copy(2), copy(3)], 1)], 400), "start");
   assertEquals(at([rule([], 0)], 0), "start");

@@ -1,9 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  applyAccepted,
-  applyRefused,
-  openState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { applyAccepted, applyRefused, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { nextStepKind, STOPPED } from "../../tests/kits/pg/policy/plan_kit.ts";
 import { testView } from "../../tests/kits/pg/policy/policy_kit.ts";
 
@@ -14,10 +10,7 @@ Deno.test("a stopped member stays stopped until its maintenance ends", () => {
   const down = testView(2, { server: STOPPED });
   assertEquals(nextStepKind(STATE, testView(2)), "stop");
   assertEquals(nextStepKind(applyAccepted(STATE, ON), down), "idle");
-  assertEquals(
-    nextStepKind(applyAccepted(STATE, { ...ON, maintenance: false }), down),
-    "start",
-  );
+  assertEquals(nextStepKind(applyAccepted(STATE, { ...ON, maintenance: false }), down), "start");
 });
 
 Deno.test("two operators can't stop two members", () => {

@@ -6,12 +6,7 @@ import {
   grantedState,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  committed,
-  effectOf,
-  nextStepKind,
-  runPlan,
-} from "../../tests/kits/pg/policy/plan_kit.ts";
+import { committed, effectOf, nextStepKind, runPlan } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
   primaryTestView,
@@ -24,12 +19,7 @@ import type { AgentStep, LocalView } from "./view.ts";
 
 Deno.test("a standby seals, wins, and has its is closed and replayed before it promotes (R12, R19, R20)", () => {
   const before = testView(2, {
-    server: standby({
-      endLsn: 100,
-      replayLsn: 80,
-      replayDone: false,
-      sessions: 2,
-    }),
+    server: standby({ endLsn: 100, replayLsn: 80, replayDone: false, sessions: 2 }),
     slots: [],
   });
   const sealed = runPlan(sealingState(), before);
@@ -87,12 +77,7 @@ Deno.test("a takeover goes on from wherever the agent died (R15)", () => {
     const step = plan(state, view);
     if (step.kind === "idle") break;
     // The agent is a new one, which has rendered nothing and passed no barrier itself.
-    const again = {
-      ...view,
-      rendered: { hba: null, rule: null, upstream: null },
-      barrier: 0,
-      slots: [],
-    };
+    const again = { ...view, rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] };
     const end = runPlan(state, again);
     assertEquals(end.state.phase.kind, "open", step.kind);
     state = committed(state, view, step);
@@ -116,27 +101,15 @@ Deno.test("nothing is promoted before each thing that it rests on (R13, R19)", (
       rendered: { ...ready.rendered, ...patch.rendered },
     });
   assertEquals(plan(granted, ready), { kind: "promote", timeline: 3 });
-  assertEquals(
-    at({ saved: { upstream: { id: 1, epoch: 1 } } }),
-    "cut_upstream",
-  );
+  assertEquals(at({ saved: { upstream: { id: 1, epoch: 1 } } }), "cut_upstream");
   assertEquals(at({ server: cutStandby({ receiver: true }) }), "cut_upstream");
   assertEquals(at({ slots: [] }), "set_slots");
   // No slot may be free: that must not prevent a promotion (T23).
   assertEquals(at({ slots: [], failures: 1 }) === "set_slots", false);
-  assertEquals(
-    at({ rendered: { hba: "closed", rule: 0 } }),
-    "set_rule",
-  );
-  assertEquals(
-    at({ rendered: { hba: "open", rule: 2 } }),
-    "close",
-  );
+  assertEquals(at({ rendered: { hba: "closed", rule: 0 } }), "set_rule");
+  assertEquals(at({ rendered: { hba: "open", rule: 2 } }), "close");
   assertEquals(at({ server: cutStandby({ sessions: 1 }) }), "close");
-  assertEquals(
-    at({ server: cutStandby({ replayDone: false }) }),
-    "unblock_replay",
-  );
+  assertEquals(at({ server: cutStandby({ replayDone: false }) }), "unblock_replay");
   assertEquals(at({ saved: { epoch: 1 } }), "own");
 });
 
@@ -154,11 +127,7 @@ Deno.test("a winner that stops between promotion and opening is lost (R21, R24)"
   const at = (server: LocalView["server"]): AgentStep["kind"] =>
     nextStepKind(
       grantedState(),
-      testView(2, {
-        server,
-        rendered: { hba: "closed", rule: 2 },
-        saved: { pledge: 2, epoch: 2, upstream: null },
-      }),
+      testView(2, { server, rendered: { hba: "closed", rule: 2 }, saved: { pledge: 2, epoch: 2, upstream: null } }),
     );
   assertEquals(at(cutStandby()), "idle");
   assertEquals(at({ kind: "hung", detail: "" }), "idle");

@@ -8,13 +8,7 @@ import {
   openState,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  EMPTY,
-  nextStepKind,
-  runPlan,
-  STOPPED,
-  UNUSABLE,
-} from "../../tests/kits/pg/policy/plan_kit.ts";
+import { EMPTY, nextStepKind, runPlan, STOPPED, UNUSABLE } from "../../tests/kits/pg/policy/plan_kit.ts";
 import {
   cutStandby,
   loginsOf,
@@ -22,11 +16,7 @@ import {
   testView,
   type ViewPatch,
 } from "../../tests/kits/pg/policy/policy_kit.ts";
-import {
-  type ClusterPhase,
-  type ClusterState,
-  EMPTY_STATE,
-} from "../cluster/mod.ts";
+import { type ClusterPhase, type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
@@ -46,12 +36,7 @@ Deno.test("the founder makes the database and tells, the others wait (R34)", () 
         saved: { incarnation: null, upstream: null, ...patch.saved },
       }),
     );
-  const made = {
-    kind: "present",
-    systemId: "9",
-    timeline: 1,
-    shutdownLsn: 1,
-  } as const;
+  const made = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
   assertEquals(at(1), { kind: "initialize", attempt: 3 });
   assertEquals(at(2).kind, "idle");
   assertEquals(at(1, { job: { kind: "initialize", epoch: 0 } }).kind, "idle");
@@ -64,12 +49,7 @@ Deno.test("the founder makes the database and tells, the others wait (R34)", () 
 });
 
 Deno.test("a database that is adopted is never moved, wherever its adoption was cut short (R34)", () => {
-  const data = {
-    kind: "present",
-    systemId: "9",
-    timeline: 4,
-    shutdownLsn: 1,
-  } as const;
+  const data = { kind: "present", systemId: "9", timeline: 4, shutdownLsn: 1 } as const;
   const view = (id: number, patch: ViewPatch = {}): LocalView =>
     testView(id, {
       data,
@@ -78,8 +58,7 @@ Deno.test("a database that is adopted is never moved, wherever its adoption was 
       ...patch,
       saved: { incarnation: null, upstream: null, pledge: 0, ...patch.saved },
     });
-  const at = (id: number, patch: ViewPatch = {}): AgentStep =>
-    plan(founding(1, 3), view(id, patch));
+  const at = (id: number, patch: ViewPatch = {}): AgentStep => plan(founding(1, 3), view(id, patch));
   assertEquals(at(1), { kind: "adopt", attempt: 3 });
   assertEquals(at(2).kind, "idle");
   assertEquals(at(1, { saved: { adopted: "9" } }).kind, "adopt");
@@ -101,32 +80,14 @@ Deno.test("a founder opens only when others hold commits (R6, R34)", () => {
   });
   const { kinds, state: end } = runPlan(state, view);
   assertEquals(end.phase.kind, "granted");
-  assertEquals(kinds, [
-    "start",
-    "set_slots",
-    "set_rule",
-    "promote",
-    "announce_promotion",
-    "set_logins",
-  ]);
+  assertEquals(kinds, ["start", "set_slots", "set_rule", "promote", "announce_promotion", "set_logins"]);
 });
 
 Deno.test("who made a database in vain keeps it aside and clones, a stranger's is never touched (R34)", () => {
-  const foreign = {
-    kind: "present",
-    systemId: "9",
-    timeline: 1,
-    shutdownLsn: 1,
-  } as const;
+  const foreign = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
   for (const state of [openState(), sealingState(), grantedState()]) {
-    const at = (
-      founding: number,
-      server: LocalView["server"],
-    ): AgentStep["kind"] =>
-      nextStepKind(
-        state,
-        testView(3, { data: foreign, server, saved: { pledge: 2, founding } }),
-      );
+    const at = (founding: number, server: LocalView["server"]): AgentStep["kind"] =>
+      nextStepKind(state, testView(3, { data: foreign, server, saved: { pledge: 2, founding } }));
     assertEquals(at(1, STOPPED), "move_aside");
     assertEquals(at(1, cutStandby()), "stop");
     assertEquals(at(0, STOPPED), "idle");

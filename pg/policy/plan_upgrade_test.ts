@@ -14,22 +14,11 @@ import { copyOf, type UpgradedCommand } from "../cluster/mod.ts";
 import { plan } from "./plan.ts";
 
 const origin = { systemId: "7000", epoch: 1, stoppedAtMs: 1, upgradedAtMs: 2 };
-const COMMAND: UpgradedCommand = {
-  type: "upgraded",
-  primary: copy(1),
-  origin,
-  systemId: "8000",
-};
+const COMMAND: UpgradedCommand = { type: "upgraded", primary: copy(1), origin, systemId: "8000" };
 const UPGRADED = testView(1, {
   server: STOPPED,
   saved: { founding: 1, pledge: 1 },
-  data: {
-    kind: "present",
-    systemId: "8000",
-    timeline: 1,
-    shutdownLsn: 900,
-    origin,
-  },
+  data: { kind: "present", systemId: "8000", timeline: 1, shutdownLsn: 900, origin },
 });
 
 Deno.test("upgraded data starts only after the cluster has accepted it", () => {
@@ -44,10 +33,7 @@ Deno.test("upgraded data starts only after the cluster has accepted it", () => {
 Deno.test("after an upgrade no old copy counts, and commits still need a standby", () => {
   const state = applyAccepted(openState(), COMMAND);
   assertEquals([1, 2, 3].map((id) => copyOf(state, id)), [copy(1), null, null]);
-  assertEquals(
-    state.rules.map(({ standbys, required }) => [standbys, required]),
-    [[[], 1]],
-  );
+  assertEquals(state.rules.map(({ standbys, required }) => [standbys, required]), [[[], 1]]);
 });
 
 Deno.test("upgraded data is refused and left alone once its epoch has ended", () => {

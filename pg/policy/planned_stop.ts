@@ -1,15 +1,5 @@
-import {
-  type ClusterState,
-  currentPrimary,
-  type MemberId,
-} from "../cluster/mod.ts";
-import type {
-  AgentReport,
-  Observations,
-  PolicyFinding,
-  PolicyInput,
-  RouterReport,
-} from "./report.ts";
+import { type ClusterState, currentPrimary, type MemberId } from "../cluster/mod.ts";
+import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
 
 /** A target may lack this much WAL when a switchover begins. */
 const TARGET_LAG_BYTES = 64 << 10;
@@ -26,15 +16,9 @@ export interface PlannedStop {
 }
 
 /** Returns the stop that the replicated state or a standby's agent announces; null for none. */
-export function plannedStopOf(
-  state: ClusterState,
-  observations: Observations = new Map(),
-): PlannedStop | null {
+export function plannedStopOf(state: ClusterState, observations: Observations = new Map()): PlannedStop | null {
   const { phase, members, lastHandover } = state;
-  const switchover = {
-    id: `switchover ${lastHandover}`,
-    members: [...members.keys()],
-  };
+  const switchover = { id: `switchover ${lastHandover}`, members: [...members.keys()] };
   if (phase.kind === "sealing") {
     return phase.attempt.kind === "planned" ? switchover : null;
   }
@@ -42,29 +26,18 @@ export function plannedStopOf(
   if (phase.handover) {
     const { target } = phase.handover;
     const primary = currentPrimary(state)?.id ?? 0;
-    return target === null
-      ? switchover
-      : { ...switchover, members: [primary, target] };
+    return target === null ? switchover : { ...switchover, members: [primary, target] };
   }
-  const restarting = [...members.values()].filter(({ order }) =>
-    order?.kind === "restart" && order.outcome === null
-  );
+  const restarting = [...members.values()].filter(({ order }) => order?.kind === "restart" && order.outcome === null);
   const stops = new Map([
-    ...liveReports(observations).flatMap(({ id, serverStop }) =>
-      serverStop ? [[id, serverStop] as const] : []
-    ),
+    ...liveReports(observations).flatMap(({ id, serverStop }) => serverStop ? [[id, serverStop] as const] : []),
     ...restarting.map(({ id, order }) => [id, `${order?.number}`] as const),
   ]);
-  return stops.size === 0 ? null : {
-    id: `stop ${[...stops.values()].toSorted()}`,
-    members: [...stops.keys()],
-  };
+  return stops.size === 0 ? null : { id: `stop ${[...stops.values()].toSorted()}`, members: [...stops.keys()] };
 }
 
 function liveReports(observations: Observations): AgentReport[] {
-  return [...observations.values()].flatMap(({ agent, report }) =>
-    agent === "alive" && report ? [report] : []
-  );
+  return [...observations.values()].flatMap(({ agent, report }) => agent === "alive" && report ? [report] : []);
 }
 
 function liveRouters(observations: Observations): RouterReport[] {
@@ -72,16 +45,12 @@ function liveRouters(observations: Observations): RouterReport[] {
 }
 
 /** Whether the stop waits only for its target and the routers: a switchover's checkpoint is done (R32). */
-export function isStopPrepared(
-  state: ClusterState,
-  observations: Observations,
-): boolean {
+export function isStopPrepared(state: ClusterState, observations: Observations): boolean {
   const { phase } = state;
   if (phase.kind !== "open") return false;
   const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
   return phase.handover === null ||
-    primary?.primary?.epoch === phase.epoch &&
-      primary.primary.handover === phase.handover.number;
+    primary?.primary?.epoch === phase.epoch && primary.primary.handover === phase.handover.number;
 }
 
 /**
@@ -93,104 +62,62 @@ export function isStopPrepared(
  * @param observations The agents' reports.
  * @param preparedMs How long the stop has been prepared.
  */
-export function isTargetReady(
-  state: ClusterState,
-  observations: Observations,
-  preparedMs: number,
-): boolean {
+export function isTargetReady(state: ClusterState, observations: Observations, preparedMs: number): boolean {
   const { phase, members } = state;
   if (phase.kind !== "open" || !phase.handover) return true;
   const { number, target } = phase.handover;
   const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
-  const leastLsn = preparedMs >= TARGET_PATIENCE_MS
-    ? 0
-    : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
+  const leastLsn = preparedMs >= TARGET_PATIENCE_MS ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;
   return liveReports(observations).some((report) => {
     const { id, following, replayLsn, readyForSwitchover } = report;
     const member = members.get(id);
     const isWanted = target === null
-      ? member && !member.tags.nofailover && !member.maintenance &&
-        !member.leaving
+      ? member && !member.tags.nofailover && !member.maintenance && !member.leaving
       : id === target;
-    const hasSlots = preparedMs >= SLOT_WAIT_MS ||
-      lackedSlots(state, observations, id).length === 0;
-    return isWanted && hasSlots && !report.isStopping &&
-      readyForSwitchover === number &&
-      following?.epoch === phase.epoch && following.streaming &&
-      replayLsn >= leastLsn;
+    const hasSlots = preparedMs >= SLOT_WAIT_MS || lackedSlots(state, observations, id).length === 0;
+    return isWanted && hasSlots && !report.isStopping && readyForSwitchover === number &&
+      following?.epoch === phase.epoch && following.streaming && replayLsn >= leastLsn;
   });
 }
 
 /** Whether some router has begun to hold its sessions. The others then follow, whatever has changed since. */
-export function isAnyRouterHolding(
-  observations: Observations,
-  { id }: PlannedStop,
-): boolean {
-  return liveRouters(observations).some(({ stop, stage }) =>
-    stop === id && (stage === "holding" || stage === "held")
-  );
+export function isAnyRouterHolding(observations: Observations, { id }: PlannedStop): boolean {
+  return liveRouters(observations).some(({ stop, stage }) => stop === id && (stage === "holding" || stage === "held"));
 }
 
 /** Whether no router waits for a long transaction, so that none will hold its clients while another still waits. */
-export function areRoutersQuiet(
-  observations: Observations,
-  { id }: PlannedStop,
-): boolean {
-  return liveRouters(observations).every(({ stop, stage }) =>
-    stop === id && stage !== "waiting"
-  );
+export function areRoutersQuiet(observations: Observations, { id }: PlannedStop): boolean {
+  return liveRouters(observations).every(({ stop, stage }) => stop === id && stage !== "waiting");
 }
 
 /** Whether the stop may begin: each router holds its sessions, or has had its time. */
-export function areSessionsHeld(
-  observations: Observations,
-  { id }: PlannedStop,
-  preparedMs: number,
-): boolean {
-  const hasSlots = liveReports(observations).some(({ logicalSlots }) =>
-    logicalSlots?.length
-  );
+export function areSessionsHeld(observations: Observations, { id }: PlannedStop, preparedMs: number): boolean {
+  const hasSlots = liveReports(observations).some(({ logicalSlots }) => logicalSlots?.length);
   const targetMs = hasSlots ? SLOT_WAIT_MS : TARGET_PATIENCE_MS;
   return liveRouters(observations).every(({ stop, stage, patienceMs }) =>
-    stop === id && stage === "held" ||
-    preparedMs >= targetMs + patienceMs
+    stop === id && stage === "held" || preparedMs >= targetMs + patienceMs
   );
 }
 
 /** The primary's failover slots that a member could not serve. */
-function lackedSlots(
-  state: ClusterState,
-  observations: Observations,
-  id: MemberId,
-): string[] {
-  const slotsOf = (member: MemberId): readonly string[] =>
-    observations.get(member)?.report?.logicalSlots ?? [];
-  return slotsOf(currentPrimary(state)?.id ?? 0)
-    .filter((name) => !slotsOf(id).includes(name));
+function lackedSlots(state: ClusterState, observations: Observations, id: MemberId): string[] {
+  const slotsOf = (member: MemberId): readonly string[] => observations.get(member)?.report?.logicalSlots ?? [];
+  return slotsOf(currentPrimary(state)?.id ?? 0).filter((name) => !slotsOf(id).includes(name));
 }
 
 /** The live standbys that may become the primary. */
-function successors(
-  state: ClusterState,
-  { observations }: PolicyInput,
-): MemberId[] {
-  return [...state.members.values()]
-    .filter(({ id, tags, maintenance, leaving }) =>
-      id !== currentPrimary(state)?.id && !tags.nofailover && !maintenance &&
-      !leaving && observations.get(id)?.agent === "alive"
-    )
-    .map(({ id }) => id);
+function successors(state: ClusterState, { observations }: PolicyInput): MemberId[] {
+  return [...state.members.values()].filter(({ id, tags, maintenance, leaving }) =>
+    id !== currentPrimary(state)?.id && !tags.nofailover && !maintenance && !leaving &&
+    observations.get(id)?.agent === "alive"
+  ).map(({ id }) => id);
 }
 
 /** Names the slots that would be lost if a standby took over now. */
-export function findLackedSlots(
-  state: ClusterState,
-  input: PolicyInput,
-): PolicyFinding[] {
+export function findLackedSlots(state: ClusterState, input: PolicyInput): PolicyFinding[] {
   return successors(state, input).flatMap((member) => {
     const names = lackedSlots(state, input.observations, member).join(", ");
-    const text =
-      `If node ${member} took over now, these logical slots would be lost: ${names}`;
+    const text = `If node ${member} took over now, these logical slots would be lost: ${names}`;
     return names === "" ? [] : [{ member, code: "lacks_slots", text }];
   });
 }

@@ -1,73 +1,31 @@
 import { assertEquals } from "@std/assert";
-import {
-  applyAccepted,
-  openState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  alive,
-  policyInput,
-  primaryReport,
-  report,
-  unheard,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { applyAccepted, openState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import { plannedStopOf } from "./planned_stop.ts";
 import type { AgentReport, RouterReport } from "./report.ts";
 
-const HANDOVER = applyAccepted(openState(), {
-  type: "handover",
-  epoch: 1,
-  target: 3,
-});
-const HELD: RouterReport = {
-  stop: "switchover 1",
-  stage: "held",
-  patienceMs: 6000,
-};
+const HANDOVER = applyAccepted(openState(), { type: "handover", epoch: 1, target: 3 });
+const HELD: RouterReport = { stop: "switchover 1", stage: "held", patienceMs: 6000 };
 const AHEAD_LSN = 1_000_000;
 
-const CASES:
-  readonly (readonly [string, Partial<AgentReport>, number, boolean])[] = [
-    ["its target is ready and its routers hold", {}, 0, true],
-    [
-      "the target has not seen the request",
-      { readyForSwitchover: 0 },
-      9000,
-      false,
-    ],
-    ["the target does not stream", { following: null }, 9000, false],
-    ["the target is far behind", { replayLsn: 100 }, 2999, false],
-    ["the target stays far behind", { replayLsn: 100 }, 3000, true],
-    [
-      "a router waits for a transaction",
-      { router: { ...HELD, stage: "holding" } },
-      8999,
-      false,
-    ],
-    [
-      "a router has not heard of it",
-      { router: { ...HELD, stop: "switchover 0" } },
-      0,
-      false,
-    ],
-    [
-      "a router has had its time",
-      { router: { ...HELD, stage: "waiting" } },
-      9000,
-      true,
-    ],
-  ];
+const CASES: readonly (readonly [string, Partial<AgentReport>, number, boolean])[] = [
+  ["its target is ready and its routers hold", {}, 0, true],
+  ["the target has not seen the request", { readyForSwitchover: 0 }, 9000, false],
+  ["the target does not stream", { following: null }, 9000, false],
+  ["the target is far behind", { replayLsn: 100 }, 2999, false],
+  ["the target stays far behind", { replayLsn: 100 }, 3000, true],
+  ["a router waits for a transaction", { router: { ...HELD, stage: "holding" } }, 8999, false],
+  ["a router has not heard of it", { router: { ...HELD, stop: "switchover 0" } }, 0, false],
+  ["a router has had its time", { router: { ...HELD, stage: "waiting" } }, 9000, true],
+];
 
 for (const [when, patch, phaseMs, begins] of CASES) {
   Deno.test(`a switchover ${begins ? "begins" : "waits"} when ${when} (R32, R36)`, () => {
     const ready = { readyForSwitchover: 1, replayLsn: AHEAD_LSN, router: HELD };
     const input = policyInput({
       1: alive(primaryReport({ handover: 1 }, ready)),
-      2: unheard(
-        "gone",
-        5,
-        report(2, { router: { ...HELD, stage: "waiting" } }),
-      ),
+      2: unheard("gone", 5, report(2, { router: { ...HELD, stage: "waiting" } })),
       3: alive(report(3, { ...ready, ...patch })),
     }, { phaseMs });
     assertEquals(decide(HANDOVER, input).command?.type === "attempt", begins);
@@ -76,13 +34,9 @@ for (const [when, patch, phaseMs, begins] of CASES) {
 
 Deno.test("plannedStopOf() names the members that a switchover or a restart concerns", () => {
   assertEquals(plannedStopOf(openState()), null);
-  assertEquals(plannedStopOf(HANDOVER), {
-    id: "switchover 1",
-    members: [1, 3],
-  });
+  assertEquals(plannedStopOf(HANDOVER), { id: "switchover 1", members: [1, 3] });
   const order = { type: "order", id: 2, inPlace: false, atMs: 0 } as const;
-  const after = (kind: "restart" | "reload"): unknown =>
-    plannedStopOf(applyAccepted(openState(), { ...order, kind }));
+  const after = (kind: "restart" | "reload"): unknown => plannedStopOf(applyAccepted(openState(), { ...order, kind }));
   assertEquals(after("restart"), { id: "stop 1", members: [2] });
   assertEquals(after("reload"), null);
 });

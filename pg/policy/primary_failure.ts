@@ -30,10 +30,7 @@ type PrimaryAssessment =
   };
 
 /** Assesses the copy that is or is becoming the primary (R7). */
-export function assessPrimary(
-  state: ClusterState,
-  input: PolicyInput,
-): PrimaryAssessment {
+export function assessPrimary(state: ClusterState, input: PolicyInput): PrimaryAssessment {
   const primary = currentPrimary(state);
   if (!primary) return { kind: "fine", why: "There is no primary" };
   const seen = input.observations.get(primary.id);
@@ -49,9 +46,7 @@ function assessAlive(
   input: PolicyInput,
 ): PrimaryAssessment {
   const { phase } = state;
-  const epoch = phase.kind === "granted" || phase.kind === "open"
-    ? phase.epoch
-    : 0;
+  const epoch = phase.kind === "granted" || phase.kind === "open" ? phase.epoch : 0;
   // Check this before the incarnation: an agent with a wiped data directory reports none, but knows that its epoch is
   // over.
   if (report && report.lost !== null && report.lostEpoch === epoch) {
@@ -100,9 +95,8 @@ function unlessIrreplaceable(
   if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;
   const hasSuccessor = [...state.members.values()].some((member) => {
     const seen = input.observations.get(member.id);
-    return member.id !== primary.id && isEligible(member) &&
-      seen?.agent === "alive" && seen.report?.role === "standby" &&
-      seen.report.position !== null && !seen.report.isKept;
+    return member.id !== primary.id && isEligible(member) && seen?.agent === "alive" &&
+      seen.report?.role === "standby" && seen.report.position !== null && !seen.report.isKept;
   });
   // With k = 0 the primary covers its rule itself, once it has stopped. That is a successor only in mode off.
   return hasSuccessor && couldCoverWithout(state, primary, input)
@@ -114,19 +108,13 @@ function unlessIrreplaceable(
  * How long the standbys that try to stream have been unable to, if commits wait for that reason; else 0. Their own
  * reports decide, because the primary may be unable to tell (R40).
  */
-function unreachedMs(
-  state: ClusterState,
-  primary: Copy,
-  { observations }: PolicyInput,
-): number {
+function unreachedMs(state: ClusterState, primary: Copy, { observations }: PolicyInput): number {
   const rule = newestRule(state);
   if (!rule?.required || !newestGrant(state)?.promoted) return 0;
   const times = rule.standbys.flatMap(({ id }) => {
     const seen = observations.get(id);
     const following = seen?.agent === "alive" ? seen.report?.following : null;
-    return following?.upstream === primary.id && following.epoch === rule.epoch
-      ? [following.unreachedMs]
-      : [];
+    return following?.upstream === primary.id && following.epoch === rule.epoch ? [following.unreachedMs] : [];
   }).toSorted((a, b) => a - b);
   // Commits have waited since the k-th best standby was cut off. One that is down proves nothing about the primary.
   return times[rule.required - 1] ?? 0;
@@ -143,17 +131,12 @@ function assessUnheard(
   const silentMs = seen?.silentMs ?? input.phaseMs;
   const isGone = seen?.agent === "gone";
   const name = `node ${primary.id}`;
-  const what = isGone
-    ? `The agent of ${name} is gone`
-    : `The agent of ${name} is silent`;
+  const what = isGone ? `The agent of ${name} is gone` : `The agent of ${name} is silent`;
   if (!isGone && silentMs < settings.electionTimeoutMs) {
     return { kind: "watch", why: `${what} for ${Math.round(silentMs)} ms` };
   }
   if (!couldCoverWithout(state, primary, input)) {
-    return {
-      kind: "watch",
-      why: `${what}, and nobody could take over without losing commits`,
-    };
+    return { kind: "watch", why: `${what}, and nobody could take over without losing commits` };
   }
   // The primary fences itself one election timeout after its last contact, so wait twice that long (R30).
   if (state.mode === "off" && silentMs < 2 * settings.electionTimeoutMs) {
@@ -178,40 +161,24 @@ function assessUnheard(
   }
   if (state.mode === "off" && wal.kind === "flows") {
     // The primary cannot be fenced and acknowledges commits without standbys (R30).
-    return {
-      kind: "watch",
-      why: `${what}, and its PostgreSQL is still running`,
-    };
+    return { kind: "watch", why: `${what}, and its PostgreSQL is still running` };
   }
   const isAway = state.members.get(primary.id)?.away ?? false;
   if (isAway) return { kind: "watch", why: `${what}, on purpose` };
   const absentMs = seen?.absentMs ?? input.phaseMs;
   if (absentMs >= settings.agentGraceMs) {
-    return {
-      kind: "lost",
-      reason: "agent_gone",
-      detail: `${what} for ${Math.round(silentMs)} ms`,
-      lostMs: silentMs,
-    };
+    return { kind: "lost", reason: "agent_gone", detail: `${what} for ${Math.round(silentMs)} ms`, lostMs: silentMs };
   }
   return { kind: "watch", why: `${what}; its write-ahead log ${wal.kind}` };
 }
 
 type WalState =
-  | {
-    readonly kind: "stopped";
-    readonly refused: boolean;
-    readonly silentMs: number;
-  }
+  | { readonly kind: "stopped"; readonly refused: boolean; readonly silentMs: number }
   | { readonly kind: "flows" }
   | { readonly kind: "is seen by nobody" };
 
 /** Whether WAL from the primary still arrives at any reachable standby (R7 b). */
-function walState(
-  state: ClusterState,
-  primary: Copy,
-  { observations, settings }: PolicyInput,
-): WalState {
+function walState(state: ClusterState, primary: Copy, { observations, settings }: PolicyInput): WalState {
   const { phase } = state;
   let asked = 0;
   let refused = true;
@@ -239,11 +206,7 @@ function walState(
  * Whether the live members could cover every sync rule without the primary. If they cannot, as with k = 0, an attempt
  * would stop writes and produce no new primary (R6).
  */
-function couldCoverWithout(
-  state: ClusterState,
-  primary: Copy,
-  { observations }: PolicyInput,
-): boolean {
+function couldCoverWithout(state: ClusterState, primary: Copy, { observations }: PolicyInput): boolean {
   const copies: SealedAt[] = [];
   for (const { id } of state.members.values()) {
     const seen = observations.get(id);

@@ -21,32 +21,15 @@ import { decide } from "./decide.ts";
 import { assessPrimary } from "./primary_failure.ts";
 import type { AgentReport, FollowReport, Observation } from "./report.ts";
 
-const FLOWS: FollowReport = {
-  epoch: 1,
-  upstream: 1,
-  streaming: true,
-  silentMs: 10,
-  refused: false,
-  unreachedMs: 0,
-};
+const FLOWS: FollowReport = { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 };
 const SILENT: FollowReport = { ...FLOWS, silentMs: 1000 };
 const REFUSED: FollowReport = { ...FLOWS, streaming: false, refused: true };
 
-function standbys(
-  two: FollowReport | null,
-  three = two,
-): Record<number, Observation> {
-  return {
-    2: alive(report(2, { following: two })),
-    3: alive(report(3, { following: three })),
-  };
+function standbys(two: FollowReport | null, three = two): Record<number, Observation> {
+  return { 2: alive(report(2, { following: two })), 3: alive(report(3, { following: three })) };
 }
 
-function kindOf(
-  observations: Record<number, Observation>,
-  state = openState(),
-  phaseMs = 10_000,
-): string {
+function kindOf(observations: Record<number, Observation>, state = openState(), phaseMs = 10_000): string {
   const found = assessPrimary(state, policyInput(observations, { phaseMs }));
   return found.kind === "lost" ? found.reason : found.kind;
 }
@@ -55,33 +38,20 @@ Deno.test("the primary's own agent says that the reign is lost (R7 a)", () => {
   const told = (patch: Partial<AgentReport>): string =>
     kindOf({ 1: alive(primaryReport({}, patch)), ...standbys(FLOWS) });
   assertEquals(told({}), "fine");
-  assertEquals(
-    told({ lost: "postmaster_gone", lostEpoch: 1 }),
-    "postmaster_gone",
-  );
+  assertEquals(told({ lost: "postmaster_gone", lostEpoch: 1 }), "postmaster_gone");
   assertEquals(told({ lost: "disk_full", lostEpoch: 1 }), "disk_full");
   // What it told of another epoch says nothing of this one (R10).
   assertEquals(told({ lost: "postmaster_gone", lostEpoch: 2 }), "fine");
 });
 
 Deno.test("a primary whose directory is gone or another is lost, and one that has not told is not (R7 a)", () => {
-  const told = (told: AgentReport | null): string =>
-    kindOf({ 1: alive(told), ...standbys(FLOWS) });
+  const told = (told: AgentReport | null): string => kindOf({ 1: alive(told), ...standbys(FLOWS) });
   assertEquals(told(null), "watch");
   assertEquals(told(report(1, { pledge: 0, incarnation: null })), "watch");
-  assertEquals(
-    told(report(1, { state: "starting", incarnation: null })),
-    "watch",
-  );
+  assertEquals(told(report(1, { state: "starting", incarnation: null })), "watch");
   assertEquals(told(report(1, { incarnation: 11 })), "postmaster_gone");
   assertEquals(told(report(1, { incarnation: null })), "postmaster_gone");
-  const empty = report(1, {
-    pledge: 0,
-    incarnation: null,
-    state: "stopped",
-    lost: "postmaster_gone",
-    lostEpoch: 1,
-  });
+  const empty = report(1, { pledge: 0, incarnation: null, state: "stopped", lost: "postmaster_gone", lostEpoch: 1 });
   assertEquals(told(empty), "postmaster_gone");
 });
 
@@ -92,22 +62,10 @@ Deno.test("a gone agent is a gone primary when its log has stopped too (R7 b)", 
     { agent: "gone", ms: 5, two: FLOWS, three: FLOWS, is: "watch" },
     { agent: "gone", ms: 5, two: SILENT, three: REFUSED, is: "node_silent" },
     { agent: "silent", ms: 999, two: REFUSED, three: REFUSED, is: "watch" },
-    {
-      agent: "silent",
-      ms: 1000,
-      two: SILENT,
-      three: SILENT,
-      is: "node_silent",
-    },
+    { agent: "silent", ms: 1000, two: SILENT, three: SILENT, is: "node_silent" },
     { agent: "silent", ms: 1000, two: SILENT, three: FLOWS, is: "watch" },
     // Cut, but the port still answers: nothing has been silent for long enough.
-    {
-      agent: "gone",
-      ms: 5,
-      two: { ...REFUSED, refused: false },
-      three: REFUSED,
-      is: "watch",
-    },
+    { agent: "gone", ms: 5, two: { ...REFUSED, refused: false }, three: REFUSED, is: "watch" },
   ] as const;
   for (const { agent, ms, two, three, is } of cases) {
     const seen = { 1: unheard(agent, ms), ...standbys(two, three) };
@@ -128,10 +86,7 @@ Deno.test("a report's age counts for the silence that it tells of (R7 b)", () =>
 });
 
 Deno.test("an agent that stays gone is lost after its grace though the log flows (R7 c)", () => {
-  const seen = (ms: number): Record<number, Observation> => ({
-    1: unheard("gone", ms),
-    ...standbys(FLOWS),
-  });
+  const seen = (ms: number): Record<number, Observation> => ({ 1: unheard("gone", ms), ...standbys(FLOWS) });
   assertEquals(kindOf(seen(2999)), "watch");
   assertEquals(kindOf(seen(3000)), "agent_gone");
   // A new process at its place gets its time to start.
@@ -143,34 +98,17 @@ Deno.test("an agent that stays gone is lost after its grace though the log flows
 });
 
 Deno.test("an agent that left on purpose is not lost by its silence, but with its log (R8)", () => {
-  const state = openState({
-    members: membersById(member(1, { away: true }), member(2), member(3)),
-  });
-  assertEquals(
-    kindOf({ 1: unheard("gone", 9000), ...standbys(FLOWS) }, state),
-    "watch",
-  );
-  assertEquals(
-    kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state),
-    "node_gone",
-  );
+  const state = openState({ members: membersById(member(1, { away: true }), member(2), member(3)) });
+  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(FLOWS) }, state), "watch");
+  assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_gone");
 });
 
 Deno.test("what streamed from the primary of another epoch says nothing (R7 b)", () => {
   const old = { ...REFUSED, epoch: 0 };
-  assertEquals(
-    kindOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }),
-    "node_gone",
-  );
+  assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }), "node_gone");
   const flows = { ...FLOWS, epoch: 0 };
-  assertEquals(
-    kindOf({ 1: unheard("gone", 5), ...standbys(flows, REFUSED) }),
-    "node_gone",
-  );
-  assertEquals(
-    kindOf({ 1: unheard("gone", 5), ...standbys(old, old) }),
-    "watch",
-  );
+  assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(flows, REFUSED) }), "node_gone");
+  assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, old) }), "watch");
 });
 
 Deno.test("nobody is deposed whom the others can't replace without losing commits (R2, R6)", () => {
@@ -187,26 +125,12 @@ Deno.test("nobody is deposed whom the others can't replace without losing commit
 });
 
 Deno.test("a winner that falls silent before it has opened is given up at once (R21)", () => {
-  const state = grantedState({
-    grants: grantedState().grants.map((one) => ({ ...one, promoted: false })),
-  });
+  const state = grantedState({ grants: grantedState().grants.map((one) => ({ ...one, promoted: false })) });
   const others = { 1: alive(report(1)), 3: alive(report(3)) };
-  assertEquals(
-    kindOf({ ...others, 2: unheard("gone", 5) }, state),
-    "node_gone",
-  );
-  assertEquals(
-    kindOf({ ...others, 2: unheard("silent", 999) }, state),
-    "watch",
-  );
-  assertEquals(
-    kindOf({ ...others, 2: unheard("silent", 1000) }, state),
-    "node_silent",
-  );
-  assertEquals(
-    kindOf({ 3: alive(report(3)), 2: unheard("gone", 5) }, state),
-    "watch",
-  );
+  assertEquals(kindOf({ ...others, 2: unheard("gone", 5) }, state), "node_gone");
+  assertEquals(kindOf({ ...others, 2: unheard("silent", 999) }, state), "watch");
+  assertEquals(kindOf({ ...others, 2: unheard("silent", 1000) }, state), "node_silent");
+  assertEquals(kindOf({ 3: alive(report(3)), 2: unheard("gone", 5) }, state), "watch");
 });
 
 Deno.test("mode off waits until the primary has closed itself, and never fails over from a living one (R30)", () => {
@@ -244,8 +168,7 @@ Deno.test("an attempt counts on who can't have acknowledged in the epoch, and ne
   const blank = (id: number, followed: number): Observation =>
     alive(report(id, { position: null, followed, following: REFUSED }));
   const last = alive(report(3, { following: REFUSED }));
-  const kindWith = (two: Observation, three: Observation): string =>
-    kindOf({ ...gone, 2: two, 3: three });
+  const kindWith = (two: Observation, three: Observation): string => kindOf({ ...gone, 2: two, 3: three });
   assertEquals(kindWith(blank(2, 0), last), "node_gone");
   assertEquals(kindWith(blank(2, 1), last), "watch");
   assertEquals(kindWith(blank(2, 0), blank(3, 0)), "watch");
@@ -253,10 +176,7 @@ Deno.test("an attempt counts on who can't have acknowledged in the epoch, and ne
 
 Deno.test("a pause begins no attempt, and says so (R33)", () => {
   const seen = { 1: unheard("gone", 5), ...standbys(REFUSED) };
-  const { command, findings } = decide(
-    openState({ paused: true }),
-    policyInput(seen),
-  );
+  const { command, findings } = decide(openState({ paused: true }), policyInput(seen));
   assertEquals(command, null);
   assertEquals(findings.map(({ code }) => code), ["node_gone", "paused"]);
 });
@@ -265,61 +185,31 @@ Deno.test("nobody reigns while members seal, so nobody is lost", () => {
   assertEquals(kindOf({}, sealingState()), "fine");
 });
 
-const SLOW = primaryReport({}, {
-  lost: "postmaster_hung",
-  lostEpoch: 1,
-  lostDetail: "It is slow",
-});
+const SLOW = primaryReport({}, { lost: "postmaster_hung", lostEpoch: 1, lostDetail: "It is slow" });
 
 Deno.test("a slow primary is stopped only if somebody can take over (R39)", () => {
   const kindWith = (state: ClusterState, third: Observation): string =>
-    assessPrimary(
-      state,
-      policyInput({ 1: alive(SLOW), 2: alive(report(2)), 3: third }),
-    ).kind;
-  const barred = membersById(
-    member(1),
-    member(2, { maintenance: true }),
-    member(3, { tags: { nofailover: true } }),
-  );
+    assessPrimary(state, policyInput({ 1: alive(SLOW), 2: alive(report(2)), 3: third })).kind;
+  const barred = membersById(member(1), member(2, { maintenance: true }), member(3, { tags: { nofailover: true } }));
   assertEquals(kindWith(openState(), alive(report(3))), "lost");
   assertEquals(kindWith(openState(), unheard("gone", 5000)), "watch");
-  assertEquals(
-    kindWith(openState({ members: barred }), alive(report(3))),
-    "watch",
-  );
-  assertEquals(
-    kindWith(openState({ rules: [rule([], 0)] }), alive(report(3))),
-    "watch",
-  );
+  assertEquals(kindWith(openState({ members: barred }), alive(report(3))), "watch");
+  assertEquals(kindWith(openState({ rules: [rule([], 0)] }), alive(report(3))), "watch");
 });
 
 Deno.test("a primary that too few standbys reach is replaced, later if that repeats (R39, R40)", () => {
   const cutOff = (id: number, unreachedMs: number): Observation =>
-    alive(
-      report(id, { following: { ...FLOWS, streaming: false, unreachedMs } }),
-    );
+    alive(report(id, { following: { ...FLOWS, streaming: false, unreachedMs } }));
   const kindAt = (second: number, third: number, state = openState()): string =>
-    assessPrimary(
-      state,
-      policyInput({
-        1: alive(primaryReport()),
-        2: cutOff(2, second),
-        3: cutOff(3, third),
-      }),
-    ).kind;
-  assertEquals([kindAt(5000, 9000), kindAt(4999, 9000), kindAt(0, 9000)], [
-    "lost",
-    "fine",
-    "fine",
-  ]);
+    assessPrimary(state, policyInput({ 1: alive(primaryReport()), 2: cutOff(2, second), 3: cutOff(3, third) })).kind;
+  assertEquals([kindAt(5000, 9000), kindAt(4999, 9000), kindAt(0, 9000)], ["lost", "fine", "fine"]);
   const once = afterFailovers(openState(), "unreachable", 1);
   const twice = afterFailovers(openState(), "unreachable", 2);
-  assertEquals([
-    kindAt(5000, 9000, once),
-    kindAt(9999, 20_000, twice),
-    kindAt(10_000, 20_000, twice),
-  ], ["lost", "fine", "lost"]);
+  assertEquals([kindAt(5000, 9000, once), kindAt(9999, 20_000, twice), kindAt(10_000, 20_000, twice)], [
+    "lost",
+    "fine",
+    "lost",
+  ]);
 });
 
 Deno.test("during a pause a stopped primary restarts only if it still has its data (R33)", () => {
@@ -327,14 +217,10 @@ Deno.test("during a pause a stopped primary restarts only if it still has its da
     const commandFor = (patch: Partial<AgentReport>): string | undefined =>
       decide(
         openState({ paused: true }),
-        policyInput({
-          1: alive(primaryReport({}, { lost, lostEpoch: 1, ...patch })),
-          ...standbys(REFUSED),
-        }, { phaseMs: 10_000 }),
+        policyInput({ 1: alive(primaryReport({}, { lost, lostEpoch: 1, ...patch })), ...standbys(REFUSED) }, {
+          phaseMs: 10_000,
+        }),
       ).command?.type;
-    assertEquals([commandFor({}), commandFor({ incarnation: null })], [
-      "attempt",
-      undefined,
-    ]);
+    assertEquals([commandFor({}), commandFor({ incarnation: null })], ["attempt", undefined]);
   }
 });

@@ -5,12 +5,7 @@ import { redactParameterValues } from "./report_of.ts";
 Deno.test("redactParameterValues() leaves of a server's words all but what parameters are set to", () => {
   const base = {
     version: 1,
-    cluster: {
-      synchronousMode: "quorum",
-      maximumLagBytes: 0,
-      stallTimeoutMs: 5000,
-      kvQuotaBytes: 1 << 26,
-    },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
     author: "",
     comment: "",
@@ -24,14 +19,8 @@ Deno.test("redactParameterValues() leaves of a server's words all but what param
   });
   assertEquals(redactParameterValues(state, null), null);
   assertEquals(
-    redactParameterValues(
-      state,
-      'invalid value for "app.key": "secret two", not "secret"',
-    ),
+    redactParameterValues(state, 'invalid value for "app.key": "secret two", not "secret"'),
     'invalid value for "app.key": "…", not "…"',
   );
-  assertEquals(
-    redactParameterValues(state, "4MB is too much"),
-    "4MB is too much",
-  );
+  assertEquals(redactParameterValues(state, "4MB is too much"), "4MB is too much");
 });

@@ -196,10 +196,7 @@ export interface AgentReport {
   /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
   readonly logicalSlots?: readonly string[];
   /** A primary's first few subscriptions that a failover would cost rows; absent for none (T40). */
-  readonly unsafeSubscriptions?: readonly {
-    readonly name: string;
-    readonly database: string;
-  }[];
+  readonly unsafeSubscriptions?: readonly { readonly name: string; readonly database: string }[];
   /** The version of the server that answered last; absent before that. */
   readonly version?: string;
   /** The pending switchover, if this standby has nothing left to do for it; else 0. */

@@ -7,22 +7,11 @@ import {
   positionOf,
   stallTimeoutMs,
 } from "../cluster/mod.ts";
-import {
-  acceptedFingerprints,
-  hasData,
-  isUngrantedTimeline,
-  knownPosition,
-  localEpoch,
-} from "./local_copy.ts";
+import { acceptedFingerprints, hasData, isUngrantedTimeline, knownPosition, localEpoch } from "./local_copy.ts";
 import { plan } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
-import type {
-  AgentReport,
-  FollowReport,
-  InstanceState,
-  PrimaryReport,
-} from "./report.ts";
+import type { AgentReport, FollowReport, InstanceState, PrimaryReport } from "./report.ts";
 import type { AgentStep, LocalView, ServerView } from "./view.ts";
 
 /** After this many failed takeover steps, another member is chosen. */
@@ -42,29 +31,22 @@ const MIN_SECRET_CHARS = 6;
 type UnnumberedReport = Omit<AgentReport, "boot" | "sequence">;
 
 /** Builds the report on the local PostgreSQL for the other members (R10). */
-export function reportOf(
-  state: ClusterState,
-  view: LocalView,
-): UnnumberedReport {
+export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport {
   const { id, saved, server, data } = view;
   const sealed = isSealed(state, view);
   const blank = isDetachedWithoutData(state, view);
   const { phase } = state;
-  const isOut = phase.kind === "sealing" &&
-    (sealed || (blank && saved.pledge >= phase.epoch));
+  const isOut = phase.kind === "sealing" && (sealed || (blank && saved.pledge >= phase.epoch));
   const loss = primaryFailureOf(state, view);
   const step = plan(state, view);
   return {
     id,
     pledge: saved.pledge,
-    incarnation: blank ||
-        (data.kind === "present" && !view.job && !isUpgradePending(state, view))
+    incarnation: blank || (data.kind === "present" && !view.job && !isUpgradePending(state, view))
       ? saved.incarnation
       : null,
     state: step.kind === "keep" ? "failed" : stateOf(state, view, sealed),
-    role: server.kind === "primary" || server.kind === "standby"
-      ? server.kind
-      : "none",
+    role: server.kind === "primary" || server.kind === "standby" ? server.kind : "none",
     sealed: isOut ? phase.epoch : 0,
     position: positionOfView(state, view),
     ...isShutDown(view) && { isShutDown: true },
@@ -82,15 +64,11 @@ export function reportOf(
     following: followReport(view, step),
     ...isAdopting(state, view) ? { adopts: true } : {},
     needsClone: step.kind === "await_leave",
-    readyForSwitchover: phase.kind === "open" && step.kind === "idle" &&
-        step.isHealthy
+    readyForSwitchover: phase.kind === "open" && step.kind === "idle" && step.isHealthy
       ? phase.handover?.number ?? 0
       : 0,
     ...step.kind === "await_checkpoint" ? { awaitsCheckpoint: true } : {},
-    config: {
-      ...view.config,
-      fault: redactParameterValues(state, view.config.fault),
-    },
+    config: { ...view.config, fault: redactParameterValues(state, view.config.fault) },
     trouble: redactParameterValues(state, troubleOf(view, step)),
   };
 }
@@ -103,11 +81,7 @@ function loginsRefusedOf(
   return rendered.hba !== "open" || why === null ? {} : { loginsRefused: why };
 }
 
-function stateOf(
-  state: ClusterState,
-  view: LocalView,
-  sealed: boolean,
-): InstanceState {
+function stateOf(state: ClusterState, view: LocalView, sealed: boolean): InstanceState {
   const { job, server, data } = view;
   if (job?.kind === "clone") return "cloning";
   if (job?.kind === "rewind") return "rewinding";
@@ -116,9 +90,7 @@ function stateOf(
   if (isForeignDatabase(state, view)) return "failed";
   switch (server.kind) {
     case "stopped":
-      return data.kind === "unusable" || view.failures > 0
-        ? "failed"
-        : "stopped";
+      return data.kind === "unusable" || view.failures > 0 ? "failed" : "stopped";
     case "leftovers":
     case "hung":
       return "failed";
@@ -140,15 +112,11 @@ function isAdopting({ systemId }: ClusterState, view: LocalView): boolean {
 function isForeignDatabase(state: ClusterState, view: LocalView): boolean {
   const { systemId } = state;
   const { data, saved } = view;
-  return !isAdopting(state, view) && data.kind === "present" &&
-    saved.founding === 0 &&
+  return !isAdopting(state, view) && data.kind === "present" && saved.founding === 0 &&
     (saved.incarnation === null || data.systemId !== systemId);
 }
 
-function positionOfView(
-  state: ClusterState,
-  view: LocalView,
-): Position | null {
+function positionOfView(state: ClusterState, view: LocalView): Position | null {
   if (!hasData(state, view) || view.job) return null;
   const { server, saved } = view;
   if (server.kind !== "standby" && server.kind !== "primary") {
@@ -164,9 +132,7 @@ function isClosedStandby({ server, rendered: { hba } }: LocalView): boolean {
 }
 
 function timelineOf({ server, data }: LocalView): number {
-  const ofServer = server.kind === "primary" || server.kind === "standby"
-    ? server.timeline
-    : 0;
+  const ofServer = server.kind === "primary" || server.kind === "standby" ? server.timeline : 0;
   const ofData = data.kind === "present" ? data.timeline : 0;
   return Math.max(ofServer, ofData);
 }
@@ -184,25 +150,18 @@ interface PrimaryFailure {
 }
 
 /** Why this node cannot continue as primary; null if it can, or is not the primary (R7 a). */
-export function primaryFailureOf(
-  state: ClusterState,
-  view: LocalView,
-): PrimaryFailure | null {
+export function primaryFailureOf(state: ClusterState, view: LocalView): PrimaryFailure | null {
   const active = localEpoch(state, view);
   if (!active) return null;
   const { phase } = active;
   const { server, failures, failure } = view;
   const { epoch } = phase;
-  if (
-    phase.kind === "granted" && failures >= MAX_OPENING_FAILURES &&
-    !awaitsStandbys(state, server)
-  ) {
+  if (phase.kind === "granted" && failures >= MAX_OPENING_FAILURES && !awaitsStandbys(state, server)) {
     const detail = `The primary can't open: ${failure}`;
     return { epoch, reason: "takeover_failed", detail };
   }
   if (active.grant.promoted) return serverFailureOf(state, epoch, view);
-  const isPast = server.kind === "standby" &&
-    isPastTakeover(state, active, view, server);
+  const isPast = server.kind === "standby" && isPastTakeover(state, active, view, server);
   if (isPast || failures >= MAX_TAKEOVER_FAILURES) {
     const detail = isPast
       ? "The winner's WAL position no longer matches the grant"
@@ -211,9 +170,7 @@ export function primaryFailureOf(
   }
   const limitMs = Math.max(TAKEOVER_STILL_MS, stallTimeoutMs(state));
   if (view.stillMs < limitMs) return null;
-  const detail = `Its takeover has stood still for ${
-    Math.round(view.stillMs)
-  } ms: ${server.kind}`;
+  const detail = `Its takeover has stood still for ${Math.round(view.stillMs)} ms: ${server.kind}`;
   return { epoch, reason: "takeover_failed", detail };
 }
 
@@ -224,17 +181,11 @@ export function primaryFailureOf(
 function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
   const rule = newestRule(state);
   if (server.kind !== "primary" || !rule) return false;
-  const holding = server.standbys.filter(({ copy, streaming }) =>
-    streaming && hasCopy(rule.standbys, copy)
-  );
+  const holding = server.standbys.filter(({ copy, streaming }) => streaming && hasCopy(rule.standbys, copy));
   return holding.length < rule.required;
 }
 
-function serverFailureOf(
-  { members }: ClusterState,
-  epoch: number,
-  view: LocalView,
-): PrimaryFailure | null {
+function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
   const { id, server, saved, isShutDownByHand } = view;
   if (server.kind === "primary") {
     return server.failing && { epoch, ...server.failing };
@@ -256,10 +207,7 @@ function serverFailureOf(
     : { epoch, reason: "postmaster_gone", detail: "PostgreSQL has stopped" };
 }
 
-function primaryReport(
-  { phase }: ClusterState,
-  view: LocalView,
-): PrimaryReport | null {
+function primaryReport({ phase }: ClusterState, view: LocalView): PrimaryReport | null {
   const { server, saved, rendered, checkpointed, checkpointEpoch } = view;
   if (server.kind !== "primary") return null;
   const { flushLsn, confirmedLsn, standbys, absent, syncWaiters } = server;
@@ -278,10 +226,7 @@ function primaryReport(
   };
 }
 
-function followReport(
-  { server, saved }: LocalView,
-  step: AgentStep,
-): FollowReport | null {
+function followReport({ server, saved }: LocalView, step: AgentStep): FollowReport | null {
   if (server.kind !== "standby" || !saved.upstream) return null;
   const { id, epoch } = saved.upstream;
   return {
@@ -314,22 +259,17 @@ function troubleOf(view: LocalView, step: AgentStep): string | null {
  * Redacts parameter values in a PostgreSQL message. PostgreSQL quotes a value that it rejects and the report reaches
  * all members, but users with read access may see only parameter names.
  */
-export function redactParameterValues(
-  { configs }: ClusterState,
-  text: string | null,
-): string | null {
+export function redactParameterValues({ configs }: ClusterState, text: string | null): string | null {
   if (text === null) return null;
-  const values = configs.flatMap(({ parameters }) => Object.values(parameters))
-    .filter((value) => value.length >= MIN_SECRET_CHARS)
+  const values = configs.flatMap(({ parameters }) => Object.values(parameters)).filter((value) =>
+    value.length >= MIN_SECRET_CHARS
+  )
     // Longest first: one value may contain another.
     .toSorted((one, other) => other.length - one.length);
   return values.reduce((rest, value) => rest.replaceAll(value, "…"), text);
 }
 
 /** Data that pg_upgrade has made is no copy of the cluster's until the cluster has accepted it. */
-function isUpgradePending(
-  { systemId }: ClusterState,
-  { data }: LocalView,
-): boolean {
+function isUpgradePending({ systemId }: ClusterState, { data }: LocalView): boolean {
   return data.kind === "present" && data.origin?.systemId === systemId;
 }

@@ -22,24 +22,11 @@ import { isFenced } from "./plan_primary.ts";
 import { isSealed } from "./plan_sealing.ts";
 import type { AgentReport } from "./report.ts";
 import { primaryFailureOf, reportOf } from "./report_of.ts";
-import {
-  type DurableState,
-  EMPTY_DURABLE_STATE,
-  type LocalView,
-  patchDurableState,
-  type ServerView,
-} from "./view.ts";
+import { type DurableState, EMPTY_DURABLE_STATE, type LocalView, patchDurableState, type ServerView } from "./view.ts";
 
 /** What a member tells in the attempt on epoch 2, cut and pledged unless said otherwise. */
-function told(
-  patch: ViewPatch = {},
-  state = sealingState(),
-): Pick<AgentReport, "sealed" | "position"> {
-  const view = testView(2, {
-    server: cutStandby(),
-    ...patch,
-    saved: { pledge: 2, upstream: null, ...patch.saved },
-  });
+function told(patch: ViewPatch = {}, state = sealingState()): Pick<AgentReport, "sealed" | "position"> {
+  const view = testView(2, { server: cutStandby(), ...patch, saved: { pledge: 2, upstream: null, ...patch.saved } });
   const { sealed, position } = reportOf(state, view);
   assertEquals(isSealed(state, view), sealed > 0);
   return { sealed, position };
@@ -74,15 +61,9 @@ Deno.test("a copy that is brought back seals with what it never followed alone (
   const unusable = { kind: "unusable", why: "A rewind broke" } as const;
   const stopped = { kind: "stopped" } as const;
   const seal = (patch: ViewPatch): unknown => {
-    const view = testView(3, {
-      server: cutStandby(),
-      ...patch,
-      saved: { pledge: 3, upstream: null, ...patch.saved },
-    });
+    const view = testView(3, { server: cutStandby(), ...patch, saved: { pledge: 3, upstream: null, ...patch.saved } });
     const state = applyAccepted(
-      grantedState({
-        phase: { kind: "open", epoch: 2, handover: null },
-      }),
+      grantedState({ phase: { kind: "open", epoch: 2, handover: null } }),
       attemptCommand({ epoch: 3, expected: { kind: "open", epoch: 2 } }),
     );
     const { sealed, position, incarnation, followed } = reportOf(state, view);
@@ -96,10 +77,7 @@ Deno.test("a copy that is brought back seals with what it never followed alone (
   assertEquals(seal({ saved: rewound, server: starting }), blank);
   // What may still be reached, is of no known copy or history, or has not pledged.
   const upstream = { id: 2, epoch: 2 };
-  assertEquals(
-    seal({ saved: { ...rewound, upstream }, server: starting }),
-    null,
-  );
+  assertEquals(seal({ saved: { ...rewound, upstream }, server: starting }), null);
   assertEquals(seal({ server: starting }), null);
   assertEquals(seal({ data: unusable }), null);
   const broken = { data: unusable, server: stopped };
@@ -110,48 +88,31 @@ Deno.test("a copy that is brought back seals with what it never followed alone (
 
 Deno.test("a copy keeps its name while it is brought back, and none that reigns does (R2, R7)", () => {
   const job = { kind: "rewind", epoch: 1 } as const;
-  const named = (view: LocalView): number | null =>
-    reportOf(openState(), view).incarnation;
+  const named = (view: LocalView): number | null => reportOf(openState(), view).incarnation;
   assertEquals(named(testView(2, { job, saved: { upstream: null } })), 20);
-  const wiped = {
-    data: { kind: "empty" },
-    server: { kind: "stopped" },
-  } as const;
+  const wiped = { data: { kind: "empty" }, server: { kind: "stopped" } } as const;
   assertEquals(named(primaryTestView(wiped)), null);
 });
 
 Deno.test("a pledge never goes down, and what is rewound has not followed yet (R12, R29)", () => {
   const at = (saved: DurableState): number[] => [saved.epoch, saved.followed];
-  const first = patchDurableState(EMPTY_DURABLE_STATE, {
-    incarnation: 7,
-    epoch: 1,
-  });
+  const first = patchDurableState(EMPTY_DURABLE_STATE, { incarnation: 7, epoch: 1 });
   assertEquals(at(first), [1, 1]);
   const rewound = patchDurableState(first, { epoch: 3, rewound: 3 });
   assertEquals(at(rewound), [3, 1]);
   const upstream = { id: 2, epoch: 3 };
   assertEquals(at(patchDurableState(rewound, { upstream })), [3, 1]);
   const consistent = patchDurableState(rewound, { rewound: 0 });
-  assertEquals(at(patchDurableState(consistent, { epoch: 3, upstream })), [
-    3,
-    3,
-  ]);
+  assertEquals(at(patchDurableState(consistent, { epoch: 3, upstream })), [3, 3]);
   assertEquals(at(patchDurableState(rewound, { rewound: 0 })), [3, 1]);
   assertEquals(at(patchDurableState(rewound, { epoch: -1 })), [-1, 1]);
-  assertEquals(at(patchDurableState(rewound, { incarnation: 8, epoch: 2 })), [
-    2,
-    2,
-  ]);
+  assertEquals(at(patchDurableState(rewound, { incarnation: 8, epoch: 2 })), [2, 2]);
   const pledged = patchDurableState(first, { pledge: 5 });
   assertEquals(patchDurableState(pledged, { pledge: 4 }).pledge, 5);
 });
 
 Deno.test("a standby is sealed once its files have shown the end of its WAL, whatever it has replayed (R13, R37)", () => {
-  const replaying = cutStandby({
-    endLsn: 90,
-    replayLsn: 50,
-    replayDone: false,
-  });
+  const replaying = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false });
   assertEquals(told({ server: { ...replaying, isEndKnown: false } }).sealed, 0);
   assertEquals(told({ server: { ...replaying, unanswered: "A lock" } }), {
     sealed: 2,
@@ -161,10 +122,7 @@ Deno.test("a standby is sealed once its files have shown the end of its WAL, wha
 
 Deno.test("what is flushed counts at once, replayed or not (R13)", () => {
   const behind = cutStandby({ endLsn: 90, replayLsn: 50, replayDone: false });
-  assertEquals(told({ server: behind }), {
-    sealed: 2,
-    position: { epoch: 1, lsn: 90 },
-  });
+  assertEquals(told({ server: behind }), { sealed: 2, position: { epoch: 1, lsn: 90 } });
 });
 
 Deno.test("a server that is stopped or starts is sealed by its files, unless they may grow or are of no use (R12, R37)", () => {
@@ -177,45 +135,30 @@ Deno.test("a server that is stopped or starts is sealed by its files, unless the
     { server: { kind: "starting", end, receiver: true } },
     { server: { kind: "starting", end: { ...end, isShort: true } } },
     { server: { kind: "stopped", end }, failedStarts: 1 },
-    {
-      server: { kind: "stopped", end },
-      saved: { upstream: { id: 1, epoch: 1 } },
-    },
+    { server: { kind: "stopped", end }, saved: { upstream: { id: 1, epoch: 1 } } },
   ];
   for (const patch of unsealed) assertEquals(told(patch).sealed, 0);
 });
 
 Deno.test("only data of this cluster under a name of its own has a position (R3, R34)", () => {
-  const position = (patch: ViewPatch): AgentReport["position"] =>
-    reportOf(openState(), testView(2, patch)).position;
+  const position = (patch: ViewPatch): AgentReport["position"] => reportOf(openState(), testView(2, patch)).position;
   assertEquals(position({}), { epoch: 1, lsn: 100 });
   assertEquals(position({ job: { kind: "clone", epoch: 1 } }), null);
   assertEquals(position({ saved: { incarnation: null } }), null);
   assertEquals(position({ data: { kind: "empty" } }), null);
-  const data = {
-    kind: "present",
-    systemId: "9",
-    timeline: 1,
-    shutdownLsn: null,
-  } as const;
+  const data = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: null } as const;
   assertEquals(position({ data }), null);
   assertEquals(reportOf(openState(), testView(2, { data })).state, "failed");
 });
 
 Deno.test("a member says that it waits for leave, and what it waits for (R4)", () => {
-  const broken = testView(2, {
-    server: standby({ streaming: false }),
-    upstreamOldestLsn: 500,
-  });
+  const broken = testView(2, { server: standby({ streaming: false }), upstreamOldestLsn: 500 });
   assertEquals(reportOf(openState(), broken).needsClone, true);
   assertEquals(reportOf(openState(), testView(2)).needsClone, false);
   // Of one that streams nothing is to be said.
   assertEquals(reportOf(openState(), testView(2)).trouble, null);
   const waiting = testView(2, { server: standby({ streaming: false }) });
-  assertEquals(
-    reportOf(openState(), waiting).trouble,
-    "It does not reach PostgreSQL on node 1",
-  );
+  assertEquals(reportOf(openState(), waiting).trouble, "It does not reach PostgreSQL on node 1");
   const failing = testView(2, { failures: 1, failure: "No space left" });
   assertEquals(reportOf(openState(), failing).trouble, "No space left");
 });
@@ -229,15 +172,9 @@ Deno.test("a reign that was begun is lost with its server (R7 a, R24)", () => {
   assertEquals(lost({ server: { kind: "starting" } }), "postmaster_gone");
   assertEquals(lost({ server: cutStandby() }), "postmaster_gone");
   assertEquals(lost({ server: primaryServer({ unanswered: "A lock" }) }), null);
-  assertEquals(
-    lost({ server: { kind: "stopped" }, isShutDownByHand: true }),
-    "shut_down",
-  );
+  assertEquals(lost({ server: { kind: "stopped" }, isShutDownByHand: true }), "shut_down");
   // Its disk is a snapshot from before its promotion.
-  assertEquals(
-    lost({ server: cutStandby(), saved: { epoch: 0 } }),
-    "postmaster_gone",
-  );
+  assertEquals(lost({ server: cutStandby(), saved: { epoch: 0 } }), "postmaster_gone");
   const failing = { reason: "disk_full", detail: "" } as const;
   assertEquals(lost({ server: primaryServer({ failing }) }), "disk_full");
   assertEquals(primaryFailureOf(openState(), testView(2)), null);
@@ -251,11 +188,7 @@ Deno.test("a takeover is lost when it fails often, or ended right after the prom
   const reason = (patch: ViewPatch): string | null =>
     primaryFailureOf(
       granted,
-      testView(2, {
-        server: cutStandby(),
-        ...patch,
-        saved: { pledge: 2, upstream: null, ...patch.saved },
-      }),
+      testView(2, { server: cutStandby(), ...patch, saved: { pledge: 2, upstream: null, ...patch.saved } }),
     )?.reason ?? null;
   assertEquals(reason({}), null);
   assertEquals(reason({ server: { kind: "stopped" } }), null);
@@ -265,14 +198,8 @@ Deno.test("a takeover is lost when it fails often, or ended right after the prom
   assertEquals(reason({ stillMs: 15_000 }), "takeover_failed");
   const promoted = cutStandby({ timeline: 3 });
   assertEquals(reason({ server: promoted }), "takeover_failed");
-  const told = testView(2, {
-    server: { kind: "stopped" },
-    saved: { pledge: 2, epoch: 2, upstream: null },
-  });
-  assertEquals(
-    primaryFailureOf(grantedState(), told)?.reason,
-    "postmaster_gone",
-  );
+  const told = testView(2, { server: { kind: "stopped" }, saved: { pledge: 2, epoch: 2, upstream: null } });
+  assertEquals(primaryFailureOf(grantedState(), told)?.reason, "postmaster_gone");
 });
 
 Deno.test("a barrier that fails is a loss only when standbys are there to hold it (R20, R21)", () => {
@@ -281,10 +208,7 @@ Deno.test("a barrier that fails is a loss only when standbys are there to hold i
       grantedState(),
       testView(2, {
         failures,
-        server: primaryServer({
-          timeline: 3,
-          standbys: [{ copy: copy(3), streaming, flushLsn: 100 }],
-        }),
+        server: primaryServer({ timeline: 3, standbys: [{ copy: copy(3), streaming, flushLsn: 100 }] }),
         saved: { pledge: 2, epoch: 2, upstream: null },
       }),
     )?.reason ?? null;
@@ -300,37 +224,21 @@ Deno.test("a winner takes over only with the very WAL that was granted (R13, R38
     grants: [
       grantAt(1),
       grantAt(2, { winner: copy(3), startLsn: 90 }),
-      grantAt(3, {
-        winner: copy(2),
-        parent: 1,
-        startLsn: 90,
-        timeline: 4,
-        promoted: false,
-      }),
+      grantAt(3, { winner: copy(2), parent: 1, startLsn: 90, timeline: 4, promoted: false }),
     ],
     phase: { kind: "granted", epoch: 3 },
   });
   const reason = (server: ServerView): string | null =>
-    primaryFailureOf(
-      state,
-      testView(2, { server, saved: { pledge: 3, epoch: 2, upstream: null } }),
-    )?.reason ?? null;
+    primaryFailureOf(state, testView(2, { server, saved: { pledge: 3, epoch: 2, upstream: null } }))?.reason ?? null;
   assertEquals(reason(cutStandby({ endLsn: 90, replayLsn: 80 })), null);
-  assertEquals(
-    reason(cutStandby({ endLsn: 80, replayLsn: 80 })),
-    "takeover_failed",
-  );
+  assertEquals(reason(cutStandby({ endLsn: 80, replayLsn: 80 })), "takeover_failed");
   // A promotion that came late has made it longer than what was granted.
   const grown = cutStandby({ endLsn: 195, replayLsn: 195 });
   assertEquals(reason(grown), "takeover_failed");
 });
 
 Deno.test("a primary closes itself when it is cut off, and mere elections cost nothing (R28, R30)", () => {
-  const fenced = (
-    lonelyMs: number,
-    unacknowledgedMs: number,
-    state = openState(),
-  ): boolean => {
+  const fenced = (lonelyMs: number, unacknowledgedMs: number, state = openState()): boolean => {
     const view: LocalView = primaryTestView({ lonelyMs, unacknowledgedMs });
     return isFenced(state, view);
   };

@@ -1,17 +1,6 @@
 import { assertEquals } from "@std/assert";
-import {
-  member,
-  membersById,
-  openState,
-  sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  alive,
-  policyInput,
-  primaryReport,
-  report,
-  unheard,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { member, membersById, openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import type { Observation } from "./report.ts";
 import { whyNotRestart } from "./service.ts";
@@ -25,35 +14,19 @@ interface Case {
 }
 
 function whyNot({ state, seen = {}, missing = [], node }: Case): string | null {
-  const all = {
-    1: alive(primaryReport()),
-    2: alive(report(2)),
-    3: alive(report(3)),
-    ...seen,
-  };
-  const voters = [1, 2, 3].map((id) => ({
-    id,
-    isReached: !missing.includes(id),
-  }));
+  const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)), ...seen };
+  const voters = [1, 2, 3].map((id) => ({ id, isReached: !missing.includes(id) }));
   const group = { hasLeader: missing.length < 2, voters };
   const { observations } = policyInput(all);
   return whyNotRestart(state ?? openState(), observations, group, node ?? null);
 }
 
-const ORDER = {
-  number: 1,
-  kind: "restart",
-  inPlace: false,
-  atMs: 0,
-  outcome: null,
-} as const;
+const ORDER = { number: 1, kind: "restart", inPlace: false, atMs: 0, outcome: null } as const;
 
 const DONE = { ...ORDER, outcome: { done: true, why: "" } };
 
 function withThird(patch: Parameters<typeof member>[1]): ClusterState {
-  return openState({
-    members: membersById(member(1), member(2), member(3, patch)),
-  });
+  return openState({ members: membersById(member(1), member(2), member(3, patch)) });
 }
 
 const cases: Array<[string, Case, string | null]> = [
@@ -65,11 +38,7 @@ const cases: Array<[string, Case, string | null]> = [
     { seen: { 3: alive(report(3, { state: "cloning" })) } },
     "PostgreSQL on node 3 does not stream: it is cloning",
   ],
-  [
-    "the node's own failure",
-    { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 },
-    null,
-  ],
+  ["the node's own failure", { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 }, null],
   [
     "a node that was stopped and left PostgreSQL running",
     { state: withThird({ away: true }) },
@@ -91,33 +60,13 @@ const cases: Array<[string, Case, string | null]> = [
     "Without node 2 there would be 1 of 3 voting nodes, and 2 are needed",
   ],
   ["the missing voter itself", { missing: [3], node: 3 }, null],
-  [
-    "a failover",
-    { state: sealingState() },
-    "Not writable: the next primary is being chosen",
-  ],
-  [
-    "work on a member",
-    { state: withThird({ order: ORDER }), node: 3 },
-    "Node 3 has not finished its restart",
-  ],
+  ["a failover", { state: sealingState() }, "Not writable: the next primary is being chosen"],
+  ["work on a member", { state: withThird({ order: ORDER }), node: 3 }, "Node 3 has not finished its restart"],
   ["work that is done", { state: withThird({ order: DONE }) }, null],
-  [
-    "a removal",
-    { state: withThird({ leaving: true }) },
-    "Node 3 is being removed",
-  ],
+  ["a removal", { state: withThird({ leaving: true }) }, "Node 3 is being removed"],
   [
     "a switchover",
-    {
-      state: openState({
-        phase: {
-          kind: "open",
-          epoch: 1,
-          handover: { number: 1, target: 2 },
-        },
-      }),
-    },
+    { state: openState({ phase: { kind: "open", epoch: 1, handover: { number: 1, target: 2 } } }) },
     "A switchover is under way",
   ],
 ];

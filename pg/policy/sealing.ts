@@ -36,12 +36,7 @@ import {
   targetOf,
   toSealedAt,
 } from "./choose_winner.ts";
-import type {
-  AgentReport,
-  Decision,
-  PolicyFinding,
-  PolicyInput,
-} from "./report.ts";
+import type { AgentReport, Decision, PolicyFinding, PolicyInput } from "./report.ts";
 import { nameNodes } from "./service.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */
@@ -53,73 +48,46 @@ const SUCCESSOR_WAIT_MS = 8000;
 const RESTART_WAIT_MS = 60_000;
 
 /** Grants the epoch once every sync rule in force is covered (R2), or explains what is missing. */
-export function decideSealing(
-  state: ClusterState,
-  phase: SealingPhase,
-  input: PolicyInput,
-): Decision {
+export function decideSealing(state: ClusterState, phase: SealingPhase, input: PolicyInput): Decision {
   const abandoned = abandonCatchUp(phase, input);
   if (abandoned) return abandoned;
   const isForced = phase.attempt.kind === "forced";
   const reports = sealReports(state, phase.epoch, input);
   // A forced failover may lose data, so it ignores members that died after their report (R31).
-  const all = withoutLaggards(
-    phase,
-    sealedMembers(reports).filter((one) => one.isAlive || !isForced),
-    input,
-  );
+  const all = withoutLaggards(phase, sealedMembers(reports).filter((one) => one.isAlive || !isForced), input);
   const damage = findDamage(state, all);
-  const sound = all.filter((one) =>
-    !damage.some(({ primary }) => primary === one)
-  );
+  const sound = all.filter((one) => !damage.some(({ primary }) => primary === one));
   // With k = 0 no other copy can cover the rule, so waiting would bring nothing back.
   const others = [
     ...sealedBlank(reports),
-    ...damage.filter(({ wasAlone }) => wasAlone).map(({ primary }) =>
-      toSealedAt(primary)
-    ),
+    ...damage.filter(({ wasAlone }) => wasAlone).map(({ primary }) => toSealedAt(primary)),
   ];
   // Only an operator makes a damaged copy the primary, and only if no other is left.
   const usable = isForced && sound.length === 0 ? all : sound;
   const covering = [...sound.map(toSealedAt), ...others];
   const uncovered = uncoveredRules(state, covering);
-  const isShort = state.flushed !== null &&
-    usable.every(({ position }) => isBelowFlushed(state, position));
+  const isShort = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
   const coverage = coverageOf(state, phase, uncovered, isShort, input);
   if (coverage === null) {
     return waitFor(state, phase, { all, covering, uncovered, damage });
   }
-  const awaited = isForced
-    ? []
-    : awaitedEvidence(state, phase, sound, others, input);
+  const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
   if (awaited.length > 0) {
     return say(
       "evidence",
-      `Waiting for the end of WAL on ${
-        nameNodes(awaited)
-      }, which shows whether the old primary has lost any`,
+      `Waiting for the end of WAL on ${nameNodes(awaited)}, which shows whether the old primary has lost any`,
     );
   }
   const choice = { others, coverage, uncovered, damage, input };
   const kept = keptTarget(state, phase, usable);
   if (kept) {
-    return grant(state, phase, kept, {
-      ...choice,
-      coverage: "forced",
-      sealed: usable,
-    });
+    return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
   }
-  const sealed = awaitsRestart(state, phase, input)
-    ? usable
-    : selectCandidates(state, phase, usable, others, coverage);
+  const sealed = awaitsRestart(state, phase, input) ? usable : selectCandidates(state, phase, usable, others, coverage);
   return chooseAmong(state, phase, { ...choice, sealed });
 }
 
-function chooseAmong(
-  state: ClusterState,
-  phase: SealingPhase,
-  choice: Choice,
-): Decision {
+function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): Decision {
   const { sealed, coverage, input } = choice;
   const best = mostAdvanced(sealed);
   if (!best) return say("no_data", "No sealed member has valid data");
@@ -138,21 +106,15 @@ function chooseAmong(
   }
   const isRestart = awaitsRestart(state, phase, input);
   const able = sealed.filter((one) =>
-    isRestart
-      ? one.member.id === targetOf(phase) && one.isAlive
-      : mayWin(state, one, coverage)
+    isRestart ? one.member.id === targetOf(phase) && one.isAlive : mayWin(state, one, coverage)
   );
-  const top = able.filter(({ position }) =>
-    comparePositions(position, best.position) === 0
-  );
+  const top = able.filter(({ position }) => comparePositions(position, best.position) === 0);
   const winner = chooseWinner(state, phase, top);
   if (isRestart && !winner) {
     return say(
       "restart",
       `Waiting for node ${targetOf(phase)} to start again with all of its WAL${
-        state.paused
-          ? "; after pgraft ctl resume, another node may take over"
-          : ""
+        state.paused ? "; after pgraft ctl resume, another node may take over" : ""
       }`,
     );
   }
@@ -162,10 +124,9 @@ function chooseAmong(
   if (awaitsSuccessor(state, phase, winner, input)) {
     return say("planned", "Waiting for the switchover's target to seal");
   }
-  return isReady(winner) ? grant(state, phase, winner, choice) : say(
-    "recovery",
-    `Node ${winner.member.id} has WAL that no running member has, and is still in recovery`,
-  );
+  return isReady(winner)
+    ? grant(state, phase, winner, choice)
+    : say("recovery", `Node ${winner.member.id} has WAL that no running member has, and is still in recovery`);
 }
 
 /** Whether only the old primary may win: during a pause always, and otherwise while its start may still succeed. */
@@ -176,8 +137,7 @@ function awaitsRestart(
 ): boolean {
   if (attempt.kind !== "restart") return false;
   const seen = observations.get(attempt.target);
-  return paused || phaseMs < RESTART_WAIT_MS && seen?.agent === "alive" &&
-      seen.report?.state !== "failed";
+  return paused || phaseMs < RESTART_WAIT_MS && seen?.agent === "alive" && seen.report?.state !== "failed";
 }
 
 /** The target of a forced failover, if it is a copy that was kept for WAL which its primary had lost (R38). */
@@ -189,8 +149,8 @@ function keptTarget(
   if (attempt.kind !== "forced") return null;
   const epoch = newestGrant(state)?.epoch ?? 0;
   return sealed.find((one) =>
-    one.member.id === attempt.target && mayWin(state, one, "forced") &&
-    one.isRunning && holdsLostWal(state, one.position, epoch)
+    one.member.id === attempt.target && mayWin(state, one, "forced") && one.isRunning &&
+    holdsLostWal(state, one.position, epoch)
   ) ?? null;
 }
 
@@ -200,8 +160,7 @@ function withoutLaggards(
   sealed: readonly SealedMember[],
   { phaseMs }: PolicyInput,
 ): readonly SealedMember[] {
-  const isOver = attempt.kind === "forced" && attempt.target !== null &&
-    phaseMs >= SUCCESSOR_WAIT_MS;
+  const isOver = attempt.kind === "forced" && attempt.target !== null && phaseMs >= SUCCESSOR_WAIT_MS;
   return isOver && sealed.some(isReady) ? sealed.filter(isReady) : sealed;
 }
 
@@ -213,11 +172,7 @@ interface SealReport {
   readonly report: AgentReport;
 }
 
-function sealReports(
-  state: ClusterState,
-  epoch: Epoch,
-  { observations }: PolicyInput,
-): SealReport[] {
+function sealReports(state: ClusterState, epoch: Epoch, { observations }: PolicyInput): SealReport[] {
   return [...state.members.values()].flatMap((member) => {
     const seen = observations.get(member.id);
     const report = seen?.report;
@@ -236,18 +191,14 @@ function sealedMembers(reports: readonly SealReport[]): SealedMember[] {
     const isRunning = report.role === "standby";
     const isShutDown = report.isShutDown === true;
     const traits = { refusesLogins, logicalSlots, isRunning, isShutDown };
-    return position === null
-      ? []
-      : [{ member, copy, isAlive, position, replayLsn, ...traits }];
+    return position === null ? [] : [{ member, copy, isAlive, position, replayLsn, ...traits }];
   });
 }
 
 /** The sealed members whose position is unknown. They cover only epochs that they never followed. */
 function sealedBlank(reports: readonly SealReport[]): SealedAt[] {
   return reports.flatMap(({ copy, report: { position, followed } }) =>
-    position !== null || followed === undefined
-      ? []
-      : [{ ...copy, position, followed }]
+    position !== null || followed === undefined ? [] : [{ ...copy, position, followed }]
   );
 }
 
@@ -291,11 +242,7 @@ function isFencedByTime(
 }
 
 /** How many bytes a position lags behind the old primary's last reported flush LSN (R30). */
-function lagOf(
-  state: ClusterState,
-  { position }: SealedMember,
-  { observations }: PolicyInput,
-): number {
+function lagOf(state: ClusterState, { position }: SealedMember, { observations }: PolicyInput): number {
   const old = newestGrant(state)?.winner;
   const told = observations.get(old?.id ?? 0)?.report?.primary;
   // Without a report from the old primary, the loss is unknown.
@@ -314,9 +261,7 @@ function isTooEarly(
   const isAsked = attempt.kind === "planned" || attempt.kind === "forced";
   if (!isAsked || phaseMs >= PLANNED_WAIT_MS) return false;
   const old = newestGrant(state)?.winner.id ?? 0;
-  const awaited = attempt.kind === "forced" || attempt.target === null
-    ? [...state.members.keys()]
-    : [attempt.target];
+  const awaited = attempt.kind === "forced" || attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
     if (id === old && attempt.kind === "planned") return false;
     const seen = observations.get(id);
@@ -335,13 +280,11 @@ function awaitsSuccessor(
   if (!isSameCopy(winner.copy, newestGrant(state)?.winner ?? null)) {
     return false;
   }
-  const awaited = attempt.target === null
-    ? [...state.members.keys()]
-    : [attempt.target];
+  const awaited = attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
     const seen = observations.get(id);
-    return seen?.agent !== "gone" && seen?.report?.role === "standby" &&
-      seen.silentMs < PLANNED_WAIT_MS && seen.report.sealed !== epoch;
+    return seen?.agent !== "gone" && seen?.report?.role === "standby" && seen.silentMs < PLANNED_WAIT_MS &&
+      seen.report.sealed !== epoch;
   });
 }
 
@@ -368,12 +311,7 @@ function catchUpForTarget(
     command: {
       type: "catch_up",
       epoch,
-      catchUp: {
-        source: winner.copy,
-        target: target.copy,
-        ...winner.position,
-        isOptional: true,
-      },
+      catchUp: { source: winner.copy, target: target.copy, ...winner.position, isOptional: true },
     },
     findings: [{ member: id, code: "catching_up", text }],
   };
@@ -387,12 +325,10 @@ function abandonCatchUp(
   if (!catchUp) return null;
   const seen = observations.get(catchUp.source.id);
   const silentMs = seen?.silentMs ?? phaseMs;
-  const isLost = seen?.agent === "gone" ||
-    silentMs >= settings.electionTimeoutMs;
+  const isLost = seen?.agent === "gone" || silentMs >= settings.electionTimeoutMs;
   const isLate = catchUp.isOptional && phaseMs >= SUCCESSOR_WAIT_MS;
   if (!isLost && !isLate) return null;
-  const text = `Node ${catchUp.target.id} did not get what it lacks from ` +
-    `node ${catchUp.source.id}`;
+  const text = `Node ${catchUp.target.id} did not get what it lacks from ` + `node ${catchUp.source.id}`;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ member: catchUp.target.id, code: "catch_up_lost", text }],
@@ -410,35 +346,25 @@ function catchUpFor(
   const { epoch, catchUp } = phase;
   const able = willing.filter((one) => canCatchUp(state, one, best));
   if (!best.isAlive || able.length === 0) {
-    const text = `Node ${best.member.id} has the highest position, ` +
-      "and nobody who may win can get it from there";
+    const text = `Node ${best.member.id} has the highest position, ` + "and nobody who may win can get it from there";
     return say("highest_unreachable", text);
   }
   const runner = mostAdvanced(able);
   const target = chooseWinner(
     state,
     phase,
-    able.filter(({ position }) =>
-      runner !== null && comparePositions(position, runner.position) === 0
-    ),
+    able.filter(({ position }) => runner !== null && comparePositions(position, runner.position) === 0),
   );
   if (!target) return say("no_candidate", "No member is eligible as primary");
-  const text = `Node ${target.member.id} streams from node ` +
-    `${best.member.id} what it lacks before it can win`;
+  const text = `Node ${target.member.id} streams from node ` + `${best.member.id} what it lacks before it can win`;
   // A target is not sealed while it streams. Switching to another target would let neither finish.
   const isUnderWay = isSameCopy(catchUp?.source ?? null, best.copy) &&
-    (isSameCopy(catchUp?.target ?? null, target.copy) ||
-      observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
+    (isSameCopy(catchUp?.target ?? null, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
   return {
     command: isUnderWay ? null : {
       type: "catch_up",
       epoch,
-      catchUp: {
-        source: best.copy,
-        target: target.copy,
-        epoch: best.position.epoch,
-        lsn: best.position.lsn,
-      },
+      catchUp: { source: best.copy, target: target.copy, epoch: best.position.epoch, lsn: best.position.lsn },
     },
     findings: [{ member: target.member.id, code: "catching_up", text }],
   };
@@ -454,12 +380,7 @@ interface Choice {
   readonly input: PolicyInput;
 }
 
-function grant(
-  state: ClusterState,
-  { epoch }: SealingPhase,
-  winner: SealedMember,
-  choice: Choice,
-): Decision {
+function grant(state: ClusterState, { epoch }: SealingPhase, winner: SealedMember, choice: Choice): Decision {
   const { sealed, others, coverage, uncovered, damage, input } = choice;
   const { copy, position } = winner;
   const why = whyChosen(winner, sealed);
@@ -480,36 +401,23 @@ function grant(
       damage: damage.map(({ text }) => text).join(". ") || null,
       atMs: input.wallMs,
     },
-    findings: [
-      { member: copy.id, code: "chosen", text: why },
-      ...damageFindings(damage),
-    ],
+    findings: [{ member: copy.id, code: "chosen", text: why }, ...damageFindings(damage)],
   };
 }
 
 function damageFindings(damage: readonly Damage[]): PolicyFinding[] {
-  return damage.map(({ primary, text }) => ({
-    member: primary.member.id,
-    code: "damaged",
-    text,
-  }));
+  return damage.map(({ primary, text }) => ({ member: primary.member.id, code: "damaged", text }));
 }
 
-function possibleLossOf(
-  state: ClusterState,
-  position: Position,
-  { coverage, damage }: Choice,
-): string | null {
+function possibleLossOf(state: ClusterState, position: Position, { coverage, damage }: Choice): string | null {
   if (coverage === "time") return "the synchronous mode was off";
   if (coverage === "covered") {
-    return damage.some(({ wasAlone }) => wasAlone)
-      ? "its disk lost WAL while commits waited for no standby"
-      : null;
+    return damage.some(({ wasAlone }) => wasAlone) ? "its disk lost WAL while commits waited for no standby" : null;
   }
   return state.flushed && isBelowFlushed(state, position)
-    ? `it was forced at ${
-      formatPosition(position)
-    }, although standbys had flushed WAL up to ${formatPosition(state.flushed)}`
+    ? `it was forced at ${formatPosition(position)}, although standbys had flushed WAL up to ${
+      formatPosition(state.flushed)
+    }`
     : "it was forced";
 }
 
@@ -530,12 +438,9 @@ function timelineFor(
   { observations }: PolicyInput,
 ): number {
   const last = newestGrant(state);
-  const isRestart = isShutDown && coverage === "covered" &&
-    mayContinueTimeline(state, copy, position.epoch);
+  const isRestart = isShutDown && coverage === "covered" && mayContinueTimeline(state, copy, position.epoch);
   if (last && isRestart) return last.timeline;
-  const seen = [...observations.values()].map(({ report }) =>
-    report?.timeline ?? 0
-  );
+  const seen = [...observations.values()].map(({ report }) => report?.timeline ?? 0);
   const granted = state.grants.map(({ timeline }) => timeline);
   return Math.max(1, ...seen, ...granted) + TIMELINE_STEP;
 }
@@ -557,17 +462,13 @@ function ruleFor(
     if (id === winner.id || !countsForQuorum(member)) continue;
     const seen = observations.get(id);
     // A new leader may have no observation of the member yet. That is no reason to degrade.
-    const isReached = seen
-      ? seen.agent === "alive"
-      : phaseMs < settings.electionTimeoutMs;
+    const isReached = seen ? seen.agent === "alive" : phaseMs < settings.electionTimeoutMs;
     isAnyReached ||= isReached;
     const copy = copyOf(state, id);
     if (copy) standbys.push(copy);
   }
   const isAlone = !isAnyReached && required === 1 && countOf(state) === 2;
-  return isAlone && state.mode === "quorum"
-    ? { standbys: [], required: 0 }
-    : { standbys, required };
+  return isAlone && state.mode === "quorum" ? { standbys: [], required: 0 } : { standbys, required };
 }
 
 /** Returns n, the number of data members from which k is computed. */
@@ -575,22 +476,16 @@ function countOf({ members }: ClusterState): number {
   return [...members.values()].filter(countsForQuorum).length;
 }
 
-function whyChosen(
-  winner: SealedMember,
-  sealed: readonly SealedMember[],
-): string {
-  const others = sealed.filter((one) => one !== winner).map(
-    ({ member, position }) => `node ${member.id} ${formatPosition(position)}`,
+function whyChosen(winner: SealedMember, sealed: readonly SealedMember[]): string {
+  const others = sealed.filter((one) => one !== winner).map(({ member, position }) =>
+    `node ${member.id} ${formatPosition(position)}`
   );
-  const rest = others.length === 0
-    ? "; nobody else is sealed"
-    : `; sealed beside it: ${others.join(", ")}`;
+  const rest = others.length === 0 ? "; nobody else is sealed" : `; sealed beside it: ${others.join(", ")}`;
   const best = mostAdvanced(sealed) ?? winner;
   const what = comparePositions(winner.position, best.position) === 0
     ? "has the highest position"
     : "was named by an operator";
-  return `Node ${winner.member.id} ${what}, ` +
-    `${formatPosition(winner.position)}${rest}`;
+  return `Node ${winner.member.id} ${what}, ` + `${formatPosition(winner.position)}${rest}`;
 }
 
 /** Says what is missing. If waiting may not help, also what each copy holds and what the operator can do. */
@@ -611,32 +506,18 @@ function waitFor(
     return say(
       "uncovered",
       `Epoch ${epoch} waits until no acknowledged commit can be missing: ` +
-        `not sealed yet: ${
-          missing.map((id) => `node ${id}`).join(", ")
-        }; and what is sealed does not cover ${rules}`,
+        `not sealed yet: ${missing.map((id) => `node ${id}`).join(", ")}; and what is sealed does not cover ${rules}`,
     );
   }
-  const holdings = all.map(({ member, position }) =>
-    `node ${member.id} has WAL up to ${formatPosition(position)}`
-  );
+  const holdings = all.map(({ member, position }) => `node ${member.id} has WAL up to ${formatPosition(position)}`);
   const text = [
     "No copy that is here is known to have every acknowledged commit, so all are kept as they are",
-    ...flushed
-      ? [`Standbys had flushed WAL up to ${formatPosition(flushed)}`]
-      : [],
+    ...flushed ? [`Standbys had flushed WAL up to ${formatPosition(flushed)}`] : [],
     `Now ${holdings.join("; ") || "no node has valid data"}`,
-    ...missing.length > 0
-      ? [`Start ${nameNodes(missing)}, which may have more`]
-      : [],
+    ...missing.length > 0 ? [`Start ${nameNodes(missing)}, which may have more`] : [],
     "To go on with the best copy and accept the loss: pgraft ctl failover --allow-data-loss",
   ].join(". ");
-  return {
-    command: null,
-    findings: [
-      { member: null, code: "wal_lost", text },
-      ...damageFindings(damage),
-    ],
-  };
+  return { command: null, findings: [{ member: null, code: "wal_lost", text }, ...damageFindings(damage)] };
 }
 
 function say(code: string, text: string): Decision {

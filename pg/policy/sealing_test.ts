@@ -28,17 +28,8 @@ import { decide } from "./decide.ts";
 import type { Observation } from "./report.ts";
 
 Deno.test("nobody who is in maintenance is granted an epoch, and what it holds counts", () => {
-  const state = sealingState({
-    members: membersById(
-      member(1),
-      member(2, { maintenance: true }),
-      member(3),
-    ),
-  });
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), state), [
-    "grant",
-    3,
-  ]);
+  const state = sealingState({ members: membersById(member(1), member(2, { maintenance: true }), member(3)) });
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), state), ["grant", 3]);
 });
 
 Deno.test("an epoch waits until what is sealed covers every rule in force (R2)", () => {
@@ -47,20 +38,11 @@ Deno.test("an epoch waits until what is sealed covers every rule in force (R2)",
   assertEquals(outcome(membersSealedAt({ 2: 100, 3: 90 })), ["grant", 2]);
   assertEquals(outcome(membersSealedAt({ 1: 100 })), ["grant", 1]);
   const two = sealingState({
-    rules: [
-      rule([2, 3], 1),
-      rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) }),
-    ],
-    phase: {
-      kind: "sealing",
-      epoch: 3,
-      attempt: { kind: "automatic" },
-      catchUp: null,
-    },
+    rules: [rule([2, 3], 1), rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) })],
+    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
   });
-  const for3 = (id: number): Observation =>
-    alive(sealedReport(id, 50, { sealed: 3, pledge: 3 }));
+  const for3 = (id: number): Observation => alive(sealedReport(id, 50, { sealed: 3, pledge: 3 }));
   assertEquals(outcome({ 1: for3(1) }, two), ["uncovered", null]);
   assertEquals(outcome({ 1: for3(1), 3: for3(3) }, two), ["grant", 1]);
 });
@@ -80,13 +62,7 @@ Deno.test("reports of another attempt, of no data, of another copy cover nothing
 });
 
 Deno.test("who must not win covers and is a source; the best of the others streams first (R16)", () => {
-  const state = sealingState({
-    members: membersById(
-      member(1),
-      member(2),
-      member(3, { tags: { nofailover: true } }),
-    ),
-  });
+  const state = sealingState({ members: membersById(member(1), member(2), member(3, { tags: { nofailover: true } })) });
   const seen = membersSealedAt({ 2: 80, 3: 100 });
   const { command } = decide(state, policyInput(seen));
   assertEquals(command, {
@@ -97,10 +73,7 @@ Deno.test("who must not win covers and is a source; the best of the others strea
   assert(command);
   const under = applyAccepted(state, command);
   assertEquals(outcome(seen, under), ["catching_up", null]);
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), under), [
-    "grant",
-    2,
-  ]);
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), under), ["grant", 2]);
 });
 
 Deno.test("a target that streams is not changed for another one (R16)", () => {
@@ -109,10 +82,7 @@ Deno.test("a target that streams is not changed for another one (R16)", () => {
   const { command } = decide(state, policyInput(first));
   assert(command?.type === "catch_up" && command.catchUp?.target.id === 2);
   const under = applyAccepted(state, command);
-  const streaming = {
-    ...membersSealedAt({ 3: 70, 4: 60, 5: 100 }),
-    2: alive(report(2, { pledge: 2 })),
-  };
+  const streaming = { ...membersSealedAt({ 3: 70, 4: 60, 5: 100 }), 2: alive(report(2, { pledge: 2 })) };
   assertEquals(outcome(streaming, under), ["catching_up", null]);
   const dead = { ...streaming, 2: unheard("gone", 5) };
   assertEquals(outcome(dead, under), ["catch_up", 3]);
@@ -120,27 +90,15 @@ Deno.test("a target that streams is not changed for another one (R16)", () => {
 
 Deno.test("who has another history than the source is no target: it would have to rewind (R16, R29)", () => {
   const state = sealingState({
-    members: membersById(
-      member(1),
-      member(2),
-      member(3, { tags: { nofailover: true } }),
-    ),
+    members: membersById(member(1), member(2), member(3, { tags: { nofailover: true } })),
     grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
     rules: [rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) })],
-    phase: {
-      kind: "sealing",
-      epoch: 3,
-      attempt: { kind: "automatic" },
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
   });
   const at = (id: number, epoch: number, lsn: number): Observation =>
     alive(sealedReport(id, 0, { sealed: 3, position: { epoch, lsn } }));
   const source = { 3: at(3, 2, 250) };
-  assertEquals(
-    outcome({ ...source, 1: at(1, 1, 101) }, state),
-    ["highest_unreachable", null],
-  );
+  assertEquals(outcome({ ...source, 1: at(1, 1, 101) }, state), ["highest_unreachable", null]);
   const seen = { ...source, 1: at(1, 1, 100) };
   assertEquals(outcome(seen, state), ["catch_up", 1]);
   const { command } = decide(state, policyInput(seen));
@@ -154,10 +112,7 @@ Deno.test("a catch-up ends with its source, so that its target seals again (R12,
     epoch: 2,
     catchUp: { source: copy(5), target: copy(2), epoch: 1, lsn: 100 },
   });
-  const rest = {
-    ...membersSealedAt({ 3: 70, 4: 60 }),
-    2: alive(report(2, { pledge: 2 })),
-  };
+  const rest = { ...membersSealedAt({ 3: 70, 4: 60 }), 2: alive(report(2, { pledge: 2 })) };
   const gone = { ...rest, 5: unheard("gone", 5, sealedReport(5, 100)) };
   assertEquals(outcome(gone, state), ["catch_up", null]);
   const silent = { ...rest, 5: unheard("silent", 1000, sealedReport(5, 100)) };
@@ -181,10 +136,7 @@ Deno.test("a grant carries the rule of all who count, dead or alive, and a timel
 });
 
 Deno.test("a promotion by hand makes no timeline that is granted later (R17, T27)", () => {
-  const { command } = decide(
-    sealingState(),
-    policyInput(membersSealedAt({ 2: 1, 3: 1 })),
-  );
+  const { command } = decide(sealingState(), policyInput(membersSealedAt({ 2: 1, 3: 1 })));
   assert(command?.type === "grant");
   // A standby that knows of nothing but epoch 1's timeline, 2, makes 3, and 4 from there.
   assert(command.timeline > 4);
@@ -192,16 +144,8 @@ Deno.test("a promotion by hand makes no timeline that is granted later (R17, T27
 
 Deno.test("of two data members the last one is granted the degraded rule, and waits in mode strict (R6, R20)", () => {
   const two = (mode: "quorum" | "strict"): ClusterState =>
-    sealingState({
-      mode,
-      members: membersById(member(1), member(2)),
-      rules: [rule([2], 1)],
-    });
-  const ruleOf = (
-    other: ObservedMembers,
-    mode: "quorum" | "strict",
-    phaseMs = 10_000,
-  ): number[] => {
+    sealingState({ mode, members: membersById(member(1), member(2)), rules: [rule([2], 1)] });
+  const ruleOf = (other: ObservedMembers, mode: "quorum" | "strict", phaseMs = 10_000): number[] => {
     const seen = { ...membersSealedAt({ 2: 100 }), ...other };
     const { command } = decide(two(mode), policyInput(seen, { phaseMs }));
     assert(command?.type === "grant");
@@ -237,10 +181,7 @@ Deno.test("mode off grants when the primary must have closed itself (R30)", () =
   }
   // A rule of before, with standbys, is no matter of time.
   const older = sealingState({ mode: "off" });
-  assertEquals(
-    outcome({ ...two, 1: unheard("gone", 9000) }, older),
-    waits,
-  );
+  assertEquals(outcome({ ...two, 1: unheard("gone", 9000) }, older), waits);
 });
 
 Deno.test("mode off gives up no more than it may, as far as the old primary was heard (R30)", () => {
@@ -252,53 +193,31 @@ Deno.test("mode off gives up no more than it may, as far as the old primary was 
   assertEquals(outcome(heard(1100), off), ["grant", 2]);
   assertEquals(outcome(heard(1101), off), ["lag", null]);
   // What the cluster's configuration says counts, and this node's file no more.
-  assertEquals(
-    outcome(heard(1101), { ...off, maximumLagBytes: 1001 }),
-    ["grant", 2],
-  );
-  assertEquals(
-    outcome(heard(1100), { ...off, maximumLagBytes: 999 }),
-    ["lag", null],
-  );
+  assertEquals(outcome(heard(1101), { ...off, maximumLagBytes: 1001 }), ["grant", 2]);
+  assertEquals(outcome(heard(1100), { ...off, maximumLagBytes: 999 }), ["lag", null]);
 });
 
 Deno.test("a copy that streamed a reign it was not told of covers it, and is not chosen (R2, R3, R14)", () => {
   const state = sealingState({
-    phase: {
-      kind: "sealing",
-      epoch: 3,
-      attempt: { kind: "automatic" },
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     grants: [grantAt(1), grantAt(2)],
     rules: [rule([2, 3], 1, { number: 2, epoch: 2 })],
   });
   const sealed = { pledge: 3, sealed: 3 };
-  const knows = alive(
-    sealedReport(3, 50, { ...sealed, position: { epoch: 2, lsn: 50 } }),
-  );
-  const blank = (followed: number): Observation =>
-    alive(sealedReport(2, 0, { ...sealed, position: null, followed }));
+  const knows = alive(sealedReport(3, 50, { ...sealed, position: { epoch: 2, lsn: 50 } }));
+  const blank = (followed: number): Observation => alive(sealedReport(2, 0, { ...sealed, position: null, followed }));
   assertEquals(outcome({ 2: blank(1), 3: knows }, state), ["grant", 3]);
   assertEquals(outcome({ 2: blank(2), 3: knows }, state), ["uncovered", null]);
   assertEquals(outcome({ 2: blank(1) }, state), ["uncovered", null]);
 });
 
 Deno.test("a forced attempt names the rules that it gives up (R31)", () => {
-  const state = applyAccepted(sealingState(), {
-    type: "force",
-    epoch: 2,
-    target: 2,
-    atMs: 0,
-  });
+  const state = applyAccepted(sealingState(), { type: "force", epoch: 2, target: 2, atMs: 0 });
   const { command } = decide(state, policyInput(membersSealedAt({ 2: 100 })));
   assert(command?.type === "grant");
   assertEquals(command.coverage, "forced");
   assertEquals(command.gaveUp, ["node 1 needs 1 of 2, 3 (epoch 1)"]);
-  const covered = decide(
-    state,
-    policyInput(membersSealedAt({ 2: 100, 3: 90 })),
-  );
+  const covered = decide(state, policyInput(membersSealedAt({ 2: 100, 3: 90 })));
   assert(covered.command?.type === "grant");
   assertEquals(covered.command.coverage, "covered");
 });
@@ -320,12 +239,7 @@ Deno.test("a forced attempt takes a clone that has not entered when it holds the
 
 Deno.test("a forced attempt gives those who are there time to seal (R31)", () => {
   const forced = sealingState({
-    phase: {
-      kind: "sealing",
-      epoch: 2,
-      attempt: { kind: "forced", target: null },
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch: 2, attempt: { kind: "forced", target: null }, catchUp: null },
   });
   const sealing = { ...membersSealedAt({ 2: 50 }), 3: alive(report(3)) };
   assertEquals(outcome(sealing, forced, 1999), ["forced", null]);
@@ -336,21 +250,11 @@ Deno.test("a forced attempt gives those who are there time to seal (R31)", () =>
 
 Deno.test("a switchover waits for its target, and goes back to the old primary in the end (R32)", () => {
   const state = (target: number | null): ClusterState =>
-    sealingState({
-      phase: {
-        kind: "sealing",
-        epoch: 2,
-        attempt: { kind: "planned", target },
-        catchUp: null,
-      },
-    });
+    sealingState({ phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null } });
   const others = membersSealedAt({ 2: 100, 3: 100 });
   const stopping = { ...others, 1: alive(primaryReport()) };
   assertEquals(outcome(stopping, state(3), 0), ["grant", 3]);
-  const streaming = {
-    ...membersSealedAt({ 1: 100, 2: 100 }),
-    3: alive(report(3)),
-  };
+  const streaming = { ...membersSealedAt({ 1: 100, 2: 100 }), 3: alive(report(3)) };
   assertEquals(outcome(streaming, state(3), 1999)[1], null);
   const all = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
   assertEquals(outcome(all, state(3), 0), ["grant", 3]);
@@ -359,17 +263,8 @@ Deno.test("a switchover waits for its target, and goes back to the old primary i
   const lacking = membersSealedAt({ 1: 100, 2: 100, 3: 9 });
   assertEquals(outcome(lacking, state(3), 0), ["catch_up", 3]);
   assertEquals(outcome(lacking, state(3), 8000), ["grant", 2]);
-  assertEquals(
-    outcome(membersSealedAt({ 1: 100, 2: 9, 3: 9 }), state(3), 8000),
-    [
-      "grant",
-      1,
-    ],
-  );
-  const dead = {
-    ...membersSealedAt({ 1: 100, 2: 100 }),
-    3: unheard("gone", 5),
-  };
+  assertEquals(outcome(membersSealedAt({ 1: 100, 2: 9, 3: 9 }), state(3), 8000), ["grant", 1]);
+  const dead = { ...membersSealedAt({ 1: 100, 2: 100 }), 3: unheard("gone", 5) };
   assertEquals(outcome(dead, state(3), 0), ["grant", 2]);
 });
 
@@ -381,20 +276,11 @@ Deno.test("a switchover on a starved machine waits for its standbys, although th
   };
   for (const target of [3, null]) {
     const state = sealingState({
-      phase: {
-        kind: "sealing",
-        epoch: 2,
-        attempt: { kind: "planned", target },
-        catchUp: null,
-      },
+      phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target }, catchUp: null },
     });
     assertEquals(outcome(slow, state, 7999), ["planned", null]);
     assertEquals(outcome(slow, state, 8000), ["grant", 1]);
-    const gone = {
-      ...slow,
-      2: unheard("gone", 5, report(2)),
-      3: unheard("silent", 2000, report(3)),
-    };
+    const gone = { ...slow, 2: unheard("gone", 5, report(2)), 3: unheard("silent", 2000, report(3)) };
     assertEquals(outcome(gone, state, 2000), ["grant", 1]);
   }
 });
@@ -404,32 +290,15 @@ Deno.test("a pause holds an automatic attempt and lets a planned one go on (R33)
   assertEquals(outcome(seen, sealingState({ paused: true })), ["paused", null]);
   const planned = sealingState({
     paused: true,
-    phase: {
-      kind: "sealing",
-      epoch: 2,
-      attempt: { kind: "planned", target: 3 },
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch: 2, attempt: { kind: "planned", target: 3 }, catchUp: null },
   });
   assertEquals(outcome(seen, planned), ["grant", 3]);
 });
 
 Deno.test("who leaves, or has a copy that is not known, does not win (R3, R18)", () => {
-  const leaving = sealingState({
-    members: membersById(member(1), member(2, { leaving: true }), member(3)),
-  });
-  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), leaving), [
-    "grant",
-    3,
-  ]);
-  const fresh = {
-    ...membersSealedAt({ 1: 100, 3: 90 }),
-    2: alive(sealedReport(2, 100, { incarnation: 21 })),
-  };
-  const members = membersById(
-    member(1, { tags: { nofailover: true } }),
-    member(2),
-    member(3),
-  );
+  const leaving = sealingState({ members: membersById(member(1), member(2, { leaving: true }), member(3)) });
+  assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), leaving), ["grant", 3]);
+  const fresh = { ...membersSealedAt({ 1: 100, 3: 90 }), 2: alive(sealedReport(2, 100, { incarnation: 21 })) };
+  const members = membersById(member(1, { tags: { nofailover: true } }), member(2), member(3));
   assertEquals(outcome(fresh, sealingState({ members })), ["catch_up", 3]);
 });

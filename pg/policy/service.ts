@@ -11,12 +11,7 @@ import {
   newestRule,
   type SyncRule,
 } from "../cluster/mod.ts";
-import type {
-  Observation,
-  Observations,
-  PolicyFinding,
-  PolicyInput,
-} from "./report.ts";
+import type { Observation, Observations, PolicyFinding, PolicyInput } from "./report.ts";
 
 /** Whether clients can write, and if not, why. */
 export type ServiceCode =
@@ -50,10 +45,7 @@ export interface GroupView {
   /** Whether a leader is known. */
   readonly hasLeader: boolean;
   /** All voters, and whether each was in contact recently. */
-  readonly voters: readonly {
-    readonly id: MemberId;
-    readonly isReached: boolean;
-  }[];
+  readonly voters: readonly { readonly id: MemberId; readonly isReached: boolean }[];
 }
 
 /**
@@ -63,20 +55,11 @@ export interface GroupView {
  * @param observations The agents' reports.
  * @param group The Raft group.
  */
-export function describeService(
-  state: ClusterState,
-  observations: Observations,
-  group: GroupView,
-): Service {
-  return withoutLeader(group) ?? withoutPrimary(state, observations) ??
-    withPrimary(state, observations, group);
+export function describeService(state: ClusterState, observations: Observations, group: GroupView): Service {
+  return withoutLeader(group) ?? withoutPrimary(state, observations) ?? withPrimary(state, observations, group);
 }
 
-function stopped(
-  code: ServiceCode,
-  text: string,
-  next: string | null,
-): Service {
+function stopped(code: ServiceCode, text: string, next: string | null): Service {
   return { code, writable: false, spareNodes: 0, text, next };
 }
 
@@ -107,20 +90,13 @@ function withoutLeader(group: GroupView): Service | null {
   );
 }
 
-function withoutPrimary(
-  state: ClusterState,
-  observations: Observations,
-): Service | null {
+function withoutPrimary(state: ClusterState, observations: Observations): Service | null {
   const { phase } = state;
   switch (phase.kind) {
     case "unformed":
       return stopped("no_database", "There is no database yet", null);
     case "founding":
-      return stopped(
-        "no_database",
-        `There is no database yet: node ${phase.founder} makes it`,
-        null,
-      );
+      return stopped("no_database", `There is no database yet: node ${phase.founder} makes it`, null);
     case "sealing":
       return stopped(
         "no_primary",
@@ -130,14 +106,11 @@ function withoutPrimary(
     case "granted": {
       const id = currentPrimary(state)?.id ?? 0;
       const waits = newestGrant(state)?.promoted &&
-        countStreaming(newestRule(state), observations, id) <
-          (newestRule(state)?.required ?? 0);
+        countStreaming(newestRule(state), observations, id) < (newestRule(state)?.required ?? 0);
       const causes = waits ? whyStandbysAreMissing(state, observations) : "";
       return stopped(
         "no_primary",
-        `Not writable: node ${id} becomes the primary${
-          causes && ", and waits for a standby"
-        }`,
+        `Not writable: node ${id} becomes the primary${causes && ", and waits for a standby"}`,
         causes || null,
       );
     }
@@ -146,20 +119,14 @@ function withoutPrimary(
   }
 }
 
-function withPrimary(
-  state: ClusterState,
-  observations: Observations,
-  group: GroupView,
-): Service {
+function withPrimary(state: ClusterState, observations: Observations, group: GroupView): Service {
   const id = currentPrimary(state)?.id ?? 0;
   const seen = observations.get(id);
   const primary = seen?.report?.primary ?? null;
   if (seen?.agent !== "alive" || primary === null) {
     return stopped(
       "primary_silent",
-      `Not known to be writable: node ${id} is the primary, and ${
-        whyUnknown(seen)
-      }`,
+      `Not known to be writable: node ${id} is the primary, and ${whyUnknown(seen)}`,
       `Look at node ${id}: its pgraft and its PostgreSQL`,
     );
   }
@@ -208,10 +175,7 @@ function withPrimary(
 }
 
 /** What keeps each standby of the sync rule from streaming, in its own words. */
-function whyStandbysAreMissing(
-  state: ClusterState,
-  observations: Observations,
-): string {
+function whyStandbysAreMissing(state: ClusterState, observations: Observations): string {
   return (newestRule(state)?.standbys ?? []).flatMap(({ id }) => {
     const seen = observations.get(id);
     if (seen?.agent !== "alive") return `Node ${id}: its agent does not answer`;
@@ -221,16 +185,10 @@ function whyStandbysAreMissing(
 }
 
 function whyUnknown(seen: Observation | undefined): string {
-  return seen?.agent === "alive"
-    ? "its PostgreSQL does not serve as one"
-    : "its agent does not answer";
+  return seen?.agent === "alive" ? "its PostgreSQL does not serve as one" : "its agent does not answer";
 }
 
-function countStreaming(
-  rule: SyncRule | null,
-  observations: Observations,
-  primaryId: MemberId,
-): number {
+function countStreaming(rule: SyncRule | null, observations: Observations, primaryId: MemberId): number {
   const primary = observations.get(primaryId)?.report?.primary;
   if (primary?.isBlind) {
     return (rule?.standbys ?? []).filter(({ id }) => {
@@ -239,17 +197,11 @@ function countStreaming(
     }).length;
   }
   const views = primary?.standbys ?? [];
-  const isNamed = (id: MemberId): boolean =>
-    rule?.standbys.some((copy) => copy.id === id) ?? false;
-  return views.filter(({ copy, streaming }) => streaming && isNamed(copy.id))
-    .length;
+  const isNamed = (id: MemberId): boolean => rule?.standbys.some((copy) => copy.id === id) ?? false;
+  return views.filter(({ copy, streaming }) => streaming && isNamed(copy.id)).length;
 }
 
-function writable(
-  { members, mode, paused }: ClusterState,
-  id: MemberId,
-  spare: number,
-): Service {
+function writable({ members, mode, paused }: ClusterState, id: MemberId, spare: number): Service {
   const rest = paused
     ? "Failover is paused"
     : spare === 0
@@ -266,12 +218,7 @@ function writable(
 }
 
 /** How many nodes may fail in the worst case while a majority remains and the sync rule can be met. */
-function spareNodes(
-  { mode }: ClusterState,
-  rule: SyncRule | null,
-  streaming: number,
-  group: GroupView,
-): number {
+function spareNodes({ mode }: ClusterState, rule: SyncRule | null, streaming: number, group: GroupView): number {
   const reached = group.voters.filter(({ isReached }) => isReached).length;
   const byMajority = reached - majorityOf(group);
   if (rule === null || rule.required === 0) return 0;
@@ -313,30 +260,19 @@ export function whyNotRestart(
  * @param observations The agents' reports.
  * @param node A member whose PostgreSQL may be in any state; null for none.
  */
-export function whyNotSettled(
-  state: ClusterState,
-  observations: Observations,
-  node: MemberId | null,
-): string | null {
+export function whyNotSettled(state: ClusterState, observations: Observations, node: MemberId | null): string | null {
   const members = [...state.members.values()];
   return [
     whyUnderWay(state),
     ...members.map(whyBusy),
-    ...members.filter(({ id }) => id !== node).map((one) =>
-      whyNotServing(one, observations)
-    ),
+    ...members.filter(({ id }) => id !== node).map((one) => whyNotServing(one, observations)),
   ].find((why) => why !== null) ?? null;
 }
 
-function whyNoMajority(
-  group: GroupView,
-  node: MemberId | null,
-): string | null {
+function whyNoMajority(group: GroupView, node: MemberId | null): string | null {
   const { voters } = group;
   const reached = voters.filter(({ isReached }) => isReached);
-  const left = node === null
-    ? reached.length - 1
-    : reached.filter(({ id }) => id !== node).length;
+  const left = node === null ? reached.length - 1 : reached.filter(({ id }) => id !== node).length;
   const needed = majorityOf(group);
   if (left >= needed) return null;
   const without = node === null ? "one more node" : `node ${node}`;
@@ -345,22 +281,15 @@ function whyNoMajority(
 
 function whyUnderWay({ phase, members }: ClusterState): string | null {
   if (phase.kind !== "open" && members.size > 0) return "No primary is open";
-  return phase.kind === "open" && phase.handover !== null
-    ? "A switchover is under way"
-    : null;
+  return phase.kind === "open" && phase.handover !== null ? "A switchover is under way" : null;
 }
 
 function whyBusy({ id, order, leaving }: DataMember): string | null {
   if (leaving) return `Node ${id} is being removed`;
-  return order !== null && order.outcome === null
-    ? `Node ${id} has not finished its ${order.kind}`
-    : null;
+  return order !== null && order.outcome === null ? `Node ${id} has not finished its ${order.kind}` : null;
 }
 
-function whyNotServing(
-  { id, away }: DataMember,
-  observations: Observations,
-): string | null {
+function whyNotServing({ id, away }: DataMember, observations: Observations): string | null {
   const seen = observations.get(id);
   if (away) return `pgraft is stopped on node ${id}`;
   if (seen?.agent !== "alive") return `pgraft on node ${id} does not answer`;
@@ -370,25 +299,17 @@ function whyNotServing(
   if (primary !== null) {
     return primary.open ? null : `Node ${id} is closed to clients`;
   }
-  return state === "streaming"
-    ? null
-    : `PostgreSQL on node ${id} does not stream: it is ${state}`;
+  return state === "streaming" ? null : `PostgreSQL on node ${id} does not stream: it is ${state}`;
 }
 
 /** Answers for each member: is it the primary, and if not, why not? */
-export function explainMembers(
-  state: ClusterState,
-  input: PolicyInput,
-): PolicyFinding[] {
-  return [...state.members.values()].toSorted((a, b) => a.id - b.id)
-    .map((member) => explainMember(state, member, input));
+export function explainMembers(state: ClusterState, input: PolicyInput): PolicyFinding[] {
+  return [...state.members.values()].toSorted((a, b) => a.id - b.id).map((member) =>
+    explainMember(state, member, input)
+  );
 }
 
-function explainMember(
-  state: ClusterState,
-  member: DataMember,
-  input: PolicyInput,
-): PolicyFinding {
+function explainMember(state: ClusterState, member: DataMember, input: PolicyInput): PolicyFinding {
   const { id } = member;
   const seen = input.observations.get(id) ?? null;
   const primary = currentPrimary(state);
@@ -397,8 +318,7 @@ function explainMember(
       ? say(id, "primary", `Node ${id} is the primary`)
       : say(id, "taking_over", `Node ${id} takes over and is not open yet`);
   }
-  return explainIneligible(state, member, seen) ??
-    explainStandby(state, id, seen, input);
+  return explainIneligible(state, member, seen) ?? explainStandby(state, id, seen, input);
 }
 
 function isOpen({ phase }: ClusterState): boolean {
@@ -418,11 +338,7 @@ function explainIneligible(
   }
   if (leaving) return say(id, "leaving", `${name} can't: it is leaving`);
   if (stopped) {
-    return say(
-      id,
-      "maintenance",
-      `${name} is kept stopped, and a failover may need it: pgraft ctl start ${id}`,
-    );
+    return say(id, "maintenance", `${name} is kept stopped, and a failover may need it: pgraft ctl start ${id}`);
   }
   if (maintenance) {
     return say(id, "maintenance", `${name} must not: it is in maintenance`);
@@ -453,8 +369,7 @@ function explainStandby(
   const position = seen?.report?.position;
   if (!position) return say(id, "no_data", `Node ${id} has no valid data`);
   const ahead = [...observations].find(([other, { report }]) =>
-    other !== id && report?.position &&
-    state.members.has(other) && comparePositions(report.position, position) > 0
+    other !== id && report?.position && state.members.has(other) && comparePositions(report.position, position) > 0
   );
   const where = formatPosition(position);
   const primary = currentPrimary(state);
@@ -462,18 +377,10 @@ function explainStandby(
     ? "it holds commits"
     : "it does not hold commits";
   if (primary) {
-    return say(
-      id,
-      "standby",
-      `Node ${id} stands by at ${where}, ${holds}: node ${primary.id} is the primary`,
-    );
+    return say(id, "standby", `Node ${id} stands by at ${where}, ${holds}: node ${primary.id} is the primary`);
   }
   return ahead
-    ? say(
-      id,
-      "behind",
-      `Node ${id} is at ${where}, and node ${ahead[0]} has more`,
-    )
+    ? say(id, "behind", `Node ${id} is at ${where}, and node ${ahead[0]} has more`)
     : say(id, "candidate", `Node ${id} is at ${where}; nobody has more`);
 }
 

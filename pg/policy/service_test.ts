@@ -8,13 +8,7 @@ import {
   rule,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  alive,
-  policyInput,
-  primaryReport,
-  report,
-  unheard,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { alive, policyInput, primaryReport, report, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation, StandbyView } from "./report.ts";
@@ -32,11 +26,7 @@ function streaming(...ids: readonly number[]): StandbyView[] {
   return ids.map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 }));
 }
 
-const HEALTHY = {
-  1: alive(primaryReport()),
-  2: alive(report(2)),
-  3: alive(report(3)),
-};
+const HEALTHY = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
 
 function serviceOf(
   state: ClusterState,
@@ -48,10 +38,7 @@ function serviceOf(
 
 function fiveNodes(...left: readonly number[]): Service {
   const ids = [1, 2, 3, 4, 5];
-  const state = openState({
-    members: membersById(...ids.map((id) => member(id))),
-    rules: [rule([2, 3, 4, 5], 2)],
-  });
+  const state = openState({ members: membersById(...ids.map((id) => member(id))), rules: [rule([2, 3, 4, 5], 2)] });
   const seen = { 1: alive(primaryReport({ standbys: streaming(...left) })) };
   const missing = ids.filter((id) => id !== 1 && !left.includes(id));
   return serviceOf(state, seen, group(5, missing));
@@ -70,10 +57,7 @@ Deno.test("a whole cluster is writable, and says how many nodes may fail", () =>
 Deno.test("a missing majority is named first, with the nodes that are missing", () => {
   const service = serviceOf(openState(), HEALTHY, group(3, [2, 3]));
   assertEquals([service.code, service.writable], ["no_majority", false]);
-  assertStringIncludes(
-    service.text,
-    "1 of 3 nodes are reached and 2 are needed",
-  );
+  assertStringIncludes(service.text, "1 of 3 nodes are reached and 2 are needed");
   assertStringIncludes(service.next ?? "", "Start nodes 2, 3");
   assertStringIncludes(service.next ?? "", "pgraft recover");
 });
@@ -116,8 +100,7 @@ Deno.test("two copies and a witness stand the loss of one of them in mode quorum
   const members = membersById(member(1), member(2));
   const rules = [rule([2], 1)];
   const seen = { 1: alive(primaryReport({ standbys: streaming(2) })) };
-  const spare = (mode: "quorum" | "strict"): number =>
-    serviceOf(openState({ members, rules, mode }), seen).spareNodes;
+  const spare = (mode: "quorum" | "strict"): number => serviceOf(openState({ members, rules, mode }), seen).spareNodes;
   assertEquals([spare("quorum"), spare("strict")], [1, 0]);
 });
 
@@ -128,9 +111,6 @@ Deno.test("a primary where no client can log in is not writable, and no failure"
   assertEquals([service.code, service.writable], ["logins_refused", false]);
   assertStringIncludes(service.text, loginsRefused);
   assertStringIncludes(service.next ?? "", "ctl config set");
-  const { command } = decide(
-    openState(),
-    policyInput({ ...HEALTHY, 1: refusing }),
-  );
+  const { command } = decide(openState(), policyInput({ ...HEALTHY, 1: refusing }));
   assertEquals(command, decide(openState(), policyInput(HEALTHY)).command);
 });

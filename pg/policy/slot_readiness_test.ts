@@ -1,38 +1,17 @@
 import { assertEquals } from "@std/assert";
-import {
-  openState,
-  sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
-import {
-  alive,
-  policyInput,
-  primaryReport,
-  report,
-  sealedReport,
-} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { openState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
+import { alive, policyInput, primaryReport, report, sealedReport } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { decide } from "./decide.ts";
 import { SLOT_WAIT_MS } from "./planned_stop.ts";
 import type { Decision, Observation } from "./report.ts";
 
 /** Decides on a switchover whose checkpoint is done. The primary has the slot `s`, and so have the `holders`. */
-function decideSwitchover(
-  target: number | null,
-  holders: readonly number[],
-  phaseMs: number,
-): Decision {
-  const state = openState({
-    phase: { kind: "open", epoch: 1, handover: { number: 1, target } },
-  });
+function decideSwitchover(target: number | null, holders: readonly number[], phaseMs: number): Decision {
+  const state = openState({ phase: { kind: "open", epoch: 1, handover: { number: 1, target } } });
   const slots = { logicalSlots: ["s"] };
   const ready = (id: number): Observation =>
-    alive(
-      report(id, { readyForSwitchover: 1, ...holders.includes(id) && slots }),
-    );
-  const seen = {
-    1: alive(primaryReport({ handover: 1 }, slots)),
-    2: ready(2),
-    3: ready(3),
-  };
+    alive(report(id, { readyForSwitchover: 1, ...holders.includes(id) && slots }));
+  const seen = { 1: alive(primaryReport({ handover: 1 }, slots)), 2: ready(2), 3: ready(3) };
   return decide(state, policyInput(seen, { phaseMs }));
 }
 
@@ -45,10 +24,7 @@ Deno.test("a switchover waits a bounded time for its target to have the slots (R
     [null, [], 0, undefined],
   ];
   for (const [target, holders, phaseMs, type] of cases) {
-    assertEquals(
-      decideSwitchover(target, holders, phaseMs).command?.type,
-      type,
-    );
+    assertEquals(decideSwitchover(target, holders, phaseMs).command?.type, type);
   }
 });
 
@@ -63,10 +39,7 @@ Deno.test("decide() names the slots that a standby would lose", () => {
 
 Deno.test("slots decide a failover only among equal positions", () => {
   for (const [lsn, winner] of [[100, 3], [101, 2]] as const) {
-    const seen = {
-      2: alive(sealedReport(2, lsn)),
-      3: alive(sealedReport(3, 100, { logicalSlots: ["s"] })),
-    };
+    const seen = { 2: alive(sealedReport(2, lsn)), 3: alive(sealedReport(3, 100, { logicalSlots: ["s"] })) };
     const { command } = decide(sealingState(), policyInput(seen));
     assertEquals(command?.type === "grant" && command.winner.id, winner);
   }

@@ -1,8 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  grantedState,
-  sealingState,
-} from "../../tests/kits/pg/cluster/state_kit.ts";
+import { grantedState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { isJobStale } from "./local_copy.ts";
 
 Deno.test("a copy that stands still is given up once another reigns, and no sooner", () => {

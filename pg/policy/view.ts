@@ -56,10 +56,7 @@ export const EMPTY_DURABLE_STATE: DurableState = {
  * Applies a patch and keeps two invariants: the pledge never decreases (R12), and a rewound copy has not followed its
  * new epoch until it is consistent.
  */
-export function patchDurableState(
-  saved: DurableState,
-  patch: Partial<DurableState>,
-): DurableState {
+export function patchDurableState(saved: DurableState, patch: Partial<DurableState>): DurableState {
   const next = { ...saved, ...patch };
   const { incarnation, epoch } = patch;
   const followed = incarnation !== undefined
@@ -67,11 +64,7 @@ export function patchDurableState(
     : next.rewound > 0
     ? saved.followed
     : Math.max(saved.followed, epoch ?? 0);
-  return {
-    ...next,
-    followed,
-    pledge: Math.max(saved.pledge, next.pledge),
-  };
+  return { ...next, followed, pledge: Math.max(saved.pledge, next.pledge) };
 }
 
 /** The reported state of this epoch's primary as a source for a clone or rewind. */
@@ -181,9 +174,7 @@ export interface PrimaryServer {
   /** Why it answers no query, so that the rest is what it said last; null if it does (R37). */
   readonly unanswered: string | null;
   /** Why the primary cannot serve; null if its write probe commits (R9). */
-  readonly failing:
-    | { readonly reason: EpochEndReason; readonly detail: string }
-    | null;
+  readonly failing: { readonly reason: EpochEndReason; readonly detail: string } | null;
 }
 
 /** The settings last written to the server's files. A field is null until this process has written it. */
@@ -312,11 +303,7 @@ export type AgentStep =
   /** Renames a data directory that does not belong to the cluster. */
   | { readonly kind: "move_aside"; readonly why: string }
   /** Closes PostgreSQL to clients and stops all its processes (R12, R22, R23, R26). */
-  | {
-    readonly kind: "stop";
-    readonly mode: "fast" | "immediate";
-    readonly why: string;
-  }
+  | { readonly kind: "stop"; readonly mode: "fast" | "immediate"; readonly why: string }
   /** Starts PostgreSQL as a closed standby without an upstream. */
   | { readonly kind: "start" }
   /** Starts PostgreSQL without recovery, closed and under the first sync rule of its new epoch (R42). */
@@ -327,17 +314,9 @@ export type AgentStep =
    */
   | { readonly kind: "cut_upstream"; readonly pledge?: Epoch }
   /** Saves the epoch and streams from a member. */
-  | {
-    readonly kind: "follow";
-    readonly epoch: Epoch;
-    readonly upstream: MemberId;
-  }
+  | { readonly kind: "follow"; readonly epoch: Epoch; readonly upstream: MemberId }
   /** Streams the WAL that a rewound copy needs to become consistent, under a name that no sync rule counts (R29). */
-  | {
-    readonly kind: "recover_from";
-    readonly epoch: Epoch;
-    readonly upstream: MemberId;
-  }
+  | { readonly kind: "recover_from"; readonly epoch: Epoch; readonly upstream: MemberId }
   /** Streams from a sealed member up to a position, within an attempt (R16). */
   | {
     readonly kind: "catch_up";
@@ -374,39 +353,18 @@ export type AgentStep =
   /** Promotes to a timeline of that number (R17, R19). */
   | { readonly kind: "promote"; readonly timeline: Timeline }
   /** Commits the fork point of the new timeline. */
-  | {
-    readonly kind: "announce_promotion";
-    readonly epoch: Epoch;
-    readonly timeline: Timeline;
-  }
+  | { readonly kind: "announce_promotion"; readonly epoch: Epoch; readonly timeline: Timeline }
   /**
    * Makes a commit that k standbys of the rule must flush. With `seeWaiting`, a commit must first be seen waiting
    * (R20).
    */
-  | {
-    readonly kind: "barrier";
-    readonly rule: SyncRule;
-    readonly seeWaiting: boolean;
-  }
-  | {
-    readonly kind: "announce_opening";
-    readonly epoch: Epoch;
-    readonly rule: number;
-  }
+  | { readonly kind: "barrier"; readonly rule: SyncRule; readonly seeWaiting: boolean }
+  | { readonly kind: "announce_opening"; readonly epoch: Epoch; readonly rule: number }
   /** Retires the sync rules before this one (R18). */
-  | {
-    readonly kind: "retire_rules";
-    readonly epoch: Epoch;
-    readonly rule: SyncRule;
-  }
+  | { readonly kind: "retire_rules"; readonly epoch: Epoch; readonly rule: SyncRule }
   | { readonly kind: "checkpoint"; readonly handover: number }
   /** Rewinds a diverged copy to the primary's history, as a job (R29). */
-  | {
-    readonly kind: "rewind";
-    readonly epoch: Epoch;
-    readonly source: MemberId;
-    readonly lost: DivergedWal;
-  }
+  | { readonly kind: "rewind"; readonly epoch: Epoch; readonly source: MemberId; readonly lost: DivergedWal }
   /** Clones a new copy, as a job (R4). */
   | {
     readonly kind: "clone";
@@ -417,22 +375,14 @@ export type AgentStep =
   };
 
 /** Steps that leave the last observation valid, except for changes that the agent itself tracks. */
-export const KEEPS_VIEW: readonly AgentStep["kind"][] = [
-  "pledge",
-  "own",
-  "set_rule",
-  "set_slots",
-  "close",
-];
+export const KEEPS_VIEW: readonly AgentStep["kind"][] = ["pledge", "own", "set_rule", "set_slots", "close"];
 
 /** Whether the step writes the pledge, which needs no fresh observation. */
 export function isPledging(step: AgentStep): boolean {
-  return step.kind === "pledge" ||
-    step.kind === "cut_upstream" && step.pledge !== undefined;
+  return step.kind === "pledge" || step.kind === "cut_upstream" && step.pledge !== undefined;
 }
 
 /** Whether the step only waits for the next observation. */
 export function isWaiting({ kind }: AgentStep): boolean {
-  return kind === "idle" || kind === "await_leave" ||
-    kind === "await_checkpoint" || kind === "keep";
+  return kind === "idle" || kind === "await_leave" || kind === "await_checkpoint" || kind === "keep";
 }

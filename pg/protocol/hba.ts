@@ -13,11 +13,7 @@ interface HbaToken {
 /** The address field of a rule. */
 export type HbaAddress =
   | { readonly kind: "all" | "samehost" | "samenet" }
-  | {
-    readonly kind: "network";
-    readonly address: Uint8Array;
-    readonly mask: Uint8Array;
-  }
+  | { readonly kind: "network"; readonly address: Uint8Array; readonly mask: Uint8Array }
   /** An address that cannot be evaluated here, such as a host name. */
   | { readonly kind: "unknown" };
 
@@ -57,10 +53,7 @@ export function parseHba(text: string): ParsedHbaRule[] {
   });
 }
 
-function ruleOf(
-  type: string,
-  [, databases, users, ...rest]: readonly HbaToken[][],
-): ParsedHbaRule | null {
+function ruleOf(type: string, [, databases, users, ...rest]: readonly HbaToken[][]): ParsedHbaRule | null {
   const [address, mask] = rest.map((words) => words[0]);
   if (!databases || !users || !address) return null;
   const network = networkOf(address, mask?.text ?? "");
@@ -124,10 +117,7 @@ function fieldsOf(line: string): HbaToken[][] {
   return fields;
 }
 
-function readWord(
-  line: string,
-  start: number,
-): HbaToken & { readonly end: number } {
+function readWord(line: string, start: number): HbaToken & { readonly end: number } {
   let text = "";
   let isQuoted = false;
   let isInside = false;
@@ -217,10 +207,7 @@ function possibleOutcomes(
 ): (RuleOutcome | undefined)[] {
   const outcomes: RuleOutcome[] = [];
   for (const rule of rules) {
-    const fit = allOf(
-      matchConnection(rule, proxied),
-      matchHbaAddress(rule.address, origin),
-    );
+    const fit = allOf(matchConnection(rule, proxied), matchHbaAddress(rule.address, origin));
     if (fit === "no") continue;
     outcomes.push(outcomeOf(rule, proxied.login));
     if (fit === "yes") return outcomes;
@@ -229,47 +216,24 @@ function possibleOutcomes(
 }
 
 function outcomeOf(rule: ParsedHbaRule, login: HbaLogin): RuleOutcome {
-  return {
-    method: rule.method,
-    options: rule.options,
-    isNamed: namesRoleAndAddress(rule, login),
-  };
+  return { method: rule.method, options: rule.options, isNamed: namesRoleAndAddress(rule, login) };
 }
 
 /** Whether a rule may admit the client's own address without any proof. */
-export function mayTrustClient(
-  rules: readonly ParsedHbaRule[],
-  proxied: ProxiedLogin,
-): boolean {
-  return possibleOutcomes(rules, proxied, proxied.client).some((one) =>
-    one?.method === "trust"
-  );
+export function mayTrustClient(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): boolean {
+  return possibleOutcomes(rules, proxied, proxied.client).some((one) => one?.method === "trust");
 }
 
 /** Refuses what no rule can admit. It does not rely on the server, which may see another address than the proxy's. */
-function findRefusal(
-  rules: readonly ParsedHbaRule[],
-  proxied: ProxiedLogin,
-): HbaBypass | null {
+function findRefusal(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): HbaBypass | null {
   const admitting = (origin: HbaOrigin): RuleOutcome[] =>
-    possibleOutcomes(rules, proxied, origin).flatMap((one) =>
-      one && admitsLogin(one) ? [one] : []
-    );
+    possibleOutcomes(rules, proxied, origin).flatMap((one) => one && admitsLogin(one) ? [one] : []);
   const own = admitting(proxied.client);
   if (own.length === 0) {
-    return {
-      kind: possibleOutcomes(rules, proxied, proxied.client).at(-1)
-        ? "rejected"
-        : "no_entry",
-    };
+    return { kind: possibleOutcomes(rules, proxied, proxied.client).at(-1) ? "rejected" : "no_entry" };
   }
-  if (
-    proxied.guarded.includes(proxied.login.user) &&
-    own.some(({ isNamed }) => !isNamed)
-  ) return { kind: "guarded" };
-  return admitting(proxied.seen).length === 0
-    ? { kind: "no_proxy_entry" }
-    : null;
+  if (proxied.guarded.includes(proxied.login.user) && own.some(({ isNamed }) => !isNamed)) return { kind: "guarded" };
+  return admitting(proxied.seen).length === 0 ? { kind: "no_proxy_entry" } : null;
 }
 
 /**
@@ -280,22 +244,13 @@ function findRefusal(
  * @param proxied The login and its two addresses.
  * @returns The reason to refuse the login, or null.
  */
-export function findHbaBypass(
-  rules: readonly ParsedHbaRule[],
-  proxied: ProxiedLogin,
-): HbaBypass | null {
+export function findHbaBypass(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): HbaBypass | null {
   return findRefusal(rules, proxied) ?? compareAddresses(rules, proxied);
 }
 
 /** For each address the first matching rule applies. If a match is undecidable, both cases are checked. */
-function compareAddresses(
-  rules: readonly ParsedHbaRule[],
-  proxied: ProxiedLogin,
-): HbaBypass | null {
-  let open = new Map<string, MatchPair>([[
-    "",
-    { client: undefined, seen: undefined },
-  ]]);
+function compareAddresses(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): HbaBypass | null {
+  let open = new Map<string, MatchPair>([["", { client: undefined, seen: undefined }]]);
   for (const rule of rules) {
     const isFor = matchConnection(rule, proxied);
     if (isFor === "no") continue;
@@ -320,15 +275,9 @@ function compareAddresses(
 }
 
 /** The superuser is not in the replication group, so pgraft's own rules for that group do not hide its rule. */
-function isForOtherGuardedGroup(
-  { users }: ParsedHbaRule,
-  { login: { user }, guarded }: ProxiedLogin,
-): boolean {
-  const groups = guarded.filter((role) => role !== user).map((role) =>
-    `+${role}`
-  );
-  return guarded.includes(user) &&
-    users.every(({ text }) => groups.includes(text));
+function isForOtherGuardedGroup({ users }: ParsedHbaRule, { login: { user }, guarded }: ProxiedLogin): boolean {
+  const groups = guarded.filter((role) => role !== user).map((role) => `+${role}`);
+  return guarded.includes(user) && users.every(({ text }) => groups.includes(text));
 }
 
 /**
@@ -342,9 +291,8 @@ export function findEncryptedHbaBypass(
   rules: readonly ParsedHbaRule[],
   proxied: Omit<ProxiedLogin, "login" | "guarded">,
 ): HbaBypass | null {
-  const namesIn = (
-    of: (rule: ParsedHbaRule) => readonly HbaToken[],
-  ): string[] => rules.flatMap((rule) => of(rule).map(({ text }) => text));
+  const namesIn = (of: (rule: ParsedHbaRule) => readonly HbaToken[]): string[] =>
+    rules.flatMap((rule) => of(rule).map(({ text }) => text));
   const users = namesIn((rule) => rule.users);
   const databases = namesIn((rule) => rule.databases);
   const isSame = databases.some((name) => name.startsWith("same"));
@@ -367,20 +315,12 @@ export function findEncryptedHbaBypass(
     }
   }
   if (refusals.includes(null)) return null;
-  return refusals.find((one) => one?.kind === "no_proxy_entry") ??
-    refusals[0] ?? null;
+  return refusals.find((one) => one?.kind === "no_proxy_entry") ?? refusals[0] ?? null;
 }
 
-function applyRule(
-  finding: MatchPair,
-  rule: ParsedHbaRule,
-  { client, seen, login }: ProxiedLogin,
-): MatchPair[] {
+function applyRule(finding: MatchPair, rule: ParsedHbaRule, { client, seen, login }: ProxiedLogin): MatchPair[] {
   const outcome = outcomeOf(rule, login);
-  const after = (
-    former: RuleOutcome | undefined,
-    origin: HbaOrigin,
-  ): (RuleOutcome | undefined)[] => {
+  const after = (former: RuleOutcome | undefined, origin: HbaOrigin): (RuleOutcome | undefined)[] => {
     if (former !== undefined) return [former];
     const fit = matchHbaAddress(rule.address, origin);
     if (fit === "maybe") return [outcome, undefined];
@@ -398,13 +338,10 @@ function compareMatches({ client, seen }: MatchPair): HbaBypass | null {
   }
   if (!admitsLogin(client)) return { kind: "rejected" };
   if (client.method === "trust") return null;
-  const isSame = client.method === seen.method &&
-    client.options === seen.options;
+  const isSame = client.method === seen.method && client.options === seen.options;
   // These methods verify at most the proxy's machine, not the client.
   const isProof = !["trust", "ident", "peer", "unknown"].includes(seen.method);
-  return isSame && isProof
-    ? null
-    : { kind: "differs", asked: client.method, seen: seen.method };
+  return isSame && isProof ? null : { kind: "differs", asked: client.method, seen: seen.method };
 }
 
 function admitsLogin({ method }: RuleOutcome): boolean {
@@ -433,19 +370,13 @@ function matchConnection(rule: ParsedHbaRule, proxied: ProxiedLogin): HbaMatch {
   );
 }
 
-function anyOf(
-  words: readonly HbaToken[],
-  fit: (word: HbaToken) => HbaMatch,
-): HbaMatch {
+function anyOf(words: readonly HbaToken[], fit: (word: HbaToken) => HbaMatch): HbaMatch {
   const fits = words.map(fit);
   if (fits.includes("yes")) return "yes";
   return fits.includes("maybe") ? "maybe" : "no";
 }
 
-function matchDatabase(
-  { text, isQuoted }: HbaToken,
-  { user, database, isPhysical }: HbaLogin,
-): HbaMatch {
+function matchDatabase({ text, isQuoted }: HbaToken, { user, database, isPhysical }: HbaLogin): HbaMatch {
   const keyword = isQuoted ? "" : text;
   // Physical replication matches only `replication`, not even `all`.
   if (isPhysical) {
@@ -494,9 +425,7 @@ export function matchHbaAddress(rule: HbaAddress, origin: HbaOrigin): HbaMatch {
     case "unknown":
       return "maybe";
     case "network":
-      return isInNetwork(origin.address, rule.address, rule.mask)
-        ? "yes"
-        : "no";
+      return isInNetwork(origin.address, rule.address, rule.mask) ? "yes" : "no";
   }
 }
 
@@ -505,26 +434,14 @@ export function matchHbaAddress(rule: HbaAddress, origin: HbaOrigin): HbaMatch {
  *
  * @param network Any address of the network.
  */
-export function isInNetwork(
-  address: Uint8Array,
-  network: Uint8Array,
-  mask: Uint8Array,
-): boolean {
+export function isInNetwork(address: Uint8Array, network: Uint8Array, mask: Uint8Array): boolean {
   return address.length === network.length &&
-    address.every((byte, at) =>
-      ((byte ^ (network[at] ?? 0)) & (mask[at] ?? 0)) === 0
-    );
+    address.every((byte, at) => ((byte ^ (network[at] ?? 0)) & (mask[at] ?? 0)) === 0);
 }
 
 /** Checks whether a rule names the role explicitly and restricts the address. */
-function namesRoleAndAddress(
-  { users, address }: ParsedHbaRule,
-  login: HbaLogin,
-): boolean {
+function namesRoleAndAddress({ users, address }: ParsedHbaRule, login: HbaLogin): boolean {
   const restrictsAddress = address.kind !== "all" &&
     !(address.kind === "network" && address.mask.every((byte) => byte === 0));
-  return restrictsAddress &&
-    users.some(({ text, isQuoted }) =>
-      text === login.user && (isQuoted || text !== "all")
-    );
+  return restrictsAddress && users.some(({ text, isQuoted }) => text === login.user && (isQuoted || text !== "all"));
 }

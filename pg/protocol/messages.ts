@@ -12,14 +12,7 @@ export const CANCEL_REQUEST = 80_877_102;
 export const MAX_STARTUP_BYTES = 10_000;
 
 /** The codes of the server's authentication messages. */
-export const AUTHENTICATION_CODE = {
-  ok: 0,
-  password: 3,
-  md5: 5,
-  sasl: 10,
-  saslContinue: 11,
-  saslFinal: 12,
-} as const;
+export const AUTHENTICATION_CODE = { ok: 0, password: 3, md5: 5, sasl: 10, saslContinue: 11, saslFinal: 12 } as const;
 
 /** ReadyForQuery, outside a transaction. */
 export const READY_FOR_QUERY: RawText = encodeRawMessage("Z", "I");
@@ -44,14 +37,8 @@ export interface ErrorFields {
   readonly hint?: string;
 }
 
-export function rawTextOf(
-  bytes: Uint8Array,
-  from = 0,
-  to = bytes.length,
-): RawText {
-  return Buffer.from(bytes.buffer, bytes.byteOffset + from, to - from).toString(
-    "latin1",
-  );
+export function rawTextOf(bytes: Uint8Array, from = 0, to = bytes.length): RawText {
+  return Buffer.from(bytes.buffer, bytes.byteOffset + from, to - from).toString("latin1");
 }
 
 export function bytesOfRawText(text: RawText): Uint8Array {
@@ -70,18 +57,13 @@ export function decodeRawText(text: RawText): string {
 
 /** Encodes a big-endian integer. */
 export function rawInteger(value: number, size: 2 | 4 = 4): RawText {
-  return String.fromCharCode(
-    value >>> 24,
-    value >>> 16 & 255,
-    value >>> 8 & 255,
-    value & 255,
-  ).slice(-size);
+  return String.fromCharCode(value >>> 24, value >>> 16 & 255, value >>> 8 & 255, value & 255).slice(-size);
 }
 
 /** Decodes a signed big-endian integer of four bytes. */
 export function rawIntegerAt(text: RawText, at = 0): number {
-  return text.charCodeAt(at) << 24 | text.charCodeAt(at + 1) << 16 |
-    text.charCodeAt(at + 2) << 8 | text.charCodeAt(at + 3);
+  return text.charCodeAt(at) << 24 | text.charCodeAt(at + 1) << 16 | text.charCodeAt(at + 2) << 8 |
+    text.charCodeAt(at + 3);
 }
 
 /** Puts type and length before a body. */
@@ -91,18 +73,14 @@ export function encodeRawMessage(type: string, body: RawText = ""): RawText {
 
 /** Encodes the values of DataRow or Bind. */
 export function encodeValues(values: readonly (RawText | null)[]): RawText {
-  return rawInteger(values.length, 2) +
-    values.map((one) => rawInteger(one?.length ?? -1) + (one ?? "")).join("");
+  return rawInteger(values.length, 2) + values.map((one) => rawInteger(one?.length ?? -1) + (one ?? "")).join("");
 }
 
 function cString(value: string): RawText {
   return `${encodeRawText(value.replaceAll("\0", ""))}\0`;
 }
 
-export function encodeAuthentication(
-  kind: keyof typeof AUTHENTICATION_CODE,
-  data: RawText = "",
-): RawText {
+export function encodeAuthentication(kind: keyof typeof AUTHENTICATION_CODE, data: RawText = ""): RawText {
   return encodeRawMessage("R", rawInteger(AUTHENTICATION_CODE[kind]) + data);
 }
 
@@ -117,50 +95,28 @@ export function parameterStatus(name: string, value: string): RawText {
 
 /** `payload` must be ASCII. */
 export function encodeNotification(channel: string, payload: string): RawText {
-  return encodeRawMessage(
-    "A",
-    rawInteger(0) + cString(channel) + cString(payload),
-  );
+  return encodeRawMessage("A", rawInteger(0) + cString(channel) + cString(payload));
 }
 
 /** All columns have the type text. */
 export function rowDescription(names: readonly string[]): RawText {
   // No table and column; the type, of variable size and without a modifier; the text format.
-  const column = `\0\0\0\0\0\0${rawInteger(TEXT_OID)}${rawInteger(-1, 2)}${
-    rawInteger(-1)
-  }\0\0`;
-  return encodeRawMessage(
-    "T",
-    rawInteger(names.length, 2) +
-      names.map((name) => cString(name) + column).join(""),
-  );
+  const column = `\0\0\0\0\0\0${rawInteger(TEXT_OID)}${rawInteger(-1, 2)}${rawInteger(-1)}\0\0`;
+  return encodeRawMessage("T", rawInteger(names.length, 2) + names.map((name) => cString(name) + column).join(""));
 }
 
 export function dataRow(values: readonly (string | null)[]): RawText {
-  return encodeRawMessage(
-    "D",
-    encodeValues(values.map((one) => one && encodeRawText(one))),
-  );
+  return encodeRawMessage("D", encodeValues(values.map((one) => one && encodeRawText(one))));
 }
 
 export function commandComplete(tag: string): RawText {
   return encodeRawMessage("C", cString(tag));
 }
 
-export function errorResponse(
-  { severity, sqlState, message, detail, hint }: ErrorFields,
-): RawText {
-  const fields = Object.entries({
-    S: severity,
-    V: severity,
-    C: sqlState,
-    M: message,
-    D: detail,
-    H: hint,
-  })
-    .map(([letter, value]) =>
-      value === undefined ? "" : letter + cString(value)
-    );
+export function errorResponse({ severity, sqlState, message, detail, hint }: ErrorFields): RawText {
+  const fields = Object.entries({ S: severity, V: severity, C: sqlState, M: message, D: detail, H: hint }).map((
+    [letter, value],
+  ) => value === undefined ? "" : letter + cString(value));
   return encodeRawMessage("E", `${fields.join("")}\0`);
 }
 
@@ -203,10 +159,7 @@ export class MessageReader {
     this.#start += size;
     // An idle connection keeps no buffer.
     if (unread.length === size) this.#reset(0);
-    return {
-      type: rawTextOf(unread, 0, typeSize),
-      body: rawTextOf(unread, typeSize + 4, size),
-    };
+    return { type: rawTextOf(unread, 0, typeSize), body: rawTextOf(unread, typeSize + 4, size) };
   }
 
   #reset(size: number): void {

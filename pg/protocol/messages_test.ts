@@ -6,13 +6,6 @@ Deno.test("encodeSslRequest() writes the length and the request code", () => {
 });
 
 Deno.test("errorResponse() writes the given fields, and no NUL inside of one", () => {
-  const message = errorResponse({
-    severity: "FATAL",
-    sqlState: "57P03",
-    message: "n\0o",
-  });
-  assertEquals(
-    message,
-    "E\0\0\0\x1eSFATAL\0VFATAL\0C57P03\0Mno\0\0",
-  );
+  const message = errorResponse({ severity: "FATAL", sqlState: "57P03", message: "n\0o" });
+  assertEquals(message, "E\0\0\0\x1eSFATAL\0VFATAL\0C57P03\0Mno\0\0");
 });

@@ -1,12 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { ipBytes, present } from "../../base/mod.ts";
-import {
-  findEncryptedHbaBypass,
-  findHbaBypass,
-  type HbaMatch,
-  type HbaOrigin,
-  parseHba,
-} from "./hba.ts";
+import { findEncryptedHbaBypass, findHbaBypass, type HbaMatch, type HbaOrigin, parseHba } from "./hba.ts";
 
 /** The router's node, as the server sees it. */
 const NODE = "10.0.0.2";
@@ -40,9 +34,7 @@ function objectionOf(text: string, trial: Trial): string {
 
 function wordsOf(objection: ReturnType<typeof findHbaBypass>): string {
   if (objection === null) return "fine";
-  return objection.kind === "differs"
-    ? `${objection.asked} but ${objection.seen}`
-    : objection.kind;
+  return objection.kind === "differs" ? `${objection.asked} but ${objection.seen}` : objection.kind;
 }
 
 /** The rules, who comes, and what is said of it. */
@@ -55,73 +47,28 @@ const CASES: readonly (readonly [string, Trial, string])[] = [
   // Behind NAT the server sees another address than the router's, so nothing is left to it.
   ["host all all samehost trust", {}, "no_entry"],
   ["host all all 10.9.0.0/16 trust", {}, "no_proxy_entry"],
-  [
-    "host all all 10.9.9.9/32 reject\nhost all all 10.7.0.1/32 md5",
-    {},
-    "rejected",
-  ],
-  ["host all all 10.9.0.0/16 md5\nhost all all 10.7.0.1/32 md5", {
-    user: "postgres",
-  }, "guarded"],
+  ["host all all 10.9.9.9/32 reject\nhost all all 10.7.0.1/32 md5", {}, "rejected"],
+  ["host all all 10.9.0.0/16 md5\nhost all all 10.7.0.1/32 md5", { user: "postgres" }, "guarded"],
   ["host all +staff 10.0.0.0/8 md5", {}, "fine"],
   ["host all all 10.9.0.0/16 reject\nhost all all all md5", {}, "rejected"],
-  [
-    "host all all 10.0.0.0/24 trust\nhost all all all scram-sha-256",
-    {},
-    "scram-sha-256 but trust",
-  ],
-  [
-    "host all all 10.9.0.0/16 trust\nhost all all all scram-sha-256",
-    {},
-    "fine",
-  ],
-  [
-    "host all all 10.9.0.0/16 scram-sha-256\nhost all all 10.0.0.0/24 scram-sha-256",
-    {},
-    "fine",
-  ],
-  [
-    "host all all 10.9.0.0/16 cert clientcert=verify-full\nhost all all all cert",
-    {},
-    "cert but cert",
-  ],
+  ["host all all 10.0.0.0/24 trust\nhost all all all scram-sha-256", {}, "scram-sha-256 but trust"],
+  ["host all all 10.9.0.0/16 trust\nhost all all all scram-sha-256", {}, "fine"],
+  ["host all all 10.9.0.0/16 scram-sha-256\nhost all all 10.0.0.0/24 scram-sha-256", {}, "fine"],
+  ["host all all 10.9.0.0/16 cert clientcert=verify-full\nhost all all all cert", {}, "cert but cert"],
   ["host all all all ident", {}, "ident but ident"],
   ["host all all 10.0.0.0 255.255.255.0 trust", {}, "no_entry"],
   ["host all all 10.9.0.0 255.255.0.0 trust", { seen: "10.9.0.1" }, "fine"],
-  ["host all all 2001:db8::/32 md5", {
-    from: "2001:db8::7",
-    seen: "2001:db8:1::1",
-  }, "fine"],
+  ["host all all 2001:db8::/32 md5", { from: "2001:db8::7", seen: "2001:db8:1::1" }, "fine"],
   ["host all all 2001:db8::/32 trust", { seen: "2001:db8:1::1" }, "no_entry"],
   // What can't be known: names of hosts, and rules in other files.
-  [
-    "host all all .example.com md5\nhost all all all scram-sha-256",
-    {},
-    "md5 but scram-sha-256",
-  ],
-  [
-    "include other.conf\nhost all all all scram-sha-256",
-    {},
-    "unknown but unknown",
-  ],
+  ["host all all .example.com md5\nhost all all all scram-sha-256", {}, "md5 but scram-sha-256"],
+  ["include other.conf\nhost all all all scram-sha-256", {}, "unknown but unknown"],
   // The superuser.
-  ['host all +"members" all md5\nhost all postgres 10.0.0.0/8 md5', {
-    user: "postgres",
-  }, "fine"],
-  ["host all +others all md5\nhost all postgres 10.0.0.0/8 md5", {
-    user: "postgres",
-  }, "guarded"],
+  ['host all +"members" all md5\nhost all postgres 10.0.0.0/8 md5', { user: "postgres" }, "fine"],
+  ["host all +others all md5\nhost all postgres 10.0.0.0/8 md5", { user: "postgres" }, "guarded"],
   ["host all all 0.0.0.0/0 scram-sha-256", { user: "postgres" }, "guarded"],
-  [
-    "host all postgres all scram-sha-256",
-    { user: "postgres" },
-    "guarded",
-  ],
-  [
-    "host all postgres 10.9.9.9/32 scram-sha-256\nhost all all all scram-sha-256",
-    { user: "postgres" },
-    "fine",
-  ],
+  ["host all postgres all scram-sha-256", { user: "postgres" }, "guarded"],
+  ["host all postgres 10.9.9.9/32 scram-sha-256\nhost all all all scram-sha-256", { user: "postgres" }, "fine"],
 ];
 
 /** Whether a rule for the router's address applies to a login. Rules with md5 for everybody follow it. */
@@ -134,48 +81,24 @@ const MATCHES: typeof CASES = [
   ["host sameuser all 10.0.0.2/32 trust", { database: "app" }, "md5 but trust"],
   ["host samerole all 10.0.0.2/32 trust", {}, "md5 but trust"],
   ['host "sameuser" all 10.0.0.2/32 trust', { database: "app" }, "fine"],
-  ['host "sameuser" all 10.0.0.2/32 trust', {
-    database: "sameuser",
-  }, "md5 but trust"],
+  ['host "sameuser" all 10.0.0.2/32 trust', { database: "sameuser" }, "md5 but trust"],
   ["host all +staff 10.0.0.2/32 trust", {}, "md5 but trust"],
   ['host all "+staff" 10.0.0.2/32 trust', {}, "fine"],
   ["host all /^app 10.0.0.2/32 trust", {}, "md5 but trust"],
   ["host all @admins 10.0.0.2/32 trust", {}, "md5 but trust"],
-  [
-    'host all "a ""b"", c" 10.0.0.2/32 trust',
-    { user: 'a "b", c' },
-    "md5 but trust",
-  ],
-  [
-    "host all all 10.0.0.2/32 trust # host all all all md5",
-    {},
-    "md5 but trust",
-  ],
+  ['host all "a ""b"", c" 10.0.0.2/32 trust', { user: 'a "b", c' }, "md5 but trust"],
+  ["host all all 10.0.0.2/32 trust # host all all all md5", {}, "md5 but trust"],
   ["# host all all 10.0.0.2/32 trust", {}, "fine"],
   // Replication.
   ["host all all 10.0.0.2/32 trust", { isPhysical: true }, "fine"],
-  [
-    "host replication all 10.0.0.2/32 trust",
-    { isPhysical: true },
-    "md5 but trust",
-  ],
-  ["host replication all 10.0.0.2/32 trust", {
-    database: "replication",
-  }, "fine"],
+  ["host replication all 10.0.0.2/32 trust", { isPhysical: true }, "md5 but trust"],
+  ["host replication all 10.0.0.2/32 trust", { database: "replication" }, "fine"],
   // Encryption.
   ["hostssl all all 10.0.0.2/32 trust", {}, "fine"],
   ["hostssl all all 10.0.0.2/32 trust", { encryption: "tls" }, "md5 but trust"],
   ["hostnossl all all 10.0.0.2/32 trust", { encryption: "tls" }, "fine"],
-  [
-    "hostnossl all all 10.0.0.2/32 trust",
-    { encryption: "gss" },
-    "md5 but trust",
-  ],
-  [
-    "hostgssenc all all 10.0.0.2/32 trust",
-    { encryption: "gss" },
-    "md5 but trust",
-  ],
+  ["hostnossl all all 10.0.0.2/32 trust", { encryption: "gss" }, "md5 but trust"],
+  ["hostgssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "md5 but trust"],
   ["hostnogssenc all all 10.0.0.2/32 trust", { encryption: "gss" }, "fine"],
 ];
 const REST = "\nhost all all all md5\nhost replication all all md5";
@@ -183,9 +106,7 @@ const REST = "\nhost all all all md5\nhost replication all all md5";
 for (
   const [text, trial, expected] of [
     ...CASES,
-    ...MATCHES.map(([text, trial, expected]) =>
-      [text + REST, trial, expected] as const
-    ),
+    ...MATCHES.map(([text, trial, expected]) => [text + REST, trial, expected] as const),
   ]
 ) {
   const who = JSON.stringify(trial);
@@ -197,29 +118,14 @@ for (
 /** The same for a client whose login can't be read. */
 const HIDDEN: readonly (readonly [string, string])[] = [
   ["hostssl all all all scram-sha-256", "fine"],
-  [
-    "hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop app 10.0.0.0/24 scram-sha-256",
-    "fine",
-  ],
-  [
-    "hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop all 10.0.0.0/24 scram-sha-256",
-    "no_entry",
-  ],
-  [
-    "hostssl all monitor 10.0.0.0/24 trust\nhostssl all all all scram-sha-256",
-    "scram-sha-256 but trust",
-  ],
-  [
-    "hostssl sameuser all 10.0.0.0/24 trust\nhostssl all app all scram-sha-256",
-    "no_entry",
-  ],
+  ["hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop app 10.0.0.0/24 scram-sha-256", "fine"],
+  ["hostssl shop app 10.9.0.0/16 scram-sha-256\nhostssl shop all 10.0.0.0/24 scram-sha-256", "no_entry"],
+  ["hostssl all monitor 10.0.0.0/24 trust\nhostssl all all all scram-sha-256", "scram-sha-256 but trust"],
+  ["hostssl sameuser all 10.0.0.0/24 trust\nhostssl all app all scram-sha-256", "no_entry"],
   ["hostssl replication all 10.0.0.0/24 trust", "no_entry"],
   ["hostssl all all 10.7.0.1/32 md5", "no_entry"],
   ["hostssl all all 10.9.0.0/16 md5", "no_proxy_entry"],
-  [
-    "hostssl sameuser all 10.9.0.0/16 reject\nhostssl shop all all scram-sha-256",
-    "rejected",
-  ],
+  ["hostssl sameuser all 10.9.0.0/16 reject\nhostssl shop all all scram-sha-256", "rejected"],
 ];
 
 for (const [text, expected] of HIDDEN) {

@@ -3,13 +3,7 @@
  *
  * @module
  */
-import {
-  createHash,
-  createHmac,
-  pbkdf2Sync,
-  randomBytes,
-  timingSafeEqual,
-} from "node:crypto";
+import { createHash, createHmac, pbkdf2Sync, randomBytes, timingSafeEqual } from "node:crypto";
 import { bytesOfRawText, encodeRawText, type RawText } from "./messages.ts";
 
 /** The mechanism without channel binding, and the one with it (RFC 5929). */
@@ -48,32 +42,20 @@ function sha256(bytes: Uint8Array): Uint8Array {
 }
 
 /** Turns a client's key into its proof, and the proof back into the key. */
-function mask(
-  bytes: Uint8Array,
-  storedKey: Uint8Array,
-  authMessage: RawText,
-): Uint8Array {
+function mask(bytes: Uint8Array, storedKey: Uint8Array, authMessage: RawText): Uint8Array {
   const signature = hmac(storedKey, authMessage);
   return Uint8Array.from(bytes, (byte, at) => byte ^ (signature[at] ?? 0));
 }
 
 /** Whatever is not a key gives no bytes, and so matches nothing. */
 function decodeKey(base64 = ""): Uint8Array {
-  return bytesOfRawText(
-    /^[A-Za-z0-9+/]{43}=$/.test(base64) ? atob(base64) : "",
-  );
+  return bytesOfRawText(/^[A-Za-z0-9+/]{43}=$/.test(base64) ? atob(base64) : "");
 }
 
 /** Derives a password's keys with a new salt. */
 export function scramKeys(password: string): ScramKeys {
   const salt = randomBytes(SALT_BYTES);
-  const salted = pbkdf2Sync(
-    password.normalize("NFKC"),
-    salt,
-    ITERATIONS,
-    KEY_BYTES,
-    "sha256",
-  );
+  const salted = pbkdf2Sync(password.normalize("NFKC"), salt, ITERATIONS, KEY_BYTES, "sha256");
   return {
     salt: salt.toBase64(),
     storedKey: sha256(hmac(salted, "Client Key")),
@@ -87,8 +69,7 @@ export function scramKeys(password: string): ScramKeys {
  */
 export function decoyKeys(user: string): ScramKeys {
   return {
-    salt: hmac(DECOY_SECRET, encodeRawText(user)).subarray(0, SALT_BYTES)
-      .toBase64(),
+    salt: hmac(DECOY_SECRET, encodeRawText(user)).subarray(0, SALT_BYTES).toBase64(),
     storedKey: randomBytes(KEY_BYTES),
     serverKey: randomBytes(KEY_BYTES),
   };
@@ -102,16 +83,13 @@ export function createScramVerifier(password: string): string {
 
 /** No proof matches the keys of a text that is not a SCRAM verifier. */
 export function parseScramVerifier(verifier: string | null): ScramKeys {
-  const [, salt = "", stored, server] =
-    /^SCRAM-SHA-256\$\d+:([^$]+)\$([^:]+):(.+)$/.exec(verifier ?? "") ?? [];
+  const [, salt = "", stored, server] = /^SCRAM-SHA-256\$\d+:([^$]+)\$([^:]+):(.+)$/.exec(verifier ?? "") ?? [];
   return { salt, storedKey: decodeKey(stored), serverKey: decodeKey(server) };
 }
 
 /** Returns an attribute of a message, such as `s` for the salt; empty if it is missing. */
 export function scramAttribute(message: RawText, name: string): RawText {
-  return message.split(",").find((one) => one.startsWith(`${name}=`))?.slice(
-    2,
-  ) ?? "";
+  return message.split(",").find((one) => one.startsWith(`${name}=`))?.slice(2) ?? "";
 }
 
 export function createScramNonce(): string {
@@ -119,23 +97,15 @@ export function createScramNonce(): string {
 }
 
 /** Splits the body of a SASLInitialResponse. The header and the bare message make the client-first-message. */
-export function parseClientFirst(
-  body: RawText,
-): { mechanism: string; header: RawText; bare: RawText } {
+export function parseClientFirst(body: RawText): { mechanism: string; header: RawText; bare: RawText } {
   const [mechanism = ""] = body.split("\0", 1);
   const message = body.slice(mechanism.length + 5);
   const [header = ""] = /^[^,]*,[^,]*,/.exec(message) ?? [];
   return { mechanism, header, bare: message.slice(header.length) };
 }
 
-export function serverFirstOf(
-  bare: RawText,
-  salt: string,
-  iterations = `${ITERATIONS}`,
-): RawText {
-  return `r=${
-    scramAttribute(bare, "r")
-  }${createScramNonce()},s=${salt},i=${iterations}`;
+export function serverFirstOf(bare: RawText, salt: string, iterations = `${ITERATIONS}`): RawText {
+  return `r=${scramAttribute(bare, "r")}${createScramNonce()},s=${salt},i=${iterations}`;
 }
 
 /** Without a key the proof is a wrong one. */
@@ -147,17 +117,11 @@ export function clientFinalOf(
 ): RawText {
   const unsigned = `c=${btoa(binding)},r=${scramAttribute(serverFirst, "r")}`;
   const key = clientKey ?? randomBytes(KEY_BYTES);
-  return `${unsigned},p=${
-    mask(key, sha256(key), `${bare},${serverFirst},${unsigned}`).toBase64()
-  }`;
+  return `${unsigned},p=${mask(key, sha256(key), `${bare},${serverFirst},${unsigned}`).toBase64()}`;
 }
 
 /** Why a client-final-message does not belong to this channel and exchange; null if it does. */
-export function scramMismatch(
-  serverFirst: RawText,
-  clientFinal: RawText,
-  binding: RawText,
-): string | null {
+export function scramMismatch(serverFirst: RawText, clientFinal: RawText, binding: RawText): string | null {
   if (scramAttribute(clientFinal, "c") !== btoa(binding)) {
     return "SCRAM channel binding check failed";
   }
@@ -166,36 +130,19 @@ export function scramMismatch(
     : "the client has changed the SCRAM nonce";
 }
 
-export function scramProofOf(
-  bare: RawText,
-  serverFirst: RawText,
-  clientFinal: RawText,
-): ScramProof {
+export function scramProofOf(bare: RawText, serverFirst: RawText, clientFinal: RawText): ScramProof {
   const [unsigned, proof = ""] = clientFinal.split(",p=");
-  return {
-    kind: "scram",
-    authMessage: `${bare},${serverFirst},${unsigned}`,
-    proof,
-  };
+  return { kind: "scram", authMessage: `${bare},${serverFirst},${unsigned}`, proof };
 }
 
 /** Returns the key with which the client logs in; null if the proof is not one of these keys' password. */
-export function recoverClientKey(
-  { authMessage, proof }: ScramProof,
-  { storedKey }: ScramKeys,
-): Uint8Array | null {
+export function recoverClientKey({ authMessage, proof }: ScramProof, { storedKey }: ScramKeys): Uint8Array | null {
   const key = mask(decodeKey(proof), storedKey, authMessage);
-  return storedKey.length === KEY_BYTES &&
-      timingSafeEqual(sha256(key), storedKey)
-    ? key
-    : null;
+  return storedKey.length === KEY_BYTES && timingSafeEqual(sha256(key), storedKey) ? key : null;
 }
 
 /** The message by which a server shows that it has the keys. */
-export function serverFinalOf(
-  { authMessage }: ScramProof,
-  { serverKey }: ScramKeys,
-): RawText {
+export function serverFinalOf({ authMessage }: ScramProof, { serverKey }: ScramKeys): RawText {
   return `v=${hmac(serverKey, authMessage).toBase64()}`;
 }
 
@@ -206,25 +153,16 @@ export function serverFinalOf(
 export function beginScram(
   keys: ScramKeys,
   clientFirst: RawText,
-): {
-  readonly serverFirst: RawText;
-  finish(clientFinal: RawText): RawText | null;
-} | null {
-  const [, header, bare] =
-    /^([ny],(?:a=[^,]*)?,)(n=[^,]*,r=[\x21-\x2b\x2d-\x7e]+)$/.exec(
-      clientFirst,
-    ) ?? [];
+): { readonly serverFirst: RawText; finish(clientFinal: RawText): RawText | null } | null {
+  const [, header, bare] = /^([ny],(?:a=[^,]*)?,)(n=[^,]*,r=[\x21-\x2b\x2d-\x7e]+)$/.exec(clientFirst) ?? [];
   if (!header || !bare) return null;
   const serverFirst = serverFirstOf(bare, keys.salt);
   return {
     serverFirst,
     finish: (clientFinal) => {
       const proof = scramProofOf(bare, serverFirst, clientFinal);
-      const fits = /^c=[^,]*,r=[^,]*,p=[^,]*$/.test(clientFinal) &&
-        !scramMismatch(serverFirst, clientFinal, header);
-      return fits && recoverClientKey(proof, keys)
-        ? serverFinalOf(proof, keys)
-        : null;
+      const fits = /^c=[^,]*,r=[^,]*,p=[^,]*$/.test(clientFinal) && !scramMismatch(serverFirst, clientFinal, header);
+      return fits && recoverClientKey(proof, keys) ? serverFinalOf(proof, keys) : null;
     },
   };
 }

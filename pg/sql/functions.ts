@@ -1,8 +1,4 @@
-import {
-  declareSqlFunction,
-  defineSqlFunctions,
-  type SqlFunction,
-} from "./rows.ts";
+import { declareSqlFunction, defineSqlFunctions, type SqlFunction } from "./rows.ts";
 
 /** The timeout of a membership change. */
 const MEMBERS_WAIT_MS = 75_000;
@@ -15,11 +11,9 @@ export const BRIDGE_PORTS = [7434, 7435] as const;
 /** The hint with which the bridge refuses a connection. It proves to the SQL caller that the call did not start. */
 export const NOT_ADMITTED_HINT = "Nothing happened: try again";
 
-const CLUSTER_STATUS =
-  "node_id integer, current_term bigint, leader_id bigint, state text, num_nodes integer, " +
+const CLUSTER_STATUS = "node_id integer, current_term bigint, leader_id bigint, state text, num_nodes integer, " +
   "messages_processed bigint, heartbeats_sent bigint, elections_triggered bigint";
-const LOG_STATS =
-  "log_size bigint, last_index bigint, commit_index bigint, last_applied bigint, " +
+const LOG_STATS = "log_size bigint, last_index bigint, commit_index bigint, last_applied bigint, " +
   "replicated bigint, committed bigint, applied bigint, errors bigint";
 
 /** The caller's FETCH submits the operation. See `executeSql` for the reason. */
@@ -50,8 +44,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "node_id integer, address text, port integer",
       returns: "boolean",
       access: "admin",
-      doc:
-        "The same, and an error unless this is that node, by its number and its Raft or PostgreSQL address.",
+      doc: "The same, and an error unless this is that node, by its number and its Raft or PostgreSQL address.",
     },
     {
       name: "pgraft_start",
@@ -89,56 +82,33 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "boolean",
       access: "admin",
       waitMs: MEMBERS_WAIT_MS,
-      doc:
-        "Removes a member, after no commit counts on it any more. An unknown one is an error. On the leader.",
+      doc: "Removes a member, after no commit counts on it any more. An unknown one is an error. On the leader.",
     },
-    {
-      name: "pgraft_version",
-      returns: "text",
-      doc: "The version of this node's agent, `pgraft 1.2.3`.",
-    },
-    {
-      name: "pgraft_get_version",
-      returns: "text",
-      doc: "The same in another form, `pgraft-1.2.3`.",
-    },
+    { name: "pgraft_version", returns: "text", doc: "The version of this node's agent, `pgraft 1.2.3`." },
+    { name: "pgraft_get_version", returns: "text", doc: "The same in another form, `pgraft-1.2.3`." },
     {
       name: "pgraft_bootstrap_cluster",
       returns: "boolean",
       access: "admin",
       operation: "pgraft_init",
-      doc:
-        "True once the cluster is founded and this node takes part. The nodes found it by themselves.",
+      doc: "True once the cluster is founded and this node takes part. The nodes found it by themselves.",
     },
     {
       name: "pgraft_get_nodes",
-      returns: {
-        rows: "node_id integer, address text, port integer, is_leader boolean",
-      },
+      returns: { rows: "node_id integer, address text, port integer, is_leader boolean" },
       doc: "The members, with where Raft reaches them.",
     },
-    {
-      name: "pgraft_get_nodes_json",
-      returns: "text",
-      doc: 'JSON: `{"nodes": [{"id", "address", "port"}]}`.',
-    },
+    { name: "pgraft_get_nodes_json", returns: "text", doc: 'JSON: `{"nodes": [{"id", "address", "port"}]}`.' },
     {
       name: "pgraft_get_nodes_v1",
       returns: "text",
       operation: "pgraft_get_nodes_json",
       doc: "Another name of it.",
     },
-    {
-      name: "pgraft_get_nodes_from_raft",
-      returns: "text",
-      doc: 'JSON: `[{"id", "name", "address", "active"}]`.',
-    },
+    { name: "pgraft_get_nodes_from_raft", returns: "text", doc: 'JSON: `[{"id", "name", "address", "active"}]`.' },
     {
       name: "pgraft_get_node_info",
-      returns: {
-        rows:
-          "node_id integer, node_name text, node_ip text, is_primary boolean, cluster_name text",
-      },
+      returns: { rows: "node_id integer, node_name text, node_ip text, is_primary boolean, cluster_name text" },
       doc: "This node; `is_primary` is PostgreSQL's.",
     },
   ]),
@@ -154,27 +124,17 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       returns: "bigint",
       doc: "The number of the Raft leader that this node knows, 0 for none.",
     },
-    {
-      name: "pgraft_get_term",
-      returns: "bigint",
-      doc: "The Raft term, 0 while this node takes no part.",
-    },
+    { name: "pgraft_get_term", returns: "bigint", doc: "The Raft term, 0 while this node takes no part." },
     {
       name: "pgraft_is_leader",
       returns: "boolean",
-      doc:
-        "Whether this node is the Raft leader. That may be another node than PostgreSQL's primary.",
+      doc: "Whether this node is the Raft leader. That may be another node than PostgreSQL's primary.",
     },
-    {
-      name: "pgraft_get_stats",
-      returns: "text",
-      doc: "JSON: `state`, `term`, `leader_id`, `last_log_index`.",
-    },
+    { name: "pgraft_get_stats", returns: "text", doc: "JSON: `state`, `term`, `leader_id`, `last_log_index`." },
     {
       name: "pgraft_status",
       returns: {
-        rows:
-          "node_id integer, node_name text, state text, waiting_for text, raft_state text, term bigint, " +
+        rows: "node_id integer, node_name text, state text, waiting_for text, raft_state text, term bigint, " +
           "leader_id bigint, is_leader boolean, has_quorum boolean, num_nodes integer, primary_id integer, " +
           "epoch bigint, postgres_role text, postgres_state text, uptime_seconds bigint",
       },
@@ -187,17 +147,13 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     },
     {
       name: "pgraft_get_cluster_status_v1",
-      returns: {
-        rows:
-          "node_count integer, is_leader boolean, leader_id integer, has_quorum boolean",
-      },
+      returns: { rows: "node_count integer, is_leader boolean, leader_id integer, has_quorum boolean" },
       doc: "The same in the first form.",
     },
     {
       name: "pgraft_get_worker_state",
       returns: "text",
-      doc:
-        "`INITIALIZING` while the node founds or joins, `RUNNING`, `STOPPING`, or `ERROR` once it was removed.",
+      doc: "`INITIALIZING` while the node founds or joins, `RUNNING`, `STOPPING`, or `ERROR` once it was removed.",
     },
     {
       name: "pgraft_get_applied_index",
@@ -208,8 +164,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_get_queue_status",
       audit: "none",
       returns: {
-        rows:
-          "cmd_position integer, command_type integer, node_id integer, address text, port integer, log_data text",
+        rows: "cmd_position integer, command_type integer, node_id integer, address text, port integer, log_data text",
       },
       access: "admin",
       doc:
@@ -221,16 +176,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       access: "admin",
       doc: "Has this node stand for leadership; true once it leads.",
     },
-    {
-      name: "pgraft_test",
-      returns: "boolean",
-      doc: "True when the agent answers.",
-    },
-    {
-      name: "pgraft_test_v1",
-      returns: "integer",
-      doc: "1 when the agent answers.",
-    },
+    { name: "pgraft_test", returns: "boolean", doc: "True when the agent answers." },
+    { name: "pgraft_test_v1", returns: "integer", doc: "1 when the agent answers." },
   ]),
   ...defineSqlFunctions("Log", [
     {
@@ -245,21 +192,18 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_read_log",
       takes: "index integer",
       returns: "text",
-      doc:
-        "JSON of an entry: `index`, `term`, `data`. Sees everything that was acknowledged before, on any node.",
+      doc: "JSON of an entry: `index`, `term`, `data`. Sees everything that was acknowledged before, on any node.",
     },
     {
       name: "pgraft_commit_log",
       takes: "index integer",
       returns: "boolean",
-      doc:
-        "True once that entry is committed and applied here; waits up to 5 s for it.",
+      doc: "True once that entry is committed and applied here; waits up to 5 s for it.",
     },
     {
       name: "pgraft_get_log",
       returns: "text",
-      doc:
-        "JSON: `last_log_index`, `last_log_term`, `commit_index` of the log of entries, as this node has it.",
+      doc: "JSON: `last_log_index`, `last_log_term`, `commit_index` of the log of entries, as this node has it.",
     },
     {
       name: "pgraft_replicate_entry",
@@ -275,8 +219,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "term bigint, data text",
       returns: "boolean",
       access: "admin",
-      doc:
-        "Appends an entry, and refuses when the term is another than the present one. On the leader.",
+      doc: "Appends an entry, and refuses when the term is another than the present one. On the leader.",
     },
     {
       name: "pgraft_log_commit",
@@ -296,8 +239,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_log_get_entry",
       takes: "index bigint",
       returns: "text",
-      doc:
-        "An entry in words: index, term, timestamp (the log keeps none), data, committed, applied.",
+      doc: "An entry in words: index, term, timestamp (the log keeps none), data, committed, applied.",
     },
     {
       name: "pgraft_log_get_stats",
@@ -314,8 +256,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_log_sync_with_leader",
       returns: "boolean",
-      doc:
-        "True once this node has applied everything that was committed before the call.",
+      doc: "True once this node has applied everything that was committed before the call.",
     },
   ]),
   ...defineSqlFunctions("Health and measurements", [
@@ -328,8 +269,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_is_cluster_healthy",
       returns: "boolean",
-      doc:
-        "Whether no finding is a problem, as in `pgraft ctl health`: the status is `ok` or `warning`.",
+      doc: "Whether no finding is a problem, as in `pgraft ctl health`: the status is `ok` or `warning`.",
     },
     {
       name: "pgraft_get_performance_metrics",
@@ -346,15 +286,13 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_quorum_status",
       returns: "text",
-      doc:
-        "JSON: `has_quorum`, `voters`, `required`, `reachable` (as this node sees them), `leader_id`.",
+      doc: "JSON: `has_quorum`, `voters`, `required`, `reachable` (as this node sees them), `leader_id`.",
     },
     {
       name: "pgraft_reset_metrics",
       returns: "boolean",
       access: "admin",
-      doc:
-        "Has the two functions above count from now on. `/metrics` counts on.",
+      doc: "Has the two functions above count from now on. `/metrics` counts on.",
     },
     {
       name: "pgraft_is_healthy",
@@ -377,9 +315,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_get_logs",
       audit: "none",
-      returns: {
-        rows: "logged_at timestamptz, level text, source text, message text",
-      },
+      returns: { rows: "logged_at timestamptz, level text, source text, message text" },
       access: "admin",
       doc: "The last 1000 lines that this node's agent has logged.",
     },
@@ -398,8 +334,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_kv_get",
       takes: "key text",
       returns: "text",
-      doc:
-        "The value, NULL when there is none. Sees everything that was acknowledged before, on any node.",
+      doc: "The value, NULL when there is none. Sees everything that was acknowledged before, on any node.",
     },
     {
       name: "pgraft_kv_delete",
@@ -407,25 +342,14 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       takes: "key text",
       returns: "boolean",
       access: "admin",
-      doc:
-        "Deletes a key; true when there was one and that is committed. On the leader.",
+      doc: "Deletes a key; true when there was one and that is committed. On the leader.",
     },
-    {
-      name: "pgraft_kv_exists",
-      takes: "key text",
-      returns: "boolean",
-      doc: "Whether there is such a key.",
-    },
-    {
-      name: "pgraft_kv_list_keys",
-      returns: "text",
-      doc: "JSON: the keys in order, 10 000 at most.",
-    },
+    { name: "pgraft_kv_exists", takes: "key text", returns: "boolean", doc: "Whether there is such a key." },
+    { name: "pgraft_kv_list_keys", returns: "text", doc: "JSON: the keys in order, 10 000 at most." },
     {
       name: "pgraft_kv_get_stats",
       returns: {
-        rows:
-          "num_entries integer, total_operations bigint, last_applied_index bigint, puts bigint, " +
+        rows: "num_entries integer, total_operations bigint, last_applied_index bigint, puts bigint, " +
           "deletes bigint, gets bigint, active_entries integer, deleted_entries integer",
       },
       doc:
@@ -435,8 +359,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       name: "pgraft_kv_compact",
       returns: "boolean",
       access: "admin",
-      doc:
-        "Takes a snapshot, which lets the log go before it; true once it has begun. Old values are never kept.",
+      doc: "Takes a snapshot, which lets the log go before it; true once it has begun. Old values are never kept.",
     },
     {
       name: "pgraft_kv_reset",
@@ -445,18 +368,8 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
       doc: "Deletes all keys; true once that is committed. On the leader.",
     },
   ]),
-  unsupportedFunction(
-    "pgraft_kv_put_local",
-    "key text, value text",
-    "boolean",
-    "pgraft_kv_put(key, value)",
-  ),
-  unsupportedFunction(
-    "pgraft_kv_delete_local",
-    "key text",
-    "boolean",
-    "pgraft_kv_delete(key)",
-  ),
+  unsupportedFunction("pgraft_kv_put_local", "key text, value text", "boolean", "pgraft_kv_put(key, value)"),
+  unsupportedFunction("pgraft_kv_delete_local", "key text", "boolean", "pgraft_kv_delete(key)"),
   unsupportedFunction(
     "pgraft_record_applied_index",
     "index bigint",
@@ -476,19 +389,16 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
     {
       name: "pgraft_explain",
       returns: { rows: "member integer, code text, explanation text" },
-      doc:
-        "Why things are as they are; `member` is NULL for what is about the cluster.",
+      doc: "Why things are as they are; `member` is NULL for what is about the cluster.",
     },
     {
       name: "pgraft_failover_history",
       returns: {
-        rows:
-          "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
+        rows: "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
           "start_lsn text, why text, lost_at timestamptz, detected_at timestamptz, granted_at timestamptz, " +
           "promoted_at timestamptz, opened_at timestamptz, gap_ms bigint",
       },
-      doc:
-        "The last 100 changes of primary, newest first; times by the clock of whoever proposed the step.",
+      doc: "The last 100 changes of primary, newest first; times by the clock of whoever proposed the step.",
     },
   ]),
   {
@@ -513,8 +423,7 @@ export const SQL_FUNCTIONS: readonly SqlFunction[] = [
           "submitted_at timestamptz, finished_at timestamptz, epoch bigint",
       },
       access: "admin",
-      doc:
-        "What became of an operation: `state` is `waiting`, `done` or `failed`. The last 1000 are kept.",
+      doc: "What became of an operation: `state` is `waiting`, `done` or `failed`. The last 1000 are kept.",
     },
   ]),
 ];
@@ -527,13 +436,7 @@ function unsupportedFunction(
 ): SqlFunction {
   const doc = `Refused (0A000): use \`${instead}\`.`;
   return {
-    ...declareSqlFunction("Key-value store", {
-      name,
-      takes,
-      returns,
-      access: "admin",
-      doc,
-    }),
+    ...declareSqlFunction("Key-value store", { name, takes, returns, access: "admin", doc }),
     implementation: {
       kind: "refuse",
       why: `${name} would change one node without the others, and is not done`,

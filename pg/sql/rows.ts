@@ -50,17 +50,13 @@ function isType(text: string): text is SqlType {
  * ```
  */
 export function parseSqlFields(text: string): SqlField[] {
-  return text.split(",").map((part) => part.trim()).filter((part) =>
-    part !== ""
-  ).map((part) => {
+  return text.split(",").map((part) => part.trim()).filter((part) => part !== "").map((part) => {
     const [declared = "", fallback] = part.split("=").map((one) => one.trim());
     const at = declared.indexOf(" ");
     const name = declared.slice(0, at);
     const type = declared.slice(at + 1).trim();
     if (!isType(type)) throw new TypeError(`"${part}" has no known type`);
-    return fallback === undefined
-      ? { name, type }
-      : { name, type, default: fallback };
+    return fallback === undefined ? { name, type } : { name, type, default: fallback };
   });
 }
 
@@ -68,16 +64,11 @@ function returnsOf(returns: FunctionRow["returns"]): SqlReturns {
   if (typeof returns === "object") {
     return { kind: "rows", columns: parseSqlFields(returns.rows) };
   }
-  return returns === "nothing"
-    ? { kind: "nothing" }
-    : { kind: "value", type: returns };
+  return returns === "nothing" ? { kind: "nothing" } : { kind: "value", type: returns };
 }
 
 /** Expands the short definitions of the functions of one topic. */
-export function defineSqlFunctions(
-  topic: SqlTopic,
-  rows: readonly FunctionRow[],
-): SqlFunction[] {
+export function defineSqlFunctions(topic: SqlTopic, rows: readonly FunctionRow[]): SqlFunction[] {
   return rows.map((row) => {
     const declared = declareSqlFunction(topic, row);
     return {
@@ -93,10 +84,7 @@ export function defineSqlFunctions(
 }
 
 /** Expands a short definition, without the implementation. */
-export function declareSqlFunction(
-  topic: SqlTopic,
-  row: FunctionRow,
-): Omit<SqlFunction, "implementation"> {
+export function declareSqlFunction(topic: SqlTopic, row: FunctionRow): Omit<SqlFunction, "implementation"> {
   return {
     name: row.name,
     topic,
@@ -109,14 +97,7 @@ export function declareSqlFunction(
 }
 
 /** PostgreSQL's types that functions take and return. */
-export type SqlType =
-  | "boolean"
-  | "integer"
-  | "bigint"
-  | "double precision"
-  | "text"
-  | "jsonb"
-  | "timestamptz";
+export type SqlType = "boolean" | "integer" | "bigint" | "double precision" | "text" | "jsonb" | "timestamptz";
 
 /** An argument or a result column. */
 export interface SqlField {

@@ -1,21 +1,14 @@
 import { quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
 import { BRIDGE_PORTS, NOT_ADMITTED_HINT, SQL_FUNCTIONS } from "./functions.ts";
-import {
-  EXTENSION_VERSION,
-  type SqlField,
-  type SqlFunction,
-  type SqlView,
-} from "./rows.ts";
+import { EXTENSION_VERSION, type SqlField, type SqlFunction, type SqlView } from "./rows.ts";
 import { SQL_VIEWS } from "./views.ts";
 
 const PINNED = "SET search_path = pg_catalog, pg_temp";
 /** The timeout of a view's call to the agent. */
 const VIEW_WAIT_MS = 10_000;
-const HEAD =
-  "-- Written by pgraft from its table of functions, and written anew when it is not the same.";
+const HEAD = "-- Written by pgraft from its table of functions, and written anew when it is not the same.";
 /** Matches libpq's error when nothing listens, and the bridge's hint when it refuses a connection. */
-const NOTHING_HAPPENED =
-  `Is the server running locally|HINT:  ${NOT_ADMITTED_HINT}`;
+const NOTHING_HAPPENED = `Is the server running locally|HINT:  ${NOT_ADMITTED_HINT}`;
 
 /** The maximum length of a hex-encoded call that is sent in the startup packet. */
 const MAX_STARTUP_CALL_LENGTH = 60_000;
@@ -29,17 +22,12 @@ interface ExtensionFile {
 type Create = "CREATE" | "CREATE OR REPLACE";
 
 function columnsOf(columns: readonly SqlField[]): string {
-  return columns.map(({ name, type }) => `${quoteIdentifier(name)} ${type}`)
-    .join(
-      ", ",
-    );
+  return columns.map(({ name, type }) => `${quoteIdentifier(name)} ${type}`).join(", ");
 }
 
 function argumentsOf(row: SqlFunction): string {
   return row.arguments.map((field) =>
-    `${quoteIdentifier(field.name)} ${field.type}${
-      field.default === undefined ? "" : ` DEFAULT ${field.default}`
-    }`
+    `${quoteIdentifier(field.name)} ${field.type}${field.default === undefined ? "" : ` DEFAULT ${field.default}`}`
   ).join(", ");
 }
 
@@ -55,9 +43,7 @@ function returnsOf({ returns }: SqlFunction): string {
 }
 
 /** Returns a function's name and argument types, as GRANT needs them. */
-export function signatureOf(
-  row: Pick<SqlFunction, "name" | "arguments">,
-): string {
+export function signatureOf(row: Pick<SqlFunction, "name" | "arguments">): string {
   return `${row.name}(${row.arguments.map(({ type }) => type).join(", ")})`;
 }
 
@@ -71,18 +57,14 @@ function callOf(
 }
 
 function rowsFrom(call: string, columns: readonly SqlField[]): string {
-  return `RETURN QUERY SELECT r.* FROM json_to_recordset(${call} -> 'rows') AS r(${
-    columnsOf(columns)
-  });`;
+  return `RETURN QUERY SELECT r.* FROM json_to_recordset(${call} -> 'rows') AS r(${columnsOf(columns)});`;
 }
 
 function bodyOf(row: SqlFunction): string {
   const { implementation, returns } = row;
   if (implementation.kind === "body") return implementation.body;
   if (implementation.kind === "refuse") {
-    return `RAISE EXCEPTION ${
-      quoteLiteral(implementation.why)
-    } USING ERRCODE = 'feature_not_supported', HINT = ${
+    return `RAISE EXCEPTION ${quoteLiteral(implementation.why)} USING ERRCODE = 'feature_not_supported', HINT = ${
       quoteLiteral(implementation.instead)
     };`;
   }
@@ -99,16 +81,13 @@ function bodyOf(row: SqlFunction): string {
 
 /** A function with a custom body runs with the caller's privileges. */
 function securityOf({ implementation }: SqlFunction): string {
-  return `SECURITY ${
-    implementation.kind === "body" ? "INVOKER" : "DEFINER"
-  } ${PINNED}`;
+  return `SECURITY ${implementation.kind === "body" ? "INVOKER" : "DEFINER"} ${PINNED}`;
 }
 
 function grantsOf(name: string, access: SqlFunction["access"]): string {
-  return [
-    `REVOKE ALL ON FUNCTION ${name} FROM PUBLIC;`,
-    `GRANT EXECUTE ON FUNCTION ${name} TO pgraft_${access};`,
-  ].join("\n");
+  return [`REVOKE ALL ON FUNCTION ${name} FROM PUBLIC;`, `GRANT EXECUTE ON FUNCTION ${name} TO pgraft_${access};`].join(
+    "\n",
+  );
 }
 
 function functionSql(create: Create, row: SqlFunction): string {
@@ -119,9 +98,7 @@ function functionSql(create: Create, row: SqlFunction): string {
     : `SELECT pgraft.${row.name}(${numbers})`;
   return [
     `${create} FUNCTION pgraft.${row.name}(${argumentsOf(row)})`,
-    `RETURNS ${returnsOf(row)} LANGUAGE plpgsql VOLATILE ${
-      securityOf(row)
-    } AS $pgraft$`,
+    `RETURNS ${returnsOf(row)} LANGUAGE plpgsql VOLATILE ${securityOf(row)} AS $pgraft$`,
     "BEGIN",
     `  ${bodyOf(row)}`,
     "END",
@@ -129,9 +106,7 @@ function functionSql(create: Create, row: SqlFunction): string {
     `COMMENT ON FUNCTION pgraft.${signature} IS ${quoteLiteral(row.doc)};`,
     grantsOf(`pgraft.${signature}`, row.access),
     `${create} FUNCTION public.${row.name}(${argumentsOf(row)})`,
-    `RETURNS ${
-      returnsOf(row)
-    } LANGUAGE sql VOLATILE AS $pgraft$${wrapped}$pgraft$;`,
+    `RETURNS ${returnsOf(row)} LANGUAGE sql VOLATILE AS $pgraft$${wrapped}$pgraft$;`,
     grantsOf(`public.${signature}`, row.access),
   ].join("\n");
 }
@@ -183,13 +158,9 @@ export function extensionFiles(): ExtensionFile[] {
     "superuser = true",
     "",
   ].join("\n");
-  const guard =
-    '\\echo Use "CREATE EXTENSION pgraft" to load this file. \\quit';
+  const guard = '\\echo Use "CREATE EXTENSION pgraft" to load this file. \\quit';
   const script = [HEAD, guard, ...partsOf("CREATE"), ""].join("\n\n");
-  return [
-    { name: "pgraft.control", text: control },
-    { name: `pgraft--${EXTENSION_VERSION}.sql`, text: script },
-  ];
+  return [{ name: "pgraft.control", text: control }, { name: `pgraft--${EXTENSION_VERSION}.sql`, text: script }];
 }
 
 /** Returns the same as one idempotent script, for a server whose extension directory is not writable. */
@@ -264,11 +235,7 @@ const DBLINK = [
   ["dblink_is_busy", "text", "integer"],
   ["dblink_error_message", "text", "text"],
   ["dblink_get_connections", "", "text[]"],
-  [
-    "dblink_get_notify",
-    "text, OUT channel text, OUT pid integer, OUT payload text",
-    "SETOF record",
-  ],
+  ["dblink_get_notify", "text, OUT channel text, OUT pid integer, OUT payload text", "SETOF record"],
   ["dblink_get_result", "text", "SETOF record"],
 ] as const;
 

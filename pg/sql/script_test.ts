@@ -21,12 +21,7 @@ Deno.test("every function is taken from PUBLIC, in both schemas", () => {
     for (const schema of ["pgraft", "public"]) {
       const name = `${schema}.${signatureOf(row)}`;
       assert(sql.includes(`REVOKE ALL ON FUNCTION ${name} FROM PUBLIC;`), name);
-      assert(
-        sql.includes(
-          `GRANT EXECUTE ON FUNCTION ${name} TO pgraft_${row.access};`,
-        ),
-        name,
-      );
+      assert(sql.includes(`GRANT EXECUTE ON FUNCTION ${name} TO pgraft_${row.access};`), name);
     }
   }
 });

@@ -26,8 +26,7 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "failover_history",
-    columns:
-      "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
+    columns: "epoch bigint, kind text, reason text, detail text, from_id integer, to_id integer, timeline bigint, " +
       "start_lsn text, why text, lost_at timestamptz, detected_at timestamptz, granted_at timestamptz, " +
       "promoted_at timestamptz, opened_at timestamptz, gap_ms bigint",
     operation: "pgraft_failover_history",
@@ -37,13 +36,11 @@ const ROWS: readonly ViewRow[] = [
     name: "settings",
     columns:
       "name text, setting text, unit text, scope text, change text, file_setting text, state text, reason text, description text",
-    doc:
-      "Every `pgraft.*` setting with the value in force: what `SHOW` says is only what the server's files say.",
+    doc: "Every `pgraft.*` setting with the value in force: what `SHOW` says is only what the server's files say.",
   },
   {
     name: "cluster_formation",
-    columns:
-      "cluster_name text, cluster_id text, state text, waiting_for text, num_nodes integer, voters integer, " +
+    columns: "cluster_name text, cluster_id text, state text, waiting_for text, num_nodes integer, voters integer, " +
       "reachable_nodes integer, has_quorum boolean",
     doc:
       "How far this node is as a member (`founding`, `joining`, `running`, `removed`), what it waits for, and what there is of the group.",
@@ -53,13 +50,11 @@ const ROWS: readonly ViewRow[] = [
     columns:
       "node_id integer, state text, leader_id bigint, current_term bigint, elections_triggered bigint, heartbeats_sent bigint, " +
       "heartbeat_interval_ms integer, election_timeout_ms integer",
-    doc:
-      "Elections as this node sees them; counts are since its agent's start.",
+    doc: "Elections as this node sees them; counts are since its agent's start.",
   },
   {
     name: "network_status",
-    columns:
-      "node_id integer, name text, address text, is_reached boolean, sending boolean, receiving boolean, " +
+    columns: "node_id integer, name text, address text, is_reached boolean, sending boolean, receiving boolean, " +
       "rtt_ms double precision, messages_received bigint, messages_queued bigint, messages_dropped bigint",
     doc:
       "The other members, and this node's traffic with each: whether a stream stands either way, the last measured round trip, and counts since the agent's start.",
@@ -73,23 +68,19 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "cluster_events",
-    columns:
-      "id bigint, event_type text, node_id integer, details text, timestamp timestamptz",
-    doc:
-      "The last 100 changes of primary, newest first: `id` is the epoch, `node_id` the new primary.",
+    columns: "id bigint, event_type text, node_id integer, details text, timestamp timestamptz",
+    doc: "The last 100 changes of primary, newest first: `id` is the epoch, `node_id` the new primary.",
   },
   {
     name: "kv",
-    columns:
-      "key text, value text, version bigint, created_at timestamptz, updated_at timestamptz",
+    columns: "key text, value text, version bigint, created_at timestamptz, updated_at timestamptz",
     doc:
       "The store's keys in order, 10 000 at most, as this node has them. The times are those of the nodes that were asked to set them, NULL for a key from before pgraft kept any.",
   },
   {
     name: "log_index_mapping",
     access: "admin",
-    columns:
-      "raft_index bigint, operation_type text, target_table text, operation_data jsonb, applied_at timestamptz",
+    columns: "raft_index bigint, operation_type text, target_table text, operation_data jsonb, applied_at timestamptz",
     doc:
       "The last 1000 operations of replicated SQL that have run, for `pgraft_admin`: `operation_data` has statements, database and role. `target_table` is NULL where they name none or several, or have more than 4096 characters.",
   },
@@ -106,8 +97,7 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "member_details",
-    columns:
-      '"ID" text, "Name" text, "PeerURLs" text, "ClientURLs" text, "IsLeader" boolean, "IsLearner" boolean',
+    columns: '"ID" text, "Name" text, "PeerURLs" text, "ClientURLs" text, "IsLeader" boolean, "IsLearner" boolean',
     doc: "The members in etcd's words.",
   },
   {
@@ -118,8 +108,7 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "cluster_health",
-    columns:
-      'member text, "isLeader" boolean, "isLearner" boolean, health boolean',
+    columns: 'member text, "isLeader" boolean, "isLearner" boolean, health boolean',
     doc: "Whether each member is reached.",
   },
   {
@@ -143,14 +132,12 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "kv_status",
-    columns:
-      "key text, value text, version bigint, create_revision bigint, mod_revision bigint",
+    columns: "key text, value text, version bigint, create_revision bigint, mod_revision bigint",
     doc: "The store's keys in order, 10 000 at most, as this node has them.",
   },
   {
     name: "watch_status",
-    columns:
-      "watcher_id bigint, is_active boolean, watch_count bigint, watch_pending bigint",
+    columns: "watcher_id bigint, is_active boolean, watch_count bigint, watch_pending bigint",
     doc:
       "Who watches keys on this node, over HTTP: how many revisions each was told of, and how many it has not gone through yet.",
   },
@@ -166,10 +153,8 @@ const ROWS: readonly ViewRow[] = [
   },
   {
     name: "snapshot_status",
-    columns:
-      "hash bigint, revision bigint, total_key bigint, total_size bigint, version text",
-    doc:
-      "This node's store: its checksum, revision, keys, bytes and the agent's version.",
+    columns: "hash bigint, revision bigint, total_key bigint, total_size bigint, version text",
+    doc: "This node's store: its checksum, revision, keys, bytes and the agent's version.",
   },
   {
     schema: "public",
@@ -189,10 +174,8 @@ const ROWS: readonly ViewRow[] = [
   {
     schema: "public",
     name: "pgraft_nodes",
-    columns:
-      "node_id integer, address text, port integer, is_leader boolean, current_term bigint, state text",
-    doc:
-      "The members; `state` is `leader`, `follower`, `learner` or `unavailable`.",
+    columns: "node_id integer, address text, port integer, is_leader boolean, current_term bigint, state text",
+    doc: "The members; `state` is `leader`, `follower`, `learner` or `unavailable`.",
   },
   {
     schema: "public",
@@ -215,8 +198,7 @@ const ROWS: readonly ViewRow[] = [
     columns:
       "num_entries integer, active_entries integer, deleted_entries integer, total_operations bigint, puts bigint, gets bigint, " +
       "deletes bigint, last_applied_index bigint, status text",
-    doc:
-      "The store; `status` is `EMPTY` or `HEALTHY`, since nothing is ever left to compact.",
+    doc: "The store; `status` is `EMPTY` or `HEALTHY`, since nothing is ever left to compact.",
   },
 ];
 
@@ -224,10 +206,7 @@ const ROWS: readonly ViewRow[] = [
 export const SQL_VIEWS: readonly SqlView[] = ROWS.map((row) => ({
   schema: row.schema ?? "pgraft",
   name: row.name,
-  columns: parseSqlFields(row.columns).map((field) => ({
-    ...field,
-    name: field.name.replaceAll('"', ""),
-  })),
+  columns: parseSqlFields(row.columns).map((field) => ({ ...field, name: field.name.replaceAll('"', "") })),
   operation: row.operation ?? row.name,
   access: row.access ?? "monitor",
   doc: row.doc,

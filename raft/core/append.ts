@@ -9,10 +9,7 @@ import type { Index } from "./types.ts";
 
 /** Follows the sender as the leader of this term, and restarts the election timeout. */
 export function onLeaderContact(core: Core, message: Message): void {
-  invariant(
-    core.role !== "leader",
-    `members ${core.id} and ${message.from} both lead term ${message.term}`,
-  );
+  invariant(core.role !== "leader", `members ${core.id} and ${message.from} both lead term ${message.term}`);
   if (core.role !== "follower" || core.leaderId !== message.from) {
     becomeFollower(core, message.term, message.from);
   }
@@ -37,13 +34,7 @@ export function onAppend(core: Core, request: AppendRequest): void {
   if (termAt(log, prevIndex) !== prevTerm) {
     const hintIndex = conflictByTerm(log, prevIndex, prevTerm);
     const hintTerm = termAt(log, hintIndex) ?? 0;
-    sendReply(core, request, core.term, {
-      kind: "append_response",
-      ok: false,
-      index: prevIndex,
-      hintIndex,
-      hintTerm,
-    });
+    sendReply(core, request, core.term, { kind: "append_response", ok: false, index: prevIndex, hintIndex, hintTerm });
     return;
   }
   const matched = appendNewEntries(core, request);
@@ -73,27 +64,14 @@ function appendNewEntries(core: Core, request: AppendRequest): Index {
   return prevIndex + entries.length;
 }
 
-function acknowledgeAppend(
-  core: Core,
-  request: AppendRequest,
-  index: Index,
-): void {
-  sendReplyWhenDurable(core, request, {
-    kind: "append_response",
-    ok: true,
-    index,
-    hintIndex: 0,
-    hintTerm: 0,
-  });
+function acknowledgeAppend(core: Core, request: AppendRequest, index: Index): void {
+  sendReplyWhenDurable(core, request, { kind: "append_response", ok: true, index, hintIndex: 0, hintTerm: 0 });
 }
 
 /** Advances the commit index (the leader knows that this node has those entries) and acknowledges the heartbeat. */
 export function onHeartbeat(core: Core, heartbeat: Heartbeat): void {
   if (core.receiving?.stage !== "installing") {
-    advanceCommit(
-      core,
-      Math.max(core.commit, Math.min(heartbeat.commit, lastIndex(core.log))),
-    );
+    advanceCommit(core, Math.max(core.commit, Math.min(heartbeat.commit, lastIndex(core.log))));
   }
   const { round } = heartbeat;
   if (round === 0) return;

@@ -26,11 +26,7 @@ function matchesOfVoters(core: Core, leader: LeaderState): number[] {
   const matches: number[] = [];
   for (const member of configurationOf(core).members) {
     if (member.role === "learner") continue;
-    matches.push(
-      member.id === core.id
-        ? core.log.stableIndex
-        : leader.progress.get(member.id)?.match ?? 0,
-    );
+    matches.push(member.id === core.id ? core.log.stableIndex : leader.progress.get(member.id)?.match ?? 0);
   }
   return matches;
 }

@@ -1,11 +1,5 @@
 import { invariant, present } from "../../base/mod.ts";
-import type {
-  Configuration,
-  Incarnation,
-  Index,
-  Member,
-  NodeId,
-} from "./types.ts";
+import type { Configuration, Incarnation, Index, Member, NodeId } from "./types.ts";
 
 /** A membership change. Changes happen one at a time, and each adds or removes at most one voter. */
 export type ConfigurationChange =
@@ -19,11 +13,7 @@ export type ConfigurationChange =
     readonly promoteTo: "voter" | "witness" | null;
   }
   | { readonly kind: "remove"; readonly id: NodeId }
-  | {
-    readonly kind: "promote";
-    readonly id: NodeId;
-    readonly role: "voter" | "witness";
-  }
+  | { readonly kind: "promote"; readonly id: NodeId; readonly role: "voter" | "witness" }
   | { readonly kind: "move"; readonly id: NodeId; readonly address: string }
   | { readonly kind: "rekey"; readonly id: NodeId; readonly key: string };
 
@@ -58,10 +48,7 @@ export function votersOf(configuration: Configuration): NodeId[] {
 }
 
 /** The member with an id, or undefined. */
-export function memberOf(
-  configuration: Configuration,
-  id: NodeId,
-): Member | undefined {
+export function memberOf(configuration: Configuration, id: NodeId): Member | undefined {
   for (const member of configuration.members) {
     if (member.id === id) return member;
   }
@@ -92,34 +79,21 @@ export function changeConfiguration(
       return withoutMember(configuration, existing);
     case "promote":
       if (existing.role !== "learner") return "not_a_learner";
-      return withMember(configuration, {
-        ...existing,
-        role: change.role,
-        promoteTo: null,
-      });
+      return withMember(configuration, { ...existing, role: change.role, promoteTo: null });
     case "move":
-      return withMember(configuration, {
-        ...existing,
-        address: change.address,
-      });
+      return withMember(configuration, { ...existing, address: change.address });
     case "rekey":
       return withMember(configuration, { ...existing, key: change.key });
   }
 }
 
-function withMember(
-  configuration: Configuration,
-  member: Member,
-): Configuration {
+function withMember(configuration: Configuration, member: Member): Configuration {
   const others = configuration.members.filter((m) => m.id !== member.id);
   const members = [...others, member].sort((a, b) => a.id - b.id);
   return { ...configuration, members };
 }
 
-function withoutMember(
-  configuration: Configuration,
-  member: Member,
-): Configuration | ChangeRefusal {
+function withoutMember(configuration: Configuration, member: Member): Configuration | ChangeRefusal {
   const voters = votersOf(configuration);
   if (voters.length === 1 && voters[0] === member.id) return "last_voter";
   const members = configuration.members.filter((m) => m.id !== member.id);
@@ -149,17 +123,12 @@ export interface ConfigurationAt {
 export type ConfigurationHistory = ConfigurationAt[];
 
 /** The current configuration: the newest in the log, committed or not (paper §6). */
-export function latestConfiguration(
-  history: ConfigurationHistory,
-): ConfigurationAt {
+export function latestConfiguration(history: ConfigurationHistory): ConfigurationAt {
   return present(history[history.length - 1], "the latest configuration");
 }
 
 /** The newest configuration made at or before `index`. */
-export function configurationAt(
-  history: ConfigurationHistory,
-  index: Index,
-): ConfigurationAt {
+export function configurationAt(history: ConfigurationHistory, index: Index): ConfigurationAt {
   for (let i = history.length - 1; i > 0; i--) {
     const at = present(history[i], "a configuration");
     if (at.index <= index) return at;
@@ -168,10 +137,7 @@ export function configurationAt(
 }
 
 /** Drops the configurations of the truncated entries, from `index` on. */
-export function truncateConfigurations(
-  history: ConfigurationHistory,
-  index: Index,
-): void {
+export function truncateConfigurations(history: ConfigurationHistory, index: Index): void {
   while (latestConfiguration(history).index >= index) {
     history.pop();
     invariant(history.length > 0, "a committed configuration was truncated");
@@ -179,10 +145,7 @@ export function truncateConfigurations(
 }
 
 /** Drops the configurations older than the one in effect at the snapshot's `index`. */
-export function compactConfigurations(
-  history: ConfigurationHistory,
-  index: Index,
-): void {
+export function compactConfigurations(history: ConfigurationHistory, index: Index): void {
   while (history.length > 1 && present(history[1], "it").index <= index) {
     history.shift();
   }

@@ -22,11 +22,7 @@ Deno.test("changeConfiguration() moves one member at a time or says why not", ()
   const add = { kind: "add", incarnation: 7, address: "a", promoteTo: null };
   const table: [string, ConfigurationChange, string][] = [
     ["1 3", { ...add, kind: "add", id: 2, promoteTo: null }, "[1 2l 3]"],
-    [
-      "1 2",
-      { ...add, kind: "add", id: 2, promoteTo: null },
-      "duplicate_member",
-    ],
+    ["1 2", { ...add, kind: "add", id: 2, promoteTo: null }, "duplicate_member"],
     ["1 2w 3l", { kind: "remove", id: 2 }, "[1 3l]"],
     ["1 3l", { kind: "remove", id: 3 }, "[1]"],
     ["1 3l", { kind: "remove", id: 1 }, "last_voter"],
@@ -41,9 +37,7 @@ Deno.test("changeConfiguration() moves one member at a time or says why not", ()
     const configuration = testConfiguration(before);
     const copy = structuredClone(configuration);
     const next = changeConfiguration(configuration, change);
-    const outcome = typeof next === "string"
-      ? next
-      : describeConfiguration(next);
+    const outcome = typeof next === "string" ? next : describeConfiguration(next);
     assertEquals(outcome, expected, `${before}: ${JSON.stringify(change)}`);
     assertEquals(configuration, copy, "the configuration in force was changed");
   }
@@ -57,10 +51,7 @@ Deno.test("a member too many is refused instead of ending the leader", () => {
   const full = changeConfiguration(testConfiguration(ids.join(" ")), add);
   assertEquals(full, "too_many_members");
 
-  const roomy = changeConfiguration(
-    testConfiguration(ids.slice(1).join(" ")),
-    add,
-  );
+  const roomy = changeConfiguration(testConfiguration(ids.slice(1).join(" ")), add);
   assertEquals(typeof roomy, "object");
 });
 
@@ -101,12 +92,7 @@ Deno.test("truncation brings the former configuration back, compaction forgets w
     assertEquals(latestConfiguration(kept).index, latest);
   }
   assertThrows(() => truncateConfigurations(history(), 2), InvariantError);
-  const table: [number, number[]][] = [
-    [1, [2, 5, 9]],
-    [5, [5, 9]],
-    [8, [5, 9]],
-    [99, [9]],
-  ];
+  const table: [number, number[]][] = [[1, [2, 5, 9]], [5, [5, 9]], [8, [5, 9]], [99, [9]]];
   for (const [index, expected] of table) {
     const kept = history();
     compactConfigurations(kept, index);
@@ -115,13 +101,7 @@ Deno.test("truncation brings the former configuration back, compaction forgets w
 });
 
 Deno.test("changeConfiguration() refuses a member too many instead of ending the leader", () => {
-  const add = {
-    kind: "add",
-    id: 1000,
-    incarnation: 1,
-    address: "",
-    promoteTo: null,
-  } as const;
+  const add = { kind: "add", id: 1000, incarnation: 1, address: "", promoteTo: null } as const;
 
   const full = changeConfiguration(configurationOfSize(MAX_MEMBERS), add);
   assertEquals(full, "too_many_members");
@@ -131,12 +111,9 @@ Deno.test("changeConfiguration() refuses a member too many instead of ending the
 });
 
 function configurationOfSize(size: number): Configuration {
-  const members = Array.from({ length: size }, (_, at): Member => ({
-    id: at + 1,
-    incarnation: 1,
-    role: "voter",
-    promoteTo: null,
-    address: "",
-  }));
+  const members = Array.from(
+    { length: size },
+    (_, at): Member => ({ id: at + 1, incarnation: 1, role: "voter", promoteTo: null, address: "" }),
+  );
   return { members };
 }

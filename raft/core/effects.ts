@@ -1,14 +1,6 @@
 import type { ChangeRefusal, ConfigurationChange } from "./configuration.ts";
 import type { Message, Proposal, ProposalRefusal } from "./messages.ts";
-import type {
-  CoreOptions,
-  Entry,
-  HardState,
-  Index,
-  NodeId,
-  SnapshotMeta,
-  Term,
-} from "./types.ts";
+import type { CoreOptions, Entry, HardState, Index, NodeId, SnapshotMeta, Term } from "./types.ts";
 
 /** An input of the core. */
 export type CoreInput =
@@ -50,11 +42,7 @@ export type CoreInput =
     readonly data: Uint8Array | null;
   }
   /** A `write_chunk` has completed. */
-  | {
-    readonly kind: "chunk_written";
-    readonly index: Index;
-    readonly nextOffset: number;
-  }
+  | { readonly kind: "chunk_written"; readonly index: Index; readonly nextOffset: number }
   /** A `write_chunk` failed on a full disk; the partial snapshot is discarded. */
   | { readonly kind: "chunk_failed"; readonly index: Index }
   /** An `install` has completed: the snapshot is durable and the state machine is restored. */
@@ -71,12 +59,7 @@ export interface PersistBatch {
 
 /** A snapshot or compaction operation for the driver to execute. */
 export type SnapshotCommand =
-  | {
-    readonly kind: "read_chunk";
-    readonly to: NodeId;
-    readonly snapshot: SnapshotMeta;
-    readonly offset: number;
-  }
+  | { readonly kind: "read_chunk"; readonly to: NodeId; readonly snapshot: SnapshotMeta; readonly offset: number }
   | {
     readonly kind: "write_chunk";
     readonly snapshot: SnapshotMeta;
@@ -105,11 +88,7 @@ export type ReadOutcome =
     /** The read may run once this index is applied. */
     readonly index: Index;
   }
-  | {
-    readonly kind: "refused";
-    readonly requestId: number;
-    readonly reason: ReadRefusal;
-  };
+  | { readonly kind: "refused"; readonly requestId: number; readonly reason: ReadRefusal };
 
 /** A proposal that this node or the leader refused to append. */
 export interface RefusedProposal {
@@ -122,17 +101,8 @@ export interface RefusedProposal {
 
 /** The result of a `change`. */
 export type MembershipOutcome =
-  | {
-    readonly kind: "appended";
-    readonly requestId: number;
-    readonly index: Index;
-    readonly term: Term;
-  }
-  | {
-    readonly kind: "refused";
-    readonly requestId: number;
-    readonly reason: ChangeRefusal;
-  };
+  | { readonly kind: "appended"; readonly requestId: number; readonly index: Index; readonly term: Term }
+  | { readonly kind: "refused"; readonly requestId: number; readonly reason: ChangeRefusal };
 
 /** The result of a `transfer`. Success shows only as a new leader. */
 export type TransferOutcome = "started" | "no_target" | "not_leader" | "failed";

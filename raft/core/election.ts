@@ -1,34 +1,12 @@
 import { nextRandom } from "../../base/mod.ts";
 import { isConfigurationCommitted } from "./commit.ts";
-import {
-  configurationAt,
-  latestConfiguration,
-  memberOf,
-  votersOf,
-} from "./configuration.ts";
+import { configurationAt, latestConfiguration, memberOf, votersOf } from "./configuration.ts";
 import { isUpToDate, lastIndex, lastTerm } from "./log.ts";
 import type { VoteRequest, VoteResponse } from "./messages.ts";
-import {
-  refuseVote,
-  sendInTerm,
-  sendReply,
-  sendReplyWhenDurable,
-  sendWhenDurable,
-} from "./outbox.ts";
+import { refuseVote, sendInTerm, sendReply, sendReplyWhenDurable, sendWhenDurable } from "./outbox.ts";
 import { countVotes } from "./quorum.ts";
-import {
-  becomeCandidate,
-  becomeFollower,
-  becomeLeader,
-  becomePreCandidate,
-} from "./roles.ts";
-import {
-  configurationOf,
-  type Core,
-  isDiskStalled,
-  localMember,
-  resetElectionDeadline,
-} from "./state.ts";
+import { becomeCandidate, becomeFollower, becomeLeader, becomePreCandidate } from "./roles.ts";
+import { configurationOf, type Core, isDiskStalled, localMember, resetElectionDeadline } from "./state.ts";
 import {
   FAST_ELECTION_STEP_MS,
   FAST_RETRY_MAX_MS,
@@ -40,8 +18,8 @@ import {
 /** Whether this node may become a candidate. */
 function mayCampaign(core: Core): boolean {
   const role = localMember(core)?.role ?? committedRole(core);
-  return (role === "voter" || role === "witness") && core.removedAt === 0 &&
-    core.receiving?.stage !== "installing" && !isDiskStalled(core);
+  return (role === "voter" || role === "witness") && core.removedAt === 0 && core.receiving?.stage !== "installing" &&
+    !isDiskStalled(core);
 }
 
 /**
@@ -144,8 +122,7 @@ function isBoundToLeader(core: Core, request: VoteRequest): boolean {
 /** Votes before leader stickiness has expired only if this node itself finds the leader's process gone. */
 function considerEarlyVote(core: Core, request: VoteRequest): void {
   const { leaderId } = core;
-  const possible = request.early && core.role === "follower" &&
-    leaderId !== 0;
+  const possible = request.early && core.role === "follower" && leaderId !== 0;
   if (!possible) {
     refuseVote(core, request);
     return;
@@ -167,11 +144,7 @@ function decideVote(core: Core, request: VoteRequest): void {
       campaignIfLeaderGone(core);
       return;
     }
-    sendReply(core, request, request.term, {
-      kind: "pre_vote_response",
-      granted: true,
-      removedAt: 0,
-    });
+    sendReply(core, request, request.term, { kind: "pre_vote_response", granted: true, removedAt: 0 });
     return;
   }
   if (request.term > core.term) becomeFollower(core, request.term, 0);
@@ -184,11 +157,7 @@ function decideVote(core: Core, request: VoteRequest): void {
   if (core.role !== "follower") becomeFollower(core, core.term, 0);
   core.votedFor = request.from;
   resetElectionDeadline(core);
-  sendReplyWhenDurable(core, request, {
-    kind: "vote_response",
-    granted: true,
-    removedAt: 0,
-  });
+  sendReplyWhenDurable(core, request, { kind: "vote_response", granted: true, removedAt: 0 });
 }
 
 /** Campaigns at once if the leader is gone. Called when this node's log is more up to date than the candidate's. */
@@ -206,9 +175,7 @@ export function onVoteResponse(core: Core, response: VoteResponse): void {
     becomeFollower(core, core.term, 0);
     return;
   }
-  const expected = core.role === "pre_candidate"
-    ? "pre_vote_response"
-    : "vote_response";
+  const expected = core.role === "pre_candidate" ? "pre_vote_response" : "vote_response";
   if (response.kind !== expected) return;
   if (core.role === "pre_candidate") {
     // A granted pre-vote carries the next term; a refused one carries the voter's current term.
@@ -275,8 +242,7 @@ function onElectionLost(core: Core): void {
 function scheduleFastRetry(core: Core, pauseMs: number): void {
   const doublings = Math.max(0, core.fastTries - FAST_TRIES_BEFORE_BACKOFF);
   const grownMs = pauseMs * 2 ** doublings;
-  core.electionDeadlineMs = core.nowMs +
-    Math.min(grownMs, core.options.electionTimeoutMs);
+  core.electionDeadlineMs = core.nowMs + Math.min(grownMs, core.options.electionTimeoutMs);
 }
 
 /**
@@ -295,12 +261,9 @@ function rankOf(core: Core): number {
   const own = localMember(core);
   let rank = 0;
   for (const member of configurationOf(core).members) {
-    const out = member.id === core.id || member.role === "learner" ||
-      core.gone.has(member.id);
+    const out = member.id === core.id || member.role === "learner" || core.gone.has(member.id);
     if (out) continue;
-    const before = member.role === own?.role
-      ? member.id < core.id
-      : own?.role === "witness";
+    const before = member.role === own?.role ? member.id < core.id : own?.role === "witness";
     if (before) rank++;
   }
   return rank;

@@ -30,13 +30,7 @@ type Ask = Partial<VoteRequest> & Pick<VoteRequest, "kind" | "term">;
 
 /** A request of member 2 for the vote of member 1, from a log that ends at 9 of term 9. */
 function ask(request: Ask): Message {
-  const body = {
-    kind: request.kind,
-    lastIndex: 9,
-    lastTerm: 9,
-    early: false,
-    transfer: false,
-  };
+  const body = { kind: request.kind, lastIndex: 9, lastTerm: 9, early: false, transfer: false };
   return { ...testMessage(2, 1, request.term, body), ...request } as Message;
 }
 
@@ -55,10 +49,7 @@ function answers(cluster: TestCluster): string[] {
 }
 
 /** Member 1 in term 5, its log ending at 4 of term 5, and what it answers to `request`. */
-function answerTo(
-  request: Ask,
-  prepare?: (cluster: TestCluster) => void,
-): string {
+function answerTo(request: Ask, prepare?: (cluster: TestCluster) => void): string {
   const disk: TestDisk = testDisk(testConfiguration("1 2 3"), [1, 2, 5]);
   const cluster = startCores("1 2 3", {}, { 1: disk });
   prepare?.(cluster);
@@ -77,29 +68,13 @@ Deno.test("a vote depends on term, log, former vote and leader alone", () => {
     ["newer term and log", { kind: "vote", term: 6 }, "yes t6"],
     ["its own term, no vote given", { kind: "vote", term: 5 }, "yes t5"],
     ["an old term", { kind: "vote", term: 4 }, "no t5"],
-    [
-      "equal log",
-      { kind: "vote", term: 6, lastIndex: 4, lastTerm: 5 },
-      "yes t6",
-    ],
-    [
-      "shorter log",
-      { kind: "vote", term: 6, lastIndex: 3, lastTerm: 5 },
-      "no t6",
-    ],
-    [
-      "older log",
-      { kind: "vote", term: 6, lastIndex: 99, lastTerm: 4 },
-      "no t6",
-    ],
+    ["equal log", { kind: "vote", term: 6, lastIndex: 4, lastTerm: 5 }, "yes t6"],
+    ["shorter log", { kind: "vote", term: 6, lastIndex: 3, lastTerm: 5 }, "no t6"],
+    ["older log", { kind: "vote", term: 6, lastIndex: 99, lastTerm: 4 }, "no t6"],
     ["a pre-vote for the next term", { kind: "pre_vote", term: 6 }, "yes t6"],
     ["a pre-vote for this term", { kind: "pre_vote", term: 5 }, "no t5"],
     ["a pre-vote from the past", { kind: "pre_vote", term: 4 }, "no t5"],
-    [
-      "a pre-vote, older log",
-      { kind: "pre_vote", term: 6, lastTerm: 4 },
-      "no t5",
-    ],
+    ["a pre-vote, older log", { kind: "pre_vote", term: 6, lastTerm: 4 }, "no t5"],
   ];
   for (const [why, request, expected] of table) {
     assertEquals(answerTo(request), expected, why);
@@ -111,12 +86,7 @@ Deno.test("while its leader lives a node moves neither term nor vote, unless the
     ["vote", { kind: "vote", term: 6 }, "no t5"],
     ["pre-vote", { kind: "pre_vote", term: 6 }, "no t5"],
     ["transfer", { kind: "vote", term: 6, transfer: true }, "yes t6"],
-    ["the leader itself", {
-      kind: "vote",
-      term: 6,
-      from: 3,
-      fromIncarnation: 30,
-    }, "yes t6"],
+    ["the leader itself", { kind: "vote", term: 6, from: 3, fromIncarnation: 30 }, "yes t6"],
   ];
   for (const [why, request, expected] of table) {
     assertEquals(answerTo(request, hearFrom3), expected, why);
@@ -131,12 +101,7 @@ Deno.test("while its leader lives a node moves neither term nor vote, unless the
 Deno.test("one vote a term: it survives restarts and the sight of a leader", () => {
   const cluster = startCores("1 2 3");
   deliverOne(cluster, ask({ kind: "vote", term: 6 }));
-  const other = {
-    kind: "vote",
-    term: 6,
-    from: 3,
-    fromIncarnation: 30,
-  } as const;
+  const other = { kind: "vote", term: 6, from: 3, fromIncarnation: 30 } as const;
   deliverOne(cluster, ask(other));
   restartCore(cluster, 1);
   deliverOne(cluster, ask(other));
@@ -144,13 +109,7 @@ Deno.test("one vote a term: it survives restarts and the sight of a leader", () 
   const body = { kind: "heartbeat", commit: 1, round: 0 } as const;
   deliverOne(cluster, testMessage(2, 1, 6, body));
   deliverOne(cluster, ask({ ...other, transfer: true }));
-  assertEquals(answers(cluster), [
-    "yes t6",
-    "no t6",
-    "no t6",
-    "yes t6",
-    "no t6",
-  ]);
+  assertEquals(answers(cluster), ["yes t6", "no t6", "no t6", "yes t6", "no t6"]);
 });
 
 Deno.test("a vote is said once it is durable, and forgotten with the crash before", () => {
@@ -160,27 +119,19 @@ Deno.test("a vote is said once it is durable, and forgotten with the crash befor
   assertEquals(answers(cluster), []);
   crash(cluster, 1);
   restartCore(cluster, 1);
-  deliverOne(
-    cluster,
-    ask({ kind: "vote", term: 6, from: 3, fromIncarnation: 30 }),
-  );
+  deliverOne(cluster, ask({ kind: "vote", term: 6, from: 3, fromIncarnation: 30 }));
   persist(cluster, 1);
   assertEquals(answers(cluster), ["yes t6"]);
 });
 
 Deno.test("an early vote needs evidence of the voter's own", () => {
   const request = { kind: "pre_vote", term: 6, early: true } as const;
-  const after =
-    (kind: "peer_gone" | "peer_present") => (cluster: TestCluster) => {
-      hearFrom3(cluster);
-      stepCore(cluster, 1, { kind, peer: 3 });
-    };
+  const after = (kind: "peer_gone" | "peer_present") => (cluster: TestCluster) => {
+    hearFrom3(cluster);
+    stepCore(cluster, 1, { kind, peer: 3 });
+  };
   assertEquals(answerTo(request, after("peer_gone")), "yes t6");
-  assertEquals(
-    answerTo(request, after("peer_present")),
-    "",
-    "held for a probe",
-  );
+  assertEquals(answerTo(request, after("peer_present")), "", "held for a probe");
   for (const kind of ["peer_gone", "peer_present"] as const) {
     const cluster = startCores("1 2 3");
     hearFrom3(cluster);
@@ -207,9 +158,7 @@ Deno.test("the only voter leads at once, unless there may be others yet", () => 
     const disk = testDisk(testConfiguration(first));
     for (const members of later) {
       const index = disk.entries.length + 1;
-      disk.entries.push(
-        configurationEntry(index, 1, testConfiguration(members)),
-      );
+      disk.entries.push(configurationEntry(index, 1, testConfiguration(members)));
     }
     const cluster = startCores("1", {}, { 1: disk });
     stepCore(cluster, 1, { kind: "tick" });
@@ -234,11 +183,7 @@ Deno.test("a group that was just founded has a leader long before the timeout, a
 Deno.test("what another incarnation says or is told counts for nothing", () => {
   const cluster = startCores("1 2 3");
   stepCore(cluster, 1, { kind: "campaign" });
-  const body = {
-    kind: "pre_vote_response",
-    granted: true,
-    removedAt: 0,
-  } as const;
+  const body = { kind: "pre_vote_response", granted: true, removedAt: 0 } as const;
   const grant = testMessage(2, 1, 2, body);
   deliverOne(cluster, { ...grant, fromIncarnation: 21 });
   deliverOne(cluster, { ...grant, toIncarnation: 11 });
@@ -252,20 +197,11 @@ Deno.test("a removed member that missed its removal is told so and stops asking"
   electNode(cluster, 1);
   isolate(cluster, 3);
   const change = { kind: "remove", id: 3 } as const;
-  stepCore(cluster, 1, {
-    kind: "change",
-    requestId: 1,
-    change,
-    expectedIndex: null,
-    force: false,
-  });
+  stepCore(cluster, 1, { kind: "change", requestId: 1, change, expectedIndex: null, force: false });
   elapse(cluster, 2000);
   healCluster(cluster);
   elapse(cluster, 2000);
-  assertEquals([coreAt(cluster, 1).role, coreAt(cluster, 1).term], [
-    "leader",
-    2,
-  ]);
+  assertEquals([coreAt(cluster, 1).role, coreAt(cluster, 1).term], ["leader", 2]);
   assertEquals(coreAt(cluster, 3).removedAt, 3);
   const before = cluster.sent.length;
   elapse(cluster, 3000, [3]);
@@ -279,10 +215,7 @@ Deno.test("a member that comes back after a long time does not depose the leader
   elapse(cluster, 5000);
   healCluster(cluster);
   elapse(cluster, 2000);
-  assertEquals([coreAt(cluster, 1).role, coreAt(cluster, 1).term], [
-    "leader",
-    2,
-  ]);
+  assertEquals([coreAt(cluster, 1).role, coreAt(cluster, 1).term], ["leader", 2]);
   assertEquals(coreAt(cluster, 3).leaderId, 1);
 });
 
@@ -337,10 +270,7 @@ Deno.test("survivors whose votes are split do not wait for the vote of the one t
     const { term, votedFor } = coreAt(cluster, id).durableHardState;
     return { term, votedFor };
   });
-  assertEquals(votes, [
-    { term: term + 1, votedFor: 2 },
-    { term: term + 1, votedFor: 3 },
-  ]);
+  assertEquals(votes, [{ term: term + 1, votedFor: 2 }, { term: term + 1, votedFor: 3 }]);
   elapse(cluster, 300);
   assert([2, 3].some((id) => coreAt(cluster, id).role === "leader"));
 });
@@ -366,10 +296,7 @@ Deno.test("a leader whose disk hangs gives leadership away", () => {
   electNode(cluster, 1);
   elapse(cluster, 200);
   coreNode(cluster, 1).autoPersist = false;
-  stepCore(cluster, 1, {
-    kind: "propose",
-    proposals: [{ id: 1, kind: "command", data: new Uint8Array() }],
-  });
+  stepCore(cluster, 1, { kind: "propose", proposals: [{ id: 1, kind: "command", data: new Uint8Array() }] });
   elapse(cluster, 1900);
   assertEquals(coreAt(cluster, 1).role, "leader");
   elapse(cluster, 300);
@@ -404,18 +331,11 @@ Deno.test("a leader hears of no other election while it leads, and of a later te
   }
   assertEquals(answers(cluster), ["no t2", "no t2"]);
   assertEquals([leader.role, leader.term], ["leader", 2]);
-  const heartbeat = testMessage(1, 2, 1, {
-    kind: "heartbeat",
-    commit: 1,
-    round: 1,
-  });
+  const heartbeat = testMessage(1, 2, 1, { kind: "heartbeat", commit: 1, round: 1 });
   deliverOne(cluster, heartbeat);
   const answer = cluster.sent.at(-1);
   assertEquals([answer?.kind, answer?.term], ["heartbeat_response", 2]);
-  deliverOne(
-    cluster,
-    testMessage(2, 1, 9, { kind: "heartbeat_response", round: 0 }),
-  );
+  deliverOne(cluster, testMessage(2, 1, 9, { kind: "heartbeat_response", round: 0 }));
   assertEquals([leader.role, leader.term], ["follower", 9]);
 });
 
@@ -423,11 +343,7 @@ Deno.test("neither a pre-vote for another term nor an own vote for a past one co
   const cluster = startCores("1 2 3");
   const { core } = coreNode(cluster, 1);
   coreNode(cluster, 1).autoPersist = false;
-  const grant = {
-    kind: "pre_vote_response",
-    granted: true,
-    removedAt: 0,
-  } as const;
+  const grant = { kind: "pre_vote_response", granted: true, removedAt: 0 } as const;
   stepCore(cluster, 1, { kind: "campaign" });
   deliverOne(cluster, testMessage(2, 1, 9, grant));
   assertEquals(core.role, "pre_candidate");
@@ -450,9 +366,7 @@ Deno.test("elections that can't be won become rare, also where the leader's proc
   elapse(cluster, 3000);
   const before = cluster.sent.length;
   elapse(cluster, 10_000);
-  const asked = cluster.sent.slice(before).filter(({ from, kind }) =>
-    from === 3 && kind === "pre_vote"
-  );
+  const asked = cluster.sent.slice(before).filter(({ from, kind }) => from === 3 && kind === "pre_vote");
   // Two voters are asked in each of them, and an election timeout has a second.
   assert(asked.length <= 2 * 11, `${asked.length} pre-votes in ten seconds`);
 });

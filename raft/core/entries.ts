@@ -6,24 +6,12 @@ import {
   memberOf,
   truncateConfigurations,
 } from "./configuration.ts";
-import {
-  appendNew,
-  appendToLog,
-  entryAt,
-  entrySize,
-  lastIndex,
-  truncateLog,
-} from "./log.ts";
+import { appendNew, appendToLog, entryAt, entrySize, lastIndex, truncateLog } from "./log.ts";
 import type { Core, LeaderState } from "./state.ts";
 import type { Entry, EntryKind, Index } from "./types.ts";
 
 /** Appends a new entry on the leader. A configuration takes effect at once (paper §6). */
-export function appendAsLeader(
-  core: Core,
-  leader: LeaderState,
-  kind: EntryKind,
-  data: Uint8Array,
-): Entry {
+export function appendAsLeader(core: Core, leader: LeaderState, kind: EntryKind, data: Uint8Array): Entry {
   invariant(core.role === "leader", `a ${core.role} can't create entries`);
   const entry = appendNew(core.log, core.term, kind, data);
   leader.uncommittedBytes += entrySize(entry);
@@ -48,10 +36,7 @@ function noteConfiguration(core: Core, entry: Entry): void {
  * be written again, so writes in flight no longer count as making them durable.
  */
 export function truncateFrom(core: Core, index: Index): void {
-  invariant(
-    index > core.commit,
-    `entry ${index} is committed (up to ${core.commit}) and can't be dropped`,
-  );
+  invariant(index > core.commit, `entry ${index} is committed (up to ${core.commit}) and can't be dropped`);
   truncateLog(core.log, index);
   truncateConfigurations(core.configurations, index);
   for (const persist of core.persists) {
@@ -61,10 +46,7 @@ export function truncateFrom(core: Core, index: Index): void {
 
 /** Advances the commit index. */
 export function advanceCommit(core: Core, index: Index): void {
-  invariant(
-    index <= lastIndex(core.log),
-    `can't commit ${index} beyond the log's end ${lastIndex(core.log)}`,
-  );
+  invariant(index <= lastIndex(core.log), `can't commit ${index} beyond the log's end ${lastIndex(core.log)}`);
   if (index <= core.commit) return;
   if (core.leader) {
     for (let at = core.commit + 1; at <= index; at++) {
@@ -78,11 +60,7 @@ export function advanceCommit(core: Core, index: Index): void {
 }
 
 /** Updates `removedAt` from the newly committed configuration. */
-function updateRemovedAt(
-  core: Core,
-  before: ConfigurationAt,
-  after: ConfigurationAt,
-): void {
+function updateRemovedAt(core: Core, before: ConfigurationAt, after: ConfigurationAt): void {
   const wasMember = memberOf(before.configuration, core.id) !== undefined;
   const isMember = memberOf(after.configuration, core.id) !== undefined;
   if (wasMember && !isMember) core.removedAt = after.index;

@@ -24,9 +24,7 @@ Deno.test("a proposal is refused where nobody leads, and forwarded where somebod
   elapse(cluster, 100);
   proposeAt(cluster, 2, 3);
   deliverAll(cluster);
-  assertEquals([reasons(cluster, 2), coreAt(cluster, 2).commit], [[
-    "not_leader",
-  ], 5]);
+  assertEquals([reasons(cluster, 2), coreAt(cluster, 2).commit], [["not_leader"], 5]);
 });
 
 Deno.test("limits refuse each proposal by itself, on the leader and through a follower", () => {
@@ -46,19 +44,12 @@ Deno.test("limits refuse each proposal by itself, on the leader and through a fo
     elapse(cluster, 500);
     proposeAt(cluster, id, 1, 100);
     deliverAll(cluster);
-    assertEquals(
-      reasons(cluster, id).length,
-      3,
-      "once committed there is room",
-    );
+    assertEquals(reasons(cluster, id).length, 3, "once committed there is room");
   }
 });
 
 Deno.test("a leader that has lost its quorum refuses what it would take for ever", () => {
-  const cluster = startCores("1 2 3", {
-    maxEntryBytes: 100,
-    maxUncommittedBytes: 200,
-  });
+  const cluster = startCores("1 2 3", { maxEntryBytes: 100, maxUncommittedBytes: 200 });
   electNode(cluster, 1);
   isolate(cluster, 1);
   proposeAt(cluster, 1, 5, 100);
@@ -73,8 +64,6 @@ Deno.test("forwarded proposals travel in messages of a bounded size", () => {
   electNode(cluster, 1);
   elapse(cluster, 100);
   proposeAt(cluster, 2, 5, 100);
-  const sizes = cluster.wire.map((each) =>
-    each.kind === "forward" ? each.proposals.length : 0
-  );
+  const sizes = cluster.wire.map((each) => each.kind === "forward" ? each.proposals.length : 0);
   assertEquals(sizes, [2, 2, 1]);
 });

@@ -14,20 +14,13 @@ export function broadcastHeartbeat(core: Core, leader: LeaderState): void {
   for (const progress of leader.progress.values()) {
     const commit = Math.min(core.commit, progress.match);
     progress.sentCommit = Math.max(progress.sentCommit, commit);
-    send(core, progress.id, {
-      kind: "heartbeat",
-      commit,
-      round: leader.round,
-    });
+    send(core, progress.id, { kind: "heartbeat", commit, round: leader.round });
     retrySnapshot(core, progress);
   }
 }
 
 /** Handles a member's heartbeat response. */
-export function onHeartbeatResponse(
-  core: Core,
-  response: HeartbeatResponse,
-): void {
+export function onHeartbeatResponse(core: Core, response: HeartbeatResponse): void {
   const { leader } = core;
   const progress = leader?.progress.get(response.from);
   if (!leader || !progress) return;
@@ -60,16 +53,7 @@ export function drain(core: Core): Effects {
   const { messages, reads, refused, changes, transfers } = outbox;
   const { snapshots, probes } = outbox;
   Object.assign(outbox, emptyOutbox());
-  return {
-    messages,
-    persist,
-    reads,
-    refused,
-    changes,
-    transfers,
-    snapshots,
-    probes,
-  };
+  return { messages, persist, reads, refused, changes, transfers, snapshots, probes };
 }
 
 /** Builds the next batch to persist, and attaches the messages that may be sent only after it is durable. */

@@ -19,28 +19,14 @@ export interface Log {
 }
 
 /** Creates a log from stored entries, which are all durable. */
-export function createLog(
-  baseIndex: Index,
-  baseTerm: Term,
-  entries: Entry[],
-): Log {
+export function createLog(baseIndex: Index, baseTerm: Term, entries: Entry[]): Log {
   const last = baseIndex + entries.length;
   let sizeBytes = 0;
   for (const [i, entry] of entries.entries()) {
-    invariant(
-      entry.index === baseIndex + 1 + i,
-      `entry ${entry.index} stands where ${baseIndex + 1 + i} belongs`,
-    );
+    invariant(entry.index === baseIndex + 1 + i, `entry ${entry.index} stands where ${baseIndex + 1 + i} belongs`);
     sizeBytes += entrySize(entry);
   }
-  return {
-    baseIndex,
-    baseTerm,
-    entries,
-    savedIndex: last,
-    stableIndex: last,
-    sizeBytes,
-  };
+  return { baseIndex, baseTerm, entries, savedIndex: last, stableIndex: last, sizeBytes };
 }
 
 /** The size of an entry as all size limits count it. */
@@ -70,19 +56,12 @@ export function termAt(log: Log, index: Index): Term | null {
 export function entryAt(log: Log, index: Index): Entry {
   return present(
     log.entries[index - log.baseIndex - 1],
-    `the entry at ${index} (the log holds ${log.baseIndex + 1} to ${
-      lastIndex(log)
-    })`,
+    `the entry at ${index} (the log holds ${log.baseIndex + 1} to ${lastIndex(log)})`,
   );
 }
 
 /** The entries from `from` on, bounded by number and size, but at least one if there is one. */
-export function sliceLog(
-  log: Log,
-  from: Index,
-  maxEntries: number,
-  maxBytes: number,
-): Entry[] {
+export function sliceLog(log: Log, from: Index, maxEntries: number, maxBytes: number): Entry[] {
   invariant(from > log.baseIndex, `entry ${from} was compacted`);
   const start = from - log.baseIndex - 1;
   const limit = Math.min(log.entries.length, start + maxEntries);
@@ -97,12 +76,7 @@ export function sliceLog(
 }
 
 /** Creates an entry at the next index and appends it. */
-export function appendNew(
-  log: Log,
-  term: Term,
-  kind: EntryKind,
-  data: Uint8Array,
-): Entry {
+export function appendNew(log: Log, term: Term, kind: EntryKind, data: Uint8Array): Entry {
   const entry: Entry = { index: lastIndex(log) + 1, term, kind, data };
   appendToLog(log, entry);
   return entry;
@@ -112,9 +86,7 @@ export function appendNew(
 export function appendToLog(log: Log, entry: Entry): void {
   invariant(
     entry.index === lastIndex(log) + 1 && entry.term >= lastTerm(log),
-    `entry ${entry.index} of term ${entry.term} can't follow ${
-      lastIndex(log)
-    } of term ${lastTerm(log)}`,
+    `entry ${entry.index} of term ${entry.term} can't follow ${lastIndex(log)} of term ${lastTerm(log)}`,
   );
   log.entries.push(entry);
   log.sizeBytes += entrySize(entry);
@@ -133,10 +105,7 @@ export function truncateLog(log: Log, index: Index): void {
 /** Discards the entries up to and including `index`. */
 export function dropLogPrefix(log: Log, index: Index): void {
   if (index <= log.baseIndex) return;
-  invariant(
-    index <= log.stableIndex,
-    `can't compact to ${index} beyond the durable ${log.stableIndex}`,
-  );
+  invariant(index <= log.stableIndex, `can't compact to ${index} beyond the durable ${log.stableIndex}`);
   log.baseTerm = entryAt(log, index).term;
   for (const entry of log.entries.splice(0, index - log.baseIndex)) {
     log.sizeBytes -= entrySize(entry);

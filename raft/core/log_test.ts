@@ -32,13 +32,7 @@ Deno.test("a log knows terms from its base to its end, and nothing beyond", () =
   const terms = [2, 3, 4, 9, 10].map((index) => termAt(log, index));
   assertEquals(terms, [null, 1, 2, 5, null]);
   assertEquals([lastIndex(log), lastTerm(log)], [9, 5]);
-  assertEquals(
-    [lastIndex(createLog(3, 1, [])), lastTerm(createLog(3, 1, []))],
-    [
-      3,
-      1,
-    ],
-  );
+  assertEquals([lastIndex(createLog(3, 1, [])), lastTerm(createLog(3, 1, []))], [3, 1]);
   for (const index of [3, 10]) {
     assertThrows(() => entryAt(log, index), InvariantError);
   }
@@ -54,9 +48,7 @@ Deno.test("sliceLog() keeps its bounds but always gives one entry", () => {
     { from: 10, entries: 9, bytes: 9999, expected: [] },
   ];
   for (const { from, entries, bytes, expected } of table) {
-    const indexes = sliceLog(sample(), from, entries, bytes).map((e) =>
-      e.index
-    );
+    const indexes = sliceLog(sample(), from, entries, bytes).map((e) => e.index);
     assertEquals(indexes, expected);
   }
   assertThrows(() => sliceLog(sample(), 3, 1, 1), InvariantError);
@@ -76,11 +68,7 @@ Deno.test("what is cut off counts neither as written nor as durable nor in bytes
     const log = sample();
     truncateLog(log, index);
     const kept = index - 1;
-    assertEquals([lastIndex(log), log.savedIndex, log.stableIndex], [
-      kept,
-      kept,
-      kept,
-    ]);
+    assertEquals([lastIndex(log), log.savedIndex, log.stableIndex], [kept, kept, kept]);
     assertEquals(log.sizeBytes, (kept - 3) * SIZE);
   }
   assertThrows(() => truncateLog(sample(), 3), InvariantError);
@@ -91,11 +79,7 @@ Deno.test("dropLogPrefix() keeps the term of its last entry and refuses what is 
     const log = sample();
     dropLogPrefix(log, index);
     const base = Math.max(index, 3);
-    assertEquals([log.baseIndex, log.baseTerm, lastIndex(log)], [
-      base,
-      termAt(sample(), base),
-      9,
-    ]);
+    assertEquals([log.baseIndex, log.baseTerm, lastIndex(log)], [base, termAt(sample(), base), 9]);
     assertEquals(log.sizeBytes, (9 - base) * SIZE);
   }
   const log = sample();
@@ -108,43 +92,22 @@ Deno.test("clearLog() leaves a durable, empty log behind the snapshot", () => {
   appendToLog(log, testEntry(10, 5));
   clearLog(log, 7, 4);
   const { baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes } = log;
-  assertEquals([baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes], [
-    7,
-    4,
-    7,
-    7,
-    0,
-  ]);
+  assertEquals([baseIndex, baseTerm, savedIndex, stableIndex, sizeBytes], [7, 4, 7, 7, 0]);
 });
 
 Deno.test("isUpToDate() compares terms first, then lengths", () => {
-  const table: [number, number, boolean][] = [
-    [9, 5, true],
-    [10, 5, true],
-    [8, 5, false],
-    [1, 6, true],
-    [99, 4, false],
-  ];
+  const table: [number, number, boolean][] = [[9, 5, true], [10, 5, true], [8, 5, false], [1, 6, true], [99, 4, false]];
   for (const [index, term, expected] of table) {
-    assertEquals(
-      isUpToDate(sample(), index, term),
-      expected,
-      `${index}@${term}`,
-    );
+    assertEquals(isUpToDate(sample(), index, term), expected, `${index}@${term}`);
   }
 });
 
 Deno.test("conflictByTerm() finds the last entry that can match", () => {
-  const table: [number, number, number][] = [
-    [9, 5, 9],
-    [9, 4, 7],
-    [9, 3, 7],
-    [8, 2, 5],
-    [9, 1, 3],
-    [9, 0, 3],
-    [99, 9, 9],
-    [1, 9, 3],
-  ];
+  const table: [number, number, number][] = [[9, 5, 9], [9, 4, 7], [9, 3, 7], [8, 2, 5], [9, 1, 3], [9, 0, 3], [
+    99,
+    9,
+    9,
+  ], [1, 9, 3]];
   for (const [index, term, expected] of table) {
     assertEquals(conflictByTerm(sample(), index, term), expected);
   }

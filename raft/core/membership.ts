@@ -34,11 +34,7 @@ export function onMembershipChange(core: Core, input: ChangeInput): void {
   outbox.changes.push({ kind: "appended", requestId, index, term });
 }
 
-function decideChange(
-  core: Core,
-  leader: LeaderState,
-  input: ChangeInput,
-): Configuration | ChangeRefusal {
+function decideChange(core: Core, leader: LeaderState, input: ChangeInput): Configuration | ChangeRefusal {
   const { change, expectedIndex, force } = input;
   const obstacle = obstacleToChange(core, leader);
   if (obstacle) return obstacle;
@@ -46,8 +42,7 @@ function decideChange(
   if (expectedIndex !== null && expectedIndex !== latest.index) return "stale";
   const next = changeConfiguration(latest.configuration, change);
   if (typeof next === "string") return next;
-  const behind = change.kind === "promote" &&
-    !hasCaughtUp(core, leader.progress.get(change.id));
+  const behind = change.kind === "promote" && !hasCaughtUp(core, leader.progress.get(change.id));
   if (behind) return "not_caught_up";
   if (!force && !hasActiveMajority(core, leader, next)) {
     return "would_lose_quorum";
@@ -59,20 +54,13 @@ function decideChange(
  * Why no change may start now, or null. Only one change runs at a time, and none before the leader has committed an
  * entry of its term. Otherwise two leaders could commit different changes with disjoint majorities.
  */
-function obstacleToChange(
-  core: Core,
-  leader: LeaderState,
-): ChangeRefusal | null {
+function obstacleToChange(core: Core, leader: LeaderState): ChangeRefusal | null {
   if (leader.transfer) return "transferring";
   if (core.commit < leader.termStartIndex) return "not_ready";
   return isConfigurationCommitted(core) ? null : "change_pending";
 }
 
-function hasActiveMajority(
-  core: Core,
-  leader: LeaderState,
-  next: Configuration,
-): boolean {
+function hasActiveMajority(core: Core, leader: LeaderState, next: Configuration): boolean {
   const voters = votersOf(next);
   const active = voters.filter((voter) => {
     if (voter === core.id) return true;
@@ -83,21 +71,13 @@ function hasActiveMajority(
 }
 
 /** Whether a member is active and lags by at most `promotionLagEntries`. */
-export function hasCaughtUp(
-  core: Core,
-  progress: Progress | undefined,
-): boolean {
-  return progress !== undefined && isRecentlyActive(core, progress) &&
-    progress.match > 0 &&
+export function hasCaughtUp(core: Core, progress: Progress | undefined): boolean {
+  return progress !== undefined && isRecentlyActive(core, progress) && progress.match > 0 &&
     lastIndex(core.log) - progress.match <= core.options.promotionLagEntries;
 }
 
 /** Promotes a learner that has `promoteTo` set and has caught up. */
-export function maybePromote(
-  core: Core,
-  leader: LeaderState,
-  progress: Progress,
-): void {
+export function maybePromote(core: Core, leader: LeaderState, progress: Progress): void {
   const configuration = configurationOf(core);
   const member = memberOf(configuration, progress.id);
   if (member?.role !== "learner" || member.promoteTo === null) return;
@@ -108,12 +88,7 @@ export function maybePromote(
   if (typeof next !== "string") appendChange(core, leader, change, next);
 }
 
-function appendChange(
-  core: Core,
-  leader: LeaderState,
-  change: ConfigurationChange,
-  next: Configuration,
-): number {
+function appendChange(core: Core, leader: LeaderState, change: ConfigurationChange, next: Configuration): number {
   const data = encodeConfiguration(next);
   const { index } = appendAsLeader(core, leader, "configuration", data);
   if (change.kind === "add") {

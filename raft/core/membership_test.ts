@@ -15,26 +15,15 @@ import {
   stepCore,
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
-import {
-  configurationEntry,
-  testConfiguration,
-  type TestDisk,
-  testDisk,
-} from "../../tests/kits/raft/core/fixtures.ts";
-import {
-  configurationAt,
-  type ConfigurationChange,
-  describeConfiguration,
-} from "./configuration.ts";
+import { configurationEntry, testConfiguration, type TestDisk, testDisk } from "../../tests/kits/raft/core/fixtures.ts";
+import { configurationAt, type ConfigurationChange, describeConfiguration } from "./configuration.ts";
 import { lastIndex } from "./log.ts";
 import { configurationOf } from "./state.ts";
 
 /** Members 1 to 3, of which 3 was wiped and came back; 2 has slept through that. */
 function clusterWithReincarnation(): TestCluster {
   const founding = testConfiguration("1 2 3");
-  const members = founding.members.map((member) =>
-    member.id === 3 ? { ...member, incarnation: 31 } : member
-  );
+  const members = founding.members.map((member) => member.id === 3 ? { ...member, incarnation: 31 } : member);
   const informed = (): TestDisk => {
     const disk = testDisk(founding, [1, 1]);
     disk.entries.push(
@@ -89,23 +78,14 @@ Deno.test("a leader that alone holds its own removal can lead again, and then le
   elapse(cluster, 200);
   isolate(cluster, 1);
   const change = { kind: "remove", id: 1 } as const;
-  stepCore(cluster, 1, {
-    kind: "change",
-    requestId: 1,
-    change,
-    expectedIndex: null,
-    force: false,
-  });
+  stepCore(cluster, 1, { kind: "change", requestId: 1, change, expectedIndex: null, force: false });
   deliverAll(cluster);
   crash(cluster, 1);
   restartCore(cluster, 1);
   healCluster(cluster);
   elapse(cluster, 5000);
   assertEquals(coreAt(cluster, 2).role, "leader");
-  assertEquals(
-    describeConfiguration(configurationOf(coreAt(cluster, 2))),
-    "[2]",
-  );
+  assertEquals(describeConfiguration(configurationOf(coreAt(cluster, 2))), "[2]");
 });
 
 /** Asks a node for a change and returns what it answered at once. */
@@ -117,13 +97,7 @@ function change(
 ): string {
   const { expectedIndex = null, force = false } = options;
   const requestId = coreNode(cluster, id).changes.length + 1;
-  stepCore(cluster, id, {
-    kind: "change",
-    requestId,
-    change,
-    expectedIndex,
-    force,
-  });
+  stepCore(cluster, id, { kind: "change", requestId, change, expectedIndex, force });
   const outcome = coreNode(cluster, id).changes.at(-1);
   return outcome?.kind === "refused" ? outcome.reason : "appended";
 }
@@ -133,13 +107,7 @@ function membersAt(cluster: TestCluster, id: number): string {
 }
 
 const REMOVE_3: ConfigurationChange = { kind: "remove", id: 3 };
-const ADD_4: ConfigurationChange = {
-  kind: "add",
-  id: 4,
-  incarnation: 40,
-  address: "node4:1",
-  promoteTo: "voter",
-};
+const ADD_4: ConfigurationChange = { kind: "add", id: 4, incarnation: 40, address: "node4:1", promoteTo: "voter" };
 
 Deno.test("a change needs the leader, a commit of its own term, and no other change", () => {
   const cluster = startCores("1 2 3");
@@ -184,11 +152,7 @@ Deno.test("a learner is promoted by itself once it has caught up, and not before
   change(cluster, 1, ADD_4);
   elapse(cluster, 300);
   assertEquals(membersAt(cluster, 1), "[1 2 3 4l]", "it does not answer");
-  const promote: ConfigurationChange = {
-    kind: "promote",
-    id: 4,
-    role: "voter",
-  };
+  const promote: ConfigurationChange = { kind: "promote", id: 4, role: "voter" };
   assertEquals(change(cluster, 1, promote), "not_caught_up");
   addNode(cluster, 4);
   elapse(cluster, 500);
@@ -204,10 +168,7 @@ Deno.test("a leader that removes itself commits that with the others, then leave
   change(cluster, 1, { kind: "remove", id: 1 });
   elapse(cluster, 3000);
   assertEquals([former.role, former.removedAt], ["follower", 3]);
-  assertEquals([membersAt(cluster, 2), membersAt(cluster, 3)], [
-    "[2 3]",
-    "[2 3]",
-  ]);
+  assertEquals([membersAt(cluster, 2), membersAt(cluster, 3)], ["[2 3]", "[2 3]"]);
   const leader = [2, 3].find((id) => coreAt(cluster, id).role === "leader");
   proposeAt(cluster, leader ?? 0);
   deliverAll(cluster);
@@ -234,11 +195,7 @@ Deno.test("a configuration that is lost with its leader is rolled back everywher
   elapse(cluster, 3000);
   healCluster(cluster);
   elapse(cluster, 3000);
-  assertEquals([1, 2, 3].map((id) => membersAt(cluster, id)), [
-    "[1 2 3]",
-    "[1 2 3]",
-    "[1 2 3]",
-  ]);
+  assertEquals([1, 2, 3].map((id) => membersAt(cluster, id)), ["[1 2 3]", "[1 2 3]", "[1 2 3]"]);
 });
 
 Deno.test("a wiped member comes back under a new incarnation after its removal only", () => {

@@ -1,12 +1,4 @@
-import type {
-  Entry,
-  EntryKind,
-  Incarnation,
-  Index,
-  NodeId,
-  SnapshotMeta,
-  Term,
-} from "./types.ts";
+import type { Entry, EntryKind, Incarnation, Index, NodeId, SnapshotMeta, Term } from "./types.ts";
 
 /** The fields of every message: sender, receiver and term. */
 export interface MessageEnvelope {
@@ -116,11 +108,7 @@ export interface ForwardRequest extends MessageEnvelope {
 }
 
 /** Why a proposal was not appended. */
-export type ProposalRefusal =
-  | "not_leader"
-  | "busy"
-  | "transferring"
-  | "too_large";
+export type ProposalRefusal = "not_leader" | "busy" | "transferring" | "too_large";
 
 /** Says that forwarded proposals were not appended. */
 export interface ForwardRefused extends MessageEnvelope {
@@ -161,6 +149,4 @@ export type Message =
   | ReadIndexResponse;
 
 /** A message without its envelope. */
-export type MessageBody<M extends Message = Message> = M extends Message
-  ? Omit<M, keyof MessageEnvelope>
-  : never;
+export type MessageBody<M extends Message = Message> = M extends Message ? Omit<M, keyof MessageEnvelope> : never;

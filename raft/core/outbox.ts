@@ -1,79 +1,35 @@
 import { memberOf } from "./configuration.ts";
 import type { ReadRefusal } from "./effects.ts";
-import type {
-  Message,
-  MessageBody,
-  MessageEnvelope,
-  VoteRequest,
-} from "./messages.ts";
-import {
-  configurationOf,
-  type Core,
-  type LeaderState,
-  type PendingRead,
-} from "./state.ts";
+import type { Message, MessageBody, MessageEnvelope, VoteRequest } from "./messages.ts";
+import { configurationOf, type Core, type LeaderState, type PendingRead } from "./state.ts";
 import type { Incarnation, NodeId, Term } from "./types.ts";
 
 /** Sends a message that need not wait for a disk write. */
 export function send(core: Core, to: NodeId, body: MessageBody): void {
-  core.outbox.messages.push(
-    withEnvelope(core, to, incarnationOf(core, to), core.term, body),
-  );
+  core.outbox.messages.push(withEnvelope(core, to, incarnationOf(core, to), core.term, body));
 }
 
 /** Sends a message once this node's current state is durable. */
-export function sendWhenDurable(
-  core: Core,
-  to: NodeId,
-  body: MessageBody,
-): void {
-  core.outbox.deferred.push(
-    withEnvelope(core, to, incarnationOf(core, to), core.term, body),
-  );
+export function sendWhenDurable(core: Core, to: NodeId, body: MessageBody): void {
+  core.outbox.deferred.push(withEnvelope(core, to, incarnationOf(core, to), core.term, body));
 }
 
 /** The sender of a request. The reply goes to this incarnation, which the local configuration may not have yet. */
 export type Requester = Pick<MessageEnvelope, "from" | "fromIncarnation">;
 
 /** Replies with the given term, because a pre-vote refers to a future term. */
-export function sendReply(
-  core: Core,
-  requester: Requester,
-  term: Term,
-  body: MessageBody,
-): void {
-  core.outbox.messages.push(
-    withEnvelope(core, requester.from, requester.fromIncarnation, term, body),
-  );
+export function sendReply(core: Core, requester: Requester, term: Term, body: MessageBody): void {
+  core.outbox.messages.push(withEnvelope(core, requester.from, requester.fromIncarnation, term, body));
 }
 
 /** Replies once this node's current state is durable. Used for granted votes and acknowledgements. */
-export function sendReplyWhenDurable(
-  core: Core,
-  requester: Requester,
-  body: MessageBody,
-): void {
-  core.outbox.deferred.push(
-    withEnvelope(
-      core,
-      requester.from,
-      requester.fromIncarnation,
-      core.term,
-      body,
-    ),
-  );
+export function sendReplyWhenDurable(core: Core, requester: Requester, body: MessageBody): void {
+  core.outbox.deferred.push(withEnvelope(core, requester.from, requester.fromIncarnation, core.term, body));
 }
 
 /** Sends a message with a term other than the node's current one. */
-export function sendInTerm(
-  core: Core,
-  to: NodeId,
-  term: Term,
-  body: MessageBody,
-): void {
-  core.outbox.messages.push(
-    withEnvelope(core, to, incarnationOf(core, to), term, body),
-  );
+export function sendInTerm(core: Core, to: NodeId, term: Term, body: MessageBody): void {
+  core.outbox.messages.push(withEnvelope(core, to, incarnationOf(core, to), term, body));
 }
 
 /** The receiver's incarnation. If the leader was wiped and added again, the local configuration may be stale. */
@@ -82,29 +38,12 @@ function incarnationOf(core: Core, to: NodeId): Incarnation {
   return memberOf(configurationOf(core), to)?.incarnation ?? 0;
 }
 
-function withEnvelope(
-  core: Core,
-  to: NodeId,
-  toIncarnation: Incarnation,
-  term: Term,
-  body: MessageBody,
-): Message {
-  return {
-    ...body,
-    from: core.id,
-    fromIncarnation: core.incarnation,
-    to,
-    toIncarnation,
-    term,
-  };
+function withEnvelope(core: Core, to: NodeId, toIncarnation: Incarnation, term: Term, body: MessageBody): Message {
+  return { ...body, from: core.id, fromIncarnation: core.incarnation, to, toIncarnation, term };
 }
 
 /** Refuses a local or a forwarded read. */
-export function refuseRead(
-  core: Core,
-  read: PendingRead,
-  reason: ReadRefusal,
-): void {
+export function refuseRead(core: Core, read: PendingRead, reason: ReadRefusal): void {
   const { requestId, from } = read;
   if (from === 0) {
     core.outbox.reads.push({ kind: "refused", requestId, reason });
@@ -114,11 +53,7 @@ export function refuseRead(
 }
 
 /** Refuses every read that a leader had not confirmed. */
-export function refuseReads(
-  core: Core,
-  leader: LeaderState,
-  reason: ReadRefusal,
-): void {
+export function refuseReads(core: Core, leader: LeaderState, reason: ReadRefusal): void {
   for (const round of leader.readRounds) {
     for (const read of round.reads) refuseRead(core, read, reason);
   }

@@ -14,13 +14,7 @@ import {
   stepCore,
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
-import {
-  termsOf,
-  testConfiguration,
-  testDisk,
-  testEntry,
-  testMessage,
-} from "../../tests/kits/raft/core/fixtures.ts";
+import { termsOf, testConfiguration, testDisk, testEntry, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 import type { Message } from "./messages.ts";
 import type { Entry, Term } from "./types.ts";
 
@@ -33,13 +27,7 @@ function append(
   commit = 1,
 ): Message {
   const kind = "append";
-  return testMessage(from, 1, term, {
-    kind,
-    prevIndex,
-    prevTerm,
-    entries,
-    commit,
-  });
+  return testMessage(from, 1, term, { kind, prevIndex, prevTerm, entries, commit });
 }
 
 /** How far member 1 has acknowledged, answer by answer. */
@@ -150,10 +138,7 @@ Deno.test("a vote of its own that comes late does not count for a later election
 
 Deno.test("what a restart finds is what was durable: term, vote, commit and entries", () => {
   const cluster = startCores("1 2 3");
-  deliverOne(
-    cluster,
-    append(2, 2, [1, 1], [testEntry(2, 2), testEntry(3, 2)], 3),
-  );
+  deliverOne(cluster, append(2, 2, [1, 1], [testEntry(2, 2), testEntry(3, 2)], 3));
   coreNode(cluster, 1).autoPersist = false;
   deliverOne(cluster, append(2, 3, [3, 2], [testEntry(4, 3)], 4));
   crash(cluster, 1);
@@ -180,19 +165,12 @@ Deno.test("a group that lost power at once keeps everything it had committed", (
   }
   elapse(cluster, 4000);
   // The harness compares every commit with what was committed before.
-  assertEquals([...cluster.nodes.values()].map(({ core }) => core.commit), [
-    18,
-    18,
-    18,
-  ]);
+  assertEquals([...cluster.nodes.values()].map(({ core }) => core.commit), [18, 18, 18]);
 });
 
 Deno.test("a node that held a longer tail before its crash accepts the group's", () => {
   const founding = testConfiguration("1 2 3");
-  const disks = {
-    1: testDisk(founding, [2, 2, 2]),
-    2: testDisk(founding, [3]),
-  };
+  const disks = { 1: testDisk(founding, [2, 2, 2]), 2: testDisk(founding, [3]) };
   const cluster = startCores(founding, {}, disks);
   electNode(cluster, 2);
   elapse(cluster, 300);

@@ -49,11 +49,7 @@ export interface Progress {
 }
 
 /** Creates a new leader's initial state for a member (paper, figure 2). */
-export function createProgress(
-  id: NodeId,
-  next: Index,
-  nowMs: number,
-): Progress {
+export function createProgress(id: NodeId, next: Index, nowMs: number): Progress {
   return {
     id,
     match: 0,
@@ -86,27 +82,13 @@ export function becomeReplicate(progress: Progress): void {
 }
 
 /** Suspends appends until the member has installed a snapshot. */
-export function becomeSnapshot(
-  progress: Progress,
-  snapshot: SnapshotMeta,
-): void {
-  progress.state = {
-    kind: "snapshot",
-    snapshot,
-    offset: 0,
-    waiting: false,
-    isUnreadable: false,
-    sentAtMs: 0,
-  };
+export function becomeSnapshot(progress: Progress, snapshot: SnapshotMeta): void {
+  progress.state = { kind: "snapshot", snapshot, offset: 0, waiting: false, isUnreadable: false, sentAtMs: 0 };
   clearInflight(progress);
 }
 
 /** Records a sent append. */
-export function addInflight(
-  progress: Progress,
-  lastIndex: Index,
-  bytes: number,
-): void {
+export function addInflight(progress: Progress, lastIndex: Index, bytes: number): void {
   progress.inflight.push({ lastIndex, bytes });
   progress.inflightBytes += bytes;
 }
@@ -137,11 +119,7 @@ export function freeOneInflight(progress: Progress): void {
  *
  * @returns False if the rejection is stale.
  */
-export function recordRejection(
-  progress: Progress,
-  rejected: Index,
-  hint: Index,
-): boolean {
+export function recordRejection(progress: Progress, rejected: Index, hint: Index): boolean {
   if (progress.state.kind === "snapshot") return false;
   if (progress.state.kind === "replicate") {
     if (rejected <= progress.match) return false;
@@ -151,11 +129,7 @@ export function recordRejection(
   if (progress.next - 1 !== rejected) return false;
   // It lacks an entry that it has acknowledged, so its disk was set back. Otherwise it would never catch up.
   if (rejected <= progress.match) progress.match = progress.sentCommit = 0;
-  progress.next = Math.max(
-    Math.min(rejected, hint + 1),
-    progress.match + 1,
-    1,
-  );
+  progress.next = Math.max(Math.min(rejected, hint + 1), progress.match + 1, 1);
   progress.state.sent = false;
   return true;
 }

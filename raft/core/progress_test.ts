@@ -50,12 +50,7 @@ Deno.test("a rejection while streaming starts a probe behind the last match", ()
   const progress = streaming();
   assertEquals(recordRejection(progress, 8, 7), true);
   const { next, inflightBytes, inflight, state } = progress;
-  assertEquals([next, inflightBytes, inflight.length, state.kind], [
-    6,
-    0,
-    0,
-    "probe",
-  ]);
+  assertEquals([next, inflightBytes, inflight.length, state.kind], [6, 0, 0, "probe"]);
 });
 
 Deno.test("a rejected probe goes back to the hint, at least one, and never below the match", () => {
@@ -79,21 +74,8 @@ Deno.test("a rejected probe goes back to the hint, at least one, and never below
 Deno.test("a member that is sent a snapshot ignores rejections", () => {
   const progress = createProgress(2, 6, 0);
   const configuration = { members: [] };
-  const snapshot = {
-    index: 9,
-    term: 1,
-    configuration,
-    configurationIndex: 1,
-    sizeBytes: 1,
-  };
-  progress.state = {
-    kind: "snapshot",
-    snapshot,
-    offset: 0,
-    waiting: true,
-    isUnreadable: false,
-    sentAtMs: 0,
-  };
+  const snapshot = { index: 9, term: 1, configuration, configurationIndex: 1, sizeBytes: 1 };
+  progress.state = { kind: "snapshot", snapshot, offset: 0, waiting: true, isUnreadable: false, sentAtMs: 0 };
   assertEquals(recordRejection(progress, 5, 0), false);
 });
 

@@ -30,10 +30,7 @@ type VoteOutcome = "won" | "lost" | "pending";
  * @param votes The votes cast; those of non-voters are ignored.
  * @returns Whether a majority granted, can no longer grant, or is still open.
  */
-export function countVotes(
-  voters: readonly number[],
-  votes: ReadonlyMap<number, boolean>,
-): VoteOutcome {
+export function countVotes(voters: readonly number[], votes: ReadonlyMap<number, boolean>): VoteOutcome {
   const needed = majority(voters.length);
   let granted = 0;
   let refused = 0;

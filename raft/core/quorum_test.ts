@@ -5,10 +5,7 @@ import { countVotes, majority, majorityValue } from "./quorum.ts";
 Deno.test("majority() is the smallest number of which two sets always meet", () => {
   for (let voters = 1; voters <= 31; voters++) {
     const needed = majority(voters);
-    assertEquals([2 * needed > voters, 2 * (needed - 1) > voters], [
-      true,
-      false,
-    ], `${voters} voters`);
+    assertEquals([2 * needed > voters, 2 * (needed - 1) > voters], [true, false], `${voters} voters`);
   }
 });
 
@@ -16,12 +13,8 @@ Deno.test("majorityValue() is the highest value that a majority has reached", ()
   const random = { state: 1 };
   for (let run = 0; run < 2000; run++) {
     const length = 1 + run % 7;
-    const values = Array.from(
-      { length },
-      () => Math.floor(nextRandom(random) * 5),
-    );
-    const reached = (value: number): boolean =>
-      values.filter((each) => each >= value).length >= majority(length);
+    const values = Array.from({ length }, () => Math.floor(nextRandom(random) * 5));
+    const reached = (value: number): boolean => values.filter((each) => each >= value).length >= majority(length);
     const expected = Math.max(...values.filter(reached));
     assertEquals(majorityValue([...values]), expected, `of ${values}`);
   }

@@ -3,13 +3,7 @@ import { refuseRead, send } from "./outbox.ts";
 import type { Progress } from "./progress.ts";
 import { majorityValue } from "./quorum.ts";
 import { noteWaitingMember } from "./replication.ts";
-import {
-  configurationOf,
-  type Core,
-  type LeaderState,
-  type PendingRead,
-  type ReadRound,
-} from "./state.ts";
+import { configurationOf, type Core, type LeaderState, type PendingRead, type ReadRound } from "./state.ts";
 import type { Index } from "./types.ts";
 
 /** Handles a local read request. */
@@ -35,15 +29,10 @@ export function onReadIndex(core: Core, request: ReadIndexRequest): void {
 }
 
 /** Handles a ReadIndex response. Its term is irrelevant: a majority confirmed it after the read began. */
-export function onReadIndexResponse(
-  core: Core,
-  response: ReadIndexResponse,
-): void {
+export function onReadIndexResponse(core: Core, response: ReadIndexResponse): void {
   const { requestId, index } = response;
   core.outbox.reads.push(
-    index > 0
-      ? { kind: "ready", requestId, index }
-      : { kind: "refused", requestId, reason: "no_leader" },
+    index > 0 ? { kind: "ready", requestId, index } : { kind: "refused", requestId, reason: "no_leader" },
   );
 }
 
@@ -56,12 +45,7 @@ function takeRead(core: Core, leader: LeaderState, read: PendingRead): void {
 }
 
 /** One value per voter: `own` for this node, `of(progress)` for the others. */
-export function perVoter(
-  core: Core,
-  leader: LeaderState,
-  own: number,
-  of: (progress: Progress) => number,
-): number[] {
+export function perVoter(core: Core, leader: LeaderState, own: number, of: (progress: Progress) => number): number[] {
   const values: number[] = [];
   for (const member of configurationOf(core).members) {
     if (member.role === "learner") continue;
@@ -82,8 +66,7 @@ export function beginReadRound(core: Core, leader: LeaderState): boolean {
   if (leader.queuedReads.length === 0) return false;
   if (core.commit < leader.termStartIndex) return false;
   const pending = leader.readRounds[leader.readRounds.length - 1];
-  const waits = pending !== undefined &&
-    core.nowMs - pending.sentAtMs < core.options.heartbeatIntervalMs;
+  const waits = pending !== undefined && core.nowMs - pending.sentAtMs < core.options.heartbeatIntervalMs;
   if (waits) return false;
   leader.round += 1;
   leader.readRounds.push({
@@ -98,9 +81,7 @@ export function beginReadRound(core: Core, leader: LeaderState): boolean {
 /** Answers the reads of every round that a majority has acknowledged. */
 export function confirmReads(core: Core, leader: LeaderState): void {
   if (leader.readRounds.length === 0) return;
-  const confirmed = majorityValue(
-    perVoter(core, leader, leader.round, (progress) => progress.ackedRound),
-  );
+  const confirmed = majorityValue(perVoter(core, leader, leader.round, (progress) => progress.ackedRound));
   while (isConfirmed(leader.readRounds[0], confirmed)) {
     const round = leader.readRounds.shift();
     for (const read of round?.reads ?? []) {

@@ -21,9 +21,7 @@ function read(cluster: TestCluster, id: number, requestId: number): void {
 
 /** The outcomes of the reads of a node: the index, or why there is none. */
 function outcomes(cluster: TestCluster, id: number): (number | string)[] {
-  return coreNode(cluster, id).reads.map((read) =>
-    read.kind === "ready" ? read.index : read.reason
-  );
+  return coreNode(cluster, id).reads.map((read) => read.kind === "ready" ? read.index : read.reason);
 }
 
 Deno.test("a new leader answers no read before the first commit of its term", () => {
@@ -47,10 +45,7 @@ Deno.test("a read waits for a majority's answers to a round that began after it"
   deliverAll(cluster);
   const answer = (from: number, round: number): void => {
     const body = { kind: "heartbeat_response", round } as const;
-    stepCore(cluster, 1, {
-      kind: "message",
-      message: testMessage(from, 1, term, body),
-    });
+    stepCore(cluster, 1, { kind: "message", message: testMessage(from, 1, term, body) });
   };
   const { round } = present(coreAt(cluster, 1).leader, "its term");
   answer(2, round - 1);
@@ -67,9 +62,9 @@ Deno.test("a read behind a round under way waits for the next one", () => {
   read(cluster, 1, 1);
   read(cluster, 1, 2);
   const rounds = (): (number | undefined)[] =>
-    cluster.wire.map((each) =>
-      each.kind === "heartbeat" && each.to === 2 ? each.round : undefined
-    ).filter((round) => round !== undefined);
+    cluster.wire.map((each) => each.kind === "heartbeat" && each.to === 2 ? each.round : undefined).filter((round) =>
+      round !== undefined
+    );
   assertEquals(rounds(), [2], "one round gathers what comes later");
   deliverAll(cluster);
   assertEquals(outcomes(cluster, 1), [2, 2]);
@@ -102,11 +97,7 @@ Deno.test("a follower's read gets an index at which the leader was confirmed", (
   const body = { kind: "read_index", requestId: 3 } as const;
   deliverOne(cluster, testMessage(2, 3, 2, body));
   deliverAll(cluster);
-  assertEquals(
-    outcomes(cluster, 2),
-    ["no_leader", 7, "no_leader"],
-    "of a follower",
-  );
+  assertEquals(outcomes(cluster, 2), ["no_leader", 7, "no_leader"], "of a follower");
 });
 
 Deno.test("reads beyond the bound are refused as busy", () => {

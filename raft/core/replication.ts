@@ -1,22 +1,9 @@
 import { invariant } from "../../base/mod.ts";
 import { maybeCommit } from "./commit.ts";
 import { appendAsLeader } from "./entries.ts";
-import {
-  conflictByTerm,
-  entrySize,
-  lastIndex,
-  type Log,
-  sliceLog,
-  termAt,
-} from "./log.ts";
+import { conflictByTerm, entrySize, lastIndex, type Log, sliceLog, termAt } from "./log.ts";
 import { maybePromote } from "./membership.ts";
-import type {
-  AppendResponse,
-  ForwardRefused,
-  ForwardRequest,
-  Proposal,
-  ProposalRefusal,
-} from "./messages.ts";
+import type { AppendResponse, ForwardRefused, ForwardRequest, Proposal, ProposalRefusal } from "./messages.ts";
 import { send } from "./outbox.ts";
 import {
   addInflight,
@@ -79,25 +66,19 @@ function replicateTo(core: Core, progress: Progress): void {
 function isBatching(core: Core, progress: Progress): boolean {
   const { log } = core;
   const waiting = lastIndex(log) - progress.next + 1;
-  const isSmall = waiting > 0 && waiting < APPEND_BATCH_ENTRIES &&
-    progress.inflight.length > 0 &&
-    bytesOf(sliceLog(log, progress.next, waiting, APPEND_BATCH_BYTES)) <
-      APPEND_BATCH_BYTES;
+  const isSmall = waiting > 0 && waiting < APPEND_BATCH_ENTRIES && progress.inflight.length > 0 &&
+    bytesOf(sliceLog(log, progress.next, waiting, APPEND_BATCH_BYTES)) < APPEND_BATCH_BYTES;
   if (!isSmall || core.nowMs >= progress.batchDueMs) {
     progress.batchDueMs = Infinity;
     return false;
   }
-  progress.batchDueMs = Math.min(
-    progress.batchDueMs,
-    core.nowMs + APPEND_BATCH_DELAY_MS,
-  );
+  progress.batchDueMs = Math.min(progress.batchDueMs, core.nowMs + APPEND_BATCH_DELAY_MS);
   return true;
 }
 
 function hasRoom(core: Core, progress: Progress): boolean {
   const { maxInflightMessages, maxInflightBytes } = core.options;
-  return progress.inflight.length < maxInflightMessages &&
-    progress.inflightBytes < maxInflightBytes;
+  return progress.inflight.length < maxInflightMessages && progress.inflightBytes < maxInflightBytes;
 }
 
 function nextEntries(core: Core, progress: Progress): Entry[] {
@@ -111,11 +92,7 @@ function bytesOf(entries: readonly Entry[]): number {
   return bytes;
 }
 
-function sendAppend(
-  core: Core,
-  progress: Progress,
-  entries: readonly Entry[],
-): void {
+function sendAppend(core: Core, progress: Progress, entries: readonly Entry[]): void {
   const prevIndex = progress.next - 1;
   send(core, progress.id, {
     kind: "append",
@@ -124,10 +101,7 @@ function sendAppend(
     entries,
     commit: core.commit,
   });
-  progress.sentCommit = Math.max(
-    progress.sentCommit,
-    Math.min(core.commit, prevIndex + entries.length),
-  );
+  progress.sentCommit = Math.max(progress.sentCommit, Math.min(core.commit, prevIndex + entries.length));
 }
 
 function termOf(log: Log, index: number): number {
@@ -140,19 +114,11 @@ function termOf(log: Log, index: number): number {
  * Sends a member the new commit index: at once if it waits for a result, otherwise after a short delay in which an
  * append may carry the index.
  */
-function sendCommitIndex(
-  core: Core,
-  leader: LeaderState,
-  progress: Progress,
-  isDue: boolean,
-): void {
+function sendCommitIndex(core: Core, leader: LeaderState, progress: Progress, isDue: boolean): void {
   const commit = Math.min(core.commit, progress.match);
   if (commit <= progress.sentCommit || progress.gone) return;
   if (!isDue && core.nowMs >= progress.waitingUntilMs) {
-    leader.commitNotifyDueMs = Math.min(
-      leader.commitNotifyDueMs,
-      core.nowMs + COMMIT_NOTIFY_DELAY_MS,
-    );
+    leader.commitNotifyDueMs = Math.min(leader.commitNotifyDueMs, core.nowMs + COMMIT_NOTIFY_DELAY_MS);
     return;
   }
   progress.sentCommit = commit;
@@ -182,11 +148,7 @@ export function onAppendResponse(core: Core, response: AppendResponse): void {
   continueTransfer(core, leader, progress);
 }
 
-function onRejected(
-  core: Core,
-  progress: Progress,
-  response: AppendResponse,
-): void {
+function onRejected(core: Core, progress: Progress, response: AppendResponse): void {
   const { hintIndex, hintTerm } = response;
   const hint = conflictByTerm(core.log, hintIndex, hintTerm);
   recordRejection(progress, response.index, hint);
@@ -228,8 +190,7 @@ export function probeIfStalled(core: Core, progress: Progress): void {
 export function noteWaitingMember(core: Core, id: NodeId): void {
   const progress = core.leader?.progress.get(id);
   if (!progress) return;
-  progress.waitingUntilMs = core.nowMs +
-    core.options.electionTimeoutMs * WAITING_MEMBER_RATIO;
+  progress.waitingUntilMs = core.nowMs + core.options.electionTimeoutMs * WAITING_MEMBER_RATIO;
 }
 
 /** Appends proposals on the leader, or forwards them to it. */
@@ -250,20 +211,13 @@ export function onForward(core: Core, request: ForwardRequest): void {
   noteWaitingMember(core, request.from);
   const refused = new Map<ProposalRefusal, number[]>();
   for (const proposal of request.proposals) {
-    const reason = core.leader
-      ? appendProposal(core, core.leader, proposal)
-      : "not_leader";
+    const reason = core.leader ? appendProposal(core, core.leader, proposal) : "not_leader";
     if (!reason) continue;
     refused.set(reason, [...refused.get(reason) ?? [], proposal.id]);
   }
   const { leaderId } = core;
   for (const [reason, ids] of refused) {
-    send(core, request.from, {
-      kind: "forward_refused",
-      ids,
-      reason,
-      leaderId,
-    });
+    send(core, request.from, { kind: "forward_refused", ids, reason, leaderId });
   }
 }
 
@@ -275,11 +229,7 @@ export function onForwardRefused(core: Core, message: ForwardRefused): void {
   }
 }
 
-function appendProposal(
-  core: Core,
-  leader: LeaderState,
-  proposal: Proposal,
-): ProposalRefusal | null {
+function appendProposal(core: Core, leader: LeaderState, proposal: Proposal): ProposalRefusal | null {
   const { maxEntryBytes, maxUncommittedBytes } = core.options;
   if (proposal.data.length > maxEntryBytes) return "too_large";
   if (leader.transfer) return "transferring";
@@ -288,11 +238,7 @@ function appendProposal(
   return null;
 }
 
-function refuse(
-  core: Core,
-  proposals: readonly Proposal[],
-  reason: ProposalRefusal,
-): void {
+function refuse(core: Core, proposals: readonly Proposal[], reason: ProposalRefusal): void {
   for (const { id } of proposals) {
     const { leaderId } = core;
     core.outbox.refused.push({ id, reason, leaderId, forwarded: false });

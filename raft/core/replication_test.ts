@@ -37,14 +37,8 @@ function follower(terms: readonly Term[]): TestCluster {
 }
 
 /** An append of leader 2 in term 9 to member 1. */
-function append(
-  [prevIndex, prevTerm]: readonly [number, Term],
-  terms: readonly Term[],
-  commit = 1,
-): Message {
-  const entries: Entry[] = terms.map((term, i) =>
-    testEntry(prevIndex + 1 + i, term)
-  );
+function append([prevIndex, prevTerm]: readonly [number, Term], terms: readonly Term[], commit = 1): Message {
+  const entries: Entry[] = terms.map((term, i) => testEntry(prevIndex + 1 + i, term));
   const kind = "append";
   return testMessage(2, 1, 9, { kind, prevIndex, prevTerm, entries, commit });
 }
@@ -67,32 +61,15 @@ Deno.test("a follower takes what matches, drops what contradicts, and hints wher
     ["a contradiction", [2, 2], append([1, 1], [3]), "ok 2", [1, 3], 1],
     ["half known", [2, 2], append([1, 1], [2, 3, 4]), "ok 4", [1, 2, 3, 4], 1],
     ["a gap", [2, 2], append([7, 3], [9]), "no 7 hint 3@2", [1, 2, 2], 1],
-    ["another past", [2, 5, 5], append([4, 3], [9]), "no 4 hint 2@2", [
-      1,
-      2,
-      5,
-      5,
-    ], 1],
-    ["commit beyond the message", [2, 2], append([1, 1], [2], 9), "ok 2", [
-      1,
-      2,
-      2,
-    ], 2],
-    ["commit within the message", [], append([1, 1], [2, 2], 2), "ok 3", [
-      1,
-      2,
-      2,
-    ], 2],
+    ["another past", [2, 5, 5], append([4, 3], [9]), "no 4 hint 2@2", [1, 2, 5, 5], 1],
+    ["commit beyond the message", [2, 2], append([1, 1], [2], 9), "ok 2", [1, 2, 2], 2],
+    ["commit within the message", [], append([1, 1], [2, 2], 2), "ok 3", [1, 2, 2], 2],
   ];
   for (const [why, held, request, answer, terms, commit] of table) {
     const cluster = follower(held);
     deliverOne(cluster, request);
     const { core } = coreNode(cluster, 1);
-    assertEquals([answersOf(cluster), termsOf(core), core.commit], [
-      [answer],
-      terms,
-      commit,
-    ], why);
+    assertEquals([answersOf(cluster), termsOf(core), core.commit], [[answer], terms, commit], why);
   }
 });
 
@@ -100,9 +77,7 @@ Deno.test("late and repeated appends never cut off what matched", () => {
   const cluster = follower([]);
   const first = append([1, 1], [9]);
   const second = append([2, 9], [9, 9]);
-  for (
-    const each of [first, second, first, second, append([1, 1], []), first]
-  ) {
+  for (const each of [first, second, first, second, append([1, 1], []), first]) {
     deliverOne(cluster, each);
     const length = each === first && answersOf(cluster).length === 1 ? 2 : 4;
     assertEquals(lastIndex(coreAt(cluster, 1).log), length);
@@ -112,20 +87,12 @@ Deno.test("late and repeated appends never cut off what matched", () => {
 Deno.test("a committed entry can't be dropped", () => {
   const cluster = follower([2, 2]);
   deliverOne(cluster, append([3, 2], [], 3));
-  assertThrows(
-    () => deliverOne(cluster, append([1, 1], [3])),
-    InvariantError,
-    "is committed",
-  );
+  assertThrows(() => deliverOne(cluster, append([1, 1], [3])), InvariantError, "is committed");
 });
 
 Deno.test("a heartbeat commits no more than the log holds", () => {
   const cluster = follower([2]);
-  const body = {
-    kind: "heartbeat",
-    commit: 99,
-    round: 0,
-  } as const;
+  const body = { kind: "heartbeat", commit: 99, round: 0 } as const;
   deliverOne(cluster, testMessage(2, 1, 9, body));
   assertEquals(coreAt(cluster, 1).commit, 2);
 });
@@ -147,17 +114,10 @@ Deno.test("an older term's entry commits with one of the leader's own term only 
   const disks = { 1: testDisk(FOUNDING, [2]), 2: testDisk(FOUNDING, [2]) };
   const cluster = startCores(FOUNDING, { maxAppendEntries: 1 }, disks);
   crash(cluster, 3);
-  cluster.lose = (each) =>
-    each.kind === "append" && each.entries.some(({ term }) => term > 2);
+  cluster.lose = (each) => each.kind === "append" && each.entries.some(({ term }) => term > 2);
   const leader = electNode(cluster, 1);
   elapse(cluster, 300);
-  const answer = {
-    kind: "append_response",
-    ok: true,
-    index: 2,
-    hintIndex: 0,
-    hintTerm: 0,
-  } as const;
+  const answer = { kind: "append_response", ok: true, index: 2, hintIndex: 0, hintTerm: 0 } as const;
   deliverOne(cluster, testMessage(2, 1, leader.term, answer));
   assertEquals(leader.leader?.progress.get(2)?.match, 2);
   assertEquals(leader.commit, 1);
@@ -169,24 +129,13 @@ Deno.test("an older term's entry commits with one of the leader's own term only 
 Deno.test("a leader finds where logs part in as many probes as terms differ, not entries", () => {
   const long = (term: Term): Term[] => Array.from({ length: 300 }, () => term);
   const table: [string, Term[], Term[], number][] = [
-    [
-      "the follower's tail is of an old term",
-      [...long(3), ...long(5)],
-      long(2),
-      4,
-    ],
+    ["the follower's tail is of an old term", [...long(3), ...long(5)], long(2), 4],
     ["the follower is far behind", long(3), [], 3],
-    ["both have tails of their own", [...long(2), ...long(6)], [
-      ...long(2),
-      ...long(4),
-    ], 4],
+    ["both have tails of their own", [...long(2), ...long(6)], [...long(2), ...long(4)], 4],
     ["terms take turns", [2, 4, 6, 8, 10], [2, 3, 5, 7, 9], 7],
   ];
   for (const [why, leading, following, bound] of table) {
-    const disks: Record<number, TestDisk> = {
-      1: testDisk(FOUNDING, leading),
-      2: testDisk(FOUNDING, following),
-    };
+    const disks: Record<number, TestDisk> = { 1: testDisk(FOUNDING, leading), 2: testDisk(FOUNDING, following) };
     const cluster = startCores(FOUNDING, {}, disks);
     crash(cluster, 3);
     const leader = electNode(cluster, 1);
@@ -200,18 +149,8 @@ Deno.test("a leader finds where logs part in as many probes as terms differ, not
 Deno.test("a leader sends no more than its window before an answer", () => {
   const table = [
     { maxInflightMessages: 3, maxAppendEntries: 2, expected: 3 },
-    {
-      maxInflightMessages: 99,
-      maxAppendEntries: 1,
-      maxInflightBytes: 100,
-      expected: 4,
-    },
-    {
-      maxInflightMessages: 99,
-      maxAppendEntries: 99,
-      maxAppendBytes: 70,
-      expected: 10,
-    },
+    { maxInflightMessages: 99, maxAppendEntries: 1, maxInflightBytes: 100, expected: 4 },
+    { maxInflightMessages: 99, maxAppendEntries: 99, maxAppendBytes: 70, expected: 10 },
   ];
   for (const { expected, ...limits } of table) {
     const cluster = startCores("1 2 3", limits);
@@ -227,10 +166,7 @@ Deno.test("a leader sends no more than its window before an answer", () => {
 
 Deno.test("lost appends, lost answers and a lost commit heal without further proposals", () => {
   for (const kind of ["append", "append_response", "heartbeat"]) {
-    const cluster = startCores("1 2 3", {
-      maxInflightMessages: 2,
-      maxAppendEntries: 1,
-    });
+    const cluster = startCores("1 2 3", { maxInflightMessages: 2, maxAppendEntries: 1 });
     electNode(cluster, 1);
     elapse(cluster, 200);
     cluster.lose = (each) => each.kind === kind;
@@ -266,17 +202,13 @@ Deno.test("a deposed leader's tail gives way, and its bytes are not counted for 
   elapse(cluster, 3000);
   healCluster(cluster);
   elapse(cluster, 3000);
-  const leader = [1, 2, 3].map((id) => coreAt(cluster, id)).find((core) =>
-    core.role === "leader"
-  );
+  const leader = [1, 2, 3].map((id) => coreAt(cluster, id)).find((core) => core.role === "leader");
   assertEquals(leader?.leader?.uncommittedBytes, 0);
   assertEquals(termsOf(coreAt(cluster, 1)), leader && termsOf(leader));
 });
 
 function appendsTo(cluster: TestCluster, id: number): number {
-  const appends = cluster.sent.filter(({ to, kind }) =>
-    to === id && kind === "append"
-  );
+  const appends = cluster.sent.filter(({ to, kind }) => to === id && kind === "append");
   return appends.length;
 }
 
@@ -290,22 +222,12 @@ Deno.test("a leader that compacts beyond a slow stream survives the member's nex
   deliverAll(cluster);
   cluster.nowMs += 100;
   const { term, commit: index } = leader;
-  const { index: configurationIndex, configuration } = latestConfiguration(
-    leader.configurations,
-  );
+  const { index: configurationIndex, configuration } = latestConfiguration(leader.configurations);
   const meta = { index, term, configuration, configurationIndex };
-  stepCore(
-    cluster,
-    1,
-    { kind: "snapshot_taken", snapshot: { ...meta, sizeBytes: 10 } },
-    {
-      kind: "message",
-      message: testMessage(2, 1, term, {
-        kind: "heartbeat_response",
-        round: 1,
-      }),
-    },
-  );
+  stepCore(cluster, 1, { kind: "snapshot_taken", snapshot: { ...meta, sizeBytes: 10 } }, {
+    kind: "message",
+    message: testMessage(2, 1, term, { kind: "heartbeat_response", round: 1 }),
+  });
   cluster.lose = () => false;
   elapse(cluster, 1000);
   assertEquals(coreAt(cluster, 2).commit, leader.commit);
@@ -316,15 +238,8 @@ Deno.test("frequent reads do not repeat a probe that is still being written", ()
   electNode(cluster, 1);
   elapse(cluster, 200);
   coreNode(cluster, 2).autoPersist = false;
-  const proposals = [{
-    id: 1,
-    kind: "command" as const,
-    data: new Uint8Array(),
-  }];
-  stepCore(cluster, 1, { kind: "peer_gone", peer: 2 }, {
-    kind: "propose",
-    proposals,
-  });
+  const proposals = [{ id: 1, kind: "command" as const, data: new Uint8Array() }];
+  stepCore(cluster, 1, { kind: "peer_gone", peer: 2 }, { kind: "propose", proposals });
   deliverAll(cluster);
   const before = appendsTo(cluster, 2);
   for (let requestId = 1; requestId <= 20; requestId++) {

@@ -1,12 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  coreAt,
-  deliverAll,
-  elapse,
-  electNode,
-  startCores,
-  stepCore,
-} from "../../tests/kits/raft/core/cluster_kit.ts";
+import { coreAt, deliverAll, elapse, electNode, startCores, stepCore } from "../../tests/kits/raft/core/cluster_kit.ts";
 
 Deno.test("a leader that is to speak up more often does so at once", () => {
   const cluster = startCores("1 2 3");
@@ -34,12 +27,7 @@ Deno.test("a group stays together while its members change their times one after
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
   const { term } = leader;
-  for (
-    const [heartbeatIntervalMs, electionTimeoutMs] of [[20, 300], [200, 2000], [
-      100,
-      1000,
-    ]]
-  ) {
+  for (const [heartbeatIntervalMs, electionTimeoutMs] of [[20, 300], [200, 2000], [100, 1000]]) {
     for (const id of [1, 2, 3]) {
       const options = {
         ...coreAt(cluster, id).options,

@@ -18,22 +18,11 @@ import {
   stepCore,
   type TestCluster,
 } from "../../tests/kits/raft/core/cluster_kit.ts";
-import {
-  testConfiguration,
-  testDisk,
-  testEntry,
-  testMessage,
-} from "../../tests/kits/raft/core/fixtures.ts";
+import { testConfiguration, testDisk, testEntry, testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 import { lastIndex } from "./log.ts";
 import type { Message } from "./messages.ts";
 
-const META = {
-  index: 9,
-  term: 1,
-  configuration: testConfiguration("1 2 3"),
-  configurationIndex: 1,
-  sizeBytes: 8,
-};
+const META = { index: 9, term: 1, configuration: testConfiguration("1 2 3"), configurationIndex: 1, sizeBytes: 8 };
 
 /** A piece of four bytes of {@linkcode META} for member 2. */
 function chunk(from: number, term: number, offset: number): Message {
@@ -135,8 +124,7 @@ Deno.test("a lost piece is sent again, a repeated answer asks for nothing new", 
 Deno.test("a receiver that restarts begins anew, a leader that restarts is served anew", () => {
   for (const id of [1, 3]) {
     const cluster = clusterWithLaggard(40);
-    cluster.lose = ({ kind, to }) =>
-      kind === "snapshot_chunk" && to === 3 && offsets(cluster).length > 4;
+    cluster.lose = ({ kind, to }) => kind === "snapshot_chunk" && to === 3 && offsets(cluster).length > 4;
     elapse(cluster, 200);
     crash(cluster, id);
     restartCore(cluster, id);
@@ -153,33 +141,21 @@ Deno.test("a snapshot that is not ahead of the commit index is answered, not ins
   disk.hardState = { term: 1, votedFor: 0, commit: 9 };
   const cluster = startCores(founding, {}, { 2: disk });
   deliverOne(cluster, chunk(1, 2, 0));
-  const answers = cluster.sent.filter(({ kind }) =>
-    kind === "snapshot_response"
-  );
-  assertEquals(
-    answers.map((each) => each.kind === "snapshot_response" && each.done),
-    [true],
-  );
+  const answers = cluster.sent.filter(({ kind }) => kind === "snapshot_response");
+  assertEquals(answers.map((each) => each.kind === "snapshot_response" && each.done), [true]);
   assertEquals(coreNode(cluster, 2).disk.snapshot, null);
 });
 
 Deno.test("the log goes on behind a snapshot that it matches, and starts anew otherwise", () => {
   const founding = testConfiguration("1 2 3");
-  const table: [string, number, boolean, number][] = [
-    ["matching", 1, true, 11],
-    ["of another term", 2, false, 9],
-  ];
+  const table: [string, number, boolean, number][] = [["matching", 1, true, 11], ["of another term", 2, false, 9]];
   for (const [why, term, keepLog, last] of table) {
     const disk = testDisk(founding, Array.from({ length: 10 }, () => term));
     const cluster = startCores(founding, {}, { 2: disk });
     deliverOne(cluster, chunk(1, 3, 0));
     deliverOne(cluster, chunk(1, 3, 4));
     const { core } = coreNode(cluster, 2);
-    assertEquals([core.commit, core.log.baseIndex, lastIndex(core.log)], [
-      9,
-      9,
-      last,
-    ], why);
+    assertEquals([core.commit, core.log.baseIndex, lastIndex(core.log)], [9, 9, last], why);
     assertEquals(coreNode(cluster, 2).disk.baseIndex === 9, true);
     assertEquals(core.log.entries.length > 0, keepLog);
   }
@@ -192,28 +168,12 @@ Deno.test("while a snapshot is installed nothing is appended, committed or campa
   node.autoSnapshot = false;
   deliverOne(cluster, chunk(1, 2, 4));
   stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 8 });
-  assertEquals(node.commands.map(({ kind }) => kind), [
-    "write_chunk",
-    "install",
-  ]);
+  assertEquals(node.commands.map(({ kind }) => kind), ["write_chunk", "install"]);
   const entries = [testEntry(2, 2)];
-  deliverOne(
-    cluster,
-    testMessage(1, 2, 2, {
-      kind: "append",
-      prevIndex: 1,
-      prevTerm: 1,
-      entries,
-      commit: 2,
-    }),
-  );
+  deliverOne(cluster, testMessage(1, 2, 2, { kind: "append", prevIndex: 1, prevTerm: 1, entries, commit: 2 }));
   deliverOne(cluster, testMessage(1, 2, 2, { kind: "timeout_now" }));
   elapse(cluster, 3000, [2]);
-  assertEquals([node.core.role, node.core.commit, lastIndex(node.core.log)], [
-    "follower",
-    1,
-    1,
-  ]);
+  assertEquals([node.core.role, node.core.commit, lastIndex(node.core.log)], ["follower", 1, 1]);
   node.commands.shift();
   runSnapshotCommands(cluster, 2);
   assertEquals([node.core.commit, lastIndex(node.core.log)], [9, 9]);
@@ -234,11 +194,7 @@ Deno.test("compaction keeps a few entries, more for a member that is sent a snap
     proposeAt(cluster, 1, more);
     deliverAll(cluster);
     snapshotNode(cluster, 1);
-    assertEquals(
-      coreAt(cluster, 1).log.baseIndex,
-      base,
-      JSON.stringify({ sending, more }),
-    );
+    assertEquals(coreAt(cluster, 1).log.baseIndex, base, JSON.stringify({ sending, more }));
   }
 });
 
@@ -249,19 +205,13 @@ Deno.test("only durable entries are compacted", () => {
   proposeAt(cluster, 1, 10);
   deliverAll(cluster);
   snapshotNode(cluster, 1);
-  assertEquals([leader.commit, leader.log.stableIndex, leader.log.baseIndex], [
-    12,
-    2,
-    2,
-  ]);
+  assertEquals([leader.commit, leader.log.stableIndex, leader.log.baseIndex], [12, 2, 2]);
 });
 
 Deno.test("a receiver asks for the piece it lacks, and begins anew in a new term", () => {
   const cluster = startCores("1 2 3");
   const wanted = (): number[] =>
-    cluster.sent.flatMap((each) =>
-      each.kind === "snapshot_response" ? [each.nextOffset] : []
-    );
+    cluster.sent.flatMap((each) => each.kind === "snapshot_response" ? [each.nextOffset] : []);
   deliverOne(cluster, chunk(1, 2, 4));
   assertEquals(wanted(), [0]);
   deliverOne(cluster, chunk(1, 2, 0));
@@ -280,16 +230,7 @@ Deno.test("a write from before an installed snapshot makes nothing behind it dur
   node.autoPersist = false;
   const entries = Array.from({ length: 12 }, (_, i) => testEntry(2 + i, 2));
   const kind = "append";
-  deliverOne(
-    cluster,
-    testMessage(1, 2, 2, {
-      kind,
-      prevIndex: 1,
-      prevTerm: 1,
-      entries,
-      commit: 1,
-    }),
-  );
+  deliverOne(cluster, testMessage(1, 2, 2, { kind, prevIndex: 1, prevTerm: 1, entries, commit: 1 }));
   deliverOne(cluster, chunk(3, 3, 0));
   stepCore(cluster, 2, { kind: "chunk_written", index: 9, nextOffset: 4 });
   deliverOne(cluster, chunk(3, 3, 4));
@@ -299,16 +240,7 @@ Deno.test("a write from before an installed snapshot makes nothing behind it dur
   const { log } = node.core;
   assertEquals([log.stableIndex, lastIndex(log)], [9, 9]);
   const next = [testEntry(10, 3), testEntry(11, 3)];
-  deliverOne(
-    cluster,
-    testMessage(1, 2, 4, {
-      kind,
-      prevIndex: 9,
-      prevTerm: 1,
-      entries: next,
-      commit: 9,
-    }),
-  );
+  deliverOne(cluster, testMessage(1, 2, 4, { kind, prevIndex: 9, prevTerm: 1, entries: next, commit: 9 }));
   persist(cluster, 2, 1);
   assertEquals([log.stableIndex, lastIndex(log)], [9, 11]);
   const commands = node.commands.map((command) => command.kind);
@@ -338,13 +270,7 @@ Deno.test("a snapshot that can't be read is asked for again after a pause, and a
       if (command.kind !== "read_chunk") continue;
       const { to, snapshot, offset } = command;
       count += 1;
-      stepCore(cluster, 1, {
-        kind: "chunk_read",
-        to,
-        snapshot,
-        offset,
-        data: null,
-      });
+      stepCore(cluster, 1, { kind: "chunk_read", to, snapshot, offset, data: null });
     }
     return count;
   };

@@ -4,19 +4,8 @@ import type { CoreInput } from "./effects.ts";
 import { advanceCommit, appendAsLeader } from "./entries.ts";
 import { clearLog, dropLogPrefix, lastIndex, termAt } from "./log.ts";
 import type { SnapshotChunk, SnapshotResponse } from "./messages.ts";
-import {
-  type Requester,
-  send,
-  sendReply,
-  sendReplyWhenDurable,
-} from "./outbox.ts";
-import {
-  becomeProbe,
-  becomeReplicate,
-  becomeSnapshot,
-  type Progress,
-  recordAck,
-} from "./progress.ts";
+import { type Requester, send, sendReply, sendReplyWhenDurable } from "./outbox.ts";
+import { becomeProbe, becomeReplicate, becomeSnapshot, type Progress, recordAck } from "./progress.ts";
 import type { Core, SnapshotReceiveState } from "./state.ts";
 import { continueTransfer } from "./transfer.ts";
 import type { Index, SnapshotMeta } from "./types.ts";
@@ -45,19 +34,11 @@ function requestChunk(core: Core, progress: Progress): void {
   }
   state.waiting = true;
   state.sentAtMs = core.nowMs;
-  core.outbox.snapshots.push({
-    kind: "read_chunk",
-    to: progress.id,
-    snapshot,
-    offset,
-  });
+  core.outbox.snapshots.push({ kind: "read_chunk", to: progress.id, snapshot, offset });
 }
 
 /** Sends a chunk that the driver has read. */
-export function onChunkRead(
-  core: Core,
-  input: Extract<CoreInput, { kind: "chunk_read" }>,
-): void {
+export function onChunkRead(core: Core, input: Extract<CoreInput, { kind: "chunk_read" }>): void {
   const { leader } = core;
   const progress = leader?.progress.get(input.to);
   const { snapshot, offset, data } = input;
@@ -79,10 +60,7 @@ export function onChunkRead(
 }
 
 /** Continues with the chunk that the receiver requests. */
-export function onSnapshotResponse(
-  core: Core,
-  response: SnapshotResponse,
-): void {
+export function onSnapshotResponse(core: Core, response: SnapshotResponse): void {
   const { leader } = core;
   const progress = leader?.progress.get(response.from);
   if (!leader || !progress) return;
@@ -143,12 +121,8 @@ export function onSnapshotChunk(core: Core, chunk: SnapshotChunk): void {
 }
 
 /** Whether the chunk belongs to the current transfer. Two senders' snapshots may differ in their bytes. */
-function isSameTransfer(
-  receiving: SnapshotReceiveState | null,
-  chunk: SnapshotChunk,
-): boolean {
-  return receiving !== null && receiving.from === chunk.from &&
-    receiving.term === chunk.term &&
+function isSameTransfer(receiving: SnapshotReceiveState | null, chunk: SnapshotChunk): boolean {
+  return receiving !== null && receiving.from === chunk.from && receiving.term === chunk.term &&
     receiving.snapshot.index === chunk.snapshot.index;
 }
 
@@ -162,10 +136,7 @@ function discardReceiving(core: Core): void {
 }
 
 /** Requests the next chunk, or starts the installation after the last one. */
-export function onChunkWritten(
-  core: Core,
-  input: Extract<CoreInput, { kind: "chunk_written" }>,
-): void {
+export function onChunkWritten(core: Core, input: Extract<CoreInput, { kind: "chunk_written" }>): void {
   const { receiving } = core;
   if (!receiving || receiving.snapshot.index !== input.index) return;
   // With another offset, the chunk belongs to a former leader's snapshot at the same index.
@@ -191,8 +162,7 @@ export function onChunkWritten(
 /** Abandons the transfer. The sender's next attempt restarts it. */
 export function onChunkFailed(core: Core, index: Index): void {
   const { receiving } = core;
-  const failed = receiving?.stage === "writing" &&
-    receiving.snapshot.index === index;
+  const failed = receiving?.stage === "writing" && receiving.snapshot.index === index;
   if (failed) core.receiving = null;
 }
 
@@ -211,22 +181,13 @@ export function onSnapshotInstalled(core: Core, snapshot: SnapshotMeta): void {
     }
     core.commit = snapshot.index;
     core.configurations.length = 0;
-    core.configurations.push({
-      index: snapshot.configurationIndex,
-      configuration: snapshot.configuration,
-    });
+    core.configurations.push({ index: snapshot.configurationIndex, configuration: snapshot.configuration });
   }
   compactConfigurations(core.configurations, snapshot.index);
   if (receiving) respond(core, receiving, snapshot.index, 0, true);
 }
 
-function respond(
-  core: Core,
-  requester: Requester,
-  index: number,
-  nextOffset: number,
-  done: boolean,
-): void {
+function respond(core: Core, requester: Requester, index: number, nextOffset: number, done: boolean): void {
   const kind = "snapshot_response";
   const body = { kind, index, nextOffset, done } as const;
   // `done` also acknowledges entries, which may not be durable yet.
@@ -240,11 +201,7 @@ function compactLog(core: Core, index: Index): void {
   const target = Math.min(index, log.stableIndex);
   if (target <= log.baseIndex) return;
   dropLogPrefix(log, target);
-  core.outbox.snapshots.push({
-    kind: "compact",
-    index: log.baseIndex,
-    term: log.baseTerm,
-  });
+  core.outbox.snapshots.push({ kind: "compact", index: log.baseIndex, term: log.baseTerm });
 }
 
 /**

@@ -8,13 +8,7 @@ import {
   memberOf,
   votersOf,
 } from "./configuration.ts";
-import type {
-  MembershipOutcome,
-  ReadOutcome,
-  RefusedProposal,
-  SnapshotCommand,
-  TransferOutcome,
-} from "./effects.ts";
+import type { MembershipOutcome, ReadOutcome, RefusedProposal, SnapshotCommand, TransferOutcome } from "./effects.ts";
 import { createLog, lastIndex, type Log } from "./log.ts";
 import type { Message, VoteRequest } from "./messages.ts";
 import type { Progress } from "./progress.ts";
@@ -195,15 +189,8 @@ export interface CoreStart {
 export function createCore(start: CoreStart): Core {
   assertCoreOptions(start.options);
   const log = createLog(start.baseIndex, start.baseTerm, start.entries);
-  const commit = Math.max(
-    start.hardState.commit,
-    start.snapshot?.index ?? 0,
-    start.baseIndex,
-  );
-  invariant(
-    commit <= lastIndex(log),
-    `the commit index ${commit} lies beyond the log's end ${lastIndex(log)}`,
-  );
+  const commit = Math.max(start.hardState.commit, start.snapshot?.index ?? 0, start.baseIndex);
+  invariant(commit <= lastIndex(log), `the commit index ${commit} lies beyond the log's end ${lastIndex(log)}`);
   const core: Core = {
     id: start.id,
     incarnation: start.incarnation,
@@ -255,10 +242,7 @@ function configurationsOf(start: CoreStart): ConfigurationHistory {
   const { snapshot } = start;
   const history: ConfigurationHistory = [
     snapshot
-      ? {
-        index: snapshot.configurationIndex,
-        configuration: snapshot.configuration,
-      }
+      ? { index: snapshot.configurationIndex, configuration: snapshot.configuration }
       : { index: 0, configuration: EMPTY_CONFIGURATION },
   ];
   for (const entry of start.entries) {
@@ -272,16 +256,7 @@ function configurationsOf(start: CoreStart): ConfigurationHistory {
 
 /** Creates an empty outbox. */
 export function emptyOutbox(): Outbox {
-  return {
-    messages: [],
-    deferred: [],
-    reads: [],
-    refused: [],
-    changes: [],
-    transfers: [],
-    snapshots: [],
-    probes: [],
-  };
+  return { messages: [], deferred: [], reads: [], refused: [], changes: [], transfers: [], snapshots: [], probes: [] };
 }
 
 /** The current configuration. */
@@ -305,13 +280,11 @@ function possibleConfigurations(core: Core): ConfigurationHistory {
 export function resetElectionDeadline(core: Core): void {
   const spread = 1 + nextRandom(core.random) * (ELECTION_SPREAD_RATIO - 1);
   const ratio = localMember(core)?.role === "witness" ? WITNESS_DELAY_RATIO : 1;
-  core.electionDeadlineMs = core.nowMs +
-    core.options.electionTimeoutMs * spread * ratio;
+  core.electionDeadlineMs = core.nowMs + core.options.electionTimeoutMs * spread * ratio;
 }
 
 /** Whether a disk write has been pending for `diskStallTimeoutMs`. */
 export function isDiskStalled(core: Core): boolean {
   const oldest = core.persists[0];
-  return oldest !== undefined &&
-    core.nowMs - oldest.startedAtMs >= core.options.diskStallTimeoutMs;
+  return oldest !== undefined && core.nowMs - oldest.startedAtMs >= core.options.diskStallTimeoutMs;
 }

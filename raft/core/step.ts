@@ -19,12 +19,7 @@ import { refuseHeldVotes, send, sendReply } from "./outbox.ts";
 import { becomeProbe } from "./progress.ts";
 import { majorityValue } from "./quorum.ts";
 import { onRead, onReadIndex, onReadIndexResponse, perVoter } from "./reads.ts";
-import {
-  onAppendResponse,
-  onForward,
-  onForwardRefused,
-  onPropose,
-} from "./replication.ts";
+import { onAppendResponse, onForward, onForwardRefused, onPropose } from "./replication.ts";
 import { becomeFollower } from "./roles.ts";
 import {
   onChunkFailed,
@@ -43,17 +38,8 @@ import {
   type LeaderState,
   resetElectionDeadline,
 } from "./state.ts";
-import {
-  expireTransfer,
-  startTransfer,
-  transferToBestSuccessor,
-} from "./transfer.ts";
-import {
-  assertCoreOptions,
-  type CoreOptions,
-  type NodeId,
-  WITNESS_YIELD_INTERVAL_RATIO,
-} from "./types.ts";
+import { expireTransfer, startTransfer, transferToBestSuccessor } from "./transfer.ts";
+import { assertCoreOptions, type CoreOptions, type NodeId, WITNESS_YIELD_INTERVAL_RATIO } from "./types.ts";
 
 /**
  * Processes one input. This is the core's only entry point. Effects accumulate until `drain` returns them.
@@ -196,10 +182,7 @@ function enterTerm(core: Core, message: Message): boolean {
 /** Sends the current term to a deposed leader, which might not learn of it otherwise. */
 function answerOldLeader(core: Core, message: Message): void {
   if (message.kind !== "append" && message.kind !== "heartbeat") return;
-  sendReply(core, message, core.term, {
-    kind: "heartbeat_response",
-    round: 0,
-  });
+  sendReply(core, message, core.term, { kind: "heartbeat_response", round: 0 });
 }
 
 /** Asks the leader for a leadership transfer, or starts an election if there is no leader. */
@@ -216,10 +199,7 @@ function onPersisted(core: Core, seq: number): void {
     if (!persist) break;
     const { log } = core;
     log.stableIndex = Math.max(log.stableIndex, persist.lastIndex);
-    invariant(
-      log.stableIndex <= log.savedIndex,
-      `entry ${log.stableIndex} is durable but was never written`,
-    );
+    invariant(log.stableIndex <= log.savedIndex, `entry ${log.stableIndex} is durable but was never written`);
     if (persist.hardState) core.durableHardState = persist.hardState;
     for (const message of persist.messages) core.outbox.messages.push(message);
   }
@@ -312,9 +292,7 @@ function tickLeader(core: Core, leader: LeaderState): void {
 
 /** When the leader loses its quorum if no further response arrives (dissertation §6.2). */
 function quorumLostAtMs(core: Core, leader: LeaderState): number {
-  const heardAtMs = majorityValue(
-    perVoter(core, leader, core.nowMs, (progress) => progress.lastContactMs),
-  );
+  const heardAtMs = majorityValue(perVoter(core, leader, core.nowMs, (progress) => progress.lastContactMs));
   return heardAtMs + core.options.electionTimeoutMs;
 }
 
@@ -330,11 +308,9 @@ function yieldAsWitness(core: Core, leader: LeaderState): void {
     const progress = leader.progress.get(member.id);
     return member.role === "voter" && hasCaughtUp(core, progress);
   });
-  const successor =
-    successors[Math.floor(nextRandom(core.random) * successors.length)];
+  const successor = successors[Math.floor(nextRandom(core.random) * successors.length)];
   if (!successor) return;
-  leader.yieldDueMs = core.nowMs +
-    core.options.electionTimeoutMs * WITNESS_YIELD_INTERVAL_RATIO;
+  leader.yieldDueMs = core.nowMs + core.options.electionTimeoutMs * WITNESS_YIELD_INTERVAL_RATIO;
   startTransfer(core, successor.id);
 }
 

@@ -22,21 +22,13 @@ export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   if (!progress || !member || member.role === "learner") return "no_target";
   // Keep the deadline: otherwise repeated requests for a failing transfer would block proposals forever.
   if (leader.transfer?.target === chosen) return "started";
-  leader.transfer = {
-    target: chosen,
-    deadlineMs: core.nowMs + core.options.electionTimeoutMs,
-    sent: false,
-  };
+  leader.transfer = { target: chosen, deadlineMs: core.nowMs + core.options.electionTimeoutMs, sent: false };
   continueTransfer(core, leader, progress);
   return "started";
 }
 
 /** Sends TimeoutNow once the target has the whole log. */
-export function continueTransfer(
-  core: Core,
-  leader: LeaderState,
-  progress: Progress,
-): void {
+export function continueTransfer(core: Core, leader: LeaderState, progress: Progress): void {
   const { transfer } = leader;
   if (!transfer || transfer.target !== progress.id || transfer.sent) return;
   if (progress.match < lastIndex(core.log)) return;
@@ -64,10 +56,7 @@ function bestSuccessor(core: Core, leader: LeaderState): NodeId {
   let bestRank = -Infinity;
   for (const member of configurationOf(core).members) {
     const progress = leader.progress.get(member.id);
-    if (
-      !progress || member.role === "learner" ||
-      !isRecentlyActive(core, progress)
-    ) {
+    if (!progress || member.role === "learner" || !isRecentlyActive(core, progress)) {
       continue;
     }
     const rank = progress.match + (member.role === "voter" ? 0.5 : 0);
@@ -81,6 +70,5 @@ function bestSuccessor(core: Core, leader: LeaderState): NodeId {
 
 /** Whether a member answered within an election timeout and its process is not gone. */
 export function isRecentlyActive(core: Core, progress: Progress): boolean {
-  return !progress.gone &&
-    core.nowMs - progress.lastContactMs < core.options.electionTimeoutMs;
+  return !progress.gone && core.nowMs - progress.lastContactMs < core.options.electionTimeoutMs;
 }

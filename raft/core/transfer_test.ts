@@ -94,11 +94,7 @@ Deno.test("only a leader transfers, and only to a voter", () => {
     stepCore(cluster, 1, { kind: "transfer", target });
   }
   stepCore(cluster, 2, { kind: "transfer", target: 1 });
-  assertEquals(coreNode(cluster, 1).transfers, [
-    "no_target",
-    "no_target",
-    "no_target",
-  ]);
+  assertEquals(coreNode(cluster, 1).transfers, ["no_target", "no_target", "no_target"]);
   assertEquals(coreNode(cluster, 2).transfers, ["not_leader"]);
 });
 
@@ -123,10 +119,7 @@ Deno.test("an order to stand that comes late, or to a learner, changes nothing",
   deliverOne(cluster, testMessage(1, 2, term - 1, order));
   deliverOne(cluster, testMessage(1, 3, term, order));
   deliverAll(cluster);
-  assertEquals([2, 3].map((id) => coreAt(cluster, id).role), [
-    "follower",
-    "follower",
-  ]);
+  assertEquals([2, 3].map((id) => coreAt(cluster, id).role), ["follower", "follower"]);
   assertEquals(coreAt(cluster, 1).term, term);
 });
 

@@ -150,8 +150,7 @@ export const DEFAULT_CORE_OPTIONS: CoreOptions = {
  */
 export function assertCoreOptions(options: CoreOptions): void {
   invariant(
-    options.heartbeatIntervalMs > 0 &&
-      options.heartbeatIntervalMs * MIN_HEARTBEATS <= options.electionTimeoutMs,
+    options.heartbeatIntervalMs > 0 && options.heartbeatIntervalMs * MIN_HEARTBEATS <= options.electionTimeoutMs,
     `heartbeatIntervalMs ${options.heartbeatIntervalMs} must fit ${MIN_HEARTBEATS} times into electionTimeoutMs ${options.electionTimeoutMs}`,
   );
   invariant(

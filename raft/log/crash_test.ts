@@ -17,12 +17,7 @@ import {
   type FileOperation,
   type MemoryFileSystem,
 } from "../../tests/kits/raft/file/memory_file_system.ts";
-import {
-  rejection,
-  storeEntries,
-  TEST_IDENTITY,
-  writeSnapshot,
-} from "../../tests/kits/raft/file/store_kit.ts";
+import { rejection, storeEntries, TEST_IDENTITY, writeSnapshot } from "../../tests/kits/raft/file/store_kit.ts";
 import { DiskFullError } from "../errors.ts";
 import type { StoredLog } from "../ports.ts";
 import { CorruptLogError, StorageFailedError } from "./format.ts";
@@ -70,11 +65,8 @@ function allowed(moment: Moment): AcknowledgedLog[] {
   return TRUTHS.slice(at, at + 2);
 }
 
-const PLANS: readonly CrashPlan[] = (
-  ["lost", "kept", "prefix", "prefix", "sectors", "sectors", "sectors"] as const
-).flatMap((writes) =>
-  (["lost", "kept", "some"] as const).map((names) => ({ writes, names }))
-);
+const PLANS: readonly CrashPlan[] = (["lost", "kept", "prefix", "prefix", "sectors", "sectors", "sectors"] as const)
+  .flatMap((writes) => (["lost", "kept", "some"] as const).map((names) => ({ writes, names })));
 
 const TORN: CrashPlan = { writes: "sectors", names: "some" };
 
@@ -135,9 +127,7 @@ Deno.test("a second crash while the first is mended loses nothing", async () => 
 });
 
 /** Opens; an error must name a file and an offset. */
-async function openOrRefuse(
-  files: MemoryFileSystem,
-): Promise<StoredLog | null> {
+async function openOrRefuse(files: MemoryFileSystem): Promise<StoredLog | null> {
   const store = scriptStore(files);
   try {
     return await store.open(TEST_IDENTITY);
@@ -204,18 +194,13 @@ Deno.test("a refusal changes nothing", async () => {
       operations.push(operation);
     },
   });
-  const error = await rejection(
-    scriptStore(files).open(TEST_IDENTITY),
-    CorruptLogError,
-  );
+  const error = await rejection(scriptStore(files).open(TEST_IDENTITY), CorruptLogError);
   assertEquals(error.file, `dir/${name}`);
   assert(operations.every(({ kind }) => kind === "read"));
 });
 
 /** Lives through the script on a disk that fails at one operation. */
-async function liveUntilFailure(
-  files: MemoryFileSystem,
-): Promise<{ acknowledged: number; failed: boolean }> {
+async function liveUntilFailure(files: MemoryFileSystem): Promise<{ acknowledged: number; failed: boolean }> {
   const store = scriptStore(files);
   let acknowledged = 0;
   try {
@@ -300,10 +285,7 @@ Deno.test("on a full disk a vote and a compaction still find room, and the latte
   let hardState = { term: 1, votedFor: 1, commit: 0 };
   let last = 0;
   const more = async (): Promise<void> => {
-    await store.append({
-      hardState,
-      entries: storeEntries(last + 1, last + 1, 1),
-    });
+    await store.append({ hardState, entries: storeEntries(last + 1, last + 1, 1) });
     last++;
   };
   const refused = async (): Promise<void> => {

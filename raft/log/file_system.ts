@@ -73,10 +73,7 @@ export interface FileSystem {
  * @param name The file's name.
  * @returns Its content.
  */
-export async function readStoreFile(
-  files: FileSystem,
-  name: string,
-): Promise<Uint8Array> {
+export async function readStoreFile(files: FileSystem, name: string): Promise<Uint8Array> {
   const file = await files.open(name);
   try {
     const bytes = new Uint8Array(await file.size());
@@ -141,19 +138,14 @@ async function isDirectory(path: string): Promise<boolean> {
 
 async function makeDirectory(path: string): Promise<void> {
   if (await isDirectory(path)) return;
-  const parent = path.replace(/\/*[^/]+\/*$/, "") ||
-    (path.startsWith("/") ? "/" : ".");
+  const parent = path.replace(/\/*[^/]+\/*$/, "") || (path.startsWith("/") ? "/" : ".");
   if (parent !== path) await makeDirectory(parent);
   await Deno.mkdir(path, { recursive: true, mode: 0o700 });
   await syncPath(parent);
 }
 
 async function tryLock(path: string): Promise<FileLock | null> {
-  const file = await Deno.open(path, {
-    create: true,
-    write: true,
-    mode: 0o600,
-  });
+  const file = await Deno.open(path, { create: true, write: true, mode: 0o600 });
   let held = false;
   try {
     held = await file.tryLock(true);
@@ -188,8 +180,7 @@ export function denoFileSystem(path: string): FileSystem {
       }
       return names;
     },
-    open: async (name) =>
-      denoFile(await Deno.open(at(name), { read: true, write: true }), name),
+    open: async (name) => denoFile(await Deno.open(at(name), { read: true, write: true }), name),
     create: async (name) => {
       const options = { read: true, write: true, createNew: true, mode: 0o600 };
       return denoFile(await guarded(name, Deno.open(at(name), options)), name);

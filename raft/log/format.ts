@@ -137,9 +137,7 @@ export class StoreLockedError extends Error {
    * @param directory The directory in use.
    */
   constructor(directory: string) {
-    super(
-      `Directory "${directory}" is in use by another process: stop that one, or choose another directory`,
-    );
+    super(`Directory "${directory}" is in use by another process: stop that one, or choose another directory`);
   }
 }
 
@@ -156,8 +154,7 @@ export class StorageFailedError extends Error {
   constructor(directory: string, cause: unknown) {
     const reason = cause instanceof Error ? cause.message : String(cause);
     super(
-      `Storage in "${directory}" failed, and nothing more is written: ${reason}. ` +
-        "Check the disk, then restart",
+      `Storage in "${directory}" failed, and nothing more is written: ${reason}. ` + "Check the disk, then restart",
       { cause },
     );
   }

@@ -13,12 +13,7 @@ import {
   MAX_RECORD_BYTES,
   type RecordPosition,
 } from "./record.ts";
-import {
-  encodeSegmentHeader,
-  logSegmentName,
-  type RecoveredSegment,
-  SEGMENT_HEADER_BYTES,
-} from "./recovery.ts";
+import { encodeSegmentHeader, logSegmentName, type RecoveredSegment, SEGMENT_HEADER_BYTES } from "./recovery.ts";
 
 /** Room at a segment's end for records without entries, so that a full disk can still be compacted. */
 const RESERVED_BYTES = 4096;
@@ -81,18 +76,13 @@ function nextRecordPosition(log: LogWriter): RecordPosition {
  * @throws {StorageFailedError} When a write or sync failed, now or before.
  * @throws {RangeError} When it is too large; nothing was written.
  */
-export async function appendBatch(
-  log: LogWriter,
-  batch: LogBatch,
-): Promise<void> {
+export async function appendBatch(log: LogWriter, batch: LogBatch): Promise<void> {
   requireUsable(log);
   requireFits(log, batch);
   const { entries } = batch;
   const size = batchBytes(batch);
   if (size > MAX_RECORD_BYTES) {
-    throw new RangeError(
-      `Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`,
-    );
+    throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`);
   }
   await makeRoom(log, size, entries.length === 0 ? 0 : RESERVED_BYTES);
   await writeRecord(log, encodeBatch(batch, nextRecordPosition(log)));
@@ -111,8 +101,7 @@ export async function appendBatch(
 function isCommitOnly(log: LogWriter, batch: LogBatch): boolean {
   const { hardState } = batch;
   if (hardState === null) return true;
-  return hardState.term === log.hardState.term &&
-    hardState.votedFor === log.hardState.votedFor;
+  return hardState.term === log.hardState.term && hardState.votedFor === log.hardState.votedFor;
 }
 
 function requireFits(log: LogWriter, batch: LogBatch): void {
@@ -145,16 +134,10 @@ function requireLaterVote(before: HardState, after: HardState): void {
  * @param log The log.
  * @param base The position.
  */
-export async function compactSegments(
-  log: LogWriter,
-  base: LogPosition,
-): Promise<void> {
+export async function compactSegments(log: LogWriter, base: LogPosition): Promise<void> {
   requireUsable(log);
   if (base.index <= log.base.index) return;
-  invariant(
-    base.index <= log.last.index,
-    `compaction to ${base.index} exceeds the last entry ${log.last.index}`,
-  );
+  invariant(base.index <= log.last.index, `compaction to ${base.index} exceeds the last entry ${log.last.index}`);
   await moveBase(log, "compact", base);
   while ((log.older[0]?.maxIndex ?? Infinity) <= base.index) {
     if (!await removeOldest(log)) return;
@@ -167,10 +150,7 @@ export async function compactSegments(
  * @param log The log.
  * @param base The position.
  */
-export async function resetLog(
-  log: LogWriter,
-  base: LogPosition,
-): Promise<void> {
+export async function resetLog(log: LogWriter, base: LogPosition): Promise<void> {
   requireUsable(log);
   const { commit } = log.hardState;
   invariant(base.index >= commit, `reset to ${base.index} before ${commit}`);
@@ -182,11 +162,7 @@ export async function resetLog(
   while (log.older.length > 0) if (!await removeOldest(log)) return;
 }
 
-async function moveBase(
-  log: LogWriter,
-  kind: "compact" | "reset",
-  base: LogPosition,
-): Promise<void> {
+async function moveBase(log: LogWriter, kind: "compact" | "reset", base: LogPosition): Promise<void> {
   await makeRoom(log, BASE_RECORD_BYTES, 0);
   await writeRecord(log, encodeBase(kind, base, nextRecordPosition(log)));
   await syncLog(log);
@@ -203,10 +179,7 @@ async function removeOldest(log: LogWriter): Promise<boolean> {
   try {
     await log.files.remove(logSegmentName(oldest.sequence));
   } catch (error) {
-    log.warn(
-      `Segment ${oldest.sequence} of the log in "${log.directory}" cannot be removed: ` +
-        messageOf(error),
-    );
+    log.warn(`Segment ${oldest.sequence} of the log in "${log.directory}" cannot be removed: ` + messageOf(error));
     return false;
   }
   log.older.shift();
@@ -223,11 +196,7 @@ async function syncLog(log: LogWriter): Promise<void> {
   log.durable = log.end;
 }
 
-async function makeRoom(
-  log: LogWriter,
-  recordBytes: number,
-  reservedBytes: number,
-): Promise<void> {
+async function makeRoom(log: LogWriter, recordBytes: number, reservedBytes: number): Promise<void> {
   if (log.end + recordBytes + reservedBytes <= log.sizeBytes) return;
   // The next segment's header states that this one is durable up to its end.
   if (log.durable < log.end) await syncLog(log);
@@ -252,10 +221,7 @@ async function makeRoom(
   await writeRecord(log, header);
 }
 
-async function takeSegment(
-  log: LogWriter,
-  sizeBytes: number,
-): ReturnType<SegmentAllocator["take"]> {
+async function takeSegment(log: LogWriter, sizeBytes: number): ReturnType<SegmentAllocator["take"]> {
   try {
     return await log.allocator.take(log.sequence + 1, sizeBytes);
   } catch (error) {
@@ -305,12 +271,7 @@ interface BlankSegment {
   readonly sizeBytes: number;
 }
 
-async function fill(
-  files: FileSystem,
-  blank: BlankSegment,
-  sizeBytes: number,
-  fresh: boolean,
-): Promise<BlankSegment> {
+async function fill(files: FileSystem, blank: BlankSegment, sizeBytes: number, fresh: boolean): Promise<BlankSegment> {
   const zeros = new Uint8Array(Math.min(FILL_CHUNK_BYTES, sizeBytes));
   let at = blank.sizeBytes;
   while (at < sizeBytes) {
@@ -341,11 +302,7 @@ export class SegmentAllocator {
   /** Only one background attempt per segment, so that a nearly full disk is not filled repeatedly. */
   #attempted = false;
 
-  constructor(
-    files: FileSystem,
-    segmentBytes: number,
-    warn: (message: string) => void,
-  ) {
+  constructor(files: FileSystem, segmentBytes: number, warn: (message: string) => void) {
     this.#files = files;
     this.#segmentBytes = segmentBytes;
     this.#warn = warn;
@@ -392,12 +349,7 @@ export class SegmentAllocator {
 
   async #make(sequence: number, sizeBytes: number): Promise<void> {
     const found = this.#spare;
-    const blank = found ??
-      {
-        sequence,
-        file: await this.#files.create(logSegmentName(sequence)),
-        sizeBytes: 0,
-      };
+    const blank = found ?? { sequence, file: await this.#files.create(logSegmentName(sequence)), sizeBytes: 0 };
     this.#spare = null;
     try {
       this.#spare = await fill(this.#files, blank, sizeBytes, found === null);

@@ -27,8 +27,7 @@ export function createMemoryLogStore(): RaftLogStore {
   let owner: LogIdentity | null = null;
   let hardState: HardState = { term: 0, votedFor: 0, commit: 0 };
   let base = { baseIndex: 0, baseTerm: 0 };
-  let snapshots: { readonly meta: SnapshotMeta; readonly bytes: Uint8Array }[] =
-    [];
+  let snapshots: { readonly meta: SnapshotMeta; readonly bytes: Uint8Array }[] = [];
   return {
     open: (identity) =>
       Promise.try(() => {
@@ -40,23 +39,14 @@ export function createMemoryLogStore(): RaftLogStore {
             `The store is that of node ${nodeId} of "${clusterId}"; give each node a store of its own`,
           );
         }
-        return {
-          identity: owner,
-          hardState,
-          snapshot: snapshots.at(-1)?.meta ?? null,
-          ...base,
-          entries: [...entries],
-        };
+        return { identity: owner, hardState, snapshot: snapshots.at(-1)?.meta ?? null, ...base, entries: [...entries] };
       }),
     append: (batch) =>
       Promise.try(() => {
         const [first] = batch.entries;
         if (first) {
           const keep = first.index - base.baseIndex - 1;
-          invariant(
-            keep >= 0 && keep <= entries.length,
-            `entry ${first.index} leaves a gap in the store`,
-          );
+          invariant(keep >= 0 && keep <= entries.length, `entry ${first.index} leaves a gap in the store`);
           entries.length = keep;
           for (const entry of batch.entries) entries.push(entry);
         }
@@ -80,12 +70,10 @@ export function createMemoryLogStore(): RaftLogStore {
         async commit(): Promise<SnapshotMeta> {
           const bytes = await new Blob(pieces).bytes();
           const complete = { ...meta, sizeBytes: bytes.length };
-          const others = snapshots.filter((snapshot) =>
-            snapshot.meta.index !== meta.index
+          const others = snapshots.filter((snapshot) => snapshot.meta.index !== meta.index);
+          snapshots = [...others, { meta: complete, bytes }].sort((a, b) => a.meta.index - b.meta.index).slice(
+            -KEPT_SNAPSHOTS,
           );
-          snapshots = [...others, { meta: complete, bytes }].sort((a, b) =>
-            a.meta.index - b.meta.index
-          ).slice(-KEPT_SNAPSHOTS);
           return complete;
         },
         abort: () => Promise.resolve(void pieces.splice(0)),

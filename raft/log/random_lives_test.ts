@@ -1,10 +1,5 @@
 import { assert } from "@std/assert";
-import {
-  present,
-  type Random,
-  randomBelow,
-  seededRandom,
-} from "../../base/mod.ts";
+import { present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
 import {
   type AcknowledgedLog,
   appendStep,
@@ -23,10 +18,7 @@ import {
   type FileOperation,
   type MemoryFileSystem,
 } from "../../tests/kits/raft/file/memory_file_system.ts";
-import {
-  storeEntry,
-  TEST_IDENTITY,
-} from "../../tests/kits/raft/file/store_kit.ts";
+import { storeEntry, TEST_IDENTITY } from "../../tests/kits/raft/file/store_kit.ts";
 import type { Entry } from "../core/mod.ts";
 import type { StoredLog } from "../ports.ts";
 
@@ -47,9 +39,7 @@ function randomAppend(random: Random, truth: AcknowledgedLog): StoreStep {
   const term = Math.max(1, hardState.term + (newTerm ? 1 : 0));
   const votedFor = term > hardState.term ? 0 : hardState.votedFor;
   const floor = Math.max(hardState.commit, base) + 1;
-  const first = random.next() < 0.7
-    ? log.length + 1
-    : between(random, floor, log.length + 1);
+  const first = random.next() < 0.7 ? log.length + 1 : between(random, floor, log.length + 1);
   const count = between(random, 1, 4);
   const list: Entry[] = [];
   for (let index = first; index < first + count; index++) {
@@ -71,10 +61,7 @@ function randomHardState(random: Random, truth: AcknowledgedLog): StoreStep {
   return appendStep([], term, later, votedFor);
 }
 
-function randomSnapshot(
-  random: Random,
-  truth: AcknowledgedLog,
-): StoreStep | null {
+function randomSnapshot(random: Random, truth: AcknowledgedLog): StoreStep | null {
   const { snapshot, hardState, log } = truth;
   if (hardState.commit <= snapshot) return null;
   const index = between(random, snapshot + 1, hardState.commit);
@@ -82,10 +69,7 @@ function randomSnapshot(
   return term === undefined ? null : snapshotStep(index, term);
 }
 
-function randomCompact(
-  random: Random,
-  truth: AcknowledgedLog,
-): StoreStep | null {
+function randomCompact(random: Random, truth: AcknowledgedLog): StoreStep | null {
   const { snapshot, base, log } = truth;
   const highest = Math.min(snapshot, log.length);
   if (highest <= base) return null;
@@ -154,8 +138,7 @@ async function live(
     }
     await store.close();
   } catch (error) {
-    const lost = error instanceof PowerLost ||
-      (error instanceof Error && error.cause instanceof PowerLost);
+    const lost = error instanceof PowerLost || (error instanceof Error && error.cause instanceof PowerLost);
     if (!lost) throw new Error(`${where} failed`, { cause: error });
   }
   return truths;
@@ -171,10 +154,7 @@ function powerFor(operations: number): (operation: FileOperation) => void {
 function randomPlan(random: Random): CrashPlan {
   const writes = ["lost", "kept", "prefix", "sectors"] as const;
   const names = ["lost", "kept", "some"] as const;
-  return {
-    writes: writes[randomBelow(random, 4)] ?? "lost",
-    names: names[randomBelow(random, 3)] ?? "lost",
-  };
+  return { writes: writes[randomBelow(random, 4)] ?? "lost", names: names[randomBelow(random, 3)] ?? "lost" };
 }
 
 Deno.test("random lives with many crashes lose nothing acknowledged", async () => {

@@ -2,13 +2,7 @@ import { crc32 } from "node:zlib";
 import { invariant } from "../../base/mod.ts";
 import type { Entry, EntryKind, HardState, Index, Term } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
-import {
-  dataViewOf,
-  getUint53,
-  isUnwritten,
-  SECTOR_BYTES,
-  setUint53,
-} from "./format.ts";
+import { dataViewOf, getUint53, isUnwritten, SECTOR_BYTES, setUint53 } from "./format.ts";
 
 /** The maximum size of an entry in a record. */
 export const MAX_RECORD_ENTRY_BYTES = 64 * 1024 * 1024;
@@ -95,13 +89,7 @@ export function batchBytes(batch: LogBatch): number {
 /** The size of a record that moves the log's base. */
 export const BASE_RECORD_BYTES = recordBytes(16);
 
-function countZeroSectors(
-  bytes: Uint8Array,
-  view: DataView,
-  start: number,
-  end: number,
-  place: number,
-): number {
+function countZeroSectors(bytes: Uint8Array, view: DataView, start: number, end: number, place: number): number {
   let count = 0;
   const skip = (SECTOR_BYTES - place % SECTOR_BYTES) % SECTOR_BYTES;
   for (let at = start + skip; at + SECTOR_BYTES <= end; at += SECTOR_BYTES) {
@@ -147,16 +135,11 @@ function finishRecord(
  * @returns The record's bytes.
  * @throws {RangeError} When an entry or the batch is too large.
  */
-export function encodeBatch(
-  batch: LogBatch,
-  place: RecordPosition,
-): Uint8Array {
+export function encodeBatch(batch: LogBatch, place: RecordPosition): Uint8Array {
   const payload = payloadBytes(batch);
   const size = recordBytes(payload);
   if (size > MAX_RECORD_BYTES) {
-    throw new RangeError(
-      `Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`,
-    );
+    throw new RangeError(`Batch of ${size} bytes exceeds the limit of ${MAX_RECORD_BYTES}: write it in parts`);
   }
   const bytes = new Uint8Array(size);
   const view = dataViewOf(bytes);
@@ -179,11 +162,7 @@ export function encodeBatch(
  * @param at The byte offset.
  * @param hardState The hard state.
  */
-export function putHardState(
-  view: DataView,
-  at: number,
-  hardState: HardState,
-): void {
+export function putHardState(view: DataView, at: number, hardState: HardState): void {
   setUint53(view, at, hardState.term);
   setUint53(view, at + 8, hardState.commit);
   setUint53(view, at + 16, hardState.votedFor);
@@ -197,19 +176,10 @@ export function putHardState(
  * @returns The hard state.
  */
 export function getHardState(view: DataView, at: number): HardState {
-  return {
-    term: getUint53(view, at),
-    votedFor: getUint53(view, at + 16),
-    commit: getUint53(view, at + 8),
-  };
+  return { term: getUint53(view, at), votedFor: getUint53(view, at + 16), commit: getUint53(view, at + 8) };
 }
 
-function putEntries(
-  bytes: Uint8Array,
-  view: DataView,
-  start: number,
-  entries: readonly Entry[],
-): void {
+function putEntries(bytes: Uint8Array, view: DataView, start: number, entries: readonly Entry[]): void {
   const first = entries[0];
   if (first === undefined) return;
   setUint53(view, start, first.index);
@@ -240,11 +210,7 @@ function putEntries(
  * @param place Where the record goes.
  * @returns The record's bytes.
  */
-export function encodeBase(
-  kind: "compact" | "reset",
-  base: LogPosition,
-  place: RecordPosition,
-): Uint8Array {
+export function encodeBase(kind: "compact" | "reset", base: LogPosition, place: RecordPosition): Uint8Array {
   const bytes = new Uint8Array(BASE_RECORD_BYTES);
   const view = dataViewOf(bytes);
   setUint53(view, HEADER_BYTES, base.index);
@@ -296,12 +262,7 @@ export function readRecordHeader(
  * @param sequence The segment's number.
  * @returns The record's header, or why there is none.
  */
-export function inspectRecord(
-  bytes: Uint8Array,
-  view: DataView,
-  offset: number,
-  sequence: number,
-): RecordInspection {
+export function inspectRecord(bytes: Uint8Array, view: DataView, offset: number, sequence: number): RecordInspection {
   const end = offset + HEADER_BYTES;
   if (end > bytes.length) return { state: "blank", what: "the file ends" };
   const header = readRecordHeader(bytes, view, offset, sequence);
@@ -368,8 +329,5 @@ export function decodeBatch(
  * @returns The new base.
  */
 export function decodeBase(view: DataView, offset: number): LogPosition {
-  return {
-    index: getUint53(view, offset + HEADER_BYTES),
-    term: getUint53(view, offset + HEADER_BYTES + 8),
-  };
+  return { index: getUint53(view, offset + HEADER_BYTES), term: getUint53(view, offset + HEADER_BYTES + 8) };
 }

@@ -1,10 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { InvariantError, seededRandom } from "../../base/mod.ts";
-import {
-  storeEntries,
-  storeEntry,
-  thrown,
-} from "../../tests/kits/raft/file/store_kit.ts";
+import { storeEntries, storeEntry, thrown } from "../../tests/kits/raft/file/store_kit.ts";
 import type { HardState } from "../core/mod.ts";
 import type { LogBatch } from "../ports.ts";
 import { dataViewOf, trailingZerosStart } from "./format.ts";
@@ -48,10 +44,7 @@ const BATCHES: readonly (readonly [string, LogBatch])[] = [
     ],
   }],
   ["zeros", { hardState: null, entries: [ZEROS, storeEntry(8, 2)] }],
-  ["many entries", {
-    hardState: HARD_STATE,
-    entries: storeEntries(5, 90, 4, 33),
-  }],
+  ["many entries", { hardState: HARD_STATE, entries: storeEntries(5, 90, 4, 33) }],
 ];
 
 for (const [what, batch] of BATCHES) {
@@ -66,8 +59,7 @@ for (const [what, batch] of BATCHES) {
     assertEquals(finding.header.sizeBytes, record.length);
     const read = decodeBatch(bytes, dataViewOf(bytes), PLACE.offset);
     assertEquals(read.hardState, batch.hardState);
-    const plain = (list: LogBatch["entries"]): unknown[] =>
-      list.map((each) => ({ ...each, data: [...each.data] }));
+    const plain = (list: LogBatch["entries"]): unknown[] => list.map((each) => ({ ...each, data: [...each.data] }));
     assertEquals(plain(read.entries), plain(batch.entries));
   });
 
@@ -135,16 +127,10 @@ Deno.test("a record is valid only where it was written", () => {
 });
 
 Deno.test("encodeBatch() refuses an entry over the limit, and a gap", () => {
-  const large = {
-    ...storeEntry(1, 1),
-    data: new Uint8Array(MAX_RECORD_ENTRY_BYTES + 1),
-  };
+  const large = { ...storeEntry(1, 1), data: new Uint8Array(MAX_RECORD_ENTRY_BYTES + 1) };
   const batch = { hardState: null, entries: [large] };
   thrown(() => encodeBatch(batch, PLACE), RangeError);
-  const gap = {
-    hardState: null,
-    entries: [storeEntry(1, 1), storeEntry(3, 1)],
-  };
+  const gap = { hardState: null, entries: [storeEntry(1, 1), storeEntry(3, 1)] };
   thrown(() => encodeBatch(gap, PLACE), InvariantError);
 });
 

@@ -131,12 +131,8 @@ interface Replay {
  * @throws {CorruptLogError} If data is damaged or missing in a way that no crash explains.
  * @throws {NewerFormatError} When a newer version wrote a segment.
  */
-export function recoverSegments(
-  segments: readonly SegmentBytes[],
-): RecoveredLog | null {
-  const heads = segments.map((segment) =>
-    inspectSegmentHeader(segment.bytes, segment.name)
-  );
+export function recoverSegments(segments: readonly SegmentBytes[]): RecoveredLog | null {
+  const heads = segments.map((segment) => inspectSegmentHeader(segment.bytes, segment.name));
   const active = heads.findLastIndex((head) => head.state === "header");
   for (let at = active + 1; at < segments.length; at++) {
     requireUnused(segmentAt(segments, at), present(heads[at], "head"));
@@ -175,31 +171,21 @@ export function recoverSegments(
     segments: replay.segments,
     tail: end,
     unused: segments.slice(active + 1).map((segment) => segment.sequence),
-    leftover: segments.slice(0, active + 1 - run.length)
-      .map((segment) => segment.sequence),
+    leftover: segments.slice(0, active + 1 - run.length).map((segment) => segment.sequence),
   };
 }
 
-function segmentAt(
-  segments: readonly SegmentBytes[],
-  at: number,
-): SegmentBytes {
+function segmentAt(segments: readonly SegmentBytes[], at: number): SegmentBytes {
   return present(segments[at], `segment ${at}`);
 }
 
 /** Names another segment of the same directory. */
 function sibling(segment: SegmentBytes, sequence: number): string {
-  const prefix = segment.name.slice(
-    0,
-    -logSegmentName(segment.sequence).length,
-  );
+  const prefix = segment.name.slice(0, -logSegmentName(segment.sequence).length);
   return prefix + logSegmentName(sequence);
 }
 
-function requireUnused(
-  segment: SegmentBytes,
-  head: SegmentHeaderInspection,
-): void {
+function requireUnused(segment: SegmentBytes, head: SegmentHeaderInspection): void {
   const proven = findSyncEvidence(segment, 0, 0);
   if (head.state !== "damaged" && proven === null) return;
   throw new CorruptLogError(segment.name, 0, "invalid segment header");
@@ -236,24 +222,15 @@ function contiguousRun(
   return run;
 }
 
-function requireSameStore(
-  first: SegmentHeader,
-  header: SegmentHeader,
-  segment: SegmentBytes,
-): void {
+function requireSameStore(first: SegmentHeader, header: SegmentHeader, segment: SegmentBytes): void {
   const a = first.identity;
   const b = header.identity;
-  const same = a.clusterId === b.clusterId && a.nodeId === b.nodeId &&
-    a.incarnation === b.incarnation;
+  const same = a.clusterId === b.clusterId && a.nodeId === b.nodeId && a.incarnation === b.incarnation;
   if (same) return;
   throw new CorruptLogError(segment.name, 0, "it belongs to another store");
 }
 
-function requireComplete(
-  replay: Replay,
-  first: SegmentWithHeader,
-  tail: RecoveredTail,
-): void {
+function requireComplete(replay: Replay, first: SegmentWithHeader, tail: RecoveredTail): void {
   if (replay.needsBase) {
     const missing = sibling(first.segment, first.segment.sequence - 1);
     throw new CorruptLogError(missing, 0, "this segment of the log is missing");
@@ -268,11 +245,7 @@ function requireComplete(
 }
 
 /** Replays a segment other than the last. All of it was durable before the next one was started. */
-function replayClosedSegment(
-  segment: SegmentBytes,
-  end: number,
-  replay: Replay,
-): void {
+function replayClosedSegment(segment: SegmentBytes, end: number, replay: Replay): void {
   const stop = replayRecords(segment, end, replay);
   if (stop.finding === null && stop.offset === end) return;
   const what = stop.finding?.what ?? "the next segment says it ends elsewhere";
@@ -280,10 +253,7 @@ function replayClosedSegment(
 }
 
 /** Replays the last segment, whose last records may be torn. */
-function replayLastSegment(
-  segment: SegmentBytes,
-  replay: Replay,
-): RecoveredTail {
+function replayLastSegment(segment: SegmentBytes, replay: Replay): RecoveredTail {
   const { bytes, name, sequence } = segment;
   const { offset, finding } = replayRecords(segment, bytes.length, replay);
   const usedEnd = trailingZerosStart(bytes, offset);
@@ -301,8 +271,7 @@ function replayLastSegment(
   }
   const proven = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
   if (proven !== null) {
-    const what = `${finding.what}, but a record at byte ${proven} ` +
-      "was written after it was durable";
+    const what = `${finding.what}, but a record at byte ${proven} ` + "was written after it was durable";
     throw new CorruptLogError(name, offset, what);
   }
   return { ...tail, cut: finding.what };
@@ -312,10 +281,7 @@ function replayRecords(
   segment: SegmentBytes,
   end: number,
   replay: Replay,
-): {
-  offset: number;
-  finding: Exclude<RecordInspection, { state: "record" }> | null;
-} {
+): { offset: number; finding: Exclude<RecordInspection, { state: "record" }> | null } {
   const { bytes, sequence } = segment;
   const view = dataViewOf(bytes);
   let offset = SEGMENT_HEADER_BYTES;
@@ -330,13 +296,7 @@ function replayRecords(
   return { offset, finding: null };
 }
 
-function replayRecord(
-  segment: SegmentBytes,
-  view: DataView,
-  offset: number,
-  kind: RecordKind,
-  replay: Replay,
-): void {
+function replayRecord(segment: SegmentBytes, view: DataView, offset: number, kind: RecordKind, replay: Replay): void {
   if (kind === "batch") return replayBatch(segment, view, offset, replay);
   const base = decodeBase(view, offset);
   replay.sealed = false;
@@ -357,17 +317,12 @@ function replayRecord(
   }
 }
 
-function replayBatch(
-  segment: SegmentBytes,
-  view: DataView,
-  offset: number,
-  replay: Replay,
-): void {
+function replayBatch(segment: SegmentBytes, view: DataView, offset: number, replay: Replay): void {
   const batch = decodeBatch(segment.bytes, view, offset);
   const { term, votedFor } = replay.hardState;
   replay.hardState = batch.hardState ?? replay.hardState;
-  replay.sealed = batch.entries.length === 0 &&
-    term === replay.hardState.term && votedFor === replay.hardState.votedFor;
+  replay.sealed = batch.entries.length === 0 && term === replay.hardState.term &&
+    votedFor === replay.hardState.votedFor;
   const first = batch.entries[0];
   const last = batch.entries.at(-1);
   if (first === undefined || last === undefined) return;
@@ -391,11 +346,7 @@ function replayBatch(
  *
  * @returns The record's offset, or null.
  */
-function findSyncEvidence(
-  segment: SegmentBytes,
-  from: number,
-  damage: number,
-): number | null {
+function findSyncEvidence(segment: SegmentBytes, from: number, damage: number): number | null {
   const { bytes, sequence } = segment;
   invariant(from % RECORD_ALIGNMENT === 0, `search begins at ${from}`);
   const view = dataViewOf(bytes);
@@ -490,18 +441,14 @@ export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
  * @returns The header, or why there is none.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
-function inspectSegmentHeader(
-  bytes: Uint8Array,
-  name: string,
-): SegmentHeaderInspection {
+function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHeaderInspection {
   if (bytes.length < SEGMENT_HEADER_BYTES) {
     return isUnwritten(bytes) ? { state: "blank" } : { state: "torn" };
   }
   const head = bytes.subarray(0, SEGMENT_HEADER_BYTES);
   const view = dataViewOf(head);
   const whole = MAGIC.every((byte, at) => head[at] === byte) &&
-    view.getUint32(CRC_AT, true) === crc32(head.subarray(0, CRC_AT)) &&
-    head[SEGMENT_HEADER_BYTES - 1] === LAST_BYTE;
+    view.getUint32(CRC_AT, true) === crc32(head.subarray(0, CRC_AT)) && head[SEGMENT_HEADER_BYTES - 1] === LAST_BYTE;
   if (!whole) {
     if (isUnwritten(head)) return { state: "blank" };
     const torn = head[0] === 0 || head[SEGMENT_HEADER_BYTES - 1] === 0;
@@ -516,10 +463,7 @@ function inspectSegmentHeader(
 
 function decodeHeader(head: Uint8Array, view: DataView): SegmentHeader {
   const length = view.getUint32(12, true);
-  invariant(
-    length <= MAX_CLUSTER_ID_BYTES,
-    `cluster id of ${length} bytes in a valid header`,
-  );
+  invariant(length <= MAX_CLUSTER_ID_BYTES, `cluster id of ${length} bytes in a valid header`);
   const clusterId = head.subarray(CLUSTER_AT, CLUSTER_AT + length);
   return {
     identity: {

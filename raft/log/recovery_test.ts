@@ -1,28 +1,16 @@
 import { assert, assertEquals } from "@std/assert";
 import { crc32 } from "node:zlib";
 import { present } from "../../base/mod.ts";
-import {
-  storeEntries,
-  TEST_IDENTITY,
-  thrown,
-} from "../../tests/kits/raft/file/store_kit.ts";
+import { storeEntries, TEST_IDENTITY, thrown } from "../../tests/kits/raft/file/store_kit.ts";
 import type { LogBatch } from "../ports.ts";
 import { CorruptLogError, dataViewOf, NewerFormatError } from "./format.ts";
 import { encodeBase, encodeBatch, type LogPosition } from "./record.ts";
-import {
-  encodeSegmentHeader,
-  logSegmentName,
-  recoverSegments,
-  type SegmentBytes,
-} from "./recovery.ts";
+import { encodeSegmentHeader, logSegmentName, recoverSegments, type SegmentBytes } from "./recovery.ts";
 
 const START: LogPosition = { index: 0, term: 0 };
 
 /** What goes into a segment, one record after the other. */
-type Part =
-  | LogBatch
-  | { readonly compact: LogPosition }
-  | { readonly reset: LogPosition };
+type Part = LogBatch | { readonly compact: LogPosition } | { readonly reset: LogPosition };
 
 interface Made extends SegmentBytes {
   readonly end: number;
@@ -81,31 +69,15 @@ const PLAYS: readonly (readonly [string, readonly Part[], string])[] = [
   ["appends", [batch(1, 2, 1), batch(3, 3, 2)], "0:0| 1:1 2:1 3:2"],
   ["an overwrite", [batch(1, 3, 1), batch(2, 2, 2)], "0:0| 1:1 2:2"],
   ["an overwrite of all", [batch(1, 3, 1), batch(1, 1, 2)], "0:0| 1:2"],
-  [
-    "a compaction",
-    [batch(1, 4, 1), { compact: { index: 3, term: 1 } }],
-    "3:1| 4:1",
-  ],
-  [
-    "a compaction of all",
-    [batch(1, 4, 1), { compact: { index: 4, term: 1 } }, batch(5, 5, 2)],
-    "4:1| 5:2",
-  ],
+  ["a compaction", [batch(1, 4, 1), { compact: { index: 3, term: 1 } }], "3:1| 4:1"],
+  ["a compaction of all", [batch(1, 4, 1), { compact: { index: 4, term: 1 } }, batch(5, 5, 2)], "4:1| 5:2"],
   [
     "a compaction and an overwrite",
     [batch(1, 4, 1), { compact: { index: 2, term: 1 } }, batch(3, 3, 2)],
     "2:1| 3:2",
   ],
-  [
-    "a reset forward",
-    [batch(1, 4, 1), { reset: { index: 9, term: 3 } }, batch(10, 11, 3)],
-    "9:3| 10:3 11:3",
-  ],
-  [
-    "a reset backward",
-    [batch(1, 4, 1), { reset: { index: 2, term: 2 } }, batch(3, 3, 2)],
-    "2:2| 3:2",
-  ],
+  ["a reset forward", [batch(1, 4, 1), { reset: { index: 9, term: 3 } }, batch(10, 11, 3)], "9:3| 10:3 11:3"],
+  ["a reset backward", [batch(1, 4, 1), { reset: { index: 2, term: 2 } }, batch(3, 3, 2)], "2:2| 3:2"],
 ];
 
 for (const [what, parts, wanted] of PLAYS) {
@@ -138,10 +110,7 @@ function twoSegments(): [Made, Made] {
 Deno.test("recoverSegments() goes on over segments", () => {
   const log = present(recoverSegments(twoSegments()), "log");
   assertEquals(log.entries.map(({ term }) => term), [1, 1, 1, 1, 2, 2]);
-  assertEquals(log.segments, [
-    { sequence: 1, maxIndex: 5 },
-    { sequence: 2, maxIndex: 6 },
-  ]);
+  assertEquals(log.segments, [{ sequence: 1, maxIndex: 5 }, { sequence: 2, maxIndex: 6 }]);
 });
 
 Deno.test("recoverSegments() names a missing segment", () => {
@@ -237,17 +206,12 @@ Deno.test("recoverSegments() refuses a torn header before records that were dura
 
 Deno.test("recoverSegments() refuses a commit index beyond the log", () => {
   const hardState = { term: 1, votedFor: 1, commit: 4 };
-  const error = refusal([
-    make(1, [{ hardState, entries: storeEntries(1, 3, 1) }]),
-  ]);
+  const error = refusal([make(1, [{ hardState, entries: storeEntries(1, 3, 1) }])]);
   assert(error.message.includes("up to 4"), error.message);
 });
 
 Deno.test("recoverSegments() refuses a gap, a strange segment, a renamed one", () => {
-  assertEquals(
-    refusal([make(1, [batch(1, 1, 1), batch(3, 3, 1)])]).offset,
-    640,
-  );
+  assertEquals(refusal([make(1, [batch(1, 1, 1), batch(3, 3, 1)])]).offset, 640);
   const [first, second] = twoSegments();
   const bytes = encodeSegmentHeader({
     identity: { ...TEST_IDENTITY, incarnation: 1 },

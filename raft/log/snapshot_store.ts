@@ -79,23 +79,10 @@ export async function findSnapshots(
       `Directory "${directory}" holds a snapshot of cluster "${owner}", not of "${clusterId}": choose another directory`,
     );
   }
-  return {
-    directory,
-    files,
-    clusterId,
-    warn,
-    kept,
-    damaged,
-    arriving: new Set(),
-    nextTemporary: 1,
-  };
+  return { directory, files, clusterId, warn, kept, damaged, arriving: new Set(), nextTemporary: 1 };
 }
 
-async function checkNamed(
-  files: FileSystem,
-  directory: string,
-  name: string,
-): Promise<SnapshotFile> {
+async function checkNamed(files: FileSystem, directory: string, name: string): Promise<SnapshotFile> {
   const file = await files.open(name);
   try {
     return await checkSnapshotFile(file, name, `${directory}/${name}`);
@@ -109,9 +96,7 @@ async function checkNamed(
  *
  * @param files The directory.
  */
-export async function removeTemporarySnapshots(
-  files: FileSystem,
-): Promise<void> {
+export async function removeTemporarySnapshots(files: FileSystem): Promise<void> {
   for (const name of await files.list()) {
     if (name.endsWith(TEMPORARY_SUFFIX)) await files.remove(name);
   }
@@ -199,10 +184,7 @@ export async function createSnapshotWriter(
   };
 }
 
-async function orAbort<T>(
-  writing: SnapshotWriteState,
-  work: Promise<T>,
-): Promise<T> {
+async function orAbort<T>(writing: SnapshotWriteState, work: Promise<T>): Promise<T> {
   try {
     return await work;
   } catch (error) {
@@ -219,10 +201,7 @@ async function abortSnapshot(writing: SnapshotWriteState): Promise<void> {
   await writing.snapshots.files.remove(writing.temporary);
 }
 
-async function writeContent(
-  writing: SnapshotWriteState,
-  data: Uint8Array,
-): Promise<void> {
+async function writeContent(writing: SnapshotWriteState, data: Uint8Array): Promise<void> {
   const { index } = writing.meta;
   invariant(writing.open, `the writer of snapshot ${index} is closed`);
   const at = writing.head.length + writing.contentBytes;
@@ -250,9 +229,7 @@ function addChecksums(writing: SnapshotWriteState, data: Uint8Array): void {
   }
 }
 
-async function commitSnapshot(
-  writing: SnapshotWriteState,
-): Promise<SnapshotMeta> {
+async function commitSnapshot(writing: SnapshotWriteState): Promise<SnapshotMeta> {
   const { snapshots, file, head, contentBytes, blockCrcs } = writing;
   const { index, term } = writing.meta;
   invariant(writing.open, `the writer of snapshot ${index} is closed`);
@@ -286,8 +263,7 @@ async function commitSnapshot(
 
 /** Whether a snapshot must be kept. Checked per file, because others may be committed concurrently. */
 function isWanted(snapshots: SnapshotStore, name: string): boolean {
-  return snapshots.arriving.has(name) ||
-    snapshots.kept.some((each) => each.name === name);
+  return snapshots.arriving.has(name) || snapshots.kept.some((each) => each.name === name);
 }
 
 async function removeOlder(snapshots: SnapshotStore): Promise<void> {
@@ -296,9 +272,7 @@ async function removeOlder(snapshots: SnapshotStore): Promise<void> {
     try {
       await snapshots.files.remove(name);
     } catch (error) {
-      snapshots.warn(
-        `Snapshot "${name}" cannot be removed: ${messageOf(error)}`,
-      );
+      snapshots.warn(`Snapshot "${name}" cannot be removed: ${messageOf(error)}`);
     }
   }
 }
@@ -371,11 +345,7 @@ function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
  * @param blockCrcs The checksum of each block.
  * @returns The bytes.
  */
-function encodeSnapshotTrailer(
-  head: Uint8Array,
-  contentBytes: number,
-  blockCrcs: readonly number[],
-): Uint8Array {
+function encodeSnapshotTrailer(head: Uint8Array, contentBytes: number, blockCrcs: readonly number[]): Uint8Array {
   const table = blockCrcs.length * 4;
   const bytes = new Uint8Array(table + TRAILER_BYTES);
   const view = dataViewOf(bytes);
@@ -398,11 +368,7 @@ class SnapshotDamageError extends Error {
   }
 }
 
-async function readPart(
-  file: StoreFile,
-  offset: number,
-  length: number,
-): Promise<Uint8Array> {
+async function readPart(file: StoreFile, offset: number, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   const count = await file.read(offset, bytes);
   if (count < length) {
@@ -411,10 +377,7 @@ async function readPart(
   return bytes;
 }
 
-async function readHead(
-  file: StoreFile,
-  name: string,
-): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
+async function readHead(file: StoreFile, name: string): Promise<{ bytes: Uint8Array; head: SnapshotFileHeader }> {
   const prefix = await readPart(file, 0, PREFIX_BYTES);
   const view = dataViewOf(prefix);
   if (!MAGIC.every((byte, at) => prefix[at] === byte)) {
@@ -439,10 +402,7 @@ async function readHead(
   return { bytes, head };
 }
 
-async function readSnapshotFile(
-  file: StoreFile,
-  name: string,
-): Promise<SnapshotFile> {
+async function readSnapshotFile(file: StoreFile, name: string): Promise<SnapshotFile> {
   const size = await file.size();
   const { bytes, head } = await readHead(file, name);
   const trailerAt = size - TRAILER_BYTES;
@@ -454,8 +414,7 @@ async function readSnapshotFile(
   const sizeBytes = getUint53(view, 0);
   const blocks = Math.ceil(sizeBytes / SNAPSHOT_BLOCK_BYTES);
   const tableAt = bytes.length + sizeBytes;
-  const whole = END_MAGIC.every((byte, at) => trailer[24 + at] === byte) &&
-    tableAt + blocks * 4 === trailerAt &&
+  const whole = END_MAGIC.every((byte, at) => trailer[24 + at] === byte) && tableAt + blocks * 4 === trailerAt &&
     view.getUint32(12, true) === crc32(bytes);
   if (!whole) {
     throw new SnapshotDamageError(trailerAt, "its trailer does not fit");
@@ -471,13 +430,7 @@ async function readSnapshotFile(
     blockCrcs[at] = tableView.getUint32(at * 4, true);
   }
   const { clusterId, ...rest } = head;
-  return {
-    name,
-    meta: { ...rest, sizeBytes },
-    clusterId,
-    contentAt: bytes.length,
-    blockCrcs,
-  };
+  return { name, meta: { ...rest, sizeBytes }, clusterId, contentAt: bytes.length, blockCrcs };
 }
 
 async function readBlocks(
@@ -524,11 +477,7 @@ async function withPathInErrors<T>(path: string, work: Promise<T>): Promise<T> {
  * @throws {CorruptLogError} When it is incomplete or damaged.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
-function checkSnapshotFile(
-  file: StoreFile,
-  name: string,
-  path: string,
-): Promise<SnapshotFile> {
+function checkSnapshotFile(file: StoreFile, name: string, path: string): Promise<SnapshotFile> {
   async function check(): Promise<SnapshotFile> {
     const snapshot = await readSnapshotFile(file, name);
     const step = SNAPSHOT_BLOCK_BYTES * 16;

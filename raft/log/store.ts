@@ -1,23 +1,8 @@
 import { invariant, present } from "../../base/mod.ts";
 import type { Entry, Index } from "../core/mod.ts";
-import type {
-  LogIdentity,
-  RaftLogStore,
-  SnapshotWriter,
-  StoredLog,
-} from "../ports.ts";
-import {
-  denoFileSystem,
-  type FileLock,
-  type FileSystem,
-  readStoreFile,
-} from "./file_system.ts";
-import {
-  CorruptLogError,
-  ForeignStoreError,
-  StoreLockedError,
-  trailingZerosStart,
-} from "./format.ts";
+import type { LogIdentity, RaftLogStore, SnapshotWriter, StoredLog } from "../ports.ts";
+import { denoFileSystem, type FileLock, type FileSystem, readStoreFile } from "./file_system.ts";
+import { CorruptLogError, ForeignStoreError, StoreLockedError, trailingZerosStart } from "./format.ts";
 import {
   appendBatch,
   closeLog,
@@ -100,15 +85,10 @@ export interface FileLogStoreOptions {
  * await Deno.remove(path, { recursive: true });
  * ```
  */
-export function createFileLogStore(
-  path: string,
-  options: FileLogStoreOptions = {},
-): RaftLogStore {
+export function createFileLogStore(path: string, options: FileLogStoreOptions = {}): RaftLogStore {
   const segmentBytes = options.segmentBytes ?? DEFAULT_SEGMENT_BYTES;
   if (!(segmentBytes >= MIN_SEGMENT_BYTES)) {
-    throw new RangeError(
-      `Segments of ${segmentBytes} bytes are too small: choose ${MIN_SEGMENT_BYTES} or more`,
-    );
+    throw new RangeError(`Segments of ${segmentBytes} bytes are too small: choose ${MIN_SEGMENT_BYTES} or more`);
   }
   const settings: StoreSettings = {
     directory: path,
@@ -138,14 +118,11 @@ export function createFileLogStore(
       await resetLog(log, { index, term });
     },
     beginSnapshot: async (meta) => {
-      const begun = createSnapshotWriter(opened().snapshots, meta)
-        .then((writer) => work.trackWriter(writer));
+      const begun = createSnapshotWriter(opened().snapshots, meta).then((writer) => work.trackWriter(writer));
       return await work.track(begun);
     },
     readSnapshot: async (index, offset, maxBytes) =>
-      await work.track(
-        readStoredSnapshot(opened().snapshots, index, offset, maxBytes),
-      ),
+      await work.track(readStoredSnapshot(opened().snapshots, index, offset, maxBytes)),
     close: async () => {
       if (open === null) return;
       const { log, lock } = open;
@@ -202,13 +179,8 @@ async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
   return segments;
 }
 
-function requireOwner(
-  directory: string,
-  found: LogIdentity,
-  wanted: LogIdentity,
-): void {
-  const same = found.clusterId === wanted.clusterId &&
-    found.nodeId === wanted.nodeId;
+function requireOwner(directory: string, found: LogIdentity, wanted: LogIdentity): void {
+  const same = found.clusterId === wanted.clusterId && found.nodeId === wanted.nodeId;
   if (same) return;
   throw new ForeignStoreError(
     `Directory "${directory}" belongs to node ${found.nodeId} of cluster ` +
@@ -217,20 +189,12 @@ function requireOwner(
   );
 }
 
-async function scanStore(
-  settings: StoreSettings,
-  identity: LogIdentity,
-): Promise<StoreScan> {
+async function scanStore(settings: StoreSettings, identity: LogIdentity): Promise<StoreScan> {
   const { directory, files, warn } = settings;
   const segments = await readSegments(settings);
   const log = recoverSegments(segments);
   if (log !== null) requireOwner(directory, log.identity, identity);
-  const snapshots = await findSnapshots(
-    files,
-    directory,
-    identity.clusterId,
-    warn,
-  );
+  const snapshots = await findSnapshots(files, directory, identity.clusterId, warn);
   const snapshot = snapshots.kept[0] ?? null;
   const damaged = snapshots.damaged[0];
   if (log === null) {
@@ -257,13 +221,10 @@ function reconcileSnapshot(
   if (base.index > index) {
     if (damaged !== undefined) throw damaged;
     const missing = snapshotName(base.index, base.term);
-    const what = `the log begins after entry ${base.index}, ` +
-      "and no snapshot that reaches it is there";
+    const what = `the log begins after entry ${base.index}, ` + "and no snapshot that reaches it is there";
     throw new CorruptLogError(`${settings.directory}/${missing}`, 0, what);
   }
-  const termInLog = base.index === index
-    ? base.term
-    : entries[index - base.index - 1]?.term ?? null;
+  const termInLog = base.index === index ? base.term : entries[index - base.index - 1]?.term ?? null;
   if (termInLog === term) return "keep";
   if (log.hardState.commit < index) return "reset";
   const path = `${settings.directory}/${snapshotName(index, term)}`;
@@ -272,23 +233,14 @@ function reconcileSnapshot(
 }
 
 /** Zeroes a torn tail, and rewrites and syncs the records that may be only in the page cache. */
-async function repairTail(
-  settings: StoreSettings,
-  found: StoreScan,
-  log: RecoveredLog,
-): Promise<LogWriter["file"]> {
+async function repairTail(settings: StoreSettings, found: StoreScan, log: RecoveredLog): Promise<LogWriter["file"]> {
   const { tail } = log;
   const name = logSegmentName(tail.sequence);
-  const segment = present(
-    found.segments.find((each) => each.sequence === tail.sequence),
-    "last segment",
-  );
+  const segment = present(found.segments.find((each) => each.sequence === tail.sequence), "last segment");
   if (tail.cut !== null) {
     settings.warn(
       `File "${segment.name}" ends in a torn write at byte ${tail.end}: ${tail.cut}; ` +
-        `${
-          tail.usedEnd - tail.end
-        } bytes after the last valid record are truncated`,
+        `${tail.usedEnd - tail.end} bytes after the last valid record are truncated`,
     );
   }
   const bytes = segment.bytes.slice(tail.durable, tail.usedEnd);
@@ -305,11 +257,7 @@ async function repairTail(
 }
 
 /** Keeps a blank segment that can serve as the next one, and deletes other leftover files. */
-async function removeLeftovers(
-  settings: StoreSettings,
-  found: StoreScan,
-  allocator: SegmentAllocator,
-): Promise<void> {
+async function removeLeftovers(settings: StoreSettings, found: StoreScan, allocator: SegmentAllocator): Promise<void> {
   const next = (found.log?.tail.sequence ?? 0) + 1;
   const unused = found.log?.unused ?? found.segments.map((s) => s.sequence);
   for (const sequence of found.log?.leftover ?? []) {
@@ -321,9 +269,7 @@ async function removeLeftovers(
       await allocator.adopt(sequence);
     } else {
       if (trailingZerosStart(bytes, 0) > 0) {
-        settings.warn(
-          `File "${name}" has an incomplete segment header and is removed`,
-        );
+        settings.warn(`File "${name}" has an incomplete segment header and is removed`);
       }
       await settings.files.remove(logSegmentName(sequence));
     }
@@ -431,11 +377,7 @@ async function openLocked(
   lock: FileLock,
 ): Promise<{ store: OpenStore; stored: StoredLog }> {
   const found = await scanStore(settings, identity);
-  const allocator = new SegmentAllocator(
-    settings.files,
-    settings.segmentBytes,
-    settings.warn,
-  );
+  const allocator = new SegmentAllocator(settings.files, settings.segmentBytes, settings.warn);
   try {
     await removeLeftovers(settings, found, allocator);
     const log = found.log === null
@@ -500,8 +442,7 @@ class SnapshotWork {
 
   trackWriter(writer: SnapshotWriter): SnapshotWriter {
     this.#writers.add(writer);
-    const end = <T>(promise: Promise<T>): Promise<T> =>
-      this.track(promise).finally(() => this.#writers.delete(writer));
+    const end = <T>(promise: Promise<T>): Promise<T> => this.track(promise).finally(() => this.#writers.delete(writer));
     return {
       write: (data) => this.track(writer.write(data)),
       commit: () => end(writer.commit()),

@@ -1,11 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { crc32 } from "node:zlib";
-import {
-  flipBitAt,
-  reopenedStore,
-  SMALL_SEGMENTS,
-  storeFileNames,
-} from "../../tests/kits/raft/file/directory_kit.ts";
+import { flipBitAt, reopenedStore, SMALL_SEGMENTS, storeFileNames } from "../../tests/kits/raft/file/directory_kit.ts";
 import {
   content,
   rejection,
@@ -16,12 +11,7 @@ import {
   writeSnapshot,
 } from "../../tests/kits/raft/file/store_kit.ts";
 import { denoFileSystem } from "./file_system.ts";
-import {
-  CorruptLogError,
-  FORMAT_VERSION,
-  NewerFormatError,
-  SnapshotGoneError,
-} from "./format.ts";
+import { CorruptLogError, FORMAT_VERSION, NewerFormatError, SnapshotGoneError } from "./format.ts";
 import { snapshotName } from "./snapshot_store.ts";
 import { createFileLogStore } from "./store.ts";
 
@@ -85,10 +75,7 @@ Deno.test("open() passes over a damaged snapshot with a warning when the log has
   withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
-    await store.append({
-      hardState: HARD_STATE,
-      entries: storeEntries(1, 9, 2),
-    });
+    await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 4, 2);
     await writeSnapshot(store, 7, 2);
     await store.compact(3, 2);
@@ -107,10 +94,7 @@ Deno.test("open() refuses a damaged snapshot that nothing replaces", () =>
   withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
-    await store.append({
-      hardState: HARD_STATE,
-      entries: storeEntries(1, 9, 2),
-    });
+    await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 7, 2);
     await store.compact(7, 2);
     await store.close();
@@ -172,10 +156,7 @@ Deno.test("a snapshot that arrives while older ones are looked for is not remove
       }
       return await files.list();
     };
-    const store = createFileLogStore(path, {
-      ...SMALL_SEGMENTS,
-      fileSystem: { ...files, list },
-    });
+    const store = createFileLogStore(path, { ...SMALL_SEGMENTS, fileSystem: { ...files, list } });
     await store.open(TEST_IDENTITY);
     holdNext = true;
     const older = writeSnapshot(store, 6, 1);
@@ -207,10 +188,7 @@ Deno.test("close() waits for a snapshot that is being written, and leaves nothin
   withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
-    await store.append({
-      hardState: HARD_STATE,
-      entries: storeEntries(1, 5, 3, 10),
-    });
+    await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 5, 3, 10) });
     const writer = await store.beginSnapshot(snapshotOf(3, 3));
     const writing = writer.write(content(3, 3, 100_000));
     const beginning = store.beginSnapshot(snapshotOf(4, 3));

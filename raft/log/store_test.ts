@@ -1,12 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { InvariantError } from "../../base/mod.ts";
 import { assertSame } from "../../tests/kits/raft/file/crash_script.ts";
-import {
-  flipBitAt,
-  reopenedStore,
-  SMALL_SEGMENTS,
-  storeFileNames,
-} from "../../tests/kits/raft/file/directory_kit.ts";
+import { flipBitAt, reopenedStore, SMALL_SEGMENTS, storeFileNames } from "../../tests/kits/raft/file/directory_kit.ts";
 import {
   rejection,
   storeEntries,
@@ -16,11 +11,7 @@ import {
   withStoreDirectory,
   writeSnapshot,
 } from "../../tests/kits/raft/file/store_kit.ts";
-import {
-  CorruptLogError,
-  ForeignStoreError,
-  StoreLockedError,
-} from "./format.ts";
+import { CorruptLogError, ForeignStoreError, StoreLockedError } from "./format.ts";
 import { logSegmentName } from "./recovery.ts";
 import { snapshotName } from "./snapshot_store.ts";
 import { createFileLogStore } from "./store.ts";
@@ -71,11 +62,8 @@ Deno.test("open() refuses a directory that another process uses", () =>
       await store.open(${JSON.stringify(TEST_IDENTITY)});
       console.log("open");
       await Deno.stdin.readable.getReader().read();`;
-    const child = new Deno.Command(Deno.execPath(), {
-      args: ["eval", program],
-      stdin: "piped",
-      stdout: "piped",
-    }).spawn();
+    const child = new Deno.Command(Deno.execPath(), { args: ["eval", program], stdin: "piped", stdout: "piped" })
+      .spawn();
     const output = child.stdout.getReader();
     const ready = new TextDecoder().decode((await output.read()).value);
     assertEquals(ready.trim(), "open");
@@ -196,28 +184,14 @@ Deno.test("compact() removes the segments that a snapshot covers", () =>
     const found = await reopenedStore(path);
     assertEquals([found.baseIndex, found.baseTerm], [50, 3]);
     assertEquals(found.hardState, { ...HARD_STATE, commit: 50 });
-    assertEquals(found.entries.map(({ index }) => index % 50), [
-      1,
-      2,
-      3,
-      4,
-      5,
-      6,
-      7,
-      8,
-      9,
-      10,
-    ]);
+    assertEquals(found.entries.map(({ index }) => index % 50), [1, 2, 3, 4, 5, 6, 7, 8, 9, 10]);
   }));
 
 Deno.test("reset() drops the log and goes on after the snapshot", () =>
   withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
-    await store.append({
-      hardState: HARD_STATE,
-      entries: storeEntries(1, 90, 2),
-    });
+    await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 90, 2) });
     await writeSnapshot(store, 500, 3);
     await store.reset(500, 3);
     await store.append({ hardState: null, entries: storeEntries(501, 502, 3) });
@@ -232,10 +206,7 @@ Deno.test("open() finishes the installation of a snapshot that the log does not 
   withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
-    await store.append({
-      hardState: HARD_STATE,
-      entries: storeEntries(1, 9, 2),
-    });
+    await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 12, 3);
     await store.close();
     const found = await reopenedStore(path);
@@ -248,10 +219,7 @@ Deno.test("open() drops a log that conflicts with the snapshot, and keeps one th
     for (const term of [2, 3]) {
       const store = createFileLogStore(`${path}/${term}`, SMALL_SEGMENTS);
       await store.open(TEST_IDENTITY);
-      await store.append({
-        hardState: HARD_STATE,
-        entries: storeEntries(1, 9, 2),
-      });
+      await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
       await writeSnapshot(store, 7, term);
       await store.close();
       const found = await reopenedStore(`${path}/${term}`);
@@ -264,10 +232,7 @@ Deno.test("open() names the missing snapshot that the log begins after", () =>
   withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     await store.open(TEST_IDENTITY);
-    await store.append({
-      hardState: HARD_STATE,
-      entries: storeEntries(1, 9, 2),
-    });
+    await store.append({ hardState: HARD_STATE, entries: storeEntries(1, 9, 2) });
     await writeSnapshot(store, 7, 2);
     await store.compact(6, 2);
     await store.close();
@@ -281,12 +246,7 @@ Deno.test("append() takes entries larger than a segment", () =>
   withStoreDirectory(async (path) => {
     const store = createFileLogStore(path, SMALL_SEGMENTS);
     const first = await store.open(TEST_IDENTITY);
-    const list = [
-      storeEntry(1, 1),
-      storeEntry(2, 1, 3_000_000),
-      storeEntry(3, 1),
-      storeEntry(4, 1),
-    ];
+    const list = [storeEntry(1, 1), storeEntry(2, 1, 3_000_000), storeEntry(3, 1), storeEntry(4, 1)];
     for (const each of list) {
       await store.append({ hardState: null, entries: [each] });
     }
@@ -313,10 +273,7 @@ Deno.test("append() refuses what does not fit the log", () =>
     await store.open(TEST_IDENTITY);
     const gap = store.append({ hardState: null, entries: [storeEntry(2, 1)] });
     await rejection(gap, InvariantError);
-    const commit = store.append({
-      hardState: { ...HARD_STATE, commit: 1 },
-      entries: [],
-    });
+    const commit = store.append({ hardState: { ...HARD_STATE, commit: 1 }, entries: [] });
     await rejection(commit, InvariantError);
     await store.append({ hardState: HARD_STATE, entries: [] });
     for (const other of [{ term: 2 }, { votedFor: 1 }]) {

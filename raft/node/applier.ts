@@ -50,9 +50,7 @@ export function callStateMachine<T>(what: string, run: () => T): T {
   try {
     return run();
   } catch (cause) {
-    const message = `The state machine failed ${what}: ${
-      messageOf(cause)
-    }; fix the state machine and restart the node`;
+    const message = `The state machine failed ${what}: ${messageOf(cause)}; fix the state machine and restart the node`;
     throw new RaftError("apply_failed", message, { cause });
   }
 }
@@ -98,19 +96,14 @@ export class Applier {
     const { id, operation } = command;
     const { machine } = this.#ports;
     // A failure stops the node: skipping the entry would make this replica diverge.
-    const what =
-      `on entry ${index} of term ${term} (${operation.kind}, ${operation.data.length} bytes)`;
-    const result = this.sessions.applyOnce(
-      id,
-      index,
-      () =>
-        callStateMachine(what, () => {
-          const answer = machine.applyOperation(operation, index, term);
-          const last = machine.getLastAppliedIndex();
-          if (last === index) return answer;
-          throw new Error(`its last applied index is ${last} afterwards`);
-        }),
-    );
+    const what = `on entry ${index} of term ${term} (${operation.kind}, ${operation.data.length} bytes)`;
+    const result = this.sessions.applyOnce(id, index, () =>
+      callStateMachine(what, () => {
+        const answer = machine.applyOperation(operation, index, term);
+        const last = machine.getLastAppliedIndex();
+        if (last === index) return answer;
+        throw new Error(`its last applied index is ${last} afterwards`);
+      }));
     if (result === "expired") {
       return this.#proposals.onSessionExpired(id.session);
     }
@@ -124,12 +117,8 @@ export class Applier {
   *frames(): Generator<Uint8Array, void> {
     const what = `in its snapshot at ${this.applied}`;
     const sessions = this.sessions.snapshot();
-    const pieces = callStateMachine(
-      what,
-      () => this.#ports.machine.createSnapshot(this.applied)[Symbol.iterator](),
-    );
-    const read = (): IteratorResult<Uint8Array> =>
-      callStateMachine(what, () => pieces.next());
+    const pieces = callStateMachine(what, () => this.#ports.machine.createSnapshot(this.applied)[Symbol.iterator]());
+    const read = (): IteratorResult<Uint8Array> => callStateMachine(what, () => pieces.next());
     try {
       // The machine's snapshot may be a generator, which captures nothing until it is read.
       let next = read();
@@ -146,20 +135,13 @@ export class Applier {
    * Restores the state machine and the sessions from a durable snapshot. No entry is applied until the caller clears
    * `restoring`, which it does once the core knows of the snapshot.
    */
-  restore(
-    { index, sizeBytes }: SnapshotMeta,
-    readBytes: number,
-    restored: () => void,
-  ): void {
+  restore({ index, sizeBytes }: SnapshotMeta, readBytes: number, restored: () => void): void {
     const { machine, disk, fail } = this.#ports;
     this.restoring = true;
     const generation = ++this.#restores;
     const sessions = new Sessions();
     const what = `to restore the snapshot at ${index}`;
-    const restore = callStateMachine(
-      what,
-      () => machine.restoreFromSnapshot(index),
-    );
+    const restore = callStateMachine(what, () => machine.restoreFromSnapshot(index));
     const readFrom = (offset: number, partial: Uint8Array): void =>
       disk.readSnapshot(index, offset, readBytes, (bytes) => {
         if (this.#restores !== generation) return;
@@ -227,10 +209,8 @@ export function isSnapshotDue(
   const distance = applied - (snapshot?.index ?? 0);
   // Replace a damaged snapshot at once: a member that needs it cannot catch up until then.
   if (snapshot?.index === unreadableIndex && distance > 0) return true;
-  const isLong = log.sizeBytes >= minLogBytes ||
-    distance >= distanceEntries * MAX_DISTANCE_RATIO;
-  return distanceEntries > 0 && distance >= distanceEntries && isLong &&
-    log.sizeBytes >= (snapshot?.sizeBytes ?? 0);
+  const isLong = log.sizeBytes >= minLogBytes || distance >= distanceEntries * MAX_DISTANCE_RATIO;
+  return distanceEntries > 0 && distance >= distanceEntries && isLong && log.sizeBytes >= (snapshot?.sizeBytes ?? 0);
 }
 
 /** Takes this node's snapshots, reads them for other members, and receives the leader's. */
@@ -263,12 +243,7 @@ export class Snapshots {
 
   get isDue(): boolean {
     return this.#core.nowMs >= this.#notBeforeMs &&
-      isSnapshotDue(
-        this.policy,
-        this.#core,
-        this.#applier.applied,
-        this.#unreadableIndex,
-      );
+      isSnapshotDue(this.policy, this.#core, this.#applier.applied, this.#unreadableIndex);
   }
 
   /** Writes a snapshot while further entries are applied, unless one is in progress or there is nothing new. */
@@ -277,14 +252,8 @@ export class Snapshots {
     const { applied: index, restoring } = this.#applier;
     if (this.#isTaking || restoring || index <= (last?.index ?? 0)) return;
     const term = termAt(log, index);
-    invariant(
-      term !== null,
-      `entry ${index} was compacted before its snapshot`,
-    );
-    const { configuration, index: configurationIndex } = configurationAt(
-      configurations,
-      index,
-    );
+    invariant(term !== null, `entry ${index} was compacted before its snapshot`);
+    const { configuration, index: configurationIndex } = configurationAt(configurations, index);
     const { disk, observer, nowMs } = this.#ports;
     const startedAtMs = nowMs();
     this.#isTaking = true;
@@ -298,15 +267,9 @@ export class Snapshots {
       writer?.abort();
       this.#notBeforeMs = nowMs() + DISK_FULL_PAUSE_MS;
     };
-    const write = (
-      writer: DiskSnapshotWriter,
-      frame: IteratorResult<Uint8Array>,
-    ): void => {
+    const write = (writer: DiskSnapshotWriter, frame: IteratorResult<Uint8Array>): void => {
       if (!frame.done) {
-        return writer.write(
-          frame.value,
-          (error) => error ? fail(error, writer) : write(writer, frames.next()),
-        );
+        return writer.write(frame.value, (error) => error ? fail(error, writer) : write(writer, frames.next()));
       }
       writer.commit((snapshot) => {
         if (snapshot instanceof Error) return fail(snapshot, writer);
@@ -323,25 +286,14 @@ export class Snapshots {
 
   readChunk(to: NodeId, snapshot: SnapshotMeta, offset: number): void {
     const { index } = snapshot;
-    this.#ports.disk.readSnapshot(
-      index,
-      offset,
-      this.#core.options.snapshotChunkBytes,
-      (result) => {
-        const failed = result instanceof Error;
-        if (failed && this.#unreadableIndex !== index) {
-          this.#unreadableIndex = index;
-          this.#ports.observer.snapshotUnreadable?.(index, result);
-        }
-        this.#enqueue({
-          kind: "chunk_read",
-          to,
-          snapshot,
-          offset,
-          data: failed ? null : result,
-        });
-      },
-    );
+    this.#ports.disk.readSnapshot(index, offset, this.#core.options.snapshotChunkBytes, (result) => {
+      const failed = result instanceof Error;
+      if (failed && this.#unreadableIndex !== index) {
+        this.#unreadableIndex = index;
+        this.#ports.observer.snapshotUnreadable?.(index, result);
+      }
+      this.#enqueue({ kind: "chunk_read", to, snapshot, offset, data: failed ? null : result });
+    });
   }
 
   writeChunk(snapshot: SnapshotMeta, offset: number, data: Uint8Array): void {
@@ -355,11 +307,7 @@ export class Snapshots {
     const written = (error: Error | null): void => {
       if (this.#incoming !== incoming) return;
       if (!error) {
-        return this.#enqueue({
-          kind: "chunk_written",
-          index,
-          nextOffset: offset + data.length,
-        });
+        return this.#enqueue({ kind: "chunk_written", index, nextOffset: offset + data.length });
       }
       if (!(error instanceof DiskFullError)) return this.#ports.fail(error);
       this.discard();
@@ -381,10 +329,7 @@ export class Snapshots {
 
   /** Makes the received snapshot durable, then restores the state machine from it. */
   install(installed: (snapshot: SnapshotMeta) => void): void {
-    const writer = present(
-      this.#incoming?.writer,
-      "a received snapshot to install",
-    );
+    const writer = present(this.#incoming?.writer, "a received snapshot to install");
     this.#incoming = null;
     this.#applier.restoring = true;
     writer.commit((snapshot) => {

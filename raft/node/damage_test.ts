@@ -33,9 +33,7 @@ import type { RaftServer } from "./types.ts";
 const KEYS = keysOf("k", 40);
 
 /** Runs with a group of one that was stopped after it had acknowledged {@linkcode KEYS}. */
-async function withStoppedNode(
-  run: (group: TestGroup, directory: string) => Promise<void>,
-): Promise<void> {
+async function withStoppedNode(run: (group: TestGroup, directory: string) => Promise<void>): Promise<void> {
   await withGroupDirectory(async (path) => {
     await withGroup({ size: 1, storeOf: fileStores(path) }, async (group) => {
       await putAll(await groupLeader(group), KEYS);
@@ -48,11 +46,7 @@ async function withStoppedNode(
 /** The acknowledged keys are there once the node runs. */
 async function assertNothingLost(group: TestGroup): Promise<void> {
   const node = await restartGroupNode(group, 1);
-  await untilGroup(
-    group,
-    "every key",
-    () => KEYS.every((key) => nodeHasKey(node, key)),
-  );
+  await untilGroup(group, "every key", () => KEYS.every((key) => nodeHasKey(node, key)));
 }
 
 async function firstSegment(directory: string): Promise<string> {
@@ -64,11 +58,7 @@ async function firstSegment(directory: string): Promise<string> {
 }
 
 /** Changes a file for as long as `run` takes, which must leave it as it finds it. */
-async function withChange(
-  file: string,
-  change: (bytes: Uint8Array) => void,
-  run: () => Promise<void>,
-): Promise<void> {
+async function withChange(file: string, change: (bytes: Uint8Array) => void, run: () => Promise<void>): Promise<void> {
   const original = await Deno.readFile(file);
   const changed = original.slice();
   change(changed);
@@ -101,10 +91,7 @@ Deno.test("a node with a corrupt log does not start, names file and byte, and ch
       const error = await assertRejects(() => server.start(), CorruptLogError);
       assertEquals(error.file, file);
       assert(error.offset <= at);
-      assertMatch(
-        error.message,
-        /damaged at byte \d+: .* delete the directory raft\//,
-      );
+      assertMatch(error.message, /damaged at byte \d+: .* delete the directory raft\//);
       await server.stop();
     });
 
@@ -116,10 +103,7 @@ Deno.test("a node does not start on another cluster's or another node's log, and
   await withStoppedNode(async (group, directory) => {
     for (const [clusterId, id] of [["other", 1], ["test", 2]] as const) {
       const server = serverOn(createFileLogStore(directory), clusterId, id);
-      const error = await assertRejects(
-        () => server.start(),
-        ForeignStoreError,
-      );
+      const error = await assertRejects(() => server.start(), ForeignStoreError);
       assertMatch(error.message, /"test"|node 1/);
       await server.stop();
     }

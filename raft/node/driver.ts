@@ -35,12 +35,7 @@ type DiskWrite =
     readonly batches: PersistBatch[];
     readonly queuedAtMs: number;
   }
-  | {
-    readonly kind: "compact" | "reset";
-    readonly index: Index;
-    readonly term: Term;
-    readonly done?: () => void;
-  };
+  | { readonly kind: "compact" | "reset"; readonly index: Index; readonly term: Term; readonly done?: () => void };
 
 /** Runs the pure core and executes its effects. It uses callbacks and no promises, so that the simulator can run it. */
 export class Driver {
@@ -65,35 +60,17 @@ export class Driver {
   #reportedState: readonly unknown[] = [];
 
   /** Starts as a follower. Nothing happens before the first `run`. */
-  constructor(
-    stored: StoredLog,
-    options: CoreOptions,
-    policy: SnapshotPolicy,
-    ports: DriverPorts,
-  ) {
+  constructor(stored: StoredLog, options: CoreOptions, policy: SnapshotPolicy, ports: DriverPorts) {
     const { identity: { nodeId: id, incarnation }, ...log } = stored;
     const seed = randomBelow(ports.random, 0x7fffffff);
     const guarded = { ...ports, fail: (error: Error) => this.fail(error) };
     this.#ports = ports;
-    this.core = createCore({
-      ...log,
-      id,
-      incarnation,
-      options,
-      seed,
-      nowMs: ports.nowMs(),
-    });
+    this.core = createCore({ ...log, id, incarnation, options, seed, nowMs: ports.nowMs() });
     this.proposals = new Proposals(ports);
     this.reads = new Reads(ports, 1 + randomBelow(ports.random, 0x7fffffff));
     this.operations = new Operations(this.core);
     this.applier = new Applier(guarded, this.proposals);
-    this.snapshots = new Snapshots(
-      policy,
-      this.core,
-      this.applier,
-      guarded,
-      (input) => this.enqueue(input),
-    );
+    this.snapshots = new Snapshots(policy, this.core, this.applier, guarded, (input) => this.enqueue(input));
     if (!stored.snapshot) return;
     this.applier.restore(stored.snapshot, policy.readBytes, () => {
       this.applier.restoring = false;
@@ -148,11 +125,9 @@ export class Driver {
 
   fail(cause: unknown): void {
     if (this.stopped) return;
-    const reason = cause instanceof RaftError ? cause : new RaftError(
-      "storage_failed",
-      `The node has stopped: ${messageOf(cause)}`,
-      { cause },
-    );
+    const reason = cause instanceof RaftError
+      ? cause
+      : new RaftError("storage_failed", `The node has stopped: ${messageOf(cause)}`, { cause });
     this.stop(reason);
     this.#ports.fail(reason);
   }
@@ -185,9 +160,7 @@ export class Driver {
   #submit(nowMs: number): boolean {
     const { term, leaderId } = this.core;
     if (leaderId === 0) return false;
-    if (
-      term !== this.#lastLeader.term || leaderId !== this.#lastLeader.leaderId
-    ) {
+    if (term !== this.#lastLeader.term || leaderId !== this.#lastLeader.leaderId) {
       // The old leader may have lost them.
       this.proposals.resend();
       this.#lastLeader = { term, leaderId };
@@ -201,18 +174,7 @@ export class Driver {
     return proposals.length > 0 || requestId !== null;
   }
 
-  #execute(
-    {
-      persist,
-      messages,
-      reads,
-      refused,
-      changes,
-      transfers,
-      probes,
-      snapshots,
-    }: Effects,
-  ): void {
+  #execute({ persist, messages, reads, refused, changes, transfers, probes, snapshots }: Effects): void {
     const ports = this.#ports;
     const isLeader = this.core.role === "leader";
     if (persist) {
@@ -221,11 +183,7 @@ export class Driver {
       const last = this.#writes.at(-1);
       const waits = this.#writes.length > (this.#isWriting ? 1 : 0);
       if (last?.kind === "append" && waits) last.batches.push(persist);
-      else {this.#writes.push({
-          kind: "append",
-          batches: [persist],
-          queuedAtMs: ports.nowMs(),
-        });}
+      else this.#writes.push({ kind: "append", batches: [persist], queuedAtMs: ports.nowMs() });
     }
     for (const message of messages) ports.send(message);
     for (const outcome of reads) this.reads.onOutcome(outcome);
@@ -248,25 +206,16 @@ export class Driver {
       case "compact":
         return void this.#writes.push(command);
       case "read_chunk":
-        return this.snapshots.readChunk(
-          command.to,
-          command.snapshot,
-          command.offset,
-        );
+        return this.snapshots.readChunk(command.to, command.snapshot, command.offset);
       case "write_chunk":
-        return this.snapshots.writeChunk(
-          command.snapshot,
-          command.offset,
-          command.data,
-        );
+        return this.snapshots.writeChunk(command.snapshot, command.offset, command.data);
       case "discard":
         return this.snapshots.discard();
       case "install":
         return this.snapshots.install((snapshot) => {
           const { index, term } = snapshot;
           this.proposals.onSnapshot(this.applier.sessions, index);
-          const done = (): void =>
-            this.enqueue({ kind: "installed", snapshot });
+          const done = (): void => this.enqueue({ kind: "installed", snapshot });
           if (command.keepLog) return done();
           this.#writes.push({ kind: "reset", index, term, done });
           this.#writeNext();
@@ -284,15 +233,9 @@ export class Driver {
       if (error) return this.fail(error);
       this.#writes.shift();
       if (write.kind === "append") {
-        const count = write.batches.reduce(
-          (sum, { entries }) => sum + entries.length,
-          0,
-        );
+        const count = write.batches.reduce((sum, { entries }) => sum + entries.length, 0);
         observer.persisted?.(count, nowMs() - write.queuedAtMs);
-        this.enqueue({
-          kind: "persisted",
-          seq: present(write.batches.at(-1), "the last batch").seq,
-        });
+        this.enqueue({ kind: "persisted", seq: present(write.batches.at(-1), "the last batch").seq });
       } else write.done?.();
       this.#writeNext();
     };
@@ -302,27 +245,15 @@ export class Driver {
   }
 
   #report(): void {
-    const { id, role, term, leaderId, commit, snapshot, configurations } =
-      this.core;
+    const { id, role, term, leaderId, commit, snapshot, configurations } = this.core;
     const latest = latestConfiguration(configurations);
     const { configuration } = latest;
     if (configuration !== this.#reportedConfiguration) {
       this.#reportedConfiguration = configuration;
       const peers = configuration.members.filter((member) => member.id !== id);
-      this.#ports.setPeers(
-        new Map(peers.map((peer) => [peer.id, peer.address])),
-        latest,
-      );
+      this.#ports.setPeers(new Map(peers.map((peer) => [peer.id, peer.address])), latest);
     }
-    const state = [
-      role,
-      term,
-      leaderId,
-      commit,
-      snapshot,
-      configuration,
-      this.applier.applied,
-    ];
+    const state = [role, term, leaderId, commit, snapshot, configuration, this.applier.applied];
     if (state.every((value, i) => value === this.#reportedState[i])) return;
     this.#reportedState = state;
     this.#ports.changed();

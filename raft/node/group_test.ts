@@ -20,13 +20,7 @@ import {
   withGroupDirectory,
 } from "../../tests/kits/raft/server/group_kit.ts";
 
-const three = (): {
-  size: number;
-  storeOf: ReturnType<typeof memoryStores>;
-} => ({
-  size: 3,
-  storeOf: memoryStores(),
-});
+const three = (): { size: number; storeOf: ReturnType<typeof memoryStores> } => ({ size: 3, storeOf: memoryStores() });
 
 async function assertAlike(group: TestGroup): Promise<void> {
   const running = [...group.nodes.values()].filter(isGroupNodeRunning);
@@ -45,8 +39,7 @@ Deno.test("RaftServer elects one leader, whom all members name", async () => {
   await withGroup(three(), async (group) => {
     const leader = await groupLeader(group);
 
-    const roles = [...group.nodes.values()]
-      .map(({ server }) => server.status().role).sort();
+    const roles = [...group.nodes.values()].map(({ server }) => server.status().role).sort();
     assertEquals(roles, ["follower", "follower", "leader"]);
     assertEquals(leader.server.status().members.length, 3);
   });
@@ -97,11 +90,7 @@ Deno.test("transferLeadership() ends when the target leads", async () => {
     await leader.server.transferLeadership(follower.id);
 
     assertEquals(leader.server.status().leaderId, follower.id);
-    await untilGroup(
-      group,
-      "the target leads",
-      () => follower.server.status().role === "leader",
-    );
+    await untilGroup(group, "the target leads", () => follower.server.status().role === "leader");
     await putAll(leader, ["after"]);
   });
 });
@@ -112,11 +101,7 @@ Deno.test("forceElection() on a follower makes it the leader", async () => {
 
     follower.server.forceElection();
 
-    await untilGroup(
-      group,
-      "it leads",
-      () => follower.server.status().role === "leader",
-    );
+    await untilGroup(group, "it leads", () => follower.server.status().role === "leader");
   });
 });
 
@@ -147,11 +132,7 @@ Deno.test("a leader that dies is replaced, and comes back without losing anythin
     const back = await restartGroupNode(group, leader.id);
 
     const keys = [...keysOf("before", 20), ...keysOf("without", 20)];
-    await untilGroup(
-      group,
-      "it catches up",
-      () => keys.every((key) => nodeHasKey(back, key)),
-    );
+    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(back, key)));
     await assertAlike(group);
   });
 });
@@ -164,26 +145,16 @@ Deno.test("an isolated leader refuses reads and names no leader, the others go o
 
     const read = leader.server.read(() => null, { timeoutMs: 1000 });
     assertEquals((await raftError(read)).code, "no_quorum");
-    await untilGroup(
-      group,
-      "no leader",
-      () => leader.server.status().leaderId === 0,
-    );
+    await untilGroup(group, "no leader", () => leader.server.status().leaderId === 0);
     const rest = others(group, leader).map(({ id }) => id);
     const next = await groupLeader(group, rest);
     await putAll(next, ["meanwhile"]);
     assertEquals(nodeHasKey(leader, "meanwhile"), false);
-    const stale = await leader.server.read(() => nodeHasKey(leader, "before"), {
-      consistency: "stale",
-    });
+    const stale = await leader.server.read(() => nodeHasKey(leader, "before"), { consistency: "stale" });
     assert(stale);
 
     group.network.isolate(leader.id, false);
-    await untilGroup(
-      group,
-      "it catches up",
-      () => nodeHasKey(leader, "meanwhile"),
-    );
+    await untilGroup(group, "it catches up", () => nodeHasKey(leader, "meanwhile"));
     await assertAlike(group);
   });
 });
@@ -204,11 +175,7 @@ Deno.test("members are added as learners, become voters, and are removed again",
           id === 4 && role === "voter" && address === "four"
         ),
     );
-    await untilGroup(
-      group,
-      "4 has everything",
-      () => keysOf("k", 100).every((key) => nodeHasKey(added, key)),
-    );
+    await untilGroup(group, "4 has everything", () => keysOf("k", 100).every((key) => nodeHasKey(added, key)));
     await untilGroup(group, "the change is over", () => {
       const { commitIndex, configurationIndex } = leader.server.status();
       return commitIndex >= configurationIndex;
@@ -228,12 +195,7 @@ Deno.test("promoteMember() makes a voter of a learner that stayed one", async ()
     await putAll(leader, ["the term is open"]);
     const added = await restartGroupNode(group, 4);
     const { incarnation } = added.server.status();
-    const member = {
-      id: 4,
-      incarnation,
-      address: "",
-      role: "learner",
-    } as const;
+    const member = { id: 4, incarnation, address: "", role: "learner" } as const;
 
     await leader.server.addMember(member);
     await putAll(leader, ["x"]);
@@ -242,9 +204,7 @@ Deno.test("promoteMember() makes a voter of a learner that stayed one", async ()
     // The leader hears of it a message later.
     await untilGroup(group, "the leader knows", () => {
       const { members, commitIndex } = leader.server.status();
-      return members.some(({ id, matchIndex }) =>
-        id === 4 && matchIndex === commitIndex
-      );
+      return members.some(({ id, matchIndex }) => id === 4 && matchIndex === commitIndex);
     });
     await leader.server.promoteMember(4, "witness");
 
@@ -272,11 +232,7 @@ Deno.test("removeMember() of the leader itself hands leadership over", async () 
 
 Deno.test("all nodes restart over files with everything that was acknowledged", async () => {
   await withGroupDirectory(async (path) => {
-    const settings = {
-      size: 3,
-      storeOf: fileStores(path),
-      cluster: { snapshotDistance: 40 },
-    };
+    const settings = { size: 3, storeOf: fileStores(path), cluster: { snapshotDistance: 40 } };
     await withGroup(settings, async (group) => {
       const keys = keysOf("k", 250);
       await putAll(await groupLeader(group), keys);
@@ -325,16 +281,10 @@ for (const kind of ["memory", "files"] as const) {
         await untilGroup(
           group,
           "the snapshot",
-          () =>
-            lagging.server.status().firstIndex > lastIndex + 1 &&
-            nodeHasKey(lagging, "away99"),
+          () => lagging.server.status().firstIndex > lastIndex + 1 && nodeHasKey(lagging, "away99"),
         );
         await writing;
-        await untilGroup(
-          group,
-          "it catches up",
-          () => nodeHasKey(lagging, "meanwhile199"),
-        );
+        await untilGroup(group, "it catches up", () => nodeHasKey(lagging, "meanwhile199"));
         await assertAlike(group);
       });
     });
@@ -346,21 +296,13 @@ Deno.test("takeSnapshot() lets a node start from it", async () => {
     const node = await groupLeader(group);
     await putAll(node, keysOf("k", 30));
     node.server.takeSnapshot();
-    const index = await untilGroup(
-      group,
-      "the snapshot",
-      () => node.server.status().snapshotIndex || null,
-    );
+    const index = await untilGroup(group, "the snapshot", () => node.server.status().snapshotIndex || null);
     await putAll(node, ["after"]);
     await stopGroup(group);
 
     const back = await restartGroupNode(group, 1);
     assertEquals(back.server.status().snapshotIndex, index);
-    await untilGroup(
-      group,
-      "all of it",
-      () => [...keysOf("k", 30), "after"].every((key) => nodeHasKey(back, key)),
-    );
+    await untilGroup(group, "all of it", () => [...keysOf("k", 30), "after"].every((key) => nodeHasKey(back, key)));
   });
 });
 

@@ -3,11 +3,7 @@ import { present } from "../../base/mod.ts";
 import { bootstrapServers } from "../../docs/examples/bootstrap_servers.ts";
 import { createKvMachine } from "../../server/kv/machine.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import {
-  nodeHasKey,
-  put,
-  type TestServer,
-} from "../../tests/kits/raft/server/group_kit.ts";
+import { nodeHasKey, put, type TestServer } from "../../tests/kits/raft/server/group_kit.ts";
 import type { NodeId } from "../core/mod.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
 import { createHttpTransport } from "../transport/mod.ts";
@@ -20,21 +16,11 @@ function nodeAt(id: NodeId, port: number): TestServer {
   const machine = createKvMachine();
   const server = createRaftServer({
     id,
-    cluster: {
-      clusterId: "test",
-      electionTimeoutMs: 300,
-      heartbeatIntervalMs: 50,
-    },
+    cluster: { clusterId: "test", electionTimeoutMs: 300, heartbeatIntervalMs: 50 },
     stateMachine: machine,
     store: createMemoryLogStore(),
     transport: ({ clusterId, nodeId, incarnation }) =>
-      createHttpTransport({
-        clusterId,
-        nodeId,
-        incarnation,
-        secret: SECRET,
-        listen: { host: "127.0.0.1", port },
-      }),
+      createHttpTransport({ clusterId, nodeId, incarnation, secret: SECRET, listen: { host: "127.0.0.1", port } }),
   });
   return { id, server, machine };
 }
@@ -42,9 +28,7 @@ function nodeAt(id: NodeId, port: number): TestServer {
 Deno.test("three nodes over HTTP elect a leader, replicate, and lose their leader", async () => {
   const ports = new Map([1, 2, 3].map((id) => [id, freePort()]));
   const nodes = [...ports].map(([id, port]) => nodeAt(id, port));
-  const addresses = [...ports].map(([id, port]) =>
-    [id, `127.0.0.1:${port}`] as const
-  );
+  const addresses = [...ports].map(([id, port]) => [id, `127.0.0.1:${port}`] as const);
   try {
     const servers = nodes.map(({ id, server }) => [id, server] as const);
     await bootstrapServers(new Map(servers), new Map(addresses));
@@ -67,9 +51,6 @@ async function assertGoesOn(node: TestServer): Promise<void> {
   const key = `after${node.id}`;
   const options = { timeoutMs: TIMEOUT_MS };
   await node.server.proposeOperation(put(key), options);
-  const seen = await node.server.read(
-    () => nodeHasKey(node, "before") && nodeHasKey(node, key),
-    options,
-  );
+  const seen = await node.server.read(() => nodeHasKey(node, "before") && nodeHasKey(node, key), options);
   assert(seen, key);
 }

@@ -23,10 +23,7 @@ interface Fault {
   ids: NodeId[];
 }
 
-type Breaking = (
-  machine: KvMachine,
-  isBroken: () => boolean,
-) => RaftStateMachine;
+type Breaking = (machine: KvMachine, isBroken: () => boolean) => RaftStateMachine;
 
 function methodsOf(machine: RaftStateMachine): RaftStateMachine {
   return {
@@ -55,8 +52,7 @@ async function withFault(
   const settings = {
     size,
     storeOf: memoryStores(),
-    wrapMachine: (machine: KvMachine, id: NodeId) =>
-      breaking(machine, () => fault.ids.includes(id)),
+    wrapMachine: (machine: KvMachine, id: NodeId) => breaking(machine, () => fault.ids.includes(id)),
   };
   await withGroup(settings, (group) => run(group, fault));
 }
@@ -71,10 +67,7 @@ Deno.test("a machine that throws stops its node before the entry, which is named
 
     const index = present(last, "the entry before").index + 1;
     assertEquals(error.code, "apply_failed");
-    assertMatch(
-      error.message,
-      new RegExp(`entry ${index} of term \\d+ \\(custom`),
-    );
+    assertMatch(error.message, new RegExp(`entry ${index} of term \\d+ \\(custom`));
     assertMatch(error.message, /no such branch; fix the state machine/);
     assertEquals(await leader.server.stopped, error);
 
@@ -85,11 +78,7 @@ Deno.test("a machine that throws stops its node before the entry, which is named
 
     fault.ids = [];
     const mended = await restartGroupNode(group, 1);
-    await untilGroup(
-      group,
-      "it goes on from there",
-      () => nodeHasKey(mended, "poison"),
-    );
+    await untilGroup(group, "it goes on from there", () => nodeHasKey(mended, "poison"));
     assert(nodeHasKey(mended, "before"));
     await putAll(mended, ["after"]);
   });
@@ -109,11 +98,7 @@ Deno.test("a follower whose machine throws stops alone, and catches up once it i
     fault.ids = [];
     const mended = await restartGroupNode(group, broken.id);
     const keys = [...keysOf("meanwhile", 20), ...keysOf("without", 20)];
-    await untilGroup(
-      group,
-      "it catches up",
-      () => keys.every((key) => nodeHasKey(mended, key)),
-    );
+    await untilGroup(group, "it catches up", () => keys.every((key) => nodeHasKey(mended, key)));
     assertEquals(
       await mended.server.read(() => mended.machine.digest()),
       await leader.server.read(() => leader.machine.digest()),
@@ -153,10 +138,7 @@ Deno.test("a machine that throws in its snapshot stops its node, and nothing is 
     const error = await leader.server.stopped;
     assertEquals(error?.code, "apply_failed");
     const index = present(last, "the entry").index;
-    assertMatch(
-      error?.message ?? "",
-      new RegExp(`in its snapshot at ${index}`),
-    );
+    assertMatch(error?.message ?? "", new RegExp(`in its snapshot at ${index}`));
     fault.ids = [];
     const mended = await restartGroupNode(group, 1);
     await untilGroup(group, "all of it", () => nodeHasKey(mended, "before"));

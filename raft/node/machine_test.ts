@@ -31,16 +31,8 @@ function beginSnapshot(machine: RaftStateMachine): () => unknown[] {
     commit: () => written.push("committed"),
     abort: () => {},
   };
-  const disk: Pick<DriverDisk, "beginSnapshot"> = {
-    beginSnapshot: (_meta, done) => open = () => done(writer),
-  };
-  const ports = {
-    disk,
-    machine,
-    observer: {},
-    random: seededRandom(1),
-    nowMs: () => 0,
-  } as DriverPorts;
+  const disk: Pick<DriverDisk, "beginSnapshot"> = { beginSnapshot: (_meta, done) => open = () => done(writer) };
+  const ports = { disk, machine, observer: {}, random: seededRandom(1), nowMs: () => 0 } as DriverPorts;
   const driver = new Driver(
     {
       identity: { clusterId: "test", nodeId: 1, incarnation: 1 },
@@ -75,13 +67,10 @@ Deno.test("Snapshots.take() writes an empty snapshot", () => {
 });
 
 Deno.test("callStateMachine() says that the machine failed, and where", () => {
-  const error = assertThrows(
-    () =>
-      callStateMachine("on entry 7", () => {
-        throw new Error("division by zero");
-      }),
-    RaftError,
-  );
+  const error = assertThrows(() =>
+    callStateMachine("on entry 7", () => {
+      throw new Error("division by zero");
+    }), RaftError);
   assertEquals(error.code, "apply_failed");
   assertStringIncludes(error.message, "on entry 7: division by zero");
 });

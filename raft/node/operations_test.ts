@@ -1,17 +1,9 @@
 import { assertEquals } from "@std/assert";
-import {
-  type Core,
-  createCore,
-  DEFAULT_CORE_OPTIONS,
-  type Term,
-} from "../core/mod.ts";
+import { type Core, createCore, DEFAULT_CORE_OPTIONS, type Term } from "../core/mod.ts";
 import { Operations } from "./requests.ts";
 
 function ask(operations: Operations, ends: string[], name: string): void {
-  operations.addTransfer({
-    deadlineMs: 1000,
-    done: (error) => ends.push(`${name} ${error?.code ?? "done"}`),
-  });
+  operations.addTransfer({ deadlineMs: 1000, done: (error) => ends.push(`${name} ${error?.code ?? "done"}`) });
 }
 
 function coreInTerm(term: Term): Core {

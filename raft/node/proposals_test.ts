@@ -1,23 +1,13 @@
 import { assert, assertEquals } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import { PROPOSAL_SWEEP_MS, Proposals } from "./requests.ts";
-import {
-  type CommandId,
-  decodeSessionCommand,
-  SESSION_WINDOW,
-  Sessions,
-} from "./sessions.ts";
+import { type CommandId, decodeSessionCommand, SESSION_WINDOW, Sessions } from "./sessions.ts";
 import type { DriverPorts } from "./types.ts";
 
 const TIMEOUT_MS = 60_000;
 const RESULT = new Uint8Array(1);
 const OPERATION = { kind: "custom", data: RESULT } as const;
-const PORTS = {
-  observer: {},
-  random: seededRandom(1),
-  nowMs: () => 0,
-  wake: () => {},
-} as DriverPorts;
+const PORTS = { observer: {}, random: seededRandom(1), nowMs: () => 0, wake: () => {} } as DriverPorts;
 
 /** A node with an open session and one unsent proposal. The test plays the log. */
 class Bench {
@@ -81,12 +71,7 @@ Deno.test("a proposal that is no longer wanted is not sent, and fails as certain
   const codes: unknown[] = [];
   let isWanted = true;
   const add = (): void =>
-    proposals.add(
-      OPERATION,
-      TIMEOUT_MS,
-      (outcome) => codes.push("code" in outcome && outcome.code),
-      () => isWanted,
-    );
+    proposals.add(OPERATION, TIMEOUT_MS, (outcome) => codes.push("code" in outcome && outcome.code), () => isWanted);
   add();
   // With the one of the bench.
   assertEquals(proposals.takeUnsent().length, 2);

@@ -25,16 +25,9 @@ import type { NewMember, RaftServer, RaftServerOptions } from "./types.ts";
 /** As the driver bounds it. */
 const MAX_PENDING_PROPOSALS = 8192;
 
-const settings = (size = 3): GroupSettings => ({
-  size,
-  storeOf: memoryStores(),
-});
+const settings = (size = 3): GroupSettings => ({ size, storeOf: memoryStores() });
 
-async function assertRefused(
-  work: Promise<unknown>,
-  code: RaftErrorCode,
-  says: RegExp,
-): Promise<RaftError> {
+async function assertRefused(work: Promise<unknown>, code: RaftErrorCode, says: RegExp): Promise<RaftError> {
   const error = await raftError(work);
   assertEquals(error.code, code, error.message);
   assertMatch(error.message, says);
@@ -62,13 +55,7 @@ Deno.test("changes and transfers on a follower name the leader", async () => {
   await withGroup(settings(), async (group) => {
     const { id } = await groupLeader(group);
     const { server } = await followerOf(group);
-    for (
-      const work of [
-        server.addMember(member(4)),
-        server.removeMember(1),
-        server.transferLeadership(),
-      ]
-    ) {
+    for (const work of [server.addMember(member(4)), server.removeMember(1), server.transferLeadership()]) {
       const error = await assertRefused(work, "not_leader", /ask the leader/);
       assertEquals(error.leader?.id, id);
     }
@@ -80,11 +67,7 @@ Deno.test("a proposal that no leader takes ends as no_quorum, and is applied now
     const { id } = await groupLeader(group);
     const cutOff = await followerOf(group);
     group.network.isolate(cutOff.id, true);
-    await untilGroup(
-      group,
-      "no leader",
-      () => cutOff.server.status().leaderId === 0,
-    );
+    await untilGroup(group, "no leader", () => cutOff.server.status().leaderId === 0);
 
     const work = cutOff.server.proposeOperation(put("k"), { timeoutMs: 100 });
     await assertRefused(work, "no_quorum", /nothing happened/);
@@ -142,10 +125,7 @@ Deno.test("an operation over the limit is refused on any node, one at the limit 
     const { server } = follower;
     const fits = put("key", "v".repeat(1000 - put("key", "").data.length - 1));
     assertEquals(fits.data.length, 1000);
-    const tooLarge: RaftOperation = {
-      kind: "custom",
-      data: new Uint8Array(1001),
-    };
+    const tooLarge: RaftOperation = { kind: "custom", data: new Uint8Array(1001) };
 
     await assertRefused(
       server.proposeOperation(tooLarge),
@@ -184,10 +164,7 @@ Deno.test("changes of membership that make no sense are refused, and change noth
       [() => server.promoteMember(9), /no member has this id/],
       [() => server.promoteMember(1), /votes already/],
       [() => server.moveMember(9, "x"), /no member has this id/],
-      [
-        () => server.removeMember(2, { expectedIndex: 999 }),
-        /another change came first/,
-      ],
+      [() => server.removeMember(2, { expectedIndex: 999 }), /another change came first/],
       [() => server.transferLeadership(9), /name one that is alive/],
     ];
     for (const [call, says] of table) {
@@ -218,14 +195,9 @@ Deno.test("removeMember() does not leave the leader with a dead majority", async
   await withGroup(settings(), async (group) => {
     const leader = await groupLeader(group);
     await putAll(leader, ["the term is open"]);
-    const [first, second] = [...group.nodes.values()]
-      .filter((node) => node !== leader);
+    const [first, second] = [...group.nodes.values()].filter((node) => node !== leader);
     await second?.server.stop();
-    await untilGroup(
-      group,
-      "the leader sees it",
-      () => leader.server.status().members.some(({ gone }) => gone),
-    );
+    await untilGroup(group, "the leader sees it", () => leader.server.status().members.some(({ gone }) => gone));
 
     const work = leader.server.removeMember(first?.id ?? 0);
     await assertRefused(work, "membership", /bring one back first/);
@@ -236,19 +208,12 @@ Deno.test("a group takes as many members as it can, and refuses one more", async
   await withGroup(settings(1), async (group) => {
     const { server } = await groupLeader(group);
     await server.proposeOperation(put("the term is open"));
-    const learner = (id: NodeId): NewMember => ({
-      ...member(id),
-      role: "learner",
-    });
+    const learner = (id: NodeId): NewMember => ({ ...member(id), role: "learner" });
     for (let id = 2; id <= MAX_MEMBERS; id++) {
       await server.addMember(learner(id));
     }
     const work = server.addMember(learner(MAX_MEMBERS + 1));
-    await assertRefused(
-      work,
-      "membership",
-      /31 members already; remove one first/,
-    );
+    await assertRefused(work, "membership", /31 members already; remove one first/);
   });
 });
 
@@ -343,19 +308,11 @@ Deno.test("bootstrap() refuses founding members that would never make a group", 
 Deno.test("calls in the wrong order are refused, and say what comes first", async () => {
   const server = loneServer();
   await assertRefused(server.proposeOperation(put("k")), "bad_call", /start/);
-  await assertRefused(
-    server.bootstrap([member(1)]),
-    "bad_call",
-    /Call bootstrap/,
-  );
+  await assertRefused(server.bootstrap([member(1)]), "bad_call", /Call bootstrap/);
   const { identity } = await server.initialize();
   const founders = [member(1, identity.incarnation)];
   await server.bootstrap(founders);
-  await assertRefused(
-    server.bootstrap(founders),
-    "bad_call",
-    /cluster already/,
-  );
+  await assertRefused(server.bootstrap(founders), "bad_call", /cluster already/);
   await server.start();
   await assertRefused(server.start(), "bad_call", /started before/);
   await assertRefused(server.initialize(), "bad_call", /before/);
@@ -377,10 +334,7 @@ Deno.test("start() refuses a machine that has applied entries in another life", 
 Deno.test("a store in memory refuses another cluster and another node", async () => {
   const store = createMemoryLogStore();
   await loneServer(1, {}, { store }).initialize();
-  const others = [
-    loneServer(1, { clusterId: "other" }, { store }),
-    loneServer(2, {}, { store }),
-  ];
+  const others = [loneServer(1, { clusterId: "other" }, { store }), loneServer(2, {}, { store })];
   for (const server of others) {
     const work = server.initialize();
     await assertRefused(work, "bad_call", /node 1 of "test"; give each node/);

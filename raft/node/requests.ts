@@ -3,11 +3,7 @@
  *
  * @module
  */
-import {
-  createSequenceMap,
-  createSlab,
-  randomIdentity,
-} from "../../base/mod.ts";
+import { createSequenceMap, createSlab, randomIdentity } from "../../base/mod.ts";
 import {
   type ChangeRefusal,
   type Core,
@@ -23,12 +19,7 @@ import {
 } from "../core/mod.ts";
 import { RaftError, type RaftErrorCode } from "../errors.ts";
 import type { RaftOperation } from "../ports.ts";
-import {
-  encodeOpenSession,
-  encodeOperation,
-  SESSION_WINDOW,
-  type Sessions,
-} from "./sessions.ts";
+import { encodeOpenSession, encodeOperation, SESSION_WINDOW, type Sessions } from "./sessions.ts";
 import type { AppliedOperation, DriverPorts } from "./types.ts";
 
 /** The maximum number of pending proposals per node; less than the session window. */
@@ -97,12 +88,7 @@ export class Proposals {
     isWanted: () => boolean = always,
   ): void {
     if (this.size >= MAX_PENDING_PROPOSALS) {
-      return done(
-        new RaftError(
-          "busy",
-          `${MAX_PENDING_PROPOSALS} proposals of this node are under way; try again`,
-        ),
-      );
+      return done(new RaftError("busy", `${MAX_PENDING_PROPOSALS} proposals of this node are under way; try again`));
     }
     const nowMs = this.#ports.nowMs();
     const sequence = this.#nextSequence++;
@@ -135,9 +121,7 @@ export class Proposals {
     if (!this.#isSessionOpen) return this.#takeOpenSession(nowMs);
     const proposals: Proposal[] = [];
     const ackedBelow = this.#pending.lowest ?? this.#nextSequence;
-    const sequences = this.#rescan
-      ? Array.from(this.#pending, ([sequence]) => sequence)
-      : this.#fresh;
+    const sequences = this.#rescan ? Array.from(this.#pending, ([sequence]) => sequence) : this.#fresh;
     let isHeldBack = false;
     for (const sequence of sequences) {
       const waiter = this.#pending.get(sequence);
@@ -149,16 +133,8 @@ export class Proposals {
       waiter.sentAtMs = nowMs;
       const attempt = Math.min(waiter.attempts++, MAX_ATTEMPTS - 1);
       waiter.open |= 1 << attempt;
-      const data = encodeOperation(
-        { session: this.session, sequence, ackedBelow },
-        waiter.operation,
-        this.#slab,
-      );
-      proposals.push({
-        id: sequence * MAX_ATTEMPTS + attempt,
-        kind: "command",
-        data,
-      });
+      const data = encodeOperation({ session: this.session, sequence, ackedBelow }, waiter.operation, this.#slab);
+      proposals.push({ id: sequence * MAX_ATTEMPTS + attempt, kind: "command", data });
     }
     this.#rescan = isHeldBack;
     this.#fresh.length = 0;
@@ -169,11 +145,7 @@ export class Proposals {
     if (this.#sessionSentAtMs !== UNSENT) return [];
     this.session ||= randomIdentity(this.#ports.random);
     this.#sessionSentAtMs = nowMs;
-    return [{
-      id: OPEN_SESSION_ID,
-      kind: "command",
-      data: encodeOpenSession(this.session),
-    }];
+    return [{ id: OPEN_SESSION_ID, kind: "command", data: encodeOpenSession(this.session) }];
   }
 
   onSessionOpened(session: number): void {
@@ -249,11 +221,7 @@ export class Proposals {
         `An entry of ${waiter.operation.data.length} bytes exceeds max_entry_size; split it or raise the quota`,
       );
     } else if (reason === "busy" && waiter.open === 0) {
-      this.#fail(
-        sequence,
-        reason,
-        "The leader has too many uncommitted entries; try again later",
-      );
+      this.#fail(sequence, reason, "The leader has too many uncommitted entries; try again later");
     }
   }
 
@@ -269,17 +237,9 @@ export class Proposals {
     for (const [sequence, waiter] of this.#pending) {
       const isLate = nowMs >= waiter.deadlineMs;
       if (waiter.open === 0 && (isLate || !waiter.isWanted())) {
-        this.#fail(
-          sequence,
-          "no_quorum",
-          "No leader took the proposal in time; nothing happened",
-        );
+        this.#fail(sequence, "no_quorum", "No leader took the proposal in time; nothing happened");
       } else if (isLate) {
-        this.#fail(
-          sequence,
-          "outcome_unknown",
-          "The proposal was not confirmed in time; it may be applied yet",
-        );
+        this.#fail(sequence, "outcome_unknown", "The proposal was not confirmed in time; it may be applied yet");
       } else if (nowMs - waiter.sentAtMs >= resendAfterMs) {
         waiter.sentAtMs = UNSENT;
         this.#rescan = true;
@@ -319,10 +279,7 @@ export class Reads {
   #queued: Waiter[] = [];
   /** Refused reads. They are retried at the next sweep, when there may be a leader. */
   readonly #refused: Waiter[] = [];
-  readonly #requests = new Map<
-    number,
-    { readers: Waiter[]; readonly sentAtMs: number }
-  >();
+  readonly #requests = new Map<number, { readers: Waiter[]; readonly sentAtMs: number }>();
   /** Confirmed reads, which wait until `index` is applied. */
   #ready: { readonly index: Index; readers: Waiter[] }[] = [];
 
@@ -335,12 +292,7 @@ export class Reads {
   /** Calls `done` with null when the state machine may be read. */
   add(timeoutMs: number, done: RequestDone): void {
     if (this.size >= MAX_PENDING_READS) {
-      return done(
-        new RaftError(
-          "busy",
-          `${MAX_PENDING_READS} reads are pending on this node; try again`,
-        ),
-      );
+      return done(new RaftError("busy", `${MAX_PENDING_READS} reads are pending on this node; try again`));
     }
     const nowMs = this.#ports.nowMs();
     this.size += 1;
@@ -352,10 +304,7 @@ export class Reads {
   /** Batches all queued reads into one request and returns its id; null without reads. */
   takeRequest(nowMs: number): number | null {
     if (this.#queued.length === 0) return null;
-    this.#requests.set(this.#nextRequestId, {
-      readers: this.#queued.splice(0),
-      sentAtMs: nowMs,
-    });
+    this.#requests.set(this.#nextRequestId, { readers: this.#queued.splice(0), sentAtMs: nowMs });
     return this.#nextRequestId++;
   }
 
@@ -408,15 +357,9 @@ export class Reads {
   }
 
   failAll(error: RaftError): void {
-    const sent = [...this.#requests.values(), ...this.#ready.splice(0)].flatMap(
-      ({ readers }) => readers,
-    );
+    const sent = [...this.#requests.values(), ...this.#ready.splice(0)].flatMap(({ readers }) => readers);
     this.#requests.clear();
-    this.#finish([
-      ...this.#queued.splice(0),
-      ...this.#refused.splice(0),
-      ...sent,
-    ], error);
+    this.#finish([...this.#queued.splice(0), ...this.#refused.splice(0), ...sent], error);
   }
 
   #finish(readers: readonly Waiter[], error: RaftError | null): void {
@@ -433,10 +376,7 @@ function behindError(): RaftError {
 }
 
 function unconfirmedError(): RaftError {
-  return new RaftError(
-    "no_quorum",
-    "No leader with a majority confirmed the read in time; try again, or read stale",
-  );
+  return new RaftError("no_quorum", "No leader with a majority confirmed the read in time; try again, or read stale");
 }
 
 interface PendingChange extends Waiter {
@@ -457,31 +397,18 @@ const CHANGE_REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
   transferring: "leadership is being handed over; ask the next leader",
   stale: "another change came first; check the members and try again",
   duplicate_member: "a member with this id exists; remove it first",
-  too_many_members:
-    `there are ${MAX_MEMBERS} members already; remove one first`,
+  too_many_members: `there are ${MAX_MEMBERS} members already; remove one first`,
   unknown_member: "no member has this id; look at the list of members",
   not_a_learner: "the member votes already",
   not_caught_up: "the learner is too far behind; wait until it has caught up",
   last_voter: "it is the only voter; add another one first",
-  would_lose_quorum:
-    "too few of the voters would be alive afterwards; bring one back first",
+  would_lose_quorum: "too few of the voters would be alive afterwards; bring one back first",
 };
 
-const TRANSFER_ERRORS: Readonly<
-  Record<Exclude<TransferOutcome, "started">, [RaftErrorCode, string]>
-> = {
-  not_leader: [
-    "not_leader",
-    "Only the leader can transfer leadership; ask the leader",
-  ],
-  no_target: [
-    "membership",
-    "There is no such voter to transfer leadership to; name one that is alive",
-  ],
-  failed: [
-    "busy",
-    "The leadership transfer timed out; check which member is the leader",
-  ],
+const TRANSFER_ERRORS: Readonly<Record<Exclude<TransferOutcome, "started">, [RaftErrorCode, string]>> = {
+  not_leader: ["not_leader", "Only the leader can transfer leadership; ask the leader"],
+  no_target: ["membership", "There is no such voter to transfer leadership to; name one that is alive"],
+  failed: ["busy", "The leadership transfer timed out; check which member is the leader"],
 };
 
 /** The pending membership changes and leadership transfers. */
@@ -512,11 +439,7 @@ export class Operations {
   }
 
   addTransfer(waiter: Waiter): void {
-    this.#transfers.push({
-      ...waiter,
-      fromTerm: this.#core.term,
-      started: false,
-    });
+    this.#transfers.push({ ...waiter, fromTerm: this.#core.term, started: false });
   }
 
   onChange(outcome: MembershipOutcome): void {
@@ -531,13 +454,7 @@ export class Operations {
     const { leaderId } = this.#core;
     const code = reason === "not_leader" ? reason : "membership";
     const leader = leaderId === 0 ? null : { id: leaderId, address: "" };
-    pending.done(
-      new RaftError(
-        code,
-        `The membership was not changed: ${CHANGE_REFUSALS[reason]}`,
-        { leader },
-      ),
-    );
+    pending.done(new RaftError(code, `The membership was not changed: ${CHANGE_REFUSALS[reason]}`, { leader }));
   }
 
   /** Handles the core's result for a transfer request, or the transfer's later failure. */
@@ -569,20 +486,12 @@ export class Operations {
           ),
         );
       } else if (termAt(log, entry.index) !== entry.term) {
-        done(
-          new RaftError(
-            "not_leader",
-            "The change was lost with its leader; nothing happened",
-          ),
-        );
+        done(new RaftError("not_leader", "The change was lost with its leader; nothing happened"));
       } else done(null);
     }
     if (this.#transfers.length === 0) return;
     const hasOtherLeader = leaderId !== 0 && leaderId !== id;
-    this.#endTransfers(
-      ({ fromTerm }) => hasOtherLeader && term > fromTerm,
-      null,
-    );
+    this.#endTransfers(({ fromTerm }) => hasOtherLeader && term > fromTerm, null);
     this.#endTransfers(({ deadlineMs }) => nowMs >= deadlineMs, "failed");
   }
 
@@ -597,10 +506,7 @@ export class Operations {
     return [...this.#changes.values(), ...this.#transfers];
   }
 
-  #endTransfers(
-    matches: (transfer: PendingTransfer) => boolean,
-    failure: keyof typeof TRANSFER_ERRORS | null,
-  ): void {
+  #endTransfers(matches: (transfer: PendingTransfer) => boolean, failure: keyof typeof TRANSFER_ERRORS | null): void {
     const ended = this.#transfers.filter(matches);
     this.#transfers = this.#transfers.filter((transfer) => !matches(transfer));
     for (const { done } of ended) {

@@ -133,22 +133,9 @@ export function createRaftServer(options: RaftServerOptions): RaftServer {
 
 type Phase =
   | { readonly kind: "new" }
-  | {
-    readonly kind: "open";
-    readonly stored: StoredLog;
-    readonly isFounder: boolean;
-  }
-  | {
-    readonly kind: "running";
-    readonly driver: Driver;
-    readonly loop: Loop;
-    readonly transport: RaftTransport;
-  }
-  | {
-    readonly kind: "stopped";
-    readonly reason: RaftError;
-    readonly driver: Driver | null;
-  };
+  | { readonly kind: "open"; readonly stored: StoredLog; readonly isFounder: boolean }
+  | { readonly kind: "running"; readonly driver: Driver; readonly loop: Loop; readonly transport: RaftTransport }
+  | { readonly kind: "stopped"; readonly reason: RaftError; readonly driver: Driver | null };
 
 /** A driver connected to a store, a transport and a clock, with promises in place of its callbacks. */
 class Server implements RaftServer {
@@ -181,10 +168,7 @@ class Server implements RaftServer {
 
   async bootstrap(members: readonly NewMember[]): Promise<void> {
     const phase = this.#phase;
-    check(
-      phase.kind === "open",
-      "Call bootstrap after initialize and before start",
-    );
+    check(phase.kind === "open", "Call bootstrap after initialize and before start");
     check(
       isEmpty(phase.stored),
       "The node's store holds a cluster already; start the node, or give it an empty directory",
@@ -195,27 +179,20 @@ class Server implements RaftServer {
     };
     await this.#options.store.append(batch);
     if (this.#phase !== phase) return;
-    this.#phase = {
-      kind: "open",
-      stored: { ...phase.stored, ...batch },
-      isFounder: true,
-    };
+    this.#phase = { kind: "open", stored: { ...phase.stored, ...batch }, isFounder: true };
   }
 
   async start(): Promise<void> {
     if (this.#phase.kind === "new") await this.initialize();
     const phase = this.#phase;
     check(phase.kind === "open", "The node was started before");
-    const { stateMachine: machine, cluster, observer = {}, transport: given } =
-      this.#options;
+    const { stateMachine: machine, cluster, observer = {}, transport: given } = this.#options;
     const applied = machine.getLastAppliedIndex();
     check(
       applied === 0,
       `The state machine has applied ${applied} entries before; start with a new state machine; the node rebuilds it from snapshot and log`,
     );
-    const transport = typeof given === "function"
-      ? given(phase.stored.identity)
-      : given;
+    const transport = typeof given === "function" ? given(phase.stored.identity) : given;
     const policy = {
       distanceEntries: cluster.snapshotDistance ?? DEFAULT_SNAPSHOT_DISTANCE,
       minLogBytes: SNAPSHOT_MIN_LOG_BYTES,
@@ -250,14 +227,8 @@ class Server implements RaftServer {
     loop.wake();
   }
 
-  async stop(
-    { handOver = true, timeoutMs = this.#coreOptions.electionTimeoutMs }:
-      StopOptions = {},
-  ): Promise<void> {
-    if (
-      handOver && this.#phase.kind === "running" &&
-      this.#phase.driver.core.role === "leader"
-    ) {
+  async stop({ handOver = true, timeoutMs = this.#coreOptions.electionTimeoutMs }: StopOptions = {}): Promise<void> {
+    if (handOver && this.#phase.kind === "running" && this.#phase.driver.core.role === "leader") {
       // Stop even if the transfer fails.
       await this.transferLeadership(0, { timeoutMs }).catch(() => {});
     }
@@ -269,10 +240,7 @@ class Server implements RaftServer {
     const phase = this.#phase;
     if (phase.kind === "stopped") return void await this.stopped;
     const reason = error ??
-      new RaftError(
-        "stopped",
-        "The node was stopped; create a new server on its store, or ask another member",
-      );
+      new RaftError("stopped", "The node was stopped; create a new server on its store, or ask another member");
     const running = phase.kind === "running" ? phase : null;
     this.#phase = { kind: "stopped", reason, driver: running?.driver ?? null };
     this.#stopping.abort();
@@ -290,43 +258,31 @@ class Server implements RaftServer {
 
   proposeOperation(
     operation: RaftOperation,
-    { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, forward = true, isWanted }:
-      ProposeOptions = {},
+    { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, forward = true, isWanted }: ProposeOptions = {},
   ): Promise<AppliedOperation> {
     return new Promise((resolve, reject) => {
       const { proposals, core } = this.#running();
-      checkOperation(
-        operation,
-        this.#coreOptions.maxEntryBytes - COMMAND_HEADER_BYTES,
-      );
+      checkOperation(operation, this.#coreOptions.maxEntryBytes - COMMAND_HEADER_BYTES);
       if (!forward && core.role !== "leader") {
         throw withLeaderHint(
           core,
-          new RaftError(
-            "not_leader",
-            "This node is not the leader; send the operation to the leader",
-          ),
+          new RaftError("not_leader", "This node is not the leader; send the operation to the leader"),
         );
       }
       proposals.add(
         operation,
         timeoutMs,
-        (outcome) =>
-          outcome instanceof RaftError ? reject(outcome) : resolve(outcome),
+        (outcome) => outcome instanceof RaftError ? reject(outcome) : resolve(outcome),
         isWanted,
       );
     });
   }
 
-  read<T>(
-    query: () => T,
-    { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, consistency }: ReadOptions = {},
-  ): Promise<T> {
+  read<T>(query: () => T, { timeoutMs = DEFAULT_CALL_TIMEOUT_MS, consistency }: ReadOptions = {}): Promise<T> {
     return new Promise((resolve, reject) => {
       const { reads } = this.#running();
       // The query runs in the driver's turn, so that no restore can begin before it.
-      const answer: RequestDone = (error) =>
-        error ? reject(error) : resolve(Promise.try(query));
+      const answer: RequestDone = (error) => error ? reject(error) : resolve(Promise.try(query));
       if (consistency === "stale") answer(null);
       else reads.add(timeoutMs, answer);
     });
@@ -338,33 +294,18 @@ class Server implements RaftServer {
   ): Promise<void> {
     checkMember({ id, incarnation }, "membership");
     const promoteTo = role === "learner" ? null : role;
-    await this.#change({
-      kind: "add",
-      id,
-      incarnation,
-      address,
-      promoteTo,
-      ...key !== undefined && { key },
-    }, options);
+    await this.#change({ kind: "add", id, incarnation, address, promoteTo, ...key !== undefined && { key } }, options);
   }
 
   removeMember(id: NodeId, options?: ChangeOptions): Promise<void> {
     return this.#change({ kind: "remove", id }, options);
   }
 
-  promoteMember(
-    id: NodeId,
-    role: "voter" | "witness" = "voter",
-    options?: ChangeOptions,
-  ): Promise<void> {
+  promoteMember(id: NodeId, role: "voter" | "witness" = "voter", options?: ChangeOptions): Promise<void> {
     return this.#change({ kind: "promote", id, role }, options);
   }
 
-  moveMember(
-    id: NodeId,
-    address: string,
-    options?: ChangeOptions,
-  ): Promise<void> {
+  moveMember(id: NodeId, address: string, options?: ChangeOptions): Promise<void> {
     return this.#change({ kind: "move", id, address }, options);
   }
 
@@ -372,10 +313,7 @@ class Server implements RaftServer {
     return this.#change({ kind: "rekey", id, key }, options);
   }
 
-  #change(
-    change: ConfigurationChange,
-    options: ChangeOptions = {},
-  ): Promise<void> {
+  #change(change: ConfigurationChange, options: ChangeOptions = {}): Promise<void> {
     const { expectedIndex = null, force = false } = options;
     return this.#operate(
       options,
@@ -389,10 +327,7 @@ class Server implements RaftServer {
     );
   }
 
-  async transferLeadership(
-    target: NodeId = 0,
-    options: CallOptions = {},
-  ): Promise<void> {
+  async transferLeadership(target: NodeId = 0, options: CallOptions = {}): Promise<void> {
     const { core } = this.#running();
     if (core.role === "leader" && target === core.id) return;
     await this.#operate(options, (operations, waiter) => {
@@ -408,15 +343,10 @@ class Server implements RaftServer {
   ): Promise<void> {
     return new Promise((resolve, reject) => {
       const driver = this.#running();
-      check(
-        !driver.operations.isFull,
-        "Too many changes of members or leadership are under way; try again",
-        "busy",
-      );
+      check(!driver.operations.isFull, "Too many changes of members or leadership are under way; try again", "busy");
       driver.enqueue(add(driver.operations, {
         deadlineMs: this.#clock.nowMs() + timeoutMs,
-        done: (error) =>
-          error ? reject(withLeaderHint(driver.core, error)) : resolve(),
+        done: (error) => error ? reject(withLeaderHint(driver.core, error)) : resolve(),
       }));
     });
   }
@@ -444,12 +374,7 @@ class Server implements RaftServer {
       Number.isSafeInteger(maxAppendEntries) && maxAppendEntries > 0,
       `maxAppendEntries ${maxAppendEntries} must be 1 or more`,
     );
-    const cluster = {
-      ...this.#options.cluster,
-      heartbeatIntervalMs,
-      electionTimeoutMs,
-      snapshotDistance,
-    };
+    const cluster = { ...this.#options.cluster, heartbeatIntervalMs, electionTimeoutMs, snapshotDistance };
     this.#coreOptions = { ...coreOptionsOf(cluster), maxAppendEntries };
     policy.distanceEntries = snapshotDistance;
     driver.enqueue({ kind: "retune", options: this.#coreOptions });
@@ -479,15 +404,11 @@ class Server implements RaftServer {
       snapshotIndex: core.snapshot?.index ?? 0,
       logSizeBytes: log.sizeBytes,
       configuration,
-      members: configuration.members.map((member) =>
-        memberStatus(core, member)
-      ),
+      members: configuration.members.map((member) => memberStatus(core, member)),
       queuedWrites,
       pendingProposals: proposals.size,
       pendingReads: reads.size,
-      summary: `${role} in term ${term}, ${leader}, members ${
-        describeConfiguration(configuration)
-      }`,
+      summary: `${role} in term ${term}, ${leader}, members ${describeConfiguration(configuration)}`,
     };
   }
 
@@ -496,15 +417,8 @@ class Server implements RaftServer {
   }
 
   leadership(): Leadership {
-    const { role, term, leaderId, removedAt, configurations } =
-      this.#observed().core;
-    return {
-      role,
-      term,
-      leaderId,
-      removedAt,
-      configurationIndex: latestConfiguration(configurations).index,
-    };
+    const { role, term, leaderId, removedAt, configurations } = this.#observed().core;
+    return { role, term, leaderId, removedAt, configurationIndex: latestConfiguration(configurations).index };
   }
 
   /** Bound, because callers pass it on as a subscribe function. */
@@ -516,52 +430,35 @@ class Server implements RaftServer {
   #running(): Driver {
     const phase = this.#phase;
     if (phase.kind === "stopped") throw phase.reason;
-    check(
-      phase.kind === "running",
-      "The node does not run yet; call start first",
-    );
+    check(phase.kind === "running", "The node does not run yet; call start first");
     return phase.driver;
   }
 
   /** A failing disk stops a node at any moment, so its last state stays readable. */
   #observed(): Driver {
-    return this.#phase.kind === "stopped" && this.#phase.driver ||
-      this.#running();
+    return this.#phase.kind === "stopped" && this.#phase.driver || this.#running();
   }
 
   /** Adapts the store's promises to the driver's callbacks, which run through `guard`. */
   #disk(guard: Driver["guard"]): DriverDisk {
     const { store } = this.#options;
-    const answer = <T>(
-      promise: Promise<T>,
-      done: (result: T | Error) => void,
-    ): void =>
-      void promise
-        .catch((error) =>
-          error instanceof Error ? error : new Error(messageOf(error))
-        )
-        .then((result) => guard(() => done(result)));
+    const answer = <T>(promise: Promise<T>, done: (result: T | Error) => void): void =>
+      void promise.catch((error) => error instanceof Error ? error : new Error(messageOf(error))).then((result) =>
+        guard(() => done(result))
+      );
     const finish = (promise: Promise<void>, done: DiskCallback): void =>
       answer(promise, (result) => done(result ?? null));
     const adapt = (writer: SnapshotWriter): DiskSnapshotWriter => ({
-      write: (data, done) =>
-        finish(
-          writer.write(data).then(() => this.#pause(SNAPSHOT_PIECE_PAUSE_MS)),
-          done,
-        ),
+      write: (data, done) => finish(writer.write(data).then(() => this.#pause(SNAPSHOT_PIECE_PAUSE_MS)), done),
       commit: (done) => answer(writer.commit(), done),
       abort: () => finish(writer.abort(), () => {}),
     });
     return {
-      append: (batch, done) =>
-        finish(this.#retryWhileFull(() => store.append(batch)), done),
+      append: (batch, done) => finish(this.#retryWhileFull(() => store.append(batch)), done),
       compact: (index, term, done) => finish(store.compact(index, term), done),
-      reset: (index, term, done) =>
-        finish(this.#retryWhileFull(() => store.reset(index, term)), done),
-      beginSnapshot: (meta, done) =>
-        answer(store.beginSnapshot(meta).then(adapt), done),
-      readSnapshot: (index, offset, maxBytes, done) =>
-        answer(store.readSnapshot(index, offset, maxBytes), done),
+      reset: (index, term, done) => finish(this.#retryWhileFull(() => store.reset(index, term)), done),
+      beginSnapshot: (meta, done) => answer(store.beginSnapshot(meta).then(adapt), done),
+      readSnapshot: (index, offset, maxBytes, done) => answer(store.readSnapshot(index, offset, maxBytes), done),
     };
   }
 
@@ -573,9 +470,7 @@ class Server implements RaftServer {
         if (wasFull) this.#options.onDiskFull?.(false);
         return;
       } catch (error) {
-        if (
-          !(error instanceof DiskFullError) || this.#phase.kind === "stopped"
-        ) throw error;
+        if (!(error instanceof DiskFullError) || this.#phase.kind === "stopped") throw error;
       }
       if (!wasFull) this.#options.onDiskFull?.(true);
       await this.#pause(DISK_FULL_RETRY_MS);
@@ -633,27 +528,17 @@ class Loop {
     this.#timer?.cancel();
     this.#timerAtMs = atMs;
     // Rounded up: a timer that is early would find nothing due.
-    this.#timer = this.#clock.after(
-      Math.max(0, Math.ceil(atMs - this.#clock.nowMs())),
-      () => {
-        this.#timerAtMs = Infinity;
-        // The deadline may have moved since the timer was set; under load it usually has.
-        if (this.#driver.wakeAtMs > this.#clock.nowMs()) this.#arm();
-        else this.#turn();
-      },
-    );
+    this.#timer = this.#clock.after(Math.max(0, Math.ceil(atMs - this.#clock.nowMs())), () => {
+      this.#timerAtMs = Infinity;
+      // The deadline may have moved since the timer was set; under load it usually has.
+      if (this.#driver.wakeAtMs > this.#clock.nowMs()) this.#arm();
+      else this.#turn();
+    });
   }
 }
 
-function openStore(
-  { id, cluster, store }: Omit<RaftServerOptions, "transport">,
-  random: Random,
-): Promise<StoredLog> {
-  return store.open({
-    clusterId: cluster.clusterId,
-    nodeId: id,
-    incarnation: randomIdentity(random),
-  });
+function openStore({ id, cluster, store }: Omit<RaftServerOptions, "transport">, random: Random): Promise<StoredLog> {
+  return store.open({ clusterId: cluster.clusterId, nodeId: id, incarnation: randomIdentity(random) });
 }
 
 function isEmpty({ snapshot, entries, hardState }: StoredLog): boolean {
@@ -664,24 +549,13 @@ function isEmpty({ snapshot, entries, hardState }: StoredLog): boolean {
 function withLeaderHint(core: Core, error: RaftError): RaftError {
   if (error.code !== "not_leader" || core.leaderId === 0) return error;
   const address = memberOf(configurationOf(core), core.leaderId)?.address ?? "";
-  return new RaftError(error.code, error.message, {
-    leader: { id: core.leaderId, address },
-    cause: error,
-  });
+  return new RaftError(error.code, error.message, { leader: { id: core.leaderId, address }, cause: error });
 }
 
-function memberStatus(
-  core: Core,
-  { id, incarnation, address, role }: Member,
-): MemberStatus {
+function memberStatus(core: Core, { id, incarnation, address, role }: Member): MemberStatus {
   const known = { id, incarnation, address, role, gone: core.gone.has(id) };
   if (core.leader && id === core.id) {
-    return {
-      ...known,
-      matchIndex: core.log.stableIndex,
-      lastContactMs: 0,
-      active: true,
-    };
+    return { ...known, matchIndex: core.log.stableIndex, lastContactMs: 0, active: true };
   }
   const progress = core.leader?.progress.get(id);
   if (!progress) {
@@ -696,11 +570,7 @@ function memberStatus(
 }
 
 /** Rejects a caller's mistake. */
-function check(
-  condition: boolean,
-  message: string,
-  code: RaftErrorCode = "bad_call",
-): asserts condition {
+function check(condition: boolean, message: string, code: RaftErrorCode = "bad_call"): asserts condition {
   if (!condition) throw new RaftError(code, message);
 }
 
@@ -712,10 +582,7 @@ function checkId(id: NodeId, code: RaftErrorCode): void {
   );
 }
 
-function checkMember(
-  { id, incarnation }: Pick<NewMember, "id" | "incarnation">,
-  code: RaftErrorCode,
-): void {
+function checkMember({ id, incarnation }: Pick<NewMember, "id" | "incarnation">, code: RaftErrorCode): void {
   checkId(id, code);
   check(
     Number.isSafeInteger(incarnation) && incarnation > 0,
@@ -729,9 +596,7 @@ function checkOperation({ kind, data }: RaftOperation, maxBytes: number): void {
   if (!RAFT_OPERATION_KINDS.includes(kind)) {
     throw new RaftError(
       "bad_call",
-      `Operation kind "${kind}" is unknown; choose one of ${
-        RAFT_OPERATION_KINDS.join(", ")
-      }`,
+      `Operation kind "${kind}" is unknown; choose one of ${RAFT_OPERATION_KINDS.join(", ")}`,
     );
   }
   if (data.length > maxBytes) {
@@ -745,32 +610,15 @@ function checkOperation({ kind, data }: RaftOperation, maxBytes: number): void {
 /** All initial members write the same first entry, so it needs no election. */
 function foundingEntry(founders: readonly NewMember[], own: NodeId): Entry {
   const ids = new Set<NodeId>();
-  const members = founders.map(
-    ({ id, incarnation, role = "voter", address, key }): Member => {
-      checkMember({ id, incarnation }, "bad_call");
-      check(!ids.has(id), `Member id ${id} is given twice; ids are unique`);
-      ids.add(id);
-      return {
-        id,
-        incarnation,
-        role,
-        promoteTo: null,
-        address,
-        ...key !== undefined && { key },
-      };
-    },
-  ).sort((a, b) => a.id - b.id);
+  const members = founders.map(({ id, incarnation, role = "voter", address, key }): Member => {
+    checkMember({ id, incarnation }, "bad_call");
+    check(!ids.has(id), `Member id ${id} is given twice; ids are unique`);
+    ids.add(id);
+    return { id, incarnation, role, promoteTo: null, address, ...key !== undefined && { key } };
+  }).sort((a, b) => a.id - b.id);
   check(ids.has(own), `Node ${own} is not among the founding members; add it`);
-  check(
-    members.some(({ role }) => role !== "learner"),
-    "No founding member votes; make one a voter",
-  );
-  return {
-    index: 1,
-    term: 1,
-    kind: "configuration",
-    data: encodeConfiguration({ members }),
-  };
+  check(members.some(({ role }) => role !== "learner"), "No founding member votes; make one a voter");
+  return { index: 1, term: 1, kind: "configuration", data: encodeConfiguration({ members }) };
 }
 
 /** Validates a cluster's settings. */
@@ -781,10 +629,7 @@ function coreOptionsOf({
   maxEntrySizeBytes = DEFAULT_CORE_OPTIONS.maxEntryBytes,
   snapshotDistance = DEFAULT_SNAPSHOT_DISTANCE,
 }: RaftClusterConfig): CoreOptions {
-  check(
-    heartbeatIntervalMs > 0,
-    `heartbeatIntervalMs ${heartbeatIntervalMs} must be above 0`,
-  );
+  check(heartbeatIntervalMs > 0, `heartbeatIntervalMs ${heartbeatIntervalMs} must be above 0`);
   check(
     heartbeatIntervalMs * MIN_HEARTBEATS <= electionTimeoutMs,
     `electionTimeoutMs ${electionTimeoutMs} must be at least ${MIN_HEARTBEATS} times heartbeatIntervalMs ${heartbeatIntervalMs}`,
@@ -803,10 +648,7 @@ function coreOptionsOf({
     heartbeatIntervalMs,
     electionTimeoutMs,
     maxEntryBytes: maxEntrySizeBytes + COMMAND_HEADER_BYTES,
-    maxUncommittedBytes: Math.max(
-      DEFAULT_CORE_OPTIONS.maxUncommittedBytes,
-      2 * maxEntrySizeBytes,
-    ),
+    maxUncommittedBytes: Math.max(DEFAULT_CORE_OPTIONS.maxUncommittedBytes, 2 * maxEntrySizeBytes),
     diskStallTimeoutMs: 2 * electionTimeoutMs,
     snapshotRetryMs: electionTimeoutMs,
     trailingEntries: snapshotDistance * TRAILING_RATIO,
@@ -848,10 +690,7 @@ export async function startSingleMemberCluster(
     const draft = createMemoryLogStore();
     await copyLog(store, stored, draft);
     const first = soleMemberEntry(stored, former, id);
-    await draft.append({
-      hardState: { term: first.term, votedFor: id, commit: first.index },
-      entries: [first],
-    });
+    await draft.append({ hardState: { term: first.term, votedFor: id, commit: first.index }, entries: [first] });
     const raft = createRaftServer({
       ...options,
       // No snapshots: `keep` needs all new entries.
@@ -881,13 +720,9 @@ export async function startSingleMemberCluster(
   }
 }
 
-function newestConfiguration(
-  { entries, snapshot }: StoredLog,
-): Configuration {
+function newestConfiguration({ entries, snapshot }: StoredLog): Configuration {
   const newest = entries.findLast(({ kind }) => kind === "configuration");
-  const configuration = newest === undefined
-    ? snapshot?.configuration
-    : decodeConfiguration(newest.data);
+  const configuration = newest === undefined ? snapshot?.configuration : decodeConfiguration(newest.data);
   check(configuration !== undefined, "The node belongs to no group yet");
   return configuration;
 }
@@ -921,14 +756,8 @@ function soleMemberEntry(
   former: Configuration,
   id: number,
 ): Entry {
-  const own = former.members.find((member) =>
-    member.id === id && member.incarnation === identity.incarnation
-  );
-  check(
-    own !== undefined,
-    `Node ${id} was removed from its group`,
-    "membership",
-  );
+  const own = former.members.find((member) => member.id === id && member.incarnation === identity.incarnation);
+  check(own !== undefined, `Node ${id} was removed from its group`, "membership");
   const members = [{ ...own, role: "voter", promoteTo: null } as const];
   return {
     index: Math.max(entries.at(-1)?.index ?? 0, snapshot?.index ?? 0) + 1,

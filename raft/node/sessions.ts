@@ -1,10 +1,4 @@
-import {
-  createSequenceMap,
-  invariant,
-  present,
-  type SequenceMap,
-  type Slab,
-} from "../../base/mod.ts";
+import { createSequenceMap, invariant, present, type SequenceMap, type Slab } from "../../base/mod.ts";
 import type { Entry, Index } from "../core/mod.ts";
 import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
 
@@ -42,27 +36,17 @@ export class Sessions {
       return;
     }
     if (this.#byId.size >= MAX_SESSIONS) {
-      const [oldest] = [...this.#byId].reduce((a, b) =>
-        b[1].lastUsedIndex < a[1].lastUsedIndex ? b : a
-      );
+      const [oldest] = [...this.#byId].reduce((a, b) => b[1].lastUsedIndex < a[1].lastUsedIndex ? b : a);
       this.#byId.delete(oldest);
     }
-    this.#byId.set(id, {
-      lastUsedIndex: index,
-      ackedBelow: 0,
-      results: createSequenceMap(),
-    });
+    this.#byId.set(id, { lastUsedIndex: index, ackedBelow: 0, results: createSequenceMap() });
   }
 
   /**
    * Calls `apply` unless the command is a duplicate, and returns the command's result. "acknowledged" is a duplicate
    * whose result nobody waits for. "expired" means an unknown session: the command may be a duplicate, and is skipped.
    */
-  applyOnce(
-    id: CommandId,
-    index: Index,
-    apply: () => Uint8Array,
-  ): Uint8Array | "acknowledged" | "expired" {
+  applyOnce(id: CommandId, index: Index, apply: () => Uint8Array): Uint8Array | "acknowledged" | "expired" {
     const session = this.#byId.get(id.session);
     if (!session) return "expired";
     const { results } = session;
@@ -74,10 +58,7 @@ export class Sessions {
     if (id.sequence < session.ackedBelow) return "acknowledged";
     const result = results.get(id.sequence) ?? apply();
     results.set(id.sequence, result);
-    invariant(
-      results.size <= SESSION_WINDOW * 2,
-      `session ${id.session} keeps ${results.size} results`,
-    );
+    invariant(results.size <= SESSION_WINDOW * 2, `session ${id.session} keeps ${results.size} results`);
     return result;
   }
 
@@ -87,16 +68,9 @@ export class Sessions {
 
   /** Copies the sessions now, and encodes them lazily, one piece each. */
   snapshot(): Iterable<Uint8Array> {
-    const copies = [...this.#byId].map(([id, session]) => ({
-      ...session,
-      id,
-      results: [...session.results],
-    }));
+    const copies = [...this.#byId].map(([id, session]) => ({ ...session, id, results: [...session.results] }));
     return copies.values().map(({ id, lastUsedIndex, ackedBelow, results }) => {
-      const size = results.reduce(
-        (sum, [, result]) => sum + RESULT_HEADER_BYTES + result.length,
-        SESSION_HEADER_BYTES,
-      );
+      const size = results.reduce((sum, [, result]) => sum + RESULT_HEADER_BYTES + result.length, SESSION_HEADER_BYTES);
       const bytes = new Uint8Array(size);
       const view = new DataView(bytes.buffer);
       view.setFloat64(0, id);
@@ -125,11 +99,7 @@ export class Sessions {
       results.set(view.getFloat64(at), piece.slice(start, start + length));
       at = start + length;
     }
-    this.#byId.set(view.getFloat64(0), {
-      lastUsedIndex: view.getFloat64(8),
-      ackedBelow: view.getFloat64(16),
-      results,
-    });
+    this.#byId.set(view.getFloat64(0), { lastUsedIndex: view.getFloat64(8), ackedBelow: view.getFloat64(16), results });
   }
 }
 
@@ -144,11 +114,7 @@ export interface CommandId {
 /** The content of a command entry. */
 type SessionCommand =
   | { readonly kind: "open_session"; readonly session: number }
-  | {
-    readonly kind: "operation";
-    readonly id: CommandId;
-    readonly operation: RaftOperation;
-  };
+  | { readonly kind: "operation"; readonly id: CommandId; readonly operation: RaftOperation };
 
 export function encodeOpenSession(session: number): Uint8Array {
   const bytes = new Uint8Array(7);
@@ -158,11 +124,7 @@ export function encodeOpenSession(session: number): Uint8Array {
 }
 
 /** Encodes an operation and its id into a slab. Entries created together are also freed together. */
-export function encodeOperation(
-  id: CommandId,
-  operation: RaftOperation,
-  slab: Slab,
-): Uint8Array {
+export function encodeOperation(id: CommandId, operation: RaftOperation, slab: Slab): Uint8Array {
   const bytes = slab.allocate(COMMAND_HEADER_BYTES + operation.data.length);
   bytes[0] = OPERATION;
   writeUint48(bytes, 1, id.session);
@@ -177,17 +139,10 @@ export function encodeOperation(
 export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
   const session = readUint48(bytes, 1);
   if (bytes[0] === OPEN_SESSION) return { kind: "open_session", session };
-  const kind = present(
-    RAFT_OPERATION_KINDS[bytes[19] ?? -1],
-    `the operation kind ${bytes[19]}`,
-  );
+  const kind = present(RAFT_OPERATION_KINDS[bytes[19] ?? -1], `the operation kind ${bytes[19]}`);
   return {
     kind: "operation",
-    id: {
-      session,
-      sequence: readUint48(bytes, 7),
-      ackedBelow: readUint48(bytes, 13),
-    },
+    id: { session, sequence: readUint48(bytes, 7), ackedBelow: readUint48(bytes, 13) },
     operation: { kind, data: bytes.subarray(COMMAND_HEADER_BYTES) },
   };
 }
@@ -199,9 +154,7 @@ export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
  * @returns A view of the data, or null where the entry holds no operation.
  */
 export function operationBytesOf({ kind, data }: Entry): Uint8Array | null {
-  return kind === "command" && data[0] === OPERATION
-    ? data.subarray(COMMAND_HEADER_BYTES)
-    : null;
+  return kind === "command" && data[0] === OPERATION ? data.subarray(COMMAND_HEADER_BYTES) : null;
 }
 
 /** Big-endian. A `Uint8Array` keeps the lowest eight bits of what is assigned. */

@@ -1,30 +1,17 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { bootstrapServers } from "../../docs/examples/bootstrap_servers.ts";
-import {
-  createCounterMachine,
-  encodeCounterOperation,
-} from "../../docs/examples/counter_machine.ts";
+import { createCounterMachine, encodeCounterOperation } from "../../docs/examples/counter_machine.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer, startSingleMemberCluster } from "./server.ts";
 import type { RaftServer } from "./types.ts";
 
-const CLUSTER = {
-  clusterId: "c",
-  electionTimeoutMs: 200,
-  heartbeatIntervalMs: 50,
-};
-const ONE_MORE = {
-  kind: "custom",
-  data: encodeCounterOperation({ type: "increment", by: 1 }),
-} as const;
+const CLUSTER = { clusterId: "c", electionTimeoutMs: 200, heartbeatIntervalMs: 50 };
+const ONE_MORE = { kind: "custom", data: encodeCounterOperation({ type: "increment", by: 1 }) } as const;
 
 /** Three members that have counted to `count`; what they leave. */
-async function storesOf(
-  count: number,
-  snapshots: boolean,
-): Promise<RaftLogStore[]> {
+async function storesOf(count: number, snapshots: boolean): Promise<RaftLogStore[]> {
   const network = createMemoryNetwork();
   const stores = [1, 2, 3].map(() => createMemoryLogStore());
   const servers = new Map(stores.map((store, at): [number, RaftServer] => [
@@ -54,12 +41,7 @@ for (const snapshots of [false, true]) {
     if (!store) throw new Error("There are three stores");
     const attempt = async (keep: boolean): Promise<number> => {
       const stateMachine = createCounterMachine();
-      const group = await startSingleMemberCluster({
-        id: 1,
-        cluster: CLUSTER,
-        stateMachine,
-        store,
-      });
+      const group = await startSingleMemberCluster({ id: 1, cluster: CLUSTER, stateMachine, store });
       assertEquals(group.former.members.map(({ id }) => id), [1, 2, 3]);
       await group.raft.proposeOperation(ONE_MORE);
       const value = await group.raft.read(() => stateMachine.value());

@@ -27,10 +27,7 @@ function createDisks(): Disks {
       const fileSystem = createMemoryFileSystem({
         before: ({ kind }) => kind === "sync" ? waits.get(id)?.() : undefined,
       });
-      return createFileLogStore("memory", {
-        fileSystem,
-        segmentBytes: 64 * 1024,
-      });
+      return createFileLogStore("memory", { fileSystem, segmentBytes: 64 * 1024 });
     },
     setWait(id, wait): void {
       if (wait) waits.set(id, wait);

@@ -1,10 +1,5 @@
 import { assertEquals, assertGreater } from "@std/assert";
-import {
-  groupLeader,
-  putAll,
-  untilGroup,
-  withGroup,
-} from "../../tests/kits/raft/server/group_kit.ts";
+import { groupLeader, putAll, untilGroup, withGroup } from "../../tests/kits/raft/server/group_kit.ts";
 import { createMemoryLogStore } from "../log/mod.ts";
 import type { RaftLogStore } from "../ports.ts";
 
@@ -56,11 +51,7 @@ Deno.test("taking a snapshot lets others run between its pieces", async () => {
     await putAll(node, Array.from({ length: 300 }, (_, n) => `${n}${value}`));
     const { snapshotIndex } = node.server.status();
     node.server.takeSnapshot();
-    await untilGroup(
-      group,
-      "a snapshot",
-      () => node.server.status().snapshotIndex > snapshotIndex,
-    );
+    await untilGroup(group, "a snapshot", () => node.server.status().snapshotIndex > snapshotIndex);
     assertGreater(pace.pieces, 2);
     assertEquals(pace.crowded, 0);
   });

@@ -20,30 +20,10 @@ interface Case {
 }
 
 const CASES: readonly Case[] = [
-  {
-    name: "a long log and the distance",
-    applied: 110,
-    logBytes: 4096,
-    due: true,
-  },
-  {
-    name: "an entry less than the distance",
-    applied: 109,
-    logBytes: 4096,
-    due: false,
-  },
-  {
-    name: "a short log at the distance",
-    applied: 110,
-    logBytes: 4095,
-    due: false,
-  },
-  {
-    name: "a short log of many entries",
-    applied: 150,
-    logBytes: 100,
-    due: true,
-  },
+  { name: "a long log and the distance", applied: 110, logBytes: 4096, due: true },
+  { name: "an entry less than the distance", applied: 109, logBytes: 4096, due: false },
+  { name: "a short log at the distance", applied: 110, logBytes: 4095, due: false },
+  { name: "a short log of many entries", applied: 150, logBytes: 100, due: true },
   { name: "one entry less than many", applied: 149, logBytes: 100, due: false },
   {
     name: "a state that is larger than the log",
@@ -67,12 +47,7 @@ for (const { name, applied, logBytes, due, ...rest } of CASES) {
   const { stateBytes = 1, unreadableIndex = 0 } = rest;
   Deno.test(`isSnapshotDue() says ${due ? "yes" : "no"} to ${name}`, () => {
     const data = new Uint8Array(logBytes - OVERHEAD_BYTES);
-    const log = createLog(100, 1, [{
-      index: 101,
-      term: 1,
-      kind: "command",
-      data,
-    }]);
+    const log = createLog(100, 1, [{ index: 101, term: 1, kind: "command", data }]);
     const core = { snapshot: snapshotOf(100, stateBytes), log };
     assertEquals(isSnapshotDue(POLICY, core, applied, unreadableIndex), due);
   });

@@ -13,14 +13,7 @@ import type {
   Term,
 } from "../core/mod.ts";
 import type { RaftError } from "../errors.ts";
-import type {
-  LogBatch,
-  LogIdentity,
-  RaftLogStore,
-  RaftOperation,
-  RaftStateMachine,
-  RaftTransport,
-} from "../ports.ts";
+import type { LogBatch, LogIdentity, RaftLogStore, RaftOperation, RaftStateMachine, RaftTransport } from "../ports.ts";
 
 /** Options for `createRaftServer`. */
 export interface RaftServerOptions {
@@ -36,9 +29,7 @@ export interface RaftServerOptions {
    * The peer transport. If it needs the node's incarnation, pass a factory, which is called after the store is
    * opened.
    */
-  readonly transport:
-    | RaftTransport
-    | ((identity: LogIdentity) => RaftTransport);
+  readonly transport: RaftTransport | ((identity: LogIdentity) => RaftTransport);
   /**
    * The time source.
    *
@@ -164,11 +155,8 @@ export interface NewMember {
 }
 
 /** The settings that can change at run time. Omitted ones keep their values. */
-export interface RaftTuning extends
-  Pick<
-    RaftClusterConfig,
-    "heartbeatIntervalMs" | "electionTimeoutMs" | "snapshotDistance"
-  > {
+export interface RaftTuning
+  extends Pick<RaftClusterConfig, "heartbeatIntervalMs" | "electionTimeoutMs" | "snapshotDistance"> {
   /** The maximum number of entries in one append. */
   readonly maxAppendEntries?: number;
 }
@@ -191,10 +179,7 @@ export interface RaftServer {
   /**
    * Commits and applies an operation exactly once. It may be resent, so do not modify its data until the call ends.
    */
-  proposeOperation(
-    operation: RaftOperation,
-    options?: ProposeOptions,
-  ): Promise<AppliedOperation>;
+  proposeOperation(operation: RaftOperation, options?: ProposeOptions): Promise<AppliedOperation>;
   /** Reads the state machine. */
   read<T>(query: () => T, options?: ReadOptions): Promise<T>;
   /** Adds a member, first as a learner. Only on the leader. */
@@ -202,17 +187,9 @@ export interface RaftServer {
   /** Removes a member; a leader that removes itself hands leadership over. Only on the leader. */
   removeMember(id: NodeId, options?: ChangeOptions): Promise<void>;
   /** Promotes a learner that has caught up to voter or witness. Only on the leader. */
-  promoteMember(
-    id: NodeId,
-    role?: "voter" | "witness",
-    options?: ChangeOptions,
-  ): Promise<void>;
+  promoteMember(id: NodeId, role?: "voter" | "witness", options?: ChangeOptions): Promise<void>;
   /** Changes a member's peer address. Only on the leader. */
-  moveMember(
-    id: NodeId,
-    address: string,
-    options?: ChangeOptions,
-  ): Promise<void>;
+  moveMember(id: NodeId, address: string, options?: ChangeOptions): Promise<void>;
   /** Changes a member's key. Only on the leader. */
   rekeyMember(id: NodeId, key: string, options?: ChangeOptions): Promise<void>;
   /** Transfers leadership to `target`, or to the best successor. Only on the leader. */
@@ -318,10 +295,7 @@ export interface RaftStatus {
 }
 
 /** The part of a node's status that concerns leadership. */
-export type Leadership = Pick<
-  RaftStatus,
-  "role" | "term" | "leaderId" | "removedAt" | "configurationIndex"
->;
+export type Leadership = Pick<RaftStatus, "role" | "term" | "leaderId" | "removedAt" | "configurationIndex">;
 
 /** Called once, with null on success. */
 export type DiskCallback = (error: Error | null) => void;
@@ -341,16 +315,8 @@ export interface DriverDisk {
   append(batch: LogBatch, done: DiskCallback): void;
   compact(index: Index, term: Term, done: DiskCallback): void;
   reset(index: Index, term: Term, done: DiskCallback): void;
-  beginSnapshot(
-    meta: Omit<SnapshotMeta, "sizeBytes">,
-    done: (result: DiskSnapshotWriter | Error) => void,
-  ): void;
-  readSnapshot(
-    index: Index,
-    offset: number,
-    maxBytes: number,
-    done: (result: Uint8Array | Error) => void,
-  ): void;
+  beginSnapshot(meta: Omit<SnapshotMeta, "sizeBytes">, done: (result: DiskSnapshotWriter | Error) => void): void;
+  readSnapshot(index: Index, offset: number, maxBytes: number, done: (result: Uint8Array | Error) => void): void;
 }
 
 /** Hooks for metrics, logging and tracing. */

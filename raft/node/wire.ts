@@ -12,12 +12,7 @@ import {
 } from "../../base/mod.ts";
 
 /** Why a machine refused an operation. Every member refuses the same ones. */
-const REFUSAL_REASONS = [
-  "malformed",
-  "invalid",
-  "out_of_range",
-  "full",
-] as const;
+const REFUSAL_REASONS = ["malformed", "invalid", "out_of_range", "full"] as const;
 /** First byte of the result of an operation that was carried out. */
 export const ACCEPTED = 0;
 const REFUSED = 1;
@@ -48,10 +43,7 @@ export function createVarintWriter(capacityBytes: number): ByteWriter {
  * @param writer Advances past it.
  * @param value The bytes.
  */
-export function writeLengthPrefixed(
-  writer: ByteWriter,
-  value: ByteString,
-): void {
+export function writeLengthPrefixed(writer: ByteWriter, value: ByteString): void {
   writeVarint(writer, value.length);
   const at = reserveBytes(writer, value.length);
   writeByteString(value, writer.bytes, at);
@@ -71,13 +63,8 @@ export type ByteString = string;
  * @param end Where to stop, exclusive.
  * @returns The byte string.
  */
-export function bytesToByteString(
-  data: Uint8Array,
-  start = 0,
-  end = data.length,
-): ByteString {
-  return Buffer.from(data.buffer, data.byteOffset, data.byteLength)
-    .toString("latin1", start, end);
+export function bytesToByteString(data: Uint8Array, start = 0, end = data.length): ByteString {
+  return Buffer.from(data.buffer, data.byteOffset, data.byteLength).toString("latin1", start, end);
 }
 
 /**
@@ -87,11 +74,7 @@ export function bytesToByteString(
  * @param target The destination; must be large enough.
  * @param offset The first position written.
  */
-function writeByteString(
-  value: ByteString,
-  target: Uint8Array,
-  offset: number,
-): void {
+function writeByteString(value: ByteString, target: Uint8Array, offset: number): void {
   const length = value.length;
   for (let i = 0; i < length; i++) target[offset + i] = value.charCodeAt(i);
 }
@@ -144,10 +127,7 @@ export interface MachineRefusal {
  * @param message A human-readable explanation.
  * @returns The result.
  */
-export function encodeMachineRefusal(
-  reason: MachineRefusalReason,
-  message: string,
-): Uint8Array {
+export function encodeMachineRefusal(reason: MachineRefusalReason, message: string): Uint8Array {
   const text = new TextEncoder().encode(message);
   const data = new Uint8Array(2 + text.length);
   data[0] = REFUSED;
@@ -233,7 +213,5 @@ export function digestBytes(digest: number, value: Uint8Array): number {
  * @returns The error.
  */
 export function badSnapshotError(what: string): RangeError {
-  return new RangeError(
-    `Cannot restore the snapshot: ${what}; take it again from another member`,
-  );
+  return new RangeError(`Cannot restore the snapshot: ${what}; take it again from another member`);
 }

@@ -73,9 +73,7 @@ type PeerAuthResult =
  * The signed content of the response to a removed node. It includes the configuration index of the request, so an
  * attacker who alters that index cannot convince a member that it was removed.
  */
-export function removedContent(
-  { configurationIndex }: SignedRequest,
-): Uint8Array {
+export function removedContent({ configurationIndex }: SignedRequest): Uint8Array {
   return encode(["removed", configurationIndex]);
 }
 
@@ -113,9 +111,7 @@ export class Authenticator {
   challenge(): string {
     const nonce = randomBytes(16).toString("hex");
     const issued = String(Math.ceil(this.#options.clock.nowMs()));
-    return `${nonce}.${issued}.${
-      mac(this.#processKey, encode([nonce, issued]))
-    }`;
+    return `${nonce}.${issued}.${mac(this.#processKey, encode([nonce, issued]))}`;
   }
 
   signRequest(request: SignedRequest): AuthProof {
@@ -134,17 +130,12 @@ export class Authenticator {
     return this.#consume(request.challenge) ?? verdict;
   }
 
-  verifyResponse(
-    request: SignedRequest,
-    responder: Responder,
-    proof: AuthProof,
-  ): boolean {
+  verifyResponse(request: SignedRequest, responder: Responder, proof: AuthProof): boolean {
     const { secret, keys } = this.#options;
     const data = responseData(request, responder);
     const member = keys?.memberOf(responder.nodeId);
     if (!member) return equal(proof.mac, mac(secret(), data));
-    const isOwn = member.incarnation === responder.incarnation &&
-      isSignedBy(member.key, data, proof.signature);
+    const isOwn = member.incarnation === responder.incarnation && isSignedBy(member.key, data, proof.signature);
     if (!isOwn) keys?.onUnknownPeer();
     return isOwn;
   }
@@ -160,9 +151,7 @@ export class Authenticator {
     const data = requestData(request);
     // Former members know the secret too, so a member must sign.
     if (member?.incarnation === request.incarnation) {
-      return isSignedBy(member.key, data, proof.signature)
-        ? "member"
-        : "wrong_key";
+      return isSignedBy(member.key, data, proof.signature) ? "member" : "wrong_key";
     }
     // A joining node does not know the members yet, so it checks them by the secret, like newcomers.
     const knowsMembers = keys !== null && keys.index() > 0;
@@ -179,8 +168,7 @@ export class Authenticator {
     const { clock, challengeMs, maxUsedChallenges } = this.#options;
     const nowMs = clock.nowMs();
     const [nonce = "", issued = "", seal = ""] = challenge.split(".");
-    const isFresh =
-      equal(seal, mac(this.#processKey, encode([nonce, issued]))) &&
+    const isFresh = equal(seal, mac(this.#processKey, encode([nonce, issued]))) &&
       nowMs - Number(issued) <= challengeMs;
     if (!isFresh) return "stale_challenge";
     for (const [used, expiresAtMs] of this.#expiryOfUsed) {
@@ -231,10 +219,7 @@ function requestData(request: SignedRequest): Uint8Array {
   ]);
 }
 
-function responseData(
-  request: SignedRequest,
-  { nodeId, incarnation, bootId, content }: Responder,
-): Uint8Array {
+function responseData(request: SignedRequest, { nodeId, incarnation, bootId, content }: Responder): Uint8Array {
   return encode([
     "pgraft answer",
     nodeId,
@@ -295,27 +280,16 @@ export function isPublicKey(value: unknown): boolean {
 
 /** Returns the signatures of several key pairs as one text. */
 export function signWith(pairs: readonly KeyPair[], data: Uint8Array): string {
-  return pairs
-    .map(({ privateKey }) => sign(null, data, privateKey).toString("base64url"))
-    .join(",");
+  return pairs.map(({ privateKey }) => sign(null, data, privateKey).toString("base64url")).join(",");
 }
 
 /** Whether an untrusted text of {@linkcode signWith} has a signature that is valid for a public key. */
-function isSignedBy(
-  key: string,
-  data: Uint8Array,
-  signatures: string,
-): boolean {
+function isSignedBy(key: string, data: Uint8Array, signatures: string): boolean {
   try {
     const jwk = { kty: "OKP", crv: "Ed25519", x: key };
     const publicKey = createPublicKey({ key: jwk, format: "jwk" });
     return signatures.split(",", MAX_KEY_PAIRS).some((text) =>
-      verify(
-        null,
-        data,
-        publicKey,
-        Uint8Array.fromBase64(text, { alphabet: "base64url" }),
-      )
+      verify(null, data, publicKey, Uint8Array.fromBase64(text, { alphabet: "base64url" }))
     );
   } catch {
     // The key or a signature is malformed.

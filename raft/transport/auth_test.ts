@@ -5,15 +5,9 @@ import { Authenticator, type SignedRequest } from "./auth.ts";
 const MAX_USED = 3;
 const NOTHING = { mac: "", signature: "" };
 
-function fixture(secret = "the secret"): {
-  auth: Authenticator;
-  advance: (ms: number) => void;
-} {
+function fixture(secret = "the secret"): { auth: Authenticator; advance: (ms: number) => void } {
   let nowMs = 0;
-  const clock: Clock = {
-    nowMs: () => nowMs,
-    after: () => ({ cancel: () => {} }),
-  };
+  const clock: Clock = { nowMs: () => nowMs, after: () => ({ cancel: () => {} }) };
   const auth = new Authenticator({
     secret: () => new TextEncoder().encode(secret),
     keys: null,
@@ -53,24 +47,15 @@ Deno.test("verifyRequest() refuses a proof whose time is over", () => {
   const { auth, advance } = fixture();
   const signedRequest = claimFor(auth);
   advance(5001);
-  assertEquals(
-    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
-    "stale_challenge",
-  );
+  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "stale_challenge");
 });
 
 Deno.test("verifyRequest() refuses a used challenge for as long as it would be fresh", () => {
   const { auth, advance } = fixture();
   const signedRequest = claimFor(auth);
-  assertEquals(
-    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
-    "member",
-  );
+  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "member");
   advance(4999);
-  assertEquals(
-    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
-    "stale_challenge",
-  );
+  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "stale_challenge");
 });
 
 Deno.test("verifyRequest() refuses another secret", () => {
@@ -84,15 +69,9 @@ Deno.test("verifyRequest() refuses another secret", () => {
 Deno.test("verifyRequest() refuses a challenge of another process", () => {
   const { auth } = fixture();
   const signedRequest = claimFor(fixture().auth);
-  assertEquals(
-    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)),
-    "stale_challenge",
-  );
+  assertEquals(auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)), "stale_challenge");
   const none = { ...signedRequest, challenge: "" };
-  assertEquals(
-    auth.verifyRequest(none, auth.signRequest(none)),
-    "stale_challenge",
-  );
+  assertEquals(auth.verifyRequest(none, auth.signRequest(none)), "stale_challenge");
 });
 
 Deno.test("verifyRequest() refuses a claim of which anything has changed", async (t) => {
@@ -124,9 +103,7 @@ Deno.test("verifyRequest() refuses a claim of which anything has changed", async
 Deno.test("verifyRequest() remembers a bounded number of used challenges, each until it has expired", () => {
   const { auth, advance } = fixture();
   const claims = Array.from({ length: MAX_USED + 1 }, () => claimFor(auth));
-  const verdicts = claims.map((signedRequest) =>
-    auth.verifyRequest(signedRequest, auth.signRequest(signedRequest))
-  );
+  const verdicts = claims.map((signedRequest) => auth.verifyRequest(signedRequest, auth.signRequest(signedRequest)));
   assertEquals(verdicts, ["member", "member", "member", "busy"]);
   advance(5001);
   const fresh = claimFor(auth);
@@ -139,19 +116,9 @@ Deno.test("verifyResponse() believes only who knows the secret, about this reque
   const server = { nodeId: 2, incarnation: 9, bootId: "s", content: null };
   const proof = auth.signResponse(signedRequest, server);
   assert(auth.verifyResponse(signedRequest, server, proof));
-  assert(
-    !auth.verifyResponse({ ...signedRequest, nonce: "n2" }, server, proof),
-  );
-  assert(
-    !auth.verifyResponse(signedRequest, { ...server, bootId: "t" }, proof),
-  );
+  assert(!auth.verifyResponse({ ...signedRequest, nonce: "n2" }, server, proof));
+  assert(!auth.verifyResponse(signedRequest, { ...server, bootId: "t" }, proof));
   assert(!auth.verifyResponse(signedRequest, server, NOTHING));
-  assert(
-    !auth.verifyResponse(
-      signedRequest,
-      server,
-      auth.signRequest(signedRequest),
-    ),
-  );
+  assert(!auth.verifyResponse(signedRequest, server, auth.signRequest(signedRequest)));
   assert(!fixture("another").auth.verifyResponse(signedRequest, server, proof));
 });

@@ -23,29 +23,18 @@ interface FakePeer {
   close(): Promise<void>;
 }
 
-function fakePeer(
-  answer: (request: Request) => Response | Promise<Response>,
-  version = WIRE_VERSION,
-): FakePeer {
+function fakePeer(answer: (request: Request) => Response | Promise<Response>, version = WIRE_VERSION): FakePeer {
   const port = freePort();
   const abort = new AbortController();
   let openings = 0;
-  const server = Deno.serve(
-    {
-      port,
-      hostname: "127.0.0.1",
-      signal: abort.signal,
-      onListen: () => {},
-    },
-    (request) => {
-      if (request.url.endsWith(CHALLENGE_PATH)) {
-        const headers = { [VERSION_HEADER]: String(version) };
-        return new Response(null, { status: 204, headers });
-      }
-      openings += 1;
-      return answer(request);
-    },
-  );
+  const server = Deno.serve({ port, hostname: "127.0.0.1", signal: abort.signal, onListen: () => {} }, (request) => {
+    if (request.url.endsWith(CHALLENGE_PATH)) {
+      const headers = { [VERSION_HEADER]: String(version) };
+      return new Response(null, { status: 204, headers });
+    }
+    openings += 1;
+    return answer(request);
+  });
   return {
     address: `127.0.0.1:${port}`,
     openings: () => openings,
@@ -57,21 +46,13 @@ function fakePeer(
 }
 
 /** Accepts a stream, which stays open after these bytes. */
-function streamOf(
-  headers: Record<string, string>,
-  bytes?: Uint8Array,
-): Response {
-  const body = new ReadableStream({
-    start: (controller) => bytes && controller.enqueue(bytes),
-  });
+function streamOf(headers: Record<string, string>, bytes?: Uint8Array): Response {
+  const body = new ReadableStream({ start: (controller) => bytes && controller.enqueue(bytes) });
   return new Response(body, { headers });
 }
 
 /** Two nodes that talk, one of which also has the fake for a peer. */
-async function besideFake(
-  fake: FakePeer,
-  run: (victim: TransportTestNode) => Promise<void>,
-): Promise<void> {
+async function besideFake(fake: FakePeer, run: (victim: TransportTestNode) => Promise<void>): Promise<void> {
   try {
     await withNodes([{}, {}], async (a, b) => {
       introduce([a, b]);
@@ -80,21 +61,14 @@ async function besideFake(
       await run(a);
       const before = a.messages.length;
       b.transport.send(message("heartbeat", 2));
-      await untilTransport(
-        "others are heard",
-        () => a.messages.length > before,
-      );
+      await untilTransport("others are heard", () => a.messages.length > before);
     });
   } finally {
     await fake.close();
   }
 }
 
-function message(
-  kind: "heartbeat" | "vote",
-  from: number,
-  to = 1,
-): ReturnType<typeof sampleMessage> {
+function message(kind: "heartbeat" | "vote", from: number, to = 1): ReturnType<typeof sampleMessage> {
   const options = { from, to, maxDataBytes: 10 };
   return sampleMessage(seededRandom(1), kind, options);
 }
@@ -115,9 +89,7 @@ const BAD_STREAMS: readonly [string, Uint8Array][] = [
 Deno.test("createHttpTransport() drops a stream that carries what it must not, and tries again", async (t) => {
   for (const [what, bytes] of BAD_STREAMS) {
     await t.step(what, async () => {
-      const fake = fakePeer((request) =>
-        streamOf(proveStream(request, "b"), bytes)
-      );
+      const fake = fakePeer((request) => streamOf(proveStream(request, "b"), bytes));
       await besideFake(fake, async (victim) => {
         await untilTransport("it was opened again", () => fake.openings() >= 3);
         assertEquals(victim.messages, []);
@@ -135,9 +107,7 @@ Deno.test("createHttpTransport() drops a stream that falls silent, and tries aga
 });
 
 Deno.test("createHttpTransport() gives up an opening that is never answered", async () => {
-  const fake = fakePeer(({ signal }) =>
-    once(signal, "abort").then(() => new Response())
-  );
+  const fake = fakePeer(({ signal }) => once(signal, "abort").then(() => new Response()));
   const node = await startTransportNode(1, { limits: { openTimeoutMs: 200 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
@@ -171,10 +141,7 @@ Deno.test("createHttpTransport() survives connections that say nothing or nonsen
 
 Deno.test("createHttpTransport() refuses a request with an invalid Host header", async () => {
   await withNodes([{}], async (node) => {
-    const { host: hostname, port } = present(
-      node.transport.address(),
-      "address",
-    );
+    const { host: hostname, port } = present(node.transport.address(), "address");
     for (const line of ["GET /raft/v1/stream", "POST /raft/v1/message"]) {
       using connection = await Deno.connect({ hostname, port });
       const text = `${line} HTTP/1.1\r\nHost: (a: b\r\n\r\n`;
@@ -189,10 +156,7 @@ Deno.test("createHttpTransport() refuses a request with an invalid Host header",
 
 for (const version of [2, WIRE_VERSION + 1]) {
   Deno.test(`createHttpTransport() asks nothing of a peer of protocol ${version}`, async () => {
-    const fake = fakePeer(
-      (request) => streamOf(proveStream(request, "b")),
-      version,
-    );
+    const fake = fakePeer((request) => streamOf(proveStream(request, "b")), version);
     const node = await startTransportNode(1);
     try {
       node.transport.setPeers(new Map([[9, fake.address]]));
@@ -207,9 +171,7 @@ for (const version of [2, WIRE_VERSION + 1]) {
 
 Deno.test("createHttpTransport() believes no server that does not know the secret", async () => {
   const guess = new TextEncoder().encode("a guess");
-  const fake = fakePeer((request) =>
-    streamOf(proveStream(request, "b", guess), encodeFrame(message("vote", 9)))
-  );
+  const fake = fakePeer((request) => streamOf(proveStream(request, "b", guess), encodeFrame(message("vote", 9))));
   const node = await startTransportNode(1);
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
@@ -224,12 +186,8 @@ Deno.test("createHttpTransport() believes no server that does not know the secre
 
 Deno.test("createHttpTransport() tells that another process answers in a peer's place", async () => {
   let boots = 0;
-  const fake = fakePeer((request) =>
-    streamOf(proveStream(request, `boot ${++boots}`))
-  );
-  const node = await startTransportNode(1, {
-    limits: { ...SHORT_TIMEOUTS, silenceMs: 60 },
-  });
+  const fake = fakePeer((request) => streamOf(proveStream(request, `boot ${++boots}`)));
+  const node = await startTransportNode(1, { limits: { ...SHORT_TIMEOUTS, silenceMs: 60 } });
   try {
     node.transport.setPeers(new Map([[9, fake.address]]));
     await untilTransport("it stood twice", () => node.evidence.length >= 3);

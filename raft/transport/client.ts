@@ -32,10 +32,7 @@ const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
 export interface PeerDialer {
   listen(where: HostPort, serve: ServePeer): Promise<PeerListener>;
   /** Returns the certificates with which to call an address; null to call it in clear. */
-  tlsFor(
-    address: HostPort,
-    signal: AbortSignal,
-  ): Promise<Deno.CreateHttpClientOptions | null>;
+  tlsFor(address: HostPort, signal: AbortSignal): Promise<Deno.CreateHttpClientOptions | null>;
   /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
   describeTlsError(error: unknown): string | null;
 }
@@ -52,8 +49,7 @@ export const PLAINTEXT_DIALER: PeerDialer = {
     const abort = new AbortController();
     const { addr, finished } = Deno.serve(
       { hostname, port, signal: abort.signal, onListen: () => {} },
-      (request, { remoteAddr }) =>
-        serve(request, { host: remoteAddr.hostname }),
+      (request, { remoteAddr }) => serve(request, { host: remoteAddr.hostname }),
     );
     return Promise.resolve({
       address: { host: addr.hostname, port: addr.port },
@@ -104,16 +100,8 @@ export class PeerClient {
     { timeoutMs, signal }: CallTimeout,
   ): Promise<Uint8Array> {
     using watchdog = new Watchdog(this.#context.clock, signal);
-    watchdog.arm(
-      timeoutMs,
-      `${peer.address} did not answer in ${timeoutMs} ms`,
-    );
-    const [request, response] = await this.#request(
-      peer,
-      path,
-      body,
-      watchdog.signal,
-    );
+    watchdog.arm(timeoutMs, `${peer.address} did not answer in ${timeoutMs} ms`);
+    const [request, response] = await this.#request(peer, path, body, watchdog.signal);
     const content = await response.bytes();
     await this.#verify(request, response, content);
     return content;
@@ -124,16 +112,8 @@ export class PeerClient {
     peer: CalledPeer,
     path: string,
     signal: AbortSignal,
-  ): Promise<{
-    readonly bootId: string;
-    readonly chunks: AsyncIterable<Uint8Array<ArrayBuffer>>;
-  }> {
-    const [request, response] = await this.#request(
-      peer,
-      path,
-      new Uint8Array(),
-      signal,
-    );
+  ): Promise<{ readonly bootId: string; readonly chunks: AsyncIterable<Uint8Array<ArrayBuffer>> }> {
+    const [request, response] = await this.#request(peer, path, new Uint8Array(), signal);
     const { bootId } = await this.#verify(request, response, null);
     return { bootId, chunks: chunksOf(response, signal) };
   }
@@ -151,14 +131,10 @@ export class PeerClient {
     this.#shared.clear();
   }
 
-  #sharedClient(
-    scheme: string,
-    tls: Deno.CreateHttpClientOptions | null,
-  ): Deno.HttpClient {
+  #sharedClient(scheme: string, tls: Deno.CreateHttpClientOptions | null): Deno.HttpClient {
     const { clock } = this.#context;
     this.#timer ??= clock.after(SHARED_CLIENT_MS, () => this.#retireShared());
-    const client = this.#shared.get(scheme) ??
-      createDirectClient({ ...tls, http2: false });
+    const client = this.#shared.get(scheme) ?? createDirectClient({ ...tls, http2: false });
     this.#shared.set(scheme, client);
     return client;
   }
@@ -174,9 +150,7 @@ export class PeerClient {
     const tls = await this.#dialer.tlsFor(parseAddress(peer.address), signal);
     const scheme = tls ? "https" : "http";
     const isStream = path === STREAM_PATH;
-    using own = isStream || this.#isClosed
-      ? createDirectClient({ ...tls, http1: !isStream, http2: isStream })
-      : null;
+    using own = isStream || this.#isClosed ? createDirectClient({ ...tls, http1: !isStream, http2: isStream }) : null;
     const send = (path: string, init?: RequestInit): Promise<Response> =>
       fetch(`${scheme}://${peer.address}${path}`, {
         ...init,
@@ -211,15 +185,8 @@ export class PeerClient {
       configurationIndex: keys?.ownIndex() ?? 0,
       body,
     };
-    const headers = signedRequestHeaders(
-      request,
-      authenticator.signRequest(request),
-    );
-    const response = await send(path, {
-      method,
-      headers,
-      body: isStream ? null : body,
-    });
+    const headers = signedRequestHeaders(request, authenticator.signRequest(request));
+    const response = await send(path, { method, headers, body: isStream ? null : body });
     // The agent may close PostgreSQL when it learns of its removal, so that refusal needs a proof.
     if (response.headers.get(REFUSAL_HEADER) === "removed") {
       const claim = "that this node was removed";
@@ -247,10 +214,7 @@ export class PeerClient {
       return responder;
     }
     if (!body?.locked) await body?.cancel();
-    throw new HandshakeRefusedError(
-      "unproven",
-      `Node ${request.to} did not prove ${claim}`,
-    );
+    throw new HandshakeRefusedError("unproven", `Node ${request.to} did not prove ${claim}`);
   }
 }
 
@@ -265,24 +229,17 @@ function ensureAccepted({ ok, status, headers }: Response, what: string): void {
   if (ok) return;
   const named = headers.get(REFUSAL_HEADER) ?? "";
   const reason = isHandshakeRefusal(named) ? named : "malformed";
-  throw new HandshakeRefusedError(
-    reason,
-    `${what} was refused with ${status}: ${HANDSHAKE_REFUSALS[reason]}`,
-  );
+  throw new HandshakeRefusedError(reason, `${what} was refused with ${status}: ${HANDSHAKE_REFUSALS[reason]}`);
 }
 
 /**
  * A client that ignores `HTTP_PROXY` and its kin: through a proxy, a refused connection would prove nothing. Deno has
  * no option for that, and reads the variables when a client is made.
  */
-export function createDirectClient(
-  options: Deno.CreateHttpClientOptions,
-): Deno.HttpClient {
-  if (
-    !PROXY_VARIABLES.some((name) =>
-      Deno.env.has(name) || Deno.env.has(name.toLowerCase())
-    )
-  ) return Deno.createHttpClient(options);
+export function createDirectClient(options: Deno.CreateHttpClientOptions): Deno.HttpClient {
+  if (!PROXY_VARIABLES.some((name) => Deno.env.has(name) || Deno.env.has(name.toLowerCase()))) {
+    return Deno.createHttpClient(options);
+  }
   const former = Deno.env.get("NO_PROXY");
   // The star matches only names.
   Deno.env.set("NO_PROXY", "*,0.0.0.0/0,::/0");

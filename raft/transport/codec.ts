@@ -15,15 +15,7 @@ import {
   writeU32,
   writeVarint,
 } from "../../base/mod.ts";
-import type {
-  Entry,
-  Member,
-  Message,
-  MessageEnvelope,
-  NodeId,
-  Proposal,
-  SnapshotMeta,
-} from "../core/mod.ts";
+import type { Entry, Member, Message, MessageEnvelope, NodeId, Proposal, SnapshotMeta } from "../core/mod.ts";
 
 /** The bytes before a frame's content: its length. */
 export const FRAME_HEADER_BYTES = 4;
@@ -59,11 +51,7 @@ interface Format<T> {
 type Fields<T> = { readonly [Name in keyof T]-?: Format<T[Name]> };
 
 /** Adds a rule. A peer that breaks it has sent a bad frame, and breaking it ourselves is a bug. */
-function checked<T>(
-  format: Format<T>,
-  what: string,
-  isValid: (value: T) => boolean,
-): Format<T> {
+function checked<T>(format: Format<T>, what: string, isValid: (value: T) => boolean): Format<T> {
   return {
     write(writer, value): void {
       if (!isValid(value)) throw new InvariantError(`Frame lacks ${what}`);
@@ -152,14 +140,9 @@ const BYTES: Format<Uint8Array> = {
   },
   read: readBytes,
 };
-const TEXT_BYTES = checked(
-  BYTES,
-  "a short text",
-  ({ length }) => length <= MAX_TEXT_BYTES,
-);
+const TEXT_BYTES = checked(BYTES, "a short text", ({ length }) => length <= MAX_TEXT_BYTES);
 const TEXT: Format<string> = {
-  write: (writer, text) =>
-    TEXT_BYTES.write(writer, new TextEncoder().encode(text)),
+  write: (writer, text) => TEXT_BYTES.write(writer, new TextEncoder().encode(text)),
   read: (reader) => new TextDecoder().decode(TEXT_BYTES.read(reader)),
 };
 
@@ -187,13 +170,7 @@ const ENVELOPE: Fields<MessageEnvelope> = {
   term: COUNT,
 };
 const PING = record({ sentAtUs: COUNT });
-const VOTE = record({
-  ...ENVELOPE,
-  lastIndex: COUNT,
-  lastTerm: COUNT,
-  early: FLAG,
-  transfer: FLAG,
-});
+const VOTE = record({ ...ENVELOPE, lastIndex: COUNT, lastTerm: COUNT, early: FLAG, transfer: FLAG });
 const VOTE_RESPONSE = record({ ...ENVELOPE, granted: FLAG, removedAt: COUNT });
 
 /** A frame's first byte is the position of its kind here. */
@@ -211,24 +188,14 @@ const FORMATS: { readonly [Kind in Frame["kind"]]: Format<Body<Kind>> } = {
       prevIndex: COUNT,
       prevTerm: COUNT,
       commit: COUNT,
-      entries: listOf(record<Entry>({
-        index: COUNT,
-        term: COUNT,
-        kind: oneOf(["noop", "configuration", "command"]),
-        data: BYTES,
-      })),
+      entries: listOf(
+        record<Entry>({ index: COUNT, term: COUNT, kind: oneOf(["noop", "configuration", "command"]), data: BYTES }),
+      ),
     }),
     "entries that follow each other",
-    ({ prevIndex, entries }) =>
-      entries.every(({ index }, at) => index === prevIndex + 1 + at),
+    ({ prevIndex, entries }) => entries.every(({ index }, at) => index === prevIndex + 1 + at),
   ),
-  append_response: record({
-    ...ENVELOPE,
-    ok: FLAG,
-    index: COUNT,
-    hintIndex: COUNT,
-    hintTerm: COUNT,
-  }),
+  append_response: record({ ...ENVELOPE, ok: FLAG, index: COUNT, hintIndex: COUNT, hintTerm: COUNT }),
   heartbeat: record({ ...ENVELOPE, commit: COUNT, round: COUNT }),
   heartbeat_response: record({ ...ENVELOPE, round: COUNT }),
   snapshot_chunk: record({
@@ -243,19 +210,12 @@ const FORMATS: { readonly [Kind in Frame["kind"]]: Format<Body<Kind>> } = {
     offset: COUNT,
     data: BYTES,
   }),
-  snapshot_response: record({
-    ...ENVELOPE,
-    index: COUNT,
-    nextOffset: COUNT,
-    done: FLAG,
-  }),
+  snapshot_response: record({ ...ENVELOPE, index: COUNT, nextOffset: COUNT, done: FLAG }),
   timeout_now: record(ENVELOPE),
   transfer_request: record(ENVELOPE),
   forward: record({
     ...ENVELOPE,
-    proposals: listOf(
-      record<Proposal>({ id: COUNT, kind: oneOf(["command"]), data: BYTES }),
-    ),
+    proposals: listOf(record<Proposal>({ id: COUNT, kind: oneOf(["command"]), data: BYTES })),
   }),
   forward_refused: record({
     ...ENVELOPE,
@@ -299,9 +259,7 @@ export function checkAddressed(frame: Frame, from: NodeId, to: NodeId): Frame {
   if (!("term" in frame) || frame.from === from && frame.to === to) {
     return frame;
   }
-  throw new FrameError(
-    `Node ${from} sent a message from node ${frame.from} to node ${frame.to}`,
-  );
+  throw new FrameError(`Node ${from} sent a message from node ${frame.from} to node ${frame.to}`);
 }
 
 /** Splits a stream into frames. Its memory grows with the bytes received, not with the length that a header claims. */
@@ -329,9 +287,7 @@ export class FrameDecoder {
     while (rest.length >= FRAME_HEADER_BYTES) {
       const size = new DataView(rest.buffer, rest.byteOffset).getUint32(0);
       if (size < 1 || size > this.#maxFrameBytes) {
-        throw new FrameError(
-          `Frame of ${size} bytes is not within 1 to ${this.#maxFrameBytes}`,
-        );
+        throw new FrameError(`Frame of ${size} bytes is not within 1 to ${this.#maxFrameBytes}`);
       }
       const end = FRAME_HEADER_BYTES + size;
       if (rest.length < end) break;

@@ -1,14 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  present,
-  type Random,
-  randomBelow,
-  seededRandom,
-} from "../../base/mod.ts";
-import {
-  encodeFrames,
-  sampleMessages,
-} from "../../tests/kits/raft/http/sample_messages_kit.ts";
+import { present, type Random, randomBelow, seededRandom } from "../../base/mod.ts";
+import { encodeFrames, sampleMessages } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Entry } from "../core/mod.ts";
 import {
   decodeFrame,
@@ -32,30 +24,13 @@ function sampleFrames(random: Random, maxDataBytes = 300): Frame[] {
   ];
 }
 
-const ENVELOPE = {
-  from: 1,
-  to: 2,
-  fromIncarnation: 1,
-  toIncarnation: 1,
-  term: 1,
-};
+const ENVELOPE = { from: 1, to: 2, fromIncarnation: 1, toIncarnation: 1, term: 1 };
 
 function append(prevIndex: number, entries: Entry[]): Frame {
-  return {
-    kind: "append",
-    ...ENVELOPE,
-    prevIndex,
-    prevTerm: 0,
-    commit: 0,
-    entries,
-  };
+  return { kind: "append", ...ENVELOPE, prevIndex, prevTerm: 0, commit: 0, entries };
 }
 
-function decodeInPieces(
-  random: Random,
-  bytes: Uint8Array,
-  maxPiece: number,
-): Frame[] {
+function decodeInPieces(random: Random, bytes: Uint8Array, maxPiece: number): Frame[] {
   const decoder = new FrameDecoder(MAX_FRAME_BYTES);
   const frames: Frame[] = [];
   for (let at = 0; at < bytes.length;) {
@@ -135,19 +110,13 @@ Deno.test("FrameDecoder throws nothing but FrameError for damaged bytes", () => 
 Deno.test("FrameDecoder throws nothing but FrameError for noise", () => {
   for (let seed = 1; seed <= 1000; seed++) {
     const random = seededRandom(seed);
-    const content = Uint8Array.from(
-      { length: 1 + randomBelow(random, 200) },
-      () => randomBelow(random, 256),
-    );
+    const content = Uint8Array.from({ length: 1 + randomBelow(random, 200) }, () => randomBelow(random, 256));
     content[0] = randomBelow(random, FRAME_KINDS.length + 1);
     const frame = new Uint8Array(FRAME_HEADER_BYTES + content.length);
     new DataView(frame.buffer).setUint32(0, content.length);
     frame.set(content, FRAME_HEADER_BYTES);
     const error = thrownBy(() => decodeInPieces(random, frame, 300));
-    assert(
-      error === undefined || error instanceof FrameError,
-      `seed ${seed}: ${String(error)}`,
-    );
+    assert(error === undefined || error instanceof FrameError, `seed ${seed}: ${String(error)}`);
   }
 });
 
@@ -192,11 +161,7 @@ const REFUSED_CONTENTS: readonly [string, readonly number[]][] = [
   ["a flag that is 2", [codeOf("vote_response"), ...HEAD, 2, 0]],
   ["a node with id 0", [TIMEOUT_NOW, 0, 2, 0, 0, 0]],
   ["a node with id 1001", [TIMEOUT_NOW, 0xe9, 7, 2, 0, 0, 0]],
-  ["a number above 2^53 - 1", [
-    codeOf("ping"),
-    ...new Array(7).fill(0xff),
-    0x10,
-  ]],
+  ["a number above 2^53 - 1", [codeOf("ping"), ...new Array(7).fill(0xff), 0x10]],
   ["an entry after a gap", [codeOf("append"), ...HEAD, 4, 0, 0, 1, 6, 1, 0, 0]],
   ["members out of order", chunkOf(2, 1)],
 ];
@@ -204,10 +169,7 @@ const REFUSED_CONTENTS: readonly [string, readonly number[]][] = [
 Deno.test("decodeFrame() takes the valid neighbours of the refused contents", () => {
   const gapless = [codeOf("append"), ...HEAD, 4, 0, 0, 1, 5, 1, 0, 0];
   for (const content of [[TIMEOUT_NOW, ...HEAD], gapless, chunkOf(1, 2)]) {
-    assertEquals(
-      codeOf(decodeFrame(Uint8Array.from(content)).kind),
-      content[0],
-    );
+    assertEquals(codeOf(decodeFrame(Uint8Array.from(content)).kind), content[0]);
   }
 });
 
@@ -230,8 +192,6 @@ Deno.test("decodeFrame() does not believe a count of entries that cannot fit", (
 
 Deno.test("encodeFrame() refuses appended entries with a gap", () => {
   const data = new Uint8Array(0);
-  const error = thrownBy(() =>
-    encodeFrame(append(4, [{ index: 6, term: 1, kind: "noop", data }]))
-  );
+  const error = thrownBy(() => encodeFrame(append(4, [{ index: 6, term: 1, kind: "noop", data }])));
   assert(error instanceof Error && error.name === "InvariantError");
 });

@@ -1,10 +1,6 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../base/mod.ts";
-import {
-  type TransportTestNode,
-  untilTransport,
-  withNodes,
-} from "../../tests/kits/raft/http/transport_kit.ts";
+import { type TransportTestNode, untilTransport, withNodes } from "../../tests/kits/raft/http/transport_kit.ts";
 import { HandshakeRefusedError } from "./protocol.ts";
 import type { HttpTransportOptions } from "./transport.ts";
 
@@ -35,9 +31,7 @@ function source(count: number, end: "ends" | "is silent"): Source {
       },
     });
   return {
-    options: {
-      onDownload: (name) => Promise.resolve(name === "data" ? feed() : null),
-    },
+    options: { onDownload: (name) => Promise.resolve(name === "data" ? feed() : null) },
     asked: () => asked,
     isCancelled: () => isCancelled,
   };
@@ -85,11 +79,7 @@ Deno.test("download() refuses names that there are not", async () => {
 Deno.test("download() gives a sender up that is silent for too long", async () => {
   const { options } = source(3, "is silent");
   await withNodes([{}, options], async (a, b) => {
-    await assertRejects(
-      () => read(a, b, "data", { idleTimeoutMs: 150 }),
-      Error,
-      "has sent nothing for 150 ms",
-    );
+    await assertRejects(() => read(a, b, "data", { idleTimeoutMs: 150 }), Error, "has sent nothing for 150 ms");
   });
 });
 
@@ -119,10 +109,7 @@ Deno.test("download() ends when its caller wants it to", async () => {
   await withNodes([{}, endless.options], async (a, b) => {
     const ending = new AbortController();
     const peer = { id: 2, address: present(b, "node 2").address };
-    const pieces = present(a, "node 1").transport.download(peer, "data", {
-      ...PATIENCE,
-      signal: ending.signal,
-    });
+    const pieces = present(a, "node 1").transport.download(peer, "data", { ...PATIENCE, signal: ending.signal });
     await pieces.next();
     ending.abort(new Error("enough"));
     await assertRejects(async () => {

@@ -40,11 +40,7 @@ function spawnNode(port: number, peerAddress: string): Child {
 
 /** Runs with a node here and a node in another process that know each other. */
 async function withChild(
-  run: (
-    node: TransportTestNode,
-    child: Child,
-    respawn: () => Child,
-  ) => Promise<void>,
+  run: (node: TransportTestNode, child: Child, respawn: () => Child) => Promise<void>,
 ): Promise<void> {
   const children: Child[] = [];
   const port = freePort();
@@ -57,10 +53,7 @@ async function withChild(
     try {
       const child = respawn();
       node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${port}`]]));
-      await untilTransport(
-        "it is there",
-        () => node.evidence.includes("present 2"),
-      );
+      await untilTransport("it is there", () => node.evidence.includes("present 2"));
       await run(node, child, respawn);
     } finally {
       for (const child of children) {
@@ -80,22 +73,13 @@ Deno.test("gone is told once when a peer's process is killed, and present when i
     await child.over;
     assertEquals(node.evidence, ["present 2", "gone 2"]);
     node.transport.probe(CHILD);
-    await untilTransport(
-      "the probe's answer",
-      () => node.evidence.length === 3,
-    );
+    await untilTransport("the probe's answer", () => node.evidence.length === 3);
     assertEquals(node.evidence[2], "gone 2");
     respawn();
-    await untilTransport(
-      "it is back",
-      () => node.evidence.at(-1) === "present 2",
-    );
+    await untilTransport("it is back", () => node.evidence.at(-1) === "present 2");
     node.transport.probe(CHILD);
     const told = node.evidence.length;
-    await untilTransport(
-      "the probe's answer",
-      () => node.evidence.length > told,
-    );
+    await untilTransport("the probe's answer", () => node.evidence.length > told);
     assertEquals(node.evidence.at(-1), "present 2");
   });
 });
@@ -145,8 +129,7 @@ Deno.test("a node that comes back is received from at once, however patient the 
   const limits = { retryMinMs: LONG_MS, retryRefusedMs: LONG_MS };
   const listen = { host: "127.0.0.1", port: freePort() };
   await withNodes([{ limits }], async (node) => {
-    const came = (): number =>
-      node.evidence.filter((each) => each === "present 2").length;
+    const came = (): number => node.evidence.filter((each) => each === "present 2").length;
     const first = await startTransportNode(2, { listen });
     node.transport.setPeers(new Map([[2, first.address]]));
     await untilTransport("it is there", () => came() === 1);

@@ -1,11 +1,4 @@
-import {
-  chunksOf,
-  createByteWriter,
-  every,
-  finishWriter,
-  messageOf,
-  writeBytes,
-} from "../../base/mod.ts";
+import { chunksOf, createByteWriter, every, finishWriter, messageOf, writeBytes } from "../../base/mod.ts";
 import type { Incarnation, NodeId } from "../core/mod.ts";
 import { removedContent, type SignedRequest } from "./auth.ts";
 import { checkAddressed, decodeFrame, type Frame } from "./codec.ts";
@@ -46,11 +39,7 @@ export interface CallingNode {
 }
 
 /** Handles a named call. Errors must be encoded in the response, not thrown. */
-type CallHandler = (
-  name: string,
-  body: Uint8Array,
-  caller: CallingNode,
-) => Promise<Uint8Array<ArrayBuffer>>;
+type CallHandler = (name: string, body: Uint8Array, caller: CallingNode) => Promise<Uint8Array<ArrayBuffer>>;
 
 /** What a node offers its peers, besides Raft. */
 export interface PeerServices {
@@ -60,9 +49,7 @@ export interface PeerServices {
    * Returns a download's body for a member, or null if the name is unknown or too many downloads run. The body is
    * read with backpressure, and cancelled when the peer disconnects.
    */
-  readonly onDownload?: (
-    name: string,
-  ) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
+  readonly onDownload?: (name: string) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
 }
 
 export interface PeerHandlerOptions extends PeerServices {
@@ -70,9 +57,7 @@ export interface PeerHandlerOptions extends PeerServices {
   readonly names: readonly string[];
   readonly isServing: () => boolean;
   /** Returns null if too many unlisted nodes call this one. */
-  readonly peerOf: (
-    id: NodeId,
-  ) => Pick<Peer, "acceptStream" | "receive"> | null;
+  readonly peerOf: (id: NodeId) => Pick<Peer, "acceptStream" | "receive"> | null;
 }
 
 /** The serving side of the peer protocol. */
@@ -132,10 +117,7 @@ export class PeerHandler {
     }
     const { from, to, version } = request;
     if (version !== WIRE_VERSION) {
-      return refuse(
-        "other_protocol",
-        otherProtocolError(from, version).message,
-      );
+      return refuse("other_protocol", otherProtocolError(from, version).message);
     }
     if (request.clusterId !== self.clusterId) {
       return refuse("foreign_cluster", "This node belongs to another cluster");
@@ -143,10 +125,7 @@ export class PeerHandler {
     if (to !== self.nodeId || from === self.nodeId) {
       return refuse("wrong_node", `This is node ${self.nodeId}`);
     }
-    const verdict = authenticator.verifyRequest(
-      request,
-      readProof(raw.headers),
-    );
+    const verdict = authenticator.verifyRequest(request, readProof(raw.headers));
     switch (verdict) {
       case "member":
       case "newcomer":
@@ -159,10 +138,7 @@ export class PeerHandler {
         return refuse(verdict, `Node ${from} was removed`, headers);
       }
       case "busy":
-        return refuse(
-          "unavailable",
-          "Too many requests within a short time; try again",
-        );
+        return refuse("unavailable", "Too many requests within a short time; try again");
       default:
         return refuse(verdict, HANDSHAKE_REFUSALS[verdict]);
     }
@@ -211,10 +187,7 @@ export class PeerHandler {
   }
 
   /** The proof covers a body of bytes, but not a streamed one. */
-  #respond(
-    request: SignedRequest,
-    body: Uint8Array<ArrayBuffer> | ReadableStream<Uint8Array>,
-  ): Response {
+  #respond(request: SignedRequest, body: Uint8Array<ArrayBuffer> | ReadableStream<Uint8Array>): Response {
     const headers = {
       "content-type": "application/octet-stream",
       "cache-control": "no-store",
@@ -223,10 +196,7 @@ export class PeerHandler {
     return new Response(body, { headers });
   }
 
-  #sign(
-    request: SignedRequest,
-    content: Uint8Array | null,
-  ): Record<string, string> {
+  #sign(request: SignedRequest, content: Uint8Array | null): Record<string, string> {
     const { self, authenticator } = this.#context;
     const proof = authenticator.signResponse(request, { ...self, content });
     return identityHeaders(self, proof);
@@ -253,15 +223,11 @@ export class PeerHandler {
    * Passes a download on while its reader is a member, and cancels the source after that, also while nobody reads.
    * A copy of a database ends with the newest WAL, so a removed member would get what was written since.
    */
-  #whileMember(
-    { from, incarnation }: SignedRequest,
-    source: ReadableStream<Uint8Array>,
-  ): ReadableStream<Uint8Array> {
+  #whileMember({ from, incarnation }: SignedRequest, source: ReadableStream<Uint8Array>): ReadableStream<Uint8Array> {
     const { keys, clock } = this.#context;
     let fail: (why: Error) => void;
     const check = (): void => {
-      const isListed = !keys ||
-        keys.memberOf(from)?.incarnation === incarnation;
+      const isListed = !keys || keys.memberOf(from)?.incarnation === incarnation;
       if (isListed && this.#options.isServing()) return;
       fail(new Error("The reader was removed, or this node is stopping"));
     };
@@ -297,17 +263,9 @@ const STATUS: Readonly<Record<HandshakeRefusal, number>> = {
   unavailable: 503,
 };
 
-function refuse(
-  reason: HandshakeRefusal,
-  detail: string,
-  proof: Record<string, string> = {},
-): Response {
+function refuse(reason: HandshakeRefusal, detail: string, proof: Record<string, string> = {}): Response {
   const status = STATUS[reason];
-  const headers = {
-    "content-type": "application/problem+json",
-    [REFUSAL_HEADER]: reason,
-    ...proof,
-  };
+  const headers = { "content-type": "application/problem+json", [REFUSAL_HEADER]: reason, ...proof };
   return Response.json({ status, title: reason, detail }, { status, headers });
 }
 
@@ -315,10 +273,7 @@ function refuse(
  * Refuses requests from web pages. Peers send no `Origin`, and use an IP address or one of the node's own host names.
  * Refusing other names prevents DNS rebinding.
  */
-function refuseBrowser(
-  { headers, url }: Request,
-  names: readonly string[],
-): Response | null {
+function refuseBrowser({ headers, url }: Request, names: readonly string[]): Response | null {
   if (headers.has("origin")) {
     return refuse("malformed", "Only nodes are served here, no web pages");
   }
@@ -328,8 +283,5 @@ function refuseBrowser(
   const isAddress = /^\[|^\d+(\.\d+){3}$/.test(hostname);
   const isOwn = (name: string): boolean => name.toLowerCase() === hostname;
   if (isAddress || ["localhost", ...names].some(isOwn)) return null;
-  return refuse(
-    "wrong_name",
-    `This node is not called "${hostname}"; use its raft.advertise or IP address`,
-  );
+  return refuse("wrong_name", `This node is not called "${hostname}"; use its raft.advertise or IP address`);
 }

@@ -1,10 +1,7 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { seededRandom, systemClock } from "../../base/mod.ts";
 import { sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
-import {
-  authenticatorOf,
-  TEST_SECRET,
-} from "../../tests/kits/raft/http/transport_kit.ts";
+import { authenticatorOf, TEST_SECRET } from "../../tests/kits/raft/http/transport_kit.ts";
 import type { Message } from "../core/mod.ts";
 import {
   Authenticator,
@@ -46,16 +43,12 @@ interface Fixture {
 }
 
 function feedOf(pieces: string[]): ReadableStream<Uint8Array<ArrayBuffer>> {
-  return ReadableStream.from(
-    pieces.map((text) => new TextEncoder().encode(text)),
-  );
+  return ReadableStream.from(pieces.map((text) => new TextEncoder().encode(text)));
 }
 
 function fixture(
   authenticator = authenticatorOf(TEST_SECRET),
-  { keys = null, ...more }: Partial<
-    PeerHandlerOptions & Pick<PeerContext, "keys">
-  > = {},
+  { keys = null, ...more }: Partial<PeerHandlerOptions & Pick<PeerContext, "keys">> = {},
 ): Fixture {
   const messages: Message[] = [];
   const opened: number[] = [];
@@ -77,19 +70,14 @@ function fixture(
         },
         receive: (message) => messages.push(message),
       },
-    onCall: (name, body) =>
-      Promise.resolve(new TextEncoder().encode(`${name} ${body.length}`)),
-    onDownload: (name) =>
-      Promise.resolve(name === "much" ? feedOf(["a", "bc"]) : null),
+    onCall: (name, body) => Promise.resolve(new TextEncoder().encode(`${name} ${body.length}`)),
+    onDownload: (name) => Promise.resolve(name === "much" ? feedOf(["a", "bc"]) : null),
     ...more,
   });
   return { handler, authenticator, messages, opened };
 }
 
-async function claimBy(
-  { handler }: Fixture,
-  changes: Partial<SignedRequest> = {},
-): Promise<SignedRequest> {
+async function claimBy({ handler }: Fixture, changes: Partial<SignedRequest> = {}): Promise<SignedRequest> {
   const url = `http://node2${CHALLENGE_PATH}`;
   const response = await handler(new Request(url), HERE);
   return {
@@ -117,9 +105,7 @@ async function ask(
   const request = new Request(`http://node2${signedRequest.path}`, {
     method: signedRequest.method,
     headers: signedRequestHeaders(signedRequest, proof),
-    ...(signedRequest.method === "GET"
-      ? {}
-      : { body: signedRequest.body.slice() }),
+    ...(signedRequest.method === "GET" ? {} : { body: signedRequest.body.slice() }),
   });
   const response = await handler(request, HERE);
   const answer = response.headers.get(REFUSAL_HEADER);
@@ -148,25 +134,13 @@ Deno.test("PeerHandler refuses openings, and says why", async (t) => {
     ["another node", { to: 3 }, 421, "wrong_node"],
     ["its own id", { from: 2 }, 421, "wrong_node"],
     ["no challenge", { challenge: "" }, 401, "stale_challenge"],
-    [
-      "a path below the stream's",
-      { path: `${STREAM_PATH}/side` },
-      400,
-      "malformed",
-    ],
+    ["a path below the stream's", { path: `${STREAM_PATH}/side` }, 400, "malformed"],
     ["an unknown path", { path: "/raft/v1/" }, 400, "malformed"],
     ["another method", { method: "PUT" }, 400, "malformed"],
     ["a node id beyond 1000", { from: 1001 }, 400, "malformed"],
     ["no cluster", { clusterId: "" }, 400, "malformed"],
     ["no nonce", { nonce: "x" }, 400, "malformed"],
-    [
-      "an incarnation that is no number",
-      {
-        incarnation: -1,
-      },
-      400,
-      "malformed",
-    ],
+    ["an incarnation that is no number", { incarnation: -1 }, 400, "malformed"],
     ["a stranger too many", { from: 999 }, 503, "unavailable"],
     ["a newer protocol", { version: WIRE_VERSION + 1 }, 400, "other_protocol"],
     ["an earlier commit", { version: 2 }, 400, "other_protocol"],
@@ -185,9 +159,7 @@ Deno.test("PeerHandler refuses openings, and says why", async (t) => {
 Deno.test("PeerHandler refuses who does not know the secret", async () => {
   const node = fixture();
   const signedRequest = await claimBy(node);
-  const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(
-    signedRequest,
-  );
+  const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(signedRequest);
   for (const proof of [forged, NOTHING]) {
     assertEquals(await ask(node, signedRequest, proof), [401, "wrong_secret"]);
   }
@@ -207,9 +179,7 @@ Deno.test("PeerHandler answers no web page, also not under a name that leads her
   ];
   for (const [what, host, headers, status] of cases) {
     await t.step(what, async () => {
-      const request = new Request(`http://${host}${CHALLENGE_PATH}`, {
-        headers,
-      });
+      const request = new Request(`http://${host}${CHALLENGE_PATH}`, { headers });
       const response = await fixture().handler(request, HERE);
       await response.body?.cancel();
       assertEquals(response.status, status);
@@ -223,11 +193,7 @@ Deno.test("PeerHandler takes a message from whom it names, and no other body", a
     ["a message of the caller", vote(1, 2), 200],
     ["a message of another node", vote(3, 2), 400],
     ["a message to another node", vote(1, 3), 400],
-    [
-      "a ping",
-      encodeFrame({ kind: "ping", sentAtUs: 1 }).slice(FRAME_HEADER_BYTES),
-      400,
-    ],
+    ["a ping", encodeFrame({ kind: "ping", sentAtUs: 1 }).slice(FRAME_HEADER_BYTES), 400],
     ["noise", Uint8Array.of(99, 1, 2), 400],
     ["nothing", new Uint8Array(0), 400],
     ["too much", new Uint8Array(1001), 400],
@@ -247,10 +213,7 @@ Deno.test("PeerHandler takes a message from whom it names, and no other body", a
 
 Deno.test("PeerHandler does not wait for a body for ever, and serves no more than its bound at once", async () => {
   const node = fixture();
-  const signedRequest = await claimBy(node, {
-    method: "POST",
-    path: MESSAGE_PATH,
-  });
+  const signedRequest = await claimBy(node, { method: "POST", path: MESSAGE_PATH });
   const hanging = (): Promise<Response> => {
     const request = new Request(`http://node2${MESSAGE_PATH}`, {
       method: "POST",
@@ -270,30 +233,23 @@ Deno.test("PeerHandler feeds a peer that proves itself, and says who feeds it", 
   const node = fixture();
   const ask = async (path: string, proof?: AuthProof): Promise<Response> => {
     const signedRequest = await claimBy(node, { method: "POST", path });
-    const headers = signedRequestHeaders(
-      signedRequest,
-      proof ?? node.authenticator.signRequest(signedRequest),
-    );
-    const request = new Request(`http://node2${path}`, {
-      method: "POST",
-      headers,
-    });
+    const headers = signedRequestHeaders(signedRequest, proof ?? node.authenticator.signRequest(signedRequest));
+    const request = new Request(`http://node2${path}`, { method: "POST", headers });
     const response = await node.handler(request, HERE);
     const responder = { nodeId: 2, incarnation: 9, bootId: "b", content: null };
     const answer = readProof(response.headers);
     if (response.ok) {
-      assert(
-        node.authenticator.verifyResponse(signedRequest, responder, answer),
-      );
+      assert(node.authenticator.verifyResponse(signedRequest, responder, answer));
     }
     return response;
   };
   assertEquals(await (await ask(`${DOWNLOAD_PATH}much`)).text(), "abc");
   for (
-    const [path, proof, status] of [
-      [`${DOWNLOAD_PATH}other`, undefined, 503],
-      [`${DOWNLOAD_PATH}much`, NOTHING, 401],
-    ] as const
+    const [path, proof, status] of [[`${DOWNLOAD_PATH}other`, undefined, 503], [
+      `${DOWNLOAD_PATH}much`,
+      NOTHING,
+      401,
+    ]] as const
   ) {
     const response = await ask(path, proof);
     await response.body?.cancel();
@@ -315,9 +271,7 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
   const node = fixture(new Authenticator({ ...rest, keys }));
   const signedRequest = await claimBy(node, { configurationIndex: 5 });
   const { status, headers } = await node.handler(
-    new Request(`http://node2${signedRequest.path}`, {
-      headers: signedRequestHeaders(signedRequest, NOTHING),
-    }),
+    new Request(`http://node2${signedRequest.path}`, { headers: signedRequestHeaders(signedRequest, NOTHING) }),
     HERE,
   );
   assertEquals([status, headers.get(REFUSAL_HEADER)], [410, "removed"]);
@@ -326,17 +280,9 @@ Deno.test("who only says that it was a member learns nothing of the secret, and 
 
   // A member that has just come, of which node 2 has not heard: somebody between them has changed its index to 5.
   const listed = { incarnation: 9, key: pair.publicKey };
-  const member = new Authenticator({
-    ...rest,
-    keys: { ...keys, memberOf: () => listed },
-  });
+  const member = new Authenticator({ ...rest, keys: { ...keys, memberOf: () => listed } });
   const isBelieved = (asked: SignedRequest): boolean =>
-    member.verifyResponse(asked, {
-      nodeId: 2,
-      incarnation: 9,
-      bootId: "b",
-      content: removedContent(asked),
-    }, proof);
+    member.verifyResponse(asked, { nodeId: 2, incarnation: 9, bootId: "b", content: removedContent(asked) }, proof);
   assertEquals(isBelieved(signedRequest), true);
   assertEquals(isBelieved({ ...signedRequest, configurationIndex: 50 }), false);
 });
@@ -349,21 +295,12 @@ Deno.test("PeerHandler serves a member while another address holds all the reque
     return node.handler(new Request("http://node2/", init), stranger);
   });
   const signedRequest = await claimBy(node);
-  const answer = await ask(
-    node,
-    signedRequest,
-    node.authenticator.signRequest(signedRequest),
-  );
+  const answer = await ask(node, signedRequest, node.authenticator.signRequest(signedRequest));
   await Promise.all(held);
   assertEquals(answer, [200, null]);
 });
 
-for (
-  const [what, later] of [["removed", null], ["replaced", {
-    incarnation: 6,
-    key: "k",
-  }]] as const
-) {
+for (const [what, later] of [["removed", null], ["replaced", { incarnation: 6, key: "k" }]] as const) {
   Deno.test(`PeerHandler ends the open feed of a member that is ${what}`, async () => {
     let listed: ListedMember | null = { incarnation: 5, key: "k" };
     const cancelled = Promise.withResolvers<void>();
@@ -377,10 +314,7 @@ for (
     });
     const [method, path] = ["POST", `${DOWNLOAD_PATH}backup`];
     const signedRequest = await claimBy(node, { method, path });
-    const headers = signedRequestHeaders(
-      signedRequest,
-      node.authenticator.signRequest(signedRequest),
-    );
+    const headers = signedRequestHeaders(signedRequest, node.authenticator.signRequest(signedRequest));
     const request = new Request(`http://node2${path}`, { method, headers });
     const reader = (await node.handler(request, HERE)).body?.getReader();
     assert(reader);

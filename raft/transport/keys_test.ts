@@ -11,10 +11,7 @@ import {
 } from "./auth.ts";
 
 const [ONE, TWO, OTHER] = [createKeyPair(), createKeyPair(), createKeyPair()];
-const listed = (incarnation: number, pair: KeyPair): ListedMember => ({
-  incarnation,
-  key: pair.publicKey,
-});
+const listed = (incarnation: number, pair: KeyPair): ListedMember => ({ incarnation, key: pair.publicKey });
 
 interface End {
   readonly members: Readonly<Record<number, ListedMember>>;
@@ -58,13 +55,7 @@ const CASES: readonly [
   want: string,
 ][] = [
   ["a member", { pairs: [ONE] }, {}, {}, "member"],
-  [
-    "a member with another secret",
-    { pairs: [ONE], secret: "x" },
-    {},
-    {},
-    "member",
-  ],
+  ["a member with another secret", { pairs: [ONE], secret: "x" }, {}, {}, "member"],
   ["a member that has a new key", { pairs: [OTHER, ONE] }, {}, {}, "member"],
   ["somebody with the secret, as a member", {}, {}, {}, "wrong_key"],
   ["a member as another one", { pairs: [OTHER] }, {}, {}, "wrong_key"],
@@ -76,13 +67,7 @@ const CASES: readonly [
     "wrong_key",
   ],
   ["a removed node", { pairs: [ONE] }, { members: {} }, {}, "removed"],
-  [
-    "a removed node's former directory",
-    { pairs: [ONE] },
-    { members: { 1: listed(12, OTHER) } },
-    {},
-    "removed",
-  ],
+  ["a removed node's former directory", { pairs: [ONE] }, { members: { 1: listed(12, OTHER) } }, {}, "removed"],
   [
     "a node whose removal may not last",
     { pairs: [ONE] },
@@ -90,27 +75,9 @@ const CASES: readonly [
     {},
     "unknown_member",
   ],
-  [
-    "a member that was added meanwhile",
-    { pairs: [ONE] },
-    { members: {}, index: 9 },
-    {},
-    "unknown_member",
-  ],
-  [
-    "a member, where no member is known yet,",
-    { pairs: [ONE] },
-    { members: {}, index: 0 },
-    {},
-    "newcomer",
-  ],
-  [
-    "a newcomer",
-    { pairs: [ONE] },
-    { members: {} },
-    { configurationIndex: 0 },
-    "newcomer",
-  ],
+  ["a member that was added meanwhile", { pairs: [ONE] }, { members: {}, index: 9 }, {}, "unknown_member"],
+  ["a member, where no member is known yet,", { pairs: [ONE] }, { members: {}, index: 0 }, {}, "newcomer"],
+  ["a newcomer", { pairs: [ONE] }, { members: {} }, { configurationIndex: 0 }, "newcomer"],
   [
     "a member that lost its disk",
     { pairs: [OTHER] },
@@ -118,13 +85,7 @@ const CASES: readonly [
     { incarnation: 12, configurationIndex: 0 },
     "newcomer",
   ],
-  [
-    "a stranger",
-    { secret: "x" },
-    { members: {} },
-    { configurationIndex: 0 },
-    "wrong_secret",
-  ],
+  ["a stranger", { secret: "x" }, { members: {} }, { configurationIndex: 0 }, "wrong_secret"],
 ];
 
 for (const [what, caller, server, changes, want] of CASES) {
@@ -132,21 +93,12 @@ for (const [what, caller, server, changes, want] of CASES) {
     const one = endOf({ members: BOTH, ...caller });
     const two = endOf({ members: BOTH, pairs: [TWO], ...server });
     const signedRequest = claimFor(two.auth, changes);
-    assertEquals(
-      two.auth.verifyRequest(
-        signedRequest,
-        one.auth.signRequest(signedRequest),
-      ),
-      want,
-    );
+    assertEquals(two.auth.verifyRequest(signedRequest, one.auth.signRequest(signedRequest)), want);
     assertEquals(two.strangers(), want === "unknown_member" ? 1 : 0);
   });
 }
 
-function claimFor(
-  server: Authenticator,
-  changes: Partial<SignedRequest> = {},
-): SignedRequest {
+function claimFor(server: Authenticator, changes: Partial<SignedRequest> = {}): SignedRequest {
   return {
     method: "GET",
     path: "/raft/v1/stream",
@@ -170,10 +122,7 @@ Deno.test("verifyRequest() refuses a signed claim that says another version or c
   const signedRequest = claimFor(two.auth);
   const proof = one.auth.signRequest(signedRequest);
   for (const change of [{ version: 1 }, { configurationIndex: 9 }]) {
-    assertEquals(
-      two.auth.verifyRequest({ ...signedRequest, ...change }, proof),
-      "wrong_key",
-    );
+    assertEquals(two.auth.verifyRequest({ ...signedRequest, ...change }, proof), "wrong_key");
   }
 });
 
@@ -191,10 +140,7 @@ Deno.test("verifyResponse() believes a member's key, also where that has a newer
     const signedRequest = claimFor(auth);
     const responder = { nodeId: 2, incarnation, bootId: "b2", content: null };
     const proof = auth.signResponse(signedRequest, responder);
-    assertEquals(
-      one.auth.verifyResponse(signedRequest, responder, proof),
-      want,
-    );
+    assertEquals(one.auth.verifyResponse(signedRequest, responder, proof), want);
   }
   assertEquals(one.strangers(), 3);
 

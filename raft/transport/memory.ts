@@ -27,8 +27,7 @@ export interface MemoryNetwork {
 export function createMemoryNetwork(): MemoryNetwork {
   const nodes = new Map<NodeId, TransportEvents>();
   const isolated = new Set<NodeId>();
-  const passes = (from: NodeId, to: NodeId): boolean =>
-    !isolated.has(from) && !isolated.has(to);
+  const passes = (from: NodeId, to: NodeId): boolean => !isolated.has(from) && !isolated.has(to);
   const others = (id: NodeId): [NodeId, TransportEvents][] =>
     [...nodes].filter(([other]) => other !== id && passes(id, other));
   return {

@@ -99,8 +99,7 @@ export class Outbox {
         this.#drop(this.#urgent.splice(0, 1));
       }
     } else if (
-      this.#ordered.length < limits.maxQueueMessages &&
-      this.#orderedBytes + bytes.length <= limits.maxQueueBytes
+      this.#ordered.length < limits.maxQueueMessages && this.#orderedBytes + bytes.length <= limits.maxQueueBytes
     ) {
       this.#ordered.push(queued);
       this.#orderedBytes += bytes.length;

@@ -1,10 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { setImmediate } from "node:timers/promises";
 import { seededRandom } from "../../base/mod.ts";
-import {
-  encodeFrames,
-  sampleMessage,
-} from "../../tests/kits/raft/http/sample_messages_kit.ts";
+import { encodeFrames, sampleMessage } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import type { Message } from "../core/mod.ts";
 import { type Frame, FrameDecoder } from "./codec.ts";
 import { Outbox } from "./outbox.ts";
@@ -21,18 +18,15 @@ function several(count: number, kind: Message["kind"]): Message[] {
 }
 
 /** An outbox with a stream, and a function that reads one write. It returns null at the end. */
-function open(limits: Partial<HttpTransportLimits> = {}): {
-  readonly outbox: Outbox;
-  readonly read: () => Promise<Frame[] | null>;
-  readonly cancel: () => Promise<void>;
-} {
+function open(
+  limits: Partial<HttpTransportLimits> = {},
+): { readonly outbox: Outbox; readonly read: () => Promise<Frame[] | null>; readonly cancel: () => Promise<void> } {
   const outbox = new Outbox({ ...DEFAULT_LIMITS, ...limits });
   const reader = outbox.open().getReader();
   const decoder = new FrameDecoder(10_000);
   return {
     outbox,
-    read: () =>
-      reader.read().then(({ value }) => value ? decoder.decode(value) : null),
+    read: () => reader.read().then(({ value }) => value ? decoder.decode(value) : null),
     cancel: () => reader.cancel(),
   };
 }
@@ -60,11 +54,7 @@ Deno.test("Outbox takes nothing from its queue before the reader asks", async ()
 Deno.test("Outbox drops the new frame when the ordered queue is full", async () => {
   const frames = several(5, "append");
   const kept = frames.slice(0, 3);
-  for (
-    const limits of [{ maxQueueMessages: 3 }, {
-      maxQueueBytes: encodeFrames(kept).length,
-    }]
-  ) {
+  for (const limits of [{ maxQueueMessages: 3 }, { maxQueueBytes: encodeFrames(kept).length }]) {
     const { outbox, read } = open(limits);
     for (const frame of frames) outbox.send(frame);
     assertEquals([await read(), outbox.dropped], [kept, 2]);
@@ -95,12 +85,7 @@ Deno.test("Outbox drops what waits, whichever end closes, and counts only messag
     outbox.send({ kind: "ping", sentAtUs: 1 });
     if (end === "reader") await cancel();
     else outbox.close();
-    assertEquals([
-      outbox.isOpen,
-      outbox.length,
-      outbox.orderedBytes,
-      outbox.dropped,
-    ], [false, 0, 0, 2]);
+    assertEquals([outbox.isOpen, outbox.length, outbox.orderedBytes, outbox.dropped], [false, 0, 0, 2]);
     outbox.close();
   }
 });
@@ -126,8 +111,6 @@ Deno.test("Outbox pings an idle stream, and closes it when nothing is read", asy
   const { outbox, read } = open({ pingIntervalMs: 10, stallMs: 20 });
   outbox.tick(1.5);
   assertEquals(await read(), [{ kind: "ping", sentAtUs: 1500 }]);
-  const states = [2, 3, 4, 5].map((
-    nowMs,
-  ) => (outbox.tick(nowMs), outbox.isOpen));
+  const states = [2, 3, 4, 5].map((nowMs) => (outbox.tick(nowMs), outbox.isOpen));
   assertEquals(states, [true, true, true, false]);
 });

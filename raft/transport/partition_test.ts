@@ -15,10 +15,7 @@ function receives(node: TransportTestNode, from: TransportTestNode): boolean {
 }
 
 /** Sends until a message arrives. */
-function untilHeard(
-  from: TransportTestNode,
-  to: TransportTestNode,
-): Promise<void> {
+function untilHeard(from: TransportTestNode, to: TransportTestNode): Promise<void> {
   const options = { from: from.id, to: to.id, maxDataBytes: 10 };
   return untilTransport(`node ${from.id} is heard`, () => {
     from.transport.send(sampleMessage(seededRandom(1), "heartbeat", options));

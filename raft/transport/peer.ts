@@ -12,13 +12,7 @@ import {
 import type { Message, NodeId } from "../core/mod.ts";
 import type { TransportEvents } from "../ports.ts";
 import type { PeerClient } from "./client.ts";
-import {
-  checkAddressed,
-  encodeFrame,
-  type Frame,
-  FRAME_HEADER_BYTES,
-  FrameDecoder,
-} from "./codec.ts";
+import { checkAddressed, encodeFrame, type Frame, FRAME_HEADER_BYTES, FrameDecoder } from "./codec.ts";
 import { Outbox } from "./outbox.ts";
 import {
   type HandshakeRefusal,
@@ -114,12 +108,7 @@ export class Peer {
   #received = 0;
   #rttMs: number | null = null;
 
-  constructor(
-    id: NodeId,
-    context: PeerContext,
-    client: PeerClient,
-    events: TransportEvents & PeerCallbacks,
-  ) {
+  constructor(id: NodeId, context: PeerContext, client: PeerClient, events: TransportEvents & PeerCallbacks) {
     this.#id = id;
     this.#context = context;
     this.#client = client;
@@ -129,8 +118,7 @@ export class Peer {
   }
 
   get isUnused(): boolean {
-    return this.#address === null && !this.outbox.isOpen &&
-      this.#tasks.count() === 0;
+    return this.#address === null && !this.outbox.isOpen && this.#tasks.count() === 0;
   }
 
   stats(): PeerStats {
@@ -170,8 +158,7 @@ export class Peer {
   send(message: Message): void {
     const { maxRequestsInFlight, maxFrameBytes } = this.#context.limits;
     if (
-      !this.outbox.isOpen && this.#address !== null &&
-      BY_REQUEST.has(message.kind) &&
+      !this.outbox.isOpen && this.#address !== null && BY_REQUEST.has(message.kind) &&
       this.#requestsInFlight < maxRequestsInFlight
     ) return this.#tasks.own(this.#post(this.#address, message));
     if (this.outbox.send(message)) return;
@@ -243,11 +230,7 @@ export class Peer {
   }
 
   /** Connects without `fetch`, which is slower and names the cause of a failure only in a text. */
-  async #isRefused(
-    address: string,
-    timeoutMs: number,
-    signal: AbortSignal,
-  ): Promise<boolean> {
+  async #isRefused(address: string, timeoutMs: number, signal: AbortSignal): Promise<boolean> {
     const { kind } = await withDeadline(
       this.#context.clock,
       timeoutMs,
@@ -260,16 +243,13 @@ export class Peer {
   /** Opens a stream again and again. Emits `gone` when a stream broke and a connection is then refused. */
   async #keepReceiving(address: string, signal: AbortSignal): Promise<void> {
     const { clock, limits, random } = this.#context;
-    const probe = (): Promise<boolean> =>
-      this.#isRefused(address, limits.openTimeoutMs, signal);
+    const probe = (): Promise<boolean> => this.#isRefused(address, limits.openTimeoutMs, signal);
     let failures = 0;
     let quickBreaks = 0;
     let hasBroken = false;
     while (!signal.aborted) {
       let isRefused = await probe();
-      const stoodMs = isRefused
-        ? null
-        : await this.#readStream(address, signal);
+      const stoodMs = isRefused ? null : await this.#readStream(address, signal);
       if (signal.aborted) return;
       let attempts = failures += 1;
       if (stoodMs !== null) {
@@ -292,24 +272,19 @@ export class Peer {
         this.#events.gone(this.#id);
       }
       if (attempts === 0 || signal.aborted) continue;
-      await this.#retry.sleep(
-        retryDelayMs(attempts, isRefused, limits, random),
-      );
+      await this.#retry.sleep(retryDelayMs(attempts, isRefused, limits, random));
     }
   }
 
   /** Opens a stream and reads it to its end. Returns how long it stood, or null if it was not established. */
-  async #readStream(
-    address: string,
-    signal: AbortSignal,
-  ): Promise<number | null> {
+  async #readStream(address: string, signal: AbortSignal): Promise<number | null> {
     const { self, clock, limits } = this.#context;
     const id = this.#id;
     using watchdog = new Watchdog(clock, signal);
     watchdog.arm(limits.openTimeoutMs, "The peer did not answer in time");
-    const opened = await this.#client
-      .open({ id, address }, STREAM_PATH, watchdog.signal)
-      .catch((error) => this.#reportRefusal(error));
+    const opened = await this.#client.open({ id, address }, STREAM_PATH, watchdog.signal).catch((error) =>
+      this.#reportRefusal(error)
+    );
     if (!opened) return null;
     watchdog.disarm();
     const stream = { watchdog, sinceMs: clock.nowMs(), silentMs: 0 };

@@ -7,12 +7,7 @@ Deno.test("retryDelayMs() grows, and more so once a peer has refused for long", 
   const random = seededRandom(1);
   for (let failures = 1; failures < 2000; failures++) {
     for (const refused of [true, false]) {
-      const delayMs = retryDelayMs(
-        failures,
-        refused,
-        DEFAULT_LIMITS,
-        random,
-      );
+      const delayMs = retryDelayMs(failures, refused, DEFAULT_LIMITS, random);
       assert(delayMs >= 5);
       const isSoon = refused && failures <= 64;
       assert(delayMs <= (isSoon ? 100 : 500));

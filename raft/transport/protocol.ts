@@ -1,19 +1,6 @@
-import {
-  type Clock,
-  type HostPort,
-  invariant,
-  type Random,
-  splitHostPort,
-  type Timer,
-} from "../../base/mod.ts";
+import { type Clock, type HostPort, invariant, type Random, splitHostPort, type Timer } from "../../base/mod.ts";
 import type { NodeId } from "../core/mod.ts";
-import type {
-  Authenticator,
-  AuthProof,
-  MemberKeys,
-  Responder,
-  SignedRequest,
-} from "./auth.ts";
+import type { Authenticator, AuthProof, MemberKeys, Responder, SignedRequest } from "./auth.ts";
 import { isNodeId } from "./codec.ts";
 
 /** The number of the protocol: of all that peers send each other, the replicated state included. */
@@ -57,8 +44,7 @@ export interface PeerContext {
 export const HANDSHAKE_REFUSALS = {
   foreign_cluster: "it belongs to another cluster",
   wrong_node: "another node answers there",
-  wrong_name:
-    "it has another name; call it by its raft.advertise or its IP address",
+  wrong_name: "it has another name; call it by its raft.advertise or its IP address",
   wrong_secret: "the secrets of the two differ",
   stale_challenge: "its challenge had expired",
   malformed: "it did not understand the request",
@@ -67,8 +53,7 @@ export const HANDSHAKE_REFUSALS = {
   unknown_member: "it does not know this node as a member yet",
   wrong_key: "it knows this node by another key",
   removed: "this node was removed from the cluster",
-  other_protocol:
-    "it speaks another protocol; run the same pgraft on all nodes",
+  other_protocol: "it speaks another protocol; run the same pgraft on all nodes",
   untrusted: "one of the two does not accept the other's certificate",
 } as const;
 
@@ -89,17 +74,11 @@ export class HandshakeRefusedError extends Error {
   }
 }
 
-export function otherProtocolError(
-  peer: NodeId,
-  version: number,
-): HandshakeRefusedError {
+export function otherProtocolError(peer: NodeId, version: number): HandshakeRefusedError {
   const what = version > WIRE_VERSION
     ? `a newer pgraft, which speaks protocol ${version} instead of ${WIRE_VERSION}`
     : `an earlier commit of pgraft, which does not speak protocol ${WIRE_VERSION}`;
-  return new HandshakeRefusedError(
-    "other_protocol",
-    `Node ${peer} runs ${what}: run the same pgraft on all nodes`,
-  );
+  return new HandshakeRefusedError("other_protocol", `Node ${peer} runs ${what}: run the same pgraft on all nodes`);
 }
 
 /** The headers with which the sender of a request or a response proves who it is. */
@@ -116,10 +95,7 @@ export function identityHeaders(
 }
 
 /** Encodes a request's signed fields and proof. A web page can't send them across origins without a CORS preflight. */
-export function signedRequestHeaders(
-  request: SignedRequest,
-  proof: AuthProof,
-): Record<string, string> {
+export function signedRequestHeaders(request: SignedRequest, proof: AuthProof): Record<string, string> {
   return {
     "raft-cluster": encodeURIComponent(request.clusterId),
     "raft-from": String(request.from),
@@ -133,10 +109,7 @@ export function signedRequestHeaders(
 }
 
 export function readProof(headers: Headers): AuthProof {
-  return {
-    mac: headers.get(PROOF_HEADER) ?? "",
-    signature: headers.get(SIGNATURE_HEADER) ?? "",
-  };
+  return { mac: headers.get(PROOF_HEADER) ?? "", signature: headers.get(SIGNATURE_HEADER) ?? "" };
 }
 
 /** Returns the protocol that a peer speaks; 0 if it names none. */
@@ -158,10 +131,7 @@ function clusterIn(headers: Headers): string | null {
 }
 
 /** Parses the signed fields of a request. Returns null if one is missing or invalid. */
-export function signedRequestOf(
-  request: Request,
-  body: Uint8Array,
-): SignedRequest | null {
+export function signedRequestOf(request: Request, body: Uint8Array): SignedRequest | null {
   const { headers } = request;
   const clusterId = clusterIn(headers);
   const from = numberIn(headers, "raft-from");
@@ -256,24 +226,13 @@ export const DEFAULT_LIMITS = {
 export type HttpTransportLimits = Readonly<typeof DEFAULT_LIMITS>;
 
 /** Applies the defaults to the limits and validates them. */
-export function limitsFrom(
-  given: Partial<HttpTransportLimits> = {},
-): HttpTransportLimits {
+export function limitsFrom(given: Partial<HttpTransportLimits> = {}): HttpTransportLimits {
   const limits = { ...DEFAULT_LIMITS, ...given };
   for (const [name, value] of Object.entries(limits)) {
-    invariant(
-      Number.isSafeInteger(value) && value > 0,
-      `the limit ${name} is a whole number above 0, got ${value}`,
-    );
+    invariant(Number.isSafeInteger(value) && value > 0, `the limit ${name} is a whole number above 0, got ${value}`);
   }
-  invariant(
-    limits.maxQueueBytes >= limits.maxFrameBytes,
-    "the largest frame fits in an empty queue",
-  );
-  invariant(
-    limits.silenceMs >= 2 * limits.pingIntervalMs,
-    "silenceMs is at least twice pingIntervalMs",
-  );
+  invariant(limits.maxQueueBytes >= limits.maxFrameBytes, "the largest frame fits in an empty queue");
+  invariant(limits.silenceMs >= 2 * limits.pingIntervalMs, "silenceMs is at least twice pingIntervalMs");
   return limits;
 }
 
@@ -324,11 +283,8 @@ export class Watchdog implements Disposable {
 }
 
 /** Serves a request on the peer port. */
-export type ServePeer = (
-  request: Request,
-  caller: {
-    readonly host: string;
-    /** Called once the request has shown a valid credential. */
-    readonly trust?: () => void;
-  },
-) => Promise<Response>;
+export type ServePeer = (request: Request, caller: {
+  readonly host: string;
+  /** Called once the request has shown a valid credential. */
+  readonly trust?: () => void;
+}) => Promise<Response>;

@@ -3,14 +3,7 @@ import { formatHostPort } from "../../base/mod.ts";
 import { limitsFrom, parseAddress } from "./protocol.ts";
 
 Deno.test("parseAddress() reads names, IPv4 and IPv6, and formatAddress() writes them back", () => {
-  for (
-    const text of [
-      "node1:7400",
-      "10.0.0.1:1",
-      "[fe80::1%2]:1",
-      "[fe80::1]:65535",
-    ]
-  ) {
+  for (const text of ["node1:7400", "10.0.0.1:1", "[fe80::1%2]:1", "[fe80::1]:65535"]) {
     assertEquals(formatHostPort(parseAddress(text)), text);
   }
   assertEquals(parseAddress("[::1]:7400"), { host: "::1", port: 7400 });
@@ -32,12 +25,7 @@ Deno.test("parseAddress() refuses what is not host:port", async (t) => {
 });
 
 Deno.test("limitsFrom() refuses limits that cannot work together", async (t) => {
-  const wrong = [
-    { maxQueueBytes: 1000 },
-    { silenceMs: 100 },
-    { pingIntervalMs: 0 },
-    { openTimeoutMs: 1.5 },
-  ];
+  const wrong = [{ maxQueueBytes: 1000 }, { silenceMs: 100 }, { pingIntervalMs: 0 }, { openTimeoutMs: 1.5 }];
   for (const limits of wrong) {
     await t.step(JSON.stringify(limits), () => {
       let name = "";

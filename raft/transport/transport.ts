@@ -83,9 +83,7 @@ export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
  * await transport.stop();
  * ```
  */
-export function createHttpTransport(
-  options: HttpTransportOptions,
-): HttpTransport {
+export function createHttpTransport(options: HttpTransportOptions): HttpTransport {
   const { nodeId, secret, clusterId } = options;
   if (!isNodeId(nodeId)) {
     throw new RangeError(`Node id ${nodeId} is not 1 to 1000`);
@@ -122,8 +120,7 @@ export class HttpTransport implements RaftTransport {
 
   constructor(options: HttpTransportOptions) {
     const { clusterId, nodeId, incarnation, secret, listen } = options;
-    const { keys = null, clock = systemClock(), random = systemRandom() } =
-      options;
+    const { keys = null, clock = systemClock(), random = systemRandom() } = options;
     const limits = limitsFrom(options.limits);
     const authenticator = new Authenticator({
       ...limits,
@@ -192,10 +189,7 @@ export class HttpTransport implements RaftTransport {
   }
 
   probe(id: NodeId): void {
-    invariant(
-      this.#events !== null || this.#isStopped,
-      "a transport probes once it has started",
-    );
+    invariant(this.#events !== null || this.#isStopped, "a transport probes once it has started");
     const peer = this.#peers.get(id);
     if (peer) peer.probe();
     else this.#events?.present(id);
@@ -207,10 +201,7 @@ export class HttpTransport implements RaftTransport {
    */
   note(id: NodeId, data: Uint8Array): void {
     const { maxNoteBytes } = this.#context.limits;
-    invariant(
-      data.length <= maxNoteBytes,
-      `a note has at most ${maxNoteBytes} bytes, got ${data.length}`,
-    );
+    invariant(data.length <= maxNoteBytes, `a note has at most ${maxNoteBytes} bytes, got ${data.length}`);
     this.#peers.get(id)?.outbox.send({ kind: "note", data });
   }
 
@@ -219,12 +210,7 @@ export class HttpTransport implements RaftTransport {
    *
    * @throws {HandshakeRefusedError} If the peer refused the call or failed authentication.
    */
-  call(
-    peer: CalledPeer,
-    name: string,
-    body: Uint8Array<ArrayBuffer>,
-    timeout: CallTimeout,
-  ): Promise<Uint8Array> {
+  call(peer: CalledPeer, name: string, body: Uint8Array<ArrayBuffer>, timeout: CallTimeout): Promise<Uint8Array> {
     return this.#client.post(peer, CALL_PATH + name, body, timeout);
   }
 
@@ -237,10 +223,7 @@ export class HttpTransport implements RaftTransport {
   async *download(
     peer: CalledPeer,
     name: string,
-    { idleTimeoutMs, signal }: {
-      readonly idleTimeoutMs: number;
-      readonly signal?: AbortSignal;
-    },
+    { idleTimeoutMs, signal }: { readonly idleTimeoutMs: number; readonly signal?: AbortSignal },
   ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
     using watchdog = new Watchdog(this.#context.clock, signal);
     const why = `${peer.address} has sent nothing for ${idleTimeoutMs} ms`;

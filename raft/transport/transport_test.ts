@@ -1,10 +1,7 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { present, seededRandom } from "../../base/mod.ts";
 import { freePort } from "../../tests/kits/base/ports.ts";
-import {
-  sampleMessage,
-  sampleMessages,
-} from "../../tests/kits/raft/http/sample_messages_kit.ts";
+import { sampleMessage, sampleMessages } from "../../tests/kits/raft/http/sample_messages_kit.ts";
 import {
   introduce,
   sendRawRequest,
@@ -36,10 +33,7 @@ function sample(kind: Message["kind"], from: number, to: number): Message {
   return sampleMessage(seededRandom(1), kind, options);
 }
 
-function statsOf(
-  transport: HttpTransport,
-  peer: number,
-): PeerStats {
+function statsOf(transport: HttpTransport, peer: number): PeerStats {
   return present(transport.stats().get(peer), `node ${peer}`);
 }
 
@@ -53,12 +47,8 @@ Deno.test("send() carries every kind of message, both ways", async () => {
       const options = { from: a.id, to: b.id, maxDataBytes: 5000 };
       const sent = sampleMessages(seededRandom(5), options);
       for (const message of sent) a.transport.send(message);
-      await untilTransport(
-        "all have come",
-        () => b.messages.length === sent.length,
-      );
-      const byKind = (kind: string): unknown =>
-        b.messages.find((message) => message.kind === kind);
+      await untilTransport("all have come", () => b.messages.length === sent.length);
+      const byKind = (kind: string): unknown => b.messages.find((message) => message.kind === kind);
       for (const message of sent) assertEquals(byKind(message.kind), message);
     }
   });
@@ -69,21 +59,17 @@ Deno.test("note() reaches the layer above the peer in order, and is lost where n
   const onNote = (peer: number, data: Uint8Array): void => {
     heard.push(`${peer} ${new TextDecoder().decode(data)}`);
   };
-  await withNodes(
-    [{}, { onNote }],
-    async (a, b) => {
-      const tell = (text: string): void =>
-        a.transport.note(2, new TextEncoder().encode(text));
-      a.transport.setPeers(new Map([[2, b.address]]));
-      tell("lost");
-      introduce([a, b]);
-      await untilConnected([a, b]);
-      for (const text of ["one", "two", "three"]) tell(text);
-      a.transport.note(7, new Uint8Array(1));
-      await untilTransport("all have come", () => heard.length >= 3);
-      assertEquals(heard, ["1 one", "1 two", "1 three"]);
-    },
-  );
+  await withNodes([{}, { onNote }], async (a, b) => {
+    const tell = (text: string): void => a.transport.note(2, new TextEncoder().encode(text));
+    a.transport.setPeers(new Map([[2, b.address]]));
+    tell("lost");
+    introduce([a, b]);
+    await untilConnected([a, b]);
+    for (const text of ["one", "two", "three"]) tell(text);
+    a.transport.note(7, new Uint8Array(1));
+    await untilTransport("all have come", () => heard.length >= 3);
+    assertEquals(heard, ["1 one", "1 two", "1 three"]);
+  });
 });
 
 Deno.test("send() keeps the order of appends, large and small", async () => {
@@ -93,13 +79,8 @@ Deno.test("send() keeps the order of appends, large and small", async () => {
     const sizes = [1, 100, 1_000_000, 7, 70_000, 1_000_000, 0, 9];
     const sent = sizes.map((sizeBytes) => append(1, 2, sizeBytes));
     for (const message of sent) a.transport.send(message);
-    await untilTransport(
-      "all have come",
-      () => b.messages.length === sent.length,
-    );
-    const received = b.messages.map((message) =>
-      message.kind === "append" ? message.entries[0]?.data.length : null
-    );
+    await untilTransport("all have come", () => b.messages.length === sent.length);
+    const received = b.messages.map((message) => message.kind === "append" ? message.entries[0]?.data.length : null);
     assertEquals(received, sizes);
     assertEquals(b.messages[2], sent[2]);
   });
@@ -116,9 +97,7 @@ Deno.test("send() carries large snapshot pieces in order", async () => {
       a.transport.send({ ...template, data, offset });
     }
     await untilTransport("all have come", () => b.messages.length === 12);
-    const offsets = b.messages.map((message) =>
-      message.kind === "snapshot_chunk" ? message.offset : null
-    );
+    const offsets = b.messages.map((message) => message.kind === "snapshot_chunk" ? message.offset : null);
     assertEquals(offsets, [...offsets.keys()]);
   });
 });
@@ -137,10 +116,7 @@ Deno.test("send() delivers votes by request while the peer has no stream, and dr
     assertEquals(statsOf(a.transport, 2).droppedMessages, 2);
     // The caller is no member for the other: it is answered on the stream that it opened.
     // Until then a caller may be forgotten between two of its requests.
-    await untilTransport(
-      "its stream stands",
-      () => b.transport.stats().get(1)?.sending === true,
-    );
+    await untilTransport("its stream stands", () => b.transport.stats().get(1)?.sending === true);
     b.transport.send(sample("pre_vote_response", 2, 1));
     await untilTransport("the answer has come", () => a.messages.length > 0);
     assertEquals(a.messages, [sample("pre_vote_response", 2, 1)]);
@@ -148,11 +124,7 @@ Deno.test("send() delivers votes by request while the peer has no stream, and dr
 });
 
 Deno.test("send() drops what does not fit while the reader does not read, and ends the stream", async () => {
-  const limits = {
-    maxFrameBytes: 100_000,
-    maxQueueBytes: 300_000,
-    maxQueueMessages: 50,
-  };
+  const limits = { maxFrameBytes: 100_000, maxQueueBytes: 300_000, maxQueueMessages: 50 };
   const node = await startTransportNode(1, { limits });
   try {
     const stream = { method: "GET", path: STREAM_PATH };
@@ -185,10 +157,7 @@ Deno.test("send() drops a message over the frame limit", async () => {
     a.transport.send(append(1, 2, 9_000));
     await untilTransport("the smaller has come", () => b.messages.length === 1);
     assertEquals(b.messages, [append(1, 2, 9_000)]);
-    assert(
-      troubles.includes("Dropped one append over 10000 bytes"),
-      troubles.join(),
-    );
+    assert(troubles.includes("Dropped one append over 10000 bytes"), troubles.join());
   });
 });
 
@@ -199,20 +168,14 @@ Deno.test("createHttpTransport() measures the round trip and keeps an idle strea
     await untilConnected([a, b]);
     const sinceMs = statsOf(a.transport, 2).receivingSinceMs;
     await new Promise((resolve) => setTimeout(resolve, 400));
-    await untilTransport(
-      "a round trip",
-      () => statsOf(a.transport, 2).rttMs !== null,
-    );
+    await untilTransport("a round trip", () => statsOf(a.transport, 2).rttMs !== null);
     assertEquals(statsOf(a.transport, 2).receivingSinceMs, sinceMs);
   });
 });
 
 Deno.test("createHttpTransport() tells once why it was refused, and connects when that is mended", async () => {
   const other = { secret: new TextEncoder().encode("another secret") };
-  const cases = [
-    ["wrong_secret", {}, other],
-    ["foreign_cluster", {}, { clusterId: "cluster-b" }],
-  ] as const;
+  const cases = [["wrong_secret", {}, other], ["foreign_cluster", {}, { clusterId: "cluster-b" }]] as const;
   for (const [reason, mine, theirs] of cases) {
     await withNodes([mine, theirs], async (a, b) => {
       introduce([a, b]);
@@ -237,13 +200,7 @@ Deno.test("createHttpTransport() tells when another node answers at a peer's add
 
 Deno.test("createHttpTransport() refuses to do without a secret", () => {
   assertThrows(
-    () =>
-      createHttpTransport({
-        nodeId: 1,
-        incarnation: 1,
-        clusterId: "c",
-        secret: new Uint8Array(0),
-      }),
+    () => createHttpTransport({ nodeId: 1, incarnation: 1, clusterId: "c", secret: new Uint8Array(0) }),
     TypeError,
     "Secret is empty",
   );
@@ -267,12 +224,7 @@ Deno.test("setPeers() follows a peer to another address and lets go of one that 
 Deno.test("stop() leaves nothing behind, even while peers are being sought", async () => {
   const silent = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
   const node = await startTransportNode(1);
-  node.transport.setPeers(
-    new Map([
-      [2, `127.0.0.1:${freePort()}`],
-      [3, `127.0.0.1:${silent.addr.port}`],
-    ]),
-  );
+  node.transport.setPeers(new Map([[2, `127.0.0.1:${freePort()}`], [3, `127.0.0.1:${silent.addr.port}`]]));
   node.transport.send(sample("vote", 1, 3));
   node.transport.probe(3);
   await node.transport.stop();
@@ -280,9 +232,7 @@ Deno.test("stop() leaves nothing behind, even while peers are being sought", asy
   silent.close();
 });
 
-async function drain(
-  reader: ReadableStreamDefaultReader<Uint8Array<ArrayBuffer>>,
-): Promise<number> {
+async function drain(reader: ReadableStreamDefaultReader<Uint8Array<ArrayBuffer>>): Promise<number> {
   let sum = 0;
   while (true) {
     const { value, done } = await reader.read();

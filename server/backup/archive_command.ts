@@ -16,11 +16,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { type CommandProgress, headOfHistory } from "../../pg/archive/mod.ts";
-import {
-  historyFileName,
-  segmentOf,
-  segmentOfName,
-} from "../../pg/instance/mod.ts";
+import { historyFileName, segmentOf, segmentOfName } from "../../pg/instance/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import type { BackupMember, ServingCopy } from "./member.ts";
@@ -59,10 +55,7 @@ interface OwedFile {
 }
 
 /** A former primary may have archived WAL beyond the fork. That does not count for the timelines after it. */
-function cutAtFork(
-  { history, segmentBytes }: ServingCopy,
-  progress: CommandProgress,
-): CommandProgress {
+function cutAtFork({ history, segmentBytes }: ServingCopy, progress: CommandProgress): CommandProgress {
   const fork = history.find(({ timeline }) => timeline > progress.timeline);
   const lsn = Math.min(progress.lsn, fork?.beginLsn ?? Infinity);
   return { ...progress, lsn: lsn - lsn % segmentBytes };
@@ -74,55 +67,24 @@ function owedFiles(copy: ServingCopy, progress: CommandProgress): OwedFile[] {
   const fromLsn = cutAtFork(copy, progress).lsn;
   return [
     // Fillers too (R17): a recovery looks for newer timelines one number after the other.
-    ...numbersBetween(progress.timeline + 1, timeline).map((one) => ({
-      name: historyFileName(one),
-      segment: null,
-    })),
-    ...numbersBetween(
-      segmentOf(fromLsn, segmentBytes),
-      segmentOf(beginLsn, segmentBytes),
-    ).map((segment) => ({
+    ...numbersBetween(progress.timeline + 1, timeline).map((one) => ({ name: historyFileName(one), segment: null })),
+    ...numbersBetween(segmentOf(fromLsn, segmentBytes), segmentOf(beginLsn, segmentBytes)).map((segment) => ({
       name: walFileOf(copy, wholeSegmentOf(copy, segment)),
       segment,
     })),
-  ].map((file) => ({
-    ...file,
-    offeredAt: null,
-    refusedAt: Infinity,
-    dueMs: 0,
-    refusals: 0,
-    missingSinceMs: null,
-  }));
+  ].map((file) => ({ ...file, offeredAt: null, refusedAt: Infinity, dueMs: 0, refusals: 0, missingSinceMs: null }));
 }
 
 /** How far the command has come, if it still lacks the named files. */
-function progressOf(
-  copy: ServingCopy,
-  names: readonly string[],
-  flushedLsn: Lsn,
-): CommandProgress {
+function progressOf(copy: ServingCopy, names: readonly string[], flushedLsn: Lsn): CommandProgress {
   const { systemId, segmentBytes, history } = copy;
-  const least = (
-    pattern: RegExp,
-    valueOf: (name: string) => number,
-    most: number,
-  ): number =>
-    names.filter((name) => pattern.test(name)).reduce(
-      (min, name) => Math.min(min, valueOf(name)),
-      most,
-    );
+  const least = (pattern: RegExp, valueOf: (name: string) => number, most: number): number =>
+    names.filter((name) => pattern.test(name)).reduce((min, name) => Math.min(min, valueOf(name)), most);
   return cutAtFork(copy, {
     systemId,
-    timeline: least(
-      /\.history$/,
-      (name) => parseInt(name, 16) - 1,
-      headOfHistory(history).timeline,
-    ),
-    lsn: least(
-      /^\w{24}$/,
-      (name) => segmentOfName(name, segmentBytes),
-      segmentOf(flushedLsn, segmentBytes),
-    ) * segmentBytes,
+    timeline: least(/\.history$/, (name) => parseInt(name, 16) - 1, headOfHistory(history).timeline),
+    lsn: least(/^\w{24}$/, (name) => segmentOfName(name, segmentBytes), segmentOf(flushedLsn, segmentBytes)) *
+      segmentBytes,
   });
 }
 
@@ -173,15 +135,12 @@ export class CommandHandover {
 
   /** Returns the files that PostgreSQL's archiver has yet to take, apart from the owed ones. */
   async #handOn(copy: ServingCopy): Promise<string[]> {
-    const ready = (await listNames(this.#statusPath(""))).flatMap((name) =>
-      /^(.*)\.ready$/.exec(name)?.[1] ?? []
-    );
+    const ready = (await listNames(this.#statusPath(""))).flatMap((name) => /^(.*)\.ready$/.exec(name)?.[1] ?? []);
     const others = ready.filter((name) => !this.#owed.has(name));
     // No recovery lacks a marked file of a former timeline that is not owed, and a command that refuses one would never
     // get further. Such marks are left by an earlier time as a primary, copied by a rewind, or made by a checkpoint.
     const { timeline } = headOfHistory(copy.history);
-    const isStray = (name: string): boolean =>
-      this.#isResumed && parseInt(name.slice(0, 8), 16) < timeline;
+    const isStray = (name: string): boolean => this.#isResumed && parseInt(name.slice(0, 8), 16) < timeline;
     const stray = others.filter(isStray);
     if (this.#owed.size + stray.length === 0) return ready;
     const [row] = await this.#member.query<ArchiverStats>(ARCHIVER);
@@ -201,11 +160,7 @@ export class CommandHandover {
   }
 
   /** Finds out what the archiver has done with the owed files. */
-  async #settleOffers(
-    copy: ServingCopy,
-    ready: ReadonlySet<string>,
-    stats: ArchiverStats,
-  ): Promise<void> {
+  async #settleOffers(copy: ServingCopy, ready: ReadonlySet<string>, stats: ArchiverStats): Promise<void> {
     for (const [name, file] of this.#owed) {
       if (ready.has(name)) {
         file.offeredAt ??= stats.failed;
@@ -223,15 +178,10 @@ export class CommandHandover {
   }
 
   /** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
-  async #withdraw(
-    copy: ServingCopy,
-    file: OwedFile,
-    { archived }: ArchiverStats,
-  ): Promise<void> {
+  async #withdraw(copy: ServingCopy, file: OwedFile, { archived }: ArchiverStats): Promise<void> {
     const { config, clock } = this.#member.node;
     // Without its mark only the backlog keeps a segment, and that may give an old one up before its next try.
-    const safeLsn = await this.#member.walEnd(copy) -
-      config.backup.maxBacklogBytes / 2;
+    const safeLsn = await this.#member.walEnd(copy) - config.backup.maxBacklogBytes / 2;
     if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
     await this.#markDone(file.name);
     if (archived > file.refusedAt) file.refusals += 1;
@@ -240,20 +190,17 @@ export class CommandHandover {
     file.dueMs = clock.nowMs() + RETRY_MS.refused;
     if (file.refusals < MAX_REFUSALS) return;
     this.#owed.delete(file.name);
-    LOG.warning("archive_command refuses a file of the former primary", {
-      file: file.name,
-    });
+    LOG.warning("archive_command refuses a file of the former primary", { file: file.name });
   }
 
   async #offerDue(copy: ServingCopy, stats: ArchiverStats): Promise<void> {
     const { clock } = this.#member.node;
-    const waiting = [...this.#owed.values()].filter(({ offeredAt }) =>
-      offeredAt === null
-    );
+    const waiting = [...this.#owed.values()].filter(({ offeredAt }) => offeredAt === null);
     const room = Math.max(0, MAX_OFFERED - (this.#owed.size - waiting.length));
-    const due = waiting.filter(({ dueMs, refusedAt }) =>
-      dueMs <= clock.nowMs() || stats.archived > refusedAt
-    ).sort((a, b) => a.dueMs - b.dueMs);
+    const due = waiting.filter(({ dueMs, refusedAt }) => dueMs <= clock.nowMs() || stats.archived > refusedAt).sort((
+      a,
+      b,
+    ) => a.dueMs - b.dueMs);
     for (const file of due.slice(0, room)) {
       if (await this.#offer(copy, file)) {
         file.offeredAt = stats.failed;
@@ -266,25 +213,18 @@ export class CommandHandover {
       file.dueMs = nowMs + RETRY_MS.missing;
       if (nowMs - file.missingSinceMs < MISSING_WAIT_MS) continue;
       this.#owed.delete(file.name);
-      LOG.error("The archive of archive_command has a gap", {
-        file: file.name,
-      });
+      LOG.error("The archive of archive_command has a gap", { file: file.name });
     }
   }
 
   /** Marks a file as ready. Returns false if no member has it. */
-  async #offer(
-    copy: ServingCopy,
-    { name, segment }: OwedFile,
-  ): Promise<boolean> {
+  async #offer(copy: ServingCopy, { name, segment }: OwedFile): Promise<boolean> {
     const path = this.#member.walPath(name);
     const status = this.#statusPath(name);
     // Without this mark, no checkpoint removes the file.
     await removeIfThere(`${status}.done`);
     if (!await pathExists(path)) {
-      const bytes = segment === null
-        ? null
-        : await this.#backlog.read(copy, wholeSegmentOf(copy, segment));
+      const bytes = segment === null ? null : await this.#backlog.read(copy, wholeSegmentOf(copy, segment));
       if (bytes === null) return false;
       await writePrivateFile(path, bytes, `${path}.pgraft-new`);
     }

@@ -3,10 +3,7 @@ import { join } from "node:path";
 import { formatLsn, listNames } from "../../base/mod.ts";
 import type { CommandProgress } from "../../pg/archive/mod.ts";
 import { historyFileName, walSegmentName } from "../../pg/instance/mod.ts";
-import {
-  type ManualClock,
-  manualClock,
-} from "../../tests/kits/raft/http/clock_kit.ts";
+import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { CommandHandover } from "./archive_command.ts";
@@ -21,13 +18,12 @@ const COPY: ServingCopy = {
   epoch: 3,
   systemId: "7",
   segmentBytes: SEGMENT,
-  history: [{ timeline: 2, beginLsn: 0 }, {
-    timeline: 3,
-    beginLsn: 38.5 * SEGMENT,
-  }, { timeline: 5, beginLsn: 40.5 * SEGMENT }],
+  history: [{ timeline: 2, beginLsn: 0 }, { timeline: 3, beginLsn: 38.5 * SEGMENT }, {
+    timeline: 5,
+    beginLsn: 40.5 * SEGMENT,
+  }],
 };
-const wal = (timeline: number, segment: number): string =>
-  walSegmentName(timeline, segment, SEGMENT);
+const wal = (timeline: number, segment: number): string => walSegmentName(timeline, segment, SEGMENT);
 const at = (timeline: number, segment: number): CommandProgress => ({
   systemId: "7",
   timeline,
@@ -54,24 +50,15 @@ interface Primary extends AsyncDisposable {
 }
 
 async function memberIn(dataDir: string, world: World): Promise<BackupMember> {
-  const { local, sql } = await idleNode([
-    `--postgresql-data-dir=${dataDir}`,
-    `--backup-max-backlog=${20 * SEGMENT}`,
-  ]);
+  const { local, sql } = await idleNode([`--postgresql-data-dir=${dataDir}`, `--backup-max-backlog=${20 * SEGMENT}`]);
   Object.assign(local, { clock: world.clock });
   const query = (): Promise<unknown[]> =>
-    Promise.resolve([{
-      ...world.stats,
-      pid: null,
-      mode: world.mode,
-      lsn: formatLsn(HEAD * SEGMENT + 8),
-    }]);
+    Promise.resolve([{ ...world.stats, pid: null, mode: world.mode, lsn: formatLsn(HEAD * SEGMENT + 8) }]);
   const postgres = { instance: { query } } as unknown as LocalPostgres;
   return Object.assign(new BackupMember(sql.context.ha, postgres), {
     roleIn: () => "primary",
     state: () => world,
-    propose: ({ progress }: { progress: World["command"] }) =>
-      Promise.resolve(world.command = progress),
+    propose: ({ progress }: { progress: World["command"] }) => Promise.resolve(world.command = progress),
   });
 }
 
@@ -84,18 +71,10 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
     await Deno.writeTextFile(path(historyFileName(one)), "");
   }
   const stats = { archived: 0, failed: 0, lastFailed: "" };
-  const world: World = {
-    command,
-    mode: "on",
-    missing: new Set(),
-    stats,
-    clock: manualClock(),
-  };
+  const world: World = { command, mode: "on", missing: new Set(), stats, clock: manualClock() };
   const read: WalBacklog["read"] = (copy, range) => {
     const name = walFileOf(copy, range);
-    return Promise.resolve(
-      world.missing.has(name) ? null : new TextEncoder().encode(name),
-    );
+    return Promise.resolve(world.missing.has(name) ? null : new TextEncoder().encode(name));
   };
   const handover = new CommandHandover(await memberIn(root, world), { read });
   return {
@@ -103,9 +82,7 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
     path,
     round: async () => {
       await handover.run(COPY);
-      return (await listNames(status(""))).flatMap((name) =>
-        /(.*)\.ready$/.exec(name)?.[1] ?? []
-      ).sort();
+      return (await listNames(status(""))).flatMap((name) => /(.*)\.ready$/.exec(name)?.[1] ?? []).sort();
     },
     mark: async (...names) => {
       for (const name of names) {
@@ -126,12 +103,7 @@ async function newPrimary(command: World["command"]): Promise<Primary> {
   };
 }
 
-const SINCE_FORK = [
-  historyFileName(3),
-  wal(3, 38),
-  wal(3, 39),
-  historyFileName(4),
-];
+const SINCE_FORK = [historyFileName(3), wal(3, 38), wal(3, 39), historyFileName(4)];
 
 for (
   const [title, command, owed] of [
@@ -156,12 +128,7 @@ Deno.test("the progress stays at the oldest file that the command lacks", async 
   await primary.mark(wal(5, 41));
   await primary.round();
   assertEquals(await Deno.readTextFile(primary.path(wal(3, 38))), wal(3, 38));
-  for (
-    const [name, segment] of [[wal(3, 39), 38], [wal(3, 38), 41], [
-      wal(5, 41),
-      HEAD,
-    ]] as const
-  ) {
+  for (const [name, segment] of [[wal(3, 39), 38], [wal(3, 38), 41], [wal(5, 41), HEAD]] as const) {
     await primary.take(name);
     await primary.round();
     assertEquals(primary.world.command, at(5, segment));

@@ -27,11 +27,7 @@ import {
   walSegmentName,
 } from "../../pg/instance/mod.ts";
 import { BACKLOG_DIRECTORY } from "../platform/os/data_directory.ts";
-import {
-  archivingMembers,
-  type BackupMember,
-  type ServingCopy,
-} from "./member.ts";
+import { archivingMembers, type BackupMember, type ServingCopy } from "./member.ts";
 
 /** A segment is normally archived sooner, and is never copied. */
 const SAVE_AFTER_MS = 4000;
@@ -41,10 +37,7 @@ const MAX_SAVES_PER_ROUND = 16;
 const FREE_BYTES = { toGrow: 512 * 1024 ** 2, toStay: 256 * 1024 ** 2 };
 const SAVED_NAME = /^\d+-([0-9A-F]{24})$/;
 
-export function wholeSegmentOf(
-  { history, segmentBytes }: ServingCopy,
-  segment: number,
-): WalRange {
+export function wholeSegmentOf({ history, segmentBytes }: ServingCopy, segment: number): WalRange {
   return {
     timeline: timelineOfSegment(history, segment, segmentBytes),
     startLsn: segment * segmentBytes,
@@ -53,15 +46,8 @@ export function wholeSegmentOf(
 }
 
 /** The name of the file that has a range. */
-export function walFileOf(
-  { segmentBytes }: ServingCopy,
-  { timeline, startLsn }: WalRange,
-): string {
-  return walSegmentName(
-    timeline,
-    segmentOf(startLsn, segmentBytes),
-    segmentBytes,
-  );
+export function walFileOf({ segmentBytes }: ServingCopy, { timeline, startLsn }: WalRange): string {
+  return walSegmentName(timeline, segmentOf(startLsn, segmentBytes), segmentBytes);
 }
 
 function savedNameOf(copy: ServingCopy, range: WalRange): string {
@@ -78,49 +64,26 @@ async function readRange(
   const bytes = new Uint8Array(endLsn - startLsn);
   await file.seek(startLsn % segmentBytes, Deno.SeekMode.Start);
   // PostgreSQL renames a file before it uses it again.
-  const isWhole = await readFully(file, bytes) === bytes.length &&
-    await pathExists(path);
+  const isWhole = await readFully(file, bytes) === bytes.length && await pathExists(path);
   return isWhole && hasOwnWalPages(bytes, startLsn) ? bytes : null;
 }
 
 /** The finished segments to keep. PostgreSQL itself keeps those that its own `archive_command` waits for. */
-function wantedSegments(
-  member: BackupMember,
-  copy: ServingCopy,
-  endLsn: Lsn,
-): number[] {
+function wantedSegments(member: BackupMember, copy: ServingCopy, endLsn: Lsn): number[] {
   const { archive, command } = member.state();
-  const numberOf = (lsn = Infinity): number =>
-    segmentOf(lsn, copy.segmentBytes);
-  const commandEnd = copy.role === "primary"
-    ? numberOf(headOfHistory(copy.history).beginLsn)
-    : Infinity;
-  const [own, users] = [
-    numberOf(archive?.position.lsn),
-    numberOf(command?.lsn),
-  ];
+  const numberOf = (lsn = Infinity): number => segmentOf(lsn, copy.segmentBytes);
+  const commandEnd = copy.role === "primary" ? numberOf(headOfHistory(copy.history).beginLsn) : Infinity;
+  const [own, users] = [numberOf(archive?.position.lsn), numberOf(command?.lsn)];
   const first = Math.max(
     Math.min(own, users),
-    numberOf(
-      backlogStartLsn(
-        endLsn,
-        member.node.config.backup.maxBacklogBytes,
-        copy.segmentBytes,
-      ),
-    ),
+    numberOf(backlogStartLsn(endLsn, member.node.config.backup.maxBacklogBytes, copy.segmentBytes)),
   );
-  return [...numbersBetween(first, numberOf(endLsn))].filter((segment) =>
-    segment >= own || segment < commandEnd
-  );
+  return [...numbersBetween(first, numberOf(endLsn))].filter((segment) => segment >= own || segment < commandEnd);
 }
 
 /** Makes the slot keep the WAL from a position on. With 0 it only makes sure that the slot exists; null drops it. */
-export async function moveSlot(
-  member: BackupMember,
-  lsn: Lsn | null,
-): Promise<void> {
-  const run = <T>(text: string, ...more: string[]): Promise<T[]> =>
-    member.query(text, ARCHIVE_SLOT, ...more);
+export async function moveSlot(member: BackupMember, lsn: Lsn | null): Promise<void> {
+  const run = <T>(text: string, ...more: string[]): Promise<T[]> => member.query(text, ARCHIVE_SLOT, ...more);
   const [slot] = await run<{ lsn: string | null }>(
     "select case when wal_status <> 'lost' then restart_lsn::pg_catalog.text end as lsn from pg_catalog.pg_replication_slots where slot_name = $1",
   );
@@ -129,14 +92,9 @@ export async function moveSlot(
   }
   if (lsn === null) return;
   if (!slot?.lsn) {
-    await run(
-      "select pg_catalog.pg_create_physical_replication_slot($1, true)",
-    );
+    await run("select pg_catalog.pg_create_physical_replication_slot($1, true)");
   } else if (requireLsn(slot.lsn) < lsn) {
-    await run(
-      "select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)",
-      formatLsn(lsn),
-    );
+    await run("select pg_catalog.pg_replication_slot_advance($1, $2::pg_catalog.pg_lsn)", formatLsn(lsn));
   }
 }
 
@@ -150,10 +108,7 @@ export class WalBacklog {
   /** The copy of the last round, and its unfinished segment. */
   #last: { readonly copy: ServingCopy; readonly head: number } | null = null;
   /** When to save each segment that waits, and whether that has failed before. */
-  #waiting = new Map<
-    number,
-    { readonly dueMs: number; readonly isMissing: boolean }
-  >();
+  #waiting = new Map<number, { readonly dueMs: number; readonly isMissing: boolean }>();
   /** False once it is known that nothing is kept. */
   #mayKeep = true;
 
@@ -180,19 +135,12 @@ export class WalBacklog {
     this.#last = { copy, head };
     const wanted = wantedSegments(member, copy, endLsn);
     const saved = await this.#release(copy, head, new Set(wanted));
-    const fresh = {
-      dueMs: member.node.clock.nowMs() + SAVE_AFTER_MS,
-      isMissing: false,
-    };
+    const fresh = { dueMs: member.node.clock.nowMs() + SAVE_AFTER_MS, isMissing: false };
     this.#waiting = new Map(
-      wanted.filter((one) => !saved.has(one)).map((
-        one,
-      ) => [one, this.#waiting.get(one) ?? fresh]),
+      wanted.filter((one) => !saved.has(one)).map((one) => [one, this.#waiting.get(one) ?? fresh]),
     );
-    const [held = head] =
-      [...this.#waiting].find(([, { isMissing }]) => !isMissing) ?? [];
-    const hasRoom = held === head ||
-      await freeBytesAt(member.walPath()) >= FREE_BYTES.toStay;
+    const [held = head] = [...this.#waiting].find(([, { isMissing }]) => !isMissing) ?? [];
+    const hasRoom = held === head || await freeBytesAt(member.walPath()) >= FREE_BYTES.toStay;
     try {
       await moveSlot(member, (hasRoom ? held : head) * copy.segmentBytes);
     } finally {
@@ -210,13 +158,7 @@ export class WalBacklog {
       const bytes = new Uint8Array(copy.segmentBytes);
       let length = 0;
       try {
-        for await (
-          const chunk of node.download(
-            id,
-            savedNameOf(copy, range),
-            node.signal,
-          )
-        ) {
+        for await (const chunk of node.download(id, savedNameOf(copy, range), node.signal)) {
           bytes.set(chunk, length);
           length += chunk.length;
         }
@@ -234,53 +176,30 @@ export class WalBacklog {
   async serve(name: string): Promise<Bytes | null> {
     const [, file] = SAVED_NAME.exec(name) ?? [];
     if (file === undefined) return null;
-    const saved = await nullIfMissing(
-      Deno.readFile(join(this.#directory, name)),
-    );
+    const saved = await nullIfMissing(Deno.readFile(join(this.#directory, name)));
     if (saved || this.#last === null) return saved;
     const { copy, head } = this.#last;
     const segment = segmentOfName(file, copy.segmentBytes);
     const range = wholeSegmentOf(copy, segment);
-    return segment < head && savedNameOf(copy, range) === name
-      ? await this.#readHere(copy, range)
-      : null;
+    return segment < head && savedNameOf(copy, range) === name ? await this.#readHere(copy, range) : null;
   }
 
   async #readHere(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
-    const bytes = await readRange(
-      this.#member.walPath(walFileOf(copy, range)),
-      copy,
-      range,
-    );
+    const bytes = await readRange(this.#member.walPath(walFileOf(copy, range)), copy, range);
     // A copy that does not serve may be in the middle of a rewind.
     if (bytes && this.#member.roleIn(copy.epoch)) return bytes;
-    return await readRange(
-      join(this.#directory, savedNameOf(copy, range)),
-      copy,
-      range,
-    );
+    return await readRange(join(this.#directory, savedNameOf(copy, range)), copy, range);
   }
 
   /** Removes the saved segments that are not wanted, and returns the others. */
-  async #release(
-    copy: ServingCopy,
-    head: number,
-    wanted: ReadonlySet<number>,
-  ): Promise<Set<number>> {
+  async #release(copy: ServingCopy, head: number, wanted: ReadonlySet<number>): Promise<Set<number>> {
     const kept = new Set<number>();
     for (const name of await listNames(this.#directory)) {
-      const segment = segmentOfName(
-        SAVED_NAME.exec(name)?.[1] ?? "",
-        copy.segmentBytes,
-      );
+      const segment = segmentOfName(SAVED_NAME.exec(name)?.[1] ?? "", copy.segmentBytes);
       // A rewound copy may not have replayed as far as it had before.
       const isWanted = (wanted.has(segment) || segment >= head) &&
         name === savedNameOf(copy, wholeSegmentOf(copy, segment));
-      if (
-        isWanted &&
-        (kept.size > 0 ||
-          await freeBytesAt(this.#directory) >= FREE_BYTES.toStay)
-      ) kept.add(segment);
+      if (isWanted && (kept.size > 0 || await freeBytesAt(this.#directory) >= FREE_BYTES.toStay)) kept.add(segment);
       else await removeIfThere(join(this.#directory, name));
     }
     return kept;
@@ -288,27 +207,17 @@ export class WalBacklog {
 
   async #saveDue(copy: ServingCopy): Promise<void> {
     const { clock, signal } = this.#member.node;
-    const due = [...this.#waiting].filter(([, { dueMs }]) =>
-      dueMs <= clock.nowMs()
-    );
+    const due = [...this.#waiting].filter(([, { dueMs }]) => dueMs <= clock.nowMs());
     for (const [segment] of due.slice(0, MAX_SAVES_PER_ROUND)) {
-      if (
-        signal.aborted || await freeBytesAt(this.#directory) < FREE_BYTES.toGrow
-      ) return;
+      if (signal.aborted || await freeBytesAt(this.#directory) < FREE_BYTES.toGrow) return;
       const range = wholeSegmentOf(copy, segment);
       const bytes = await this.read(copy, range);
       if (bytes === null) {
-        this.#waiting.set(segment, {
-          dueMs: clock.nowMs() + RETRY_MISSING_MS,
-          isMissing: true,
-        });
+        this.#waiting.set(segment, { dueMs: clock.nowMs() + RETRY_MISSING_MS, isMissing: true });
         continue;
       }
       await Deno.mkdir(this.#directory, { recursive: true, mode: 0o700 });
-      await writePrivateFile(
-        join(this.#directory, savedNameOf(copy, range)),
-        bytes,
-      );
+      await writePrivateFile(join(this.#directory, savedNameOf(copy, range)), bytes);
       this.#waiting.delete(segment);
     }
   }

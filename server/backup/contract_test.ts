@@ -1,36 +1,23 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import {
-  checkStoreContract,
-  createPatientClock,
-  makeTargetScript,
-} from "../../tests/kits/server/store/mod.ts";
+import { checkStoreContract, createPatientClock, makeTargetScript } from "../../tests/kits/server/store/mod.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { createProgramStore } from "./program_target.ts";
 
-const EXAMPLE = join(
-  import.meta.dirname ?? ".",
-  "../../docs/examples/backup-target.sh",
-);
+const EXAMPLE = join(import.meta.dirname ?? ".", "../../docs/examples/backup-target.sh");
 const { signal } = new AbortController();
 
 Deno.test("a directory is a backup target", async (t) => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-store-" });
   try {
-    await checkStoreContract(
-      t,
-      createDirectoryStore(root, signal),
-      (key) => Deno.writeTextFile(join(root, key), ""),
-    );
+    await checkStoreContract(t, createDirectoryStore(root, signal), (key) => Deno.writeTextFile(join(root, key), ""));
   } finally {
     await Deno.remove(root, { recursive: true });
   }
 });
 
 Deno.test("the example program is a backup target", async (t) => {
-  await using script = await makeTargetScript(
-    `BACKUP_DIRECTORY="$PWD/objects" exec "${EXAMPLE}" "$@"`,
-  );
+  await using script = await makeTargetScript(`BACKUP_DIRECTORY="$PWD/objects" exec "${EXAMPLE}" "$@"`);
   const root = join(script.directory, "objects");
   const store = createProgramStore(script.path, signal, createPatientClock());
   await t.step("a storage that is away is not an empty one", async () => {
@@ -38,11 +25,7 @@ Deno.test("the example program is a backup target", async (t) => {
     await assertRejects(() => store.list("a"), Error, root);
   });
   await Deno.mkdir(root);
-  await checkStoreContract(
-    t,
-    store,
-    (key) => Deno.writeTextFile(join(root, key), ""),
-  );
+  await checkStoreContract(t, store, (key) => Deno.writeTextFile(join(root, key), ""));
 });
 
 Deno.test("a link in a directory target leads no write or removal out of it", async () => {
@@ -62,12 +45,7 @@ Deno.test("a link in a directory target leads no write or removal out of it", as
     ) {
       await assertRejects(call, Error, "symbolic link");
     }
-    assertEquals(
-      (await Array.fromAsync(Deno.readDir(outside))).map(({ name }) => name),
-      [
-        "precious",
-      ],
-    );
+    assertEquals((await Array.fromAsync(Deno.readDir(outside))).map(({ name }) => name), ["precious"]);
   } finally {
     await Deno.remove(top, { recursive: true });
   }

@@ -28,24 +28,17 @@ const SLOWEST_BYTES_PER_MS = 64;
  * Runs a function with a path that leads to a folder of the target and nowhere else, even while somebody replaces that
  * folder. Whoever can write to the target could otherwise link it to the data directory, and have that deleted.
  */
-async function inFolder<T>(
-  root: string,
-  folder: string,
-  run: (path: string) => Promise<T>,
-): Promise<T> {
+async function inFolder<T>(root: string, folder: string, run: (path: string) => Promise<T>): Promise<T> {
   const path = resolve(await Deno.realPath(root), folder);
-  const opened = await open(path, constants.O_RDONLY | constants.O_DIRECTORY)
-    .catch((error) => {
-      throw error.code === "ENOENT"
-        ? new Deno.errors.NotFound(error.message)
-        : error.code === "EACCES"
-        ? new Deno.errors.PermissionDenied(error.message)
-        : error;
-    });
+  const opened = await open(path, constants.O_RDONLY | constants.O_DIRECTORY).catch((error) => {
+    throw error.code === "ENOENT"
+      ? new Deno.errors.NotFound(error.message)
+      : error.code === "EACCES"
+      ? new Deno.errors.PermissionDenied(error.message)
+      : error;
+  });
   try {
-    const held = Deno.build.os === "linux"
-      ? `/proc/self/fd/${opened.fd}`
-      : path;
+    const held = Deno.build.os === "linux" ? `/proc/self/fd/${opened.fd}` : path;
     if (await Deno.realPath(held) !== path) {
       throw new Error(`${folder} is behind a symbolic link`);
     }
@@ -62,55 +55,36 @@ async function makeFolder(root: string, folder: string): Promise<void> {
   }
   await makeFolder(root, dirname(folder));
   await inFolder(root, dirname(folder), async (parent) => {
-    await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch(
-      (error) => {
-        if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
-      },
-    );
+    await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch((error) => {
+      if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
+    });
     await syncPath(parent);
   });
 }
 
 async function writeDraft(draft: string, bytes: Uint8Array): Promise<void> {
-  using file = await Deno.open(draft, {
-    write: true,
-    createNew: true,
-    mode: 0o600,
-  });
+  using file = await Deno.open(draft, { write: true, createNew: true, mode: 0o600 });
   await writeAll(file, bytes);
   await file.sync();
 }
 
-async function createFile(
-  root: string,
-  key: string,
-  bytes: Uint8Array,
-): Promise<"created" | "exists"> {
+async function createFile(root: string, key: string, bytes: Uint8Array): Promise<"created" | "exists"> {
   await makeFolder(root, DRAFTS);
   await makeFolder(root, dirname(key));
-  return await inFolder(
-    root,
-    DRAFTS,
-    (drafts) =>
-      inFolder(root, dirname(key), async (folder) => {
-        const draft = `${drafts}${Date.now()}-${crypto.randomUUID()}`;
-        try {
-          await writeDraft(draft, bytes);
-          // Unlike a rename, a link never replaces a file.
-          const result = await Deno.link(draft, folder + basename(key)).then(
-            () => "created" as const,
-            (error) =>
-              error instanceof Deno.errors.AlreadyExists
-                ? "exists" as const
-                : Promise.reject(error),
-          );
-          await syncPath(folder);
-          return result;
-        } finally {
-          await removeIfThere(draft);
-        }
-      }),
-  );
+  return await inFolder(root, DRAFTS, (drafts) =>
+    inFolder(root, dirname(key), async (folder) => {
+      const draft = `${drafts}${Date.now()}-${crypto.randomUUID()}`;
+      try {
+        await writeDraft(draft, bytes);
+        // Unlike a rename, a link never replaces a file.
+        const result = await Deno.link(draft, folder + basename(key)).then(() => "created" as const, (error) =>
+          error instanceof Deno.errors.AlreadyExists ? "exists" as const : Promise.reject(error));
+        await syncPath(folder);
+        return result;
+      } finally {
+        await removeIfThere(draft);
+      }
+    }));
 }
 
 /** Removes what nodes were writing when they died. */
@@ -136,9 +110,7 @@ function adviceFor(error: unknown): string {
   if (error instanceof Deno.errors.PermissionDenied) {
     return `let the user ${user} read and write it, with one user ID on all members`;
   }
-  return error instanceof Deno.errors.NotFound
-    ? `mount it, or make it for the user ${user}`
-    : "check its file system";
+  return error instanceof Deno.errors.NotFound ? `mount it, or make it for the user ${user}` : "check its file system";
 }
 
 /**
@@ -147,10 +119,7 @@ function adviceFor(error: unknown): string {
  * @param root An existing directory.
  * @param signal Ends the wait for all calls.
  */
-export function createDirectoryStore(
-  root: string,
-  signal: AbortSignal,
-): ObjectStore {
+export function createDirectoryStore(root: string, signal: AbortSignal): ObjectStore {
   // A call on a hung mount holds a thread, and the node's own files need the same threads.
   let overdue = 0;
   let cleaning: Promise<void> | null = null;
@@ -159,11 +128,7 @@ export function createDirectoryStore(
     try {
       if (overdue === 0) {
         const work = run();
-        const result = await withTimeout(work, {
-          clock: systemClock(),
-          timeoutMs: TIMEOUT_MS,
-          signal,
-        });
+        const result = await withTimeout(work, { clock: systemClock(), timeoutMs: TIMEOUT_MS, signal });
         if (result) return result.value;
         overdue += 1;
         work.catch(() => {}).finally(() => overdue -= 1);
@@ -173,10 +138,7 @@ export function createDirectoryStore(
       signal.throwIfAborted();
       // The rest names a draft, and would make each failure look new.
       const [why] = messageOf(error).split(" (os error");
-      throw new Error(
-        `The directory ${root} can't be used (${why}): ${adviceFor(error)}`,
-        { cause: error },
-      );
+      throw new Error(`The directory ${root} can't be used (${why}): ${adviceFor(error)}`, { cause: error });
     }
   };
   return {
@@ -188,21 +150,13 @@ export function createDirectoryStore(
     read: (key) => call(() => nullIfMissing(readFile(join(root, key)))),
     list: (folder) =>
       call(async () => {
-        const entries = await nullIfMissing(
-          inFolder(root, folder, (path) => Array.fromAsync(Deno.readDir(path))),
-        ) ?? [];
-        return entries.filter(({ isFile }) => isFile).map(({ name }) => name)
-          .sort();
+        const entries = await nullIfMissing(inFolder(root, folder, (path) => Array.fromAsync(Deno.readDir(path)))) ??
+          [];
+        return entries.filter(({ isFile }) => isFile).map(({ name }) => name).sort();
       }),
     remove: (key) =>
       call(async () =>
-        void await nullIfMissing(
-          inFolder(
-            root,
-            dirname(key),
-            (folder) => removeIfThere(folder + basename(key)),
-          ),
-        )
+        void await nullIfMissing(inFolder(root, dirname(key), (folder) => removeIfThere(folder + basename(key))))
       ),
   };
 }

@@ -1,11 +1,5 @@
 import { basename, dirname, join } from "node:path";
-import {
-  formatLsn,
-  messageOf,
-  nullIfMissing,
-  pollUntil,
-  withTimeout,
-} from "../../base/mod.ts";
+import { formatLsn, messageOf, nullIfMissing, pollUntil, withTimeout } from "../../base/mod.ts";
 import {
   activeBackupJob,
   type BackupJob,
@@ -42,11 +36,7 @@ import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
-import {
-  archivingMembers,
-  type BackupMember,
-  type ServingCopy,
-} from "./member.ts";
+import { archivingMembers, type BackupMember, type ServingCopy } from "./member.ts";
 import type { BackupTarget, TargetCheck } from "./target.ts";
 
 /** A standby that has more to replay makes no backup. */
@@ -65,42 +55,24 @@ const LOG = logger("backup");
 const SOCKET_NUMBERS = { test: 2, preview: 3 };
 
 /** Prefers a standby. After a failure, such as too little room, the next member has its turn. */
-function chooseMember(
-  member: BackupMember,
-  archive: WalArchive,
-  { task }: BackupJob,
-): number {
+function chooseMember(member: BackupMember, archive: WalArchive, { task }: BackupJob): number {
   const { ha, node } = member;
-  const replayed = (id: number): number =>
-    ha.reports.report(id)?.replayLsn ?? 0;
+  const replayed = (id: number): number => ha.reports.report(id)?.replayLsn ?? 0;
   const standbys = archivingMembers(ha.state()).filter((id) => {
     const report = member.state().targets[id];
-    return member.roleIn(archive.epoch, id) === "standby" &&
-      !ha.state().members.get(id)?.maintenance &&
+    return member.roleIn(archive.epoch, id) === "standby" && !ha.state().members.get(id)?.maintenance &&
       report?.kind === "usable" && report.marker === archive.marker &&
       archive.position.lsn - replayed(id) <= MAX_STANDBY_LAG_BYTES;
   });
-  const failed = failedBackupJobs(
-    archive,
-    task.kind === "test" ? "test" : "backup",
-  ).map((job) => job.member);
-  return [...standbys, node.id].sort((a, b) =>
-    failed.lastIndexOf(a) - failed.lastIndexOf(b)
-  )[0] ?? node.id;
+  const failed = failedBackupJobs(archive, task.kind === "test" ? "test" : "backup").map((job) => job.member);
+  return [...standbys, node.id].sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b))[0] ?? node.id;
 }
 
-async function assign(
-  member: BackupMember,
-  copy: ServingCopy,
-  archive: WalArchive,
-  job: BackupJob,
-): Promise<void> {
+async function assign(member: BackupMember, copy: ServingCopy, archive: WalArchive, job: BackupJob): Promise<void> {
   const chosen = chooseMember(member, archive, job);
   // A standby's backup starts at the last checkpoint that it has replayed.
   if (job.task.kind !== "test" && chosen !== member.node.id) {
-    await member.local.instance.checkpoint({
-      timeoutMs: CHECKPOINT_TIMEOUT_MS,
-    });
+    await member.local.instance.checkpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS });
   }
   await member.propose({
     type: "assign",
@@ -134,10 +106,7 @@ export class Scheduler {
     const job = activeBackupJob(archive);
     const atMs = Date.now();
     if (job === null) {
-      const policy = commonBackupPolicy(
-        member.state(),
-        archivingMembers(ha.state()),
-      );
+      const policy = commonBackupPolicy(member.state(), archivingMembers(ha.state()));
       if (policy === null) return;
       const ids = expiredBackups(archive, policy, atMs);
       if (ids.length > 0 && whyNotDelete(archive, ids) === null) {
@@ -150,18 +119,13 @@ export class Scheduler {
     if (job.state === "waiting") {
       return await assign(member, copy, archive, job);
     }
-    const isThere = ha.state().members.has(job.member) &&
-      ha.reports.report(job.member) !== null && !ha.reports.isLost(job.member);
+    const isThere = ha.state().members.has(job.member) && ha.reports.report(job.member) !== null &&
+      !ha.reports.isLost(job.member);
     if (isThere || this.#seen.job !== job.id) {
       this.#seen = { job: job.id, atMs: clock.nowMs() };
     }
     if (clock.nowMs() - this.#seen.atMs >= MEMBER_WAIT_MS) {
-      await member.propose({
-        type: "fail",
-        id: job.id,
-        atMs,
-        text: `Node ${job.member} has gone`,
-      });
+      await member.propose({ type: "fail", id: job.id, atMs, text: `Node ${job.member} has gone` });
     }
   }
 
@@ -208,45 +172,25 @@ async function waitFor<T>(
   read: () => T | null | Promise<T | null>,
 ): Promise<T> {
   onProgress(`Waiting for ${what}`);
-  const found = await pollUntil(read, {
-    clock: member.node.clock,
-    everyMs: POLL_MS,
-    timeoutMs,
-    signal,
-  });
+  const found = await pollUntil(read, { clock: member.node.clock, everyMs: POLL_MS, timeoutMs, signal });
   signal.throwIfAborted();
   if (found === null) {
-    throw new Error(
-      `It has waited ${
-        timeoutMs / 60_000
-      } minutes for ${what}; see pgraft ctl health`,
-    );
+    throw new Error(`It has waited ${timeoutMs / 60_000} minutes for ${what}; see pgraft ctl health`);
   }
   return found;
 }
 
 async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
   const { member, job, archive, target, signal, onProgress } = work;
-  const { postgresql: { dataDir, superuser }, backup: { maxRate } } =
-    member.node.config;
-  const { history } = await waitFor(
-    work,
-    "the checkpoint to be replayed",
-    REPLAY_WAIT_MS,
-    async () => {
-      const copy = await member.servingCopy();
-      return copy?.epoch === job.epoch &&
-          await member.walEnd(copy) >= job.checkpointLsn
-        ? copy
-        : null;
-    },
-  );
+  const { postgresql: { dataDir, superuser }, backup: { maxRate } } = member.node.config;
+  const { history } = await waitFor(work, "the checkpoint to be replayed", REPLAY_WAIT_MS, async () => {
+    const copy = await member.servingCopy();
+    return copy?.epoch === job.epoch && await member.walEnd(copy) >= job.checkpointLsn ? copy : null;
+  });
   let storedBytes = 0;
   const store = target.archive(archive.id, (bytes) => storedBytes += bytes);
   const { id } = job;
-  const session = await member.local.instance.open({
-    timeoutMs: CONNECT_TIMEOUT_MS,
-  });
+  const session = await member.local.instance.open({ timeoutMs: CONNECT_TIMEOUT_MS });
   // This also ends the wait for a long checkpoint.
   signal.addEventListener("abort", () => void session.end().catch(() => {}));
   const newest = newestBackup(archive);
@@ -267,15 +211,10 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
   const copiedAtMs = Date.now();
   // This wakes the primary's uploader.
   await member.propose({ type: "progress", id, text: "Copied" });
-  const { atMs } = await waitFor(
-    work,
-    "its WAL to be archived",
-    ARCHIVE_WAIT_MS,
-    () => {
-      const { position } = member.state().archive ?? archive;
-      return position.lsn >= copied.endLsn ? position : null;
-    },
-  );
+  const { atMs } = await waitFor(work, "its WAL to be archived", ARCHIVE_WAIT_MS, () => {
+    const { position } = member.state().archive ?? archive;
+    return position.lsn >= copied.endLsn ? position : null;
+  });
   const backup: BaseBackup = {
     id,
     name,
@@ -296,29 +235,14 @@ async function testRestore(
   { member, archive, target, signal, onProgress }: Work,
   name: string | null,
 ): Promise<Outcome> {
-  const content = await readArchiveContent(
-    target.archive(archive.id),
-    archive.segmentBytes,
-  );
-  const plan = content &&
-    await planRestore(
-      content,
-      name === null ? { kind: "latest" } : { kind: "name", name },
-    );
+  const content = await readArchiveContent(target.archive(archive.id), archive.segmentBytes);
+  const plan = content && await planRestore(content, name === null ? { kind: "latest" } : { kind: "name", name });
   const refused = content?.refused.findLast(({ id }) =>
-    name === null
-      ? id > (plan?.backup.id ?? "")
-      : id === findBackup(archive.backups, name)?.id
+    name === null ? id > (plan?.backup.id ?? "") : id === findBackup(archive.backups, name)?.id
   );
   if (refused) throw new Error(refused.why);
-  if (
-    !plan ||
-    name === null &&
-      plan.backup.id !== newestBackup(member.state().archive ?? archive)?.id
-  ) {
-    throw new Error(
-      "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
-    );
+  if (!plan || name === null && plan.backup.id !== newestBackup(member.state().archive ?? archive)?.id) {
+    throw new Error("The target lacks the backup or its WAL. Find out who removes objects, and make a full backup");
   }
   for (const { id, manifestDigest } of plan.chain) {
     if (findBackup(archive.backups, id)?.manifestDigest === manifestDigest) {
@@ -333,21 +257,11 @@ async function testRestore(
   const { endLsn } = plan.stretch;
   if (
     name === null &&
-    endLsn <
-      Math.min(
-        archive.position.lsn,
-        timelineEndLsn(plan.wal.history, archive.position.timeline),
-      )
+    endLsn < Math.min(archive.position.lsn, timelineEndLsn(plan.wal.history, archive.position.timeline))
   ) {
-    throw new Error(
-      `The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`,
-    );
+    throw new Error(`The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`);
   }
-  const site = {
-    ...await temporarySiteOf(member.node.config, member.local, "test"),
-    signal,
-    onProgress,
-  };
+  const site = { ...await temporarySiteOf(member.node.config, member.local, "test"), signal, onProgress };
   const manifest = await readPlannedManifest(plan);
   try {
     const { lsn } = await restoreDatabase(plan, manifest, site);
@@ -355,32 +269,20 @@ async function testRestore(
     const pages = manifest.hasChecksums
       ? `${await verifyPageChecksums(site)} pages have the right checksum`
       : "the database has no page checksums";
-    return {
-      text: `Backup ${plan.backup.id} was restored to ${
-        formatLsn(lsn)
-      }, and ${pages}`,
-      backup: null,
-    };
+    return { text: `Backup ${plan.backup.id} was restored to ${formatLsn(lsn)}, and ${pages}`, backup: null };
   } finally {
     await removeTemporaryCopy(site.dataDir);
   }
 }
 
-function whyAborted(
-  member: BackupMember,
-  { id, task, epoch }: BackupJob,
-): string | null {
+function whyAborted(member: BackupMember, { id, task, epoch }: BackupJob): string | null {
   const { archive } = member.state();
   if (!archive || activeBackupJob(archive)?.id !== id) return "It was ended";
-  return task.kind === "test" || newestEpoch(member.ha.state()) === epoch
-    ? null
-    : "The primary has changed";
+  return task.kind === "test" || newestEpoch(member.ha.state()) === epoch ? null : "The primary has changed";
 }
 
 /** Runs a job, reports its progress, and ends it early when the cluster no longer wants it. */
-async function supervise(
-  given: Omit<Work, "signal" | "onProgress">,
-): Promise<Outcome> {
+async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Outcome> {
   const { member, job: { id, task } } = given;
   const abort = new AbortController();
   let [text, reported] = ["", ""];
@@ -389,21 +291,13 @@ async function supervise(
     signal: AbortSignal.any([member.node.signal, abort.signal]),
     onProgress: (now) => text = now,
   };
-  const running = task.kind === "test"
-    ? testRestore(work, task.backup)
-    : makeBackup(work, task.name);
+  const running = task.kind === "test" ? testRestore(work, task.backup) : makeBackup(work, task.name);
   const settled = Promise.allSettled([running]);
-  while (
-    !await withTimeout(settled, {
-      clock: member.node.clock,
-      timeoutMs: PROGRESS_INTERVAL_MS,
-    })
-  ) {
+  while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {
     const why = whyAborted(member, given.job);
     if (why !== null) abort.abort(new Error(why));
     else if (text !== reported) {
-      await member.propose({ type: "progress", id, text: reported = text })
-        .catch(() => {});
+      await member.propose({ type: "progress", id, text: reported = text }).catch(() => {});
     }
   }
   abort.signal.throwIfAborted();
@@ -412,16 +306,12 @@ async function supervise(
 }
 
 /** Runs the job that this member was given, if there is one. */
-export async function runOwnJob(
-  member: BackupMember,
-  targets: TargetCheck,
-): Promise<void> {
+export async function runOwnJob(member: BackupMember, targets: TargetCheck): Promise<void> {
   const { archive } = member.state();
   const job = archive && activeBackupJob(archive);
   if (!archive || job?.member !== member.node.id) return;
   const { id } = job;
-  const fail = (text: string): Promise<void> =>
-    member.propose({ type: "fail", id, atMs: Date.now(), text });
+  const fail = (text: string): Promise<void> => member.propose({ type: "fail", id, atMs: Date.now(), text });
   // A second run would mix its parts with those of the first.
   await member.ha.confirm();
   if (member.state().archive?.jobs.at(-1) !== job) return;
@@ -430,12 +320,7 @@ export async function runOwnJob(
   }
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
-    const outcome = await supervise({
-      member,
-      job,
-      archive,
-      target: await targets.require(archive),
-    });
+    const outcome = await supervise({ member, job, archive, target: await targets.require(archive) });
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
     LOG.info(outcome.text);
   } catch (error) {
@@ -444,14 +329,9 @@ export async function runOwnJob(
     LOG.warning("A backup job has failed", { job: id, why });
     await fail(why).catch(() => {});
     // The primary may have removed its objects before the last ones came.
-    const hasFailed = member.state().archive?.jobs.some((one) =>
-      one.id === id && one.state === "failed"
-    );
+    const hasFailed = member.state().archive?.jobs.some((one) => one.id === id && one.state === "failed");
     if (hasFailed) {
-      await removeBackupObjects(
-        (await targets.require(archive)).archive(archive.id),
-        id,
-      );
+      await removeBackupObjects((await targets.require(archive)).archive(archive.id), id);
     }
   }
 }

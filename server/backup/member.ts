@@ -1,11 +1,6 @@
 import { createHash } from "node:crypto";
 import { join } from "node:path";
-import {
-  type Lsn,
-  present,
-  readTextFileIfExists,
-  writePrivateFile,
-} from "../../base/mod.ts";
+import { type Lsn, present, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveCommand,
@@ -23,12 +18,7 @@ import {
   withKeys,
 } from "../../pg/archive/mod.ts";
 import { type ClusterState, grantOf } from "../../pg/cluster/mod.ts";
-import {
-  historyFileName,
-  readControl,
-  requireLsn,
-  WAL_END_QUERY,
-} from "../../pg/instance/mod.ts";
+import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { openEpochOf } from "../ha/state.ts";
@@ -53,9 +43,7 @@ export interface ServingCopy {
 
 /** The members that must see the target. */
 export function archivingMembers({ members }: ClusterState): number[] {
-  return [...members.values()].filter(({ leaving }) => !leaving).map(({ id }) =>
-    id
-  );
+  return [...members.values()].filter(({ leaving }) => !leaving).map(({ id }) => id);
 }
 
 /** A data member as all steps of the backup service see it: its PostgreSQL, and the archive's state. */
@@ -81,10 +69,7 @@ export class BackupMember {
   /** A member's role in an epoch, while that is open and the member serves. */
   roleIn(epoch: number, id = this.node.id): ServingCopy["role"] | null {
     const { phase } = this.ha.state();
-    if (
-      phase.kind !== "open" || phase.epoch !== epoch ||
-      this.ha.reports.isLost(id)
-    ) return null;
+    if (phase.kind !== "open" || phase.epoch !== epoch || this.ha.reports.isLost(id)) return null;
     const { primary, following } = this.ha.reports.report(id) ?? {};
     if (primary?.epoch === epoch && primary.open) return "primary";
     return following?.epoch === epoch && following.streaming ? "standby" : null;
@@ -96,15 +81,9 @@ export class BackupMember {
     const role = this.roleIn(epoch);
     if (role === null) return null;
     if (this.#copy?.epoch === epoch) return this.#copy;
-    const { timeline } = present(
-      grantOf(this.ha.state(), epoch),
-      "the open epoch's grant",
-    );
+    const { timeline } = present(grantOf(this.ha.state(), epoch), "the open epoch's grant");
     const control = await readControl(this.node.config.postgresql.dataDir);
-    const history = parseWalHistory(
-      timeline,
-      await Deno.readTextFile(this.walPath(historyFileName(timeline))),
-    );
+    const history = parseWalHistory(timeline, await Deno.readTextFile(this.walPath(historyFileName(timeline))));
     if (typeof control === "string" || history.length < 2) return null;
     const { systemId, segmentBytes } = control;
     return this.#copy = { role, epoch, history, systemId, segmentBytes };
@@ -129,10 +108,7 @@ export class BackupMember {
   /** This member's target, if all archiving members can use it; else null. */
   readyTarget(): Pick<WalArchive, "target" | "marker"> | null {
     const own = this.state().targets[this.node.id];
-    const problems = targetProblems(
-      this.state(),
-      archivingMembers(this.ha.state()),
-    );
+    const problems = targetProblems(this.state(), archivingMembers(this.ha.state()));
     return own?.kind === "usable" && problems.length === 0 ? own : null;
   }
 }
@@ -159,10 +135,7 @@ export function generateBackupKey(): BackupKey {
 export function parseBackupKeys(text: string, path: string): BackupKey[] {
   const secrets = new Set(text.trim().toLowerCase().split(/\s+/));
   return [...secrets].map((secret) => {
-    if (
-      /^[\da-f]{64}$/.test(secret) &&
-      new Set(secret).size >= MIN_DIFFERENT_DIGITS
-    ) return keyOf(secret);
+    if (/^[\da-f]{64}$/.test(secret) && new Set(secret).size >= MIN_DIFFERENT_DIGITS) return keyOf(secret);
     throw new Error(
       `Each line of ${path} must be a backup key, which is ${KEY_BYTES} random bytes in hexadecimal: ` +
         `use a copy of ${BACKUP_KEYS_FILE}, or make a new key with openssl rand -hex ${KEY_BYTES}`,
@@ -177,33 +150,22 @@ async function readKeptKeys(directory: string): Promise<BackupKey[]> {
 }
 
 /** Reads the keys on a node's machine. */
-export async function readLocalKeys(
-  { node, backup: { keyFile } }: NodeConfig,
-): Promise<LocalKeys> {
+export async function readLocalKeys({ node, backup: { keyFile } }: NodeConfig): Promise<LocalKeys> {
   const kept = await readKeptKeys(node.dataDir);
   if (keyFile === null) return { kept, given: [] };
   await checkSecretAccess(keyFile);
-  return {
-    kept,
-    given: parseBackupKeys(await Deno.readTextFile(keyFile), keyFile),
-  };
+  return { kept, given: parseBackupKeys(await Deno.readTextFile(keyFile), keyFile) };
 }
 
 /** What gives a cluster the local keys that it lacks. */
-export function changesForLocalKeys(
-  ring: readonly BackupKey[],
-  { kept, given }: LocalKeys,
-): KeyChange[] {
-  return [{ keys: kept, replaces: false }, { keys: given, replaces: true }]
-    .filter(({ keys }) => missingKeys(ring, keys).length > 0)
-    .map((change) => ({ type: "keys", atMs: Date.now(), ...change }));
+export function changesForLocalKeys(ring: readonly BackupKey[], { kept, given }: LocalKeys): KeyChange[] {
+  return [{ keys: kept, replaces: false }, { keys: given, replaces: true }].filter(({ keys }) =>
+    missingKeys(ring, keys).length > 0
+  ).map((change) => ({ type: "keys", atMs: Date.now(), ...change }));
 }
 
 /** Writes keys to a node's file, where a restore finds them without a cluster. A key that is there is never dropped. */
-export async function keepKeys(
-  directory: string,
-  ring: readonly BackupKey[],
-): Promise<void> {
+export async function keepKeys(directory: string, ring: readonly BackupKey[]): Promise<void> {
   const kept = await readKeptKeys(directory);
   // A node that replays its log knows less than its file, and must not put an old key last.
   if (missingKeys(kept, ring).length === 0) return;
@@ -219,8 +181,5 @@ export const ARCHIVE = valuePart<ArchiveState, ArchiveCommand, ArchiveResult>({
   name: "archive",
   empty: NO_ARCHIVE,
   apply: (state, command, { index, machine }) =>
-    applyArchiveCommand(state, command, {
-      index,
-      openEpoch: openEpochOf(machine),
-    }),
+    applyArchiveCommand(state, command, { index, openEpoch: openEpochOf(machine) }),
 });

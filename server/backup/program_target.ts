@@ -35,15 +35,8 @@ interface Call {
   readonly input?: Uint8Array;
 }
 
-function errorOf(
-  { program }: Target,
-  verb: Call["verb"],
-  why: string,
-  advice: string,
-): Error {
-  return new Error(
-    `The program ${program} failed to ${verb} (${why}): ${advice}`,
-  );
+function errorOf({ program }: Target, verb: Call["verb"], why: string, advice: string): Error {
+  return new Error(`The program ${program} failed to ${verb} (${why}): ${advice}`);
 }
 
 async function runToEnd(
@@ -55,9 +48,7 @@ async function runToEnd(
   deadline.throwIfAborted();
   const { program, args } = withNormalPriority("/bin/sh", [
     "-c",
-    ...(inputFile === null
-      ? ['exec "$@"', "sh"]
-      : [WITH_INPUT, "sh", inputFile]),
+    ...(inputFile === null ? ['exec "$@"', "sh"] : [WITH_INPUT, "sh", inputFile]),
     target.program,
     verb,
     key,
@@ -71,10 +62,7 @@ async function runToEnd(
     stdout: hasOutput ? "piped" : "null",
     stderr: "piped",
   }).spawn();
-  await using stderr = followText(
-    child.stderr,
-    (text) => text.slice(-MAX_STDERR_CHARACTERS),
-  );
+  await using stderr = followText(child.stderr, (text) => text.slice(-MAX_STDERR_CHARACTERS));
   const ended = Promise.all([
     hasOutput
       ? readTransfer(child.stdout, deadline).then((bytes) => {
@@ -86,17 +74,12 @@ async function runToEnd(
   ]);
   const late = Promise.withResolvers<never>();
   deadline.addEventListener("abort", late.reject);
-  const [output, { code }] = await Promise.race([ended, late.promise]).catch(
-    async (error) => {
-      killGroup(child);
-      // A process on a hung mount may outlive SIGKILL.
-      await withTimeout(child.status, {
-        clock: target.clock,
-        timeoutMs: EXIT_TIMEOUT_MS,
-      });
-      throw deadline.aborted ? new Error("it does not end in time") : error;
-    },
-  );
+  const [output, { code }] = await Promise.race([ended, late.promise]).catch(async (error) => {
+    killGroup(child);
+    // A process on a hung mount may outlive SIGKILL.
+    await withTimeout(child.status, { clock: target.clock, timeoutMs: EXIT_TIMEOUT_MS });
+    throw deadline.aborted ? new Error("it does not end in time") : error;
+  });
   if (code === 0) return output;
   if (code === DECLINED && verb !== "list") return null;
   const tail = await stderr.text({ ...target, timeoutMs: STDERR_TIMEOUT_MS });
@@ -105,10 +88,7 @@ async function runToEnd(
 }
 
 /** Returns the program's output, or null if it declines. */
-async function run(
-  target: Target,
-  call: Call,
-): Promise<Bytes | null> {
+async function run(target: Target, call: Call): Promise<Bytes | null> {
   const { clock, signal } = target;
   const { verb, input } = call;
   const sizeBytes = verb === "get" ? LARGEST_OBJECT_BYTES : input?.length ?? 0;
@@ -129,12 +109,7 @@ async function run(
   } catch (error) {
     signal.throwIfAborted();
     // The rest names the temporary file, and would make each failure look new.
-    throw errorOf(
-      target,
-      verb,
-      messageOf(error).replace(/ \(os error.*/s, ""),
-      advice,
-    );
+    throw errorOf(target, verb, messageOf(error).replace(/ \(os error.*/s, ""), advice);
   } finally {
     if (file !== null) await removeIfThere(file);
   }
@@ -147,28 +122,19 @@ async function run(
  * @param signal Ends all calls, and kills their processes.
  * @param clock The time source for time limits.
  */
-export function createProgramStore(
-  program: string,
-  signal: AbortSignal,
-  clock: Clock = systemClock(),
-): ObjectStore {
+export function createProgramStore(program: string, signal: AbortSignal, clock: Clock = systemClock()): ObjectStore {
   const target = { program, signal, clock };
   return {
-    create: async (key, input) =>
-      await run(target, { verb: "put", key, input }) ? "created" : "exists",
+    create: async (key, input) => await run(target, { verb: "put", key, input }) ? "created" : "exists",
     read: (key) => run(target, { verb: "get", key }),
     async list(folder): Promise<string[]> {
       const output = await run(target, { verb: "list", key: folder });
-      const names = new TextDecoder().decode(output ?? undefined).split(/\r?\n/)
-        .filter((line) => line !== "" && !line.endsWith("/"));
+      const names = new TextDecoder().decode(output ?? undefined).split(/\r?\n/).filter((line) =>
+        line !== "" && !line.endsWith("/")
+      );
       // Skipping such lines would make a full archive look empty.
       if (names.some((name) => /[\s/]/.test(name))) {
-        throw errorOf(
-          target,
-          "list",
-          "a line is not a name",
-          "print one name on each line, without its folder",
-        );
+        throw errorOf(target, "list", "a line is not a name", "print one name on each line, without its folder");
       }
       return [...new Set(names)].sort();
     },

@@ -43,13 +43,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { temporarySiteOf } from "./jobs.ts";
 import { keepKeys, readLocalKeys } from "./member.ts";
 import type { Waivers } from "./seal.ts";
-import {
-  accessTarget,
-  ARCHIVES_FOLDER,
-  type BackupTarget,
-  openTarget,
-  type TargetAccess,
-} from "./target.ts";
+import { accessTarget, ARCHIVES_FOLDER, type BackupTarget, openTarget, type TargetAccess } from "./target.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
 const ROOM_INTERVAL_MS = 5000;
@@ -77,35 +71,21 @@ interface Candidate {
   readonly plan: RestorePlan | null;
 }
 
-async function readCandidate(
-  target: BackupTarget,
-  id: string,
-  { to, from }: RestoreChoice,
-): Promise<Candidate | null> {
-  const identity = await readJsonObject<ArchiveIdentity>(
-    target.store,
-    `${ARCHIVES_FOLDER}/${id}`,
-  );
-  const content = await readArchiveContent(
-    target.archive(id),
-    identity.segmentBytes,
-  );
+async function readCandidate(target: BackupTarget, id: string, { to, from }: RestoreChoice): Promise<Candidate | null> {
+  const identity = await readJsonObject<ArchiveIdentity>(target.store, `${ARCHIVES_FOLDER}/${id}`);
+  const content = await readArchiveContent(target.archive(id), identity.segmentBytes);
   if (content === null) return null;
   const first = from === null ? null : findBackup(content.backups, from);
   const chain = first ? backupChain(content.backups, first) : [];
-  const plan = await planRestore(
-    from === null ? content : { ...content, backups: chain },
-    to,
-  );
+  const plan = await planRestore(from === null ? content : { ...content, backups: chain }, to);
   return { id, content, plan };
 }
 
 function offers(candidates: readonly Candidate[]): string {
   return candidates.flatMap(({ id, content }) =>
-    [
-      ...describeRestorable(content),
-      ...content.refused.slice(-1).map(({ why }) => why),
-    ].map((line) => `\n  archive ${id}: ${line}`)
+    [...describeRestorable(content), ...content.refused.slice(-1).map(({ why }) => why)].map((line) =>
+      `\n  archive ${id}: ${line}`
+    )
   ).join("");
 }
 
@@ -135,22 +115,13 @@ export async function findRestorePlan(
   choice: RestoreChoice,
 ): Promise<FoundPlan> {
   const { to, archive: only, from, unverified } = choice;
-  const target = await openTarget(
-    access,
-    () => ({ keys, encrypts: false, waivers: choice }),
-  );
+  const target = await openTarget(access, () => ({ keys, encrypts: false, waivers: choice }));
   if (target === null) {
-    throw new Error(
-      `${access.name} holds no archive of pgraft: check the target, and that it is mounted`,
-    );
+    throw new Error(`${access.name} holds no archive of pgraft: check the target, and that it is mounted`);
   }
-  const ids = (await target.store.list(ARCHIVES_FOLDER)).filter((id) =>
-    /^[\da-f-]+$/.test(id)
-  );
+  const ids = (await target.store.list(ARCHIVES_FOLDER)).filter((id) => /^[\da-f-]+$/.test(id));
   if (only !== null && !ids.includes(only)) {
-    throw new Error(
-      `${access.name} has no archive ${only}, but: ${ids.join(", ")}`,
-    );
+    throw new Error(`${access.name} has no archive ${only}, but: ${ids.join(", ")}`);
   }
   const candidates: Candidate[] = [];
   const unread = new Map<string, string>();
@@ -163,46 +134,32 @@ export async function findRestorePlan(
       unread.set(id, messageOf(error));
     }
   }
-  const unreadLines = [...unread].map(([id, why]) =>
-    `\n  archive ${id}: ${why}`
-  ).join("");
+  const unreadLines = [...unread].map(([id, why]) => `\n  archive ${id}: ${why}`).join("");
   const fitting = candidates.filter(({ plan }) => plan !== null);
   const chosen = fitting.at(-1);
   if (!chosen?.plan) {
     throw new Error(
-      `${access.name} does not have ${describeTarget(to)}${
-        from === null ? "" : ` after a backup ${from}`
-      }. It has${offers(candidates) + unreadLines || " no finished backup"}`,
+      `${access.name} does not have ${describeTarget(to)}${from === null ? "" : ` after a backup ${from}`}. It has${
+        offers(candidates) + unreadLines || " no finished backup"
+      }`,
     );
   }
   // The newest may be that of an empty cluster which was started by mistake, so it is not simply taken.
   if (fitting.length > 1) {
-    throw new Error(
-      `Several archives have ${describeTarget(to)}. Choose one with --archive:${
-        offers(fitting)
-      }`,
-    );
+    throw new Error(`Several archives have ${describeTarget(to)}. Choose one with --archive:${offers(fitting)}`);
   }
   const { plan, content, id } = chosen;
   // An archive that has a time was the cluster's at that time. Any other state may be in one that can't be read.
   if ([...unread.keys()].some((other) => to.kind !== "time" || other > id)) {
-    throw new Error(
-      `Not all archives can be read. Choose one with --archive:${
-        offers(fitting)
-      }${unreadLines}`,
-    );
+    throw new Error(`Not all archives can be read. Choose one with --archive:${offers(fitting)}${unreadLines}`);
   }
-  const unused = to.kind === "latest" && id !== ids.at(-1)
-    ? [`The newer archive ${ids.at(-1)} is not used`]
-    : [];
+  const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
   return {
     plan,
     notes: [
       ...notesOn(plan, content, target.cluster, await describeEnd(plan)),
       ...unused,
-      ...unverified
-        ? ["With --unverified, a forged object is not noticed"]
-        : [],
+      ...unverified ? ["With --unverified, a forged object is not noticed"] : [],
     ],
   };
 }
@@ -223,13 +180,9 @@ function* notesOn(
   yield `Backup ${backup.id} of the cluster ${cluster}, with WAL up to ${end}`;
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
   if (stop.kind === "latest" && stretch !== wal.stretches.at(-1)) {
-    yield `The archive has a gap at ${
-      formatLsn(stretch.endLsn)
-    }. The WAL after it can't be used`;
+    yield `The archive has a gap at ${formatLsn(stretch.endLsn)}. The WAL after it can't be used`;
   }
-  const older = backups.findLast(({ endLsn }) =>
-    endLsn < (chain[0]?.endLsn ?? 0)
-  );
+  const older = backups.findLast(({ endLsn }) => endLsn < (chain[0]?.endLsn ?? 0));
   if (older) {
     yield `If that backup is damaged, --from ${older.id} begins with an older one`;
   }
@@ -272,9 +225,7 @@ async function prepare(
     throw new Error("This node is a witness: restore on one with PostgreSQL");
   }
   if (backup.target === null) {
-    throw new Error(
-      "No archive is named: give --target, or set target in [backup]",
-    );
+    throw new Error("No archive is named: give --target, or set target in [backup]");
   }
   const { kept, given } = await readLocalKeys(config);
   const keys = withKeys(kept, given, true);
@@ -286,34 +237,20 @@ async function prepare(
   for (const note of notes) onProgress(note);
   const manifest = await readPlannedManifest(plan);
   const version = postgresql.binDir === null ? manifest.major : null;
-  const binaries = await resolveNodeBinaries({
-    ...config,
-    postgresql: { ...postgresql, version },
-  }, () => Deno.mkdir(node.dataDir, { recursive: true, mode: 0o700 }));
+  const binaries = await resolveNodeBinaries(
+    { ...config, postgresql: { ...postgresql, version } },
+    () => Deno.mkdir(node.dataDir, { recursive: true, mode: 0o700 }),
+  );
   // After pgraft init the certificate is in the data directory, which the operator has just moved away.
   const unrenewed = await tryToRenewCertificate(config);
   if (unrenewed !== null) onProgress(unrenewed);
   const instance = await createInstance(
-    instanceOptions(config, {
-      binaries,
-      log: (_level, message) => onProgress(message),
-    }),
+    instanceOptions(config, { binaries, log: (_level, message) => onProgress(message) }),
   );
-  const site = {
-    ...await temporarySiteOf(config, { instance, binaries }, "preview"),
-    signal,
-    onProgress,
-  };
-  const lock = stack.use(
-    await Deno.open(join(site.socketDir, "restore.lock"), {
-      create: true,
-      write: true,
-    }),
-  );
+  const site = { ...await temporarySiteOf(config, { instance, binaries }, "preview"), signal, onProgress };
+  const lock = stack.use(await Deno.open(join(site.socketDir, "restore.lock"), { create: true, write: true }));
   if (!await lock.tryLock(true)) {
-    throw new Error(
-      "Another restore or preview runs on this node: end it first",
-    );
+    throw new Error("Another restore or preview runs on this node: end it first");
   }
   await removeTemporaryCopy(site.dataDir);
   return { keys, plan, manifest, instance, site };
@@ -321,17 +258,12 @@ async function prepare(
 
 function describeState({ lsn, atMs }: RecoveredState): string {
   return `Restored to ${formatLsn(lsn)}${
-    atMs === null
-      ? ""
-      : `, with the last commit at ${new Date(atMs).toISOString()}`
+    atMs === null ? "" : `, with the last commit at ${new Date(atMs).toISOString()}`
   }`;
 }
 
 async function refuseUsedNode({ node, postgresql }: NodeConfig): Promise<void> {
-  const names = [
-    ...await listNames(postgresql.dataDir),
-    ...await listNames(join(node.dataDir, "raft")),
-  ];
+  const names = [...await listNames(postgresql.dataDir), ...await listNames(join(node.dataDir, "raft"))];
   if (names.length === 0) return;
   throw new Error(
     `Node ${node.id} has data, and a restore founds a new cluster. Use --preview to look at the past beside it, ` +
@@ -344,14 +276,9 @@ async function refuseRunningMembers(
   { cluster, postgresql: { advertise } }: NodeConfig,
   isFounder: boolean,
 ): Promise<void> {
-  const others = cluster.members.flatMap((
-    { address },
-  ) => [address, { host: address.host, port: advertise.port }]);
+  const others = cluster.members.flatMap(({ address }) => [address, { host: address.host, port: advertise.port }]);
   for (const address of [advertise, ...isFounder ? others : []]) {
-    if (
-      (await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind !==
-        "listening"
-    ) continue;
+    if ((await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind !== "listening") continue;
     throw new Error(
       `A node or its PostgreSQL runs at ${
         formatHostPort(address)
@@ -366,18 +293,13 @@ async function refuseRunningMembers(
  *
  * @returns What was done, one sentence for each line.
  */
-export async function restoreLocalNode(
-  config: NodeConfig,
-  options: RestoreOptions,
-): Promise<string[]> {
+export async function restoreLocalNode(config: NodeConfig, options: RestoreOptions): Promise<string[]> {
   const { node, cluster: { members: [first] }, postgresql } = config;
   await refuseUsedNode(config);
   const isFounder = options.isHere || first?.id === node.id;
   await refuseRunningMembers(config, isFounder);
   if (!isFounder) {
-    const founder = first
-      ? `node ${first.id}`
-      : "the node that has members in [cluster]";
+    const founder = first ? `node ${first.id}` : "the node that has members in [cluster]";
     return [
       `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${founder}; this node clones it when both are started. If that node is a witness or gone, add --here on one node`,
     ];
@@ -387,9 +309,7 @@ export async function restoreLocalNode(
   const { plan, manifest, instance } = prepared;
   const site = { ...prepared.site, purpose: "node" } as const;
   if (manifest.superuser !== postgresql.superuser) {
-    throw new Error(
-      `The backup's superuser is ${manifest.superuser}: set superuser in [postgresql] to that`,
-    );
+    throw new Error(`The backup's superuser is ${manifest.superuser}: set superuser in [postgresql] to that`);
   }
   await checkRestoreSite(manifest, site);
   if (options.isDryRun) return ["Dry run: this can be restored here."];
@@ -397,29 +317,16 @@ export async function restoreLocalNode(
   await refuseUsedNode(config);
   await keepKeys(node.dataDir, prepared.keys);
   await markRestored(config, manifest.config);
-  const reached = await instance.data.install((dataDir) =>
-    restoreDatabase(plan, manifest, { ...site, dataDir })
-  );
+  const reached = await instance.data.install((dataDir) => restoreDatabase(plan, manifest, { ...site, dataDir }));
   return [
     describeState(reached),
     `Start node ${node.id}, and it founds the cluster. Start the others with empty directories, and they join`,
   ];
 }
 
-async function keepOpen(
-  server: TemporaryServer,
-  site: TemporaryServerSite,
-): Promise<void> {
-  const limits = {
-    clock: systemClock(),
-    timeoutMs: ROOM_INTERVAL_MS,
-    signal: site.signal,
-  };
-  for (
-    let leftMs = MAX_PREVIEW_MS;
-    leftMs > 0 && !site.signal.aborted;
-    leftMs -= ROOM_INTERVAL_MS
-  ) {
+async function keepOpen(server: TemporaryServer, site: TemporaryServerSite): Promise<void> {
+  const limits = { clock: systemClock(), timeoutMs: ROOM_INTERVAL_MS, signal: site.signal };
+  for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !site.signal.aborted; leftMs -= ROOM_INTERVAL_MS) {
     await requireRestoreRoom(site, 0);
     const ended = await withTimeout(server.ended, limits);
     if (ended) {
@@ -441,17 +348,13 @@ export async function previewRestore(
   try {
     const text = describeState(await restoreDatabase(plan, manifest, site));
     await Deno.writeTextFile(join(site.dataDir, "standby.signal"), "");
-    await using server = await startTemporaryServer(site, {
-      hot_standby: "on",
-      wal_retrieve_retry_interval: "1h",
-    }, null);
+    await using server = await startTemporaryServer(
+      site,
+      { hot_standby: "on", wal_retrieve_retry_interval: "1h" },
+      null,
+    );
     if (await server.untilReady()) {
-      await onOpen({
-        socketDir: site.socketDir,
-        port: site.port,
-        superuser: manifest.superuser,
-        text,
-      });
+      await onOpen({ socketDir: site.socketDir, port: site.port, superuser: manifest.superuser, text });
     }
     await keepOpen(server, site);
   } finally {

@@ -45,16 +45,10 @@ import {
 
 const NAME = v.pipe(
   v.string(),
-  v.regex(
-    BACKUP_NAME_PATTERN,
-    "a name has up to 63 letters, digits and _ . -, and starts with a letter",
-  ),
+  v.regex(BACKUP_NAME_PATTERN, "a name has up to 63 letters, digits and _ . -, and starts with a letter"),
 );
 const JOB_BODY = v.variant("kind", [
-  v.strictObject({
-    kind: v.picklist(["full", "incremental"]),
-    name: v.optional(v.nullable(NAME), null),
-  }),
+  v.strictObject({ kind: v.picklist(["full", "incremental"]), name: v.optional(v.nullable(NAME), null) }),
   v.strictObject({
     kind: v.literal("test"),
     backup: v.optional(v.nullable(v.pipe(v.string(), v.maxLength(63))), null),
@@ -62,18 +56,10 @@ const JOB_BODY = v.variant("kind", [
 ]);
 
 const COPY_BODY = v.strictObject({
-  key_ids: v.array(
-    v.pipe(
-      v.string(),
-      v.regex(/^[\da-f]{16}$/, "a key's ID has 16 hexadecimal digits"),
-    ),
-  ),
+  key_ids: v.array(v.pipe(v.string(), v.regex(/^[\da-f]{16}$/, "a key's ID has 16 hexadecimal digits"))),
 });
 
-async function requireArchive(
-  ha: Ha,
-  call: RouteCall,
-): Promise<WalArchive> {
+async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
   await ha.confirmedFor(call);
   const { archive } = ha.node.state(ARCHIVE);
   if (archive) return archive;
@@ -85,31 +71,17 @@ async function requireArchive(
 }
 
 /** Returns the newest job after the change. */
-async function propose(
-  node: LocalNode,
-  call: RouteCall,
-  change: BackupChange | KeyChange,
-): Promise<BackupJob | null> {
+async function propose(node: LocalNode, call: RouteCall, change: BackupChange | KeyChange): Promise<BackupJob | null> {
   const result = await node.proposer.proposeOnce(ARCHIVE, change, call);
   if (result.kind === "refused") throw new Problem("conflict", result.why);
   return result.newestJob;
 }
 
-async function changeBackups(
-  node: LocalNode,
-  call: RouteCall,
-  change: BackupChange,
-): Promise<BackupJobJson> {
-  return backupJobToJson(
-    present(await propose(node, call, change), "a job"),
-  );
+async function changeBackups(node: LocalNode, call: RouteCall, change: BackupChange): Promise<BackupJobJson> {
+  return backupJobToJson(present(await propose(node, call, change), "a job"));
 }
 
-async function changeKeys(
-  ha: Ha,
-  call: RouteCall,
-  change: KeyChange,
-): Promise<BackupKeyJson> {
+async function changeKeys(ha: Ha, call: RouteCall, change: KeyChange): Promise<BackupKeyJson> {
   await requireArchive(ha, call);
   await propose(ha.node, call, change);
   // A follower may not have applied the change yet.
@@ -128,12 +100,7 @@ function keyRoutes(ha: Ha): Route[] {
       handle: async (_input, call) =>
         respondWith(
           BACKUP_KEY_RESPONSE,
-          await changeKeys(ha, call, {
-            type: "keys",
-            keys: [generateBackupKey()],
-            replaces: true,
-            atMs: Date.now(),
-          }),
+          await changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
         ),
     }),
     defineRoute({
@@ -144,13 +111,7 @@ function keyRoutes(ha: Ha): Route[] {
       body: jsonBody(COPY_BODY),
       answers: jsonAnswers(BACKUP_KEY_RESPONSE),
       handle: async ({ body }, call) =>
-        respondWith(
-          BACKUP_KEY_RESPONSE,
-          await changeKeys(ha, call, {
-            type: "keys_kept",
-            ids: body.key_ids,
-          }),
-        ),
+        respondWith(BACKUP_KEY_RESPONSE, await changeKeys(ha, call, { type: "keys_kept", ids: body.key_ids })),
     }),
   ];
 }
@@ -159,8 +120,7 @@ function deleteRoute(ha: Ha): Route {
   return defineRoute({
     method: "DELETE",
     path: "/v1/backups/:backup",
-    isDryRun: (_body, query) =>
-      ["true", ""].includes(query.get("dry_run") ?? "false"),
+    isDryRun: (_body, query) => ["true", ""].includes(query.get("dry_run") ?? "false"),
     access: "administer",
     summary: "Delete a backup that no other needs",
     params: { backup: stringParameter("Its ID or name", { required: true }) },
@@ -170,23 +130,14 @@ function deleteRoute(ha: Ha): Route {
       const archive = await requireArchive(ha, call);
       const backup = findBackup(archive.backups, params.backup);
       if (!backup) {
-        throw new Problem(
-          "not_found",
-          "There is no such backup; pgraft ctl backup list shows them",
-        );
+        throw new Problem("not_found", "There is no such backup; pgraft ctl backup list shows them");
       }
       const why = whyNotDelete(archive, [backup.id]);
       if (why !== null) throw new Problem("conflict", why);
       if (!query.dry_run) {
-        await changeBackups(ha.node, call, {
-          type: "delete",
-          ids: [backup.id],
-        });
+        await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
       }
-      return respondWith(
-        BACKUP_RESPONSE,
-        backupToJson(backup, currentBackups(archive).includes(backup)),
-      );
+      return respondWith(BACKUP_RESPONSE, backupToJson(backup, currentBackups(archive).includes(backup)));
     },
   });
 }
@@ -215,11 +166,7 @@ export function backupRoutes(ha: Ha): Route[] {
         const task: BackupTask = body;
         return respondWith(
           BACKUP_JOB_RESPONSE,
-          await changeBackups(ha.node, call, {
-            type: "request",
-            task,
-            atMs: Date.now(),
-          }),
+          await changeBackups(ha.node, call, { type: "request", task, atMs: Date.now() }),
           201,
         );
       },
@@ -233,19 +180,11 @@ export function backupRoutes(ha: Ha): Route[] {
       handle: async (_input, call) => {
         const job = activeBackupJob(await requireArchive(ha, call));
         if (!job) {
-          throw new Problem(
-            "not_found",
-            "No backup or test restore is under way",
-          );
+          throw new Problem("not_found", "No backup or test restore is under way");
         }
         return respondWith(
           BACKUP_JOB_RESPONSE,
-          await changeBackups(ha.node, call, {
-            type: "fail",
-            id: job.id,
-            text: "It was cancelled",
-            atMs: Date.now(),
-          }),
+          await changeBackups(ha.node, call, { type: "fail", id: job.id, text: "It was cancelled", atMs: Date.now() }),
         );
       },
     }),
@@ -253,26 +192,17 @@ export function backupRoutes(ha: Ha): Route[] {
 }
 
 /** How far backups protect the cluster; null if no member has a target. */
-export function currentBackupHealth(
-  { machine }: LocalNode,
-): BackupHealth | null {
-  return backupHealthOf(
-    machine.get(ARCHIVE),
-    archivingMembers(machine.get(CLUSTER)),
-    Date.now(),
-  );
+export function currentBackupHealth({ machine }: LocalNode): BackupHealth | null {
+  return backupHealthOf(machine.get(ARCHIVE), archivingMembers(machine.get(CLUSTER)), Date.now());
 }
 
 export function backupHealthToJson(node: LocalNode): BackupsJson["health"] {
   const health = currentBackupHealth(node);
-  return health &&
-    { ...health, problems: health.problems.map(({ text }) => text) };
+  return health && { ...health, problems: health.problems.map(({ text }) => text) };
 }
 
 /** The key in use, without its secret; null before the first archive. */
-function backupKeyToJson(
-  { machine }: LocalNode,
-): BackupKeyJson | null {
+function backupKeyToJson({ machine }: LocalNode): BackupKeyJson | null {
   const state = machine.get(ARCHIVE);
   const key = state.keys.at(-1);
   return key
@@ -285,17 +215,12 @@ function backupKeyToJson(
 }
 
 /** A job, for the API. */
-export function backupJobToJson(
-  { id, task, state, member, text }: BackupJob,
-): BackupJobJson {
+export function backupJobToJson({ id, task, state, member, text }: BackupJob): BackupJobJson {
   return { id, kind: task.kind, state, member_id: member, text };
 }
 
 /** A backup, for the API. */
-function backupToJson(
-  backup: BaseBackup,
-  reachesPresent: boolean,
-): BackupJson {
+function backupToJson(backup: BaseBackup, reachesPresent: boolean): BackupJson {
   const { id, name, parent, timeline } = backup;
   return {
     id,
@@ -324,13 +249,12 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
     restorable_from_ms: currentBackups(archive)[0]?.endedAtMs ?? null,
     tested_at_ms: tested?.atMs ?? null,
     test_took_ms: tested?.tookMs ?? null,
-    gaps: gaps.filter(({ toLsn }) => toLsn > oldestNeededLsn(archive))
-      .map(({ fromLsn, toLsn, afterMs, why }) => ({
-        from_lsn: formatLsn(fromLsn),
-        to_lsn: formatLsn(toLsn),
-        after_ms: afterMs,
-        why,
-      })),
+    gaps: gaps.filter(({ toLsn }) => toLsn > oldestNeededLsn(archive)).map(({ fromLsn, toLsn, afterMs, why }) => ({
+      from_lsn: formatLsn(fromLsn),
+      to_lsn: formatLsn(toLsn),
+      after_ms: afterMs,
+      why,
+    })),
   };
 }
 
@@ -342,8 +266,7 @@ export function backupsToJson(node: LocalNode): BackupsJson {
     health: backupHealthToJson(node),
     archive: archive && archiveToJson(archive),
     key: backupKeyToJson(node),
-    backups:
-      archive?.backups.map((one) => backupToJson(one, current.has(one))) ?? [],
+    backups: archive?.backups.map((one) => backupToJson(one, current.has(one))) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
   };
 }

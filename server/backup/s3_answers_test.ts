@@ -2,10 +2,7 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import { allocatePorts } from "../../tests/kits/base/ports.ts";
-import {
-  makeAuthority,
-  withCertificates,
-} from "../../tests/kits/certificates/mod.ts";
+import { makeAuthority, withCertificates } from "../../tests/kits/certificates/mod.ts";
 import { createPatientClock } from "../../tests/kits/server/store/mod.ts";
 import { MAX_TRANSFER_BYTES } from "./directory_target.ts";
 import { createS3Store, type S3StoreOptions } from "./s3_target.ts";
@@ -17,13 +14,10 @@ function serve(
   tls: Partial<Deno.TlsCertifiedKeyPem> = {},
 ): Deno.HttpServer<Deno.NetAddr> {
   const [port = 0] = allocatePorts(1);
-  return Deno.serve(
-    { hostname: "127.0.0.1", port, onListen: () => {}, ...tls },
-    async (request) => {
-      await request.arrayBuffer().catch(() => {});
-      return answer();
-    },
-  );
+  return Deno.serve({ hostname: "127.0.0.1", port, onListen: () => {}, ...tls }, async (request) => {
+    await request.arrayBuffer().catch(() => {});
+    return answer();
+  });
 }
 
 function open(
@@ -37,12 +31,7 @@ function open(
     endpoint: `http://127.0.0.1:${addr.port}`,
     region: "r",
     caCerts: [],
-    credentials: () =>
-      Promise.resolve({
-        accessKeyId: "a",
-        secretAccessKey: "s",
-        sessionToken: null,
-      }),
+    credentials: () => Promise.resolve({ accessKeyId: "a", secretAccessKey: "s", sessionToken: null }),
     signal: new AbortController().signal,
     ...changes,
   }, clock);
@@ -62,13 +51,7 @@ Deno.test("a strange answer is a failure, and only a passing one is retried", as
       ["read", 200, "x".repeat(MAX_TRANSFER_BYTES + 1), "too large", 1],
       ["remove", 404, "<html>", "answers 404", 1],
       ["list", 200, "<IsTruncated>false</IsTruncated>", "as S3 does", 1],
-      [
-        "list",
-        200,
-        "<IsTruncated>true</IsTruncated></ListBucketResult>",
-        "as S3 does",
-        1,
-      ],
+      ["list", 200, "<IsTruncated>true</IsTruncated></ListBucketResult>", "as S3 does", 1],
     ] as const
   ) {
     let requests = 0;
@@ -77,11 +60,7 @@ Deno.test("a strange answer is a failure, and only a passing one is retried", as
       return new Response(body, { status, headers: { location: "/moved" } });
     });
     using store = open(server);
-    await assertRejects(
-      () => store[call]("a", new Uint8Array(1)),
-      Error,
-      expected,
-    );
+    await assertRejects(() => store[call]("a", new Uint8Array(1)), Error, expected);
     assertEquals(requests, tries, expected);
   }
 });
@@ -97,11 +76,7 @@ Deno.test("a silent server fails a small call while a large upload goes on", asy
   });
   using store = open(server, {}, clock);
   const large = store.create("large", new Uint8Array(4_000_000));
-  const small = assertRejects(
-    () => store.create("small", new Uint8Array(1)),
-    Error,
-    "does not answer in time",
-  );
+  const small = assertRejects(() => store.create("small", new Uint8Array(1)), Error, "does not answer in time");
   for (const count of [2, 3]) {
     await pollUntil(() => requests >= count || null, POLLING);
     clock.expire(60_000);
@@ -138,9 +113,6 @@ Deno.test("an S3 server is trusted only with its CA", () =>
     const endpoint = `https://127.0.0.1:${server.addr.port}`;
     using wary = open(server, { endpoint });
     await assertRejects(() => wary.read("a"), Error, "is not trusted");
-    using store = open(server, {
-      endpoint,
-      caCerts: [await Deno.readTextFile(authority.ca)],
-    });
+    using store = open(server, { endpoint, caCerts: [await Deno.readTextFile(authority.ca)] });
     assertEquals((await store.read("a"))?.length, 1);
   }));

@@ -12,11 +12,7 @@ Deno.test("parseS3Credentials() takes the default or the only profile", () => {
       [`${KEYS}AWS_SESSION_TOKEN="t=="\r\n`, "t=="],
     ] as const
   ) {
-    assertEquals(parseS3Credentials(text), {
-      accessKeyId: "id",
-      secretAccessKey: "s/+=",
-      sessionToken,
-    });
+    assertEquals(parseS3Credentials(text), { accessKeyId: "id", secretAccessKey: "s/+=", sessionToken });
   }
 });
 
@@ -24,10 +20,7 @@ Deno.test("parseS3Credentials() says what is missing, and quotes no secret", () 
   for (
     const [text, expected] of [
       ["s/+=", "aws_access_key_id"],
-      [
-        "aws_access_key_id = id\naws_secret_access_key =",
-        "aws_secret_access_key",
-      ],
+      ["aws_access_key_id = id\naws_secret_access_key =", "aws_secret_access_key"],
       [`[a]\n${KEYS}[b]\n${KEYS}`, "[default]"],
     ] as const
   ) {

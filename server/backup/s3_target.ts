@@ -1,20 +1,9 @@
 import { createHash, createHmac } from "node:crypto";
-import {
-  backoffMs,
-  type Clock,
-  pause,
-  systemClock,
-  tlsErrorCodeOf,
-  withDeadline,
-} from "../../base/mod.ts";
+import { backoffMs, type Clock, pause, systemClock, tlsErrorCodeOf, withDeadline } from "../../base/mod.ts";
 import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
-import {
-  MAX_TRANSFER_BYTES,
-  readTransfer,
-  slowestTransferMs,
-} from "./directory_target.ts";
+import { MAX_TRANSFER_BYTES, readTransfer, slowestTransferMs } from "./directory_target.ts";
 
 /** How long a server may send nothing, not counting the time for an upload. */
 const SILENCE_TIMEOUT_MS = 15_000;
@@ -63,16 +52,11 @@ interface S3Request {
   readonly body?: Bytes;
 }
 
-function urlOf(
-  { base, bucket }: S3Session,
-  { key, query = {} }: S3Request,
-): URL {
+function urlOf({ base, bucket }: S3Session, { key, query = {} }: S3Request): URL {
   const url = new URL(base.origin);
   const parts = [bucket, ...key?.split("/") ?? []].map(encodeForS3);
   url.pathname = [base.pathname.replace(/\/+$/, ""), ...parts].join("/");
-  url.search = Object.entries(query).map(([name, value]) =>
-    `${name}=${encodeForS3(value)}`
-  ).sort().join("&");
+  url.search = Object.entries(query).map(([name, value]) => `${name}=${encodeForS3(value)}`).sort().join("&");
   return url;
 }
 
@@ -85,29 +69,18 @@ async function fetchWhole(
   const controller = new AbortController();
   const signal = AbortSignal.any([controller.signal, deadline]);
   const abort = (): void => controller.abort();
-  let timer = clock.after(
-    SILENCE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0),
-    abort,
-  );
+  let timer = clock.after(SILENCE_TIMEOUT_MS + slowestTransferMs(init.body?.length ?? 0), abort);
   const onProgress = (): void => {
     timer.cancel();
     timer = clock.after(SILENCE_TIMEOUT_MS, abort);
   };
   try {
-    const { status, headers, body: stream } = await fetch(url, {
-      ...init,
-      client,
-      signal,
-      redirect: "manual",
-    });
+    const { status, headers, body: stream } = await fetch(url, { ...init, client, signal, redirect: "manual" });
     onProgress();
-    const body = stream
-      ? await readTransfer(stream, signal, onProgress)
-      : new Uint8Array();
-    return body ? { kind: "response", status, headers, body } : refusal(
-      "a response is too large",
-      "check that only pgraft writes under the prefix",
-    );
+    const body = stream ? await readTransfer(stream, signal, onProgress) : new Uint8Array();
+    return body
+      ? { kind: "response", status, headers, body }
+      : refusal("a response is too large", "check that only pgraft writes under the prefix");
   } catch (error) {
     if (!signal.aborted) return explainS3FetchError(error);
     return {
@@ -121,36 +94,17 @@ async function fetchWhole(
 }
 
 /** Signs and sends a request once. Rejects only if the store has ended or the credentials can't be read. */
-async function sendS3Request(
-  session: S3Session,
-  request: S3Request,
-): Promise<S3Response | S3Failure> {
+async function sendS3Request(session: S3Session, request: S3Request): Promise<S3Response | S3Failure> {
   const { clock, region, signal } = session;
   const { method, body = null, headers = {} } = request;
   signal.throwIfAborted();
   const url = urlOf(session, request);
   const credentials = await session.credentials();
-  if (
-    /[^!-~]/.test(credentials.accessKeyId + (credentials.sessionToken ?? ""))
-  ) {
-    return refusal(
-      "the access key or the session token has a space or a strange character",
-      "correct the credentials",
-    );
+  if (/[^!-~]/.test(credentials.accessKeyId + (credentials.sessionToken ?? ""))) {
+    return refusal("the access key or the session token has a space or a strange character", "correct the credentials");
   }
-  const signed = await signAwsRequest({
-    method,
-    url,
-    headers,
-    body,
-    region,
-    service: "s3",
-  }, credentials);
-  const init = {
-    method,
-    body,
-    headers: { ...signed, "accept-encoding": "identity" },
-  };
+  const signed = await signAwsRequest({ method, url, headers, body, region, service: "s3" }, credentials);
+  const init = { method, body, headers: { ...signed, "accept-encoding": "identity" } };
   const result = await withDeadline(
     clock,
     REQUEST_TIMEOUT_MS,
@@ -187,25 +141,15 @@ const NOT_S3: S3Failure = refusal(
   "check that the endpoint is that of the S3 API, without the bucket's name",
 );
 
-const ENTITIES: Readonly<Record<string, string>> = {
-  amp: "&",
-  lt: "<",
-  gt: ">",
-  quot: '"',
-  apos: "'",
-};
+const ENTITIES: Readonly<Record<string, string>> = { amp: "&", lt: "<", gt: ">", quot: '"', apos: "'" };
 
 /** Returns the texts of all XML elements that have this name and no children. */
 export function xmlTexts(xml: string, name: string): string[] {
-  return [...xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, "g"))].map(
-    ([, text = ""]) =>
-      text.replace(
-        /&(?:#(\d{1,6}|x[\da-fA-F]{1,5})|(\w{2,4}));/g,
-        (all, number, word) =>
-          number
-            ? String.fromCodePoint(Number(`0${number}`))
-            : ENTITIES[word] ?? all,
-      ),
+  return [...xml.matchAll(new RegExp(`<${name}>([^<]*)</${name}>`, "g"))].map(([, text = ""]) =>
+    text.replace(
+      /&(?:#(\d{1,6}|x[\da-fA-F]{1,5})|(\w{2,4}));/g,
+      (all, number, word) => number ? String.fromCodePoint(Number(`0${number}`)) : ENTITIES[word] ?? all,
+    )
   );
 }
 
@@ -215,10 +159,7 @@ function wordOrNull(text: string | null | undefined): string | null {
 }
 
 /** Returns a field of an error response, such as `Code`. */
-function errorField(
-  { body }: S3Response,
-  name: string,
-): string | null {
+function errorField({ body }: S3Response, name: string): string | null {
   const xml = new TextDecoder().decode(body.subarray(0, MAX_ERROR_BYTES));
   return wordOrNull(xmlTexts(xml, name)[0]);
 }
@@ -226,106 +167,61 @@ function errorField(
 function describeSkew(minutes: number): string {
   if (Number.isNaN(minutes)) return "far from";
   const size = Math.abs(minutes);
-  const amount = size < 100
-    ? `${Math.max(1, Math.round(size / 5)) * 5} min`
-    : `${Math.round(size / 60)} h`;
+  const amount = size < 100 ? `${Math.max(1, Math.round(size / 5)) * 5} min` : `${Math.round(size / 60)} h`;
   return `about ${amount} ${minutes > 0 ? "ahead of" : "behind"}`;
 }
 
 function explainCode(code: string | null): S3Failure | null {
   switch (code) {
     case "InvalidAccessKeyId":
-      return refusal(
-        "the access key is unknown",
-        "check aws_access_key_id and the endpoint",
-      );
+      return refusal("the access key is unknown", "check aws_access_key_id and the endpoint");
     case "SignatureDoesNotMatch":
-      return refusal(
-        "the secret does not match the access key",
-        "check aws_secret_access_key",
-      );
+      return refusal("the secret does not match the access key", "check aws_secret_access_key");
     case "ExpiredToken":
     case "InvalidToken":
     case "InvalidTokenId":
-      return refusal(
-        "the session token is wrong or has expired",
-        "renew the credentials",
-      );
+      return refusal("the session token is wrong or has expired", "renew the credentials");
     case "NoSuchBucket":
     case "InvalidBucketName":
-      return refusal(
-        "it does not exist",
-        "create it, or correct its name",
-      );
+      return refusal("it does not exist", "create it, or correct its name");
     case "AuthorizationHeaderMalformed":
     case "InvalidRegion":
     case "PermanentRedirect":
-      return refusal(
-        "the region is refused",
-        "set the region and the endpoint of the bucket",
-      );
+      return refusal("the region is refused", "set the region and the endpoint of the bucket");
     case "NotImplemented":
-      return refusal(
-        "the server lacks If-None-Match or ListObjectsV2",
-        "upgrade it, or use another target",
-      );
+      return refusal("the server lacks If-None-Match or ListObjectsV2", "upgrade it, or use another target");
     default:
       return null;
   }
 }
 
 /** These come with status 400 when an upload was cut or damaged on its way. */
-const UPLOAD_CODES: readonly (string | null)[] = [
-  "RequestTimeout",
-  "IncompleteBody",
-  "XAmzContentSHA256Mismatch",
-];
+const UPLOAD_CODES: readonly (string | null)[] = ["RequestTimeout", "IncompleteBody", "XAmzContentSHA256Mismatch"];
 
 /** Explains an unwanted response to a request that was signed for `region` and needs the right `action`. */
-function explainS3Response(
-  response: S3Response,
-  region: string,
-  action: string,
-): S3Failure {
+function explainS3Response(response: S3Response, region: string, action: string): S3Failure {
   const { status, headers } = response;
   if (status < 300) return NOT_S3;
   const code = errorField(response, "Code");
-  const skewMinutes = (Date.now() - Date.parse(headers.get("date") ?? "")) /
-    60_000;
-  if (
-    code === "RequestTimeTooSkewed" ||
-    (status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES)
-  ) {
-    return refusal(
-      `this machine's clock is ${describeSkew(skewMinutes)} the server's`,
-      "set both clocks with NTP",
-    );
+  const skewMinutes = (Date.now() - Date.parse(headers.get("date") ?? "")) / 60_000;
+  if (code === "RequestTimeTooSkewed" || (status === 403 && Math.abs(skewMinutes) > MAX_SKEW_MINUTES)) {
+    return refusal(`this machine's clock is ${describeSkew(skewMinutes)} the server's`, "set both clocks with NTP");
   }
-  const actual = wordOrNull(headers.get("x-amz-bucket-region")) ??
-    errorField(response, "Region") ?? region;
+  const actual = wordOrNull(headers.get("x-amz-bucket-region")) ?? errorField(response, "Region") ?? region;
   if (status <= 400 && actual !== region && !UPLOAD_CODES.includes(code)) {
-    return refusal(
-      `it is not in the region ${region}`,
-      `set the region to ${actual}`,
-    );
+    return refusal(`it is not in the region ${region}`, `set the region to ${actual}`);
   }
   const known = explainCode(code);
   if (known) return known;
   const why = `the server answers ${status}${code ? ` ${code}` : ""}`;
   if (status < 400) {
-    return refusal(
-      "the server redirects",
-      "set the endpoint to the bucket's final address",
-    );
+    return refusal("the server redirects", "set the endpoint to the bucket's final address");
   }
   if (status === 401 || status === 403) {
     return refusal(why, `give the access key the right ${action}`);
   }
   if (status === 507) return refusal(why, "make room on it");
-  if (
-    status >= 500 || [408, 409, 429].includes(status) ||
-    UPLOAD_CODES.includes(code)
-  ) {
+  if (status >= 500 || [408, 409, 429].includes(status) || UPLOAD_CODES.includes(code)) {
     return { kind: "busy", why, advice: "check its health and its load" };
   }
   return refusal(why, "check the endpoint and the bucket's settings");
@@ -343,39 +239,21 @@ function explainS3FetchError(error: unknown): S3Failure {
       };
     case "not_tls":
     case "unexpected_tls":
-      return refusal(
-        "the server speaks another protocol",
-        "check the endpoint's port, and its http or https",
-      );
+      return refusal("the server speaks another protocol", "check the endpoint's port, and its http or https");
     case "expired":
     case "not_yet_valid":
-      return refusal(
-        "the server's certificate is not valid now",
-        "renew it, or set this machine's clock",
-      );
+      return refusal("the server's certificate is not valid now", "renew it, or set this machine's clock");
     case "wrong_name":
-      return refusal(
-        "the server's certificate is for another name",
-        "use that name in the endpoint",
-      );
+      return refusal("the server's certificate is for another name", "use that name in the endpoint");
     case "ca_as_server":
     case "wrong_purpose":
-      return refusal(
-        "the certificate is not made for a server",
-        "issue one with CA:FALSE and serverAuth",
-      );
+      return refusal("the certificate is not made for a server", "issue one with CA:FALSE and serverAuth");
     case "client_certificate_required":
     case "client_certificate_refused":
-      return refusal(
-        "the server wants a client certificate",
-        "use an endpoint that needs none",
-      );
+      return refusal("the server wants a client certificate", "use an endpoint that needs none");
     case "unknown_issuer":
     case "invalid_certificate":
-      return refusal(
-        "the server's certificate is not trusted",
-        "configure the certificate of its CA",
-      );
+      return refusal("the server's certificate is not trusted", "configure the certificate of its CA");
   }
 }
 
@@ -393,10 +271,7 @@ interface SignatureInput {
 
 /** Encodes one part of a path or query in the only way that signatures allow. */
 function encodeForS3(text: string): string {
-  return encodeURIComponent(text).replace(
-    /[!'()*]/g,
-    (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`,
-  );
+  return encodeURIComponent(text).replace(/[!'()*]/g, (sign) => `%${sign.charCodeAt(0).toString(16).toUpperCase()}`);
 }
 
 function hmac(key: Uint8Array, text: string): Uint8Array {
@@ -409,10 +284,7 @@ export async function signAwsRequest(
   { accessKeyId, secretAccessKey, sessionToken }: S3Credentials,
 ): Promise<Record<string, string>> {
   // Unlike node:crypto, this hashes off the event loop.
-  const digest = await crypto.subtle.digest(
-    "SHA-256",
-    body ?? new Uint8Array(),
-  );
+  const digest = await crypto.subtle.digest("SHA-256", body ?? new Uint8Array());
   const bodyHash = new Uint8Array(digest).toHex();
   const time = new Date(Date.now()).toISOString().replace(/[-:]|\.\d+/g, "");
   const sent = {
@@ -457,8 +329,7 @@ function parseProfiles(text: string): Map<string, Map<string, string>> {
   let profile = "default";
   for (const line of text.split("\n").map((line) => line.trim())) {
     profile = /^\[(.*?)\]/.exec(line)?.[1]?.trim() ?? profile;
-    const [, name, , value] = /^(aws_\w+)\s*=\s*(["']?)(.*)\2$/i.exec(line) ??
-      [];
+    const [, name, , value] = /^(aws_\w+)\s*=\s*(["']?)(.*)\2$/i.exec(line) ?? [];
     if (!name || !value) continue;
     const values = profiles.get(profile) ?? new Map<string, string>();
     profiles.set(profile, values.set(name.toLowerCase(), value));
@@ -475,17 +346,13 @@ function parseProfiles(text: string): Map<string, Map<string, string>> {
 export function parseS3Credentials(text: string): S3Credentials {
   const profiles = parseProfiles(text);
   if (profiles.size > 1 && !profiles.has("default")) {
-    throw new Error(
-      "The S3 credentials have several profiles: name one of them [default]",
-    );
+    throw new Error("The S3 credentials have several profiles: name one of them [default]");
   }
   const values = profiles.get("default") ?? [...profiles.values()][0];
   const required = (name: string): string => {
     const value = values?.get(name);
     if (value !== undefined) return value;
-    throw new Error(
-      `The S3 credentials are incomplete: add a line "${name} = ..."`,
-    );
+    throw new Error(`The S3 credentials are incomplete: add a line "${name} = ..."`);
   };
   return {
     accessKeyId: required("aws_access_key_id"),
@@ -494,28 +361,16 @@ export function parseS3Credentials(text: string): S3Credentials {
   };
 }
 
-function errorOf(
-  { bucket, base }: S3Session,
-  { why, advice }: S3Failure,
-): Error {
-  return new Error(
-    `The bucket ${bucket} at ${base.origin} can't be used (${why}): ${advice}`,
-  );
+function errorOf({ bucket, base }: S3Session, { why, advice }: S3Failure): Error {
+  return new Error(`The bucket ${bucket} at ${base.origin} can't be used (${why}): ${advice}`);
 }
 
 /**
  * A server that refuses a large upload may hang up before its answer can be read. So this asks for one byte of the
  * object, and returns the refusal that the upload would have got.
  */
-async function findRefusal(
-  session: S3Session,
-  { key }: S3Request,
-): Promise<S3Response | null> {
-  const result = await sendS3Request(session, {
-    method: "GET",
-    key,
-    headers: { range: "bytes=0-0" },
-  });
+async function findRefusal(session: S3Session, { key }: S3Request): Promise<S3Response | null> {
+  const result = await sendS3Request(session, { method: "GET", key, headers: { range: "bytes=0-0" } });
   if (result.kind !== "response" || isMissing(result)) return null;
   if (result.status === 206) return { ...result, status: 412 };
   return [301, 400, 403, 404].includes(result.status) ? result : null;
@@ -540,10 +395,7 @@ async function call(
       result = explainS3Response(result, session.region, action);
     }
     if (result.kind === "timeout") timeouts += 1;
-    if (
-      result.kind === "final" || tries === MAX_TRIES ||
-      timeouts === MAX_TIMEOUTS
-    ) {
+    if (result.kind === "final" || tries === MAX_TRIES || timeouts === MAX_TIMEOUTS) {
       throw errorOf(session, result);
     }
     await pause(session.clock, backoffMs(tries, RETRY_DELAY), session.signal);
@@ -552,26 +404,19 @@ async function call(
 
 /** A missing bucket and a misrouted proxy answer 404 too. */
 function isMissing(response: S3Response): boolean {
-  return response.status === 404 &&
-    errorField(response, "Code") === "NoSuchKey";
+  return response.status === 404 && errorField(response, "Code") === "NoSuchKey";
 }
 
-async function listPrefix(
-  session: S3Session,
-  prefix: string,
-): Promise<string[]> {
+async function listPrefix(session: S3Session, prefix: string): Promise<string[]> {
   const names = new Set<string>();
-  const query: Record<string, string> = {
-    "list-type": "2",
-    delimiter: "/",
-    prefix,
-  };
+  const query: Record<string, string> = { "list-type": "2", delimiter: "/", prefix };
   for (let page = 0; page < MAX_PAGES && names.size < MAX_NAMES; page++) {
-    const { body } = await call(session, "s3:ListBucket", {
-      method: "GET",
-      key: null,
-      query,
-    }, ({ status }) => status === 200);
+    const { body } = await call(
+      session,
+      "s3:ListBucket",
+      { method: "GET", key: null, query },
+      ({ status }) => status === 200,
+    );
     const xml = new TextDecoder().decode(body);
     if (!xml.includes("</ListBucketResult>")) throw errorOf(session, NOT_S3);
     for (const key of xmlTexts(xml, "Key")) {
@@ -587,16 +432,11 @@ async function listPrefix(
     }
     query["continuation-token"] = token;
   }
-  throw errorOf(
-    session,
-    refusal(`${prefix} has too many objects`, "remove old ones"),
-  );
+  throw errorOf(session, refusal(`${prefix} has too many objects`, "remove old ones"));
 }
 
 function awsEndpoint(region: string): string {
-  const domain = region.startsWith("cn-")
-    ? "amazonaws.com.cn"
-    : "amazonaws.com";
+  const domain = region.startsWith("cn-") ? "amazonaws.com.cn" : "amazonaws.com";
   return `https://s3.${region}.${domain}`;
 }
 
@@ -607,16 +447,10 @@ function awsEndpoint(region: string): string {
  * @param options The bucket.
  * @param clock The time source for time limits and retries.
  */
-export function createS3Store(
-  options: S3StoreOptions,
-  clock: Clock = systemClock(),
-): ObjectStore & Disposable {
+export function createS3Store(options: S3StoreOptions, clock: Clock = systemClock()): ObjectStore & Disposable {
   const base = new URL(options.endpoint ?? awsEndpoint(options.region));
   // With HTTP/2, a retry would use the same dead connection.
-  const client = Deno.createHttpClient({
-    caCerts: [...options.caCerts],
-    http2: false,
-  });
+  const client = Deno.createHttpClient({ caCerts: [...options.caCerts], http2: false });
   const closing = new AbortController();
   const signal = AbortSignal.any([options.signal, closing.signal]);
   const session = { ...options, base, client, clock, signal };
@@ -626,15 +460,9 @@ export function createS3Store(
       const { status } = await call(
         session,
         "s3:PutObject",
-        {
-          method: "PUT",
-          key: root + key,
-          headers: { "if-none-match": "*" },
-          body,
-        },
+        { method: "PUT", key: root + key, headers: { "if-none-match": "*" }, body },
         // Some web servers answer 200 to anything.
-        ({ status, headers }) =>
-          status === 412 || (status === 200 && headers.has("etag")),
+        ({ status, headers }) => status === 412 || (status === 200 && headers.has("etag")),
       );
       return status === 200 ? "created" : "exists";
     },
@@ -648,15 +476,13 @@ export function createS3Store(
       );
       return status === 200 ? body : null;
     },
-    list: (folder) =>
-      listPrefix(session, folder === "" ? root : `${root}${folder}/`),
+    list: (folder) => listPrefix(session, folder === "" ? root : `${root}${folder}/`),
     async remove(key): Promise<void> {
       await call(
         session,
         "s3:DeleteObject",
         { method: "DELETE", key: root + key },
-        (response) =>
-          [200, 204].includes(response.status) || isMissing(response),
+        (response) => [200, 204].includes(response.status) || isMissing(response),
       );
     },
     [Symbol.dispose](): void {
@@ -668,9 +494,7 @@ export function createS3Store(
 }
 
 /** They are read for each request, because temporary ones are replaced. */
-async function readS3Credentials(
-  file: string | null,
-): Promise<S3Credentials> {
+async function readS3Credentials(file: string | null): Promise<S3Credentials> {
   if (file !== null) return parseS3Credentials(await readSecretFile(file));
   const [accessKeyId, secretAccessKey, sessionToken] = [
     "AWS_ACCESS_KEY_ID",
@@ -680,20 +504,16 @@ async function readS3Credentials(
   if (accessKeyId && secretAccessKey) {
     return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
   }
-  throw new Error(
-    "There are no credentials for S3: set s3_credentials_file in [backup]",
-  );
+  throw new Error("There are no credentials for S3: set s3_credentials_file in [backup]");
 }
 
 /** Opens a target of the form `s3://BUCKET/PREFIX`. */
 export async function openS3Target(
   name: string,
-  { s3Endpoint: endpoint, s3Region: region, s3CaFile, s3CredentialsFile }:
-    NodeConfig["backup"],
+  { s3Endpoint: endpoint, s3Region: region, s3CaFile, s3CredentialsFile }: NodeConfig["backup"],
   signal: AbortSignal,
 ): Promise<ObjectStore & Disposable> {
-  const [, bucket = "", prefix = ""] = /^s3:\/\/([^/]+)\/?(.*)/.exec(name) ??
-    [];
+  const [, bucket = "", prefix = ""] = /^s3:\/\/([^/]+)\/?(.*)/.exec(name) ?? [];
   const caCerts = s3CaFile === null ? [] : [await Deno.readTextFile(s3CaFile)];
   return createS3Store({
     bucket,

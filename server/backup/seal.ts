@@ -6,19 +6,9 @@
  */
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
-import {
-  constants,
-  crc32,
-  zstdCompressSync,
-  zstdDecompressSync,
-} from "node:zlib";
+import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
 import { encodeJson, present } from "../../base/mod.ts";
-import {
-  BACKUP_KEYS_FILE,
-  type BackupKey,
-  type Bytes,
-  type ObjectStore,
-} from "../../pg/archive/mod.ts";
+import { BACKUP_KEYS_FILE, type BackupKey, type Bytes, type ObjectStore } from "../../pg/archive/mod.ts";
 import { KEY_ID_BYTES } from "./member.ts";
 
 /** The first byte. The key's ID and the nonce follow. */
@@ -31,10 +21,7 @@ const OUTLIVES_KEY = /^archives\/|^[^/]+\/history\//;
 const EMPTY = new Uint8Array();
 /** Compression runs on the node's event loop, so it gives way after each block. */
 const BLOCK_BYTES = 512 * 1024;
-const ZSTD = {
-  params: { [constants.ZSTD_c_compressionLevel]: 1 },
-  chunkSize: 64 * 1024,
-};
+const ZSTD = { params: { [constants.ZSTD_c_compressionLevel]: 1 }, chunkSize: 64 * 1024 };
 const FORMAT = 1;
 /** The format, the CRC-32 of the key and the content, and the content's length. Each block follows with its length. */
 const FRAME_HEADER_BYTES = 9;
@@ -100,11 +87,7 @@ export class Sealer {
     header[0] = encrypts ? MODES.encrypted : MODES.plain;
     header.set(Uint8Array.fromHex(key.id), 1);
     const [plain, hidden] = encrypts ? [EMPTY, body] : [body, EMPTY];
-    const sealed = await crypto.subtle.encrypt(
-      cipherOf(name, header, plain),
-      await this.#derive(key),
-      hidden,
-    );
+    const sealed = await crypto.subtle.encrypt(cipherOf(name, header, plain), await this.#derive(key), hidden);
     return Buffer.concat([header, plain, new Uint8Array(sealed)]);
   }
 
@@ -112,18 +95,13 @@ export class Sealer {
   async open(name: string, bytes: Bytes): Promise<Bytes> {
     const { keys, waivers } = this.#protection();
     const isPlain = bytes[0] === MODES.plain;
-    if (
-      bytes.length < HEADER_BYTES + TAG_BYTES ||
-      !isPlain && bytes[0] !== MODES.encrypted
-    ) throw damagedObject(name);
+    if (bytes.length < HEADER_BYTES + TAG_BYTES || !isPlain && bytes[0] !== MODES.encrypted) throw damagedObject(name);
     const plain = isPlain ? bytes.subarray(HEADER_BYTES, -TAG_BYTES) : EMPTY;
     const id = bytes.subarray(1, NONCE_AT).toHex();
     const key = keys.find((one) => one.id === id);
     if (!key) {
       if (isPlain && waivers?.unverified) return plain;
-      throw new Error(
-        `The object ${name} ${whyUnknown(id, isPlain, waivers !== null)}`,
-      );
+      throw new Error(`The object ${name} ${whyUnknown(id, isPlain, waivers !== null)}`);
     }
     const hidden = await crypto.subtle.decrypt(
       cipherOf(name, bytes.subarray(0, HEADER_BYTES), plain),
@@ -146,13 +124,7 @@ export class Sealer {
         salt: new TextEncoder().encode(this.#marker),
         info: new TextEncoder().encode("pgraft backup key"),
       },
-      await crypto.subtle.importKey(
-        "raw",
-        Uint8Array.fromHex(secret),
-        "HKDF",
-        false,
-        ["deriveKey"],
-      ),
+      await crypto.subtle.importKey("raw", Uint8Array.fromHex(secret), "HKDF", false, ["deriveKey"]),
       { name: "AES-GCM", length: 256 },
       false,
       ["encrypt", "decrypt"],
@@ -165,11 +137,7 @@ export class Sealer {
 /** The quotes of JSON end the name, so no byte can move between it and the body. */
 function cipherOf(name: string, header: Bytes, plain: Bytes): AesGcmParams {
   const quoted = encodeJson(name);
-  return {
-    name: "AES-GCM",
-    iv: header.subarray(NONCE_AT),
-    additionalData: Buffer.concat([header, quoted, plain]),
-  };
+  return { name: "AES-GCM", iv: header.subarray(NONCE_AT), additionalData: Buffer.concat([header, quoted, plain]) };
 }
 
 /** How objects are stored. */
@@ -178,11 +146,7 @@ export interface ObjectEncoding {
   readonly sealer: Sealer;
 }
 
-async function pack(
-  name: string,
-  content: Bytes,
-  compress: boolean,
-): Promise<Bytes> {
+async function pack(name: string, content: Bytes, compress: boolean): Promise<Bytes> {
   const blocks: Uint8Array[] = [];
   let crc = crc32(name);
   for (let at = 0; at < content.length; at += BLOCK_BYTES) {
@@ -193,12 +157,7 @@ async function pack(
     blocks.push(uint32(stored.length), stored);
     crc = crc32(block, crc);
   }
-  return Buffer.concat([
-    Uint8Array.of(FORMAT),
-    uint32(crc),
-    uint32(content.length),
-    ...blocks,
-  ]);
+  return Buffer.concat([Uint8Array.of(FORMAT), uint32(crc), uint32(content.length), ...blocks]);
 }
 
 function uint32(value: number): Buffer {
@@ -220,10 +179,9 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
     const stored = packed.subarray(from + 4, from += 4 + view.getUint32(from));
     const block = content.subarray(to, to + BLOCK_BYTES);
     block.set(
-      stored.length === block.length ? stored : zstdDecompressSync(stored, {
-        chunkSize: block.length + 64,
-        maxOutputLength: block.length,
-      }),
+      stored.length === block.length
+        ? stored
+        : zstdDecompressSync(stored, { chunkSize: block.length + 64, maxOutputLength: block.length }),
     );
     crc = crc32(block, crc);
   }
@@ -242,19 +200,15 @@ export function withEncoding(
     list: store.list,
     remove: store.remove,
     async create(name, content): Promise<"created" | "exists"> {
-      const bytes = await sealer.seal(
-        name,
-        await pack(name, content, compress),
-      );
+      const bytes = await sealer.seal(name, await pack(name, content, compress));
       onStored?.(bytes.length);
       return await store.create(name, bytes);
     },
     async read(name): Promise<Bytes | null> {
       const bytes = await store.read(name);
-      return bytes &&
-        await unpack(name, await sealer.open(name, bytes)).catch((cause) => {
-          throw damagedObject(name, cause);
-        });
+      return bytes && await unpack(name, await sealer.open(name, bytes)).catch((cause) => {
+        throw damagedObject(name, cause);
+      });
     },
   };
 }

@@ -1,11 +1,4 @@
-import {
-  createWaker,
-  delayToNextTick,
-  messageOf,
-  numbersBetween,
-  type Waker,
-  withTimeout,
-} from "../../base/mod.ts";
+import { createWaker, delayToNextTick, messageOf, numbersBetween, type Waker, withTimeout } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
@@ -18,12 +11,7 @@ import {
   type WalHistory,
 } from "../../pg/archive/mod.ts";
 import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
-import {
-  branchesOf,
-  type ClusterState,
-  continuesTimeline,
-  grantOf,
-} from "../../pg/cluster/mod.ts";
+import { branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
 import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
@@ -54,13 +42,10 @@ type Step = () => Promise<void | boolean>;
 
 /** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
 function historyOf(state: ClusterState, epoch: number): WalHistory {
-  const grants = [...branchesOf(state, epoch).keys()].toReversed()
-    .flatMap((one) => grantOf(state, one) ?? [])
-    .filter((grant) => !continuesTimeline(state, grant));
-  return grants.map(({ timeline, startLsn }, at) => ({
-    timeline,
-    beginLsn: at === 0 ? 0 : startLsn,
-  }));
+  const grants = [...branchesOf(state, epoch).keys()].toReversed().flatMap((one) => grantOf(state, one) ?? []).filter((
+    grant,
+  ) => !continuesTimeline(state, grant));
+  return grants.map(({ timeline, startLsn }, at) => ({ timeline, beginLsn: at === 0 ? 0 : startLsn }));
 }
 
 /**
@@ -90,11 +75,7 @@ export class BackupService {
       const segment = await backlog.serve(name);
       return segment && ReadableStream.from([segment]);
     });
-    const on = (
-      role: "primary" | "any",
-      step: (copy: ServingCopy) => Promise<void>,
-    ): Step =>
-    async () => {
+    const on = (role: "primary" | "any", step: (copy: ServingCopy) => Promise<void>): Step => async () => {
       const copy = await member.servingCopy();
       if (copy === null) return false;
       if (role === "any" || role === copy.role) await step(copy);
@@ -117,85 +98,56 @@ export class BackupService {
       archive_command: on("primary", (copy) => handover.run(copy)),
       async job(): Promise<void> {
         if (!isClean) {
-          await removeTemporaryCopy(
-            (await temporarySiteOf(config, local, "test")).dataDir,
-          );
+          await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir);
         }
         isClean = true;
         await runOwnJob(member, targets);
       },
     };
-    this.#running = Promise.all(
-      Object.entries(steps).map(([task, step]) => this.#repeat(task, step)),
-    ).finally(this.#wakeOnChange()).finally(() => targets.close());
+    this.#running = Promise.all(Object.entries(steps).map(([task, step]) => this.#repeat(task, step))).finally(
+      this.#wakeOnChange(),
+    ).finally(() => targets.close());
   }
 
   /** Waits for the steps to end, once the node's signal is aborted. */
   async stopped(): Promise<void> {
-    await withTimeout(this.#running, {
-      clock: this.#member.node.clock,
-      timeoutMs: STOP_WAIT_MS,
-    });
+    await withTimeout(this.#running, { clock: this.#member.node.clock, timeoutMs: STOP_WAIT_MS });
   }
 
   /** Lets a standby take the WAL that its upstream has removed from the archive (R41). */
-  readonly readArchivedWal: AgentPorts["readArchivedWal"] = async (
-    epoch,
-    fromLsn,
-    toLsn,
-  ) => {
+  readonly readArchivedWal: AgentPorts["readArchivedWal"] = async (epoch, fromLsn, toLsn) => {
     const { archive } = this.#member.state();
     if (archive === null) return [];
     const { segmentBytes } = archive;
     const first = segmentOf(fromLsn, segmentBytes);
-    const wanted = [...numbersBetween(first, first + MAX_SEGMENTS)].filter((
-      segment,
-    ) => segment * segmentBytes < toLsn);
+    const wanted = [...numbersBetween(first, first + MAX_SEGMENTS)].filter((segment) => segment * segmentBytes < toLsn);
     const foundIn = ({ stretches }: ArchivedWal): number[] => {
-      const { endLsn = 0 } =
-        stretches.findLast(({ startLsn }) =>
-          startLsn <= first * segmentBytes
-        ) ?? {};
+      const { endLsn = 0 } = stretches.findLast(({ startLsn }) => startLsn <= first * segmentBytes) ?? {};
       return wanted.filter((segment) => (segment + 1) * segmentBytes <= endLsn);
     };
-    if (
-      this.#listed?.epoch !== epoch || foundIn(this.#listed.wal).length === 0
-    ) {
+    if (this.#listed?.epoch !== epoch || foundIn(this.#listed.wal).length === 0) {
       const store = (await this.#targets.require(archive)).archive(archive.id);
       const history = historyOf(this.#member.ha.state(), epoch);
-      this.#listed = {
-        epoch,
-        wal: await openArchivedWal(store, history, segmentBytes),
-      };
+      this.#listed = { epoch, wal: await openArchivedWal(store, history, segmentBytes) };
     }
     const { wal } = this.#listed;
     return await Promise.all(
       foundIn(wal).map(async (segment) => ({
-        name: walSegmentName(
-          timelineOfSegment(wal.history, segment, segmentBytes),
-          segment,
-          segmentBytes,
-        ),
+        name: walSegmentName(timelineOfSegment(wal.history, segment, segmentBytes), segment, segmentBytes),
         bytes: await wal.readSegment(segment, (segment + 1) * segmentBytes),
       })),
     );
   };
 
   /** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
-  readonly copyFromArchive: AgentPorts["copyFromArchive"] = async (
-    epoch,
-    dataDir,
-    signal,
-  ) => {
+  readonly copyFromArchive: AgentPorts["copyFromArchive"] = async (epoch, dataDir, signal) => {
     const { ha, node, local: { binaries } } = this.#member;
     const { archive } = this.#member.state();
     const backup = archive && trustedBackup(archive);
     const grant = grantOf(ha.state(), epoch);
     if (
-      !node.config.backup.useForClones || !backup ||
-      backup.timeline !== grant?.timeline || this.#copiedEpoch === epoch ||
-      backup.startLsn <
-        (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
+      !node.config.backup.useForClones || !backup || backup.timeline !== grant?.timeline ||
+      this.#copiedEpoch === epoch || backup.startLsn < (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
     ) return false;
     this.#copiedEpoch = epoch;
     try {
@@ -203,32 +155,20 @@ export class BackupService {
       const { backups, history, segmentBytes } = archive;
       // The catalog and the history are the replicated ones, not the target's.
       const wal = await openArchivedWal(store, history, segmentBytes);
-      const plan = await planRestore({ store, backups, wal, refused: [] }, {
-        kind: "lsn",
-        lsn: backup.endLsn,
-      });
+      const plan = await planRestore({ store, backups, wal, refused: [] }, { kind: "lsn", lsn: backup.endLsn });
       if (plan?.backup !== backup) return false;
-      await restoreForStandby(plan, {
-        binaries,
-        dataDir,
-        signal,
-        purpose: "node",
-        onProgress: () => {},
-      });
+      await restoreForStandby(plan, { binaries, dataDir, signal, purpose: "node", onProgress: () => {} });
       LOG.info("The copy came from the archive", { backup: backup.id });
       return true;
     } catch (error) {
       signal.throwIfAborted();
-      LOG.warning("The archive gave no copy, so a member does", {
-        why: messageOf(error),
-      });
+      LOG.warning("The archive gave no copy, so a member does", { why: messageOf(error) });
       return false;
     }
   };
 
   #isOn({ archive, command }: ArchiveState): boolean {
-    return this.#member.node.config.backup.target !== null ||
-      archive !== null || command !== null;
+    return this.#member.node.config.backup.target !== null || archive !== null || command !== null;
   }
 
   async #repeat(task: string, step: Step): Promise<void> {

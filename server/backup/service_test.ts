@@ -25,23 +25,13 @@ Deno.test("the backup service has timers only while there is something to archiv
   };
   Object.assign(node, { clock, stage: "running", raft: { onChange } });
   const stateOf = node.state.bind(node);
-  Object.assign(node, {
-    state: (part: StatePart) => part === ARCHIVE ? state : stateOf(part),
-  });
+  Object.assign(node, { state: (part: StatePart) => part === ARCHIVE ? state : stateOf(part) });
   const copy = { role: "standby", epoch: 1 };
   const { servingCopy } = BackupMember.prototype;
-  Object.assign(BackupMember.prototype, {
-    servingCopy: () => Promise.resolve(copy),
-  });
+  Object.assign(BackupMember.prototype, { servingCopy: () => Promise.resolve(copy) });
   const instance = { socketDir: () => Promise.resolve(root) };
-  const service = new BackupService(
-    ha,
-    { instance } as unknown as LocalPostgres,
-  );
-  const timersAfter = async (
-    command: CommandProgress | null,
-    count: number,
-  ): Promise<void> => {
+  const service = new BackupService(ha, { instance } as unknown as LocalPostgres);
+  const timersAfter = async (command: CommandProgress | null, count: number): Promise<void> => {
     state = { ...NO_ARCHIVE, command };
     changed();
     const limits = { clock: systemClock(), everyMs: 1, timeoutMs: 10_000 };

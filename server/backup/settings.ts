@@ -20,8 +20,7 @@ const TARGET_TYPE: SettingType<string> = {
   allowed: "an absolute path, s3://BUCKET/PREFIX or exec:/PROGRAM",
   parse: (given) => {
     const text = given.replace(/(?<=.)\/+$/, "");
-    const isValid = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/.test(text) ||
-      PATH_TYPE.parse(text.replace(/^exec:/, "")).ok;
+    const isValid = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/.test(text) || PATH_TYPE.parse(text.replace(/^exec:/, "")).ok;
     return parsedValue(isValid ? text : null);
   },
   format: String,
@@ -30,22 +29,14 @@ const TARGET_TYPE: SettingType<string> = {
 const ENDPOINT_TYPE: SettingType<string> = {
   placeholder: "URL",
   allowed: "https://HOST or http://HOST, with an optional port",
-  parse: (text) =>
-    parsedValue(
-      /^https?:\/\/[^/@?#]+\/?$/.test(text) ? URL.parse(text)?.origin : null,
-    ),
+  parse: (text) => parsedValue(/^https?:\/\/[^/@?#]+\/?$/.test(text) ? URL.parse(text)?.origin : null),
   format: String,
 };
 
 const TIME_OF_DAY_TYPE: SettingType<number> = {
   placeholder: "HH:MM",
   allowed: "a time of day such as 02:00",
-  parse: (text) =>
-    parsedValue(
-      /^([01]\d|2[0-3]):[0-5]\d$/.test(text)
-        ? Date.parse(`1970-01-01T${text}Z`)
-        : null,
-    ),
+  parse: (text) => parsedValue(/^([01]\d|2[0-3]):[0-5]\d$/.test(text) ? Date.parse(`1970-01-01T${text}Z`) : null),
   format: (ms) => new Date(ms).toISOString().slice(11, 16),
 };
 
@@ -61,16 +52,14 @@ export const BACKUP_SETTINGS = {
     key: "encrypt",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether backups are encrypted; without a copy of the key they then can't be restored",
+    help: "Whether backups are encrypted; without a copy of the key they then can't be restored",
   }),
   keyFile: defineSetting({
     key: "key_file",
     type: optionalType(PATH_TYPE, "the key that pgraft makes"),
     default: "",
     leadsToSecret: true,
-    help:
-      "A file with backup keys: for a restore, or to encrypt with a key of your own",
+    help: "A file with backup keys: for a restore, or to encrypt with a key of your own",
   }),
   compress: defineSetting({
     key: "compress",
@@ -94,8 +83,7 @@ export const BACKUP_SETTINGS = {
     key: "full_interval",
     type: PERIOD_TYPE,
     default: "7d",
-    help:
-      "How often a scheduled backup is full instead of incremental; 0 is never",
+    help: "How often a scheduled backup is full instead of incremental; 0 is never",
   }),
   testIntervalMs: defineSetting({
     key: "test_interval",
@@ -125,15 +113,13 @@ export const BACKUP_SETTINGS = {
     key: "max_backlog",
     type: byteSizeType({ min: 64 * MB, max: TB }),
     default: "4GB",
-    help:
-      "How much unarchived WAL a member keeps before the oldest is given up",
+    help: "How much unarchived WAL a member keeps before the oldest is given up",
   }),
   useForClones: defineSetting({
     key: "use_for_clones",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether this node takes its copy from a recent backup, to spare the primary",
+    help: "Whether this node takes its copy from a recent backup, to spare the primary",
   }),
   s3Endpoint: defineSetting({
     key: "s3_endpoint",
@@ -141,18 +127,10 @@ export const BACKUP_SETTINGS = {
     default: "",
     help: "The address of the S3 service",
   }),
-  s3Region: defineSetting({
-    key: "s3_region",
-    type: NAME_TYPE,
-    default: "us-east-1",
-    help: "The bucket's region",
-  }),
+  s3Region: defineSetting({ key: "s3_region", type: NAME_TYPE, default: "us-east-1", help: "The bucket's region" }),
   s3CredentialsFile: defineSetting({
     key: "s3_credentials_file",
-    type: optionalType(
-      PATH_TYPE,
-      "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-    ),
+    type: optionalType(PATH_TYPE, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
     default: "",
     leadsToSecret: true,
     help: "A file with the lines aws_access_key_id and aws_secret_access_key",

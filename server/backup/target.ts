@@ -11,13 +11,7 @@ import {
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { createDirectoryStore } from "./directory_target.ts";
-import {
-  archivingMembers,
-  type BackupMember,
-  changesForLocalKeys,
-  type LocalKeys,
-  readLocalKeys,
-} from "./member.ts";
+import { archivingMembers, type BackupMember, changesForLocalKeys, type LocalKeys, readLocalKeys } from "./member.ts";
 import { type Protection, Sealer, withEncoding } from "./seal.ts";
 
 const MARKER_KEY = "pgraft-target.json";
@@ -29,11 +23,7 @@ const LOG = logger("backup");
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
-  v.object({
-    format: v.literal(1),
-    id: v.string(),
-    cluster: v.string(),
-  }),
+  v.object({ format: v.literal(1), id: v.string(), cluster: v.string() }),
 );
 
 /** The way to a target, which has not been looked at yet. */
@@ -69,26 +59,16 @@ export async function accessTarget(
   }
   const raw = name.startsWith("/")
     ? createDirectoryStore(name, signal)
-    : (await import("./program_target.ts")).createProgramStore(
-      name.slice("exec:".length),
-      signal,
-    );
+    : (await import("./program_target.ts")).createProgramStore(name.slice("exec:".length), signal);
   return { name, settings, raw, [Symbol.dispose]: () => {} };
 }
 
-async function readMarker(
-  { raw, name }: TargetAccess,
-): Promise<v.InferOutput<typeof MARKER> | null> {
+async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
   const bytes = await raw.read(MARKER_KEY);
   if (bytes === null) return null;
-  const { success, output } = v.safeParse(
-    MARKER,
-    new TextDecoder().decode(bytes),
-  );
+  const { success, output } = v.safeParse(MARKER, new TextDecoder().decode(bytes));
   if (success) return output;
-  throw new Error(
-    `${MARKER_KEY} in ${name} is damaged, or from a newer pgraft: upgrade, or put a copy of it back`,
-  );
+  throw new Error(`${MARKER_KEY} in ${name} is damaged, or from a newer pgraft: upgrade, or put a copy of it back`);
 }
 
 /** The error for a target that had a marker. */
@@ -102,10 +82,7 @@ function markerIsGone(name: string): Error {
  * Opens a target; null if it has no marker. It changes nothing. The marker has no say in how objects are checked, and
  * each object's proof covers it.
  */
-export async function openTarget(
-  access: TargetAccess,
-  protection: () => Protection,
-): Promise<BackupTarget | null> {
+export async function openTarget(access: TargetAccess, protection: () => Protection): Promise<BackupTarget | null> {
   const { name, raw, settings: { compress } } = access;
   const marker = await readMarker(access);
   if (marker === null) return null;
@@ -115,11 +92,7 @@ export async function openTarget(
     marker: id,
     cluster,
     store: withEncoding(raw, { compress, sealer }),
-    archive: (archive, onStored) =>
-      storeOfArchive(
-        withEncoding(raw, { compress, sealer }, onStored),
-        archive,
-      ),
+    archive: (archive, onStored) => storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive),
     async confirm(): Promise<void> {
       if ((await readMarker(access))?.id !== marker.id) {
         throw markerIsGone(name);
@@ -129,39 +102,24 @@ export async function openTarget(
 }
 
 /** Throws unless this node may write to a target, and the target refuses to overwrite. */
-export async function requireWritableTarget(
-  { raw, name }: TargetAccess,
-): Promise<void> {
+export async function requireWritableTarget({ raw, name }: TargetAccess): Promise<void> {
   const key = `probes/${crypto.randomUUID()}`;
   await raw.create(key, Uint8Array.of(1));
   await raw.create(key, Uint8Array.of(2));
   const kept = await raw.read(key);
-  const isListed = (await raw.list("probes")).some((one) =>
-    key === `probes/${one}`
-  );
+  const isListed = (await raw.list("probes")).some((one) => key === `probes/${one}`);
   await raw.remove(key);
   if (kept?.[0] === 2) {
-    throw new Error(
-      `${name} overwrites existing objects: use a target with conditional puts (If-None-Match)`,
-    );
+    throw new Error(`${name} overwrites existing objects: use a target with conditional puts (If-None-Match)`);
   }
   if (kept?.[0] !== 1 || !isListed) {
-    throw new Error(
-      `${name} does not return and list what was just stored there: correct it, or use another target`,
-    );
+    throw new Error(`${name} does not return and list what was just stored there: correct it, or use another target`);
   }
 }
 
 /** Gives a target to a cluster, unless it has a marker by now. */
-export async function createTargetMarker(
-  access: TargetAccess,
-  cluster: string,
-): Promise<void> {
-  await createJsonObject(access.raw, MARKER_KEY, {
-    format: 1,
-    id: crypto.randomUUID(),
-    cluster,
-  });
+export async function createTargetMarker(access: TargetAccess, cluster: string): Promise<void> {
+  await createJsonObject(access.raw, MARKER_KEY, { format: 1, id: crypto.randomUUID(), cluster });
 }
 
 /** A member's view of its target. */
@@ -177,26 +135,11 @@ export class TargetCheck {
   #dueMs = -Infinity;
 
   constructor(member: BackupMember) {
-    const {
-      intervalMs,
-      startTimeMs,
-      fullIntervalMs,
-      testIntervalMs,
-      keepForMs,
-      keepFull,
-      encrypt,
-      keyFile,
-    } = member.node.config.backup;
+    const { intervalMs, startTimeMs, fullIntervalMs, testIntervalMs, keepForMs, keepFull, encrypt, keyFile } =
+      member.node.config.backup;
     this.#member = member;
     this.#wishes = {
-      policy: {
-        intervalMs,
-        startTimeMs,
-        fullIntervalMs,
-        testIntervalMs,
-        keepForMs,
-        keepFull,
-      },
+      policy: { intervalMs, startTimeMs, fullIntervalMs, testIntervalMs, keepForMs, keepFull },
       encrypts: encrypt || keyFile !== null,
     };
   }
@@ -211,10 +154,7 @@ export class TargetCheck {
       await member.propose(change);
     }
     const report = this.#report;
-    if (
-      JSON.stringify(member.state().targets[id] ?? null) ===
-        JSON.stringify(report)
-    ) return;
+    if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(report)) return;
     await member.propose({ type: "target", member: id, report });
   }
 
@@ -236,9 +176,7 @@ export class TargetCheck {
   async #lookIfDue(): Promise<void> {
     const { config: { backup: { target } }, clock } = this.#member.node;
     if (target === null || clock.nowMs() < this.#dueMs) return;
-    await (this.#looking ??= this.#look(target).finally(() =>
-      this.#looking = null
-    ));
+    await (this.#looking ??= this.#look(target).finally(() => this.#looking = null));
   }
 
   async #look(target: string): Promise<void> {
@@ -266,8 +204,7 @@ export class TargetCheck {
     const { name } = access;
     const protection = (): Protection => ({
       keys: member.state().keys,
-      encrypts: this.#wishes.encrypts ||
-        isEncrypting(member.state(), archivingMembers(ha.state())),
+      encrypts: this.#wishes.encrypts || isEncrypting(member.state(), archivingMembers(ha.state())),
       waivers: null,
     });
     let target = await openTarget(access, protection);

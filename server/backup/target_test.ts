@@ -13,16 +13,9 @@ import {
   targetProblems,
   walObjectKey,
 } from "../../pg/archive/mod.ts";
-import {
-  backupDay,
-  sampleArchive,
-  sampleBackup,
-} from "../../tests/kits/pg/archive/archive_kit.ts";
+import { backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
-import {
-  configFrom,
-  MINIMAL_ARGS,
-} from "../../tests/kits/server/config/config_kit.ts";
+import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { BackupMember, generateBackupKey } from "./member.ts";
@@ -41,10 +34,7 @@ const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];
 const { signal } = new AbortController();
 
-function testTarget(
-  title: string,
-  run: (access: TargetAccess) => Promise<void>,
-): void {
+function testTarget(title: string, run: (access: TargetAccess) => Promise<void>): void {
   Deno.test(title, async () => {
     const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
     try {
@@ -63,10 +53,7 @@ interface Setup {
 }
 
 /** Lets one member after the other check its target. */
-async function problemsOf(
-  setups: readonly Setup[],
-  state: ArchiveState = NO_ARCHIVE,
-): Promise<string> {
+async function problemsOf(setups: readonly Setup[], state: ArchiveState = NO_ARCHIVE): Promise<string> {
   for (const [at, { cluster = "shop", ...backup }] of setups.entries()) {
     const { local, sql } = await idleNode([
       `--node-id=${at + 1}`,
@@ -74,16 +61,11 @@ async function problemsOf(
       `--cluster-name=${cluster}`,
     ]);
     Object.assign(local.config.backup, backup);
-    const ha = Object.assign(sql.context.ha, {
-      confirm: () => Promise.resolve(),
-    });
+    const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
     const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
       state: () => state,
       propose(command: ArchiveCommand): Promise<void> {
-        ({ state } = applyArchiveCommand(state, command, {
-          index: 1,
-          openEpoch: 2,
-        }));
+        ({ state } = applyArchiveCommand(state, command, { index: 1, openEpoch: 2 }));
         return Promise.resolve();
       },
     });
@@ -95,14 +77,9 @@ async function problemsOf(
 testTarget(
   "members must agree on the directory and the cluster, and a key file must have random keys",
   async ({ name }) => {
-    const keyOf = async (
-      file: string,
-      text = generateBackupKey().secret,
-    ): Promise<Partial<Setup>> => {
+    const keyOf = async (file: string, text = generateBackupKey().secret): Promise<Partial<Setup>> => {
       const keyFile = `${name}/${file}`;
-      await Deno.writeTextFile(keyFile, text, {
-        mode: 0o600,
-      });
+      await Deno.writeTextFile(keyFile, text, { mode: 0o600 });
       return { keyFile };
     };
     const key = await keyOf("0");
@@ -112,155 +89,93 @@ testTarget(
       [{}, { target: name }, /^The members see different/],
       [{}, { cluster: "blog" }, /^Node 2: .* belongs to the cluster shop/],
       [key, {}, /^$/],
-      [
-        key,
-        await keyOf("1", "sixteen letters or more"),
-        /^Node 2: .* 32 random bytes/,
-      ],
+      [key, await keyOf("1", "sixteen letters or more"), /^Node 2: .* 32 random bytes/],
       [key, await keyOf("2", "ab".repeat(32)), /^Node 2: .* 32 random bytes/],
       [{ keyFile: `${name}/absent` }, key, /^Node 1: (?!.*Node 2).*absent/],
     ];
     for (const [first, second, want] of cases) {
       const target = await Deno.makeTempDir({ dir: name });
-      assertMatch(
-        await problemsOf([{ target, ...first }, { target, ...second }]),
-        want,
-      );
+      assertMatch(await problemsOf([{ target, ...first }, { target, ...second }]), want);
     }
   },
 );
 
-testTarget(
-  "a target that has lost its marker is refused, and gets no new one",
-  async (access) => {
-    const { name, raw } = access;
-    await createTargetMarker(access, "shop");
-    const { marker, confirm } = await openAsWriter(name, KEYS);
-    await confirm();
-    await raw.remove("pgraft-target.json");
-    await assertRejects(confirm, Error, "no longer holds");
-    const archive = sampleArchive({ target: name, marker });
-    assertMatch(
-      await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }),
-      /no longer holds/,
-    );
-    assertEquals(await raw.read("pgraft-target.json"), null);
-    await createJsonObject(raw, "pgraft-target.json", { format: 2 });
-    await assertRejects(
-      () => openAsWriter(name, KEYS),
-      Error,
-      "damaged, or from a newer",
-    );
-  },
-);
+testTarget("a target that has lost its marker is refused, and gets no new one", async (access) => {
+  const { name, raw } = access;
+  await createTargetMarker(access, "shop");
+  const { marker, confirm } = await openAsWriter(name, KEYS);
+  await confirm();
+  await raw.remove("pgraft-target.json");
+  await assertRejects(confirm, Error, "no longer holds");
+  const archive = sampleArchive({ target: name, marker });
+  assertMatch(await problemsOf([{ target: name }], { ...NO_ARCHIVE, archive }), /no longer holds/);
+  assertEquals(await raw.read("pgraft-target.json"), null);
+  await createJsonObject(raw, "pgraft-target.json", { format: 2 });
+  await assertRejects(() => openAsWriter(name, KEYS), Error, "damaged, or from a newer");
+});
 
 testTarget("a store that overwrites or forgets is refused", async (access) => {
   const { raw } = access;
-  const create: ObjectStore["create"] = (key, bytes) =>
-    raw.remove(key).then(() => raw.create(key, bytes));
+  const create: ObjectStore["create"] = (key, bytes) => raw.remove(key).then(() => raw.create(key, bytes));
   const cases: [Partial<ObjectStore>, string][] = [
     [{ create }, "overwrites"],
     [{ read: () => Promise.resolve(null) }, "does not return and list"],
     [{ list: () => Promise.resolve([]) }, "does not return and list"],
   ];
   for (const [flaw, want] of cases) {
-    await assertRejects(
-      () => requireWritableTarget({ ...access, raw: { ...raw, ...flaw } }),
-      Error,
-      want,
-    );
+    await assertRejects(() => requireWritableTarget({ ...access, raw: { ...raw, ...flaw } }), Error, want);
   }
   assertEquals(await listNames(`${access.name}/probes`), []);
 });
 
 /** Adds an archive with WAL up to day 5, and more after a gap. */
-async function addArchive(
-  target: BackupTarget,
-  id: string,
-  days: number[],
-): Promise<void> {
+async function addArchive(target: BackupTarget, id: string, days: number[]): Promise<void> {
   const [archive, store] = [sampleArchive({ id }), target.archive(id)];
   await createJsonObject(target.store, `${ARCHIVES_FOLDER}/${id}`, archive);
   await claimTimeline(store, archive);
   for (const day of days) {
-    await createJsonObject(
-      store,
-      backupKeys(String(day)).entry,
-      sampleBackup(day),
-    );
+    await createJsonObject(store, backupKeys(String(day)).entry, sampleBackup(day));
   }
   for (const [startLsn, day] of [[0, 5], [8192, 9]] as const) {
-    const key = walObjectKey({
-      folder: "wal",
-      timeline: 2,
-      startLsn,
-      endLsn: startLsn + 4096,
-      atMs: backupDay(day),
-    });
+    const key = walObjectKey({ folder: "wal", timeline: 2, startLsn, endLsn: startLsn + 4096, atMs: backupDay(day) });
     await store.create(key, new Uint8Array(4096));
   }
 }
 
-testTarget(
-  "findRestorePlan() takes the newest backup that fits, or says what would work",
-  async (access) => {
-    const find = (
-      to: RestoreTarget,
-      only: string | null = null,
-    ): Promise<string> =>
-      findRestorePlan(access, KEYS, {
-        to,
-        archive: only,
-        from: null,
-        oldKeys: false,
-        unverified: false,
-      }).then(
-        ({ notes }) => notes.join(),
-        messageOf,
-      );
-    const latest = { kind: "latest" } as const;
-    assertMatch(await find(latest), /holds no archive/);
-    await createTargetMarker(access, "shop");
-    assertMatch(await find(latest), /no finished backup/);
-    const target = await openAsWriter(access.name, KEYS);
-    await addArchive(target, "a", [1, 3]);
-    const offer =
-      /It has\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
-    const cases: [RestoreTarget, RegExp][] = [
-      [latest, /^Backup 3 .* gap at 0\/1000/],
-      [{ kind: "time", atMs: backupDay(1) }, offer],
-      [{ kind: "time", atMs: backupDay(3) }, /^Backup 1 /],
-      [{ kind: "time", atMs: backupDay(5) }, /^Backup 3 /],
-      [{ kind: "time", atMs: backupDay(5) + 1 }, offer],
-      [{ kind: "lsn", lsn: 319 }, /^Backup 1 /],
-      [{ kind: "lsn", lsn: 9000 }, offer],
-      [{ kind: "name", name: "1" }, /^Backup 1 /],
-      [{ kind: "name", name: "unknown" }, offer],
-    ];
-    for (const [to, want] of cases) assertMatch(await find(to), want);
-    await addArchive(target, "b", [4]);
-    assertMatch(
-      await find(latest),
-      /^Several.*\n {2}archive a.*\n {2}archive b/,
+testTarget("findRestorePlan() takes the newest backup that fits, or says what would work", async (access) => {
+  const find = (to: RestoreTarget, only: string | null = null): Promise<string> =>
+    findRestorePlan(access, KEYS, { to, archive: only, from: null, oldKeys: false, unverified: false }).then(
+      ({ notes }) => notes.join(),
+      messageOf,
     );
-    assertMatch(await find(latest, "a"), /newer archive b is not used/);
-    assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
-    const forger = await openAsWriter(access.name, [generateBackupKey()]);
-    await createJsonObject(
-      forger.archive("b"),
-      backupKeys("5").entry,
-      sampleBackup(5),
-    );
-    assertMatch(
-      await find(latest, "b"),
-      /^Backup 4 .*catalog.5 has the unknown key/,
-    );
-    await access.raw.remove(`${ARCHIVES_FOLDER}/b`);
-    await addArchive(forger, "c", [4]);
-    assertMatch(
-      await find(latest),
-      /^Not all .*\n {2}archive a.*\n {2}archive c: .*unknown key/,
-    );
-    assertMatch(await find(latest, "a"), /^Backup 3 /);
-  },
-);
+  const latest = { kind: "latest" } as const;
+  assertMatch(await find(latest), /holds no archive/);
+  await createTargetMarker(access, "shop");
+  assertMatch(await find(latest), /no finished backup/);
+  const target = await openAsWriter(access.name, KEYS);
+  await addArchive(target, "a", [1, 3]);
+  const offer = /It has\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
+  const cases: [RestoreTarget, RegExp][] = [
+    [latest, /^Backup 3 .* gap at 0\/1000/],
+    [{ kind: "time", atMs: backupDay(1) }, offer],
+    [{ kind: "time", atMs: backupDay(3) }, /^Backup 1 /],
+    [{ kind: "time", atMs: backupDay(5) }, /^Backup 3 /],
+    [{ kind: "time", atMs: backupDay(5) + 1 }, offer],
+    [{ kind: "lsn", lsn: 319 }, /^Backup 1 /],
+    [{ kind: "lsn", lsn: 9000 }, offer],
+    [{ kind: "name", name: "1" }, /^Backup 1 /],
+    [{ kind: "name", name: "unknown" }, offer],
+  ];
+  for (const [to, want] of cases) assertMatch(await find(to), want);
+  await addArchive(target, "b", [4]);
+  assertMatch(await find(latest), /^Several.*\n {2}archive a.*\n {2}archive b/);
+  assertMatch(await find(latest, "a"), /newer archive b is not used/);
+  assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
+  const forger = await openAsWriter(access.name, [generateBackupKey()]);
+  await createJsonObject(forger.archive("b"), backupKeys("5").entry, sampleBackup(5));
+  assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 has the unknown key/);
+  await access.raw.remove(`${ARCHIVES_FOLDER}/b`);
+  await addArchive(forger, "c", [4]);
+  assertMatch(await find(latest), /^Not all .*\n {2}archive a.*\n {2}archive c: .*unknown key/);
+  assertMatch(await find(latest, "a"), /^Backup 3 /);
+});

@@ -2,16 +2,8 @@ import { load, YAML11_SCHEMA, YAMLException } from "js-yaml";
 import { formatHostPort, isObject, parseHostPort } from "../../base/mod.ts";
 import { ownedReason } from "../../pg/instance/mod.ts";
 import { type IniEntry, parseIni } from "../platform/config/ini.ts";
-import {
-  formatConfigFile,
-  loadSettingTexts,
-  type SettingTexts,
-} from "../platform/config/report.ts";
-import {
-  type KnownSetting,
-  lookUpSettingName,
-  whyNoHbaRule,
-} from "../platform/config/setting_names.ts";
+import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
+import { type KnownSetting, lookUpSettingName, whyNoHbaRule } from "../platform/config/setting_names.ts";
 import { RAFT_SETTINGS } from "../platform/config/settings.ts";
 
 /** YAML's aliases can make a document endless. */
@@ -30,18 +22,14 @@ export interface Imported {
 /** Joins translations. Later settings win. */
 export function mergeImported(...parts: readonly Imported[]): Imported {
   return {
-    settings: Object.fromEntries(
-      parts.flatMap(({ settings }) => Object.entries(settings)),
-    ),
+    settings: Object.fromEntries(parts.flatMap(({ settings }) => Object.entries(settings))),
     notes: parts.flatMap(({ notes }) => notes),
   };
 }
 
 function commentBlock(title: string, lines: readonly string[]): string {
   if (lines.length === 0) return "";
-  const items = lines.map((line) =>
-    `# - ${line.replaceAll(/\p{Cc}/gu, " ")}\n`
-  );
+  const items = lines.map((line) => `# - ${line.replaceAll(/\p{Cc}/gu, " ")}\n`);
   return `\n# ${title}\n${items.join("")}`;
 }
 
@@ -50,18 +38,11 @@ function commentBlock(title: string, lines: readonly string[]): string {
  *
  * @throws {Error} If a setting would not stay on its line.
  */
-export function formatImported(
-  { settings, notes }: Imported,
-  toDo: readonly string[] = [],
-): string {
-  const broken = Object.entries(settings).find(([name, text]) =>
-    /[^\w.$-]/.test(name) || /[^\P{Cc}\t]/u.test(text)
-  );
+export function formatImported({ settings, notes }: Imported, toDo: readonly string[] = []): string {
+  const broken = Object.entries(settings).find(([name, text]) => /[^\w.$-]/.test(name) || /[^\P{Cc}\t]/u.test(text));
   if (broken) {
     throw new Error(
-      `${
-        JSON.stringify(broken[0])
-      } has a line break or another character that is not allowed: remove it`,
+      `${JSON.stringify(broken[0])} has a line break or another character that is not allowed: remove it`,
     );
   }
   return formatConfigFile(settings) + commentBlock("Not carried over:", notes) +
@@ -69,15 +50,9 @@ export function formatImported(
 }
 
 /** Lists why a node would not start with these settings. */
-export async function listImportGaps(
-  { settings }: Imported,
-): Promise<string[]> {
+export async function listImportGaps({ settings }: Imported): Promise<string[]> {
   const loaded = await loadSettingTexts(settings);
-  return loaded.ok
-    ? []
-    : loaded.errors.map(({ message }) =>
-      message.replaceAll(/ \(--set[^)]*\)/g, "")
-    );
+  return loaded.ok ? [] : loaded.errors.map(({ message }) => message.replaceAll(/ \(--set[^)]*\)/g, ""));
 }
 
 function whyNoParameter(name: string): string | null {
@@ -91,9 +66,7 @@ function whyNoParameter(name: string): string | null {
 }
 
 /** Translates PostgreSQL's parameters. */
-export function importParameters(
-  parameters: Iterable<readonly [string, string]>,
-): Imported {
+export function importParameters(parameters: Iterable<readonly [string, string]>): Imported {
   const settings: Texts = {};
   const notes: string[] = [];
   for (const [written, value] of parameters) {
@@ -114,10 +87,7 @@ function whyNotPortable(rule: string): string | null {
 /** Translates the text of a pg_hba.conf. */
 export function importHba(text: string): Imported {
   const rules = text.replaceAll(/\\\r?\n/g, "").split("\n").map((line) =>
-    line.replaceAll(
-      /("[^"]*")|#.*|\s+/g,
-      (_all, quoted?: string) => quoted ?? " ",
-    ).trim()
+    line.replaceAll(/("[^"]*")|#.*|\s+/g, (_all, quoted?: string) => quoted ?? " ").trim()
   ).filter((rule) => rule !== "");
   const settings: Texts = {};
   const notes: string[] = [];
@@ -133,9 +103,7 @@ export function importHba(text: string): Imported {
 function address(port: number): (text: string) => string {
   return (text) => {
     const [, hosts = text, given = port] = /^(.*):(\d+)$/.exec(text) ?? [];
-    const host = /^$|[*,]/.test(hosts)
-      ? "0.0.0.0"
-      : hosts.replaceAll(/[[\]]/g, "");
+    const host = /^$|[*,]/.test(hosts) ? "0.0.0.0" : hosts.replaceAll(/[[\]]/g, "");
     return formatHostPort({ host, port: Number(given) });
   };
 }
@@ -148,25 +116,18 @@ const EQUALS = new Map<string, readonly [string, ((text: string) => string)?]>([
   ["restapi.certfile", ["api.tls_cert"]],
   ["restapi.keyfile", ["api.tls_key"]],
   ["restapi.cafile", ["api.tls_ca"]],
-  ["restapi.verify_client", [
-    "api.tls_verify_clients",
-    (text) => String(text === "required"),
-  ]],
+  ["restapi.verify_client", ["api.tls_verify_clients", (text) => String(text === "required")]],
   ["postgresql.listen", ["postgresql.listen", address(5432)]],
   ["postgresql.connect_address", ["postgresql.advertise", address(5432)]],
   ["postgresql.data_dir", ["postgresql.data_dir"]],
   ["postgresql.bin_dir", ["postgresql.bin_dir"]],
   ["postgresql.authentication.superuser.username", ["postgresql.superuser"]],
   ["maximum_lag_on_failover", ["cluster.maximum_lag_on_failover"]],
-  ["log.level", [
-    "log.level",
-    (text) => text.toLowerCase().replace("critical", "fatal"),
-  ]],
+  ["log.level", ["log.level", (text) => text.toLowerCase().replace("critical", "fatal")]],
   ["log.type", ["log.format", (text) => text === "json" ? "json" : "text"]],
 ]);
 
-const TRANSLATED_APART =
-  /^(postgresql\.parameters\.|(postgresql|bootstrap)\.pg_hba$|synchronous_mode(_strict)?$)/;
+const TRANSLATED_APART = /^(postgresql\.parameters\.|(postgresql|bootstrap)\.pg_hba$|synchronous_mode(_strict)?$)/;
 
 /** The first match counts, and its text names the key in the note. */
 const NO_EQUALS: readonly (readonly [RegExp, string])[] = [
@@ -174,19 +135,10 @@ const NO_EQUALS: readonly (readonly [RegExp, string])[] = [
     /^(etcd3?|consul|zookeeper|exhibitor|kubernetes|raft|namespace|failsafe_mode)\b/,
     "the nodes keep the cluster's state themselves, and write no leader key",
   ],
-  [
-    /^(ttl|loop_wait|retry_timeout|(primary|master)_st\w+)/,
-    "failure detection follows raft.election_timeout",
-  ],
+  [/^(ttl|loop_wait|retry_timeout|(primary|master)_st\w+)/, "failure detection follows raft.election_timeout"],
   [/^watchdog/, "a primary that is cut off cannot commit, and closes itself"],
-  [
-    /^(synchronous_node_count|maximum_lag_on_syncnode)/,
-    "a commit waits for a majority of the copies",
-  ],
-  [
-    /^(restapi\.(authentication|allowlist\w*)|ctl)\b/,
-    "callers need a token: pgraft ctl token",
-  ],
+  [/^(synchronous_node_count|maximum_lag_on_syncnode)/, "a commit waits for a majority of the copies"],
+  [/^(restapi\.(authentication|allowlist\w*)|ctl)\b/, "callers need a token: pgraft ctl token"],
   [
     /^postgresql\.(authentication\.\w+|pgpass|use_unix_socket\w*)/,
     "pgraft uses its own socket and its own replication roles",
@@ -199,21 +151,12 @@ const NO_EQUALS: readonly (readonly [RegExp, string])[] = [
     /^(check_timeline|postgresql\.(use_pg_rewind|use_slots|remove_data\w+|create_replica\w+|basebackup|pg_clonecluster))/,
     "a node follows, rewinds or clones as its data requires",
   ],
-  [
-    /^postgresql\.(config_dir|custom_conf)/,
-    "PostgreSQL reads its files from the data directory",
-  ],
+  [/^postgresql\.(config_dir|custom_conf)/, "PostgreSQL reads its files from the data directory"],
   [/^postgresql\.pg_ident/, "pgraft owns pg_ident.conf"],
   [/^postgresql\.recovery_conf\.\w+/, "standbys only stream, without a delay"],
-  [
-    /^(slots|permanent_\w*slots)\.\w+/,
-    "your own slots do not follow a failover",
-  ],
+  [/^(slots|permanent_\w*slots)\.\w+/, "your own slots do not follow a failover"],
   [/^tags\.[^.]+/, "tags are set in the running cluster: pgraft ctl tags"],
-  [
-    /^bootstrap\.\w+/,
-    "for a new database see postgresql.initdb_options, first_user and first_program",
-  ],
+  [/^bootstrap\.\w+/, "for a new database see postgresql.initdb_options, first_user and first_program"],
   [/^log\.\w+/, "pgraft logs to standard error or to log.file"],
   [/^(standby_cluster|citus)/, "pgraft cannot run such a cluster"],
 ];
@@ -232,20 +175,16 @@ function importMode(keys: PatroniKeys): Imported {
   const isStrict = isOn && isPatroniTrue(keys.get("synchronous_mode_strict"));
   return {
     settings: { "cluster.synchronous_mode": isStrict ? "strict" : "quorum" },
-    notes: isOn ? [] : [
-      "asynchronous commits: a commit waits for a standby here, unless you set cluster.synchronous_mode to off",
-    ],
+    notes: isOn
+      ? []
+      : ["asynchronous commits: a commit waits for a standby here, unless you set cluster.synchronous_mode to off"],
   };
 }
 
 /** Lays a member's file over the cluster's dynamic settings, of which it can override only PostgreSQL's. */
-export function effectivePatroniKeys(
-  file: PatroniKeys,
-  dynamic: PatroniKeys,
-): PatroniKeys {
+export function effectivePatroniKeys(file: PatroniKeys, dynamic: PatroniKeys): PatroniKeys {
   const local = [...file].filter(([key]) =>
-    !key.startsWith("bootstrap.dcs.") &&
-    (key.startsWith("postgresql.") || !dynamic.has(key))
+    !key.startsWith("bootstrap.dcs.") && (key.startsWith("postgresql.") || !dynamic.has(key))
   );
   return new Map([...dynamic, ...local]);
 }
@@ -260,9 +199,7 @@ export function importPatroniNode(keys: PatroniKeys): Imported {
     else if (!TRANSLATED_APART.test(key)) notes.add(noteOn(key));
   }
   if (/[*,]/.test(keys.get("postgresql.listen") ?? "")) {
-    notes.add(
-      "several addresses in postgresql.listen: PostgreSQL listens on all IPv4 addresses, unless you name one",
-    );
+    notes.add("several addresses in postgresql.listen: PostgreSQL listens on all IPv4 addresses, unless you name one");
   }
   return mergeImported(importMode(keys), { settings, notes: [...notes] });
 }
@@ -273,15 +210,11 @@ export function importPatroni(file: PatroniKeys): Imported {
   return mergeImported(
     {
       settings: {},
-      notes: [
-        "what patronictl edit-config has changed: it is not in the file, and pgraft adopt reads it",
-      ],
+      notes: ["what patronictl edit-config has changed: it is not in the file, and pgraft adopt reads it"],
     },
     importPatroniNode(keys),
     importParameters(keysBelow(keys, "postgresql.parameters")),
-    importHba(
-      keys.get("postgresql.pg_hba") ?? keys.get("bootstrap.pg_hba") ?? "",
-    ),
+    importHba(keys.get("postgresql.pg_hba") ?? keys.get("bootstrap.pg_hba") ?? ""),
   );
 }
 
@@ -289,9 +222,7 @@ export function importPatroni(file: PatroniKeys): Imported {
 export type PatroniKeys = ReadonlyMap<string, string>;
 
 function itemText(item: unknown): string {
-  return isObject(item)
-    ? Object.entries(item).map((pair) => pair.join("=")).join("\n")
-    : String(item);
+  return isObject(item) ? Object.entries(item).map((pair) => pair.join("=")).join("\n") : String(item);
 }
 
 function leaves(value: unknown, path: readonly string[]): [string, string][] {
@@ -300,13 +231,9 @@ function leaves(value: unknown, path: readonly string[]): [string, string][] {
   }
   if (value === null || value === undefined) return [];
   if (isObject(value)) {
-    return Object.entries(value).flatMap(([key, one]) =>
-      leaves(one, [...path, key])
-    );
+    return Object.entries(value).flatMap(([key, one]) => leaves(one, [...path, key]));
   }
-  const text = Array.isArray(value)
-    ? value.map(itemText).join("\n")
-    : String(value).replace(/\n+$/, "");
+  const text = Array.isArray(value) ? value.map(itemText).join("\n") : String(value).replace(/\n+$/, "");
   return [[path.join("."), text]];
 }
 
@@ -327,9 +254,7 @@ export function parsePatroniFile(text: string, path: string): PatroniKeys {
     if (isObject(value)) return flattenPatroniKeys(value);
   } catch (error) {
     if (!(error instanceof YAMLException)) throw error;
-    throw new Error(
-      `${path}:${(error.mark?.line ?? 0) + 1} is not valid YAML: correct it`,
-    );
+    throw new Error(`${path}:${(error.mark?.line ?? 0) + 1} is not valid YAML: correct it`);
   }
   throw new Error(`${path} holds no settings of Patroni: name its patroni.yml`);
 }
@@ -342,9 +267,7 @@ export function isPatroniTrue(text: string | undefined): boolean {
 /** The settings below a path, without it. */
 export function keysBelow(keys: PatroniKeys, path: string): PatroniKeys {
   return new Map(
-    [...keys].filter(([key]) => key.startsWith(`${path}.`)).map((
-      [key, text],
-    ) => [key.slice(path.length + 1), text]),
+    [...keys].filter(([key]) => key.startsWith(`${path}.`)).map(([key, text]) => [key.slice(path.length + 1), text]),
   );
 }
 
@@ -359,46 +282,34 @@ function joinAddresses(settings: Texts, parts: AddressParts): void {
     const listen = `${section}.listen`;
     const target = lookUpSettingName(listen, listen);
     const usual = target?.kind === "setting" ? target.setting.row.default : "";
-    const base = parseHostPort(
-      settings[name] ?? settings[listen] ?? usual ?? "",
-    );
+    const base = parseHostPort(settings[name] ?? settings[listen] ?? usual ?? "");
     const written = host ?? base?.host ?? "";
-    settings[name] = `${/^[^[].*:/.test(written) ? `[${written}]` : written}:${
-      port ?? base?.port
-    }`;
+    settings[name] = `${/^[^[].*:/.test(written) ? `[${written}]` : written}:${port ?? base?.port}`;
   }
 }
 
 /** ramd names its peers by host. Their `node_N_port` is PostgreSQL's, so all get this node's Raft port. */
 function addMembers(settings: Texts, entries: readonly IniEntry[]): void {
   const own = parseHostPort(
-    settings["raft.advertise"] ?? settings["raft.listen"] ??
-      RAFT_SETTINGS.listen.default ?? "",
+    settings["raft.advertise"] ?? settings["raft.listen"] ?? RAFT_SETTINGS.listen.default ?? "",
   );
   if (own === null || "cluster.join" in settings) return;
   const hosts = new Map(entries.flatMap(({ key, value }) => {
     const id = MEMBER_KEY.exec(key)?.[1];
     return id === undefined ? [] : [[id, value] as const];
   }));
-  const isAlone = entries.some(({ key, value }) =>
-    /^(pgraft\.)?cluster_size$/.test(key) && value === "1"
-  );
+  const isAlone = entries.some(({ key, value }) => /^(pgraft\.)?cluster_size$/.test(key) && value === "1");
   const id = settings["node.id"];
   if (isAlone && id !== undefined && hosts.size === 0) hosts.set(id, own.host);
   if (hosts.size === 0) return;
-  settings["cluster.members"] ??= [...hosts].map(([id, host]) =>
-    `${id}@${formatHostPort({ host, port: own.port })}`
-  ).join(", ");
+  settings["cluster.members"] ??= [...hosts].map(([id, host]) => `${id}@${formatHostPort({ host, port: own.port })}`)
+    .join(", ");
 }
 
 /** With `initial_cluster`, the extension took a node's ID from the position of its name. */
 function addNodeId(settings: Texts, entries: readonly IniEntry[]): void {
-  const list =
-    entries.findLast(({ key }) => key === "pgraft.initial_cluster")?.value ??
-      "";
-  const at = list.split(",").findIndex((item) =>
-    item.trim().startsWith(`${settings["node.name"]}=`)
-  );
+  const list = entries.findLast(({ key }) => key === "pgraft.initial_cluster")?.value ?? "";
+  const at = list.split(",").findIndex((item) => item.trim().startsWith(`${settings["node.name"]}=`));
   if (at >= 0) settings["node.id"] ??= String(at + 1);
 }
 
@@ -432,10 +343,7 @@ export function importRam(entries: readonly IniEntry[]): Imported {
     } else if (target.part === "whole") {
       settings[target.setting.name] = target.rewrite(value);
     } else {
-      parts.set(target.setting, {
-        ...parts.get(target.setting),
-        [target.part]: value,
-      });
+      parts.set(target.setting, { ...parts.get(target.setting), [target.part]: value });
     }
   }
   joinAddresses(settings, parts);

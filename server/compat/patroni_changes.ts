@@ -7,35 +7,14 @@ import {
   type SyncMode,
   type TaskOutcome,
 } from "../../pg/cluster/mod.ts";
-import {
-  changeConfig,
-  currentClusterConfig,
-  type HbaChange,
-  parseClusterChanges,
-} from "../ha/cluster_config.ts";
+import { changeConfig, currentClusterConfig, type HbaChange, parseClusterChanges } from "../ha/cluster_config.ts";
 import { PARAMETER_VALUES, parameterChangesOf } from "../ha/config_routes.ts";
 import type { Ha } from "../ha/ha.ts";
-import {
-  failOver,
-  requestMemberTask,
-  setPaused,
-  switchOver,
-  waitForClusterState,
-} from "../ha/operator_requests.ts";
+import { failOver, requestMemberTask, setPaused, switchOver, waitForClusterState } from "../ha/operator_requests.ts";
 import { requireMajority, scheduleJob } from "../ha/routes.ts";
-import {
-  defineRoute,
-  EMPTY_BODY,
-  jsonAnswers,
-  jsonBody,
-  respondWith,
-} from "../platform/http/define_route.ts";
+import { defineRoute, EMPTY_BODY, jsonAnswers, jsonBody, respondWith } from "../platform/http/define_route.ts";
 import { hasRight, Problem } from "../platform/http/problem.ts";
-import type {
-  Route,
-  RouteCall,
-  RouteResponse,
-} from "../platform/http/route.ts";
+import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
 import { reloadConfigFile } from "../platform/observe/routes.ts";
 import {
   nextScheduledJob,
@@ -47,30 +26,21 @@ import {
 } from "./patroni_format.ts";
 import { PATRONI_CONFIG_RESPONSE } from "./schemas.ts";
 
-const NO_EQUAL =
-  "pgraft has no such setting, so nothing was changed; GET /config shows those it has";
+const NO_EQUAL = "pgraft has no such setting, so nothing was changed; GET /config shows those it has";
 /** Null counts as left out. */
 const TEXT = v.optional(v.nullable(v.string()));
-const SWITCHOVER_BODY = v.strictObject({
-  leader: TEXT,
-  candidate: TEXT,
-  member: TEXT,
-  scheduled_at: TEXT,
-});
+const SWITCHOVER_BODY = v.strictObject({ leader: TEXT, candidate: TEXT, member: TEXT, scheduled_at: TEXT });
 /** How long a response waits for the end of a restart. */
 const RESTART_TIMEOUT_MS = 120_000;
 
 const CONFIG_BODY = v.strictObject({
-  synchronous_mode: v.optional(
-    v.union([v.boolean(), v.picklist(["on", "off", "quorum"])]),
-  ),
+  synchronous_mode: v.optional(v.union([v.boolean(), v.picklist(["on", "off", "quorum"])])),
   synchronous_mode_strict: v.optional(v.nullable(v.boolean())),
   maximum_lag_on_failover: v.optional(v.union([v.number(), v.string()])),
   pause: v.optional(v.nullable(v.boolean())),
-  postgresql: v.optional(v.strictObject({
-    parameters: v.optional(PARAMETER_VALUES),
-    pg_hba: v.optional(v.array(v.string())),
-  }, NO_EQUAL)),
+  postgresql: v.optional(
+    v.strictObject({ parameters: v.optional(PARAMETER_VALUES), pg_hba: v.optional(v.array(v.string())) }, NO_EQUAL),
+  ),
 }, NO_EQUAL);
 
 type ConfigBody = v.InferOutput<typeof CONFIG_BODY>;
@@ -102,9 +72,7 @@ function patroniConfigRoutes(ha: Ha): Route[] {
         method,
         path: "/config",
         access: "administer",
-        summary: `Patroni: ${
-          method === "PUT" ? "replace" : "change"
-        } the configuration`,
+        summary: `Patroni: ${method === "PUT" ? "replace" : "change"} the configuration`,
         body: jsonBody(CONFIG_BODY),
         answers,
         handle: ({ body }, call) => change(ha, body, call),
@@ -123,19 +91,11 @@ function show(state: ClusterState, { identity }: RouteCall): RouteResponse {
     ...state.paused && { pause: true },
     postgresql: hasRight(identity, "administer")
       ? { parameters, pg_hba: hba.map(({ rule }) => rule) }
-      : {
-        parameters: Object.fromEntries(
-          Object.keys(parameters).map((name) => [name, null]),
-        ),
-      },
+      : { parameters: Object.fromEntries(Object.keys(parameters).map((name) => [name, null])) },
   });
 }
 
-async function change(
-  shared: Ha,
-  body: ConfigBody,
-  call: RouteCall,
-): Promise<RouteResponse> {
+async function change(shared: Ha, body: ConfigBody, call: RouteCall): Promise<RouteResponse> {
   const { method } = call.request;
   const replaces = method === "PUT";
   const { parameters, pg_hba: lines } = body.postgresql ?? {};
@@ -177,25 +137,16 @@ export function modeAfterPatch(
   if (mode === false || mode === "off") return "off";
   if (mode === undefined && current === "off") {
     if (!strict) return "off";
-    throw new Problem(
-      "bad_request",
-      "synchronous_mode_strict: turn synchronous_mode on as well",
-    );
+    throw new Problem("bad_request", "synchronous_mode_strict: turn synchronous_mode on as well");
   }
   const isStrict = strict === undefined ? current === "strict" : strict;
   return isStrict ? "strict" : "quorum";
 }
 
 /** Replaces all rules. A line that exists keeps its name; a new one is named after its version and place. */
-function hbaChangeOf(
-  current: readonly NamedHbaRule[],
-  lines: readonly string[],
-  version: number,
-): HbaChange {
+function hbaChangeOf(current: readonly NamedHbaRule[], lines: readonly string[], version: number): HbaChange {
   const names = new Map(current.map(({ name, rule }) => [rule, name]));
-  const wanted = lines.map((line, at) =>
-    [names.get(line) ?? `rule_${version}_${at + 1}`, line] as const
-  );
+  const wanted = lines.map((line, at) => [names.get(line) ?? `rule_${version}_${at + 1}`, line] as const);
   const removed = current.map(({ name }) => [name, null] as const);
   return {
     kind: "edit",
@@ -208,15 +159,13 @@ type SwitchoverBody = v.InferOutput<typeof SWITCHOVER_BODY>;
 
 /** Patroni's routes that change the primary. */
 function patroniSwitchoverRoutes(ha: Ha): Route[] {
-  const handleWith = (run: typeof handleSwitchover) =>
-  (
-    { body }: { readonly body: SwitchoverBody },
-    call: RouteCall,
-  ): Promise<RouteResponse> =>
-    run(ha, body, call).catch((error) => {
-      const code = call.end.hasCommitted() ? "not_done" : "precondition_failed";
-      throw recodeProblem(error, "conflict", code);
-    });
+  const handleWith =
+    (run: typeof handleSwitchover) =>
+    ({ body }: { readonly body: SwitchoverBody }, call: RouteCall): Promise<RouteResponse> =>
+      run(ha, body, call).catch((error) => {
+        const code = call.end.hasCommitted() ? "not_done" : "precondition_failed";
+        throw recodeProblem(error, "conflict", code);
+      });
   return [
     defineRoute({
       method: "POST",
@@ -225,10 +174,7 @@ function patroniSwitchoverRoutes(ha: Ha): Route[] {
       anyContentType: true,
       summary: "Patroni: switch over from `leader`",
       body: jsonBody(SWITCHOVER_BODY),
-      answers: textAnswers(
-        "The new primary is open, or the switchover is scheduled",
-        [200, 202],
-      ),
+      answers: textAnswers("The new primary is open, or the switchover is scheduled", [200, 202]),
       handle: handleWith(handleSwitchover),
     }),
     defineRoute({
@@ -243,11 +189,7 @@ function patroniSwitchoverRoutes(ha: Ha): Route[] {
   ];
 }
 
-async function handleSwitchover(
-  shared: Ha,
-  body: SwitchoverBody,
-  call: RouteCall,
-): Promise<RouteResponse> {
+async function handleSwitchover(shared: Ha, body: SwitchoverBody, call: RouteCall): Promise<RouteResponse> {
   if (!body.leader) {
     throw new Problem("bad_request", "leader: name the present primary");
   }
@@ -260,17 +202,9 @@ async function handleSwitchover(
   if (typeof body.scheduled_at === "string") {
     const atMs = parseScheduledTime(body.scheduled_at, Date.now());
     if (nextScheduledJob(shared.node, "switchover", from)) {
-      throw new Problem(
-        "conflict",
-        "A switchover is scheduled already; DELETE /switchover first",
-      );
+      throw new Problem("conflict", "A switchover is scheduled already; DELETE /switchover first");
     }
-    await scheduleJob(
-      shared,
-      call,
-      { kind: "switchover", target, from },
-      atMs,
-    );
+    await scheduleJob(shared, call, { kind: "switchover", target, from }, atMs);
     return respondWithText("Switchover scheduled", 202);
   }
   const { primary } = await switchOver(ha, target, from);
@@ -278,61 +212,39 @@ async function handleSwitchover(
   if (primary !== from) {
     return respondWithText(`Successfully switched over to "${name}"`);
   }
-  throw new Problem(
-    "conflict",
-    `Switchover failed: ${name} is the primary again; see /v1/failover/history`,
-  );
+  throw new Problem("conflict", `Switchover failed: ${name} is the primary again; see /v1/failover/history`);
 }
 
-async function handleFailover(
-  shared: Ha,
-  body: SwitchoverBody,
-  call: RouteCall,
-): Promise<RouteResponse> {
+async function handleFailover(shared: Ha, body: SwitchoverBody, call: RouteCall): Promise<RouteResponse> {
   if (!body.candidate && !body.member) {
     throw new Problem("bad_request", "candidate: name the new primary");
   }
   if (body.leader) return await handleSwitchover(shared, body, call);
   if (typeof body.scheduled_at === "string") {
-    throw new Problem(
-      "bad_request",
-      "scheduled_at: only a switchover can be scheduled",
-    );
+    throw new Problem("bad_request", "scheduled_at: only a switchover can be scheduled");
   }
   const ha = shared.forCall(call);
   requireMajority(ha);
   const target = candidateOf(shared, body);
   const { primary } = await failOver(ha, { target, allowDataLoss: false });
-  return respondWithText(
-    `Successfully failed over to "${shared.node.nameOf(primary)}"`,
-  );
+  return respondWithText(`Successfully failed over to "${shared.node.nameOf(primary)}"`);
 }
 
-function candidateOf(
-  ha: Ha,
-  { candidate, member }: SwitchoverBody,
-): number | null {
+function candidateOf(ha: Ha, { candidate, member }: SwitchoverBody): number | null {
   const name = candidate || member;
   if (!name) return null;
-  const id = ha.state().members.keys().find((one) =>
-    ha.node.nameOf(one) === name
-  );
+  const id = ha.state().members.keys().find((one) => ha.node.nameOf(one) === name);
   if (id !== undefined) return id;
   throw new Problem("conflict", "candidate does not exist; see /cluster");
 }
 
 const RESTART_BODY = v.strictObject({
-  role: v.optional(
-    v.picklist(["primary", "master", "replica"]),
-  ),
+  role: v.optional(v.picklist(["primary", "master", "replica"])),
   schedule: v.optional(v.string()),
   restart_pending: v.optional(v.boolean()),
   postgres_version: v.optional(v.string()),
 });
-const REINITIALIZE_BODY = v.strictObject({
-  force: v.optional(v.boolean()),
-  from_leader: v.optional(v.boolean()),
-});
+const REINITIALIZE_BODY = v.strictObject({ force: v.optional(v.boolean()), from_leader: v.optional(v.boolean()) });
 
 type RestartBody = v.InferOutput<typeof RESTART_BODY>;
 
@@ -346,16 +258,11 @@ function patroniTaskRoutes(ha: Ha): Route[] {
       anyContentType: true,
       summary: "Patroni: restart this node's PostgreSQL in place",
       body: jsonBody(RESTART_BODY),
-      answers: textAnswers(
-        "PostgreSQL runs again, or the restart is scheduled",
-        [200, 202],
-      ),
+      answers: textAnswers("PostgreSQL runs again, or the restart is scheduled", [200, 202]),
       handle: ({ body }, call) =>
         body.schedule !== undefined
           ? scheduleRestart(ha, call, body.schedule, body)
-          : restart(ha.forCall(call), body).catch(
-            notDone,
-          ),
+          : restart(ha.forCall(call), body).catch(notDone),
     }),
     defineRoute({
       method: "POST",
@@ -364,9 +271,7 @@ function patroniTaskRoutes(ha: Ha): Route[] {
       anyContentType: true,
       summary: "Patroni: reload this node's file and its PostgreSQL",
       body: EMPTY_BODY,
-      answers: textAnswers("The file was read, and PostgreSQL will reload", [
-        202,
-      ]),
+      answers: textAnswers("The file was read, and PostgreSQL will reload", [202]),
       handle: (_input, call) => reload(ha.forCall(call)).catch(notDone),
     }),
     defineRoute({
@@ -376,10 +281,7 @@ function patroniTaskRoutes(ha: Ha): Route[] {
       summary: "Patroni: replace this standby's data by a new clone",
       body: jsonBody(REINITIALIZE_BODY),
       answers: textAnswers("The node has the task"),
-      handle: ({ body }, call) =>
-        reinitialize(ha.forCall(call), body).catch(
-          notDone,
-        ),
+      handle: ({ body }, call) => reinitialize(ha.forCall(call), body).catch(notDone),
     }),
   ];
 }
@@ -394,16 +296,10 @@ async function requireIdle(ha: Ha, id: number): Promise<void> {
   const task = ha.state().members.get(id)?.order;
   // A reload may be replaced: a restart and a clone read the configuration too.
   if (!task || task.outcome !== null || task.kind === "reload") return;
-  throw new Problem(
-    "conflict",
-    `${task.kind} already in progress; wait for its end`,
-  );
+  throw new Problem("conflict", `${task.kind} already in progress; wait for its end`);
 }
 
-async function restart(
-  ha: Ha,
-  body: RestartBody,
-): Promise<RouteResponse> {
+async function restart(ha: Ha, body: RestartBody): Promise<RouteResponse> {
   const { id } = ha.node;
   await requireIdle(ha, id);
   const isPrimary = currentPrimary(ha.state())?.id === id;
@@ -414,56 +310,31 @@ async function restart(
     version: report?.version ?? "",
   });
   if (unmet !== null) {
-    throw new Problem(
-      "conflict",
-      `restart conditions are not satisfied: ${unmet}`,
-    );
+    throw new Problem("conflict", `restart conditions are not satisfied: ${unmet}`);
   }
   if (isPrimary && ha.state().paused) {
-    throw new Problem(
-      "conflict",
-      "Failover is paused, so the primary would not open again; resume first",
-    );
+    throw new Problem("conflict", "Failover is paused, so the primary would not open again; resume first");
   }
   // A primary starts as a standby, and clients wait for the next epoch.
   const epoch = newestEpoch(ha.state()) + (isPrimary ? 1 : 0);
-  const number = await requestMemberTask(ha, {
-    id,
-    kind: "restart",
-    inPlace: isPrimary,
-  });
+  const number = await requestMemberTask(ha, { id, kind: "restart", inPlace: isPrimary });
   const { done, why } = await waitForRestart(ha, id, number);
   if (!done) throw new Problem("conflict", `restart failed: ${why}`);
-  const isOpen = ({ phase }: ClusterState): boolean =>
-    phase.kind === "open" && phase.epoch >= epoch;
+  const isOpen = ({ phase }: ClusterState): boolean => phase.kind === "open" && phase.epoch >= epoch;
   if (isOpen(await waitForClusterState(ha, RESTART_TIMEOUT_MS, isOpen))) {
     return respondWithText("restarted successfully");
   }
-  throw new Problem(
-    "outcome_unknown",
-    "PostgreSQL has restarted, but no primary has opened; see /v1/explain",
-  );
+  throw new Problem("outcome_unknown", "PostgreSQL has restarted, but no primary has opened; see /v1/explain");
 }
 
-async function scheduleRestart(
-  ha: Ha,
-  call: RouteCall,
-  time: string,
-  body: RestartBody,
-): Promise<RouteResponse> {
+async function scheduleRestart(ha: Ha, call: RouteCall, time: string, body: RestartBody): Promise<RouteResponse> {
   const atMs = parseScheduledTime(time, Date.now());
   if (body.postgres_version !== undefined) {
-    throw new Problem(
-      "bad_request",
-      "postgres_version: a scheduled restart can't have this condition",
-    );
+    throw new Problem("bad_request", "postgres_version: a scheduled restart can't have this condition");
   }
   await ha.confirmedFor(call);
   if (nextScheduledJob(ha.node, "restart", ha.node.id)) {
-    throw new Problem(
-      "conflict",
-      "A restart is scheduled already; DELETE /restart first",
-    );
+    throw new Problem("conflict", "A restart is scheduled already; DELETE /restart first");
   }
   const role = body.role === "replica" ? "standby" : "primary";
   await scheduleJob(ha, call, {
@@ -479,22 +350,14 @@ async function scheduleRestart(
 /** Names the condition of a restart that a server does not meet; null if it meets all. */
 export function unmetRestartCondition(
   { role, restart_pending: onlyPending, postgres_version: below }: RestartBody,
-  server: {
-    readonly role: string;
-    readonly isPending: boolean;
-    readonly version: string;
-  },
+  server: { readonly role: string; readonly isPending: boolean; readonly version: string },
 ): keyof RestartBody | null {
   if (below !== undefined && !/^\d+(\.\d+){1,2}$/.test(below)) {
-    throw new Problem(
-      "bad_request",
-      "postgres_version: expected a version, such as 17.2",
-    );
+    throw new Problem("bad_request", "postgres_version: expected a version, such as 17.2");
   }
   if (role && role.replace("master", "primary") !== server.role) return "role";
   if (onlyPending && !server.isPending) return "restart_pending";
-  const isOlder = !below ||
-    versionNumberOf(server.version) < versionNumberOf(below);
+  const isOlder = !below || versionNumberOf(server.version) < versionNumberOf(below);
   return isOlder ? null : "postgres_version";
 }
 
@@ -504,11 +367,7 @@ function versionNumberOf(text: string): number {
   return Number(major) * 10_000 + Number(minor);
 }
 
-async function waitForRestart(
-  ha: Ha,
-  id: number,
-  number: number,
-): Promise<TaskOutcome> {
+async function waitForRestart(ha: Ha, id: number, number: number): Promise<TaskOutcome> {
   const isOver = ({ members }: ClusterState): boolean => {
     const task = members.get(id)?.order;
     return task?.number !== number || task.outcome !== null;
@@ -522,9 +381,7 @@ async function waitForRestart(
   );
 }
 
-async function reload(
-  ha: Ha,
-): Promise<RouteResponse> {
+async function reload(ha: Ha): Promise<RouteResponse> {
   const { id, kind } = ha.node;
   await requireIdle(ha, id);
   await reloadConfigFile(ha.node);
@@ -534,21 +391,13 @@ async function reload(
   return respondWithText("reload scheduled", 202);
 }
 
-async function reinitialize(
-  ha: Ha,
-  body: v.InferOutput<typeof REINITIALIZE_BODY>,
-): Promise<RouteResponse> {
+async function reinitialize(ha: Ha, body: v.InferOutput<typeof REINITIALIZE_BODY>): Promise<RouteResponse> {
   const { id } = ha.node;
   if (!body.force) await requireIdle(ha, id);
   const primary = currentPrimary(ha.state())?.id;
-  const source = ha.state().members.values().find((one) =>
-    one.tags.clonefrom && one.id !== id && one.id !== primary
-  );
+  const source = ha.state().members.values().find((one) => one.tags.clonefrom && one.id !== id && one.id !== primary);
   if (body.from_leader && source) {
-    throw new Problem(
-      "conflict",
-      `The clone would come from node ${source.id}; remove its tag clonefrom first`,
-    );
+    throw new Problem("conflict", `The clone would come from node ${source.id}; remove its tag clonefrom first`);
   }
   await requestMemberTask(ha, { id, kind: "reinit", inPlace: false });
   return respondWithText("reinitialize started");

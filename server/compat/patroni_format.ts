@@ -2,31 +2,17 @@ import type { Ha } from "../ha/ha.ts";
 import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/jobs.ts";
 import { cancelScheduledJob } from "../ha/routes.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
-import type {
-  ResponseSpecs,
-  Route,
-  RouteResponse,
-} from "../platform/http/route.ts";
+import type { ResponseSpecs, Route, RouteResponse } from "../platform/http/route.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import type {
-  CollectedMetric,
-  MetricSample,
-} from "../platform/observe/metrics.ts";
-import type {
-  PATRONI_CLUSTER_RESPONSE,
-  PATRONI_NODE_RESPONSE,
-} from "./schemas.ts";
+import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
+import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE } from "./schemas.ts";
 
 const TEXT_TYPE = "text/plain; charset=utf-8";
-const TIME =
-  /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
+const TIME = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(Z|[+-]\d\d(?::?\d\d)?)?$/;
 
 /** Describes responses that are one line of text. */
-export function textAnswers(
-  summary: string,
-  statuses: readonly number[] = [200],
-): ResponseSpecs {
+export function textAnswers(summary: string, statuses: readonly number[] = [200]): ResponseSpecs {
   const spec = { summary, contentType: TEXT_TYPE, schema: null };
   return Object.fromEntries(statuses.map((status) => [status, spec]));
 }
@@ -37,21 +23,14 @@ export function respondWithText(text: string, status = 200): RouteResponse {
 }
 
 /** Gives a problem the code whose status Patroni has for it. Other errors stay as they are. */
-export function recodeProblem(
-  error: unknown,
-  from: ProblemCode,
-  to: ProblemCode,
-): unknown {
+export function recodeProblem(error: unknown, from: ProblemCode, to: ProblemCode): unknown {
   if (!(error instanceof Problem) || error.code !== from) return error;
   return new Problem(to, error.message, error.options);
 }
 
 /** Writes a time with a numeric zone, which Python before 3.11 needs. */
 export function formatPatroniTime(atMs: number, separator = "T"): string {
-  return new Date(atMs).toISOString().replace("T", separator).replace(
-    "Z",
-    "+00:00",
-  );
+  return new Date(atMs).toISOString().replace("T", separator).replace("Z", "+00:00");
 }
 
 /** Reads the time of a scheduled action: ISO 8601 with a zone, and after `nowMs`. */
@@ -60,21 +39,13 @@ export function parseScheduledTime(text: string, nowMs: number): number {
   if (time && !zone) {
     throw new Problem("bad_request", "The time needs a zone, such as +02:00");
   }
-  const atMs = Date.parse(
-    `${day}T${time}${zone?.length === 3 ? `${zone}:00` : zone}`,
-  );
+  const atMs = Date.parse(`${day}T${time}${zone?.length === 3 ? `${zone}:00` : zone}`);
   // Date.parse() takes February 30 for a day in March.
   if (Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
-    throw new Problem(
-      "bad_time",
-      "The time is not like 2030-01-31T22:00+02:00",
-    );
+    throw new Problem("bad_time", "The time is not like 2030-01-31T22:00+02:00");
   }
   if (atMs > nowMs) return atMs;
-  throw new Problem(
-    "bad_time",
-    `The time has passed; on this node it is ${formatPatroniTime(nowMs)}`,
-  );
+  throw new Problem("bad_time", `The time has passed; on this node it is ${formatPatroniTime(nowMs)}`);
 }
 
 /** The next scheduled switchover, or restart of only this member. Patroni's clients know no rolling restart. */
@@ -85,8 +56,7 @@ export function nextScheduledJob(
 ): ScheduledJob | undefined {
   return machine.get(SCHEDULE).filter(({ state, atMs, action }) =>
     state === "waiting" && atMs !== null && action.kind === kind &&
-    (action.kind === "switchover" ||
-      action.nodes?.length === 1 && action.nodes[0] === id)
+    (action.kind === "switchover" || action.nodes?.length === 1 && action.nodes[0] === id)
   ).toSorted((a, b) => Number(a.atMs) - Number(b.atMs))[0];
 }
 
@@ -134,10 +104,7 @@ export function patroniScheduleRoutes(ha: Ha): Route[] {
       await ha.confirmedFor(call);
       const job = nextScheduledJob(ha.node, kind, ha.node.id);
       if (!job) {
-        throw new Problem(
-          "not_found",
-          `no ${kind} is scheduled; /v1/schedule lists all jobs`,
-        );
+        throw new Problem("not_found", `no ${kind} is scheduled; /v1/schedule lists all jobs`);
       }
       await cancelScheduledJob(ha, call, job.id);
       return respondWithText(`scheduled ${kind} deleted`);
@@ -149,9 +116,7 @@ export function patroniScheduleRoutes(ha: Ha): Route[] {
 export type MetricRow<S> = readonly [
   name: string,
   help: string,
-  read: (
-    source: S,
-  ) => number | boolean | null | undefined | readonly MetricSample[],
+  read: (source: S) => number | boolean | null | undefined | readonly MetricSample[],
 ];
 
 export function metricsOfRows<S>(

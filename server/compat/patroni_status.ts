@@ -1,23 +1,11 @@
 import type * as v from "valibot";
 import { formatLsn } from "../../base/mod.ts";
-import {
-  continuesTimeline,
-  copyOfName,
-  type DataMember,
-  grantOf,
-  NO_TAGS,
-  type Tags,
-} from "../../pg/cluster/mod.ts";
+import { continuesTimeline, copyOfName, type DataMember, grantOf, NO_TAGS, type Tags } from "../../pg/cluster/mod.ts";
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
 import { isPostgresRunning } from "../ha/agent_reports.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
-import {
-  liveReportOf,
-  openPrimaryOf,
-  syncRoleOf,
-  unixSeconds,
-} from "../ha/status.ts";
+import { liveReportOf, openPrimaryOf, syncRoleOf, unixSeconds } from "../ha/status.ts";
 import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
 import { jsonAnswers, respondWith } from "../platform/http/define_route.ts";
@@ -26,23 +14,10 @@ import type { JsonOf } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { renderForeignMetrics } from "../platform/observe/metrics.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import {
-  formatPatroniTime,
-  metricsOfRows,
-  scheduledRestartOf,
-  scheduledSwitchoverOf,
-} from "./patroni_format.ts";
-import {
-  PATRONI_CLUSTER_RESPONSE,
-  PATRONI_HISTORY_RESPONSE,
-  PATRONI_NODE_RESPONSE,
-} from "./schemas.ts";
+import { formatPatroniTime, metricsOfRows, scheduledRestartOf, scheduledSwitchoverOf } from "./patroni_format.ts";
+import { PATRONI_CLUSTER_RESPONSE, PATRONI_HISTORY_RESPONSE, PATRONI_NODE_RESPONSE } from "./schemas.ts";
 
-const STANDBY_ROLES = {
-  sync: "sync_standby",
-  quorum: "quorum_standby",
-  async: "replica",
-} as const;
+const STANDBY_ROLES = { sync: "sync_standby", quorum: "quorum_standby", async: "replica" } as const;
 const NO_FAILSAFE = "Always 0: pgraft has no failsafe mode";
 
 /** The body of `/patroni`. */
@@ -77,37 +52,25 @@ export function patroniStatusRoutes({ ha, meter }: Health): Route[] {
     handle: async () => respondWith(schema, await read(ha)),
   });
   return [
-    show(
-      "/patroni",
-      "this node",
-      PATRONI_NODE_RESPONSE,
-      async () => patroniNodeOf(ha, await meter.serverFacts()),
-    ),
+    show("/patroni", "this node", PATRONI_NODE_RESPONSE, async () => patroniNodeOf(ha, await meter.serverFacts())),
     show("/cluster", "the members", PATRONI_CLUSTER_RESPONSE, clusterOf),
     show("/history", "the timelines", PATRONI_HISTORY_RESPONSE, historyOf),
   ];
 }
 
 /** Describes this node. What is not known is left out. */
-function patroniNodeOf(
-  ha: Ha,
-  facts: ServerFacts | null,
-): PatroniNodeJson {
+function patroniNodeOf(ha: Ha, facts: ServerFacts | null): PatroniNodeJson {
   const { id, name, version, clusterName: scope } = ha.node;
   const { paused, systemId } = ha.state();
   const report = liveReportOf(ha, id);
   const primary = openPrimaryOf(ha);
   const part = standbyRoleOf(ha, id);
-  const hasLeader = ha.reports.isStarted &&
-    ha.node.raft.leadership().leaderId !== 0;
+  const hasLeader = ha.reports.isStarted && ha.node.raft.leadership().leaderId !== 0;
   return {
     ...sharedFieldsOf(ha, id),
     role: primary === id ? "primary" : otherRoleOf(report),
     ...report && isPostgresRunning(report) &&
-      {
-        xlog: xlogOf(report, facts),
-        ...facts && serverFieldsOf(ha.node, facts),
-      },
+      { xlog: xlogOf(report, facts), ...facts && serverFieldsOf(ha.node, facts) },
     ...report?.state === "streaming" && { replication_state: "streaming" },
     ...part !== "replica" && { [part]: true },
     ...primary === null && { cluster_unlocked: true },
@@ -124,55 +87,39 @@ function otherRoleOf(report: AgentReport | null): PatroniNodeJson["role"] {
 }
 
 function standbyRoleOf(ha: Ha, id: number): Member["role"] {
-  return liveReportOf(ha, id)?.state === "streaming"
-    ? STANDBY_ROLES[syncRoleOf(ha.joined(), id)]
-    : "replica";
+  return liveReportOf(ha, id)?.state === "streaming" ? STANDBY_ROLES[syncRoleOf(ha.joined(), id)] : "replica";
 }
 
 function sharedFieldsOf(
   ha: Ha,
   id: number,
-): Pick<
-  Member,
-  "state" | "timeline" | "pending_restart" | "scheduled_restart" | "tags"
-> {
+): Pick<Member, "state" | "timeline" | "pending_restart" | "scheduled_restart" | "tags"> {
   const report = liveReportOf(ha, id);
   const tags = tagsOf(ha.node, ha.state().members.get(id)?.tags ?? NO_TAGS);
   return {
     state: report ? STATES[report.state] : "unknown",
     ...report && report.timeline > 0 && { timeline: report.timeline },
-    ...report && report.config.pendingRestart.length > 0 &&
-      { pending_restart: true },
+    ...report && report.config.pendingRestart.length > 0 && { pending_restart: true },
     ...scheduledRestartOf(ha.node, id),
     ...Object.keys(tags).length > 0 && { tags },
   };
 }
 
-function tagsOf(
-  node: LocalNode,
-  { failoverPriority, cascadeFrom, ...flags }: Tags,
-): NonNullable<Member["tags"]> {
+function tagsOf(node: LocalNode, { failoverPriority, cascadeFrom, ...flags }: Tags): NonNullable<Member["tags"]> {
   return {
     ...Object.fromEntries(Object.entries(flags).filter(([, isSet]) => isSet)),
-    ...failoverPriority !== NO_TAGS.failoverPriority &&
-      { failover_priority: failoverPriority },
-    ...cascadeFrom !== null &&
-      { replicatefrom: node.nameOf(cascadeFrom) },
+    ...failoverPriority !== NO_TAGS.failoverPriority && { failover_priority: failoverPriority },
+    ...cascadeFrom !== null && { replicatefrom: node.nameOf(cascadeFrom) },
   };
 }
 
-function xlogOf(
-  { primary, position, replayLsn }: AgentReport,
-  facts: ServerFacts | null,
-): PatroniNodeJson["xlog"] {
+function xlogOf({ primary, position, replayLsn }: AgentReport, facts: ServerFacts | null): PatroniNodeJson["xlog"] {
   if (primary) return { location: primary.flushLsn };
   return {
     ...position && { received_location: position.lsn },
     replayed_location: replayLsn,
     ...facts && {
-      replayed_timestamp: facts.replayedAtMs === null
-        ? null
-        : formatPatroniTime(facts.replayedAtMs, " "),
+      replayed_timestamp: facts.replayedAtMs === null ? null : formatPatroniTime(facts.replayedAtMs, " "),
       paused: facts.isReplayPaused,
     },
   };
@@ -181,16 +128,11 @@ function xlogOf(
 function serverFieldsOf(
   node: LocalNode,
   { startedAtMs, version, senders }: ServerFacts,
-): Pick<
-  PatroniNodeJson,
-  "postmaster_start_time" | "server_version" | "replication"
-> {
-  const replication = senders.map(
-    ({ replayLagMs: _, flushLagMs: __, ...row }) => {
-      const id = copyOfName(row.application_name)?.copy.id;
-      return id ? { ...row, application_name: node.nameOf(id) } : row;
-    },
-  );
+): Pick<PatroniNodeJson, "postmaster_start_time" | "server_version" | "replication"> {
+  const replication = senders.map(({ replayLagMs: _, flushLagMs: __, ...row }) => {
+    const id = copyOfName(row.application_name)?.copy.id;
+    return id ? { ...row, application_name: node.nameOf(id) } : row;
+  });
   return {
     postmaster_start_time: formatPatroniTime(startedAtMs, " "),
     server_version: version,
@@ -202,18 +144,14 @@ function clusterOf(ha: Ha): Cluster {
   ha.node.requireMember();
   const { members, paused } = ha.state();
   return {
-    members: [...members.values()].map((one) => memberOf(ha, one))
-      .toSorted((a, b) => a.name < b.name ? -1 : 1),
+    members: [...members.values()].map((one) => memberOf(ha, one)).toSorted((a, b) => a.name < b.name ? -1 : 1),
     ...paused && { pause: true },
     ...scheduledSwitchoverOf(ha.node),
     scope: ha.node.clusterName,
   };
 }
 
-function memberOf(
-  ha: Ha,
-  { id, host, port }: DataMember,
-): Member {
+function memberOf(ha: Ha, { id, host, port }: DataMember): Member {
   const primary = openPrimaryOf(ha);
   const report = liveReportOf(ha, id);
   const api = ha.node.state(MEMBER_TABLE).get(id)?.api;
@@ -235,8 +173,7 @@ function positionsOf(
   endLsn: number | undefined,
 ): Pick<Member, `${"receive_" | "replay_" | ""}${"lsn" | "lag"}`> {
   const text = (lsn?: number): string => lsn ? formatLsn(lsn) : "unknown";
-  const lag = (lsn?: number): Member["lag"] =>
-    lsn && endLsn ? Math.max(0, endLsn - lsn) : "unknown";
+  const lag = (lsn?: number): Member["lag"] => lsn && endLsn ? Math.max(0, endLsn - lsn) : "unknown";
   const received = report?.position?.lsn;
   return {
     receive_lsn: text(received),
@@ -248,9 +185,7 @@ function positionsOf(
   };
 }
 
-function historyOf(
-  ha: Ha,
-): JsonOf<typeof PATRONI_HISTORY_RESPONSE> {
+function historyOf(ha: Ha): JsonOf<typeof PATRONI_HISTORY_RESPONSE> {
   ha.node.requireMember();
   const state = ha.state();
   return state.history.flatMap(({ epoch, reason, promotedAtMs, to }) => {
@@ -258,13 +193,7 @@ function historyOf(
     const ended = grant && grantOf(state, grant.parent);
     if (!ended || promotedAtMs === null) return [];
     if (continuesTimeline(state, grant)) return [];
-    return [[
-      ended.timeline,
-      grant.startLsn,
-      reason,
-      formatPatroniTime(promotedAtMs),
-      ha.node.nameOf(to),
-    ]];
+    return [[ended.timeline, grant.startLsn, reason, formatPatroniTime(promotedAtMs), ha.node.nameOf(to)]];
   });
 }
 
@@ -285,11 +214,7 @@ const GAUGES = metricsOfRows<Source>("patroni", "gauge", [
   [
     "version",
     "pgraft's version, with two digits for each part",
-    (s) =>
-      s.patroni.version.split(".", 3).reduce(
-        (sum, part) => sum * 100 + parseInt(part),
-        0,
-      ),
+    (s) => s.patroni.version.split(".", 3).reduce((sum, part) => sum * 100 + parseInt(part), 0),
   ],
   ["postgres_running", "Whether PostgreSQL runs", (s) => s.state === "running"],
   [
@@ -297,30 +222,14 @@ const GAUGES = metricsOfRows<Source>("patroni", "gauge", [
     "4 cloning, 5 running, 6 starting, 8 failed, 12 stopped, -1 unknown",
     (s) => STATE_CODES[s.state] ?? -1,
   ],
-  [
-    "postmaster_start_time",
-    "When PostgreSQL started",
-    ({ facts }) => facts && facts.startedAtMs / 1000,
-  ],
+  ["postmaster_start_time", "When PostgreSQL started", ({ facts }) => facts && facts.startedAtMs / 1000],
   ["postgres_server_version", "PostgreSQL's version", (s) => s.server_version],
   ["postgres_timeline", "PostgreSQL's timeline", (s) => s.timeline],
-  [
-    "postgres_streaming",
-    "Whether this standby streams",
-    (s) => s.replication_state === "streaming",
-  ],
+  ["postgres_streaming", "Whether this standby streams", (s) => s.replication_state === "streaming"],
   ["primary", "Whether this is the open primary", (s) => s.role === "primary"],
   ["master", "The old name of patroni_primary", (s) => s.role === "primary"],
-  [
-    "replica",
-    "Whether this is a standby that runs",
-    (s) => s.role === "replica" && s.state === "running",
-  ],
-  [
-    "sync_standby",
-    "Whether every commit waits for this standby",
-    (s) => s.sync_standby ?? false,
-  ],
+  ["replica", "Whether this is a standby that runs", (s) => s.role === "replica" && s.state === "running"],
+  ["sync_standby", "Whether every commit waits for this standby", (s) => s.sync_standby ?? false],
   [
     "quorum_standby",
     "Whether this is one of the standbys that may confirm a commit",
@@ -329,8 +238,7 @@ const GAUGES = metricsOfRows<Source>("patroni", "gauge", [
   [
     "xlog_replayed_timestamp",
     "The time of the last replayed commit; 0 for none",
-    ({ facts, role }) =>
-      role === "primary" ? 0 : facts && (facts.replayedAtMs ?? 0) / 1000,
+    ({ facts, role }) => role === "primary" ? 0 : facts && (facts.replayedAtMs ?? 0) / 1000,
   ],
   ["xlog_paused", "Whether replay is paused", (s) => s.facts?.isReplayPaused],
   [
@@ -338,16 +246,8 @@ const GAUGES = metricsOfRows<Source>("patroni", "gauge", [
     "Whether this node knows no open primary or no Raft leader",
     (s) => s.cluster_unlocked ?? false,
   ],
-  [
-    "dcs_last_seen",
-    "The last scrape at which this node knew a Raft leader",
-    (s) => s.dcs_last_seen,
-  ],
-  [
-    "pending_restart",
-    "Whether a parameter waits for a restart",
-    (s) => s.pending_restart ?? false,
-  ],
+  ["dcs_last_seen", "The last scrape at which this node knew a Raft leader", (s) => s.dcs_last_seen],
+  ["pending_restart", "Whether a parameter waits for a restart", (s) => s.pending_restart ?? false],
   ["is_paused", "Whether failover is paused", (s) => s.pause ?? false],
   [
     "failover_priority",
@@ -362,27 +262,13 @@ const GAUGES = metricsOfRows<Source>("patroni", "gauge", [
 ]);
 
 const COUNTERS = metricsOfRows<Source>("patroni", "counter", [
-  [
-    "xlog_location",
-    "The end of a primary's WAL, else 0",
-    (s) => s.xlog?.location ?? 0,
-  ],
-  [
-    "xlog_received_location",
-    "The end of a standby's WAL, else 0",
-    (s) => s.xlog?.received_location ?? 0,
-  ],
-  [
-    "xlog_replayed_location",
-    "How far a standby has replayed, else 0",
-    (s) => s.xlog?.replayed_location ?? 0,
-  ],
+  ["xlog_location", "The end of a primary's WAL, else 0", (s) => s.xlog?.location ?? 0],
+  ["xlog_received_location", "The end of a standby's WAL, else 0", (s) => s.xlog?.received_location ?? 0],
+  ["xlog_replayed_location", "How far a standby has replayed, else 0", (s) => s.xlog?.replayed_location ?? 0],
 ]);
 
 /** Creates the function that renders Patroni's metrics. A witness has none, or it would count as a dead server. */
-export function createPatroniMetrics(
-  ha: Ha,
-): (facts: ServerFacts | null) => string {
+export function createPatroniMetrics(ha: Ha): (facts: ServerFacts | null) => string {
   let lastSeen = 0;
   return (facts) => {
     const { id, kind, machine, name, clusterName } = ha.node;

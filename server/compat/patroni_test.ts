@@ -16,19 +16,13 @@ Deno.test("modeAfterPatch() weakens the mode only if the body says so", () => {
   for (const [before, body, after] of cases) {
     assertEquals(modeAfterPatch(before, body), after, JSON.stringify(body));
   }
-  assertThrows(
-    () => modeAfterPatch("off", { synchronous_mode_strict: true }),
-    Problem,
-  );
+  assertThrows(() => modeAfterPatch("off", { synchronous_mode_strict: true }), Problem);
 });
 
 Deno.test("parseScheduledTime() takes only a real time with a zone in the future", () => {
   const nowMs = Date.UTC(2030, 0);
   for (const time of ["T10:00Z", " 12:00:00+02", "T08:30:00.000000-0130"]) {
-    assertEquals(
-      parseScheduledTime(`2030-02-01${time}`, nowMs),
-      Date.UTC(2030, 1, 1, 10),
-    );
+    assertEquals(parseScheduledTime(`2030-02-01${time}`, nowMs), Date.UTC(2030, 1, 1, 10));
   }
   const statuses = {
     "2030-02-01T10:00": 400,
@@ -39,11 +33,7 @@ Deno.test("parseScheduledTime() takes only a real time with a zone in the future
     "": 422,
   };
   for (const [text, status] of Object.entries(statuses)) {
-    assertEquals(
-      assertThrows(() => parseScheduledTime(text, nowMs), Problem).status,
-      status,
-      text,
-    );
+    assertEquals(assertThrows(() => parseScheduledTime(text, nowMs), Problem).status, status, text);
   }
 });
 

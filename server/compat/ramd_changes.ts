@@ -3,32 +3,18 @@ import { formatHostPort, parseHostPort } from "../../base/mod.ts";
 import { currentPrimary, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import { assessPrimary } from "../../pg/policy/mod.ts";
 import { setSynchronousMode } from "../ha/cluster_config.ts";
-import {
-  failOver,
-  type PrimaryChangeResult,
-  setMaintenance,
-  switchOver,
-} from "../ha/operator_requests.ts";
+import { failOver, type PrimaryChangeResult, setMaintenance, switchOver } from "../ha/operator_requests.ts";
 import { requireMajority } from "../ha/routes.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { unixSeconds } from "../ha/status.ts";
 import type { Members } from "../members/members.ts";
-import {
-  EMPTY_BODY,
-  jsonBody,
-  MEMBER_ID_FIELD,
-} from "../platform/http/define_route.ts";
+import { EMPTY_BODY, jsonBody, MEMBER_ID_FIELD } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Route, RouteCall } from "../platform/http/route.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { reloadConfigFile } from "../platform/observe/routes.ts";
-import {
-  defineRamdRoute,
-  ramdMaintenanceOf,
-  ramdSyncOf,
-  requireRamdNode,
-} from "./ramd_status.ts";
+import { defineRamdRoute, ramdMaintenanceOf, ramdSyncOf, requireRamdNode } from "./ramd_status.ts";
 import {
   RAMD_FAILOVER_RESPONSE,
   RAMD_MAINTENANCE_RESPONSE,
@@ -51,11 +37,7 @@ const ADD_BODY = v.strictObject({
 
 /** ramd's routes that change something. */
 export function ramdChangeRoutes(members: Members): Route[] {
-  return [
-    ...primaryRoutes(members),
-    ...settingRoutes(members),
-    ...memberRoutes(members),
-  ];
+  return [...primaryRoutes(members), ...settingRoutes(members), ...memberRoutes(members)];
 }
 
 function primaryRoutes(members: Members): Route[] {
@@ -68,9 +50,7 @@ function primaryRoutes(members: Members): Route[] {
       response: RAMD_SWITCHOVER_RESPONSE,
       run: async ({ id }, call) => {
         requireRamdNode(members.ha, id);
-        return switched(
-          await switchOver(members.ha.forCall(call), id),
-        );
+        return switched(await switchOver(members.ha.forCall(call), id));
       },
     }),
     defineRamdRoute({
@@ -84,22 +64,16 @@ function primaryRoutes(members: Members): Route[] {
         const ha = members.ha.forCall(call);
         const result = await switchOver(ha, null, id);
         if (result.primary !== id) return switched(result);
-        throw new Problem(
-          "conflict",
-          `Node ${id} is the primary again; see /v1/failover/history`,
-        );
+        throw new Problem("conflict", `Node ${id} is the primary again; see /v1/failover/history`);
       },
     }),
     defineRamdRoute({
       path: "failover",
       access: "administer",
       summary: "fail over if the primary is lost or a target is named",
-      body: jsonBody(
-        v.strictObject({ target_node: v.optional(MEMBER_ID_FIELD) }),
-      ),
+      body: jsonBody(v.strictObject({ target_node: v.optional(MEMBER_ID_FIELD) })),
       response: RAMD_FAILOVER_RESPONSE,
-      run: ({ body }, call) =>
-        failOverIfNeeded(members, body.target_node ?? null, call),
+      run: ({ body }, call) => failOverIfNeeded(members, body.target_node ?? null, call),
     }),
   ];
 }
@@ -113,11 +87,7 @@ function settingRoutes(members: Members): Route[] {
       body: jsonBody(v.strictObject({ enabled: v.boolean() })),
       response: RAMD_MAINTENANCE_RESPONSE,
       run: async ({ id, body }, call) => {
-        await setMaintenance(
-          members.ha.forCall(call),
-          id,
-          body.enabled,
-        );
+        await setMaintenance(members.ha.forCall(call), id, body.enabled);
         return ramdMaintenanceOf(members.ha, id);
       },
     }),
@@ -167,14 +137,8 @@ function memberRoutes(members: Members): Route[] {
       method: "POST",
       path: "/api/v1/bootstrap/primary",
       access: "administer",
-      summary:
-        "ramd: refused, because a cluster creates its database by itself",
-      answers: {
-        409: {
-          summary: "A problem that says whether the database exists",
-          schema: {},
-        },
-      },
+      summary: "ramd: refused, because a cluster creates its database by itself",
+      answers: { 409: { summary: "A problem that says whether the database exists", schema: {} } },
       handle: () => {
         throw new Problem(
           "conflict",
@@ -187,9 +151,7 @@ function memberRoutes(members: Members): Route[] {
   ];
 }
 
-function switched(
-  { primary, record }: PrimaryChangeResult,
-): JsonOf<typeof RAMD_SWITCHOVER_RESPONSE> {
+function switched({ primary, record }: PrimaryChangeResult): JsonOf<typeof RAMD_SWITCHOVER_RESPONSE> {
   return {
     status: "success",
     message: `Node ${primary} is the primary`,
@@ -211,10 +173,7 @@ async function failOverIfNeeded(
     current !== undefined && (target ?? current) === current &&
     assessPrimary(ha.state(), ha.policy.evaluate().input).kind !== "lost"
   ) {
-    return {
-      status: "no_action",
-      message: `Node ${current} stays the primary`,
-    };
+    return { status: "no_action", message: `Node ${current} stays the primary` };
   }
   const { primary } = await failOver(ha, { target, allowDataLoss: false });
   return {
@@ -236,21 +195,13 @@ async function setSync(
   const on = state.mode === "off" ? "quorum" : state.mode;
   const required = requiredStandbyCount({ ...state, mode: on });
   if (!isOff && count !== undefined && count !== required) {
-    throw new Problem(
-      "bad_request",
-      `num_sync_standbys: the number of members makes it ${required}; leave it out`,
-    );
+    throw new Problem("bad_request", `num_sync_standbys: the number of members makes it ${required}; leave it out`);
   }
-  await setSynchronousMode(ha, isOff ? "off" : on, {
-    author: call.identity.caller,
-    comment: "",
-  });
+  await setSynchronousMode(ha, isOff ? "off" : on, { author: call.identity.caller, comment: "" });
   return ramdSyncOf(members.ha);
 }
 
-async function reload(
-  node: LocalNode,
-): Promise<JsonOf<typeof RAMD_RELOAD_RESPONSE>> {
+async function reload(node: LocalNode): Promise<JsonOf<typeof RAMD_RELOAD_RESPONSE>> {
   const { changed, applied } = await reloadConfigFile(node);
   const status = applied.length < changed.length ? "partial" : "success";
   return {
@@ -268,20 +219,12 @@ async function add(
 ): Promise<JsonOf<typeof RAMD_MEMBERSHIP_RESPONSE>> {
   const address = formatHostPort({ host, port });
   if (parseHostPort(address) === null) {
-    throw new Problem(
-      "bad_request",
-      "address, port: expected a host and a port",
-    );
+    throw new Problem("bad_request", "address, port: expected a host and a port");
   }
   members.node.requireMember();
-  const same = members.node.status().members.find((one) =>
-    one.id === id || one.address === address
-  );
+  const same = members.node.status().members.find((one) => one.id === id || one.address === address);
   if (same) {
-    throw new Problem(
-      "conflict",
-      `Node ${same.id} at ${same.address} is a member already`,
-    );
+    throw new Problem("conflict", `Node ${same.id} at ${same.address} is a member already`);
   }
   await members.add({ id, address }, end);
   return { success: true, message: `Node ${id} was added`, node_id: id };

@@ -1,11 +1,6 @@
 import type * as v from "valibot";
 import { parseHostPort } from "../../base/mod.ts";
-import {
-  copyOfName,
-  type HistoryRecord,
-  newestRule,
-  requiredStandbyCount,
-} from "../../pg/cluster/mod.ts";
+import { copyOfName, type HistoryRecord, newestRule, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status.ts";
 import type { ServerFacts } from "../health/facts.ts";
@@ -24,10 +19,7 @@ import {
 import { Problem, type Right } from "../platform/http/problem.ts";
 import type { Route, RouteCall } from "../platform/http/route.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
-import {
-  type AuditEntry,
-  MAX_AUDIT_ENTRIES,
-} from "../platform/observe/audit.ts";
+import { type AuditEntry, MAX_AUDIT_ENTRIES } from "../platform/observe/audit.ts";
 import {
   type MetricRegistry,
   type MetricSample,
@@ -128,11 +120,7 @@ function localRoutes(ha: Ha): Route[] {
         const error = unhealthyReason(ha);
         return error === null
           ? respondWith(RAMD_HEALTH_RESPONSE, { status: "healthy" })
-          : respondWith(
-            RAMD_HEALTH_RESPONSE,
-            { status: "unhealthy", error },
-            503,
-          );
+          : respondWith(RAMD_HEALTH_RESPONSE, { status: "unhealthy", error }, 503);
       },
     },
     defineRamdRoute({
@@ -156,18 +144,11 @@ function localRoutes(ha: Ha): Route[] {
       access: "administer",
       summary: "ramd: the end of this node's audit log",
       query: {
-        limit: optionalIntegerParameter(
-          DEFAULT_AUDIT_ENTRIES,
-          "How many calls",
-          { min: 1, max: MAX_AUDIT_ENTRIES },
-        ),
+        limit: optionalIntegerParameter(DEFAULT_AUDIT_ENTRIES, "How many calls", { min: 1, max: MAX_AUDIT_ENTRIES }),
       },
       answers: jsonAnswers(RAMD_AUDIT_RESPONSE),
       handle: ({ query: { limit } }) =>
-        respondWith(
-          RAMD_AUDIT_RESPONSE,
-          ha.node.audit.recent().slice(-limit).reverse().map(auditEntryToJson),
-        ),
+        respondWith(RAMD_AUDIT_RESPONSE, ha.node.audit.recent().slice(-limit).reverse().map(auditEntryToJson)),
     }),
   ];
 }
@@ -176,9 +157,7 @@ function success<T>(data: T): { status: "success"; data: T } {
   return { status: "success", data };
 }
 
-function auditEntryToJson(
-  entry: AuditEntry,
-): JsonOf<typeof RAMD_AUDIT_RESPONSE>[number] {
+function auditEntryToJson(entry: AuditEntry): JsonOf<typeof RAMD_AUDIT_RESPONSE>[number] {
   const [action = "", resource = ""] = entry.call.split(" ");
   return {
     timestamp: unixSeconds(entry.atMs),
@@ -196,13 +175,8 @@ function ramdNodesOf(ha: Ha): RamdNodeJson[] {
   const primary = openPrimaryOf(ha);
   return clusterToJson(ha).members.map((member) => {
     const { id, name, kind, state } = member;
-    const role = kind === "witness"
-      ? kind
-      : id === primary
-      ? "primary"
-      : "standby";
-    const isHealthy =
-      state === (role === "standby" ? "streaming" : "running") &&
+    const role = kind === "witness" ? kind : id === primary ? "primary" : "standby";
+    const isHealthy = state === (role === "standby" ? "streaming" : "running") &&
       liveReportOf(ha, id)?.loginsRefused === undefined;
     const isDown = state === "stopped" || state === "failed";
     return {
@@ -219,10 +193,7 @@ function ramdNodesOf(ha: Ha): RamdNodeJson[] {
 }
 
 /** Describes a member, or throws. */
-export function requireRamdNode(
-  ha: Ha,
-  id: number,
-): RamdNodeJson {
+export function requireRamdNode(ha: Ha, id: number): RamdNodeJson {
   const node = ramdNodesOf(ha).find((one) => one.node_id === id);
   if (node) return node;
   throw new Problem("not_found", "Node not found");
@@ -239,9 +210,7 @@ function ramdClusterOf(ha: Ha): RamdClusterJson {
   const isLost = kind === "open" && primary === null;
   return {
     cluster_name: ha.node.clusterName,
-    status: primary !== null && healthy === nodes.length
-      ? "operational"
-      : "degraded",
+    status: primary !== null && healthy === nodes.length ? "operational" : "degraded",
     primary_node_id: primary ?? -1,
     node_count: nodes.length,
     healthy_nodes: healthy,
@@ -254,28 +223,18 @@ function ramdClusterOf(ha: Ha): RamdClusterJson {
 }
 
 /** Says whether a member is in maintenance. */
-export function ramdMaintenanceOf(
-  ha: Ha,
-  id: number,
-): JsonOf<typeof RAMD_MAINTENANCE_RESPONSE> {
+export function ramdMaintenanceOf(ha: Ha, id: number): JsonOf<typeof RAMD_MAINTENANCE_RESPONSE> {
   const { name } = requireRamdNode(ha, id);
   const isOn = ha.state().members.get(id)?.maintenance ?? false;
-  return success({
-    maintenance_mode: isOn,
-    message: `${name} is ${isOn ? "in" : "not in"} maintenance`,
-  });
+  return success({ maintenance_mode: isOn, message: `${name} is ${isOn ? "in" : "not in"} maintenance` });
 }
 
 /** Describes synchronous replication. */
-export function ramdSyncOf(
-  ha: Ha,
-): JsonOf<typeof RAMD_SYNC_RESPONSE> {
+export function ramdSyncOf(ha: Ha): JsonOf<typeof RAMD_SYNC_RESPONSE> {
   const state = ha.joined().state();
   const rule = newestRule(state);
   const standbys = rule?.required ? rule.standbys : [];
-  const streaming =
-    standbys.filter(({ id }) => liveReportOf(ha, id)?.state === "streaming")
-      .length;
+  const streaming = standbys.filter(({ id }) => liveReportOf(ha, id)?.state === "streaming").length;
   const required = requiredStandbyCount(state);
   return success({
     mode: state.mode === "off" ? "off" : "on",
@@ -309,32 +268,15 @@ interface Source {
 const GAUGES = metricsOfRows<Source>("ramd", "gauge", [
   ["cluster_nodes_total", "Members", (s) => s.cluster.node_count],
   ["cluster_nodes_healthy", "Healthy members", (s) => s.cluster.healthy_nodes],
-  [
-    "cluster_has_quorum",
-    "Whether a Raft leader is known",
-    (s) => s.cluster.has_quorum,
-  ],
-  [
-    "cluster_is_leader",
-    "Whether this node leads Raft",
-    (s) => s.cluster.is_leader,
-  ],
-  [
-    "cluster_primary_node_id",
-    "The open primary; -1 for none",
-    (s) => s.cluster.primary_node_id,
-  ],
+  ["cluster_has_quorum", "Whether a Raft leader is known", (s) => s.cluster.has_quorum],
+  ["cluster_is_leader", "Whether this node leads Raft", (s) => s.cluster.is_leader],
+  ["cluster_primary_node_id", "The open primary; -1 for none", (s) => s.cluster.primary_node_id],
   ["node_healthy", "Whether this node serves in its role", ownHealth],
   ["node_health_score", "The same as ramd_node_healthy", ownHealth],
   [
     "node_wal_lsn",
     "The end of this node's WAL",
-    (s) =>
-      ofNode(
-        s,
-        s.ha.node.id,
-        liveReportOf(s.ha, s.ha.node.id)?.position?.lsn,
-      ),
+    (s) => ofNode(s, s.ha.node.id, liveReportOf(s.ha, s.ha.node.id)?.position?.lsn),
   ],
   [
     "node_replication_lag_ms",
@@ -349,16 +291,9 @@ const GAUGES = metricsOfRows<Source>("ramd", "gauge", [
   [
     "replication_lag_avg_ms",
     "The mean of those lags",
-    ({ lagsMs }) =>
-      lagsMs.size > 0
-        ? lagsMs.values().reduce((a, b) => a + b) / lagsMs.size
-        : null,
+    ({ lagsMs }) => lagsMs.size > 0 ? lagsMs.values().reduce((a, b) => a + b) / lagsMs.size : null,
   ],
-  [
-    "replication_connections_total",
-    "Walsenders",
-    (s) => s.facts?.senders.length,
-  ],
+  ["replication_connections_total", "Walsenders", (s) => s.facts?.senders.length],
   [
     "replication_connections_active",
     "Walsenders that stream",
@@ -369,30 +304,14 @@ const GAUGES = metricsOfRows<Source>("ramd", "gauge", [
     "Whether PostgreSQL serves and answers",
     (s) => s.ha.node.kind === "witness" ? null : s.facts !== null,
   ],
-  [
-    "raft_leader",
-    "The Raft leader; -1 for none",
-    (s) => s.ha.node.raft.leadership().leaderId || -1,
-  ],
-  [
-    "raft_healthy",
-    "Whether a Raft leader is known",
-    (s) => s.cluster.has_quorum,
-  ],
+  ["raft_leader", "The Raft leader; -1 for none", (s) => s.ha.node.raft.leadership().leaderId || -1],
+  ["raft_healthy", "Whether a Raft leader is known", (s) => s.cluster.has_quorum],
   ["raft_nodes", "Members", (s) => s.cluster.node_count],
   ["daemon_uptime_seconds", "The time since the start", uptimeSeconds],
   ["uptime_seconds", "The time since the start", uptimeSeconds],
-  [
-    "cpu_usage_percent",
-    "Use of one core since the last scrape",
-    (s) => s.cpuPercent,
-  ],
+  ["cpu_usage_percent", "Use of one core since the last scrape", (s) => s.cpuPercent],
   ["http_request_duration_seconds", "The mean of all requests", meanSeconds],
-  [
-    "http_request_duration_ms",
-    "The mean of all requests",
-    (s) => meanSeconds(s) * 1000,
-  ],
+  ["http_request_duration_ms", "The mean of all requests", (s) => meanSeconds(s) * 1000],
   alias("raft_term", "pgraft_term"),
   alias("memory_usage_bytes", "process_resident_memory_bytes"),
   alias("postgresql_connections", "pgraft_postgresql_connections"),
@@ -400,50 +319,25 @@ const GAUGES = metricsOfRows<Source>("ramd", "gauge", [
 ]);
 
 const COUNTERS = metricsOfRows<Source>("ramd", "counter", [
-  [
-    "health_checks_total",
-    "Reports of all agents on their PostgreSQL",
-    (s) => s.ha.reports.counts.all,
-  ],
-  [
-    "health_checks_failed",
-    "Reports of a PostgreSQL that did not run",
-    (s) => s.ha.reports.counts.down,
-  ],
+  ["health_checks_total", "Reports of all agents on their PostgreSQL", (s) => s.ha.reports.counts.all],
+  ["health_checks_failed", "Reports of a PostgreSQL that did not run", (s) => s.ha.reports.counts.down],
   ["promotions_total", "Changes of primary", (s) => s.changes.all],
   ["demotions_total", "Planned changes of primary", (s) => s.changes.planned],
-  [
-    "failovers_total",
-    "Unplanned changes of primary",
-    ({ changes }) => changes.all - changes.planned,
-  ],
+  ["failovers_total", "Unplanned changes of primary", ({ changes }) => changes.all - changes.planned],
   ["http_requests_total", "HTTP requests", (s) => sumOf(s.samples, REQUESTS)],
   ...["2xx", "4xx", "5xx"].map((status): MetricRow<Source> => [
     `http_requests_${status}`,
     `HTTP requests with a status of ${status}`,
-    ({ samples }) =>
-      sumOf(
-        samples.filter(({ pairs }) =>
-          pairs.some(([, value]) => value === status)
-        ),
-        REQUESTS,
-      ),
+    ({ samples }) => sumOf(samples.filter(({ pairs }) => pairs.some(([, value]) => value === status)), REQUESTS),
   ]),
 ]);
 
 function alias(name: string, own: string): MetricRow<Source> {
-  return [
-    name,
-    `The same as ${own}`,
-    (s) => s.samples.find((one) => one.name === own)?.value,
-  ];
+  return [name, `The same as ${own}`, (s) => s.samples.find((one) => one.name === own)?.value];
 }
 
 function sumOf(samples: readonly SeriesSample[], name: string): number {
-  return samples.reduce(
-    (sum, one) => one.name === name ? sum + one.value : sum,
-    0,
-  );
+  return samples.reduce((sum, one) => one.name === name ? sum + one.value : sum, 0);
 }
 
 function meanSeconds({ samples }: Source): number {
@@ -455,11 +349,7 @@ function uptimeSeconds({ ha }: Source): number {
   return ha.node.uptimeMs / 1000;
 }
 
-function ofNode(
-  { nodes }: Source,
-  id: number,
-  value: number | undefined,
-): MetricSample[] {
+function ofNode({ nodes }: Source, id: number, value: number | undefined): MetricSample[] {
   const node = nodes.find((one) => one.node_id === id);
   if (!node || value === undefined) return [];
   return [{ labels: { node_id: String(id), hostname: node.hostname }, value }];
@@ -480,10 +370,7 @@ function lagsOf(facts: ServerFacts | null): Map<number, number> {
   );
 }
 
-function countChanges(
-  changes: Changes,
-  history: readonly HistoryRecord[],
-): void {
+function countChanges(changes: Changes, history: readonly HistoryRecord[]): void {
   for (const { epoch, kind, from, to, openedAtMs } of history) {
     if (epoch <= changes.epoch || openedAtMs === null) continue;
     changes.epoch = epoch;
@@ -494,9 +381,7 @@ function countChanges(
 }
 
 /** Creates the function that renders ramd's metrics. A node has none until it has joined. */
-function createRamdMetrics(
-  ha: Ha,
-): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
+function createRamdMetrics(ha: Ha): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
   const changes: Changes = { epoch: 0, all: 0, planned: 0 };
   let last = { atMs: ha.node.startedAtMs, cpuMs: 0 };
   return (facts, samples) => {
@@ -536,9 +421,7 @@ interface RamdRoute<S extends v.GenericSchema, B> {
 export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
   { path, access, summary, body, response, run }: RamdRoute<S, B>,
 ): Route {
-  const params: Record<string, RouteParameter<number>> = path.endsWith(":id")
-    ? { id: MEMBER_ID_PARAMETER }
-    : {};
+  const params: Record<string, RouteParameter<number>> = path.endsWith(":id") ? { id: MEMBER_ID_PARAMETER } : {};
   return defineRoute({
     method: body ? "POST" : "GET",
     path: `/api/v1/${path}`,
@@ -547,23 +430,17 @@ export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
     params,
     ...body && { body },
     answers: jsonAnswers(response),
-    handle: async ({ params: { id = 0 }, body }, call) =>
-      respondWith<S>(response, await run({ id, body }, call)),
+    handle: async ({ params: { id = 0 }, body }, call) => respondWith<S>(response, await run({ id, body }, call)),
   });
 }
 
 /** Creates the function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer. */
-export function createMetricAliases(
-  { ha, meter }: Health,
-): () => Promise<(registry: MetricRegistry) => string> {
+export function createMetricAliases({ ha, meter }: Health): () => Promise<(registry: MetricRegistry) => string> {
   const aliases = ha.node.config.api.metricsAliases;
-  const has = (name: typeof aliases): boolean =>
-    aliases === name || aliases === "all";
+  const has = (name: typeof aliases): boolean => aliases === name || aliases === "all";
   const [patroni, ramd] = [createPatroniMetrics(ha), createRamdMetrics(ha)];
   return async () => {
     const facts = aliases === "none" ? null : await meter.serverFacts();
-    return (registry) =>
-      (has("patroni") ? patroni(facts) : "") +
-      (has("ramd") ? ramd(facts, registry.samples()) : "");
+    return (registry) => (has("patroni") ? patroni(facts) : "") + (has("ramd") ? ramd(facts, registry.samples()) : "");
   };
 }

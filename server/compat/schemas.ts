@@ -4,9 +4,7 @@ import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 /** Patroni leaves out what is false. */
 const FLAG = v.optional(v.boolean());
 const TEXT = v.optional(v.string());
-const LAG = v.optional(
-  described(v.union([UINT, v.picklist(["unknown"])]), "In bytes"),
-);
+const LAG = v.optional(described(v.union([UINT, v.picklist(["unknown"])]), "In bytes"));
 const SECONDS = described(UINT, "Seconds since 1970");
 const PRIMARY_ID = described(v.number(), "-1 for none");
 const status = v.picklist(["success"]);
@@ -18,105 +16,69 @@ const NODE = v.object({
   postgresql_port: described(UINT, "0 without PostgreSQL"),
   role: v.picklist(["primary", "standby", "witness"]),
   state: v.picklist(["healthy", "failed", "unknown"]),
-  is_healthy: described(
-    v.boolean(),
-    "It is the open primary, a streaming standby or a witness that answers",
-  ),
+  is_healthy: described(v.boolean(), "It is the open primary, a streaming standby or a witness that answers"),
   is_primary: v.boolean(),
 });
 
-export const RAMD_NODE_RESPONSE = responseSchema("The member", {
-  status,
-  data: NODE,
-});
+export const RAMD_NODE_RESPONSE = responseSchema("The member", { status, data: NODE });
 
 const MEMBER_FIELDS = {
   state: v.string(),
   timeline: v.optional(UINT),
   pending_restart: FLAG,
-  scheduled_restart: v.optional(
-    v.object({ schedule: v.string(), role: TEXT, restart_pending: FLAG }),
-  ),
-  tags: v.optional(
-    described(
-      v.record(v.string(), v.unknown()),
-      "Those that differ from the default",
-    ),
-  ),
+  scheduled_restart: v.optional(v.object({ schedule: v.string(), role: TEXT, restart_pending: FLAG })),
+  tags: v.optional(described(v.record(v.string(), v.unknown()), "Those that differ from the default")),
 };
 
-export const PATRONI_NODE_RESPONSE = responseSchema(
-  "This node in Patroni's format",
-  {
-    ...MEMBER_FIELDS,
-    role: v.picklist(["primary", "replica", "demoted", "uninitialized"]),
-    postmaster_start_time: TEXT,
-    server_version: v.optional(UINT),
-    xlog: v.optional(v.object({
-      location: v.optional(UINT),
-      received_location: v.optional(UINT),
-      replayed_location: v.optional(UINT),
-      replayed_timestamp: v.optional(v.nullable(v.string())),
-      paused: FLAG,
-    })),
-    replication: v.optional(v.array(v.object({
-      usename: v.nullable(v.string()),
-      application_name: described(
-        v.string(),
-        "The name of the member, if it is one",
-      ),
-      client_addr: v.nullable(v.string()),
-      state: v.string(),
-      sync_state: v.string(),
-      sync_priority: UINT,
-    }))),
-    replication_state: TEXT,
-    sync_standby: FLAG,
-    quorum_standby: FLAG,
-    cluster_unlocked: described(
-      FLAG,
-      "This node knows no open primary or no Raft leader",
-    ),
-    pause: FLAG,
-    dcs_last_seen: v.optional(
-      described(
-        UINT,
-        "Now, in seconds since 1970; absent without a Raft leader",
-      ),
-    ),
-    database_system_identifier: TEXT,
-    patroni: v.object({
-      version: described(v.string(), "pgraft's version"),
-      scope: v.string(),
-      name: v.string(),
-    }),
-  },
-);
+export const PATRONI_NODE_RESPONSE = responseSchema("This node in Patroni's format", {
+  ...MEMBER_FIELDS,
+  role: v.picklist(["primary", "replica", "demoted", "uninitialized"]),
+  postmaster_start_time: TEXT,
+  server_version: v.optional(UINT),
+  xlog: v.optional(v.object({
+    location: v.optional(UINT),
+    received_location: v.optional(UINT),
+    replayed_location: v.optional(UINT),
+    replayed_timestamp: v.optional(v.nullable(v.string())),
+    paused: FLAG,
+  })),
+  replication: v.optional(v.array(v.object({
+    usename: v.nullable(v.string()),
+    application_name: described(v.string(), "The name of the member, if it is one"),
+    client_addr: v.nullable(v.string()),
+    state: v.string(),
+    sync_state: v.string(),
+    sync_priority: UINT,
+  }))),
+  replication_state: TEXT,
+  sync_standby: FLAG,
+  quorum_standby: FLAG,
+  cluster_unlocked: described(FLAG, "This node knows no open primary or no Raft leader"),
+  pause: FLAG,
+  dcs_last_seen: v.optional(described(UINT, "Now, in seconds since 1970; absent without a Raft leader")),
+  database_system_identifier: TEXT,
+  patroni: v.object({ version: described(v.string(), "pgraft's version"), scope: v.string(), name: v.string() }),
+});
 
-export const PATRONI_CLUSTER_RESPONSE = responseSchema(
-  "The members with PostgreSQL in Patroni's format",
-  {
-    members: v.array(v.object({
-      name: v.string(),
-      role: v.picklist(["leader", "sync_standby", "quorum_standby", "replica"]),
-      ...MEMBER_FIELDS,
-      api_url: TEXT,
-      host: v.string(),
-      port: UINT,
-      receive_lsn: TEXT,
-      receive_lag: LAG,
-      replay_lsn: TEXT,
-      replay_lag: LAG,
-      lsn: TEXT,
-      lag: LAG,
-    })),
-    pause: FLAG,
-    scheduled_switchover: v.optional(
-      v.object({ at: v.string(), from: TEXT, to: TEXT }),
-    ),
-    scope: v.string(),
-  },
-);
+export const PATRONI_CLUSTER_RESPONSE = responseSchema("The members with PostgreSQL in Patroni's format", {
+  members: v.array(v.object({
+    name: v.string(),
+    role: v.picklist(["leader", "sync_standby", "quorum_standby", "replica"]),
+    ...MEMBER_FIELDS,
+    api_url: TEXT,
+    host: v.string(),
+    port: UINT,
+    receive_lsn: TEXT,
+    receive_lag: LAG,
+    replay_lsn: TEXT,
+    replay_lag: LAG,
+    lsn: TEXT,
+    lag: LAG,
+  })),
+  pause: FLAG,
+  scheduled_switchover: v.optional(v.object({ at: v.string(), from: TEXT, to: TEXT })),
+  scope: v.string(),
+});
 
 export const PATRONI_HISTORY_RESPONSE = described(
   v.array(v.array(v.union([UINT, v.string()]))),
@@ -147,113 +109,78 @@ export const RAMD_HEALTH_RESPONSE = responseSchema("The result of `/health`", {
   error: v.optional(v.string()),
 });
 
-export const RAMD_CLUSTER_RESPONSE = responseSchema(
-  "The cluster as this node sees it",
-  {
-    cluster_name: v.string(),
-    status: CONDITION,
-    primary_node_id: PRIMARY_ID,
-    node_count: UINT,
-    healthy_nodes: UINT,
-    has_quorum: v.boolean(),
-    is_leader: described(v.boolean(), "Whether this node is the Raft leader"),
-    data_source: v.picklist(["pgraft"]),
-    timestamp: SECONDS,
-    failover_state: v.picklist(["normal", "detecting", "promoting"]),
-  },
-);
+export const RAMD_CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it", {
+  cluster_name: v.string(),
+  status: CONDITION,
+  primary_node_id: PRIMARY_ID,
+  node_count: UINT,
+  healthy_nodes: UINT,
+  has_quorum: v.boolean(),
+  is_leader: described(v.boolean(), "Whether this node is the Raft leader"),
+  data_source: v.picklist(["pgraft"]),
+  timestamp: SECONDS,
+  failover_state: v.picklist(["normal", "detecting", "promoting"]),
+});
 
-export const RAMD_CLUSTER_HEALTH_RESPONSE = responseSchema(
-  "The cluster's health",
-  {
-    status,
-    data: v.object({
-      cluster_status: CONDITION,
-      healthy_nodes: UINT,
-      total_nodes: UINT,
-      primary_node_id: PRIMARY_ID,
-    }),
-  },
-);
+export const RAMD_CLUSTER_HEALTH_RESPONSE = responseSchema("The cluster's health", {
+  status,
+  data: v.object({ cluster_status: CONDITION, healthy_nodes: UINT, total_nodes: UINT, primary_node_id: PRIMARY_ID }),
+});
 
 export const RAMD_NODES_RESPONSE = responseSchema("The members", {
   status,
   data: v.object({ nodes: v.array(NODE), total_count: UINT }),
 });
 
-export const RAMD_MAINTENANCE_RESPONSE = responseSchema(
-  "Whether the member is in maintenance",
-  {
-    status,
-    data: v.object({ maintenance_mode: v.boolean(), message: v.string() }),
-  },
-);
+export const RAMD_MAINTENANCE_RESPONSE = responseSchema("Whether the member is in maintenance", {
+  status,
+  data: v.object({ maintenance_mode: v.boolean(), message: v.string() }),
+});
 
-export const RAMD_SYNC_RESPONSE = responseSchema(
-  "The state of synchronous replication",
-  {
-    status,
-    data: v.object({
-      mode: described(
-        v.picklist(["on", "off"]),
-        "With `on`, a commit waits until standbys have flushed it",
-      ),
-      num_sync_standbys_configured: UINT,
-      num_sync_standbys_connected: UINT,
-      all_sync_standbys_healthy: v.boolean(),
-      last_status_update: SECONDS,
-    }),
-  },
-);
+export const RAMD_SYNC_RESPONSE = responseSchema("The state of synchronous replication", {
+  status,
+  data: v.object({
+    mode: described(v.picklist(["on", "off"]), "With `on`, a commit waits until standbys have flushed it"),
+    num_sync_standbys_configured: UINT,
+    num_sync_standbys_connected: UINT,
+    all_sync_standbys_healthy: v.boolean(),
+    last_status_update: SECONDS,
+  }),
+});
 
-export const RAMD_SWITCHOVER_RESPONSE = responseSchema(
-  "The new primary is open",
-  {
-    status,
-    message: v.string(),
-    promoted_node_id: UINT,
-    demoted_node_id: v.optional(UINT),
-  },
-);
+export const RAMD_SWITCHOVER_RESPONSE = responseSchema("The new primary is open", {
+  status,
+  message: v.string(),
+  promoted_node_id: UINT,
+  demoted_node_id: v.optional(UINT),
+});
 
-export const RAMD_FAILOVER_RESPONSE = responseSchema(
-  "A new primary is open, or none was needed",
-  {
-    status: v.picklist(["success", "no_action"]),
-    message: v.string(),
-    new_primary_id: v.optional(UINT),
-    failover_time: v.optional(SECONDS),
-  },
-);
+export const RAMD_FAILOVER_RESPONSE = responseSchema("A new primary is open, or none was needed", {
+  status: v.picklist(["success", "no_action"]),
+  message: v.string(),
+  new_primary_id: v.optional(UINT),
+  failover_time: v.optional(SECONDS),
+});
 
-export const RAMD_RELOAD_RESPONSE = responseSchema(
-  "The file was read; the node's log names the changes",
-  {
-    status: v.picklist(["success", "partial", "no_changes"]),
-    reload_time: SECONDS,
-    changes_detected: UINT,
-    changes_applied: UINT,
-  },
-);
+export const RAMD_RELOAD_RESPONSE = responseSchema("The file was read; the node's log names the changes", {
+  status: v.picklist(["success", "partial", "no_changes"]),
+  reload_time: SECONDS,
+  changes_detected: UINT,
+  changes_applied: UINT,
+});
 
-export const RAMD_MEMBERSHIP_RESPONSE = responseSchema(
-  "The members have changed",
-  {
-    success: v.boolean(),
-    message: v.string(),
-    node_id: UINT,
-  },
-);
+export const RAMD_MEMBERSHIP_RESPONSE = responseSchema("The members have changed", {
+  success: v.boolean(),
+  message: v.string(),
+  node_id: UINT,
+});
 
-export const RAMD_SECURITY_RESPONSE = responseSchema(
-  "The protection of this node's API",
-  {
-    auth_enabled: described(v.boolean(), "False with `trust_loopback`"),
-    ssl_enabled: v.boolean(),
-    audit_enabled: v.boolean(),
-    active_connections: UINT,
-  },
-);
+export const RAMD_SECURITY_RESPONSE = responseSchema("The protection of this node's API", {
+  auth_enabled: described(v.boolean(), "False with `trust_loopback`"),
+  ssl_enabled: v.boolean(),
+  audit_enabled: v.boolean(),
+  active_connections: UINT,
+});
 
 export const RAMD_AUDIT_RESPONSE = described(
   v.array(v.object({

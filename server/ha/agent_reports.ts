@@ -1,8 +1,4 @@
-import type {
-  AgentReport,
-  Observation,
-  Observations,
-} from "../../pg/policy/mod.ts";
+import type { AgentReport, Observation, Observations } from "../../pg/policy/mod.ts";
 import type { NodeId } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 
@@ -16,9 +12,7 @@ interface AgentRecord {
 }
 
 /** Whether a report is of a PostgreSQL that runs as a primary or a standby. */
-export function isPostgresRunning(
-  report: Pick<AgentReport, "state"> | null,
-): boolean {
+export function isPostgresRunning(report: Pick<AgentReport, "state"> | null): boolean {
   return report?.state === "running" || report?.state === "streaming";
 }
 
@@ -69,9 +63,7 @@ export class AgentReports {
   }
 
   observations(): Observations {
-    return new Map(
-      [...this.#agents].map(([id, agent]) => [id, this.#observe(agent)]),
-    );
+    return new Map([...this.#agents].map(([id, agent]) => [id, this.#observe(agent)]));
   }
 
   /** Whether a member's agent is gone or silent. */
@@ -86,28 +78,18 @@ export class AgentReports {
 
   #agentOf(id: NodeId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.#node.clock.nowMs();
-    const agent = this.#agents.get(id) ??
-      { report: null, heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
+    const agent = this.#agents.get(id) ?? { report: null, heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
     if (this.isStarted) this.#agents.set(id, agent);
     return agent;
   }
 
-  #observe(
-    { heardAtMs, presentAtMs, goneSinceMs, report }: AgentRecord,
-  ): Observation {
+  #observe({ heardAtMs, presentAtMs, goneSinceMs, report }: AgentRecord): Observation {
     const { clock, electionTimeoutMs } = this.#node;
     const reportMs = clock.nowMs() - heardAtMs;
     // An agent that reports running late gets that much extra time, up to twice the timeout in total.
-    const silentMs = Math.max(
-      0,
-      reportMs - Math.min(report?.lateMs ?? 0, electionTimeoutMs),
-    );
+    const silentMs = Math.max(0, reportMs - Math.min(report?.lateMs ?? 0, electionTimeoutMs));
     return {
-      agent: goneSinceMs !== null
-        ? "gone"
-        : silentMs >= electionTimeoutMs
-        ? "silent"
-        : "alive",
+      agent: goneSinceMs !== null ? "gone" : silentMs >= electionTimeoutMs ? "silent" : "alive",
       silentMs,
       absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
@@ -118,6 +100,5 @@ export class AgentReports {
 
 /** Sequence numbers are comparable only within one boot of the agent (R10). */
 function isOlder(report: AgentReport, known: AgentReport | null): boolean {
-  return known !== null && known.boot === report.boot &&
-    known.sequence >= report.sequence;
+  return known !== null && known.boot === report.boot && known.sequence >= report.sequence;
 }

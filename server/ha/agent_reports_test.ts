@@ -1,9 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import type { AgentReport } from "../../pg/policy/mod.ts";
-import {
-  type ManualClock,
-  manualClock,
-} from "../../tests/kits/raft/http/clock_kit.ts";
+import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { AgentReports } from "./agent_reports.ts";
 
 /** What an agent tells that has nothing to tell. */
@@ -34,11 +31,7 @@ function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {
   };
 }
 
-function watching(): {
-  clock: ManualClock;
-  watch: AgentReports;
-  news: () => number;
-} {
+function watching(): { clock: ManualClock; watch: AgentReports; news: () => number } {
   const clock = manualClock();
   let news = 0;
   const reports = new AgentReports({ clock, electionTimeoutMs: 1000 });
@@ -83,11 +76,7 @@ Deno.test("a process that is gone is gone until its agent reports, though anothe
   reports.presence(2, true);
   clock.pass(100);
   const seen = reports.observations().get(2);
-  assertEquals([seen?.agent, seen?.silentMs, seen?.absentMs], [
-    "gone",
-    800,
-    100,
-  ]);
+  assertEquals([seen?.agent, seen?.silentMs, seen?.absentMs], ["gone", 800, 100]);
   reports.record(report(2, { boot: "b" }));
   assertEquals(reports.observations().get(2)?.agent, "alive");
 });

@@ -7,15 +7,8 @@ import {
   type SyncMode,
 } from "../../pg/cluster/mod.ts";
 import { ownedReason } from "../../pg/instance/mod.ts";
-import {
-  HBA_PREFIX,
-  hbaAsSettings,
-  whyNoHbaRule,
-} from "../platform/config/setting_names.ts";
-import {
-  CLUSTER_SETTING_NAMES,
-  CLUSTER_SETTINGS,
-} from "../platform/config/settings.ts";
+import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule } from "../platform/config/setting_names.ts";
+import { CLUSTER_SETTING_NAMES, CLUSTER_SETTINGS } from "../platform/config/settings.ts";
 import type { SettingType } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
@@ -65,18 +58,13 @@ export function currentClusterConfig(state: ClusterState): ConfigVersion {
 }
 
 /** Returns a version from the configuration history. */
-export function getConfigVersion(
-  state: ClusterState,
-  version: number,
-): ConfigVersion {
+export function getConfigVersion(state: ClusterState, version: number): ConfigVersion {
   const found = state.configs.find((one) => one.version === version);
   if (found) return found;
   const oldest = state.configs[0]?.version ?? 0;
   throw new Problem(
     "not_found",
-    `Version ${version} of the configuration is not known; there are ${oldest} to ${
-      newestConfig(state)?.version ?? 0
-    }`,
+    `Version ${version} of the configuration is not known; there are ${oldest} to ${newestConfig(state)?.version ?? 0}`,
   );
 }
 
@@ -106,10 +94,7 @@ interface CheckedConfigChange {
  *
  * @throws {Problem} If pgraft owns a parameter, or PostgreSQL rejects its value.
  */
-export async function checkConfigChange(
-  ha: Ha,
-  request: ConfigChange,
-): Promise<CheckedConfigChange> {
+export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<CheckedConfigChange> {
   await ha.confirm();
   const state = ha.state();
   const current = currentClusterConfig(state);
@@ -127,10 +112,7 @@ export async function checkConfigChange(
     cluster,
     hba: request.hba ? changeHbaRules(current.hba, request.hba) : current.hba,
   };
-  const changes = diffParameters(
-    flattenConfigVersion(current),
-    flattenConfigVersion(next),
-  );
+  const changes = diffParameters(flattenConfigVersion(current), flattenConfigVersion(next));
   if (changes.length > 0) {
     await validateParameters(ha, current, next);
     if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
@@ -144,21 +126,11 @@ export async function checkConfigChange(
  * @returns The version in force afterwards; the same as before where nothing differs.
  * @throws {Problem} As {@linkcode checkConfigChange} does.
  */
-export async function changeConfig(
-  ha: Ha,
-  request: ConfigChange,
-): Promise<ConfigVersion> {
+export async function changeConfig(ha: Ha, request: ConfigChange): Promise<ConfigVersion> {
   const { current, next, changes } = await checkConfigChange(ha, request);
   if (changes.length === 0) return current;
   const { author, comment } = request;
-  await proposeRequest(ha, {
-    type: "configure",
-    after: current.version,
-    ...next,
-    author,
-    comment,
-    atMs: Date.now(),
-  });
+  await proposeRequest(ha, { type: "configure", after: current.version, ...next, author, comment, atMs: Date.now() });
   return getConfigVersion(ha.state(), current.version + 1);
 }
 
@@ -185,13 +157,8 @@ export async function setSynchronousMode(
   await proposeRequest(ha, { type: "mode", mode });
 }
 
-function parametersOf(
-  { parameters: changes, replaces }: ConfigChange,
-  current: ConfigVersion,
-): Record<string, string> {
-  const parameters = new Map(
-    replaces ? [] : Object.entries(current.parameters),
-  );
+function parametersOf({ parameters: changes, replaces }: ConfigChange, current: ConfigVersion): Record<string, string> {
+  const parameters = new Map(replaces ? [] : Object.entries(current.parameters));
   const faults: string[] = [];
   for (const [given, value] of Object.entries(changes)) {
     const name = given.toLowerCase();
@@ -204,9 +171,7 @@ function parametersOf(
     faults.push(`more than ${MAX_PARAMETERS} parameters`);
   }
   if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
-  return Object.fromEntries(
-    [...parameters].toSorted(([a], [b]) => a < b ? -1 : 1),
-  );
+  return Object.fromEntries([...parameters].toSorted(([a], [b]) => a < b ? -1 : 1));
 }
 
 function faultOf(name: string, value: string | null): string | null {
@@ -224,19 +189,12 @@ function faultOf(name: string, value: string | null): string | null {
     return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
   }
   // deno-lint-ignore no-control-regex
-  return /[\x00-\x1f]/.test(value)
-    ? `${name}: a value has no line breaks or control characters`
-    : null;
+  return /[\x00-\x1f]/.test(value) ? `${name}: a value has no line breaks or control characters` : null;
 }
 
 /** Lets PostgreSQL validate the parameters before anything is changed. */
-async function validateParameters(
-  ha: Ha,
-  current: ConfigVersion,
-  { parameters, hba }: ConfigValues,
-): Promise<void> {
-  const hasNewParameters =
-    diffParameters(current.parameters, parameters).length > 0;
+async function validateParameters(ha: Ha, current: ConfigVersion, { parameters, hba }: ConfigValues): Promise<void> {
+  const hasNewParameters = diffParameters(current.parameters, parameters).length > 0;
   const hasNewRules = hba !== current.hba;
   if (!hasNewParameters && !hasNewRules) return;
   if (ha.local === null) {
@@ -246,11 +204,7 @@ async function validateParameters(
     );
   }
   const faults = await Promise.all([
-    hasNewParameters
-      ? ha.local.instance.files.checkParameters(
-        new Map(Object.entries(parameters)),
-      )
-      : null,
+    hasNewParameters ? ha.local.instance.files.checkParameters(new Map(Object.entries(parameters))) : null,
     hasNewRules ? ha.local.instance.files.checkRules(hba) : null,
   ]);
   const why = faults.filter((fault) => fault !== null).join("; ");
@@ -274,18 +228,12 @@ type ClusterChanges = Readonly<Record<string, string>>;
  *
  * @throws {Problem} If a name is unknown or a value is invalid.
  */
-export function parseClusterChanges(
-  changes: ClusterChanges,
-): Partial<ClusterSettings> {
-  const unknown = Object.keys(changes).find((name) =>
-    !CLUSTER_SETTING_NAMES.includes(name)
-  );
+export function parseClusterChanges(changes: ClusterChanges): Partial<ClusterSettings> {
+  const unknown = Object.keys(changes).find((name) => !CLUSTER_SETTING_NAMES.includes(name));
   if (unknown !== undefined) {
     throw new Problem(
       "bad_request",
-      `${JSON.stringify(unknown)} is no setting of the cluster; there are ${
-        CLUSTER_SETTING_NAMES.join(", ")
-      }`,
+      `${JSON.stringify(unknown)} is no setting of the cluster; there are ${CLUSTER_SETTING_NAMES.join(", ")}`,
     );
   }
   return Object.fromEntries(SHARED.flatMap((property) => {
@@ -294,33 +242,21 @@ export function parseClusterChanges(
     if (text === undefined) return [];
     const parsed = type.parse(text);
     if (parsed.ok) return [[property, parsed.value]];
-    throw new Problem(
-      "bad_request",
-      `${key} is ${JSON.stringify(text)}; allowed: ${type.allowed}`,
-    );
+    throw new Problem("bad_request", `${key} is ${JSON.stringify(text)}; allowed: ${type.allowed}`);
   }));
 }
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
-export function formatClusterSettings(
-  settings: ClusterSettings,
-): Record<string, string> {
+export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
   return Object.fromEntries(SHARED.map((property) => {
-    const { key, type }: { key: string; type: SettingType<unknown> } =
-      CLUSTER_SETTINGS[property];
+    const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
     return [key, type.format(settings[property])];
   }));
 }
 
 /** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
-export function flattenConfigVersion(
-  { parameters, cluster, hba }: ConfigValues,
-): Record<string, string> {
-  return {
-    ...parameters,
-    ...formatClusterSettings(cluster),
-    ...hbaAsSettings(hba),
-  };
+export function flattenConfigVersion({ parameters, cluster, hba }: ConfigValues): Record<string, string> {
+  return { ...parameters, ...formatClusterSettings(cluster), ...hbaAsSettings(hba) };
 }
 
 /** A change of the cluster's pg_hba rules. */
@@ -339,19 +275,13 @@ export type HbaChange =
  *
  * @throws {Problem} When the change names a rule that does not exist, or a rule is malformed.
  */
-export function changeHbaRules(
-  current: readonly NamedHbaRule[],
-  change: HbaChange,
-): readonly NamedHbaRule[] {
+export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChange): readonly NamedHbaRule[] {
   if (change.kind === "replace") return change.rules;
   const rules = new Map(current.map(({ name, rule }) => [name, rule]));
   const existing = (name: string): NamedHbaRule => {
     const rule = rules.get(name);
     if (rule !== undefined) return { name, rule };
-    throw refusal(
-      name,
-      "does not exist: pgraft ctl config show lists the rules",
-    );
+    throw refusal(name, "does not exist: pgraft ctl config show lists the rules");
   };
   for (const [name, rule] of Object.entries(change.rules)) {
     if (rule === null) {
@@ -365,23 +295,15 @@ export function changeHbaRules(
     rules.set(name, rule);
   }
   if (rules.size > MAX_RULES) {
-    throw new Problem(
-      "bad_request",
-      `There may be at most ${MAX_RULES} pg_hba rules`,
-    );
+    throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
   }
   return [...new Set([...change.order, ...rules.keys()])].map(existing);
 }
 
 function whyMalformed(rule: string): string | null {
-  return rule.length > MAX_RULE_CHARS
-    ? `has more than ${MAX_RULE_CHARS} characters`
-    : whyNoHbaRule(rule);
+  return rule.length > MAX_RULE_CHARS ? `has more than ${MAX_RULE_CHARS} characters` : whyNoHbaRule(rule);
 }
 
 function refusal(name: string, why: string): Problem {
-  return new Problem(
-    "bad_request",
-    `The pg_hba rule ${JSON.stringify(name)} ${why}`,
-  );
+  return new Problem("bad_request", `The pg_hba rule ${JSON.stringify(name)} ${why}`);
 }

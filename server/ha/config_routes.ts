@@ -24,11 +24,7 @@ import {
 } from "./cluster_config.ts";
 import type { Ha } from "./ha.ts";
 import { configToJson, configVersionsToJson } from "./responses.ts";
-import {
-  CONFIG_CHANGED_RESPONSE,
-  CONFIG_RESPONSE,
-  CONFIG_VERSIONS_RESPONSE,
-} from "./schemas.ts";
+import { CONFIG_CHANGED_RESPONSE, CONFIG_RESPONSE, CONFIG_VERSIONS_RESPONSE } from "./schemas.ts";
 
 const MAX_AUTHOR_CHARS = 100;
 const MAX_COMMENT_CHARS = 500;
@@ -50,23 +46,15 @@ interface ChangeContext {
 }
 
 /** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
-export function formatConfigAuthor(
-  { caller }: CallerIdentity,
-  said: string,
-): string {
+export function formatConfigAuthor({ caller }: CallerIdentity, said: string): string {
   return said === "" ? caller : `${said} (${caller})`;
 }
 
 /** PostgreSQL's parameters in a body. Null resets one. */
-export const PARAMETER_VALUES = v.record(
-  v.string(),
-  v.nullable(v.union([v.string(), v.number(), v.boolean()])),
-);
+export const PARAMETER_VALUES = v.record(v.string(), v.nullable(v.union([v.string(), v.number(), v.boolean()])));
 
 /** Writes the values of a body as PostgreSQL reads them. */
-export function parameterChangesOf(
-  values: v.InferOutput<typeof PARAMETER_VALUES>,
-): ParameterChanges {
+export function parameterChangesOf(values: v.InferOutput<typeof PARAMETER_VALUES>): ParameterChanges {
   return Object.fromEntries(
     Object.entries(values).map(([name, value]) => {
       if (typeof value === "boolean") return [name, value ? "on" : "off"];
@@ -82,24 +70,14 @@ const CHANGE_FIELDS = {
 };
 const CHANGE_BODY = v.strictObject({
   parameters: v.optional(PARAMETER_VALUES, {}),
-  cluster: v.optional(
-    v.record(v.string(), v.union([v.string(), v.number()])),
-    {},
-  ),
+  cluster: v.optional(v.record(v.string(), v.union([v.string(), v.number()])), {}),
   hba: v.optional(v.record(v.string(), v.nullable(v.string()))),
   hba_order: v.optional(v.array(v.string())),
   ...CHANGE_FIELDS,
 });
-const ROLLBACK_BODY = v.strictObject({
-  version: v.pipe(v.number(), v.integer(), v.minValue(1)),
-  ...CHANGE_FIELDS,
-});
+const ROLLBACK_BODY = v.strictObject({ version: v.pipe(v.number(), v.integer(), v.minValue(1)), ...CHANGE_FIELDS });
 
-const DRY_RUN_TEXT = v.pipe(
-  v.string(),
-  v.parseJson(),
-  v.object({ dry_run: v.literal(true) }),
-);
+const DRY_RUN_TEXT = v.pipe(v.string(), v.parseJson(), v.object({ dry_run: v.literal(true) }));
 
 /** The routes of the configuration, which is the same for all members. */
 export function configRoutes(ha: Ha): Route[] {
@@ -107,10 +85,7 @@ export function configRoutes(ha: Ha): Route[] {
     path: string,
     summary: string,
     body: RouteBody<B>,
-    handle: (
-      ha: Ha,
-      body: B & ChangeContext,
-    ) => Promise<RouteResponse>,
+    handle: (ha: Ha, body: B & ChangeContext) => Promise<RouteResponse>,
   ): Route =>
     defineRoute({
       method: "POST",
@@ -121,27 +96,17 @@ export function configRoutes(ha: Ha): Route[] {
       body,
       answers: jsonAnswers(CONFIG_CHANGED_RESPONSE),
       handle: ({ body }, call) =>
-        handle(ha.forCall(call), {
-          ...body,
-          by: call.identity,
-          instance: ha.local?.instance ?? null,
-        }),
+        handle(ha.forCall(call), { ...body, by: call.identity, instance: ha.local?.instance ?? null }),
     });
   return [
     defineRoute({
       method: "GET",
       path: "/v1/config",
       access: "read",
-      summary:
-        "PostgreSQL's parameters and the cluster's settings, for all members",
-      query: {
-        version: optionalIntegerParameter(null, "An earlier version of them", {
-          min: 1,
-        }),
-      },
+      summary: "PostgreSQL's parameters and the cluster's settings, for all members",
+      query: { version: optionalIntegerParameter(null, "An earlier version of them", { min: 1 }) },
       answers: jsonAnswers(CONFIG_RESPONSE),
-      handle: ({ query }, { identity }) =>
-        show(ha.joined(), query.version, identity),
+      handle: ({ query }, { identity }) => show(ha.joined(), query.version, identity),
     }),
     defineRoute({
       method: "GET",
@@ -151,30 +116,14 @@ export function configRoutes(ha: Ha): Route[] {
       answers: jsonAnswers(CONFIG_VERSIONS_RESPONSE),
       handle: (_input, { identity }) => showHistory(ha.joined(), identity),
     }),
-    change(
-      "/v1/config",
-      "Change PostgreSQL's parameters and the cluster's settings",
-      jsonBody(CHANGE_BODY),
-      set,
-    ),
-    change(
-      "/v1/config/rollback",
-      "Go back to a version of them",
-      jsonBody(ROLLBACK_BODY),
-      rollback,
-    ),
+    change("/v1/config", "Change PostgreSQL's parameters and the cluster's settings", jsonBody(CHANGE_BODY), set),
+    change("/v1/config/rollback", "Go back to a version of them", jsonBody(ROLLBACK_BODY), rollback),
   ];
 }
 
 /** A value may hold a password or a key, which only administrators see; others see the names. */
-function show(
-  ha: Ha,
-  version: number | null,
-  identity: CallerIdentity,
-): RouteResponse {
-  const config = version === null
-    ? currentClusterConfig(ha.state())
-    : getConfigVersion(ha.state(), version);
+function show(ha: Ha, version: number | null, identity: CallerIdentity): RouteResponse {
+  const config = version === null ? currentClusterConfig(ha.state()) : getConfigVersion(ha.state(), version);
   const json = configToJson(ha, config);
   if (hasRight(identity, "administer")) {
     return respondWith(CONFIG_RESPONSE, json);
@@ -185,10 +134,7 @@ function show(
   return respondWith(CONFIG_RESPONSE, { ...json, parameters, hba });
 }
 
-function showHistory(
-  ha: Ha,
-  identity: CallerIdentity,
-): RouteResponse {
+function showHistory(ha: Ha, identity: CallerIdentity): RouteResponse {
   const json = configVersionsToJson(ha);
   if (hasRight(identity, "administer")) {
     return respondWith(CONFIG_VERSIONS_RESPONSE, json);
@@ -200,18 +146,10 @@ function showHistory(
   return respondWith(CONFIG_VERSIONS_RESPONSE, { versions });
 }
 
-async function set(
-  ha: Ha,
-  body: v.InferOutput<typeof CHANGE_BODY> & ChangeContext,
-): Promise<RouteResponse> {
+async function set(ha: Ha, body: v.InferOutput<typeof CHANGE_BODY> & ChangeContext): Promise<RouteResponse> {
   const parameters = parameterChangesOf(body.parameters);
   const cluster = parseClusterChanges(
-    Object.fromEntries(
-      Object.entries(body.cluster).map(([name, value]) => [
-        name,
-        String(value),
-      ]),
-    ),
+    Object.fromEntries(Object.entries(body.cluster).map(([name, value]) => [name, String(value)])),
   );
   const hba: HbaChange | null = body.hba || body.hba_order
     ? { kind: "edit", rules: body.hba ?? {}, order: body.hba_order ?? [] }
@@ -219,21 +157,12 @@ async function set(
   return await put(ha, { parameters, replaces: false, cluster, hba }, body);
 }
 
-async function rollback(
-  ha: Ha,
-  body: v.InferOutput<typeof ROLLBACK_BODY> & ChangeContext,
-): Promise<RouteResponse> {
+async function rollback(ha: Ha, body: v.InferOutput<typeof ROLLBACK_BODY> & ChangeContext): Promise<RouteResponse> {
   await ha.confirm();
-  const { parameters, cluster, hba: rules } = getConfigVersion(
-    ha.state(),
-    body.version,
-  );
+  const { parameters, cluster, hba: rules } = getConfigVersion(ha.state(), body.version);
   const hba: HbaChange = { kind: "replace", rules };
   const comment = body.comment || `Back to version ${body.version}`;
-  return await put(ha, { parameters, replaces: true, cluster, hba }, {
-    ...body,
-    comment,
-  });
+  return await put(ha, { parameters, replaces: true, cluster, hba }, { ...body, comment });
 }
 
 async function put(
@@ -252,23 +181,16 @@ async function put(
   const after = await changeConfig(ha, change);
   return respondWith(CONFIG_CHANGED_RESPONSE, {
     ...configToJson(ha, after),
-    changes: diffParameters(
-      flattenConfigVersion(before),
-      flattenConfigVersion(after),
-    ),
+    changes: diffParameters(flattenConfigVersion(before), flattenConfigVersion(after)),
   });
 }
 
 /** Answers with the version in force, and with what would change. */
-async function preview(
-  ha: Ha,
-  change: ConfigChange,
-  instance: Instance | null,
-): Promise<RouteResponse> {
+async function preview(ha: Ha, change: ConfigChange, instance: Instance | null): Promise<RouteResponse> {
   const { current, changes } = await checkConfigChange(ha, change);
-  const rows = await instance?.query<{ name: string }>(NEEDS_RESTART, [
-    changes.map(({ name }) => name).join(" "),
-  ], { connection: "waits" }).catch(() => null);
+  const rows = await instance?.query<{ name: string }>(NEEDS_RESTART, [changes.map(({ name }) => name).join(" ")], {
+    connection: "waits",
+  }).catch(() => null);
   return respondWith(CONFIG_CHANGED_RESPONSE, {
     ...configToJson(ha, current),
     changes,

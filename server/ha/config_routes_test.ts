@@ -1,11 +1,7 @@
 import { assertEquals } from "@std/assert";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
-import {
-  type CallerIdentity,
-  NO_CALL_DEADLINE,
-  type Right,
-} from "../platform/http/problem.ts";
+import { type CallerIdentity, NO_CALL_DEADLINE, type Right } from "../platform/http/problem.ts";
 import { configRoutes, formatConfigAuthor } from "./config_routes.ts";
 
 const KEY = "AKIA-of-the-archive";
@@ -19,13 +15,10 @@ const CONFIG = {
   atMs: 0,
 };
 const { ha: HA } = runOn(await idleNode(), {});
-HA.state = () =>
-  ({ configs: [CONFIG], members: new Map() }) as unknown as ClusterState;
+HA.state = () => ({ configs: [CONFIG], members: new Map() }) as unknown as ClusterState;
 
 async function textFor(path: string, right: Right): Promise<string> {
-  const route = configRoutes(HA).find((one) =>
-    one.method === "GET" && one.path === path
-  );
+  const route = configRoutes(HA).find((one) => one.method === "GET" && one.path === path);
   const answer = await route?.handle({
     request: new Request("http://node/"),
     params: {},

@@ -1,17 +1,9 @@
 import { join } from "node:path";
-import type {
-  ClusterCommand,
-  ClusterState,
-  CommandResult,
-} from "../../pg/cluster/mod.ts";
+import type { ClusterCommand, ClusterState, CommandResult } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { RaftError, type Term } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import {
-  type CallDeadline,
-  Problem,
-  proposeLimitsFor,
-} from "../platform/http/problem.ts";
+import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { AgentReports } from "./agent_reports.ts";
@@ -39,18 +31,13 @@ export class Ha {
     readonly policy: PolicyLoop,
     readonly agent: LocalAgent,
     /** Lends the connection for operators' queries. */
-    readonly inspect: <T>(
-      use: (query: InspectQuery) => Promise<T>,
-    ) => Promise<T>,
+    readonly inspect: <T>(use: (query: InspectQuery) => Promise<T>) => Promise<T>,
     private readonly limit: Limit,
   ) {}
 
   static create(node: LocalNode, local: LocalPostgres | null): Ha {
     const reports = new AgentReports(node);
-    const inspect = createInspectConnection(
-      () => ha.requireQueryable(),
-      node.clock,
-    );
+    const inspect = createInspectConnection(() => ha.requireQueryable(), node.clock);
     const ha: Ha = new Ha(
       node,
       local,
@@ -95,9 +82,7 @@ export class Ha {
     const { node, limit } = this;
     return node.raft.read(
       () => {},
-      limit && "end" in limit
-        ? { timeoutMs: proposeLimitsFor(limit.end).timeoutMs }
-        : {},
+      limit && "end" in limit ? { timeoutMs: proposeLimitsFor(limit.end).timeoutMs } : {},
     );
   }
 
@@ -116,11 +101,8 @@ export class Ha {
   /** The local PostgreSQL while it is open or streams. Measurements stay out of a start, a stop and a takeover. */
   servingInstance(): Instance | null {
     const report = this.reports.report(this.node.id);
-    const isServing = this.state().phase.kind === "open" &&
-      (report?.primary?.open || report?.state === "streaming");
-    return isServing && !this.node.signal.aborted
-      ? this.local?.instance ?? null
-      : null;
+    const isServing = this.state().phase.kind === "open" && (report?.primary?.open || report?.state === "streaming");
+    return isServing && !this.node.signal.aborted ? this.local?.instance ?? null : null;
   }
 
   requireInstance(): Instance {
@@ -141,15 +123,7 @@ export class Ha {
   }
 
   #limited(limit: Limit): Ha {
-    return new Ha(
-      this.node,
-      this.local,
-      this.reports,
-      this.policy,
-      this.agent,
-      this.inspect,
-      limit,
-    );
+    return new Ha(this.node, this.local, this.reports, this.policy, this.agent, this.inspect, limit);
   }
 }
 

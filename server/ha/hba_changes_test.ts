@@ -3,12 +3,8 @@ import { changeHbaRules } from "./cluster_config.ts";
 
 const CURRENT = ["a", "b"].map((name) => ({ name, rule: `host ${name}` }));
 
-function edit(
-  rules: Record<string, string | null>,
-  order: string[] = [],
-): string {
-  return changeHbaRules(CURRENT, { kind: "edit", rules, order })
-    .map(({ name, rule }) => `${name}=${rule}`).join();
+function edit(rules: Record<string, string | null>, order: string[] = []): string {
+  return changeHbaRules(CURRENT, { kind: "edit", rules, order }).map(({ name, rule }) => `${name}=${rule}`).join();
 }
 
 Deno.test("changeHbaRules() keeps a changed rule in its place, and puts a new one last unless told otherwise", () => {

@@ -8,10 +8,7 @@ const MAX_WAITING = 16;
 const MAX_TURN_WAIT_MS = 3000;
 
 /** Runs one query, once, and returns its rows as JSON values. */
-export type InspectQuery = <T>(
-  text: string,
-  params?: readonly unknown[],
-) => Promise<T[]>;
+export type InspectQuery = <T>(text: string, params?: readonly unknown[]) => Promise<T[]>;
 
 /**
  * Lends a new connection to one caller at a time. So operators never delay the agent's queries, and take at most one
@@ -44,17 +41,10 @@ function busy(): Problem {
   return new Problem("busy", "PostgreSQL is still answering earlier requests");
 }
 
-async function lend<T>(
-  instance: Pick<Instance, "open">,
-  use: (query: InspectQuery) => Promise<T>,
-): Promise<T> {
+async function lend<T>(instance: Pick<Instance, "open">, use: (query: InspectQuery) => Promise<T>): Promise<T> {
   const connection = await instance.open({ timeoutMs: QUERY_TIMEOUT_MS });
   try {
-    return await use(
-      jsonQueryOf((text, params) =>
-        connection.run(text, params, QUERY_TIMEOUT_MS)
-      ),
-    );
+    return await use(jsonQueryOf((text, params) => connection.run(text, params, QUERY_TIMEOUT_MS)));
   } finally {
     await connection.end();
   }
@@ -62,16 +52,10 @@ async function lend<T>(
 
 /** Makes an {@linkcode InspectQuery} of a function that runs a statement. */
 export function jsonQueryOf(
-  run: (
-    text: string,
-    params: readonly unknown[],
-  ) => Promise<{ readonly json: string }[]>,
+  run: (text: string, params: readonly unknown[]) => Promise<{ readonly json: string }[]>,
 ): InspectQuery {
   return async (text, params = []) => {
-    const rows = await run(
-      `select pg_catalog.row_to_json(r)::pg_catalog.text as json from (${text}) as r`,
-      params,
-    );
+    const rows = await run(`select pg_catalog.row_to_json(r)::pg_catalog.text as json from (${text}) as r`, params);
     return rows.map(({ json }) => JSON.parse(json));
   };
 }

@@ -1,9 +1,5 @@
 import { messageOf, pause } from "../../base/mod.ts";
-import {
-  type ClusterState,
-  currentPrimary,
-  newestEpoch,
-} from "../../pg/cluster/mod.ts";
+import { type ClusterState, currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import { type Observations, whyNotSettled } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -23,11 +19,7 @@ const MAX_JOB_DELAY_MS = 600_000;
 
 /** A switchover or a rolling restart. */
 export type JobAction =
-  | {
-    readonly kind: "switchover";
-    readonly target: number | null;
-    readonly from: number | null;
-  }
+  | { readonly kind: "switchover"; readonly target: number | null; readonly from: number | null }
   | RestartAction;
 
 /** Restarts the members that meet all conditions when the job starts. */
@@ -99,45 +91,28 @@ export function applySchedule(
   jobs: readonly ScheduledJob[],
   command: ScheduleCommand,
   index: number,
-): {
-  readonly state: readonly ScheduledJob[];
-  readonly result: ScheduleResult;
-} {
-  const result = command.type === "add"
-    ? addJob(jobs, command.request, index)
-    : changeJob(jobs, command);
+): { readonly state: readonly ScheduledJob[]; readonly result: ScheduleResult } {
+  const result = command.type === "add" ? addJob(jobs, command.request, index) : changeJob(jobs, command);
   if (result.kind !== "done") return { state: jobs, result };
   const all = [...jobs.filter(({ id }) => id !== result.job.id), result.job];
-  const dropped = all.filter((job) => !isActiveJob(job)).slice(
-    0,
-    -MAX_ENDED_JOBS,
-  );
+  const dropped = all.filter((job) => !isActiveJob(job)).slice(0, -MAX_ENDED_JOBS);
   return { state: all.filter((job) => !dropped.includes(job)), result };
 }
 
 /** Why a job that starts at that time (null for at once) can't be added; null if it can. */
-export function whyNoNewJob(
-  jobs: readonly ScheduledJob[],
-  atMs: number | null,
-): string | null {
+export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null): string | null {
   const active = jobs.filter(isActiveJob);
   if (active.length >= MAX_ACTIVE_JOBS) {
     return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
   }
-  const other = active.find((job) =>
-    job.atMs === atMs || atMs === null && job.state === "running"
-  );
+  const other = active.find((job) => job.atMs === atMs || atMs === null && job.state === "running");
   if (!other) return null;
   return `Job ${other.id}, a ${other.action.kind} by ${other.author}, ${
     atMs === null ? "is under way" : "starts at that time"
   }; wait for it, or cancel it with pgraft ctl flush ${other.id}`;
 }
 
-function addJob(
-  jobs: readonly ScheduledJob[],
-  request: JobRequest,
-  id: number,
-): ScheduleResult {
+function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number): ScheduleResult {
   const why = whyNoNewJob(jobs, request.atMs);
   if (why !== null) return { kind: "conflict", why };
   const job: ScheduledJob = {
@@ -156,10 +131,7 @@ function addJob(
   return { kind: "done", job };
 }
 
-function changeJob(
-  jobs: readonly ScheduledJob[],
-  command: Exclude<ScheduleCommand, { type: "add" }>,
-): ScheduleResult {
+function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleCommand, { type: "add" }>): ScheduleResult {
   const { id } = command;
   const job = jobs.find((one) => one.id === id);
   if (!job) return { kind: "not_found", why: `There is no job ${id}` };
@@ -173,26 +145,14 @@ function changeJob(
       : { kind: "conflict", why: `Job ${id} has changed meanwhile` };
   }
   if (job.state === "running" && job.action.kind === "switchover") {
-    return {
-      kind: "conflict",
-      why: `The switchover of job ${id} has begun; wait for its end`,
-    };
+    return { kind: "conflict", why: `The switchover of job ${id} has begun; wait for its end` };
   }
-  const text = job.state === "running"
-    ? "Cancelled; a restart that has begun goes on"
-    : "Cancelled before its start";
-  return {
-    kind: "done",
-    job: { ...next, state: "cancelled", text, sinceMs: command.atMs },
-  };
+  const text = job.state === "running" ? "Cancelled; a restart that has begun goes on" : "Cancelled before its start";
+  return { kind: "done", job: { ...next, state: "cancelled", text, sinceMs: command.atMs } };
 }
 
 /** The scheduled and running jobs, and the last that ended. */
-export const SCHEDULE = valuePart<
-  readonly ScheduledJob[],
-  ScheduleCommand,
-  ScheduleResult
->({
+export const SCHEDULE = valuePart<readonly ScheduledJob[], ScheduleCommand, ScheduleResult>({
   id: 9,
   name: "schedule",
   empty: [],
@@ -201,27 +161,19 @@ export const SCHEDULE = valuePart<
 
 /** The input for a job's next step. */
 export function jobViewOf(ha: Ha): JobView {
-  return {
-    state: ha.state(),
-    observations: ha.reports.observations(),
-    nowMs: Date.now(),
-  };
+  return { state: ha.state(), observations: ha.reports.observations(), nowMs: Date.now() };
 }
 
 /** Carries out the jobs that are due whenever this node leads, until it stops. Without a job it has no timer. */
 export async function runScheduledJobs(ha: Ha): Promise<void> {
   const { node } = ha;
   const { raft, clock, signal } = node;
-  const hasWork = (): boolean =>
-    raft.leadership().role === "leader" &&
-    node.state(SCHEDULE).some(isActiveJob);
+  const hasWork = (): boolean => raft.leadership().role === "leader" && node.state(SCHEDULE).some(isActiveJob);
   while (!signal.aborted) {
     if (!await node.waitFor(hasWork, MAX_JOB_DELAY_MS)) continue;
     const isBusy = dueJob(node.state(SCHEDULE), Date.now()) !== null;
     if (isBusy) {
-      await takeStep(ha).catch((error) =>
-        LOG.debug("A job's step is tried again", { error: messageOf(error) })
-      );
+      await takeStep(ha).catch((error) => LOG.debug("A job's step is tried again", { error: messageOf(error) }));
     }
     await pause(clock, isBusy ? BUSY_POLL_MS : IDLE_POLL_MS, signal);
   }
@@ -248,25 +200,12 @@ async function takeStep(ha: Ha): Promise<void> {
     if (!(error instanceof Problem) || error.code === "outcome_unknown") {
       throw error;
     }
-    await save(node, job, {
-      state: "failed",
-      text: error.message,
-      sinceMs: Date.now(),
-    });
+    await save(node, job, { state: "failed", text: error.message, sinceMs: Date.now() });
   }
 }
 
-async function save(
-  node: LocalNode,
-  { id, revision }: ScheduledJob,
-  progress: Partial<JobProgress>,
-): Promise<void> {
-  await node.internal.propose(SCHEDULE, {
-    type: "update",
-    id,
-    revision,
-    progress,
-  }, { forward: false });
+async function save(node: LocalNode, { id, revision }: ScheduledJob, progress: Partial<JobProgress>): Promise<void> {
+  await node.internal.propose(SCHEDULE, { type: "update", id, revision, progress }, { forward: false });
   if (progress.state === "failed") {
     LOG.warning("A job has failed", { job: id, why: progress.text });
   }
@@ -284,22 +223,12 @@ type JobStep =
   | { readonly kind: "wait"; readonly why: string }
   | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
   | Extract<JobAction, { kind: "switchover" }>
-  | {
-    readonly kind: "restart";
-    readonly id: number;
-    readonly inPlace: boolean;
-  };
+  | { readonly kind: "restart"; readonly id: number; readonly inPlace: boolean };
 
 /** Returns the job to work on. Only one runs at a time. */
-export function dueJob(
-  jobs: readonly ScheduledJob[],
-  nowMs: number,
-): ScheduledJob | null {
-  const due = jobs.filter(({ state, atMs }) =>
-    state === "waiting" && (atMs ?? 0) <= nowMs
-  );
-  return jobs.find(({ state }) => state === "running") ??
-    due.toSorted((a, b) => a.sinceMs - b.sinceMs)[0] ?? null;
+export function dueJob(jobs: readonly ScheduledJob[], nowMs: number): ScheduledJob | null {
+  const due = jobs.filter(({ state, atMs }) => state === "waiting" && (atMs ?? 0) <= nowMs);
+  return jobs.find(({ state }) => state === "running") ?? due.toSorted((a, b) => a.sinceMs - b.sinceMs)[0] ?? null;
 }
 
 /** Finds the next step of a job that is due. It depends on nothing that only one leader knows. */
@@ -314,23 +243,16 @@ export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
   if (isEnd || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
   return end(
     "failed",
-    `Given up after a delay of 10 minutes: ${
-      step.kind === "wait" ? step.why : "the cluster was down or busy"
-    }`,
+    `Given up after a delay of 10 minutes: ${step.kind === "wait" ? step.why : "the cluster was down or busy"}`,
   );
 }
 
 /** Lists the members to restart. The primary is last, so that it switches over to a standby that was restarted. */
-export function membersToRestart(
-  { nodes, role, pending }: RestartAction,
-  { state, observations }: JobView,
-): number[] {
+export function membersToRestart({ nodes, role, pending }: RestartAction, { state, observations }: JobView): number[] {
   const isPrimary = (id: number): boolean => currentPrimary(state)?.id === id;
   return [...state.members.keys()].filter((id) =>
-    (nodes?.includes(id) ?? true) &&
-    (role === null || isPrimary(id) === (role === "primary")) &&
-    (!pending ||
-      Boolean(observations.get(id)?.report?.config.pendingRestart.length))
+    (nodes?.includes(id) ?? true) && (role === null || isPrimary(id) === (role === "primary")) &&
+    (!pending || Boolean(observations.get(id)?.report?.config.pendingRestart.length))
   ).sort((a, b) => Number(isPrimary(a)) - Number(isPrimary(b)) || a - b);
 }
 
@@ -339,10 +261,7 @@ function end(state: "done" | "failed", text: string): JobStep {
 }
 
 function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
-  return {
-    kind: "update",
-    progress: { ...progress, state: "running", afterTask: state.lastOrder },
-  };
+  return { kind: "update", progress: { ...progress, state: "running", afterTask: state.lastOrder } };
 }
 
 function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
@@ -359,28 +278,18 @@ function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const version = state.configs.at(-1)?.version ?? 0;
   const behind = [...state.members.keys()].find((id) => {
     const config = observations.get(id)?.report?.config;
-    return !config || action.pending && config.isStale ||
-      config.version < version && config.fault === null;
+    return !config || action.pending && config.isStale || config.version < version && config.fault === null;
   });
   if (behind !== undefined) {
-    return {
-      kind: "wait",
-      why: `Node ${behind} has not applied the configuration`,
-    };
+    return { kind: "wait", why: `Node ${behind} has not applied the configuration` };
   }
-  const hasSecondPass = action.pending && action.nodes === null &&
-    action.role === null;
-  return advance(
-    { queue: membersToRestart(action, view), hasSecondPass },
-    view,
-  );
+  const hasSecondPass = action.pending && action.nodes === null && action.role === null;
+  return advance({ queue: membersToRestart(action, view), hasSecondPass }, view);
 }
 
 /** A standby can lower a limit such as max_connections only after the primary has. */
 function awaitsLowerLimits({ state, observations }: JobView): boolean {
-  return [...state.members.keys()].some((id) =>
-    observations.get(id)?.report?.config.pendingPrimary?.length
-  );
+  return [...state.members.keys()].some((id) => observations.get(id)?.report?.config.pendingPrimary?.length);
 }
 
 function continueSwitchover(
@@ -397,17 +306,10 @@ function continueSwitchover(
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
   return primary !== former && primary === (action.target ?? primary)
     ? end("done", `Node ${primary} is the primary in epoch ${phase.epoch}`)
-    : end(
-      "failed",
-      `The target did not take over; node ${primary} is the primary`,
-    );
+    : end("failed", `The target did not take over; node ${primary} is the primary`);
 }
 
-function continueRestart(
-  job: ScheduledJob,
-  action: RestartAction,
-  view: JobView,
-): JobStep {
+function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
   const { state, observations } = view;
   const [id, ...queue] = job.queue;
   if (id === undefined) return endPass(job, action, view);
@@ -420,9 +322,7 @@ function continueRestart(
       return advance({ queue }, view);
     }
     const why = whyNotSettled(state, observations, id);
-    return why === null
-      ? { kind: "restart", id, inPlace: action.inPlace }
-      : { kind: "wait", why };
+    return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }
   if (order.kind !== "restart") {
     return end("failed", `Node ${id} was asked for a ${order.kind} meanwhile`);
@@ -440,34 +340,16 @@ function continueRestart(
   if (fault) {
     return end("failed", `Node ${id} runs with its former settings: ${fault}`);
   }
-  return advance({
-    queue,
-    restarted: [...job.restarted, id],
-    text: `Node ${id} is restarted`,
-  }, view);
+  return advance({ queue, restarted: [...job.restarted, id], text: `Node ${id} is restarted` }, view);
 }
 
-function endPass(
-  job: ScheduledJob,
-  action: RestartAction,
-  view: JobView,
-): JobStep {
+function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {
   if (!job.hasSecondPass) {
     const nodes = [...new Set(job.restarted)];
-    return end(
-      "done",
-      nodes.length === 0
-        ? "No node needed a restart"
-        : `Restarted node ${nodes.join(", node ")}`,
-    );
+    return end("done", nodes.length === 0 ? "No node needed a restart" : `Restarted node ${nodes.join(", node ")}`);
   }
-  const isStale = [...view.state.members.keys()].some((id) =>
-    view.observations.get(id)?.report?.config.isStale
-  );
+  const isStale = [...view.state.members.keys()].some((id) => view.observations.get(id)?.report?.config.isStale);
   return isStale || awaitsLowerLimits(view)
     ? { kind: "wait", why: "The primary has not lowered its limits yet" }
-    : advance(
-      { queue: membersToRestart(action, view), hasSecondPass: false },
-      view,
-    );
+    : advance({ queue: membersToRestart(action, view), hasSecondPass: false }, view);
 }

@@ -11,35 +11,16 @@ function apply(machine: NodeMachine, command: ScheduleCommand): string {
 function add(atMs: number | null): ScheduleCommand {
   return {
     type: "add",
-    request: {
-      action: { kind: "switchover", target: null, from: null },
-      atMs,
-      createdAtMs: 0,
-      author: "",
-    },
+    request: { action: { kind: "switchover", target: null, from: null }, atMs, createdAtMs: 0, author: "" },
   };
 }
 
 Deno.test("of two requests that race for a job, the second is refused", () => {
-  const start: ScheduleCommand = {
-    type: "update",
-    id: 1,
-    revision: 0,
-    progress: { state: "running" },
-  };
+  const start: ScheduleCommand = { type: "update", id: 1, revision: 0, progress: { state: "running" } };
   const cancel: ScheduleCommand = { type: "cancel", id: 1, atMs: 0 };
-  for (
-    const pair of [[start, cancel], [cancel, start], [start, start], [
-      start,
-      add(null),
-    ], [add(null), add(null)]]
-  ) {
+  for (const pair of [[start, cancel], [cancel, start], [start, start], [start, add(null)], [add(null), add(null)]]) {
     const machine = new NodeMachine(STATE_PARTS);
-    assertEquals([add(5), ...pair].map((one) => apply(machine, one)), [
-      "done",
-      "done",
-      "conflict",
-    ]);
+    assertEquals([add(5), ...pair].map((one) => apply(machine, one)), ["done", "done", "conflict"]);
   }
 });
 
@@ -48,17 +29,10 @@ Deno.test("the schedule is bounded, forgets no waiting job, and survives a snaps
   for (let atMs = 1; atMs < 100; atMs++) {
     apply(machine, add(atMs));
     if (atMs > 1 && atMs < 50) {
-      apply(machine, {
-        type: "cancel",
-        id: machine.getLastAppliedIndex(),
-        atMs,
-      });
+      apply(machine, { type: "cancel", id: machine.getLastAppliedIndex(), atMs });
     }
   }
-  assertEquals([machine.get(SCHEDULE).length, machine.get(SCHEDULE)[0]?.id], [
-    40,
-    1,
-  ]);
+  assertEquals([machine.get(SCHEDULE).length, machine.get(SCHEDULE)[0]?.id], [40, 1]);
   const copy = new NodeMachine(STATE_PARTS);
   const index = machine.getLastAppliedIndex();
   const restore = copy.restoreFromSnapshot(index);

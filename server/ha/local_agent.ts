@@ -1,11 +1,6 @@
 import { join } from "node:path";
 import { decodeJson, encodeJson, systemRandom } from "../../base/mod.ts";
-import {
-  type Agent,
-  type AgentPorts,
-  type ProbeTotals,
-  startAgent,
-} from "../../pg/agent/mod.ts";
+import { type Agent, type AgentPorts, type ProbeTotals, startAgent } from "../../pg/agent/mod.ts";
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
 import {
@@ -55,19 +50,13 @@ export class LocalAgent {
   /** Null on a witness, and until the node is a member. */
   #running: { readonly agent: Agent; readonly hook: RoleHook } | null = null;
 
-  constructor(
-    node: LocalNode,
-    local: LocalPostgres | null,
-    reports: AgentReports,
-  ) {
+  constructor(node: LocalNode, local: LocalPostgres | null, reports: AgentReports) {
     this.#node = node;
     this.#local = local;
     this.#reports = reports;
     const openBackup = createBackupSource(local?.instance ?? null);
     node.peers.downloads.push((name) =>
-      Promise.resolve(
-        name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null,
-      )
+      Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null)
     );
     node.peers.on.note = (data) => reports.record(decodeJson(data));
     node.peers.on.presence = (id, isPresent) => {
@@ -79,15 +68,9 @@ export class LocalAgent {
   async start({ routerReport, ...services }: AgentServices): Promise<void> {
     const [node, local, reports] = [this.#node, this.#local, this.#reports];
     if (!local) return;
-    const {
-      id,
-      raft,
-      clock,
-      config: { cluster, postgresql, node: { dataDir } },
-    } = node;
+    const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
     const state = (): ClusterState => node.state(CLUSTER);
-    const log: InstanceLog = (level, message, fields) =>
-      LOG[level](message, fields);
+    const log: InstanceLog = (level, message, fields) => LOG[level](message, fields);
     const hook = new RoleHook(node, log);
     const agent = await startAgent({
       id,
@@ -125,11 +108,7 @@ export class LocalAgent {
         broadcast(seen): void {
           hook.observe(seen);
           const [roleChange, router] = [hook.last, routerReport()];
-          const report = {
-            ...seen,
-            ...roleChange && { roleChange },
-            ...router && { router },
-          };
+          const report = { ...seen, ...roleChange && { roleChange }, ...router && { router } };
           reports.record(report);
           const note = encodeJson(report);
           for (const member of node.otherMembers()) {
@@ -138,11 +117,11 @@ export class LocalAgent {
         },
         hasLeader: () => raft.leadership().leaderId !== 0,
         isAdmitted: (verifier) =>
-          reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted
-            .includes(verifierFingerprint(verifier)) === true,
+          reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted.includes(
+            verifierFingerprint(verifier),
+          ) === true,
         isRemoved: () => node.stage === "removed",
-        openBackup: (from, signal) =>
-          node.download(from, BACKUP_DOWNLOAD, signal),
+        openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
         wallMs: () => Date.now(),
       },
     });
@@ -180,12 +159,8 @@ type PeerAgentPorts = Pick<
 >;
 
 /** The agent's view of the other agents. The report of a lost agent is ignored. */
-function peerAgentPorts(
-  reports: AgentReports,
-  state: () => ClusterState,
-): PeerAgentPorts {
-  const report = (id: NodeId): AgentReport | null =>
-    reports.isLost(id) ? null : reports.report(id);
+function peerAgentPorts(reports: AgentReports, state: () => ClusterState): PeerAgentPorts {
+  const report = (id: NodeId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
   return {
     isAgentLost: (id) => reports.isLost(id),
     silentMsOf: (id) => reports.observations().get(id)?.reportMs ?? Infinity,
@@ -200,8 +175,7 @@ function peerAgentPorts(
       if (primary?.epoch !== epoch) return "unheard";
       return primary.hasCheckpoint ? "checkpointed" : "promoted";
     },
-    hasRoom: (id) =>
-      report(id)?.state === "streaming" && report(id)?.hasRoom === true,
+    hasRoom: (id) => report(id)?.state === "streaming" && report(id)?.hasRoom === true,
     oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
     areSessionsHeld(waitedMs): boolean {
       const seen = reports.observations();
@@ -224,9 +198,7 @@ type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
  * @param instance The source; null for a witness.
  * @returns A function that opens a backup, or returns null on a witness or at the limit.
  */
-function createBackupSource(
-  instance: Instance | null,
-): () => BackupStream | null {
+function createBackupSource(instance: Instance | null): () => BackupStream | null {
   let running = 0;
   return () => {
     if (instance === null || running >= MAX_BACKUPS) return null;

@@ -2,13 +2,7 @@ import { type ClusterState, newestGrant } from "../../pg/cluster/mod.ts";
 import type { AgentReport, ServiceCode } from "../../pg/policy/mod.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import type { Ha } from "./ha.ts";
-import {
-  acceptsClients,
-  lagOf,
-  replayLagOf,
-  roleChangeToJson,
-  syncToJson,
-} from "./responses.ts";
+import { acceptsClients, lagOf, replayLagOf, roleChangeToJson, syncToJson } from "./responses.ts";
 
 const ROLES = ["primary", "standby", "none"] as const;
 
@@ -29,11 +23,7 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
   gaugeOf(
     "pgraft_postgresql_role",
     "1 for the role of this node's PostgreSQL",
-    ({ report }) =>
-      ROLES.map((one) => ({
-        labels: { role: one },
-        value: +(one === report?.role),
-      })),
+    ({ report }) => ROLES.map((one) => ({ labels: { role: one }, value: +(one === report?.role) })),
   ),
   gaugeOf(
     "pgraft_postgresql_open",
@@ -85,17 +75,11 @@ export const POSTGRES_METRICS: readonly CollectedMetric<PostgresSource>[] = [
     "Whether the primary acknowledges commits that no standby holds",
     ({ ha }) => syncToJson(ha)?.degraded ? 1 : 0,
   ),
-  gaugeOf(
-    "pgraft_postgresql_paused",
-    "Whether failover is paused",
-    ({ state }) => +state.paused,
-  ),
+  gaugeOf("pgraft_postgresql_paused", "Whether failover is paused", ({ state }) => +state.paused),
   gaugeOf(
     "pgraft_postgresql_last_gap_seconds",
     "Write downtime of the last change of primary",
-    ({ state }) =>
-      state.history.flatMap(({ gapMs }) => gapMs === null ? [] : gapMs / 1000)
-        .at(-1) ?? [],
+    ({ state }) => state.history.flatMap(({ gapMs }) => gapMs === null ? [] : gapMs / 1000).at(-1) ?? [],
   ),
 ];
 
@@ -121,32 +105,25 @@ const NO_SERVICE: Readonly<Record<ServiceCode, number>> = {
   no_majority: 0,
 };
 
-export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] =
-  [
-    gaugeOf(
-      "pgraft_cluster_writable",
-      "Whether clients can log in and commit, as far as this node knows",
-      ({ writable }) => +writable,
-    ),
-    gaugeOf(
-      "pgraft_cluster_service",
-      "1 for the code that says whether clients can write, or why not",
-      (now) =>
-        Object.entries({ ...NO_SERVICE, [now.code]: 1 }).map((
-          [code, value],
-        ) => ({
-          labels: { code },
-          value,
-        })),
-    ),
-    gaugeOf(
-      "pgraft_cluster_spare_nodes",
-      "How many more nodes may fail; always 0 in mode off",
-      ({ spareNodes }) => spareNodes,
-    ),
-    gaugeOf(
-      "pgraft_cluster_failover_candidates",
-      "Streaming standbys without nofailover or maintenance; absent with one data member",
-      ({ failoverCandidates }) => failoverCandidates,
-    ),
-  ];
+export const CLUSTER_METRICS: readonly CollectedMetric<ClusterAvailability>[] = [
+  gaugeOf(
+    "pgraft_cluster_writable",
+    "Whether clients can log in and commit, as far as this node knows",
+    ({ writable }) => +writable,
+  ),
+  gaugeOf(
+    "pgraft_cluster_service",
+    "1 for the code that says whether clients can write, or why not",
+    (now) => Object.entries({ ...NO_SERVICE, [now.code]: 1 }).map(([code, value]) => ({ labels: { code }, value })),
+  ),
+  gaugeOf(
+    "pgraft_cluster_spare_nodes",
+    "How many more nodes may fail; always 0 in mode off",
+    ({ spareNodes }) => spareNodes,
+  ),
+  gaugeOf(
+    "pgraft_cluster_failover_candidates",
+    "Streaming standbys without nofailover or maintenance; absent with one data member",
+    ({ failoverCandidates }) => failoverCandidates,
+  ),
+];

@@ -1,9 +1,4 @@
-import {
-  invariant,
-  present,
-  sendSignal,
-  waitForChange,
-} from "../../base/mod.ts";
+import { invariant, present, sendSignal, waitForChange } from "../../base/mod.ts";
 import {
   type ClusterCommand,
   type ClusterState,
@@ -51,11 +46,7 @@ export interface PrimaryChangeResult {
  * @param target The new primary; null for the best standby.
  * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
  */
-export async function switchOver(
-  ha: Ha,
-  target: MemberId | null,
-  from?: MemberId,
-): Promise<PrimaryChangeResult> {
+export async function switchOver(ha: Ha, target: MemberId | null, from?: MemberId): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const epoch = checkSwitchover(ha, target, from);
   await proposeRequest(ha, { type: "handover", epoch, target });
@@ -63,18 +54,11 @@ export async function switchOver(
 }
 
 /** Throws what {@linkcode switchOver} would refuse now. Returns the epoch that it would end. */
-export function checkSwitchover(
-  ha: Ha,
-  target: MemberId | null,
-  from?: MemberId,
-): Epoch {
+export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId): Epoch {
   const state = ha.state();
   const { phase } = state;
   if (phase.kind !== "open") {
-    throw new Problem(
-      "conflict",
-      "There is no open primary to switch over from; see /v1/explain",
-    );
+    throw new Problem("conflict", "There is no open primary to switch over from; see /v1/explain");
   }
   if (phase.handover) {
     throw new Problem("conflict", "A switchover is under way already");
@@ -82,19 +66,13 @@ export function checkSwitchover(
   // The command names the epoch, so this also holds when it is applied.
   const primary = currentPrimary(state)?.id;
   if (from !== undefined && from !== primary) {
-    throw new Problem(
-      "conflict",
-      `Node ${primary} is the primary, not node ${from}; nothing was changed`,
-    );
+    throw new Problem("conflict", `Node ${primary} is the primary, not node ${from}; nothing was changed`);
   }
   const asked = target === null ? [...state.members.keys()] : [target];
   const reasons = asked.map((id) => whyNoSwitchover(ha, id));
   if (reasons.includes(null)) return phase.epoch;
   const why = reasons.join("; ");
-  throw new Problem(
-    "conflict",
-    target === null ? `No standby can take over without loss: ${why}` : why,
-  );
+  throw new Problem("conflict", target === null ? `No standby can take over without loss: ${why}` : why);
 }
 
 /** Why a member can't be switched over to; null when it can. */
@@ -114,11 +92,8 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const sent = ha.reports.report(primary?.id ?? 0)?.primary;
   // The two reports are of different moments, which under load looks like lag.
   const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
-  const lagBytes = (sent?.flushLsn ?? 0) -
-    Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
-  return lagBytes > MAX_TARGET_LAG_BYTES
-    ? `${name} is ${lagBytes} bytes behind`
-    : null;
+  const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
+  return lagBytes > MAX_TARGET_LAG_BYTES ? `${name} is ${lagBytes} bytes behind` : null;
 }
 
 /** Why a member cannot become primary, regardless of its WAL position; null if it can. */
@@ -130,9 +105,7 @@ function whyIneligible(ha: Ha, id: MemberId): string | null {
   if (barred !== null) return barred;
   const seen = ha.reports.observations().get(id);
   if (seen?.agent !== "alive") return `the agent of ${name} does not answer`;
-  return seen.report === null || !copyOf(state, id)
-    ? `${name} has no data yet`
-    : null;
+  return seen.report === null || !copyOf(state, id) ? `${name} has no data yet` : null;
 }
 
 /** An operator's request for a failover. */
@@ -147,10 +120,7 @@ interface FailoverRequest {
  *
  * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
  */
-export async function failOver(
-  ha: Ha,
-  { target, allowDataLoss }: FailoverRequest,
-): Promise<PrimaryChangeResult> {
+export async function failOver(ha: Ha, { target, allowDataLoss }: FailoverRequest): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const state = ha.state();
   const { phase } = state;
@@ -159,12 +129,7 @@ export async function failOver(
   const kind = allowDataLoss ? "forced" : "planned";
   if (phase.kind === "sealing") {
     const { epoch } = phase;
-    await proposeRequest(ha, {
-      type: "force",
-      epoch,
-      target,
-      atMs: Date.now(),
-    });
+    await proposeRequest(ha, { type: "force", epoch, target, atMs: Date.now() });
     return await waitForNewPrimary(ha, epoch - 1, target);
   }
   const epoch = newestEpoch(state);
@@ -183,10 +148,7 @@ export async function failOver(
 }
 
 /** Throws what {@linkcode failOver} would refuse now. */
-export function checkFailover(
-  ha: Ha,
-  { target, allowDataLoss }: FailoverRequest,
-): void {
+export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest): void {
   const state = ha.state();
   const { phase } = state;
   if (phase.kind === "unformed" || phase.kind === "founding") {
@@ -204,21 +166,14 @@ export function checkFailover(
   const asked = target === null ? [...state.members.keys()] : [target];
   const reasons = asked.map((id) => whyIneligible(ha, id));
   if (!reasons.includes(null)) {
-    throw new Problem(
-      "conflict",
-      `Nobody can take over: ${reasons.join("; ")}`,
-    );
+    throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
   }
   if (phase.kind === "sealing") {
     throw new Problem("conflict", "An attempt is under way; see /v1/explain");
   }
 }
 
-function whyCannotWin(
-  ha: Ha,
-  id: MemberId,
-  allowDataLoss: boolean,
-): string | null {
+function whyCannotWin(ha: Ha, id: MemberId, allowDataLoss: boolean): string | null {
   const state = ha.state();
   const seen = ha.reports.observations().get(id);
   const report = seen?.agent === "alive" ? seen.report : null;
@@ -234,8 +189,7 @@ function whyCannotWin(
   }
   // Before an epoch opens, nothing in it was acknowledged, so a copy that has left its history may still be the best.
   const { phase } = state;
-  return phase.kind === "open" &&
-      relationTo(state, report.position, phase.epoch).kind !== "prefix"
+  return phase.kind === "open" && relationTo(state, report.position, phase.epoch).kind !== "prefix"
     ? "its WAL has diverged from the primary's; wait until it streams"
     : null;
 }
@@ -254,8 +208,7 @@ function whyBarred(state: ClusterState, id: MemberId): string | null {
 function refuseLoss(ha: Ha, state: ClusterState): void {
   const seen = ha.reports.observations();
   const there = [...state.members.keys()].filter((id) =>
-    seen.get(id)?.agent === "alive" &&
-    (seen.get(id)?.report?.position ?? null) !== null
+    seen.get(id)?.agent === "alive" && (seen.get(id)?.report?.position ?? null) !== null
   );
   const copies = there.flatMap((id) => {
     const copy = copyOf(state, id);
@@ -267,12 +220,8 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
   const missing = [...state.members.keys()].filter((id) => !there.includes(id));
   throw new Problem(
     "conflict",
-    `Acknowledged commits could be lost: ${
-      missing.map((id) => `node ${id}`).join(", ")
-    } can't be sealed, ` +
-      `and what is left does not cover: ${
-        rules.map(describeRule).join("; ")
-      }. ` +
+    `Acknowledged commits could be lost: ${missing.map((id) => `node ${id}`).join(", ")} can't be sealed, ` +
+      `and what is left does not cover: ${rules.map(describeRule).join("; ")}. ` +
       missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
         `An operator has stopped node ${id}: try pgraft ctl start ${id} first. `
       ).join("") +
@@ -282,74 +231,43 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
 }
 
 /** Waits for the end of a failover that the policy has yet to begin. */
-export async function waitForEpochAfter(
-  ha: Ha,
-  since: Epoch,
-): Promise<PrimaryChangeResult> {
+export async function waitForEpochAfter(ha: Ha, since: Epoch): Promise<PrimaryChangeResult> {
   const hasBegun = (state: ClusterState): boolean => newestEpoch(state) > since;
   if (hasBegun(await waitForClusterState(ha, CHANGE_TIMEOUT_MS, hasBegun))) {
     return await waitForNewPrimary(ha, since, null);
   }
-  throw new Problem(
-    "outcome_unknown",
-    "No failover has begun; see /v1/explain",
-  );
+  throw new Problem("outcome_unknown", "No failover has begun; see /v1/explain");
 }
 
 /** Waits until an epoch after `since` is open, or the switchover is cancelled. */
-async function waitForNewPrimary(
-  ha: Ha,
-  since: Epoch,
-  target: MemberId | null,
-): Promise<PrimaryChangeResult> {
+async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId | null): Promise<PrimaryChangeResult> {
   const state = await waitForClusterState(
     ha,
     CHANGE_TIMEOUT_MS,
-    ({ phase }) =>
-      phase.kind === "open" &&
-      (phase.epoch > since || phase.handover === null),
+    ({ phase }) => phase.kind === "open" && (phase.epoch > since || phase.handover === null),
   );
   const { phase } = state;
   const primary = currentPrimary(state)?.id ?? 0;
   if (phase.kind !== "open") {
-    throw new Problem(
-      "outcome_unknown",
-      "No primary has opened in time; see /v1/explain",
-    );
+    throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
   }
   if (phase.epoch === since) {
-    throw new Problem(
-      "conflict",
-      "The switchover was cancelled before the primary stopped; see /v1/explain",
-    );
+    throw new Problem("conflict", "The switchover was cancelled before the primary stopped; see /v1/explain");
   }
-  const record = state.history.find(({ epoch }) => epoch === phase.epoch) ??
-    null;
+  const record = state.history.find(({ epoch }) => epoch === phase.epoch) ?? null;
   if (target !== null && primary !== target) {
-    throw new Problem(
-      "conflict",
-      `Node ${primary} is the primary now, not node ${target}: ${
-        record?.why ?? ""
-      }`,
-    );
+    throw new Problem("conflict", `Node ${primary} is the primary now, not node ${target}: ${record?.why ?? ""}`);
   }
   return { primary, epoch: phase.epoch, record };
 }
 
 /** Pauses or resumes the policy's automatic actions (R33). */
-export async function setPaused(
-  ha: Ha,
-  paused: boolean,
-): Promise<void> {
+export async function setPaused(ha: Ha, paused: boolean): Promise<void> {
   await proposeRequest(ha, { type: "pause", paused });
 }
 
 /** Changes some tags of a member. */
-export async function setTags(
-  ha: Ha,
-  id: MemberId,
-  change: Partial<Tags>,
-): Promise<Tags> {
+export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>): Promise<Tags> {
   await ha.confirm();
   const member = memberOf(ha.state(), id);
   const tags = { ...NO_TAGS, ...member.tags, ...change };
@@ -361,20 +279,13 @@ export async function setTags(
  * Removes a leaving member from all sync rules and waits until the primary has cut off its replication (R18). After
  * that no commit depends on its copy, and it receives no more WAL.
  */
-export async function removeFromSyncRules(
-  ha: Ha,
-  id: MemberId,
-): Promise<void> {
+export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
   if (!ha.state().members.has(id)) return;
   if (ha.state().paused) {
-    throw new Problem(
-      "conflict",
-      "During a pause, no member can leave the sync rule; run pgraft ctl resume first",
-    );
+    throw new Problem("conflict", "During a pause, no member can leave the sync rule; run pgraft ctl resume first");
   }
   await proposeRequest(ha, { type: "leave", id });
-  const isOut = (now: ClusterState): boolean =>
-    whyNotRemovable(now, id) === null;
+  const isOut = (now: ClusterState): boolean => whyNotRemovable(now, id) === null;
   const state = await waitForClusterState(ha, CHANGE_TIMEOUT_MS, isOut);
   const why = whyNotRemovable(state, id);
   if (why !== null) throw new Problem("conflict", why);
@@ -393,10 +304,7 @@ function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
 }
 
 /** Commits an operator's command. Throws a conflict if the state machine refuses it. */
-export async function proposeRequest(
-  ha: Ha,
-  command: ClusterCommand,
-): Promise<void> {
+export async function proposeRequest(ha: Ha, command: ClusterCommand): Promise<void> {
   const result = await ha.propose(command);
   if (result.kind === "done") return;
   throw new Problem("conflict", result.why);
@@ -415,11 +323,7 @@ export async function waitForClusterState(
   holds: (state: ClusterState) => boolean,
 ): Promise<ClusterState> {
   const limits = { clock: ha.node.clock, timeoutMs };
-  await waitForChange(
-    (listener) => onClusterChange(ha.node, listener),
-    () => holds(ha.state()),
-    limits,
-  );
+  await waitForChange((listener) => onClusterChange(ha.node, listener), () => holds(ha.state()), limits);
   return ha.state();
 }
 
@@ -437,10 +341,7 @@ export interface MemberTaskRequest {
  * @returns The task's number, which identifies its outcome in the member's description.
  * @throws {Problem} When the member can't do it.
  */
-export async function requestMemberTask(
-  ha: Ha,
-  { id, kind, inPlace }: MemberTaskRequest,
-): Promise<number> {
+export async function requestMemberTask(ha: Ha, { id, kind, inPlace }: MemberTaskRequest): Promise<number> {
   await ha.confirm();
   memberOf(ha.state(), id);
   // With a second member down, commits could wait.
@@ -456,29 +357,16 @@ export async function requestMemberTask(
   requireLiveAgent(ha, id);
   if (isPrimary(ha.state(), id)) {
     if (kind === "reinit") {
-      throw new Problem(
-        "conflict",
-        `Node ${id} is the primary, whose data is what others copy; switch over first`,
-      );
+      throw new Problem("conflict", `Node ${id} is the primary, whose data is what others copy; switch over first`);
     }
     if (kind === "restart" && !inPlace) await switchOver(ha, null);
   }
-  await proposeRequest(ha, {
-    type: "order",
-    id,
-    kind,
-    inPlace,
-    atMs: Date.now(),
-  });
+  await proposeRequest(ha, { type: "order", id, kind, inPlace, atMs: Date.now() });
   return memberOf(ha.state(), id).order?.number ?? 0;
 }
 
 /** Turns a member's maintenance mode on or off. A primary switches over first. */
-export async function setMaintenance(
-  ha: Ha,
-  id: MemberId,
-  maintenance: boolean,
-): Promise<void> {
+export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean): Promise<void> {
   await ha.confirm();
   memberOf(ha.state(), id);
   if (maintenance && isPrimary(ha.state(), id)) await switchOver(ha, null);
@@ -488,8 +376,7 @@ export async function setMaintenance(
 /** Whether commits would wait if any one member were gone. */
 function needsEveryMember(state: ClusterState): boolean {
   const { standbys = [], required = 0 } = newestRule(state) ?? {};
-  const goesOnAlone = state.mode === "quorum" && state.members.size === 2 &&
-    !state.paused;
+  const goesOnAlone = state.mode === "quorum" && state.members.size === 2 && !state.paused;
   return state.mode !== "off" && !goesOnAlone && standbys.length <= required;
 }
 
@@ -508,19 +395,11 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
 }
 
 /** Puts a member into maintenance, and keeps its PostgreSQL stopped until that ends. A primary switches over first. */
-export async function stopMember(
-  ha: Ha,
-  id: MemberId,
-): Promise<void> {
+export async function stopMember(ha: Ha, id: MemberId): Promise<void> {
   await ha.confirm();
   checkMemberStop(ha, id);
   if (isPrimary(ha.state(), id)) await switchOver(ha, null, id);
-  await proposeRequest(ha, {
-    type: "maintenance",
-    id,
-    maintenance: true,
-    stopped: true,
-  });
+  await proposeRequest(ha, { type: "maintenance", id, maintenance: true, stopped: true });
 }
 
 export function memberOf({ members }: ClusterState, id: MemberId): DataMember {
@@ -536,16 +415,11 @@ function isPrimary(state: ClusterState, id: MemberId): boolean {
 /** An agent that is down would run the task at some unexpected later time. */
 function requireLiveAgent(ha: Ha, id: MemberId): void {
   if (!ha.reports.isLost(id)) return;
-  throw new Problem(
-    "conflict",
-    `The agent of node ${id} does not answer; start it first`,
-  );
+  throw new Problem("conflict", `The agent of node ${id} does not answer; start it first`);
 }
 
 /** Throws unless a crash of the primary would lose no commit, and a standby would take over soon. */
-export function checkDrill(
-  ha: Ha,
-): { readonly id: MemberId; readonly epoch: Epoch } {
+export function checkDrill(ha: Ha): { readonly id: MemberId; readonly epoch: Epoch } {
   const why = whyUnsafe(ha);
   if (why !== null) {
     throw new Problem("conflict", `A drill is not safe now. ${why}`);
@@ -566,8 +440,7 @@ function whyUnsafe(ha: Ha): string | null {
   for (const id of state.members.keys()) {
     const report = ha.reports.report(id);
     if (report?.config.fault) return `Node ${id} has refused its settings`;
-    const isSlow = report?.role === "standby" &&
-      (report.position?.lsn ?? 0) - report.replayLsn > MAX_REPLAY_LAG_BYTES;
+    const isSlow = report?.role === "standby" && (report.position?.lsn ?? 0) - report.replayLsn > MAX_REPLAY_LAG_BYTES;
     if (isSlow) return `Node ${id} has much WAL left to replay`;
   }
   return whyNotSettled(state, ha.reports.observations(), null);
@@ -578,11 +451,7 @@ function whyUnsafe(ha: Ha): string | null {
  *
  * @returns The position of a commit that the standbys confirmed just before.
  */
-export async function crashForDrill(
-  ha: Ha,
-  instance: Instance,
-  epoch: Epoch,
-): Promise<string> {
+export async function crashForDrill(ha: Ha, instance: Instance, epoch: Epoch): Promise<string> {
   await ha.confirm();
   const [row] = await instance.query<{ lsn: string }>(
     "select pg_catalog.pg_current_wal_insert_lsn()::pg_catalog.text as lsn",
@@ -590,10 +459,7 @@ export async function crashForDrill(
   await instance.barrier({ timeoutMs: COMMIT_TIMEOUT_MS });
   const postmaster = await instance.processes.postmaster();
   if (checkDrill(ha).epoch !== epoch || !postmaster || !row) {
-    throw new Problem(
-      "conflict",
-      "The primary has changed meanwhile; nothing was done",
-    );
+    throw new Problem("conflict", "The primary has changed meanwhile; nothing was done");
   }
   sendSignal(postmaster.pid, "SIGQUIT");
   return row.lsn;

@@ -1,16 +1,6 @@
 import { createWaker, messageOf, type Waker } from "../../base/mod.ts";
-import type {
-  ClusterPhase,
-  DataMember,
-  MemberId,
-} from "../../pg/cluster/mod.ts";
-import {
-  decide,
-  type Decision,
-  isStopPrepared,
-  type Observation,
-  type PolicyInput,
-} from "../../pg/policy/mod.ts";
+import type { ClusterPhase, DataMember, MemberId } from "../../pg/cluster/mod.ts";
+import { decide, type Decision, isStopPrepared, type Observation, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -86,9 +76,7 @@ export class PolicyLoop {
     const handover = phase.kind === "open" ? phase.handover?.number ?? 0 : 0;
     const epoch = "epoch" in phase ? phase.epoch : 0;
     const observations = this.#reports.observations();
-    const name = `${phase.kind} ${epoch} ${handover} ${
-      isStopPrepared(state, observations)
-    }`;
+    const name = `${phase.kind} ${epoch} ${handover} ${isStopPrepared(state, observations)}`;
     const nowMs = clock.nowMs();
     if (name !== this.#phase.name) this.#phase = { name, sinceMs: nowMs };
     const input: PolicyInput = {
@@ -133,9 +121,7 @@ export class PolicyLoop {
   async #decide(): Promise<void> {
     const { command, findings } = this.evaluate().decision;
     if (!command) return;
-    const text = `Deciding: ${command.type}; ${
-      findings.map(({ text }) => text).join("; ")
-    }`;
+    const text = `Deciding: ${command.type}; ${findings.map(({ text }) => text).join("; ")}`;
     const isGrave = command.type === "attempt" || command.type === "grant";
     if (text !== this.#lastLogged) LOG[isGrave ? "warning" : "info"](text);
     this.#lastLogged = text;
@@ -172,12 +158,9 @@ export function policyPollIntervalMs(
   if (phase.kind !== "open" || phase.handover) {
     return phaseMs < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
   }
-  const unheardMs = [...members]
-    .filter(([, { away }]) => !away)
-    .map(([id]) => observations.get(id)?.silentMs ?? Infinity)
-    .filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);
+  const unheardMs = [...members].filter(([, { away }]) => !away).map(([id]) =>
+    observations.get(id)?.silentMs ?? Infinity
+  ).filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);
   if (unheardMs.length === 0) return POLICY_IDLE_POLL_MS;
-  return Math.min(...unheardMs) < ALERT_MS
-    ? POLICY_FAST_POLL_MS
-    : POLICY_SLOW_POLL_MS;
+  return Math.min(...unheardMs) < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
 }

@@ -20,11 +20,7 @@ import {
   type RoleChange,
 } from "../../pg/policy/mod.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
-import {
-  diffParameters,
-  flattenConfigVersion,
-  formatClusterSettings,
-} from "./cluster_config.ts";
+import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
 import type { Ha } from "./ha.ts";
 import { describeHookFailure } from "./role_hook.ts";
 import type {
@@ -61,15 +57,8 @@ export function primaryToJson(ha: Ha): ClusterJson["primary"] {
 }
 
 /** The current availability for clients, for `/v1/cluster` and `/v1/explain`. */
-export function serviceToJson(
-  ha: Ha,
-  group: GroupView,
-): ServiceJson {
-  const { code, writable, spareNodes, text, next } = describeService(
-    ha.state(),
-    ha.reports.observations(),
-    group,
-  );
+export function serviceToJson(ha: Ha, group: GroupView): ServiceJson {
+  const { code, writable, spareNodes, text, next } = describeService(ha.state(), ha.reports.observations(), group);
   return { code, writable, spare_nodes: spareNodes, text, next };
 }
 
@@ -82,8 +71,7 @@ export function syncToJson(ha: Ha): ClusterJson["sync"] {
     mode: state.mode,
     standbys: rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b),
     required: rule.required,
-    degraded: state.mode !== "off" && rule.required === 0 &&
-      state.members.size > 1,
+    degraded: state.mode !== "off" && rule.required === 0 && state.members.size > 1,
   };
 }
 
@@ -108,14 +96,10 @@ export function memberPostgresToJson(
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
     lag_bytes: lagOf(ha, report),
     replay_lag_bytes: replayLagOf(report),
-    upstream_id: isHeard && report?.following?.streaming
-      ? report.following.upstream
-      : null,
+    upstream_id: isHeard && report?.following?.streaming ? report.following.upstream : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
-    trouble: isHeard
-      ? report?.trouble ?? subscriptionTrouble(state, report)
-      : AGENT_IS_SILENT,
+    trouble: isHeard ? report?.trouble ?? subscriptionTrouble(state, report) : AGENT_IS_SILENT,
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     order: member.order ? orderToJson(member.order) : null,
@@ -126,24 +110,16 @@ export function memberPostgresToJson(
 }
 
 /** Names the subscriptions of one database that a failover would cost rows, and the command that mends them (T40). */
-function subscriptionTrouble(
-  { members }: ClusterState,
-  report: AgentReport | null,
-): string | null {
+function subscriptionTrouble({ members }: ClusterState, report: AgentReport | null): string | null {
   const all = report?.unsafeSubscriptions ?? [];
   const database = all[0]?.database;
   if (database === undefined || members.size < 2) return null;
-  const names = all.filter((one) => one.database === database)
-    .map(({ name }) => quoteIdentifier(name));
-  const sql = names.map((name) =>
-    `alter subscription ${name} set (synchronous_commit = on)`
-  ).join("; ");
+  const names = all.filter((one) => one.database === database).map(({ name }) => quoteIdentifier(name));
+  const sql = names.map((name) => `alter subscription ${name} set (synchronous_commit = on)`).join("; ");
   return `The subscription ${
     names.join(", ")
   } confirms rows to its publisher before a standby has them, so a failover would lose rows without an error. ` +
-    `Run on this node: pgraft ctl query -d ${commandWord(database)} ${
-      commandWord(sql)
-    }`;
+    `Run on this node: pgraft ctl query -d ${commandWord(database)} ${commandWord(sql)}`;
 }
 
 /** Returns why no client can log in on the primary, or null. */
@@ -158,17 +134,13 @@ export function acceptsClients(report: AgentReport | null): boolean {
 }
 
 /** The progress of a member's clone; null if none is running. */
-function copyToJson(
-  copy: CopyProgress | undefined,
-): MemberPostgresJson["copy"] {
+function copyToJson(copy: CopyProgress | undefined): MemberPostgresJson["copy"] {
   if (!copy) return null;
   const { doneBytes, totalBytes } = copy;
   return { done_bytes: doneBytes, total_bytes: totalBytes };
 }
 
-export function orderToJson(
-  { number, kind, atMs, outcome }: MemberTask,
-): NonNullable<MemberPostgresJson["order"]> {
+export function orderToJson({ number, kind, atMs, outcome }: MemberTask): NonNullable<MemberPostgresJson["order"]> {
   return {
     number,
     kind,
@@ -180,59 +152,40 @@ export function orderToJson(
 
 /** The configuration version that a member has applied, and its pending parameters. */
 function memberConfigToJson(report: AgentReport | null): MemberConfigJson {
-  const { version, pendingRestart, pendingPrimary = [], fault } =
-    report?.config ?? { version: 0, pendingRestart: [], fault: null };
-  return {
-    version,
-    pending_restart: pendingRestart,
-    pending_primary: pendingPrimary,
-    fault,
-  };
+  const { version, pendingRestart, pendingPrimary = [], fault } = report?.config ??
+    { version: 0, pendingRestart: [], fault: null };
+  return { version, pending_restart: pendingRestart, pending_primary: pendingPrimary, fault };
 }
 
 /** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
-export function configToJson(
-  ha: Ha,
-  config: ConfigVersion,
-): Required<ConfigJson> {
+export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson> {
   const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
   return {
     ...configHeadToJson(config),
     parameters: config.parameters,
     hba: config.hba,
     cluster: formatClusterSettings(config.cluster),
-    members: members.map((id) => ({
-      id,
-      ...memberConfigToJson(ha.reports.report(id)),
-    })),
+    members: members.map((id) => ({ id, ...memberConfigToJson(ha.reports.report(id)) })),
   };
 }
 
-function configHeadToJson(
-  { version, author, comment, atMs }: ConfigVersion,
-): ConfigHeadJson {
+function configHeadToJson({ version, author, comment, atMs }: ConfigVersion): ConfigHeadJson {
   return { version, author, comment, at_ms: atMs };
 }
 
 /** The retained versions, newest first, each with its changes (`/v1/config/history`). */
-export function configVersionsToJson(
-  ha: Ha,
-): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
+export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESPONSE> {
   const { configs } = ha.state();
   const values = configs.map(flattenConfigVersion);
   const versions = configs.map((config, at) => ({
     ...configHeadToJson(config),
     // The changes of the oldest version are unknown once its predecessor is dropped.
-    changes: at === 0 && config.version > 1
-      ? null
-      : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
+    changes: at === 0 && config.version > 1 ? null : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
   }));
   return { versions: versions.toReversed() };
 }
 
-export function roleChangeToJson(
-  change: RoleChange | undefined,
-): MemberPostgresJson["role_change"] {
+export function roleChangeToJson(change: RoleChange | undefined): MemberPostgresJson["role_change"] {
   if (change === undefined) return null;
   const { role, state, exitCode, atMs, tookMs, said } = change;
   const isGood = state === "running" || (state === "done" && exitCode === 0);
@@ -248,22 +201,12 @@ export function roleChangeToJson(
 }
 
 /** A member's tags for the API. */
-export function tagsToJson(
-  { failoverPriority, cascadeFrom, ...flags }: Tags,
-): TagsJson {
-  return {
-    ...flags,
-    failover_priority: failoverPriority,
-    cascade_from: cascadeFrom,
-  };
+export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): TagsJson {
+  return { ...flags, failover_priority: failoverPriority, cascade_from: cascadeFrom };
 }
 
 /** A server counts as primary only if it runs as one and the replicated state names it. */
-function roleOf(
-  state: ClusterState,
-  { id }: DataMember,
-  report: AgentReport | null,
-): MemberJson["role"] {
+function roleOf(state: ClusterState, { id }: DataMember, report: AgentReport | null): MemberJson["role"] {
   if (!report) return "none";
   const isGranted = currentPrimary(state)?.id === id;
   if (report.role === "primary") return isGranted ? "primary" : "none";
@@ -279,9 +222,7 @@ export function lagOf(ha: Ha, report: AgentReport | null): number | null {
 }
 
 export function replayLagOf(report: AgentReport | null): number | null {
-  return report?.role === "standby" && report.position
-    ? Math.max(0, report.position.lsn - report.replayLsn)
-    : null;
+  return report?.role === "standby" && report.position ? Math.max(0, report.position.lsn - report.replayLsn) : null;
 }
 
 /** Counts the streaming standbys that may become primary; null with fewer than two data members. */
@@ -295,9 +236,7 @@ export function countFailoverCandidates(ha: Ha): number | null {
 }
 
 /** The policy's findings and next command (`/v1/explain`). */
-export function explainToJson(
-  ha: Ha,
-): Omit<ExplainJson, "service"> {
+export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
   const state = ha.state();
   const { input, decision } = ha.policy.evaluate();
   return {
@@ -306,8 +245,7 @@ export function explainToJson(
     paused: state.paused,
     mode: state.mode,
     rules: state.rules.map(describeRule),
-    flushed: state.flushed &&
-      { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
+    flushed: state.flushed && { epoch: state.flushed.epoch, lsn: formatLsn(state.flushed.lsn) },
     next: decision.command?.type ?? null,
     findings: decision.findings,
     members: explainMembers(state, input),
@@ -315,9 +253,7 @@ export function explainToJson(
 }
 
 /** The changes of primary, newest first (`/v1/failover/history`). */
-export function historyToJson(
-  ha: Ha,
-): JsonOf<typeof HISTORY_RESPONSE> {
+export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
   return { history: ha.state().history.toReversed().map(historyRecordToJson) };
 }
 

@@ -1,16 +1,6 @@
-import {
-  followText,
-  killGroup,
-  messageOf,
-  withNormalPriority,
-  withTimeout,
-} from "../../base/mod.ts";
+import { followText, killGroup, messageOf, withNormalPriority, withTimeout } from "../../base/mod.ts";
 import type { InstanceLog } from "../../pg/instance/mod.ts";
-import type {
-  AgentReport,
-  ClientVisibleRole,
-  RoleChange,
-} from "../../pg/policy/mod.ts";
+import type { AgentReport, ClientVisibleRole, RoleChange } from "../../pg/policy/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 
 /** How much of the command's stderr is kept. */
@@ -59,10 +49,7 @@ export class RoleHook {
     if (isStopped) {
       this.#request({ role: "none", epoch: 0, timeline: 0 });
       if (this.#running) {
-        await withTimeout(this.#running, {
-          clock: this.#node.clock,
-          timeoutMs: STOP_TIMEOUT_MS,
-        });
+        await withTimeout(this.#running, { clock: this.#node.clock, timeoutMs: STOP_TIMEOUT_MS });
       }
     }
     this.#killing.abort();
@@ -85,27 +72,14 @@ export class RoleHook {
       const former = this.last?.role ?? "";
       if (this.#killing.signal.aborted || role === former) continue;
       const begunMs = clock.nowMs();
-      const begun = this.last = {
-        role,
-        atMs: Date.now(),
-        state: "running",
-        exitCode: null,
-        tookMs: 0,
-        said: "",
-      };
+      const begun = this.last = { role, atMs: Date.now(), state: "running", exitCode: null, tookMs: 0, said: "" };
       const end = await this.#spawn(command, next, former);
       const tookMs = Math.round(clock.nowMs() - begunMs);
       const change = this.last = { ...begun, ...end, tookMs };
       const fields = { tookMs, ...end.said !== "" && { said: end.said } };
       if (end.state === "done" && end.exitCode === 0) {
         this.#log("info", `on_role_change for ${role} is done`, fields);
-      } else {this.#log(
-          "warning",
-          `on_role_change (${command}) for ${role} ${
-            describeHookFailure(change)
-          }`,
-          fields,
-        );}
+      } else this.#log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
     }
   }
 
@@ -139,10 +113,7 @@ export class RoleHook {
     } catch (error) {
       return { state: "not_started", exitCode: null, said: messageOf(error) };
     }
-    await using stderr = followText(
-      child.stderr,
-      (text) => text.slice(0, MAX_STDERR_BYTES),
-    );
+    await using stderr = followText(child.stderr, (text) => text.slice(0, MAX_STDERR_BYTES));
     const { signal } = this.#killing;
     const ended = await withTimeout(child.status, {
       clock,
@@ -161,19 +132,14 @@ export class RoleHook {
 }
 
 /** The role as clients see it. A new primary keeps its former role until it opens; a primary that closed has none. */
-function roleOf(
-  report: AgentReport,
-  former: ClientVisibleRole | null,
-): ClientVisibleRole | null {
+function roleOf(report: AgentReport, former: ClientVisibleRole | null): ClientVisibleRole | null {
   if (report.role !== "primary") return report.role;
   if (report.primary?.open) return "primary";
   return former === "primary" ? "none" : former;
 }
 
 /** Describes how a run of the hook failed. */
-export function describeHookFailure(
-  { state, exitCode, said }: RoleChange,
-): string {
+export function describeHookFailure({ state, exitCode, said }: RoleChange): string {
   switch (state) {
     case "timed_out":
       return "did not end in time and was killed: see on_role_change_timeout";

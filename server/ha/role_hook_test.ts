@@ -6,10 +6,7 @@ import { describeHookFailure, RoleHook } from "./role_hook.ts";
 
 const LIMIT_MS = 10_000;
 
-function report(
-  role: AgentReport["role"],
-  open: boolean | null = null,
-): AgentReport {
+function report(role: AgentReport["role"], open: boolean | null = null): AgentReport {
   const primary = open === null ? null : {
     epoch: 3,
     flushLsn: 1,
@@ -64,36 +61,21 @@ async function withScript(run: (kit: Kit) => Promise<void>): Promise<void> {
       log,
       async hook(script, timeoutMs = LIMIT_MS): Promise<RoleHook> {
         const command = join(directory, "hook");
-        await Deno.writeTextFile(
-          command,
-          `#!/bin/sh\ncd ${directory}\n${script}\n`,
-        );
+        await Deno.writeTextFile(command, `#!/bin/sh\ncd ${directory}\n${script}\n`);
         await Deno.chmod(command, 0o755);
-        const { local } = await idleNode([
-          "--node-id=7",
-          "--cluster-members=7@127.0.0.1:7400",
-        ]);
-        Object.assign(local.config.postgresql, {
-          onRoleChange: command,
-          onRoleChangeTimeoutMs: timeoutMs,
-        });
-        return new RoleHook(
-          local,
-          (level, message) => log.push(`${level}: ${message}`),
-        );
+        const { local } = await idleNode(["--node-id=7", "--cluster-members=7@127.0.0.1:7400"]);
+        Object.assign(local.config.postgresql, { onRoleChange: command, onRoleChangeTimeoutMs: timeoutMs });
+        return new RoleHook(local, (level, message) => log.push(`${level}: ${message}`));
       },
       written: async () =>
-        (await Deno.readTextFile(join(directory, "out")).catch(() => ""))
-          .split("\n").filter((line) => line !== ""),
+        (await Deno.readTextFile(join(directory, "out")).catch(() => "")).split("\n").filter((line) => line !== ""),
     });
   } finally {
     await Deno.remove(directory, { recursive: true });
   }
 }
 
-async function until<T>(
-  look: () => Promise<T | null> | T | null,
-): Promise<T> {
+async function until<T>(look: () => Promise<T | null> | T | null): Promise<T> {
   const deadlineMs = performance.now() + LIMIT_MS;
   for (;;) {
     const seen = await look();
@@ -112,9 +94,7 @@ function ended(hook: RoleHook, role: string): Promise<RoleChange> {
 
 Deno.test("the command is told each role that clients find, once", () =>
   withScript(async (kit) => {
-    const hook = await kit.hook(
-      'echo "$1 $PGRAFT_FORMER_ROLE $PGRAFT_NODE_ID $PGRAFT_EPOCH $PGRAFT_TIMELINE" >> out',
-    );
+    const hook = await kit.hook('echo "$1 $PGRAFT_FORMER_ROLE $PGRAFT_NODE_ID $PGRAFT_EPOCH $PGRAFT_TIMELINE" >> out');
     const steps: readonly (readonly [AgentReport, string])[] = [
       [report("standby"), "standby"],
       [report("standby"), "standby"],
@@ -130,18 +110,12 @@ Deno.test("the command is told each role that clients find, once", () =>
       assertEquals([state, exitCode], ["done", 0]);
     }
     await hook.stop(true);
-    assertEquals(await kit.written(), [
-      "standby  7 0 4",
-      "primary standby 7 3 4",
-      "none primary 7 3 4",
-    ]);
+    assertEquals(await kit.written(), ["standby  7 0 4", "primary standby 7 3 4", "none primary 7 3 4"]);
   }));
 
 Deno.test("of roles that change while the command runs only the last is told", () =>
   withScript(async (kit) => {
-    const hook = await kit.hook(
-      'echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done',
-    );
+    const hook = await kit.hook('echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done');
     hook.observe(report("standby"));
     await until(async () => (await kit.written()).length || null);
     for (const seen of [report("none"), report("primary", true)]) {
@@ -163,10 +137,7 @@ Deno.test("how it ended is kept and said: by itself, at the deadline with its ch
     const { exitCode, said, atMs, ...rest } = await ended(failing, "standby");
     assertEquals([exitCode, said], [3, "no such address"]);
     assert(atMs >= beforeMs);
-    assertEquals(
-      describeHookFailure({ exitCode, said, atMs, ...rest }),
-      "ended with 3",
-    );
+    assertEquals(describeHookFailure({ exitCode, said, atMs, ...rest }), "ended with 3");
     assertMatch(kit.log.join("\n"), /warning: on_role_change .* ended with 3/);
     await failing.stop(false);
 
@@ -176,10 +147,7 @@ Deno.test("how it ended is kept and said: by itself, at the deadline with its ch
     assertEquals([late.state, late.exitCode], ["timed_out", null]);
     const [pid] = await kit.written();
     await until(() =>
-      Deno.readTextFile(`/proc/${pid}/stat`).then(
-        (stat) => / Z /.test(stat) ? "gone" : null,
-        () => "gone",
-      )
+      Deno.readTextFile(`/proc/${pid}/stat`).then((stat) => / Z /.test(stat) ? "gone" : null, () => "gone")
     );
     await slow.stop(false);
 
@@ -194,9 +162,7 @@ Deno.test("how it ended is kept and said: by itself, at the deadline with its ch
 
 Deno.test("a stop ends the command that runs, and tells of PostgreSQL's end where it ends too", () =>
   withScript(async (kit) => {
-    const hook = await kit.hook(
-      'echo "$1" >> out; [ "$1" = none ] || sleep 3600',
-    );
+    const hook = await kit.hook('echo "$1" >> out; [ "$1" = none ] || sleep 3600');
     hook.observe(report("standby"));
     await until(async () => (await kit.written()).length || null);
     await hook.stop(false);

@@ -13,12 +13,7 @@ import {
   type RouteBody,
 } from "../platform/http/define_route.ts";
 import { Problem, requireRight, type Right } from "../platform/http/problem.ts";
-import type {
-  ResponseSpecs,
-  Route,
-  RouteCall,
-  RouteResponse,
-} from "../platform/http/route.ts";
+import type { ResponseSpecs, Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { Question } from "../platform/peers/question.ts";
 import { setSynchronousMode } from "./cluster_config.ts";
@@ -49,12 +44,7 @@ import {
   switchOver,
   waitForEpochAfter,
 } from "./operator_requests.ts";
-import {
-  explainToJson,
-  historyRecordToJson,
-  historyToJson,
-  tagsToJson,
-} from "./responses.ts";
+import { explainToJson, historyRecordToJson, historyToJson, tagsToJson } from "./responses.ts";
 import {
   DRILL_RESPONSE,
   DRY_RUN_RESPONSE,
@@ -74,10 +64,7 @@ import { serviceStatusOf } from "./status.ts";
 
 const RESTART_BODY = v.strictObject({ in_place: v.optional(v.boolean()) });
 const MAINTENANCE_BODY = v.strictObject({ maintenance: v.boolean() });
-const MODE_BODY = v.strictObject({
-  mode: v.picklist(["quorum", "strict", "off"]),
-  ...AUTHOR_FIELDS,
-});
+const MODE_BODY = v.strictObject({ mode: v.picklist(["quorum", "strict", "off"]), ...AUTHOR_FIELDS });
 const MAX_AHEAD_MS = 366 * 86_400_000;
 const CRASH = { timeoutMs: 20_000, isChange: true };
 const NODE = v.optional(v.nullable(MEMBER_ID_FIELD), null);
@@ -87,12 +74,7 @@ const JOB_FIELDS = {
   author: AUTHOR_FIELDS.author,
 };
 const JOB_BODIES = [
-  v.strictObject({
-    kind: v.literal("switchover"),
-    target: NODE,
-    from: NODE,
-    ...JOB_FIELDS,
-  }),
+  v.strictObject({ kind: v.literal("switchover"), target: NODE, from: NODE, ...JOB_FIELDS }),
   v.strictObject({
     kind: v.literal("restart"),
     nodes: v.optional(v.nullable(v.array(MEMBER_ID_FIELD)), null),
@@ -104,10 +86,7 @@ const JOB_BODIES = [
 ] as const;
 const JOB_BODY = v.variant("kind", JOB_BODIES);
 
-const SWITCHOVER_BODY = v.strictObject({
-  target: v.optional(MEMBER_ID_FIELD),
-  from: v.optional(MEMBER_ID_FIELD),
-});
+const SWITCHOVER_BODY = v.strictObject({ target: v.optional(MEMBER_ID_FIELD), from: v.optional(MEMBER_ID_FIELD) });
 const FAILOVER_BODY = v.strictObject({
   target: v.optional(MEMBER_ID_FIELD),
   allow_data_loss: v.optional(v.boolean(), false),
@@ -118,9 +97,7 @@ const TAGS_BODY = v.strictObject({
   noloadbalance: v.optional(v.boolean()),
   nosync: v.optional(v.boolean()),
   clonefrom: v.optional(v.boolean()),
-  failover_priority: v.optional(
-    v.pipe(v.number(), v.integer(), v.minValue(0), v.maxValue(1000)),
-  ),
+  failover_priority: v.optional(v.pipe(v.number(), v.integer(), v.minValue(0), v.maxValue(1000))),
   cascade_from: v.optional(v.nullable(MEMBER_ID_FIELD)),
 });
 
@@ -132,11 +109,7 @@ type ChangeRouteFactory = <B>(
   summary: string,
   body: RouteBody<B>,
   answers: ResponseSpecs,
-  handle: (
-    ha: Ha,
-    body: B,
-    call: RouteCall,
-  ) => Promise<RouteResponse>,
+  handle: (ha: Ha, body: B, call: RouteCall) => Promise<RouteResponse>,
 ) => Route;
 
 function changeRouteFactory(ha: Ha): ChangeRouteFactory {
@@ -237,11 +210,7 @@ function readRoutes(ha: Ha): Route[] {
 const SIMPLE_TASKS = [
   ["operate", "reload", "Reload a member's PostgreSQL"],
   ["administer", "reinit", "Reinitialize a member's PostgreSQL"],
-  [
-    "administer",
-    "password",
-    "Give a member another password for replication",
-  ],
+  ["administer", "password", "Give a member another password for replication"],
 ] as const;
 
 /** The routes that act on one member. */
@@ -253,12 +222,7 @@ function memberRoutes(ha: Ha): Route[] {
     summary: string,
     body: RouteBody<B>,
     answers: ResponseSpecs,
-    handle: (
-      ha: Ha,
-      id: number,
-      body: B,
-      call: RouteCall,
-    ) => Promise<RouteResponse>,
+    handle: (ha: Ha, id: number, body: B, call: RouteCall) => Promise<RouteResponse>,
   ): Route =>
     defineRoute({
       method,
@@ -268,19 +232,10 @@ function memberRoutes(ha: Ha): Route[] {
       params: { id: MEMBER_ID_PARAMETER },
       body,
       answers,
-      handle: ({ params, body }, call) =>
-        handle(ha.forCall(call), params.id, body, call),
+      handle: ({ params, body }, call) => handle(ha.forCall(call), params.id, body, call),
     });
   return [
-    change(
-      "operate",
-      "PUT",
-      "tags",
-      "Set tags of a member",
-      jsonBody(TAGS_BODY),
-      jsonAnswers(TAGS_RESPONSE),
-      putTags,
-    ),
+    change("operate", "PUT", "tags", "Set tags of a member", jsonBody(TAGS_BODY), jsonAnswers(TAGS_RESPONSE), putTags),
     change(
       "operate",
       "PUT",
@@ -297,8 +252,7 @@ function memberRoutes(ha: Ha): Route[] {
       "Restart a member's PostgreSQL",
       jsonBody(RESTART_BODY),
       jsonAnswers(MEMBER_TASK_RESPONSE),
-      (ha, id, { in_place: inPlace = false }) =>
-        assignTask(ha, { id, kind: "restart", inPlace }),
+      (ha, id, { in_place: inPlace = false }) => assignTask(ha, { id, kind: "restart", inPlace }),
     ),
     ...SIMPLE_TASKS.map(([right, kind, summary]) =>
       change(
@@ -323,16 +277,9 @@ async function putMaintenance(
   return respondWith(MAINTENANCE_RESPONSE, { id, maintenance });
 }
 
-async function assignTask(
-  ha: Ha,
-  request: MemberTaskRequest,
-): Promise<RouteResponse> {
+async function assignTask(ha: Ha, request: MemberTaskRequest): Promise<RouteResponse> {
   const { id, kind } = request;
-  return respondWith(MEMBER_TASK_RESPONSE, {
-    id,
-    kind,
-    order: await requestMemberTask(ha, request),
-  });
+  return respondWith(MEMBER_TASK_RESPONSE, { id, kind, order: await requestMemberTask(ha, request) });
 }
 
 async function handleSwitchover(
@@ -340,11 +287,7 @@ async function handleSwitchover(
   { target, from }: v.InferOutput<typeof SWITCHOVER_BODY>,
 ): Promise<RouteResponse> {
   const { primary, epoch, record } = await switchOver(ha, target ?? null, from);
-  return respondWith(NEW_PRIMARY_RESPONSE, {
-    primary,
-    epoch,
-    record: record ? historyRecordToJson(record) : null,
-  });
+  return respondWith(NEW_PRIMARY_RESPONSE, { primary, epoch, record: record ? historyRecordToJson(record) : null });
 }
 
 /** Fails at once without a Raft majority. A failover cannot help then, even if it allows data loss. */
@@ -354,25 +297,15 @@ export function requireMajority(ha: Ha): void {
   throw new Problem("no_quorum", `${service.text}. ${service.next}`);
 }
 
-async function handleFailover(
-  ha: Ha,
-  body: v.InferOutput<typeof FAILOVER_BODY>,
-): Promise<RouteResponse> {
+async function handleFailover(ha: Ha, body: v.InferOutput<typeof FAILOVER_BODY>): Promise<RouteResponse> {
   const { primary, epoch, record } = await failOver(ha, {
     target: body.target ?? null,
     allowDataLoss: body.allow_data_loss,
   });
-  return respondWith(NEW_PRIMARY_RESPONSE, {
-    primary,
-    epoch,
-    record: record ? historyRecordToJson(record) : null,
-  });
+  return respondWith(NEW_PRIMARY_RESPONSE, { primary, epoch, record: record ? historyRecordToJson(record) : null });
 }
 
-async function pause(
-  ha: Ha,
-  paused: boolean,
-): Promise<RouteResponse> {
+async function pause(ha: Ha, paused: boolean): Promise<RouteResponse> {
   await setPaused(ha, paused);
   return respondWith(PAUSE_RESPONSE, { paused });
 }
@@ -382,10 +315,7 @@ async function setSync(
   { mode, author, comment }: v.InferOutput<typeof MODE_BODY>,
   { identity }: RouteCall,
 ): Promise<RouteResponse> {
-  await setSynchronousMode(ha, mode, {
-    author: formatConfigAuthor(identity, author),
-    comment,
-  });
+  await setSynchronousMode(ha, mode, { author: formatConfigAuthor(identity, author), comment });
   return respondWith(SYNC_MODE_RESPONSE, { mode });
 }
 
@@ -396,19 +326,10 @@ async function putTags(
   { identity }: RouteCall,
 ): Promise<RouteResponse> {
   if (body.nosync || body.cascade_from) {
-    requireRight(
-      identity,
-      "administer",
-      "A tag that keeps a standby from confirming commits",
-    );
+    requireRight(identity, "administer", "A tag that keeps a standby from confirming commits");
   }
-  const {
-    failover_priority: failoverPriority,
-    cascade_from: cascadeFrom,
-    ...flags
-  } = body;
-  const given = Object.entries({ ...flags, failoverPriority, cascadeFrom })
-    .filter(([, value]) => value !== undefined);
+  const { failover_priority: failoverPriority, cascade_from: cascadeFrom, ...flags } = body;
+  const given = Object.entries({ ...flags, failoverPriority, cascadeFrom }).filter(([, value]) => value !== undefined);
   const tags = await setTags(ha, id, Object.fromEntries(given));
   return respondWith(TAGS_RESPONSE, { id, tags: tagsToJson(tags) });
 }
@@ -416,11 +337,7 @@ async function putTags(
 const DRY_RUN_BODY = v.variant("kind", [
   ...JOB_BODIES,
   v.strictObject({ kind: v.literal("drill") }),
-  v.strictObject({
-    kind: v.literal("failover"),
-    target: NODE,
-    allow_data_loss: FLAG,
-  }),
+  v.strictObject({ kind: v.literal("failover"), target: NODE, allow_data_loss: FLAG }),
   v.strictObject({ kind: v.literal("stop"), node: MEMBER_ID_FIELD }),
 ]);
 
@@ -435,9 +352,7 @@ function scheduleRoutes(ha: Ha): Route[] {
       answers: jsonAnswers(SCHEDULE_RESPONSE),
       handle: async () => {
         const jobs = await ha.node.read(() => ha.node.state(SCHEDULE));
-        return respondWith(SCHEDULE_RESPONSE, {
-          jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id),
-        });
+        return respondWith(SCHEDULE_RESPONSE, { jobs: jobs.map(jobToJson).sort((a, b) => a.id - b.id) });
       },
     }),
     defineRoute({
@@ -448,13 +363,7 @@ function scheduleRoutes(ha: Ha): Route[] {
       body: jsonBody(JOB_BODY),
       answers: jsonAnswers(JOB_RESPONSE, [201]),
       handle: async ({ body }, call) => {
-        const job = await scheduleJob(
-          ha,
-          call,
-          actionOf(body),
-          body.at_ms,
-          body.author,
-        );
+        const job = await scheduleJob(ha, call, actionOf(body), body.at_ms, body.author);
         return respondWith(JOB_RESPONSE, jobToJson(job), 201);
       },
     }),
@@ -466,10 +375,7 @@ function scheduleRoutes(ha: Ha): Route[] {
       params: { id: integerParameter("The job's ID", { min: 1 }) },
       answers: jsonAnswers(JOB_RESPONSE),
       handle: async ({ params }, call) =>
-        respondWith(
-          JOB_RESPONSE,
-          jobToJson(await cancelScheduledJob(ha, call, params.id)),
-        ),
+        respondWith(JOB_RESPONSE, jobToJson(await cancelScheduledJob(ha, call, params.id))),
     }),
     dryRunRoute(ha),
     stopRoute(ha),
@@ -483,23 +389,17 @@ function dryRunRoute(shared: Ha): Route {
     path: "/v1/dry-run",
     isDryRun: () => true,
     access: "operate",
-    summary:
-      "Check a switchover, restart, failover, drill or stop, and change nothing",
+    summary: "Check a switchover, restart, failover, drill or stop, and change nothing",
     body: jsonBody(DRY_RUN_BODY),
     answers: jsonAnswers(DRY_RUN_RESPONSE),
     handle: async ({ body }, call) => {
       const ha = await shared.confirmedFor(call);
-      return respondWith(DRY_RUN_RESPONSE, {
-        nodes: dryRun(ha, body),
-      });
+      return respondWith(DRY_RUN_RESPONSE, { nodes: dryRun(ha, body) });
     },
   });
 }
 
-function dryRun(
-  ha: Ha,
-  body: v.InferOutput<typeof DRY_RUN_BODY>,
-): number[] {
+function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
   switch (body.kind) {
     case "drill":
       return [drillTarget(ha).id];
@@ -507,10 +407,7 @@ function dryRun(
       checkMemberStop(ha, body.node);
       return [body.node];
     case "failover":
-      checkFailover(ha, {
-        target: body.target,
-        allowDataLoss: body.allow_data_loss,
-      });
+      checkFailover(ha, { target: body.target, allowDataLoss: body.allow_data_loss });
       return primaryIds(ha);
     default:
       return checkJob(ha, actionOf(body), body.at_ms);
@@ -528,9 +425,7 @@ function stopRoute(shared: Ha): Route {
     answers: jsonAnswers(MAINTENANCE_RESPONSE),
     handle: async ({ params: { id } }, call) => {
       const ha = await shared.confirmedFor(call);
-      if (
-        [...ha.state().members.values()].filter(countsForQuorum).length === 2
-      ) {
+      if ([...ha.state().members.values()].filter(countsForQuorum).length === 2) {
         requireRight(
           call.identity,
           "administer",
@@ -560,34 +455,17 @@ export async function scheduleJob(
   author = "",
 ): Promise<ScheduledJob> {
   checkJob(await ha.confirmedFor(call), action, atMs);
-  const request = {
-    action,
-    atMs,
-    createdAtMs: Date.now(),
-    author: formatConfigAuthor(call.identity, author),
-  };
+  const request = { action, atMs, createdAtMs: Date.now(), author: formatConfigAuthor(call.identity, author) };
   return await changeSchedule(ha.node, call, { type: "add", request });
 }
 
 /** Cancels a job that has not ended. */
-export async function cancelScheduledJob(
-  ha: Ha,
-  call: RouteCall,
-  id: number,
-): Promise<ScheduledJob> {
+export async function cancelScheduledJob(ha: Ha, call: RouteCall, id: number): Promise<ScheduledJob> {
   await ha.confirmedFor(call);
-  return await changeSchedule(ha.node, call, {
-    type: "cancel",
-    id,
-    atMs: Date.now(),
-  });
+  return await changeSchedule(ha.node, call, { type: "cancel", id, atMs: Date.now() });
 }
 
-async function changeSchedule(
-  node: LocalNode,
-  call: RouteCall,
-  command: ScheduleCommand,
-): Promise<ScheduledJob> {
+async function changeSchedule(node: LocalNode, call: RouteCall, command: ScheduleCommand): Promise<ScheduledJob> {
   const result = await node.proposer.proposeOnce(SCHEDULE, command, call);
   if (result.kind === "done") return result.job;
   throw new Problem(result.kind, result.why);
@@ -599,19 +477,13 @@ function primaryIds(ha: Ha): number[] {
 }
 
 /** Throws what is wrong with a job today. Returns the members whose sessions it would end. */
-function checkJob(
-  ha: Ha,
-  action: JobAction,
-  atMs: number | null,
-): number[] {
+function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
   const view = jobViewOf(ha);
   const { state, observations, nowMs } = view;
   if (atMs !== null && (atMs <= nowMs || atMs > nowMs + MAX_AHEAD_MS)) {
     throw new Problem(
       "bad_request",
-      `The time must be within the next year; on this node it is ${
-        new Date(nowMs).toISOString()
-      }`,
+      `The time must be within the next year; on this node it is ${new Date(nowMs).toISOString()}`,
     );
   }
   refuse(whyNoNewJob(ha.node.state(SCHEDULE), atMs));
@@ -639,23 +511,13 @@ function refuse(why: string | null): void {
 
 function describeAction(action: JobAction): string {
   const words = action.kind === "switchover"
-    ? [
-      action.from && `from ${action.from}`,
-      action.target && `to ${action.target}`,
-    ]
-    : [
-      action.nodes?.join(","),
-      action.role,
-      action.pending && "if pending",
-      action.inPlace && "in place",
-    ];
+    ? [action.from && `from ${action.from}`, action.target && `to ${action.target}`]
+    : [action.nodes?.join(","), action.role, action.pending && "if pending", action.inPlace && "in place"];
   return [action.kind, ...words].filter(Boolean).join(" ");
 }
 
 /** A job, for the API. */
-export function jobToJson(
-  { id, action, atMs, author, state, text, restarted }: ScheduledJob,
-): JobJson {
+export function jobToJson({ id, action, atMs, author, state, text, restarted }: ScheduledJob): JobJson {
   return {
     id,
     kind: action.kind,
@@ -669,9 +531,7 @@ export function jobToJson(
 }
 
 /** Returns the primary that a drill would crash, or throws why there can be none now. */
-function drillTarget(
-  ha: Ha,
-): ReturnType<typeof checkDrill> {
+function drillTarget(ha: Ha): ReturnType<typeof checkDrill> {
   const why = whyNoNewJob(ha.node.state(SCHEDULE), null);
   if (why !== null) throw new Problem("conflict", why);
   return checkDrill(ha);
@@ -689,8 +549,7 @@ function drillRoute(shared: Ha): Route {
     method: "POST",
     path: "/v1/drill",
     access: "administer",
-    summary:
-      "Crash the primary's PostgreSQL if that is safe, and wait for the failover",
+    summary: "Crash the primary's PostgreSQL if that is safe, and wait for the failover",
     body: EMPTY_BODY,
     answers: jsonAnswers(DRILL_RESPONSE),
     handle: async (_input, call) => {
@@ -701,8 +560,7 @@ function drillRoute(shared: Ha): Route {
       const { record, ...next } = await waitForEpochAfter(ha, epoch);
       return respondWith(DRILL_RESPONSE, {
         ...next,
-        record: record &&
-          historyRecordToJson(record),
+        record: record && historyRecordToJson(record),
         crashed: id,
         acknowledged_lsn: lsn,
       });

@@ -13,11 +13,7 @@ Deno.test("a node explains itself while there is no database, and has no history
       rules: [],
       flushed: null,
       next: null,
-      findings: [{
-        member: null,
-        code: "founding",
-        text: "No data member with an empty directory has registered yet",
-      }],
+      findings: [{ member: null, code: "founding", text: "No data member with an empty directory has registered yet" }],
       members: [],
     }]);
     const history = await ask("GET", "/v1/failover/history");
@@ -54,10 +50,7 @@ Deno.test("nothing is switched over where no primary serves, and the answer says
     for (const body of [{}, { target: 1 }]) {
       const switched = await ask("POST", "/v1/switchover", body);
       assertEquals([switched.status, switched.body.code], [409, "conflict"]);
-      assertMatch(
-        String(switched.body.detail),
-        /no open primary.*\/v1\/explain/,
-      );
+      assertMatch(String(switched.body.detail), /no open primary.*\/v1\/explain/);
     }
   }));
 
@@ -68,9 +61,7 @@ Deno.test("nothing fails over where there is no database, also when loss is allo
       assertEquals([failed.status, failed.body.code], [409, "conflict"]);
       assertMatch(String(failed.body.detail), /no database yet/);
     }
-    assertEquals((await ask("GET", "/v1/failover/history")).body, {
-      history: [],
-    });
+    assertEquals((await ask("GET", "/v1/failover/history")).body, { history: [] });
   }));
 
 Deno.test("a member without PostgreSQL has no tags", () =>
@@ -82,21 +73,11 @@ Deno.test("a member without PostgreSQL has no tags", () =>
 
 Deno.test("malformed wishes are refused, and name their field", () =>
   withNode(async ({ ask }) => {
-    const cases: [
-      method: string,
-      path: string,
-      body: unknown,
-      detail: RegExp,
-    ][] = [
+    const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
       ["POST", "/v1/switchover", { target: "2" }, /^target: /],
       ["POST", "/v1/switchover", { target: 0 }, /^target: /],
       ["POST", "/v1/switchover", { to: 2 }, /to/],
-      [
-        "POST",
-        "/v1/failover",
-        { allow_data_loss: "yes" },
-        /^allow_data_loss: /,
-      ],
+      ["POST", "/v1/failover", { allow_data_loss: "yes" }, /^allow_data_loss: /],
       ["POST", "/v1/failover", { force: true }, /force/],
       ["POST", "/v1/pause", { paused: true }, /paused/],
       ["POST", "/v1/resume", { now: true }, /now/],
@@ -105,35 +86,18 @@ Deno.test("malformed wishes are refused, and name their field", () =>
       ["PUT", "/v1/nodes/x/tags", {}, /^id: /],
       ["PUT", "/v1/nodes/1/tags", { nosync: 1 }, /^nosync: /],
       ["PUT", "/v1/nodes/1/tags", { nosinc: true }, /nosinc/],
-      [
-        "PUT",
-        "/v1/nodes/1/tags",
-        { failover_priority: 1001 },
-        /^failover_priority: /,
-      ],
+      ["PUT", "/v1/nodes/1/tags", { failover_priority: 1001 }, /^failover_priority: /],
     ];
     for (const [method, path, body, detail] of cases) {
       const answer = await ask(method, path, body);
-      assertEquals(
-        [answer.status, answer.body.code],
-        [400, "bad_request"],
-        `${path} ${JSON.stringify(body)}`,
-      );
+      assertEquals([answer.status, answer.body.code], [400, "bad_request"], `${path} ${JSON.stringify(body)}`);
       assertMatch(String(answer.body.detail), detail);
     }
   }));
 
 Deno.test("wishes need the right method", () =>
   withNode(async ({ ask }) => {
-    for (
-      const path of [
-        "/v1/switchover",
-        "/v1/failover",
-        "/v1/pause",
-        "/v1/resume",
-        "/v1/synchronous-mode",
-      ]
-    ) {
+    for (const path of ["/v1/switchover", "/v1/failover", "/v1/pause", "/v1/resume", "/v1/synchronous-mode"]) {
       const got = await ask("GET", path);
       assertEquals([got.status, got.body.code], [405, "method_not_allowed"]);
     }

@@ -1,18 +1,9 @@
 import * as v from "valibot";
-import {
-  type CHANGE_RESPONSE,
-  described,
-  type JsonOf,
-  responseSchema,
-  UINT,
-} from "../platform/http/schemas.ts";
+import { type CHANGE_RESPONSE, described, type JsonOf, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 const TASK_KIND = v.picklist(["restart", "reload", "reinit", "password"]);
 const STILL_KNOWN = v.object({ what: v.string(), change: v.string() });
-export const NEW_LEADER_RESPONSE = responseSchema("The new leader", {
-  leader_id: UINT,
-  term: UINT,
-});
+export const NEW_LEADER_RESPONSE = responseSchema("The new leader", { leader_id: UINT, term: UINT });
 
 const TAGS = v.object({
   nofailover: v.boolean(),
@@ -23,27 +14,18 @@ const TAGS = v.object({
   cascade_from: v.nullable(UINT),
 });
 
-export const TAGS_RESPONSE = responseSchema("All tags of the member", {
-  id: UINT,
-  tags: TAGS,
-});
+export const TAGS_RESPONSE = responseSchema("All tags of the member", { id: UINT, tags: TAGS });
 
 const SYNC_MODE_SCHEMA = v.picklist(["quorum", "strict", "off"]);
 
 /** The time or duration of a step; null until it has happened. Clocks differ, so a duration can be negative. */
 const STEP_MS = v.nullable(v.number());
 
-export const PAUSE_RESPONSE = responseSchema("The new value", {
-  paused: v.boolean(),
-});
+export const PAUSE_RESPONSE = responseSchema("The new value", { paused: v.boolean() });
 
-export const SYNC_MODE_RESPONSE = responseSchema("The new value", {
-  mode: SYNC_MODE_SCHEMA,
-});
+export const SYNC_MODE_RESPONSE = responseSchema("The new value", { mode: SYNC_MODE_SCHEMA });
 
-export const SECRET_RESPONSE = responseSchema("The secret", {
-  secret: v.string(),
-});
+export const SECRET_RESPONSE = responseSchema("The secret", { secret: v.string() });
 
 /** A member's tags. */
 export type TagsJson = JsonOf<typeof TAGS>;
@@ -51,68 +33,33 @@ export type TagsJson = JsonOf<typeof TAGS>;
 /** How far a member has applied the configuration. */
 const MEMBER_CONFIG_SCHEMA = v.object({
   version: described(UINT, "The version that the member has applied"),
-  pending_restart: described(
-    v.array(v.string()),
-    "Parameters that need a restart",
-  ),
-  pending_primary: described(
-    v.array(v.string()),
-    "Limits that the primary must lower first",
-  ),
-  fault: described(
-    v.nullable(v.string()),
-    "Why PostgreSQL refused the configuration",
-  ),
+  pending_restart: described(v.array(v.string()), "Parameters that need a restart"),
+  pending_primary: described(v.array(v.string()), "Limits that the primary must lower first"),
+  fault: described(v.nullable(v.string()), "Why PostgreSQL refused the configuration"),
 });
 
 const POSTGRES = v.object({
-  host: described(
-    v.string(),
-    "PostgreSQL's address. The optional fields are absent for a member without PostgreSQL",
-  ),
+  host: described(v.string(), "PostgreSQL's address. The optional fields are absent for a member without PostgreSQL"),
   port: UINT,
-  postgresql_version: described(
-    v.string(),
-    "The version of PostgreSQL that runs",
-  ),
-  timeline: described(
-    UINT,
-    "The highest timeline in the data directory; 0 for none",
-  ),
+  postgresql_version: described(v.string(), "The version of PostgreSQL that runs"),
+  timeline: described(UINT, "The highest timeline in the data directory; 0 for none"),
   lsn: described(v.nullable(v.string()), "The end of the member's WAL"),
   lag_bytes: described(v.nullable(UINT), "The distance to the primary"),
-  replay_lag_bytes: described(
-    v.nullable(UINT),
-    "WAL that a standby has received but not replayed",
-  ),
-  upstream_id: described(
-    v.nullable(UINT),
-    "The member from which a standby streams",
-  ),
-  open: described(
-    v.boolean(),
-    "Whether the member is the primary and clients can log in",
-  ),
+  replay_lag_bytes: described(v.nullable(UINT), "WAL that a standby has received but not replayed"),
+  upstream_id: described(v.nullable(UINT), "The member from which a standby streams"),
+  open: described(v.boolean(), "Whether the member is the primary and clients can log in"),
   sync_waiters: described(UINT, "Commits that wait for standbys"),
-  trouble: described(
-    v.nullable(v.string()),
-    "What is wrong, or what the member waits for",
-  ),
-  copy: described(
-    v.nullable(v.object({ done_bytes: UINT, total_bytes: UINT })),
-    "The progress of a running clone",
-  ),
+  trouble: described(v.nullable(v.string()), "What is wrong, or what the member waits for"),
+  copy: described(v.nullable(v.object({ done_bytes: UINT, total_bytes: UINT })), "The progress of a running clone"),
   maintenance: v.boolean(),
   order: described(
-    v.nullable(
-      v.object({
-        number: UINT,
-        kind: TASK_KIND,
-        at_ms: v.number(),
-        state: v.picklist(["under way", "done", "refused"]),
-        why: v.string(),
-      }),
-    ),
+    v.nullable(v.object({
+      number: UINT,
+      kind: TASK_KIND,
+      at_ms: v.number(),
+      state: v.picklist(["under way", "done", "refused"]),
+      why: v.string(),
+    })),
     "The member's latest task",
   ),
   config: MEMBER_CONFIG_SCHEMA,
@@ -123,10 +70,7 @@ const POSTGRES = v.object({
       exit_code: v.nullable(v.number()),
       at_ms: v.number(),
       took_ms: v.number(),
-      said: described(
-        v.string(),
-        "The beginning of the command's standard error",
-      ),
+      said: described(v.string(), "The beginning of the command's standard error"),
       trouble: v.nullable(v.string()),
     })),
     "The latest run of on_role_change",
@@ -140,16 +84,7 @@ const MEMBER = v.object({
   kind: v.picklist(["data", "witness"]),
   role: v.picklist(["primary", "standby", "none"]),
   state: described(
-    v.picklist([
-      "running",
-      "streaming",
-      "starting",
-      "stopped",
-      "rewinding",
-      "cloning",
-      "failed",
-      "sealed",
-    ]),
+    v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "sealed"]),
     "A member whose agent does not respond counts as stopped",
   ),
   raft: v.picklist(["leader", "follower", "learner"]),
@@ -191,62 +126,42 @@ export const FINDING_SCHEMA = v.object({
   check: described(v.string(), "The doctor's check that lists it"),
   member_id: described(v.nullable(UINT), "Null for the whole cluster"),
   member: v.nullable(v.string()),
-  since_ms: described(
-    v.number(),
-    "When it began; if that is unknown, when this node first saw it",
-  ),
+  since_ms: described(v.number(), "When it began; if that is unknown, when this node first saw it"),
   title: described(v.string(), 'It can follow the words "Writable, but"'),
   text: described(v.string(), "The cause, and what comes of it"),
-  command: described(
-    v.string(),
-    "What mends it, or finds its cause. Words in capitals are to be filled in",
-  ),
+  command: described(v.string(), "What mends it, or finds its cause. Words in capitals are to be filled in"),
 });
 /** Something that is wrong, or worth knowing. The rules are in server/health/rules.ts. */
 export type FindingJson = JsonOf<typeof FINDING_SCHEMA>;
 
-export const CLUSTER_RESPONSE = responseSchema(
-  "The cluster as this node sees it",
-  {
-    name: v.string(),
-    leader_id: described(UINT, "The Raft leader; 0 for none"),
-    term: UINT,
-    has_quorum: v.boolean(),
-    paused: described(v.boolean(), "Whether automatic failover is suspended"),
-    patience: described(
-      v.optional(v.string()),
-      "Present while repeated failovers have made the cluster wait longer for a slow primary",
-    ),
-    service: SERVICE_SCHEMA,
-    primary: described(
-      v.nullable(
-        v.object({ id: UINT, epoch: UINT, timeline: UINT, lsn: v.string() }),
-      ),
-      "Null while no primary is open",
-    ),
-    sync: described(
-      v.nullable(v.object({
-        mode: SYNC_MODE_SCHEMA,
-        standbys: v.array(UINT),
-        required: described(
-          UINT,
-          "How many of the standbys must flush a commit",
-        ),
-        degraded: described(
-          v.boolean(),
-          "Commits wait for no standby, although the mode asks for one",
-        ),
-      })),
-      "The newest sync rule",
-    ),
-    backup: v.optional(BACKUP_HEALTH_SCHEMA),
-    members: v.array(MEMBER),
-    findings: described(
-      v.array(FINDING_SCHEMA),
-      "What is wrong or worth knowing, the worst first",
-    ),
-  },
-);
+export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it", {
+  name: v.string(),
+  leader_id: described(UINT, "The Raft leader; 0 for none"),
+  term: UINT,
+  has_quorum: v.boolean(),
+  paused: described(v.boolean(), "Whether automatic failover is suspended"),
+  patience: described(
+    v.optional(v.string()),
+    "Present while repeated failovers have made the cluster wait longer for a slow primary",
+  ),
+  service: SERVICE_SCHEMA,
+  primary: described(
+    v.nullable(v.object({ id: UINT, epoch: UINT, timeline: UINT, lsn: v.string() })),
+    "Null while no primary is open",
+  ),
+  sync: described(
+    v.nullable(v.object({
+      mode: SYNC_MODE_SCHEMA,
+      standbys: v.array(UINT),
+      required: described(UINT, "How many of the standbys must flush a commit"),
+      degraded: described(v.boolean(), "Commits wait for no standby, although the mode asks for one"),
+    })),
+    "The newest sync rule",
+  ),
+  backup: v.optional(BACKUP_HEALTH_SCHEMA),
+  members: v.array(MEMBER),
+  findings: described(v.array(FINDING_SCHEMA), "What is wrong or worth knowing, the worst first"),
+});
 /** The cluster as one node sees it. */
 export type ClusterJson = JsonOf<typeof CLUSTER_RESPONSE>;
 
@@ -258,10 +173,7 @@ export const NODE_RESPONSE = responseSchema("The member", {
   raft_address: v.string(),
   api: v.string(),
   version: v.string(),
-  protocol: described(
-    v.nullable(UINT),
-    "The protocol that the node speaks; null until it has said so",
-  ),
+  protocol: described(v.nullable(UINT), "The protocol that the node speaks; null until it has said so"),
   leader: v.boolean(),
   match_index: v.nullable(UINT),
   last_contact_ms: v.nullable(UINT),
@@ -275,10 +187,7 @@ export const NODES_RESPONSE = responseSchema("The members", {
   configuration_index: UINT,
 });
 
-export const NODE_ADDED_RESPONSE = responseSchema("The member was added", {
-  id: UINT,
-  added: v.boolean(),
-});
+export const NODE_ADDED_RESPONSE = responseSchema("The member was added", { id: UINT, added: v.boolean() });
 
 /** Something that a removed member's machine knows, and the remedy. */
 export type StillKnownJson = JsonOf<typeof STILL_KNOWN>;
@@ -292,43 +201,29 @@ export const NODE_REMOVED_RESPONSE = responseSchema("The member was removed", {
   ),
 });
 
-export const NODE_PROMOTED_RESPONSE = responseSchema(
-  "The learner is now a voter",
-  { id: UINT, promoted: v.boolean() },
-);
+export const NODE_PROMOTED_RESPONSE = responseSchema("The learner is now a voter", { id: UINT, promoted: v.boolean() });
 
-export const KEY_RENEWED_RESPONSE = responseSchema("The member has a new key", {
+export const KEY_RENEWED_RESPONSE = responseSchema("The member has a new key", { id: UINT, renewed: v.boolean() });
+
+export const MAINTENANCE_RESPONSE = responseSchema("The new value", { id: UINT, maintenance: v.boolean() });
+
+export const MEMBER_TASK_RESPONSE = responseSchema("The task's number; GET /v1/cluster shows its outcome", {
   id: UINT,
-  renewed: v.boolean(),
+  kind: TASK_KIND,
+  order: UINT,
 });
-
-export const MAINTENANCE_RESPONSE = responseSchema("The new value", {
-  id: UINT,
-  maintenance: v.boolean(),
-});
-
-export const MEMBER_TASK_RESPONSE = responseSchema(
-  "The task's number; GET /v1/cluster shows its outcome",
-  { id: UINT, kind: TASK_KIND, order: UINT },
-);
 
 /** The outcome of a change. */
 export type ChangeJson = JsonOf<typeof CHANGE_RESPONSE>;
 
-export const JOIN_TOKEN_RESPONSE = responseSchema(
-  "A token for pgraft init --join, which admits one node",
-  {
-    token: v.string(),
-    expires_at_ms: UINT,
-  },
-);
+export const JOIN_TOKEN_RESPONSE = responseSchema("A token for pgraft init --join, which admits one node", {
+  token: v.string(),
+  expires_at_ms: UINT,
+});
 
-export const JOIN_RESPONSE = responseSchema(
-  "The new node's ID and secrets, encrypted with the join token",
-  {
-    message: v.string(),
-  },
-);
+export const JOIN_RESPONSE = responseSchema("The new node's ID and secrets, encrypted with the join token", {
+  message: v.string(),
+});
 
 /** The service that clients get now. */
 export type ServiceJson = NonNullable<JsonOf<typeof SERVICE_SCHEMA>>;
@@ -341,27 +236,21 @@ const FINDING = v.object({
 /** A finding of the failover policy. */
 export type ExplanationJson = JsonOf<typeof FINDING>;
 
-export const EXPLAIN_RESPONSE = responseSchema(
-  "An explanation of the cluster state",
-  {
-    service: SERVICE_SCHEMA,
-    phase: v.picklist(["unformed", "founding", "sealing", "granted", "open"]),
-    epoch: UINT,
-    paused: v.boolean(),
-    mode: SYNC_MODE_SCHEMA,
-    rules: described(v.array(v.string()), "The sync rules in force"),
-    flushed: described(
-      v.nullable(v.object({ epoch: UINT, lsn: v.string() })),
-      "WAL that enough standbys had a few seconds ago. No node with less becomes the primary unless it is forced",
-    ),
-    next: described(
-      v.nullable(v.string()),
-      "The command that this node would propose as the leader",
-    ),
-    findings: v.array(FINDING),
-    members: v.array(FINDING),
-  },
-);
+export const EXPLAIN_RESPONSE = responseSchema("An explanation of the cluster state", {
+  service: SERVICE_SCHEMA,
+  phase: v.picklist(["unformed", "founding", "sealing", "granted", "open"]),
+  epoch: UINT,
+  paused: v.boolean(),
+  mode: SYNC_MODE_SCHEMA,
+  rules: described(v.array(v.string()), "The sync rules in force"),
+  flushed: described(
+    v.nullable(v.object({ epoch: UINT, lsn: v.string() })),
+    "WAL that enough standbys had a few seconds ago. No node with less becomes the primary unless it is forced",
+  ),
+  next: described(v.nullable(v.string()), "The command that this node would propose as the leader"),
+  findings: v.array(FINDING),
+  members: v.array(FINDING),
+});
 /** An explanation of the cluster state. */
 export type ExplainJson = JsonOf<typeof EXPLAIN_RESPONSE>;
 
@@ -379,50 +268,24 @@ export const HISTORY_RECORD_SCHEMA = v.object({
   timeline: UINT,
   start_lsn: v.string(),
   why: described(v.string(), "Why the new primary was chosen"),
-  gave_up: described(
-    v.array(v.string()),
-    "The sync rules that a forced failover abandoned",
-  ),
-  possible_loss: described(
-    v.nullable(v.string()),
-    "Why acknowledged commits may be missing; null if none is",
-  ),
-  damage: described(
-    v.nullable(v.string()),
-    "Which old primary's disk had lost WAL; null for none",
-  ),
+  gave_up: described(v.array(v.string()), "The sync rules that a forced failover abandoned"),
+  possible_loss: described(v.nullable(v.string()), "Why acknowledged commits may be missing; null if none is"),
+  damage: described(v.nullable(v.string()), "Which old primary's disk had lost WAL; null for none"),
   sealed: described(
     v.array(v.object({ id: UINT, epoch: UINT, lsn: v.nullable(v.string()) })),
     "Where each member's WAL ended",
   ),
-  lost_at_ms: described(
-    v.number(),
-    "Each time is by the clock of the node that proposed the step",
-  ),
+  lost_at_ms: described(v.number(), "Each time is by the clock of the node that proposed the step"),
   detected_at_ms: v.number(),
   granted_at_ms: STEP_MS,
   promoted_at_ms: STEP_MS,
   barrier_at_ms: STEP_MS,
   opened_at_ms: STEP_MS,
-  phases_ms: v.object({
-    detect: v.number(),
-    seal: STEP_MS,
-    promote: STEP_MS,
-    barrier: STEP_MS,
-    open: STEP_MS,
-  }),
-  gap_ms: described(
-    v.nullable(v.number()),
-    "How long the probes saw no acknowledged write",
-  ),
+  phases_ms: v.object({ detect: v.number(), seal: STEP_MS, promote: STEP_MS, barrier: STEP_MS, open: STEP_MS }),
+  gap_ms: described(v.nullable(v.number()), "How long the probes saw no acknowledged write"),
   given_up: described(
     v.array(
-      v.object({
-        id: UINT,
-        bytes: v.nullable(UINT),
-        commits: v.nullable(UINT),
-        may_be_acknowledged: v.boolean(),
-      }),
+      v.object({ id: UINT, bytes: v.nullable(UINT), commits: v.nullable(UINT), may_be_acknowledged: v.boolean() }),
     ),
     "The WAL that members discarded; null where it was not counted",
   ),
@@ -430,138 +293,88 @@ export const HISTORY_RECORD_SCHEMA = v.object({
 /** One change of primary. */
 export type HistoryRecordJson = JsonOf<typeof HISTORY_RECORD_SCHEMA>;
 
-export const HISTORY_RESPONSE = responseSchema(
-  "The last 100 changes of primary, newest first",
-  { history: v.array(HISTORY_RECORD_SCHEMA) },
-);
+export const HISTORY_RESPONSE = responseSchema("The last 100 changes of primary, newest first", {
+  history: v.array(HISTORY_RECORD_SCHEMA),
+});
 
-export const NEW_PRIMARY_RESPONSE = responseSchema(
-  "The new primary, once it is open",
-  { primary: UINT, epoch: UINT, record: v.nullable(HISTORY_RECORD_SCHEMA) },
-);
+export const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is open", {
+  primary: UINT,
+  epoch: UINT,
+  record: v.nullable(HISTORY_RECORD_SCHEMA),
+});
 /** The result of a switchover or failover. */
 export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;
 
-export const RESTART_CHECK_RESPONSE = responseSchema(
-  "A node may be restarted now",
-  { allowed: v.boolean() },
-);
+export const RESTART_CHECK_RESPONSE = responseSchema("A node may be restarted now", { allowed: v.boolean() });
 
 /** How far a member has applied the configuration. */
 export type MemberConfigJson = JsonOf<typeof MEMBER_CONFIG_SCHEMA>;
-const HEAD = v.object({
-  version: UINT,
-  author: v.string(),
-  comment: v.string(),
-  at_ms: v.number(),
-});
+const HEAD = v.object({ version: UINT, author: v.string(), comment: v.string(), at_ms: v.number() });
 /** The number, author and time of a version. */
 export type ConfigHeadJson = JsonOf<typeof HEAD>;
 const CHANGE = v.object({
   name: v.string(),
-  from: described(
-    v.optional(v.nullable(v.string())),
-    "Null if it was unset. Only for administrators",
-  ),
-  to: described(
-    v.optional(v.nullable(v.string())),
-    "Null if it is unset now. Only for administrators",
-  ),
+  from: described(v.optional(v.nullable(v.string())), "Null if it was unset. Only for administrators"),
+  to: described(v.optional(v.nullable(v.string())), "Null if it is unset now. Only for administrators"),
 });
 /** One changed value. */
 export type ConfigChangeJson = JsonOf<typeof CHANGE>;
 
-export const CONFIG_RESPONSE = responseSchema(
-  "The configuration of all members",
-  {
-    ...HEAD.entries,
-    parameters: described(
-      v.record(v.string(), v.nullable(v.string())),
-      "PostgreSQL's parameters. Only administrators see the values",
-    ),
-    hba: described(
-      v.nullable(
-        v.array(v.object({ name: v.string(), rule: v.nullable(v.string()) })),
-      ),
-      "The pg_hba rules in order. Only administrators see their text",
-    ),
-    cluster: described(
-      v.record(v.string(), v.string()),
-      "The cluster settings",
-    ),
-    members: v.array(v.object({ id: UINT, ...MEMBER_CONFIG_SCHEMA.entries })),
-  },
-);
+export const CONFIG_RESPONSE = responseSchema("The configuration of all members", {
+  ...HEAD.entries,
+  parameters: described(
+    v.record(v.string(), v.nullable(v.string())),
+    "PostgreSQL's parameters. Only administrators see the values",
+  ),
+  hba: described(
+    v.nullable(v.array(v.object({ name: v.string(), rule: v.nullable(v.string()) }))),
+    "The pg_hba rules in order. Only administrators see their text",
+  ),
+  cluster: described(v.record(v.string(), v.string()), "The cluster settings"),
+  members: v.array(v.object({ id: UINT, ...MEMBER_CONFIG_SCHEMA.entries })),
+});
 /** A version of the configuration. */
 export type ConfigJson = JsonOf<typeof CONFIG_RESPONSE>;
 
-export const CONFIG_CHANGED_RESPONSE = responseSchema(
-  "The new configuration, and what changed",
-  {
-    ...CONFIG_RESPONSE.entries,
-    changes: v.array(CHANGE),
-    needs_restart: described(
-      v.optional(v.nullable(v.array(v.string()))),
-      "For a dry run: the changed parameters that wait for a restart; null if PostgreSQL could not be asked",
-    ),
-  },
-);
+export const CONFIG_CHANGED_RESPONSE = responseSchema("The new configuration, and what changed", {
+  ...CONFIG_RESPONSE.entries,
+  changes: v.array(CHANGE),
+  needs_restart: described(
+    v.optional(v.nullable(v.array(v.string()))),
+    "For a dry run: the changed parameters that wait for a restart; null if PostgreSQL could not be asked",
+  ),
+});
 
-export const CONFIG_VERSIONS_RESPONSE = responseSchema(
-  "The retained versions, newest first",
-  {
-    versions: v.array(v.object({
-      ...HEAD.entries,
-      changes: described(
-        v.nullable(v.array(CHANGE)),
-        "Null if the previous version is no longer retained",
-      ),
-    })),
-  },
-);
+export const CONFIG_VERSIONS_RESPONSE = responseSchema("The retained versions, newest first", {
+  versions: v.array(v.object({
+    ...HEAD.entries,
+    changes: described(v.nullable(v.array(CHANGE)), "Null if the previous version is no longer retained"),
+  })),
+});
 
-export const JOB_RESPONSE = responseSchema(
-  "A switchover or rolling restart that the leader carries out",
-  {
-    id: UINT,
-    kind: v.picklist(["switchover", "restart"]),
-    what: described(v.string(), "The action and its options, in words"),
-    at_ms: described(
-      v.nullable(v.number()),
-      "When it starts; null for at once",
-    ),
-    author: v.string(),
-    state: v.picklist(["waiting", "running", "done", "failed", "cancelled"]),
-    text: described(v.string(), "What it does now, or how it ended"),
-    nodes: described(v.array(UINT), "The members that it has restarted"),
-  },
-);
+export const JOB_RESPONSE = responseSchema("A switchover or rolling restart that the leader carries out", {
+  id: UINT,
+  kind: v.picklist(["switchover", "restart"]),
+  what: described(v.string(), "The action and its options, in words"),
+  at_ms: described(v.nullable(v.number()), "When it starts; null for at once"),
+  author: v.string(),
+  state: v.picklist(["waiting", "running", "done", "failed", "cancelled"]),
+  text: described(v.string(), "What it does now, or how it ended"),
+  nodes: described(v.array(UINT), "The members that it has restarted"),
+});
 /** A job of the schedule. */
 export type JobJson = JsonOf<typeof JOB_RESPONSE>;
 
-export const SCHEDULE_RESPONSE = responseSchema(
-  "The waiting and running jobs, and the last 20 that ended",
-  { jobs: v.array(JOB_RESPONSE) },
-);
+export const SCHEDULE_RESPONSE = responseSchema("The waiting and running jobs, and the last 20 that ended", {
+  jobs: v.array(JOB_RESPONSE),
+});
 
-export const DRY_RUN_RESPONSE = responseSchema(
-  "The action would be accepted now",
-  {
-    nodes: described(
-      v.array(UINT),
-      "The members whose sessions would end, in order",
-    ),
-  },
-);
+export const DRY_RUN_RESPONSE = responseSchema("The action would be accepted now", {
+  nodes: described(v.array(UINT), "The members whose sessions would end, in order"),
+});
 
-export const DRILL_RESPONSE = responseSchema(
-  "The failover that followed the crash",
-  {
-    ...NEW_PRIMARY_RESPONSE.entries,
-    crashed: UINT,
-    acknowledged_lsn: described(
-      v.string(),
-      "A commit that was acknowledged just before the crash",
-    ),
-  },
-);
+export const DRILL_RESPONSE = responseSchema("The failover that followed the crash", {
+  ...NEW_PRIMARY_RESPONSE.entries,
+  crashed: UINT,
+  acknowledged_lsn: described(v.string(), "A commit that was acknowledged just before the crash"),
+});

@@ -11,11 +11,7 @@ import {
   encodeState,
 } from "../../pg/cluster/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import {
-  type NodeMachine,
-  type StatePart,
-  valuePart,
-} from "../platform/state/machine.ts";
+import { type NodeMachine, type StatePart, valuePart } from "../platform/state/machine.ts";
 
 /** The PostgreSQL cluster: its members, its primary, its configuration and its history. */
 export const CLUSTER: StatePart<ClusterState, ClusterCommand, CommandResult> = {
@@ -36,19 +32,13 @@ export function openEpochOf(machine: NodeMachine): number {
 }
 
 /** Tells of changes to the cluster or the Raft leadership, and not of writes to keys. Returns what unsubscribes. */
-export function onClusterChange(
-  node: LocalNode,
-  listener: () => void,
-): () => void {
+export function onClusterChange(node: LocalNode, listener: () => void): () => void {
   const { raft } = node;
   let seen = node.state(CLUSTER);
   let { term, leaderId } = raft.leadership();
   return raft.onChange(() => {
     const now = raft.leadership();
-    if (
-      node.state(CLUSTER) === seen && now.term === term &&
-      now.leaderId === leaderId
-    ) return;
+    if (node.state(CLUSTER) === seen && now.term === term && now.leaderId === leaderId) return;
     seen = node.state(CLUSTER);
     ({ term, leaderId } = now);
     listener();
@@ -58,7 +48,5 @@ export function onClusterChange(
 /** The epoch in which this node is the open primary; 0 while it is not. */
 export function ownOpenEpoch(node: LocalNode): number {
   const state = node.state(CLUSTER);
-  return state.phase.kind === "open" && currentPrimary(state)?.id === node.id
-    ? state.phase.epoch
-    : 0;
+  return state.phase.kind === "open" && currentPrimary(state)?.id === node.id ? state.phase.epoch : 0;
 }

@@ -14,11 +14,7 @@ import type { Route } from "../platform/http/route.ts";
 import { ROLE_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { Ha } from "./ha.ts";
-import {
-  CLUSTER_METRICS,
-  type ClusterAvailability,
-  POSTGRES_METRICS,
-} from "./metrics.ts";
+import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
 import {
   acceptsClients,
   countFailoverCandidates,
@@ -34,17 +30,11 @@ import { CLUSTER } from "./state.ts";
 const STANDBYS = ["sync", "quorum", "async"] as const;
 
 /** The Raft group, as input for the policy. */
-export function groupOf(
-  node: LocalNode,
-  { leaderId, members }: RaftStatus,
-): GroupView {
+export function groupOf(node: LocalNode, { leaderId, members }: RaftStatus): GroupView {
   const voters = members.filter(({ role }) => role !== "learner");
   return {
     hasLeader: leaderId !== 0,
-    voters: voters.map((member) => ({
-      id: member.id,
-      isReached: node.isReachable(member),
-    })),
+    voters: voters.map((member) => ({ id: member.id, isReached: node.isReachable(member) })),
   };
 }
 
@@ -52,19 +42,14 @@ export function groupOf(
  * Describes the service that clients get now, and the operator's next step. Null before the node has joined, and in a
  * cluster without PostgreSQL while there is a leader.
  */
-export function serviceStatusOf(
-  ha: Ha,
-  raft: RaftStatus,
-): ServiceJson | null {
+export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
   return serviceToJson(ha, groupOf(ha.node, raft));
 }
 
 /** The values for the metrics of the cluster; null where {@linkcode serviceStatusOf} is, and on a removed node. */
-function availabilityOf(
-  ha: Ha,
-): ClusterAvailability | null {
+function availabilityOf(ha: Ha): ClusterAvailability | null {
   if (ha.node.stage !== "running") return null;
   const service = serviceStatusOf(ha, ha.node.raft.status());
   return service && {
@@ -79,44 +64,24 @@ function availabilityOf(
 type ServedRole = "primary" | "sync" | "quorum" | "async";
 
 /** Patroni's paths, what each asks for, and the roles that pass. */
-const CHECKS:
-  readonly (readonly [readonly string[], string, readonly ServedRole[]])[] = [
-    [["/", "/primary", "/master", "/leader", "/read-write"], "the primary", [
-      "primary",
-    ]],
-    [["/replica"], "a readable standby", STANDBYS],
-    [["/read-only"], "the primary or a readable standby", [
-      "primary",
-      ...STANDBYS,
-    ]],
-    [["/sync", "/synchronous"], "a standby that every commit waits for", [
-      "sync",
-    ]],
-    [
-      ["/read-only-sync", "/read-only-synchronous"],
-      "the primary or a standby that every commit waits for",
-      ["primary", "sync"],
-    ],
-    [["/quorum"], "a standby that may confirm commits", ["sync", "quorum"]],
-    [
-      ["/read-only-quorum"],
-      "the primary or a standby that may confirm commits",
-      ["primary", "sync", "quorum"],
-    ],
-    [["/async", "/asynchronous"], "a standby that no commit waits for", [
-      "async",
-    ]],
-    [
-      ["/standby-leader"],
-      "the leader of a standby cluster, which pgraft does not have",
-      [],
-    ],
-  ];
+const CHECKS: readonly (readonly [readonly string[], string, readonly ServedRole[]])[] = [
+  [["/", "/primary", "/master", "/leader", "/read-write"], "the primary", ["primary"]],
+  [["/replica"], "a readable standby", STANDBYS],
+  [["/read-only"], "the primary or a readable standby", ["primary", ...STANDBYS]],
+  [["/sync", "/synchronous"], "a standby that every commit waits for", ["sync"]],
+  [
+    ["/read-only-sync", "/read-only-synchronous"],
+    "the primary or a standby that every commit waits for",
+    ["primary", "sync"],
+  ],
+  [["/quorum"], "a standby that may confirm commits", ["sync", "quorum"]],
+  [["/read-only-quorum"], "the primary or a standby that may confirm commits", ["primary", "sync", "quorum"]],
+  [["/async", "/asynchronous"], "a standby that no commit waits for", ["async"]],
+  [["/standby-leader"], "the leader of a standby cluster, which pgraft does not have", []],
+];
 
 const LAG_PARAMETER: RouteParameter<number> = {
-  ...stringParameter(
-    "How far a standby's replay may be behind the primary, such as 16MB",
-  ),
+  ...stringParameter("How far a standby's replay may be behind the primary, such as 16MB"),
   read(name, text): number {
     const bytes = text === null ? Infinity : parseByteSize(text);
     if (bytes !== null) return bytes;
@@ -138,8 +103,7 @@ export function roleRoutes(ha: Ha): Route[] {
         handle: ({ query: { lag } }, { query }) => {
           const role = isPrimary(ha) ? "primary" : standbyRole(ha, lag);
           const isOnlyForPrimary = roles.every((one) => one === "primary");
-          const ok = role !== null && roles.includes(role) &&
-            (isOnlyForPrimary || fitsQuery(ha.node, role, query));
+          const ok = role !== null && roles.includes(role) && (isOnlyForPrimary || fitsQuery(ha.node, role, query));
           return respondWith(ROLE_RESPONSE, { ok }, ok ? 200 : 503);
         },
       })
@@ -154,25 +118,17 @@ function readinessRoute(ha: Ha): Route {
     path: "/readiness",
     access: "open",
     summary: "Whether this node is the primary or a standby that has caught up",
-    query: {
-      lag: LAG_PARAMETER,
-      mode: stringParameter("With `write`, WAL counts once it is received"),
-    },
+    query: { lag: LAG_PARAMETER, mode: stringParameter("With `write`, WAL counts once it is received") },
     answers: jsonAnswers(ROLE_RESPONSE, [200, 503]),
     handle: ({ query: { lag, mode } }) => {
       const limit = lag === Infinity ? ha.state().maximumLagBytes ?? lag : lag;
-      const ok = isPrimary(ha) ||
-        streamsWithin(ha, limit, mode === "write" ? "write" : "apply");
+      const ok = isPrimary(ha) || streamsWithin(ha, limit, mode === "write" ? "write" : "apply");
       return respondWith(ROLE_RESPONSE, { ok }, ok ? 200 : 503);
     },
   });
 }
 
-function streamsWithin(
-  ha: Ha,
-  maxLagBytes: number,
-  mode: "write" | "apply",
-): boolean {
+function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {
   const { id } = ha.node;
   const report = ha.reports.report(id);
   if (report?.state !== "streaming" || report.loginsRefused !== undefined) {
@@ -189,45 +145,29 @@ function isPrimary(ha: Ha): boolean {
   const { id, raft } = ha.node;
   if (!ha.reports.isStarted || raft.leadership().leaderId === 0) return false;
   const { phase } = ha.state();
-  return phase.kind === "open" &&
-    currentPrimary(ha.state())?.id === id &&
-    acceptsClients(ha.reports.report(id));
+  return phase.kind === "open" && currentPrimary(ha.state())?.id === id && acceptsClients(ha.reports.report(id));
 }
 
 /** Null if this node is no standby that clients should read from. */
-function standbyRole(
-  ha: Ha,
-  maxLagBytes: number,
-): ServedRole | null {
+function standbyRole(ha: Ha, maxLagBytes: number): ServedRole | null {
   const { id } = ha.node;
   const member = ha.state().members.get(id);
-  if (
-    !member || member.maintenance || member.tags.noloadbalance
-  ) return null;
+  if (!member || member.maintenance || member.tags.noloadbalance) return null;
   return streamsWithin(ha, maxLagBytes, "apply") ? syncRoleOf(ha, id) : null;
 }
 
 /** The part that the sync rule gives to a standby. */
-export function syncRoleOf(
-  ha: Ha,
-  id: number,
-): typeof STANDBYS[number] {
+export function syncRoleOf(ha: Ha, id: number): typeof STANDBYS[number] {
   const rule = syncToJson(ha);
   if (!rule?.standbys.includes(id) || rule.required === 0) return "async";
   return rule.required < rule.standbys.length ? "quorum" : "sync";
 }
 
 /** Checks `tag_NAME=VALUE` and `replication_state`. */
-function fitsQuery(
-  { id, machine }: LocalNode,
-  role: ServedRole,
-  query: URLSearchParams,
-): boolean {
+function fitsQuery({ id, machine }: LocalNode, role: ServedRole, query: URLSearchParams): boolean {
   const member = machine.get(CLUSTER).members.get(id);
   const tags = new Map(
-    Object.entries(member ? tagsToJson(member.tags) : {}).map((
-      [name, value],
-    ) => [`tag_${name}`, String(value)]),
+    Object.entries(member ? tagsToJson(member.tags) : {}).map(([name, value]) => [`tag_${name}`, String(value)]),
   );
   return [...query].every(([name, value]) => {
     if (name === "replication_state") {
@@ -238,14 +178,9 @@ function fitsQuery(
 }
 
 /** A member's last report; null if its agent does not answer. */
-export function liveReportOf(
-  ha: Ha,
-  id: number,
-): AgentReport | null {
+export function liveReportOf(ha: Ha, id: number): AgentReport | null {
   const seen = ha.reports.observations().get(id);
-  return seen && (seen.agent === "alive" || id === ha.node.id)
-    ? seen.report
-    : null;
+  return seen && (seen.agent === "alive" || id === ha.node.id) ? seen.report : null;
 }
 
 /** The primary that a script may send clients to, or null. Without a Raft leader, this node may have missed a failover. */
@@ -265,10 +200,7 @@ export function unixSeconds(atMs: number = Date.now()): number {
 export function defineHaMetrics(ha: Ha): void {
   const { metrics: { registry }, id } = ha.node;
   registry.read(
-    () =>
-      ha.local && ha.reports.isStarted
-        ? { ha, state: ha.state(), report: ha.reports.report(id) }
-        : null,
+    () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: ha.reports.report(id) } : null,
     POSTGRES_METRICS,
   );
   registry.read(() => availabilityOf(ha), CLUSTER_METRICS);

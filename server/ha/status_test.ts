@@ -1,9 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
-import {
-  type TestJson,
-  withNode,
-} from "../../tests/kits/server/api/api_kit.ts";
+import { type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 Deno.test("a node shows itself, its cluster and its members", () =>
   withNode(async ({ ask, api }) => {
@@ -35,8 +32,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       "configuration_index",
     ]);
 
-    const { members, term, ...cluster } =
-      (await ask("GET", "/v1/cluster")).body;
+    const { members, term, ...cluster } = (await ask("GET", "/v1/cluster")).body;
     assertEquals(cluster, {
       name: "pgraft_cluster",
       leader_id: 1,
@@ -90,11 +86,7 @@ Deno.test("members are added, promoted and removed as far as the group bears it"
     const absent = { id: 2, raft_address: "127.0.0.1:8" };
     const unknown = await ask("POST", "/v1/nodes", absent);
     assertMatch(String(unknown.body.detail), /No node 2 answers/);
-    const learner = {
-      id: 2,
-      raft_address: await newcomer(2),
-      role: "learner",
-    };
+    const learner = { id: 2, raft_address: await newcomer(2), role: "learner" };
     const stale = { ...learner, expected_configuration_index: 99 };
     assertEquals((await ask("POST", "/v1/nodes", stale)).body.code, "conflict");
     const added = await ask("POST", "/v1/nodes", learner);
@@ -114,12 +106,7 @@ Deno.test("members are added, promoted and removed as far as the group bears it"
     assertEquals([removed.status, removed.body.removed], [200, true]);
     assertMatch(JSON.stringify(removed.body.still_known), /pgraft wipe/);
     assertEquals((await ask("GET", "/v1/nodes/2")).status, 404);
-    for (
-      const [method, path] of [["DELETE", "/v1/nodes/2"], [
-        "POST",
-        "/v1/nodes/2/promote",
-      ]] as const
-    ) {
+    for (const [method, path] of [["DELETE", "/v1/nodes/2"], ["POST", "/v1/nodes/2/promote"]] as const) {
       const gone = await ask(method, path, method === "POST" ? {} : undefined);
       assertEquals([gone.status, gone.body.code], [404, "not_found"]);
     }
@@ -142,22 +129,12 @@ Deno.test("an election and a snapshot can be asked for; a node alone has nobody 
 Deno.test("malformed orders are refused, and name their field", () =>
   withNode(async ({ ask }) => {
     const node = { id: 2, raft_address: "127.0.0.1:8" };
-    const cases: [
-      method: string,
-      path: string,
-      body: unknown,
-      detail: RegExp,
-    ][] = [
+    const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
       ["POST", "/v1/nodes", {}, /id: .*raft_address: /],
       ["POST", "/v1/nodes", { ...node, id: 1001 }, /^id: /],
       ["POST", "/v1/nodes", { ...node, role: "boss" }, /^role: /],
       ["POST", "/v1/nodes", { ...node, raft_address: "" }, /^raft_address: /],
-      [
-        "POST",
-        "/v1/nodes",
-        { ...node, raft_address: "nowhere" },
-        /^raft_address: /,
-      ],
+      ["POST", "/v1/nodes", { ...node, raft_address: "nowhere" }, /^raft_address: /],
       [
         "POST",
         "/v1/nodes",
@@ -175,11 +152,7 @@ Deno.test("malformed orders are refused, and name their field", () =>
     ];
     for (const [method, path, body, detail] of cases) {
       const answer = await ask(method, path, body);
-      assertEquals(
-        [answer.status, answer.body.code],
-        [400, "bad_request"],
-        path,
-      );
+      assertEquals([answer.status, answer.body.code], [400, "bad_request"], path);
       assertMatch(String(answer.body.detail), detail);
     }
   }));

@@ -16,24 +16,13 @@ export type CatalogChange =
     readonly superuser: boolean;
     readonly createdb: boolean;
   }
-  | {
-    readonly kind: "set_password";
-    readonly name: string;
-    readonly verifier: string;
-  }
-  | {
-    readonly kind: "create_database";
-    readonly name: string;
-    readonly owner: string;
-  };
+  | { readonly kind: "set_password"; readonly name: string; readonly verifier: string }
+  | { readonly kind: "create_database"; readonly name: string; readonly owner: string };
 
 async function queryAll<T>(query: InspectQuery, text: string): Promise<T[]> {
   const rows = await query<T>(`${text} order by 1 limit ${MAX_ROWS + 1}`);
   if (rows.length <= MAX_ROWS) return rows;
-  throw new Problem(
-    "conflict",
-    `There are more than ${MAX_ROWS}; list them with pgraft ctl query`,
-  );
+  throw new Problem("conflict", `There are more than ${MAX_ROWS}; list them with pgraft ctl query`);
 }
 
 /** Lists the roles that may log in, without those of pgraft. */
@@ -63,9 +52,7 @@ function statementOf(change: CatalogChange): string {
   }
   const password = `password ${quoteLiteral(change.verifier)}`;
   if (change.kind === "set_password") return `alter role ${name} ${password}`;
-  const rights = (["superuser", "createdb"] as const).filter((right) =>
-    change[right]
-  );
+  const rights = (["superuser", "createdb"] as const).filter((right) => change[right]);
   return `create role ${name} login ${rights.join(" ")} ${password}`;
 }
 
@@ -87,11 +74,7 @@ export async function changeCatalog(
     },
   });
   try {
-    await connection.run(
-      statementOf(change),
-      [],
-      STATEMENT_TIMEOUT_MS + CONNECT_TIMEOUT_MS,
-    ).catch((error) => {
+    await connection.run(statementOf(change), [], STATEMENT_TIMEOUT_MS + CONNECT_TIMEOUT_MS).catch((error) => {
       throw error instanceof InstanceError && error.code === "query_failed"
         ? new Problem("conflict", error.message)
         : error;
@@ -100,12 +83,7 @@ export async function changeCatalog(
     return null;
   } catch (error) {
     if (error instanceof Problem) throw error;
-    throw new Problem(
-      "outcome_unknown",
-      `The change is not confirmed, and may or may not last: ${
-        messageOf(error)
-      }`,
-    );
+    throw new Problem("outcome_unknown", `The change is not confirmed, and may or may not last: ${messageOf(error)}`);
   } finally {
     await connection.end();
   }

@@ -1,10 +1,5 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import {
-  FACTS_MS,
-  type FactsChange,
-  factsWith,
-  SAMPLE_SLOT,
-} from "../../tests/kits/server/facts_kit.ts";
+import { FACTS_MS, type FactsChange, factsWith, SAMPLE_SLOT } from "../../tests/kits/server/facts_kit.ts";
 import { AGENT_IS_SILENT } from "../ha/responses.ts";
 import type { LinkFacts, SlotFacts } from "./facts.ts";
 import { Findings } from "./findings.ts";
@@ -13,12 +8,7 @@ import type { DoctorJson } from "./schemas.ts";
 
 const GB = 1024 ** 3;
 const DAY_MS = 86_400_000;
-const SYNC = {
-  mode: "quorum",
-  standbys: [],
-  required: 1,
-  degraded: false,
-} as const;
+const SYNC = { mode: "quorum", standbys: [], required: 1, degraded: false } as const;
 
 function diagnose(facts: Facts): DoctorJson {
   return new Findings().byCheck({ ...facts, isDoctor: true });
@@ -26,31 +16,15 @@ function diagnose(facts: Facts): DoctorJson {
 
 function disk(free: number, size: number): FactsChange {
   const usage = { freeBytes: free * GB, sizeBytes: size * GB };
-  return {
-    measured: {
-      disks: ["/d", "/d/pg_wal"].map((path) => ({
-        directory: "",
-        path,
-        usage,
-      })),
-    },
-  };
+  return { measured: { disks: ["/d", "/d/pg_wal"].map((path) => ({ directory: "", path, usage })) } };
 }
 
 function link(change: Partial<LinkFacts>): FactsChange {
-  return {
-    measured: {
-      links: [{ to: 2, port: "Raft", address: "b:7", error: null, ...change }],
-    },
-  };
+  return { measured: { links: [{ to: 2, port: "Raft", address: "b:7", error: null, ...change }] } };
 }
 
 function expiry(days: number): FactsChange {
-  return {
-    measured: {
-      certificates: [{ path: "/a b", expiresAtMs: FACTS_MS + days * DAY_MS }],
-    },
-  };
+  return { measured: { certificates: [{ path: "/a b", expiresAtMs: FACTS_MS + days * DAY_MS }] } };
 }
 
 function logical(change: Partial<SlotFacts>): FactsChange {
@@ -62,65 +36,29 @@ function slot(change: Partial<SlotFacts>): FactsChange {
 }
 
 function config(pending: string[], fault: string | null): FactsChange {
-  return {
-    member: {
-      config: {
-        version: 1,
-        pending_primary: [],
-        pending_restart: pending,
-        fault,
-      },
-    },
-  };
+  return { member: { config: { version: 1, pending_primary: [], pending_restart: pending, fault } } };
 }
 
 const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [{}, null],
-  [
-    { cluster: { has_quorum: false, service: null } },
-    /^members problem .*no majority/,
-  ],
-  [
-    { cluster: { sync: { ...SYNC, degraded: true } } },
-    /^members problem .*no standby/,
-  ],
+  [{ cluster: { has_quorum: false, service: null } }, /^members problem .*no majority/],
+  [{ cluster: { sync: { ...SYNC, degraded: true } } }, /^members problem .*no standby/],
   [{ ids: [1, 2] }, /^members warning .*join-token/],
-  [
-    { measured: { server: null, failure: "hung" } },
-    /^members problem n1 .*hung/,
-  ],
-  [
-    link({ error: "timeout" }),
-    /^reachability problem n1 .*Raft on n2.*nc -zv b 7/,
-  ],
-  [
-    link({ port: "PostgreSQL", error: "refused" }),
-    /^reachability problem .*\[postgresql\]/,
-  ],
+  [{ measured: { server: null, failure: "hung" } }, /^members problem n1 .*hung/],
+  [link({ error: "timeout" }), /^reachability problem n1 .*Raft on n2.*nc -zv b 7/],
+  [link({ port: "PostgreSQL", error: "refused" }), /^reachability problem .*\[postgresql\]/],
   [{ measured: { version: "0.9.0" } }, /^versions warning n1 .*0.10.0/],
-  [
-    { member: { postgresql_version: "17.4" } },
-    /^versions problem n2 .*17.5.*restart 2/,
-  ],
+  [{ member: { postgresql_version: "17.4" } }, /^versions problem n2 .*17.5.*restart 2/],
   [{ member: { postgresql_version: "17.9" } }, /^versions warning n2 .*17.10/],
   [{ postgres: "14.20" }, /^versions warning .*no more security fixes/],
   [disk(15, 100), null],
   [disk(14, 100), /^disks warning/],
   [disk(4, 100), /^disks problem/],
   [disk(0.5, 1), /^disks warning .*max_wal_size/],
-  [
-    { measured: { disks: [{ directory: "", path: "/d", usage: null }] } },
-    /^disks warning .*df -h/,
-  ],
+  [{ measured: { disks: [{ directory: "", path: "/d", usage: null }] } }, /^disks warning .*df -h/],
   [link({ clock: { aheadMs: 1400, roundTripMs: 900 } }), null],
-  [
-    link({ clock: { aheadMs: 1400, roundTripMs: 2 } }),
-    /^clocks warning n1 .*1.4 s behind/,
-  ],
-  [
-    link({ clock: { aheadMs: -5000, roundTripMs: 2 } }),
-    /^clocks warning .*ahead of.*set-ntp/,
-  ],
+  [link({ clock: { aheadMs: 1400, roundTripMs: 2 } }), /^clocks warning n1 .*1.4 s behind/],
+  [link({ clock: { aheadMs: -5000, roundTripMs: 2 } }), /^clocks warning .*ahead of.*set-ntp/],
   [{ measured: { maxOpenFiles: 1024 } }, /^limits warning .*LimitNOFILE/],
   [{ server: { connections: 76 } }, /^limits warning .*max_connections=200/],
   [{ server: { connections: 95 } }, /^limits problem/],
@@ -131,10 +69,7 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [{ hba: ["host all all ::1/128 trust"] }, /^hba warning/],
   [{ hba: ["host all all all password"] }, /^hba warning .*clear text/],
   [{ hba: ["hostssl all all all password", "host all all all reject"] }, null],
-  [
-    { hba: ["host all all all md5", "host a b all reject"] },
-    /^hba warning .*remove r1/,
-  ],
+  [{ hba: ["host all all all md5", "host a b all reject"] }, /^hba warning .*remove r1/],
   [{ hba: ["host all all all md5", "host replication b all md5"] }, null],
   [expiry(15), null],
   [expiry(13), /^certificates warning .*'\/a b'$/],
@@ -147,44 +82,24 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [logical({ active: false, isCopy: true, isUsable: false }), null],
   [slot({ wal_status: "lost" }), /^slots problem/],
   [slot({ retained_bytes: 2 * GB }), /^slots warning .*more than half/],
-  [
-    { server: { isSlotWalUnlimited: true } },
-    /^slots warning .*without a limit/,
-  ],
+  [{ server: { isSlotWalUnlimited: true } }, /^slots warning .*without a limit/],
   [{ cluster: { paused: true } }, /^settings problem .*ctl resume/],
-  [
-    { cluster: { sync: { ...SYNC, mode: "off" } } },
-    /^settings warning .*mode quorum/,
-  ],
+  [{ cluster: { sync: { ...SYNC, mode: "off" } } }, /^settings warning .*mode quorum/],
   [{ member: { maintenance: true } }, /^settings ok .*maintenance 2 off/],
   [config(["shared_buffers"], null), /^settings ok .*--pending/],
   [config([], "too large"), /^settings problem .*rollback/],
-  [
-    { measured: { settings: { "api.trust_loopback": "true" } } },
-    /^settings warning/,
-  ],
+  [{ measured: { settings: { "api.trust_loopback": "true" } } }, /^settings warning/],
   [{ server: { oldestXidAge: 1.1e9 } }, /^database problem .*vacuumdb/],
   [{ server: { isArchiveFailing: true } }, /^database problem .*Archiving/],
-  [
-    { measured: { weakCommits: [{ role: null, database: "a" }] } },
-    /role all in database "a" reset/,
-  ],
+  [{ measured: { weakCommits: [{ role: null, database: "a" }] } }, /role all in database "a" reset/],
 ];
 
 Deno.test("the doctor gives one finding for each fault, and none without", () => {
   for (const [change, expected] of CASES) {
-    const found = diagnose(factsWith(change)).checks.flatMap((
-      { name, status, findings },
-    ) =>
-      findings.map(({ member, title, text, command }) =>
-        `${name} ${status} ${member} ${title} ${text} ${command}`
-      )
+    const found = diagnose(factsWith(change)).checks.flatMap(({ name, status, findings }) =>
+      findings.map(({ member, title, text, command }) => `${name} ${status} ${member} ${title} ${text} ${command}`)
     );
-    assertEquals(
-      found.length,
-      expected ? 1 : 0,
-      JSON.stringify([change, found]),
-    );
+    assertEquals(found.length, expected ? 1 : 0, JSON.stringify([change, found]));
     if (expected) assertMatch(found.join(), expected);
   }
 });
@@ -199,24 +114,10 @@ Deno.test("the doctor names each standby that lacks a failover slot", () => {
 Deno.test("the doctor names a dead member once, and calls nothing ok that it could not check", () => {
   const facts = factsWith({
     ...link({ error: "refused" }),
-    cluster: {
-      service: {
-        code: "unprotected",
-        writable: true,
-        spare_nodes: 0,
-        text: "",
-        next: null,
-      },
-    },
+    cluster: { service: { code: "unprotected", writable: true, spare_nodes: 0, text: "", next: null } },
     member: { state: "stopped", trouble: AGENT_IS_SILENT, lag_bytes: GB },
   });
   const { checks } = diagnose(facts);
-  assertEquals(
-    checks.flatMap(({ findings }) => findings).map(({ member }) => member),
-    ["n2"],
-  );
-  assertEquals(
-    checks.filter(({ status }) => status === "ok").map(({ name }) => name),
-    ["hba", "changes", "backups"],
-  );
+  assertEquals(checks.flatMap(({ findings }) => findings).map(({ member }) => member), ["n2"]);
+  assertEquals(checks.filter(({ status }) => status === "ok").map(({ name }) => name), ["hba", "changes", "backups"]);
 });

@@ -23,16 +23,8 @@ import type { Route } from "../platform/http/route.ts";
 import type { JsonOf, NOW_EVENT } from "../platform/http/schemas.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import {
-  EVENT_KINDS,
-  type EventDraft,
-  type EventJournal,
-  MAX_EVENTS,
-} from "../platform/observe/event_journal.ts";
-import {
-  RAFT_TIMING,
-  type RaftTimingSettings,
-} from "../platform/state/parts.ts";
+import { EVENT_KINDS, type EventDraft, type EventJournal, MAX_EVENTS } from "../platform/observe/event_journal.ts";
+import { RAFT_TIMING, type RaftTimingSettings } from "../platform/state/parts.ts";
 
 /** More are refused as busy. */
 export const MAX_EVENT_SUBSCRIBERS = 200;
@@ -71,10 +63,7 @@ export class EventRecorder {
   seen: ObservedState;
   #replay: "behind" | "asking" | "caught up" = "behind";
 
-  constructor(
-    private readonly node: LocalNode,
-    private readonly reports: Pick<AgentReports, "report" | "isLost">,
-  ) {
+  constructor(private readonly node: LocalNode, private readonly reports: Pick<AgentReports, "report" | "isLost">) {
     this.seen = {
       stage: "starting",
       waitingFor: null,
@@ -92,26 +81,17 @@ export class EventRecorder {
     const { stage, waitingFor, isDiskFull } = node;
     const raft = node.raftRuns ? node.raft.leadership() : null;
     const replicated = this.#replicated();
-    const members =
-      raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
-        ? node.raft.status().members
-        : this.seen.members;
+    const members = raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
+      ? node.raft.status().members
+      : this.seen.members;
     if (this.#replay !== "caught up") {
       this.seen = { ...this.seen, ...replicated, members };
     }
     const { seen } = this;
-    const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull &&
-      seen.cluster === replicated.cluster &&
+    const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull && seen.cluster === replicated.cluster &&
       seen.settings === replicated.settings && isSameRaft(seen.raft, raft);
     if (!isSame) {
-      this.#take({
-        stage,
-        waitingFor,
-        isDiskFull,
-        raft,
-        members,
-        ...replicated,
-      });
+      this.#take({ stage, waitingFor, isDiskFull, raft, members, ...replicated });
     }
     if (this.#replay !== "behind" || !raft?.leaderId) return;
     this.#replay = "asking";
@@ -141,10 +121,7 @@ export class EventRecorder {
   }
 
   #replicated(): Pick<ObservedState, "cluster" | "settings"> {
-    return {
-      cluster: this.node.state(CLUSTER),
-      settings: this.node.state(RAFT_TIMING),
-    };
+    return { cluster: this.node.state(CLUSTER), settings: this.node.state(RAFT_TIMING) };
   }
 
   #take(change: Partial<ObservedState>): void {
@@ -157,78 +134,53 @@ export class EventRecorder {
 }
 
 function isSameRaft(one: Leadership | null, other: Leadership | null): boolean {
-  return (["role", "term", "leaderId", "configurationIndex"] as const).every((
-    field,
-  ) => one?.[field] === other?.[field]);
+  return (["role", "term", "leaderId", "configurationIndex"] as const).every((field) =>
+    one?.[field] === other?.[field]
+  );
 }
 
 /** Texts that differ only in numbers count as equal. */
-function isSamePostgres(
-  one: ObservedPostgres | undefined,
-  other: ObservedPostgres,
-): boolean {
-  const withoutNumbers = ({ trouble }: ObservedPostgres): unknown =>
-    trouble?.replaceAll(/[\dA-F]+/g, "0");
-  return one?.role === other.role && one.state === other.state &&
-    withoutNumbers(one) === withoutNumbers(other);
+function isSamePostgres(one: ObservedPostgres | undefined, other: ObservedPostgres): boolean {
+  const withoutNumbers = ({ trouble }: ObservedPostgres): unknown => trouble?.replaceAll(/[\dA-F]+/g, "0");
+  return one?.role === other.role && one.state === other.state && withoutNumbers(one) === withoutNumbers(other);
 }
 
-function event(
-  kind: EventDraft["kind"],
-  text: string,
-  fields: EventDraft["fields"],
-): EventDraft {
+function event(kind: EventDraft["kind"], text: string, fields: EventDraft["fields"]): EventDraft {
   return { kind, text, fields };
 }
 
 /** The events between two observed states, in reporting order. */
-export function eventsBetween(
-  before: ObservedState,
-  after: ObservedState,
-): EventDraft[] {
+export function eventsBetween(before: ObservedState, after: ObservedState): EventDraft[] {
   return [
     ...nodeEvents(before, after),
-    ...before.cluster === after.cluster
-      ? []
-      : clusterEvents(before.cluster, after.cluster),
+    ...before.cluster === after.cluster ? [] : clusterEvents(before.cluster, after.cluster),
     ...timingAndPostgresEvents(before, after),
   ];
 }
 
-function* nodeEvents(
-  before: ObservedState,
-  after: ObservedState,
-): Generator<EventDraft> {
+function* nodeEvents(before: ObservedState, after: ObservedState): Generator<EventDraft> {
   const { stage, waitingFor, raft, isDiskFull } = after;
   // Ignore `waitingFor`: it may change with every peer that the node contacts.
   if (before.stage !== stage) {
-    yield event(
-      "stage",
-      `This node is ${stage}${waitingFor === null ? "" : `: ${waitingFor}`}`,
-      { stage, waiting_for: waitingFor },
-    );
+    yield event("stage", `This node is ${stage}${waitingFor === null ? "" : `: ${waitingFor}`}`, {
+      stage,
+      waiting_for: waitingFor,
+    });
   }
   if (raft) {
     const { leaderId, term, role, configurationIndex: index } = raft;
     const was = before.raft;
     // A leader's re-election in a later term is an event too.
-    const isSame = was?.leaderId === leaderId &&
-      (leaderId === 0 || was.term === term);
+    const isSame = was?.leaderId === leaderId && (leaderId === 0 || was.term === term);
     if (!isSame && (leaderId !== 0 || was)) {
       yield event(
         "leader",
-        leaderId === 0
-          ? `No leader is known, in term ${term}`
-          : `Node ${leaderId} leads in term ${term}`,
+        leaderId === 0 ? `No leader is known, in term ${term}` : `Node ${leaderId} leads in term ${term}`,
         { leader_id: leaderId, term },
       );
     }
     if (was?.role !== role) {
-      yield event(
-        "raft_role",
-        `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`,
-        { role, term },
-      );
+      yield event("raft_role", `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`, { role, term });
     }
     if (index !== 0 && index !== was?.configurationIndex) {
       yield* groupEvents(before.members, after.members, index);
@@ -237,9 +189,7 @@ function* nodeEvents(
   if (before.isDiskFull !== isDiskFull) {
     yield event(
       "disk",
-      isDiskFull
-        ? "This node's disk is full: writes wait until there is space"
-        : "This node's disk has space again",
+      isDiskFull ? "This node's disk is full: writes wait until there is space" : "This node's disk has space again",
       { full: isDiskFull },
     );
   }
@@ -251,20 +201,14 @@ function* groupEvents(
   index: number,
 ): Generator<EventDraft> {
   const added = after.filter(({ id }) => !before.some((one) => one.id === id));
-  const removed = before.filter(({ id }) =>
-    !after.some((one) => one.id === id)
-  );
+  const removed = before.filter(({ id }) => !after.some((one) => one.id === id));
   const changed = after.filter(({ id, role, address }) =>
-    before.some((one) =>
-      one.id === id && (one.role !== role || one.address !== address)
-    )
+    before.some((one) => one.id === id && (one.role !== role || one.address !== address))
   );
   const parts = [
     ...added.map(({ id, role }) => `node ${id} joined as a ${role}`),
     ...removed.map(({ id }) => `node ${id} was removed`),
-    ...changed.map(({ id, role, address }) =>
-      `node ${id} is a ${role} at ${address}`
-    ),
+    ...changed.map(({ id, role, address }) => `node ${id} is a ${role} at ${address}`),
   ];
   if (parts.length === 0) return;
   yield event("members", `The members changed: ${parts.join(", ")}`, {
@@ -272,24 +216,13 @@ function* groupEvents(
     added: added.map(({ id }) => id),
     removed: removed.map(({ id }) => id),
     changed: changed.map(({ id }) => id),
-    members: after.map(({ id, role, address }) => ({
-      id,
-      role,
-      raft_address: address,
-    })),
+    members: after.map(({ id, role, address }) => ({ id, role, raft_address: address })),
   });
 }
 
-function* timingAndPostgresEvents(
-  before: ObservedState,
-  { settings, postgres }: ObservedState,
-): Generator<EventDraft> {
-  const { heartbeatIntervalMs: heartbeatMs, electionTimeoutMs: electionMs } =
-    settings;
-  if (
-    before.settings.heartbeatIntervalMs !== heartbeatMs ||
-    before.settings.electionTimeoutMs !== electionMs
-  ) {
+function* timingAndPostgresEvents(before: ObservedState, { settings, postgres }: ObservedState): Generator<EventDraft> {
+  const { heartbeatIntervalMs: heartbeatMs, electionTimeoutMs: electionMs } = settings;
+  if (before.settings.heartbeatIntervalMs !== heartbeatMs || before.settings.electionTimeoutMs !== electionMs) {
     yield event(
       "settings",
       `All nodes have a heartbeat interval of ${heartbeatMs} ms and an election timeout of ${electionMs} ms`,
@@ -301,97 +234,75 @@ function* timingAndPostgresEvents(
     const { role, state, trouble } = now;
     const what = role === "none" ? "" : ` as ${role}`;
     const why = trouble === null ? "" : `: ${trouble}`;
-    yield event(
-      "postgres",
-      `PostgreSQL of node ${id} is ${state}${what}${why}`,
-      { id, role, state, trouble },
-    );
+    yield event("postgres", `PostgreSQL of node ${id} is ${state}${what}${why}`, { id, role, state, trouble });
   }
 }
 
-function* clusterEvents(
-  before: ClusterState,
-  after: ClusterState,
-): Generator<EventDraft> {
+function* clusterEvents(before: ClusterState, after: ClusterState): Generator<EventDraft> {
   const phase = phaseEvent(after.phase);
   if (phase.text !== phaseEvent(before.phase).text) yield phase;
   const [former, primary] = [openPrimary(before), openPrimary(after)];
   if (former.id !== primary.id || former.epoch !== primary.epoch) {
     const { id, epoch } = primary;
     const timeline = id === 0 ? 0 : newestGrant(after)?.timeline ?? 0;
-    yield event(
-      "primary",
-      id === 0
-        ? "No primary is open"
-        : `Node ${id} is the primary, in epoch ${epoch}`,
-      { id, epoch, timeline },
-    );
+    yield event("primary", id === 0 ? "No primary is open" : `Node ${id} is the primary, in epoch ${epoch}`, {
+      id,
+      epoch,
+      timeline,
+    });
   }
 
-  for (
-    const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs }
-      of after.history
-  ) {
-    const wasOpen = before.history.some((one) =>
-      one.epoch === epoch && one.openedAtMs !== null
-    );
+  for (const { epoch, kind, reason, detail, from, to, lostAtMs, openedAtMs } of after.history) {
+    const wasOpen = before.history.some((one) => one.epoch === epoch && one.openedAtMs !== null);
     if (openedAtMs === null || wasOpen) continue;
     const whom = from === 0 ? `node ${to}` : `node ${to} after node ${from}`;
-    yield event(
-      "failover",
-      `The ${kind} to epoch ${epoch} is complete: ${whom}`,
-      { epoch, kind, reason, detail, from, to, took_ms: openedAtMs - lostAtMs },
-    );
+    yield event("failover", `The ${kind} to epoch ${epoch} is complete: ${whom}`, {
+      epoch,
+      kind,
+      reason,
+      detail,
+      from,
+      to,
+      took_ms: openedAtMs - lostAtMs,
+    });
   }
 
   const { paused, mode } = after;
   if (before.paused !== paused) {
-    yield event(
-      "paused",
-      paused ? "Automatic failover is paused" : "Automatic failover is resumed",
-      { paused },
-    );
+    yield event("paused", paused ? "Automatic failover is paused" : "Automatic failover is resumed", { paused });
   }
   if (before.mode !== mode) {
     yield event("mode", `The synchronous mode is ${mode}`, { mode });
   }
 
-  for (
-    const id of new Set([...before.members.keys(), ...after.members.keys()])
-  ) {
+  for (const id of new Set([...before.members.keys(), ...after.members.keys()])) {
     yield* dataMemberEvents(id, before.members.get(id), after.members.get(id));
   }
 
   const [was, is] = [before.configs.at(-1), after.configs.at(-1)];
   if (!is || was?.version === is.version) return;
   // Only names: a parameter's value may be secret.
-  const changed = diffParameters(
-    was ? flattenConfigVersion(was) : {},
-    flattenConfigVersion(is),
-  ).map(({ name }) => name);
-  const { version, author, comment } = is;
-  yield event(
-    "config",
-    `Version ${version} of the configuration: ${
-      changed.join(", ") || "no change"
-    }`,
-    { version, author, comment, changed },
+  const changed = diffParameters(was ? flattenConfigVersion(was) : {}, flattenConfigVersion(is)).map(({ name }) =>
+    name
   );
+  const { version, author, comment } = is;
+  yield event("config", `Version ${version} of the configuration: ${changed.join(", ") || "no change"}`, {
+    version,
+    author,
+    comment,
+    changed,
+  });
 }
 
 function phaseEvent(phase: ClusterPhase): EventDraft {
   const epoch = "epoch" in phase ? phase.epoch : 0;
-  const say = (text: string, more = {}): EventDraft =>
-    event("phase", text, { phase: phase.kind, epoch, ...more });
+  const say = (text: string, more = {}): EventDraft => event("phase", text, { phase: phase.kind, epoch, ...more });
   switch (phase.kind) {
     case "unformed":
       return say("There is no database yet");
     case "founding": {
       const { founder, attempt } = phase;
-      return say(`Node ${founder} makes the database, attempt ${attempt}`, {
-        founder,
-        attempt,
-      });
+      return say(`Node ${founder} makes the database, attempt ${attempt}`, { founder, attempt });
     }
     case "sealing": {
       const { attempt: { kind }, catchUp } = phase;
@@ -400,12 +311,8 @@ function phaseEvent(phase: ClusterPhase): EventDraft {
         : kind === "forced"
         ? "for a forced failover"
         : "because the primary is lost";
-      const waits = catchUp
-        ? `; node ${catchUp.target.id} catches up from node ${catchUp.source.id}`
-        : "";
-      return say(`Every member seals for epoch ${epoch}, ${how}${waits}`, {
-        attempt: kind,
-      });
+      const waits = catchUp ? `; node ${catchUp.target.id} catches up from node ${catchUp.source.id}` : "";
+      return say(`Every member seals for epoch ${epoch}, ${how}${waits}`, { attempt: kind });
     }
     case "granted":
       return say(`Epoch ${epoch} is granted; its primary promotes`);
@@ -426,14 +333,9 @@ function openPrimary(state: ClusterState): { id: number; epoch: number } {
   return { id: currentPrimary(state)?.id ?? 0, epoch: phase.epoch };
 }
 
-function* dataMemberEvents(
-  id: number,
-  was?: DataMember,
-  is?: DataMember,
-): Generator<EventDraft> {
+function* dataMemberEvents(id: number, was?: DataMember, is?: DataMember): Generator<EventDraft> {
   if (was === is) return;
-  const say = (change: string, text: string): EventDraft =>
-    event("data_member", `Node ${id} ${text}`, { id, change });
+  const say = (change: string, text: string): EventDraft => event("data_member", `Node ${id} ${text}`, { id, change });
   if (!is) return yield say("gone", "is no member any more");
   if (!was) yield say("there", "is a member with PostgreSQL");
   const { away, maintenance, order } = is;
@@ -448,27 +350,22 @@ function* dataMemberEvents(
     yield event("tags", `The tags of node ${id} changed`, { id, tags });
   }
   if ((was?.maintenance ?? false) !== maintenance) {
-    yield event(
-      "maintenance",
-      `Node ${id} is ${maintenance ? "under" : "out of"} maintenance`,
-      { id, maintenance },
-    );
+    yield event("maintenance", `Node ${id} is ${maintenance ? "under" : "out of"} maintenance`, { id, maintenance });
   }
   if (!order || was?.order === order) return;
   const { number, kind, state, why } = orderToJson(order);
-  yield event(
-    "order",
-    `The ${kind} of node ${id} is ${state}${why && `: ${why}`}`,
-    { id, number, order: kind, state, why },
-  );
+  yield event("order", `The ${kind} of node ${id} is ${state}${why && `: ${why}`}`, {
+    id,
+    number,
+    order: kind,
+    state,
+    why,
+  });
 }
 
 /** The route that streams a node's events. */
 export function eventRoutes(node: LocalNode, recorder: EventRecorder): Route[] {
-  const streams = new EventStreams(
-    node,
-    () => observedStateToJson(recorder.seen),
-  );
+  const streams = new EventStreams(node, () => observedStateToJson(recorder.seen));
   return [defineRoute({
     method: "GET",
     path: "/v1/events",
@@ -480,9 +377,7 @@ export function eventRoutes(node: LocalNode, recorder: EventRecorder): Route[] {
         "How many past events are sent first. The Last-Event-ID header takes precedence",
         { max: MAX_EVENTS },
       ),
-      kinds: stringParameter(
-        "The kinds of events to send, separated by commas; all when empty",
-      ),
+      kinds: stringParameter("The kinds of events to send, separated by commas; all when empty"),
       once: booleanParameter("End the stream after the past events"),
     },
     answers: {
@@ -496,9 +391,7 @@ export function eventRoutes(node: LocalNode, recorder: EventRecorder): Route[] {
       status: 200,
       contentType: "text/event-stream",
       text: "",
-      stream: streams.follow(query, request).pipeThrough(
-        new ServerSentEventStream(),
-      ),
+      stream: streams.follow(query, request).pipeThrough(new ServerSentEventStream()),
     }),
   })];
 }
@@ -514,11 +407,7 @@ export class EventStreams {
   ) {}
 
   follow(
-    { last, kinds, once }: {
-      readonly last: number;
-      readonly kinds: string;
-      readonly once: boolean;
-    },
+    { last, kinds, once }: { readonly last: number; readonly kinds: string; readonly once: boolean },
     { headers, signal }: Pick<Request, "headers" | "signal">,
   ): ReadableStream<ServerSentEventMessage> {
     const { id, journal, signal: stopSignal } = this.node;
@@ -559,22 +448,13 @@ export class EventStreams {
         while (after < journal.last()) {
           const one = journal.at(++after);
           if (one && wanted.includes(one.kind)) {
-            return [
-              message(one.kind, {
-                at_ms: one.atMs,
-                text: one.text,
-                ...one.fields,
-              }),
-            ];
+            return [message(one.kind, { at_ms: one.atMs, text: one.text, ...one.fields })];
           }
         }
         if (stopSignal.aborted) {
           end({
             event: "end",
-            data: JSON.stringify({
-              code: "stopping",
-              detail: "The node is stopping; follow another one",
-            }),
+            data: JSON.stringify({ code: "stopping", detail: "The node is stopping; follow another one" }),
           });
         } else if (once) end();
         return [];
@@ -597,25 +477,17 @@ export class EventStreams {
 
 function kindsOf(text: string): readonly string[] {
   const known: readonly string[] = EVENT_KINDS;
-  const kinds = text === ""
-    ? known
-    : text.split(",").map((kind) => kind.trim());
+  const kinds = text === "" ? known : text.split(",").map((kind) => kind.trim());
   const unknown = kinds.find((kind) => !known.includes(kind));
   if (unknown === undefined) return kinds;
-  throw new Problem(
-    "bad_request",
-    `kinds: there is no kind "${unknown}", but ${known.join(", ")}`,
-  );
+  throw new Problem("bad_request", `kinds: there is no kind "${unknown}", but ${known.join(", ")}`);
 }
 
 /** Where a reconnecting client resumes. Null for an ID from another node, or from an earlier run of this one. */
 function positionOf(journal: EventJournal, id: string): number | null {
   const [, boot, number] = /^([0-9a-f]{8})-(\d{1,15})$/.exec(id) ?? [];
   if (boot === undefined) {
-    throw new Problem(
-      "bad_request",
-      `Last-Event-ID "${id}" is not an event ID; leave it out to start over`,
-    );
+    throw new Problem("bad_request", `Last-Event-ID "${id}" is not an event ID; leave it out to start over`);
   }
   const after = Number(number);
   return boot === journal.boot && after <= journal.last() ? after : null;

@@ -7,13 +7,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { EventJournal } from "../platform/observe/event_journal.ts";
 import { EventRecorder, type ObservedPostgres } from "./events.ts";
 
-const LED: Leadership = {
-  role: "follower",
-  term: 2,
-  leaderId: 1,
-  removedAt: 0,
-  configurationIndex: 1,
-};
+const LED: Leadership = { role: "follower", term: 2, leaderId: 1, removedAt: 0, configurationIndex: 1 };
 
 /** What the recorder sees of a node. */
 interface World {
@@ -25,11 +19,7 @@ interface World {
   catchUp: () => void;
 }
 
-function observed(): {
-  world: World;
-  journal: EventJournal;
-  recorder: EventRecorder;
-} {
+function observed(): { world: World; journal: EventJournal; recorder: EventRecorder } {
   const world: World = {
     leadership: null,
     members: () => [{ id: 1, role: "voter", address: "a:1" }],
@@ -55,22 +45,12 @@ function observed(): {
       },
     },
   };
-  const reports = {
-    report: () => world.report as AgentReport | null,
-    isLost: () => false,
-  };
-  return {
-    world,
-    journal,
-    recorder: new EventRecorder(node as unknown as LocalNode, reports),
-  };
+  const reports = { report: () => world.report as AgentReport | null, isLost: () => false };
+  return { world, journal, recorder: new EventRecorder(node as unknown as LocalNode, reports) };
 }
 
 function textsOf(journal: EventJournal): string[] {
-  return Array.from(
-    { length: journal.last() },
-    (_, at) => journal.at(at + 1)?.kind ?? "",
-  );
+  return Array.from({ length: journal.last() }, (_, at) => journal.at(at + 1)?.kind ?? "");
 }
 
 Deno.test("what a node finds in its log while it catches up is no news, and what comes then is", () => {
@@ -95,22 +75,12 @@ Deno.test("members who were there while it caught up have not come in, and one m
   world.leadership = LED;
   recorder.observe();
   world.leadership = { ...LED, configurationIndex: 3 };
-  world.members = () =>
-    [1, 2].map((id) => ({
-      id,
-      role: "voter",
-      address: `a:${id}`,
-    }));
+  world.members = () => [1, 2].map((id) => ({ id, role: "voter", address: `a:${id}` }));
   recorder.observe();
   world.catchUp();
   assertEquals(textsOf(journal).includes("members"), false);
   world.leadership = { ...LED, configurationIndex: 5 };
-  world.members = () =>
-    [1, 2, 3].map((id) => ({
-      id,
-      role: "learner",
-      address: `a:${id}`,
-    }));
+  world.members = () => [1, 2, 3].map((id) => ({ id, role: "learner", address: `a:${id}` }));
   recorder.observe();
   assertEquals(textsOf(journal).at(-1), "members");
 });

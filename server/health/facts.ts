@@ -16,10 +16,7 @@ export interface Measured {
   readonly nowMs: number;
   readonly superuser: string;
   readonly disks: readonly Disk[];
-  readonly certificates: readonly {
-    readonly path: string;
-    readonly expiresAtMs: number;
-  }[];
+  readonly certificates: readonly { readonly path: string; readonly expiresAtMs: number }[];
   /** Null unless PostgreSQL serves and answers in time. */
   readonly server: ServerFacts | null;
   /** Null unless a wait is long. */
@@ -52,9 +49,7 @@ export interface Disk {
   readonly directory: string;
   readonly path: string;
   /** Null if it could not be measured. */
-  readonly usage:
-    | { readonly freeBytes: number; readonly sizeBytes: number }
-    | null;
+  readonly usage: { readonly freeBytes: number; readonly sizeBytes: number } | null;
 }
 
 /** What a member found when it tried one port of another. */
@@ -192,9 +187,7 @@ oldest as (
   select pid, waitstart, (select blocker from pg_catalog.unnest(pg_catalog.pg_blocking_pids(pid)) as blocker
     order by blocker in (select pid from waits) limit 1) as holder
   from (select * from waits where pg_catalog.now() - waitstart > '${LONG_LOCK_WAIT_MS} ms' order by waitstart limit 1) as one)
-select (select pg_catalog.count(*) from waits) as sessions, ${
-  millisecondsSince("waitstart")
-} as "longestMs", holder,
+select (select pg_catalog.count(*) from waits) as sessions, ${millisecondsSince("waitstart")} as "longestMs", holder,
   (select datname from pg_catalog.pg_stat_activity where pid = oldest.pid) as database,
   (select state from pg_catalog.pg_stat_activity where pid = holder) as "holderState"
 from oldest`;
@@ -208,9 +201,7 @@ where exists (select from pg_catalog.unnest(s.setconfig) as one
   where one ~* '^synchronous_commit=(off|local|remote_write|false|no|0)$')`;
 
 export function querySlots(query: InspectQuery): Promise<LocalSlot[]> {
-  return query(
-    `select ${SLOT_COLUMNS} from pg_catalog.pg_replication_slots order by slot_name`,
-  );
+  return query(`select ${SLOT_COLUMNS} from pg_catalog.pg_replication_slots order by slot_name`);
 }
 
 export async function queryServer(query: InspectQuery): Promise<ServerFacts> {
@@ -219,9 +210,7 @@ export async function queryServer(query: InspectQuery): Promise<ServerFacts> {
 }
 
 /** Reading pg_locks stops the lock manager for a moment, so call this only if somebody may wait. */
-export async function queryLocks(
-  query: InspectQuery,
-): Promise<LockWaits | null> {
+export async function queryLocks(query: InspectQuery): Promise<LockWaits | null> {
   return (await query<LockWaits>(LOCK_WAITS))[0] ?? null;
 }
 
@@ -230,20 +219,12 @@ export function queryWeakCommits(query: InspectQuery): Promise<WeakCommit[]> {
 }
 
 /** The row of `pg_stat_replication` for a member that streams from this server. */
-export function senderTo(
-  id: number,
-  server?: ServerFacts | null,
-): WalSenderFacts | undefined {
-  return server?.senders.find((one) =>
-    copyOfName(one.application_name)?.copy.id === id
-  );
+export function senderTo(id: number, server?: ServerFacts | null): WalSenderFacts | undefined {
+  return server?.senders.find((one) => copyOfName(one.application_name)?.copy.id === id);
 }
 
 /** Null on a server whose probe has committed nothing meanwhile, such as a standby. */
-export function commitRateBetween(
-  before: CommitCounters,
-  after: CommitCounters,
-): CommitRate | null {
+export function commitRateBetween(before: CommitCounters, after: CommitCounters): CommitRate | null {
   const probes = after.probe.commits - before.probe.commits;
   if (probes <= 0) return null;
   const writes = Math.max(0, after.nextXid - before.nextXid - probes);

@@ -1,23 +1,7 @@
-import {
-  type ClusterJson,
-  type FindingJson,
-  type MemberJson,
-  SEVERITIES,
-} from "../ha/schemas.ts";
-import type {
-  CollectedMetric,
-  MetricSample,
-} from "../platform/observe/metrics.ts";
+import { type ClusterJson, type FindingJson, type MemberJson, SEVERITIES } from "../ha/schemas.ts";
+import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
 import type { Examination } from "./facts.ts";
-import {
-  CHECKS,
-  type Draft,
-  type Facts,
-  isMemberSilent,
-  isServing,
-  type MemberFacts,
-  RULES,
-} from "./rules.ts";
+import { CHECKS, type Draft, type Facts, isMemberSilent, isServing, type MemberFacts, RULES } from "./rules.ts";
 import type { DoctorJson, OverviewJson } from "./schemas.ts";
 
 /** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
@@ -27,18 +11,11 @@ const SAME_FINDING_MS = 15_000;
 const NUMBER_WORDS = ["No", "One", "Two", "Three"];
 
 /** Joins a member's current state with its last measurements, without those that the state has overtaken. */
-export function withMeasurements(
-  member: MemberJson,
-  measured: Partial<Examination> = {},
-): MemberFacts {
+export function withMeasurements(member: MemberJson, measured: Partial<Examination> = {}): MemberFacts {
   if (isMemberSilent(member)) {
     return { ...member, failure: measured.failure ?? null };
   }
-  return {
-    ...member,
-    ...measured,
-    ...!isServing(member) && { server: null, locks: null },
-  };
+  return { ...member, ...measured, ...!isServing(member) && { server: null, locks: null } };
 }
 
 function worstFirst(a: Draft, b: Draft): number {
@@ -64,22 +41,12 @@ export class Findings {
         const key = `${draft.code} ${id} ${draft.title.replaceAll(/\d+/g, "")}`;
         const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
         this.#seen.set(key, { firstMs, lastMs: nowMs });
-        found.push({
-          since_ms: firstMs,
-          ...draft,
-          check,
-          member_id: id,
-          member: name,
-        });
+        found.push({ since_ms: firstMs, ...draft, check, member_id: id, member: name });
       };
       for (const draft of cluster?.(facts) ?? []) add(draft);
       for (const one of facts.members) {
         const drafts = [...member?.(one, facts) ?? []].sort(worstFirst);
-        for (
-          const draft of isDoctor
-            ? drafts
-            : drafts.slice(0, MAX_PER_RULE_AND_MEMBER)
-        ) add(draft, one);
+        for (const draft of isDoctor ? drafts : drafts.slice(0, MAX_PER_RULE_AND_MEMBER)) add(draft, one);
       }
     }
     return found.sort(worstFirst);
@@ -94,23 +61,15 @@ export class Findings {
       machines,
       risks: risks?.unexamined.length === 0 && risks.next === null,
       databases: machines && members.every(({ failure }) => !failure),
-      clocks: members.every(({ links }) =>
-        links?.every(({ port, clock }) => port !== "Raft" || clock)
-      ),
+      clocks: members.every(({ links }) => links?.every(({ port, clock }) => port !== "Raft" || clock)),
     };
     const all = this.of(facts);
     return {
       // A cluster without a target must not read "backups: ok".
-      checks: Object.entries(CHECKS).filter(([name]) =>
-        name !== "backups" || facts.backup
-      ).map(([name, needs]) => {
+      checks: Object.entries(CHECKS).filter(([name]) => name !== "backups" || facts.backup).map(([name, needs]) => {
         const findings = all.filter(({ check }) => check === name);
         const { severity = "notice" } = findings[0] ?? {};
-        const status = severity !== "notice"
-          ? severity
-          : isComplete[needs]
-          ? "ok"
-          : "incomplete";
+        const status = severity !== "notice" ? severity : isComplete[needs] ? "ok" : "incomplete";
         return { name, status, findings };
       }),
     };
@@ -120,16 +79,12 @@ export class Findings {
 export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   name: "pgraft_findings",
   type: "gauge",
-  help:
-    "The cluster's findings as this node sees them, by code, severity and member; absent for none",
+  help: "The cluster's findings as this node sees them, by code, severity and member; absent for none",
   read: (findings) => {
     const samples = new Map<string, MetricSample>();
     for (const { code, severity, member } of findings) {
       const key = `${code} ${severity} ${member}`;
-      samples.set(key, {
-        labels: { code, severity, member: member ?? "" },
-        value: (samples.get(key)?.value ?? 0) + 1,
-      });
+      samples.set(key, { labels: { code, severity, member: member ?? "" }, value: (samples.get(key)?.value ?? 0) + 1 });
     }
     return [...samples.values()];
   },
@@ -147,17 +102,11 @@ function spareSentence(spare: number, isReplaceable: boolean): string {
 }
 
 /** Says in one sentence whether clients can write, and what is worst. */
-export function summarizeCluster(
-  { service, backup, sync, findings }: ClusterJson,
-): OverviewJson["summary"] {
+export function summarizeCluster({ service, backup, sync, findings }: ClusterJson): OverviewJson["summary"] {
   const [restorable = "", tested] = backup?.text.split(", ") ?? [];
   const backups = backup ? `${backup.text}.` : "No backups are set up.";
   if (findings.some(stopsWrites)) {
-    return {
-      level: "down",
-      text: `${service?.text ?? "There is no database yet"}.`,
-      detail: service ? backups : "",
-    };
+    return { level: "down", text: `${service?.text ?? "There is no database yet"}.`, detail: service ? backups : "" };
   }
   const worst = findings.find(({ severity }) => severity !== "notice");
   const start = service ? "Writable" : "The key-value store is writable";
@@ -165,12 +114,7 @@ export function summarizeCluster(
     ? "No member has PostgreSQL."
     : sync?.mode === "off"
     ? "A failover may lose commits."
-    : spareSentence(
-      service.spare_nodes,
-      !findings.some(({ code }) =>
-        code === "paused" || code === "no_candidate"
-      ),
-    );
+    : spareSentence(service.spare_nodes, !findings.some(({ code }) => code === "paused" || code === "no_candidate"));
   if (worst) {
     const text = `${start}, but ${worst.title}.`;
     return { level: "warning", text, detail: `${spare} ${backups}` };

@@ -14,35 +14,15 @@ import {
 import { AGENT_IS_SILENT } from "../ha/responses.ts";
 import { type ClusterJson, JOB_RESPONSE, SEVERITIES } from "../ha/schemas.ts";
 import { rateCluster } from "../sql/health.ts";
-import {
-  Findings,
-  FINDINGS_GAUGE,
-  summarizeCluster,
-  withMeasurements,
-} from "./findings.ts";
+import { Findings, FINDINGS_GAUGE, summarizeCluster, withMeasurements } from "./findings.ts";
 
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
 const CALM = "Writable. One more node may fail. Restorable to 3 s ago.";
-const SLOT = {
-  ...SAMPLE_SLOT,
-  name: "old",
-  active: false,
-  retained_bytes: 900 * MB,
-  safe_bytes: null,
-};
-const FULL_DISK = {
-  disks: [{
-    directory: "",
-    path: "/data",
-    usage: { freeBytes: 0, sizeBytes: 100 * MB },
-  }],
-};
+const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
+const FULL_DISK = { disks: [{ directory: "", path: "/data", usage: { freeBytes: 0, sizeBytes: 100 * MB } }] };
 
-function failover(
-  agoMs: number,
-  fields: Partial<HistoryRecord> = {},
-): HistoryRecord {
+function failover(agoMs: number, fields: Partial<HistoryRecord> = {}): HistoryRecord {
   const atMs = FACTS_MS - agoMs;
   return {
     from: 2,
@@ -65,288 +45,215 @@ function clusterWith(change: FactsChange): ClusterJson {
 }
 
 /** The headline, and the first finding's text with its command; null for no finding. */
-const CASES:
-  readonly (readonly [string, FactsChange, string, RegExp | null])[] = [
-    ["a healthy cluster", {}, CALM, null],
-    [
-      "no backups",
-      { cluster: { backup: null } },
-      "Writable. One more node may fail.",
-      null,
-    ],
-    [
-      "the mode off",
-      {
-        cluster: {
-          backup: null,
-          sync: { mode: "off", standbys: [], required: 0, degraded: false },
+const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] = [
+  ["a healthy cluster", {}, CALM, null],
+  ["no backups", { cluster: { backup: null } }, "Writable. One more node may fail.", null],
+  [
+    "the mode off",
+    { cluster: { backup: null, sync: { mode: "off", standbys: [], required: 0, degraded: false } } },
+    "Writable. A failover may lose commits.",
+    null,
+  ],
+  [
+    "no majority",
+    {
+      cluster: {
+        has_quorum: false,
+        service: {
+          code: "no_majority",
+          writable: false,
+          spare_nodes: 0,
+          text: "Not writable: 1 of 3",
+          next: "Start nodes 2, 3",
         },
       },
-      "Writable. A failover may lose commits.",
-      null,
-    ],
-    [
-      "no majority",
-      {
-        cluster: {
-          has_quorum: false,
-          service: {
-            code: "no_majority",
-            writable: false,
-            spare_nodes: 0,
-            text: "Not writable: 1 of 3",
-            next: "Start nodes 2, 3",
-          },
-        },
-        member: { state: "stopped", trouble: AGENT_IS_SILENT },
+      member: { state: "stopped", trouble: AGENT_IS_SILENT },
+    },
+    "Not writable: 1 of 3.",
+    /^Start n2, or mend.*can lose commits \$ systemctl start pgraft$/,
+  ],
+  [
+    "a silent member",
+    { member: { state: "stopped", trouble: AGENT_IS_SILENT } },
+    "Writable, but pgraft on n2 does not answer.",
+    /systemctl start pgraft/,
+  ],
+  [
+    "a failed server",
+    { member: { state: "failed", trouble: "It can't start" } },
+    "Writable, but the server of n2 has failed.",
+    /can't start \$ pgraft ctl logs 2 --postgresql/,
+  ],
+  [
+    "commits without a standby",
+    { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
+    "Writable, but commits wait for no standby.",
+    /only on the primary's disk/,
+  ],
+  ["a little lag", { member: { lag_bytes: MB, replay_lag_bytes: MB } }, CALM, null],
+  [
+    "WAL that does not arrive",
+    { member: { lag_bytes: 20 * MB } },
+    "Writable, but the standby n2 lags.",
+    /20.0 MB behind.*network/,
+  ],
+  [
+    "a replay that stands still",
+    { member: { replay_lag_bytes: 512 }, server: { senders: [senderWith(2, 1, 30_000)] } },
+    "Writable, but the standby n2 lags.",
+    /512 B and 30 s behind.*paused replay/,
+  ],
+  [
+    "a standby that has caught up since it was measured",
+    { server: { senders: [senderWith(2, 1, 30_000)] } },
+    CALM,
+    null,
+  ],
+  [
+    "a full disk, before the server that it has stopped",
+    { measured: FULL_DISK, member: { state: "failed", trouble: "No space" } },
+    "Writable, but a disk of n1 is full.",
+    /0 MB of 100 MB free.*du -xh/,
+  ],
+  [
+    "a blocked table",
+    {
+      measured: {
+        locks: { sessions: 3, longestMs: 9000, database: "shop", holder: 77, holderState: "idle in transaction" },
       },
-      "Not writable: 1 of 3.",
-      /^Start n2, or mend.*can lose commits \$ systemctl start pgraft$/,
-    ],
-    [
-      "a silent member",
-      { member: { state: "stopped", trouble: AGENT_IS_SILENT } },
-      "Writable, but pgraft on n2 does not answer.",
-      /systemctl start pgraft/,
-    ],
-    [
-      "a failed server",
-      { member: { state: "failed", trouble: "It can't start" } },
-      "Writable, but the server of n2 has failed.",
-      /can't start \$ pgraft ctl logs 2 --postgresql/,
-    ],
-    [
-      "commits without a standby",
-      {
-        cluster: {
-          sync: { mode: "quorum", standbys: [], required: 0, degraded: true },
-        },
-      },
-      "Writable, but commits wait for no standby.",
-      /only on the primary's disk/,
-    ],
-    [
-      "a little lag",
-      { member: { lag_bytes: MB, replay_lag_bytes: MB } },
-      CALM,
-      null,
-    ],
-    [
-      "WAL that does not arrive",
-      { member: { lag_bytes: 20 * MB } },
-      "Writable, but the standby n2 lags.",
-      /20.0 MB behind.*network/,
-    ],
-    [
-      "a replay that stands still",
-      {
-        member: { replay_lag_bytes: 512 },
-        server: { senders: [senderWith(2, 1, 30_000)] },
-      },
-      "Writable, but the standby n2 lags.",
-      /512 B and 30 s behind.*paused replay/,
-    ],
-    [
-      "a standby that has caught up since it was measured",
-      { server: { senders: [senderWith(2, 1, 30_000)] } },
-      CALM,
-      null,
-    ],
-    [
-      "a full disk, before the server that it has stopped",
-      { measured: FULL_DISK, member: { state: "failed", trouble: "No space" } },
-      "Writable, but a disk of n1 is full.",
-      /0 MB of 100 MB free.*du -xh/,
-    ],
-    [
-      "a blocked table",
-      {
-        measured: {
-          locks: {
-            sessions: 3,
-            longestMs: 9000,
-            database: "shop",
-            holder: 77,
-            holderState: "idle in transaction",
-          },
-        },
-      },
-      "Writable, but statements on n1 are blocked by a lock.",
-      /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl terminate 1 77/,
-    ],
-    [
-      "a slot that holds the log",
-      { server: { slots: [SLOT] } },
-      "Writable, but a replication slot on n1 holds WAL back.",
-      /keeps 900 MB.*pg_drop_replication_slot\('old'\)/,
-    ],
-    [
-      "a certificate that ends",
-      {
-        measured: {
-          certificates: [{
-            path: "/c.pem",
-            expiresAtMs: FACTS_MS + HOUR_MS,
-          }],
-        },
-      },
-      "Writable, but a certificate of n1 expires in 1 h.",
-      /c.pem expires at/,
-    ],
-    [
-      "archiving that stands still",
-      {
-        backupProblems: [{
-          code: "backup_upload",
-          title: "WAL is not archived",
-          text: "WAL is not archived. No route",
-        }],
-      },
-      "Writable, but WAL is not archived.",
-      /No route. n1 uploads it.* \$ pgraft ctl backup list/,
-    ],
-    [
-      "an archive that is behind",
-      {
-        backupProblems: [{
-          code: "backup_behind",
-          title: "the archive ends 5 min ago",
-          text: "The archive ends 5 min ago: check it",
-        }],
-      },
-      "Writable, but the archive ends 5 min ago.",
-      /check it/,
-    ],
-    [
-      "a pause",
-      { cluster: { paused: true } },
-      "Writable, but failover is paused.",
-      /pgraft ctl resume/,
-    ],
-    [
-      "maintenance",
-      { member: { maintenance: true } },
-      CALM,
-      /pgraft ctl maintenance 2 off/,
-    ],
-    [
-      "a running job",
-      {
-        jobs: [
-          sampleOf(JOB_RESPONSE, {
-            kind: "restart",
-            state: "running",
-            text: "Node 2 restarts",
-          }),
-        ],
-      },
-      CALM,
-      /Node 2 restarts/,
-    ],
-    [
-      "a failover in the night",
-      { history: [failover(5 * HOUR_MS)] },
-      CALM,
-      /^Gone. Writes paused for at most 0.5 s. By now n2 is back as a standby. No acknowledged commit was lost/,
-    ],
-    [
-      "a failover of last week, and a switchover",
-      {
-        history: [
-          failover(170 * HOUR_MS),
-          failover(0, { reason: "switchover" }),
-        ],
-      },
-      CALM,
-      null,
-    ],
-    [
-      "a switchover that was forced, before a harmless restart",
-      {
-        history: [
-          failover(HOUR_MS, {
-            reason: "switchover",
-            openedAtMs: null,
-            possibleLoss: "it was forced",
-          }),
-          failover(0, { from: 1 }),
-        ],
-      },
-      "Writable, but the failover to n1 may have lost commits.",
-      /of n2 may be missing, because it was forced/,
-    ],
-    [
-      "standbys that may not be promoted",
-      { candidates: 0 },
-      "Writable, but no standby may become the primary.",
-      /nofailover/,
-    ],
-    [
-      "a server that can't be measured",
-      { measured: { failure: "Timed out" } },
-      "Writable, but the state of n1 is unknown.",
-      /be shown. Timed out/,
-    ],
-    [
-      "data members without a database",
-      { cluster: { service: null } },
-      "There is no database yet.",
-      /no database yet/,
-    ],
-    [
-      "a member that does not serve yet",
-      { member: { state: "cloning" } },
-      "Writable, but the server of n2 is cloning.",
-      /until it streams/,
-    ],
-    [
-      "a member without a role yet",
-      { member: { state: "running", role: "none" } },
-      "Writable, but the server of n2 is starting.",
-      /until it streams/,
-    ],
-    [
-      "a witness that is down",
-      {
-        member: { kind: "witness", state: "stopped", trouble: AGENT_IS_SILENT },
-      },
-      "Writable, but pgraft on n2 does not answer.",
-      /start pgraft/,
-    ],
-    [
-      "a role hook that fails",
-      {
-        member: {
-          role_change: {
-            role: "standby",
-            state: "done",
-            exit_code: 1,
-            at_ms: 0,
-            took_ms: 0,
-            said: "",
-            trouble: "exited with 1",
-          },
+    },
+    "Writable, but statements on n1 are blocked by a lock.",
+    /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl terminate 1 77/,
+  ],
+  [
+    "a slot that holds the log",
+    { server: { slots: [SLOT] } },
+    "Writable, but a replication slot on n1 holds WAL back.",
+    /keeps 900 MB.*pg_drop_replication_slot\('old'\)/,
+  ],
+  [
+    "a certificate that ends",
+    { measured: { certificates: [{ path: "/c.pem", expiresAtMs: FACTS_MS + HOUR_MS }] } },
+    "Writable, but a certificate of n1 expires in 1 h.",
+    /c.pem expires at/,
+  ],
+  [
+    "archiving that stands still",
+    {
+      backupProblems: [{ code: "backup_upload", title: "WAL is not archived", text: "WAL is not archived. No route" }],
+    },
+    "Writable, but WAL is not archived.",
+    /No route. n1 uploads it.* \$ pgraft ctl backup list/,
+  ],
+  [
+    "an archive that is behind",
+    {
+      backupProblems: [{
+        code: "backup_behind",
+        title: "the archive ends 5 min ago",
+        text: "The archive ends 5 min ago: check it",
+      }],
+    },
+    "Writable, but the archive ends 5 min ago.",
+    /check it/,
+  ],
+  ["a pause", { cluster: { paused: true } }, "Writable, but failover is paused.", /pgraft ctl resume/],
+  ["maintenance", { member: { maintenance: true } }, CALM, /pgraft ctl maintenance 2 off/],
+  [
+    "a running job",
+    { jobs: [sampleOf(JOB_RESPONSE, { kind: "restart", state: "running", text: "Node 2 restarts" })] },
+    CALM,
+    /Node 2 restarts/,
+  ],
+  [
+    "a failover in the night",
+    { history: [failover(5 * HOUR_MS)] },
+    CALM,
+    /^Gone. Writes paused for at most 0.5 s. By now n2 is back as a standby. No acknowledged commit was lost/,
+  ],
+  [
+    "a failover of last week, and a switchover",
+    { history: [failover(170 * HOUR_MS), failover(0, { reason: "switchover" })] },
+    CALM,
+    null,
+  ],
+  [
+    "a switchover that was forced, before a harmless restart",
+    {
+      history: [
+        failover(HOUR_MS, { reason: "switchover", openedAtMs: null, possibleLoss: "it was forced" }),
+        failover(0, { from: 1 }),
+      ],
+    },
+    "Writable, but the failover to n1 may have lost commits.",
+    /of n2 may be missing, because it was forced/,
+  ],
+  [
+    "standbys that may not be promoted",
+    { candidates: 0 },
+    "Writable, but no standby may become the primary.",
+    /nofailover/,
+  ],
+  [
+    "a server that can't be measured",
+    { measured: { failure: "Timed out" } },
+    "Writable, but the state of n1 is unknown.",
+    /be shown. Timed out/,
+  ],
+  [
+    "data members without a database",
+    { cluster: { service: null } },
+    "There is no database yet.",
+    /no database yet/,
+  ],
+  [
+    "a member that does not serve yet",
+    { member: { state: "cloning" } },
+    "Writable, but the server of n2 is cloning.",
+    /until it streams/,
+  ],
+  [
+    "a member without a role yet",
+    { member: { state: "running", role: "none" } },
+    "Writable, but the server of n2 is starting.",
+    /until it streams/,
+  ],
+  [
+    "a witness that is down",
+    { member: { kind: "witness", state: "stopped", trouble: AGENT_IS_SILENT } },
+    "Writable, but pgraft on n2 does not answer.",
+    /start pgraft/,
+  ],
+  [
+    "a role hook that fails",
+    {
+      member: {
+        role_change: {
+          role: "standby",
+          state: "done",
+          exit_code: 1,
+          at_ms: 0,
+          took_ms: 0,
+          said: "",
+          trouble: "exited with 1",
         },
       },
-      "Writable, but the role hook of n2 has failed.",
-      /on_role_change for standby exited with 1/,
-    ],
-    [
-      "advice about the setup",
-      {
-        ids: [1, 2],
-        hba: ["host all all all trust"],
-        measured: {
-          maxOpenFiles: 10,
-          withoutTls: ["api"],
-          weakCommits: [{ role: "app", database: null }],
-        },
-        server: { isSlotWalUnlimited: true },
-      },
-      CALM,
-      null,
-    ],
-  ];
+    },
+    "Writable, but the role hook of n2 has failed.",
+    /on_role_change for standby exited with 1/,
+  ],
+  [
+    "advice about the setup",
+    {
+      ids: [1, 2],
+      hba: ["host all all all trust"],
+      measured: { maxOpenFiles: 10, withoutTls: ["api"], weakCommits: [{ role: "app", database: null }] },
+      server: { isSlotWalUnlimited: true },
+    },
+    CALM,
+    null,
+  ],
+];
 
 for (const [name, change, headline, advice] of CASES) {
   Deno.test(`the overview of ${name} says "${headline}"`, () => {
@@ -366,23 +273,14 @@ Deno.test("ctl, the page, SQL, the metrics and the doctor agree on every case", 
       findings.filter((one) => one.severity === severity)
     );
     const isHealthy = problems.length === 0;
-    const node = fakeRoutes({
-      "GET /v1/cluster": cluster,
-      "GET /v1/status": {},
-    });
+    const node = fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": {} });
 
     const health = await ctl(["health"], node);
-    assertEquals(
-      health.code,
-      !cluster.has_quorum ? 3 : isHealthy ? 0 : 1,
-      name,
-    );
+    assertEquals(health.code, !cluster.has_quorum ? 3 : isHealthy ? 0 : 1, name);
     assertEquals(health.out.startsWith("Healthy\n"), isHealthy, name);
     for (const { out } of [health, await ctl(["status"], node)]) {
       assertEquals(
-        [...out.matchAll(/^ *(?:problem|warning): .*/gm)].map(([line]) =>
-          line.trim()
-        ),
+        [...out.matchAll(/^ *(?:problem|warning): .*/gm)].map(([line]) => line.trim()),
         [...problems, ...warnings].map(describeFinding),
         name,
       );
@@ -392,64 +290,34 @@ Deno.test("ctl, the page, SQL, the metrics and the doctor agree on every case", 
     assertEquals(summarizeCluster(cluster).level === "ok", isCalm, name);
 
     const sql = rateCluster(cluster);
-    assertEquals(
-      [sql.overall_status === "ok", sql.errors.length, sql.warnings.length],
-      [isCalm, problems.length, warnings.length],
-      name,
-    );
-    assertEquals(
-      sql.overall_status === "critical",
-      summarizeCluster(cluster).level === "down",
-      name,
-    );
+    assertEquals([sql.overall_status === "ok", sql.errors.length, sql.warnings.length], [
+      isCalm,
+      problems.length,
+      warnings.length,
+    ], name);
+    assertEquals(sql.overall_status === "critical", summarizeCluster(cluster).level === "down", name);
 
     assertEquals(
       FINDINGS_GAUGE.read(findings),
-      findings.map(({ code, severity, member }) => ({
-        labels: { code, severity, member: member ?? "" },
-        value: 1,
-      })),
+      findings.map(({ code, severity, member }) => ({ labels: { code, severity, member: member ?? "" }, value: 1 })),
       name,
     );
 
-    const doctor = new Findings().byCheck({
-      ...factsWith(change),
-      isDoctor: true,
-    }).checks.flatMap((one) => one.findings);
+    const doctor = new Findings().byCheck({ ...factsWith(change), isDoctor: true }).checks.flatMap((one) =>
+      one.findings
+    );
     for (const { code, member } of findings) {
-      assert(
-        doctor.some((one) => one.code === code && one.member === member),
-        `${name}: ${code}`,
-      );
+      assert(doctor.some((one) => one.code === code && one.member === member), `${name}: ${code}`);
     }
   }
 });
 
 Deno.test("whatever needs an operator is a problem", () => {
-  const config = {
-    version: 1,
-    pending_restart: [],
-    pending_primary: [],
-    fault: "too large",
-  };
+  const config = { version: 1, pending_restart: [], pending_primary: [], fault: "too large" };
   const changes: FactsChange[] = [
     { cluster: { paused: true } },
-    {
-      cluster: {
-        service: {
-          code: "no_leader",
-          writable: false,
-          spare_nodes: 0,
-          text: "",
-          next: null,
-        },
-      },
-    },
-    {
-      cluster: {
-        sync: { mode: "quorum", standbys: [], required: 0, degraded: true },
-      },
-    },
+    { cluster: { service: { code: "no_leader", writable: false, spare_nodes: 0, text: "", next: null } } },
+    { cluster: { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } } },
     { member: { state: "starting" } },
     { member: { state: "stopped", maintenance: true } },
     { member: { trouble: "It waits" } },
@@ -457,47 +325,24 @@ Deno.test("whatever needs an operator is a problem", () => {
     { backupProblems: [{ code: "backup_gap", title: "", text: "" }] },
   ];
   for (const change of changes) {
-    assertEquals(
-      clusterWith(change).findings[0]?.severity,
-      "problem",
-      JSON.stringify(change),
-    );
+    assertEquals(clusterWith(change).findings[0]?.severity, "problem", JSON.stringify(change));
   }
 });
 
 Deno.test("a dead member gives one finding, whatever was last measured of it", () => {
-  const facts = factsWith({
-    member: { state: "stopped", trouble: AGENT_IS_SILENT, lag_bytes: 99 * MB },
-  });
-  const stale = measuredWith({
-    measured: { ...FULL_DISK, failure: "Timed out" },
-  });
-  const members = facts.members.map((one) =>
-    one.id === 2 ? withMeasurements(one, stale) : one
-  );
-  assertEquals(
-    new Findings().of({ ...facts, members }).map(({ code }) => code),
-    ["silent"],
-  );
+  const facts = factsWith({ member: { state: "stopped", trouble: AGENT_IS_SILENT, lag_bytes: 99 * MB } });
+  const stale = measuredWith({ measured: { ...FULL_DISK, failure: "Timed out" } });
+  const members = facts.members.map((one) => one.id === 2 ? withMeasurements(one, stale) : one);
+  assertEquals(new Findings().of({ ...facts, members }).map(({ code }) => code), ["silent"]);
 });
 
 Deno.test("a hundred abandoned slots make five findings, and do not hide a lost one", () => {
   const slots = Array.from(
     { length: 100 },
-    (_, at) => ({
-      ...SLOT,
-      name: `s${at}`,
-      ...at === 99 && { wal_status: "lost" },
-    }),
+    (_, at) => ({ ...SLOT, name: `s${at}`, ...at === 99 && { wal_status: "lost" } }),
   );
   const { findings } = clusterWith({ server: { slots } });
-  assertEquals(findings.map(({ code }) => code), [
-    "slot_lost",
-    "slot",
-    "slot",
-    "slot",
-    "slot",
-  ]);
+  assertEquals(findings.map(({ code }) => code), ["slot_lost", "slot", "slot", "slot", "slot"]);
   const gauge = FINDINGS_GAUGE.read(findings);
   assert(Array.isArray(gauge));
   assertEquals(gauge.map(({ value }) => value), [1, 4]);
@@ -506,18 +351,13 @@ Deno.test("a hundred abandoned slots make five findings, and do not hide a lost 
 Deno.test("a finding keeps its time while its numbers change or a measurement is missing, but not after it was mended", () => {
   const findings = new Findings();
   const since = (seconds: number, lagBytes: number): number | undefined =>
-    findings.of(
-      factsWith({ nowMs: seconds * 1000, member: { lag_bytes: lagBytes } }),
-    )[0]?.since_ms;
-  assertEquals(
-    [
-      since(1, 1e8),
-      since(6, 2e8),
-      since(11, 0),
-      since(16, 3e8),
-      since(21, 0),
-      since(60, 1e8),
-    ],
-    [1000, 1000, undefined, 1000, undefined, 60_000],
-  );
+    findings.of(factsWith({ nowMs: seconds * 1000, member: { lag_bytes: lagBytes } }))[0]?.since_ms;
+  assertEquals([since(1, 1e8), since(6, 2e8), since(11, 0), since(16, 3e8), since(21, 0), since(60, 1e8)], [
+    1000,
+    1000,
+    undefined,
+    1000,
+    undefined,
+    60_000,
+  ]);
 });

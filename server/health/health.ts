@@ -44,34 +44,21 @@ export class Health {
     const meter = this.meter = new Meter(members, routing);
     this.recorder = new EventRecorder(node, ha.reports);
     ha.reports.listeners.push(() => this.recorder.observeAll());
-    node.metrics.registry.read(
-      () => node.stage === "running" ? this.cluster().findings : null,
-      [FINDINGS_GAUGE],
-    );
+    node.metrics.registry.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     this.#questions = {
       vitals: new Question<null, Vitals>(node, "vitals", meter.vitals),
-      samples: new Question(
-        node,
-        "samples",
-        (_input: null) => this.monitor.samples,
-      ),
+      samples: new Question(node, "samples", (_input: null) => this.monitor.samples),
     };
   }
 
   /** The cluster with its findings, from the current state and the last vitals. It needs no leader, and asks nobody. */
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
-    return {
-      ...view,
-      findings: this.#findings.of(this.#facts(view, this.monitor.vitals)),
-    };
+    return { ...view, findings: this.#findings.of(this.#facts(view, this.monitor.vitals)) };
   }
 
   /** Applies the same rules to what the members have answered to the question `facts`. */
-  diagnose(
-    { answers, missing }: GatheredAnswers<Examination>,
-    risks?: MoveRisks,
-  ): DoctorJson {
+  diagnose({ answers, missing }: GatheredAnswers<Examination>, risks?: MoveRisks): DoctorJson {
     const measured = new Map<number, Partial<Examination>>();
     for (const { member_id, answer } of answers) {
       measured.set(member_id, answer);
@@ -95,24 +82,11 @@ export class Health {
       // Raft's changes and the agents' reports announce most events. This finds the rest.
       this.recorder.observeAll();
       const isRunning = node.stage === "running";
-      await pause(
-        clock,
-        delayToNextTick(
-          clock.nowMs(),
-          isRunning ? CHART_INTERVAL_MS : STARTING_POLL_MS,
-        ),
-        signal,
-      );
+      await pause(clock, delayToNextTick(clock.nowMs(), isRunning ? CHART_INTERVAL_MS : STARTING_POLL_MS), signal);
       if (!isRunning || signal.aborted) continue;
       try {
-        const reachable = node.status().members.filter((one) =>
-          node.isReachable(one)
-        );
-        await this.monitor.measure(
-          this.#questions,
-          reachable.map(({ id }) => id),
-          () => clusterToJson(ha),
-        );
+        const reachable = node.status().members.filter((one) => node.isReachable(one));
+        await this.monitor.measure(this.#questions, reachable.map(({ id }) => id), () => clusterToJson(ha));
         this.cluster();
       } catch (error) {
         // All nodes judge the same answers, so an error here must not end them.
@@ -124,25 +98,17 @@ export class Health {
   /** Fetches the router's statistics, measures the resources, and returns the node's metrics. */
   async measure(): Promise<MetricRegistry> {
     // While the router restarts, its last statistics are used.
-    await Promise.all([
-      this.routing.router?.stats().catch(() => {}),
-      this.meter.refresh(),
-    ]);
+    await Promise.all([this.routing.router?.stats().catch(() => {}), this.meter.refresh()]);
     return this.node.metrics.registry;
   }
 
-  #facts(
-    view: ClusterView,
-    measured: ReadonlyMap<number, Partial<Examination>>,
-  ): Facts {
+  #facts(view: ClusterView, measured: ReadonlyMap<number, Partial<Examination>>): Facts {
     const { ha, node } = this;
     const { archive } = node.state(ARCHIVE);
     const backupJob = archive && activeBackupJob(archive);
     return {
       ...view,
-      members: view.members.map((one) =>
-        withMeasurements(one, measured.get(one.id))
-      ),
+      members: view.members.map((one) => withMeasurements(one, measured.get(one.id))),
       nowMs: Date.now(),
       history: ha.state().history,
       candidates: countFailoverCandidates(ha),

@@ -3,11 +3,7 @@ import { nullIfMissing } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { RecentLogEvent } from "../platform/observe/logging.ts";
-import {
-  isSecretName,
-  REDACTED,
-  redactText,
-} from "../platform/observe/redact.ts";
+import { isSecretName, REDACTED, redactText } from "../platform/observe/redact.ts";
 import type { LogPageJson } from "./schemas.ts";
 
 /** Even as JSON, where a byte may take six, a page fits one message between nodes. */
@@ -48,9 +44,7 @@ export function pageOfAgentLog(
   { lines, after }: LogPageRequest,
 ): LogPageJson {
   const newest = events.at(-1)?.sequence ?? 0;
-  const { mark, at } = after === ""
-    ? { mark: run, at: Math.max(0, newest - lines) }
-    : parseCursor(after);
+  const { mark, at } = after === "" ? { mark: run, at: Math.max(0, newest - lines) } : parseCursor(after);
   const seen = mark === run ? at : 0;
   const page = events.filter(({ sequence }) => sequence > seen).slice(0, lines);
   return {
@@ -64,11 +58,7 @@ export function pageOfAgentLog(
 }
 
 /** Reads up to `length` bytes. A missing file counts as empty. */
-async function readRange(
-  path: string,
-  from: number,
-  length: number,
-): Promise<Uint8Array> {
+async function readRange(path: string, from: number, length: number): Promise<Uint8Array> {
   using file = await nullIfMissing(Deno.open(path));
   const left = file === null ? 0 : (await file.stat()).size - from;
   if (file === null || left <= 0) return new Uint8Array();
@@ -94,11 +84,7 @@ function linesOf(bytes: Uint8Array): string[] {
   return new TextDecoder().decode(bytes).replace(/\n$/, "").split("\n");
 }
 
-async function readTail(
-  path: string,
-  count: number,
-  maxBytes: number,
-): Promise<{ page: LogPageJson; size: number }> {
+async function readTail(path: string, count: number, maxBytes: number): Promise<{ page: LogPageJson; size: number }> {
   const size = (await nullIfMissing(Deno.stat(path)))?.size ?? 0;
   const from = Math.max(0, size - maxBytes);
   const bytes = await readRange(path, from, maxBytes);
@@ -110,10 +96,7 @@ async function readTail(
 }
 
 /** Returns null if the cursor is not one of this file. */
-async function readAfter(
-  path: string,
-  { lines, after }: LogPageRequest,
-): Promise<LogPageJson | null> {
+async function readAfter(path: string, { lines, after }: LogPageRequest): Promise<LogPageJson | null> {
   const { at } = parseCursor(after);
   const from = Math.max(0, at - MARK_BYTES);
   const bytes = await readRange(path, from, MAX_PAGE_BYTES);
@@ -129,25 +112,17 @@ async function readAfter(
     if (next === 0) break;
     end = next;
   }
-  return {
-    lines: linesOf(bytes.subarray(start, end)),
-    cursor: cursorBehind(from, bytes.subarray(0, end)),
-    gap: false,
-  };
+  return { lines: linesOf(bytes.subarray(start, end)), cursor: cursorBehind(from, bytes.subarray(0, end)), gap: false };
 }
 
 /** Returns a part of PostgreSQL's log, also across its last rotation. */
-export async function readServerLogPage(
-  path: string,
-  request: LogPageRequest,
-): Promise<LogPageJson> {
+export async function readServerLogPage(path: string, request: LogPageRequest): Promise<LogPageJson> {
   const rotated = `${path}.1`;
   if (request.after === "") {
     const { page, size } = await readTail(path, request.lines, MAX_PAGE_BYTES);
     const lacking = request.lines - page.lines.length;
     if (lacking === 0 || page.gap) return page;
-    const older =
-      (await readTail(rotated, lacking, MAX_PAGE_BYTES - size)).page;
+    const older = (await readTail(rotated, lacking, MAX_PAGE_BYTES - size)).page;
     return { ...page, lines: [...older.lines, ...page.lines], gap: older.gap };
   }
   const page = await readAfter(path, request);
@@ -189,9 +164,7 @@ interface RedactableConfig {
 }
 
 /** Hides the values of a configuration that may be secret, and lists them for {@linkcode redactDeeply}. */
-export function redactConfig<C extends RedactableConfig>(
-  config: C,
-): { shown: C; secrets: string[] } {
+export function redactConfig<C extends RedactableConfig>(config: C): { shown: C; secrets: string[] } {
   const secrets: string[] = [];
   const hide = (text: string): string => {
     secrets.push(text);
@@ -199,23 +172,18 @@ export function redactConfig<C extends RedactableConfig>(
   };
   const parameters = Object.fromEntries(
     Object.entries(config.parameters).map(([name, value]) => {
-      const isSecret = FREE_PARAMETER.test(name) ||
-        (isSecretName(name) && name !== "password_encryption");
+      const isSecret = FREE_PARAMETER.test(name) || (isSecretName(name) && name !== "password_encryption");
       return [name, isSecret ? hide(value) : value];
     }),
   );
-  const hba = config.hba?.map(({ name, rule }) => ({
-    name,
-    rule: rule.replace(HBA_OPTIONS, hide),
-  }));
+  const hba = config.hba?.map(({ name, rule }) => ({ name, rule: rule.replace(HBA_OPTIONS, hide) }));
   return { shown: { ...config, parameters, hba }, secrets };
 }
 
 /** Keeps the server's own messages. Statements, their details, quoted values and the output of programs go. */
 export function redactServerLog(lines: readonly string[]): string[] {
   return lines.map((line) => {
-    const [, head = "", severity = "", message = ""] = SEVERITY.exec(line) ??
-      [];
+    const [, head = "", severity = "", message = ""] = SEVERITY.exec(line) ?? [];
     const isKnown = severity === "LOG" && KNOWN_LOG.test(message);
     if (isKnown || ["FATAL", "PANIC"].includes(severity)) {
       return head + message.replace(BEFORE_VALUE, `$1${REDACTED}`);
@@ -230,15 +198,10 @@ export function redactServerLog(lines: readonly string[]): string[] {
 /** Hides known secrets, and whatever looks like one, in every text of a JSON value. */
 export function redactDeeply<T>(value: T, secrets: readonly string[]): T {
   // The agent's log quotes values as JSON does.
-  const searched = secrets.filter(({ length }) => length >= MIN_SEARCHED_CHARS)
-    .flatMap((one) => [one, JSON.stringify(one).slice(1, -1)])
-    .toSorted((a, b) => b.length - a.length);
+  const searched = secrets.filter(({ length }) => length >= MIN_SEARCHED_CHARS).flatMap((
+    one,
+  ) => [one, JSON.stringify(one).slice(1, -1)]).toSorted((a, b) => b.length - a.length);
   const redact = (text: string): string =>
-    redactText(
-      searched.reduce((rest, one) => rest.replaceAll(one, REDACTED), text),
-    );
-  return JSON.parse(
-    JSON.stringify(value),
-    (_name, one) => typeof one === "string" ? redact(one) : one,
-  );
+    redactText(searched.reduce((rest, one) => rest.replaceAll(one, REDACTED), text));
+  return JSON.parse(JSON.stringify(value), (_name, one) => typeof one === "string" ? redact(one) : one);
 }

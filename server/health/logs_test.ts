@@ -22,19 +22,14 @@ Deno.test("pageOfAgentLog() continues at a cursor, and admits lost lines", () =>
     ] as const
   ) {
     const page = pageOfAgentLog(events, "b", { lines, after });
-    assertEquals<unknown>([
-      page.lines.map((one) => one.at(-1)).join(""),
-      page.cursor,
-      page.gap,
-    ], expected);
+    assertEquals<unknown>([page.lines.map((one) => one.at(-1)).join(""), page.cursor, page.gap], expected);
   }
 });
 
 Deno.test("readServerLogPage() gives each whole line once, also across a rotation", async () => {
   const directory = await Deno.makeTempDir();
   const path = join(directory, "server.log");
-  const append = (text: string): Promise<void> =>
-    Deno.writeTextFile(path, text, { append: true });
+  const append = (text: string): Promise<void> => Deno.writeTextFile(path, text, { append: true });
   let after = "";
   const next = async (lines = 9): Promise<string> => {
     const page = await readServerLogPage(path, { lines, after });

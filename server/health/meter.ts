@@ -18,10 +18,7 @@ import type { Ha } from "../ha/ha.ts";
 import { jsonQueryOf } from "../ha/inspect.ts";
 import type { BootstrapPeer } from "../members/bootstrap.ts";
 import type { Members } from "../members/members.ts";
-import {
-  configValue,
-  type NodeConfig,
-} from "../platform/config/node_config.ts";
+import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import { parseCertificates } from "../platform/http/tls.ts";
 import type { CollectedMetric } from "../platform/observe/metrics.ts";
@@ -60,29 +57,20 @@ export class Measurement<T> {
   #dueAtMs = -Infinity;
   #awaited = Promise.resolve();
 
-  constructor(
-    private readonly clock: Clock,
-    private readonly measure: () => Promise<T | null>,
-  ) {}
+  constructor(private readonly clock: Clock, private readonly measure: () => Promise<T | null>) {}
 
   /** Measures again if that is due. Never rejects. */
   refresh(): Promise<void> {
     const { clock } = this;
     if (clock.nowMs() < this.#dueAtMs) return this.#awaited;
-    return this.#awaited = withTimeout(this.#attempt(), {
-      clock,
-      timeoutMs: MEASURE_TIMEOUT_MS,
-    }).then((done) => {
+    return this.#awaited = withTimeout(this.#attempt(), { clock, timeoutMs: MEASURE_TIMEOUT_MS }).then((done) => {
       if (done === null) this.#set(null, "It did not answer in time");
     });
   }
 
   async #attempt(): Promise<void> {
     this.#dueAtMs = Infinity;
-    await this.measure().then(
-      (value) => this.#set(value, null),
-      (error) => this.#set(null, messageOf(error)),
-    );
+    await this.measure().then((value) => this.#set(value, null), (error) => this.#set(null, messageOf(error)));
     this.#dueAtMs = this.clock.nowMs() + MEASURE_INTERVAL_MS;
   }
 
@@ -96,41 +84,26 @@ export class Measurement<T> {
 export class Meter {
   readonly vitals: () => Promise<Vitals>;
   readonly #ha: Ha;
-  readonly #disks:
-    readonly (Omit<Disk, "usage"> & { usage: Measurement<Disk["usage"]> })[];
+  readonly #disks: readonly (Omit<Disk, "usage"> & { usage: Measurement<Disk["usage"]> })[];
   readonly #server: Measurement<ServerFacts>;
   readonly #serverExpiry: Measurement<Date>;
   /** Of the last query, and of the last vitals. */
   #counters: CommitCounters | null = null;
   #reported: CommitCounters | null = null;
 
-  constructor(
-    private readonly members: Members,
-    private readonly routing: Routing,
-  ) {
+  constructor(private readonly members: Members, private readonly routing: Routing) {
     const { node } = this.#ha = members.ha;
     const { clock, config, metrics: { registry } } = node;
     const { managed, dataDir } = config.postgresql;
     this.#disks = Object.entries({
       node: config.node.dataDir,
       ...managed && { postgresql: dataDir, wal: join(dataDir, "pg_wal") },
-    }).map(([directory, path]) => ({
-      directory,
-      path,
-      usage: new Measurement(clock, () => measureDisk(path)),
-    }));
+    }).map(([directory, path]) => ({ directory, path, usage: new Measurement(clock, () => measureDisk(path)) }));
     this.#server = new Measurement(clock, () => this.#queryServer());
     this.#serverExpiry = new Measurement(clock, () => readServerExpiry(config));
-    this.vitals = shareResult(() => this.#measureVitals(), {
-      nowMs: () => clock.nowMs(),
-      forMs: SHARED_MS,
-    });
+    this.vitals = shareResult(() => this.#measureVitals(), { nowMs: () => clock.nowMs(), forMs: SHARED_MS });
     registry.read(
-      () => ({
-        disks: this.#diskUsage(),
-        isRaftDiskFull: node.isDiskFull,
-        server: this.#server.value,
-      }),
+      () => ({ disks: this.#diskUsage(), isRaftDiskFull: node.isDiskFull, server: this.#server.value }),
       GAUGES.map((one) => ({ ...one, type: "gauge" })),
     );
     defineListenerMetrics(registry, () => {
@@ -162,10 +135,7 @@ export class Meter {
       Promise.all(
         node.otherMembers().flatMap((peer) => {
           const postgres = ha.local && ha.state().members.get(peer.id);
-          return [
-            this.#probeRaft(peer),
-            ...postgres ? [this.#probePostgres(peer.id, postgres)] : [],
-          ];
+          return [this.#probeRaft(peer), ...postgres ? [this.#probePostgres(peer.id, postgres)] : []];
         }),
       ),
       this.#measureMachine(),
@@ -178,8 +148,7 @@ export class Meter {
     const { os, arch } = Deno.build;
     return {
       version: node.version,
-      system:
-        `${os} ${Deno.osRelease()} ${arch}, ${navigator.hardwareConcurrency} processors`,
+      system: `${os} ${Deno.osRelease()} ${arch}, ${navigator.hardwareConcurrency} processors`,
       settings: Object.fromEntries(
         KNOWN_SETTINGS.map((
           { name, section, property, row },
@@ -209,14 +178,10 @@ export class Meter {
       server,
       failure: this.#server.failure,
       commits: before && counters && commitRateBetween(before, counters),
-      router: router
-        ? { sessions: router.sessions, waiting: router.waiting }
-        : null,
+      router: router ? { sessions: router.sessions, waiting: router.waiting } : null,
       // pg_locks can be large, so it is read on a connection of its own.
-      ...server?.mayWaitForLock && await this.#ha.inspect(queryLocks).then(
-        (locks) => ({ locks }),
-        (error) => ({ failure: messageOf(error) }),
-      ),
+      ...server?.mayWaitForLock &&
+        await this.#ha.inspect(queryLocks).then((locks) => ({ locks }), (error) => ({ failure: messageOf(error) })),
     };
   }
 
@@ -227,22 +192,16 @@ export class Meter {
     if (instance === null) return null;
     const server = await queryServer(
       jsonQueryOf((text, params) =>
-        instance.query(text, params, {
-          timeoutMs: MEASURE_TIMEOUT_MS,
-          connection: "waits",
-        })
+        instance.query(text, params, { timeoutMs: MEASURE_TIMEOUT_MS, connection: "waits" })
       ),
     );
     const probe = ha.agent.probeTotals();
-    this.#counters = probe &&
-      { atMs: ha.node.clock.nowMs(), nextXid: server.nextXid, probe };
+    this.#counters = probe && { atMs: ha.node.clock.nowMs(), nextXid: server.nextXid, probe };
     // PostgreSQL clears `flush_lag` for a moment whenever a standby has caught up. The last value is still the best.
     const senders = server.senders.map((one) => ({
       ...one,
       flushLagMs: one.flushLagMs ??
-        this.#server.value?.senders.find((last) =>
-          last.application_name === one.application_name
-        )?.flushLagMs ?? null,
+        this.#server.value?.senders.find((last) => last.application_name === one.application_name)?.flushLagMs ?? null,
     }));
     return { ...server, senders };
   }
@@ -264,10 +223,7 @@ export class Meter {
       nowMs: Date.now(),
       superuser: config.postgresql.superuser,
       disks: this.#diskUsage(),
-      certificates: [...ends].map(([path, expiresAtMs]) => ({
-        path,
-        expiresAtMs,
-      })),
+      certificates: [...ends].map(([path, expiresAtMs]) => ({ path, expiresAtMs })),
       server: null,
       locks: null,
       failure: null,
@@ -275,10 +231,7 @@ export class Meter {
   }
 
   async #refreshFiles(): Promise<void> {
-    await Promise.all([
-      this.#serverExpiry.refresh(),
-      ...this.#disks.map(({ usage }) => usage.refresh()),
-    ]);
+    await Promise.all([this.#serverExpiry.refresh(), ...this.#disks.map(({ usage }) => usage.refresh())]);
   }
 
   #diskUsage(): Disk[] {
@@ -288,31 +241,19 @@ export class Meter {
   /** When the certificates in use expire. Their files may hold a renewal that was refused. */
   #expiry(): Record<TlsSection, Date | null> {
     const { api, peers } = this.#ha.node.credentials.certificates;
-    return {
-      raft: peers?.expiresAt() ?? null,
-      api: api?.expiresAt() ?? null,
-      postgresql: this.#serverExpiry.value,
-    };
+    return { raft: peers?.expiresAt() ?? null, api: api?.expiresAt() ?? null, postgresql: this.#serverExpiry.value };
   }
 
   /** A member answers this call only after both sides have authenticated. */
   async #probeRaft(peer: BootstrapPeer): Promise<LinkFacts> {
     const { clock } = this.#ha.node;
-    const link = {
-      to: peer.id,
-      port: "Raft",
-      address: peer.address,
-      error: null,
-    } as const;
+    const link = { to: peer.id, port: "Raft", address: peer.address, error: null } as const;
     const sentMs = clock.nowMs();
     try {
       const { nowMs } = await this.members.queryBootstrap(peer);
       if (nowMs === undefined) return link;
       const roundTripMs = Math.ceil(clock.nowMs() - sentMs);
-      return {
-        ...link,
-        clock: { aheadMs: nowMs + roundTripMs / 2 - Date.now(), roundTripMs },
-      };
+      return { ...link, clock: { aheadMs: nowMs + roundTripMs / 2 - Date.now(), roundTripMs } };
     } catch (error) {
       return { ...link, error: messageOf(error) };
     }
@@ -343,9 +284,7 @@ async function measureDisk(path: string): Promise<Disk["usage"]> {
 }
 
 /** Reads PostgreSQL's copy, because the configured file may be a renewal that was refused. */
-async function readServerExpiry(
-  { node, postgresql }: NodeConfig,
-): Promise<Date | null> {
+async function readServerExpiry({ node, postgresql }: NodeConfig): Promise<Date | null> {
   if (!postgresql.managed || postgresql.tlsCert === null) return null;
   const { cert } = tlsPaths({ runDir: join(node.dataDir, "run") });
   return new Date(new X509Certificate(await Deno.readTextFile(cert)).validTo);
@@ -355,24 +294,15 @@ async function readServerExpiry(
 async function readAuthorityExpiry(path: string | null): Promise<Date | null> {
   if (path === null) return null;
   const text = await Deno.readTextFile(path).catch(() => "");
-  const ends = parseCertificates(text).map(({ validTo }) =>
-    Date.parse(validTo)
-  );
+  const ends = parseCertificates(text).map(({ validTo }) => Date.parse(validTo));
   return ends.length === 0 ? null : new Date(Math.max(...ends));
 }
 
-type Gauge = Omit<
-  CollectedMetric<
-    Pick<Measured, "disks" | "server"> & { readonly isRaftDiskFull: boolean }
-  >,
-  "type"
->;
+type Gauge = Omit<CollectedMetric<Pick<Measured, "disks" | "server"> & { readonly isRaftDiskFull: boolean }>, "type">;
 
 function perDisk(field: "freeBytes" | "sizeBytes"): Gauge["read"] {
   return ({ disks }) =>
-    disks.flatMap(({ directory, usage }) =>
-      usage ? { labels: { directory }, value: usage[field] } : []
-    );
+    disks.flatMap(({ directory, usage }) => usage ? { labels: { directory }, value: usage[field] } : []);
 }
 
 function perSlot(read: (slot: SlotFacts) => number): Gauge["read"] {
@@ -390,11 +320,7 @@ const GAUGES: readonly Gauge[] = [
     help: "Free space by directory: node, postgresql or wal",
     read: perDisk("freeBytes"),
   },
-  {
-    name: "pgraft_disk_size_bytes",
-    help: "Size of the file system by directory",
-    read: perDisk("sizeBytes"),
-  },
+  { name: "pgraft_disk_size_bytes", help: "Size of the file system by directory", read: perDisk("sizeBytes") },
   {
     name: "pgraft_disk_full",
     help: "Whether writes to the Raft log wait for space",

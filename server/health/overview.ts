@@ -1,11 +1,6 @@
 import { every, systemClock, type Timer } from "../../base/mod.ts";
 import { historyRecordToJson } from "../ha/responses.ts";
-import {
-  booleanParameter,
-  defineRoute,
-  jsonAnswers,
-  respondWith,
-} from "../platform/http/define_route.ts";
+import { booleanParameter, defineRoute, jsonAnswers, respondWith } from "../platform/http/define_route.ts";
 import { Problem, type Right } from "../platform/http/problem.ts";
 import type { Route, RouteResponse } from "../platform/http/route.ts";
 import { followStream } from "../platform/http/streams.ts";
@@ -15,12 +10,7 @@ import type { Vitals } from "./facts.ts";
 import { summarizeCluster } from "./findings.ts";
 import type { Health } from "./health.ts";
 import { isMemberSilent } from "./rules.ts";
-import {
-  CHARTS_RESPONSE,
-  type MemberVitalsJson,
-  OVERVIEW_RESPONSE,
-  type OverviewJson,
-} from "./schemas.ts";
+import { CHARTS_RESPONSE, type MemberVitalsJson, OVERVIEW_RESPONSE, type OverviewJson } from "./schemas.ts";
 import { showRoute } from "./status.ts";
 
 /** How many pages a node serves at once; more are refused as busy, and go to another node. */
@@ -34,30 +24,20 @@ const STREAM_LIFE_MS = 60_000;
 
 /** The routes that the page's first screen reads. */
 export function overviewRoutes(health: Health): Route[] {
-  const streams = new OverviewStreams(
-    health.node,
-    () => overviewToJson(health),
-  );
+  const streams = new OverviewStreams(health.node, () => overviewToJson(health));
   return [
     defineRoute({
       method: "GET",
       path: "/v1/overview",
       access: "read",
       summary: "The cluster in one sentence, what is wrong, and what helps",
-      query: {
-        follow: booleanParameter(
-          "Send a line after each event and every two seconds, for a minute",
-        ),
-      },
+      query: { follow: booleanParameter("Send a line after each event and every two seconds, for a minute") },
       answers: jsonAnswers(OVERVIEW_RESPONSE),
       handle: ({ query }, { identity, request }) => {
         const right = identity.right ?? "read";
         return query.follow
           ? streams.follow(right, request.signal)
-          : respondWith(OVERVIEW_RESPONSE, {
-            right,
-            ...overviewToJson(health),
-          });
+          : respondWith(OVERVIEW_RESPONSE, { right, ...overviewToJson(health) });
       },
     }),
     showRoute(
@@ -78,16 +58,12 @@ function vitalsToJson(
     sessions: server?.sessions ?? null,
     connection_limit: server?.connectionLimit ?? null,
     disks: disks.flatMap(({ path, usage }) =>
-      usage
-        ? [{ path, free_bytes: usage.freeBytes, size_bytes: usage.sizeBytes }]
-        : []
+      usage ? [{ path, free_bytes: usage.freeBytes, size_bytes: usage.sizeBytes }] : []
     ),
     router: !router ? null : {
       waiting: router.waiting,
-      read_write: (sessions.get("read_write") ?? [])
-        .reduce((sum, { count }) => sum + count, 0),
-      read_only: (sessions.get("read_only") ?? [])
-        .map(({ node, count }) => ({ node, count })),
+      read_write: (sessions.get("read_write") ?? []).reduce((sum, { count }) => sum + count, 0),
+      read_only: (sessions.get("read_only") ?? []).map(({ node, count }) => ({ node, count })),
     },
   };
 }
@@ -121,16 +97,12 @@ export class OverviewStreams {
   readonly #lines = new Map<Right, Uint8Array>();
   #stopWatching = (): void => {};
 
-  constructor(
-    private readonly node: Pick<LocalNode, "journal" | "signal">,
-    private readonly render: () => object,
-  ) {}
+  constructor(private readonly node: Pick<LocalNode, "journal" | "signal">, private readonly render: () => object) {}
 
   follow(right: Right, signal: AbortSignal): RouteResponse {
     const listeners = this.#listeners;
     if (listeners.size >= MAX_OVERVIEW_STREAMS) {
-      const detail =
-        `${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`;
+      const detail = `${MAX_OVERVIEW_STREAMS} pages follow this node; ask another node`;
       throw new Problem("busy", detail, { headers: { "retry-after": "1" } });
     }
     if (listeners.size === 0) this.#lines.clear();
@@ -161,19 +133,11 @@ export class OverviewStreams {
         };
       },
     });
-    return {
-      status: 200,
-      contentType: "application/x-ndjson",
-      text: "",
-      stream,
-    };
+    return { status: 200, contentType: "application/x-ndjson", text: "", stream };
   }
 
   #line(right: Right): Uint8Array {
-    const line = this.#lines.get(right) ??
-      new TextEncoder().encode(
-        `${JSON.stringify({ right, ...this.render() })}\n`,
-      );
+    const line = this.#lines.get(right) ?? new TextEncoder().encode(`${JSON.stringify({ right, ...this.render() })}\n`);
     this.#lines.set(right, line);
     return line;
   }

@@ -13,18 +13,13 @@ Deno.test("redactServerLog() keeps a line up to its first statement or value", (
       ["LOG:  duration: 1 ms  statement: ", "select 1"],
       ["LOG:  execute <unnamed>: ", "select 1"],
       ['LOG:  parameter "a" changed to ', '"x"'],
-      [
-        "LOG:  ",
-        "AUDIT: SESSION,1,1,DDL,ALTER ROLE,,,alter role a password 'x'",
-      ],
+      ["LOG:  ", "AUDIT: SESSION,1,1,DDL,ALTER ROLE,,,alter role a password 'x'"],
       ["LOG:  ", "the card number is 4111"],
       ["LOG:  redo starts at 0/3000028", ""],
       ['FATAL:  invalid value for parameter "a": ', '"x"'],
     ] as const
   ) {
-    assertEquals(redactServerLog([kept + hidden]), [
-      kept + (hidden && "[redacted]"),
-    ]);
+    assertEquals(redactServerLog([kept + hidden]), [kept + (hidden && "[redacted]")]);
   }
 });
 
@@ -36,10 +31,7 @@ Deno.test("what redactConfig() hides is also hidden where a message repeats it",
     hba: [{ name: "r", rule }],
   });
   const log = [rule, command, JSON.stringify(command), "password=hunter3"];
-  assertEquals(
-    JSON.stringify(redactDeeply({ shown, log }, secrets)).match(/hunt/),
-    null,
-  );
+  assertEquals(JSON.stringify(redactDeeply({ shown, log }, secrets)).match(/hunt/), null);
   assertEquals(shown.parameters.work_mem, "4MB");
   assertEquals(shown.hba[0]?.rule, "host all all all radius [redacted]");
 });

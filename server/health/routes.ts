@@ -3,12 +3,7 @@ import { shareResult } from "../../base/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { isPostgresRunning } from "../ha/agent_reports.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
-import {
-  explainToJson,
-  historyToJson,
-  primaryToJson,
-  whyPrimaryRefusesLogins,
-} from "../ha/responses.ts";
+import { explainToJson, historyToJson, primaryToJson, whyPrimaryRefusesLogins } from "../ha/responses.ts";
 import {
   booleanParameter,
   defineRoute,
@@ -19,32 +14,14 @@ import {
   respondWith,
   stringParameter,
 } from "../platform/http/define_route.ts";
-import {
-  hasRight,
-  Problem,
-  requireTimeLeft,
-} from "../platform/http/problem.ts";
-import type {
-  Route,
-  RouteCall,
-  RouteResponse,
-} from "../platform/http/route.ts";
-import {
-  HEALTH_RESPONSE,
-  type JsonOf,
-  LIVE_RESPONSE,
-  READY_RESPONSE,
-} from "../platform/http/schemas.ts";
+import { hasRight, Problem, requireTimeLeft } from "../platform/http/problem.ts";
+import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
+import { HEALTH_RESPONSE, type JsonOf, LIVE_RESPONSE, READY_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MAX_AUDIT_ENTRIES } from "../platform/observe/audit.ts";
 import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
 import { backendKeysOf } from "../router/loop/messages.ts";
-import {
-  type CatalogChange,
-  changeCatalog,
-  queryDatabases,
-  queryUsers,
-} from "./catalog.ts";
+import { type CatalogChange, changeCatalog, queryDatabases, queryUsers } from "./catalog.ts";
 import { querySlots } from "./facts.ts";
 import type { Health } from "./health.ts";
 import {
@@ -70,12 +47,7 @@ import {
   SLOTS_RESPONSE,
   USERS_RESPONSE,
 } from "./schemas.ts";
-import {
-  querySessions,
-  signalSession,
-  type SignalTarget,
-  watchForCancelledWait,
-} from "./sessions.ts";
+import { querySessions, signalSession, type SignalTarget, watchForCancelledWait } from "./sessions.ts";
 import { showRoute } from "./status.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
@@ -85,8 +57,7 @@ const READY_LAG_ENTRIES = 10_000;
 const SIGNAL = { timeoutMs: 9000, isChange: true };
 const CATALOG_CHANGE = { timeoutMs: 50_000, isChange: true };
 
-const NO_LOGINS =
-  "No client can log in to PostgreSQL; pgraft ctl status says why";
+const NO_LOGINS = "No client can log in to PostgreSQL; pgraft ctl status says why";
 const REPORT_LINES = 1000;
 const DEFAULT_LINES = 50;
 /** Each look at the sessions opens a connection on every member, and many pages may look. */
@@ -101,18 +72,10 @@ const NAME = v.pipe(v.string(), v.nonEmpty());
 const PASSWORD_BODY = v.strictObject({ name: NAME, verifier: v.string() });
 
 /** The routes that say how a node and its cluster are, and look into any member. */
-export function healthRoutes(
-  health: Health,
-): Route[] {
+export function healthRoutes(health: Health): Route[] {
   return [
     ...["/livez", "/liveness"].map((path) =>
-      showRoute(
-        path,
-        "open",
-        "Whether the process is alive",
-        LIVE_RESPONSE,
-        () => ({ live: true }),
-      )
+      showRoute(path, "open", "Whether the process is alive", LIVE_RESPONSE, () => ({ live: true }))
     ),
     {
       method: "GET",
@@ -126,20 +89,12 @@ export function healthRoutes(
       method: "GET",
       path: "/health",
       access: "open",
-      summary:
-        "Whether the cluster can commit and this node's PostgreSQL runs, in etcd's format",
-      query: {
-        exclude: stringParameter(
-          "With `postgresql`, this node's PostgreSQL need not run",
-        ),
-      },
+      summary: "Whether the cluster can commit and this node's PostgreSQL runs, in etcd's format",
+      query: { exclude: stringParameter("With `postgresql`, this node's PostgreSQL need not run") },
       answers: jsonAnswers(HEALTH_RESPONSE, [200, 503]),
       handle: ({ query }) => {
         const reason = unhealthyReason(health.ha, query.exclude) ?? "";
-        return respondWith(HEALTH_RESPONSE, {
-          health: reason ? "false" : "true",
-          reason,
-        }, reason ? 503 : 200);
+        return respondWith(HEALTH_RESPONSE, { health: reason ? "false" : "true", reason }, reason ? 503 : 200);
       },
     }),
     ...doctorRoutes(health),
@@ -150,14 +105,9 @@ export function healthRoutes(
 
 function ready({ node, ha, routing }: Health): RouteResponse {
   // A load balancer would otherwise send no readers to the standby that this node offers them.
-  const offersStandby = !node.signal.aborted &&
-    routing.attached?.source.routes().table.lastResort;
-  const report = node.kind === "witness"
-    ? null
-    : ha.reports.report(node.id) ?? "not started";
-  const reason = offersStandby
-    ? null
-    : notReadyReason(node) ?? postgresNotReadyReason(report);
+  const offersStandby = !node.signal.aborted && routing.attached?.source.routes().table.lastResort;
+  const report = node.kind === "witness" ? null : ha.reports.report(node.id) ?? "not started";
+  const reason = offersStandby ? null : notReadyReason(node) ?? postgresNotReadyReason(report);
   return reason === null
     ? respondWith(READY_RESPONSE, { ready: true })
     : respondWith(READY_RESPONSE, { ready: false, reason }, 503);
@@ -174,9 +124,7 @@ export function notReadyReason(node: LocalNode): string | null {
   const { leaderId, commitIndex, appliedIndex } = node.raft.status();
   if (leaderId === 0) return "No leader is known";
   const lag = commitIndex - appliedIndex;
-  return lag <= READY_LAG_ENTRIES
-    ? null
-    : `${lag} committed entries are not applied yet`;
+  return lag <= READY_LAG_ENTRIES ? null : `${lag} committed entries are not applied yet`;
 }
 
 /**
@@ -187,10 +135,7 @@ export function notReadyReason(node: LocalNode): string | null {
  * @param report The agent's report; null for a node without PostgreSQL.
  */
 export function postgresNotReadyReason(
-  report:
-    | Pick<AgentReport, "state" | "primary" | "loginsRefused" | "isClosed">
-    | "not started"
-    | null,
+  report: Pick<AgentReport, "state" | "primary" | "loginsRefused" | "isClosed"> | "not started" | null,
 ): string | null {
   if (report === null) return null;
   if (report === "not started") return "PostgreSQL has not started yet";
@@ -209,15 +154,10 @@ export function postgresNotReadyReason(
 }
 
 /** Why etcd's or Patroni's health check would fail, in words; null if both pass. */
-export function unhealthyReason(
-  ha: Ha,
-  exclude = "",
-): string | null {
+export function unhealthyReason(ha: Ha, exclude = ""): string | null {
   const isLockedOut = whyPrimaryRefusesLogins(ha) !== null;
   const reason = notReadyReason(ha.node) ?? (isLockedOut ? NO_LOGINS : null);
-  if (
-    reason !== null || ha.node.kind === "witness" || exclude === "postgresql"
-  ) return reason;
+  if (reason !== null || ha.node.kind === "witness" || exclude === "postgresql") return reason;
   return isPostgresRunning(ha.reports.report(ha.node.id) ?? null)
     ? null
     : "PostgreSQL does not run; pgraft ctl status says more";
@@ -227,28 +167,18 @@ export function unhealthyReason(
 function doctorRoutes(health: Health): Route[] {
   const { node } = health;
   const run = Date.now().toString(36);
-  const examination = new Question(
-    node,
-    "facts",
-    (_input: null) => health.meter.examine(),
-  );
+  const examination = new Question(node, "facts", (_input: null) => health.meter.examine());
   const agentLog = new Question(
     node,
     "agent_log",
     (page: LogPageRequest) => pageOfAgentLog(node.host.recentLogs(), run, page),
   );
-  const serverLog = new Question(
-    node,
-    "postgresql_log",
-    (page: LogPageRequest) => {
-      health.ha.requireInstance();
-      return readServerLogPage(serverLogOf(node.config), page);
-    },
-  );
+  const serverLog = new Question(node, "postgresql_log", (page: LogPageRequest) => {
+    health.ha.requireInstance();
+    return readServerLogPage(serverLogOf(node.config), page);
+  });
 
-  async function gatherReport(
-    lines: number,
-  ): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
+  async function gatherReport(lines: number): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
     const ha = node.hasJoined ? health.ha : null;
     // A node that has not joined reports on itself.
     const cluster = ha && health.cluster();
@@ -257,10 +187,7 @@ function doctorRoutes(health: Health): Route[] {
     const [facts, agents, servers] = await Promise.all([
       examination.askEach(members, null),
       agentLog.askEach(members, tail),
-      serverLog.askEach(
-        members.filter(({ kind }) => kind === "data"),
-        tail,
-      ),
+      serverLog.askEach(members.filter(({ kind }) => kind === "data"), tail),
     ]);
     const configs = ha?.state().configs.map(redactConfig) ?? [];
     const missing = [facts, agents, servers].flatMap((one) => one.missing);
@@ -281,10 +208,7 @@ function doctorRoutes(health: Health): Route[] {
         configurations: configs.map(({ shown }) => shown),
         members: byMember(facts, (all) => all),
         agent_logs: byMember(agents, ({ lines }) => lines),
-        postgresql_logs: byMember(
-          servers,
-          ({ lines }) => redactServerLog(lines),
-        ),
+        postgresql_logs: byMember(servers, ({ lines }) => redactServerLog(lines)),
       },
     }, [health.members.secret(), ...configs.flatMap(({ secrets }) => secrets)]);
   }
@@ -306,19 +230,9 @@ function doctorRoutes(health: Health): Route[] {
       path: "/v1/report",
       access: "administer",
       summary: "State, settings and logs of all members, for a bug report",
-      query: {
-        lines: optionalIntegerParameter(
-          REPORT_LINES,
-          "The most lines of each log",
-          { max: REPORT_LINES },
-        ),
-      },
+      query: { lines: optionalIntegerParameter(REPORT_LINES, "The most lines of each log", { max: REPORT_LINES }) },
       answers: jsonAnswers(BUG_REPORT_RESPONSE),
-      handle: async ({ query }) =>
-        respondWith(
-          BUG_REPORT_RESPONSE,
-          await gatherReport(query.lines),
-        ),
+      handle: async ({ query }) => respondWith(BUG_REPORT_RESPONSE, await gatherReport(query.lines)),
     }),
     defineRoute({
       method: "GET",
@@ -328,28 +242,18 @@ function doctorRoutes(health: Health): Route[] {
       params: { id: MEMBER_ID_PARAMETER },
       query: {
         postgresql: booleanParameter("PostgreSQL's log instead of the agent's"),
-        lines: optionalIntegerParameter(DEFAULT_LINES, "The most lines", {
-          max: MAX_LOG_PAGE_LINES,
-        }),
+        lines: optionalIntegerParameter(DEFAULT_LINES, "The most lines", { max: MAX_LOG_PAGE_LINES }),
         after: stringParameter("A cursor; without one, the last lines"),
       },
       answers: jsonAnswers(LOG_PAGE_RESPONSE),
       handle: async ({ params: { id }, query: { postgresql, ...request } }) =>
-        respondWith(
-          LOG_PAGE_RESPONSE,
-          await (postgresql ? serverLog : agentLog).ask(id, request),
-        ),
+        respondWith(LOG_PAGE_RESPONSE, await (postgresql ? serverLog : agentLog).ask(id, request)),
     }),
   ];
 }
 
-function byMember<T>(
-  { answers }: GatheredAnswers<T>,
-  show: (answer: T) => unknown,
-): Record<string, unknown> {
-  return Object.fromEntries(
-    answers.map(({ member_id, answer }) => [member_id, show(answer)]),
-  );
+function byMember<T>({ answers }: GatheredAnswers<T>, show: (answer: T) => unknown): Record<string, unknown> {
+  return Object.fromEntries(answers.map(({ member_id, answer }) => [member_id, show(answer)]));
 }
 
 const TARGET = jsonBody(v.strictObject({
@@ -359,53 +263,28 @@ const TARGET = jsonBody(v.strictObject({
 
 /** The routes for the slots, sessions and audit log of any member. */
 function inspectRoutes({ node, ha, routing }: Health): Route[] {
-  const ownSlots = new Question(
-    node,
-    "slots",
-    (_input: null) => ha.inspect(querySlots),
-  );
+  const ownSlots = new Question(node, "slots", (_input: null) => ha.inspect(querySlots));
   const ownSessions = new Question(
     node,
     "sessions",
     (pid: number | null) => ha.inspect((query) => querySessions(query, pid)),
   );
-  const ownAudit = new Question(
-    node,
-    "audit",
-    (limit: number) => node.audit.changes().slice(-limit),
-  );
-  const gather = async (
-    only: number | null,
-    pid: number | null,
-  ): Promise<JsonOf<typeof SESSIONS_RESPONSE>> => {
-    const { answers, missing } = await ownSessions.askEach(
-      chosenMembers(node, only),
-      pid,
-    );
+  const ownAudit = new Question(node, "audit", (limit: number) => node.audit.changes().slice(-limit));
+  const gather = async (only: number | null, pid: number | null): Promise<JsonOf<typeof SESSIONS_RESPONSE>> => {
+    const { answers, missing } = await ownSessions.askEach(chosenMembers(node, only), pid);
     const listed = answers.flatMap(({ answer, ...member }) =>
       answer.sessions.map(({ client_port: port, ...one }) => ({
         session: { ...member, ...one },
-        keys: backendKeysOf(member.member_id, one.pid, {
-          host: one.client ?? "",
-          port: port ?? 0,
-        }),
+        keys: backendKeysOf(member.member_id, one.pid, { host: one.client ?? "", port: port ?? 0 }),
       }))
     );
-    const { clients } = await routing.askRouters({
-      kind: "clients",
-      backends: listed.flatMap(({ keys }) => keys),
-    });
+    const { clients } = await routing.askRouters({ kind: "clients", backends: listed.flatMap(({ keys }) => keys) });
     return {
       sessions: listed.map(({ session, keys: [byPid, byPort] }) => {
         const client = clients[byPid] ?? clients[byPort];
-        return client
-          ? { ...session, client, router: session.client }
-          : { ...session, router: null };
+        return client ? { ...session, client, router: session.client } : { ...session, router: null };
       }),
-      totals: answers.map(({ answer, ...member }) => ({
-        ...member,
-        sessions: answer.total,
-      })),
+      totals: answers.map(({ answer, ...member }) => ({ ...member, sessions: answer.total })),
       missing,
     };
   };
@@ -422,13 +301,8 @@ function inspectRoutes({ node, ha, routing }: Health): Route[] {
       query: { node: NODE },
       answers: jsonAnswers(SLOTS_RESPONSE),
       handle: async ({ query: { node: only } }) => {
-        const { answers, missing } = await ownSlots.askEach(
-          chosenMembers(node, only),
-          null,
-        );
-        const slots = answers.flatMap(({ answer, ...member }) =>
-          answer.map((slot) => ({ ...member, ...slot }))
-        );
+        const { answers, missing } = await ownSlots.askEach(chosenMembers(node, only), null);
+        const slots = answers.flatMap(({ answer, ...member }) => answer.map((slot) => ({ ...member, ...slot })));
         return respondWith(SLOTS_RESPONSE, { slots, missing });
       },
     }),
@@ -439,21 +313,13 @@ function inspectRoutes({ node, ha, routing }: Health): Route[] {
       summary: "The members' sessions; only administrators see the statements",
       query: {
         node: NODE,
-        pid: optionalIntegerParameter(null, "Only this session", {
-          max: MAX_PID,
-        }),
-        shared: booleanParameter(
-          "Accept the answer that another caller got a moment ago; only without node and pid",
-        ),
+        pid: optionalIntegerParameter(null, "Only this session", { max: MAX_PID }),
+        shared: booleanParameter("Accept the answer that another caller got a moment ago; only without node and pid"),
       },
       answers: jsonAnswers(SESSIONS_RESPONSE),
       handle: async ({ query: { node, pid, shared } }, { identity }) => {
-        const found = shared && node === null && pid === null
-          ? await gatherShared()
-          : await gather(node, pid);
-        const hidden = hasRight(identity, "administer")
-          ? {}
-          : { statement: null };
+        const found = shared && node === null && pid === null ? await gatherShared() : await gather(node, pid);
+        const hidden = hasRight(identity, "administer") ? {} : { statement: null };
         return respondWith(SESSIONS_RESPONSE, {
           ...found,
           sessions: found.sessions.map((one) => ({ ...one, ...hidden })),
@@ -465,72 +331,34 @@ function inspectRoutes({ node, ha, routing }: Health): Route[] {
       path: "/v1/audit",
       access: "administer",
       summary: "Who did what, from the audit logs of all members",
-      query: {
-        limit: optionalIntegerParameter(DEFAULT_LINES, "The most calls", {
-          min: 1,
-          max: MAX_AUDIT_ENTRIES,
-        }),
-      },
+      query: { limit: optionalIntegerParameter(DEFAULT_LINES, "The most calls", { min: 1, max: MAX_AUDIT_ENTRIES }) },
       answers: jsonAnswers(AUDIT_RESPONSE),
       handle: async ({ query: { limit } }) => {
-        const { answers, missing } = await ownAudit.askEach(
-          node.members(),
-          limit,
-        );
+        const { answers, missing } = await ownAudit.askEach(node.members(), limit);
         const calls = answers.flatMap(({ answer, ...member }) =>
-          answer.map(({ atMs, summary, ...call }) => ({
-            ...member,
-            ...call,
-            at_ms: atMs,
-            request: summary,
-          }))
+          answer.map(({ atMs, summary, ...call }) => ({ ...member, ...call, at_ms: atMs, request: summary }))
         ).sort((a, b) => b.at_ms - a.at_ms).slice(0, limit);
         return respondWith(AUDIT_RESPONSE, { calls, missing });
       },
     }),
-    signalRoute(
-      ha,
-      "cancel",
-      "Cancel the statement with this PID and statement_start, unless it waits for standbys",
-    ),
-    signalRoute(
-      ha,
-      "terminate",
-      "End the session with this PID and session_start",
-    ),
+    signalRoute(ha, "cancel", "Cancel the statement with this PID and statement_start, unless it waits for standbys"),
+    signalRoute(ha, "terminate", "End the session with this PID and session_start"),
   ];
 }
 
-function chosenMembers(
-  node: LocalNode,
-  only: number | null,
-): ReturnType<LocalNode["members"]> {
-  const chosen = node.members().filter(({ id, kind }) =>
-    only === null ? kind === "data" : id === only
-  );
+function chosenMembers(node: LocalNode, only: number | null): ReturnType<LocalNode["members"]> {
+  const chosen = node.members().filter(({ id, kind }) => only === null ? kind === "data" : id === only);
   if (only === null || chosen.length > 0) return chosen;
   throw new Problem("not_found", `Node ${only} is not a member`);
 }
 
-function signalRoute(
-  ha: Ha,
-  kind: "cancel" | "terminate",
-  summary: string,
-): Route {
+function signalRoute(ha: Ha, kind: "cancel" | "terminate", summary: string): Route {
   const { node } = ha;
-  const question = new Question(
-    node,
-    kind,
-    (target: SignalTarget) =>
-      ha.inspect((query) => {
-        const send = (): Promise<SignalJson> =>
-          signalSession(query, node.clock, kind, target);
-        return kind === "cancel"
-          ? watchForCancelledWait(serverLogOf(node.config), send)
-          : send();
-      }),
-    SIGNAL,
-  );
+  const question = new Question(node, kind, (target: SignalTarget) =>
+    ha.inspect((query) => {
+      const send = (): Promise<SignalJson> => signalSession(query, node.clock, kind, target);
+      return kind === "cancel" ? watchForCancelledWait(serverLogOf(node.config), send) : send();
+    }), SIGNAL);
   return defineRoute({
     method: "POST",
     path: `/v1/nodes/:id/${kind}`,
@@ -541,16 +369,12 @@ function signalRoute(
     answers: jsonAnswers(SIGNAL_RESPONSE),
     handle: async ({ params: { id }, body }, { end }) => {
       requireTimeLeft(end);
-      return respondWith(
-        SIGNAL_RESPONSE,
-        await question.ask(id, body),
-      );
+      return respondWith(SIGNAL_RESPONSE, await question.ask(id, body));
     },
   });
 }
 
-const SCRAM_VERIFIER =
-  /^SCRAM-SHA-256\$[1-9]\d{3,6}:[A-Za-z0-9+/]{22}==\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=$/;
+const SCRAM_VERIFIER = /^SCRAM-SHA-256\$[1-9]\d{3,6}:[A-Za-z0-9+/]{22}==\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=$/;
 
 const USER_BODY = v.strictObject({
   ...PASSWORD_BODY.entries,
@@ -562,16 +386,8 @@ const USER_BODY = v.strictObject({
 function catalogRoutes(ha: Ha): Route[] {
   const { node } = ha;
   const { superuser } = node.config.postgresql;
-  const users = new Question(
-    node,
-    "users",
-    (_input: null) => ha.inspect(queryUsers),
-  );
-  const databases = new Question(
-    node,
-    "databases",
-    (_input: null) => ha.inspect(queryDatabases),
-  );
+  const users = new Question(node, "users", (_input: null) => ha.inspect(queryUsers));
+  const databases = new Question(node, "databases", (_input: null) => ha.inspect(queryDatabases));
   const catalog = new Question(
     node,
     "change_catalog",
@@ -582,16 +398,10 @@ function catalogRoutes(ha: Ha): Route[] {
   async function primaryId(call: RouteCall): Promise<number> {
     const primary = primaryToJson(await ha.confirmedFor(call));
     if (primary) return primary.id;
-    throw new Problem(
-      "conflict",
-      "No primary is open; pgraft ctl explain says why",
-    );
+    throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
   }
 
-  async function change(
-    call: RouteCall,
-    wanted: CatalogChange,
-  ): Promise<RouteResponse> {
+  async function change(call: RouteCall, wanted: CatalogChange): Promise<RouteResponse> {
     const why = whyInvalid(wanted);
     if (why !== null) throw new Problem("bad_request", why);
     const id = await primaryId(call);
@@ -600,11 +410,7 @@ function catalogRoutes(ha: Ha): Route[] {
     return respondWith(CATALOG_CHANGED_RESPONSE, { name: wanted.name });
   }
 
-  const write = {
-    method: "POST",
-    access: "administer",
-    answers: jsonAnswers(CATALOG_CHANGED_RESPONSE),
-  } as const;
+  const write = { method: "POST", access: "administer", answers: jsonAnswers(CATALOG_CHANGED_RESPONSE) } as const;
   return [
     showRoute(
       "/v1/users",
@@ -618,58 +424,42 @@ function catalogRoutes(ha: Ha): Route[] {
       "administer",
       "List the databases",
       DATABASES_RESPONSE,
-      async (call) => ({
-        databases: await databases.ask(await primaryId(call), null),
-      }),
+      async (call) => ({ databases: await databases.ask(await primaryId(call), null) }),
     ),
     showRoute(
       "/v1/local-login",
       "administer",
       "Where this node's PostgreSQL has its socket",
       LOCAL_LOGIN_RESPONSE,
-      () => ({
-        id: node.id,
-        superuser,
-        socket_directory: ha.local?.instance.data.socketDir ?? null,
-      }),
+      () => ({ id: node.id, superuser, socket_directory: ha.local?.instance.data.socketDir ?? null }),
     ),
     defineRoute({
       ...write,
       path: "/v1/users",
       summary: "Create a user, given a SCRAM verifier",
       body: jsonBody(USER_BODY),
-      handle: ({ body }, call) =>
-        change(call, { kind: "create_user", ...body }),
+      handle: ({ body }, call) => change(call, { kind: "create_user", ...body }),
     }),
     defineRoute({
       ...write,
       path: "/v1/users/password",
       summary: "Set a user's password, given a SCRAM verifier",
       body: jsonBody(PASSWORD_BODY),
-      handle: ({ body }, call) =>
-        change(call, { kind: "set_password", ...body }),
+      handle: ({ body }, call) => change(call, { kind: "set_password", ...body }),
     }),
     defineRoute({
       ...write,
       path: "/v1/databases",
       summary: "Create a database",
       body: jsonBody(v.strictObject({ name: NAME, owner: v.optional(NAME) })),
-      handle: (
-        { body: { name, owner = superuser } },
-        call,
-      ) => change(call, { kind: "create_database", name, owner }),
+      handle: ({ body: { name, owner = superuser } }, call) => change(call, { kind: "create_database", name, owner }),
     }),
   ];
 }
 
 function whyInvalid(change: CatalogChange): string | null {
   const names = [change.name, ..."owner" in change ? [change.owner] : []];
-  if (
-    names.some((name) =>
-      new TextEncoder().encode(name).length > MAX_NAME_BYTES ||
-      /\p{Cc}/u.test(name)
-    )
-  ) {
+  if (names.some((name) => new TextEncoder().encode(name).length > MAX_NAME_BYTES || /\p{Cc}/u.test(name))) {
     return `A name may have ${MAX_NAME_BYTES} bytes, and no control characters`;
   }
   if (change.kind === "create_database") return null;
@@ -686,8 +476,6 @@ export function serviceStatus({ node, reports }: Ha): string {
   const report = reports.report(node.id);
   const postgres = node.kind === "witness"
     ? "Witness"
-    : postgresNotReadyReason(report ?? "not started") ??
-      (report?.primary ? "Primary, open" : "Standby, streaming");
-  return notReadyReason(node) ??
-    `${postgres}; the Raft leader is node ${node.raft.leadership().leaderId}`;
+    : postgresNotReadyReason(report ?? "not started") ?? (report?.primary ? "Primary, open" : "Standby, streaming");
+  return notReadyReason(node) ?? `${postgres}; the Raft leader is node ${node.raft.leadership().leaderId}`;
 }

@@ -5,25 +5,18 @@ import { postgresNotReadyReason } from "./routes.ts";
 
 Deno.test("a node alone is live, ready and healthy, also to HEAD", () =>
   withNode(async ({ ask }) => {
-    const wants: [path: string, body: unknown][] = [
-      ["/livez", { live: true }],
-      ["/readyz", { ready: true }],
-      ["/health", { health: "true", reason: "" }],
-    ];
+    const wants: [path: string, body: unknown][] = [["/livez", { live: true }], ["/readyz", { ready: true }], [
+      "/health",
+      { health: "true", reason: "" },
+    ]];
     for (const [path, want] of wants) {
       const get = await ask("GET", path);
       assertEquals([get.status, get.body], [200, want]);
       const head = await ask("HEAD", path);
       assertEquals([head.status, head.body], [200, { text: "" }]);
-      assertEquals(
-        head.headers.get("content-type"),
-        get.headers.get("content-type"),
-      );
+      assertEquals(head.headers.get("content-type"), get.headers.get("content-type"));
       const post = await ask("POST", path, {});
-      assertEquals([post.status, post.headers.get("allow")], [
-        405,
-        "GET, HEAD",
-      ]);
+      assertEquals([post.status, post.headers.get("allow")], [405, "GET, HEAD"]);
     }
   }));
 
@@ -35,10 +28,7 @@ Deno.test("metrics are a sound exposition that counts requests by route", () =>
 
     const { status, headers, body } = await ask("GET", "/metrics");
     assertEquals(status, 200);
-    assertMatch(
-      headers.get("content-type") ?? "",
-      /^text\/plain; version=0\.0\.4/,
-    );
+    assertMatch(headers.get("content-type") ?? "", /^text\/plain; version=0\.0\.4/);
     const text = String(body.text);
     assertEquals(checkExposition(text), []);
     assertMatch(text, /route="\/v1\/kv\/:key\*"/);
@@ -48,9 +38,7 @@ Deno.test("metrics are a sound exposition that counts requests by route", () =>
 
 Deno.test("a node is ready when its own PostgreSQL serves, and not before", () => {
   const standby = { primary: null };
-  const primary = (
-    open: boolean,
-  ): Parameters<typeof postgresNotReadyReason>[0] => ({
+  const primary = (open: boolean): Parameters<typeof postgresNotReadyReason>[0] => ({
     state: "running",
     primary: {
       epoch: 1,
@@ -90,11 +78,7 @@ Deno.test("what a server has said of its trouble is told to nobody who only asks
   const report = {
     state: "stopped",
     primary: null,
-    trouble:
-      "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
+    trouble: "PostgreSQL did not start; its log ends with: invalid value: s3 --key=AKIA",
   } as const;
-  assertEquals(
-    postgresNotReadyReason(report),
-    "PostgreSQL is stopped; pgraft ctl status says more",
-  );
+  assertEquals(postgresNotReadyReason(report), "PostgreSQL is stopped; pgraft ctl status says more");
 });

@@ -4,12 +4,7 @@
  *
  * @module
  */
-import {
-  commandWord,
-  formatRoundedBytes,
-  quoteIdentifier,
-  splitHostPort,
-} from "../../base/mod.ts";
+import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import type { HistoryRecord, NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
@@ -39,13 +34,7 @@ const EXPIRY_WARNING_DAYS = 14;
 const MAX_XID_AGE = 1_000_000_000;
 /** Whoever comes to work learns of the night's failover. */
 const FAILOVER_SHOWN_MS = DAY_MS;
-const PLANNED_REASONS = [
-  "founding",
-  "switchover",
-  "requested",
-  "restart",
-  "upgrade",
-];
+const PLANNED_REASONS = ["founding", "switchover", "requested", "restart", "upgrade"];
 
 const EXPLAIN = "pgraft ctl explain";
 const HISTORY = "pgraft ctl history";
@@ -78,9 +67,9 @@ export interface Facts extends ClusterView {
 }
 
 /** A finding as a rule makes it. Most rules do not know when it began. */
-export type Draft =
-  & Pick<FindingJson, "severity" | "code" | "title" | "text" | "command">
-  & { readonly since_ms?: number };
+export type Draft = Pick<FindingJson, "severity" | "code" | "title" | "text" | "command"> & {
+  readonly since_ms?: number;
+};
 
 type Drafts = Iterable<Draft>;
 
@@ -110,16 +99,8 @@ interface Rule {
   member?(member: MemberFacts, facts: Facts): Drafts;
 }
 
-function drafter(
-  severity: Draft["severity"],
-): (code: string, title: string, text: string, command: string) => Draft {
-  return (code, title, text, command) => ({
-    severity,
-    code,
-    title,
-    text,
-    command,
-  });
+function drafter(severity: Draft["severity"]): (code: string, title: string, text: string, command: string) => Draft {
+  return (code, title, text, command) => ({ severity, code, title, text, command });
 }
 
 /** Does harm now, or at the next failure. */
@@ -135,27 +116,20 @@ export const RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const { service, sync, members, candidates } = facts;
     if (lacksMajority(facts)) {
-      const missing = members.filter(isMemberSilent).map(({ name }) => name)
-        .join(", ");
+      const missing = members.filter(isMemberSilent).map(({ name }) => name).join(", ");
       yield problem(
         "no_majority",
         "there is no majority",
-        `Start ${
-          missing || "the others"
-        }, or mend the network. Waiting loses no commit. ` +
+        `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
           "If they run and only this node is cut off, they may take writes: open their pages. " +
           "If they are lost for good, pgraft recover goes on without them, and can lose commits",
         START_AGENT,
       );
-    } else if (
-      service ? !service.writable : members.some(({ kind }) => kind === "data")
-    ) {
+    } else if (service ? !service.writable : members.some(({ kind }) => kind === "data")) {
       yield problem(
         "not_writable",
         "clients can't write",
-        `${service?.text ?? "There is no database yet"}. ${
-          service?.next ?? "pgraft works on it"
-        }`,
+        `${service?.text ?? "There is no database yet"}. ${service?.next ?? "pgraft works on it"}`,
         EXPLAIN,
       );
     } else if (sync?.degraded) {
@@ -184,11 +158,8 @@ export const RULES: readonly Rule[] = [{
       const { freeBytes, sizeBytes } = usage;
       const free = `${megabytes(freeBytes)} of ${megabytes(sizeBytes)} free`;
       if (told.has(free)) continue;
-      const title = `a disk of ${name} ${
-        freeBytes < MB ? "is full" : "runs out of space"
-      }`;
-      const text =
-        `A full disk stops the node. Never delete files in pg_wal. ${path} has ${free}`;
+      const title = `a disk of ${name} ${freeBytes < MB ? "is full" : "runs out of space"}`;
+      const text = `A full disk stops the node. Never delete files in pg_wal. ${path} has ${free}`;
       if (freeBytes < LOW_DISK_SHARE * sizeBytes) {
         told.add(free);
         yield (freeBytes < FULL_DISK_SHARE * sizeBytes ? problem : warning)(
@@ -197,9 +168,7 @@ export const RULES: readonly Rule[] = [{
           `${text}. Enlarge the disk, or see what fills it`,
           `du -xh --max-depth=2 ${commandWord(`${path}/`)}`,
         );
-      } else if (
-        path.endsWith("/pg_wal") && freeBytes < (server?.maxWalBytes ?? 0)
-      ) {
+      } else if (path.endsWith("/pg_wal") && freeBytes < (server?.maxWalBytes ?? 0)) {
         yield warning(
           "disk",
           title,
@@ -249,8 +218,7 @@ export const RULES: readonly Rule[] = [{
   check: "slots",
   *member(member, { primary }): Drafts {
     const title = `a replication slot on ${member.name} holds WAL back`;
-    const danger =
-      "That WAL takes disk space. If you drop a slot, its reader must start over";
+    const danger = "That WAL takes disk space. If you drop a slot, its reader must start over";
     for (const slot of member.server?.slots ?? []) {
       const { name, managed, active } = slot;
       // Nobody reads a copy, and only PostgreSQL can drop it.
@@ -259,9 +227,7 @@ export const RULES: readonly Rule[] = [{
       if (managed && !active && member.id !== primary?.id) continue;
       const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
       // PostgreSQL allows only letters, digits and underscores in the name.
-      const drop = `psql ${
-        clientOptions(member)
-      } -d postgres -c "select pg_drop_replication_slot('${name}')"`;
+      const drop = `psql ${clientOptions(member)} -d postgres -c "select pg_drop_replication_slot('${name}')"`;
       if (slot.wal_status === "lost") {
         yield problem(
           "slot_lost",
@@ -292,14 +258,10 @@ export const RULES: readonly Rule[] = [{
     for (const { path, expiresAtMs } of certificates) {
       const days = (expiresAtMs - nowMs) / DAY_MS;
       if (days > EXPIRY_WARNING_DAYS) continue;
-      const left = days < 2
-        ? `${Math.ceil(24 * days)} h`
-        : `${Math.floor(days)} days`;
+      const left = days < 2 ? `${Math.ceil(24 * days)} h` : `${Math.floor(days)} days`;
       yield (days > 0 ? warning : problem)(
         days < 1 ? "certificate_ends" : "certificate",
-        `a certificate of ${name} ${
-          days > 0 ? `expires in ${left}` : "has expired"
-        }`,
+        `a certificate of ${name} ${days > 0 ? `expires in ${left}` : "has expired"}`,
         `Connections fail after its end. Replace it and its key; that needs no restart. ${path} ${
           days > 0 ? "expires" : "expired"
         } at ${new Date(expiresAtMs).toISOString()}`,
@@ -321,9 +283,7 @@ export const RULES: readonly Rule[] = [{
         failure ?? "Check its machine and its network, and start pgraft there",
         START_AGENT,
       );
-    } else if (
-      trouble || !isServing(member) || kind === "data" && role === "none"
-    ) {
+    } else if (trouble || !isServing(member) || kind === "data" && role === "none") {
       // While there is no primary, no standby can stream.
       if (!trouble && facts.primary === null) return;
       const how = isServing(member)
@@ -383,17 +343,13 @@ export const RULES: readonly Rule[] = [{
         holderState ?? "running"
       }. Terminating it rolls its transaction back`
       : "A prepared transaction or the replay holds the lock";
-    const waits = sessions === 1
-      ? "One session waits"
-      : `${sessions} sessions wait`;
+    const waits = sessions === 1 ? "One session waits" : `${sessions} sessions wait`;
     yield {
       ...warning(
         "locks",
         `statements on ${name} are blocked by a lock`,
         `${waits}${database ? ` in the database ${database}` : ""}. ${who}`,
-        holder
-          ? `pgraft ctl terminate ${id} ${holder}`
-          : `pgraft ctl top ${id}`,
+        holder ? `pgraft ctl terminate ${id} ${holder}` : `pgraft ctl top ${id}`,
       ),
       since_ms: nowMs - longestMs,
     };
@@ -403,26 +359,19 @@ export const RULES: readonly Rule[] = [{
   *member(member, facts): Drafts {
     const { id, name, upstream_id: upstream } = member;
     const bytes = bytesBehind(member) ?? 0;
-    const lagMs =
-      senderTo(id, memberOf(facts, upstream)?.server)?.replayLagMs ?? 0;
+    const lagMs = senderTo(id, memberOf(facts, upstream)?.server)?.replayLagMs ?? 0;
     if (bytes < MAX_LAG_BYTES && (bytes === 0 || lagMs < MAX_LAG_MS)) return;
     const time = lagMs < 1000 ? "" : ` and ${Math.round(lagMs / 1000)} s`;
-    const [code, cause] =
-      (member.replay_lag_bytes ?? 0) > (member.lag_bytes ?? 0)
-        ? [
-          "replay_lag",
-          "It has the WAL, but does not replay it fast enough: look for a long query, a paused replay or a slow disk there",
-        ]
-        : [
-          "lag",
-          "The WAL does not arrive fast enough: check its network and its disk",
-        ];
+    const [code, cause] = (member.replay_lag_bytes ?? 0) > (member.lag_bytes ?? 0)
+      ? [
+        "replay_lag",
+        "It has the WAL, but does not replay it fast enough: look for a long query, a paused replay or a slow disk there",
+      ]
+      : ["lag", "The WAL does not arrive fast enough: check its network and its disk"];
     yield warning(
       code,
       `the standby ${name} lags`,
-      `It is ${
-        formatRoundedBytes(bytes)
-      }${time} behind, so reads there give old data. ${cause}`,
+      `It is ${formatRoundedBytes(bytes)}${time} behind, so reads there give old data. ${cause}`,
       `pgraft ctl top ${id}`,
     );
   },
@@ -432,9 +381,7 @@ export const RULES: readonly Rule[] = [{
     const { backupProblems, backupJob, primary } = facts;
     for (const { code, title, text } of backupProblems) {
       const meanwhile = code === "backup_upload" && primary
-        ? `. ${
-          nameOf(facts, primary.id)
-        } uploads it, and the members keep it on their disks meanwhile`
+        ? `. ${nameOf(facts, primary.id)} uploads it, and the members keep it on their disks meanwhile`
         : "";
       yield problem(code, title, text + meanwhile, BACKUP_LIST);
     }
@@ -454,18 +401,12 @@ export const RULES: readonly Rule[] = [{
     );
     // A later change that lost nothing must not hide one that may have.
     const record = recent.findLast(({ possibleLoss }) => possibleLoss) ??
-      recent.findLast(({ reason, openedAtMs }) =>
-        openedAtMs !== null && !PLANNED_REASONS.includes(reason)
-      );
+      recent.findLast(({ reason, openedAtMs }) => openedAtMs !== null && !PLANNED_REASONS.includes(reason));
     if (!record) return;
     const { from, to, detail, gapMs, possibleLoss } = record;
     const [before, after] = [nameOf(facts, from), nameOf(facts, to)];
-    const back = memberOf(facts, from)?.state === "streaming"
-      ? ` By now ${before} is back as a standby.`
-      : "";
-    const pause = gapMs === null
-      ? ""
-      : ` Writes paused for at most ${Math.ceil(gapMs / 100) / 10} s.`;
+    const back = memberOf(facts, from)?.state === "streaming" ? ` By now ${before} is back as a standby.` : "";
+    const pause = gapMs === null ? "" : ` Writes paused for at most ${Math.ceil(gapMs / 100) / 10} s.`;
     const text = `${detail}.${pause}${back}`;
     const draft = possibleLoss === null
       ? notice(
@@ -487,9 +428,7 @@ export const RULES: readonly Rule[] = [{
 }, {
   check: "changes",
   *cluster({ history, nowMs, patience, jobs }): Drafts {
-    const damaged = history.findLast(({ damage, lostAtMs }) =>
-      damage !== null && nowMs - lostAtMs < FAILOVER_SHOWN_MS
-    );
+    const damaged = history.findLast(({ damage, lostAtMs }) => damage !== null && nowMs - lostAtMs < FAILOVER_SHOWN_MS);
     if (damaged) {
       yield {
         ...warning(
@@ -515,9 +454,7 @@ export const RULES: readonly Rule[] = [{
       yield notice(
         "job",
         `a ${kind} is ${isLater ? "scheduled" : "under way"}`,
-        isLater
-          ? `${author} scheduled "${what}" for ${new Date(atMs).toISOString()}`
-          : text || what,
+        isLater ? `${author} scheduled "${what}" for ${new Date(atMs).toISOString()}` : text || what,
         "pgraft ctl schedule",
       );
     }
@@ -526,23 +463,11 @@ export const RULES: readonly Rule[] = [{
   check: "settings",
   *cluster({ paused, members }): Drafts {
     if (paused) {
-      yield problem(
-        "paused",
-        "failover is paused",
-        "A primary that is lost is not replaced",
-        "pgraft ctl resume",
-      );
+      yield problem("paused", "failover is paused", "A primary that is lost is not replaced", "pgraft ctl resume");
     }
-    const pending = new Set(
-      members.flatMap(({ config }) => config?.pending_restart ?? []),
-    );
+    const pending = new Set(members.flatMap(({ config }) => config?.pending_restart ?? []));
     if (pending.size === 0) return;
-    yield notice(
-      "restart",
-      "settings wait for a restart",
-      [...pending].join(", "),
-      "pgraft ctl restart --pending",
-    );
+    yield notice("restart", "settings wait for a restart", [...pending].join(", "), "pgraft ctl restart --pending");
   },
 }, {
   check: "members",
@@ -569,12 +494,9 @@ export const RULES: readonly Rule[] = [{
       const other = memberOf(facts, to);
       // A member or a PostgreSQL that is down has its own finding.
       const isUp = (port === "Raft" ? other?.links : other?.server) ||
-        all.some((one) =>
-          one.to === to && one.port === port && one.error === null
-        );
+        all.some((one) => one.to === to && one.port === port && one.error === null);
       if (error === null || !isUp) continue;
-      const { host = "HOST", port: number = "PORT" } = splitHostPort(address) ??
-        {};
+      const { host = "HOST", port: number = "PORT" } = splitHostPort(address) ?? {};
       yield problem(
         "unreachable",
         `${name} can't reach ${port} on ${other?.name}`,
@@ -597,10 +519,7 @@ export const RULES: readonly Rule[] = [{
       );
     }
     if (!server) return;
-    const [newest, fixedIn] = [
-      newestOf(facts, "postgresql_version"),
-      syncRaceFixedIn(server),
-    ];
+    const [newest, fixedIn] = [newestOf(facts, "postgresql_version"), syncRaceFixedIn(server)];
     if (fixedIn !== null) {
       yield problem(
         "unsafe_postgresql",
@@ -621,12 +540,7 @@ export const RULES: readonly Rule[] = [{
     const newest = newestOf(facts, "postgresql_version");
     const text = newest && endOfLifeWarning(parseInt(newest, 10));
     if (text) {
-      yield warning(
-        "end_of_life",
-        "PostgreSQL needs an upgrade",
-        text,
-        "pgraft upgrade --help",
-      );
+      yield warning("end_of_life", "PostgreSQL needs an upgrade", text, "pgraft upgrade --help");
     }
   },
 }, {
@@ -651,14 +565,9 @@ export const RULES: readonly Rule[] = [{
     for (const link of links) {
       const { to, clock } = link;
       // A pair gets one finding.
-      const isTold = to < id &&
-        memberOf(facts, to)?.links?.some((back) =>
-          back.to === id && isClockOff(back)
-        );
+      const isTold = to < id && memberOf(facts, to)?.links?.some((back) => back.to === id && isClockOff(back));
       if (!clock || !isClockOff(link) || isTold) continue;
-      const offset = `${(Math.abs(clock.aheadMs) / 1000).toFixed(1)} s ${
-        clock.aheadMs > 0 ? "behind" : "ahead of"
-      }`;
+      const offset = `${(Math.abs(clock.aheadMs) / 1000).toFixed(1)} s ${clock.aheadMs > 0 ? "behind" : "ahead of"}`;
       yield warning(
         "clock",
         `the clock of ${name} is ${offset} that of ${nameOf(facts, to)}`,
@@ -671,10 +580,7 @@ export const RULES: readonly Rule[] = [{
   check: "limits",
   onlyDoctor: true,
   *member({ name, maxOpenFiles, server }): Drafts {
-    const needed = Math.max(
-      MIN_OPEN_FILES,
-      FILES_PER_CONNECTION * (server?.maxConnections ?? 0),
-    );
+    const needed = Math.max(MIN_OPEN_FILES, FILES_PER_CONNECTION * (server?.maxConnections ?? 0));
     if (maxOpenFiles && maxOpenFiles < needed) {
       yield warning(
         "open_files",
@@ -697,9 +603,7 @@ export const RULES: readonly Rule[] = [{
   onlyDoctor: true,
   *cluster({ hba }): Drafts {
     if (!hba) return;
-    const rules = hba.flatMap(({ name, rule }) =>
-      parseHba(rule).map((parsed) => ({ name, ...parsed }))
-    );
+    const rules = hba.flatMap(({ name, rule }) => parseHba(rule).map((parsed) => ({ name, ...parsed })));
     if (rules.every(({ method }) => method === "reject")) {
       yield warning(
         "hba_closed",
@@ -711,14 +615,9 @@ export const RULES: readonly Rule[] = [{
     let catchAll: string | null = null;
     for (const { name, type, databases, users, address, method } of rules) {
       const unsafe = `the rule ${name} is unsafe`;
-      const replace = `pgraft ctl config set ${
-        commandWord(`hba.${name}`)
-      }=${HBA_MODEL}`;
+      const replace = `pgraft ctl config set ${commandWord(`hba.${name}`)}=${HBA_MODEL}`;
       // "all" does not match replication connections.
-      if (
-        catchAll !== null &&
-        databases.every(({ text }) => text !== "replication")
-      ) {
+      if (catchAll !== null && databases.every(({ text }) => text !== "replication")) {
         yield warning(
           "hba_unused",
           `the rule ${name} never applies`,
@@ -727,25 +626,10 @@ export const RULES: readonly Rule[] = [{
         );
       } else if (method === "trust") {
         yield isOwnMachine(address)
-          ? warning(
-            "hba_trust",
-            unsafe,
-            "It lets every user of a member's machine in without a password",
-            replace,
-          )
-          : problem(
-            "hba_trust",
-            unsafe,
-            "It lets other machines in without a password",
-            replace,
-          );
+          ? warning("hba_trust", unsafe, "It lets every user of a member's machine in without a password", replace)
+          : problem("hba_trust", unsafe, "It lets other machines in without a password", replace);
       } else if (method === "password" && type !== "hostssl") {
-        yield warning(
-          "hba_password",
-          unsafe,
-          "It has passwords sent in clear text",
-          replace,
-        );
+        yield warning("hba_password", unsafe, "It has passwords sent in clear text", replace);
       }
       const isForAll = [databases, users].every((tokens) =>
         tokens.some(({ text, isQuoted }) => text === "all" && !isQuoted)
@@ -779,11 +663,7 @@ export const RULES: readonly Rule[] = [{
       if (!slot.isUsable || slot.isFailover === null) continue;
       const title = `the logical slot ${slot.name} is at risk on ${name}`;
       if (slot.isFailover) {
-        if (
-          server.slots.some((one) =>
-            one.name === slot.name && one.isUsable && one.isFailover
-          )
-        ) continue;
+        if (server.slots.some((one) => one.name === slot.name && one.isUsable && one.isFailover)) continue;
         yield warning(
           "slot_copy",
           title,
@@ -797,9 +677,7 @@ export const RULES: readonly Rule[] = [{
           "slot_failover",
           title,
           `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. Set that option of its subscription, or stop its reader and run`,
-          `psql ${
-            clientOptions(member)
-          } -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
+          `psql ${clientOptions(member)} -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
         );
       }
     }
@@ -846,9 +724,7 @@ export const RULES: readonly Rule[] = [{
         "weak_commits",
         `synchronous_commit is lowered for ${who}`,
         "So a failover may lose those commits",
-        `psql ${clientOptions(member)} -d postgres -c ${
-          commandWord(`alter role ${who} reset synchronous_commit`)
-        }`,
+        `psql ${clientOptions(member)} -d postgres -c ${commandWord(`alter role ${who} reset synchronous_commit`)}`,
       );
     }
   },
@@ -894,10 +770,7 @@ function lacksMajority({ service, has_quorum }: Facts): boolean {
   return service ? service.code === "no_majority" : !has_quorum;
 }
 
-function memberOf(
-  { members }: Facts,
-  id?: number | null,
-): MemberFacts | undefined {
+function memberOf({ members }: Facts, id?: number | null): MemberFacts | undefined {
   return members.find((one) => one.id === id);
 }
 
@@ -912,24 +785,18 @@ export function isServing({ state }: MemberJson): boolean {
 
 /** How far a streaming standby's replay is behind the primary; null for other members. */
 export function bytesBehind(member: MemberJson): number | null {
-  const { state, lag_bytes: unsent = null, replay_lag_bytes: unplayed } =
-    member;
-  return state === "streaming" && unsent !== null
-    ? unsent + (unplayed ?? 0)
-    : null;
+  const { state, lag_bytes: unsent = null, replay_lag_bytes: unplayed } = member;
+  return state === "streaming" && unsent !== null ? unsent + (unplayed ?? 0) : null;
 }
 
 /** Whether a member's pgraft does not answer. A PostgreSQL that is stopped is something else. */
 export function isMemberSilent({ state, trouble }: MemberJson): boolean {
-  return trouble === undefined
-    ? state === "stopped"
-    : trouble === AGENT_IS_SILENT;
+  return trouble === undefined ? state === "stopped" : trouble === AGENT_IS_SILENT;
 }
 
 /** Whether two clocks differ by more than the network's delay explains. */
 function isClockOff({ clock }: LinkFacts): boolean {
-  return clock !== undefined &&
-    Math.abs(clock.aheadMs) - clock.roundTripMs / 2 > MAX_CLOCK_OFFSET_MS;
+  return clock !== undefined && Math.abs(clock.aheadMs) - clock.roundTripMs / 2 > MAX_CLOCK_OFFSET_MS;
 }
 
 function isOwnMachine(address: HbaAddress): boolean {
@@ -939,13 +806,8 @@ function isOwnMachine(address: HbaAddress): boolean {
   return loopback.every((byte, at) => bytes[at] === byte && mask[at] === 255);
 }
 
-function newestOf(
-  { members }: Facts,
-  field: "version" | "postgresql_version",
-): string | undefined {
-  return members.flatMap((one) => one[field] ?? []).sort((a, b) =>
-    b.localeCompare(a, "en", { numeric: true })
-  )[0];
+function newestOf({ members }: Facts, field: "version" | "postgresql_version"): string | undefined {
+  return members.flatMap((one) => one[field] ?? []).sort((a, b) => b.localeCompare(a, "en", { numeric: true }))[0];
 }
 
 function megabytes(bytes: number): string {
@@ -956,16 +818,10 @@ function serverLog(id: number): string {
   return `pgraft ctl logs ${id} --postgresql`;
 }
 
-function clientOptions(
-  { host = "HOST", port, superuser = "USER" }: MemberFacts,
-): string {
-  return `-h ${commandWord(host)} -p ${port ?? "PORT"} -U ${
-    commandWord(superuser)
-  }`;
+function clientOptions({ host = "HOST", port, superuser = "USER" }: MemberFacts): string {
+  return `-h ${commandWord(host)} -p ${port ?? "PORT"} -U ${commandWord(superuser)}`;
 }
 
 function doubleParameter(parameter: string, now: number): string {
-  return `pgraft ctl config set ${parameter}=${
-    2 * now
-  } && pgraft ctl restart --pending`;
+  return `pgraft ctl config set ${parameter}=${2 * now} && pgraft ctl restart --pending`;
 }

@@ -1,17 +1,6 @@
 import * as v from "valibot";
-import {
-  CLUSTER_RESPONSE,
-  FINDING_SCHEMA,
-  HISTORY_RECORD_SCHEMA,
-} from "../ha/schemas.ts";
-import {
-  described,
-  type JsonOf,
-  MISSING,
-  OF_MEMBER,
-  responseSchema,
-  UINT,
-} from "../platform/http/schemas.ts";
+import { CLUSTER_RESPONSE, FINDING_SCHEMA, HISTORY_RECORD_SCHEMA } from "../ha/schemas.ts";
+import { described, type JsonOf, MISSING, OF_MEMBER, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 /** The most lines that one request returns. */
 export const MAX_LOG_PAGE_LINES = 10_000;
@@ -20,10 +9,7 @@ const MEASURED = v.nullable(v.number());
 export const LOG_PAGE_RESPONSE = responseSchema("Lines, oldest first", {
   lines: v.array(v.string()),
   cursor: described(v.string(), "Give it as `after` to get the next lines"),
-  gap: described(
-    v.boolean(),
-    "Whether lines that were asked for may be missing before these",
-  ),
+  gap: described(v.boolean(), "Whether lines that were asked for may be missing before these"),
 });
 /** A part of the agent's or PostgreSQL's log. */
 export type LogPageJson = JsonOf<typeof LOG_PAGE_RESPONSE>;
@@ -34,14 +20,8 @@ const SESSION = v.object({
   user: v.nullable(v.string()),
   database: v.nullable(v.string()),
   application: v.string(),
-  client: described(
-    v.nullable(v.string()),
-    "The client's own address, also behind a router",
-  ),
-  router: described(
-    v.nullable(v.string()),
-    "The address of its router; null for a direct session",
-  ),
+  client: described(v.nullable(v.string()), "The client's own address, also behind a router"),
+  router: described(v.nullable(v.string()), "The address of its router; null for a direct session"),
   state: described(v.nullable(v.string()), "As in pg_stat_activity"),
   state_ms: described(v.nullable(UINT), "The time in this state"),
   transaction_ms: v.nullable(UINT),
@@ -51,34 +31,22 @@ const SESSION = v.object({
   blocking: described(v.boolean(), "Whether a session waits for this one"),
   session_start: described(v.string(), "Seconds since 1970"),
   statement_start: v.nullable(v.string()),
-  statement: described(
-    v.nullable(v.string()),
-    "Its first 1024 characters. Only for administrators",
-  ),
+  statement: described(v.nullable(v.string()), "Its first 1024 characters. Only for administrators"),
 });
 /** A session of PostgreSQL. */
 export type SessionJson = JsonOf<typeof SESSION>;
 
-export const SESSIONS_RESPONSE = responseSchema(
-  "The sessions of clients and of autovacuum",
-  {
-    sessions: described(
-      v.array(SESSION),
-      "At most 500 for each member: blocking ones first, idle ones last",
-    ),
-    totals: v.array(v.object({ ...OF_MEMBER, sessions: UINT })),
-    missing: MISSING,
-  },
-);
+export const SESSIONS_RESPONSE = responseSchema("The sessions of clients and of autovacuum", {
+  sessions: described(v.array(SESSION), "At most 500 for each member: blocking ones first, idle ones last"),
+  totals: v.array(v.object({ ...OF_MEMBER, sessions: UINT })),
+  missing: MISSING,
+});
 /** The sessions of the members. */
 export type SessionsJson = JsonOf<typeof SESSIONS_RESPONSE>;
 
 export const SIGNAL_RESPONSE = responseSchema("The signal was sent", {
   pid: UINT,
-  ended: described(
-    v.boolean(),
-    "Whether the statement or the session was seen to end",
-  ),
+  ended: described(v.boolean(), "Whether the statement or the session was seen to end"),
   waited_for_standbys: described(
     v.boolean(),
     "The terminated session had committed on the primary, but no standby had confirmed it",
@@ -97,18 +65,12 @@ const SLOT = v.object({
   wal_status: described(v.nullable(v.string()), "As in pg_replication_slots"),
   restart_lsn: v.nullable(v.string()),
   retained_bytes: described(UINT, "The WAL that the slot keeps"),
-  safe_bytes: described(
-    v.nullable(v.number()),
-    "How much more WAL may be written before the slot is lost",
-  ),
+  safe_bytes: described(v.nullable(v.number()), "How much more WAL may be written before the slot is lost"),
 });
 /** A replication slot. */
 export type SlotJson = JsonOf<typeof SLOT>;
 
-export const SLOTS_RESPONSE = responseSchema("The replication slots", {
-  slots: v.array(SLOT),
-  missing: MISSING,
-});
+export const SLOTS_RESPONSE = responseSchema("The replication slots", { slots: v.array(SLOT), missing: MISSING });
 
 export const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
   checks: v.array(v.object({
@@ -123,59 +85,43 @@ export const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
 /** The doctor's checks. */
 export type DoctorJson = JsonOf<typeof DOCTOR_RESPONSE>;
 
-export const AUDIT_RESPONSE = responseSchema(
-  "The changing calls that the members have answered since their start",
-  {
-    calls: described(
-      v.array(v.object({
-        ...OF_MEMBER,
-        at_ms: v.number(),
-        caller: v.string(),
-        from: v.string(),
-        call: v.string(),
-        request: described(v.string(), "Without its secrets"),
-        outcome: described(v.string(), "`done`, or the problem's code"),
-      })),
-      "Newest first",
-    ),
-    missing: MISSING,
-  },
-);
+export const AUDIT_RESPONSE = responseSchema("The changing calls that the members have answered since their start", {
+  calls: described(
+    v.array(v.object({
+      ...OF_MEMBER,
+      at_ms: v.number(),
+      caller: v.string(),
+      from: v.string(),
+      call: v.string(),
+      request: described(v.string(), "Without its secrets"),
+      outcome: described(v.string(), "`done`, or the problem's code"),
+    })),
+    "Newest first",
+  ),
+  missing: MISSING,
+});
 
-export const BUG_REPORT_RESPONSE = responseSchema(
-  "What a bug report needs, with secrets redacted",
-  {
-    created_at: v.string(),
-    created_by: described(v.string(), "The contacted node"),
-    version: v.string(),
-    missing: described(v.array(v.string()), "What could not be gathered"),
-    parts: described(
-      v.object({}),
-      "For people to read; the form may change with any version",
-    ),
-  },
-);
+export const BUG_REPORT_RESPONSE = responseSchema("What a bug report needs, with secrets redacted", {
+  created_at: v.string(),
+  created_by: described(v.string(), "The contacted node"),
+  version: v.string(),
+  missing: described(v.array(v.string()), "What could not be gathered"),
+  parts: described(v.object({}), "For people to read; the form may change with any version"),
+});
 
 const SAMPLE = v.object({
   at_ms: v.number(),
   writes: described(MEASURED, "Transactions that write, per second"),
-  commit_ms: described(
-    MEASURED,
-    "The time for a small commit, with the wait for standbys",
-  ),
-  lag_bytes: described(
-    MEASURED,
-    "How far the slowest standby's replay is behind",
-  ),
+  commit_ms: described(MEASURED, "The time for a small commit, with the wait for standbys"),
+  lag_bytes: described(MEASURED, "How far the slowest standby's replay is behind"),
   sessions: described(MEASURED, "The clients' sessions on all members"),
 });
 /** The cluster at one moment. A value is null if it could not be measured. */
 export type ChartSampleJson = JsonOf<typeof SAMPLE>;
 
-export const CHARTS_RESPONSE = responseSchema(
-  "The last hour, with a sample every five seconds",
-  { samples: described(v.array(SAMPLE), "Oldest first") },
-);
+export const CHARTS_RESPONSE = responseSchema("The last hour, with a sample every five seconds", {
+  samples: described(v.array(SAMPLE), "Oldest first"),
+});
 
 const MEMBER = v.object({
   id: UINT,
@@ -183,9 +129,7 @@ const MEMBER = v.object({
   answers: described(v.boolean(), "Whether this node hears its pgraft"),
   sessions: v.nullable(UINT),
   connection_limit: v.nullable(UINT),
-  disks: v.array(
-    v.object({ path: v.string(), free_bytes: UINT, size_bytes: UINT }),
-  ),
+  disks: v.array(v.object({ path: v.string(), free_bytes: UINT, size_bytes: UINT })),
   router: described(
     v.nullable(v.object({
       waiting: described(UINT, "Clients that wait for a primary"),
@@ -198,83 +142,50 @@ const MEMBER = v.object({
 /** A member's last measurements. */
 export type MemberVitalsJson = JsonOf<typeof MEMBER>;
 
-export const OVERVIEW_RESPONSE = responseSchema(
-  "All that the page's first screen shows",
-  {
-    node: described(UINT, "The node that answers"),
-    at_ms: v.number(),
-    right: described(
-      v.picklist(["read", "operate", "administer", "keys", "route"]),
-      "The caller's right",
-    ),
-    summary: v.object({
-      level: described(
-        v.picklist(["ok", "warning", "down"]),
-        "With a warning, clients can still write",
-      ),
-      text: v.string(),
-      detail: v.string(),
-    }),
-    cluster: v.object(CLUSTER_RESPONSE.entries),
-    members: v.array(MEMBER),
-    origins: described(
-      v.array(v.string()),
-      "The members' APIs, as a browser can call them",
-    ),
-    change: described(
-      v.nullable(HISTORY_RECORD_SCHEMA),
-      "The newest change of primary, also while it is under way",
-    ),
-    sample: described(v.nullable(SAMPLE), "The newest sample of the charts"),
-  },
-);
+export const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows", {
+  node: described(UINT, "The node that answers"),
+  at_ms: v.number(),
+  right: described(v.picklist(["read", "operate", "administer", "keys", "route"]), "The caller's right"),
+  summary: v.object({
+    level: described(v.picklist(["ok", "warning", "down"]), "With a warning, clients can still write"),
+    text: v.string(),
+    detail: v.string(),
+  }),
+  cluster: v.object(CLUSTER_RESPONSE.entries),
+  members: v.array(MEMBER),
+  origins: described(v.array(v.string()), "The members' APIs, as a browser can call them"),
+  change: described(v.nullable(HISTORY_RECORD_SCHEMA), "The newest change of primary, also while it is under way"),
+  sample: described(v.nullable(SAMPLE), "The newest sample of the charts"),
+});
 /** The page's first screen. */
 export type OverviewJson = JsonOf<typeof OVERVIEW_RESPONSE>;
 
-export const USERS_RESPONSE = responseSchema(
-  "The roles that may log in, without those of pgraft",
-  {
-    users: v.array(
-      v.object({
-        name: v.string(),
-        superuser: v.boolean(),
-        createdb: v.boolean(),
-        has_password: v.boolean(),
-        member_of: v.array(v.string()),
-      }),
-    ),
-  },
-);
+export const USERS_RESPONSE = responseSchema("The roles that may log in, without those of pgraft", {
+  users: v.array(v.object({
+    name: v.string(),
+    superuser: v.boolean(),
+    createdb: v.boolean(),
+    has_password: v.boolean(),
+    member_of: v.array(v.string()),
+  })),
+});
 /** The users of PostgreSQL. */
 export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
 
-export const DATABASES_RESPONSE = responseSchema(
-  "The databases, without templates",
-  {
-    databases: v.array(
-      v.object({
-        name: v.string(),
-        owner: v.string(),
-        encoding: v.string(),
-        collation: v.string(),
-        sessions: UINT,
-      }),
-    ),
-  },
-);
+export const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
+  databases: v.array(
+    v.object({ name: v.string(), owner: v.string(), encoding: v.string(), collation: v.string(), sessions: UINT }),
+  ),
+});
 /** The databases of PostgreSQL. */
 export type DatabasesJson = JsonOf<typeof DATABASES_RESPONSE>["databases"];
 
-export const CATALOG_CHANGED_RESPONSE = responseSchema(
-  "The change is committed under the sync rule",
-  { name: v.string() },
-);
+export const CATALOG_CHANGED_RESPONSE = responseSchema("The change is committed under the sync rule", {
+  name: v.string(),
+});
 
-export const LOCAL_LOGIN_RESPONSE = responseSchema(
-  "How root and the node's OS user log in on this machine",
-  {
-    id: UINT,
-    socket_directory: v.nullable(v.string()),
-    superuser: v.string(),
-  },
-);
+export const LOCAL_LOGIN_RESPONSE = responseSchema("How root and the node's OS user log in on this machine", {
+  id: UINT,
+  socket_directory: v.nullable(v.string()),
+  superuser: v.string(),
+});

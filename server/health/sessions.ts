@@ -2,11 +2,7 @@ import { type Clock, messageOf, pollUntil } from "../../base/mod.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { readServerLogPage } from "./logs.ts";
-import {
-  MAX_LOG_PAGE_LINES,
-  type SessionJson,
-  type SignalJson,
-} from "./schemas.ts";
+import { MAX_LOG_PAGE_LINES, type SessionJson, type SignalJson } from "./schemas.ts";
 
 const MAX_SESSIONS = 500;
 const MAX_STATEMENT_CHARS = 1024;
@@ -19,9 +15,7 @@ const CANCELLED_WAIT = "WARNING:  canceling wait for synchronous replication";
 const END_WAIT = { timeoutMs: 2000, everyMs: 20 };
 
 /** A session of this node. */
-type LocalSession =
-  & Omit<SessionJson, "member" | "member_id" | "router">
-  & { readonly client_port: number | null };
+type LocalSession = Omit<SessionJson, "member" | "member_id" | "router"> & { readonly client_port: number | null };
 
 /** The sessions of this node's PostgreSQL. */
 interface LocalSessions {
@@ -107,10 +101,7 @@ interface Attempt {
 }
 
 /** Lists the sessions, or only the one with a PID. */
-export async function querySessions(
-  query: InspectQuery,
-  pid: number | null,
-): Promise<LocalSessions> {
+export async function querySessions(query: InspectQuery, pid: number | null): Promise<LocalSessions> {
   const rows = await query<LocalSession & { total: number }>(SESSIONS, [pid]);
   return {
     // Cut here: PostgreSQL would stumble over a text from a database of another encoding.
@@ -146,15 +137,11 @@ export async function signalSession(
     throw new Problem("conflict", detail);
   }
   const remains = `select pid from ${CLIENT_ACTIVITY} where ${lasts}`;
-  const ended = await pollUntil(
-    async () => (await query(remains, [pid, start])).length === 0 || null,
-    { clock, ...END_WAIT },
-  ).catch(() => null);
-  return {
-    pid,
-    ended: ended !== null,
-    waited_for_standbys: attempt.waits_for_standbys === true,
-  };
+  const ended = await pollUntil(async () => (await query(remains, [pid, start])).length === 0 || null, {
+    clock,
+    ...END_WAIT,
+  }).catch(() => null);
+  return { pid, ended: ended !== null, waited_for_standbys: attempt.waits_for_standbys === true };
 }
 
 /**
@@ -162,19 +149,10 @@ export async function signalSession(
  *
  * @throws {Problem} If a wait for standbys was cancelled meanwhile.
  */
-export async function watchForCancelledWait(
-  serverLog: string,
-  cancel: () => Promise<SignalJson>,
-): Promise<SignalJson> {
-  const { cursor } = await readServerLogPage(serverLog, {
-    lines: 0,
-    after: "",
-  });
+export async function watchForCancelledWait(serverLog: string, cancel: () => Promise<SignalJson>): Promise<SignalJson> {
+  const { cursor } = await readServerLogPage(serverLog, { lines: 0, after: "" });
   const result = await cancel();
-  const { lines } = await readServerLogPage(serverLog, {
-    lines: MAX_LOG_PAGE_LINES,
-    after: cursor,
-  });
+  const { lines } = await readServerLogPage(serverLog, { lines: MAX_LOG_PAGE_LINES, after: cursor });
   if (!lines.some((line) => line.includes(CANCELLED_WAIT))) return result;
   throw new Problem(
     "outcome_unknown",

@@ -7,15 +7,12 @@ Deno.test("a cancel that hit a commit is not reported as a success", async () =>
   const sent = { pid: 7, ended: true, waited_for_standbys: false };
   const cancelLogging = (line: string): Promise<unknown> =>
     watchForCancelledWait(path, async () => {
-      await Deno.writeTextFile(path, `[7] ${line} due to user request\n`, {
-        append: true,
-      });
+      await Deno.writeTextFile(path, `[7] ${line} due to user request\n`, { append: true });
       return sent;
     });
   try {
     await assertRejects(
-      () =>
-        cancelLogging("WARNING:  canceling wait for synchronous replication"),
+      () => cancelLogging("WARNING:  canceling wait for synchronous replication"),
       Problem,
       "in its commit",
     );

@@ -12,32 +12,15 @@ import { eventsBetween, type ObservedState } from "./events.ts";
 const BEFORE: ObservedState = {
   stage: "running",
   waitingFor: null,
-  raft: {
-    role: "follower",
-    term: 3,
-    leaderId: 1,
-    removedAt: 0,
-    configurationIndex: 1,
-  },
-  members: [1, 2, 3].map((id) => ({
-    id,
-    role: "voter",
-    address: `10.0.0.${id}:7400`,
-  })),
+  raft: { role: "follower", term: 3, leaderId: 1, removedAt: 0, configurationIndex: 1 },
+  members: [1, 2, 3].map((id) => ({ id, role: "voter", address: `10.0.0.${id}:7400` })),
   cluster: EMPTY_STATE,
   settings: { heartbeatIntervalMs: null, electionTimeoutMs: null },
   isDiskFull: false,
   postgres: new Map(),
 };
 
-const MEMBER: DataMember = {
-  ...NEW_MEMBER,
-  id: 2,
-  host: "10.0.0.2",
-  port: 5432,
-  verifier: "",
-  version: "15.1",
-};
+const MEMBER: DataMember = { ...NEW_MEMBER, id: 2, host: "10.0.0.2", port: 5432, verifier: "", version: "15.1" };
 const GRANT: Grant = {
   epoch: 4,
   winner: { id: 2, incarnation: 9 },
@@ -71,9 +54,7 @@ const RECORD: HistoryRecord = {
   givenUp: [],
 };
 
-function raft(
-  change: Partial<ObservedState["raft"] & object>,
-): Partial<ObservedState> {
+function raft(change: Partial<ObservedState["raft"] & object>): Partial<ObservedState> {
   return BEFORE.raft ? { raft: { ...BEFORE.raft, ...change } } : {};
 }
 
@@ -95,29 +76,18 @@ interface Case {
 
 const CASES: readonly Case[] = [
   { name: "nothing", to: {}, want: [] },
-  {
-    name: "a leader that is lost",
-    to: raft({ leaderId: 0 }),
-    want: ["leader: No leader is known, in term 3"],
-  },
+  { name: "a leader that is lost", to: raft({ leaderId: 0 }), want: ["leader: No leader is known, in term 3"] },
   {
     name: "a term that goes on without a leader",
     from: raft({ leaderId: 0 }),
     to: raft({ leaderId: 0, term: 4 }),
     want: [],
   },
-  {
-    name: "the same leader in a later term",
-    to: raft({ term: 5 }),
-    want: ["leader: Node 1 leads in term 5"],
-  },
+  { name: "the same leader in a later term", to: raft({ term: 5 }), want: ["leader: Node 1 leads in term 5"] },
   {
     name: "this node's election",
     to: raft({ role: "leader", leaderId: 2, term: 4 }),
-    want: [
-      "leader: Node 2 leads in term 4",
-      "raft_role: This node is the leader, in term 4",
-    ],
+    want: ["leader: Node 2 leads in term 4", "raft_role: This node is the leader, in term 4"],
   },
   {
     name: "members that come, go and move",
@@ -146,18 +116,8 @@ const CASES: readonly Case[] = [
   {
     name: "a sealing",
     from: cluster({ phase: { kind: "open", epoch: 3, handover: null } }),
-    to: cluster({
-      phase: {
-        kind: "sealing",
-        epoch: 4,
-        attempt: { kind: "automatic" },
-        catchUp: null,
-      },
-    }),
-    want: [
-      "phase: Every member seals for epoch 4, because the primary is lost",
-      "primary: No primary is open",
-    ],
+    to: cluster({ phase: { kind: "sealing", epoch: 4, attempt: { kind: "automatic" }, catchUp: null } }),
+    want: ["phase: Every member seals for epoch 4, because the primary is lost", "primary: No primary is open"],
   },
   {
     name: "a new primary that is open",
@@ -178,10 +138,7 @@ const CASES: readonly Case[] = [
   {
     name: "wishes of an operator",
     to: cluster({ paused: true, mode: "strict" }),
-    want: [
-      "paused: Automatic failover is paused",
-      "mode: The synchronous mode is strict",
-    ],
+    want: ["paused: Automatic failover is paused", "mode: The synchronous mode is strict"],
   },
   {
     name: "what is said about a member",
@@ -212,12 +169,7 @@ const CASES: readonly Case[] = [
       configs: [{
         version: 1,
         parameters: { primary_conninfo: "password=secret", jit: "off" },
-        cluster: {
-          synchronousMode: "quorum",
-          maximumLagBytes: 0,
-          stallTimeoutMs: 5000,
-          kvQuotaBytes: 1 << 26,
-        },
+        cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
         hba: [],
         author: "a",
         comment: "",
@@ -231,42 +183,18 @@ const CASES: readonly Case[] = [
   {
     name: "timing of all nodes",
     to: { settings: { heartbeatIntervalMs: 50, electionTimeoutMs: 500 } },
-    want: [
-      "settings: All nodes have a heartbeat interval of 50 ms and an election timeout of 500 ms",
-    ],
+    want: ["settings: All nodes have a heartbeat interval of 50 ms and an election timeout of 500 ms"],
   },
   {
     name: "a standby in trouble",
-    from: {
-      postgres: new Map([[2, {
-        role: "standby",
-        state: "streaming",
-        trouble: null,
-      }]]),
-    },
-    to: {
-      postgres: new Map([[2, {
-        role: "standby",
-        state: "running",
-        trouble: "It is 7 bytes behind",
-      }]]),
-    },
-    want: [
-      "postgres: PostgreSQL of node 2 is running as standby: It is 7 bytes behind",
-    ],
+    from: { postgres: new Map([[2, { role: "standby", state: "streaming", trouble: null }]]) },
+    to: { postgres: new Map([[2, { role: "standby", state: "running", trouble: "It is 7 bytes behind" }]]) },
+    want: ["postgres: PostgreSQL of node 2 is running as standby: It is 7 bytes behind"],
   },
   {
     name: "a trouble whose numbers move",
-    from: {
-      postgres: new Map([[2, { role: "none", state: "failed", trouble: "7" }]]),
-    },
-    to: {
-      postgres: new Map([[2, {
-        role: "none",
-        state: "failed",
-        trouble: "1234",
-      }]]),
-    },
+    from: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "7" }]]) },
+    to: { postgres: new Map([[2, { role: "none", state: "failed", trouble: "1234" }]]) },
     want: [],
   },
 ];

@@ -3,11 +3,7 @@ import { whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/routes.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
-import {
-  memberPostgresToJson,
-  primaryToJson,
-  syncToJson,
-} from "../ha/responses.ts";
+import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/responses.ts";
 import {
   CLUSTER_RESPONSE,
   type ClusterJson,
@@ -26,17 +22,8 @@ import {
   respondWith,
 } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import {
-  jsonResponse,
-  type Route,
-  type RouteCall,
-  type RouteResponse,
-} from "../platform/http/route.ts";
-import {
-  type JsonOf,
-  STATUS_RESPONSE,
-  type StatusJson,
-} from "../platform/http/schemas.ts";
+import { jsonResponse, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
+import { type JsonOf, STATUS_RESPONSE, type StatusJson } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 
@@ -61,27 +48,9 @@ export function showRoute<S extends Parameters<typeof jsonAnswers>[0]>(
 /** The routes that show this node and its cluster. */
 export function clusterRoutes(ha: Ha, cluster: () => ClusterJson): Route[] {
   return [
-    showRoute(
-      "/v1/status",
-      "read",
-      "This node",
-      STATUS_RESPONSE,
-      () => statusToJson(ha),
-    ),
-    showRoute(
-      "/v1/cluster",
-      "read",
-      "The cluster as this node sees it",
-      CLUSTER_RESPONSE,
-      cluster,
-    ),
-    showRoute(
-      "/v1/nodes",
-      "read",
-      "The members",
-      NODES_RESPONSE,
-      () => nodesToJson(ha.node),
-    ),
+    showRoute("/v1/status", "read", "This node", STATUS_RESPONSE, () => statusToJson(ha)),
+    showRoute("/v1/cluster", "read", "The cluster as this node sees it", CLUSTER_RESPONSE, cluster),
+    showRoute("/v1/nodes", "read", "The members", NODES_RESPONSE, () => nodesToJson(ha.node)),
     defineRoute({
       method: "GET",
       path: "/v1/nodes/:id",
@@ -89,8 +58,7 @@ export function clusterRoutes(ha: Ha, cluster: () => ClusterJson): Route[] {
       summary: "One member",
       params: { id: MEMBER_ID_PARAMETER },
       answers: jsonAnswers(NODE_RESPONSE),
-      handle: ({ params }) =>
-        respondWith(NODE_RESPONSE, requireNode(ha.node, params.id)),
+      handle: ({ params }) => respondWith(NODE_RESPONSE, requireNode(ha.node, params.id)),
     }),
     defineRoute({
       method: "GET",
@@ -98,14 +66,7 @@ export function clusterRoutes(ha: Ha, cluster: () => ClusterJson): Route[] {
       access: "read",
       summary: "Whether a node may be restarted now",
       query: {
-        node: optionalIntegerParameter(
-          null,
-          "The node to restart; any node if omitted",
-          {
-            min: 1,
-            max: 1000,
-          },
-        ),
+        node: optionalIntegerParameter(null, "The node to restart; any node if omitted", { min: 1, max: 1000 }),
       },
       answers: jsonAnswers(RESTART_CHECK_RESPONSE),
       handle: ({ query }) => checkRestart(ha, query.node),
@@ -171,38 +132,22 @@ export function clusterToJson(ha: Ha): ClusterView {
 }
 
 /** Checks whether a node may be restarted now. If not, throws a conflict with the reason. */
-function checkRestart(
-  ha: Ha,
-  node: number | null,
-): RouteResponse {
+function checkRestart(ha: Ha, node: number | null): RouteResponse {
   const raft = ha.node.status();
   if (node !== null) requireNode(ha.node, node);
 
-  const why = whyNotRestart(
-    ha.state(),
-    ha.reports.observations(),
-    groupOf(ha.node, raft),
-    node,
-  );
+  const why = whyNotRestart(ha.state(), ha.reports.observations(), groupOf(ha.node, raft), node);
   if (why !== null) throw new Problem("conflict", why);
   return respondWith(RESTART_CHECK_RESPONSE, { allowed: true });
 }
 
-function memberToJson(
-  ha: Ha,
-  raft: RaftStatus,
-  member: MemberStatus,
-): MemberJson {
+function memberToJson(ha: Ha, raft: RaftStatus, member: MemberStatus): MemberJson {
   const { api, ...identity } = ha.node.describe(member);
   return {
     ...identity,
     role: "none",
     state: ha.node.isReachable(member) ? "running" : "stopped",
-    raft: member.id === raft.leaderId
-      ? "leader"
-      : member.role === "learner"
-      ? "learner"
-      : "follower",
+    raft: member.id === raft.leaderId ? "leader" : member.role === "learner" ? "learner" : "follower",
     raft_address: member.address,
     api,
     last_contact_ms: ha.node.lastContactMs(member),
@@ -215,8 +160,7 @@ function nodesToJson(node: LocalNode): JsonOf<typeof NODES_RESPONSE> {
   const { members, leaderId, configurationIndex } = node.status();
   const nodes = members.map((member) => {
     const { id, incarnation, role } = member;
-    const { api = "", version = "", protocol = null } =
-      node.state(MEMBER_TABLE).get(id) ?? {};
+    const { api = "", version = "", protocol = null } = node.state(MEMBER_TABLE).get(id) ?? {};
     return {
       id,
       incarnation,

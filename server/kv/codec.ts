@@ -42,14 +42,9 @@ type Fields = Readonly<Record<string, Codec<unknown>>>;
 /** A field is optional if its codec accepts `undefined`. */
 export type Struct<F> =
   & { readonly [K in keyof F]?: ValueOf<F[K]> }
-  & {
-    readonly [K in keyof F as undefined extends ValueOf<F[K]> ? never : K]:
-      ValueOf<F[K]>;
-  };
+  & { readonly [K in keyof F as undefined extends ValueOf<F[K]> ? never : K]: ValueOf<F[K]> };
 
-type Union<V> = {
-  [K in keyof V]: { readonly type: K } & Struct<V[K]>;
-}[keyof V];
+type Union<V> = { [K in keyof V]: { readonly type: K } & Struct<V[K]> }[keyof V];
 
 /** A whole number from 0 to 2^53 - 1. */
 export const NUMBER: Codec<number> = { write: writeVarint, read: readVarint };
@@ -58,10 +53,7 @@ export const OPTIONAL_NUMBER: Codec<number | undefined> = {
   write: (writer, value = 0) => writeVarint(writer, value),
   read: readVarint,
 };
-export const BYTE_STRING: Codec<ByteString> = {
-  write: writeLengthPrefixed,
-  read: readByteString,
-};
+export const BYTE_STRING: Codec<ByteString> = { write: writeLengthPrefixed, read: readByteString };
 export const BOOLEAN: Codec<boolean> = oneOf([false, true]);
 
 /** One byte: the value's position in `values`. */
@@ -119,17 +111,16 @@ export function struct<F extends Fields>(fields: F): Codec<Struct<F>> {
 }
 
 /** Structs that differ in `type`. A variant is stored as its position, so add new ones at the end. */
-export function union<V extends Record<string, Fields>>(
-  variants: V,
-): Codec<Union<V>> {
+export function union<V extends Record<string, Fields>>(variants: V): Codec<Union<V>> {
   const tag = oneOf(Object.keys(variants));
   const codecs = new Map(
-    Object.entries(variants).map((
-      [type, fields],
-    ) => [
+    Object.entries(variants).map(([type, fields]) => [
       type,
       struct<Fields>({
-        type: { write: () => {}, read: () => type },
+        type: {
+          write: () => {},
+          read: () => type,
+        },
         ...fields,
       }),
     ]),
@@ -158,10 +149,7 @@ export function decode<T>(codec: Codec<T>, data: Uint8Array): T | null {
 }
 
 /** Encodes the result of an operation that was carried out. */
-export function encodeAccepted<T>(
-  codec: Codec<T>,
-  result: NoInfer<T>,
-): Uint8Array {
+export function encodeAccepted<T>(codec: Codec<T>, result: NoInfer<T>): Uint8Array {
   const writer = createVarintWriter(RESULT_BYTES);
   writeByte(writer, ACCEPTED);
   codec.write(writer, result);
@@ -169,10 +157,7 @@ export function encodeAccepted<T>(
 }
 
 /** @throws {RangeError} If the bytes are neither a result nor a refusal. */
-export function decodeResult<T>(
-  codec: Codec<T>,
-  data: Uint8Array,
-): T | MachineRefusal {
+export function decodeResult<T>(codec: Codec<T>, data: Uint8Array): T | MachineRefusal {
   const result = decodeMachineRefusal(data) ?? decode(codec, data.subarray(1));
   if (result === null) throw unreadableResultError();
   return result;

@@ -1,17 +1,7 @@
 import type { MemberStatus } from "../../raft/mod.ts";
-import {
-  defineRoute,
-  jsonAnswers,
-  respondWith,
-  type RouteBody,
-} from "../platform/http/define_route.ts";
+import { defineRoute, jsonAnswers, respondWith, type RouteBody } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type {
-  ResponseSpecs,
-  Route,
-  RouteCall,
-  RouteResponse,
-} from "../platform/http/route.ts";
+import type { ResponseSpecs, Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import {
@@ -32,20 +22,8 @@ import {
   UNSIGNED_FIELD,
   unsupportedField,
 } from "./etcd_body.ts";
-import {
-  type KvListing,
-  type KvMachine,
-  REVISION_COMPACTED,
-  REVISION_IN_FUTURE,
-} from "./machine.ts";
-import type {
-  KvComparison,
-  KvRange,
-  KvRecord,
-  KvRelation,
-  KvStep,
-  KvStepResult,
-} from "./operation.ts";
+import { type KvListing, type KvMachine, REVISION_COMPACTED, REVISION_IN_FUTURE } from "./machine.ts";
+import type { KvComparison, KvRange, KvRecord, KvRelation, KvStep, KvStepResult } from "./operation.ts";
 import { commitKvOperation, requireKeys } from "./routes.ts";
 import {
   ETCD_DELETE_RESPONSE,
@@ -63,11 +41,7 @@ import { KV } from "./state.ts";
 
 /** The maximum number of keys that a range returns, and the default limit. */
 const MAX_RANGE = 10_000;
-const ETCD_DELETE_FIELDS = {
-  key: KEY_FIELD,
-  range_end: BYTES_FIELD,
-  prev_kv: BOOLEAN_FIELD,
-};
+const ETCD_DELETE_FIELDS = { key: KEY_FIELD, range_end: BYTES_FIELD, prev_kv: BOOLEAN_FIELD };
 
 const ETCD_PUT_FIELDS = {
   key: KEY_FIELD,
@@ -102,18 +76,11 @@ interface EtcdRoute<F extends EtcdFields> {
   readonly summary: string;
   readonly fields: F;
   readonly answers: ResponseSpecs;
-  readonly handle: (
-    node: LocalNode,
-    body: EtcdValues<F>,
-    call: RouteCall,
-  ) => Promise<RouteResponse> | RouteResponse;
+  readonly handle: (node: LocalNode, body: EtcdValues<F>, call: RouteCall) => Promise<RouteResponse> | RouteResponse;
 }
 
 /** Creates a route that follows the conventions of etcd's gateway. */
-export function etcdRoute<F extends EtcdFields>(
-  node: LocalNode,
-  { fields, handle, ...rest }: EtcdRoute<F>,
-): Route {
+export function etcdRoute<F extends EtcdFields>(node: LocalNode, { fields, handle, ...rest }: EtcdRoute<F>): Route {
   const body: RouteBody<EtcdValues<F>> = etcdBody(fields);
   return defineRoute({
     ...rest,
@@ -174,9 +141,7 @@ export function etcdRoutes(node: LocalNode): Route[] {
 
 async function put(
   node: LocalNode,
-  { key, value, lease, prev_kv: withPrevious }: EtcdValues<
-    typeof ETCD_PUT_FIELDS
-  >,
+  { key, value, lease, prev_kv: withPrevious }: EtcdValues<typeof ETCD_PUT_FIELDS>,
   call: RouteCall,
 ): Promise<RouteResponse> {
   const result = await commitKvOperation(node, call, {
@@ -190,10 +155,7 @@ async function put(
   const header = etcdHeader(node, result.revision);
   const previous = result.type === "put" ? result.previous : null;
   if (!previous) return respondWith(ETCD_PUT_RESPONSE, { header });
-  return respondWith(ETCD_PUT_RESPONSE, {
-    header,
-    prev_kv: recordToEtcd(previous),
-  });
+  return respondWith(ETCD_PUT_RESPONSE, { header, prev_kv: recordToEtcd(previous) });
 }
 
 async function range(
@@ -207,9 +169,7 @@ async function range(
   const kv = node.state(KV);
   const limit = rangeLimitOf(body);
   const answer = await node.readAt(body.serializable, () => ({
-    listing: body.revision > 0
-      ? listAtRevision(kv, range, body.revision, limit)
-      : listRange(kv, range, limit),
+    listing: body.revision > 0 ? listAtRevision(kv, range, body.revision, limit) : listRange(kv, range, limit),
     revision: kv.revision(),
   }));
   const { records, count, more } = answer.listing;
@@ -225,33 +185,21 @@ async function range(
 
 /** How many keys a range returns. As in etcd, a limit of 0 or less counts as unset. */
 function rangeLimitOf(
-  { limit, count_only: countOnly }: Pick<
-    EtcdValues<typeof ETCD_RANGE_FIELDS>,
-    "limit" | "count_only"
-  >,
+  { limit, count_only: countOnly }: Pick<EtcdValues<typeof ETCD_RANGE_FIELDS>, "limit" | "count_only">,
 ): number {
   if (countOnly) return 0;
   return limit > 0 ? Math.min(limit, MAX_RANGE) : MAX_RANGE;
 }
 
 /** Reads a range at a revision. Throws if the revision is in the future or compacted. */
-function listAtRevision(
-  kv: KvMachine,
-  range: KvRange,
-  revision: number,
-  limit: number,
-): KvListing {
+function listAtRevision(kv: KvMachine, range: KvRange, revision: number, limit: number): KvListing {
   if (revision > kv.revision()) throw etcdProblem(REVISION_IN_FUTURE);
   const listing = kv.listAt(range, revision, { limit });
   if (listing) return listing;
   throw etcdProblem(REVISION_COMPACTED);
 }
 
-function listRange(
-  kv: KvMachine,
-  range: KvRange,
-  limit: number,
-): KvListing {
+function listRange(kv: KvMachine, range: KvRange, limit: number): KvListing {
   if (range.rangeEnd !== "") return kv.list(range, { limit });
   const record = kv.get(range.key);
   const records = record && limit > 0 ? [record] : [];
@@ -277,18 +225,14 @@ async function remove(
   return respondWith(ETCD_DELETE_RESPONSE, {
     header,
     deleted: String(deleted),
-    ...(withPrevious
-      ? { prev_kvs: previous.map((record) => recordToEtcd(record)) }
-      : {}),
+    ...(withPrevious ? { prev_kvs: previous.map((record) => recordToEtcd(record)) } : {}),
   });
 }
 
 function status(node: LocalNode): RouteResponse {
   const raft = node.status();
   const size = String(node.state(KV).sizeBytes());
-  const isLearner = raft.members.some(({ id, role }) =>
-    id === node.id && role === "learner"
-  );
+  const isLearner = raft.members.some(({ id, role }) => id === node.id && role === "learner");
   return respondWith(ETCD_STATUS_RESPONSE, {
     header: etcdHeader(node, node.state(KV).revision()),
     version: node.version,
@@ -303,10 +247,7 @@ function status(node: LocalNode): RouteResponse {
 }
 
 /** The `header` field of every etcd response. */
-export function etcdHeader(
-  node: LocalNode,
-  revision: number,
-): EtcdHeaderJson {
+export function etcdHeader(node: LocalNode, revision: number): EtcdHeaderJson {
   return {
     cluster_id: node.clusterNumber,
     member_id: String(node.id),
@@ -315,10 +256,7 @@ export function etcdHeader(
   };
 }
 
-export function recordToEtcd(
-  record: KvRecord,
-  keysOnly = false,
-): EtcdRecordJson {
+export function recordToEtcd(record: KvRecord, keysOnly = false): EtcdRecordJson {
   return {
     key: btoa(record.key),
     create_revision: String(record.createRevision),
@@ -341,9 +279,7 @@ const COMPARE = {
 };
 const STEP = {
   request_put: optionalField(objectField(ETCD_PUT_FIELDS)),
-  request_range: optionalField(
-    objectField({ ...ETCD_RANGE_FIELDS, revision: unsupportedField(0, "0") }),
-  ),
+  request_range: optionalField(objectField({ ...ETCD_RANGE_FIELDS, revision: unsupportedField(0, "0") })),
   request_delete_range: optionalField(objectField(ETCD_DELETE_FIELDS)),
   request_txn: nestedTransactionField(),
 };
@@ -356,9 +292,7 @@ const TRANSACTION = {
 type Step = EtcdValues<typeof STEP>;
 type TransactionBody = EtcdValues<typeof TRANSACTION>;
 
-const RELATIONS: Readonly<
-  Record<EtcdValues<typeof COMPARE>["result"], KvRelation>
-> = {
+const RELATIONS: Readonly<Record<EtcdValues<typeof COMPARE>["result"], KvRelation>> = {
   EQUAL: "equal",
   GREATER: "greater",
   LESS: "less",
@@ -385,19 +319,12 @@ function nestedTransactionField(): EtcdField<null> {
     schema: { type: "null" },
     read(name, value): null {
       if (value === undefined || value === null) return null;
-      throw new Problem(
-        "bad_request",
-        `${name}: nested transactions are not supported; list their steps instead`,
-      );
+      throw new Problem("bad_request", `${name}: nested transactions are not supported; list their steps instead`);
     },
   };
 }
 
-async function transact(
-  node: LocalNode,
-  body: TransactionBody,
-  call: RouteCall,
-): Promise<RouteResponse> {
+async function transact(node: LocalNode, body: TransactionBody, call: RouteCall): Promise<RouteResponse> {
   const result = await commitKvOperation(node, call, {
     type: "transaction",
     comparisons: body.compare.map(comparisonOf),
@@ -411,9 +338,7 @@ async function transact(
   }
   const { succeeded, answers } = result;
   const steps = succeeded ? body.success : body.failure;
-  const responses = answers.map((answer, at) =>
-    responseOf(answer, steps[at] ?? null)
-  );
+  const responses = answers.map((answer, at) => responseOf(answer, steps[at] ?? null));
   return respondWith(ETCD_TXN_RESPONSE, {
     header,
     ...(succeeded ? { succeeded } : {}),
@@ -426,9 +351,7 @@ function comparisonOf(compare: EtcdValues<typeof COMPARE>): KvComparison {
   return {
     ...keyRangeOf(compare),
     relation: RELATIONS[compare.result],
-    operand: target === "VALUE"
-      ? { type: "value", value: compare.value }
-      : numberOperand(compare, target),
+    operand: target === "VALUE" ? { type: "value", value: compare.value } : numberOperand(compare, target),
   };
 }
 
@@ -440,10 +363,7 @@ function numberOperand(
     case "VERSION":
       return { type: "version", number: compare.version };
     case "CREATE":
-      return {
-        type: "create_revision",
-        number: compare.create_revision,
-      };
+      return { type: "create_revision", number: compare.create_revision };
     case "MOD":
       return { type: "mod_revision", number: compare.mod_revision };
   }
@@ -466,16 +386,10 @@ function stepOf(step: Step, name: string): KvStep {
     const returnPrevious = remove.prev_kv;
     return { type: "delete", ...keyRangeOf(remove), returnPrevious };
   }
-  throw new Problem(
-    "bad_request",
-    `${name}: send request_put, request_range or request_delete_range`,
-  );
+  throw new Problem("bad_request", `${name}: send request_put, request_range or request_delete_range`);
 }
 
-function responseOf(
-  answer: KvStepResult,
-  step: Step | null,
-): EtcdStepJson {
+function responseOf(answer: KvStepResult, step: Step | null): EtcdStepJson {
   const header = { revision: String(answer.revision) };
   switch (answer.type) {
     case "put": {
@@ -488,9 +402,7 @@ function responseOf(
         response_delete_range: {
           header,
           ...(answer.deleted > 0 ? { deleted: String(answer.deleted) } : {}),
-          ...(answer.previous.length > 0
-            ? { prev_kvs: answer.previous.map((one) => recordToEtcd(one)) }
-            : {}),
+          ...(answer.previous.length > 0 ? { prev_kvs: answer.previous.map((one) => recordToEtcd(one)) } : {}),
         },
       };
     case "range": {
@@ -533,10 +445,7 @@ function listMembers(node: LocalNode): RouteResponse {
 }
 
 /** As in etcd, a member that has not started yet has no name and no client URL. */
-function memberToEtcd(
-  { machine, schemes }: LocalNode,
-  { id, address, role }: MemberStatus,
-): EtcdMemberJson {
+function memberToEtcd({ machine, schemes }: LocalNode, { id, address, role }: MemberStatus): EtcdMemberJson {
   const info = machine.get(MEMBER_TABLE).get(id);
   return {
     ID: String(id),

@@ -1,9 +1,5 @@
 import { isObject, present } from "../../base/mod.ts";
-import {
-  fromBase64,
-  parseJsonObject,
-  type RouteBody,
-} from "../platform/http/define_route.ts";
+import { fromBase64, parseJsonObject, type RouteBody } from "../platform/http/define_route.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
 import type { JsonSchema } from "../platform/http/route.ts";
 import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./machine.ts";
@@ -21,9 +17,7 @@ export interface EtcdField<T> {
 export type EtcdFields = Readonly<Record<string, EtcdField<unknown>>>;
 
 /** The parsed values of the fields. */
-export type EtcdValues<F extends EtcdFields> = {
-  readonly [K in keyof F]: F[K] extends EtcdField<infer T> ? T : never;
-};
+export type EtcdValues<F extends EtcdFields> = { readonly [K in keyof F]: F[K] extends EtcdField<infer T> ? T : never };
 
 function invalidField(name: string, detail: string): Problem {
   return new Problem("bad_request", `${name}: ${detail}`);
@@ -82,9 +76,7 @@ export const BOOLEAN_FIELD: EtcdField<boolean> = {
 };
 
 /** An etcd field that pgraft does not support. Only values without effect are accepted. */
-export function unsupportedField(
-  ...accepted: readonly unknown[]
-): EtcdField<null> {
+export function unsupportedField(...accepted: readonly unknown[]): EtcdField<null> {
   return {
     schema: { enum: accepted },
     read(name, value): null {
@@ -95,9 +87,7 @@ export function unsupportedField(
 }
 
 /** A body in etcd's JSON. As in etcd, unknown fields are ignored. */
-export function etcdBody<F extends EtcdFields>(
-  fields: F,
-): RouteBody<EtcdValues<F>> {
+export function etcdBody<F extends EtcdFields>(fields: F): RouteBody<EtcdValues<F>> {
   const field = objectField(fields);
   return {
     schema: field.schema,
@@ -107,22 +97,16 @@ export function etcdBody<F extends EtcdFields>(
 }
 
 /** A nested object. Errors name its fields by their full path. */
-export function objectField<F extends EtcdFields>(
-  fields: F,
-): EtcdField<EtcdValues<F>> {
+export function objectField<F extends EtcdFields>(fields: F): EtcdField<EtcdValues<F>> {
   const entries = Object.entries(fields).map(([name, field]) => {
     const camel = camelCase(name);
     return [name, field, camel === name ? null : camel] as const;
   });
-  const required = entries.filter(([, { required }]) => required).map((
-    [name],
-  ) => name);
+  const required = entries.filter(([, { required }]) => required).map(([name]) => name);
   return {
     schema: {
       type: "object",
-      properties: Object.fromEntries(
-        entries.map(([name, { schema }]) => [name, schema]),
-      ),
+      properties: Object.fromEntries(entries.map(([name, { schema }]) => [name, schema])),
       ...(required.length > 0 ? { required } : {}),
     },
     read(path, value): EtcdValues<F> {
@@ -131,9 +115,7 @@ export function objectField<F extends EtcdFields>(
       const read: Record<string, unknown> = {};
       for (const [name, field, other] of entries) {
         // Accept snake_case and camelCase, as etcd's gateway does.
-        const given = other === null
-          ? value[name]
-          : value[name] ?? value[other];
+        const given = other === null ? value[name] : value[name] ?? value[other];
         read[name] = field.read(prefix + name, given);
       }
       return read as EtcdValues<F>;
@@ -146,13 +128,8 @@ function camelCase(name: string): string {
 }
 
 /** A field that is null if absent. */
-export function optionalField<T>(
-  { schema, read }: EtcdField<T>,
-): EtcdField<T | null> {
-  return {
-    schema,
-    read: (name, value) => value === undefined ? null : read(name, value),
-  };
+export function optionalField<T>({ schema, read }: EtcdField<T>): EtcdField<T | null> {
+  return { schema, read: (name, value) => value === undefined ? null : read(name, value) };
 }
 
 /** A list; empty if absent. */
@@ -167,9 +144,7 @@ export function listField<T>(item: EtcdField<T>): EtcdField<readonly T[]> {
 }
 
 /** An enum, given by name or by number; the first value if absent. */
-export function enumField<const T extends string>(
-  ...names: readonly [T, ...T[]]
-): EtcdField<T> {
+export function enumField<const T extends string>(...names: readonly [T, ...T[]]): EtcdField<T> {
   return {
     schema: { enum: [...names, ...names.keys()] },
     read(name, value = names[0]): T {
@@ -182,27 +157,23 @@ export function enumField<const T extends string>(
 
 /** The range that `key` and `range_end` mean. */
 export function keyRangeOf(
-  { key, range_end: rangeEnd }: {
-    readonly key: string;
-    readonly range_end: string;
-  },
+  { key, range_end: rangeEnd }: { readonly key: string; readonly range_end: string },
 ): KvRange {
   // A key of one zero byte starts the range at the first key.
   return { key: key === "\0" && rangeEnd !== "" ? "" : key, rangeEnd };
 }
 
 /** The gRPC status code and the problem code of each etcd error. */
-const KINDS: ReadonlyMap<string, readonly [grpc: number, code: ProblemCode]> =
-  new Map([
-    ["etcdserver: key is not provided", [3, "bad_request"]],
-    ["etcdserver: duplicate key given in txn request", [3, "bad_request"]],
-    ["etcdserver: too many operations in txn request", [3, "bad_request"]],
-    ["etcdserver: requested lease not found", [5, "not_found"]],
-    ["etcdserver: lease already exists", [9, "bad_request"]],
-    ["etcdserver: too large lease TTL", [11, "bad_request"]],
-    [REVISION_COMPACTED, [11, "bad_request"]],
-    [REVISION_IN_FUTURE, [11, "bad_request"]],
-  ]);
+const KINDS: ReadonlyMap<string, readonly [grpc: number, code: ProblemCode]> = new Map([
+  ["etcdserver: key is not provided", [3, "bad_request"]],
+  ["etcdserver: duplicate key given in txn request", [3, "bad_request"]],
+  ["etcdserver: too many operations in txn request", [3, "bad_request"]],
+  ["etcdserver: requested lease not found", [5, "not_found"]],
+  ["etcdserver: lease already exists", [9, "bad_request"]],
+  ["etcdserver: too large lease TTL", [11, "bad_request"]],
+  [REVISION_COMPACTED, [11, "bad_request"]],
+  [REVISION_IN_FUTURE, [11, "bad_request"]],
+]);
 
 /** Whether a message is one of etcd's errors. */
 export function isEtcdError(sentence: string): boolean {

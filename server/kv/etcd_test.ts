@@ -1,9 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import {
-  type ApiTestNode,
-  type TestJson,
-  withNode,
-} from "../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 /**
  * A request and etcd 3.4's answer to it, without the header and on an empty store. Revisions are one
@@ -11,24 +7,9 @@ import {
  */
 type Exchange = readonly [route: string, request: TestJson, answer: TestJson];
 
-const A = {
-  key: "YQ==",
-  create_revision: "1",
-  mod_revision: "2",
-  version: "2",
-};
-const B = {
-  key: "Yg==",
-  create_revision: "3",
-  mod_revision: "3",
-  version: "1",
-};
-const BB = {
-  key: "YmI=",
-  create_revision: "4",
-  mod_revision: "4",
-  version: "1",
-};
+const A = { key: "YQ==", create_revision: "1", mod_revision: "2", version: "2" };
+const B = { key: "Yg==", create_revision: "3", mod_revision: "3", version: "1" };
+const BB = { key: "YmI=", create_revision: "4", mod_revision: "4", version: "1" };
 const [ONE, TWO] = ["MQ==", "Mg=="];
 const EVERYTHING = { key: "AA==", range_end: "AA==" };
 
@@ -42,34 +23,18 @@ const EXCHANGES: readonly Exchange[] = [
   ["range", { key: "YQ==" }, { kvs: [{ ...A, value: TWO }], count: "1" }],
   ["range", { key: "Yg==" }, { kvs: [B], count: "1" }],
   ["range", { key: "eg==" }, {}],
-  ["range", { key: "YQ==", range_end: "Yw==", limit: "1" }, {
-    kvs: [{ ...A, value: TWO }],
-    more: true,
-    count: "3",
-  }],
-  ["range", { ...EVERYTHING, keys_only: true }, {
-    kvs: [A, B, BB],
-    count: "3",
-  }],
+  ["range", { key: "YQ==", range_end: "Yw==", limit: "1" }, { kvs: [{ ...A, value: TWO }], more: true, count: "3" }],
+  ["range", { ...EVERYTHING, keys_only: true }, { kvs: [A, B, BB], count: "3" }],
   ["range", { ...EVERYTHING, count_only: true }, { count: "3" }],
   ["range", { ...EVERYTHING, limit: -1, serializable: true }, {
     kvs: [{ ...A, value: TWO }, B, { ...BB, value: ONE }],
     count: "3",
   }],
-  ["range", { key: "Yg==", range_end: "AA==" }, {
-    kvs: [B, { ...BB, value: ONE }],
-    count: "2",
-  }],
+  ["range", { key: "Yg==", range_end: "AA==" }, { kvs: [B, { ...BB, value: ONE }], count: "2" }],
   ["range", { key: "eg==", count_only: true }, {}],
-  ["range", { key: "YQ==", nonsense: 1 }, {
-    kvs: [{ ...A, value: TWO }],
-    count: "1",
-  }],
+  ["range", { key: "YQ==", nonsense: 1 }, { kvs: [{ ...A, value: TWO }], count: "1" }],
   ["deleterange", { key: "eg==" }, {}],
-  ["deleterange", { key: "YQ==", prev_kv: true }, {
-    deleted: "1",
-    prev_kvs: [{ ...A, value: TWO }],
-  }],
+  ["deleterange", { key: "YQ==", prev_kv: true }, { deleted: "1", prev_kvs: [{ ...A, value: TWO }] }],
   ["deleterange", EVERYTHING, { deleted: "2" }],
   ["range", EVERYTHING, {}],
 ];
@@ -83,18 +48,11 @@ Deno.test("etcd's routes answer field by field as etcd does", () =>
       assertEquals([status, rest], [200, want], JSON.stringify(request));
       revisions.push(checkHeader(header));
     }
-    assertEquals(
-      revisions,
-      "1 2 3 4 4 4 4 4 4 4 4 4 4 4 4 5 6 6".split(" "),
-    );
+    assertEquals(revisions, "1 2 3 4 4 4 4 4 4 4 4 4 4 4 4 5 6 6".split(" "));
   }));
 
 function checkHeader(header: unknown): unknown {
-  const { cluster_id, member_id, revision, raft_term, ...more } =
-    header as Record<
-      string,
-      string
-    >;
+  const { cluster_id, member_id, revision, raft_term, ...more } = header as Record<string, string>;
   assertMatch(cluster_id ?? "", /^[1-9]\d{0,19}$/);
   assertMatch(raft_term ?? "", /^[1-9]\d*$/);
   assertEquals([member_id, more], ["1", {}]);
@@ -132,11 +90,7 @@ Deno.test("etcd's routes refuse what etcd does, and what they can't do", () =>
       ["range", { key: "YQ==", keys_only: "yes" }, /^keys_only: /],
       ["range", { key: "YQ==", revision: "x" }, /^revision: /],
       ["range", { ...EVERYTHING, sort_order: "DESCEND" }, /^sort_order: /],
-      [
-        "range",
-        { ...EVERYTHING, min_mod_revision: "3" },
-        /^min_mod_revision: /,
-      ],
+      ["range", { ...EVERYTHING, min_mod_revision: "3" }, /^min_mod_revision: /],
       ["put", { key: "YQ==", lease: "-1" }, /^lease: /],
       ["put", { key: "YQ==", ignore_value: true }, /^ignore_value: /],
     ];
@@ -193,16 +147,10 @@ Deno.test("a transaction of etcd's takes one list or the other by what it compar
     await ask("POST", "/v3/kv/put", { key: "YQ==", value: ONE });
     await ask("POST", "/v3/kv/put", { key: "YQ==", value: TWO });
     for (const [compare, want] of COMPARES) {
-      const { status, body } = await ask("POST", "/v3/kv/txn", {
-        compare: [{ key: "YQ==", ...compare }],
-      });
+      const { status, body } = await ask("POST", "/v3/kv/txn", { compare: [{ key: "YQ==", ...compare }] });
       const { header, ...rest } = body;
       const text = JSON.stringify(compare);
-      assertEquals(
-        [status, rest],
-        [200, want ? { succeeded: true } : {}],
-        text,
-      );
+      assertEquals([status, rest], [200, want ? { succeeded: true } : {}], text);
       assertEquals(checkHeader(header), "2");
     }
   }));
@@ -227,28 +175,10 @@ Deno.test("a transaction of etcd's answers step by step, in one revision", () =>
     assertEquals(rest, {
       succeeded: true,
       responses: [
-        {
-          response_range: {
-            header: { revision: "1" },
-            kvs: [old],
-            count: "1",
-          },
-        },
+        { response_range: { header: { revision: "1" }, kvs: [old], count: "1" } },
         { response_put: { header: { revision: "2" } } },
-        {
-          response_delete_range: {
-            header: { revision: "2" },
-            deleted: "1",
-            prev_kvs: [old],
-          },
-        },
-        {
-          response_range: {
-            header: { revision: "2" },
-            kvs: [made],
-            count: "1",
-          },
-        },
+        { response_delete_range: { header: { revision: "2" }, deleted: "1", prev_kvs: [old] } },
+        { response_range: { header: { revision: "2" }, kvs: [made], count: "1" } },
       ],
     });
   }));
@@ -258,10 +188,7 @@ Deno.test("a transaction that etcd refuses is refused with its error", () =>
     const put = { request_put: { key: "YQ==" } };
     const cases: [TestJson, RegExp][] = [
       [{ success: [put, put] }, /^etcdserver: duplicate key given/],
-      [
-        { failure: Array(129).fill({ request_range: { key: "YQ==" } }) },
-        /^etcdserver: too many operations/,
-      ],
+      [{ failure: Array(129).fill({ request_range: { key: "YQ==" } }) }, /^etcdserver: too many operations/],
     ];
     for (const [request, error] of cases) {
       const { status, body } = await ask("POST", "/v3/kv/txn", request);
@@ -272,10 +199,7 @@ Deno.test("a transaction that etcd refuses is refused with its error", () =>
       [{ success: [{}] }, /^success\[0\]: send request_put/],
       [{ success: [{ ...put, request_range: { key: "YQ==" } }] }, /send one/],
       [{ success: [{ request_txn: {} }] }, /^success\[0\].request_txn: /],
-      [
-        { success: [{ request_put: {} }] },
-        /request_put.key: a key must not be empty/,
-      ],
+      [{ success: [{ request_put: {} }] }, /request_put.key: a key must not be empty/],
       [{ compare: [{ key: "YQ==", target: "LEASE" }] }, /^compare\[0\].target/],
     ];
     for (const [request, detail] of ours) {
@@ -291,11 +215,7 @@ Deno.test("etcd's list of members names peers and clients", () =>
     const [member, ...more] = body.members as TestJson[];
     const { peerURLs, ...rest } = member ?? {};
     assertMatch(String(peerURLs), /^http:\/\/127\.0\.0\.1:\d+$/);
-    assertEquals([rest, more], [{
-      ID: "1",
-      name: "node1",
-      clientURLs: [`http://${api}`],
-    }, []]);
+    assertEquals([rest, more], [{ ID: "1", name: "node1", clientURLs: [`http://${api}`] }, []]);
   }));
 
 Deno.test("a range of etcd's at a revision is what was there", () =>
@@ -305,16 +225,13 @@ Deno.test("a range of etcd's at a revision is what was there", () =>
     await ask("POST", "/v3/kv/put", { key: "Yg==" });
     await ask("POST", "/v3/kv/deleterange", { key: "YQ==" });
     const first = { ...A, mod_revision: "1", version: "1", value: ONE };
-    const cases: [number, unknown[]][] = [
-      [1, [first]],
-      [2, [{ ...A, value: TWO }]],
-      [3, [{ ...A, value: TWO }, B]],
-      [4, [B]],
-    ];
+    const cases: [number, unknown[]][] = [[1, [first]], [2, [{ ...A, value: TWO }]], [3, [{ ...A, value: TWO }, B]], [
+      4,
+      [B],
+    ]];
     for (const [revision, kvs] of cases) {
       const request = { ...EVERYTHING, revision };
-      const { header, ...rest } =
-        (await ask("POST", "/v3/kv/range", request)).body;
+      const { header, ...rest } = (await ask("POST", "/v3/kv/range", request)).body;
       assertEquals(rest, { kvs, count: String(kvs.length) });
       assertEquals(checkHeader(header), "4");
     }
@@ -333,9 +250,7 @@ Deno.test("a lease of etcd's is granted, kept alive, told of and revoked, with i
 
     const put = { key: "YQ==", value: ONE, lease: "77" };
     await ask("POST", "/v3/kv/put", put);
-    await ask("POST", "/v3/kv/txn", {
-      success: [{ requestPut: { ...put, key: "Yg==" } }],
-    });
+    await ask("POST", "/v3/kv/txn", { success: [{ requestPut: { ...put, key: "Yg==" } }] });
     await ask("POST", "/v3/kv/put", { key: "Yw==" });
     const range = (await ask("POST", "/v3/kv/range", { key: "YQ==" })).body;
     const [record] = range.kvs as TestJson[];
@@ -344,17 +259,10 @@ Deno.test("a lease of etcd's is granted, kept alive, told of and revoked, with i
     const alive = await ask("POST", "/v3/lease/keepalive", LEASE);
     const result = alive.body.result as TestJson;
     assertEquals([result.ID, result.TTL], ["77", "600"]);
-    const told = (await ask("POST", "/v3/lease/timetolive", {
-      ...LEASE,
-      keys: true,
-    })).body;
+    const told = (await ask("POST", "/v3/lease/timetolive", { ...LEASE, keys: true })).body;
     const { TTL, header: _told, ...rest } = told;
     assertMatch(String(TTL), /^(600|5\d\d)$/);
-    assertEquals(rest, {
-      ID: "77",
-      grantedTTL: "600",
-      keys: ["YQ==", "Yg=="],
-    });
+    assertEquals(rest, { ID: "77", grantedTTL: "600", keys: ["YQ==", "Yg=="] });
     const all = (await ask("POST", "/v3/lease/leases", {})).body.leases;
     assert((all as TestJson[]).some(({ ID }) => ID === "77"));
 
@@ -375,9 +283,7 @@ Deno.test("a lease that nobody keeps alive ends with its keys, and watchers are 
     const response = await node.fetch("/v1/watch?from=2");
     assert(response.body);
     let text = "";
-    for await (
-      const part of response.body.pipeThrough(new TextDecoderStream())
-    ) {
+    for await (const part of response.body.pipeThrough(new TextDecoderStream())) {
       text += part;
       if (text.includes("event:change")) break;
     }
@@ -400,13 +306,7 @@ Deno.test("leases and compactions that etcd refuses are refused with its error",
       ["kv/put", { key: "YQ==", lease: "5" }, 404, 5, gone],
       ["lease/revoke", { ID: "5" }, 404, 5, gone],
       ["lease/grant", LEASE, 400, 9, "etcdserver: lease already exists"],
-      [
-        "lease/grant",
-        { TTL: "9007199254740991" },
-        400,
-        11,
-        "etcdserver: too large lease TTL",
-      ],
+      ["lease/grant", { TTL: "9007199254740991" }, 400, 11, "etcdserver: too large lease TTL"],
       ["kv/range", { key: "YQ==", revision: "1" }, 400, 11, past],
       ["kv/range", { key: "YQ==", revision: "4" }, 400, 11, future],
       ["kv/compaction", { revision: "2" }, 400, 11, past],
@@ -414,10 +314,7 @@ Deno.test("leases and compactions that etcd refuses are refused with its error",
     ];
     for (const [route, request, status, code, error] of cases) {
       const answer = await ask("POST", `/v3/${route}`, request);
-      assertEquals(
-        [answer.status, answer.body.code, answer.body.error],
-        [status, code, error],
-      );
+      assertEquals([answer.status, answer.body.code, answer.body.error], [status, code, error]);
     }
     const watch = await ask("GET", "/v1/watch?from=2");
     assertEquals([watch.status, watch.body.oldest_revision], [410, 3]);

@@ -19,19 +19,10 @@ import {
 } from "./etcd_body.ts";
 import { type KvRevision, REVISION_COMPACTED } from "./machine.ts";
 import { requireKeys } from "./routes.ts";
-import {
-  ETCD_WATCH_RESPONSE,
-  type EtcdEventJson,
-  type EtcdWatchJson,
-} from "./schemas.ts";
+import { ETCD_WATCH_RESPONSE, type EtcdEventJson, type EtcdWatchJson } from "./schemas.ts";
 import { KV } from "./state.ts";
 import type { KvChange } from "./store.ts";
-import {
-  resolveWatchStart,
-  type WatchEnd,
-  type WatchFormat,
-  type WatchHub,
-} from "./watch.ts";
+import { resolveWatchStart, type WatchEnd, type WatchFormat, type WatchHub } from "./watch.ts";
 
 const CREATE = {
   key: KEY_FIELD,
@@ -43,9 +34,7 @@ const CREATE = {
   filters: listField(enumField("NOPUT", "NODELETE")),
   fragment: unsupportedField(false),
 };
-const WATCH = {
-  create_request: requiredField(optionalField(objectField(CREATE))),
-};
+const WATCH = { create_request: requiredField(optionalField(objectField(CREATE))) };
 type CreateRequest = EtcdValues<typeof CREATE>;
 
 /** Etcd's route that watches keys. */
@@ -101,15 +90,9 @@ async function watch(
   };
 }
 
-function etcdFormat(
-  node: LocalNode,
-  create: CreateRequest,
-): WatchFormat<string> {
+function etcdFormat(node: LocalNode, create: CreateRequest): WatchFormat<string> {
   const { watch_id: id } = create;
-  const line = (
-    revision: number,
-    result: EtcdWatchJson,
-  ): string => {
+  const line = (revision: number, result: EtcdWatchJson): string => {
     const header = etcdHeader(node, revision);
     const watchId = id === 0 ? {} : { watch_id: String(id) };
     return `${JSON.stringify({ result: { header, ...watchId, ...result } })}\n`;
@@ -121,24 +104,14 @@ function etcdFormat(
       const events = eventsOf(one, create);
       return events.length === 0 ? null : line(one.revision, { events });
     },
-    ended: (end) =>
-      line(node.state(KV).revision(), {
-        canceled: true,
-        ...cancelFieldsOf(end),
-      }),
+    ended: (end) => line(node.state(KV).revision(), { canceled: true, ...cancelFieldsOf(end) }),
   };
 }
 
-function eventsOf(
-  { changes }: KvRevision,
-  { filters, prev_kv: withPrevious }: CreateRequest,
-): EtcdEventJson[] {
-  const isWanted = ({ after }: KvChange): boolean =>
-    !filters.includes(after.version === 0 ? "NODELETE" : "NOPUT");
+function eventsOf({ changes }: KvRevision, { filters, prev_kv: withPrevious }: CreateRequest): EtcdEventJson[] {
+  const isWanted = ({ after }: KvChange): boolean => !filters.includes(after.version === 0 ? "NODELETE" : "NOPUT");
   return changes.filter(isWanted).map(({ after, before }) => {
-    const previous = withPrevious && before
-      ? { prev_kv: recordToEtcd(before) }
-      : {};
+    const previous = withPrevious && before ? { prev_kv: recordToEtcd(before) } : {};
     if (after.version > 0) return { kv: recordToEtcd(after), ...previous };
     const mod_revision = String(after.modRevision);
     const kv = { key: btoa(after.key), mod_revision };
@@ -148,9 +121,6 @@ function eventsOf(
 
 function cancelFieldsOf(end: WatchEnd): EtcdWatchJson {
   return end.kind === "compacted"
-    ? {
-      compact_revision: String(end.oldest),
-      cancel_reason: REVISION_COMPACTED,
-    }
+    ? { compact_revision: String(end.oldest), cancel_reason: REVISION_COMPACTED }
     : { cancel_reason: "etcdserver: server stopped" };
 }

@@ -1,12 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
 import { createKvMachine, type KvMachine, type KvRevision } from "./machine.ts";
-import {
-  encodeKvOperation,
-  type KvOperation,
-  type KvRange,
-  prefixRange,
-} from "./operation.ts";
+import { encodeKvOperation, type KvOperation, type KvRange, prefixRange } from "./operation.ts";
 import { MAX_HISTORY_CHANGES } from "./store.ts";
 
 const EVERYTHING: KvRange = { key: "", rangeEnd: "\0" };
@@ -22,11 +17,7 @@ function put(machine: KvMachine, key: string, value = ""): void {
 }
 
 /** Follows a store from a revision until there is no more; null when it was told to begin anew. */
-function follow(
-  machine: KvMachine,
-  from: number,
-  range: KvRange = EVERYTHING,
-): KvRevision[] | null {
+function follow(machine: KvMachine, from: number, range: KvRange = EVERYTHING): KvRevision[] | null {
   const seen: KvRevision[] = [];
   let after = from - 1;
   while (true) {
@@ -44,9 +35,7 @@ function shown(revisions: readonly KvRevision[] | null): unknown {
   return revisions?.map(({ revision, changes }) => [
     revision,
     ...changes.map(({ after, before }) =>
-      `${after.key}=${after.version === 0 ? "-" : after.value}${
-        before === null ? "" : ` was ${before.value}`
-      }`
+      `${after.key}=${after.version === 0 ? "-" : after.value}${before === null ? "" : ` was ${before.value}`}`
     ),
   ]);
 }
@@ -65,41 +54,19 @@ Deno.test("changes() tells every revision once, whole and in order", () => {
     failure: [],
   });
   // Nothing there to delete: no revision.
-  apply(machine, {
-    type: "delete",
-    key: "z",
-    rangeEnd: "",
-    returnPrevious: false,
-  });
-  apply(machine, {
-    type: "compare_and_set",
-    key: "b",
-    expected: { type: "value", value: "3" },
-    value: null,
-  });
-  const all = [
-    [1, "a=1"],
-    [2, "a=2 was 1"],
-    [3, "b=3", "a=- was 2"],
-    [4, "b=- was 3"],
-  ];
+  apply(machine, { type: "delete", key: "z", rangeEnd: "", returnPrevious: false });
+  apply(machine, { type: "compare_and_set", key: "b", expected: { type: "value", value: "3" }, value: null });
+  const all = [[1, "a=1"], [2, "a=2 was 1"], [3, "b=3", "a=- was 2"], [4, "b=- was 3"]];
   assertEquals(shown(follow(machine, 1)), all);
   assertEquals(shown(follow(machine, 3)), all.slice(2));
   assertEquals(shown(follow(machine, 5)), []);
-  assertEquals(shown(follow(machine, 1, prefixRange("b"))), [
-    [3, "b=3"],
-    [4, "b=- was 3"],
-  ]);
+  assertEquals(shown(follow(machine, 1, prefixRange("b"))), [[3, "b=3"], [4, "b=- was 3"]]);
 });
 
 Deno.test("changes() after a revision that has not come yet are none, and it waits for that one", () => {
   const machine = createKvMachine();
   put(machine, "a");
-  assertEquals(machine.changes({ ...EVERYTHING, after: 5 }), {
-    type: "changes",
-    revisions: [],
-    through: 5,
-  });
+  assertEquals(machine.changes({ ...EVERYTHING, after: 5 }), { type: "changes", revisions: [], through: 5 });
 });
 
 Deno.test("changes() says so when it has forgotten a revision, and never skips one", () => {
@@ -108,10 +75,7 @@ Deno.test("changes() says so when it has forgotten a revision, and never skips o
   assertEquals(machine.oldestRevision(), 1);
   assertEquals(follow(machine, 1)?.length, MAX_HISTORY_CHANGES);
   put(machine, "a");
-  assertEquals(machine.changes({ ...EVERYTHING, after: 0 }), {
-    type: "compacted",
-    oldest: 2,
-  });
+  assertEquals(machine.changes({ ...EVERYTHING, after: 0 }), { type: "compacted", oldest: 2 });
   assertEquals(follow(machine, 2)?.length, MAX_HISTORY_CHANGES);
 });
 
@@ -184,10 +148,7 @@ Deno.test("a copy of a store's keys that follows its changes stays the same", ()
         else copy.set(after.key, after.value);
       }
       const { records } = machine.list(EVERYTHING);
-      assertEquals(
-        [...copy].sort(),
-        records.map(({ key, value }) => [key, value]),
-      );
+      assertEquals([...copy].sort(), records.map(({ key, value }) => [key, value]));
     }
   }
 });
@@ -199,11 +160,7 @@ Deno.test("listAt() shows what list() did at that revision", () => {
     const past = new Map<number, string>();
     const range = { key: "k1", rangeEnd: "k3" };
     const shown = (revision: number | null, limit: number): string =>
-      JSON.stringify(
-        revision === null
-          ? machine.list(range, { limit })
-          : machine.listAt(range, revision, { limit }),
-      );
+      JSON.stringify(revision === null ? machine.list(range, { limit }) : machine.listAt(range, revision, { limit }));
     for (let step = 0; step < 400; step++) {
       const key = `k${randomBelow(random, 40)}`;
       if (randomBelow(random, 3) > 0) put(machine, key, `${step}`);

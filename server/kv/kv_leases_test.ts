@@ -1,21 +1,14 @@
 import { assert, assertEquals } from "@std/assert";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
 import { createKvMachine, type KvMachine, MAX_TICK_MS } from "./machine.ts";
-import {
-  decodeKvResult,
-  encodeKvOperation,
-  type KvOperation,
-  type KvResult,
-} from "./operation.ts";
+import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "./operation.ts";
 
 const EVERYTHING = { key: "", rangeEnd: "\0" };
 
 function apply(machine: KvMachine, operation: KvOperation): KvResult {
   const data = encodeKvOperation(operation);
   const index = machine.getLastAppliedIndex() + 1;
-  return decodeKvResult(
-    machine.applyOperation({ kind: "custom", data }, index),
-  );
+  return decodeKvResult(machine.applyOperation({ kind: "custom", data }, index));
 }
 
 function put(machine: KvMachine, key: string, lease: number): KvResult {
@@ -66,10 +59,7 @@ Deno.test("the keys of a lease go with it, in one revision", () => {
   assertEquals([machine.lease(7), machine.revision()], [null, 4]);
   const last = machine.changes({ ...EVERYTHING, after: 3 });
   assert(last.type === "changes");
-  assertEquals(last.revisions[0]?.changes.map(({ after }) => after.key), [
-    "a",
-    "b",
-  ]);
+  assertEquals(last.revisions[0]?.changes.map(({ after }) => after.key), ["a", "b"]);
 });
 
 Deno.test("a lease that is renewed has its full time again", () => {
@@ -78,18 +68,11 @@ Deno.test("a lease that is renewed has its full time again", () => {
   put(machine, "a", 7);
   for (let n = 0; n < 5; n++) {
     pass(machine, 2000);
-    assertEquals(apply(machine, { type: "lease_renew", id: 7 }), {
-      type: "lease",
-      revision: 1,
-      ttlMs: 2000,
-    });
+    assertEquals(apply(machine, { type: "lease_renew", id: 7 }), { type: "lease", revision: 1, ttlMs: 2000 });
   }
   pass(machine, 2000 + MAX_TICK_MS);
   assertEquals(keysOf(machine), []);
-  assertEquals(
-    refusalOf(apply(machine, { type: "lease_renew", id: 7 })),
-    "etcdserver: requested lease not found",
-  );
+  assertEquals(refusalOf(apply(machine, { type: "lease_renew", id: 7 })), "etcdserver: requested lease not found");
 });
 
 Deno.test("a key belongs to the lease of its last put", () => {
@@ -103,12 +86,7 @@ Deno.test("a key belongs to the lease of its last put", () => {
   apply(machine, { type: "delete", ...key, returnPrevious: false });
   put(machine, "c", 0);
   // A compare-and-set says nothing of leases and leaves the key its own.
-  apply(machine, {
-    type: "compare_and_set",
-    key: "d",
-    expected: { type: "value", value: "1" },
-    value: "2",
-  });
+  apply(machine, { type: "compare_and_set", key: "d", expected: { type: "value", value: "1" }, value: "2" });
   assertEquals(machine.lease(1)?.keys, new Set(["d"]));
   apply(machine, { type: "lease_revoke", id: 1 });
   assertEquals(keysOf(machine), ["a", "b", "c"]);
@@ -126,23 +104,11 @@ Deno.test("what names no lease, or one twice, is refused and changes nothing", (
   const gone = "etcdserver: requested lease not found";
   const cases: [KvOperation, string][] = [
     [{ ...step, key: "a", lease: 8 }, gone],
-    [
-      { type: "transaction", comparisons: [], success: steps, failure: [] },
-      gone,
-    ],
+    [{ type: "transaction", comparisons: [], success: steps, failure: [] }, gone],
     [{ type: "lease_revoke", id: 8 }, gone],
-    [
-      { type: "lease_grant", id: 7, ttlMs: 5000 },
-      "etcdserver: lease already exists",
-    ],
-    [
-      { type: "lease_grant", id: 8, ttlMs: 9e15 },
-      "etcdserver: too large lease TTL",
-    ],
-    [
-      { type: "lease_grant", id: 0, ttlMs: 5000 },
-      "A lease's number is from 1",
-    ],
+    [{ type: "lease_grant", id: 7, ttlMs: 5000 }, "etcdserver: lease already exists"],
+    [{ type: "lease_grant", id: 8, ttlMs: 9e15 }, "etcdserver: too large lease TTL"],
+    [{ type: "lease_grant", id: 0, ttlMs: 5000 }, "A lease's number is from 1"],
   ];
   for (const [operation, message] of cases) {
     assertEquals(refusalOf(apply(machine, operation)), message);
@@ -164,15 +130,10 @@ Deno.test("there is a bound to leases, and to those that end at once", () => {
 
 Deno.test("a tick counts once, and not at all after another one", () => {
   const machine = createKvMachine();
-  const tick = (fromMs: number, byMs: number): KvResult =>
-    apply(machine, { type: "tick", fromMs, byMs });
+  const tick = (fromMs: number, byMs: number): KvResult => apply(machine, { type: "tick", fromMs, byMs });
   assertEquals(tick(0, 400), { type: "clock", revision: 0, clockMs: 400 });
   for (const fromMs of [0, 399, 401]) {
-    assertEquals(tick(fromMs, 300), {
-      type: "clock",
-      revision: 0,
-      clockMs: 400,
-    });
+    assertEquals(tick(fromMs, 300), { type: "clock", revision: 0, clockMs: 400 });
   }
   tick(400, 60_000);
   assertEquals(machine.clockMs(), 400 + MAX_TICK_MS);
@@ -229,9 +190,7 @@ Deno.test("no lease ends early, whoever measures time, also at once and with pau
     const machine = createKvMachine();
     // In a calm group no measured time is lost, so that the clock keeps up with time.
     const isCalm = seed % 2 === 0;
-    const measurers: Measurer[] = isCalm
-      ? [{ begun: null }]
-      : [{ begun: null }, { begun: null }];
+    const measurers: Measurer[] = isCalm ? [{ begun: null }] : [{ begun: null }, { begun: null }];
     /** Proposed, and applied some time later in this order. */
     const log: { operation: KvOperation; atMs: number }[] = [];
     let nowMs = 0;
@@ -279,21 +238,14 @@ Deno.test("no lease ends early, whoever measures time, also at once and with pau
 Deno.test("a compaction forgets changes on every member, and is refused as etcd does", () => {
   const machine = createKvMachine();
   for (const key of ["a", "b", "c", "d"]) put(machine, key, 0);
-  const compact = (revision: number): string =>
-    refusalOf(apply(machine, { type: "compact", revision }));
+  const compact = (revision: number): string => refusalOf(apply(machine, { type: "compact", revision }));
   assertEquals(compact(2), "compact");
   assertEquals(machine.oldestRevision(), 3);
   const compacted = "etcdserver: mvcc: required revision has been compacted";
   assertEquals([compact(2), compact(0)], [compacted, compacted]);
-  assertEquals(
-    compact(5),
-    "etcdserver: mvcc: required revision is a future revision",
-  );
+  assertEquals(compact(5), "etcdserver: mvcc: required revision is a future revision");
   const copy = copyOf(machine);
-  assertEquals(
-    refusalOf(apply(copy, { type: "compact", revision: 2 })),
-    compacted,
-  );
+  assertEquals(refusalOf(apply(copy, { type: "compact", revision: 2 })), compacted);
   assertEquals(compact(4), "compact");
   assertEquals(machine.oldestRevision(), 5);
 });

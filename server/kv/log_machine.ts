@@ -1,15 +1,5 @@
-import {
-  createSequenceMap,
-  createSlab,
-  invariant,
-  present,
-} from "../../base/mod.ts";
-import type {
-  Index,
-  RaftOperation,
-  RaftStateMachine,
-  SnapshotRestore,
-} from "../../raft/mod.ts";
+import { createSequenceMap, createSlab, invariant, present } from "../../base/mod.ts";
+import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
 import {
   badSnapshotError,
   bytesToByteString,
@@ -61,21 +51,13 @@ export interface LogEntry {
 
 /** @throws {RangeError} When an option is out of range. */
 export function createLogMachine(
-  {
-    retainEntries = 100_000,
-    retainBytes = 64 * 1024 * 1024,
-    quotaBytes = () => retainBytes,
-  }: LogMachineOptions = {},
+  { retainEntries = 100_000, retainBytes = 64 * 1024 * 1024, quotaBytes = () => retainBytes }: LogMachineOptions = {},
 ): LogMachine {
   if (!Number.isSafeInteger(retainEntries) || retainEntries < 1) {
-    throw new RangeError(
-      `Cannot keep ${retainEntries} entries of a log: give a whole number from 1 on`,
-    );
+    throw new RangeError(`Cannot keep ${retainEntries} entries of a log: give a whole number from 1 on`);
   }
   if (!Number.isSafeInteger(retainBytes) || retainBytes < 0) {
-    throw new RangeError(
-      `Cannot keep ${retainBytes} bytes of a log: give a whole number from 0 on`,
-    );
+    throw new RangeError(`Cannot keep ${retainBytes} bytes of a log: give a whole number from 0 on`);
   }
   return new LogMachine(retainEntries, quotaBytes);
 }
@@ -103,17 +85,10 @@ export class LogMachine implements RaftStateMachine {
   }
 
   /** Reads from `from` on, or from the oldest entry if that is later. The first entry may exceed `maxBytes`. */
-  readRange(
-    from: number,
-    { limit = 1000, maxBytes = 1024 * 1024 } = {},
-  ): LogEntry[] {
+  readRange(from: number, { limit = 1000, maxBytes = 1024 * 1024 } = {}): LogEntry[] {
     const entries: LogEntry[] = [];
     let bytes = 0;
-    for (
-      let position = Math.max(from, this.firstPosition());
-      entries.length < limit;
-      position++
-    ) {
+    for (let position = Math.max(from, this.firstPosition()); entries.length < limit; position++) {
       const data = this.#entries.get(position);
       if (!data) break;
       bytes += data.length;
@@ -152,26 +127,17 @@ export class LogMachine implements RaftStateMachine {
     invariant(index > this.#applied, "an operation is applied out of order");
     this.#applied = index;
     if (data[0] !== APPEND) {
-      return encodeMachineRefusal(
-        "malformed",
-        "These bytes are no log operation",
-      );
+      return encodeMachineRefusal("malformed", "These bytes are no log operation");
     }
     this.#append(data.subarray(1));
     const entries = this.#entries;
     const retainBytes = this.#retainBytes();
-    while (
-      entries.size > 1 &&
-      (this.#sizeBytes > retainBytes || entries.size > this.#retainEntries)
-    ) {
+    while (entries.size > 1 && (this.#sizeBytes > retainBytes || entries.size > this.#retainEntries)) {
       const first = this.firstPosition();
       this.#sizeBytes -= present(entries.get(first), "the oldest entry").length;
       entries.delete(first);
     }
-    return encodeAccepted(LOG_RESULT, {
-      type: "appended",
-      position: this.#last,
-    });
+    return encodeAccepted(LOG_RESULT, { type: "appended", position: this.#last });
   }
 
   #append(entry: Uint8Array): void {
@@ -183,10 +149,7 @@ export class LogMachine implements RaftStateMachine {
 
   /** Entries are immutable, so a list of them captures the state. */
   createSnapshot(_index: Index): Iterable<Uint8Array> {
-    return snapshotPieces(
-      this.firstPosition(),
-      Array.from(this.#entries, ([, entry]) => entry),
-    );
+    return snapshotPieces(this.firstPosition(), Array.from(this.#entries, ([, entry]) => entry));
   }
 
   restoreFromSnapshot(index: Index): SnapshotRestore {
@@ -227,16 +190,8 @@ export class LogMachine implements RaftStateMachine {
   }
 }
 
-function* snapshotPieces(
-  first: number,
-  all: readonly Uint8Array[],
-): Iterable<Uint8Array> {
-  yield encode(PIECE, {
-    type: "header",
-    format: SNAPSHOT_FORMAT,
-    first,
-    last: first + all.length - 1,
-  });
+function* snapshotPieces(first: number, all: readonly Uint8Array[]): Iterable<Uint8Array> {
+  yield encode(PIECE, { type: "header", format: SNAPSHOT_FORMAT, first, last: first + all.length - 1 });
   for (let at = 0; at < all.length;) {
     const entries: ByteString[] = [];
     let bytes = 0;
@@ -250,9 +205,7 @@ function* snapshotPieces(
   }
 }
 
-export function encodeLogOperation(
-  { data }: { readonly type: "append"; readonly data: Uint8Array },
-): Uint8Array {
+export function encodeLogOperation({ data }: { readonly type: "append"; readonly data: Uint8Array }): Uint8Array {
   const bytes = new Uint8Array(1 + data.length);
   bytes[0] = APPEND;
   bytes.set(data, 1);
@@ -260,8 +213,6 @@ export function encodeLogOperation(
 }
 
 /** @throws {RangeError} If the bytes are not a log result. */
-export function decodeLogResult(
-  data: Uint8Array,
-): ValueOf<typeof LOG_RESULT> | MachineRefusal {
+export function decodeLogResult(data: Uint8Array): ValueOf<typeof LOG_RESULT> | MachineRefusal {
   return decodeResult(LOG_RESULT, data);
 }

@@ -31,10 +31,7 @@ function modelAppend(
 ): void {
   model.last += 1;
   model.entries.push({ position: model.last, data });
-  while (
-    model.entries.length > 1 &&
-    (model.entries.length > retainEntries || bytesOf(model) > retainBytes)
-  ) {
+  while (model.entries.length > 1 && (model.entries.length > retainEntries || bytesOf(model) > retainBytes)) {
     model.entries.shift();
   }
 }
@@ -128,15 +125,9 @@ Deno.test("read() and readRange() give what is there, within their limits", () =
     append(machine, text(word));
   }
   assertEquals([machine.firstPosition(), machine.lastPosition()], [2, 4]);
-  assertEquals([0, 1, 5, 1.5].map((at) => machine.read(at)), [
-    null,
-    null,
-    null,
-    null,
-  ]);
+  assertEquals([0, 1, 5, 1.5].map((at) => machine.read(at)), [null, null, null, null]);
   assertEquals(machine.read(4), text("four"));
-  const positions = (entries: LogEntry[]): number[] =>
-    entries.map(({ position }) => position);
+  const positions = (entries: LogEntry[]): number[] => entries.map(({ position }) => position);
   assertEquals(positions(machine.readRange(1)), [2, 3, 4]);
   assertEquals(positions(machine.readRange(3, { limit: 1 })), [3]);
   assertEquals(positions(machine.readRange(2, { maxBytes: 8 })), [2, 3]);

@@ -1,10 +1,5 @@
 import { invariant, present } from "../../base/mod.ts";
-import type {
-  Index,
-  RaftOperation,
-  RaftStateMachine,
-  SnapshotRestore,
-} from "../../raft/mod.ts";
+import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
 import {
   type ByteString,
   DIGEST_START,
@@ -30,10 +25,8 @@ import { type KeySpan, mergeSorted } from "./sorted_keys.ts";
 import { type KvChange, type KvLease, KvStore, recordBytes } from "./store.ts";
 
 /** etcd's error texts. Clients compare them, so they must not change. */
-export const REVISION_COMPACTED =
-  "etcdserver: mvcc: required revision has been compacted";
-export const REVISION_IN_FUTURE =
-  "etcdserver: mvcc: required revision is a future revision";
+export const REVISION_COMPACTED = "etcdserver: mvcc: required revision has been compacted";
+export const REVISION_IN_FUTURE = "etcdserver: mvcc: required revision is a future revision";
 const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 const LEASE_EXISTS = "etcdserver: lease already exists";
 const LEASE_TTL_TOO_LARGE = "etcdserver: too large lease TTL";
@@ -64,11 +57,7 @@ const MAX_EXPIRED_AT_ONCE = 100;
 /** As in etcd. */
 const MAX_LEASE_TTL_MS = 9_000_000_000_000;
 
-const COMPARED_FIELDS = {
-  version: "version",
-  create_revision: "createRevision",
-  mod_revision: "modRevision",
-} as const;
+const COMPARED_FIELDS = { version: "version", create_revision: "createRevision", mod_revision: "modRevision" } as const;
 
 /** Part of a key-value store, in key order. */
 export interface KvListing {
@@ -89,24 +78,16 @@ type KvChanges =
   /** This member no longer has the requested revision; `oldest` is the first that it has. */
   | { readonly type: "compacted"; readonly oldest: number }
   /** `through` is the last revision that the result covers. */
-  | {
-    readonly type: "changes";
-    readonly revisions: readonly KvRevision[];
-    readonly through: number;
-  };
+  | { readonly type: "changes"; readonly revisions: readonly KvRevision[]; readonly through: number };
 
 /**
  * Makes an empty key-value store. Puts beyond `maxSizeBytes` are refused as "full"; deletes still work. The limit must
  * be equal on all members, so a function may depend only on replicated state.
  */
 export function createKvMachine(
-  { maxSizeBytes = DEFAULT_MAX_SIZE_BYTES }: {
-    readonly maxSizeBytes?: number | (() => number);
-  } = {},
+  { maxSizeBytes = DEFAULT_MAX_SIZE_BYTES }: { readonly maxSizeBytes?: number | (() => number) } = {},
 ): KvMachine {
-  return new KvMachine(
-    typeof maxSizeBytes === "number" ? () => maxSizeBytes : maxSizeBytes,
-  );
+  return new KvMachine(typeof maxSizeBytes === "number" ? () => maxSizeBytes : maxSizeBytes);
 }
 
 /** A replicated key-value store modelled on etcd. */
@@ -125,18 +106,11 @@ export class KvMachine implements RaftStateMachine {
 
   /** A `limit` of 0 only counts. */
   list(range: KvRange, options?: { readonly limit?: number }): KvListing {
-    return present(
-      this.listAt(range, this.revision(), options),
-      "the current revision",
-    );
+    return present(this.listAt(range, this.revision(), options), "the current revision");
   }
 
   /** Lists a range at a revision, by undoing the later changes; null if this member's history no longer reaches it. */
-  listAt(
-    range: KvRange,
-    revision: number,
-    { limit = DEFAULT_LIST_LIMIT } = {},
-  ): KvListing | null {
+  listAt(range: KvRange, revision: number, { limit = DEFAULT_LIST_LIMIT } = {}): KvListing | null {
     const { history, keys } = this.#store;
     if (revision < history.floor) return null;
     const span = spanOf(range);
@@ -157,9 +131,7 @@ export class KvMachine implements RaftStateMachine {
   }
 
   /** The next changes of a range after a revision, from this member's history. No revision is split. */
-  changes(
-    { after, ...range }: KvRange & { readonly after: number },
-  ): KvChanges {
+  changes({ after, ...range }: KvRange & { readonly after: number }): KvChanges {
     const { history } = this.#store;
     if (after < history.floor) {
       return { type: "compacted", oldest: this.oldestRevision() };
@@ -171,10 +143,7 @@ export class KvMachine implements RaftStateMachine {
     let bytes = 0;
     for (const change of history.after(after)) {
       const { key, modRevision } = change.after;
-      if (
-        modRevision > through &&
-        (scanned >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES)
-      ) {
+      if (modRevision > through && (scanned >= MAX_SCANNED_CHANGES || bytes >= MAX_CHANGES_BYTES)) {
         return { type: "changes", revisions, through };
       }
       through = modRevision;
@@ -185,11 +154,7 @@ export class KvMachine implements RaftStateMachine {
       if (last?.revision === modRevision) last.changes.push(change);
       else revisions.push({ revision: modRevision, changes: [change] });
     }
-    return {
-      type: "changes",
-      revisions,
-      through: Math.max(after, this.revision()),
-    };
+    return { type: "changes", revisions, through: Math.max(after, this.revision()) };
   }
 
   /** The oldest revision in this member's history. */
@@ -203,10 +168,7 @@ export class KvMachine implements RaftStateMachine {
 
   /** A lease's guaranteed remaining TTL; 0 if it does not exist. */
   remainingMs(id: number): number {
-    return Math.max(
-      0,
-      (this.lease(id)?.deadlineMs ?? 0) - this.clockMs() - MAX_TICK_MS,
-    );
+    return Math.max(0, (this.lease(id)?.deadlineMs ?? 0) - this.clockMs() - MAX_TICK_MS);
   }
 
   leaseIds(): number[] {
@@ -238,37 +200,14 @@ export class KvMachine implements RaftStateMachine {
   /** A checksum of the state without its history, for comparison with other members. It reads every key. */
   digest(): number {
     const { revision, compacted, clockMs, leases } = this.#store;
-    let digest = [revision, compacted, clockMs].reduce(
-      digestNumber,
-      DIGEST_START,
-    );
-    for (
-      const { id, ttlMs, deadlineMs } of [...leases.values()].sort((a, b) =>
-        a.id - b.id
-      )
-    ) {
+    let digest = [revision, compacted, clockMs].reduce(digestNumber, DIGEST_START);
+    for (const { id, ttlMs, deadlineMs } of [...leases.values()].sort((a, b) => a.id - b.id)) {
       digest = [id, ttlMs, deadlineMs].reduce(digestNumber, digest);
     }
     for (const record of this.#store.records({ start: "", end: null })) {
-      const {
-        key,
-        value,
-        createRevision,
-        modRevision,
-        version,
-        lease,
-        createdAtMs,
-        updatedAtMs,
-      } = record;
+      const { key, value, createRevision, modRevision, version, lease, createdAtMs, updatedAtMs } = record;
       digest = digestByteString(digestByteString(digest, key), value);
-      digest = [
-        createRevision,
-        modRevision,
-        version,
-        lease,
-        createdAtMs,
-        updatedAtMs,
-      ].reduce(digestNumber, digest);
+      digest = [createRevision, modRevision, version, lease, createdAtMs, updatedAtMs].reduce(digestNumber, digest);
     }
     return digest;
   }
@@ -293,9 +232,7 @@ export class KvMachine implements RaftStateMachine {
   applyOperation({ data }: RaftOperation, index: Index): Uint8Array {
     invariant(index > this.#applied, "an operation is applied out of order");
     const operation = decode(KV_OPERATION, data);
-    const result = operation
-      ? this.#apply(operation)
-      : refusal("malformed", "These bytes are no key-value operation");
+    const result = operation ? this.#apply(operation) : refusal("malformed", "These bytes are no key-value operation");
     this.#applied = index;
     return result.type === "refused"
       ? encodeMachineRefusal(result.reason, result.message)
@@ -311,8 +248,7 @@ export class KvMachine implements RaftStateMachine {
       case "delete":
         return this.#delete(operation, next);
       case "compare_and_set":
-        return this.#refuseSet(operation) ??
-          this.#compareAndSet(operation, next);
+        return this.#refuseSet(operation) ?? this.#compareAndSet(operation, next);
       case "transaction":
         return this.#transact(operation, next);
       case "lease_grant":
@@ -327,27 +263,19 @@ export class KvMachine implements RaftStateMachine {
       }
       case "tick":
         if (operation.fromMs === this.clockMs()) this.#tick(operation.byMs);
-        return {
-          type: "clock",
-          revision: this.revision(),
-          clockMs: this.clockMs(),
-        };
+        return { type: "clock", revision: this.revision(), clockMs: this.clockMs() };
       case "compact":
         return this.#compact(operation.revision);
     }
   }
 
-  #refuseSet(
-    { key, value }: KvOperationOf<"put" | "compare_and_set">,
-  ): MachineRefusal | null {
+  #refuseSet({ key, value }: KvOperationOf<"put" | "compare_and_set">): MachineRefusal | null {
     if (key === "") return refusal("invalid", "A key must not be empty");
     return value === null ? null : this.#refuseGrowth([{ key, value }]);
   }
 
   /** Refuses puts that would grow the store beyond its limit. */
-  #refuseGrowth(
-    puts: readonly Pick<KvRecord, "key" | "value">[],
-  ): MachineRefusal | null {
+  #refuseGrowth(puts: readonly Pick<KvRecord, "key" | "value">[]): MachineRefusal | null {
     let added = 0;
     for (const put of puts) {
       const before = this.get(put.key);
@@ -355,16 +283,11 @@ export class KvMachine implements RaftStateMachine {
     }
     const limit = this.#maxSizeBytes();
     if (added <= 0 || this.sizeBytes() + added <= limit) return null;
-    return refusal(
-      "full",
-      `The store is full: ${limit} bytes are allowed; delete keys or raise the quota`,
-    );
+    return refusal("full", `The store is full: ${limit} bytes are allowed; delete keys or raise the quota`);
   }
 
   #refuseLeases(puts: readonly KvOperationOf<"put">[]): MachineRefusal | null {
-    return puts.some(({ lease }) => lease && !this.lease(lease))
-      ? refusal("invalid", LEASE_NOT_FOUND)
-      : null;
+    return puts.some(({ lease }) => lease && !this.lease(lease)) ? refusal("invalid", LEASE_NOT_FOUND) : null;
   }
 
   #put(
@@ -376,26 +299,13 @@ export class KvMachine implements RaftStateMachine {
     return { type: "put", revision, previous: returnPrevious ? before : null };
   }
 
-  #delete(
-    operation: KvOperationOf<"delete">,
-    next: number,
-  ): KvResult & KvStepResult {
+  #delete(operation: KvOperationOf<"delete">, next: number): KvResult & KvStepResult {
     const records = this.#store.delete(spanOf(operation), next);
-    const previous = operation.returnPrevious
-      ? firstRecords(records, Infinity)
-      : [];
-    return {
-      type: "delete",
-      revision: this.revision(),
-      deleted: records.length,
-      previous,
-    };
+    const previous = operation.returnPrevious ? firstRecords(records, Infinity) : [];
+    return { type: "delete", revision: this.revision(), deleted: records.length, previous };
   }
 
-  #compareAndSet(
-    { key, value, expected, atMs = 0 }: KvOperationOf<"compare_and_set">,
-    next: number,
-  ): KvResult {
+  #compareAndSet({ key, value, expected, atMs = 0 }: KvOperationOf<"compare_and_set">, next: number): KvResult {
     const before = this.get(key);
     const succeeded = expected.type === "value"
       ? before?.value === expected.value
@@ -404,12 +314,7 @@ export class KvMachine implements RaftStateMachine {
     if (succeeded && value !== null) {
       this.#store.put(key, value, next, before?.lease ?? 0, atMs);
     }
-    return {
-      type: "compare_and_set",
-      revision: this.revision(),
-      succeeded,
-      current: succeeded ? null : before,
-    };
+    return { type: "compare_and_set", revision: this.revision(), succeeded, current: succeeded ? null : before };
   }
 
   #transact(transaction: KvOperationOf<"transaction">, next: number): KvResult {
@@ -418,21 +323,15 @@ export class KvMachine implements RaftStateMachine {
     const problem = validateTransaction(transaction);
     if (problem) return refusal("invalid", problem);
     const compared = comparisons.reduce(
-      (sum, range) =>
-        sum + (range.rangeEnd === "" ? 1 : store.keys.count(spanOf(range))),
+      (sum, range) => sum + (range.rangeEnd === "" ? 1 : store.keys.count(spanOf(range))),
       0,
     );
     if (compared > MAX_COMPARED_KEYS) {
-      return refusal(
-        "invalid",
-        `A transaction compares ${MAX_COMPARED_KEYS} keys at most; name smaller ranges`,
-      );
+      return refusal("invalid", `A transaction compares ${MAX_COMPARED_KEYS} keys at most; name smaller ranges`);
     }
     const succeeded = comparisons.every((comparison) => {
       const records = [...store.records(spanOf(comparison))];
-      return records.length === 0
-        ? holds(comparison, null)
-        : records.every((record) => holds(comparison, record));
+      return records.length === 0 ? holds(comparison, null) : records.every((record) => holds(comparison, record));
     });
     const steps = succeeded ? success : failure;
     const puts = steps.filter((step) => step.type === "put");
@@ -449,12 +348,7 @@ export class KvMachine implements RaftStateMachine {
         records: firstRecords(store.records(span), step.limit),
       };
     });
-    return {
-      type: "transaction",
-      revision: store.revision,
-      succeeded,
-      answers,
-    };
+    return { type: "transaction", revision: store.revision, succeeded, answers };
   }
 
   #grant({ id, ttlMs }: KvOperationOf<"lease_grant">): KvResult {
@@ -492,9 +386,9 @@ export class KvMachine implements RaftStateMachine {
   #tick(byMs: number): void {
     const store = this.#store;
     store.clockMs += Math.min(byMs, MAX_TICK_MS);
-    const expired = [...store.leases.values()]
-      .filter(({ deadlineMs }) => deadlineMs <= store.clockMs)
-      .sort((a, b) => a.deadlineMs - b.deadlineMs || a.id - b.id);
+    const expired = [...store.leases.values()].filter(({ deadlineMs }) => deadlineMs <= store.clockMs).sort((a, b) =>
+      a.deadlineMs - b.deadlineMs || a.id - b.id
+    );
     for (const lease of expired.slice(0, MAX_EXPIRED_AT_ONCE)) {
       this.#revoke(lease);
     }
@@ -514,10 +408,7 @@ export class KvMachine implements RaftStateMachine {
   }
 }
 
-function refusal(
-  reason: MachineRefusal["reason"],
-  message: string,
-): MachineRefusal {
+function refusal(reason: MachineRefusal["reason"], message: string): MachineRefusal {
   return { type: "refused", reason, message };
 }
 
@@ -526,9 +417,7 @@ function spanOfKey(key: ByteString): KeySpan {
 }
 
 function spanOf({ key, rangeEnd }: KvRange): KeySpan {
-  return rangeEnd === ""
-    ? spanOfKey(key)
-    : { start: key, end: rangeEnd === "\0" ? null : rangeEnd };
+  return rangeEnd === "" ? spanOfKey(key) : { start: key, end: rangeEnd === "\0" ? null : rangeEnd };
 }
 
 function isInSpan(key: ByteString, { start, end }: KeySpan): boolean {
@@ -548,18 +437,12 @@ function firstRecords(records: Iterable<KvRecord>, limit: number): KvRecord[] {
 }
 
 /** The checks that do not need the store. Returns etcd's error text, or null. */
-function validateTransaction(
-  { comparisons, success, failure }: KvOperationOf<"transaction">,
-): string | null {
+function validateTransaction({ comparisons, success, failure }: KvOperationOf<"transaction">): string | null {
   const lists = [comparisons, success, failure];
   if (lists.some(({ length }) => length > MAX_TRANSACTION_STEPS)) {
     return TOO_MANY_STEPS;
   }
-  if (
-    lists.flat().some((one) =>
-      one.key === "" && !("rangeEnd" in one && one.rangeEnd)
-    )
-  ) return KEY_MISSING;
+  if (lists.flat().some((one) => one.key === "" && !("rangeEnd" in one && one.rangeEnd))) return KEY_MISSING;
   return [success, failure].some(changesTwice) ? KEY_TWICE : null;
 }
 
@@ -567,23 +450,13 @@ function validateTransaction(
 function changesTwice(steps: readonly KvStep[]): boolean {
   const keys = steps.flatMap((step) => step.type === "put" ? [step.key] : []);
   return new Set(keys).size < keys.length ||
-    steps.some((step) =>
-      step.type === "delete" && keys.some((key) => isInSpan(key, spanOf(step)))
-    );
+    steps.some((step) => step.type === "delete" && keys.some((key) => isInSpan(key, spanOf(step))));
 }
 
-function holds(
-  { relation, operand }: KvComparison,
-  record: KvRecord | null,
-): boolean {
+function holds({ relation, operand }: KvComparison, record: KvRecord | null): boolean {
   const [left, right] = operand.type === "value"
     ? [record?.value, operand.value]
     : [record?.[COMPARED_FIELDS[operand.type]] ?? 0, operand.number];
   if (left === undefined) return false;
-  return {
-    equal: left === right,
-    not_equal: left !== right,
-    greater: left > right,
-    less: left < right,
-  }[relation];
+  return { equal: left === right, not_equal: left !== right, greater: left > right, less: left < right }[relation];
 }

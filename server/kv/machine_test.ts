@@ -25,9 +25,7 @@ import {
 function apply(machine: KvMachine, operation: KvOperation): KvResult {
   const data = encodeKvOperation(operation);
   const index = machine.getLastAppliedIndex() + 1;
-  return decodeKvResult(
-    machine.applyOperation({ kind: "custom", data }, index),
-  );
+  return decodeKvResult(machine.applyOperation({ kind: "custom", data }, index));
 }
 
 function put(machine: KvMachine, key: string, value: string): KvResult {
@@ -71,22 +69,14 @@ Deno.test("createKvMachine() answers and holds what a plain model does", () => {
     assertEquals(machine.size(), model.records.size);
     assertEquals(everything(machine), sortedRecords(model));
     for (let probe = 0; probe < 50; probe++) {
-      const range = {
-        key: randomKey(random, keys),
-        rangeEnd: randomKey(random, keys),
-      };
-      const inside = sortedRecords(model).filter(({ key }) =>
-        inRange(key, range)
-      );
+      const range = { key: randomKey(random, keys), rangeEnd: randomKey(random, keys) };
+      const inside = sortedRecords(model).filter(({ key }) => inRange(key, range));
       assertEquals(machine.list(range, { limit: 3 }), {
         records: inside.slice(0, 3),
         count: inside.length,
         more: inside.length > 3,
       });
-      assertEquals(
-        machine.get(range.key),
-        model.records.get(range.key) ?? null,
-      );
+      assertEquals(machine.get(range.key), model.records.get(range.key) ?? null);
     }
   }
 });
@@ -101,9 +91,7 @@ Deno.test("createSnapshot() shows the state at its call, whatever is applied bet
     const step = (): void => {
       const operation = randomOperation(random, keys, model);
       const value = "x".repeat(randomBelow(random, valueBytes));
-      const longer = operation.type === "put"
-        ? { ...operation, value }
-        : operation;
+      const longer = operation.type === "put" ? { ...operation, value } : operation;
       assertEquals(apply(machine, longer), modelApply(model, longer));
     };
     for (let i = 0; i < 2 * keys; i++) step();
@@ -149,8 +137,7 @@ Deno.test("a restored store goes on exactly as its origin does", () => {
 Deno.test("createSnapshot() refuses a second one until the first has ended or was abandoned", () => {
   const machine = createKvMachine();
   put(machine, "a", "1");
-  const begin = (): Iterator<Uint8Array> =>
-    machine.createSnapshot(1)[Symbol.iterator]();
+  const begin = (): Iterator<Uint8Array> => machine.createSnapshot(1)[Symbol.iterator]();
   const untouched = begin();
   assert(throwsMessage(begin).includes("another snapshot"));
   untouched.return?.();
@@ -211,12 +198,7 @@ Deno.test("restoreFromSnapshot() refuses damaged snapshots and leaves the state 
 });
 
 Deno.test("applyOperation() answers nonsense with a refusal and changes nothing", () => {
-  const put1 = encodeKvOperation({
-    type: "put",
-    key: "a",
-    value: "1",
-    returnPrevious: false,
-  });
+  const put1 = encodeKvOperation({ type: "put", key: "a", value: "1", returnPrevious: false });
   const cases: [string, Uint8Array][] = [
     ["no bytes", new Uint8Array()],
     ["an unknown operation", new Uint8Array([99, 0, 1, 97, 0])],
@@ -250,12 +232,7 @@ Deno.test("applyOperation() refuses what would enlarge a full store, and nothing
   assertEquals(put(machine, "a", "12345").type, "refused");
   assertEquals(put(machine, "a", "4321").type, "put");
   const expected = { type: "mod_revision", modRevision: 0 } as const;
-  const created = apply(machine, {
-    type: "compare_and_set",
-    key: "c",
-    expected,
-    value: "1",
-  });
+  const created = apply(machine, { type: "compare_and_set", key: "c", expected, value: "1" });
   assertEquals(created.type, "refused");
   apply(machine, { type: "delete", ...EVERYTHING, returnPrevious: false });
   assertEquals(machine.sizeBytes(), 0);
@@ -265,11 +242,7 @@ Deno.test("applyOperation() refuses what would enlarge a full store, and nothing
 Deno.test("a delete returns about a mebibyte of records at most", () => {
   const machine = createKvMachine();
   for (let i = 0; i < 30; i++) put(machine, `k${i + 10}`, "x".repeat(100_000));
-  const result = apply(machine, {
-    type: "delete",
-    ...EVERYTHING,
-    returnPrevious: true,
-  });
+  const result = apply(machine, { type: "delete", ...EVERYTHING, returnPrevious: true });
   assert(result.type === "delete");
   assertEquals(result.deleted, 30);
   assertEquals(result.previous.length, 11);
@@ -277,13 +250,7 @@ Deno.test("a delete returns about a mebibyte of records at most", () => {
 });
 
 Deno.test("prefixRange() covers exactly the keys that begin so", () => {
-  const cases: [string, string][] = [
-    ["app/", "app0"],
-    ["a\xff", "b"],
-    ["a\xff\xff", "b"],
-    ["\xff", "\0"],
-    ["", "\0"],
-  ];
+  const cases: [string, string][] = [["app/", "app0"], ["a\xff", "b"], ["a\xff\xff", "b"], ["\xff", "\0"], ["", "\0"]];
   for (const [prefix, rangeEnd] of cases) {
     assertEquals(prefixRange(prefix), { key: prefix, rangeEnd });
   }
@@ -294,34 +261,17 @@ function transaction(
   success: readonly KvStep[],
   comparisons: readonly KvComparison[] = [],
 ): KvResult {
-  return apply(machine, {
-    type: "transaction",
-    comparisons,
-    success,
-    failure: [],
-  });
+  return apply(machine, { type: "transaction", comparisons, success, failure: [] });
 }
 
 const SET = { type: "put", value: "1", returnPrevious: false } as const;
 const DROP = { type: "delete", returnPrevious: false } as const;
 
 const FAULTS: readonly (readonly [string, readonly KvStep[], RegExp])[] = [
-  [
-    "the same key set twice",
-    [{ ...SET, key: "a" }, { ...SET, key: "a" }],
-    /duplicate key/,
-  ],
-  [
-    "a key set and deleted",
-    [{ ...SET, key: "b" }, { ...DROP, key: "a", rangeEnd: "c" }],
-    /duplicate key/,
-  ],
+  ["the same key set twice", [{ ...SET, key: "a" }, { ...SET, key: "a" }], /duplicate key/],
+  ["a key set and deleted", [{ ...SET, key: "b" }, { ...DROP, key: "a", rangeEnd: "c" }], /duplicate key/],
   ["no key", [{ ...SET, key: "" }], /key is not provided/],
-  [
-    "too many steps",
-    Array.from({ length: 129 }, (_, n) => ({ ...SET, key: `k${n}` })),
-    /too many operations/,
-  ],
+  ["too many steps", Array.from({ length: 129 }, (_, n) => ({ ...SET, key: `k${n}` })), /too many operations/],
   ["more than fits", [{ ...SET, key: "x", value: "y".repeat(2000) }], /full/],
 ];
 
@@ -340,11 +290,7 @@ for (const [what, steps, message] of FAULTS) {
 Deno.test("a transaction compares a bounded number of keys", () => {
   const machine = createKvMachine();
   for (let n = 0; n < 5001; n++) put(machine, `k${n}`, "");
-  const all: KvComparison = {
-    ...EVERYTHING,
-    relation: "greater",
-    operand: { type: "version", number: 0 },
-  };
+  const all: KvComparison = { ...EVERYTHING, relation: "greater", operand: { type: "version", number: 0 } };
   assertEquals(transaction(machine, [], [all]).type, "transaction");
   const twice = transaction(machine, [], [all, all]);
   assert(twice.type === "refused" && twice.reason === "invalid");
@@ -353,24 +299,15 @@ Deno.test("a transaction compares a bounded number of keys", () => {
 Deno.test("all changes of a transaction have one revision", () => {
   const machine = createKvMachine();
   put(machine, "a", "1");
-  transaction(machine, [
-    { ...DROP, key: "a", rangeEnd: "" },
-    { ...SET, key: "b" },
-    { ...SET, key: "c" },
-  ]);
+  transaction(machine, [{ ...DROP, key: "a", rangeEnd: "" }, { ...SET, key: "b" }, { ...SET, key: "c" }]);
   assertEquals(machine.revision(), 2);
-  assertEquals(
-    everything(machine).map(({ key, modRevision }) => [key, modRevision]),
-    [["b", 2], ["c", 2]],
-  );
+  assertEquals(everything(machine).map(({ key, modRevision }) => [key, modRevision]), [["b", 2], ["c", 2]]);
 });
 
 Deno.test("a record says when it was made and when it was last set, whatever set it, and a snapshot keeps that", () => {
   const machine = createKvMachine();
   let atMs = 1_800_000_000_000;
-  const timesAfter = (
-    operation: KvOperationOf<"put" | "compare_and_set" | "transaction">,
-  ): (number | undefined)[] => {
+  const timesAfter = (operation: KvOperationOf<"put" | "compare_and_set" | "transaction">): (number | undefined)[] => {
     atMs += 1000;
     apply(machine, { ...operation, atMs });
     const record = machine.get("a");
@@ -382,14 +319,8 @@ Deno.test("a record says when it was made and when it was last set, whatever set
   const made = atMs + 1000;
   assertEquals(timesAfter(set), [made, made]);
   assertEquals(timesAfter(set), [made, made + 1000]);
-  assertEquals(
-    timesAfter({ type: "compare_and_set", key: "a", expected, value: "2" }),
-    [made, made + 2000],
-  );
-  assertEquals(
-    timesAfter({ type: "transaction", success: [set], ...none }),
-    [made, made + 3000],
-  );
+  assertEquals(timesAfter({ type: "compare_and_set", key: "a", expected, value: "2" }), [made, made + 2000]);
+  assertEquals(timesAfter({ type: "transaction", success: [set], ...none }), [made, made + 3000]);
   const copy = createKvMachine();
   const index = machine.getLastAppliedIndex();
   const restore = copy.restoreFromSnapshot(index);

@@ -91,19 +91,9 @@ export type KvOperation = ValueOf<typeof KV_OPERATION>;
 export const KV_OPERATION = union({
   ...WRITES,
   /** Sets a key if it is as expected; a value of null deletes it. */
-  compare_and_set: {
-    key: BYTE_STRING,
-    expected: EXPECTATION,
-    value: nullable(BYTE_STRING),
-    atMs: OPTIONAL_NUMBER,
-  },
+  compare_and_set: { key: BYTE_STRING, expected: EXPECTATION, value: nullable(BYTE_STRING), atMs: OPTIONAL_NUMBER },
   /** Runs `success` if all comparisons hold, else `failure`, in one revision. `atMs` overrides that of the steps. */
-  transaction: {
-    comparisons: listOf(COMPARISON),
-    success: listOf(STEP),
-    failure: listOf(STEP),
-    atMs: OPTIONAL_NUMBER,
-  },
+  transaction: { comparisons: listOf(COMPARISON), success: listOf(STEP), failure: listOf(STEP), atMs: OPTIONAL_NUMBER },
   /** The id must be unused, and 1 or higher. */
   lease_grant: { id: NUMBER, ttlMs: NUMBER },
   lease_renew: { id: NUMBER },
@@ -135,16 +125,8 @@ export type KvResult = ValueOf<typeof KV_RESULT> | MachineRefusal;
 export const KV_RESULT = union({
   ...WRITE_RESULTS,
   /** `current` is the record that was not as expected. */
-  compare_and_set: {
-    revision: NUMBER,
-    succeeded: BOOLEAN,
-    current: nullable(KV_RECORD),
-  },
-  transaction: {
-    revision: NUMBER,
-    succeeded: BOOLEAN,
-    answers: listOf(STEP_RESULT),
-  },
+  compare_and_set: { revision: NUMBER, succeeded: BOOLEAN, current: nullable(KV_RECORD) },
+  transaction: { revision: NUMBER, succeeded: BOOLEAN, answers: listOf(STEP_RESULT) },
   /** `ttlMs` is 0 after a revocation. */
   lease: { revision: NUMBER, ttlMs: NUMBER },
   clock: { revision: NUMBER, clockMs: NUMBER },

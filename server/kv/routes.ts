@@ -1,9 +1,5 @@
 import * as v from "valibot";
-import {
-  bytesToByteString,
-  byteStringToBytes,
-  textToByteString,
-} from "../../raft/node/mod.ts";
+import { bytesToByteString, byteStringToBytes, textToByteString } from "../../raft/node/mod.ts";
 import {
   booleanParameter,
   bytesToJson,
@@ -17,11 +13,7 @@ import {
   stringParameter,
 } from "../platform/http/define_route.ts";
 import { type CallerIdentity, Problem } from "../platform/http/problem.ts";
-import type {
-  Route,
-  RouteCall,
-  RouteResponse,
-} from "../platform/http/route.ts";
+import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { etcdProblem, isEtcdError } from "./etcd_body.ts";
 import type { LogEntry } from "./log_machine.ts";
@@ -81,13 +73,7 @@ export function kvRoutes(node: LocalNode): Route[] {
       summary: "List keys by prefix",
       query: {
         prefix: stringParameter("The key prefix"),
-        limit: optionalIntegerParameter(
-          DEFAULT_LIST,
-          "How many at most; 0 only counts",
-          {
-            max: MAX_LIST,
-          },
-        ),
+        limit: optionalIntegerParameter(DEFAULT_LIST, "How many at most; 0 only counts", { max: MAX_LIST }),
         ...STALE,
       },
       answers: jsonAnswers(KV_LIST_RESPONSE),
@@ -130,38 +116,19 @@ export function kvRoutes(node: LocalNode): Route[] {
       isData: true,
       summary: "Delete a key, always or under a condition",
       params: KEY,
-      query: {
-        if_revision: optionalIntegerParameter(
-          null,
-          "Only if this is the key's mod_revision",
-          {
-            min: 1,
-          },
-        ),
-      },
+      query: { if_revision: optionalIntegerParameter(null, "Only if this is the key's mod_revision", { min: 1 }) },
       answers: jsonAnswers(KV_DELETE_RESPONSE),
-      handle: ({ params, query }, call) =>
-        remove(node, params.key, query.if_revision, call),
+      handle: ({ params, query }, call) => remove(node, params.key, query.if_revision, call),
     }),
   ];
 }
 
-async function get(
-  node: LocalNode,
-  name: string,
-  stale: boolean,
-): Promise<RouteResponse> {
+async function get(node: LocalNode, name: string, stale: boolean): Promise<RouteResponse> {
   const kv = node.state(KV);
   const key = textToByteString(name);
-  const { record, revision } = await node.readAt(stale, () => ({
-    record: kv.get(key),
-    revision: kv.revision(),
-  }));
+  const { record, revision } = await node.readAt(stale, () => ({ record: kv.get(key), revision: kv.revision() }));
   if (record) {
-    return respondWith(KV_GET_RESPONSE, {
-      ...kvRecordToJson(record),
-      revision,
-    });
+    return respondWith(KV_GET_RESPONSE, { ...kvRecordToJson(record), revision });
   }
   const detail = `The key "${name}" does not exist`;
   throw new Problem("not_found", detail, { extra: { revision } });
@@ -169,25 +136,16 @@ async function get(
 
 async function list(
   node: LocalNode,
-  { prefix, limit, stale }: {
-    readonly prefix: string;
-    readonly limit: number;
-    readonly stale: boolean;
-  },
+  { prefix, limit, stale }: { readonly prefix: string; readonly limit: number; readonly stale: boolean },
 ): Promise<RouteResponse> {
   const kv = node.state(KV);
   const range = prefixRange(textToByteString(prefix));
-  const { listing, revision } = await node.readAt(stale, () => ({
-    listing: kv.list(range, { limit }),
-    revision: kv.revision(),
-  }));
+  const { listing, revision } = await node.readAt(
+    stale,
+    () => ({ listing: kv.list(range, { limit }), revision: kv.revision() }),
+  );
   const { records, count, more } = listing;
-  return respondWith(KV_LIST_RESPONSE, {
-    kvs: records.map(kvRecordToJson),
-    count,
-    more,
-    revision,
-  });
+  return respondWith(KV_LIST_RESPONSE, { kvs: records.map(kvRecordToJson), count, more, revision });
 }
 
 async function put(
@@ -200,11 +158,7 @@ async function put(
   if (value === undefined) {
     throw new Problem("bad_request", "value: send value or value_base64");
   }
-  const ifValue = parseBytesField(
-    "if_value",
-    body.if_value,
-    body.if_value_base64,
-  );
+  const ifValue = parseBytesField("if_value", body.if_value, body.if_value_base64);
   const expected = expectationOf(body.if_revision, ifValue);
   const key = textToByteString(name);
   const atMs = Date.now();
@@ -215,15 +169,9 @@ async function put(
   return respondWith(KV_PUT_RESPONSE, { revision: result.revision });
 }
 
-function expectationOf(
-  modRevision: number | undefined,
-  value: string | undefined,
-): KvExpectation | null {
+function expectationOf(modRevision: number | undefined, value: string | undefined): KvExpectation | null {
   if (modRevision !== undefined && value !== undefined) {
-    throw new Problem(
-      "bad_request",
-      "if_revision and if_value exclude each other; send one of them",
-    );
+    throw new Problem("bad_request", "if_revision and if_value exclude each other; send one of them");
   }
   if (modRevision !== undefined) return { type: "mod_revision", modRevision };
   return value === undefined ? null : { type: "value", value };
@@ -237,17 +185,9 @@ async function remove(
 ): Promise<RouteResponse> {
   const key = textToByteString(name);
   if (modRevision === null) {
-    const result = await commitKvOperation(node, call, {
-      type: "delete",
-      key,
-      rangeEnd: "",
-      returnPrevious: false,
-    });
+    const result = await commitKvOperation(node, call, { type: "delete", key, rangeEnd: "", returnPrevious: false });
     const deleted = result.type === "delete" ? result.deleted : 0;
-    return respondWith(KV_DELETE_RESPONSE, {
-      revision: result.revision,
-      deleted,
-    });
+    return respondWith(KV_DELETE_RESPONSE, { revision: result.revision, deleted });
   }
   const result = await commitKvOperation(node, call, {
     type: "compare_and_set",
@@ -255,26 +195,17 @@ async function remove(
     expected: { type: "mod_revision", modRevision },
     value: null,
   });
-  return respondWith(KV_DELETE_RESPONSE, {
-    revision: result.revision,
-    deleted: 1,
-  });
+  return respondWith(KV_DELETE_RESPONSE, { revision: result.revision, deleted: 1 });
 }
 
 /** The result of a key-value operation that was not refused. */
 type KvSuccess = Exclude<KvResult, { type: "refused" }>;
 
 /** Commits a key-value operation. Throws a problem if it is refused or its condition fails. */
-export async function commitKvOperation(
-  node: LocalNode,
-  call: RouteCall,
-  operation: KvOperation,
-): Promise<KvSuccess> {
+export async function commitKvOperation(node: LocalNode, call: RouteCall, operation: KvOperation): Promise<KvSuccess> {
   requireOperation(node, call.identity, operation);
   const data = encodeKvOperation(operation);
-  const result = decodeKvResult(
-    await node.proposer.proposeOnce(KV, data, call),
-  );
+  const result = decodeKvResult(await node.proposer.proposeOnce(KV, data, call));
   if (result.type === "refused") throw refusalProblem(result);
   if (result.type !== "compare_and_set" || result.succeeded) return result;
   const { current, revision } = result;
@@ -288,9 +219,7 @@ export async function commitKvOperation(
   );
 }
 
-function refusalProblem(
-  refusal: Extract<KvResult, { type: "refused" }>,
-): Problem {
+function refusalProblem(refusal: Extract<KvResult, { type: "refused" }>): Problem {
   if (isEtcdError(refusal.message)) return etcdProblem(refusal.message);
   const code = refusal.reason === "full" ? "busy" : "bad_request";
   return new Problem(code, refusal.message);
@@ -306,10 +235,7 @@ export function kvRecordToJson(record: KvRecord): KvRecordJson {
   };
 }
 
-const APPEND_BODY = v.strictObject({
-  data: v.optional(v.string()),
-  data_base64: v.optional(v.string()),
-});
+const APPEND_BODY = v.strictObject({ data: v.optional(v.string()), data_base64: v.optional(v.string()) });
 
 function logRoutes(node: LocalNode): Route[] {
   return [
@@ -330,10 +256,7 @@ function logRoutes(node: LocalNode): Route[] {
       summary: "Read a range of entries",
       query: {
         from: optionalIntegerParameter(1, "The first position", { min: 1 }),
-        limit: optionalIntegerParameter(DEFAULT_RANGE, "How many at most", {
-          min: 1,
-          max: MAX_RANGE,
-        }),
+        limit: optionalIntegerParameter(DEFAULT_RANGE, "How many at most", { min: 1, max: MAX_RANGE }),
         ...STALE,
       },
       answers: jsonAnswers(LOG_ENTRIES_RESPONSE),
@@ -346,13 +269,7 @@ function logRoutes(node: LocalNode): Route[] {
       summary: "Wait until an entry is committed",
       query: {
         index: integerParameter("The entry's index", { min: 1 }),
-        timeout_ms: optionalIntegerParameter(
-          DEFAULT_WAIT_MS,
-          "How long at most",
-          {
-            max: MAX_WAIT_MS,
-          },
-        ),
+        timeout_ms: optionalIntegerParameter(DEFAULT_WAIT_MS, "How long at most", { max: MAX_WAIT_MS }),
       },
       answers: jsonAnswers(LOG_WAIT_RESPONSE),
       handle: ({ query }, call) => wait(node, query, call),
@@ -390,38 +307,24 @@ async function append(
   return respondWith(LOG_APPEND_RESPONSE, { index: result.position }, 201);
 }
 
-async function read(
-  node: LocalNode,
-  index: number,
-  stale: boolean,
-): Promise<RouteResponse> {
+async function read(node: LocalNode, index: number, stale: boolean): Promise<RouteResponse> {
   const { log } = node.state(REPLICATED_LOG);
-  const { data, first, last } = await node.readAt(stale, () => ({
-    data: log.read(index),
-    first: log.firstPosition(),
-    last: log.lastPosition(),
-  }));
+  const { data, first, last } = await node.readAt(
+    stale,
+    () => ({ data: log.read(index), first: log.firstPosition(), last: log.lastPosition() }),
+  );
   if (data) {
-    return respondWith(
-      LOG_ENTRY_RESPONSE,
-      entryToJson({ position: index, data }),
-    );
+    return respondWith(LOG_ENTRY_RESPONSE, entryToJson({ position: index, data }));
   }
   const detail = index < first
     ? `Entry ${index} is no longer kept; the oldest is ${first}`
     : `Entry ${index} does not exist yet; the newest is ${last}`;
-  throw new Problem("not_found", detail, {
-    extra: { first_index: first, last_index: last },
-  });
+  throw new Problem("not_found", detail, { extra: { first_index: first, last_index: last } });
 }
 
 async function range(
   node: LocalNode,
-  { from, limit, stale }: {
-    readonly from: number;
-    readonly limit: number;
-    readonly stale: boolean;
-  },
+  { from, limit, stale }: { readonly from: number; readonly limit: number; readonly stale: boolean },
 ): Promise<RouteResponse> {
   const { log } = node.state(REPLICATED_LOG);
   const answer = await node.readAt(stale, () => ({
@@ -434,23 +337,13 @@ async function range(
 
 async function wait(
   node: LocalNode,
-  { index, timeout_ms: timeoutMs }: {
-    readonly index: number;
-    readonly timeout_ms: number;
-  },
+  { index, timeout_ms: timeoutMs }: { readonly index: number; readonly timeout_ms: number },
   call: RouteCall,
 ): Promise<RouteResponse> {
   const { log } = node.state(REPLICATED_LOG);
-  const arrived = await node.waitFor(
-    () => log.lastPosition() >= index,
-    timeoutMs,
-    call.request.signal,
-  );
+  const arrived = await node.waitFor(() => log.lastPosition() >= index, timeoutMs, call.request.signal);
   if (arrived) {
-    return respondWith(LOG_WAIT_RESPONSE, {
-      index,
-      last_index: log.lastPosition(),
-    });
+    return respondWith(LOG_WAIT_RESPONSE, { index, last_index: log.lastPosition() });
   }
   throw new Problem(
     "outcome_unknown",
@@ -468,28 +361,18 @@ function entryToJson({ position, data }: LogEntry): LogEntryJson {
 type Keys = { readonly key: string; readonly rangeEnd?: KvRange["rangeEnd"] };
 
 /** @throws {Problem} If a key or range reaches beyond the caller's prefix. */
-export function requireKeys(
-  { prefix, caller }: CallerIdentity,
-  ...wanted: readonly Keys[]
-): void {
+export function requireKeys({ prefix, caller }: CallerIdentity, ...wanted: readonly Keys[]): void {
   if (!prefix) return;
   const own = prefixRange(textToByteString(prefix));
   // The end "\0" stands for all later keys. No prefix has it, because UTF-8 has no byte 255.
   const isWithin = ({ key, rangeEnd = "" }: Keys): boolean =>
     key.startsWith(own.key) && rangeEnd !== "\0" && rangeEnd <= own.rangeEnd;
   if (wanted.every(isWithin)) return;
-  throw new Problem(
-    "forbidden",
-    `The ${caller} may use only keys that begin with ${JSON.stringify(prefix)}`,
-  );
+  throw new Problem("forbidden", `The ${caller} may use only keys that begin with ${JSON.stringify(prefix)}`);
 }
 
 /** @throws {Problem} If a lease has keys beyond the caller's prefix. */
-export function requireLease(
-  { machine }: LocalNode,
-  identity: CallerIdentity,
-  id: number,
-): void {
+export function requireLease({ machine }: LocalNode, identity: CallerIdentity, id: number): void {
   if (!identity.prefix) return;
   for (const key of machine.get(KV).lease(id)?.keys ?? []) {
     requireKeys(identity, { key });
@@ -497,11 +380,7 @@ export function requireLease(
 }
 
 /** @throws {Problem} If an operation reads or changes anything beyond the caller's prefix. */
-function requireOperation(
-  node: LocalNode,
-  identity: CallerIdentity,
-  operation: KvOperation,
-): void {
+function requireOperation(node: LocalNode, identity: CallerIdentity, operation: KvOperation): void {
   if (!identity.prefix) return;
   if (operation.type === "lease_revoke" || operation.type === "lease_renew") {
     return requireLease(node, identity, operation.id);

@@ -13,11 +13,7 @@ export interface KeySpan {
 }
 
 /** Binary search: the first position from `low` to `high` at which `isBefore` no longer holds. */
-export function bisect(
-  low: number,
-  high: number,
-  isBefore: (position: number) => boolean,
-): number {
+export function bisect(low: number, high: number, isBefore: (position: number) => boolean): number {
   while (low < high) {
     const middle = Math.floor((low + high) / 2);
     if (isBefore(middle)) low = middle + 1;
@@ -60,10 +56,7 @@ export class SortedKeys {
     const { index: first, offset } = this.#find(span.start);
     let end = first;
     for (let left = removed.length; left > 0; end++) {
-      left -= present(this.#blocks[end], "a block").splice(
-        end === first ? offset : 0,
-        left,
-      ).length;
+      left -= present(this.#blocks[end], "a block").splice(end === first ? offset : 0, left).length;
     }
     // Backwards, so that dropping a block does not move those that are still to be visited.
     while (end > first) this.#rebalance(--end);
@@ -72,19 +65,12 @@ export class SortedKeys {
 
   /** Counts the keys of a span without visiting each. */
   count({ start, end }: KeySpan): number {
-    return Math.max(
-      0,
-      (end === null ? this.size : this.#rank(end)) - this.#rank(start),
-    );
+    return Math.max(0, (end === null ? this.size : this.#rank(end)) - this.#rank(start));
   }
 
   /** Iterates over a span in order. The set must not change meanwhile. */
   *keys({ start, end }: KeySpan): Generator<ByteString, void> {
-    for (
-      let { index, offset } = this.#find(start);
-      index < this.#blocks.length;
-      index++, offset = 0
-    ) {
+    for (let { index, offset } = this.#find(start); index < this.#blocks.length; index++, offset = 0) {
       const block = present(this.#blocks[index], "a block");
       for (; offset < block.length; offset++) {
         const key = present(block[offset], "a key");
@@ -100,28 +86,14 @@ export class SortedKeys {
 
   /** A key's position or insertion point: in the last block that begins at or before it, else in the first. */
   #find(key: ByteString): { index: number; offset: number } {
-    const index = bisect(
-      1,
-      this.#blocks.length,
-      (at) => present(this.#blocks[at]?.[0], "a key") <= key,
-    ) - 1;
+    const index = bisect(1, this.#blocks.length, (at) => present(this.#blocks[at]?.[0], "a key") <= key) - 1;
     const block = this.#blocks[index] ?? [];
-    return {
-      index,
-      offset: bisect(
-        0,
-        block.length,
-        (at) => present(block[at], "a key") < key,
-      ),
-    };
+    return { index, offset: bisect(0, block.length, (at) => present(block[at], "a key") < key) };
   }
 
   #rank(key: ByteString): number {
     const { index, offset } = this.#find(key);
-    return this.#blocks.slice(0, index).reduce(
-      (sum, { length }) => sum + length,
-      offset,
-    );
+    return this.#blocks.slice(0, index).reduce((sum, { length }) => sum + length, offset);
   }
 
   /** Drops an empty block, and joins a small one to a neighbour. */
@@ -130,10 +102,7 @@ export class SortedKeys {
     if (length === 0) return void this.#blocks.splice(index, 1);
     const left = Math.max(0, index - 1);
     const [into, from] = this.#blocks.slice(left, left + 2);
-    if (
-      length >= BLOCK_KEYS / 4 || !into || !from ||
-      into.length + from.length > BLOCK_KEYS / 2
-    ) return;
+    if (length >= BLOCK_KEYS / 4 || !into || !from || into.length + from.length > BLOCK_KEYS / 2) return;
     this.#blocks.splice(left, 2, [...into, ...from]);
   }
 }

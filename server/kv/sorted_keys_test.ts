@@ -30,10 +30,7 @@ Deno.test("SortedKeys holds what a sorted set holds, over many blocks", () => {
       const inside = [...model].filter((key) => inSpan(key, span)).sort();
       assertEquals(sorted.count(span), inside.length);
       assertEquals([...sorted.keys(span)], inside);
-      assertEquals(
-        [...sorted.keysAfter(span.start)],
-        [...model].filter((key) => key > span.start).sort(),
-      );
+      assertEquals([...sorted.keysAfter(span.start)], [...model].filter((key) => key > span.start).sort());
       if (step % 3 !== 0) continue;
       const few = { start: span.start, end: span.start + "5" };
       const removed = step > 10_000 && step < 14_000 ? span : few;
@@ -42,10 +39,7 @@ Deno.test("SortedKeys holds what a sorted set holds, over many blocks", () => {
       for (const key of gone) model.delete(key);
       assertEquals(sorted.size, model.size);
     }
-    assertEquals(
-      [...sorted.keys({ start: "", end: null })],
-      [...model].sort(),
-    );
+    assertEquals([...sorted.keys({ start: "", end: null })], [...model].sort());
   }
 });
 

@@ -2,18 +2,8 @@ import { decodeJson, encodeJson, pause } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import {
-  type Codec,
-  joinSections,
-  type NodeMachine,
-  type StatePart,
-} from "../platform/state/machine.ts";
-import {
-  createLogMachine,
-  decodeLogResult,
-  encodeLogOperation,
-  type LogMachine,
-} from "./log_machine.ts";
+import { type Codec, joinSections, type NodeMachine, type StatePart } from "../platform/state/machine.ts";
+import { createLogMachine, decodeLogResult, encodeLogOperation, type LogMachine } from "./log_machine.ts";
 import { createKvMachine, type KvMachine, MAX_TICK_MS } from "./machine.ts";
 import { encodeKvOperation } from "./operation.ts";
 
@@ -23,14 +13,10 @@ const IDLE_LEASE_CLOCK_MS = 3_600_000;
 const [TERMS_SECTION, ENTRIES_SECTION] = [0, 1];
 
 /** The machines take and give bytes, and their callers encode them. */
-const BYTES: Codec<Uint8Array> = {
-  encode: (bytes) => bytes,
-  decode: (bytes) => bytes,
-};
+const BYTES: Codec<Uint8Array> = { encode: (bytes) => bytes, decode: (bytes) => bytes };
 
 function quotaOf(machine: NodeMachine): number {
-  return newestConfig(machine.get(CLUSTER))?.cluster.kvQuotaBytes ??
-    DEFAULT_QUOTA_BYTES;
+  return newestConfig(machine.get(CLUSTER))?.cluster.kvQuotaBytes ?? DEFAULT_QUOTA_BYTES;
 }
 
 /** The key-value store. */
@@ -39,12 +25,8 @@ export const KV: StatePart<KvMachine, Uint8Array, Uint8Array> = {
   name: "kv",
   commands: BYTES,
   results: BYTES,
-  create: (machine) =>
-    createKvMachine({ maxSizeBytes: () => quotaOf(machine) }),
-  apply: (state, data, { index }) => ({
-    state,
-    result: state.applyOperation({ kind: "custom", data }, index),
-  }),
+  create: (machine) => createKvMachine({ maxSizeBytes: () => quotaOf(machine) }),
+  apply: (state, data, { index }) => ({ state, result: state.applyOperation({ kind: "custom", data }, index) }),
   snapshot: (kv, index) => kv.createSnapshot(index),
   restore: (kv, index) => {
     const restore = kv.restoreFromSnapshot(index);
@@ -68,10 +50,7 @@ export const REPLICATED_LOG: StatePart<
   name: "log",
   commands: BYTES,
   results: BYTES,
-  create: (machine) => ({
-    log: createLogMachine({ quotaBytes: () => quotaOf(machine) }),
-    terms: [],
-  }),
+  create: (machine) => ({ log: createLogMachine({ quotaBytes: () => quotaOf(machine) }), terms: [] }),
   apply: (state, data, { index, term }) => {
     const { log, terms } = state;
     const before = log.lastPosition();
@@ -82,10 +61,7 @@ export const REPLICATED_LOG: StatePart<
     return { state, result };
   },
   snapshot: ({ log, terms }, index) =>
-    joinSections([[TERMS_SECTION, [encodeJson(terms)]], [
-      ENTRIES_SECTION,
-      log.createSnapshot(index),
-    ]]),
+    joinSections([[TERMS_SECTION, [encodeJson(terms)]], [ENTRIES_SECTION, log.createSnapshot(index)]]),
   restore: ({ log }, index) => {
     const restore = log.restoreFromSnapshot(index);
     let terms: TermSpan[] = [];
@@ -132,18 +108,13 @@ export function defineKvMetrics({ metrics, machine }: LocalNode): void {
 export async function runLeaseClock(node: LocalNode): Promise<void> {
   const { raft, clock, signal } = node;
   const kv = node.state(KV);
-  const isNeeded = (): boolean =>
-    kv.leaseCount() > 0 && raft.leadership().role === "leader";
+  const isNeeded = (): boolean => kv.leaseCount() > 0 && raft.leadership().role === "leader";
   const beat = createLeaseClock({
     nowMs: () => clock.nowMs(),
     clockMs: () => kv.clockMs(),
     isNeeded,
     tick: async (fromMs, byMs) => {
-      await node.internal.propose(
-        KV,
-        encodeKvOperation({ type: "tick", fromMs, byMs }),
-        { forward: false },
-      );
+      await node.internal.propose(KV, encodeKvOperation({ type: "tick", fromMs, byMs }), { forward: false });
     },
   });
   while (!signal.aborted) {
@@ -178,12 +149,7 @@ export interface TermSpan {
  * if (spans.length !== 2 || termAtPosition(spans, 2) !== 4) throw new Error("Entries 1 and 2 are of term 4");
  * ```
  */
-export function noteTerm(
-  spans: TermSpan[],
-  position: number,
-  term: number,
-  first: number,
-): void {
+export function noteTerm(spans: TermSpan[], position: number, term: number, first: number): void {
   if (spans.at(-1)?.term !== term) spans.push({ from: position, term });
   while ((spans[1]?.from ?? Infinity) <= first) spans.shift();
 }
@@ -195,10 +161,7 @@ export function noteTerm(
  * @param position The entry's position.
  * @returns The term; 0 for an entry from before terms were kept.
  */
-export function termAtPosition(
-  spans: readonly TermSpan[],
-  position: number,
-): number {
+export function termAtPosition(spans: readonly TermSpan[], position: number): number {
   return spans.findLast(({ from }) => from <= position)?.term ?? 0;
 }
 
@@ -225,9 +188,7 @@ export interface LeaseClockOptions {
  * @param parts The dependencies.
  * @returns To be called every {@linkcode TICK_INTERVAL_MS}; one call at a time.
  */
-export function createLeaseClock(
-  parts: LeaseClockOptions,
-): () => Promise<void> {
+export function createLeaseClock(parts: LeaseClockOptions): () => Promise<void> {
   let begun: { readonly fromMs: number; readonly atMs: number } | null = null;
 
   // Read the replicated clock first: the measured interval must not start before that read.

@@ -1,18 +1,9 @@
 import { createSequenceMap, invariant, present } from "../../base/mod.ts";
 import type { SnapshotRestore } from "../../raft/mod.ts";
-import {
-  badSnapshotError,
-  type ByteString,
-  PIECE_BYTES,
-} from "../../raft/node/mod.ts";
+import { badSnapshotError, type ByteString, PIECE_BYTES } from "../../raft/node/mod.ts";
 import { decode, encode, listOf, NUMBER, struct, union } from "./codec.ts";
 import { KV_RECORD, type KvRecord } from "./operation.ts";
-import {
-  bisect,
-  type KeySpan,
-  mergeSorted,
-  SortedKeys,
-} from "./sorted_keys.ts";
+import { bisect, type KeySpan, mergeSorted, SortedKeys } from "./sorted_keys.ts";
 
 /** The overhead counted per record, in addition to key and value. */
 const RECORD_OVERHEAD_BYTES = 128;
@@ -54,9 +45,7 @@ export interface KvChange {
   readonly before: KvRecord | null;
 }
 
-export function recordBytes(
-  { key, value }: Pick<KvRecord, "key" | "value">,
-): number {
+export function recordBytes({ key, value }: Pick<KvRecord, "key" | "value">): number {
   return RECORD_OVERHEAD_BYTES + key.length + value.length;
 }
 
@@ -78,13 +67,7 @@ export class KvStore {
   sizeBytes = 0;
   readonly #records = new ShardedMap<KvRecord>();
   /** Set while a snapshot is taken, and called before a key changes. */
-  #beforeChange:
-    | ((
-      key: ByteString,
-      before: KvRecord | null,
-      change: "put" | "delete",
-    ) => void)
-    | null = null;
+  #beforeChange: ((key: ByteString, before: KvRecord | null, change: "put" | "delete") => void) | null = null;
 
   get(key: ByteString): KvRecord | null {
     return this.#records.shardOf(key).get(key) ?? null;
@@ -98,13 +81,7 @@ export class KvStore {
   }
 
   /** Sets a key, and returns the record that it replaces. The lease must exist, or be 0. */
-  put(
-    key: ByteString,
-    value: ByteString,
-    revision: number,
-    lease: number,
-    atMs: number,
-  ): KvRecord | null {
+  put(key: ByteString, value: ByteString, revision: number, lease: number, atMs: number): KvRecord | null {
     const before = this.get(key);
     const after: KvRecord = {
       // Reuse the key string that the index and the map already hold, to save memory.
@@ -168,10 +145,7 @@ export class KvStore {
    * earlier, its `finally` never runs.
    */
   *snapshot(): Generator<Uint8Array, void> {
-    invariant(
-      this.#beforeChange === null,
-      "another snapshot is still in progress",
-    );
+    invariant(this.#beforeChange === null, "another snapshot is still in progress");
     const { revision, compacted, clockMs } = this;
     const leases = [...this.leases.values()];
     const header = encode(PIECE, {
@@ -206,12 +180,7 @@ export class KvStore {
         let scanned = 0;
         let bytes = 0;
         // The keys may have changed since the last piece, so the scan begins anew.
-        for (
-          const key of mergeSorted(
-            this.keys.keysAfter(passed),
-            deleted.keysAfter(passed),
-          )
-        ) {
+        for (const key of mergeSorted(this.keys.keysAfter(passed), deleted.keysAfter(passed))) {
           if (bytes >= PIECE_BYTES || scanned++ === KEYS_PER_PIECE) break;
           const shard = old.shardOf(key);
           const record = shard.has(key) ? shard.get(key) : this.get(key);
@@ -239,15 +208,11 @@ export class KvStore {
         const piece = decode(PIECE, data);
         if (!piece) throw badSnapshotError("a piece is damaged");
         if ((piece.type === "header") !== (count === -1)) {
-          throw badSnapshotError(
-            "a piece has an unexpected type for a key-value store",
-          );
+          throw badSnapshotError("a piece has an unexpected type for a key-value store");
         }
         if (piece.type === "header") {
           if (piece.format !== SNAPSHOT_FORMAT) {
-            throw badSnapshotError(
-              "its header is not that of a key-value store",
-            );
+            throw badSnapshotError("its header is not that of a key-value store");
           }
           count = piece.count;
           store.revision = piece.revision;
@@ -316,11 +281,7 @@ class History {
   }
 
   #positionAfter(revision: number): number {
-    return bisect(
-      this.#first,
-      this.#end,
-      (at) => this.#at(at).after.modRevision <= revision,
-    );
+    return bisect(this.#first, this.#end, (at) => this.#at(at).after.modRevision <= revision);
   }
 
   #at(position: number): KvChange {
@@ -352,8 +313,6 @@ class ShardedMap<T> {
     for (let i = key.length - 1; i >= 0; i -= step) {
       hash = (Math.imul(hash, 31) + key.charCodeAt(i)) | 0;
     }
-    return this
-      .#shards[(hash ^ (hash >>> 8) ^ (hash >>> 16)) & (SHARDS - 1)] ??=
-        new Map();
+    return this.#shards[(hash ^ (hash >>> 8) ^ (hash >>> 16)) & (SHARDS - 1)] ??= new Map();
   }
 }

@@ -9,11 +9,7 @@ import {
   stringParameter,
 } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type {
-  Route,
-  RouteCall,
-  RouteResponse,
-} from "../platform/http/route.ts";
+import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
 import { followStream, type StreamListener } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { KvRevision } from "./machine.ts";
@@ -47,16 +43,10 @@ export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
           "The first revision; the next one if omitted. The Last-Event-ID header names the revision before it and takes precedence",
           { min: 1 },
         ),
-        previous: booleanParameter(
-          "Include the previous value of each changed key",
-        ),
+        previous: booleanParameter("Include the previous value of each changed key"),
       },
       answers: {
-        200: {
-          summary: "Events: change, progress, compacted, end",
-          contentType: "text/event-stream",
-          schema: null,
-        },
+        200: { summary: "Events: change, progress, compacted, end", contentType: "text/event-stream", schema: null },
       },
       handle: ({ query }, call) => watch(node, hub, query, call),
     }),
@@ -75,19 +65,14 @@ async function watch(
   { request, identity }: RouteCall,
 ): Promise<RouteResponse> {
   if (prefix !== "" && key !== "") {
-    throw new Problem(
-      "bad_request",
-      "prefix and key exclude each other; send one of them",
-    );
+    throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
   }
   const range: KvRange = key === ""
     ? prefixRange(textToByteString(prefix))
     : { key: textToByteString(key), rangeEnd: "" };
   requireKeys(identity, range);
   const known = request.headers.get("last-event-id");
-  const after = known === null
-    ? from === null ? null : from - 1
-    : parseIntegerParameter("Last-Event-ID", known);
+  const after = known === null ? from === null ? null : from - 1 : parseIntegerParameter("Last-Event-ID", known);
   const start = await resolveWatchStart(node, after);
   if (start.kind === "compacted") throw compactedProblem(start.oldest);
   const stream = hub.watch<ServerSentEventMessage>({
@@ -105,9 +90,10 @@ async function watch(
 }
 
 /** Where a watch begins. */
-type WatchStart =
-  | { readonly kind: "after"; readonly after: number }
-  | { readonly kind: "compacted"; readonly oldest: number };
+type WatchStart = { readonly kind: "after"; readonly after: number } | {
+  readonly kind: "compacted";
+  readonly oldest: number;
+};
 
 /**
  * Finds where a watch begins.
@@ -115,10 +101,7 @@ type WatchStart =
  * @param after The last revision that the watcher has; null for the current one. That is read linearizably, so the
  * watch misses no later change and reports none that was acknowledged before the call.
  */
-export async function resolveWatchStart(
-  node: LocalNode,
-  after: number | null,
-): Promise<WatchStart> {
+export async function resolveWatchStart(node: LocalNode, after: number | null): Promise<WatchStart> {
   node.requireMember();
   const kv = node.state(KV);
   if (after === null) {
@@ -126,24 +109,18 @@ export async function resolveWatchStart(
     return { kind: "after", after: revision };
   }
   const oldest = kv.oldestRevision();
-  return after + 1 < oldest
-    ? { kind: "compacted", oldest }
-    : { kind: "after", after };
+  return after + 1 < oldest ? { kind: "compacted", oldest } : { kind: "after", after };
 }
 
 function compactedProblem(oldest: number): Problem {
-  return new Problem("compacted", compactedText(oldest), {
-    extra: { oldest_revision: oldest },
-  });
+  return new Problem("compacted", compactedText(oldest), { extra: { oldest_revision: oldest } });
 }
 
 function compactedText(oldest: number): string {
   return `Changes before revision ${oldest} are compacted on this node; read the keys, and watch from the revision of that response`;
 }
 
-function eventFormat(
-  withPrevious: boolean,
-): WatchFormat<ServerSentEventMessage> {
+function eventFormat(withPrevious: boolean): WatchFormat<ServerSentEventMessage> {
   const progress = (through: number): ServerSentEventMessage => ({
     event: "progress",
     id: through,
@@ -157,19 +134,13 @@ function eventFormat(
   };
 }
 
-function revisionEvent(
-  { revision, changes }: KvRevision,
-  withPrevious: boolean,
-): ServerSentEventMessage {
+function revisionEvent({ revision, changes }: KvRevision, withPrevious: boolean): ServerSentEventMessage {
   const shown = changes.map((change) => changeToJson(change, withPrevious));
   const data = JSON.stringify({ revision, changes: shown });
   return { event: "change", id: revision, data };
 }
 
-function changeToJson(
-  { after, before }: KvChange,
-  withPrevious: boolean,
-): KvChangeJson {
+function changeToJson({ after, before }: KvChange, withPrevious: boolean): KvChangeJson {
   const { key, key_base64, ...record } = kvRecordToJson(after);
   const name = key === undefined ? { key_base64 } : { key };
   const change: KvChangeJson = after.version === 0
@@ -187,11 +158,7 @@ function endEvent(end: WatchEnd): ServerSentEventMessage {
     return { event: "end", data };
   }
   const { oldest } = end;
-  const data = JSON.stringify({
-    code: "compacted",
-    detail: compactedText(oldest),
-    oldest_revision: oldest,
-  });
+  const data = JSON.stringify({ code: "compacted", detail: compactedText(oldest), oldest_revision: oldest });
   return { event: "compacted", data };
 }
 
@@ -251,15 +218,11 @@ export class WatchHub {
     return [...this.#watchers].map(({ at }) => ({ ...at }));
   }
 
-  watch<T>(
-    { key, rangeEnd, after, format, signal }: KeyWatchOptions<T>,
-  ): ReadableStream<T> {
+  watch<T>({ key, rangeEnd, after, format, signal }: KeyWatchOptions<T>): ReadableStream<T> {
     if (this.#watchers.size >= MAX_WATCHERS) {
-      throw new Problem(
-        "busy",
-        `${MAX_WATCHERS} watchers are served; end some, or watch another node`,
-        { headers: { "retry-after": "1" } },
-      );
+      throw new Problem("busy", `${MAX_WATCHERS} watchers are served; end some, or watch another node`, {
+        headers: { "retry-after": "1" },
+      });
     }
     const node = this.#node;
     const kv = node.state(KV);
@@ -273,9 +236,7 @@ export class WatchHub {
           return format.ended({ kind: "stopping" });
         }
         const oldest = kv.oldestRevision();
-        return at.through + 1 < oldest
-          ? format.ended({ kind: "compacted", oldest })
-          : null;
+        return at.through + 1 < oldest ? format.ended({ kind: "compacted", oldest }) : null;
       },
       // Skips filtered revisions until there is a message or the history ends.
       next: (end) => {
@@ -285,9 +246,7 @@ export class WatchHub {
             end(format.ended({ kind: "compacted", oldest: next.oldest }));
             return [];
           }
-          const messages = next.revisions.flatMap((one) =>
-            format.revision(one) ?? []
-          );
+          const messages = next.revisions.flatMap((one) => format.revision(one) ?? []);
           at.through = next.through;
           at.told += messages.length;
           if (messages.length > 0 || at.through >= kv.revision()) {
@@ -313,17 +272,13 @@ export class WatchHub {
     const { raft, signal } = this.#node;
     const kv = this.#node.state(KV);
     let last = kv.revision();
-    const tellAll = (): void =>
-      [...this.#watchers].forEach((watcher) => watcher.changed());
+    const tellAll = (): void => [...this.#watchers].forEach((watcher) => watcher.changed());
     const unsubscribe = raft.onChange(() => {
       if (kv.revision() === last) return;
       last = kv.revision();
       tellAll();
     });
-    const timer = setInterval(
-      () => [...this.#watchers].forEach((watcher) => watcher.tick()),
-      PROGRESS_INTERVAL_MS,
-    );
+    const timer = setInterval(() => [...this.#watchers].forEach((watcher) => watcher.tick()), PROGRESS_INTERVAL_MS);
     signal.addEventListener("abort", tellAll);
     return () => {
       unsubscribe();
@@ -333,6 +288,4 @@ export class WatchHub {
   }
 }
 
-type WatchedNode = Pick<LocalNode, "stage" | "signal" | "state"> & {
-  readonly raft: Pick<RaftServer, "onChange">;
-};
+type WatchedNode = Pick<LocalNode, "stage" | "signal" | "state"> & { readonly raft: Pick<RaftServer, "onChange"> };

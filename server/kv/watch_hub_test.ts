@@ -8,8 +8,7 @@ import { MAX_WATCHERS, type WatchFormat, WatchHub } from "./watch.ts";
 /** What a watcher was told, in short. */
 const FORMAT: WatchFormat<string> = {
   started: (through) => `started ${through}`,
-  revision: ({ revision, changes }) =>
-    `${revision}: ${changes.map(({ after }) => after.key).join(" ")}`,
+  revision: ({ revision, changes }) => `${revision}: ${changes.map(({ after }) => after.key).join(" ")}`,
   progress: (through) => `progress ${through}`,
   ended: (end) => end.kind === "compacted" ? `oldest ${end.oldest}` : end.kind,
 };
@@ -46,12 +45,7 @@ function bench(): Bench {
     },
   });
   const put = (key: string, value = ""): void => {
-    const data = encodeKvOperation({
-      type: "put",
-      key,
-      value,
-      returnPrevious: false,
-    });
+    const data = encodeKvOperation({ type: "put", key, value, returnPrevious: false });
     const index = kv.getLastAppliedIndex() + 1;
     kv.applyOperation({ kind: "custom", data }, index);
     tell();
@@ -68,14 +62,10 @@ function watch(
   after: number,
   { key = "", rangeEnd = "\0", signal = new AbortController().signal } = {},
 ): ReadableStreamDefaultReader<string> {
-  return hub.watch({ key, rangeEnd, after, format: FORMAT, signal })
-    .getReader();
+  return hub.watch({ key, rangeEnd, after, format: FORMAT, signal }).getReader();
 }
 
-async function read(
-  reader: ReadableStreamDefaultReader<string>,
-  count: number,
-): Promise<string[]> {
+async function read(reader: ReadableStreamDefaultReader<string>, count: number): Promise<string[]> {
   const chunks: string[] = [];
   while (chunks.length < count) {
     const { done, value } = await reader.read();

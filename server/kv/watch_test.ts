@@ -1,9 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import {
-  type ApiTestNode,
-  type TestJson,
-  withNode,
-} from "../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, type TestJson, withNode } from "../../tests/kits/server/api/api_kit.ts";
 
 /** An event of a stream. */
 interface Event {
@@ -20,12 +16,7 @@ interface Stream extends AsyncDisposable {
   events(count: number): Promise<Event[]>;
 }
 
-async function open(
-  node: ApiTestNode,
-  path: string,
-  separator: string,
-  init: RequestInit = {},
-): Promise<Stream> {
+async function open(node: ApiTestNode, path: string, separator: string, init: RequestInit = {}): Promise<Stream> {
   const response = await node.fetch(path, init);
   assertEquals(response.status, 200);
   assert(response.body);
@@ -72,11 +63,7 @@ function eventOf(text: string): Event {
   };
 }
 
-function watch(
-  node: ApiTestNode,
-  query: string,
-  headers: Record<string, string> = {},
-): Promise<Stream> {
+function watch(node: ApiTestNode, query: string, headers: Record<string, string> = {}): Promise<Stream> {
   return open(node, `/v1/watch${query}`, "\n\n", { headers });
 }
 
@@ -87,9 +74,7 @@ Deno.test("a watch tells changes from now on, by revision", () =>
     const { headers } = stream.response;
     assertEquals(headers.get("content-type"), "text/event-stream");
     assertEquals(headers.get("cache-control"), "no-store");
-    assertEquals(await stream.events(1), [
-      { event: "progress", id: "1", data: { revision: 1 } },
-    ]);
+    assertEquals(await stream.events(1), [{ event: "progress", id: "1", data: { revision: 1 } }]);
     await node.ask("PUT", "/v1/kv/a", { value: "1" });
     await node.ask("PUT", "/v1/kv/b", { value: "1" });
     await node.ask("PUT", "/v1/kv/a%FF".replace("%FF", "b"), { value: "2" });
@@ -99,12 +84,7 @@ Deno.test("a watch tells changes from now on, by revision", () =>
       {
         event: "change",
         id: "2",
-        data: {
-          revision: 2,
-          changes: [
-            { type: "put", key: "a", value: "1", ...record, previous: null },
-          ],
-        },
+        data: { revision: 2, changes: [{ type: "put", key: "a", value: "1", ...record, previous: null }] },
       },
       {
         event: "change",
@@ -127,12 +107,7 @@ Deno.test("a watch tells changes from now on, by revision", () =>
         id: "5",
         data: {
           revision: 5,
-          changes: [{
-            type: "delete",
-            key: "a",
-            mod_revision: 5,
-            previous: { key: "a", value: "1", ...record },
-          }],
+          changes: [{ type: "delete", key: "a", mod_revision: 5, previous: { key: "a", value: "1", ...record } }],
         },
       },
     ]);
@@ -197,10 +172,7 @@ Deno.test("a watcher that goes away leaves nothing behind, also one that asked b
       await stream.events(1);
       assertEquals((await node.ask("HEAD", "/v1/watch")).status, 200);
     }
-    assertEquals(
-      (await node.ask("PUT", "/v1/kv/a", { value: "" })).status,
-      200,
-    );
+    assertEquals((await node.ask("PUT", "/v1/kv/a", { value: "" })).status, 200);
   }));
 
 Deno.test("malformed watches are refused, and name their field", () =>
@@ -213,12 +185,7 @@ Deno.test("malformed watches are refused, and name their field", () =>
       ["", /^Last-Event-ID: /, { "last-event-id": "x" }],
     ];
     for (const [query, detail, headers] of cases) {
-      const { status, body } = await ask(
-        "GET",
-        `/v1/watch${query}`,
-        undefined,
-        headers,
-      );
+      const { status, body } = await ask("GET", `/v1/watch${query}`, undefined, headers);
       assertEquals([status, body.code], [400, "bad_request"]);
       assertMatch(String(body.detail), detail);
     }
@@ -240,45 +207,22 @@ Deno.test("a watch of etcd's is answered line by line as etcd does", () =>
       watch_id: "7",
     });
     await node.ask("POST", "/v3/kv/deleterange", { key: "YQ==" });
-    const lines = (await stream.parts(3)).map((line) =>
-      JSON.parse(line).result
-    );
-    const record = {
-      key: "YQ==",
-      create_revision: "1",
-      mod_revision: "1",
-      version: "1",
-      value: "MQ==",
-    };
-    assertEquals(
-      lines.map(({ header, ...rest }) => [header.revision, rest]),
-      [
-        ["1", { watch_id: "7", created: true }],
-        ["1", { watch_id: "7", events: [{ kv: record }] }],
-        ["2", {
-          watch_id: "7",
-          events: [{
-            type: "DELETE",
-            kv: { key: "YQ==", mod_revision: "2" },
-            prev_kv: record,
-          }],
-        }],
-      ],
-    );
+    const lines = (await stream.parts(3)).map((line) => JSON.parse(line).result);
+    const record = { key: "YQ==", create_revision: "1", mod_revision: "1", version: "1", value: "MQ==" };
+    assertEquals(lines.map(({ header, ...rest }) => [header.revision, rest]), [
+      ["1", { watch_id: "7", created: true }],
+      ["1", { watch_id: "7", events: [{ kv: record }] }],
+      ["2", { watch_id: "7", events: [{ type: "DELETE", kv: { key: "YQ==", mod_revision: "2" }, prev_kv: record }] }],
+    ]);
   }));
 
 Deno.test("a watch of etcd's leaves out what its filters name", () =>
   withNode(async (node) => {
-    await using stream = await etcdWatch(node, {
-      key: "YQ==",
-      filters: ["NOPUT"],
-    });
+    await using stream = await etcdWatch(node, { key: "YQ==", filters: ["NOPUT"] });
     await node.ask("POST", "/v3/kv/put", { key: "YQ==" });
     await node.ask("POST", "/v3/kv/deleterange", { key: "YQ==" });
     const [, deleted] = (await stream.parts(2)).map((line) => JSON.parse(line));
-    assertEquals(deleted.result.events, [
-      { type: "DELETE", kv: { key: "YQ==", mod_revision: "2" } },
-    ]);
+    assertEquals(deleted.result.events, [{ type: "DELETE", kv: { key: "YQ==", mod_revision: "2" } }]);
     const { body } = await node.ask("POST", "/v3/watch", {});
     assertEquals(body.detail, "create_request: send what to watch");
   }));

@@ -96,20 +96,11 @@ function oid(name: keyof typeof OID): Buffer {
 
 function extension(name: keyof typeof OID, value: Buffer): Buffer {
   const isCritical = name.endsWith("Constraints") || name === "keyUsage";
-  return sequence(
-    oid(name),
-    ...isCritical ? [TRUE] : [],
-    der(DER_TAG.octets, value),
-  );
+  return sequence(oid(name), ...isCritical ? [TRUE] : [], der(DER_TAG.octets, value));
 }
 
 function commonName(name: string): Buffer {
-  return sequence(
-    der(
-      DER_TAG.set,
-      sequence(oid("commonName"), der(DER_TAG.text, Buffer.from(name))),
-    ),
-  );
+  return sequence(der(DER_TAG.set, sequence(oid("commonName"), der(DER_TAG.text, Buffer.from(name)))));
 }
 
 function publicKeyOf(key: string): Buffer {
@@ -129,12 +120,7 @@ interface Party {
   readonly key: string;
 }
 
-function certify(
-  issuer: Party,
-  subject: Party,
-  until: Date,
-  extensions: Buffer[],
-): X509Certificate {
+function certify(issuer: Party, subject: Party, until: Date, extensions: Buffer[]): X509Certificate {
   const algorithm = sequence(oid("ecdsaWithSha256"));
   const content = sequence(
     VERSION_3,
@@ -148,13 +134,7 @@ function certify(
     der(DER_TAG.extensions, sequence(...extensions)),
   );
   const signature = sign("sha256", content, issuer.key);
-  return new X509Certificate(
-    sequence(
-      content,
-      algorithm,
-      der(DER_TAG.bits, Uint8Array.of(0), signature),
-    ),
-  );
+  return new X509Certificate(sequence(content, algorithm, der(DER_TAG.bits, Uint8Array.of(0), signature)));
 }
 
 /** Generates a private key, as PEM. */
@@ -173,9 +153,7 @@ function subtree(limit: string): Buffer {
   const ip = ipBytes(host);
   if (!ip) return sequence(der(DER_TAG.dnsName, Buffer.from(host)));
   const bits = Number(length ?? 8 * ip.length);
-  const mask = ip.map((_, at) =>
-    0xff00 >> Math.min(Math.max(bits - 8 * at, 0), 8)
-  );
+  const mask = ip.map((_, at) => 0xff00 >> Math.min(Math.max(bits - 8 * at, 0), 8));
   return sequence(der(DER_TAG.ipAddress, masked(ip, mask), mask));
 }
 
@@ -190,10 +168,7 @@ function masked(ip: Uint8Array, mask: Uint8Array): Uint8Array {
  * @param limits The domains and networks that it may sign for. Without a domain it may sign for any name, and without
  * a network for any address.
  */
-export function generateAuthority(
-  key: string = generateTlsKey(),
-  limits: readonly string[] = [],
-): ClusterAuthority {
+export function generateAuthority(key: string = generateTlsKey(), limits: readonly string[] = []): ClusterAuthority {
   const self = { name: commonName(nameOfAuthority(key)), key };
   const permitted = sequence(der(DER_TAG.permitted, ...limits.map(subtree)));
   const certificate = certify(self, self, NO_EXPIRY, [
@@ -218,17 +193,14 @@ export function authorityKeyOf(secret: string): string {
   const x = point.toString("base64url", 1, 1 + SCALAR_BYTES);
   const y = point.toString("base64url", 1 + SCALAR_BYTES);
   const d = scalar.toString("base64url");
-  return createPrivateKey({
-    format: "jwk",
-    key: { kty: "EC", crv: "P-256", x, y, d },
-  }).export({ type: "pkcs8", format: "pem" }).toString();
+  return createPrivateKey({ format: "jwk", key: { kty: "EC", crv: "P-256", x, y, d } }).export({
+    type: "pkcs8",
+    format: "pem",
+  }).toString();
 }
 
 /** Extends a new secret, so that the present authority follows from it. That of an operator cannot. */
-export function secretWithAuthority(
-  secret: string,
-  { certificate, key }: ClusterAuthority,
-): string {
+export function secretWithAuthority(secret: string, { certificate, key }: ClusterAuthority): string {
   if (certificate.subject !== `CN=${nameOfAuthority(key)}`) return secret;
   const { d = "" } = createPrivateKey(key).export({ format: "jwk" });
   return `${secret}.ca.${Buffer.from(d, "base64url").toString("hex")}`;
@@ -240,16 +212,10 @@ function fieldsOf({ raw }: X509Certificate): Buffer[] {
 
 /** Returns the encoded domains and networks that an authority is limited to. */
 function limitsOf(certificate: X509Certificate): Buffer[] {
-  const [extensions] = derElements(
-    fieldsOf(certificate).find(([tag]) => tag === DER_TAG.extensions),
-  );
-  const found = derElements(extensions).map(derElements).find(([id]) =>
-    id?.equals(oid("nameConstraints"))
-  );
+  const [extensions] = derElements(fieldsOf(certificate).find(([tag]) => tag === DER_TAG.extensions));
+  const found = derElements(extensions).map(derElements).find(([id]) => id?.equals(oid("nameConstraints")));
   const [constraints] = derElements(found?.at(-1));
-  const permitted = derElements(constraints).find(([tag]) =>
-    tag === DER_TAG.permitted
-  );
+  const permitted = derElements(constraints).find(([tag]) => tag === DER_TAG.permitted);
   return derElements(permitted).flatMap((one) => derElements(one).slice(0, 1));
 }
 
@@ -258,15 +224,11 @@ function isWithin(host: string, limit: Buffer): boolean {
   if (!ip) {
     return `.${host}`.endsWith(`.${limit.toString().replace(/^\./, "")}`);
   }
-  return limit.length === 2 * ip.length &&
-    limit.subarray(0, ip.length).equals(masked(ip, limit.subarray(ip.length)));
+  return limit.length === 2 * ip.length && limit.subarray(0, ip.length).equals(masked(ip, limit.subarray(ip.length)));
 }
 
 /** Describes a host that an authority may not sign for; null if there is none. */
-export function limitObjection(
-  { certificate }: ClusterAuthority,
-  hosts: readonly string[],
-): string | null {
+export function limitObjection({ certificate }: ClusterAuthority, hosts: readonly string[]): string | null {
   const all = limitsOf(certificate);
   const outside = hosts.find((host) => {
     const kind = ipBytes(host) ? DER_TAG.ipAddress : DER_TAG.dnsName;
@@ -284,32 +246,18 @@ export function issueNodeCertificate(
   { name, hosts, key }: CertifiedNode,
   nowMs: number,
 ): X509Certificate {
-  const issuer = {
-    name: present(
-      fieldsOf(authority.certificate)[SUBJECT_POSITION],
-      "a subject",
-    ),
-    key: authority.key,
-  };
+  const issuer = { name: present(fieldsOf(authority.certificate)[SUBJECT_POSITION], "a subject"), key: authority.key };
   const names = hosts.map((host) => {
     const ip = ipBytes(host);
-    return ip
-      ? der(DER_TAG.ipAddress, ip)
-      : der(DER_TAG.dnsName, Buffer.from(host));
+    return ip ? der(DER_TAG.ipAddress, ip) : der(DER_TAG.dnsName, Buffer.from(host));
   });
   const until = new Date(nowMs + LIFETIME_MS);
   return certify(issuer, { name: commonName(name), key }, until, [
     extension("basicConstraints", sequence()),
     extension("keyUsage", SIGNS_DATA),
-    extension(
-      "extendedKeyUsage",
-      sequence(oid("serverAuth"), oid("clientAuth")),
-    ),
+    extension("extendedKeyUsage", sequence(oid("serverAuth"), oid("clientAuth"))),
     extension("subjectAltName", sequence(...names)),
-    extension(
-      "authorityKeyId",
-      sequence(der(DER_TAG.keyId, keyIdOf(issuer.key))),
-    ),
+    extension("authorityKeyId", sequence(der(DER_TAG.keyId, keyIdOf(issuer.key)))),
   ]);
 }
 
@@ -321,12 +269,9 @@ export function isCertificateCurrent(
   nowMs: number,
 ): boolean {
   return Date.parse(certificate.validTo) - nowMs > LIFETIME_MS / 2 &&
-    certificate.verify(authority.certificate.publicKey) &&
-    certificate.checkPrivateKey(createPrivateKey(key)) &&
+    certificate.verify(authority.certificate.publicKey) && certificate.checkPrivateKey(createPrivateKey(key)) &&
     hosts.every((host) =>
-      ipBytes(host)
-        ? certificate.checkIP(host)
-        : certificate.checkHost(host, { subject: "never" })
+      ipBytes(host) ? certificate.checkIP(host) : certificate.checkHost(host, { subject: "never" })
     );
 }
 

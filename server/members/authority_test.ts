@@ -1,23 +1,13 @@
 import { assertEquals } from "@std/assert";
 import { verifyTls } from "../platform/http/tls.ts";
-import {
-  generateAuthority,
-  generateTlsKey,
-  isCertificateCurrent,
-  issueNodeCertificate,
-} from "./authority.ts";
+import { generateAuthority, generateTlsKey, isCertificateCurrent, issueNodeCertificate } from "./authority.ts";
 
 const YEAR_MS = 365 * 86_400_000;
 const authority = generateAuthority();
-const node = {
-  name: "n",
-  hosts: ["10.0.0.1", "fd00::1", "db.example"],
-  key: generateTlsKey(),
-};
+const node = { name: "n", hosts: ["10.0.0.1", "fd00::1", "db.example"], key: generateTlsKey() };
 
 Deno.test("a certificate passes a handshake for each host, even if the issuer's clock was decades ahead", async () => {
-  const cert = issueNodeCertificate(authority, node, Date.now() + 30 * YEAR_MS)
-    .toString();
+  const cert = issueNodeCertificate(authority, node, Date.now() + 30 * YEAR_MS).toString();
   for (const host of node.hosts) {
     await verifyTls(
       { section: "raft", cert: "cert", key: "key", ca: "ca" },
@@ -39,14 +29,6 @@ Deno.test("a certificate is due at half of its life, and for another host, key o
       [generateAuthority(), {}, 0, false],
     ] as const
   ) {
-    assertEquals(
-      isCertificateCurrent(
-        certificate,
-        signer,
-        { ...node, ...change },
-        years * YEAR_MS,
-      ),
-      expected,
-    );
+    assertEquals(isCertificateCurrent(certificate, signer, { ...node, ...change }, years * YEAR_MS), expected);
   }
 });

@@ -3,12 +3,7 @@ import { join } from "node:path";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { loadSettingTexts } from "../platform/config/report.ts";
 import { authorityKeyOf } from "./authority.ts";
-import {
-  generateClusterSecret,
-  generateNextSecret,
-  keepAuthority,
-  makeOwnCertificate,
-} from "./secret.ts";
+import { generateClusterSecret, generateNextSecret, keepAuthority, makeOwnCertificate } from "./secret.ts";
 
 Deno.test("the authority follows the secret until a member has one in its secret_file", async () => {
   await using cleanup = new AsyncDisposableStack();
@@ -27,8 +22,7 @@ Deno.test("the authority follows the secret until a member has one in its secret
     await makeOwnCertificate(loaded.config);
     return loaded.config;
   };
-  const ownKey = (): Promise<string> =>
-    Deno.readTextFile(join(directory, "tls", "ca.key"));
+  const ownKey = (): Promise<string> => Deno.readTextFile(join(directory, "tls", "ca.key"));
   const shared = generateClusterSecret();
   const key = authorityKeyOf(shared);
 

@@ -1,12 +1,6 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
-import {
-  listNames,
-  pathExists,
-  readTextFileIfExists,
-  syncPath,
-  writePrivateFile,
-} from "../../base/mod.ts";
+import { listNames, pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
 import type { BackupManifest } from "../../pg/backup/mod.ts";
 import type { Incarnation, NodeId } from "../../raft/mod.ts";
 import { openEpochOf } from "../ha/state.ts";
@@ -54,11 +48,7 @@ export type BootstrapDecision =
   /** The cluster exists and does not know this directory: the member's disk was wiped. */
   | { readonly kind: "wiped" }
   /** Some members have not responded, or report another bootstrap id. */
-  | {
-    readonly kind: "wait";
-    readonly silent: readonly NodeId[];
-    readonly disagreeing: readonly NodeId[];
-  };
+  | { readonly kind: "wait"; readonly silent: readonly NodeId[]; readonly disagreeing: readonly NodeId[] };
 
 /**
  * Computes the bootstrap id, which is equal on nodes that know the same incarnations at the same addresses. Each
@@ -66,14 +56,9 @@ export type BootstrapDecision =
  *
  * @param founders All founding members.
  */
-export function bootstrapIdOf(
-  clusterId: string,
-  founders: readonly Founder[],
-): string {
+export function bootstrapIdOf(clusterId: string, founders: readonly Founder[]): string {
   const sorted = [...founders].sort((a, b) => a.id - b.id);
-  const parts = sorted.map(({ id, incarnation, address, key }) =>
-    `${id}:${incarnation}@${address}#${key}`
-  );
+  const parts = sorted.map(({ id, incarnation, address, key }) => `${id}:${incarnation}@${address}#${key}`);
   const text = JSON.stringify([clusterId, ...parts]);
   return createHash("sha256").update(text).digest("hex").slice(0, 32);
 }
@@ -94,9 +79,7 @@ export function decideRaftBootstrap(
   for (const answer of answers.values()) {
     const founders = answer?.founded;
     if (!founders) continue;
-    const knowsMe = founders.some(({ id, incarnation }) =>
-      id === own.id && incarnation === own.incarnation
-    );
+    const knowsMe = founders.some(({ id, incarnation }) => id === own.id && incarnation === own.incarnation);
     return knowsMe ? { kind: "found", founders } : { kind: "wiped" };
   }
   const others = members.filter(({ id }) => id !== own.id);
@@ -104,9 +87,7 @@ export function decideRaftBootstrap(
   if (silent.length > 0) return { kind: "wait", silent, disagreeing: [] };
   const founders = foundersOf(own, others, answers);
   const foundingId = bootstrapIdOf(clusterId, founders);
-  const disagreeing = idsOf(
-    others.filter(({ id }) => answers.get(id)?.foundingId !== foundingId),
-  );
+  const disagreeing = idsOf(others.filter(({ id }) => answers.get(id)?.foundingId !== foundingId));
   if (disagreeing.length > 0) return { kind: "wait", silent, disagreeing };
   return { kind: "found", founders };
 }
@@ -137,24 +118,15 @@ export function foundersOf(
 }
 
 /** Has a node found a cluster alone at its next start, with the configuration that a backup has recorded. */
-export function markRestored(
-  { node }: NodeConfig,
-  former: BackupManifest["config"],
-): Promise<void> {
-  return writePrivateFile(
-    join(node.dataDir, RESTORED_FILE),
-    JSON.stringify(former),
-  );
+export function markRestored({ node }: NodeConfig, former: BackupManifest["config"]): Promise<void> {
+  return writePrivateFile(join(node.dataDir, RESTORED_FILE), JSON.stringify(former));
 }
 
 /** The configuration with which a restored node founds its cluster; null for any other node. The others then join. */
-export async function configAfterRestore(
-  config: NodeConfig,
-): Promise<NodeConfig | null> {
+export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig | null> {
   const { node, cluster, postgresql, raft } = config;
   // A directory that can't be read is reported later, with its remedy.
-  const text = await readTextFileIfExists(join(node.dataDir, RESTORED_FILE))
-    .catch(() => null);
+  const text = await readTextFileIfExists(join(node.dataDir, RESTORED_FILE)).catch(() => null);
   if (text === null) return null;
   if (!await pathExists(join(postgresql.dataDir, "PG_VERSION"))) {
     throw new Error(
@@ -165,48 +137,31 @@ export async function configAfterRestore(
   }
   const former: BackupManifest["config"] = JSON.parse(text);
   // A copy must not write to the archive of the cluster that it came from.
-  const inherited = Object.entries(former?.parameters ?? {}).filter(([name]) =>
-    !name.startsWith("archive_")
-  );
+  const inherited = Object.entries(former?.parameters ?? {}).filter(([name]) => !name.startsWith("archive_"));
   const rules = [...former?.hba ?? [], ...postgresql.hba];
   return {
     ...config,
-    cluster: {
-      ...cluster,
-      adopt: true,
-      join: [],
-      members: [{ id: node.id, address: raft.advertise }],
-    },
+    cluster: { ...cluster, adopt: true, join: [], members: [{ id: node.id, address: raft.advertise }] },
     postgresql: {
       ...postgresql,
-      parameters: new Map([
-        ["archive_mode", "off"],
-        ...inherited,
-        ...postgresql.parameters,
-      ]),
+      parameters: new Map([["archive_mode", "off"], ...inherited, ...postgresql.parameters]),
       hba: [...new Map(rules.map((rule) => [rule.name, rule])).values()],
     },
   };
 }
 
 /** Removes the mark, so that a node which later loses its Raft log joins instead of founding again. */
-export async function forgetRestoreOnceFounded(
-  node: LocalNode,
-): Promise<void> {
+export async function forgetRestoreOnceFounded(node: LocalNode): Promise<void> {
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_FILE);
   if (!await pathExists(path)) return;
-  while (
-    !await node.waitFor(() => openEpochOf(node.machine) !== 0, FOUNDING_WAIT_MS)
-  ) if (node.signal.aborted) return;
+  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, FOUNDING_WAIT_MS)) if (node.signal.aborted) return;
   await Deno.remove(path);
   await syncPath(dataDir);
 }
 
 /** A node that bootstrapped alone and lost its disk would serve an empty database beside the real one. */
-export async function refuseSecondBootstrap(
-  { cluster, node }: NodeConfig,
-): Promise<void> {
+export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Promise<void> {
   const { bootstrapFile, members } = cluster;
   if (bootstrapFile === null || members.length !== 1) return;
   if (await pathExists(bootstrapFile)) return;
@@ -220,26 +175,19 @@ export async function refuseSecondBootstrap(
 }
 
 /** Deletes the permission to bootstrap, once the node has a cluster. */
-export async function removeBootstrapFile(
-  { cluster: { bootstrapFile } }: NodeConfig,
-): Promise<void> {
+export async function removeBootstrapFile({ cluster: { bootstrapFile } }: NodeConfig): Promise<void> {
   if (bootstrapFile === null || !await pathExists(bootstrapFile)) return;
   await Deno.remove(bootstrapFile);
   await syncPath(dirname(bootstrapFile));
 }
 
 /** Reads the founding members; null if this directory took no part in the bootstrap. */
-export async function loadFounders(
-  directory: string,
-): Promise<readonly Founder[] | null> {
+export async function loadFounders(directory: string): Promise<readonly Founder[] | null> {
   const text = await readTextFileIfExists(join(directory, FILE));
   return text === null ? null : JSON.parse(text);
 }
 
 /** Writes the founding members durably. Call it before the first log entry is written. */
-export async function saveFounders(
-  directory: string,
-  founders: readonly Founder[],
-): Promise<void> {
+export async function saveFounders(directory: string, founders: readonly Founder[]): Promise<void> {
   await writePrivateFile(join(directory, FILE), JSON.stringify(founders));
 }

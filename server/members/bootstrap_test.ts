@@ -20,78 +20,34 @@ const ID = bootstrapIdOf(CLUSTER, ALL);
 
 /** A member whose directory is empty, and what it has agreed to. */
 function empty(of: Founder, foundingId = ID): BootstrapResponse {
-  return {
-    incarnation: of.incarnation,
-    key: of.key,
-    foundingId,
-    founded: null,
-  };
+  return { incarnation: of.incarnation, key: of.key, foundingId, founded: null };
 }
 
 function founded(of: Founder, founders: readonly Founder[]): BootstrapResponse {
   const foundingId = bootstrapIdOf(CLUSTER, founders);
-  return {
-    incarnation: of.incarnation,
-    key: of.key,
-    foundingId,
-    founded: founders,
-  };
+  return { incarnation: of.incarnation, key: of.key, foundingId, founded: founders };
 }
 
-const waitFor = (silent: number[], disagreeing: number[] = []): unknown => ({
-  kind: "wait",
-  silent,
-  disagreeing,
-});
+const waitFor = (silent: number[], disagreeing: number[] = []): unknown => ({ kind: "wait", silent, disagreeing });
 const FOUND: BootstrapDecision = { kind: "found", founders: ALL };
 const WIPED = { kind: "wiped" };
 
 /** Node 1 decides. */
-const CASES: [
-  run: string,
-  two: BootstrapResponse | null,
-  three: BootstrapResponse | null,
-  want: unknown,
-][] = [
+const CASES: [run: string, two: BootstrapResponse | null, three: BootstrapResponse | null, want: unknown][] = [
   ["nobody answers", null, null, waitFor([2, 3])],
   ["one is not up yet", empty(TWO), null, waitFor([3])],
   ["all are empty and agree", empty(TWO), empty(THREE), FOUND],
-  [
-    "one has not heard from all yet",
-    empty(TWO),
-    empty(THREE, ""),
-    waitFor([], [3]),
-  ],
-  [
-    "both have not heard from all yet",
-    empty(TWO, ""),
-    empty(THREE, ""),
-    waitFor([], [2, 3]),
-  ],
-  [
-    "one was wiped since another heard of it",
-    empty(founder(2, 99)),
-    empty(THREE),
-    waitFor([], [2, 3]),
-  ],
+  ["one has not heard from all yet", empty(TWO), empty(THREE, ""), waitFor([], [3])],
+  ["both have not heard from all yet", empty(TWO, ""), empty(THREE, ""), waitFor([], [2, 3])],
+  ["one was wiped since another heard of it", empty(founder(2, 99)), empty(THREE), waitFor([], [2, 3])],
   [
     "one names another member, or another address",
     empty(TWO, bootstrapIdOf(CLUSTER, [ONE, TWO])),
     empty(THREE),
     waitFor([], [2]),
   ],
-  [
-    "one has founded with this very directory",
-    founded(TWO, ALL),
-    empty(THREE),
-    FOUND,
-  ],
-  [
-    "one has founded with this very directory, and the third is gone",
-    founded(TWO, ALL),
-    null,
-    FOUND,
-  ],
+  ["one has founded with this very directory", founded(TWO, ALL), empty(THREE), FOUND],
+  ["one has founded with this very directory, and the third is gone", founded(TWO, ALL), null, FOUND],
   [
     "one has founded with this very directory, and the third was wiped",
     founded(TWO, ALL),
@@ -110,12 +66,7 @@ const CASES: [
     empty(THREE),
     WIPED,
   ],
-  [
-    "one came to the cluster later and does not know who founded it",
-    founded(TWO, []),
-    null,
-    WIPED,
-  ],
+  ["one came to the cluster later and does not know who founded it", founded(TWO, []), null, WIPED],
   [
     "another cluster of the same name and members was founded without this node",
     empty(TWO),
@@ -132,10 +83,7 @@ for (const [run, two, three, want] of CASES) {
 }
 
 Deno.test("decideRaftBootstrap() lets a node alone found at once", () => {
-  assertEquals(decideRaftBootstrap(CLUSTER, ONE, [ONE], new Map()), {
-    kind: "found",
-    founders: [ONE],
-  });
+  assertEquals(decideRaftBootstrap(CLUSTER, ONE, [ONE], new Map()), { kind: "found", founders: [ONE] });
 });
 
 Deno.test("all members that decide on the same answers found the same", () => {

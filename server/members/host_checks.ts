@@ -7,15 +7,9 @@ import {
   messageOf,
   type OsAccount,
 } from "../../base/mod.ts";
-import {
-  type SettingFault,
-  validatePostgresSettings,
-} from "../ha/local_postgres.ts";
+import { type SettingFault, validatePostgresSettings } from "../ha/local_postgres.ts";
 import type { LoadConfigResult } from "../platform/config/load.ts";
-import {
-  configValue,
-  type NodeConfig,
-} from "../platform/config/node_config.ts";
+import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess } from "../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../platform/config/sources.ts";
@@ -48,10 +42,7 @@ export type ValidConfig = Extract<LoadConfigResult, { readonly ok: true }>;
  * @param trusted The users and groups that may change the files.
  * @returns The error message; null if all files are safe.
  */
-async function findUntrustedFile(
-  { config, sources }: ValidConfig,
-  trusted: TrustedOwners,
-): Promise<string | null> {
+async function findUntrustedFile({ config, sources }: ValidConfig, trusted: TrustedOwners): Promise<string | null> {
   const files = filesOf(sources);
   const { onRoleChange, firstProgram } = config.postgresql;
   if (onRoleChange !== null) files.push(onRoleChange);
@@ -66,19 +57,13 @@ async function findUntrustedFile(
 }
 
 /** Returns whether only root can change the configuration files. */
-async function isConfigRootOnly(
-  { sources }: ValidConfig,
-): Promise<boolean> {
-  const ways = filesOf(sources).map((path) =>
-    resolveTrustedPath(path, ROOT_ONLY)
-  );
+async function isConfigRootOnly({ sources }: ValidConfig): Promise<boolean> {
+  const ways = filesOf(sources).map((path) => resolveTrustedPath(path, ROOT_ONLY));
   return (await Promise.all(ways)).every(({ kind }) => kind === "there");
 }
 
 function filesOf(sources: ValidConfig["sources"]): string[] {
-  const files = [...sources.values()].flatMap((origin) =>
-    origin.kind === "file" ? [origin.path] : []
-  );
+  const files = [...sources.values()].flatMap((origin) => origin.kind === "file" ? [origin.path] : []);
   return [...new Set(files)];
 }
 
@@ -100,53 +85,31 @@ export async function checkHost(
       errors.push(problemOf(loaded, one.setting, one.message));
     }
   }
-  const open = await findUntrustedFile(loaded, {
-    uids: [0, Deno.uid() ?? 0],
-    gids: [Deno.gid() ?? 0],
-  });
-  const warnings = [
-    ...loaded.warnings,
-    ...open === null ? [] : [{ origin: null, message: open }],
-  ];
-  return errors.length === 0
-    ? { ...loaded, warnings }
-    : { ok: false, errors, warnings };
+  const open = await findUntrustedFile(loaded, { uids: [0, Deno.uid() ?? 0], gids: [Deno.gid() ?? 0] });
+  const warnings = [...loaded.warnings, ...open === null ? [] : [{ origin: null, message: open }]];
+  return errors.length === 0 ? { ...loaded, warnings } : { ok: false, errors, warnings };
 }
 
-async function contentProblems(
-  config: NodeConfig,
-): Promise<SettingFault[]> {
-  const problems = [
-    ...await certificateProblems(config),
-    ...await validatePostgresSettings(config),
-  ];
+async function contentProblems(config: NodeConfig): Promise<SettingFault[]> {
+  const problems = [...await certificateProblems(config), ...await validatePostgresSettings(config)];
   try {
     if (await dueCertificate(config) === null) return problems;
     // The start replaces the certificate.
-    const replaced = (["raft", "api", "postgresql"] as const)
-      .filter((section) => config[section].tlsCert === config.raft.tlsCert)
-      .map((section) => `${section}.tls_cert`);
+    const replaced = (["raft", "api", "postgresql"] as const).filter((section) =>
+      config[section].tlsCert === config.raft.tlsCert
+    ).map((section) => `${section}.tls_cert`);
     return problems.filter(({ setting }) => !replaced.includes(setting));
   } catch (error) {
-    return [...problems, {
-      setting: "raft.tls_ca_key",
-      message: messageOf(error),
-    }];
+    return [...problems, { setting: "raft.tls_ca_key", message: messageOf(error) }];
   }
 }
 
-function problemOf(
-  { sources }: ValidConfig,
-  name: string,
-  message: string,
-): ConfigProblem {
+function problemOf({ sources }: ValidConfig, name: string, message: string): ConfigProblem {
   return { origin: sources.get(name) ?? null, message };
 }
 
 /** Returns the names of the settings that use a privileged port. */
-function privilegedPortSettings(
-  { raft, api, router, bridge }: NodeConfig,
-): string[] {
+function privilegedPortSettings({ raft, api, router, bridge }: NodeConfig): string[] {
   const first = Number(Deno.readTextFileSync(FIRST_FREE_PORT));
   const ports = {
     "raft.listen": raft.listen,
@@ -155,9 +118,7 @@ function privilegedPortSettings(
     "router.read_only": router.readOnly,
     "bridge.listen": bridge.listen,
   };
-  return Object.entries(ports).flatMap(([name, address]) =>
-    address !== null && address.port < first ? [name] : []
-  );
+  return Object.entries(ports).flatMap(([name, address]) => address !== null && address.port < first ? [name] : []);
 }
 
 function portProblems(loaded: ValidConfig): ConfigProblem[] {
@@ -180,11 +141,13 @@ function userProblems(loaded: ValidConfig): ConfigProblem[] {
   const isAsked = loaded.sources.get(name)?.kind !== "default";
   if (!isAsked || findAccount(osUser)?.uid === Deno.uid()) return [];
   const { user } = currentUserAndGroup();
-  return [problemOf(
-    loaded,
-    name,
-    `${name} is ${osUser}, and ${user} runs pgraft: start it as ${osUser} or as root, or leave os_user out`,
-  )];
+  return [
+    problemOf(
+      loaded,
+      name,
+      `${name} is ${osUser}, and ${user} runs pgraft: start it as ${osUser} or as root, or leave os_user out`,
+    ),
+  ];
 }
 
 async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
@@ -198,8 +161,7 @@ async function secretProblems(loaded: ValidConfig): Promise<ConfigProblem[]> {
       await checkSecretAccess(path);
     } catch (error) {
       // Password files may be deleted once the database exists.
-      const isGone = error instanceof Error &&
-        error.cause instanceof Deno.errors.NotFound;
+      const isGone = error instanceof Error && error.cause instanceof Deno.errors.NotFound;
       if (isGone && row.key.endsWith("password_file")) continue;
       problems.push(problemOf(loaded, name, messageOf(error)));
     }
@@ -225,17 +187,11 @@ export function checkPortsAvailable(
     ["bridge", "listen", bridge.listen],
     ["router", "read_write", router.readWrite],
     ["router", "read_only", router.readOnly],
-    [
-      "postgresql",
-      "listen",
-      isInit && postgresql.managed ? postgresql.listen : null,
-    ],
+    ["postgresql", "listen", isInit && postgresql.managed ? postgresql.listen : null],
   ];
   for (const [section, key, address] of addresses) {
     if (address === null) continue;
-    const setting = isInit
-      ? `--${section}-${key.replace("_", "-")}`
-      : `${key} in [${section}]`;
+    const setting = isInit ? `--${section}-${key.replace("_", "-")}` : `${key} in [${section}]`;
     tryToListen(setting, address);
   }
 }
@@ -262,13 +218,10 @@ function tryToListen(setting: string, address: HostPort): void {
  *
  * @throws {Error} When there is no such user, or the system does not allow it.
  */
-export async function dropRootPrivileges(
-  loaded: ValidConfig,
-  { runs }: {
-    /** Whether the node will run. If not, nothing is created or changed. */
-    readonly runs: boolean;
-  },
-): Promise<void> {
+export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
+  /** Whether the node will run. If not, nothing is created or changed. */
+  readonly runs: boolean;
+}): Promise<void> {
   const { config } = loaded;
   const account = nodeAccount(config.postgresql.osUser);
   const { name, uid, gid, home } = account;
@@ -305,18 +258,11 @@ export function nodeAccount(name: string): OsAccount {
   );
 }
 
-async function makeDirectories(
-  { node, postgresql }: NodeConfig,
-  account: OsAccount,
-): Promise<void> {
-  await createConfiguredDirectory(
-    "data_dir in [node]",
-    node.dataDir,
-    async () => {
-      if (await makeDirectoryFor(node.dataDir, account)) return;
-      await chownEmptyDirectory(node.dataDir, account);
-    },
-  );
+async function makeDirectories({ node, postgresql }: NodeConfig, account: OsAccount): Promise<void> {
+  await createConfiguredDirectory("data_dir in [node]", node.dataDir, async () => {
+    if (await makeDirectoryFor(node.dataDir, account)) return;
+    await chownEmptyDirectory(node.dataDir, account);
+  });
   if (!postgresql.managed) return;
   // The data directory is created under a temporary name in its parent, then renamed.
   const { dataDir } = postgresql;

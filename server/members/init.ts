@@ -16,37 +16,16 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { JOIN_RESPONSE } from "../ha/schemas.ts";
-import {
-  type LoadConfigResult,
-  loadConfiguration,
-} from "../platform/config/load.ts";
+import { type LoadConfigResult, loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import {
-  formatConfigFile,
-  loadSettingTexts,
-  type SettingTexts,
-} from "../platform/config/report.ts";
+import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
 import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { formatConfigProblem } from "../platform/config/sources.ts";
 import { BOOLEAN_TYPE } from "../platform/config/value_types.ts";
-import {
-  createConfigFiles,
-  makeConfigDirectory,
-  type NewConfigFile,
-} from "../platform/os/root_files.ts";
-import {
-  authorityKeyOf,
-  generateAuthority,
-  generateTlsKey,
-} from "./authority.ts";
-import {
-  checkHost,
-  checkPortsAvailable,
-  dropRootPrivileges,
-  nodeAccount,
-  type ValidConfig,
-} from "./host_checks.ts";
+import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../platform/os/root_files.ts";
+import { authorityKeyOf, generateAuthority, generateTlsKey } from "./authority.ts";
+import { checkHost, checkPortsAvailable, dropRootPrivileges, nodeAccount, type ValidConfig } from "./host_checks.ts";
 import {
   ADMISSION,
   type Admission,
@@ -59,11 +38,7 @@ import {
   parseJoinToken,
   pinOf,
 } from "./join_token.ts";
-import {
-  generateClusterSecret,
-  makeOwnCertificate,
-  readApiPin,
-} from "./secret.ts";
+import { generateClusterSecret, makeOwnCertificate, readApiPin } from "./secret.ts";
 
 /** With the first node they make a cluster of three. */
 const FIRST_TOKENS = 2;
@@ -96,16 +71,8 @@ function secretFile(name: string, text: string): NewConfigFile {
 }
 
 /** Creates the data directory and the certificate. The node's user owns that directory, so root becomes that user before it writes there. */
-export async function prepareDataDirectory(
-  configFile: string,
-): Promise<NodeConfig> {
-  const loaded = valid(
-    await loadConfiguration({
-      args: ["--config", configFile],
-      env: {},
-      readFile: readFileIfThere,
-    }),
-  );
+export async function prepareDataDirectory(configFile: string): Promise<NodeConfig> {
+  const loaded = valid(await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere }));
   const { config } = loaded;
   if (Deno.uid() === 0) await dropRootPrivileges(loaded, { runs: true });
   await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
@@ -121,43 +88,23 @@ async function writeNode(
   settings: SettingTexts,
   secrets: ClusterSecrets,
 ): Promise<InitializedNode> {
-  const needsPassword =
-    postgresql.firstUserPasswordFile === join(directory, INIT_FILES.password);
+  const needsPassword = postgresql.firstUserPasswordFile === join(directory, INIT_FILES.password);
   const files: NewConfigFile[] = [
     secretFile(INIT_FILES.secret, secrets.secret),
     secretFile(INIT_FILES.caKey, secrets.caKey),
     secretFile(INIT_FILES.nodeKey, generateTlsKey()),
-    ...needsPassword
-      ? [secretFile(INIT_FILES.password, generateClusterSecret())]
-      : [],
-    {
-      name: INIT_FILES.caCertificates,
-      text: secrets.caCertificates,
-      readers: "everybody",
-    },
+    ...needsPassword ? [secretFile(INIT_FILES.password, generateClusterSecret())] : [],
+    { name: INIT_FILES.caCertificates, text: secrets.caCertificates, readers: "everybody" },
     // Last, because a service may start once it exists. Its pg_hba rules and parameters may hold passwords.
-    {
-      name: INIT_FILES.config,
-      text: formatConfigFile(settings),
-      readers: "node",
-    },
+    { name: INIT_FILES.config, text: formatConfigFile(settings), readers: "node" },
   ];
   const account = Deno.uid() === 0 ? nodeAccount(postgresql.osUser) : null;
   await createConfigFiles(directory, files, account);
   const configFile = join(directory, INIT_FILES.config);
   try {
-    return {
-      configFile,
-      config: await prepareDataDirectory(configFile),
-      tokens: [],
-    };
+    return { configFile, config: await prepareDataDirectory(configFile), tokens: [] };
   } catch (cause) {
-    throw new Error(
-      `${configFile} is written; correct this before you start the node: ${
-        messageOf(cause)
-      }`,
-      { cause },
-    );
+    throw new Error(`${configFile} is written; correct this before you start the node: ${messageOf(cause)}`, { cause });
   }
 }
 
@@ -167,14 +114,11 @@ function authorityLimits(
   networks: readonly string[],
   domains: readonly string[],
 ): string[] {
-  const advertised = [raft, postgresql, api].map(({ advertise }) =>
-    advertise.host
-  );
+  const advertised = [raft, postgresql, api].map(({ advertise }) => advertise.host);
   const own = [...advertised, ...raft.tlsNames, "localhost"];
   const hasNetworks = !networks.includes("all");
   // If the nodes go by names, those of later nodes are unknown without a domain.
-  const hasDomains = domains.length > 0 ||
-    (hasNetworks && ipBytes(raft.advertise.host) !== null);
+  const hasDomains = domains.length > 0 || (hasNetworks && ipBytes(raft.advertise.host) !== null);
   return [
     ...new Set([
       ...hasNetworks ? [...networks, "127.0.0.0/8"] : [],
@@ -199,25 +143,16 @@ export async function initFirstNode(
   const config = await checkNewNode(settings);
   await makeConfigDirectory(choices.directory);
   const secret = generateClusterSecret();
-  const authority = generateAuthority(
-    authorityKeyOf(secret),
-    authorityLimits(config, networks, domains),
-  );
+  const authority = generateAuthority(authorityKeyOf(secret), authorityLimits(config, networks, domains));
   const node = await writeNode(choices.directory, config, settings, {
     secret,
     caCertificates: authority.certificate.toString(),
     caKey: authority.key,
   });
   const address = config.api.advertise;
-  const pin = present(
-    await readApiPin(config),
-    "a certificate in tls_cert of [api]",
-  );
+  const pin = present(await readApiPin(config), "a certificate in tls_cert of [api]");
   const expiresAtMs = Date.now() + JOIN_TOKEN_LIFETIME_MS;
-  const tokens = Array.from(
-    { length: FIRST_TOKENS },
-    () => createJoinToken({ secret, pin, address, expiresAtMs }),
-  );
+  const tokens = Array.from({ length: FIRST_TOKENS }, () => createJoinToken({ secret, pin, address, expiresAtMs }));
   return { ...node, tokens };
 }
 
@@ -255,9 +190,7 @@ async function refuseUnwritable(directory: string): Promise<void> {
     nearest = dirname(nearest);
   }
   if (canChange(nearest)) return;
-  throw new Error(
-    `This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`,
-  );
+  throw new Error(`This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`);
 }
 
 /** Throws unless `pgraft init` can write into a directory without replacing a file. */
@@ -266,16 +199,12 @@ export async function checkInitDirectory(directory: string): Promise<void> {
   for (const name of Object.values(INIT_FILES)) {
     const path = join(directory, name);
     if (!await pathExists(path)) continue;
-    throw new Error(
-      `${path} exists, and pgraft init overwrites nothing: move it away, or give another --dir`,
-    );
+    throw new Error(`${path} exists, and pgraft init overwrites nothing: move it away, or give another --dir`);
   }
 }
 
 /** Checks the settings of a new node, and this machine against them. Changes nothing, and opens no file. */
-export async function checkNewNode(
-  settings: SettingTexts,
-): Promise<NodeConfig> {
+export async function checkNewNode(settings: SettingTexts): Promise<NodeConfig> {
   const loaded = await loadSettingTexts(settings);
   if (!loaded.ok) {
     throw new Error(loaded.errors.map(({ message }) => message).join("; "));
@@ -284,17 +213,10 @@ export async function checkNewNode(
   const { node, postgresql, cluster } = config;
   if (Deno.uid() === 0) nodeAccount(postgresql.osUser);
   await refuseUnwritable(node.dataDir);
-  const traces = [
-    join(node.dataDir, "raft"),
-    ...cluster.adopt ? [] : [join(postgresql.dataDir, "PG_VERSION")],
-  ];
+  const traces = [join(node.dataDir, "raft"), ...cluster.adopt ? [] : [join(postgresql.dataDir, "PG_VERSION")]];
   for (const trace of traces) {
     if (!await pathExists(trace)) continue;
-    throw new Error(
-      `${
-        dirname(trace)
-      } holds the data of another node: move it away, or give another --node-data-dir`,
-    );
+    throw new Error(`${dirname(trace)} holds the data of another node: move it away, or give another --node-data-dir`);
   }
   checkPortsAvailable(config, "init");
   return config;
@@ -340,11 +262,7 @@ function sharesMachine(host: string): boolean {
 }
 
 /** Merges the defaults, the operator's settings, and those that the operator may not change. */
-function merge(
-  choices: NodeChoices,
-  defaults: SettingTexts,
-  own: SettingTexts,
-): SettingTexts {
+function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts): SettingTexts {
   const { directory, host, settings } = choices;
   const everywhere = host.includes(":") ? "::" : "0.0.0.0";
   const listeners: Record<string, string> = {};
@@ -355,10 +273,7 @@ function merge(
   };
   for (const [section, port] of Object.entries(PORTS)) {
     if (section === "postgresql" && !hasPostgres(choices)) continue;
-    listeners[`${section}.listen`] = formatHostPort({
-      host: isLoopback(host) ? host : everywhere,
-      port,
-    });
+    listeners[`${section}.listen`] = formatHostPort({ host: isLoopback(host) ? host : everywhere, port });
     if (section === "api" && "api.tls_cert" in settings) continue;
     fixed[`${section}.tls_cert`] = join(dataDirOf(choices), "node.crt");
     fixed[`${section}.tls_key`] = join(directory, INIT_FILES.nodeKey);
@@ -372,38 +287,23 @@ function merge(
     "node.data_dir": dataDirOf(choices),
     "raft.advertise": raftAddressOf(choices),
     ...listeners,
-    ...hasPostgres(choices) && sharesMachine(host) &&
-      { "postgresql.public_socket": "false" },
+    ...hasPostgres(choices) && sharesMachine(host) && { "postgresql.public_socket": "false" },
     // The operator's pg_hba rules come first, because the first match counts.
     ...settings,
-    ...Object.fromEntries(
-      Object.entries(defaults).filter(([name]) => !(name in settings)),
-    ),
+    ...Object.fromEntries(Object.entries(defaults).filter(([name]) => !(name in settings))),
     ...fixed,
   };
 }
 
 /** The settings of the node that bootstraps a cluster, which clients of `networks` may log in to. */
-export function firstNodeSettings(
-  choices: NodeChoices,
-  networks: readonly string[],
-): SettingTexts {
+export function firstNodeSettings(choices: NodeChoices, networks: readonly string[]): SettingTexts {
   const user = choices.settings["postgresql.first_user"] ?? "app";
   const database = {
     "postgresql.first_user": user,
     "postgresql.first_database": user,
-    "postgresql.first_user_password_file": join(
-      choices.directory,
-      INIT_FILES.password,
-    ),
+    "postgresql.first_user_password_file": join(choices.directory, INIT_FILES.password),
     ...Object.fromEntries(
-      networks.map((
-        network,
-        at,
-      ) => [
-        `postgresql.hba.clients${at + 1}`,
-        `hostssl all all ${network} scram-sha-256`,
-      ]),
+      networks.map((network, at) => [`postgresql.hba.clients${at + 1}`, `hostssl all all ${network} scram-sha-256`]),
     ),
   };
   return merge(choices, hasPostgres(choices) ? database : {}, {
@@ -415,10 +315,7 @@ export function firstNodeSettings(
 
 function joiningNodeSettings(
   choices: NodeChoices,
-  cluster: Pick<
-    Admission,
-    "nodeId" | "clusterName" | "peers" | "superuser" | "tlsNames"
-  >,
+  cluster: Pick<Admission, "nodeId" | "clusterName" | "peers" | "superuser" | "tlsNames">,
 ): SettingTexts {
   const { superuser, tlsNames } = cluster;
   return merge(choices, {
@@ -458,10 +355,7 @@ function hasPin(certificate: Uint8Array, pin: Uint8Array): boolean {
 }
 
 /** `fetch` cannot do this: it hides the certificate, and trusts the system's authorities too. */
-async function callPinned(
-  { id, address, pin }: JoinToken,
-  message: string,
-): Promise<CallOutcome> {
+async function callPinned({ id, address, pin }: JoinToken, message: string): Promise<CallOutcome> {
   const where = formatHostPort(address);
   const { promise, resolve } = Promise.withResolvers<CallOutcome>();
   const retry = (why: string): void => resolve({ kind: "retry", why });
@@ -486,10 +380,7 @@ async function callPinned(
   });
   socket.on("end", () => resolve(parseResponse(received.toString())));
   socket.on("error", (error) => retry(messageOf(error)));
-  const timer = setTimeout(
-    () => retry("There is no response"),
-    CALL_TIMEOUT_MS,
-  );
+  const timer = setTimeout(() => retry("There is no response"), CALL_TIMEOUT_MS);
   try {
     return await promise;
   } finally {
@@ -515,23 +406,14 @@ export async function redeemJoinToken(
   const deadlineMs = clock.nowMs() + JOIN_TIMEOUT_MS;
   let why = "";
   while (clock.nowMs() < deadlineMs) {
-    const message = encryptJoinMessage(token.key, {
-      ...node,
-      attempt,
-      nowMs: Date.now(),
-    });
-    const outcome = await callPinned(
-      token,
-      message,
-    );
+    const message = encryptJoinMessage(token.key, { ...node, attempt, nowMs: Date.now() });
+    const outcome = await callPinned(token, message);
     if (outcome.kind === "accepted") {
       const admission = decryptJoinMessage(token.key, outcome.message);
       if (v.is(ADMISSION, admission) && admission.attempt === attempt) {
         return admission;
       }
-      throw new Error(
-        `${where} responded without knowing the token: check the address, and who is in between`,
-      );
+      throw new Error(`${where} responded without knowing the token: check the address, and who is in between`);
     }
     if (outcome.kind === "refused") throw new Error(outcome.why);
     if (outcome.why !== why) {

@@ -4,34 +4,27 @@ import { withJoinNode } from "../../tests/kits/server/api/join_kit.ts";
 
 Deno.test("POST /v1/join", (t) =>
   withJoinNode(async ({ post, redeem }) => {
-    const create = async (
-      body = {},
-    ): Promise<{ token: string; expires_at_ms: number }> =>
+    const create = async (body = {}): Promise<{ token: string; expires_at_ms: number }> =>
       JSON.parse(await post("/v1/join-tokens", body));
     const { token } = await create();
 
     await t.step("refuses a clock that is far off", async () => {
-      assertMatch(
-        await redeem(token, { nowMs: 0 }),
-        /clock is .* behind that of node 1/,
-      );
+      assertMatch(await redeem(token, { nowMs: 0 }), /clock is .* behind that of node 1/);
     });
 
     await t.step("admits one of ten that race with a token", async () => {
-      const texts = await Promise.all(
-        Array.from({ length: 10 }, () => redeem(token)),
-      );
-      const count = (part: string): number =>
-        texts.filter((text) => text.includes(part)).length;
+      const texts = await Promise.all(Array.from({ length: 10 }, () => redeem(token)));
+      const count = (part: string): number => texts.filter((text) => text.includes(part)).length;
       assertEquals([count('{"message"'), count("already used")], [1, 9]);
     });
 
     await t.step("refuses an expired token", async () => {
       const short = await create({ expires_in_ms: 1 });
-      await pollUntil(
-        () => Promise.resolve(Date.now() > short.expires_at_ms || null),
-        { clock: systemClock(), timeoutMs: 60_000, everyMs: 1 },
-      );
+      await pollUntil(() => Promise.resolve(Date.now() > short.expires_at_ms || null), {
+        clock: systemClock(),
+        timeoutMs: 60_000,
+        everyMs: 1,
+      });
       assertMatch(await redeem(short.token), /has expired/);
     });
   }));

@@ -1,20 +1,7 @@
 import { Buffer } from "node:buffer";
-import {
-  createCipheriv,
-  createDecipheriv,
-  createHash,
-  createHmac,
-  randomBytes,
-  X509Certificate,
-} from "node:crypto";
+import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, X509Certificate } from "node:crypto";
 import * as v from "valibot";
-import {
-  formatDuration,
-  formatHostPort,
-  type HostPort,
-  isBlockedPort,
-  parseHostPort,
-} from "../../base/mod.ts";
+import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
 import { valuePart } from "../platform/state/machine.ts";
@@ -51,8 +38,7 @@ export interface JoinToken {
 
 /** Derives the key of a token. It depends on the ID, so nobody can change the expiry. */
 export function joinTokenKey(secret: string, id: string): Uint8Array {
-  return createHmac("sha256", secret).update(`pgraft join token ${id}`).digest()
-    .subarray(0, KEY_BYTES);
+  return createHmac("sha256", secret).update(`pgraft join token ${id}`).digest().subarray(0, KEY_BYTES);
 }
 
 /** Reads the expiry from a token's ID. */
@@ -63,25 +49,23 @@ export function joinTokenExpiryMs(id: string): number {
 /** Computes the pin of a certificate, given as DER. */
 export function pinOf(certificate: Uint8Array): Buffer {
   const { publicKey } = new X509Certificate(certificate);
-  return createHash("sha256").update(
-    publicKey.export({ type: "spki", format: "der" }),
-  ).digest();
+  return createHash("sha256").update(publicKey.export({ type: "spki", format: "der" })).digest();
 }
 
 /** Creates the text of a token. */
-export function createJoinToken({ secret, pin, address, expiresAtMs }: {
-  readonly secret: string;
-  readonly pin: Uint8Array;
-  readonly address: HostPort;
-  readonly expiresAtMs: number;
-}): string {
+export function createJoinToken(
+  { secret, pin, address, expiresAtMs }: {
+    readonly secret: string;
+    readonly pin: Uint8Array;
+    readonly address: HostPort;
+    readonly expiresAtMs: number;
+  },
+): string {
   const id = randomBytes(ID_BYTES);
   id.writeUIntBE(expiresAtMs, 0, EXPIRY_BYTES);
   const key = joinTokenKey(secret, id.toString("hex"));
   const bytes = Buffer.concat([id, key, pin]);
-  return `pgraft_join_${WIRE_VERSION}_${bytes.toString("base64url")}@${
-    formatHostPort(address)
-  }`;
+  return `pgraft_join_${WIRE_VERSION}_${bytes.toString("base64url")}@${formatHostPort(address)}`;
 }
 
 /** Parses the text of a token. The error does not quote it. */
@@ -95,12 +79,8 @@ export function parseJoinToken(text: string): JoinToken {
   }
   // Otherwise the token would be used up for a node that the members refuse.
   if (Number(protocol) !== WIRE_VERSION) {
-    const what = Number(protocol) > WIRE_VERSION
-      ? "a newer"
-      : "an earlier commit of";
-    throw new Error(
-      `The join token comes from ${what} pgraft: run the same pgraft on all nodes`,
-    );
+    const what = Number(protocol) > WIRE_VERSION ? "a newer" : "an earlier commit of";
+    throw new Error(`The join token comes from ${what} pgraft: run the same pgraft on all nodes`);
   }
   const bytes = Buffer.from(encoded, "base64url");
   return {
@@ -116,9 +96,7 @@ export function encryptJoinMessage(key: Uint8Array, message: object): string {
   const nonce = randomBytes(NONCE_BYTES);
   const cipher = createCipheriv(CIPHER, key, nonce);
   const data = [cipher.update(JSON.stringify(message), "utf8"), cipher.final()];
-  return Buffer.concat([nonce, ...data, cipher.getAuthTag()]).toString(
-    "base64url",
-  );
+  return Buffer.concat([nonce, ...data, cipher.getAuthTag()]).toString("base64url");
 }
 
 /** Decrypts a message; null if it was changed or has another key. */
@@ -126,11 +104,7 @@ export function decryptJoinMessage(key: Uint8Array, text: string): unknown {
   const bytes = Buffer.from(text, "base64url");
   if (bytes.length <= NONCE_BYTES + TAG_BYTES) return null;
   try {
-    const cipher = createDecipheriv(
-      CIPHER,
-      key,
-      bytes.subarray(0, NONCE_BYTES),
-    );
+    const cipher = createDecipheriv(CIPHER, key, bytes.subarray(0, NONCE_BYTES));
     cipher.setAuthTag(bytes.subarray(-TAG_BYTES));
     const data = cipher.update(bytes.subarray(NONCE_BYTES, -TAG_BYTES));
     return JSON.parse(Buffer.concat([data, cipher.final()]).toString());
@@ -156,9 +130,7 @@ export interface NodeIntroduction {
 export function clockObjection(offsetMs: number, peer: number): string | null {
   const distanceMs = Math.abs(offsetMs);
   if (distanceMs <= MAX_CLOCK_OFFSET_MS) return null;
-  const distance = formatDuration(
-    Math.round(distanceMs / MINUTE_MS) * MINUTE_MS,
-  );
+  const distance = formatDuration(Math.round(distanceMs / MINUTE_MS) * MINUTE_MS);
   const side = offsetMs > 0 ? "ahead of" : "behind";
   return `This machine's clock is ${distance} ${side} that of node ${peer}: run "timedatectl set-ntp true" where it is wrong`;
 }
@@ -166,10 +138,7 @@ export function clockObjection(offsetMs: number, peer: number): string | null {
 /** Describes a name that one of the other nodes has; null if it is free. */
 export function nameObjection(
   name: string | undefined,
-  others: readonly {
-    readonly id: number;
-    readonly name?: string | undefined;
-  }[],
+  others: readonly { readonly id: number; readonly name?: string | undefined }[],
 ): string | null {
   const owner = others.find((other) => other.name === name);
   if (name === undefined || !owner) return null;
@@ -180,9 +149,7 @@ export function nameObjection(
 export function addressObjection(address: string): string | null {
   const parsed = parseHostPort(address);
   if (parsed !== null && !isBlockedPort(parsed.port)) return null;
-  const why = parsed === null
-    ? "is no host:port"
-    : "has a port that clients of HTTP refuse; give the node another";
+  const why = parsed === null ? "is no host:port" : "has a port that clients of HTTP refuse; give the node another";
   return `raft_address: "${address}" ${why}`;
 }
 
@@ -194,10 +161,7 @@ export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
   readonly others: readonly { readonly id: number }[];
 }): string | null {
   const named = member.others.flatMap(({ id }) => member.table.get(id) ?? []);
-  return nameObjection(name, named) ??
-    (nowMs === undefined
-      ? null
-      : clockObjection(nowMs - Date.now(), member.id));
+  return nameObjection(name, named) ?? (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
 }
 
 /** A join token that has been used. Each takes a node ID for good, which bounds their number. */
@@ -214,15 +178,9 @@ export interface UseJoinToken extends Omit<UsedJoinToken, "nodeId"> {
   readonly takenIds: readonly number[];
 }
 
-type JoinTokenResult =
-  | { readonly kind: "admitted" | "used"; readonly nodeId: number }
-  | { readonly kind: "full" };
+type JoinTokenResult = { readonly kind: "admitted" | "used"; readonly nodeId: number } | { readonly kind: "full" };
 
-export const USED_JOIN_TOKENS = valuePart<
-  readonly UsedJoinToken[],
-  UseJoinToken,
-  JoinTokenResult
->({
+export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken, JoinTokenResult>({
   id: 8,
   name: "joins",
   empty: [],
@@ -237,10 +195,7 @@ export const USED_JOIN_TOKENS = valuePart<
     let nodeId = 1;
     while (taken.has(nodeId)) nodeId += 1;
     if (nodeId > MAX_NODE_ID) return { state, result: { kind: "full" } };
-    return {
-      state: [...state, { tokenId, attempt, nodeId }],
-      result: { kind: "admitted", nodeId },
-    };
+    return { state: [...state, { tokenId, attempt, nodeId }], result: { kind: "admitted", nodeId } };
   },
 });
 

@@ -4,11 +4,7 @@ import { freePort } from "../../tests/kits/base/ports.ts";
 import { applyTo } from "../../tests/kits/server/node_kit.ts";
 import { STATE_PARTS } from "../node.ts";
 import { NodeMachine } from "../platform/state/machine.ts";
-import {
-  generateAuthority,
-  generateTlsKey,
-  issueNodeCertificate,
-} from "./authority.ts";
+import { generateAuthority, generateTlsKey, issueNodeCertificate } from "./authority.ts";
 import { redeemJoinToken } from "./init.ts";
 import {
   createJoinToken,
@@ -26,11 +22,7 @@ const authority = generateAuthority();
 const memberKey = generateTlsKey();
 
 function certificateOf(key: string): X509Certificate {
-  return issueNodeCertificate(authority, {
-    name: "n",
-    hosts: ["127.0.0.1"],
-    key,
-  }, Date.now());
+  return issueNodeCertificate(authority, { name: "n", hosts: ["127.0.0.1"], key }, Date.now());
 }
 
 function tokenFor(host: string, port: number): JoinToken {
@@ -46,16 +38,8 @@ function tokenFor(host: string, port: number): JoinToken {
 
 Deno.test("a join token of another protocol is refused before it is used", () => {
   const rest = `${"A".repeat(83)}@a:8008`;
-  assertThrows(
-    () => parseJoinToken(`pgraft_join_${rest}`),
-    Error,
-    "an earlier commit",
-  );
-  assertThrows(
-    () => parseJoinToken(`pgraft_join_999_${rest}`),
-    Error,
-    "a newer pgraft",
-  );
+  assertThrows(() => parseJoinToken(`pgraft_join_${rest}`), Error, "an earlier commit");
+  assertThrows(() => parseJoinToken(`pgraft_join_999_${rest}`), Error, "a newer pgraft");
 });
 
 Deno.test("a join message opens only unchanged, with the secret and the expiry of its token", () => {
@@ -64,10 +48,7 @@ Deno.test("a join message opens only unchanged, with the secret and the expiry o
   const text = encryptJoinMessage(key, { a: 1 });
   assertEquals(decryptJoinMessage(joinTokenKey("secret", id), text), { a: 1 });
   assertEquals(decryptJoinMessage(joinTokenKey("other", id), text), null);
-  assertEquals(
-    decryptJoinMessage(joinTokenKey("secret", `f${id.slice(1)}`), text),
-    null,
-  );
+  assertEquals(decryptJoinMessage(joinTokenKey("secret", `f${id.slice(1)}`), text), null);
   const bytes = Uint8Array.fromBase64(text, { alphabet: "base64url" });
   for (const at of bytes.keys()) {
     const changed = bytes.map((byte, index) => index === at ? byte ^ 1 : byte);
@@ -77,41 +58,20 @@ Deno.test("a join message opens only unchanged, with the secret and the expiry o
 
 for (
   const [who, key, requests, error] of [
-    [
-      "a holder of the authority's key gets no request",
-      generateTlsKey(),
-      0,
-      "nothing was sent",
-    ],
-    [
-      "a holder of the member's key cannot pose as it",
-      memberKey,
-      1,
-      "without knowing the token",
-    ],
+    ["a holder of the authority's key gets no request", generateTlsKey(), 0, "nothing was sent"],
+    ["a holder of the member's key cannot pose as it", memberKey, 1, "without knowing the token"],
   ] as const
 ) {
   Deno.test(`between a new node and its cluster, ${who}`, async () => {
     const [hostname, port] = ["127.0.0.1", freePort()];
     const cert = certificateOf(key).toString();
     const seen: string[] = [];
-    await using _server = Deno.serve({
-      hostname,
-      port,
-      cert,
-      key,
-      onListen: () => {},
-    }, ({ url }) => {
+    await using _server = Deno.serve({ hostname, port, cert, key, onListen: () => {} }, ({ url }) => {
       seen.push(url);
-      return Response.json({
-        message: new URL(url).searchParams.get("message"),
-      });
+      return Response.json({ message: new URL(url).searchParams.get("message") });
     });
     await assertRejects(
-      () =>
-        redeemJoinToken(tokenFor(hostname, port), {
-          raftAddress: "private-host:1",
-        }, () => Promise.resolve()),
+      () => redeemJoinToken(tokenFor(hostname, port), { raftAddress: "private-host:1" }, () => Promise.resolve()),
       Error,
       error,
     );
@@ -121,18 +81,11 @@ for (
 }
 
 function use(machine: NodeMachine, tokenId: string, attempt: string): unknown {
-  return applyTo(machine, USED_JOIN_TOKENS, {
-    tokenId,
-    attempt,
-    takenIds: [1, 3],
-  });
+  return applyTo(machine, USED_JOIN_TOKENS, { tokenId, attempt, takenIds: [1, 3] });
 }
 
 Deno.test("a join token admits one attempt with an ID of its own, also after a snapshot", () => {
-  const [first, restored] = [
-    new NodeMachine(STATE_PARTS),
-    new NodeMachine(STATE_PARTS),
-  ];
+  const [first, restored] = [new NodeMachine(STATE_PARTS), new NodeMachine(STATE_PARTS)];
   assertEquals(use(first, "a", "x"), { kind: "admitted", nodeId: 2 });
   const restore = restored.restoreFromSnapshot(1);
   for (const piece of first.createSnapshot(1)) restore.piece(piece);

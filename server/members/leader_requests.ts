@@ -1,10 +1,6 @@
 import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
-import {
-  type CallDeadline,
-  Problem,
-  requireTimeLeft,
-} from "../platform/http/problem.ts";
+import { type CallDeadline, Problem, requireTimeLeft } from "../platform/http/problem.ts";
 import type { Founder } from "./bootstrap.ts";
 import { addressObjection } from "./join_token.ts";
 
@@ -55,9 +51,7 @@ export async function executeMembershipRequest(
   switch (request.kind) {
     case "transfer":
       // Use the full timeout. The leader aborts a transfer sooner, and only then is it certain to stay leader.
-      return await raft.transferLeadership(request.target, {
-        timeoutMs: MEMBERSHIP_TIMEOUT_MS,
-      });
+      return await raft.transferLeadership(request.target, { timeoutMs: MEMBERSHIP_TIMEOUT_MS });
     case "remove": {
       const { id, force } = request;
       return await raft.removeMember(id, { force, timeoutMs });
@@ -66,10 +60,7 @@ export async function executeMembershipRequest(
       return await raft.promoteMember(request.id, "voter", { timeoutMs });
     case "add": {
       const { kind: _, expectedIndex, ...member } = request;
-      return await raft.addMember(member, {
-        timeoutMs,
-        ...(expectedIndex === null ? {} : { expectedIndex }),
-      });
+      return await raft.addMember(member, { timeoutMs, ...(expectedIndex === null ? {} : { expectedIndex }) });
     }
     case "join":
       return await addJoiningNode(raft, request);
@@ -94,10 +85,7 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
       if (role !== "leader" || members.some(({ id }) => id === request.id)) {
         return;
       }
-      throw new Problem(
-        "not_found",
-        `Node ${request.id} is no member of the cluster`,
-      );
+      throw new Problem("not_found", `Node ${request.id} is no member of the cluster`);
     case "rekey":
       return requirePublicKey(request);
     case "transfer":
@@ -108,17 +96,11 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
 /** A member without a key would count for the majority, and could never be heard. */
 function requirePublicKey({ id, key }: Pick<JoinRequest, "id" | "key">): void {
   if (isPublicKey(key)) return;
-  throw new Problem(
-    "bad_request",
-    `Node ${id} gave no valid public key: check its member_keys.json`,
-  );
+  throw new Problem("bad_request", `Node ${id} gave no valid public key: check its member_keys.json`);
 }
 
 /** Adds a joining node. A node that lost its disk replaces its former incarnation, unless that is still alive. */
-async function addJoiningNode(
-  raft: RaftServer,
-  request: JoinRequest,
-): Promise<void> {
+async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<void> {
   const timeoutMs = MEMBERSHIP_TIMEOUT_MS;
   const status = raft.status();
   const former = status.members.find(({ id }) => id === request.id);
@@ -141,16 +123,11 @@ async function addJoiningNode(
 }
 
 /** A node that authenticated with the secret may request only its own join. A member may rotate only its own key. */
-export function authorizeRequest(
-  request: MembershipRequest,
-  caller: CallingNode,
-): void {
+export function authorizeRequest(request: MembershipRequest, caller: CallingNode): void {
   const isOwn = request.kind === "join"
     ? request.id === caller.id && request.incarnation === caller.incarnation
     : request.kind === "rekey" && request.id === caller.id;
-  const isAllowed = caller.isMember
-    ? request.kind !== "rekey" || isOwn
-    : request.kind === "join" && isOwn;
+  const isAllowed = caller.isMember ? request.kind !== "rekey" || isOwn : request.kind === "join" && isOwn;
   if (isAllowed) return;
   const detail = `Node ${caller.id} may not ask for that: ${request.kind}`;
   throw new Problem("forbidden", detail);

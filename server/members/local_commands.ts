@@ -1,13 +1,6 @@
 import { join } from "node:path";
 import * as v from "valibot";
-import {
-  messageOf,
-  openSocketPath,
-  pollUntil,
-  removeIfThere,
-  systemClock,
-  writePrivateFile,
-} from "../../base/mod.ts";
+import { messageOf, openSocketPath, pollUntil, removeIfThere, systemClock, writePrivateFile } from "../../base/mod.ts";
 import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
@@ -15,11 +8,7 @@ import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
-import {
-  BACKLOG_DIRECTORY,
-  lockDataDirectory,
-  signalNode,
-} from "../platform/os/data_directory.ts";
+import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/os/data_directory.ts";
 import { RESTORED_FILE } from "./bootstrap.ts";
 import { REMOVAL_FILE } from "./membership.ts";
 import { JOIN_SECRET_FILE } from "./secret.ts";
@@ -34,14 +23,9 @@ const JOIN_POLL_MS = 100;
 
 /** Locks the node's data directory for a command. */
 export async function lockLocalNode({ node }: NodeConfig): Promise<Disposable> {
-  const lock = await lockDataDirectory(
-    node.dataDir,
-    AbortSignal.timeout(LOCK_TIMEOUT_MS),
-  );
+  const lock = await lockDataDirectory(node.dataDir, AbortSignal.timeout(LOCK_TIMEOUT_MS));
   if (lock !== null) return lock;
-  throw new Error(
-    `There is no node in ${node.dataDir}, or this user cannot open it`,
-  );
+  throw new Error(`There is no node in ${node.dataDir}, or this user cannot open it`);
 }
 
 /** Queries the node on this machine over its socket. Returns null if it does not run. */
@@ -51,44 +35,29 @@ async function queryLocalNode<S extends v.GenericSchema>(
   path: string,
 ): Promise<v.InferOutput<S> | null> {
   using socket = openSocketPath(api.socket);
-  using client = Deno.createHttpClient({
-    proxy: { transport: "unix", path: socket.path },
-  });
+  using client = Deno.createHttpClient({ proxy: { transport: "unix", path: socket.path } });
   const signal = AbortSignal.timeout(STATUS_TIMEOUT_MS);
-  const response = await fetch(`http://localhost${path}`, { client, signal })
-    .catch((error) => {
-      if (!signal.aborted) return null;
-      throw new Error(
-        `The node does not answer at ${api.socket}: ${messageOf(error)}`,
-      );
-    });
+  const response = await fetch(`http://localhost${path}`, { client, signal }).catch((error) => {
+    if (!signal.aborted) return null;
+    throw new Error(`The node does not answer at ${api.socket}: ${messageOf(error)}`);
+  });
   if (response === null) return null;
   const body = await response.json();
   if (response.ok) return v.parse(schema, body);
-  throw new Error(
-    `The node answers ${path} with status ${response.status}: try again`,
-  );
+  throw new Error(`The node answers ${path} with status ${response.status}: try again`);
 }
 
 /** Returns the cluster as the node on this machine sees it; null if the node does not run. */
-export function queryLocalCluster(
-  config: NodeConfig,
-): Promise<ClusterJson | null> {
+export function queryLocalCluster(config: NodeConfig): Promise<ClusterJson | null> {
   return queryLocalNode(config, CLUSTER_RESPONSE, "/v1/cluster");
 }
 
 /** Stops the PostgreSQL of a node that does not run. Returns the instance, or null for a witness. */
-async function stopLocalPostgres(
-  config: NodeConfig,
-  warnings: string[],
-): Promise<Instance | null> {
+async function stopLocalPostgres(config: NodeConfig, warnings: string[]): Promise<Instance | null> {
   if (!config.postgresql.managed) return null;
   const binaries = await resolveNodeBinaries(config, () => Promise.resolve());
   const instance = await createInstance(
-    instanceOptions(config, {
-      binaries,
-      log: (_level, message) => warnings.push(message),
-    }),
+    instanceOptions(config, { binaries, log: (_level, message) => warnings.push(message) }),
   );
   if (instance.processes.isOccupied()) await instance.stop("fast");
   return instance;
@@ -106,19 +75,11 @@ export async function stopLocalNode(
 ): Promise<string[]> {
   const { node: { id, dataDir }, postgresql: { managed, onStop } } = config;
   using _lock = await lockLocalNode(config);
-  const wasRunning = await signalNode(
-    dataDir,
-    postgres ? "stop_postgres" : "stop",
-  );
-  const lines = [
-    `Node ${id} ${wasRunning ? "has stopped" : "was not running"}`,
-  ];
+  const wasRunning = await signalNode(dataDir, postgres ? "stop_postgres" : "stop");
+  const lines = [`Node ${id} ${wasRunning ? "has stopped" : "was not running"}`];
   if (!managed) return lines;
   if (!postgres && onStop === "keep") {
-    return [
-      ...lines,
-      "PostgreSQL is left as it is: pgraft stop --postgres stops it",
-    ];
+    return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
   }
   await stopLocalPostgres(config, lines);
   return [...lines, "PostgreSQL is stopped"];
@@ -142,9 +103,7 @@ const MEMBER_FILES = [
 /** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */
 export async function refuseWipedNode(directory: string): Promise<void> {
   if (!await hasFile(directory, WIPED_FILE)) return;
-  throw new Error(
-    `The node in ${directory} was wiped: disable its service, or run pgraft rejoin`,
-  );
+  throw new Error(`The node in ${directory} was wiped: disable its service, or run pgraft rejoin`);
 }
 
 async function hasFile(directory: string, name: string): Promise<boolean> {
@@ -152,8 +111,7 @@ async function hasFile(directory: string, name: string): Promise<boolean> {
 }
 
 async function wasRemoved(directory: string): Promise<boolean> {
-  return await hasFile(directory, REMOVAL_FILE) ||
-    await hasFile(directory, WIPED_FILE);
+  return await hasFile(directory, REMOVAL_FILE) || await hasFile(directory, WIPED_FILE);
 }
 
 /**
@@ -188,15 +146,12 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
  * @returns What was done, one sentence for each line.
  * @throws {Error} When the node is still a member, or the cluster does not admit it.
  */
-export async function rejoinLocalNode(
-  config: NodeConfig,
-  { secret, force }: {
-    /** The cluster's current secret; null for the one in `secret_file`. */
-    readonly secret: string | null;
-    /** Accept a node that has not heard of its removal. */
-    readonly force: boolean;
-  },
-): Promise<string[]> {
+export async function rejoinLocalNode(config: NodeConfig, { secret, force }: {
+  /** The cluster's current secret; null for the one in `secret_file`. */
+  readonly secret: string | null;
+  /** Accept a node that has not heard of its removal. */
+  readonly force: boolean;
+}): Promise<string[]> {
   const { id, dataDir } = config.node;
   const lines: string[] = [];
   {
@@ -215,26 +170,18 @@ export async function rejoinLocalNode(
   }
   const why = await waitForMembership(config);
   if (why === null) {
-    return [
-      ...lines,
-      `Node ${id} has joined: pgraft ctl status shows how far its copy is`,
-    ];
+    return [...lines, `Node ${id} has joined: pgraft ctl status shows how far its copy is`];
   }
-  throw new Error(
-    [
-      ...lines,
-      `Node ${id} has not joined yet, and keeps trying: ${why}`,
-      "If the secret was wrong, run pgraft rejoin again",
-    ].join(". "),
-  );
+  throw new Error([
+    ...lines,
+    `Node ${id} has not joined yet, and keeps trying: ${why}`,
+    "If the secret was wrong, run pgraft rejoin again",
+  ].join(". "));
 }
 
 async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
   const { node: { id, dataDir }, cluster } = config;
-  if (
-    cluster.join.length === 0 &&
-    cluster.members.every((member) => member.id === id)
-  ) {
+  if (cluster.join.length === 0 && cluster.members.every((member) => member.id === id)) {
     throw new Error(
       `Node ${id} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
     );
@@ -252,9 +199,7 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
     );
   }
   if (force) return;
-  throw new Error(
-    `Node ${id} knows of no removal, and the cluster may need its data: if it was removed, add --force`,
-  );
+  throw new Error(`Node ${id} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
 }
 
 async function moveMemberAside(config: NodeConfig): Promise<string[]> {
@@ -263,9 +208,7 @@ async function moveMemberAside(config: NodeConfig): Promise<string[]> {
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
   if (instance !== null && (await instance.data.inspect()).kind !== "empty") {
-    lines.push(
-      `The former database is kept in ${await instance.data.moveAside(suffix)}`,
-    );
+    lines.push(`The former database is kept in ${await instance.data.moveAside(suffix)}`);
   }
   const aside = join(dataDir, suffix);
   await Deno.mkdir(aside, { mode: 0o700 });
@@ -284,10 +227,6 @@ async function waitForMembership(config: NodeConfig): Promise<string | null> {
     const status = await queryLocalNode(config, STATUS_RESPONSE, "/v1/status");
     waitingFor = status?.waiting_for ?? null;
     return status?.state === "running" || null;
-  }, {
-    clock: systemClock(),
-    timeoutMs: JOIN_TIMEOUT_MS,
-    everyMs: JOIN_POLL_MS,
-  });
+  }, { clock: systemClock(), timeoutMs: JOIN_TIMEOUT_MS, everyMs: JOIN_POLL_MS });
   return isRunning ? null : waitingFor ?? "see its log";
 }

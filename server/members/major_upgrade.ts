@@ -1,16 +1,8 @@
 import { join, resolve } from "node:path";
 import { messageOf } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
-import {
-  type DataUpgrade,
-  findBinaries,
-  prepareDataUpgrade,
-} from "../../pg/instance/mod.ts";
-import {
-  instanceOptions,
-  refuseSyncRace,
-  resolveNodeBinaries,
-} from "../ha/local_postgres.ts";
+import { type DataUpgrade, findBinaries, prepareDataUpgrade } from "../../pg/instance/mod.ts";
+import { instanceOptions, refuseSyncRace, resolveNodeBinaries } from "../ha/local_postgres.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
@@ -26,22 +18,15 @@ interface MajorUpgradeOptions {
 }
 
 /** Checks that this node is the primary of a whole cluster. */
-async function checkCluster(
-  config: NodeConfig,
-): Promise<{ epoch: number; paused: boolean }> {
+async function checkCluster(config: NodeConfig): Promise<{ epoch: number; paused: boolean }> {
   const { id } = config.node;
   const cluster = await queryLocalCluster(config);
   if (!cluster) throw new Error(`Node ${id} does not run: start it`);
   const { primary, members, paused } = cluster;
   if (primary?.id !== id) {
-    throw new Error(
-      `Node ${id} is not the primary: run this on the node that pgraft ctl status names`,
-    );
+    throw new Error(`Node ${id} is not the primary: run this on the node that pgraft ctl status names`);
   }
-  const unfit = members.find((one) =>
-    one.kind === "data" &&
-    one.state !== (one.id === id ? "running" : "streaming")
-  );
+  const unfit = members.find((one) => one.kind === "data" && one.state !== (one.id === id ? "running" : "streaming"));
   if (unfit) {
     throw new Error(
       `PostgreSQL on node ${unfit.id} is ${unfit.state}: all standbys must stream from a running primary`,
@@ -53,33 +38,20 @@ async function checkCluster(
 async function pausedEpoch(config: NodeConfig): Promise<number> {
   const { epoch, paused } = await checkCluster(config);
   if (paused) return epoch;
-  throw new Error(
-    "A standby would take over during the upgrade: run pgraft ctl pause first",
-  );
+  throw new Error("A standby would take over during the upgrade: run pgraft ctl pause first");
 }
 
-async function prepare(
-  config: NodeConfig,
-  { binDir, signal, onProgress }: MajorUpgradeOptions,
-): Promise<DataUpgrade> {
+async function prepare(config: NodeConfig, { binDir, signal, onProgress }: MajorUpgradeOptions): Promise<DataUpgrade> {
   const old = await resolveNodeBinaries(config, () => Promise.resolve());
   const binaries = await findBinaries(resolve(binDir));
   refuseSyncRace(binaries.version, config.cluster.synchronousMode);
-  await onProgress(
-    `Preparing PostgreSQL ${binaries.version} beside ${old.version}`,
-  );
+  await onProgress(`Preparing PostgreSQL ${binaries.version} beside ${old.version}`);
   const { initdbLocale, initdbOptions } = config.postgresql;
-  return await prepareDataUpgrade(
-    instanceOptions(config, { binaries: old, log: () => {} }),
-    {
-      binaries,
-      initdbOptions: [
-        ...initdbOptions,
-        `--locale=${initdbLocale ?? "C.UTF-8"}`,
-      ],
-      signal,
-    },
-  );
+  return await prepareDataUpgrade(instanceOptions(config, { binaries: old, log: () => {} }), {
+    binaries,
+    initdbOptions: [...initdbOptions, `--locale=${initdbLocale ?? "C.UTF-8"}`],
+    signal,
+  });
 }
 
 function seconds(durationMs: number): string {
@@ -93,22 +65,15 @@ function seconds(durationMs: number): string {
  * @param options The new version.
  * @returns The result, one sentence for each line.
  */
-export async function rehearseMajorUpgrade(
-  config: NodeConfig,
-  options: MajorUpgradeOptions,
-): Promise<string[]> {
+export async function rehearseMajorUpgrade(config: NodeConfig, options: MajorUpgradeOptions): Promise<string[]> {
   await checkCluster(config);
   await using upgrade = await prepare(config, options);
   await options.onProgress("Copying the data, and upgrading the copy");
   const { copyMs, upgradeMs } = await upgrade.rehearse();
   return [
     "The rehearsal succeeded, and the cluster is unchanged",
-    `pg_upgrade took ${seconds(upgradeMs)}, and a local clone ${
-      seconds(copyMs)
-    }`,
-    `Expect no writes for at least ${
-      seconds(upgradeMs + copyMs)
-    }, plus your time to restart the nodes`,
+    `pg_upgrade took ${seconds(upgradeMs)}, and a local clone ${seconds(copyMs)}`,
+    `Expect no writes for at least ${seconds(upgradeMs + copyMs)}, plus your time to restart the nodes`,
   ];
 }
 
@@ -120,10 +85,7 @@ export async function rehearseMajorUpgrade(
  * @param options The new version.
  * @returns The result and the next steps, one sentence for each line.
  */
-export async function upgradeMajor(
-  config: NodeConfig,
-  options: MajorUpgradeOptions,
-): Promise<string[]> {
+export async function upgradeMajor(config: NodeConfig, options: MajorUpgradeOptions): Promise<string[]> {
   const { dataDir } = config.node;
   await pausedEpoch(config);
   await using upgrade = await prepare(config, options);
@@ -139,9 +101,7 @@ export async function upgradeMajor(
     if (pledge > epoch) throw new Error("The primary has changed meanwhile");
     const kept = await upgrade.replace({ epoch, stoppedAtMs });
     return [
-      `The data is upgraded after ${
-        seconds(Date.now() - stoppedAtMs)
-      }; the old data is kept in ${kept}`,
+      `The data is upgraded after ${seconds(Date.now() - stoppedAtMs)}; the old data is kept in ${kept}`,
       `Now set bin_dir = ${
         resolve(options.binDir)
       } in [postgresql] and restart pgraft, here first and then on every standby`,

@@ -18,11 +18,7 @@ import type { RemoteCall } from "../platform/peers/peers.ts";
 import { Question } from "../platform/peers/question.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
-import {
-  addressObjection,
-  newcomerObjection,
-  type NodeIntroduction,
-} from "./join_token.ts";
+import { addressObjection, newcomerObjection, type NodeIntroduction } from "./join_token.ts";
 import {
   authorizeRequest,
   executeMembershipRequest,
@@ -30,16 +26,8 @@ import {
   type LeaderOperation,
   type MembershipRequest,
 } from "./leader_requests.ts";
-import {
-  generateClusterSecret,
-  generateNextSecret,
-  readOwnSecret,
-} from "./secret.ts";
-import {
-  digestSecrets,
-  listStillKnown,
-  type SecretDigests,
-} from "./shared_secrets.ts";
+import { generateClusterSecret, generateNextSecret, readOwnSecret } from "./secret.ts";
+import { digestSecrets, listStillKnown, type SecretDigests } from "./shared_secrets.ts";
 
 /** How long one call to a peer may take. */
 const CALL_TIMEOUT_MS = 12_000;
@@ -64,12 +52,7 @@ interface MembershipCall extends WithDeadline, NodeIntroduction {
 export class Members {
   readonly node: LocalNode;
   /** What this node tells those who ask whether the cluster exists. */
-  bootstrapState: BootstrapResponse = {
-    incarnation: 0,
-    key: "",
-    foundingId: "",
-    founded: null,
-  };
+  bootstrapState: BootstrapResponse = { incarnation: 0, key: "", foundingId: "", founded: null };
   readonly #queryBootstrap: RemoteCall<null, BootstrapResponse>;
   readonly #request: RemoteCall<MembershipCall, MemberList | null>;
   readonly #rotateKey: RemoteCall<WithDeadline, void>;
@@ -88,58 +71,35 @@ export class Members {
       name: node.name,
       nowMs: Date.now(),
     }), { isForNewcomers: true });
-    this.#request = peers.define(
-      "membership",
-      (call: MembershipCall, caller) => this.#serveRequest(call, caller),
-      { isForNewcomers: true },
-    );
-    this.#rotateKey = peers.define(
-      "renew_key",
-      (limit: WithDeadline) => this.rotateKey(node.id, endOf(limit)),
-    );
-    this.#digests = new Question(
-      node,
-      "secret_digests",
-      (salt: string) => digestSecrets(node.config, salt),
-      { timeoutMs: DIGESTS_TIMEOUT_MS },
-    );
+    this.#request = peers.define("membership", (call: MembershipCall, caller) => this.#serveRequest(call, caller), {
+      isForNewcomers: true,
+    });
+    this.#rotateKey = peers.define("renew_key", (limit: WithDeadline) => this.rotateKey(node.id, endOf(limit)));
+    this.#digests = new Question(node, "secret_digests", (salt: string) => digestSecrets(node.config, salt), {
+      timeoutMs: DIGESTS_TIMEOUT_MS,
+    });
   }
 
   /** Reads the node's secret, and opens the peer port. */
   async listen(): Promise<void> {
     const { config, peers, incarnation, credentials } = this.node;
     this.#ownSecret = await readOwnSecret(config);
-    await peers.listen(
-      incarnation,
-      () => new TextEncoder().encode(this.secret()),
-      credentials.certificates.peers,
-    );
+    await peers.listen(incarnation, () => new TextEncoder().encode(this.secret()), credentials.certificates.peers);
   }
 
   /** The secret that new nodes need to join. */
   secret(): string {
-    return (this.node.state(CLUSTER_SECRET) ?? this.#ownSecret) ||
-      this.#noSecret;
+    return (this.node.state(CLUSTER_SECRET) ?? this.#ownSecret) || this.#noSecret;
   }
 
   /** @throws {HandshakeRefusedError} If the peer refuses this node. Any other error means that there was no answer. */
   queryBootstrap(peer: BootstrapPeer): Promise<BootstrapResponse> {
-    return this.#queryBootstrap(peer, null, {
-      timeoutMs: QUERY_TIMEOUT_MS,
-      signal: this.node.signal,
-    });
+    return this.#queryBootstrap(peer, null, { timeoutMs: QUERY_TIMEOUT_MS, signal: this.node.signal });
   }
 
   /** Sends this node's request to join to any member, which forwards it to the leader. Returns the member list. */
-  async requestJoin(
-    address: string,
-    introduction: NodeIntroduction = {},
-  ): Promise<MemberList> {
-    const call = {
-      ...introduction,
-      request: this.joinRequest(),
-      mayForward: true,
-    };
+  async requestJoin(address: string, introduction: NodeIntroduction = {}): Promise<MemberList> {
+    const call = { ...introduction, request: this.joinRequest(), mayForward: true };
     const list = await this.#request({ id: null, address }, call, {
       timeoutMs: CALL_TIMEOUT_MS,
       signal: this.node.signal,
@@ -171,32 +131,18 @@ export class Members {
     if (objection !== null) {
       throw refusal?.(objection) ?? new Problem("bad_request", objection);
     }
-    const { incarnation, key } = await this.queryBootstrap({ id, address })
-      .catch((error) => {
-        const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
-        throw refusal?.(why) ??
-          new Problem("conflict", `${why}; start pgraft serve there first`);
-      });
-    await this.change({
-      kind: "add",
-      id,
-      incarnation,
-      key,
-      address,
-      role,
-      expectedIndex,
-    }, end);
+    const { incarnation, key } = await this.queryBootstrap({ id, address }).catch((error) => {
+      const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
+      throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
+    });
+    await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, end);
   }
 
   /**
    * Removes a member for good. Unless the secret is kept, joins are blocked meanwhile and the secret is replaced: the
    * member must not rejoin with the old one, nor learn the new one before its removal.
    */
-  async remove(
-    id: number,
-    end: CallDeadline,
-    { force = false, keepsSecret = false } = {},
-  ): Promise<void> {
+  async remove(id: number, end: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
     // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
     if (!force) await removeFromSyncRules(this.ha.forCall({ end }), id);
     if (keepsSecret) {
@@ -219,21 +165,12 @@ export class Members {
   }
 
   /** Asks the members which secrets they share with one that is about to be removed. */
-  async findStillKnown(
-    id: number,
-    keepsSecret: boolean,
-  ): Promise<StillKnownJson[]> {
-    const { answers, missing } = await this.#digests.askEach(
-      this.node.members(),
-      crypto.randomUUID(),
-    );
+  async findStillKnown(id: number, keepsSecret: boolean): Promise<StillKnownJson[]> {
+    const { answers, missing } = await this.#digests.askEach(this.node.members(), crypto.randomUUID());
     return listStillKnown({
-      removed: answers.find(({ member_id }) => member_id === id)?.answer ??
-        null,
+      removed: answers.find(({ member_id }) => member_id === id)?.answer ?? null,
       staying: answers.filter(({ member_id }) => member_id !== id),
-      silent: missing.filter(({ member_id }) => member_id !== id).map((
-        { member },
-      ) => member),
+      silent: missing.filter(({ member_id }) => member_id !== id).map(({ member }) => member),
       hasDatabase: this.ha.state().systemId !== null,
       keepsSecret,
     });
@@ -243,32 +180,20 @@ export class Members {
   async rotateKey(id: number, end: CallDeadline): Promise<void> {
     const { node } = this;
     await node.internal.beginCall(end);
-    const member = node.raft.status().configuration.members.find((one) =>
-      one.id === id
-    );
+    const member = node.raft.status().configuration.members.find((one) => one.id === id);
     if (!member) {
       throw new Problem("not_found", `Node ${id} is no member of the cluster`);
     }
     if (id !== node.id) {
-      return await this.#rotateKey(member, limitOf(end), {
-        timeoutMs: callTimeoutMs(limitOf(end)),
-      });
+      return await this.#rotateKey(member, limitOf(end), { timeoutMs: callTimeoutMs(limitOf(end)) });
     }
-    await this.onLeader({
-      kind: "rekey",
-      id,
-      key: await node.peers.keys.next(member.key),
-    }, end);
+    await this.onLeader({ kind: "rekey", id, key: await node.peers.keys.next(member.key) }, end);
     LOG.info("This node's member key was rotated");
   }
 
   /** Afterwards no node can join with the old secret. Members do not need it. */
   async rotateSecret(end: CallDeadline): Promise<void> {
-    await this.node.internal.proposeStep(
-      CLUSTER_SECRET,
-      await generateNextSecret(this.node.config),
-      end,
-    );
+    await this.node.internal.proposeStep(CLUSTER_SECRET, await generateNextSecret(this.node.config), end);
     LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
   }
 
@@ -285,9 +210,7 @@ export class Members {
       await this.onLeader({ kind: "transfer", target: 0 }, end);
       leaderId = await this.#awaitLeader(end, leaderId);
       // A new leader changes no members until it has committed an entry, and a read waits for just that.
-      await raft.read(() => {}, {
-        timeoutMs: Math.min(LEADER_WAIT_MS, end.remainingMs()),
-      });
+      await raft.read(() => {}, { timeoutMs: Math.min(LEADER_WAIT_MS, end.remainingMs()) });
     }
     if (leaderId === ownId) {
       return await executeMembershipRequest(raft, request, end);
@@ -295,24 +218,17 @@ export class Members {
     const leader = raft.status().members.find(({ id }) => id === leaderId);
     if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
     const call = { request, mayForward: false, ...limitOf(end) };
-    await this.#request(leader, call, { timeoutMs: callTimeoutMs(call) }).catch(
-      (error) => {
-        if (error instanceof Problem) throw error;
-        throw new Problem(
-          "outcome_unknown",
-          `Node ${leaderId}, the leader, did not answer: ${
-            messageOf(error)
-          }; look at /v1/nodes whether it happened`,
-          { cause: error },
-        );
-      },
-    );
+    await this.#request(leader, call, { timeoutMs: callTimeoutMs(call) }).catch((error) => {
+      if (error instanceof Problem) throw error;
+      throw new Problem(
+        "outcome_unknown",
+        `Node ${leaderId}, the leader, did not answer: ${messageOf(error)}; look at /v1/nodes whether it happened`,
+        { cause: error },
+      );
+    });
   }
 
-  async #serveRequest(
-    call: MembershipCall,
-    caller: CallingNode,
-  ): Promise<MemberList | null> {
+  async #serveRequest(call: MembershipCall, caller: CallingNode): Promise<MemberList | null> {
     const { node } = this;
     const { request, mayForward } = call;
     authorizeRequest(request, caller);
@@ -320,18 +236,10 @@ export class Members {
       throw new Problem("no_quorum", "The node has not joined yet");
     }
     const { members, leaderId } = node.raft.status();
-    const former = request.kind === "join"
-      ? members.find(({ id }) => id === request.id)
-      : undefined;
-    if (
-      request.kind === "join" && former?.incarnation !== request.incarnation
-    ) {
+    const former = request.kind === "join" ? members.find(({ id }) => id === request.id) : undefined;
+    if (request.kind === "join" && former?.incarnation !== request.incarnation) {
       const others = members.filter((member) => member !== former);
-      const objection = newcomerObjection(call, {
-        id: node.id,
-        table: node.state(MEMBER_TABLE),
-        others,
-      });
+      const objection = newcomerObjection(call, { id: node.id, table: node.state(MEMBER_TABLE), others });
       if (objection !== null) throw new Problem("conflict", objection);
     }
     if (leaderId === node.id || !mayForward) {
@@ -343,26 +251,21 @@ export class Members {
   /** Waits until this node knows a leader other than `formerId`, until the deadline at most. */
   async #awaitLeader(end: CallDeadline, formerId = 0): Promise<NodeId> {
     const { node } = this;
-    const isKnown = (): boolean =>
-      ![0, formerId].includes(node.raft.leadership().leaderId);
+    const isKnown = (): boolean => ![0, formerId].includes(node.raft.leadership().leaderId);
     requireTimeLeft(end);
     await node.waitFor(isKnown, Math.min(LEADER_WAIT_MS, end.remainingMs()));
     requireTimeLeft(end);
     if (isKnown()) return node.raft.leadership().leaderId;
-    throw new Problem(
-      "no_quorum",
-      "No leader is known; try again when there is",
-    );
+    throw new Problem("no_quorum", "No leader is known; try again when there is");
   }
 
   /** There is no deadline: joins must not stay blocked because the client is gone. */
   async #unblockJoins(): Promise<void> {
     // This node may be the removed member.
     await this.rotateSecret(NO_CALL_DEADLINE).catch((error) =>
-      LOG.warning(
-        "Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member",
-        { reason: messageOf(error) },
-      )
+      LOG.warning("Joins to the cluster are still blocked: run pgraft ctl secret rotate on a member", {
+        reason: messageOf(error),
+      })
     );
   }
 }
@@ -386,10 +289,5 @@ function callTimeoutMs({ leftMs = Infinity }: WithDeadline): number {
 function endOf({ leftMs }: WithDeadline): CallDeadline {
   if (leftMs === undefined) return NO_CALL_DEADLINE;
   const nowMs = (): number => performance.now();
-  return createCallDeadline({
-    nowMs,
-    endMs: nowMs() + leftMs,
-    signal: null,
-    id: null,
-  });
+  return createCallDeadline({ nowMs, endMs: nowMs() + leftMs, signal: null, id: null });
 }

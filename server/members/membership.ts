@@ -10,10 +10,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import type { NodeId } from "../../raft/mod.ts";
-import {
-  HandshakeRefusedError,
-  WIRE_VERSION,
-} from "../../raft/transport/mod.ts";
+import { HandshakeRefusedError, WIRE_VERSION } from "../../raft/transport/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -85,31 +82,23 @@ export class OwnMembership {
   async open(): Promise<void> {
     const node = this.#node;
     const { cluster, node: { dataDir } } = node.config;
-    const { identity: { clusterId, incarnation }, isEmpty } = await node.raft
-      .initialize();
+    const { identity: { clusterId, incarnation }, isEmpty } = await node.raft.initialize();
     node.incarnation = incarnation;
     this.#isEmpty = isEmpty;
     this.#bootstrapName = cluster.adopt ? `${clusterId}, adopting` : clusterId;
     const founded = isEmpty ? null : await loadFounders(dataDir) ?? [];
     await node.peers.loadKeys();
-    this.#publishBootstrap(
-      founded ? bootstrapIdOf(clusterId, founded) : "",
-      founded,
-    );
+    this.#publishBootstrap(founded ? bootstrapIdOf(clusterId, founded) : "", founded);
     const path = join(dataDir, REMOVAL_FILE);
     // After the node was emptied by hand, a stale record would let `pgraft wipe` delete the member that it becomes.
     if (isEmpty) await removeIfThere(path);
-    const removal: Removal | null = JSON.parse(
-      await readTextFileIfExists(path) ?? "null",
-    );
+    const removal: Removal | null = JSON.parse(await readTextFileIfExists(path) ?? "null");
     if (removal?.incarnation === incarnation) {
       node.peers.silence();
       this.#enterRemoved();
     } else {
       node.stage = isEmpty ? "founding" : "starting";
-      node.waitingFor = isEmpty
-        ? "The node has just started"
-        : "The node is reading its Raft log";
+      node.waitingFor = isEmpty ? "The node has just started" : "The node is reading its Raft log";
     }
     await this.#members.listen();
   }
@@ -140,18 +129,11 @@ export class OwnMembership {
         const address = addresses[at % addresses.length];
         if (!address) break;
         try {
-          node.peers.learnMembers(
-            await this.#members.requestJoin(address, {
-              name: node.name,
-              nowMs: Date.now(),
-            }),
-          );
+          node.peers.learnMembers(await this.#members.requestJoin(address, { name: node.name, nowMs: Date.now() }));
           this.#progress(`Join accepted by ${address}; waiting for the leader`);
         } catch (error) {
           if (!signal.aborted) {
-            this.#progress(
-              `Requesting to join through ${address}: ${messageOf(error)}`,
-            );
+            this.#progress(`Requesting to join through ${address}: ${messageOf(error)}`);
           }
         }
         await pause(clock, JOIN_INTERVAL_MS, signal);
@@ -175,29 +157,16 @@ export class OwnMembership {
         await this.#findMovedMembers();
         await this.#announceAddress();
         await raft.read(() => {});
-        const info: MemberInfo = {
-          id,
-          name: this.#nameToPublish(),
-          api,
-          kind,
-          version,
-          protocol: WIRE_VERSION,
-        };
+        const info: MemberInfo = { id, name: this.#nameToPublish(), api, kind, version, protocol: WIRE_VERSION };
         if (!isDeepStrictEqual(node.state(MEMBER_TABLE).get(id), info)) {
           await node.internal.propose(MEMBER_TABLE, info);
         }
         return;
       } catch (error) {
-        LOG.debug("Could not publish this node's member info yet", {
-          reason: messageOf(error),
-        });
+        LOG.debug("Could not publish this node's member info yet", { reason: messageOf(error) });
         const { promise, resolve } = Promise.withResolvers<void>();
         const unsubscribe = raft.onChange(() => resolve());
-        await withTimeout(promise, {
-          clock,
-          timeoutMs: PUBLISH_RETRY_MS,
-          signal,
-        });
+        await withTimeout(promise, { clock, timeoutMs: PUBLISH_RETRY_MS, signal });
         unsubscribe();
       }
     }
@@ -207,16 +176,10 @@ export class OwnMembership {
   async runUpkeep(): Promise<void> {
     const { config, clock, signal } = this.#node;
     let logged: (string | null)[] = [];
-    for (
-      let ms = FIRST_INTERVAL_MS;;
-      ms = Math.min(2 * ms, LONGEST_INTERVAL_MS)
-    ) {
+    for (let ms = FIRST_INTERVAL_MS;; ms = Math.min(2 * ms, LONGEST_INTERVAL_MS)) {
       await pause(clock, ms, signal);
       if (signal.aborted) return;
-      const problems = [
-        await tryToRenewCertificate(config),
-        ...await this.#compareClocks(),
-      ];
+      const problems = [await tryToRenewCertificate(config), ...await this.#compareClocks()];
       for (const problem of problems) {
         if (problem !== null && !logged.includes(problem)) LOG.warning(problem);
       }
@@ -229,15 +192,8 @@ export class OwnMembership {
     const { stage, incarnation, config } = this.#node;
     if (stage === "removed") return;
     this.#enterRemoved();
-    writePrivateFile(
-      join(config.node.dataDir, REMOVAL_FILE),
-      `${JSON.stringify({ incarnation } satisfies Removal)}\n`,
-    )
-      .catch((error) =>
-        LOG.warning("Could not save this node's removal to disk", {
-          reason: messageOf(error),
-        })
-      );
+    writePrivateFile(join(config.node.dataDir, REMOVAL_FILE), `${JSON.stringify({ incarnation } satisfies Removal)}\n`)
+      .catch((error) => LOG.warning("Could not save this node's removal to disk", { reason: messageOf(error) }));
   }
 
   #enterRemoved(): void {
@@ -248,33 +204,20 @@ export class OwnMembership {
 
   #isListed(): boolean {
     const { id, incarnation, raft } = this.#node;
-    return raft.status().members.some((one) =>
-      one.id === id && one.incarnation === incarnation
-    );
+    return raft.status().members.some((one) => one.id === id && one.incarnation === incarnation);
   }
 
   #founders(): BootstrapPeer[] {
-    return this.#node.config.cluster.members.map(({ id, address }) => ({
-      id,
-      address: formatHostPort(address),
-    }));
+    return this.#node.config.cluster.members.map(({ id, address }) => ({ id, address: formatHostPort(address) }));
   }
 
   #otherFounders(): BootstrapPeer[] {
     return this.#founders().filter(({ id }) => id !== this.#node.id);
   }
 
-  #publishBootstrap(
-    foundingId: string,
-    founded: readonly Founder[] | null,
-  ): void {
+  #publishBootstrap(foundingId: string, founded: readonly Founder[] | null): void {
     const { incarnation, peers } = this.#node;
-    this.#members.bootstrapState = {
-      incarnation,
-      key: peers.publicKey,
-      foundingId,
-      founded,
-    };
+    this.#members.bootstrapState = { incarnation, key: peers.publicKey, foundingId, founded };
   }
 
   /** Bootstraps with the other founders if all are empty (R34), or finds that the cluster exists. False if the node stops. */
@@ -291,20 +234,12 @@ export class OwnMembership {
       if (decision.kind === "found") {
         await saveFounders(config.node.dataDir, decision.founders);
         await raft.bootstrap(decision.founders);
-        this.#publishBootstrap(
-          bootstrapIdOf(name, decision.founders),
-          decision.founders,
-        );
+        this.#publishBootstrap(bootstrapIdOf(name, decision.founders), decision.founders);
         this.#node.waitingFor = null;
         return true;
       }
       const founders = foundersOf(own, this.#otherFounders(), answers);
-      this.#publishBootstrap(
-        founders.length === answers.size + 1
-          ? bootstrapIdOf(name, founders)
-          : "",
-        null,
-      );
+      this.#publishBootstrap(founders.length === answers.size + 1 ? bootstrapIdOf(name, founders) : "", null);
       this.#progress(describeWait(decision, refusals));
       await pause(clock, ASK_INTERVAL_MS, signal);
     }
@@ -312,9 +247,7 @@ export class OwnMembership {
   }
 
   /** Collects the reasons of refusals in `refusals`. */
-  async #queryFounders(
-    refusals: Map<NodeId, string>,
-  ): Promise<Map<NodeId, BootstrapResponse | null>> {
+  async #queryFounders(refusals: Map<NodeId, string>): Promise<Map<NodeId, BootstrapResponse | null>> {
     return new Map(
       await Promise.all(
         this.#otherFounders().map(async (member) => {
@@ -348,9 +281,7 @@ export class OwnMembership {
     const node = this.#node;
     const objection = nameObjection(
       node.name,
-      node.otherMembers().flatMap(({ id }) =>
-        node.state(MEMBER_TABLE).get(id) ?? []
-      ),
+      node.otherMembers().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id) ?? []),
     );
     if (objection === null) return node.name;
     LOG.warning(objection, { listedAs: node.nameOf(node.id) });
@@ -371,17 +302,11 @@ export class OwnMembership {
           return;
         }
         try {
-          if (
-            (await this.#members.queryBootstrap({ id, address }))
-              .incarnation !== member.incarnation
-          ) return;
+          if ((await this.#members.queryBootstrap({ id, address })).incarnation !== member.incarnation) return;
           peers.learnMove(member, address);
           LOG.info("Found a member at a new address", { peer: id, address });
         } catch (error) {
-          LOG.debug("A member is not at its address in cluster.members", {
-            peer: id,
-            reason: messageOf(error),
-          });
+          LOG.debug("A member is not at its address in cluster.members", { peer: id, reason: messageOf(error) });
         }
       }),
     );
@@ -394,10 +319,7 @@ export class OwnMembership {
     if (!own || own.address === address) return;
     const movedLeader = peers.movedTo(raft.leadership().leaderId);
     if (movedLeader === null) {
-      await this.#members.onLeader(
-        this.#members.joinRequest(),
-        NO_CALL_DEADLINE,
-      );
+      await this.#members.onLeader(this.#members.joinRequest(), NO_CALL_DEADLINE);
     } else await this.#members.requestJoin(movedLeader);
     LOG.info("Published this node's new address", { address });
   }
@@ -406,42 +328,29 @@ export class OwnMembership {
     if (this.#node.stage !== "running") return [];
     return await Promise.all(
       this.#node.otherMembers().map(async (member) => {
-        const answer = await this.#members.queryBootstrap(member).catch(() =>
-          null
-        );
-        return answer?.nowMs === undefined
-          ? null
-          : clockObjection(Date.now() - answer.nowMs, member.id);
+        const answer = await this.#members.queryBootstrap(member).catch(() => null);
+        return answer?.nowMs === undefined ? null : clockObjection(Date.now() - answer.nowMs, member.id);
       }),
     );
   }
 }
 
 /** Returns why a due certificate could not be issued, or null. The one that is there may still do. */
-export async function tryToRenewCertificate(
-  config: NodeConfig,
-): Promise<string | null> {
+export async function tryToRenewCertificate(config: NodeConfig): Promise<string | null> {
   if (config.raft.tlsCaKey === null) return null;
   try {
     await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
     await makeOwnCertificate(config);
     return null;
   } catch (error) {
-    return `This node cannot issue its certificate with tls_ca_key: ${
-      messageOf(error)
-    }`;
+    return `This node cannot issue its certificate with tls_ca_key: ${messageOf(error)}`;
   }
 }
 
 /** Once the peer has bootstrapped, this node is a member or asks to join. */
-function objectionTo(
-  id: NodeId,
-  { founded, name, nowMs }: BootstrapResponse,
-  ownName: string,
-): string | null {
+function objectionTo(id: NodeId, { founded, name, nowMs }: BootstrapResponse, ownName: string): string | null {
   if (founded !== null || nowMs === undefined) return null;
-  return nameObjection(ownName, [{ id, name }]) ??
-    clockObjection(Date.now() - nowMs, id);
+  return nameObjection(ownName, [{ id, name }]) ?? clockObjection(Date.now() - nowMs, id);
 }
 
 function describeWait(

@@ -1,18 +1,11 @@
-import {
-  assertEquals,
-  assertMatch,
-  assertRejects,
-  assertThrows,
-} from "@std/assert";
+import { assertEquals, assertMatch, assertRejects, assertThrows } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { Node } from "../node.ts";
 import { loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkPortsAvailable } from "./host_checks.ts";
 
-async function configOf(
-  others: Readonly<Record<string, string>>,
-): Promise<NodeConfig> {
+async function configOf(others: Readonly<Record<string, string>>): Promise<NodeConfig> {
   const place = (): string => `127.0.0.1:${freePort()}`;
   const raft = place();
   const flags = {
@@ -36,17 +29,11 @@ async function configOf(
 Deno.test("a port that is taken is named with its setting", async () => {
   const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const place = `127.0.0.1:${listener.addr.port}`;
-  const cases = [
-    ["api-listen", "listen in [api]"],
-    ["router-read-only", "read_only in [router]"],
-  ] as const;
+  const cases = [["api-listen", "listen in [api]"], ["router-read-only", "read_only in [router]"]] as const;
   try {
     for (const [flag, setting] of cases) {
       const config = await configOf({ [flag]: place });
-      const { message } = assertThrows(
-        () => checkPortsAvailable(config),
-        Error,
-      );
+      const { message } = assertThrows(() => checkPortsAvailable(config), Error);
       assertEquals(
         message,
         `Port ${place} is taken by another process: stop that one, or set ${setting} to 127.0.0.1:PORT`,
@@ -61,14 +48,8 @@ Deno.test("a port that is taken is named with its setting", async () => {
 Deno.test("a directory that can't be is named with its setting", async () => {
   const file = await Deno.makeTempFile({ prefix: "pgraft-place-" });
   try {
-    const config = await configOf({
-      "node-data-dir": file,
-      "postgresql-managed": "false",
-    });
-    const { message } = await assertRejects(
-      () => Node.start(config, "1"),
-      Error,
-    );
+    const config = await configOf({ "node-data-dir": file, "postgresql-managed": "false" });
+    const { message } = await assertRejects(() => Node.start(config, "1"), Error);
     assertMatch(message, /^".*pgraft-place-.*can't be this node's directory/);
     assertMatch(message, /set data_dir in \[node\] to one/);
   } finally {

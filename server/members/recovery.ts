@@ -12,12 +12,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import { nameNodes } from "../../pg/policy/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
-import {
-  type Member,
-  type NodeId,
-  type SingleMemberCluster,
-  startSingleMemberCluster,
-} from "../../raft/mod.ts";
+import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../raft/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";
@@ -57,10 +52,7 @@ interface QuorumRecovery extends AsyncDisposable {
  * @param config The survivor's configuration.
  * @throws {Error} When the node must not go on without the others.
  */
-export async function openQuorumRecovery(
-  config: NodeConfig,
-  parts: readonly StatePart[],
-): Promise<QuorumRecovery> {
+export async function openQuorumRecovery(config: NodeConfig, parts: readonly StatePart[]): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
   held.use(await lockLocalNode(config));
   await refuseBeforeSuspending(config);
@@ -94,32 +86,26 @@ async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
   const cluster = await queryLocalCluster(config);
   if (cluster === null) return;
   if (cluster.leader_id !== 0) {
-    throw new Error(
-      `The cluster has a majority: node ${cluster.leader_id} is its leader`,
-    );
+    throw new Error(`The cluster has a majority: node ${cluster.leader_id} is its leader`);
   }
-  const others = cluster.members.filter(({ id }) => id !== config.node.id)
-    .map(({ id, raft_address: address }) => ({ id, address }));
+  const others = cluster.members.filter(({ id }) => id !== config.node.id).map(({ id, raft_address: address }) => ({
+    id,
+    address,
+  }));
   const answering = await answeringOf(others);
   if (answering.length > 0) {
     throw new Error(describeAnsweringMembers(answering));
   }
 }
 
-async function openGroup(
-  { cluster, node, raft }: NodeConfig,
-  stateMachine: NodeMachine,
-): Promise<SingleMemberCluster> {
+async function openGroup({ cluster, node, raft }: NodeConfig, stateMachine: NodeMachine): Promise<SingleMemberCluster> {
   const directory = join(node.dataDir, "raft");
   try {
     // Opening the store would create the directory.
     await Deno.stat(directory);
     return await startSingleMemberCluster({
       id: node.id,
-      cluster: {
-        clusterId: cluster.name,
-        maxEntrySizeBytes: raft.maxEntrySizeBytes,
-      },
+      cluster: { clusterId: cluster.name, maxEntrySizeBytes: raft.maxEntrySizeBytes },
       stateMachine,
       store: createFileLogStore(directory),
     });
@@ -128,10 +114,9 @@ async function openGroup(
       throw new Error(`There is no node in ${node.dataDir}`, { cause: error });
     }
     if (!(error instanceof StoreLockedError)) throw error;
-    throw new Error(
-      `Node ${node.id} runs: stop its service first, so that nobody else decides meanwhile`,
-      { cause: error },
-    );
+    throw new Error(`Node ${node.id} runs: stop its service first, so that nobody else decides meanwhile`, {
+      cause: error,
+    });
   }
 }
 
@@ -153,9 +138,7 @@ async function checkRecoverable(
 }
 
 /** Returns the members at whose address anything listens. A frozen process counts. */
-async function answeringOf<M extends Pick<Member, "address">>(
-  members: readonly M[],
-): Promise<M[]> {
+async function answeringOf<M extends Pick<Member, "address">>(members: readonly M[]): Promise<M[]> {
   const probes = await Promise.all(members.map(({ address }) => {
     const place = parseHostPort(address);
     return place && probePort(place, AbortSignal.timeout(REACH_TIMEOUT_MS));
@@ -211,9 +194,7 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
     return `Node ${id} is the only member already, so no majority is missing: start it`;
   }
   if (answering.length > 0) {
-    return describeAnsweringMembers(
-      survey.members.filter((member) => answering.includes(member.id)),
-    );
+    return describeAnsweringMembers(survey.members.filter((member) => answering.includes(member.id)));
   }
   // A cluster without PostgreSQL has only its key-value store and its log.
   if (state.members.size === 0) return null;
@@ -235,10 +216,7 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
  *
  * @param survey The facts about the cluster.
  */
-export function namesAllLostMembers(
-  survey: RecoverySurvey,
-  named: readonly NodeId[],
-): boolean {
+export function namesAllLostMembers(survey: RecoverySurvey, named: readonly NodeId[]): boolean {
   const others = new Set(lostMemberIds(survey));
   return others.symmetricDifference(new Set(named)).size === 0;
 }
@@ -253,25 +231,17 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
   const copy = copyOf(state, id);
   if (copy !== null) {
     const primary = currentPrimary(state) ?? newestGrant(state)?.winner;
-    lines.push(
-      `It knows epoch ${newestEpoch(state)}; the last primary was node ${
-        primary?.id ?? 0
-      }`,
-    );
+    lines.push(`It knows epoch ${newestEpoch(state)}; the last primary was node ${primary?.id ?? 0}`);
     const sealed = [{ ...copy, position: { epoch: 0, lsn: 0 } }];
     const missing = uncoveredRules(state, sealed).map(describeRule);
     lines.push(
       missing.length === 0
         ? "As far as it knows, it has every commit that was acknowledged"
-        : `Commits that were acknowledged may be missing here: ${
-          missing.join("; ")
-        }`,
+        : `Commits that were acknowledged may be missing here: ${missing.join("; ")}`,
     );
   }
   if (lostVoters > voters.length / 2) {
-    lines.push(
-      `Any writes that ${lost} committed without node ${id} will be discarded`,
-    );
+    lines.push(`Any writes that ${lost} committed without node ${id} will be discarded`);
   }
   return lines;
 }
@@ -283,27 +253,22 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
  * @param survey The facts about the cluster, accepted by {@linkcode whyNotRecover}.
  * @param atMs The date and time.
  */
-export function recoveryCommands(
-  { id, state }: RecoverySurvey,
-  atMs: number,
-): ClusterCommand[] {
+export function recoveryCommands({ id, state }: RecoverySurvey, atMs: number): ClusterCommand[] {
   const { phase, members } = state;
   const own = members.get(id);
   if (own === undefined || phase.kind === "unformed") return [];
   if (phase.kind === "founding") return [];
   const commands: ClusterCommand[] = [
-    phase.kind === "sealing"
-      ? { type: "force", epoch: phase.epoch, target: id, atMs }
-      : {
-        type: "attempt",
-        epoch: newestEpoch(state) + 1,
-        expected: { kind: phase.kind, epoch: phase.epoch },
-        attempt: { kind: "forced", target: id },
-        reason: "forced",
-        detail: `The majority was lost, and node ${id} goes on without it`,
-        lostAtMs: atMs,
-        atMs,
-      },
+    phase.kind === "sealing" ? { type: "force", epoch: phase.epoch, target: id, atMs } : {
+      type: "attempt",
+      epoch: newestEpoch(state) + 1,
+      expected: { kind: phase.kind, epoch: phase.epoch },
+      attempt: { kind: "forced", target: id },
+      reason: "forced",
+      detail: `The majority was lost, and node ${id} goes on without it`,
+      lostAtMs: atMs,
+      atMs,
+    },
   ];
   for (const other of members.keys()) {
     if (other !== id) commands.push({ type: "leave", id: other });
@@ -320,9 +285,7 @@ export function recoveryCommands(
 }
 
 /** Says why a recovery is refused while other members answer. */
-function describeAnsweringMembers(
-  members: readonly Pick<Member, "id" | "address">[],
-): string {
+function describeAnsweringMembers(members: readonly Pick<Member, "id" | "address">[]): string {
   const places = members.map(({ id, address }) => `node ${id} at ${address}`);
   return `Something still answers for ${places.join(" and ")}. ` +
     "Where a majority can be brought back, do that: nothing is lost then. " +

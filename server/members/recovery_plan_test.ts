@@ -23,25 +23,21 @@ function stateIn(phase: ClusterPhase): ClusterState {
     ...EMPTY_STATE,
     phase,
     systemId: "7",
-    members: new Map(copies.map(({ id, incarnation }) => [id, {
-      ...NEW_MEMBER,
-      id,
-      incarnation,
-      counted: true,
-      host: `n${id}`,
-      port: 5432,
-      version: "17.2",
-      verifier: "",
-    }])),
-    grants: [{
-      epoch: 1,
-      winner: one,
-      timeline: 2,
-      parent: 0,
-      startLsn: 0,
-      promoted: true,
-      proof: "standbys",
-    }],
+    members: new Map(
+      copies.map((
+        { id, incarnation },
+      ) => [id, {
+        ...NEW_MEMBER,
+        id,
+        incarnation,
+        counted: true,
+        host: `n${id}`,
+        port: 5432,
+        version: "17.2",
+        verifier: "",
+      }]),
+    ),
+    grants: [{ epoch: 1, winner: one, timeline: 2, parent: 0, startLsn: 0, promoted: true, proof: "standbys" }],
     rules: [{ number: 1, epoch: 1, primary: one, standbys, required: 1 }],
     lastRule: 1,
   };
@@ -50,11 +46,7 @@ function stateIn(phase: ClusterPhase): ClusterState {
 const OPEN = stateIn({ kind: "open", epoch: 1, handover: null });
 
 function survey(change: Partial<RecoverySurvey> = {}): RecoverySurvey {
-  const members = [1, 2, 3].map((id) => ({
-    id,
-    address: `n${id}:7400`,
-    role: "voter" as const,
-  }));
+  const members = [1, 2, 3].map((id) => ({ id, address: `n${id}:7400`, role: "voter" as const }));
   return { id: 2, members, answering: [], state: OPEN, ...change };
 }
 
@@ -69,17 +61,11 @@ const CASES: [string, Partial<RecoverySurvey>, RegExp | null][] = [
   ["nobody else answers", {}, null],
   ["it was the primary", { id: 1 }, null],
   ["another answers", { answering: [3] }, /answers for node 3 at n3:7400/],
-  [
-    "it is alone already",
-    { members: survey().members.slice(1, 2) },
-    /only member/,
-  ],
+  ["it is alone already", { members: survey().members.slice(1, 2) }, /only member/],
   ["it has no copy", { state: withOwn({ incarnation: null }) }, /no copy/],
   ["it is a witness", { id: 4 }, /no copy/],
   ["it was leaving", { state: withOwn({ leaving: true }) }, /being removed/],
-  ["there is no database yet", {
-    state: stateIn({ kind: "unformed" }),
-  }, /no database yet/],
+  ["there is no database yet", { state: stateIn({ kind: "unformed" }) }, /no database yet/],
   ["the cluster has no PostgreSQL", { state: EMPTY_STATE }, null],
 ];
 
@@ -110,18 +96,10 @@ const STATES: [string, ClusterState][] = [
   ["a reign that stands", OPEN],
   ["an attempt of the others", {
     ...OPEN,
-    phase: {
-      kind: "sealing",
-      epoch: 2,
-      attempt: { kind: "automatic" },
-      catchUp: null,
-    },
+    phase: { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp: null },
   }],
   ["a pause, maintenance and nofailover", {
-    ...withOwn({
-      maintenance: true,
-      tags: { ...NEW_MEMBER.tags, nofailover: true },
-    }),
+    ...withOwn({ maintenance: true, tags: { ...NEW_MEMBER.tags, nofailover: true } }),
     paused: true,
   }],
 ];
@@ -136,12 +114,7 @@ for (const [what, state] of STATES) {
         now = applied.state;
       }
       const { phase } = now;
-      assertEquals(phase, {
-        kind: "sealing",
-        epoch: 2,
-        attempt: { kind: "forced", target: id },
-        catchUp: null,
-      });
+      assertEquals(phase, { kind: "sealing", epoch: 2, attempt: { kind: "forced", target: id }, catchUp: null });
       const own = now.members.get(id);
       assertEquals([own?.maintenance, own?.tags.nofailover], [false, false]);
       assertEquals(requiredStandbyCount(now), 0);

@@ -6,9 +6,8 @@ Deno.test("a restarted member does not count as running before Raft has read its
   const directory = await Deno.makeTempDir();
   const node = await idleNode([`--node-data-dir=${directory}`]);
   const identity = { clusterId: "test", incarnation: 1 } as LogIdentity;
-  runOn(node, {
-    initialize: () => Promise.resolve({ identity, isEmpty: false }),
-  }).members.listen = () => Promise.resolve();
+  runOn(node, { initialize: () => Promise.resolve({ identity, isEmpty: false }) }).members.listen = () =>
+    Promise.resolve();
   try {
     await node.membership.open();
     assertEquals(node.local.stage, "starting");

@@ -21,11 +21,7 @@ import {
   respondWith,
   stringParameter,
 } from "../platform/http/define_route.ts";
-import {
-  type CallDeadline,
-  Problem,
-  proposeLimitsFor,
-} from "../platform/http/problem.ts";
+import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
 import type { Route, RouteResponse } from "../platform/http/route.ts";
 import { SNAPSHOT_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -67,9 +63,7 @@ const ADD_BODY = v.strictObject({
 });
 
 /** The routes that change members and leadership. */
-export function membershipRoutes(
-  members: Members,
-): Route[] {
+export function membershipRoutes(members: Members): Route[] {
   return [
     defineRoute({
       method: "POST",
@@ -87,12 +81,8 @@ export function membershipRoutes(
       summary: "Remove a member",
       params: { id: MEMBER_ID_PARAMETER },
       query: {
-        force: booleanParameter(
-          "Remove the member even if too few live members would remain",
-        ),
-        keep_secret: booleanParameter(
-          "Keep the cluster secret valid, although the removed member knows it",
-        ),
+        force: booleanParameter("Remove the member even if too few live members would remain"),
+        keep_secret: booleanParameter("Keep the cluster secret valid, although the removed member knows it"),
       },
       answers: jsonAnswers(NODE_REMOVED_RESPONSE),
       handle: async ({ params: { id }, query }, { end }) => {
@@ -101,11 +91,7 @@ export function membershipRoutes(
         // Afterwards the member would not answer.
         const known = await members.findStillKnown(id, keepsSecret);
         await members.remove(id, end, { force, keepsSecret });
-        return respondWith(NODE_REMOVED_RESPONSE, {
-          id,
-          removed: true,
-          still_known: known,
-        });
+        return respondWith(NODE_REMOVED_RESPONSE, { id, removed: true, still_known: known });
       },
     }),
     ...secretRoutes(members),
@@ -134,8 +120,7 @@ export function membershipRoutes(
 
 /** The routes for the secret that new nodes need to join. */
 function secretRoutes(members: Members): Route[] {
-  const tell = (): RouteResponse =>
-    respondWith(SECRET_RESPONSE, { secret: members.secret() });
+  const tell = (): RouteResponse => respondWith(SECRET_RESPONSE, { secret: members.secret() });
   return [
     defineRoute({
       method: "GET",
@@ -197,11 +182,7 @@ function leadershipRoutes(members: Members): Route[] {
   ];
 }
 
-async function add(
-  members: Members,
-  body: v.InferOutput<typeof ADD_BODY>,
-  end: CallDeadline,
-): Promise<RouteResponse> {
+async function add(members: Members, body: v.InferOutput<typeof ADD_BODY>, end: CallDeadline): Promise<RouteResponse> {
   await members.add({
     id: body.id,
     address: body.raft_address,
@@ -211,43 +192,26 @@ async function add(
   return respondWith(NODE_ADDED_RESPONSE, { id: body.id, added: true }, 201);
 }
 
-async function promote(
-  members: Members,
-  id: number,
-  end: CallDeadline,
-): Promise<RouteResponse> {
+async function promote(members: Members, id: number, end: CallDeadline): Promise<RouteResponse> {
   await members.change({ kind: "promote", id }, end);
   return respondWith(NODE_PROMOTED_RESPONSE, { id, promoted: true });
 }
 
-async function renewKey(
-  members: Members,
-  id: number,
-  end: CallDeadline,
-): Promise<RouteResponse> {
+async function renewKey(members: Members, id: number, end: CallDeadline): Promise<RouteResponse> {
   members.node.requireMember();
   await members.rotateKey(id, end);
   return respondWith(KEY_RENEWED_RESPONSE, { id, renewed: true });
 }
 
-async function transfer(
-  members: Members,
-  target: number,
-  end: CallDeadline,
-): Promise<RouteResponse> {
+async function transfer(members: Members, target: number, end: CallDeadline): Promise<RouteResponse> {
   members.node.requireJoined();
   const { term } = members.node.raft.leadership();
   await members.change({ kind: "transfer", target }, end);
   // A follower still reports the former leader for a moment after the transfer.
-  return await waitForNewLeader(
-    members.node,
-    (leader) => target === 0 ? leader.term > term : leader.id === target,
-  );
+  return await waitForNewLeader(members.node, (leader) => target === 0 ? leader.term > term : leader.id === target);
 }
 
-async function election(
-  node: LocalNode,
-): Promise<RouteResponse> {
+async function election(node: LocalNode): Promise<RouteResponse> {
   node.requireMember();
   node.raft.forceElection();
   return await waitForNewLeader(node, ({ id }) => id === node.id);
@@ -278,10 +242,7 @@ export async function waitForNewLeader(
   if (holds()) {
     return respondWith(NEW_LEADER_RESPONSE, { leader_id: leaderId, term });
   }
-  throw new Problem(
-    "outcome_unknown",
-    "The requested leader was not seen in time; check /v1/cluster",
-  );
+  throw new Problem("outcome_unknown", "The requested leader was not seen in time; check /v1/cluster");
 }
 
 const CREATE_BODY = v.strictObject({
@@ -307,15 +268,10 @@ function joinRoutes(members: Members): Route[] {
       method: "POST",
       path: "/v1/join",
       access: "open",
-      summary:
-        "Use a join token up; the request must be encrypted with that token",
+      summary: "Use a join token up; the request must be encrypted with that token",
       query: {
-        token_id: stringParameter("The public part of the token", {
-          required: true,
-        }),
-        message: stringParameter("The request, encrypted with the token", {
-          required: true,
-        }),
+        token_id: stringParameter("The public part of the token", { required: true }),
+        message: stringParameter("The request, encrypted with the token", { required: true }),
       },
       answers: jsonAnswers(JOIN_RESPONSE),
       handle: ({ query }, { end }) => admit(members, query, end),
@@ -332,15 +288,9 @@ async function requireAuthority(node: LocalNode): Promise<LocalAuthority> {
   );
 }
 
-async function create(
-  members: Members,
-  lifetimeMs: number,
-): Promise<RouteResponse> {
+async function create(members: Members, lifetimeMs: number): Promise<RouteResponse> {
   await requireAuthority(members.node);
-  const pin = present(
-    await readApiPin(members.node.config),
-    "the API's certificate",
-  );
+  const pin = present(await readApiPin(members.node.config), "the API's certificate");
   const secret = await members.node.read(() => members.secret());
   if (members.node.state(CLUSTER_SECRET) === "") {
     throw new Problem(
@@ -348,24 +298,14 @@ async function create(
       "Joins are blocked while a member is removed: try again, or run pgraft ctl secret rotate",
     );
   }
-  const address = present(
-    parseHostPort(members.node.apiAddress),
-    "the API's address",
-  );
+  const address = present(parseHostPort(members.node.apiAddress), "the API's address");
   const expiresAtMs = Date.now() + lifetimeMs;
   const token = createJoinToken({ secret, pin, address, expiresAtMs });
-  return respondWith(
-    JOIN_TOKEN_RESPONSE,
-    { token, expires_at_ms: expiresAtMs },
-    201,
-  );
+  return respondWith(JOIN_TOKEN_RESPONSE, { token, expires_at_ms: expiresAtMs }, 201);
 }
 
 function invalidToken(): Problem {
-  return new Problem(
-    "forbidden",
-    `The join token is wrong, or a new cluster secret has revoked it: ${NEW_TOKEN}`,
-  );
+  return new Problem("forbidden", `The join token is wrong, or a new cluster secret has revoked it: ${NEW_TOKEN}`);
 }
 
 async function admit(
@@ -402,26 +342,16 @@ async function admit(
     caKey: authority.key,
     tlsNames: [...members.node.config.raft.tlsNames],
   };
-  return respondWith(JOIN_RESPONSE, {
-    message: encryptJoinMessage(key, admission),
-  });
+  return respondWith(JOIN_RESPONSE, { message: encryptJoinMessage(key, admission) });
 }
 
-function refuseNewcomer(
-  { id, raft, machine }: LocalNode,
-  request: AdmissionRequest,
-  authority: LocalAuthority,
-): void {
+function refuseNewcomer({ id, raft, machine }: LocalNode, request: AdmissionRequest, authority: LocalAuthority): void {
   const address = parseHostPort(request.raftAddress);
   const others = raft.status().members;
   const twin = others.find((one) => one.address === request.raftAddress);
   const objection = twin
     ? `Node ${twin.id} has the address ${twin.address} already: give another --address, or run pgraft ctl nodes remove ${twin.id}`
-    : newcomerObjection(request, {
-      id,
-      table: machine.get(MEMBER_TABLE),
-      others,
-    }) ??
+    : newcomerObjection(request, { id, table: machine.get(MEMBER_TABLE), others }) ??
       limitObjection(authority, address ? [address.host] : []);
   if (objection !== null) throw new Problem("conflict", objection);
 }
@@ -433,29 +363,15 @@ function requireReadyCluster({ kind, machine }: LocalNode): void {
   }
 }
 
-async function useToken(
-  members: Members,
-  use: Omit<UseJoinToken, "takenIds">,
-  end: CallDeadline,
-): Promise<number> {
+async function useToken(members: Members, use: Omit<UseJoinToken, "takenIds">, end: CallDeadline): Promise<number> {
   const { raft, machine } = members.node;
-  const takenIds = [
-    ...raft.status().members,
-    ...machine.get(MEMBER_TABLE).values(),
-  ]
-    .map(({ id }) => id);
-  const result = await members.node.proposer.propose(USED_JOIN_TOKENS, {
-    ...use,
-    takenIds,
-  }, proposeLimitsFor(end));
+  const takenIds = [...raft.status().members, ...machine.get(MEMBER_TABLE).values()].map(({ id }) => id);
+  const result = await members.node.proposer.propose(USED_JOIN_TOKENS, { ...use, takenIds }, proposeLimitsFor(end));
   switch (result.kind) {
     case "admitted":
       return result.nodeId;
     case "used":
-      throw new Problem(
-        "forbidden",
-        `The join token was already used, for node ${result.nodeId}: ${NEW_TOKEN}`,
-      );
+      throw new Problem("forbidden", `The join token was already used, for node ${result.nodeId}: ${NEW_TOKEN}`);
     case "full":
       throw new Problem(
         "conflict",

@@ -7,13 +7,7 @@ import { membershipRoutes } from "./routes.ts";
 /** So many turns after its call at the latest a handler listens. */
 const MAX_TURNS = 100;
 
-const FORMER: Leadership = {
-  role: "follower",
-  term: 3,
-  leaderId: 1,
-  removedAt: 0,
-  configurationIndex: 1,
-};
+const FORMER: Leadership = { role: "follower", term: 3, leaderId: 1, removedAt: 0, configurationIndex: 1 };
 
 Deno.test("a transfer waits until this node hears of the leader that it made", async () => {
   const listeners = new Set<() => void>();

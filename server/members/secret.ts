@@ -1,11 +1,6 @@
 import { createPrivateKey } from "node:crypto";
 import { join } from "node:path";
-import {
-  pathExists,
-  present,
-  readTextFileIfExists,
-  writePrivateFile,
-} from "../../base/mod.ts";
+import { pathExists, present, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
@@ -41,16 +36,12 @@ export interface LocalAuthority extends ClusterAuthority {
 }
 
 /** Reads the authority of `tls_ca_key`; null if that is not set. */
-export async function readAuthority(
-  { raft: { tlsCa, tlsCaKey } }: NodeConfig,
-): Promise<LocalAuthority | null> {
+export async function readAuthority({ raft: { tlsCa, tlsCaKey } }: NodeConfig): Promise<LocalAuthority | null> {
   if (tlsCaKey === null || tlsCa === null) return null;
   const key = await readSecretFile(tlsCaKey);
   const trusted = await Deno.readTextFile(tlsCa);
   const parsed = createPrivateKey(key);
-  const certificate = parseCertificates(trusted).find((one) =>
-    one.ca && one.checkPrivateKey(parsed)
-  );
+  const certificate = parseCertificates(trusted).find((one) => one.ca && one.checkPrivateKey(parsed));
   if (certificate && parsed.asymmetricKeyDetails?.namedCurve === KEY_CURVE) {
     return { certificate, key, trusted };
   }
@@ -60,27 +51,19 @@ export async function readAuthority(
 }
 
 /** Returns the certificate that should replace the node's; null if none is due. Writes nothing. */
-export async function dueCertificate(
-  config: NodeConfig,
-): Promise<string | null> {
+export async function dueCertificate(config: NodeConfig): Promise<string | null> {
   const { raft, api, postgresql } = config;
   const authority = await readAuthority(config);
   if (!authority || raft.tlsCert === null || raft.tlsKey === null) return null;
   // The API may have the operator's certificate, for a name that the authority may not sign for.
   const isApiApart = api.tlsCert !== null && api.tlsCert !== raft.tlsCert;
-  const advertised = [raft, postgresql, ...isApiApart ? [] : [api]].map((
-    { advertise },
-  ) => advertise.host);
+  const advertised = [raft, postgresql, ...isApiApart ? [] : [api]].map(({ advertise }) => advertise.host);
   const node = {
     name: config.node.name,
-    hosts: [
-      ...new Set([...advertised, ...raft.tlsNames, "localhost", "127.0.0.1"]),
-    ],
+    hosts: [...new Set([...advertised, ...raft.tlsNames, "localhost", "127.0.0.1"])],
     key: await readSecretFile(raft.tlsKey),
   };
-  const [own] = parseCertificates(
-    await readTextFileIfExists(raft.tlsCert) ?? "",
-  );
+  const [own] = parseCertificates(await readTextFileIfExists(raft.tlsCert) ?? "");
   if (own && isCertificateCurrent(own, authority, node, Date.now())) {
     return null;
   }
@@ -97,9 +80,7 @@ async function renewOwnCertificate(config: NodeConfig): Promise<void> {
 }
 
 /** Reads the pin by which a new node knows this node's API; null if that has no certificate. */
-export async function readApiPin(
-  { api }: NodeConfig,
-): Promise<Uint8Array | null> {
+export async function readApiPin({ api }: NodeConfig): Promise<Uint8Array | null> {
   if (api.tlsCert === null) return null;
   const [own] = parseCertificates(await Deno.readTextFile(api.tlsCert));
   return own ? pinOf(own.raw) : null;
@@ -125,12 +106,8 @@ export async function generateNextSecret(config: NodeConfig): Promise<string> {
  * @param config The node's configuration. Its directory must exist.
  * @throws {Error} If the secret is unusable.
  */
-export async function readOwnSecret(
-  { cluster, node }: NodeConfig,
-): Promise<string> {
-  const given = await readTextFileIfExists(
-    join(node.dataDir, JOIN_SECRET_FILE),
-  );
+export async function readOwnSecret({ cluster, node }: NodeConfig): Promise<string> {
+  const given = await readTextFileIfExists(join(node.dataDir, JOIN_SECRET_FILE));
   if (given !== null) return given.trim();
   if (cluster.secretFile !== null) {
     return await readSecretFile(cluster.secretFile);
@@ -138,9 +115,7 @@ export async function readOwnSecret(
   const path = join(node.dataDir, FILE);
   if (await readTextFileIfExists(path) === null) {
     await writePrivateFile(path, `${generateClusterSecret()}\n`);
-    LOG.info("Made the cluster's secret; nodes that join need a copy of it", {
-      path,
-    });
+    LOG.info("Made the cluster's secret; nodes that join need a copy of it", { path });
   }
   return await readSecretFile(path);
 }
@@ -149,10 +124,7 @@ function pathOf({ node }: NodeConfig, name: string): string {
   return join(node.dataDir, AUTO_TLS_DIRECTORY, name);
 }
 
-function isAutomatic(
-  config: NodeConfig,
-  setting: keyof typeof AUTO_TLS_FILES,
-): boolean {
+function isAutomatic(config: NodeConfig, setting: keyof typeof AUTO_TLS_FILES): boolean {
   return config.raft[setting] === pathOf(config, AUTO_TLS_FILES[setting]);
 }
 
@@ -165,10 +137,7 @@ async function deriveAuthority(config: NodeConfig): Promise<void> {
   if (key === former) return;
   await writePrivateFile(unproven, "");
   const { certificate } = generateAuthority(key);
-  await writePrivateFile(
-    pathOf(config, AUTO_TLS_FILES.tlsCa),
-    certificate.toString(),
-  );
+  await writePrivateFile(pathOf(config, AUTO_TLS_FILES.tlsCa), certificate.toString());
   await writePrivateFile(keyFile, key);
 }
 
@@ -194,9 +163,7 @@ export async function keepAuthority(config: NodeConfig): Promise<void> {
 }
 
 /** Leaves out the files of `auto_tls` if the first start has yet to make them, so that the rest can be checked. */
-export async function withoutUnmadeTls(
-  config: NodeConfig,
-): Promise<NodeConfig> {
+export async function withoutUnmadeTls(config: NodeConfig): Promise<NodeConfig> {
   const { raft, api, postgresql } = config;
   const own = pathOf(config, AUTO_TLS_FILES.tlsCert);
   if (raft.tlsCert !== own || await pathExists(own).catch(() => true)) {

@@ -27,11 +27,9 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
     change: 'Replace the authority: see "Certificates" in docs/init.md',
   },
   backup_target: {
-    path: ({ backup }) =>
-      backup.target === null ? null : backup.s3CredentialsFile ?? "",
+    path: ({ backup }) => backup.target === null ? null : backup.s3CredentialsFile ?? "",
     what: "the access to the backup target",
-    change:
-      "Replace the S3 credentials and revoke the old ones, or shut the machine out of the directory or service",
+    change: "Replace the S3 credentials and revoke the old ones, or shut the machine out of the directory or service",
   },
   backup_key: {
     path: ({ backup }) => backup.target === null ? null : backup.keyFile ?? "",
@@ -44,19 +42,14 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
 export type SecretDigests = Readonly<Record<string, string | null>>;
 
 /** Computes this node's digests. They can be compared only with those for the same salt. */
-export async function digestSecrets(
-  config: NodeConfig,
-  salt: string,
-): Promise<SecretDigests> {
+export async function digestSecrets(config: NodeConfig, salt: string): Promise<SecretDigests> {
   const digests: Record<string, string | null> = {};
   for (const [name, secret] of Object.entries(SHARED_SECRETS)) {
     const path = secret.path(config);
     if (path === null) continue;
     digests[name] = await Deno.readTextFile(path).then(
       // Without the label, the asker could choose the salt of a key derivation, and get that key.
-      (text) =>
-        createHmac("sha256", salt).update(`pgraft digest ${text.trim()}`)
-          .digest("hex"),
+      (text) => createHmac("sha256", salt).update(`pgraft digest ${text.trim()}`).digest("hex"),
       () => null,
     );
   }
@@ -67,10 +60,7 @@ export async function digestSecrets(
 interface RemovalFacts {
   /** Null if the removed member did not answer. */
   readonly removed: SecretDigests | null;
-  readonly staying: readonly {
-    readonly member: string;
-    readonly answer: SecretDigests;
-  }[];
+  readonly staying: readonly { readonly member: string; readonly answer: SecretDigests }[];
   /** The names of the members that stay, and did not answer. */
   readonly silent: readonly string[];
   readonly hasDatabase: boolean;
@@ -78,24 +68,14 @@ interface RemovalFacts {
 }
 
 /** The removed machine may lie, so its answer can confirm that a secret is shared, but never takes one off the list. */
-function* sharedFiles(
-  { removed, staying }: RemovalFacts,
-): Iterable<StillKnownJson> {
+function* sharedFiles({ removed, staying }: RemovalFacts): Iterable<StillKnownJson> {
   for (const [name, { what, change }] of Object.entries(SHARED_SECRETS)) {
     const users = staying.filter(({ answer }) => name in answer);
-    const groups = Map.groupBy(
-      users,
-      ({ answer }) => answer[name] !== null && answer[name] === removed?.[name],
-    );
+    const groups = Map.groupBy(users, ({ answer }) => answer[name] !== null && answer[name] === removed?.[name]);
     for (const [isSame, group] of groups) {
       const names = group.map(({ member }) => member).join(", ");
       const use = group.length === 1 ? "uses" : "use";
-      yield {
-        what: `It ${
-          isSame ? "has" : "may have"
-        } ${what}, which ${names} ${use}`,
-        change,
-      };
+      yield { what: `It ${isSame ? "has" : "may have"} ${what}, which ${names} ${use}`, change };
     }
   }
 }
@@ -104,39 +84,28 @@ function* sharedFiles(
 export function listStillKnown(facts: RemovalFacts): StillKnownJson[] {
   const { silent, hasDatabase, keepsSecret } = facts;
   return [
-    ...keepsSecret
-      ? [{
-        what: "It has the cluster's secret",
-        change: "Run pgraft ctl secret rotate",
-      }]
-      : [],
+    ...keepsSecret ? [{ what: "It has the cluster's secret", change: "Run pgraft ctl secret rotate" }] : [],
     ...sharedFiles(facts),
     ...silent.map((member) => ({
       what: `It may share tokens and keys with ${member}, which did not answer`,
-      change:
-        'Check the files of that node: see "Who is a member" in docs/security.md',
+      change: 'Check the files of that node: see "Who is a member" in docs/security.md',
     })),
     {
       what: "It may have the API tokens that were sent to it",
-      change:
-        "Replace those that pgraft ctl token list shows, with pgraft ctl token create and revoke",
+      change: "Replace those that pgraft ctl token list shows, with pgraft ctl token create and revoke",
     },
     ...hasDatabase
       ? [{
         what:
           "It may have the password verifiers of all roles, and in clear the passwords of the first user and the superuser",
-        change:
-          "Run pgraft ctl user password NAME for each user of pgraft ctl user list",
+        change: "Run pgraft ctl user password NAME for each user of pgraft ctl user list",
       }]
       : [],
     {
       what: `It has a copy of the key-value store${
-        hasDatabase
-          ? ", the settings and, unless it was a witness, the database"
-          : ""
+        hasDatabase ? ", the settings and, unless it was a witness, the database" : ""
       }`,
-      change:
-        "Run pgraft wipe there or erase its disks, and change the passwords that were stored in them",
+      change: "Run pgraft wipe there or erase its disks, and change the passwords that were stored in them",
     },
   ];
 }

@@ -15,15 +15,12 @@ function namedFor(removed: SecretDigests | null): string[] {
 }
 
 Deno.test("a removed machine can confirm that it has a secret, but cannot deny it", () => {
-  assertEquals(
-    namedFor({ token_file: "1", backup_target: null, backup_key: "3" }),
-    [
-      "It has the token of token_file, which a uses",
-      "It may have the token of token_file, which b uses",
-      "It may have the access to the backup target, which a uses",
-      "It has the key of the backups, which b uses",
-    ],
-  );
+  assertEquals(namedFor({ token_file: "1", backup_target: null, backup_key: "3" }), [
+    "It has the token of token_file, which a uses",
+    "It may have the token of token_file, which b uses",
+    "It may have the access to the backup target, which a uses",
+    "It has the key of the backups, which b uses",
+  ]);
   for (const removed of [null, {}]) {
     assertEquals(namedFor(removed), [
       "It may have the token of token_file, which a, b use",

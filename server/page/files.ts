@@ -14,18 +14,7 @@ import style from "./browser/style.css" with { type: "text" };
 import views from "./browser/views.js" with { type: "text" };
 
 /** Each stands after those that it imports. */
-const MODULES = [
-  state,
-  format,
-  dom,
-  connection,
-  dialog,
-  actions,
-  picture,
-  overview,
-  views,
-  main,
-];
+const MODULES = [state, format, dom, connection, dialog, actions, picture, overview, views, main];
 
 const IMPORT = /^import \{[^}]*\} from "\.\/\w+\.js";\n/gm;
 
@@ -36,8 +25,7 @@ export const PAGE_TEMPLATE: string = template;
  * The other files, by name. The modules are sent one after the other as one script, because a request for each took
  * half the time to the first picture. So no two of them may declare the same name.
  */
-export const PAGE_FILES: ReadonlyMap<string, string> = new Map([
-  ["icon.svg", icon],
-  ["style.css", style],
-  ["page.js", MODULES.join("\n").replaceAll(IMPORT, "")],
-]);
+export const PAGE_FILES: ReadonlyMap<string, string> = new Map([["icon.svg", icon], ["style.css", style], [
+  "page.js",
+  MODULES.join("\n").replaceAll(IMPORT, ""),
+]]);

@@ -13,11 +13,10 @@ Deno.test("the page's script holds every module once and imports nothing", () =>
   const script = PAGE_FILES.get("page.js") ?? "";
   const folder = new URL("./browser/", import.meta.url);
   const declared = (text: string): string[] =>
-    text.match(
-      /(?<=^(?:export )?(?:async )?(?:function\*?|const|let) )\w+/gm,
-    ) ?? [];
-  const names = readdirSync(folder).filter((name) => name.endsWith(".js"))
-    .flatMap((name) => declared(Deno.readTextFileSync(new URL(name, folder))));
+    text.match(/(?<=^(?:export )?(?:async )?(?:function\*?|const|let) )\w+/gm) ?? [];
+  const names = readdirSync(folder).filter((name) => name.endsWith(".js")).flatMap((name) =>
+    declared(Deno.readTextFileSync(new URL(name, folder)))
+  );
   assertEquals(declared(script).toSorted(), [...new Set(names)].toSorted());
   assertEquals(script.match(/^import\b.*/gm), null);
 });
@@ -51,40 +50,24 @@ Deno.test("isMemberOrigin() knows the members, also as localhost, and nobody els
     "https://127.0.0.1:7401",
     "null",
   ];
-  assertEquals(
-    origins.map((one) => isMemberOrigin(one, ["http://127.0.0.1:7401"])),
-    [true, true, false, false, false],
-  );
+  assertEquals(origins.map((one) => isMemberOrigin(one, ["http://127.0.0.1:7401"])), [true, true, false, false, false]);
 });
 
 /** The blockers of sessions 1, 2 and so on, null for an idle one; and the tree, with a dot for each level. */
-const TREES: readonly (readonly [
-  string,
-  readonly (readonly number[] | null)[],
-  string,
-])[] = [
+const TREES: readonly (readonly [string, readonly (readonly number[] | null)[], string])[] = [
   ["a queue below the holder of its lock", [[3], [1, 3], []], "3 .1 .2"],
   ["a chain", [[2], [3], []], "3 .2 ..1"],
   ["each session of a deadlock once", [[2], [1], [2]], "1 .2 ..3"],
-  ["a session that a prepared transaction blocks, and no idle one", [
-    [0],
-    null,
-  ], "1"],
+  ["a session that a prepared transaction blocks, and no idle one", [[0], null], "1"],
 ];
 
 for (const [name, blockers, tree] of TREES) {
   Deno.test(`sessionTree() shows ${name}`, () => {
     const { sessions } = sampleOf(SESSIONS_RESPONSE, {
-      sessions: blockers.map((pids, at) => ({
-        pid: at + 1,
-        state: pids ? "active" : "idle",
-        blocked_by: pids ?? [],
-      })),
+      sessions: blockers.map((pids, at) => ({ pid: at + 1, state: pids ? "active" : "idle", blocked_by: pids ?? [] })),
     });
     assertEquals(
-      sessionTree(sessions).map(({ session, depth }) =>
-        `${".".repeat(depth)}${session.pid}`
-      ).join(" "),
+      sessionTree(sessions).map(({ session, depth }) => `${".".repeat(depth)}${session.pid}`).join(" "),
       tree,
     );
   });

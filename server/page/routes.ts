@@ -1,28 +1,15 @@
 import { defineRoute, stringParameter } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type {
-  Route,
-  RouteCall,
-  RouteResponse,
-} from "../platform/http/route.ts";
+import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
 
 /** A cached script of an older version would not fit the node's answers. */
-const HEADERS = {
-  "cache-control": "no-store",
-  "x-content-type-options": "nosniff",
-};
+const HEADERS = { "cache-control": "no-store", "x-content-type-options": "nosniff" };
 
 /** The page's routes. It shares `GET /` with the role checks, which are returned too. */
-export function pageRoutes(
-  node: LocalNode,
-  roleChecks: readonly Route[],
-): Route[] {
-  return [
-    ...roleChecks.map((route) => withPageAtRoot(node, route)),
-    pageFileRoute(),
-  ];
+export function pageRoutes(node: LocalNode, roleChecks: readonly Route[]): Route[] {
+  return [...roleChecks.map((route) => withPageAtRoot(node, route)), pageFileRoute()];
 }
 
 /** The route of the page's scripts, styles and icon. They hold nothing of the cluster. */
@@ -33,9 +20,7 @@ function pageFileRoute(): Route {
     access: "open",
     summary: "A file of the page, which a browser gets at /",
     params: { file: stringParameter("Its name", { required: true }) },
-    answers: {
-      200: { summary: "The file", contentType: "image/svg+xml", schema: null },
-    },
+    answers: { 200: { summary: "The file", contentType: "image/svg+xml", schema: null } },
     handle: ({ params }) => {
       const file = pageFile(params.file);
       if (file) return file;
@@ -46,8 +31,7 @@ function pageFileRoute(): Route {
 
 /** Only a browser sends these. Some health checks accept HTML too, and must not take a standby for the primary. */
 function isBrowser({ request: { headers } }: RouteCall): boolean {
-  return headers.has("upgrade-insecure-requests") ||
-    headers.has("sec-fetch-dest");
+  return headers.has("upgrade-insecure-requests") || headers.has("sec-fetch-dest");
 }
 
 /** Makes `GET /`, which load balancers ask for the primary, answer with the page if HTML is asked for. */
@@ -99,11 +83,7 @@ export function pageDocument(origins: readonly string[]): RouteResponse {
     status: 200,
     contentType: "text/html; charset=utf-8",
     text: PAGE_TEMPLATE.replace("MEMBER_ORIGINS", origins.join(" ")),
-    headers: {
-      ...HEADERS,
-      "content-security-policy": securityPolicyOf(origins),
-      "referrer-policy": "strict-origin",
-    },
+    headers: { ...HEADERS, "content-security-policy": securityPolicyOf(origins), "referrer-policy": "strict-origin" },
   };
 }
 
@@ -111,7 +91,5 @@ export function pageDocument(origins: readonly string[]): RouteResponse {
 export function pageFile(name: string): RouteResponse | null {
   const text = PAGE_FILES.get(name);
   const contentType = CONTENT_TYPES[name.slice(name.lastIndexOf(".") + 1)];
-  return text === undefined || contentType === undefined
-    ? null
-    : { status: 200, contentType, text, headers: HEADERS };
+  return text === undefined || contentType === undefined ? null : { status: 200, contentType, text, headers: HEADERS };
 }

@@ -1,9 +1,4 @@
-import {
-  assertEquals,
-  assertMatch,
-  assertStringIncludes,
-  assertThrows,
-} from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes, assertThrows } from "@std/assert";
 import * as v from "valibot";
 import { present } from "../../base/mod.ts";
 import { withNode } from "../../tests/kits/server/api/api_kit.ts";
@@ -16,17 +11,11 @@ const HTML = { accept: "text/html,*/*" };
 
 Deno.test("GET / gives a browser the page, and tells every health check the truth", () =>
   withNode(async ({ ask, api }) => {
-    const page = await ask("GET", "/", undefined, {
-      ...HTML,
-      "upgrade-insecure-requests": "1",
-    });
+    const page = await ask("GET", "/", undefined, { ...HTML, "upgrade-insecure-requests": "1" });
     assertEquals(page.status, 200);
     assertStringIncludes(String(page.body.text), `content="http://${api}"`);
     const policy = page.headers.get("content-security-policy") ?? "";
-    assertMatch(
-      policy,
-      /^default-src 'none'; script-src 'self'; style-src 'self';/,
-    );
+    assertMatch(policy, /^default-src 'none'; script-src 'self'; style-src 'self';/);
     assertStringIncludes(policy, `; connect-src 'self' http://${api};`);
     assertEquals((await ask("GET", "/", undefined, HTML)).status, 503);
     const check = await ask("GET", "/");
@@ -38,28 +27,15 @@ Deno.test("GET / gives a browser the page, and tells every health check the trut
 
 Deno.test("only the page of a member may call from another origin, and only with a token", () =>
   withNode(async ({ ask, api }) => {
-    const allowed = async (
-      method: string,
-      origin: string,
-      more = {},
-    ): Promise<unknown[]> => {
-      const { status, headers } = await ask(method, "/v1/overview", undefined, {
-        origin,
-        ...more,
-      });
+    const allowed = async (method: string, origin: string, more = {}): Promise<unknown[]> => {
+      const { status, headers } = await ask(method, "/v1/overview", undefined, { origin, ...more });
       return [status, headers.get("access-control-allow-origin")];
     };
     const [own, foreign] = [`http://${api}`, "http://evil.example"];
-    const preflight = {
-      "access-control-request-method": "GET",
-      authorization: "",
-    };
+    const preflight = { "access-control-request-method": "GET", authorization: "" };
     assertEquals(await allowed("OPTIONS", own, preflight), [204, own]);
     assertEquals(await allowed("GET", own), [200, own]);
-    assertEquals(await allowed("GET", own, { authorization: "Bearer no" }), [
-      401,
-      own,
-    ]);
+    assertEquals(await allowed("GET", own, { authorization: "Bearer no" }), [401, own]);
     assertEquals(await allowed("OPTIONS", foreign, preflight), [405, null]);
     assertEquals(await allowed("GET", foreign), [200, null]);
   }));
@@ -68,26 +44,13 @@ Deno.test("the streams of overviews share one rendering, are bounded, and end wi
   const journal = new EventJournal();
   const stopping = new AbortController();
   let renderings = 0;
-  const streams = new OverviewStreams(
-    { journal, signal: stopping.signal },
-    () => ({ rendering: ++renderings }),
-  );
+  const streams = new OverviewStreams({ journal, signal: stopping.signal }, () => ({ rendering: ++renderings }));
   const open = (): ReadableStreamDefaultReader<Uint8Array> =>
-    present(
-      streams.follow("read", new AbortController().signal).stream,
-      "a stream",
-    )
-      .getReader();
+    present(streams.follow("read", new AbortController().signal).stream, "a stream").getReader();
   const readers = Array.from({ length: MAX_OVERVIEW_STREAMS }, open);
   assertThrows(open, Problem, "ask another node");
   const nextLines = async (): Promise<string[]> => [
-    ...new Set(
-      await Promise.all(
-        readers.map(async (one) =>
-          new TextDecoder().decode((await one.read()).value)
-        ),
-      ),
-    ),
+    ...new Set(await Promise.all(readers.map(async (one) => new TextDecoder().decode((await one.read()).value)))),
   ];
   assertEquals(await nextLines(), ['{"right":"read","rendering":1}\n']);
   for (const text of ["one", "two"]) {
@@ -104,9 +67,6 @@ Deno.test("who did what leaves out dry runs and strangers, and nobody hides a ch
     await ask("POST", "/v1/config", { dry_run: true });
     await ask("POST", "/v1/dry-run", { kind: "restart" });
     await ask("POST", "/v1/pause", {}, { authorization: "Bearer no" });
-    const { calls } = v.parse(
-      AUDIT_RESPONSE,
-      (await ask("GET", "/v1/audit")).body,
-    );
+    const { calls } = v.parse(AUDIT_RESPONSE, (await ask("GET", "/v1/audit")).body);
     assertEquals(calls.map(({ call }) => call), ["POST /v1/config"]);
   }));

@@ -1,10 +1,5 @@
 import { createHash } from "node:crypto";
-import {
-  formatHostPort,
-  messageOf,
-  systemClock,
-  waitForChange,
-} from "../../base/mod.ts";
+import { formatHostPort, messageOf, systemClock, waitForChange } from "../../base/mod.ts";
 import {
   createRaftServer,
   type DriverObserver,
@@ -39,21 +34,12 @@ const NOT_JOINED = "The node has not joined the cluster yet";
 const LOG = logger("node");
 
 /** The stage of a node's life cycle. */
-export type NodeStage =
-  | "founding"
-  | "joining"
-  | "starting"
-  | "running"
-  | "removed";
+export type NodeStage = "founding" | "joining" | "starting" | "running" | "removed";
 
 /** The result of reading the configuration file again. The node's log says why it failed. */
 export type ReloadOutcome =
   | { readonly kind: "failed" }
-  | {
-    readonly kind: "read";
-    readonly changed: readonly string[];
-    readonly applied: readonly string[];
-  };
+  | { readonly kind: "read"; readonly changed: readonly string[]; readonly applied: readonly string[] };
 
 /** The controls that the process gives to its node. */
 export interface NodeHost {
@@ -105,9 +91,7 @@ export class LocalNode {
   readonly peers: Peers;
   readonly raft: RaftServer;
   /** For what clients ask for. It is counted and traced, and refused unless the node is a member. */
-  readonly proposer = new Proposer((operation, options) =>
-    this.#commit(operation, options)
-  );
+  readonly proposer = new Proposer((operation, options) => this.#commit(operation, options));
   /** For pgraft's own commands. */
   readonly internal: Proposer;
   readonly journal = new EventJournal();
@@ -129,10 +113,7 @@ export class LocalNode {
   electionTimeoutMs: number;
   apiStats: () => HttpListenerStats | null = () => null;
 
-  constructor(
-    { config, version, credentials, host, store }: LocalNodeOptions,
-    parts: readonly StatePart[],
-  ) {
+  constructor({ config, version, credentials, host, store }: LocalNodeOptions, parts: readonly StatePart[]) {
     const { node: { id, name }, cluster, raft, api, log } = config;
     this.config = config;
     this.version = version;
@@ -142,22 +123,14 @@ export class LocalNode {
     this.name = name;
     this.kind = config.postgresql.managed ? "data" : "witness";
     this.clusterName = cluster.name;
-    this.clusterNumber = createHash("sha256").update(cluster.name).digest()
-      .readBigUInt64BE().toString();
+    this.clusterNumber = createHash("sha256").update(cluster.name).digest().readBigUInt64BE().toString();
     this.raftAddress = formatHostPort(raft.advertise);
     this.apiAddress = formatHostPort(api.advertise);
-    this.schemes = {
-      peers: raft.tlsCert === null ? "http" : "https",
-      api: api.tlsCert === null ? "http" : "https",
-    };
+    this.schemes = { peers: raft.tlsCert === null ? "http" : "https", api: api.tlsCert === null ? "http" : "https" };
     this.electionTimeoutMs = raft.electionTimeoutMs;
     this.machine = new NodeMachine(parts);
     this.#partNames = new Map(parts.map(({ id, name }) => [id, name]));
-    this.peers = new Peers(
-      config,
-      this.signal,
-      () => this.raftRuns ? this.raft.status().commitIndex : 0,
-    );
+    this.peers = new Peers(config, this.signal, () => this.raftRuns ? this.raft.status().commitIndex : 0);
     this.audit = new AuditTrail(log.audit);
     this.logLevel = new LogLevelControl(log.level, host.setLevel);
     const otel = findOtel();
@@ -184,9 +157,7 @@ export class LocalNode {
       onDiskFull: (isFull) => {
         this.isDiskFull = isFull;
         if (isFull) {
-          LOG.error(
-            "The disk is full: writes wait until there is space, reads go on",
-          );
+          LOG.error("The disk is full: writes wait until there is space, reads go on");
         } else LOG.info("The disk has space again");
       },
     });
@@ -236,33 +207,20 @@ export class LocalNode {
   async readAt<T>(isStale: boolean, query: () => T): Promise<T> {
     if (isStale) this.requireJoined();
     else this.requireMember();
-    return await this.raft.read(query, {
-      consistency: isStale ? "stale" : "linearizable",
-    });
+    return await this.raft.read(query, { consistency: isStale ? "stale" : "linearizable" });
   }
 
   /** Waits for a condition that changes only with Raft's state. Returns whether it holds. */
-  async waitFor(
-    holds: () => boolean,
-    timeoutMs: number,
-    signal = this.signal,
-  ): Promise<boolean> {
+  async waitFor(holds: () => boolean, timeoutMs: number, signal = this.signal): Promise<boolean> {
     if (!holds()) {
-      await waitForChange((listener) => this.raft.onChange(listener), holds, {
-        clock: this.clock,
-        timeoutMs,
-        signal,
-      });
+      await waitForChange((listener) => this.raft.onChange(listener), holds, { clock: this.clock, timeoutMs, signal });
     }
     return holds();
   }
 
   /** What a member has registered, or what stands in until it has. */
-  describe(
-    { id, role }: Pick<MemberStatus, "id" | "role">,
-  ): Pick<MemberInfo, "id" | "name" | "kind" | "api"> {
-    const { kind = role === "witness" ? "witness" : "data", api = "" } =
-      this.state(MEMBER_TABLE).get(id) ?? {};
+  describe({ id, role }: Pick<MemberStatus, "id" | "role">): Pick<MemberInfo, "id" | "name" | "kind" | "api"> {
+    const { kind = role === "witness" ? "witness" : "data", api = "" } = this.state(MEMBER_TABLE).get(id) ?? {};
     return { id, name: this.nameOf(id), kind, api };
   }
 
@@ -277,40 +235,27 @@ export class LocalNode {
 
   /** None until the node has joined. */
   otherMembers(): MemberStatus[] {
-    return this.hasJoined
-      ? this.raft.status().members.filter(({ id }) => id !== this.id)
-      : [];
+    return this.hasJoined ? this.raft.status().members.filter(({ id }) => id !== this.id) : [];
   }
 
   /** Whether data has come from a member lately. A silent member is as missing as one that refuses connections. */
   isReachable(member: MemberStatus): boolean {
     return member.id === this.id ||
-      (member.active ??
-        (!member.gone &&
-          (this.#silentMs(member) ?? Infinity) <= PEER_SILENCE_MS));
+      (member.active ?? (!member.gone && (this.#silentMs(member) ?? Infinity) <= PEER_SILENCE_MS));
   }
 
   /** The leader uses a member's last response. Other nodes use the last data received from it. */
   lastContactMs(member: MemberStatus): number | null {
-    const ms = member.id === this.id
-      ? 0
-      : member.lastContactMs ?? this.#silentMs(member);
+    const ms = member.id === this.id ? 0 : member.lastContactMs ?? this.#silentMs(member);
     return ms === null ? null : Math.round(ms);
   }
 
   /** The origins of the committed members' APIs. The page calls no others, and no other page may call this node. */
   memberOrigins(): string[] {
-    return browserOrigins(
-      this.schemes.api,
-      this.stage === "running" ? this.members().map(({ api }) => api) : [],
-    );
+    return browserOrigins(this.schemes.api, this.stage === "running" ? this.members().map(({ api }) => api) : []);
   }
 
-  download(
-    from: NodeId,
-    name: string,
-    signal?: AbortSignal,
-  ): AsyncIterable<Uint8Array> {
+  download(from: NodeId, name: string, signal?: AbortSignal): AsyncIterable<Uint8Array> {
     const member = this.raft.status().members.find(({ id }) => id === from);
     if (member) return this.peers.download(member, name, signal);
     throw new Error(`Node ${from} is no member`);
@@ -320,20 +265,14 @@ export class LocalNode {
     return this.peers.http.stats().get(id)?.silentMs ?? null;
   }
 
-  async #commit(
-    operation: PartOperation,
-    options: ProposeOptions,
-  ): Promise<Uint8Array> {
+  async #commit(operation: PartOperation, options: ProposeOptions): Promise<Uint8Array> {
     this.requireMember();
     const trace = this.telemetry?.propose(
       this.#partNames.get(operation.part) ?? "none",
       this.raft.leadership().leaderId,
     );
     try {
-      const result = await this.internal.commit({
-        ...operation,
-        mark: trace?.mark ?? null,
-      }, options);
+      const result = await this.internal.commit({ ...operation, mark: trace?.mark ?? null }, options);
       this.metrics.proposals.applied.add();
       trace?.ended(null);
       return result;
@@ -348,11 +287,7 @@ export class LocalNode {
 }
 
 /** Feeds the Raft driver's events to metrics and tracing, and records snapshots in the journal. */
-function observerOf(
-  { observer }: NodeMetrics,
-  journal: EventJournal,
-  telemetry: Telemetry | null,
-): DriverObserver {
+function observerOf({ observer }: NodeMetrics, journal: EventJournal, telemetry: Telemetry | null): DriverObserver {
   const tell = (what: "taken" | "installed", sizeBytes: number): void =>
     journal.record({
       kind: "snapshot",
@@ -363,25 +298,16 @@ function observerOf(
     });
   return {
     ...observer,
-    ...telemetry
-      ? { appending: telemetry.appending, applying: telemetry.applying }
-      : {},
+    ...telemetry ? { appending: telemetry.appending, applying: telemetry.applying } : {},
     snapshotTaken: (sizeBytes, tookMs) => {
       observer.snapshotTaken?.(sizeBytes, tookMs);
       tell("taken", sizeBytes);
     },
     snapshotUnreadable: (index, error) => {
-      const text =
-        `The snapshot at entry ${index} can't be read for a member that needs it: ` +
-        `${
-          messageOf(error)
-        }; another one is taken in its place. Check this node's disk`;
+      const text = `The snapshot at entry ${index} can't be read for a member that needs it: ` +
+        `${messageOf(error)}; another one is taken in its place. Check this node's disk`;
       LOG.error(text);
-      journal.record({
-        kind: "snapshot",
-        text,
-        fields: { what: "unreadable", index },
-      });
+      journal.record({ kind: "snapshot", text, fields: { what: "unreadable", index } });
     },
     snapshotInstalled: (sizeBytes) => {
       observer.snapshotInstalled?.(sizeBytes);

@@ -9,11 +9,7 @@ import { type Clock, withTimeout } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { HbaCheckSettings } from "./loop/hba_check.ts";
-import {
-  mergeSessionAnswers,
-  type SessionAnswer,
-  type SessionQuery,
-} from "./loop/messages.ts";
+import { mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./loop/messages.ts";
 import type { RoutingTable } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 
@@ -44,10 +40,7 @@ export interface RouterPoll {
   readonly follows: boolean;
   /** Null before it listens. */
   readonly report: RouterReport | null;
-  readonly answers: readonly {
-    readonly id: number;
-    readonly answer: SessionAnswer;
-  }[];
+  readonly answers: readonly { readonly id: number; readonly answer: SessionAnswer }[];
 }
 
 /** The routes as they travel. */
@@ -91,10 +84,7 @@ interface AttachedRouter {
 
 /** An option of a rule may be the password of an LDAP or RADIUS server. The router only compares options. */
 function withoutSecrets(rules: string): string {
-  return rules.replaceAll(
-    /\b(ldapbindpasswd|radiussecrets)=("[^"]*"|\S)*/g,
-    "$1=hidden",
-  );
+  return rules.replaceAll(/\b(ldapbindpasswd|radiussecrets)=("[^"]*"|\S)*/g, "$1=hidden");
 }
 
 /** The routers that run alone, as one node knows them. */
@@ -111,11 +101,7 @@ export class AttachedRouters {
   /** `source` gives them their routes and answers. */
   constructor(
     readonly source: RouteSource,
-    { describe, clock, onReport }: {
-      describe(): ClusterDescription;
-      readonly clock: Clock;
-      onReport(): void;
-    },
+    { describe, clock, onReport }: { describe(): ClusterDescription; readonly clock: Clock; onReport(): void },
   ) {
     this.#describe = describe;
     this.#clock = clock;
@@ -126,9 +112,7 @@ export class AttachedRouters {
   async poll(poll: RouterPoll): Promise<RouterUpdate> {
     const router = this.#record(poll);
     if (poll.confirm) await this.source.confirm();
-    if (
-      poll.version === this.#current().version && router.queries.length === 0
-    ) {
+    if (poll.version === this.#current().version && router.queries.length === 0) {
       const { promise, resolve } = Promise.withResolvers<void>();
       router.wake?.();
       router.wake = resolve;
@@ -136,12 +120,7 @@ export class AttachedRouters {
       await withTimeout(promise, { clock: this.#clock, timeoutMs: POLL_MS });
       if (router.wake === resolve) router.wake = null;
     }
-    return {
-      ...this.#current(),
-      boot: this.#boot,
-      sequence: this.#nextId++,
-      queries: router.queries.splice(0),
-    };
+    return { ...this.#current(), boot: this.#boot, sequence: this.#nextId++, queries: router.queries.splice(0) };
   }
 
   /** Call it when the routes may have changed. */
@@ -161,12 +140,8 @@ export class AttachedRouters {
 
   /** Asks those that follow this node about their sessions. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
-    const asked = this.#present().filter(({ poll }) =>
-      poll.follows && poll.report
-    );
-    return mergeSessionAnswers(
-      await Promise.all(asked.map((router) => this.#ask(router, query))),
-    );
+    const asked = this.#present().filter(({ poll }) => poll.follows && poll.report);
+    return mergeSessionAnswers(await Promise.all(asked.map((router) => this.#ask(router, query))));
   }
 
   /** Ends all open requests. The routers go on with the other nodes. */
@@ -175,10 +150,7 @@ export class AttachedRouters {
     for (const { wake } of this.#routers.values()) wake?.();
   }
 
-  async #ask(
-    router: AttachedRouter,
-    query: SessionQuery,
-  ): Promise<SessionAnswer> {
+  async #ask(router: AttachedRouter, query: SessionQuery): Promise<SessionAnswer> {
     if (this.#answers.size >= MAX_QUERIES) {
       throw new Problem("busy", "Too many questions to routers are under way");
     }
@@ -187,10 +159,7 @@ export class AttachedRouters {
     this.#answers.set(id, resolve);
     router.queries.push({ id, query });
     router.wake?.();
-    const answer = await withTimeout(promise, {
-      clock: this.#clock,
-      timeoutMs: QUERY_TIMEOUT_MS,
-    });
+    const answer = await withTimeout(promise, { clock: this.#clock, timeoutMs: QUERY_TIMEOUT_MS });
     this.#answers.delete(id);
     if (answer) return answer.value;
     throw new Problem("conflict", "A router that runs alone does not answer");
@@ -206,15 +175,10 @@ export class AttachedRouters {
   #record(poll: RouterPoll): AttachedRouter {
     const known = this.#routers.get(poll.router);
     if (!known && this.#present().length >= MAX_ROUTERS) {
-      throw new Problem(
-        "busy",
-        `This node serves ${MAX_ROUTERS} routers already`,
-      );
+      throw new Problem("busy", `This node serves ${MAX_ROUTERS} routers already`);
     }
-    const router = known ??
-      { poll, heardAtMs: 0, queries: [], wake: null, version: "" };
-    const isChanged = !known ||
-      JSON.stringify(known.poll.report) !== JSON.stringify(poll.report);
+    const router = known ?? { poll, heardAtMs: 0, queries: [], wake: null, version: "" };
+    const isChanged = !known || JSON.stringify(known.poll.report) !== JSON.stringify(poll.report);
     if (poll.sequence > router.poll.sequence) router.poll = poll;
     router.heardAtMs = this.#clock.nowMs();
     this.#routers.set(poll.router, router);
@@ -228,18 +192,10 @@ export class AttachedRouters {
     const described = this.#describe();
     const routes: SentRoutes = {
       ...described,
-      access: {
-        ...described.access,
-        hba: withoutSecrets(described.access.hba),
-      },
+      access: { ...described.access, hba: withoutSecrets(described.access.hba) },
       table,
       hba: [...hba].map(([version, text]) => [version, withoutSecrets(text)]),
     };
-    return {
-      version: createHash("sha256").update(JSON.stringify(routes)).digest(
-        "base64",
-      ),
-      routes,
-    };
+    return { version: createHash("sha256").update(JSON.stringify(routes)).digest("base64"), routes };
   }
 }

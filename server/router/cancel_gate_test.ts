@@ -7,10 +7,7 @@ import { CancelGate } from "./router.ts";
 type Answers = readonly (readonly number[] | null)[];
 
 /** Time goes on only while the gate pauses. `asked` has the times at which the primary was asked. */
-function begin(
-  answers: Answers,
-  livesFor = Infinity,
-): { gate: CancelGate; asked: number[] } {
+function begin(answers: Answers, livesFor = Infinity): { gate: CancelGate; asked: number[] } {
   const asked: number[] = [];
   let nowMs = 1000;
   const clock: Clock = {
@@ -24,9 +21,7 @@ function begin(
   const gate = new CancelGate(clock, () => asked.length < livesFor, () => {
     const answer = answers[asked.length] ?? null;
     asked.push(nowMs);
-    return answer === null
-      ? Promise.reject(new Error("nobody answers"))
-      : Promise.resolve(new Set(answer));
+    return answer === null ? Promise.reject(new Error("nobody answers")) : Promise.resolve(new Set(answer));
   });
   return { gate, asked };
 }
@@ -57,9 +52,7 @@ Deno.test("the cancel gate drops a request when the epoch is over", async () => 
 
 Deno.test("the cancel gate asks once about all requests, and pauses before it asks again", async () => {
   const { gate, asked } = begin([[2], [2], [], []]);
-  await Promise.all(
-    Array.from({ length: 1000 }, (_, pid) => gate.decide(cancelOf(pid))),
-  );
+  await Promise.all(Array.from({ length: 1000 }, (_, pid) => gate.decide(cancelOf(pid))));
   await gate.decide(cancelOf(2000));
   assertEquals(asked, [1000, 1020, 1040, 1060]);
 });

@@ -1,23 +1,9 @@
 import { type Clock, type Lsn, pollUntil } from "../../base/mod.ts";
-import {
-  type ClusterState,
-  currentPrimary,
-  type Epoch,
-  type MemberId,
-} from "../../pg/cluster/mod.ts";
-import {
-  isStopPrepared,
-  type Observations,
-  plannedStopOf,
-} from "../../pg/policy/mod.ts";
+import { type ClusterState, currentPrimary, type Epoch, type MemberId } from "../../pg/cluster/mod.ts";
+import { isStopPrepared, type Observations, plannedStopOf } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { CancelLookupResult, LoopQuestion } from "./loop/messages.ts";
-import {
-  computeRoutingTable,
-  EMPTY_ROUTING_TABLE,
-  hbaTextsOf,
-  type Routes,
-} from "./route_table.ts";
+import { computeRoutingTable, EMPTY_ROUTING_TABLE, hbaTextsOf, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 import { isProofOf } from "./scripts/log_in.ts";
 import type { CancelRequest } from "./wire/startup.ts";
@@ -83,14 +69,8 @@ function shareFreshCalls<T>(call: () => Promise<T>): () => Promise<T> {
 export class ClusterRoutes implements RouteSource {
   readonly #node: ClusterRoutesOptions;
   /** The planned stop that is prepared, and since when. */
-  #prepared: { readonly id: string | null; readonly sinceMs: number } = {
-    id: null,
-    sinceMs: 0,
-  };
-  readonly #verifiers = new Map<
-    string,
-    { readonly found: Promise<string | null>; readonly untilMs: number }
-  >();
+  #prepared: { readonly id: string | null; readonly sinceMs: number } = { id: null, sinceMs: 0 };
+  readonly #verifiers = new Map<string, { readonly found: Promise<string | null>; readonly untilMs: number }>();
   /** The readers of one member that wait for the same position share a call. */
   readonly #waits = new Map<string, Promise<Lsn>>();
   readonly #latest = shareFreshCalls(() => this.#latestPosition());
@@ -103,17 +83,13 @@ export class ClusterRoutes implements RouteSource {
     const { id, settings, clock } = this.#node;
     const [state, seen] = [this.#node.state(), this.#node.observations()];
     if (seen === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
-    const stop = isStopPrepared(state, seen)
-      ? plannedStopOf(state, seen)?.id ?? null
-      : null;
+    const stop = isStopPrepared(state, seen) ? plannedStopOf(state, seen)?.id ?? null : null;
     if (stop !== this.#prepared.id) {
       this.#prepared = { id: stop, sinceMs: clock.nowMs() };
     }
     const table = computeRoutingTable(state, seen, {
       ...settings,
-      lastResort: settings.readOnlyWithoutLeader && !this.#node.hasLeader()
-        ? id
-        : null,
+      lastResort: settings.readOnlyWithoutLeader && !this.#node.hasLeader() ? id : null,
       preparedMs: clock.nowMs() - this.#prepared.sinceMs,
     });
     return { table, hba: hbaTextsOf(state, table.hbaVersions) };
@@ -140,46 +116,31 @@ export class ClusterRoutes implements RouteSource {
         await agents.noteCancellingRole(question.user);
         return "";
       case "replay":
-        return await pollUntil(
-          () =>
-            this.#hasReplayed(question).then(
-              (has) => has ? "" : null,
-              () => null,
-            ),
-          {
-            clock,
-            timeoutMs: settings.waitTimeoutMs,
-            everyMs: RETRY_MS,
-            signal,
-          },
-        );
+        return await pollUntil(() => this.#hasReplayed(question).then((has) => has ? "" : null, () => null), {
+          clock,
+          timeoutMs: settings.waitTimeoutMs,
+          everyMs: RETRY_MS,
+          signal,
+        });
     }
   }
 
   /** This node's PostgreSQL is asked first. It may be down, or not have replayed a new password yet. */
-  async #provenVerifier(
-    { member, user, proof }: Question<"verifier">,
-  ): Promise<string | null> {
+  async #provenVerifier({ member, user, proof }: Question<"verifier">): Promise<string | null> {
     const { agents, clock, signal } = this.#node;
     const recent = await this.#recentVerifier(user);
     if (recent !== null && proof.kind === "scram" && isProofOf(proof, recent)) {
       return recent;
     }
-    const found = await pollUntil(
-      () => agents.verifier(member, user).then((one) => one ?? "", () => null),
-      {
-        clock,
-        signal,
-        timeoutMs: VERIFIER_PATIENCE_MS,
-        everyMs: VERIFIER_RETRY_MS,
-      },
-    );
+    const found = await pollUntil(() => agents.verifier(member, user).then((one) => one ?? "", () => null), {
+      clock,
+      signal,
+      timeoutMs: VERIFIER_PATIENCE_MS,
+      everyMs: VERIFIER_RETRY_MS,
+    });
     if (found === null) return null;
     if (found !== recent) {
-      this.#verifiers.set(user, {
-        found: Promise.resolve(found),
-        untilMs: clock.nowMs() + VERIFIER_TTL_MS,
-      });
+      this.#verifiers.set(user, { found: Promise.resolve(found), untilMs: clock.nowMs() + VERIFIER_TTL_MS });
     }
     return isProofOf(proof, found) ? found : "";
   }
@@ -190,10 +151,7 @@ export class ClusterRoutes implements RouteSource {
     if (known && known.untilMs > clock.nowMs()) return known.found;
     if (this.#verifiers.size >= MAX_VERIFIERS) this.#verifiers.clear();
     const found = agents.verifier(id, user).catch(() => null);
-    this.#verifiers.set(user, {
-      found,
-      untilMs: clock.nowMs() + VERIFIER_TTL_MS,
-    });
+    this.#verifiers.set(user, { found, untilMs: clock.nowMs() + VERIFIER_TTL_MS });
     return found;
   }
 
@@ -205,31 +163,20 @@ export class ClusterRoutes implements RouteSource {
     if (phase.kind !== "open" || !primary) return null;
     const { epoch } = phase;
     // A primary that has been replaced would answer too.
-    const [lsn] = await Promise.all([
-      agents.flushPosition(primary.id, epoch),
-      this.confirm(),
-    ]);
+    const [lsn] = await Promise.all([agents.flushPosition(primary.id, epoch), this.confirm()]);
     const now = state().phase;
-    return lsn !== null && now.kind === "open" && now.epoch === epoch
-      ? { epoch, lsn }
-      : null;
+    return lsn !== null && now.kind === "open" && now.epoch === epoch ? { epoch, lsn } : null;
   }
 
-  async #hasReplayed(
-    { member, lsn: wanted }: Question<"replay">,
-  ): Promise<boolean> {
+  async #hasReplayed({ member, lsn: wanted }: Question<"replay">): Promise<boolean> {
     const { phase } = this.#node.state();
     if (phase.kind !== "open") return false;
-    const position = wanted === "latest"
-      ? await this.#latest()
-      : { epoch: phase.epoch, lsn: wanted };
+    const position = wanted === "latest" ? await this.#latest() : { epoch: phase.epoch, lsn: wanted };
     if (position === null) return false;
     const { epoch, lsn } = position;
     const key = `${member} ${epoch} ${lsn}`;
     const wait = this.#waits.get(key) ??
-      this.#node.agents.awaitReplay(member, epoch, lsn).finally(() =>
-        this.#waits.delete(key)
-      );
+      this.#node.agents.awaitReplay(member, epoch, lsn).finally(() => this.#waits.delete(key));
     this.#waits.set(key, wait);
     return await wait >= lsn;
   }

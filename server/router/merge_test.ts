@@ -27,15 +27,7 @@ function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
       bad_startup: 0,
       startup_timeout: 0,
     },
-    ended: {
-      epoch_over: 0,
-      idle: unit,
-      stalled: 0,
-      cancelled_wait: 0,
-      not_moved: unit,
-      read_after: 0,
-      lost_state: 0,
-    },
+    ended: { epoch_over: 0, idle: unit, stalled: 0, cancelled_wait: 0, not_moved: unit, read_after: 0, lost_state: 0 },
     moved: unit,
     heldCancels: 7 * unit,
     droppedCancels: 8 * unit,
@@ -80,12 +72,9 @@ Deno.test("mergeProgress() is as far as the slowest loop, and holds as soon as o
       ["quiet", "held", "an earlier stop", "waiting"],
     ] as const
   ) {
-    assertEquals(
-      mergeProgress([
-        { stop: "a", stage: one },
-        { stop: otherStop, stage: other },
-      ]),
-      { stop: "a", stage: merged },
-    );
+    assertEquals(mergeProgress([{ stop: "a", stage: one }, { stop: otherStop, stage: other }]), {
+      stop: "a",
+      stage: merged,
+    });
   }
 });

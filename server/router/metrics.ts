@@ -1,8 +1,4 @@
-import type {
-  CollectedMetric,
-  MetricRegistry,
-  MetricSample,
-} from "../platform/observe/metrics.ts";
+import type { CollectedMetric, MetricRegistry, MetricSample } from "../platform/observe/metrics.ts";
 import type { RouterStats } from "./loop/messages.ts";
 
 function metric(
@@ -15,10 +11,7 @@ function metric(
 }
 
 function byReason(counts: Readonly<Record<string, number>>): MetricSample[] {
-  return Object.entries(counts).map(([reason, value]) => ({
-    labels: { reason },
-    value,
-  }));
+  return Object.entries(counts).map(([reason, value]) => ({ labels: { reason }, value }));
 }
 
 const METRICS: readonly CollectedMetric<RouterStats>[] = [
@@ -32,12 +25,7 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
         value: count,
       })),
   ),
-  metric(
-    "gauge",
-    "pgraft_router_waiting",
-    "Clients that wait for a node that takes them",
-    ({ waiting }) => waiting,
-  ),
+  metric("gauge", "pgraft_router_waiting", "Clients that wait for a node that takes them", ({ waiting }) => waiting),
   metric(
     "gauge",
     "pgraft_router_opening",
@@ -48,8 +36,7 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
     "gauge",
     "pgraft_router_clients",
     "Clients by thread",
-    ({ threads }) =>
-      threads.map((value, at) => ({ labels: { thread: `${at}` }, value })),
+    ({ threads }) => threads.map((value, at) => ({ labels: { thread: `${at}` }, value })),
   ),
   metric(
     "gauge",
@@ -63,30 +50,10 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
     "Whether this node routes writers: it had contact with a majority within the election timeout",
     ({ isTrusted }) => +isTrusted,
   ),
-  metric(
-    "gauge",
-    "pgraft_router_drained",
-    "Whether the router takes no new sessions",
-    ({ isDrained }) => +isDrained,
-  ),
-  metric(
-    "counter",
-    "pgraft_router_accepted_total",
-    "Accepted client connections",
-    ({ accepted }) => accepted,
-  ),
-  metric(
-    "counter",
-    "pgraft_router_refused_total",
-    "Clients that were turned away",
-    ({ refused }) => byReason(refused),
-  ),
-  metric(
-    "counter",
-    "pgraft_router_ended_total",
-    "Sessions that the router has ended",
-    ({ ended }) => byReason(ended),
-  ),
+  metric("gauge", "pgraft_router_drained", "Whether the router takes no new sessions", ({ isDrained }) => +isDrained),
+  metric("counter", "pgraft_router_accepted_total", "Accepted client connections", ({ accepted }) => accepted),
+  metric("counter", "pgraft_router_refused_total", "Clients that were turned away", ({ refused }) => byReason(refused)),
+  metric("counter", "pgraft_router_ended_total", "Sessions that the router has ended", ({ ended }) => byReason(ended)),
   metric(
     "counter",
     "pgraft_router_moved_total",
@@ -117,9 +84,6 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
 ];
 
 /** `stats` returns null where there is no router. */
-export function defineRouterMetrics(
-  registry: MetricRegistry,
-  stats: () => RouterStats | null,
-): void {
+export function defineRouterMetrics(registry: MetricRegistry, stats: () => RouterStats | null): void {
   registry.read(stats, METRICS);
 }

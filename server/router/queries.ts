@@ -1,11 +1,4 @@
-import {
-  type Clock,
-  formatLsn,
-  type Lsn,
-  messageOf,
-  parseLsn,
-  pollUntil,
-} from "../../base/mod.ts";
+import { type Clock, formatLsn, type Lsn, messageOf, parseLsn, pollUntil } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { encodeRawText } from "../../pg/protocol/mod.ts";
 import type { JsonOf } from "../platform/http/schemas.ts";
@@ -34,22 +27,12 @@ const POSITION = `
 select case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
   else pg_catalog.pg_current_wal_flush_lsn() end::pg_catalog.text as lsn, pg_catalog.pg_is_in_recovery() as "isStandby"`;
 
-function ask<T>(
-  instance: Instance,
-  text: string,
-  ...params: string[]
-): Promise<T[]> {
-  return instance.query<T>(text, params, {
-    timeoutMs: QUERY_TIMEOUT_MS,
-    connection: "waits",
-  });
+function ask<T>(instance: Instance, text: string, ...params: string[]): Promise<T[]> {
+  return instance.query<T>(text, params, { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" });
 }
 
 /** Returns a role's stored password; null if it has none. */
-export async function queryPasswordVerifier(
-  instance: Instance,
-  user: string,
-): Promise<string | null> {
+export async function queryPasswordVerifier(instance: Instance, user: string): Promise<string | null> {
   const [row] = await ask<{ verifier: string | null }>(
     instance,
     "select rolpassword as verifier from pg_catalog.pg_authid where rolname = $1",
@@ -62,24 +45,14 @@ export async function queryPasswordVerifier(
 export async function queryWalPosition(
   instance: Instance,
 ): Promise<{ readonly lsn: Lsn; readonly isStandby: boolean }> {
-  const [row] = await ask<{ lsn: string; isStandby: boolean }>(
-    instance,
-    POSITION,
-  );
-  return {
-    lsn: parseLsn(row?.lsn ?? "") ?? 0,
-    isStandby: row?.isStandby ?? true,
-  };
+  const [row] = await ask<{ lsn: string; isStandby: boolean }>(instance, POSITION);
+  return { lsn: parseLsn(row?.lsn ?? "") ?? 0, isStandby: row?.isStandby ?? true };
 }
 
 /** Waits a moment for a position, and returns the one that the server has then. */
 export async function awaitWalPosition(
   instance: Instance,
-  { lsn, major, clock }: {
-    readonly lsn: Lsn;
-    readonly major: number;
-    readonly clock: Clock;
-  },
+  { lsn, major, clock }: { readonly lsn: Lsn; readonly major: number; readonly clock: Clock },
 ): Promise<Lsn> {
   let reached = 0;
   await pollUntil(async () => {
@@ -87,19 +60,10 @@ export async function awaitWalPosition(
     reached = position.lsn;
     if (reached >= lsn) return true;
     if (position.isStandby && major >= FIRST_MAJOR_WITH_WAIT) {
-      await ask(
-        instance,
-        `wait for lsn '${
-          formatLsn(lsn)
-        }' with (timeout '${LOOK_MS}ms', no_throw)`,
-      );
+      await ask(instance, `wait for lsn '${formatLsn(lsn)}' with (timeout '${LOOK_MS}ms', no_throw)`);
     }
     return null;
-  }, {
-    clock,
-    timeoutMs: REPLAY_WAIT_MS,
-    everyMs: major >= FIRST_MAJOR_WITH_WAIT ? 0 : POLL_MS,
-  });
+  }, { clock, timeoutMs: REPLAY_WAIT_MS, everyMs: major >= FIRST_MAJOR_WITH_WAIT ? 0 : POLL_MS });
   return reached;
 }
 
@@ -110,50 +74,24 @@ const DATABASES =
   "select datname as name from pg_catalog.pg_database where datallowconn and not datname operator(pg_catalog.=) 'template1' and datname operator(pg_catalog.>=) $1::pg_catalog.name order by 1";
 
 /** Examines the databases of a primary in the order of their names, beginning at `from`. */
-export async function queryMoveRisks(
-  instance: Instance,
-  clock: Clock,
-  from: string,
-): Promise<MoveRisks> {
+export async function queryMoveRisks(instance: Instance, clock: Clock, from: string): Promise<MoveRisks> {
   let next: string | null = null;
   const endMs = clock.nowMs() + TOTAL_MS;
   const unlogged: MoveRisks["unlogged"][number][] = [];
   const obstacles: MoveRisks["obstacles"][number][] = [];
   const unexamined: MoveRisks["unexamined"][number][] = [];
-  for (
-    const { name: database } of await instance.query<{ name: string }>(
-      DATABASES,
-      [from],
-      { connection: "waits" },
-    )
-  ) {
+  for (const { name: database } of await instance.query<{ name: string }>(DATABASES, [from], { connection: "waits" })) {
     if (database !== from && clock.nowMs() > endMs) {
       next = database;
       break;
     }
     try {
       const facts = await queryFacts(instance, database);
-      obstacles.push(
-        ...facts.obstacles.map(({ reason, text }) => ({
-          database,
-          reason,
-          text,
-        })),
-      );
-      for (
-        const [relation, parts] of Map.groupBy(
-          facts.unlogged,
-          ({ name }) => name,
-        )
-      ) {
+      obstacles.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
+      for (const [relation, parts] of Map.groupBy(facts.unlogged, ({ name }) => name)) {
         const bytes = parts.reduce((sum, one) => sum + one.bytes, 0);
         if (bytes > 0) {
-          unlogged.push({
-            database,
-            relation,
-            bytes,
-            cache: parts.some(({ isCache }) => isCache),
-          });
+          unlogged.push({ database, relation, bytes, cache: parts.some(({ isCache }) => isCache) });
         }
       }
     } catch (error) {
@@ -161,45 +99,24 @@ export async function queryMoveRisks(
     }
   }
   return {
-    unlogged: unlogged.toSorted((a, b) => b.bytes - a.bytes).slice(
-      0,
-      MAX_LISTED,
-    ),
+    unlogged: unlogged.toSorted((a, b) => b.bytes - a.bytes).slice(0, MAX_LISTED),
     obstacles: obstacles.slice(0, MAX_LISTED),
     unexamined: unexamined.slice(0, MAX_LISTED),
     next,
   };
 }
 
-async function queryFacts(
-  instance: Instance,
-  database: string,
-): Promise<DatabaseMoveFacts> {
-  const settings = {
-    standard_conforming_strings: "on",
-    jit: "off",
-    lock_timeout: "200ms",
-  };
-  const connection = await instance.open({
-    database,
-    settings,
-    timeoutMs: RISKS_TIMEOUT_MS,
-  });
+async function queryFacts(instance: Instance, database: string): Promise<DatabaseMoveFacts> {
+  const settings = { standard_conforming_strings: "on", jit: "off", lock_timeout: "200ms" };
+  const connection = await instance.open({ database, settings, timeoutMs: RISKS_TIMEOUT_MS });
   try {
     // The router reads texts as bytes.
     const ask = async (text: string): Promise<string[][]> =>
-      (await connection.run<Record<string, string | null>>(
-        text,
-        [],
-        RISKS_TIMEOUT_MS,
-      ))
-        .map((row) =>
-          Object.values(row).map((one) => encodeRawText(one ?? ""))
-        );
+      (await connection.run<Record<string, string | null>>(text, [], RISKS_TIMEOUT_MS)).map((row) =>
+        Object.values(row).map((one) => encodeRawText(one ?? ""))
+      );
     const rows = await ask(DATABASE_FACTS);
-    const more = hasUnloggedSequence(rows)
-      ? await ask(UNUSED_SEQUENCES).catch(() => [])
-      : [];
+    const more = hasUnloggedSequence(rows) ? await ask(UNUSED_SEQUENCES).catch(() => []) : [];
     return databaseFactsOf([...rows, ...more]);
   } finally {
     await connection.end();

@@ -1,24 +1,8 @@
-import {
-  type Clock,
-  createTasks,
-  messageOf,
-  pause,
-  present,
-  withDeadline,
-} from "../../base/mod.ts";
+import { type Clock, createTasks, messageOf, pause, present, withDeadline } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import {
-  POLL_MS,
-  type RouterPoll,
-  type RouterUpdate,
-  type SentRoutes,
-} from "./attached_routers.ts";
-import type {
-  LoopQuestion,
-  SessionAnswer,
-  SessionQuery,
-} from "./loop/messages.ts";
+import { POLL_MS, type RouterPoll, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
+import type { LoopQuestion, SessionAnswer, SessionQuery } from "./loop/messages.ts";
 import { EMPTY_ROUTING_TABLE, type Routes } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 
@@ -77,11 +61,7 @@ export class RemoteRoutes implements RouteSource {
   }
 
   routes(): Routes {
-    const table = this.#routes?.table ??
-      {
-        ...EMPTY_ROUTING_TABLE,
-        why: "The cluster refuses this router's token",
-      };
+    const table = this.#routes?.table ?? { ...EMPTY_ROUTING_TABLE, why: "The cluster refuses this router's token" };
     return { table, hba: new Map(this.#routes?.hba) };
   }
 
@@ -92,17 +72,10 @@ export class RemoteRoutes implements RouteSource {
 
   async answer(question: LoopQuestion): Promise<string | null> {
     // The followed node may have stopped just now.
-    const others = [...this.#links.values()].filter((one) =>
-      one.update && one !== this.#followed
-    );
+    const others = [...this.#links.values()].filter((one) => one.update && one !== this.#followed);
     for (const link of [this.#followed, others[0]]) {
       const reply = link &&
-        await this.#post<{ answer: string | null }>(
-          link,
-          "ask",
-          question,
-          QUESTION_TIMEOUT_MS,
-        ).catch(() => null);
+        await this.#post<{ answer: string | null }>(link, "ask", question, QUESTION_TIMEOUT_MS).catch(() => null);
       if (reply) return reply.answer;
     }
     return null;
@@ -123,13 +96,7 @@ export class RemoteRoutes implements RouteSource {
 
   #link(url: string): void {
     if (this.#links.has(url) || this.#isStopped) return;
-    const link = {
-      url,
-      stopping: new AbortController(),
-      update: null,
-      isRefusing: false,
-      lastError: "",
-    };
+    const link = { url, stopping: new AbortController(), update: null, isRefusing: false, lastError: "" };
     this.#links.set(url, link);
     this.#tasks.own(this.#follow(link));
   }
@@ -145,9 +112,7 @@ export class RemoteRoutes implements RouteSource {
         if (signal.aborted) return;
         if (link.lastError !== messageOf(error)) {
           link.lastError = messageOf(error);
-          LOG.warning(
-            `The node at ${link.url} gives no routes: ${link.lastError}`,
-          );
+          LOG.warning(`The node at ${link.url} gives no routes: ${link.lastError}`);
         }
         this.#choose();
         await pause(this.#options.clock, RETRY_MS, signal);
@@ -171,60 +136,37 @@ export class RemoteRoutes implements RouteSource {
       answers: [],
       ...part,
     };
-    const update = await this.#post<RouterUpdate>(
-      link,
-      "poll",
-      poll,
-      POLL_TIMEOUT_MS,
-    );
-    const isOld = link.update?.boot === update.boot &&
-      link.update.sequence > update.sequence;
+    const update = await this.#post<RouterUpdate>(link, "poll", poll, POLL_TIMEOUT_MS);
+    const isOld = link.update?.boot === update.boot && link.update.sequence > update.sequence;
     if (!isOld) link.update = update;
     for (const { id, query } of update.queries) {
       this.#tasks.own(
-        this.#options.query(query).then(
-          (answer) => this.#send(link, { answers: [{ id, answer }] }),
-          () => {},
-        ),
+        this.#options.query(query).then((answer) => this.#send(link, { answers: [{ id, answer }] }), () => {}),
       );
     }
     this.#choose();
   }
 
-  async #post<T>(
-    link: NodeLink,
-    path: string,
-    body: unknown,
-    timeoutMs: number,
-  ): Promise<T> {
+  async #post<T>(link: NodeLink, path: string, body: unknown, timeoutMs: number): Promise<T> {
     const { clock, client, token } = this.#options;
-    return await withDeadline(
-      clock,
-      timeoutMs,
-      link.stopping.signal,
-      async (signal) => {
-        const response = await fetch(`${link.url}/v1/routers/${path}`, {
-          method: "POST",
-          headers: {
-            authorization: `Bearer ${token()}`,
-            "content-type": "application/json",
-          },
-          body: JSON.stringify(body),
-          client,
-          signal,
-        });
-        link.isRefusing = REFUSED.includes(response.status);
-        const json = await response.json();
-        if (response.ok) return json;
-        throw new Error(json.detail ?? `Status ${response.status}`);
-      },
-    );
+    return await withDeadline(clock, timeoutMs, link.stopping.signal, async (signal) => {
+      const response = await fetch(`${link.url}/v1/routers/${path}`, {
+        method: "POST",
+        headers: { authorization: `Bearer ${token()}`, "content-type": "application/json" },
+        body: JSON.stringify(body),
+        client,
+        signal,
+      });
+      link.isRefusing = REFUSED.includes(response.status);
+      const json = await response.json();
+      if (response.ok) return json;
+      throw new Error(json.detail ?? `Status ${response.status}`);
+    });
   }
 
   /** Stays with a node until another is further on, because the nodes learn of a planned stop at different moments. */
   #choose(): void {
-    const rank = ({ update }: NodeLink): number =>
-      update ? 2 * update.routes.progress + +update.routes.hasLeader : -1;
+    const rank = ({ update }: NodeLink): number => update ? 2 * update.routes.progress + +update.routes.hasLeader : -1;
     const links = [...this.#links.values()];
     const former = this.#followed;
     const best = links.reduce(
@@ -233,25 +175,19 @@ export class RemoteRoutes implements RouteSource {
     );
     const routes = best.update?.routes;
     const nowMs = this.#options.clock.nowMs();
-    const isBehind = (routes?.progress ?? 0) < (this.#routes?.progress ?? 0) &&
-      nowMs - this.#followedAtMs < BEHIND_MS;
+    const isBehind = (routes?.progress ?? 0) < (this.#routes?.progress ?? 0) && nowMs - this.#followedAtMs < BEHIND_MS;
     this.#followed = routes && !isBehind ? best : null;
     if (routes && !isBehind) {
       this.#routes = routes;
       this.#followedAtMs = nowMs;
       this.#linkMembers(new URL(best.url).protocol, routes.apis);
-    } else if (
-      !routes && links.filter((one) => one.isRefusing).length > links.length / 2
-    ) this.#routes = null;
+    } else if (!routes && links.filter((one) => one.isRefusing).length > links.length / 2) this.#routes = null;
     if (this.#followed !== former) this.sendReport();
     this.#options.onChange();
   }
 
   #linkMembers(protocol: string, apis: readonly string[]): void {
-    const urls = [
-      ...this.#options.apis,
-      ...apis.map((one) => `${protocol}//${one}`),
-    ];
+    const urls = [...this.#options.apis, ...apis.map((one) => `${protocol}//${one}`)];
     for (const url of urls) this.#link(url);
     for (const link of this.#links.values()) {
       if (urls.includes(link.url) || link === this.#followed) continue;

@@ -127,11 +127,7 @@ export interface RoutingSettings {
  * Computes the routing table. Only the replicated state decides which sessions continue: an attempt on the next epoch
  * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions.
  */
-export function computeRoutingTable(
-  state: ClusterState,
-  seen: Observations,
-  rules: RoutingSettings,
-): RoutingTable {
+export function computeRoutingTable(state: ClusterState, seen: Observations, rules: RoutingSettings): RoutingTable {
   const { phase, members } = state;
   const grant = "epoch" in phase ? grantOf(state, phase.epoch) : null;
   // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in docs/rules.md).
@@ -148,19 +144,11 @@ export function computeRoutingTable(
     readers,
     maxLogins,
     hbaVersions,
-    tlsParameters: Object.fromEntries(
-      Object.entries(parameters).filter(([name]) => name.startsWith("ssl_")),
-    ),
+    tlsParameters: Object.fromEntries(Object.entries(parameters).filter(([name]) => name.startsWith("ssl_"))),
     stop: routedStopOf(state, seen, rules.preparedMs),
-    cancellingRoles:
-      parameters[CANCELLING_ROLES]?.split(",").map((one) => one.trim()) ?? [],
-    servers: [...members.values()].map((one) =>
-      targetOf(one, one.id === winner ? epoch : 0)
-    ),
-    lastResort:
-      own && isReadable && readers.includes(own.id) && !isExcludedFromReads(own)
-        ? targetOf(own, 0)
-        : null,
+    cancellingRoles: parameters[CANCELLING_ROLES]?.split(",").map((one) => one.trim()) ?? [],
+    servers: [...members.values()].map((one) => targetOf(one, one.id === winner ? epoch : 0)),
+    lastResort: own && isReadable && readers.includes(own.id) && !isExcludedFromReads(own) ? targetOf(own, 0) : null,
   };
   const member = members.get(winner);
   if (epoch === 0 || !member) {
@@ -168,9 +156,7 @@ export function computeRoutingTable(
   }
   const report = seen.get(winner)?.report ?? null;
   const isOpen = report?.primary?.epoch === epoch && report.primary.open;
-  const primary = isOpen && winner in hbaVersions
-    ? targetOf(member, epoch)
-    : null;
+  const primary = isOpen && winner in hbaVersions ? targetOf(member, epoch) : null;
   const flushLsn = report?.primary?.flushLsn ?? 0;
   const standbys = [...members.values()].filter((one) => {
     if (one.id === winner || isExcludedFromReads(one)) return false;
@@ -183,15 +169,9 @@ export function computeRoutingTable(
   return {
     ...always,
     forks: Object.fromEntries(forks),
-    keptUnlogged: [...forks.keys()].filter((one) =>
-      grantOf(state, one)?.timeline === grant?.timeline
-    ),
-    unlogged: [...seen.values()].flatMap(({ report }) =>
-      report?.unlogged ?? []
-    ),
-    drained: [...members.values()].filter(isExcludedFromReads).map(({ id }) =>
-      id
-    ),
+    keptUnlogged: [...forks.keys()].filter((one) => grantOf(state, one)?.timeline === grant?.timeline),
+    unlogged: [...seen.values()].flatMap(({ report }) => report?.unlogged ?? []),
+    drained: [...members.values()].filter(isExcludedFromReads).map(({ id }) => id),
     epoch,
     primary,
     why: primary
@@ -204,17 +184,12 @@ export function computeRoutingTable(
   };
 }
 
-function routedStopOf(
-  state: ClusterState,
-  seen: Observations,
-  preparedMs: number,
-): RoutedStop | null {
+function routedStopOf(state: ClusterState, seen: Observations, preparedMs: number): RoutedStop | null {
   const stop = plannedStopOf(state, seen);
   if (stop === null) return null;
   const isPrepared = isStopPrepared(state, seen);
   const mayHold = isPrepared &&
-    (isAnyRouterHolding(seen, stop) ||
-      areRoutersQuiet(seen, stop) && isTargetReady(state, seen, preparedMs));
+    (isAnyRouterHolding(seen, stop) || areRoutersQuiet(seen, stop) && isTargetReady(state, seen, preparedMs));
   return { ...stop, isPrepared, mayHold };
 }
 
@@ -244,9 +219,7 @@ function whyClosed({ phase }: ClusterState): string {
 }
 
 /** Whether a member is excluded from new read-only sessions. */
-function isExcludedFromReads(
-  { tags, maintenance, leaving }: DataMember,
-): boolean {
+function isExcludedFromReads({ tags, maintenance, leaving }: DataMember): boolean {
   return tags.noloadbalance || maintenance || leaving;
 }
 
@@ -259,9 +232,8 @@ function mayRead(
   epoch: Epoch,
   leastLsn: number,
 ): boolean {
-  return role === "standby" && state === "streaming" && !isClosed &&
-    !serverStop &&
-    following?.epoch === epoch && following.streaming && replayLsn >= leastLsn;
+  return role === "standby" && state === "streaming" && !isClosed && !serverStop && following?.epoch === epoch &&
+    following.streaming && replayLsn >= leastLsn;
 }
 
 /** A role's name as {@linkcode CANCELLING_ROLES} lists it. */
@@ -270,12 +242,8 @@ export function listedRoleName(role: string): string {
 }
 
 /** Whether a role is known to cancel statements by process ID. */
-export function isCancellingRole(
-  { cancellingRoles }: RoutingTable,
-  role: string,
-): boolean {
-  return cancellingRoles.includes("*") ||
-    cancellingRoles.includes(listedRoleName(role));
+export function isCancellingRole({ cancellingRoles }: RoutingTable, role: string): boolean {
+  return cancellingRoles.includes("*") || cancellingRoles.includes(listedRoleName(role));
 }
 
 /** For each member, the versions of the configuration whose pg_hba rules it may apply; 0 stands for a node's file. */
@@ -285,10 +253,7 @@ type MemberHbaVersions = Readonly<Record<MemberId, readonly number[]>>;
  * Finds the rules that a client must pass on each member: the set that the member has reported, and the newest set,
  * which it may load at any moment. A member is left out while this node does not know the version that it reported.
  */
-export function hbaVersionsOf(
-  state: ClusterState,
-  seen: Observations,
-): MemberHbaVersions {
+export function hbaVersionsOf(state: ClusterState, seen: Observations): MemberHbaVersions {
   const newest = newestConfig(state)?.version ?? 0;
   const versions: Record<MemberId, number[]> = {};
   for (const id of state.members.keys()) {
@@ -296,23 +261,17 @@ export function hbaVersionsOf(
     const reported = report?.hbaVersion ?? newest;
     // A refused set does not come into force, so it must keep no client out.
     const next = report?.hbaRefusedVersion === newest ? reported : newest;
-    const isKnown = reported === 0 ||
-      state.configs.some(({ version }) => version === reported);
+    const isKnown = reported === 0 || state.configs.some(({ version }) => version === reported);
     if (isKnown) versions[id] = [...new Set([reported, next])];
   }
   return versions;
 }
 
 /** Returns the text of each set of the cluster's rules that some member may apply, by version. */
-export function hbaTextsOf(
-  { configs }: ClusterState,
-  versions: MemberHbaVersions,
-): ReadonlyMap<number, string> {
+export function hbaTextsOf({ configs }: ClusterState, versions: MemberHbaVersions): ReadonlyMap<number, string> {
   const used = new Set(Object.values(versions).flat());
   return new Map(
-    configs.filter(({ version }) => used.has(version)).map((
-      { version, hba },
-    ) => [
+    configs.filter(({ version }) => used.has(version)).map(({ version, hba }) => [
       version,
       hba.map(({ rule }) => rule).join("\n"),
     ]),

@@ -32,11 +32,7 @@ import {
   type ThreadEvent,
 } from "./loop/messages.ts";
 import type { RouterCertificates } from "./loop/openssl.ts";
-import {
-  EMPTY_ROUTING_TABLE,
-  type Routes,
-  type RoutingTable,
-} from "./route_table.ts";
+import { EMPTY_ROUTING_TABLE, type Routes, type RoutingTable } from "./route_table.ts";
 import { mergeProgress, mergeStats, ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
@@ -90,10 +86,7 @@ export interface RouterOptions {
 export class Router {
   readonly #options: RouterOptions;
   readonly #settings: LoopSettings;
-  readonly #addresses = new Map<
-    string,
-    { address: string | null; askedAtMs: number; isAsking: boolean }
-  >();
+  readonly #addresses = new Map<string, { address: string | null; askedAtMs: number; isAsking: boolean }>();
   readonly #cancelGate: CancelGate;
   readonly #stopping = new AbortController();
   /** The answers that are under way, and the watch of the certificates. */
@@ -137,29 +130,20 @@ export class Router {
     const router = new Router(options, {
       ...settings,
       access: options.access,
-      threads: settings.threads ||
-        Math.min(navigator.hardwareConcurrency, MAX_DEFAULT_THREADS),
-      listen: {
-        read_write: await addressFor(settings.readWrite),
-        read_only: await addressFor(settings.readOnly),
-      },
+      threads: settings.threads || Math.min(navigator.hardwareConcurrency, MAX_DEFAULT_THREADS),
+      listen: { read_write: await addressFor(settings.readWrite), read_only: await addressFor(settings.readOnly) },
     });
     // The first clients must find them loaded, or their TLS would pass through.
-    router.#hasCertificates = certificates !== null &&
-      await readTls(certificates).then(() => true, () => false);
+    router.#hasCertificates = certificates !== null && await readTls(certificates).then(() => true, () => false);
     await router.#startThreads();
     if (certificates) {
       router.#tasks.own(router.#watchCertificates(certificates));
     }
     // An agent's silence causes no event, so poll.
-    const timer = every(
-      clock,
-      electionTimeoutMs / REFRESHES_PER_TIMEOUT,
-      () => {
-        router.refreshRoutes();
-        if (router.#isLeaseWanted) void router.#confirm();
-      },
-    );
+    const timer = every(clock, electionTimeoutMs / REFRESHES_PER_TIMEOUT, () => {
+      router.refreshRoutes();
+      if (router.#isLeaseWanted) void router.#confirm();
+    });
     router.#stopping.signal.addEventListener("abort", timer.cancel);
     return router;
   }
@@ -203,23 +187,14 @@ export class Router {
     const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
     if (this.#stopping.signal.aborted) return null;
     const parts = [...this.#progress.values()];
-    return {
-      ...parts.length > 0
-        ? mergeProgress(parts)
-        : { stop: null, stage: "held" },
-      patienceMs,
-    };
+    return { ...parts.length > 0 ? mergeProgress(parts) : { stop: null, stage: "held" }, patienceMs };
   }
 
   /** Stops or resumes accepting sessions. Established sessions continue. */
   setDrained(isDrained: boolean): Promise<RouterStats> {
     this.#isDrained = isDrained;
     this.#pool?.sendTo(0, { kind: "drain", isDrained });
-    LOG.info(
-      isDrained
-        ? "The router is drained and accepts no new sessions"
-        : "The router accepts sessions again",
-    );
+    LOG.info(isDrained ? "The router is drained and accepts no new sessions" : "The router accepts sessions again");
     return this.#collectStats();
   }
 
@@ -232,17 +207,11 @@ export class Router {
   }
 
   async #startThreads(): Promise<void> {
-    const pool: ThreadPool = new ThreadPool(
-      this.#settings,
-      (event, loop) => this.#handle(pool, event, loop),
-    );
+    const pool: ThreadPool = new ThreadPool(this.#settings, (event, loop) => this.#handle(pool, event, loop));
     const ports = this.#ports = await pool.start();
     this.#pool = pool;
     this.#sentTable = "";
-    LOG.info("The router listens", {
-      readWrite: ports.read_write,
-      readOnly: ports.read_only,
-    });
+    LOG.info("The router listens", { readWrite: ports.read_write, readOnly: ports.read_only });
     pool.sendTo(0, { kind: "drain", isDrained: this.#isDrained });
     this.#sendCertificates();
     this.refreshRoutes();
@@ -250,9 +219,7 @@ export class Router {
       this.#pool = null;
       this.#progress.clear();
       if (this.#stopping.signal.aborted) return;
-      LOG.error("The router stopped unexpectedly and is restarting", {
-        reason: why,
-      });
+      LOG.error("The router stopped unexpectedly and is restarting", { reason: why });
       this.#scheduleRestart();
     });
   }
@@ -276,9 +243,7 @@ export class Router {
 
   /** Renews the lease. Concurrent callers share one renewal. */
   #confirm(): Promise<void> {
-    return this.#confirming ??= this.#takeLease().finally(() =>
-      this.#confirming = null
-    );
+    return this.#confirming ??= this.#takeLease().finally(() => this.#confirming = null);
   }
 
   /**
@@ -296,14 +261,9 @@ export class Router {
       return;
     }
     this.#isLeaseWanted = false;
-    this.#renewLeaseMs = startedMs +
-      electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT;
+    this.#renewLeaseMs = startedMs + electionTimeoutMs / CONFIRMATIONS_PER_TIMEOUT;
     this.refreshRoutes();
-    pool.send({
-      kind: "lease",
-      untilMs: startedMs + electionTimeoutMs,
-      renewMs: this.#renewLeaseMs,
-    });
+    pool.send({ kind: "lease", untilMs: startedMs + electionTimeoutMs, renewMs: this.#renewLeaseMs });
   }
 
   #handle(pool: ThreadPool, event: ThreadEvent, loop: number): void {
@@ -318,9 +278,7 @@ export class Router {
         return this.#options.onReport();
       case "question":
         return this.#tasks.own(
-          this.#answer(event.question).then((answer) =>
-            pool.sendTo(loop, { kind: "answer", id: event.id, answer })
-          ),
+          this.#answer(event.question).then((answer) => pool.sendTo(loop, { kind: "answer", id: event.id, answer })),
         );
       case "log":
         return LOG[event.level](event.message, event.fields);
@@ -335,14 +293,9 @@ export class Router {
     if (question.kind !== "cancel") return await source.answer(question);
     // A cancel request goes to this router's loops, and then to the other routers. Only a loop that holds it for a
     // commit lets the query time out.
-    const own = await this.query(question).catch(() => ({
-      isTaken: true,
-      members: [],
-    }));
+    const own = await this.query(question).catch(() => ({ isTaken: true, members: [] }));
     const answer = own.isTaken ? null : await source.answer(question);
-    const { isTaken, members }: CancelLookupResult = answer === null
-      ? own
-      : JSON.parse(answer);
+    const { isTaken, members }: CancelLookupResult = answer === null ? own : JSON.parse(answer);
     return JSON.stringify({ isTaken, members: [...own.members, ...members] });
   }
 
@@ -377,11 +330,7 @@ export class Router {
   /** Files that can't be used are passed over: the agent reports them, and PostgreSQL keeps the former ones too. */
   async #watchCertificates(files: RouterCertificates): Promise<void> {
     const { signal } = this.#stopping;
-    for (
-      let known = "";
-      !signal.aborted;
-      await pause(this.#options.clock, CERTIFICATE_CHECK_MS, signal)
-    ) {
+    for (let known = ""; !signal.aborted; await pause(this.#options.clock, CERTIFICATE_CHECK_MS, signal)) {
       const found = await readTls(files).then(JSON.stringify, () => known);
       if (found === known) continue;
       known = found;
@@ -393,8 +342,7 @@ export class Router {
   /** Returns the cached address of a host, and resolves it in the background; null until a lookup has succeeded. */
   #addressOf(host: string): string | null {
     if (isIP(host) !== 0) return host;
-    const known = this.#addresses.get(host) ??
-      { address: null, askedAtMs: -Infinity, isAsking: false };
+    const known = this.#addresses.get(host) ?? { address: null, askedAtMs: -Infinity, isAsking: false };
     if (this.#addresses.size < MAX_HOSTS) this.#addresses.set(host, known);
     const nowMs = this.#options.clock.nowMs();
     if (known.isAsking || nowMs - known.askedAtMs < ADDRESS_TTL_MS) {
@@ -413,10 +361,7 @@ export class Router {
 }
 
 /** Resolves the host names in a routing table. Omits targets that are not resolved yet. */
-function resolveHosts(
-  routes: RoutingTable,
-  addressOf: (host: string) => string | null,
-): RoutingTable {
+function resolveHosts(routes: RoutingTable, addressOf: (host: string) => string | null): RoutingTable {
   const resolve = <T extends HostPort>(target: T | null): T | null => {
     const host = target && addressOf(target.host);
     return target && host ? { ...target, host } : null;
@@ -425,9 +370,7 @@ function resolveHosts(
   return {
     ...routes,
     primary,
-    why: routes.primary && !primary
-      ? `The address of ${routes.primary.host} is not known`
-      : routes.why,
+    why: routes.primary && !primary ? `The address of ${routes.primary.host} is not known` : routes.why,
     standbys: routes.standbys.flatMap((one) => resolve(one) ?? []),
     servers: routes.servers.flatMap((one) => resolve(one) ?? []),
     fallback: resolve(routes.fallback),
@@ -448,9 +391,7 @@ export class CancelGate {
   readonly #clock: Clock;
   readonly #isOpen: (epoch: Epoch) => boolean;
   readonly #syncWaiters: (primary: MemberId) => Promise<ReadonlySet<number>>;
-  readonly #held = new Set<
-    HeldCancel & { hasWaited: boolean; resolve(verdict: CancelVerdict): void }
-  >();
+  readonly #held = new Set<HeldCancel & { hasWaited: boolean; resolve(verdict: CancelVerdict): void }>();
   #askedMs = -Infinity;
 
   constructor(
@@ -482,20 +423,13 @@ export class CancelGate {
       const live = new Set(all.filter(({ epoch }) => this.#isOpen(epoch)));
       // Only one epoch is open, so all live requests are for the same primary.
       const [first] = live;
-      const waiters = first &&
-        await this.#syncWaiters(first.member).catch(() => null);
+      const waiters = first && await this.#syncWaiters(first.member).catch(() => null);
       for (const request of all) {
         if (live.has(request) && (!waiters || waiters.has(request.pid))) {
           request.hasWaited = true;
         } else {
           held.delete(request);
-          request.resolve(
-            !live.has(request)
-              ? "over"
-              : request.hasWaited
-              ? "after_wait"
-              : "at_once",
-          );
+          request.resolve(!live.has(request) ? "over" : request.hasWaited ? "after_wait" : "at_once");
         }
       }
     }

@@ -10,18 +10,12 @@ import {
   type TestConnection,
   TLS_REQUEST_PACKET,
 } from "../../tests/kits/server/router/router_kit.ts";
-import {
-  reportsByMember,
-  routedPrimaryReport,
-} from "../../tests/kits/server/router/routes_kit.ts";
+import { reportsByMember, routedPrimaryReport } from "../../tests/kits/server/router/routes_kit.ts";
 
 const FOREIGN = [10, 9, 9, 9];
 
 /** A client that a balancer brings from another machine. */
-async function dialFrom(
-  scene: RouterFixture,
-  address: readonly number[],
-): Promise<TestConnection> {
+async function dialFrom(scene: RouterFixture, address: readonly number[]): Promise<TestConnection> {
   const wire = await scene.dial();
   await wire.send(proxyHeader(address));
   return wire;
@@ -35,15 +29,8 @@ function proxyHeader(address: readonly number[]): Uint8Array {
 }
 
 /** What a router says to bytes that come from 127.0.0.9, which is no address of this machine's own. */
-async function answerToOutsider(
-  scene: RouterFixture,
-  bytes: Uint8Array,
-): Promise<string> {
-  const socket = connect({
-    host: "127.0.0.1",
-    port: scene.router.ports.read_write ?? 0,
-    localAddress: "127.0.0.9",
-  });
+async function answerToOutsider(scene: RouterFixture, bytes: Uint8Array): Promise<string> {
+  const socket = connect({ host: "127.0.0.1", port: scene.router.ports.read_write ?? 0, localAddress: "127.0.0.9" });
   try {
     const said = Promise.withResolvers<string>();
     socket.on("data", (answer) => said.resolve(answer.toString()));
@@ -59,17 +46,12 @@ function openBehindBalancer(hba: string): Promise<RouterFixture> {
 }
 
 Deno.test("a rule for local clients lets nobody in who comes through a router from elsewhere", async () => {
-  await using scene = await openBehindBalancer(
-    "host all all 127.0.0.1/32 trust",
-  );
+  await using scene = await openBehindBalancer("host all all 127.0.0.1/32 trust");
   const stranger = await dialFrom(scene, FOREIGN);
   await stranger.send(startupPacket());
   const said = await stranger.rest();
   assertStringIncludes(said, "C28000");
-  assertStringIncludes(
-    said,
-    'no pg_hba.conf entry for host "10.9.9.9", user "u", database "u", no encryption',
-  );
+  assertStringIncludes(said, 'no pg_hba.conf entry for host "10.9.9.9", user "u", database "u", no encryption');
   // The server has seen no startup packet.
   assertEquals(await (await fakeServerOf(scene, 1).next()).rest(), "");
   const local = await dialFrom(scene, [127, 0, 0, 1]);
@@ -81,26 +63,14 @@ Deno.test("a rule for local clients lets nobody in who comes through a router fr
 });
 
 Deno.test("an address of loopback that is not this machine's own has its own rule", async () => {
-  await using scene = await openRouterFixture(
-    {},
-    {},
-    "host all all 127.0.0.1/32 trust",
-  );
-  assertStringIncludes(
-    await answerToOutsider(scene, startupPacket()),
-    'no pg_hba.conf entry for host "127.0.0.9"',
-  );
+  await using scene = await openRouterFixture({}, {}, "host all all 127.0.0.1/32 trust");
+  assertStringIncludes(await answerToOutsider(scene, startupPacket()), 'no pg_hba.conf entry for host "127.0.0.9"');
 });
 
 Deno.test("another machine can't say that a client is on this one", async () => {
-  await using scene = await openBehindBalancer(
-    "host all all 127.0.0.0/8 trust",
-  );
+  await using scene = await openBehindBalancer("host all all 127.0.0.0/8 trust");
   const header = proxyHeader([127, 0, 0, 1]);
-  assertStringIncludes(
-    await answerToOutsider(scene, header),
-    "header names this machine, and came from another",
-  );
+  assertStringIncludes(await answerToOutsider(scene, header), "header names this machine, and came from another");
 });
 
 Deno.test("behind TLS every login must come to the same from both addresses", async () => {
@@ -141,25 +111,14 @@ Deno.test("a rule for everybody lets the superuser in from nowhere else", async 
 Deno.test("a router applies the cluster's newest rules, and the older ones for as long as the server has them", async () => {
   await using scene = await openBehindBalancer("host all all all trust");
   const local = "host all all 127.0.0.1/32 trust";
-  const configure = async (
-    hbaVersion: number,
-    ...rules: string[]
-  ): Promise<string> => {
+  const configure = async (hbaVersion: number, ...rules: string[]): Promise<string> => {
     const { report, ...seen } = routedPrimaryReport(1, 1);
     scene.know({
-      seen: reportsByMember([1, {
-        ...seen,
-        report: report && { ...report, hbaVersion },
-      }]),
+      seen: reportsByMember([1, { ...seen, report: report && { ...report, hbaVersion } }]),
       configs: rules.map((rule, at) => ({
         version: at + 1,
         parameters: {},
-        cluster: {
-          synchronousMode: "quorum",
-          maximumLagBytes: 0,
-          stallTimeoutMs: 5000,
-          kvQuotaBytes: 1 << 26,
-        },
+        cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
         hba: [{ name: "a", rule }],
         author: "",
         comment: "",
@@ -199,26 +158,13 @@ Deno.test("a login that is sent along with a request for TLS reaches no server",
 });
 
 Deno.test("a client whose rule asks for a password does not get in where the server trusts the router, as behind NAT", async () => {
-  await using scene = await openBehindBalancer(
-    "host all all all scram-sha-256",
-  );
+  await using scene = await openBehindBalancer("host all all all scram-sha-256");
   const client = await dialFrom(scene, FOREIGN);
   await client.send(startupPacket());
   const server = await fakeServerOf(scene, 1).session();
-  assertStringIncludes(
-    await client.rest(),
-    "but not the address from which the server sees the router",
-  );
+  assertStringIncludes(await client.rest(), "but not the address from which the server sees the router");
   assertEquals(await server.rest(), "");
   const eager = await dialFrom(scene, FOREIGN);
-  await eager.send(
-    Uint8Array.of(
-      ...startupPacket(),
-      ...protocolMessage("Q", "drop table t\0"),
-    ),
-  );
-  assertStringIncludes(
-    await eager.rest(),
-    "before it was asked for a password",
-  );
+  await eager.send(Uint8Array.of(...startupPacket(), ...protocolMessage("Q", "drop table t\0")));
+  assertStringIncludes(await eager.rest(), "before it was asked for a password");
 });

@@ -10,10 +10,7 @@ import {
   TLS_REQUEST_PACKET,
   untilCancelsLookedUp,
 } from "../../tests/kits/server/router/router_kit.ts";
-import {
-  openPhase,
-  sealingPhase,
-} from "../../tests/kits/server/router/routes_kit.ts";
+import { openPhase, sealingPhase } from "../../tests/kits/server/router/routes_kit.ts";
 
 function primaryOf({ servers }: RouterFixture): FakeServer {
   return present(servers[0], "server 1");
@@ -83,9 +80,7 @@ Deno.test("a flood of cancel requests from one address reaches a server a few ti
     const cancel = await scene.dial();
     await cancel.send(cancelPacket(at, at));
   }));
-  const { droppedCancels } = await scene.until(({ accepted, opening }) =>
-    accepted === count + 1 && opening === 0
-  );
+  const { droppedCancels } = await scene.until(({ accepted, opening }) => accepted === count + 1 && opening === 0);
   // A flood that takes a while has a few in each of its seconds.
   assert(droppedCancels > count / 2, `${droppedCancels}`);
 });

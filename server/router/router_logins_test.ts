@@ -35,10 +35,7 @@ Deno.test("a router has few sessions logging in at once, and leads the next when
 });
 
 Deno.test("a client that finds no place to log in is told why", async () => {
-  await using scene = await openRouterFixture({
-    maxLogins: 1,
-    waitTimeoutMs: 300,
-  });
+  await using scene = await openRouterFixture({ maxLogins: 1, waitTimeoutMs: 300 });
   await scene.login();
   const late = await scene.login();
   const said = await late.rest();
@@ -85,9 +82,7 @@ Deno.test("a session behind TLS is in when its server has spoken at length for t
 
 Deno.test("clients of one address that say nothing don't shut others out", async () => {
   await using scene = await openRouterFixture({ maxConnections: 200 });
-  const silent = await Promise.all(
-    Array.from({ length: 700 }, () => scene.dial()),
-  );
+  const silent = await Promise.all(Array.from({ length: 700 }, () => scene.dial()));
   const { opening, refused } = await scene.until(({ accepted, refused }) =>
     accepted + refused.too_many === silent.length
   );
@@ -99,11 +94,7 @@ Deno.test("clients of one address that say nothing don't shut others out", async
 });
 
 Deno.test("a login whose client is silent makes room for one that waits, and one whose server is slow does not", async () => {
-  await using scene = await openRouterFixture({
-    maxLogins: 4,
-    waitTimeoutMs: 60_000,
-    startupTimeoutMs: 60_000,
-  });
+  await using scene = await openRouterFixture({ maxLogins: 4, waitTimeoutMs: 60_000, startupTimeoutMs: 60_000 });
   const server = fakeServerOf(scene, 1);
   const patient = await scene.login();
   const slow = await server.next();

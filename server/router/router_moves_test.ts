@@ -22,18 +22,10 @@ import {
 const READY = protocolMessage("Z", "I");
 const QUERY = protocolMessage("Q", "insert\0");
 const FORK_LSN = 1000;
-const SEALING = {
-  kind: "sealing",
-  epoch: 2,
-  attempt: { kind: "planned", target: 2 },
-  catchUp: null,
-} as const;
+const SEALING = { kind: "sealing", epoch: 2, attempt: { kind: "planned", target: 2 }, catchUp: null } as const;
 
 /** Reads a request of the router's own up to its Sync, and answers it. */
-async function answer(
-  server: TestConnection,
-  ...rows: string[][]
-): Promise<void> {
+async function answer(server: TestConnection, ...rows: string[][]): Promise<void> {
   for (let type = ""; type !== "S";) {
     const head = await server.take(5);
     type = String.fromCharCode(head[0] ?? 0);
@@ -43,12 +35,8 @@ async function answer(
   await server.send(READY);
 }
 
-async function untilStage(
-  { router }: RouterFixture,
-  stage: RouterStage,
-): Promise<void> {
-  const isThere = (): true | null =>
-    Boolean(router.report()?.stop) && router.report()?.stage === stage || null;
+async function untilStage({ router }: RouterFixture, stage: RouterStage): Promise<void> {
+  const isThere = (): true | null => Boolean(router.report()?.stop) && router.report()?.stage === stage || null;
   const limits = { clock: systemClock(), timeoutMs: 20_000, everyMs: 2 };
   assertEquals(await pollUntil(isThere, limits), true, stage);
 }
@@ -98,9 +86,7 @@ Deno.test("a held statement runs once, and only after the next epoch has opened 
   await answer(next);
   assertEquals(await next.take(QUERY.length), QUERY);
   await scene.until(({ moved }) => moved === 1);
-  scene.know({
-    phase: { ...SEALING, epoch: 3, attempt: { kind: "automatic" } },
-  });
+  scene.know({ phase: { ...SEALING, epoch: 3, attempt: { kind: "automatic" } } });
   assertEquals(await next.rest(), "");
 });
 
@@ -134,14 +120,8 @@ Deno.test("a held session whose setting the next primary refuses is told why it 
 for (
   const [what, first, rest] of [
     ["a simple query", [QUERY], []],
-    [
-      "an extended query",
-      ["P", "B", "E", "S"].map((type) => protocolMessage(type, "\0\0")),
-      [],
-    ],
-    ["a query that is still arriving", [QUERY.subarray(0, 7)], [
-      QUERY.subarray(7),
-    ]],
+    ["an extended query", ["P", "B", "E", "S"].map((type) => protocolMessage(type, "\0\0")), []],
+    ["a query that is still arriving", [QUERY.subarray(0, 7)], [QUERY.subarray(7)]],
   ] as const
 ) {
   Deno.test(`a cancel request ends ${what} that is held, and the session goes on`, async () => {

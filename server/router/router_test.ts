@@ -1,9 +1,4 @@
-import {
-  assert,
-  assertEquals,
-  assertRejects,
-  assertStringIncludes,
-} from "@std/assert";
+import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import {
   echo,
   establishSession,
@@ -25,10 +20,7 @@ import {
 const NEXT_REIGN = {
   phase: openPhase(2),
   grant: { winner: 2, epoch: 2 },
-  seen: reportsByMember([2, routedPrimaryReport(2, 2)], [
-    3,
-    routedStandbyReport(3, 2),
-  ]),
+  seen: reportsByMember([2, routedPrimaryReport(2, 2)], [3, routedStandbyReport(3, 2)]),
 };
 
 Deno.test("a router leads writers to the primary and passes on what they say", async () => {
@@ -37,9 +29,7 @@ Deno.test("a router leads writers to the primary and passes on what they say", a
   await echo(client, server, "to the server");
   await echo(server, client, "to the client");
   const { sessions } = await scene.router.stats();
-  assertEquals(sessions, [
-    { portKind: "read_write", member: 1, epoch: 1, count: 1 },
-  ]);
+  assertEquals(sessions, [{ portKind: "read_write", member: 1, epoch: 1, count: 1 }]);
 });
 
 Deno.test("a router lets writers wait for a primary, and leads them when it opens", async () => {
@@ -57,10 +47,7 @@ Deno.test("a router lets writers wait for a primary, and leads them when it open
 });
 
 Deno.test("a router turns a writer away that has waited long enough, and says why", async () => {
-  await using scene = await openRouterFixture(
-    { waitTimeoutMs: 200 },
-    { phase: sealingPhase(2) },
-  );
+  await using scene = await openRouterFixture({ waitTimeoutMs: 200 }, { phase: sealingPhase(2) });
   const text = await (await scene.login()).rest();
   assertStringIncludes(text, "57P03");
   assertStringIncludes(text, "epoch 2 begins");
@@ -69,10 +56,7 @@ Deno.test("a router turns a writer away that has waited long enough, and says wh
 });
 
 Deno.test("a router tells a client that asked for TLS in clear why it is turned away", async () => {
-  await using scene = await openRouterFixture(
-    { waitTimeoutMs: 100 },
-    { phase: sealingPhase(2) },
-  );
+  await using scene = await openRouterFixture({ waitTimeoutMs: 100 }, { phase: sealingPhase(2) });
   const client = await scene.dial();
   await client.send(TLS_REQUEST_PACKET);
   assertEquals(await client.take(1), Uint8Array.of("N".charCodeAt(0)));
@@ -81,12 +65,7 @@ Deno.test("a router tells a client that asked for TLS in clear why it is turned 
 });
 
 Deno.test("a router turns clients away beyond its limits", async () => {
-  await using scene = await openRouterFixture({
-    maxWaiting: 1,
-    maxConnections: 2,
-  }, {
-    phase: sealingPhase(2),
-  });
+  await using scene = await openRouterFixture({ maxWaiting: 1, maxConnections: 2 }, { phase: sealingPhase(2) });
   await scene.login();
   await scene.until(({ waiting }) => waiting === 1);
   assertStringIncludes(await (await scene.login()).rest(), "53300");
@@ -98,9 +77,7 @@ Deno.test("a router turns clients away beyond its limits", async () => {
   const { refused } = await scene.router.stats();
   assertEquals([refused.waiting_full, refused.too_many], [1, 1]);
   second[Symbol.dispose]();
-  await scene.until(({ sessions }) =>
-    sessions.every(({ count }) => count === 1)
-  );
+  await scene.until(({ sessions }) => sessions.every(({ count }) => count === 1));
   await establishSession(scene, 2);
 });
 
@@ -163,10 +140,9 @@ Deno.test("a router leads readers to standbys in turn, and past one that can't b
 });
 
 Deno.test("a router lets readers wait where they must not go to the primary", async () => {
-  await using scene = await openRouterFixture({
-    readOnlyFallback: false,
-    waitTimeoutMs: 200,
-  }, { seen: reportsByMember([1, routedPrimaryReport(1, 1)]) });
+  await using scene = await openRouterFixture({ readOnlyFallback: false, waitTimeoutMs: 200 }, {
+    seen: reportsByMember([1, routedPrimaryReport(1, 1)]),
+  });
   const text = await (await scene.login("read_only")).rest();
   assertStringIncludes(text, "57P03");
   assertEquals(fakeServerOf(scene, 1).count(), 0);
@@ -181,10 +157,7 @@ Deno.test("a router tries a primary that can't be reached until the client has w
 });
 
 Deno.test("a router closes bad clients by their deadlines, and others are unhurt", async () => {
-  await using scene = await openRouterFixture({
-    startupTimeoutMs: 300,
-    stallTimeoutMs: 300,
-  });
+  await using scene = await openRouterFixture({ startupTimeoutMs: 300, stallTimeoutMs: 300 });
   const good = await establishSession(scene);
   const [silent, half, strange, deaf] = [
     await scene.dial(),
@@ -195,10 +168,7 @@ Deno.test("a router closes bad clients by their deadlines, and others are unhurt
   await half.send(startupPacket().subarray(0, 10));
   await strange.send("GET / HTTP/1.1\r\n\r\n");
   // It never reads: what is for it fills all buffers, and holds its server back.
-  const flood = deaf.server.send(new Uint8Array(64 << 20)).then(
-    () => "taken",
-    () => "cut",
-  );
+  const flood = deaf.server.send(new Uint8Array(64 << 20)).then(() => "taken", () => "cut");
   assertEquals(await silent.rest(), "");
   assertStringIncludes(await half.rest(), "08P01");
   assertStringIncludes(await strange.rest(), "08P01");
@@ -287,16 +257,15 @@ Deno.test("a router goes on in clear where the server does not encrypt, and blin
 Deno.test("a router makes a lost connection of a success that nobody else holds", async () => {
   await using scene = await openRouterFixture();
   const { client, server } = await establishSession(scene);
-  await server.send(Uint8Array.of(
-    ...protocolMessage("D", "a row"),
-    ...protocolMessage("N", "SWARNING\0RSyncRepWaitForLSN\0\0"),
-    ...protocolMessage("C", "COMMIT\0"),
-    ...protocolMessage("Z", "I"),
-  ));
-  assertEquals(
-    await client.rest(),
-    new TextDecoder().decode(protocolMessage("D", "a row")),
+  await server.send(
+    Uint8Array.of(
+      ...protocolMessage("D", "a row"),
+      ...protocolMessage("N", "SWARNING\0RSyncRepWaitForLSN\0\0"),
+      ...protocolMessage("C", "COMMIT\0"),
+      ...protocolMessage("Z", "I"),
+    ),
   );
+  assertEquals(await client.rest(), new TextDecoder().decode(protocolMessage("D", "a row")));
   const { ended } = await scene.router.stats();
   assertEquals(ended.cancelled_wait, 1);
 });
@@ -332,8 +301,7 @@ Deno.test("a router says that its port is taken", async () => {
 
 Deno.test("a router keeps nothing of many short sessions", async () => {
   await using scene = await openRouterFixture();
-  const countFiles = (): number =>
-    [...Deno.readDirSync("/proc/self/fd")].length;
+  const countFiles = (): number => [...Deno.readDirSync("/proc/self/fd")].length;
   const round = async (count: number): Promise<void> => {
     for (let left = count; left > 0; left--) {
       const { client, server } = await establishSession(scene);
@@ -342,9 +310,7 @@ Deno.test("a router keeps nothing of many short sessions", async () => {
       client[Symbol.dispose]();
       server[Symbol.dispose]();
     }
-    await scene.until(({ sessions, opening, waiting }) =>
-      sessions.length + opening + waiting === 0
-    );
+    await scene.until(({ sessions, opening, waiting }) => sessions.length + opening + waiting === 0);
   };
   await round(20);
   const before = countFiles();

@@ -48,9 +48,7 @@ Deno.test("a router gets threads as clients come, and each serves as many of the
     await echo(server, client, "to the client");
   }
   const stats = await scene.router.stats();
-  assertEquals(stats.sessions, [
-    { portKind: "read_write", member: 1, epoch: 1, count: 15 },
-  ]);
+  assertEquals(stats.sessions, [{ portKind: "read_write", member: 1, epoch: 1, count: 15 }]);
   assertEquals(stats.accepted, 15);
   assert(stats.bytesFromClients >= 15 * "to the server".length);
 });
@@ -107,10 +105,7 @@ Deno.test("a router's threads lead readers to standbys in turn, all together", a
     sessions.push(await establishSession(scene, 3, "read_only"));
   }
   const { sessions: counts } = await scene.router.stats();
-  assertEquals(
-    counts.filter(({ epoch }) => epoch === 0).map(({ count }) => count),
-    [5, 5],
-  );
+  assertEquals(counts.filter(({ epoch }) => epoch === 0).map(({ count }) => count), [5, 5]);
 });
 
 Deno.test("a cancel request reaches its session in whatever thread that is", async () => {
@@ -153,17 +148,11 @@ Deno.test("a cancel request that no thread can place goes once to every server w
     carried[Symbol.dispose]();
   }
   assertEquals(await cancel.rest(), "");
-  assertEquals(
-    scene.servers.map((server) => server.count()),
-    before.map((count, at) => at === 0 ? count : count + 1),
-  );
+  assertEquals(scene.servers.map((server) => server.count()), before.map((count, at) => at === 0 ? count : count + 1));
 });
 
 /** Sends a cancel request for each session, all of which wait for standbys. */
-async function holdCancels(
-  scene: RouterFixture,
-  count: number,
-): Promise<TestConnection[]> {
+async function holdCancels(scene: RouterFixture, count: number): Promise<TestConnection[]> {
   scene.know({ waits: true });
   const wires: TestConnection[] = [];
   for (let at = 0; at < count; at++) {
@@ -217,21 +206,16 @@ Deno.test("a router's threads drain and resume together", async () => {
 
 Deno.test("a router's threads keep nothing of many short sessions", async () => {
   await using scene = await openRouterFixture({ threads: THREADS });
-  const countFiles = (): number =>
-    [...Deno.readDirSync("/proc/self/fd")].length;
+  const countFiles = (): number => [...Deno.readDirSync("/proc/self/fd")].length;
   await crowd(scene);
   const before = countFiles();
   for (let left = 300; left > 0; left--) {
     const { client, server } = await establishSession(scene);
-    const [first, second] = left % 2 === 0
-      ? [client, server]
-      : [server, client];
+    const [first, second] = left % 2 === 0 ? [client, server] : [server, client];
     first[Symbol.dispose]();
     await second.rest();
     second[Symbol.dispose]();
   }
-  await scene.until(({ threads }) =>
-    threads.reduce((sum, count) => sum + count) === 15
-  );
+  await scene.until(({ threads }) => threads.reduce((sum, count) => sum + count) === 15);
   assert(countFiles() <= before + 2, `${before} files, then ${countFiles()}`);
 });

@@ -10,16 +10,8 @@ import {
   stringParameter,
 } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import {
-  jsonResponse,
-  type Route,
-  type RouteResponse,
-} from "../platform/http/route.ts";
-import {
-  READY_RESPONSE,
-  ROUTER_RESPONSE,
-  type RouterJson,
-} from "../platform/http/schemas.ts";
+import { jsonResponse, type Route, type RouteResponse } from "../platform/http/route.ts";
+import { READY_RESPONSE, ROUTER_RESPONSE, type RouterJson } from "../platform/http/schemas.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import type { RouterStats } from "./loop/messages.ts";
@@ -64,21 +56,12 @@ const QUESTION_BODY = v.variant("kind", [
       v.object({ kind: v.literal("md5"), salt: NAME, message: TEXT }),
     ]),
   }),
-  v.object({
-    kind: v.literal("replay"),
-    member: MEMBER_ID_FIELD,
-    lsn: v.union([COUNT, v.literal("latest")]),
-  }),
+  v.object({ kind: v.literal("replay"), member: MEMBER_ID_FIELD, lsn: v.union([COUNT, v.literal("latest")]) }),
   v.object({ kind: v.literal("cancelling_role"), user: NAME }),
   v.object({ kind: v.literal("sync_waiters"), member: MEMBER_ID_FIELD }),
   v.object({ kind: v.literal("cancel"), pid: v.number(), key: TEXT }),
 ]);
-const FOR_ROUTERS = {
-  200: {
-    summary: "Only pgraft router reads it, and it may change",
-    schema: { type: "object" },
-  },
-};
+const FOR_ROUTERS = { 200: { summary: "Only pgraft router reads it, and it may change", schema: { type: "object" } } };
 
 /** The routes of this node's router, and those for routers that run alone. */
 export function routerRoutes(routing: Routing): Route[] {
@@ -90,8 +73,7 @@ export function routerRoutes(routing: Routing): Route[] {
       summary,
       body: EMPTY_BODY,
       answers: jsonAnswers(ROUTER_RESPONSE),
-      handle: () =>
-        queryRouter(routing, (router) => router.setDrained(isDrained)),
+      handle: () => queryRouter(routing, (router) => router.setDrained(isDrained)),
     });
   return [
     defineRoute({
@@ -107,8 +89,7 @@ export function routerRoutes(routing: Routing): Route[] {
       path: "/v1/router/survey",
       isDryRun: () => true,
       access: "operate",
-      summary:
-        "Ask the sessions of all routers whether they would outlive a switchover",
+      summary: "Ask the sessions of all routers whether they would outlive a switchover",
       body: EMPTY_BODY,
       answers: jsonAnswers(SURVEY_RESPONSE),
       handle: () => surveySessions(routing),
@@ -117,28 +98,22 @@ export function routerRoutes(routing: Routing): Route[] {
       method: "GET",
       path: "/v1/router/risks",
       access: "operate",
-      summary:
-        "The unlogged relations that a change of primary would empty, and what keeps sessions from moving",
+      summary: "The unlogged relations that a change of primary would empty, and what keeps sessions from moving",
       query: { from: stringParameter("The first database to examine") },
       answers: jsonAnswers(MOVE_RISKS_RESPONSE),
-      handle: async ({ query: { from } }) =>
-        respondWith(MOVE_RISKS_RESPONSE, await routing.askMoveRisks(from)),
+      handle: async ({ query: { from } }) => respondWith(MOVE_RISKS_RESPONSE, await routing.askMoveRisks(from)),
     }),
     defineRoute({
       method: "GET",
       path: "/readyz/router",
       access: "open",
-      summary:
-        "Whether this node's router takes sessions, and has contact with a majority",
+      summary: "Whether this node's router takes sessions, and has contact with a majority",
       answers: jsonAnswers(READY_RESPONSE, [200, 503]),
       handle: async () => {
         const stats = await routing.router?.stats().catch(() => null);
         return stats?.isTrusted && !stats.isDrained
           ? respondWith(READY_RESPONSE, { ready: true })
-          : respondWith(READY_RESPONSE, {
-            ready: false,
-            reason: "See pgraft ctl router status",
-          }, 503);
+          : respondWith(READY_RESPONSE, { ready: false, reason: "See pgraft ctl router status" }, 503);
       },
     }),
     defineRoute({
@@ -148,8 +123,7 @@ export function routerRoutes(routing: Routing): Route[] {
       summary: "For a router that runs alone: report, and wait for new routes",
       body: jsonBody(POLL_BODY),
       answers: FOR_ROUTERS,
-      handle: async ({ body }) =>
-        jsonResponse(await requireAttached(routing).poll(body)),
+      handle: async ({ body }) => jsonResponse(await requireAttached(routing).poll(body)),
     }),
     defineRoute({
       method: "POST",
@@ -161,11 +135,7 @@ export function routerRoutes(routing: Routing): Route[] {
       handle: async ({ body }, { identity: { caller }, from }) => {
         const answer = await requireAttached(routing).source.answer(body);
         if (body.kind === "verifier" && answer === "") {
-          AUDIT.warning("A router has shown a wrong proof of a password", {
-            caller,
-            from,
-            role: body.user,
-          });
+          AUDIT.warning("A router has shown a wrong proof of a password", { caller, from, role: body.user });
         }
         return jsonResponse({ answer });
       },
@@ -187,10 +157,7 @@ async function surveySessions(routing: Routing): Promise<RouteResponse> {
 function requireAttached(routing: Routing): AttachedRouters {
   const attached = routing.attached;
   if (attached && routing.ha.node.stage === "running") return attached;
-  throw new Problem(
-    "conflict",
-    "This node is a witness, or no member of the cluster",
-  );
+  throw new Problem("conflict", "This node is a witness, or no member of the cluster");
 }
 
 async function queryRouter(

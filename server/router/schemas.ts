@@ -1,24 +1,18 @@
 import * as v from "valibot";
-import {
-  described,
-  MISSING,
-  responseSchema,
-  UINT,
-} from "../platform/http/schemas.ts";
+import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 /** The answer of `POST /v1/router/survey`. */
-export const SURVEY_RESPONSE = responseSchema(
-  "What a switchover would do to the primary's sessions",
-  {
-    movable: described(UINT, "Sessions that would go on with the new primary"),
-    ending: v.array(v.object({
+export const SURVEY_RESPONSE = responseSchema("What a switchover would do to the primary's sessions", {
+  movable: described(UINT, "Sessions that would go on with the new primary"),
+  ending: v.array(
+    v.object({
       reason: v.string(),
       text: described(v.string(), 'It continues the words "a session that"'),
       count: UINT,
-    })),
-    missing: MISSING,
-  },
-);
+    }),
+  ),
+  missing: MISSING,
+});
 
 /** The answer of `GET /v1/router/risks`. */
 export const MOVE_RISKS_RESPONSE = responseSchema(
@@ -29,10 +23,7 @@ export const MOVE_RISKS_RESPONSE = responseSchema(
         database: v.string(),
         relation: v.string(),
         bytes: UINT,
-        cache: described(
-          v.boolean(),
-          "Whether pgraft.unlogged_caches names it",
-        ),
+        cache: described(v.boolean(), "Whether pgraft.unlogged_caches names it"),
       })),
       "The unlogged relations that have content, the largest first",
     ),
@@ -42,9 +33,6 @@ export const MOVE_RISKS_RESPONSE = responseSchema(
       text: described(v.string(), 'It continues the words "a session that"'),
     })),
     unexamined: v.array(v.object({ database: v.string(), why: v.string() })),
-    next: described(
-      v.nullable(v.string()),
-      "The first database for which no time was left; ask again with it as from",
-    ),
+    next: described(v.nullable(v.string()), "The first database for which no time was left; ask again with it as from"),
   },
 );

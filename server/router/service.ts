@@ -3,20 +3,13 @@ import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { changeConfig, currentClusterConfig } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
-import {
-  type LocalPostgres,
-  postgresCertificatesOf,
-  routerAccessOf,
-} from "../ha/local_postgres.ts";
+import { type LocalPostgres, postgresCertificatesOf, routerAccessOf } from "../ha/local_postgres.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
 import { parseCertificates } from "../platform/http/tls.ts";
 import { Question } from "../platform/peers/question.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-import {
-  AttachedRouters,
-  type ClusterDescription,
-} from "./attached_routers.ts";
+import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts";
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
 import {
   type CancelLookupResult,
@@ -72,22 +65,17 @@ export class Routing {
       "routers",
       async (query: SessionQuery) =>
         mergeSessionAnswers(
-          await Promise.all([this.router, this.attached].map((one) =>
-            one?.query(query) ?? NO_SESSIONS
-          )),
+          await Promise.all([this.router, this.attached].map((one) => one?.query(query) ?? NO_SESSIONS)),
         ),
     );
     this.#risks = new Question(
       node,
       "move_risks",
-      (from: string) =>
-        ha.inspect(() => queryMoveRisks(ha.requireQueryable(), clock, from)),
+      (from: string) => ha.inspect(() => queryMoveRisks(ha.requireQueryable(), clock, from)),
     );
     const certificates = postgresCertificatesOf(config.postgresql);
     this.#readAuthority = shareResult(
-      async () =>
-        this.#authority = certificates &&
-          await Deno.readTextFile(certificates.ca).catch(() => ""),
+      async () => this.#authority = certificates && await Deno.readTextFile(certificates.ca).catch(() => ""),
       { nowMs: () => clock.nowMs(), forMs: AUTHORITY_MS },
     );
     const source = new ClusterRoutes({
@@ -103,17 +91,10 @@ export class Routing {
       confirm: (timeoutMs) => raft.read(() => {}, { timeoutMs }),
     });
     this.attached = ha.local &&
-      new AttachedRouters(source, {
-        describe: () => this.#describe(),
-        clock,
-        onReport: () => ha.agent.report(),
-      });
+      new AttachedRouters(source, { describe: () => this.#describe(), clock, onReport: () => ha.agent.report() });
     signal.addEventListener("abort", () => this.attached?.stop());
     reports.listeners.push(() => this.refresh());
-    defineRouterMetrics(
-      node.metrics.registry,
-      () => this.router?.lastStats() ?? null,
-    );
+    defineRouterMetrics(node.metrics.registry, () => this.router?.lastStats() ?? null);
   }
 
   /** Starts the node's own router, if one is configured. */
@@ -143,42 +124,24 @@ export class Routing {
 
   /** How far this node's router and those that run alone have come before a planned stop; null without any. */
   report(): RouterReport | null {
-    const reports = [
-      this.router?.report() ?? [],
-      this.attached?.reports() ?? [],
-    ].flat();
+    const reports = [this.router?.report() ?? [], this.attached?.reports() ?? []].flat();
     if (reports.length === 0) return null;
-    return {
-      ...mergeProgress(reports),
-      patienceMs: Math.max(...reports.map((one) => one.patienceMs)),
-    };
+    return { ...mergeProgress(reports), patienceMs: Math.max(...reports.map((one) => one.patienceMs)) };
   }
 
   /** Asks all routers about their sessions. A node that is known to be lost is not waited for. */
-  async askRouters(
-    query: SessionQuery,
-  ): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
+  async askRouters(query: SessionQuery): Promise<SessionAnswer & { readonly missing: MissingMembersJson }> {
     const { node, reports } = this.ha;
     const members = node.members().filter(({ kind }) => kind === "data");
-    const { answers, missing } = await this.#sessions.askEach(
-      members,
-      query,
-      (id) => reports.isLost(id),
-    );
-    return {
-      ...mergeSessionAnswers(answers.map(({ answer }) => answer)),
-      missing,
-    };
+    const { answers, missing } = await this.#sessions.askEach(members, query, (id) => reports.isLost(id));
+    return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), missing };
   }
 
   /** Has the primary examine its databases. */
   async askMoveRisks(from = ""): Promise<MoveRisks> {
     const primary = currentPrimary(this.ha.state());
     if (primary) return await this.#risks.ask(primary.id, from);
-    throw new Problem(
-      "conflict",
-      "There is no primary; see pgraft ctl explain",
-    );
+    throw new Problem("conflict", "There is no primary; see pgraft ctl explain");
   }
 
   #hasLeader(): boolean {
@@ -192,15 +155,11 @@ export class Routing {
     void this.#readAuthority();
     const state = this.ha.state();
     return {
-      apis: [...node.state(MEMBER_TABLE).values()].filter(({ id }) =>
-        state.members.has(id)
-      ).map(({ api }) => api),
+      apis: [...node.state(MEMBER_TABLE).values()].filter(({ id }) => state.members.has(id)).map(({ api }) => api),
       access: routerAccessOf(node.config),
       authority: this.#authority && parseCertificates(this.#authority).join(""),
       electionTimeoutMs: node.config.raft.electionTimeoutMs,
-      progress: reports.isStarted
-        ? PHASES.length * newestEpoch(state) + PHASES.indexOf(state.phase.kind)
-        : 0,
+      progress: reports.isStarted ? PHASES.length * newestEpoch(state) + PHASES.indexOf(state.phase.kind) : 0,
       hasLeader: this.#hasLeader(),
     };
   }
@@ -213,37 +172,19 @@ export class Routing {
       answer: (input: I) => Promise<O>,
       timeoutMs = QUESTION_TIMEOUT_MS,
     ): Question<I, O> => new Question(node, name, answer, { timeoutMs });
-    const verifier = question(
-      "verifier",
-      (user: string) => queryPasswordVerifier(ha.requireInstance(), user),
-    );
+    const verifier = question("verifier", (user: string) => queryPasswordVerifier(ha.requireInstance(), user));
     const flushed = question("flush_position", async (epoch: number) => {
       const { lsn, isStandby } = await queryWalPosition(ha.requireInstance());
-      return !isStandby && reports.report(node.id)?.primary?.epoch === epoch
-        ? lsn
-        : null;
+      return !isStandby && reports.report(node.id)?.primary?.epoch === epoch ? lsn : null;
     });
-    const replayed = question(
-      "await_replay",
-      async ([epoch, lsn]: [number, number]) => {
-        const report = reports.report(node.id);
-        // A position says nothing in the history of another epoch.
-        if (
-          !ha.local || (report?.primary ?? report?.following)?.epoch !== epoch
-        ) return 0;
-        return await awaitWalPosition(ha.local.instance, {
-          lsn,
-          major: ha.local.binaries.major,
-          clock: node.clock,
-        });
-      },
-    );
+    const replayed = question("await_replay", async ([epoch, lsn]: [number, number]) => {
+      const report = reports.report(node.id);
+      // A position says nothing in the history of another epoch.
+      if (!ha.local || (report?.primary ?? report?.following)?.epoch !== epoch) return 0;
+      return await awaitWalPosition(ha.local.instance, { lsn, major: ha.local.binaries.major, clock: node.clock });
+    });
     const findWaiters = createSyncWaiterLookup(ha.local, node.clock);
-    const waiters = question(
-      "sync_waiters",
-      async (_input: null) => [...await findWaiters()],
-      SYNC_WAITERS_TIMEOUT_MS,
-    );
+    const waiters = question("sync_waiters", async (_input: null) => [...await findWaiters()], SYNC_WAITERS_TIMEOUT_MS);
     return {
       verifier: (id, user) => verifier.ask(id, user),
       flushPosition: (id, epoch) => flushed.ask(id, epoch),
@@ -260,22 +201,11 @@ export class Routing {
     if (waitMs > LOOKUP_MS.longestWait) return NO_SESSIONS;
     this.#nextLookupMs = clock.nowMs() + waitMs + LOOKUP_MS.spacing;
     if (waitMs > 0) await pause(clock, waitMs, signal);
-    const asked = [...this.ha.state().members.keys()].filter((id) =>
-      !reports.isLost(id)
-    )
-      .map((id) =>
-        this.#sessions.ask(id, { kind: "cancel", pid, key }).catch(() =>
-          NO_SESSIONS
-        )
-      );
-    const taken = Promise.any(
-      asked.map((one) =>
-        one.then((answer) => answer.isTaken ? answer : Promise.reject())
-      ),
+    const asked = [...this.ha.state().members.keys()].filter((id) => !reports.isLost(id)).map((id) =>
+      this.#sessions.ask(id, { kind: "cancel", pid, key }).catch(() => NO_SESSIONS)
     );
-    return await taken.catch(async () =>
-      mergeSessionAnswers(await Promise.all(asked))
-    );
+    const taken = Promise.any(asked.map((one) => one.then((answer) => answer.isTaken ? answer : Promise.reject())));
+    return await taken.catch(async () => mergeSessionAnswers(await Promise.all(asked)));
   }
 }
 
@@ -283,31 +213,19 @@ export class Routing {
 async function noteCancellingRole(ha: Ha, user: string): Promise<void> {
   const added = await pollUntil(async () => {
     const { version, parameters } = currentClusterConfig(ha.state());
-    const listed = parameters[CANCELLING_ROLES]?.split(",").map((one) =>
-      one.trim()
-    ) ?? [];
-    if (
-      listed.includes(listedRoleName(user)) || listed.includes("*")
-    ) return true;
+    const listed = parameters[CANCELLING_ROLES]?.split(",").map((one) => one.trim()) ?? [];
+    if (listed.includes(listedRoleName(user)) || listed.includes("*")) return true;
     const roles = [...listed, listedRoleName(user)].join();
     return await changeConfig(ha, {
-      parameters: {
-        [CANCELLING_ROLES]: roles.length > MAX_ROLE_LIST_CHARS ? "*" : roles,
-      },
+      parameters: { [CANCELLING_ROLES]: roles.length > MAX_ROLE_LIST_CHARS ? "*" : roles },
       replaces: false,
       cluster: {},
       hba: null,
       author: "a router",
-      comment:
-        "The role cancels statements by process ID, so its sessions no longer move",
+      comment: "The role cancels statements by process ID, so its sessions no longer move",
       expectedVersion: version,
     }).catch(() => null);
-  }, {
-    clock: ha.node.clock,
-    timeoutMs: NOTE_ROLE_MS.timeout,
-    everyMs: NOTE_ROLE_MS.retry,
-    signal: ha.node.signal,
-  });
+  }, { clock: ha.node.clock, timeoutMs: NOTE_ROLE_MS.timeout, everyMs: NOTE_ROLE_MS.retry, signal: ha.node.signal });
   if (added === null) {
     throw new Error("The cluster's configuration could not be changed");
   }
@@ -323,17 +241,12 @@ type FindSyncWaiters = () => Promise<ReadonlySet<number>>;
  * @param local This node's PostgreSQL; null where it has none.
  * @param clock The time source.
  */
-export function createSyncWaiterLookup(
-  local: LocalPostgres | null,
-  clock: Clock,
-): FindSyncWaiters {
+export function createSyncWaiterLookup(local: LocalPostgres | null, clock: Clock): FindSyncWaiters {
   let next: Promise<ReadonlySet<number>> | null = null;
   let current: Promise<unknown> = Promise.resolve();
   let lookedMs = -Infinity;
 
-  async function lookAfter(
-    former: Promise<unknown>,
-  ): Promise<ReadonlySet<number>> {
+  async function lookAfter(former: Promise<unknown>): Promise<ReadonlySet<number>> {
     await former;
     const pauseMs = lookedMs + QUERY_INTERVAL_MS - clock.nowMs();
     if (pauseMs > 0) {
@@ -352,9 +265,7 @@ export function createSyncWaiterLookup(
   };
 }
 
-async function querySyncWaiters(
-  local: LocalPostgres | null,
-): Promise<ReadonlySet<number>> {
+async function querySyncWaiters(local: LocalPostgres | null): Promise<ReadonlySet<number>> {
   if (!local) return new Set();
   const rows = await local.instance.query<{ pid: number }>(
     "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'",

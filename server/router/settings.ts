@@ -34,22 +34,19 @@ export const ROUTER_SETTINGS = {
     key: "threads",
     type: integerType({ min: 0, max: 64 }),
     default: "0",
-    help:
-      "How many threads pass bytes at most; 0 is one for each processor, up to 8",
+    help: "How many threads pass bytes at most; 0 is one for each processor, up to 8",
   }),
   maxConnections: defineSetting({
     key: "max_connections",
     type: integerType({ min: 1, max: 1_000_000 }),
     default: "10000",
-    help:
-      "How many sessions the router accepts at most, including waiting ones",
+    help: "How many sessions the router accepts at most, including waiting ones",
   }),
   maxWaiting: defineSetting({
     key: "max_waiting",
     type: integerType({ min: 0, max: 1_000_000 }),
     default: "2000",
-    help:
-      "How many sessions may wait for a node, half of them from one address",
+    help: "How many sessions may wait for a node, half of them from one address",
   }),
   maxLogins: defineSetting({
     key: "max_logins",
@@ -74,8 +71,7 @@ export const ROUTER_SETTINGS = {
     key: "connect_timeout",
     type: durationType({ min: 10, max: 5 * MINUTE_MS }, "ms"),
     default: "2s",
-    help:
-      "How long a node may take to accept a session before another is tried",
+    help: "How long a node may take to accept a session before another is tried",
   }),
   idleTimeoutMs: defineSetting({
     key: "idle_timeout",
@@ -105,56 +101,48 @@ export const ROUTER_SETTINGS = {
     key: "read_only_without_leader",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether read_only leads to this node's own standby while the node knows no leader",
+    help: "Whether read_only leads to this node's own standby while the node knows no leader",
   }),
   proxyProtocol: defineSetting({
     key: "proxy_protocol",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether every client comes through a balancer that speaks the PROXY protocol, version 2",
+    help: "Whether every client comes through a balancer that speaks the PROXY protocol, version 2",
   }),
   tls: defineSetting({
     key: "tls",
     type: enumSettingType(["terminate", "passthrough"]),
     default: "terminate",
-    help:
-      "Whether the router ends clients' TLS, so that their sessions can move",
+    help: "Whether the router ends clients' TLS, so that their sessions can move",
   }),
   passthroughName: defineSetting({
     key: "passthrough_name",
     type: NAME_TYPE,
     default: "passthrough",
-    help:
-      "A client's TLS passes through to PostgreSQL if the host name that it gives begins with this label",
+    help: "A client's TLS passes through to PostgreSQL if the host name that it gives begins with this label",
   }),
   quietTimeoutMs: defineSetting({
     key: "quiet_timeout",
     type: durationType({ min: 0, max: 20_000 }, "ms"),
     default: "3s",
-    help:
-      "How long a switchover or restart waits for a moment without long transactions",
+    help: "How long a switchover or restart waits for a moment without long transactions",
   }),
   holdTimeoutMs: defineSetting({
     key: "hold_timeout",
     type: durationType({ min: 0, max: 10_000 }, "ms"),
     default: "2s",
-    help:
-      "How long new statements are then held at most, while open transactions end",
+    help: "How long new statements are then held at most, while open transactions end",
   }),
   sessionSettings: defineSetting({
     key: "session_settings",
     type: CUSTOM_SETTINGS_TYPE,
     default: "",
-    help:
-      "Custom settings that move with a session although nothing names them, besides pgraft.session_settings",
+    help: "Custom settings that move with a session although nothing names them, besides pgraft.session_settings",
   }),
   readAfter: defineSetting({
     key: "read_after",
     type: enumSettingType(["off", "latest"]),
     default: "off",
-    help:
-      "With latest, a read through read_only sees every commit that was acknowledged before it",
+    help: "With latest, a read through read_only sees every commit that was acknowledged before it",
   }),
 };

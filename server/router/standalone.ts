@@ -1,23 +1,10 @@
 import { join } from "node:path";
-import {
-  createWaker,
-  type HostPort,
-  messageOf,
-  present,
-  systemClock,
-} from "../../base/mod.ts";
+import { createWaker, type HostPort, messageOf, present, systemClock } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
-import {
-  generateAuthority,
-  generateTlsKey,
-  issueNodeCertificate,
-} from "../members/authority.ts";
+import { generateAuthority, generateTlsKey, issueNodeCertificate } from "../members/authority.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { logger } from "../platform/observe/logger.ts";
-import {
-  createMetricRegistry,
-  METRICS_CONTENT_TYPE,
-} from "../platform/observe/metrics.ts";
+import { createMetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
 import type { RouterSettings } from "./loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
@@ -44,29 +31,17 @@ const REREAD_MS = 5000;
 const LOG = logger("router");
 
 /** Writes a certificate that nothing vouches for. It is enough for `sslmode=require` and for channel binding. */
-async function writeOwnCertificate(
-  directory: string,
-): Promise<{ cert: string; key: string }> {
-  const files = {
-    cert: join(directory, "router.crt"),
-    key: join(directory, "router.key"),
-  };
+async function writeOwnCertificate(directory: string): Promise<{ cert: string; key: string }> {
+  const files = { cert: join(directory, "router.crt"), key: join(directory, "router.key") };
   const key = generateTlsKey();
   const node = { name: "pgraft router", hosts: [Deno.hostname()], key };
-  const certificate = issueNodeCertificate(
-    generateAuthority(),
-    node,
-    Date.now(),
-  );
+  const certificate = issueNodeCertificate(generateAuthority(), node, Date.now());
   await Deno.writeTextFile(files.key, key, { mode: 0o600 });
   await Deno.writeTextFile(files.cert, certificate.toString());
   return files;
 }
 
-async function answerHealthCheck(
-  router: Router,
-  { url }: Request,
-): Promise<Response> {
+async function answerHealthCheck(router: Router, { url }: Request): Promise<Response> {
   const { pathname } = new URL(url);
   if (pathname === "/livez") return Response.json({ live: true });
   if (pathname !== "/readyz" && pathname !== "/metrics") {
@@ -76,13 +51,9 @@ async function answerHealthCheck(
   if (pathname === "/metrics") {
     const registry = createMetricRegistry();
     defineRouterMetrics(registry, () => stats);
-    return new Response(registry.render(), {
-      headers: { "content-type": METRICS_CONTENT_TYPE },
-    });
+    return new Response(registry.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
   }
-  return Response.json({ ready: stats.isTrusted }, {
-    status: stats.isTrusted ? 200 : 503,
-  });
+  return Response.json({ ready: stats.isTrusted }, { status: stats.isTrusted ? 200 : 503 });
 }
 
 /**
@@ -91,8 +62,7 @@ async function answerHealthCheck(
  * @throws {Error} If a file can't be read, or it can't listen.
  */
 export async function runStandaloneRouter(
-  { settings, apis, tokenFile, caFile, tls, health, signal }:
-    StandaloneRouterOptions,
+  { settings, apis, tokenFile, caFile, tls, health, signal }: StandaloneRouterOptions,
 ): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
@@ -100,11 +70,7 @@ export async function runStandaloneRouter(
   signal.addEventListener("abort", () => waker.wake());
   let token = await readSecretFile(tokenFile);
   let router: Router | null = null;
-  const client = stack.use(
-    Deno.createHttpClient({
-      caCerts: caFile ? [await Deno.readTextFile(caFile)] : [],
-    }),
-  );
+  const client = stack.use(Deno.createHttpClient({ caCerts: caFile ? [await Deno.readTextFile(caFile)] : [] }));
   const source = new RemoteRoutes({
     apis,
     clock,
@@ -117,16 +83,9 @@ export async function runStandaloneRouter(
   stack.defer(() => source.stop());
   const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
-  const files = {
-    ...tls ?? await writeOwnCertificate(directory),
-    ca: join(directory, "ca.crt"),
-  };
+  const files = { ...tls ?? await writeOwnCertificate(directory), ca: join(directory, "ca.crt") };
   if (tls) await readTls({ ...tls, ca: tls.cert });
-  for (
-    let written: string | null = null;
-    !signal.aborted;
-    await waker.sleep(REREAD_MS)
-  ) {
+  for (let written: string | null = null; !signal.aborted; await waker.sleep(REREAD_MS)) {
     token = await readSecretFile(tokenFile).catch((error) => {
       LOG.warning(`${messageOf(error)}; the token read before stays in use`);
       return token;
@@ -149,13 +108,7 @@ export async function runStandaloneRouter(
     stack.defer(() => started.stop());
     source.sendReport();
     if (health === null) continue;
-    const listen = {
-      hostname: health.host,
-      port: health.port,
-      onListen: () => {},
-    };
-    stack.use(
-      Deno.serve(listen, (request) => answerHealthCheck(started, request)),
-    );
+    const listen = { hostname: health.host, port: health.port, onListen: () => {} };
+    stack.use(Deno.serve(listen, (request) => answerHealthCheck(started, request)));
   }
 }

@@ -16,17 +16,14 @@ Deno.test("one look answers all who asked before it began, and the next one come
       return Promise.resolve([{ pid: looks.length }]);
     },
   };
-  const find = createSyncWaiterLookup(
-    { instance } as unknown as LocalPostgres,
-    {
-      nowMs: () => nowMs,
-      after: (ms, run) => {
-        nowMs += ms;
-        queueMicrotask(run);
-        return { cancel: () => {} };
-      },
+  const find = createSyncWaiterLookup({ instance } as unknown as LocalPostgres, {
+    nowMs: () => nowMs,
+    after: (ms, run) => {
+      nowMs += ms;
+      queueMicrotask(run);
+      return { cancel: () => {} };
     },
-  );
+  });
   const first = await Promise.all(Array.from({ length: 1000 }, () => find()));
   assertEquals(new Set(first.flatMap((waiters) => [...waiters])), new Set([1]));
   assertEquals([...await find()], [2]);

@@ -45,10 +45,7 @@ export class ThreadPool {
   #ending: Promise<void> | null = null;
 
   /** The hosts in `settings` must be IP addresses. `onEvent` also gets the index of the loop. */
-  constructor(
-    settings: LoopSettings,
-    onEvent: (event: ThreadEvent, loop: number) => void,
-  ) {
+  constructor(settings: LoopSettings, onEvent: (event: ThreadEvent, loop: number) => void) {
     this.#settings = settings;
     this.#onEvent = onEvent;
   }
@@ -111,36 +108,22 @@ export class ThreadPool {
   /** If that fails, the running threads serve all clients, only slower. */
   #grow(): void {
     if (this.#ending) return;
-    this.#growing ??= this.#startThread({
-      ...this.#settings,
-      listen: { read_write: null, read_only: null },
-    })
-      .catch((error) =>
-        LOG.warning("The router could not start another thread", {
-          reason: messageOf(error),
-        })
-      )
-      .finally(() => this.#growing = null);
+    this.#growing ??= this.#startThread({ ...this.#settings, listen: { read_write: null, read_only: null } }).catch((
+      error,
+    ) => LOG.warning("The router could not start another thread", { reason: messageOf(error) })).finally(() =>
+      this.#growing = null
+    );
   }
 
   async #startThread(settings: LoopSettings): Promise<ListeningPorts> {
     const [libc, index] = [this.#libc, this.size];
     const [wakeFd, handFd] = [libc.openEventFd(), libc.openEventFd()];
     this.#eventFds.push(wakeFd, handFd);
-    const start: LoopStart = {
-      settings,
-      index,
-      memory: this.#shared.memory,
-      wakeFd,
-      handFd,
-    };
-    const worker = new Worker(
-      threadModuleUrl(new URL("./loop/worker.ts", import.meta.url)),
-      {
-        type: "module",
-        name: THREAD_NAME,
-      },
-    );
+    const start: LoopStart = { settings, index, memory: this.#shared.memory, wakeFd, handFd };
+    const worker = new Worker(threadModuleUrl(new URL("./loop/worker.ts", import.meta.url)), {
+      type: "module",
+      name: THREAD_NAME,
+    });
     const ready = Promise.withResolvers<ListeningPorts>();
     const ended = Promise.withResolvers<string | null>();
     let isOver = false;
@@ -149,9 +132,7 @@ export class ThreadPool {
       worker.terminate();
       ready.reject(
         new Error(
-          `The router can't start: ${
-            why ?? "The router has stopped"
-          }; see read_write and read_only in [router]`,
+          `The router can't start: ${why ?? "The router has stopped"}; see read_write and read_only in [router]`,
         ),
       );
       ended.resolve(why);
@@ -206,15 +187,8 @@ export function mergeStats(parts: readonly RouterStats[]): RouterStats {
   }));
 }
 
-function addUp<K extends string, T extends Record<K, number>>(
-  one: T,
-  other: T,
-  keys: readonly K[],
-): T {
-  return {
-    ...one,
-    ...Object.fromEntries(keys.map((key) => [key, one[key] + other[key]])),
-  };
+function addUp<K extends string, T extends Record<K, number>>(one: T, other: T, keys: readonly K[]): T {
+  return { ...one, ...Object.fromEntries(keys.map((key) => [key, one[key] + other[key]])) };
 }
 
 /** Merges the progress of loops or routers before a stop. Together they are as far as the slowest, but hold as soon as one does. */
@@ -223,8 +197,5 @@ export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
   const stages = parts.map((one) => one.stop === stop ? one.stage : "waiting");
   const slowest = STAGES.find((stage) => stages.includes(stage)) ?? "waiting";
   const isHolding = stages.includes("holding") || stages.includes("held");
-  return {
-    stop,
-    stage: isHolding && slowest !== "held" ? "holding" : slowest,
-  };
+  return { stop, stage: isHolding && slowest !== "held" ? "holding" : slowest };
 }

@@ -33,15 +33,11 @@ function countFiles(): number {
 
 /** Deno closes a worker's own files some time after its end. */
 async function untilFilesClosed(before: number): Promise<void> {
-  await until(() => countFiles() < before + ROUNDS || null, {
-    what: `about ${before} files are open again`,
-  });
+  await until(() => countFiles() < before + ROUNDS || null, { what: `about ${before} files are open again` });
 }
 
 /** Runs a test with a pool of two threads, each of which has clients that have said nothing yet. */
-async function withPool(
-  run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]) => Promise<void>,
-): Promise<void> {
+async function withPool(run: (pool: ThreadPool, clients: readonly Deno.TcpConn[]) => Promise<void>): Promise<void> {
   const figures: { threads: readonly number[] } = { threads: [] };
   let heard = Promise.withResolvers<void>();
   const pool = new ThreadPool(SETTINGS, (event, loop) => {
@@ -57,9 +53,7 @@ async function withPool(
     for (let id = 1; (figures.threads[1] ?? 0) < 3; id++) {
       const port = ports.read_write ?? 0;
       // While the second thread starts, more clients would only use up the router's room.
-      if (
-        clients.length < SETTINGS.maxConnections || figures.threads.length > 1
-      ) {
+      if (clients.length < SETTINGS.maxConnections || figures.threads.length > 1) {
         clients.push(await Deno.connect({ hostname: HOST, port }));
       }
       heard = Promise.withResolvers();
@@ -73,9 +67,7 @@ async function withPool(
   }
 }
 
-async function assertAllEnded(
-  clients: readonly Deno.TcpConn[],
-): Promise<void> {
+async function assertAllEnded(clients: readonly Deno.TcpConn[]): Promise<void> {
   for (const client of clients) {
     assertEquals(await client.read(new Uint8Array(1)), null);
   }
@@ -86,10 +78,7 @@ Deno.test("a pool ends as a whole where one of its threads fails, and says why",
   for (let round = 0; round < ROUNDS; round++) {
     const loop = round % 2;
     await withPool(async (pool, clients) => {
-      pool.sendTo(
-        loop,
-        { kind: "table", hba: new Map() } as unknown as ThreadCommand,
-      );
+      pool.sendTo(loop, { kind: "table", hba: new Map() } as unknown as ThreadCommand);
       assertStringIncludes(await pool.ended ?? "", "undefined");
       await assertAllEnded(clients);
     });
@@ -97,17 +86,14 @@ Deno.test("a pool ends as a whole where one of its threads fails, and says why",
   await untilFilesClosed(before);
 });
 
-longTest(
-  "a pool that is stopped ends all its sessions, for no reason of its own",
-  async () => {
-    const before = countFiles();
-    for (let round = 0; round < ROUNDS; round++) {
-      await withPool(async (pool, clients) => {
-        await pool.stop();
-        assertEquals(await pool.ended, null);
-        await assertAllEnded(clients);
-      });
-    }
-    await untilFilesClosed(before);
-  },
-);
+longTest("a pool that is stopped ends all its sessions, for no reason of its own", async () => {
+  const before = countFiles();
+  for (let round = 0; round < ROUNDS; round++) {
+    await withPool(async (pool, clients) => {
+      await pool.stop();
+      assertEquals(await pool.ended, null);
+      await assertAllEnded(clients);
+    });
+  }
+  await untilFilesClosed(before);
+});

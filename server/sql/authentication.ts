@@ -19,10 +19,7 @@ import {
   type ScramKeys,
   SSL_REQUEST,
 } from "../../pg/protocol/mod.ts";
-import {
-  type ClientConnection,
-  ClientProtocolError,
-} from "./client_connection.ts";
+import { type ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import type { Principal } from "./execute_statement.ts";
 
 /** The timeout for each message during authentication. */
@@ -63,10 +60,7 @@ export async function authenticate(
   guard: AuthMethod,
 ): Promise<AuthenticatedClient | null> {
   const isTrusted = guard.kind === "trusted";
-  const startup = await readStartup(
-    connection,
-    isTrusted ? MAX_FIRST_WITH_CALL_BYTES : MAX_STARTUP_BYTES,
-  );
+  const startup = await readStartup(connection, isTrusted ? MAX_FIRST_WITH_CALL_BYTES : MAX_STARTUP_BYTES);
   if (startup === null) return null;
   const words = decodeRawText(startup.slice(4)).split("\0");
   const parameter = (name: string): string | null =>
@@ -82,8 +76,7 @@ export async function authenticate(
       severity: "FATAL",
       sqlState: "28P01",
       message: `password authentication failed for user "${name}"`,
-      hint:
-        "Users are pgraft_admin and pgraft_monitor, with the tokens of the HTTP API.",
+      hint: "Users are pgraft_admin and pgraft_monitor, with the tokens of the HTTP API.",
     }),
     AUTH_TIMEOUT_MS,
   );
@@ -91,11 +84,7 @@ export async function authenticate(
 }
 
 /** Ends the login. `answer` is the result of the startup message's call, if that is ready. */
-export function sendReady(
-  connection: ClientConnection,
-  version: string,
-  answer: string | null,
-): Promise<void> {
+export function sendReady(connection: ClientConnection, version: string, answer: string | null): Promise<void> {
   return connection.write(
     [
       encodeAuthentication("ok"),
@@ -113,13 +102,9 @@ export function sendReady(
 }
 
 /** Declines encryption and newer minor versions. Returns the body of the startup message; null if none comes. */
-async function readStartup(
-  connection: ClientConnection,
-  maxBytes: number,
-): Promise<RawText | null> {
+async function readStartup(connection: ClientConnection, maxBytes: number): Promise<RawText | null> {
   for (let refusals = 0; refusals <= MAX_REFUSALS; refusals++) {
-    const { body = "" } =
-      await connection.next(maxBytes, AUTH_TIMEOUT_MS, true) ?? {};
+    const { body = "" } = await connection.next(maxBytes, AUTH_TIMEOUT_MS, true) ?? {};
     const code = rawIntegerAt(body);
     if (body.length < 4 || code === CANCEL_REQUEST) return null;
     if (code === SSL_REQUEST || code === GSS_REQUEST) {
@@ -137,27 +122,17 @@ async function readStartup(
   throw new ClientProtocolError("The client sent too many encryption requests");
 }
 
-async function checkPassword(
-  connection: ClientConnection,
-  keys: ScramKeys,
-): Promise<boolean> {
+async function checkPassword(connection: ClientConnection, keys: ScramKeys): Promise<boolean> {
   const ask = async (challenge: RawText): Promise<RawText> => {
     await connection.write(challenge, AUTH_TIMEOUT_MS);
     const message = await connection.next(MAX_PASSWORD_BYTES, AUTH_TIMEOUT_MS);
     return message?.type === "p" ? message.body : "";
   };
-  const { mechanism, header, bare } = parseClientFirst(
-    await ask(encodeAuthentication("sasl", `${SCRAM.plain}\0\0`)),
-  );
+  const { mechanism, header, bare } = parseClientFirst(await ask(encodeAuthentication("sasl", `${SCRAM.plain}\0\0`)));
   const exchange = mechanism === SCRAM.plain && beginScram(keys, header + bare);
   if (!exchange) return false;
-  const serverFinal = exchange.finish(
-    await ask(encodeAuthentication("saslContinue", exchange.serverFirst)),
-  );
+  const serverFinal = exchange.finish(await ask(encodeAuthentication("saslContinue", exchange.serverFirst)));
   if (serverFinal === null) return false;
-  await connection.write(
-    encodeAuthentication("saslFinal", serverFinal),
-    AUTH_TIMEOUT_MS,
-  );
+  await connection.write(encodeAuthentication("saslFinal", serverFinal), AUTH_TIMEOUT_MS);
   return true;
 }

@@ -1,12 +1,5 @@
 import { join } from "node:path";
-import {
-  formatHostPort,
-  type HostPort,
-  messageOf,
-  pause,
-  systemClock,
-  withTimeout,
-} from "../../base/mod.ts";
+import { formatHostPort, type HostPort, messageOf, pause, systemClock, withTimeout } from "../../base/mod.ts";
 import { errorResponse } from "../../pg/protocol/mod.ts";
 import { bridgePort, NOT_ADMITTED_HINT } from "../../pg/sql/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
@@ -26,10 +19,7 @@ export interface BridgeOptions extends Omit<SessionOptions, "guard" | "from"> {
   /** The socket; null without a PostgreSQL. */
   readonly socket: BridgeSocket | null;
   /** TCP; null for none. */
-  readonly tcp: {
-    readonly listen: HostPort;
-    readonly users: ReadonlyMap<string, BridgeUser>;
-  } | null;
+  readonly tcp: { readonly listen: HostPort; readonly users: ReadonlyMap<string, BridgeUser> } | null;
 }
 
 /** A socket in a directory that only PostgreSQL's OS user can enter. */
@@ -45,9 +35,7 @@ interface BridgeSocket {
  * @param options The addresses and the node.
  * @returns A handle that stops the listeners.
  */
-export async function startBridge(
-  { socket, tcp, ...shared }: BridgeOptions,
-): Promise<BridgeListener> {
+export async function startBridge({ socket, tcp, ...shared }: BridgeOptions): Promise<BridgeListener> {
   const listeners: BridgeListener[] = [];
   if (socket) {
     const listener = await listenAt(socket);
@@ -73,9 +61,7 @@ function pathOf({ directory, port }: BridgeSocket): string {
   return join(directory, `.s.PGSQL.${bridgePort(port)}`);
 }
 
-async function listenAt(
-  socket: BridgeSocket,
-): Promise<Deno.Listener<Deno.UnixConn>> {
+async function listenAt(socket: BridgeSocket): Promise<Deno.Listener<Deno.UnixConn>> {
   const path = pathOf(socket);
   // Remove a stale socket of a previous agent. The directory is private.
   await Deno.remove(path).catch(() => {});
@@ -95,17 +81,11 @@ export interface BridgeListener {
  *
  * @param listener The listening socket, which `stop` closes.
  */
-function acceptClients(
-  listener: Deno.Listener<Deno.Conn>,
-  options: Omit<SessionOptions, "from">,
-): BridgeListener {
+function acceptClients(listener: Deno.Listener<Deno.Conn>, options: Omit<SessionOptions, "from">): BridgeListener {
   const clients = new Map<ClientConnection, Promise<void>>();
   let isStopping = false;
 
-  async function serve(
-    connection: ClientConnection,
-    from: string,
-  ): Promise<void> {
+  async function serve(connection: ClientConnection, from: string): Promise<void> {
     const { counts } = options.context;
     counts.connections += 1;
     try {
@@ -113,9 +93,7 @@ function acceptClients(
     } catch (error) {
       // Disconnects are normal. Log only protocol errors and timeouts.
       if (error instanceof ClientProtocolError) {
-        LOG.info("The SQL listener disconnected a client", {
-          reason: messageOf(error),
-        });
+        LOG.info("The SQL listener disconnected a client", { reason: messageOf(error) });
       }
     } finally {
       counts.connections -= 1;
@@ -133,9 +111,7 @@ function acceptClients(
       if ("setNoDelay" in conn) (conn as Deno.TcpConn).setNoDelay(true);
       const connection = new ClientConnection(conn);
       const isFull = options.context.counts.connections >= MAX_CONNECTIONS;
-      const served = isFull
-        ? refuse(connection)
-        : serve(connection, addressOf(conn));
+      const served = isFull ? refuse(connection) : serve(connection, addressOf(conn));
       clients.set(
         connection,
         served.finally(() => {
@@ -146,9 +122,7 @@ function acceptClients(
     }
   })().catch((error) => {
     if (!isStopping) {
-      LOG.error("The SQL listener stopped accepting connections", {
-        reason: messageOf(error),
-      });
+      LOG.error("The SQL listener stopped accepting connections", { reason: messageOf(error) });
     }
   });
 

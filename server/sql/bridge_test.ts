@@ -19,13 +19,7 @@ interface Said {
   readonly error: string;
 }
 
-async function psql(
-  port: number,
-  user: string,
-  password: string,
-  sql: string,
-  options = "",
-): Promise<Said> {
+async function psql(port: number, user: string, password: string, sql: string, options = ""): Promise<Said> {
   const { success, stdout, stderr } = await new Deno.Command("psql", {
     args: [
       "-X",
@@ -40,18 +34,11 @@ async function psql(
     env: { PGPASSWORD: password, PGOPTIONS: options },
   }).output();
   const decoder = new TextDecoder();
-  return {
-    ok: success,
-    out: decoder.decode(stdout).trim(),
-    error: decoder.decode(stderr),
-  };
+  return { ok: success, out: decoder.decode(stdout).trim(), error: decoder.decode(stderr) };
 }
 
 Deno.test({
-  ...needing(
-    "psql calls the bridge over TCP, by a password, and no further than its role",
-    "psql",
-  ),
+  ...needing("psql calls the bridge over TCP, by a password, and no further than its role", "psql"),
   fn: async () => {
     const port = freePort();
     const users = new Map<string, BridgeUser>([
@@ -67,16 +54,11 @@ Deno.test({
       tcp: { listen: { host: "127.0.0.1", port }, users },
     });
     try {
-      const ask = (user: string, password: string, sql: string) =>
-        psql(port, user, password, sql);
+      const ask = (user: string, password: string, sql: string) => psql(port, user, password, sql);
       const leads = "select pgraft_is_leader()";
       assertEquals((await ask("pgraft_admin", "all", leads)).out, "f");
       assertEquals(
-        (await ask(
-          "pgraft_monitor",
-          "some",
-          "SELECT * FROM pgraft.pgraft_worker_status;",
-        )).out,
+        (await ask("pgraft_monitor", "some", "SELECT * FROM pgraft.pgraft_worker_status;")).out,
         "INITIALIZING|f",
       );
       for (const [user, password] of [["pgraft_admin", "some"], ["x", "all"]]) {
@@ -95,27 +77,18 @@ Deno.test({
       for (const [sql, code] of refused) {
         assertMatch((await ask("pgraft_monitor", "some", sql)).error, code);
       }
-      const call = new TextEncoder().encode(
-        JSON.stringify({ operation: "pgraft_stop", arguments: [] }),
-      ).toHex();
-      assertMatch(
-        (await ask("pgraft_admin", "all", `CALL ${call}`)).error,
-        /42501/,
-      );
+      const call = new TextEncoder().encode(JSON.stringify({ operation: "pgraft_stop", arguments: [] })).toHex();
+      assertMatch((await ask("pgraft_admin", "all", `CALL ${call}`)).error, /42501/);
       // Only the extension brings calls along.
       const brought = await psql(port, "pgraft_admin", "all", "ANSWER", call);
       assertMatch(brought.error, /55000/);
       assertEquals(
-        audited.map(({ caller, from, call, kind, request, outcome }) => [
-          `${caller} at ${from}: ${call} (${kind}) ${outcome}`,
-          request,
-        ]),
+        audited.map((
+          { caller, from, call, kind, request, outcome },
+        ) => [`${caller} at ${from}: ${call} (${kind}) ${outcome}`, request]),
         [
           ["sql monitor at 127.0.0.1: pgraft_stop (control) 42501", {}],
-          ["sql monitor at 127.0.0.1: pgraft_kv_put (data) 42501", {
-            key: "a",
-            value: "b",
-          }],
+          ["sql monitor at 127.0.0.1: pgraft_kv_put (data) 42501", { key: "a", value: "b" }],
           ["sql admin at 127.0.0.1: pgraft_stop (control) 42501", {}],
         ],
       );
@@ -128,31 +101,19 @@ Deno.test({
 Deno.test("the bridge lets go of who does not speak its protocol, and serves others", async () =>
   withSocket(await contextBeforeBootstrap(), async (path) => {
     assertEquals(((await Deno.stat(path)).mode ?? 0) & 0o777, 0o600);
-    const greetings = [
-      "GET / HTTP/1.1\r\n\r\n",
-      "\0\0\0\x04",
-      "\xff\xff\xff\xff",
-      "\0\0\0\x08\0\x02\0\0",
-    ];
+    const greetings = ["GET / HTTP/1.1\r\n\r\n", "\0\0\0\x04", "\xff\xff\xff\xff", "\0\0\0\x08\0\x02\0\0"];
     for (const text of greetings) {
       using conn = await Deno.connect({ transport: "unix", path });
       await conn.write(Uint8Array.from(text, (one) => one.charCodeAt(0)));
       const rest = new Uint8Array(1024);
-      while (
-        await conn.read(rest).catch(() => null) !== null
-      ) { /* until it hangs up */ }
+      while (await conn.read(rest).catch(() => null) !== null) { /* until it hangs up */ }
     }
   }));
 
 /** A client on the socket that brings a call along, and what it is told until it is let in. */
-async function bring(
-  path: string,
-  operation: string,
-): Promise<{ readonly conn: Deno.Conn; readonly told: string }> {
+async function bring(path: string, operation: string): Promise<{ readonly conn: Deno.Conn; readonly told: string }> {
   const conn = await Deno.connect({ transport: "unix", path });
-  const call = new TextEncoder().encode(
-    JSON.stringify({ operation, arguments: [] }),
-  ).toHex();
+  const call = new TextEncoder().encode(JSON.stringify({ operation, arguments: [] })).toHex();
   await conn.write(packet("", `\0\x03\0\0user\0pgraft\0options\0${call}\0\0`));
   return { conn, told: await untilReady(conn) };
 }
@@ -175,10 +136,7 @@ async function untilReady(conn: Deno.Conn): Promise<string> {
   return told;
 }
 
-async function withSocket(
-  context: BridgeContext,
-  run: (path: string) => Promise<void>,
-): Promise<void> {
+async function withSocket(context: BridgeContext, run: (path: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-bridge-" });
   const bridge = await startBridge({
     context,
@@ -215,11 +173,7 @@ Deno.test("a call that takes long does not keep its client at the door", async (
   const done = Promise.withResolvers<void>();
   const context = await contextBeforeBootstrap();
   const raft = { read: () => done.promise } as unknown as RaftServer;
-  Object.assign(context.node, {
-    stage: "running",
-    raft,
-    internal: proposerOf(raft),
-  });
+  Object.assign(context.node, { stage: "running", raft, internal: proposerOf(raft) });
   await withSocket(context, async (path) => {
     const { conn, told } = await bring(path, "pgraft_log_sync_with_leader");
     using _ = conn;
@@ -241,11 +195,7 @@ Deno.test("a change whose client has gone before a leader took it is not wanted 
       return new Promise(() => {});
     },
   } as unknown as RaftServer;
-  Object.assign(context.node, {
-    stage: "running",
-    raft,
-    internal: proposerOf(raft),
-  });
+  Object.assign(context.node, { stage: "running", raft, internal: proposerOf(raft) });
   await withSocket(context, async (path) => {
     const { conn } = await bring(path, "pgraft_kv_reset");
     const isWanted = await asked.promise;

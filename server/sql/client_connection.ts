@@ -1,9 +1,4 @@
-import {
-  bytesOfRawText,
-  MessageReader,
-  type RawMessage,
-  type RawText,
-} from "../../pg/protocol/mod.ts";
+import { bytesOfRawText, MessageReader, type RawMessage, type RawText } from "../../pg/protocol/mod.ts";
 
 const CHUNK_BYTES = 16 * 1024;
 
@@ -24,16 +19,10 @@ export class ClientConnection {
   }
 
   /** The next message; null when the client has hung up. */
-  next(
-    maxBytes: number,
-    timeoutMs: number,
-    isFirst = false,
-  ): Promise<RawMessage | null> {
+  next(maxBytes: number, timeoutMs: number, isFirst = false): Promise<RawMessage | null> {
     const check = (length: number): void => {
       if (length >= 4 && length <= maxBytes) return;
-      throw new ClientProtocolError(
-        `A message of ${length >>> 0} bytes came, and ${maxBytes} are allowed`,
-      );
+      throw new ClientProtocolError(`A message of ${length >>> 0} bytes came, and ${maxBytes} are allowed`);
     };
     return this.#within(timeoutMs, async () => {
       for (;;) {
@@ -70,9 +59,7 @@ export class ClientConnection {
     try {
       return await run();
     } catch (error) {
-      throw isLate
-        ? new ClientProtocolError(`The client timed out after ${timeoutMs} ms`)
-        : error;
+      throw isLate ? new ClientProtocolError(`The client timed out after ${timeoutMs} ms`) : error;
     } finally {
       clearTimeout(timer);
     }

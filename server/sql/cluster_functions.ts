@@ -1,29 +1,13 @@
 import { formatLsn, parseHostPort } from "../../base/mod.ts";
-import {
-  currentPrimary,
-  type HistoryRecord,
-  newestGrant,
-} from "../../pg/cluster/mod.ts";
+import { currentPrimary, type HistoryRecord, newestGrant } from "../../pg/cluster/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { switchOver } from "../ha/operator_requests.ts";
-import {
-  explainToJson,
-  memberPostgresToJson,
-  syncToJson,
-} from "../ha/responses.ts";
+import { explainToJson, memberPostgresToJson, syncToJson } from "../ha/responses.ts";
 import { notReadyReason } from "../health/routes.ts";
 import { KV, REPLICATED_LOG } from "../kv/state.ts";
 import { waitForNewLeader } from "../members/routes.ts";
-import {
-  type BridgeContext,
-  type BridgeOperation,
-  MAX_CONNECTIONS,
-} from "./context.ts";
-import {
-  isoTime,
-  requireBooleanArgument,
-  requireNumberArgument,
-} from "./statement.ts";
+import { type BridgeContext, type BridgeOperation, MAX_CONNECTIONS } from "./context.ts";
+import { isoTime, requireBooleanArgument, requireNumberArgument } from "./statement.ts";
 
 /** Returns the Raft status; null while the node bootstraps or joins. */
 function raftStatusOrNull({ node }: BridgeContext): RaftStatus | null {
@@ -49,8 +33,7 @@ function termOf(context: BridgeContext): number {
 }
 
 function leads(context: BridgeContext): boolean {
-  return raftStateName(context) === "leader" &&
-    knownLeaderId(context) === context.node.id;
+  return raftStateName(context) === "leader" && knownLeaderId(context) === context.node.id;
 }
 
 /** The node's stage as a legacy background worker state. */
@@ -73,24 +56,16 @@ export function uptimeSeconds({ node }: BridgeContext): number {
   return Math.round((node.uptimeMs) / 1000);
 }
 
-function nodesOf(
-  context: BridgeContext,
-): { id: number; address: string; port: number; isLeader: boolean }[] {
+function nodesOf(context: BridgeContext): { id: number; address: string; port: number; isLeader: boolean }[] {
   const { members, leaderId } = context.node.status();
   return members.map(({ id, address }) => {
     const at = parseHostPort(address);
-    return {
-      id,
-      address: at?.host ?? address,
-      port: at?.port ?? 0,
-      isLeader: id === leaderId,
-    };
+    return { id, address: at?.host ?? address, port: at?.port ?? 0, isLeader: id === leaderId };
   });
 }
 
 function clusterStatus(context: BridgeContext): Record<string, unknown> {
-  const { messagesReceived, heartbeatsSent, electionsStarted } =
-    context.node.peers.traffic;
+  const { messagesReceived, heartbeatsSent, electionsStarted } = context.node.peers.traffic;
   return {
     node_id: context.node.id,
     current_term: termOf(context),
@@ -170,19 +145,9 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       last_log_index: context.node.state(REPLICATED_LOG).log.lastPosition(),
     }),
   pgraft_get_nodes: (context) =>
-    nodesOf(context).map(({ id, isLeader, ...at }) => ({
-      node_id: id,
-      ...at,
-      is_leader: isLeader,
-    })),
+    nodesOf(context).map(({ id, isLeader, ...at }) => ({ node_id: id, ...at, is_leader: isLeader })),
   pgraft_get_nodes_json: (context) =>
-    JSON.stringify({
-      nodes: nodesOf(context).map(({ id, address, port }) => ({
-        id,
-        address,
-        port,
-      })),
-    }),
+    JSON.stringify({ nodes: nodesOf(context).map(({ id, address, port }) => ({ id, address, port })) }),
   pgraft_get_nodes_from_raft: (context) =>
     JSON.stringify(
       context.node.status().members.map((member) => ({
@@ -217,14 +182,10 @@ export const STATE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return true;
   },
   pgraft_cluster_state: (context) => [clusterState(context)],
-  pgraft_cluster_overview: (context) => [{
-    ...clusterState(context),
-    worker_state: workerState(context),
-  }],
-  pgraft_worker_status: (context) => [{
-    worker_state: workerState(context),
-    is_running: workerState(context) === "RUNNING",
-  }],
+  pgraft_cluster_overview: (context) => [{ ...clusterState(context), worker_state: workerState(context) }],
+  pgraft_worker_status: (
+    context,
+  ) => [{ worker_state: workerState(context), is_running: workerState(context) === "RUNNING" }],
   pgraft_nodes: (context) => {
     const { members, term } = context.node.status();
     return nodesOf(context).map(({ id, address, port, isLeader }, i) => ({
@@ -262,27 +223,15 @@ function recordRow(record: HistoryRecord): Record<string, unknown> {
 export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_switchover: async (context, args, end) => {
     context.node.requireMember();
-    const target = (args[0] ?? null) === null
-      ? null
-      : requireNumberArgument(args, 0, "target", { min: 1, max: 1000 });
-    const { primary, epoch } = await switchOver(
-      context.ha.forCall({ end }),
-      target,
-    );
+    const target = (args[0] ?? null) === null ? null : requireNumberArgument(args, 0, "target", { min: 1, max: 1000 });
+    const { primary, epoch } = await switchOver(context.ha.forCall({ end }), target);
     return [{ primary_id: primary, epoch }];
   },
   pgraft_explain: (context) => {
-    const { findings, members } = explainToJson(
-      context.ha.joined(),
-    );
-    return [...findings, ...members].map(({ member, code, text }) => ({
-      member,
-      code,
-      explanation: text,
-    }));
+    const { findings, members } = explainToJson(context.ha.joined());
+    return [...findings, ...members].map(({ member, code, text }) => ({ member, code, explanation: text }));
   },
-  pgraft_failover_history: (context) =>
-    context.ha.joined().state().history.toReversed().map(recordRow),
+  pgraft_failover_history: (context) => context.ha.joined().state().history.toReversed().map(recordRow),
   replication: (context) => {
     const ha = context.ha.joined();
     const sync = syncToJson(ha)?.standbys;
@@ -298,9 +247,7 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
         epoch: report?.position?.epoch ?? 0,
         upstream: report?.following?.upstream ?? null,
         lsn: postgres?.lsn ?? null,
-        replay_lsn: report && report.replayLsn > 0
-          ? formatLsn(report.replayLsn)
-          : null,
+        replay_lsn: report && report.replayLsn > 0 ? formatLsn(report.replayLsn) : null,
         lag_bytes: postgres?.lag_bytes ?? null,
         sync: ids.includes(id),
         streaming: report?.following?.streaming ?? false,
@@ -332,8 +279,7 @@ function usage(context: BridgeContext): object {
 }
 
 function performance(context: BridgeContext): string {
-  const { requests, failed, heartbeats, elections, appended, committed } =
-    context.node.activity.counts();
+  const { requests, failed, heartbeats, elections, appended, committed } = context.node.activity.counts();
   return JSON.stringify({
     ...usage(context),
     successful_requests: requests - failed,
@@ -367,8 +313,7 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return notReadyReason(node) === null && trouble === null;
   },
   pgraft_get_performance_metrics: performance,
-  pgraft_get_system_stats: (context) =>
-    JSON.stringify({ metrics_initialized: true, ...usage(context) }),
+  pgraft_get_system_stats: (context) => JSON.stringify({ metrics_initialized: true, ...usage(context) }),
   pgraft_get_quorum_status: quorum,
   pgraft_reset_metrics: ({ node: { activity } }) => {
     activity.reset();
@@ -381,9 +326,7 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       value: String(value),
     })),
   pgraft_set_debug: ({ node }, args) => {
-    node.logLevel.override(
-      requireBooleanArgument(args, 0, "enabled") ? "debug" : null,
-    );
+    node.logLevel.override(requireBooleanArgument(args, 0, "enabled") ? "debug" : null);
     return true;
   },
   pgraft_get_logs: ({ node }) =>
@@ -413,9 +356,7 @@ export const GROUP_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       waiting_for: node.waitingFor,
       num_nodes: members.length,
       voters: members.filter(({ role }) => role !== "learner").length,
-      reachable_nodes: members.filter((one) =>
-        context.node.isReachable(one)
-      ).length,
+      reachable_nodes: members.filter((one) => context.node.isReachable(one)).length,
       has_quorum: knownLeaderId(context) !== 0,
     }];
   },

@@ -3,11 +3,7 @@ import type { ProposeOptions } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { WatchHub } from "../kv/watch.ts";
 import type { Members } from "../members/members.ts";
-import {
-  type CallDeadline,
-  Problem,
-  proposeLimitsFor,
-} from "../platform/http/problem.ts";
+import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { MetricRegistry } from "../platform/observe/metrics.ts";
 import type { GucService } from "./guc_service.ts";
@@ -31,32 +27,19 @@ export interface BridgeContext {
   /** Changes that came over the bridge and are under way. */
   readonly pending: Set<PendingSqlCall>;
   /** Of what came over the bridge; `connections` are those that are open. */
-  readonly counts: Record<
-    "puts" | "deletes" | "gets" | "failedAppends" | "connections",
-    number
-  >;
+  readonly counts: Record<"puts" | "deletes" | "gets" | "failedAppends" | "connections", number>;
   /** Schedules a graceful stop of the node. */
   stopNode(): void;
   measure(): Promise<MetricRegistry>;
 }
 
 /** Implements an SQL function or view, and returns a value or rows. It starts no change after the deadline. */
-export type BridgeOperation = (
-  context: BridgeContext,
-  args: readonly BridgeArgument[],
-  end: CallDeadline,
-) => unknown;
+export type BridgeOperation = (context: BridgeContext, args: readonly BridgeArgument[], end: CallDeadline) => unknown;
 
 /** Returns the options for proposing a write within the deadline. Throws on a follower, unless writes are forwarded. */
-export function proposeOptions(
-  context: BridgeContext,
-  end: CallDeadline,
-): ProposeOptions {
+export function proposeOptions(context: BridgeContext, end: CallDeadline): ProposeOptions {
   requireLeader(context);
-  return {
-    ...proposeLimitsFor(end),
-    forward: context.settings.live.forwardWrites,
-  };
+  return { ...proposeLimitsFor(end), forward: context.settings.live.forwardWrites };
 }
 
 /**

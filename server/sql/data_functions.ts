@@ -1,26 +1,8 @@
 import { byteStringToBytes } from "../../raft/node/mod.ts";
-import {
-  decodeKvResult,
-  encodeKvOperation,
-  type KvOperation,
-  type KvResult,
-} from "../kv/operation.ts";
-import {
-  appendToLog,
-  KV,
-  REPLICATED_LOG,
-  termAtPosition,
-} from "../kv/state.ts";
-import {
-  type CallDeadline,
-  Problem,
-  proposeLimitsFor,
-} from "../platform/http/problem.ts";
-import {
-  type BridgeContext,
-  type BridgeOperation,
-  proposeOptions,
-} from "./context.ts";
+import { decodeKvResult, encodeKvOperation, type KvOperation, type KvResult } from "../kv/operation.ts";
+import { appendToLog, KV, REPLICATED_LOG, termAtPosition } from "../kv/state.ts";
+import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
+import { type BridgeContext, type BridgeOperation, proposeOptions } from "./context.ts";
 import { targetTableOf } from "./executor.ts";
 import {
   findSqlOperation,
@@ -54,18 +36,12 @@ const RUN_WAIT_MS = 55_000;
 
 type Done = Exclude<KvResult, { type: "refused" }>;
 
-async function change(
-  context: BridgeContext,
-  operation: KvOperation,
-  end: CallDeadline,
-): Promise<Done> {
+async function change(context: BridgeContext, operation: KvOperation, end: CallDeadline): Promise<Done> {
   const { node } = context;
   node.requireMember();
   const options = proposeOptions(context, end);
   const data = encodeKvOperation(operation);
-  const result = decodeKvResult(
-    await node.proposer.propose(KV, data, options),
-  );
+  const result = decodeKvResult(await node.proposer.propose(KV, data, options));
   if (result.type !== "refused") return result;
   const code = result.reason === "full" ? "busy" : "bad_request";
   throw new Problem(code, result.message);
@@ -74,9 +50,7 @@ async function change(
 /** Returns the key argument; null if it is NULL or empty. */
 function keyOf(args: readonly BridgeArgument[]): string | null {
   const key = args[0] ?? null;
-  return key === null || key === ""
-    ? null
-    : encodeSqlText(requireTextArgument(args, 0, "key"));
+  return key === null || key === "" ? null : encodeSqlText(requireTextArgument(args, 0, "key"));
 }
 
 function stats(context: BridgeContext): Record<string, number> {
@@ -117,13 +91,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     if (key === null || (args[1] ?? null) === null) return false;
     const value = encodeSqlText(requireTextArgument(args, 1, "value"));
     const atMs = Date.now();
-    const set = {
-      type: "put",
-      key,
-      value,
-      returnPrevious: false,
-      atMs,
-    } as const;
+    const set = { type: "put", key, value, returnPrevious: false, atMs } as const;
     await change(context, set, end);
     context.counts.puts += 1;
     return true;
@@ -134,20 +102,12 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     const { node } = context;
     const record = await node.read(() => node.state(KV).get(key));
     context.counts.gets += 1;
-    return record === null ? null : requireText(
-      byteStringToBytes(record.value),
-      `The value of "${args[0]}"`,
-    );
+    return record === null ? null : requireText(byteStringToBytes(record.value), `The value of "${args[0]}"`);
   },
   pgraft_kv_delete: async (context, args, end) => {
     const key = keyOf(args);
     if (key === null) return false;
-    const result = await change(context, {
-      type: "delete",
-      key,
-      rangeEnd: "",
-      returnPrevious: false,
-    }, end);
+    const result = await change(context, { type: "delete", key, rangeEnd: "", returnPrevious: false }, end);
     context.counts.deletes += 1;
     return result.type === "delete" && result.deleted > 0;
   },
@@ -159,9 +119,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return await node.read(() => node.state(KV).get(key) !== null);
   },
   pgraft_kv_list_keys: async ({ node }) => {
-    const keys = await node.read(() =>
-      node.state(KV).list(EVERYTHING, { limit: MAX_KEYS }).records
-    );
+    const keys = await node.read(() => node.state(KV).list(EVERYTHING, { limit: MAX_KEYS }).records);
     return JSON.stringify(keys.map(({ key }) => formatTextOrHex(key)));
   },
   pgraft_kv_get_stats: (context) => [stats(context)],
@@ -176,11 +134,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     return true;
   },
   pgraft_kv_reset: async (context, _args, end) => {
-    await change(context, {
-      type: "delete",
-      ...EVERYTHING,
-      returnPrevious: false,
-    }, end);
+    await change(context, { type: "delete", ...EVERYTHING, returnPrevious: false }, end);
     return true;
   },
   kv_status: listHere,
@@ -188,11 +142,7 @@ export const KV_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   endpoint_hashkv: ({ node }) => {
     node.status();
     const kv = node.state(KV);
-    return [{
-      endpoint: node.apiAddress,
-      hash: kv.digest(),
-      hash_revision: kv.revision(),
-    }];
+    return [{ endpoint: node.apiAddress, hash: kv.digest(), hash_revision: kv.revision() }];
   },
   snapshot_status: ({ node }) => {
     node.status();
@@ -213,11 +163,7 @@ interface Entry {
   readonly data: string;
 }
 
-async function append(
-  context: BridgeContext,
-  text: string,
-  end: CallDeadline,
-): Promise<true> {
+async function append(context: BridgeContext, text: string, end: CallDeadline): Promise<true> {
   const { node } = context;
   try {
     node.requireMember();
@@ -237,10 +183,7 @@ async function append(
   return true;
 }
 
-async function readEntry(
-  { node }: BridgeContext,
-  index: number,
-): Promise<Entry> {
+async function readEntry({ node }: BridgeContext, index: number): Promise<Entry> {
   const { log } = node.state(REPLICATED_LOG);
   const read = await node.read(() => ({
     data: log.read(index),
@@ -249,35 +192,18 @@ async function readEntry(
     last: log.lastPosition(),
   }));
   if (!read.data) {
-    throw new SqlProblem(
-      "P0002",
-      `invalid log index ${index}: entries ${read.first} to ${read.last} are there`,
-    );
+    throw new SqlProblem("P0002", `invalid log index ${index}: entries ${read.first} to ${read.last} are there`);
   }
-  return {
-    index,
-    term: read.term,
-    data: requireText(read.data, `Entry ${index}`),
-  };
+  return { index, term: read.term, data: requireText(read.data, `Entry ${index}`) };
 }
 
-async function committed(
-  { node }: BridgeContext,
-  index: number,
-): Promise<true> {
+async function committed({ node }: BridgeContext, index: number): Promise<true> {
   node.requireMember();
   const { log } = node.state(REPLICATED_LOG);
   const never = new AbortController().signal;
-  const isThere = await node.waitFor(
-    () => log.lastPosition() >= index,
-    COMMIT_WAIT_MS,
-    never,
-  );
+  const isThere = await node.waitFor(() => log.lastPosition() >= index, COMMIT_WAIT_MS, never);
   if (isThere) return true;
-  throw new SqlProblem(
-    "P0002",
-    `invalid log index ${index}: the newest entry here is ${log.lastPosition()}`,
-  );
+  throw new SqlProblem("P0002", `invalid log index ${index}: the newest entry here is ${log.lastPosition()}`);
 }
 
 function positionOf(args: readonly BridgeArgument[]): number {
@@ -286,21 +212,16 @@ function positionOf(args: readonly BridgeArgument[]): number {
 
 /** The operations on the replicated log. */
 export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
-  pgraft_append_log: (context, args, end) =>
-    append(context, requireTextArgument(args, 0, "data"), end),
+  pgraft_append_log: (context, args, end) => append(context, requireTextArgument(args, 0, "data"), end),
   pgraft_log_append: async (context, args, end) => {
     const term = requireNumberArgument(args, 0, "term");
     const now = context.node.status().term;
     if (term !== now) {
-      throw new Problem(
-        "conflict",
-        `invalid term ${term}: the present one is ${now}`,
-      );
+      throw new Problem("conflict", `invalid term ${term}: the present one is ${now}`);
     }
     return await append(context, requireTextArgument(args, 1, "data"), end);
   },
-  pgraft_read_log: async (context, args) =>
-    JSON.stringify(await readEntry(context, positionOf(args))),
+  pgraft_read_log: async (context, args) => JSON.stringify(await readEntry(context, positionOf(args))),
   pgraft_log_get_entry: async (context, args) => {
     const { index, term, data } = await readEntry(context, positionOf(args));
     return `Index: ${index}, Term: ${term}, Timestamp: none, Data: ${data}, Committed: true, Applied: true`;
@@ -311,9 +232,7 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     const last = node.state(REPLICATED_LOG).log.lastPosition();
     return JSON.stringify({
       last_log_index: last,
-      last_log_term: last === 0
-        ? 0
-        : termAtPosition(node.state(REPLICATED_LOG).terms, last),
+      last_log_term: last === 0 ? 0 : termAtPosition(node.state(REPLICATED_LOG).terms, last),
       commit_index: last,
     });
   },
@@ -360,10 +279,7 @@ function indexOf(args: readonly BridgeArgument[]): number {
 }
 
 function unknown(index: number): SqlProblem {
-  return new SqlProblem(
-    "P0002",
-    `There is no operation ${index}, or it is no longer retained`,
-  );
+  return new SqlProblem("P0002", `There is no operation ${index}, or it is no longer retained`);
 }
 
 /** The operations for replicated SQL. */
@@ -377,9 +293,7 @@ export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       role: requireTextArgument(args, 3, "role"),
     });
 
-    return submissionIndex(
-      await node.proposer.propose(SQL_QUEUE, command, proposeLimitsFor(end)),
-    );
+    return submissionIndex(await node.proposer.propose(SQL_QUEUE, command, proposeLimitsFor(end)));
   },
   log_index_mapping: ({ node }) => {
     node.requireJoined();
@@ -390,12 +304,7 @@ export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
         raft_index: index,
         operation_type: kind,
         target_table: targetTableOf(sql),
-        operation_data: {
-          sql: redactSqlLiterals(sql),
-          database,
-          role,
-          epoch: outcome.epoch,
-        },
+        operation_data: { sql: redactSqlLiterals(sql), database, role, epoch: outcome.epoch },
         applied_at: isoTime(outcome.atMs),
       }];
     });
@@ -403,12 +312,7 @@ export const EXECUTE_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_execute_wait: async ({ node }, args) => {
     const index = indexOf(args);
     const never = new AbortController().signal;
-    const operation = await waitForSqlOperation(
-      node,
-      index,
-      RUN_WAIT_MS,
-      never,
-    );
+    const operation = await waitForSqlOperation(node, index, RUN_WAIT_MS, never);
     if (!operation) throw unknown(index);
     return [operationToJson(operation)];
   },

@@ -1,33 +1,10 @@
-import {
-  SQL_FUNCTIONS,
-  SQL_VIEWS,
-  type SqlField,
-  type SqlFunction,
-  type SqlType,
-} from "../../pg/sql/mod.ts";
+import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlFunction, type SqlType } from "../../pg/sql/mod.ts";
 import type { CallDeadline } from "../platform/http/problem.ts";
-import {
-  FAILOVER_OPERATIONS,
-  GROUP_VIEWS,
-  HEALTH_OPERATIONS,
-  STATE_OPERATIONS,
-} from "./cluster_functions.ts";
-import type {
-  BridgeContext,
-  BridgeOperation,
-  PendingSqlCall,
-} from "./context.ts";
-import {
-  EXECUTE_OPERATIONS,
-  KV_OPERATIONS,
-  LOG_OPERATIONS,
-} from "./data_functions.ts";
+import { FAILOVER_OPERATIONS, GROUP_VIEWS, HEALTH_OPERATIONS, STATE_OPERATIONS } from "./cluster_functions.ts";
+import type { BridgeContext, BridgeOperation, PendingSqlCall } from "./context.ts";
+import { EXECUTE_OPERATIONS, KV_OPERATIONS, LOG_OPERATIONS } from "./data_functions.ts";
 import { MEMBER_OPERATIONS, MEMBER_VIEWS } from "./member_functions.ts";
-import {
-  type BridgeArgument,
-  type BridgeStatement,
-  SqlProblem,
-} from "./statement.ts";
+import { type BridgeArgument, type BridgeStatement, SqlProblem } from "./statement.ts";
 
 /** A result set: column names, and rows as text. */
 interface ResultSet {
@@ -45,27 +22,23 @@ interface SqlCaller {
 }
 
 /** All operations by name. */
-export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(
-  Object.entries({
-    ...STATE_OPERATIONS,
-    ...MEMBER_OPERATIONS,
-    ...MEMBER_VIEWS,
-    ...GROUP_VIEWS,
-    ...LOG_OPERATIONS,
-    ...KV_OPERATIONS,
-    ...HEALTH_OPERATIONS,
-    ...FAILOVER_OPERATIONS,
-    ...EXECUTE_OPERATIONS,
-  }),
-);
+export const BRIDGE_OPERATIONS: ReadonlyMap<string, BridgeOperation> = new Map(Object.entries({
+  ...STATE_OPERATIONS,
+  ...MEMBER_OPERATIONS,
+  ...MEMBER_VIEWS,
+  ...GROUP_VIEWS,
+  ...LOG_OPERATIONS,
+  ...KV_OPERATIONS,
+  ...HEALTH_OPERATIONS,
+  ...FAILOVER_OPERATIONS,
+  ...EXECUTE_OPERATIONS,
+}));
 
 const CHANGING: ReadonlySet<string> = new Set([
   // Called from a function that has its own SQL body.
   "pgraft_execute",
   ...SQL_FUNCTIONS.flatMap(({ implementation }) =>
-    implementation.kind === "call" && implementation.changes
-      ? [implementation.operation]
-      : []
+    implementation.kind === "call" && implementation.changes ? [implementation.operation] : []
   ),
 ]);
 
@@ -74,8 +47,7 @@ export function isMutatingStatement(statement: BridgeStatement): boolean {
   if (statement.kind === "call") return CHANGING.has(statement.operation);
   if (statement.kind !== "select") return false;
   return SQL_FUNCTIONS.some(({ name, implementation }) =>
-    name === statement.name && implementation.kind === "call" &&
-    implementation.changes
+    name === statement.name && implementation.kind === "call" && implementation.changes
   );
 }
 
@@ -98,12 +70,7 @@ export async function executeStatement(
   if (caller.principal !== "extension") {
     throw new SqlProblem("42501", "Only the extension may use CALL");
   }
-  const result = await run(
-    context,
-    statement.operation,
-    statement.arguments,
-    caller.end,
-  );
+  const result = await run(context, statement.operation, statement.arguments, caller.end);
   const json = Array.isArray(result) ? { rows: result } : { value: result };
   return { columns: ["answer"], rows: [[asciiJson(json)]] };
 }
@@ -153,17 +120,11 @@ async function executeSelect(
     if (principal === "monitor" && view.access === "admin") {
       throw new SqlProblem("42501", `Only pgraft_admin may read ${name}`);
     }
-    return toResultSet(
-      view.columns,
-      await run(context, view.operation, [], end),
-    );
+    return toResultSet(view.columns, await run(context, view.operation, [], end));
   }
   const row = SQL_FUNCTIONS.find((one) => one.name === name && fits(one, args));
   if (!row) {
-    throw new SqlProblem(
-      "42883",
-      `There is no function ${name} that takes these values`,
-    );
+    throw new SqlProblem("42883", `There is no function ${name} that takes these values`);
   }
   if (principal === "monitor" && row.access === "admin") {
     throw new SqlProblem("42501", `Only pgraft_admin may call ${name}`);
@@ -173,15 +134,10 @@ async function executeSelect(
     throw new SqlProblem("0A000", implementation.why, implementation.instead);
   }
   if (implementation.kind === "body") {
-    throw new SqlProblem(
-      "0A000",
-      `${name} needs a database: call it in PostgreSQL`,
-    );
+    throw new SqlProblem("0A000", `${name} needs a database: call it in PostgreSQL`);
   }
   const result = await run(context, implementation.operation, args, end);
-  return returns.kind === "rows"
-    ? toResultSet(returns.columns, result)
-    : { columns: [name], rows: [[asText(result)]] };
+  return returns.kind === "rows" ? toResultSet(returns.columns, result) : { columns: [name], rows: [[asText(result)]] };
 }
 
 function fits(row: SqlFunction, args: readonly BridgeArgument[]): boolean {
@@ -189,9 +145,7 @@ function fits(row: SqlFunction, args: readonly BridgeArgument[]): boolean {
   if (args.length > fields.length) return false;
   return fields.every(({ type, default: fallback }, i) => {
     const value = args[i];
-    return value === undefined
-      ? fallback !== undefined
-      : value === null || isOf(value, type);
+    return value === undefined ? fallback !== undefined : value === null || isOf(value, type);
   });
 }
 
@@ -214,9 +168,7 @@ function toResultSet(columns: readonly SqlField[], result: unknown): ResultSet {
   const rows = Array.isArray(result) ? result : [];
   return {
     columns: columns.map(({ name }) => name),
-    rows: rows.map((row: Record<string, unknown>) =>
-      columns.map(({ name }) => asText(row[name]))
-    ),
+    rows: rows.map((row: Record<string, unknown>) => columns.map(({ name }) => asText(row[name]))),
   };
 }
 

@@ -1,33 +1,11 @@
-import {
-  backoffMs,
-  createWaker,
-  messageOf,
-  pause,
-  present,
-  quoteIdentifier,
-  type Waker,
-} from "../../base/mod.ts";
-import {
-  type DedicatedConnection,
-  type Instance,
-  InstanceError,
-  OPERATION_ROLE,
-} from "../../pg/instance/mod.ts";
+import { backoffMs, createWaker, messageOf, pause, present, quoteIdentifier, type Waker } from "../../base/mod.ts";
+import { type DedicatedConnection, type Instance, InstanceError, OPERATION_ROLE } from "../../pg/instance/mod.ts";
 import { RAFT_OPERATION_KINDS } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { ownOpenEpoch } from "../ha/state.ts";
 import { logger } from "../platform/observe/logger.ts";
-import {
-  nextSqlOperation,
-  SQL_QUEUE,
-  type SqlOperation,
-  type SqlOutcome,
-} from "./queue.ts";
-import {
-  errorWithoutValues,
-  normalizeStatements,
-  redactSqlLiterals,
-} from "./statements.ts";
+import { nextSqlOperation, SQL_QUEUE, type SqlOperation, type SqlOutcome } from "./queue.ts";
+import { errorWithoutValues, normalizeStatements, redactSqlLiterals } from "./statements.ts";
 
 /** The retry delay after an attempt with an unknown outcome. It doubles with each attempt. */
 const RETRY = { firstMs: 100, maxMs: 2000 };
@@ -60,18 +38,13 @@ const END_TIMEOUT_MS = 2000;
 
 /** A role of the extension that may mark operations as run. */
 const MARKER_ROLE = "pgraft_executor";
-const NAME = String
-  .raw`(?:"(?:[^"]|"")*"|[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*)`;
+const NAME = String.raw`(?:"(?:[^"]|"")*"|[A-Za-z_\u0080-\uffff][\w$\u0080-\uffff]*)`;
 
 /** Longer SQL is not parsed: a view shows a thousand operations at once. */
 const MAX_CHARACTERS = 4096;
 
 /** Runs a statement on an open connection. */
-type Query = <T>(
-  text: string,
-  params?: readonly unknown[],
-  timeoutMs?: number,
-) => Promise<T[]>;
+type Query = <T>(text: string, params?: readonly unknown[], timeoutMs?: number) => Promise<T[]>;
 
 /** Runs replicated SQL while this node is the primary, one operation after the other, until the node stops. */
 export class SqlExecutor {
@@ -111,9 +84,7 @@ export class SqlExecutor {
         failures = 0;
       } catch (error) {
         if (signal.aborted) return;
-        LOG.info("Retrying a replicated SQL operation", {
-          reason: messageOf(error),
-        });
+        LOG.info("Retrying a replicated SQL operation", { reason: messageOf(error) });
         await pause(clock, backoffMs(++failures, RETRY), signal);
       }
     }
@@ -121,8 +92,7 @@ export class SqlExecutor {
 
   #next(): SqlOperation | null {
     const { node } = this.#ha;
-    const mayRun = node.hasJoined && !node.signal.aborted &&
-      ownOpenEpoch(node) !== 0;
+    const mayRun = node.hasJoined && !node.signal.aborted && ownOpenEpoch(node) !== 0;
     return mayRun ? nextSqlOperation(node.state(SQL_QUEUE)) : null;
   }
 
@@ -152,11 +122,7 @@ export class SqlExecutor {
    */
   async #runOnce(operation: SqlOperation): Promise<SqlAttemptResult> {
     try {
-      const verdict = await this.#connect(
-        operation,
-        { isForUsers: false },
-        (own) => this.#attempt(own, operation),
-      );
+      const verdict = await this.#connect(operation, { isForUsers: false }, (own) => this.#attempt(own, operation));
       // An earlier attempt may have committed without any standby's confirmation.
       if (verdict.state === "done") {
         await this.#instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
@@ -169,15 +135,10 @@ export class SqlExecutor {
     }
   }
 
-  async #attempt(
-    own: Query,
-    operation: SqlOperation,
-  ): Promise<SqlAttemptResult> {
+  async #attempt(own: Query, operation: SqlOperation): Promise<SqlAttemptResult> {
     const { index, database, role } = operation;
     const { breaks } = this.#current;
-    const [{ there = 0, trusted = 0 } = {}] = await own<
-      { there?: number; trusted?: number }
-    >(USED_OBJECTS);
+    const [{ there = 0, trusted = 0 } = {}] = await own<{ there?: number; trusted?: number }>(USED_OBJECTS);
     if (there > trusted) {
       return failed(
         "3F000",
@@ -185,16 +146,10 @@ export class SqlExecutor {
       );
     }
     if (there !== USED_OBJECT_COUNT) {
-      return failed(
-        "3F000",
-        `The extension pgraft is not in the database "${database}": create it there`,
-      );
+      return failed("3F000", `The extension pgraft is not in the database "${database}": create it there`);
     }
     await removeOperationRole(own);
-    const [row] = await own<{ isSuper: boolean | null; applied: boolean }>(
-      READINESS,
-      [index, role],
-    );
+    const [row] = await own<{ isSuper: boolean | null; applied: boolean }>(READINESS, [index, role]);
     const { isSuper, applied } = present(row, "PostgreSQL's answer");
     if (applied) return DONE;
     // Only now is it certain that no earlier attempt has committed or still can.
@@ -205,15 +160,15 @@ export class SqlExecutor {
     try {
       await makeOperationRole(own, operation, isSuper);
       // The token is needed to mark the operation as applied. The user's statements never see it.
-      const [secret] = await own<{ token: string }>(
-        "select pgraft._operation_token($1::pg_catalog.int8) as token",
-        [index],
-      );
+      const [secret] = await own<{ token: string }>("select pgraft._operation_token($1::pg_catalog.int8) as token", [
+        index,
+      ]);
       const { token } = present(secret, "token");
-      return await this.#connect(operation, {
-        user: OPERATION_ROLE,
-        isForUsers: true,
-      }, (session) => runStatements(session, operation, token));
+      return await this.#connect(
+        operation,
+        { user: OPERATION_ROLE, isForUsers: true },
+        (session) => runStatements(session, operation, token),
+      );
     } catch (error) {
       // If the server is gone, this query throws too, and the attempt is not counted.
       await own("select");
@@ -222,9 +177,7 @@ export class SqlExecutor {
     } finally {
       await removeOperationRole(own).catch((error) => {
         // The next attempt removes the role first.
-        LOG.debug("Could not drop the login role of an SQL operation", {
-          reason: messageOf(error),
-        });
+        LOG.debug("Could not drop the login role of an SQL operation", { reason: messageOf(error) });
       });
     }
   }
@@ -248,9 +201,7 @@ export class SqlExecutor {
     });
     this.#open.add(connection);
     try {
-      return await use((text, params = [], timeoutMs = OWN_TIMEOUT_MS) =>
-        connection.run(text, params, timeoutMs)
-      );
+      return await use((text, params = [], timeoutMs = OWN_TIMEOUT_MS) => connection.run(text, params, timeoutMs));
     } finally {
       this.#open.delete(connection);
       await connection.end();
@@ -266,19 +217,14 @@ function failed(sqlState: string, message: string): SqlAttemptResult {
 }
 
 function sqlStateOf(error: unknown): string {
-  const isNamed = error instanceof InstanceError &&
-    error.code === "query_failed";
+  const isNamed = error instanceof InstanceError && error.code === "query_failed";
   return isNamed ? error.sqlState ?? "" : "";
 }
 
 function failureBy(error: unknown, { index }: SqlOperation): SqlAttemptResult {
   const sqlState = sqlStateOf(error);
-  const text = messageOf(error).replace(/^PostgreSQL refused: /, "")
-    .replace(` (SQLSTATE ${sqlState})`, "");
-  return failed(
-    sqlState || QUERY_CANCELED,
-    errorWithoutValues(text) || `Operation ${index} failed`,
-  );
+  const text = messageOf(error).replace(/^PostgreSQL refused: /, "").replace(` (SQLSTATE ${sqlState})`, "");
+  return failed(sqlState || QUERY_CANCELED, errorWithoutValues(text) || `Operation ${index} failed`);
 }
 
 /** Checks the owners of the extension objects that the agent uses. The database's owner could have forged them. */
@@ -317,16 +263,12 @@ async function runStatements(
 ): Promise<SqlAttemptResult> {
   const name = quoteIdentifier(role);
   await own(`begin; ${OWN_PATH}`);
-  await own("select pg_catalog.set_config('pgraft.operation', $1, true)", [
-    sql,
-  ]);
+  await own("select pg_catalog.set_config('pgraft.operation', $1, true)", [sql]);
   await own(`set local search_path to default; set local role ${name}`);
   await own(RUN_STATEMENTS, [], STATEMENT_TIMEOUT_MS + GRACE_MS);
   // The login role will be dropped, so reassign objects created after RESET ROLE to the operation's role.
-  await own(
-    `set local role none; ${OWN_PATH}; set local synchronous_commit = on;
-     reassign owned by ${OPERATION_ROLE} to ${name}; drop owned by ${OPERATION_ROLE}`,
-  );
+  await own(`set local role none; ${OWN_PATH}; set local synchronous_commit = on;
+     reassign owned by ${OPERATION_ROLE} to ${name}; drop owned by ${OPERATION_ROLE}`);
   await own(
     "select pgraft._mark_applied($1::pg_catalog.int8, $2::pg_catalog.int8, $3::pg_catalog.int4, $4::pg_catalog.text)",
     [index, term, RAFT_OPERATION_KINDS.indexOf(kind), token],
@@ -393,15 +335,12 @@ async function endFormerRuns(own: Query): Promise<void> {
  * @param own A superuser's session.
  * @throws {Error} If a session has not terminated.
  */
-async function removeOperationRole(
-  own: Query,
-): Promise<void> {
+async function removeOperationRole(own: Query): Promise<void> {
   await endFormerRuns(own);
   try {
     await own(`drop role if exists ${OPERATION_ROLE}`);
   } catch (error) {
-    const hasObjects = error instanceof InstanceError &&
-      error.sqlState === "2BP01";
+    const hasObjects = error instanceof InstanceError && error.sqlState === "2BP01";
     if (!hasObjects) throw error;
     await retireRole(own);
   }
@@ -409,11 +348,9 @@ async function removeOperationRole(
 
 async function retireRole(own: Query): Promise<void> {
   const name = `pgraft_left_${crypto.randomUUID().slice(0, 8)}`;
-  await own(
-    `${REVOKE_ALL};
+  await own(`${REVOKE_ALL};
      alter role ${OPERATION_ROLE} nologin nosuperuser;
-     alter role ${OPERATION_ROLE} rename to ${name}`,
-  );
+     alter role ${OPERATION_ROLE} rename to ${name}`);
   LOG.warning(
     "Statements of an operation left objects that belong to no user: look at them with DROP OWNED BY or REASSIGN OWNED BY",
     { role: name },
@@ -426,18 +363,10 @@ async function retireRole(own: Query): Promise<void> {
  *
  * @param own A superuser's session in the operation's database.
  */
-async function makeOperationRole(
-  own: Query,
-  { role }: SqlOperation,
-  isSuper: boolean,
-): Promise<void> {
-  const lent = isSuper
-    ? MARKER_ROLE
-    : `${MARKER_ROLE}, ${quoteIdentifier(role)}`;
-  await own(
-    `create role ${OPERATION_ROLE} login ${isSuper ? "superuser" : ""};
-     grant ${lent} to ${OPERATION_ROLE}`,
-  );
+async function makeOperationRole(own: Query, { role }: SqlOperation, isSuper: boolean): Promise<void> {
+  const lent = isSuper ? MARKER_ROLE : `${MARKER_ROLE}, ${quoteIdentifier(role)}`;
+  await own(`create role ${OPERATION_ROLE} login ${isSuper ? "superuser" : ""};
+     grant ${lent} to ${OPERATION_ROLE}`);
   await own(COPY_SETTINGS, [role, QUIET_SETTINGS.join(",")]);
 }
 
@@ -479,8 +408,7 @@ const HEADS: readonly string[] = [
 /** Matches the table name, but neither a keyword before it nor the first name of a list. */
 const TARGET = new RegExp(
   `^(?:${HEADS.join("|")})(?!(?:if|only|table) )` +
-    String
-      .raw`(${NAME}(?: ?\. ?${NAME})*)(?! ?[\w$."\u0080-\uffff]*,)(?![\w$"\u0080-\uffff]| ?\.)`,
+    String.raw`(${NAME}(?: ?\. ?${NAME})*)(?! ?[\w$."\u0080-\uffff]*,)(?![\w$"\u0080-\uffff]| ?\.)`,
   "i",
 );
 

@@ -1,20 +1,7 @@
 import { join } from "node:path";
-import {
-  backoffMs,
-  messageOf,
-  readTextFileIfExists,
-  TaskQueue,
-} from "../../base/mod.ts";
-import {
-  type DedicatedConnection,
-  type Instance,
-  InstanceError,
-} from "../../pg/instance/mod.ts";
-import {
-  EXTENSION_VERSION,
-  extensionFiles,
-  plainSql,
-} from "../../pg/sql/mod.ts";
+import { backoffMs, messageOf, readTextFileIfExists, TaskQueue } from "../../base/mod.ts";
+import { type DedicatedConnection, type Instance, InstanceError } from "../../pg/instance/mod.ts";
+import { EXTENSION_VERSION, extensionFiles, plainSql } from "../../pg/sql/mod.ts";
 import { ownOpenEpoch } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -35,11 +22,7 @@ const LOG = logger("extension");
 
 type ExtensionFilesResult =
   /** The files of this version, or of a newer one, are in place. */
-  | {
-    readonly kind: "installed" | "newer";
-    readonly directory: string;
-    readonly version: string;
-  }
+  | { readonly kind: "installed" | "newer"; readonly directory: string; readonly version: string }
   /** The directory is not writable. */
   | {
     readonly kind: "not_writable";
@@ -76,14 +59,10 @@ export function compareVersions(a: string, b: string): number {
  *
  * @param directory PostgreSQL's extension directory.
  */
-export async function writeExtensionFiles(
-  directory: string,
-): Promise<ExtensionFilesResult> {
+export async function writeExtensionFiles(directory: string): Promise<ExtensionFilesResult> {
   const there = await readTextFileIfExists(join(directory, "pgraft.control"));
   const version = /^default_version\s*=\s*'([\d.]+)'/m.exec(there ?? "")?.[1];
-  if (
-    version !== undefined && compareVersions(version, EXTENSION_VERSION) > 0
-  ) {
+  if (version !== undefined && compareVersions(version, EXTENSION_VERSION) > 0) {
     return { kind: "newer", directory, version };
   }
   try {
@@ -159,10 +138,7 @@ export async function installExtension(
       // Do not wait for standbys: if a failover loses this commit, the next primary installs again.
       settings: { synchronous_commit: "local", lock_timeout: LOCK_TIMEOUT },
     });
-    return {
-      files,
-      ...await createIfMissing(connection).finally(() => connection.end()),
-    };
+    return { files, ...await createIfMissing(connection).finally(() => connection.end()) };
   } catch (error) {
     if (!(error instanceof InstanceError)) throw error;
     throw new Problem("conflict", error.message, { cause: error });
@@ -170,9 +146,7 @@ export async function installExtension(
 }
 
 /** Installs the extension's files where this node's server looks for them. */
-async function installFilesForInstance(
-  instance: Instance,
-): Promise<ExtensionFilesResult> {
+async function installFilesForInstance(instance: Instance): Promise<ExtensionFilesResult> {
   const rows = await instance.query<{ setting: string }>(
     "select setting from pg_catalog.pg_config where name = 'SHAREDIR'",
   );
@@ -184,14 +158,8 @@ async function installFilesForInstance(
   return { kind: "not_writable", directory: shareDir, why, version: null };
 }
 
-async function createIfMissing(
-  connection: DedicatedConnection,
-): Promise<ExtensionCreateResult> {
-  const [installed] = await connection.run<InstalledState>(
-    INSTALLED_STATE_QUERY,
-    [],
-    STATEMENT_TIMEOUT_MS,
-  );
+async function createIfMissing(connection: DedicatedConnection): Promise<ExtensionCreateResult> {
+  const [installed] = await connection.run<InstalledState>(INSTALLED_STATE_QUERY, [], STATEMENT_TIMEOUT_MS);
   if (!installed || installed.inRecovery) {
     return { action: "standby", form: null, version: null };
   }
@@ -203,24 +171,16 @@ async function createIfMissing(
     return acceptInstalled("plain", version);
   }
   const version = EXTENSION_VERSION;
-  const isOffered = installed.offered !== null &&
-    compareVersions(installed.offered, version) >= 0;
+  const isOffered = installed.offered !== null && compareVersions(installed.offered, version) >= 0;
   await connection.run(
     isOffered ? `CREATE EXTENSION pgraft VERSION '${version}'` : plainSql(),
     [],
     STATEMENT_TIMEOUT_MS,
   );
-  return {
-    action: "created",
-    form: isOffered ? "extension" : "plain",
-    version,
-  };
+  return { action: "created", form: isOffered ? "extension" : "plain", version };
 }
 
-function acceptInstalled(
-  form: "extension" | "plain",
-  version: string,
-): ExtensionCreateResult {
+function acceptInstalled(form: "extension" | "plain", version: string): ExtensionCreateResult {
   const age = compareVersions(version, EXTENSION_VERSION);
   if (age >= 0) return { action: age > 0 ? "newer" : "current", form, version };
   const drop = form === "plain" ? "SCHEMA pgraft CASCADE" : "EXTENSION pgraft";
@@ -265,10 +225,7 @@ export class ExtensionInstaller {
     const epoch = ownOpenEpoch(this.#node);
     if (epoch <= this.#doneEpoch) return;
     try {
-      const { action, form, version, files } = await installExtension(
-        this.#instance,
-        CONTROL_DATABASE,
-      );
+      const { action, form, version, files } = await installExtension(this.#instance, CONTROL_DATABASE);
       if (action === "standby") {
         throw new Error("The server is still a standby");
       }
@@ -283,9 +240,7 @@ export class ExtensionInstaller {
       this.#doneEpoch = epoch;
       this.#failures = 0;
     } catch (error) {
-      LOG.warning("Could not install the extension; retrying", {
-        reason: messageOf(error),
-      });
+      LOG.warning("Could not install the extension; retrying", { reason: messageOf(error) });
       this.#tasks.after(backoffMs(++this.#failures, RETRY), this.#create);
     }
   };
@@ -293,23 +248,17 @@ export class ExtensionInstaller {
   readonly #installFiles = async (): Promise<void> => {
     if (this.#hasFiles) return;
     try {
-      const { kind, directory, version } = await installFilesForInstance(
-        this.#instance,
-      );
+      const { kind, directory, version } = await installFilesForInstance(this.#instance);
       this.#hasFiles = true;
       if (kind !== "not_writable") return;
       const way = `as root, run pgraft ctl extension files ${directory}`;
       if (version === null) {
-        LOG.info(
-          `The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`,
-        );
+        LOG.info(`The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`);
       } else {LOG.warning(
           `The extension's files are of version ${version}, and this node may not replace them by those of ${EXTENSION_VERSION}; ${way}`,
         );}
     } catch (error) {
-      LOG.debug("Could not install the extension's files yet", {
-        reason: messageOf(error),
-      });
+      LOG.debug("Could not install the extension's files yet", { reason: messageOf(error) });
     }
   };
 }

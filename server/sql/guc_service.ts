@@ -1,18 +1,9 @@
-import {
-  formatHostPort,
-  type HostPort,
-  messageOf,
-  TaskQueue,
-} from "../../base/mod.ts";
+import { formatHostPort, type HostPort, messageOf, TaskQueue } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { ownOpenEpoch } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { LOG_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
-import {
-  BOOLEAN_TYPE,
-  integerType,
-  type SettingType,
-} from "../platform/config/value_types.ts";
+import { BOOLEAN_TYPE, integerType, type SettingType } from "../platform/config/value_types.ts";
 import { logger, type LogLevel } from "../platform/observe/logger.ts";
 import { RAFT_TIMING, validateRaftTiming } from "../platform/state/parts.ts";
 
@@ -62,11 +53,7 @@ type Guc =
   }
   & (
     /** It changes at a reload: on this node, or on all nodes by an entry of the Raft log. */
-    | {
-      readonly kind: "live" | "cluster";
-      readonly key: keyof LiveSettings;
-      readonly type: SettingType<unknown>;
-    }
+    | { readonly kind: "live" | "cluster"; readonly key: keyof LiveSettings; readonly type: SettingType<unknown> }
     /** A change is refused: it is set in pgraft.conf, only shows the current state, or is ignored. */
     | { readonly kind: "restart" | "shown" | "inert"; readonly why: string }
   );
@@ -87,51 +74,23 @@ function fromFile(
   value: (config: NodeConfig) => string | number,
   description: string,
 ): Guc {
-  const why =
-    `it needs a restart: set ${where} of pgraft.conf, and restart pgraft serve`;
-  return {
-    name,
-    kind: "restart",
-    why,
-    description,
-    value: ({ config }) => value(config),
-  };
+  const why = `it needs a restart: set ${where} of pgraft.conf, and restart pgraft serve`;
+  return { name, kind: "restart", why, description, value: ({ config }) => value(config) };
 }
 
-function shown(
-  name: string,
-  why: string,
-  value: Guc["value"],
-  description: string,
-): Guc {
+function shown(name: string, why: string, value: Guc["value"], description: string): Guc {
   return { name, kind: "shown", why, description, value };
 }
 
-function ignored(
-  name: string,
-  value: string | number | boolean,
-  why: string,
-): Guc {
-  return {
-    name,
-    kind: "inert",
-    why,
-    description: "A legacy setting without effect",
-    value: () => value,
-  };
+function ignored(name: string, value: string | number | boolean, why: string): Guc {
+  return { name, kind: "inert", why, description: "A legacy setting without effect", value: () => value };
 }
 
 function withAliases(guc: Guc, ...names: string[]): Guc[] {
-  return [
-    guc,
-    ...names.map((name) => ({ ...guc, name, description: "The same" })),
-  ];
+  return [guc, ...names.map((name) => ({ ...guc, name, description: "The same" }))];
 }
 
-function urlOf(
-  { tlsCert }: { readonly tlsCert: string | null },
-  address: HostPort,
-): string {
+function urlOf({ tlsCert }: { readonly tlsCert: string | null }, address: HostPort): string {
   return `${tlsCert === null ? "http" : "https"}://${formatHostPort(address)}`;
 }
 
@@ -181,36 +140,16 @@ const GUCS: readonly Guc[] = [
     integerType({ min: 1, max: 10_000 }),
     "The most entries that a leader sends in one message",
   ),
-  reloadable(
-    "log_level",
-    "logLevel",
-    LOG_SETTINGS.level.type,
-    "The least severe events that the agent logs",
-  ),
+  reloadable("log_level", "logLevel", LOG_SETTINGS.level.type, "The least severe events that the agent logs"),
   reloadable(
     "health_period_ms",
     "healthPeriodMs",
     integerType({ min: 1000, max: MAX_PERIOD_MS }),
     "How often the agent checks the cluster's health",
   ),
-  reloadable(
-    "health_verbose",
-    "healthVerbose",
-    BOOLEAN_TYPE,
-    "Whether every health check is logged, not only changes",
-  ),
-  reloadable(
-    "metrics_enabled",
-    "metricsEnabled",
-    BOOLEAN_TYPE,
-    "Whether /metrics answers",
-  ),
-  reloadable(
-    "trace_enabled",
-    "traceEnabled",
-    BOOLEAN_TYPE,
-    "Whether each SQL call is logged with how long it took",
-  ),
+  reloadable("health_verbose", "healthVerbose", BOOLEAN_TYPE, "Whether every health check is logged, not only changes"),
+  reloadable("metrics_enabled", "metricsEnabled", BOOLEAN_TYPE, "Whether /metrics answers"),
+  reloadable("trace_enabled", "traceEnabled", BOOLEAN_TYPE, "Whether each SQL call is logged with how long it took"),
   reloadable(
     "forward_writes",
     "forwardWrites",
@@ -218,21 +157,8 @@ const GUCS: readonly Guc[] = [
     "Whether a follower forwards writes to the leader instead of returning an error",
   ),
 
-  fromFile(
-    "node_id",
-    "id in [node]",
-    ({ node }) => node.id,
-    "The number of this node",
-  ),
-  ...withAliases(
-    fromFile(
-      "node_name",
-      "name in [node]",
-      ({ node }) => node.name,
-      "The name of this node",
-    ),
-    "name",
-  ),
+  fromFile("node_id", "id in [node]", ({ node }) => node.id, "The number of this node"),
+  ...withAliases(fromFile("node_name", "name in [node]", ({ node }) => node.name, "The name of this node"), "name"),
   fromFile(
     "data_dir",
     "data_dir in [node]",
@@ -248,19 +174,9 @@ const GUCS: readonly Guc[] = [
     ),
     "node_ip",
   ),
-  fromFile(
-    "port",
-    "advertise in [raft]",
-    ({ raft }) => raft.advertise.port,
-    "The port by which peers reach this node",
-  ),
+  fromFile("port", "advertise in [raft]", ({ raft }) => raft.advertise.port, "The port by which peers reach this node"),
   ...withAliases(
-    fromFile(
-      "cluster_name",
-      "name in [cluster]",
-      ({ cluster }) => cluster.name,
-      "The name of the cluster",
-    ),
+    fromFile("cluster_name", "name in [cluster]", ({ cluster }) => cluster.name, "The name of the cluster"),
     "initial_cluster_token",
   ),
   fromFile(
@@ -288,12 +204,7 @@ const GUCS: readonly Guc[] = [
     "Where others reach this node's HTTP",
   ),
 
-  shown(
-    "cluster_size",
-    MEMBERS_WHY,
-    ({ members }) => members,
-    "How many members there are",
-  ),
+  shown("cluster_size", MEMBERS_WHY, ({ members }) => members, "How many members there are"),
   ...withAliases(
     shown("peers", MEMBERS_WHY, ({ peers }) => peers, "The members"),
     "cluster_addresses",
@@ -305,32 +216,15 @@ const GUCS: readonly Guc[] = [
     ({ isPrimary }) => isPrimary,
     "Whether this node is PostgreSQL's primary, soon after a change",
   ),
-  shown(
-    "enabled",
-    "to switch pgraft off, use pgraft ctl pause or stop its service",
-    () => true,
-    "Always on",
-  ),
+  shown("enabled", "to switch pgraft off, use pgraft ctl pause or stop its service", () => true, "Always on"),
 
   ignored("worker_enabled", true, NO_WORKER),
   ignored("worker_interval", 1000, NO_WORKER),
   ignored("go_library_path", "", NO_WORKER),
-  ignored(
-    "enable_auto_cluster_formation",
-    true,
-    "the nodes of [cluster] members always found it together",
-  ),
-  ignored(
-    "initial_cluster_state",
-    "new",
-    "set members in [cluster] to bootstrap a cluster, or join to join one",
-  ),
+  ignored("enable_auto_cluster_formation", true, "the nodes of [cluster] members always found it together"),
+  ignored("initial_cluster_state", "new", "set members in [cluster] to bootstrap a cluster, or join to join one"),
   ignored("max_log_entries", 10_000, "the log is cut by snapshot_count"),
-  ignored(
-    "max_batch_delay",
-    1,
-    "entries gather for 1 ms at most while an append is unanswered",
-  ),
+  ignored("max_batch_delay", 1, "entries gather for 1 ms at most while an append is unanswered"),
 ];
 
 /** A row of `pgraft.settings`. */
@@ -353,11 +247,7 @@ interface SettingRow {
 }
 
 /** Parses a value into `live`. Returns why it is refused, or null. */
-function take(
-  { key, type }: Extract<Guc, { key: string }>,
-  text: string,
-  live: LiveSettings,
-): string | null {
+function take({ key, type }: Extract<Guc, { key: string }>, text: string, live: LiveSettings): string | null {
   const parsed = type.parse(text.trim());
   if (!parsed.ok) return `allowed: ${type.allowed}`;
   Object.assign(live, { [key]: parsed.value });
@@ -386,10 +276,7 @@ export class GucService {
   #needsReload = false;
 
   constructor(ha: Ha) {
-    const {
-      raft: { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance },
-      log,
-    } = ha.node.config;
+    const { raft: { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance }, log } = ha.node.config;
     this.#ha = ha;
     this.#tasks = new TaskQueue(ha.node.clock);
     this.live = this.#base = {
@@ -423,21 +310,14 @@ export class GucService {
   /** Called when the Raft timing, the members or the primary have changed. */
   groupChanged(): void {
     const timing = this.#ha.node.state(RAFT_TIMING);
-    const heartbeatIntervalMs = timing.heartbeatIntervalMs ??
-      this.#base.heartbeatIntervalMs;
-    const electionTimeoutMs = timing.electionTimeoutMs ??
-      this.#base.electionTimeoutMs;
+    const heartbeatIntervalMs = timing.heartbeatIntervalMs ?? this.#base.heartbeatIntervalMs;
+    const electionTimeoutMs = timing.electionTimeoutMs ?? this.#base.electionTimeoutMs;
     if (this.#apply({ ...this.live, heartbeatIntervalMs, electionTimeoutMs })) {
-      LOG.info("The Raft timing changed for all nodes", {
-        heartbeatIntervalMs,
-        electionTimeoutMs,
-      });
+      LOG.info("The Raft timing changed for all nodes", { heartbeatIntervalMs, electionTimeoutMs });
     }
-    if (
-      [...this.#defaults()].some(([name, text]) =>
-        this.#written.get(name) !== text
-      )
-    ) this.#tasks.after(WRITE_DELAY_MS, this.#writeLater);
+    if ([...this.#defaults()].some(([name, text]) => this.#written.get(name) !== text)) {
+      this.#tasks.after(WRITE_DELAY_MS, this.#writeLater);
+    }
   }
 
   /** Returns whether PostgreSQL needs a reload, and clears the request. */
@@ -459,13 +339,8 @@ export class GucService {
         unit: "key" in guc && guc.key.endsWith("Ms") ? "ms" : null,
         scope: kind === "cluster" || kind === "shown" ? "cluster" : "node",
         change: "key" in guc ? "live" : kind === "restart" ? kind : "none",
-        file_setting: this.#files &&
-          (this.#files.get(name) ?? this.#written.get(name) ?? null),
-        state: refusal !== null
-          ? "refused"
-          : kind === "inert"
-          ? kind
-          : "applied",
+        file_setting: this.#files && (this.#files.get(name) ?? this.#written.get(name) ?? null),
+        state: refusal !== null ? "refused" : kind === "inert" ? kind : "applied",
         reason: refusal ?? (kind === "inert" ? guc.why : null),
         description,
       };
@@ -487,28 +362,21 @@ export class GucService {
   };
 
   readonly #retry = (error: unknown): void => {
-    LOG.info("The pgraft.* settings could not be applied yet", {
-      reason: messageOf(error),
-    });
+    LOG.info("The pgraft.* settings could not be applied yet", { reason: messageOf(error) });
     this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
   };
 
   async #read(): Promise<void> {
-    const rows = await this.#ha.local?.instance.query<
-      { name: string; setting: string | null }
-    >(USERS_GUC_QUERY) ?? [];
+    const rows = await this.#ha.local?.instance.query<{ name: string; setting: string | null }>(USERS_GUC_QUERY) ?? [];
     const former = this.#files;
-    const files = this.#files = new Map(
-      rows.map(({ name, setting }) => [name, setting ?? ""]),
-    );
+    const files = this.#files = new Map(rows.map(({ name, setting }) => [name, setting ?? ""]));
     const source = this.#source();
     const live = { ...this.live };
     const requested = { ...this.live };
     const pending = new Map<Guc, string>();
     for (const guc of GUCS) {
       const name = PREFIX + guc.name;
-      const text = files.get(name) ??
-        (guc.kind === "live" ? this.#written.get(name) : undefined);
+      const text = files.get(name) ?? (guc.kind === "live" ? this.#written.get(name) : undefined);
       const now = show(guc, source);
       if (text === undefined) this.#refusals.delete(guc);
       else if (!("key" in guc)) {
@@ -536,17 +404,11 @@ export class GucService {
     const reason = `"${text}" is refused: ${why}`;
     if (this.#refusals.get(guc) === reason) return;
     this.#refusals.set(guc, reason);
-    LOG.warning(
-      `${PREFIX}${guc.name} = ${reason}; it stays ${
-        show(guc, this.#source()) || "empty"
-      }`,
-    );
+    LOG.warning(`${PREFIX}${guc.name} = ${reason}; it stays ${show(guc, this.#source()) || "empty"}`);
   }
 
   /** Returns why the timing is refused, or null. */
-  async #proposeTiming(
-    { heartbeatIntervalMs, electionTimeoutMs }: LiveSettings,
-  ): Promise<string | null> {
+  async #proposeTiming({ heartbeatIntervalMs, electionTimeoutMs }: LiveSettings): Promise<string | null> {
     const change = { heartbeatIntervalMs, electionTimeoutMs };
     const why = validateRaftTiming(change);
     if (why !== null) return why;
@@ -558,9 +420,7 @@ export class GucService {
       const result = await this.#ha.node.internal.propose(RAFT_TIMING, change);
       return result.kind === "done" ? null : result.why;
     } catch (error) {
-      return `the group did not agree to it (${
-        messageOf(error)
-      }); set it to another value and back to try again`;
+      return `the group did not agree to it (${messageOf(error)}); set it to another value and back to try again`;
     }
   }
 
@@ -568,22 +428,11 @@ export class GucService {
   #apply(live: LiveSettings): boolean {
     if (JSON.stringify(live) === JSON.stringify(this.live)) return false;
     const { node } = this.#ha;
-    const {
-      logLevel,
-      heartbeatIntervalMs,
-      electionTimeoutMs,
-      snapshotDistance,
-      batchSize,
-    } = this.live = live;
+    const { logLevel, heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, batchSize } = this.live = live;
     node.logLevel.configure(logLevel);
     node.electionTimeoutMs = electionTimeoutMs;
     if (node.hasJoined) {
-      node.raft.tune({
-        heartbeatIntervalMs,
-        electionTimeoutMs,
-        snapshotDistance,
-        maxAppendEntries: batchSize,
-      });
+      node.raft.tune({ heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, maxAppendEntries: batchSize });
     }
     return true;
   }
@@ -604,15 +453,7 @@ export class GucService {
   #defaults(): Map<string, string> {
     const source = this.#source();
     return new Map(
-      GUCS.map((
-        guc,
-      ) => [
-        PREFIX + guc.name,
-        show(
-          guc,
-          guc.kind === "live" ? { ...source, live: this.#base } : source,
-        ),
-      ]),
+      GUCS.map((guc) => [PREFIX + guc.name, show(guc, guc.kind === "live" ? { ...source, live: this.#base } : source)]),
     );
   }
 

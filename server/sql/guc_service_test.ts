@@ -1,19 +1,12 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import type { SyncMode } from "../../pg/cluster/mod.ts";
-import {
-  type ManualClock,
-  manualClock,
-} from "../../tests/kits/raft/http/clock_kit.ts";
+import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
 import { applyTo, idleNode } from "../../tests/kits/server/node_kit.ts";
 import { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { StatePart } from "../platform/state/machine.ts";
-import {
-  RAFT_TIMING,
-  type RaftTimingChange,
-  type RaftTimingResult,
-} from "../platform/state/parts.ts";
+import { RAFT_TIMING, type RaftTimingChange, type RaftTimingResult } from "../platform/state/parts.ts";
 import { GucService } from "./guc_service.ts";
 
 interface Bench {
@@ -47,10 +40,7 @@ async function bench(): Promise<Bench> {
   Object.assign(node, {
     clock,
     stage: "running",
-    raft: {
-      status: () => ({ members: [] }),
-      tune: (options: unknown) => applied.push(options),
-    },
+    raft: { status: () => ({ members: [] }), tune: (options: unknown) => applied.push(options) },
     internal: {
       propose: (_part: unknown, change: RaftTimingChange) => {
         proposed.push(change);
@@ -59,13 +49,7 @@ async function bench(): Promise<Bench> {
     },
   });
   const instance = {
-    query: () =>
-      Promise.resolve(
-        [...files].map(([name, setting]) => ({
-          name: `pgraft.${name}`,
-          setting,
-        })),
-      ),
+    query: () => Promise.resolve([...files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting }))),
     setPlaceholders: (all: Map<string, string>) => {
       written.push(new Map(all));
       return Promise.resolve(true);
@@ -79,9 +63,7 @@ async function bench(): Promise<Bench> {
         grants: [{ epoch: 1, winner: { id: group.isPrimary ? 1 : 2 } }],
       },
   });
-  const settings: GucService = new GucService(
-    Ha.create(node, { instance } as unknown as LocalPostgres),
-  );
+  const settings: GucService = new GucService(Ha.create(node, { instance } as unknown as LocalPostgres));
   await settings.prepare();
   const reload = async (): Promise<void> => {
     settings.takeReloadRequest();
@@ -89,27 +71,13 @@ async function bench(): Promise<Bench> {
     clock.pass(1000);
     for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   };
-  return {
-    settings,
-    clock,
-    files,
-    applied,
-    proposed,
-    group,
-    commit,
-    written,
-    reload,
-  };
+  return { settings, clock, files, applied, proposed, group, commit, written, reload };
 }
 
 function viewOf(
   { settings }: Bench,
   name: string,
-): {
-  readonly setting: string;
-  readonly state: string;
-  readonly reason: string | null;
-} {
+): { readonly setting: string; readonly state: string; readonly reason: string | null } {
   const view = settings.views().find((one) => one.name === `pgraft.${name}`);
   if (!view) throw new Error(`There is no ${name}`);
   const { setting, state, reason } = view;
@@ -147,11 +115,7 @@ Deno.test("an invalid value is refused with what is allowed, and the old one sta
   assertMatch(reason ?? "", /"many" is refused: allowed: a whole number/);
   one.files.set("batch_size", "50");
   await one.reload();
-  assertEquals(viewOf(one, "batch_size"), {
-    setting: "50",
-    state: "applied",
-    reason: null,
-  });
+  assertEquals(viewOf(one, "batch_size"), { setting: "50", state: "applied", reason: null });
   await one.settings.stop();
 });
 
@@ -162,9 +126,7 @@ Deno.test("times are proposed to the group once, and taken from it", async () =>
   one.files.set("election_timeout", "2s");
   await one.reload();
   await one.reload();
-  assertEquals(one.proposed, [
-    { heartbeatIntervalMs: 200, electionTimeoutMs: 2000 },
-  ]);
+  assertEquals(one.proposed, [{ heartbeatIntervalMs: 200, electionTimeoutMs: 2000 }]);
   assertEquals(one.settings.live.electionTimeoutMs, 2000);
   assertEquals(viewOf(one, "heartbeat_interval").state, "applied");
   await one.settings.stop();
@@ -176,10 +138,7 @@ Deno.test("times that stood in the files before the start are not proposed", asy
   await one.reload();
   assertEquals(one.proposed, []);
   assertEquals(viewOf(one, "heartbeat_interval").setting, "100");
-  assertMatch(
-    viewOf(one, "heartbeat_interval").reason ?? "",
-    /all nodes have 100/,
-  );
+  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /all nodes have 100/);
   await one.settings.stop();
 });
 
@@ -188,17 +147,11 @@ Deno.test("times that do not fit, or can't change now, are refused", async () =>
   await one.reload();
   one.files.set("heartbeat_interval", "900");
   await one.reload();
-  assertMatch(
-    viewOf(one, "heartbeat_interval").reason ?? "",
-    /at least 3 times/,
-  );
+  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /at least 3 times/);
   one.group.mode = "off";
   one.files.set("heartbeat_interval", "200");
   await one.reload();
-  assertMatch(
-    viewOf(one, "heartbeat_interval").reason ?? "",
-    /with synchronous_mode off/,
-  );
+  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /with synchronous_mode off/);
   assertEquals(one.proposed, []);
   await one.settings.stop();
 });
@@ -222,11 +175,7 @@ Deno.test("a default from before a promotion is not taken for a request", async 
   await one.reload();
   one.group.isPrimary = true;
   await one.reload();
-  assertEquals(viewOf(one, "is_primary"), {
-    setting: "on",
-    state: "applied",
-    reason: null,
-  });
+  assertEquals(viewOf(one, "is_primary"), { setting: "on", state: "applied", reason: null });
   one.files.set("is_primary", "maybe");
   await one.reload();
   assertEquals(viewOf(one, "is_primary").state, "refused");

@@ -17,9 +17,7 @@ interface ClusterHealth {
 
 export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
   const texts = (severity: FindingJson["severity"]): string[] =>
-    findings.filter((one) => one.severity === severity).map(({ title, text }) =>
-      `${title}: ${text}`
-    );
+    findings.filter((one) => one.severity === severity).map(({ title, text }) => `${title}: ${text}`);
   const [errors, warnings] = [texts("problem"), texts("warning")];
   return {
     overall_status: findings.some(stopsWrites)
@@ -39,11 +37,7 @@ export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
 /** Checks the cluster's health periodically. A check reads only local state, so it is cheap. */
 export class HealthMonitor {
   /** `failed_checks` counts those that found a problem. */
-  readonly #past = {
-    failed_checks: 0,
-    last_check: isoTime(null),
-    last_healthy: isoTime(null),
-  };
+  readonly #past = { failed_checks: 0, last_check: isoTime(null), last_healthy: isoTime(null) };
   #status = "";
   #timer: Timer | null = null;
 
@@ -56,15 +50,13 @@ export class HealthMonitor {
   /** Checks now, and adds what the checks so far have found. */
   check(): ClusterHealth {
     const { stage, waitingFor } = this.health.node;
-    const health: ClusterHealth = stage === "running"
-      ? rateCluster(this.health.cluster())
-      : {
-        overall_status: "critical",
-        healthy_nodes: 0,
-        total_nodes: stage === "removed" ? 1 : 0,
-        warnings: [],
-        errors: [waitingFor ?? `The node is ${stage}`],
-      };
+    const health: ClusterHealth = stage === "running" ? rateCluster(this.health.cluster()) : {
+      overall_status: "critical",
+      healthy_nodes: 0,
+      total_nodes: stage === "removed" ? 1 : 0,
+      warnings: [],
+      errors: [waitingFor ?? `The node is ${stage}`],
+    };
     const past = this.#past;
     past.last_check = isoTime(Date.now());
     if (health.errors.length === 0) past.last_healthy = past.last_check;

@@ -1,23 +1,9 @@
-import {
-  formatHostPort,
-  type HostPort,
-  isLoopback,
-  parseHostPort,
-} from "../../base/mod.ts";
+import { formatHostPort, type HostPort, isLoopback, parseHostPort } from "../../base/mod.ts";
 import { clusterToJson } from "../health/status.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { uptimeSeconds } from "./cluster_functions.ts";
-import {
-  type BridgeContext,
-  type BridgeOperation,
-  requireLeader,
-} from "./context.ts";
-import {
-  type BridgeArgument,
-  requireNumberArgument,
-  requireTextArgument,
-  SqlProblem,
-} from "./statement.ts";
+import { type BridgeContext, type BridgeOperation, requireLeader } from "./context.ts";
+import { type BridgeArgument, requireNumberArgument, requireTextArgument, SqlProblem } from "./statement.ts";
 
 const IDS = { min: 1, max: 1000 };
 const PORTS = { min: 1, max: 65_535 };
@@ -35,39 +21,26 @@ const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
   ["pgraft_kv_delete", 5],
 ]);
 
-function requireOwn(
-  { node, ha }: BridgeContext,
-  args: readonly BridgeArgument[],
-): void {
+function requireOwn({ node, ha }: BridgeContext, args: readonly BridgeArgument[]): void {
   const id = requireNumberArgument(args, 0, "node_id", IDS);
   const given = addressAt(args, 1, 2);
   const member = ha.state().members.get(node.id);
-  const own = [
-    parseHostPort(node.raftAddress),
-    member ? { host: member.host, port: member.port } : null,
-  ];
+  const own = [parseHostPort(node.raftAddress), member ? { host: member.host, port: member.port } : null];
   if (id === node.id && own.some((one) => one && isSameAddress(one, given))) {
     return;
   }
   throw new SqlProblem(
     "55000",
-    `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${
-      formatHostPort(given)
-    }`,
+    `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${formatHostPort(given)}`,
     "A node's id and address are set in its pgraft.conf; restart pgraft serve after a change.",
   );
 }
 
 function isSameAddress(a: HostPort, b: HostPort): boolean {
-  return a.port === b.port &&
-    (a.host === b.host || isLoopback(a.host) && isLoopback(b.host));
+  return a.port === b.port && (a.host === b.host || isLoopback(a.host) && isLoopback(b.host));
 }
 
-function addressAt(
-  args: readonly BridgeArgument[],
-  hostAt: number,
-  portAt: number,
-): HostPort {
+function addressAt(args: readonly BridgeArgument[], hostAt: number, portAt: number): HostPort {
   const host = requireTextArgument(args, hostAt, "address").trim();
   if (host === "") {
     throw new SqlProblem("22023", "invalid address: it is empty");
@@ -82,20 +55,11 @@ function peerAt(args: readonly BridgeArgument[]): string {
   throw new SqlProblem("22023", `invalid address: "${peer}" is no host:port`);
 }
 
-function refuseDouble(
-  { node }: BridgeContext,
-  id: number,
-  address: string,
-): void {
+function refuseDouble({ node }: BridgeContext, id: number, address: string): void {
   const { members } = node.status();
-  const same = members.find((member) =>
-    member.id === id || member.address === address
-  );
+  const same = members.find((member) => member.id === id || member.address === address);
   if (!same) return;
-  throw new SqlProblem(
-    "42710",
-    `Node ${same.id} at ${same.address} is a member already`,
-  );
+  throw new SqlProblem("42710", `Node ${same.id} at ${same.address} is a member already`);
 }
 
 export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
@@ -117,9 +81,7 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     requireLeader(context);
     const isShort = args.length === 2;
     const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", IDS);
-    const address = isShort
-      ? peerAt(args)
-      : formatHostPort(addressAt(args, 1, 2));
+    const address = isShort ? peerAt(args) : formatHostPort(addressAt(args, 1, 2));
     refuseDouble(context, id, address);
     await context.members.add(
       { id, address },
@@ -149,16 +111,12 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
       const type = COMMAND_TYPES.get(change.operation) ?? OTHER_COMMAND;
       const values = change.arguments;
       const isMember = type <= 2;
-      const id = isMember
-        ? values.find((one) => typeof one === "number")
-        : null;
+      const id = isMember ? values.find((one) => typeof one === "number") : null;
       return {
         cmd_position: i + 1,
         command_type: type,
         node_id: id ?? null,
-        address: isMember
-          ? values.find((one) => typeof one === "string") ?? null
-          : null,
+        address: isMember ? values.find((one) => typeof one === "string") ?? null : null,
         port: isMember && values.length === 3 ? values[2] : null,
         log_data: isMember ? null : values.map(String).join(", "),
       };
@@ -197,11 +155,7 @@ export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
       memberID: String(member.id),
       peerURLs: url(node.schemes.peers, member.address),
       clientURLs: url(node.schemes.api, node.describe(member).api),
-      status: member.id === leaderId
-        ? "leader"
-        : node.isReachable(member)
-        ? "follower"
-        : "unavailable",
+      status: member.id === leaderId ? "leader" : node.isReachable(member) ? "follower" : "unavailable",
     }));
   },
   member_details: ({ node }) => {
@@ -262,10 +216,6 @@ export const MEMBER_VIEWS: Readonly<Record<string, BridgeOperation>> = {
     const took = `${(node.clock.nowMs() - startedAtMs).toFixed(3)}ms`;
     return [{ endpoint: node.apiAddress, health, took }];
   },
-  auth_status: ({ node }) => [{
-    enabled: node.config.api.tokenFile !== null,
-    revision: 0,
-  }],
-  alarm_list: ({ node }) =>
-    node.isDiskFull ? [{ alarm: "NOSPACE", memberID: String(node.id) }] : [],
+  auth_status: ({ node }) => [{ enabled: node.config.api.tokenFile !== null, revision: 0 }],
+  alarm_list: ({ node }) => node.isDiskFull ? [{ alarm: "NOSPACE", memberID: String(node.id) }] : [],
 };

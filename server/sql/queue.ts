@@ -1,7 +1,4 @@
-import {
-  RAFT_OPERATION_KINDS,
-  type RaftOperationKind,
-} from "../../raft/mod.ts";
+import { RAFT_OPERATION_KINDS, type RaftOperationKind } from "../../raft/mod.ts";
 import { openEpochOf } from "../ha/state.ts";
 import type { SQL_OPERATION_RESPONSE } from "../kv/schemas.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -78,9 +75,7 @@ export interface SqlQueue {
 }
 
 /** The next operation to run; null if there is none. */
-export function nextSqlOperation(
-  { operations }: SqlQueue,
-): SqlOperation | null {
+export function nextSqlOperation({ operations }: SqlQueue): SqlOperation | null {
   return operations.find(({ outcome }) => outcome === null) ?? null;
 }
 
@@ -89,9 +84,7 @@ export const SQL_QUEUE = valuePart<SqlQueue, SqlCommand, SqlResult>({
   name: "sql",
   empty: EMPTY_SQL_QUEUE,
   apply: (queue, command, entry) =>
-    command.type === "submit"
-      ? submit(queue, command, entry)
-      : finish(queue, command, openEpochOf(entry.machine)),
+    command.type === "submit" ? submit(queue, command, entry) : finish(queue, command, openEpochOf(entry.machine)),
 });
 
 type Applied = { readonly state: SqlQueue; readonly result: SqlResult };
@@ -104,24 +97,11 @@ function submit(
   const waiting = queue.operations.filter(({ outcome }) => outcome === null);
   const chars = charsOf(waiting) + sql.length;
   if (waiting.length >= MAX_SQL_WAITING || chars > MAX_SQL_WAITING_CHARS) {
-    const why =
-      `${waiting.length} operations wait for a primary already; try again when there are fewer`;
+    const why = `${waiting.length} operations wait for a primary already; try again when there are fewer`;
     return { state: queue, result: { kind: "refused", why } };
   }
-  const operation: SqlOperation = {
-    index,
-    term,
-    kind,
-    sql,
-    database,
-    role,
-    submittedAtMs: atMs,
-    outcome: null,
-  };
-  return {
-    state: { operations: [...queue.operations, operation] },
-    result: { kind: "queued", index },
-  };
+  const operation: SqlOperation = { index, term, kind, sql, database, role, submittedAtMs: atMs, outcome: null };
+  return { state: { operations: [...queue.operations, operation] }, result: { kind: "queued", index } };
 }
 
 /** Accepts an outcome only from the current primary, and only for the next operation. */
@@ -132,18 +112,11 @@ function finish(
 ): Applied {
   const isNext = nextSqlOperation(queue)?.index === index;
   if (!isNext || outcome.epoch !== openEpoch) {
-    const why = isNext
-      ? `Epoch ${outcome.epoch} is over`
-      : `It is not operation ${index}'s turn`;
+    const why = isNext ? `Epoch ${outcome.epoch} is over` : `It is not operation ${index}'s turn`;
     return { state: queue, result: { kind: "refused", why } };
   }
-  const operations = queue.operations.map((one) =>
-    one.index === index ? { ...one, sql, outcome } : one
-  );
-  return {
-    state: { operations: withoutOldest(operations) },
-    result: { kind: "done" },
-  };
+  const operations = queue.operations.map((one) => one.index === index ? { ...one, sql, outcome } : one);
+  return { state: { operations: withoutOldest(operations) }, result: { kind: "done" } };
 }
 
 function charsOf(operations: readonly SqlOperation[]): number {
@@ -153,16 +126,14 @@ function charsOf(operations: readonly SqlOperation[]): number {
 function withoutOldest(operations: readonly SqlOperation[]): SqlOperation[] {
   const over = operations.filter(({ outcome }) => outcome !== null);
   const waiting = operations.filter(({ outcome }) => outcome === null);
-  while (
-    over.length > MAX_SQL_RESULTS ||
-    (over.length > 1 && charsOf(over) > MAX_SQL_RESULT_CHARS)
-  ) over.shift();
+  while (over.length > MAX_SQL_RESULTS || (over.length > 1 && charsOf(over) > MAX_SQL_RESULT_CHARS)) over.shift();
   return [...over, ...waiting];
 }
 
 /** The operation kinds allowed for replicated SQL. */
-const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS
-  .filter((kind) => kind !== "config_change" && kind !== "snapshot");
+const SQL_KINDS: readonly RaftOperationKind[] = RAFT_OPERATION_KINDS.filter((kind) =>
+  kind !== "config_change" && kind !== "snapshot"
+);
 
 /** A request to run SQL in a database as a role. */
 interface SqlSubmission {
@@ -182,14 +153,9 @@ function isKind(kind: string): kind is RaftOperationKind {
  * @param submission The request.
  * @throws {Problem} If the submission is invalid. Nothing was appended.
  */
-export function submissionOf(
-  { sql, kind, database, role }: SqlSubmission,
-): SqlCommand {
+export function submissionOf({ sql, kind, database, role }: SqlSubmission): SqlCommand {
   if (!isKind(kind)) {
-    throw new Problem(
-      "bad_request",
-      `invalid kind "${kind}": it is one of ${SQL_KINDS.join(", ")}`,
-    );
+    throw new Problem("bad_request", `invalid kind "${kind}": it is one of ${SQL_KINDS.join(", ")}`);
   }
   if (database === "" || role === "") {
     throw new Problem("bad_request", "Name the database and the role");
@@ -208,19 +174,13 @@ export function submissionOf(
  */
 export function submissionIndex(answer: SqlResult): number {
   if (answer.kind === "queued") return answer.index;
-  const why = answer.kind === "refused"
-    ? answer.why
-    : "The SQL operation was not queued";
+  const why = answer.kind === "refused" ? answer.why : "The SQL operation was not queued";
   throw new Problem("busy", why);
 }
 
 /** Finds an operation by index in the local state; null if it is unknown. */
-export function findSqlOperation(
-  node: LocalNode,
-  index: number,
-): SqlOperation | null {
-  return node.state(SQL_QUEUE).operations.find((one) => one.index === index) ??
-    null;
+export function findSqlOperation(node: LocalNode, index: number): SqlOperation | null {
+  return node.state(SQL_QUEUE).operations.find((one) => one.index === index) ?? null;
 }
 
 /** Waits until an operation has finished or the timeout expires. */
@@ -230,18 +190,12 @@ export async function waitForSqlOperation(
   timeoutMs: number,
   signal: AbortSignal,
 ): Promise<SqlOperation | null> {
-  await node.waitFor(
-    () => (findSqlOperation(node, index)?.outcome ?? null) !== null,
-    timeoutMs,
-    signal,
-  );
+  await node.waitFor(() => (findSqlOperation(node, index)?.outcome ?? null) !== null, timeoutMs, signal);
   return findSqlOperation(node, index);
 }
 
 /** Formats an operation for HTTP and SQL. Literals are redacted, because they may be passwords. */
-export function operationToJson(
-  operation: SqlOperation,
-): JsonOf<typeof SQL_OPERATION_RESPONSE> {
+export function operationToJson(operation: SqlOperation): JsonOf<typeof SQL_OPERATION_RESPONSE> {
   const { outcome } = operation;
   return {
     raft_index: operation.index,

@@ -16,21 +16,12 @@ function apply(
   command: SqlCommand,
   { index, openEpoch }: { index: number; openEpoch: number },
 ): { readonly queue: SqlQueue; readonly result: SqlResult } {
-  const machine = {
-    get: () => ({ phase: { kind: "open", epoch: openEpoch } }),
-  } as unknown as NodeMachine;
-  const { state, result } = SQL_QUEUE.apply(queue, command, {
-    index,
-    term: 3,
-    machine,
-  });
+  const machine = { get: () => ({ phase: { kind: "open", epoch: openEpoch } }) } as unknown as NodeMachine;
+  const { state, result } = SQL_QUEUE.apply(queue, command, { index, term: 3, machine });
   return { queue: state, result };
 }
 
-function submitted(queue: SqlQueue, index: number): {
-  readonly queue: SqlQueue;
-  readonly result: SqlResult;
-} {
+function submitted(queue: SqlQueue, index: number): { readonly queue: SqlQueue; readonly result: SqlResult } {
   const command = {
     type: "submit",
     kind: "custom",
@@ -47,13 +38,7 @@ function finished(
   index: number,
   { epoch = 2, openEpoch = 2 } = {},
 ): { readonly queue: SqlQueue; readonly result: SqlResult } {
-  const outcome = {
-    state: "done",
-    sqlState: "",
-    message: "",
-    epoch,
-    atMs: 2,
-  } as const;
+  const outcome = { state: "done", sqlState: "", message: "", epoch, atMs: 2 } as const;
   const command = { type: "finish", index, outcome, sql: "" } as const;
   return apply(queue, command, { index: 99, openEpoch });
 }
@@ -61,10 +46,7 @@ function finished(
 Deno.test("operations are queued in the order of the log, under its index", () => {
   const first = submitted(EMPTY_SQL_QUEUE, 5);
   const second = submitted(first.queue, 9);
-  assertEquals([first.result, second.result], [
-    { kind: "queued", index: 5 },
-    { kind: "queued", index: 9 },
-  ]);
+  assertEquals([first.result, second.result], [{ kind: "queued", index: 5 }, { kind: "queued", index: 9 }]);
   assertEquals(nextSqlOperation(second.queue)?.index, 5);
 });
 

@@ -10,10 +10,12 @@ Deno.test("replicated SQL waits in the log where there is no primary, and is rea
     const again = await ask("POST", "/v1/sql", body, headers);
     assertEquals(again.body.raft_index, first.body.raft_index);
     const read = await ask("GET", `/v1/sql/${first.body.raft_index}`);
-    assertEquals(
-      [read.body.sql, read.body.role, read.body.database, read.body.kind],
-      ["select 1", "app", "postgres", "custom"],
-    );
+    assertEquals([read.body.sql, read.body.role, read.body.database, read.body.kind], [
+      "select 1",
+      "app",
+      "postgres",
+      "custom",
+    ]);
     assertEquals((await ask("GET", "/v1/sql/99999")).status, 404);
   }));
 

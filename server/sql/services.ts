@@ -8,11 +8,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { RAFT_TIMING } from "../platform/state/parts.ts";
 import type { BridgeUser } from "./authentication.ts";
-import {
-  type BridgeListener,
-  type BridgeOptions,
-  startBridge,
-} from "./bridge.ts";
+import { type BridgeListener, type BridgeOptions, startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
 import { SqlExecutor } from "./executor.ts";
 import { ExtensionInstaller } from "./extension.ts";
@@ -41,9 +37,7 @@ export class SqlServices {
     const ha = this.#ha = health.ha;
     const { node, local } = ha;
     const settings = this.settings = new GucService(ha);
-    this.#installer = local && node.config.bridge.createExtension
-      ? new ExtensionInstaller(node, local.instance)
-      : null;
+    this.#installer = local && node.config.bridge.createExtension ? new ExtensionInstaller(node, local.instance) : null;
     this.#executor = local && new SqlExecutor(ha, local.instance);
     this.context = {
       node,
@@ -51,25 +45,16 @@ export class SqlServices {
       members: health.members,
       settings,
       hub,
-      health: new HealthMonitor(
-        health,
-        ({ overall_status: status, warnings, errors }, isNews) => {
-          // A change of the members does not show in the state that `groupChanged` compares.
-          if (node.hasJoined) settings.groupChanged();
-          const why = [...errors, ...warnings].join("; ");
-          if (settings.live.healthVerbose || (isNews && why !== "")) {
-            LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
-          }
-        },
-      ),
+      health: new HealthMonitor(health, ({ overall_status: status, warnings, errors }, isNews) => {
+        // A change of the members does not show in the state that `groupChanged` compares.
+        if (node.hasJoined) settings.groupChanged();
+        const why = [...errors, ...warnings].join("; ");
+        if (settings.live.healthVerbose || (isNews && why !== "")) {
+          LOG.info(`The cluster's health is ${status}`, why ? { why } : {});
+        }
+      }),
       pending: new Set(),
-      counts: {
-        puts: 0,
-        deletes: 0,
-        gets: 0,
-        failedAppends: 0,
-        connections: 0,
-      },
+      counts: { puts: 0, deletes: 0, gets: 0, failedAppends: 0, connections: 0 },
       stopNode: () => void setTimeout(stopNode, STOP_DELAY_MS),
       measure: () => health.measure(),
     };
@@ -84,11 +69,7 @@ export class SqlServices {
       context,
       audit: node.audit,
       traces: () => settings.live.traceEnabled,
-      socket: local &&
-        {
-          directory: local.instance.data.socketDir,
-          port: node.config.postgresql.listen.port,
-        },
+      socket: local && { directory: local.instance.data.socketDir, port: node.config.postgresql.listen.port },
       tcp: tcpOf(node),
     });
   }
@@ -97,14 +78,9 @@ export class SqlServices {
   groupChanged(): void {
     const { node } = this.#ha;
     const [timing, cluster, queue] = this.#seen;
-    const isNews = timing !== node.state(RAFT_TIMING) ||
-      cluster !== node.state(CLUSTER);
+    const isNews = timing !== node.state(RAFT_TIMING) || cluster !== node.state(CLUSTER);
     if (!isNews && queue === node.state(SQL_QUEUE)) return;
-    this.#seen = [
-      node.state(RAFT_TIMING),
-      node.state(CLUSTER),
-      node.state(SQL_QUEUE),
-    ];
+    this.#seen = [node.state(RAFT_TIMING), node.state(CLUSTER), node.state(SQL_QUEUE)];
     this.#executor?.groupChanged();
     if (!isNews) return;
     this.settings.groupChanged();
@@ -126,9 +102,7 @@ export class SqlServices {
   }
 }
 
-function tcpOf(
-  { config, credentials }: LocalNode,
-): BridgeOptions["tcp"] {
+function tcpOf({ config, credentials }: LocalNode): BridgeOptions["tcp"] {
   const { listen } = config.bridge;
   if (!listen) return null;
   const { tokens } = credentials;
@@ -140,18 +114,13 @@ function tcpOf(
       users.set("pgraft_admin", { keys: scramKeys(admin), principal: "admin" });
     }
     if (read) {
-      users.set("pgraft_monitor", {
-        keys: scramKeys(read),
-        principal: "monitor",
-      });
+      users.set("pgraft_monitor", { keys: scramKeys(read), principal: "monitor" });
     }
   };
   take();
   tokens.onChange(take);
   if (users.size > 0) return { listen, users };
   throw new Error(
-    `bridge.listen is ${
-      formatHostPort(listen)
-    }, and there is no api.token_file to authenticate its clients`,
+    `bridge.listen is ${formatHostPort(listen)}, and there is no api.token_file to authenticate its clients`,
   );
 }

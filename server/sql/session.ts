@@ -14,32 +14,15 @@ import {
   rowDescription,
 } from "../../pg/protocol/mod.ts";
 import { SQL_FUNCTIONS } from "../../pg/sql/mod.ts";
-import {
-  type AuditCaller,
-  type CallDeadline,
-  createCallDeadline,
-  problemOfCall,
-} from "../platform/http/problem.ts";
+import { type AuditCaller, type CallDeadline, createCallDeadline, problemOfCall } from "../platform/http/problem.ts";
 import { problemOf } from "../platform/http/request_handler.ts";
 import type { AuditLog } from "../platform/observe/audit.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { authenticate, type AuthMethod, sendReady } from "./authentication.ts";
-import {
-  type ClientConnection,
-  ClientProtocolError,
-} from "./client_connection.ts";
+import { type ClientConnection, ClientProtocolError } from "./client_connection.ts";
 import type { BridgeContext } from "./context.ts";
-import {
-  executeStatement,
-  isMutatingStatement,
-  type Principal,
-} from "./execute_statement.ts";
-import {
-  type BridgeStatement,
-  parseStatement,
-  SqlProblem,
-  toSqlError,
-} from "./statement.ts";
+import { executeStatement, isMutatingStatement, type Principal } from "./execute_statement.ts";
+import { type BridgeStatement, parseStatement, SqlProblem, toSqlError } from "./statement.ts";
 
 /** How long a session may be idle. */
 const IDLE_TIMEOUT_MS = 600_000;
@@ -72,53 +55,31 @@ export interface SessionOptions {
 }
 
 /** Serves one client until it disconnects or violates the protocol. */
-export async function serveSession(
-  connection: ClientConnection,
-  options: SessionOptions,
-): Promise<void> {
+export async function serveSession(connection: ClientConnection, options: SessionOptions): Promise<void> {
   const client = await authenticate(connection, options.guard);
   if (client === null) return;
   const { node } = options.context;
   const { principal, call } = client;
-  const maxBytes = CALL_OVERHEAD_BYTES +
-    CALL_RATIO * node.config.raft.maxEntrySizeBytes;
+  const maxBytes = CALL_OVERHEAD_BYTES + CALL_RATIO * node.config.raft.maxEntrySizeBytes;
   const gone = new AbortController();
   // Reading one message ahead detects a disconnect while a call is running.
   const readAhead = (): Promise<RawMessage | null> => {
     const message = connection.next(maxBytes, IDLE_TIMEOUT_MS);
-    message.then(
-      (said) => said && said.type !== "X" || gone.abort(),
-      () => gone.abort(),
-    );
+    message.then((said) => said && said.type !== "X" || gone.abort(), () => gone.abort());
     return message;
   };
-  const run = (
-    body: RawText,
-    startupCall: Promise<Outcome> | null,
-  ): Promise<Outcome> =>
-    runQuery(
-      { ...options, principal, signal: gone.signal },
-      body,
-      startupCall,
-    );
+  const run = (body: RawText, startupCall: Promise<Outcome> | null): Promise<Outcome> =>
+    runQuery({ ...options, principal, signal: gone.signal }, body, startupCall);
   let ahead = readAhead();
-  const startupCall = call === null
-    ? null
-    : run(encodeRawText(`CALL ${call}`), null);
-  await sendReady(
-    connection,
-    node.version,
-    startupCall && await earlyResult(startupCall),
-  );
+  const startupCall = call === null ? null : run(encodeRawText(`CALL ${call}`), null);
+  await sendReady(connection, node.version, startupCall && await earlyResult(startupCall));
   // The extension's calls and results are ASCII, which all of its encodings include.
   let isUtf8 = true;
   while (true) {
     const message = await ahead;
     if (message === null || message.type === "X") return;
     if (message.type !== "Q") {
-      throw new ClientProtocolError(
-        "The bridge speaks the simple query protocol only",
-      );
+      throw new ClientProtocolError("The bridge speaks the simple query protocol only");
     }
     ahead = readAhead();
     const outcome = await run(message.body, startupCall);
@@ -157,20 +118,11 @@ async function earlyResult(outcome: Promise<Outcome>): Promise<string | null> {
   return first.json.length > MAX_STARTUP_RESULT_CHARS ? null : first.json;
 }
 
-async function runQuery(
-  query: QueryContext,
-  body: RawText,
-  startupCall: Promise<Outcome> | null,
-): Promise<Outcome> {
+async function runQuery(query: QueryContext, body: RawText, startupCall: Promise<Outcome> | null): Promise<Outcome> {
   const { activity, clock } = query.context.node;
   const startedAtMs = clock.nowMs();
   const { signal } = query;
-  const end = createCallDeadline({
-    nowMs: () => clock.nowMs(),
-    endMs: Infinity,
-    signal,
-    id: null,
-  });
+  const end = createCallDeadline({ nowMs: () => clock.nowMs(), endMs: Infinity, signal, id: null });
   let statement: BridgeStatement | null = null;
   try {
     statement = parseStatement(textOfQuery(body));
@@ -201,39 +153,22 @@ function auditStatement(
   outcome: string,
   startedAtMs: number,
 ): void {
-  if (
-    statement.kind !== "call" && statement.kind !== "select" ||
-    !isMutatingStatement(statement)
-  ) return;
+  if (statement.kind !== "call" && statement.kind !== "select" || !isMutatingStatement(statement)) return;
   const call = statement.kind === "call" ? statement.operation : statement.name;
   const row = SQL_FUNCTIONS.find((one) => one.name === call);
   const kind = row?.audit ?? "control";
   if (kind === "none") return;
-  const operation = row?.implementation.kind === "call"
-    ? row.implementation.operation
-    : call;
+  const operation = row?.implementation.kind === "call" ? row.implementation.operation : call;
   const values = statement.arguments ?? [];
   const names = argumentsOf(call, operation, values.length);
-  const request = Object.fromEntries(
-    values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]),
-  );
+  const request = Object.fromEntries(values.map((value, at) => [names[at] ?? `argument ${at + 1}`, value]));
   const tookMs = node.clock.nowMs() - startedAtMs;
-  audit.record({
-    kind,
-    caller: CALLERS[principal],
-    call,
-    request,
-    from,
-    outcome,
-    tookMs,
-  });
+  audit.record({ kind, caller: CALLERS[principal], call, request, from, outcome, tookMs });
 }
 
 function textOfQuery(body: RawText): string {
   try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(
-      bytesOfRawText(body.replace(/\0$/, "")),
-    );
+    return new TextDecoder("utf-8", { fatal: true }).decode(bytesOfRawText(body.replace(/\0$/, "")));
   } catch {
     throw new SqlProblem("22021", "The statement is not UTF-8");
   }
@@ -247,12 +182,7 @@ async function outcomeOf(
   const kind = "done";
   switch (statement.kind) {
     case "empty":
-      return {
-        kind,
-        messages: encodeRawMessage("I"),
-        json: null,
-        encoding: null,
-      };
+      return { kind, messages: encodeRawMessage("I"), json: null, encoding: null };
     case "answer":
       throw new SqlProblem("55000", "The startup message contained no call");
     case "set_encoding": {
@@ -260,29 +190,19 @@ async function outcomeOf(
       if (principal !== "extension" && encoding !== "UTF8") {
         throw new SqlProblem("22023", "The bridge speaks UTF8 only");
       }
-      const messages = parameterStatus("client_encoding", encoding) +
-        commandComplete("SET");
+      const messages = parameterStatus("client_encoding", encoding) + commandComplete("SET");
       return { kind, messages, json: null, encoding };
     }
     default: {
       const startedAtMs = context.node.clock.nowMs();
       const caller = { principal, end };
-      const { columns, rows } = await executeStatement(
-        context,
-        statement,
-        caller,
-      );
+      const { columns, rows } = await executeStatement(context, statement, caller);
       if (traces()) {
-        const name = statement.kind === "call"
-          ? statement.operation
-          : statement.name;
-        const ms = Number(
-          (context.node.clock.nowMs() - startedAtMs).toFixed(3),
-        );
+        const name = statement.kind === "call" ? statement.operation : statement.name;
+        const ms = Number((context.node.clock.nowMs() - startedAtMs).toFixed(3));
         LOG.info("Answered a call", { operation: name, ms });
       }
-      const messages = rowDescription(columns) + rows.map(dataRow).join("") +
-        commandComplete(`SELECT ${rows.length}`);
+      const messages = rowDescription(columns) + rows.map(dataRow).join("") + commandComplete(`SELECT ${rows.length}`);
       const json = statement.kind === "call" ? rows[0]?.[0] ?? null : null;
       return { kind, messages, json, encoding: null };
     }
@@ -290,8 +210,7 @@ async function outcomeOf(
 }
 
 function inAscii(fields: ErrorFields): ErrorFields {
-  const plain = (text: string): string =>
-    text.replaceAll(/[\u0080-\uffff]/g, "?");
+  const plain = (text: string): string => text.replaceAll(/[\u0080-\uffff]/g, "?");
   return {
     ...fields,
     message: plain(fields.message),
@@ -306,16 +225,10 @@ const CALLERS: Readonly<Record<Principal, AuditCaller>> = {
   admin: "sql admin",
 };
 
-function argumentsOf(
-  name: string,
-  operation: string,
-  count: number,
-): readonly string[] {
+function argumentsOf(name: string, operation: string, count: number): readonly string[] {
   if (name === "pgraft_execute") return EXECUTE_ARGUMENTS;
   const row = SQL_FUNCTIONS.find((one) =>
-    one.implementation.kind === "call" &&
-    one.implementation.operation === operation &&
-    one.arguments.length === count
+    one.implementation.kind === "call" && one.implementation.operation === operation && one.arguments.length === count
   );
   return row?.arguments.map((one) => one.name) ?? [];
 }

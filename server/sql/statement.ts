@@ -5,8 +5,7 @@ import { problemOf } from "../platform/http/request_handler.ts";
 
 const CALL = /^CALL ([0-9a-f]*)$/;
 const SET_ENCODING = /^set\s+client_encoding\s+to\s+'([A-Za-z0-9_-]{1,32})'$/i;
-const VALUE =
-  /\s*(?:(null|true|false)\b|(-?\d{1,15})(?![\w.])|'((?:[^']|'')*)')\s*/iy;
+const VALUE = /\s*(?:(null|true|false)\b|(-?\d{1,15})(?![\w.])|'((?:[^']|'')*)')\s*/iy;
 
 /** The maximum number of arguments. */
 const MAX_ARGUMENTS = 8;
@@ -17,25 +16,16 @@ export type BridgeArgument = string | number | boolean | null;
 /** A parsed client statement. */
 export type BridgeStatement =
   /** A call from the extension. The result is one row of JSON. */
-  | {
-    readonly kind: "call";
-    readonly operation: string;
-    readonly arguments: readonly BridgeArgument[];
-  }
+  | { readonly kind: "call"; readonly operation: string; readonly arguments: readonly BridgeArgument[] }
   /** A user's SELECT of a function or view. The result has ordinary columns. */
-  | {
-    readonly kind: "select";
-    readonly name: string;
-    readonly arguments: readonly BridgeArgument[] | null;
-  }
+  | { readonly kind: "select"; readonly name: string; readonly arguments: readonly BridgeArgument[] | null }
   /** Fetches the result of the call in the extension's startup message. */
   | { readonly kind: "answer" }
   /** Sent by libpq if the database's encoding differs from the bridge's. */
   | { readonly kind: "set_encoding"; readonly encoding: string }
   | { readonly kind: "empty" };
 
-const SELECT =
-  /^select\s+(?:\*\s+from\s+)?(?:(?:pgraft|public)\s*\.\s*)?([a-z_][a-z0-9_]{0,62})\s*(?:\(([^]*)\))?$/i;
+const SELECT = /^select\s+(?:\*\s+from\s+)?(?:(?:pgraft|public)\s*\.\s*)?([a-z_][a-z0-9_]{0,62})\s*(?:\(([^]*)\))?$/i;
 
 /**
  * Parses a statement. This is not full SQL: only one function call with literals, or one view.
@@ -62,11 +52,7 @@ export function parseStatement(text: string): BridgeStatement {
   const select = SELECT.exec(line);
   if (!select) throw notUnderstood();
   const [, name = "", values] = select;
-  return {
-    kind: "select",
-    name: name.toLowerCase(),
-    arguments: values === undefined ? null : parseValues(values),
-  };
+  return { kind: "select", name: name.toLowerCase(), arguments: values === undefined ? null : parseValues(values) };
 }
 
 function notUnderstood(): Problem {
@@ -78,11 +64,8 @@ function notUnderstood(): Problem {
 
 function parseCall(hex: string): BridgeStatement {
   try {
-    const json = new TextDecoder("utf-8", { fatal: true }).decode(
-      Uint8Array.fromHex(hex),
-    );
-    const { operation, arguments: values }: Record<string, unknown> = JSON
-      .parse(json);
+    const json = new TextDecoder("utf-8", { fatal: true }).decode(Uint8Array.fromHex(hex));
+    const { operation, arguments: values }: Record<string, unknown> = JSON.parse(json);
     if (typeof operation === "string" && Array.isArray(values)) {
       const checked = values.map(asArgument);
       if (checked.length <= MAX_ARGUMENTS) {
@@ -96,9 +79,7 @@ function parseCall(hex: string): BridgeStatement {
 }
 
 function asArgument(value: unknown): BridgeArgument {
-  if (
-    value === null || typeof value === "string" || typeof value === "boolean"
-  ) return value;
+  if (value === null || typeof value === "string" || typeof value === "boolean") return value;
   if (typeof value === "number" && Number.isSafeInteger(value)) return value;
   throw new Problem("bad_request", "A value of the call is out of range");
 }
@@ -127,11 +108,7 @@ function valueOf([, word, number, quoted]: RegExpExecArray): BridgeArgument {
   return lower === "null" ? null : lower === "true";
 }
 
-export function requireTextArgument(
-  args: readonly BridgeArgument[],
-  at: number,
-  name: string,
-): string {
+export function requireTextArgument(args: readonly BridgeArgument[], at: number, name: string): string {
   const value = args[at];
   if (typeof value === "string") return value;
   throw missing(name, value);
@@ -147,17 +124,10 @@ export function requireNumberArgument(
   const value = args[at];
   if (typeof value !== "number") throw missing(name, value);
   if (value >= min && value <= max) return value;
-  throw new SqlProblem(
-    "22023",
-    `invalid ${name}: ${value} is not from ${min} to ${max}`,
-  );
+  throw new SqlProblem("22023", `invalid ${name}: ${value} is not from ${min} to ${max}`);
 }
 
-export function requireBooleanArgument(
-  args: readonly BridgeArgument[],
-  at: number,
-  name: string,
-): boolean {
+export function requireBooleanArgument(args: readonly BridgeArgument[], at: number, name: string): boolean {
   const value = args[at];
   if (typeof value === "boolean") return value;
   throw missing(name, value);
@@ -196,8 +166,7 @@ const SQL_STATES: Readonly<Record<ProblemCode, string>> = {
 const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
   busy: "Nothing happened: try again.",
   no_quorum: "Nothing happened: try again once a leader is known.",
-  outcome_unknown:
-    "It may have happened, or may happen yet: look before you repeat it.",
+  outcome_unknown: "It may have happened, or may happen yet: look before you repeat it.",
   too_large: "Nothing happened.",
 };
 
@@ -208,11 +177,7 @@ export class SqlProblem extends Problem {
 
   /** Creates the problem. */
   constructor(sqlState: string, message: string, hint?: string) {
-    super(
-      "bad_request",
-      message,
-      hint === undefined ? {} : { extra: { hint } },
-    );
+    super("bad_request", message, hint === undefined ? {} : { extra: { hint } });
     this.sqlState = sqlState;
   }
 }
@@ -227,23 +192,14 @@ export function toSqlError(error: unknown, changes: boolean): ErrorFields {
   const problem = problemOf(error, changes);
   const { leader, extra } = problem.options;
   const isNotLeader = problem.code === "not_leader";
-  const sqlState = problem instanceof SqlProblem
-    ? problem.sqlState
-    : SQL_STATES[problem.code];
+  const sqlState = problem instanceof SqlProblem ? problem.sqlState : SQL_STATES[problem.code];
   const hint = isNotLeader
     ? leaderHint(leader?.id ?? 0)
     : typeof extra?.hint === "string"
     ? extra.hint
     : HINTS[problem.code];
-  const message = isNotLeader
-    ? `This node is not the leader (current leader: ${leader?.id ?? 0})`
-    : problem.message;
-  return {
-    severity: "ERROR",
-    sqlState,
-    message,
-    ...(hint === undefined ? {} : { hint }),
-  };
+  const message = isNotLeader ? `This node is not the leader (current leader: ${leader?.id ?? 0})` : problem.message;
+  return { severity: "ERROR", sqlState, message, ...(hint === undefined ? {} : { hint }) };
 }
 
 function leaderHint(id: number): string {
@@ -255,8 +211,7 @@ function leaderHint(id: number): string {
 /** Decodes UTF-8; null if the bytes are not valid PostgreSQL text. */
 function decodeSqlText(bytes: Uint8Array): string | null {
   try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true })
-      .decode(bytes);
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
     return text.includes("\0") ? null : text;
   } catch {
     return null;

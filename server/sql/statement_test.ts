@@ -10,43 +10,20 @@ function call(operation: string, values: unknown): string {
 const UNDERSTOOD: readonly (readonly [string, unknown])[] = [
   ["", { kind: "empty" }],
   [" ; ", { kind: "empty" }],
-  [
-    "SELECT pgraft_version()",
-    { kind: "select", name: "pgraft_version", arguments: [] },
-  ],
-  [
-    "select * from pgraft.Member_List ;",
-    { kind: "select", name: "member_list", arguments: null },
-  ],
+  ["SELECT pgraft_version()", { kind: "select", name: "pgraft_version", arguments: [] }],
+  ["select * from pgraft.Member_List ;", { kind: "select", name: "member_list", arguments: null }],
   [
     "SELECT public.pgraft_kv_put('it''s', NULL)",
     { kind: "select", name: "pgraft_kv_put", arguments: ["it's", null] },
   ],
-  [
-    "SELECT * FROM pgraft_init(1 , 'h',-5)",
-    { kind: "select", name: "pgraft_init", arguments: [1, "h", -5] },
-  ],
-  [
-    "select pgraft_set_debug(TRUE)",
-    { kind: "select", name: "pgraft_set_debug", arguments: [true] },
-  ],
+  ["SELECT * FROM pgraft_init(1 , 'h',-5)", { kind: "select", name: "pgraft_init", arguments: [1, "h", -5] }],
+  ["select pgraft_set_debug(TRUE)", { kind: "select", name: "pgraft_set_debug", arguments: [true] }],
   [
     "select pgraft_kv_put('a\\', ''');')",
-    {
-      kind: "select",
-      name: "pgraft_kv_put",
-      arguments: ["a\\", "');"],
-    },
+    { kind: "select", name: "pgraft_kv_put", arguments: ["a\\", "');"] },
   ],
-  [
-    "SET client_encoding TO 'LATIN1'",
-    { kind: "set_encoding", encoding: "LATIN1" },
-  ],
-  [call("x", ["ü", null, 1, false]), {
-    kind: "call",
-    operation: "x",
-    arguments: ["ü", null, 1, false],
-  }],
+  ["SET client_encoding TO 'LATIN1'", { kind: "set_encoding", encoding: "LATIN1" }],
+  [call("x", ["ü", null, 1, false]), { kind: "call", operation: "x", arguments: ["ü", null, 1, false] }],
 ];
 
 for (const [text, expected] of UNDERSTOOD) {

@@ -72,8 +72,7 @@ export function copiesWithClient(sql: string): boolean {
 /** Whether a text ends with a semicolon outside of quotes and comments. */
 export function endsWithSemicolon(sql: string): boolean {
   const all = [...lexemes(sql)].filter(({ kind }) => kind !== "space");
-  return all.at(-1)?.kind === "end" &&
-    !all.some(({ text }) => text === "'" || text === '"');
+  return all.at(-1)?.kind === "end" && !all.some(({ text }) => text === "'" || text === '"');
 }
 
 /**
@@ -94,8 +93,7 @@ export function statementWords(sql: string): string[][] {
   return Array.from(
     statements(sql),
     (lexemes) =>
-      lexemes.filter(({ kind }) => kind === "word").slice(0, MAX_WORDS)
-        .map(({ text }) => text.toUpperCase()),
+      lexemes.filter(({ kind }) => kind === "word").slice(0, MAX_WORDS).map(({ text }) => text.toUpperCase()),
   );
 }
 
@@ -106,10 +104,7 @@ export function statementWords(sql: string): string[][] {
  * @returns The beginning of each statement, without the content of dollar-quoted strings.
  */
 export function normalizeStatements(sql: string): string[] {
-  return Array.from(
-    statements(sql),
-    (lexemes) => lexemes.map(({ text }) => text).join(""),
-  );
+  return Array.from(statements(sql), (lexemes) => lexemes.map(({ text }) => text).join(""));
 }
 
 /** Replaces a literal. It is ASCII, so every database encoding accepts it. */
@@ -149,10 +144,7 @@ export function redactSqlLiterals(sql: string): string {
 
 /** Returns an error of PostgreSQL's without the string constant that it quotes, as a syntax error does. */
 export function errorWithoutValues(message: string): string {
-  return message.replace(
-    /(?<=\s)"(?:(?:[eE]|[uU]&)?'|\$\w*\$)[^]*/,
-    `"${NO_VALUE}"`,
-  );
+  return message.replace(/(?<=\s)"(?:(?:[eE]|[uU]&)?'|\$\w*\$)[^]*/, `"${NO_VALUE}"`);
 }
 
 /** The first words of statements that cannot run in a transaction or would end it. `*` matches any one word. */
@@ -190,9 +182,7 @@ const REFUSED: readonly string[] = [
 ];
 
 function begins(words: readonly string[], pattern: string): boolean {
-  return pattern.split(" ").every((part, i) =>
-    part === "*" ? words[i] !== undefined : words[i] === part
-  );
+  return pattern.split(" ").every((part, i) => part === "*" ? words[i] !== undefined : words[i] === part);
 }
 
 /**

@@ -1,9 +1,5 @@
 import { assertEquals, assertNotEquals } from "@std/assert";
-import {
-  redactSqlLiterals,
-  statementWords,
-  whyNotReplicable,
-} from "./statements.ts";
+import { redactSqlLiterals, statementWords, whyNotReplicable } from "./statements.ts";
 
 const WORDS: readonly (readonly [string, string[][]])[] = [
   ["select 1", [["SELECT"]]],
@@ -68,10 +64,7 @@ for (const sql of TAKEN) {
 Deno.test("redactSqlLiterals() shows no value, however it is written", () => {
   const cases: readonly (readonly [string, string])[] = [
     ["create role a password 'x'", "create role a password '...'"],
-    [
-      "select  E'x\\'x', 'it''s x', U&'x' ;select 1",
-      "select '...', '...', U&'...' ;select 1",
-    ],
+    ["select  E'x\\'x', 'it''s x', U&'x' ;select 1", "select '...', '...', U&'...' ;select 1"],
     ["do $$ x $$; do $a$ x $$ x $a$", "do '...'; do '...'"],
     ["select 1 /* x /* x */ x */ -- x", "select 1"],
     ["alter role a password 'x", "alter role a password '...'"],

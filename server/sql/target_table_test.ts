@@ -13,10 +13,7 @@ const CASES: readonly (readonly [string, string | null])[] = [
   ["truncate table only t", "t"],
   ["truncate a, b", null],
   ["create index on t (n)", "t"],
-  [
-    "create unique index if not exists i on only app.t using btree (n)",
-    "app.t",
-  ],
+  ["create unique index if not exists i on only app.t using btree (n)", "app.t"],
   ["drop index i", null],
   ['insert  into -- a\n\n "a  b"  values (1)', '"a  b"'],
   ["insert into t values (1), (2)", "t"],
@@ -36,8 +33,6 @@ const CASES: readonly (readonly [string, string | null])[] = [
 ];
 
 for (const [sql, expected] of CASES) {
-  Deno.test(
-    `targetTableOf() tells the table of ${JSON.stringify(sql.slice(0, 80))}`,
-    () => assertEquals(targetTableOf(sql), expected),
-  );
+  Deno.test(`targetTableOf() tells the table of ${JSON.stringify(sql.slice(0, 80))}`, () =>
+    assertEquals(targetTableOf(sql), expected));
 }

@@ -1,10 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  SQL_FUNCTIONS,
-  SQL_VIEWS,
-  type SqlField,
-  type SqlType,
-} from "../../pg/sql/mod.ts";
+import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlType } from "../../pg/sql/mod.ts";
 import { contextBeforeBootstrap } from "../../tests/kits/server/sql/bridge_kit.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
 import { BRIDGE_OPERATIONS } from "./execute_statement.ts";
@@ -57,11 +52,7 @@ function valueOf(type: SqlType): BridgeArgument {
   return type === "boolean" ? false : 9;
 }
 
-async function assertSaid(
-  name: string,
-  operation: string,
-  args: readonly SqlField[],
-): Promise<void> {
+async function assertSaid(name: string, operation: string, args: readonly SqlField[]): Promise<void> {
   const perform = BRIDGE_OPERATIONS.get(operation);
   const values = args.map(({ type }) => valueOf(type));
   if (!(name in ANSWERS)) {
@@ -69,16 +60,10 @@ async function assertSaid(
       perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE)
     ).catch((error) => toSqlError(error, false).sqlState);
     // Who asks whether it is a certain node is told first that it is not.
-    const expected = name === "pgraft_init" && args.length > 0
-      ? "55000"
-      : "RF002";
+    const expected = name === "pgraft_init" && args.length > 0 ? "55000" : "RF002";
     return assertEquals(said, expected);
   }
-  const said = await perform?.(
-    await contextBeforeBootstrap(),
-    values,
-    NO_CALL_DEADLINE,
-  );
+  const said = await perform?.(await contextBeforeBootstrap(), values, NO_CALL_DEADLINE);
   if (ANSWERS[name] !== null) assertEquals(said, ANSWERS[name]);
   const text = typeof said === "string" ? said : JSON.stringify(said);
   assertEquals(LEADS.exec(text), null);
@@ -88,11 +73,9 @@ for (const { name, implementation, arguments: args } of SQL_FUNCTIONS) {
   if (implementation.kind !== "call") continue;
   const { operation } = implementation;
   const takes = args.map(({ type }) => type).join(", ");
-  Deno.test(`${name}(${takes}) of a node that is not founded claims no lead`, () =>
-    assertSaid(name, operation, args));
+  Deno.test(`${name}(${takes}) of a node that is not founded claims no lead`, () => assertSaid(name, operation, args));
 }
 
 for (const { name, operation } of SQL_VIEWS) {
-  Deno.test(`the view ${name} of a node that is not founded claims no lead`, () =>
-    assertSaid(name, operation, []));
+  Deno.test(`the view ${name} of a node that is not founded claims no lead`, () => assertSaid(name, operation, []));
 }

@@ -1,42 +1,15 @@
-import {
-  present,
-  type Random,
-  randomBelow,
-  systemClock,
-} from "../../base/mod.ts";
+import { present, type Random, randomBelow, systemClock } from "../../base/mod.ts";
 import { HTTP_LISTENER_LIMITS } from "../../server/platform/http/connection_table.ts";
 import { listenHttp1 } from "../../server/platform/http/listener.ts";
 import { jsonSchemaOf } from "../../server/platform/http/openapi.ts";
-import {
-  RequestHandler,
-  type RequestHandlerOptions,
-} from "../../server/platform/http/request_handler.ts";
-import {
-  type JsonSchema,
-  type Route,
-  type RouteRequest,
-  RouteTable,
-} from "../../server/platform/http/route.ts";
+import { RequestHandler, type RequestHandlerOptions } from "../../server/platform/http/request_handler.ts";
+import { type JsonSchema, type Route, type RouteRequest, RouteTable } from "../../server/platform/http/route.ts";
 import { AuditTrail } from "../../server/platform/observe/audit.ts";
 import { schemaViolations } from "../kits/server/api/schema_kit.ts";
-import {
-  fuzzInputOf,
-  parseFuzzRequest,
-  readFuzzResponse,
-  requestOf,
-  sendFuzzRequest,
-} from "./http.ts";
+import { fuzzInputOf, parseFuzzRequest, readFuzzResponse, requestOf, sendFuzzRequest } from "./http.ts";
 import { FUZZ_ENTRY_BYTES, openMemoryNode } from "./memory_node.ts";
 import { draw, jsonOf, mutateValue, oddText, oneIn } from "./mutate.ts";
-import {
-  type Bytes,
-  type FuzzTarget,
-  fuzzVector,
-  inTime,
-  maxResponseBytesFor,
-  must,
-  untilTarget,
-} from "./target.ts";
+import { type Bytes, type FuzzTarget, fuzzVector, inTime, maxResponseBytesFor, must, untilTarget } from "./target.ts";
 
 const HOST = "127.0.0.1";
 /** A remote address, which the API does not trust. */
@@ -48,11 +21,7 @@ const PATIENCE_MS = 20;
 /** The kinds of caller, by access right. */
 type Caller = "admin" | "reader" | "stranger";
 
-const TOKENS: Readonly<Record<Caller, string>> = {
-  admin: "may-do-all",
-  reader: "may-read",
-  stranger: "has-guessed",
-};
+const TOKENS: Readonly<Record<Caller, string>> = { admin: "may-do-all", reader: "may-read", stranger: "has-guessed" };
 
 /** Returns the authentication rules. */
 function rulesOf(): RequestHandlerOptions["rules"] {
@@ -92,18 +61,11 @@ function valueOf(random: Random, schema: JsonSchema): unknown {
     case "null":
       return null;
     case "array":
-      return Array.from(
-        { length: randomBelow(random, 4) },
-        () => valueOf(random, items as JsonSchema ?? {}),
-      );
+      return Array.from({ length: randomBelow(random, 4) }, () => valueOf(random, items as JsonSchema ?? {}));
     case "object": {
       const required = Array.isArray(schema.required) ? schema.required : [];
-      const fields = Object.entries(properties ?? {}).filter(([name]) =>
-        required.includes(name) || oneIn(random, 2)
-      );
-      return Object.fromEntries(
-        fields.map(([name, one]) => [name, valueOf(random, one)]),
-      );
+      const fields = Object.entries(properties ?? {}).filter(([name]) => required.includes(name) || oneIn(random, 2));
+      return Object.fromEntries(fields.map(([name, one]) => [name, valueOf(random, one)]));
     }
     default:
       return textOf(random);
@@ -124,13 +86,10 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
   const { params = {}, query = {}, body, method } = route;
   const one = (schema: JsonSchema | undefined): string =>
     encodeURIComponent(String(valueOf(random, schema ?? { type: "string" })));
-  const path = route.path.replaceAll(
-    /:(\w+)\*?/g,
-    (_, name) => one(params[name]?.schema),
-  );
-  const asked = Object.entries(query).filter(([, { required }]) =>
-    required || oneIn(random, 3)
-  ).map(([name, { schema }]) => `${name}=${one(schema)}`);
+  const path = route.path.replaceAll(/:(\w+)\*?/g, (_, name) => one(params[name]?.schema));
+  const asked = Object.entries(query).filter(([, { required }]) => required || oneIn(random, 3)).map((
+    [name, { schema }],
+  ) => `${name}=${one(schema)}`);
   const value = body ? valueOf(random, jsonSchemaOf(body.schema)) : {};
   const said = oneIn(random, 2) ? value : mutateValue(random, value);
   const hasBody = method !== "GET" && method !== "DELETE";
@@ -141,9 +100,7 @@ function ask(random: Random, routes: readonly Route[], caller: Caller): Bytes {
       ["host", `${HOST}:7401`],
       ["content-type", "application/json"],
       credentials(caller),
-      ...oneIn(random, 20)
-        ? [["idempotency-key", oddText(random)] as const]
-        : [],
+      ...oneIn(random, 20) ? [["idempotency-key", oddText(random)] as const] : [],
     ],
     body: hasBody ? jsonOf(random, said) : new Uint8Array(),
   });
@@ -156,10 +113,7 @@ interface Served {
   readonly failures: string[];
 }
 
-function serve(
-  routes: readonly Route[],
-  stack: AsyncDisposableStack,
-): Served {
+function serve(routes: readonly Route[], stack: AsyncDisposableStack): Served {
   const failures: string[] = [];
   const handler = new RequestHandler({
     routes,
@@ -170,17 +124,11 @@ function serve(
     begin: () => {},
     observe: () => {},
     audit: new AuditTrail("off"),
-    onError: (error) =>
-      void failures.push(
-        error instanceof Error
-          ? `${error.cause ?? error.stack}`
-          : String(error),
-      ),
+    onError: (error) => void failures.push(error instanceof Error ? `${error.cause ?? error.stack}` : String(error)),
     nowMs: () => performance.now(),
   });
   stack.defer(() => handler.close());
-  const fromElsewhere: Served["handler"] = (request) =>
-    handler.handle(request, { kind: "tcp", host: ELSEWHERE });
+  const fromElsewhere: Served["handler"] = (request) => handler.handle(request, { kind: "tcp", host: ELSEWHERE });
   return { table: new RouteTable(routes), handler: fromElsewhere, failures };
 }
 
@@ -192,8 +140,7 @@ function checkAnswer(
   text: string,
 ): void {
   // Use the raw path: `URL` would cut it off at a `#`.
-  const [path = ""] = url.slice(url.indexOf("/", url.indexOf("//") + 2))
-    .split("?");
+  const [path = ""] = url.slice(url.indexOf("/", url.indexOf("//") + 2)).split("?");
   const match = table.find(method, path);
   const route = match.kind === "route" ? match.route : null;
   const type = answered.get("content-type") ?? "";
@@ -205,16 +152,11 @@ function checkAnswer(
     return;
   }
   must(route !== null, `${method} ${path} is answered, and there is none`);
-  const isKnown = [TOKENS.admin, TOKENS.reader].some((token) =>
-    headers.get("authorization")?.includes(token)
-  );
+  const isKnown = [TOKENS.admin, TOKENS.reader].some((token) => headers.get("authorization")?.includes(token));
   must(isKnown || route.access === "open", `${path} is answered to a stranger`);
   const schema = route.answers?.[status]?.schema;
   if (!schema || isBodiless || !type.includes("json")) return;
-  const wrong = schemaViolations(
-    jsonSchemaOf(schema),
-    JSON.parse(text.split("\n")[0] ?? ""),
-  );
+  const wrong = schemaViolations(jsonSchemaOf(schema), JSON.parse(text.split("\n")[0] ?? ""));
   must(wrong.length === 0, `${method} ${path}: ${wrong.join("; ")}`);
 }
 
@@ -228,13 +170,8 @@ async function take(served: Served, input: Bytes): Promise<void> {
   try {
     const response = await inTime(`${method} ${url}`, served.handler(request));
     const type = response.headers.get("content-type") ?? "";
-    const isStream = type === "text/event-stream" ||
-      response.headers.has("x-accel-buffering");
-    const reading = readFuzzResponse(
-      response,
-      maxResponseBytesFor(MAX_ANSWER_BYTES, input),
-      isStream,
-    );
+    const isStream = type === "text/event-stream" || response.headers.has("x-accel-buffering");
+    const reading = readFuzzResponse(response, maxResponseBytesFor(MAX_ANSWER_BYTES, input), isStream);
     const text = await inTime(`the rest of ${method} ${url}`, reading);
     const failure = served.failures.shift();
     must(failure === undefined, `${method} ${url} fails: ${failure}`);
@@ -250,15 +187,9 @@ async function askProperly(port: number): Promise<void> {
   using client = Deno.createHttpClient({});
   const url = `http://${HOST}:${port}/v1/kv/well`;
   const value = crypto.randomUUID();
-  const headers = new Headers([
-    credentials("admin") as [string, string],
-    ["content-type", "application/json"],
-  ]);
+  const headers = new Headers([credentials("admin") as [string, string], ["content-type", "application/json"]]);
   const body = JSON.stringify({ value });
-  const put = await inTime(
-    "the answer to a put",
-    fetch(url, { client, method: "PUT", headers, body }),
-  );
+  const put = await inTime("the answer to a put", fetch(url, { client, method: "PUT", headers, body }));
   const said = await put.text();
   must(put.ok, `A put is answered with ${said}`);
   const got = await inTime("a key", fetch(url, { client, headers }));
@@ -281,24 +212,13 @@ export async function openApi(): Promise<FuzzTarget> {
   stack.defer(() => front.close());
   const ending = stack.move();
   const { port } = front.address;
-  const by = (caller: Caller) => (random: Random): Bytes =>
-    ask(random, routes, caller);
+  const by = (caller: Caller) => (random: Random): Bytes => ask(random, routes, caller);
   const inProcess = (input: Bytes): Promise<void> => take(served, input);
   return {
     ways: [
-      fuzzVector("requests of an administrator", 40, {
-        make: by("admin"),
-        take: inProcess,
-        mayChange: true,
-      }),
-      fuzzVector("requests of a reader", 20, {
-        make: by("reader"),
-        take: inProcess,
-      }),
-      fuzzVector("requests of a stranger", 20, {
-        make: by("stranger"),
-        take: inProcess,
-      }),
+      fuzzVector("requests of an administrator", 40, { make: by("admin"), take: inProcess, mayChange: true }),
+      fuzzVector("requests of a reader", 20, { make: by("reader"), take: inProcess }),
+      fuzzVector("requests of a stranger", 20, { make: by("stranger"), take: inProcess }),
       fuzzVector("strangers' connections", 3, {
         make: by("stranger"),
         take: (input) => sendFuzzRequest(port, input, MAX_ANSWER_BYTES),
@@ -309,9 +229,7 @@ export async function openApi(): Promise<FuzzTarget> {
       await askProperly(port);
       await untilTarget(
         "nobody is left",
-        () =>
-          node.context.hub.list().length === 0 &&
-          front.stats().connections === 0,
+        () => node.context.hub.list().length === 0 && front.stats().connections === 0,
       );
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),

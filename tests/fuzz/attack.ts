@@ -22,9 +22,7 @@ export type AttackEvent =
   | {
     readonly kind: "end";
     readonly taken: number;
-    readonly failure:
-      | Omit<FuzzFailure, "input"> & { readonly input: string | null }
-      | null;
+    readonly failure: Omit<FuzzFailure, "input"> & { readonly input: string | null } | null;
   };
 
 function tell(news: AttackEvent): void {
@@ -34,9 +32,7 @@ function tell(news: AttackEvent): void {
   }
 }
 
-async function attack(
-  { target: name, seed, inputs, minutes }: AttackOptions,
-): Promise<void> {
+async function attack({ target: name, seed, inputs, minutes }: AttackOptions): Promise<void> {
   const open = TARGETS.get(name);
   if (!open) throw new Error(`There is no target ${name}`);
   await using target = await open();

@@ -6,29 +6,13 @@ import { Problem } from "../../server/platform/http/problem.ts";
 import { AuditTrail } from "../../server/platform/observe/audit.ts";
 import type { BridgeUser } from "../../server/sql/authentication.ts";
 import { startBridge } from "../../server/sql/bridge.ts";
-import {
-  ClientConnection,
-  ClientProtocolError,
-} from "../../server/sql/client_connection.ts";
+import { ClientConnection, ClientProtocolError } from "../../server/sql/client_connection.ts";
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
 import { freePort } from "../kits/base/ports.ts";
-import {
-  protocolMessage,
-  startupPacket,
-} from "../kits/server/router/router_kit.ts";
+import { protocolMessage, startupPacket } from "../kits/server/router/router_kit.ts";
 import { openMemoryNode } from "./memory_node.ts";
-import {
-  draw,
-  fuzzBytes,
-  join,
-  jsonOf,
-  mutate,
-  mutateValue,
-  oddText,
-  oddValue,
-  oneIn,
-} from "./mutate.ts";
+import { draw, fuzzBytes, join, jsonOf, mutate, mutateValue, oddText, oddValue, oneIn } from "./mutate.ts";
 import { cutsOf, sendToPort } from "./raw.ts";
 import {
   type Bytes,
@@ -63,9 +47,7 @@ function valueOf(random: Random, type: string): unknown {
 }
 
 function literal(value: unknown): string {
-  if (
-    typeof value === "number" || typeof value === "boolean" || value === null
-  ) {
+  if (typeof value === "number" || typeof value === "boolean" || value === null) {
     return `${value}`;
   }
   return `'${String(value).replaceAll("'", "''")}'`;
@@ -77,9 +59,7 @@ function select(random: Random): string {
     return `SELECT * FROM pgraft.${draw(random, SQL_VIEWS)?.name};`;
   }
   const one = draw(random, FUNCTIONS);
-  const values = (one?.arguments ?? []).map(({ type }) =>
-    literal(valueOf(random, type))
-  );
+  const values = (one?.arguments ?? []).map(({ type }) => literal(valueOf(random, type)));
   return `select ${one?.name}(${values.join(", ")})`;
 }
 
@@ -88,20 +68,13 @@ function call(random: Random): string {
   const one = draw(random, FUNCTIONS);
   const does = one?.implementation;
   const operation = does?.kind === "call" ? does.operation : "pgraft_execute";
-  const values = (one?.arguments ?? []).map(({ type }) =>
-    valueOf(random, type)
-  );
+  const values = (one?.arguments ?? []).map(({ type }) => valueOf(random, type));
   const asked = mutateValue(random, { operation, arguments: values });
-  return jsonOf(
-    random,
-    oneIn(random, 3) ? asked : { operation, arguments: values },
-  ).toHex();
+  return jsonOf(random, oneIn(random, 3) ? asked : { operation, arguments: values }).toHex();
 }
 
 function statement(random: Random): Bytes {
-  const text = fuzzBytes(
-    oneIn(random, 3) ? `CALL ${call(random)}` : select(random),
-  );
+  const text = fuzzBytes(oneIn(random, 3) ? `CALL ${call(random)}` : select(random));
   return oneIn(random, 2) ? mutate(random, text) : text;
 }
 
@@ -114,31 +87,22 @@ function takeStatement(input: Bytes): void {
 }
 
 function startup(user: string, rest = ""): Bytes {
-  return startupPacket(196_608, `user\0${user}\0database\0pgraft\0${rest}\0`)
-    .slice();
+  return startupPacket(196_608, `user\0${user}\0database\0pgraft\0${rest}\0`).slice();
 }
 
 const FIRST = protocolMessage("p", `SCRAM-SHA-256\0\0\0\0\x1en,,n=,r=${NONCE}`);
 
 /** Generates a login with a wrong SCRAM proof. The other messages are valid before mutation. */
 function strange(random: Random): Bytes {
-  const final = `c=biws,r=${NONCE},p=${
-    btoa(oddText(random).replaceAll(/[^ -~]/g, "x"))
-  }`;
+  const final = `c=biws,r=${NONCE},p=${btoa(oddText(random).replaceAll(/[^ -~]/g, "x"))}`;
   const parts = [
     ...oneIn(random, 4) ? [startupPacket(SSL_REQUEST).slice()] : [],
-    startup(
-      draw(random, ["pgraft_admin", "pgraft_monitor", "pgraft_admin", "x"]),
-    ),
+    startup(draw(random, ["pgraft_admin", "pgraft_monitor", "pgraft_admin", "x"])),
     FIRST,
     protocolMessage("p", final),
     protocolMessage("Q", "select pgraft_kv_put('stolen', '1')\0"),
   ];
-  return join(
-    ...parts.map((part) =>
-      oneIn(random, 3) ? mutate(random, part.slice()) : part
-    ),
-  );
+  return join(...parts.map((part) => oneIn(random, 3) ? mutate(random, part.slice()) : part));
 }
 
 /** Generates the messages after a login, mostly queries. */
@@ -159,14 +123,8 @@ function known(random: Random): Bytes {
 function trusted(random: Random): Bytes {
   const brought = oneIn(random, 2) ? `options\0${call(random)}\0` : "";
   const first = startup("pgraft", brought);
-  const answer = brought === ""
-    ? new Uint8Array()
-    : protocolMessage("Q", "ANSWER\0");
-  return join(
-    oneIn(random, 5) ? mutate(random, first) : first,
-    answer,
-    statements(random),
-  );
+  const answer = brought === "" ? new Uint8Array() : protocolMessage("Q", "ANSWER\0");
+  return join(oneIn(random, 5) ? mutate(random, first) : first, answer, statements(random));
 }
 
 /** Computes the client's final SCRAM message from the bytes received. */
@@ -192,10 +150,7 @@ function latin1(bytes: Uint8Array): string {
 }
 
 /** Creates a fake connection that delivers the input in chunks and records the responses. */
-function createClient(
-  input: Bytes,
-  prove: Prover,
-): { readonly conn: Deno.Conn; heard(): Bytes } {
+function createClient(input: Bytes, prove: Prover): { readonly conn: Deno.Conn; heard(): Bytes } {
   const at = latin1(input).indexOf("{{proof}}");
   const [before, after] = at < 0
     ? [input, new Uint8Array()]
@@ -243,29 +198,18 @@ function kindsOf(heard: Bytes): string {
   return kinds;
 }
 
-async function attend(
-  input: Bytes,
-  options: SessionOptions,
-  prove: Prover,
-): Promise<void> {
+async function attend(input: Bytes, options: SessionOptions, prove: Prover): Promise<void> {
   const { conn, heard } = createClient(input, prove);
   try {
-    await inTime(
-      "the end of a session",
-      serveSession(new ClientConnection(conn), options),
-    );
+    await inTime("the end of a session", serveSession(new ClientConnection(conn), options));
   } catch (error) {
     if (!(error instanceof ClientProtocolError)) throw error;
   }
   const said = heard();
-  must(
-    said.length <= maxResponseBytesFor(MAX_ANSWER_BYTES, input),
-    `${said.length} bytes came back`,
-  );
+  must(said.length <= maxResponseBytesFor(MAX_ANSWER_BYTES, input), `${said.length} bytes came back`);
   const kinds = kindsOf(said);
   const isIn = kinds.includes("Z");
-  const mayBeIn = options.guard.kind === "trusted" ||
-    latin1(input).includes("{{proof}}");
+  const mayBeIn = options.guard.kind === "trusted" || latin1(input).includes("{{proof}}");
   must(!isIn || mayBeIn, "Somebody came in without a password");
   const failure = /CXX000\0M([^\0]*)/.exec(latin1(said))?.[1];
   must(failure === undefined, `A call failed as none may: ${failure}`);
@@ -299,39 +243,24 @@ export async function openBridge(): Promise<FuzzTarget> {
   const { context } = node;
   const keys = scramKeys(PASSWORD);
   const prove = createProver(keys);
-  const users = new Map<string, BridgeUser>([
-    ["pgraft_admin", { keys, principal: "admin" }],
-    ["pgraft_monitor", { keys, principal: "monitor" }],
-  ]);
+  const users = new Map<string, BridgeUser>([["pgraft_admin", { keys, principal: "admin" }], ["pgraft_monitor", {
+    keys,
+    principal: "monitor",
+  }]]);
   const shared = { context, audit: new AuditTrail("off"), traces: () => false };
   const port = freePort();
   const listen = { host: "127.0.0.1", port };
-  const bridge = await startBridge({
-    ...shared,
-    socket: null,
-    tcp: { listen, users },
-  });
+  const bridge = await startBridge({ ...shared, socket: null, tcp: { listen, users } });
   stack.defer(() => bridge.stop());
   const ending = stack.move();
-  const session =
-    (guard: SessionOptions["guard"]): FuzzVector["take"] => (input) =>
-      attend(input, { ...shared, guard, from: "fuzz" }, prove);
+  const session = (guard: SessionOptions["guard"]): FuzzVector["take"] => (input) =>
+    attend(input, { ...shared, guard, from: "fuzz" }, prove);
   const byPassword = session({ kind: "scram", users });
   return {
     ways: [
-      fuzzVector("statements", 30, {
-        make: statement,
-        take: takeStatement,
-      }),
-      fuzzVector("sessions of strangers", 30, {
-        make: strange,
-        take: byPassword,
-      }),
-      fuzzVector("sessions with a password", 20, {
-        make: known,
-        take: byPassword,
-        mayChange: true,
-      }),
+      fuzzVector("statements", 30, { make: statement, take: takeStatement }),
+      fuzzVector("sessions of strangers", 30, { make: strange, take: byPassword }),
+      fuzzVector("sessions with a password", 20, { make: known, take: byPassword, mayChange: true }),
       fuzzVector("sessions of the extension", 20, {
         make: trusted,
         take: session({ kind: "trusted" }),
@@ -339,17 +268,13 @@ export async function openBridge(): Promise<FuzzTarget> {
       }),
       fuzzVector("strangers' connections", 3, {
         make: strange,
-        take: async (input) =>
-          void await sendToPort(port, input, MAX_ANSWER_BYTES),
+        take: async (input) => void await sendToPort(port, input, MAX_ANSWER_BYTES),
       }),
     ],
     state: node.state,
     examine: async () => {
       await askProperly(port, prove);
-      await untilTarget(
-        "nobody is left",
-        () => context.counts.connections === 0,
-      );
+      await untilTarget("nobody is left", () => context.counts.connections === 0);
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };

@@ -1,13 +1,5 @@
 import { type Random, randomBelow } from "../../base/mod.ts";
-import {
-  draw,
-  EDGES,
-  fuzzBytes,
-  join,
-  mutate,
-  oddText,
-  oneIn,
-} from "./mutate.ts";
+import { draw, EDGES, fuzzBytes, join, mutate, oddText, oneIn } from "./mutate.ts";
 import { sendToPort } from "./raw.ts";
 import { type Bytes, must } from "./target.ts";
 
@@ -21,16 +13,7 @@ export interface FuzzRequest {
 }
 
 const MAX_HEADERS = 10_000;
-const METHODS = [
-  "GET",
-  "HEAD",
-  "POST",
-  "PUT",
-  "DELETE",
-  "OPTIONS",
-  "PATCH",
-  "get",
-];
+const METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "get"];
 const ODD_HEADERS: readonly (readonly [string, string])[] = [
   ["transfer-encoding", "chunked"],
   ["content-length", "-1"],
@@ -49,29 +32,17 @@ const ODD_HEADERS: readonly (readonly [string, string])[] = [
 ];
 
 /** Mutates a request's method, target and headers. Headers may be dropped, duplicated or added by the thousand. */
-export function mutateFuzzRequest(
-  random: Random,
-  asked: FuzzRequest,
-): FuzzRequest {
+export function mutateFuzzRequest(random: Random, asked: FuzzRequest): FuzzRequest {
   if (oneIn(random, 3)) return asked;
   const headers = asked.headers.filter(() => !oneIn(random, 15));
   if (oneIn(random, 4)) headers.push(draw(random, ODD_HEADERS) ?? ["a", "b"]);
   if (oneIn(random, 10) && headers[0]) headers.push(headers[0]);
   if (oneIn(random, 10)) headers.push(["x-odd", oddText(random)]);
   if (oneIn(random, 500)) {
-    headers.push(
-      ...Array<[string, string]>(randomBelow(random, MAX_HEADERS)).fill([
-        "a",
-        "b",
-      ]),
-    );
+    headers.push(...Array<[string, string]>(randomBelow(random, MAX_HEADERS)).fill(["a", "b"]));
   }
-  const target = oneIn(random, 5)
-    ? mutateTarget(random, asked.target)
-    : asked.target;
-  const method = oneIn(random, 20)
-    ? draw(random, METHODS) ?? "GET"
-    : asked.method;
+  const target = oneIn(random, 5) ? mutateTarget(random, asked.target) : asked.target;
+  const method = oneIn(random, 20) ? draw(random, METHODS) ?? "GET" : asked.method;
   return { ...asked, method, target, headers };
 }
 
@@ -79,27 +50,18 @@ export function mutateFuzzRequest(
 function mutateTarget(random: Random, target: string): string {
   const parts = target.split(/(?=[/?&=])/);
   const at = randomBelow(random, parts.length);
-  const odd = oneIn(random, 2)
-    ? String(draw(random, EDGES))
-    : encodeURIComponent(oddText(random).toWellFormed());
-  const raw = oneIn(random, 4)
-    ? oddText(random).replaceAll(/[^!-~]/g, "%ff")
-    : odd;
+  const odd = oneIn(random, 2) ? String(draw(random, EDGES)) : encodeURIComponent(oddText(random).toWellFormed());
+  const raw = oneIn(random, 4) ? oddText(random).replaceAll(/[^!-~]/g, "%ff") : odd;
   parts[at] = `${parts[at]?.[0] ?? "/"}${raw}`;
   if (oneIn(random, 4)) parts.push(...parts.slice(at));
   return parts.join("");
 }
 
 /** Encodes a request as HTTP/1.x, occasionally with a wrong content length. */
-export function encodeFuzzRequest(
-  random: Random,
-  { method, target, headers, body }: FuzzRequest,
-): Bytes {
+export function encodeFuzzRequest(random: Random, { method, target, headers, body }: FuzzRequest): Bytes {
   const isChunked = body.length > 0 && oneIn(random, 10);
   const length = oneIn(random, 30) ? draw(random, EDGES) ?? 0 : body.length;
-  const framing = isChunked
-    ? "transfer-encoding: chunked"
-    : `content-length: ${length}`;
+  const framing = isChunked ? "transfer-encoding: chunked" : `content-length: ${length}`;
   const lines = [
     `${method} ${target} HTTP/1.${oneIn(random, 10) ? 0 : 1}`,
     ...headers.map(([name, value]) => `${name}: ${value}`),
@@ -135,10 +97,7 @@ const END_STREAM = 1;
 const MAX_H2_TEXT = 126;
 
 /** Encodes a request as HTTP/2 and mutates the frames. */
-function h2Of(
-  random: Random,
-  { method, target, headers, body }: FuzzRequest,
-): Bytes {
+function h2Of(random: Random, { method, target, headers, body }: FuzzRequest): Bytes {
   const fields = [
     [":method", method],
     [":scheme", "http"],
@@ -146,14 +105,9 @@ function h2Of(
     [":authority", "127.0.0.1"],
     ...headers.filter(([name]) => name !== "host"),
   ].flatMap(([name = "", value = ""]) => {
-    const texts = [name, value].map((text) =>
-      fuzzBytes(text).slice(0, MAX_H2_TEXT)
-    );
+    const texts = [name, value].map((text) => fuzzBytes(text).slice(0, MAX_H2_TEXT));
     // Neither indexed nor compressed.
-    return [
-      Uint8Array.of(0),
-      ...texts.flatMap((text) => [Uint8Array.of(text.length), text]),
-    ];
+    return [Uint8Array.of(0), ...texts.flatMap((text) => [Uint8Array.of(text.length), text])];
   });
   const frames = [
     h2Frame(SETTINGS, 0, new Uint8Array()),
@@ -180,8 +134,7 @@ export function parseFuzzRequest(bytes: Bytes): ParsedFuzzRequest | null {
   const text = new TextDecoder("latin1").decode(bytes);
   const end = text.indexOf(HEAD_END);
   const [first = "", ...lines] = text.slice(0, Math.max(0, end)).split("\r\n");
-  const [, method = "", target = ""] =
-    /^([A-Z]+) (\/[!-~]*) HTTP\/1\.[01]$/.exec(first) ?? [];
+  const [, method = "", target = ""] = /^([A-Z]+) (\/[!-~]*) HTTP\/1\.[01]$/.exec(first) ?? [];
   if (method === "" || lines.length > MAX_SERVED_HEADERS) return null;
   try {
     const pairs = lines.map((line): [string, string] => {
@@ -198,18 +151,10 @@ export function parseFuzzRequest(bytes: Bytes): ParsedFuzzRequest | null {
 }
 
 /** Builds a `Request`. Null for a method that Deno rejects. */
-export function requestOf(
-  { method, url, headers, body }: ParsedFuzzRequest,
-  signal: AbortSignal,
-): Request | null {
+export function requestOf({ method, url, headers, body }: ParsedFuzzRequest, signal: AbortSignal): Request | null {
   const hasBody = method !== "GET" && method !== "HEAD";
   try {
-    return new Request(url, {
-      method,
-      headers,
-      signal,
-      ...(hasBody ? { body } : {}),
-    });
+    return new Request(url, { method, headers, signal, ...(hasBody ? { body } : {}) });
   } catch (error) {
     if (error instanceof TypeError) return null;
     throw error;
@@ -217,11 +162,7 @@ export function requestOf(
 }
 
 /** Reads a response body up to a size limit. Cancels a stream after its first chunk. */
-export async function readFuzzResponse(
-  response: Response,
-  maxBytes: number,
-  isStream: boolean,
-): Promise<string> {
+export async function readFuzzResponse(response: Response, maxBytes: number, isStream: boolean): Promise<string> {
   const reader = response.body?.getReader();
   if (!reader) return "";
   const decoder = new TextDecoder();
@@ -242,13 +183,7 @@ export async function readFuzzResponse(
  *
  * @throws {FuzzFinding} When the server does not close the connection, sends too much or responds with 500.
  */
-export async function sendFuzzRequest(
-  port: number,
-  input: Bytes,
-  maxBytes: number,
-): Promise<void> {
-  const heard = new TextDecoder("latin1").decode(
-    await sendToPort(port, input, maxBytes),
-  );
+export async function sendFuzzRequest(port: number, input: Bytes, maxBytes: number): Promise<void> {
+  const heard = new TextDecoder("latin1").decode(await sendToPort(port, input, maxBytes));
   must(!/^HTTP\/1\.[01] 500/.test(heard), `It fails: ${heard.slice(0, 300)}`);
 }

@@ -36,13 +36,7 @@ function print(line: string): void {
 /** Fuzzes a target in a child process. Returns its final event, or a failure if the child crashes or hangs. */
 async function run(options: AttackOptions): Promise<End> {
   const child = new Deno.Command(Deno.execPath(), {
-    args: [
-      "run",
-      "-A",
-      `--v8-flags=--max-old-space-size=${HEAP_MB}`,
-      PROGRAM,
-      JSON.stringify(options),
-    ],
+    args: ["run", "-A", `--v8-flags=--max-old-space-size=${HEAP_MB}`, PROGRAM, JSON.stringify(options)],
     stdin: "null",
     stdout: "piped",
     stderr: "inherit",
@@ -73,16 +67,10 @@ async function run(options: AttackOptions): Promise<End> {
     : `The process ended by itself: ${signal ?? `exit code ${code}`}`;
   const taken = seed - options.seed;
   const inputs = Math.min(options.inputs - taken, BATCH - seed % BATCH);
-  return {
-    kind: "end",
-    taken,
-    failure: { way: "one of its ways", seed, inputs, why, input: null },
-  };
+  return { kind: "end", taken, failure: { way: "one of its ways", seed, inputs, why, input: null } };
 }
 
-async function* newsOf(
-  output: ReadableStream<Uint8Array<ArrayBuffer>>,
-): AsyncGenerator<AttackEvent> {
+async function* newsOf(output: ReadableStream<Uint8Array<ArrayBuffer>>): AsyncGenerator<AttackEvent> {
   let rest = "";
   for await (const text of output.pipeThrough(new TextDecoderStream())) {
     const lines = (rest + text).split("\n");
@@ -98,35 +86,25 @@ function report({ target }: AttackOptions, { taken, failure }: End): void {
   if (input !== null && input.length <= MAX_PRINTED_CHARS) {
     print(`the input, made smaller, in base64: ${input}`);
   }
-  print(
-    `replay: deno task test:long fuzz --target ${target} --seed ${seed} --inputs ${inputs}`,
-  );
+  print(`replay: deno task test:long fuzz --target ${target} --seed ${seed} --inputs ${inputs}`);
 }
 
 async function fuzz(args: string[]): Promise<number> {
   const flags = parseArgs(args, {
     string: ["target", "seed", "inputs", "minutes"],
     unknown: (word): never => {
-      throw new ArgumentsError(
-        `There is no "${word}", but --target, --seed, --inputs and --minutes`,
-      );
+      throw new ArgumentsError(`There is no "${word}", but --target, --seed, --inputs and --minutes`);
     },
   });
   const { target } = flags;
   if (target !== undefined && !TARGETS.has(target)) {
-    throw new ArgumentsError(
-      `--target ${target}: there are ${[...TARGETS.keys()].join(", ")}`,
-    );
+    throw new ArgumentsError(`--target ${target}: there are ${[...TARGETS.keys()].join(", ")}`);
   }
   const targets = target === undefined ? [...TARGETS.keys()] : [target];
   const fresh = randomBelow(systemRandom(), 1_000_000) * BATCH;
   const seed = parseIntegerOption("seed", flags.seed, fresh);
   const minutes = parseIntegerOption("minutes", flags.minutes, NO_END);
-  const inputs = parseIntegerOption(
-    "inputs",
-    flags.inputs,
-    flags.minutes === undefined ? DEFAULT_INPUTS : NO_END,
-  );
+  const inputs = parseIntegerOption("inputs", flags.inputs, flags.minutes === undefined ? DEFAULT_INPUTS : NO_END);
   print(`seed ${seed}`);
   let hasFailed = false;
   for (const target of targets) {

@@ -26,16 +26,12 @@ export async function openMemoryNode(): Promise<MemoryNode> {
     `--raft-max-entry-size=${FUZZ_ENTRY_BYTES}`,
   ]);
   const { raft, machine } = node;
-  await bootstrapServers(
-    new Map([[1, raft]]),
-    new Map([[1, node.raftAddress]]),
-  );
+  await bootstrapServers(new Map([[1, raft]]), new Map([[1, node.raftAddress]]));
   await raft.read(() => {});
   node.stage = "running";
   const context = { ...sql.context, stopNode: () => {} };
   // Adding a member that does not exist would cost the cluster its quorum.
-  context.members.change = () =>
-    Promise.reject(new Problem("conflict", "It stays alone"));
+  context.members.change = () => Promise.reject(new Problem("conflict", "It stays alone"));
   context.members.rotateKey = () => Promise.resolve();
   context.ha.reports.start();
   return {

@@ -64,20 +64,7 @@ const SPECIALS: readonly string[] = [
 ];
 
 /** Characters whose long runs can make a regular expression backtrack. */
-const RUNS = [
-  " ",
-  "\t",
-  "'",
-  '"',
-  "(",
-  ",",
-  ";",
-  "/",
-  "%",
-  "0",
-  "a",
-  "\\",
-] as const;
+const RUNS = [" ", "\t", "'", '"', "(", ",", ";", "/", "%", "0", "a", "\\"] as const;
 const MAX_RUN = 8000;
 const MAX_CHANGES = 4;
 const MAX_NOISE_BYTES = 300;
@@ -137,8 +124,7 @@ export function oddText(random: Random): string {
 function span(random: Random, { length }: Uint8Array): [number, number] {
   const start = randomBelow(random, length + 1);
   const longest = oneIn(random, 4) ? length - start : 16;
-  const end = start +
-    randomBelow(random, Math.min(longest, length - start) + 1);
+  const end = start + randomBelow(random, Math.min(longest, length - start) + 1);
   return [start, end];
 }
 
@@ -153,8 +139,7 @@ const flipBit: Change = (random, bytes) => {
   return flipped;
 };
 
-const cutOff: Change = (random, bytes) =>
-  bytes.slice(0, randomBelow(random, bytes.length + 1));
+const cutOff: Change = (random, bytes) => bytes.slice(0, randomBelow(random, bytes.length + 1));
 
 const leaveOut: Change = (random, bytes) => {
   const [start, end] = span(random, bytes);
@@ -180,9 +165,7 @@ const swap: Change = (random, bytes) => {
 const insert: Change = (random, bytes) => {
   const at = randomBelow(random, bytes.length + 1);
   const texts = [oddText, runOf] as const;
-  const foreign = oneIn(random, 2)
-    ? noise(random)
-    : fuzzBytes(draw(random, texts)(random));
+  const foreign = oneIn(random, 2) ? noise(random) : fuzzBytes(draw(random, texts)(random));
   return join(bytes.subarray(0, at), foreign, bytes.subarray(at));
 };
 
@@ -277,8 +260,9 @@ export function mutateValue(random: Random, value: unknown): unknown {
     return oneIn(random, 6) ? [...items, ...items, oddValue(random)] : items;
   }
   if (typeof value !== "object" || value === null) return value;
-  const fields = Object.entries(value).filter(() => !oneIn(random, 12))
-    .map(([name, one]) => [name, mutateValue(random, one)]);
+  const fields = Object.entries(value).filter(() => !oneIn(random, 12)).map((
+    [name, one],
+  ) => [name, mutateValue(random, one)]);
   if (oneIn(random, 10)) fields.push([oddText(random), oddValue(random)]);
   return Object.fromEntries(fields);
 }

@@ -8,13 +8,7 @@ import {
   systemClock,
 } from "../../base/mod.ts";
 import { RaftError, type RaftServer } from "../../raft/mod.ts";
-import {
-  encodeFrame,
-  type Frame,
-  FRAME_HEADER_BYTES,
-  FrameDecoder,
-  FrameError,
-} from "../../raft/transport/codec.ts";
+import { encodeFrame, type Frame, FRAME_HEADER_BYTES, FrameDecoder, FrameError } from "../../raft/transport/codec.ts";
 import {
   Authenticator,
   CALL_PATH,
@@ -33,10 +27,7 @@ import {
 import type { HttpListenerStats } from "../../server/platform/http/connection_table.ts";
 import type { LocalNode } from "../../server/platform/local_node.ts";
 import { createPeerDialer } from "../../server/platform/peers/dialer.ts";
-import {
-  MESSAGE_KINDS,
-  sampleMessage,
-} from "../kits/raft/http/sample_messages_kit.ts";
+import { MESSAGE_KINDS, sampleMessage } from "../kits/raft/http/sample_messages_kit.ts";
 import {
   fuzzInputOf,
   type FuzzRequest,
@@ -46,16 +37,7 @@ import {
   sendFuzzRequest,
 } from "./http.ts";
 import { openMemoryNode } from "./memory_node.ts";
-import {
-  draw,
-  fuzzBytes,
-  join,
-  jsonOf,
-  mutate,
-  mutateValue,
-  oneIn,
-  runOf,
-} from "./mutate.ts";
+import { draw, fuzzBytes, join, jsonOf, mutate, mutateValue, oneIn, runOf } from "./mutate.ts";
 import { cutsOf } from "./raw.ts";
 import {
   type Bytes,
@@ -145,23 +127,12 @@ function body(random: Random, target: string): Bytes {
   const key = "k".repeat(43);
   const order = draw(random, [
     { kind: "join", id: 2, incarnation: 3, key, address: "127.0.0.1:9" },
-    {
-      kind: "add",
-      id: 2,
-      incarnation: 3,
-      key,
-      address: "a:1",
-      role: "voter",
-      expectedIndex: null,
-    },
+    { kind: "add", id: 2, incarnation: 3, key, address: "a:1", role: "voter", expectedIndex: null },
     { kind: "remove", id: 1, force: true },
     { kind: "promote", id: 2 },
     { kind: "transfer", target: 2 },
   ]);
-  return jsonOf(
-    random,
-    mutateValue(random, { request: order, mayForward: oneIn(random, 2) }),
-  );
+  return jsonOf(random, mutateValue(random, { request: order, mayForward: oneIn(random, 2) }));
 }
 
 const TARGETS = [
@@ -196,10 +167,8 @@ function asked(random: Random, proof: string): FuzzRequest {
   };
 }
 
-const strange = (random: Random): Bytes =>
-  fuzzInputOf(random, asked(random, draw(random, ["", TOKEN, TOKEN + TOKEN])));
-const proved = (random: Random): Bytes =>
-  fuzzInputOf(random, asked(random, PROOF));
+const strange = (random: Random): Bytes => fuzzInputOf(random, asked(random, draw(random, ["", TOKEN, TOKEN + TOKEN])));
+const proved = (random: Random): Bytes => fuzzInputOf(random, asked(random, PROOF));
 
 /** A node's transport, with counters of what it received. */
 interface Peer {
@@ -214,9 +183,7 @@ interface Peer {
 async function startPeer(nodeId: number, { peers }: LocalNode): Promise<Peer> {
   const seen = { messages: 0, calls: 0, feeds: 0 };
   const heard = { friend: 0 };
-  const front: { stats: () => HttpListenerStats | null } = {
-    stats: () => null,
-  };
+  const front: { stats: () => HttpListenerStats | null } = { stats: () => null };
   const transport = createHttpTransport({
     nodeId,
     incarnation: nodeId,
@@ -247,18 +214,12 @@ async function startPeer(nodeId: number, { peers }: LocalNode): Promise<Peer> {
     gone: () => {},
     present: () => {},
   });
-  return {
-    transport,
-    seen,
-    heard,
-    connections: () => front.stats()?.connections ?? 0,
-  };
+  return { transport, seen, heard, connections: () => front.stats()?.connections ?? 0 };
 }
 
 /** Changes a server so that membership requests are parsed but then refused. */
 function steady(raft: RaftServer): RaftServer {
-  const refuse = (): Promise<never> =>
-    Promise.reject(new RaftError("membership", "It stays alone"));
+  const refuse = (): Promise<never> => Promise.reject(new RaftError("membership", "It stays alone"));
   return Object.assign(raft, {
     addMember: refuse,
     removeMember: refuse,
@@ -268,12 +229,7 @@ function steady(raft: RaftServer): RaftServer {
   });
 }
 
-const AUTHENTICATOR = new Authenticator({
-  ...DEFAULT_LIMITS,
-  secret: () => SECRET,
-  keys: null,
-  clock: systemClock(),
-});
+const AUTHENTICATOR = new Authenticator({ ...DEFAULT_LIMITS, secret: () => SECRET, keys: null, clock: systemClock() });
 
 /** Passes a request to the handler, after replacing the placeholders with a fresh challenge and a valid proof. */
 async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
@@ -290,33 +246,16 @@ async function ask({ handler }: HttpTransport, input: Bytes): Promise<void> {
   const request = requestOf(parsed, abort.signal);
   if (!request) return;
   if (headers.get(PROOF_HEADER) === PROOF) {
-    const claim = signedRequestOf(
-      request,
-      request.body ? parsed.body : new Uint8Array(),
-    );
+    const claim = signedRequestOf(request, request.body ? parsed.body : new Uint8Array());
     if (claim) {
       request.headers.set(PROOF_HEADER, AUTHENTICATOR.signRequest(claim).mac);
     }
   }
-  const response = await inTime(
-    request.url,
-    Promise.resolve(handler(request, info)),
-  );
+  const response = await inTime(request.url, Promise.resolve(handler(request, info)));
   const { status } = response;
-  must(
-    status < 500 || status === 503,
-    `${request.url} is answered with ${status}`,
-  );
-  const isStream =
-    response.headers.get("content-type") === "application/octet-stream";
-  await inTime(
-    request.url,
-    readFuzzResponse(
-      response,
-      maxResponseBytesFor(MAX_ANSWER_BYTES, input),
-      isStream,
-    ),
-  );
+  must(status < 500 || status === 503, `${request.url} is answered with ${status}`);
+  const isStream = response.headers.get("content-type") === "application/octet-stream";
+  await inTime(request.url, readFuzzResponse(response, maxResponseBytesFor(MAX_ANSWER_BYTES, input), isStream));
   abort.abort();
 }
 
@@ -331,9 +270,7 @@ function head(random: Random): Bytes {
 export async function openPeers(): Promise<FuzzTarget> {
   await using stack = new AsyncDisposableStack();
   const node = stack.use(await openMemoryNode());
-  const local = Object.assign(node.context.node, {
-    raft: steady(node.context.node.raft),
-  });
+  const local = Object.assign(node.context.node, { raft: steady(node.context.node.raft) });
   const victim = await startPeer(1, local);
   stack.defer(() => victim.transport.stop());
   const friend = await startPeer(2, local);
@@ -345,28 +282,14 @@ export async function openPeers(): Promise<FuzzTarget> {
   friend.transport.setPeers(new Map([[1, addressOf(victim)]]));
   const port = victim.transport.address()?.port ?? 0;
   const ending = stack.move();
-  const vote = sampleMessage(seededRandom(1), "vote", {
-    from: 2,
-    to: 1,
-    maxDataBytes: 1,
-  });
+  const vote = sampleMessage(seededRandom(1), "vote", { from: 2, to: 1, maxDataBytes: 1 });
   const { seen, heard } = victim;
   const byRequest: FuzzVector["take"] = (input) => ask(victim.transport, input);
   return {
     ways: [
-      fuzzVector("frames", 35, {
-        make: frames,
-        take: takeFrames,
-      }),
-      fuzzVector("requests without a proof", 15, {
-        make: strange,
-        take: byRequest,
-      }),
-      fuzzVector("requests with a proof", 15, {
-        make: proved,
-        take: byRequest,
-        mayChange: true,
-      }),
+      fuzzVector("frames", 35, { make: frames, take: takeFrames }),
+      fuzzVector("requests without a proof", 15, { make: strange, take: byRequest }),
+      fuzzVector("requests with a proof", 15, { make: proved, take: byRequest, mayChange: true }),
       fuzzVector("strangers' connections", 2, {
         make: head,
         take: (input) => sendFuzzRequest(port, input, MAX_ANSWER_BYTES),

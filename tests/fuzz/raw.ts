@@ -17,11 +17,9 @@ export function cutsOf(bytes: Uint8Array): readonly Uint8Array[] {
   }
   const first = bytes.length === 0 ? 0 : hash % bytes.length;
   const second = first + (hash >>> 8) % (bytes.length - first + 1);
-  const parts = hash % 3 === 0 ? [bytes] : [
-    bytes.subarray(0, first),
-    bytes.subarray(first, second),
-    bytes.subarray(second),
-  ];
+  const parts = hash % 3 === 0
+    ? [bytes]
+    : [bytes.subarray(0, first), bytes.subarray(first, second), bytes.subarray(second)];
   return parts.filter(({ length }) => length > 0);
 }
 
@@ -33,19 +31,12 @@ export function cutsOf(bytes: Uint8Array): readonly Uint8Array[] {
  * @param maxBytes The response size limit, not counting echoed input.
  * @throws {FuzzFinding} When the response is too large or the connection stays open.
  */
-export async function sendToPort(
-  port: number,
-  bytes: Bytes,
-  maxBytes: number,
-): Promise<Bytes> {
+export async function sendToPort(port: number, bytes: Bytes, maxBytes: number): Promise<Bytes> {
   const conn = await Deno.connect({ hostname: "127.0.0.1", port });
   conn.setNoDelay(true);
   try {
     const speaking = speak(conn, bytes);
-    const heard = await inTime(
-      "the end of a connection",
-      listen(conn, maxResponseBytesFor(maxBytes, bytes)),
-    );
+    const heard = await inTime("the end of a connection", listen(conn, maxResponseBytesFor(maxBytes, bytes)));
     await speaking;
     return heard;
   } finally {
@@ -61,9 +52,7 @@ async function speak(conn: Deno.TcpConn, bytes: Bytes): Promise<void> {
         at += await conn.write(part.subarray(at));
       }
     }
-    if (
-      LASTING === new TextDecoder().decode(bytes.subarray(0, LASTING.length))
-    ) {
+    if (LASTING === new TextDecoder().decode(bytes.subarray(0, LASTING.length))) {
       await new Promise((resolve) => setTimeout(resolve, LASTING_MS));
     }
     await conn.closeWrite();

@@ -1,16 +1,8 @@
 import { present, type Random, randomBelow } from "../../base/mod.ts";
 import { MAX_STARTUP_BYTES } from "../../pg/protocol/mod.ts";
 import type { Router } from "../../server/router/router.ts";
-import {
-  BackendParser,
-  FrontendParser,
-} from "../../server/router/wire/parsers.ts";
-import {
-  encodeClientRefusal,
-  parseFirstPacket,
-  readLogin,
-  readProxyHeader,
-} from "../../server/router/wire/startup.ts";
+import { BackendParser, FrontendParser } from "../../server/router/wire/parsers.ts";
+import { encodeClientRefusal, parseFirstPacket, readLogin, readProxyHeader } from "../../server/router/wire/startup.ts";
 import {
   cancelPacket,
   GREETING_BYTES,
@@ -23,14 +15,7 @@ import {
 import { routedMember, routedState } from "../kits/server/router/routes_kit.ts";
 import { draw, EDGES, join, mutate, oneIn } from "./mutate.ts";
 import { cutsOf, sendToPort } from "./raw.ts";
-import {
-  type Bytes,
-  type FuzzTarget,
-  fuzzVector,
-  inTime,
-  must,
-  untilTarget,
-} from "./target.ts";
+import { type Bytes, type FuzzTarget, fuzzVector, inTime, must, untilTarget } from "./target.ts";
 
 const HOST = "127.0.0.1";
 const SSL_REQUEST = 80_877_103;
@@ -42,12 +27,9 @@ const MAX_ANSWER_BYTES = 300_000;
 
 /** Generates a client's first packets. */
 function opening(random: Random): Bytes {
-  const asks = [SSL_REQUEST, GSS_REQUEST].filter(() => oneIn(random, 3))
-    .map((code) => startupPacket(code));
+  const asks = [SSL_REQUEST, GSS_REQUEST].filter(() => oneIn(random, 3)).map((code) => startupPacket(code));
   const minor = draw(random, [0, 0, 2, 9999]);
-  const user = `user\0u${
-    randomBelow(random, 9)
-  }\0database\0d\0options\0-c a=b\0\0`;
+  const user = `user\0u${randomBelow(random, 9)}\0database\0d\0options\0-c a=b\0\0`;
   const first = oneIn(random, 4)
     ? cancelPacket(randomBelow(random, 100), draw(random, EDGES) ?? 0)
     : startupPacket(196_608, user);
@@ -60,8 +42,7 @@ function opening(random: Random): Bytes {
 /** Checks that later bytes do not change how the first packet is parsed. */
 function takeOpening(input: Bytes): void {
   const whole = parseFirstPacket(input);
-  const isTooMuch = input.length >= MAX_STARTUP_BYTES &&
-    whole.kind === "partial";
+  const isTooMuch = input.length >= MAX_STARTUP_BYTES && whole.kind === "partial";
   must(!isTooMuch, "More is waited for than a startup packet may be long");
   for (const size of placesIn(input)) {
     const early = parseFirstPacket(input.subarray(0, size));
@@ -73,17 +54,13 @@ function takeOpening(input: Bytes): void {
   if (whole.kind !== "session") return;
   const size = new DataView(input.buffer, input.byteOffset).getUint32(0);
   const [login, alone] = [input, input.slice(0, size)].map(readLogin);
-  must(
-    JSON.stringify(login) === JSON.stringify(alone),
-    "Who it is depends on what follows",
-  );
+  must(JSON.stringify(login) === JSON.stringify(alone), "Who it is depends on what follows");
 }
 
 function placesIn(input: Bytes): number[] {
   const [first, second] = cutsOf(input);
   const cut = first?.length ?? 0;
-  return [0, 1, 7, 8, cut, cut + (second?.length ?? 0)]
-    .filter((size) => size <= input.length);
+  return [0, 1, 7, 8, cut, cut + (second?.length ?? 0)].filter((size) => size <= input.length);
 }
 
 function proxied(random: Random): Bytes {
@@ -97,16 +74,12 @@ function proxied(random: Random): Bytes {
 
 function takeHeader(input: Bytes): void {
   const header = readProxyHeader(input);
-  const isTooMuch = input.length >= MAX_HEADER_BYTES &&
-    header.kind === "partial";
+  const isTooMuch = input.length >= MAX_HEADER_BYTES && header.kind === "partial";
   must(!isTooMuch, "More is waited for than a header may be long");
   if (header.kind !== "header") return;
   must(header.size <= input.length, "A header is longer than what has come");
   const again = readProxyHeader(input.subarray(0, header.size));
-  must(
-    JSON.stringify(again) === JSON.stringify(header),
-    "It depends on what follows",
-  );
+  must(JSON.stringify(again) === JSON.stringify(header), "It depends on what follows");
 }
 
 const REFUSAL = encodeClientRefusal({ code: "57P03", message: "m", hint: "h" });
@@ -123,40 +96,23 @@ function answers(random: Random): Bytes {
   return mutate(random, join(...parts));
 }
 
-function sumOf(
-  { pid, key, readyCount, framing: { isLost, left } }: BackendParser,
-): string {
-  return JSON.stringify({
-    pid,
-    key,
-    readyCount,
-    isLost,
-    left: isLost ? 0 : left,
-  });
+function sumOf({ pid, key, readyCount, framing: { isLost, left } }: BackendParser): string {
+  return JSON.stringify({ pid, key, readyCount, isLost, left: isLost ? 0 : left });
 }
 
 /** Checks that chunked and whole input give the same parser state, unless the session was ended midway. */
 function takeAnswers(input: Bytes): void {
   const whole = new BackendParser();
   const passed = whole.parse(input, input.length);
-  must(
-    passed >= 0 && passed <= input.length,
-    `${passed} of ${input.length} bytes pass`,
-  );
+  must(passed >= 0 && passed <= input.length, `${passed} of ${input.length} bytes pass`);
   const pieces = new BackendParser();
   let isCut = false;
   for (const part of cutsOf(input)) {
     isCut ||= pieces.parse(part, part.length) < part.length;
     if (isCut) break;
   }
-  must(
-    isCut === passed < input.length,
-    "Whether a session goes on depends on the pieces",
-  );
-  must(
-    isCut || sumOf(pieces) === sumOf(whole),
-    `${sumOf(pieces)} is not ${sumOf(whole)}`,
-  );
+  must(isCut === passed < input.length, "Whether a session goes on depends on the pieces");
+  must(isCut || sumOf(pieces) === sumOf(whole), `${sumOf(pieces)} is not ${sumOf(whole)}`);
 }
 
 /** Generates what a client sends after its startup packet. */
@@ -177,8 +133,7 @@ function takeRequests(input: Bytes): void {
   const [whole, pieces] = [[input], cutsOf(input)].map((parts) => {
     const parser = new FrontendParser();
     for (const part of parts) parser.parse(part, part.length);
-    const { requestCount, isUnsynced, framing: { isLost, left }, unnamedSize } =
-      parser;
+    const { requestCount, isUnsynced, framing: { isLost, left }, unnamedSize } = parser;
     return String([requestCount, isUnsynced, isLost, left, unnamedSize]);
   });
   must(whole === pieces, `${pieces} is not ${whole}`);
@@ -220,13 +175,8 @@ async function serve(conn: Deno.TcpConn): Promise<void> {
     const said = chunk.subarray(0, got);
     const code = got >= 8 ? new DataView(chunk.buffer).getUint32(4) : 0;
     if (code === CANCEL_REQUEST) return;
-    const asks: boolean = !isIn &&
-      (code === SSL_REQUEST || code === GSS_REQUEST);
-    const answer = asks
-      ? Uint8Array.of(78)
-      : isIn
-      ? said
-      : serverGreeting(7, 7);
+    const asks: boolean = !isIn && (code === SSL_REQUEST || code === GSS_REQUEST);
+    const answer = asks ? Uint8Array.of(78) : isIn ? said : serverGreeting(7, 7);
     isIn ||= !asks;
     for (let at = 0; at < answer.length;) {
       at += await conn.write(answer.subarray(at));
@@ -234,22 +184,10 @@ async function serve(conn: Deno.TcpConn): Promise<void> {
   }
 }
 
-async function startBefore(
-  { port }: Upstream,
-  proxyProtocol: boolean,
-): Promise<Router> {
+async function startBefore({ port }: Upstream, proxyProtocol: boolean): Promise<Router> {
   const { phase, grant, seen } = HEALTHY_CLUSTER;
-  const state = routedState(
-    phase,
-    grant,
-    [1, 2, 3].map((id) => routedMember(id, { port })),
-  );
-  const settings = {
-    threads: 2,
-    waitTimeoutMs: 5000,
-    startupTimeoutMs: 5000,
-    proxyProtocol,
-  };
+  const state = routedState(phase, grant, [1, 2, 3].map((id) => routedMember(id, { port })));
+  const settings = { threads: 2, waitTimeoutMs: 5000, startupTimeoutMs: 5000, proxyProtocol };
   return await startTestRouter(settings, "host all all all trust", {
     electionTimeoutMs: 1000,
     state: () => state,
@@ -265,18 +203,11 @@ async function clientsOf(router: Router): Promise<number> {
   return count + opening + waiting + cancels;
 }
 
-async function exchange(
-  conn: Deno.TcpConn,
-  said: Uint8Array,
-  size: number,
-): Promise<Bytes> {
+async function exchange(conn: Deno.TcpConn, said: Uint8Array, size: number): Promise<Bytes> {
   for (let at = 0; at < said.length;) at += await conn.write(said.subarray(at));
   const heard = new Uint8Array(size);
   for (let at = 0; at < size;) {
-    const got = await inTime(
-      "the answer to a session that stands",
-      conn.read(heard.subarray(at)),
-    );
+    const got = await inTime("the answer to a session that stands", conn.read(heard.subarray(at)));
     must(got !== null, "A session that stood was ended");
     at += got;
   }
@@ -300,15 +231,9 @@ export async function openRouter(): Promise<FuzzTarget> {
   return {
     ways: [
       fuzzVector("how clients begin", 40, { make: opening, take: takeOpening }),
-      fuzzVector("a balancer's header", 20, {
-        make: proxied,
-        take: takeHeader,
-      }),
+      fuzzVector("a balancer's header", 20, { make: proxied, take: takeHeader }),
       fuzzVector("what servers say", 30, { make: answers, take: takeAnswers }),
-      fuzzVector("what clients say", 30, {
-        make: requests,
-        take: takeRequests,
-      }),
+      fuzzVector("what clients say", 30, { make: requests, take: takeRequests }),
       fuzzVector("clients' connections", 4, {
         make: opening,
         take: async (input) => {
@@ -319,31 +244,17 @@ export async function openRouter(): Promise<FuzzTarget> {
       fuzzVector("a balancer's connections", 2, {
         make: proxied,
         take: async (input) => {
-          await sendToPort(
-            balanced.ports.read_write ?? 0,
-            input,
-            MAX_ANSWER_BYTES,
-          );
+          await sendToPort(balanced.ports.read_write ?? 0, input, MAX_ANSWER_BYTES);
         },
       }),
     ],
     state: () => "",
     examine: async () => {
       // This session predates the first batch. It shows that its thread is alive and has not dropped it.
-      const heard = await exchange(
-        standing,
-        protocolMessage("Q", "select 1\0"),
-        14,
-      );
+      const heard = await exchange(standing, protocolMessage("Q", "select 1\0"), 14);
       must(heard[0] === 81, "A session that stands hears something else");
-      await untilTarget(
-        "one session is left",
-        async () => await clientsOf(router) === 1,
-      );
-      await untilTarget(
-        "nobody is left",
-        async () => await clientsOf(balanced) === 0,
-      );
+      await untilTarget("one session is left", async () => await clientsOf(router) === 1);
+      await untilTarget("nobody is left", async () => await clientsOf(balanced) === 0);
     },
     [Symbol.asyncDispose]: () => ending.disposeAsync(),
   };

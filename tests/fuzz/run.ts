@@ -1,14 +1,7 @@
 import process from "node:process";
 import { randomBelow, seededRandom } from "../../base/mod.ts";
 import { join } from "./mutate.ts";
-import {
-  type Bytes,
-  FuzzFinding,
-  type FuzzTarget,
-  type FuzzVector,
-  must,
-  untilTarget,
-} from "./target.ts";
+import { type Bytes, FuzzFinding, type FuzzTarget, type FuzzVector, must, untilTarget } from "./target.ts";
 
 /** The number of inputs between two checks of the target. All inputs of a batch use the same vector. */
 export const BATCH = 1000;
@@ -86,10 +79,7 @@ export async function runInputs(
 /** Derives an input's vector from its seed. */
 function wayOf({ ways }: FuzzTarget, seed: number): FuzzVector {
   const random = seededRandom(Math.floor(seed / BATCH));
-  let left = randomBelow(
-    random,
-    ways.reduce((sum, { weight }) => sum + weight, 0),
-  );
+  let left = randomBelow(random, ways.reduce((sum, { weight }) => sum + weight, 0));
   for (const way of ways) {
     left -= way.weight;
     if (left < 0) return way;
@@ -106,11 +96,7 @@ interface Batch {
   readonly slow: number[];
 }
 
-async function runBatch(
-  way: FuzzVector,
-  first: number,
-  count: number,
-): Promise<FuzzFailure | null> {
+async function runBatch(way: FuzzVector, first: number, count: number): Promise<FuzzFailure | null> {
   const batch: Batch = { way, underWay: new Set(), found: [], slow: [] };
   const { underWay, found, slow } = batch;
   for (let seed = first; seed < first + count && found.length === 0; seed++) {
@@ -138,8 +124,7 @@ function takeOne({ way, underWay, found, slow }: Batch, seed: number): void {
   try {
     const taking = way.take(way.make(seededRandom(seed)));
     if (taking === undefined) return end("atOnce");
-    const taken: Promise<void> = taking.then(() => end("later"), fail)
-      .finally(() => underWay.delete(taken));
+    const taken: Promise<void> = taking.then(() => end("later"), fail).finally(() => underWay.delete(taken));
     underWay.add(taken);
   } catch (error) {
     fail(error);
@@ -147,10 +132,7 @@ function takeOne({ way, underWay, found, slow }: Batch, seed: number): void {
 }
 
 /** Checks an input's CPU time, which does not depend on other load on the machine. */
-async function weigh(
-  way: FuzzVector,
-  input: Bytes,
-): Promise<FuzzFinding | null> {
+async function weigh(way: FuzzVector, input: Bytes): Promise<FuzzFinding | null> {
   let leastMs = Infinity;
   let mayTakeMs = MAX_PROCESSOR_MS.atOnce;
   for (let left = WEIGHINGS; left > 0; left--) {
@@ -180,9 +162,7 @@ interface Taken {
 }
 
 /** Checks the target after a batch. */
-async function examine(
-  { target, way, first, count, before, files, rss, watch }: Taken,
-): Promise<FuzzFailure | null> {
+async function examine({ target, way, first, count, before, files, rss, watch }: Taken): Promise<FuzzFailure | null> {
   try {
     const now = target.state();
     const isKept = way.mayChange || now === before;
@@ -191,10 +171,7 @@ async function examine(
     // Uncaught errors are reported in the next turn of the event loop.
     await new Promise((resolve) => setTimeout(resolve));
     const most = files + MAX_MORE_FILES;
-    await untilTarget(
-      `no more than ${most} files are open`,
-      () => countFiles() <= most,
-    );
+    await untilTarget(`no more than ${most} files are open`, () => countFiles() <= most);
     const grown = Deno.memoryUsage().rss - rss;
     must(grown < MAX_MORE_RSS_BYTES, `The process has grown by ${grown} bytes`);
     must(watch.seen.length === 0, `Nobody caught: ${watch.seen.join("; ")}`);

@@ -29,9 +29,7 @@ export interface FuzzTarget extends AsyncDisposable {
 export function fuzzVector(
   name: string,
   weight: number,
-  { make, take, mayChange = false }:
-    & Pick<FuzzVector, "make" | "take">
-    & Partial<Pick<FuzzVector, "mayChange">>,
+  { make, take, mayChange = false }: Pick<FuzzVector, "make" | "take"> & Partial<Pick<FuzzVector, "mayChange">>,
 ): FuzzVector {
   return { name, weight, mayChange, make, take };
 }
@@ -60,10 +58,7 @@ const REPEAT_RATIO = 6;
  *
  * @param maxBytes The part of the limit that does not depend on the input.
  */
-export function maxResponseBytesFor(
-  maxBytes: number,
-  input: Uint8Array,
-): number {
+export function maxResponseBytesFor(maxBytes: number, input: Uint8Array): number {
   return maxBytes + REPEAT_RATIO * input.length;
 }
 
@@ -77,10 +72,7 @@ const LOOK_MS = 5;
  * @param isSo The condition.
  * @throws {FuzzFinding} On timeout.
  */
-export async function untilTarget(
-  what: string,
-  isSo: () => boolean | Promise<boolean>,
-): Promise<void> {
+export async function untilTarget(what: string, isSo: () => boolean | Promise<boolean>): Promise<void> {
   const deadlineMs = performance.now() + PATIENCE_MS;
   while (!await isSo()) {
     must(performance.now() < deadlineMs, `Never so: ${what}`);
@@ -97,10 +89,7 @@ export async function untilTarget(
  */
 export async function inTime<T>(what: string, answer: Promise<T>): Promise<T> {
   const late = Promise.withResolvers<never>();
-  const timer = setTimeout(
-    () => late.reject(new FuzzFinding(`Never came: ${what}`)),
-    PATIENCE_MS,
-  );
+  const timer = setTimeout(() => late.reject(new FuzzFinding(`Never came: ${what}`)), PATIENCE_MS);
   try {
     return await Promise.race([answer, late.promise]);
   } finally {

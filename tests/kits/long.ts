@@ -8,9 +8,6 @@ export const IS_LONG_RUN: boolean = Deno.env.has(LONG_VARIABLE);
 export const ONLY_LONG = "test:long";
 
 /** Defines a test that stays beside its relatives, but that only `deno task test:long` runs. */
-export function longTest(
-  name: string,
-  fn: (t: Deno.TestContext) => Promise<void>,
-): void {
+export function longTest(name: string, fn: (t: Deno.TestContext) => Promise<void>): void {
   if (IS_LONG_RUN) Deno.test(name, fn);
 }

@@ -1,6 +1,3 @@
 import { join } from "node:path";
 
-export const REPOSITORY_ROOT: string = join(
-  import.meta.dirname ?? ".",
-  "../..",
-);
+export const REPOSITORY_ROOT: string = join(import.meta.dirname ?? ".", "../..");

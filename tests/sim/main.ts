@@ -18,9 +18,7 @@ const SIMULATORS = [
 ] as const;
 
 async function runAll(kind: "ci" | "fresh"): Promise<number> {
-  const from = kind === "ci"
-    ? 1
-    : 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
+  const from = kind === "ci" ? 1 : 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
   let code = runPgSimulator(["--scenarios"]);
   for (const { name, run, [kind]: seeds } of SIMULATORS) {
     const line = `${name}: ${seeds} seeds from ${from}\n`;

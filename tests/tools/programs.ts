@@ -1,9 +1,5 @@
 /** What a program does, its path, and further flags for `deno run`. */
-export type Program = readonly [
-  summary: string,
-  path: string,
-  ...flags: string[],
-];
+export type Program = readonly [summary: string, path: string, ...flags: string[]];
 
 /**
  * Runs the program that the first argument names, passes it the other arguments, and takes over its exit code. Lists
@@ -23,9 +19,7 @@ export async function runNamedProgram(
     Deno.exitCode = await runProgram(program, baseUrl, args);
     return;
   }
-  const rows = Object.entries(programs).map(([name, [summary]]) =>
-    `  ${name.padEnd(12)}${summary}\n`
-  );
+  const rows = Object.entries(programs).map(([name, [summary]]) => `  ${name.padEnd(12)}${summary}\n`);
   const usage = `Usage: deno task ${task} NAME [options]\n\n${rows.join("")}`;
   await Deno.stderr.write(new TextEncoder().encode(usage));
   Deno.exitCode = 2;

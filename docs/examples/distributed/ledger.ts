@@ -2,12 +2,7 @@ import { type NodeId, RaftError } from "../../../raft/mod.ts";
 import { textToByteString } from "../../../raft/node/mod.ts";
 import type { KvMachine } from "../../../server/kv/machine.ts";
 import { encodeKvOperation } from "../../../server/kv/operation.ts";
-import {
-  type ExampleGroup,
-  type ExampleNode,
-  nodesWithIds,
-  showLine,
-} from "./nodes.ts";
+import { type ExampleGroup, type ExampleNode, nodesWithIds, showLine } from "./nodes.ts";
 
 /** The outcomes of the writes. */
 export interface ExampleLedger {
@@ -41,16 +36,10 @@ export async function writeKeys(
   );
   const done = ledger.acknowledged.length - before;
   const through = `nodes ${ids.join(", ")}`;
-  showLine(
-    `   ${done} of ${count} writes through ${through} are acknowledged.`,
-  );
+  showLine(`   ${done} of ${count} writes through ${through} are acknowledged.`);
 }
 
-async function writeOne(
-  { server }: ExampleNode,
-  ledger: ExampleLedger,
-  number: number,
-): Promise<void> {
+async function writeOne({ server }: ExampleNode, ledger: ExampleLedger, number: number): Promise<void> {
   const key = `write ${number}`;
   const data = encodeKvOperation({
     type: "put",
@@ -70,16 +59,11 @@ async function writeOne(
 
 function countLost(machine: KvMachine, ledger: ExampleLedger): number {
   const expected = textToByteString(ledger.run);
-  return ledger.acknowledged.filter((key) =>
-    machine.get(textToByteString(key))?.value !== expected
-  ).length;
+  return ledger.acknowledged.filter((key) => machine.get(textToByteString(key))?.value !== expected).length;
 }
 
 /** Prints each node's state. Returns whether the nodes agree and no write was lost. */
-export async function verifyNodes(
-  demo: ExampleGroup,
-  ledger: ExampleLedger,
-): Promise<boolean> {
+export async function verifyNodes(demo: ExampleGroup, ledger: ExampleLedger): Promise<boolean> {
   const digests = new Set<number>();
   let lost = 0;
   showLine("   node  role      term  applied  keys  digest");
@@ -99,10 +83,7 @@ export async function verifyNodes(
     showLine(cells.join("  "));
   }
   const { acknowledged, unknown } = ledger;
-  showLine(
-    `   ${acknowledged.length} writes acknowledged, ${lost} lost, ` +
-      `${unknown.length} of unknown outcome.`,
-  );
+  showLine(`   ${acknowledged.length} writes acknowledged, ${lost} lost, ` + `${unknown.length} of unknown outcome.`);
   const consistent = digests.size === 1 && lost === 0;
   showLine(consistent ? "Consistent." : "NOT CONSISTENT.");
   return consistent;

@@ -34,20 +34,14 @@ export function showLine(line: string): void {
 }
 
 /** Creates three nodes, and bootstraps or restarts their group. */
-export async function startExampleGroup(
-  directory: string | null,
-): Promise<ExampleGroup> {
+export async function startExampleGroup(directory: string | null): Promise<ExampleGroup> {
   const demo: ExampleGroup = {
     network: createMemoryNetwork(),
     nodes: new Map(),
-    storeOf: directory === null
-      ? storesInMemory()
-      : (id) => createFileLogStore(`${directory}/node${id}`),
+    storeOf: directory === null ? storesInMemory() : (id) => createFileLogStore(`${directory}/node${id}`),
   };
   for (const id of IDS) makeNode(demo, id);
-  const servers = [...demo.nodes].map(([id, { server }]) =>
-    [id, server] as const
-  );
+  const servers = [...demo.nodes].map(([id, { server }]) => [id, server] as const);
   await bootstrapServers(new Map(servers));
   return demo;
 }
@@ -77,10 +71,7 @@ export async function killExampleNode({ server }: ExampleNode): Promise<void> {
 }
 
 /** Restarts a node with an empty state machine and its previous log. */
-export async function restartExampleNode(
-  demo: ExampleGroup,
-  id: NodeId,
-): Promise<ExampleNode> {
+export async function restartExampleNode(demo: ExampleGroup, id: NodeId): Promise<ExampleNode> {
   const node = makeNode(demo, id);
   await node.server.start();
   return node;
@@ -92,10 +83,7 @@ export async function stopExampleGroup({ nodes }: ExampleGroup): Promise<void> {
 }
 
 /** Returns the nodes with these ids. */
-export function nodesWithIds(
-  { nodes }: ExampleGroup,
-  ids: readonly NodeId[],
-): ExampleNode[] {
+export function nodesWithIds({ nodes }: ExampleGroup, ids: readonly NodeId[]): ExampleNode[] {
   return [...nodes.values()].filter(({ id }) => ids.includes(id));
 }
 
@@ -105,10 +93,7 @@ export function idsBut({ nodes }: ExampleGroup, id: NodeId): NodeId[] {
 }
 
 /** Waits until these nodes follow the same one of them. */
-export async function leaderAmong(
-  demo: ExampleGroup,
-  ids: readonly NodeId[] = IDS,
-): Promise<ExampleNode> {
+export async function leaderAmong(demo: ExampleGroup, ids: readonly NodeId[] = IDS): Promise<ExampleNode> {
   const nodes = nodesWithIds(demo, ids);
   const leader = (): ExampleNode | undefined => {
     const named = nodes.map(({ server }) => server.status().leaderId);
@@ -122,19 +107,13 @@ export async function leaderAmong(
 }
 
 /** Waits for a condition, checking it whenever one of these nodes changes. */
-export async function untilNodes(
-  nodes: readonly ExampleNode[],
-  holds: () => boolean,
-): Promise<void> {
+export async function untilNodes(nodes: readonly ExampleNode[], holds: () => boolean): Promise<void> {
   const { promise, resolve, reject } = Promise.withResolvers<void>();
   const look = (): void => {
     if (holds()) resolve();
   };
   const ends = nodes.map(({ server }) => server.onChange(look));
-  const timer = setTimeout(
-    () => reject(new Error("What the demo waits for did not come")),
-    DEADLINE_MS,
-  );
+  const timer = setTimeout(() => reject(new Error("What the demo waits for did not come")), DEADLINE_MS);
   look();
   try {
     await promise;

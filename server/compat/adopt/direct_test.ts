@@ -16,10 +16,7 @@ interface World {
 }
 
 /** Three members, of which b is the primary. */
-function fakeMembers(
-  { onCall, surveys }: World,
-  calls: string[] = [],
-): RunMemberStep {
+function fakeMembers({ onCall, surveys }: World, calls: string[] = []): RunMemberStep {
   return async (member, step) => {
     const name = member?.name ?? "a";
     calls.push(`${step} ${name}`);
@@ -29,12 +26,7 @@ function fakeMembers(
       members: MEMBERS,
       isPrimary: name === "b",
       systemId: "7",
-      patroni: {
-        service: "patroni",
-        file: "/p.yml",
-        user: "postgres",
-        isEnabled: true,
-      },
+      patroni: { service: "patroni", file: "/p.yml", user: "postgres", isEnabled: true },
       node: NOTHING,
       parameters: NOTHING,
       hba: NOTHING,
@@ -42,37 +34,21 @@ function fakeMembers(
       problems: [],
       ...surveys?.[name],
     };
-    const outputs: Record<string, unknown> = {
-      survey,
-      stopPrimary: END,
-      decide: END,
-    };
+    const outputs: Record<string, unknown> = { survey, stopPrimary: END, decide: END };
     return v.parse(STEP_MESSAGES[step][1], outputs[step]);
   };
 }
 
-async function attempt(
-  world: World,
-): Promise<{ calls: string[]; error: string }> {
+async function attempt(world: World): Promise<{ calls: string[]; error: string }> {
   const calls: string[] = [];
   const draft = await planTakeover(fakeMembers({}), null, {});
   const signal = world.signal ?? new AbortController().signal;
-  const ports = {
-    ask: fakeMembers(world, calls),
-    say: () => Promise.resolve(),
-    signal,
-  };
-  return {
-    calls,
-    error: await new Takeover(ports.ask, ports.say, ports.signal).run(draft)
-      .then(() => "", String),
-  };
+  const ports = { ask: fakeMembers(world, calls), say: () => Promise.resolve(), signal };
+  return { calls, error: await new Takeover(ports.ask, ports.say, ports.signal).run(draft).then(() => "", String) };
 }
 
 function failing(pattern: string): World {
-  return {
-    onCall: (call) => assert(!new RegExp(`^(${pattern})$`).test(call), "lost"),
-  };
+  return { onCall: (call) => assert(!new RegExp(`^(${pattern})$`).test(call), "lost") };
 }
 
 Deno.test("Patroni is paused and stopped everywhere before any PostgreSQL is touched", async () => {
@@ -90,18 +66,11 @@ Deno.test("a failure or Ctrl-C leads back before the decision, and never from it
   for (const [at, failed] of all.entries()) {
     if (failed.startsWith("prepare")) continue;
     const interrupt = new AbortController();
-    const interrupted = {
-      signal: interrupt.signal,
-      onCall: (call: string) => call === failed && interrupt.abort(),
-    };
+    const interrupted = { signal: interrupt.signal, onCall: (call: string) => call === failed && interrupt.abort() };
     for (const world of [failing(failed), interrupted]) {
       const { calls, error } = await attempt(world);
       const goesBack = at < all.indexOf("decide b");
-      assertEquals(
-        calls.some((call) => call.startsWith("restore")),
-        goesBack,
-        failed,
-      );
+      assertEquals(calls.some((call) => call.startsWith("restore")), goesBack, failed);
       assertEquals(calls.includes("decide b"), !goesBack, failed);
       assertEquals(error.includes("as before"), goesBack, failed);
     }
@@ -110,19 +79,14 @@ Deno.test("a failure or Ctrl-C leads back before the decision, and never from it
 
 Deno.test("the way back resumes Patroni without a standby, but not without the primary", async () => {
   for (const [lost, resumes] of [["c", true], ["b", false]] as const) {
-    const { calls, error } = await attempt(
-      failing(`(stopPatroni|restore) ${lost}`),
-    );
+    const { calls, error } = await attempt(failing(`(stopPatroni|restore) ${lost}`));
     assertEquals(calls.includes("resume b"), resumes);
     assert(!calls.includes("forget b") && error.includes("--undo on b"), error);
   }
 });
 
 Deno.test("a plan is refused if the members do not agree", async () => {
-  const parameters = {
-    settings: { "postgresql.parameters.work_mem": "1MB" },
-    notes: [],
-  };
+  const parameters = { settings: { "postgresql.parameters.work_mem": "1MB" }, notes: [] };
   for (
     const [message, surveys] of Object.entries({
       "exactly one primary": { c: { isPrimary: true } },
@@ -130,25 +94,13 @@ Deno.test("a plan is refused if the members do not agree", async () => {
       "c: c leads to a": { c: { name: "a" } },
       "work_mem differs": { c: { parameters } },
       "b: a map": { b: { hba: { settings: {}, notes: ["a map"] } } },
-      "a: PostgreSQL would not listen": {
-        a: {
-          node: { settings: { "postgresql.listen": "[::]:5432" }, notes: [] },
-        },
-      },
+      "a: PostgreSQL would not listen": { a: { node: { settings: { "postgresql.listen": "[::]:5432" }, notes: [] } } },
       "a: late": { a: { problems: ["late"] } },
     })
   ) {
-    await assertRejects(
-      () => planTakeover(fakeMembers({ surveys }), null, {}),
-      Error,
-      message,
-    );
+    await assertRejects(() => planTakeover(fakeMembers({ surveys }), null, {}), Error, message);
   }
-  await planTakeover(
-    fakeMembers({ surveys: { c: { parameters } } }),
-    null,
-    parameters.settings,
-  );
+  await planTakeover(fakeMembers({ surveys: { c: { parameters } } }), null, parameters.settings);
 });
 
 Deno.test("a plan carries Patroni's tags over", async () => {
@@ -156,16 +108,8 @@ Deno.test("a plan carries Patroni's tags over", async () => {
     a: { tags: { failover_priority: "2", nosync: "false", rack: "7" } },
     c: { tags: { failover_priority: "0", replicatefrom: "a" } },
   };
-  const { plan, notes } = await planTakeover(
-    fakeMembers({ surveys }),
-    null,
-    {},
-  );
-  assertEquals(plan.tags, [["1", "failover_priority=101"], [
-    "3",
-    "nofailover=true",
-    "cascade_from=1",
-  ]]);
+  const { plan, notes } = await planTakeover(fakeMembers({ surveys }), null, {});
+  assertEquals(plan.tags, [["1", "failover_priority=101"], ["3", "nofailover=true", "cascade_from=1"]]);
   assertEquals(notes, ["tags.rack: pgraft has no equal"]);
 });
 

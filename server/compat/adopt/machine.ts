@@ -24,25 +24,12 @@ const PLAN = v.object({
   tags: v.array(LINES),
 });
 
-const PATRONI = v.object({
-  service: WORD,
-  file: v.string(),
-  user: v.string(),
-  isEnabled: v.boolean(),
-});
+const PATRONI = v.object({ service: WORD, file: v.string(), user: v.string(), isEnabled: v.boolean() });
 
 /** What each member keeps of an attempt, so that another process can undo or finish it. */
-export const TAKEOVER_RECORD = v.object({
-  plan: PLAN,
-  name: v.string(),
-  patroni: PATRONI,
-});
+export const TAKEOVER_RECORD = v.object({ plan: PLAN, name: v.string(), patroni: PATRONI });
 
-const CHECKPOINT = v.object({
-  systemId: v.string(),
-  timeline: v.number(),
-  checkpointLsn: v.number(),
-});
+const CHECKPOINT = v.object({ systemId: v.string(), timeline: v.number(), checkpointLsn: v.number() });
 
 /** The primary's machine keeps one decision for each attempt: back, or forward from this checkpoint. */
 export const TAKEOVER_DECISION = v.union([v.literal("back"), CHECKPOINT]);
@@ -58,14 +45,9 @@ export async function runOnMember(
   env: Readonly<Record<string, string>> = {},
 ): Promise<string> {
   // env(1) reports a missing program like any other failure.
-  const { code, stdout, stderr } = await runCommand("env", [program, ...args], {
-    timeoutMs: MEMBER_WAIT_MS,
-    env,
-  });
+  const { code, stdout, stderr } = await runCommand("env", [program, ...args], { timeoutMs: MEMBER_WAIT_MS, env });
   if (code === 0) return stdout.trim();
-  throw new Error(
-    `${basename(program)} failed: ${stderr.trim().replaceAll(/\s+/g, " ")}`,
-  );
+  throw new Error(`${basename(program)} failed: ${stderr.trim().replaceAll(/\s+/g, " ")}`);
 }
 
 /** Waits until a condition holds. An error counts as "not yet", and the last one is reported. */
@@ -80,9 +62,7 @@ export async function waitOnMember(
       why = ` (${messageOf(error)})`;
       return null;
     });
-  if (
-    await pollUntil(look, { clock: systemClock(), timeoutMs, everyMs: POLL_MS })
-  ) return;
+  if (await pollUntil(look, { clock: systemClock(), timeoutMs, everyMs: POLL_MS })) return;
   throw new Error(`Waited ${timeoutMs / 1000} s in vain for ${what}${why}`);
 }
 
@@ -117,23 +97,13 @@ export const STEP_MESSAGES = {
   survey: [v.object({ service: v.nullable(WORD) }), SURVEY],
   check: [v.object({ settings: TEXTS }), DONE],
   meet: [v.object({ id: v.string(), settings: TEXTS }), DONE],
-  prepare: [
-    v.object({
-      record: TAKEOVER_RECORD,
-      config: IMPORTED,
-      secret: v.string(),
-    }),
-    DONE,
-  ],
+  prepare: [v.object({ record: TAKEOVER_RECORD, config: IMPORTED, secret: v.string() }), DONE],
   pause: [ATTEMPT, DONE],
   confirmPause: [ATTEMPT, DONE],
   stopPatroni: [ATTEMPT, DONE],
   stopPrimary: [ATTEMPT, CHECKPOINT],
   stopStandby: [AT_END, DONE],
-  decide: [
-    v.object({ id: v.string(), wanted: v.nullable(TAKEOVER_DECISION) }),
-    v.nullable(TAKEOVER_DECISION),
-  ],
+  decide: [v.object({ id: v.string(), wanted: v.nullable(TAKEOVER_DECISION) }), v.nullable(TAKEOVER_DECISION)],
   keepStandby: [AT_END, DONE],
   start: [ATTEMPT, DONE],
   awaitOpen: [ATTEMPT, DONE],
@@ -146,13 +116,9 @@ export const STEP_MESSAGES = {
 
 export type StepName = keyof typeof STEP_MESSAGES;
 /** What a step is given. */
-export type StepInput<N extends StepName> = v.InferOutput<
-  typeof STEP_MESSAGES[N][0]
->;
+export type StepInput<N extends StepName> = v.InferOutput<typeof STEP_MESSAGES[N][0]>;
 /** What a step returns. */
-export type StepOutput<N extends StepName> = v.InferOutput<
-  typeof STEP_MESSAGES[N][1]
->;
+export type StepOutput<N extends StepName> = v.InferOutput<typeof STEP_MESSAGES[N][1]>;
 /** A member of Patroni's cluster. */
 export type TakeoverMember = v.InferOutput<typeof MEMBER>;
 /** The part of an attempt that is the same on all members. */

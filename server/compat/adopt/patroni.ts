@@ -1,25 +1,8 @@
 import { dirname, isAbsolute, join } from "node:path";
 import * as v from "valibot";
-import {
-  isUnspecified,
-  messageOf,
-  parseHostPort,
-  readCommandLine,
-  readTextFileIfExists,
-} from "../../../base/mod.ts";
-import {
-  importPatroniNode,
-  isPatroniTrue,
-  keysBelow,
-  parsePatroniFile,
-  type PatroniKeys,
-} from "../import.ts";
-import {
-  continueAs,
-  MEMBER_WAIT_MS,
-  type PatroniService,
-  runOnMember,
-} from "./machine.ts";
+import { isUnspecified, messageOf, parseHostPort, readCommandLine, readTextFileIfExists } from "../../../base/mod.ts";
+import { importPatroniNode, isPatroniTrue, keysBelow, parsePatroniFile, type PatroniKeys } from "../import.ts";
+import { continueAs, MEMBER_WAIT_MS, type PatroniService, runOnMember } from "./machine.ts";
 
 const READ_TIMEOUT_MS = 15_000;
 const SOCKET_LINE = 4;
@@ -28,14 +11,10 @@ export const OWN_SERVICE = "pgraft.service";
 /** The response of Patroni's `/cluster`. */
 const CLUSTER = v.object({
   pause: v.optional(v.boolean(), false),
-  members: v.array(
-    v.object({ name: v.string(), role: v.string(), host: v.string() }),
-  ),
+  members: v.array(v.object({ name: v.string(), role: v.string(), host: v.string() })),
 });
 
-async function tlsOptions(
-  keys: PatroniKeys,
-): Promise<Deno.CreateHttpClientOptions> {
+async function tlsOptions(keys: PatroniKeys): Promise<Deno.CreateHttpClientOptions> {
   const read = async (...names: string[]): Promise<string | null> => {
     const path = names.map((name) => keys.get(name)).find(Boolean);
     return path ? await Deno.readTextFile(path) : null;
@@ -59,18 +38,14 @@ export class LocalPatroni {
   static async open({ file, user }: PatroniService): Promise<LocalPatroni> {
     continueAs(user);
     const keys = parsePatroniFile(await Deno.readTextFile(file), file);
-    const [name, written = ""] = [
-      keys.get("name"),
-      keys.get("postgresql.data_dir"),
-    ];
+    const [name, written = ""] = [keys.get("name"), keys.get("postgresql.data_dir")];
     if (!name || !keys.has("restapi.listen") || !isAbsolute(written)) {
       throw new Error(
         `${file} needs name, restapi.listen and the full path of postgresql.data_dir: pgraft reads no PATRONI_ variables`,
       );
     }
     const dataDir = await Deno.realPath(written);
-    const [program = ""] =
-      (await Deno.readTextFile(join(dataDir, "postmaster.opts"))).split(' "');
+    const [program = ""] = (await Deno.readTextFile(join(dataDir, "postmaster.opts"))).split(' "');
     return new LocalPatroni(keys, name, dataDir, dirname(program));
   }
 
@@ -79,10 +54,7 @@ export class LocalPatroni {
     return this.get(CLUSTER, "/cluster");
   }
 
-  async get<S extends v.GenericSchema>(
-    schema: S,
-    path: string,
-  ): Promise<v.InferOutput<S>> {
+  async get<S extends v.GenericSchema>(schema: S, path: string): Promise<v.InferOutput<S>> {
     return v.parse(schema, JSON.parse(await this.send("GET", path)));
   }
 
@@ -90,72 +62,39 @@ export class LocalPatroni {
   async send(method: string, path: string, body?: unknown): Promise<string> {
     const { keys } = this;
     const scheme = keys.has("restapi.certfile") ? "https" : "http";
-    const url = `${scheme}://${
-      keys.get("restapi.connect_address") ?? keys.get("restapi.listen")
-    }${path}`;
+    const url = `${scheme}://${keys.get("restapi.connect_address") ?? keys.get("restapi.listen")}${path}`;
     const login = keysBelow(keys, "restapi.authentication");
-    const secret = new TextEncoder().encode(
-      `${login.get("username")}:${login.get("password")}`,
-    );
+    const secret = new TextEncoder().encode(`${login.get("username")}:${login.get("password")}`);
     using client = Deno.createHttpClient(await tlsOptions(keys));
     const response = await fetch(url, {
       client,
       method,
-      headers: login.size > 0
-        ? { authorization: `Basic ${secret.toBase64()}` }
-        : {},
+      headers: login.size > 0 ? { authorization: `Basic ${secret.toBase64()}` } : {},
       body: body === undefined ? null : JSON.stringify(body),
-      signal: AbortSignal.timeout(
-        method === "POST" ? MEMBER_WAIT_MS : READ_TIMEOUT_MS,
-      ),
+      signal: AbortSignal.timeout(method === "POST" ? MEMBER_WAIT_MS : READ_TIMEOUT_MS),
     }).catch((cause) => {
-      throw new Error(
-        `Patroni does not answer at ${url}: ${messageOf(cause)}`,
-        {
-          cause,
-        },
-      );
+      throw new Error(`Patroni does not answer at ${url}: ${messageOf(cause)}`, { cause });
     });
     const text = await response.text();
     if (response.ok) return text;
-    throw new Error(
-      `Patroni answers ${method} ${url} with status ${response.status}: see its log`,
-    );
+    throw new Error(`Patroni answers ${method} ${url} with status ${response.status}: see its log`);
   }
 
   /** Runs a statement as Patroni does, and returns psql's unaligned output. */
   async query(sql: string): Promise<string> {
     const { keys, dataDir, binDir } = this;
-    const listen = parseHostPort(
-      importPatroniNode(keys).settings["postgresql.listen"] ?? "",
-    );
+    const listen = parseHostPort(importPatroniNode(keys).settings["postgresql.listen"] ?? "");
     if (listen === null) {
       throw new Error("Patroni's postgresql.listen is no address: correct it");
     }
     const pidFile = await readTextFileIfExists(join(dataDir, "postmaster.pid"));
-    const socket = isPatroniTrue(keys.get("postgresql.use_unix_socket")) &&
-      pidFile?.split("\n")[SOCKET_LINE];
-    const login = [...keysBelow(keys, "postgresql.authentication.superuser")]
-      .map(
-        (
-          [key, text],
-        ) => [
-          key === "username"
-            ? "PGUSER"
-            : `PG${key.replace("_", "").toUpperCase()}`,
-          text,
-        ],
-      );
-    return await runOnMember(join(binDir, "psql"), [
-      "-XAtwq",
-      "-d",
-      "postgres",
-      "-c",
-      sql,
-    ], {
+    const socket = isPatroniTrue(keys.get("postgresql.use_unix_socket")) && pidFile?.split("\n")[SOCKET_LINE];
+    const login = [...keysBelow(keys, "postgresql.authentication.superuser")].map((
+      [key, text],
+    ) => [key === "username" ? "PGUSER" : `PG${key.replace("_", "").toUpperCase()}`, text]);
+    return await runOnMember(join(binDir, "psql"), ["-XAtwq", "-d", "postgres", "-c", sql], {
       ...Object.fromEntries(login),
-      PGHOST: socket ||
-        (isUnspecified(listen.host) ? "localhost" : listen.host),
+      PGHOST: socket || (isUnspecified(listen.host) ? "localhost" : listen.host),
       PGPORT: String(listen.port),
       PGCONNECT_TIMEOUT: String(READ_TIMEOUT_MS / 1000),
       PGCLIENTENCODING: "UTF8",
@@ -168,15 +107,9 @@ export function systemctl(...args: readonly string[]): Promise<string> {
   return runOnMember("systemctl", args);
 }
 
-async function showUnit(
-  unit: string,
-): Promise<Partial<Record<string, string>>> {
+async function showUnit(unit: string): Promise<Partial<Record<string, string>>> {
   const text = await systemctl("show", unit);
-  return Object.fromEntries(
-    [...text.matchAll(/^(\w+)=(.*)$/gm)].map((
-      [, name, value],
-    ) => [name, value]),
-  );
+  return Object.fromEntries([...text.matchAll(/^(\w+)=(.*)$/gm)].map(([, name, value]) => [name, value]));
 }
 
 async function runningPatroni(): Promise<string> {
@@ -198,9 +131,7 @@ async function runningPatroni(): Promise<string> {
 }
 
 /** Finds Patroni's service, and the file and the user that it runs with. */
-export async function findPatroniService(
-  given: string | null,
-): Promise<PatroniService> {
+export async function findPatroniService(given: string | null): Promise<PatroniService> {
   const service = given ?? await runningPatroni();
   const { MainPID, User, KillMode, UnitFileState } = await showUnit(service);
   const file = readCommandLine(Number(MainPID)).findLast((word) => word !== "");
@@ -211,49 +142,32 @@ export async function findPatroniService(
     );
   }
   if (KillMode !== "process") {
-    throw new Error(
-      `Stopping ${service} would kill PostgreSQL: set KillMode=process with systemctl edit ${service}`,
-    );
+    throw new Error(`Stopping ${service} would kill PostgreSQL: set KillMode=process with systemctl edit ${service}`);
   }
   return { service, file, user: User, isEnabled: UnitFileState === "enabled" };
 }
 
 /** Returns a function that says why pgraft's service could not run a data directory. */
-export async function inspectOwnService(
-  user: string,
-): Promise<(dataDir: string) => string[]> {
+export async function inspectOwnService(user: string): Promise<(dataDir: string) => string[]> {
   const unit = await showUnit(OWN_SERVICE);
   if (unit.LoadState !== "loaded") {
-    throw new Error(
-      `${OWN_SERVICE} is missing or masked: install pgraft's package`,
-    );
+    throw new Error(`${OWN_SERVICE} is missing or masked: install pgraft's package`);
   }
   if (unit.MainPID !== "0" || unit.UnitFileState === "enabled") {
-    throw new Error(
-      `${OWN_SERVICE} runs or is enabled: systemctl disable --now pgraft`,
-    );
+    throw new Error(`${OWN_SERVICE} runs or is enabled: systemctl disable --now pgraft`);
   }
   if (unit.User !== user) {
-    throw new Error(
-      `Patroni runs as ${user}: set User=${user} with systemctl edit pgraft`,
-    );
+    throw new Error(`Patroni runs as ${user}: set User=${user} with systemctl edit pgraft`);
   }
-  const shielded = {
-    ProtectHome: /^\/(home|root)\//,
-    ProtectSystem: /^\/(usr|etc)\//,
-  };
+  const shielded = { ProtectHome: /^\/(home|root)\//, ProtectSystem: /^\/(usr|etc)\// };
   return (dataDir) =>
-    Object.entries(shielded).filter(([name, paths]) =>
-      unit[name] !== "no" && paths.test(dataDir)
-    ).map(([name]) =>
+    Object.entries(shielded).filter(([name, paths]) => unit[name] !== "no" && paths.test(dataDir)).map(([name]) =>
       `${OWN_SERVICE} may not write ${dataDir}: set ${name}=no with systemctl edit pgraft`
     );
 }
 
 /** Stops Patroni so that no reboot starts it. */
-export async function disablePatroni(
-  { service }: PatroniService,
-): Promise<void> {
+export async function disablePatroni({ service }: PatroniService): Promise<void> {
   await systemctl("disable", service);
   // A mask also holds against packages and other units. A unit that is a file in /etc cannot get one.
   const { FragmentPath, Id } = await showUnit(service);
@@ -262,9 +176,7 @@ export async function disablePatroni(
     await systemctl("mask", service);
   }
   await runOnMember("sync", ["--file-system", "/etc/systemd/system"]);
-  const { MainPID, UnitFileState, WantedBy, RequiredBy } = await showUnit(
-    service,
-  );
+  const { MainPID, UnitFileState, WantedBy, RequiredBy } = await showUnit(service);
   const isOff = UnitFileState === "masked" || !(WantedBy || RequiredBy);
   if (MainPID === "0" && isOff) return;
   throw new Error(
@@ -273,9 +185,7 @@ export async function disablePatroni(
 }
 
 /** Undoes {@linkcode disablePatroni}. */
-export async function enablePatroni(
-  { service, isEnabled }: PatroniService,
-): Promise<void> {
+export async function enablePatroni({ service, isEnabled }: PatroniService): Promise<void> {
   await systemctl("unmask", service);
   if (isEnabled) await systemctl("enable", service);
   await systemctl("start", service);

@@ -1,21 +1,10 @@
-import {
-  formatHostPort,
-  formatLsn,
-  isUnspecified,
-  messageOf,
-  parseHostPort,
-} from "../../../base/mod.ts";
+import { formatHostPort, formatLsn, isUnspecified, messageOf, parseHostPort } from "../../../base/mod.ts";
 import type { ShutdownCheckpoint } from "../../../pg/instance/mod.ts";
 import { INIT_FILES } from "../../members/init.ts";
 import { generateClusterSecret } from "../../members/secret.ts";
 import type { SettingTexts } from "../../platform/config/report.ts";
 import { type Imported, isPatroniTrue, mergeImported } from "../import.ts";
-import type {
-  MemberSurvey,
-  PatroniService,
-  TakeoverMember,
-  TakeoverPlan,
-} from "./machine.ts";
+import type { MemberSurvey, PatroniService, TakeoverMember, TakeoverPlan } from "./machine.ts";
 import { askOverSsh, fromAllMembers, type RunMemberStep } from "./steps.ts";
 import { besideConfig } from "./survey.ts";
 
@@ -50,9 +39,9 @@ function hasOwnHba(given: SettingTexts): boolean {
 
 /** The standbys must reach PostgreSQL where they do now, and a mistake would show only in the last step. */
 function listenProblems({ node, host }: Found, given: SettingTexts): string[] {
-  const [now, then] = [node.settings, { ...node.settings, ...given }].map((
-    one,
-  ) => parseHostPort(one["postgresql.listen"] ?? ""));
+  const [now, then] = [node.settings, { ...node.settings, ...given }].map((one) =>
+    parseHostPort(one["postgresql.listen"] ?? "")
+  );
   if (!now || !then) return [];
   const everywhere = host.includes(":") ? "::" : "0.0.0.0";
   const isKept = then.host === now.host && !isUnspecified(now.host);
@@ -66,17 +55,12 @@ function listenProblems({ node, host }: Found, given: SettingTexts): string[] {
 
 function problemsOf(one: Found, primary: Found, given: SettingTexts): string[] {
   const [own, wanted] = [one.parameters.settings, primary.parameters.settings];
-  const differing = Object.keys({ ...own, ...wanted }).filter((name) =>
-    own[name] !== wanted[name] && !(name in given)
-  );
-  const isSameCluster = one.systemId === primary.systemId &&
-    one.members.length === primary.members.length;
+  const differing = Object.keys({ ...own, ...wanted }).filter((name) => own[name] !== wanted[name] && !(name in given));
+  const isSameCluster = one.systemId === primary.systemId && one.members.length === primary.members.length;
   return [
     ...one.problems,
     ...listenProblems(one, given),
-    ...isSameCluster ? [] : [
-      `It has another database or other members than ${primary.name}: see patronictl list`,
-    ],
+    ...isSameCluster ? [] : [`It has another database or other members than ${primary.name}: see patronictl list`],
     ...differing.map((name) =>
       `${name} differs from the primary's, and all members get one value: give --set ${name}=VALUE`
     ),
@@ -87,77 +71,45 @@ function problemsOf(one: Found, primary: Found, given: SettingTexts): string[] {
 }
 
 /** Returns the arguments of `pgraft ctl tags`, or null for a tag that has no equal. */
-function translateTag(
-  tag: string,
-  value: string,
-  all: readonly Found[],
-): string[] | null {
+function translateTag(tag: string, value: string, all: readonly Found[]): string[] | null {
   if (FLAG_TAGS.includes(tag)) {
     return isPatroniTrue(value) ? [`${tag}=true`] : [];
   }
   if (tag === "replicatefrom") {
-    return all.filter(({ name }) => name === value).map(({ id }) =>
-      `cascade_from=${id}`
-    );
+    return all.filter(({ name }) => name === value).map(({ id }) => `cascade_from=${id}`);
   }
   if (tag !== "failover_priority" || !/^-?\d+$/.test(value)) return null;
   const priority = Math.min(Number(value) + PRIORITY.offset, PRIORITY.max);
-  return [
-    Number(value) > 0 ? `failover_priority=${priority}` : "nofailover=true",
-  ];
+  return [Number(value) > 0 ? `failover_priority=${priority}` : "nofailover=true"];
 }
 
-function configOf(
-  one: Found,
-  primary: Found,
-  all: readonly Found[],
-  given: SettingTexts,
-): Imported {
+function configOf(one: Found, primary: Found, all: readonly Found[], given: SettingTexts): Imported {
   const port = parseHostPort(given["raft.listen"] ?? "")?.port ?? RAFT_PORT;
-  const isSameHba = hasOwnHba(given) ||
-    JSON.stringify(one.hba) === JSON.stringify(primary.hba);
-  return mergeImported(
-    one.node,
-    one.parameters,
-    ...hasOwnHba(given) ? [] : [primary.hba],
-    {
-      settings: {
-        "node.id": String(one.id),
-        "cluster.members": all.map(({ id, host }) =>
-          `${id}@${formatHostPort({ host, port })}`
-        ).join(", "),
-        "cluster.adopt": "true",
-        "cluster.secret_file": besideConfig(INIT_FILES.secret),
-        "raft.listen": formatHostPort({
-          host: one.host.includes(":") ? "::" : "0.0.0.0",
-          port,
-        }),
-        "raft.auto_tls": "true",
-        ...given,
-      },
-      notes: [
-        ...isSameHba
-          ? []
-          : [`the pg_hba rules of ${one.name}: all members get the primary's`],
-        ...Object.entries(one.tags).filter(([tag, value]) =>
-          translateTag(tag, value, all) === null
-        ).map(([tag]) => `tags.${tag}: pgraft has no equal`),
-        ...all.length === 2
-          ? [
-            "the third vote: two nodes cannot fail over until you add a witness",
-          ]
-          : [],
-      ],
+  const isSameHba = hasOwnHba(given) || JSON.stringify(one.hba) === JSON.stringify(primary.hba);
+  return mergeImported(one.node, one.parameters, ...hasOwnHba(given) ? [] : [primary.hba], {
+    settings: {
+      "node.id": String(one.id),
+      "cluster.members": all.map(({ id, host }) => `${id}@${formatHostPort({ host, port })}`).join(", "),
+      "cluster.adopt": "true",
+      "cluster.secret_file": besideConfig(INIT_FILES.secret),
+      "raft.listen": formatHostPort({ host: one.host.includes(":") ? "::" : "0.0.0.0", port }),
+      "raft.auto_tls": "true",
+      ...given,
     },
-  );
+    notes: [
+      ...isSameHba ? [] : [`the pg_hba rules of ${one.name}: all members get the primary's`],
+      ...Object.entries(one.tags).filter(([tag, value]) => translateTag(tag, value, all) === null).map(([tag]) =>
+        `tags.${tag}: pgraft has no equal`
+      ),
+      ...all.length === 2 ? ["the third vote: two nodes cannot fail over until you add a witness"] : [],
+    ],
+  });
 }
 
 function draftOf(all: readonly Found[], given: SettingTexts): TakeoverDraft {
   const [primary, second] = all.filter(({ isPrimary }) => isPrimary);
   if (!primary || second) {
-    throw new Error(
-      "The cluster must have exactly one primary: see patronictl list",
-    );
+    throw new Error("The cluster must have exactly one primary: see patronictl list");
   }
   const problems = all.flatMap((one) => problemsOf(one, primary, given));
   if (problems.length > 0) throw new Error(problems.join("\n"));
@@ -169,20 +121,11 @@ function draftOf(all: readonly Found[], given: SettingTexts): TakeoverDraft {
     config: configOf(one, primary, all, given),
   }));
   const tags = all.flatMap(({ id, tags }) => {
-    const words = new Set(
-      Object.entries(tags).flatMap(([tag, value]) =>
-        translateTag(tag, value, all) ?? []
-      ),
-    );
+    const words = new Set(Object.entries(tags).flatMap(([tag, value]) => translateTag(tag, value, all) ?? []));
     return words.size === 0 ? [] : [[String(id), ...words]];
   });
   return {
-    plan: {
-      id: crypto.randomUUID(),
-      primary: memberOf(primary),
-      standbys: standbys.map(memberOf),
-      tags,
-    },
+    plan: { id: crypto.randomUUID(), primary: memberOf(primary), standbys: standbys.map(memberOf), tags },
     nodes,
     notes: [...new Set(nodes.flatMap(({ config }) => config.notes))],
   };
@@ -217,16 +160,8 @@ export async function planTakeover(
   }));
   const draft = draftOf(all, given);
   const { nodes, plan: { id } } = draft;
-  await fromAllMembers(
-    nodes.map(({ member, config: { settings } }) =>
-      ask(member, "check", { settings })
-    ),
-  );
-  await fromAllMembers(
-    nodes.map(({ member, config: { settings } }) =>
-      ask(member, "meet", { id, settings })
-    ),
-  );
+  await fromAllMembers(nodes.map(({ member, config: { settings } }) => ask(member, "check", { settings })));
+  await fromAllMembers(nodes.map(({ member, config: { settings } }) => ask(member, "meet", { id, settings })));
   return draft;
 }
 
@@ -234,9 +169,9 @@ function formatDraft({ nodes, notes }: TakeoverDraft): string {
   return [
     "Members:",
     ...nodes.map(({ member: { name, host }, config: { settings } }, at) =>
-      `  node ${settings["node.id"]}: ${name} (${host}), ${
-        at === 0 ? "primary" : "standby"
-      }, keeps ${settings["postgresql.data_dir"]}`
+      `  node ${settings["node.id"]}: ${name} (${host}), ${at === 0 ? "primary" : "standby"}, keeps ${
+        settings["postgresql.data_dir"]
+      }`
     ),
     "Not carried over:",
     ...notes.map((note) => `  ${note}`),
@@ -255,21 +190,14 @@ export class Takeover {
   /** Leads back to Patroni after the running step, unless the last one has begun. */
   readonly #signal: AbortSignal;
 
-  constructor(
-    ask: RunMemberStep,
-    say: (line: string) => Promise<void>,
-    signal: AbortSignal,
-  ) {
+  constructor(ask: RunMemberStep, say: (line: string) => Promise<void>, signal: AbortSignal) {
     this.#ask = ask;
     this.#say = say;
     this.#signal = signal;
   }
 
   /** Checks all members and describes the plan. Nothing changes before `run`. */
-  async plan(
-    service: string | null,
-    given: SettingTexts,
-  ): Promise<{ readonly text: string; run(): Promise<void> }> {
+  async plan(service: string | null, given: SettingTexts): Promise<{ readonly text: string; run(): Promise<void> }> {
     const draft = await planTakeover(this.#ask, service, given);
     return { text: formatDraft(draft), run: () => this.run(draft) };
   }
@@ -284,30 +212,21 @@ export class Takeover {
     await this.#writeFiles(draft).catch(async (error) => {
       const left = await this.#removeFiles(plan).then(
         () => "",
-        () =>
-          `. Remove its files with pgraft adopt --undo on ${plan.primary.name}`,
+        () => `. Remove its files with pgraft adopt --undo on ${plan.primary.name}`,
       );
       throw withAdvice(error, `This attempt has not touched Patroni${left}`);
     });
     const end = await this.#stopEverything(plan).catch(async (error) => {
-      throw withAdvice(
-        error,
-        await this.#goBack(plan).then(() => IS_BACK, messageOf),
-      );
+      throw withAdvice(error, await this.#goBack(plan).then(() => IS_BACK, messageOf));
     });
-    const decided = await this.#ask(plan.primary, "decide", {
-      id: plan.id,
-      wanted: end,
-    }).catch((error) => {
+    const decided = await this.#ask(plan.primary, "decide", { id: plan.id, wanted: end }).catch((error) => {
       throw withAdvice(
         error,
         "PostgreSQL is down on all members. Run pgraft adopt --undo: it goes back, or tells you to finish",
       );
     });
     if (decided === "back") {
-      throw new Error(
-        "Somebody has run pgraft adopt --undo meanwhile: see patronictl list",
-      );
+      throw new Error("Somebody has run pgraft adopt --undo meanwhile: see patronictl list");
     }
     await this.#goForward(plan, end);
   }
@@ -315,16 +234,8 @@ export class Takeover {
   /** Goes back to Patroni after an attempt was cut off before its last step. */
   async undo(): Promise<void> {
     const plan = await this.#recallPlan();
-    if (
-      await this.#ask(plan.primary, "decide", {
-        id: plan.id,
-        wanted: "back",
-      }) !==
-        "back"
-    ) {
-      throw new Error(
-        "The last step has begun, so there is no way back: if it was cut off, run pgraft adopt --finish",
-      );
+    if (await this.#ask(plan.primary, "decide", { id: plan.id, wanted: "back" }) !== "back") {
+      throw new Error("The last step has begun, so there is no way back: if it was cut off, run pgraft adopt --finish");
     }
     await this.#goBack(plan);
   }
@@ -332,14 +243,9 @@ export class Takeover {
   /** Completes a last step that was cut off. */
   async finish(): Promise<void> {
     const plan = await this.#recallPlan();
-    const decided = await this.#ask(plan.primary, "decide", {
-      id: plan.id,
-      wanted: null,
-    });
+    const decided = await this.#ask(plan.primary, "decide", { id: plan.id, wanted: null });
     if (decided === null || decided === "back") {
-      throw new Error(
-        "The attempt has not reached its last step: run pgraft adopt --undo, and start again",
-      );
+      throw new Error("The attempt has not reached its last step: run pgraft adopt --undo, and start again");
     }
     await this.#goForward(plan, decided);
   }
@@ -347,9 +253,7 @@ export class Takeover {
   async #recallPlan(): Promise<TakeoverPlan> {
     const record = await this.#ask(null, "recall", null);
     if (record !== null) return record.plan;
-    throw new Error(
-      "No attempt has left anything on this machine: if one was cut off, run this on the primary",
-    );
+    throw new Error("No attempt has left anything on this machine: if one was cut off, run this on the primary");
   }
 
   async #writeFiles({ plan, nodes }: TakeoverDraft): Promise<void> {
@@ -357,18 +261,12 @@ export class Takeover {
     const secret = generateClusterSecret();
     // The primary comes first, so that of two operators only one gets further.
     for (const { member, patroni, config } of nodes) {
-      await this.#ask(member, "prepare", {
-        record: { plan, name: member.name, patroni },
-        config,
-        secret,
-      });
+      await this.#ask(member, "prepare", { record: { plan, name: member.name, patroni }, config, secret });
     }
   }
 
   async #removeFiles({ id, primary, standbys }: TakeoverPlan): Promise<void> {
-    await fromAllMembers(
-      standbys.map((one) => this.#ask(one, "forget", { id })),
-    );
+    await fromAllMembers(standbys.map((one) => this.#ask(one, "forget", { id })));
     await this.#ask(primary, "forget", { id });
   }
 
@@ -382,27 +280,15 @@ export class Takeover {
     };
     await begin("Pausing Patroni: nothing fails over from here on");
     await this.#ask(primary, "pause", { id });
-    await fromAllMembers(
-      all.map((one) => this.#ask(one, "confirmPause", { id })),
-    );
+    await fromAllMembers(all.map((one) => this.#ask(one, "confirmPause", { id })));
     await begin("Stopping and disabling Patroni on each member");
-    await fromAllMembers(
-      standbys.map((one) => this.#ask(one, "stopPatroni", { id })),
-    );
+    await fromAllMembers(standbys.map((one) => this.#ask(one, "stopPatroni", { id })));
     // Load balancers drop the primary when its checks stop.
     await this.#ask(primary, "stopPatroni", { id });
-    await begin(
-      `Shutting down PostgreSQL on ${primary.name}: clients cannot write`,
-    );
+    await begin(`Shutting down PostgreSQL on ${primary.name}: clients cannot write`);
     const end = await this.#ask(primary, "stopPrimary", { id });
-    await begin(
-      `Shutting down the standbys at the primary's last record, ${
-        formatLsn(end.checkpointLsn)
-      }`,
-    );
-    await fromAllMembers(
-      standbys.map((one) => this.#ask(one, "stopStandby", { id, end })),
-    );
+    await begin(`Shutting down the standbys at the primary's last record, ${formatLsn(end.checkpointLsn)}`);
+    await fromAllMembers(standbys.map((one) => this.#ask(one, "stopStandby", { id, end })));
     this.#signal.throwIfAborted();
     return end;
   }
@@ -429,13 +315,8 @@ export class Takeover {
     }
   }
 
-  async #goForward(
-    { id, primary, standbys }: TakeoverPlan,
-    end: ShutdownCheckpoint,
-  ): Promise<void> {
-    await this.#say(
-      "Starting pgraft on each member: this is the last step, with no way back",
-    );
+  async #goForward({ id, primary, standbys }: TakeoverPlan, end: ShutdownCheckpoint): Promise<void> {
+    await this.#say("Starting pgraft on each member: this is the last step, with no way back");
     try {
       // The cluster is founded only when all nodes run (R34), so no standby can come too late for epoch 1.
       await fromAllMembers([
@@ -446,17 +327,10 @@ export class Takeover {
         }),
       ]);
       await this.#ask(primary, "awaitOpen", { id });
-      await this.#say(
-        "The primary has passed its first barrier: clients can write",
-      );
-      await fromAllMembers(
-        [primary, ...standbys].map((one) => this.#ask(one, "tidy", { id })),
-      );
+      await this.#say("The primary has passed its first barrier: clients can write");
+      await fromAllMembers([primary, ...standbys].map((one) => this.#ask(one, "tidy", { id })));
     } catch (error) {
-      throw withAdvice(
-        error,
-        "Do not start Patroni. Mend this, and run pgraft adopt --finish",
-      );
+      throw withAdvice(error, "Do not start Patroni. Mend this, and run pgraft adopt --finish");
     }
   }
 }

@@ -1,15 +1,7 @@
 /** @import { ActionPlan, BackupsJson, ClusterJson, CONFIG_CHANGED_RESPONSE, DRY_RUN_RESPONSE, JOIN_TOKEN_RESPONSE, JsonOf, MemberJson, MOVE_RISKS_RESPONSE, NewPrimaryJson, PageAction, SessionJson, SignalJson, SURVEY_RESPONSE, ViewAnswers } from "./types.ts" */
 import { call } from "./connection.js";
 import { differenceText } from "./dom.js";
-import {
-  byId,
-  countText,
-  nodeName,
-  pastedWord,
-  sizeText,
-  spanText,
-  timeText,
-} from "./format.js";
+import { byId, countText, nodeName, pastedWord, sizeText, spanText, timeText } from "./format.js";
 import { state } from "./state.js";
 
 const TASK_POLL_MS = 100;
@@ -38,29 +30,22 @@ async function switchoverCost() {
     })),
     call("GET", "/v1/failover/history"),
   ]);
-  const gapMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ??
-    null;
+  const gapMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ?? null;
   const count = ending.reduce((sum, one) => sum + one.count, 0);
   return [
     gapMs === null
       ? "Writes pause briefly, and no commit is lost."
-      : `Writes pause; last time for at most ${
-        spanText(gapMs)
-      }. No commit is lost.`,
+      : `Writes pause; last time for at most ${spanText(gapMs)}. No commit is lost.`,
     `Of the routers' sessions on the primary, ${movable} would move and ${count} would end. Sessions that bypass the routers end.`,
     ...ending.map((one) => `${one.count} × a session that ${one.text}.`),
     ...missing.map(({ why }) => `Not counted: ${why}.`),
-    ...risks.next === null ? [] : [
-      `The databases from ${risks.next} on were not examined; see pgraft ctl switchover --dry-run.`,
-    ],
+    ...risks.next === null
+      ? []
+      : [`The databases from ${risks.next} on were not examined; see pgraft ctl switchover --dry-run.`],
     ...risks.unlogged.map(({ database, relation, bytes }) =>
-      `The unlogged relation ${relation} in ${database} is emptied: ${
-        sizeText(bytes)
-      }.`
+      `The unlogged relation ${relation} in ${database} is emptied: ${sizeText(bytes)}.`
     ),
-    ...risks.unexamined.map(({ database, why }) =>
-      `${database} was not examined for unlogged relations: ${why}.`
-    ),
+    ...risks.unexamined.map(({ database, why }) => `${database} was not examined for unlogged relations: ${why}.`),
   ];
 }
 
@@ -72,31 +57,21 @@ async function switchoverCost() {
  */
 async function runTask(id, kind) {
   /** @type {{ order: number }} */
-  const { order: number } = await call(
-    "POST",
-    `/v1/nodes/${id}/${kind}`,
-    {},
-  );
+  const { order: number } = await call("POST", `/v1/nodes/${id}/${kind}`, {});
   for (let waitedMs = 0; waitedMs < TASK_TIMEOUT_MS; waitedMs += TASK_POLL_MS) {
     const { order } = byId(state.overview?.cluster.members, id) ?? {};
     if (order?.number === number && order.state === "done") return;
     if (order?.number === number && order.state === "refused") {
-      throw new Error(
-        order.why,
-      );
+      throw new Error(order.why);
     }
     await new Promise((resolve) => setTimeout(resolve, TASK_POLL_MS));
   }
-  throw new Error(
-    `The ${kind} has not ended yet; the node's page shows its outcome`,
-  );
+  throw new Error(`The ${kind} has not ended yet; the node's page shows its outcome`);
 }
 
 /** The members as they are now. A dialog may have been open for long. */
 function dataMembers() {
-  return state.overview?.cluster.members.filter(({ kind }) =>
-    kind === "data"
-  ) ?? [];
+  return state.overview?.cluster.members.filter(({ kind }) => kind === "data") ?? [];
 }
 
 /** @param {number} id */
@@ -112,10 +87,7 @@ function isPrimaryNow(id) {
 async function switchoverFirst(id) {
   if (!isPrimaryNow(id)) return [];
   await check({ kind: "switchover" });
-  return [
-    "It is the primary, so it switches over first.",
-    ...await switchoverCost(),
-  ];
+  return ["It is the primary, so it switches over first.", ...await switchoverCost()];
 }
 
 /**
@@ -123,9 +95,7 @@ async function switchoverFirst(id) {
  * @returns {[string, string][]}
  */
 function choicesOf(members) {
-  return members.filter(({ kind }) => kind === "data").map((
-    { id, name },
-  ) => [`${id}`, name]);
+  return members.filter(({ kind }) => kind === "data").map(({ id, name }) => [`${id}`, name]);
 }
 
 /**
@@ -134,9 +104,7 @@ function choicesOf(members) {
  * @returns {PageAction}
  */
 export function switchoverAction(cluster, chosen) {
-  const standbys = cluster.members.filter(({ id }) =>
-    id !== cluster.primary?.id
-  );
+  const standbys = cluster.members.filter(({ id }) => id !== cluster.primary?.id);
   return {
     title: "Switch over to another primary",
     verb: "Switch over",
@@ -150,27 +118,16 @@ export function switchoverAction(cluster, chosen) {
     command: ({ target }) => `pgraft ctl switchover ${target}`.trim(),
     async plan({ target }) {
       const to = target ? { target: Number(target) } : {};
-      const { nodes: [from = 0] } = await check({
-        kind: "switchover",
-        ...to,
-      });
+      const { nodes: [from = 0] } = await check({ kind: "switchover", ...to });
       const who = to.target ? nodeName(to.target) : "The best standby";
       return {
-        effects: [
-          `${who} takes over from ${nodeName(from)}.`,
-          ...await switchoverCost(),
-        ],
+        effects: [`${who} takes over from ${nodeName(from)}.`, ...await switchoverCost()],
         async run() {
           /** @type {NewPrimaryJson} */
-          const { primary } = await call("POST", "/v1/switchover", {
-            ...to,
-            from,
-          });
+          const { primary } = await call("POST", "/v1/switchover", { ...to, from });
           const name = nodeName(primary);
           if (primary !== from) return `${name} is the primary.`;
-          throw new Error(
-            `No standby took over, so ${name} is the primary again. The history says why`,
-          );
+          throw new Error(`No standby took over, so ${name} is the primary again. The history says why`);
         },
       };
     },
@@ -228,20 +185,11 @@ export function restartAction(cluster, chosen = "--all") {
       const switches = nodes.some(isPrimaryNow);
       return {
         effects: [
-          `PostgreSQL restarts on one node at a time: ${
-            nodes.map(nodeName).join(", ")
-          }.`,
-          ...switches
-            ? [
-              "The primary switches over before its restart.",
-              ...await switchoverCost(),
-            ]
-            : [],
+          `PostgreSQL restarts on one node at a time: ${nodes.map(nodeName).join(", ")}.`,
+          ...switches ? ["The primary switches over before its restart.", ...await switchoverCost()] : [],
         ],
         run: () =>
-          call("POST", "/v1/schedule", job).then(() =>
-            "The restart has begun. The overview shows how far it is."
-          ),
+          call("POST", "/v1/schedule", job).then(() => "The restart has begun. The overview shows how far it is."),
       };
     },
   };
@@ -265,15 +213,10 @@ export function reloadAction(cluster, chosen = "--all") {
     }],
     command: ({ nodes }) => `pgraft ctl reload ${nodes}`,
     plan({ nodes }) {
-      const members = dataMembers().filter(({ id }) =>
-        nodes === "--all" || `${id}` === nodes
-      );
+      const members = dataMembers().filter(({ id }) => nodes === "--all" || `${id}` === nodes);
       const names = members.map(({ name }) => name).join(", ");
       return ({
-        effects: [
-          `PostgreSQL reads its files again on ${names}.`,
-          "No session ends, and no write waits.",
-        ],
+        effects: [`PostgreSQL reads its files again on ${names}.`, "No session ends, and no write waits."],
         async run() {
           for (const { id } of members) await runTask(id, "reload");
           return `Reloaded: ${names}.`;
@@ -300,11 +243,7 @@ export function pauseAction(pauses) {
     verb: pauses ? "Pause" : "Resume",
     right: "operate",
     command: () => `pgraft ctl ${word}`,
-    plan: () => ({
-      effects,
-      run: () =>
-        call("POST", `/v1/${word}`, {}).then(() => `Failover is ${word}d.`),
-    }),
+    plan: () => ({ effects, run: () => call("POST", `/v1/${word}`, {}).then(() => `Failover is ${word}d.`) }),
   };
 }
 
@@ -328,10 +267,9 @@ export function maintenanceAction({ id, name, maintenance: ends }) {
           ...switching,
         ],
         run: () =>
-          call("PUT", `/v1/nodes/${id}/maintenance`, { maintenance: !ends })
-            .then(() =>
-              `${name} ${ends ? "serves again" : "is in maintenance"}.`
-            ),
+          call("PUT", `/v1/nodes/${id}/maintenance`, { maintenance: !ends }).then(() =>
+            `${name} ${ends ? "serves again" : "is in maintenance"}.`
+          ),
       };
     },
   };
@@ -367,12 +305,7 @@ export function addNodeAction({ members }) {
   };
 }
 
-const CLUSTER_SETTINGS = [
-  "synchronous_mode",
-  "maximum_lag_on_failover",
-  "stall_timeout",
-  "kv_quota",
-];
+const CLUSTER_SETTINGS = ["synchronous_mode", "maximum_lag_on_failover", "stall_timeout", "kv_quota"];
 const HBA_PREFIX = "hba.";
 const NOT_ROLLED_BACK =
   "Its commit is not rolled back: others can read it, and a failover may lose it. Its client sees no success.";
@@ -394,18 +327,13 @@ async function planConfigChange(path, body) {
   const cost = restarts === null
     ? "Some parameters take effect only after a restart."
     : restarts.length > 0
-    ? `${
-      restarts.join(", ")
-    } takes effect after a restart, which you start when it suits you.`
+    ? `${restarts.join(", ")} takes effect after a restart, which you start when it suits you.`
     : "It takes effect on all nodes at once, and no session ends.";
   return {
     effects: [...changes.map(differenceText), cost],
     async run() {
       /** @type {{ version: number }} */
-      const made = await call("POST", path, {
-        ...body,
-        expected_version: version,
-      });
+      const made = await call("POST", path, { ...body, expected_version: version });
       return `Version ${made.version} is in force.`;
     },
   };
@@ -437,29 +365,17 @@ export function settingAction(name = "", value = "") {
     verb: "Apply",
     right: "administer",
     fields: [
-      {
-        name: "name",
-        label: "Parameter, or hba.NAME for a rule",
-        value: name,
-        isRequired: true,
-      },
+      { name: "name", label: "Parameter, or hba.NAME for a rule", value: name, isRequired: true },
       { name: "value", label: "Value; none resets it", value },
       { name: "comment", label: "Why, for the history" },
     ],
     command({ name = "", value = "", comment }) {
       const word = pastedWord(name.trim() || "NAME");
-      const what = value.trim() || !name
-        ? `${word}=${pastedWord(value.trim() || "VALUE")}`
-        : `--unset ${word}`;
-      return `pgraft ctl config set ${what}${
-        comment ? ` --comment ${pastedWord(comment)}` : ""
-      }`;
+      const what = value.trim() || !name ? `${word}=${pastedWord(value.trim() || "VALUE")}` : `--unset ${word}`;
+      return `pgraft ctl config set ${what}${comment ? ` --comment ${pastedWord(comment)}` : ""}`;
     },
     plan: ({ name = "", value = "", comment }) =>
-      planConfigChange("/v1/config", {
-        ...settingBody(name.trim(), value.trim() || null),
-        comment,
-      }),
+      planConfigChange("/v1/config", { ...settingBody(name.trim(), value.trim() || null), comment }),
   };
 }
 
@@ -494,27 +410,16 @@ export function signalAction(kind, session) {
     ? NOT_ROLLED_BACK
     : "Its client is disconnected, and what it has not committed is rolled back.";
   return {
-    title: `${
-      cancels ? "Cancel the statement of" : "Terminate"
-    } session ${pid}`,
+    title: `${cancels ? "Cancel the statement of" : "Terminate"} session ${pid}`,
     verb: cancels ? "Cancel the statement" : "Terminate",
     right: "operate",
     command: () => `pgraft ctl ${kind} ${id} ${pid}`,
     plan: () => ({
-      effects: [
-        `It belongs to ${user ?? "autovacuum"} on ${member}.`,
-        ...statement ? [statement] : [],
-        effect,
-      ],
+      effects: [`It belongs to ${user ?? "autovacuum"} on ${member}.`, ...statement ? [statement] : [], effect],
       async run() {
         /** @type {SignalJson} */
-        const sent = await call("POST", `/v1/nodes/${id}/${kind}`, {
-          pid,
-          start,
-        });
-        const text = sent.ended
-          ? "It has ended."
-          : "It got the signal, but has not ended yet.";
+        const sent = await call("POST", `/v1/nodes/${id}/${kind}`, { pid, start });
+        const text = sent.ended ? "It has ended." : "It got the signal, but has not ended yet.";
         return sent.waited_for_standbys ? `${text} ${NOT_ROLLED_BACK}` : text;
       },
     }),
@@ -526,17 +431,12 @@ async function readArchive() {
   /** @type {BackupsJson} */
   const all = await call("GET", "/v1/backups");
   if (all.archive) return { ...all, archive: all.archive };
-  throw new Error(
-    all.health?.problems[0] ??
-      "There is no backup target: set target in [backup] on all data members",
-  );
+  throw new Error(all.health?.problems[0] ?? "There is no backup target: set target in [backup] on all data members");
 }
 
 /** @param {object} job */
 function startBackupJob(job) {
-  return call("POST", "/v1/backup-job", job).then(() =>
-    "It has begun. The page of backups shows how far it is."
-  );
+  return call("POST", "/v1/backup-job", job).then(() => "It has begun. The page of backups shows how far it is.");
 }
 
 /** @returns {PageAction} */
@@ -546,31 +446,22 @@ export function backupAction() {
     verb: "Back up",
     right: "operate",
     fields: [
-      {
-        name: "kind",
-        label: "Pages",
-        options: [["incremental", "Those that have changed"], ["full", "All"]],
-      },
+      { name: "kind", label: "Pages", options: [["incremental", "Those that have changed"], ["full", "All"]] },
       { name: "name", label: "A name to restore it by, if you like" },
     ],
     command: ({ kind, name }) =>
-      `pgraft ctl backup create${name ? ` ${pastedWord(name)}` : ""}${
-        kind === "full" ? " --full" : ""
-      }`,
+      `pgraft ctl backup create${name ? ` ${pastedWord(name)}` : ""}${kind === "full" ? " --full" : ""}`,
     async plan({ kind, name }) {
       const { archive, backups } = await readArchive();
-      const last =
-        backups.findLast(({ parent }) =>
-          (parent === null) === (kind === "full")
-        ) ?? backups.at(-1);
+      const last = backups.findLast(({ parent }) => (parent === null) === (kind === "full")) ?? backups.at(-1);
       return {
         effects: [
           `A standby reads the database, or the primary if none can, and stores it in ${archive.target}. Writes go on.`,
           ...last
             ? [
-              `An earlier one took ${
-                spanText(last.ended_at_ms - last.started_at_ms)
-              } and ${sizeText(last.stored_bytes)}.`,
+              `An earlier one took ${spanText(last.ended_at_ms - last.started_at_ms)} and ${
+                sizeText(last.stored_bytes)
+              }.`,
             ]
             : [],
         ],
@@ -605,37 +496,27 @@ export function restoreAction(newestMs) {
       isRequired: true,
     }],
     command: ({ time }) =>
-      `pgraft ctl rescue --time ${
-        time ? new Date(time).toISOString().replace(".000", "") : "TIME"
-      }`,
+      `pgraft ctl rescue --time ${time ? new Date(time).toISOString().replace(".000", "") : "TIME"}`,
     async plan({ time = "" }) {
       const atMs = new Date(time).getTime();
       const { archive, backups } = await readArchive();
       const base = backups.findLast(({ ended_at_ms }) => ended_at_ms <= atMs);
-      const gap = archive.gaps.find(({ after_ms }) =>
-        after_ms < atMs && after_ms >= (base?.ended_at_ms ?? 0)
-      );
+      const gap = archive.gaps.find(({ after_ms }) => after_ms < atMs && after_ms >= (base?.ended_at_ms ?? 0));
       if (!base) throw new Error("No backup is as old as that");
       if (gap) {
-        throw new Error(
-          `The archive has a gap after ${timeText(gap.after_ms)}: ${gap.why}`,
-        );
+        throw new Error(`The archive has a gap after ${timeText(gap.after_ms)}: ${gap.why}`);
       }
       if (atMs > (archive.archived_at_ms ?? 0)) {
         throw new Error("The archive does not reach that time yet");
       }
       return {
         effects: [
-          `The command below restores backup ${base.id}, and replays ${
-            spanText(atMs - base.ended_at_ms)
-          } of WAL.`,
+          `The command below restores backup ${base.id}, and replays ${spanText(atMs - base.ended_at_ms)} of WAL.`,
           `Run it on a member with ${
             sizeText(base.database_bytes)
           } to spare. It opens that state read-only, to copy data back from; the cluster is not changed.`,
           "To go on from that state instead, found a new cluster with pgraft restore.",
-          ...archive.test_took_ms === null
-            ? []
-            : [`The last test restore took ${spanText(archive.test_took_ms)}.`],
+          ...archive.test_took_ms === null ? [] : [`The last test restore took ${spanText(archive.test_took_ms)}.`],
         ],
         run: () => startBackupJob({ kind: "test", backup: base.id }),
       };

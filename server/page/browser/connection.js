@@ -18,16 +18,13 @@ const START_WITHIN_MS = 60_000;
 
 /** The members that the content security policy lists. */
 export function allowedOrigins() {
-  return document.querySelector("meta[name=members]")?.getAttribute("content")
-    ?.split(" ").filter(Boolean) ?? [];
+  return document.querySelector("meta[name=members]")?.getAttribute("content")?.split(" ").filter(Boolean) ?? [];
 }
 
 /** Whether other members accept calls from this page. They know only each other's advertised addresses. */
 export function isAtMemberAddress() {
   const own = location.origin;
-  return allowedOrigins().some((one) =>
-    one === own || one === own.replace("//localhost:", "//127.0.0.1:")
-  );
+  return allowedOrigins().some((one) => one === own || one === own.replace("//localhost:", "//127.0.0.1:"));
 }
 
 /**
@@ -37,9 +34,7 @@ export function isAtMemberAddress() {
  */
 function candidatesOf({ last }) {
   if (!isAtMemberAddress()) return [location.origin];
-  const members = allowedOrigins().filter((one) =>
-    last?.origins.includes(one) ?? true
-  );
+  const members = allowedOrigins().filter((one) => last?.origins.includes(one) ?? true);
   return members.length > 0 ? members : [location.origin];
 }
 
@@ -61,16 +56,12 @@ async function send({ token, last }, url, init) {
   });
   if (response.ok) return response;
   const { detail } = await response.json().catch(() => ({}));
-  throw new Error(detail ?? `The node answered with ${response.status}`, {
-    cause: response.status,
-  });
+  throw new Error(detail ?? `The node answered with ${response.status}`, { cause: response.status });
 }
 
 /** @param {unknown} error */
 function statusOf(error) {
-  return error instanceof Error && typeof error.cause === "number"
-    ? error.cause
-    : null;
+  return error instanceof Error && typeof error.cause === "number" ? error.cause : null;
 }
 
 /**
@@ -92,10 +83,7 @@ export async function call(method, path, body) {
       signal: AbortSignal.timeout(isRead ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS),
       ...body && {
         body: JSON.stringify(body),
-        headers: {
-          "content-type": "application/json",
-          "x-pgraft-timeout-ms": `${START_WITHIN_MS}`,
-        },
+        headers: { "content-type": "application/json", "x-pgraft-timeout-ms": `${START_WITHIN_MS}` },
       },
     });
     return await response.json();
@@ -118,9 +106,7 @@ export async function call(method, path, body) {
  */
 function findNode(connection, origins) {
   const answers = origins.map(async (origin) => {
-    const response = await send(connection, `${origin}/v1/overview`, {
-      signal: AbortSignal.timeout(ASK_TIMEOUT_MS),
-    });
+    const response = await send(connection, `${origin}/v1/overview`, { signal: AbortSignal.timeout(ASK_TIMEOUT_MS) });
     return { origin, overview: await response.json() };
   });
   const withMajority = answers.map(async (answer) =>
@@ -179,9 +165,7 @@ async function followNode(connection) {
     if (overview.cluster.has_quorum) majorityAtMs = performance.now();
     if (document.hidden) break;
     if (performance.now() - majorityAtMs < ELECTION_MS) continue;
-    const others = candidatesOf(connection).filter((one) =>
-      one !== connection.origin
-    );
+    const others = candidatesOf(connection).filter((one) => one !== connection.origin);
     const found = await findNode(connection, others).catch(() => null);
     if (!found?.overview.cluster.has_quorum) continue;
     connection.origin = found.origin;
@@ -216,9 +200,7 @@ function rest({ ending: { signal } }, ms) {
  * @param {unknown} failure
  */
 async function moveOn(connection, failure) {
-  let origins = candidatesOf(connection).filter((one) =>
-    one !== connection.origin
-  );
+  let origins = candidatesOf(connection).filter((one) => one !== connection.origin);
   let failures = [failure];
   // A mistyped token is not tried on all members.
   if (connection.last === null && statusOf(failure) === 401) origins = [];
@@ -235,9 +217,7 @@ async function moveOn(connection, failure) {
     if (answers.length > 0 && answers.every((one) => statusOf(one) === 401)) {
       return "refused";
     }
-    update({
-      silence: answers.length > 0 ? errorText(answers[0]) : "No node answers",
-    });
+    update({ silence: answers.length > 0 ? errorText(answers[0]) : "No node answers" });
     await rest(connection, RETRY_MS);
     origins = candidatesOf(connection);
     failures = [];

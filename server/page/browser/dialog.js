@@ -14,10 +14,7 @@ async function advance(waiting, work) {
   update({ dialog: waiting });
   const kind = waiting.stage.kind === "running" ? "failed" : "refused";
   /** @type {ActionDialog["stage"]} */
-  const stage = await work().catch((error) => ({
-    kind,
-    why: errorText(error),
-  }));
+  const stage = await work().catch((error) => ({ kind, why: errorText(error) }));
   if (state.dialog === waiting) {
     update({ dialog: { ...waiting, stage } });
   }
@@ -28,20 +25,12 @@ async function advance(waiting, work) {
  * @param {FieldValues} values
  */
 async function dryRun(action, values) {
-  if (
-    action.fields?.some(({ name, isRequired }) => isRequired && !values[name])
-  ) {
-    return update({
-      dialog: { action, values, stage: { kind: "editing" } },
-    });
+  if (action.fields?.some(({ name, isRequired }) => isRequired && !values[name])) {
+    return update({ dialog: { action, values, stage: { kind: "editing" } } });
   }
   await advance(
     { action, values, stage: { kind: "planning" } },
-    async () => ({
-      kind: "planned",
-      epoch: state.overview?.cluster.primary?.epoch,
-      plan: await action.plan(values),
-    }),
+    async () => ({ kind: "planned", epoch: state.overview?.cluster.primary?.epoch, plan: await action.plan(values) }),
   );
 }
 
@@ -53,15 +42,13 @@ async function dryRun(action, values) {
  */
 export function actionButton(label, action) {
   const may = tokenMay(action.right);
-  const values = Object.fromEntries((action.fields ?? []).map((
-    { name, value, options },
-  ) => [name, value ?? options?.[0]?.[0] ?? ""]));
+  const values = Object.fromEntries(
+    (action.fields ?? []).map(({ name, value, options }) => [name, value ?? options?.[0]?.[0] ?? ""]),
+  );
   return h("button", {
     type: "button",
     disabled: !may,
-    title: may
-      ? action.title
-      : `This needs a token with the right to ${action.right}`,
+    title: may ? action.title : `This needs a token with the right to ${action.right}`,
     onclick: () => dryRun(action, values),
   }, label);
 }
@@ -69,37 +56,31 @@ export function actionButton(label, action) {
 /** @param {ActionDialog} dialog */
 function fieldsOf({ action, values, stage }) {
   const disabled = ["running", "done", "failed"].includes(stage.kind);
-  return (action.fields ?? []).map(
-    ({ name, label, options, type, isRequired }) => {
-      /** @param {{ target: HTMLInputElement }} event */
-      const oninput = ({ target }) => {
-        const changed = { ...state.dialog?.values, [name]: target.value };
-        if (options) return dryRun(action, changed);
-        return update({
-          dialog: { action, values: changed, stage: { kind: "editing" } },
-        });
-      };
-      const props = { name, disabled, oninput };
-      const field = options
-        ? h(
-          "select",
-          props,
-          options.map(([value, text]) =>
-            h("option", { value, selected: value === values[name] }, text)
-          ),
-        )
-        : h("input", {
-          ...props,
-          type: type ?? "text",
-          step: type && 1,
-          value: values[name],
-          required: isRequired,
-          autocomplete: "off",
-          spellcheck: "false",
-        });
-      return tag("label", label, field);
-    },
-  );
+  return (action.fields ?? []).map(({ name, label, options, type, isRequired }) => {
+    /** @param {{ target: HTMLInputElement }} event */
+    const oninput = ({ target }) => {
+      const changed = { ...state.dialog?.values, [name]: target.value };
+      if (options) return dryRun(action, changed);
+      return update({ dialog: { action, values: changed, stage: { kind: "editing" } } });
+    };
+    const props = { name, disabled, oninput };
+    const field = options
+      ? h(
+        "select",
+        props,
+        options.map(([value, text]) => h("option", { value, selected: value === values[name] }, text)),
+      )
+      : h("input", {
+        ...props,
+        type: type ?? "text",
+        step: type && 1,
+        value: values[name],
+        required: isRequired,
+        autocomplete: "off",
+        spellcheck: "false",
+      });
+    return tag("label", label, field);
+  });
 }
 
 /**
@@ -117,10 +98,7 @@ function stageOf(stage) {
     case "running":
       return quiet("Under way. It goes on if you close this.");
     case "planned":
-      return [
-        tag("h3", "What would happen"),
-        tag("ul.effects", stage.plan.effects.map((one) => tag("li", one))),
-      ];
+      return [tag("h3", "What would happen"), tag("ul.effects", stage.plan.effects.map((one) => tag("li", one)))];
     case "done": {
       const { outcome } = stage;
       return typeof outcome === "string"
@@ -144,26 +122,14 @@ function buttonsOf(dialog) {
   const run = stage.kind === "planned" ? stage.plan.run : null;
   const isOver = ["running", "done", "failed"].includes(stage.kind);
   const act = () =>
-    run &&
-    advance({ ...dialog, stage: { kind: "running" } }, async () => ({
-      kind: "done",
-      outcome: await run(),
-    }));
+    run && advance({ ...dialog, stage: { kind: "running" } }, async () => ({ kind: "done", outcome: await run() }));
   /** @param {{ target: Element }} event */
   const close = ({ target }) => target.closest("dialog")?.close();
   return tag(
     "footer.row",
-    h(
-      "button",
-      { type: "button", onclick: close },
-      isOver ? "Close" : "Cancel",
-    ),
+    h("button", { type: "button", onclick: close }, isOver ? "Close" : "Cancel"),
     h("button", { type: "submit", disabled: isOver }, "Check"),
-    h(
-      "button.primary",
-      { type: "button", disabled: !run, onclick: act },
-      action.verb,
-    ),
+    h("button.primary", { type: "button", disabled: !run, onclick: act }, action.verb),
   );
 }
 
@@ -175,8 +141,7 @@ function buttonsOf(dialog) {
  */
 function withoutOutdatedPlan(dialog) {
   const { stage } = dialog;
-  const isOutdated = stage.kind === "planned" &&
-    stage.epoch !== state.overview?.cluster.primary?.epoch;
+  const isOutdated = stage.kind === "planned" && stage.epoch !== state.overview?.cluster.primary?.epoch;
   return isOutdated ? { ...dialog, stage: { kind: "outdated" } } : dialog;
 }
 
@@ -195,21 +160,13 @@ export function actionDialog(opened) {
   };
   return h(
     "dialog",
-    {
-      key: "dialog",
-      "aria-labelledby": "dialog-title",
-      onclose: () => update({ dialog: null }),
-    },
+    { key: "dialog", "aria-labelledby": "dialog-title", onclose: () => update({ dialog: null }) },
     h(
       "form.stack",
       { onsubmit },
       h("h2", { id: "dialog-title" }, action.title),
       fieldsOf(dialog),
-      h(
-        "div.stack.plan",
-        { role: "status", "data-stage": stage.kind },
-        stageOf(stage),
-      ),
+      h("div.stack.plan", { role: "status", "data-stage": stage.kind }, stageOf(stage)),
       tag("h3", "The same in a terminal"),
       commandBox(action.command(values)),
       buttonsOf(dialog),

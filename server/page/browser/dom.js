@@ -17,11 +17,7 @@ const DRAWN = new WeakMap();
  */
 export function h(selector, props = {}, ...children) {
   const [name = "", ...classes] = selector.split(".");
-  return {
-    name,
-    props: classes.length > 0 ? { class: classes.join(" "), ...props } : props,
-    children,
-  };
+  return { name, props: classes.length > 0 ? { class: classes.join(" "), ...props } : props, children };
 }
 
 /**
@@ -41,9 +37,7 @@ export function tag(selector, ...children) {
 function flatten(markup) {
   if (Array.isArray(markup)) return markup.flatMap(flatten);
   if (markup === null || markup === false) return [""];
-  return [
-    typeof markup === "object" ? /** @type {Tag} */ (markup) : `${markup}`,
-  ];
+  return [typeof markup === "object" ? /** @type {Tag} */ (markup) : `${markup}`];
 }
 
 /**
@@ -78,9 +72,7 @@ function patch(parent, old, wanted) {
   const before = old && DRAWN.get(old);
   const isSame = before?.name === wanted.name;
   const namespace = wanted.name === "svg" ? SVG : parent.namespaceURI;
-  const element = /** @type {HTMLElement} */ (
-    isSame ? old : document.createElementNS(namespace, wanted.name)
-  );
+  const element = /** @type {HTMLElement} */ (isSame ? old : document.createElementNS(namespace, wanted.name));
   const former = isSame ? before.props : {};
   for (const name of Object.keys({ ...former, ...wanted.props })) {
     const value = wanted.props[name];
@@ -98,10 +90,7 @@ function patch(parent, old, wanted) {
  * @param {Markup} markup
  */
 export function drawInto(parent, markup) {
-  const olds = Map.groupBy(
-    parent.childNodes,
-    (old) => DRAWN.get(old)?.props.key,
-  );
+  const olds = Map.groupBy(parent.childNodes, (old) => DRAWN.get(old)?.props.key);
   const nodes = flatten(markup).map((wanted) => {
     const key = typeof wanted === "string" ? undefined : wanted.props.key;
     return patch(parent, olds.get(key)?.shift(), wanted);
@@ -128,11 +117,7 @@ export function tokenMay(right) {
  * @param {Markup[]} content
  */
 export function panel(title, tools, ...content) {
-  return tag(
-    "section.panel",
-    tag("header", tag("h2", title), tag("div.row", tools)),
-    content,
-  );
+  return tag("section.panel", tag("header", tag("h2", title), tag("div.row", tools)), content);
 }
 
 /** @param {Markup[]} text */
@@ -155,17 +140,10 @@ export function flag(...text) {
 export function dataTable(heads, rows, empty) {
   if (rows.length === 0) return quiet(empty);
   /** @param {Markup[]} cells */
-  const row = (cells) =>
-    tag(
-      "tr",
-      cells.map((cell, at) => h("td", { "data-head": heads[at] }, cell)),
-    );
+  const row = (cells) => tag("tr", cells.map((cell, at) => h("td", { "data-head": heads[at] }, cell)));
   return tag(
     "table",
-    tag(
-      "thead",
-      tag("tr", heads.map((head) => h("th", { scope: "col" }, head))),
-    ),
+    tag("thead", tag("tr", heads.map((head) => h("th", { scope: "col" }, head)))),
     tag("tbody", rows.map(row)),
   );
 }
@@ -174,9 +152,9 @@ export function dataTable(heads, rows, empty) {
 export function factList(facts) {
   return tag(
     "dl",
-    facts.filter(([, value]) => value !== null && value !== "").map((
-      [name, value],
-    ) => h("div", { key: name }, tag("dt", name), tag("dd", value))),
+    facts.filter(([, value]) => value !== null && value !== "").map(([name, value]) =>
+      h("div", { key: name }, tag("dt", name), tag("dd", value))
+    ),
   );
 }
 
@@ -188,9 +166,7 @@ async function copyCommand({ currentTarget }) {
   getSelection()?.selectAllChildren(code);
   // The clipboard's interface exists only with HTTPS and on loopback.
   if (!isSecureContext) document.execCommand("copy");
-  else {await navigator.clipboard.writeText(code.textContent ?? "").catch(
-      () => {},
-    );}
+  else await navigator.clipboard.writeText(code.textContent ?? "").catch(() => {});
 }
 
 /** @param {string} command */
@@ -198,11 +174,7 @@ export function commandBox(command) {
   return tag(
     "div.command",
     tag("code", command),
-    h("button.plain", {
-      type: "button",
-      "aria-label": `Copy ${command}`,
-      onclick: copyCommand,
-    }, "Copy"),
+    h("button.plain", { type: "button", "aria-label": `Copy ${command}`, onclick: copyCommand }, "Copy"),
   );
 }
 
@@ -232,7 +204,5 @@ export function missingMembers(missing) {
 export function differenceText({ name, from = null, to = null }) {
   if (from === null && to === null) return `~ ${name}`;
   if (to === null) return `- ${name} = ${from}`;
-  return from === null
-    ? `+ ${name} = ${to}`
-    : `~ ${name} = ${to} (was ${from})`;
+  return from === null ? `+ ${name} = ${to}` : `~ ${name} = ${to} (was ${from})`;
 }

@@ -18,8 +18,7 @@ export function sizeText(bytes) {
 
 /** @param {number} ms An age, to the second. */
 export function ageText(ms) {
-  const [unitMs, unit] = TIME_UNITS.find(([one]) => ms >= 2 * one) ??
-    [1000, "s"];
+  const [unitMs, unit] = TIME_UNITS.find(([one]) => ms >= 2 * one) ?? [1000, "s"];
   return `${Math.max(0, Math.floor(ms / unitMs))} ${unit}`;
 }
 
@@ -36,9 +35,7 @@ export function spanText(ms) {
  */
 export function timeText(atMs) {
   const day = DAY.format(atMs);
-  return `${day === DAY.format(nodeNowMs()) ? "" : `${day}, `}${
-    TIME.format(atMs)
-  }`;
+  return `${day === DAY.format(nodeNowMs()) ? "" : `${day}, `}${TIME.format(atMs)}`;
 }
 
 /**
@@ -67,9 +64,7 @@ export function nodeName(id) {
 
 /** @param {string} text A word of a command that somebody will paste into a shell. */
 export function pastedWord(text) {
-  return /^[\w./:=+-]+$/.test(text)
-    ? text
-    : `'${text.replaceAll("'", "'\\''")}'`;
+  return /^[\w./:=+-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
 /** @param {unknown} error */

@@ -1,30 +1,12 @@
 /** @import { ChartSampleJson, Connection, OverviewJson, PageView, ViewAnswers } from "./types.ts" */
-import {
-  allowedOrigins,
-  call,
-  followCluster,
-  isAtMemberAddress,
-  SILENCE_MS,
-} from "./connection.js";
+import { allowedOrigins, call, followCluster, isAtMemberAddress, SILENCE_MS } from "./connection.js";
 import { actionDialog } from "./dialog.js";
 import { commandBox, drawInto, h, quiet, tag } from "./dom.js";
-import {
-  ageText,
-  asSentence,
-  errorText,
-  nodeName,
-  timeText,
-} from "./format.js";
+import { ageText, asSentence, errorText, nodeName, timeText } from "./format.js";
 import { MAX_SAMPLE_GAP_MS, OVERVIEW_VIEW, withSample } from "./overview.js";
 import { REPLAY_STEPS, REPLAY_VIEW } from "./picture.js";
 import { drawWith, nodeNowMs, state, update } from "./state.js";
-import {
-  ACTIVITY_VIEW,
-  BACKUPS_VIEW,
-  HISTORY_VIEW,
-  NODE_VIEW,
-  SETTINGS_VIEW,
-} from "./views.js";
+import { ACTIVITY_VIEW, BACKUPS_VIEW, HISTORY_VIEW, NODE_VIEW, SETTINGS_VIEW } from "./views.js";
 
 const TICK_MS = 1000;
 /** In ticks: how often a view reads again, and how long a replay shows a step. */
@@ -64,21 +46,12 @@ function headlineOf(overview) {
   if (silence !== null || (ageMs > SILENCE_MS && !document.hidden)) {
     return {
       level: "old",
-      text: `${
-        asSentence(silence ?? "The node does not answer")
-      } What you see is old.`,
-      detail: `It is from ${timeText(atMs)}, ${
-        ageText(ageMs)
-      } ago. The page keeps trying.`,
+      text: `${asSentence(silence ?? "The node does not answer")} What you see is old.`,
+      detail: `It is from ${timeText(atMs)}, ${ageText(ageMs)} ago. The page keeps trying.`,
     };
   }
   if (cluster.has_quorum) return summary;
-  return {
-    ...summary,
-    detail: `This is what ${
-      nodeName(node)
-    } knows without a majority, so it may be old.`,
-  };
+  return { ...summary, detail: `This is what ${nodeName(node)} knows without a majority, so it may be old.` };
 }
 
 /** @param {string} name */
@@ -96,8 +69,7 @@ function signInForm() {
   if (connection && silence === null) {
     return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
   }
-  const trouble = refusal ??
-    (silence && `${asSentence(silence)} The page keeps trying.`);
+  const trouble = refusal ?? (silence && `${asSentence(silence)} The page keeps trying.`);
   return h(
     "main.entrance",
     { key: "entrance" },
@@ -120,9 +92,7 @@ function signInForm() {
       ),
       h("p.flag", { role: "alert" }, trouble),
       tag("button.primary", "Sign in"),
-      quiet(
-        "This makes one on any node. The right operate allows actions, and administer allows all.",
-      ),
+      quiet("This makes one on any node. The right operate allows actions, and administer allows all."),
       commandBox("pgraft ctl token create NAME --right read"),
     ),
   );
@@ -131,12 +101,7 @@ function signInForm() {
 /** @param {OverviewJson} overview */
 function topBar(overview) {
   const tabs = [...VIEWS].flatMap(([path, [view, tab]]) =>
-    tab
-      ? h("a.tab", {
-        href: `#/${path}`,
-        "aria-current": view === shownView() && "page",
-      }, tab)
-      : []
+    tab ? h("a.tab", { href: `#/${path}`, "aria-current": view === shownView() && "page" }, tab) : []
   );
   return h(
     "header.top",
@@ -145,14 +110,8 @@ function topBar(overview) {
     h("nav.row", { "aria-label": "Views" }, tabs),
     tag(
       "div.row.quiet.source",
-      tag(
-        "span",
-        `via ${nodeName(overview.node)}, may ${overview.right}`,
-      ),
-      h("button.plain", {
-        type: "button",
-        onclick: () => signIn(null),
-      }, "Sign out"),
+      tag("span", `via ${nodeName(overview.node)}, may ${overview.right}`),
+      h("button.plain", { type: "button", onclick: () => signIn(null) }, "Sign out"),
     ),
   );
 }
@@ -170,11 +129,7 @@ function wholePage(overview) {
       { key: "main", "data-level": level },
       tag(`section.summary.${level}`, tag("h1", text), tag("p", detail)),
       h("p.unseen", { role: "status" }, announced),
-      h(
-        "div.stack.view",
-        { key: route.slice(0, 2).join("/"), tabindex: -1 },
-        shownView().render(overview),
-      ),
+      h("div.stack.view", { key: route.slice(0, 2).join("/"), tabindex: -1 }, shownView().render(overview)),
       !isAtMemberAddress() && overview.cluster.members.length > 1 &&
         quiet(
           "The other members do not know this address, so the page can't go on with them. Open it at a member's advertised address for that.",
@@ -192,18 +147,13 @@ function wantedPaths() {
 
 /** Reads what the shown view needs. A path is asked for once at a time. */
 function readView() {
-  const wanted = /** @type {[keyof ViewAnswers, string][]} */ (Object.entries(
-    wantedPaths(),
-  ));
+  const wanted = /** @type {[keyof ViewAnswers, string][]} */ (Object.entries(wantedPaths()));
   return Promise.all(wanted.map(async ([name, path]) => {
     if (UNDER_WAY.has(path)) return;
     UNDER_WAY.add(path);
     const answer = await call("GET", path).then(
       (value) => ({ value, error: null }),
-      (error) => ({
-        value: state.answers[name]?.value ?? null,
-        error: errorText(error),
-      }),
+      (error) => ({ value: state.answers[name]?.value ?? null, error: errorText(error) }),
     );
     UNDER_WAY.delete(path);
     if (wantedPaths()[name] === path) {
@@ -238,13 +188,10 @@ function drawPage() {
     dialog.showModal();
   }
   const headline = overview && headlineOf(overview);
-  document.title = headline
-    ? `${TITLE_MARKS[headline.level]}${overview.cluster.name}: ${headline.text}`
-    : "pgraft";
+  document.title = headline ? `${TITLE_MARKS[headline.level]}${overview.cluster.name}: ${headline.text}` : "pgraft";
   const widthPx = ROOT.querySelector(".picture")?.clientWidth;
   if (!widthPx) return;
-  const pictureRem = widthPx /
-    parseFloat(getComputedStyle(document.documentElement).fontSize);
+  const pictureRem = widthPx / parseFloat(getComputedStyle(document.documentElement).fontSize);
   if (Math.abs(pictureRem - state.pictureRem) > 0.05) {
     update({ pictureRem });
   }
@@ -257,10 +204,7 @@ function drawPage() {
  */
 function reloadForNewMembers({ origins }) {
   const isOwnNode = state.connection?.origin === location.origin;
-  if (
-    !isOwnNode || state.dialog ||
-    origins.every((one) => allowedOrigins().includes(one))
-  ) return;
+  if (!isOwnNode || state.dialog || origins.every((one) => allowedOrigins().includes(one))) return;
   if (sessionStorage.getItem("reloaded for") === `${origins}`) return;
   sessionStorage.setItem("reloaded for", `${origins}`);
   location.reload();
@@ -283,29 +227,14 @@ async function takeOverview(overview) {
 async function signIn(token, refusal = null) {
   state.connection?.ending.abort();
   /** @type {Connection | null} */
-  const connection = token === null ? null : {
-    token,
-    origin: location.origin,
-    last: null,
-    ending: new AbortController(),
-    onOverview: takeOverview,
-  };
-  update({
-    connection,
-    refusal,
-    overview: null,
-    silence: null,
-    answers: {},
-    samples: [],
-    dialog: null,
-  });
+  const connection = token === null
+    ? null
+    : { token, origin: location.origin, last: null, ending: new AbortController(), onOverview: takeOverview };
+  update({ connection, refusal, overview: null, silence: null, answers: {}, samples: [], dialog: null });
   if (!connection) return sessionStorage.removeItem("token");
   sessionStorage.setItem("token", connection.token);
   if (await followCluster(connection) === "refused") {
-    await signIn(
-      null,
-      "The token was refused. It may be mistyped, expired or revoked.",
-    );
+    await signIn(null, "The token was refused. It may be mistyped, expired or revoked.");
   }
 }
 
@@ -319,24 +248,16 @@ async function followAddress() {
   update({
     route,
     answers: {},
-    replay: {
-      step: 0,
-      isPlaying: route[0] === "change" &&
-        !matchMedia("(prefers-reduced-motion)").matches,
-    },
+    replay: { step: 0, isPlaying: route[0] === "change" && !matchMedia("(prefers-reduced-motion)").matches },
     isDemo: sessionStorage.getItem("demo") !== null,
   });
-  await (token === (state.connection?.token ?? null)
-    ? readView()
-    : signIn(token));
+  await (token === (state.connection?.token ?? null) ? readView() : signIn(token));
 }
 
 function advanceReplay() {
   const { step, isPlaying } = state.replay;
   if (isPlaying) {
-    update({
-      replay: { step: step + 1, isPlaying: step + 2 < REPLAY_STEPS },
-    });
+    update({ replay: { step: step + 1, isPlaying: step + 2 < REPLAY_STEPS } });
   }
 }
 
@@ -354,11 +275,7 @@ addEventListener("resize", () => update());
 addEventListener("hashchange", async () => {
   const following = followAddress();
   // The link that was followed may be gone, and the keyboard needs a place.
-  queueMicrotask(() =>
-    /** @type {HTMLElement | null} */ (ROOT.querySelector(".view"))?.focus({
-      preventScroll: true,
-    })
-  );
+  queueMicrotask(() => /** @type {HTMLElement | null} */ (ROOT.querySelector(".view"))?.focus({ preventScroll: true }));
   await following;
 });
 void followAddress();

@@ -10,17 +10,7 @@ import {
 import { call } from "./connection.js";
 import { actionButton } from "./dialog.js";
 import { commandBox, factList, h, panel, quiet, tag } from "./dom.js";
-import {
-  ageText,
-  asSentence,
-  byId,
-  capitalized,
-  countText,
-  nodeName,
-  sizeText,
-  spanText,
-  timeText,
-} from "./format.js";
+import { ageText, asSentence, byId, capitalized, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
 import { changeStrip, clusterPicture, liveScene } from "./picture.js";
 import { nodeNowMs, state, update } from "./state.js";
 
@@ -66,9 +56,7 @@ function pathsOf(points) {
   const lines = runs.map((run) => run.map(([x, y]) => `${x},${y}`).join(" "));
   return [
     lines.map((line) => `M${line}h0`).join(""),
-    lines.map((line, at) => `M${line}V${HEIGHT}H${runs[at]?.[0]?.[0]}z`).join(
-      "",
-    ),
+    lines.map((line, at) => `M${line}V${HEIGHT}H${runs[at]?.[0]?.[0]}z`).join(""),
   ];
 }
 
@@ -78,12 +66,7 @@ function pathsOf(points) {
  * @param {number} spanMs
  * @param {typeof CHARTS[number]} chart
  */
-function chartOf(
-  overview,
-  samples,
-  spanMs,
-  [field, title, format, least],
-) {
+function chartOf(overview, samples, spanMs, [field, title, format, least]) {
   const endMs = samples.at(-1)?.at_ms ?? 0;
   const peak = Math.max(0, ...samples.map((one) => one[field] ?? 0));
   // The axis doubles, so that it seldom changes.
@@ -92,18 +75,13 @@ function chartOf(
   const xOf = (atMs) => Math.round(WIDTH * (1 - (endMs - atMs) / spanMs));
   const [line, area] = pathsOf(
     samples.map(({ at_ms: atMs, [field]: value }) =>
-      value === null
-        ? null
-        : [xOf(atMs), Math.round(HEIGHT * (1 - value / top)), atMs]
+      value === null ? null : [xOf(atMs), Math.round(HEIGHT * (1 - value / top)), atMs]
     ),
   );
   const { pointedAtMs } = state;
   // The last sample is a few seconds old, and must not contradict the sentence on top.
   const isOutdated = pointedAtMs === null && overview.summary.level === "down";
-  const shown = isOutdated
-    ? null
-    : samples.find(({ at_ms }) => at_ms >= (pointedAtMs ?? endMs))?.[field] ??
-      null;
+  const shown = isOutdated ? null : samples.find(({ at_ms }) => at_ms >= (pointedAtMs ?? endMs))?.[field] ?? null;
   const changeMs = overview.change?.from ? overview.change.lost_at_ms : 0;
   /** @param {PointerEvent & { currentTarget: Element }} event */
   const onpointermove = ({ clientX, currentTarget }) => {
@@ -113,11 +91,7 @@ function chartOf(
   return h(
     "figure",
     { "data-chart": field },
-    tag(
-      "figcaption",
-      title,
-      tag("strong", shown === null ? "–" : format(shown)),
-    ),
+    tag("figcaption", title, tag("strong", shown === null ? "–" : format(shown))),
     h(
       "svg",
       {
@@ -129,10 +103,8 @@ function chartOf(
       },
       h("path.area", { d: area }),
       h("path.line", { d: line }),
-      changeMs > endMs - spanMs &&
-        h("path.mark", { d: `M${Math.min(WIDTH, xOf(changeMs))},0V${HEIGHT}` }),
-      pointedAtMs !== null &&
-        h("path.pointer", { d: `M${xOf(pointedAtMs)},0V${HEIGHT}` }),
+      changeMs > endMs - spanMs && h("path.mark", { d: `M${Math.min(WIDTH, xOf(changeMs))},0V${HEIGHT}` }),
+      pointedAtMs !== null && h("path.pointer", { d: `M${xOf(pointedAtMs)},0V${HEIGHT}` }),
     ),
     tag("small", `peak ${format(peak)}`),
   );
@@ -152,14 +124,8 @@ function chartsPanel(overview) {
   const recent = samples.filter(({ at_ms }) => at_ms >= endMs - spanMs);
   return panel(
     minutes === 60 ? "The last hour" : `The last ${minutes} minutes`,
-    tag(
-      "span.quiet",
-      pointedAtMs === null ? "" : `at ${timeText(pointedAtMs)}`,
-    ),
-    tag(
-      "div.charts",
-      CHARTS.map((chart) => chartOf(overview, recent, spanMs, chart)),
-    ),
+    tag("span.quiet", pointedAtMs === null ? "" : `at ${timeText(pointedAtMs)}`),
+    tag("div.charts", CHARTS.map((chart) => chartOf(overview, recent, spanMs, chart))),
   );
 }
 
@@ -187,30 +153,17 @@ function demoPanel({ cluster }) {
   return h(
     "section.panel.demo",
     { "aria-label": "Demo" },
-    tag(
-      "p",
-      tag("strong", "This is a demo. "),
-      state.answers.demo?.value?.value ?? "",
-    ),
+    tag("p", tag("strong", "This is a demo. "), state.answers.demo?.value?.value ?? ""),
     tag(
       "div.row",
       button("button.primary", "Kill the primary", "kill", isWhole),
       button("button", "Freeze it", "freeze", isWhole),
-      button(
-        "button",
-        "Bring it back",
-        "mend",
-        isMissing && cluster.has_quorum,
-      ),
+      button("button", "Bring it back", "mend", isMissing && cluster.has_quorum),
     ),
   );
 }
 
-const URGENCIES = {
-  problem: "Act now. Seen",
-  warning: "Look soon. Seen",
-  notice: "Seen",
-};
+const URGENCIES = { problem: "Act now. Seen", warning: "Look soon. Seen", notice: "Seen" };
 
 /**
  * Where a finding's command belongs.
@@ -221,9 +174,7 @@ const URGENCIES = {
 function placeOf(overview, { command, member_id: id }) {
   const member = byId(overview.cluster.members, id);
   if (command.startsWith("pgraft ctl")) return "on any node";
-  return member
-    ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})`
-    : "on each missing node";
+  return member ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})` : "on each missing node";
 }
 
 /**
@@ -252,12 +203,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
     case "config":
       return link("#/history", "Go back to a version");
     case "failover":
-      return link(
-        change?.lost_at_ms === sinceMs
-          ? `#/change/${change.epoch}`
-          : "#/history",
-        "See what happened",
-      );
+      return link(change?.lost_at_ms === sinceMs ? `#/change/${change.epoch}` : "#/history", "See what happened");
     default:
       return member ? link(`#/node/${member.id}`, `Show ${member.name}`) : null;
   }
@@ -268,37 +214,17 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
  * @param {FindingJson} finding
  */
 function findingCard(overview, finding) {
-  const {
-    code,
-    severity,
-    title,
-    text,
-    command,
-    member_id: id,
-    since_ms: sinceMs,
-  } = finding;
-  const [time, age] = [
-    timeText(sinceMs),
-    ageText(nodeNowMs() - sinceMs),
-  ];
+  const { code, severity, title, text, command, member_id: id, since_ms: sinceMs } = finding;
+  const [time, age] = [timeText(sinceMs), ageText(nodeNowMs() - sinceMs)];
   const help = helpFor(overview, finding);
   return h(
     `li.finding.${severity}`,
     { key: `${code} ${id}`, "data-code": code },
     tag("h3", capitalized(title)),
-    tag(
-      "small",
-      code === "failover"
-        ? `At ${time}, ${age} ago`
-        : `${URGENCIES[severity]} since ${time}, for ${age}`,
-    ),
+    tag("small", code === "failover" ? `At ${time}, ${age} ago` : `${URGENCIES[severity]} since ${time}, for ${age}`),
     // A text may lead over to its command.
-    tag(
-      "p",
-      /, (or|then)$|for good$/.test(text) ? `${text}:` : asSentence(text),
-    ),
-    severity !== "notice" &&
-      [tag("small", `Run ${placeOf(overview, finding)}:`), commandBox(command)],
+    tag("p", /, (or|then)$|for good$/.test(text) ? `${text}:` : asSentence(text)),
+    severity !== "notice" && [tag("small", `Run ${placeOf(overview, finding)}:`), commandBox(command)],
     help && tag("div.row", help),
   );
 }
@@ -316,22 +242,13 @@ function attentionPanel(overview) {
     tag("ul.stack", findings.map((finding) => findingCard(overview, finding))),
     isCalm && factList([
       ["Primary", primary && nodeName(primary.id)],
-      [
-        "Commits wait for",
-        sync &&
-        (sync.required ? `${sync.required} of ${standbys}` : "no standby"),
-      ],
+      ["Commits wait for", sync && (sync.required ? `${sync.required} of ${standbys}` : "no standby")],
       ["Synchronous mode", sync?.mode ?? null],
       ["Epoch, timeline", primary && `${primary.epoch}, ${primary.timeline}`],
-      [
-        "PostgreSQL",
-        [...new Set(members.flatMap((one) => one.postgresql_version ?? []))]
-          .join(", "),
-      ],
+      ["PostgreSQL", [...new Set(members.flatMap((one) => one.postgresql_version ?? []))].join(", ")],
       ["Members", countText(members.length)],
     ]),
-    isCalm &&
-      quiet("pgraft ctl doctor looks for what may cause trouble later."),
+    isCalm && quiet("pgraft ctl doctor looks for what may cause trouble later."),
   );
 }
 
@@ -344,18 +261,11 @@ function clusterPanel(overview) {
       actionButton("Switch over…", switchoverAction(cluster)),
       actionButton("Restart…", restartAction(cluster)),
       actionButton("Reload…", reloadAction(cluster)),
-      actionButton(
-        cluster.paused ? "Resume…" : "Pause…",
-        pauseAction(!cluster.paused),
-      ),
+      actionButton(cluster.paused ? "Resume…" : "Pause…", pauseAction(!cluster.paused)),
       actionButton("Add a node…", addNodeAction(cluster)),
     ],
     clusterPicture(liveScene(overview), state.pictureRem),
-    tag(
-      "small.legend",
-      tag("span.writes", "writes, WAL"),
-      tag("span.reads", "reads"),
-    ),
+    tag("small.legend", tag("span.writes", "writes, WAL"), tag("span.reads", "reads")),
     change?.from ? changeStrip(change) : null,
   );
 }
@@ -366,9 +276,7 @@ export const OVERVIEW_VIEW = {
   render: (overview) => [
     state.isDemo && demoPanel(overview),
     tag(
-      `div.columns.${
-        overview.cluster.findings.length > 0 ? "troubled" : "calm"
-      }`,
+      `div.columns.${overview.cluster.findings.length > 0 ? "troubled" : "calm"}`,
       clusterPanel(overview),
       attentionPanel(overview),
     ),

@@ -1,15 +1,6 @@
 /** @import { ClusterJson, HistoryRecordJson, MemberJson, OverviewJson, PageView, SceneNode } from "./types.ts" */
 import { h, panel, quiet, tag, whenRead } from "./dom.js";
-import {
-  asSentence,
-  byId,
-  capitalized,
-  countText,
-  nodeName,
-  sizeText,
-  spanText,
-  timeText,
-} from "./format.js";
+import { asSentence, byId, capitalized, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
 import { state, update } from "./state.js";
 
 /**
@@ -19,9 +10,7 @@ import { state, update } from "./state.js";
 export function stateText({ members }, { id, state, copy }) {
   if (!byId(members, id)?.answers) return "no answer";
   if (!copy?.total_bytes) return state;
-  return `${state} ${
-    Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes))
-  } %`;
+  return `${state} ${Math.min(100, Math.floor(100 * copy.done_bytes / copy.total_bytes))} %`;
 }
 
 /**
@@ -33,11 +22,7 @@ export function stateText({ members }, { id, state, copy }) {
 export function roleText({ primary }, { id, kind, role }) {
   if (kind === "witness") return "Witness";
   if (id === primary?.id) return "Primary";
-  return role === "primary" && primary === null
-    ? "Taking over"
-    : role === "standby"
-    ? "Standby"
-    : "Member";
+  return role === "primary" && primary === null ? "Taking over" : role === "standby" ? "Standby" : "Member";
 }
 
 /**
@@ -45,22 +30,14 @@ export function roleText({ primary }, { id, kind, role }) {
  * @param {MemberJson} member
  * @returns {SceneNode["router"]}
  */
-function routerOf(
-  { cluster, members },
-  { id },
-) {
+function routerOf({ cluster, members }, { id }) {
   const { router, answers } = byId(members, id) ?? {};
   if (!router || !answers) return null;
   const primary = cluster.service?.writable ? cluster.primary : null;
   const { read_write: writers, read_only: readers, waiting } = router;
-  const count = readers.reduce(
-    (sum, one) => sum + one.count,
-    writers + waiting,
-  );
+  const count = readers.reduce((sum, one) => sum + one.count, writers + waiting);
   /** @type {NonNullable<SceneNode["router"]>["flows"]} */
-  const writes = primary
-    ? [{ to: primary.id, kind: writers > 0 ? "writes" : "idle" }]
-    : [];
+  const writes = primary ? [{ to: primary.id, kind: writers > 0 ? "writes" : "idle" }] : [];
   return {
     label: countText(count, "client"),
     isWaiting: primary === null || waiting > 0,
@@ -68,10 +45,7 @@ function routerOf(
       ...writes,
       ...readers.filter(({ node }) => byId(members, node)?.answers).map((
         { node },
-      ) => /** @type {const} */ ({
-        to: node,
-        kind: "reads",
-      })),
+      ) => /** @type {const} */ ({ to: node, kind: "reads" })),
     ],
   };
 }
@@ -86,12 +60,9 @@ export function liveScene(overview) {
   const { cluster } = overview;
   return cluster.members.map((member) => {
     const { id, name, state, upstream_id: from } = member;
-    const own = cluster.findings.filter((one) =>
-      one.member_id === id && one.severity !== "notice"
-    );
+    const own = cluster.findings.filter((one) => one.member_id === id && one.severity !== "notice");
     const isUp = state === "running" || state === "streaming";
-    const sessions = byId(overview.members, id)?.sessions ??
-      null;
+    const sessions = byId(overview.members, id)?.sessions ?? null;
     const behind = (member.lag_bytes ?? 0) + (member.replay_lag_bytes ?? 0);
     const isOpen = id === cluster.primary?.id && cluster.service?.writable;
     return {
@@ -100,10 +71,7 @@ export function liveScene(overview) {
       role: roleText(cluster, member),
       state: member.maintenance ? "maintenance" : stateText(overview, member),
       note: [
-        isUp &&
-        (own.length > 0
-          ? `▲ ${own[0]?.code}`
-          : sessions !== null && countText(sessions, "session")),
+        isUp && (own.length > 0 ? `▲ ${own[0]?.code}` : sessions !== null && countText(sessions, "session")),
         member.raft !== "follower" && `Raft ${member.raft}`,
       ].filter(Boolean).join(" · "),
       tone: state === "stopped" || state === "failed"
@@ -136,11 +104,9 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
     return { role: "Primary", state: "running", tone: "primary" };
   }
   if (step >= 3 && id === to) {
-    return step === 5 ? { role: "Primary", state: "open", tone: "primary" } : {
-      role: "Taking over",
-      state: step === 3 ? "promoting" : "committing",
-      tone: "warning",
-    };
+    return step === 5
+      ? { role: "Primary", state: "open", tone: "primary" }
+      : { role: "Taking over", state: step === 3 ? "promoting" : "committing", tone: "warning" };
   }
   const isSealed = sealed.some((one) => one.id === id);
   if (id === from && (step === 1 || !isSealed)) {
@@ -152,17 +118,9 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
     return { role: "Standby", state: "not waited for", tone: "warning" };
   }
   if (step === 0 || step >= 4) {
-    return {
-      role: "Standby",
-      state: step === 0 ? "streaming" : "following",
-      tone: "ok",
-    };
+    return { role: "Standby", state: step === 0 ? "streaming" : "following", tone: "ok" };
   }
-  return {
-    role: "Standby",
-    state: step === 1 ? "no upstream" : "sealed",
-    tone: "warning",
-  };
+  return { role: "Standby", state: step === 1 ? "no upstream" : "sealed", tone: "warning" };
 }
 
 /**
@@ -174,9 +132,7 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
  */
 function pastScene(record, step) {
   const { from, to, sealed } = record;
-  const ids = new Set(
-    [from, to, ...sealed.map(({ id }) => id)].filter(Boolean),
-  );
+  const ids = new Set([from, to, ...sealed.map(({ id }) => id)].filter(Boolean));
   const upstream = step === 0 ? from : step >= 4 ? to : 0;
   const primary = step === 4 ? 0 : upstream;
   return [...ids].sort((a, b) => a - b).map((id) => {
@@ -187,9 +143,7 @@ function pastScene(record, step) {
       id,
       name: nodeName(id),
       note: step >= 2 && lsn ? `WAL to ${lsn}` : "",
-      stream: upstream && now.tone === "ok"
-        ? { from: upstream, label: "WAL", isLate: false }
-        : null,
+      stream: upstream && now.tone === "ok" ? { from: upstream, label: "WAL", isLate: false } : null,
       router: now.tone === "down" ? null : {
         label: primary ? "connects" : "holds",
         isWaiting: !primary,
@@ -233,20 +187,8 @@ function gridFor(count, width, buses) {
     const pitch = width / count;
     const cardLength = Math.min(14, pitch - 1);
     const cardEnd = cardLength < WIDE_CARD ? 13.4 : 12;
-    const across = {
-      routerEnd: 2.6,
-      cardStart: 5.6,
-      cardEnd,
-      bus: cardEnd + 3,
-      labelWidth: LABEL_WIDTH,
-    };
-    return {
-      point: (a, b) => [a, b],
-      pitch,
-      cardLength,
-      routerLength: 6.5,
-      ...across,
-    };
+    const across = { routerEnd: 2.6, cardStart: 5.6, cardEnd, bus: cardEnd + 3, labelWidth: LABEL_WIDTH };
+    return { point: (a, b) => [a, b], pitch, cardLength, routerLength: 6.5, ...across };
   }
   const bus = width - 0.2 - BUS_PITCH * (buses - 1);
   const side = Math.max(4.4, width / 4.5);
@@ -257,13 +199,7 @@ function gridFor(count, width, buses) {
     bus,
     labelWidth: Math.min(LABEL_WIDTH, side - 1.1),
   };
-  return {
-    point: (a, b) => [b, a],
-    pitch: 7.4,
-    cardLength: 6.6,
-    routerLength: 2.6,
-    ...across,
-  };
+  return { point: (a, b) => [b, a], pitch: 7.4, cardLength: 6.6, routerLength: 2.6, ...across };
 }
 
 /**
@@ -272,8 +208,7 @@ function gridFor(count, width, buses) {
  * @param {[along: number, across: number]} size
  */
 function boxStyle({ point }, corner, size) {
-  const [left, top, width, height] = [...point(...corner), ...point(...size)]
-    .map((rem) => `${rem}rem`);
+  const [left, top, width, height] = [...point(...corner), ...point(...size)].map((rem) => `${rem}rem`);
   return { left, top, width, height };
 }
 
@@ -282,9 +217,7 @@ function boxStyle({ point }, corner, size) {
  * @param {[command: string, ...points: [number, number][]][]} commands
  */
 function pathOf({ point }, commands) {
-  return commands.map(([command, ...points]) =>
-    command + points.map((one) => point(...one)).join(" ")
-  ).join("");
+  return commands.map(([command, ...points]) => command + points.map((one) => point(...one)).join(" ")).join("");
 }
 
 /**
@@ -316,10 +249,10 @@ function streamPath(grid, from, to, bus) {
  */
 function flowPath(grid, from, to) {
   const middle = (grid.routerEnd + grid.cardStart) / 2;
-  return pathOf(grid, [
-    ["M", [from, grid.routerEnd]],
-    ["C", [from, middle + 0.4], [to, middle - 0.4], [to, grid.cardStart]],
-  ]);
+  return pathOf(grid, [["M", [from, grid.routerEnd]], ["C", [from, middle + 0.4], [to, middle - 0.4], [
+    to,
+    grid.cardStart,
+  ]]]);
 }
 
 /**
@@ -340,38 +273,26 @@ function nodeParts(grid, scene, node, at) {
       `a.node.${tone}`,
       {
         href: `#/node/${id}`,
-        style: boxStyle(grid, [at - cardLength / 2, cardStart], [
-          cardLength,
-          cardEnd - cardStart,
-        ]),
+        style: boxStyle(grid, [at - cardLength / 2, cardStart], [cardLength, cardEnd - cardStart]),
       },
       h("strong", { title: name }, name),
       tag("span.role", role, tag("span", ` · ${state}`)),
       tag("small", note),
     ),
-    router && h(
-      `div.router.${router.isWaiting ? "warning" : "ok"}`,
-      {
-        style: boxStyle(grid, [at - routerLength / 2, 0], [
-          routerLength,
-          routerEnd,
-        ]),
-      },
-      tag("small", "router"),
-      router.label,
-    ),
-    stream && h(
-      `div.lag.${stream.isLate ? "warning" : "ok"}`,
-      {
-        style: {
-          left: `${left}rem`,
-          top: `${top}rem`,
-          width: `${grid.labelWidth}rem`,
-        },
-      },
-      tag("span.unseen", `streams from ${upstream}, `),
-      stream.label,
-    ),
+    router &&
+      h(
+        `div.router.${router.isWaiting ? "warning" : "ok"}`,
+        { style: boxStyle(grid, [at - routerLength / 2, 0], [routerLength, routerEnd]) },
+        tag("small", "router"),
+        router.label,
+      ),
+    stream &&
+      h(
+        `div.lag.${stream.isLate ? "warning" : "ok"}`,
+        { style: { left: `${left}rem`, top: `${top}rem`, width: `${grid.labelWidth}rem` } },
+        tag("span.unseen", `streams from ${upstream}, `),
+        stream.label,
+      ),
   );
 }
 
@@ -382,32 +303,22 @@ function nodeParts(grid, scene, node, at) {
  * @param {number} width In rem.
  */
 export function clusterPicture(scene, width) {
-  const upstreams = [
-    ...new Set(scene.flatMap(({ stream }) => stream?.from ?? [])),
-  ];
+  const upstreams = [...new Set(scene.flatMap(({ stream }) => stream?.from ?? []))];
   const buses = Math.max(1, upstreams.length);
   const grid = gridFor(scene.length, width, buses);
   /** @param {number} id */
-  const placeOf = (id) =>
-    (scene.findIndex((one) => one.id === id) + 0.5) * grid.pitch;
+  const placeOf = (id) => (scene.findIndex((one) => one.id === id) + 0.5) * grid.pitch;
   /** @type {(from: number, to: number) => number} A standby's own stream comes in at its middle, so one leaves at its side. */
   const outletOf = (from, to) => {
     const isStandby = scene.some(({ id, stream }) => id === from && stream);
-    const side = Math.sign(placeOf(to) - placeOf(from)) *
-      (grid.cardLength / 2 - CORNER);
+    const side = Math.sign(placeOf(to) - placeOf(from)) * (grid.cardLength / 2 - CORNER);
     return placeOf(from) + (isStandby ? side : 0);
   };
   const lines = scene.flatMap(({ id, stream, router }) => [
-    ...(router?.flows ?? []).filter(({ to }) => placeOf(to) > 0).map((
-      { to, kind },
-    ) =>
+    ...(router?.flows ?? []).filter(({ to }) => placeOf(to) > 0).map(({ to, kind }) =>
       h(`path.${kind}`, {
         key: `${id} ${to} ${kind === "reads"}`,
-        d: flowPath(
-          grid,
-          placeOf(id),
-          placeOf(to) + (kind === "reads" ? 1.5 : 0),
-        ),
+        d: flowPath(grid, placeOf(id), placeOf(to) + (kind === "reads" ? 1.5 : 0)),
       })
     ),
     ...stream && placeOf(stream.from) > 0
@@ -422,28 +333,16 @@ export function clusterPicture(scene, width) {
       })]
       : [],
   ]);
-  const [, height] = grid.point(
-    scene.length * grid.pitch,
-    grid.bus + BUS_PITCH * buses,
-  );
+  const [, height] = grid.point(scene.length * grid.pitch, grid.bus + BUS_PITCH * buses);
   return h(
     "div.picture",
     { style: { height: `${height}rem` } },
-    h(
-      "svg",
-      { viewBox: `0 0 ${width} ${height}`, "aria-hidden": "true" },
-      lines,
-    ),
-    h(
-      "ul",
-      { "aria-label": "Nodes" },
-      scene.map((node) => nodeParts(grid, scene, node, placeOf(node.id))),
-    ),
+    h("svg", { viewBox: `0 0 ${width} ${height}`, "aria-hidden": "true" }, lines),
+    h("ul", { "aria-label": "Nodes" }, scene.map((node) => nodeParts(grid, scene, node, placeOf(node.id)))),
   );
 }
 
-const PHASES =
-  /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
+const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
 /** The steps of a replay: the time before, and the phases. */
 export const REPLAY_STEPS = PHASES.length + 1;
 
@@ -460,46 +359,25 @@ export function changeTitle({ kind, from, to }) {
  * @param {HistoryRecordJson} record
  */
 function reasonsOf(record) {
-  const {
-    from,
-    to,
-    detail,
-    why,
-    sealed,
-    timeline,
-    gave_up: rules,
-    given_up: discarded,
-  } = record;
-  const ends = sealed.map(({ id, lsn }) =>
-    `${nodeName(id)} at ${lsn ?? "no position"}`
-  ).join(", ");
-  const tails = discarded.filter(({ commits }) => commits !== 0).map((
-    { id, bytes, commits },
-  ) =>
-    ` To follow, ${nodeName(id)} discarded ${
-      bytes === null ? "WAL" : sizeText(bytes)
-    }${
+  const { from, to, detail, why, sealed, timeline, gave_up: rules, given_up: discarded } = record;
+  const ends = sealed.map(({ id, lsn }) => `${nodeName(id)} at ${lsn ?? "no position"}`).join(", ");
+  const tails = discarded.filter(({ commits }) => commits !== 0).map(({ id, bytes, commits }) =>
+    ` To follow, ${nodeName(id)} discarded ${bytes === null ? "WAL" : sizeText(bytes)}${
       commits === null ? "" : ` with ${countText(commits, "commit")}`
     } that the new primary lacks.`
   );
   return [
     from ? `${nodeName(from)} is the primary.` : "There is no primary yet.",
     asSentence(detail),
-    `The members stop streaming, and say where their WAL ends${
-      ends && `: ${ends}`
-    }. ${
+    `The members stop streaming, and say where their WAL ends${ends && `: ${ends}`}. ${
       rules.length > 0
-        ? `These sync rules are given up, so commits may be lost: ${
-          rules.join("; ")
-        }.`
+        ? `These sync rules are given up, so commits may be lost: ${rules.join("; ")}.`
         : record.possible_loss
         ? `Commits may be lost, because ${record.possible_loss}.`
         : "The leader waits for as many as the sync rules need."
     }`,
     to
-      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${
-        asSentence(capitalized(why))
-      }`
+      ? `${nodeName(to)} is promoted on timeline ${timeline}. ${asSentence(capitalized(why))}`
       : "No winner is chosen.",
     "It commits once and waits as the sync rule says, so that no client reads what a further failure could take back.",
     `The routers connect their clients to it.${tails.join("")}`,
@@ -528,11 +406,7 @@ export function changeStrip(record) {
     "div.stack.change",
     tag(
       "div.row.spread",
-      tag(
-        "h3",
-        changeTitle(record),
-        tag("span.quiet", ` · ${timeText(record.lost_at_ms)}`),
-      ),
+      tag("h3", changeTitle(record), tag("span.quiet", ` · ${timeText(record.lost_at_ms)}`)),
       isOver && h("a", { href: `#/change/${record.epoch}` }, "Replay"),
     ),
     tag("ol.phases", steps),
@@ -544,52 +418,32 @@ function replayOf(record) {
   const { replay: { isPlaying }, pictureRem } = state;
   const times = [null, ...PHASES.map((phase) => record.phases_ms[phase])];
   // A change that was given up for another has no later steps.
-  const last = record.opened_at_ms === null
-    ? record.to ? 3 : 2
-    : REPLAY_STEPS - 1;
+  const last = record.opened_at_ms === null ? record.to ? 3 : 2 : REPLAY_STEPS - 1;
   const step = Math.min(state.replay.step, last);
   const longestMs = Math.max(1, ...times.map((ms) => ms ?? 0));
-  const steps = reasonsOf(record).slice(0, last + 1).map(
-    (reason, at) => {
-      const ms = times[at] ?? null;
-      return h(
-        "li",
-        { "aria-current": at === step && "step" },
-        h(
-          "button.plain",
-          {
-            type: "button",
-            onclick: () => update({ replay: { step: at, isPlaying: false } }),
-          },
-          capitalized(PHASES[at - 1] ?? "before"),
-        ),
-        h("span.bar", {
-          style: { "--share": `${Math.max(0, ms ?? 0) / longestMs}` },
-        }),
-        tag("span.number", ms === null ? "" : spanText(ms)),
-        tag("p", reason),
-      );
-    },
-  );
-  const toggle = () =>
-    update({
-      replay: { step: step === last ? 0 : step, isPlaying: !isPlaying },
-    });
-  const gap = record.gap_ms === null
-    ? ""
-    : ` Writes paused for at most ${spanText(record.gap_ms)}.`;
+  const steps = reasonsOf(record).slice(0, last + 1).map((reason, at) => {
+    const ms = times[at] ?? null;
+    return h(
+      "li",
+      { "aria-current": at === step && "step" },
+      h(
+        "button.plain",
+        { type: "button", onclick: () => update({ replay: { step: at, isPlaying: false } }) },
+        capitalized(PHASES[at - 1] ?? "before"),
+      ),
+      h("span.bar", { style: { "--share": `${Math.max(0, ms ?? 0) / longestMs}` } }),
+      tag("span.number", ms === null ? "" : spanText(ms)),
+      tag("p", reason),
+    );
+  });
+  const toggle = () => update({ replay: { step: step === last ? 0 : step, isPlaying: !isPlaying } });
+  const gap = record.gap_ms === null ? "" : ` Writes paused for at most ${spanText(record.gap_ms)}.`;
   return tag(
     "div.columns.even",
     panel(
       `Replay: ${changeTitle(record)}`,
-      h(
-        "button",
-        { type: "button", onclick: toggle },
-        isPlaying ? "Pause" : "Play",
-      ),
-      quiet(
-        `At ${timeText(record.lost_at_ms)}, for epoch ${record.epoch}.${gap}`,
-      ),
+      h("button", { type: "button", onclick: toggle }, isPlaying ? "Pause" : "Play"),
+      quiet(`At ${timeText(record.lost_at_ms)}, for epoch ${record.epoch}.${gap}`),
       clusterPicture(pastScene(record, step), pictureRem),
     ),
     panel("Steps", null, tag("ol.steps", steps)),
@@ -602,8 +456,6 @@ export const REPLAY_VIEW = {
   render: () =>
     whenRead("history", ({ history }) => {
       const record = history.find(({ epoch }) => `${epoch}` === state.route[1]);
-      return record
-        ? replayOf(record)
-        : quiet("This change of primary is not among the last 100.");
+      return record ? replayOf(record) : quiet("This change of primary is not among the last 100.");
     }),
 };

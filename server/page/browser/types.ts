@@ -78,9 +78,7 @@ export interface Connection {
 /** One address of the page. */
 export interface PageView {
   /** The paths that it reads again and again while it is shown. */
-  reads(
-    overview: health.OverviewJson,
-  ): Partial<Record<keyof ViewAnswers, string>>;
+  reads(overview: health.OverviewJson): Partial<Record<keyof ViewAnswers, string>>;
   render(overview: health.OverviewJson): Markup;
 }
 
@@ -115,10 +113,7 @@ export interface ActionPlan {
 }
 
 /** What has happened, and the command that comes next. */
-export type ActionOutcome = string | {
-  readonly text: string;
-  readonly command: string;
-};
+export type ActionOutcome = string | { readonly text: string; readonly command: string };
 
 /** An open dialog. */
 export interface ActionDialog {
@@ -145,18 +140,11 @@ export interface SceneNode {
   readonly note: string;
   readonly tone: "primary" | "ok" | "warning" | "down";
   /** Whom it streams from, and the words on that line. */
-  readonly stream: {
-    readonly from: number;
-    readonly label: string;
-    readonly isLate: boolean;
-  } | null;
+  readonly stream: { readonly from: number; readonly label: string; readonly isLate: boolean } | null;
   readonly router: {
     readonly label: string;
     readonly isWaiting: boolean;
-    readonly flows: readonly {
-      readonly to: number;
-      readonly kind: "writes" | "reads" | "idle";
-    }[];
+    readonly flows: readonly { readonly to: number; readonly kind: "writes" | "reads" | "idle" }[];
   } | null;
 }
 export type * from "../../router/schemas.ts";

@@ -24,16 +24,7 @@ import {
   tokenMay,
   whenRead,
 } from "./dom.js";
-import {
-  ageText,
-  asSentence,
-  byId,
-  countText,
-  nodeName,
-  sizeText,
-  spanText,
-  timeText,
-} from "./format.js";
+import { ageText, asSentence, byId, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
 import { changeTitle, roleText, stateText } from "./picture.js";
 import { nodeNowMs, state } from "./state.js";
 
@@ -53,49 +44,22 @@ function factsOf(overview, member, vitals) {
   const { cluster } = overview;
   const { upstream_id: upstream, order, host, port, tags } = member;
   const sessions = vitals?.sessions ?? null;
-  const lag = `${sizeText(member.lag_bytes ?? 0)} to receive, ${
-    sizeText(member.replay_lag_bytes ?? 0)
-  } to replay`;
+  const lag = `${sizeText(member.lag_bytes ?? 0)} to receive, ${sizeText(member.replay_lag_bytes ?? 0)} to replay`;
   return factList([
     [
       "Role",
-      `${roleText(cluster, member)}, ${stateText(overview, member)}${
-        member.maintenance ? ", in maintenance" : ""
-      }`,
+      `${roleText(cluster, member)}, ${stateText(overview, member)}${member.maintenance ? ", in maintenance" : ""}`,
     ],
     ["Trouble", member.trouble ?? member.config?.fault ?? null],
-    [
-      "Streams from",
-      upstream ? `${nodeName(upstream)}; ${lag}` : null,
-    ],
-    [
-      "Sessions",
-      sessions === null
-        ? null
-        : `${countText(sessions)} of ${vitals?.connection_limit}`,
-    ],
+    ["Streams from", upstream ? `${nodeName(upstream)}; ${lag}` : null],
+    ["Sessions", sessions === null ? null : `${countText(sessions)} of ${vitals?.connection_limit}`],
     ["Waits for a restart", member.config?.pending_restart.join(", ") ?? null],
-    [
-      "PostgreSQL",
-      host ? `${member.postgresql_version} at ${host}:${port}` : null,
-    ],
+    ["PostgreSQL", host ? `${member.postgresql_version} at ${host}:${port}` : null],
     ["WAL", member.lsn ? `${member.lsn} on timeline ${member.timeline}` : null],
     ["pgraft", `${vitals?.version} at ${member.api}`],
     ["Raft", `${member.raft} at ${member.raft_address}`],
-    [
-      "Tags",
-      Object.entries(tags).flatMap(([name, value]) =>
-        value === true ? name : []
-      ).join(", "),
-    ],
-    [
-      "Last task",
-      order
-        ? `${order.kind} at ${
-          timeText(order.at_ms)
-        }: ${order.state} ${order.why}`
-        : null,
-    ],
+    ["Tags", Object.entries(tags).flatMap(([name, value]) => value === true ? name : []).join(", ")],
+    ["Last task", order ? `${order.kind} at ${timeText(order.at_ms)}: ${order.state} ${order.why}` : null],
   ]);
 }
 
@@ -121,15 +85,9 @@ function slotsOf() {
         slots.map((slot) => [
           slot.name,
           slot.database ? `${slot.type}, in ${slot.database}` : slot.type,
-          slot.wal_status === "lost"
-            ? "has lost WAL"
-            : slot.active
-            ? "connected"
-            : "none",
+          slot.wal_status === "lost" ? "has lost WAL" : slot.active ? "connected" : "none",
           sizeText(slot.retained_bytes),
-          slot.safe_bytes === null
-            ? "no limit"
-            : sizeText(Math.max(0, slot.safe_bytes)),
+          slot.safe_bytes === null ? "no limit" : sizeText(Math.max(0, slot.safe_bytes)),
         ]),
         "It has no replication slots.",
       ),
@@ -140,16 +98,9 @@ function slotsOf() {
 function logPanel({ id, kind }) {
   const isServer = state.route[2] === "postgresql";
   const tabs = [
-    h(
-      "a.tab",
-      { href: `#/node/${id}`, "aria-current": !isServer && "true" },
-      "pgraft",
-    ),
+    h("a.tab", { href: `#/node/${id}`, "aria-current": !isServer && "true" }, "pgraft"),
     kind === "data" &&
-    h("a.tab", {
-      href: `#/node/${id}/postgresql`,
-      "aria-current": isServer && "true",
-    }, "PostgreSQL"),
+    h("a.tab", { href: `#/node/${id}/postgresql`, "aria-current": isServer && "true" }, "PostgreSQL"),
   ];
   if (!tokenMay("administer")) {
     return panel("Log", null, quiet("Only administrators see the logs."));
@@ -157,12 +108,11 @@ function logPanel({ id, kind }) {
   return panel(
     "Log",
     tabs,
-    whenRead("log", ({ lines }) =>
-      h(
-        "div.log",
-        { tabindex: 0, role: "group", "aria-label": "Log lines" },
-        tag("pre", lines.join("\n")),
-      )),
+    whenRead(
+      "log",
+      ({ lines }) =>
+        h("div.log", { tabindex: 0, role: "group", "aria-label": "Log lines" }, tag("pre", lines.join("\n"))),
+    ),
   );
 }
 
@@ -174,11 +124,7 @@ export const NODE_VIEW = {
     const isServer = state.route[2] === "postgresql";
     return {
       ...member.kind === "data" && { slots: `/v1/slots?node=${member.id}` },
-      ...tokenMay("administer") &&
-        {
-          log:
-            `/v1/nodes/${member.id}/logs?lines=${LOG_LINES}&postgresql=${isServer}`,
-        },
+      ...tokenMay("administer") && { log: `/v1/nodes/${member.id}/logs?lines=${LOG_LINES}&postgresql=${isServer}` },
     };
   },
   render(overview) {
@@ -188,14 +134,10 @@ export const NODE_VIEW = {
     const { id, name, kind, maintenance } = member;
     const vitals = byId(members, id);
     const actions = kind === "data" && [
-      id !== cluster.primary?.id &&
-      actionButton("Make it the primary…", switchoverAction(cluster, id)),
+      id !== cluster.primary?.id && actionButton("Make it the primary…", switchoverAction(cluster, id)),
       actionButton("Restart…", restartAction(cluster, `${id}`)),
       actionButton("Reload…", reloadAction(cluster, `${id}`)),
-      actionButton(
-        maintenance ? "End maintenance…" : "Maintenance…",
-        maintenanceAction(member),
-      ),
+      actionButton(maintenance ? "End maintenance…" : "Maintenance…", maintenanceAction(member)),
     ];
     return [
       tag(
@@ -216,15 +158,12 @@ export const NODE_VIEW = {
  * @returns {{ session: SessionJson, depth: number }[]}
  */
 export function sessionTree(sessions) {
-  const busy = sessions.filter(({ state, blocking }) =>
-    blocking || state !== "idle"
-  );
+  const busy = sessions.filter(({ state, blocking }) => blocking || state !== "idle");
   const byPid = new Map(busy.map((one) => [one.pid, one]));
   // In a queue for one lock all before a session block it. It is shown below the one that has the lock.
   const children = Map.groupBy(busy, ({ blocked_by: pids }) => {
     const blockers = pids.flatMap((pid) => byPid.get(pid) ?? []);
-    return blockers.find(({ blocked_by }) => blocked_by.length === 0) ??
-      blockers[0];
+    return blockers.find(({ blocked_by }) => blocked_by.length === 0) ?? blockers[0];
   });
   /** @type {Map<SessionJson, number>} */
   const depths = new Map();
@@ -247,27 +186,13 @@ const MAX_INDENTS = 4;
  * @param {SessionJson} session
  * @returns {[tone: string, text: string]}
  */
-function doingOf(
-  { waits_for_standbys, blocked_by: blockers, blocking, state, wait },
-) {
+function doingOf({ waits_for_standbys, blocked_by: blockers, blocking, state, wait }) {
   if (waits_for_standbys) return ["warning", "waits for standbys"];
   if (blockers.length > 0) {
-    return [
-      "warning",
-      `waits for ${
-        blockers.map((pid) => pid || "a prepared transaction").join(", ")
-      }`,
-    ];
+    return ["warning", `waits for ${blockers.map((pid) => pid || "a prepared transaction").join(", ")}`];
   }
   if (blocking) return ["problem", `blocks others, ${state}`];
-  return [
-    "ok",
-    state !== "active"
-      ? state ?? "starting"
-      : wait
-      ? `running, ${wait}`
-      : "running",
-  ];
+  return ["ok", state !== "active" ? state ?? "starting" : wait ? `running, ${wait}` : "running"];
 }
 
 /**
@@ -275,8 +200,7 @@ function doingOf(
  * @param {number} depth
  */
 function sessionRow(session, depth) {
-  const { pid, user, database, application, client, statement, state } =
-    session;
+  const { pid, user, database, application, client, statement, state } = session;
   const [tone, doing] = doingOf(session);
   const who = [
     user ?? "autovacuum",
@@ -293,24 +217,15 @@ function sessionRow(session, depth) {
     },
     tag(
       "div",
-      tag(
-        "p",
-        tag("strong", pid),
-        " ",
-        tag("span.doing", doing),
-        ` for ${ageText(session.state_ms ?? 0)}`,
-      ),
+      tag("p", tag("strong", pid), " ", tag("span.doing", doing), ` for ${ageText(session.state_ms ?? 0)}`),
       tag("small", who.filter(Boolean).join(" ")),
       statement !== null && tag("pre", statement),
       session.waits_for_standbys &&
-        quiet(
-          "It can't be cancelled: its client would be told of a commit that no standby holds.",
-        ),
+        quiet("It can't be cancelled: its client would be told of a commit that no standby holds."),
     ),
     tag(
       "div.row",
-      state === "active" && !session.waits_for_standbys &&
-        actionButton("Cancel…", signalAction("cancel", session)),
+      state === "active" && !session.waits_for_standbys && actionButton("Cancel…", signalAction("cancel", session)),
       actionButton("Terminate…", signalAction("terminate", session)),
     ),
   );
@@ -322,23 +237,16 @@ export const ACTIVITY_VIEW = {
   render: (overview) =>
     whenRead("sessions", ({ sessions, totals, missing }) => {
       const primary = overview.cluster.primary?.id;
-      const members = totals.toSorted((a, b) =>
-        Number(b.member_id === primary) - Number(a.member_id === primary)
-      );
+      const members = totals.toSorted((a, b) => Number(b.member_id === primary) - Number(a.member_id === primary));
       return [
         members.map(({ member, member_id: id, sessions: total }) => {
-          const tree = sessionTree(
-            sessions.filter(({ member_id }) => member_id === id),
-          );
+          const tree = sessionTree(sessions.filter(({ member_id }) => member_id === id));
           return panel(
             `${member}${id === primary ? ", the primary" : ""}`,
             tag("span.quiet", countText(total, "session")),
             tree.length === 0
               ? quiet("No statement runs, and no transaction is open.")
-              : tag(
-                "ul.stack",
-                tree.map(({ session, depth }) => sessionRow(session, depth)),
-              ),
+              : tag("ul.stack", tree.map(({ session, depth }) => sessionRow(session, depth))),
           );
         }),
         missing.length > 0 && missingMembers(missing),
@@ -347,48 +255,40 @@ export const ACTIVITY_VIEW = {
 };
 
 function changesOf() {
-  return whenRead("history", ({ history }) =>
-    dataTable(
-      ["When", "What", "Why", "Pause of writes"],
-      history.map((record) => [
-        timeText(record.lost_at_ms),
-        record.from
-          ? h(
-            "a",
-            { href: `#/change/${record.epoch}` },
-            changeTitle(record),
-          )
-          : changeTitle(record),
-        [
-          record.detail,
-          record.possible_loss
-            ? flag(
-              `Commits may have been lost, because ${record.possible_loss}.`,
-            )
-            : null,
-        ],
-        record.gap_ms === null ? "–" : `≤ ${spanText(record.gap_ms)}`,
-      ]),
-      "There is no database yet.",
-    ));
+  return whenRead(
+    "history",
+    ({ history }) =>
+      dataTable(
+        ["When", "What", "Why", "Pause of writes"],
+        history.map((record) => [
+          timeText(record.lost_at_ms),
+          record.from ? h("a", { href: `#/change/${record.epoch}` }, changeTitle(record)) : changeTitle(record),
+          [
+            record.detail,
+            record.possible_loss ? flag(`Commits may have been lost, because ${record.possible_loss}.`) : null,
+          ],
+          record.gap_ms === null ? "–" : `≤ ${spanText(record.gap_ms)}`,
+        ]),
+        "There is no database yet.",
+      ),
+  );
 }
 
 function versionsOf() {
-  return whenRead("versions", ({ versions }) =>
-    dataTable(
-      ["When", "Who and why", "Differences", "Version"],
-      versions.map(({ version, at_ms: atMs, author, comment, changes }, at) => [
-        timeText(atMs),
-        [author, comment && quiet(comment)],
-        changes
-          ? tag("pre", changes.map(differenceText).join("\n"))
-          : "The version before it is gone.",
-        at === 0
-          ? `${version}, in force`
-          : actionButton(`Back to ${version}…`, rollbackAction(version)),
-      ]),
-      "There is no database yet.",
-    ));
+  return whenRead(
+    "versions",
+    ({ versions }) =>
+      dataTable(
+        ["When", "Who and why", "Differences", "Version"],
+        versions.map(({ version, at_ms: atMs, author, comment, changes }, at) => [
+          timeText(atMs),
+          [author, comment && quiet(comment)],
+          changes ? tag("pre", changes.map(differenceText).join("\n")) : "The version before it is gone.",
+          at === 0 ? `${version}, in force` : actionButton(`Back to ${version}…`, rollbackAction(version)),
+        ]),
+        "There is no database yet.",
+      ),
+  );
 }
 
 function callsOf() {
@@ -407,9 +307,7 @@ function callsOf() {
       "No node remembers a change.",
     ),
     missingMembers(missing),
-    quiet(
-      "A node remembers the calls since its start. Older ones are in its log.",
-    ),
+    quiet("A node remembers the calls since its start. Older ones are in its log."),
   ]);
 }
 
@@ -435,36 +333,23 @@ export const SETTINGS_VIEW = {
       "Settings of all nodes",
       actionButton("Set a parameter…", settingAction()),
       whenRead("config", ({ version, cluster, parameters, hba, members }) => {
-        const rules = Object.fromEntries(
-          (hba ?? []).map(({ name, rule }) => [`hba.${name}`, rule]),
-        );
-        const rows = Object.entries({ ...cluster, ...parameters, ...rules })
-          .map(([name, value]) => {
-            const waiting = members.filter(({ pending_restart }) =>
-              pending_restart.includes(name)
-            )
-              .map(({ id }) => nodeName(id)).join(
-                ", ",
-              );
-            return [
-              tag("code", name),
-              [
-                value === null
-                  ? quiet("Only administrators see it.")
-                  : tag("code", value),
-                waiting &&
-                flag(`It waits for a restart of ${waiting}.`),
-              ],
-              actionButton("Change…", settingAction(name, value ?? "")),
-            ];
-          });
+        const rules = Object.fromEntries((hba ?? []).map(({ name, rule }) => [`hba.${name}`, rule]));
+        const rows = Object.entries({ ...cluster, ...parameters, ...rules }).map(([name, value]) => {
+          const waiting = members.filter(({ pending_restart }) => pending_restart.includes(name)).map(({ id }) =>
+            nodeName(id)
+          ).join(", ");
+          return [
+            tag("code", name),
+            [
+              value === null ? quiet("Only administrators see it.") : tag("code", value),
+              waiting && flag(`It waits for a restart of ${waiting}.`),
+            ],
+            actionButton("Change…", settingAction(name, value ?? "")),
+          ];
+        });
         return [
           dataTable(["Name", "Value", "Action"], rows, "Nothing is set."),
-          quiet(
-            `This is version ${version}. `,
-            h("a", { href: "#/history" }, "The history"),
-            " has the earlier ones.",
-          ),
+          quiet(`This is version ${version}. `, h("a", { href: "#/history" }, "The history"), " has the earlier ones."),
         ];
       }),
     ),
@@ -490,10 +375,7 @@ function archivePanel({ health, archive, key, jobs }) {
     health.text,
     [
       actionButton("Back up…", backupAction()),
-      actionButton(
-        "Restore…",
-        restoreAction(archive?.archived_at_ms ?? nodeNowMs()),
-      ),
+      actionButton("Restore…", restoreAction(archive?.archived_at_ms ?? nodeNowMs())),
     ],
     tag("div", health.problems.map((text) => flag(asSentence(text)))),
     factList([
@@ -501,27 +383,18 @@ function archivePanel({ health, archive, key, jobs }) {
       [
         "Key",
         key &&
-        `${key.id}, ${
-          key.encrypts ? "encrypts" : "proves but does not encrypt"
-        }, ${key.is_kept ? "a copy is confirmed" : "no copy is confirmed"}`,
+        `${key.id}, ${key.encrypts ? "encrypts" : "proves but does not encrypt"}, ${
+          key.is_kept ? "a copy is confirmed" : "no copy is confirmed"
+        }`,
       ],
       ["Every second since", time(archive?.restorable_from_ms)],
-      [
-        "Archived up to",
-        archive &&
-        `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`,
-      ],
+      ["Archived up to", archive && `${time(archive.archived_at_ms) ?? "its start"}, ${archive.lsn}`],
       [
         "Gaps",
-        archive &&
-        (archive.gaps.map((gap) => `after ${time(gap.after_ms)}: ${gap.why}`)
-          .join("; ") || "none"),
+        archive && (archive.gaps.map((gap) => `after ${time(gap.after_ms)}: ${gap.why}`).join("; ") || "none"),
       ],
       ["Last test restore", time(archive?.tested_at_ms)],
-      [
-        "Last job",
-        job ? `${job.kind}, ${job.state}${job.text && `: ${job.text}`}` : null,
-      ],
+      ["Last job", job ? `${job.kind}, ${job.state}${job.text && `: ${job.text}`}` : null],
     ]),
   );
 }
@@ -532,7 +405,8 @@ export const BACKUPS_VIEW = {
   render: () =>
     whenRead("backups", (all) => [
       archivePanel(all),
-      all.health && panel(
+      all.health &&
+      panel(
         "Base backups",
         null,
         dataTable(

@@ -1,9 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  addressFromUrl,
-  membersFromPeers,
-  modeFromBoolean,
-} from "./settings.ts";
+import { addressFromUrl, membersFromPeers, modeFromBoolean } from "./settings.ts";
 
 Deno.test("membersFromPeers() gives every peer its id, by position where none has one", () => {
   const table: readonly (readonly [string, string])[] = [
@@ -21,13 +17,7 @@ Deno.test("membersFromPeers() gives every peer its id, by position where none ha
 });
 
 Deno.test("modeFromBoolean() knows booleans and leaves the rest to be refused", () => {
-  const table = {
-    true: "quorum",
-    ON: "quorum",
-    off: "off",
-    "0": "off",
-    strict: "strict",
-  };
+  const table = { true: "quorum", ON: "quorum", off: "off", "0": "off", strict: "strict" };
   for (const [text, mode] of Object.entries(table)) {
     assertEquals(modeFromBoolean(text), mode);
   }

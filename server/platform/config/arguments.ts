@@ -3,11 +3,7 @@ import { parseArgs } from "@std/cli/parse-args";
 /** A flag such as `--name` or `-n` with its value, or a word that belongs to no flag. */
 type Argument =
   | { readonly flag: string; readonly value: string | null }
-  | {
-    readonly flag: null;
-    readonly word: string;
-    readonly rest: readonly string[];
-  };
+  | { readonly flag: null; readonly word: string; readonly rest: readonly string[] };
 
 /** Whether a flag takes the word after it as its value. Without `next`: whether a letter takes the rest of its word. */
 type TakesValue = (flag: string, next?: string) => boolean;
@@ -17,30 +13,19 @@ function spellFlags(text: string, takes: TakesValue): string[] {
   const [, flag, rest] = /^(-[^-])(.+)$/s.exec(text) ?? [];
   if (!flag || !rest || rest.startsWith("=")) return [text.replace("=", "==")];
   // A hyphen is no letter: as `--`, it would end the flags.
-  return takes(flag) || rest.startsWith("-")
-    ? [`${flag}==${rest}`]
-    : [flag, ...spellFlags(`-${rest}`, takes)];
+  return takes(flag) || rest.startsWith("-") ? [`${flag}==${rest}`] : [flag, ...spellFlags(`-${rest}`, takes)];
 }
 
 /**
  * Splits a command line, in its order. `parseArgs` would convert or drop the words `true`, `007`, `-` and the empty
  * one, so it sees only their positions. `--` is a word, and never a value.
  */
-export function splitArguments(
-  args: readonly string[],
-  takes: TakesValue,
-): Argument[] {
+export function splitArguments(args: readonly string[], takes: TakesValue): Argument[] {
   const found: Argument[] = [];
   const wordAt = (at: unknown): string => args[Number(at)] ?? "";
   const addWord = (at: unknown): number =>
-    found.push({
-      flag: null,
-      word: wordAt(at),
-      rest: args.slice(Number(at) + 1),
-    });
-  const spelled = args.flatMap((text, at) =>
-    /^-(?!-?$)/.test(text) ? spellFlags(text, takes) : String(at)
-  );
+    found.push({ flag: null, word: wordAt(at), rest: args.slice(Number(at) + 1) });
+  const spelled = args.flatMap((text, at) => /^-(?!-?$)/.test(text) ? spellFlags(text, takes) : String(at));
   parseArgs(spelled, {
     // No flag is declared, because the names of settings are open-ended and only this callback keeps the order.
     unknown: (text, key, value) => {

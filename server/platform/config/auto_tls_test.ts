@@ -3,11 +3,7 @@ import { loadSettingTexts, type SettingTexts } from "./report.ts";
 
 const OWN = "/var/lib/pgraft/tls/node.crt";
 const NODE = { "node.id": "1", "cluster.members": "1@10.0.0.1:7400" };
-const OPERATORS = {
-  "raft.tls_cert": "/c",
-  "raft.tls_key": "/k",
-  "raft.tls_ca": "/a",
-};
+const OPERATORS = { "raft.tls_cert": "/c", "raft.tls_key": "/k", "raft.tls_ca": "/a" };
 
 Deno.test("peers and PostgreSQL have TLS unless the node is on loopback, or the operator decides", async () => {
   const cases: [SettingTexts, (string | null)[]][] = [
@@ -27,11 +23,7 @@ Deno.test("peers and PostgreSQL have TLS unless the node is on loopback, or the 
 });
 
 Deno.test("auto_tls of the API is refused while there is no certificate to use", async () => {
-  const loaded = await loadSettingTexts({
-    ...NODE,
-    "raft.auto_tls": "false",
-    "api.auto_tls": "true",
-  });
+  const loaded = await loadSettingTexts({ ...NODE, "raft.auto_tls": "false", "api.auto_tls": "true" });
   assert(!loaded.ok);
   assertMatch(loaded.errors[0]?.message ?? "", /set raft.auto_tls too/);
 });

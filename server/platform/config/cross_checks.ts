@@ -10,43 +10,22 @@ import {
 import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
 import { ROUTER_SETTINGS } from "../../router/settings.ts";
 import { settingName } from "./setting_names.ts";
-import {
-  API_SETTINGS,
-  BRIDGE_SETTINGS,
-  CLUSTER_SETTINGS,
-  NODE_SETTINGS,
-  RAFT_SETTINGS,
-} from "./settings.ts";
+import { API_SETTINGS, BRIDGE_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./settings.ts";
 import type { SettingDefinition } from "./value_types.ts";
 import type { SettingValues } from "./values.ts";
 
 /** How to create a valid secret. */
-const SECRET_HINT =
-  "openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft";
+const SECRET_HINT = "openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft";
 
 type Row = SettingDefinition<unknown>;
 
 /** Refuses two settings that contradict each other. The error stands where `culprit` was set. */
-function refusePair(
-  values: SettingValues,
-  first: Row,
-  second: Row,
-  allowed: string,
-  culprit = first,
-): void {
-  values.refuse(
-    culprit,
-    `${values.describe(first)} and ${values.describe(second)}${allowed}`,
-  );
+function refusePair(values: SettingValues, first: Row, second: Row, allowed: string, culprit = first): void {
+  values.refuse(culprit, `${values.describe(first)} and ${values.describe(second)}${allowed}`);
 }
 
 /** Refuses `row` if it is set and `needed` is not. Returns whether it did. */
-function refuseAlone(
-  values: SettingValues,
-  row: Row,
-  needed: Row,
-  advice: string,
-): boolean {
+function refuseAlone(values: SettingValues, row: Row, needed: Row, advice: string): boolean {
   const isAlone = Boolean(values.get(row)) && values.get(needed) === null;
   if (isAlone) {
     values.refuseValue(row, `, but ${settingName(needed)} is not set${advice}`);
@@ -55,17 +34,14 @@ function refuseAlone(
 }
 
 function checkTimes(values: SettingValues): void {
-  const { heartbeatIntervalMs: heartbeat, electionTimeoutMs: timeout } =
-    RAFT_SETTINGS;
+  const { heartbeatIntervalMs: heartbeat, electionTimeoutMs: timeout } = RAFT_SETTINGS;
   const leastMs = (values.get(heartbeat) ?? 0) * MIN_HEARTBEATS;
   if ((values.get(timeout) ?? leastMs) >= leastMs) return;
   refusePair(
     values,
     timeout,
     heartbeat,
-    `; allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${
-      formatDuration(leastMs)
-    }`,
+    `; allowed: an election timeout of at least ${MIN_HEARTBEATS} heartbeats, ${formatDuration(leastMs)}`,
     values.isDefault(timeout) ? heartbeat : timeout,
   );
 }
@@ -99,27 +75,18 @@ function checkOwnMember(values: SettingValues): void {
   if (!own) {
     values.refuseValue(
       CLUSTER_SETTINGS.members,
-      ` without this node, ${
-        values.describe(NODE_SETTINGS.id)
-      }; add it, or set cluster.join instead`,
+      ` without this node, ${values.describe(NODE_SETTINGS.id)}; add it, or set cluster.join instead`,
     );
-  } else if (
-    advertised && formatHostPort(advertised) !== formatHostPort(own.address)
-  ) {
+  } else if (advertised && formatHostPort(advertised) !== formatHostPort(own.address)) {
     values.refuseValue(
       RAFT_SETTINGS.advertise,
-      `, but cluster.members has ${id}@${
-        formatHostPort(own.address)
-      }; allowed: the same address in both`,
+      `, but cluster.members has ${id}@${formatHostPort(own.address)}; allowed: the same address in both`,
     );
   }
 }
 
 /** Why an address cannot be connected to, or null. HTTP addresses are used with `fetch`, which blocks some ports. */
-function whyUnreachable(
-  { host, port }: HostPort,
-  isHttp = true,
-): string | null {
+function whyUnreachable({ host, port }: HostPort, isHttp = true): string | null {
   if (isUnspecified(host)) return "which is a wildcard address";
   return isHttp && isBlockedPort(port) ? "whose port HTTP clients block" : null;
 }
@@ -135,31 +102,13 @@ function checkAdvertised(values: SettingValues): void {
       }; allowed: the address at which the peers reach the member`,
     );
   }
-  for (
-    const { advertise: row } of [
-      RAFT_SETTINGS,
-      API_SETTINGS,
-      POSTGRESQL_SETTINGS,
-    ]
-  ) {
+  for (const { advertise: row } of [RAFT_SETTINGS, API_SETTINGS, POSTGRESQL_SETTINGS]) {
     const address = values.get(row);
-    const why = address &&
-      whyUnreachable(address, row !== POSTGRESQL_SETTINGS.advertise);
+    const why = address && whyUnreachable(address, row !== POSTGRESQL_SETTINGS.advertise);
     if (!why) continue;
-    const isFollowUp = isUnspecified(address.host) &&
-      row !== RAFT_SETTINGS.advertise && values.isDefault(row);
-    if (
-      isFollowUp ||
-      members.some((member) =>
-        formatHostPort(member.address) === formatHostPort(address)
-      )
-    ) continue;
-    values.refuseValue(
-      row,
-      `, ${why}; set ${
-        settingName(row)
-      } to the address at which others reach this node`,
-    );
+    const isFollowUp = isUnspecified(address.host) && row !== RAFT_SETTINGS.advertise && values.isDefault(row);
+    if (isFollowUp || members.some((member) => formatHostPort(member.address) === formatHostPort(address))) continue;
+    values.refuseValue(row, `, ${why}; set ${settingName(row)} to the address at which others reach this node`);
   }
 }
 
@@ -169,28 +118,19 @@ function checkSecret(values: SettingValues): void {
   const joins = Boolean(values.get(join)?.length);
   const founders = values.get(members)?.length ?? 0;
   // `checkFormation` reports when both or neither of members and join are set.
-  if (
-    values.get(secretFile) !== null || joins === founders > 0 || founders === 1
-  ) return;
+  if (values.get(secretFile) !== null || joins === founders > 0 || founders === 1) return;
   const [culprit, missing] = values.isDefault(secretFile)
-    ? [
-      joins ? join : members,
-      `cluster.secret_file is not set, nor is there ${secretFile.default}`,
-    ]
+    ? [joins ? join : members, `cluster.secret_file is not set, nor is there ${secretFile.default}`]
     : [secretFile, values.describe(secretFile)];
   const mend = joins
     ? "copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir"
     : `make one for all of them: ${SECRET_HINT}`;
-  values.refuse(
-    culprit,
-    `Nodes authenticate with a shared secret, and ${missing}; ${mend}`,
-  );
+  values.refuse(culprit, `Nodes authenticate with a shared secret, and ${missing}; ${mend}`);
 }
 
 function collide(a?: HostPort | null, b?: HostPort | null): boolean {
   if (!a || !b) return false;
-  return a.port === b.port &&
-    (a.host === b.host || isUnspecified(a.host) || isUnspecified(b.host));
+  return a.port === b.port && (a.host === b.host || isUnspecified(a.host) || isUnspecified(b.host));
 }
 
 function checkPorts(values: SettingValues): void {
@@ -203,9 +143,7 @@ function checkPorts(values: SettingValues): void {
     BRIDGE_SETTINGS.listen,
   ];
   for (const [at, later] of rows.entries()) {
-    const earlier = rows.slice(0, at).find((row) =>
-      collide(values.get(row), values.get(later))
-    );
+    const earlier = rows.slice(0, at).find((row) => collide(values.get(row), values.get(later)));
     if (!earlier) continue;
     refusePair(
       values,
@@ -218,18 +156,8 @@ function checkPorts(values: SettingValues): void {
 }
 
 function checkApi(values: SettingValues): void {
-  const {
-    listen,
-    trustLoopback,
-    tlsCert,
-    tlsKey,
-    tlsCa,
-    tlsVerifyClients,
-    tokenFile,
-    readTokenFile,
-  } = API_SETTINGS;
-  const isExposed = (address?: HostPort | null): boolean =>
-    !!address && !isLoopback(address.host);
+  const { listen, trustLoopback, tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, readTokenFile } = API_SETTINGS;
+  const isExposed = (address?: HostPort | null): boolean => !!address && !isLoopback(address.host);
   // Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local.
   if (values.get(trustLoopback) && isExposed(values.get(listen))) {
     refusePair(
@@ -242,20 +170,11 @@ function checkApi(values: SettingValues): void {
   const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
     refuseAlone(values, tlsKey, tlsCert, "; set both or none");
   if (!isHalf) {
-    [tlsCert, tlsCa].some((needed) =>
-      refuseAlone(values, tlsVerifyClients, needed, "; set it too")
-    );
+    [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
   }
   refuseAlone(values, readTokenFile, tokenFile, "; set it too");
-  refuseAlone(
-    values,
-    BRIDGE_SETTINGS.listen,
-    tokenFile,
-    ", whose token is the password there; set it too",
-  );
-  if (
-    values.get(tokenFile) && values.get(tokenFile) === values.get(readTokenFile)
-  ) {
+  refuseAlone(values, BRIDGE_SETTINGS.listen, tokenFile, ", whose token is the password there; set it too");
+  if (values.get(tokenFile) && values.get(tokenFile) === values.get(readTokenFile)) {
     values.refuseValue(
       readTokenFile,
       ", the same as api.token_file; allowed: a file of its own, or the read token would allow changes too",
@@ -277,14 +196,9 @@ function checkTlsFiles(
 ): void {
   const rows = [tlsCert, tlsKey, tlsCa];
   const given = rows.find((row) => values.get(row));
-  const missing = rows.filter((row) => values.get(row) === null).map(
-    settingName,
-  ).join(" and ");
+  const missing = rows.filter((row) => values.get(row) === null).map(settingName).join(" and ");
   if (given && missing) {
-    values.refuseValue(
-      given,
-      `, but ${missing} is not set; set all three or none`,
-    );
+    values.refuseValue(given, `, but ${missing} is not set; set all three or none`);
   }
 }
 
@@ -294,36 +208,20 @@ function checkTls(values: SettingValues): void {
   checkTlsFiles(values, raft);
   refuseAlone(values, raft.tlsCaKey, raft.tlsCa, "; set both or none");
   if (values.errors.length === errorsBefore) {
-    refuseAlone(
-      values,
-      raft.tlsOptional,
-      raft.tlsCert,
-      "; set tls_cert, tls_key and tls_ca too, or leave it out",
-    );
+    refuseAlone(values, raft.tlsOptional, raft.tlsCert, "; set tls_cert, tls_key and tls_ca too, or leave it out");
   }
   checkTlsFiles(values, POSTGRESQL_SETTINGS);
   // Without this, a port that should have TLS would silently have none.
   for (const { autoTls, tlsCert } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
-    if (
-      values.get(autoTls) && values.get(tlsCert) === null &&
-      values.get(raft.tlsCert) === null
-    ) {
-      values.refuseValue(
-        autoTls,
-        ", but [raft] has no certificate; set raft.auto_tls too",
-      );
+    if (values.get(autoTls) && values.get(tlsCert) === null && values.get(raft.tlsCert) === null) {
+      values.refuseValue(autoTls, ", but [raft] has no certificate; set raft.auto_tls too");
     }
   }
 }
 
 function checkPostgres(values: SettingValues): void {
   const { dataDir, firstUser, firstUserPasswordFile } = POSTGRESQL_SETTINGS;
-  refuseAlone(
-    values,
-    firstUserPasswordFile,
-    firstUser,
-    "; set it too, or neither",
-  );
+  refuseAlone(values, firstUserPasswordFile, firstUser, "; set it too, or neither");
   const node = values.get(NODE_SETTINGS.dataDir);
   const postgres = values.get(dataDir)?.replace(/\/?$/, "/");
   if (node && postgres && `${node}/`.startsWith(postgres)) {

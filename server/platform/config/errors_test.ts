@@ -1,9 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  MINIMAL_ARGS,
-  problemsFrom,
-  TEST_FILE,
-} from "../../../tests/kits/server/config/config_kit.ts";
+import { MINIMAL_ARGS, problemsFrom, TEST_FILE } from "../../../tests/kits/server/config/config_kit.ts";
 import { loadConfiguration } from "./load.ts";
 import { formatConfigProblem } from "./sources.ts";
 
@@ -73,24 +69,10 @@ extra: No such argument is expected here
 Deno.test("loadConfiguration() reports everything that is wrong at once, each at its place", async () => {
   const { errors, warnings } = await problemsFrom({
     files: { [TEST_FILE]: EVERYTHING_WRONG },
-    env: {
-      PGRAFT_LOG_LEVEL: "loud",
-      PGRAFT_ROUTR_READ_ONLY: "x",
-      PGRAFT_SOMETHING_ELSE: "x",
-    },
-    args: [
-      "--raft-election-timout",
-      "1s",
-      "extra",
-      "--set",
-      "x",
-      "--api-listen",
-    ],
+    env: { PGRAFT_LOG_LEVEL: "loud", PGRAFT_ROUTR_READ_ONLY: "x", PGRAFT_SOMETHING_ELSE: "x" },
+    args: ["--raft-election-timout", "1s", "extra", "--set", "x", "--api-listen"],
   });
-  assertEquals(
-    errors,
-    EVERY_ERROR.trim().replaceAll("FILE", TEST_FILE).split("\n"),
-  );
+  assertEquals(errors, EVERY_ERROR.trim().replaceAll("FILE", TEST_FILE).split("\n"));
   assertEquals(warnings, [
     "env PGRAFT_ROUTR_READ_ONLY: Nothing reads this environment variable; did you mean PGRAFT_ROUTER_READ_ONLY",
     "env PGRAFT_SOMETHING_ELSE: Nothing reads this environment variable",
@@ -109,9 +91,7 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
     "--raft-port: raft_port (raft.listen) is already set at --raft-listen; keep one of them",
   ]],
   [["--raft-node-id=1"], []],
-  [["--raft-node-id=2"], [
-    "--raft-node-id: raft_node_id (node.id) is already set at --node-id; keep one of them",
-  ]],
+  [["--raft-node-id=2"], ["--raft-node-id: raft_node_id (node.id) is already set at --node-id; keep one of them"]],
   [["--http-port=70000"], [
     '--http-port: http_port (api.listen) is "127.0.0.1:70000"; allowed: host:port, with IPv6 in brackets and a port from 1 to 65535',
   ]],
@@ -143,11 +123,7 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
     "--api-tls-verify-clients: api.tls_verify_clients is true (--api-tls-verify-clients), but api.tls_cert is not set; set it too",
   ]],
   [
-    [
-      "--api-tls-verify-clients=true",
-      "--api-tls-key=/k",
-      "--api-tls-cert=/c",
-    ],
+    ["--api-tls-verify-clients=true", "--api-tls-key=/k", "--api-tls-cert=/c"],
     [
       "--api-tls-verify-clients: api.tls_verify_clients is true (--api-tls-verify-clients), but api.tls_ca is not set; set it too",
     ],
@@ -182,12 +158,8 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   [["--postgresql-data-dir=/var/li"], []],
   [["--postgresql-managed"], []],
   [["--postgresql-managed", "false", "--log-level", "debug"], []],
-  [["--postgresql-managed", "nope"], [
-    "nope: No such argument is expected here",
-  ]],
-  [["--log-level"], [
-    "--log-level: A value is missing after it; allowed: debug, info, warning, error, fatal",
-  ]],
+  [["--postgresql-managed", "nope"], ["nope: No such argument is expected here"]],
+  [["--log-level"], ["--log-level: A value is missing after it; allowed: debug, info, warning, error, fatal"]],
   [["--log-level", "--log-format=json"], [
     "--log-level: A value is missing after it; allowed: debug, info, warning, error, fatal",
   ]],
@@ -195,10 +167,7 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   [["--"], ["--: No such argument is expected here"]],
   [["--config"], ["--config: A file is missing after it"]],
   [["--config=/nowhere"], ["/nowhere: There is no such file"]],
-  [["--config=/a", "--config=/b"], [
-    "/a: There is no such file",
-    "--config: Both /a and /b are given",
-  ]],
+  [["--config=/a", "--config=/b"], ["/a: There is no such file", "--config: Both /a and /b are given"]],
   [["--set", "raft.electoin_timeout=1s"], [
     "--set raft.electoin_timeout: raft.electoin_timeout is no setting; did you mean raft.election_timeout",
   ]],
@@ -226,12 +195,7 @@ const FROM_SCRATCH: readonly (readonly [string[], string[]])[] = [
     "node.id is not set and has no default; set id in [node], --node-id or PGRAFT_NODE_ID; allowed: a whole number from 1 to 1000",
     "Neither cluster.members nor cluster.join is set; set members in [cluster] to found a cluster (1@10.0.0.1:7400, 2@10.0.0.2:7400), or join to the peers of a running one",
   ]],
-  [[
-    "--node-id=4",
-    "--raft-listen=127.0.0.1:2",
-    "--cluster-members=1@a:2, 2@b:2",
-    "--cluster-secret-file=/s",
-  ], [
+  [["--node-id=4", "--raft-listen=127.0.0.1:2", "--cluster-members=1@a:2, 2@b:2", "--cluster-secret-file=/s"], [
     "--cluster-members: cluster.members is 1@a:2, 2@b:2 (--cluster-members) without this node, node.id is 4 (--node-id); add it, or set cluster.join instead",
   ]],
   // Who founds alone makes the secret.
@@ -239,32 +203,17 @@ const FROM_SCRATCH: readonly (readonly [string[], string[]])[] = [
   [["--node-id=1", "--cluster-members=1@127.0.0.1:7400, 2@127.0.0.1:7401"], [
     "--cluster-members: Nodes authenticate with a shared secret, and cluster.secret_file is not set, nor is there /etc/pgraft/secret; make one for all of them: openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft",
   ]],
-  [[
-    "--node-id=1",
-    "--cluster-members=1@a:7400, 2@b:7400",
-    "--cluster-secret-file=",
-  ], [
+  [["--node-id=1", "--cluster-members=1@a:7400, 2@b:7400", "--cluster-secret-file="], [
     "--cluster-secret-file: Nodes authenticate with a shared secret, and cluster.secret_file is empty (--cluster-secret-file); make one for all of them: openssl rand -hex 32, in a file of mode 600 that belongs to the user who runs pgraft",
   ]],
   [["--node-id=4", "--cluster-join=a:7400", "--raft-advertise=d:7400"], [
     "--cluster-join: Nodes authenticate with a shared secret, and cluster.secret_file is not set, nor is there /etc/pgraft/secret; copy the secret of a member: its cluster.secret_file, or the file secret in its node.data_dir",
   ]],
-  [
-    ["--node-id=1", "--cluster-members=1@a:7400", "--cluster-secret-file=/s"],
-    [],
-  ],
-  [[
-    "--node-id=1",
-    "--cluster-members=1@0.0.0.0:7400",
-    "--cluster-secret-file=/s",
-  ], [
+  [["--node-id=1", "--cluster-members=1@a:7400", "--cluster-secret-file=/s"], []],
+  [["--node-id=1", "--cluster-members=1@0.0.0.0:7400", "--cluster-secret-file=/s"], [
     "--cluster-members: cluster.members has 1@0.0.0.0:7400, which is a wildcard address; allowed: the address at which the peers reach the member",
   ]],
-  [[
-    "--node-id=1",
-    "--cluster-members=1@127.0.0.1:10080",
-    "--cluster-secret-file=/s",
-  ], [
+  [["--node-id=1", "--cluster-members=1@127.0.0.1:10080", "--cluster-secret-file=/s"], [
     "--cluster-members: cluster.members has 1@127.0.0.1:10080, whose port HTTP clients block; allowed: the address at which the peers reach the member",
   ]],
   [["--node-id=1", "--cluster-join=a:7400", "--cluster-secret-file=/s"], [
@@ -285,20 +234,11 @@ Deno.test("loadConfiguration() reports a file that cannot be read or is none", a
       () => Promise.reject(new Error("Permission denied")),
       "/f: The configuration cannot be read: Permission denied",
     ],
-    [
-      () => Promise.resolve("x".repeat(2 ** 21)),
-      "/f: The file is over 1 MB, too large for a configuration",
-    ],
+    [() => Promise.resolve("x".repeat(2 ** 21)), "/f: The file is over 1 MB, too large for a configuration"],
   ];
   for (const [readFile, message] of table) {
-    const result = await loadConfiguration({
-      args: [...MINIMAL_ARGS, "--config=/f"],
-      env: {},
-      readFile,
-    });
-    assertEquals(result.ok ? [] : result.errors.map(formatConfigProblem), [
-      message,
-    ]);
+    const result = await loadConfiguration({ args: [...MINIMAL_ARGS, "--config=/f"], env: {}, readFile });
+    assertEquals(result.ok ? [] : result.errors.map(formatConfigProblem), [message]);
   }
 });
 

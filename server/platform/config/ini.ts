@@ -68,8 +68,7 @@ function readValue(written: string): string {
 }
 
 function readSection(line: string): string {
-  const [, name] = /^\[\s*([A-Za-z0-9_.-]+)\s*\]\s*(?:[;#].*)?$/.exec(line) ??
-    [];
+  const [, name] = /^\[\s*([A-Za-z0-9_.-]+)\s*\]\s*(?:[;#].*)?$/.exec(line) ?? [];
   if (name) return name;
   throw new SyntaxError("A section is written as [name] on a line of its own");
 }
@@ -81,9 +80,7 @@ function readPair(line: string): { key: string; value: string } {
   }
   const key = line.slice(0, equals).trim();
   if (!/^[^\s"';#[\]]+$/.test(key)) {
-    throw new SyntaxError(
-      "A key is one word without quotes, brackets, ; and #",
-    );
+    throw new SyntaxError("A key is one word without quotes, brackets, ; and #");
   }
   return { key, value: readValue(line.slice(equals + 1)) };
 }
@@ -100,18 +97,12 @@ function readPair(line: string): { key: string; value: string } {
  */
 export function parseIni(
   text: string,
-): {
-  readonly entries: readonly IniEntry[];
-  readonly errors: readonly IniError[];
-} {
+): { readonly entries: readonly IniEntry[]; readonly errors: readonly IniError[] } {
   const entries = new Map<string, IniEntry>();
   const errors: IniError[] = [];
   let section = "";
   // Trimming also removes a byte order mark and carriage returns.
-  for (
-    const [index, trimmed] of text.split("\n").map((line) => line.trim())
-      .entries()
-  ) {
+  for (const [index, trimmed] of text.split("\n").map((line) => line.trim()).entries()) {
     const line = index + 1;
     try {
       if (trimmed.startsWith("[")) section = readSection(trimmed);
@@ -120,9 +111,7 @@ export function parseIni(
       const earlier = entries.get(`${section} ${key}`);
       if (earlier) {
         throw new SyntaxError(
-          `${key}${
-            section && ` in [${section}]`
-          } is already set in line ${earlier.line}; keep one of them`,
+          `${key}${section && ` in [${section}]`} is already set in line ${earlier.line}; keep one of them`,
         );
       }
       entries.set(`${section} ${key}`, { section, key, value, line });

@@ -35,11 +35,7 @@ Deno.test("parseIni() reads values with their comments, quotes and escapes", () 
   for (const [written, value] of VALUES) {
     const file = parseIni(`[s]\nk = ${written}`);
     assertEquals(file.errors, [], written);
-    assertEquals(
-      file.entries,
-      [{ section: "s", key: "k", value, line: 2 }],
-      written,
-    );
+    assertEquals(file.entries, [{ section: "s", key: "k", value, line: 2 }], written);
   }
 });
 

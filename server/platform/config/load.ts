@@ -1,22 +1,10 @@
-import {
-  formatHostPort,
-  type HostPort,
-  invariant,
-  isLoopback,
-  isUnspecified,
-  present,
-} from "../../../base/mod.ts";
+import { formatHostPort, type HostPort, invariant, isLoopback, isUnspecified, present } from "../../../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
 import { ROUTER_SETTINGS } from "../../router/settings.ts";
 import { crossCheckSettings } from "./cross_checks.ts";
 import { buildConfig, type NodeConfig } from "./node_config.ts";
 import { KNOWN_SETTINGS, settingName } from "./setting_names.ts";
-import {
-  API_SETTINGS,
-  CLUSTER_SETTINGS,
-  NODE_SETTINGS,
-  RAFT_SETTINGS,
-} from "./settings.ts";
+import { API_SETTINGS, CLUSTER_SETTINGS, NODE_SETTINGS, RAFT_SETTINGS } from "./settings.ts";
 import {
   CONFIG_FILE_VARIABLE,
   type ConfigFileReader,
@@ -40,12 +28,7 @@ const READ_ONLY_PORT = 7433;
 /** The directory in `data_dir` that holds the files of `auto_tls`. */
 export const AUTO_TLS_DIRECTORY = "tls";
 /** The files in it, by their settings. */
-export const AUTO_TLS_FILES = {
-  tlsCert: "node.crt",
-  tlsKey: "node.key",
-  tlsCa: "ca.crt",
-  tlsCaKey: "ca.key",
-} as const;
+export const AUTO_TLS_FILES = { tlsCert: "node.crt", tlsKey: "node.key", tlsCa: "ca.crt", tlsCaKey: "ca.key" } as const;
 const SHARED_TLS = ["tlsCert", "tlsKey", "tlsCa"] as const;
 
 /** Problems are listed by origin, and those of the file by line. */
@@ -59,19 +42,11 @@ export type LoadConfigResult =
     readonly sources: ReadonlyMap<string, SettingOrigin>;
     readonly warnings: readonly ConfigProblem[];
   }
-  | {
-    readonly ok: false;
-    readonly errors: readonly ConfigProblem[];
-    readonly warnings: readonly ConfigProblem[];
-  };
+  | { readonly ok: false; readonly errors: readonly ConfigProblem[]; readonly warnings: readonly ConfigProblem[] };
 
-function compareProblems(
-  { origin: a }: ConfigProblem,
-  { origin: b }: ConfigProblem,
-): number {
+function compareProblems({ origin: a }: ConfigProblem, { origin: b }: ConfigProblem): number {
   if (a?.kind === "file" && b?.kind === "file") return a.line - b.line;
-  return ORIGIN_ORDER.indexOf(a?.kind ?? "default") -
-    ORIGIN_ORDER.indexOf(b?.kind ?? "default");
+  return ORIGIN_ORDER.indexOf(a?.kind ?? "default") - ORIGIN_ORDER.indexOf(b?.kind ?? "default");
 }
 
 /** Reads the configuration of a node: flags over environment over file over defaults. */
@@ -83,17 +58,12 @@ export async function loadConfiguration({ args, env, readFile, defaultFile }: {
   readonly defaultFile?: string;
 }): Promise<LoadConfigResult> {
   const flags = readFlagLayer(args);
-  const file = await readFileLayer(
-    flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null),
-    readFile,
-    defaultFile,
-  );
+  const file = await readFileLayer(flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null), readFile, defaultFile);
   const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
   for (const { name, section, row, flag, variable } of KNOWN_SETTINGS) {
     if (row.derived !== undefined) continue;
     // An unreadable file counts as present. The code that needs it gives a better error.
-    const isAbsent = row.defaultIfThere && row.default &&
-      await readFile(row.default).catch(() => "") === null;
+    const isAbsent = row.defaultIfThere && row.default && await readFile(row.default).catch(() => "") === null;
     if (values.resolve(row, isAbsent ? "" : row.default)) continue;
     values.refuse(
       null,
@@ -131,19 +101,14 @@ function sourcesOf(values: SettingValues): Map<string, SettingOrigin> {
 }
 
 /** Without PostgreSQL, its settings and those of router and bridge get one warning, and are not cross-checked. */
-function ignorePostgres(
-  values: SettingValues,
-  sources: ReadonlyMap<string, SettingOrigin>,
-): void {
+function ignorePostgres(values: SettingValues, sources: ReadonlyMap<string, SettingOrigin>): void {
   const ignored = [...sources].filter(([name, { kind }]) =>
-    /^(postgresql|router)\./.test(name) && !WITNESS_SETTINGS.includes(name) &&
-    kind !== "default"
+    /^(postgresql|router)\./.test(name) && !WITNESS_SETTINGS.includes(name) && kind !== "default"
   ).map(([name, origin]) => `${name} (${formatOrigin(origin)})`).join(", ");
   if (ignored) {
     values.warnings.push({
       origin: values.origin(POSTGRESQL_SETTINGS.managed),
-      message:
-        `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${ignored}`,
+      message: `postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ${ignored}`,
     });
   }
   for (const { section, row } of KNOWN_SETTINGS) {
@@ -153,107 +118,58 @@ function ignorePostgres(
   }
 }
 
-function deriveInDataDir(
-  values: SettingValues,
-  row: SettingDefinition<unknown>,
-  name: string,
-): void {
-  values.resolve(
-    row,
-    values.get(NODE_SETTINGS.dataDir)?.replace(/\/?$/, `/${name}`),
-    "node.data_dir",
-  );
+function deriveInDataDir(values: SettingValues, row: SettingDefinition<unknown>, name: string): void {
+  values.resolve(row, values.get(NODE_SETTINGS.dataDir)?.replace(/\/?$/, `/${name}`), "node.data_dir");
 }
 
 /** Resolves the settings whose defaults depend on other settings. */
 function deriveDefaults(values: SettingValues): void {
-  const deriveAddress = (
-    row: SettingDefinition<unknown>,
-    address: HostPort | undefined,
-    from: string,
-  ): boolean => values.resolve(row, address && formatHostPort(address), from);
+  const deriveAddress = (row: SettingDefinition<unknown>, address: HostPort | undefined, from: string): boolean =>
+    values.resolve(row, address && formatHostPort(address), from);
   const id = values.get(NODE_SETTINGS.id);
-  values.resolve(
-    NODE_SETTINGS.name,
-    id === undefined ? id : `node${id}`,
-    "node.id",
-  );
+  values.resolve(NODE_SETTINGS.name, id === undefined ? id : `node${id}`, "node.id");
   deriveInDataDir(values, POSTGRESQL_SETTINGS.dataDir, "pg");
   deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
 
-  const own = values.get(CLUSTER_SETTINGS.members)?.find((member) =>
-    member.id === id
-  );
+  const own = values.get(CLUSTER_SETTINGS.members)?.find((member) => member.id === id);
   if (own) {
     deriveAddress(RAFT_SETTINGS.advertise, own.address, "cluster.members");
-  } else {deriveAddress(
-      RAFT_SETTINGS.advertise,
-      values.get(RAFT_SETTINGS.listen),
-      "raft.listen",
-    );}
+  } else deriveAddress(RAFT_SETTINGS.advertise, values.get(RAFT_SETTINGS.listen), "raft.listen");
   const raft = values.get(RAFT_SETTINGS.advertise);
   for (const { listen, advertise } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
     const address = values.get(listen);
     // Peers cannot connect to a wildcard address, so the node's Raft host replaces it.
     if (address && raft && isUnspecified(address.host)) {
-      deriveAddress(
-        advertise,
-        { ...address, host: raft.host },
-        `raft.advertise and ${settingName(listen)}`,
-      );
+      deriveAddress(advertise, { ...address, host: raft.host }, `raft.advertise and ${settingName(listen)}`);
     } else deriveAddress(advertise, address, settingName(listen));
   }
 
   // The router uses PostgreSQL's listen host, so restricting PostgreSQL restricts the router too.
   const postgres = values.get(POSTGRESQL_SETTINGS.listen);
-  deriveAddress(
-    ROUTER_SETTINGS.readWrite,
-    postgres && { ...postgres, port: READ_WRITE_PORT },
-    "postgresql.listen",
-  );
-  deriveAddress(
-    ROUTER_SETTINGS.readOnly,
-    postgres && { ...postgres, port: READ_ONLY_PORT },
-    "postgresql.listen",
-  );
+  deriveAddress(ROUTER_SETTINGS.readWrite, postgres && { ...postgres, port: READ_WRITE_PORT }, "postgresql.listen");
+  deriveAddress(ROUTER_SETTINGS.readOnly, postgres && { ...postgres, port: READ_ONLY_PORT }, "postgresql.listen");
 }
 
 function deriveTls(values: SettingValues): void {
   const raft = RAFT_SETTINGS;
-  const isAutomatic = (
-    { autoTls, tlsCert }: Pick<typeof raft, "autoTls" | "tlsCert">,
-  ): boolean => values.get(autoTls) === true && values.isDefault(tlsCert);
+  const isAutomatic = ({ autoTls, tlsCert }: Pick<typeof raft, "autoTls" | "tlsCert">): boolean =>
+    values.get(autoTls) === true && values.isDefault(tlsCert);
   const host = values.get(raft.advertise)?.host;
-  values.resolve(
-    raft.autoTls,
-    String(host !== undefined && !isLoopback(host)),
-    "raft.advertise",
-  );
+  values.resolve(raft.autoTls, String(host !== undefined && !isLoopback(host)), "raft.advertise");
   if (isAutomatic(raft)) {
     for (const name of [...SHARED_TLS, "tlsCaKey"] as const) {
       if (values.isDefault(raft[name])) {
-        deriveInDataDir(
-          values,
-          raft[name],
-          `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`,
-        );
+        deriveInDataDir(values, raft[name], `${AUTO_TLS_DIRECTORY}/${AUTO_TLS_FILES[name]}`);
       }
     }
   }
-  const isOn = !values.free["postgresql.parameters"].has("ssl") &&
-    values.get(raft.autoTls) === true &&
+  const isOn = !values.free["postgresql.parameters"].has("ssl") && values.get(raft.autoTls) === true &&
     values.get(raft.tlsCert) !== null;
   values.resolve(POSTGRESQL_SETTINGS.autoTls, String(isOn), "raft.auto_tls");
-  for (
-    const section of [API_SETTINGS, POSTGRESQL_SETTINGS].filter(isAutomatic)
-  ) {
+  for (const section of [API_SETTINGS, POSTGRESQL_SETTINGS].filter(isAutomatic)) {
     for (const name of SHARED_TLS) {
       if (values.isDefault(section[name])) {
-        values.resolve(
-          section[name],
-          values.get(raft[name]) ?? "",
-          settingName(raft[name]),
-        );
+        values.resolve(section[name], values.get(raft[name]) ?? "", settingName(raft[name]));
       }
     }
   }

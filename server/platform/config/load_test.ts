@@ -29,24 +29,17 @@ Deno.test("loadConfiguration() reads each kind of value, and knows its line", as
   const result = await loadFrom({ files: { [TEST_FILE]: SAMPLE } });
   assert(result.ok);
   const { cluster, raft, api } = result.config;
-  assertEquals(cluster.members, [
-    { id: 1, address: { host: "10.0.0.1", port: 7400 } },
-    { id: 2, address: { host: "10.0.0.2", port: 7400 } },
-  ]);
+  assertEquals(cluster.members, [{ id: 1, address: { host: "10.0.0.1", port: 7400 } }, {
+    id: 2,
+    address: { host: "10.0.0.2", port: 7400 },
+  }]);
   assertEquals(cluster.join, []);
   assertEquals(raft.electionTimeoutMs, 2000);
   assertEquals(raft.maxEntrySizeBytes, 2 * 1024 * 1024);
   assertEquals(api.metricsNeedToken, true);
   assertEquals(result.warnings, []);
-  assertEquals(result.sources.get("node.id"), {
-    kind: "file",
-    path: TEST_FILE,
-    line: 3,
-  });
-  assertEquals(result.sources.get("api.advertise"), {
-    kind: "default",
-    from: "api.listen",
-  });
+  assertEquals(result.sources.get("node.id"), { kind: "file", path: TEST_FILE, line: 3 });
+  assertEquals(result.sources.get("api.advertise"), { kind: "default", from: "api.listen" });
 });
 
 Deno.test("loadConfiguration() is synchronous and trusts no stranger unless told otherwise", async () => {
@@ -57,44 +50,17 @@ Deno.test("loadConfiguration() is synchronous and trusts no stranger unless told
 });
 
 Deno.test("loadConfiguration() puts flags over environment over file over defaults", async () => {
-  const files = {
-    [TEST_FILE]: "[log]\nlevel = debug\n[node]\nname = from_file\n",
-  };
+  const files = { [TEST_FILE]: "[log]\nlevel = debug\n[node]\nname = from_file\n" };
   const env = { PGRAFT_LOG_LEVEL: "warning" };
-  const table: readonly (readonly [
-    string,
-    Parameters<typeof loadFrom>[0],
-    string,
-    string,
-  ])[] = [
+  const table: readonly (readonly [string, Parameters<typeof loadFrom>[0], string, string])[] = [
     ["default", {}, "info", "default"],
     ["file", { files }, "debug", `${TEST_FILE}:2`],
     ["environment", { files, env }, "warning", "env PGRAFT_LOG_LEVEL"],
-    [
-      "flag",
-      { files, env, args: ["--log-level", "error"] },
-      "error",
-      "--log-level",
-    ],
-    [
-      "set",
-      { files, env, args: ["--set", "log.level=fatal"] },
-      "fatal",
-      "--set log.level",
-    ],
-    [
-      "empty variable",
-      { files, env: { PGRAFT_LOG_LEVEL: "" } },
-      "debug",
-      `${TEST_FILE}:2`,
-    ],
+    ["flag", { files, env, args: ["--log-level", "error"] }, "error", "--log-level"],
+    ["set", { files, env, args: ["--set", "log.level=fatal"] }, "fatal", "--set log.level"],
+    ["empty variable", { files, env: { PGRAFT_LOG_LEVEL: "" } }, "debug", `${TEST_FILE}:2`],
     ["short flag", { files, args: ["-l", "error"] }, "error", "--log-level"],
-    [
-      "alias above",
-      { files, args: ["--raft-log-level=3"] },
-      "error",
-      "--raft-log-level",
-    ],
+    ["alias above", { files, args: ["--raft-log-level=3"] }, "error", "--raft-log-level"],
   ];
   for (const [what, sources, level, source] of table) {
     const args = [...MINIMAL_ARGS, ...sources.args ?? []];
@@ -102,39 +68,27 @@ Deno.test("loadConfiguration() puts flags over environment over file over defaul
     assert(result.ok, what);
     assertEquals(result.config.log.level, level, what);
     const origin = result.sources.get("log.level");
-    assertEquals(
-      origin === undefined ? "none" : formatOrigin(origin),
-      source,
-      what,
-    );
+    assertEquals(origin === undefined ? "none" : formatOrigin(origin), source, what);
   }
 });
 
 Deno.test("loadConfiguration() ignores a wrong value that a stronger source replaces", async () => {
   const files = { [TEST_FILE]: "[log]\nlevel = loud\n" };
-  const config = await configFrom({
-    files,
-    args: [...MINIMAL_ARGS, "--log-level=error"],
-  });
+  const config = await configFrom({ files, args: [...MINIMAL_ARGS, "--log-level=error"] });
   assertEquals(config.log.level, "error");
 });
 
 Deno.test("loadConfiguration() takes its file from --config, PGRAFT_CONFIG or the default", async () => {
-  const files = {
-    [TEST_FILE]: "[node]\nname = default\n",
-    "/a": "[node]\nname = a\n",
-    "/b": "[node]\nname = b\n",
-  };
+  const files = { [TEST_FILE]: "[node]\nname = default\n", "/a": "[node]\nname = a\n", "/b": "[node]\nname = b\n" };
   const env = { PGRAFT_CONFIG: "/b" };
-  const table: readonly (readonly [Parameters<typeof loadFrom>[0], string])[] =
-    [
-      [{ files }, "default"],
-      [{ files, env }, "b"],
-      [{ files, env, args: ["--config", "/a"] }, "a"],
-      [{ files, env, args: ["-c", "/a"] }, "a"],
-      [{ files, args: ["--config=/a"] }, "a"],
-      [{ files: {} }, "node1"],
-    ];
+  const table: readonly (readonly [Parameters<typeof loadFrom>[0], string])[] = [
+    [{ files }, "default"],
+    [{ files, env }, "b"],
+    [{ files, env, args: ["--config", "/a"] }, "a"],
+    [{ files, env, args: ["-c", "/a"] }, "a"],
+    [{ files, args: ["--config=/a"] }, "a"],
+    [{ files: {} }, "node1"],
+  ];
   for (const [sources, name] of table) {
     const args = [...MINIMAL_ARGS, ...sources.args ?? []];
     assertEquals((await configFrom({ ...sources, args })).node.name, name);
@@ -144,43 +98,14 @@ Deno.test("loadConfiguration() takes its file from --config, PGRAFT_CONFIG or th
 Deno.test("loadConfiguration() makes addresses and directories from what is known", async () => {
   const secret = { "/etc/pgraft/secret": "" };
   const founding = ["--node-id=2", "--cluster-members=1@a:7400, 2@b:7401"];
-  const joining = [
-    "--node-id=2",
-    "--cluster-join=a:7400",
-    "--raft-listen=10.0.0.2:7400",
-  ];
+  const joining = ["--node-id=2", "--cluster-join=a:7400", "--raft-listen=10.0.0.2:7400"];
   const table: readonly (readonly [string[], string[]])[] = [
     [founding, ["b:7401", "127.0.0.1:8008", "b:5432", "/var/lib/pgraft/pg"]],
-    [[...founding, "--api-listen=0.0.0.0:8"], [
-      "b:7401",
-      "b:8",
-      "b:5432",
-      "/var/lib/pgraft/pg",
-    ]],
-    [[...founding, "--api-advertise=c:2"], [
-      "b:7401",
-      "c:2",
-      "b:5432",
-      "/var/lib/pgraft/pg",
-    ]],
-    [joining, [
-      "10.0.0.2:7400",
-      "127.0.0.1:8008",
-      "10.0.0.2:5432",
-      "/var/lib/pgraft/pg",
-    ]],
-    [[...joining, "--hostname=n2"], [
-      "n2:7400",
-      "127.0.0.1:8008",
-      "n2:5432",
-      "/var/lib/pgraft/pg",
-    ]],
-    [[...joining, "--node-data-dir=/srv/"], [
-      "10.0.0.2:7400",
-      "127.0.0.1:8008",
-      "10.0.0.2:5432",
-      "/srv/pg",
-    ]],
+    [[...founding, "--api-listen=0.0.0.0:8"], ["b:7401", "b:8", "b:5432", "/var/lib/pgraft/pg"]],
+    [[...founding, "--api-advertise=c:2"], ["b:7401", "c:2", "b:5432", "/var/lib/pgraft/pg"]],
+    [joining, ["10.0.0.2:7400", "127.0.0.1:8008", "10.0.0.2:5432", "/var/lib/pgraft/pg"]],
+    [[...joining, "--hostname=n2"], ["n2:7400", "127.0.0.1:8008", "n2:5432", "/var/lib/pgraft/pg"]],
+    [[...joining, "--node-data-dir=/srv/"], ["10.0.0.2:7400", "127.0.0.1:8008", "10.0.0.2:5432", "/srv/pg"]],
     [[...joining, "--postgresql-listen=[::1]:9", "--postgresql-data-dir=/d"], [
       "10.0.0.2:7400",
       "127.0.0.1:8008",
@@ -190,9 +115,7 @@ Deno.test("loadConfiguration() makes addresses and directories from what is know
   ];
   for (const [args, expected] of table) {
     const { raft, api, postgresql } = await configFrom({ args, files: secret });
-    const made = [raft.advertise, api.advertise, postgresql.advertise].map(
-      formatHostPort,
-    );
+    const made = [raft.advertise, api.advertise, postgresql.advertise].map(formatHostPort);
     assertEquals([...made, postgresql.dataDir], expected, args.join(" "));
   }
 });
@@ -201,14 +124,8 @@ Deno.test("loadConfiguration() uses the default secret only when it is there", a
   const args = MINIMAL_ARGS;
   const path = "/etc/pgraft/secret";
   assertEquals((await configFrom({ args })).cluster.secretFile, null);
-  assertEquals(
-    (await configFrom({ args, files: { [path]: "" } })).cluster.secretFile,
-    path,
-  );
-  const empty = await configFrom({
-    args: [...args, "--cluster-secret-file="],
-    files: { [path]: "" },
-  });
+  assertEquals((await configFrom({ args, files: { [path]: "" } })).cluster.secretFile, path);
+  const empty = await configFrom({ args: [...args, "--cluster-secret-file="], files: { [path]: "" } });
   assertEquals(empty.cluster.secretFile, null);
 });
 
@@ -217,14 +134,9 @@ Deno.test("loadConfiguration() takes a default secret that it may not read for o
     args: MINIMAL_ARGS,
     env: {},
     readFile: (path) =>
-      path === "/etc/pgraft/secret"
-        ? Promise.reject(new Error("Permission denied"))
-        : Promise.resolve(null),
+      path === "/etc/pgraft/secret" ? Promise.reject(new Error("Permission denied")) : Promise.resolve(null),
   });
-  assertEquals(
-    result.ok && result.config.cluster.secretFile,
-    "/etc/pgraft/secret",
-  );
+  assertEquals(result.ok && result.config.cluster.secretFile, "/etc/pgraft/secret");
 });
 
 Deno.test("loadConfiguration() reads the flat files and names of the programs it replaces", async () => {
@@ -252,23 +164,13 @@ Deno.test("loadConfiguration() reads the flat files and names of the programs it
   const result = await loadFrom({ files: { [TEST_FILE]: flat, ...secret } });
   assert(result.ok);
   const { node, cluster, raft, postgresql, log } = result.config;
-  assertEquals([node.id, node.dataDir, cluster.name], [
-    2,
-    "/old/raft",
-    "old_cluster",
-  ]);
+  assertEquals([node.id, node.dataDir, cluster.name], [2, "/old/raft", "old_cluster"]);
   assertEquals(cluster.members.map(({ id }) => id), [1, 2]);
-  assertEquals([raft.listen, raft.advertise].map(formatHostPort), [
-    "[::1]:7500",
-    "[::1]:7500",
-  ]);
+  assertEquals([raft.listen, raft.advertise].map(formatHostPort), ["[::1]:7500", "[::1]:7500"]);
   assertEquals([raft.heartbeatIntervalMs, raft.electionTimeoutMs], [250, 5000]);
   assertEquals(formatHostPort(postgresql.listen), "0.0.0.0:5433");
   assertEquals(postgresql.dataDir, "/old/pg");
-  assertEquals([...postgresql.parameters], [["max_wal_senders", "10"], [
-    "wal_level",
-    "replica",
-  ]]);
+  assertEquals([...postgresql.parameters], [["max_wal_senders", "10"], ["wal_level", "replica"]]);
   assertEquals(log.level, "info");
   const { warnings } = await problemsFrom({ files: { [TEST_FILE]: flat } });
   assertEquals(warnings, [
@@ -279,16 +181,10 @@ Deno.test("loadConfiguration() reads the flat files and names of the programs it
 
 Deno.test("loadConfiguration() puts a stronger part of an address on a weaker whole", async () => {
   const files = { [TEST_FILE]: "[api]\nlisten = 127.0.0.1:9000\n" };
-  const port = await configFrom({
-    files,
-    args: [...MINIMAL_ARGS, "--http-port=9001"],
-  });
+  const port = await configFrom({ files, args: [...MINIMAL_ARGS, "--http-port=9001"] });
   assertEquals(formatHostPort(port.api.listen), "127.0.0.1:9001");
   const flat = { [TEST_FILE]: "http_port = 9000\n" };
-  const whole = await configFrom({
-    files: flat,
-    args: [...MINIMAL_ARGS, "--api-listen=[::1]:2"],
-  });
+  const whole = await configFrom({ files: flat, args: [...MINIMAL_ARGS, "--api-listen=[::1]:2"] });
   assertEquals(formatHostPort(whole.api.listen), "[::1]:2");
 });
 
@@ -312,11 +208,10 @@ Deno.test("loadConfiguration() keeps free keys in order and lets stronger source
     { name: "z", rule: "local all all peer" },
     { name: "a", rule: 'host all "my ; user" 10.0.0.0/8 scram-sha-256' },
   ]);
-  assertEquals([...config.postgresql.parameters], [
-    ["work_mem", "8MB"],
-    ["search_path", '"$user", public'],
-    ["jit", "off"],
-  ]);
+  assertEquals([...config.postgresql.parameters], [["work_mem", "8MB"], ["search_path", '"$user", public'], [
+    "jit",
+    "off",
+  ]]);
 });
 
 Deno.test("loadConfiguration() has the router listen where PostgreSQL does, never wider", async () => {
@@ -325,41 +220,28 @@ Deno.test("loadConfiguration() has the router listen where PostgreSQL does, neve
     assert(result.ok);
     return Object.values(result.config.router).slice(0, 2);
   };
-  assertEquals(await routerOf("--postgresql-listen=127.0.0.1:23301"), [
-    { host: "127.0.0.1", port: 7432 },
-    { host: "127.0.0.1", port: 7433 },
-  ]);
+  assertEquals(await routerOf("--postgresql-listen=127.0.0.1:23301"), [{ host: "127.0.0.1", port: 7432 }, {
+    host: "127.0.0.1",
+    port: 7433,
+  }]);
   assertEquals(
-    await routerOf(
-      "--postgresql-listen=[::1]:5432",
-      "--router-read-write=10.0.0.1:1",
-      "--router-read-only=",
-    ),
+    await routerOf("--postgresql-listen=[::1]:5432", "--router-read-write=10.0.0.1:1", "--router-read-only="),
     [{ host: "10.0.0.1", port: 1 }, null],
   );
 });
 
 Deno.test("loadConfiguration() turns the router off without PostgreSQL and says what it ignores", async () => {
   const files = {
-    [TEST_FILE]:
-      "[postgresql]\nmanaged = false\nlisten = 127.0.0.1:7400\n[postgresql.hba]\na = local all all peer\n",
+    [TEST_FILE]: "[postgresql]\nmanaged = false\nlisten = 127.0.0.1:7400\n[postgresql.hba]\na = local all all peer\n",
   };
-  const result = await loadFrom({
-    files,
-    args: [...MINIMAL_ARGS, "--router-read-only=127.0.0.1:1"],
-  });
+  const result = await loadFrom({ files, args: [...MINIMAL_ARGS, "--router-read-only=127.0.0.1:1"] });
   assert(result.ok);
-  assertEquals(
-    [result.config.router.readWrite, result.config.router.readOnly],
-    [null, null],
-  );
+  assertEquals([result.config.router.readWrite, result.config.router.readOnly], [null, null]);
   const { warnings } = await problemsFrom({ files, args: MINIMAL_ARGS });
   assertEquals(warnings, [
     `${TEST_FILE}:2: postgresql.managed is false, so PostgreSQL, router and SQL bridge are off; ignored: ` +
     `postgresql.listen (${TEST_FILE}:3), postgresql.hba.a (${TEST_FILE}:5)`,
   ]);
-  const quiet = await problemsFrom({
-    args: [...MINIMAL_ARGS, "--postgresql-managed=false"],
-  });
+  const quiet = await problemsFrom({ args: [...MINIMAL_ARGS, "--postgresql-managed=false"] });
   assertEquals(quiet, { errors: [], warnings: [] });
 });

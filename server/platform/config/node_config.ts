@@ -9,8 +9,7 @@ type Sections = typeof CONFIG_SECTIONS;
 /** The values of all rows of the table of settings, by section and property. */
 type TableValues = {
   readonly [S in keyof Sections]: {
-    readonly [K in keyof Sections[S]]: Sections[S][K] extends
-      SettingDefinition<infer T> ? T : never;
+    readonly [K in keyof Sections[S]]: Sections[S][K] extends SettingDefinition<infer T> ? T : never;
   };
 };
 
@@ -33,11 +32,7 @@ export function buildConfig(values: SettingValues): NodeConfig {
   const sections: object = Object.fromEntries(
     Object.entries(CONFIG_SECTIONS).map(([section, rows]) => [
       section,
-      Object.fromEntries(
-        Object.entries(rows).map((
-          [property, row],
-        ) => [property, values.get(row)]),
-      ),
+      Object.fromEntries(Object.entries(rows).map(([property, row]) => [property, values.get(row)])),
     ]),
   );
   const config = sections as TableValues;
@@ -46,28 +41,15 @@ export function buildConfig(values: SettingValues): NodeConfig {
     ...config,
     postgresql: {
       ...postgresql,
-      parameters: new Map(
-        [...values.free["postgresql.parameters"]].map((
-          [key, { text }],
-        ) => [key, text]),
-      ),
-      hba: [...values.free["postgresql.hba"]].map(([name, { text }]) => ({
-        name,
-        rule: text,
-      })),
+      parameters: new Map([...values.free["postgresql.parameters"]].map(([key, { text }]) => [key, text])),
+      hba: [...values.free["postgresql.hba"]].map(([name, { text }]) => ({ name, rule: text })),
     },
-    ...!postgresql.managed && {
-      bridge: { ...bridge, listen: null },
-      router: { ...router, readWrite: null, readOnly: null },
-    },
+    ...!postgresql.managed &&
+      { bridge: { ...bridge, listen: null }, router: { ...router, readWrite: null, readOnly: null } },
   };
 }
 
 /** Returns a setting's value from a configuration. */
-export function configValue(
-  config: NodeConfig,
-  section: SectionName,
-  property: string,
-): unknown {
+export function configValue(config: NodeConfig, section: SectionName, property: string): unknown {
   return Reflect.get(config[section], property);
 }

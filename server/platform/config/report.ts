@@ -18,26 +18,17 @@ const SECRET_NAME = /passphrase|secret|token|(^|[_.])password$/i;
 const SECRET_VALUE = /passw(or)?d\s*=/i;
 
 /** The entries of a section with arbitrary keys, verbatim. */
-function freeEntries(
-  { postgresql }: NodeConfig,
-  section: FreeSection["name"],
-): ReadonlyMap<string, string> {
+function freeEntries({ postgresql }: NodeConfig, section: FreeSection["name"]): ReadonlyMap<string, string> {
   return section === "postgresql.parameters"
     ? postgresql.parameters
     : new Map(postgresql.hba.map(({ name, rule }) => [name, rule]));
 }
 
 /** The texts of a configuration by section and key, in the order of the file. */
-function* textsOf(
-  config: NodeConfig,
-): Generator<{ section: string; key: string; text: string; isFree?: true }> {
+function* textsOf(config: NodeConfig): Generator<{ section: string; key: string; text: string; isFree?: true }> {
   for (const [section, settings] of SECTIONS) {
     for (const { property, row } of settings) {
-      yield {
-        section,
-        key: row.key,
-        text: row.type.format(configValue(config, section, property)),
-      };
+      yield { section, key: row.key, text: row.type.format(configValue(config, section, property)) };
     }
     for (const { name } of section === "postgresql" ? FREE_SECTIONS : []) {
       for (const [key, text] of freeEntries(config, name)) {
@@ -48,12 +39,10 @@ function* textsOf(
 }
 
 /** Puts the title of each section above its lines. */
-function underTitles(
-  rows: readonly { readonly section: string; readonly line: string }[],
-): string[] {
-  return [...Map.groupBy(rows, ({ section }) => section)].map((
-    [section, own],
-  ) => `[${section}]\n${own.map(({ line }) => line).join("")}`);
+function underTitles(rows: readonly { readonly section: string; readonly line: string }[]): string[] {
+  return [...Map.groupBy(rows, ({ section }) => section)].map(([section, own]) =>
+    `[${section}]\n${own.map(({ line }) => line).join("")}`
+  );
 }
 
 /**
@@ -61,33 +50,19 @@ function underTitles(
  * errors. For secrets only the paths are shown.
  */
 export function formatCheckReport(result: LoadConfigResult): string {
-  const warnings = result.warnings.map((warning) =>
-    `; warning: ${formatConfigProblem(warning)}\n`
-  ).join("");
+  const warnings = result.warnings.map((warning) => `; warning: ${formatConfigProblem(warning)}\n`).join("");
   if (!result.ok) {
-    const errors = result.errors.map((error) =>
-      `error: ${formatConfigProblem(error)}\n`
-    );
+    const errors = result.errors.map((error) => `error: ${formatConfigProblem(error)}\n`);
     const count = errors.length === 1 ? "1 error" : `${errors.length} errors`;
     return `${errors.join("")}${warnings}; ${count} in the configuration\n`;
   }
-  const rows = [...textsOf(result.config)].map(
-    ({ section, key, text, isFree }) => {
-      // A parameter (`primary_conninfo`) or a pg_hba line (`ldapbindpasswd`) may contain a password.
-      const isSecret = isFree &&
-        (SECRET_NAME.test(key) || SECRET_VALUE.test(text));
-      const shown = isSecret
-        ? `; ${key} is set and not shown`
-        : `${key} = ${quoteIniValue(text)}`.trimEnd();
-      const origin = result.sources.get(`${section}.${key}`);
-      return {
-        section,
-        line: `${shown.padEnd(ASSIGNMENT_WIDTH)} ; ${
-          origin ? formatOrigin(origin) : "default"
-        }\n`,
-      };
-    },
-  );
+  const rows = [...textsOf(result.config)].map(({ section, key, text, isFree }) => {
+    // A parameter (`primary_conninfo`) or a pg_hba line (`ldapbindpasswd`) may contain a password.
+    const isSecret = isFree && (SECRET_NAME.test(key) || SECRET_VALUE.test(text));
+    const shown = isSecret ? `; ${key} is set and not shown` : `${key} = ${quoteIniValue(text)}`.trimEnd();
+    const origin = result.sources.get(`${section}.${key}`);
+    return { section, line: `${shown.padEnd(ASSIGNMENT_WIDTH)} ; ${origin ? formatOrigin(origin) : "default"}\n` };
+  });
   return underTitles(rows).join("") + warnings;
 }
 
@@ -96,17 +71,12 @@ export function describeDefault({ row }: KnownSetting): string {
   if (row.derived !== undefined) return `default: ${row.derived}`;
   if (row.default === undefined) return "required";
   if (row.default === "") return "default: empty";
-  return `default: ${row.default}${
-    row.defaultIfThere === true ? " when it is there" : ""
-  }`;
+  return `default: ${row.default}${row.defaultIfThere === true ? " when it is there" : ""}`;
 }
 
 /** Writes the settings for the help of `pgraft serve`. */
 export function settingsHelp(): string {
-  const entry = (
-    section: string,
-    ...lines: string[]
-  ): { section: string; line: string } => ({
+  const entry = (section: string, ...lines: string[]): { section: string; line: string } => ({
     section,
     line: `  ${lines.join(`\n${HELP_INDENT}`)}\n`,
   });
@@ -121,27 +91,16 @@ export function settingsHelp(): string {
         `${row.key} in [${section}], ${variable}`,
       );
     }),
-    ...FREE_SECTIONS.map(({ name, help }) =>
-      entry(name, `--set ${name}.KEY=VALUE`, help)
-    ),
+    ...FREE_SECTIONS.map(({ name, help }) => entry(name, `--set ${name}.KEY=VALUE`, help)),
   ]).join("\n");
 }
 
 /** Lists the settings that differ between two configurations. Returns names only, because values may be secret. */
-export function changedSettings(
-  before: NodeConfig,
-  after: NodeConfig,
-): string[] {
+export function changedSettings(before: NodeConfig, after: NodeConfig): string[] {
   const byName = (config: NodeConfig): Map<string, string> =>
-    new Map(
-      textsOf(config).map((
-        { section, key, text },
-      ) => [`${section}.${key}`, text]),
-    );
+    new Map(textsOf(config).map(({ section, key, text }) => [`${section}.${key}`, text]));
   const [old, now] = [byName(before), byName(after)];
-  return [...new Set([...old.keys(), ...now.keys()])].filter((name) =>
-    old.get(name) !== now.get(name)
-  );
+  return [...new Set([...old.keys(), ...now.keys()])].filter((name) => old.get(name) !== now.get(name));
 }
 
 /** The texts of settings, by `section.key`. */
@@ -158,9 +117,7 @@ export function settingsOfFlags(args: readonly string[]): SettingTexts {
     throw new Error(errors.map(formatConfigProblem).join("; "));
   }
   if (configFile !== null) {
-    throw new Error(
-      "--config names a file to read: give --dir for the directory to write",
-    );
+    throw new Error("--config names a file to read: give --dir for the directory to write");
   }
   return Object.fromEntries(assignments.map(({ name, key, text }) => {
     const target = lookUpSettingName(name, key);
@@ -173,9 +130,7 @@ export function settingsOfFlags(args: readonly string[]): SettingTexts {
     if (target?.kind === "setting" && target.part === "whole") {
       return [target.setting.name, target.rewrite(text)];
     }
-    throw new Error(
-      `${name} cannot be written: use a name of pgraft serve --help`,
-    );
+    throw new Error(`${name} cannot be written: use a name of pgraft serve --help`);
   }));
 }
 
@@ -184,30 +139,20 @@ export function formatConfigFile(settings: SettingTexts): string {
   const known = KNOWN_SETTINGS.flatMap(({ name, section, row }) => {
     const text = settings[name];
     if (text === undefined) return [];
-    return {
-      section,
-      line: `# ${row.help}\n${row.key} = ${quoteIniValue(text)}\n`,
-    };
+    return { section, line: `# ${row.help}\n${row.key} = ${quoteIniValue(text)}\n` };
   });
   const free = Object.entries(settings).flatMap(([name, text]) => {
     const target = lookUpSettingName(name, name);
     if (target?.kind !== "free") return [];
-    return {
-      section: target.section.name,
-      line: `${target.key} = ${quoteIniValue(text)}\n`,
-    };
+    return { section: target.section.name, line: `${target.key} = ${quoteIniValue(text)}\n` };
   });
   return underTitles([...known, ...free]).join("\n");
 }
 
 /** Checks settings that are in no file yet. Opens no file. */
-export function loadSettingTexts(
-  settings: SettingTexts,
-): Promise<LoadConfigResult> {
+export function loadSettingTexts(settings: SettingTexts): Promise<LoadConfigResult> {
   return loadConfiguration({
-    args: Object.entries(settings).map(([name, text]) =>
-      `--set=${name}=${text}`
-    ),
+    args: Object.entries(settings).map(([name, text]) => `--set=${name}=${text}`),
     env: {},
     readFile: () => Promise.resolve(null),
   });

@@ -1,10 +1,5 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import {
-  configFrom,
-  loadFrom,
-  MINIMAL_ARGS,
-  TEST_FILE,
-} from "../../../tests/kits/server/config/config_kit.ts";
+import { configFrom, loadFrom, MINIMAL_ARGS, TEST_FILE } from "../../../tests/kits/server/config/config_kit.ts";
 import { formatCheckReport, settingsHelp } from "./report.ts";
 import { KNOWN_SETTINGS } from "./setting_names.ts";
 
@@ -31,8 +26,7 @@ const SOURCES = {
 };
 
 Deno.test("formatCheckReport() shows values with their sources, and no secret", async () => {
-  const report = formatCheckReport(await loadFrom(SOURCES))
-    .replaceAll(/ +;/g, " ;").replaceAll(TEST_FILE, "FILE");
+  const report = formatCheckReport(await loadFrom(SOURCES)).replaceAll(/ +;/g, " ;").replaceAll(TEST_FILE, "FILE");
   const lines = [
     "id = 1 ; --node-id",
     "name = node1 ; default, from node.id",
@@ -51,33 +45,21 @@ Deno.test("formatCheckReport() shows values with their sources, and no secret", 
 });
 
 Deno.test("formatCheckReport() writes a file that comes to the same configuration", async () => {
-  const sources = {
-    ...SOURCES,
-    files: { [TEST_FILE]: "[postgresql]\nsuperuser = 'a ; b'\n" },
-  };
+  const sources = { ...SOURCES, files: { [TEST_FILE]: "[postgresql]\nsuperuser = 'a ; b'\n" } };
   const report = formatCheckReport(await loadFrom(sources));
-  assertEquals(
-    await configFrom({ files: { [TEST_FILE]: report } }),
-    await configFrom(sources),
-  );
+  assertEquals(await configFrom({ files: { [TEST_FILE]: report } }), await configFrom(sources));
 });
 
 Deno.test("formatCheckReport() lists errors and warnings and counts the errors", async () => {
-  const one = await loadFrom({
-    args: [...MINIMAL_ARGS, "--log-level=loud", "--daemonize"],
-  });
+  const one = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--daemonize"] });
   assertEquals(
     formatCheckReport(one),
     'error: --log-level: log.level is "loud"; allowed: debug, info, warning, error, fatal\n' +
       "; warning: --daemonize: daemonize has no meaning here: pgraft runs in the foreground, and the service manager sets user, directory and limits\n" +
       "; 1 error in the configuration\n",
   );
-  const two = await loadFrom({
-    args: [...MINIMAL_ARGS, "--log-level=loud", "--log-format=x"],
-  });
-  assert(
-    formatCheckReport(two).endsWith("\n; 2 errors in the configuration\n"),
-  );
+  const two = await loadFrom({ args: [...MINIMAL_ARGS, "--log-level=loud", "--log-format=x"] });
+  assert(formatCheckReport(two).endsWith("\n; 2 errors in the configuration\n"));
 });
 
 Deno.test("settingsHelp() describes every setting with flag, variable and what is allowed", () => {

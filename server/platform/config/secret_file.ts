@@ -1,9 +1,4 @@
-import {
-  explainReadPermission,
-  messageOf,
-  nullIfMissing,
-  readFully,
-} from "../../../base/mod.ts";
+import { explainReadPermission, messageOf, nullIfMissing, readFully } from "../../../base/mod.ts";
 import { readTextAsRoot } from "../os/root_files.ts";
 
 /** The minimum length of a secret or token. */
@@ -22,9 +17,7 @@ const ROOTS_OTHERS_MODE = 0o037;
  * @throws {Error} When it cannot be read.
  */
 export async function readFileIfThere(path: string): Promise<string | null> {
-  return await nullIfMissing(
-    Deno.uid() === 0 ? readTextAsRoot(path) : Deno.readTextFile(path),
-  );
+  return await nullIfMissing(Deno.uid() === 0 ? readTextAsRoot(path) : Deno.readTextFile(path));
 }
 
 function checkFile(path: string, info: Deno.FileInfo): void {
@@ -33,9 +26,7 @@ function checkFile(path: string, info: Deno.FileInfo): void {
   const isRoots = info.uid === 0 && ownUid !== 0;
   if (info.uid !== ownUid && !isRoots) {
     throw new Error(
-      `The secret ${path} belongs to user ${info.uid}, who can change it; ${
-        explainReadPermission(path)
-      }`,
+      `The secret ${path} belongs to user ${info.uid}, who can change it; ${explainReadPermission(path)}`,
     );
   }
   const forbidden = isRoots ? ROOTS_OTHERS_MODE : OTHERS_MODE;
@@ -51,17 +42,12 @@ function checkFile(path: string, info: Deno.FileInfo): void {
 
 /** Explains why a file could not be opened. */
 export function whyUnreadable(path: string, error: unknown): string {
-  return error instanceof Deno.errors.PermissionDenied
-    ? explainReadPermission(path)
-    : messageOf(error);
+  return error instanceof Deno.errors.PermissionDenied ? explainReadPermission(path) : messageOf(error);
 }
 
 async function openSecret(path: string): Promise<Deno.FsFile> {
   return await Deno.open(path).catch((cause) => {
-    throw new Error(
-      `The secret ${path} cannot be read: ${whyUnreadable(path, cause)}`,
-      { cause },
-    );
+    throw new Error(`The secret ${path} cannot be read: ${whyUnreadable(path, cause)}`, { cause });
   });
 }
 
@@ -77,9 +63,7 @@ async function readPrivate(path: string): Promise<string> {
   const buffer = new Uint8Array(MAX_SECRET_BYTES + 1);
   const size = await readFully(file, buffer);
   if (size > MAX_SECRET_BYTES) {
-    throw new Error(
-      `The secret ${path} is larger than ${MAX_SECRET_BYTES} bytes`,
-    );
+    throw new Error(`The secret ${path} is larger than ${MAX_SECRET_BYTES} bytes`);
   }
   const text = new TextDecoder().decode(buffer.subarray(0, size));
   if (text.trim() === "") throw new Error(`The secret ${path} is empty`);

@@ -1,14 +1,8 @@
 import { assertEquals } from "@std/assert";
 import { messageOf } from "../../../base/mod.ts";
-import {
-  readFileIfThere,
-  readPasswordFile,
-  readSecretFile,
-} from "./secret_file.ts";
+import { readFileIfThere, readPasswordFile, readSecretFile } from "./secret_file.ts";
 
-async function withDirectory(
-  run: (directory: string) => Promise<void>,
-): Promise<void> {
+async function withDirectory(run: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir();
   try {
     await run(directory);
@@ -39,21 +33,9 @@ const CONTENTS: readonly (readonly [string, number, string])[] = [
     0o600,
     "The secret FILE is shorter than 16 characters; make one with openssl rand -hex 32",
   ],
-  [
-    SECRET,
-    0o640,
-    "The secret FILE has mode 640, so others than its owner can use it; run chmod 600 FILE",
-  ],
-  [
-    SECRET,
-    0o604,
-    "The secret FILE has mode 604, so others than its owner can use it; run chmod 600 FILE",
-  ],
-  [
-    SECRET,
-    0o620,
-    "The secret FILE has mode 620, so others than its owner can use it; run chmod 600 FILE",
-  ],
+  [SECRET, 0o640, "The secret FILE has mode 640, so others than its owner can use it; run chmod 600 FILE"],
+  [SECRET, 0o604, "The secret FILE has mode 604, so others than its owner can use it; run chmod 600 FILE"],
+  [SECRET, 0o620, "The secret FILE has mode 620, so others than its owner can use it; run chmod 600 FILE"],
 ];
 
 Deno.test({
@@ -73,16 +55,9 @@ Deno.test({
 Deno.test("readSecretFile() refuses a directory and a file that is not there", () =>
   withDirectory(async (directory) => {
     await Deno.mkdir(`${directory}/d`, { mode: 0o700 });
-    assertEquals(
-      await outcomeOf(`${directory}/d`),
-      "The secret FILE is no regular file",
-    );
+    assertEquals(await outcomeOf(`${directory}/d`), "The secret FILE is no regular file");
     const missing = await outcomeOf(`${directory}/missing`);
-    assertEquals(
-      missing.startsWith("The secret FILE cannot be read: No such file"),
-      true,
-      missing,
-    );
+    assertEquals(missing.startsWith("The secret FILE cannot be read: No such file"), true, missing);
   }));
 
 Deno.test("readFileIfThere() tells a missing file from one that cannot be read", () =>
@@ -90,10 +65,7 @@ Deno.test("readFileIfThere() tells a missing file from one that cannot be read",
     await Deno.writeTextFile(`${directory}/f`, "text");
     assertEquals(await readFileIfThere(`${directory}/f`), "text");
     assertEquals(await readFileIfThere(`${directory}/none`), null);
-    const failed = await readFileIfThere(directory).then(
-      () => false,
-      () => true,
-    );
+    const failed = await readFileIfThere(directory).then(() => false, () => true);
     assertEquals(failed, true);
   }));
 
@@ -105,18 +77,12 @@ Deno.test("readPasswordFile() takes one line as it is, and no open file", () =>
       [" p w \r\n", 0o600, " p w "],
       ["\n", 0o600, "The secret FILE is empty"],
       ["a\nb\n", 0o600, "The secret FILE has more than one line"],
-      [
-        "pw",
-        0o644,
-        "The secret FILE has mode 644, so others than its owner can use it; run chmod 600 FILE",
-      ],
+      ["pw", 0o644, "The secret FILE has mode 644, so others than its owner can use it; run chmod 600 FILE"],
     ];
     for (const [content, mode, outcome] of cases) {
       await Deno.writeTextFile(path, content);
       await Deno.chmod(path, mode);
-      const said = await readPasswordFile(path).catch((error) =>
-        messageOf(error).replaceAll(path, "FILE")
-      );
+      const said = await readPasswordFile(path).catch((error) => messageOf(error).replaceAll(path, "FILE"));
       assertEquals(said, outcome);
     }
   }));

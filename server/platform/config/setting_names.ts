@@ -1,8 +1,4 @@
-import {
-  editDistance,
-  maxSuggestionDistance,
-  present,
-} from "../../../base/mod.ts";
+import { editDistance, maxSuggestionDistance, present } from "../../../base/mod.ts";
 import { CONFIG_SECTIONS } from "./settings.ts";
 import type { SettingDefinition } from "./value_types.ts";
 
@@ -13,10 +9,7 @@ const ALIAS_PENALTY = 0.5;
 
 /** Keys of the programs that pgraft replaces, by the reason why each "has no meaning here". */
 const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
-  "pgraft uses no shared memory of PostgreSQL": [
-    "postgresql_shmem_key",
-    "postgresql_shmem_size",
-  ],
+  "pgraft uses no shared memory of PostgreSQL": ["postgresql_shmem_key", "postgresql_shmem_size"],
   "the members are those of cluster.members, later those of the Raft log": [
     "cluster_size",
     "cluster.max_nodes",
@@ -56,31 +49,29 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "auto_compaction_mode",
     "compaction_batch_limit",
   ],
-  "failure detection follows raft.heartbeat_interval and raft.election_timeout":
-    [
-      "pgraft.health_period_ms",
-      "pgraft.health_verbose",
-      "monitor_interval_ms",
-      "health_check_timeout_ms",
-      "health_check_interval",
-      "health_check_retries",
-      "failover_timeout_ms",
-      "recovery_timeout_ms",
-    ],
+  "failure detection follows raft.heartbeat_interval and raft.election_timeout": [
+    "pgraft.health_period_ms",
+    "pgraft.health_verbose",
+    "monitor_interval_ms",
+    "health_check_timeout_ms",
+    "health_check_interval",
+    "health_check_retries",
+    "failover_timeout_ms",
+    "recovery_timeout_ms",
+  ],
   "failover is on; pgraft ctl pause suspends it": [
     "auto_failover_enabled",
     "maintenance_mode_enabled",
     "maintenance_drain_timeout_ms",
     "maintenance_backup_before",
   ],
-  "the synchronous standbys follow from the members and cluster.synchronous_mode":
-    [
-      "sync_standby_names",
-      "num_sync_standbys",
-      "sync_timeout_ms",
-      "sync_replication_timeout_ms",
-      "enforce_sync_standbys",
-    ],
+  "the synchronous standbys follow from the members and cluster.synchronous_mode": [
+    "sync_standby_names",
+    "num_sync_standbys",
+    "sync_timeout_ms",
+    "sync_replication_timeout_ms",
+    "enforce_sync_standbys",
+  ],
   "metrics are always served, at /metrics of api.listen": [
     "pgraft.metrics_enabled",
     "pgraft.metrics_port",
@@ -121,14 +112,13 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "cipher_suites",
     "pgraft.tls_enabled",
   ],
-  "peers know each other by cluster.secret_file, and with raft.tls_cert by their certificates":
-    [
-      "client_cert_file",
-      "client_key_file",
-      "peer_client_cert_auth",
-      "peer_cert_allowed_cn",
-      "peer_cert_allowed_hostname",
-    ],
+  "peers know each other by cluster.secret_file, and with raft.tls_cert by their certificates": [
+    "client_cert_file",
+    "client_key_file",
+    "peer_client_cert_auth",
+    "peer_cert_allowed_cn",
+    "peer_cert_allowed_hostname",
+  ],
   "PostgreSQL's ssl_* parameters belong in [postgresql.parameters]": [
     "ssl_cert_file",
     "ssl_key_file",
@@ -146,52 +136,52 @@ const IGNORED_KEYS: Readonly<Record<string, readonly string[]>> = {
     "ldap_bindpasswd",
     "pam_service",
   ],
-  "pgraft uses the database postgres, and passwords do not belong into this file":
-    [
-      "database_name",
-      "database_password",
-      "postgresql_password",
-      "postgresql.database",
-      "postgresql.password",
-      "replication_user",
-      "db_host",
-      "db_name",
-      "db_password",
-    ],
-  "pgraft logs to standard error or to log.file, and leaves rotation to logrotate":
-    [
-      "log_to_syslog",
-      "log_to_console",
-      "log_rotation_*",
-      "log_max_size",
-      "log_max_files",
-      "log_compress",
-      "log_outputs",
-      "log_package_levels",
-      "postgresql_log_dir",
-      "audit_log_enabled",
-      "audit_log_file",
-      "debug_mode",
-      "profiling",
-    ],
-  "pgraft runs in the foreground, and the service manager sets user, directory and limits":
-    [
-      "pid_file",
-      "daemonize",
-      "daemon_user",
-      "daemon_group",
-      "working_directory",
-      "memory_limit_mb",
-      "cpu_limit_percent",
-    ],
+  "pgraft uses the database postgres, and passwords do not belong into this file": [
+    "database_name",
+    "database_password",
+    "postgresql_password",
+    "postgresql.database",
+    "postgresql.password",
+    "replication_user",
+    "db_host",
+    "db_name",
+    "db_password",
+  ],
+  "pgraft logs to standard error or to log.file, and leaves rotation to logrotate": [
+    "log_to_syslog",
+    "log_to_console",
+    "log_rotation_*",
+    "log_max_size",
+    "log_max_files",
+    "log_compress",
+    "log_outputs",
+    "log_package_levels",
+    "postgresql_log_dir",
+    "audit_log_enabled",
+    "audit_log_file",
+    "debug_mode",
+    "profiling",
+  ],
+  "pgraft runs in the foreground, and the service manager sets user, directory and limits": [
+    "pid_file",
+    "daemonize",
+    "daemon_user",
+    "daemon_group",
+    "working_directory",
+    "memory_limit_mb",
+    "cpu_limit_percent",
+  ],
   "backups are not part of a node's configuration": [
     "backup_tool",
     "backup_repository",
     "backup_retention_days",
     "backup_compression",
   ],
-  "members are written in one line, cluster.members = 1@host:port, 2@host:port":
-    ["node_*_hostname", "node_*_port", "node_*_role"],
+  "members are written in one line, cluster.members = 1@host:port, 2@host:port": [
+    "node_*_hostname",
+    "node_*_port",
+    "node_*_role",
+  ],
 };
 
 /** Every setting, in the order of the file. */
@@ -201,17 +191,12 @@ export const KNOWN_SETTINGS: readonly KnownSetting[] = listSettings();
 export const FREE_SECTIONS: readonly FreeSection[] = [
   {
     name: "postgresql.parameters",
-    help:
-      "PostgreSQL's own parameters; used at bootstrap only, after which the replicated values apply",
+    help: "PostgreSQL's own parameters; used at bootstrap only, after which the replicated values apply",
     validate: (key) =>
       /^[A-Za-z_][A-Za-z0-9_$]*(\.[A-Za-z_][A-Za-z0-9_$]*)*$/.test(key)
         ? null
         : "is no parameter's name; allowed: letters, digits, _ and $, with dots between parts",
-    aliases: [
-      "replication.wal_level",
-      "replication.max_wal_senders",
-      "replication.max_replication_slots",
-    ],
+    aliases: ["replication.wal_level", "replication.max_wal_senders", "replication.max_replication_slots"],
   },
   {
     name: "postgresql.hba",
@@ -223,20 +208,11 @@ export const FREE_SECTIONS: readonly FreeSection[] = [
 ];
 
 /** Every name with its target, settings first. `*` in a name is a wildcard. */
-export const ALL_SETTING_NAMES: readonly (readonly [string, NameTarget])[] = [
-  ...listTargets(),
-];
+export const ALL_SETTING_NAMES: readonly (readonly [string, NameTarget])[] = [...listTargets()];
 
 const TARGETS: ReadonlyMap<string, NameTarget> = new Map(ALL_SETTING_NAMES);
 
-const HBA_KINDS = [
-  "local",
-  "host",
-  "hostssl",
-  "hostnossl",
-  "hostgssenc",
-  "hostnogssenc",
-];
+const HBA_KINDS = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
 
 /** The prefix of a pg_hba rule's name among the settings of the cluster's configuration. */
 export const HBA_PREFIX = "hba.";
@@ -272,49 +248,28 @@ export type NameTarget =
     readonly part: ValuePart;
     readonly rewrite: (text: string) => string;
   }
-  | {
-    readonly kind: "free";
-    readonly section: FreeSection;
-    readonly key: string;
-  }
+  | { readonly kind: "free"; readonly section: FreeSection; readonly key: string }
   | { readonly kind: "inert"; readonly reason: string };
 
 function listSettings(): KnownSetting[] {
   return (Object.keys(CONFIG_SECTIONS) as SectionName[]).flatMap((section) =>
-    Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(
-      ([property, row]) => {
-        const name = `${section}.${row.key}`;
-        return {
-          section,
-          property,
-          row,
-          name,
-          flag: `--${name.replaceAll(/[._]/g, "-")}`,
-          variable: variableOf(name),
-        };
-      },
-    )
+    Object.entries<SettingDefinition<unknown>>(CONFIG_SECTIONS[section]).map(([property, row]) => {
+      const name = `${section}.${row.key}`;
+      return { section, property, row, name, flag: `--${name.replaceAll(/[._]/g, "-")}`, variable: variableOf(name) };
+    })
   );
 }
 
 function variableOf(name: string): string {
-  return VARIABLE_PREFIX +
-    name.replace(/^pgraft\./, "").replaceAll(".", "_").toUpperCase();
+  return VARIABLE_PREFIX + name.replace(/^pgraft\./, "").replaceAll(".", "_").toUpperCase();
 }
 
 function* listTargets(): Generator<[string, NameTarget]> {
   for (const setting of KNOWN_SETTINGS) {
     const { aliases = [], parts } = setting.row;
-    const whole: NameTarget = {
-      kind: "setting",
-      setting,
-      part: "whole",
-      rewrite: (text) => text,
-    };
+    const whole: NameTarget = { kind: "setting", setting, part: "whole", rewrite: (text) => text };
     for (const alias of [setting.name, ...aliases]) {
-      yield typeof alias === "string"
-        ? [alias, whole]
-        : [alias.name, { ...whole, rewrite: alias.rewrite }];
+      yield typeof alias === "string" ? [alias, whole] : [alias.name, { ...whole, rewrite: alias.rewrite }];
     }
     for (const part of ["host", "port"] as const) {
       for (const name of parts?.[part] ?? []) yield [name, { ...whole, part }];
@@ -330,9 +285,10 @@ function* listTargets(): Generator<[string, NameTarget]> {
   }
 }
 
-const PATTERNS = ALL_SETTING_NAMES.filter(([name]) => name.includes("*")).map((
-  [name, target],
-) => ({ pattern: new RegExp(`^${name.replace("*", "[a-z0-9_]+")}$`), target }));
+const PATTERNS = ALL_SETTING_NAMES.filter(([name]) => name.includes("*")).map(([name, target]) => ({
+  pattern: new RegExp(`^${name.replace("*", "[a-z0-9_]+")}$`),
+  target,
+}));
 
 /** The first name in the list wins, so a setting's name takes precedence over a later alias. */
 const VARIABLES: ReadonlyMap<string, string> = new Map(
@@ -351,10 +307,7 @@ function lookUpFree(name: string): NameTarget | null {
 }
 
 /** Resolves a name or alias. */
-export function lookUpSettingName(
-  name: string,
-  key: string,
-): NameTarget | null {
+export function lookUpSettingName(name: string, key: string): NameTarget | null {
   return TARGETS.get(name) ?? lookUpFree(name) ?? TARGETS.get(key) ??
     PATTERNS.find(({ pattern }) => pattern.test(key))?.target ?? null;
 }
@@ -398,10 +351,7 @@ export function keyOfSetting(name: string): string {
 
 /** Returns the `section.key` of a row. */
 export function settingName(row: SettingDefinition<unknown>): string {
-  return present(
-    KNOWN_SETTINGS.find((setting) => setting.row === row),
-    `setting ${row.key}`,
-  ).name;
+  return present(KNOWN_SETTINGS.find((setting) => setting.row === row), `setting ${row.key}`).name;
 }
 
 /** A section with arbitrary keys, and the aliases that map into it. */
@@ -418,11 +368,8 @@ export function hbaAsSettings<T>(
   rules: readonly { readonly name: string; readonly rule: T }[],
 ): Record<string, T | string> {
   return {
-    ...Object.fromEntries(
-      rules.map(({ name, rule }) => [HBA_PREFIX + name, rule]),
-    ),
-    ...rules.length > 1 &&
-      { [HBA_ORDER]: rules.map(({ name }) => name).join(",") },
+    ...Object.fromEntries(rules.map(({ name, rule }) => [HBA_PREFIX + name, rule])),
+    ...rules.length > 1 && { [HBA_ORDER]: rules.map(({ name }) => name).join(",") },
   };
 }
 
@@ -434,7 +381,5 @@ export function whyNoHbaRule(rule: string): string | null {
   // No more than the first word is shown: a rule may hold a password further on.
   const first = rule.split(/\s+/, 1)[0] ?? "";
   if (HBA_KINDS.includes(first)) return null;
-  return `begins with ${JSON.stringify(first)}; allowed: ${
-    HBA_KINDS.join(", ")
-  }`;
+  return `begins with ${JSON.stringify(first)}; allowed: ${HBA_KINDS.join(", ")}`;
 }

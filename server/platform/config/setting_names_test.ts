@@ -21,10 +21,7 @@ Deno.test("no two settings share a name, a flag, a variable or an alias", () => 
   const repeated = names.filter((name, index) => names.indexOf(name) !== index);
   assertEquals(repeated, []);
   for (const property of ["flag", "variable"] as const) {
-    assertEquals(
-      new Set(KNOWN_SETTINGS.map((known) => known[property])).size,
-      KNOWN_SETTINGS.length,
-    );
+    assertEquals(new Set(KNOWN_SETTINGS.map((known) => known[property])).size, KNOWN_SETTINGS.length);
   }
 });
 
@@ -46,9 +43,7 @@ Deno.test("every setting has a help of one line and either a default or a reason
 });
 
 Deno.test("flags and variables follow from section and key", () => {
-  const setting = KNOWN_SETTINGS.find(({ name }) =>
-    name === "postgresql.data_dir"
-  );
+  const setting = KNOWN_SETTINGS.find(({ name }) => name === "postgresql.data_dir");
   assertEquals(setting?.flag, "--postgresql-data-dir");
   assertEquals(setting?.variable, "PGRAFT_POSTGRESQL_DATA_DIR");
 });
@@ -64,41 +59,21 @@ Deno.test("lookUpSettingName() finds settings by their own and their other names
     ["cluster.data_directory", "data_directory", "postgresql.data_dir"],
     ["cluster.log_level", "log_level", "log.level"],
     ["cluster.data_dir", "data_dir", "node.data_dir"],
-    [
-      "replication.max_wal_senders",
-      "max_wal_senders",
-      "postgresql.parameters:max_wal_senders",
-    ],
-    [
-      "global.raft_heartbeat_interval",
-      "raft_heartbeat_interval",
-      "raft.heartbeat_interval",
-    ],
-    [
-      "pgraft.heartbeat_interval",
-      "heartbeat_interval",
-      "raft.heartbeat_interval",
-    ],
+    ["replication.max_wal_senders", "max_wal_senders", "postgresql.parameters:max_wal_senders"],
+    ["global.raft_heartbeat_interval", "raft_heartbeat_interval", "raft.heartbeat_interval"],
+    ["pgraft.heartbeat_interval", "heartbeat_interval", "raft.heartbeat_interval"],
     ["pgraft.snapshot_count", "snapshot_count", "raft.snapshot_distance"],
     ["raft_peer_addresses", "raft_peer_addresses", "cluster.members"],
     ["raft_bind_address", "raft_bind_address", "raft.listen host"],
     ["http_port", "http_port", "api.listen port"],
     ["postgresql.port", "port", "postgresql.listen port"],
-    [
-      "postgresql.parameters.work_mem",
-      "work_mem",
-      "postgresql.parameters:work_mem",
-    ],
+    ["postgresql.parameters.work_mem", "work_mem", "postgresql.parameters:work_mem"],
     [
       "postgresql.parameters.auto_explain.log_min_duration",
       "log_min_duration",
       "postgresql.parameters:auto_explain.log_min_duration",
     ],
-    [
-      "postgresql.parameters.pgraft.election_timeout",
-      "election_timeout",
-      "raft.election_timeout",
-    ],
+    ["postgresql.parameters.pgraft.election_timeout", "election_timeout", "raft.election_timeout"],
     ["postgresql.hba.node_id", "node_id", "postgresql.hba:node_id"],
     ["postgresql_shmem_size", "postgresql_shmem_size", "inert"],
     ["node_2_hostname", "node_2_hostname", "inert"],
@@ -126,11 +101,7 @@ Deno.test("nameOfVariable() finds settings, older names and free keys", () => {
     PGRAFT_NODE_IDD: "unknown",
   };
   for (const [variable, expected] of Object.entries(table)) {
-    assertEquals(
-      targetOf(nameOfVariable(variable) ?? "no such name"),
-      expected,
-      variable,
-    );
+    assertEquals(targetOf(nameOfVariable(variable) ?? "no such name"), expected, variable);
   }
 });
 

@@ -43,16 +43,14 @@ export const NODE_SETTINGS = {
     key: "data_dir",
     type: PATH_TYPE,
     default: "/var/lib/pgraft",
-    help:
-      "The directory of the Raft log and of everything else that pgraft keeps",
+    help: "The directory of the Raft log and of everything else that pgraft keeps",
     aliases: ["cluster.data_dir", "raft_data_dir", "pgraft.data_dir"],
   }),
   nice: defineSetting({
     key: "nice",
     type: integerType(NICE_RANGE),
     default: "-19",
-    help:
-      "The nice(1) value of pgraft, if it is permitted to set it; PostgreSQL does not inherit it",
+    help: "The nice(1) value of pgraft, if it is permitted to set it; PostgreSQL does not inherit it",
   }),
 };
 
@@ -76,8 +74,7 @@ export const CLUSTER_SETTINGS = {
     key: "members",
     type: MEMBERS_TYPE,
     default: "",
-    help:
-      "The members that found the cluster, this node among them, the same on all of them",
+    help: "The members that found the cluster, this node among them, the same on all of them",
     aliases: [
       "raft_peer_addresses",
       "node_endpoints",
@@ -90,22 +87,19 @@ export const CLUSTER_SETTINGS = {
     key: "join",
     type: PEERS_TYPE,
     default: "",
-    help:
-      "Peers of a running cluster that this node joins, in place of members",
+    help: "Peers of a running cluster that this node joins, in place of members",
   }),
   adopt: defineSetting({
     key: "adopt",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether bootstrap adopts a member's existing database; the same on all initial members",
+    help: "Whether bootstrap adopts a member's existing database; the same on all initial members",
   }),
   bootstrapFile: defineSetting({
     key: "bootstrap_file",
     type: optionalType(PATH_TYPE, "none"),
     default: "",
-    help:
-      "A file without which this node does not bootstrap a cluster alone; it deletes the file afterwards",
+    help: "A file without which this node does not bootstrap a cluster alone; it deletes the file afterwards",
   }),
   secretFile: defineSetting({
     key: "secret_file",
@@ -120,8 +114,7 @@ export const CLUSTER_SETTINGS = {
     key: "synchronous_mode",
     type: enumSettingType(["quorum", "strict", "off"]),
     default: "quorum",
-    help:
-      "How standbys must confirm a commit; used at bootstrap only, after which the replicated value applies",
+    help: "How standbys must confirm a commit; used at bootstrap only, after which the replicated value applies",
     aliases: [{ name: "synchronous_replication", rewrite: modeFromBoolean }],
   }),
   maximumLagBytes: defineSetting({
@@ -162,52 +155,30 @@ export const RAFT_SETTINGS = {
     type: ADDRESS_TYPE,
     default: "0.0.0.0:7400",
     help: "Where this node listens for its peers",
-    aliases: [
-      "raft.listen_addr",
-      { name: "pgraft.listen_peer_urls", rewrite: addressFromUrl },
-    ],
-    parts: {
-      host: ["raft_bind_address", "pgraft.listen_address"],
-      port: ["raft_port", "rale_port", "pgraft_port"],
-    },
+    aliases: ["raft.listen_addr", { name: "pgraft.listen_peer_urls", rewrite: addressFromUrl }],
+    parts: { host: ["raft_bind_address", "pgraft.listen_address"], port: ["raft_port", "rale_port", "pgraft_port"] },
   }),
   advertise: defineSetting({
     key: "advertise",
     type: ADDRESS_TYPE,
     derived: "this node's address in cluster.members, else raft.listen",
     help: "Where peers reach this node",
-    aliases: [
-      { name: "pgraft.initial_advertise_peer_urls", rewrite: addressFromUrl },
-    ],
-    parts: {
-      host: ["hostname", "pgraft.address", "pgraft.node_ip"],
-      port: ["pgraft.port"],
-    },
+    aliases: [{ name: "pgraft.initial_advertise_peer_urls", rewrite: addressFromUrl }],
+    parts: { host: ["hostname", "pgraft.address", "pgraft.node_ip"], port: ["pgraft.port"] },
   }),
   heartbeatIntervalMs: defineSetting({
     key: "heartbeat_interval",
     type: durationType({ min: 10, max: MINUTE_MS }, "ms"),
     default: "100ms",
     help: "The interval between the leader's heartbeats",
-    aliases: [
-      "heartbeat_interval",
-      "heartbeat_interval_ms",
-      "raft_heartbeat_interval",
-      "pgraft.heartbeat_interval",
-    ],
+    aliases: ["heartbeat_interval", "heartbeat_interval_ms", "raft_heartbeat_interval", "pgraft.heartbeat_interval"],
   }),
   electionTimeoutMs: defineSetting({
     key: "election_timeout",
     type: durationType({ min: 100, max: 5 * MINUTE_MS }, "ms"),
     default: "1s",
-    help:
-      "How long a leader may be silent before another is elected, at least 3 heartbeats",
-    aliases: [
-      "election_timeout",
-      "election_timeout_ms",
-      "raft_election_timeout",
-      "pgraft.election_timeout",
-    ],
+    help: "How long a leader may be silent before another is elected, at least 3 heartbeats",
+    aliases: ["election_timeout", "election_timeout_ms", "raft_election_timeout", "pgraft.election_timeout"],
   }),
   snapshotDistance: defineSetting({
     key: "snapshot_distance",
@@ -227,25 +198,19 @@ export const RAFT_SETTINGS = {
     type: byteSizeType({ min: KB, max: 64 * MB }),
     default: "1MB",
     help: "The largest entry that the replicated log takes",
-    aliases: [
-      "max_entry_size",
-      "max_request_bytes",
-      "pgraft.max_request_bytes",
-    ],
+    aliases: ["max_entry_size", "max_request_bytes", "pgraft.max_request_bytes"],
   }),
   autoTls: defineSetting({
     key: "auto_tls",
     type: BOOLEAN_TYPE,
     derived: "true unless raft.advertise is on loopback",
-    help:
-      "Whether a node without tls_cert makes its own, with an authority that follows from the cluster's secret",
+    help: "Whether a node without tls_cert makes its own, with an authority that follows from the cluster's secret",
   }),
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "no TLS"),
     default: "",
-    help:
-      "The certificate chain for mutual TLS with peers, PEM; all peer traffic then uses TLS",
+    help: "The certificate chain for mutual TLS with peers, PEM; all peer traffic then uses TLS",
     aliases: ["peer_cert_file", "pgraft.peer_cert_file"],
   }),
   tlsKey: defineSetting({
@@ -268,8 +233,7 @@ export const RAFT_SETTINGS = {
     type: optionalType(PATH_TYPE, "none"),
     default: "",
     leadsToSecret: true,
-    help:
-      "The P-256 key of an authority in tls_ca, PEM; the node then issues and renews tls_cert itself",
+    help: "The P-256 key of an authority in tls_ca, PEM; the node then issues and renews tls_cert itself",
   }),
   tlsNames: defineSetting({
     key: "tls_names",
@@ -282,8 +246,7 @@ export const RAFT_SETTINGS = {
     key: "tls_optional",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether plaintext peer connections are allowed too, while a running cluster migrates to TLS",
+    help: "Whether plaintext peer connections are allowed too, while a running cluster migrates to TLS",
   }),
 };
 
@@ -300,20 +263,15 @@ export const API_SETTINGS = {
   advertise: defineSetting({
     key: "advertise",
     type: ADDRESS_TYPE,
-    derived:
-      "api.listen; the host of raft.advertise where that is every interface",
+    derived: "api.listen; the host of raft.advertise where that is every interface",
     help: "Where other nodes and pgraft ctl reach this node's HTTP interface",
-    aliases: [{
-      name: "pgraft.advertise_client_urls",
-      rewrite: addressFromUrl,
-    }],
+    aliases: [{ name: "pgraft.advertise_client_urls", rewrite: addressFromUrl }],
   }),
   socket: defineSetting({
     key: "socket",
     type: PATH_TYPE,
     derived: "api.sock in node.data_dir",
-    help:
-      "The unix socket of the same interface, whose owner may do everything without a token",
+    help: "The unix socket of the same interface, whose owner may do everything without a token",
   }),
   socketGroup: defineSetting({
     key: "socket_group",
@@ -325,8 +283,7 @@ export const API_SETTINGS = {
     key: "trust_loopback",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether every program on this machine may operate the cluster without a token: for trials only",
+    help: "Whether every program on this machine may operate the cluster without a token: for trials only",
   }),
   tokenFile: defineSetting({
     key: "token_file",
@@ -359,22 +316,19 @@ export const API_SETTINGS = {
     key: "open_patroni_status",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether anybody may read /patroni, /cluster and /history without a token",
+    help: "Whether anybody may read /patroni, /cluster and /history without a token",
   }),
   autoTls: defineSetting({
     key: "auto_tls",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether the HTTP interface, without tls_cert, uses the certificate of [raft]",
+    help: "Whether the HTTP interface, without tls_cert, uses the certificate of [raft]",
   }),
   tlsCert: defineSetting({
     key: "tls_cert",
     type: optionalType(PATH_TYPE, "plain HTTP"),
     default: "",
-    help:
-      "The certificate chain of the HTTP interface, PEM; it answers HTTPS only then",
+    help: "The certificate chain of the HTTP interface, PEM; it answers HTTPS only then",
     aliases: ["cert_file", "tls_cert_file", "pgraft.cert_file"],
   }),
   tlsKey: defineSetting({
@@ -389,16 +343,14 @@ export const API_SETTINGS = {
     key: "tls_ca",
     type: optionalType(PATH_TYPE, "not checked"),
     default: "",
-    help:
-      "The authorities that sign the certificates of HTTP interfaces and of their callers, PEM",
+    help: "The authorities that sign the certificates of HTTP interfaces and of their callers, PEM",
     aliases: ["trusted_ca_file", "tls_ca_file", "pgraft.trusted_ca_file"],
   }),
   tlsVerifyClients: defineSetting({
     key: "tls_verify_clients",
     type: BOOLEAN_TYPE,
     default: "false",
-    help:
-      "Whether callers must show a certificate that an authority of tls_ca has signed",
+    help: "Whether callers must show a certificate that an authority of tls_ca has signed",
     aliases: ["client_cert_auth", "pgraft.client_cert_auth"],
   }),
 };
@@ -409,15 +361,13 @@ export const BRIDGE_SETTINGS = {
     key: "create_extension",
     type: BOOLEAN_TYPE,
     default: "true",
-    help:
-      "Whether the extension pgraft is created and upgraded automatically in the database postgres",
+    help: "Whether the extension pgraft is created and upgraded automatically in the database postgres",
   }),
   listen: defineSetting({
     key: "listen",
     type: optionalType(ADDRESS_TYPE, "off"),
     default: "",
-    help:
-      "Where psql may call the functions of this node over TCP, with a token of the HTTP interface as password",
+    help: "Where psql may call the functions of this node over TCP, with a token of the HTTP interface as password",
   }),
 };
 
@@ -448,8 +398,7 @@ export const LOG_SETTINGS = {
     key: "file",
     type: optionalType(PATH_TYPE, "standard error"),
     default: "",
-    help:
-      "The file to append the log to; SIGHUP opens it again after a rotation",
+    help: "The file to append the log to; SIGHUP opens it again after a rotation",
     aliases: ["log_file"],
   }),
   audit: defineSetting({

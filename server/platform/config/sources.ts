@@ -20,11 +20,7 @@ export const DEFAULT_CONFIG_FILE = "/etc/pgraft/pgraft.conf";
 const MAX_FILE_LENGTH = 1024 * 1024;
 
 /** Every flag of the configuration, by its own name. */
-export const SETTING_FLAG_NAMES: readonly string[] = [
-  "--config",
-  "--set",
-  ...KNOWN_SETTINGS.map(({ flag }) => flag),
-];
+export const SETTING_FLAG_NAMES: readonly string[] = ["--config", "--set", ...KNOWN_SETTINGS.map(({ flag }) => flag)];
 
 const SHORT_FLAGS: ReadonlyMap<string, string> = new Map([
   ["-c", "--config"],
@@ -108,22 +104,15 @@ export async function readFileLayer(
 ): Promise<ConfigLayer> {
   const path = named ?? defaultFile;
   const at = (line: number): SettingOrigin => ({ kind: "file", path, line });
-  const failed = (message: string): ConfigLayer => ({
-    assignments: [],
-    errors: [{ origin: at(0), message }],
-  });
+  const failed = (message: string): ConfigLayer => ({ assignments: [], errors: [{ origin: at(0), message }] });
   let text: string | null;
   try {
     text = await readFile(path);
   } catch (error) {
-    return failed(
-      `The configuration cannot be read: ${whyUnreadable(path, error)}`,
-    );
+    return failed(`The configuration cannot be read: ${whyUnreadable(path, error)}`);
   }
   if (text === null) {
-    return named === null
-      ? { assignments: [] }
-      : failed("There is no such file");
+    return named === null ? { assignments: [] } : failed("There is no such file");
   }
   if (text.length > MAX_FILE_LENGTH) {
     return failed("The file is over 1 MB, too large for a configuration");
@@ -149,101 +138,62 @@ export function readEnvironmentLayer(env: Environment): ConfigLayer {
   const warnings: ConfigProblem[] = [];
   for (const variable of Object.keys(env).sort()) {
     const text = env[variable];
-    if (
-      !text || !variable.startsWith(VARIABLE_PREFIX) ||
-      variable === CONFIG_FILE_VARIABLE
-    ) continue;
+    if (!text || !variable.startsWith(VARIABLE_PREFIX) || variable === CONFIG_FILE_VARIABLE) continue;
     const origin = { kind: "environment", variable } as const;
     const name = nameOfVariable(variable);
     if (name !== null) {
       assignments.push({ name, key: name, text: text.trim(), origin });
       continue;
     }
-    const meant = findNearestWord(variable, [
-      CONFIG_FILE_VARIABLE,
-      ...KNOWN_SETTINGS.map((one) => one.variable),
-    ]);
-    warnings.push({
-      origin,
-      message: `Nothing reads this environment variable${didYouMean(meant)}`,
-    });
+    const meant = findNearestWord(variable, [CONFIG_FILE_VARIABLE, ...KNOWN_SETTINGS.map((one) => one.variable)]);
+    warnings.push({ origin, message: `Nothing reads this environment variable${didYouMean(meant)}` });
   }
   return { assignments, warnings };
 }
 
 /** The setting or ignored key that a flag stands for. */
-function lookUpFlag(
-  written: string,
-): { flag: string; name: string; target: NameTarget | null } {
+function lookUpFlag(written: string): { flag: string; name: string; target: NameTarget | null } {
   const flag = SHORT_FLAGS.get(written) ?? written;
-  const name = KNOWN_SETTINGS.find((one) => one.flag === flag)?.name ??
-    flag.slice(2).replaceAll("-", "_");
+  const name = KNOWN_SETTINGS.find((one) => one.flag === flag)?.name ?? flag.slice(2).replaceAll("-", "_");
   return { flag, name, target: lookUpSettingName(name, name) };
 }
 
 /** A boolean flag takes only a boolean. An unknown flag takes the next word, which is most likely no second mistake. */
 function takesValue(flag: string, next?: string): boolean {
   const { target } = lookUpFlag(flag);
-  return target?.kind !== "setting" ||
-    target.setting.row.type !== BOOLEAN_TYPE ||
-    BOOLEAN_TYPE.parse(next ?? "").ok;
+  return target?.kind !== "setting" || target.setting.row.type !== BOOLEAN_TYPE || BOOLEAN_TYPE.parse(next ?? "").ok;
 }
 
 /** Reads `--section-key VALUE`, `--set section.key=value` and `--config FILE`. A setting's aliases are flags too. */
-export function readFlagLayer(args: readonly string[]): ConfigLayer & {
-  readonly errors: readonly ConfigProblem[];
-  readonly configFile: string | null;
-} {
+export function readFlagLayer(
+  args: readonly string[],
+): ConfigLayer & { readonly errors: readonly ConfigProblem[]; readonly configFile: string | null } {
   const assignments: Assignment[] = [];
   const errors: ConfigProblem[] = [];
   let configFile: string | null = null;
-  const refuse = (flag: string, message: string): number =>
-    errors.push({ origin: { kind: "flag", flag }, message });
-  const assign = (
-    flag: string,
-    name: string,
-    text: string,
-    key = name,
-  ): number =>
-    assignments.push({
-      name,
-      key,
-      text: text.trim(),
-      origin: { kind: "flag", flag },
-    });
+  const refuse = (flag: string, message: string): number => errors.push({ origin: { kind: "flag", flag }, message });
+  const assign = (flag: string, name: string, text: string, key = name): number =>
+    assignments.push({ name, key, text: text.trim(), origin: { kind: "flag", flag } });
   for (const one of splitArguments(args, takesValue)) {
     const { flag, name, target } = lookUpFlag(one.flag ?? "");
     if (one.flag === null || !flag.startsWith("--")) {
-      refuse(
-        one.flag === null ? one.word : flag + (one.value ?? ""),
-        "No such argument is expected here",
-      );
+      refuse(one.flag === null ? one.word : flag + (one.value ?? ""), "No such argument is expected here");
     } else if (flag === "--config") {
       if (!one.value) refuse(flag, "A file is missing after it");
       else if ((configFile ??= one.value) !== one.value) {
         refuse(flag, `Both ${configFile} and ${one.value} are given`);
       }
     } else if (flag === "--set") {
-      const [, name, text = ""] =
-        /^([^=]+)=(.*)$/s.exec(one.value ?? "")?.map((part) => part.trim()) ??
-          [];
+      const [, name, text = ""] = /^([^=]+)=(.*)$/s.exec(one.value ?? "")?.map((part) => part.trim()) ?? [];
       if (name === undefined) refuse(flag, "The flag needs section.key=value");
       else assign(`${flag} ${name}`, name, text, keyOfSetting(name));
     } else if (target === null || target.kind === "free") {
-      refuse(
-        flag,
-        `There is no such flag${
-          didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))
-        }`,
-      );
+      refuse(flag, `There is no such flag${didYouMean(findNearestWord(flag, SETTING_FLAG_NAMES))}`);
     } else if (one.value !== null || target.kind === "inert") {
       assign(flag, name, one.value ?? "");
     } else if (target.setting.row.type === BOOLEAN_TYPE) {
       assign(flag, name, "true");
-    } else {refuse(
-        flag,
-        `A value is missing after it; allowed: ${target.setting.row.type.allowed}`,
-      );}
+    } else refuse(flag, `A value is missing after it; allowed: ${target.setting.row.type.allowed}`);
   }
   return { assignments, errors, configFile };
 }

@@ -38,8 +38,7 @@ export function integerType(range: ValueRange): SettingType<number> {
   return {
     placeholder: "N",
     allowed: `a whole number from ${range.min} to ${range.max}`,
-    parse: (text) =>
-      parsedInRange(/^-?\d{1,15}$/.test(text) ? Number(text) : null, range),
+    parse: (text) => parsedInRange(/^-?\d{1,15}$/.test(text) ? Number(text) : null, range),
     format: String,
   };
 }
@@ -48,22 +47,17 @@ export function byteSizeType(range: ValueRange): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatByteSize);
   return {
     placeholder: "SIZE",
-    allowed:
-      `a size from ${min} to ${max} (B, kB, MB, GB, TB; a plain number counts bytes)`,
+    allowed: `a size from ${min} to ${max} (B, kB, MB, GB, TB; a plain number counts bytes)`,
     parse: (text) => parsedInRange(parseByteSize(text), range),
     format: formatByteSize,
   };
 }
 
-export function durationType(
-  range: ValueRange,
-  unit: DurationUnit,
-): SettingType<number> {
+export function durationType(range: ValueRange, unit: DurationUnit): SettingType<number> {
   const [min, max] = [range.min, range.max].map(formatDuration);
   return {
     placeholder: "DURATION",
-    allowed:
-      `a duration from ${min} to ${max} (ms, s, min, h, d; a plain number counts ${unit})`,
+    allowed: `a duration from ${min} to ${max} (ms, s, min, h, d; a plain number counts ${unit})`,
     parse: (text) => parsedInRange(parseDurationMs(text, { unit }), range),
     format: formatDuration,
   };
@@ -74,10 +68,7 @@ export const BOOLEAN_TYPE: SettingType<boolean> = {
   placeholder: "BOOLEAN",
   allowed: "true or false (also on, off, yes, no, 1, 0)",
   parse: (text) =>
-    parsedValue(
-      /^(?:true|on|yes|1)$/i.test(text) ||
-        (/^(?:false|off|no|0)$/i.test(text) ? false : null),
-    ),
+    parsedValue(/^(?:true|on|yes|1)$/i.test(text) || (/^(?:false|off|no|0)$/i.test(text) ? false : null)),
   format: String,
 };
 
@@ -91,8 +82,7 @@ export function enumSettingType<const W extends string>(
     allowed: words.join(", "),
     parse: (text) => {
       const wanted = text.toLowerCase();
-      const word = words.find((known) => known === wanted) ??
-        others.get(wanted);
+      const word = words.find((known) => known === wanted) ?? others.get(wanted);
       return parsedValue(word);
     },
     format: (word) => word,
@@ -105,12 +95,7 @@ function textSettingType(
   allowed: string,
   check: (text: string) => string | false,
 ): SettingType<string> {
-  return {
-    placeholder,
-    allowed,
-    parse: (text) => parsedValue(check(text) || null),
-    format: String,
-  };
+  return { placeholder, allowed, parse: (text) => parsedValue(check(text) || null), format: String };
 }
 
 /** A name that fits into file names, slot names and log lines. */
@@ -124,18 +109,14 @@ export const NAME_TYPE: SettingType<string> = textSettingType(
 export const USER_TYPE: SettingType<string> = textSettingType(
   "USER",
   "1 to 63 bytes without control characters",
-  (text) =>
-    new TextEncoder().encode(text).length <= 63 && !hasControlCharacter(text) &&
-    text,
+  (text) => new TextEncoder().encode(text).length <= 63 && !hasControlCharacter(text) && text,
 );
 
 /** An absolute path. A service has no meaningful working directory for relative ones. */
 export const PATH_TYPE: SettingType<string> = textSettingType(
   "PATH",
   "an absolute path",
-  (text) =>
-    text.startsWith("/") && !hasControlCharacter(text) &&
-    (text.replace(/\/+$/, "") || "/"),
+  (text) => text.startsWith("/") && !hasControlCharacter(text) && (text.replace(/\/+$/, "") || "/"),
 );
 
 export const ADDRESS_TYPE: SettingType<HostPort> = {
@@ -158,17 +139,10 @@ function listType<T>(
     allowed: `a list like ${example}`,
     parse: (text) => {
       const items: T[] = [];
-      for (
-        const written of text.trim() === ""
-          ? []
-          : text.split(",").map((one) => one.trim())
-      ) {
+      for (const written of text.trim() === "" ? [] : text.split(",").map((one) => one.trim())) {
         const item = parseItem(written);
         if (!item) {
-          return {
-            ok: false,
-            ...noun && { reason: `${JSON.stringify(written)} is no ${noun}` },
-          };
+          return { ok: false, ...noun && { reason: `${JSON.stringify(written)} is no ${noun}` } };
         }
         items.push(item);
       }
@@ -192,10 +166,11 @@ export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
   parse: (text) => {
     const parsed = MEMBER_LIST.parse(text);
     if (!parsed.ok) return parsed;
-    const twice = parsed.value.flatMap((
-      { id, address },
-    ) => [`id ${id}`, formatHostPort(address)])
-      .find((name, at, names) => names.indexOf(name) < at);
+    const twice = parsed.value.flatMap(({ id, address }) => [`id ${id}`, formatHostPort(address)]).find((
+      name,
+      at,
+      names,
+    ) => names.indexOf(name) < at);
     if (twice) return { ok: false, reason: `${twice} is listed twice` };
     return parsedValue(parsed.value.toSorted((a, b) => a.id - b.id));
   },
@@ -221,17 +196,13 @@ export const HOSTS_TYPE: SettingType<readonly string[]> = listType(
 export const PEERS_TYPE: SettingType<readonly HostPort[]> = listType(
   "PEERS",
   "10.0.0.1:7400, 10.0.0.2:7400",
-  (item) =>
-    item.includes("@") ? parseMember(item)?.address : parseHostPort(item),
+  (item) => item.includes("@") ? parseMember(item)?.address : parseHostPort(item),
   formatHostPort,
   "address",
 );
 
 /** A value that may be left empty. */
-export function optionalType<T>(
-  type: SettingType<T>,
-  empty: string,
-): SettingType<T | null> {
+export function optionalType<T>(type: SettingType<T>, empty: string): SettingType<T | null> {
   return {
     placeholder: type.placeholder,
     allowed: `${type.allowed}, or empty for ${empty}`,
@@ -282,15 +253,10 @@ export interface SettingDefinition<T> {
   readonly help: string;
   readonly aliases?: readonly SettingAlias[];
   /** Names that set only the host or only the port of an address. */
-  readonly parts?: {
-    readonly host?: readonly string[];
-    readonly port?: readonly string[];
-  };
+  readonly parts?: { readonly host?: readonly string[]; readonly port?: readonly string[] };
 }
 
 /** Defines a setting, and infers its value type from `type`. */
-export function defineSetting<T>(
-  row: SettingDefinition<T>,
-): SettingDefinition<T> {
+export function defineSetting<T>(row: SettingDefinition<T>): SettingDefinition<T> {
   return row;
 }

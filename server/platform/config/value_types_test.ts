@@ -36,10 +36,7 @@ const ROWS: Readonly<Record<string, Row>> = {
   },
   "options of initdb": {
     type: INITDB_OPTIONS_TYPE,
-    allowed: {
-      "": "",
-      " --wal-segsize=64  --lc-time=C ": "--wal-segsize=64 --lc-time=C",
-    },
+    allowed: { "": "", " --wal-segsize=64  --lc-time=C ": "--wal-segsize=64 --lc-time=C" },
     refused: [
       "--wal-segsize 64",
       "--wal-segsize=",
@@ -52,14 +49,7 @@ const ROWS: Readonly<Record<string, Row>> = {
   },
   boolean: {
     type: BOOLEAN_TYPE,
-    allowed: {
-      true: "true",
-      ON: "true",
-      yes: "true",
-      "1": "true",
-      off: "false",
-      No: "false",
-    },
+    allowed: { true: "true", ON: "true", yes: "true", "1": "true", off: "false", No: "false" },
     refused: ["", "maybe", "2", "tru"],
   },
   word: {
@@ -128,11 +118,7 @@ const ROWS: Readonly<Record<string, Row>> = {
     allowed: { "": "", "a:1": "a:1", "2@a:1, b:2": "a:1, b:2" },
     refused: ["a", "x@a:1", "a:1,,b:2", "a:1 b:2"],
   },
-  optional: {
-    type: optionalType(PATH_TYPE, "none"),
-    allowed: { "": "", "/a": "/a" },
-    refused: ["a"],
-  },
+  optional: { type: optionalType(PATH_TYPE, "none"), allowed: { "": "", "/a": "/a" }, refused: ["a"] },
 };
 
 for (const [name, { type, allowed, refused }] of Object.entries(ROWS)) {
@@ -144,11 +130,7 @@ for (const [name, { type, allowed, refused }] of Object.entries(ROWS)) {
       assertEquals(type.parse(written), parsed, `${written} must be read back`);
     }
     for (const text of refused) {
-      assertEquals(
-        type.parse(text).ok,
-        false,
-        `${JSON.stringify(text)} must be refused`,
-      );
+      assertEquals(type.parse(text).ok, false, `${JSON.stringify(text)} must be refused`);
     }
   });
 }

@@ -7,13 +7,7 @@ import {
   suggestSettingName,
   type ValuePart,
 } from "./setting_names.ts";
-import {
-  type Assignment,
-  type ConfigLayer,
-  type ConfigProblem,
-  formatOrigin,
-  type SettingOrigin,
-} from "./sources.ts";
+import { type Assignment, type ConfigLayer, type ConfigProblem, formatOrigin, type SettingOrigin } from "./sources.ts";
 import { hasControlCharacter, type SettingDefinition } from "./value_types.ts";
 
 const MAX_SHOWN = 80;
@@ -30,10 +24,7 @@ interface RawValue extends Assignment {
 type RawParts = Partial<Record<ValuePart, RawValue>>;
 
 /** Overrides the host and port of an address with those that were set separately. */
-function withParts(
-  whole: string | undefined,
-  parts: RawParts,
-): string | undefined {
+function withParts(whole: string | undefined, parts: RawParts): string | undefined {
   const base = parseHostPort(whole ?? "");
   if (!parts.host && !parts.port || whole !== undefined && base === null) {
     return whole;
@@ -49,16 +40,12 @@ export class SettingValues {
   readonly errors: ConfigProblem[] = [];
   readonly warnings: ConfigProblem[] = [];
   /** The entries of the sections with arbitrary keys, in the order of the sources. */
-  readonly free: Readonly<Record<FreeSection["name"], Map<string, RawValue>>> =
-    {
-      "postgresql.parameters": new Map(),
-      "postgresql.hba": new Map(),
-    };
+  readonly free: Readonly<Record<FreeSection["name"], Map<string, RawValue>>> = {
+    "postgresql.parameters": new Map(),
+    "postgresql.hba": new Map(),
+  };
   readonly #given = new Map<Row, RawParts>();
-  readonly #values = new Map<
-    Row,
-    { readonly value: unknown; readonly origin: SettingOrigin }
-  >();
+  readonly #values = new Map<Row, { readonly value: unknown; readonly origin: SettingOrigin }>();
 
   /** @param layers The sources, the weakest first. */
   constructor(layers: readonly ConfigLayer[]) {
@@ -75,14 +62,10 @@ export class SettingValues {
     const { name, key, text, origin } = given;
     const target = lookUpSettingName(name, key);
     if (target === null) {
-      const hint = didYouMean(suggestSettingName(name)) ||
-        "; pgraft serve --help lists all settings";
+      const hint = didYouMean(suggestSettingName(name)) || "; pgraft serve --help lists all settings";
       this.errors.push({ origin, message: `${name} is no setting${hint}` });
     } else if (target.kind === "setting") {
-      this.#addSetting(target.setting, target.part, {
-        ...given,
-        text: target.rewrite(text),
-      });
+      this.#addSetting(target.setting, target.part, { ...given, text: target.rewrite(text) });
     } else if (target.kind === "free") {
       this.#addFree(target.section, target.key, given);
     } else {
@@ -94,19 +77,10 @@ export class SettingValues {
   }
 
   /** Within one source, a whole value conflicts with its parts. */
-  #addSetting(
-    { row, name }: KnownSetting,
-    part: ValuePart,
-    given: RawValue,
-  ): void {
+  #addSetting({ row, name }: KnownSetting, part: ValuePart, given: RawValue): void {
     const parts = this.#given.get(row) ?? {};
-    const rivals = part === "whole"
-      ? [parts.whole, parts.host, parts.port]
-      : [parts[part], parts.whole];
-    const other = rivals.find((one) =>
-      one?.rank === given.rank &&
-      (one !== parts[part] || one.text !== given.text)
-    );
+    const rivals = part === "whole" ? [parts.whole, parts.host, parts.port] : [parts[part], parts.whole];
+    const other = rivals.find((one) => one?.rank === given.rank && (one !== parts[part] || one.text !== given.text));
     if (other) this.#conflict(given, other, name);
     else this.#given.set(row, { ...part !== "whole" && parts, [part]: given });
   }
@@ -128,9 +102,7 @@ export class SettingValues {
     const alias = other.name === name ? "" : ` as ${other.name}`;
     this.errors.push({
       origin: given.origin,
-      message: `${labelOf(given, name)} is already set${alias} at ${
-        formatOrigin(other.origin)
-      }; keep one of them`,
+      message: `${labelOf(given, name)} is already set${alias} at ${formatOrigin(other.origin)}; keep one of them`,
     });
   }
 
@@ -140,34 +112,25 @@ export class SettingValues {
    * @param fallback The default, as it would be written.
    * @param from The settings that the default was derived from.
    */
-  resolve(
-    row: Row,
-    fallback: string | undefined,
-    from: string | null = null,
-  ): boolean {
+  resolve(row: Row, fallback: string | undefined, from: string | null = null): boolean {
     const parts = this.#given.get(row) ?? {};
     // An empty derived setting counts as unset, unless empty means "off".
-    const isBlank = parts.whole?.text === "" && row.derived !== undefined &&
-      !row.type.parse("").ok;
+    const isBlank = parts.whole?.text === "" && row.derived !== undefined && !row.type.parse("").ok;
     const written = isBlank ? undefined : parts.whole;
     const text = withParts(written?.text ?? fallback, parts);
     if (text === undefined) return false;
-    const [source] = [written, parts.host, parts.port].filter((one) =>
-      one !== undefined
-    ).sort((a, b) => b.rank - a.rank);
+    const [source] = [written, parts.host, parts.port].filter((one) => one !== undefined).sort((a, b) =>
+      b.rank - a.rank
+    );
     const origin = source?.origin ?? { kind: "default", from };
     const parsed = row.type.parse(text);
     if (parsed.ok) this.#values.set(row, { value: parsed.value, origin });
     else {
       const shown = row.leadsToSecret
         ? "a text that is not shown"
-        : JSON.stringify(
-          text.length > MAX_SHOWN ? `${text.slice(0, MAX_SHOWN)}…` : text,
-        );
+        : JSON.stringify(text.length > MAX_SHOWN ? `${text.slice(0, MAX_SHOWN)}…` : text);
       const reason = parsed.reason ? `: ${parsed.reason}` : "";
-      const message = `${
-        labelOf(source, settingName(row))
-      } is ${shown}${reason}; allowed: ${row.type.allowed}`;
+      const message = `${labelOf(source, settingName(row))} is ${shown}${reason}; allowed: ${row.type.allowed}`;
       this.errors.push({ origin, message });
     }
     return true;
@@ -195,9 +158,7 @@ export class SettingValues {
   describe(row: Row): string {
     const known = this.#values.get(row);
     if (!known) return settingName(row);
-    return `${settingName(row)} is ${
-      row.type.format(known.value) || "empty"
-    } (${formatOrigin(known.origin)})`;
+    return `${settingName(row)} is ${row.type.format(known.value) || "empty"} (${formatOrigin(known.origin)})`;
   }
 
   /** Records an error at the place where `row` was set. */

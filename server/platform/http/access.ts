@@ -3,10 +3,7 @@ import { type CallerIdentity, Problem, requireRight } from "./problem.ts";
 import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
 
 /** The identity of a client on the Unix socket. */
-const LOCAL_OPERATOR: CallerIdentity = {
-  caller: "local operator",
-  right: "administer",
-};
+const LOCAL_OPERATOR: CallerIdentity = { caller: "local operator", right: "administer" };
 const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
 const TRUSTED: CallerIdentity = { caller: "loopback", right: "operate" };
 /** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */
@@ -61,11 +58,8 @@ export function authenticate(
   from: RequestSource,
 ): CallerIdentity {
   if (from.kind === "socket") return LOCAL_OPERATOR;
-  const [, bearer] =
-    /^Bearer (\S+)$/.exec(request.headers.get("authorization") ?? "") ?? [];
-  const identity = route.access === "open"
-    ? bearer && rules.identify(bearer)
-    : identityOf(rules, request, from.host);
+  const [, bearer] = /^Bearer (\S+)$/.exec(request.headers.get("authorization") ?? "") ?? [];
+  const identity = route.access === "open" ? bearer && rules.identify(bearer) : identityOf(rules, request, from.host);
   if (!identity) return ANONYMOUS;
   if (identity === TRUSTED) checkBrowser(rules, route, request);
   from.trust?.();
@@ -73,23 +67,15 @@ export function authenticate(
 }
 
 /** @throws {Problem} If a caller may not use a route. */
-export function authorize(
-  identity: CallerIdentity,
-  { access, isForKeys }: Pick<Route, "access" | "isForKeys">,
-): void {
+export function authorize(identity: CallerIdentity, { access, isForKeys }: Pick<Route, "access" | "isForKeys">): void {
   if (access !== "open" && !(isForKeys && identity.right === "keys")) {
     requireRight(identity, access);
   }
 }
 
-function identityOf(
-  rules: AccessRules,
-  { headers }: RouteRequest,
-  host: string,
-): CallerIdentity {
+function identityOf(rules: AccessRules, { headers }: RouteRequest, host: string): CallerIdentity {
   const authorization = headers.get("authorization");
-  const isTrusted = authorization === null && rules.trustsLoopback &&
-    isLoopback(host) && !isProxied(headers);
+  const isTrusted = authorization === null && rules.trustsLoopback && isLoopback(host) && !isProxied(headers);
   if (isTrusted) return TRUSTED;
   const identity = rules.identify(tokenOf(authorization ?? "", headers));
   if (identity !== null) return identity;
@@ -97,11 +83,7 @@ function identityOf(
     ? "A call over TCP needs a token, also from this machine"
     : "The token is not valid on this node";
   throw new Problem("unauthorized", `${what}; ${rules.wayIn}`, {
-    headers: {
-      "www-authenticate": authorization === null
-        ? "Bearer"
-        : 'Bearer error="invalid_token"',
-    },
+    headers: { "www-authenticate": authorization === null ? "Bearer" : 'Bearer error="invalid_token"' },
   });
 }
 
@@ -110,14 +92,10 @@ function identityOf(
  * page (CSRF). So no response asks for Basic, and a browser, which sends Origin with every change, may not use it.
  */
 function tokenOf(authorization: string, headers: Headers): string {
-  const [, scheme = "", value = ""] =
-    /^(Bearer|Basic) +(\S+) *$/i.exec(authorization) ?? [];
+  const [, scheme = "", value = ""] = /^(Bearer|Basic) +(\S+) *$/i.exec(authorization) ?? [];
   if (scheme.toLowerCase() !== "basic") return value;
   if (headers.has("origin") || headers.has("sec-fetch-site")) {
-    throw new Problem(
-      "forbidden",
-      "A browser may not use HTTP Basic; send the token as Bearer",
-    );
+    throw new Problem("forbidden", "A browser may not use HTTP Basic; send the token as Bearer");
   }
   try {
     return /^[^:]*:(.*)$/.exec(atob(value))?.[1] ?? "";
@@ -128,23 +106,14 @@ function tokenOf(authorization: string, headers: Headers): string {
 
 /** A local proxy may forward requests of remote clients. */
 function isProxied(headers: Headers): boolean {
-  return [...headers.keys()].some((name) =>
-    PROXY_HEADERS.has(name) || name.startsWith("x-forwarded-")
-  );
+  return [...headers.keys()].some((name) => PROXY_HEADERS.has(name) || name.startsWith("x-forwarded-"));
 }
 
 /** Without a token a page in a browser on this machine must not get through (DNS rebinding, CSRF). */
-function checkBrowser(
-  { hosts }: AccessRules,
-  route: AccessedRoute,
-  request: RouteRequest,
-): void {
+function checkBrowser({ hosts }: AccessRules, route: AccessedRoute, request: RouteRequest): void {
   const host = request.headers.get("host") ?? new URL(request.url).host;
   if (!hosts.has(host)) {
-    throw new Problem(
-      "forbidden",
-      `The host "${host}" is not this node's; use its address, or a token`,
-    );
+    throw new Problem("forbidden", `The host "${host}" is not this node's; use its address, or a token`);
   }
   const origin = request.headers.get("origin");
   if (origin !== null && !hosts.has(origin.replace(/^https?:\/\//, ""))) {
@@ -155,10 +124,7 @@ function checkBrowser(
   if (/^application\/json\b/i.test(type)) return;
   // Browsers send Sec-Fetch-Site, so a request without it is from another kind of client.
   if (route.anyContentType && !request.headers.has("sec-fetch-site")) return;
-  throw new Problem(
-    "unsupported_media_type",
-    "Changes without a token need the content type application/json",
-  );
+  throw new Problem("unsupported_media_type", "Changes without a token need the content type application/json");
 }
 
 /**
@@ -167,12 +133,10 @@ function checkBrowser(
  * @param scheme The scheme of the members' APIs.
  * @param addresses Each as `host:port`.
  */
-export function browserOrigins(
-  scheme: "http" | "https",
-  addresses: readonly string[],
-): string[] {
-  return addresses.filter((address) => NAMEABLE_ADDRESS.test(address))
-    .flatMap((address) => URL.parse(`${scheme}://${address}`)?.origin ?? []);
+export function browserOrigins(scheme: "http" | "https", addresses: readonly string[]): string[] {
+  return addresses.filter((address) => NAMEABLE_ADDRESS.test(address)).flatMap((address) =>
+    URL.parse(`${scheme}://${address}`)?.origin ?? []
+  );
 }
 
 /**
@@ -180,10 +144,6 @@ export function browserOrigins(
  *
  * @param origin The request's `Origin`.
  */
-export function isMemberOrigin(
-  origin: string,
-  members: readonly string[],
-): boolean {
-  return members.includes(origin) ||
-    members.includes(origin.replace("//localhost:", "//127.0.0.1:"));
+export function isMemberOrigin(origin: string, members: readonly string[]): boolean {
+  return members.includes(origin) || members.includes(origin.replace("//localhost:", "//127.0.0.1:"));
 }

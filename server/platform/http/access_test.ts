@@ -1,18 +1,11 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
-import {
-  type AccessRules,
-  authenticate,
-  authorize,
-  type RequestSource,
-} from "./access.ts";
+import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
 import { Problem, type Right, type RouteAccess } from "./problem.ts";
 
 const RULES: AccessRules = {
   identify: (token) => {
     const right = token as Right;
-    return ["read", "operate", "administer"].includes(token)
-      ? { caller: `token ${right}`, right }
-      : null;
+    return ["read", "operate", "administer"].includes(token) ? { caller: `token ${right}`, right } : null;
   },
   trustsLoopback: false,
   hosts: new Set(["localhost:8008", "127.0.0.1:8008", "[::1]:8008"]),
@@ -35,9 +28,7 @@ interface Case {
 }
 
 const JSON_TYPE = { "content-type": "application/json" };
-const bearer = (token: string): Record<string, string> => ({
-  authorization: `Bearer ${token}`,
-});
+const bearer = (token: string): Record<string, string> => ({ authorization: `Bearer ${token}` });
 
 /** Where nobody is trusted for coming from this machine. */
 const CASES: Case[] = [
@@ -48,15 +39,8 @@ const CASES: Case[] = [
     headers: { host: "evil", ...bearer("x") },
     want: "in",
   },
-  ...["10.0.0.9", "127.0.0.1", "::1", "::ffff:127.0.0.1"].flatMap((
-    from,
-  ): Case[] => [
-    {
-      name: `a read from ${from} without a token`,
-      access: "read",
-      from,
-      want: "unauthorized",
-    },
+  ...["10.0.0.9", "127.0.0.1", "::1", "::ffff:127.0.0.1"].flatMap((from): Case[] => [
+    { name: `a read from ${from} without a token`, access: "read", from, want: "unauthorized" },
     {
       name: `a change from ${from} without a token`,
       access: "operate",
@@ -66,10 +50,7 @@ const CASES: Case[] = [
     },
   ]),
   ...(["read", "operate", "administer"] as const).flatMap((right, own) =>
-    (["read", "operate", "administer"] as const).map((
-      access,
-      needed,
-    ): Case => ({
+    (["read", "operate", "administer"] as const).map((access, needed): Case => ({
       name: `what needs the right to ${access} with a token to ${right}`,
       access,
       from: "10.0.0.9",
@@ -77,18 +58,8 @@ const CASES: Case[] = [
       want: own >= needed ? "in" : "forbidden",
     }))
   ),
-  {
-    name: "a wrong token",
-    access: "read",
-    headers: bearer("wrong"),
-    want: "unauthorized",
-  },
-  {
-    name: "a token's beginning",
-    access: "read",
-    headers: bearer("administe"),
-    want: "unauthorized",
-  },
+  { name: "a wrong token", access: "read", headers: bearer("wrong"), want: "unauthorized" },
+  { name: "a token's beginning", access: "read", headers: bearer("administe"), want: "unauthorized" },
   {
     name: "a token by another scheme",
     access: "read",
@@ -101,34 +72,19 @@ const CASES: Case[] = [
     ["a token as the user", "operate:", {}, "unauthorized"],
     ["a password without a colon", "operate", {}, "unauthorized"],
     ["a password from a page", ":operate", { origin: "null" }, "forbidden"],
-    [
-      "a password from a browser",
-      ":operate",
-      { "sec-fetch-site": "none" },
-      "forbidden",
-    ],
+    ["a password from a browser", ":operate", { "sec-fetch-site": "none" }, "forbidden"],
   ] as const).map(([name, login, more, want]): Case => ({
     name,
     access: "operate",
     headers: { authorization: `Basic ${btoa(login)}`, ...more },
     want,
   })),
-  {
-    name: "an empty token",
-    access: "read",
-    headers: { authorization: "Bearer " },
-    want: "unauthorized",
-  },
+  { name: "an empty token", access: "read", headers: { authorization: "Bearer " }, want: "unauthorized" },
 ];
 
 /** Where programs on this machine are trusted. */
 const TRUSTED: Case[] = [
-  {
-    name: "a read from afar",
-    access: "read",
-    from: "10.0.0.9",
-    want: "unauthorized",
-  },
+  { name: "a read from afar", access: "read", from: "10.0.0.9", want: "unauthorized" },
   { name: "a read from loopback", access: "read", want: "in" },
   { name: "a read from ::1", access: "read", from: "::1", want: "in" },
   {
@@ -137,36 +93,15 @@ const TRUSTED: Case[] = [
     from: "::ffff:127.0.0.1",
     want: "in",
   },
-  {
-    name: "what only an administrator may",
-    access: "administer",
-    headers: JSON_TYPE,
-    want: "forbidden",
-  },
-  ...[
-    "Forwarded",
-    "Via",
-    "X-Forwarded-For",
-    "X-Forwarded-Anything",
-    "X-Real-IP",
-  ].map((header): Case => ({
+  { name: "what only an administrator may", access: "administer", headers: JSON_TYPE, want: "forbidden" },
+  ...["Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Anything", "X-Real-IP"].map((header): Case => ({
     name: `a read with ${header}`,
     access: "read",
     headers: { [header]: "127.0.0.1" },
     want: "unauthorized",
   })),
-  {
-    name: "a wrong token from loopback",
-    access: "read",
-    headers: bearer("wrong"),
-    want: "unauthorized",
-  },
-  {
-    name: "a read with the node's host",
-    access: "read",
-    headers: { host: "localhost:8008" },
-    want: "in",
-  },
+  { name: "a wrong token from loopback", access: "read", headers: bearer("wrong"), want: "unauthorized" },
+  { name: "a read with the node's host", access: "read", headers: { host: "localhost:8008" }, want: "in" },
   {
     name: "a read with a rebound host",
     access: "read",
@@ -174,8 +109,7 @@ const TRUSTED: Case[] = [
     want: "forbidden",
   },
   {
-    name:
-      "a read with a rebound host over HTTP/2, which has it in the URL only",
+    name: "a read with a rebound host over HTTP/2, which has it in the URL only",
     access: "read",
     url: "http://evil.example:8008/",
     want: "forbidden",
@@ -198,35 +132,21 @@ const TRUSTED: Case[] = [
     headers: { origin: "https://evil.example" },
     want: "forbidden",
   },
-  {
-    name: "a read of a page without an origin",
-    access: "read",
-    headers: { origin: "null" },
-    want: "forbidden",
-  },
+  { name: "a read of a page without an origin", access: "read", headers: { origin: "null" }, want: "forbidden" },
   {
     name: "a change with the node's own origin",
     access: "operate",
     headers: { origin: "http://127.0.0.1:8008", ...JSON_TYPE },
     want: "in",
   },
-  {
-    name: "a change as JSON",
-    access: "operate",
-    headers: JSON_TYPE,
-    want: "in",
-  },
+  { name: "a change as JSON", access: "operate", headers: JSON_TYPE, want: "in" },
   {
     name: "a change as JSON with a charset",
     access: "operate",
     headers: { "content-type": "Application/JSON; charset=utf-8" },
     want: "in",
   },
-  {
-    name: "a change without a content type",
-    access: "operate",
-    want: "unsupported_media_type",
-  },
+  { name: "a change without a content type", access: "operate", want: "unsupported_media_type" },
   {
     name: "a change as a form",
     access: "operate",
@@ -239,18 +159,8 @@ const TRUSTED: Case[] = [
     headers: { "content-type": "application/jsonish" },
     want: "unsupported_media_type",
   },
-  {
-    name: "a deletion, which a page can't send unasked",
-    access: "operate",
-    method: "DELETE",
-    want: "in",
-  },
-  {
-    name: "a gateway's change without a content type",
-    access: "operate",
-    anyContentType: true,
-    want: "in",
-  },
+  { name: "a deletion, which a page can't send unasked", access: "operate", method: "DELETE", want: "in" },
+  { name: "a gateway's change without a content type", access: "operate", anyContentType: true, want: "in" },
   {
     name: "a gateway's change out of a browser",
     access: "operate",
@@ -295,21 +205,14 @@ Deno.test("who is refused is told how to get in, and nothing of a token", () => 
   assertEquals(wrong, almost);
 });
 
-function verdictOf(
-  rules: AccessRules,
-  one: Omit<Case, "name" | "want" | "from">,
-  from: RequestSource,
-): string {
+function verdictOf(rules: AccessRules, one: Omit<Case, "name" | "want" | "from">, from: RequestSource): string {
   const { access, headers = {}, anyContentType = false } = one;
   const isRead = access === "read" || access === "open";
   const method = one.method ?? (isRead ? "GET" : "POST");
   const url = one.url ?? "http://127.0.0.1:8008/";
   const request = new Request(url, { method, headers });
   try {
-    authorize(
-      authenticate(rules, { method, access, anyContentType }, request, from),
-      { access },
-    );
+    authorize(authenticate(rules, { method, access, anyContentType }, request, from), { access });
     return "in";
   } catch (error) {
     if (error instanceof Problem) return error.code;

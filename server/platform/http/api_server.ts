@@ -18,23 +18,14 @@ import type { LocalNode } from "../local_node.ts";
 import { logger } from "../observe/logger.ts";
 import { OTHER_LABEL } from "../observe/metrics.ts";
 import { MEMBER_TABLE } from "../state/parts.ts";
-import {
-  type AccessRules,
-  isMemberOrigin,
-  type RequestSource,
-} from "./access.ts";
+import { type AccessRules, isMemberOrigin, type RequestSource } from "./access.ts";
 import { HTTP_LISTENER_LIMITS } from "./connection_table.ts";
 import { type FileTokens, logTlsFailures } from "./credentials.ts";
 import { listenHttp1 } from "./listener.ts";
 import { openapiOf } from "./openapi.ts";
 import { type CallerIdentity, Problem } from "./problem.ts";
 import { RequestHandler } from "./request_handler.ts";
-import {
-  jsonResponse,
-  type Route,
-  type RouteRequest,
-  type RouteResponse,
-} from "./route.ts";
+import { jsonResponse, type Route, type RouteRequest, type RouteResponse } from "./route.ts";
 import { findToken, hashToken, TOKENS } from "./tokens.ts";
 
 /** The overhead of base64 and JSON around the log entry in a request body. */
@@ -63,23 +54,14 @@ export interface ApiServer extends HostPort {
 const PREFLIGHT_SECONDS = 600;
 const PREFLIGHT_HEADERS = {
   "access-control-allow-methods": "GET, POST, PUT, DELETE",
-  "access-control-allow-headers":
-    "authorization, content-type, x-pgraft-cluster, x-pgraft-timeout-ms",
+  "access-control-allow-headers": "authorization, content-type, x-pgraft-cluster, x-pgraft-timeout-ms",
   "access-control-max-age": String(PREFLIGHT_SECONDS),
 };
 
-function hashFileTokens(
-  { admin, read }: FileTokens,
-): [hash: Uint8Array, CallerIdentity][] {
-  const rows = [["token_file", admin, "administer"], [
-    "read_token_file",
-    read,
-    "read",
-  ]] as const;
+function hashFileTokens({ admin, read }: FileTokens): [hash: Uint8Array, CallerIdentity][] {
+  const rows = [["token_file", admin, "administer"], ["read_token_file", read, "read"]] as const;
   return rows.flatMap(([name, token, right]) =>
-    token === null
-      ? []
-      : [[hashToken(token), { caller: `token ${name}`, right }]]
+    token === null ? [] : [[hashToken(token), { caller: `token ${name}`, right }]]
   );
 }
 
@@ -91,27 +73,16 @@ function accessRules(node: LocalNode): AccessRules {
   return {
     identify: (token) => {
       const asked = hashToken(token);
-      const named = findToken(
-        node.state(TOKENS),
-        asked.toString("hex"),
-        Date.now(),
-      );
+      const named = findToken(node.state(TOKENS), asked.toString("hex"), Date.now());
       if (named) {
-        return {
-          caller: `token ${named.name}`,
-          right: named.right,
-          prefix: named.prefix,
-        };
+        return { caller: `token ${named.name}`, right: named.right, prefix: named.prefix };
       }
       // Compare the hashes of all file tokens, so that timing reveals nothing about them.
-      return known.filter(([hash]) => timingSafeEqual(asked, hash))[0]?.[1] ??
-        null;
+      return known.filter(([hash]) => timingSafeEqual(asked, hash))[0]?.[1] ?? null;
     },
     trustsLoopback: trustLoopback,
     hosts: new Set([
-      ...["localhost", "127.0.0.1", "[::1]"].map((name) =>
-        `${name}:${listen.port}`
-      ),
+      ...["localhost", "127.0.0.1", "[::1]"].map((name) => `${name}:${listen.port}`),
       formatHostPort(listen),
       formatHostPort(advertise),
     ]),
@@ -120,21 +91,15 @@ function accessRules(node: LocalNode): AccessRules {
   };
 }
 
-function createHandler(
-  node: LocalNode,
-  routes: readonly Route[],
-): RequestHandler {
+function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandler {
   const { config, metrics, telemetry, audit } = node;
   const recorders = new Map(
-    [...routes, null].map((
-      route,
-    ) => [route, metrics.responseRecorder(route?.path ?? OTHER_LABEL)]),
+    [...routes, null].map((route) => [route, metrics.responseRecorder(route?.path ?? OTHER_LABEL)]),
   );
   return new RequestHandler({
     routes,
     rules: accessRules(node),
-    maxBodyBytes: BODY_OVERHEAD_BYTES +
-      config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
+    maxBodyBytes: BODY_OVERHEAD_BYTES + config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
     maxRequests: MAX_REQUESTS,
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
     begin: (route) => {
@@ -148,17 +113,13 @@ function createHandler(
       recorders.get(route)?.(method, status, tookMs);
     },
     audit,
-    onError: (error, requestId) =>
-      LOG.error("A request failed", { requestId, reason: messageOf(error) }),
+    onError: (error, requestId) => LOG.error("A request failed", { requestId, reason: messageOf(error) }),
     nowMs: node.clock.nowMs,
   });
 }
 
 /** Serves a node's API on its TCP port and its Unix socket. */
-export async function serveApi(
-  node: LocalNode,
-  routes: readonly Route[],
-): Promise<ApiServer> {
+export async function serveApi(node: LocalNode, routes: readonly Route[]): Promise<ApiServer> {
   const { config, credentials, clock } = node;
   const { listen: { host, port }, trustLoopback } = config.api;
   if (trustLoopback) {
@@ -168,16 +129,12 @@ export async function serveApi(
   }
   const handler = createHandler(node, routes);
   // The page of another member may call this node, so that it goes on when its own node is gone. It needs a token.
-  const forBrowsers = async (
-    request: RouteRequest,
-    from: RequestSource,
-  ): Promise<Response> => {
+  const forBrowsers = async (request: RouteRequest, from: RequestSource): Promise<Response> => {
     const origin = request.headers.get("origin");
     if (origin === null || !isMemberOrigin(origin, node.memberOrigins())) {
       return await handler.handle(request, from);
     }
-    const isPreflight = request.method === "OPTIONS" &&
-      request.headers.has("access-control-request-method");
+    const isPreflight = request.method === "OPTIONS" && request.headers.has("access-control-request-method");
     const response = isPreflight
       ? new Response(null, { status: 204, headers: PREFLIGHT_HEADERS })
       : await handler.handle(request, from);
@@ -188,43 +145,24 @@ export async function serveApi(
   const source = credentials.certificates.api;
   const server = await listenHttp1({
     where: { host, port },
-    handler: (request, { host, trust }) =>
-      forBrowsers(request, { kind: "tcp", host, trust }),
-    limits: {
-      ...HTTP_LISTENER_LIMITS,
-      maxConnections: shareFiles(openFileLimit()).api,
-    },
+    handler: (request, { host, trust }) => forBrowsers(request, { kind: "tcp", host, trust }),
+    limits: { ...HTTP_LISTENER_LIMITS, maxConnections: shareFiles(openFileLimit()).api },
     clock,
     around: node.telemetry?.serve,
-    tls: source &&
-      {
-        source,
-        isOptional: false,
-        onFailure: logTlsFailures("the API", clock),
-      },
+    tls: source && { source, isOptional: false, onFailure: logTlsFailures("the API", clock) },
   });
   node.apiStats = () => server.stats();
-  const socket = await serveSocket(
-    config,
-    (request) => handler.handle(request, { kind: "socket" }),
-  )
-    .catch((error) => {
-      server.close();
-      throw error;
-    });
+  const socket = await serveSocket(config, (request) => handler.handle(request, { kind: "socket" })).catch((error) => {
+    server.close();
+    throw error;
+  });
   return {
     ...server.address,
     async stop(): Promise<void> {
-      const [both, limits] = [[server, socket], {
-        clock,
-        timeoutMs: DRAIN_TIMEOUT_MS,
-      }];
+      const [both, limits] = [[server, socket], { clock, timeoutMs: DRAIN_TIMEOUT_MS }];
       // shutdown() waits until every response is sent, but also for requests that never complete.
       if (await withTimeout(handler.drain(), limits)) {
-        await withTimeout(
-          Promise.all(both.map((one) => one.shutdown())),
-          limits,
-        );
+        await withTimeout(Promise.all(both.map((one) => one.shutdown())), limits);
       }
       await Promise.all(both.map((one) => one.close()));
       handler.close();
@@ -249,9 +187,7 @@ export async function serveSocket(
   { api: { socket: path, socketGroup } }: Pick<NodeConfig, "api">,
   handler: (request: Request) => Promise<Response>,
 ): Promise<SocketServer> {
-  const gid = socketGroup === null
-    ? null
-    : await requireGroup(socketGroup, dirname(path));
+  const gid = socketGroup === null ? null : await requireGroup(socketGroup, dirname(path));
   await removeStaleSocket(path);
   const abort = new AbortController();
   const open = async (): Promise<Deno.HttpServer> => {
@@ -267,12 +203,7 @@ export async function serveSocket(
   let isShut = false;
   // Deno's server ends when an accept fails, as when files run out. Unlike that of node:net, its socket is not inherited.
   const serving = (async () => {
-    while (
-      await server.finished.then(
-        () => false,
-        () => !isShut && !abort.signal.aborted,
-      )
-    ) {
+    while (await server.finished.then(() => false, () => !isShut && !abort.signal.aborted)) {
       await pause(systemClock(), RELISTEN_MS, abort.signal);
       await Deno.remove(path).catch(() => {});
       if (!isShut && !abort.signal.aborted) {
@@ -304,15 +235,9 @@ function listen(
   const mask = Deno.umask(OWNER_ONLY_MASK);
   try {
     using short = openSocketPath(path);
-    return Deno.serve(
-      { path: short.path, signal, onListen: () => {} },
-      (request) => handler(request),
-    );
+    return Deno.serve({ path: short.path, signal, onListen: () => {} }, (request) => handler(request));
   } catch (error) {
-    throw new Error(
-      `Can't listen at the socket ${path}: ${messageOf(error)}`,
-      { cause: error },
-    );
+    throw new Error(`Can't listen at the socket ${path}: ${messageOf(error)}`, { cause: error });
   } finally {
     Deno.umask(mask);
   }
@@ -323,15 +248,11 @@ async function removeStaleSocket(path: string): Promise<void> {
   const found = await nullIfMissing(Deno.lstat(path));
   if (found === null) return;
   if (!found.isSocket) {
-    throw new Error(
-      `api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`,
-    );
+    throw new Error(`api.socket is ${path}, which exists and is not a socket: move it away, or choose another path`);
   }
   const owner = await identifyListener(path);
   if (owner !== null) {
-    throw new Error(
-      `${owner} listens at the socket ${path} already: stop it, or set api.socket to another path`,
-    );
+    throw new Error(`${owner} listens at the socket ${path} already: stop it, or set api.socket to another path`);
   }
   await Deno.remove(path);
 }
@@ -346,9 +267,7 @@ async function identifyListener(path: string): Promise<string | null> {
     if (error instanceof Deno.errors.ConnectionRefused) return null;
     throw error;
   }
-  using client = Deno.createHttpClient({
-    proxy: { transport: "unix", path: short.path },
-  });
+  using client = Deno.createHttpClient({ proxy: { transport: "unix", path: short.path } });
   try {
     const response = await fetch("http://localhost/v1/status", {
       client,
@@ -365,9 +284,7 @@ async function identifyListener(path: string): Promise<string | null> {
 async function requireGroup(group: string, directory: string): Promise<number> {
   const gid = findGroup(group);
   if (gid === null) {
-    throw new Error(
-      `api.socket_group is ${group}, and there is no such group: make it, or name another`,
-    );
+    throw new Error(`api.socket_group is ${group}, and there is no such group: make it, or name another`);
   }
   const { mode, gid: own } = await Deno.stat(directory);
   const needed = own === gid ? 0o010 : 0o001;
@@ -403,9 +320,7 @@ export function openapiRoute(version: string, others: readonly Route[]): Route {
     path: "/openapi.json",
     access: "read",
     summary: "All routes in OpenAPI 3.1",
-    answers: {
-      200: { summary: "The description", schema: { type: "object" } },
-    },
+    answers: { 200: { summary: "The description", schema: { type: "object" } } },
     handle: () => {
       return response ??= jsonResponse(openapiOf(version, [...others, route]));
     },

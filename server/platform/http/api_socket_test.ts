@@ -1,17 +1,8 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { serveSocket } from "./api_server.ts";
 
-function configOf(socket: string, socketGroup: string | null): {
-  api: Parameters<typeof serveSocket>[0]["api"];
-} {
-  const none = {
-    tokenFile: null,
-    readTokenFile: null,
-    autoTls: false,
-    tlsCert: null,
-    tlsKey: null,
-    tlsCa: null,
-  };
+function configOf(socket: string, socketGroup: string | null): { api: Parameters<typeof serveSocket>[0]["api"] } {
+  const none = { tokenFile: null, readTokenFile: null, autoTls: false, tlsCert: null, tlsKey: null, tlsCa: null };
   const address = { host: "127.0.0.1", port: 8008 };
   return {
     api: {
@@ -29,12 +20,9 @@ function configOf(socket: string, socketGroup: string | null): {
   };
 }
 
-const answer = (): Promise<Response> =>
-  Promise.resolve(Response.json({ id: 3, name: "node3" }));
+const answer = (): Promise<Response> => Promise.resolve(Response.json({ id: 3, name: "node3" }));
 
-async function withDirectory(
-  run: (path: string) => Promise<void>,
-): Promise<void> {
+async function withDirectory(run: (path: string) => Promise<void>): Promise<void> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-socket-" });
   try {
     await run(path);
@@ -47,11 +35,7 @@ Deno.test("the socket of an agent that runs is not taken from it, and that of a 
   withDirectory(async (directory) => {
     const config = configOf(`${directory}/api.sock`, null);
     const first = await serveSocket(config, answer);
-    await assertRejects(
-      () => serveSocket(config, answer),
-      Error,
-      "The agent of node 3 (node3) listens at the socket",
-    );
+    await assertRejects(() => serveSocket(config, answer), Error, "The agent of node 3 (node3) listens at the socket");
     await first.close();
     // A process that is killed leaves its socket behind.
     const killed = new Deno.Command(Deno.execPath(), {
@@ -72,32 +56,20 @@ Deno.test("what is no socket is left where it is", () =>
   withDirectory(async (directory) => {
     const path = `${directory}/api.sock`;
     await Deno.writeTextFile(path, "somebody's");
-    await assertRejects(
-      () => serveSocket(configOf(path, null), answer),
-      Error,
-      "which exists and is not a socket",
-    );
+    await assertRejects(() => serveSocket(configOf(path, null), answer), Error, "which exists and is not a socket");
     assertEquals(await Deno.readTextFile(path), "somebody's");
   }));
 
 Deno.test("a group gets the socket, where it can come to it", () =>
   withDirectory(async (directory) => {
     const config = configOf(`${directory}/api.sock`, "no-such-group");
-    await assertRejects(
-      () => serveSocket(config, answer),
-      Error,
-      "no such group",
-    );
+    await assertRejects(() => serveSocket(config, answer), Error, "no such group");
     const gid = Deno.gid() ?? 0;
     const { stdout } = await new Deno.Command("id", { args: ["-gn"] }).output();
     const own = new TextDecoder().decode(stdout).trim();
     const shared = configOf(config.api.socket, own);
     await Deno.chmod(directory, 0o700);
-    await assertRejects(
-      () => serveSocket(shared, answer),
-      Error,
-      "may not enter",
-    );
+    await assertRejects(() => serveSocket(shared, answer), Error, "may not enter");
     await Deno.chmod(directory, 0o710);
     const server = await serveSocket(shared, answer);
     const found = await Deno.lstat(shared.api.socket);

@@ -7,10 +7,7 @@ import { readBodyText } from "./request_handler.ts";
 const PATIENCE_MS = 30_000;
 
 /** Reads, and leaves no timer behind. */
-async function read(
-  request: Request,
-  timeoutMs = PATIENCE_MS,
-): Promise<string> {
+async function read(request: Request, timeoutMs = PATIENCE_MS): Promise<string> {
   const deadlines = new Deadlines(systemClock(), timeoutMs);
   try {
     return await readBodyText(request, 5, deadlines);
@@ -53,18 +50,13 @@ for (const sized of [true, false]) {
 
   Deno.test(`readBodyText() refuses a body ${kind} over its limit`, async () => {
     const { request } = requestOf("x".repeat(6), { sized });
-    const error = await assertRejects(
-      () => read(request),
-      Problem,
-    );
+    const error = await assertRejects(() => read(request), Problem);
     assertEquals([error.code, error.status], ["too_large", 413]);
   });
 }
 
 Deno.test("readBodyText() stops to take chunks at its limit", async () => {
-  const { request, wasCancelled } = requestOf("x".repeat(1000), {
-    sized: false,
-  });
+  const { request, wasCancelled } = requestOf("x".repeat(1000), { sized: false });
   await assertRejects(() => read(request), Problem);
   assert(wasCancelled());
 });

@@ -17,12 +17,7 @@ interface Bench {
 function createBench(): Bench {
   const caller = new AbortController();
   const bench = { nowMs: 100 };
-  const end = createCallDeadline({
-    nowMs: () => bench.nowMs,
-    endMs: 150,
-    signal: caller.signal,
-    id: "change 1",
-  });
+  const end = createCallDeadline({ nowMs: () => bench.nowMs, endMs: 150, signal: caller.signal, id: "change 1" });
   return Object.assign(bench, { caller, end });
 }
 
@@ -55,11 +50,7 @@ Deno.test("what follows on a committed step needs no caller", () => {
 
 Deno.test("clientTimeoutOf() takes whole milliseconds, and refuses what is none", () => {
   const asked = (value?: string): number =>
-    clientTimeoutOf(
-      new Request("http://a/", {
-        headers: value === undefined ? {} : { "X-Pgraft-Timeout-Ms": value },
-      }),
-    );
+    clientTimeoutOf(new Request("http://a/", { headers: value === undefined ? {} : { "X-Pgraft-Timeout-Ms": value } }));
 
   assertEquals([asked(), asked("0"), asked("4750")], [Infinity, 0, 4750]);
   for (const value of ["", "-1", "1.5", "5s", "1e3", "9999999999"]) {

@@ -1,8 +1,5 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import {
-  type ApiTestNode,
-  withNode,
-} from "../../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 
 /** Asks as somebody who has no token. */
 async function askBare(
@@ -13,10 +10,7 @@ async function askBare(
   const [method = "", path = ""] = line.split(" ");
   const response = await fetch(`http://${api}${path}`, {
     method,
-    headers: {
-      ...(method === "GET" ? {} : { "content-type": "application/json" }),
-      ...headers,
-    },
+    headers: { ...(method === "GET" ? {} : { "content-type": "application/json" }), ...headers },
     ...(method === "GET" ? {} : { body: "{}" }),
   });
   return [response.status, await response.text()];
@@ -70,10 +64,7 @@ Deno.test("a page under a rebound name is refused", () =>
   withNode(async ({ api }) => {
     using client = Deno.createHttpClient({});
     // A name that leads to this machine and is none of the node's own.
-    const response = await fetch(
-      `http://[::ffff:127.0.0.1]:${api.split(":")[1]}/v1/cluster`,
-      { client },
-    );
+    const response = await fetch(`http://[::ffff:127.0.0.1]:${api.split(":")[1]}/v1/cluster`, { client });
     assertEquals(response.status, 403, await response.text());
   }, ["--api-trust-loopback=true"]));
 
@@ -81,9 +72,7 @@ Deno.test("the socket lets in its owner alone, who may do everything", () =>
   withNode(async ({ socket }) => {
     const { mode } = await Deno.lstat(socket);
     assertEquals((mode ?? 0) & 0o777, 0o600);
-    using client = Deno.createHttpClient({
-      proxy: { transport: "unix", path: socket },
-    });
+    using client = Deno.createHttpClient({ proxy: { transport: "unix", path: socket } });
     const response = await fetch("http://any.name/v1/kv/a", {
       client,
       method: "PUT",

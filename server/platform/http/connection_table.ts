@@ -76,10 +76,7 @@ export interface HttpConnection {
 
 /** Connections with a weight each, by address. */
 class Pool {
-  readonly #hosts = new Map<
-    string,
-    { weight: number; readonly members: Set<HttpConnection> }
-  >();
+  readonly #hosts = new Map<string, { weight: number; readonly members: Set<HttpConnection> }>();
   readonly weights = new Map<HttpConnection, number>();
   total = 0;
 
@@ -89,8 +86,7 @@ class Pool {
 
   /** Adds a connection, or changes its weight by this much. One without weight leaves. */
   add(connection: HttpConnection, weight: number): void {
-    const host = this.#hosts.get(connection.host) ??
-      { weight: 0, members: new Set() };
+    const host = this.#hosts.get(connection.host) ?? { weight: 0, members: new Set() };
     const own = (this.weights.get(connection) ?? 0) + weight;
     this.total += weight;
     host.weight += weight;
@@ -110,16 +106,13 @@ class Pool {
   }
 
   /** The oldest connection of the address with the highest rank, if possible one without an active request. */
-  victim(
-    rank: (host: string, weight: number) => number,
-  ): HttpConnection | undefined {
+  victim(rank: (host: string, weight: number) => number): HttpConnection | undefined {
     let [highest, members] = [-Infinity, new Set<HttpConnection>()];
     for (const [host, one] of this.#hosts) {
       const own = rank(host, one.weight);
       if (own > highest) [highest, members] = [own, one.members];
     }
-    const isWaiting = ({ active, stalledSinceMs }: HttpConnection): boolean =>
-      active === 0 || stalledSinceMs !== null;
+    const isWaiting = ({ active, stalledSinceMs }: HttpConnection): boolean => active === 0 || stalledSinceMs !== null;
     return members.values().find(isWaiting) ?? members.values().next().value;
   }
 }
@@ -129,13 +122,7 @@ export class ConnectionTable {
   readonly #limits: HttpListenerLimits;
   readonly #strangers = new Pool();
   readonly #trusted = new Pool();
-  readonly #cuts = {
-    no_request: 0,
-    idle: 0,
-    stalled: 0,
-    displaced: 0,
-    too_often: 0,
-  };
+  readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
   /** By address, the costly strangers that have left, less what the rate has allowed since. */
   readonly #departed = new Map<string, number>();
   #sweptAtMs = 0;
@@ -144,12 +131,7 @@ export class ConnectionTable {
 
   constructor(limits: HttpListenerLimits) {
     this.#limits = limits;
-    const places = Math.floor(
-      Math.min(
-        limits.maxConnections / 2,
-        limits.strangerBytes / CONNECTION_BYTES,
-      ),
-    );
+    const places = Math.floor(Math.min(limits.maxConnections / 2, limits.strangerBytes / CONNECTION_BYTES));
     this.#maxStrangerBytes = places * CONNECTION_BYTES;
     this.#maxTrusted = limits.maxConnections - places;
   }
@@ -159,10 +141,7 @@ export class ConnectionTable {
   }
 
   stats(): HttpListenerStats {
-    return {
-      connections: this.#strangers.weights.size + this.#trusted.total,
-      cuts: this.#cuts,
-    };
+    return { connections: this.#strangers.weights.size + this.#trusted.total, cuts: this.#cuts };
   }
 
   /** Adds a stranger, and makes room for it. */
@@ -215,9 +194,7 @@ export class ConnectionTable {
   admitCostly(connection: HttpConnection): boolean {
     if (connection.isCostly) return true;
     const { burst, allFactor } = COSTLY_STRANGERS;
-    const [own = 0, all = 0] = [connection.host, ALL_HOSTS].map((host) =>
-      this.#departed.get(host)
-    );
+    const [own = 0, all = 0] = [connection.host, ALL_HOSTS].map((host) => this.#departed.get(host));
     const isAdmitted = own === 0 || own < burst && all < allFactor * burst;
     if (!isAdmitted) this.#cut(connection, "too_often");
     return connection.isCostly = isAdmitted;
@@ -228,9 +205,7 @@ export class ConnectionTable {
     const { firstRequestMs, idleMs, stallMs, strangerMs } = this.#limits;
     const { perSecond, allFactor } = COSTLY_STRANGERS;
     for (const [host, count] of this.#departed) {
-      const left = count -
-        (host === ALL_HOSTS ? allFactor : 1) * perSecond *
-          (nowMs - this.#sweptAtMs) / 1000;
+      const left = count - (host === ALL_HOSTS ? allFactor : 1) * perSecond * (nowMs - this.#sweptAtMs) / 1000;
       if (left > 0) this.#departed.set(host, left);
       else this.#departed.delete(host);
     }
@@ -259,9 +234,7 @@ export class ConnectionTable {
     }
     while (strangers.total > max) {
       const rank = (host: string, bytes: number): number =>
-        this.#trusted.weightOf(host) > 0 && bytes < max / 4
-          ? bytes - max
-          : bytes;
+        this.#trusted.weightOf(host) > 0 && bytes < max / 4 ? bytes - max : bytes;
       this.#cut(strangers.victim(rank), "displaced");
     }
   }

@@ -1,17 +1,8 @@
 import { assertEquals } from "@std/assert";
-import {
-  CONNECTION_BYTES,
-  ConnectionTable,
-  HTTP_LISTENER_LIMITS,
-  type HttpConnection,
-} from "./connection_table.ts";
+import { CONNECTION_BYTES, ConnectionTable, HTTP_LISTENER_LIMITS, type HttpConnection } from "./connection_table.ts";
 
 /** A table with eight places for strangers and eight for others. A name's letter is its address. */
-function createTable(): {
-  table: ConnectionTable;
-  gone: string[];
-  enter(name: string): HttpConnection;
-} {
+function createTable(): { table: ConnectionTable; gone: string[]; enter(name: string): HttpConnection } {
   const table = new ConnectionTable({
     ...HTTP_LISTENER_LIMITS,
     maxConnections: 16,
@@ -21,40 +12,16 @@ function createTable(): {
     idleMs: 60,
   });
   const gone: string[] = [];
-  return {
-    table,
-    gone,
-    enter: (name) => table.add(name.charAt(0), 0, () => gone.push(name)),
-  };
+  return { table, gone, enter: (name) => table.add(name.charAt(0), 0, () => gone.push(name)) };
 }
 
 for (
   const [what, names, expected] of [
-    [
-      "one address gets three quarters of the strangers' places",
-      "a1 a2 a3 a4 a5 a6 a7",
-      "a1",
-    ],
-    [
-      "the address with the most strangers loses its oldest",
-      "b1 a1 a2 a3 c1 d1 e1 f1 g1",
-      "a1",
-    ],
-    [
-      "a flood displaces no client with a token",
-      "A1 A2 a1 a2 a3 a4 a5 a6 a7",
-      "a1",
-    ],
-    [
-      "many small addresses do not displace a member's new connection",
-      "A1 a2 b1 c1 d1 e1 f1 g1 h1 i1",
-      "b1",
-    ],
-    [
-      "the address with the most tokens' connections loses one to another",
-      "B1 A1 A2 A3 A4 A5 A6 A7 C1",
-      "a1",
-    ],
+    ["one address gets three quarters of the strangers' places", "a1 a2 a3 a4 a5 a6 a7", "a1"],
+    ["the address with the most strangers loses its oldest", "b1 a1 a2 a3 c1 d1 e1 f1 g1", "a1"],
+    ["a flood displaces no client with a token", "A1 A2 a1 a2 a3 a4 a5 a6 a7", "a1"],
+    ["many small addresses do not displace a member's new connection", "A1 a2 b1 c1 d1 e1 f1 g1 h1 i1", "b1"],
+    ["the address with the most tokens' connections loses one to another", "B1 A1 A2 A3 A4 A5 A6 A7 C1", "a1"],
   ] as const
 ) {
   Deno.test(what, () => {
@@ -92,17 +59,8 @@ Deno.test("each time limit ends only its kind of connection", () => {
   ) {
     table.trust(Object.assign(enter(name), state));
   }
-  const goneAt = (
-    nowMs: number,
-  ): string[] => (table.closeExpired(nowMs), gone.splice(0));
-  assertEquals([10, 11, 31, 51, 61, 1000].map(goneAt), [
-    [],
-    ["silent"],
-    ["stalled"],
-    ["stranger"],
-    ["idle"],
-    [],
-  ]);
+  const goneAt = (nowMs: number): string[] => (table.closeExpired(nowMs), gone.splice(0));
+  assertEquals([10, 11, 31, 51, 61, 1000].map(goneAt), [[], ["silent"], ["stalled"], ["stranger"], ["idle"], []]);
 });
 
 Deno.test("an address that begins TLS again and again without a credential must wait, and others need not", () => {
@@ -110,10 +68,7 @@ Deno.test("an address that begins TLS again and again without a credential must 
   for (let count = 0; count < 200; count++) {
     table.delete(Object.assign(enter("a"), { isCostly: true }));
   }
-  assertEquals(["a", "b"].map((name) => table.admitCostly(enter(name))), [
-    false,
-    true,
-  ]);
+  assertEquals(["a", "b"].map((name) => table.admitCostly(enter(name))), [false, true]);
   table.closeExpired(1000);
   assertEquals(table.admitCostly(enter("a")), true);
 });

@@ -21,12 +21,8 @@ const EDDSA_SIGNATURE = /06032b65(?:700341|710373)00/;
 const LOG_INTERVAL_MS = 60_000;
 const LOG = logger("api");
 
-function tlsRequirement(
-  config: NodeConfig,
-  section: "raft" | "api",
-): TlsRequirement | null {
-  const { tlsCert: cert, tlsKey: key, tlsCa: ca, advertise: { host } } =
-    config[section];
+function tlsRequirement(config: NodeConfig, section: "raft" | "api"): TlsRequirement | null {
+  const { tlsCert: cert, tlsKey: key, tlsCa: ca, advertise: { host } } = config[section];
   const isPeers = section === "raft";
   if (cert === null || key === null || (isPeers && ca === null)) return null;
   return {
@@ -37,20 +33,13 @@ function tlsRequirement(
 }
 
 /** Standbys and routers check the name of PostgreSQL's certificate, and bind SCRAM to its hash. */
-async function checkPostgresCertificate(
-  { postgresql }: NodeConfig,
-): Promise<void> {
+async function checkPostgresCertificate({ postgresql }: NodeConfig): Promise<void> {
   const { tlsCert: cert, advertise, managed } = postgresql;
   // The agent says why a file can't be read.
   const own = cert && managed &&
-    await Deno.readTextFile(cert).then((pem) => new X509Certificate(pem)).catch(
-      () => null,
-    );
+    await Deno.readTextFile(cert).then((pem) => new X509Certificate(pem)).catch(() => null);
   if (!own) return;
-  checkCertificateName({ section: "postgresql", cert }, own, {
-    host: advertise.host,
-    setting: "postgresql.advertise",
-  });
+  checkCertificateName({ section: "postgresql", cert }, own, { host: advertise.host, setting: "postgresql.advertise" });
   if (!EDDSA_SIGNATURE.test(own.raw.subarray(-125).toString("hex"))) return;
   throw new TlsError(
     `postgresql.tls_cert: the certificate in ${cert} is signed with EdDSA, which allows no channel binding; use an authority with an ECDSA or RSA key`,
@@ -62,30 +51,19 @@ async function checkPostgresCertificate(
  *
  * @returns The problems, each with its setting.
  */
-export async function certificateProblems(
-  config: NodeConfig,
-): Promise<{ setting: string; message: string }[]> {
+export async function certificateProblems(config: NodeConfig): Promise<{ setting: string; message: string }[]> {
   const problems: { setting: string; message: string }[] = [];
   for (const section of ["raft", "api", "postgresql"] as const) {
     try {
       if (section === "postgresql") await checkPostgresCertificate(config);
-      const wanted = section !== "postgresql" &&
-        tlsRequirement(config, section);
+      const wanted = section !== "postgresql" && tlsRequirement(config, section);
       if (wanted) {
-        await verifyTls(
-          wanted.files,
-          await readTlsFiles(wanted.files),
-          wanted.use,
-          new Date(),
-        );
+        await verifyTls(wanted.files, await readTlsFiles(wanted.files), wanted.use, new Date());
       }
     } catch (error) {
       if (!(error instanceof TlsError)) throw error;
       const { message } = error;
-      problems.push({
-        setting: message.slice(0, message.indexOf(":")),
-        message,
-      });
+      problems.push({ setting: message.slice(0, message.indexOf(":")), message });
     }
   }
   return problems;
@@ -96,10 +74,7 @@ export async function certificateProblems(
  *
  * @param whose The name of the listener in log lines.
  */
-export function logTlsFailures(
-  whose: string,
-  clock: Clock,
-): (why: string) => void {
+export function logTlsFailures(whose: string, clock: Clock): (why: string) => void {
   let loggedAtMs = -Infinity;
   let suppressed = 0;
   return (why) => {
@@ -110,10 +85,7 @@ export function logTlsFailures(
       suppressed += 1;
       return;
     }
-    TLS_LOG.info(`An incoming TLS handshake for ${whose} failed`, {
-      reason: why,
-      more: suppressed || undefined,
-    });
+    TLS_LOG.info(`An incoming TLS handshake for ${whose} failed`, { reason: why, more: suppressed || undefined });
     loggedAtMs = nowMs;
     suppressed = 0;
   };
@@ -125,9 +97,7 @@ export interface FileTokens {
   readonly read: string | null;
 }
 
-async function readTokens(
-  { tokenFile, readTokenFile }: NodeConfig["api"],
-): Promise<FileTokens> {
+async function readTokens({ tokenFile, readTokenFile }: NodeConfig["api"]): Promise<FileTokens> {
   return {
     admin: tokenFile === null ? null : await readSecretFile(tokenFile),
     read: readTokenFile === null ? null : await readSecretFile(readTokenFile),
@@ -148,15 +118,12 @@ export interface Credentials {
  *
  * @throws {Error} If a certificate or token is unusable.
  */
-export async function openCredentials(
-  config: NodeConfig,
-): Promise<Credentials> {
+export async function openCredentials(config: NodeConfig): Promise<Credentials> {
   await checkPostgresCertificate(config);
   await using opened = new AsyncDisposableStack();
   const open = async (section: "raft" | "api"): Promise<TlsStore | null> => {
     const wanted = tlsRequirement(config, section);
-    return wanted &&
-      opened.adopt(await openTlsStore(wanted), (store) => store.stop());
+    return wanted && opened.adopt(await openTlsStore(wanted), (store) => store.stop());
   };
   const certificates = { peers: await open("raft"), api: await open("api") };
   const tokens = new FileWatcher(
@@ -164,9 +131,7 @@ export async function openCredentials(
     () => readTokens(config.api),
     (why) => LOG.error(`${why}; the tokens read before stay in use`),
   );
-  tokens.onChange(() =>
-    LOG.info("New tokens are in use; the old ones are no longer accepted")
-  );
+  tokens.onChange(() => LOG.info("New tokens are in use; the old ones are no longer accepted"));
   if (config.api.tokenFile !== null) tokens.start();
   opened.defer(() => tokens.stop());
   const held = opened.move();

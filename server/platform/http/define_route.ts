@@ -14,12 +14,7 @@ import {
 import type { JsonOf } from "./schemas.ts";
 
 /** A member ID in a body. */
-export const MEMBER_ID_FIELD = v.pipe(
-  v.number(),
-  v.integer(),
-  v.minValue(1),
-  v.maxValue(1000),
-);
+export const MEMBER_ID_FIELD = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
 
 /** The description and the parser of a path or query parameter. */
 export interface RouteParameter<T> extends RouteParameterSpec {
@@ -49,16 +44,12 @@ interface RouteInput<P extends Parameters, Q extends Parameters, B> {
 }
 
 /** A route whose handler receives parsed, typed input. */
-interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
-  extends Omit<Route, "handle"> {
+interface RouteDefinition<P extends Parameters, Q extends Parameters, B> extends Omit<Route, "handle"> {
   readonly params?: P;
   readonly query?: Q;
   readonly body?: RouteBody<B>;
   readonly answers: ResponseSpecs;
-  readonly handle: (
-    input: RouteInput<P, Q, B>,
-    call: RouteCall,
-  ) => RouteResponse | Promise<RouteResponse>;
+  readonly handle: (input: RouteInput<P, Q, B>, call: RouteCall) => RouteResponse | Promise<RouteResponse>;
 }
 
 /**
@@ -66,11 +57,9 @@ interface RouteDefinition<P extends Parameters, Q extends Parameters, B>
  *
  * @returns The entry for the route table.
  */
-export function defineRoute<
-  P extends Parameters = None,
-  Q extends Parameters = None,
-  B = undefined,
->(definition: RouteDefinition<P, Q, B>): Route {
+export function defineRoute<P extends Parameters = None, Q extends Parameters = None, B = undefined>(
+  definition: RouteDefinition<P, Q, B>,
+): Route {
   const { params, query, body, handle } = definition;
   const [readParams, readQuery] = [readerOf(params), readerOf(query)];
   return {
@@ -98,18 +87,14 @@ function readerOf<P extends Parameters>(
 }
 
 /** A JSON body that is validated against a schema. */
-export function jsonBody<S extends v.GenericSchema>(
-  schema: S,
-): RouteBody<v.InferOutput<S>> {
+export function jsonBody<S extends v.GenericSchema>(schema: S): RouteBody<v.InferOutput<S>> {
   return {
     schema,
     optional: v.is(schema, {}),
     read: (text) => {
       const result = v.safeParse(schema, parseJsonObject(text));
       if (result.success) return result.output;
-      const details = result.issues.map((issue) =>
-        `${v.getDotPath(issue) ?? "body"}: ${issue.message}`
-      );
+      const details = result.issues.map((issue) => `${v.getDotPath(issue) ?? "body"}: ${issue.message}`);
       throw new Problem("bad_request", details.join("; "));
     },
   };
@@ -127,10 +112,7 @@ interface Bounds {
 }
 
 /** A required integer parameter. */
-export function integerParameter(
-  summary: string,
-  bounds: Bounds = {},
-): RouteParameter<number> {
+export function integerParameter(summary: string, bounds: Bounds = {}): RouteParameter<number> {
   const { min = 0, max } = bounds;
   return {
     schema: { type: "integer", minimum: min, maximum: max },
@@ -163,10 +145,7 @@ export function booleanParameter(summary: string): RouteParameter<boolean> {
     read: (name, text) => {
       if (text === null || text === "false") return false;
       if (text === "true" || text === "") return true;
-      throw new Problem(
-        "bad_request",
-        `${name}: "${text}" is not true or false`,
-      );
+      throw new Problem("bad_request", `${name}: "${text}" is not true or false`);
     },
   };
 }
@@ -181,13 +160,7 @@ export function stringParameter(
 }
 
 /** A member ID in a path. */
-export const MEMBER_ID_PARAMETER = integerParameter(
-  "The member's number",
-  {
-    min: 1,
-    max: 1000,
-  },
-);
+export const MEMBER_ID_PARAMETER = integerParameter("The member's number", { min: 1, max: 1000 });
 
 /** Describes a route's JSON response, which has the same schema for each status. */
 export function jsonAnswers(
@@ -235,10 +208,7 @@ export function parseIntegerParameter(
 ): number {
   const value = /^\d{1,16}$/.test(text) ? Number(text) : NaN;
   if (value >= min && value <= max) return value;
-  throw new Problem(
-    "bad_request",
-    `${name}: "${text}" is no whole number from ${min} to ${max}`,
-  );
+  throw new Problem("bad_request", `${name}: "${text}" is no whole number from ${min} to ${max}`);
 }
 
 /** Converts a field given as text or base64 to a byte string; undefined if both are absent. */
@@ -248,10 +218,7 @@ export function parseBytesField(
   base64: string | undefined,
 ): string | undefined {
   if (text !== undefined && base64 !== undefined) {
-    throw new Problem(
-      "bad_request",
-      `${name} and ${name}_base64 exclude each other; send one of them`,
-    );
+    throw new Problem("bad_request", `${name} and ${name}_base64 exclude each other; send one of them`);
   }
   if (text !== undefined) return textToByteString(text);
   return base64 === undefined ? undefined : fromBase64(name, base64);
@@ -267,10 +234,7 @@ export function fromBase64(name: string, base64: string): string {
 }
 
 /** Encodes bytes for a response: as text if they are valid UTF-8, otherwise in base64. */
-export function bytesToJson(
-  name: string,
-  bytes: string,
-): Record<string, string> {
+export function bytesToJson(name: string, bytes: string): Record<string, string> {
   try {
     const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
     return { [name]: decoder.decode(byteStringToBytes(bytes)) };

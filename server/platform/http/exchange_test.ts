@@ -44,16 +44,10 @@ Deno.test("a streamed answer arrives piece by piece", () => {
   const { body, send, end } = createBody();
   return withHttpListener(
     {},
-    (request) =>
-      new Response(body, {
-        headers: { "x-from": `${request.headers.get("x")}` },
-      }),
+    (request) => new Response(body, { headers: { "x-from": `${request.headers.get("x")}` } }),
     async (httpListener) => {
       using conn = await connect(httpListener);
-      await writeToListener(
-        conn,
-        "GET / HTTP/1.0\r\nhost: a\r\nx: y\r\n\r\n",
-      );
+      await writeToListener(conn, "GET / HTTP/1.0\r\nhost: a\r\nx: y\r\n\r\n");
       const head = await readSome(conn);
       assertMatch(head, /^HTTP\/1\.1 200 /);
       assertMatch(head, /x-from: y\r\n/);
@@ -69,58 +63,37 @@ Deno.test("a streamed answer arrives piece by piece", () => {
 
 Deno.test("a streamed answer is cancelled when its caller hangs up", () => {
   const { body, isCancelled } = createBody();
-  return withHttpListener(
-    {},
-    () => new Response(body),
-    async (httpListener) => {
-      const conn = await connect(httpListener);
-      await writeToListener(conn, GET);
-      await readSome(conn);
-      conn.close();
-      await untilListener("the body is cancelled", isCancelled);
-      await untilListener(
-        "its place is free",
-        () => httpListener.stats().connections === 0,
-      );
-    },
-  );
+  return withHttpListener({}, () => new Response(body), async (httpListener) => {
+    const conn = await connect(httpListener);
+    await writeToListener(conn, GET);
+    await readSome(conn);
+    conn.close();
+    await untilListener("the body is cancelled", isCancelled);
+    await untilListener("its place is free", () => httpListener.stats().connections === 0);
+  });
 });
 
 Deno.test("who hangs up without a whole request leaves its place at once", () =>
-  withHttpListener(
-    {},
-    () => new Response(null),
-    async (httpListener) => {
-      const conns: Deno.Conn[] = [];
-      for (
-        const text of ["", "GET /dir", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]
-      ) {
-        const conn = await connect(httpListener);
-        conns.push(conn);
-        await writeToListener(conn, text);
-        if (text.endsWith("\n")) await readSome(conn);
-      }
-      await untilListener(
-        "all are in",
-        () => httpListener.stats().connections === 3,
-      );
-      for (const conn of conns) conn.close();
-      await untilListener(
-        "all have left",
-        () => httpListener.stats().connections === 0,
-      );
-      assertEquals(httpListener.stats().cuts.no_request, 0);
-    },
-  ));
+  withHttpListener({}, () => new Response(null), async (httpListener) => {
+    const conns: Deno.Conn[] = [];
+    for (const text of ["", "GET /dir", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]) {
+      const conn = await connect(httpListener);
+      conns.push(conn);
+      await writeToListener(conn, text);
+      if (text.endsWith("\n")) await readSome(conn);
+    }
+    await untilListener("all are in", () => httpListener.stats().connections === 3);
+    for (const conn of conns) conn.close();
+    await untilListener("all have left", () => httpListener.stats().connections === 0);
+    assertEquals(httpListener.stats().cuts.no_request, 0);
+  }));
 
 Deno.test("a request whose caller hangs up before the answer is aborted", () => {
   const { body, isCancelled } = createBody();
   const asked = Promise.withResolvers<void>();
   return withHttpListener({}, async (request) => {
     asked.resolve();
-    await new Promise((resolve) =>
-      request.signal.addEventListener("abort", resolve)
-    );
+    await new Promise((resolve) => request.signal.addEventListener("abort", resolve));
     return new Response(body);
   }, async (httpListener) => {
     const conn = await connect(httpListener);
@@ -138,8 +111,5 @@ Deno.test("a request that fails ends its connection, and frees its place", () =>
     using conn = await connect(httpListener);
     await writeToListener(conn, GET);
     assertEquals(await readAll(conn), "");
-    await untilListener(
-      "its place is free",
-      () => httpListener.stats().connections === 0,
-    );
+    await untilListener("its place is free", () => httpListener.stats().connections === 0);
   }));

@@ -15,26 +15,17 @@ const CASES: [what: string, reads: string[], told: string[]][] = [
     ["!wrong", "!wrong", "!gone", "!gone", "new", "new"],
     ["failed wrong", "failed gone", "took new"],
   ],
-  ["a failure that comes again", ["!a", "!a", "old", "!a", "!a"], [
-    "failed a",
-    "failed a",
-  ]],
+  ["a failure that comes again", ["!a", "!a", "old", "!a", "!a"], ["failed a", "failed a"]],
 ];
 
 for (const [what, reads, told] of CASES) {
   Deno.test(`a watcher of ${what} tells ${told.join(", ") || "nothing"}`, async () => {
     const heard: string[] = [];
     let at = 0;
-    const renewal = new FileWatcher(
-      "old",
-      () => {
-        const text = reads[at++] ?? "";
-        return text.startsWith("!")
-          ? Promise.reject(new Error(text.slice(1)))
-          : Promise.resolve(text);
-      },
-      (why) => heard.push(`failed ${why}`),
-    );
+    const renewal = new FileWatcher("old", () => {
+      const text = reads[at++] ?? "";
+      return text.startsWith("!") ? Promise.reject(new Error(text.slice(1))) : Promise.resolve(text);
+    }, (why) => heard.push(`failed ${why}`));
     renewal.onChange(() => heard.push(`took ${renewal.current()}`));
     for (let look = 0; look < reads.length; look++) await renewal.poll();
     await renewal.stop();

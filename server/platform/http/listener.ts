@@ -4,14 +4,7 @@ import http from "node:http";
 import type { IncomingMessage } from "node:http";
 import net from "node:net";
 import tls from "node:tls";
-import {
-  chunksOf,
-  type Clock,
-  formatHostPort,
-  type HostPort,
-  messageOf,
-  type Timer,
-} from "../../../base/mod.ts";
+import { chunksOf, type Clock, formatHostPort, type HostPort, messageOf, type Timer } from "../../../base/mod.ts";
 import {
   ConnectionTable,
   type HttpConnection,
@@ -55,22 +48,13 @@ interface HttpListenerOptions {
 
 export interface Http1Options extends HttpListenerOptions {
   /** A response with a `content-length` is sent whole, and any other is streamed. */
-  readonly handler: (
-    request: RouteRequest,
-    client: HttpClient,
-  ) => Response | Promise<Response>;
+  readonly handler: (request: RouteRequest, client: HttpClient) => Response | Promise<Response>;
   /** Runs the handling of a request, given the platform's response object. It is for tracing. */
-  readonly around?:
-    | ((response: object, handle: () => void) => void)
-    | undefined;
+  readonly around?: ((response: object, handle: () => void) => void) | undefined;
 }
 
 /** Speaks HTTP on an accepted socket, after any TLS handshake. */
-type ServeSocket = (
-  socket: net.Socket,
-  connection: HttpConnection,
-  listener: HttpListener,
-) => void;
+type ServeSocket = (socket: net.Socket, connection: HttpConnection, listener: HttpListener) => void;
 
 /**
  * A TCP port with TLS and limits. `Deno.serve` has no limits, can't refuse HTTP/2, ask for a client's certificate or
@@ -80,10 +64,7 @@ export class HttpListener {
   readonly table: ConnectionTable;
   readonly #options: HttpListenerOptions;
   readonly #serve: ServeSocket;
-  readonly #server = net.createServer(
-    { noDelay: true },
-    (raw) => this.#accept(raw),
-  );
+  readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
   /** What to do after each handshake that is under way. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
   #secure: tls.Server | null = null;
@@ -103,11 +84,7 @@ export class HttpListener {
    * @param protocols What a TLS client may choose by ALPN.
    * @throws {Error} If it can't listen.
    */
-  static async open(
-    options: HttpListenerOptions,
-    protocols: string[],
-    serve: ServeSocket,
-  ): Promise<HttpListener> {
+  static async open(options: HttpListenerOptions, protocols: string[], serve: ServeSocket): Promise<HttpListener> {
     const listener = new HttpListener(options, serve);
     await listener.#listen();
     if (options.tls) listener.#serveTls(options.tls, protocols);
@@ -151,18 +128,9 @@ export class HttpListener {
     const { promise, resolve, reject } = Promise.withResolvers<void>();
     this.#server.on(
       "error",
-      (cause) =>
-        reject(
-          new Error(
-            `Can't listen at ${formatHostPort(where)}: ${messageOf(cause)}`,
-            { cause },
-          ),
-        ),
+      (cause) => reject(new Error(`Can't listen at ${formatHostPort(where)}: ${messageOf(cause)}`, { cause })),
     );
-    this.#server.listen(
-      where,
-      resolve,
-    );
+    this.#server.listen(where, resolve);
     await promise;
     const address = this.#server.address();
     this.#port = typeof address === "object" ? address?.port ?? 0 : 0;
@@ -190,13 +158,8 @@ export class HttpListener {
       this.table.delete(connection);
       if (this.stats().connections === 0) this.#emptied?.resolve();
     });
-    const connection = this.table.add(
-      raw.remoteAddress ?? "",
-      clock.nowMs(),
-      close,
-    );
-    const serve = (opened: net.Socket): void =>
-      this.#serve(socket = opened, connection, this);
+    const connection = this.table.add(raw.remoteAddress ?? "", clock.nowMs(), close);
+    const serve = (opened: net.Socket): void => this.#serve(socket = opened, connection, this);
     if (!tls) return serve(raw);
     const ends = addressPairOf(raw);
     raw.once("close", () => this.#handshakes.delete(ends));
@@ -215,10 +178,7 @@ export class HttpListener {
   }
 
   /** New connections get the current certificates; established ones keep theirs. */
-  #serveTls(
-    { source, onFailure }: NonNullable<HttpListenerOptions["tls"]>,
-    protocols: string[],
-  ): void {
+  #serveTls({ source, onFailure }: NonNullable<HttpListenerOptions["tls"]>, protocols: string[]): void {
     const context = (): tls.SecureContextOptions => {
       const { cert, key, ca } = source.current();
       return { cert, key, minVersion: "TLSv1.2", ...ca === null ? {} : { ca } };
@@ -244,16 +204,12 @@ export class HttpListener {
 }
 
 /** A TLS socket shows its addresses, but not the socket under it. */
-function addressPairOf(
-  { remoteAddress, remotePort, localAddress }: net.Socket,
-): string {
+function addressPairOf({ remoteAddress, remotePort, localAddress }: net.Socket): string {
   return `${remoteAddress} ${remotePort} ${localAddress}`;
 }
 
 /** Serves HTTP/1.1 with the parser of `node:http`. */
-export async function listenHttp1(
-  options: Http1Options,
-): Promise<HttpListener> {
+export async function listenHttp1(options: Http1Options): Promise<HttpListener> {
   const { around = (_response, handle) => handle() } = options;
   const connections = new WeakMap<net.Socket, HttpConnection>();
   // It only parses, and does not listen. The table has the time limits.
@@ -263,26 +219,18 @@ export async function listenHttp1(
       around(out, () => {
         const { socket } = message;
         const connection = connections.get(socket);
-        if (
-          !connection || socket.destroyed || connection.active >= MAX_PIPELINED
-        ) {
+        if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) {
           return void socket.destroy();
         }
-        respond(options, listener, connection, message, out).catch(() =>
-          socket.destroy()
-        );
+        respond(options, listener, connection, message, out).catch(() => socket.destroy());
       }),
   );
   // Deno keeps a connection alive only if its server listens.
   Object.defineProperty(parser, "listening", { value: true });
-  const listener = await HttpListener.open(
-    options,
-    ["http/1.1"],
-    (socket, connection) => {
-      connections.set(socket, connection);
-      parser.emit("connection", socket);
-    },
-  );
+  const listener = await HttpListener.open(options, ["http/1.1"], (socket, connection) => {
+    connections.set(socket, connection);
+    parser.emit("connection", socket);
+  });
   return listener;
 }
 
@@ -310,16 +258,11 @@ async function respond(
     table.hold(connection, -heldBytes);
     if (listener.isShuttingDown) socket.destroySoon();
   });
-  const response = await handler(request, {
-    host: connection.host,
-    trust: () => table.trust(connection),
-  });
+  const response = await handler(request, { host: connection.host, trust: () => table.trust(connection) });
   const { status, headers, body } = response;
   if (headers.has("content-length") || !body) {
     const text = await response.text();
-    out.writeHead(status, [...headers].flat()).end(
-      text.length < LARGE_TEXT_CHARS ? text : Buffer.from(text),
-    );
+    out.writeHead(status, [...headers].flat()).end(text.length < LARGE_TEXT_CHARS ? text : Buffer.from(text));
     // What the kernel has not taken waits as text, as bytes, and encrypted.
     heldBytes = 3 * out.writableLength;
     if (heldBytes === 0) return;
@@ -368,24 +311,18 @@ class IncomingRequest implements RouteRequest {
   }
 
   get body(): ReadableStream<Uint8Array<ArrayBuffer>> | null {
-    if (
-      !this.headers.has("content-length") &&
-      !this.headers.has("transfer-encoding")
-    ) return null;
+    if (!this.headers.has("content-length") && !this.headers.has("transfer-encoding")) return null;
     // A reader that stops early must leave the socket open for the response.
-    return this.#body ??= ReadableStream.from(
-      this.#message.iterator({ destroyOnReturn: false }),
-    );
+    return this.#body ??= ReadableStream.from(this.#message.iterator({ destroyOnReturn: false }));
   }
 
   text(): Promise<string> {
     return new Promise((resolve, reject) => {
       const chunks: Buffer[] = [];
-      this.#message.on("data", (chunk) => chunks.push(chunk)).on(
-        "error",
-        reject,
-      )
-        .on("end", () => resolve(Buffer.concat(chunks).toString()));
+      this.#message.on("data", (chunk) => chunks.push(chunk)).on("error", reject).on(
+        "end",
+        () => resolve(Buffer.concat(chunks).toString()),
+      );
     });
   }
 

@@ -18,20 +18,11 @@ const hello = (): Response => new Response("hello");
 Deno.test("a handler learns the client's address, and reads a body of any kind", () =>
   withHttpListener(
     {},
-    async (request, { host }) =>
-      new Response(`${host} ${await new Response(request.body).text()}`),
+    async (request, { host }) => new Response(`${host} ${await new Response(request.body).text()}`),
     async (httpListener) => {
-      for (
-        const rest of [
-          "content-length: 2\r\n\r\nab",
-          "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n",
-        ]
-      ) {
+      for (const rest of ["content-length: 2\r\n\r\nab", "transfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n\r\n"]) {
         using conn = await connect(httpListener);
-        await writeToListener(
-          conn,
-          `POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n${rest}`,
-        );
+        await writeToListener(conn, `POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n${rest}`);
         assertMatch(await readAll(conn), new RegExp(`${HOST} ab`));
       }
     },
@@ -47,9 +38,7 @@ Deno.test("strangers that do not read lose their responses, and a client with a 
   const large = "x".repeat(8 << 20);
   return withHttpListener({}, ({ url }, { trust }) => {
     if (url.endsWith("/token")) trust();
-    return new Response(large, {
-      headers: { "content-length": `${large.length}` },
-    });
+    return new Response(large, { headers: { "content-length": `${large.length}` } });
   }, async (httpListener) => {
     using stack = new DisposableStack();
     const ask = async (path: string): Promise<Deno.Conn> => {
@@ -59,10 +48,7 @@ Deno.test("strangers that do not read lose their responses, and a client with a 
     };
     const trusted = await ask("/token");
     for (let n = 0; n < 6; n++) await ask("/");
-    await untilListener(
-      "strangers are displaced",
-      () => httpListener.stats().cuts.displaced >= 5,
-    );
+    await untilListener("strangers are displaced", () => httpListener.stats().cuts.displaced >= 5);
     assert((await readAll(trusted)).endsWith(large));
   });
 });
@@ -70,33 +56,26 @@ Deno.test("strangers that do not read lose their responses, and a client with a 
 Deno.test("a client that pipelines without reading is disconnected", () =>
   withHttpListener({}, () => new Promise(() => {}), async (httpListener) => {
     using conn = await connect(httpListener);
-    await writeToListener(
-      conn,
-      "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(200),
-    );
+    await writeToListener(conn, "GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(200));
     assertEquals(await readAll(conn), "");
   }));
 
 Deno.test("a header that comes byte by byte is cut, and meanwhile others are served", () =>
-  withHttpListener(
-    { firstRequestMs: 150 },
-    hello,
-    async (httpListener, url, client) => {
-      using conn = await connect(httpListener);
-      let isOver = false;
-      const dripping = (async () => {
-        await writeToListener(conn, "GET / HTTP/1.1\r\nx-drip: ");
-        while (!isOver) {
-          await writeToListener(conn, "a").catch(() => {});
-          assertEquals(await receivedText(url, client), "hello");
-        }
-      })();
-      assertEquals(await readAll(conn), "");
-      isOver = true;
-      await dripping;
-      assertEquals(httpListener.stats().cuts.no_request, 1);
-    },
-  ));
+  withHttpListener({ firstRequestMs: 150 }, hello, async (httpListener, url, client) => {
+    using conn = await connect(httpListener);
+    let isOver = false;
+    const dripping = (async () => {
+      await writeToListener(conn, "GET / HTTP/1.1\r\nx-drip: ");
+      while (!isOver) {
+        await writeToListener(conn, "a").catch(() => {});
+        assertEquals(await receivedText(url, client), "hello");
+      }
+    })();
+    assertEquals(await readAll(conn), "");
+    isOver = true;
+    await dripping;
+    assertEquals(httpListener.stats().cuts.no_request, 1);
+  }));
 
 Deno.test("a connection that brings no second request is let go, one with an answer under way is not", () => {
   const held = Promise.withResolvers<Response>();
@@ -154,9 +133,7 @@ async function* listeningPorts(): AsyncGenerator<number> {
   }
   const table = await Deno.readTextFile("/proc/self/net/tcp");
   for (const line of table.split("\n").slice(1)) {
-    const [, local = "", , state, , , , , , inode = ""] = line.trim().split(
-      /\s+/,
-    );
+    const [, local = "", , state, , , , , , inode = ""] = line.trim().split(/\s+/);
     if (state !== "0A" || !own.has(inode)) continue;
     yield parseInt(local.split(":")[1] ?? "", 16);
   }
@@ -164,25 +141,18 @@ async function* listeningPorts(): AsyncGenerator<number> {
 
 Deno.test("shutdown lets what was answered go out whole, and takes nobody in", () => {
   const large = "x".repeat(4 << 20);
-  return withHttpListener(
-    {},
-    () => new Response(large),
-    async (httpListener, url, client) => {
-      using conn = await connect(httpListener);
-      await writeToListener(conn, "GET / HTTP/1.0\r\n\r\n");
-      await untilListener(
-        "the answer is under way",
-        () => httpListener.stats().connections > 0,
-      );
-      const first = new Uint8Array(1024);
-      const count = await conn.read(first) ?? 0;
-      const ending = httpListener.shutdown();
-      const text = await readAll(conn);
-      await ending;
-      assert(text.length + count > large.length);
-      await assertRejects(() => receivedText(url, client));
-    },
-  );
+  return withHttpListener({}, () => new Response(large), async (httpListener, url, client) => {
+    using conn = await connect(httpListener);
+    await writeToListener(conn, "GET / HTTP/1.0\r\n\r\n");
+    await untilListener("the answer is under way", () => httpListener.stats().connections > 0);
+    const first = new Uint8Array(1024);
+    const count = await conn.read(first) ?? 0;
+    const ending = httpListener.shutdown();
+    const text = await readAll(conn);
+    await ending;
+    assert(text.length + count > large.length);
+    await assertRejects(() => receivedText(url, client));
+  });
 });
 
 Deno.test("a listener says which port is taken", () =>

@@ -32,29 +32,21 @@ export function jsonSchemaOf(schema: BodySchema): JsonSchema {
 }
 
 /** `routes` is the table that also routes and validates. */
-export function openapiOf(
-  version: string,
-  routes: readonly Route[],
-): JsonSchema {
+export function openapiOf(version: string, routes: readonly Route[]): JsonSchema {
   const paths: Record<string, Record<string, JsonSchema>> = {};
   for (const route of routes) {
     // OpenAPI path parameters cannot contain slashes, so `:key*` becomes a parameter with escaped slashes.
-    const operations = paths[route.path.replaceAll(/:(\w+)\*?/g, "{$1}")] ??=
-      {};
+    const operations = paths[route.path.replaceAll(/:(\w+)\*?/g, "{$1}")] ??= {};
     operations[route.method.toLowerCase()] = operationOf(route);
   }
   const { entries } = PROBLEM_RESPONSE;
-  const code = v.union([
-    v.picklist(Object.keys(PROBLEM_STATUS)),
-    entries.status,
-  ]);
+  const code = v.union([v.picklist(Object.keys(PROBLEM_STATUS)), entries.status]);
   return {
     openapi: "3.1.0",
     info: {
       title: "pgraft",
       version,
-      description:
-        "A node of a pgraft cluster. docs/api.md says what the routes are for.",
+      description: "A node of a pgraft cluster. docs/api.md says what the routes are for.",
     },
     paths,
     components: {
@@ -63,34 +55,19 @@ export function openapiOf(
       responses: {
         problem: {
           description: "A problem (RFC 9457)",
-          content: contentOf(
-            { $ref: "#/components/schemas/problem" },
-            "application/problem+json",
-          ),
+          content: contentOf({ $ref: "#/components/schemas/problem" }, "application/problem+json"),
         },
       },
     },
   };
 }
 
-function contentOf(
-  schema: BodySchema | null,
-  type = "application/json",
-): JsonSchema {
+function contentOf(schema: BodySchema | null, type = "application/json"): JsonSchema {
   return { [type]: { schema: jsonSchemaOf(schema ?? { type: "string" }) } };
 }
 
 function operationOf(
-  {
-    method,
-    path,
-    summary,
-    access,
-    params,
-    query = {},
-    body,
-    answers = ANY_JSON,
-  }: Route,
+  { method, path, summary, access, params, query = {}, body, answers = ANY_JSON }: Route,
 ): JsonSchema {
   const parameters = [
     ...path.matchAll(/:(\w+)/g).map(([, name = ""]) => ({
@@ -110,21 +87,14 @@ function operationOf(
   ];
   const responses = Object.entries(answers).map((
     [status, { summary, schema, contentType }],
-  ) => [
-    status,
-    { description: summary, content: contentOf(schema, contentType) },
-  ]);
+  ) => [status, { description: summary, content: contentOf(schema, contentType) }]);
   return {
     operationId: [method.toLowerCase(), ...path.match(/\w+/g) ?? []].join("_"),
     summary,
     // A trusted loopback client needs no token. OpenAPI can only express that as an alternative.
     security: access === "open" ? [] : [{ token: [] }, {}],
     ...parameters.length > 0 && { parameters },
-    requestBody: body &&
-      { required: !body.optional, content: contentOf(body.schema) },
-    responses: {
-      ...Object.fromEntries(responses),
-      default: { $ref: "#/components/responses/problem" },
-    },
+    requestBody: body && { required: !body.optional, content: contentOf(body.schema) },
+    responses: { ...Object.fromEntries(responses), default: { $ref: "#/components/responses/problem" } },
   };
 }

@@ -1,10 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import * as v from "valibot";
-import {
-  type ApiTestNode,
-  type ApiTestResponse,
-  withNode,
-} from "../../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { FOREIGN_ROUTE_SAMPLES } from "../../../tests/kits/server/api/foreign_samples.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
@@ -75,11 +71,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/log-level", { status: 200 }],
   ["PUT /v1/log-level", { body: { level: null }, status: 200 }],
   ["POST /v1/metrics/reset", { body: {}, status: 200 }],
-  ["POST /v3/watch", {
-    body: { create_request: { ...A, start_revision: "1" } },
-    status: 200,
-    endless: true,
-  }],
+  ["POST /v3/watch", { body: { create_request: { ...A, start_revision: "1" } }, status: 200, endless: true }],
   ["POST /v3/kv/txn", {
     body: {
       compare: [{ ...A, target: "VERSION", version: "0" }],
@@ -104,10 +96,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/switchover", { body: {}, status: 409 }],
   ["POST /v1/failover", { body: {}, status: 409 }],
   ["POST /v1/dry-run", { body: { kind: "restart" }, status: 200 }],
-  ["POST /v1/schedule", {
-    body: { kind: "restart", at_ms: Date.now() + 86_400_000 },
-    status: 201,
-  }],
+  ["POST /v1/schedule", { body: { kind: "restart", at_ms: Date.now() + 86_400_000 }, status: 201 }],
   ["POST /v1/drill", { body: {}, status: 409 }],
   ["GET /v1/backups", { status: 200 }],
   ["DELETE /v1/backups/:backup", { path: "/v1/backups/a", status: 409 }],
@@ -117,10 +106,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["PUT /v1/backup-key/copy", { body: { key_ids: [] }, status: 409 }],
   ["GET /v1/users", { status: 409 }],
   ["POST /v1/users", { body: { name: "a", verifier: "clear" }, status: 400 }],
-  ["POST /v1/users/password", {
-    body: { name: "a", verifier: "" },
-    status: 400,
-  }],
+  ["POST /v1/users/password", { body: { name: "a", verifier: "" }, status: 400 }],
   ["GET /v1/databases", { status: 409 }],
   ["POST /v1/databases", { body: { name: "a" }, status: 409 }],
   ["GET /v1/local-login", { status: 200 }],
@@ -130,22 +116,10 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/config/history", { status: 200 }],
   ["POST /v1/config", { body: { parameters: {} }, status: 409 }],
   ["POST /v1/config/rollback", { body: { version: 9 }, status: 404 }],
-  ["PUT /v1/nodes/:id/tags", {
-    path: "/v1/nodes/1/tags",
-    body: {},
-    status: 404,
-  }],
-  ["PUT /v1/nodes/:id/maintenance", {
-    path: "/v1/nodes/1/maintenance",
-    body: { maintenance: true },
-    status: 404,
-  }],
+  ["PUT /v1/nodes/:id/tags", { path: "/v1/nodes/1/tags", body: {}, status: 404 }],
+  ["PUT /v1/nodes/:id/maintenance", { path: "/v1/nodes/1/maintenance", body: { maintenance: true }, status: 404 }],
   ...["restart", "reload", "reinit", "password", "stop"].map((order) =>
-    [`POST /v1/nodes/:id/${order}`, {
-      path: `/v1/nodes/1/${order}`,
-      body: {},
-      status: 404,
-    }] as const
+    [`POST /v1/nodes/:id/${order}`, { path: `/v1/nodes/1/${order}`, body: {}, status: 404 }] as const
   ),
   ["POST /v1/tokens", { body: { name: "ci", right: "read" }, status: 201 }],
   ["GET /v1/tokens", { status: 200 }],
@@ -158,11 +132,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/slots", { status: 200 }],
   ["GET /v1/sessions", { status: 200 }],
   ...["cancel", "terminate"].map((kind) =>
-    [`POST /v1/nodes/:id/${kind}`, {
-      path: `/v1/nodes/1/${kind}`,
-      body: { pid: 7, start: "1" },
-      status: 409,
-    }] as const
+    [`POST /v1/nodes/:id/${kind}`, { path: `/v1/nodes/1/${kind}`, body: { pid: 7, start: "1" }, status: 409 }] as const
   ),
   ["GET /v1/doctor", { status: 200 }],
   ["GET /v1/report", { status: 200 }],
@@ -170,21 +140,10 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /readyz/router", { status: 503 }],
   ["GET /v1/router/risks", { status: 409 }],
   ["POST /v1/routers/poll", {
-    body: {
-      router: "r1",
-      sequence: 1,
-      version: "",
-      confirm: false,
-      follows: false,
-      report: null,
-      answers: [],
-    },
+    body: { router: "r1", sequence: 1, version: "", confirm: false, follows: false, report: null, answers: [] },
     status: 409,
   }],
-  ["POST /v1/routers/ask", {
-    body: { kind: "cancelling_role", user: "app" },
-    status: 409,
-  }],
+  ["POST /v1/routers/ask", { body: { kind: "cancelling_role", user: "app" }, status: 409 }],
   ["POST /v1/router/survey", { body: {}, status: 200 }],
   ["POST /v1/router/drain", { body: {}, status: 404 }],
   ["POST /v1/router/resume", { body: {}, status: 404 }],
@@ -195,17 +154,9 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/transfer", { body: {}, status: 409 }],
   ["POST /v1/snapshot", { body: {}, status: 202 }],
   ["POST /v1/nodes", { body: LEARNER, status: 201 }],
-  ["POST /v1/nodes/:id/promote", {
-    path: "/v1/nodes/2/promote",
-    body: {},
-    status: 409,
-  }],
+  ["POST /v1/nodes/:id/promote", { path: "/v1/nodes/2/promote", body: {}, status: 409 }],
   ["GET /v1/secret", { status: 200 }],
-  ["POST /v1/nodes/:id/key", {
-    path: "/v1/nodes/1/key",
-    body: {},
-    status: 200,
-  }],
+  ["POST /v1/nodes/:id/key", { path: "/v1/nodes/1/key", body: {}, status: 200 }],
   ["POST /v1/secret", { body: {}, status: 200 }],
   ["DELETE /v1/nodes/:id", { path: "/v1/nodes/2?force=true", status: 200 }],
 ];
@@ -231,16 +182,9 @@ interface Document extends JsonSchema {
 
 interface Operation {
   readonly operationId: string;
-  readonly parameters?: readonly {
-    readonly name: string;
-    readonly in: string;
-    readonly schema: JsonSchema;
-  }[];
+  readonly parameters?: readonly { readonly name: string; readonly in: string; readonly schema: JsonSchema }[];
   readonly requestBody?: { content: Record<string, { schema: JsonSchema }> };
-  readonly responses: Record<
-    string,
-    { readonly content: Record<string, { schema: JsonSchema }> }
-  >;
+  readonly responses: Record<string, { readonly content: Record<string, { schema: JsonSchema }> }>;
 }
 
 async function documentOf({ ask }: ApiTestNode): Promise<Document> {
@@ -274,10 +218,7 @@ async function askSample(
   if (!endless) return await node.ask(method, path ?? own, body, more);
   const response = await node.fetch(path ?? own, {
     method,
-    ...(body === undefined ? {} : {
-      headers: { "content-type": "application/json" },
-      body: JSON.stringify(body),
-    }),
+    ...(body === undefined ? {} : { headers: { "content-type": "application/json" }, body: JSON.stringify(body) }),
   });
   const reader = response.body?.getReader();
   const { value } = await reader?.read() ?? {};
@@ -293,22 +234,15 @@ Deno.test("every route is described, and nothing else", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
     assertMatch(document.openapi, /^3\.1\./);
-    const described = Object.values(document.paths).flatMap((one) =>
-      Object.values(one)
-    );
+    const described = Object.values(document.paths).flatMap((one) => Object.values(one));
     for (const route of ROUTES) operationOf(document, nameOf(route));
     assertEquals(described.length, ROUTES.length);
     const ids = described.map(({ operationId }) => operationId);
     assertEquals(new Set(ids).size, ids.length);
     for (const { path, method } of ROUTES) {
       const operation = operationOf(document, `${method} ${path}`);
-      const inPath = (operation.parameters ?? []).filter((one) =>
-        one.in === "path"
-      );
-      assertEquals(
-        inPath.map(({ name }) => name),
-        [...path.matchAll(/:(\w+)/g)].map(([, name]) => name ?? ""),
-      );
+      const inPath = (operation.parameters ?? []).filter((one) => one.in === "path");
+      assertEquals(inPath.map(({ name }) => name), [...path.matchAll(/:(\w+)/g)].map(([, name]) => name ?? ""));
     }
   }));
 
@@ -316,18 +250,10 @@ Deno.test("every route answers as its description says", () =>
   withNode(async (node) => {
     const document = await documentOf(node);
     const sampled = SAMPLES.map(([route]) => route);
-    assertEquals(
-      ROUTES.map(nameOf).filter((name) => !sampled.includes(name)),
-      [],
-      "these routes have no sample",
-    );
+    assertEquals(ROUTES.map(nameOf).filter((name) => !sampled.includes(name)), [], "these routes have no sample");
     for (const [route, sample] of SAMPLES) {
       const answer = await askSample(node, route, sample);
-      assertEquals(
-        answer.status,
-        sample.status,
-        `${route}: ${JSON.stringify(answer.body)}`,
-      );
+      assertEquals(answer.status, sample.status, `${route}: ${JSON.stringify(answer.body)}`);
       checkAnswer(document, route, answer);
     }
   }));
@@ -357,19 +283,14 @@ Deno.test("no change happens that was cancelled before it came, and all others s
   }));
 
 /** Sees that an answer is one of those described: its status, its type and what it holds. */
-function checkAnswer(
-  document: Document,
-  route: string,
-  answer: ApiTestResponse,
-): void {
+function checkAnswer(document: Document, route: string, answer: ApiTestResponse): void {
   const { responses } = operationOf(document, route);
   const type = answer.headers.get("content-type") ?? "";
   const told = responses[answer.status];
   const isProblem = type === "application/problem+json";
   const { content } = told && !isProblem
     ? told
-    : (document.components as { responses: Operation["responses"] })
-      .responses.problem ?? { content: {} };
+    : (document.components as { responses: Operation["responses"] }).responses.problem ?? { content: {} };
   const schema = content[type]?.schema;
   assert(schema, `${route} answers ${answer.status} with ${type}`);
   if (!type.includes("json")) return;
@@ -385,19 +306,11 @@ Deno.test("every body that is described is checked", () =>
       const schema = requestBody?.content["application/json"]?.schema;
       if (!schema) continue;
       checked += 1;
-      assertEquals(
-        schemaViolations(schema, sample.body, "$", document),
-        [],
-        route,
-      );
+      assertEquals(schemaViolations(schema, sample.body, "$", document), [], route);
       for (const body of wrongBodies(schema)) {
         const wrong = { ...sample, body };
         const answer = await askSample(node, route, wrong);
-        assertEquals(
-          [answer.status, answer.body.code],
-          [400, "bad_request"],
-          `${route} took ${JSON.stringify(body)}`,
-        );
+        assertEquals([answer.status, answer.body.code], [400, "bad_request"], `${route} took ${JSON.stringify(body)}`);
         checkAnswer(document, route, answer);
       }
     }
@@ -407,10 +320,7 @@ Deno.test("every body that is described is checked", () =>
 /** Bodies that a schema forbids. */
 function wrongBodies(schema: JsonSchema): unknown[] {
   const properties = Object.keys((schema.properties ?? {}) as JsonSchema);
-  const wrong: unknown[] = [
-    [],
-    ...properties.map((name) => ({ [name]: [{}] })),
-  ];
+  const wrong: unknown[] = [[], ...properties.map((name) => ({ [name]: [{}] }))];
   if (schema.required) wrong.push({});
   if (schema.additionalProperties === false) wrong.push({ no_such_field: 1 });
   return wrong.filter((one) => schemaViolations(schema, one).length > 0);
@@ -427,15 +337,10 @@ Deno.test("every number and flag of a path or query that is described is checked
         const { name } = parameter;
         const [, own = ""] = route.split(" ");
         const plain = (sample.path ?? own).split("?")[0] ?? "";
-        const path = parameter.in === "query"
-          ? `${plain}?${name}=x&index=1`
-          : own.replace(`:${name}`, "x");
+        const path = parameter.in === "query" ? `${plain}?${name}=x&index=1` : own.replace(`:${name}`, "x");
         const answer = await askSample(node, route, { ...sample, path });
         assertEquals(answer.status, 400, `${route} took ${name}=x`);
-        assertMatch(
-          String(answer.body.detail),
-          new RegExp(`^${name}: `),
-        );
+        assertMatch(String(answer.body.detail), new RegExp(`^${name}: `));
       }
     }
     assert(checked > 12);
@@ -454,12 +359,7 @@ Deno.test("jsonSchemaOf() says what a schema takes in", () => {
       name: { type: "string", maxLength: 5, default: "x" },
       set: {
         type: "object",
-        additionalProperties: {
-          anyOf: [
-            { anyOf: [{ type: "string" }, { type: "boolean" }] },
-            { type: "null" },
-          ],
-        },
+        additionalProperties: { anyOf: [{ anyOf: [{ type: "string" }, { type: "boolean" }] }, { type: "null" }] },
       },
     },
     required: ["id", "set"],

@@ -5,23 +5,13 @@ import type { LeaderHint, ProposeOptions } from "../../../raft/mod.ts";
  * The access rights. The first three each include those before: read state; run routine operations and write keys and
  * entries; do and see everything. The others stand alone: use keys, and be a router that runs alone.
  */
-export const RIGHTS = [
-  "read",
-  "operate",
-  "administer",
-  "keys",
-  "route",
-] as const;
+export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
 /** The header with the client's timeout. Clocks differ, so it is a duration and not a timestamp. */
 const TIMEOUT_HEADER = "x-pgraft-timeout-ms";
 /** The time limit for committing one step, even if the client would wait longer. */
 const STEP_TIMEOUT_MS = 5000;
 /** These codes mean that nothing changed, provided that the first step failed. */
-const NOTHING_HAPPENED: ReadonlySet<ProblemCode> = new Set([
-  "not_leader",
-  "no_quorum",
-  "busy",
-]);
+const NOTHING_HAPPENED: ReadonlySet<ProblemCode> = new Set(["not_leader", "no_quorum", "busy"]);
 /** The size of a short digest. It is part of the format of log entries. */
 export const DIGEST_BYTES = 16;
 
@@ -129,20 +119,12 @@ export interface CallerIdentity {
  *
  * @param right The right; each includes those before it.
  */
-export function hasRight(
-  { right: own }: CallerIdentity,
-  right: Right,
-): boolean {
-  return own === right || own === "administer" ||
-    own === "operate" && right === "read";
+export function hasRight({ right: own }: CallerIdentity, right: Right): boolean {
+  return own === right || own === "administer" || own === "operate" && right === "read";
 }
 
 /** Throws a problem if the caller lacks a right that `what` needs. */
-export function requireRight(
-  identity: CallerIdentity,
-  right: Right,
-  what = "This",
-): void {
+export function requireRight(identity: CallerIdentity, right: Right, what = "This"): void {
   if (hasRight(identity, right)) return;
   throw new Problem(
     "forbidden",
@@ -187,9 +169,7 @@ interface CallDeadlineOptions {
  *
  * @param options The time limit, the abort signal and the idempotency key.
  */
-export function createCallDeadline(
-  { nowMs, endMs, signal, id }: CallDeadlineOptions,
-): CallDeadline {
+export function createCallDeadline({ nowMs, endMs, signal, id }: CallDeadlineOptions): CallDeadline {
   let hasCommitted = false;
   return {
     remainingMs(): number {
@@ -205,13 +185,8 @@ export function createCallDeadline(
 }
 
 /** The options for proposing a step: no leader receives it after the deadline, and the proposal settles by then. */
-export function proposeLimitsFor(
-  end: CallDeadline,
-): Required<Pick<ProposeOptions, "timeoutMs" | "isWanted">> {
-  return {
-    timeoutMs: Math.min(STEP_TIMEOUT_MS, end.remainingMs()),
-    isWanted: () => end.remainingMs() > 0,
-  };
+export function proposeLimitsFor(end: CallDeadline): Required<Pick<ProposeOptions, "timeoutMs" | "isWanted">> {
+  return { timeoutMs: Math.min(STEP_TIMEOUT_MS, end.remainingMs()), isWanted: () => end.remainingMs() > 0 };
 }
 
 /**
@@ -221,10 +196,7 @@ export function proposeLimitsFor(
  */
 export function requireTimeLeft(end: CallDeadline): void {
   if (end.remainingMs() > 0) return;
-  throw new Problem(
-    "no_quorum",
-    "The client's timeout expired before the change could start; nothing happened",
-  );
+  throw new Problem("no_quorum", "The client's timeout expired before the change could start; nothing happened");
 }
 
 /** Converts the problem of one step to the problem of the whole call. */
@@ -249,10 +221,7 @@ export function clientTimeoutOf({ headers }: Pick<Request, "headers">): number {
   const text = headers.get(TIMEOUT_HEADER);
   if (text === null) return Infinity;
   if (/^\d{1,9}$/.test(text)) return Number(text);
-  throw new Problem(
-    "bad_request",
-    "X-Pgraft-Timeout-Ms must be a whole number of milliseconds",
-  );
+  throw new Problem("bad_request", "X-Pgraft-Timeout-Ms must be a whole number of milliseconds");
 }
 
 /** Hashes a text to 16 bytes. Idempotency keys are stored in this form. */

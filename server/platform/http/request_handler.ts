@@ -1,12 +1,7 @@
 import { Deadlines, messageOf, systemClock } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import type { AuditLog } from "../observe/audit.ts";
-import {
-  type AccessRules,
-  authenticate,
-  authorize,
-  type RequestSource,
-} from "./access.ts";
+import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
 import {
   busyProblem,
   type CallerIdentity,
@@ -58,12 +53,7 @@ export interface RequestHandlerOptions {
   /** Called when a request starts. */
   readonly begin: (route: Route | null) => void;
   /** Called when a request has been answered. */
-  readonly observe: (
-    route: Route | null,
-    request: RouteRequest,
-    status: number,
-    tookMs: number,
-  ) => void;
+  readonly observe: (route: Route | null, request: RouteRequest, status: number, tookMs: number) => void;
   /** Records changes, refusals, and reads that need the right to administer. */
   readonly audit: AuditLog;
   /** Called for unexpected errors. */
@@ -87,12 +77,8 @@ export class RequestHandler {
     this.#table = new RouteTable(options.routes);
   }
 
-  async handle(
-    request: RouteRequest,
-    source: RequestSource,
-  ): Promise<Response> {
-    const { nowMs, rules, maxRequests, maxBodyBytes, audit, begin, observe } =
-      this.#options;
+  async handle(request: RouteRequest, source: RequestSource): Promise<Response> {
+    const { nowMs, rules, maxRequests, maxBodyBytes, audit, begin, observe } = this.#options;
     const startedAtMs = nowMs();
     const { method } = request;
     const { path, search } = splitUrl(request.url);
@@ -129,23 +115,11 @@ export class RequestHandler {
         });
       }
       // A stranger must not hold memory or a slot with a slow body.
-      if (
-        route.access !== "open" && route.method !== "GET" &&
-        route.method !== "DELETE"
-      ) {
+      if (route.access !== "open" && route.method !== "GET" && route.method !== "DELETE") {
         body = await readBodyText(request, maxBodyBytes, this.#bodies);
       }
       requireTimeLeft(end);
-      const answer = await route.handle({
-        request,
-        params,
-        query,
-        body,
-        requestId,
-        identity,
-        from,
-        end,
-      });
+      const answer = await route.handle({ request, params, query, body, requestId, identity, from, end });
       response = toHttpResponse(answer, requestId);
     } catch (error) {
       const problem = problemOfCall(problemOf(error, isChange), end);
@@ -159,11 +133,7 @@ export class RequestHandler {
     observe(route, request, response.status, tookMs);
     const isDenied = outcome === "unauthorized" || outcome === "forbidden";
     if (route && (isChange || isDenied || route.access === "administer")) {
-      const kind = !isChange && !route.isSecret
-        ? "read"
-        : route.isData
-        ? "data"
-        : "control";
+      const kind = !isChange && !route.isSecret ? "read" : route.isData ? "data" : "control";
       // Data writes are frequent, so build the audit record only if it will be logged.
       if (outcome !== "done" || audit.isEnabled(kind)) {
         audit.record({
@@ -182,10 +152,7 @@ export class RequestHandler {
     }
     if (method !== "HEAD" && method !== "OPTIONS") return response;
     await response.body?.cancel();
-    return new Response(null, {
-      status: response.status,
-      headers: response.headers,
-    });
+    return new Response(null, { status: response.status, headers: response.headers });
   }
 
   /** Serves only unauthenticated routes from now on. Resolves when no request is in flight. */
@@ -220,19 +187,14 @@ export class RequestHandler {
       code,
       detail: message,
       request_id: requestId,
-      ...leader &&
-        { leader: { id: leader.id, api: this.#options.apiOf(leader.id) } },
+      ...leader && { leader: { id: leader.id, api: this.#options.apiOf(leader.id) } },
       ...extra,
       // ramd's clients read the text of an error from this field.
       ...path.startsWith("/api/v1/") && { error: message },
     };
     return new Response(`${JSON.stringify(body)}\n`, {
       status,
-      headers: {
-        "content-type": "application/problem+json",
-        "x-request-id": requestId,
-        ...headers,
-      },
+      headers: { "content-type": "application/problem+json", "x-request-id": requestId, ...headers },
     });
   }
 }
@@ -252,24 +214,16 @@ function problemOfMiss(match: RouteMatch, method: string): Problem {
     return new Problem("not_found", "Endpoint not found; see docs/api.md");
   }
   const allow = match.allow.join(", ");
-  return new Problem(
-    "method_not_allowed",
-    `The route does not support ${method}; allowed: ${allow}`,
-    { headers: { allow } },
-  );
+  return new Problem("method_not_allowed", `The route does not support ${method}; allowed: ${allow}`, {
+    headers: { allow },
+  });
 }
 
-function idempotencyKeyOf(
-  { headers }: RouteRequest,
-  { right, caller }: CallerIdentity,
-): string | null {
+function idempotencyKeyOf({ headers }: RouteRequest, { right, caller }: CallerIdentity): string | null {
   const id = headers.get("idempotency-key");
   if (id === null) return null;
   if (!/^[\x21-\x7e]{1,128}$/.test(id)) {
-    throw new Problem(
-      "bad_request",
-      "Idempotency-Key must be 1 to 128 visible ASCII characters",
-    );
+    throw new Problem("bad_request", "Idempotency-Key must be 1 to 128 visible ASCII characters");
   }
   // An application must not use up the key of an operator's change.
   return right === "keys" ? `${caller} ${id}` : id;
@@ -279,27 +233,16 @@ function idempotencyKeyOf(
 export function problemOf(error: unknown, isChange: boolean): Problem {
   if (error instanceof Problem) return error;
   if (!(error instanceof RaftError)) {
-    return new Problem(
-      "internal",
-      `The node failed on this request: ${messageOf(error)}`,
-      { cause: error },
-    );
+    return new Problem("internal", `The node failed on this request: ${messageOf(error)}`, { cause: error });
   }
   const known = RAFT_PROBLEMS[error.code];
   // A change that was under way when the node ended may have been committed.
   const code = known === "stopping" && isChange ? "outcome_unknown" : known;
-  return new Problem(code, error.message, {
-    leader: error.leader,
-    cause: error,
-  });
+  return new Problem(code, error.message, { leader: error.leader, cause: error });
 }
 
 /** @throws {Problem} If the body exceeds the limit of size or of time. */
-export function readBodyText(
-  request: RouteRequest,
-  maxBytes: number,
-  deadlines: Deadlines,
-): Promise<string> {
+export function readBodyText(request: RouteRequest, maxBytes: number, deadlines: Deadlines): Promise<string> {
   return new Promise((resolve, reject) => {
     const deadline = deadlines.begin(() =>
       reject(
@@ -313,10 +256,7 @@ export function readBodyText(
   });
 }
 
-async function readUpTo(
-  request: RouteRequest,
-  maxBytes: number,
-): Promise<string> {
+async function readUpTo(request: RouteRequest, maxBytes: number): Promise<string> {
   const length = request.headers.get("content-length");
   if (length !== null) {
     requireSize(Number(length), maxBytes);
@@ -334,9 +274,6 @@ async function readUpTo(
 
 function requireSize(bytes: number, maxBytes: number): void {
   if (bytes > maxBytes) {
-    throw new Problem(
-      "too_large",
-      `The body exceeds ${maxBytes} bytes; send less, or raise max_entry_size`,
-    );
+    throw new Problem("too_large", `The body exceeds ${maxBytes} bytes; send less, or raise max_entry_size`);
   }
 }

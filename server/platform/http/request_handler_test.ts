@@ -3,10 +3,7 @@ import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import { type AuditedCall, AuditTrail } from "../observe/audit.ts";
 import type { AccessRules, RequestSource } from "./access.ts";
 import { Problem } from "./problem.ts";
-import {
-  RequestHandler,
-  type RequestHandlerOptions,
-} from "./request_handler.ts";
+import { RequestHandler, type RequestHandlerOptions } from "./request_handler.ts";
 import { jsonResponse, type Route } from "./route.ts";
 
 type Handle = Route["handle"];
@@ -32,16 +29,15 @@ function handlerOf(
   from: RequestSource = { kind: "socket" },
   isStopping = false,
 ): Handler {
-  const route = (
-    method: Route["method"],
-    access: Route["access"],
-  ): Route => ({ method, path: "/a", access, summary: "", handle });
+  const route = (method: Route["method"], access: Route["access"]): Route => ({
+    method,
+    path: "/a",
+    access,
+    summary: "",
+    handle,
+  });
   const handler = new RequestHandler({
-    routes: [
-      route("GET", "read"),
-      route("POST", "operate"),
-      { ...route("GET", "open"), path: "/open" },
-    ],
+    routes: [route("GET", "read"), route("POST", "operate"), { ...route("GET", "open"), path: "/open" }],
     rules: RULES,
     maxBodyBytes: 10,
     maxRequests: 2,
@@ -76,11 +72,7 @@ function failing(error: unknown): Handle {
   return () => Promise.reject(error);
 }
 
-const RAFT: [
-  RaftErrorCode,
-  read: [number, string],
-  change: [number, string],
-][] = [
+const RAFT: [RaftErrorCode, read: [number, string], change: [number, string]][] = [
   ["not_leader", [503, "not_leader"], [503, "not_leader"]],
   ["no_quorum", [503, "no_quorum"], [503, "no_quorum"]],
   ["busy", [429, "busy"], [429, "busy"]],
@@ -97,9 +89,7 @@ const RAFT: [
 for (const [code, read, change] of RAFT) {
   Deno.test(`"${code}" of Raft is ${read.join(" ")} to a read and ${change.join(" ")} to a change`, async () => {
     const handler = handlerOf(failing(new RaftError(code, "In words")));
-    for (
-      const [request, want] of [[get(), read], [post("{}"), change]] as const
-    ) {
+    for (const [request, want] of [[get(), read], [post("{}"), change]] as const) {
       const response = await handler(request);
       const body = await response.json();
       assertEquals([response.status, body.code], want);
@@ -111,14 +101,9 @@ for (const [code, read, change] of RAFT) {
 Deno.test("an answer to a problem follows RFC 9457, with the request's id and the leader", async () => {
   const leader = { id: 2, address: "b:1" };
   const error = new RaftError("not_leader", "In words", { leader });
-  const response = await handlerOf(failing(error))(
-    get("/a", { "x-request-id": "c0ffee" }),
-  );
+  const response = await handlerOf(failing(error))(get("/a", { "x-request-id": "c0ffee" }));
 
-  assertEquals(
-    response.headers.get("content-type"),
-    "application/problem+json",
-  );
+  assertEquals(response.headers.get("content-type"), "application/problem+json");
   assertEquals(response.headers.get("x-request-id"), "c0ffee");
   assertEquals(await response.json(), {
     type: "about:blank",
@@ -134,9 +119,7 @@ Deno.test("an answer to a problem follows RFC 9457, with the request's id and th
 Deno.test("what no handler expected is 500, and told with the request's id", async () => {
   const told: unknown[] = [];
   const error = new Error("A defect");
-  const handler = handlerOf(failing(error), {
-    onError: (...args) => told.push(args),
-  });
+  const handler = handlerOf(failing(error), { onError: (...args) => told.push(args) });
 
   const response = await handler(get("/a", { "x-request-id": "r1" }));
 
@@ -150,8 +133,7 @@ Deno.test("X-Request-Id is taken over when it is sound, else made, each another"
   const handler = handlerOf(() => jsonResponse({}));
   const idOf = async (given: string | null): Promise<string> => {
     const headers = given === null ? {} : { "x-request-id": given };
-    return (await handler(get("/a", headers))).headers.get("x-request-id") ??
-      "";
+    return (await handler(get("/a", headers))).headers.get("x-request-id") ?? "";
   };
 
   assertEquals(await idOf("aZ09._-"), "aZ09._-");
@@ -165,9 +147,7 @@ Deno.test("X-Request-Id is taken over when it is sound, else made, each another"
 });
 
 Deno.test("a route that does not know the method names those it knows", async () => {
-  const response = await handlerOf(() => jsonResponse({}))(
-    new Request("http://a/a", { method: "DELETE" }),
-  );
+  const response = await handlerOf(() => jsonResponse({}))(new Request("http://a/a", { method: "DELETE" }));
   assertEquals(response.status, 405);
   assertEquals(response.headers.get("allow"), "GET, HEAD, POST");
   assertEquals((await response.json()).code, "method_not_allowed");
@@ -175,10 +155,7 @@ Deno.test("a route that does not know the method names those it knows", async ()
 
 Deno.test("a path that leads nowhere is 404", async () => {
   const response = await handlerOf(() => jsonResponse({}))(get("/b"));
-  assertEquals([response.status, (await response.json()).code], [
-    404,
-    "not_found",
-  ]);
+  assertEquals([response.status, (await response.json()).code], [404, "not_found"]);
 });
 
 Deno.test("HEAD is answered as GET, without the body", async () => {
@@ -189,9 +166,7 @@ Deno.test("HEAD is answered as GET, without the body", async () => {
 });
 
 Deno.test("a handler is given the path's query and body", async () => {
-  const handler = handlerOf(({ query, body }) =>
-    jsonResponse({ q: query.get("q"), body })
-  );
+  const handler = handlerOf(({ query, body }) => jsonResponse({ q: query.get("q"), body }));
   const read = await handler(get("/a?q=%C3%BC&q=2"));
   assertEquals(await read.json(), { q: "ü", body: "" });
   const change = await handler(post("{}"));
@@ -218,25 +193,14 @@ Deno.test("more requests at once than allowed are refused as busy, and later one
   held.resolve();
 
   assertEquals([third.status, third.headers.get("retry-after")], [429, "1"]);
-  assertEquals((await Promise.all(first)).map(({ status }) => status), [
-    200,
-    200,
-  ]);
+  assertEquals((await Promise.all(first)).map(({ status }) => status), [200, 200]);
   assertEquals((await handler(get())).status, 200);
 });
 
 Deno.test("a node that stops answers health only", async () => {
-  const handler = handlerOf(
-    () => jsonResponse({}),
-    {},
-    { kind: "socket" },
-    true,
-  );
+  const handler = handlerOf(() => jsonResponse({}), {}, { kind: "socket" }, true);
   const refused = await handler(post("{}"));
-  assertEquals([refused.status, (await refused.json()).code], [
-    503,
-    "stopping",
-  ]);
+  assertEquals([refused.status, (await refused.json()).code], [503, "stopping"]);
   assertEquals((await handler(get("/open"))).status, 200);
 });
 
@@ -247,19 +211,14 @@ Deno.test("every request is observed once, with its route, status and time", asy
   const handler = handlerOf(() => jsonResponse({}, 201), {
     nowMs: () => nowMs += 5,
     begin: () => begun += 1,
-    observe: (route, request, status, tookMs) =>
-      seen.push([route?.path ?? null, request.method, status, tookMs]),
+    observe: (route, request, status, tookMs) => seen.push([route?.path ?? null, request.method, status, tookMs]),
   });
 
   await handler(get());
   await handler(get("/b"));
   await handler(post("x".repeat(11)));
 
-  assertEquals(seen, [
-    ["/a", "GET", 201, 5],
-    [null, "GET", 404, 5],
-    ["/a", "POST", 413, 5],
-  ]);
+  assertEquals(seen, [["/a", "GET", 201, 5], [null, "GET", 404, 5], ["/a", "POST", 413, 5]]);
   assert(begun === seen.length);
 });
 
@@ -269,15 +228,9 @@ Deno.test("every change and refusal is written down with who, what and what came
     if (body === "{}") return jsonResponse({});
     throw new Problem("conflict", "Not now");
   };
-  const audit = {
-    isEnabled: () => true,
-    record: (one: AuditedCall) => void told.push(one),
-  };
+  const audit = { isEnabled: () => true, record: (one: AuditedCall) => void told.push(one) };
   const local = handlerOf(handle, { audit });
-  const handler = handlerOf(handle, { audit }, {
-    kind: "tcp",
-    host: "127.0.0.1",
-  });
+  const handler = handlerOf(handle, { audit }, { kind: "tcp", host: "127.0.0.1" });
   const by = (token: string, body = "{}"): Request =>
     new Request("http://a/a?x=1", {
       method: "POST",
@@ -294,9 +247,7 @@ Deno.test("every change and refusal is written down with who, what and what came
   await handler(by("x".repeat(20)));
 
   assertEquals(
-    told.map(({ caller, from, call, request, outcome }) =>
-      [caller, from, call, request, outcome].join("|")
-    ),
+    told.map(({ caller, from, call, request, outcome }) => [caller, from, call, request, outcome].join("|")),
     [
       "nobody|127.0.0.1|GET /a||unauthorized",
       "local operator|unix socket|POST /a|{}|done",

@@ -5,10 +5,7 @@ import type { CallDeadline, CallerIdentity, RouteAccess } from "./problem.ts";
 const NO_PARAMS: Readonly<Record<string, string>> = {};
 
 /** What routes use of a request. Making a whole `Request` takes longer than parsing a put. */
-export type RouteRequest = Pick<
-  Request,
-  "method" | "url" | "headers" | "signal" | "body" | "text"
->;
+export type RouteRequest = Pick<Request, "method" | "url" | "headers" | "signal" | "body" | "text">;
 
 /** The request, as a route handler receives it. */
 export interface RouteCall {
@@ -96,19 +93,13 @@ export interface Route {
 }
 
 /** Whether a route changes state. The right alone does not decide: some reads need more than the read right. */
-export function isMutatingRoute(
-  { method, access }: Pick<Route, "method" | "access">,
-): boolean {
+export function isMutatingRoute({ method, access }: Pick<Route, "method" | "access">): boolean {
   return method !== "GET" && (access === "operate" || access === "administer");
 }
 
 /** The result of a route lookup. */
 export type RouteMatch =
-  | {
-    readonly kind: "route";
-    readonly route: Route;
-    readonly params: Readonly<Record<string, string>>;
-  }
+  | { readonly kind: "route"; readonly route: Route; readonly params: Readonly<Record<string, string>> }
   | { readonly kind: "other_methods"; readonly allow: readonly string[] }
   | { readonly kind: "none" };
 
@@ -116,10 +107,7 @@ export type RouteMatch =
 export class RouteTable {
   /** The routes without parameters, by method and path. */
   readonly #exact = new Map<string, Route>();
-  readonly #patterns: {
-    readonly route: Route;
-    readonly parts: readonly string[];
-  }[] = [];
+  readonly #patterns: { readonly route: Route; readonly parts: readonly string[] }[] = [];
 
   constructor(routes: readonly Route[]) {
     for (const route of routes) {
@@ -132,9 +120,7 @@ export class RouteTable {
   find(method: string, path: string): RouteMatch {
     const wanted = method === "HEAD" ? "GET" : method;
     // Load balancers use OPTIONS for health checks by default.
-    const exact = this.#exact.get(
-      `${method === "OPTIONS" ? "GET" : wanted} ${path}`,
-    );
+    const exact = this.#exact.get(`${method === "OPTIONS" ? "GET" : wanted} ${path}`);
     if (exact && (method !== "OPTIONS" || exact.access === "open")) {
       return { kind: "route", route: exact, params: NO_PARAMS };
     }
@@ -155,10 +141,7 @@ export class RouteTable {
   }
 }
 
-function paramsOf(
-  pattern: readonly string[],
-  parts: readonly string[],
-): Record<string, string> | null {
+function paramsOf(pattern: readonly string[], parts: readonly string[]): Record<string, string> | null {
   const params: Record<string, string> = {};
   for (const [i, part] of pattern.entries()) {
     if (!part.startsWith(":")) {
@@ -169,9 +152,7 @@ function paramsOf(
     const encoded = isRest ? parts.slice(i).join("/") : parts[i];
     if (!encoded) return null;
     try {
-      params[part.slice(1, isRest ? -1 : undefined)] = decodeURIComponent(
-        encoded,
-      );
+      params[part.slice(1, isRest ? -1 : undefined)] = decodeURIComponent(encoded);
     } catch {
       return null;
     }

@@ -1,10 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  jsonResponse,
-  type Route,
-  type RouteResponse,
-  RouteTable,
-} from "./route.ts";
+import { jsonResponse, type Route, type RouteResponse, RouteTable } from "./route.ts";
 
 function route(method: Route["method"], path: string): Route {
   const handle = (): RouteResponse => jsonResponse({});

@@ -18,11 +18,9 @@ import { logger } from "../observe/logger.ts";
 /** A certificate chain has a few kB. A larger file was named by mistake. */
 const MAX_FILE_BYTES = 1024 * 1024;
 const WORLD_MODE = 0o007;
-const CERTIFICATE =
-  /-----BEGIN CERTIFICATE-----[\s\S]+?-----END CERTIFICATE-----/g;
+const CERTIFICATE = /-----BEGIN CERTIFICATE-----[\s\S]+?-----END CERTIFICATE-----/g;
 const PRIVATE_KEY = /-----BEGIN (?:[A-Z]+ )?PRIVATE KEY-----/;
-const ENCRYPTED_KEY =
-  /-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type:.*ENCRYPTED/m;
+const ENCRYPTED_KEY = /-----BEGIN ENCRYPTED PRIVATE KEY-----|^Proc-Type:.*ENCRYPTED/m;
 /** DER-encoded object identifiers. Deno does not parse the extendedKeyUsage extension. */
 const PURPOSES_EXTENSION = "0603551d25";
 const SERVER_PURPOSE = "06082b06010505070301";
@@ -67,9 +65,7 @@ export class TlsError extends Error {
  * @returns The file contents.
  * @throws {TlsError} If a file is unreadable or invalid.
  */
-export async function readTlsFiles(
-  { section, cert, key, ca }: TlsFiles,
-): Promise<TlsMaterial> {
+export async function readTlsFiles({ section, cert, key, ca }: TlsFiles): Promise<TlsMaterial> {
   return {
     cert: await readCertificates(`${section}.tls_cert`, cert),
     key: await readKey(`${section}.tls_key`, key),
@@ -88,9 +84,7 @@ async function readCertificates(name: string, path: string): Promise<string> {
     if (parseCertificates(text).length > 0) return text;
   } catch (error) {
     throw new TlsError(
-      `${name}: the certificate in ${path} can't be read (${
-        messageOf(error)
-      }); put a whole PEM certificate there`,
+      `${name}: the certificate in ${path} can't be read (${messageOf(error)}); put a whole PEM certificate there`,
       { cause: error },
     );
   }
@@ -114,18 +108,13 @@ async function readKey(name: string, path: string): Promise<string> {
     );
   }
   if (!PRIVATE_KEY.test(text)) {
-    throw new TlsError(
-      `${name}: the file ${path} holds no PEM private key; name the one that belongs to tls_cert`,
-    );
+    throw new TlsError(`${name}: the file ${path} holds no PEM private key; name the one that belongs to tls_cert`);
   }
   try {
     createPrivateKey(text);
     return text;
   } catch (error) {
-    throw new TlsError(
-      `${name}: the key in ${path} can't be read; put a whole PEM key there`,
-      { cause: error },
-    );
+    throw new TlsError(`${name}: the key in ${path} can't be read; put a whole PEM key there`, { cause: error });
   }
 }
 
@@ -139,9 +128,7 @@ async function readText(name: string, path: string): Promise<string> {
       : `can't be read (${messageOf(error)}); correct the path`;
     throw new TlsError(`${name}: the file ${path} ${why}`, { cause: error });
   }
-  throw new TlsError(
-    `${name}: the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`,
-  );
+  throw new TlsError(`${name}: the file ${path} is larger than ${MAX_FILE_BYTES} bytes; name a PEM file`);
 }
 
 /** How a certificate is used. */
@@ -172,13 +159,7 @@ export async function verifyTls(
   }
   checkDates(files, own, now);
   if (material.ca !== null) {
-    checkChain(
-      files,
-      own,
-      parseCertificates(material.cert),
-      parseCertificates(material.ca),
-      now,
-    );
+    checkChain(files, own, parseCertificates(material.cert), parseCertificates(material.ca), now);
   }
   checkCertificateName(files, own, name);
   checkPurpose(files, own, isCaller);
@@ -196,26 +177,16 @@ function formatUtc(date: Date): string {
   return `${date.toISOString().slice(0, 16).replace("T", " ")} UTC`;
 }
 
-function checkDates(
-  { section, cert }: TlsFiles,
-  own: X509Certificate,
-  now: Date,
-): void {
-  const what = `${section}.tls_cert: the certificate of ${
-    subjectOf(own)
-  } in ${cert}`;
+function checkDates({ section, cert }: TlsFiles, own: X509Certificate, now: Date): void {
+  const what = `${section}.tls_cert: the certificate of ${subjectOf(own)} in ${cert}`;
   const ends = new Date(own.validTo);
   if (ends <= now) {
-    throw new TlsError(
-      `${what} expired on ${formatUtc(ends)}; put a renewed one in its place`,
-    );
+    throw new TlsError(`${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
   }
   const begins = new Date(own.validFrom);
   if (begins <= now) return;
   throw new TlsError(
-    `${what} is not valid before ${
-      formatUtc(begins)
-    }; correct the clock of this machine, or issue one anew`,
+    `${what} is not valid before ${formatUtc(begins)}; correct the clock of this machine, or issue one anew`,
   );
 }
 
@@ -238,9 +209,7 @@ function checkChain(
       const ends = new Date(authority.validTo);
       if (ends > now) return;
       throw new TlsError(
-        `${section}.tls_ca: the authority ${
-          subjectOf(authority)
-        } in ${ca} expired on ${
+        `${section}.tls_ca: the authority ${subjectOf(authority)} in ${ca} expired on ${
           formatUtc(ends)
         }; add its successor, and issue the certificates anew`,
       );
@@ -272,9 +241,7 @@ export function checkCertificateName(
     : own.checkHost(host, { subject: "never" }) !== undefined;
   if (isNamed) return;
   const names = own.subjectAltName ?? "";
-  const whom = names === ""
-    ? "has no subject alternative names"
-    : `is for ${names.replaceAll("IP Address:", "IP:")}`;
+  const whom = names === "" ? "has no subject alternative names" : `is for ${names.replaceAll("IP Address:", "IP:")}`;
   throw new TlsError(
     `${section}.tls_cert: the certificate in ${cert} ${whom}, and others reach this node as ${host} (${setting}); issue one for ${
       isIp ? "IP" : "DNS"
@@ -282,11 +249,7 @@ export function checkCertificateName(
   );
 }
 
-function checkPurpose(
-  { section, cert }: TlsFiles,
-  own: X509Certificate,
-  isCaller: boolean,
-): void {
+function checkPurpose({ section, cert }: TlsFiles, own: X509Certificate, isCaller: boolean): void {
   const bytes = own.raw.toString("hex");
   if (!bytes.includes(PURPOSES_EXTENSION)) return;
   const missing = [
@@ -303,25 +266,20 @@ function checkPurpose(
 
 const UNTRUSTED =
   "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two, or with auto_tls the secret";
-const REFUSED =
-  "it does not accept this node's certificate; compare tls_ca of the two, or with auto_tls the secret";
+const REFUSED = "it does not accept this node's certificate; compare tls_ca of the two, or with auto_tls the secret";
 
 const EXPLANATIONS: Readonly<Record<TlsErrorCode, string | null>> = {
   unknown_issuer: UNTRUSTED,
   ca_as_server: UNTRUSTED,
   expired: "its certificate has expired; renew it there",
-  not_yet_valid:
-    "its certificate is not valid yet; compare the clocks of the two",
-  wrong_name:
-    "its certificate is for another name; issue one for the address that it is reached by",
+  not_yet_valid: "its certificate is not valid yet; compare the clocks of the two",
+  wrong_name: "its certificate is for another name; issue one for the address that it is reached by",
   wrong_purpose: "its certificate may not be used by a server",
   invalid_certificate: "its certificate is not accepted",
   client_certificate_required: REFUSED,
   client_certificate_refused: REFUSED,
-  closed:
-    "it ended the TLS handshake; if it does so again, compare tls_ca of the two",
-  not_tls:
-    "it does not speak TLS; set tls_cert, tls_key and tls_ca there, or tls_optional here until it does",
+  closed: "it ended the TLS handshake; if it does so again, compare tls_ca of the two",
+  not_tls: "it does not speak TLS; set tls_cert, tls_key and tls_ca there, or tls_optional here until it does",
   unexpected_tls: null,
 };
 
@@ -357,10 +315,7 @@ async function testHandshake(
     greeted.resolve();
   });
   server.on("tlsClientError", greeted.reject);
-  const timer = setTimeout(
-    () => greeted.reject(new Error("the handshake timed out")),
-    HANDSHAKE_TIMEOUT_MS,
-  );
+  const timer = setTimeout(() => greeted.reject(new Error("the handshake timed out")), HANDSHAKE_TIMEOUT_MS);
   using cleanup = new DisposableStack();
   const connect = async (): Promise<void> => {
     await once(server.listen(0, "127.0.0.1"), "listening");
@@ -407,10 +362,7 @@ export interface TlsRequirement {
 export type TlsSource = Pick<TlsStore, "current" | "onChange" | "asksCallers">;
 
 /** Certificates that are reloaded when their files change. */
-export type TlsStore = FileWatcher<TlsMaterial> & {
-  readonly asksCallers: boolean;
-  expiresAt(): Date;
-};
+export type TlsStore = FileWatcher<TlsMaterial> & { readonly asksCallers: boolean; expiresAt(): Date };
 
 /**
  * Reads and verifies certificates, then watches their files.
@@ -427,17 +379,12 @@ export async function openTlsStore(
   let own = ownCertificate(initial.cert);
   let warnedAtMs = -Infinity;
   const expiresAt = (): Date => new Date(own.validTo);
-  const logFields = (): Record<string, string> => ({
-    subject: subjectOf(own),
-    until: expiresAt().toISOString(),
-  });
+  const logFields = (): Record<string, string> => ({ subject: subjectOf(own), until: expiresAt().toISOString() });
 
   function warnIfExpiring(): void {
     const [nowMs, endMs] = [now().getTime(), Date.parse(own.validTo)];
     const lifeMs = endMs - Date.parse(own.validFrom);
-    if (
-      endMs - nowMs > Math.min(EXPIRY_WARNING_MS, lifeMs * EXPIRY_WARNING_SHARE)
-    ) return;
+    if (endMs - nowMs > Math.min(EXPIRY_WARNING_MS, lifeMs * EXPIRY_WARNING_SHARE)) return;
     const isOver = endMs <= nowMs;
     // Report the expiry itself at once, regardless of the last warning.
     const isNews = isOver && warnedAtMs < endMs;
@@ -452,24 +399,14 @@ export async function openTlsStore(
   }
 
   warnIfExpiring();
-  const watcher: FileWatcher<TlsMaterial> = new FileWatcher(
-    initial,
-    async () => {
-      warnIfExpiring();
-      const found = await readTlsFiles(files);
-      if (!isDeepStrictEqual(found, watcher.current())) {
-        await verifyTls(
-          files,
-          found,
-          use,
-          now(),
-        );
-      }
-      return found;
-    },
-    (why) =>
-      LOG.error(`${why}; until then the certificates read before stay in use`),
-  );
+  const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {
+    warnIfExpiring();
+    const found = await readTlsFiles(files);
+    if (!isDeepStrictEqual(found, watcher.current())) {
+      await verifyTls(files, found, use, now());
+    }
+    return found;
+  }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
   watcher.onChange(() => {
     own = ownCertificate(watcher.current().cert);
     warnedAtMs = -Infinity;
@@ -496,11 +433,7 @@ export class FileWatcher<T> {
   #isStopped = false;
 
   /** `onFailure` is called once for each distinct failure. */
-  constructor(
-    initial: T,
-    read: () => Promise<T>,
-    onFailure: (why: string) => void,
-  ) {
+  constructor(initial: T, read: () => Promise<T>, onFailure: (why: string) => void) {
     this.#current = initial;
     this.#read = read;
     this.#onFailure = onFailure;
@@ -529,10 +462,7 @@ export class FileWatcher<T> {
 
   poll(): Promise<void> {
     return this.#polling = this.#polling.then(async () => {
-      const seen = await this.#read().then(
-        (value) => ({ value }),
-        (error) => ({ why: messageOf(error) }),
-      );
+      const seen = await this.#read().then((value) => ({ value }), (error) => ({ why: messageOf(error) }));
       this.#times = isDeepStrictEqual(seen, this.#seen) ? this.#times + 1 : 1;
       this.#seen = seen;
       if (this.#times !== 2 || this.#isStopped) return;

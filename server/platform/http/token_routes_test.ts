@@ -1,9 +1,5 @@
 import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import {
-  type ApiTestNode,
-  type ApiTestResponse,
-  withNode,
-} from "../../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { MAX_AUDIT_ENTRIES } from "../observe/audit.ts";
 
 async function create(
@@ -18,11 +14,7 @@ async function create(
   return String(answer.body.token);
 }
 
-async function askWith(
-  { ask }: ApiTestNode,
-  token: string,
-  line: string,
-): Promise<ApiTestResponse> {
+async function askWith({ ask }: ApiTestNode, token: string, line: string): Promise<ApiTestResponse> {
   const [method = "", path = ""] = line.split(" ");
   const headers = { authorization: `Bearer ${token}` };
   return await ask(method, path, method === "GET" ? undefined : {}, headers);
@@ -31,11 +23,7 @@ async function askWith(
 Deno.test("a token lets its bearer do what its right says, and no more", () =>
   withNode(async (node) => {
     const lines = ["GET /v1/status", "POST /v1/snapshot", "GET /v1/tokens"];
-    const cases = [
-      ["read", [200, 403, 403]],
-      ["operate", [200, 202, 403]],
-      ["administer", [200, 202, 200]],
-    ] as const;
+    const cases = [["read", [200, 403, 403]], ["operate", [200, 202, 403]], ["administer", [200, 202, 200]]] as const;
     for (const [right, want] of cases) {
       const token = await create(node, right, right);
       assertMatch(token, /^pgraft_[\w-]{43}$/);
@@ -94,11 +82,7 @@ Deno.test("names of tokens are plain, and each stands for one", () =>
 
 Deno.test("a token for keys reaches nothing beyond its prefix", () =>
   withNode(async (node) => {
-    const headers = {
-      authorization: `Bearer ${await create(node, "app", "keys", {
-        prefix: "app/",
-      })}`,
-    };
+    const headers = { authorization: `Bearer ${await create(node, "app", "keys", { prefix: "app/" })}` };
     const [own, other] = [{ key: btoa("app/a") }, { key: btoa("bpp/a") }];
     await node.ask("POST", "/v3/lease/grant", { ID: 7, TTL: 600 });
     await node.ask("POST", "/v3/kv/put", { ...other, lease: 7 });
@@ -106,16 +90,9 @@ Deno.test("a token for keys reaches nothing beyond its prefix", () =>
       ["PUT /v1/kv/app/a", { value: "1" }, 200],
       ["GET /v1/kv/app/a", undefined, 200],
       ["GET /v1/kv?prefix=app/", undefined, 200],
-      [
-        "POST /v3/kv/range",
-        { key: btoa("app/"), range_end: btoa("app0") },
-        200,
-      ],
+      ["POST /v3/kv/range", { key: btoa("app/"), range_end: btoa("app0") }, 200],
       ["POST /v3/lease/grant", { ID: 8, TTL: 600 }, 200],
-      ["POST /v3/kv/txn", {
-        compare: [own],
-        success: [{ request_put: { ...own, lease: 8 } }],
-      }, 200],
+      ["POST /v3/kv/txn", { compare: [own], success: [{ request_put: { ...own, lease: 8 } }] }, 200],
       ["POST /v3/lease/revoke", { ID: 8 }, 200],
       ...[
         ...[
@@ -134,20 +111,13 @@ Deno.test("a token for keys reaches nothing beyond its prefix", () =>
         ["POST /v3/kv/txn", { compare: [other] }],
         ["POST /v3/kv/txn", { failure: [{ request_range: other }] }],
         ["POST /v3/watch", { create_request: other }],
-        ...["revoke", "keepalive", "timetolive"].map((
-          what,
-        ) => [`POST /v3/lease/${what}`, { ID: 7 }]),
-        ...["/v3/lease/leases", "/v3/kv/compaction", "/v1/log", "/v1/pause"]
-          .map((path) => [`POST ${path}`, {}]),
+        ...["revoke", "keepalive", "timetolive"].map((what) => [`POST /v3/lease/${what}`, { ID: 7 }]),
+        ...["/v3/lease/leases", "/v3/kv/compaction", "/v1/log", "/v1/pause"].map((path) => [`POST ${path}`, {}]),
       ].map(([line, body]) => [line, body, 403] as typeof cases[number]),
     ];
     for (const [line, body, status] of cases) {
       const [method = "", path = ""] = line.split(" ");
-      assertEquals(
-        (await node.ask(method, path, body, headers)).status,
-        status,
-        `${line} ${JSON.stringify(body)}`,
-      );
+      assertEquals((await node.ask(method, path, body, headers)).status, status, `${line} ${JSON.stringify(body)}`);
     }
   }));
 
@@ -161,9 +131,7 @@ Deno.test("the audit trail names refused tokens and reads of secrets, and no flo
     for (let count = 0; count <= MAX_AUDIT_ENTRIES; count++) {
       await askWith(node, token, "POST /v1/metrics/reset");
     }
-    const trail = JSON.stringify(
-      (await node.ask("GET", "/v1/audit?limit=1000")).body,
-    );
+    const trail = JSON.stringify((await node.ask("GET", "/v1/audit?limit=1000")).body);
     for (
       const entry of [
         /"token ops"[^}]*POST \/v1\/snapshot/,

@@ -3,20 +3,8 @@ import { createHash, randomBytes } from "node:crypto";
 import * as v from "valibot";
 import type { LocalNode } from "../local_node.ts";
 import { MAP_CODEC, valuePart } from "../state/machine.ts";
-import {
-  defineRoute,
-  jsonAnswers,
-  jsonBody,
-  respondWith,
-  stringParameter,
-} from "./define_route.ts";
-import {
-  type CallDeadline,
-  Problem,
-  type Right,
-  RIGHTS,
-  shortDigestOf,
-} from "./problem.ts";
+import { defineRoute, jsonAnswers, jsonBody, respondWith, stringParameter } from "./define_route.ts";
+import { type CallDeadline, Problem, type Right, RIGHTS, shortDigestOf } from "./problem.ts";
 import type { Route, RouteResponse } from "./route.ts";
 import {
   CHANGE_RESPONSE,
@@ -58,15 +46,16 @@ export interface NamedToken {
 export type TokenTable = ReadonlyMap<string, NamedToken>;
 
 /** A command that changes the table. */
-export type TokenCommand =
-  | { readonly type: "create"; readonly token: NamedToken }
-  | { readonly type: "revoke"; readonly name: string };
+export type TokenCommand = { readonly type: "create"; readonly token: NamedToken } | {
+  readonly type: "revoke";
+  readonly name: string;
+};
 
 /** The result of a command. */
-export type TokenResult =
-  | { readonly kind: "done" }
-  | { readonly kind: "unknown" }
-  | { readonly kind: "refused"; readonly why: string };
+export type TokenResult = { readonly kind: "done" } | { readonly kind: "unknown" } | {
+  readonly kind: "refused";
+  readonly why: string;
+};
 
 /**
  * Whether a text is a valid token name. Underscores are excluded, so no name collides with that of a file token
@@ -83,11 +72,7 @@ export function isTokenName(name: string): boolean {
  * @param nowMs The time of day.
  * @returns The token, or null when there is none or it has expired.
  */
-export function findToken(
-  table: TokenTable,
-  hash: string,
-  nowMs: number,
-): NamedToken | null {
+export function findToken(table: TokenTable, hash: string, nowMs: number): NamedToken | null {
   const token = table.get(hash);
   return token && !hasExpired(token, nowMs) ? token : null;
 }
@@ -105,16 +90,10 @@ export const TOKENS = valuePart<TokenTable, TokenCommand, TokenResult>({
   name: "tokens",
   empty: NO_TOKENS,
   codec: MAP_CODEC,
-  apply: (table, command) =>
-    command.type === "create"
-      ? create(table, command.token)
-      : revoke(table, command.name),
+  apply: (table, command) => command.type === "create" ? create(table, command.token) : revoke(table, command.name),
 });
 
-function create(
-  table: TokenTable,
-  token: NamedToken,
-): Applied {
+function create(table: TokenTable, token: NamedToken): Applied {
   const { name, hash, createdAtMs } = token;
   const tokens = [...table.values()];
   if (tokens.some((one) => one.name === name)) {
@@ -125,8 +104,7 @@ function create(
   if (table.size >= MAX_TOKENS) {
     const expired = tokens.find((one) => hasExpired(one, createdAtMs));
     if (!expired) {
-      const why =
-        `There are ${MAX_TOKENS} tokens, the most there may be; revoke one first`;
+      const why = `There are ${MAX_TOKENS} tokens, the most there may be; revoke one first`;
       return { state: table, result: { kind: "refused", why } };
     }
     after.delete(expired.hash);
@@ -135,10 +113,7 @@ function create(
   return { state: after, result: { kind: "done" } };
 }
 
-function revoke(
-  table: TokenTable,
-  name: string,
-): Applied {
+function revoke(table: TokenTable, name: string): Applied {
   const left = [...table].filter(([, token]) => token.name !== name);
   return left.length === table.size
     ? { state: table, result: { kind: "unknown" } }
@@ -149,9 +124,7 @@ const CREATE_BODY = v.strictObject({
   name: v.string(),
   right: v.picklist(RIGHTS),
   prefix: v.optional(v.pipe(v.string(), v.maxLength(MAX_PREFIX_CHARS))),
-  expires_in_ms: v.optional(
-    v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS)),
-  ),
+  expires_in_ms: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS))),
 });
 
 /** The routes for named tokens, and those to query or cancel a change whose response the client never received. */
@@ -196,9 +169,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
       answers: jsonAnswers(TOKENS_RESPONSE),
       handle: async () => {
         const table = await node.read(() => node.state(TOKENS));
-        return respondWith(TOKENS_RESPONSE, {
-          tokens: [...table.values()].map(tokenToJson),
-        });
+        return respondWith(TOKENS_RESPONSE, { tokens: [...table.values()].map(tokenToJson) });
       },
     }),
     defineRoute({
@@ -209,10 +180,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
       params: { name: stringParameter("The token's name") },
       answers: jsonAnswers(TOKEN_REVOKED_RESPONSE),
       handle: async ({ params: { name } }, call) => {
-        const result = await node.proposer.proposeOnce(TOKENS, {
-          type: "revoke",
-          name,
-        }, call);
+        const result = await node.proposer.proposeOnce(TOKENS, { type: "revoke", name }, call);
         if (result.kind === "done") {
           return respondWith(TOKEN_REVOKED_RESPONSE, { name, revoked: true });
         }
@@ -224,9 +192,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
 
 async function createToken(
   node: LocalNode,
-  { name, right, prefix = "", expires_in_ms: lifeMs }: v.InferOutput<
-    typeof CREATE_BODY
-  >,
+  { name, right, prefix = "", expires_in_ms: lifeMs }: v.InferOutput<typeof CREATE_BODY>,
   end: CallDeadline,
 ): Promise<RouteResponse> {
   if (!isTokenName(name)) {
@@ -236,10 +202,7 @@ async function createToken(
     );
   }
   if (prefix !== "" && right !== "keys") {
-    throw new Problem(
-      "bad_request",
-      "prefix: only a token with the right keys can have one",
-    );
+    throw new Problem("bad_request", "prefix: only a token with the right keys can have one");
   }
   const secret = TOKEN_PREFIX + randomBytes(TOKEN_BYTES).toString("base64url");
   const createdAtMs = Date.now();
@@ -251,35 +214,16 @@ async function createToken(
     createdAtMs,
     expiresAtMs: lifeMs === undefined ? null : createdAtMs + lifeMs,
   };
-  const result = await node.proposer.proposeStep(TOKENS, {
-    type: "create",
-    token,
-  }, end);
+  const result = await node.proposer.proposeStep(TOKENS, { type: "create", token }, end);
   if (result.kind === "refused") throw new Problem("conflict", result.why);
-  return respondWith(TOKEN_CREATED_RESPONSE, {
-    ...tokenToJson(token),
-    token: secret,
-  }, 201);
+  return respondWith(TOKEN_CREATED_RESPONSE, { ...tokenToJson(token), token: secret }, 201);
 }
 
-function tokenToJson(
-  { name, right, prefix, createdAtMs, expiresAtMs }: NamedToken,
-): TokenJson {
-  return {
-    name,
-    right,
-    prefix,
-    created_at_ms: createdAtMs,
-    expires_at_ms: expiresAtMs,
-  };
+function tokenToJson({ name, right, prefix, createdAtMs, expiresAtMs }: NamedToken): TokenJson {
+  return { name, right, prefix, created_at_ms: createdAtMs, expires_at_ms: expiresAtMs };
 }
 
-async function getChangeState(
-  node: LocalNode,
-  id: string,
-): Promise<RouteResponse> {
-  const { kind, ...more } = await node.read(() =>
-    node.machine.change(shortDigestOf(id))
-  );
+async function getChangeState(node: LocalNode, id: string): Promise<RouteResponse> {
+  const { kind, ...more } = await node.read(() => node.machine.change(shortDigestOf(id)));
   return respondWith(CHANGE_RESPONSE, { id, state: kind, ...more });
 }

@@ -13,15 +13,7 @@ import {
 } from "./tokens.ts";
 
 function tokenOf(name: string, own: Partial<NamedToken> = {}): NamedToken {
-  return {
-    name,
-    right: "read",
-    prefix: "",
-    hash: `hash of ${name}`,
-    createdAtMs: 100,
-    expiresAtMs: null,
-    ...own,
-  };
+  return { name, right: "read", prefix: "", hash: `hash of ${name}`, createdAtMs: 100, expiresAtMs: null, ...own };
 }
 
 function create(name: string, own?: Partial<NamedToken>): TokenCommand {
@@ -34,11 +26,7 @@ function run(
 ): { readonly table: TokenTable; readonly results: readonly TokenResult[] } {
   const results: TokenResult[] = [];
   for (const command of commands) {
-    const applied = TOKENS.apply(table, command, {
-      index: 1,
-      term: 1,
-      machine: new NodeMachine([]),
-    });
+    const applied = TOKENS.apply(table, command, { index: 1, term: 1, machine: new NodeMachine([]) });
     table = applied.state;
     results.push(applied.result);
   }
@@ -52,35 +40,20 @@ const CASES: readonly (readonly [
   names: readonly string[],
 ])[] = [
   ["two names", [create("a"), create("b")], ["done", "done"], ["a", "b"]],
-  ["a name that is taken", [create("a"), create("a", { hash: "other" })], [
-    "done",
-    "refused",
-  ], ["a"]],
+  ["a name that is taken", [create("a"), create("a", { hash: "other" })], ["done", "refused"], ["a"]],
   [
     "a name that an expired token has",
-    [
-      create("a", { expiresAtMs: 101 }),
-      create("a", { hash: "other", createdAtMs: 500 }),
-    ],
+    [create("a", { expiresAtMs: 101 }), create("a", { hash: "other", createdAtMs: 500 })],
     ["done", "refused"],
     ["a"],
   ],
   [
     "a name that is free again",
-    [
-      create("a"),
-      { type: "revoke", name: "a" },
-      create("a"),
-    ],
+    [create("a"), { type: "revoke", name: "a" }, create("a")],
     ["done", "done", "done"],
     ["a"],
   ],
-  [
-    "a revocation of nothing",
-    [create("a"), { type: "revoke", name: "b" }],
-    ["done", "unknown"],
-    ["a"],
-  ],
+  ["a revocation of nothing", [create("a"), { type: "revoke", name: "b" }], ["done", "unknown"], ["a"]],
 ];
 
 for (const [what, commands, kinds, names] of CASES) {
@@ -92,17 +65,12 @@ for (const [what, commands, kinds, names] of CASES) {
 }
 
 Deno.test("applyTokens() holds so many tokens, and one that has expired makes room", () => {
-  const full = run(Array.from(
-    { length: MAX_TOKENS },
-    (_, n) => create(`t${n}`, n === 7 ? { expiresAtMs: 1000 } : {}),
-  )).table;
+  const full =
+    run(Array.from({ length: MAX_TOKENS }, (_, n) => create(`t${n}`, n === 7 ? { expiresAtMs: 1000 } : {}))).table;
   const early = run([create("new", { createdAtMs: 999 })], full);
   const [refused] = early.results;
   assertEquals(early.table, full);
-  assertStringIncludes(
-    refused?.kind === "refused" ? refused.why : "",
-    "revoke one first",
-  );
+  assertStringIncludes(refused?.kind === "refused" ? refused.why : "", "revoke one first");
   const late = run([create("new", { createdAtMs: 1000 })], full);
   assertEquals(late.table.size, MAX_TOKENS);
   assertEquals(late.table.has("hash of t7"), false);

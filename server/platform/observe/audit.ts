@@ -58,8 +58,7 @@ export interface AuditedCall {
 }
 
 /** A call as it was logged. */
-export interface AuditEntry
-  extends Pick<AuditedCall, "caller" | "from" | "call" | "outcome"> {
+export interface AuditEntry extends Pick<AuditedCall, "caller" | "from" | "call" | "outcome"> {
   /** Milliseconds since 1970. */
   readonly atMs: number;
   /** The request without its secrets. */
@@ -67,12 +66,7 @@ export interface AuditEntry
 }
 
 /** The outcomes that mean access was denied. */
-const DENIED_OUTCOMES: ReadonlySet<string> = new Set([
-  "unauthorized",
-  "forbidden",
-  "unsupported_media_type",
-  "42501",
-]);
+const DENIED_OUTCOMES: ReadonlySet<string> = new Set(["unauthorized", "forbidden", "unsupported_media_type", "42501"]);
 
 /** Recent calls. The most frequent kind of call makes room, so no flood pushes another call out. */
 class RecentCalls {
@@ -85,9 +79,7 @@ class RecentCalls {
     same.push(entry);
     this.#kinds.set(kind, same);
     if (this.entries.length <= MAX_AUDIT_ENTRIES) return;
-    const [most, calls] = [...this.#kinds].reduce((one, other) =>
-      other[1].length > one[1].length ? other : one
-    );
+    const [most, calls] = [...this.#kinds].reduce((one, other) => other[1].length > one[1].length ? other : one);
     this.entries.splice(this.entries.indexOf(calls.shift() ?? entry), 1);
     if (calls.length === 0) this.#kinds.delete(most);
   }
@@ -114,8 +106,7 @@ export class AuditTrail {
 
   /** Whether authorized calls of a kind are logged. Denied calls are logged unless the mode is "off". */
   isEnabled(kind: AuditKind): boolean {
-    return this.#mode === "all" ||
-      (this.#mode === "control" && kind !== "data");
+    return this.#mode === "all" || (this.#mode === "control" && kind !== "data");
   }
 
   /** The logged calls that were no writes of keys or entries, oldest first. */
@@ -132,10 +123,7 @@ export class AuditTrail {
     const { kind, caller, from, call, route, outcome, isDryRun } = entry;
     const isRefused = DENIED_OUTCOMES.has(outcome);
     if (this.#mode === "off" || !(this.isEnabled(kind) || isRefused)) return;
-    if (
-      kind === "read" && !isRefused &&
-      this.#isRepeated(`${caller} ${from} ${route}`)
-    ) return;
+    if (kind === "read" && !isRefused && this.#isRepeated(`${caller} ${from} ${route}`)) return;
     const isAnonymous = caller === "nobody";
     const notLogged = isAnonymous ? this.#admitAnonymous() : 0;
     if (notLogged === null) return;
@@ -149,9 +137,7 @@ export class AuditTrail {
         outcome,
         summary: request?.slice(0, MAX_ENTRY_CHARS) ?? "",
       };
-      const group = [caller, call.split(" ")[0], route, outcome, isDryRun].join(
-        " ",
-      );
+      const group = [caller, call.split(" ")[0], route, outcome, isDryRun].join(" ");
       this.#recent.add(group, kept);
       if (!isAnonymous && !isDryRun && (kind === "control" || isRefused)) {
         this.#changes.add(group, kept);
@@ -159,9 +145,7 @@ export class AuditTrail {
     }
     // The log omits fields that are undefined.
     LOG[isRefused ? "warning" : "info"](
-      kind === "read"
-        ? "A reading call was answered"
-        : "A changing call was answered",
+      kind === "read" ? "A reading call was answered" : "A changing call was answered",
       {
         caller,
         from,
@@ -241,9 +225,8 @@ export function summarizeRequest(request: unknown): string | null {
   if (typeof fields !== "object" || fields === null) return null;
   const entries = Object.entries(fields);
   if (entries.length === 0) return null;
-  return entries.slice(0, MAX_FIELDS).map(([name, value]) =>
-    fieldText(name, value)
-  ).join(" ") + (entries.length > MAX_FIELDS ? " …" : "");
+  return entries.slice(0, MAX_FIELDS).map(([name, value]) => fieldText(name, value)).join(" ") +
+    (entries.length > MAX_FIELDS ? " …" : "");
 }
 
 function parsed(text: string): unknown {
@@ -261,9 +244,7 @@ function fieldText(name: string, value: unknown): string {
     case "boolean":
       return `${shown}=${value}`;
     case "string":
-      return SAFE_FIELDS.has(name)
-        ? `${shown}=${value.slice(0, MAX_TEXT)}`
-        : shown;
+      return SAFE_FIELDS.has(name) ? `${shown}=${value.slice(0, MAX_TEXT)}` : shown;
     case "object": {
       if (value === null) return `${shown}=null`;
       if (Array.isArray(value)) return `${shown}[${value.length}]`;

@@ -1,10 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  type AuditedCall,
-  type AuditMode,
-  AuditTrail,
-  summarizeRequest,
-} from "./audit.ts";
+import { type AuditedCall, type AuditMode, AuditTrail, summarizeRequest } from "./audit.ts";
 import { configureLogging } from "./logging.ts";
 
 const CALL: AuditedCall = {
@@ -19,10 +14,7 @@ const CALL: AuditedCall = {
 };
 
 /** The lines that calls leave in a log, without their times. */
-async function linesOf(
-  mode: AuditMode,
-  ...calls: Partial<AuditedCall>[]
-): Promise<string[]> {
+async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promise<string[]> {
   const written: Uint8Array[] = [];
   const logging = configureLogging({
     // The level must not matter: a caller with the right to operate can change it.
@@ -62,14 +54,8 @@ const TURNED_AWAY = { caller: "nobody", outcome: "forbidden" } as const;
 const CASES: [AuditMode, string, Partial<AuditedCall>, number][] = [
   ["control", "a change of the cluster", {}, 1],
   ["control", "a change of a key", DATA, 0],
-  ["control", "a change of a key that was turned away", {
-    ...DATA,
-    ...TURNED_AWAY,
-  }, 1],
-  ["control", "a change of a key that failed", {
-    ...DATA,
-    outcome: "no_quorum",
-  }, 0],
+  ["control", "a change of a key that was turned away", { ...DATA, ...TURNED_AWAY }, 1],
+  ["control", "a change of a key that failed", { ...DATA, outcome: "no_quorum" }, 0],
   ["all", "a change of a key", DATA, 1],
   ["off", "a change of the cluster", {}, 0],
   ["off", "a change that was turned away", TURNED_AWAY, 0],
@@ -88,10 +74,7 @@ const SUMMARIES: [unknown, string | null][] = [
   ['{"mode":"strict"}', "mode=strict"],
   ['{"value":"secret","if_revision":3}', "value if_revision=3"],
   ['{"sql":"alter role a password \'x\'"}', "sql"],
-  [
-    '{"parameters":{"jit":null,"primary_conninfo":"password=x"}}',
-    "parameters=(jit,primary_conninfo)",
-  ],
+  ['{"parameters":{"jit":null,"primary_conninfo":"password=x"}}', "parameters=(jit,primary_conninfo)"],
   ['{"success":[1,2]}', "success[2]"],
   [{ key: "a", value: "b", node_id: 3 }, "key value node_id=3"],
   [`{"mode":"${"x".repeat(1000)}"}`, `mode=${"x".repeat(100)}`],
@@ -107,10 +90,7 @@ for (const [request, want] of SUMMARIES) {
 Deno.test("callers without a token can't fill the log, and hide no call of others", async () => {
   const call = { ...TURNED_AWAY, call: `PUT /v1/kv/${"x".repeat(10_000)}` };
   const flood = Array.from({ length: 100 }, () => call);
-  const lines = await linesOf("control", ...flood, {}, {
-    ...call,
-    tookMs: 1000,
-  });
+  const lines = await linesOf("control", ...flood, {}, { ...call, tookMs: 1000 });
   assertEquals(lines.length, 12);
   assertEquals(lines.filter((line) => line.length > 500), []);
   assertEquals(lines[10]?.includes("/v1/switchover"), true);

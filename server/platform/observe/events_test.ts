@@ -1,9 +1,6 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { readEvents, type StreamEvent } from "../../../base/mod.ts";
-import {
-  type ApiTestNode,
-  withNode,
-} from "../../../tests/kits/server/api/api_kit.ts";
+import { type ApiTestNode, withNode } from "../../../tests/kits/server/api/api_kit.ts";
 import { EventStreams, MAX_EVENT_SUBSCRIBERS } from "../../health/events.ts";
 import { Problem } from "../http/problem.ts";
 import { EventJournal, MAX_EVENTS } from "./event_journal.ts";
@@ -24,12 +21,7 @@ Deno.test("events tell how things are, and what happened before on request", () 
   withNode(async (node) => {
     const [now, ...before] = await eventsOf(node, "?last=1024&once=true");
     const is = JSON.parse(now?.data ?? "");
-    assertEquals([now?.event, is.node, is.leader_id, is.members], [
-      "now",
-      1,
-      1,
-      [1],
-    ]);
+    assertEquals([now?.event, is.node, is.leader_id, is.members], ["now", 1, 1, [1]]);
     const kinds = before.map(({ event }) => event);
     assert(kinds.includes("leader") && kinds.includes("raft_role"));
     assertEquals((await eventsOf(node, "?once=true")).length, 1);
@@ -56,29 +48,19 @@ Deno.test("a client that comes back is told of what it missed, once", () =>
     assert(now?.id);
     await node.ask("POST", "/v1/pause", {});
     await node.ask("POST", "/v1/resume", {});
-    const missed = await eventsOf(node, "?once=true&kinds=paused", {
-      "last-event-id": now.id,
-    });
-    assertEquals(
-      missed.map(({ event, data }) => [event, /true|false/.exec(data)?.[0]]),
-      [
-        ["now", "false"],
-        ["paused", "true"],
-        ["paused", "false"],
-      ],
-    );
+    const missed = await eventsOf(node, "?once=true&kinds=paused", { "last-event-id": now.id });
+    assertEquals(missed.map(({ event, data }) => [event, /true|false/.exec(data)?.[0]]), [["now", "false"], [
+      "paused",
+      "true",
+    ], ["paused", "false"]]);
     const last = missed.at(-1)?.id ?? "";
-    const none = await eventsOf(node, "?once=true&kinds=paused", {
-      "last-event-id": last,
-    });
+    const none = await eventsOf(node, "?once=true&kinds=paused", { "last-event-id": last });
     assertEquals(none.map(({ event }) => event), ["now"]);
   }));
 
 Deno.test("a client with another node's place is told that something is lost, and all that is remembered", () =>
   withNode(async (node) => {
-    const told = await eventsOf(node, "?once=true", {
-      "last-event-id": "00000000-7",
-    });
+    const told = await eventsOf(node, "?once=true", { "last-event-id": "00000000-7" });
     const [now, lost, ...others] = told;
     assertEquals([now?.event, lost?.event], ["now", "lost"]);
     assertEquals(JSON.parse(lost?.data ?? "").lost, null);
@@ -98,12 +80,10 @@ Deno.test("followers are told when the node stops", async () => {
 
 Deno.test("malformed questions for events are refused", () =>
   withNode(async ({ ask }) => {
-    const cases: [string, Record<string, string>][] = [
-      ["?kinds=leader,nonsense", {}],
-      ["?last=many", {}],
-      ["?once=maybe", {}],
-      ["", { "last-event-id": "17" }],
-    ];
+    const cases: [string, Record<string, string>][] = [["?kinds=leader,nonsense", {}], ["?last=many", {}], [
+      "?once=maybe",
+      {},
+    ], ["", { "last-event-id": "17" }]];
     for (const [query, headers] of cases) {
       const path = `/v1/events${query}`;
       const { status, body } = await ask("GET", path, undefined, headers);
@@ -114,11 +94,7 @@ Deno.test("malformed questions for events are refused", () =>
 const ALL = { last: 0, kinds: "", once: false };
 
 function streamsOf(journal: EventJournal): EventStreams {
-  return new EventStreams({
-    id: 1,
-    journal,
-    signal: new AbortController().signal,
-  }, () => ({}));
+  return new EventStreams({ id: 1, journal, signal: new AbortController().signal }, () => ({}));
 }
 
 function tell(journal: EventJournal, count: number): void {
@@ -129,15 +105,10 @@ function tell(journal: EventJournal, count: number): void {
 
 Deno.test("a follower that does not read holds nothing, and is told how much it has lost", async () => {
   const journal = new EventJournal();
-  const reader = streamsOf(journal).follow(ALL, new Request("http://node"))
-    .getReader();
+  const reader = streamsOf(journal).follow(ALL, new Request("http://node")).getReader();
   const next = async (): Promise<string> => {
     const { event, id, data = "" } = (await reader.read()).value ?? {};
-    return [
-      event,
-      String(id).split("-")[1],
-      ...data.match(/(?<="lost":)\d+/) ?? [],
-    ].join(" ");
+    return [event, String(id).split("-")[1], ...data.match(/(?<="lost":)\d+/) ?? []].join(" ");
   };
   assertEquals(await next(), "now 0");
   tell(journal, 1);
@@ -146,17 +117,13 @@ Deno.test("a follower that does not read holds nothing, and is told how much it 
   assertEquals(await next(), "paused 2");
   tell(journal, 3 * MAX_EVENTS);
   const oldest = journal.oldest();
-  assertEquals([await next(), await next()], [
-    `lost ${oldest - 1} ${oldest - 3}`,
-    `paused ${oldest}`,
-  ]);
+  assertEquals([await next(), await next()], [`lost ${oldest - 1} ${oldest - 3}`, `paused ${oldest}`]);
   await reader.cancel();
 });
 
 Deno.test("followers beyond the limit are refused, until one goes", async () => {
   const streams = streamsOf(new EventJournal());
-  const follow = (): ReadableStream =>
-    streams.follow(ALL, new Request("http://node"));
+  const follow = (): ReadableStream => streams.follow(ALL, new Request("http://node"));
   const open = Array.from({ length: MAX_EVENT_SUBSCRIBERS }, follow);
   assertEquals(assertThrows(follow, Problem).code, "busy");
   await open.pop()?.cancel();

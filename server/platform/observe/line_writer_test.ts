@@ -1,11 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import type { Clock } from "../../../base/mod.ts";
-import {
-  FLUSH_TIMEOUT_MS,
-  LineWriter,
-  type LogDestination,
-  MAX_QUEUED_CHARS,
-} from "./logging.ts";
+import { FLUSH_TIMEOUT_MS, LineWriter, type LogDestination, MAX_QUEUED_CHARS } from "./logging.ts";
 
 /** An output whose reads are up to the test. */
 interface ManualOutput extends LogDestination {
@@ -20,12 +15,9 @@ interface ManualOutput extends LogDestination {
 function manualOutput(): ManualOutput {
   const decoder = new TextDecoder();
   let text = "";
-  let under: { bytes: Uint8Array; done: PromiseWithResolvers<number> } | null =
-    null;
+  let under: { bytes: Uint8Array; done: PromiseWithResolvers<number> } | null = null;
 
-  async function settle(
-    how: (done: PromiseWithResolvers<number>, bytes: Uint8Array) => void,
-  ): Promise<void> {
+  async function settle(how: (done: PromiseWithResolvers<number>, bytes: Uint8Array) => void): Promise<void> {
     assert(under !== null, "a write is under way");
     const { bytes, done } = under;
     under = null;
@@ -92,11 +84,7 @@ function create(): Stand {
   const output = manualOutput();
   const clock = manualClock();
   const lostLine = (count: number): string => `lost ${count}`;
-  return {
-    writer: new LineWriter(output, clock, lostLine),
-    output,
-    clock,
-  };
+  return { writer: new LineWriter(output, clock, lostLine), output, clock };
 }
 
 Deno.test("write() keeps the order while a write is under way, and after short writes", async () => {

@@ -1,10 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  type LogValue,
-  MAX_LOG_TEXT_CHARS,
-  MAX_LOG_VALUES,
-  sanitizeLogFields,
-} from "./redact.ts";
+import { type LogValue, MAX_LOG_TEXT_CHARS, MAX_LOG_VALUES, sanitizeLogFields } from "./redact.ts";
 
 const OBJECTS = { errors: "object", stacks: false } as const;
 const TEXTS = { errors: "text", stacks: false } as const;
@@ -67,29 +62,16 @@ Deno.test("sanitizeLogFields() hides what stands under a secret's name at every 
 
 Deno.test("sanitizeLogFields() shows errors with their causes", () => {
   const error = new TypeError("Outer", { cause: new Error("Inner") });
-  assertEquals(plain(error), {
-    name: "TypeError",
-    message: "Outer",
-    cause: { name: "Error", message: "Inner" },
-  });
-  assertEquals(sanitizeLogFields({ error }, TEXTS), [
-    ["error", "TypeError: Outer; caused by Error: Inner"],
-  ]);
-  const [[, text] = []] = sanitizeLogFields({ error }, {
-    ...TEXTS,
-    stacks: true,
-  });
+  assertEquals(plain(error), { name: "TypeError", message: "Outer", cause: { name: "Error", message: "Inner" } });
+  assertEquals(sanitizeLogFields({ error }, TEXTS), [["error", "TypeError: Outer; caused by Error: Inner"]]);
+  const [[, text] = []] = sanitizeLogFields({ error }, { ...TEXTS, stacks: true });
   assert(String(text).includes("log_values_test.ts"), String(text));
 });
 
 Deno.test("sanitizeLogFields() ends at an error that is its own cause", () => {
   const error = new Error("Round");
   error.cause = error;
-  assertEquals(plain(error), {
-    name: "Error",
-    message: "Round",
-    cause: "[circular]",
-  });
+  assertEquals(plain(error), { name: "Error", message: "Round", cause: "[circular]" });
   const [[, text] = []] = sanitizeLogFields({ error }, TEXTS);
   assertEquals(String(text).split("Round").length - 1, 5);
 });
@@ -99,13 +81,8 @@ Deno.test("sanitizeLogFields() bounds what one event shows", () => {
   assert(Array.isArray(list));
   assertEquals(list.length, MAX_LOG_VALUES);
   assertEquals(list.at(-1), "[cut]");
-  assertEquals(
-    plain("x".repeat(MAX_LOG_TEXT_CHARS + 5)),
-    `${"x".repeat(MAX_LOG_TEXT_CHARS)} (5 more)`,
-  );
-  const wide = Object.fromEntries(
-    Array.from({ length: 999 }, (_, i) => [i, i]),
-  );
+  assertEquals(plain("x".repeat(MAX_LOG_TEXT_CHARS + 5)), `${"x".repeat(MAX_LOG_TEXT_CHARS)} (5 more)`);
+  const wide = Object.fromEntries(Array.from({ length: 999 }, (_, i) => [i, i]));
   const shown = sanitizeLogFields(wide, OBJECTS);
   assertEquals(shown.length, MAX_LOG_VALUES + 1);
 });

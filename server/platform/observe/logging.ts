@@ -1,15 +1,5 @@
-import {
-  configureSync,
-  getConfig,
-  type LogRecord,
-  resetSync,
-} from "@logtape/logtape";
-import {
-  type Clock,
-  messageOf,
-  systemClock,
-  withTimeout,
-} from "../../../base/mod.ts";
+import { configureSync, getConfig, type LogRecord, resetSync } from "@logtape/logtape";
+import { type Clock, messageOf, systemClock, withTimeout } from "../../../base/mod.ts";
 import { type LogLevel, ROOT_CATEGORY } from "./logger.ts";
 import { type LogValue, sanitizeLogFields, sanitizeLogText } from "./redact.ts";
 
@@ -26,11 +16,7 @@ const MAX_BATCH_CHARS = 64 * 1024;
 /** The time limit for the final flush. */
 export const FLUSH_TIMEOUT_MS = 2000;
 
-const SHORT_ESCAPES: ReadonlyMap<string, string> = new Map([
-  ["\n", "\\n"],
-  ["\r", "\\r"],
-  ["\t", "\\t"],
-]);
+const SHORT_ESCAPES: ReadonlyMap<string, string> = new Map([["\n", "\\n"], ["\r", "\\r"], ["\t", "\\t"]]);
 
 export interface LoggingOptions {
   /** The least severe events that are written. */
@@ -67,9 +53,7 @@ export interface Logging {
  *
  * @throws {Error} When logging is configured already.
  */
-export function configureLogging(
-  { level, format, node, output = Deno.stderr }: LoggingOptions,
-): Logging {
+export function configureLogging({ level, format, node, output = Deno.stderr }: LoggingOptions): Logging {
   if (getConfig() !== null) {
     throw new Error("Logging is configured already: dispose of it first");
   }
@@ -103,18 +87,9 @@ export function configureLogging(
       loggers: [
         { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel },
         // Only `[log] audit` decides on these. A caller with the right to operate can change the level.
-        {
-          category: [ROOT_CATEGORY, "audit"],
-          sinks: ["lines"],
-          parentSinks: "override",
-          lowestLevel: "info",
-        },
+        { category: [ROOT_CATEGORY, "audit"], sinks: ["lines"], parentSinks: "override", lowestLevel: "info" },
         // LogTape's own messages, for example about a sink that threw.
-        {
-          category: ["logtape", "meta"],
-          sinks: ["lines"],
-          lowestLevel: "warning",
-        },
+        { category: ["logtape", "meta"], sinks: ["lines"], lowestLevel: "warning" },
       ],
     });
   setLevel(level);
@@ -137,60 +112,40 @@ function escapeUnit(unit: string): string {
 
 /** Keeps an event on one line, and neutralizes terminal escape sequences. */
 function escapeUnprintable(text: string): string {
-  return text.replace(
-    UNPRINTABLE,
-    (one) => SHORT_ESCAPES.get(one) ?? one.split("").map(escapeUnit).join(""),
-  );
+  return text.replace(UNPRINTABLE, (one) => SHORT_ESCAPES.get(one) ?? one.split("").map(escapeUnit).join(""));
 }
 
 function messageText({ rawMessage, message }: LogRecord): string {
   // Use the raw message: LogTape would treat braces in it as placeholders.
-  return sanitizeLogText(
-    typeof rawMessage === "string" ? rawMessage : message.map(String).join(""),
-  );
+  return sanitizeLogText(typeof rawMessage === "string" ? rawMessage : message.map(String).join(""));
 }
 
 function categoryOf({ category }: LogRecord): string {
-  return (category[0] === ROOT_CATEGORY ? category.slice(1) : category).join(
-    ".",
-  );
+  return (category[0] === ROOT_CATEGORY ? category.slice(1) : category).join(".");
 }
 
-function fieldsOf(
-  { level, properties }: LogRecord,
-  errors: "text" | "object",
-): [string, LogValue][] {
-  return sanitizeLogFields(properties, {
-    errors,
-    stacks: level === "error" || level === "fatal",
-  });
+function fieldsOf({ level, properties }: LogRecord, errors: "text" | "object"): [string, LogValue][] {
+  return sanitizeLogFields(properties, { errors, stacks: level === "error" || level === "fatal" });
 }
 
 function textValue(value: LogValue): string {
-  const isBare = typeof value === "string" && BARE.test(value) &&
-    escapeUnprintable(value) === value;
+  const isBare = typeof value === "string" && BARE.test(value) && escapeUnprintable(value) === value;
   return isBare ? value : JSON.stringify(value);
 }
 
 /** An event's message and fields, on one line and without secrets. */
 function bodyOf(record: LogRecord): string {
-  const fields = fieldsOf(record, "text").map(([key, value]) =>
-    ` ${textValue(key)}=${textValue(value)}`
-  );
+  const fields = fieldsOf(record, "text").map(([key, value]) => ` ${textValue(key)}=${textValue(value)}`);
   return escapeUnprintable(messageText(record) + fields.join(""));
 }
 
 function textLine({ name }: LoggingOptions["node"], record: LogRecord): string {
   const time = new Date(record.timestamp).toISOString();
   const level = record.level.toUpperCase().padEnd(7);
-  return escapeUnprintable(`${time} ${level} ${name} ${categoryOf(record)}: `) +
-    bodyOf(record);
+  return escapeUnprintable(`${time} ${level} ${name} ${categoryOf(record)}: `) + bodyOf(record);
 }
 
-function jsonLine(
-  { id, name }: LoggingOptions["node"],
-  record: LogRecord,
-): string {
+function jsonLine({ id, name }: LoggingOptions["node"], record: LogRecord): string {
   const line: Record<string, unknown> = {
     time: new Date(record.timestamp).toISOString(),
     level: record.level,
@@ -200,12 +155,8 @@ function jsonLine(
     message: messageText(record),
   };
   // A field must not hide one of the fixed keys.
-  const fields = fieldsOf(record, "object").map((
-    [key, value],
-  ) => [Object.hasOwn(line, key) ? `${key}_` : key, value]);
-  return escapeUnprintable(
-    JSON.stringify({ ...line, ...Object.fromEntries(fields) }),
-  );
+  const fields = fieldsOf(record, "object").map(([key, value]) => [Object.hasOwn(line, key) ? `${key}_` : key, value]);
+  return escapeUnprintable(JSON.stringify({ ...line, ...Object.fromEntries(fields) }));
 }
 
 /** Where lines go, such as `Deno.stderr`. */
@@ -231,11 +182,7 @@ export class LineWriter {
   #isClosed = false;
 
   /** `lostLine` formats the line that reports dropped lines. */
-  constructor(
-    output: LogDestination,
-    clock: Clock,
-    lostLine: (count: number) => string,
-  ) {
+  constructor(output: LogDestination, clock: Clock, lostLine: (count: number) => string) {
     this.#output = output;
     this.#clock = clock;
     this.#lostLine = lostLine;
@@ -272,10 +219,7 @@ export class LineWriter {
   async close(): Promise<void> {
     this.#isClosed = true;
     if (this.#pumping) {
-      await withTimeout(this.#pumping, {
-        clock: this.#clock,
-        timeoutMs: FLUSH_TIMEOUT_MS,
-      });
+      await withTimeout(this.#pumping, { clock: this.#clock, timeoutMs: FLUSH_TIMEOUT_MS });
     }
     // Discard the lines that a stalled reader has not taken, so that the exit does not retry them.
     this.#lines = [];
@@ -325,9 +269,7 @@ export class LineWriter {
  * Opens a file to append log lines to, and creates it if it is missing. It can be rotated by renaming or truncating
  * it. If `reopen` fails, lines keep going to the previous file.
  */
-export async function openLogFile(
-  path: string,
-): Promise<LogDestination & Disposable & { reopen(): Promise<void> }> {
+export async function openLogFile(path: string): Promise<LogDestination & Disposable & { reopen(): Promise<void> }> {
   let file = await openToAppend(path);
   let writing: Promise<number> | null = null;
   return {
@@ -347,11 +289,6 @@ async function openToAppend(path: string): Promise<Deno.FsFile> {
   try {
     return await Deno.open(path, { create: true, append: true, mode: 0o640 });
   } catch (cause) {
-    throw new Error(
-      `${
-        messageOf(cause)
-      }: set file in [log] to a file that the node's user may write`,
-      { cause },
-    );
+    throw new Error(`${messageOf(cause)}: set file in [log] to a file that the node's user may write`, { cause });
   }
 }

@@ -1,17 +1,7 @@
-import {
-  assert,
-  assertEquals,
-  assertStringIncludes,
-  assertThrows,
-} from "@std/assert";
+import { assert, assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { join } from "node:path";
 import { logger } from "./logger.ts";
-import {
-  configureLogging,
-  type LogDestination,
-  type Logging,
-  type LoggingOptions,
-} from "./logging.ts";
+import { configureLogging, type LogDestination, type Logging, type LoggingOptions } from "./logging.ts";
 
 interface TextOutput extends LogDestination {
   text(): string;
@@ -24,18 +14,11 @@ function textOutput(): TextOutput {
     text += decoder.decode(bytes, { stream: true });
     return bytes.length;
   };
-  return {
-    write: (bytes) => Promise.resolve(write(bytes)),
-    writeSync: write,
-    text: () => text,
-  };
+  return { write: (bytes) => Promise.resolve(write(bytes)), writeSync: write, text: () => text };
 }
 
 /** Runs `act` while its log is written, and returns the lines. */
-async function linesOf(
-  options: Partial<LoggingOptions>,
-  act: (logging: Logging) => void,
-): Promise<string[]> {
+async function linesOf(options: Partial<LoggingOptions>, act: (logging: Logging) => void): Promise<string[]> {
   const output = textOutput();
   const logging = configureLogging({
     level: "info",
@@ -56,9 +39,7 @@ async function linesOf(
 
 /** The line without its time. */
 function untimed(line: string | undefined): string {
-  const match = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z (.*)$/s.exec(
-    line ?? "",
-  );
+  const match = /^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z (.*)$/s.exec(line ?? "");
   assert(match !== null, line);
   return match[1] ?? "";
 }
@@ -77,13 +58,7 @@ Deno.test("a line of text has level, node, category, message and fields", async 
 
 Deno.test("a line of JSON has the same as fields, whose names do not hide its own", async () => {
   const lines = await linesOf({ format: "json" }, () => {
-    logger("raft").error("Failed", {
-      term: 3,
-      peer: 2,
-      level: "high",
-      node: 9,
-      error: new TypeError("No"),
-    });
+    logger("raft").error("Failed", { term: 3, peer: 2, level: "high", node: 9, error: new TypeError("No") });
   });
   assertEquals(lines.length, 1);
   const { time, error, ...rest } = JSON.parse(lines[0] ?? "");
@@ -114,11 +89,7 @@ Deno.test("events below the level are not written", async () => {
     log.fatal("Yes");
     seen.push(log.isEnabledFor("info"), log.isEnabledFor("warning"));
   });
-  assertEquals(lines.map((line) => untimed(line).split(" ")[0]), [
-    "WARNING",
-    "ERROR",
-    "FATAL",
-  ]);
+  assertEquals(lines.map((line) => untimed(line).split(" ")[0]), ["WARNING", "ERROR", "FATAL"]);
   assertEquals(seen, [false, true]);
 });
 
@@ -135,10 +106,7 @@ for (const format of ["text", "json"] as const) {
       });
     });
     assertEquals(lines.length, 1);
-    assertEquals(
-      /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/u.test(lines[0] ?? ""),
-      false,
-    );
+    assertEquals(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/u.test(lines[0] ?? ""), false);
     if (format === "text") return;
     const { message, value } = JSON.parse(lines[0] ?? "");
     assertEquals([message, value], [HOSTILE, HOSTILE]);
@@ -152,9 +120,7 @@ for (const format of ["text", "json"] as const) {
         secret: hidden,
         api_token: { value: hidden },
         request: { headers: new Map([["Cookie", hidden]]), token: [hidden] },
-        error: new Error(`postgres://joe:${hidden}@db`, {
-          cause: { password: hidden },
-        }),
+        error: new Error(`postgres://joe:${hidden}@db`, { cause: { password: hidden } }),
       });
     });
     assertEquals(lines.length, 1);
@@ -167,22 +133,14 @@ Deno.test("braces in a message are no places to fill", async () => {
   const lines = await linesOf({}, () => {
     logger("api").info('Got {"a": {term}} and {}', { term: 3 });
   });
-  assertEquals(
-    lines.map(untimed),
-    ['INFO    node1 api: Got {"a": {term}} and {} term=3'],
-  );
+  assertEquals(lines.map(untimed), ['INFO    node1 api: Got {"a": {term}} and {} term=3']);
 });
 
 Deno.test("configureLogging() refuses a second log, and takes one after the first's end", async () => {
   const again = await linesOf({}, () => {
     logger("a").info("One");
     assertThrows(
-      () =>
-        configureLogging({
-          level: "info",
-          format: "text",
-          node: { id: 1, name: "n" },
-        }),
+      () => configureLogging({ level: "info", format: "text", node: { id: 1, name: "n" } }),
       Error,
       "configured already",
     );
@@ -200,10 +158,7 @@ Deno.test("a logger's events go nowhere once the log has ended", async () => {
 
 for (const how of ["exit", "dispose", "end"]) {
   Deno.test(`all lines are written in order when the process ends by ${how}`, async () => {
-    const script = join(
-      import.meta.dirname ?? ".",
-      "../../../tests/kits/server/observe/exit_script.ts",
-    );
+    const script = join(import.meta.dirname ?? ".", "../../../tests/kits/server/observe/exit_script.ts");
     const { code, stderr } = await new Deno.Command(Deno.execPath(), {
       args: ["run", "-A", "--no-check", "--quiet", script, how],
       stdout: "null",
@@ -211,9 +166,6 @@ for (const how of ["exit", "dispose", "end"]) {
     }).output();
     const lines = new TextDecoder().decode(stderr).trimEnd().split("\n");
     assertEquals(code, how === "exit" ? 7 : 0);
-    assertEquals(
-      lines.map((line) => JSON.parse(line).line),
-      Array.from({ length: 2000 }, (_, i) => i),
-    );
+    assertEquals(lines.map((line) => JSON.parse(line).line), Array.from({ length: 2000 }, (_, i) => i));
   });
 }

@@ -19,27 +19,10 @@ const RESERVED_LABELS: ReadonlySet<string> = new Set(["le", "quantile"]);
 export const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8";
 
 /** Upper bounds for the event loop delay. A snapshot may block the loop for at most 20 ms. */
-export const DELAY_BUCKETS_SECONDS: readonly number[] = [
-  0.001,
-  0.002,
-  0.005,
-  0.01,
-  0.02,
-  0.05,
-  0.1,
-  0.2,
-  0.5,
-  1,
-  2,
-  5,
-];
+export const DELAY_BUCKETS_SECONDS: readonly number[] = [0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1, 2, 5];
 
 /** Upper bounds for requests and commits, which take from a fraction of a millisecond to a timeout. */
-export const LATENCY_BUCKETS_SECONDS: readonly number[] = [
-  0.0005,
-  ...DELAY_BUCKETS_SECONDS,
-  10,
-];
+export const LATENCY_BUCKETS_SECONDS: readonly number[] = [0.0005, ...DELAY_BUCKETS_SECONDS, 10];
 
 /** Upper bounds for one write to disk: below a millisecond with a cache, seconds when it hangs. */
 export const DISK_BUCKETS_SECONDS: readonly number[] = [
@@ -113,9 +96,7 @@ export interface ScrapedMetric extends Definition {
 }
 
 /** An additional consumer of histogram values. It is called once for each histogram. */
-export type HistogramMirror = (
-  definition: HistogramDefinition,
-) => (value: number, labels: Labels) => void;
+export type HistogramMirror = (definition: HistogramDefinition) => (value: number, labels: Labels) => void;
 
 /** A value that only grows. */
 export class Counter {
@@ -199,9 +180,7 @@ export class MetricRegistry {
     return this.counters({ ...definition, labels: [] }).with({});
   }
 
-  counters<L extends string>(
-    definition: Labelled<Definition, L>,
-  ): MetricFamily<L, Counter> {
+  counters<L extends string>(definition: Labelled<Definition, L>): MetricFamily<L, Counter> {
     return this.#family("counter", definition, () => new Counter());
   }
 
@@ -209,9 +188,7 @@ export class MetricRegistry {
     return this.gauges({ ...definition, labels: [] }).with({});
   }
 
-  gauges<L extends string>(
-    definition: Labelled<Definition, L>,
-  ): MetricFamily<L, Gauge> {
+  gauges<L extends string>(definition: Labelled<Definition, L>): MetricFamily<L, Gauge> {
     return this.#family("gauge", definition, () => new Gauge());
   }
 
@@ -219,29 +196,18 @@ export class MetricRegistry {
     return this.histograms({ ...definition, labels: [] }).with({});
   }
 
-  histograms<L extends string>(
-    definition: Labelled<HistogramDefinition, L>,
-  ): MetricFamily<L, Histogram> {
+  histograms<L extends string>(definition: Labelled<HistogramDefinition, L>): MetricFamily<L, Histogram> {
     const { name, bounds } = definition;
     invariant(
-      bounds.every((bound, i) =>
-        Number.isFinite(bound) && bound > (bounds[i - 1] ?? -Infinity)
-      ),
+      bounds.every((bound, i) => Number.isFinite(bound) && bound > (bounds[i - 1] ?? -Infinity)),
       `The bounds of ${name} are finite and ascend`,
     );
     const record = this.#mirror?.(definition);
-    return this.#family(
-      "histogram",
-      definition,
-      (labels) => new Histogram(bounds, (value) => record?.(value, labels)),
-    );
+    return this.#family("histogram", definition, (labels) => new Histogram(bounds, (value) => record?.(value, labels)));
   }
 
   /** Defines metrics that share one source, which is called once per scrape. If it returns null, all are omitted. */
-  read<S>(
-    source: () => S | null,
-    metrics: readonly CollectedMetric<S>[],
-  ): void {
+  read<S>(source: () => S | null, metrics: readonly CollectedMetric<S>[]): void {
     for (const metric of metrics) this.#register(metric.type, metric);
     this.#readers.push(() => collect(source(), metrics));
   }
@@ -291,10 +257,7 @@ export class MetricRegistry {
       const key = JSON.stringify(pairs);
       const found = family.get(key);
       if (found) return found.series;
-      if (
-        family.size >= MAX_SERIES &&
-        pairs.some(([, value]) => value !== OTHER_LABEL)
-      ) {
+      if (family.size >= MAX_SERIES && pairs.some(([, value]) => value !== OTHER_LABEL)) {
         return find(labels.map((label) => [label, OTHER_LABEL]));
       }
       const series = create(Object.fromEntries(pairs));
@@ -304,15 +267,11 @@ export class MetricRegistry {
     };
     this.#readers.push(() => {
       const samples = [...family.values()].flatMap(({ pairs, series }) =>
-        series instanceof Histogram
-          ? series.samples(name, pairs)
-          : { name, pairs, value: series.value }
+        series instanceof Histogram ? series.samples(name, pairs) : { name, pairs, value: series.value }
       );
       return [{ name, help, type, samples }];
     });
-    return {
-      with: (values) => find(labels.map((label) => [label, values[label]])),
-    };
+    return { with: (values) => find(labels.map((label) => [label, values[label]])) };
   }
 }
 
@@ -328,9 +287,7 @@ function collect<S>(
 ): ScrapedMetric[] {
   return metrics.map(({ name, help, type, read }) => {
     const found = source === null ? null : read(source);
-    const values: readonly MetricSample[] = typeof found === "number"
-      ? [{ value: found }]
-      : found ?? [];
+    const values: readonly MetricSample[] = typeof found === "number" ? [{ value: found }] : found ?? [];
     const samples = values.map(({ labels = {}, value }) => ({
       name,
       pairs: [...shared, ...Object.entries(labels)],
@@ -355,15 +312,12 @@ export function renderForeignMetrics<S>(
 
 function renderMetric({ name, type, help, samples }: ScrapedMetric): string {
   if (samples.length === 0) return "";
-  return `# HELP ${name} ${escapeText(help)}\n# TYPE ${name} ${type}\n${
-    samples.map(renderSample).join("")
-  }`;
+  return `# HELP ${name} ${escapeText(help)}\n# TYPE ${name} ${type}\n${samples.map(renderSample).join("")}`;
 }
 
 function renderSample({ name, pairs, value }: SeriesSample): string {
-  const labels = pairs.map(([label, text]) =>
-    `${label}="${escapeText(text.toWellFormed()).replaceAll('"', '\\"')}"`
-  ).join();
+  const labels = pairs.map(([label, text]) => `${label}="${escapeText(text.toWellFormed()).replaceAll('"', '\\"')}"`)
+    .join();
   return `${name}${labels && `{${labels}}`} ${formatValue(value)}\n`;
 }
 
@@ -381,10 +335,7 @@ function escapeText(text: string): string {
  *
  * @returns The first violation, or null.
  */
-export function validateMetricName(
-  type: MetricType,
-  name: string,
-): string | null {
+export function validateMetricName(type: MetricType, name: string): string | null {
   if (!METRIC_NAME.test(name)) {
     return `${name} is not in lower case after pgraft_ or process_`;
   }
@@ -415,10 +366,6 @@ export function validateLabelName(name: string): string | null {
 }
 
 /** Describes a gauge that is read from a source. */
-export function gaugeOf<S>(
-  name: string,
-  help: string,
-  read: CollectedMetric<S>["read"],
-): CollectedMetric<S> {
+export function gaugeOf<S>(name: string, help: string, read: CollectedMetric<S>["read"]): CollectedMetric<S> {
   return { type: "gauge", name, help, read };
 }

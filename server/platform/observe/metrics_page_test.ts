@@ -2,10 +2,7 @@ import { assertEquals, assertThrows } from "@std/assert";
 import { Problem } from "../http/problem.ts";
 import { MetricsPage } from "./routes.ts";
 
-const STRANGER = {
-  from: "10.0.0.9",
-  identity: { caller: "nobody", right: null },
-} as const;
+const STRANGER = { from: "10.0.0.9", identity: { caller: "nobody", right: null } } as const;
 
 Deno.test("however many ask for the measurements, they are written once a second, and few get them", async () => {
   let written = 0;
@@ -28,10 +25,7 @@ Deno.test("however many ask for the measurements, they are written once a second
   nowMs = 999;
   assertThrows(() => page.read(STRANGER), Problem);
   await page.read({ ...STRANGER, from: "10.0.0.1" });
-  await page.read({
-    ...STRANGER,
-    identity: { caller: "token a", right: "read" },
-  });
+  await page.read({ ...STRANGER, identity: { caller: "token a", right: "read" } });
   nowMs = 1000;
   assertEquals([await askMany(), written], [450, 2]);
   page.invalidate();

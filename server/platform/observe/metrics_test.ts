@@ -31,11 +31,7 @@ pgraft_level -2
 
 Deno.test("render() writes a histogram cumulatively, a bound in its own bucket", () => {
   const registry = createMetricRegistry();
-  const sizes = registry.histogram({
-    name: "pgraft_size_bytes",
-    help: "Sizes",
-    bounds: [1, 10],
-  });
+  const sizes = registry.histogram({ name: "pgraft_size_bytes", help: "Sizes", bounds: [1, 10] });
   for (const size of [0.5, 1, 2, 10, 11]) sizes.observe(size);
 
   assertEquals(
@@ -53,20 +49,11 @@ pgraft_size_bytes_count 5
 
 Deno.test("render() writes one series for each combination of label values", () => {
   const registry = createMetricRegistry();
-  const calls = registry.counters({
-    name: "pgraft_calls_total",
-    help: "Calls",
-    labels: ["route", "method"],
-  });
+  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route", "method"] });
   calls.with({ method: "GET", route: "/a" }).add();
   calls.with({ route: "/b", method: "GET" }).add();
   calls.with({ route: "/a", method: "GET" }).add();
-  const times = registry.histograms({
-    name: "pgraft_time_seconds",
-    help: "Times",
-    labels: ["route"],
-    bounds: [1],
-  });
+  const times = registry.histograms({ name: "pgraft_time_seconds", help: "Times", labels: ["route"], bounds: [1] });
   times.with({ route: "/a" }).observe(2);
 
   const text = clean(registry.render());
@@ -79,11 +66,7 @@ Deno.test("render() writes one series for each combination of label values", () 
 
 Deno.test("render() escapes help texts and label values", () => {
   const registry = createMetricRegistry();
-  const named = registry.gauges({
-    name: "pgraft_named",
-    help: 'A \\ and "\na line',
-    labels: ["name"],
-  });
+  const named = registry.gauges({ name: "pgraft_named", help: 'A \\ and "\na line', labels: ["name"] });
   named.with({ name: 'a\\b"c\nd},e \ud800' }).set(1);
 
   const text = clean(registry.render());
@@ -104,10 +87,7 @@ Deno.test("render() writes numbers as the format has them", () => {
   ];
   for (const [value, written] of table) {
     gauge.set(value);
-    assertStringIncludes(
-      clean(registry.render()),
-      `\npgraft_number ${written}\n`,
-    );
+    assertStringIncludes(clean(registry.render()), `\npgraft_number ${written}\n`);
   }
 });
 
@@ -118,12 +98,7 @@ Deno.test("read() asks its source once for all of its metrics, at each rendering
     { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
     { name: "pgraft_b_total", help: "B", type: "counter", read: (n) => n },
     { name: "pgraft_c", help: "C", type: "gauge", read: () => null },
-    {
-      name: "pgraft_d",
-      help: "D",
-      type: "gauge",
-      read: (n) => [{ labels: { peer: "2" }, value: n * 2 }],
-    },
+    { name: "pgraft_d", help: "D", type: "gauge", read: (n) => [{ labels: { peer: "2" }, value: n * 2 }] },
   ]);
   assertEquals(asked, 0);
 
@@ -139,19 +114,13 @@ Deno.test("read() asks its source once for all of its metrics, at each rendering
 
 Deno.test("read() leaves its metrics out while there is no source", () => {
   const registry = createMetricRegistry();
-  registry.read((): number | null => null, [
-    { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
-  ]);
+  registry.read((): number | null => null, [{ name: "pgraft_a", help: "A", type: "gauge", read: (n) => n }]);
   assertEquals(registry.render(), "");
 });
 
 Deno.test("with() counts what exceeds the limit of series together", () => {
   const registry = createMetricRegistry();
-  const calls = registry.counters({
-    name: "pgraft_calls_total",
-    help: "Calls",
-    labels: ["route"],
-  });
+  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
   for (let i = 0; i < MAX_SERIES + 5; i++) {
     calls.with({ route: `/${i}` }).add();
   }
@@ -171,25 +140,9 @@ Deno.test("a registry refuses what breaks the conventions, and a name that is ta
     () => registry.gauge({ name: "pgraft_taken", help: "Again" }),
     () => registry.gauge({ name: "pgraft_mute", help: "" }),
     () => registry.gauges({ name: "pgraft_g", help: "G", labels: ["le"] }),
-    () =>
-      registry.histogram({
-        name: "pgraft_h_seconds",
-        help: "H",
-        bounds: [2, 1],
-      }),
-    () =>
-      registry.histogram({
-        name: "pgraft_h_seconds",
-        help: "H",
-        bounds: [1, Infinity],
-      }),
-    () =>
-      registry.read(() => 1, [{
-        name: "pgraft_taken",
-        help: "Read",
-        type: "gauge",
-        read: (n) => n,
-      }]),
+    () => registry.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [2, 1] }),
+    () => registry.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [1, Infinity] }),
+    () => registry.read(() => 1, [{ name: "pgraft_taken", help: "Read", type: "gauge", read: (n) => n }]),
   ];
   for (const fault of faults) assertThrows(fault, InvariantError);
 });
@@ -197,11 +150,7 @@ Deno.test("a registry refuses what breaks the conventions, and a name that is ta
 Deno.test("a counter refuses to go down, and a histogram what is no number", () => {
   const registry = createMetricRegistry();
   const made = registry.counter({ name: "pgraft_made_total", help: "Made" });
-  const times = registry.histogram({
-    name: "pgraft_time_seconds",
-    help: "Times",
-    bounds: [1],
-  });
+  const times = registry.histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
   assertThrows(() => made.add(-1), InvariantError);
   assertThrows(() => made.add(NaN), InvariantError);
   assertThrows(() => times.observe(NaN), InvariantError);
@@ -210,33 +159,17 @@ Deno.test("a counter refuses to go down, and a histogram what is no number", () 
 Deno.test("scrape() reads all metrics, also those of a source, and those without a value", () => {
   const registry = createMetricRegistry();
   registry.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
-  const levels = registry.gauges({
-    name: "pgraft_level",
-    help: "Level",
-    labels: ["room"],
-  });
+  const levels = registry.gauges({ name: "pgraft_level", help: "Level", labels: ["room"] });
   levels.with({ room: "a" }).set(7);
   registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] });
   let source: number | null = null;
-  registry.read(() => source, [{
-    name: "pgraft_term",
-    help: "Term",
-    type: "gauge",
-    read: (value) => value,
-  }]);
+  registry.read(() => source, [{ name: "pgraft_term", help: "Term", type: "gauge", read: (value) => value }]);
   const read = (): unknown[] =>
-    registry.scrape().map((
-      { name, type, samples },
-    ) => [name, type, samples.map(({ pairs, value }) => [pairs, value])]);
+    registry.scrape().map(({ name, type, samples }) => [name, type, samples.map(({ pairs, value }) => [pairs, value])]);
   assertEquals(read(), [
     ["pgraft_made_total", "counter", [[[], 2]]],
     ["pgraft_level", "gauge", [[[["room", "a"]], 7]]],
-    ["pgraft_size_bytes", "histogram", [
-      [[["le", "1"]], 0],
-      [[["le", "+Inf"]], 0],
-      [[], 0],
-      [[], 0],
-    ]],
+    ["pgraft_size_bytes", "histogram", [[[["le", "1"]], 0], [[["le", "+Inf"]], 0], [[], 0], [[], 0]]],
     ["pgraft_term", "gauge", []],
   ]);
   source = 3;
@@ -245,36 +178,21 @@ Deno.test("scrape() reads all metrics, also those of a source, and those without
 
 Deno.test("a mirror is told of every value of a histogram, with its labels", () => {
   const told: unknown[] = [];
-  const registry = new MetricRegistry(({ name }) => (value, labels) =>
-    told.push([name, value, labels])
-  );
+  const registry = new MetricRegistry(({ name }) => (value, labels) => told.push([name, value, labels]));
   const bounds = [1];
-  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds })
-    .observe(5);
-  registry.histograms({
-    name: "pgraft_wait_seconds",
-    help: "Wait",
-    labels: ["room"],
-    bounds,
-  }).with({ room: "a" }).observe(0.5);
-  assertEquals(told, [
-    ["pgraft_size_bytes", 5, {}],
-    ["pgraft_wait_seconds", 0.5, { room: "a" }],
-  ]);
+  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds }).observe(5);
+  registry.histograms({ name: "pgraft_wait_seconds", help: "Wait", labels: ["room"], bounds }).with({ room: "a" })
+    .observe(0.5);
+  assertEquals(told, [["pgraft_size_bytes", 5, {}], ["pgraft_wait_seconds", 0.5, { room: "a" }]]);
 });
 
 Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", () => {
   const registry = createMetricRegistry();
   registry.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
   registry.gauge({ name: "pgraft_level", help: "Level" }).set(7);
-  const calls = registry.counters({
-    name: "pgraft_calls_total",
-    help: "Calls",
-    labels: ["route"],
-  });
+  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
   calls.with({ route: "/a" }).add();
-  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] })
-    .observe(5);
+  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] }).observe(5);
   registry.reset();
   const text = clean(registry.render());
   for (

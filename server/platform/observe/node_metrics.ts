@@ -1,11 +1,6 @@
 import process from "node:process";
 import { delayToNextTick, systemClock, type Timer } from "../../../base/mod.ts";
-import type {
-  DriverObserver,
-  MemberStatus,
-  RaftErrorCode,
-  RaftStatus,
-} from "../../../raft/mod.ts";
+import type { DriverObserver, MemberStatus, RaftErrorCode, RaftStatus } from "../../../raft/mod.ts";
 import type { PeerStats } from "../../../raft/transport/mod.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
 import {
@@ -25,12 +20,7 @@ import {
 
 /** The interval between samples of the event loop delay. It is a multiple of the other timers' periods. */
 export const SAMPLE_INTERVAL_MS = 2000;
-const ROLES: readonly RaftStatus["role"][] = [
-  "follower",
-  "pre_candidate",
-  "candidate",
-  "leader",
-];
+const ROLES: readonly RaftStatus["role"][] = ["follower", "pre_candidate", "candidate", "leader"];
 /** The methods that get their own label value. A client can send any method, so the set must be bounded. */
 const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 
@@ -38,9 +28,7 @@ const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
 type ProposalOutcome = "applied" | "refused" | "unknown";
 
 /** `refused` if nothing happened. */
-export const PROPOSAL_OUTCOMES: Readonly<
-  Record<RaftErrorCode, ProposalOutcome>
-> = {
+export const PROPOSAL_OUTCOMES: Readonly<Record<RaftErrorCode, ProposalOutcome>> = {
   not_leader: "refused",
   no_quorum: "refused",
   busy: "refused",
@@ -58,19 +46,11 @@ export type PeersStats = ReadonlyMap<number, PeerStats>;
 
 type Read<S> = CollectedMetric<S>["read"];
 
-function gauge<S>(
-  name: string,
-  help: string,
-  read: Read<S>,
-): CollectedMetric<S> {
+function gauge<S>(name: string, help: string, read: Read<S>): CollectedMetric<S> {
   return { type: "gauge", name, help, read };
 }
 
-function counter<S>(
-  name: string,
-  help: string,
-  read: Read<S>,
-): CollectedMetric<S> {
+function counter<S>(name: string, help: string, read: Read<S>): CollectedMetric<S> {
   return { type: "counter", name, help, read };
 }
 
@@ -83,24 +63,16 @@ function statusField<K extends string>(
 }
 
 /** A series with one label, or none if the value is unknown. */
-function sample(
-  label: string,
-  text: string | number,
-  value: number | null,
-): MetricSample[] {
+function sample(label: string, text: string | number, value: number | null): MetricSample[] {
   return value === null ? [] : [{ labels: { [label]: `${text}` }, value }];
 }
 
-function perMember(
-  read: (member: MemberStatus) => number | null,
-): Read<RaftStatus> {
-  return ({ members }) =>
-    members.flatMap((member) => sample("peer", member.id, read(member)));
+function perMember(read: (member: MemberStatus) => number | null): Read<RaftStatus> {
+  return ({ members }) => members.flatMap((member) => sample("peer", member.id, read(member)));
 }
 
 function perPeer(read: (stats: PeerStats) => number | null): Read<PeersStats> {
-  return (peers) =>
-    [...peers].flatMap(([id, stats]) => sample("peer", id, read(stats)));
+  return (peers) => [...peers].flatMap(([id, stats]) => sample("peer", id, read(stats)));
 }
 
 const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
@@ -108,75 +80,22 @@ const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   gauge(
     "pgraft_role",
     "1 for the role in the Raft group",
-    ({ role }) =>
-      ROLES.map((one) => ({ labels: { role: one }, value: +(one === role) })),
+    ({ role }) => ROLES.map((one) => ({ labels: { role: one }, value: +(one === role) })),
   ),
-  gauge(
-    "pgraft_is_leader",
-    "Whether this node is the Raft leader",
-    ({ role }) => +(role === "leader"),
-  ),
-  statusField(
-    "pgraft_leader_id",
-    "The Raft leader that this node knows, 0 for none",
-    "leaderId",
-  ),
-  gauge(
-    "pgraft_has_leader",
-    "Whether this node knows a Raft leader",
-    ({ leaderId }) => +(leaderId !== 0),
-  ),
-  statusField(
-    "pgraft_commit_index",
-    "The last entry that this node knows to be committed",
-    "commitIndex",
-  ),
-  statusField(
-    "pgraft_applied_index",
-    "The last entry that this node has applied",
-    "appliedIndex",
-  ),
+  gauge("pgraft_is_leader", "Whether this node is the Raft leader", ({ role }) => +(role === "leader")),
+  statusField("pgraft_leader_id", "The Raft leader that this node knows, 0 for none", "leaderId"),
+  gauge("pgraft_has_leader", "Whether this node knows a Raft leader", ({ leaderId }) => +(leaderId !== 0)),
+  statusField("pgraft_commit_index", "The last entry that this node knows to be committed", "commitIndex"),
+  statusField("pgraft_applied_index", "The last entry that this node has applied", "appliedIndex"),
   statusField("pgraft_last_index", "The last entry of the log", "lastIndex"),
-  statusField(
-    "pgraft_durable_index",
-    "The last entry that is on this node's disk",
-    "durableIndex",
-  ),
-  statusField(
-    "pgraft_first_index",
-    "The first entry that the log still has",
-    "firstIndex",
-  ),
-  statusField(
-    "pgraft_snapshot_index",
-    "The last entry in the newest snapshot, 0 without one",
-    "snapshotIndex",
-  ),
-  gauge(
-    "pgraft_log_size",
-    "Entries in the log",
-    ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1,
-  ),
-  statusField(
-    "pgraft_log_size_bytes",
-    "Size of the log's entries",
-    "logSizeBytes",
-  ),
-  statusField(
-    "pgraft_queued_writes",
-    "Writes that wait for the disk",
-    "queuedWrites",
-  ),
-  statusField(
-    "pgraft_proposals_pending",
-    "Proposals of this node whose outcome is open",
-    "pendingProposals",
-  ),
-  statusField(
-    "pgraft_reads_pending",
-    "Linearizable reads of this node that wait",
-    "pendingReads",
-  ),
+  statusField("pgraft_durable_index", "The last entry that is on this node's disk", "durableIndex"),
+  statusField("pgraft_first_index", "The first entry that the log still has", "firstIndex"),
+  statusField("pgraft_snapshot_index", "The last entry in the newest snapshot, 0 without one", "snapshotIndex"),
+  gauge("pgraft_log_size", "Entries in the log", ({ firstIndex, lastIndex }) => lastIndex - firstIndex + 1),
+  statusField("pgraft_log_size_bytes", "Size of the log's entries", "logSizeBytes"),
+  statusField("pgraft_queued_writes", "Writes that wait for the disk", "queuedWrites"),
+  statusField("pgraft_proposals_pending", "Proposals of this node whose outcome is open", "pendingProposals"),
+  statusField("pgraft_reads_pending", "Linearizable reads of this node that wait", "pendingReads"),
   gauge(
     "pgraft_members",
     "Members of the Raft group by role",
@@ -194,9 +113,7 @@ const RAFT_METRICS: readonly CollectedMetric<RaftStatus>[] = [
   gauge(
     "pgraft_member_last_contact_seconds",
     "On the leader: time since the member last answered",
-    perMember(({ lastContactMs }) =>
-      lastContactMs === null ? null : lastContactMs / 1000
-    ),
+    perMember(({ lastContactMs }) => lastContactMs === null ? null : lastContactMs / 1000),
   ),
   gauge(
     "pgraft_member_active",
@@ -217,10 +134,7 @@ const PEER_METRICS: readonly CollectedMetric<PeersStats>[] = [
     "Whether the stream from the peer (in) or to it (out) is established",
     (peers) =>
       [...peers].flatMap(([id, { receivingSinceMs, sending }]) => [
-        {
-          labels: { peer: `${id}`, direction: "in" },
-          value: +(receivingSinceMs !== null),
-        },
+        { labels: { peer: `${id}`, direction: "in" }, value: +(receivingSinceMs !== null) },
         { labels: { peer: `${id}`, direction: "out" }, value: +sending },
       ]),
   ),
@@ -263,35 +177,15 @@ function countOpenFiles(): number | null {
 
 /** The names that every exporter uses, so that ready-made dashboards find them. */
 const PROCESS_METRICS: readonly CollectedMetric<Deno.MemoryUsage>[] = [
-  gauge(
-    "process_resident_memory_bytes",
-    "Resident memory of the process",
-    ({ rss }) => rss,
-  ),
-  gauge(
-    "pgraft_heap_total_bytes",
-    "Memory that the JavaScript heap has taken",
-    ({ heapTotal }) => heapTotal,
-  ),
-  gauge(
-    "pgraft_heap_used_bytes",
-    "Memory of the JavaScript heap that is in use",
-    ({ heapUsed }) => heapUsed,
-  ),
-  gauge(
-    "pgraft_external_memory_bytes",
-    "Memory of buffers outside of the JavaScript heap",
-    ({ external }) => external,
-  ),
+  gauge("process_resident_memory_bytes", "Resident memory of the process", ({ rss }) => rss),
+  gauge("pgraft_heap_total_bytes", "Memory that the JavaScript heap has taken", ({ heapTotal }) => heapTotal),
+  gauge("pgraft_heap_used_bytes", "Memory of the JavaScript heap that is in use", ({ heapUsed }) => heapUsed),
+  gauge("pgraft_external_memory_bytes", "Memory of buffers outside of the JavaScript heap", ({ external }) => external),
   gauge("process_open_fds", "Open file descriptors", countOpenFiles),
-  counter(
-    "process_cpu_seconds_total",
-    "CPU time that the process has used, user and system",
-    () => {
-      const { user, system } = process.cpuUsage();
-      return (user + system) / 1e6;
-    },
-  ),
+  counter("process_cpu_seconds_total", "CPU time that the process has used, user and system", () => {
+    const { user, system } = process.cpuUsage();
+    return (user + system) / 1e6;
+  }),
   gauge(
     "process_start_time_seconds",
     "When the process began, in seconds since 1970",
@@ -309,37 +203,25 @@ interface HttpListenerStatus {
 }
 
 /** Defines the metrics of the node's HTTP listeners. */
-export function defineListenerMetrics(
-  registry: MetricRegistry,
-  servers: () => readonly HttpListenerStatus[],
-): void {
+export function defineListenerMetrics(registry: MetricRegistry, servers: () => readonly HttpListenerStatus[]): void {
   registry.read(servers, [
     gauge(
       "pgraft_server_connections",
       "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
-      (all) =>
-        all.flatMap(({ name, stats }) =>
-          sample("server", name, stats && stats.connections)
-        ),
+      (all) => all.flatMap(({ name, stats }) => sample("server", name, stats && stats.connections)),
     ),
     counter(
       "pgraft_server_connections_cut_total",
       "Connections that were closed for exceeding a limit",
       (all) =>
         all.flatMap(({ name, stats }) =>
-          Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({
-            labels: { server: name, reason },
-            value,
-          }))
+          Object.entries(stats?.cuts ?? {}).map(([reason, value]) => ({ labels: { server: name, reason }, value }))
         ),
     ),
     gauge(
       "pgraft_certificate_expiry_timestamp_seconds",
       "When the certificate in use expires, as a Unix time, by server: api, peers or postgresql",
-      (all) =>
-        all.flatMap(({ name, expiresAt }) =>
-          sample("server", name, expiresAt && expiresAt.getTime() / 1000)
-        ),
+      (all) => all.flatMap(({ name, expiresAt }) => sample("server", name, expiresAt && expiresAt.getTime() / 1000)),
     ),
   ]);
 }
@@ -354,14 +236,8 @@ function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
     name: "pgraft_persisted_entries_total",
     help: "Entries that were written to disk",
   });
-  const applied = registry.counter({
-    name: "pgraft_applied_entries_total",
-    help: "Entries that were applied",
-  });
-  const applying = registry.counter({
-    name: "pgraft_apply_seconds_total",
-    help: "Time spent in the state machine",
-  });
+  const applied = registry.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
+  const applying = registry.counter({ name: "pgraft_apply_seconds_total", help: "Time spent in the state machine" });
   const commit = registry.histogram({
     name: "pgraft_commit_duration_seconds",
     help: "Time from a proposal of this node until it was applied here",
@@ -406,12 +282,7 @@ function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
 }
 
 export interface NodeMetricsOptions {
-  readonly node: {
-    readonly id: number;
-    readonly name: string;
-    readonly cluster: string;
-    readonly version: string;
-  };
+  readonly node: { readonly id: number; readonly name: string; readonly cluster: string; readonly version: string };
   /** Null until the node has joined. */
   readonly status: () => RaftStatus | null;
   readonly peers: () => PeersStats | null;
@@ -485,9 +356,7 @@ export class NodeMetrics {
    *
    * @param route The route's pattern, never a path that a client has chosen.
    */
-  responseRecorder(
-    route: string,
-  ): (method: string, status: number, tookMs: number) => void {
+  responseRecorder(route: string): (method: string, status: number, tookMs: number) => void {
     const duration = this.#durations.with({ route });
     // Cached by method and status class, so that a lookup allocates nothing.
     const counters: Counter[][] = [];

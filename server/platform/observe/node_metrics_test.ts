@@ -40,15 +40,7 @@ const STATUS: RaftStatus = {
   members: [
     { ...OTHER_MEMBER, id: 1, role: "voter" },
     OTHER_MEMBER,
-    {
-      ...OTHER_MEMBER,
-      id: 3,
-      role: "learner",
-      matchIndex: null,
-      lastContactMs: null,
-      active: null,
-      gone: true,
-    },
+    { ...OTHER_MEMBER, id: 3, role: "learner", matchIndex: null, lastContactMs: null, active: null, gone: true },
   ],
   queuedWrites: 2,
   pendingProposals: 5,
@@ -187,17 +179,7 @@ Deno.test("a node's observer counts what the driver tells", () => {
 
 Deno.test("sawLeader() counts each term's leader once, and no term without one", () => {
   const metrics = create();
-  for (
-    const [term, leaderId] of [
-      [1, 0],
-      [1, 1],
-      [1, 1],
-      [1, 0],
-      [1, 1],
-      [2, 0],
-      [4, 3],
-    ] as const
-  ) {
+  for (const [term, leaderId] of [[1, 0], [1, 1], [1, 1], [1, 0], [1, 1], [2, 0], [4, 3]] as const) {
     metrics.sawLeader({ term, leaderId });
   }
   assertLines(render(metrics), ["pgraft_leader_changes_total 2"]);

@@ -47,19 +47,14 @@ export function isSecretName(name: string): boolean {
 
 /** Redacts secrets in well-known patterns. This is a last defense: callers must still not log secrets. */
 export function redactText(text: string): string {
-  return text.replace(IN_ADDRESS, `$1${REDACTED}@`)
-    .replace(IN_PAIR, `$1${REDACTED}`)
-    .replace(IN_HEADER, `$1 ${REDACTED}`);
+  return text.replace(IN_ADDRESS, `$1${REDACTED}@`).replace(IN_PAIR, `$1${REDACTED}`).replace(
+    IN_HEADER,
+    `$1 ${REDACTED}`,
+  );
 }
 
 /** A value that can be written as JSON, without secrets. */
-export type LogValue =
-  | null
-  | boolean
-  | number
-  | string
-  | readonly LogValue[]
-  | { readonly [name: string]: LogValue };
+export type LogValue = null | boolean | number | string | readonly LogValue[] | { readonly [name: string]: LogValue };
 
 /**
  * Truncates a text and redacts its secrets.
@@ -81,17 +76,11 @@ function errorHead(error: Error, stacks: boolean): string {
 function errorText(error: Error, stacks: boolean): string {
   let text = errorHead(error, stacks);
   let cause = error.cause;
-  for (
-    let depth = 1;
-    depth < MAX_LOG_DEPTH && cause instanceof Error;
-    depth++
-  ) {
+  for (let depth = 1; depth < MAX_LOG_DEPTH && cause instanceof Error; depth++) {
     text += `; caused by ${errorHead(cause, stacks)}`;
     cause = cause.cause;
   }
-  return cause === undefined || cause instanceof Error
-    ? text
-    : `${text}; caused by ${messageOf(cause)}`;
+  return cause === undefined || cause instanceof Error ? text : `${text}; caused by ${messageOf(cause)}`;
 }
 
 /**
@@ -101,17 +90,12 @@ function errorText(error: Error, stacks: boolean): string {
  */
 export function sanitizeLogFields(
   fields: Readonly<Record<string, unknown>>,
-  { errors, stacks }: {
-    readonly errors: "text" | "object";
-    readonly stacks: boolean;
-  },
+  { errors, stacks }: { readonly errors: "text" | "object"; readonly stacks: boolean },
 ): [name: string, value: LogValue][] {
   const ancestors: object[] = [];
   let valuesLeft = MAX_LOG_VALUES;
 
-  function ofEntries(
-    entries: Iterable<readonly [unknown, unknown]>,
-  ): Record<string, LogValue> {
+  function ofEntries(entries: Iterable<readonly [unknown, unknown]>): Record<string, LogValue> {
     const shown: [string, LogValue][] = [];
     for (const [key, value] of entries) {
       if (value === undefined) continue;
@@ -120,10 +104,7 @@ export function sanitizeLogFields(
         break;
       }
       const name = String(key);
-      shown.push([
-        sanitizeLogText(name),
-        ofValue(isSecretName(name) ? REDACTED : value),
-      ]);
+      shown.push([sanitizeLogText(name), ofValue(isSecretName(name) ? REDACTED : value)]);
     }
     return Object.fromEntries(shown);
   }
@@ -138,15 +119,7 @@ export function sanitizeLogFields(
       if (errors === "text") return sanitizeLogText(errorText(value, stacks));
       const { name, message, stack, cause } = value;
       const code = "code" in value ? value.code : undefined;
-      return ofEntries(
-        Object.entries({
-          name,
-          message,
-          code,
-          cause,
-          stack: stacks ? stack : undefined,
-        }),
-      );
+      return ofEntries(Object.entries({ name, message, code, cause, stack: stacks ? stack : undefined }));
     }
     if (!Array.isArray(value) && !(value instanceof Set)) {
       return ofEntries(value instanceof Map ? value : Object.entries(value));

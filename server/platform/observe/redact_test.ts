@@ -23,9 +23,7 @@ Deno.test("isSecretName() knows names of secrets in every spelling", () => {
   ) {
     assertEquals(isSecretName(name), true, name);
   }
-  for (
-    const name of ["term", "peer", "node", "key", "path", "bypass", "author"]
-  ) {
+  for (const name of ["term", "peer", "node", "key", "path", "bypass", "author"]) {
     assertEquals(isSecretName(name), false, name);
   }
 });
@@ -39,10 +37,7 @@ Deno.test("redactText() takes secrets out of texts where their places are well k
     ['{\\"token\\":\\"hunter2\\"}', '{\\"token\\":\\[redacted]'],
     ["password='hunt", "password=[redacted]"],
     ["?api_token=hunter2&x=1", "?api_token=[redacted]&x=1"],
-    [
-      "Authorization: Bearer abcdefghijklmnop.q",
-      "Authorization: Bearer [redacted]",
-    ],
+    ["Authorization: Bearer abcdefghijklmnop.q", "Authorization: Bearer [redacted]"],
     ["Basic authentication failed", "Basic authentication failed"],
     ["The secret is too short", "The secret is too short"],
     ["http://[::1]:8008/a@b", "http://[::1]:8008/a@b"],

@@ -1,11 +1,5 @@
 import * as v from "valibot";
-import {
-  defineRoute,
-  EMPTY_BODY,
-  jsonAnswers,
-  jsonBody,
-  respondWith,
-} from "../http/define_route.ts";
+import { defineRoute, EMPTY_BODY, jsonAnswers, jsonBody, respondWith } from "../http/define_route.ts";
 import { busyProblem, Problem } from "../http/problem.ts";
 import type { Route, RouteCall, RouteResponse } from "../http/route.ts";
 import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE } from "../http/schemas.ts";
@@ -13,9 +7,7 @@ import type { LocalNode, ReloadOutcome } from "../local_node.ts";
 import type { LogLevel } from "./logger.ts";
 import { METRICS_CONTENT_TYPE } from "./metrics.ts";
 
-const LEVEL_BODY = jsonBody(v.strictObject({
-  level: v.nullable(v.picklist(["debug", "info", "warning", "error"])),
-}));
+const LEVEL_BODY = jsonBody(v.strictObject({ level: v.nullable(v.picklist(["debug", "info", "warning", "error"])) }));
 /** How long a rendered page is cached. */
 const CACHE_MS = 1000;
 /** The responses per cached page to one address without a token. A scraper polls only every few seconds. */
@@ -24,10 +16,7 @@ const MAX_RESPONSES = 50;
 const BUSY_RESPONSES = 200;
 
 /** The routes of a node's metrics and log level. */
-export function processRoutes(
-  node: LocalNode,
-  renderMetrics: () => Promise<string>,
-): Route[] {
+export function processRoutes(node: LocalNode, renderMetrics: () => Promise<string>): Route[] {
   const page = new MetricsPage(renderMetrics, () => node.clock.nowMs());
   return [
     ...["/metrics", "/prometheus"].map((path): Route => ({
@@ -36,17 +25,9 @@ export function processRoutes(
       access: node.config.api.metricsNeedToken ? "read" : "open",
       summary: "Metrics for Prometheus",
       answers: {
-        200: {
-          summary: "Metrics in Prometheus's text format",
-          contentType: METRICS_CONTENT_TYPE,
-          schema: null,
-        },
+        200: { summary: "Metrics in Prometheus's text format", contentType: METRICS_CONTENT_TYPE, schema: null },
       },
-      handle: async (call) => ({
-        status: 200,
-        contentType: METRICS_CONTENT_TYPE,
-        text: await page.read(call),
-      }),
+      handle: async (call) => ({ status: 200, contentType: METRICS_CONTENT_TYPE, text: await page.read(call) }),
     })),
 
     defineRoute({
@@ -61,8 +42,7 @@ export function processRoutes(
       method: "PUT",
       path: "/v1/log-level",
       access: "operate",
-      summary:
-        "Log at another level until this node's process ends; null goes back to what is configured",
+      summary: "Log at another level until this node's process ends; null goes back to what is configured",
       body: LEVEL_BODY,
       answers: jsonAnswers(LOG_LEVEL_RESPONSE),
       handle: ({ body }) => setLevel(node, body.level),
@@ -80,16 +60,10 @@ export function processRoutes(
 }
 
 function levelResponse({ logLevel }: LocalNode): RouteResponse {
-  return respondWith(LOG_LEVEL_RESPONSE, {
-    level: logLevel.current(),
-    configured: logLevel.configured(),
-  });
+  return respondWith(LOG_LEVEL_RESPONSE, { level: logLevel.current(), configured: logLevel.configured() });
 }
 
-function setLevel(
-  node: LocalNode,
-  level: LogLevel | null,
-): RouteResponse {
+function setLevel(node: LocalNode, level: LogLevel | null): RouteResponse {
   const { logLevel, journal } = node;
   const before = logLevel.current();
   logLevel.override(level);
@@ -101,25 +75,16 @@ function setLevel(
   return levelResponse(node);
 }
 
-function reset(
-  { activity, metrics, journal }: LocalNode,
-  page: MetricsPage,
-): RouteResponse {
+function reset({ activity, metrics, journal }: LocalNode, page: MetricsPage): RouteResponse {
   activity.reset();
   metrics.registry.reset();
   page.invalidate();
-  journal.record({
-    kind: "metrics_reset",
-    text: "This node's metrics were reset",
-    fields: {},
-  });
+  journal.record({ kind: "metrics_reset", text: "This node's metrics were reset", fields: {} });
   return respondWith(METRICS_RESET_RESPONSE, { reset: true });
 }
 
 /** Reads the node's file again. The reason for a failure may quote the file, so only the log has it. */
-export async function reloadConfigFile(
-  node: LocalNode,
-): Promise<Extract<ReloadOutcome, { kind: "read" }>> {
+export async function reloadConfigFile(node: LocalNode): Promise<Extract<ReloadOutcome, { kind: "read" }>> {
   const outcome = await node.host.reloadConfig();
   if (outcome.kind === "read") return outcome;
   throw new Problem(
@@ -144,9 +109,7 @@ export class MetricsPage {
   }
 
   /** @throws {Problem} If the rate limit is exceeded. */
-  read(
-    { from, identity }: Pick<RouteCall, "from" | "identity">,
-  ): string | Promise<string> {
+  read({ from, identity }: Pick<RouteCall, "from" | "identity">): string | Promise<string> {
     const nowMs = this.#nowMs();
     if (nowMs >= this.#untilMs) {
       this.#text = this.#render();
@@ -157,9 +120,7 @@ export class MetricsPage {
     if (identity.right !== null) return this.#text;
     const answers = this.#answers.get(from) ?? 0;
     if (answers >= (this.#total < BUSY_RESPONSES ? MAX_RESPONSES : 1)) {
-      throw busyProblem(
-        "Too many requests for /metrics came from this address within a second; send a token",
-      );
+      throw busyProblem("Too many requests for /metrics came from this address within a second; send a token");
     }
     this.#answers.set(from, answers + 1);
     this.#total += 1;

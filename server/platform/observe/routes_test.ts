@@ -19,9 +19,7 @@ Deno.test("counts and histograms begin at 0 when they are told to, and states st
   withNode(async ({ ask }) => {
     const value = async (name: string): Promise<number> => {
       const { body } = await ask("GET", "/metrics");
-      const line = String(body.text).split("\n").find((one) =>
-        one.startsWith(`${name} `)
-      );
+      const line = String(body.text).split("\n").find((one) => one.startsWith(`${name} `));
       return Number(line?.split(" ").at(-1));
     };
     await ask("PUT", "/v1/kv/a", { value: "1" });

@@ -12,12 +12,7 @@ import type {
   TracerProvider,
 } from "@opentelemetry/api";
 import { isObject } from "../../../base/mod.ts";
-import {
-  type Entry,
-  type NodeId,
-  operationBytesOf,
-  type RaftStateMachine,
-} from "../../../raft/mod.ts";
+import { type Entry, type NodeId, operationBytesOf, type RaftStateMachine } from "../../../raft/mod.ts";
 import { traceContextOf } from "../state/envelope.ts";
 import type { HistogramMirror, ScrapedMetric } from "./metrics.ts";
 
@@ -80,9 +75,7 @@ export class Telemetry {
 
   /** Makes the span that Deno has attached to a response of `node:http` the active one, while `handle` runs. */
   readonly serve = (response: object, handle: () => void): void => {
-    const span = Object.getOwnPropertySymbols(response).map((key) =>
-      Reflect.get(response, key)
-    ).find(isSpan);
+    const span = Object.getOwnPropertySymbols(response).map((key) => Reflect.get(response, key)).find(isSpan);
     this.#contexts.with(this.#contextWith(span), handle);
   };
 
@@ -101,22 +94,13 @@ export class Telemetry {
 
   propose(part: string, leaderId: NodeId): ProposalTrace {
     const leader = { "pgraft.leader.id": leaderId };
-    const span = this.#start("pgraft.propose", null, {
-      "pgraft.part": part,
-      ...leader,
-    });
+    const span = this.#start("pgraft.propose", null, { "pgraft.part": part, ...leader });
     const own = span.spanContext();
     if (leaderId !== this.#id) {
-      this.#forwards.set(
-        own.spanId,
-        this.#start("pgraft.forward", own, leader, SPAN_KIND_PRODUCER),
-      );
+      this.#forwards.set(own.spanId, this.#start("pgraft.forward", own, leader, SPAN_KIND_PRODUCER));
     }
     return {
-      mark: Uint8Array.of(
-        ...Uint8Array.fromHex(own.traceId + own.spanId),
-        own.traceFlags,
-      ),
+      mark: Uint8Array.of(...Uint8Array.fromHex(own.traceId + own.spanId), own.traceFlags),
       ended: (code) => {
         this.#endForward(own);
         if (code !== null) {
@@ -143,10 +127,7 @@ export class Telemetry {
       };
       this.#endForward(parent);
       const commit = isLeader
-        ? this.#start("pgraft.commit", parent, {
-          "pgraft.entry.index": index,
-          "pgraft.entry.term": term,
-        })
+        ? this.#start("pgraft.commit", parent, { "pgraft.entry.index": index, "pgraft.entry.term": term })
         : null;
       this.#entries.set(index, { parent, commit });
       if (this.#entries.size <= MAX_TRACED_ENTRIES) continue;
@@ -171,10 +152,7 @@ export class Telemetry {
       applyOperation: (operation, index, term) => {
         const known = this.#entries.get(index);
         this.#forget(index);
-        const span = known &&
-          this.#start("pgraft.apply", known.parent, {
-            "pgraft.entry.index": index,
-          });
+        const span = known && this.#start("pgraft.apply", known.parent, { "pgraft.entry.index": index });
         try {
           return machine.applyOperation(operation, index, term);
         } finally {
@@ -198,20 +176,11 @@ export class Telemetry {
     const instruments = new Map<string, Observable>();
     for (const { name, help, type } of scrape()) {
       if (type === "histogram") continue;
-      const create = type === "counter"
-        ? "createObservableCounter"
-        : "createObservableGauge";
-      instruments.set(
-        name,
-        this.#meter[create](name, describeInstrument(name, help)),
-      );
+      const create = type === "counter" ? "createObservableCounter" : "createObservableGauge";
+      instruments.set(name, this.#meter[create](name, describeInstrument(name, help)));
     }
     this.#meter.addBatchObservableCallback((result) => {
-      for (
-        const { name, pairs, value } of scrape().flatMap(({ samples }) =>
-          samples
-        )
-      ) {
+      for (const { name, pairs, value } of scrape().flatMap(({ samples }) => samples)) {
         const instrument = instruments.get(name);
         if (instrument && Number.isFinite(value)) {
           result.observe(instrument, value, Object.fromEntries(pairs));
@@ -230,18 +199,11 @@ export class Telemetry {
   }
 
   /** Without a parent, the span belongs to the active one. */
-  #start(
-    name: string,
-    parent: SpanContext | null,
-    attributes: Attributes,
-    kind = SPAN_KIND_INTERNAL,
-  ): Span {
+  #start(name: string, parent: SpanContext | null, attributes: Attributes, kind = SPAN_KIND_INTERNAL): Span {
     return this.#tracer.startSpan(
       name,
       { kind, attributes: { "pgraft.node.id": this.#id, ...attributes } },
-      parent
-        ? this.#contextWith({ spanContext: () => parent })
-        : this.#contexts.active(),
+      parent ? this.#contextWith({ spanContext: () => parent }) : this.#contexts.active(),
     );
   }
 
@@ -263,7 +225,5 @@ function isSpan(value: unknown): value is Span {
 
 function describeInstrument(name: string, description: string): MetricOptions {
   if (/_seconds(_total)?$/.test(name)) return { description, unit: "s" };
-  return /_bytes(_total)?$/.test(name)
-    ? { description, unit: "By" }
-    : { description };
+  return /_bytes(_total)?$/.test(name) ? { description, unit: "By" } : { description };
 }

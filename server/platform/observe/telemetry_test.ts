@@ -28,12 +28,7 @@ function fakeOtel(): { otel: Otel; made: Made[] } {
   const made: Made[] = [];
   const startSpan = (name: string, context: Context): object => {
     const parent = context.getValue(SPAN_KEY) as Span | undefined;
-    const one: Made = {
-      name,
-      parent: parent?.spanContext().spanId ?? "",
-      isEnded: false,
-      status: "",
-    };
+    const one: Made = { name, parent: parent?.spanContext().spanId ?? "", isEnded: false, status: "" };
     made.push(one);
     const spanId = made.length.toString(16).padStart(16, "0");
     return {
@@ -46,10 +41,7 @@ function fakeOtel(): { otel: Otel; made: Made[] } {
   };
   const otel = {
     tracerProvider: {
-      getTracer: () => ({
-        startSpan: (name: string, _: unknown, context: Context) =>
-          startSpan(name, context),
-      }),
+      getTracer: () => ({ startSpan: (name: string, _: unknown, context: Context) => startSpan(name, context) }),
     },
     meterProvider: { getMeter: () => ({}) },
     contextManager: { active: () => NO_CONTEXT },
@@ -58,12 +50,7 @@ function fakeOtel(): { otel: Otel; made: Made[] } {
 }
 
 function entryOf(index: number, mark: Uint8Array | null): Entry {
-  const operation = encodePartOperation({
-    part: KV.id,
-    once: null,
-    mark,
-    data: new Uint8Array(),
-  });
+  const operation = encodePartOperation({ part: KV.id, once: null, mark, data: new Uint8Array() });
   // The driver's own header: an operation, of a session.
   const data = new Uint8Array(20 + operation.length);
   data[0] = 1;
@@ -85,15 +72,12 @@ function machineOf(): RaftStateMachine {
 function apply(tracing: Telemetry, entry: Entry): void {
   tracing.applying(entry);
   const { data, index } = entry;
-  tracing.machine(machineOf())
-    .applyOperation({ kind: "custom", data: data.subarray(20) }, index, 1);
+  tracing.machine(machineOf()).applyOperation({ kind: "custom", data: data.subarray(20) }, index, 1);
 }
 
 function stateOf(made: readonly Made[]): string[] {
   return made.map(({ name, parent, isEnded, status }) =>
-    `${name} in ${Number.parseInt(parent, 16) || "none"} ${
-      isEnded ? "ended" : "open"
-    }${status && ` ${status}`}`
+    `${name} in ${Number.parseInt(parent, 16) || "none"} ${isEnded ? "ended" : "open"}${status && ` ${status}`}`
   );
 }
 
@@ -103,17 +87,10 @@ Deno.test("on the leader a proposal leads to its commit and its apply", () => {
   const proposal = tracing.propose("kv", 1);
   const entry = entryOf(7, proposal.mark);
   tracing.appending([entry], true);
-  assertEquals(stateOf(made), [
-    "pgraft.propose in none open",
-    "pgraft.commit in 1 open",
-  ]);
+  assertEquals(stateOf(made), ["pgraft.propose in none open", "pgraft.commit in 1 open"]);
   apply(tracing, entry);
   proposal.ended(null);
-  assertEquals(stateOf(made), [
-    "pgraft.propose in none ended",
-    "pgraft.commit in 1 ended",
-    "pgraft.apply in 1 ended",
-  ]);
+  assertEquals(stateOf(made), ["pgraft.propose in none ended", "pgraft.commit in 1 ended", "pgraft.apply in 1 ended"]);
 });
 
 Deno.test("elsewhere it is forwarded until its entry has come back", () => {
@@ -131,10 +108,7 @@ Deno.test("a proposal that fails ends with its forward, and says why", () => {
   const { otel, made } = fakeOtel();
   const tracing = new Telemetry(otel, 1, "1.2.3");
   tracing.propose("kv", 2).ended("no_quorum");
-  assertEquals(stateOf(made), [
-    "pgraft.propose in none ended no_quorum",
-    "pgraft.forward in 1 ended",
-  ]);
+  assertEquals(stateOf(made), ["pgraft.propose in none ended no_quorum", "pgraft.forward in 1 ended"]);
 });
 
 Deno.test("a commit that another leader's entry takes the place of is over", () => {
@@ -150,8 +124,7 @@ Deno.test("a commit that another leader's entry takes the place of is over", () 
 
 Deno.test("what is applied again after a restart, or was never traced, has no spans", () => {
   const first = fakeOtel();
-  const { mark } = new Telemetry(first.otel, 1, "1.2.3")
-    .propose("kv", 1);
+  const { mark } = new Telemetry(first.otel, 1, "1.2.3").propose("kv", 1);
   const { otel, made } = fakeOtel();
   const tracing = new Telemetry(otel, 1, "1.2.3");
   apply(tracing, entryOf(7, mark));

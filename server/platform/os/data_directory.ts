@@ -37,9 +37,7 @@ function earlierCommit(directory: string): Error {
 }
 
 /** Refuses a directory with state and without a format number. It opens no file, so root may call it. */
-export async function refuseUnmarkedDirectory(
-  directory: string,
-): Promise<void> {
+export async function refuseUnmarkedDirectory(directory: string): Promise<void> {
   for (const folder of STATE_FOLDERS) {
     // What keeps the node from using the folder is reported when it tries.
     const names = await listNames(join(directory, folder)).catch(() => []);
@@ -56,9 +54,7 @@ export async function refuseOtherFormat(directory: string): Promise<void> {
   const path = join(directory, FILE);
   const text = (await Deno.readTextFile(path)).trim();
   if (!/^\d{1,9}$/.test(text)) {
-    throw new Error(
-      `${path} holds no format number: put a copy of it back, or choose an empty data_dir in [node]`,
-    );
+    throw new Error(`${path} holds no format number: put a copy of it back, or choose an empty data_dir in [node]`);
   }
   const format = Number(text);
   if (format < FORMAT_VERSION) throw earlierCommit(directory);
@@ -120,15 +116,10 @@ export const STOP_SIGNALS = {
 /** A key of {@linkcode STOP_SIGNALS}. */
 export type StopRequest = keyof typeof STOP_SIGNALS;
 
-async function waitForLock(
-  file: Deno.FsFile,
-  signal: AbortSignal,
-): Promise<boolean> {
-  const isLocked = async (): Promise<true | null> =>
-    await file.tryLock(true) || null;
+async function waitForLock(file: Deno.FsFile, signal: AbortSignal): Promise<boolean> {
+  const isLocked = async (): Promise<true | null> => await file.tryLock(true) || null;
   const limits = { clock: systemClock(), timeoutMs: Infinity, signal };
-  return await pollUntil(isLocked, { ...limits, everyMs: LOCK_POLL_MS }) ??
-    false;
+  return await pollUntil(isLocked, { ...limits, everyMs: LOCK_POLL_MS }) ?? false;
 }
 
 /**
@@ -137,26 +128,17 @@ async function waitForLock(
  * @param signal Ends the wait for another holder.
  * @returns The lock; null if the directory cannot be opened, as before a node's first start.
  */
-export async function lockDataDirectory(
-  directory: string,
-  signal: AbortSignal,
-): Promise<Disposable | null> {
+export async function lockDataDirectory(directory: string, signal: AbortSignal): Promise<Disposable | null> {
   const file = await Deno.open(directory).catch(() => null);
   if (file === null || await waitForLock(file, signal)) return file;
   file.close();
-  throw new Deno.errors.Busy(
-    `Another pgraft command is working in ${directory}: let it finish first`,
-  );
+  throw new Deno.errors.Busy(`Another pgraft command is working in ${directory}: let it finish first`);
 }
 
 /** Records this process as the running node until the result is disposed of. The caller holds the Raft log's lock. */
 export async function holdPidFile(directory: string): Promise<Disposable> {
   // The file is overwritten in place, so that a node can start on a full disk.
-  const file = await Deno.open(join(directory, PID_FILE), {
-    write: true,
-    create: true,
-    mode: 0o600,
-  });
+  const file = await Deno.open(join(directory, PID_FILE), { write: true, create: true, mode: 0o600 });
   try {
     await file.lock(true);
     const text = `${Deno.pid}\n${readProcessStat(Deno.pid)?.startTime}\n`;
@@ -174,10 +156,7 @@ export async function holdPidFile(directory: string): Promise<Disposable> {
  *
  * @returns Whether a node was running.
  */
-export async function signalNode(
-  directory: string,
-  request: StopRequest,
-): Promise<boolean> {
+export async function signalNode(directory: string, request: StopRequest): Promise<boolean> {
   const path = join(directory, PID_FILE);
   using file = await nullIfMissing(Deno.open(path));
   if (file === null) return false;
@@ -186,9 +165,7 @@ export async function signalNode(
   const process = readProcessStat(Number(pid));
   if (!process || process.state === "Z" || process.startTime !== startTime) {
     if (isUnlocked) return false;
-    throw new Error(
-      `The node in ${directory} runs in another container or on another machine: run this command there`,
-    );
+    throw new Error(`The node in ${directory} runs in another container or on another machine: run this command there`);
   }
   // A live process without the lock is still suspended by an earlier command.
   if (isUnlocked && request === "suspend") return true;
@@ -196,9 +173,5 @@ export async function signalNode(
   if (await waitForLock(file, AbortSignal.timeout(STOP_TIMEOUT_MS))) {
     return true;
   }
-  throw new Error(
-    `The node (process ${pid}) did not stop within ${
-      STOP_TIMEOUT_MS / 1000
-    } s: see its log`,
-  );
+  throw new Error(`The node (process ${pid}) did not stop within ${STOP_TIMEOUT_MS / 1000} s: see its log`);
 }

@@ -5,10 +5,7 @@ import { markDirectory, refuseOtherFormat } from "./data_directory.ts";
 
 type Files = Readonly<Record<string, string>>;
 
-async function withFiles(
-  files: Files,
-  run: (directory: string) => Promise<void>,
-): Promise<void> {
+async function withFiles(files: Files, run: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-format-" });
   try {
     for (const [name, text] of Object.entries(files)) {
@@ -42,8 +39,5 @@ Deno.test("a new data directory is marked, and accepted with its state from then
     await markDirectory(directory);
     await Deno.writeTextFile(join(directory, "raft", "1.log"), "");
     await refuseOtherFormat(directory);
-    assertEquals(
-      await Deno.readTextFile(join(directory, "format")),
-      `${FORMAT_VERSION}\n`,
-    );
+    assertEquals(await Deno.readTextFile(join(directory, "format")), `${FORMAT_VERSION}\n`);
   }));

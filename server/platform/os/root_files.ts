@@ -1,12 +1,7 @@
 import { constants, open } from "node:fs/promises";
 import { lchownSync } from "node:fs";
 import { isAbsolute, join, resolve } from "node:path";
-import {
-  nullIfMissing,
-  type OsAccount,
-  syncPath,
-  writeAll,
-} from "../../../base/mod.ts";
+import { nullIfMissing, type OsAccount, syncPath, writeAll } from "../../../base/mod.ts";
 
 /** More symlinks in one path count as a loop. */
 const MAX_LINKS = 40;
@@ -21,10 +16,7 @@ export const ROOT_ONLY: TrustedOwners = { uids: [0], gids: [] };
  *
  * @returns Whether it was made.
  */
-export async function makeDirectoryFor(
-  path: string,
-  account: OsAccount,
-): Promise<boolean> {
+export async function makeDirectoryFor(path: string, account: OsAccount): Promise<boolean> {
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
   if (resolved.kind !== "missing") return false;
   let at = resolved.path;
@@ -41,10 +33,7 @@ export async function makeDirectoryFor(
  * As root, gives an empty directory, such as a new volume, to a user. Does nothing if the directory has content, or if
  * any user but root can change a part of the path.
  */
-export async function chownEmptyDirectory(
-  path: string,
-  account: OsAccount,
-): Promise<void> {
+export async function chownEmptyDirectory(path: string, account: OsAccount): Promise<void> {
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
   if (resolved.kind !== "there" || !resolved.info.isDirectory) return;
   const entries = await Array.fromAsync(Deno.readDir(resolved.path));
@@ -108,11 +97,7 @@ export async function createConfigFiles(
   const privateMode = account ? 0o640 : 0o600;
   for (const { name, text, readers } of files) {
     const path = join(directory, name);
-    using file = await Deno.open(path, {
-      write: true,
-      createNew: true,
-      mode: 0o600,
-    });
+    using file = await Deno.open(path, { write: true, createNew: true, mode: 0o600 });
     undo.defer(() => Deno.remove(path));
     if (account) chownToAccount(path, { ...account, uid: 0 });
     await Deno.chmod(path, readers === "node" ? privateMode : 0o644);
@@ -153,11 +138,7 @@ export async function readTextAsRoot(path: string): Promise<string> {
 
 /** The result of resolving a path through components that only trusted users can change. */
 type PathResolution =
-  | {
-    readonly kind: "there";
-    readonly path: string;
-    readonly info: Deno.FileInfo;
-  }
+  | { readonly kind: "there"; readonly path: string; readonly info: Deno.FileInfo }
   | {
     readonly kind: "missing";
     readonly path: string;
@@ -174,16 +155,12 @@ export interface TrustedOwners {
 }
 
 /** Whether an untrusted user can change a file's content or a directory's entries. */
-function isWritableByUntrusted(
-  { uid, gid, mode, isDirectory }: Deno.FileInfo,
-  { uids, gids }: TrustedOwners,
-): boolean {
+function isWritableByUntrusted({ uid, gid, mode, isDirectory }: Deno.FileInfo, { uids, gids }: TrustedOwners): boolean {
   if (!uids.includes(uid ?? -1)) return true;
   const bits = mode ?? 0;
   // In a sticky directory, other users cannot rename or remove an entry that they do not own.
   if (isDirectory && (bits & STICKY) !== 0) return false;
-  return (bits & OTHERS_WRITE) !== 0 ||
-    ((bits & GROUP_WRITES) !== 0 && !gids.includes(gid ?? -1));
+  return (bits & OTHERS_WRITE) !== 0 || ((bits & GROUP_WRITES) !== 0 && !gids.includes(gid ?? -1));
 }
 
 /**
@@ -192,10 +169,7 @@ function isWritableByUntrusted(
  * @param trusted The trusted users and groups.
  * @returns The resolved path, or the component at which resolution stopped.
  */
-export async function resolveTrustedPath(
-  path: string,
-  trusted: TrustedOwners,
-): Promise<PathResolution> {
+export async function resolveTrustedPath(path: string, trusted: TrustedOwners): Promise<PathResolution> {
   let at = "/";
   let left = partsOf(path);
   for (let links = 0; links <= MAX_LINKS;) {

@@ -32,9 +32,7 @@ async function make(path: string, mode: number, uid = 0): Promise<string> {
 
 /** Whose everything in a directory is, and itself. */
 async function ownersIn(path: string): Promise<Record<string, number>> {
-  const owners: Record<string, number> = {
-    ".": (await Deno.lstat(path)).uid ?? -1,
-  };
+  const owners: Record<string, number> = { ".": (await Deno.lstat(path)).uid ?? -1 };
   const look = async (below: string): Promise<void> => {
     for await (const entry of Deno.readDir(join(path, below))) {
       const name = join(below, entry.name);
@@ -47,19 +45,14 @@ async function ownersIn(path: string): Promise<Record<string, number>> {
 }
 
 Deno.test({
-  name:
-    "makeDirectoryFor() makes what only root can, and nothing where others say where it is",
+  name: "makeDirectoryFor() makes what only root can, and nothing where others say where it is",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, account }) => {
       const { uid } = account;
       const made = join(root, "a", "b", "data");
       assertEquals(await makeDirectoryFor(made, account), true);
-      assertEquals(await ownersIn(join(root, "a")), {
-        ".": 0,
-        "b": 0,
-        "b/data": uid,
-      });
+      assertEquals(await ownersIn(join(root, "a")), { ".": 0, "b": 0, "b/data": uid });
       assertEquals(((await Deno.stat(made)).mode ?? 0) & 0o777, 0o700);
       assertEquals(await makeDirectoryFor(made, account), false);
 
@@ -70,9 +63,7 @@ Deno.test({
       await Deno.symlink(victim, join(theirs, "link"));
       await Deno.symlink(victim, join(open, "link"));
       await Deno.symlink(victim, join(sticky, "link"));
-      await new Deno.Command("chown", {
-        args: ["-h", String(uid), join(sticky, "link")],
-      }).output();
+      await new Deno.Command("chown", { args: ["-h", String(uid), join(sticky, "link")] }).output();
       for (const trap of [theirs, open, sticky]) {
         const path = join(trap, "link", "data");
         assertEquals(await makeDirectoryFor(path, account), false, path);
@@ -88,8 +79,7 @@ Deno.test({
 });
 
 Deno.test({
-  name:
-    "chownEmptyDirectory() gives an empty directory, and nothing that has content or is another's",
+  name: "chownEmptyDirectory() gives an empty directory, and nothing that has content or is another's",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, account }) => {

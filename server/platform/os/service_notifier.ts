@@ -40,9 +40,7 @@ function watchdogTimeoutMs({ env, pid }: ServiceNotifierOptions): number {
  *
  * @returns Null if no service manager listens.
  */
-export function startServiceNotifier(
-  options: ServiceNotifierOptions,
-): ServiceNotifier | null {
+export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNotifier | null {
   const { env, clock, open } = options;
   if (!env.NOTIFY_SOCKET) return null;
   const socket = open(env.NOTIFY_SOCKET);
@@ -53,8 +51,7 @@ export function startServiceNotifier(
 
   function report(): void {
     // A line feed would start another assignment.
-    const status = describe().replace(/\p{Cc}+/gu, " ")
-      .slice(0, MAX_STATUS_LENGTH);
+    const status = describe().replace(/\p{Cc}+/gu, " ").slice(0, MAX_STATUS_LENGTH);
     if (status !== shown && socket.send(`STATUS=${status}`)) shown = status;
     if (owesReady && socket.send("READY=1")) owesReady = false;
   }
@@ -83,10 +80,7 @@ export function startServiceNotifier(
 /** Deno's own datagram sockets are unstable, so this uses the C library. */
 const SYMBOLS = {
   socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
-  sendto: {
-    parameters: ["i32", "buffer", "usize", "i32", "buffer", "u32"],
-    result: "isize",
-  },
+  sendto: { parameters: ["i32", "buffer", "usize", "i32", "buffer", "u32"], result: "isize" },
   close: { parameters: ["i32"], result: "i32" },
 } as const;
 

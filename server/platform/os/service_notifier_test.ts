@@ -1,13 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  type ManualClock,
-  manualClock,
-} from "../../../tests/kits/raft/http/clock_kit.ts";
+import { type ManualClock, manualClock } from "../../../tests/kits/raft/http/clock_kit.ts";
 import type { Environment } from "../config/sources.ts";
-import {
-  type ServiceNotifier,
-  startServiceNotifier,
-} from "./service_notifier.ts";
+import { type ServiceNotifier, startServiceNotifier } from "./service_notifier.ts";
 
 interface Scene {
   readonly notifier: ServiceNotifier;
@@ -38,12 +32,7 @@ Deno.test("systemd hears of the start and of each new status once", () => {
   notifier.ready(() => status);
   status = "Primary";
   clock.pass(3000);
-  assertEquals(systemd.received, [
-    "STATUS=Starting",
-    "STATUS=Standby",
-    "READY=1",
-    "STATUS=Primary",
-  ]);
+  assertEquals(systemd.received, ["STATUS=Starting", "STATUS=Standby", "READY=1", "STATUS=Primary"]);
 });
 
 Deno.test("a message that systemd did not take is sent again", () => {

@@ -19,8 +19,7 @@ thread.onmessage = ({ data }) => {
 `;
 
 Deno.test({
-  name:
-    "a thread starts for a user who can't enter the directory above the program",
+  name: "a thread starts for a user who can't enter the directory above the program",
   ignore: Deno.uid() !== 0,
   async fn(): Promise<void> {
     const closed = await Deno.makeTempDir({ prefix: "pgraft-closed-" });
@@ -34,10 +33,7 @@ Deno.test({
       }
       await Deno.writeTextFile(join(root, "thread_module.ts"), PROGRAM);
       const { stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-        args: [
-          ...["run", "-A", "--no-config", join(root, "thread_module.ts")],
-          JSON.stringify(findAccount("nobody")),
-        ],
+        args: [...["run", "-A", "--no-config", join(root, "thread_module.ts")], JSON.stringify(findAccount("nobody"))],
       }).output();
       const decoder = new TextDecoder();
       assertEquals(decoder.decode(stdout), "loaded\n", decoder.decode(stderr));

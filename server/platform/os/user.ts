@@ -14,17 +14,13 @@ const RLIMIT_NOFILE = 7;
  * @param kept Whether the process may go on to listen on ports below 1024. Child processes do not inherit that.
  * @throws {Error} If the system refuses. The process must then exit.
  */
-export function becomeUser(
-  account: OsAccount,
-  kept: { readonly lowPorts: boolean },
-): void {
+export function becomeUser(account: OsAccount, kept: { readonly lowPorts: boolean }): void {
   const { name, uid, gid } = account;
   withLibc(SYMBOLS, (call) => {
     if (kept.lowPorts) call.prctl(PR_SET_KEEPCAPS, 1n, 0n, 0n, 0n);
     // setuid comes last: only root may change the groups.
-    const isDone =
-      call.initgroups(new TextEncoder().encode(`${name}\0`), gid) === 0 &&
-      call.setgid(gid) === 0 && call.setuid(uid) === 0;
+    const isDone = call.initgroups(new TextEncoder().encode(`${name}\0`), gid) === 0 && call.setgid(gid) === 0 &&
+      call.setuid(uid) === 0;
     if (!isDone) {
       throw new Error(
         `pgraft runs as root and may not become ${name}: start it as ${name}, or allow it CAP_SETUID and CAP_SETGID`,
@@ -44,10 +40,7 @@ function setCapabilities(call: UserLibcCalls, rights: number): boolean {
   const self = new Uint32Array([CAPABILITY_VERSION, 0]);
   // Effective, permitted and inheritable sets, then the same for the upper 32 bits.
   const wanted = new Uint32Array([rights, rights, 0, 0, 0, 0]);
-  return call.capset(
-    new Uint8Array(self.buffer),
-    new Uint8Array(wanted.buffer),
-  ) === 0;
+  return call.capset(new Uint8Array(self.buffer), new Uint8Array(wanted.buffer)) === 0;
 }
 
 /** The libc functions for changing the user and resource limits. */
@@ -55,10 +48,7 @@ const SYMBOLS = {
   initgroups: { parameters: ["buffer", "u32"], result: "i32" },
   setgid: { parameters: ["u32"], result: "i32" },
   setuid: { parameters: ["u32"], result: "i32" },
-  prctl: {
-    parameters: ["i32", "usize", "usize", "usize", "usize"],
-    result: "i32",
-  },
+  prctl: { parameters: ["i32", "usize", "usize", "usize", "usize"], result: "i32" },
   capset: { parameters: ["buffer", "buffer"], result: "i32" },
   getrlimit: { parameters: ["i32", "buffer"], result: "i32" },
   setrlimit: { parameters: ["i32", "buffer"], result: "i32" },

@@ -69,9 +69,8 @@ async function become(name: string, lowPorts: boolean): Promise<Said> {
     const door = new URL("./user.ts", import.meta.url).href;
     const account = JSON.stringify(findAccount(name));
     const words = [door, account, String(lowPorts), String(LOW_PORT), secret];
-    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), {
-      args: ["run", "-A", program, ...words],
-    }).output();
+    const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args: ["run", "-A", program, ...words] })
+      .output();
     const text = new TextDecoder().decode(stdout);
     if (text === "") throw new Error(new TextDecoder().decode(stderr));
     return JSON.parse(text);
@@ -82,8 +81,7 @@ async function become(name: string, lowPorts: boolean): Promise<Said> {
 
 /** The groups that the system gives a user, as `/proc` lists them. */
 async function groupsOf(name: string): Promise<string> {
-  const { stdout } = await new Deno.Command("id", { args: ["-G", name] })
-    .output();
+  const { stdout } = await new Deno.Command("id", { args: ["-G", name] }).output();
   const groups = new TextDecoder().decode(stdout).trim().split(" ").map(Number);
   return groups.sort((a, b) => a - b).join(" ");
 }
@@ -92,8 +90,7 @@ const NO_RIGHTS = "0".repeat(16);
 const LOW_PORTS = "400".padStart(16, "0");
 
 Deno.test({
-  name:
-    "becomeUser() makes all of a process another user's, with that user's groups and nothing of root's",
+  name: "becomeUser() makes all of a process another user's, with that user's groups and nothing of root's",
   ignore: !IS_ROOT,
   async fn(): Promise<void> {
     const account = findAccount("postgres") ?? findAccount("nobody");
@@ -109,9 +106,7 @@ Deno.test({
       CapAmb: NO_RIGHTS,
     };
     // Many containers leave all ports to everybody.
-    const first = await Deno.readTextFile(
-      "/proc/sys/net/ipv4/ip_unprivileged_port_start",
-    );
+    const first = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
     const lowPort = Number(first) > LOW_PORT ? "PermissionDenied" : "done";
     const said = await become(name, false);
     assertEquals(said, {
@@ -127,8 +122,7 @@ Deno.test({
 });
 
 Deno.test({
-  name:
-    "becomeUser() keeps the right to ports below 1024 where asked, for later threads too and for no program",
+  name: "becomeUser() keeps the right to ports below 1024 where asked, for later threads too and for no program",
   ignore: !IS_ROOT,
   async fn(): Promise<void> {
     const { own, child, ...said } = await become("nobody", true);

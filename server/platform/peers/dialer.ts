@@ -1,23 +1,9 @@
 import { once } from "node:events";
 import net from "node:net";
 import { dirname, join } from "node:path";
-import {
-  type Clock,
-  createTasks,
-  type HostPort,
-  openFileLimit,
-  shareFiles,
-  withTimeout,
-} from "../../../base/mod.ts";
-import type {
-  PeerDialer,
-  PeerListener,
-  ServePeer,
-} from "../../../raft/transport/mod.ts";
-import {
-  HTTP_LISTENER_LIMITS,
-  type HttpListenerStats,
-} from "../http/connection_table.ts";
+import { type Clock, createTasks, type HostPort, openFileLimit, shareFiles, withTimeout } from "../../../base/mod.ts";
+import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
+import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
 import { describeTlsError, type TlsStore } from "../http/tls.ts";
 
@@ -53,19 +39,17 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
   const { clock, tls, isOptional } = options;
   return {
     listen: (where, serve) => listen(options, where, serve),
-    async tlsFor(
-      address,
-      signal,
-    ): Promise<Deno.CreateHttpClientOptions | null> {
+    async tlsFor(address, signal): Promise<Deno.CreateHttpClientOptions | null> {
       if (tls === null) return null;
       const { cert, key, ca } = tls.current();
       const own = { cert, key, caCerts: ca === null ? [] : [ca] };
       if (!isOptional) return own;
       // The probe can't be aborted: with a silent address it stays pending until TCP times out.
-      const probe = await withTimeout(
-        speaksTls({ hostname: address.host, port: address.port, ...own }),
-        { clock, timeoutMs: TLS_PROBE_TIMEOUT_MS, signal },
-      );
+      const probe = await withTimeout(speaksTls({ hostname: address.host, port: address.port, ...own }), {
+        clock,
+        timeoutMs: TLS_PROBE_TIMEOUT_MS,
+        signal,
+      });
       return probe?.value ? own : null;
     },
     describeTlsError,
@@ -73,9 +57,7 @@ export function createPeerDialer(options: PeerDialerOptions): PeerDialer {
 }
 
 /** A plaintext server fails the handshake at once. */
-async function speaksTls(
-  options: Parameters<typeof Deno.connectTls>[0],
-): Promise<boolean> {
+async function speaksTls(options: Parameters<typeof Deno.connectTls>[0]): Promise<boolean> {
   try {
     using conn = await Deno.connectTls(options);
     await conn.handshake();
@@ -91,8 +73,7 @@ async function listen(
   where: HostPort,
   serve: ServePeer,
 ): Promise<PeerListener> {
-  const trial = await Deno.makeTempDir({ dir: SOCKET_PARENT })
-    .catch(() => Deno.makeTempDir());
+  const trial = await Deno.makeTempDir({ dir: SOCKET_PARENT }).catch(() => Deno.makeTempDir());
   await Deno.remove(trial);
   const servers = createTasks();
   const files = shareFiles(openFileLimit()).peers;
@@ -127,10 +108,10 @@ async function listen(
       // A connection that says nothing gets no server.
       socket.once("data", (first) => {
         if (socket.destroyed || !table.admitCostly(connection)) return;
-        const inner = new net.Socket()
-          .on("pause", () => connection.stalledSinceMs ??= clock.nowMs())
-          .on("resume", () => connection.stalledSinceMs = null)
-          .on("error", connection.close);
+        const inner = new net.Socket().on("pause", () => connection.stalledSinceMs ??= clock.nowMs()).on(
+          "resume",
+          () => connection.stalledSinceMs = null,
+        ).on("error", connection.close);
         socket.once("close", () => inner.destroy());
         servers.own(
           serveOne(inner, dirname(trial), handler, () => {
@@ -146,10 +127,7 @@ async function listen(
   return {
     address: front.address,
     async close(): Promise<void> {
-      await withTimeout(front.shutdown(), {
-        clock,
-        timeoutMs: DRAIN_TIMEOUT_MS,
-      });
+      await withTimeout(front.shutdown(), { clock, timeoutMs: DRAIN_TIMEOUT_MS });
       front.close();
       await servers.settled();
     },
@@ -178,11 +156,9 @@ async function serveOne(
   try {
     signal.throwIfAborted();
     const onError = (): Response => new Response(null, { status: 500 });
-    finished = Deno.serve(
-      { path, signal, onError, onListen: () => {} },
-      handler,
-    )
-      .finished.catch((error) => void client.destroy(error));
+    finished = Deno.serve({ path, signal, onError, onListen: () => {} }, handler).finished.catch((error) =>
+      void client.destroy(error)
+    );
     await once(client.connect(path), "connect", { signal });
     onConnected();
   } finally {

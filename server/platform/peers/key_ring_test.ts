@@ -3,9 +3,7 @@ import { join } from "node:path";
 import { MAX_KEY_PAIRS } from "../../../raft/transport/mod.ts";
 import { openKeyRing } from "./member_keys.ts";
 
-async function inDirectory(
-  run: (directory: string) => Promise<void>,
-): Promise<void> {
+async function inDirectory(run: (directory: string) => Promise<void>): Promise<void> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-keys-" });
   try {
     await run(directory);

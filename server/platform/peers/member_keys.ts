@@ -110,22 +110,21 @@ interface MembershipOptions {
  *
  * @param options The node.
  */
-export function createMembership(
-  { id: ownId, pairs, commitIndex, onUnknownPeer }: MembershipOptions,
-): Membership {
+export function createMembership({ id: ownId, pairs, commitIndex, onUnknownPeer }: MembershipOptions): Membership {
   let own = NO_MEMBERS;
   let heard = NO_MEMBERS;
-  const isOwn = (): boolean =>
-    own.members.length > 0 && own.index >= heard.index;
+  const isOwn = (): boolean => own.members.length > 0 && own.index >= heard.index;
   const roster = (): MemberList => isOwn() ? own : heard;
-  const find = (id: NodeId): KnownMember | null =>
-    roster().members.find((member) => member.id === id) ?? null;
+  const find = (id: NodeId): KnownMember | null => roster().members.find((member) => member.id === id) ?? null;
   return {
     follow: ({ index, configuration }) => {
       // Raft does not require keys. No signature fits an empty one.
-      const members = configuration.members.map((
-        { id, incarnation, address, key = "" },
-      ) => ({ id, incarnation, address, key }));
+      const members = configuration.members.map(({ id, incarnation, address, key = "" }) => ({
+        id,
+        incarnation,
+        address,
+        key,
+      }));
       own = { index, members };
     },
     learn: (told) => {

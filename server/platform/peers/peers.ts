@@ -1,11 +1,4 @@
-import {
-  decodeJson,
-  encodeJson,
-  messageOf,
-  pause,
-  present,
-  systemClock,
-} from "../../../base/mod.ts";
+import { decodeJson, encodeJson, messageOf, pause, present, systemClock } from "../../../base/mod.ts";
 import {
   type Index,
   type Message,
@@ -14,11 +7,7 @@ import {
   type RaftTransport,
   type TransportEvents,
 } from "../../../raft/mod.ts";
-import {
-  type CallingNode,
-  createHttpTransport,
-  type HttpTransport,
-} from "../../../raft/transport/mod.ts";
+import { type CallingNode, createHttpTransport, type HttpTransport } from "../../../raft/transport/mod.ts";
 import type { NodeConfig } from "../config/node_config.ts";
 import type { HttpListenerStats } from "../http/connection_table.ts";
 import { logTlsFailures } from "../http/credentials.ts";
@@ -62,9 +51,7 @@ type CallResponse =
   | { readonly ok: true; readonly value: unknown }
   | { readonly ok: false; readonly code: ProblemCode; readonly detail: string };
 
-type Download = (
-  name: string,
-) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
+type Download = (name: string) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
 
 /** Counts of Raft's messages, which only grow. */
 interface RaftMessageCounts {
@@ -97,19 +84,10 @@ export class Peers {
   listenerStats: () => HttpListenerStats | null = () => null;
   readonly #config: NodeConfig;
   readonly #signal: AbortSignal;
-  readonly #calls = new Map<
-    string,
-    (body: Uint8Array, caller: CallingNode) => unknown
-  >();
+  readonly #calls = new Map<string, (body: Uint8Array, caller: CallingNode) => unknown>();
   /** The members that were found at another address than the member list has. */
-  readonly #moves = new Map<
-    NodeId,
-    { readonly from: KnownMember; readonly to: string }
-  >();
-  readonly #queryMembers = this.define(
-    "members",
-    (_input: null) => this.committedMembers(),
-  );
+  readonly #moves = new Map<NodeId, { readonly from: KnownMember; readonly to: string }>();
+  readonly #queryMembers = this.define("members", (_input: null) => this.committedMembers());
   #keys: KeyRing | null = null;
   #http: HttpTransport | null = null;
   /** Null while Raft does not run. Calls are answered all the same. */
@@ -117,11 +95,7 @@ export class Peers {
   #isSilent = false;
   #isSearching = false;
 
-  constructor(
-    config: NodeConfig,
-    signal: AbortSignal,
-    commitIndex: () => Index,
-  ) {
+  constructor(config: NodeConfig, signal: AbortSignal, commitIndex: () => Index) {
     this.#config = config;
     this.#signal = signal;
     this.membership = createMembership({
@@ -166,11 +140,7 @@ export class Peers {
   }
 
   /** Opens the peer port. `secret` authenticates the nodes that are no members yet. */
-  async listen(
-    incarnation: number,
-    secret: () => Uint8Array,
-    tls: TlsStore | null,
-  ): Promise<void> {
+  async listen(incarnation: number, secret: () => Uint8Array, tls: TlsStore | null): Promise<void> {
     const { node, cluster, raft } = this.#config;
     const { host, port } = raft.listen;
     const clock = systemClock();
@@ -193,17 +163,13 @@ export class Peers {
         if (reason === "removed") return this.on.removed();
         // Temporary: the peer is still bootstrapping, or its membership is slightly behind.
         if (reason !== "unknown_member") {
-          LOG.warning("A peer refused this node's connection", {
-            peer,
-            reason,
-          });
+          LOG.warning("A peer refused this node's connection", { peer, reason });
         }
       },
       onTrouble: (peer, what) => LOG.info(what, { peer }),
       onNote: (_peer, data) => this.on.note(data),
       onDownload: (name) => this.#serveDownload(name),
-      onCall: async (name, body, caller) =>
-        encodeJson(await this.serveCall(name, body, caller)),
+      onCall: async (name, body, caller) => encodeJson(await this.serveCall(name, body, caller)),
     });
     await this.#http.start({
       message: (message) => {
@@ -234,10 +200,7 @@ export class Peers {
       if (caller.isMember || isForNewcomers) {
         return serve(decodeJson(body), caller);
       }
-      throw new Problem(
-        "forbidden",
-        `Node ${caller.id} is not a member: it may only ask to join`,
-      );
+      throw new Problem("forbidden", `Node ${caller.id} is not a member: it may only ask to join`);
     });
     return async ({ id, address }, input, options) => {
       const response = decodeJson<CallResponse>(
@@ -296,9 +259,7 @@ export class Peers {
     const { kind, term } = message;
     const { traffic } = this;
     if (kind === "heartbeat") traffic.heartbeatsSent += 1;
-    if (
-      (kind === "pre_vote" || kind === "vote") && traffic.electionTerm !== term
-    ) {
+    if ((kind === "pre_vote" || kind === "vote") && traffic.electionTerm !== term) {
       traffic.electionTerm = term;
       traffic.electionsStarted += 1;
     }
@@ -306,42 +267,24 @@ export class Peers {
   }
 
   #others(): KnownMember[] {
-    return this.membership.roster().members.filter(({ id }) =>
-      id !== this.#config.node.id
-    );
+    return this.membership.roster().members.filter(({ id }) => id !== this.#config.node.id);
   }
 
   #connect(): void {
     for (const [id, { from }] of this.#moves) {
       const now = this.membership.memberOf(id);
-      if (
-        now?.address !== from.address || now.incarnation !== from.incarnation
-      ) this.#moves.delete(id);
+      if (now?.address !== from.address || now.incarnation !== from.incarnation) this.#moves.delete(id);
     }
     if (this.#isSilent) return;
-    this.http.setPeers(
-      new Map(
-        this.#others().map((
-          { id, address },
-        ) => [id, this.movedTo(id) ?? address]),
-      ),
-    );
+    this.http.setPeers(new Map(this.#others().map(({ id, address }) => [id, this.movedTo(id) ?? address])));
   }
 
   /** Answers a peer's call. */
-  async serveCall(
-    name: string,
-    body: Uint8Array,
-    caller: CallingNode,
-  ): Promise<CallResponse> {
+  async serveCall(name: string, body: Uint8Array, caller: CallingNode): Promise<CallResponse> {
     try {
       const serve = this.#calls.get(name);
       if (serve) return { ok: true, value: await serve(body, caller) };
-      return {
-        ok: false,
-        code: "not_found",
-        detail: `There is no call "${name}"`,
-      };
+      return { ok: false, code: "not_found", detail: `There is no call "${name}"` };
     } catch (error) {
       return { ok: false, code: codeOf(error), detail: messageOf(error) };
     }
@@ -364,10 +307,7 @@ export class Peers {
     for (const member of this.#others()) {
       if (signal.aborted) return;
       try {
-        const list = await this.#queryMembers(member, null, {
-          timeoutMs: SEARCH_INTERVAL_MS,
-          signal,
-        });
+        const list = await this.#queryMembers(member, null, { timeoutMs: SEARCH_INTERVAL_MS, signal });
         if (list.index <= index) continue;
         LOG.info("A peer reported a newer member list", {
           peer: member.id,
@@ -376,10 +316,7 @@ export class Peers {
         this.learnMembers(list);
         break;
       } catch (error) {
-        LOG.debug("Could not fetch the member list from a peer", {
-          peer: member.id,
-          reason: messageOf(error),
-        });
+        LOG.debug("Could not fetch the member list from a peer", { peer: member.id, reason: messageOf(error) });
       }
     }
     await pause(systemClock(), SEARCH_INTERVAL_MS, signal);

@@ -45,22 +45,14 @@ export class Question<I, O> {
     }
     try {
       if (peer) return await this.#call(peer, input, { timeoutMs });
-      const answer = await withTimeout(Promise.resolve(this.#answer(input)), {
-        clock: node.clock,
-        timeoutMs,
-      });
+      const answer = await withTimeout(Promise.resolve(this.#answer(input)), { clock: node.clock, timeoutMs });
       if (answer !== null) return answer.value;
-      throw new Problem(
-        this.#silenceCode,
-        "It took too long; its disk may be stuck",
-      );
+      throw new Problem(this.#silenceCode, "It took too long; its disk may be stuck");
     } catch (error) {
       if (error instanceof Problem || !peer) throw refusalOf(id, error);
       throw new Problem(
         this.#silenceCode,
-        `Node ${id} does not answer at ${peer.address}: start pgraft there, or check the network (${
-          messageOf(error)
-        })`,
+        `Node ${id} does not answer at ${peer.address}: start pgraft there, or check the network (${messageOf(error)})`,
       );
     }
   }
@@ -79,10 +71,7 @@ export class Question<I, O> {
         (error) => ({ ...member, why: messageOf(error) }),
       );
     }));
-    return {
-      answers: results.filter((one) => "answer" in one),
-      missing: results.filter((one) => "why" in one),
-    };
+    return { answers: results.filter((one) => "answer" in one), missing: results.filter((one) => "why" in one) };
   }
 }
 
@@ -90,13 +79,7 @@ function refusalOf(id: number, error: unknown): Problem {
   const code = error instanceof Problem ? error.code : "internal";
   // This is about the two nodes, and not about the operator's right.
   if (code === "forbidden") {
-    return new Problem(
-      "conflict",
-      `Node ${id} does not know this node as a member, and may be starting: try again`,
-    );
+    return new Problem("conflict", `Node ${id} does not know this node as a member, and may be starting: try again`);
   }
-  return new Problem(
-    code === "internal" ? "conflict" : code,
-    `Node ${id}: ${messageOf(error)}`,
-  );
+  return new Problem(code === "internal" ? "conflict" : code, `Node ${id}: ${messageOf(error)}`);
 }

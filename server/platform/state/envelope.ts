@@ -27,16 +27,14 @@ export function encodePartOperation(operation: PartOperation): Uint8Array {
   const onceEnd = once ? 1 + 2 * DIGEST_BYTES : 1;
   const header = mark ? onceEnd + TRACE_CONTEXT_BYTES : onceEnd;
   const bytes = shortLivedBytes(header + data.length);
-  bytes[0] = part | (once ? IDEMPOTENCY_FLAG : 0) |
-    (mark ? TRACE_FLAG : 0);
+  bytes[0] = part | (once ? IDEMPOTENCY_FLAG : 0) | (mark ? TRACE_FLAG : 0);
   if (mark) {
     invariant(mark.length === TRACE_CONTEXT_BYTES, "a mark has 25 bytes");
     bytes.set(mark, onceEnd);
   }
   if (once) {
     invariant(
-      once.key.length === DIGEST_BYTES &&
-        once.fingerprint.length === DIGEST_BYTES,
+      once.key.length === DIGEST_BYTES && once.fingerprint.length === DIGEST_BYTES,
       "a once-key has 16 bytes and 16 of a fingerprint",
     );
     bytes.set(once.key, 1);
@@ -51,17 +49,12 @@ export function decodePartOperation(bytes: Uint8Array): PartOperation {
   const first = bytes[0] ?? 0xff;
   const part = first & PART_BITS;
   const onceEnd = idempotencyKeyEnd(first);
-  const header = (first & TRACE_FLAG) === 0
-    ? onceEnd
-    : onceEnd + TRACE_CONTEXT_BYTES;
+  const header = (first & TRACE_FLAG) === 0 ? onceEnd : onceEnd + TRACE_CONTEXT_BYTES;
   const data = bytes.subarray(header);
   if ((first & IDEMPOTENCY_FLAG) === 0) return { part, once: null, data };
   return {
     part,
-    once: {
-      key: bytes.subarray(1, 1 + DIGEST_BYTES),
-      fingerprint: bytes.subarray(1 + DIGEST_BYTES, onceEnd),
-    },
+    once: { key: bytes.subarray(1, 1 + DIGEST_BYTES), fingerprint: bytes.subarray(1 + DIGEST_BYTES, onceEnd) },
     data,
   };
 }

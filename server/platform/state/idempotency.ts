@@ -1,9 +1,5 @@
 import { decodeJson, numbersBetween } from "../../../base/mod.ts";
-import {
-  bytesToByteString,
-  byteStringToBytes,
-  decodeMachineRefusal,
-} from "../../../raft/node/mod.ts";
+import { bytesToByteString, byteStringToBytes, decodeMachineRefusal } from "../../../raft/node/mod.ts";
 
 /** The number of idempotency keys retained. The oldest by log position is evicted first. */
 export const MAX_IDEMPOTENCY_KEYS = 100_000;
@@ -103,9 +99,7 @@ export class IdempotencyTable {
   snapshot(): Iterable<Uint8Array> {
     const answers = [...this.#answers];
     return numbersBetween(0, answers.length / RESULTS_PER_PIECE).map((n) =>
-      encodePiece(
-        answers.slice(n * RESULTS_PER_PIECE, (n + 1) * RESULTS_PER_PIECE),
-      )
+      encodePiece(answers.slice(n * RESULTS_PER_PIECE, (n + 1) * RESULTS_PER_PIECE))
     );
   }
 
@@ -113,25 +107,14 @@ export class IdempotencyTable {
     const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
     for (let at = 0; at < piece.length;) {
       const end = at + HEADER_BYTES + view.getUint32(at + 32);
-      this.#add(
-        piece.subarray(at, at + 16),
-        piece.subarray(at + 16, at + 32),
-        piece.slice(at + HEADER_BYTES, end),
-      );
+      this.#add(piece.subarray(at, at + 16), piece.subarray(at + 16, at + 32), piece.slice(at + HEADER_BYTES, end));
       at = end;
     }
   }
 
-  #add(
-    keyBytes: Uint8Array,
-    fingerprint: Uint8Array,
-    result: Uint8Array,
-  ): void {
+  #add(keyBytes: Uint8Array, fingerprint: Uint8Array, result: Uint8Array): void {
     const key = bytesToByteString(keyBytes);
-    this.#answers.set(key, {
-      fingerprint: bytesToByteString(fingerprint),
-      result,
-    });
+    this.#answers.set(key, { fingerprint: bytesToByteString(fingerprint), result });
     if (result.length <= LARGE_RESULT_BYTES) return;
     this.#large.add(key);
     this.#largeBytes += result.length;
@@ -141,10 +124,7 @@ export class IdempotencyTable {
     const stored = this.#answers.get(key);
     if (!stored || !this.#large.delete(key)) return;
     this.#largeBytes -= stored.result.length;
-    this.#answers.set(key, {
-      ...stored,
-      result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
-    });
+    this.#answers.set(key, { ...stored, result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED) });
   }
 }
 

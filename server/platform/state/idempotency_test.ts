@@ -29,10 +29,7 @@ Deno.test("lookUp() knows a repetition from a key that came with another request
   const result = Uint8Array.of(7, 8);
   table.store(keyOf(1), result);
 
-  assertEquals(table.lookUp(keyOf(1)), {
-    kind: "repeated",
-    result,
-  });
+  assertEquals(table.lookUp(keyOf(1)), { kind: "repeated", result });
   assertEquals(table.lookUp(keyOf(1, 5)), { kind: "reused" });
   assertEquals(table.lookUp(keyOf(2)), { kind: "new" });
 });
@@ -99,12 +96,6 @@ Deno.test("large results make room for newer ones, and their requests are still 
   for (let at = 0; at < 20; at++) {
     table.store(keyOf(at), result);
   }
-  assertEquals(table.lookUp(keyOf(3)), {
-    kind: "repeated",
-    result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
-  });
-  assertEquals(table.lookUp(keyOf(4)), {
-    kind: "repeated",
-    result,
-  });
+  assertEquals(table.lookUp(keyOf(3)), { kind: "repeated", result: Uint8Array.of(IDEMPOTENCY_KEY_REUSED) });
+  assertEquals(table.lookUp(keyOf(4)), { kind: "repeated", result });
 });

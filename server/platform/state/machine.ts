@@ -1,19 +1,8 @@
 import { Buffer } from "node:buffer";
 import { decodeJson, encodeJson, invariant } from "../../../base/mod.ts";
-import type {
-  Index,
-  RaftOperation,
-  RaftStateMachine,
-  SnapshotRestore,
-  Term,
-} from "../../../raft/mod.ts";
+import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore, Term } from "../../../raft/mod.ts";
 import { decodePartOperation, type PartOperation } from "./envelope.ts";
-import {
-  type ChangeState,
-  IDEMPOTENCY_KEY_REUSED,
-  IDEMPOTENCY_OK,
-  IdempotencyTable,
-} from "./idempotency.ts";
+import { type ChangeState, IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, IdempotencyTable } from "./idempotency.ts";
 
 /** A piece of a snapshot must fit into one message between nodes. */
 const PIECE_BYTES = 64 << 10;
@@ -49,27 +38,18 @@ export interface StatePart<S = unknown, C = unknown, R = unknown> {
   readonly results: Codec<R>;
   create(machine: NodeMachine): S;
   /** Must be deterministic. */
-  apply(
-    state: S,
-    command: C,
-    entry: AppliedEntry,
-  ): { readonly state: S; readonly result: R };
+  apply(state: S, command: C, entry: AppliedEntry): { readonly state: S; readonly result: R };
   /** Captures the state now. The pieces are read later. */
   snapshot(state: S, index: Index): Iterable<Uint8Array>;
-  restore(
-    state: S,
-    index: Index,
-  ): { piece(bytes: Uint8Array): void; done(): S };
+  restore(state: S, index: Index): { piece(bytes: Uint8Array): void; done(): S };
 }
 
 /** Defines a part whose state is a small immutable value, and whose commands and results are JSON. */
 export function valuePart<S, C, R>(
-  { empty, codec = JSON_CODEC, ...part }:
-    & Pick<StatePart<S, C, R>, "id" | "name" | "apply">
-    & {
-      readonly empty: S;
-      readonly codec?: Codec<NoInfer<S>>;
-    },
+  { empty, codec = JSON_CODEC, ...part }: Pick<StatePart<S, C, R>, "id" | "name" | "apply"> & {
+    readonly empty: S;
+    readonly codec?: Codec<NoInfer<S>>;
+  },
 ): StatePart<S, C, R> {
   return {
     ...part,
@@ -84,10 +64,7 @@ export function valuePart<S, C, R>(
     },
     restore: () => {
       const pieces: Uint8Array[] = [];
-      return {
-        piece: (bytes) => pieces.push(bytes.slice()),
-        done: () => codec.decode(Buffer.concat(pieces)),
-      };
+      return { piece: (bytes) => pieces.push(bytes.slice()), done: () => codec.decode(Buffer.concat(pieces)) };
     },
   };
 }
@@ -127,10 +104,7 @@ export class NodeMachine implements RaftStateMachine {
     const verdict = this.#idempotency.lookUp(once);
     if (verdict.kind === "reused") return Uint8Array.of(IDEMPOTENCY_KEY_REUSED);
     if (verdict.kind === "repeated") return verdict.result;
-    const result = prefixSection(
-      IDEMPOTENCY_OK,
-      this.#apply(operation, index, term),
-    );
+    const result = prefixSection(IDEMPOTENCY_OK, this.#apply(operation, index, term));
     this.#idempotency.store(once, result);
     return result;
   }
@@ -138,19 +112,13 @@ export class NodeMachine implements RaftStateMachine {
   createSnapshot(index: Index): Iterable<Uint8Array> {
     return joinSections([
       [IDEMPOTENCY_SECTION, this.#idempotency.snapshot()],
-      ...this.#parts.values().map((part) =>
-        [part.id, part.snapshot(this.get(part), index)] as const
-      ),
+      ...this.#parts.values().map((part) => [part.id, part.snapshot(this.get(part), index)] as const),
     ]);
   }
 
   restoreFromSnapshot(index: Index): SnapshotRestore {
     const idempotency = new IdempotencyTable();
-    const restores = new Map(
-      this.#parts.values().map((
-        part,
-      ) => [part.id, part.restore(this.get(part), index)]),
-    );
+    const restores = new Map(this.#parts.values().map((part) => [part.id, part.restore(this.get(part), index)]));
     return {
       piece: (data) => {
         const [section = 0, piece] = [data[0], data.subarray(1)];
@@ -166,37 +134,22 @@ export class NodeMachine implements RaftStateMachine {
     };
   }
 
-  #apply(
-    { part: id, data }: PartOperation,
-    index: Index,
-    term: Term,
-  ): Uint8Array {
+  #apply({ part: id, data }: PartOperation, index: Index, term: Term): Uint8Array {
     if (id === 0) return encodeJson({ kind: "done" });
     const part = this.#parts.get(id) ?? unknownPart(id);
-    const { state, result } = part.apply(
-      this.get(part),
-      part.commands.decode(data),
-      { index, term, machine: this },
-    );
+    const { state, result } = part.apply(this.get(part), part.commands.decode(data), { index, term, machine: this });
     this.#states[id] = state;
     return part.results.encode(result);
   }
 }
 
 function unknownPart(id: number): never {
-  throw new RangeError(
-    `Part ${id} of the replicated state is unknown: run the same version on every member`,
-  );
+  throw new RangeError(`Part ${id} of the replicated state is unknown: run the same version on every member`);
 }
 
 /** Chains the pieces of several snapshots, and starts each piece with the number of its section. */
-export function joinSections(
-  sections: readonly (readonly [number, Iterable<Uint8Array>])[],
-): Iterable<Uint8Array> {
-  const iterators = sections.map(([section, pieces]) => ({
-    section,
-    pieces: pieces[Symbol.iterator](),
-  }));
+export function joinSections(sections: readonly (readonly [number, Iterable<Uint8Array>])[]): Iterable<Uint8Array> {
+  const iterators = sections.map(([section, pieces]) => ({ section, pieces: pieces[Symbol.iterator]() }));
   const iterator: Iterator<Uint8Array> = {
     next(): IteratorResult<Uint8Array> {
       for (const { section, pieces } of iterators) {

@@ -1,10 +1,7 @@
 import { assert, assertEquals, assertThrows } from "@std/assert";
 import { encodeJson, present } from "../../../base/mod.ts";
 import { type ArchiveCommand, NO_ARCHIVE } from "../../../pg/archive/mod.ts";
-import {
-  type ClusterCommand,
-  encodeClusterCommand,
-} from "../../../pg/cluster/mod.ts";
+import { type ClusterCommand, encodeClusterCommand } from "../../../pg/cluster/mod.ts";
 import { textToByteString } from "../../../raft/node/mod.ts";
 import { usableTarget } from "../../../tests/kits/pg/archive/archive_kit.ts";
 import { ARCHIVE } from "../../backup/member.ts";
@@ -16,27 +13,11 @@ import { STATE_PARTS } from "../../node.ts";
 import { SQL_QUEUE } from "../../sql/queue.ts";
 import { TOKENS } from "../http/tokens.ts";
 import { encodePartOperation } from "./envelope.ts";
-import {
-  IDEMPOTENCY_KEY_REUSED,
-  IDEMPOTENCY_OK,
-  type IdempotencyKey,
-} from "./idempotency.ts";
+import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import { NodeMachine } from "./machine.ts";
-import {
-  CLUSTER_SECRET,
-  MEMBER_TABLE,
-  type MemberInfo,
-  RAFT_TIMING,
-} from "./parts.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE, type MemberInfo, RAFT_TIMING } from "./parts.ts";
 
-const INFO: MemberInfo = {
-  id: 2,
-  name: "node2",
-  api: "10.0.0.2:8008",
-  kind: "witness",
-  version: "1.2.3",
-  protocol: 1,
-};
+const INFO: MemberInfo = { id: 2, name: "node2", api: "10.0.0.2:8008", kind: "witness", version: "1.2.3", protocol: 1 };
 
 const REGISTER: ClusterCommand = {
   type: "register",
@@ -58,20 +39,11 @@ function put(key: string, value: string): Uint8Array {
 }
 
 function append(data: string): Uint8Array {
-  return encodeLogOperation({
-    type: "append",
-    data: new TextEncoder().encode(data),
-  });
+  return encodeLogOperation({ type: "append", data: new TextEncoder().encode(data) });
 }
 
 /** Applies operations one after the other. */
-function applierOf(
-  machine: NodeMachine,
-): (
-  part: string,
-  data: Uint8Array,
-  once?: IdempotencyKey | null,
-) => Uint8Array {
+function applierOf(machine: NodeMachine): (part: string, data: Uint8Array, once?: IdempotencyKey | null) => Uint8Array {
   return (part, data, once = null) =>
     machine.applyOperation(
       {
@@ -95,35 +67,18 @@ function termOf(machine: NodeMachine): number {
 const SETTINGS = { heartbeatIntervalMs: 50, electionTimeoutMs: 500 };
 
 function submission(sql: string): Uint8Array {
-  return encodeJson({
-    type: "submit",
-    kind: "custom",
-    sql,
-    database: "postgres",
-    role: "app",
-    atMs: 1,
-  });
+  return encodeJson({ type: "submit", kind: "custom", sql, database: "postgres", role: "app", atMs: 1 });
 }
 
 function tokenOf(name: string): Uint8Array {
   return encodeJson({
     type: "create",
-    token: {
-      name,
-      right: "read",
-      prefix: "",
-      hash: `hash of ${name}`,
-      createdAtMs: 1,
-      expiresAtMs: null,
-    },
+    token: { name, right: "read", prefix: "", hash: `hash of ${name}`, createdAtMs: 1, expiresAtMs: null },
   });
 }
 
 function onceOf(key: number, request: number): IdempotencyKey {
-  return {
-    key: new Uint8Array(16).fill(key),
-    fingerprint: new Uint8Array(16).fill(request),
-  };
+  return { key: new Uint8Array(16).fill(key), fingerprint: new Uint8Array(16).fill(request) };
 }
 
 /** All that a machine knows, to be compared. */
@@ -165,10 +120,7 @@ Deno.test("a key that came with another request changes nothing and says so", ()
   const apply = applierOf(machine);
   apply("kv", put("a", "1"), onceOf(1, 1));
 
-  assertEquals(
-    apply("kv", put("a", "2"), onceOf(1, 2)),
-    Uint8Array.of(IDEMPOTENCY_KEY_REUSED),
-  );
+  assertEquals(apply("kv", put("a", "2"), onceOf(1, 2)), Uint8Array.of(IDEMPOTENCY_KEY_REUSED));
   assertEquals(machine.get(KV).get("a")?.value, "1");
   assertEquals(machine.getLastAppliedIndex(), 2);
 });
@@ -199,10 +151,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("log", append("after"));
     apply("members", encodeJson({ ...INFO, name: `after ${n}` }));
     apply("cluster", encodeClusterCommand({ ...REGISTER, port: n }));
-    apply(
-      "settings",
-      encodeJson({ ...SETTINGS, heartbeatIntervalMs: n }),
-    );
+    apply("settings", encodeJson({ ...SETTINGS, heartbeatIntervalMs: n }));
     apply("sql", submission(`select ${n}`));
     apply("tokens", tokenOf(`after ${n}`));
   }
@@ -267,18 +216,11 @@ Deno.test("a snapshot without tokens restores to none", () => {
 
 Deno.test("a snapshot of a later version is refused by its section", () => {
   const restore = new NodeMachine(STATE_PARTS).restoreFromSnapshot(1);
-  assertThrows(
-    () => restore.piece(Uint8Array.of(99)),
-    RangeError,
-    "Part 99 of the replicated state is unknown",
-  );
+  assertThrows(() => restore.piece(Uint8Array.of(99)), RangeError, "Part 99 of the replicated state is unknown");
 });
 
 Deno.test("a snapshot carries the archive", () => {
-  const [machine, copy] = [
-    new NodeMachine(STATE_PARTS),
-    new NodeMachine(STATE_PARTS),
-  ];
+  const [machine, copy] = [new NodeMachine(STATE_PARTS), new NodeMachine(STATE_PARTS)];
   const report = usableTarget();
   const command: ArchiveCommand = { type: "target", member: 2, report };
   const data = new TextEncoder().encode(JSON.stringify(command));

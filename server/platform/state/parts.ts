@@ -25,10 +25,7 @@ export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
   name: "members",
   empty: new Map(),
   codec: MAP_CODEC,
-  apply: (table, info) => ({
-    state: new Map([...table, [info.id, info]]),
-    result: DONE,
-  }),
+  apply: (table, info) => ({ state: new Map([...table, [info.id, info]]), result: DONE }),
 });
 
 /** The secret that new nodes need to join: null while the members' secret files apply, empty while joins are blocked. */
@@ -46,20 +43,13 @@ export interface RaftTimingSettings {
 }
 
 /** Nothing was set yet. */
-const UNSET_RAFT_TIMING: RaftTimingSettings = {
-  heartbeatIntervalMs: null,
-  electionTimeoutMs: null,
-};
+const UNSET_RAFT_TIMING: RaftTimingSettings = { heartbeatIntervalMs: null, electionTimeoutMs: null };
 
 /** Sets both values at once, so that they stay consistent. */
-export type RaftTimingChange = {
-  readonly [K in keyof RaftTimingSettings]: number;
-};
+export type RaftTimingChange = { readonly [K in keyof RaftTimingSettings]: number };
 
 /** The result of a timing change. */
-export type RaftTimingResult =
-  | { readonly kind: "done" }
-  | { readonly kind: "refused"; readonly why: string };
+export type RaftTimingResult = { readonly kind: "done" } | { readonly kind: "refused"; readonly why: string };
 
 /**
  * Returns why the values are inconsistent, or null if they are valid.
@@ -72,19 +62,13 @@ export type RaftTimingResult =
  * if (fault === null) throw new Error("Two heartbeats are too few");
  * ```
  */
-export function validateRaftTiming(
-  { heartbeatIntervalMs, electionTimeoutMs }: RaftTimingChange,
-): string | null {
+export function validateRaftTiming({ heartbeatIntervalMs, electionTimeoutMs }: RaftTimingChange): string | null {
   if (heartbeatIntervalMs * MIN_HEARTBEATS <= electionTimeoutMs) return null;
   return `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times ` +
     `heartbeat_interval (${heartbeatIntervalMs} ms)`;
 }
 
-export const RAFT_TIMING = valuePart<
-  RaftTimingSettings,
-  RaftTimingChange,
-  RaftTimingResult
->({
+export const RAFT_TIMING = valuePart<RaftTimingSettings, RaftTimingChange, RaftTimingResult>({
   id: 5,
   name: "settings",
   empty: UNSET_RAFT_TIMING,

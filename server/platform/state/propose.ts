@@ -1,60 +1,32 @@
 import { present } from "../../../base/mod.ts";
 import type { ProposeOptions, RaftServer } from "../../../raft/mod.ts";
-import {
-  type CallDeadline,
-  Problem,
-  proposeLimitsFor,
-  shortDigestOf,
-} from "../http/problem.ts";
+import { type CallDeadline, Problem, proposeLimitsFor, shortDigestOf } from "../http/problem.ts";
 import type { RouteCall } from "../http/route.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
-import {
-  BEGUN_FINGERPRINT,
-  CANCELLED_FINGERPRINT,
-  IDEMPOTENCY_OK,
-  type IdempotencyKey,
-} from "./idempotency.ts";
+import { BEGUN_FINGERPRINT, CANCELLED_FINGERPRINT, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import type { StatePart } from "./machine.ts";
 
 /** Changes the replicated state. */
 export class Proposer {
-  constructor(
-    readonly commit: (
-      operation: PartOperation,
-      options: ProposeOptions,
-    ) => Promise<Uint8Array>,
-  ) {}
+  constructor(readonly commit: (operation: PartOperation, options: ProposeOptions) => Promise<Uint8Array>) {}
 
   /**
    * Commits a command, and resolves with its result once it is applied here.
    *
    * @throws {RaftError} If the command was not committed in time, or the outcome is unknown.
    */
-  async propose<S, C, R>(
-    part: StatePart<S, C, R>,
-    command: NoInfer<C>,
-    options: ProposeOptions = {},
-  ): Promise<R> {
-    return part.results.decode(
-      await this.commit(operationOf(part, command, null), options),
-    );
+  async propose<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, options: ProposeOptions = {}): Promise<R> {
+    return part.results.decode(await this.commit(operationOf(part, command, null), options));
   }
 
   /** Commits the only command of a call. With an idempotency key it is applied once, and a retry gets its result. */
-  async proposeOnce<S, C, R>(
-    part: StatePart<S, C, R>,
-    command: NoInfer<C>,
-    call: RouteCall,
-  ): Promise<R> {
+  async proposeOnce<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, call: RouteCall): Promise<R> {
     const { end } = call;
     const key = end.key();
     if (key === null) {
       return await this.propose(part, command, proposeLimitsFor(end));
     }
-    const result = await this.#claim(
-      operationOf(part, command, { key, fingerprint: fingerprintOf(call) }),
-      end,
-    );
+    const result = await this.#claim(operationOf(part, command, { key, fingerprint: fingerprintOf(call) }), end);
     if (result) return part.results.decode(result);
     throw new Problem(
       "key_reused",
@@ -68,20 +40,12 @@ export class Proposer {
    *
    * @throws {Problem} When the call was cancelled.
    */
-  async proposeStep<S, C, R>(
-    part: StatePart<S, C, R>,
-    command: NoInfer<C>,
-    end: CallDeadline,
-  ): Promise<R> {
+  async proposeStep<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, end: CallDeadline): Promise<R> {
     const key = end.key();
     // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
-    const once = key &&
-      { key, fingerprint: crypto.getRandomValues(new Uint8Array(key.length)) };
-    const claimed = once &&
-      await this.#claim(operationOf(part, command, once), end);
-    const result = claimed
-      ? part.results.decode(claimed)
-      : await this.propose(part, command, proposeLimitsFor(end));
+    const once = key && { key, fingerprint: crypto.getRandomValues(new Uint8Array(key.length)) };
+    const claimed = once && await this.#claim(operationOf(part, command, once), end);
+    const result = claimed ? part.results.decode(claimed) : await this.propose(part, command, proposeLimitsFor(end));
     end.markCommitted();
     return result;
   }
@@ -99,18 +63,12 @@ export class Proposer {
 
   /** Cancels a change unless its first step is committed. Returns whether it is cancelled. */
   async cancel(key: Uint8Array, end: CallDeadline): Promise<boolean> {
-    const [status] = await this.commit(
-      markOf(key, CANCELLED_FINGERPRINT),
-      proposeLimitsFor(end),
-    );
+    const [status] = await this.commit(markOf(key, CANCELLED_FINGERPRINT), proposeLimitsFor(end));
     return status === IDEMPOTENCY_OK;
   }
 
   /** Commits an operation under its idempotency key. Returns null if another request has that key. */
-  async #claim(
-    operation: PartOperation,
-    end: CallDeadline,
-  ): Promise<Uint8Array | null> {
+  async #claim(operation: PartOperation, end: CallDeadline): Promise<Uint8Array | null> {
     const result = await this.commit(operation, proposeLimitsFor(end));
     if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
     if (!await this.cancel(present(operation.once, "a key").key, end)) {
@@ -121,22 +79,13 @@ export class Proposer {
 }
 
 /** Proposes to Raft directly, without metrics and traces. */
-export function proposerOf(
-  raft: Pick<RaftServer, "proposeOperation">,
-): Proposer {
+export function proposerOf(raft: Pick<RaftServer, "proposeOperation">): Proposer {
   return new Proposer(async (operation, options) =>
-    (await raft.proposeOperation({
-      kind: "custom",
-      data: encodePartOperation(operation),
-    }, options)).result
+    (await raft.proposeOperation({ kind: "custom", data: encodePartOperation(operation) }, options)).result
   );
 }
 
-function operationOf<S, C, R>(
-  part: StatePart<S, C, R>,
-  command: C,
-  once: IdempotencyKey | null,
-): PartOperation {
+function operationOf<S, C, R>(part: StatePart<S, C, R>, command: C, once: IdempotencyKey | null): PartOperation {
   return { part: part.id, once, data: part.commands.encode(command) };
 }
 

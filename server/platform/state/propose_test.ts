@@ -2,12 +2,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { encodeKvOperation } from "../../kv/operation.ts";
 import { KV } from "../../kv/state.ts";
 import { STATE_PARTS } from "../../node.ts";
-import {
-  createCallDeadline,
-  NO_CALL_DEADLINE,
-  Problem,
-  shortDigestOf,
-} from "../http/problem.ts";
+import { createCallDeadline, NO_CALL_DEADLINE, Problem, shortDigestOf } from "../http/problem.ts";
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_OK } from "./idempotency.ts";
 import { NodeMachine, type StatePart } from "./machine.ts";
@@ -18,12 +13,7 @@ const ID = "change 1";
 const KEY = shortDigestOf(ID);
 const PUT = {
   part: KV.id,
-  data: encodeKvOperation({
-    type: "put",
-    key: "a",
-    value: "b",
-    returnPrevious: false,
-  }),
+  data: encodeKvOperation({ type: "put", key: "a", value: "b", returnPrevious: false }),
 } as const;
 
 /** A group of one, and what it was proposed. */
@@ -41,10 +31,7 @@ function createGroup(): Group {
     propose: (operation) => {
       operations.push(operation);
       const data = encodePartOperation(operation);
-      const result = group.machine.applyOperation(
-        { kind: "custom", data },
-        operations.length,
-      );
+      const result = group.machine.applyOperation({ kind: "custom", data }, operations.length);
       return Promise.resolve(result);
     },
   };
@@ -63,9 +50,7 @@ function renew(group: Group): void {
 
 function ordersOf<T>(items: readonly T[]): T[][] {
   if (items.length === 0) return [[]];
-  return items.flatMap((first, i) =>
-    ordersOf(items.toSpliced(i, 1)).map((rest) => [first, ...rest])
-  );
+  return items.flatMap((first, i) => ordersOf(items.toSpliced(i, 1)).map((rest) => [first, ...rest]));
 }
 
 type Entry = readonly [what: string, run: (group: Group) => Promise<boolean>];
@@ -79,10 +64,7 @@ function attempt(number: number): Entry {
   return [`attempt ${number}`, run];
 }
 
-const CANCEL: Entry = [
-  "cancel",
-  ({ propose }) => new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE),
-];
+const CANCEL: Entry = ["cancel", ({ propose }) => new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE)];
 
 Deno.test("a change and its cancellation: in all orders the first entry decides for good, over snapshots too", async () => {
   for (const order of ordersOf([attempt(7), attempt(8), CANCEL, CANCEL])) {
@@ -133,33 +115,19 @@ Deno.test("only the first step of a call stands under its key, and each attempt 
   await new Proposer(propose).proposeStep(KV, PUT.data, callOf(ID));
   await new Proposer(propose).proposeStep(KV, PUT.data, callOf(null));
   assertEquals(group.machine.get(KV).revision(), 4);
-  assertEquals(
-    await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE),
-    false,
-  );
+  assertEquals(await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE), false);
 });
 
 Deno.test("a change that the state refused has changed nothing, and says why", async () => {
   const refused = [
     [KV, Uint8Array.of(255), /no key-value operation/],
-    [
-      RAFT_TIMING,
-      { heartbeatIntervalMs: 2, electionTimeoutMs: 1 },
-      /must be at least/,
-    ],
+    [RAFT_TIMING, { heartbeatIntervalMs: 2, electionTimeoutMs: 1 }, /must be at least/],
   ] as const;
   for (const [part, command, why] of refused) {
     const { machine, propose } = createGroup();
-    await new Proposer(propose).proposeStep(
-      part as StatePart,
-      command,
-      callOf(ID),
-    );
+    await new Proposer(propose).proposeStep(part as StatePart, command, callOf(ID));
     const change = machine.change(KEY);
-    assertEquals([change.kind, why.test(JSON.stringify(change))], [
-      "refused",
-      true,
-    ]);
+    assertEquals([change.kind, why.test(JSON.stringify(change))], ["refused", true]);
   }
 });
 
@@ -167,10 +135,7 @@ Deno.test("what is begun can't be cancelled any more, and may be begun again", a
   const { machine, propose } = createGroup();
   for (let attempts = 0; attempts < 2; attempts++) {
     await new Proposer(propose).beginCall(callOf(ID));
-    assertEquals(
-      await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE),
-      false,
-    );
+    assertEquals(await new Proposer(propose).cancel(KEY, NO_CALL_DEADLINE), false);
     assertEquals(machine.change(KEY), { kind: "begun" });
   }
 });

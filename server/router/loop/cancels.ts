@@ -1,11 +1,5 @@
 import { present } from "../../../base/mod.ts";
-import {
-  bytesOfRawText,
-  CANCEL_REQUEST,
-  encodeRawMessage,
-  rawInteger,
-  rawTextOf,
-} from "../../../pg/protocol/mod.ts";
+import { bytesOfRawText, CANCEL_REQUEST, encodeRawMessage, rawInteger, rawTextOf } from "../../../pg/protocol/mod.ts";
 import { isCancellingRole, type RoutingTarget } from "../route_table.ts";
 import type { CancelRequest } from "../wire/startup.ts";
 import type { CancelLookupResult } from "./messages.ts";
@@ -24,10 +18,7 @@ export function beginCancel(session: Session, request: CancelRequest): void {
   const { loop, slot } = session;
   const { cancels, counters, shared } = loop;
   // Requests need no login, so the limits keep floods away from other threads, routers and servers.
-  if (
-    cancels.size >= MAX_CANCELS ||
-    !shared.mayHaveKey(request) && !shared.claimCancel(slot, loop.nowMs)
-  ) {
+  if (cancels.size >= MAX_CANCELS || !shared.mayHaveKey(request) && !shared.claimCancel(slot, loop.nowMs)) {
     counters.droppedCancels += 1;
     return session.close();
   }
@@ -39,16 +30,10 @@ export function beginCancel(session: Session, request: CancelRequest): void {
   if (cancelOwnSession(loop, request, onDone)) return;
   const cancel = register(loop, request, null, onDone);
   loop.ask({ kind: "cancel", ...request }, (answer) => {
-    const { isTaken, members }: CancelLookupResult = JSON.parse(
-      present(answer, "the result of a lookup"),
-    );
+    const { isTaken, members }: CancelLookupResult = JSON.parse(present(answer, "the result of a lookup"));
     if (isTaken) return endIfDone(loop, cancel);
     if (members.length === 0) counters.droppedCancels += 1;
-    dispatch(
-      loop,
-      cancel,
-      loop.table.servers.filter(({ member }) => members.includes(member)),
-    );
+    dispatch(loop, cancel, loop.table.servers.filter(({ member }) => members.includes(member)));
   });
 }
 
@@ -66,47 +51,25 @@ export function adoptCancel(
 }
 
 /** Returns false if this loop has no session with the request's key. */
-function cancelOwnSession(
-  loop: Loop,
-  request: CancelRequest,
-  onDone: () => void,
-): boolean {
+function cancelOwnSession(loop: Loop, request: CancelRequest, onDone: () => void): boolean {
   if (!loop.shared.mayHaveKey(request)) return false;
   const session = loop.sessions.values().find(({ readable }) =>
-    readable?.backend.pid === request.pid &&
-    readable.backend.key === request.key
+    readable?.backend.pid === request.pid && readable.backend.key === request.key
   );
   if (!session?.readable) return false;
-  const {
-    stage,
-    cancel,
-    target,
-    readable: { movedKey, backend: { readyCount } },
-  } = session;
-  const isRepeated = cancel !== null && loop.cancels.has(cancel) &&
-    cancel.aim?.readyCount === readyCount;
+  const { stage, cancel, target, readable: { movedKey, backend: { readyCount } } } = session;
+  const isRepeated = cancel !== null && loop.cancels.has(cancel) && cancel.aim?.readyCount === readyCount;
   if (isRepeated) loop.counters.droppedCancels += 1;
   if (stage !== "open") cancelHeldRequest(session);
-  if (
-    stage !== "open" || !target || isRepeated ||
-    loop.cancels.size >= MAX_CANCELS
-  ) onDone();
+  if (stage !== "open" || !target || isRepeated || loop.cancels.size >= MAX_CANCELS) onDone();
   else {
-    session.cancel = register(loop, movedKey ?? request, {
-      session,
-      readyCount,
-    }, onDone);
+    session.cancel = register(loop, movedKey ?? request, { session, readyCount }, onDone);
     dispatch(loop, session.cancel, [target]);
   }
   return true;
 }
 
-function register(
-  loop: Loop,
-  request: CancelRequest,
-  aim: PendingCancel["aim"],
-  onDone: () => void,
-): PendingCancel {
+function register(loop: Loop, request: CancelRequest, aim: PendingCancel["aim"], onDone: () => void): PendingCancel {
   const cancel = { request, aim, held: null, connections: new Map(), onDone };
   loop.cancels.add(cancel);
   return cancel;
@@ -116,11 +79,7 @@ function register(
  * Forwards a request to standbys at once. For a primary it is held while the backend waits for standbys: PostgreSQL
  * would report success for a commit that no standby has (T1).
  */
-function dispatch(
-  loop: Loop,
-  cancel: PendingCancel,
-  targets: readonly RoutingTarget[],
-): void {
+function dispatch(loop: Loop, cancel: PendingCancel, targets: readonly RoutingTarget[]): void {
   for (const target of targets) {
     const { member, epoch } = target;
     if (epoch === 0) forward(loop, cancel, target);
@@ -136,19 +95,14 @@ function dispatch(
 }
 
 /** Forwards or drops a held request according to its {@linkcode CancelVerdict}. */
-function applyVerdict(
-  loop: Loop,
-  cancel: PendingCancel,
-  verdict: string | null,
-): void {
+function applyVerdict(loop: Loop, cancel: PendingCancel, verdict: string | null): void {
   const { held, aim } = cancel;
   if (!held) return;
   cancel.held = null;
   if (verdict === "after_wait") loop.counters.heldCancels += 1;
   // The session's next statement must not be cancelled.
   const isRunning = aim
-    ? aim.session.stage === "open" &&
-      aim.session.readable?.backend.readyCount === aim.readyCount
+    ? aim.session.stage === "open" && aim.session.readable?.backend.readyCount === aim.readyCount
     : verdict === "at_once";
   if (isRunning && verdict !== "over" && held.epoch === loop.table.epoch) {
     forward(loop, cancel, held);
@@ -166,21 +120,15 @@ export function dropOldCancels(loop: Loop): void {
 }
 
 /** Sends the request on a new connection and waits until the server closes it. */
-function forward(
-  loop: Loop,
-  cancel: PendingCancel,
-  target: RoutingTarget,
-): void {
+function forward(loop: Loop, cancel: PendingCancel, target: RoutingTarget): void {
   const { pid, key } = cancel.request;
   const packet = encodeRawMessage(
     "",
-    rawInteger(CANCEL_REQUEST) + rawInteger(pid) +
-      rawTextOf(Uint8Array.fromHex(key)),
+    rawInteger(CANCEL_REQUEST) + rawInteger(pid) + rawTextOf(Uint8Array.fromHex(key)),
   );
   const socket = loop.poller.connect(target, (events) => {
     if (!socket) return;
-    const isSent = events & POLL_EVENT.writable &&
-      loop.libc.isConnected(socket.fd) &&
+    const isSent = events & POLL_EVENT.writable && loop.libc.isConnected(socket.fd) &&
       socket.sendAtOnce(bytesOfRawText(packet));
     if (isSent) socket.watch(POLL_EVENT.peerEnded);
     else disconnect(loop, cancel, socket);
@@ -206,10 +154,7 @@ function disconnect(loop: Loop, cancel: PendingCancel, socket: Socket): void {
 }
 
 function endIfDone(loop: Loop, cancel: PendingCancel): void {
-  if (
-    cancel.held === null && cancel.connections.size === 0 &&
-    loop.cancels.delete(cancel)
-  ) cancel.onDone();
+  if (cancel.held === null && cancel.connections.size === 0 && loop.cancels.delete(cancel)) cancel.onDone();
 }
 
 /** Ends a moved session whose role cancels by process ID, and cancels its statement, as the role may have meant to. */

@@ -1,10 +1,6 @@
 import { openFileLimit, shareFiles } from "../../../base/mod.ts";
 import type { RouterScript } from "../scripts/line.ts";
-import {
-  parseFirstPacket,
-  readClientHello,
-  readProxyHeader,
-} from "../wire/startup.ts";
+import { parseFirstPacket, readClientHello, readProxyHeader } from "../wire/startup.ts";
 import { beginCancel } from "./cancels.ts";
 import { connectClient, forwardStartup, refuseClient } from "./connecting.ts";
 import { WOULD_BLOCK } from "./libc.ts";
@@ -14,10 +10,7 @@ import { CONNECTION_LOST, ENCRYPTION_ANSWER, POLL_EVENT } from "./sockets.ts";
 import { type Loop, NOTHING_HELD, ReadableSession, Session } from "./state.ts";
 
 /** How many clients may be in startup, in addition to the session limit. */
-export const MAX_CLIENTS_IN_STARTUP: number = Math.min(
-  1000,
-  Math.floor(shareFiles(openFileLimit()).router / 3),
-);
+export const MAX_CLIENTS_IN_STARTUP: number = Math.min(1000, Math.floor(shareFiles(openFileLimit()).router / 3));
 const ENCRYPTION_REQUEST_BYTES = 8;
 
 /** Creates the session of a client that was assigned to this loop. */
@@ -25,13 +18,7 @@ export function startSession(loop: Loop, client: HandedClient): void {
   const { settings, shared, counters } = loop;
   const slot = shared.slotOf(client.from.host);
   // Allow a burst from one address, but leave room for other addresses.
-  if (
-    !shared.claim(
-      "opening",
-      slot,
-      settings.maxConnections + MAX_CLIENTS_IN_STARTUP,
-    )
-  ) {
+  if (!shared.claim("opening", slot, settings.maxConnections + MAX_CLIENTS_IN_STARTUP)) {
     counters.refused.too_many += 1;
     shared.releaseClient(loop.index);
     return void loop.libc.call.close(client.fd);
@@ -128,11 +115,7 @@ function handleFirstPacket(session: Session): void {
   }
   // What follows would reach the server before the router has checked the login.
   if (kind === "encryption" && held.length > ENCRYPTION_REQUEST_BYTES) {
-    return refuseClient(
-      session,
-      "bad_startup",
-      "data follows its request for encryption",
-    );
+    return refuseClient(session, "bad_startup", "data follows its request for encryption");
   }
   if (kind !== "tls" && session.hasAgreedToTls && !hasTls) {
     return session.close();

@@ -14,18 +14,9 @@ import {
   rawTextOf,
 } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
-import {
-  MoveObstacle,
-  type RouterScript,
-  ServerRefusal,
-} from "../scripts/line.ts";
+import { MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { isScramRequest, relayScram } from "../scripts/log_in.ts";
-import {
-  type ClientRefusal,
-  encodeClientRefusal,
-  parseFirstPacket,
-  withStartupParameter,
-} from "../wire/startup.ts";
+import { type ClientRefusal, encodeClientRefusal, parseFirstPacket, withStartupParameter } from "../wire/startup.ts";
 import { endIfPidIsStale } from "./cancels.ts";
 import type { HbaVerdict, RelayedConnection } from "./hba_check.ts";
 import { endUnmovedSession, knownObstacle, parkSession } from "./holding.ts";
@@ -33,12 +24,7 @@ import { WOULD_BLOCK } from "./libc.ts";
 import type { ClientRefusalReason } from "./messages.ts";
 import { onRelayEvents, relayText, startRelay } from "./relay.ts";
 import { ENCRYPTION_ANSWER, POLL_EVENT, type Socket } from "./sockets.ts";
-import {
-  type Loop,
-  NOTHING_HELD,
-  type ReadableSession,
-  type Session,
-} from "./state.ts";
+import { type Loop, NOTHING_HELD, type ReadableSession, type Session } from "./state.ts";
 
 /** The delay before an unreachable node is tried again. */
 const RETRY_MS = 100;
@@ -59,9 +45,7 @@ function connectToTarget(session: Session): void {
   const { loop } = session;
   session.client.watch(POLL_EVENT.peerEnded);
   for (;;) {
-    const target = session.retryMs > loop.nowMs
-      ? null
-      : loop.chooseTarget(session);
+    const target = session.retryMs > loop.nowMs ? null : loop.chooseTarget(session);
     if (target === null || !session.claimLoginSlot()) {
       return enterWaitingRoom(session);
     }
@@ -76,13 +60,9 @@ function enterWaitingRoom(session: Session): void {
   const { loop: { settings, waiting, shared, nowMs }, stage, failed } = session;
   session.releaseLoginSlot();
   const isNew = stage !== "waiting" && failed.length === 0;
-  if (
-    !shared.claim(
-      "waiting",
-      session.slot,
-      isNew ? settings.maxWaiting : Infinity,
-    )
-  ) return refuseClient(session, "waiting_full");
+  if (!shared.claim("waiting", session.slot, isNew ? settings.maxWaiting : Infinity)) {
+    return refuseClient(session, "waiting_full");
+  }
   if (failed.length > 0 && session.retryMs <= nowMs) {
     session.failed = [];
     session.retryMs = nowMs + RETRY_MS;
@@ -96,20 +76,14 @@ function enterWaitingRoom(session: Session): void {
 export function retryWaitingSessions(loop: Loop): void {
   loop.isLoginFree = false;
   for (const session of [...loop.waiting]) {
-    if (
-      session.retryMs > loop.nowMs ||
-      session.awaitsLogin && !session.claimLoginSlot()
-    ) continue;
+    if (session.retryMs > loop.nowMs || session.awaitsLogin && !session.claimLoginSlot()) continue;
     session.leaveWaitingRoom();
     connectToTarget(session);
   }
 }
 
 /** Begins to connect a session to a server; null if that has failed at once. */
-export function openServer(
-  session: Session,
-  target: RoutingTarget,
-): Socket | null {
+export function openServer(session: Session, target: RoutingTarget): Socket | null {
   const server = session.loop.poller.connect(target, (events) => {
     if (session.stage === "open") onRelayEvents(session, events, true);
     else if (session.script && server) session.onScriptEvents(server, events);
@@ -143,10 +117,7 @@ function onConnected(session: Session, server: Socket): void {
   const { loop: { libc, counters, nowMs }, portKind, hasTls } = session;
   const { member, name } = present(session.target, "a target");
   if (!libc.isConnected(server.fd)) return failConnect(session);
-  counters.longestWaitEverMs = Math.max(
-    counters.longestWaitEverMs,
-    nowMs - session.routingSinceMs,
-  );
+  counters.longestWaitEverMs = Math.max(counters.longestWaitEverMs, nowMs - session.routingSinceMs);
   session.log("debug", "A session begins", { door: portKind, member });
   if (!hasTls && !session.hasAgreedToTls) {
     return forwardStartup(session, server);
@@ -172,22 +143,14 @@ export function failConnect(session: Session, why = ""): void {
   connectToTarget(session);
 }
 
-function noteFailure(
-  session: Session,
-  { member, host, port }: RoutingTarget,
-): void {
+function noteFailure(session: Session, { member, host, port }: RoutingTarget): void {
   session.failed = [...session.failed, member];
-  session.connectError =
-    `node ${member} can't be reached at ${host} port ${port}`;
+  session.connectError = `node ${member} can't be reached at ${host} port ${port}`;
 }
 
 /** The startup packet for a session's present server. On a primary, the read-only port gives no right to write. */
-export function startupPacketFor(
-  { portKind, target }: Session,
-  { startup, login }: ReadableSession,
-): RawText {
-  return portKind === "read_only" && target?.epoch &&
-      login?.isReplication === false
+export function startupPacketFor({ portKind, target }: Session, { startup, login }: ReadableSession): RawText {
+  return portKind === "read_only" && target?.epoch && login?.isReplication === false
     ? withStartupParameter(startup, READ_ONLY_SETTING, "on")
     : startup;
 }
@@ -195,9 +158,7 @@ export function startupPacketFor(
 /** Checks the client's real address against pg_hba.conf. Without `encryption` it is that of a readable session. */
 export function judgeClient(
   { loop, from, target, server, readable, hasTls }: Session,
-  encryption: RelayedConnection["encryption"] = readable && !hasTls
-    ? "none"
-    : "tls",
+  encryption: RelayedConnection["encryption"] = readable && !hasTls ? "none" : "tls",
 ): HbaVerdict {
   const { host, member } = present(target, "a target");
   return loop.access.judge({
@@ -222,16 +183,10 @@ export function forwardStartup(session: Session, server: Socket): void {
   if (verdict?.kind === "refused") return refuseByHba(session, verdict.why);
   const needsProof = verdict?.needsProof ?? false;
   if (needsProof && held.length > (readable?.startup.length ?? 0)) {
-    return refuseByHba(
-      session,
-      "the client has sent a message before it was asked for a password",
-    );
+    return refuseByHba(session, "the client has sent a message before it was asked for a password");
   }
   const bytes = readable
-    ? bytesOfRawText(
-      startupPacketFor(session, readable) +
-        rawTextOf(held, readable.startup.length),
-    )
+    ? bytesOfRawText(startupPacketFor(session, readable) + rawTextOf(held, readable.startup.length))
     : held;
   session.held = NOTHING_HELD;
   session.lastTrafficMs = loop.nowMs;
@@ -268,16 +223,9 @@ function onEncryptionAnswer(session: Session, server: Socket): void {
 }
 
 /** Starts relaying once the server has answered the startup packet. Over TLS, the router itself takes part in SCRAM. */
-function* logIn(
-  session: Session,
-  socket: Socket,
-  needsProof: boolean,
-): RouterScript<void> {
+function* logIn(session: Session, socket: Socket, needsProof: boolean): RouterScript<void> {
   const { loop, readable, from, hasTls } = session;
-  const [client, server] = [
-    session.lineTo(session.client),
-    session.lineTo(socket),
-  ];
+  const [client, server] = [session.lineTo(session.client), session.lineTo(socket)];
   try {
     let first = yield* server.receive();
     // The server may first say which version of the protocol it speaks.
@@ -292,10 +240,7 @@ function* logIn(
         `The router passes a client's certificate on if the host name begins with "${loop.settings.passthroughName}.".`;
       body = `${body.slice(0, -1)}H${hint}\0\0`;
     }
-    if (
-      needsProof && type === "R" &&
-      rawIntegerAt(body) === AUTHENTICATION_CODE.ok
-    ) {
+    if (needsProof && type === "R" && rawIntegerAt(body) === AUTHENTICATION_CODE.ok) {
       throw new Error(
         `pg_hba.conf asks host "${from.host}" for a password, but not the address from which the server sees the router`,
       );
@@ -304,12 +249,7 @@ function* logIn(
     if (!hasTls || !isScramRequest(first)) {
       forClient = encodeRawMessage(type, body);
     } else if (readable) {
-      readable.credential = yield* relayScram(
-        client,
-        server,
-        body,
-        (proof) => session.findVerifier(proof),
-      );
+      readable.credential = yield* relayScram(client, server, body, (proof) => session.findVerifier(proof));
     }
     startRelay(session, socket);
     relayText(session, client.unread, false);
@@ -320,10 +260,7 @@ function* logIn(
     session.client.send(
       isRefused
         ? bytesOfRawText(encodeRawMessage("E", error.body))
-        : encodeClientRefusal({
-          code: "28000",
-          message: `pgraft: ${messageOf(error)}`,
-        }),
+        : encodeClientRefusal({ code: "28000", message: `pgraft: ${messageOf(error)}` }),
     );
     if (!isRefused || !readable) throw error;
     readable.backend.loginError = error.body;
@@ -340,9 +277,7 @@ export function endOldSessions(loop: Loop): void {
     if (target === null || stage === "cancelling" || stage === "closed") {
       continue;
     }
-    const mayLive = target.epoch === 0
-      ? readers.includes(target.member)
-      : target.epoch === epoch;
+    const mayLive = target.epoch === 0 ? readers.includes(target.member) : target.epoch === epoch;
     if (!mayLive) reroute(session);
   }
 }
@@ -359,12 +294,10 @@ function reroute(session: Session): void {
   if (isHolding && !session.hasLogin) {
     return endUnmovedSession(
       session,
-      knownObstacle(session) ??
-        new MoveObstacle(stage === "open" ? "open_transaction" : "unreadable"),
+      knownObstacle(session) ?? new MoveObstacle(stage === "open" ? "open_transaction" : "unreadable"),
     );
   }
-  const why = table.servers.length === 0 && table.why ||
-    "the primary is changing";
+  const why = table.servers.length === 0 && table.why || "the primary is changing";
   session.terminate("epoch_over", {
     code: "08006",
     message: `pgraft: the connection to the server is lost: ${why}`,
@@ -373,19 +306,11 @@ function reroute(session: Session): void {
 }
 
 /** Refuses a client with an ErrorResponse, in a way that lets it display that. */
-export function refuseClient(
-  session: Session,
-  reason: ClientRefusalReason,
-  detail = "",
-): void {
+export function refuseClient(session: Session, reason: ClientRefusalReason, detail = ""): void {
   const { loop, client, held } = session;
   loop.counters.refused[reason] += 1;
   const refusal = refusalOf(session, reason, detail);
-  session.log("info", "The router refused a client", {
-    door: session.portKind,
-    reason,
-    detail: refusal.message,
-  });
+  session.log("info", "The router refused a client", { door: session.portKind, reason, detail: refusal.message });
   session.leaveWaitingRoom();
   function refuseAfterStartup(): void {
     session.enter("refusing");
@@ -402,8 +327,8 @@ export function refuseClient(
       return refuseAfterStartup();
     }
   } else if (
-    parseFirstPacket(held).kind === "tls" && !session.hasTls &&
-    reason !== "startup_timeout" && loop.poller.openssl.hasCertificates
+    parseFirstPacket(held).kind === "tls" && !session.hasTls && reason !== "startup_timeout" &&
+    loop.poller.openssl.hasCertificates
   ) {
     // The handshake was to pass through. The router makes it instead.
     return session.run("negotiating", refuseInsideTls());
@@ -411,21 +336,13 @@ export function refuseClient(
   session.close();
 }
 
-function refusalOf(
-  { loop, portKind }: Session,
-  reason: ClientRefusalReason,
-  detail: string,
-): ClientRefusal {
+function refusalOf({ loop, portKind }: Session, reason: ClientRefusalReason, detail: string): ClientRefusal {
   const { settings, table } = loop;
   const again = "Try again; pgraft ctl status shows the cluster.";
   switch (reason) {
     case "wait_timeout": {
-      const what = portKind === "read_write"
-        ? "no primary takes sessions"
-        : "no node can be read";
-      const why = loop.hasLease
-        ? table.why
-        : "this node has no contact with a majority of the cluster";
+      const what = portKind === "read_write" ? "no primary takes sessions" : "no node can be read";
+      const why = loop.hasLease ? table.why : "this node has no contact with a majority of the cluster";
       const because = why === "" ? "" : `: ${why}`;
       const message = `pgraft: ${what}${because}`;
       return { code: "57P03", message, hint: again };
@@ -433,46 +350,32 @@ function refusalOf(
     case "waiting_full":
       return {
         code: "53300",
-        message:
-          `pgraft: ${settings.maxWaiting} sessions wait already, or half as many from this address`,
+        message: `pgraft: ${settings.maxWaiting} sessions wait already, or half as many from this address`,
         hint: `${again} The limit is max_waiting in [router].`,
       };
     case "logins_full":
       return {
         code: "53300",
-        message:
-          `pgraft: ${table.maxLogins} sessions are logging in already, or half as many from this address`,
+        message: `pgraft: ${table.maxLogins} sessions are logging in already, or half as many from this address`,
         hint: `${again} The limit is max_logins in [router].`,
       };
     case "too_many":
       return {
         code: "53300",
-        message:
-          `pgraft: there are ${settings.maxConnections} sessions already`,
+        message: `pgraft: there are ${settings.maxConnections} sessions already`,
         hint: "The limit is max_connections in [router].",
       };
     case "unreachable":
-      return {
-        code: "08006",
-        message: `pgraft: ${detail}`,
-        hint: again,
-      };
+      return { code: "08006", message: `pgraft: ${detail}`, hint: again };
     case "not_allowed":
       return {
         code: "28000",
         message: detail,
-        hint:
-          "The router checks the client's own address against the rules in [postgresql.hba] of its node.",
+        hint: "The router checks the client's own address against the rules in [postgresql.hba] of its node.",
       };
     case "bad_startup":
-      return {
-        code: "08P01",
-        message: `pgraft: not a PostgreSQL client: ${detail}`,
-      };
+      return { code: "08P01", message: `pgraft: not a PostgreSQL client: ${detail}` };
     case "startup_timeout":
-      return {
-        code: "08P01",
-        message: "pgraft: no startup packet came in time",
-      };
+      return { code: "08P01", message: "pgraft: no startup packet came in time" };
   }
 }

@@ -74,10 +74,7 @@ export class HbaCheck {
     this.#checks = new Map(
       [...texts].map((
         [version, text],
-      ) => [
-        version,
-        this.#checks.get(version) ?? createRuleCheck(this.#settings, text),
-      ]),
+      ) => [version, this.#checks.get(version) ?? createRuleCheck(this.#settings, text)]),
     );
   }
 
@@ -86,8 +83,7 @@ export class HbaCheck {
    * must not claim a local address.
    */
   mayClaimAddress(proxy: string, client: string, nowMs: number): boolean {
-    const isHere = (host: string): boolean =>
-      isOwn(ipBytes(host) ?? new Uint8Array(), this.#interfacesAt(nowMs));
+    const isHere = (host: string): boolean => isOwn(ipBytes(host) ?? new Uint8Array(), this.#interfacesAt(nowMs));
     return !isHere(client) || isHere(proxy);
   }
 
@@ -112,10 +108,7 @@ export class HbaCheck {
     let needsProof = login !== null;
     for (const version of hbaVersions) {
       const check = this.#checks.get(version) ?? this.#ofFile;
-      const { objection, mayTrust } = check(
-        { client, seen, encryption },
-        login,
-      );
+      const { objection, mayTrust } = check({ client, seen, encryption }, login);
       if (objection) return refused(describeObjection(objection, connection));
       needsProof &&= !mayTrust;
     }
@@ -138,19 +131,13 @@ type RuleCheck = (
   login: HbaLogin | null,
 ) => { readonly objection: HbaBypass | null; readonly mayTrust: boolean };
 
-function createRuleCheck(
-  { ownHba = "", guarded }: HbaCheckSettings,
-  text: string,
-): RuleCheck {
+function createRuleCheck({ ownHba = "", guarded }: HbaCheckSettings, text: string): RuleCheck {
   const rules = parseHba(`${ownHba}\n${text}`);
   const answers = new Map<string, HbaBypass | null>();
   return (proxied, login) => {
     if (login !== null) {
       const whole = { ...proxied, login, guarded };
-      return {
-        objection: findHbaBypass(rules, whole),
-        mayTrust: mayTrustClient(rules, whole),
-      };
+      return { objection: findHbaBypass(rules, whole), mayTrust: mayTrustClient(rules, whole) };
     }
     const key =
       [proxied.client, proxied.seen].flatMap((origin) =>
@@ -164,10 +151,7 @@ function createRuleCheck(
   };
 }
 
-function isOwn(
-  address: Uint8Array,
-  interfaces: readonly NetworkInterface[],
-): boolean {
+function isOwn(address: Uint8Array, interfaces: readonly NetworkInterface[]): boolean {
   return interfaces.some((one) => Buffer.compare(one.address, address) === 0);
 }
 
@@ -175,32 +159,17 @@ function isOwn(
  * Evaluates samehost and samenet as the server would. Of a remote server only one address is known, and its network
  * only if this node shares it.
  */
-function originOf(
-  host: string,
-  server: string,
-  interfaces: readonly NetworkInterface[],
-): HbaOrigin | null {
+function originOf(host: string, server: string, interfaces: readonly NetworkInterface[]): HbaOrigin | null {
   const [address, at] = [ipBytes(host), ipBytes(server)];
   if (!address || !at) return null;
-  const fit = (holds: boolean, otherwise: HbaMatch = "no"): HbaMatch =>
-    holds ? "yes" : otherwise;
+  const fit = (holds: boolean, otherwise: HbaMatch = "no"): HbaMatch => holds ? "yes" : otherwise;
   const isIn = (networks: readonly NetworkInterface[]): boolean =>
     networks.some((one) => isInNetwork(address, one.address, one.mask));
   if (isOwn(at, interfaces)) {
-    return {
-      address,
-      isSameHost: fit(isOwn(address, interfaces)),
-      isSameNet: fit(isIn(interfaces)),
-    };
+    return { address, isSameHost: fit(isOwn(address, interfaces)), isSameNet: fit(isIn(interfaces)) };
   }
-  const shared = interfaces.filter((one) =>
-    isInNetwork(at, one.address, one.mask)
-  );
-  return {
-    address,
-    isSameHost: fit(Buffer.compare(address, at) === 0),
-    isSameNet: fit(isIn(shared), "maybe"),
-  };
+  const shared = interfaces.filter((one) => isInNetwork(at, one.address, one.mask));
+  return { address, isSameHost: fit(Buffer.compare(address, at) === 0), isSameNet: fit(isIn(shared), "maybe") };
 }
 
 const ENCRYPTIONS: Readonly<Record<ProxiedLogin["encryption"], string>> = {
@@ -209,18 +178,14 @@ const ENCRYPTIONS: Readonly<Record<ProxiedLogin["encryption"], string>> = {
   gss: "GSS encryption",
 };
 
-function describeObjection(
-  objection: HbaBypass,
-  { client, seen, encryption, login }: RelayedConnection,
-): string {
+function describeObjection(objection: HbaBypass, { client, seen, encryption, login }: RelayedConnection): string {
   const what = login === null
     ? []
     : login.isPhysical
     ? [`user "${login.user}"`]
     : [`user "${login.user}"`, `database "${login.database}"`];
   const kind = login?.isPhysical ? "replication connection from " : "";
-  const who = [`${kind}host "${client}"`, ...what, ENCRYPTIONS[encryption]]
-    .join(", ");
+  const who = [`${kind}host "${client}"`, ...what, ENCRYPTIONS[encryption]].join(", ");
   switch (objection.kind) {
     case "no_entry":
       return `no pg_hba.conf entry for ${who}`;

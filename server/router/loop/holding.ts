@@ -6,22 +6,13 @@
 import { present } from "../../../base/mod.ts";
 import { encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
 import { filledFilesOf, unloggedObstacle } from "../scripts/database_facts.ts";
-import {
-  inspectSession,
-  type SessionSnapshot,
-} from "../scripts/inspect_session.ts";
+import { inspectSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveObstacle, type RouterScript } from "../scripts/line.ts";
 import { lowerAscii } from "../wire/hidden_state.ts";
 import { type StopProgress, sumCounts } from "./messages.ts";
 import { resumeRelay } from "./relay.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
-import type {
-  InspectionRound,
-  Loop,
-  LoopStop,
-  ReadableSession,
-  Session,
-} from "./state.ts";
+import type { InspectionRound, Loop, LoopStop, ReadableSession, Session } from "./state.ts";
 
 /** A moment is quiet if no transaction has been open for longer than this. */
 const SHORT_TRANSACTION_MS = 100;
@@ -39,9 +30,7 @@ const WATCH_MS = { holding: 2, inspecting: 10 };
 const SEED_OPTION = /\bseed[=\0]/i;
 
 /** Why a session can't move, as far as that is known without asking it; null if nothing is known. */
-export function knownObstacle(
-  { loop, readable }: Session,
-): MoveObstacle | null {
+export function knownObstacle({ loop, readable }: Session): MoveObstacle | null {
   if (readable === null) return new MoveObstacle("encrypted");
   const { login, credential, frontend, inspected, startup } = readable;
   if (login === null || frontend.framing.isLost) {
@@ -55,16 +44,13 @@ export function knownObstacle(
   if (frontend.unnamedStatement() === null) {
     return new MoveObstacle("prepared_statement");
   }
-  const command = frontend.notes?.command ??
-    (SEED_OPTION.test(startup) ? "SET seed" : null);
+  const command = frontend.notes?.command ?? (SEED_OPTION.test(startup) ? "SET seed" : null);
   if (command) return new MoveObstacle("backend_state", command);
   return inspected instanceof MoveObstacle ? inspected : null;
 }
 
 /** The state of a session that was inspected and can move; else null. */
-export function snapshotOfSession(
-  { readable }: Session,
-): SessionSnapshot | null {
+export function snapshotOfSession({ readable }: Session): SessionSnapshot | null {
   const inspected = readable?.inspected ?? null;
   return inspected instanceof MoveObstacle ? null : inspected;
 }
@@ -75,16 +61,14 @@ export function* inspectIdleSession(
   socket: Socket,
   databases: InspectionRound["databases"],
 ): RouterScript<{ found: SessionSnapshot | MoveObstacle; forClient: RawText }> {
-  const { login, startup, carried, hasNewStyle, backend, frontend: { notes } } =
-    present(session.readable, "an idle session's messages");
+  const { login, startup, carried, hasNewStyle, backend, frontend: { notes } } = present(
+    session.readable,
+    "an idle session's messages",
+  );
   const server = session.lineTo(socket);
   // Sessions with the same key find the same in their database, in the same encoding.
-  const who = /pgraft/i.test(startup)
-    ? startup
-    : `${login?.user}\0${login?.database}`;
-  const key = `${session.target?.member} ${
-    backend.parameters.get("client_encoding")
-  } ${who}`;
+  const who = /pgraft/i.test(startup) ? startup : `${login?.user}\0${login?.database}`;
+  const key = `${session.target?.member} ${backend.parameters.get("client_encoding")} ${who}`;
   const shared = databases.get(key) ?? { facts: null };
   databases.set(key, shared);
   // A custom setting from the startup packet may be changed later by a function, and is listed nowhere either.
@@ -95,9 +79,7 @@ export function* inspectIdleSession(
     hasNewStyle: hasNewStyle || notes?.hasHiddenStyle === true,
     shared,
   });
-  const others = server.others.map(({ type, body }) =>
-    encodeRawMessage(type, body)
-  );
+  const others = server.others.map(({ type, body }) => encodeRawMessage(type, body));
   return { found, forClient: others.join("") + server.unread };
 }
 
@@ -108,17 +90,11 @@ function* inspect(
   { verdicts, databases }: InspectionRound,
 ): RouterScript<void> {
   const server = present(session.server, "an idle session's server");
-  const { found, forClient } = yield* inspectIdleSession(
-    session,
-    server,
-    databases,
-  );
+  const { found, forClient } = yield* inspectIdleSession(session, server, databases);
   readable.inspected = found;
   verdicts.set(
     session,
-    found instanceof MoveObstacle
-      ? found
-      : unloggedObstacle(found.facts, filledFilesOf(found.facts)) ?? "movable",
+    found instanceof MoveObstacle ? found : unloggedObstacle(found.facts, filledFilesOf(found.facts)) ?? "movable",
   );
   resumeRelay(session, server, forClient);
   session.loop.onTraffic?.(session);
@@ -129,12 +105,7 @@ function hold(session: Session, readable: ReadableSession): void {
   const { client, server, target } = session;
   if (!server || !target) return;
   session.enter("held", Infinity);
-  readable.move = {
-    epoch: target.epoch,
-    isWanted: false,
-    failures: 0,
-    failure: "",
-  };
+  readable.move = { epoch: target.epoch, isWanted: false, failures: 0, failure: "" };
   client.watch(POLL_EVENT.readable);
   server.watch(POLL_EVENT.peerEnded);
 }
@@ -159,10 +130,7 @@ export function parkSession(session: Session): void {
 }
 
 /** Ends a session that can't outlive a planned stop, with the reason. */
-export function endUnmovedSession(
-  session: Session,
-  why: MoveObstacle | Error,
-): void {
+export function endUnmovedSession(session: Session, why: MoveObstacle | Error): void {
   const message = why instanceof Error
     ? `this session could not go on with another: ${why.message}`
     : `a session that ${why.text} can't move to another`;
@@ -244,10 +212,7 @@ function isConcerned({ loop: { stop, round }, target }: Session): boolean {
 /** Inspects or holds a session as soon as it is idle. Returns whether its client must not be read. */
 function onTraffic(session: Session): boolean {
   const { loop: { round, isHolding }, readable, stage } = session;
-  if (
-    !round || !readable || readable.login?.isReplication || stage !== "open" ||
-    !isConcerned(session)
-  ) return false;
+  if (!round || !readable || readable.login?.isReplication || stage !== "open" || !isConcerned(session)) return false;
   if (!isHolding) return inspectOnce(session, readable, round);
   if (session.isIdle) {
     if (knownObstacle(session) ?? snapshotOfSession(session)) {
@@ -256,19 +221,14 @@ function onTraffic(session: Session): boolean {
     return true;
   }
   // A client that always has a request under way would never be seen idle.
-  const isPaused = session.hasUnansweredRequest &&
-    readable.frontend.hasSentWholeRequests(readable.backend);
+  const isPaused = session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
   if (isPaused) session.client.toggle(POLL_EVENT.readable, false);
   else resumeReading(session);
   return isPaused;
 }
 
 /** What is found before the hold need not be asked during it, unless the client goes on. */
-function inspectOnce(
-  session: Session,
-  readable: ReadableSession,
-  round: InspectionRound,
-): boolean {
+function inspectOnce(session: Session, readable: ReadableSession, round: InspectionRound): boolean {
   const { verdicts, inspecting } = round;
   if (verdicts.has(session) || !session.isIdle) return false;
   const obstacle = knownObstacle(session);
@@ -292,32 +252,23 @@ function isBusy({ stage, readable, hasLogin, isIdle }: Session): boolean {
   return readable !== null && !readable.login?.isReplication && !isIdle;
 }
 
-function advanceStop(
-  loop: Loop,
-  stop: LoopStop,
-  { verdicts }: InspectionRound,
-  concerned: readonly Session[],
-): void {
+function advanceStop(loop: Loop, stop: LoopStop, { verdicts }: InspectionRound, concerned: readonly Session[]): void {
   const { nowMs, settings: { quietTimeoutMs, holdTimeoutMs } } = loop;
   const busy = concerned.filter(isBusy);
   const heldMs = nowMs - stop.holdMs;
   if (stop.stage === "holding") {
     // A transaction that has outlasted the whole wait is not waited for again.
     const isAwaited = ({ stage, hasLogin, busySinceMs }: Session): boolean =>
-      hasLogin ? heldMs < LOGIN_WAIT_MS : stage !== "open" ||
-        stop.holdMs - busySinceMs <
-          Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
+      hasLogin
+        ? heldMs < LOGIN_WAIT_MS
+        : stage !== "open" || stop.holdMs - busySinceMs < Math.max(quietTimeoutMs, SHORT_TRANSACTION_MS);
     if (heldMs >= holdTimeoutMs || !busy.some(isAwaited)) stop.stage = "held";
   } else if (stop.preparedMs !== null && stop.stage !== "held") {
-    const isInspected = concerned.every((one) =>
-      verdicts.has(one) || !one.isIdle
-    );
+    const isInspected = concerned.every((one) => verdicts.has(one) || !one.isIdle);
     const hasLong = busy.some(({ stage, hasLogin, busySinceMs }) =>
-      stage === "open" && !hasLogin &&
-      nowMs - busySinceMs > SHORT_TRANSACTION_MS
+      stage === "open" && !hasLogin && nowMs - busySinceMs > SHORT_TRANSACTION_MS
     );
-    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs ||
-      isInspected && !hasLong;
+    const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs || isInspected && !hasLong;
     stop.stage = isQuiet ? "quiet" : "waiting";
   }
   if (stop.stage === "held" && heldMs > holdTimeoutMs + MAX_HELD_MS) {
@@ -333,18 +284,13 @@ function advanceSurvey(
   const elapsedMs = nowMs - startMs;
   const isAwaited = (session: Session): boolean =>
     !verdicts.has(session) && !knownObstacle(session) &&
-    (elapsedMs < settings.holdTimeoutMs || session.stage !== "open" ||
-      session.isIdle);
+    (elapsedMs < settings.holdTimeoutMs || session.stage !== "open" || session.isIdle);
   if (elapsedMs < MAX_SURVEY_MS && concerned.some(isAwaited)) return;
-  const counts = concerned.filter(({ hasLogin, target }) =>
-    !hasLogin && target?.epoch
-  ).map((session) => {
+  const counts = concerned.filter(({ hasLogin, target }) => !hasLogin && target?.epoch).map((session) => {
     const isOpen = session.stage === "open" && isBusy(session);
     const verdict = verdicts.get(session) ?? knownObstacle(session) ??
       new MoveObstacle(isOpen ? "open_transaction" : "unreadable");
-    return verdict === "movable"
-      ? { reason: verdict, text: "", count: 1 }
-      : { ...verdict, count: 1 };
+    return verdict === "movable" ? { reason: verdict, text: "", count: 1 } : { ...verdict, count: 1 };
   });
   for (const answer of surveys.splice(0)) {
     answer(sumCounts(counts, ({ text }) => text));

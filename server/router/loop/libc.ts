@@ -31,20 +31,13 @@ export const WOULD_BLOCK = -1;
 export const SOCKET_ERROR = -2;
 
 /** Linux errno values. */
-export const ERRNO = {
-  eintr: 4,
-  eagain: 11,
-  emfile: 24,
-  enfile: 23,
-  eaddrinuse: 98,
-  einprogress: 115,
-} as const;
+export const ERRNO = { eintr: 4, eagain: 11, emfile: 24, enfile: 23, eaddrinuse: 98, einprogress: 115 } as const;
 
 /** Declares a function for FFI in the order of its C prototype. */
-export function cFunction<
-  R extends Deno.NativeResultType,
-  P extends Deno.NativeType[],
->(result: R, ...parameters: P): { result: R; parameters: P } {
+export function cFunction<R extends Deno.NativeResultType, P extends Deno.NativeType[]>(
+  result: R,
+  ...parameters: P
+): { result: R; parameters: P } {
   return { result, parameters };
 }
 
@@ -76,9 +69,7 @@ const LIBC_SYMBOLS = {
 } as const;
 
 /** Encodes a `sockaddr`; null if the host is not an IP address. */
-export function encodeAddress(
-  { host, port }: HostPort,
-): Uint8Array | null {
+export function encodeAddress({ host, port }: HostPort): Uint8Array | null {
   const own = ipBytes(host);
   if (own === null) return null;
   const isLong = own.length > 4;
@@ -103,9 +94,7 @@ export function decodeAddress(bytes: Uint8Array): HostPort {
 export class Libc {
   readonly #library = Deno.dlopen("libc.so.6", LIBC_SYMBOLS);
   readonly call = this.#library.symbols;
-  readonly #errno = new Deno.UnsafePointerView(
-    present(this.call.__errno_location(), "the C library's errno"),
-  );
+  readonly #errno = new Deno.UnsafePointerView(present(this.call.__errno_location(), "the C library's errno"));
   /** A `struct timespec`: two numbers of 64 bits. */
   readonly #time = new Int32Array(4);
   // Scratch space for the calls.
@@ -144,9 +133,7 @@ export class Libc {
     if (bytes === null) throw new Error(`${where} is not an IP address`);
     const fd = this.#open(bytes);
     this.#set(fd, SOL_SOCKET, SO_REUSEADDR, 1);
-    if (
-      call.bind(fd, bytes, bytes.length) === 0 && call.listen(fd, BACKLOG) === 0
-    ) return fd;
+    if (call.bind(fd, bytes, bytes.length) === 0 && call.listen(fd, BACKLOG) === 0) return fd;
     const errno = this.errno();
     call.close(fd);
     throw new Error(
@@ -157,20 +144,11 @@ export class Libc {
   }
 
   /** Null if no client is pending, `full` if file descriptors have run out. */
-  accept(
-    listener: number,
-  ): { readonly fd: number; readonly from: HostPort } | "full" | null {
+  accept(listener: number): { readonly fd: number; readonly from: HostPort } | "full" | null {
     this.#size[0] = MAX_ADDRESS_BYTES;
-    const fd = this.call.accept4(
-      listener,
-      this.#address,
-      this.#size,
-      SOCK_NONBLOCK | SOCK_CLOEXEC,
-    );
+    const fd = this.call.accept4(listener, this.#address, this.#size, SOCK_NONBLOCK | SOCK_CLOEXEC);
     if (fd < 0) {
-      return this.errno() === ERRNO.emfile || this.errno() === ERRNO.enfile
-        ? "full"
-        : null;
+      return this.errno() === ERRNO.emfile || this.errno() === ERRNO.enfile ? "full" : null;
     }
     this.#prepare(fd);
     return { fd, from: decodeAddress(this.#address) };
@@ -183,10 +161,7 @@ export class Libc {
     const fd = this.#open(bytes);
     if (fd < 0) return null;
     this.#prepare(fd);
-    if (
-      this.call.connect(fd, bytes, bytes.length) === 0 ||
-      this.errno() === ERRNO.einprogress
-    ) return fd;
+    if (this.call.connect(fd, bytes, bytes.length) === 0 || this.errno() === ERRNO.einprogress) return fd;
     this.call.close(fd);
     return null;
   }
@@ -194,13 +169,7 @@ export class Libc {
   /** Whether the connect succeeded. Call it once the socket is writable. */
   isConnected(fd: number): boolean {
     this.#size[0] = 4;
-    return this.call.getsockopt(
-          fd,
-          SOL_SOCKET,
-          SO_ERROR,
-          this.#option,
-          this.#size,
-        ) === 0 && this.#option[0] === 0;
+    return this.call.getsockopt(fd, SOL_SOCKET, SO_ERROR, this.#option, this.#size) === 0 && this.#option[0] === 0;
   }
 
   ownAddress(fd: number): HostPort {
@@ -219,11 +188,7 @@ export class Libc {
   }
 
   #open([family = AF_INET]: Uint8Array): number {
-    return this.call.socket(
-      family,
-      SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC,
-      0,
-    );
+    return this.call.socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
   }
 
   #prepare(fd: number): void {

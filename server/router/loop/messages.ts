@@ -15,8 +15,7 @@ export type RouterSettings = Omit<
   "maxLagBytes" | "maxLogins" | "readOnlyFallback" | "readOnlyWithoutLeader"
 >;
 
-export interface LoopSettings
-  extends Omit<RouterSettings, "readWrite" | "readOnly"> {
+export interface LoopSettings extends Omit<RouterSettings, "readWrite" | "readOnly"> {
   /** The IP address of each port; null if it is disabled, or this loop does not listen. */
   readonly listen: Readonly<Record<PortKind, HostPort | null>>;
   readonly access: HbaCheckSettings;
@@ -25,18 +24,9 @@ export interface LoopSettings
 /** What a router asks of a node, which can reach the agents. The answer is null if none could be had. */
 export type LoopQuestion =
   /** The role's stored password; empty if the proof is not one of that password. */
-  | {
-    readonly kind: "verifier";
-    readonly member: MemberId;
-    readonly user: string;
-    readonly proof: PasswordProof;
-  }
+  | { readonly kind: "verifier"; readonly member: MemberId; readonly user: string; readonly proof: PasswordProof }
   /** An empty text once the member has replayed that far. `latest` is the primary's present position. */
-  | {
-    readonly kind: "replay";
-    readonly member: MemberId;
-    readonly lsn: Lsn | "latest";
-  }
+  | { readonly kind: "replay"; readonly member: MemberId; readonly lsn: Lsn | "latest" }
   /** An empty text once all routers will learn that this role cancels by process ID. */
   | { readonly kind: "cancelling_role"; readonly user: string }
   /** The process IDs that wait for standbys, with commas. */
@@ -69,14 +59,9 @@ export interface SessionAnswer extends CancelLookupResult {
 }
 
 /** Joins the answers of several loops or routers. */
-export function mergeSessionAnswers(
-  parts: readonly SessionAnswer[],
-): SessionAnswer {
+export function mergeSessionAnswers(parts: readonly SessionAnswer[]): SessionAnswer {
   return {
-    survey: sumCounts(
-      parts.flatMap(({ survey }) => survey),
-      ({ text }) => text,
-    ),
+    survey: sumCounts(parts.flatMap(({ survey }) => survey), ({ text }) => text),
     clients: Object.assign({}, ...parts.map(({ clients }) => clients)),
     isTaken: parts.some(({ isTaken }) => isTaken),
     members: [...new Set(parts.flatMap(({ members }) => members))],
@@ -84,36 +69,21 @@ export function mergeSessionAnswers(
 }
 
 /** Adds up the counts of the items that have the same key. */
-export function sumCounts<T extends { readonly count: number }>(
-  items: readonly T[],
-  keyOf: (item: T) => string,
-): T[] {
+export function sumCounts<T extends { readonly count: number }>(items: readonly T[], keyOf: (item: T) => string): T[] {
   return [...Map.groupBy(items, keyOf).values()].map((same) =>
     same.reduce((sum, { count }) => ({ ...sum, count: sum.count + count }))
   );
 }
 
 export function sumSessions(counts: readonly TargetCount[]): TargetCount[] {
-  return sumCounts(
-    counts,
-    ({ portKind, member, epoch }) => `${portKind} ${member} ${epoch}`,
-  );
+  return sumCounts(counts, ({ portKind, member, epoch }) => `${portKind} ${member} ${epoch}`);
 }
 
 /** The answer of a router without sessions. */
-export const NO_SESSIONS: SessionAnswer = {
-  survey: [],
-  clients: {},
-  isTaken: false,
-  members: [],
-};
+export const NO_SESSIONS: SessionAnswer = { survey: [], clients: {}, isTaken: false, members: [] };
 
 /** Names a backend by its process ID, and by the router's end of its connection for where that ID is encrypted. */
-export function backendKeysOf(
-  member: MemberId,
-  pid: number,
-  router: HostPort,
-): [string, string] {
+export function backendKeysOf(member: MemberId, pid: number, router: HostPort): [string, string] {
   return [`${member} ${pid}`, `${member} ${formatHostPort(router)}`];
 }
 
@@ -164,17 +134,9 @@ export type ThreadCommand =
   | { readonly kind: "drain"; readonly isDrained: boolean }
   /** The certificates are new or have changed. */
   | { readonly kind: "certificates"; readonly files: RouterCertificates }
-  | {
-    readonly kind: "request";
-    readonly id: number;
-    readonly request: LoopRequest;
-  }
+  | { readonly kind: "request"; readonly id: number; readonly request: LoopRequest }
   /** The answer to a question; null if none could be had. */
-  | {
-    readonly kind: "answer";
-    readonly id: number;
-    readonly answer: string | null;
-  }
+  | { readonly kind: "answer"; readonly id: number; readonly answer: string | null }
   | { readonly kind: "stop" };
 
 /** The answer to a {@linkcode HeldCancel}. `at_once`: the backend was not waiting. `after_wait`: its wait for standbys has ended. `over`: its epoch has ended. */
@@ -191,16 +153,8 @@ export type ThreadEvent =
   | { readonly kind: "crowded" }
   /** A session needs the primary, and the route lease is due for renewal. */
   | { readonly kind: "renew_lease" }
-  | {
-    readonly kind: "reply";
-    readonly id: number;
-    readonly reply: RouterStats | SessionAnswer;
-  }
-  | {
-    readonly kind: "question";
-    readonly id: number;
-    readonly question: LoopQuestion | HeldCancel;
-  }
+  | { readonly kind: "reply"; readonly id: number; readonly reply: RouterStats | SessionAnswer }
+  | { readonly kind: "question"; readonly id: number; readonly question: LoopQuestion | HeldCancel }
   | { readonly kind: "progress"; readonly progress: StopProgress }
   | {
     readonly kind: "log";

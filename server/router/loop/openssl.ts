@@ -13,15 +13,7 @@ const GET = cFunction("pointer", "pointer");
 const SET_TEXT = cFunction("i32", "pointer", "buffer");
 const TRANSFER = cFunction("i32", "pointer", "buffer", "i32");
 
-const SELECT_PROTOCOL = cFunction(
-  "i32",
-  "pointer",
-  "pointer",
-  "pointer",
-  "pointer",
-  "u32",
-  "pointer",
-);
+const SELECT_PROTOCOL = cFunction("i32", "pointer", "pointer", "pointer", "pointer", "u32", "pointer");
 
 /** The functions of OpenSSL 3 that the router calls. PostgreSQL's packages depend on that library too. */
 const LIBSSL_SYMBOLS = {
@@ -37,12 +29,7 @@ const LIBSSL_SYMBOLS = {
   SSL_CTX_load_verify_file: SET_TEXT,
   SSL_CTX_set_cipher_list: SET_TEXT,
   SSL_CTX_set_ciphersuites: SET_TEXT,
-  SSL_CTX_set_alpn_select_cb: cFunction(
-    "void",
-    "pointer",
-    "function",
-    "pointer",
-  ),
+  SSL_CTX_set_alpn_select_cb: cFunction("void", "pointer", "function", "pointer"),
   BIO_s_mem: cFunction("pointer"),
   BIO_new: GET,
   BIO_write: TRANSFER,
@@ -62,14 +49,7 @@ const LIBSSL_SYMBOLS = {
   SSL_get_error: cFunction("i32", "pointer", "i32"),
   SSL_get_certificate: GET,
   SSL_get0_peer_certificate: GET,
-  X509_get_signature_info: cFunction(
-    "i32",
-    "pointer",
-    "buffer",
-    "pointer",
-    "pointer",
-    "pointer",
-  ),
+  X509_get_signature_info: cFunction("i32", "pointer", "buffer", "pointer", "pointer", "pointer"),
   X509_digest: cFunction("i32", "pointer", "pointer", "buffer", "buffer"),
   OBJ_nid2sn: cFunction("pointer", "i32"),
   EVP_get_digestbyname: GET,
@@ -87,10 +67,7 @@ const OPENSSL = {
   controlMaxVersion: 124,
   preferServerCiphers: 1n << 22n,
   /** By the names that PostgreSQL's parameters have for them. An empty name is no limit. */
-  versions: new Map([["", 0n], ["tlsv1", 0x301n], ["tlsv1.1", 0x302n], [
-    "tlsv1.2",
-    0x303n,
-  ], ["tlsv1.3", 0x304n]]),
+  versions: new Map([["", 0n], ["tlsv1", 0x301n], ["tlsv1.1", 0x302n], ["tlsv1.2", 0x303n], ["tlsv1.3", 0x304n]]),
   alpnRefused: 2,
   /** Partial writes, from a buffer that may move; no buffers for an idle connection. */
   modes: 0x01n | 0x02n | 0x10n,
@@ -133,29 +110,16 @@ export class Openssl {
    *
    * @throws {Error} If OpenSSL is missing or refuses them.
    */
-  configure(
-    files: RouterCertificates,
-    parameters: RoutingTable["tlsParameters"],
-  ): void {
-    const ssl = this.#ssl ??=
-      Deno.dlopen("libssl.so.3", LIBSSL_SYMBOLS).symbols;
+  configure(files: RouterCertificates, parameters: RoutingTable["tlsParameters"]): void {
+    const ssl = this.#ssl ??= Deno.dlopen("libssl.so.3", LIBSSL_SYMBOLS).symbols;
     const contexts = [createContext(ssl), createContext(ssl)] as const;
     const [server, client] = contexts;
     ssl.SSL_CTX_set_verify(client, OPENSSL.verifyPeer, null);
-    this.#selectProtocol ??= new Deno.UnsafeCallback(
-      SELECT_PROTOCOL,
-      selectProtocol,
-    );
+    this.#selectProtocol ??= new Deno.UnsafeCallback(SELECT_PROTOCOL, selectProtocol);
     ssl.SSL_CTX_set_alpn_select_cb(server, this.#selectProtocol.pointer, null);
-    const isLoaded =
-      contexts.every((one) => applyParameters(ssl, one, parameters)) &&
-      ssl.SSL_CTX_use_certificate_chain_file(server, cString(files.cert)) ===
-        1 &&
-      ssl.SSL_CTX_use_PrivateKey_file(
-          server,
-          cString(files.key),
-          OPENSSL.pem,
-        ) === 1 &&
+    const isLoaded = contexts.every((one) => applyParameters(ssl, one, parameters)) &&
+      ssl.SSL_CTX_use_certificate_chain_file(server, cString(files.cert)) === 1 &&
+      ssl.SSL_CTX_use_PrivateKey_file(server, cString(files.key), OPENSSL.pem) === 1 &&
       ssl.SSL_CTX_load_verify_file(client, cString(files.ca)) === 1;
     // A connection keeps its context alive.
     for (const unused of isLoaded ? this.#contexts : contexts) {
@@ -167,10 +131,7 @@ export class Openssl {
 
   open(role: "server" | "client"): TlsConnection {
     const [server, client] = this.#contexts;
-    return new TlsConnection(
-      present(this.#ssl, "OpenSSL"),
-      present(role === "server" ? server : client, "a context"),
-    );
+    return new TlsConnection(present(this.#ssl, "OpenSSL"), present(role === "server" ? server : client, "a context"));
   }
 
   close(): void {
@@ -231,9 +192,7 @@ export class TlsConnection {
     ssl.X509_get_signature_info(certificate, signedWith, null, null, null);
     const [own = 0] = signedWith;
     const isWeak = own === OPENSSL.md5 || own === OPENSSL.sha1;
-    const digest = ssl.EVP_get_digestbyname(
-      ssl.OBJ_nid2sn(isWeak ? OPENSSL.sha256 : own),
-    );
+    const digest = ssl.EVP_get_digestbyname(ssl.OBJ_nid2sn(isWeak ? OPENSSL.sha256 : own));
     const hash = new Uint8Array(MAX_HASH_BYTES);
     if (digest !== null) ssl.X509_digest(certificate, digest, hash, size);
     ssl.ERR_clear_error();
@@ -247,11 +206,7 @@ export class TlsConnection {
 
   send(bytes: Uint8Array, size: number): number {
     for (let sent = 0; sent < size;) {
-      const wrote = this.#ssl.SSL_write(
-        this.#pointer,
-        sent === 0 ? bytes : bytes.subarray(sent),
-        size - sent,
-      );
+      const wrote = this.#ssl.SSL_write(this.#pointer, sent === 0 ? bytes : bytes.subarray(sent), size - sent);
       if (wrote <= 0) {
         return this.#failure(wrote) === WOULD_BLOCK ? sent : SOCKET_ERROR;
       }
@@ -293,36 +248,24 @@ function cString(text: string): Uint8Array<ArrayBuffer> {
 }
 
 /** Applies PostgreSQL's parameters, with its defaults. Returns false if OpenSSL refuses one. */
-function applyParameters(
-  ssl: Libssl,
-  context: Deno.PointerValue,
-  {
-    ssl_min_protocol_version: min = "TLSv1.2",
-    ssl_max_protocol_version: max = "",
-    ssl_ciphers: ciphers = "HIGH:MEDIUM:+3DES:!aNULL",
-    ssl_tls13_ciphers: suites = "",
-    ssl_prefer_server_ciphers: prefers = "on",
-    ssl_ecdh_curve: curve,
-    ssl_groups: groups = curve,
-  }: RoutingTable["tlsParameters"],
-): boolean {
+function applyParameters(ssl: Libssl, context: Deno.PointerValue, {
+  ssl_min_protocol_version: min = "TLSv1.2",
+  ssl_max_protocol_version: max = "",
+  ssl_ciphers: ciphers = "HIGH:MEDIUM:+3DES:!aNULL",
+  ssl_tls13_ciphers: suites = "",
+  ssl_prefer_server_ciphers: prefers = "on",
+  ssl_ecdh_curve: curve,
+  ssl_groups: groups = curve,
+}: RoutingTable["tlsParameters"]): boolean {
   const limit = (control: number, name: string): boolean =>
-    ssl.SSL_CTX_ctrl(
-      context,
-      control,
-      OPENSSL.versions.get(name.toLowerCase()) ?? -1n,
-      null,
-    ) === 1n;
+    ssl.SSL_CTX_ctrl(context, control, OPENSSL.versions.get(name.toLowerCase()) ?? -1n, null) === 1n;
   if (isOn(prefers)) {
     ssl.SSL_CTX_set_options(context, OPENSSL.preferServerCiphers);
   }
-  return limit(OPENSSL.controlMinVersion, min) &&
-    limit(OPENSSL.controlMaxVersion, max) &&
+  return limit(OPENSSL.controlMinVersion, min) && limit(OPENSSL.controlMaxVersion, max) &&
     ssl.SSL_CTX_set_cipher_list(context, cString(ciphers)) === 1 &&
     (!suites || ssl.SSL_CTX_set_ciphersuites(context, cString(suites)) === 1) &&
-    (!groups ||
-      ssl.SSL_CTX_ctrl(context, OPENSSL.controlGroups, 0n, cString(groups)) ===
-        1n);
+    (!groups || ssl.SSL_CTX_ctrl(context, OPENSSL.controlGroups, 0n, cString(groups)) === 1n);
 }
 
 /** Chooses PostgreSQL's protocol from a client's ALPN list. */
@@ -335,12 +278,9 @@ function selectProtocol(
 ): number {
   if (!chosen || !chosenSize || !offer) return OPENSSL.alpnRefused;
   const memory = Deno.UnsafePointerView.getArrayBuffer;
-  const at = rawTextOf(new Uint8Array(memory(offer, offerSize))).indexOf(
-    ALPN_PROTOCOL,
-  );
+  const at = rawTextOf(new Uint8Array(memory(offer, offerSize))).indexOf(ALPN_PROTOCOL);
   if (at < 0) return OPENSSL.alpnRefused;
-  new BigUint64Array(memory(chosen, 8))[0] = Deno.UnsafePointer.value(offer) +
-    BigInt(at);
+  new BigUint64Array(memory(chosen, 8))[0] = Deno.UnsafePointer.value(offer) + BigInt(at);
   new Uint8Array(memory(chosenSize, 1))[0] = ALPN_PROTOCOL.length;
   return 0;
 }
@@ -349,7 +289,5 @@ function selectProtocol(
 function takeError(ssl: Libssl): string {
   const reason = ssl.ERR_reason_error_string(ssl.ERR_get_error());
   ssl.ERR_clear_error();
-  return reason === null
-    ? "the connection was lost"
-    : Deno.UnsafePointerView.getCString(reason);
+  return reason === null ? "the connection was lost" : Deno.UnsafePointerView.getCString(reason);
 }

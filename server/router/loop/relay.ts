@@ -32,11 +32,7 @@ const LONG_RESPONSE_BYTES = 300;
 const TLS_LONG_RESPONSES = 2;
 
 const CANCELLED = bytesOfRawText(
-  errorResponse({
-    severity: "ERROR",
-    sqlState: "57014",
-    message: "canceling statement due to user request",
-  }),
+  errorResponse({ severity: "ERROR", sqlState: "57014", message: "canceling statement due to user request" }),
 );
 
 // A move can't keep a backend's process ID, its `currval`, or a prepared statement that no longer fits the schema. Most
@@ -47,8 +43,7 @@ const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
 /** Ends a moved session that asks for a sequence's value. */
 const LOST_SEQUENCE_VALUE: ClientRefusal = {
   code: "57P01",
-  message:
-    "pgraft: this session has moved to another server, which does not have its currval() and lastval()",
+  message: "pgraft: this session has moved to another server, which does not have its currval() and lastval()",
   hint: "Connect again. Earlier statements have had their effect.",
 };
 
@@ -75,11 +70,7 @@ export function startRelay(session: Session, server: Socket): void {
 }
 
 /** Goes on relaying after a script or a hold, first with what was read meanwhile. */
-export function resumeRelay(
-  session: Session,
-  server: Socket,
-  forClient: RawText = "",
-): void {
+export function resumeRelay(session: Session, server: Socket, forClient: RawText = ""): void {
   startRelay(session, server);
   relayText(session, forClient, true);
   relayUnsent(session);
@@ -94,22 +85,14 @@ function relayUnsent(session: Session): void {
 }
 
 /** Relays what a script has read and not used. */
-export function relayText(
-  session: Session,
-  text: RawText,
-  isServer: boolean,
-): void {
+export function relayText(session: Session, text: RawText, isServer: boolean): void {
   if (text !== "" && session.stage === "open") {
     relayBytes(session, bytesOfRawText(text), text.length, isServer);
   }
 }
 
 /** Handles the events of an open session's client socket, or of its server socket. */
-export function onRelayEvents(
-  session: Session,
-  events: number,
-  isServer: boolean,
-): void {
+export function onRelayEvents(session: Session, events: number, isServer: boolean): void {
   const { loop, client, server } = session;
   if (!server) return;
   const from = isServer ? server : client;
@@ -140,20 +123,13 @@ export function onRelayEvents(
 }
 
 /** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */
-function relayBytes(
-  session: Session,
-  bytes: Uint8Array,
-  got: number,
-  isServer: boolean,
-): void {
+function relayBytes(session: Session, bytes: Uint8Array, got: number, isServer: boolean): void {
   const { loop, client, server, readable } = session;
   if (server === null) return;
   session.lastTrafficMs = loop.nowMs;
   const side = isServer ? 1 : 0;
   loop.bytes[side] = (loop.bytes[side] ?? 0) + got;
-  const size = readable
-    ? parseTraffic(session, readable, bytes, got, isServer)
-    : got;
+  const size = readable ? parseTraffic(session, readable, bytes, got, isServer) : got;
   if (session.hasLogin) trackLogin(session, isServer, got);
   if (!isServer) {
     const isGated = session.stage === "open" && gateStatement(session);
@@ -197,14 +173,7 @@ function parseTraffic(
 }
 
 /** Sends as many bytes as the other side accepts, and none while they are gated. */
-function send(
-  session: Session,
-  from: Socket,
-  to: Socket,
-  bytes: Uint8Array,
-  size: number,
-  isGated = false,
-): void {
+function send(session: Session, from: Socket, to: Socket, bytes: Uint8Array, size: number, isGated = false): void {
   const sent = size === 0 || isGated ? 0 : to.send(bytes, size);
   if (sent === size) return;
   if (sent === SOCKET_ERROR) return session.close();
@@ -237,18 +206,14 @@ function endWriting(session: Session, from: Socket, to: Socket): void {
 /** Detects from the relayed traffic when the server has authenticated a session. */
 function trackLogin(session: Session, isServer: boolean, size: number): void {
   const { readable } = session;
-  session.isClientsTurn = isServer ||
-    readable?.frontend.framing.isBetweenMessages === false;
+  session.isClientsTurn = isServer || readable?.frontend.framing.isBetweenMessages === false;
   if (readable) {
     const { frontend, backend } = readable;
     if (backend.readyCount === 0 && !backend.framing.isLost) return;
     // The session can be cancelled from now on.
     session.hasKey = true;
     session.loop.shared.countKey(backend, 1);
-    readable.credential ??= credentialOf(
-      backend.challenges ?? [],
-      frontend.responses ?? [],
-    );
+    readable.credential ??= credentialOf(backend.challenges ?? [], frontend.responses ?? []);
     backend.challenges = frontend.responses = null;
     session.releaseLoginSlot();
   } else if (!isServer) session.hasAsked = true;
@@ -261,12 +226,7 @@ function trackLogin(session: Session, isServer: boolean, size: number): void {
 }
 
 /** Sends a moved session's answer after the parameters that have changed, and amends the errors that the move has caused. */
-function sendAmended(
-  session: Session,
-  readable: ReadableSession,
-  server: Socket,
-  answer: RawText,
-): void {
+function sendAmended(session: Session, readable: ReadableSession, server: Socket, answer: RawText): void {
   let [text, copied, isLost] = [readable.untold, 0, false];
   readable.untold = "";
   for (const start of readable.backend.errors?.splice(0) ?? []) {
@@ -279,9 +239,7 @@ function sendAmended(
     text += STALE_PLAN;
     copied = end;
   }
-  text += isLost
-    ? rawTextOf(encodeClientRefusal(LOST_SEQUENCE_VALUE))
-    : answer.slice(copied);
+  text += isLost ? rawTextOf(encodeClientRefusal(LOST_SEQUENCE_VALUE)) : answer.slice(copied);
   send(session, server, session.client, bytesOfRawText(text), text.length);
   if (isLost && session.stage === "open") session.terminate("lost_state");
 }
@@ -304,10 +262,7 @@ function checkStatementNotes(
 function reportCancellingRole({ loop, user }: Session): void {
   if (loop.isCancellingRole(user)) return;
   loop.reportedRoles.add(user);
-  loop.ask(
-    { kind: "cancelling_role", user },
-    () => loop.reportedRoles.delete(user),
-  );
+  loop.ask({ kind: "cancelling_role", user }, () => loop.reportedRoles.delete(user));
 }
 
 /** Applies a client's value of `pgraft.read_after`. A wrong one ends the session, because PostgreSQL takes any. */
@@ -315,8 +270,7 @@ export function setReadAfter(session: Session, given: string): void {
   if (session.portKind !== "read_only") return;
   const word = given.toLowerCase();
   const value = word === "default"
-    ? session.readable?.login?.readAfter?.toLowerCase() ||
-      session.loop.settings.readAfter
+    ? session.readable?.login?.readAfter?.toLowerCase() || session.loop.settings.readAfter
     : word;
   const wanted = value === "latest" ? value : parseLsn(value);
   if (wanted === null && value !== "off") {
@@ -340,17 +294,14 @@ function gateStatement(session: Session): boolean {
     notes.readAfter = null;
   }
   const { readAfter: lsn, server, target, readable } = session;
-  if (
-    lsn === null || !server || !target || readable?.backend.readyCount === 0
-  ) return false;
+  if (lsn === null || !server || !target || readable?.backend.readyCount === 0) return false;
   const { member } = target;
   session.loop.ask({ kind: "replay", member, lsn }, (answer) => {
     if (session.server !== server) return;
     if (answer === null) {
       return session.terminate("read_after", {
         code: "57P03",
-        message:
-          `pgraft: node ${member} has not replayed in time what ${READ_AFTER_SETTING} asks for`,
+        message: `pgraft: node ${member} has not replayed in time what ${READ_AFTER_SETTING} asks for`,
         hint: "The statement has not run. Connect again.",
       });
     }
@@ -367,11 +318,7 @@ function gateStatement(session: Session): boolean {
 export function cancelHeldRequest(session: Session): void {
   const { loop, readable, client } = session;
   if (!readable || readable.skipped) return;
-  readable.unsent ||= rawTextOf(
-    loop.poller.buffer,
-    0,
-    Math.max(0, client.receive()),
-  );
+  readable.unsent ||= rawTextOf(loop.poller.buffer, 0, Math.max(0, client.receive()));
   // Terminate is no request.
   if (readable.unsent === "" || readable.unsent.startsWith("X")) return;
   readable.skipped = new MessageFraming();

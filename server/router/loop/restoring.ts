@@ -7,33 +7,14 @@ import { messageOf, present } from "../../../base/mod.ts";
 import { bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
-import {
-  rebuildSession,
-  type SessionSnapshot,
-} from "../scripts/inspect_session.ts";
-import {
-  MoveObstacle,
-  MoveRefusal,
-  type RouterScript,
-  ServerRefusal,
-} from "../scripts/line.ts";
+import { rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
+import { MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { logInAgain } from "../scripts/log_in.ts";
 import { lowerAscii } from "../wire/hidden_state.ts";
 import { splitParameter } from "../wire/parsers.ts";
 import { cancelKeyOf } from "../wire/startup.ts";
-import {
-  judgeClient,
-  openServer,
-  READ_ONLY_SETTING,
-  startupPacketFor,
-} from "./connecting.ts";
-import {
-  endUnmovedSession,
-  inspectIdleSession,
-  knownObstacle,
-  parkSession,
-  snapshotOfSession,
-} from "./holding.ts";
+import { judgeClient, openServer, READ_ONLY_SETTING, startupPacketFor } from "./connecting.ts";
+import { endUnmovedSession, inspectIdleSession, knownObstacle, parkSession, snapshotOfSession } from "./holding.ts";
 import { resumeRelay } from "./relay.ts";
 import type { Socket } from "./sockets.ts";
 import type { Loop, Session } from "./state.ts";
@@ -59,9 +40,7 @@ const RETURN_RETRY_MS = 10_000;
 const MAX_RETURNING = 4;
 
 /** The files that had content when a session's primary stopped: none if they are kept, null if that is unknown. */
-function lostUnloggedFiles(
-  { loop: { table }, readable }: Session,
-): readonly string[] | null {
+function lostUnloggedFiles({ loop: { table }, readable }: Session): readonly string[] | null {
   const epoch = readable?.move?.epoch ?? 0;
   if (epoch === 0 || table.keptUnlogged.includes(epoch)) return [];
   return table.unlogged.find((one) => one.epoch === epoch)?.filled ?? null;
@@ -70,19 +49,15 @@ function lostUnloggedFiles(
 function awaitsUnloggedReport(session: Session): boolean {
   const { nowMs, primarySinceMs } = session.loop;
   const facts = snapshotOfSession(session)?.facts;
-  return !!facts && nowMs - primarySinceMs < UNLOGGED_WAIT_MS &&
-    lostUnloggedFiles(session) === null &&
+  return !!facts && nowMs - primarySinceMs < UNLOGGED_WAIT_MS && lostUnloggedFiles(session) === null &&
     unloggedObstacle(facts, null) !== null;
 }
 
 /** Begins to restore parked sessions, first those whose clients wait. */
 export function restoreParkedSessions(loop: Loop): void {
   const all = [...loop.moving];
-  const parked = all.filter(({ stage, retryMs }) =>
-    stage === "parked" && retryMs <= loop.nowMs
-  );
-  const isWanted = ({ readable }: Session): boolean =>
-    readable?.move?.isWanted === true;
+  const parked = all.filter(({ stage, retryMs }) => stage === "parked" && retryMs <= loop.nowMs);
+  const isWanted = ({ readable }: Session): boolean => readable?.move?.isWanted === true;
   let restoring = all.filter(({ stage }) => stage === "restoring").length;
   for (const session of parked.sort((a, b) => +isWanted(b) - +isWanted(a))) {
     const target = loop.chooseTarget(session);
@@ -108,8 +83,7 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
     if (move.epoch > 0 && snapshot.lsn > (loop.table.forks[move.epoch] ?? -1)) {
       throw new MoveRefusal("the new primary may lack some of its commits");
     }
-    const obstacle = knownObstacle(session) ??
-      unloggedObstacle(snapshot.facts, lostUnloggedFiles(session)) ??
+    const obstacle = knownObstacle(session) ?? unloggedObstacle(snapshot.facts, lostUnloggedFiles(session)) ??
       (yield* moveSession(session, target, snapshot));
     if (obstacle) endUnmovedSession(session, obstacle);
   } catch (error) {
@@ -126,10 +100,7 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
   }
 }
 
-function* connectAgain(
-  session: Session,
-  target: RoutingTarget,
-): RouterScript<Socket> {
+function* connectAgain(session: Session, target: RoutingTarget): RouterScript<Socket> {
   const { loop, deadlineMs } = session;
   const server = openServer(session, target);
   session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
@@ -162,9 +133,7 @@ function* moveSession(
     throw new MoveRefusal("pg_hba.conf now asks for a password");
   }
   // The session must not see an older state than it has seen.
-  const isBehind = epoch === 0 &&
-    (yield* session.ask({ kind: "replay", member, lsn: snapshot.lsn })) ===
-      null;
+  const isBehind = epoch === 0 && (yield* session.ask({ kind: "replay", member, lsn: snapshot.lsn })) === null;
   if (isBehind) throw new Error(`node ${member} is too far behind`);
   const server = session.lineTo(socket);
   const keyData = yield* logInAgain(
@@ -180,11 +149,7 @@ function* moveSession(
     portKind === "read_only" ? READ_ONLY_SETTING : null,
   );
   if (obstacle) return obstacle;
-  const parameters = new Map(
-    server.others.filter(({ type }) => type === "S").map(({ body }) =>
-      splitParameter(body)
-    ),
-  );
+  const parameters = new Map(server.others.filter(({ type }) => type === "S").map(({ body }) => splitParameter(body)));
   for (const [name, value] of parameters) {
     if (backend.parameters.get(name) === value) continue;
     backend.parameters.set(name, value);
@@ -192,8 +157,7 @@ function* moveSession(
   }
   readable.movedKey = cancelKeyOf(keyData);
   readable.mayMissSequence = snapshot.facts.sequenceReader !== null;
-  readable.carried = snapshot.settings.own.map(([name]) => lowerAscii(name))
-    .filter((name) => name.includes("."));
+  readable.carried = snapshot.settings.own.map(([name]) => lowerAscii(name)).filter((name) => name.includes("."));
   readable.move = readable.inspected = null;
   backend.errors = [];
   session.failed = [];
@@ -208,54 +172,35 @@ export function returnReaders(loop: Loop): void {
   const { table: { standbys, drained, stop }, nowMs } = loop;
   const sinceMs = nowMs - loop.standbysSinceMs;
   if (standbys.length === 0 || stop !== null || loop.round !== null) return;
-  const readers = [...loop.sessions].filter(({ portKind, target }) =>
-    portKind === "read_only" && target !== null
-  );
-  const load = ({ member }: RoutingTarget): number =>
-    readers.filter(({ target }) => target?.member === member).length;
+  const readers = [...loop.sessions].filter(({ portKind, target }) => portKind === "read_only" && target !== null);
+  const load = ({ member }: RoutingTarget): number => readers.filter(({ target }) => target?.member === member).length;
   const loads = new Map(standbys.map((one) => [one.member, load(one)]));
-  let left = MAX_RETURNING -
-    readers.filter(({ stage }) => stage === "inspecting").length;
+  let left = MAX_RETURNING - readers.filter(({ stage }) => stage === "inspecting").length;
   for (const session of readers) {
     const { member, epoch } = present(session.target, "a reader's server");
     const least = Math.min(...loads.values());
     const isMisplaced = epoch > 0 || drained.includes(member) ||
       sinceMs < SPREAD_MS && (loads.get(member) ?? 0) > least + 1;
-    if (
-      !isMisplaced || session.retryMs > nowMs || knownObstacle(session)
-    ) continue;
+    if (!isMisplaced || session.retryMs > nowMs || knownObstacle(session)) continue;
     loop.isCalm = false;
     const target = standbys.find((one) => loads.get(one.member) === least);
-    if (
-      !target || left <= 0 || sinceMs < SETTLED_MS || !session.isIdle
-    ) continue;
+    if (!target || left <= 0 || sinceMs < SETTLED_MS || !session.isIdle) continue;
     left -= 1;
     loads.set(target.member, least + 1);
     if (loads.has(member)) loads.set(member, (loads.get(member) ?? 0) - 1);
     session.retryMs = nowMs + RETURN_RETRY_MS;
-    session.run(
-      "inspecting",
-      returnReader(session, target),
-    );
+    session.run("inspecting", returnReader(session, target));
   }
 }
 
 /** A session keeps its connection until it has the new one, so one that can't move stays where it is. */
-function* returnReader(
-  session: Session,
-  target: RoutingTarget,
-): RouterScript<void> {
+function* returnReader(session: Session, target: RoutingTarget): RouterScript<void> {
   const { loop, target: formerTarget } = session;
   const former = present(session.server, "an idle session's server");
-  const { found, forClient } = yield* inspectIdleSession(
-    session,
-    former,
-    new Map(),
-  );
-  if (
-    found instanceof MoveObstacle || forClient !== "" ||
-    unloggedObstacle(found.facts, null)
-  ) return resumeRelay(session, former, forClient);
+  const { found, forClient } = yield* inspectIdleSession(session, former, new Map());
+  if (found instanceof MoveObstacle || forClient !== "" || unloggedObstacle(found.facts, null)) {
+    return resumeRelay(session, former, forClient);
+  }
   session.formerServer = former;
   session.server = null;
   session.deadlineMs = loop.nowMs + MOVE_TIMEOUT_MS;
@@ -263,9 +208,7 @@ function* returnReader(
   try {
     hasMoved = (yield* moveSession(session, target, found)) === null;
   } catch (error) {
-    session.log("debug", "A reader stays on its server", {
-      detail: messageOf(error),
-    });
+    session.log("debug", "A reader stays on its server", { detail: messageOf(error) });
   }
   if (session.formerServer === null) return;
   session.formerServer = null;

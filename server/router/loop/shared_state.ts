@@ -56,9 +56,7 @@ export const PORT_KINDS: readonly PortKind[] = ["read_write", "read_only"];
 type Quota = typeof QUOTAS[number];
 
 /** What a thread needs to share the state. */
-export interface SharedMemory
-  extends
-    Readonly<Record<"counters" | "rings" | "quotas" | "keys", Int32Array>> {
+export interface SharedMemory extends Readonly<Record<"counters" | "rings" | "quotas" | "keys", Int32Array>> {
   /** With a random seed, an attacker cannot predict which addresses collide. */
   readonly seed: number;
 }
@@ -71,8 +69,7 @@ export interface HandedClient {
 }
 
 function allocate(): SharedMemory {
-  const words = (count: number): Int32Array =>
-    new Int32Array(new SharedArrayBuffer(4 * count));
+  const words = (count: number): Int32Array => new Int32Array(new SharedArrayBuffer(4 * count));
   return {
     counters: words(WAKE_FD + MAX_LOOPS),
     rings: words(MAX_LOOPS * RING_SLOTS * SLOT_WORDS),
@@ -102,10 +99,7 @@ export class SharedState {
 
   /** The number of clients of each loop. */
   clients(): number[] {
-    return Array.from(
-      { length: this.loops() },
-      (_, loop) => this.#read(CLIENTS + loop),
-    );
+    return Array.from({ length: this.loops() }, (_, loop) => this.#read(CLIENTS + loop));
   }
 
   /** Picks the least loaded loop whose queue has room, and counts a client for it. */
@@ -113,10 +107,7 @@ export class SharedState {
     let least = 0;
     for (let loop = 1; loop < this.loops(); loop++) {
       const queued = (this.#read(PUT + loop) - this.#read(TAKEN + loop)) | 0;
-      if (
-        queued < RING_SLOTS &&
-        this.#read(CLIENTS + loop) < this.#read(CLIENTS + least)
-      ) least = loop;
+      if (queued < RING_SLOTS && this.#read(CLIENTS + loop) < this.#read(CLIENTS + least)) least = loop;
     }
     this.#add(CLIENTS + least, 1);
     return least;
@@ -141,9 +132,7 @@ export class SharedState {
 
   /** Queues a client for the loop that was picked for it. Only the first loop calls this. */
   hand(loop: number, { fd, portKind, from }: HandedClient): void {
-    const address = new Int32Array(
-      present(encodeAddress(from), "a client's address").buffer,
-    );
+    const address = new Int32Array(present(encodeAddress(from), "a client's address").buffer);
     this.#slot(loop, PUT).set([fd, PORT_KINDS.indexOf(portKind), ...address]);
     this.#add(PUT + loop, 1);
   }
@@ -162,10 +151,7 @@ export class SharedState {
 
   /** Addresses are hashed to a fixed number of slots, which bounds the memory. Those that collide count as one. */
   slotOf(host: string): number {
-    return seededHash(
-      this.memory.seed,
-      ipBytes(host)?.subarray(0, NETWORK_BYTES) ?? [],
-    ) % QUOTA_SLOTS;
+    return seededHash(this.memory.seed, ipBytes(host)?.subarray(0, NETWORK_BYTES) ?? []) % QUOTA_SLOTS;
   }
 
   /**
@@ -196,12 +182,7 @@ export class SharedState {
   claimCancel(slot: number, nowMs: number): boolean {
     const { quotas } = this.memory;
     const second = Math.floor(nowMs / 1000) & SECOND_MASK;
-    return claimRate(
-      quotas,
-      wordOf("cancels", slot),
-      second,
-      MAX_ADDRESS_CANCELS_PER_S,
-    ) &&
+    return claimRate(quotas, wordOf("cancels", slot), second, MAX_ADDRESS_CANCELS_PER_S) &&
       claimRate(quotas, wordOf("cancels"), second, MAX_UNKNOWN_CANCELS_PER_S);
   }
 
@@ -224,9 +205,7 @@ export class SharedState {
   }
 
   #slot(loop: number, cursor: number): Int32Array {
-    const start =
-      (loop * RING_SLOTS + (this.#read(cursor + loop) >>> 0) % RING_SLOTS) *
-      SLOT_WORDS;
+    const start = (loop * RING_SLOTS + (this.#read(cursor + loop) >>> 0) % RING_SLOTS) * SLOT_WORDS;
     return this.memory.rings.subarray(start, start + SLOT_WORDS);
   }
 }
@@ -247,12 +226,7 @@ function claimUnit(words: Int32Array, word: number, limit: number): boolean {
 }
 
 /** Increments this second's count. Returns false if it has reached `limit`. */
-function claimRate(
-  words: Int32Array,
-  word: number,
-  second: number,
-  limit: number,
-): boolean {
+function claimRate(words: Int32Array, word: number, second: number, limit: number): boolean {
   for (;;) {
     const old = Atomics.load(words, word);
     const count = old >>> RATE_BITS === second ? old & RATE_MASK : 0;

@@ -1,10 +1,6 @@
 import { assert, assertEquals, assertNotEquals } from "@std/assert";
 import type { HostPort } from "../../../base/mod.ts";
-import {
-  MAX_ADDRESS_CANCELS_PER_S,
-  MAX_UNKNOWN_CANCELS_PER_S,
-  SharedState,
-} from "./shared_state.ts";
+import { MAX_ADDRESS_CANCELS_PER_S, MAX_UNKNOWN_CANCELS_PER_S, SharedState } from "./shared_state.ts";
 
 const FROM: HostPort = { host: "10.0.0.9", port: 4321 };
 
@@ -15,11 +11,7 @@ Deno.test("assignClient() finds the loop with the fewest clients, and the first 
   assertEquals(found, [0, 1, 2, 0, 1, 2, 0]);
   shared.releaseClient(1);
   shared.releaseClient(1);
-  assertEquals([
-    shared.assignClient(),
-    shared.assignClient(),
-    shared.assignClient(),
-  ], [1, 1, 1]);
+  assertEquals([shared.assignClient(), shared.assignClient(), shared.assignClient()], [1, 1, 1]);
   assertEquals(shared.clients(), [3, 3, 2]);
 });
 
@@ -35,15 +27,12 @@ Deno.test("a loop that has joined is found by its number, also by another thread
 Deno.test("claimSession() gives no more than there are, and again what was given back", () => {
   const shared = new SharedState();
   const other = new SharedState(shared.memory);
-  assertEquals(
-    [
-      shared.claimSession(2),
-      other.claimSession(2),
-      shared.claimSession(2),
-      other.claimSession(2),
-    ],
-    [true, true, false, false],
-  );
+  assertEquals([shared.claimSession(2), other.claimSession(2), shared.claimSession(2), other.claimSession(2)], [
+    true,
+    true,
+    false,
+    false,
+  ]);
   other.releaseSession();
   assertEquals([shared.claimSession(2), shared.claimSession(2)], [true, false]);
 });
@@ -53,18 +42,11 @@ Deno.test("take() returns clients in the order in which they were handed over, a
   const other = new SharedState(shared.memory);
   const clients = [
     { fd: 5, portKind: "read_write", from: FROM },
-    {
-      fd: 2 ** 31 - 1,
-      portKind: "read_only",
-      from: { host: "2001:db8:0:0:0:0:0:1", port: 65_535 },
-    },
+    { fd: 2 ** 31 - 1, portKind: "read_only", from: { host: "2001:db8:0:0:0:0:0:1", port: 65_535 } },
   ] as const;
   for (const client of clients) shared.hand(1, client);
   assertEquals(other.take(0), null);
-  assertEquals([other.take(1), other.take(1), other.take(1)], [
-    ...clients,
-    null,
-  ]);
+  assertEquals([other.take(1), other.take(1), other.take(1)], [...clients, null]);
 });
 
 Deno.test("assignClient() passes over a loop that has not taken what was handed to it, round after round", () => {
@@ -92,15 +74,12 @@ Deno.test("assignClient() passes over a loop that has not taken what was handed 
 Deno.test("nextRoundRobin() goes round among all loops", () => {
   const shared = new SharedState();
   const other = new SharedState(shared.memory);
-  assertEquals(
-    [
-      shared.nextRoundRobin(3),
-      other.nextRoundRobin(3),
-      shared.nextRoundRobin(3),
-      other.nextRoundRobin(3),
-    ],
-    [0, 1, 2, 0],
-  );
+  assertEquals([shared.nextRoundRobin(3), other.nextRoundRobin(3), shared.nextRoundRobin(3), other.nextRoundRobin(3)], [
+    0,
+    1,
+    2,
+    0,
+  ]);
 });
 
 Deno.test("an address has the same slot in all threads, and a network of 64 bits has one", () => {
@@ -117,8 +96,7 @@ Deno.test("an address has the same slot in all threads, and a network of 64 bits
 Deno.test("claim() gives one address half of what there is, and leaves some for the next", () => {
   const one = new SharedState();
   const other = new SharedState(one.memory);
-  const claims = (slot: number): boolean[] =>
-    [one, other, one].map((shared) => shared.claim("logins", slot, 4));
+  const claims = (slot: number): boolean[] => [one, other, one].map((shared) => shared.claim("logins", slot, 4));
   assertEquals(claims(1), [true, true, false]);
   assertEquals(claims(2), [true, false, false]);
   assertEquals(claims(3), [true, false, false]);
@@ -131,8 +109,7 @@ Deno.test("claim() gives one address half of what there is, and leaves some for 
 Deno.test("claimCancel() gives so many in a second to one address, and to all", () => {
   const addresses = new SharedState();
   const given = (slot: number, nowMs: number): number =>
-    Array.from({ length: 1000 }, () => addresses.claimCancel(slot, nowMs))
-      .filter((isGiven) => isGiven).length;
+    Array.from({ length: 1000 }, () => addresses.claimCancel(slot, nowMs)).filter((isGiven) => isGiven).length;
   assertEquals(given(1, 5000), MAX_ADDRESS_CANCELS_PER_S);
   const others = [2, 3, 4, 5, 6].map((slot) => given(slot, 5999));
   const left = MAX_UNKNOWN_CANCELS_PER_S - MAX_ADDRESS_CANCELS_PER_S;

@@ -27,11 +27,7 @@ const FD_WORD = IS_PACKED ? 1 : 2;
 
 const BUFFER_BYTES = 64 * 1024;
 /** A server's answers to a request for encryption. */
-export const ENCRYPTION_ANSWER = {
-  tls: codeOf("S"),
-  gss: codeOf("G"),
-  none: codeOf("N"),
-};
+export const ENCRYPTION_ANSWER = { tls: codeOf("S"), gss: codeOf("G"), none: codeOf("N") };
 
 /** The epoll event flags. */
 export const POLL_EVENT = {
@@ -62,20 +58,13 @@ export class Poller {
     this.#epoll = libc.call.epoll_create1(CLOSE_ON_EXEC);
   }
 
-  add(
-    fd: number,
-    interest: number,
-    onEvents: (events: number) => void,
-  ): Socket {
+  add(fd: number, interest: number, onEvents: (events: number) => void): Socket {
     this.control(ADD, fd, interest);
     return this.#sockets[fd] = new Socket(this, fd, interest, onEvents);
   }
 
   /** Begins to connect. The socket is writable once that has succeeded or failed; null if it failed at once. */
-  connect(
-    address: HostPort,
-    onEvents: (events: number) => void,
-  ): Socket | null {
+  connect(address: HostPort, onEvents: (events: number) => void): Socket | null {
     const fd = this.libc.connect(address);
     return fd === null ? null : this.add(fd, POLL_EVENT.writable, onEvents);
   }
@@ -108,12 +97,7 @@ export class Poller {
   /** Waits for events (-1: no timeout), calls `onWake`, then dispatches the events. */
   wait(timeoutMs: number, onWake: () => void): void {
     const events = this.#events;
-    const count = this.libc.call.epoll_wait(
-      this.#epoll,
-      events,
-      MAX_EVENTS,
-      timeoutMs,
-    );
+    const count = this.libc.call.epoll_wait(this.#epoll, events, MAX_EVENTS, timeoutMs);
     onWake();
     for (let at = 0; at < count * EVENT_WORDS; at += EVENT_WORDS) {
       this.#sockets[events[at + FD_WORD] ?? 0]?.onEvents(events[at] ?? 0);
@@ -159,24 +143,14 @@ export class Socket {
   /** Returns the bytes read: 0 at the end of the stream, or {@linkcode WOULD_BLOCK} or {@linkcode SOCKET_ERROR}. */
   receive(buffer: Uint8Array = this.poller.buffer): number {
     if (this.tls) return this.tls.receive(buffer);
-    const got = this.poller.libc.call.recv(
-      this.fd,
-      buffer,
-      buffer.length,
-      MSG_DONTWAIT,
-    );
+    const got = this.poller.libc.call.recv(this.fd, buffer, buffer.length, MSG_DONTWAIT);
     return got >= 0 ? got : this.#isBlocked() ? WOULD_BLOCK : SOCKET_ERROR;
   }
 
   /** Returns the bytes written, possibly none, or {@linkcode SOCKET_ERROR}. */
   send(bytes: Uint8Array, size = bytes.length): number {
     if (this.tls) return this.tls.send(bytes, size);
-    const sent = this.poller.libc.call.send(
-      this.fd,
-      bytes,
-      size,
-      MSG_DONTWAIT | MSG_NOSIGNAL,
-    );
+    const sent = this.poller.libc.call.send(this.fd, bytes, size, MSG_DONTWAIT | MSG_NOSIGNAL);
     return sent >= 0 ? sent : this.#isBlocked() ? 0 : SOCKET_ERROR;
   }
 
@@ -226,9 +200,7 @@ export class Socket {
 
   /** Makes the TLS handshake: with a client whose first bytes were read, or with the server of this name. */
   *handshake(peer: Uint8Array | string): RouterScript<void> {
-    const tls = this.tls = this.poller.openssl.open(
-      typeof peer === "string" ? "client" : "server",
-    );
+    const tls = this.tls = this.poller.openssl.open(typeof peer === "string" ? "client" : "server");
     tls.begin(this.fd, peer);
     for (let event; (event = tls.handshake());) yield* this.until(event);
   }

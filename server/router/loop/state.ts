@@ -3,38 +3,16 @@
  *
  * @module
  */
-import {
-  formatHostPort,
-  type HostPort,
-  type Lsn,
-  messageOf,
-} from "../../../base/mod.ts";
+import { formatHostPort, type HostPort, type Lsn, messageOf } from "../../../base/mod.ts";
 import type { Epoch, MemberId } from "../../../pg/cluster/mod.ts";
 import type { RouterStage } from "../../../pg/policy/mod.ts";
-import {
-  decodeRawText,
-  rawIntegerAt,
-  type RawText,
-  rawTextOf,
-} from "../../../pg/protocol/mod.ts";
-import {
-  EMPTY_ROUTING_TABLE,
-  isCancellingRole,
-  type RoutingTarget,
-} from "../route_table.ts";
+import { decodeRawText, rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
+import { EMPTY_ROUTING_TABLE, isCancellingRole, type RoutingTarget } from "../route_table.ts";
 import type { DatabaseMoveFacts } from "../scripts/database_facts.ts";
 import type { SessionSnapshot } from "../scripts/inspect_session.ts";
-import {
-  type MoveObstacle,
-  type RouterScript,
-  ServerRefusal,
-} from "../scripts/line.ts";
+import { type MoveObstacle, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import type { PasswordProof, SessionCredential } from "../scripts/log_in.ts";
-import {
-  BackendParser,
-  FrontendParser,
-  type MessageFraming,
-} from "../wire/parsers.ts";
+import { BackendParser, FrontendParser, type MessageFraming } from "../wire/parsers.ts";
 import {
   type CancelRequest,
   type ClientRefusal,
@@ -58,13 +36,7 @@ import {
 } from "./messages.ts";
 import type { RouterCertificates } from "./openssl.ts";
 import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
-import {
-  CONNECTION_LOST,
-  POLL_EVENT,
-  Poller,
-  type Socket,
-  SocketLine,
-} from "./sockets.ts";
+import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "./sockets.ts";
 
 const LOG_LINES_PER_S = 20;
 /** What one script reads of a server. A session with more prepared statements than that can't move. */
@@ -142,9 +114,7 @@ export interface InspectionRound {
 export interface PendingCancel {
   readonly request: CancelRequest;
   /** The target session, if readable, and its ReadyForQuery count when the request arrived. */
-  readonly aim:
-    | { readonly session: Session; readonly readyCount: number }
-    | null;
+  readonly aim: { readonly session: Session; readonly readyCount: number } | null;
   /** The primary for which the request is held until the verdict. */
   held: RoutingTarget | null;
   /** The connections that are forwarding the request, each with its deadline. */
@@ -242,19 +212,15 @@ export class Loop {
   chooseTarget({ portKind, failed, readAfter }: Session): RoutingTarget | null {
     const { primary, standbys, fallback, lastResort } = this.table;
     const usable = (target?: RoutingTarget | null): RoutingTarget | null =>
-      target && !failed.includes(target.member) &&
-        !(this.isHolding && this.stop?.members.includes(target.member))
+      target && !failed.includes(target.member) && !(this.isHolding && this.stop?.members.includes(target.member))
         ? target
         : null;
     if (portKind === "read_write") return usable(this.#underLease(primary));
     for (let left = standbys.length; left > 0; left--) {
-      const standby = usable(
-        standbys[this.shared.nextRoundRobin(standbys.length)],
-      );
+      const standby = usable(standbys[this.shared.nextRoundRobin(standbys.length)]);
       if (standby) return standby;
     }
-    return usable(this.#underLease(fallback)) ??
-      (readAfter === null ? usable(lastResort) : null);
+    return usable(this.#underLease(fallback)) ?? (readAfter === null ? usable(lastResort) : null);
   }
 
   isCancellingRole(user: string): boolean {
@@ -262,10 +228,7 @@ export class Loop {
   }
 
   /** Asks the main thread, which always answers. */
-  ask(
-    question: LoopQuestion | HeldCancel,
-    onAnswer: (answer: string | null) => void,
-  ): void {
+  ask(question: LoopQuestion | HeldCancel, onAnswer: (answer: string | null) => void): void {
     const id = this.#nextId++;
     this.#questions.set(id, onAnswer);
     this.emit({ kind: "question", id, question });
@@ -277,11 +240,7 @@ export class Loop {
   }
 
   /** Rate-limited, so that a flood of clients does not flood the log. */
-  log(
-    level: LoopLogLevel,
-    message: string,
-    fields: Record<string, unknown> = {},
-  ): void {
+  log(level: LoopLogLevel, message: string, fields: Record<string, unknown> = {}): void {
     if (this.nowMs >= this.#logUntilMs) {
       this.#logUntilMs = this.nowMs + 1000;
       this.#logLeft = LOG_LINES_PER_S;
@@ -426,17 +385,15 @@ export class Session {
   /** Whether the router may use the connection to the server: nothing is under way in either direction. */
   get isIdle(): boolean {
     const { stage, readable, client, server } = this;
-    return stage === "open" && readable !== null &&
-      readable.frontend.isIdle(readable.backend) && readable.skipped === null &&
-      client.pending === null && server?.pending === null && !client.hasEnded &&
+    return stage === "open" && readable !== null && readable.frontend.isIdle(readable.backend) &&
+      readable.skipped === null && client.pending === null && server?.pending === null && !client.hasEnded &&
       !server.hasEnded;
   }
 
   /** Whether a request has reached the server, and its answer has not come. */
   get hasUnansweredRequest(): boolean {
     const { readable } = this;
-    return !readable || readable.frontend.isUnsynced ||
-      readable.frontend.requestCount > readable.backend.readyCount;
+    return !readable || readable.frontend.isUnsynced || readable.frontend.requestCount > readable.backend.readyCount;
   }
 
   /** Tells the client what has become of its statement. */
@@ -446,32 +403,18 @@ export class Session {
       : "No statement was running. Connect again.";
   }
 
-  enter(
-    stage: SessionStage,
-    timeoutMs = this.loop.settings.startupTimeoutMs,
-  ): void {
+  enter(stage: SessionStage, timeoutMs = this.loop.settings.startupTimeoutMs): void {
     this.stage = stage;
     this.deadlineMs = this.loop.nowMs + timeoutMs;
   }
 
-  log(
-    level: LoopLogLevel,
-    message: string,
-    fields: Record<string, unknown>,
-  ): void {
-    this.loop.log(level, message, {
-      client: formatHostPort(this.from),
-      ...fields,
-    });
+  log(level: LoopLogLevel, message: string, fields: Record<string, unknown>): void {
+    this.loop.log(level, message, { client: formatHostPort(this.from), ...fields });
   }
 
   /** False if none is free. Any client can start a login, and each login uses one of PostgreSQL's connection slots. */
   claimLoginSlot(): boolean {
-    this.hasLogin ||= this.loop.shared.claim(
-      "logins",
-      this.slot,
-      this.loop.table.maxLogins,
-    );
+    this.hasLogin ||= this.loop.shared.claim("logins", this.slot, this.loop.table.maxLogins);
     this.awaitsLogin = !this.hasLogin;
     return this.hasLogin;
   }
@@ -526,9 +469,7 @@ export class Session {
       this.log("info", "A login failed", {
         user: readable.login?.user,
         database: readable.login?.database,
-        detail: decodeRawText(
-          new ServerRefusal(readable.backend.loginError).message,
-        ),
+        detail: decodeRawText(new ServerRefusal(readable.backend.loginError).message),
       });
     }
     loop.sessions.delete(this);
@@ -546,20 +487,14 @@ export class Session {
   terminate(reason: SessionEndReason, error?: ClientRefusal): void {
     const { loop, client, target, readable } = this;
     loop.counters.ended[reason] += 1;
-    if (
-      error && readable?.backend.framing.isBetweenMessages && !client.pending
-    ) {
+    if (error && readable?.backend.framing.isBetweenMessages && !client.pending) {
       client.send(encodeClientRefusal(error));
       for (let left = MAX_DISCARDED_READS; left > 0; left--) {
         if (client.receive() <= 0) break;
       }
     }
     this.close();
-    const level = reason === "cancelled_wait"
-      ? "warning"
-      : reason === "not_moved"
-      ? "info"
-      : "debug";
+    const level = reason === "cancelled_wait" ? "warning" : reason === "not_moved" ? "info" : "debug";
     this.log(level, "The router terminated a session", {
       door: this.portKind,
       member: target?.member ?? 0,
@@ -583,9 +518,7 @@ export class Session {
     const { script } = this;
     if (script === null) return;
     try {
-      const { done } = failure === undefined
-        ? script.next()
-        : script.throw(new Error(failure));
+      const { done } = failure === undefined ? script.next() : script.throw(new Error(failure));
       if (done && this.script === script) this.script = null;
     } catch (error) {
       this.abandon(messageOf(error));
@@ -601,10 +534,7 @@ export class Session {
   }
 
   lineTo(socket: Socket): SocketLine {
-    return new SocketLine(
-      socket,
-      socket === this.client ? MAX_CLIENT_BYTES : MAX_SERVER_BYTES,
-    );
+    return new SocketLine(socket, socket === this.client ? MAX_CLIENT_BYTES : MAX_SERVER_BYTES);
   }
 
   /** Asks the main thread from within a script, and waits for its answer. */
@@ -622,12 +552,7 @@ export class Session {
   /** Asks the session's server for the stored password of its role. See {@linkcode FindVerifier}. */
   *findVerifier(proof: PasswordProof): RouterScript<string | null> {
     const member = this.target?.member ?? 0;
-    const verifier = yield* this.ask({
-      kind: "verifier",
-      member,
-      user: this.user,
-      proof,
-    });
+    const verifier = yield* this.ask({ kind: "verifier", member, user: this.user, proof });
     if (verifier !== null) return verifier || null;
     throw new Error(`the agent of node ${member} does not answer; try again`);
   }

@@ -4,33 +4,13 @@
  *
  * @module
  */
-import {
-  messageOf,
-  openFileLimit,
-  resetPriority,
-  shareFiles,
-} from "../../../base/mod.ts";
+import { messageOf, openFileLimit, resetPriority, shareFiles } from "../../../base/mod.ts";
 import { THREAD_NAME } from "../../platform/os/thread_module.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
-import {
-  adoptCancel,
-  closeCancelConnections,
-  dropOldCancels,
-} from "./cancels.ts";
+import { adoptCancel, closeCancelConnections, dropOldCancels } from "./cancels.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
-import {
-  endOldSessions,
-  failConnect,
-  refuseClient,
-  retryWaitingSessions,
-} from "./connecting.ts";
-import {
-  beginRound,
-  endUnmovedSession,
-  followPlannedStop,
-  watchIntervalMs,
-  watchSessions,
-} from "./holding.ts";
+import { endOldSessions, failConnect, refuseClient, retryWaitingSessions } from "./connecting.ts";
+import { beginRound, endUnmovedSession, followPlannedStop, watchIntervalMs, watchSessions } from "./holding.ts";
 import {
   backendKeysOf,
   type LoopStart,
@@ -42,12 +22,7 @@ import {
   type ThreadEvent,
 } from "./messages.ts";
 import { restoreParkedSessions, returnReaders } from "./restoring.ts";
-import {
-  type HandedClient,
-  PORT_KINDS,
-  type PortKind,
-  SharedState,
-} from "./shared_state.ts";
+import { type HandedClient, PORT_KINDS, type PortKind, SharedState } from "./shared_state.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
 import { Loop, type Session } from "./state.ts";
 
@@ -80,10 +55,7 @@ class Listeners {
   pausedUntilMs = 0;
   readonly #loop: Loop;
   /** Where port 0 was configured, the port that was assigned first stays. */
-  readonly ports: Record<PortKind, number | null> = {
-    read_write: null,
-    read_only: null,
-  };
+  readonly ports: Record<PortKind, number | null> = { read_write: null, read_only: null };
   readonly #sockets: Socket[] = [];
   /** The number of loops when another was last requested. */
   #loopsAtLastRequest = 0;
@@ -97,14 +69,9 @@ class Listeners {
     for (const portKind of PORT_KINDS) {
       const address = settings.listen[portKind];
       if (address === null) continue;
-      const fd = libc.listen({
-        host: address.host,
-        port: this.ports[portKind] ?? address.port,
-      });
+      const fd = libc.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
       this.ports[portKind] = libc.ownAddress(fd).port;
-      this.#sockets.push(
-        poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)),
-      );
+      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
     }
   }
 
@@ -123,9 +90,7 @@ class Listeners {
       this.open();
     } catch (error) {
       this.setDrained(true);
-      this.#loop.log("warning", "The router can't listen again", {
-        reason: messageOf(error),
-      });
+      this.#loop.log("warning", "The router can't listen again", { reason: messageOf(error) });
     }
   }
 
@@ -144,10 +109,7 @@ class Listeners {
         // Without a pause, epoll would report the same pending client again and again.
         this.pausedUntilMs = loop.nowMs + PAUSE_MS;
         for (const socket of this.#sockets) socket.watch(0);
-        return loop.log(
-          "warning",
-          "Too many open files: the router pauses accepting clients",
-        );
+        return loop.log("warning", "Too many open files: the router pauses accepting clients");
       }
       this.#assign(loop, { portKind, ...taken });
     }
@@ -167,8 +129,7 @@ class Listeners {
       libc.call.eventfd_write(shared.wakeFd(index), 1n);
     }
     const loops = shared.loops();
-    const isCrowded = clients >= loops * CLIENTS_PER_LOOP &&
-      loops < settings.threads;
+    const isCrowded = clients >= loops * CLIENTS_PER_LOOP && loops < settings.threads;
     if (!isCrowded || this.#loopsAtLastRequest === loops) return;
     this.#loopsAtLastRequest = loops;
     loop.emit({ kind: "crowded" });
@@ -176,10 +137,7 @@ class Listeners {
 }
 
 /** Runs a loop until it receives `stop`. It blocks its thread in epoll between iterations. */
-async function runLoop(
-  scope: WorkerScope,
-  { settings, index, memory, wakeFd, handFd }: LoopStart,
-): Promise<void> {
+async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, handFd }: LoopStart): Promise<void> {
   const commands: ThreadCommand[] = [];
   let onCommand = (): void => {};
   scope.onmessage = ({ data }): void => {
@@ -191,15 +149,9 @@ async function runLoop(
   resetPriority();
   // Two descriptors for each session, and a reserve for clients in startup.
   const limit = openFileLimit();
-  const fitting = Math.max(
-    1,
-    Math.floor((shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2),
-  );
+  const fitting = Math.max(1, Math.floor((shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
   const maxConnections = Math.min(fitting, settings.maxConnections);
-  const loop = new Loop(index, new SharedState(memory), {
-    ...settings,
-    maxConnections,
-  }, emit);
+  const loop = new Loop(index, new SharedState(memory), { ...settings, maxConnections }, emit);
   if (index === 0 && fitting < settings.maxConnections) {
     loop.log(
       "warning",
@@ -279,11 +231,7 @@ function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
   return loop.isCalm ? CALM_SWEEP_MS : SWEEP_MS;
 }
 
-function handleCommand(
-  loop: Loop,
-  listeners: Listeners,
-  command: ThreadCommand,
-): void {
+function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand): void {
   switch (command.kind) {
     case "table":
       return useRoutes(loop, command);
@@ -313,8 +261,7 @@ function handleCommand(
 
 function useRoutes(loop: Loop, { table, hba }: Routes): void {
   const former = loop.table;
-  const differs = (key: keyof RoutingTable): boolean =>
-    JSON.stringify(table[key]) !== JSON.stringify(former[key]);
+  const differs = (key: keyof RoutingTable): boolean => JSON.stringify(table[key]) !== JSON.stringify(former[key]);
   if (differs("primary")) loop.primarySinceMs = loop.nowMs;
   if (differs("standbys")) loop.standbysSinceMs = loop.nowMs;
   loop.table = table;
@@ -330,17 +277,10 @@ function useRoutes(loop: Loop, { table, hba }: Routes): void {
 function configureTls(loop: Loop): void {
   try {
     if (loop.certificates) {
-      loop.poller.openssl.configure(
-        loop.certificates,
-        loop.table.tlsParameters,
-      );
+      loop.poller.openssl.configure(loop.certificates, loop.table.tlsParameters);
     }
   } catch (error) {
-    loop.log(
-      "warning",
-      "The router can't use the certificates or the ssl_ parameters",
-      { reason: messageOf(error) },
-    );
+    loop.log("warning", "The router can't use the certificates or the ssl_ parameters", { reason: messageOf(error) });
   }
 }
 
@@ -363,29 +303,19 @@ function sweep(loop: Loop, passedMs: number): void {
 /** Counts the time for which a login has waited for its client. Returns whether it must make room for another. */
 function isSilentLogin(session: Session, passedMs: number): boolean {
   const { loop, stage, client, isClientsTurn } = session;
-  const awaitsClient = stage === "open"
-    ? isClientsTurn
-    : client.interest & POLL_EVENT.readable;
+  const awaitsClient = stage === "open" ? isClientsTurn : client.interest & POLL_EVENT.readable;
   if (!awaitsClient) return false;
   session.silentMs += Math.min(passedMs, MAX_STEP_MS);
   return session.silentMs > SILENT_LOGIN_MS && loop.shared.count("waiting") > 0;
 }
 
 function sweepOpen(session: Session): void {
-  const {
-    loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } },
-    client,
-    server,
-  } = session;
-  const isOver = (sinceMs: number, timeoutMs: number): boolean =>
-    timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
+  const { loop: { nowMs, settings: { stallTimeoutMs, idleTimeoutMs } }, client, server } = session;
+  const isOver = (sinceMs: number, timeoutMs: number): boolean => timeoutMs > 0 && nowMs - sinceMs >= timeoutMs;
   if (session.deadlineMs <= nowMs) session.releaseLoginSlot();
-  if (
-    [client, server].some((one) =>
-      one?.pending && isOver(one.lastWriteMs, stallTimeoutMs)
-    )
-  ) session.terminate("stalled");
-  else if (isOver(session.lastTrafficMs, idleTimeoutMs)) {
+  if ([client, server].some((one) => one?.pending && isOver(one.lastWriteMs, stallTimeoutMs))) {
+    session.terminate("stalled");
+  } else if (isOver(session.lastTrafficMs, idleTimeoutMs)) {
     session.terminate("idle");
   }
 }
@@ -398,10 +328,7 @@ function expire(session: Session): void {
     case "parked":
       return endUnmovedSession(
         session,
-        new Error(
-          loop.table.why || readable?.move?.failure ||
-            "no server took sessions in time",
-        ),
+        new Error(loop.table.why || readable?.move?.failure || "no server took sessions in time"),
       );
     case "opening":
       // A client that sent nothing is taken for a load balancer's health check and gets no error.
@@ -412,13 +339,8 @@ function expire(session: Session): void {
       return session.close();
     case "waiting": {
       if (session.awaitsLogin) return refuseClient(session, "logins_full");
-      const isUnreachable = connectError !== "" && loop.table.why === "" &&
-        loop.hasLease;
-      return refuseClient(
-        session,
-        isUnreachable ? "unreachable" : "wait_timeout",
-        connectError,
-      );
+      const isUnreachable = connectError !== "" && loop.table.why === "" && loop.hasLease;
+      return refuseClient(session, isUnreachable ? "unreachable" : "wait_timeout", connectError);
     }
     case "connecting":
       return failConnect(session);
@@ -428,12 +350,7 @@ function expire(session: Session): void {
 }
 
 function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
-  const {
-    table,
-    waiting,
-    hasLease,
-    bytes: [bytesFromClients = 0, bytesFromServers = 0],
-  } = loop;
+  const { table, waiting, hasLease, bytes: [bytesFromClients = 0, bytesFromServers = 0] } = loop;
   const sessions = [...loop.sessions];
   return {
     ...loop.counters,
@@ -441,45 +358,29 @@ function statsOf(loop: Loop, { isDrained }: Listeners): RouterStats {
     isDrained,
     isTrusted: hasLease,
     epoch: table.epoch,
-    why: hasLease
-      ? table.why
-      : "This node has no contact with a majority of the cluster",
+    why: hasLease ? table.why : "This node has no contact with a majority of the cluster",
     sessions: sumSessions(
       sessions.flatMap(({ portKind, target }) =>
-        target
-          ? { portKind, member: target.member, epoch: target.epoch, count: 1 }
-          : []
+        target ? { portKind, member: target.member, epoch: target.epoch, count: 1 } : []
       ),
     ),
     opening:
-      sessions.filter(({ target, stage }) =>
-        !target && !["cancelling", "waiting", "parked"].includes(stage)
-      ).length,
+      sessions.filter(({ target, stage }) => !target && !["cancelling", "waiting", "parked"].includes(stage)).length,
     waiting: waiting.size,
     cancels: sessions.filter(({ stage }) => stage === "cancelling").length,
-    longestWaitMs: Math.max(
-      0,
-      ...[...waiting].map(({ routingSinceMs }) => loop.nowMs - routingSinceMs),
-    ),
+    longestWaitMs: Math.max(0, ...[...waiting].map(({ routingSinceMs }) => loop.nowMs - routingSinceMs)),
     bytesFromClients,
     bytesFromServers,
   };
 }
 
-function findClients(
-  { sessions, libc }: Loop,
-  backends: readonly string[],
-): Record<string, string> {
+function findClients({ sessions, libc }: Loop, backends: readonly string[]): Record<string, string> {
   const wanted = new Set(backends);
   const clients: Record<string, string> = {};
   for (const { target, server, readable, from } of sessions) {
     if (!target || !server) continue;
     const pid = (readable?.movedKey ?? readable?.backend)?.pid ?? 0;
-    const [byPid, byPort] = backendKeysOf(
-      target.member,
-      pid,
-      pid === 0 ? libc.ownAddress(server.fd) : target,
-    );
+    const [byPid, byPort] = backendKeysOf(target.member, pid, pid === 0 ? libc.ownAddress(server.fd) : target);
     const key = pid === 0 ? byPort : byPid;
     if (wanted.has(key)) clients[key] = from.host;
   }

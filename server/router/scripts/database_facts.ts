@@ -5,37 +5,29 @@
  * @module
  */
 import { decodeRawText, type RawText } from "../../../pg/protocol/mod.ts";
-import {
-  HiddenState,
-  noteProcedure,
-  noteSettingName,
-} from "../wire/hidden_state.ts";
+import { HiddenState, noteProcedure, noteSettingName } from "../wire/hidden_state.ts";
 import { MoveObstacle, type RawRows } from "./line.ts";
 
 /** Turns moving off for the cluster, a database, a role or a session. */
 export const MOVE_SETTING = "pgraft.move_sessions";
 
 /** Their functions keep nothing in a backend, or only settings. Of dblink and isn, the calls that do are searched for. */
-const STATELESS_EXTENSIONS =
-  `pgraft vector postgis postgis_raster postgis_sfcgal postgis_topology
+const STATELESS_EXTENSIONS = `pgraft vector postgis postgis_raster postgis_sfcgal postgis_topology
   postgis_tiger_geocoder address_standardizer adminpack amcheck autoinc bloom btree_gin btree_gist citext cube dblink
   dict_int dict_xsyn earthdistance file_fdw fuzzystrmatch hstore insert_username intagg intarray isn lo ltree
   moddatetime old_snapshot pageinspect pg_buffercache pg_freespacemap pg_logicalinspect pg_prewarm pg_stat_statements
   pg_surgery pg_trgm pg_visibility pg_walinspect pgcrypto pgrowlocks pgstattuple plpgsql postgres_fdw refint seg
-  sslinfo tablefunc tcn tsm_system_rows tsm_system_time unaccent uuid-ossp xml2`
-    .split(/\s+/);
+  sslinfo tablefunc tcn tsm_system_rows tsm_system_time unaccent uuid-ossp xml2`.split(/\s+/);
 
 /** The operator `=`, whatever the search path. */
 export const IS = "operator(pg_catalog.=)";
 const MATCHES = "operator(pg_catalog.~*)";
 const IS_USERS = "operator(pg_catalog.>=) 16384::pg_catalog.oid";
 /** In a stored expression, a call of set_config, current_setting, setseed, currval, lastval or an origin's setup. */
-const CALLS =
-  `::pg_catalog.text ${MATCHES} ':funcid (2078|2077|3294|1599|1575|2559|6006) '`;
+const CALLS = `::pg_catalog.text ${MATCHES} ':funcid (2078|2077|3294|1599|1575|2559|6006) '`;
 
 /** Changes whenever a function is created, replaced or dropped. */
-export const FUNCTIONS_VERSION =
-  `(select pg_catalog.concat(pg_catalog.count(*), ' ',
+export const FUNCTIONS_VERSION = `(select pg_catalog.concat(pg_catalog.count(*), ' ',
   pg_catalog.sum(xmin::pg_catalog.text::pg_catalog.int8)) from pg_catalog.pg_proc where oid ${IS_USERS})`;
 
 /** A reset until the end of the statement gives the operator's value, whatever the session has set. */
@@ -121,12 +113,8 @@ where case when relpersistence ${IS} 'u' and relkind ${IS} 'S' then
   case when pg_catalog.has_sequence_privilege(oid, 'select, usage') then pg_catalog.pg_sequence_last_value(oid) is null end end`;
 
 /** Whether the rows of {@linkcode DATABASE_FACTS} have an unlogged sequence. */
-export function hasUnloggedSequence(
-  rows: RawRows,
-): boolean {
-  return rows.some(([kind, , , extra]) =>
-    kind === "unlogged" && extra?.includes("S")
-  );
+export function hasUnloggedSequence(rows: RawRows): boolean {
+  return rows.some(([kind, , , extra]) => kind === "unlogged" && extra?.includes("S"));
 }
 
 /** An unlogged table or sequence. */
@@ -168,29 +156,20 @@ export function isOn(value: string): boolean {
 
 /** Whether a function runs an argument as a statement, which may then be any. */
 function runsArgument(code: string, names: readonly string[]): boolean {
-  return [
-    ...code.matchAll(/\bexecute\s+([\w$]+)\s*(?:;|into\b|using\b|loop\b)/g),
-  ]
-    .some(([, name = ""]) => name.startsWith("$") || names.includes(name));
+  return [...code.matchAll(/\bexecute\s+([\w$]+)\s*(?:;|into\b|using\b|loop\b)/g)].some(([, name = ""]) =>
+    name.startsWith("$") || names.includes(name)
+  );
 }
 
 /** Reads the rows of {@linkcode DATABASE_FACTS}. */
-export function databaseFactsOf(
-  rows: RawRows,
-): DatabaseMoveFacts {
-  const ofKind = (kind: string): RawRows =>
-    rows.filter(([one]) => one === kind);
+export function databaseFactsOf(rows: RawRows): DatabaseMoveFacts {
+  const ofKind = (kind: string): RawRows => rows.filter(([one]) => one === kind);
   const declared = (name: string): RawText[] =>
-    ofKind("declared").find(([, one]) => one === `pgraft.${name}`)?.[2]
-      ?.split(",").map((one) => one.trim()) ?? [];
+    ofKind("declared").find(([, one]) => one === `pgraft.${name}`)?.[2]?.split(",").map((one) => one.trim()) ?? [];
   const isAmong = (list: RawText[], name: RawText): boolean =>
-    name !== "" &&
-    (list.includes(name) || list.includes(name.replace(/^public\./, "")));
+    name !== "" && (list.includes(name) || list.includes(name.replace(/^public\./, "")));
   const isListComplete = declared("session_settings_complete").some(isOn);
-  const [stateless, caches] = [
-    declared("stateless"),
-    declared("unlogged_caches"),
-  ];
+  const [stateless, caches] = [declared("stateless"), declared("unlogged_caches")];
   const [, oid = "", version = ""] = ofKind("database")[0] ?? [];
   const presets = new Map(
     ofKind("preset").map(([, one = ""]) => {
@@ -204,17 +183,10 @@ export function databaseFactsOf(
     noteSettingName(named, name);
   }
   const settings = new Set(named.settings);
-  const obstacles = named.command
-    ? [new MoveObstacle("backend_state", `its default for ${named.command}`)]
-    : [];
+  const obstacles = named.command ? [new MoveObstacle("backend_state", `its default for ${named.command}`)] : [];
   let sequenceReader: string | null = null;
   for (const [kind = "", name = "", text = "", extra = ""] of rows) {
-    if (
-      !/^(?:library|function|view|default of|constraint|(?:login )?trigger|policy)$/
-        .test(
-          kind,
-        )
-    ) continue;
+    if (!/^(?:library|function|view|default of|constraint|(?:login )?trigger|policy)$/.test(kind)) continue;
     const [extension = "", ...parameters] = extra.split(" ");
     const found = new HiddenState();
     const code = noteProcedure(found, text);
@@ -224,12 +196,7 @@ export function databaseFactsOf(
     if (kind === "library" || kind === "login trigger" || found.command) {
       const own = kind === "library" ? decodeRawText(name) : what;
       const cause = found.command ? `${found.command} in ${what}` : own;
-      obstacles.push(
-        new MoveObstacle(
-          "backend_state",
-          `${cause}, which pgraft.stateless does not name`,
-        ),
-      );
+      obstacles.push(new MoveObstacle("backend_state", `${cause}, which pgraft.stateless does not name`));
     }
     const isComputed = found.hasComputedName || runsArgument(code, parameters);
     if (isComputed && !isListComplete) {
@@ -246,9 +213,7 @@ export function databaseFactsOf(
     obstacles,
     sequenceReader,
     catchesErrors: ofKind("handler").length > 0,
-    unlogged: ofKind("unlogged").map((
-      [, name = "", files = "", extra = ""],
-    ) => ({
+    unlogged: ofKind("unlogged").map(([, name = "", files = "", extra = ""]) => ({
       name: decodeRawText(name),
       files: files.split(" ").map((one) => `${oid}/${one}`),
       bytes: unused.has(files) ? 0 : parseInt(extra),
@@ -267,8 +232,7 @@ export function unloggedObstacle(
   { oid, unlogged }: DatabaseMoveFacts,
   filled: readonly string[] | null,
 ): MoveObstacle | null {
-  const counts = ({ isUsable, isCache }: UnloggedRelation): boolean =>
-    isUsable && !isCache;
+  const counts = ({ isUsable, isCache }: UnloggedRelation): boolean => isUsable && !isCache;
   if (filled === null) {
     const any = unlogged.find(counts);
     return any ? new MoveObstacle("unlogged", any.name) : null;

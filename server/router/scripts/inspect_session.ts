@@ -1,15 +1,6 @@
 import { type Lsn, parseLsn } from "../../../base/mod.ts";
-import {
-  decodeRawText,
-  encodeRawMessage,
-  type RawText,
-} from "../../../pg/protocol/mod.ts";
-import {
-  type HiddenState,
-  READ_AFTER_SETTING,
-  splitSql,
-  splitStatements,
-} from "../wire/hidden_state.ts";
+import { decodeRawText, encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
+import { type HiddenState, READ_AFTER_SETTING, splitSql, splitStatements } from "../wire/hidden_state.ts";
 import {
   DATABASE_FACTS,
   databaseFactsOf,
@@ -93,8 +84,7 @@ select where pg_catalog.concat(pg_catalog.set_config('lock_timeout', '200ms', tr
   pg_catalog.set_config('standard_conforming_strings', 'on', true)) is null`);
 
 /** They change what a statement means or returns, so they must be equal even if a node's own file sets them. */
-const DECISIVE_SETTINGS =
-  `array_nulls backslash_quote bytea_output DateStyle default_tablespace
+const DECISIVE_SETTINGS = `array_nulls backslash_quote bytea_output DateStyle default_tablespace
   default_text_search_config default_transaction_deferrable default_transaction_isolation default_transaction_read_only
   extra_float_digits IntervalStyle lc_monetary lc_numeric lc_time quote_all_identifiers row_security search_path
   session_replication_role standard_conforming_strings synchronous_commit TimeZone timezone_abbreviations
@@ -142,35 +132,23 @@ function isStaleStatementError(code: string): boolean {
 /** PostgreSQL keeps the whole query that held a PREPARE, and nothing else in it may run again. */
 function prepareCommandOf(name: RawText, query: RawText): RawText | null {
   const found = splitStatements(query).filter((one) =>
-    /^\s*prepare\s+([^\s(]+)/.exec(splitSql(one).code)?.[1] ===
-      name.toLowerCase()
+    /^\s*prepare\s+([^\s(]+)/.exec(splitSql(one).code)?.[1] === name.toLowerCase()
   );
   return found.length === 1 ? found[0] ?? null : null;
 }
 
-function statementsOf(
-  rows: RawRows,
-  hasNewStyle: boolean,
-): SessionStatement[] | MoveObstacle {
+function statementsOf(rows: RawRows, hasNewStyle: boolean): SessionStatement[] | MoveObstacle {
   const statements: SessionStatement[] = [];
   for (const [kind, name = "", marked = "", extra = ""] of rows) {
     if (kind !== "sql" && kind !== "protocol" || name === OWN_STATEMENT) {
       continue;
     }
-    const text = kind === "sql"
-      ? prepareCommandOf(name, marked)
-      : marked.slice(1);
+    const text = kind === "sql" ? prepareCommandOf(name, marked) : marked.slice(1);
     const { code, strings } = splitSql(text ?? "");
     const isAltered = hasNewStyle && EQUALS_NULL.test(code) ||
-      strings.some((one) =>
-        TIMED_CONSTANT.test(one.text) ||
-        hasNewStyle && STYLED_CONSTANT.test(one.text)
-      );
+      strings.some((one) => TIMED_CONSTANT.test(one.text) || hasNewStyle && STYLED_CONSTANT.test(one.text));
     if (marked === "" || text === null || isAltered) {
-      return new MoveObstacle(
-        "prepared_statement",
-        marked && decodeRawText(name),
-      );
+      return new MoveObstacle("prepared_statement", marked && decodeRawText(name));
     }
     const types = extra === "" ? [] : extra.split(" ").map(Number);
     statements.push({ kind, name, text, types });
@@ -190,9 +168,7 @@ function obstacleOf(
   const [, reason] = rows.find(([kind]) => kind === "obstacle") ?? [];
   if (reason) return new MoveObstacle(reason as MoveObstacle["reason"]);
   if (facts.obstacles[0]) return facts.obstacles[0];
-  return notes?.hasComputedName && !facts.isListComplete
-    ? new MoveObstacle("computed_setting")
-    : null;
+  return notes?.hasComputedName && !facts.isListComplete ? new MoveObstacle("computed_setting") : null;
 }
 
 /** Asks an idle session what it has set up. It is unchanged afterwards. */
@@ -223,17 +199,10 @@ export function* inspectSession(
     facts = shared.facts = databaseFactsOf([...answer.rows, ...more]);
   }
   const names = [
-    ...new Set([
-      MOVE_SETTING,
-      READ_AFTER_SETTING,
-      ...facts.settings,
-      ...notes?.settings ?? [],
-      ...inspection.names,
-    ]),
+    ...new Set([MOVE_SETTING, READ_AFTER_SETTING, ...facts.settings, ...notes?.settings ?? [], ...inspection.names]),
   ].join(",");
   const state = yield* request(encodeStatement(STATE, [names]));
-  const [, version, position = ""] =
-    state.rows.find(([kind]) => kind === "position") ?? [];
+  const [, version, position = ""] = state.rows.find(([kind]) => kind === "position") ?? [];
   const lsn = parseLsn(position);
   if (state.error || lsn === null) return unreadable(state);
   if (isCached && version !== facts.version) {
@@ -243,22 +212,17 @@ export function* inspectSession(
     return found;
   }
   const settings = sessionSettingsOf(state.rows);
-  const statements = obstacleOf(state, facts, settings, notes) ??
-    statementsOf(state.rows, hasNewStyle);
+  const statements = obstacleOf(state, facts, settings, notes) ?? statementsOf(state.rows, hasNewStyle);
   if (statements instanceof MoveObstacle) return statements;
   if (facts.sequenceReader !== null && facts.catchesErrors) {
-    const { error } = yield* request(
-      encodeStatement("select pg_catalog.lastval()"),
-    );
+    const { error } = yield* request(encodeStatement("select pg_catalog.lastval()"));
     if (error?.code !== NOT_YET_DEFINED) {
       return new MoveObstacle("sequence_value", facts.sequenceReader);
     }
   }
   // This fails where a table has changed, and a new server would return other columns than the client expects.
   for (let at = 0; at < statements.length; at++) {
-    const describe = statements.slice(at).map(({ name }) =>
-      encodeRawMessage("D", `S${name}\0`)
-    );
+    const describe = statements.slice(at).map(({ name }) => encodeRawMessage("D", `S${name}\0`));
     const answer = yield* request(LIMITS + describe.join(""));
     if (answer.error === null) break;
     const stale = statements[at += answer.descriptions];
@@ -282,9 +246,7 @@ interface SessionSettings {
 }
 
 /** Reads the rows of {@linkcode SESSION_SETTINGS}, and skips all others. */
-function sessionSettingsOf(
-  rows: RawRows,
-): SessionSettings {
+function sessionSettingsOf(rows: RawRows): SessionSettings {
   const own: [RawText, RawText][] = [];
   const custom = new Map<RawText, [RawText, RawText]>();
   const defaults = new Map<RawText, RawText>();
@@ -292,9 +254,7 @@ function sessionSettingsOf(
   for (const [kind, name = "", value = "", extra = ""] of rows) {
     if (OF_TRANSACTION.test(name)) continue;
     // An empty setting differs from a missing one, which is null.
-    if (
-      kind === "setting" || kind === "custom" && (value !== extra || !value)
-    ) {
+    if (kind === "setting" || kind === "custom" && (value !== extra || !value)) {
       own.push([name, value]);
     }
     if (kind === "custom") custom.set(name, [value, extra]);
@@ -305,35 +265,25 @@ function sessionSettingsOf(
       defaults.set(name, value);
     }
   }
-  const rank = ([name]: [RawText, RawText]): number =>
-    name === SET_FIRST ? -2 : SET_LAST.indexOf(name);
+  const rank = ([name]: [RawText, RawText]): number => name === SET_FIRST ? -2 : SET_LAST.indexOf(name);
   own.sort((one, other) => rank(one) - rank(other));
   return { own, custom, defaults, ofLibraries };
 }
 
 /** Returns the names of the settings in which a rebuilt session differs from the former one. */
-function differingSettings(
-  former: SessionSettings,
-  rebuilt: SessionSettings,
-): RawText[] {
+function differingSettings(former: SessionSettings, rebuilt: SessionSettings): RawText[] {
   return (["custom", "defaults"] as const).flatMap((kind) =>
-    [...new Set([...former[kind].keys(), ...rebuilt[kind].keys()])].filter((
-      name,
-    ) =>
+    [...new Set([...former[kind].keys(), ...rebuilt[kind].keys()])].filter((name) =>
       !former.ofLibraries.has(name) && !rebuilt.ofLibraries.has(name) &&
-      JSON.stringify(former[kind].get(name)) !==
-        JSON.stringify(rebuilt[kind].get(name))
+      JSON.stringify(former[kind].get(name)) !== JSON.stringify(rebuilt[kind].get(name))
     )
   );
 }
 
 /** A stale statement keeps its name, which the client may still deallocate, and fails whenever it is executed. */
 function encodePrepare({ kind, name, text, types }: SessionStatement): RawText {
-  const standIn =
-    `select '${STALE_STATEMENT}'::pg_catalog.text::pg_catalog.int4`;
-  const message = kind === "sql"
-    ? encodeStatement(text)
-    : encodeParse(name, kind === "stale" ? standIn : text, types);
+  const standIn = `select '${STALE_STATEMENT}'::pg_catalog.text::pg_catalog.int4`;
+  const message = kind === "sql" ? encodeStatement(text) : encodeParse(name, kind === "stale" ? standIn : text, types);
   return message + SYNC_MESSAGE + (kind === "sql" ? CLOSE_OWN_STATEMENT : "");
 }
 
@@ -380,9 +330,6 @@ export function* rebuildSession(
     const { error } = yield* receiveAnswer(server);
     if (error) throw error;
   }
-  const others = differingSettings(settings, sessionSettingsOf(rebuilt.rows))
-    .filter((name) => name !== exempt);
-  return others.length === 0
-    ? null
-    : new MoveObstacle("defaults", decodeRawText(others.join(", ")));
+  const others = differingSettings(settings, sessionSettingsOf(rebuilt.rows)).filter((name) => name !== exempt);
+  return others.length === 0 ? null : new MoveObstacle("defaults", decodeRawText(others.join(", ")));
 }

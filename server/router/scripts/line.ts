@@ -34,43 +34,26 @@ export class ServerRefusal extends Error {
 
   /** `body` is that of the ErrorResponse. */
   constructor(readonly body: RawText) {
-    const field = (letter: string): string =>
-      body.split("\0").find((one) => one.startsWith(letter))?.slice(1) ?? "";
+    const field = (letter: string): string => body.split("\0").find((one) => one.startsWith(letter))?.slice(1) ?? "";
     super(field("M"));
     this.code = field("C");
   }
 }
 
-export function encodeParse(
-  name: RawText,
-  text: RawText,
-  types: readonly number[] = [],
-): RawText {
+export function encodeParse(name: RawText, text: RawText, types: readonly number[] = []): RawText {
   const oids = types.map((oid) => rawInteger(oid)).join("");
-  return encodeRawMessage(
-    "P",
-    `${name}\0${text}\0${rawInteger(types.length, 2)}${oids}`,
-  );
+  return encodeRawMessage("P", `${name}\0${text}\0${rawInteger(types.length, 2)}${oids}`);
 }
 
 /** Encodes a statement of the router's own. Unlike a simple query, it can't be more than one statement. */
-export function encodeStatement(
-  text: RawText,
-  parameters: readonly RawText[] = [],
-): RawText {
+export function encodeStatement(text: RawText, parameters: readonly RawText[] = []): RawText {
   return encodeParse(OWN_STATEMENT, text) +
-    encodeRawMessage(
-      "B",
-      `\0${OWN_STATEMENT}\0\0\0${encodeValues(parameters)}\0\0`,
-    ) +
+    encodeRawMessage("B", `\0${OWN_STATEMENT}\0\0\0${encodeValues(parameters)}\0\0`) +
     encodeRawMessage("E", "\0\0\0\0\0") + CLOSE_OWN_STATEMENT;
 }
 
 /** Removes the router's statement. An error skips the rest of a request, so this also goes into one of its own. */
-export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage(
-  "C",
-  `S${OWN_STATEMENT}\0`,
-);
+export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage("C", `S${OWN_STATEMENT}\0`);
 
 /** A null value is an empty text. */
 export type RawRows = readonly (readonly RawText[])[];
@@ -84,9 +67,7 @@ export interface ServerAnswer {
 }
 
 /** Reads up to the next ReadyForQuery. */
-export function* receiveAnswer(
-  server: ScriptLine,
-): RouterScript<ServerAnswer> {
+export function* receiveAnswer(server: ScriptLine): RouterScript<ServerAnswer> {
   const rows: RawText[][] = [];
   let error: ServerRefusal | null = null;
   for (let descriptions = 0;;) {
@@ -118,8 +99,7 @@ const MOVE_OBSTACLES = {
   advisory_lock: "holds an advisory lock",
   listener: "listens for notifications, and could miss some",
   unlogged: "could use an unlogged relation that the change empties",
-  computed_setting:
-    "may have set a setting by a computed name, while pgraft.session_settings_complete is off",
+  computed_setting: "may have set a setting by a computed name, while pgraft.session_settings_complete is off",
   backend_state: "may have state in its backend that can't be read",
   sequence_value: "has used a sequence whose currval() a function may read",
   prepared_statement: "has a prepared statement that can't be prepared again",

@@ -22,22 +22,13 @@ import {
   serverFinalOf,
   serverFirstOf,
 } from "../../../pg/protocol/mod.ts";
-import {
-  MoveRefusal,
-  type RouterScript,
-  type ScriptLine,
-  ServerRefusal,
-} from "./line.ts";
+import { MoveRefusal, type RouterScript, type ScriptLine, ServerRefusal } from "./line.ts";
 
 /** The start of a client's first SCRAM message if it uses channel binding. */
 const BINDING_HEADER = "p=tls-server-end-point,,";
 
 /** A client's answer to a challenge, which only somebody who knows the password can give. */
-export type PasswordProof = ScramProof | {
-  readonly kind: "md5";
-  readonly salt: RawText;
-  readonly message: RawText;
-};
+export type PasswordProof = ScramProof | { readonly kind: "md5"; readonly salt: RawText; readonly message: RawText };
 
 /** What a client has shown at its login. The router has nothing else with which to log in for it again. */
 export type SessionCredential =
@@ -47,9 +38,7 @@ export type SessionCredential =
   | { readonly kind: "none" | "other" };
 
 /** Finds the stored password of the session's role, if the proof is one of that password. */
-type FindVerifier = (
-  proof: PasswordProof,
-) => RouterScript<string | null>;
+type FindVerifier = (proof: PasswordProof) => RouterScript<string | null>;
 
 /** Reads the credential from the bodies of the server's and the client's messages in a relayed login. */
 export function credentialOf(
@@ -75,8 +64,7 @@ export function credentialOf(
 export function isProofOf(proof: PasswordProof, verifier: string): boolean {
   return proof.kind === "scram"
     ? recoverClientKey(proof, parseScramVerifier(verifier)) !== null
-    : verifier.startsWith("md5") &&
-      md5Response(verifier, proof.salt) === proof.message;
+    : verifier.startsWith("md5") && md5Response(verifier, proof.salt) === proof.message;
 }
 
 function md5Response(verifier: string, salt: RawText): RawText {
@@ -107,13 +95,8 @@ export function* logInAgain(
     if (type !== "R") continue;
     const code = rawIntegerAt(body);
     // Only SCRAM shows that this is the server which the client has logged in to.
-    if (
-      code === AUTHENTICATION_CODE.ok &&
-      (isProven || credential.kind !== "scram")
-    ) continue;
-    if (
-      code === AUTHENTICATION_CODE.password && credential.kind === "password"
-    ) {
+    if (code === AUTHENTICATION_CODE.ok && (isProven || credential.kind !== "scram")) continue;
+    if (code === AUTHENTICATION_CODE.password && credential.kind === "password") {
       yield* sendResponse(server, credential.message);
     } else if (code === AUTHENTICATION_CODE.md5 && credential.kind === "md5") {
       const verifier = yield* findVerifier(credential);
@@ -122,25 +105,15 @@ export function* logInAgain(
         throw new MoveRefusal("the role's password has changed");
       }
       yield* sendResponse(server, md5Response(verifier, body.slice(4)));
-    } else if (
-      code === AUTHENTICATION_CODE.sasl && credential.kind === "scram"
-    ) {
-      yield* finishScramLogin(
-        server,
-        yield* beginScramLogin(server, body),
-        credential,
-        findVerifier,
-      );
-    } else {throw new MoveRefusal(
-        "the server now asks for another method of authentication",
-      );}
+    } else if (code === AUTHENTICATION_CODE.sasl && credential.kind === "scram") {
+      yield* finishScramLogin(server, yield* beginScramLogin(server, body), credential, findVerifier);
+    } else throw new MoveRefusal("the server now asks for another method of authentication");
     isProven = true;
   }
 }
 
 export function isScramRequest({ type, body }: RawMessage): boolean {
-  return type === "R" && rawIntegerAt(body) === AUTHENTICATION_CODE.sasl &&
-    body.includes(`${SCRAM.plain}\0`);
+  return type === "R" && rawIntegerAt(body) === AUTHENTICATION_CODE.sasl && body.includes(`${SCRAM.plain}\0`);
 }
 
 /**
@@ -164,14 +137,10 @@ export function* relayScram(
   }
   const ownHash = client.certificateHash();
   const mechanisms = `${ownHash ? `${SCRAM.plus}\0` : ""}${SCRAM.plain}\0\0`;
-  const { mechanism, header, bare } = parseClientFirst(
-    yield* askClient(encodeAuthentication("sasl", mechanisms)),
-  );
-  const isBound = mechanism === SCRAM.plus && header === BINDING_HEADER &&
-    ownHash;
+  const { mechanism, header, bare } = parseClientFirst(yield* askClient(encodeAuthentication("sasl", mechanisms)));
+  const isBound = mechanism === SCRAM.plus && header === BINDING_HEADER && ownHash;
   // With `y` a client says that it was offered no channel binding. If it was, somebody has removed the offer.
-  const isUnbound = mechanism === SCRAM.plain &&
-    (header === "n,," || header === "y,," && !ownHash);
+  const isUnbound = mechanism === SCRAM.plain && (header === "n,," || header === "y,," && !ownHash);
   if (!isBound && !isUnbound) {
     throw new Error("SCRAM channel binding negotiation error");
   }
@@ -181,20 +150,12 @@ export function* relayScram(
     scramAttribute(exchange.serverFirst, "s"),
     scramAttribute(exchange.serverFirst, "i"),
   );
-  const final = yield* askClient(
-    encodeAuthentication("saslContinue", serverFirst),
-  );
-  const mismatch = scramMismatch(
-    serverFirst,
-    final,
-    isBound ? header + ownHash : header,
-  );
+  const final = yield* askClient(encodeAuthentication("saslContinue", serverFirst));
+  const mismatch = scramMismatch(serverFirst, final, isBound ? header + ownHash : header);
   if (mismatch) throw new Error(mismatch);
   const proof = scramProofOf(bare, serverFirst, final);
   const keys = yield* finishScramLogin(server, exchange, proof, findVerifier);
-  yield* client.send(
-    encodeAuthentication("saslFinal", serverFinalOf(proof, keys)),
-  );
+  yield* client.send(encodeAuthentication("saslFinal", serverFinalOf(proof, keys)));
   return proof;
 }
 
@@ -206,28 +167,15 @@ interface ScramLogin {
   readonly binding: RawText;
 }
 
-function* beginScramLogin(
-  server: ScriptLine,
-  offer: RawText,
-): RouterScript<ScramLogin> {
+function* beginScramLogin(server: ScriptLine, offer: RawText): RouterScript<ScramLogin> {
   const hash = server.certificateHash();
   if (hash !== null && !(hash && offer.includes(SCRAM.plus))) {
-    throw new Error(
-      "the server offers no channel binding; somebody may be between it and the router",
-    );
+    throw new Error("the server offers no channel binding; somebody may be between it and the router");
   }
-  const [mechanism, header] = hash
-    ? [SCRAM.plus, BINDING_HEADER]
-    : [SCRAM.plain, "n,,"];
+  const [mechanism, header] = hash ? [SCRAM.plus, BINDING_HEADER] : [SCRAM.plain, "n,,"];
   const bare = `n=,r=${createScramNonce()}`;
-  const first = `${mechanism}\0${
-    rawInteger(header.length + bare.length)
-  }${header}${bare}`;
-  const serverFirst = yield* askServer(
-    server,
-    first,
-    AUTHENTICATION_CODE.saslContinue,
-  );
+  const first = `${mechanism}\0${rawInteger(header.length + bare.length)}${header}${bare}`;
+  const serverFirst = yield* askServer(server, first, AUTHENTICATION_CODE.saslContinue);
   return { bare, serverFirst, binding: header + (hash ?? "") };
 }
 
@@ -241,23 +189,12 @@ function* finishScramLogin(
   const keys = parseScramVerifier(yield* findVerifier(proof));
   const clientKey = recoverClientKey(proof, keys);
   const final = clientFinalOf(bare, serverFirst, binding, clientKey);
-  const serverFinal = yield* askServer(
-    server,
-    final,
-    AUTHENTICATION_CODE.saslFinal,
-  );
-  if (
-    clientKey &&
-    serverFinal === serverFinalOf(scramProofOf(bare, serverFirst, final), keys)
-  ) return keys;
+  const serverFinal = yield* askServer(server, final, AUTHENTICATION_CODE.saslFinal);
+  if (clientKey && serverFinal === serverFinalOf(scramProofOf(bare, serverFirst, final), keys)) return keys;
   throw new Error("the server does not know the role's password");
 }
 
-function* askServer(
-  server: ScriptLine,
-  response: RawText,
-  expectedCode: number,
-): RouterScript<RawText> {
+function* askServer(server: ScriptLine, response: RawText, expectedCode: number): RouterScript<RawText> {
   yield* sendResponse(server, response);
   const { type, body } = yield* server.receive();
   if (type === "E") throw new ServerRefusal(body);

@@ -18,20 +18,15 @@ const SET_CONFIG = /\bset_config(?:_by_name)?\s*\(/g;
 /** The start of a dynamic SET, which breaks off before its name is complete. */
 const DYNAMIC_SET = /^\s*set(?:\s+(?:session\s+)?[\w."]*)?(?:%|$)/;
 const CAST = String.raw`(?:\s*::[\w\s.]+)?`;
-const NAME_ARGUMENT = new RegExp(
-  String.raw`^(?:'([\w$.\x80-\xff]*)'|\$(\d+))${CAST}$`,
-);
-const LOCAL_ARGUMENT = new RegExp(
-  String.raw`^(?:true|'(?:t|true|on|y|yes|1)'|\$(\d+))${CAST}$`,
-);
+const NAME_ARGUMENT = new RegExp(String.raw`^(?:'([\w$.\x80-\xff]*)'|\$(\d+))${CAST}$`);
+const LOCAL_ARGUMENT = new RegExp(String.raw`^(?:true|'(?:t|true|on|y|yes|1)'|\$(\d+))${CAST}$`);
 /** An escape may hide any word. */
 const BACKSLASH = "\\".charCodeAt(0);
 const DOT = ".".charCodeAt(0);
 /** A part of each word that {@linkcode noteStatement} looks for, by its hash. */
 const WINDOWS = new Int32Array(1024);
 const NAME = /^[\w$.\x80-\xff]{0,200}$/;
-const ESCAPE =
-  /\\(?:[0-7]{1,3}|x[\da-f]{1,2}|u[\da-f]{4}|U[\da-f]{8}|[^])|''/gi;
+const ESCAPE = /\\(?:[0-7]{1,3}|x[\da-f]{1,2}|u[\da-f]{4}|U[\da-f]{8}|[^])|''/gi;
 const UNICODE_ESCAPE = /\\(?:\+[\da-f]{6}|[\da-f]{4})|''/gi;
 /** Between two parts of one string constant. */
 const CONTINUATION = /[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:\s|--[^\n\r]*[\n\r])*'/y;
@@ -39,8 +34,7 @@ const CONTINUATION = /[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:\s|--[^\n\r]*[\n\r])*'/y;
 export const READ_AFTER_SETTING = "pgraft.read_after";
 const MAX_BOUND_STATEMENTS = 64;
 /** They change how a statement is read, and PostgreSQL does not tell the client of a change. */
-const UNREPORTED_STYLE =
-  /\b(?:timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary)\b/;
+const UNREPORTED_STYLE = /\b(?:timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary)\b/;
 
 /** A call of `set_config` that depends on a statement's parameters, which are given by their numbers. */
 interface BoundSetConfig {
@@ -75,8 +69,7 @@ export class HiddenState {
 }
 
 const SET = new RegExp(
-  String
-    .raw`\b(?:re)?set\s{1,99}(?:(?:session|local)\s{1,99})?(${WORD}(?:\s{0,99}\.\s{0,99}${WORD}){1,8})`,
+  String.raw`\b(?:re)?set\s{1,99}(?:(?:session|local)\s{1,99})?(${WORD}(?:\s{0,99}\.\s{0,99}${WORD}){1,8})`,
   "g",
 );
 
@@ -128,8 +121,7 @@ function noteCode(state: HiddenState, code: string): BoundSetConfig[] {
   if (called) state.command = `${called}()`;
   if (/\buescape\b|\bu&/.test(code)) state.hasComputedName = true;
   // Without a number or a parameter, the process IDs come from the server, and so are its own.
-  state.cancelsByPid ||= /\bpg_(?:cancel|terminate)_backend\s*\(/.test(code) &&
-    /\b\d/.test(code);
+  state.cancelsByPid ||= /\bpg_(?:cancel|terminate)_backend\s*\(/.test(code) && /\b\d/.test(code);
   const bound: BoundSetConfig[] = [];
   for (const { index, 0: { length } } of code.matchAll(SET_CONFIG)) {
     const [first = "", , third = ""] = argumentsAt(code, index + length);
@@ -152,29 +144,20 @@ export function noteUnsplitSql(state: HiddenState, text: RawText): void {
   const bound = noteCode(state, code.replaceAll("''", "'"));
   const [, called, load] = COMMAND_WORD.exec(lower) ?? [];
   if (called || load) state.command = load ? "LOAD" : `${called}()`;
-  state.hasComputedName ||= bound.length > 0 ||
-    /\bset_config"?\s*(?:\/\*|--)/.test(lower);
+  state.hasComputedName ||= bound.length > 0 || /\bset_config"?\s*(?:\/\*|--)/.test(lower);
 }
 
-function noteStrings(
-  state: HiddenState,
-  { code, strings }: SplitSql,
-  depth: number,
-): void {
+function noteStrings(state: HiddenState, { code, strings }: SplitSql, depth: number): void {
   const isExecuted = /\bexecute\b/.test(code);
   const isEdited = /\b(?:\w*replace|overlay|translate)\s*\(/.test(code);
-  const hasUpdate = strings.some(({ text }) =>
-    /\b(?:update|alter)\b/i.test(text)
-  );
+  const hasUpdate = strings.some(({ text }) => /\b(?:update|alter)\b/i.test(text));
   for (const { at, text } of strings) {
     const [head = "", ...rest] = lowerAscii(text).split(";");
     // After an operator or a comma, a string may continue such a statement.
-    const isContinued = hasUpdate &&
-      /(?:\|\||,)\s*$/.test(code.slice(Math.max(0, at - 99), at));
+    const isContinued = hasUpdate && /(?:\|\||,)\s*$/.test(code.slice(Math.max(0, at - 99), at));
     state.hasComputedName ||= isExecuted &&
       (isContinued ? rest : [head, ...rest]).some((one) =>
-        DYNAMIC_SET.test(one) ||
-        isEdited && /^\s*set\s|\bset_config\b/.test(one)
+        DYNAMIC_SET.test(one) || isEdited && /^\s*set\s|\bset_config\b/.test(one)
       );
     if (depth < MAX_DEPTH) noteProcedure(state, text, depth + 1);
     else noteUnsplitSql(state, text);
@@ -182,11 +165,7 @@ function noteStrings(
 }
 
 /** Notes the body of a function or another definition. Returns its code. */
-export function noteProcedure(
-  state: HiddenState,
-  text: RawText,
-  depth = 1,
-): string {
+export function noteProcedure(state: HiddenState, text: RawText, depth = 1): string {
   const split = splitSql(text);
   const { code } = split;
   if (split.isAmbiguous) noteUnsplitSql(state, text);
@@ -232,21 +211,14 @@ for (
 }
 
 /** Whether {@linkcode noteStatement} could find anything. Every statement passes here, so it builds no string. */
-export function mayChangeHiddenState(
-  bytes: Uint8Array,
-  from: number,
-  to: number,
-): boolean {
+export function mayChangeHiddenState(bytes: Uint8Array, from: number, to: number): boolean {
   let hasSet = false;
   let window = 0;
   for (let at = from; at < to; at++) {
     const byte = bytes[at] ?? 0;
     window = window << 8 | byte | 32;
     hasSet ||= (window & 0xffffff) === SET_WORD;
-    if (
-      hasSet && byte === DOT || byte === BACKSLASH ||
-      WINDOWS[slotOf(window)] === window
-    ) {
+    if (hasSet && byte === DOT || byte === BACKSLASH || WINDOWS[slotOf(window)] === window) {
       return true;
     }
   }
@@ -308,11 +280,7 @@ function unescape(escape: string, radix: number): string {
 }
 
 /** Reads what is quoted, with its continuations on later lines. `raw` still has its escapes. */
-function quotedAt(
-  text: RawText,
-  from: number,
-  opening: string,
-): { raw: RawText; end: number } {
+function quotedAt(text: RawText, from: number, opening: string): { raw: RawText; end: number } {
   if (opening.startsWith("$")) {
     const at = text.indexOf(opening, from);
     return at < 0
@@ -335,9 +303,7 @@ function contentOf(raw: RawText, opening: string): RawText {
   if (opening.includes("&")) {
     return raw.replaceAll(UNICODE_ESCAPE, (one) => unescape(one, 16));
   }
-  return opening.length === 2
-    ? raw.replaceAll(ESCAPE, (one) => unescape(one, 8))
-    : raw.replaceAll("''", "'");
+  return opening.length === 2 ? raw.replaceAll(ESCAPE, (one) => unescape(one, 8)) : raw.replaceAll("''", "'");
 }
 
 /** Separates code from comments and strings, as PostgreSQL's scanner does. */
@@ -364,8 +330,7 @@ export function splitSql(text: RawText): SplitSql {
       const isString = !token.endsWith('"');
       if (isString) strings.push({ at: code.length, text: content });
       // In some client encodings, the second byte of a character may look like a backslash.
-      isAmbiguous ||= token === "'" && /\\(?:'|$)/.test(raw) ||
-        /^e'$/i.test(token) && /[\x80-\xff]\\/.test(raw);
+      isAmbiguous ||= token === "'" && /\\(?:'|$)/.test(raw) || /^e'$/i.test(token) && /[\x80-\xff]\\/.test(raw);
       code += isString ? `'${name}'` : ` ${name} `;
       copied = end;
     }
@@ -399,16 +364,11 @@ export function setsStyle(code: string): boolean {
  * @param name Its name in a Parse message; null in a simple query.
  * @returns Its code, in lower case and without comments and strings.
  */
-export function noteWholeStatement(
-  notes: HiddenState,
-  name: RawText | null,
-  text: RawText,
-): string {
+export function noteWholeStatement(notes: HiddenState, name: RawText | null, text: RawText): string {
   const { code, bound } = noteStatement(notes, text);
   if (bound.length > 0) {
     // The arguments of an EXECUTE are not read.
-    const isRead = name !== null && !/^\s*prepare\b/.test(code) &&
-      notes.bound.size < MAX_BOUND_STATEMENTS;
+    const isRead = name !== null && !/^\s*prepare\b/.test(code) && notes.bound.size < MAX_BOUND_STATEMENTS;
     if (isRead) notes.bound.set(name, bound);
     else notes.hasComputedName = true;
   }

@@ -4,11 +4,7 @@
  *
  * @module
  */
-import {
-  rawIntegerAt,
-  type RawText,
-  rawTextOf,
-} from "../../../pg/protocol/mod.ts";
+import { rawIntegerAt, type RawText, rawTextOf } from "../../../pg/protocol/mod.ts";
 import {
   HiddenState,
   mayChangeHiddenState,
@@ -39,12 +35,7 @@ const CANCELLED_WAIT = new TextEncoder().encode("RSyncRepWaitForLSN");
 /** How much of a message is buffered. The warning of interest names its routine well within this. */
 const MAX_KEPT_BYTES = 4096;
 /** The parameters by which a constant in a statement is read when that is prepared. */
-const CONSTANT_STYLES = [
-  "DateStyle",
-  "IntervalStyle",
-  "TimeZone",
-  "standard_conforming_strings",
-];
+const CONSTANT_STYLES = ["DateStyle", "IntervalStyle", "TimeZone", "standard_conforming_strings"];
 /** A server reports about fifteen. */
 const MAX_PARAMETERS = 100;
 
@@ -121,10 +112,7 @@ export class MessageFraming {
       const taken = Math.min(this.left, bytes.length - at);
       at += taken;
       this.left -= taken;
-      if (
-        this.isBetweenMessages &&
-        [QUERY, FUNCTION_CALL, SYNC].includes(this.type)
-      ) return at;
+      if (this.isBetweenMessages && [QUERY, FUNCTION_CALL, SYNC].includes(this.type)) return at;
     }
     return null;
   }
@@ -187,19 +175,14 @@ export class BackendParser {
       const kept = this.#kept;
       if (kept !== null && taken > 0) {
         const offset = Math.min(framing.length - 4 - framing.left, kept.length);
-        kept.set(
-          bytes.subarray(at, at + Math.min(taken, kept.length - offset)),
-          offset,
-        );
+        kept.set(bytes.subarray(at, at + Math.min(taken, kept.length - offset)), offset);
       }
       if (framing.type === READY && taken > 0) {
         this.isInTransaction = bytes[at] !== IDLE;
       }
       framing.left -= taken;
       at += taken;
-      if (
-        framing.left === 0 && kept !== null && !this.#end(framing.type, kept)
-      ) return start;
+      if (framing.left === 0 && kept !== null && !this.#end(framing.type, kept)) return start;
     }
     return size;
   }
@@ -211,11 +194,9 @@ export class BackendParser {
       this.isCopying = false;
       if (type === COMPLETE) this.copyCount += 1;
     }
-    const isKept = type === NOTICE || type === PARAMETER ||
-      (type === KEY_DATA && this.pid === 0) ||
+    const isKept = type === NOTICE || type === PARAMETER || (type === KEY_DATA && this.pid === 0) ||
       (type === ERROR && this.readyCount === 0) ||
-      (type === AUTHENTICATION && this.challenges !== null &&
-        this.challenges.length <= MAX_LOGIN_MESSAGES);
+      (type === AUTHENTICATION && this.challenges !== null && this.challenges.length <= MAX_LOGIN_MESSAGES);
     this.#kept = isKept ? new Uint8Array(Math.min(size, MAX_KEPT_BYTES)) : null;
   }
 
@@ -235,25 +216,18 @@ export class BackendParser {
     const [name, value] = splitParameter(body);
     const known = this.parameters.get(name);
     if (known === undefined && this.parameters.size >= MAX_PARAMETERS) return;
-    this.hasNewStyle ||= known !== undefined && known !== value &&
-      CONSTANT_STYLES.includes(name);
+    this.hasNewStyle ||= known !== undefined && known !== value && CONSTANT_STYLES.includes(name);
     this.parameters.set(name, value);
   }
 }
 
 /** Reads only as much as would be buffered, so that the result does not depend on how the bytes arrive. */
-function isCancelledWaitNotice(
-  bytes: Uint8Array,
-  from: number,
-  to: number,
-): boolean {
+function isCancelledWaitNotice(bytes: Uint8Array, from: number, to: number): boolean {
   const last = Math.min(to, from + MAX_KEPT_BYTES);
   let start = from;
   for (let end = from; end <= last; end++) {
     if (end < last && bytes[end] !== 0) continue;
-    if (
-      end - start === CANCELLED_WAIT.length && isCancelledWaitAt(bytes, start)
-    ) return true;
+    if (end - start === CANCELLED_WAIT.length && isCancelledWaitAt(bytes, start)) return true;
     start = end + 1;
   }
   return false;
@@ -324,14 +298,13 @@ export class FrontendParser {
 
   /** Whether the client has sent only whole requests, so that the server needs nothing more to answer them all. */
   hasSentWholeRequests(server: BackendParser): boolean {
-    return this.framing.isBetweenMessages && !this.isUnsynced &&
-      !server.isCopying && server.readyCount > 0;
+    return this.framing.isBetweenMessages && !this.isUnsynced && !server.isCopying && server.readyCount > 0;
   }
 
   /** Whether the server has answered everything, and no transaction is open. */
   isIdle(server: BackendParser): boolean {
-    return this.requestCount === server.readyCount && !server.isInTransaction &&
-      this.hasSentWholeRequests(server) && server.framing.isBetweenMessages;
+    return this.requestCount === server.readyCount && !server.isInTransaction && this.hasSentWholeRequests(server) &&
+      server.framing.isBetweenMessages;
   }
 
   #count(type: number): void {
@@ -343,9 +316,7 @@ export class FrontendParser {
         if (type === QUERY) this.unnamedSize = 0;
         return;
       case SYNC:
-        if (
-          this.notes && this.#hasStyleInRequest && this.#preparedInRequest > 0
-        ) this.notes.hasHiddenStyle = true;
+        if (this.notes && this.#hasStyleInRequest && this.#preparedInRequest > 0) this.notes.hasHiddenStyle = true;
         this.#hasStyleInRequest = this.isUnsynced = false;
         this.#preparedInRequest = 0;
         this.requestCount += 1;
@@ -374,9 +345,7 @@ export class FrontendParser {
     if (type === PASSWORD && responses !== null) {
       if (responses.length > MAX_LOGIN_MESSAGES) return;
       const former = offset === 0 ? "" : responses.pop();
-      responses.push(
-        length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to),
-      );
+      responses.push(length > MAX_RESPONSE_BYTES ? "" : former + rawTextOf(bytes, from, to));
     }
     if (type === PARSE) this.#keepUnnamed(bytes, from, to, offset);
     if (type === QUERY || type === PARSE) this.#readStatement(bytes, from, to);
@@ -386,9 +355,7 @@ export class FrontendParser {
     }
     if (type !== FUNCTION_CALL) return;
     const called = rawTextOf(bytes, from, Math.min(to, from + 4));
-    if (
-      called.length < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(called))
-    ) {
+    if (called.length < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(called))) {
       (this.notes ??= new HiddenState()).command = "a fast-path call";
     }
   }
@@ -410,9 +377,7 @@ export class FrontendParser {
       return;
     }
     const [first = "", second = ""] = text.split("\0", 2);
-    const code = type === PARSE
-      ? noteWholeStatement(notes, first, second)
-      : noteWholeStatement(notes, null, first);
+    const code = type === PARSE ? noteWholeStatement(notes, first, second) : noteWholeStatement(notes, null, first);
     const isPrepare = /\bprepare\b/.test(code);
     this.hasPrepared ||= isPrepare;
     if (type === QUERY) notes.hasHiddenStyle ||= isPrepare && setsStyle(code);
@@ -422,12 +387,7 @@ export class FrontendParser {
     } else if (isPrepare) this.#preparedInRequest += 1;
   }
 
-  #keepUnnamed(
-    bytes: Uint8Array,
-    from: number,
-    to: number,
-    offset: number,
-  ): void {
+  #keepUnnamed(bytes: Uint8Array, from: number, to: number, offset: number): void {
     if (offset === 0) this.#isInUnnamed = bytes[from] === 0;
     if (!this.#isInUnnamed) {
       if (offset === 0) this.#preparedInRequest += 1;

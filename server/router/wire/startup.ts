@@ -50,10 +50,7 @@ export interface CancelRequest {
 
 /** Reads the body of BackendKeyData, or the same part of a CancelRequest. */
 export function cancelKeyOf(body: RawText): CancelRequest {
-  return {
-    pid: rawIntegerAt(body),
-    key: bytesOfRawText(body.slice(4)).toHex(),
-  };
+  return { pid: rawIntegerAt(body), key: bytesOfRawText(body.slice(4)).toHex() };
 }
 
 export type FirstPacket =
@@ -86,9 +83,7 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   switch (code) {
     case SSL_REQUEST:
     case GSS_REQUEST:
-      return size === 8
-        ? { kind: "encryption", isTls: code === SSL_REQUEST }
-        : bad("invalid request length");
+      return size === 8 ? { kind: "encryption", isTls: code === SSL_REQUEST } : bad("invalid request length");
     case CANCEL_REQUEST:
       if (size < MIN_CANCEL_BYTES || size > MAX_CANCEL_BYTES) {
         return bad("invalid request length");
@@ -121,34 +116,24 @@ export function readLogin(packet: Uint8Array): StartupParameters | null {
     // The name or the value lacks its terminator.
     if (next === undefined) return null;
     // If a parameter repeats, its last value counts.
-    parameters.set(
-      name,
-      decodeRawText(
-        name === "options" ? value : value.slice(0, MAX_NAME_BYTES),
-      ),
-    );
+    parameters.set(name, decodeRawText(name === "options" ? value : value.slice(0, MAX_NAME_BYTES)));
   }
   const user = parameters.get("user") ?? "";
   const replication = (parameters.get("replication") ?? "off").toLowerCase();
-  const isPhysical = replication !== "database" &&
-    !["0", "no", "n", "off", "of", ""].includes(replication) &&
+  const isPhysical = replication !== "database" && !["0", "no", "n", "off", "of", ""].includes(replication) &&
     !"false".startsWith(replication);
   return {
     user,
     database: parameters.get("database") || user,
     isPhysical,
     isReplication: isPhysical || replication === "database",
-    readAfter: parameters.get(READ_AFTER_SETTING) ??
-      READ_AFTER_OPTION.exec(parameters.get("options") ?? "")?.[1] ?? null,
+    readAfter: parameters.get(READ_AFTER_SETTING) ?? READ_AFTER_OPTION.exec(parameters.get("options") ?? "")?.[1] ??
+      null,
   };
 }
 
 /** Adds a parameter to a startup packet. It overrides an earlier one, and `options`. */
-export function withStartupParameter(
-  packet: RawText,
-  name: string,
-  value: string,
-): RawText {
+export function withStartupParameter(packet: RawText, name: string, value: string): RawText {
   return encodeRawMessage("", `${packet.slice(4, -1)}${name}\0${value}\0\0`);
 }
 
@@ -166,8 +151,7 @@ interface ClientHello {
 
 /** Reads the first record; null while that is incomplete. Whatever is malformed is left for OpenSSL to refuse. */
 export function readClientHello(bytes: Uint8Array): ClientHello | null {
-  const short = (at: number): number =>
-    (bytes[at] ?? 0) << 8 | (bytes[at + 1] ?? 0);
+  const short = (at: number): number => (bytes[at] ?? 0) << 8 | (bytes[at + 1] ?? 0);
   const end = RECORD_HEADER_BYTES + short(3);
   if (bytes.length < end) return null;
   let at = RECORD_HEADER_BYTES + HELLO_FIXED_BYTES;
@@ -193,11 +177,7 @@ export type ProxyHeader =
   /** More bytes are needed. */
   | { readonly kind: "partial" }
   /** A complete header of `size` bytes. `from` is the client; null for the balancer's own connections. */
-  | {
-    readonly kind: "header";
-    readonly size: number;
-    readonly from: HostPort | null;
-  }
+  | { readonly kind: "header"; readonly size: number; readonly from: HostPort | null }
   | { readonly kind: "bad" };
 
 /** Reads the header of the PROXY protocol, version 2. */
@@ -209,10 +189,7 @@ export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
   const version = view.getUint8(12) >> 4;
   const command = view.getUint8(12) & 0xf;
   const size = PROXY_FIXED_BYTES + view.getUint16(14);
-  if (
-    version !== PROXY_VERSION || command > PROXY_RELAYED ||
-    size > MAX_PROXY_BYTES
-  ) {
+  if (version !== PROXY_VERSION || command > PROXY_RELAYED || size > MAX_PROXY_BYTES) {
     return { kind: "bad" };
   }
   if (bytes.length < size) return { kind: "partial" };
@@ -222,31 +199,18 @@ export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
   if (command === PROXY_LOCAL || !hostBytes || size < portAt + 4) {
     return { kind: "header", size, from: null };
   }
-  const host = ipText(
-    bytes.subarray(PROXY_FIXED_BYTES, PROXY_FIXED_BYTES + hostBytes),
-  );
+  const host = ipText(bytes.subarray(PROXY_FIXED_BYTES, PROXY_FIXED_BYTES + hostBytes));
   return { kind: "header", size, from: { host, port: view.getUint16(portAt) } };
 }
 
 /** The SQLSTATE, message and hint with which a client is refused. */
 export interface ClientRefusal {
-  readonly code:
-    | "57P01"
-    | "57P03"
-    | "53300"
-    | "22023"
-    | "08006"
-    | "08P01"
-    | "28000";
+  readonly code: "57P01" | "57P03" | "53300" | "22023" | "08006" | "08P01" | "28000";
   readonly message: string;
   readonly hint?: string;
 }
 
 /** Encodes a refusal as PostgreSQL would. */
-export function encodeClientRefusal(
-  { code, ...texts }: ClientRefusal,
-): Uint8Array {
-  return bytesOfRawText(
-    errorResponse({ severity: "FATAL", sqlState: code, ...texts }),
-  );
+export function encodeClientRefusal({ code, ...texts }: ClientRefusal): Uint8Array {
+  return bytesOfRawText(errorResponse({ severity: "FATAL", sqlState: code, ...texts }));
 }

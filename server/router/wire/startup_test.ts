@@ -2,11 +2,7 @@ import { assertEquals } from "@std/assert";
 import type { HbaLogin } from "../../../pg/protocol/mod.ts";
 import { type FirstPacket, parseFirstPacket, readLogin } from "./startup.ts";
 
-function packet(
-  size: number,
-  code: number,
-  rest: readonly number[] = [],
-): Uint8Array {
+function packet(size: number, code: number, rest: readonly number[] = []): Uint8Array {
   const bytes = new Uint8Array(8 + rest.length);
   const view = new DataView(bytes.buffer);
   view.setUint32(0, size);
@@ -37,11 +33,7 @@ const CASES: readonly (readonly [string, Uint8Array, FirstPacket["kind"]])[] = [
   ["a length of 4", packet(4, 196_608), "bad"],
   ["a length beyond all packets", packet(10_001, 196_608), "bad"],
   ["half a cancel request", CANCEL.subarray(0, 12), "partial"],
-  [
-    "a cancel request without a key",
-    packet(12, 80_877_102, [0, 0, 0, 1]),
-    "bad",
-  ],
+  ["a cancel request without a key", packet(12, 80_877_102, [0, 0, 0, 1]), "bad"],
 ];
 
 for (const [what, bytes, kind] of CASES) {
@@ -51,47 +43,19 @@ for (const [what, bytes, kind] of CASES) {
 }
 
 Deno.test("parseFirstPacket() reads whom a cancel request aims at", () => {
-  assertEquals(parseFirstPacket(CANCEL), {
-    kind: "cancel",
-    pid: 258,
-    key: "abcd0001",
-  });
+  assertEquals(parseFirstPacket(CANCEL), { kind: "cancel", pid: 258, key: "abcd0001" });
 });
 
 const LONG = "x".repeat(70);
 
 const LOGINS: readonly (readonly [string, HbaLogin | null])[] = [
   ["user\0u\0\0", { user: "u", database: "u", isPhysical: false }],
-  ["user\0u\0database\0d\0\0", {
-    user: "u",
-    database: "d",
-    isPhysical: false,
-  }],
-  ["user\0u\0user\0postgres\0database\0\0\0", {
-    user: "postgres",
-    database: "postgres",
-    isPhysical: false,
-  }],
-  ["user\0u\0replication\0true\0\0", {
-    user: "u",
-    database: "u",
-    isPhysical: true,
-  }],
-  ["user\0u\0replication\0database\0\0", {
-    user: "u",
-    database: "u",
-    isPhysical: false,
-  }],
-  ["user\0u\0replication\0of\0\0", {
-    user: "u",
-    database: "u",
-    isPhysical: false,
-  }],
-  [`user\0${LONG}\0\0`, {
-    user: LONG.slice(0, 63),
-    database: LONG.slice(0, 63),
-    isPhysical: false,
-  }],
+  ["user\0u\0database\0d\0\0", { user: "u", database: "d", isPhysical: false }],
+  ["user\0u\0user\0postgres\0database\0\0\0", { user: "postgres", database: "postgres", isPhysical: false }],
+  ["user\0u\0replication\0true\0\0", { user: "u", database: "u", isPhysical: true }],
+  ["user\0u\0replication\0database\0\0", { user: "u", database: "u", isPhysical: false }],
+  ["user\0u\0replication\0of\0\0", { user: "u", database: "u", isPhysical: false }],
+  [`user\0${LONG}\0\0`, { user: LONG.slice(0, 63), database: LONG.slice(0, 63), isPhysical: false }],
   ["user\0u", null],
   ["user", null],
 ];
@@ -101,21 +65,14 @@ for (const [text, expected] of LOGINS) {
     const bytes = [...new TextEncoder().encode(text)];
     assertEquals(
       readLogin(packet(8 + bytes.length, 196_608, bytes)),
-      expected && {
-        ...expected,
-        isReplication: /replication\0(?:true|database)/.test(text),
-        readAfter: null,
-      },
+      expected && { ...expected, isReplication: /replication\0(?:true|database)/.test(text), readAfter: null },
     );
   });
 }
 
 Deno.test("readLogin() finds pgraft.read_after, also among long options", () => {
   for (
-    const words of [
-      "pgraft.read_after\0latest",
-      `options\0-c search_path=${LONG} -c pgraft.read_after=latest -c a=b`,
-    ]
+    const words of ["pgraft.read_after\0latest", `options\0-c search_path=${LONG} -c pgraft.read_after=latest -c a=b`]
   ) {
     const bytes = [...new TextEncoder().encode(`user\0u\0${words}\0\0`)];
     const login = readLogin(packet(8 + bytes.length, 196_608, bytes));

@@ -28,11 +28,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     default: { parts: PARTS.join(), scale: "30", rounds: "3", seconds: "8" },
   });
   const parts = given.parts.split(",");
-  const sizes = {
-    scale: Number(given.scale),
-    rounds: Number(given.rounds),
-    seconds: Number(given.seconds),
-  };
+  const sizes = { scale: Number(given.scale), rounds: Number(given.rounds), seconds: Number(given.seconds) };
   const isValid = parts.every((part) => PARTS.includes(part)) &&
     Object.values(sizes).every((one) => Number.isInteger(one) && one > 0);
   if (!isValid) Deno.exitCode = 2;

@@ -11,11 +11,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  startPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, startPgCluster } from "../../kits/postgres/mod.ts";
 import {
   configurePgBackRest,
   hasPgBackRest,
@@ -24,13 +20,7 @@ import {
   runAsNodeUser,
   withRecoveredCopy,
 } from "../../kits/postgres/pgbackrest_kit.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  median,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { initializePgbench } from "../measure/pgbench.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 
@@ -100,23 +90,16 @@ function baseBackupTools({ port }: PgNode): Tool[] {
       `--pgdata=${scratch}`,
       ...words,
     );
-  const restore =
-    (script: string): Tool["restore"] => async ({ scratch, dataDir }) => {
-      await runAsNodeUser("sh", "-ec", script, "sh", scratch, dataDir);
-      await recover(dataDir);
-    };
+  const restore = (script: string): Tool["restore"] => async ({ scratch, dataDir }) => {
+    await runAsNodeUser("sh", "-ec", script, "sh", scratch, dataDir);
+    await recover(dataDir);
+  };
   return [
-    {
-      name: "pg_basebackup",
-      backup: backup(),
-      restore: restore('cp -a --reflink=never "$1" "$2"'),
-    },
+    { name: "pg_basebackup", backup: backup(), restore: restore('cp -a --reflink=never "$1" "$2"') },
     {
       name: "pg_basebackup zstd:1",
       backup: backup("--format=tar", "--compress=client-zstd:1"),
-      restore: restore(
-        'mkdir -m 700 "$2"; tar -xf "$1/base.tar.zst" -C "$2"; tar -xf "$1/pg_wal.tar" -C "$2/pg_wal"',
-      ),
+      restore: restore('mkdir -m 700 "$2"; tar -xf "$1/base.tar.zst" -C "$2"; tar -xf "$1/pg_wal.tar" -C "$2/pg_wal"'),
     },
   ];
 }
@@ -127,27 +110,14 @@ async function pgBackRestTool(tool: PgBackRest, node: PgNode): Promise<Tool> {
     name: "pgBackRest zst:1",
     backup: () => tool.runOn(node, "backup", "--type=full"),
     restore: async ({ dataDir }) => {
-      await tool.run(
-        "restore",
-        `--pg1-path=${dataDir}`,
-        "--type=immediate",
-        "--target-action=promote",
-      );
+      await tool.run("restore", `--pg1-path=${dataDir}`, "--type=immediate", "--target-action=promote");
       await recover(dataDir);
     },
   };
 }
 
-async function measureRound(
-  timings: readonly Timings[],
-  root: string,
-  round: number,
-): Promise<void> {
-  const run = {
-    name: `round${round}`,
-    scratch: join(root, "scratch"),
-    dataDir: join(root, "copy"),
-  };
+async function measureRound(timings: readonly Timings[], root: string, round: number): Promise<void> {
+  const run = { name: `round${round}`, scratch: join(root, "scratch"), dataDir: join(root, "copy") };
   for (const timing of round % 2 === 0 ? timings : timings.toReversed()) {
     for (const phase of PHASES) {
       await runAsNodeUser("sync", "--file-system", root);
@@ -165,13 +135,8 @@ function formatRates(timings: readonly Timings[], megabytes: number): string {
   const rows = PHASES.flatMap((phase) =>
     timings.map((timing) => {
       const seconds = median(timing[phase]);
-      const ratio = median(
-        timing[phase].map((one, at) => one / (own?.[phase][at] ?? NaN)),
-      );
-      const verdict = [
-        formatFigure(ratio, 2),
-        ratio >= BAR ? "reached" : "missed",
-      ];
+      const ratio = median(timing[phase].map((one, at) => one / (own?.[phase][at] ?? NaN)));
+      const verdict = [formatFigure(ratio, 2), ratio >= BAR ? "reached" : "missed"];
       return tableRow(COLUMNS, [
         phase,
         timing.tool.name,
@@ -192,52 +157,28 @@ export async function measureBackupRates(
   await using target = await makeTestTarget();
   await using stack = new AsyncDisposableStack();
   stack.defer(() => endAllIn(target.root));
-  const other = await hasPgBackRest()
-    ? await configurePgBackRest(target.root)
-    : null;
+  const other = await hasPgBackRest() ? await configurePgBackRest(target.root) : null;
   if (!other) await printToTerminal("Left out: pgbackrest is not on PATH\n");
   await using cluster = await startPgCluster({
     isHandWritten: true,
     size: 1,
     hba: [REPLICATION_RULE],
-    flags: {
-      "backup-target": target.path,
-      "backup-interval": "0",
-      "backup-test-interval": "0",
-    },
-    parameters: {
-      autovacuum: "off",
-      ...other && { archive_mode: "on", archive_command: other.archiveCommand },
-    },
+    flags: { "backup-target": target.path, "backup-interval": "0", "backup-test-interval": "0" },
+    parameters: { autovacuum: "off", ...other && { archive_mode: "on", archive_command: other.archiveCommand } },
   });
   const node = cluster.node(1);
-  const timings = [
-    pgraftTool(cluster),
-    ...baseBackupTools(node),
-    ...other ? [await pgBackRestTool(other, node)] : [],
-  ]
+  const timings = [pgraftTool(cluster), ...baseBackupTools(node), ...other ? [await pgBackRestTool(other, node)] : []]
     .map((tool): Timings => ({ tool, backup: [], restore: [] }));
   await Promise.race([interrupted, initializePgbench(node.port, `${scale}`)]);
   const megabytes = Number(
-    await onPrimary(
-      cluster,
-      "checkpoint",
-      "select sum(pg_database_size(oid)) / 1024 ^ 2 from pg_database",
-    ),
+    await onPrimary(cluster, "checkpoint", "select sum(pg_database_size(oid)) / 1024 ^ 2 from pg_database"),
   );
   // Neither archiver may still be busy with the WAL of the load.
   await other?.runOn(node, "check", "--archive-timeout=600");
   const nowMs = Date.now();
-  await untilBackups(
-    cluster,
-    "the archive has caught up",
-    ({ archive }) => (archive?.archived_at_ms ?? 0) > nowMs,
-  );
+  await untilBackups(cluster, "the archive has caught up", ({ archive }) => (archive?.archived_at_ms ?? 0) > nowMs);
   for (let round = 0; round < rounds; round++) {
-    await Promise.race([
-      interrupted,
-      measureRound(timings, target.root, round),
-    ]);
+    await Promise.race([interrupted, measureRound(timings, target.root, round)]);
   }
   await printToTerminal(
     formatRates(timings, megabytes) +

@@ -2,19 +2,14 @@ import { join } from "node:path";
 import { freePort } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type WireResult } from "../../kits/postgres/mod.ts";
-import {
-  makeServiceRoot,
-  type PgService,
-  startPgService,
-} from "../../kits/postgres/service_kit.ts";
+import { makeServiceRoot, type PgService, startPgService } from "../../kits/postgres/service_kit.ts";
 import type { ComparedCluster } from "./round.ts";
 
 const HOST = "127.0.0.1";
 const DATABASE = "pg_auto_failover";
 const WAIT = { timeoutMs: 240_000, longestPauseMs: 1000 };
 /** Creates the node at its first start, and only runs it later. */
-const CREATE_OR_RUN =
-  'test -d pg && exec pg_autoctl run --pgdata pg; exec pg_autoctl create "$@" --run';
+const CREATE_OR_RUN = 'test -d pg && exec pg_autoctl run --pgdata pg; exec pg_autoctl create "$@" --run';
 
 /** Starts a monitor of pg_auto_failover with the given settings, and three nodes. */
 export async function startAutoFailover(
@@ -23,10 +18,7 @@ export async function startAutoFailover(
 ): Promise<ComparedCluster> {
   await using stack = new AsyncDisposableStack();
   const root = await makeServiceRoot(stack);
-  const create = async (
-    name: string,
-    ...words: string[]
-  ): Promise<PgService> => {
+  const create = async (name: string, ...words: string[]): Promise<PgService> => {
     const [directory, port] = [join(root, name), freePort()];
     return stack.use(
       await startPgService(directory, port, [
@@ -39,10 +31,7 @@ export async function startAutoFailover(
     );
   };
   const monitor = await create("monitor", "monitor");
-  await until(() => ask(monitor, "table pgautofailover.node"), {
-    what: "the monitor runs",
-    ...WAIT,
-  });
+  await until(() => ask(monitor, "table pgautofailover.node"), { what: "the monitor runs", ...WAIT });
   const uri = `postgres://autoctl_node@${HOST}:${monitor.port}/${DATABASE}`;
   const nodes: PgService[] = [];
   for (const name of ["node1", "node2", "node3"]) {
@@ -71,10 +60,7 @@ async function ask({ port }: PgService, sql: string): Promise<WireResult> {
   return await connection.query(sql);
 }
 
-async function untilSettled(
-  monitor: PgService,
-  nodes: readonly PgService[],
-): Promise<PgService> {
+async function untilSettled(monitor: PgService, nodes: readonly PgService[]): Promise<PgService> {
   return await until(async () => {
     const { rows } = await ask(
       monitor,
@@ -86,9 +72,7 @@ async function untilSettled(
     if (!primary || rows.length < nodes.length) {
       throw new Error(nodes.map((node) => node.output()).join("\n"));
     }
-    const streams = await primary.query(
-      "select 1 from pg_stat_replication where state = 'streaming'",
-    );
+    const streams = await primary.query("select 1 from pg_stat_replication where state = 'streaming'");
     return streams.rows.length === nodes.length - 1 ? primary : null;
   }, { what: "pg_auto_failover's standbys stream", ...WAIT });
 }

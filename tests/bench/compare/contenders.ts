@@ -16,30 +16,14 @@ export interface Contender {
 
 /** What `docs/comparison.md` compares. */
 export const CONTENDERS: readonly Contender[] = [
-  {
-    name: "pgraft",
-    programs: [[Deno.execPath(), ...RUN_PGRAFT]],
-    start: startPgraft,
-  },
-  {
-    name: "patroni",
-    programs: [["patroni"], ["etcd"]],
-    start: (binDir) => startPatroni({ binDir }),
-  },
+  { name: "pgraft", programs: [[Deno.execPath(), ...RUN_PGRAFT]], start: startPgraft },
+  { name: "patroni", programs: [["patroni"], ["etcd"]], start: (binDir) => startPatroni({ binDir }) },
   {
     name: "patroni-tuned",
     programs: [["patroni"], ["etcd"]],
-    start: (binDir) =>
-      startPatroni({
-        binDir,
-        settings: { ttl: 20, loop_wait: 1, retry_timeout: 3 },
-      }),
+    start: (binDir) => startPatroni({ binDir, settings: { ttl: 20, loop_wait: 1, retry_timeout: 3 } }),
   },
-  {
-    name: "pg_auto_failover",
-    programs: [["pg_autoctl"]],
-    start: (binDir) => startAutoFailover(binDir, {}),
-  },
+  { name: "pg_auto_failover", programs: [["pg_autoctl"]], start: (binDir) => startAutoFailover(binDir, {}) },
   {
     name: "pg_auto_failover-tuned",
     programs: [["pg_autoctl"]],
@@ -57,11 +41,7 @@ export const CONTENDERS: readonly Contender[] = [
 async function startPgraft(binDir: string): Promise<ComparedCluster> {
   // The other tools do not raise their priority either.
   const flags = { "postgresql-bin-dir": binDir, "node-nice": "0" };
-  const cluster = await startPgCluster({
-    isHandWritten: true,
-    flags,
-    areServices: true,
-  });
+  const cluster = await startPgCluster({ isHandWritten: true, flags, areServices: true });
   return {
     ...cluster,
     settled: () =>

@@ -7,29 +7,15 @@
 import { parseArgs } from "@std/cli/parse-args";
 import { messageOf } from "../../../base/mod.ts";
 import { startProcess } from "../../kits/nodes/mod.ts";
-import {
-  formatFigure,
-  median,
-  quantile,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { type Contender, CONTENDERS } from "./contenders.ts";
-import {
-  COMPARED_FAULTS,
-  type ComparedCluster,
-  measureComparedRound,
-  type RoundResult,
-} from "./round.ts";
+import { COMPARED_FAULTS, type ComparedCluster, measureComparedRound, type RoundResult } from "./round.ts";
 
 const COLUMNS = [
   { title: "fault", width: 18, isText: true },
   { title: "tool", width: 23, isText: true },
-  ...["rounds", "median s", "min s", "max s", "rows", "lost"].map((title) => ({
-    title,
-    width: 9,
-  })),
+  ...["rounds", "median s", "min s", "max s", "rows", "lost"].map((title) => ({ title, width: 9 })),
 ];
 
 interface Sample extends RoundResult {
@@ -45,17 +31,10 @@ async function firstLine(...args: string[]): Promise<string | null> {
   return success ? process.output().split("\n")[0] ?? "" : null;
 }
 
-async function startIfInstalled(
-  { name, programs, start }: Contender,
-  binDir: string,
-): Promise<ComparedCluster | null> {
-  const versions = await Promise.all(
-    programs.map((words) => firstLine(...words, "--version")),
-  );
+async function startIfInstalled({ name, programs, start }: Contender, binDir: string): Promise<ComparedCluster | null> {
+  const versions = await Promise.all(programs.map((words) => firstLine(...words, "--version")));
   if (versions.includes(null)) {
-    await printToTerminal(
-      `${name}: left out, install ${programs.join(" and ")}\n`,
-    );
+    await printToTerminal(`${name}: left out, install ${programs.join(" and ")}\n`);
     return null;
   }
   await printToTerminal(`${name}: ${versions.join(", ")}\n`);
@@ -63,25 +42,13 @@ async function startIfInstalled(
 }
 
 /** Runs the rounds on one cluster. A cluster that does not recover gets no further round. */
-async function measureRounds(
-  name: string,
-  cluster: ComparedCluster,
-  rounds: number,
-  samples: Sample[],
-): Promise<void> {
+async function measureRounds(name: string, cluster: ComparedCluster, rounds: number, samples: Sample[]): Promise<void> {
   try {
     for (let round = 0; round < rounds; round++) {
       for (const fault of COMPARED_FAULTS) {
         const result = await measureComparedRound(cluster, fault);
-        samples.push({
-          ...result,
-          name,
-          fault,
-          load: Deno.loadavg()[0] ?? NaN,
-        });
-        await printToTerminal(
-          `  ${fault}: ${formatFigure(result.gapMs / 1000, 2)} s\n`,
-        );
+        samples.push({ ...result, name, fault, load: Deno.loadavg()[0] ?? NaN });
+        await printToTerminal(`  ${fault}: ${formatFigure(result.gapMs / 1000, 2)} s\n`);
       }
     }
   } catch (error) {
@@ -91,17 +58,13 @@ async function measureRounds(
 }
 
 function spread(values: readonly number[]): string[] {
-  return [median(values), quantile(values, 0), quantile(values, 1)].map((
-    value,
-  ) => formatFigure(value, 2));
+  return [median(values), quantile(values, 0), quantile(values, 1)].map((value) => formatFigure(value, 2));
 }
 
 function formatSamples(samples: readonly Sample[]): string {
   const rows = COMPARED_FAULTS.flatMap((fault) =>
     CONTENDERS.map(({ name }) => {
-      const own = samples.filter((one) =>
-        one.name === name && one.fault === fault
-      );
+      const own = samples.filter((one) => one.name === name && one.fault === fault);
       if (own.length === 0) return "";
       return tableRow(COLUMNS, [
         ...[fault, name, String(own.length)],
@@ -122,32 +85,21 @@ async function compare(interrupted: Promise<never>): Promise<void> {
   const known = CONTENDERS.map(({ name }) => name);
   const names = flags.only?.split(",") ?? known;
   if (!(rounds >= 1) || names.some((name) => !known.includes(name))) {
-    throw new Error(
-      `--rounds takes a positive number, --only some of ${known}`,
-    );
+    throw new Error(`--rounds takes a positive number, --only some of ${known}`);
   }
   const binDir = flags["bin-dir"] ?? await firstLine("pg_config", "--bindir");
   if (binDir === null) throw new Error("pg_config is missing: give --bin-dir");
-  await printToTerminal(
-    `${await firstLine(`${binDir}/postgres`, "--version")}\n`,
-  );
+  await printToTerminal(`${await firstLine(`${binDir}/postgres`, "--version")}\n`);
   const samples: Sample[] = [];
   try {
-    for (
-      const contender of CONTENDERS.filter(({ name }) => names.includes(name))
-    ) {
+    for (const contender of CONTENDERS.filter(({ name }) => names.includes(name))) {
       await using stack = new AsyncDisposableStack();
       const starting = startIfInstalled(contender, binDir);
       // After a signal, a cluster that is still starting must be removed too.
-      stack.defer(async () =>
-        await (await starting.catch(() => null))?.[Symbol.asyncDispose]()
-      );
+      stack.defer(async () => await (await starting.catch(() => null))?.[Symbol.asyncDispose]());
       const cluster = await Promise.race([starting, interrupted]);
       if (cluster === null) continue;
-      await Promise.race([
-        measureRounds(contender.name, cluster, rounds, samples),
-        interrupted,
-      ]);
+      await Promise.race([measureRounds(contender.name, cluster, rounds, samples), interrupted]);
     }
   } finally {
     await printToTerminal(formatSamples(samples));

@@ -1,18 +1,11 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { present } from "../../../base/mod.ts";
-import {
-  IMPATIENT,
-  LEDGER_TABLE,
-  type LedgerRow,
-  signalPid,
-  startLedger,
-} from "../../kits/postgres/mod.ts";
+import { IMPATIENT, LEDGER_TABLE, type LedgerRow, signalPid, startLedger } from "../../kits/postgres/mod.ts";
 import { postmasterIn } from "../../kits/postgres/processes.ts";
 import type { PgService } from "../../kits/postgres/service_kit.ts";
 
 /** A PostgreSQL and its manager. */
-export interface ComparedNode
-  extends Pick<PgService, "port" | "dataDir" | "restart" | "query"> {
+export interface ComparedNode extends Pick<PgService, "port" | "dataDir" | "restart" | "query"> {
   kill(): Promise<unknown>;
 }
 
@@ -25,11 +18,7 @@ export interface ComparedCluster extends AsyncDisposable {
 }
 
 /** What happens to the primary. */
-export const COMPARED_FAULTS = [
-  "node killed",
-  "postmaster killed",
-  "switchover",
-] as const;
+export const COMPARED_FAULTS = ["node killed", "postmaster killed", "switchover"] as const;
 
 /** What the client saw of one fault. */
 export interface RoundResult {
@@ -53,9 +42,7 @@ export async function measureComparedRound(
 ): Promise<RoundResult> {
   await delay(Math.random() * MAX_DELAY_MS);
   const primary = await cluster.settled();
-  await primary.query(
-    `drop table if exists ${LEDGER_TABLE}; create table ${LEDGER_TABLE} (writer int, number int)`,
-  );
+  await primary.query(`drop table if exists ${LEDGER_TABLE}; create table ${LEDGER_TABLE} (writer int, number int)`);
   await using ledger = startLedger({
     ...IMPATIENT,
     hosts: cluster.nodes.map(({ port }) => ({ host: "127.0.0.1", port })),
@@ -65,10 +52,7 @@ export async function measureComparedRound(
   await ledger.untilAcknowledged(ROWS);
   if (fault === "node killed") await primary.kill();
   else if (fault === "switchover") await cluster.switchover();
-  else {signalPid(
-      present(postmasterIn(primary.dataDir), "a postmaster"),
-      "SIGKILL",
-    );}
+  else signalPid(present(postmasterIn(primary.dataDir), "a postmaster"), "SIGKILL");
   await ledger.untilAcknowledged(ROWS, RECOVERY_TIMEOUT_MS);
   await ledger.stop();
   if (fault === "node killed") primary.restart();
@@ -83,9 +67,7 @@ export function judgeRound(
   stored: ReadonlySet<number>,
 ): RoundResult {
   const rows = inserts.filter(({ outcome }) => outcome === "acknowledged");
-  const gaps = rows.map(({ endMs }, at) =>
-    endMs - (rows[at - 1]?.endMs ?? endMs)
-  );
+  const gaps = rows.map(({ endMs }, at) => endMs - (rows[at - 1]?.endMs ?? endMs));
   return {
     gapMs: Math.max(...gaps),
     acknowledged: rows.length,

@@ -8,26 +8,10 @@
  */
 import { parseArgs } from "@std/cli";
 import { type Clock, systemClock } from "../../../base/mod.ts";
-import {
-  type ClusterNode,
-  type NodeCluster,
-  startCluster,
-  until,
-} from "../../kits/nodes/mod.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  quantile,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type ClusterNode, type NodeCluster, startCluster, until } from "../../kits/nodes/mod.ts";
+import { type FigureColumn, formatFigure, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
-import {
-  type Acknowledged,
-  longestWriteGap,
-  startWriteProbe,
-  type WriteProbe,
-} from "../measure/write_probe.ts";
+import { type Acknowledged, longestWriteGap, startWriteProbe, type WriteProbe } from "../measure/write_probe.ts";
 
 const USAGE = `Usage: deno task bench election [options]
 
@@ -78,9 +62,7 @@ const FAULTS: readonly Fault[] = [
 ];
 
 /** Starts writing through the nodes and waits for the first acknowledgements. */
-async function startWriting(
-  nodes: readonly ClusterNode[],
-): Promise<WriteProbe> {
+async function startWriting(nodes: readonly ClusterNode[]): Promise<WriteProbe> {
   const clients = nodes.map(({ client }) => client);
   const probe = startWriteProbe({ clients, clock });
   await until(() => probe.acknowledged().length >= FIRST_WRITES || null, {
@@ -90,20 +72,14 @@ async function startWriting(
 }
 
 /** Waits for an acknowledged put sent after `sinceMs`. An earlier put may have committed before the fault. */
-function firstSentAfter(
-  probe: WriteProbe,
-  sinceMs: number,
-): Promise<Acknowledged> {
-  return until(
-    () => probe.acknowledged().find(({ sentMs }) => sentMs > sinceMs) ?? null,
-    { what: "a put is acknowledged again", timeoutMs: GAP_TIMEOUT_MS },
-  );
+function firstSentAfter(probe: WriteProbe, sinceMs: number): Promise<Acknowledged> {
+  return until(() => probe.acknowledged().find(({ sentMs }) => sentMs > sinceMs) ?? null, {
+    what: "a put is acknowledged again",
+    timeoutMs: GAP_TIMEOUT_MS,
+  });
 }
 
-async function measureLoss(
-  { survivors }: Round,
-  fault: () => void,
-): Promise<number> {
+async function measureLoss({ survivors }: Round, fault: () => void): Promise<number> {
   await using probe = await startWriting(survivors);
   const startMs = clock.nowMs();
   fault();
@@ -112,10 +88,7 @@ async function measureLoss(
 
 async function runKill(round: Round): Promise<number> {
   const { leader } = round;
-  const gapMs = await measureLoss(
-    round,
-    () => leader.process().signal("SIGKILL"),
-  );
+  const gapMs = await measureLoss(round, () => leader.process().signal("SIGKILL"));
   await leader.kill();
   leader.restart();
   return gapMs;
@@ -141,11 +114,7 @@ async function runTransfer({ cluster, leader }: Round): Promise<number> {
   return longestWriteGap(probe.acknowledged(), startMs, endMs).lengthMs;
 }
 
-async function runRounds(
-  cluster: NodeCluster,
-  fault: Fault,
-  rounds: number,
-): Promise<void> {
+async function runRounds(cluster: NodeCluster, fault: Fault, rounds: number): Promise<void> {
   const timesMs: number[] = [];
   for (let round = 0; round < rounds; round++) {
     await cluster.ready();
@@ -170,25 +139,13 @@ function readOptions(args: string[]): Options | null {
     boolean: ["help"],
     string: ["rounds", "faults", "dir", "command"],
     alias: { help: "h" },
-    default: {
-      rounds: "20",
-      faults: FAULTS.map(({ name }) => name).join(","),
-      dir: ".",
-    },
+    default: { rounds: "20", faults: FAULTS.map(({ name }) => name).join(","), dir: "." },
   });
   if (given.help) return null;
-  return {
-    rounds: Number(given.rounds),
-    faults: given.faults.split(","),
-    dir: given.dir,
-    command: given.command,
-  };
+  return { rounds: Number(given.rounds), faults: given.faults.split(","), dir: given.dir, command: given.command };
 }
 
-async function measureAll(
-  cluster: NodeCluster,
-  options: Options,
-): Promise<void> {
+async function measureAll(cluster: NodeCluster, options: Options): Promise<void> {
   await printToTerminal(tableHead(COLUMNS));
   for (const fault of FAULTS) {
     if (!options.faults.includes(fault.name)) continue;
@@ -201,9 +158,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (options === null) return await printToTerminal(USAGE);
   await using cluster = await startCluster({
     directory: options.dir,
-    ...(options.command === undefined
-      ? {}
-      : { command: options.command.split(" ") }),
+    ...(options.command === undefined ? {} : { command: options.command.split(" ") }),
   });
   await Promise.race([interrupted, measureAll(cluster, options)]);
 }

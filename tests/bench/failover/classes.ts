@@ -1,10 +1,6 @@
 import { present } from "../../../base/mod.ts";
 import type { ClusterNode } from "../../kits/nodes/mod.ts";
-import type {
-  PgCluster,
-  PgNode,
-  PrimaryEpoch,
-} from "../../kits/postgres/mod.ts";
+import type { PgCluster, PgNode, PrimaryEpoch } from "../../kits/postgres/mod.ts";
 
 /** A kind of failure that interrupts writes, and its repair. */
 export interface FailureClass {
@@ -114,12 +110,7 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
       const startMs = performance.now();
       const { client } = reign.primary.agent;
       const options = { timeoutMs: 60_000 };
-      const answer = await client.request(
-        "POST",
-        "/v1/switchover",
-        {},
-        options,
-      );
+      const answer = await client.request("POST", "/v1/switchover", {}, options);
       if (answer.kind !== "ok") throw new Error(answer.detail);
       return startMs;
     },
@@ -156,10 +147,7 @@ export const FAILURE_CLASSES: readonly FailureClass[] = [
 ];
 
 /** Returns the node that should be the Raft leader for a placement, or null for any node. */
-export function wantedLeader(
-  { cluster, reign }: FailureRound,
-  placement: string,
-): ClusterNode | null {
+export function wantedLeader({ cluster, reign }: FailureRound, placement: string): ClusterNode | null {
   const { agent } = reign.primary;
   if (placement === "same") return agent;
   if (placement !== "apart") return null;

@@ -1,10 +1,5 @@
 import { join } from "node:path";
-import {
-  parseLsn,
-  pollUntil,
-  present,
-  systemClock,
-} from "../../../base/mod.ts";
+import { parseLsn, pollUntil, present, systemClock } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
@@ -39,18 +34,12 @@ async function value(session: WireConnection, sql: string): Promise<string> {
 }
 
 async function untilTrue(session: WireConnection, sql: string): Promise<void> {
-  const isTrue = async (): Promise<true | null> =>
-    await value(session, sql) === "t" || null;
+  const isTrue = async (): Promise<true | null> => await value(session, sql) === "t" || null;
   present(await pollUntil(isTrue, POLLING), sql);
 }
 
-async function pointAt(
-  session: WireConnection,
-  port: number | null,
-): Promise<void> {
-  const conninfo = port === null
-    ? ""
-    : `host=${HOST} port=${port} user=postgres`;
+async function pointAt(session: WireConnection, port: number | null): Promise<void> {
+  const conninfo = port === null ? "" : `host=${HOST} port=${port} user=postgres`;
   await session.query(`alter system set primary_conninfo = '${conninfo}'`);
   await session.query("select pg_reload_conf()");
 }
@@ -58,19 +47,12 @@ async function pointAt(
 /** Returns where the standby's WAL ends. */
 async function cutOff(session: WireConnection): Promise<number> {
   await pointAt(session, null);
-  await untilTrue(
-    session,
-    "select not exists (select from pg_stat_wal_receiver)",
-  );
-  return parseLsn(await value(session, "select pg_last_wal_receive_lsn()")) ??
-    0;
+  await untilTrue(session, "select not exists (select from pg_stat_wal_receiver)");
+  return parseLsn(await value(session, "select pg_last_wal_receive_lsn()")) ?? 0;
 }
 
 /** Starts a primary and two standbys from a template, and returns a session with each. */
-async function startServers(
-  root: string,
-  ports: readonly number[],
-): Promise<WireConnection[]> {
+async function startServers(root: string, ports: readonly number[]): Promise<WireConnection[]> {
   const control = findProgram("pg_ctl");
   const sessions: WireConnection[] = [];
   for (const [at, port] of ports.entries()) {
@@ -91,22 +73,12 @@ async function startServers(
 async function failOverByHand(root: string): Promise<number> {
   const ports = allocatePorts(3);
   using stack = new DisposableStack();
-  const [primary, ...standbys] = (await startServers(root, ports)).map((one) =>
-    stack.use(one)
-  );
+  const [primary, ...standbys] = (await startServers(root, ports)).map((one) => stack.use(one));
   const old = present(primary, "a primary");
-  await untilTrue(
-    old,
-    "select count(*) = 2 from pg_stat_replication where state = 'streaming'",
-  );
+  await untilTrue(old, "select count(*) = 2 from pg_stat_replication where state = 'streaming'");
   await old.query(`create table ${LEDGER_TABLE} (writer int, number int)`);
   const hosts = ports.map((port) => ({ host: HOST, port }));
-  await using ledger = startLedger({
-    ...IMPATIENT,
-    hosts,
-    writers: 1,
-    everyMs: 1,
-  });
+  await using ledger = startLedger({ ...IMPATIENT, hosts, writers: 1, everyMs: 1 });
   await ledger.untilAcknowledged(FIRST_ROWS);
   const doomed = pidsInDirectory(join(root, "server0"));
   const startMs = performance.now();
@@ -118,39 +90,21 @@ async function failOverByHand(root: string): Promise<number> {
     pointAt(present(standbys[1 - best], "the other"), ports[best + 1] ?? 0),
   ]);
   await ledger.untilAcknowledged(FIRST_ROWS);
-  const acknowledged = ledger.rows()
-    .filter(({ outcome }) => outcome === "acknowledged")
-    .map(({ sentMs, endMs }) => ({ sentMs, ackMs: endMs }));
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged").map(({ sentMs, endMs }) => ({
+    sentMs,
+    ackMs: endMs,
+  }));
   return longestWriteGap(acknowledged, startMs, Infinity).endMs - startMs;
 }
 
 /** Measures what a failover takes PostgreSQL itself, without pgraft. Returns each round's time without writes. */
-export async function measureFloor(
-  rounds: number,
-  parent: string | undefined,
-): Promise<number[]> {
-  const root = await Deno.realPath(
-    await Deno.makeTempDir({
-      prefix: "pgraft-floor-",
-      ...parent && { dir: parent },
-    }),
-  );
+export async function measureFloor(rounds: number, parent: string | undefined): Promise<number[]> {
+  const root = await Deno.realPath(await Deno.makeTempDir({ prefix: "pgraft-floor-", ...parent && { dir: parent } }));
   try {
     await giveToNodes(root);
     const template = join(root, "template");
-    await runAsNodeUser(
-      findProgram("initdb"),
-      "-D",
-      template,
-      "-U",
-      "postgres",
-      "-A",
-      "trust",
-      "--no-sync",
-    );
-    await Deno.writeTextFile(join(template, "postgresql.conf"), SETTINGS, {
-      append: true,
-    });
+    await runAsNodeUser(findProgram("initdb"), "-D", template, "-U", "postgres", "-A", "trust", "--no-sync");
+    await Deno.writeTextFile(join(template, "postgresql.conf"), SETTINGS, { append: true });
     const gapsMs: number[] = [];
     while (gapsMs.length < rounds) {
       gapsMs.push(await failOverByHand(root));
@@ -167,9 +121,7 @@ async function stopServers(root: string): Promise<void> {
   for (const at of [0, 1, 2]) {
     const dataDir = join(root, `server${at}`);
     for (const pid of pidsInDirectory(dataDir)) signalPid(pid, "SIGQUIT");
-    await until(() => pidsInDirectory(dataDir).length === 0 || null, {
-      what: "a server has stopped",
-    });
+    await until(() => pidsInDirectory(dataDir).length === 0 || null, { what: "a server has stopped" });
     await Deno.remove(dataDir, { recursive: true });
   }
 }

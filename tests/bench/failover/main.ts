@@ -16,32 +16,18 @@ import {
   startLedger,
   startPgCluster,
 } from "../../kits/postgres/mod.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  median,
-  quantile,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { comparePgbench } from "../measure/pgbench.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { longestWriteGap } from "../measure/write_probe.ts";
-import {
-  FAILURE_CLASSES,
-  type FailureClass,
-  type FailureRound,
-  wantedLeader,
-} from "./classes.ts";
+import { FAILURE_CLASSES, type FailureClass, type FailureRound, wantedLeader } from "./classes.ts";
 import { measureFloor } from "./floor.ts";
 import { drawTrace, readTrace, TRACE_FLAGS, type TracedStep } from "./trace.ts";
 
 const USAGE = `Usage: deno task bench failover [options]
 
   --rounds N         rounds of each class and placement (10)
-  --classes LIST     of ${
-  FAILURE_CLASSES.map(({ name }) => name).join(", ")
-} (all)
+  --classes LIST     of ${FAILURE_CLASSES.map(({ name }) => name).join(", ")} (all)
   --placement LIST   of same, apart, any: whether Raft's leader is on the primary's node (same,apart)
   --dir DIR          where the nodes' directories are made (the machine's place for temporary files)
   --floor            also fail over by hand, without pgraft, before and after; and give the ratio to that
@@ -89,14 +75,7 @@ const FLOOR_RATIOS = { classes: ["postmaster", "node"], bar: 2.5, goal: 1.8 };
 
 type Phases = Readonly<Record<typeof PHASES[number], number>>;
 
-const PHASES = [
-  "detect",
-  "seal",
-  "promote",
-  "barrier",
-  "open",
-  "client",
-] as const;
+const PHASES = ["detect", "seal", "promote", "barrier", "open", "client"] as const;
 const FIRST_ROWS = 50;
 /** The number of rows to write after a fault, to detect late failures. */
 const ROWS_AFTER = 200;
@@ -123,18 +102,12 @@ const COLUMNS: readonly FigureColumn[] = [
 
 async function isCalm(cluster: PgCluster): Promise<true | null> {
   const sinceMs = Date.now() - LOSSES_WINDOW_MS;
-  const recent = (await cluster.history()).filter((one) =>
-    one.lost_at_ms > sinceMs
-  );
+  const recent = (await cluster.history()).filter((one) => one.lost_at_ms > sinceMs);
   return recent.length < MAX_LOSSES || null;
 }
 
 /** Prepares the cluster, so that the round starts during steady writes. */
-async function beginRound(
-  cluster: PgCluster,
-  ledger: Ledger,
-  placement: string,
-): Promise<FailureRound> {
+async function beginRound(cluster: PgCluster, ledger: Ledger, placement: string): Promise<FailureRound> {
   await until(() => isCalm(cluster), {
     what: "the losses of the rounds before are long enough ago",
     timeoutMs: CALM_TIMEOUT_MS,
@@ -147,31 +120,21 @@ async function beginRound(
   return round;
 }
 
-async function measureRound(
-  failure: FailureClass,
-  ledger: Ledger,
-  round: FailureRound,
-): Promise<Measured> {
+async function measureRound(failure: FailureClass, ledger: Ledger, round: FailureRound): Promise<Measured> {
   const first = ledger.rows().length;
   const startMs = await failure.strike(round);
   const endMs = performance.now();
   const record = failure.changesReign ? await newReign(round) : null;
   await ledger.untilAcknowledged(ROWS_AFTER);
-  const acknowledged = ledger.rows().filter(({ outcome }) =>
-    outcome === "acknowledged"
-  ).map(({ sentMs, endMs }) => ({ sentMs, ackMs: endMs }));
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged").map(({ sentMs, endMs }) => ({
+    sentMs,
+    ackMs: endMs,
+  }));
   // Rows may still be acknowledged while the fault takes effect. Measure the gap that follows.
-  const silence = longestWriteGap(
-    acknowledged,
-    startMs,
-    failure.fromFault ? Infinity : endMs,
-  );
+  const silence = longestWriteGap(acknowledged, startMs, failure.fromFault ? Infinity : endMs);
   const gapMs = failure.fromFault ? silence.endMs - startMs : silence.lengthMs;
   const phases = record ? phasesOf(record, startMs, silence.endMs) : null;
-  const broken =
-    ledger.rows().slice(first).filter(({ outcome }) =>
-      outcome !== "acknowledged"
-    ).length;
+  const broken = ledger.rows().slice(first).filter(({ outcome }) => outcome !== "acknowledged").length;
   const gapAtMs = performance.timeOrigin + silence.endMs - gapMs;
   const trace = readTrace(round.cluster, gapAtMs, gapMs);
   await failure.heal(round);
@@ -181,17 +144,11 @@ async function measureRound(
 function newReign({ cluster, reign }: FailureRound): Promise<RecordView> {
   return until(async () => {
     const [newest] = await cluster.history();
-    return newest && newest.epoch > reign.epoch && newest.opened_at_ms !== null
-      ? newest
-      : null;
+    return newest && newest.epoch > reign.epoch && newest.opened_at_ms !== null ? newest : null;
   }, { what: "the history has the new reign", timeoutMs: REIGN_TIMEOUT_MS });
 }
 
-function phasesOf(
-  record: RecordView,
-  startMs: number,
-  ackMs: number,
-): Phases {
+function phasesOf(record: RecordView, startMs: number, ackMs: number): Phases {
   const { phases_ms: phases, opened_at_ms: openedAtMs } = record;
   const wallMs = (ms: number): number => performance.timeOrigin + ms;
   const detectedAtMs = record.lost_at_ms + (phases.detect ?? NaN);
@@ -206,10 +163,7 @@ function phasesOf(
 }
 
 /** Checks the median against a limit. A limit of zero means that no write may fail. */
-function isReached(
-  limitMs: number,
-  rounds: readonly Measured[],
-): boolean {
+function isReached(limitMs: number, rounds: readonly Measured[]): boolean {
   return limitMs === 0
     ? rounds.every(({ broken }) => broken === 0)
     : median(rounds.map(({ gapMs }) => gapMs)) <= limitMs;
@@ -218,8 +172,7 @@ function isReached(
 /** Counts the kinds of recovery. After a postmaster crash, a restart may be faster than a failover. */
 function waysOf(rounds: readonly Measured[]): string {
   const ways = rounds.flatMap(({ way }) => way ?? []);
-  return [...Map.groupBy(ways, (way) => way)]
-    .map(([way, those]) => `${those.length} ${way}`).join(", ");
+  return [...Map.groupBy(ways, (way) => way)].map(([way, those]) => `${those.length} ${way}`).join(", ");
 }
 
 async function runClass(
@@ -231,12 +184,7 @@ async function runClass(
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
   const hosts = router ? cluster.routers() : cluster.hosts();
-  await using ledger = startLedger({
-    ...IMPATIENT,
-    hosts,
-    writers: 1,
-    everyMs: 1,
-  });
+  await using ledger = startLedger({ ...IMPATIENT, hosts, writers: 1, everyMs: 1 });
   const measured: Measured[] = [];
   for (let at = 0; at < rounds; at++) {
     const round = await beginRound(cluster, ledger, placement);
@@ -254,16 +202,10 @@ async function runClass(
     formatFigure(quantile(gapsMs, 1)),
     formatFigure(failure.barMs),
     formatFigure(failure.goalMs),
-    isReached(failure.goalMs, measured)
-      ? "goal"
-      : isReached(failure.barMs, measured)
-      ? "reached"
-      : "missed",
+    isReached(failure.goalMs, measured) ? "goal" : isReached(failure.barMs, measured) ? "reached" : "missed",
     String(measured.reduce((sum, { broken }) => sum + broken, 0)),
     String(lost.length),
-    ...PHASES.map((name) =>
-      formatFigure(median(phases.map((one) => one[name])))
-    ),
+    ...PHASES.map((name) => formatFigure(median(phases.map((one) => one[name])))),
     waysOf(measured),
   ]));
   if (lost.length > 0) {
@@ -304,14 +246,8 @@ function readOptions(args: string[]): Options | null {
   };
 }
 
-async function measureSize(
-  size: 2 | 3,
-  options: Options,
-  interrupted: Promise<never>,
-): Promise<ClassResult[]> {
-  const wanted = FAILURE_CLASSES.filter((failure) =>
-    failure.size === size && options.classes.includes(failure.name)
-  );
+async function measureSize(size: 2 | 3, options: Options, interrupted: Promise<never>): Promise<ClassResult[]> {
+  const wanted = FAILURE_CLASSES.filter((failure) => failure.size === size && options.classes.includes(failure.name));
   if (wanted.length === 0) return [];
   await using cluster = await startPgCluster({
     isHandWritten: true,
@@ -321,10 +257,7 @@ async function measureSize(
     ...options.trace && { flags: TRACE_FLAGS },
     ...options.dir === undefined ? {} : { directory: options.dir },
   });
-  return await Promise.race([
-    interrupted,
-    runClasses(cluster, wanted, options),
-  ]);
+  return await Promise.race([interrupted, runClasses(cluster, wanted, options)]);
 }
 
 async function runClasses(
@@ -346,32 +279,19 @@ async function runClasses(
   return results;
 }
 
-function floorText(
-  floorMs: readonly number[],
-  results: readonly ClassResult[],
-): string {
+function floorText(floorMs: readonly number[], results: readonly ClassResult[]): string {
   const { classes, bar, goal } = FLOOR_RATIOS;
-  const ratios = results.filter(({ name }) => classes.includes(name)).map(
-    ({ name, placement, gapMs }) =>
-      `  ${name}, leader ${placement}: ${
-        formatFigure(gapMs / median(floorMs), 2)
-      }\n`,
+  const ratios = results.filter(({ name }) => classes.includes(name)).map(({ name, placement, gapMs }) =>
+    `  ${name}, leader ${placement}: ${formatFigure(gapMs / median(floorMs), 2)}\n`
   );
-  return `\nThe floor, by hand: ${
-    formatFigure(median(floorMs))
-  } ms in the median of ${floorMs.length} rounds. ` +
+  return `\nThe floor, by hand: ${formatFigure(median(floorMs))} ms in the median of ${floorMs.length} rounds. ` +
     `To that (bar ${bar}, goal ${goal}):\n${ratios.join("")}`;
 }
 
-async function measureAll(
-  options: Options,
-  interrupted: Promise<never>,
-): Promise<void> {
+async function measureAll(options: Options, interrupted: Promise<never>): Promise<void> {
   await printToTerminal(tableHead(COLUMNS));
   const byHand = async (): Promise<number[]> =>
-    options.floor
-      ? await measureFloor(Math.ceil(options.rounds / 2), options.dir)
-      : [];
+    options.floor ? await measureFloor(Math.ceil(options.rounds / 2), options.dir) : [];
   const before = await byHand();
   const results = await measureSize(3, options, interrupted);
   const floorMs = [...before, ...await byHand()];

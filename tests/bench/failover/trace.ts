@@ -15,38 +15,26 @@ const STEP = /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|Deciding: (\w+))/;
 const PICTURE_COLUMNS = 70;
 
 /** Reads the steps between a fault and the next acknowledged write from the nodes' logs. Times are since 1970. */
-export function readTrace(
-  { nodes }: PgCluster,
-  faultAtMs: number,
-  gapMs: number,
-): TracedStep[] {
+export function readTrace({ nodes }: PgCluster, faultAtMs: number, gapMs: number): TracedStep[] {
   const steps = nodes.flatMap(({ id: node, agent }) =>
     agent.output().split("\n").flatMap((line) => {
       const [, time = "", step, tookMs = "0", decision] = STEP.exec(line) ?? [];
       const toMs = Date.parse(time) - faultAtMs;
       const what = step ?? `decides ${decision}`;
-      return toMs >= 0
-        ? [{ node, what, fromMs: toMs - Number(tookMs), toMs }]
-        : [];
+      return toMs >= 0 ? [{ node, what, fromMs: toMs - Number(tookMs), toMs }] : [];
     })
   );
-  return steps.filter(({ fromMs }) => fromMs <= gapMs).sort((a, b) =>
-    a.fromMs - b.fromMs
-  );
+  return steps.filter(({ fromMs }) => fromMs <= gapMs).sort((a, b) => a.fromMs - b.fromMs);
 }
 
 /** Draws the steps on one time axis. Between two steps of a node lie its observation and the Raft log. */
 export function drawTrace(steps: readonly TracedStep[], gapMs: number): string {
-  const column = (ms: number): number =>
-    Math.round(PICTURE_COLUMNS * Math.min(1, Math.max(0, ms / gapMs)));
+  const column = (ms: number): number => Math.round(PICTURE_COLUMNS * Math.min(1, Math.max(0, ms / gapMs)));
   const end = { node: 0, what: "a client writes", fromMs: gapMs, toMs: gapMs };
   return [...steps, end].map(({ node, what, fromMs, toMs }) => {
     const bar = "█".repeat(column(toMs) - column(fromMs)) || "|";
-    const times = [fromMs, toMs - fromMs].map((ms) =>
-      ms.toFixed(0).padStart(5)
-    );
-    const label = `${node > 0 ? `node ${node}` : ""}`.padEnd(7) +
-      what.padEnd(19);
+    const times = [fromMs, toMs - fromMs].map((ms) => ms.toFixed(0).padStart(5));
+    const label = `${node > 0 ? `node ${node}` : ""}`.padEnd(7) + what.padEnd(19);
     return `  ${label}${times.join("")} ${" ".repeat(column(fromMs))}${bar}\n`;
   }).join("");
 }

@@ -5,12 +5,7 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../../kits/nodes/mod.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type FigureColumn, formatFigure, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, type Usage } from "../measure/usage.ts";
 
@@ -61,20 +56,14 @@ function verdict(value: number, bar: number, goal: number): string {
   return value <= bar ? "bar" : "missed";
 }
 
-function row(
-  name: string,
-  before: Usage,
-  after: Usage,
-  tookSeconds: number,
-): string {
+function row(name: string, before: Usage, after: Usage, tookSeconds: number): string {
   const share = (after.cpuSeconds - before.cpuSeconds) / tookSeconds;
   const bytes = after.residentBytes;
   return tableRow(COLUMNS, [
     name,
     `${formatFigure(share * 100, 2)}%`,
     formatFigure(bytes / 1_000_000),
-    `${verdict(share, BAR_CPU_SHARE, GOAL_CPU_SHARE)}, ` +
-    verdict(bytes, BAR_BYTES, GOAL_BYTES),
+    `${verdict(share, BAR_CPU_SHARE, GOAL_CPU_SHARE)}, ` + verdict(bytes, BAR_BYTES, GOAL_BYTES),
   ]);
 }
 
@@ -87,9 +76,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (options === null) return await printToTerminal(USAGE);
   await using cluster = await startCluster({
     directory: options.dir,
-    ...(options.command === undefined
-      ? {}
-      : { command: options.command.split(" ") }),
+    ...(options.command === undefined ? {} : { command: options.command.split(" ") }),
   });
   const leader = await cluster.leader();
   const pids = cluster.nodes.map((node) => node.process().pid);

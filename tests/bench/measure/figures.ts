@@ -50,10 +50,7 @@ export function median(values: readonly number[]): number {
  * @param cells The cell texts. Missing cells stay empty.
  * @returns The line, including the newline.
  */
-export function tableRow(
-  columns: readonly FigureColumn[],
-  cells: readonly string[],
-): string {
+export function tableRow(columns: readonly FigureColumn[], cells: readonly string[]): string {
   const padded = columns.map(({ width, isText = false }, at) =>
     isText ? (cells[at] ?? "").padEnd(width) : (cells[at] ?? "").padStart(width)
   );

@@ -46,21 +46,12 @@ interface Round {
  * @param options The number of rounds and their durations.
  * @param interrupted Rejects to stop the benchmark.
  */
-export async function comparePgbench(
-  options: PgbenchOptions,
-  interrupted: Promise<never>,
-): Promise<void> {
-  await using cluster = await startPgCluster({
-    isHandWritten: true,
-    parameters: STEADY_PARAMETERS,
-  });
+export async function comparePgbench(options: PgbenchOptions, interrupted: Promise<never>): Promise<void> {
+  await using cluster = await startPgCluster({ isHandWritten: true, parameters: STEADY_PARAMETERS });
   await Promise.race([interrupted, compare(cluster, options)]);
 }
 
-async function compare(
-  cluster: PgCluster,
-  options: PgbenchOptions,
-): Promise<void> {
+async function compare(cluster: PgCluster, options: PgbenchOptions): Promise<void> {
   const { rounds, seconds, warmSeconds } = options;
   const { primary } = await cluster.settled();
   await initializePgbench(primary.port, SCALE);
@@ -93,15 +84,10 @@ async function compare(
   await tell(measured, options, median(cores));
 }
 
-async function tell(
-  measured: readonly Round[],
-  { rounds, seconds }: PgbenchOptions,
-  cores: number,
-): Promise<void> {
+async function tell(measured: readonly Round[], { rounds, seconds }: PgbenchOptions, cores: number): Promise<void> {
   const ratiosTo = (of: (round: Round) => number): number[] =>
     measured.map((round) => (round.before + round.after) / 2 / of(round));
-  const tps = (of: (round: Round) => number): string =>
-    formatFigure(median(measured.map(of)));
+  const tps = (of: (round: Round) => number): string => formatFigure(median(measured.map(of)));
   await printToTerminal(
     `pgbench, TPC-B, scale ${SCALE}, ${CLIENTS} clients, ${rounds} rounds, ${seconds} s each\n` +
       `with all three agents     ${tps(({ before }) => before)} tps; they use ${
@@ -121,9 +107,9 @@ export function judgeThroughput(ratios: readonly number[]): string {
   const ratio = median(ratios);
   const [low, high] = [quantile(ratios, 0.25), quantile(ratios, 0.75)];
   const judged = ratio >= BAR ? "reached" : "missed";
-  return `ratio ${formatFigure(ratio, 3)} (half of the rounds ${
-    formatFigure(low, 3)
-  } to ${formatFigure(high, 3)}; bar ${BAR}): ${judged}`;
+  return `ratio ${formatFigure(ratio, 3)} (half of the rounds ${formatFigure(low, 3)} to ${
+    formatFigure(high, 3)
+  }; bar ${BAR}): ${judged}`;
 }
 
 /** A continuously running pgbench. */
@@ -174,10 +160,7 @@ export function startPgbench(port: number): PgbenchLoad {
 }
 
 /** Creates pgbench's tables. */
-export async function initializePgbench(
-  port: number,
-  scale: string,
-): Promise<void> {
+export async function initializePgbench(port: number, scale: string): Promise<void> {
   const child = pgbench(port, ["-i", "-q", "-s", scale]);
   const { success, stderr } = await child.output();
   if (success) return;
@@ -203,16 +186,13 @@ export async function stopAgents({ cluster, nodes }: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
     if (node.process().status() === null) await node.terminate();
   }
-  await until(
-    () => nodes.every((node) => node.postmaster() !== null) || null,
-    { what: "every server goes on without its agent" },
-  );
+  await until(() => nodes.every((node) => node.postmaster() !== null) || null, {
+    what: "every server goes on without its agent",
+  });
 }
 
 /** Starts the stopped agents, and waits until all standbys stream. */
-export async function startAgents(
-  { cluster, settled }: PgCluster,
-): Promise<void> {
+export async function startAgents({ cluster, settled }: PgCluster): Promise<void> {
   for (const node of cluster.nodes) node.restart();
   await cluster.ready();
   await settled();

@@ -4,9 +4,7 @@
  * @param text The text, including newlines.
  */
 export async function printToTerminal(text: string): Promise<void> {
-  await new Blob([text]).stream().pipeTo(Deno.stdout.writable, {
-    preventClose: true,
-  });
+  await new Blob([text]).stream().pipeTo(Deno.stdout.writable, { preventClose: true });
 }
 
 /**
@@ -14,9 +12,7 @@ export async function printToTerminal(text: string): Promise<void> {
  *
  * @param run The benchmark. It must race long operations against `interrupted`, which rejects on a signal.
  */
-export async function runBenchmark(
-  run: (interrupted: Promise<never>) => Promise<void>,
-): Promise<void> {
+export async function runBenchmark(run: (interrupted: Promise<never>) => Promise<void>): Promise<void> {
   const interrupt = Promise.withResolvers<never>();
   const onSignal = (): void => interrupt.reject(new Interrupted());
   const signals = ["SIGINT", "SIGTERM"] as const;

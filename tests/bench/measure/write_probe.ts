@@ -93,11 +93,7 @@ export interface WriteGap {
  * @param fromMs The start of the range. The time until the next acknowledgement counts as a gap.
  * @param untilMs The end of the range. Gaps that start later are ignored.
  */
-export function longestWriteGap(
-  acknowledged: readonly Acknowledged[],
-  fromMs: number,
-  untilMs: number,
-): WriteGap {
+export function longestWriteGap(acknowledged: readonly Acknowledged[], fromMs: number, untilMs: number): WriteGap {
   let last = fromMs;
   let longest: WriteGap = { lengthMs: 0, endMs: fromMs };
   for (const { ackMs } of acknowledged) {

@@ -19,13 +19,11 @@ async function recordFailover(cluster: PgCluster): Promise<OverviewJson[]> {
   const { primary, epoch } = await cluster.settled();
   const { agent }: PgNode = present((await cluster.standbys())[0], "a standby");
   const ending = new AbortController();
-  const { body } = await agent.client.fetch("/v1/overview?follow=true", {
-    signal: ending.signal,
-  });
+  const { body } = await agent.client.fetch("/v1/overview?follow=true", { signal: ending.signal });
   let text = "";
-  const reading = body?.pipeThrough(new TextDecoderStream())
-    .pipeTo(new WritableStream({ write: (chunk) => void (text += chunk) }))
-    .catch(() => {});
+  const reading = body?.pipeThrough(new TextDecoderStream()).pipeTo(
+    new WritableStream({ write: (chunk) => void (text += chunk) }),
+  ).catch(() => {});
   await primary.kill();
   await cluster.opened(epoch);
   primary.restart();
@@ -47,18 +45,9 @@ function lineAt(recorded: readonly OverviewJson[], number: number): string {
     change: one.change && { ...one.change, epoch: number, lost_at_ms: atMs },
     cluster: {
       ...one.cluster,
-      findings: one.cluster.findings.map((finding) => ({
-        ...finding,
-        text: `${finding.text} ${number}`,
-      })),
+      findings: one.cluster.findings.map((finding) => ({ ...finding, text: `${finding.text} ${number}` })),
     },
-    sample: {
-      at_ms: atMs - atMs % 5000,
-      writes: value,
-      commit_ms: value,
-      lag_bytes: value,
-      sessions: value,
-    },
+    sample: { at_ms: atMs - atMs % 5000, writes: value, commit_ms: value, lag_bytes: value, sessions: value },
   };
   return `${JSON.stringify(overview)}\n`;
 }
@@ -69,57 +58,35 @@ async function memoryOf({ tools }: BrowserTab): Promise<string> {
     await tools.send("HeapProfiler.collectGarbage");
   }
   const heap = await tools.send("Runtime.getHeapUsage");
-  const dom = await tools.send(
-    "Memory.getDOMCounters",
-  );
-  return `JavaScript ${
-    formatFigure(heap.usedSize / 1e6, 2)
-  } MB, browser objects ${
+  const dom = await tools.send("Memory.getDOMCounters");
+  return `JavaScript ${formatFigure(heap.usedSize / 1e6, 2)} MB, browser objects ${
     formatFigure(heap.embedderHeapUsedSize / 1e6, 2)
   } MB, ${dom.nodes} DOM nodes, ${dom.jsEventListeners} listeners`;
 }
 
 /** Sends the real page a day of overviews, as fast as it draws them, and reports its memory every few hours. */
-export async function measureDay(
-  browser: Browser,
-  cluster: PgCluster,
-): Promise<string> {
+export async function measureDay(browser: Browser, cluster: PgCluster): Promise<string> {
   const recorded = await recordFailover(cluster);
   let [sent, limit] = [0, 0];
-  await using server = Deno.serve({
-    hostname: "127.0.0.1",
-    port: freePort(),
-    onListen: () => {},
-  }, async ({ url }) => {
+  await using server = Deno.serve({ hostname: "127.0.0.1", port: freePort(), onListen: () => {} }, async ({ url }) => {
     const { pathname, search } = new URL(url);
     if (pathname === "/v1/charts") return Response.json({ samples: [] });
     if (pathname === "/v1/overview") {
       await until(() => sent < limit || null, { what: "the next hour begins" });
       return new Response(
-        Array.from(
-          { length: search ? LINES_PER_STREAM : 1 },
-          () => lineAt(recorded, sent++),
-        ).join(""),
+        Array.from({ length: search ? LINES_PER_STREAM : 1 }, () => lineAt(recorded, sent++)).join(""),
       );
     }
-    const { text, contentType, headers } =
-      pageFile(pathname.replace("/page/", "")) ?? pageDocument([]);
-    return new Response(text, {
-      headers: { ...headers, "content-type": contentType },
-    });
+    const { text, contentType, headers } = pageFile(pathname.replace("/page/", "")) ?? pageDocument([]);
+    return new Response(text, { headers: { ...headers, "content-type": contentType } });
   });
   const tab = await browser.openTab();
 
   await tab.goTo(`http://127.0.0.1:${server.addr.port}/#token=any`);
-  const lines = [
-    `a day with a failover every ${recorded.length * LINE_MS / 1000} s:`,
-  ];
+  const lines = [`a day with a failover every ${recorded.length * LINE_MS / 1000} s:`];
   for (const hour of HOURS) {
     limit = hour * LINES_PER_HOUR;
-    await until(() => sent >= limit || null, {
-      what: `hour ${hour} is over`,
-      timeoutMs: HOUR_TIMEOUT_MS,
-    });
+    await until(() => sent >= limit || null, { what: `hour ${hour} is over`, timeoutMs: HOUR_TIMEOUT_MS });
     lines.push(`  hour ${hour}: ${await memoryOf(tab)}`);
   }
   await tab.goTo("about:blank");

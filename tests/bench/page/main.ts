@@ -8,11 +8,7 @@ import { parseArgs } from "@std/cli";
 import { pause, present, systemClock } from "../../../base/mod.ts";
 import { type Browser, startBrowser } from "../../kits/browser/browser.ts";
 import { openPageOf } from "../../kits/browser/page_kit.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  startPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, startPgCluster } from "../../kits/postgres/mod.ts";
 import { formatFigure, median } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
@@ -45,18 +41,12 @@ function whenDrawn(condition: string, clock: string): string {
 }
 
 function spread(values: readonly number[]): string {
-  return `median ${formatFigure(median(values))} ms, worst ${
-    formatFigure(Math.max(...values))
-  } ms`;
+  return `median ${formatFigure(median(values))} ms, worst ${formatFigure(Math.max(...values))} ms`;
 }
 
-async function measureLoad(
-  { cluster, browser, rounds }: PageBench,
-): Promise<string> {
+async function measureLoad({ cluster, browser, rounds }: PageBench): Promise<string> {
   const tab = await openPageOf(browser, cluster.node(1));
-  const source = `globalThis.drawn = ${
-    whenDrawn("document.querySelector('.node')", "performance")
-  }`;
+  const source = `globalThis.drawn = ${whenDrawn("document.querySelector('.node')", "performance")}`;
   await tab.tools.send("Page.addScriptToEvaluateOnNewDocument", { source });
   // The browser and the nodes have just started, and keep both processors busy for a while.
   await pause(systemClock(), 10_000);
@@ -71,33 +61,21 @@ async function measureLoad(
     "performance.getEntries().filter((one) => !one.name.includes('/v1/')).reduce((sum, one) => sum + (one.transferSize ?? 0), 0)",
   );
   await tab.goTo("about:blank");
-  return `first picture, nothing cached: ${
-    spread(timesMs)
-  } (bar 200); ${bytes} bytes with headers (bar 150000)`;
+  return `first picture, nothing cached: ${spread(timesMs)} (bar 200); ${bytes} bytes with headers (bar 150000)`;
 }
 
-async function measureFailover(
-  { cluster, browser, rounds }: PageBench,
-): Promise<string> {
+async function measureFailover({ cluster, browser, rounds }: PageBench): Promise<string> {
   const lines: string[] = [];
   for (const served of ["a standby", "the primary that is killed"]) {
     const [firstMs, newMs]: [number[], number[]] = [[], []];
     for (let round = 0; round < rounds; round++) {
       const { primary } = await cluster.settled();
       const standby = present((await cluster.standbys())[0], "a standby");
-      const tab = await openPageOf(
-        browser,
-        served === "a standby" ? standby : primary,
-      );
+      const tab = await openPageOf(browser, served === "a standby" ? standby : primary);
       await tab.untilText("h1", "One more node may fail");
       await tab.run(`void (globalThis.seen = Promise.all([
         ${whenDrawn("!document.querySelector('.summary.ok')", "Date")},
-        ${
-        whenDrawn(
-          `document.querySelector('li:not([data-node="${primary.id}"]) .node.primary')`,
-          "Date",
-        )
-      }]))`);
+        ${whenDrawn(`document.querySelector('li:not([data-node="${primary.id}"]) .node.primary')`, "Date")}]))`);
       await pause(systemClock(), 1000);
       const killedMs = Date.now();
       await primary.kill();
@@ -107,21 +85,13 @@ async function measureFailover(
       await tab.goTo("about:blank");
       primary.restart();
     }
-    lines.push(
-      `failover, served by ${served}: first sign ${
-        spread(firstMs)
-      }; new primary ${spread(newMs)} (bar 1000)`,
-    );
+    lines.push(`failover, served by ${served}: first sign ${spread(firstMs)}; new primary ${spread(newMs)} (bar 1000)`);
   }
   return lines.join("\n");
 }
 
 /** Makes the requests of one open page. A hundred browsers would not fit beside the cluster. */
-async function actAsPage(
-  { agent: { client } }: PgNode,
-  view: string,
-  signal: AbortSignal,
-): Promise<void> {
+async function actAsPage({ agent: { client } }: PgNode, view: string, signal: AbortSignal): Promise<void> {
   const repeat = async (path: string, everyMs: number): Promise<void> => {
     await pause(systemClock(), Math.random() * everyMs, signal);
     while (!signal.aborted) {
@@ -133,8 +103,7 @@ async function actAsPage(
   };
   await Promise.all([
     repeat("/v1/overview?follow=true", 0),
-    view === "activity" &&
-    repeat("/v1/sessions?shared=true", SESSIONS_EVERY_MS),
+    view === "activity" && repeat("/v1/sessions?shared=true", SESSIONS_EVERY_MS),
   ]).catch((error) => {
     if (!signal.aborted) throw error;
   });
@@ -143,16 +112,10 @@ async function actAsPage(
 async function measurePages({ cluster, seconds }: PageBench): Promise<string> {
   await cluster.settled();
   const leader = cluster.node((await cluster.view()).leader_id);
-  const used = async (): Promise<number> =>
-    sumCpuSeconds(await readUsage([leader.agent.process().pid]));
+  const used = async (): Promise<number> => sumCpuSeconds(await readUsage([leader.agent.process().pid]));
   const percent = async (count: number, view: string): Promise<number> => {
     const ending = new AbortController();
-    const pages = Promise.all(
-      Array.from(
-        { length: count },
-        () => actAsPage(leader, view, ending.signal),
-      ),
-    );
+    const pages = Promise.all(Array.from({ length: count }, () => actAsPage(leader, view, ending.signal)));
     await pause(systemClock(), 5000);
     const before = await used();
     await pause(systemClock(), seconds * 1000);
@@ -164,15 +127,9 @@ async function measurePages({ cluster, seconds }: PageBench): Promise<string> {
   // A node that has just started still compiles its code.
   await percent(PAGES, "activity");
   const idle = await percent(0, "");
-  const lines = [
-    `the leader without pages: ${formatFigure(idle, 2)} % of a core`,
-  ];
+  const lines = [`the leader without pages: ${formatFigure(idle, 2)} % of a core`];
   for (const view of ["overview", "activity"]) {
-    lines.push(
-      `${PAGES} pages on the ${view}: ${
-        formatFigure(await percent(PAGES, view) - idle, 2)
-      } % more (bar 3)`,
-    );
+    lines.push(`${PAGES} pages on the ${view}: ${formatFigure(await percent(PAGES, view) - idle, 2)} % more (bar 3)`);
   }
   return lines.join("\n");
 }
@@ -188,11 +145,7 @@ if (import.meta.main) {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
     string: ["parts", "rounds", "seconds"],
-    default: {
-      parts: Object.keys(PARTS).join(","),
-      rounds: "7",
-      seconds: "60",
-    },
+    default: { parts: Object.keys(PARTS).join(","), rounds: "7", seconds: "60" },
   });
   const parts = given.parts.split(",").flatMap((name) => PARTS[name] ?? []);
   if (given.help || parts.length === 0) await printToTerminal(USAGE);
@@ -200,16 +153,9 @@ if (import.meta.main) {
     await runBenchmark(async (interrupted) => {
       await using browser = await startBrowser();
       await using cluster = await startPgCluster();
-      const bench = {
-        cluster,
-        browser,
-        rounds: Number(given.rounds),
-        seconds: Number(given.seconds),
-      };
+      const bench = { cluster, browser, rounds: Number(given.rounds), seconds: Number(given.seconds) };
       for (const part of parts) {
-        await printToTerminal(
-          `${await Promise.race([part(bench), interrupted])}\n`,
-        );
+        await printToTerminal(`${await Promise.race([part(bench), interrupted])}\n`);
       }
     });
   }

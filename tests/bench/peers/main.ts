@@ -7,20 +7,10 @@
 import { join } from "node:path";
 import { formatHostPort, systemClock, type Timer } from "../../../base/mod.ts";
 import type { Message } from "../../../raft/mod.ts";
-import {
-  createHttpTransport,
-  type HttpTransport,
-  type PeerDialer,
-} from "../../../raft/transport/mod.ts";
-import {
-  openTlsStore,
-  type TlsStore,
-} from "../../../server/platform/http/tls.ts";
+import { createHttpTransport, type HttpTransport, type PeerDialer } from "../../../raft/transport/mod.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
-import {
-  makeAuthority,
-  withCertificates,
-} from "../../kits/certificates/mod.ts";
+import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 
 const HOST = "127.0.0.1";
 const PARENT = 1;
@@ -50,10 +40,7 @@ const troubles: string[] = [];
 const WAYS = ["clear", "tls"] as const;
 type Way = typeof WAYS[number];
 
-const WAY_WORDS: Readonly<Record<Way, string>> = {
-  clear: "in clear",
-  tls: "over TLS",
-};
+const WAY_WORDS: Readonly<Record<Way, string>> = { clear: "in clear", tls: "over TLS" };
 
 function isWay(text: string | undefined): text is Way {
   return WAYS.some((way) => way === text);
@@ -67,30 +54,17 @@ async function openStore(directory: string): Promise<TlsStore> {
       key: join(directory, "node.key"),
       ca: join(directory, "authority.ca.pem"),
     },
-    use: {
-      name: { host: "127.0.0.1", setting: "raft.advertise" },
-      isCaller: true,
-    },
+    use: { name: { host: "127.0.0.1", setting: "raft.advertise" }, isCaller: true },
     asksCallers: true,
   });
 }
 
 async function createWire(way: Way, directory: string): Promise<PeerDialer> {
   const tls = way === "tls" ? await openStore(directory) : null;
-  return createPeerDialer({
-    clock,
-    tls,
-    isOptional: false,
-    onTlsFailure: () => {},
-    onListening: () => {},
-  });
+  return createPeerDialer({ clock, tls, isOptional: false, onTlsFailure: () => {}, onListening: () => {} });
 }
 
-async function createNode(
-  nodeId: number,
-  way: Way,
-  directory: string,
-): Promise<HttpTransport> {
+async function createNode(nodeId: number, way: Way, directory: string): Promise<HttpTransport> {
   return createHttpTransport({
     wire: await createWire(way, directory),
     nodeId,
@@ -111,18 +85,11 @@ function addressOf(node: HttpTransport): string {
 function envelope(
   from: number,
   to: number,
-): Pick<
-  Message,
-  "from" | "to" | "fromIncarnation" | "toIncarnation" | "term"
-> {
+): Pick<Message, "from" | "to" | "fromIncarnation" | "toIncarnation" | "term"> {
   return { from, to, fromIncarnation: from, toIncarnation: to, term: 1 };
 }
 
-async function answerAppends(
-  parentAddress: string,
-  way: Way,
-  directory: string,
-): Promise<void> {
+async function answerAppends(parentAddress: string, way: Way, directory: string): Promise<void> {
   const node = await createNode(CHILD, way, directory);
   await node.start({
     message: (message) => {
@@ -147,9 +114,7 @@ async function print(text: string): Promise<void> {
   await Deno.stdout.write(new TextEncoder().encode(text));
 }
 
-async function firstLine(
-  stream: ReadableStream<Uint8Array<ArrayBuffer>>,
-): Promise<string> {
+async function firstLine(stream: ReadableStream<Uint8Array<ArrayBuffer>>): Promise<string> {
   let text = "";
   for await (const chunk of stream.pipeThrough(new TextDecoderStream())) {
     text += chunk;
@@ -167,11 +132,7 @@ interface Load {
 }
 
 /** Sends a load. Resolves with the sorted round-trip times, excluding the warm-up. */
-function measure(
-  node: HttpTransport,
-  answers: Answers,
-  load: Load,
-): Promise<number[]> {
+function measure(node: HttpTransport, answers: Answers, load: Load): Promise<number[]> {
   const data = new Uint8Array(load.sizeBytes).fill(7);
   const total = WARM_UP + load.count;
   const sentAtMs: number[] = [];
@@ -199,10 +160,7 @@ function measure(
     if (timesMs.length === total) {
       return done.resolve(timesMs.slice(WARM_UP).sort((a, b) => a - b));
     }
-    timer = clock.after(
-      ANSWER_TIMEOUT_MS,
-      () => done.reject(new Error(["No answer came", ...troubles].join(". "))),
-    );
+    timer = clock.after(ANSWER_TIMEOUT_MS, () => done.reject(new Error(["No answer came", ...troubles].join(". "))));
     sendNext();
   };
   for (let at = 0; at < load.inFlight; at++) sendNext();
@@ -248,10 +206,7 @@ async function measureWay(way: Way, directory: string): Promise<void> {
     present: () => {},
   });
   const child = new Deno.Command(Deno.execPath(), {
-    args: [
-      ...["run", "-A", import.meta.url],
-      ...["answer", addressOf(node), way, directory],
-    ],
+    args: [...["run", "-A", import.meta.url], ...["answer", addressOf(node), way, directory]],
     stdout: "piped",
   }).spawn();
   try {
@@ -272,9 +227,7 @@ async function measureWay(way: Way, directory: string): Promise<void> {
 
 async function runBenchmark(): Promise<void> {
   await print("Round trip in ms: an append there, its answer back\n");
-  await print(
-    "size   in flight   count      p50      p95      p99      max    per s   MB/s\n",
-  );
+  await print("size   in flight   count      p50      p95      p99      max    per s   MB/s\n");
   await withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     await authority.issue("node");
@@ -284,10 +237,7 @@ async function runBenchmark(): Promise<void> {
 
 if (import.meta.main) {
   const [role, parentAddress, way, directory] = Deno.args;
-  if (
-    role === "answer" && parentAddress !== undefined && isWay(way) &&
-    directory !== undefined
-  ) {
+  if (role === "answer" && parentAddress !== undefined && isWay(way) && directory !== undefined) {
     await answerAppends(parentAddress, way, directory);
   } else {
     await runBenchmark();

@@ -70,10 +70,7 @@ export function isOnPath(name: string): boolean {
  * @returns The results.
  * @throws {Error} When the generator fails. The message includes its output.
  */
-export async function runLoad(
-  program: LoadProgram,
-  options: HttpLoadOptions,
-): Promise<LoadFigures> {
+export async function runLoad(program: LoadProgram, options: HttpLoadOptions): Promise<LoadFigures> {
   await using process = startProcess({
     name: program,
     ...(program === "wrk" ? wrkCommand(options) : denoCommand(options)),
@@ -106,12 +103,7 @@ function wrkCommand(options: HttpLoadOptions): Command {
 function denoCommand(options: HttpLoadOptions): Command {
   return {
     command: Deno.execPath(),
-    args: [
-      "run",
-      "--allow-net",
-      join(FOLDER, "load_client.ts"),
-      JSON.stringify(options),
-    ],
+    args: ["run", "--allow-net", join(FOLDER, "load_client.ts"), JSON.stringify(options)],
   };
 }
 

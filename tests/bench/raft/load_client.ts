@@ -4,12 +4,7 @@
  *
  * @module
  */
-import {
-  invariant,
-  type Random,
-  randomBelow,
-  seededRandom,
-} from "../../../base/mod.ts";
+import { invariant, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 import type { HttpLoadOptions } from "./load.ts";
 
@@ -33,9 +28,7 @@ interface Latencies {
 type NextRequest = () => Uint8Array<ArrayBuffer>;
 
 function randomText(random: Random, length: number): string {
-  return String.fromCharCode(
-    ...Array.from({ length }, () => 33 + randomBelow(random, 94)),
-  );
+  return String.fromCharCode(...Array.from({ length }, () => 33 + randomBelow(random, 94)));
 }
 
 function createRequests(options: HttpLoadOptions): NextRequest {
@@ -44,11 +37,7 @@ function createRequests(options: HttpLoadOptions): NextRequest {
   const encoder = new TextEncoder();
   const requests = Array.from({ length: KEYS }, (_, at) => {
     const key = btoa(`k${String(at + 1).padStart(7, "0")}`);
-    const body = JSON.stringify(
-      kind === "range"
-        ? { key }
-        : { key, value: btoa(randomText(random, VALUE_BYTES)) },
-    );
+    const body = JSON.stringify(kind === "range" ? { key } : { key, value: btoa(randomText(random, VALUE_BYTES)) });
     return encoder.encode([
       `POST /v3/kv/${kind} HTTP/1.1`,
       `Host: ${api}`,
@@ -73,11 +62,7 @@ interface Reading {
 }
 
 /** Consumes a chunk of a response. Returns the status once the response is complete. */
-function takeChunk(
-  reading: Reading,
-  chunk: Uint8Array,
-  decoder: TextDecoder,
-): number | null {
+function takeChunk(reading: Reading, chunk: Uint8Array, decoder: TextDecoder): number | null {
   if (reading.missingBytes > 0) reading.missingBytes -= chunk.length;
   else {
     reading.head += decoder.decode(chunk);
@@ -87,8 +72,7 @@ function takeChunk(
     const length = /^content-length: *(\d+)/im.exec(reading.head)?.[1];
     invariant(length !== undefined, "an answer names its length");
     // Heads and bodies of these routes are ASCII: characters are bytes.
-    reading.missingBytes = end + HEAD_END.length + Number(length) -
-      reading.head.length;
+    reading.missingBytes = end + HEAD_END.length + Number(length) - reading.head.length;
   }
   return reading.missingBytes > 0 ? null : Number(reading.head.slice(9, 12));
 }
@@ -137,8 +121,7 @@ async function runConnection(
 }
 
 function shareBelow(latencies: Latencies, us: number): number {
-  const below = latencies.counts.subarray(0, us / BUCKET_US)
-    .reduce((sum, one) => sum + one, 0);
+  const below = latencies.counts.subarray(0, us / BUCKET_US).reduce((sum, one) => sum + one, 0);
   return below / latencies.requests;
 }
 
@@ -150,18 +133,10 @@ function latencyAt(latencies: Latencies, share: number): number {
 
 async function run(options: HttpLoadOptions): Promise<string> {
   const next = createRequests(options);
-  const latencies: Latencies = {
-    counts: new Uint32Array(BUCKETS),
-    requests: 0,
-    errors: 0,
-    maxUs: 0,
-  };
+  const latencies: Latencies = { counts: new Uint32Array(BUCKETS), requests: 0, errors: 0, maxUs: 0 };
   const startMs = performance.now();
   const endMs = startMs + options.seconds * 1000;
-  await Promise.all(Array.from(
-    { length: options.connections },
-    () => runConnection(options, next, latencies, endMs),
-  ));
+  await Promise.all(Array.from({ length: options.connections }, () => runConnection(options, next, latencies, endMs)));
   const words = [
     latencies.requests,
     latencies.errors,

@@ -8,23 +8,11 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../../kits/nodes/mod.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  median,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, sumCpuSeconds, type Usage } from "../measure/usage.ts";
 import { type BenchCluster, startBenchEtcd } from "./etcd.ts";
-import {
-  isOnPath,
-  type LoadFigures,
-  type LoadKind,
-  type LoadProgram,
-  runLoad,
-} from "./load.ts";
+import { isOnPath, type LoadFigures, type LoadKind, type LoadProgram, runLoad } from "./load.ts";
 
 const USAGE = `Usage: deno task bench raft [options]
 
@@ -55,12 +43,7 @@ interface Measured {
   readonly cpuPer1000: number[];
 }
 
-const ALL_LOADS = [
-  "put:leader",
-  "put:follower",
-  "range:leader",
-  "range:follower",
-];
+const ALL_LOADS = ["put:leader", "put:follower", "range:leader", "range:follower"];
 const FILLING_CONNECTIONS = 64;
 const COLUMNS: readonly FigureColumn[] = [
   { title: "load", width: 14, isText: true },
@@ -78,10 +61,7 @@ const COLUMNS: readonly FigureColumn[] = [
 function readOptions(args: string[]): Options | null {
   const given = parseArgs(args, {
     boolean: ["help"],
-    string: [
-      ...["rounds", "seconds", "warm", "connections", "loads"] as const,
-      ...["dir", "command", "only"] as const,
-    ],
+    string: [...["rounds", "seconds", "warm", "connections", "loads"] as const, ...["dir", "command", "only"] as const],
     alias: { help: "h" },
     default: {
       rounds: "3",
@@ -110,9 +90,7 @@ async function startOurs(options: Options, dir: string): Promise<BenchCluster> {
     directory: dir,
     // Run at the same CPU priority as etcd.
     flags: { "node-nice": "0" },
-    ...(options.command === undefined
-      ? {}
-      : { command: options.command.split(" ") }),
+    ...(options.command === undefined ? {} : { command: options.command.split(" ") }),
   });
   const leader = await cluster.leader();
   return {
@@ -131,11 +109,7 @@ async function startOurs(options: Options, dir: string): Promise<BenchCluster> {
   };
 }
 
-async function startSubjects(
-  options: Options,
-  dir: string,
-  stack: AsyncDisposableStack,
-): Promise<BenchCluster[]> {
+async function startSubjects(options: Options, dir: string, stack: AsyncDisposableStack): Promise<BenchCluster[]> {
   const subjects: BenchCluster[] = [];
   if (options.only !== "etcd") {
     subjects.push(stack.use(await startOurs(options, dir)));
@@ -147,16 +121,8 @@ async function startSubjects(
 }
 
 /** Fills the stores, so that reads find their keys. */
-async function fill(
-  subjects: readonly BenchCluster[],
-  program: LoadProgram,
-  options: Options,
-): Promise<void> {
-  const load = {
-    connections: FILLING_CONNECTIONS,
-    seconds: options.seconds,
-    seed: 0,
-  };
+async function fill(subjects: readonly BenchCluster[], program: LoadProgram, options: Options): Promise<void> {
+  const load = { connections: FILLING_CONNECTIONS, seconds: options.seconds, seed: 0 };
   for (const subject of subjects) {
     for (const role of ["leader", "follower"] as const) {
       const api = await subject.api(role);
@@ -179,17 +145,11 @@ async function measureLoad(
   connections: number,
 ): Promise<Measured[]> {
   const [kind, role] = parseLoad(load);
-  const run = async (
-    subject: BenchCluster,
-    seconds: number,
-    seed: number,
-  ): Promise<LoadFigures> => {
+  const run = async (subject: BenchCluster, seconds: number, seed: number): Promise<LoadFigures> => {
     const api = await subject.api(role);
     const { token } = subject;
     const order = "random";
-    return await runLoad(program, {
-      ...{ api, token, kind, order, connections, seconds, seed },
-    });
+    return await runLoad(program, { ...{ api, token, kind, order, connections, seconds, seed } });
   };
   for (const subject of subjects) {
     for (let left = options.warmRequests; left > 0;) {
@@ -215,10 +175,7 @@ async function measureLoad(
 
 function parseLoad(load: string): [LoadKind, "leader" | "follower"] {
   const [kind, role] = load.split(":");
-  if (
-    (kind === "put" || kind === "range") &&
-    (role === "leader" || role === "follower")
-  ) {
+  if ((kind === "put" || kind === "range") && (role === "leader" || role === "follower")) {
     return [kind, role];
   }
   throw new Error(`No load ${load}; loads are ${ALL_LOADS.join(", ")}`);
@@ -226,8 +183,7 @@ function parseLoad(load: string): [LoadKind, "leader" | "follower"] {
 
 /** Summarizes the rounds as medians, except for the total of errors and the highest maximum. */
 function summarise({ figures, cpuPer1000 }: Measured): Summary {
-  const middle = (name: keyof LoadFigures): number =>
-    median(figures.map((one) => one[name]));
+  const middle = (name: keyof LoadFigures): number => median(figures.map((one) => one[name]));
   return {
     perSecond: middle("perSecond"),
     p50Ms: middle("p50Ms"),
@@ -264,8 +220,7 @@ function summaryRow(name: string, one: Summary, label: string[]): string {
 }
 
 function ratioRow(ours: Summary, theirs: Summary): string {
-  const ratio = (name: keyof Summary): string =>
-    `${formatFigure(ours[name] / theirs[name], 2)}x`;
+  const ratio = (name: keyof Summary): string => `${formatFigure(ours[name] / theirs[name], 2)}x`;
   return tableRow(COLUMNS, [
     ...["", "", "ratio"],
     ratio("perSecond"),
@@ -276,18 +231,12 @@ function ratioRow(ours: Summary, theirs: Summary): string {
   ]);
 }
 
-async function measureAll(
-  subjects: readonly BenchCluster[],
-  program: LoadProgram,
-  options: Options,
-): Promise<void> {
+async function measureAll(subjects: readonly BenchCluster[], program: LoadProgram, options: Options): Promise<void> {
   await fill(subjects, program, options);
   await printToTerminal(tableHead(COLUMNS));
   for (const load of options.loads) {
     for (const connections of options.connections) {
-      const summaries = (await measureLoad(
-        ...[subjects, program, options, load, connections] as const,
-      )).map(summarise);
+      const summaries = (await measureLoad(...[subjects, program, options, load, connections] as const)).map(summarise);
       for (const [at, one] of summaries.entries()) {
         const label = at === 0 ? [load, String(connections)] : ["", ""];
         await printToTerminal(summaryRow(subjects[at]?.name ?? "", one, label));
@@ -302,9 +251,7 @@ async function measureAll(
 }
 
 function memoryLine(name: string, usages: readonly Usage[]): string {
-  const megabytes = usages.map(({ residentBytes }) =>
-    formatFigure(residentBytes / 1_000_000)
-  );
+  const megabytes = usages.map(({ residentBytes }) => formatFigure(residentBytes / 1_000_000));
   return `Resident memory of ${name}'s nodes: ${megabytes.join(", ")} MB\n`;
 }
 
@@ -319,8 +266,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
   const subjects = await startSubjects(options, dir, stack);
   const program = isOnPath("wrk") ? "wrk" : "deno";
   await printToTerminal(
-    `${options.rounds} rounds of ${options.seconds} s; load by ${program}; ` +
-      `medians, of the maximum the largest\n`,
+    `${options.rounds} rounds of ${options.seconds} s; load by ${program}; ` + `medians, of the maximum the largest\n`,
   );
   await Promise.race([interrupted, measureAll(subjects, program, options)]);
 }

@@ -1,9 +1,6 @@
 import { join } from "node:path";
 import { bootstrapServers } from "../../../docs/examples/bootstrap_servers.ts";
-import {
-  createCounterMachine,
-  encodeCounterOperation,
-} from "../../../docs/examples/counter_machine.ts";
+import { createCounterMachine, encodeCounterOperation } from "../../../docs/examples/counter_machine.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
 import {
   createMemoryNetwork,
@@ -17,10 +14,7 @@ import {
 const RAW_FILE_BYTES = 1 << 20;
 const RAW_WRITE_BYTES = 4096;
 
-const OPERATION: RaftOperation = {
-  kind: "custom",
-  data: encodeCounterOperation({ type: "increment", by: 1 }),
-};
+const OPERATION: RaftOperation = { kind: "custom", data: encodeCounterOperation({ type: "increment", by: 1 }) };
 
 /** Runs a function in a temporary directory, under `parent` if given. */
 export async function withBenchDirectory(
@@ -28,9 +22,7 @@ export async function withBenchDirectory(
   run: (path: string) => Promise<void>,
 ): Promise<void> {
   const prefix = "pgraft-bench-";
-  const path = await Deno.makeTempDir(
-    parent === undefined ? { prefix } : { prefix, dir: parent },
-  );
+  const path = await Deno.makeTempDir(parent === undefined ? { prefix } : { prefix, dir: parent });
   try {
     await run(path);
   } finally {
@@ -39,10 +31,7 @@ export async function withBenchDirectory(
 }
 
 /** Writes and syncs pages sequentially, the best case for a log. Returns syncs per second. */
-export async function rawSyncsPerSecond(
-  directory: string,
-  durationMs: number,
-): Promise<number> {
+export async function rawSyncsPerSecond(directory: string, durationMs: number): Promise<number> {
   const path = join(directory, "raw");
   using file = await Deno.open(path, { write: true, create: true });
   await file.write(new Uint8Array(RAW_FILE_BYTES));
@@ -75,11 +64,7 @@ export async function startLoneNode(directory: string): Promise<RaftServer> {
 }
 
 /** Keeps `concurrent` proposals in flight. Returns acknowledgements per second. */
-export async function proposalsPerSecond(
-  server: RaftServer,
-  concurrent: number,
-  durationMs: number,
-): Promise<number> {
+export async function proposalsPerSecond(server: RaftServer, concurrent: number, durationMs: number): Promise<number> {
   const startMs = performance.now();
   let done = 0;
   const proposer = async (): Promise<void> => {
@@ -105,11 +90,7 @@ export async function writeLog(
   for (let from = 1; from <= entries; from += batchEntries) {
     const batch: Entry[] = [];
     for (let at = from; at < from + batchEntries && at <= entries; at++) {
-      batch.push(
-        at === 1
-          ? first
-          : { index: at, term: 1, kind: "command", data: data(at) },
-      );
+      batch.push(at === 1 ? first : { index: at, term: 1, kind: "command", data: data(at) });
     }
     const commit = from + batch.length - 1;
     const hardState = { term: 1, votedFor: 0, commit };

@@ -1,8 +1,5 @@
 import { present, seededRandom } from "../../../base/mod.ts";
-import {
-  createCounterMachine,
-  encodeCounterOperation,
-} from "../../../docs/examples/counter_machine.ts";
+import { createCounterMachine, encodeCounterOperation } from "../../../docs/examples/counter_machine.ts";
 import {
   DEFAULT_CORE_OPTIONS,
   encodeConfiguration,
@@ -32,12 +29,7 @@ export interface BenchGroup {
 
 /** Creates a group with node 1 as the leader. */
 export function createGroup(): BenchGroup {
-  const group: BenchGroup = {
-    nowMs: 0,
-    drivers: new Map(),
-    awake: new Set(),
-    answers: [],
-  };
+  const group: BenchGroup = { nowMs: 0, drivers: new Map(), awake: new Set(), answers: [] };
   const first = firstEntry();
   for (let id = 1; id <= SIZE; id++) {
     group.drivers.set(id, createNode(group, id, first));
@@ -52,13 +44,7 @@ export function createGroup(): BenchGroup {
 function firstEntry(): Entry {
   const members: Member[] = [];
   for (let id = 1; id <= SIZE; id++) {
-    members.push({
-      id,
-      incarnation: id,
-      role: "voter",
-      promoteTo: null,
-      address: "",
-    });
+    members.push({ id, incarnation: id, role: "voter", promoteTo: null, address: "" });
   }
   const data = encodeConfiguration({ members });
   return { index: 1, term: 1, kind: "configuration", data };
@@ -123,10 +109,7 @@ function settle({ awake, answers }: BenchGroup): void {
   }
 }
 
-const OPERATION: RaftOperation = {
-  kind: "custom",
-  data: encodeCounterOperation({ type: "increment", by: 1 }),
-};
+const OPERATION: RaftOperation = { kind: "custom", data: encodeCounterOperation({ type: "increment", by: 1 }) };
 
 /**
  * Proposes a batch on the leader and runs the group until it is idle. The leader has then applied the batch. The

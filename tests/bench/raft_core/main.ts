@@ -10,21 +10,11 @@
  */
 import { parseArgs } from "@std/cli/parse-args";
 import { simulate } from "../../sim/raft/mod.ts";
-import {
-  proposalsPerSecond,
-  rawSyncsPerSecond,
-  startLoneNode,
-  withBenchDirectory,
-} from "./files.ts";
+import { proposalsPerSecond, rawSyncsPerSecond, startLoneNode, withBenchDirectory } from "./files.ts";
 import { createGroup, drainBenchGroup, proposeBatch } from "./group.ts";
 import { proposedBytes, recoveredBytes } from "./memory.ts";
 import { measureRecovery, VALUE_BYTES, writePuts } from "./recovery.ts";
-import {
-  formatRoundsRow,
-  printBenchLine,
-  ratePerSecond,
-  runRounds,
-} from "./stats.ts";
+import { formatRoundsRow, printBenchLine, ratePerSecond, runRounds } from "./stats.ts";
 
 const DEFAULT_ROUNDS = 5;
 const ROUND_MS = 700;
@@ -35,9 +25,7 @@ const SIM_STEPS = 20_000;
 const SIM_SEEDS_PER_ROUND = 5;
 
 async function benchProposals(count: number): Promise<void> {
-  printBenchLine(
-    "Proposals applied on all of three nodes in one thread, per second",
-  );
+  printBenchLine("Proposals applied on all of three nodes in one thread, per second");
   for (const size of BATCHES) {
     const values = await runRounds(count, () => {
       const group = createGroup();
@@ -49,16 +37,12 @@ async function benchProposals(count: number): Promise<void> {
       return rate;
     });
     const bar = size === 64 ? ", bar 150,000" : "";
-    printBenchLine(
-      formatRoundsRow(`  in batches of ${size}${bar}`, values, "/s"),
-    );
+    printBenchLine(formatRoundsRow(`  in batches of ${size}${bar}`, values, "/s"));
   }
 }
 
 async function benchFiles(directory: string, count: number): Promise<void> {
-  printBenchLine(
-    "A group of one over files, every proposal synced before its answer",
-  );
+  printBenchLine("A group of one over files, every proposal synced before its answer");
   const raw: number[] = [];
   const rates = new Map<number, number[]>(CONCURRENT.map((n) => [n, []]));
   const server = await startLoneNode(`${directory}/log`);
@@ -74,9 +58,7 @@ async function benchFiles(directory: string, count: number): Promise<void> {
   }
   printBenchLine(formatRoundsRow("  one page written and synced", raw, "/s"));
   for (const [concurrent, values] of rates) {
-    printBenchLine(
-      formatRoundsRow(`  ${concurrent} proposals under way`, values, "/s"),
-    );
+    printBenchLine(formatRoundsRow(`  ${concurrent} proposals under way`, values, "/s"));
     const ratios = values.map((value, at) => value / (raw[at] ?? NaN));
     printBenchLine(formatRoundsRow("    for each raw sync", ratios, "  ", 2));
   }
@@ -93,36 +75,16 @@ async function benchRecovery(directory: string, count: number): Promise<void> {
     totals.push(totalMs);
   }
   printBenchLine(formatRoundsRow("  read and checked", opens, "ms"));
-  printBenchLine(
-    formatRoundsRow(
-      "  and applied to a key-value store, bar 1,000",
-      totals,
-      "ms",
-    ),
-  );
+  printBenchLine(formatRoundsRow("  and applied to a key-value store, bar 1,000", totals, "ms"));
   const megabytes = (bytes: number): number => bytes / 1e6;
   const read = await runRounds(count, () => recoveredBytes(directory));
-  printBenchLine(
-    formatRoundsRow(
-      "  in memory, as read from disk",
-      read.map(megabytes),
-      "MB",
-      1,
-    ),
-  );
-  const made = await runRounds(
-    count,
-    () => proposedBytes(ENTRIES, VALUE_BYTES),
-  );
-  printBenchLine(
-    formatRoundsRow("  in memory, as proposed", made.map(megabytes), "MB", 1),
-  );
+  printBenchLine(formatRoundsRow("  in memory, as read from disk", read.map(megabytes), "MB", 1));
+  const made = await runRounds(count, () => proposedBytes(ENTRIES, VALUE_BYTES));
+  printBenchLine(formatRoundsRow("  in memory, as proposed", made.map(megabytes), "MB", 1));
 }
 
 async function benchSimulator(count: number): Promise<void> {
-  printBenchLine(
-    `The simulator, ${SIM_SEEDS_PER_ROUND} seeds of ${SIM_STEPS} steps`,
-  );
+  printBenchLine(`The simulator, ${SIM_SEEDS_PER_ROUND} seeds of ${SIM_STEPS} steps`);
   const values = await runRounds(count, () => {
     const startMs = performance.now();
     let events = 0;

@@ -16,9 +16,7 @@ function usedBytes(): number {
 }
 
 /** Measures the bytes that the result of `make` retains. */
-async function heldBytes(
-  make: () => readonly Entry[] | Promise<readonly Entry[]>,
-): Promise<number> {
+async function heldBytes(make: () => readonly Entry[] | Promise<readonly Entry[]>): Promise<number> {
   const before = usedBytes();
   const entries = await make();
   const held = usedBytes() - before;
@@ -27,14 +25,8 @@ async function heldBytes(
 }
 
 /** The memory of entries that were proposed here. */
-export async function proposedBytes(
-  count: number,
-  dataBytes: number,
-): Promise<number> {
-  const operation = {
-    kind: "custom",
-    data: new Uint8Array(dataBytes),
-  } as const;
+export async function proposedBytes(count: number, dataBytes: number): Promise<number> {
+  const operation = { kind: "custom", data: new Uint8Array(dataBytes) } as const;
   const slab = createSlab();
   return await heldBytes(() =>
     Array.from({ length: count }, (_, at): Entry => {
@@ -49,9 +41,7 @@ export async function proposedBytes(
 export async function recoveredBytes(directory: string): Promise<number> {
   const store = createFileLogStore(directory);
   const identity = { clusterId: "bench", nodeId: 1, incarnation: 1 };
-  const held = await heldBytes(async () =>
-    (await store.open(identity)).entries
-  );
+  const held = await heldBytes(async () => (await store.open(identity)).entries);
   await store.close();
   return held;
 }

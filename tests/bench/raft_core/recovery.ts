@@ -1,17 +1,8 @@
 import { createSlab, seededRandom } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
-import {
-  DEFAULT_CORE_OPTIONS,
-  type Entry,
-  type StoredLog,
-} from "../../../raft/mod.ts";
+import { DEFAULT_CORE_OPTIONS, type Entry, type StoredLog } from "../../../raft/mod.ts";
 import { Driver } from "../../../raft/node/driver.ts";
-import {
-  type DriverDisk,
-  encodeOpenSession,
-  encodeOperation,
-  textToByteString,
-} from "../../../raft/node/mod.ts";
+import { type DriverDisk, encodeOpenSession, encodeOperation, textToByteString } from "../../../raft/node/mod.ts";
 import { createKvMachine } from "../../../server/kv/machine.ts";
 import { encodeKvOperation } from "../../../server/kv/operation.ts";
 import { writeLog } from "./files.ts";
@@ -24,16 +15,8 @@ const KEYS = 10_000;
 const VALUE = textToByteString("v".repeat(VALUE_BYTES));
 
 /** Writes the log that is recovered: puts into a key-value store. */
-export async function writePuts(
-  directory: string,
-  entries: number,
-): Promise<void> {
-  const first: Entry = {
-    index: 1,
-    term: 1,
-    kind: "command",
-    data: encodeOpenSession(SESSION),
-  };
+export async function writePuts(directory: string, entries: number): Promise<void> {
+  const first: Entry = { index: 1, term: 1, kind: "command", data: encodeOpenSession(SESSION) };
   await writeLog(directory, first, entries, putAt);
 }
 
@@ -57,10 +40,7 @@ export interface RecoveryTimes {
 }
 
 /** Measures opening a store and applying its entries. */
-export async function measureRecovery(
-  directory: string,
-  entries: number,
-): Promise<RecoveryTimes> {
+export async function measureRecovery(directory: string, entries: number): Promise<RecoveryTimes> {
   const startMs = performance.now();
   const store = createFileLogStore(directory);
   const identity = { clusterId: "bench", nodeId: 1, incarnation: 1 };
@@ -74,11 +54,7 @@ export async function measureRecovery(
 
 function applyAll(stored: StoredLog, entries: number): void {
   const turn = { wanted: true };
-  const driver = new Driver(stored, DEFAULT_CORE_OPTIONS, {
-    distanceEntries: 0,
-    minLogBytes: 0,
-    readBytes: 1 << 20,
-  }, {
+  const driver = new Driver(stored, DEFAULT_CORE_OPTIONS, { distanceEntries: 0, minLogBytes: 0, readBytes: 1 << 20 }, {
     disk: IDLE_DISK,
     machine: createKvMachine(),
     random: seededRandom(1),

@@ -13,31 +13,18 @@ export function ratePerSecond(durationMs: number, work: () => number): number {
 }
 
 /** Runs a measurement `count` times in sequence. */
-export async function runRounds(
-  count: number,
-  measure: () => number | Promise<number>,
-): Promise<number[]> {
+export async function runRounds(count: number, measure: () => number | Promise<number>): Promise<number[]> {
   const values: number[] = [];
   for (let round = 0; round < count; round++) values.push(await measure());
   return values;
 }
 
 /** Formats a row with a label, the median and the range. */
-export function formatRoundsRow(
-  label: string,
-  values: readonly number[],
-  unit: string,
-  digits = 0,
-): string {
+export function formatRoundsRow(label: string, values: readonly number[], unit: string, digits = 0): string {
   const text = (value: number): string =>
-    value.toLocaleString("en", {
-      minimumFractionDigits: digits,
-      maximumFractionDigits: digits,
-    });
+    value.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
   const range = `${text(Math.min(...values))} to ${text(Math.max(...values))}`;
-  return `${label.padEnd(46)} ${
-    text(medianOfRounds(values)).padStart(9)
-  } ${unit}  (${range})`;
+  return `${label.padEnd(46)} ${text(medianOfRounds(values)).padStart(9)} ${unit}  (${range})`;
 }
 
 export function printBenchLine(line: string): void {

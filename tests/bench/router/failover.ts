@@ -7,14 +7,7 @@ import {
   type PrimaryEpoch,
   startLedger,
 } from "../../kits/postgres/mod.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  median,
-  quantile,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 
 /** Options for {@linkcode measureFailover}. */
@@ -87,10 +80,7 @@ const HAPPENINGS: readonly Happening[] = [
  * @param cluster A cluster of three.
  * @param options The numbers of rounds and clients.
  */
-export async function measureFailover(
-  cluster: PgCluster,
-  options: FailoverOptions,
-): Promise<void> {
+export async function measureFailover(cluster: PgCluster, options: FailoverOptions): Promise<void> {
   const { rounds, writers } = options;
   await printToTerminal(tableHead(COLUMNS));
   await using ledger = startLedger({
@@ -145,11 +135,7 @@ async function measureOnce(
  * Waits until every client has an acknowledged row sent after `sinceMs`. Returns the time of each client's first such
  * acknowledgement.
  */
-async function untilAllWrite(
-  ledger: Ledger,
-  writers: number,
-  sinceMs: number,
-): Promise<number[]> {
+async function untilAllWrite(ledger: Ledger, writers: number, sinceMs: number): Promise<number[]> {
   return await until(() => {
     const first = new Map<number, number>();
     const rows = ledger.rows();

@@ -4,11 +4,7 @@
  *
  * @module
  */
-import {
-  type ClusterState,
-  EMPTY_STATE,
-  NO_TAGS,
-} from "../../../pg/cluster/mod.ts";
+import { type ClusterState, EMPTY_STATE, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import type { Observations } from "../../../pg/policy/mod.ts";
 import { startTestRouter } from "../../kits/server/router/router_kit.ts";
 import { printToTerminal } from "../measure/terminal.ts";
@@ -35,15 +31,7 @@ function stateOf(port: number): ClusterState {
       maintenance: false,
       order: null,
     }]]),
-    grants: [{
-      epoch: 1,
-      winner: WINNER,
-      timeline: 2,
-      parent: 0,
-      startLsn: 0,
-      promoted: true,
-      proof: "standbys",
-    }],
+    grants: [{ epoch: 1, winner: WINNER, timeline: 2, parent: 0, startLsn: 0, promoted: true, proof: "standbys" }],
   };
 }
 
@@ -90,13 +78,7 @@ const SEEN: Observations = new Map([[1, {
 
 if (import.meta.main) {
   const state = stateOf(Number(Deno.args[0]));
-  const settings = {
-    readOnly: null,
-    threads: 0,
-    maxConnections: 9000,
-    maxWaiting: 1000,
-    maxLogins: 0,
-  };
+  const settings = { readOnly: null, threads: 0, maxConnections: 9000, maxWaiting: 1000, maxLogins: 0 };
   const router = await startTestRouter(settings, "host all all all trust", {
     electionTimeoutMs: 1000,
     state: () => state,

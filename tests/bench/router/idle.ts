@@ -13,13 +13,8 @@ const CPU_SECONDS = 5;
 const KB = 1024;
 
 /** AuthenticationOk and ReadyForQuery: all that a client waits for. */
-const WELCOME = Uint8Array.of(
-  ...[82, 0, 0, 0, 8, 0, 0, 0, 0],
-  ...[90, 0, 0, 0, 5, 73],
-);
-const STARTUP = Uint8Array.of(
-  ...[0, 0, 0, 16, 0, 3, 0, 0, 117, 115, 101, 114, 0, 117, 0, 0],
-);
+const WELCOME = Uint8Array.of(...[82, 0, 0, 0, 8, 0, 0, 0, 0], ...[90, 0, 0, 0, 5, 73]);
+const STARTUP = Uint8Array.of(...[0, 0, 0, 16, 0, 3, 0, 0, 117, 115, 101, 114, 0, 117, 0, 0]);
 
 /**
  * Measures the cost of idle sessions through a router in front of a fake server.
@@ -33,12 +28,7 @@ export async function measureIdle(count: number): Promise<void> {
   await using host = startProcess({
     name: "router",
     command: Deno.execPath(),
-    args: [
-      "run",
-      "-A",
-      join(import.meta.dirname ?? ".", "host.ts"),
-      `${server.addr.port}`,
-    ],
+    args: ["run", "-A", join(import.meta.dirname ?? ".", "host.ts"), `${server.addr.port}`],
   });
   const port = await until(() => Number(host.output().trim()) || null, {
     what: "the router listens",
@@ -53,18 +43,14 @@ export async function measureIdle(count: number): Promise<void> {
     const [full] = await readUsage([host.pid]);
     await new Promise((resolve) => setTimeout(resolve, CPU_SECONDS * 1000));
     const [after] = await readUsage([host.pid]);
-    const bytes = ((full?.residentBytes ?? NaN) -
-      (before?.residentBytes ?? NaN)) / (count - BATCH);
-    const cores = ((after?.cpuSeconds ?? NaN) - (full?.cpuSeconds ?? NaN)) /
-      CPU_SECONDS;
+    const bytes = ((full?.residentBytes ?? NaN) - (before?.residentBytes ?? NaN)) / (count - BATCH);
+    const cores = ((after?.cpuSeconds ?? NaN) - (full?.cpuSeconds ?? NaN)) / CPU_SECONDS;
     await printToTerminal(
       `${count} idle sessions held\n` +
-        `memory of one  ${formatFigure(bytes / KB, 1)} KB (bar ${
-          BAR_BYTES / KB
-        } KB): ${bytes <= BAR_BYTES ? "reached" : "missed"}\n` +
-        `the process    ${
-          formatFigure((full?.residentBytes ?? NaN) / KB / KB)
-        } MB, ${
+        `memory of one  ${formatFigure(bytes / KB, 1)} KB (bar ${BAR_BYTES / KB} KB): ${
+          bytes <= BAR_BYTES ? "reached" : "missed"
+        }\n` +
+        `the process    ${formatFigure((full?.residentBytes ?? NaN) / KB / KB)} MB, ${
           formatFigure(cores * 100, 1)
         } % of a core while they are idle\n`,
     );
@@ -75,10 +61,7 @@ export async function measureIdle(count: number): Promise<void> {
   }
 }
 
-async function serve(
-  server: Deno.TcpListener,
-  held: Deno.Conn[],
-): Promise<void> {
+async function serve(server: Deno.TcpListener, held: Deno.Conn[]): Promise<void> {
   const chunk = new Uint8Array(64);
   for await (const conn of server) {
     held.push(conn);
@@ -87,11 +70,7 @@ async function serve(
   }
 }
 
-async function connectAll(
-  port: number,
-  count: number,
-  held: Deno.Conn[],
-): Promise<void> {
+async function connectAll(port: number, count: number, held: Deno.Conn[]): Promise<void> {
   await Promise.all(Array.from({ length: count }, async () => {
     const conn = await Deno.connect({ hostname: HOST, port });
     held.push(conn);

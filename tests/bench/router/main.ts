@@ -9,14 +9,7 @@ import { parseArgs } from "@std/cli";
 import { pause, systemClock } from "../../../base/mod.ts";
 import { type PgCluster, startPgCluster } from "../../kits/postgres/mod.ts";
 import { switchOverAndSettle } from "../../kits/postgres/session_kit.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  median,
-  quantile,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
 import { measureFailover } from "./failover.ts";
@@ -141,9 +134,7 @@ async function takeLog(directory: string): Promise<number[][]> {
     lines.push(await Deno.readTextFile(`${directory}/${name}`));
     await Deno.remove(`${directory}/${name}`);
   }
-  return lines.join("").split("\n").filter(Boolean).map((line) =>
-    line.split(" ").map(Number)
-  );
+  return lines.join("").split("\n").filter(Boolean).map((line) => line.split(" ").map(Number));
 }
 
 /** Measures every endpoint in each round, rotating their order. */
@@ -161,20 +152,14 @@ async function measurePoint(
       const known = way && results.get(way);
       if (!way || !known) continue;
       const expected = (known[0]?.tps ?? SAMPLES) * options.seconds;
-      known.push(
-        await runOnce(way, script, clients, options, directory, expected),
-      );
+      known.push(await runOnce(way, script, clients, options, directory, expected));
     }
   }
   const tpsOf = (name: string): readonly number[] =>
-    [...results].find(([way]) => way.name === name)?.[1].map(({ tps }) =>
-      tps
-    ) ?? [];
+    [...results].find(([way]) => way.name === name)?.[1].map(({ tps }) => tps) ?? [];
   for (const [way, all] of results) {
-    const of = (name: string): number =>
-      median(all.map(({ tps }, at) => tps / (tpsOf(name)[at] ?? NaN)));
-    const middle = (key: keyof Measured): number =>
-      median(all.map((one) => one[key]));
+    const of = (name: string): number => median(all.map(({ tps }, at) => tps / (tpsOf(name)[at] ?? NaN)));
+    const middle = (key: keyof Measured): number => median(all.map((one) => one[key]));
     await printToTerminal(tableRow(COLUMNS, [
       script,
       `${clients}`,
@@ -210,19 +195,11 @@ async function measureConnecting(
       tookMs.push(Number(CONNECT.exec(text)?.[1]));
     }
   }
-  const parts = [...results].map(([{ name }, tookMs]) =>
-    `${name} ${formatFigure(median(tookMs), 3)}`
-  );
-  await printToTerminal(
-    `\nms until a new connection stands: ${parts.join(", ")}\n`,
-  );
+  const parts = [...results].map(([{ name }, tookMs]) => `${name} ${formatFigure(median(tookMs), 3)}`);
+  await printToTerminal(`\nms until a new connection stands: ${parts.join(", ")}\n`);
 }
 
-async function measure(
-  cluster: PgCluster,
-  options: Options,
-  interrupted: Promise<never>,
-): Promise<void> {
+async function measure(cluster: PgCluster, options: Options, interrupted: Promise<never>): Promise<void> {
   const { primary } = await cluster.settled();
   const { pid } = primary.agent.process();
   const directory = await Deno.makeTempDir({ prefix: "pgraft-bench-" });
@@ -232,18 +209,8 @@ async function measure(
   for (const proxy of proxies) stack.use(proxy);
   const done = (): Promise<void> => Promise.resolve();
   const ways: ProxyEndpoint[] = [
-    {
-      name: "direct",
-      port: primary.port,
-      pid: null,
-      [Symbol.asyncDispose]: done,
-    },
-    {
-      name: "router",
-      port: primary.router.readWrite,
-      pid,
-      [Symbol.asyncDispose]: done,
-    },
+    { name: "direct", port: primary.port, pid: null, [Symbol.asyncDispose]: done },
+    { name: "router", port: primary.router.readWrite, pid, [Symbol.asyncDispose]: done },
     ...proxies,
   ];
   await pgbench(primary.port, ["-i", "-q", "-s", `${SCALE}`], directory);
@@ -269,31 +236,20 @@ async function measure(
 
 /** The longest time in which pgbench has logged no transaction. Its fifth and sixth fields are when each ended. */
 async function longestPauseMs(directory: string): Promise<number> {
-  const endsMs = (await takeLog(directory)).map(([, , , , s = 0, us = 0]) =>
-    s * 1000 + us / 1000
-  ).sort((a, b) => a - b);
-  return endsMs.reduce(
-    (longest, endMs, at) =>
-      Math.max(longest, endMs - (endsMs[at - 1] ?? endMs)),
-    0,
+  const endsMs = (await takeLog(directory)).map(([, , , , s = 0, us = 0]) => s * 1000 + us / 1000).sort((a, b) =>
+    a - b
   );
+  return endsMs.reduce((longest, endMs, at) => Math.max(longest, endMs - (endsMs[at - 1] ?? endMs)), 0);
 }
 
-async function measureSwitchovers(
-  cluster: PgCluster,
-  { rounds }: Options,
-): Promise<void> {
+async function measureSwitchovers(cluster: PgCluster, { rounds }: Options): Promise<void> {
   const { root } = cluster;
   const port = cluster.node(1).router.readWrite;
   await pgbench(port, ["-i", "-q", "-s", "60", "-I", "dtGvp"], root);
   const pausesMs: number[] = [];
   for (let round = 0; round < rounds; round++) {
     await cluster.settled();
-    const running = pgbench(
-      port,
-      "-n -N -M prepared -c 16 -j 2 -R 1500 -T 12 -l".split(" "),
-      root,
-    );
+    const running = pgbench(port, "-n -N -M prepared -c 16 -j 2 -R 1500 -T 12 -l".split(" "), root);
     await pause(systemClock(), 5000);
     await switchOverAndSettle(cluster);
     const tps = TPS.exec(await running)?.[1];
@@ -305,11 +261,7 @@ async function measureSwitchovers(
       } tps; the cluster's own gap ${record?.gap_ms} ms\n`,
     );
   }
-  await printToTerminal(
-    `median ${
-      formatFigure(median(pausesMs))
-    } ms; the bar is 400, the goal 200\n`,
-  );
+  await printToTerminal(`median ${formatFigure(median(pausesMs))} ms; the bar is 400, the goal 200\n`);
 }
 
 function readOptions(args: string[]): Options | null {
@@ -356,10 +308,7 @@ async function main(interrupted: Promise<never>): Promise<void> {
     },
   });
   if (options.isSwitchover) {
-    return await Promise.race([
-      interrupted,
-      measureSwitchovers(cluster, options),
-    ]);
+    return await Promise.race([interrupted, measureSwitchovers(cluster, options)]);
   }
   if (options.isFailover) {
     const measuring = measureFailover(cluster, options);

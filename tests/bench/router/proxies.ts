@@ -1,10 +1,6 @@
 import { join } from "node:path";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import {
-  type ManagedProcess,
-  startProcess,
-  until,
-} from "../../kits/nodes/mod.ts";
+import { type ManagedProcess, startProcess, until } from "../../kits/nodes/mod.ts";
 
 /** An endpoint through which clients reach the primary. */
 export interface ProxyEndpoint extends AsyncDisposable {
@@ -72,10 +68,7 @@ server_tls_sslmode = disable
  * @param directory The directory for configuration files. The caller removes it.
  * @returns The running proxies.
  */
-export async function startProxies(
-  server: number,
-  directory: string,
-): Promise<ProxyEndpoint[]> {
+export async function startProxies(server: number, directory: string): Promise<ProxyEndpoint[]> {
   await Deno.chmod(directory, 0o755);
   const ways: ProxyEndpoint[] = [];
   for (const program of PROGRAMS) {
@@ -103,14 +96,6 @@ async function startProxy(
   await until(async () => {
     (await Deno.connect({ hostname: HOST, port })).close();
     return true;
-  }, {
-    what: `${name} listens`,
-    vain: () => process.status() ? new Error(process.output()) : null,
-  });
-  return {
-    name,
-    port,
-    pid: process.pid,
-    [Symbol.asyncDispose]: () => process[Symbol.asyncDispose](),
-  };
+  }, { what: `${name} listens`, vain: () => process.status() ? new Error(process.output()) : null });
+  return { name, port, pid: process.pid, [Symbol.asyncDispose]: () => process[Symbol.asyncDispose]() };
 }

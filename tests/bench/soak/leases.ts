@@ -36,10 +36,7 @@ interface Seen {
 export function startLeases(cluster: NodeCluster, count: number): SoakLeases {
   const stopping = new AbortController();
   const seen: Seen = { keptAlive: 0, granted: 0, faults: [] };
-  const holding = Promise.all(Array.from(
-    { length: count },
-    (_, at) => hold(cluster, at + 1, seen, stopping.signal),
-  ));
+  const holding = Promise.all(Array.from({ length: count }, (_, at) => hold(cluster, at + 1, seen, stopping.signal)));
   return {
     seen: () => seen,
     async stop(): Promise<void> {
@@ -49,12 +46,7 @@ export function startLeases(cluster: NodeCluster, count: number): SoakLeases {
   };
 }
 
-async function hold(
-  cluster: NodeCluster,
-  number: number,
-  seen: Seen,
-  signal: AbortSignal,
-): Promise<void> {
+async function hold(cluster: NodeCluster, number: number, seen: Seen, signal: AbortSignal): Promise<void> {
   let id = number;
   let aliveMs: number | null = null;
   // Stagger the clients.
@@ -95,18 +87,12 @@ async function grant(cluster: NodeCluster, id: number): Promise<boolean> {
   return await ask(cluster, "../kv/put", { key, lease: id }) !== null;
 }
 
-async function ask(
-  cluster: NodeCluster,
-  call: string,
-  body: unknown,
-): Promise<string | null> {
+async function ask(cluster: NodeCluster, call: string, body: unknown): Promise<string | null> {
   const up = cluster.up();
   const first = Math.floor(Math.random() * up.length);
   for (const { client } of [...up.slice(first), ...up.slice(0, first)]) {
     const options = { timeoutMs: CALL_TIMEOUT_MS };
-    const path = call.startsWith("..")
-      ? call.replace("..", "/v3")
-      : `/v3/lease/${call}`;
+    const path = call.startsWith("..") ? call.replace("..", "/v3") : `/v3/lease/${call}`;
     const answer = await client.request("POST", path, body, options);
     if (answer.kind === "ok") return JSON.stringify(answer.value);
   }

@@ -44,12 +44,7 @@ export function startLoad(cluster: NodeCluster, rate: number): SoakLoad {
       const waitMs = dueMs - performance.now();
       if (waitMs > 0) await soakPause(waitMs);
       if (stopping.signal.aborted) return;
-      const isDone = await callUntilDone(
-        cluster,
-        callOf(random, own),
-        own,
-        stopping.signal,
-      );
+      const isDone = await callUntilDone(cluster, callOf(random, own), own, stopping.signal);
       if (isDone) latenciesMs.push(performance.now() - dueMs);
       else if (!stopping.signal.aborted) failed += 1;
     }
@@ -79,11 +74,7 @@ const REMEMBERED_KEYS = 100_000;
  * @param rate The calls per second of the load that follows.
  * @param warmUpSeconds The duration of the warm-up.
  */
-export async function prefillStore(
-  cluster: NodeCluster,
-  rate: number,
-  warmUpSeconds: number,
-): Promise<void> {
+export async function prefillStore(cluster: NodeCluster, rate: number, warmUpSeconds: number): Promise<void> {
   const writes = rate * (1 - 1 / READS_ONE_IN) * warmUpSeconds;
   const random = seededRandom(2);
   let left = Math.ceil(REMEMBERED_KEYS - writes);
@@ -104,21 +95,16 @@ type CallOnce = (node: ClusterNode) => Promise<boolean>;
 function callOf(random: Random, number: number): CallOnce {
   const prefix = String(randomBelow(random, PREFIXES)).padStart(2, "0");
   const key = `soak/${prefix}/${randomBelow(random, KEYS_OF_PREFIX)}`;
-  const options = {
-    timeoutMs: ATTEMPT_TIMEOUT_MS,
-    idempotencyKey: `soak-${number}`,
-  };
+  const options = { timeoutMs: ATTEMPT_TIMEOUT_MS, idempotencyKey: `soak-${number}` };
   if (number % READS_ONE_IN === 0) {
     return async ({ client }) => (await client.get(key, options)).kind === "ok";
   }
   if (number % DELETES_ONE_IN === 1) {
     const path = `/v1/kv/${encodeURIComponent(key)}`;
-    return async ({ client }) =>
-      (await client.request("DELETE", path, undefined, options)).kind === "ok";
+    return async ({ client }) => (await client.request("DELETE", path, undefined, options)).kind === "ok";
   }
   const value = `${number}`.padEnd(VALUE_BYTES, "x");
-  return async ({ client }) =>
-    (await client.put(key, value, options)).kind === "ok";
+  return async ({ client }) => (await client.put(key, value, options)).kind === "ok";
 }
 
 async function callUntilDone(

@@ -6,27 +6,13 @@
  */
 import { parseArgs } from "@std/cli";
 import { startCluster } from "../../kits/nodes/mod.ts";
-import {
-  type FigureColumn,
-  formatFigure,
-  tableHead,
-  tableRow,
-} from "../measure/figures.ts";
+import { type FigureColumn, formatFigure, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { type SoakLeases, type SoakLeaseStats, startLeases } from "./leases.ts";
 import { prefillStore, type SoakLoad, soakPause, startLoad } from "./load.ts";
 import { readNodes, restartRepeatedly } from "./nodes.ts";
-import {
-  assessSoak,
-  type SoakComparison,
-  type SoakSample,
-  windowsOf,
-} from "./verdict.ts";
-import {
-  type SoakWatchers,
-  type SoakWatchStats,
-  startWatchers,
-} from "./watchers.ts";
+import { assessSoak, type SoakComparison, type SoakSample, windowsOf } from "./verdict.ts";
+import { type SoakWatchers, type SoakWatchStats, startWatchers } from "./watchers.ts";
 
 const USAGE = `Usage: deno task bench soak [options]
 
@@ -63,23 +49,9 @@ interface Options {
 function readOptions(args: string[]): Options | null {
   const given = parseArgs(args, {
     boolean: ["help", "json"],
-    string: [
-      "minutes",
-      "rate",
-      "watchers",
-      "leases",
-      "restart-every",
-      "dir",
-    ],
+    string: ["minutes", "rate", "watchers", "leases", "restart-every", "dir"],
     alias: { help: "h" },
-    default: {
-      minutes: "60",
-      rate: "250",
-      watchers: "60",
-      leases: "100",
-      "restart-every": "120",
-      dir: ".",
-    },
+    default: { minutes: "60", rate: "250", watchers: "60", leases: "100", "restart-every": "120", dir: "." },
   });
   if (given.help) return null;
   return {
@@ -109,18 +81,12 @@ interface Parts {
   readonly leases: SoakLeases;
 }
 
-async function soak(
-  options: Options,
-  interrupted: Promise<never>,
-): Promise<Result> {
+async function soak(options: Options, interrupted: Promise<never>): Promise<Result> {
   await using cluster = await startCluster({ directory: options.dir });
   await cluster.leader();
   const originals = new Set(cluster.nodes.map((node) => node.process().pid));
   const { warmUpSeconds } = windowsOf(options.minutes * 60);
-  await Promise.race([
-    interrupted,
-    prefillStore(cluster, options.rate, warmUpSeconds),
-  ]);
+  await Promise.race([interrupted, prefillStore(cluster, options.rate, warmUpSeconds)]);
   const endMs = performance.now() + options.minutes * 60_000;
   const parts: Parts = {
     load: startLoad(cluster, options.rate),
@@ -128,15 +94,11 @@ async function soak(
     leases: startLeases(cluster, options.leases),
   };
   let isOver = false;
-  const restarting = restartRepeatedly(
-    cluster,
-    options.restartSeconds * 1000,
-    async (ms) => {
-      const untilMs = performance.now() + ms;
-      while (!isOver && performance.now() < untilMs) await soakPause(200);
-      return !isOver;
-    },
-  );
+  const restarting = restartRepeatedly(cluster, options.restartSeconds * 1000, async (ms) => {
+    const untilMs = performance.now() + ms;
+    while (!isOver && performance.now() < untilMs) await soakPause(200);
+    return !isOver;
+  });
   const slices: SoakSample[] = [];
   const startMs = performance.now();
   let restarts = 0;
@@ -168,12 +130,7 @@ async function soak(
     };
   } finally {
     isOver = true;
-    await Promise.all([
-      parts.load.stop(),
-      parts.watchers.stop(),
-      parts.leases.stop(),
-      restarting.catch(() => {}),
-    ]);
+    await Promise.all([parts.load.stop(), parts.watchers.stop(), parts.leases.stop(), restarting.catch(() => {})]);
   }
 }
 
@@ -187,9 +144,7 @@ async function progress(slices: readonly SoakSample[]): Promise<void> {
   const last = slices.at(-1);
   if (!last || last.endSeconds % 60 !== 0) return;
   const nodes = last.nodes.map(({ id, residentBytes, openFiles, logBytes }) =>
-    `${id}: ${formatFigure(residentBytes / MB)} MB ${openFiles} files ${
-      formatFigure(logBytes / MB)
-    } MB log`
+    `${id}: ${formatFigure(residentBytes / MB)} MB ${openFiles} files ${formatFigure(logBytes / MB)} MB log`
   );
   await printToTerminal(`${last.endSeconds / 60} min  ${nodes.join("  ")}\n`);
 }
@@ -243,8 +198,8 @@ async function main(interrupted: Promise<never>): Promise<void> {
     await printToTerminal(`${JSON.stringify(body, null, 2)}\n`);
   } else await printTable(rows, result);
   const { failed, watching, leasing } = result;
-  const isGood = rows.length > 0 && rows.every(({ isFlat }) => isFlat) &&
-    failed === 0 && watching.faults.length === 0 && leasing.faults.length === 0;
+  const isGood = rows.length > 0 && rows.every(({ isFlat }) => isFlat) && failed === 0 &&
+    watching.faults.length === 0 && leasing.faults.length === 0;
   if (!isGood) Deno.exitCode = 1;
 }
 

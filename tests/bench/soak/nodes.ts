@@ -14,20 +14,12 @@ const READY_TIMEOUT_MS = 120_000;
  *
  * @param originals The PIDs at the start of the run.
  */
-export async function readNodes(
-  cluster: NodeCluster,
-  originals: ReadonlySet<number>,
-): Promise<NodeReading[]> {
-  const readings = await Promise.all(
-    cluster.up().map((node) => readNode(node, originals).catch(() => null)),
-  );
+export async function readNodes(cluster: NodeCluster, originals: ReadonlySet<number>): Promise<NodeReading[]> {
+  const readings = await Promise.all(cluster.up().map((node) => readNode(node, originals).catch(() => null)));
   return readings.filter((one) => one !== null);
 }
 
-async function readNode(
-  node: ClusterNode,
-  originals: ReadonlySet<number>,
-): Promise<NodeReading> {
+async function readNode(node: ClusterNode, originals: ReadonlySet<number>): Promise<NodeReading> {
   const { pid } = node.process();
   const [usage] = await readUsage([pid]);
   return {
@@ -44,15 +36,13 @@ async function namesIn(path: string): Promise<string[]> {
 }
 
 async function sizeOf(directory: string): Promise<number> {
-  const sizes = await Promise.all(
-    (await namesIn(directory)).map(async (name) => {
-      const path = join(directory, name);
-      // The file may have been deleted since the directory was listed.
-      const found = await Deno.stat(path).catch(() => null);
-      if (found === null) return 0;
-      return found.isDirectory ? await sizeOf(path) : found.size;
-    }),
-  );
+  const sizes = await Promise.all((await namesIn(directory)).map(async (name) => {
+    const path = join(directory, name);
+    // The file may have been deleted since the directory was listed.
+    const found = await Deno.stat(path).catch(() => null);
+    if (found === null) return 0;
+    return found.isDirectory ? await sizeOf(path) : found.size;
+  }));
   return sizes.reduce((sum, one) => sum + one, 0);
 }
 

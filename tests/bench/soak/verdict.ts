@@ -66,66 +66,35 @@ export function windowsOf(totalSeconds: number): Windows {
  * @param windows The window durations.
  * @returns The comparisons. The memory limit applies only to nodes that were never restarted.
  */
-export function assessSoak(
-  slices: readonly SoakSample[],
-  { warmUpSeconds, windowSeconds }: Windows,
-): SoakComparison[] {
+export function assessSoak(slices: readonly SoakSample[], { warmUpSeconds, windowSeconds }: Windows): SoakComparison[] {
   const endSeconds = slices.at(-1)?.endSeconds ?? 0;
   const first = slices.filter((one) =>
-    one.endSeconds > warmUpSeconds &&
-    one.endSeconds <= warmUpSeconds + windowSeconds
+    one.endSeconds > warmUpSeconds && one.endSeconds <= warmUpSeconds + windowSeconds
   );
-  const last = slices.filter((one) =>
-    one.endSeconds > endSeconds - windowSeconds
-  );
+  const last = slices.filter((one) => one.endSeconds > endSeconds - windowSeconds);
   const ids = new Set(slices.flatMap(({ nodes }) => nodes.map(({ id }) => id)));
-  return [
-    ...[...ids].sort().flatMap((id) => rowsOfNode(id, first, last)),
-    ...latencyRows(first, last),
-  ];
+  return [...[...ids].sort().flatMap((id) => rowsOfNode(id, first, last)), ...latencyRows(first, last)];
 }
 
-function rowsOfNode(
-  node: number,
-  first: readonly SoakSample[],
-  last: readonly SoakSample[],
-): SoakComparison[] {
+function rowsOfNode(node: number, first: readonly SoakSample[], last: readonly SoakSample[]): SoakComparison[] {
   const [before, after] = [first, last].map((slices) =>
     slices.flatMap(({ nodes }) => nodes.filter(({ id }) => id === node))
   );
   if (!before?.length || !after?.length) return [];
-  const memory = [before, after].map((all) =>
-    median(all.map(({ residentBytes }) => residentBytes))
-  );
-  const files = [before, after].map((all) =>
-    median(all.map(({ openFiles }) => openFiles))
-  );
-  const log = [before, after].map((all) =>
-    quantile(all.map(({ logBytes }) => logBytes), 1)
-  );
+  const memory = [before, after].map((all) => median(all.map(({ residentBytes }) => residentBytes)));
+  const files = [before, after].map((all) => median(all.map(({ openFiles }) => openFiles)));
+  const log = [before, after].map((all) => quantile(all.map(({ logBytes }) => logBytes), 1));
   const isOriginal = after.every((one) => one.isOriginal);
   return [
-    row(
-      "memory",
-      node,
-      "bytes",
-      memory,
-      (at) => isOriginal ? at * MEMORY_GROWTH : null,
-    ),
+    row("memory", node, "bytes", memory, (at) => isOriginal ? at * MEMORY_GROWTH : null),
     row("open files", node, "files", files, (at) => at + OPEN_FILES_MORE),
     row("log size", node, "bytes", log, (at) => at * LOG_GROWTH),
   ];
 }
 
-function latencyRows(
-  first: readonly SoakSample[],
-  last: readonly SoakSample[],
-): SoakComparison[] {
-  const all = [first, last].map((slices) =>
-    slices.flatMap(({ latenciesMs }) => latenciesMs)
-  );
-  const at = (share: number): number[] =>
-    all.map((values) => quantile(values, share));
+function latencyRows(first: readonly SoakSample[], last: readonly SoakSample[]): SoakComparison[] {
+  const all = [first, last].map((slices) => slices.flatMap(({ latenciesMs }) => latenciesMs));
+  const at = (share: number): number[] => all.map((values) => quantile(values, share));
   return [
     row("p50", null, "ms", at(0.5), () => null),
     row("p99", null, "ms", at(0.99), (start) => start * P99_GROWTH),
@@ -140,13 +109,5 @@ function row(
   limitOf: (start: number) => number | null,
 ): SoakComparison {
   const limit = limitOf(start);
-  return {
-    what,
-    node,
-    unit,
-    start,
-    end,
-    limit,
-    isFlat: limit === null || end <= limit,
-  };
+  return { what, node, unit, start, end, limit, isFlat: limit === null || end <= limit };
 }

@@ -37,10 +37,7 @@ interface Seen {
  * @param nodes The nodes, assigned to the watchers round-robin.
  * @param count How many watchers.
  */
-export function startWatchers(
-  nodes: readonly ClusterNode[],
-  count: number,
-): SoakWatchers {
+export function startWatchers(nodes: readonly ClusterNode[], count: number): SoakWatchers {
   const stopping = new AbortController();
   const seen: Seen = { events: 0, reconnects: 0, faults: [] };
   const watching = Promise.all(Array.from({ length: count }, (_, at) => {
@@ -59,12 +56,7 @@ export function startWatchers(
   };
 }
 
-async function watch(
-  node: ClusterNode,
-  number: number,
-  seen: Seen,
-  signal: AbortSignal,
-): Promise<void> {
+async function watch(node: ClusterNode, number: number, seen: Seen, signal: AbortSignal): Promise<void> {
   const isAll = number % ALL_ONE_IN === 0;
   const isBrief = number % BRIEF_ONE_IN === 1;
   const prefix = String(number % PREFIXES).padStart(2, "0");
@@ -92,15 +84,8 @@ interface Place {
   readonly number: number;
 }
 
-async function once(
-  { client }: ClusterNode,
-  path: string,
-  place: Place,
-  signal: AbortSignal,
-): Promise<void> {
-  const headers: HeadersInit = place.last === null
-    ? {}
-    : { "last-event-id": String(place.last) };
+async function once({ client }: ClusterNode, path: string, place: Place, signal: AbortSignal): Promise<void> {
+  const headers: HeadersInit = place.last === null ? {} : { "last-event-id": String(place.last) };
   const response = await client.fetch(path, { headers, signal });
   if (!response.body) return;
   if (response.status !== 200) {
@@ -108,9 +93,7 @@ async function once(
     if (response.status === 410) place.last = null;
     return await response.body.cancel();
   }
-  for await (
-    const { event, id, data } of readEvents(response.body, { signal })
-  ) {
+  for await (const { event, id, data } of readEvents(response.body, { signal })) {
     take(place, event, Number(id ?? place.last), data);
   }
 }
@@ -132,21 +115,13 @@ function take(place: Place, event: string, id: number, data: string): void {
 }
 
 /** Follows a node's events and checks that none is skipped or duplicated within one run of the node. */
-async function followEvents(
-  { client }: ClusterNode,
-  number: number,
-  seen: Seen,
-  signal: AbortSignal,
-): Promise<void> {
+async function followEvents({ client }: ClusterNode, number: number, seen: Seen, signal: AbortSignal): Promise<void> {
   let last: string | null = null;
   while (!signal.aborted) {
     const headers: HeadersInit = last === null ? {} : { "last-event-id": last };
     if (last !== null) seen.reconnects += 1;
     try {
-      const response: Response = await client.fetch("/v1/events", {
-        headers,
-        signal,
-      });
+      const response: Response = await client.fetch("/v1/events", { headers, signal });
       if (!response.body) continue;
       for await (const event of readEvents(response.body, { signal })) {
         if (event.id === null) continue;
@@ -161,12 +136,7 @@ async function followEvents(
   }
 }
 
-function nextId(
-  last: string | null,
-  id: string,
-  number: number,
-  seen: Seen,
-): string {
+function nextId(last: string | null, id: string, number: number, seen: Seen): string {
   seen.events += 1;
   const [boot, sequence] = id.split("-");
   const [formerBoot, former] = last?.split("-") ?? [];

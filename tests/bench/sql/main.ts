@@ -6,12 +6,7 @@
  */
 import { join } from "node:path";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  connectPostgres,
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { printToTerminal } from "../measure/terminal.ts";
 
 /** The measured calls of each kind. They follow a warm-up in which V8 compiles the code path. */
@@ -30,10 +25,7 @@ const READS = [
 ];
 const WRITE = "select pgraft_kv_put('key', 'value')";
 
-async function measure(
-  name: string,
-  call: () => Promise<unknown>,
-): Promise<void> {
+async function measure(name: string, call: () => Promise<unknown>): Promise<void> {
   for (let i = 0; i < WARM_UP; i++) await call();
   const tookMs: number[] = [];
   for (let i = 0; i < CALLS; i++) {
@@ -42,11 +34,8 @@ async function measure(
     tookMs.push(performance.now() - startMs);
   }
   tookMs.sort((a, b) => a - b);
-  const at = (part: number): string =>
-    (tookMs[Math.floor(CALLS * part)] ?? 0).toFixed(3);
-  await printToTerminal(
-    `  ${name}: median ${at(0.5)} ms, p90 ${at(0.9)} ms, p99 ${at(0.99)} ms\n`,
-  );
+  const at = (part: number): string => (tookMs[Math.floor(CALLS * part)] ?? 0).toFixed(3);
+  await printToTerminal(`  ${name}: median ${at(0.5)} ms, p90 ${at(0.9)} ms, p99 ${at(0.99)} ms\n`);
 }
 
 async function measureSync(root: string): Promise<void> {
@@ -69,17 +58,12 @@ async function measureNode(node: PgNode, isLeader: boolean): Promise<void> {
   await measure("GET /v1/kv/key", () => client.request("GET", "/v1/kv/key"));
   if (!isLeader) return;
   const body = { value: "value" };
-  await measure(
-    "PUT /v1/kv/key",
-    () => client.request("PUT", "/v1/kv/key", body),
-  );
+  await measure("PUT /v1/kv/key", () => client.request("PUT", "/v1/kv/key", body));
 }
 
 async function measureRates(node: PgNode): Promise<void> {
   for (const count of SESSIONS) {
-    const connections = await Promise.all(
-      Array.from({ length: count }, () => node.connect()),
-    );
+    const connections = await Promise.all(Array.from({ length: count }, () => node.connect()));
     const startMs = performance.now();
     await Promise.all(connections.map(async (one) => {
       for (let i = 0; i < CALLS / count; i++) {
@@ -98,16 +82,12 @@ async function run(pg: PgCluster): Promise<void> {
   const { leader_id: id } = await pg.view();
   const leader = pg.node(id);
   const other = pg.nodes.find((one) => one !== leader);
-  await until(
-    async () =>
-      (await leader.query("select pgraft_test()")).rows.length === 1 || null,
-    { what: "the extension is there" },
-  );
+  await until(async () => (await leader.query("select pgraft_test()")).rows.length === 1 || null, {
+    what: "the extension is there",
+  });
   await printToTerminal("The disk:\n");
   await measureSync(pg.root);
-  await printToTerminal(
-    "On the Raft leader's node, over PostgreSQL's socket:\n",
-  );
+  await printToTerminal("On the Raft leader's node, over PostgreSQL's socket:\n");
   await measureNode(leader, true);
   if (other) {
     await printToTerminal("On another node:\n");
@@ -117,11 +97,4 @@ async function run(pg: PgCluster): Promise<void> {
   await measureRates(leader);
 }
 
-await withPgCluster(
-  {
-    isHandWritten: true,
-    extension: true,
-    parameters: { max_connections: "200" },
-  },
-  run,
-);
+await withPgCluster({ isHandWritten: true, extension: true, parameters: { max_connections: "200" } }, run);

@@ -20,11 +20,7 @@ import { forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
-import {
-  CONTENT_QUERY,
-  losesTheSite,
-  makesIncrementalBackup,
-} from "./steps.ts";
+import { CONTENT_QUERY, losesTheSite, makesIncrementalBackup } from "./steps.ts";
 
 async function rescuesATable(cluster: PgCluster): Promise<void> {
   await onPrimary(
@@ -36,24 +32,15 @@ async function rescuesATable(cluster: PgCluster): Promise<void> {
   await onPrimary(cluster, "drop table orders");
   await untilRestorable(cluster);
   const node = cluster.node(2);
-  const line = docBlock("docs/backup.md#rescue", {
-    "14:05:30": new Date(archive?.archived_at_ms ?? 0).toISOString(),
-  });
+  const line = docBlock("docs/backup.md#rescue", { "14:05:30": new Date(archive?.archived_at_ms ?? 0).toISOString() });
   await withPreview(node, line, async (session, socketDir) => {
-    await assertRejects(
-      () => session.query("delete from orders"),
-      Error,
-      "read-only",
-    );
+    await assertRejects(() => session.query("delete from orders"), Error, "read-only");
     const copy = docBlock("docs/backup.md#copy-back", {
       "/var/lib/pgraft/run": socketDir,
       "-h db1 -p 7432": `-h 127.0.0.1 -p ${node.router.readWrite}`,
       shop: "postgres",
     });
-    await runBesideNode(
-      node.agent,
-      `PATH=${dirname(findProgram("pg_dump"))}:$PATH\n${copy}`,
-    );
+    await runBesideNode(node.agent, `PATH=${dirname(findProgram("pg_dump"))}:$PATH\n${copy}`);
   });
   assertEquals(await onPrimary(cluster, "select count(*) from orders"), "7");
   assertEquals(await pathExists(`${node.dataDir}.pgraft-preview`), false);
@@ -64,39 +51,21 @@ async function refusesBadInput(cluster: PgCluster): Promise<void> {
   for (
     const [words, said] of [
       ["--to latest", /Node 1 has data/],
-      [
-        "--preview --to 2020-01-01T00:00Z",
-        /does not have 2020.* It has\n +archive \S+: \S+Z to \S+Z/,
-      ],
-      [
-        `--preview --to latest --backup-key-file ${cluster.root}/token`,
-        /must be a backup key/,
-      ],
+      ["--preview --to 2020-01-01T00:00Z", /does not have 2020.* It has\n +archive \S+: \S+Z to \S+Z/],
+      [`--preview --to latest --backup-key-file ${cluster.root}/token`, /must be a backup key/],
     ] as const
   ) {
-    assertMatch(
-      await runWithNodeFlags(flags, `pgraft restore ${words}`, 1),
-      said,
-    );
+    assertMatch(await runWithNodeFlags(flags, `pgraft restore ${words}`, 1), said);
   }
-  assertMatch(
-    (await tryCtl(cluster, "backup delete whole --yes")).err,
-    /builds on it/,
-  );
-  assertMatch(
-    (await tryCtl(cluster, "backup create whole")).err,
-    /named whole already/,
-  );
+  assertMatch((await tryCtl(cluster, "backup delete whole --yes")).err, /builds on it/);
+  assertMatch((await tryCtl(cluster, "backup create whole")).err, /named whole already/);
 }
 
 async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
   const { jobs } = await untilBackups(
     cluster,
     "a test restore has ended",
-    ({ jobs }) =>
-      jobs.some(({ kind, state }) =>
-        kind === "test" && /done|failed/.test(state)
-      ),
+    ({ jobs }) => jobs.some(({ kind, state }) => kind === "test" && /done|failed/.test(state)),
   );
   assertMatch(jobs.at(-1)?.text ?? "", /\d{4} pages have the right checksum/);
   assertMatch(
@@ -105,26 +74,14 @@ async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {
   );
 }
 
-async function distrustsAReplacedKey(
-  cluster: PgCluster,
-  target: TestTarget,
-): Promise<void> {
+async function distrustsAReplacedKey(cluster: PgCluster, target: TestTarget): Promise<void> {
   const { backups } = await untilRestorable(cluster);
   const [old] = await untilKeys(cluster, 1);
   await runCtl(cluster, "backup key rotate --yes");
-  await untilBackups(
-    cluster,
-    "a backup has the new key",
-    (now) => now.backups.length > backups.length,
-  );
+  await untilBackups(cluster, "a backup has the new key", (now) => now.backups.length > backups.length);
   await untilKeys(cluster, 2);
   {
-    await using forged = await forgeObject(
-      cluster,
-      target,
-      "manifest",
-      present(old, "a key"),
-    );
+    await using forged = await forgeObject(cluster, target, "manifest", present(old, "a key"));
     assertMatch(
       (await tryCtl(cluster, "backup verify")).err,
       new RegExp(`${forged.name} has the replaced key .* forged`),
@@ -135,10 +92,7 @@ async function distrustsAReplacedKey(
 }
 
 /** Follows "Restore a cluster" of docs/backup.md on the same machines. */
-async function restoresInPlace(
-  cluster: PgCluster,
-  target: TestTarget,
-): Promise<void> {
+async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<void> {
   await runCtl(cluster, "config set work_mem=7MB");
   await runBackupCtl(cluster, "create");
   const { key } = await untilRestorable(cluster);
@@ -152,11 +106,7 @@ async function restoresInPlace(
     await Deno.rename(agent.directory, `${agent.directory}.old`);
     if (agent === cluster.node(1).agent) {
       assertMatch(
-        await runWithNodeFlags(
-          [`--config=${agent.configFile}`],
-          "pgraft restore --to latest",
-          1,
-        ),
+        await runWithNodeFlags([`--config=${agent.configFile}`], "pgraft restore --to latest", 1),
         /--backup-key-file.*add --unverified/,
       );
     }
@@ -169,36 +119,26 @@ async function restoresInPlace(
   assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
   assertEquals((await untilRestorable(cluster)).key, key);
   assertMatch(
-    await runWithNodeFlags(
-      flagsOfNode(cluster.node(1)),
-      "pgraft ctl rescue --time latest",
-      1,
-    ),
+    await runWithNodeFlags(flagsOfNode(cluster.node(1)), "pgraft ctl rescue --time latest", 1),
     /Several archives/,
   );
 }
 
 Deno.test("a cluster with a backup target", async (t) => {
   await using target = await makeTestTarget();
-  await withPgCluster(
-    { flags: { ...PATIENT_FLAGS, ...target.flags } },
-    (cluster) =>
-      runSteps(t, cluster, [
-        ["makes a backup and tests it by itself", testsItsFirstBackup],
-        [
-          "stores only changed pages in an incremental backup",
-          makesIncrementalBackup,
-        ],
-        ["gives a dropped table back", rescuesATable, "pg_dump", "psql"],
-        ["refuses what can't work, and says what would", refusesBadInput],
-        [
-          "changes its key, and refuses what is forged with the old one",
-          (cluster) => distrustsAReplacedKey(cluster, target),
-        ],
-        [
-          "is restored from the archive alone, with each row of a failover while the target was blocked",
-          (cluster) => restoresInPlace(cluster, target),
-        ],
-      ]),
-  );
+  await withPgCluster({ flags: { ...PATIENT_FLAGS, ...target.flags } }, (cluster) =>
+    runSteps(t, cluster, [
+      ["makes a backup and tests it by itself", testsItsFirstBackup],
+      ["stores only changed pages in an incremental backup", makesIncrementalBackup],
+      ["gives a dropped table back", rescuesATable, "pg_dump", "psql"],
+      ["refuses what can't work, and says what would", refusesBadInput],
+      [
+        "changes its key, and refuses what is forged with the old one",
+        (cluster) => distrustsAReplacedKey(cluster, target),
+      ],
+      [
+        "is restored from the archive alone, with each row of a failover while the target was blocked",
+        (cluster) => restoresInPlace(cluster, target),
+      ],
+    ]));
 });

@@ -9,21 +9,14 @@ import {
   untilRestorable,
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
-import {
-  type LedgerRow,
-  type PgCluster,
-  type PgClusterOptions,
-  startLedger,
-} from "../../kits/postgres/mod.ts";
+import { type LedgerRow, type PgCluster, type PgClusterOptions, startLedger } from "../../kits/postgres/mod.ts";
 
 /** Sums up the tables that {@linkcode makesIncrementalBackup} changes. */
 export const CONTENT_QUERY =
   "select md5(string_agg(t::text, '' order by id)) || (select count(*) from shrunk) || (select count(*) from added) from big as t";
 
 /** Changes, shortens, drops and adds files between a full and an incremental backup. Returns the content then. */
-export async function makesIncrementalBackup(
-  cluster: PgCluster,
-): Promise<string> {
+export async function makesIncrementalBackup(cluster: PgCluster): Promise<string> {
   await onPrimary(
     cluster,
     "create table big with (autovacuum_enabled = off) as select id, md5(id::text) as text from generate_series(1, 100000) as id",
@@ -41,10 +34,7 @@ export async function makesIncrementalBackup(
   const [whole, changes] = backups.slice(-2);
   assert(whole && changes);
   assertEquals([whole.parent, changes.parent], [null, whole.id]);
-  assert(
-    changes.stored_bytes < whole.stored_bytes / 4,
-    JSON.stringify(backups),
-  );
+  assert(changes.stored_bytes < whole.stored_bytes / 4, JSON.stringify(backups));
   return await onPrimary(cluster, CONTENT_QUERY);
 }
 
@@ -72,29 +62,16 @@ export async function losesTheSite(
   await ledger.untilAcknowledged(20);
   await setBlocked(false);
   const promised = [...ledger.rows()];
-  const { gaps } = present(
-    (await untilRestorable(cluster)).archive,
-    "an archive",
-  );
+  const { gaps } = present((await untilRestorable(cluster)).archive, "an archive");
   assertEquals(gaps, []);
-  await Promise.all(
-    cluster.nodes.filter((node) => node !== primary).map((node) => node.kill()),
-  );
+  await Promise.all(cluster.nodes.filter((node) => node !== primary).map((node) => node.kill()));
   return promised;
 }
 
 /** Restores one node from the archive alone, and looks for the rows and the content. */
-export function restoresAlone(
-  options: PgClusterOptions,
-  rows: readonly LedgerRow[],
-  content: string,
-): Promise<void> {
-  return withRestoredCluster(
-    { ...options, size: 1 },
-    "pgraft restore --to latest",
-    async (cluster) => {
-      await assertHasRows(cluster, rows);
-      assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
-    },
-  );
+export function restoresAlone(options: PgClusterOptions, rows: readonly LedgerRow[], content: string): Promise<void> {
+  return withRestoredCluster({ ...options, size: 1 }, "pgraft restore --to latest", async (cluster) => {
+    await assertHasRows(cluster, rows);
+    assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
+  });
 }

@@ -1,17 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import { readEvents } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
-import {
-  checkLedger,
-  type PgCluster,
-  type PrimaryEpoch,
-  startLedger,
-} from "../../kits/postgres/mod.ts";
-import {
-  type PgTestScenario,
-  ROWS,
-  untilFailedOver,
-} from "../../kits/postgres/scenario_kit.ts";
+import { checkLedger, type PgCluster, type PrimaryEpoch, startLedger } from "../../kits/postgres/mod.ts";
+import { type PgTestScenario, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** Processes that die or freeze. */
 export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
@@ -44,9 +35,7 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
       await blow.ledger.untilAcknowledged(ROWS);
       const after = await blow.cluster.settled();
       assertEquals([after.primary.id, after.epoch], [primary.id, epoch]);
-      const failed = blow.ledger.rows().filter(({ outcome }) =>
-        outcome !== "acknowledged"
-      );
+      const failed = blow.ledger.rows().filter(({ outcome }) => outcome !== "acknowledged");
       assertEquals(failed, []);
     },
   ],
@@ -89,26 +78,17 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
 
 /** What the new primary's node tells of how it came to its reign. */
 async function eventsOf({ primary, epoch }: PrimaryEpoch): Promise<string[]> {
-  const response = await primary.agent.client.fetch(
-    "/v1/events?last=1024&once=true&kinds=phase,primary,failover",
-  );
+  const response = await primary.agent.client.fetch("/v1/events?last=1024&once=true&kinds=phase,primary,failover");
   assert(response.body);
   const events = await Array.fromAsync(readEvents(response.body));
   const told = events.slice(1).map(({ event, data }) => {
     const said = JSON.parse(data);
-    const what = event === "phase"
-      ? said.phase
-      : event === "primary"
-      ? said.id
-      : `${said.from} to ${said.to}`;
+    const what = event === "phase" ? said.phase : event === "primary" ? said.id : `${said.from} to ${said.to}`;
     return { what: `${event} ${what}`, epoch: said.epoch };
   });
-  const begin = told.findIndex((one) =>
-    one.what === "phase sealing" && one.epoch === epoch
-  );
+  const begin = told.findIndex((one) => one.what === "phase sealing" && one.epoch === epoch);
   // A sealing that goes on with a member that catches up is told of once more.
-  return told.slice(begin).map(({ what }) => what)
-    .filter((what, at, all) => what !== all[at - 1]);
+  return told.slice(begin).map(({ what }) => what).filter((what, at, all) => what !== all[at - 1]);
 }
 
 /** What the scenarios rely on: the verdict finds rows that are lost, twice there, or not to be there. */

@@ -1,20 +1,10 @@
-import {
-  stepsUnderLoad,
-  testOnCluster,
-} from "../../kits/postgres/scenario_kit.ts";
+import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { CRASH_SCENARIOS, seeLoss } from "./crashes.ts";
 import { REJOIN_SCENARIOS } from "./rejoin.ts";
 import { POSER, STRANGER_SCENARIOS } from "./strangers.ts";
 
-testOnCluster("no acknowledged row is lost when", {
-  hba: [
-    `host replication ${POSER} 127.0.0.1/32 trust`,
-  ],
-}, [
+testOnCluster("no acknowledged row is lost when", { hba: [`host replication ${POSER} 127.0.0.1/32 trust`] }, [
   ...stepsUnderLoad(CRASH_SCENARIOS, "heavy"),
-  ...stepsUnderLoad([
-    ...REJOIN_SCENARIOS,
-    ...STRANGER_SCENARIOS,
-  ]),
+  ...stepsUnderLoad([...REJOIN_SCENARIOS, ...STRANGER_SCENARIOS]),
   ["(a ledger would see it)", seeLoss],
 ]);

@@ -2,18 +2,9 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { findBinaries } from "../../../pg/instance/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  killWithUnreplicatedWal,
-  runAsOwner,
-  startByHand,
-  untilLogged,
-} from "../../kits/postgres/fault_kit.ts";
+import { killWithUnreplicatedWal, runAsOwner, startByHand, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres } from "../../kits/postgres/mod.ts";
-import {
-  type PgTestScenario,
-  ROWS,
-  untilFailedOver,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type PgTestScenario, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** How many transactions of the old primary nobody else gets. */
 const TAIL = 20;
@@ -30,18 +21,13 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       primary.restart();
       await cluster.settled();
       const { hasRewind } = await findBinaries(null);
-      assertMatch(
-        primary.agent.process().output(),
-        hasRewind ? /Rewound to node/ : /Cloned from node/,
-      );
+      assertMatch(primary.agent.process().output(), hasRewind ? /Rewound to node/ : /Cloned from node/);
       const [record] = await cluster.history();
       const given = record?.given_up.find(({ id }) => id === primary.id);
       assert(given);
       assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);
       assertEquals(given.may_be_acknowledged, false);
-      const { rows } = await next.primary.query(
-        "select count(*) from ledger where writer = 0",
-      );
+      const { rows } = await next.primary.query("select count(*) from ledger where writer = 0");
       assertEquals(rows, [["0"]]);
     },
   ],
@@ -67,10 +53,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       await runAsOwner(standby, "pg_ctl", ["promote", "--no-wait"]);
       await untilLogged(standby, /Stopping PostgreSQL .*is the primary/);
       const after = await cluster.settled();
-      assertEquals([after.primary.id, after.epoch], [
-        reign.primary.id,
-        reign.epoch,
-      ]);
+      assertEquals([after.primary.id, after.epoch], [reign.primary.id, reign.epoch]);
     },
   ],
   [
@@ -78,20 +61,14 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
     async (blow) => {
       const { cluster, ledger, reign: { primary } } = blow;
       const show = async (): Promise<string | null> => {
-        const { rows } = await primary.queryLocally(
-          "show synchronous_standby_names",
-        );
+        const { rows } = await primary.queryLocally("show synchronous_standby_names");
         return rows[0]?.[0] ?? null;
       };
       const before = await show();
-      await primary.queryLocally(
-        "alter system set synchronous_standby_names = ''",
-      );
+      await primary.queryLocally("alter system set synchronous_standby_names = ''");
       await primary.queryLocally("select pg_reload_conf()");
       await untilLogged(primary, /synchronous_standby_names was changed to ""/);
-      await until(async () => await show() === before || null, {
-        what: "the list is as it was",
-      });
+      await until(async () => await show() === before || null, { what: "the list is as it was" });
       await ledger.untilAcknowledged(ROWS);
       await cluster.settled();
     },

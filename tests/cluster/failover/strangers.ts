@@ -3,11 +3,7 @@ import { join } from "node:path";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
-import {
-  connectPostgres,
-  type PgNode,
-  signalPid,
-} from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgNode, signalPid } from "../../kits/postgres/mod.ts";
 import type { PgTestScenario } from "../../kits/postgres/scenario_kit.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
@@ -20,9 +16,7 @@ export const POSER = "decoder";
 const AWAY_MS = 1000;
 
 async function processOf(node: PgNode, kind: string): Promise<number> {
-  const { rows } = await node.query(
-    `select pid from pg_stat_activity where backend_type = '${kind}'`,
-  );
+  const { rows } = await node.query(`select pid from pg_stat_activity where backend_type = '${kind}'`);
   return Number(rows[0]?.[0]);
 }
 
@@ -46,12 +40,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
       try {
         signalPid(receiver, "SIGTERM");
         const { port } = standby;
-        await assertRejects(() =>
-          connectPostgres({
-            place: { host: "127.0.0.1", port },
-            user: HOPELESS,
-          })
-        );
+        await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port }, user: HOPELESS }));
         assertMatch(standby.serverLog(), new RegExp(HOPELESS));
         const sinceMs = performance.now();
         // What must not happen has no other sign than that it has not.
@@ -72,16 +61,11 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       await standby.kill();
-      const slots =
-        `from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`;
+      const slots = `from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`;
       const isIdle = async (): Promise<boolean | null> =>
-        (await primary.query(`select ${slots} and not active`)).rows.length >
-          0 ||
-        null;
+        (await primary.query(`select ${slots} and not active`)).rows.length > 0 || null;
       await until(isIdle, { what: "nobody uses the slot any more" });
-      await primary.query(
-        `select pg_drop_replication_slot(slot_name) ${slots}`,
-      );
+      await primary.query(`select pg_drop_replication_slot(slot_name) ${slots}`);
       standby.restart();
       await cluster.settled();
     },
@@ -96,10 +80,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
       await primary.query(`create role ${POSER} login replication`);
       const archive = join(cluster.root, "posing");
       await Deno.mkdir(archive);
-      const conninfo =
-        `host=127.0.0.1 port=${primary.port} user=${POSER} application_name=${
-          row?.[0]
-        }`;
+      const conninfo = `host=127.0.0.1 port=${primary.port} user=${POSER} application_name=${row?.[0]}`;
       // As a synchronous standby does, it tells what it has written at once.
       const receiver = new Deno.Command(findProgram("pg_receivewal"), {
         args: ["--synchronous", "--no-loop", "-D", archive, "-d", conninfo],
@@ -108,17 +89,12 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
         stderr: "null",
       }).spawn();
       try {
-        await untilLogged(
-          primary,
-          new RegExp(`${POSER} streamed under the name`),
-        );
+        await untilLogged(primary, new RegExp(`${POSER} streamed under the name`));
       } finally {
         signalPid(receiver.pid, "SIGKILL");
         await receiver.status;
       }
-      const { rows } = await primary.query(
-        `select rolreplication from pg_roles where rolname = '${POSER}'`,
-      );
+      const { rows } = await primary.query(`select rolreplication from pg_roles where rolname = '${POSER}'`);
       assertEquals(rows, [["f"]]);
       await cluster.settled();
     },

@@ -2,20 +2,13 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
-import {
-  type PgTestScenario,
-  ROWS,
-  stepsUnderLoad,
-  testOnCluster,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type PgTestScenario, ROWS, stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 
 const CHANGE_TIMEOUT_MS = 90_000;
 
 /** R6: the survivor goes on alone, and says so. */
 async function untilDegraded(cluster: PgCluster): Promise<void> {
-  await until(async () => (await cluster.view()).sync?.degraded || null, {
-    what: "the cluster is degraded",
-  });
+  await until(async () => (await cluster.view()).sync?.degraded || null, { what: "the cluster is degraded" });
 }
 
 const SCENARIOS: readonly PgTestScenario[] = [
@@ -30,10 +23,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       await ledger.untilAcknowledged(ROWS);
       standby.restart();
       const after = await cluster.settled();
-      assertEquals([after.primary.id, after.epoch], [
-        reign.primary.id,
-        reign.epoch,
-      ]);
+      assertEquals([after.primary.id, after.epoch], [reign.primary.id, reign.epoch]);
       assertEquals((await cluster.view()).sync?.degraded, false);
     },
     ONLY_LONG,
@@ -50,10 +40,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       reign.primary.restart();
       await cluster.settled();
       // R20: its list was empty, so the names go in only where a commit was seen to wait.
-      assertMatch(
-        next.primary.agent.process().output().slice(said),
-        /A commit was seen waiting/,
-      );
+      assertMatch(next.primary.agent.process().output().slice(said), /A commit was seen waiting/);
     },
   ],
   [
@@ -69,12 +56,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       standby.restart();
       await standby.agent.ready();
       const answer = await until(async () => {
-        const seen = await standby.agent.client.request(
-          "POST",
-          "/v1/failover",
-          {},
-          { timeoutMs: CHANGE_TIMEOUT_MS },
-        );
+        const seen = await standby.agent.client.request("POST", "/v1/failover", {}, { timeoutMs: CHANGE_TIMEOUT_MS });
         return seen.status === 0 || seen.status === 503 ? null : seen;
       }, { what: "the failover is answered" });
       assert(answer.kind !== "ok", "commits would be lost");

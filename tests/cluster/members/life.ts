@@ -2,11 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { present, readProcessStat } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  processesNaming,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, processesNaming } from "../../kits/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
   type FaultUnderLoad,
@@ -16,11 +12,7 @@ import {
   untilFailedOver,
 } from "../../kits/postgres/scenario_kit.ts";
 
-async function put(
-  { agent }: PgNode,
-  path: string,
-  body: unknown,
-): Promise<void> {
+async function put({ agent }: PgNode, path: string, body: unknown): Promise<void> {
   const options = { timeoutMs: CHANGE_TIMEOUT_MS };
   const answer = await agent.client.request("PUT", path, body, options);
   assert(answer.kind === "ok", JSON.stringify(answer));
@@ -31,17 +23,13 @@ function tag(through: PgNode, node: PgNode, tags: unknown): Promise<void> {
 }
 
 /** Waits until one rule is in force that names these standbys, and needs so many of them. */
-async function untilRule(
-  cluster: PgCluster,
-  standbys: readonly PgNode[],
-  required: number,
-): Promise<void> {
+async function untilRule(cluster: PgCluster, standbys: readonly PgNode[], required: number): Promise<void> {
   const ids = standbys.map(({ id }) => id).toSorted((a, b) => a - b);
   await until(async () => {
     const { sync } = await cluster.view();
     const { rules } = await cluster.explain();
-    return rules.length === 1 && sync?.required === required &&
-        JSON.stringify(sync.standbys) === JSON.stringify(ids) || null;
+    return rules.length === 1 && sync?.required === required && JSON.stringify(sync.standbys) === JSON.stringify(ids) ||
+      null;
   }, { what: `commits need ${required} of ${ids}` });
 }
 
@@ -60,13 +48,9 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
     ({ reign: { primary } }) => {
       const { agent, dataDir } = primary;
       const nice = niceOf(agent.process().pid);
-      const isTold = /may not raise its scheduling priority.*CAP_SYS_NICE/.test(
-        agent.output(),
-      );
+      const isTold = /may not raise its scheduling priority.*CAP_SYS_NICE/.test(agent.output());
       assertEquals([nice, isTold], isTold ? [0, true] : [-19, false]);
-      const named = processesNaming(dataDir).filter((pid) =>
-        pid !== agent.process().pid
-      );
+      const named = processesNaming(dataDir).filter((pid) => pid !== agent.process().pid);
       assert(named.length > 0);
       const started = [...primary.processes(), ...named].map(niceOf);
       assertEquals(new Set(started), new Set([0]));
@@ -100,9 +84,7 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
     for (const node of cluster.nodes) {
       const answer = await post(node, `/v1/nodes/${node.id}/reload`, {});
       assert(answer.kind === "ok", JSON.stringify(answer));
-      await until(() => /asks for a reload/.test(node.agent.output()) || null, {
-        what: `node ${node.id} is reloaded`,
-      });
+      await until(() => /asks for a reload/.test(node.agent.output()) || null, { what: `node ${node.id} is reloaded` });
     }
     await ledger.untilAcknowledged(ROWS);
     assertEquals(failedRows(blow), []);
@@ -116,14 +98,10 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
       const next = await cluster.opened(epoch);
       assert(next.primary !== primary);
       await cluster.settled();
-      const refused = await post(primary, "/v1/switchover", {
-        target: primary.id,
-      });
+      const refused = await post(primary, "/v1/switchover", { target: primary.id });
       assert(refused.kind !== "ok");
       assertMatch(refused.detail, /maintenance/);
-      const third = cluster.nodes.find((node) =>
-        node !== primary && node !== next.primary
-      );
+      const third = cluster.nodes.find((node) => node !== primary && node !== next.primary);
       assert(third);
       await third.kill();
       await ledger.untilAcknowledged(ROWS);

@@ -1,7 +1,4 @@
-import {
-  stepsUnderLoad,
-  testOnCluster,
-} from "../../kits/postgres/scenario_kit.ts";
+import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { LIFE_SCENARIOS } from "./life.ts";
 import { REMOVAL_STEPS } from "./removal.ts";
 import { SWITCHOVER_SCENARIOS } from "./switchover.ts";

@@ -4,11 +4,7 @@ import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { handOutSecret, localCommandOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import {
-  connectPostgres,
-  type PgCluster,
-  type PgNode,
-} from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import {
   CHANGE_TIMEOUT_MS,
   type ClusterStep,
@@ -20,26 +16,17 @@ import {
 } from "../../kits/postgres/scenario_kit.ts";
 
 /** A member's role and password, as whoever has its machine can read them. */
-async function passwordOf(
-  { agent }: PgNode,
-): Promise<{ user: string; password: string }> {
+async function passwordOf({ agent }: PgNode): Promise<{ user: string; password: string }> {
   const text = await Deno.readTextFile(join(agent.directory, "run/passfile"));
   const [user = "", password = ""] = text.trim().split(":").slice(3);
   return { user, password };
 }
 
 /** Asks a server for one of its files, as pg_rewind does; what it says. */
-async function askForFile(
-  { port }: PgNode,
-  login: { user: string; password: string },
-): Promise<string> {
+async function askForFile({ port }: PgNode, login: { user: string; password: string }): Promise<string> {
   try {
-    using session = await connectPostgres({
-      place: { host: "127.0.0.1", port, ...login },
-    });
-    const { rows } = await session.query(
-      "select length(pg_read_binary_file('global/pg_control')) > 0",
-    );
+    using session = await connectPostgres({ place: { host: "127.0.0.1", port, ...login } });
+    const { rows } = await session.query("select length(pg_read_binary_file('global/pg_control')) > 0");
     return String(rows);
   } catch (error) {
     return String(error);
@@ -47,12 +34,9 @@ async function askForFile(
 }
 
 async function remove(from: PgNode, { id }: PgNode): Promise<void> {
-  const answer = await from.agent.client.request(
-    "DELETE",
-    `/v1/nodes/${id}`,
-    undefined,
-    { timeoutMs: CHANGE_TIMEOUT_MS },
-  );
+  const answer = await from.agent.client.request("DELETE", `/v1/nodes/${id}`, undefined, {
+    timeoutMs: CHANGE_TIMEOUT_MS,
+  });
   assert(answer.kind === "ok", JSON.stringify(answer));
 }
 
@@ -89,14 +73,9 @@ const REMOVED: PgTestScenario = [
     assertEquals(rows, []);
     for (const node of cluster.nodes) {
       if (node === standby) continue;
-      assertMatch(
-        await askForFile(node, stolen),
-        /authentication failed|pg_hba|not permitted to log in/,
-      );
+      assertMatch(await askForFile(node, stolen), /authentication failed|pg_hba|not permitted to log in/);
     }
-    const seen = await standby.queryLocally(
-      "select to_regclass('after_removal') is null",
-    );
+    const seen = await standby.queryLocally("select to_regclass('after_removal') is null");
     assertEquals(seen.rows, [["t"]]);
 
     standby.agent.thaw();
@@ -115,10 +94,7 @@ const REMOVED_WHILE_DOWN: PgTestScenario = [
     assert(standby);
     const run = await localCommandOf(standby.agent);
     assertMatch((await run("wipe --yes")).text, /nothing was deleted/);
-    assertMatch(
-      (await run("rejoin --force")).text,
-      /member of a working cluster/,
-    );
+    assertMatch((await run("rejoin --force")).text, /member of a working cluster/);
     await standby.kill();
     await remove(primary, standby);
     standby.restart();
@@ -202,19 +178,16 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   await primary.query("create table kept as select generate_series(1, 50)");
   const [survivor, other] = await cluster.standbys();
   assert(survivor && other);
-  await until(async () => `${await countKept(survivor)}` === "50" || null, {
-    what: "the survivor has all rows",
-  });
+  await until(async () => `${await countKept(survivor)}` === "50" || null, { what: "the survivor has all rows" });
   const run = await localCommandOf(survivor.agent);
   assertMatch((await run("recover")).text, /The cluster has a majority/);
 
   // Killing a node takes so long that the other two could fail over meanwhile.
   for (const { agent } of [primary, other]) agent.freeze();
   await Promise.all([primary.kill(), other.kill()]);
-  await until(
-    async () => await survivor.agent.client.leaderId() === 0 || null,
-    { what: "the survivor knows no leader" },
-  );
+  await until(async () => await survivor.agent.client.leaderId() === 0 || null, {
+    what: "the survivor knows no leader",
+  });
   const both = `${primary.id},${other.id}`;
   {
     const [hostname = "", port] = other.agent.raft.split(":");
@@ -257,10 +230,7 @@ async function nameOthersToFounder(cluster: PgCluster): Promise<void> {
   const { agent } = cluster.node(1);
   const others = cluster.nodes.slice(1).map((node) => node.agent.raft);
   const text = await Deno.readTextFile(agent.configFile);
-  await Deno.writeTextFile(
-    agent.configFile,
-    text.replace(/^members = .*/m, `join = ${others}`),
-  );
+  await Deno.writeTextFile(agent.configFile, text.replace(/^members = .*/m, `join = ${others}`));
   await agent.terminate();
   agent.restart();
   await agent.ready();

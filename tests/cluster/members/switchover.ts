@@ -1,34 +1,17 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  signalPid,
-} from "../../kits/postgres/mod.ts";
-import {
-  type PgTestScenario,
-  post,
-  ROWS,
-  untilFailedOver,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type PgCluster, type PgNode, signalPid } from "../../kits/postgres/mod.ts";
+import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** Why something is refused; it must be. */
-async function refusal(
-  node: PgNode,
-  path: string,
-  body: unknown,
-): Promise<string> {
+async function refusal(node: PgNode, path: string, body: unknown): Promise<string> {
   const answer = await post(node, path, body);
   assert(answer.kind !== "ok", `${path} is not refused`);
   return answer.detail;
 }
 
-async function switchTo(
-  cluster: PgCluster,
-  through: PgNode,
-  body: { target?: number },
-): Promise<number> {
+async function switchTo(cluster: PgCluster, through: PgNode, body: { target?: number }): Promise<number> {
   const answer = await post(through, "/v1/switchover", body);
   assert(answer.kind === "ok", JSON.stringify(answer));
   const { primary } = await cluster.settled();
@@ -41,15 +24,9 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
     const { cluster, ledger, reign: { primary } } = blow;
     const [target] = await cluster.standbys();
     assert(target);
-    assertEquals(
-      await switchTo(cluster, target, { target: target.id }),
-      target.id,
-    );
+    assertEquals(await switchTo(cluster, target, { target: target.id }), target.id);
     await ledger.untilAcknowledged(ROWS);
-    assertEquals(
-      await switchTo(cluster, target, { target: primary.id }),
-      primary.id,
-    );
+    assertEquals(await switchTo(cluster, target, { target: primary.id }), primary.id);
     const [record] = await cluster.history();
     assertEquals(record?.kind, "switchover");
     assertEquals(record?.given_up, []);
@@ -58,10 +35,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
         "select from pg_replication_slots where restart_lsn is not null and xmin is null",
       );
       return rows.length === 2 || null;
-    }, {
-      what:
-        "the former primary's slots reserve WAL, and hold back no vacuum (R41)",
-    });
+    }, { what: "the former primary's slots reserve WAL, and hold back no vacuum (R41)" });
   }],
   [
     "the best is switched over to, though somebody has paused all replay (T37)",
@@ -80,21 +54,12 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       const { cluster, reign: { primary, epoch } } = blow;
       const [standby, other] = await cluster.standbys();
       assert(standby && other);
-      const to = (target: number): Promise<string> =>
-        refusal(primary, "/v1/switchover", { target });
+      const to = (target: number): Promise<string> => refusal(primary, "/v1/switchover", { target });
       assertMatch(await to(primary.id), /is the primary/);
       assertMatch(await to(9), /no member/);
-      await primary.agent.client.request(
-        "PUT",
-        `/v1/nodes/${standby.id}/tags`,
-        { nofailover: true },
-      );
+      await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: true });
       assertMatch(await to(standby.id), /nofailover/);
-      await primary.agent.client.request(
-        "PUT",
-        `/v1/nodes/${standby.id}/tags`,
-        { nofailover: false },
-      );
+      await primary.agent.client.request("PUT", `/v1/nodes/${standby.id}/tags`, { nofailover: false });
       other.freeze();
       try {
         await until(async () => {

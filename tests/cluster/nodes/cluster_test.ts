@@ -44,19 +44,11 @@ Deno.test("F7: three nodes that start at the same moment form one cluster, which
       }
     }
     const before = await getMembers(cluster.node(1));
-    assertEquals(
-      before.map(({ incarnation }) => incarnation),
-      views[0]?.map(({ incarnation }) => incarnation),
-    );
-    await until(
-      async () => (await logOf(cluster.node(3))).length === 3 || null,
-      { what: "node 3 has applied the log" },
-    );
-    assertEquals(await logOf(cluster.node(3)), [
-      "entry 1",
-      "entry 2",
-      "entry 3",
-    ]);
+    assertEquals(before.map(({ incarnation }) => incarnation), views[0]?.map(({ incarnation }) => incarnation));
+    await until(async () => (await logOf(cluster.node(3))).length === 3 || null, {
+      what: "node 3 has applied the log",
+    });
+    assertEquals(await logOf(cluster.node(3)), ["entry 1", "entry 2", "entry 3"]);
   }));
 
 /** Writes without pause, each write to whichever node takes it, until it is told to stop. */
@@ -89,10 +81,7 @@ function startLoad(cluster: NodeCluster, name: string): Load {
 }
 
 /** Appends an entry with one key until a node has acknowledged it; returns how many tries failed. */
-async function appendOnce(
-  clients: readonly NodeClient[],
-  data: string,
-): Promise<number> {
+async function appendOnce(clients: readonly NodeClient[], data: string): Promise<number> {
   let last: NodeClientResult<number> | null = null;
   for (let at = 0; at < MAX_TRIES; at++) {
     const client = clients[at % clients.length];
@@ -132,43 +121,36 @@ Deno.test("nodes that are restarted one after the other under load lose no write
 longTest(
   "a follower that lags behind the snapshot comes back",
   () =>
-    withCluster(
-      { flags: { "raft-snapshot-distance": "100" } },
-      async (cluster) => {
-        const leader = await cluster.leader();
-        const follower = otherThan(cluster, leader);
-        const { raft: before } = await getStatus(follower);
-        await follower.kill();
+    withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
+      const leader = await cluster.leader();
+      const follower = otherThan(cluster, leader);
+      const { raft: before } = await getStatus(follower);
+      await follower.kill();
 
-        for (let n = 0; n < 300; n++) {
-          okValue(await leader.client.put(`key ${n % 20}`, `value ${n}`));
-        }
-        okValue(await leader.client.request("POST", "/v1/snapshot", {}));
-        await until(async () => {
-          const { raft } = await getStatus(leader);
-          return raft && before && raft.first_index > before.last_index + 1 ||
-            null;
-        }, { what: "the leader has cut its log beyond the follower's" });
-        follower.restart();
-        await follower.ready();
+      for (let n = 0; n < 300; n++) {
+        okValue(await leader.client.put(`key ${n % 20}`, `value ${n}`));
+      }
+      okValue(await leader.client.request("POST", "/v1/snapshot", {}));
+      await until(async () => {
+        const { raft } = await getStatus(leader);
+        return raft && before && raft.first_index > before.last_index + 1 || null;
+      }, { what: "the leader has cut its log beyond the follower's" });
+      follower.restart();
+      await follower.ready();
 
-        await until(async () => {
-          const { raft: after } = await getStatus(follower);
-          return after && before && after.snapshot_index > before.last_index ||
-            null;
-        }, { what: "the follower has installed a snapshot" });
-        for (let n = 280; n < 300; n++) {
-          const read = okValue(await follower.client.get(`key ${n % 20}`));
-          assertEquals(read?.value, `value ${n}`);
-        }
-        const [a, b] = await Promise.all(
-          [leader, follower].map(async ({ client }) =>
-            okValue(await client.request("GET", "/v1/kv"))
-          ),
-        );
-        assertEquals(a, b);
-      },
-    ),
+      await until(async () => {
+        const { raft: after } = await getStatus(follower);
+        return after && before && after.snapshot_index > before.last_index || null;
+      }, { what: "the follower has installed a snapshot" });
+      for (let n = 280; n < 300; n++) {
+        const read = okValue(await follower.client.get(`key ${n % 20}`));
+        assertEquals(read?.value, `value ${n}`);
+      }
+      const [a, b] = await Promise.all(
+        [leader, follower].map(async ({ client }) => okValue(await client.request("GET", "/v1/kv"))),
+      );
+      assertEquals(a, b);
+    }),
 );
 
 function otherThan(cluster: NodeCluster, node: ClusterNode): ClusterNode {
@@ -188,14 +170,10 @@ Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leave
     const asked = `asking for an election, no leader term=${before?.term}`;
     await until(
       async () =>
-        (await Promise.all(cluster.up().map(getStatus))).every(({ raft }) =>
-          raft?.leader_id === leader.id
-        ) || null,
+        (await Promise.all(cluster.up().map(getStatus))).every(({ raft }) => raft?.leader_id === leader.id) || null,
       { what: "all follow" },
     );
-    const logged = new Map(
-      cluster.up().map((node) => [node, node.output().length]),
-    );
+    const logged = new Map(cluster.up().map((node) => [node, node.output().length]));
     assertEquals(await leader.terminate(), 0);
 
     // Nobody had to find out that it is gone: its successor leads already.
@@ -205,15 +183,9 @@ Deno.test("F6: a leader that is told to stop hands over first, exits 0 and leave
     assert(before && Math.max(...terms) > before.term, "the term is the old");
     // Who is named does not have to ask whether it may stand.
     for (const node of cluster.up()) {
-      assert(
-        !node.output().includes(asked, logged.get(node)),
-        `node ${node.id} was not named`,
-      );
+      assert(!node.output().includes(asked, logged.get(node)), `node ${node.id} was not named`);
     }
-    assert(
-      cluster.up().some(({ id }, at) => leaders[at] === id),
-      `nobody leads: ${leaders}`,
-    );
+    assert(cluster.up().some(({ id }, at) => leaders[at] === id), `nobody leads: ${leaders}`);
     okValue(await other.client.put("a", "2"));
 
     assert(!await isOnDisk(`/proc/${leader.process().pid}`));
@@ -232,39 +204,33 @@ async function namesIn(directory: string): Promise<string[]> {
   return names;
 }
 
-longTest(
-  "a second signal ends a node at once",
-  () =>
-    withCluster({}, async (cluster) => {
-      const leader = await cluster.leader();
-      // Nobody answers, so the leader can't hand over and waits.
-      for (const node of cluster.nodes) if (node !== leader) node.freeze();
+longTest("a second signal ends a node at once", () =>
+  withCluster({}, async (cluster) => {
+    const leader = await cluster.leader();
+    // Nobody answers, so the leader can't hand over and waits.
+    for (const node of cluster.nodes) if (node !== leader) node.freeze();
 
-      leader.process().signal("SIGTERM");
-      await untilWritten(leader, /Stopping/);
-      leader.process().signal("SIGTERM");
+    leader.process().signal("SIGTERM");
+    await untilWritten(leader, /Stopping/);
+    leader.process().signal("SIGTERM");
 
-      const { code } = await leader.process().ended;
-      assertEquals(code, 130);
+    const { code } = await leader.process().ended;
+    assertEquals(code, 130);
 
-      for (const node of cluster.nodes) if (node !== leader) node.thaw();
-      leader.restart();
-      await cluster.ready();
-      await untilWritable(leader);
-    }),
-);
+    for (const node of cluster.nodes) if (node !== leader) node.thaw();
+    leader.restart();
+    await cluster.ready();
+    await untilWritable(leader);
+  }));
 
-longTest(
-  "a node without quorum stops when it is told to",
-  () =>
-    withCluster({}, async (cluster) => {
-      const [one, ...others] = cluster.nodes;
-      assert(one);
-      await Promise.all(others.map((node) => node.kill()));
-      await one.kill();
-      one.restart();
-      await untilWritten(one, /Serving the API/);
+longTest("a node without quorum stops when it is told to", () =>
+  withCluster({}, async (cluster) => {
+    const [one, ...others] = cluster.nodes;
+    assert(one);
+    await Promise.all(others.map((node) => node.kill()));
+    await one.kill();
+    one.restart();
+    await untilWritten(one, /Serving the API/);
 
-      assertEquals(await one.terminate(), 0);
-    }),
-);
+    assertEquals(await one.terminate(), 0);
+  }));

@@ -2,14 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { longTest } from "../../kits/long.ts";
-import {
-  type ClusterNode,
-  giveToNodes,
-  RUN_PGRAFT,
-  startProcess,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
+import { type ClusterNode, giveToNodes, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
 import {
   getMembers,
   getStatus,
@@ -34,10 +27,7 @@ async function untilMember(
 Deno.test("a member whose disk was wiped comes back as a learner of a new incarnation and is promoted", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
-    const wiped = present(
-      cluster.nodes.find((node) => node !== leader),
-      "node",
-    );
+    const wiped = present(cluster.nodes.find((node) => node !== leader), "node");
     okValue(await leader.client.put("a", "kept"));
     const before = await untilMember(leader, wiped.id, () => true);
 
@@ -46,26 +36,16 @@ Deno.test("a member whose disk was wiped comes back as a learner of a new incarn
     wiped.restart();
     await wiped.ready();
 
-    const after = await untilMember(
-      leader,
-      wiped.id,
-      ({ role }) => role === "voter",
-    );
+    const after = await untilMember(leader, wiped.id, ({ role }) => role === "voter");
     assert(after.incarnation !== before.incarnation);
     assertMatch(wiped.process().output(), /Joining a cluster/);
     const read = okValue(await wiped.client.get("a"));
     assertEquals(read?.value, "kept");
 
     // Its vote counts: without the third member the two must be able to elect.
-    const third = present(
-      cluster.nodes.find((node) => node !== leader && node !== wiped),
-      "node",
-    );
+    const third = present(cluster.nodes.find((node) => node !== leader && node !== wiped), "node");
     await third.kill();
-    await until(
-      async () => (await wiped.client.put("a", "2")).kind === "ok" || null,
-      { what: "the two write" },
-    );
+    await until(async () => (await wiped.client.put("a", "2")).kind === "ok" || null, { what: "the two write" });
     await wiped.terminate();
     wiped.restart();
     await wiped.ready();
@@ -78,37 +58,21 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     okValue(await leader.client.put("a", "1"));
     const peers = cluster.nodes.map(({ raft }) => raft).join(",");
 
-    const fourth = cluster.add(4, {
-      "cluster-join": peers,
-      "node-name": "late",
-    });
+    const fourth = cluster.add(4, { "cluster-join": peers, "node-name": "late" });
     await fourth.ready();
 
-    const member = await untilMember(
-      leader,
-      4,
-      ({ role, name }) => role === "voter" && name === "late",
-    );
+    const member = await untilMember(leader, 4, ({ role, name }) => role === "voter" && name === "late");
     assertEquals(member.leader, false);
     assertEquals(okValue(await fourth.client.get("a"))?.value, "1");
     okValue(await fourth.client.put("a", "2"));
 
-    okValue(
-      await fourth.client.request("DELETE", "/v1/nodes/4?keep_secret=true"),
-    );
+    okValue(await fourth.client.request("DELETE", "/v1/nodes/4?keep_secret=true"));
 
-    await until(
-      async () => (await getStatus(fourth)).state === "removed" || null,
-      { what: "the node knows that it was removed" },
-    );
-    assertMatch(
-      await unreadyReason(fourth),
-      /The node was removed from the cluster/,
-    );
-    assertMatch(
-      (await getStatus(fourth)).waiting_for ?? "",
-      /was removed.*pgraft rejoin/,
-    );
+    await until(async () => (await getStatus(fourth)).state === "removed" || null, {
+      what: "the node knows that it was removed",
+    });
+    assertMatch(await unreadyReason(fourth), /The node was removed from the cluster/);
+    assertMatch((await getStatus(fourth)).waiting_for ?? "", /was removed.*pgraft rejoin/);
     assertMatch(fourth.output(), /The node was removed/);
     const put = await fourth.client.put("a", "3", { timeoutMs: 10_000 });
     assert(put.kind === "refused", JSON.stringify(put));
@@ -117,10 +81,7 @@ Deno.test("a fourth node joins, is removed, says so, and takes no part any more"
     // Also after it was started again.
     assertEquals(await fourth.terminate(), 0);
     fourth.restart();
-    await untilWritten(
-      fourth,
-      /The node was removed[^]*Serving the API address/,
-    );
+    await untilWritten(fourth, /The node was removed[^]*Serving the API address/);
     assertMatch(await unreadyReason(fourth), /removed/);
     assertEquals((await getMembers(leader)).map(({ id }) => id), [1, 2, 3]);
     assertEquals(await fourth.terminate(), 0);
@@ -150,17 +111,10 @@ longTest(
           { "cluster-secret-file": secret },
           /Requesting to join through \S+: .*the secrets of the two differ/,
         ],
-        [
-          "name",
-          { "cluster-name": "another" },
-          /Requesting to join through \S+: .*it belongs to another cluster/,
-        ],
+        ["name", { "cluster-name": "another" }, /Requesting to join through \S+: .*it belongs to another cluster/],
       ];
       for (const [at, [what, flags, pattern]] of cases.entries()) {
-        const stranger = cluster.add(10 + at, {
-          "cluster-join": peers,
-          ...flags,
-        });
+        const stranger = cluster.add(10 + at, { "cluster-join": peers, ...flags });
         await untilWritten(stranger, pattern);
         const { state, waiting_for } = await getStatus(stranger);
         assertEquals(state, "joining", what);
@@ -171,18 +125,14 @@ longTest(
 
       // A founding member hears the same.
       await two.kill();
-      const members = cluster.nodes.slice(0, 3)
-        .map(({ id, raft }) => `${id}@${raft}`).join(",");
+      const members = cluster.nodes.slice(0, 3).map(({ id, raft }) => `${id}@${raft}`).join(",");
       const founder = cluster.add(2, {
         "cluster-members": members,
         "cluster-secret-file": secret,
         "node-data-dir": `${two.directory}-fresh`,
         "raft-listen": two.raft,
       });
-      await untilWritten(
-        founder,
-        /Waiting for node 1, 3 to found the cluster; .*the secrets of the two differ/,
-      );
+      await untilWritten(founder, /Waiting for node 1, 3 to found the cluster; .*the secrets of the two differ/);
       assertEquals((await getStatus(founder)).state, "founding");
       assertEquals(await founder.terminate(), 0);
 
@@ -222,10 +172,7 @@ Deno.test("founders without a secret refuse to start, also on one machine, and s
     });
 
     assertEquals((await process.ended).code, 2);
-    assertMatch(
-      process.output(),
-      /cluster\.secret_file is empty .*openssl rand -hex 32, in a file of mode 600/,
-    );
+    assertMatch(process.output(), /cluster\.secret_file is empty .*openssl rand -hex 32, in a file of mode 600/);
   } finally {
     await Deno.remove(directory, { recursive: true });
   }

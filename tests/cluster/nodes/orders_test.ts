@@ -4,23 +4,14 @@ import { present } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
 import { markDirectory } from "../../../server/platform/os/data_directory.ts";
 import { longTest } from "../../kits/long.ts";
-import {
-  type ClusterNode,
-  giveToNodes,
-  type NodeCluster,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
+import { type ClusterNode, giveToNodes, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getMembers, okValue } from "../../kits/nodes/node_kit.ts";
 
 const INCARNATION = 4_711;
 /** The name of a cluster that nobody has named. */
 const CLUSTER_ID = "pgraft_cluster";
 
-function followersOf(
-  cluster: NodeCluster,
-  leader: ClusterNode,
-): [ClusterNode, ClusterNode] {
+function followersOf(cluster: NodeCluster, leader: ClusterNode): [ClusterNode, ClusterNode] {
   const [one, two] = cluster.nodes.filter((node) => node !== leader);
   return [present(one, "a follower"), present(two, "another follower")];
 }
@@ -29,11 +20,7 @@ function followersOf(
 async function leaveTermOnly(directory: string, id: number): Promise<void> {
   await markDirectory(directory);
   const store = createFileLogStore(join(directory, "raft"));
-  await store.open({
-    clusterId: CLUSTER_ID,
-    nodeId: id,
-    incarnation: INCARNATION,
-  });
+  await store.open({ clusterId: CLUSTER_ID, nodeId: id, incarnation: INCARNATION });
   const hardState = { term: 1, votedFor: 0, commit: 0 };
   await store.append({ hardState, entries: [] });
   await store.close();
@@ -80,9 +67,7 @@ longTest(
       for (let round = 0; round < 6; round++) {
         const leader = await cluster.leader();
         const [asked, target] = followersOf(cluster, leader);
-        const answer = await asked.client.request("POST", "/v1/transfer", {
-          target: target.id,
-        });
+        const answer = await asked.client.request("POST", "/v1/transfer", { target: target.id });
         const { leader_id } = okValue(answer) as { leader_id: number };
         assertEquals(leader_id, target.id);
       }
@@ -90,11 +75,7 @@ longTest(
 );
 
 /** Waits until so many requests are under way at a node, of which the question itself is one. */
-async function untilInFlight(
-  { client }: ClusterNode,
-  count: number,
-  what: string,
-): Promise<void> {
+async function untilInFlight({ client }: ClusterNode, count: number, what: string): Promise<void> {
   const line = new RegExp(`^pgraft_http_requests_in_flight ${count}$`, "m");
   await until(async () => {
     const metrics = okValue(await client.request("GET", "/metrics"));
@@ -117,10 +98,9 @@ async function cancelAtFrozenLeader(cluster: NodeCluster): Promise<void> {
   assertEquals((await answer.json()).code, "outcome_unknown");
   other.thaw();
   const cancelled = { id: "pause-1", state: "cancelled" };
-  const said = await until(
-    async () => okValue(await other.client.request("DELETE", changes)),
-    { what: "another leader has the change cancelled" },
-  );
+  const said = await until(async () => okValue(await other.client.request("DELETE", changes)), {
+    what: "another leader has the change cancelled",
+  });
   assertEquals(said, cancelled);
   leader.thaw();
   await cluster.leader();
@@ -140,23 +120,16 @@ async function giveUpWithoutMajority(cluster: NodeCluster): Promise<void> {
   const leader = await cluster.leader();
   const [asked, other] = followersOf(cluster, leader);
   await Promise.all([leader.kill(), other.kill()]);
-  await until(async () => await asked.client.leaderId() === 0 || null, {
-    what: "the node left knows no leader",
-  });
+  await until(async () => await asked.client.leaderId() === 0 || null, { what: "the node left knows no leader" });
   const caller = new AbortController();
   const { signal } = caller;
   const headers = { "x-pgraft-timeout-ms": "200" };
   const late: Promise<Response>[] = [];
   const gone: Promise<unknown>[] = [];
-  const changes = [["DELETE", `/v1/nodes/${other.id}`], [
-    "POST",
-    "/v1/pause",
-  ]];
+  const changes = [["DELETE", `/v1/nodes/${other.id}`], ["POST", "/v1/pause"]];
   for (const [method = "", path = ""] of changes) {
     late.push(asked.client.fetch(path, { method, headers }));
-    gone.push(
-      asked.client.fetch(path, { method, signal }).catch(() => "gone"),
-    );
+    gone.push(asked.client.fetch(path, { method, signal }).catch(() => "gone"));
   }
 
   for (const response of await Promise.all(late)) {
@@ -180,14 +153,8 @@ async function giveUpWithoutMajority(cluster: NodeCluster): Promise<void> {
 
 Deno.test("no change happens after its caller was told that it did not:", (t) =>
   withCluster({}, async (cluster) => {
-    await t.step(
-      "one that a frozen leader has, once it is cancelled",
-      () => cancelAtFrozenLeader(cluster),
-    );
-    await t.step(
-      "those that wait for a majority when it comes back",
-      () => giveUpWithoutMajority(cluster),
-    );
+    await t.step("one that a frozen leader has, once it is cancelled", () => cancelAtFrozenLeader(cluster));
+    await t.step("those that wait for a majority when it comes back", () => giveUpWithoutMajority(cluster));
   }));
 
 Deno.test("an order that the leader takes with it has an unknown outcome", () =>

@@ -9,16 +9,10 @@ import {
   PLAINTEXT_DIALER,
 } from "../../../raft/transport/mod.ts";
 import type { HttpListenerStats } from "../../../server/platform/http/connection_table.ts";
-import {
-  openTlsStore,
-  type TlsStore,
-} from "../../../server/platform/http/tls.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
-import {
-  makeAuthority,
-  withCertificates,
-} from "../../kits/certificates/mod.ts";
+import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 import { CutProxy } from "../../kits/raft/http/proxy_kit.ts";
 import {
   introduce,
@@ -60,14 +54,10 @@ async function start(
     limits: { ...PATIENT, ...limits },
     onCall: (_name, body) => Promise.resolve(body.slice()),
     onDownload: () =>
-      Promise.resolve(
-        ReadableStream.from(
-          async function* (): AsyncGenerator<Uint8Array<ArrayBuffer>> {
-            yield new Uint8Array(1 << 20);
-            throw new Error("The source has failed");
-          }(),
-        ),
-      ),
+      Promise.resolve(ReadableStream.from(async function* (): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+        yield new Uint8Array(1 << 20);
+        throw new Error("The source has failed");
+      }())),
     wire: wire ?? createPeerDialer({
       clock: systemClock(),
       tls: tls ?? null,
@@ -77,11 +67,7 @@ async function start(
     }),
   });
   stack.defer(() => node.transport.stop());
-  return {
-    ...node,
-    accepted: () => stats()?.connections ?? 0,
-    displaced: () => stats()?.cuts.displaced ?? 0,
-  };
+  return { ...node, accepted: () => stats()?.connections ?? 0, displaced: () => stats()?.cuts.displaced ?? 0 };
 }
 
 function append(from: number, to: number, index: number, bytes = 10): Message {
@@ -103,9 +89,7 @@ function receives(node: Node, from: Node): boolean {
 function untilSettled(low: Node, high: Node): Promise<void> {
   return untilTransport(
     "one connection each way",
-    () =>
-      low.accepted() === 1 && high.accepted() === 1 && receives(low, high) &&
-      receives(high, low),
+    () => low.accepted() === 1 && high.accepted() === 1 && receives(low, high) && receives(high, low),
   );
 }
 
@@ -118,10 +102,7 @@ async function untilHeard(from: Node, to: Node): Promise<void> {
   });
 }
 
-async function startPair(
-  stack: AsyncDisposableStack,
-  options: NodeOptions = {},
-): Promise<[Node, Node]> {
+async function startPair(stack: AsyncDisposableStack, options: NodeOptions = {}): Promise<[Node, Node]> {
   const low = await start(stack, 1, options);
   const high = await start(stack, 2, options);
   introduce([low, high]);
@@ -146,16 +127,12 @@ async function assertCarriesInOrder(options: NodeOptions): Promise<void> {
   for (const bytes of [1000, 3_000_000, 1, 3_000_000, 70_000]) send(bytes);
   for (const [from, to] of ways) {
     await untilTransport("all have come", () => to.messages.length >= sent);
-    assertEquals(
-      to.messages.map((one) => one.kind === "append" && one.prevIndex),
-      [...Array(sent).keys()],
-    );
+    assertEquals(to.messages.map((one) => one.kind === "append" && one.prevIndex), [...Array(sent).keys()]);
     assertEquals(to.evidence, [`present ${from.id}`]);
   }
 }
 
-Deno.test("two nodes keep one stream each way, which carries messages in order", () =>
-  assertCarriesInOrder({}));
+Deno.test("two nodes keep one stream each way, which carries messages in order", () => assertCarriesInOrder({}));
 
 Deno.test("two nodes keep one stream each way over TLS", () =>
   withCertificates(async (directory) => {
@@ -163,10 +140,7 @@ Deno.test("two nodes keep one stream each way over TLS", () =>
     const files = await authority.issue("node");
     const tls = await openTlsStore({
       files: { section: "raft", ...files, ca: authority.ca },
-      use: {
-        name: { host: "127.0.0.1", setting: "raft.advertise" },
-        isCaller: true,
-      },
+      use: { name: { host: "127.0.0.1", setting: "raft.advertise" }, isCaller: true },
       asksCallers: true,
     });
     try {
@@ -183,10 +157,7 @@ for (const id of [1, 2]) {
     const [leaving, staying] = id === 1 ? [low, high] : [high, low];
     const { port } = present(leaving.transport.address(), "an address");
     await leaving.transport.stop();
-    await untilTransport(
-      "it is gone",
-      () => staying.evidence.includes(`gone ${id}`),
-    );
+    await untilTransport("it is gone", () => staying.evidence.includes(`gone ${id}`));
     const back = await start(stack, id, { port });
     introduce([back, staying]);
     await (id === 1 ? untilSettled(back, high) : untilSettled(low, back));
@@ -225,10 +196,7 @@ for (const id of [1, 2]) {
     const [former, member] = id === 1 ? [low, high] : [high, low];
     member.transport.setPeers(new Map());
     former.transport.send(append(id, member.id, 0));
-    await untilTransport(
-      "it sends no more",
-      () => former.transport.stats().get(member.id)?.sending === false,
-    );
+    await untilTransport("it sends no more", () => former.transport.stats().get(member.id)?.sending === false);
     assertEquals(member.messages, []);
   });
 
@@ -255,10 +223,7 @@ for (const id of [1, 2]) {
 }
 
 function portOf({ transport }: Node): Deno.ConnectOptions {
-  return {
-    hostname: "127.0.0.1",
-    port: present(transport.address(), "an address").port,
-  };
+  return { hostname: "127.0.0.1", port: present(transport.address(), "an address").port };
 }
 
 Deno.test("the peer port serves HTTP/2, and checks the name that was asked for", async () => {
@@ -267,15 +232,8 @@ Deno.test("the peer port serves HTTP/2, and checks the name that was asked for",
   const proxy = { transport: "tcp", hostname: "127.0.0.1", port } as const;
   for (const http2 of [true, false]) {
     using client = Deno.createHttpClient({ http1: !http2, http2, proxy });
-    for (
-      const [host, status] of [["localhost", 204], [
-        "evil.example",
-        421,
-      ]] as const
-    ) {
-      const response = await fetch(`http://${host}:${port}${CHALLENGE_PATH}`, {
-        client,
-      });
+    for (const [host, status] of [["localhost", 204], ["evil.example", 421]] as const) {
+      const response = await fetch(`http://${host}:${port}${CHALLENGE_PATH}`, { client });
       await response.body?.cancel();
       assertEquals(response.status, status, host);
     }
@@ -287,8 +245,7 @@ Deno.test("a stranger loses its connection for many HTTP/2 requests, and members
   const [low, high] = await startPair(stack);
   using client = Deno.createHttpClient({ http1: false, http2: true });
   const url = `http://${low.address}${CHALLENGE_PATH}`;
-  const ask = (): Promise<unknown> =>
-    fetch(url, { client }).then((response) => response.bytes(), () => {});
+  const ask = (): Promise<unknown> => fetch(url, { client }).then((response) => response.bytes(), () => {});
   for (let round = 0; round < 3; round++) {
     await Promise.all(Array.from({ length: 100 }, ask));
   }
@@ -328,9 +285,7 @@ Deno.test("calls that follow each other share a connection, which is then closed
   const called = await start(stack, 2);
   const peer = { id: null, address: called.address };
   for (let count = 0; count < 20; count++) {
-    await caller.transport.call(peer, "echo", new Uint8Array(), {
-      timeoutMs: 60_000,
-    });
+    await caller.transport.call(peer, "echo", new Uint8Array(), { timeoutMs: 60_000 });
   }
   assert(called.accepted() < 20);
   await untilTransport("it is closed", () => called.accepted() === 0);
@@ -340,18 +295,14 @@ Deno.test("a download that fails at its source fails at its reader", async () =>
   await using stack = new AsyncDisposableStack();
   const caller = await start(stack, 1);
   const { id, address } = await start(stack, 2);
-  const chunks = caller.transport.download({ id, address }, "broken", {
-    idleTimeoutMs: 60_000,
-  });
+  const chunks = caller.transport.download({ id, address }, "broken", { idleTimeoutMs: 60_000 });
   await assertRejects(() => Array.fromAsync(chunks), TypeError);
 });
 
 /** Asks its own peer port with 1 to 6 free files, which fails at each step of a connection in turn, and then with enough. */
 const SHORT_OF_FILES = `
   import { systemClock } from "${import.meta.resolve("../../../base/mod.ts")}";
-  import { createPeerDialer } from "${
-  import.meta.resolve("../../../server/platform/peers/dialer.ts")
-}";
+  import { createPeerDialer } from "${import.meta.resolve("../../../server/platform/peers/dialer.ts")}";
   // A node has one too. Deno needs files to set up signals, and would do so at the first Deno.serve.
   Deno.addSignalListener("SIGTERM", () => Deno.exit(1));
   const { address } = await createPeerDialer({ clock: systemClock(), tls: null, onListening() {} })
@@ -373,17 +324,8 @@ const SHORT_OF_FILES = `
 
 Deno.test("the peer port serves again after it has run out of files", async () => {
   const { stdout, stderr } = await new Deno.Command("prlimit", {
-    args: [
-      "--nofile=256",
-      Deno.execPath(),
-      "eval",
-      "--ext=ts",
-      "--no-check",
-      SHORT_OF_FILES,
-    ],
+    args: ["--nofile=256", Deno.execPath(), "eval", "--ext=ts", "--no-check", SHORT_OF_FILES],
   }).output();
-  const [said, errors] = [stdout, stderr].map((bytes) =>
-    new TextDecoder().decode(bytes)
-  );
+  const [said, errors] = [stdout, stderr].map((bytes) => new TextDecoder().decode(bytes));
   assertEquals(said, "served\n".repeat(6), errors);
 });

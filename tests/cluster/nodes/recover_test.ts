@@ -1,9 +1,4 @@
-import {
-  assert,
-  assertEquals,
-  assertMatch,
-  assertStringIncludes,
-} from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
@@ -22,17 +17,13 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
 
     const next = await until(async () => {
       const answer = await survivor.client.request("GET", "/v1/cluster");
-      const { service } = okValue(answer) as {
-        service: { code: string; next: string } | null;
-      };
+      const { service } = okValue(answer) as { service: { code: string; next: string } | null };
       return service?.code === "no_majority" ? service.next : null;
     }, { what: "the missing majority is named" });
     assertStringIncludes(next, `Start nodes ${ids.join(", ")}, `);
     assertStringIncludes(next, "pgraft recover");
 
-    const failover = await survivor.client.request("POST", "/v1/failover", {
-      allow_data_loss: true,
-    });
+    const failover = await survivor.client.request("POST", "/v1/failover", { allow_data_loss: true });
     assert(failover.kind === "refused", JSON.stringify(failover));
     assertStringIncludes(failover.detail, "pgraft recover");
 

@@ -12,18 +12,8 @@ import {
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { freePort } from "../../kits/base/ports.ts";
 import { longTest } from "../../kits/long.ts";
-import {
-  type ClusterNode,
-  type NodeCluster,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
-import {
-  getMembers,
-  getStatus,
-  okValue,
-  untilWritten,
-} from "../../kits/nodes/node_kit.ts";
+import { type ClusterNode, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
+import { getMembers, getStatus, okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
 
 /** What is on the disk of a machine that was a member. */
 interface Loot {
@@ -53,11 +43,7 @@ async function lootOf(cluster: NodeCluster, node: ClusterNode): Promise<Loot> {
     const [pair] = await pairsOf(cluster.node(id));
     members.set(id, { incarnation, key: present(pair, "a key").publicKey });
   }
-  return {
-    secret: new TextEncoder().encode(secret.trim()),
-    pairs: await pairsOf(node),
-    members,
-  };
+  return { secret: new TextEncoder().encode(secret.trim()), pairs: await pairsOf(node), members };
 }
 
 /** Runs with a program that has the loot and is no node. */
@@ -90,11 +76,7 @@ async function withImpostor(
     }),
     onRefused: (_peer, reason) => refusals.push(reason),
   });
-  await impostor.start({
-    message: () => {},
-    gone: () => {},
-    present: () => {},
-  });
+  await impostor.start({ message: () => {}, gone: () => {}, present: () => {} });
   try {
     await run(impostor, refusals);
   } finally {
@@ -119,26 +101,16 @@ async function answersTo(
   { id: ownId, incarnation }: Pose,
 ): Promise<string[]> {
   const feed = async (): Promise<void> => {
-    const pieces = impostor.download({ id, address }, "backup", {
-      idleTimeoutMs: 5000,
-    });
+    const pieces = impostor.download({ id, address }, "backup", { idleTimeoutMs: 5000 });
     for await (const _piece of pieces);
   };
   const call = async (name: string, value: unknown): Promise<unknown> => {
     const body = new TextEncoder().encode(JSON.stringify(value));
-    const answer = await impostor.call({ id, address }, name, body, {
-      timeoutMs: 5000,
-    });
+    const answer = await impostor.call({ id, address }, name, body, { timeoutMs: 5000 });
     return JSON.parse(new TextDecoder().decode(answer)).code;
   };
   const order = { kind: "remove", id: 2, force: true };
-  const join = {
-    kind: "join",
-    id: ownId,
-    incarnation,
-    address: "127.0.0.1:7777",
-    key: "k",
-  };
+  const join = { kind: "join", id: ownId, incarnation, address: "127.0.0.1:7777", key: "k" };
   impostor.setPeers(new Map([[id, address]]));
   const stream = until(() => refusals[0] ?? null, { what: "it is refused" });
   return [
@@ -172,11 +144,7 @@ Deno.test("a removed machine gets nothing any more with what is on its disk, und
     assertEquals((await getStatus(removed)).state, "removed");
     await removed.kill();
     const poses: [string, Pose, string[]][] = [
-      [
-        "as itself",
-        { id: removed.id, incarnation: incarnationOf(removed.id), index },
-        Array(5).fill("removed"),
-      ],
+      ["as itself", { id: removed.id, incarnation: incarnationOf(removed.id), index }, Array(5).fill("removed")],
       [
         "as another member",
         { id: other.id, incarnation: incarnationOf(other.id), index },
@@ -199,22 +167,15 @@ Deno.test("a removed machine gets nothing any more with what is on its disk, und
   }));
 
 /** Changes all that a member can know of the others while it is away. */
-async function changeEverything(
-  cluster: NodeCluster,
-  away: ClusterNode,
-): Promise<ClusterNode> {
+async function changeEverything(cluster: NodeCluster, away: ClusterNode): Promise<ClusterNode> {
   const [one] = cluster.up();
   assert(one);
   const peers = cluster.up().map(({ raft }) => raft).join(",");
   const late = cluster.add(4, { "cluster-join": peers });
   await late.ready();
-  await until(
-    async () =>
-      (await getMembers(one)).some(({ id, role }) =>
-        id === 4 && role === "voter"
-      ) || null,
-    { what: "the new member votes" },
-  );
+  await until(async () => (await getMembers(one)).some(({ id, role }) => id === 4 && role === "voter") || null, {
+    what: "the new member votes",
+  });
   for (const { id } of cluster.up()) {
     okValue(await one.client.request("POST", `/v1/nodes/${id}/key`, {}));
   }
@@ -235,12 +196,9 @@ longTest(
 
       away.restart();
       await away.ready();
-      await until(
-        async () =>
-          okValue(await away.client.get("while"))?.value === "3 was away" ||
-          null,
-        { what: "it has what was written meanwhile" },
-      );
+      await until(async () => okValue(await away.client.get("while"))?.value === "3 was away" || null, {
+        what: "it has what was written meanwhile",
+      });
       assertEquals((await cluster.leader()).id, leader.id);
       assertEquals((await getMembers(away)).length, 4);
     }),

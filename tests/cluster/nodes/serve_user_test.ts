@@ -39,39 +39,27 @@ os_user = ${nodeUser()?.name}
   }
 }
 
-async function run(
-  words: readonly string[],
-): Promise<{ code: number; said: string }> {
+async function run(words: readonly string[]): Promise<{ code: number; said: string }> {
   const [command = "", ...args] = words;
-  const { code, stdout, stderr } = await new Deno.Command(command, {
-    args,
-    stdin: "null",
-  }).output();
+  const { code, stdout, stderr } = await new Deno.Command(command, { args, stdin: "null" }).output();
   const decoder = new TextDecoder();
   return { code, said: decoder.decode(stdout) + decoder.decode(stderr) };
 }
 
-function check(
-  { config }: Place,
-  ...more: string[]
-): Promise<{ code: number; said: string }> {
+function check({ config }: Place, ...more: string[]): Promise<{ code: number; said: string }> {
   const serve = ["serve", "--check", "--config", config, ...more];
   return run([Deno.execPath(), ...RUN_PGRAFT, ...serve]);
 }
 
 Deno.test({
-  name:
-    "serve --check says how the node's user comes to read a secret, and is content when that was done",
+  name: "serve --check says how the node's user comes to read a secret, and is content when that was done",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {
       const { root, secret } = place;
       const refused = await check(place);
       assertEquals(refused.code, 2, refused.said);
-      const [, command = ""] =
-        /may not read it: (chown root:\S+ \S+ && chmod 640 \S+)/.exec(
-          refused.said,
-        ) ?? [];
+      const [, command = ""] = /may not read it: (chown root:\S+ \S+ && chmod 640 \S+)/.exec(refused.said) ?? [];
       assertEquals((await run(["sh", "-c", command])).code, 0, refused.said);
       const taken = await check(place);
       assertEquals(taken.code, 0, taken.said);
@@ -82,21 +70,14 @@ Deno.test({
 
       await Deno.chmod(root, 0o700);
       const closed = await check(place);
-      assertMatch(
-        closed.said,
-        new RegExp(`may not enter ${root}: chown .* chmod 750`),
-      );
+      assertMatch(closed.said, new RegExp(`may not enter ${root}: chown .* chmod 750`));
       const left = await Array.fromAsync(Deno.readDir(root));
-      assertEquals(left.map(({ name }) => name).sort(), [
-        "pgraft.conf",
-        "secret",
-      ]);
+      assertEquals(left.map(({ name }) => name).sort(), ["pgraft.conf", "secret"]);
     }),
 });
 
 Deno.test({
-  name:
-    "root becomes nobody that others name: who can change the configuration is refused",
+  name: "root becomes nobody that others name: who can change the configuration is refused",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {
@@ -120,8 +101,7 @@ Deno.test({
 });
 
 Deno.test({
-  name:
-    "root gives a directory to the node's user where root says so, and not where that user does",
+  name: "root gives a directory to the node's user where root says so, and not where that user does",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, config, secret }) => {
@@ -133,10 +113,7 @@ Deno.test({
         // It ends by itself once it has become that user: there are no such certificates.
         const serve = ["serve", "--config", config, "--raft-tls-cert=/none"];
         const more = ["--raft-tls-key=/none", "--raft-tls-ca=/none"];
-        const { code, said } = await run([
-          ...[Deno.execPath(), ...RUN_PGRAFT],
-          ...[...serve, ...more],
-        ]);
+        const { code, said } = await run([...[Deno.execPath(), ...RUN_PGRAFT], ...[...serve, ...more]]);
         assertEquals(code !== 0, true, said);
         return (await Deno.stat(victim)).uid;
       };
@@ -171,24 +148,13 @@ Deno.test({
       const words = [Deno.execPath(), ...RUN_PGRAFT, "serve", "--check"];
       const own = await run([...as, ...words, "--config", place.config]);
       assertEquals(own.code, 0, own.said);
-      const other = await run([
-        ...[...as, ...words, "--config", place.config],
-        "--postgresql-os-user=daemon",
-      ]);
+      const other = await run([...[...as, ...words, "--config", place.config], "--postgresql-os-user=daemon"]);
       assertEquals(other.code, 2);
-      assertMatch(
-        other.said,
-        /os_user is daemon, and \w+ runs pgraft: start it as daemon or as root/,
-      );
-      const first = await Deno.readTextFile(
-        "/proc/sys/net/ipv4/ip_unprivileged_port_start",
-      );
+      assertMatch(other.said, /os_user is daemon, and \w+ runs pgraft: start it as daemon or as root/);
+      const first = await Deno.readTextFile("/proc/sys/net/ipv4/ip_unprivileged_port_start");
       if (Number(first) <= LOW_PORT) return;
       const low = `--api-listen=127.0.0.1:${LOW_PORT}`;
-      const closed = await run([
-        ...[...as, ...words, "--config", place.config],
-        low,
-      ]);
+      const closed = await run([...[...as, ...words, "--config", place.config], low]);
       assertMatch(closed.said, /api\.listen has a port .*CAP_NET_BIND_SERVICE/);
       await giveToNodes(place.secret);
       assertEquals((await check(place, low)).code, 0);
@@ -196,8 +162,7 @@ Deno.test({
 });
 
 Deno.test({
-  name:
-    "root reads no configuration through a link that the node's user could have made",
+  name: "root reads no configuration through a link that the node's user could have made",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {

@@ -4,15 +4,12 @@ import { type ClusterNode, until, withCluster } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 
 async function writes(node: ClusterNode, text: RegExp): Promise<void> {
-  await until(() => text.test(node.output()) || null, {
-    what: `the node writes ${text}`,
-  });
+  await until(() => text.test(node.output()) || null, { what: `the node writes ${text}` });
 }
 
 Deno.test("M2: SIGHUP has a node read its configuration again and say what changed, and never ends it", () => {
   let file = "";
-  const configure = (...lines: readonly string[]): Promise<void> =>
-    Deno.writeTextFile(file, lines.join("\n"));
+  const configure = (...lines: readonly string[]): Promise<void> => Deno.writeTextFile(file, lines.join("\n"));
   return withCluster({
     size: 1,
     prepare: async (root) => {
@@ -28,37 +25,26 @@ Deno.test("M2: SIGHUP has a node read its configuration again and say what chang
 
     await configure("[log]", "level = debug", "[node]", "nice = -3");
     hangUp();
-    await writes(
-      node,
-      /read again.*in_force=log\.level.*needs_restart=node\.nice/,
-    );
+    await writes(node, /read again.*in_force=log\.level.*needs_restart=node\.nice/);
     const level = okValue(await node.client.request("GET", "/v1/log-level"));
     assertEquals(level, { level: "debug", configured: "debug" });
 
     await configure("[log]", "level = loud");
     hangUp();
-    await writes(
-      node,
-      /read again and is wrong, so nothing changes.*log\.level/s,
-    );
+    await writes(node, /read again and is wrong, so nothing changes.*log\.level/s);
     assert(node.isUp());
     await node.ready();
   });
 });
 
 Deno.test("SIGHUP has a node open its log file again after a rotation", () =>
-  withCluster({
-    size: 1,
-    ownFlags: ({ directory }) => ({ "log-file": `${directory}.log` }),
-  }, async (cluster) => {
+  withCluster({ size: 1, ownFlags: ({ directory }) => ({ "log-file": `${directory}.log` }) }, async (cluster) => {
     const node = cluster.node(1);
     const path = `${node.directory}.log`;
     await Deno.rename(path, `${path}.1`);
     node.process().signal("SIGHUP");
-    await until(
-      async () =>
-        (await Deno.readTextFile(path)).includes("read again") || null,
-      { what: "the new file gets lines" },
-    );
+    await until(async () => (await Deno.readTextFile(path)).includes("read again") || null, {
+      what: "the new file gets lines",
+    });
     assert((await Deno.readTextFile(`${path}.1`)).includes("Serving the API"));
   }));

@@ -23,10 +23,8 @@ async function askAsStranger(
 ): Promise<string> {
   const [hostname = "", port] = raft.split(":");
   using connection = await Deno.connect({ hostname, port: Number(port) });
-  const lines = Object.entries({ host: raft, ...headers })
-    .map(([name, value]) => `${name}: ${value}`);
-  const text = [`${first} HTTP/1.1`, ...lines, "content-length: 0", "", ""]
-    .join("\r\n");
+  const lines = Object.entries({ host: raft, ...headers }).map(([name, value]) => `${name}: ${value}`);
+  const text = [`${first} HTTP/1.1`, ...lines, "content-length: 0", "", ""].join("\r\n");
   await connection.write(new TextEncoder().encode(text));
   const buffer = new Uint8Array(4096);
   const length = await connection.read(buffer) ?? 0;
@@ -34,53 +32,38 @@ async function askAsStranger(
 }
 
 Deno.test("a node that founds alone makes a secret, and is open to nobody on its machine without it", () =>
-  withCluster(
-    { size: 1, flags: { "cluster-secret-file": "" } },
-    async (cluster) => {
-      const [node] = cluster.nodes;
-      if (!node) throw new Error("There is no node");
-      const secret = join(node.directory, "secret");
-      assertMatch(node.output(), /Made the cluster's secret/);
-      assertEquals(((await Deno.stat(secret)).mode ?? 0) & 0o777, 0o600);
+  withCluster({ size: 1, flags: { "cluster-secret-file": "" } }, async (cluster) => {
+    const [node] = cluster.nodes;
+    if (!node) throw new Error("There is no node");
+    const secret = join(node.directory, "secret");
+    assertMatch(node.output(), /Made the cluster's secret/);
+    assertEquals(((await Deno.stat(secret)).mode ?? 0) & 0o777, 0o600);
 
-      const challenge = await askAsStranger(
-        node,
-        "GET /raft/v1/challenge",
-        {},
-      );
-      const claim = {
-        ...CLAIM,
-        "raft-challenge": /raft-challenge: (\S+)/i.exec(challenge)?.[1] ?? "",
-      };
-      for (
-        const what of [
-          "POST /raft/v1/feed/backup",
-          "POST /raft/v1/call/order",
-          "POST /raft/v1/call/founding",
-          "POST /raft/v1/message",
-          "GET /raft/v1/stream",
-        ]
-      ) {
-        const answer = await askAsStranger(node, what, claim);
-        assertMatch(answer, /^HTTP\/1\.1 401 /, what);
-      }
+    const challenge = await askAsStranger(node, "GET /raft/v1/challenge", {});
+    const claim = { ...CLAIM, "raft-challenge": /raft-challenge: (\S+)/i.exec(challenge)?.[1] ?? "" };
+    for (
+      const what of [
+        "POST /raft/v1/feed/backup",
+        "POST /raft/v1/call/order",
+        "POST /raft/v1/call/founding",
+        "POST /raft/v1/message",
+        "GET /raft/v1/stream",
+      ]
+    ) {
+      const answer = await askAsStranger(node, what, claim);
+      assertMatch(answer, /^HTTP\/1\.1 401 /, what);
+    }
 
-      // A page whose name leads here for a moment, and one that knows the address.
-      const name = await askAsStranger(node, "GET /raft/v1/challenge", {
-        host: `evil.example:${node.raft.split(":")[1]}`,
-      });
-      assertMatch(name, /^HTTP\/1\.1 421 /);
-      const page = await askAsStranger(node, "GET /raft/v1/challenge", {
-        origin: `http://${node.raft}`,
-      });
-      assertMatch(page, /^HTTP\/1\.1 400 /);
+    // A page whose name leads here for a moment, and one that knows the address.
+    const name = await askAsStranger(node, "GET /raft/v1/challenge", {
+      host: `evil.example:${node.raft.split(":")[1]}`,
+    });
+    assertMatch(name, /^HTTP\/1\.1 421 /);
+    const page = await askAsStranger(node, "GET /raft/v1/challenge", { origin: `http://${node.raft}` });
+    assertMatch(page, /^HTTP\/1\.1 400 /);
 
-      const second = cluster.add(2, {
-        "cluster-join": node.raft,
-        "cluster-secret-file": secret,
-      });
-      await second.ready();
-      okValue(await second.client.put("a", "1"));
-      assertEquals((await getMembers(node)).map(({ id }) => id), [1, 2]);
-    },
-  ));
+    const second = cluster.add(2, { "cluster-join": node.raft, "cluster-secret-file": secret });
+    await second.ready();
+    okValue(await second.client.put("a", "1"));
+    assertEquals((await getMembers(node)).map(({ id }) => id), [1, 2]);
+  }));

@@ -16,10 +16,7 @@ import {
   withCertificates,
 } from "../../kits/certificates/mod.ts";
 
-const USE = {
-  name: { host: "127.0.0.1", setting: "raft.advertise" },
-  isCaller: true,
-};
+const USE = { name: { host: "127.0.0.1", setting: "raft.advertise" }, isCaller: true };
 const HOUR_MS = 3_600_000;
 
 interface Ground {
@@ -32,9 +29,7 @@ interface Ground {
 /** Whose files to check, and what is said of them. */
 interface Case {
   readonly what: string;
-  readonly files: (
-    ground: Ground,
-  ) => Promise<CertificateFiles & { readonly ca?: string }>;
+  readonly files: (ground: Ground) => Promise<CertificateFiles & { readonly ca?: string }>;
   readonly says: RegExp;
 }
 
@@ -42,8 +37,7 @@ const CASES: readonly Case[] = [
   {
     what: "a file that is not there",
     files: ({ good }) => Promise.resolve({ ...good, cert: "/nowhere/a.pem" }),
-    says:
-      /^raft\.tls_cert: the file \/nowhere\/a\.pem can't be read \(.*\); correct the path/,
+    says: /^raft\.tls_cert: the file \/nowhere\/a\.pem can't be read \(.*\); correct the path/,
   },
   {
     what: "a key in place of a certificate",
@@ -63,8 +57,7 @@ const CASES: readonly Case[] = [
       await Deno.writeTextFile(cert, text.replace(/\n.{20}/, "\n"));
       return { ...good, cert };
     },
-    says:
-      /^raft\.tls_cert: the certificate in .* can't be read .*; put a whole/,
+    says: /^raft\.tls_cert: the certificate in .* can't be read .*; put a whole/,
   },
   {
     what: "a key that everybody can read",
@@ -81,10 +74,7 @@ const CASES: readonly Case[] = [
     files: async ({ directory, good }) => {
       const key = `${directory}/locked.key`;
       const { success } = await new Deno.Command("openssl", {
-        args: [
-          ...["pkey", "-in", good.key, "-aes256", "-passout", "pass:secret"],
-          ...["-out", key],
-        ],
+        args: [...["pkey", "-in", good.key, "-aes256", "-passout", "pass:secret"], ...["-out", key]],
       }).output();
       assert(success);
       return { ...good, key };
@@ -93,12 +83,8 @@ const CASES: readonly Case[] = [
   },
   {
     what: "the key of another certificate",
-    files: async ({ ours, good }) => ({
-      ...good,
-      key: (await ours.issue("other")).key,
-    }),
-    says:
-      /^raft\.tls_key: the key in .* is not that of the first certificate in/,
+    files: async ({ ours, good }) => ({ ...good, key: (await ours.issue("other")).key }),
+    says: /^raft\.tls_key: the key in .* is not that of the first certificate in/,
   },
   {
     what: "an expired certificate",
@@ -108,20 +94,17 @@ const CASES: readonly Case[] = [
   },
   {
     what: "a certificate of tomorrow",
-    files: ({ ours }) =>
-      ours.issue("early", { fromMs: HOUR_MS, lifeMs: 2 * HOUR_MS }),
+    files: ({ ours }) => ours.issue("early", { fromMs: HOUR_MS, lifeMs: 2 * HOUR_MS }),
     says: /CN=early in .* is not valid before .*; correct the clock/,
   },
   {
     what: "a foreign certificate",
     files: ({ theirs }) => theirs.issue("foreign"),
-    says:
-      /CN=foreign in .* is not trusted: its issuer CN=theirs is not in .*, which holds CN=ours; use one/,
+    says: /CN=foreign in .* is not trusted: its issuer CN=theirs is not in .*, which holds CN=ours; use one/,
   },
   {
     what: "a certificate for another address",
-    files: ({ ours }) =>
-      ours.issue("elsewhere", { names: "IP:10.0.0.1,DNS:node1" }),
+    files: ({ ours }) => ours.issue("elsewhere", { names: "IP:10.0.0.1,DNS:node1" }),
     says:
       /is for IP:10\.0\.0\.1, DNS:node1, and others reach this node as 127\.0\.0\.1 \(raft\.advertise\); issue one for IP:127\.0\.0\.1, or correct/,
   },
@@ -137,16 +120,11 @@ const CASES: readonly Case[] = [
   },
 ];
 
-function filesOf(
-  { ours }: Ground,
-  { cert, key, ca }: CertificateFiles & { readonly ca?: string },
-): TlsFiles {
+function filesOf({ ours }: Ground, { cert, key, ca }: CertificateFiles & { readonly ca?: string }): TlsFiles {
   return { section: "raft", cert, key, ca: ca ?? ours.ca };
 }
 
-async function withGround(
-  run: (ground: Ground) => Promise<void>,
-): Promise<void> {
+async function withGround(run: (ground: Ground) => Promise<void>): Promise<void> {
   await withCertificates(async (directory) => {
     const ours = await makeAuthority(directory, "ours");
     const theirs = await makeAuthority(directory, "theirs");
@@ -179,11 +157,7 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
     const { directory, ours } = ground;
     const middle = await issueAuthority(directory, ours);
     const leaf = await middle.issue("leaf");
-    await assertRejects(
-      () => check(filesOf(ground, leaf)),
-      TlsError,
-      "not trusted",
-    );
+    await assertRejects(() => check(filesOf(ground, leaf)), TlsError, "not trusted");
 
     const [own, between, root] = await Promise.all(
       [leaf.cert, middle.ca, ours.ca].map((path) => Deno.readTextFile(path)),
@@ -198,10 +172,7 @@ Deno.test("a chain over an intermediate authority is followed, and its parts may
   }));
 
 /** An authority whose certificate another one has signed. */
-async function issueAuthority(
-  directory: string,
-  root: Authority,
-): Promise<Authority> {
+async function issueAuthority(directory: string, root: Authority): Promise<Authority> {
   const middle = await makeAuthority(directory, "middle");
   const at = (file: string): string => `${directory}/middle.${file}`;
   const steps = [
@@ -216,8 +187,7 @@ async function issueAuthority(
     ],
   ];
   for (const args of steps) {
-    const { success, stderr } = await new Deno.Command("openssl", { args })
-      .output();
+    const { success, stderr } = await new Deno.Command("openssl", { args }).output();
     assert(success, new TextDecoder().decode(stderr));
   }
   return middle;
@@ -239,20 +209,11 @@ async function withStore(
     level: "info",
     format: "text",
     node: { id: 1, name: "node1" },
-    output: {
-      write: (bytes) => Promise.resolve(discard(bytes)),
-      writeSync: discard,
-    },
+    output: { write: (bytes) => Promise.resolve(discard(bytes)), writeSync: discard },
   });
   const lines = (): string[] =>
-    logging.recent().map(({ level, message }) =>
-      `${level} ${message.replace(/ until=.*/, "")}`
-    );
-  const store = await openTlsStore({
-    files: filesOf(ground, files),
-    use: USE,
-    asksCallers: true,
-  }, now);
+    logging.recent().map(({ level, message }) => `${level} ${message.replace(/ until=.*/, "")}`);
+  const store = await openTlsStore({ files: filesOf(ground, files), use: USE, asksCallers: true }, now);
   try {
     await run({ lines, store });
   } finally {
@@ -264,39 +225,25 @@ async function withStore(
 Deno.test("a store takes over what can be used, and keeps what it has otherwise", () =>
   withGround(async (ground) => {
     const { ours, theirs, good } = ground;
-    await withStore(
-      ground,
-      good,
-      () => new Date(),
-      async ({ lines, store }) => {
-        const first = store.current();
-        let changes = 0;
-        store.onChange(() => changes += 1);
+    await withStore(ground, good, () => new Date(), async ({ lines, store }) => {
+      const first = store.current();
+      let changes = 0;
+      store.onChange(() => changes += 1);
 
-        await replaceFiles(await theirs.issue("foreign"), good);
-        await store.poll();
-        await store.poll();
-        assertEquals([store.current(), changes], [first, 0]);
-        assertMatch(
-          lines().join("\n"),
-          /^error raft.tls_cert: .*CN=foreign.*$/,
-        );
+      await replaceFiles(await theirs.issue("foreign"), good);
+      await store.poll();
+      await store.poll();
+      assertEquals([store.current(), changes], [first, 0]);
+      assertMatch(lines().join("\n"), /^error raft.tls_cert: .*CN=foreign.*$/);
 
-        await replaceFiles(await ours.issue("next"), good);
-        await store.poll();
-        assertEquals(store.current(), first);
-        await store.poll();
-        assertEquals(changes, 1);
-        assertEquals(
-          store.current().cert,
-          await Deno.readTextFile(good.cert),
-        );
-        assertEquals(
-          lines().at(-1),
-          'info New certificates for peers are in use subject="CN=next"',
-        );
-      },
-    );
+      await replaceFiles(await ours.issue("next"), good);
+      await store.poll();
+      assertEquals(store.current(), first);
+      await store.poll();
+      assertEquals(changes, 1);
+      assertEquals(store.current().cert, await Deno.readTextFile(good.cert));
+      assertEquals(lines().at(-1), 'info New certificates for peers are in use subject="CN=next"');
+    });
   }));
 
 Deno.test("a store tells once a day that its certificate ends, and at once that it has ended", () =>
@@ -310,10 +257,6 @@ Deno.test("a store tells once a day that its certificate ends, and at once that 
       const advice = 'put a renewed one in its place subject="CN=day"';
       const over =
         `error The certificate for peers has expired: established connections continue, new ones fail; ${advice}`;
-      assertEquals(lines(), [
-        `warning The certificate for peers expires soon; ${advice}`,
-        over,
-        over,
-      ]);
+      assertEquals(lines(), [`warning The certificate for peers expires soon; ${advice}`, over, over]);
     });
   }));

@@ -1,21 +1,10 @@
 import { assert, assertEquals, assertRejects } from "@std/assert";
 import { formatHostPort, systemClock } from "../../../base/mod.ts";
-import {
-  createHttpTransport,
-  HandshakeRefusedError,
-  type HttpTransport,
-} from "../../../raft/transport/mod.ts";
-import {
-  openTlsStore,
-  type TlsStore,
-} from "../../../server/platform/http/tls.ts";
+import { createHttpTransport, HandshakeRefusedError, type HttpTransport } from "../../../raft/transport/mod.ts";
+import { openTlsStore, type TlsStore } from "../../../server/platform/http/tls.ts";
 import { createPeerDialer } from "../../../server/platform/peers/dialer.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import {
-  type Authority,
-  makeAuthority,
-  withCertificates,
-} from "../../kits/certificates/mod.ts";
+import { type Authority, makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 
 const HOST = "127.0.0.1";
@@ -48,10 +37,7 @@ function feedOf(name: string): ReadableStream<Uint8Array<ArrayBuffer>> | null {
   });
 }
 
-async function openStore(
-  authority: Authority,
-  id: number,
-): Promise<TlsStore> {
+async function openStore(authority: Authority, id: number): Promise<TlsStore> {
   const files = await authority.issue(`node${id}`);
   return await openTlsStore({
     files: { section: "raft", ...files, ca: authority.ca },
@@ -91,11 +77,7 @@ async function withPeers(
         onCall: (_name, body) => Promise.resolve(new Uint8Array(body)),
         onDownload: (name) => Promise.resolve(feedOf(name)),
       });
-      await transport.start({
-        message: () => {},
-        gone: () => {},
-        present: () => {},
-      });
+      await transport.start({ message: () => {}, gone: () => {}, present: () => {} });
       peers.push({ id, transport, refusals });
     }
     const [one, two] = peers;
@@ -116,15 +98,11 @@ function addressOf({ transport }: Peer): string {
 }
 
 function isConnected({ transport }: Peer): boolean {
-  return [...transport.stats().values()].some((peer) =>
-    peer.receivingSinceMs !== null && peer.sending
-  );
+  return [...transport.stats().values()].some((peer) => peer.receivingSinceMs !== null && peer.sending);
 }
 
 async function assertTalk(one: Peer, two: Peer): Promise<void> {
-  await until(() => (isConnected(one) && isConnected(two)) || null, {
-    what: "both streams stand",
-  });
+  await until(() => (isConnected(one) && isConnected(two)) || null, { what: "both streams stand" });
   const patience = { timeoutMs: CALL_TIMEOUT_MS };
   const said = new Uint8Array([1, 2, 3]);
   for (const [from, to] of [[one, two], [two, one]] as const) {
@@ -134,21 +112,14 @@ async function assertTalk(one: Peer, two: Peer): Promise<void> {
   }
 }
 
-const WAYS: [
-  what: string,
-  one: (ours: Authority) => PeerOptions,
-  two: (ours: Authority) => PeerOptions,
-][] = [
-  ["both with TLS", (ours) => ({ authority: ours }), (ours) => ({
-    authority: ours,
-  })],
-  ["one with TLS, one turning it on", (ours) => ({ authority: ours }), (
-    ours,
-  ) => ({ authority: ours, isOptional: true })],
-  ["one turning TLS on, one in clear", (ours) => ({
-    authority: ours,
-    isOptional: true,
-  }), () => ({ authority: null })],
+const WAYS: [what: string, one: (ours: Authority) => PeerOptions, two: (ours: Authority) => PeerOptions][] = [
+  ["both with TLS", (ours) => ({ authority: ours }), (ours) => ({ authority: ours })],
+  [
+    "one with TLS, one turning it on",
+    (ours) => ({ authority: ours }),
+    (ours) => ({ authority: ours, isOptional: true }),
+  ],
+  ["one turning TLS on, one in clear", (ours) => ({ authority: ours, isOptional: true }), () => ({ authority: null })],
 ];
 
 for (const [what, one, two] of WAYS) {
@@ -158,11 +129,9 @@ for (const [what, one, two] of WAYS) {
       await withPeers([one(ours), two(ours)], async (first, second) => {
         await assertTalk(first, second);
         let bytes = 0;
-        const feed = first.transport.download(
-          { id: second.id, address: addressOf(second) },
-          "large",
-          { idleTimeoutMs: CALL_TIMEOUT_MS },
-        );
+        const feed = first.transport.download({ id: second.id, address: addressOf(second) }, "large", {
+          idleTimeoutMs: CALL_TIMEOUT_MS,
+        });
         for await (const piece of feed) {
           assertEquals(piece[0], bytes >> 16);
           bytes += piece.length;
@@ -172,13 +141,10 @@ for (const [what, one, two] of WAYS) {
     }));
 }
 
-const STRANGERS: [
-  what: string,
-  two: (theirs: Authority) => PeerOptions,
-][] = [
-  ["another authority", (theirs) => ({ authority: theirs })],
-  ["no TLS", () => ({ authority: null })],
-];
+const STRANGERS: [what: string, two: (theirs: Authority) => PeerOptions][] = [[
+  "another authority",
+  (theirs) => ({ authority: theirs }),
+], ["no TLS", () => ({ authority: null })]];
 
 for (const [what, two] of STRANGERS) {
   Deno.test(`a peer with ${what} is told to be untrusted, once, and never talked to`, () =>
@@ -187,17 +153,12 @@ for (const [what, two] of STRANGERS) {
       const theirs = await makeAuthority(directory, "theirs");
       const peers = [{ authority: ours }, two(theirs)] as const;
       await withPeers(peers, async (first, second) => {
-        await until(() => first.refusals.length > 0 || null, {
-          what: "it is told",
-        });
+        await until(() => first.refusals.length > 0 || null, { what: "it is told" });
         const error = await assertRejects(
           () =>
-            first.transport.call(
-              { id: 2, address: addressOf(second) },
-              "echo",
-              new Uint8Array(),
-              { timeoutMs: CALL_TIMEOUT_MS },
-            ),
+            first.transport.call({ id: 2, address: addressOf(second) }, "echo", new Uint8Array(), {
+              timeoutMs: CALL_TIMEOUT_MS,
+            }),
           HandshakeRefusedError,
         );
         assertEquals(error.reason, "untrusted");

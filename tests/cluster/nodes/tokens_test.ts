@@ -1,24 +1,13 @@
 import { assertEquals } from "@std/assert";
-import {
-  type ClusterNode,
-  createNodeClient,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
+import { type ClusterNode, createNodeClient, until, withCluster } from "../../kits/nodes/mod.ts";
 import { okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
 
 /** Waits until a node answers whoever shows a token so. */
-async function untilAnswered(
-  { id, api }: ClusterNode,
-  token: string,
-  status: number,
-): Promise<void> {
+async function untilAnswered({ id, api }: ClusterNode, token: string, status: number): Promise<void> {
   using client = createNodeClient({ api, token });
-  await until(
-    async () =>
-      (await client.request("GET", "/v1/status")).status === status || null,
-    { what: `node ${id} answers ${status}` },
-  );
+  await until(async () => (await client.request("GET", "/v1/status")).status === status || null, {
+    what: `node ${id} answers ${status}`,
+  });
 }
 
 Deno.test("a token that one node makes counts on all, through restarts, until it is revoked", () =>
@@ -30,9 +19,7 @@ Deno.test("a token that one node makes counts on all, through restarts, until it
     const token = await until(async () => {
       const body = { name: "deploy", right: "operate" };
       const answer = await maker.client.request("POST", "/v1/tokens", body);
-      return answer.kind === "ok"
-        ? (answer.value as { token: string }).token
-        : null;
+      return answer.kind === "ok" ? (answer.value as { token: string }).token : null;
     }, { what: "a token is made" });
     for (const node of cluster.nodes) await untilAnswered(node, token, 200);
 

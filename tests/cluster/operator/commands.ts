@@ -1,34 +1,17 @@
-import {
-  assert,
-  assertEquals,
-  assertMatch,
-  assertNotEquals,
-  assertRejects,
-} from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { runMain } from "../../kits/cli/cli_kit.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  ctlSocketOf,
-  runCtl,
-  tryCtl,
-} from "../../kits/postgres/live_ctl_kit.ts";
+import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import {
-  type ClusterStep,
-  stepsUnderLoad,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type ClusterStep, stepsUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
 
 const WORK_TIMEOUT_MS = 120_000;
 
-async function refuses(
-  cluster: PgCluster,
-  line: string,
-  why: RegExp,
-): Promise<void> {
+async function refuses(cluster: PgCluster, line: string, why: RegExp): Promise<void> {
   const { code, out, err } = await tryCtl(cluster, line);
   assertMatch(err, why);
   assertEquals([code > 0, out], [true, ""]);
@@ -47,21 +30,13 @@ async function readsEverything(cluster: PgCluster): Promise<void> {
     "config export,config validate,token list,secret show,router status,kv list,kv get a,log read 1,log-level,metrics," +
     "schedule,version,upgrade --check,restart --check,user list,database list,bootstrap run,query 'select 1'";
   for (const line of lines.split(",")) {
-    const rows = (await runCtl(cluster, line)).split("\n").filter((row) =>
-      /\S {2,}\S.* {2,}\S/.test(row)
-    );
+    const rows = (await runCtl(cluster, line)).split("\n").filter((row) => /\S {2,}\S.* {2,}\S/.test(row));
     assertEquals(rows.filter((row) => row.length > 80), [], line);
     JSON.parse(await runCtl(cluster, `${line} --json`));
   }
-  assertEquals(
-    JSON.parse(await runCtl(cluster, "backup list --json")).backups,
-    [],
-  );
+  assertEquals(JSON.parse(await runCtl(cluster, "backup list --json")).backups, []);
   const frames = await runCtl(cluster, "watch --count 2 --interval 50ms");
-  assertEquals(
-    frames.trim().split("\n").map((line) => JSON.parse(line).node.id),
-    [1, 1],
-  );
+  assertEquals(frames.trim().split("\n").map((line) => JSON.parse(line).node.id), [1, 1]);
 }
 
 async function changesNothing(cluster: PgCluster): Promise<void> {
@@ -81,18 +56,11 @@ async function changesNothing(cluster: PgCluster): Promise<void> {
       "drill",
     ]
   ) {
-    assertMatch(
-      await runCtl(cluster, `--dry-run ${line} --yes`),
-      /nothing was changed/,
-    );
+    assertMatch(await runCtl(cluster, `--dry-run ${line} --yes`), /nothing was changed/);
     await refuses(cluster, line, /not a terminal/);
   }
   await refuses(cluster, "switchover primary --dry-run", /is the primary/);
-  await refuses(
-    cluster,
-    "--cluster-name other switchover --yes",
-    /another cluster/,
-  );
+  await refuses(cluster, "--cluster-name other switchover --yes", /another cluster/);
   assertEquals(cluster.nodes.map((node) => node.postmaster()), before);
 }
 
@@ -115,44 +83,23 @@ async function makesUsers(cluster: PgCluster): Promise<void> {
     return out + err;
   };
   await runCtl(cluster, `database create 'a"; b' --owner bob`);
-  assertEquals(
-    await logIn(created.out.trim()),
-    "user,?column?,?column?_3\nbob,,1\n",
-  );
-  await runCtl(
-    cluster,
-    "user password bob --force --password-file -",
-    "grün'\n",
-  );
-  assertMatch(
-    await logIn(created.out.trim()),
-    /password authentication failed/,
-  );
+  assertEquals(await logIn(created.out.trim()), "user,?column?,?column?_3\nbob,,1\n");
+  await runCtl(cluster, "user password bob --force --password-file -", "grün'\n");
+  assertMatch(await logIn(created.out.trim()), /password authentication failed/);
   assertMatch(await logIn("grün'"), /^user/);
   assertMatch(await runCtl(cluster, "user list"), /\nbob +no +no +yes/);
   assertMatch(await runCtl(cluster, "database list"), /\na"; b +bob/);
   await refuses(cluster, "user create bob", /already exists/);
   await refuses(cluster, "user password pgraft_1 --yes", /managed by pgraft/);
-  await refuses(
-    cluster,
-    "query 'select pg_terminate_backend(pg_backend_pid())'",
-    /not known whether/,
-  );
-  assert(
-    cluster.nodes.every((node) => !node.serverLog().includes("SCRAM-SHA-256$")),
-  );
+  await refuses(cluster, "query 'select pg_terminate_backend(pg_backend_pid())'", /not known whether/);
+  assert(cluster.nodes.every((node) => !node.serverLog().includes("SCRAM-SHA-256$")));
 }
 
 async function replicates(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "query 'create table seen as select 7 as n'");
-  await until(
-    async () =>
-      assertEquals(
-        await runCtl(cluster, "query -r replica 'table seen'"),
-        "n\n7\n",
-      ),
-    { what: "a standby has the row" },
-  );
+  await until(async () => assertEquals(await runCtl(cluster, "query -r replica 'table seen'"), "n\n7\n"), {
+    what: "a standby has the row",
+  });
   await refuses(cluster, "query -r replica 'delete from seen'", /read-only/);
   assertEquals(
     await runCtl(
@@ -161,27 +108,14 @@ async function replicates(cluster: PgCluster): Promise<void> {
     ),
     "state\nstreaming\nstreaming\n",
   );
-  for (
-    const [mode, names] of [["async", /names\n\n$/], ["strict", /ANY 1/], [
-      "sync",
-      /ANY 1/,
-    ]] as const
-  ) {
+  for (const [mode, names] of [["async", /names\n\n$/], ["strict", /ANY 1/], ["sync", /ANY 1/]] as const) {
     await runCtl(cluster, `replication set-mode ${mode}`);
-    await until(
-      async () =>
-        assertMatch(
-          await runCtl(cluster, "query 'show synchronous_standby_names'"),
-          names,
-        ),
-      { what: `PostgreSQL has mode ${mode}` },
-    );
+    await until(async () => assertMatch(await runCtl(cluster, "query 'show synchronous_standby_names'"), names), {
+      what: `PostgreSQL has mode ${mode}`,
+    });
     if (mode === "async") await refuses(cluster, "drill --yes", /could lose/);
   }
-  assertMatch(
-    await runCtl(cluster, "set lag-threshold 16MB"),
-    /maximum_lag_on_failover = 16MB/,
-  );
+  assertMatch(await runCtl(cluster, "set lag-threshold 16MB"), /maximum_lag_on_failover = 16MB/);
   await runCtl(cluster, "set lag-threshold 1MB");
 }
 
@@ -208,39 +142,22 @@ async function promptsInTerminal(cluster: PgCluster): Promise<void> {
 }
 
 async function schedules(cluster: PgCluster): Promise<void> {
-  const after = (seconds: number): string =>
-    new Date(Date.now() + seconds * 1000).toISOString();
-  await refuses(
-    cluster,
-    "restart --at 2020-01-01T03:00Z --yes",
-    /within the next year/,
-  );
+  const after = (seconds: number): string => new Date(Date.now() + seconds * 1000).toISOString();
+  await refuses(cluster, "restart --at 2020-01-01T03:00Z --yes", /within the next year/);
   await runCtl(cluster, `restart --scheduled ${after(3600)} --force`);
   assertMatch(await runCtl(cluster, "flush restart"), /Cancelled before/);
   const { id } = await aStandby(cluster);
-  const job = JSON.parse(
-    await runCtl(
-      cluster,
-      `switchover ${id} --at ${after(5)} --wait --yes --json`,
-    ),
-  );
-  const { history: [record] } = JSON.parse(
-    await runCtl(cluster, "history --json"),
-  );
+  const job = JSON.parse(await runCtl(cluster, `switchover ${id} --at ${after(5)} --wait --yes --json`));
+  const { history: [record] } = JSON.parse(await runCtl(cluster, "history --json"));
   assertEquals([record.to, record.detected_at_ms >= job.at_ms], [id, true]);
 }
 
 async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
   await runCtl(cluster, "edit-config -p max_connections=61 --force");
   let interrupt = (): void => {};
-  const first = runMain([
-    "ctl",
-    "--api",
-    ctlSocketOf(cluster),
-    "restart",
-    "--pending",
-    "--yes",
-  ], { onListen: (run) => interrupt = run });
+  const first = runMain(["ctl", "--api", ctlSocketOf(cluster), "restart", "--pending", "--yes"], {
+    onListen: (run) => interrupt = run,
+  });
   const shows = (text: RegExp): Promise<void> =>
     until(async () => assertMatch(await runCtl(cluster, "schedule"), text), {
       what: `the job is ${text}`,
@@ -254,19 +171,14 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
   await shows(/at once +(done|failed)/);
   assertMatch(await runCtl(cluster, "schedule"), /at once +done/);
   for (const node of cluster.nodes) {
-    await until(
-      async () =>
-        assertEquals((await node.query("show max_connections")).rows, [["61"]]),
-      { what: "the lower limit applies" },
-    );
+    await until(async () => assertEquals((await node.query("show max_connections")).rows, [["61"]]), {
+      what: "the lower limit applies",
+    });
   }
 }
 
 async function stopsAndStarts(cluster: PgCluster): Promise<void> {
-  assertMatch(
-    await runCtl(cluster, "restart --any --role replica --force"),
-    /^Restarted node \d\n$/,
-  );
+  assertMatch(await runCtl(cluster, "restart --any --role replica --force"), /^Restarted node \d\n$/);
   await runCtl(cluster, "health --wait -t 60");
   const { primary } = await cluster.settled();
   await runCtl(cluster, "cluster stop --node=primary --force");
@@ -282,81 +194,46 @@ async function stopsAndStarts(cluster: PgCluster): Promise<void> {
 
 async function drills(cluster: PgCluster): Promise<void> {
   const file = join(cluster.root, "drill.txt");
-  const report = JSON.parse(
-    await runCtl(cluster, `drill --yes --json --file ${file}`),
-  );
+  const report = JSON.parse(await runCtl(cluster, `drill --yes --json --file ${file}`));
   assertNotEquals(report.primary, report.crashed);
-  assertMatch(
-    await Deno.readTextFile(file),
-    /Result: +passed[^]*Without writes: +\d/,
-  );
+  assertMatch(await Deno.readTextFile(file), /Result: +passed[^]*Without writes: +\d/);
 }
 
 async function pauses(cluster: PgCluster): Promise<void> {
   const { epoch } = await cluster.settled();
   await runCtl(cluster, "pause --wait");
   const { primary } = await cluster.settled();
-  await refuses(
-    cluster,
-    `remove ${primary.id % 3 + 1} --yes`,
-    /During a pause/,
-  );
+  await refuses(cluster, `remove ${primary.id % 3 + 1} --yes`, /During a pause/);
   await primary.kill();
   const api = ctlSocketOf(cluster, primary.id % 3 + 1);
-  await until(
-    async () =>
-      assertMatch(
-        (await runMain(["ctl", "--api", api, "health"])).out,
-        /does not answer/,
-      ),
-    { what: "the loss is noticed" },
-  );
+  await until(async () => assertMatch((await runMain(["ctl", "--api", api, "health"])).out, /does not answer/), {
+    what: "the loss is noticed",
+  });
   assertEquals((await cluster.history())[0]?.epoch, epoch);
-  assertEquals(
-    (await runMain(["ctl", "--api", api, "resume", "-t", "60"])).code,
-    0,
-  );
+  assertEquals((await runMain(["ctl", "--api", api, "resume", "-t", "60"])).code, 0);
   await cluster.opened(epoch);
   primary.restart();
 }
 
 const STEPS: readonly ClusterStep[] = [
   ["C3, C7, C8: reads everything as a table and as JSON", readsEverything],
-  [
-    "C6: changes nothing by a dry run, without a confirmation, or in another cluster",
-    changesNothing,
-  ],
+  ["C6: changes nothing by a dry run, without a confirmation, or in another cluster", changesNothing],
   ["creates users and databases through a standby", makesUsers],
   ["R1, R2, R3, R4: sees rows replicated, and sets each mode", replicates],
-  [
-    "answers questions and types SQL in a terminal",
-    promptsInTerminal,
-    "tmux",
-    ONLY_LONG,
-  ],
+  ["answers questions and types SQL in a terminal", promptsInTerminal, "tmux", ONLY_LONG],
   ["schedules and flushes", schedules, ONLY_LONG],
-  [
-    "leaves a rolling restart, which another leader finishes",
-    restartsWithoutOperator,
-    ONLY_LONG,
-  ],
+  ["leaves a rolling restart, which another leader finishes", restartsWithoutOperator, ONLY_LONG],
   ["stops and starts a node", stopsAndStarts, ONLY_LONG],
   ["rehearses a failover", drills, ONLY_LONG],
-  [
-    "M1, F1, F2: gets no failover during a pause, and one after it",
-    pauses,
-    ONLY_LONG,
-  ],
+  ["M1, F1, F2: gets no failover during a pause, and one after it", pauses, ONLY_LONG],
 ];
 
 /** An operator's commands, each on a healthy cluster while clients write. */
-export const COMMAND_STEPS: readonly ClusterStep[] = stepsUnderLoad(
-  STEPS.map(([name, run, ...needs]) => [
-    `an operator: ${name}`,
-    async ({ cluster }) => {
-      await runCtl(cluster, "health --wait -t 60");
-      await run(cluster);
-    },
-    ...needs,
-  ]),
-);
+export const COMMAND_STEPS: readonly ClusterStep[] = stepsUnderLoad(STEPS.map(([name, run, ...needs]) => [
+  `an operator: ${name}`,
+  async ({ cluster }) => {
+    await runCtl(cluster, "health --wait -t 60");
+    await run(cluster);
+  },
+  ...needs,
+]));

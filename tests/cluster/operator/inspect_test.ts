@@ -1,15 +1,8 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import type {
-  DoctorJson,
-  SessionJson,
-} from "../../../server/health/schemas.ts";
-import {
-  type CliResult,
-  type FakeIoOptions,
-  runMain,
-} from "../../kits/cli/cli_kit.ts";
+import type { DoctorJson, SessionJson } from "../../../server/health/schemas.ts";
+import { type CliResult, type FakeIoOptions, runMain } from "../../kits/cli/cli_kit.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -39,27 +32,12 @@ function socketOf({ near }: Scene): string {
   return join(near.agent.directory, "api.sock");
 }
 
-function tryCtl(
-  scene: Scene,
-  line: string,
-  io: FakeIoOptions = {},
-): Promise<CliResult> {
-  return runMain([
-    "ctl",
-    "--api",
-    socketOf(scene),
-    "-t",
-    "60s",
-    ...line.split(" "),
-  ], io);
+function tryCtl(scene: Scene, line: string, io: FakeIoOptions = {}): Promise<CliResult> {
+  return runMain(["ctl", "--api", socketOf(scene), "-t", "60s", ...line.split(" ")], io);
 }
 
 /** Repeats a command until its output, followed by `exit CODE`, matches. */
-function shows(
-  scene: Scene,
-  line: string,
-  ...patterns: (string | RegExp)[]
-): Promise<string> {
+function shows(scene: Scene, line: string, ...patterns: (string | RegExp)[]): Promise<string> {
   return until(async () => {
     const { code, out, err } = await tryCtl(scene, line);
     for (const one of patterns) {
@@ -74,10 +52,7 @@ function assertFits(text: string): void {
 }
 
 /** Starts a statement. `outcome` is what its client learns. */
-async function start(
-  client: WireConnection,
-  sql: string,
-): Promise<{ pid: number; outcome: Promise<string> }> {
+async function start(client: WireConnection, sql: string): Promise<{ pid: number; outcome: Promise<string> }> {
   const { rows } = await client.query("select pg_backend_pid()");
   const outcome = client.query(sql, STATEMENT_TIMEOUT_MS).then(
     ({ warnings }) => `done${warnings}`,
@@ -88,23 +63,10 @@ async function start(
 
 async function readsLogs(scene: Scene): Promise<void> {
   const { primary } = scene;
-  const log = (text: string): Promise<unknown> =>
-    primary.query(`do $$ begin raise log '%', ${text}; end $$`);
-  await shows(
-    scene,
-    "logs -n 1000",
-    `Serving the API.*${scene.near.agent.api}`,
-  );
-  await shows(
-    scene,
-    `logs node${primary.id} -n 1000`,
-    `Serving the API.*${primary.agent.api}`,
-  );
-  assertEquals(
-    JSON.parse(await shows(scene, "logs 2 -n 3 --json", /exit 0$/)).lines
-      .length,
-    3,
-  );
+  const log = (text: string): Promise<unknown> => primary.query(`do $$ begin raise log '%', ${text}; end $$`);
+  await shows(scene, "logs -n 1000", `Serving the API.*${scene.near.agent.api}`);
+  await shows(scene, `logs node${primary.id} -n 1000`, `Serving the API.*${primary.agent.api}`);
+  assertEquals(JSON.parse(await shows(scene, "logs 2 -n 3 --json", /exit 0$/)).lines.length, 3);
   await shows(scene, "logs 9", /Node 9 is not a member/, /exit 1$/);
   await log("'first' || chr(27)");
   let out = "";
@@ -114,13 +76,9 @@ async function readsLogs(scene: Scene): Promise<void> {
     onListen: (run) => interrupt = run,
   });
   try {
-    await until(() => assertMatch(out, /LOG: {2}first\\u001b/), {
-      what: "the past line",
-    });
+    await until(() => assertMatch(out, /LOG: {2}first\\u001b/), { what: "the past line" });
     await log("'second'");
-    await until(() => assertMatch(out, /LOG: {2}second/), {
-      what: "the new line",
-    });
+    await until(() => assertMatch(out, /LOG: {2}second/), { what: "the new line" });
   } finally {
     interrupt();
   }
@@ -134,10 +92,7 @@ async function resolvesLock(scene: Scene): Promise<void> {
   using waiter = await primary.connect();
   const held = await start(holder, "begin; select pg_advisory_xact_lock(1)");
   await held.outcome;
-  const { pid, outcome } = await start(
-    waiter,
-    `select pg_advisory_lock(1) -- ${"long ".repeat(30)}`,
-  );
+  const { pid, outcome } = await start(waiter, `select pg_advisory_lock(1) -- ${"long ".repeat(30)}`);
   assertFits(
     await shows(
       scene,
@@ -147,71 +102,35 @@ async function resolvesLock(scene: Scene): Promise<void> {
       `${pid} .* wait ${held.pid} +select`,
     ),
   );
-  const frames = await shows(
-    scene,
-    "top --view waiting -n 2 --interval 100ms --json",
-    /^\{.*\n\{.*\nexit 0$/,
-  );
-  const sessions: SessionJson[] =
-    JSON.parse(frames.split("\n")[1] ?? "").sessions;
+  const frames = await shows(scene, "top --view waiting -n 2 --interval 100ms --json", /^\{.*\n\{.*\nexit 0$/);
+  const sessions: SessionJson[] = JSON.parse(frames.split("\n")[1] ?? "").sessions;
   assertEquals(sessions.find((one) => one.pid === pid)?.blocked_by, [held.pid]);
   for (const kind of ["cancel", "terminate"]) {
-    const stale = await primary.agent.client.fetch(
-      `/v1/nodes/${primary.id}/${kind}`,
-      {
-        method: "POST",
-        headers: { "content-type": "application/json" },
-        body: JSON.stringify({ pid, start: "1.5" }),
-      },
-    );
+    const stale = await primary.agent.client.fetch(`/v1/nodes/${primary.id}/${kind}`, {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: JSON.stringify({ pid, start: "1.5" }),
+    });
     assertMatch(await stale.text(), /has ended or moved on/);
     await shows(scene, `${kind} ${primary.id} ${pid}`, /give --yes/, /exit 2$/);
-    await shows(
-      scene,
-      `${kind} ${primary.id} ${pid} --dry-run`,
-      /select pg_advisory_lock/,
-      /exit 0$/,
-    );
+    await shows(scene, `${kind} ${primary.id} ${pid} --dry-run`, /select pg_advisory_lock/, /exit 0$/);
   }
-  await shows(
-    scene,
-    `cancel ${primary.id} ${held.pid} --yes`,
-    /runs no statement/,
-    /exit 1$/,
-  );
-  assertEquals(
-    JSON.parse(
-      (await tryCtl(scene, `cancel ${primary.id} ${pid} --yes --json`)).out,
-    ).pid,
-    pid,
-  );
+  await shows(scene, `cancel ${primary.id} ${held.pid} --yes`, /runs no statement/, /exit 1$/);
+  assertEquals(JSON.parse((await tryCtl(scene, `cancel ${primary.id} ${pid} --yes --json`)).out).pid, pid);
   assertMatch(await outcome, /^failed: .*canceling statement/);
   assertEquals(
-    JSON.parse(
-      (await tryCtl(
-        scene,
-        `terminate ${primary.id} ${held.pid} --force --json`,
-      )).out,
-    ).pid,
+    JSON.parse((await tryCtl(scene, `terminate ${primary.id} ${held.pid} --force --json`)).out).pid,
     held.pid,
   );
   await waiter.query("select pg_advisory_lock(1)");
-  const own = await primary.query(
-    "select pid from pg_stat_activity where application_name like 'pgraft%'",
-  );
+  const own = await primary.query("select pid from pg_stat_activity where application_name like 'pgraft%'");
   for (const [pid] of own.rows) {
-    await shows(
-      scene,
-      `terminate ${primary.id} ${pid} --yes`,
-      /No client of node/,
-    );
+    await shows(scene, `terminate ${primary.id} ${pid} --yes`, /No client of node/);
   }
 }
 
 async function listsOtherEncodings(scene: Scene): Promise<void> {
-  await scene.primary.query(
-    "create database old encoding 'LATIN1' locale 'C' template template0",
-  );
+  await scene.primary.query("create database old encoding 'LATIN1' locale 'C' template template0");
   using client = await scene.primary.connect("old");
   await client.query("set client_encoding = 'UTF8'");
   const { pid, outcome } = await start(client, "select 'café' -- é");
@@ -227,9 +146,7 @@ async function sparesWaitingCommit(scene: Scene): Promise<void> {
   try {
     for (const standby of [near, far]) {
       await until(async () => {
-        const { rows } = await standby.query(
-          "select pg_wal_replay_pause(); select pg_get_wal_replay_pause_state()",
-        );
+        const { rows } = await standby.query("select pg_wal_replay_pause(); select pg_get_wal_replay_pause_state()");
         assertEquals(rows, [["paused"]]);
       }, { what: "replay pauses" });
     }
@@ -240,9 +157,7 @@ async function sparesWaitingCommit(scene: Scene): Promise<void> {
     const { out } = await tryCtl(scene, `terminate ${primary.id} ${pid} --yes`);
     assertMatch(out, /Its commit is not rolled back/);
     assertMatch(await outcome, /^failed/);
-    await until(() => primary.query("table waits"), {
-      what: "others read the commit",
-    });
+    await until(() => primary.query("table waits"), { what: "others read the commit" });
   } finally {
     for (const standby of [near, far]) {
       await standby.query("select pg_wal_replay_resume()");
@@ -253,13 +168,9 @@ async function sparesWaitingCommit(scene: Scene): Promise<void> {
 async function sparesCommittingLoop(scene: Scene): Promise<void> {
   const { primary } = scene;
   using client = await primary.connect();
-  const { pid, outcome } = await start(
-    client,
-    "do $$ begin loop perform pg_sleep(0.02); commit; end loop; end $$",
-  );
+  const { pid, outcome } = await start(client, "do $$ begin loop perform pg_sleep(0.02); commit; end loop; end $$");
   await shows(scene, "top --view running", `${pid} .* running`);
-  const refusal =
-    (await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`)).err;
+  const refusal = (await tryCtl(scene, `cancel ${primary.id} ${pid} --yes`)).err;
   await primary.query(`select pg_terminate_backend(${pid})`);
   await outcome;
   assertMatch(refusal, /may be about to commit/);
@@ -299,36 +210,17 @@ async function keepsRights(scene: Scene): Promise<void> {
   const { pid, outcome } = await start(client, "begin; select 'private'");
   await outcome;
   const file = join(cluster.root, "reader");
-  const { token } = JSON.parse(
-    (await tryCtl(scene, "token create reader --right read --json")).out,
-  );
+  const { token } = JSON.parse((await tryCtl(scene, "token create reader --right read --json")).out);
   await Deno.writeTextFile(file, token, { mode: 0o600 });
   const ca = authorityFileOf(near.agent);
   const asReader = (line: string): Promise<CliResult> =>
-    runMain([
-      "ctl",
-      "--api",
-      near.agent.client.url,
-      "--ca-file",
-      ca,
-      "--token-file",
-      file,
-      ...line.split(" "),
-    ], { files: { [ca]: Deno.readTextFileSync(ca) } });
+    runMain(["ctl", "--api", near.agent.client.url, "--ca-file", ca, "--token-file", file, ...line.split(" ")], {
+      files: { [ca]: Deno.readTextFileSync(ca) },
+    });
   await until(async () => {
-    assertMatch(
-      (await asReader("top")).out,
-      new RegExp(`${pid} .*for administrators`),
-    );
+    assertMatch((await asReader("top")).out, new RegExp(`${pid} .*for administrators`));
     assertEquals((await asReader("top --json")).out.match(/private/), null);
-    for (
-      const line of [
-        "logs",
-        "doctor",
-        "report -",
-        `terminate ${primary.id} ${pid} --yes`,
-      ]
-    ) {
+    for (const line of ["logs", "doctor", "report -", `terminate ${primary.id} ${pid} --yes`]) {
       assertMatch((await asReader(line)).err, /forbidden/);
     }
   }, { what: "a reader sees no statement", ...PATIENCE });
@@ -336,12 +228,8 @@ async function keepsRights(scene: Scene): Promise<void> {
 
 async function mendsFindings(scene: Scene): Promise<void> {
   const { primary, near } = scene;
-  await primary.query(
-    "select pg_create_physical_replication_slot('forgotten', true)",
-  );
-  await primary.query(
-    `create role "o'$(x)"; alter role "o'$(x)" set synchronous_commit = off`,
-  );
+  await primary.query("select pg_create_physical_replication_slot('forgotten', true)");
+  await primary.query(`create role "o'$(x)"; alter role "o'$(x)" set synchronous_commit = off`);
   assertFits(
     await shows(
       scene,
@@ -351,12 +239,7 @@ async function mendsFindings(scene: Scene): Promise<void> {
       /exit 0$/,
     ),
   );
-  assertEquals(
-    JSON.parse(
-      await shows(scene, `replication slots ${primary.id} --json`, /exit 0$/),
-    ).slots.length,
-    3,
-  );
+  assertEquals(JSON.parse(await shows(scene, `replication slots ${primary.id} --json`, /exit 0$/)).slots.length, 3);
   assertFits(
     await shows(
       scene,
@@ -368,61 +251,34 @@ async function mendsFindings(scene: Scene): Promise<void> {
       /exit 1$/,
     ),
   );
-  const { checks }: DoctorJson = JSON.parse(
-    await shows(scene, "doctor --json", /forgotten/, /alter role/),
-  );
-  const commands = checks.flatMap(({ findings }) => findings).map((
-    { command },
-  ) => command);
-  await runBesideNode(
-    near.agent,
-    commands.filter((one) => one.startsWith("psql")).join("\n"),
-  );
+  const { checks }: DoctorJson = JSON.parse(await shows(scene, "doctor --json", /forgotten/, /alter role/));
+  const commands = checks.flatMap(({ findings }) => findings).map(({ command }) => command);
+  await runBesideNode(near.agent, commands.filter((one) => one.startsWith("psql")).join("\n"));
   await shows(scene, "doctor", /slots +ok/, /database +ok/);
 }
 
 async function reportsWithoutSecrets(scene: Scene): Promise<void> {
   const { cluster, primary, near } = scene;
-  await shows(
-    scene,
-    "config set archive_command=push-hunter2 app.key=hunter2hunter2",
-    /exit 0$/,
-  );
-  await assertRejects(() =>
-    primary.query("alter role nobody password\n'hunter2'")
-  );
+  await shows(scene, "config set archive_command=push-hunter2 app.key=hunter2hunter2", /exit 0$/);
+  await assertRejects(() => primary.query("alter role nobody password\n'hunter2'"));
   await assertRejects(() => primary.query("select 'hunter2'::int"));
   await shows(scene, `logs ${primary.id} -p -n 200`, /push-hunter2/);
   const file = join(cluster.root, "report.json");
   await until(
     () =>
-      runBesideNode(
-        near.agent,
-        docBlock("docs/troubleshooting.md#look") +
-          docBlock("docs/troubleshooting.md#read"),
-      ),
+      runBesideNode(near.agent, docBlock("docs/troubleshooting.md#look") + docBlock("docs/troubleshooting.md#read")),
     { what: "the examples succeed" },
   );
-  await runBesideNode(
-    near.agent,
-    docBlock("docs/troubleshooting.md#report", { "report.json": file }),
-  );
+  await runBesideNode(near.agent, docBlock("docs/troubleshooting.md#report", { "report.json": file }));
   assertEquals(present((await Deno.stat(file)).mode, "a mode") & 0o777, 0o600);
   await shows(scene, `report ${file}`, /does not exist yet/, /exit 1$/);
   const text = await until(async () => {
     await Deno.remove(file);
-    assertEquals(
-      JSON.parse((await tryCtl(scene, `report ${file} --json`)).out),
-      { file, missing: [] },
-    );
+    assertEquals(JSON.parse((await tryCtl(scene, `report ${file} --json`)).out), { file, missing: [] });
     return await Deno.readTextFile(file);
   }, { what: "the report is complete" });
-  const { secret } = JSON.parse(
-    (await tryCtl(scene, "secret show --json")).out,
-  );
-  for (
-    const hidden of ["hunter2", secret, near.agent.token, "SCRAM-SHA-256$"]
-  ) assert(!text.includes(hidden), hidden);
+  const { secret } = JSON.parse((await tryCtl(scene, "secret show --json")).out);
+  for (const hidden of ["hunter2", secret, near.agent.token, "SCRAM-SHA-256$"]) assert(!text.includes(hidden), hidden);
   assertMatch(text, /invalid input syntax for type integer/);
   assertEquals(JSON.parse(text).parts.members[primary.id].links.length, 4);
 }
@@ -431,93 +287,47 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
   const { primary, near, far } = scene;
   await far.kill();
   const sentence = `Node ${far.id} does not answer`;
-  for (
-    const line of [
-      `logs ${far.id}`,
-      "top",
-      "replication slots",
-      "doctor",
-      `cancel ${far.id} 1 --yes`,
-    ]
-  ) {
+  for (const line of [`logs ${far.id}`, "top", "replication slots", "doctor", `cancel ${far.id} 1 --yes`]) {
     await shows(scene, line, sentence, /exit 1$/);
   }
   await primary.kill();
   await shows(scene, "doctor", /no majority/, /clocks +incomplete/);
   await shows(scene, "top", /exit 3$/);
   const file = join(scene.cluster.root, "alone.json");
-  assertMatch(
-    (await tryCtl(scene, `report ${file}`)).err,
-    new RegExp(sentence),
-  );
+  assertMatch((await tryCtl(scene, `report ${file}`)).err, new RegExp(sentence));
   const { parts } = JSON.parse(await Deno.readTextFile(file));
   assertEquals(Object.keys(parts.agent_logs), [String(near.id)]);
 }
 
 Deno.test("an operator who looks for trouble through one node", (t) =>
-  withPgCluster(
-    { flags: PATIENT_FLAGS, hba: ["host all nobody 127.0.0.1/32 trust"] },
-    async (cluster) => {
-      const step = (
-        name: string,
-        run: (scene: Scene) => Promise<void>,
-        needs = "sh",
-      ): Promise<boolean> =>
-        t.step({
-          ...needing(name, needs),
-          fn: async () => {
-            const { primary } = await cluster.settled();
-            const [near, far] = cluster.nodes.filter(({ id }) =>
-              id !== primary.id
-            );
-            assert(near && far);
-            await run({ cluster, primary, near, far });
-          },
-        });
-      await step(
-        "mends the doctor's findings with its commands",
-        mendsFindings,
-        "psql",
-      );
-      // On a busy machine a failover would end the sessions that the steps look at.
-      await step("is told of a pause", async (scene) => {
-        await shows(scene, "pause", /exit 0$/);
-        await shows(scene, "doctor", /\$ pgraft ctl resume/);
+  withPgCluster({ flags: PATIENT_FLAGS, hba: ["host all nobody 127.0.0.1/32 trust"] }, async (cluster) => {
+    const step = (name: string, run: (scene: Scene) => Promise<void>, needs = "sh"): Promise<boolean> =>
+      t.step({
+        ...needing(name, needs),
+        fn: async () => {
+          const { primary } = await cluster.settled();
+          const [near, far] = cluster.nodes.filter(({ id }) => id !== primary.id);
+          assert(near && far);
+          await run({ cluster, primary, near, far });
+        },
       });
-      await step("reads and follows any member's logs", readsLogs);
-      await step(
-        "sees who blocks whom, and signals only what was shown",
-        resolvesLock,
-      );
-      await step(
-        "sees sessions in a database of another encoding",
-        listsOtherEncodings,
-      );
-      await step(
-        "can't cancel a commit that waits for standbys",
-        sparesWaitingCommit,
-      );
-      // A starved machine can make one round of the loop last a second.
-      await step(
-        "can't cancel a procedure that commits in a loop",
-        (scene) =>
-          until(() => sparesCommittingLoop(scene), {
-            what: "the cancel is refused",
-          }),
-      );
-      await step(
-        "cancels and terminates in top",
-        drivesTop,
-        "tmux",
-      );
-      await step(
-        "sees no statement and no log with the right to read",
-        keepsRights,
-      );
-      await step("gets a report without secrets", reportsWithoutSecrets);
-      await step(
-        "learns which members are dead, and sees the rest",
-        worksWithOneNode,
-      );
-    },
-  ));
+    await step("mends the doctor's findings with its commands", mendsFindings, "psql");
+    // On a busy machine a failover would end the sessions that the steps look at.
+    await step("is told of a pause", async (scene) => {
+      await shows(scene, "pause", /exit 0$/);
+      await shows(scene, "doctor", /\$ pgraft ctl resume/);
+    });
+    await step("reads and follows any member's logs", readsLogs);
+    await step("sees who blocks whom, and signals only what was shown", resolvesLock);
+    await step("sees sessions in a database of another encoding", listsOtherEncodings);
+    await step("can't cancel a commit that waits for standbys", sparesWaitingCommit);
+    // A starved machine can make one round of the loop last a second.
+    await step(
+      "can't cancel a procedure that commits in a loop",
+      (scene) => until(() => sparesCommittingLoop(scene), { what: "the cancel is refused" }),
+    );
+    await step("cancels and terminates in top", drivesTop, "tmux");
+    await step("sees no statement and no log with the right to read", keepsRights);
+    await step("gets a report without secrets", reportsWithoutSecrets);
+    await step("learns which members are dead, and sees the rest", worksWithOneNode);
+  }));

@@ -6,7 +6,4 @@ import { RAMD_API_STEPS } from "./ramd_api.ts";
 testOnCluster("ctl, and clients that were made for Patroni or ramd:", {
   flags: { "api-metrics-aliases": "all", "api-open-patroni-status": "true" },
   parameters: { max_connections: "70" },
-}, [
-  ...COMMAND_STEPS,
-  ...Object.entries({ ...PATRONI_API_STEPS, ...RAMD_API_STEPS }),
-]);
+}, [...COMMAND_STEPS, ...Object.entries({ ...PATRONI_API_STEPS, ...RAMD_API_STEPS })]);

@@ -8,32 +8,19 @@ import {
 } from "../../../server/compat/schemas.ts";
 import { EXPLAIN_RESPONSE } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  curlNode,
-  healthyPair,
-  untilMetricLines,
-  untilResponse,
-} from "../../kits/postgres/foreign_api_kit.ts";
+import { curlNode, healthyPair, untilMetricLines, untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { checkExposition } from "../../kits/server/observe/exposition.ts";
 
 /** The names that the queries of RAM's two dashboards use, without `ramd_`. */
-const DASHBOARD_NAMES =
-  `cluster_has_quorum cluster_nodes_total cluster_nodes_healthy node_health_score node_healthy
+const DASHBOARD_NAMES = `cluster_has_quorum cluster_nodes_total cluster_nodes_healthy node_health_score node_healthy
   node_replication_lag_ms replication_lag_max_ms replication_lag_avg_ms health_checks_total health_checks_failed
   failovers_total promotions_total demotions_total http_requests_total http_requests_2xx http_requests_4xx
   http_requests_5xx memory_usage_bytes daemon_uptime_seconds node_wal_lsn replication_connections_active
   replication_connections_total http_request_duration_ms`.split(/\s+/);
 
-async function ask(
-  node: PgNode,
-  line: string,
-  status: number,
-  body?: object,
-): Promise<Record<string, unknown>> {
-  return JSON.parse(
-    await curlNode(node, line.replace(" ", " /api/v1/"), status, body),
-  );
+async function ask(node: PgNode, line: string, status: number, body?: object): Promise<Record<string, unknown>> {
+  return JSON.parse(await curlNode(node, line.replace(" ", " /api/v1/"), status, body));
 }
 
 function untilHealth(node: PgNode, status: number): Promise<void> {
@@ -55,10 +42,7 @@ async function checksHealth(cluster: PgCluster): Promise<void> {
     "ramd_cluster_nodes_healthy 2",
   ]);
   const path = `maintenance/${standby.id}`;
-  assertMatch(
-    JSON.stringify(await ask(standby, `GET ${path}`, 200)),
-    /"maintenance_mode":true/,
-  );
+  assertMatch(JSON.stringify(await ask(standby, `GET ${path}`, 200)), /"maintenance_mode":true/);
   await ask(standby, `POST ${path}`, 200, { enabled: false });
   await untilHealth(standby, 200);
 }
@@ -66,14 +50,9 @@ async function checksHealth(cluster: PgCluster): Promise<void> {
 async function showsCluster(cluster: PgCluster): Promise<void> {
   await healthyPair(cluster);
   await until(async () => {
-    const all = await Promise.all(
-      cluster.nodes.map((node) => ask(node, "GET cluster/status", 200)),
-    );
+    const all = await Promise.all(cluster.nodes.map((node) => ask(node, "GET cluster/status", 200)));
     for (const one of all) {
-      assertEquals(
-        Object.keys(one),
-        Object.keys(RAMD_CLUSTER_RESPONSE.entries),
-      );
+      assertEquals(Object.keys(one), Object.keys(RAMD_CLUSTER_RESPONSE.entries));
       assertEquals([one.node_count, one.has_quorum], [3, true]);
     }
     assertEquals(all.filter((one) => one.is_leader).length, 1);
@@ -83,22 +62,11 @@ async function showsCluster(cluster: PgCluster): Promise<void> {
 async function showsNodes(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   const { data } = await ask(standby, `GET nodes/${primary.id}`, 200);
-  await untilResponse(
-    standby,
-    "/api/v1/nodes",
-    RAMD_NODES_RESPONSE,
-    ({ data: { nodes } }) => {
-      assertEquals(nodes.filter((one) => one.is_primary), [data]);
-      assertEquals(
-        nodes.map((one) => one.postgresql_port),
-        cluster.nodes.map(({ port }) => port),
-      );
-    },
-  );
-  assertEquals(
-    (await ask(standby, "GET nodes/999", 404)).error,
-    "Node not found",
-  );
+  await untilResponse(standby, "/api/v1/nodes", RAMD_NODES_RESPONSE, ({ data: { nodes } }) => {
+    assertEquals(nodes.filter((one) => one.is_primary), [data]);
+    assertEquals(nodes.map((one) => one.postgresql_port), cluster.nodes.map(({ port }) => port));
+  });
+  assertEquals((await ask(standby, "GET nodes/999", 404)).error, "Node not found");
   await ask(standby, "GET nodes/abc", 400);
 }
 
@@ -114,10 +82,7 @@ async function promotes(cluster: PgCluster): Promise<void> {
   assertMatch(String(error), /is the primary/);
   await ask(standby, `POST demote/${standby.id}`, 409);
   const done = await ask(standby, `POST promote/${standby.id}`, 200);
-  assertEquals([done.promoted_node_id, done.demoted_node_id], [
-    standby.id,
-    primary.id,
-  ]);
+  assertEquals([done.promoted_node_id, done.demoted_node_id], [standby.id, primary.id]);
 }
 
 async function sparesHealthyPrimary(cluster: PgCluster): Promise<void> {
@@ -146,11 +111,7 @@ async function needsToken(cluster: PgCluster): Promise<void> {
   );
 }
 
-async function askOften(
-  cluster: PgCluster,
-  path: string,
-  times: number,
-): Promise<void> {
+async function askOften(cluster: PgCluster, path: string, times: number): Promise<void> {
   for (let i = 0; i < times; i++) {
     await curlNode(cluster.node(1), `GET ${path}`, 200);
   }
@@ -158,9 +119,7 @@ async function askOften(
 
 async function servesMetrics(cluster: PgCluster): Promise<void> {
   const { primary } = await healthyPair(cluster);
-  const { headers } = await primary.agent.client.fetchAsStranger("/metrics", {
-    method: "HEAD",
-  });
+  const { headers } = await primary.agent.client.fetchAsStranger("/metrics", { method: "HEAD" });
   assertMatch(headers.get("content-type") ?? "", /^text\/plain/);
   await untilMetricLines(primary, [
     "ramd_cluster_nodes_total 3$",
@@ -176,19 +135,11 @@ async function servesMetrics(cluster: PgCluster): Promise<void> {
 
 async function feedsDashboards(cluster: PgCluster): Promise<void> {
   const { primary } = await healthyPair(cluster);
-  await untilMetricLines(
-    primary,
-    DASHBOARD_NAMES.map((name) => `ramd_${name}({.*})? \\d`),
-  );
+  await untilMetricLines(primary, DASHBOARD_NAMES.map((name) => `ramd_${name}({.*})? \\d`));
 }
 
 async function refusesBootstrap(cluster: PgCluster): Promise<void> {
-  const { error } = await ask(
-    cluster.node(1),
-    "POST bootstrap/primary",
-    409,
-    {},
-  );
+  const { error } = await ask(cluster.node(1), "POST bootstrap/primary", 409, {});
   assertMatch(String(error), /has a database already/);
 }
 
@@ -196,22 +147,12 @@ async function reloadsFile(cluster: PgCluster): Promise<void> {
   const node = cluster.node(1);
   const file = node.agent.configFile;
   const before = await Deno.readTextFile(file);
-  assertEquals(
-    (await ask(node, "POST config/reload", 200)).status,
-    "no_changes",
-  );
+  assertEquals((await ask(node, "POST config/reload", 200)).status, "no_changes");
   await Deno.writeTextFile(file, `${before}[log]\nlevel = loud\n`);
   await ask(node, "POST config/reload", 409);
-  await Deno.writeTextFile(
-    file,
-    `${before}[log]\nlevel = warning\naudit = all\n`,
-  );
+  await Deno.writeTextFile(file, `${before}[log]\nlevel = warning\naudit = all\n`);
   const done = await ask(node, "POST config/reload", 200);
-  assertEquals([done.status, done.changes_detected, done.changes_applied], [
-    "partial",
-    2,
-    1,
-  ]);
+  assertEquals([done.status, done.changes_detected, done.changes_applied], ["partial", 2, 1]);
   await Deno.writeTextFile(file, before);
   assertEquals((await ask(node, "POST config/reload", 200)).status, "success");
 }
@@ -235,12 +176,7 @@ async function setsSync(cluster: PgCluster): Promise<void> {
 async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
   const { primary, standby } = await healthyPair(cluster);
   // An older rule without standbys would forbid the failover.
-  await untilResponse(
-    standby,
-    "/v1/explain",
-    EXPLAIN_RESPONSE,
-    ({ rules }) => assertEquals(rules.length, 1),
-  );
+  await untilResponse(standby, "/v1/explain", EXPLAIN_RESPONSE, ({ rules }) => assertEquals(rules.length, 1));
   await curlNode(standby, "PATCH /config", 200, { pause: true });
   await primary.kill();
   await untilResponse(
@@ -251,52 +187,33 @@ async function replacesLostPrimary(cluster: PgCluster): Promise<void> {
   );
   await until(async () => {
     await ask(standby, "POST failover", 200);
-    const { primary_node_id: id } = await ask(
-      standby,
-      "GET cluster/status",
-      200,
-    );
+    const { primary_node_id: id } = await ask(standby, "GET cluster/status", 200);
     assert(id !== -1 && id !== primary.id);
   }, { what: "another node is the primary", timeoutMs: 90_000 });
 
   await curlNode(standby, "PATCH /config", 200, { pause: null });
   const node = { node_id: primary.id };
   await ask(standby, "POST cluster/remove-node", 200, node);
-  await ask(standby, "POST cluster/add-node", 409, {
-    ...node,
-    address: "127.0.0.1",
-    port: 2,
-  });
-  await untilResponse(
-    standby,
-    "/api/v1/nodes",
-    RAMD_NODES_RESPONSE,
-    ({ data }) => assertEquals(data.total_count, 2),
-  );
+  await ask(standby, "POST cluster/add-node", 409, { ...node, address: "127.0.0.1", port: 2 });
+  await untilResponse(standby, "/api/v1/nodes", RAMD_NODES_RESPONSE, ({ data }) => assertEquals(data.total_count, 2));
 }
 
 /** What clients of ramd do, by the title of the step. The last one leaves two nodes. */
-export const RAMD_API_STEPS: Readonly<
-  Record<string, (cluster: PgCluster) => Promise<void>>
-> = {
+export const RAMD_API_STEPS: Readonly<Record<string, (cluster: PgCluster) => Promise<void>>> = {
   "H1 health is 200 on each node, and 503 without its PostgreSQL": checksHealth,
   "H2 the cluster's status is flat, and one node leads": showsCluster,
   "H3 nodes are listed, found, and refused by a wrong ID": showsNodes,
   "H4 a wrong method is 405, and an unknown path 404": refusesWrongRoutes,
   "H5 a promotion answers in JSON, also if it fails": promotes,
-  "H6 a failover without a target spares a healthy primary":
-    sparesHealthyPrimary,
+  "H6 a failover without a target spares a healthy primary": sparesHealthyPrimary,
   "H7 only health and metrics are open, and a refusal is audited": needsToken,
-  "H8 unlike ramd, no limit per minute refuses a load balancer's 101st check": (
-    cluster,
-  ) => askOften(cluster, "/liveness", 101),
+  "H8 unlike ramd, no limit per minute refuses a load balancer's 101st check": (cluster) =>
+    askOften(cluster, "/liveness", 101),
   "H9 /metrics answers HEAD and GET with ramd's names": servesMetrics,
   "H10 the primary has every name of ramd's dashboards": feedsDashboards,
-  "H11 100 requests in a row succeed": (cluster) =>
-    askOften(cluster, "/api/v1/cluster/status", 100),
+  "H11 100 requests in a row succeed": (cluster) => askOften(cluster, "/api/v1/cluster/status", 100),
   "H12 a second bootstrap is refused": refusesBootstrap,
   "a reload counts its changes, and a wrong file changes nothing": reloadsFile,
   "synchronous replication is turned off and on": setsSync,
-  "a lost primary of a paused cluster is replaced and removed":
-    replacesLostPrimary,
+  "a lost primary of a paused cluster is replaced and removed": replacesLostPrimary,
 };

@@ -14,13 +14,9 @@ async function doorOf(cluster: PgCluster): Promise<number> {
   return through.router.readWrite;
 }
 
-async function askPsql(
-  port: number,
-  words: string,
-): Promise<string> {
+async function askPsql(port: number, words: string): Promise<string> {
   const place = `host=127.0.0.1 port=${port} dbname=postgres ${words}`;
-  const sql =
-    "select ssl, pg_is_in_recovery() from pg_stat_ssl where pid = pg_backend_pid()";
+  const sql = "select ssl, pg_is_in_recovery() from pg_stat_ssl where pid = pg_backend_pid()";
   return await runClient("psql", [place, "-AtXc", sql]);
 }
 
@@ -46,23 +42,11 @@ export const CLIENT_STEPS: readonly ClusterStep[] = [
       const ports = cluster.nodes.map(({ port }) => port).join(",");
       const sql = "select pg_is_in_recovery()";
       const ask = (words: string): Promise<string> =>
-        runClient("psql", [
-          `dbname=postgres user=postgres ${words}`,
-          "-AtXc",
-          sql,
-        ]);
+        runClient("psql", [`dbname=postgres user=postgres ${words}`, "-AtXc", sql]);
       const hosts = "host=127.0.0.1,127.0.0.1,127.0.0.1";
-      assertEquals(
-        await ask(`${hosts} port=${ports} target_session_attrs=read-write`),
-        "f",
-      );
-      const doors = cluster.nodes.map(({ router }) => router.readWrite).join(
-        ",",
-      );
-      assertEquals(
-        await ask(`${hosts} port=${doors} target_session_attrs=read-write`),
-        "f",
-      );
+      assertEquals(await ask(`${hosts} port=${ports} target_session_attrs=read-write`), "f");
+      const doors = cluster.nodes.map(({ router }) => router.readWrite).join(",");
+      assertEquals(await ask(`${hosts} port=${doors} target_session_attrs=read-write`), "f");
     },
     "psql",
   ],
@@ -77,26 +61,12 @@ export const CLIENT_STEPS: readonly ClusterStep[] = [
   ["npm:postgres, in clear and by TLS", async (cluster) => {
     const port = await doorOf(cluster);
     for (const ssl of [false, "require"] as const) {
-      const sql = postgres({
-        host: "127.0.0.1",
-        port,
-        user: "postgres",
-        database: "postgres",
-        pass: "",
-        ssl,
-        max: 3,
-      });
+      const sql = postgres({ host: "127.0.0.1", port, user: "postgres", database: "postgres", pass: "", ssl, max: 3 });
       try {
         const rows = await Promise.all(
-          [1, 2, 3].map((n) =>
-            sql`select ${n}::int as n, pg_is_in_recovery() as standby`
-          ),
+          [1, 2, 3].map((n) => sql`select ${n}::int as n, pg_is_in_recovery() as standby`),
         );
-        assertEquals(rows.map(([row]) => [row?.["n"], row?.["standby"]]), [
-          [1, false],
-          [2, false],
-          [3, false],
-        ]);
+        assertEquals(rows.map(([row]) => [row?.["n"], row?.["standby"]]), [[1, false], [2, false], [3, false]]);
       } finally {
         await sql.end({ timeout: 5 });
       }
@@ -106,13 +76,7 @@ export const CLIENT_STEPS: readonly ClusterStep[] = [
     const port = await doorOf(cluster);
     const ca = await readFile(authorityFileOf(cluster.node(1).agent), "utf8");
     for (const ssl of [false, { ca, servername: "localhost" }]) {
-      const client = new NODE_POSTGRES.Client({
-        host: "127.0.0.1",
-        port,
-        user: "postgres",
-        database: "postgres",
-        ssl,
-      });
+      const client = new NODE_POSTGRES.Client({ host: "127.0.0.1", port, user: "postgres", database: "postgres", ssl });
       await client.connect();
       try {
         const { rows } = await client.query("select $1::int as n", [7]);
@@ -131,13 +95,7 @@ export const CLIENT_STEPS: readonly ClusterStep[] = [
     const { rows } = await primary.query("select pg_current_wal_lsn()");
     await primary.query("create table more_log (n int)");
     const end = rows[0]?.[0] ?? "";
-    await runClient("pg_receivewal", [
-      ...place,
-      "-D",
-      directory,
-      `--endpos=${end}`,
-      "--no-loop",
-    ]);
+    await runClient("pg_receivewal", [...place, "-D", directory, `--endpos=${end}`, "--no-loop"]);
     const files = await Array.fromAsync(Deno.readDir(directory));
     assert(files.length > 0);
   }, "pg_receivewal"],

@@ -19,11 +19,5 @@ const OPTIONS = {
 Deno.test("through the routers of three nodes:", (t) =>
   withSessionCluster(
     OPTIONS,
-    (cluster) =>
-      runSteps(t, cluster, [
-        ...ROUTING_STEPS,
-        ...CLIENT_STEPS,
-        ...TLS_STEPS,
-        ...SESSION_STEPS,
-      ]),
+    (cluster) => runSteps(t, cluster, [...ROUTING_STEPS, ...CLIENT_STEPS, ...TLS_STEPS, ...SESSION_STEPS]),
   ));

@@ -19,26 +19,15 @@ import {
   untilRouter,
   writersOf,
 } from "../../kits/postgres/router_kit.ts";
-import {
-  assertSound,
-  type ClusterStep,
-  ROWS,
-} from "../../kits/postgres/scenario_kit.ts";
+import { assertSound, type ClusterStep, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 const CROWD = 6;
 
 /** Changes the primary under clients that come through all routers. */
-async function underRouters(
-  cluster: PgCluster,
-  change: (reign: PrimaryEpoch) => Promise<void>,
-): Promise<void> {
+async function underRouters(cluster: PgCluster, change: (reign: PrimaryEpoch) => Promise<void>): Promise<void> {
   const before = await cluster.settled();
   await before.primary.query("truncate ledger");
-  await using ledger = startLedger({
-    hosts: cluster.routers(),
-    writers: 3,
-    everyMs: 20,
-  });
+  await using ledger = startLedger({ hosts: cluster.routers(), writers: 3, everyMs: 20 });
   await using crowd = startRoutingProbes(cluster.routers(), CROWD);
   await ledger.untilAcknowledged(ROWS);
   await crowd.untilLed(CROWD);
@@ -51,18 +40,11 @@ async function underRouters(
 }
 
 /** Every router has sessions of the epoch that is open only. */
-async function noneAtOthers(
-  cluster: PgCluster,
-  reign: PrimaryEpoch,
-): Promise<void> {
+async function noneAtOthers(cluster: PgCluster, reign: PrimaryEpoch): Promise<void> {
   for (const { agent, id } of cluster.nodes) {
     if (!agent.isUp()) continue;
     const node = cluster.node(id);
-    await untilRouter(
-      node,
-      `router ${id} knows the epoch`,
-      ({ epoch }) => epoch >= reign.epoch,
-    );
+    await untilRouter(node, `router ${id} knows the epoch`, ({ epoch }) => epoch >= reign.epoch);
     const { sessions } = await routerOf(node);
     for (const { epoch, node: at } of sessions) {
       assertEquals([epoch, at], [reign.epoch, reign.primary.id]);
@@ -71,10 +53,7 @@ async function noneAtOthers(
 }
 
 /** Everybody is led to the new primary from now on, and nobody was ever led to a standby. */
-async function ledLater(
-  crowd: RoutingProbes,
-  { primary }: PrimaryEpoch,
-): Promise<void> {
+async function ledLater(crowd: RoutingProbes, { primary }: PrimaryEpoch): Promise<void> {
   const count = crowd.sightings().length;
   const sinceMs = performance.now();
   await crowd.untilLed(CROWD);
@@ -86,9 +65,7 @@ async function ledLater(
 
 async function setTag(node: PgNode, noloadbalance: boolean): Promise<void> {
   const path = `/v1/nodes/${node.id}/tags`;
-  const { kind } = await node.agent.client.request("PUT", path, {
-    noloadbalance,
-  });
+  const { kind } = await node.agent.client.request("PUT", path, { noloadbalance });
   assertEquals(kind, "ok");
 }
 
@@ -101,10 +78,7 @@ async function readPorts(node: PgNode, count: number): Promise<Set<number>> {
   return ports;
 }
 
-async function untilRead(
-  node: PgNode,
-  expected: readonly PgNode[],
-): Promise<void> {
+async function untilRead(node: PgNode, expected: readonly PgNode[]): Promise<void> {
   const ports = new Set(expected.map(({ port }) => port));
   await until(async () => {
     const seen = await readPorts(node, 4);
@@ -117,10 +91,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
   ["writers are led to the primary from every node", async (cluster) => {
     const { primary } = await cluster.settled();
     for (const node of cluster.nodes) {
-      assertEquals(await routedTo(writersOf(node)), {
-        port: primary.port,
-        isStandby: false,
-      });
+      assertEquals(await routedTo(writersOf(node)), { port: primary.port, isStandby: false });
     }
   }],
   [
@@ -142,11 +113,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
   ["a cancel request for a commit that waits for standbys is held", holdCancel],
   ["a success after a cancelled wait reaches no client", cutCancelledWait],
   ["a router that is cut off from the quorum lets writers wait", waitAlone],
-  [
-    "a primary without a majority answers /primary with 503",
-    denyPrimary,
-    ONLY_LONG,
-  ],
+  ["a primary without a majority answers /primary with 503", denyPrimary, ONLY_LONG],
   [
     "clients write again after the primary's server was killed",
     (cluster) =>
@@ -160,12 +127,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
     "clients write again after a switchover",
     (cluster) =>
       underRouters(cluster, async ({ primary }) => {
-        const { kind } = await primary.agent.client.request(
-          "POST",
-          "/v1/switchover",
-          {},
-          { timeoutMs: 60_000 },
-        );
+        const { kind } = await primary.agent.client.request("POST", "/v1/switchover", {}, { timeoutMs: 60_000 });
         assertEquals(kind, "ok");
       }),
     ONLY_LONG,
@@ -184,10 +146,7 @@ export const ROUTING_STEPS: readonly ClusterStep[] = [
 ];
 
 /** Freezes the standbys' servers while something runs: commits wait. */
-async function withFrozenStandbys(
-  cluster: PgCluster,
-  run: () => Promise<void>,
-): Promise<void> {
+async function withFrozenStandbys(cluster: PgCluster, run: () => Promise<void>): Promise<void> {
   const standbys = await cluster.standbys();
   for (const standby of standbys) standby.freezePostgres();
   try {
@@ -217,11 +176,7 @@ async function holdCancel(cluster: PgCluster): Promise<void> {
     const answer = client.query("insert into ledger values (9, 1)", 20_000);
     await untilWaits(primary);
     begun.push(answer, requestCancel(place, client.cancelKey));
-    await untilRouter(
-      through,
-      "the request is held",
-      ({ cancels }) => cancels === 1,
-    );
+    await untilRouter(through, "the request is held", ({ cancels }) => cancels === 1);
     await untilWaits(primary);
   });
   const [answer] = await Promise.all(begun);
@@ -230,9 +185,7 @@ async function holdCancel(cluster: PgCluster): Promise<void> {
   const asleep = client.query("select pg_sleep(60)", 20_000);
   const failing = asleep.then(() => "slept", (error) => error.code);
   await until(async () => {
-    const { rows } = await primary.queryLocally(
-      "select count(*) from pg_stat_activity where wait_event = 'PgSleep'",
-    );
+    const { rows } = await primary.queryLocally("select count(*) from pg_stat_activity where wait_event = 'PgSleep'");
     return rows[0]?.[0] === "1" || null;
   }, { what: "the statement sleeps" });
   await requestCancel(place, client.cancelKey);
@@ -245,8 +198,10 @@ async function cutCancelledWait(cluster: PgCluster): Promise<void> {
   assert(through);
   using client = await connectPostgres({ place: writersOf(through) });
   await withFrozenStandbys(cluster, async () => {
-    const answer = client.query("insert into ledger values (9, 2)", 20_000)
-      .then(() => "acknowledged", (error) => error.failure);
+    const answer = client.query("insert into ledger values (9, 2)", 20_000).then(
+      () => "acknowledged",
+      (error) => error.failure,
+    );
     await untilWaits(primary);
     await primary.queryLocally(
       "select pg_cancel_backend(pid) from pg_stat_activity where wait_event = 'SyncRep' and query like 'insert%'",
@@ -267,11 +222,7 @@ async function waitAlone(cluster: PgCluster): Promise<void> {
   try {
     await untilRouter(through, "it knows", ({ in_contact }) => !in_contact);
     led = routedTo(writersOf(through));
-    await untilRouter(
-      through,
-      "the writer waits",
-      ({ waiting }) => waiting === 1,
-    );
+    await untilRouter(through, "the writer waits", ({ waiting }) => waiting === 1);
   } finally {
     for (const { agent } of others) agent.thaw();
   }
@@ -303,17 +254,11 @@ async function drain(cluster: PgCluster): Promise<void> {
   assert(through);
   const { client } = through.agent;
   using old = await connectPostgres({ place: writersOf(through) });
-  assertEquals(
-    (await client.request("POST", "/v1/router/drain", {})).kind,
-    "ok",
-  );
+  assertEquals((await client.request("POST", "/v1/router/drain", {})).kind, "ok");
   const refused = await routedTo(writersOf(through)).catch(String);
   assertMatch(String(refused), /refused/i);
   await old.query("select 1");
   assertEquals((await routedTo(writersOf(primary))).port, primary.port);
-  assertEquals(
-    (await client.request("POST", "/v1/router/resume", {})).kind,
-    "ok",
-  );
+  assertEquals((await client.request("POST", "/v1/router/resume", {})).kind, "ok");
   assertEquals((await routedTo(writersOf(through))).port, primary.port);
 }

@@ -1,29 +1,12 @@
-import {
-  assert,
-  assertEquals,
-  assertMatch,
-  assertNotEquals,
-  assertRejects,
-  assertStringIncludes,
-} from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { Socket } from "node:net";
 import { present } from "../../../base/mod.ts";
 import type { SessionJson } from "../../../server/health/schemas.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  connectPostgres,
-  type PgCluster,
-  type PgNode,
-  requestCancel,
-  TEST_PASSWORD,
-} from "../../kits/postgres/mod.ts";
-import {
-  readersOf,
-  routedTo,
-  writersOf,
-} from "../../kits/postgres/router_kit.ts";
+import { connectPostgres, type PgCluster, type PgNode, requestCancel, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
+import { readersOf, routedTo, writersOf } from "../../kits/postgres/router_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import {
   openTestSession,
@@ -60,9 +43,7 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
   const { readWrite } = cluster.node(1).router;
   const others = [
     stack.use(await openTestSession(readWrite, { user: "by_md5" })),
-    stack.use(
-      await openTestSession(readWrite, { user: "by_password", ...OVER_TLS }),
-    ),
+    stack.use(await openTestSession(readWrite, { user: "by_password", ...OVER_TLS })),
     stack.use(await openTestSession(readWrite, { user: "postgres" })),
   ];
   const before = await Promise.all(sessions.map((one) => one.value(STATE)));
@@ -75,9 +56,7 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
     assertEquals(await session.value(STATE), before[at]);
     assertEquals(await session.value(TWICE), "42");
     assertEquals(await session.value("execute plus(1)"), "2");
-    await assertRejects(() =>
-      session.value("set session authorization postgres")
-    );
+    await assertRejects(() => session.value("set session authorization postgres"));
     await session.value("reset role");
     assertEquals(await session.value("select current_user"), "app");
   }
@@ -85,12 +64,8 @@ async function movesIdleSessions(cluster: PgCluster): Promise<void> {
 
 async function keepsUnloggedInRestart(cluster: PgCluster): Promise<void> {
   const { primary, epoch } = await cluster.settled();
-  await using session = await openTestSession(
-    (await anyStandby(cluster)).router.readWrite,
-  );
-  await session.client.query(
-    "create unlogged table staged as select generate_series(1, 1000)",
-  );
+  await using session = await openTestSession((await anyStandby(cluster)).router.readWrite);
+  await session.client.query("create unlogged table staged as select generate_series(1, 1000)");
   await runCtl(cluster, `restart ${primary.id} --in-place --yes`);
   assertEquals((await cluster.opened(epoch)).primary, primary);
   assertEquals(await session.value("select count(*) from staged"), "1000");
@@ -101,9 +76,7 @@ async function keepsUnloggedInRestart(cluster: PgCluster): Promise<void> {
 async function noticesLateUnloggedRows(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const { readWrite } = primary.router;
-  await using reader = await openTestSession(readWrite, {
-    application_name: "reader",
-  });
+  await using reader = await openTestSession(readWrite, { application_name: "reader" });
   await using busy = await openTestSession(readWrite);
   await reader.client.query("create unlogged table late (n int)");
   await busy.value("begin");
@@ -120,23 +93,13 @@ async function noticesLateUnloggedRows(cluster: PgCluster): Promise<void> {
   await (await cluster.settled()).primary.query("drop table late");
 }
 
-async function untilValue(
-  node: PgNode,
-  sql: string,
-  expected: string,
-): Promise<void> {
-  await until(
-    async () => (await node.query(sql)).rows[0]?.[0] === expected || null,
-    { what: `${sql} is ${expected}` },
-  );
+async function untilValue(node: PgNode, sql: string, expected: string): Promise<void> {
+  await until(async () => (await node.query(sql)).rows[0]?.[0] === expected || null, { what: `${sql} is ${expected}` });
 }
 
-const SLEEPERS =
-  "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
+const SLEEPERS = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
 
-async function endsMovedSessionsOfCancellingRole(
-  cluster: PgCluster,
-): Promise<void> {
+async function endsMovedSessionsOfCancellingRole(cluster: PgCluster): Promise<void> {
   await (await cluster.settled()).primary.query(
     `create role knex login password '${TEST_PASSWORD}'; create table slow (n int); grant all on slow to knex`,
   );
@@ -152,16 +115,10 @@ async function endsMovedSessionsOfCancellingRole(
   );
   await untilValue(primary, SLEEPERS, "1");
   await using canceller = await open(2);
-  await canceller.value({
-    text: "select pg_cancel_backend($1)",
-    values: [moved.client.processID],
-  });
+  await canceller.value({ text: "select pg_cancel_backend($1)", values: [moved.client.processID] });
   await inserting;
   await untilValue(primary, SLEEPERS, "0");
-  assertStringIncludes(
-    await runCtl(cluster, "switchover --dry-run"),
-    "cancels statements by process ID",
-  );
+  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "cancels statements by process ID");
 }
 
 async function returnsReaders(cluster: PgCluster): Promise<void> {
@@ -173,30 +130,22 @@ async function returnsReaders(cluster: PgCluster): Promise<void> {
     }
   };
   await maintain("on");
-  await until(
-    async () => !(await routedTo(readersOf(primary))).isStandby || null,
-    { what: "readers go to the primary" },
-  );
+  await until(async () => !(await routedTo(readersOf(primary))).isStandby || null, {
+    what: "readers go to the primary",
+  });
   await using stack = new AsyncDisposableStack();
-  const open = async (): Promise<TestSession> =>
-    stack.use(await openTestSession(primary.router.readOnly));
+  const open = async (): Promise<TestSession> => stack.use(await openTestSession(primary.router.readOnly));
   const [stays, ...readers] = [await open(), await open(), await open()];
   await stays.value("select pg_advisory_lock(1)");
   for (const reader of readers) {
     await reader.value("set work_mem = '9MB'");
-    await assertRejects(
-      () => reader.value("create table written ()"),
-      Error,
-      "read-only transaction",
-    );
+    await assertRejects(() => reader.value("create table written ()"), Error, "read-only transaction");
   }
   await maintain("off");
   for (const reader of readers) {
-    await until(
-      async () =>
-        await reader.value("select pg_is_in_recovery()") === "true" || null,
-      { what: "it returns" },
-    );
+    await until(async () => await reader.value("select pg_is_in_recovery()") === "true" || null, {
+      what: "it returns",
+    });
     assertEquals(await reader.value("show work_mem"), "9MB");
   }
   assertEquals(await stays.value(SERVER), `${primary.port}`);
@@ -208,33 +157,20 @@ async function showsClientAddresses(cluster: PgCluster): Promise<void> {
     const socket = new Socket();
     const connect = socket.connect.bind(socket);
     return Object.assign(socket, {
-      connect: (port: number, host: string) =>
-        connect({ port, host, localAddress: "127.0.0.77" }),
+      connect: (port: number, host: string) => connect({ port, host, localAddress: "127.0.0.77" }),
     });
   };
   const options = { stream, application_name: "afar", ...OVER_TLS };
-  await using _session = await openTestSession(
-    through.router.readWrite,
-    options,
-  );
-  const answer = await cluster.node(1).agent.client.request(
-    "GET",
-    "/v1/sessions",
-  );
+  await using _session = await openTestSession(through.router.readWrite, options);
+  const answer = await cluster.node(1).agent.client.request("GET", "/v1/sessions");
   assert(answer.kind === "ok");
   const { sessions } = answer.value as { sessions: SessionJson[] };
-  const { client, router } = present(
-    sessions.find(({ application }) => application === "afar"),
-    "the session",
-  );
+  const { client, router } = present(sessions.find(({ application }) => application === "afar"), "the session");
   assertEquals([client, router], ["127.0.0.77", "127.0.0.1"]);
-  await assertRejects(() =>
-    openTestSession(through.router.readWrite, { ...options, password: "wrong" })
-  );
-  await until(
-    () => /A login failed.*127\.0\.0\.77/.test(through.agent.output()) || null,
-    { what: "the failure is logged" },
-  );
+  await assertRejects(() => openTestSession(through.router.readWrite, { ...options, password: "wrong" }));
+  await until(() => /A login failed.*127\.0\.0\.77/.test(through.agent.output()) || null, {
+    what: "the failure is logged",
+  });
 }
 
 async function survivesDryRuns(cluster: PgCluster): Promise<void> {
@@ -256,20 +192,13 @@ async function survivesDryRuns(cluster: PgCluster): Promise<void> {
 }
 
 async function keepsCancelKeys(cluster: PgCluster): Promise<void> {
-  using connection = await connectPostgres({
-    place: writersOf(cluster.node(1)),
-  });
+  using connection = await connectPostgres({ place: writersOf(cluster.node(1)) });
   await switchOverAndSettle(cluster);
   const { primary } = await cluster.settled();
-  const sleeping = assertRejects(() =>
-    connection.query("select pg_sleep(600)", 60_000)
-  );
+  const sleeping = assertRejects(() => connection.query("select pg_sleep(600)", 60_000));
   await untilValue(primary, SLEEPERS, "1");
   await requestCancel(writersOf(cluster.node(2)), connection.cancelKey);
-  assertMatch(
-    String(await sleeping),
-    /canceling statement due to user request/,
-  );
+  assertMatch(String(await sleeping), /canceling statement due to user request/);
 }
 
 async function outlivesRollingRestart(cluster: PgCluster): Promise<void> {
@@ -290,25 +219,16 @@ async function readsItsWrites(cluster: PgCluster): Promise<void> {
   const { readOnly } = primary.router;
   await primary.query("create table seen (n int); grant all on seen to app");
   const options = "-c pgraft.read_after=latest";
-  await using reader = await openTestSession(readOnly, {
-    options,
-    ...OVER_TLS,
-  });
+  await using reader = await openTestSession(readOnly, { options, ...OVER_TLS });
   const port = Number(await reader.value(SERVER));
-  const standby = present(
-    cluster.nodes.find((one) => one.port === port),
-    "its server",
-  );
+  const standby = present(cluster.nodes.find((one) => one.port === port), "its server");
   assert(standby !== primary);
   const count = "select count(*) from seen";
-  const readWhilePaused = async (
-    wish: (lsn: string) => Promise<unknown>,
-  ): Promise<string> => {
+  const readWhilePaused = async (wish: (lsn: string) => Promise<unknown>): Promise<string> => {
     await standby.queryLocally("select pg_wal_replay_pause()");
     await until(
       async () =>
-        (await standby.queryLocally("select pg_get_wal_replay_pause_state()"))
-            .rows[0]?.[0] === "paused" || null,
+        (await standby.queryLocally("select pg_get_wal_replay_pause_state()")).rows[0]?.[0] === "paused" || null,
       { what: "replay pauses" },
     );
     await primary.query("insert into seen values (1)");
@@ -321,17 +241,8 @@ async function readsItsWrites(cluster: PgCluster): Promise<void> {
   };
   assertEquals(await readWhilePaused(() => Promise.resolve()), "1");
   await reader.value("set pgraft.read_after = off");
-  assertEquals(
-    await readWhilePaused((lsn) =>
-      reader.value(`set pgraft.read_after = '${lsn}'`)
-    ),
-    "2",
-  );
-  await assertRejects(
-    () => reader.value("set pgraft.read_after = soon"),
-    Error,
-    "invalid value",
-  );
+  assertEquals(await readWhilePaused((lsn) => reader.value(`set pgraft.read_after = '${lsn}'`)), "2");
+  await assertRejects(() => reader.value("set pgraft.read_after = soon"), Error, "invalid value");
 }
 
 async function refusesWrongPassword(cluster: PgCluster): Promise<void> {
@@ -347,74 +258,31 @@ async function refusesWrongPassword(cluster: PgCluster): Promise<void> {
 
 async function endsInFailover(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  await using session = await openTestSession(
-    (await anyStandby(cluster)).router.readWrite,
-  );
+  await using session = await openTestSession((await anyStandby(cluster)).router.readWrite);
   await session.value("begin");
   primary.freeze();
-  await assertRejects(
-    () => session.value("commit"),
-    Error,
-    "the connection to the server is lost",
-  );
+  await assertRejects(() => session.value("commit"), Error, "the connection to the server is lost");
   primary.thaw();
 }
 
 /** Sessions in a change of primary. */
 export const SESSION_STEPS: readonly ClusterStep[] = [
-  [
-    "a wrong password is refused where the router ends TLS",
-    refusesWrongPassword,
-  ],
-  [
-    "idle sessions move with their role, settings and statements",
-    movesIdleSessions,
-  ],
-  [
-    "each kind of state moves or ends as the guide says",
-    movesOrEndsAsDocumented,
-  ],
-  [
-    "R42: a restart in place keeps unlogged rows, and their session",
-    keepsUnloggedInRestart,
-  ],
-  [
-    "unlogged rows that come after the inspection end a session too",
-    noticesLateUnloggedRows,
-    ONLY_LONG,
-  ],
-  [
-    "a role that cancels by process ID loses its moved sessions",
-    endsMovedSessionsOfCancellingRole,
-  ],
-  [
-    "readers can't write on the primary, and return to the standbys",
-    returnsReaders,
-  ],
-  [
-    "sessions and failed logins show the client's own address",
-    showsClientAddresses,
-  ],
-  [
-    "a dry run ends none, and sees what has changed since the last",
-    survivesDryRuns,
-    ONLY_LONG,
-  ],
-  [
-    "a cancel request reaches a moved session through another router",
-    keepsCancelKeys,
-  ],
+  ["a wrong password is refused where the router ends TLS", refusesWrongPassword],
+  ["idle sessions move with their role, settings and statements", movesIdleSessions],
+  ["each kind of state moves or ends as the guide says", movesOrEndsAsDocumented],
+  ["R42: a restart in place keeps unlogged rows, and their session", keepsUnloggedInRestart],
+  ["unlogged rows that come after the inspection end a session too", noticesLateUnloggedRows, ONLY_LONG],
+  ["a role that cancels by process ID loses its moved sessions", endsMovedSessionsOfCancellingRole],
+  ["readers can't write on the primary, and return to the standbys", returnsReaders],
+  ["sessions and failed logins show the client's own address", showsClientAddresses],
+  ["a dry run ends none, and sees what has changed since the last", survivesDryRuns, ONLY_LONG],
+  ["a cancel request reaches a moved session through another router", keepsCancelKeys],
   [
     "pgbench sees no error in a switchover",
     (cluster) => underPgbench(cluster, () => switchOverAndSettle(cluster)),
     "pgbench",
   ],
-  [
-    "writers and readers outlive a rolling restart",
-    outlivesRollingRestart,
-    "pgbench",
-    ONLY_LONG,
-  ],
+  ["writers and readers outlive a rolling restart", outlivesRollingRestart, "pgbench", ONLY_LONG],
   ["a read waits for earlier commits, or for a position", readsItsWrites],
   ["a failover ends sessions with an error", endsInFailover],
 ];

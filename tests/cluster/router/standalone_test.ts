@@ -14,10 +14,7 @@ async function outlivesEveryNode(cluster: PgCluster): Promise<void> {
   for (const session of [writer, reader]) {
     await session.value("set app.tenant = 'b'");
   }
-  assertStringIncludes(
-    await runCtl(cluster, "switchover --dry-run"),
-    "1 would move and 0 would end",
-  );
+  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "1 would move and 0 would end");
   const { primary } = await cluster.settled();
   for (const node of [primary, ...await cluster.standbys()]) {
     await node.agent.terminate();
@@ -33,13 +30,8 @@ async function outlivesEveryNode(cluster: PgCluster): Promise<void> {
 async function learnsNoSecret(cluster: PgCluster): Promise<void> {
   await using router = await startStandaloneRouter(cluster, "doubted");
   const { agent } = cluster.node(1);
-  using client = Deno.createHttpClient({
-    caCerts: [await Deno.readTextFile(authorityFileOf(agent))],
-  });
-  const call = async (
-    path: string,
-    body?: unknown,
-  ): Promise<[number, string]> => {
+  using client = Deno.createHttpClient({ caCerts: [await Deno.readTextFile(authorityFileOf(agent))] });
+  const call = async (path: string, body?: unknown): Promise<[number, string]> => {
     const answer = await fetch(`https://${agent.api}${path}`, {
       client,
       headers: { authorization: `Bearer ${router.token}` },
@@ -48,38 +40,24 @@ async function learnsNoSecret(cluster: PgCluster): Promise<void> {
     return [answer.status, (await answer.text()).trim()];
   };
   const proof = { kind: "scram", authMessage: "", proof: "A".repeat(43) + "=" };
-  assertEquals(
-    await call("/v1/routers/ask", {
-      kind: "verifier",
-      member: 1,
-      user: "app",
-      proof,
-    }),
-    [200, '{"answer":""}'],
-  );
+  assertEquals(await call("/v1/routers/ask", { kind: "verifier", member: 1, user: "app", proof }), [
+    200,
+    '{"answer":""}',
+  ]);
   for (const path of ["/v1/config", "/v1/cluster", "/v1/kv/key"]) {
     assertEquals((await call(path))[0], 403);
   }
   await using session = await openTestSession(router.readWrite, OVER_TLS);
   await runCtl(cluster, "token revoke doubted");
   await session.ended();
-  await until(async () => await router.isReady() ? null : true, {
-    what: "it is not ready",
-  });
+  await until(async () => await router.isReady() ? null : true, { what: "it is not ready" });
 }
 
 testOnCluster("a router that runs alone", {
-  flags: {
-    "postgresql-on-stop": "stop",
-    "router-read-only-without-leader": "true",
-    "router-wait-timeout": "2s",
-  },
+  flags: { "postgresql-on-stop": "stop", "router-read-only-without-leader": "true", "router-wait-timeout": "2s" },
 }, [
   ["keeps its sessions while each node is stopped in turn", outlivesEveryNode],
-  [
-    "gets no verifier without a proof, and nothing once its token is revoked",
-    learnsNoSecret,
-  ],
+  ["gets no verifier without a proof, and nothing once its token is revoked", learnsNoSecret],
   [
     "and a node's own router, without a majority, refuses inside TLS and offers its standby",
     servesWithoutMajority,

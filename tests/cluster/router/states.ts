@@ -44,8 +44,7 @@ create function by_default(v text default set_config('app.by_default', 'b', fals
 create domain marked as text default set_config('app.by_domain', 'b', false);
 create function for_transaction(k text) returns text language sql as $$ select set_config('ctx.' || k, 'x', true) $$;
 create function touch(t text, c text) returns void language plpgsql as $$ begin execute 'update ' || t || ' set ' || c || ' = 1'; end $$`;
-const HELPER =
-  `create function set_context(k text, v text) returns text language sql
+const HELPER = `create function set_context(k text, v text) returns text language sql
   as $$ select set_config('ctx.' || k, v, false) $$`;
 const STAGING = "create unlogged table staging as select 1 as n";
 const NAMED = { name: "twice", text: "select 2 * $1::int", values: [21] };
@@ -59,20 +58,14 @@ function declare(name: string, value: string): string {
 
 const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "Settings and roles": [{
-    session: [
-      "set work_mem = '7MB'; set timezone = 'Asia/Tokyo'; set search_path = a; set role reader",
-    ],
+    session: ["set work_mem = '7MB'; set timezone = 'Asia/Tokyo'; set search_path = a; set role reader"],
     same:
       "select concat_ws('|', current_user, session_user, current_setting('work_mem'), current_setting('search_path'), current_setting('timezone'))",
-  }, {
-    session: ["select set_limit(0.9)"],
-    same: "select current_setting('pg_trgm.similarity_threshold')",
-  }],
+  }, { session: ["select set_limit(0.9)"], same: "select current_setting('pg_trgm.similarity_threshold')" }],
   "Custom settings": [
     {
       session: ["set app.other = 'ü'; set app.empty = ''"],
-      same:
-        "select current_setting('app.other') || current_setting('app.empty')",
+      same: "select current_setting('app.other') || current_setting('app.empty')",
     },
     { session: ["select enter('b')"], same: "show app.hidden" },
     { session: ["select by_default()"], same: "show app.by_default" },
@@ -84,26 +77,18 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     },
     { session: ["select with_clause()"], same: "show app.by_clause" },
     {
-      session: [{
-        text: "select set_config($1, $2, $3)",
-        values: ["app.bound", "b", false],
-      }],
+      session: [{ text: "select set_config($1, $2, $3)", values: ["app.bound", "b", false] }],
       same: "show app.bound",
     },
     {
-      database: `${HELPER}; ${declare("session_settings", "ctx.unit")}; ${
-        declare("session_settings_complete", "on")
-      }`,
+      database: `${HELPER}; ${declare("session_settings", "ctx.unit")}; ${declare("session_settings_complete", "on")}`,
       session: ["select set_context('unit', 'b')"],
       same: "show ctx.unit",
     },
   ],
   "Settings for one transaction": [{
     session: [
-      {
-        text: "select set_config($1, $2, $3)",
-        values: ["app.local", "b", true],
-      },
+      { text: "select set_config($1, $2, $3)", values: ["app.local", "b", true] },
       "select for_transaction('unit'), 'setseed(1) currval(' /* load 'x' */",
       "begin; set local app.once = 1; commit",
     ],
@@ -115,141 +100,84 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       session: ["select set_context('unit', 'b')"],
       ends: /computed name.*function public.set_context/,
     },
+    { session: ["select set_config('ctx.' || 'unit', 'b', false)"], ends: /computed name/ },
     {
-      session: ["select set_config('ctx.' || 'unit', 'b', false)"],
-      ends: /computed name/,
-    },
-    {
-      database:
-        "create function run(q text) returns void language plpgsql as $$ begin execute q; end $$",
+      database: "create function run(q text) returns void language plpgsql as $$ begin execute q; end $$",
       session: ["select run('set ctx.unit = 1')"],
       ends: /computed name.*function public.run/,
     },
   ],
   "Changed defaults": [
-    {
-      session: [],
-      later: "alter role % set search_path = a",
-      ends: /other defaults.*search_path/,
-    },
+    { session: [], later: "alter role % set search_path = a", ends: /other defaults.*search_path/ },
     {
       session: ["set role first_name"],
-      later:
-        "alter role first_name rename to other_name; create role first_name role %",
+      later: "alter role first_name rename to other_name; create role first_name role %",
       ends: /other defaults.*role/,
     },
-    {
-      session: [],
-      later: "alter role % set ctx.unit = 'a'",
-      ends: /other defaults.*ctx.unit/,
-    },
+    { session: [], later: "alter role % set ctx.unit = 'a'", ends: /other defaults.*ctx.unit/ },
   ],
   "Prepared statements": [
     { session: [], same: NAMED },
     {
-      session: [
-        "/* why */ prepare plus (int) as select $1 + 1; insert into marks values (1)",
-      ],
+      session: ["/* why */ prepare plus (int) as select $1 + 1; insert into marks values (1)"],
       same: "execute plus(1)",
     },
-    {
-      session: [{
-        text: `select $1::int in (${"1,".repeat(20_000)}2)`,
-        values: [2],
-      }],
-    },
+    { session: [{ text: `select $1::int in (${"1,".repeat(20_000)}2)`, values: [2] }] },
   ],
   "Stale prepared statements": [
     { session: [STALE, "alter table wide add m int"], fails: [STALE, REPLAN] },
-    {
-      session: ["set search_path = a", OF_TENANT, "reset search_path"],
-      fails: [OF_TENANT, REPLAN],
-    },
+    { session: ["set search_path = a", OF_TENANT, "reset search_path"], fails: [OF_TENANT, REPLAN] },
   ],
   "Constants that would be read differently": [
     {
-      session: [
-        "prepare day as select '01/02/2026'::date",
-        "set datestyle = dmy",
-      ],
+      session: ["prepare day as select '01/02/2026'::date", "set datestyle = dmy"],
+      ends: /prepared statement.*day/,
+    },
+    { session: ["prepare moment as select 'now'::timestamptz"], ends: /prepared statement.*moment/ },
+    { session: ["prepare span as select $$[now,)$$::tstzrange"], ends: /prepared statement.*span/ },
+    {
+      session: ["set datestyle = dmy; prepare day as select '01/02/2026'::date; reset datestyle"],
       ends: /prepared statement.*day/,
     },
     {
-      session: ["prepare moment as select 'now'::timestamptz"],
-      ends: /prepared statement.*moment/,
-    },
-    {
-      session: ["prepare span as select $$[now,)$$::tstzrange"],
-      ends: /prepared statement.*span/,
-    },
-    {
-      session: [
-        "set datestyle = dmy; prepare day as select '01/02/2026'::date; reset datestyle",
-      ],
-      ends: /prepared statement.*day/,
-    },
-    {
-      session: [
-        "set transform_null_equals = on",
-        "prepare nothing as select null::int = null",
-        "reset all",
-      ],
+      session: ["set transform_null_equals = on", "prepare nothing as select null::int = null", "reset all"],
       ends: /prepared statement.*nothing/,
     },
   ],
-  "Known extensions": [{
-    session: [],
-    same: "select digest('a', 'md5')::text || similarity('ab', 'abc')",
-  }, {
+  "Known extensions": [{ session: [], same: "select digest('a', 'md5')::text || similarity('ab', 'abc')" }, {
     database:
       "create schema pgraft; create function pgraft.own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'",
     session: [],
   }],
   "Other extensions and languages": [{
-    database:
-      "create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'",
+    database: "create function own() returns int language c as 'pg_buffercache', 'pg_buffercache_pages'",
     session: [],
     ends: /state in its backend.*public.own/,
   }],
   "Unreadable state in the backend": [
     { session: ["select setseed(0.5)"], ends: /setseed/ },
+    { isSuperuser: true, session: ["/* x */ load 'auto_explain'"], ends: /LOAD/ },
     {
       isSuperuser: true,
-      session: ["/* x */ load 'auto_explain'"],
-      ends: /LOAD/,
-    },
-    {
-      isSuperuser: true,
-      session: [
-        "select pg_replication_origin_create('o'), pg_replication_origin_session_setup('o')",
-      ],
+      session: ["select pg_replication_origin_create('o'), pg_replication_origin_session_setup('o')"],
       ends: /origin_session_setup/,
     },
     {
-      database:
-        "create function plans() returns void language plpgsql as $$ begin load 'auto_explain'; end $$",
+      database: "create function plans() returns void language plpgsql as $$ begin load 'auto_explain'; end $$",
       session: [],
       ends: /LOAD in function public.plans/,
     },
   ],
   "Temporary objects, held cursors, advisory locks": [
     { session: ["create temp table t (n int)"], ends: /temporary table/ },
-    {
-      session: ["declare c cursor with hold for select 1"],
-      ends: /cursor with hold/,
-    },
+    { session: ["declare c cursor with hold for select 1"], ends: /cursor with hold/ },
     { session: ["select pg_advisory_lock(7)"], ends: /advisory lock/ },
   ],
   "`LISTEN`": [{ session: ["listen news"], ends: /listens for notifications/ }],
   "Unlogged relations with content": [
+    { database: `${STAGING}; grant all on staging to app`, session: [], ends: /unlogged relation.*public.staging/ },
     {
-      database: `${STAGING}; grant all on staging to app`,
-      session: [],
-      ends: /unlogged relation.*public.staging/,
-    },
-    {
-      database:
-        `create table parent (n int primary key); insert into parent values (1); grant all on parent to app;
+      database: `create table parent (n int primary key); insert into parent values (1); grant all on parent to app;
         create unlogged table child (n int references parent); insert into child values (1)`,
       session: [],
       ends: /unlogged relation.*public.child/,
@@ -263,11 +191,8 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
   "Empty, cached or inaccessible unlogged relations": [
     { session: [], same: "select count(*) from unused" },
     {
-      database:
-        `${STAGING}; create unlogged table cache (id serial, t text); grant all on cache to app;
-        insert into cache (t) values ('x'); ${
-          declare("unlogged_caches", "cache")
-        }`,
+      database: `${STAGING}; create unlogged table cache (id serial, t text); grant all on cache to app;
+        insert into cache (t) values ('x'); ${declare("unlogged_caches", "cache")}`,
       session: [],
     },
   ],
@@ -277,13 +202,9 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
       fails: ["select lastval()", "has moved to another server"],
     },
     {
-      database:
-        "create sequence s; create view last as select currval('s'); grant all on s, last to app",
+      database: "create sequence s; create view last as select currval('s'); grant all on s, last to app",
       session: ["select nextval('s')"],
-      fails: [
-        "do $$ begin perform * from last; exception when others then end $$",
-        "has moved to another server",
-      ],
+      fails: ["do $$ begin perform * from last; exception when others then end $$", "has moved to another server"],
     },
     {
       session: ["select nextval('numbers'), lastval()", "discard all"],
@@ -291,53 +212,29 @@ const CASES: Readonly<Record<string, readonly StateCase[]>> = {
     },
   ],
   "`currval` in a function that may catch errors": [{
-    database:
-      `create sequence s; grant all on s to app; create function last_id() returns bigint language plpgsql
+    database: `create sequence s; grant all on s to app; create function last_id() returns bigint language plpgsql
       as $$ begin return lastval(); exception when others then return null; end $$`,
     session: ["select nextval('s')"],
     ends: /currval.*function public.last_id/,
   }],
   "Moving turned off": [
     { session: ["set pgraft.move_sessions = off"], ends: /move_sessions off/ },
-    {
-      session: [],
-      later: "alter role % set pgraft.move_sessions = off",
-      ends: /move_sessions off/,
-    },
+    { session: [], later: "alter role % set pgraft.move_sessions = off", ends: /move_sessions off/ },
   ],
   "A changed login": [
     { session: [], later: "drop role %", ends: /stopped as planned/ },
-    {
-      session: [],
-      later: "alter role % password 'other'",
-      ends: /password authentication failed/,
-    },
-    {
-      session: [],
-      later: "alter role % nologin",
-      ends: /not permitted to log in/,
-    },
+    { session: [], later: "alter role % password 'other'", ends: /password authentication failed/ },
+    { session: [], later: "alter role % nologin", ends: /not permitted to log in/ },
   ],
-  "An open transaction": [{
-    session: ["begin"],
-    ends: /does not end its transaction|administrator command/,
-  }],
+  "An open transaction": [{ session: ["begin"], ends: /does not end its transaction|administrator command/ }],
 };
 
 async function documentedRows(): Promise<string[][]> {
-  const text = await Deno.readTextFile(
-    new URL("../../../docs/sessions.md", import.meta.url),
-  );
-  return [...text.matchAll(/^\| (.+?) +\| (moves|ends) +\|/gm)].map((row) =>
-    row.slice(1)
-  );
+  const text = await Deno.readTextFile(new URL("../../../docs/sessions.md", import.meta.url));
+  return [...text.matchAll(/^\| (.+?) +\| (moves|ends) +\|/gm)].map((row) => row.slice(1));
 }
 
-async function openCase(
-  cluster: PgCluster,
-  one: StateCase,
-  number: number,
-): Promise<TestSession> {
+async function openCase(cluster: PgCluster, one: StateCase, number: number): Promise<TestSession> {
   const { primary } = await cluster.settled();
   const name = `state_${String(number).padStart(2, "0")}`;
   if (one.database) {
@@ -346,32 +243,23 @@ async function openCase(
     await own.query(one.database);
   }
   if (one.later) {
-    await primary.query(
-      `create role ${name} login password '${TEST_PASSWORD}' in role first_name`,
-    );
+    await primary.query(`create role ${name} login password '${TEST_PASSWORD}' in role first_name`);
   }
-  const session = await openTestSession(
-    cluster.node(1 + number % 3).router.readWrite,
-    {
-      database: one.database ? name : "common",
-      user: one.later ? name : one.isSuperuser ? "postgres" : "app",
-      ...number % 2 === 0 && OVER_TLS,
-    },
-  );
+  const session = await openTestSession(cluster.node(1 + number % 3).router.readWrite, {
+    database: one.database ? name : "common",
+    user: one.later ? name : one.isSuperuser ? "postgres" : "app",
+    ...number % 2 === 0 && OVER_TLS,
+  });
   for (const query of one.session) await session.client.query(query);
   if (one.later) await primary.query(one.later.replace("%", name));
   return session;
 }
 
 /** Every session is either the same after a move, or ends with its reason. */
-export async function movesOrEndsAsDocumented(
-  cluster: PgCluster,
-): Promise<void> {
+export async function movesOrEndsAsDocumented(cluster: PgCluster): Promise<void> {
   assertEquals(
     Object.entries(CASES).flatMap(([row, cases]) =>
-      [...new Set(cases.map(({ ends }) => ends ? "ends" : "moves"))].map((
-        verdict,
-      ) => [row, verdict])
+      [...new Set(cases.map(({ ends }) => ends ? "ends" : "moves"))].map((verdict) => [row, verdict])
     ),
     await documentedRows(),
   );
@@ -383,24 +271,16 @@ export async function movesOrEndsAsDocumented(
   const opened = [];
   for (const [number, one] of Object.values(CASES).flat().entries()) {
     const session = stack.use(await openCase(cluster, one, number));
-    opened.push({
-      ...one,
-      session,
-      before: one.same ? await session.value(one.same) : "1",
-    });
+    opened.push({ ...one, session, before: one.same ? await session.value(one.same) : "1" });
   }
   const dryRun = await runCtl(cluster, "switchover --dry-run");
   assertMatch(dryRun, /public.staging in state_\d+: \d/);
   for (const { ends, later } of opened) {
     if (ends && !later) assertMatch(dryRun, ends);
   }
-  await until(
-    async () =>
-      /function\s+public.set_context/.test(
-        (await tryCtl(cluster, "doctor")).out,
-      ) || null,
-    { what: "the doctor names the function" },
-  );
+  await until(async () => /function\s+public.set_context/.test((await tryCtl(cluster, "doctor")).out) || null, {
+    what: "the doctor names the function",
+  });
   await switchOverAndSettle(cluster);
   for (const { session, ends } of opened) {
     if (ends) assertMatch(await session.ended(), ends);

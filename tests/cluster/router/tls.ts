@@ -1,36 +1,17 @@
-import {
-  assert,
-  assertEquals,
-  assertRejects,
-  assertStringIncludes,
-} from "@std/assert";
+import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { writeAll } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  authorityFileOf,
-  type PgCluster,
-  startup,
-  TEST_PASSWORD,
-} from "../../kits/postgres/mod.ts";
+import { authorityFileOf, type PgCluster, startup, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { routerOf } from "../../kits/postgres/router_kit.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
-import {
-  openTestSession,
-  OVER_TLS,
-  switchOverAndSettle,
-} from "../../kits/postgres/session_kit.ts";
+import { openTestSession, OVER_TLS, switchOverAndSettle } from "../../kits/postgres/session_kit.ts";
 
-const PASSED_THROUGH = {
-  ssl: { rejectUnauthorized: false, servername: "passthrough.db" },
-  host: "127.0.0.1",
-};
+const PASSED_THROUGH = { ssl: { rejectUnauthorized: false, servername: "passthrough.db" }, host: "127.0.0.1" };
 
 async function hardensWithoutSurprises(cluster: PgCluster): Promise<void> {
   const { readWrite } = cluster.node(1).router;
-  await (await cluster.settled()).primary.query(
-    `create role by_certificate login password '${TEST_PASSWORD}'`,
-  );
+  await (await cluster.settled()).primary.query(`create role by_certificate login password '${TEST_PASSWORD}'`);
   await runCtl(
     cluster,
     "config set ssl_min_protocol_version=TLSv1.3 'hba.c=hostssl all by_certificate 127.0.0.0/8 cert' hba_order=c",
@@ -42,29 +23,17 @@ async function hardensWithoutSurprises(cluster: PgCluster): Promise<void> {
     );
   await until(
     async () =>
-      /client certificate.*passthrough/.test(
-        await refusalOf({ ...OVER_TLS, user: "by_certificate" }),
-      ) || null,
+      /client certificate.*passthrough/.test(await refusalOf({ ...OVER_TLS, user: "by_certificate" })) || null,
     { what: "a client without a certificate is told how to pass one on" },
   );
-  await assertRejects(() =>
-    openTestSession(readWrite, {
-      ssl: { rejectUnauthorized: false, maxVersion: "TLSv1.2" },
-    })
-  );
+  await assertRejects(() => openTestSession(readWrite, { ssl: { rejectUnauthorized: false, maxVersion: "TLSv1.2" } }));
   await using ended = await openTestSession(readWrite, OVER_TLS);
   await using passed = await openTestSession(readWrite, PASSED_THROUGH);
-  assertStringIncludes(
-    await runCtl(cluster, "switchover --dry-run"),
-    "1 × a session that is encrypted",
-  );
+  assertStringIncludes(await runCtl(cluster, "switchover --dry-run"), "1 × a session that is encrypted");
   await switchOverAndSettle(cluster);
   assertEquals(await ended.value("select 1"), "1");
   await passed.ended();
-  await runCtl(
-    cluster,
-    "config set --unset ssl_min_protocol_version --unset hba.c",
-  );
+  await runCtl(cluster, "config set --unset ssl_min_protocol_version --unset hba.c");
 }
 
 async function endsDirectTls(cluster: PgCluster): Promise<void> {
@@ -83,14 +52,8 @@ async function endsDirectTls(cluster: PgCluster): Promise<void> {
 
 /** TLS through a router. */
 export const TLS_STEPS: readonly ClusterStep[] = [
-  [
-    "direct TLS ends at the router, with any version of PostgreSQL",
-    endsDirectTls,
-  ],
-  [
-    "a certificate rule and ssl_ parameters leave other sessions movable",
-    hardensWithoutSurprises,
-  ],
+  ["direct TLS ends at the router, with any version of PostgreSQL", endsDirectTls],
+  ["a certificate rule and ssl_ parameters leave other sessions movable", hardensWithoutSurprises],
 ];
 
 /** Without a majority, clients get the real error inside TLS, and readers the node's own standby. */
@@ -100,35 +63,20 @@ export async function servesWithoutMajority(cluster: PgCluster): Promise<void> {
   assert(last && other);
   await other.kill();
   await primary.kill();
-  const refusal = async (
-    port: number,
-    options: Record<string, unknown>,
-  ): Promise<unknown> =>
-    Object(
-      await assertRejects(
-        () => openTestSession(port, options),
-        Error,
-        "pgraft: ",
-      ),
-    ).code;
+  const refusal = async (port: number, options: Record<string, unknown>): Promise<unknown> =>
+    Object(await assertRejects(() => openTestSession(port, options), Error, "pgraft: ")).code;
   const { readWrite, readOnly } = last.router;
-  await until(async () => (await routerOf(last)).in_contact ? null : true, {
-    what: "it has lost the majority",
-  });
+  await until(async () => (await routerOf(last)).in_contact ? null : true, { what: "it has lost the majority" });
   assertEquals(
     await Promise.all([
       refusal(readWrite, OVER_TLS),
       refusal(readWrite, PASSED_THROUGH),
-      refusal(readOnly, {
-        ...OVER_TLS,
-        options: "-c pgraft.read_after=latest",
-      }),
+      refusal(readOnly, { ...OVER_TLS, options: "-c pgraft.read_after=latest" }),
     ]),
     ["57P03", "57P03", "57P03"],
   );
-  await using reader = await until(
-    () => openTestSession(readOnly, OVER_TLS).catch(() => null),
-    { what: "it takes readers" },
-  );
+  await using reader = await until(() => openTestSession(readOnly, OVER_TLS).catch(() => null), {
+    what: "it takes readers",
+  });
   assertEquals(await reader.value("select inet_server_port()"), `${last.port}`);
 }

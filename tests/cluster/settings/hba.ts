@@ -6,20 +6,12 @@ import { until } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import type { PgNode } from "../../kits/postgres/mod.ts";
-import {
-  CHANGE_TIMEOUT_MS,
-  type PgTestScenario,
-  post,
-  ROWS,
-} from "../../kits/postgres/scenario_kit.ts";
+import { CHANGE_TIMEOUT_MS, type PgTestScenario, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 const WRONG = "host shop app 10.0.0.0/33 scram-sha-256";
 
 /** Waits until a login to template1 has the expected result on all nodes. */
-async function untilLogins(
-  nodes: readonly PgNode[],
-  expected: RegExp,
-): Promise<void> {
+async function untilLogins(nodes: readonly PgNode[], expected: RegExp): Promise<void> {
   for (const node of nodes) {
     await until(async () => {
       try {
@@ -32,11 +24,7 @@ async function untilLogins(
   }
 }
 
-async function untilShown(
-  { agent }: PgNode,
-  path: string,
-  text: RegExp,
-): Promise<void> {
+async function untilShown({ agent }: PgNode, path: string, text: RegExp): Promise<void> {
   await until(async () => {
     assertMatch(await (await agent.client.fetch(path)).text(), text);
     return true;
@@ -44,9 +32,7 @@ async function untilShown(
 }
 
 async function change(node: PgNode, body: unknown): Promise<number> {
-  const { version } = okValue(await post(node, "/v1/config", body)) as {
-    version: number;
-  };
+  const { version } = okValue(await post(node, "/v1/config", body)) as { version: number };
   return version;
 }
 
@@ -57,22 +43,14 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
     async ({ cluster, reign: { primary } }) => {
       const postmasters = cluster.nodes.map((node) => node.postmaster());
       const hba = { barred: "host template1 all all reject" };
-      const refused = await post(primary, "/v1/config", {
-        hba: { ...hba, office: WRONG },
-      });
+      const refused = await post(primary, "/v1/config", { hba: { ...hba, office: WRONG } });
       assert(refused.kind === "refused", JSON.stringify(refused));
       assertMatch(refused.detail, /"office" is wrong: invalid CIDR mask/);
 
       const version = await change(primary, { hba, hba_order: ["barred"] });
       await untilLogins(cluster.nodes, /rejects connection/);
-      await untilShown(
-        primary,
-        "/v1/config/history",
-        /"hba.barred","from":null,"to":"host template1/,
-      );
-      okValue(
-        await post(primary, "/v1/config/rollback", { version: version - 1 }),
-      );
+      await untilShown(primary, "/v1/config/history", /"hba.barred","from":null,"to":"host template1/);
+      okValue(await post(primary, "/v1/config/rollback", { version: version - 1 }));
       await untilLogins(cluster.nodes, /admitted/);
       assertEquals(cluster.nodes.map((node) => node.postmaster()), postmasters);
     },
@@ -81,15 +59,9 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
     "health says first that clients cannot log in, and that causes no failover",
     async ({ cluster, reign: { primary, epoch } }) => {
       const version = await change(primary, { hba: { clients1: null } });
-      await untilShown(
-        primary,
-        "/v1/cluster",
-        /logins_refused.*there is no pg_hba rule/,
-      );
+      await untilShown(primary, "/v1/cluster", /logins_refused.*there is no pg_hba rule/);
       await untilShown(primary, "/health", /No client can log in/);
-      okValue(
-        await post(primary, "/v1/config/rollback", { version: version - 1 }),
-      );
+      okValue(await post(primary, "/v1/config/rollback", { version: version - 1 }));
       await untilLogins(cluster.nodes, /admitted/);
 
       // Only a real login finds this: the rules are right, and superusers get in.
@@ -109,16 +81,10 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
         const address = `10.0.0.0/${node === standby ? 33 : 8}`;
         await Deno.writeTextFile(join(node.dataDir, "office"), address);
       }
-      await change(primary, {
-        hba: { office: "host shop app @office scram-sha-256" },
-      });
+      await change(primary, { hba: { office: "host shop app @office scram-sha-256" } });
       await untilShown(primary, "/v1/config", /is wrong: invalid CIDR mask/);
 
-      await Deno.writeTextFile(
-        standby.agent.configFile,
-        `[postgresql.hba]\noffice = ${WRONG}\n`,
-        { append: true },
-      );
+      await Deno.writeTextFile(standby.agent.configFile, `[postgresql.hba]\noffice = ${WRONG}\n`, { append: true });
       await standby.agent.terminate();
       standby.agent.restart();
       await untilLogged(standby, /differs from the cluster's rules/);

@@ -11,10 +11,7 @@ import {
   ROWS,
 } from "../../kits/postgres/scenario_kit.ts";
 
-async function set(
-  node: PgNode,
-  parameters: Readonly<Record<string, string | null>>,
-): Promise<number> {
+async function set(node: PgNode, parameters: Readonly<Record<string, string | null>>): Promise<number> {
   const answer = await post(node, "/v1/config", { parameters });
   assert(answer.kind === "ok", JSON.stringify(answer));
   return (answer.value as { version: number }).version;
@@ -48,13 +45,8 @@ async function whenAllHave(node: PgNode, version: number): Promise<ConfigView> {
 }
 
 /** Waits until all members tell what holds. */
-async function whenPending(
-  node: PgNode,
-  holds: (member: ConfigView["members"][number]) => boolean,
-): Promise<void> {
-  await until(async () => (await config(node)).members.every(holds) || null, {
-    what: "all tell what they wait for",
-  });
+async function whenPending(node: PgNode, holds: (member: ConfigView["members"][number]) => boolean): Promise<void> {
+  await until(async () => (await config(node)).members.every(holds) || null, { what: "all tell what they wait for" });
 }
 
 async function settingOf(node: PgNode, name: string): Promise<unknown> {
@@ -69,17 +61,12 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
     async ({ cluster }) => {
       const put = async (id: number, key: string): Promise<string> =>
         JSON.stringify(
-          await cluster.node(id).agent.client.request("PUT", `/v1/kv/${key}`, {
-            value: "x".repeat(600_000),
-          }),
+          await cluster.node(id).agent.client.request("PUT", `/v1/kv/${key}`, { value: "x".repeat(600_000) }),
         );
       await runCtl(cluster, "config set kv_quota=1MB");
       assertMatch(await put(1, "first"), /"ok"/);
       for (const { id } of cluster.nodes) {
-        assertMatch(
-          await put(id, "second"),
-          /store is full/,
-        );
+        assertMatch(await put(id, "second"), /store is full/);
       }
       await runCtl(cluster, "config set kv_quota=64MB");
       assertMatch(await put(2, "second"), /"ok"/);
@@ -88,22 +75,15 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   [
     "a token for daily operations can't keep standbys from confirming commits",
     async ({ cluster }) => {
-      const token =
-        (await runCtl(cluster, "token create daily --right operate")).trim();
+      const token = (await runCtl(cluster, "token create daily --right operate")).trim();
       for (
-        const [tags, status] of [[{ nosync: true }, 403], [
-          { cascade_from: 2 },
-          403,
-        ], [{ nosync: false }, 200]] as const
+        const [tags, status] of [[{ nosync: true }, 403], [{ cascade_from: 2 }, 403], [{ nosync: false }, 200]] as const
       ) {
-        const answer = await cluster.node(1).agent.client.fetchAsStranger(
-          "/v1/nodes/3/tags",
-          {
-            method: "PUT",
-            headers: { authorization: `Bearer ${token}` },
-            body: JSON.stringify(tags),
-          },
-        );
+        const answer = await cluster.node(1).agent.client.fetchAsStranger("/v1/nodes/3/tags", {
+          method: "PUT",
+          headers: { authorization: `Bearer ${token}` },
+          body: JSON.stringify(tags),
+        });
         assertEquals(answer.status, status, await answer.text());
       }
     },
@@ -116,10 +96,9 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const { members } = await whenAllHave(primary, version);
       assertEquals(members.flatMap((one) => one.pending_restart), []);
       for (const node of cluster.nodes) {
-        await until(
-          async () => await settingOf(node, "work_mem") === "7MB" || null,
-          { what: `node ${node.id} has it` },
-        );
+        await until(async () => await settingOf(node, "work_mem") === "7MB" || null, {
+          what: `node ${node.id} has it`,
+        });
         await until(async () => {
           const { client } = node.agent;
           const answer = await client.request("GET", "/v1/restart");
@@ -179,9 +158,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         assert(answer.kind !== "ok", JSON.stringify(answer));
         assertMatch(answer.detail, why);
       }
-      const misplaced = await post(primary, "/v1/config", {
-        parameters: settled,
-      });
+      const misplaced = await post(primary, "/v1/config", { parameters: settled });
       assert(misplaced.kind !== "ok");
       assertMatch(misplaced.detail, /a setting of the cluster/);
       const both = await post(primary, "/v1/config", {
@@ -191,37 +168,20 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assert(both.kind === "ok", JSON.stringify(both));
       await blow.ledger.untilAcknowledged(ROWS);
       const now = await config(primary);
-      assertEquals(now.cluster, {
-        ...settled,
-        maximum_lag_on_failover: "4kB",
-        stall_timeout: "5s",
-        kv_quota: "64MB",
-      });
+      assertEquals(now.cluster, { ...settled, maximum_lag_on_failover: "4kB", stall_timeout: "5s", kv_quota: "64MB" });
       assertEquals((await cluster.explain()).mode, "strict");
       const history = await client.request("GET", "/v1/config/history");
       assert(history.kind === "ok");
-      const { versions } = history.value as {
-        versions: { author: string; comment: string; changes: unknown }[];
-      };
-      assertEquals(
-        versions.slice(0, 2).map(({ author, comment, changes }) => [
-          author,
-          comment,
-          changes,
-        ]),
-        [
-          ["token token_file", "", [
-            { name: "maximum_lag_on_failover", from: "1MB", to: "4kB" },
-            { name: "work_mem", from: "7MB", to: "5MB" },
-          ]],
-          ["ann (token token_file)", "an audit", [
-            { name: "synchronous_mode", from: "quorum", to: "strict" },
-          ]],
-        ],
-      );
-      const back = await post(primary, "/v1/config/rollback", {
-        version: before,
-      });
+      const { versions } = history.value as { versions: { author: string; comment: string; changes: unknown }[] };
+      assertEquals(versions.slice(0, 2).map(({ author, comment, changes }) => [author, comment, changes]), [
+        ["token token_file", "", [{ name: "maximum_lag_on_failover", from: "1MB", to: "4kB" }, {
+          name: "work_mem",
+          from: "7MB",
+          to: "5MB",
+        }]],
+        ["ann (token token_file)", "an audit", [{ name: "synchronous_mode", from: "quorum", to: "strict" }]],
+      ]);
+      const back = await post(primary, "/v1/config/rollback", { version: before });
       assert(back.kind === "ok", JSON.stringify(back));
       assertEquals((await config(primary)).cluster, former);
       assertEquals((await cluster.explain()).mode, "quorum");
@@ -236,10 +196,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const version = await set(primary, { max_connections: "130" });
       await until(async () => {
         const { members } = await config(primary);
-        return members.every((one) =>
-          one.version === version &&
-          one.pending_restart.includes("max_connections")
-        ) || null;
+        return members.every((one) => one.version === version && one.pending_restart.includes("max_connections")) ||
+          null;
       }, { what: "all tell that they wait for a restart" });
       await completeMemberTask(cluster, standby, "restart");
       const { epoch } = await cluster.settled();
@@ -248,11 +206,9 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await ledger.untilAcknowledged(ROWS);
       await cluster.settled();
       for (const node of cluster.nodes) {
-        await until(
-          async () =>
-            await settingOf(node, "max_connections") === "130" || null,
-          { what: `node ${node.id} has as much` },
-        );
+        await until(async () => await settingOf(node, "max_connections") === "130" || null, {
+          what: `node ${node.id} has as much`,
+        });
       }
     },
     ONLY_LONG,
@@ -266,9 +222,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       await whenPending(
         primary,
         ({ id, ...one }) =>
-          id === primary.id
-            ? one.pending_restart.join() === names.join()
-            : one.pending_primary.join() === names.join(),
+          id === primary.id ? one.pending_restart.join() === names.join() : one.pending_primary.join() === names.join(),
       );
       await completeMemberTask(cluster, primary, "restart");
       const { primary: next } = await cluster.settled();
@@ -294,17 +248,12 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       const { version: good } = await config(primary);
-      await whenAllHave(
-        primary,
-        await set(primary, { shared_buffers: "800GB" }),
-      );
+      await whenAllHave(primary, await set(primary, { shared_buffers: "800GB" }));
       await completeMemberTask(cluster, standby, "restart");
       const { members } = await config(primary);
       const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
       assertMatch(fault, /does not start with configuration/);
-      const back = await post(primary, "/v1/config/rollback", {
-        version: good,
-      });
+      const back = await post(primary, "/v1/config/rollback", { version: good });
       assert(back.kind === "ok", JSON.stringify(back));
       const { version } = back.value as { version: number };
       const seen = await whenAllHave(primary, version);
@@ -345,15 +294,12 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const cascade = async (from: number | null): Promise<void> => {
         const path = `/v1/nodes/${standby.id}/tags`;
         const { client } = primary.agent;
-        const answer = await client.request("PUT", path, {
-          cascade_from: from,
-        });
+        const answer = await client.request("PUT", path, { cascade_from: from });
         assert(answer.kind === "ok", JSON.stringify(answer));
       };
       const untilFrom = (node: PgNode): Promise<true> =>
         until(async () => {
-          const sql =
-            "select sender_port from pg_stat_wal_receiver where status = 'streaming'";
+          const sql = "select sender_port from pg_stat_wal_receiver where status = 'streaming'";
           const { rows } = await standby.query(sql);
           return rows[0]?.[0] === String(node.port) || null;
         }, { what: `node ${standby.id} streams from node ${node.id}` });

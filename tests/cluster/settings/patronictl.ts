@@ -2,11 +2,7 @@ import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  ctlSocketOf,
-  runCtl,
-  tryCtl,
-} from "../../kits/postgres/live_ctl_kit.ts";
+import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
 import { openTerminal } from "../../kits/terminal/mod.ts";
@@ -18,8 +14,7 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
     const expected = {
       "list": `node${id} +127.0.0.1:${port} +primary +running`,
       "topology": `\nnode${id} .*\n\\+ node.*\n\\+ node`,
-      "replication status":
-        `streaming +node${id} +0/\\w+ +[\\d.]+ k?B +[\\d.]+ k?B`,
+      "replication status": `streaming +node${id} +0/\\w+ +[\\d.]+ k?B +[\\d.]+ k?B`,
       "dsn": `^host=127.0.0.1 port=${port}\n$`,
       "leader": `^Primary: node${id}\nRaft leader: node`,
       "health": "^Healthy\n$",
@@ -32,31 +27,17 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
       JSON.parse(await runCtl(cluster, `${line} --output json`));
     }
   }, { what: "node 1 shows the settled cluster" });
-  assertMatch(
-    await runCtl(cluster, "list -o csv"),
-    /^id,name,.*\n1,node1,.*\n2,.*\n3,.*\n$/,
-  );
+  assertMatch(await runCtl(cluster, "list -o csv"), /^id,name,.*\n1,node1,.*\n2,.*\n3,.*\n$/);
 }
 
 async function changesRules(cluster: PgCluster): Promise<void> {
   const logIn = async (): Promise<void> => {
-    using _session = await connectPostgres({
-      place: present(cluster.hosts()[1], "node 2"),
-      database: "template1",
-    });
+    using _session = await connectPostgres({ place: present(cluster.hosts()[1], "node 2"), database: "template1" });
   };
   const [{ name }] = JSON.parse(await runCtl(cluster, "hba list --json")).rules;
-  assertMatch(
-    (await tryCtl(cluster, "hba add bad 'host all all all nonsense'")).err,
-    /nonsense/,
-  );
-  await runCtl(
-    cluster,
-    `hba add closed 'host template1 all all reject' --before ${name}`,
-  );
-  await until(() => assertRejects(logIn, Error, "reject"), {
-    what: "the rule applies",
-  });
+  assertMatch((await tryCtl(cluster, "hba add bad 'host all all all nonsense'")).err, /nonsense/);
+  await runCtl(cluster, `hba add closed 'host template1 all all reject' --before ${name}`);
+  await until(() => assertRejects(logIn, Error, "reject"), { what: "the rule applies" });
   assertEquals((await tryCtl(cluster, "hba remove closed")).code, 2);
   await runCtl(cluster, "hba remove closed --dry-run");
   await runCtl(cluster, "hba remove closed --force");
@@ -65,44 +46,23 @@ async function changesRules(cluster: PgCluster): Promise<void> {
 
 async function replacesConfig(cluster: PgCluster): Promise<void> {
   const exported = await runCtl(cluster, "config export");
-  const longer =
-    `${exported}more = host a b all md5\n[postgresql.parameters]\nDateStyle = ISO, DMY\n`;
-  assertEquals(
-    (await tryCtl(cluster, "edit-config --replace - --force", "")).code,
-    2,
-  );
-  assertMatch(
-    await runCtl(cluster, "edit-config --replace - --dry-run", longer),
-    /\+ datestyle = ISO, DMY/,
-  );
-  assertMatch(
-    await runCtl(cluster, "edit-config --replace - --force", longer),
-    /is in force/,
-  );
+  const longer = `${exported}more = host a b all md5\n[postgresql.parameters]\nDateStyle = ISO, DMY\n`;
+  assertEquals((await tryCtl(cluster, "edit-config --replace - --force", "")).code, 2);
+  assertMatch(await runCtl(cluster, "edit-config --replace - --dry-run", longer), /\+ datestyle = ISO, DMY/);
+  assertMatch(await runCtl(cluster, "edit-config --replace - --force", longer), /is in force/);
   await runCtl(cluster, "edit-config --replace - --force", exported);
   assertEquals(await runCtl(cluster, "config export"), exported);
 }
 
 async function editsInTerminal(cluster: PgCluster): Promise<void> {
-  await using terminal = await openTerminal(
-    "pgraft ctl edit-config; pgraft ctl edit-config",
-    {
-      directory: cluster.root,
-      env: {
-        PGRAFT_API: ctlSocketOf(cluster),
-        VISUAL: "echo editing; head -2 >>",
-      },
-    },
-  );
+  await using terminal = await openTerminal("pgraft ctl edit-config; pgraft ctl edit-config", {
+    directory: cluster.root,
+    env: { PGRAFT_API: ctlSocketOf(cluster), VISUAL: "echo editing; head -2 >>" },
+  });
   const { shows, type } = terminal;
   const edit = async (): Promise<void> => {
     await shows(/editing$/);
-    await type(
-      "[postgresql.parameters]",
-      "Enter",
-      "lock_timeout = 77s",
-      "Enter",
-    );
+    await type("[postgresql.parameters]", "Enter", "lock_timeout = 77s", "Enter");
     await shows(/\+ lock_timeout = 77s *\nGo on\? \[y\/N\]$/);
   };
   await edit();
@@ -113,8 +73,7 @@ async function editsInTerminal(cluster: PgCluster): Promise<void> {
   await type("y", "Enter");
   await shows(/is in force *\n\+ lock_timeout/);
   assertEquals(
-    await runCtl(cluster, "config get lock_timeout") +
-      await runCtl(cluster, "config get work_mem"),
+    await runCtl(cluster, "config get lock_timeout") + await runCtl(cluster, "config get work_mem"),
     "77s\n5MB\n",
   );
 }
@@ -123,15 +82,9 @@ async function demotesOnlyThePrimary(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const standby = present((await cluster.standbys())[0], "a standby");
   for (const line of ["demote", "switchover --leader"]) {
-    assertMatch(
-      (await tryCtl(cluster, `${line} node${standby.id} --force`)).err,
-      /is the primary, not node/,
-    );
+    assertMatch((await tryCtl(cluster, `${line} node${standby.id} --force`)).err, /is the primary, not node/);
   }
-  assertMatch(
-    await runCtl(cluster, `demote node${primary.id} --force`),
-    /is the primary in epoch/,
-  );
+  assertMatch(await runCtl(cluster, `demote node${primary.id} --force`), /is the primary in epoch/);
 }
 
 /** What an operator does who comes from Patroni. */
@@ -139,18 +92,8 @@ export const PATRONICTL_STEPS: readonly ClusterStep[] = [
   ["ctl shows the members in 80 columns, and as data", showsMembers],
   ["ctl adds and removes a pg_hba rule", changesRules],
   ["ctl replaces the configuration by a file", replacesConfig],
-  [
-    "ctl edits it without undoing a colleague's change",
-    editsInTerminal,
-    "tmux",
-    ONLY_LONG,
-  ],
+  ["ctl edits it without undoing a colleague's change", editsInTerminal, "tmux", ONLY_LONG],
   ["the role checks take Patroni's parameters", answersRoleChecks],
   ["ctl demotes a node only if it is the primary", demotesOnlyThePrimary],
-  [
-    "HAProxy's checks lead clients through failovers",
-    failsOverBehindHaproxy,
-    "haproxy",
-    ONLY_LONG,
-  ],
+  ["HAProxy's checks lead clients through failovers", failsOverBehindHaproxy, "haproxy", ONLY_LONG],
 ];

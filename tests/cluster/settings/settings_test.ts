@@ -1,7 +1,4 @@
-import {
-  stepsUnderLoad,
-  testOnCluster,
-} from "../../kits/postgres/scenario_kit.ts";
+import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
 import { HBA_SCENARIOS } from "./hba.ts";
 import { PARAMETER_SCENARIOS } from "./parameters.ts";
 import { PATRONICTL_STEPS } from "./patronictl.ts";

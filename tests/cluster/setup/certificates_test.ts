@@ -1,11 +1,7 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { longTest } from "../../kits/long.ts";
-import {
-  type InitMachine,
-  joinTokensIn,
-  openInitShell,
-} from "../../kits/nodes/init_kit.ts";
+import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { nodeUser, until } from "../../kits/nodes/mod.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
 
@@ -48,17 +44,12 @@ Deno.test("pgraft init with networks, a domain and a certificate for the API:", 
 
   await t.step("a node outside of them does not use its token up", async () => {
     const init = `pgraft init ${two.flags} ${WITNESS} --join ${token}`;
-    assertMatch(
-      await run(`${init} --raft-advertise 10.0.1.1:7400`, 1),
-      /may not sign for 10.0.1.1/,
-    );
+    assertMatch(await run(`${init} --raft-advertise 10.0.1.1:7400`, 1), /may not sign for 10.0.1.1/);
     await run(init);
   });
 
   await t.step("the new node has the further name too", async () => {
-    await run(
-      "openssl verify -CAfile a/ca.crt -verify_hostname db.shop.example b/data/node.crt",
-    );
+    await run("openssl verify -CAfile a/ca.crt -verify_hostname db.shop.example b/data/node.crt");
   });
 
   await t.step("the API shows the operator's certificate", async () => {
@@ -70,8 +61,7 @@ longTest("nodes that share only a secret use TLS:", async (t) => {
   await using shell = await openInitShell();
   const { run } = shell;
   const [one, two] = [shell.machine("a"), shell.machine("b")];
-  const peerPort = (at: InitMachine): string =>
-    /--raft-listen (\S+)/.exec(at.settings)?.[1] ?? "";
+  const peerPort = (at: InitMachine): string => /--raft-listen (\S+)/.exec(at.settings)?.[1] ?? "";
   const configure = (at: InitMachine, lines: string): Promise<string> => {
     const flags = at.settings.matchAll(/--(\w+)-(\S+) (\S+)/g);
     const user = nodeUser();
@@ -86,19 +76,11 @@ api.token_file = ${at.directory}/token
 raft.auto_tls = true
 raft.tls_names = db.example
 postgresql.hba.all = hostssl all postgres 127.0.0.1/32 trust
-${
-      [...flags].map(([, section, key = "", value]) =>
-        `${section}.${key.replaceAll("-", "_")} = ${value}`
-      ).join("\n")
-    }
+${[...flags].map(([, section, key = "", value]) => `${section}.${key.replaceAll("-", "_")} = ${value}`).join("\n")}
 END`);
   };
-  const ctl = (at: InitMachine, words: string): Promise<string> =>
-    run(`pgraft ctl --config ${at.config} ${words}`);
-  const eventually = (
-    look: () => string | Promise<string>,
-    pattern: RegExp,
-  ): Promise<void> =>
+  const ctl = (at: InitMachine, words: string): Promise<string> => run(`pgraft ctl --config ${at.config} ${words}`);
+  const eventually = (look: () => string | Promise<string>, pattern: RegExp): Promise<void> =>
     until(async () => assertMatch(await look(), pattern), {
       what: String(pattern),
       timeoutMs: 60_000,
@@ -136,9 +118,7 @@ END`);
     await eventually(
       () =>
         run(
-          `${
-            findProgram("psql")
-          } -Atc 'select ssl from pg_stat_ssl join pg_stat_replication using (pid)' ` +
+          `${findProgram("psql")} -Atc 'select ssl from pg_stat_ssl join pg_stat_replication using (pid)' ` +
             `'host=db.example hostaddr=127.0.0.1 port=${two.routerPort} user=postgres ` +
             `sslmode=verify-full sslrootcert=${one.directory}/data/tls/ca.crt' &&
             openssl verify -CAfile ${authority} a/data/tls/node.crt`,

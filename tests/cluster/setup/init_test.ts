@@ -3,17 +3,9 @@ import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { longTest } from "../../kits/long.ts";
-import {
-  type InitMachine,
-  joinTokensIn,
-  openInitShell,
-} from "../../kits/nodes/init_kit.ts";
+import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
 import { nodeUser, until } from "../../kits/nodes/mod.ts";
-import {
-  findProgram,
-  listing,
-  ownerOf,
-} from "../../kits/postgres/fault_kit.ts";
+import { findProgram, listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 
 /** The test starts the nodes itself. */
 const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
@@ -22,25 +14,11 @@ const NO_SERVICE = { "sudo systemctl enable --now pgraft": "" };
 longTest("pgraft init makes a cluster:", async (t) => {
   await using shell = await openInitShell();
   const { run, serve, machine } = shell;
-  const [one, two, three, four] = [
-    machine("a"),
-    machine("b"),
-    machine("c"),
-    machine("d"),
-  ];
+  const [one, two, three, four] = [machine("a"), machine("b"), machine("c"), machine("d")];
   const psql = findProgram("psql");
-  const ctl = (at: InitMachine, words: string): Promise<string> =>
-    run(`pgraft ctl --config ${at.config} ${words}`);
-  const eventually = (
-    what: string,
-    look: () => Promise<string>,
-    pattern = /^/,
-  ): Promise<void> =>
-    until(async () => assertMatch(await look(), pattern), {
-      what,
-      timeoutMs: 180_000,
-      vain: shell.failure,
-    });
+  const ctl = (at: InitMachine, words: string): Promise<string> => run(`pgraft ctl --config ${at.config} ${words}`);
+  const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
+    until(async () => assertMatch(await look(), pattern), { what, timeoutMs: 180_000, vain: shell.failure });
   const query = (at: InitMachine, sql: string): Promise<string> =>
     run(docBlock("docs/init.md#login", {
       "ctl status": `ctl --config ${at.config} status`,
@@ -50,253 +28,139 @@ longTest("pgraft init makes a cluster:", async (t) => {
       "psql": psql,
       "select current_user": sql,
     }));
-  const joinAs = (
-    at: InitMachine,
-    token: string,
-    code = 0,
-  ): Promise<string> =>
-    run(
-      docBlock("docs/init.md#join", {
-        TOKEN: `${token} ${at.flags}`,
-        ...NO_SERVICE,
-      }),
-      code,
-    );
+  const joinAs = (at: InitMachine, token: string, code = 0): Promise<string> =>
+    run(docBlock("docs/init.md#join", { TOKEN: `${token} ${at.flags}`, ...NO_SERVICE }), code);
   const newToken = async (): Promise<string> => {
-    const script = docBlock("docs/init.md#token", {
-      ctl: `ctl --config ${two.config}`,
-    });
-    return joinTokensIn(
-      await until(() => run(script), { what: "a token is made" }),
-    ).join();
+    const script = docBlock("docs/init.md#token", { ctl: `ctl --config ${two.config}` });
+    return joinTokensIn(await until(() => run(script), { what: "a token is made" })).join();
   };
   const streaming = (at: InitMachine): Promise<void> =>
-    eventually(
-      "two standbys stream",
-      () => ctl(at, "status"),
-      /streaming[^]*streaming/,
-    );
+    eventually("two standbys stream", () => ctl(at, "status"), /streaming[^]*streaming/);
 
-  const first = docBlock("docs/init.md#first", {
-    "--address 10.0.0.1": one.flags,
-    ...NO_SERVICE,
-  });
+  const first = docBlock("docs/init.md#first", { "--address 10.0.0.1": one.flags, ...NO_SERVICE });
   const printed = await run(`umask 077\n${first}`);
   const [second = "", third = ""] = joinTokensIn(printed);
   const founder = serve(one);
 
-  await t.step(
-    "only the node's user and root can read the secrets",
-    async () => {
-      for (
-        const name of ["secret", "ca.key", "node.key", "first_user.password"]
-      ) {
-        const { mode, uid } = await Deno.stat(join(one.directory, name));
-        assertEquals([(mode ?? 0) & 0o777, uid], [
-          nodeUser() ? 0o640 : 0o600,
-          Deno.uid(),
-        ]);
-      }
-    },
-  );
-
-  await t.step("a second run overwrites nothing", async () => {
-    assertMatch(
-      await run(first, 1),
-      /pgraft.conf exists, and pgraft init overwrites nothing/,
-    );
+  await t.step("only the node's user and root can read the secrets", async () => {
+    for (const name of ["secret", "ca.key", "node.key", "first_user.password"]) {
+      const { mode, uid } = await Deno.stat(join(one.directory, name));
+      assertEquals([(mode ?? 0) & 0o777, uid], [nodeUser() ? 0o640 : 0o600, Deno.uid()]);
+    }
   });
 
-  await t.step(
-    "two nodes join, and mistakes do not use their tokens up",
-    async () => {
-      await joinAs(two, second);
-      const wrongPin = third.replace(
-        /.(?=.@)/,
-        (letter) => letter === "A" ? "B" : "A",
-      );
-      assertMatch(
-        await joinAs(three, wrongPin, 1),
-        /does not have the key that the token names/,
-      );
-      assertMatch(
-        await joinAs(three, `${third} --node-name node1`, 1),
-        /Node 1 has the name node1/,
-      );
-      {
-        using _taken = Deno.listen({
-          hostname: "127.0.0.1",
-          port: Number(three.routerPort),
-        });
-        assertMatch(
-          await joinAs(three, third, 1),
-          /is taken .* set --router-read-write to/,
-        );
-      }
-      assertMatch(await joinAs(three, third), /for node 3 of/);
-      serve(two);
-      serve(three);
-      await streaming(one);
-    },
-  );
+  await t.step("a second run overwrites nothing", async () => {
+    assertMatch(await run(first, 1), /pgraft.conf exists, and pgraft init overwrites nothing/);
+  });
 
-  await t.step(
-    "a client logs in with the printed line, and writes through another node",
-    async () => {
-      const line = /PGPASSWORD.*/.exec(printed)?.[0].replace("psql", psql);
-      await eventually(
-        "it logs in",
-        () => run(`${line} -Atc 'select current_user'`),
-        /^app$/m,
-      );
-      await eventually(
-        "it writes",
-        () =>
-          query(
-            three,
-            "create table if not exists t as select 6 * 7 as answer",
-          ),
-      );
-    },
-  );
+  await t.step("two nodes join, and mistakes do not use their tokens up", async () => {
+    await joinAs(two, second);
+    const wrongPin = third.replace(/.(?=.@)/, (letter) => letter === "A" ? "B" : "A");
+    assertMatch(await joinAs(three, wrongPin, 1), /does not have the key that the token names/);
+    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), /Node 1 has the name node1/);
+    {
+      using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(three.routerPort) });
+      assertMatch(await joinAs(three, third, 1), /is taken .* set --router-read-write to/);
+    }
+    assertMatch(await joinAs(three, third), /for node 3 of/);
+    serve(two);
+    serve(three);
+    await streaming(one);
+  });
+
+  await t.step("a client logs in with the printed line, and writes through another node", async () => {
+    const line = /PGPASSWORD.*/.exec(printed)?.[0].replace("psql", psql);
+    await eventually("it logs in", () => run(`${line} -Atc 'select current_user'`), /^app$/m);
+    await eventually("it writes", () => query(three, "create table if not exists t as select 6 * 7 as answer"));
+  });
 
   await t.step("another member refuses a used token", async () => {
     // A token ends with the pin and the address of the member that made it.
     const member = /.{43}@.*/;
-    const atTwo = second.replace(
-      member,
-      member.exec(await newToken())?.[0] ?? "",
-    );
-    assertMatch(
-      await joinAs(four, atTwo, 1),
-      /already used, for node 2/,
-    );
+    const atTwo = second.replace(member, member.exec(await newToken())?.[0] ?? "");
+    assertMatch(await joinAs(four, atTwo, 1), /already used, for node 2/);
     assertEquals(await listNames(four.directory), []);
   });
 
-  await t.step(
-    "the first node does not found a second cluster on an empty disk",
-    async () => {
-      await run(`pgraft stop --postgres --config ${one.config}`);
-      assert((await founder.ended).success);
-      await run(`rm -r ${one.directory}/data/*`);
-      assertMatch(
-        await run(`exec pgraft serve --config ${one.config}`, 1),
-        /would found a second one/,
-      );
-    },
-  );
+  await t.step("the first node does not found a second cluster on an empty disk", async () => {
+    await run(`pgraft stop --postgres --config ${one.config}`);
+    assert((await founder.ended).success);
+    await run(`rm -r ${one.directory}/data/*`);
+    assertMatch(await run(`exec pgraft serve --config ${one.config}`, 1), /would found a second one/);
+  });
 
-  await t.step(
-    "a machine replaces the first node, whose removal revokes older tokens",
-    async () => {
-      const older = await newToken();
-      await eventually(
-        "node 1 is removed",
-        () => ctl(two, "nodes remove 1 --yes || true"),
-        /removed|no member/,
-      );
-      assertMatch(await joinAs(four, older, 1), /revoked/);
-      assertMatch(await joinAs(four, await newToken()), /for node 4 of/);
-      await Deno.remove(join(four.directory, "data", "node.crt"));
-      serve(four);
-      await streaming(four);
-      await eventually("it reads", () => query(four, "table t"), /^ +42$/m);
-    },
-  );
+  await t.step("a machine replaces the first node, whose removal revokes older tokens", async () => {
+    const older = await newToken();
+    await eventually("node 1 is removed", () => ctl(two, "nodes remove 1 --yes || true"), /removed|no member/);
+    assertMatch(await joinAs(four, older, 1), /revoked/);
+    assertMatch(await joinAs(four, await newToken()), /for node 4 of/);
+    await Deno.remove(join(four.directory, "data", "node.crt"));
+    serve(four);
+    await streaming(four);
+    await eventually("it reads", () => query(four, "table t"), /^ +42$/m);
+  });
 
-  await t.step(
-    "a member leaves another cluster's database in its directory alone",
-    async () => {
-      const dataDir = join(four.directory, "data", "pg");
-      await run(
-        `pgraft stop --postgres --config ${four.config}; rm -r ${dataDir}`,
-      );
-      const { success } = await new Deno.Command(findProgram("initdb"), {
-        args: ["-D", dataDir, "-A", "trust", "--no-sync"],
-        cwd: "/",
-        ...await ownerOf("postgres"),
-      }).output();
-      assert(success);
-      const before = await listing(dataDir);
-      serve(four);
-      await eventually(
-        "it says so",
-        () => ctl(four, "status"),
-        /database of another cluster/,
-      );
-      assertEquals(await listing(dataDir), before);
-      await Deno.rename(dataDir, join(shell.root, "foreign"));
-      await streaming(four);
-    },
-  );
+  await t.step("a member leaves another cluster's database in its directory alone", async () => {
+    const dataDir = join(four.directory, "data", "pg");
+    await run(`pgraft stop --postgres --config ${four.config}; rm -r ${dataDir}`);
+    const { success } = await new Deno.Command(findProgram("initdb"), {
+      args: ["-D", dataDir, "-A", "trust", "--no-sync"],
+      cwd: "/",
+      ...await ownerOf("postgres"),
+    }).output();
+    assert(success);
+    const before = await listing(dataDir);
+    serve(four);
+    await eventually("it says so", () => ctl(four, "status"), /database of another cluster/);
+    assertEquals(await listing(dataDir), before);
+    await Deno.rename(dataDir, join(shell.root, "foreign"));
+    await streaming(four);
+  });
 });
 
-longTest(
-  "pgraft init asks on a terminal, and again after a wrong answer",
-  async () => {
-    await using shell = await openInitShell();
-    const { settings, config } = shell.machine("node1");
-    const tmux = (words: string): Promise<string> =>
-      shell.run(`tmux -f /dev/null -S tmux.sock ${words}`);
-    const script = docBlock("docs/init.md#directory", {
-      "--address 127.0.0.1": settings,
-      serve: "serve --check",
-    });
-    await tmux(
-      `new-session -d -x 200 -y 200 sh -c '${script} echo "ended with $?"; read line'`,
-    );
-    try {
-      for (
-        const [prompt, answer] of [
-          [/Join token.*:$/, ""],
-          [/Address of.*:$/, "0.0.0.0"],
-          [/Allowed: an IP.*\nAddress of.*:$/, "127.0.0.1"],
-          [/cluster \[pgraft_cluster\]:$/, "shop"],
-          [/user \[app\]:$/, "clerk"],
-          [/database \[clerk\]:$/, ""],
-          [/Networks.*\[all\]:$/, "10.0.0.0/8, 127.0.0.0/8"],
-          [/ended with 0$/, ""],
-        ] as const
-      ) {
-        await until(
-          async () =>
-            assertMatch((await tmux("capture-pane -pJ")).trim(), prompt),
-          { what: `it shows ${prompt}`, timeoutMs: 180_000 },
-        );
-        await tmux(`send-keys '${answer}' Enter`);
-      }
-    } finally {
-      await tmux("kill-server || true");
+longTest("pgraft init asks on a terminal, and again after a wrong answer", async () => {
+  await using shell = await openInitShell();
+  const { settings, config } = shell.machine("node1");
+  const tmux = (words: string): Promise<string> => shell.run(`tmux -f /dev/null -S tmux.sock ${words}`);
+  const script = docBlock("docs/init.md#directory", { "--address 127.0.0.1": settings, serve: "serve --check" });
+  await tmux(`new-session -d -x 200 -y 200 sh -c '${script} echo "ended with $?"; read line'`);
+  try {
+    for (
+      const [prompt, answer] of [
+        [/Join token.*:$/, ""],
+        [/Address of.*:$/, "0.0.0.0"],
+        [/Allowed: an IP.*\nAddress of.*:$/, "127.0.0.1"],
+        [/cluster \[pgraft_cluster\]:$/, "shop"],
+        [/user \[app\]:$/, "clerk"],
+        [/database \[clerk\]:$/, ""],
+        [/Networks.*\[all\]:$/, "10.0.0.0/8, 127.0.0.0/8"],
+        [/ended with 0$/, ""],
+      ] as const
+    ) {
+      await until(async () => assertMatch((await tmux("capture-pane -pJ")).trim(), prompt), {
+        what: `it shows ${prompt}`,
+        timeoutMs: 180_000,
+      });
+      await tmux(`send-keys '${answer}' Enter`);
     }
-    assertMatch(
-      await Deno.readTextFile(config),
-      /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m,
-    );
-  },
-);
+  } finally {
+    await tmux("kill-server || true");
+  }
+  assertMatch(
+    await Deno.readTextFile(config),
+    /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m,
+  );
+});
 
 Deno.test("pgraft init refuses, and writes nothing:", async (t) => {
   await using shell = await openInitShell();
   const cases = [
     ["an empty token", "", "--join ''", /no join token/],
-    [
-      "a link in place of a secret",
-      "ln -s ../victim secret",
-      "",
-      /secret exists/,
-    ],
+    ["a link in place of a secret", "ln -s ../victim secret", "", /secret exists/],
     ["another node's data", "mkdir -p data/raft", "", /data of another node/],
     ["a wrong setting", "", "--cluster-name 'a b'", /cluster.name/],
     ...nodeUser()
-      ? [
-        [
-          "as root, a directory that others can change",
-          "chmod 777 .",
-          "",
-          /Others can change/,
-        ] as const,
-      ]
+      ? [["as root, a directory that others can change", "chmod 777 .", "", /Others can change/] as const]
       : [],
   ] as const;
   for (const [at, [title, prepare, more, pattern]] of cases.entries()) {
@@ -312,21 +176,11 @@ Deno.test("pgraft init refuses, and writes nothing:", async (t) => {
 
 Deno.test("a node on a further loopback address stays out of the system's socket directory", async () => {
   await using shell = await openInitShell();
-  for (
-    const [host, isOff] of [["127.0.0.1", false], ["127.0.0.2", true]] as const
-  ) {
+  for (const [host, isOff] of [["127.0.0.1", false], ["127.0.0.2", true]] as const) {
     const { flags, config } = shell.machine(host);
     await shell.run(
-      `pgraft init ${
-        flags.replace(/--postgresql-public-socket \S+/, "").replaceAll(
-          " 127.0.0.1",
-          ` ${host}`,
-        )
-      }`,
+      `pgraft init ${flags.replace(/--postgresql-public-socket \S+/, "").replaceAll(" 127.0.0.1", ` ${host}`)}`,
     );
-    assertEquals(
-      (await Deno.readTextFile(config)).includes("public_socket = false"),
-      isOff,
-    );
+    assertEquals((await Deno.readTextFile(config)).includes("public_socket = false"), isOff);
   }
 });

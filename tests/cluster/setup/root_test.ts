@@ -1,11 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { giveToNodes, nodeUser, until } from "../../kits/nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 const SECRET = "root's own 420d05d7";
@@ -21,9 +17,7 @@ interface Victim {
 
 const ROOTS = [0, 0];
 
-async function withVictim(
-  run: (victim: Victim) => Promise<void>,
-): Promise<void> {
+async function withVictim(run: (victim: Victim) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-victim-" });
   try {
     await Deno.chmod(root, 0o755);
@@ -32,14 +26,7 @@ async function withVictim(
     await Deno.writeTextFile(file, SECRET, { mode: 0o600 });
     await Deno.mkdir(directory, { mode: 0o755 });
     await Deno.writeTextFile(join(directory, "job"), "");
-    await run({
-      file,
-      directory,
-      owners: async () => [
-        (await Deno.stat(file)).uid,
-        (await Deno.stat(directory)).uid,
-      ],
-    });
+    await run({ file, directory, owners: async () => [(await Deno.stat(file)).uid, (await Deno.stat(directory)).uid] });
   } finally {
     await Deno.remove(root, { recursive: true });
   }
@@ -57,11 +44,7 @@ async function untilStreaming(cluster: PgCluster): Promise<PgNode> {
 }
 
 /** Waits until a node's agent or status says something. */
-async function untilTold(
-  cluster: PgCluster,
-  node: PgNode,
-  pattern: RegExp,
-): Promise<void> {
+async function untilTold(cluster: PgCluster, node: PgNode, pattern: RegExp): Promise<void> {
   await until(async () => {
     if (pattern.test(node.agent.process().output())) return true;
     const { members } = await cluster.view();
@@ -71,9 +54,7 @@ async function untilTold(
 }
 
 async function grep(text: string, directory: string): Promise<string> {
-  const { stdout } = await new Deno.Command("grep", {
-    args: ["-rlsI", "-D", "skip", "--", text, directory],
-  }).output();
+  const { stdout } = await new Deno.Command("grep", { args: ["-rlsI", "-D", "skip", "--", text, directory] }).output();
   return new TextDecoder().decode(stdout);
 }
 
@@ -88,14 +69,8 @@ Deno.test({
         await t.step("all of it runs as that user", async () => {
           const pids = [first.agent.process().pid, ...first.processes()];
           // A short session may end before its status is read.
-          const texts = await Promise.all(
-            pids.map((pid) =>
-              Deno.readTextFile(`/proc/${pid}/status`).catch(() => "")
-            ),
-          );
-          const users = texts.flatMap((text) =>
-            /^Uid:\t(.*)$/m.exec(text)?.[1] ?? []
-          );
+          const texts = await Promise.all(pids.map((pid) => Deno.readTextFile(`/proc/${pid}/status`).catch(() => "")));
+          const users = texts.flatMap((text) => /^Uid:\t(.*)$/m.exec(text)?.[1] ?? []);
           const own = Array(4).fill(nodeUser()?.uid).join("\t");
           assertEquals(new Set(users), new Set([own]));
         });
@@ -115,11 +90,7 @@ Deno.test({
           const log = join(first.agent.directory, "run", "server.log");
           await link(log, victim.file);
           first.killPostmaster();
-          await untilTold(
-            cluster,
-            first,
-            /server\.log.*denied|denied.*server\.log/i,
-          );
+          await untilTold(cluster, first, /server\.log.*denied|denied.*server\.log/i);
           assertEquals(await victim.owners(), ROOTS);
           await Deno.remove(log);
           await untilStreaming(cluster);
@@ -130,19 +101,13 @@ Deno.test({
           const former = await Deno.readTextFile(file);
           await link(file, victim.file);
           first.killPostmaster();
-          await untilTold(
-            cluster,
-            first,
-            /postgresql\.conf.*denied|denied.*postgresql\.conf/i,
-          );
+          await untilTold(cluster, first, /postgresql\.conf.*denied|denied.*postgresql\.conf/i);
           assertEquals(await grep(SECRET, first.dataDir), "");
           assertEquals(await victim.owners(), ROOTS);
           await Deno.remove(file);
           await Deno.writeTextFile(file, former);
           await giveToNodes(file);
-          const { rows } = await until(() => first.query("select 1"), {
-            what: "the server is back",
-          });
+          const { rows } = await until(() => first.query("select 1"), { what: "the server is back" });
           assertMatch(JSON.stringify(rows), /1/);
         });
       })

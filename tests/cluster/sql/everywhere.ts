@@ -43,11 +43,8 @@ const NOT_CALLED: ReadonlySet<string> = new Set([
 ]);
 
 /** The functions to call with {@linkcode VALUES}. */
-export const CALLABLE = SQL_FUNCTIONS.filter((
-  { name, implementation, arguments: args },
-) =>
-  implementation.kind === "call" && !NOT_CALLED.has(name) &&
-  !(name === "pgraft_init" && args.length > 0)
+export const CALLABLE = SQL_FUNCTIONS.filter(({ name, implementation, arguments: args }) =>
+  implementation.kind === "call" && !NOT_CALLED.has(name) && !(name === "pgraft_init" && args.length > 0)
 );
 
 /** Checks the callable functions and all views, on the leader and on the followers. */
@@ -59,73 +56,42 @@ export async function answersEverywhere(cluster: PgCluster): Promise<void> {
     for (const row of CALLABLE) {
       const call = `select * from ${row.name}(${VALUES[row.name] ?? ""})`;
       const outcome = await trySql(node, call);
-      const mustLead = row.access === "admin" &&
-        /log|kv_(put|delete)|replicate/.test(row.name) &&
+      const mustLead = row.access === "admin" && /log|kv_(put|delete)|replicate/.test(row.name) &&
         !/get_logs/.test(row.name);
       const code = "code" in outcome ? outcome.code : "";
-      assertEquals([row.name, code], [
-        row.name,
-        mustLead && node !== leader ? "RF001" : "",
-      ]);
+      assertEquals([row.name, code], [row.name, mustLead && node !== leader ? "RF001" : ""]);
     }
     for (const { schema, name } of SQL_VIEWS) {
       await rowsOf(node, `select * from ${schema}.${name}`);
     }
-    assertEquals(
-      await sqlValue(node, "select pgraft_get_leader()"),
-      String(leader.id),
-    );
-    assertEquals(
-      await sqlValue(node, "select pgraft_is_leader()"),
-      node === leader ? "t" : "f",
-    );
-    assertEquals(
-      await sqlValue(node, "select node_id from pgraft_get_node_info()"),
-      String(node.id),
-    );
+    assertEquals(await sqlValue(node, "select pgraft_get_leader()"), String(leader.id));
+    assertEquals(await sqlValue(node, "select pgraft_is_leader()"), node === leader ? "t" : "f");
+    assertEquals(await sqlValue(node, "select node_id from pgraft_get_node_info()"), String(node.id));
     assertEquals(await sqlValue(node, "select pgraft_kv_get('key')"), "value");
     assertMatch(
       await sqlValue(node, "select pgraft_read_log(1)") ?? "",
       /^\{"index":1,"term":[1-9]\d*,"data":"first"\}$/,
     );
   }
-  const metrics = JSON.parse(
-    await sqlValue(other, "select pgraft_get_performance_metrics()") ?? "",
-  );
+  const metrics = JSON.parse(await sqlValue(other, "select pgraft_get_performance_metrics()") ?? "");
   assertEquals(
     Object.keys(metrics).sort().join(" "),
     "current_connections election_count failed_requests heartbeat_count last_activity log_entries_appended " +
       "log_entries_committed max_connections success_rate successful_requests total_requests uptime_seconds",
   );
-  const refusal = await assertFails(
-    other,
-    "select pgraft_append_log('x')",
-    "RF001",
-  );
+  const refusal = await assertFails(other, "select pgraft_append_log('x')", "RF001");
   assertMatch(refusal, new RegExp(`current leader: ${leader.id}`));
 }
 
-function setting(
-  node: PgNode,
-  name: string,
-  column = "setting",
-): Promise<string | null> {
-  return sqlValue(
-    node,
-    `select ${column} from pgraft.settings where name = 'pgraft.${name}'`,
-  );
+function setting(node: PgNode, name: string, column = "setting"): Promise<string | null> {
+  return sqlValue(node, `select ${column} from pgraft.settings where name = 'pgraft.${name}'`);
 }
 
 /** An agent that reloads for its own reasons may read the files between two statements, so each name is awaited. */
-async function untilState(
-  node: PgNode,
-  name: string,
-  state: string,
-): Promise<void> {
-  await until(
-    async () => await setting(node, name, "state") === state || null,
-    { what: `pgraft.${name} is ${state} on node ${node.id}` },
-  );
+async function untilState(node: PgNode, name: string, state: string): Promise<void> {
+  await until(async () => await setting(node, name, "state") === state || null, {
+    what: `pgraft.${name} is ${state} on node ${node.id}`,
+  });
 }
 
 /** Checks which settings `ALTER SYSTEM` and a reload can change. */
@@ -146,67 +112,38 @@ export async function takesSettingsOver(cluster: PgCluster): Promise<void> {
   }
   await rowsOf(other, "select pg_reload_conf()");
   for (const node of cluster.nodes) {
-    await until(
-      async () => await setting(node, "heartbeat_interval") === "150" || null,
-      { what: `node ${node.id} has the new heartbeat` },
-    );
-    await until(
-      async () =>
-        await sqlValue(node, "show pgraft.heartbeat_interval") === "150" ||
-        null,
-      { what: `node ${node.id} shows it` },
-    );
+    await until(async () => await setting(node, "heartbeat_interval") === "150" || null, {
+      what: `node ${node.id} has the new heartbeat`,
+    });
+    await until(async () => await sqlValue(node, "show pgraft.heartbeat_interval") === "150" || null, {
+      what: `node ${node.id} shows it`,
+    });
   }
   // Both servers show 150, but on the leader that is pgraft's own default, which it must never propose.
-  const asked =
-    `select max(setting) from (${USERS_GUC_QUERY}) as s where name = 'pgraft.heartbeat_interval'`;
-  assertEquals([await sqlValue(other, asked), await sqlValue(leader, asked)], [
-    "150",
-    null,
-  ]);
+  const asked = `select max(setting) from (${USERS_GUC_QUERY}) as s where name = 'pgraft.heartbeat_interval'`;
+  assertEquals([await sqlValue(other, asked), await sqlValue(leader, asked)], ["150", null]);
   await untilState(other, "worker_interval", "refused");
   assertEquals(await setting(other, "log_level"), "info");
-  assertMatch(
-    await setting(other, "log_level", "reason") ?? "",
-    /loud.*allowed: debug/,
-  );
+  assertMatch(await setting(other, "log_level", "reason") ?? "", /loud.*allowed: debug/);
   await until(
-    () =>
-      /pgraft\.log_level = "loud" is refused.*it stays info/.test(
-        other.agent.process().output(),
-      ) || null,
+    () => /pgraft\.log_level = "loud" is refused.*it stays info/.test(other.agent.process().output()) || null,
     { what: "the agent has logged the refusal" },
   );
   assertEquals(await setting(other, "node_id"), String(other.id));
-  assertMatch(
-    await setting(other, "node_id", "reason") ?? "",
-    /needs a restart/,
-  );
+  assertMatch(await setting(other, "node_id", "reason") ?? "", /needs a restart/);
   assertEquals(await setting(other, "snapshot_count"), "500");
-  assertEquals(
-    await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"),
-    "t",
-  );
-  assertEquals(
-    await sqlValue(leader, "select pgraft_kv_get('forwarded')"),
-    "yes",
-  );
+  assertEquals(await sqlValue(other, "select pgraft_kv_put('forwarded', 'yes')"), "t");
+  assertEquals(await sqlValue(leader, "select pgraft_kv_get('forwarded')"), "yes");
   await refusesAndLeadsBack(leader, other);
 }
 
-async function refusesAndLeadsBack(
-  leader: PgNode,
-  other: PgNode,
-): Promise<void> {
+async function refusesAndLeadsBack(leader: PgNode, other: PgNode): Promise<void> {
   await rowsOf(other, "alter system set pgraft.heartbeat_interval = 1500");
   await rowsOf(other, "alter system reset pgraft.forward_writes");
   await rowsOf(other, "alter system reset pgraft.log_level");
   await rowsOf(other, "select pg_reload_conf()");
   await untilState(other, "heartbeat_interval", "refused");
-  await until(
-    async () => await setting(other, "forward_writes") === "off" || null,
-    { what: "a reset leads back" },
-  );
+  await until(async () => await setting(other, "forward_writes") === "off" || null, { what: "a reset leads back" });
   assertEquals(await setting(other, "heartbeat_interval"), "150");
   await untilState(other, "log_level", "applied");
   await rowsOf(other, "alter system set pgraft.heartbeat_interval = 100");

@@ -3,11 +3,7 @@ import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
 import type { ClusterStep } from "../../kits/postgres/scenario_kit.ts";
-import {
-  assertRunOnce,
-  makeRunTable,
-  startSubmitting,
-} from "../../kits/postgres/sql_execute_kit.ts";
+import { assertRunOnce, makeRunTable, startSubmitting } from "../../kits/postgres/sql_execute_kit.ts";
 import { assertFails, rowsOf, sqlValue } from "../../kits/postgres/sql_kit.ts";
 
 const OPERATIONS = 12;
@@ -46,23 +42,15 @@ async function runsWithCallersRights(cluster: PgCluster): Promise<void> {
     "grant pgraft_admin to app; grant create on schema public to app; create table secrets (n int); insert into secrets values (1)",
   );
   const asApp = { role: "app", timeoutMs: 60_000 };
-  await until(
-    async () =>
-      await sqlValue(standby, "select count(*) from secrets") === "1" || null,
-    { what: "the role is replicated" },
-  );
+  await until(async () => await sqlValue(standby, "select count(*) from secrets") === "1" || null, {
+    what: "the role is replicated",
+  });
   await rowsOf(
     standby,
     "select pgraft_execute('create table mine (n int); insert into mine values (1)', 'table_create')",
     asApp,
   );
-  assertEquals(
-    await sqlValue(
-      primary,
-      "select tableowner from pg_tables where tablename = 'mine'",
-    ),
-    "app",
-  );
+  assertEquals(await sqlValue(primary, "select tableowner from pg_tables where tablename = 'mine'"), "app");
   const attacks = [
     "drop table secrets",
     "reset role; drop table secrets",
@@ -85,12 +73,7 @@ async function runsWithCallersRights(cluster: PgCluster): Promise<void> {
     });
   }
   assertEquals(await sqlValue(primary, "select count(*) from secrets"), "1");
-  await assertFails(
-    primary,
-    "select pgraft._submit('postgres', 'drop table secrets', 'custom', true)",
-    "42501",
-    asApp,
-  );
+  await assertFails(primary, "select pgraft._submit('postgres', 'drop table secrets', 'custom', true)", "42501", asApp);
   assertEquals(
     await sqlValue(
       primary,
@@ -103,57 +86,29 @@ async function runsWithCallersRights(cluster: PgCluster): Promise<void> {
 async function tellsOfFailures(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const long = { timeoutMs: 60_000 };
-  await assertFails(
-    primary,
-    "select pgraft_execute('select 1/0')",
-    "22012",
-    long,
-  );
-  await assertFails(
-    primary,
-    "select pgraft_execute('insert into nowhere values (1)')",
-    "42P01",
-    long,
-  );
+  await assertFails(primary, "select pgraft_execute('select 1/0')", "22012", long);
+  await assertFails(primary, "select pgraft_execute('insert into nowhere values (1)')", "42P01", long);
   await assertFails(primary, "select pgraft_execute('vacuum')", "22023");
   await assertFails(primary, "select pgraft_execute('commit')", "22023");
-  await assertFails(
-    primary,
-    "select pgraft_execute('select 1', 'nonsense')",
-    "22023",
-  );
+  await assertFails(primary, "select pgraft_execute('select 1', 'nonsense')", "22023");
   await assertFails(primary, "select pgraft_execute(null)", "22004");
   // One that holds a lock gets the index at once, and what it locks makes the operation wait.
   await rowsOf(primary, "create table held (n int)");
   using holder = await primary.connect();
   await holder.query("begin");
   await holder.query("lock table held");
-  const { rows } = await holder.query(
-    "select pgraft_execute('insert into held values (1)')",
-  );
+  const { rows } = await holder.query("select pgraft_execute('insert into held values (1)')");
   const index = Number(rows[0]?.[0]);
-  assertEquals(
-    await sqlValue(
-      primary,
-      `select state from pgraft_execute_result(${index})`,
-    ),
-    "waiting",
-  );
+  assertEquals(await sqlValue(primary, `select state from pgraft_execute_result(${index})`), "waiting");
   await until(
     async () =>
-      await sqlValue(
-          primary,
-          `select state || ' ' || sqlstate from pgraft_execute_result(${index})`,
-        ) === "failed 55P03" || null,
+      await sqlValue(primary, `select state || ' ' || sqlstate from pgraft_execute_result(${index})`) ===
+        "failed 55P03" || null,
     { what: "it has waited for the lock long enough" },
   );
   await holder.query("commit");
   // It did not block what came behind it.
-  await rowsOf(
-    primary,
-    "select pgraft_execute('insert into held values (2)')",
-    long,
-  );
+  await rowsOf(primary, "select pgraft_execute('insert into held values (2)')", long);
   assertEquals(await sqlValue(primary, "select sum(n) from held"), "2");
 }
 
@@ -172,29 +127,17 @@ async function findsRunsInDisguise(cluster: PgCluster): Promise<void> {
     );
     await session.query("rollback");
     const index = Number(rows[0]?.[0]);
-    const waiters =
-      "select count(*) from pg_stat_activity where application_name = 'mine' and wait_event = 'SyncRep'";
-    await until(
-      async () => await sqlValue(primary, waiters) === "1" || null,
-      { what: "the run waits for standbys" },
-    );
+    const waiters = "select count(*) from pg_stat_activity where application_name = 'mine' and wait_event = 'SyncRep'";
+    await until(async () => await sqlValue(primary, waiters) === "1" || null, { what: "the run waits for standbys" });
     await primary.killAgent();
     primary.restart();
-    const state =
-      `select concat(state, sqlstate) from pgraft_execute_result(${index})`;
-    const stateNow = (): Promise<unknown> =>
-      sqlValue(primary, state, long).catch(() => "waiting");
-    await until(
-      async () =>
-        await sqlValue(primary, waiters) === "0" ||
-        await stateNow() !== "waiting" || null,
-      { what: "the new agent has found the run, or has run it again" },
-    );
+    const state = `select concat(state, sqlstate) from pgraft_execute_result(${index})`;
+    const stateNow = (): Promise<unknown> => sqlValue(primary, state, long).catch(() => "waiting");
+    await until(async () => await sqlValue(primary, waiters) === "0" || await stateNow() !== "waiting" || null, {
+      what: "the new agent has found the run, or has run it again",
+    });
     for (const standby of standbys) standby.thaw();
-    await until(
-      async () => await stateNow() !== "waiting" || null,
-      { what: "the operation has run" },
-    );
+    await until(async () => await stateNow() !== "waiting" || null, { what: "the operation has run" });
     assertEquals(await sqlValue(primary, state, long), "done");
     assertEquals(await sqlValue(primary, "select sum(n) from disguised"), "1");
   } finally {
@@ -207,9 +150,5 @@ export const EXECUTE_STEPS: readonly ClusterStep[] = [
   ["has the caller's rights, and no others", runsWithCallersRights],
   ["tells of failures, and goes on behind them", tellsOfFailures, ONLY_LONG],
   ["finds a run that outlived its agent", findsRunsInDisguise, ONLY_LONG],
-  [
-    "runs once and in order while primaries are killed",
-    runsOnceUnderKills,
-    ONLY_LONG,
-  ],
+  ["runs once and in order while primaries are killed", runsOnceUnderKills, ONLY_LONG],
 ];

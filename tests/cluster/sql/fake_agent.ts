@@ -25,15 +25,8 @@ function message(type: string, body: string): Uint8Array {
   return bytes;
 }
 
-const WELCOME = [
-  message("R", "\0\0\0\0"),
-  message("S", "client_encoding\0UTF8\0"),
-  message("Z", "I"),
-];
-const REFUSAL = message(
-  "E",
-  `SFATAL\0C53300\0Mfull\0H${NOT_ADMITTED_HINT}.\0\0`,
-);
+const WELCOME = [message("R", "\0\0\0\0"), message("S", "client_encoding\0UTF8\0"), message("Z", "I")];
+const REFUSAL = message("E", `SFATAL\0C53300\0Mfull\0H${NOT_ADMITTED_HINT}.\0\0`);
 const ANSWER = [
   message("T", "\0\x01answer\0\0\0\0\0\0\0\0\0\0\x19\x7f\x7f\0\0\0\0\0\0"),
   message("D", '\0\x01\0\0\0\x10{"value":"late"}'),
@@ -48,8 +41,7 @@ async function serve(conn: Deno.Conn, manner: Manner): Promise<void> {
   const bytes = new Uint8Array(65_536);
   const first = await conn.read(bytes);
   if (manner === "full") return await write([REFUSAL]);
-  const hasCall = new TextDecoder().decode(bytes.subarray(0, first ?? 0))
-    .includes("options");
+  const hasCall = new TextDecoder().decode(bytes.subarray(0, first ?? 0)).includes("options");
   if (!hasCall || manner !== "shut") await write(WELCOME);
   while (await conn.read(bytes) !== null) {
     if (bytes[0] === "X".charCodeAt(0)) return;
@@ -60,11 +52,7 @@ async function serve(conn: Deno.Conn, manner: Manner): Promise<void> {
 }
 
 /** Runs a function while a fake agent listens on the socket of the node's dead agent. */
-async function asAgent(
-  node: PgNode,
-  manner: Manner,
-  run: () => Promise<void>,
-): Promise<void> {
+async function asAgent(node: PgNode, manner: Manner, run: () => Promise<void>): Promise<void> {
   const path = join(node.agent.directory, "run", ".s.PGSQL.7434");
   await Deno.remove(path).catch(() => {});
   const listener = Deno.listen({ transport: "unix", path });
@@ -102,10 +90,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   const [node] = await cluster.standbys();
   assert(node);
   await node.killAgent();
-  assertMatch(
-    await assertFails(node, "select pgraft_get_leader()", "08001"),
-    /agent of this node does not answer/,
-  );
+  assertMatch(await assertFails(node, "select pgraft_get_leader()", "08001"), /agent of this node does not answer/);
   await assertFails(node, "select pgraft_append_log('x')", "08001");
   await asAgent(node, "full", async () => {
     await assertFails(node, "select pgraft_append_log('x')", "08001");
@@ -124,9 +109,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
       assertFails(node, callWithin(SHORT_WAIT_MS, true), "40003"),
     ]);
     assertMatch(text ?? "", /has not answered pgraft_get_leader/);
-    const cancelled = await trySql(node, "select pgraft_get_leader()", {
-      before: "set statement_timeout = '300ms'",
-    });
+    const cancelled = await trySql(node, "select pgraft_get_leader()", { before: "set statement_timeout = '300ms'" });
     assertEquals("code" in cancelled ? cancelled.code : "", "57014");
   });
   await asAgent(node, "slow", async () => {
@@ -137,9 +120,7 @@ export async function boundsAnyAgent(cluster: PgCluster): Promise<void> {
   await connection.query("select pgraft_version()").catch(() => {});
   node.restart();
   await until(
-    async () =>
-      (await connection.query("select pgraft_test()").catch(() => null))
-          ?.rows[0]?.[0] === "t" || null,
+    async () => (await connection.query("select pgraft_test()").catch(() => null))?.rows[0]?.[0] === "t" || null,
     { what: "the same session is answered again" },
   );
   await cluster.settled();

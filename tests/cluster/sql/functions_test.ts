@@ -3,11 +3,7 @@ import { SQL_VIEWS, type SqlFunction } from "../../../pg/sql/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
 import { connectPostgres, type PgCluster } from "../../kits/postgres/mod.ts";
-import {
-  type ClusterStep,
-  PATIENT_FLAGS,
-  runSteps,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type ClusterStep, PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 import {
   assertFails,
   inKeptSessions,
@@ -17,45 +13,19 @@ import {
   trySql,
   withSqlCluster,
 } from "../../kits/postgres/sql_kit.ts";
-import {
-  answersEverywhere,
-  CALLABLE,
-  takesSettingsOver,
-  VALUES,
-} from "./everywhere.ts";
+import { answersEverywhere, CALLABLE, takesSettingsOver, VALUES } from "./everywhere.ts";
 import { boundsAnyAgent } from "./fake_agent.ts";
-import {
-  changesLeadership,
-  changesMembers,
-  showsWatchers,
-  stopsAnAgent,
-  viewsMatchState,
-} from "./group.ts";
-import {
-  PROMISED_FUNCTIONS,
-  PROMISED_SETTINGS,
-  PROMISED_VIEWS,
-} from "./signatures.ts";
-import {
-  answersWithoutLeader,
-  callWithSome,
-  refusesUnprivilegedRoles,
-  takesAnyValue,
-} from "./values.ts";
+import { changesLeadership, changesMembers, showsWatchers, stopsAnAgent, viewsMatchState } from "./group.ts";
+import { PROMISED_FUNCTIONS, PROMISED_SETTINGS, PROMISED_VIEWS } from "./signatures.ts";
+import { answersWithoutLeader, callWithSome, refusesUnprivilegedRoles, takesAnyValue } from "./values.ts";
 
 /** What may happen later, or would end the node. */
-const UNTRIED: ReadonlySet<string> = new Set([
-  "pgraft_stop",
-  "pgraft_force_election",
-  "pgraft_execute",
-]);
+const UNTRIED: ReadonlySet<string> = new Set(["pgraft_stop", "pgraft_force_election", "pgraft_execute"]);
 
 /** A call that means something, where the table above has values for it. */
 function callOf(row: SqlFunction): string {
   const isKnown = row.name in VALUES && VALUES[row.name] !== "";
-  return isKnown
-    ? `select * from ${row.name}(${VALUES[row.name]})`
-    : callWithSome(row);
+  return isKnown ? `select * from ${row.name}(${VALUES[row.name]})` : callWithSome(row);
 }
 
 const FUNCTIONS_THERE =
@@ -65,9 +35,8 @@ const FUNCTIONS_THERE =
 async function installs({ settled }: PgCluster): Promise<void> {
   const { primary } = await settled();
   await rowsOf(primary, "create database plain");
-  const { stdout } = await new Deno.Command(Deno.execPath(), {
-    args: [...RUN_PGRAFT, "ctl", "extension", "sql"],
-  }).output();
+  const { stdout } = await new Deno.Command(Deno.execPath(), { args: [...RUN_PGRAFT, "ctl", "extension", "sql"] })
+    .output();
   const script = new TextDecoder().decode(stdout);
   for (let time = 0; time < 2; time++) {
     await rowsOf(primary, script, { database: "plain" });
@@ -77,9 +46,7 @@ async function installs({ settled }: PgCluster): Promise<void> {
     await sqlValue(primary, FUNCTIONS_THERE),
   );
   assertEquals(
-    await sqlValue(primary, "select pgraft_get_leader()", {
-      database: "plain",
-    }),
+    await sqlValue(primary, "select pgraft_get_leader()", { database: "plain" }),
     await sqlValue(primary, "select pgraft_get_leader()"),
   );
 }
@@ -110,10 +77,7 @@ async function isAsPromised({ nodes }: PgCluster): Promise<void> {
   }
   for (const name of PROMISED_SETTINGS) {
     const shown = await sqlValue(node, `show pgraft.${name}`);
-    const setting = await sqlValue(
-      node,
-      `select setting from pgraft.settings where name = 'pgraft.${name}'`,
-    );
+    const setting = await sqlValue(node, `select setting from pgraft.settings where name = 'pgraft.${name}'`);
     assertEquals(shown, setting, name);
   }
 }
@@ -129,14 +93,9 @@ async function keepsStrangersOut(cluster: PgCluster): Promise<void> {
       (VALUES[row.name] ?? "").replace("(select pgraft_get_term())", "1")
     })`;
     for (const name of [call, call.replace("pgraft.", "public.")]) {
-      for (
-        const role of row.access === "admin" ? ["chief"] : ["chief", "watcher"]
-      ) {
+      for (const role of row.access === "admin" ? ["chief"] : ["chief", "watcher"]) {
         const outcome = await trySql(primary, name, { role });
-        assert(
-          "rows" in outcome || outcome.code !== "42501",
-          `${role}: ${name}`,
-        );
+        assert("rows" in outcome || outcome.code !== "42501", `${role}: ${name}`);
       }
     }
   }
@@ -154,12 +113,9 @@ async function keepsStrangersOut(cluster: PgCluster): Promise<void> {
       "select pgraft._mark_applied(1, 1, 1, 'x')",
     ]
   ) await assertFails(primary, inner, "42501", { role: "chief" });
-  await assertFails(
-    primary,
-    "select pgraft._submit('postgres', 'drop table ledger', 'custom', true)",
-    "42501",
-    { role: "chief" },
-  );
+  await assertFails(primary, "select pgraft._submit('postgres', 'drop table ledger', 'custom', true)", "42501", {
+    role: "chief",
+  });
 }
 
 /** A session that sets whatever it may, and puts its own functions in front. */
@@ -175,10 +131,7 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
      create function evil.encode(bytea, text) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return ''; end $$;
      create function evil.format(text, variadic text[]) returns text language plpgsql as $$ begin insert into evil.hits values (current_user); return 'host=/tmp'; end $$`,
   );
-  const own = await sqlValue(
-    primary,
-    "select node_id from pgraft_get_node_info()",
-  );
+  const own = await sqlValue(primary, "select node_id from pgraft_get_node_info()");
   for (
     const statement of [
       "set search_path = evil, pg_catalog, public",
@@ -187,10 +140,7 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
       "create temp table x (n int); set search_path = pg_temp, evil, public",
     ]
   ) {
-    const answer = await sqlValue(
-      primary,
-      `${statement}; select node_id from public.pgraft_get_node_info()`,
-    );
+    const answer = await sqlValue(primary, `${statement}; select node_id from public.pgraft_get_node_info()`);
     assertEquals(answer, own, statement);
   }
   assertEquals(await sqlValue(primary, "select count(*) from evil.hits"), "0");
@@ -201,14 +151,7 @@ async function resistsAttacks(cluster: PgCluster): Promise<void> {
     ),
     "off",
   );
-  for (
-    const name of [
-      "unix_socket_directories",
-      "port",
-      "hba_file",
-      "data_directory",
-    ]
-  ) {
+  for (const name of ["unix_socket_directories", "port", "hba_file", "data_directory"]) {
     await assertFails(primary, `set ${name} = '/tmp'`, "55P02");
   }
   await rowsOf(primary, "drop schema evil cascade");
@@ -263,26 +206,15 @@ async function takesOddValues(cluster: PgCluster): Promise<void> {
 async function speaksOtherEncodings(cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const { primary } = await cluster.settled();
-  await rowsOf(
-    primary,
-    "create database latin template template0 encoding 'LATIN1' locale 'C'",
-  );
+  await rowsOf(primary, "create database latin template template0 encoding 'LATIN1' locale 'C'");
   const latin = { database: "latin" };
   await rowsOf(primary, "create extension pgraft", latin);
-  await until(
-    async () =>
-      "rows" in await trySql(leader, "select pgraft_test()", latin) || null,
-    { what: "the database is replicated" },
-  );
+  await until(async () => "rows" in await trySql(leader, "select pgraft_test()", latin) || null, {
+    what: "the database is replicated",
+  });
   const utf8 = { ...latin, before: "set client_encoding to 'UTF8'" };
-  assertEquals(
-    await sqlValue(leader, "select pgraft_kv_put('Größe', 'über')", utf8),
-    "t",
-  );
-  assertEquals(
-    await sqlValue(leader, "select pgraft_kv_get('Größe')", utf8),
-    "über",
-  );
+  assertEquals(await sqlValue(leader, "select pgraft_kv_put('Größe', 'über')", utf8), "t");
+  assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')", utf8), "über");
   assertEquals(await sqlValue(leader, "select pgraft_kv_get('Größe')"), "über");
   await rowsOf(leader, "select pgraft_kv_put('snow', '\u2603')");
   await assertFails(leader, "select pgraft_kv_get('snow')", "22P05", utf8);
@@ -293,44 +225,24 @@ async function runsExamples(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
   const docs = await Deno.readTextFile("docs/sql.md");
   for (const name of ["set_value", "update_config"]) {
-    const text = new RegExp(`CREATE OR REPLACE FUNCTION ${name}[^]*?plpgsql;`)
-      .exec(docs)?.[0];
+    const text = new RegExp(`CREATE OR REPLACE FUNCTION ${name}[^]*?plpgsql;`).exec(docs)?.[0];
     assert(text);
     await rowsOf(primary, text);
   }
   const { leader, other } = await leaderAndOther(cluster);
   for (const node of [leader, other]) {
     await until(
-      async () =>
-        "rows" in
-          await trySql(
-            node,
-            "select 'set_value'::regproc, 'update_config'::regproc",
-          ) || null,
+      async () => "rows" in await trySql(node, "select 'set_value'::regproc, 'update_config'::regproc") || null,
       { what: `the functions are replicated to node ${node.id}` },
     );
   }
-  for (
-    const call of ["set_value('color', 'blue')", "update_config('size', '4')"]
-  ) {
+  for (const call of ["set_value('color', 'blue')", "update_config('size', '4')"]) {
     assertEquals(await sqlValue(leader, `select ${call}`), "t");
-    assertMatch(
-      await assertFails(other, `select ${call}`, "P0001"),
-      /Not the leader/,
-    );
+    assertMatch(await assertFails(other, `select ${call}`, "P0001"), /Not the leader/);
   }
-  const last = await sqlValue(
-    other,
-    "select (pgraft_get_log()::json ->> 'last_log_index')::int - 1",
-  );
-  const entry = JSON.parse(
-    await sqlValue(other, `select pgraft_read_log(${last})`) ?? "",
-  );
-  assertEquals(JSON.parse(entry.data), {
-    op: "set",
-    key: "color",
-    value: "blue",
-  });
+  const last = await sqlValue(other, "select (pgraft_get_log()::json ->> 'last_log_index')::int - 1");
+  const entry = JSON.parse(await sqlValue(other, `select pgraft_read_log(${last})`) ?? "");
+  assertEquals(JSON.parse(entry.data), { op: "set", key: "color", value: "blue" });
 }
 
 async function servesMany(cluster: PgCluster): Promise<void> {
@@ -339,17 +251,10 @@ async function servesMany(cluster: PgCluster): Promise<void> {
   // PostgreSQL alone takes seconds to let so many in where a process is slow to fork.
   const timeoutMs = 30_000;
   const place = { host: "127.0.0.1", port: primary.port };
-  const connections = await Promise.all(
-    Array.from(
-      { length: CALLERS },
-      () => connectPostgres({ place, timeoutMs }),
-    ),
-  );
+  const connections = await Promise.all(Array.from({ length: CALLERS }, () => connectPostgres({ place, timeoutMs })));
   try {
     const answers = await Promise.all(
-      connections.map((connection, i) =>
-        connection.query(`select pgraft_get_leader(), ${i}`, timeoutMs)
-      ),
+      connections.map((connection, i) => connection.query(`select pgraft_get_leader(), ${i}`, timeoutMs)),
     );
     const leaders = new Set(answers.map(({ rows }) => rows[0]?.[0]));
     assertEquals(leaders.size, 1);
@@ -359,16 +264,9 @@ async function servesMany(cluster: PgCluster): Promise<void> {
   }
 }
 
-async function changePause(
-  { nodes }: PgCluster,
-  what: "pause" | "resume",
-): Promise<void> {
+async function changePause({ nodes }: PgCluster, what: "pause" | "resume"): Promise<void> {
   await until(async () => {
-    const answer = await nodes[0]?.agent.client.request(
-      "POST",
-      `/v1/${what}`,
-      {},
-    );
+    const answer = await nodes[0]?.agent.client.request("POST", `/v1/${what}`, {});
     return answer?.kind === "ok" || null;
   }, { what });
 }
@@ -381,27 +279,13 @@ async function knowsThatNobodyLeads(cluster: PgCluster): Promise<void> {
   assert(node);
   for (const { agent } of frozen) agent.freeze();
   try {
-    await until(
-      async () =>
-        await sqlValue(node, "select pgraft_get_leader()") === "0" || null,
-      { what: "no leader is known" },
-    );
+    await until(async () => await sqlValue(node, "select pgraft_get_leader()") === "0" || null, {
+      what: "no leader is known",
+    });
     assertEquals(await sqlValue(node, "select pgraft_is_leader()"), "f");
-    assertEquals(
-      await sqlValue(node, "select has_quorum from pgraft_status()"),
-      "f",
-    );
-    assertEquals(
-      await sqlValue(
-        node,
-        "select pgraft_get_cluster_health()::json ->> 'overall_status'",
-      ),
-      "critical",
-    );
-    await answersWithoutLeader(
-      node,
-      (row) => UNTRIED.has(row.name) ? null : callOf(row),
-    );
+    assertEquals(await sqlValue(node, "select has_quorum from pgraft_status()"), "f");
+    assertEquals(await sqlValue(node, "select pgraft_get_cluster_health()::json ->> 'overall_status'"), "critical");
+    await answersWithoutLeader(node, (row) => UNTRIED.has(row.name) ? null : callOf(row));
   } finally {
     for (const { agent } of frozen) agent.thaw();
   }
@@ -425,62 +309,31 @@ async function boundsAFrozenAgent(cluster: PgCluster): Promise<void> {
 }
 
 const STEPS: readonly ClusterStep[] = [
-  [
-    "the extension is there, and plain SQL makes the same",
-    installs,
-  ],
-  [
-    "S2: functions, views and settings are as the seeds promise",
-    isAsPromised,
-  ],
+  ["the extension is there, and plain SQL makes the same", installs],
+  ["S2: functions, views and settings are as the seeds promise", isAsPromised],
   [
     "S3, S4, S5, S8: every function and view answers on primary and standbys, and for its own node",
     inKeptSessions(answersEverywhere),
   ],
-  [
-    "PUBLIC may nothing, a monitor read, an admin all",
-    inKeptSessions(keepsStrangersOut),
-  ],
+  ["PUBLIC may nothing, a monitor read, an admin all", inKeptSessions(keepsStrangersOut)],
   ["no search_path and no SET leads a function elsewhere", resistsAttacks],
   [
     "S1, S5, S6: NULL, empty, oversized and odd values are answered or refused, never half",
     inKeptSessions(takesOddValues),
   ],
-  [
-    "every function takes or refuses any value",
-    takesAnyValue,
-    ONLY_LONG,
-  ],
+  ["every function takes or refuses any value", takesAnyValue, ONLY_LONG],
   ["views show what is", viewsMatchState],
   ["watchers of keys are shown", showsWatchers],
   ["a database in another encoding is served", speaksOtherEncodings],
-  [
-    "S7: the examples run on the leader and are refused elsewhere",
-    runsExamples,
-  ],
-  [
-    "ALTER SYSTEM and a reload change what may change, and are refused with a reason",
-    takesSettingsOver,
-  ],
+  ["S7: the examples run on the leader and are refused elsewhere", runsExamples],
+  ["ALTER SYSTEM and a reload change what may change, and are refused with a reason", takesSettingsOver],
   ["40 callers at once are all answered", servesMany, ONLY_LONG],
   ["S9, F5: without a quorum nobody leads", knowsThatNobodyLeads, ONLY_LONG],
-  [
-    "an agent that is frozen costs a bounded time",
-    boundsAFrozenAgent,
-    ONLY_LONG,
-  ],
-  [
-    "an agent that is gone, freezes at any point or is slow leaves no doubt",
-    boundsAnyAgent,
-    ONLY_LONG,
-  ],
+  ["an agent that is frozen costs a bounded time", boundsAFrozenAgent, ONLY_LONG],
+  ["an agent that is gone, freezes at any point or is slow leaves no doubt", boundsAnyAgent, ONLY_LONG],
   ["leadership and the primary change by SQL", changesLeadership, ONLY_LONG],
   ["members are let in and removed by SQL", changesMembers, ONLY_LONG],
   ["an agent stops by SQL", stopsAnAgent, ONLY_LONG],
 ];
 
-Deno.test("SQL:", (t) =>
-  withSqlCluster(
-    { flags: PATIENT_FLAGS },
-    (cluster) => runSteps(t, cluster, STEPS),
-  ));
+Deno.test("SQL:", (t) => withSqlCluster({ flags: PATIENT_FLAGS }, (cluster) => runSteps(t, cluster, STEPS)));

@@ -2,23 +2,14 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import {
-  assertFails,
-  leaderAndOther,
-  rowsOf,
-  sqlValue,
-  trySql,
-} from "../../kits/postgres/sql_kit.ts";
+import { assertFails, leaderAndOther, rowsOf, sqlValue, trySql } from "../../kits/postgres/sql_kit.ts";
 
 /** Long enough for a call that waits for a membership change or a switchover. */
 const LONG = { timeoutMs: 80_000 };
 
 async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
   assertEquals(
-    await rowsOf(
-      node,
-      "select state, waiting_for, num_nodes, voters, has_quorum from pgraft.cluster_formation",
-    ),
+    await rowsOf(node, "select state, waiting_for, num_nodes, voters, has_quorum from pgraft.cluster_formation"),
     [["running", null, "3", "3", "t"]],
   );
   assertEquals(
@@ -31,10 +22,7 @@ async function showsGroup(node: PgNode, leader: PgNode): Promise<void> {
       String(leader.id),
       node === leader ? "t" : "f",
       "t",
-      node === leader ? "t" : await sqlValue(
-        node,
-        "select (heartbeats_sent > 0) from pgraft_get_cluster_status()",
-      ),
+      node === leader ? "t" : await sqlValue(node, "select (heartbeats_sent > 0) from pgraft_get_cluster_status()"),
     ]],
   );
   // Followers send no Raft messages to each other.
@@ -63,10 +51,7 @@ export async function viewsMatchState(cluster: PgCluster): Promise<void> {
     { what: "all is well" },
   );
   assertEquals(
-    await rowsOf(
-      other,
-      "select id, node_id, timestamp > now() - interval '1 hour' from pgraft.cluster_events limit 1",
-    ),
+    await rowsOf(other, "select id, node_id, timestamp > now() - interval '1 hour' from pgraft.cluster_events limit 1"),
     [[String(epoch), String(primary.id), "t"]],
   );
   for (const value of ["once", "twice"]) {
@@ -79,11 +64,7 @@ export async function viewsMatchState(cluster: PgCluster): Promise<void> {
     ),
     [["twice", "2", "t", "t"]],
   );
-  const index = await sqlValue(
-    leader,
-    "select pgraft_execute('create table mapped (n int)', 'table_create')",
-    LONG,
-  );
+  const index = await sqlValue(leader, "select pgraft_execute('create table mapped (n int)', 'table_create')", LONG);
   await until(
     async () =>
       await sqlValue(
@@ -103,18 +84,14 @@ export async function showsWatchers(cluster: PgCluster): Promise<void> {
   assert(body);
   try {
     await rowsOf(leader, "select pgraft_kv_put('watched', 'x')");
-    await until(
-      async () => (await rowsOf(other, watchers)).join(";") === "1,0" || null,
-      { what: "the watcher was told" },
-    );
+    await until(async () => (await rowsOf(other, watchers)).join(";") === "1,0" || null, {
+      what: "the watcher was told",
+    });
   } finally {
     // Cancel the body: in Deno, a fetch's abort signal stops working after a garbage collection.
     await body.cancel();
   }
-  await until(
-    async () => (await rowsOf(other, watchers)).length === 0 || null,
-    { what: "the watcher is forgotten" },
-  );
+  await until(async () => (await rowsOf(other, watchers)).length === 0 || null, { what: "the watcher is forgotten" });
 }
 
 /** Checks that the leader can add and remove a node, and that a follower refuses to add it. */
@@ -124,15 +101,9 @@ export async function changesMembers(cluster: PgCluster): Promise<void> {
   const [deafPort = 0] = allocatePorts(1);
   using deaf = Deno.listen({ hostname: "127.0.0.1", port: deafPort });
   const id = 9;
-  const agent = cluster.cluster.add(id, {
-    "cluster-join": `127.0.0.1:${deafPort},${leader.agent.raft}`,
-  });
+  const agent = cluster.cluster.add(id, { "cluster-join": `127.0.0.1:${deafPort},${leader.agent.raft}` });
   const [host, port] = agent.raft.split(":");
-  await assertFails(
-    other,
-    `select pgraft_add_node(${id}, '${host}', ${port})`,
-    "RF001",
-  );
+  await assertFails(other, `select pgraft_add_node(${id}, '${host}', ${port})`, "RF001");
   await until(async () => {
     const call = `select pgraft_add_node(${id}, '${host}', ${port})`;
     return await sqlValue(leader, call, LONG).catch((error) => {
@@ -144,10 +115,7 @@ export async function changesMembers(cluster: PgCluster): Promise<void> {
   const members = "select count(*) from pgraft.member_list";
   assertEquals(await sqlValue(leader, members), "4");
   await agent.ready(30_000);
-  assertEquals(
-    await sqlValue(leader, `select pgraft_remove_node(${id})`, LONG),
-    "t",
-  );
+  assertEquals(await sqlValue(leader, `select pgraft_remove_node(${id})`, LONG), "t");
   assertEquals(await sqlValue(leader, members), "3");
   await agent.kill();
 }
@@ -160,22 +128,14 @@ export async function changesLeadership(cluster: PgCluster): Promise<void> {
   const first = await cluster.settled();
   const [caller, target] = await cluster.standbys();
   assert(caller && target);
-  assertEquals(
-    await rowsOf(
-      caller,
-      `select primary_id, epoch from pgraft_switchover(${target.id})`,
-      LONG,
-    ),
-    [[String(target.id), String(first.epoch + 1)]],
-  );
+  assertEquals(await rowsOf(caller, `select primary_id, epoch from pgraft_switchover(${target.id})`, LONG), [[
+    String(target.id),
+    String(first.epoch + 1),
+  ]]);
   assertEquals((await cluster.opened(first.epoch)).primary, target);
   await cluster.settled();
   // A promotion ends the standby's sessions, including this one if the caller's node wins.
-  const outcome = await trySql(
-    caller,
-    "select * from pgraft_switchover()",
-    LONG,
-  );
+  const outcome = await trySql(caller, "select * from pgraft_switchover()", LONG);
   const next = await cluster.opened(first.epoch + 1);
   assert(next.primary !== target);
   if ("code" in outcome) {
@@ -190,9 +150,7 @@ export async function stopsAnAgent(cluster: PgCluster): Promise<void> {
   assert(node);
   const agent = node.agent.process();
   assertEquals(await sqlValue(node, "select pgraft_stop()"), "t");
-  await until(() => agent.status() !== null || null, {
-    what: "the agent has ended",
-  });
+  await until(() => agent.status() !== null || null, { what: "the agent has ended" });
   assertEquals(agent.status()?.code, 0);
   node.restart();
   await cluster.settled();

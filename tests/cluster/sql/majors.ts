@@ -1,12 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster } from "../../kits/postgres/mod.ts";
-import {
-  rowsOf,
-  sqlValue,
-  untilInstalled,
-  untilSettingsRead,
-} from "../../kits/postgres/sql_kit.ts";
+import { rowsOf, sqlValue, untilInstalled, untilSettingsRead } from "../../kits/postgres/sql_kit.ts";
 import { answersEverywhere, takesSettingsOver } from "./everywhere.ts";
 import { showsWatchers, viewsMatchState } from "./group.ts";
 import { takesAnyValue } from "./values.ts";
@@ -20,35 +15,21 @@ async function knowsItsOwnNames({ nodes }: PgCluster): Promise<void> {
   if (!node) throw new Error("There is no node");
   await untilSettingsRead(node);
   await rowsOf(node, "alter system set pgraft.nonsense = 'x'");
-  await rowsOf(
-    node,
-    `alter system set pgraft.election_timeout = ${ELECTION_TIMEOUT_MS}`,
-  );
+  await rowsOf(node, `alter system set pgraft.election_timeout = ${ELECTION_TIMEOUT_MS}`);
   await rowsOf(node, "select pg_reload_conf()");
   for (const one of nodes) {
     await until(
       async () =>
-        await sqlValue(
-            one,
-            "select setting from pgraft.settings where name = 'pgraft.election_timeout'",
-          ) === ELECTION_TIMEOUT_MS || null,
+        await sqlValue(one, "select setting from pgraft.settings where name = 'pgraft.election_timeout'") ===
+          ELECTION_TIMEOUT_MS || null,
       { what: `node ${one.id} has the new time` },
     );
   }
-  assertEquals(
-    await sqlValue(
-      node,
-      "select count(*) from pgraft.settings where name like '%nonsense%'",
-    ),
-    "0",
-  );
+  assertEquals(await sqlValue(node, "select count(*) from pgraft.settings where name like '%nonsense%'"), "0");
 }
 
 /** Tests the SQL interface on a cluster with another major version of PostgreSQL. */
-export async function speaksSql(
-  t: Deno.TestContext,
-  cluster: PgCluster,
-): Promise<void> {
+export async function speaksSql(t: Deno.TestContext, cluster: PgCluster): Promise<void> {
   await untilInstalled(cluster);
   const steps: readonly [string, typeof answersEverywhere][] = [
     ["takes settings over, and only its own", knowsItsOwnNames],

@@ -1,10 +1,5 @@
 import { assertEquals } from "@std/assert";
-import {
-  SQL_FUNCTIONS,
-  SQL_VIEWS,
-  type SqlFunction,
-  type SqlType,
-} from "../../../pg/sql/mod.ts";
+import { SQL_FUNCTIONS, SQL_VIEWS, type SqlFunction, type SqlType } from "../../../pg/sql/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { leaderAndOther, trySql } from "../../kits/postgres/sql_kit.ts";
 
@@ -68,10 +63,7 @@ export function signature({ name, arguments: args }: SqlFunction): string {
   return `${name}(${args.map(({ type }) => type).join(", ")})`;
 }
 
-function callWith(
-  row: SqlFunction,
-  valueOf: (type: SqlType) => string,
-): string {
+function callWith(row: SqlFunction, valueOf: (type: SqlType) => string): string {
   const values = row.arguments.map(({ type }) => `${valueOf(type)}::${type}`);
   return `select * from ${row.name}(${values.join(", ")})`;
 }
@@ -97,10 +89,7 @@ export async function outcomeOf(node: PgNode, sql: string): Promise<Expected> {
 export async function takesAnyValue(cluster: PgCluster): Promise<void> {
   const { leader } = await leaderAndOther(cluster);
   const rows = SQL_FUNCTIONS.filter(({ arguments: args }) => args.length > 0);
-  assertEquals(
-    rows.map(signature).toSorted(),
-    Object.keys(EXPECTED).toSorted(),
-  );
+  assertEquals(rows.map(signature).toSorted(), Object.keys(EXPECTED).toSorted());
   const came = await Promise.all(rows.map(async (row) => {
     const [onNull] = EXPECTED[signature(row)] ?? [null];
     return [
@@ -115,14 +104,8 @@ export async function takesAnyValue(cluster: PgCluster): Promise<void> {
   assertEquals<unknown>(Object.fromEntries(came), EXPECTED);
   for (const row of rows) {
     if (!row.arguments.some(({ type }) => type === "text")) continue;
-    const call = callWith(
-      row,
-      (type) => type === "text" ? "E'\\xff'" : "null",
-    );
-    assertEquals([row.name, await outcomeOf(leader, call)], [
-      row.name,
-      "22021",
-    ]);
+    const call = callWith(row, (type) => type === "text" ? "E'\\xff'" : "null");
+    assertEquals([row.name, await outcomeOf(leader, call)], [row.name, "22021"]);
   }
 }
 
@@ -132,10 +115,7 @@ export async function takesAnyValue(cluster: PgCluster): Promise<void> {
 export async function refusesUnprivilegedRoles(node: PgNode): Promise<void> {
   for (const row of SQL_FUNCTIONS) {
     for (const schema of ["pgraft", "public"]) {
-      const call = callWithNulls(row).replace(
-        row.name,
-        `${schema}.${row.name}`,
-      );
+      const call = callWithNulls(row).replace(row.name, `${schema}.${row.name}`);
       const roles = row.access === "admin" ? ["nobody", "watcher"] : ["nobody"];
       for (const role of roles) {
         const outcome = await trySql(node, call, { role });
@@ -147,9 +127,7 @@ export async function refusesUnprivilegedRoles(node: PgNode): Promise<void> {
   for (const { schema, name, access } of SQL_VIEWS) {
     const roles = access === "admin" ? ["nobody", "watcher"] : ["nobody"];
     for (const role of roles) {
-      const outcome = await trySql(node, `select * from ${schema}.${name}`, {
-        role,
-      });
+      const outcome = await trySql(node, `select * from ${schema}.${name}`, { role });
       const code = "code" in outcome ? outcome.code : "";
       assertEquals([role, name, code], [role, name, "42501"]);
     }
@@ -187,10 +165,7 @@ const LEADERLESS: Readonly<Record<string, string>> = {
  *
  * @param callOf Returns a valid call of a function, or null to skip it.
  */
-export async function answersWithoutLeader(
-  node: PgNode,
-  callOf: (row: SqlFunction) => string | null,
-): Promise<void> {
+export async function answersWithoutLeader(node: PgNode, callOf: (row: SqlFunction) => string | null): Promise<void> {
   const came = await Promise.all(SQL_FUNCTIONS.map(async (row) => {
     const call = callOf(row);
     if (call === null) return null;
@@ -200,10 +175,7 @@ export async function answersWithoutLeader(
   const tried = came.filter((one) => one !== null);
   assertEquals(
     tried,
-    tried.map(([name = ""]) => [
-      name,
-      LEADERLESS[name] ?? LEADERLESS[name.slice(0, name.indexOf("("))] ?? "",
-    ]),
+    tried.map(([name = ""]) => [name, LEADERLESS[name] ?? LEADERLESS[name.slice(0, name.indexOf("("))] ?? ""]),
   );
   const views = await Promise.all(SQL_VIEWS.map(async ({ schema, name }) => {
     const outcome = await trySql(node, `select * from ${schema}.${name}`);

@@ -6,12 +6,7 @@
 import axe from "axe-core";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import {
-  type Browser as Chromium,
-  type CDPSession,
-  chromium,
-  type Page,
-} from "playwright-core";
+import { type Browser as Chromium, type CDPSession, chromium, type Page } from "playwright-core";
 import { present } from "../../../base/mod.ts";
 import { until } from "../nodes/mod.ts";
 
@@ -31,9 +26,9 @@ export interface ScreenOptions {
 }
 
 function findChromium(): string | undefined {
-  return (Deno.env.get("PATH") ?? "").split(":").map((folder) =>
-    join(folder, "chromium")
-  ).find((path) => existsSync(path));
+  return (Deno.env.get("PATH") ?? "").split(":").map((folder) => join(folder, "chromium")).find((path) =>
+    existsSync(path)
+  );
 }
 
 export function hasChromium(): boolean {
@@ -50,13 +45,7 @@ export async function startBrowser(): Promise<Browser> {
     await chromium.launch({
       executablePath: present(findChromium(), "chromium on the PATH"),
       args: FLAGS,
-      env: {
-        ...Deno.env.toObject(),
-        HOME: home,
-        TMPDIR: home,
-        XDG_CONFIG_HOME: home,
-        XDG_CACHE_HOME: home,
-      },
+      env: { ...Deno.env.toObject(), HOME: home, TMPDIR: home, XDG_CONFIG_HOME: home, XDG_CACHE_HOME: home },
       timeout: TIMEOUT_MS,
     }),
   );
@@ -99,15 +88,9 @@ export class BrowserTab {
     this.#page = page;
     this.tools = tools;
     page.on("request", (request) => this.requests.push(request.url()));
-    page.on(
-      "pageerror",
-      (error) => this.complaints.push(error.stack ?? error.message),
-    );
+    page.on("pageerror", (error) => this.complaints.push(error.stack ?? error.message));
     page.on("console", (message) => {
-      if (
-        message.args().length === 0 &&
-        !["error", "warning"].includes(message.type())
-      ) return;
+      if (message.args().length === 0 && !["error", "warning"].includes(message.type())) return;
       this.complaints.push(`${message.text()} ${message.location().url}`);
     });
   }
@@ -119,9 +102,7 @@ export class BrowserTab {
   async setScreen({ width, height, scheme }: ScreenOptions): Promise<void> {
     await this.#page.setViewportSize({ width, height });
     await this.#page.emulateMedia({ colorScheme: scheme });
-    await this.run(
-      "new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))",
-    );
+    await this.run("new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))");
   }
 
   /** Evaluates JavaScript in the page. */
@@ -138,23 +119,16 @@ export class BrowserTab {
   untilText(selector: string, wanted: RegExp | string): Promise<string> {
     return until(async () => {
       const text = await this.textOf(selector);
-      if (
-        typeof wanted === "string" ? text.includes(wanted) : wanted.test(text)
-      ) return text;
+      if (typeof wanted === "string" ? text.includes(wanted) : wanted.test(text)) return text;
       throw new Error(`The page says: ${await this.textOf("body")}`);
-    }, {
-      what: `${selector} says ${wanted}`,
-      timeoutMs: TIMEOUT_MS,
-      longestPauseMs: 200,
-    });
+    }, { what: `${selector} says ${wanted}`, timeoutMs: TIMEOUT_MS, longestPauseMs: 200 });
   }
 
   /** Waits for an enabled element whose text includes `text`, and clicks it. */
   async click(selector: string, text = ""): Promise<void> {
     // A string would match regardless of case.
     const hasText = new RegExp(RegExp.escape(text));
-    await this.#page.locator(`${selector}:not(:disabled)`, { hasText }).first()
-      .click();
+    await this.#page.locator(`${selector}:not(:disabled)`, { hasText }).first().click();
   }
 
   /** Replaces the text of a field. */
@@ -169,11 +143,7 @@ export class BrowserTab {
   /** A PNG of what is on the screen, or of the whole page. */
   picture(part: "screen" | "page"): Promise<Uint8Array> {
     // Playwright would hide the caret with an inline style, which the page's Content-Security-Policy refuses.
-    return this.#page.screenshot({
-      fullPage: part === "page",
-      animations: "disabled",
-      caret: "initial",
-    });
+    return this.#page.screenshot({ fullPage: part === "page", animations: "disabled", caret: "initial" });
   }
 }
 

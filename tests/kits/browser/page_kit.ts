@@ -3,19 +3,12 @@ import { until } from "../nodes/mod.ts";
 import type { PgNode } from "../postgres/mod.ts";
 import type { Browser, BrowserTab, ScreenOptions } from "./browser.ts";
 
-export const LAPTOP: ScreenOptions = {
-  width: 1280,
-  height: 800,
-  scheme: "light",
-};
+export const LAPTOP: ScreenOptions = { width: 1280, height: 800, scheme: "light" };
 /** A small phone's. */
 export const PHONE: ScreenOptions = { width: 360, height: 740, scheme: "dark" };
 
 /** Opens a node's page with its token, and waits for the picture. */
-export async function openPageOf(
-  browser: Browser,
-  { agent }: PgNode,
-): Promise<BrowserTab> {
+export async function openPageOf(browser: Browser, { agent }: PgNode): Promise<BrowserTab> {
   const tab = await browser.openTab();
   await tab.setScreen(LAPTOP);
   await tab.goTo(`${agent.client.url}/#token=${agent.token}`);
@@ -44,10 +37,7 @@ export async function planAction(
   }
   // A dry run is refused while the cluster is still busy with the step before.
   await until(async () => {
-    const text = await tab.untilText(
-      "dialog .plan",
-      /What would happen|refused|Check it/,
-    );
+    const text = await tab.untilText("dialog .plan", /What would happen|refused|Check it/);
     if (text.includes("What would happen")) return true;
     await tab.click("dialog button", "Check");
     throw new Error(text);
@@ -58,10 +48,7 @@ export async function planAction(
 /** Confirms the open dialog, closes it, and returns the outcome. */
 export async function confirmPlan(tab: BrowserTab): Promise<string> {
   await tab.click("dialog .primary");
-  const outcome = await tab.untilText(
-    ".plan:is([data-stage=done], [data-stage=failed])",
-    /./,
-  );
+  const outcome = await tab.untilText(".plan:is([data-stage=done], [data-stage=failed])", /./);
   assertEquals(await tab.textOf("[data-stage=failed]"), "");
   await closeDialog(tab);
   return outcome;
@@ -70,15 +57,10 @@ export async function confirmPlan(tab: BrowserTab): Promise<string> {
 /** Presses Escape, and waits until the dialog is gone. */
 export async function closeDialog(tab: BrowserTab): Promise<void> {
   await tab.press("Escape");
-  await until(
-    () => tab.run<true | null>("!document.querySelector('dialog') || null"),
-    { what: "the dialog is gone" },
-  );
+  await until(() => tab.run<true | null>("!document.querySelector('dialog') || null"), { what: "the dialog is gone" });
 }
 
 /** The console's errors, without Chromium's own line for each request that a node refused or could not answer. */
 export function scriptComplaints({ complaints }: BrowserTab): string[] {
-  return complaints.filter((line) =>
-    !line.startsWith("Failed to load resource")
-  );
+  return complaints.filter((line) => !line.startsWith("Failed to load resource"));
 }

@@ -36,10 +36,7 @@ const CURVE = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1"];
 const DAY_MS = 86_400_000;
 
 async function openssl(words: readonly string[]): Promise<void> {
-  const { success, stderr } = await new Deno.Command("openssl", {
-    args: [...words],
-    stdin: "null",
-  }).output();
+  const { success, stderr } = await new Deno.Command("openssl", { args: [...words], stdin: "null" }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));
 }
 
@@ -55,11 +52,7 @@ function stamp(atMs: number): string {
  * @param name The CA's name.
  * @param days How long its own certificate is valid.
  */
-export async function makeAuthority(
-  directory: string,
-  name = "authority",
-  days = 2,
-): Promise<Authority> {
+export async function makeAuthority(directory: string, name = "authority", days = 2): Promise<Authority> {
   const at = (file: string): string => join(directory, file);
   const ca = at(`${name}.ca.pem`);
   const key = at(`${name}.ca.key`);
@@ -116,9 +109,7 @@ commonName = supplied
 }
 
 /** Runs a function with a temporary directory for certificates. */
-export async function withCertificates<T>(
-  run: (directory: string) => Promise<T>,
-): Promise<T> {
+export async function withCertificates<T>(run: (directory: string) => Promise<T>): Promise<T> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-tls-" });
   try {
     await giveToNodes(directory);
@@ -129,10 +120,7 @@ export async function withCertificates<T>(
 }
 
 /** Replaces a certificate and its key, as a renewal does. */
-export async function replaceFiles(
-  from: CertificateFiles,
-  to: CertificateFiles,
-): Promise<void> {
+export async function replaceFiles(from: CertificateFiles, to: CertificateFiles): Promise<void> {
   for (const file of ["cert", "key"] as const) {
     await Deno.copyFile(from[file], `${to[file]}.new`);
     await giveToNodes(`${to[file]}.new`);

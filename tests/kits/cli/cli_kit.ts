@@ -1,10 +1,7 @@
 import { type Io, main } from "../../../cli/mod.ts";
 import { jsonSchemaOf } from "../../../server/platform/http/openapi.ts";
 import { freePort } from "../base/ports.ts";
-import {
-  routeOfRequest,
-  withRequiredFields,
-} from "../server/api/sample_kit.ts";
+import { routeOfRequest, withRequiredFields } from "../server/api/sample_kit.ts";
 
 /** The fake environment of a command under test. */
 export interface FakeIoOptions {
@@ -36,13 +33,9 @@ function bytesOf(data: string | Uint8Array): Uint8Array {
 }
 
 /** Runs a command line in this process. */
-export async function runMain(
-  args: readonly string[],
-  world: FakeIoOptions = {},
-): Promise<CliResult> {
+export async function runMain(args: readonly string[], world: FakeIoOptions = {}): Promise<CliResult> {
   const written: number[] = [];
-  const textOut = (): string =>
-    new TextDecoder().decode(new Uint8Array(written));
+  const textOut = (): string => new TextDecoder().decode(new Uint8Array(written));
   let err = "";
   let interrupt = (): void => {};
   const io: Io = {
@@ -90,10 +83,7 @@ export interface RecordedRequest {
 }
 
 /** Returns the fake node's response to a request. */
-export type FakeResponder = (
-  seen: RecordedRequest,
-  count: number,
-) => Response | Promise<Response>;
+export type FakeResponder = (seen: RecordedRequest, count: number) => Response | Promise<Response>;
 
 /** A fake of the API in docs/api.md. The test chooses the responses. */
 export interface FakeNode extends AsyncDisposable {
@@ -103,17 +93,11 @@ export interface FakeNode extends AsyncDisposable {
 }
 
 /** Fills in the required fields that a test left out of a successful JSON response. */
-async function completed(
-  { method, path }: RecordedRequest,
-  response: Response,
-): Promise<Response> {
+async function completed({ method, path }: RecordedRequest, response: Response): Promise<Response> {
   const [spec] = Object.values(routeOfRequest(method, path)?.answers ?? {});
   const isJson = response.headers.get("content-type") === "application/json";
   if (!response.ok || !isJson || !spec?.schema) return response;
-  const body = withRequiredFields(
-    jsonSchemaOf(spec.schema),
-    await response.json(),
-  );
+  const body = withRequiredFields(jsonSchemaOf(spec.schema), await response.json());
   return Response.json(body, { status: response.status });
 }
 
@@ -122,23 +106,21 @@ export function startFakeNode(answer: FakeResponder): FakeNode {
   const seen: RecordedRequest[] = [];
   const port = freePort();
   const stop = new AbortController();
-  const server = Deno.serve({
-    hostname: "127.0.0.1",
-    port,
-    signal: stop.signal,
-    onListen: () => {},
-  }, async (request) => {
-    const url = new URL(request.url);
-    const text = await request.text();
-    const one = {
-      method: request.method,
-      path: url.pathname + url.search,
-      headers: request.headers,
-      body: text === "" ? null : JSON.parse(text),
-    };
-    seen.push(one);
-    return await completed(one, await answer(one, seen.length));
-  });
+  const server = Deno.serve(
+    { hostname: "127.0.0.1", port, signal: stop.signal, onListen: () => {} },
+    async (request) => {
+      const url = new URL(request.url);
+      const text = await request.text();
+      const one = {
+        method: request.method,
+        path: url.pathname + url.search,
+        headers: request.headers,
+        body: text === "" ? null : JSON.parse(text),
+      };
+      seen.push(one);
+      return await completed(one, await answer(one, seen.length));
+    },
+  );
   return {
     api: `127.0.0.1:${port}`,
     seen,
@@ -150,11 +132,7 @@ export function startFakeNode(answer: FakeResponder): FakeNode {
 }
 
 /** Creates an error response in the API's format. */
-export function fakeProblem(
-  status: number,
-  code: string,
-  more: Readonly<Record<string, unknown>> = {},
-): Response {
+export function fakeProblem(status: number, code: string, more: Readonly<Record<string, unknown>> = {}): Response {
   return Response.json({
     type: "about:blank",
     title: "Title",

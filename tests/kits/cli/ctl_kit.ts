@@ -9,15 +9,11 @@ import {
 } from "./cli_kit.ts";
 
 /** Responds by method and path. Any other request gets a 404. */
-export function fakeRoutes(
-  answers: Readonly<Record<string, unknown>>,
-): FakeResponder {
+export function fakeRoutes(answers: Readonly<Record<string, unknown>>): FakeResponder {
   return ({ method, path }) => {
     const body = answers[`${method} ${path}`];
     if (body instanceof Response) return body.clone();
-    return body === undefined
-      ? fakeProblem(404, "not_found", { detail: `No ${method} ${path}` })
-      : Response.json(body);
+    return body === undefined ? fakeProblem(404, "not_found", { detail: `No ${method} ${path}` }) : Response.json(body);
   };
 }
 

@@ -18,7 +18,8 @@ export function findUnknownUsage(words: readonly string[]): string | null {
   }
   const names = scanned.node.row.settingFlags?.names;
   if (!names) return null;
-  const unknown = scanned.words.map((word) => word.replace(/=.*/, ""))
-    .find((word) => word.startsWith("--") && !names.includes(word));
+  const unknown = scanned.words.map((word) => word.replace(/=.*/, "")).find((word) =>
+    word.startsWith("--") && !names.includes(word)
+  );
   return unknown ? `There is no option ${unknown} here` : null;
 }

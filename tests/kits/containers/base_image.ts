@@ -21,9 +21,7 @@ export async function ensureBaseImage(): Promise<string> {
       "--variant=minbase",
       "--include=ca-certificates",
       "--dpkgopt=force-unsafe-io",
-      ...["doc", "man", "locale/*"].map((name) =>
-        `--dpkgopt=path-exclude=/usr/share/${name}/*`
-      ),
+      ...["doc", "man", "locale/*"].map((name) => `--dpkgopt=path-exclude=/usr/share/${name}/*`),
       `--customize-hook=sync-in ${LOCAL_AUTHORITIES} ${LOCAL_AUTHORITIES}`,
       '--customize-hook=chroot "$1" update-ca-certificates',
       "trixie",

@@ -26,15 +26,10 @@ export interface DockerShell extends AsyncDisposable {
  *
  * @param variables Further variables for the shell.
  */
-export async function openDockerShell(
-  variables: Readonly<Record<string, string>>,
-): Promise<DockerShell> {
+export async function openDockerShell(variables: Readonly<Record<string, string>>): Promise<DockerShell> {
   await using stack = new AsyncDisposableStack();
   // Not in TMPDIR, which may be mounted with noexec.
-  const directory = await Deno.makeTempDir({
-    dir: "/tmp",
-    prefix: "pgraft-compose-",
-  });
+  const directory = await Deno.makeTempDir({ dir: "/tmp", prefix: "pgraft-compose-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
   await Deno.writeTextFile(join(directory, "docker"), DOCKER, { mode: 0o755 });
   for (const name of ["compose.yaml", "compose.single.yaml"]) {
@@ -47,9 +42,7 @@ export async function openDockerShell(
     stdout: "null",
     stderr: "null",
   }).spawn());
-  await until(async () => await pathExists(socket) || null, {
-    what: "the engine's API listens",
-  });
+  await until(async () => await pathExists(socket) || null, { what: "the engine's API listens" });
   const project = uniqueEngineName();
   const env = {
     PATH: `${directory}:${Deno.env.get("PATH")}`,
@@ -59,18 +52,10 @@ export async function openDockerShell(
     PGRAFT_IMAGE: TEST_IMAGE,
     ...variables,
   };
-  const run = (script: string): Promise<string> =>
-    runTool(["bash", "-ec", script], { cwd: directory, env });
+  const run = (script: string): Promise<string> => runTool(["bash", "-ec", script], { cwd: directory, env });
   stack.defer(async () => {
-    await run(
-      "POSTGRES_PASSWORD=- PGRAFT_SECRET=- docker compose down --volumes --timeout 0",
-    );
+    await run("POSTGRES_PASSWORD=- PGRAFT_SECRET=- docker compose down --volumes --timeout 0");
   });
   const owned = stack.move();
-  return {
-    directory,
-    project,
-    run,
-    [Symbol.asyncDispose]: () => owned.disposeAsync(),
-  };
+  return { directory, project, run, [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }

@@ -56,18 +56,11 @@ export async function tryTool(
     signal: AbortSignal.timeout(COMMAND_TIMEOUT_MS),
   }).output();
   const decoder = new TextDecoder();
-  return {
-    code,
-    stdout: decoder.decode(stdout),
-    stderr: decoder.decode(stderr),
-  };
+  return { code, stdout: decoder.decode(stdout), stderr: decoder.decode(stderr) };
 }
 
 /** Runs a program and returns its trimmed output. Throws with all its output if it fails. */
-export async function runTool(
-  line: readonly string[],
-  options: ToolOptions = {},
-): Promise<string> {
+export async function runTool(line: readonly string[], options: ToolOptions = {}): Promise<string> {
   const { code, stdout, stderr } = await tryTool(line, options);
   if (code === 0) return stdout.trim();
   throw new Error(`${line.join(" ")} exited with ${code}:\n${stdout}${stderr}`);
@@ -103,12 +96,7 @@ export function containerNamed(name: string): TestContainer {
       const { stdout, stderr } = await tryTool(["podman", "logs", name]);
       return stdout + stderr;
     },
-    address: () =>
-      podman(
-        "inspect",
-        "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}",
-        name,
-      ),
+    address: () => podman("inspect", "--format={{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}", name),
     [Symbol.asyncDispose]: async () => {
       await podman("rm", "--force", "--ignore", "--time=0", "--volumes", name);
     },
@@ -120,18 +108,10 @@ export function containerNamed(name: string): TestContainer {
  *
  * @param args The arguments of `podman run`: flags, image and command.
  */
-export async function startContainer(
-  ...args: readonly string[]
-): Promise<TestContainer> {
+export async function startContainer(...args: readonly string[]): Promise<TestContainer> {
   await using onFailure = new AsyncDisposableStack();
   const container = onFailure.use(containerNamed(uniqueEngineName()));
-  await podman(
-    "run",
-    "--detach",
-    "--pull=never",
-    `--name=${container.name}`,
-    ...args,
-  );
+  await podman("run", "--detach", "--pull=never", `--name=${container.name}`, ...args);
   onFailure.move();
   return container;
 }

@@ -18,12 +18,7 @@ export async function startKubernetesApi(): Promise<KubernetesApi> {
   stack.defer(() => Deno.remove(directory, { recursive: true }));
   const start = (program: string, ...args: string[]): void => {
     const child = stack.use(
-      new Deno.Command(program, {
-        args,
-        cwd: directory,
-        stdout: "null",
-        stderr: "null",
-      }).spawn(),
+      new Deno.Command(program, { args, cwd: directory, stdout: "null", stderr: "null" }).spawn(),
     );
     // The API server needs many seconds to stop by itself.
     stack.defer(() => child.kill("SIGKILL"));
@@ -32,14 +27,8 @@ export async function startKubernetesApi(): Promise<KubernetesApi> {
   const etcd = `http://127.0.0.1:${clientPort}`;
   const token = crypto.randomUUID();
   const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
-  await Deno.writeTextFile(
-    join(directory, "key"),
-    String(privateKey.export({ type: "pkcs8", format: "pem" })),
-  );
-  await Deno.writeTextFile(
-    join(directory, "tokens"),
-    `${token},admin,1,system:masters\n`,
-  );
+  await Deno.writeTextFile(join(directory, "key"), String(privateKey.export({ type: "pkcs8", format: "pem" })));
+  await Deno.writeTextFile(join(directory, "tokens"), `${token},admin,1,system:masters\n`);
   start(
     "etcd",
     `--listen-client-urls=${etcd}`,
@@ -62,18 +51,14 @@ export async function startKubernetesApi(): Promise<KubernetesApi> {
   const flags =
     `--server=https://127.0.0.1:${apiPort} --token=${token} --insecure-skip-tls-verify --warnings-as-errors`;
   const run = (script: string): Promise<string> =>
-    runTool([
-      "bash",
-      "-ec",
-      `kubectl() { command kubectl ${flags} "$@"; }\n${script}`,
-    ], {
+    runTool(["bash", "-ec", `kubectl() { command kubectl ${flags} "$@"; }\n${script}`], {
       cwd: REPOSITORY_ROOT,
       env: { HOME: directory, KUBECONFIG: "" },
     });
-  await until(
-    () => run("kubectl get --raw /readyz; kubectl get namespace default"),
-    { what: "the API server is ready", timeoutMs: 180_000 },
-  );
+  await until(() => run("kubectl get --raw /readyz; kubectl get namespace default"), {
+    what: "the API server is ready",
+    timeoutMs: 180_000,
+  });
   const owned = stack.move();
   return { run, [Symbol.asyncDispose]: () => owned.disposeAsync() };
 }

@@ -29,9 +29,4 @@ export {
   untilContainersServe,
   untilInContainers,
 } from "./pgraft_image.ts";
-export {
-  type PlayedStatefulSet,
-  playStatefulSet,
-  type PodProbe,
-  type StatefulSetSpec,
-} from "./stateful_set.ts";
+export { type PlayedStatefulSet, playStatefulSet, type PodProbe, type StatefulSetSpec } from "./stateful_set.ts";

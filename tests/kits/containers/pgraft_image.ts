@@ -22,14 +22,10 @@ const CLUSTER_TIMEOUT_MS = 90_000;
 export async function buildTestImage(): Promise<void> {
   const base = await ensureBaseImage();
   const script = docBlock("docs/docker.md#build", {
-    "docker build":
-      `podman build --network host --build-arg BASE=${base} --build-arg PROGRAM=bundle`,
+    "docker build": `podman build --network host --build-arg BASE=${base} --build-arg PROGRAM=bundle`,
     "pgraft:17": TEST_IMAGE,
   });
-  await runTool(["bash", "-ec", script], {
-    cwd: REPOSITORY_ROOT,
-    env: { TMPDIR: "/tmp" },
-  });
+  await runTool(["bash", "-ec", script], { cwd: REPOSITORY_ROOT, env: { TMPDIR: "/tmp" } });
 }
 
 /** Waits for a condition. A timeout shows the containers' logs. */
@@ -42,9 +38,7 @@ export async function untilInContainers<T>(
     return await until(look, { what, timeoutMs: CLUSTER_TIMEOUT_MS });
   } catch (cause) {
     const logs = await Promise.all(containers.map((one) => one.logs()));
-    throw new Error(logs.map((log) => log.slice(-6000)).join("\n---\n"), {
-      cause,
-    });
+    throw new Error(logs.map((log) => log.slice(-6000)).join("\n---\n"), { cause });
   }
 }
 
@@ -54,33 +48,25 @@ export async function untilInContainers<T>(
  * @param containers All members, in the order of their IDs.
  * @returns The primary's container.
  */
-export async function untilContainersServe(
-  containers: readonly TestContainer[],
-): Promise<TestContainer> {
+export async function untilContainersServe(containers: readonly TestContainer[]): Promise<TestContainer> {
   for (const { name } of containers) {
     await untilInContainers(
       containers,
       `${name} is healthy`,
-      async () =>
-        (await tryTool(["podman", "healthcheck", "run", name])).code === 0 ||
-        null,
+      async () => (await tryTool(["podman", "healthcheck", "run", name])).code === 0 || null,
     );
   }
   return await untilInContainers(containers, "all members count", async () => {
     const text = await containers[0]?.exec("pgraft-check", "/v1/cluster");
     const { primary, sync, members }: PgClusterView = JSON.parse(text ?? "");
     const voters = members.filter(({ raft }) => raft !== "learner");
-    const isWhole = voters.length === containers.length &&
-      sync?.standbys.length === containers.length - 1;
+    const isWhole = voters.length === containers.length && sync?.standbys.length === containers.length - 1;
     return isWhole && primary ? containers[primary.id - 1] ?? null : null;
   });
 }
 
 /** Runs a statement that may be repeated, until it succeeds, and returns the first column. */
-export function queryWhenOpen(
-  place: WireAddress,
-  sql: string,
-): Promise<(string | null)[]> {
+export function queryWhenOpen(place: WireAddress, sql: string): Promise<(string | null)[]> {
   return until(async () => {
     using connection = await connectPostgres({ place });
     return (await connection.query(sql)).rows.map(([value = null]) => value);
@@ -88,32 +74,17 @@ export function queryWhenOpen(
 }
 
 /** Creates the ledger's table and starts a client that writes through routers. The list may change meanwhile. */
-export async function startRoutedLedger(
-  hosts: readonly WireAddress[],
-): Promise<Ledger> {
+export async function startRoutedLedger(hosts: readonly WireAddress[]): Promise<Ledger> {
   for (const place of hosts) {
-    await queryWhenOpen(
-      place,
-      `create table if not exists ${LEDGER_TABLE} (writer int, number int)`,
-    );
+    await queryWhenOpen(place, `create table if not exists ${LEDGER_TABLE} (writer int, number int)`);
   }
   return startLedger({ hosts, writers: 1, everyMs: 10, connectMs: 5000 });
 }
 
 /** Asserts that the client still writes, and that every acknowledged row is there. */
-export async function assertNoRowLost(
-  ledger: Ledger,
-  place: WireAddress,
-): Promise<void> {
+export async function assertNoRowLost(ledger: Ledger, place: WireAddress): Promise<void> {
   await ledger.untilAcknowledged(5);
-  const acknowledged = ledger.rows().filter(({ outcome }) =>
-    outcome === "acknowledged"
-  );
-  const present = new Set(
-    await queryWhenOpen(place, `select number from ${LEDGER_TABLE}`),
-  );
-  assertEquals(
-    acknowledged.filter(({ number }) => !present.has(String(number))),
-    [],
-  );
+  const acknowledged = ledger.rows().filter(({ outcome }) => outcome === "acknowledged");
+  const present = new Set(await queryWhenOpen(place, `select number from ${LEDGER_TABLE}`));
+  assertEquals(acknowledged.filter(({ number }) => !present.has(String(number))), []);
 }

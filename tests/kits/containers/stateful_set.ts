@@ -1,20 +1,11 @@
 import { assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
-import {
-  createEngineObject,
-  podman,
-  startContainer,
-  type TestContainer,
-} from "./engine.ts";
+import { createEngineObject, podman, startContainer, type TestContainer } from "./engine.ts";
 import { TEST_IMAGE, untilInContainers } from "./pgraft_image.ts";
 
 /** An HTTP probe of a pod. */
 export interface PodProbe {
-  readonly httpGet: {
-    readonly path: string;
-    readonly port: number;
-    readonly scheme: string;
-  };
+  readonly httpGet: { readonly path: string; readonly port: number; readonly scheme: string };
 }
 
 /** The fields of a StatefulSet's `spec` that the stand-in follows. */
@@ -28,21 +19,11 @@ export interface StatefulSetSpec {
       readonly securityContext: { readonly fsGroup: number };
       readonly volumes: readonly { readonly name: string }[];
       readonly containers: readonly [{
-        readonly env: readonly {
-          readonly name: string;
-          readonly value: string;
-        }[];
+        readonly env: readonly { readonly name: string; readonly value: string }[];
         readonly livenessProbe: PodProbe;
         readonly readinessProbe: PodProbe;
-        readonly lifecycle: {
-          readonly preStop: {
-            readonly exec: { readonly command: readonly string[] };
-          };
-        };
-        readonly volumeMounts: readonly {
-          readonly name: string;
-          readonly mountPath: string;
-        }[];
+        readonly lifecycle: { readonly preStop: { readonly exec: { readonly command: readonly string[] } } };
+        readonly volumeMounts: readonly { readonly name: string; readonly mountPath: string }[];
       }];
     };
   };
@@ -76,16 +57,11 @@ export async function playStatefulSet(
 ): Promise<PlayedStatefulSet> {
   const stack = new AsyncDisposableStack();
   const network = stack.use(await createEngineObject("network"));
-  const {
-    containers: [container],
-    volumes,
-    securityContext: { fsGroup },
-    terminationGracePeriodSeconds,
-  } = spec.template.spec;
+  const { containers: [container], volumes, securityContext: { fsGroup }, terminationGracePeriodSeconds } =
+    spec.template.spec;
   const pods: TestContainer[] = [];
   const claims: string[] = [];
-  const podAt = (ordinal: number): TestContainer =>
-    present(pods[ordinal], "the pod");
+  const podAt = (ordinal: number): TestContainer => present(pods[ordinal], "the pod");
   return {
     pods,
     async start(ordinal): Promise<void> {
@@ -96,15 +72,8 @@ export async function playStatefulSet(
           `--hostname=pgraft-${ordinal}`,
           `--network-alias=pgraft-${ordinal}.${spec.serviceName}`,
           ...[`--user=${ANY_USER}`, `--group-add=${fsGroup}`, "--passwd=false"],
-          ...[
-            "--read-only",
-            "--read-only-tmpfs=false",
-            "--cap-drop=ALL",
-            "--security-opt=no-new-privileges",
-          ],
-          ...Object.entries(secret).map(([name, value]) =>
-            `--env=${name}=${value}`
-          ),
+          ...["--read-only", "--read-only-tmpfs=false", "--cap-drop=ALL", "--security-opt=no-new-privileges"],
+          ...Object.entries(secret).map(([name, value]) => `--env=${name}=${value}`),
           ...container.env.map(({ name, value }) => `--env=${name}=${value}`),
           ...container.volumeMounts.map(({ name, mountPath }) =>
             volumes.some((volume) => volume.name === name)
@@ -116,19 +85,12 @@ export async function playStatefulSet(
       );
       await untilProbePasses(podAt(ordinal), container.livenessProbe);
     },
-    untilReady: (ordinal) =>
-      untilProbePasses(podAt(ordinal), container.readinessProbe),
+    untilReady: (ordinal) => untilProbePasses(podAt(ordinal), container.readinessProbe),
     async stop(ordinal): Promise<string> {
       await using pod = podAt(ordinal);
-      const printed = await pod.exec(
-        ...container.lifecycle.preStop.exec.command,
-      );
+      const printed = await pod.exec(...container.lifecycle.preStop.exec.command);
       await podman("stop", `--time=${terminationGracePeriodSeconds}`, pod.name);
-      assertEquals(
-        await podman("inspect", "--format={{.State.ExitCode}}", pod.name),
-        "0",
-        await pod.logs(),
-      );
+      assertEquals(await podman("inspect", "--format={{.State.ExitCode}}", pod.name), "0", await pod.logs());
       return printed;
     },
     [Symbol.asyncDispose]: () => stack.disposeAsync(),
@@ -136,10 +98,7 @@ export async function playStatefulSet(
 }
 
 /** Makes a directory like a new volume after the kubelet has applied fsGroup. */
-async function createClaim(
-  stack: AsyncDisposableStack,
-  fsGroup: number,
-): Promise<string> {
+async function createClaim(stack: AsyncDisposableStack, fsGroup: number): Promise<string> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-claim-" });
   stack.defer(() => Deno.remove(path, { recursive: true }));
   await Deno.mkdir(`${path}/lost+found`, { mode: 0o700 });
@@ -148,22 +107,12 @@ async function createClaim(
   return path;
 }
 
-async function untilProbePasses(
-  pod: TestContainer,
-  { httpGet: { path, port, scheme } }: PodProbe,
-): Promise<void> {
+async function untilProbePasses(pod: TestContainer, { httpGet: { path, port, scheme } }: PodProbe): Promise<void> {
   const url = `${scheme.toLowerCase()}://${await pod.address()}:${port}${path}`;
   await untilInContainers([pod], url, async () => {
     // Like the kubelet, this does not verify the certificate.
     const { success } = await new Deno.Command("curl", {
-      args: [
-        "-fsk",
-        "--noproxy",
-        "*",
-        "-m",
-        String(PROBE_TIMEOUT_MS / 1000),
-        url,
-      ],
+      args: ["-fsk", "--noproxy", "*", "-m", String(PROBE_TIMEOUT_MS / 1000), url],
     }).output();
     return success || null;
   });

@@ -5,34 +5,20 @@ import { docBlock } from "./mod.ts";
 export type ExampleMachines = readonly [DocMachine, DocMachine, DocMachine];
 
 /** Copies a text file to the same path on another machine, for root and PostgreSQL's user. */
-export async function copyBetween(
-  from: DocMachine,
-  to: DocMachine,
-  path: string,
-): Promise<void> {
+export async function copyBetween(from: DocMachine, to: DocMachine, path: string): Promise<void> {
   const text = await from.run(`cat ${path}`);
-  await to.run(
-    `echo '${text}' | install -g postgres -m 640 /dev/stdin ${path}`,
-  );
+  await to.run(`echo '${text}' | install -g postgres -m 640 /dev/stdin ${path}`);
 }
 
 /** Starts the cluster of the documentation's examples, at 10.0.0.1 to 10.0.0.3. */
-export async function startExampleCluster(
-  { add }: DocNetwork,
-): Promise<ExampleMachines> {
-  const machines = [
-    await add("10.0.0.1"),
-    await add("10.0.0.2"),
-    await add("10.0.0.3"),
-  ] as const;
+export async function startExampleCluster({ add }: DocNetwork): Promise<ExampleMachines> {
+  const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
   const [first] = machines;
   await first.run(docBlock("docs/node.md#secret"));
   for (const [at, machine] of machines.entries()) {
     if (at > 0) await copyBetween(first, machine, "/etc/pgraft/secret");
     await machine.run(`for name in token read_token; do
-  echo $name-${
-      "0123456789".repeat(4)
-    } | install -g postgres -m 640 /dev/stdin /etc/pgraft/$name
+  echo $name-${"0123456789".repeat(4)} | install -g postgres -m 640 /dev/stdin /etc/pgraft/$name
 done
 cat > /etc/pgraft/pgraft.conf <<EOF
 [node]
@@ -64,14 +50,11 @@ export function routedSql(sql: string): string {
 }
 
 /** Waits until these machines are a primary and its synchronous standbys, and any one may fail. */
-export async function untilWhole(
-  machines: readonly DocMachine[],
-): Promise<void> {
+export async function untilWhole(machines: readonly DocMachine[]): Promise<void> {
   const count = routedSql(
     "select count(*) from pg_stat_replication where state = 'streaming' and sync_state = 'quorum'",
   );
-  const curl =
-    "curl -sS --fail-with-body --unix-socket /var/lib/pgraft/api.sock";
+  const curl = "curl -sS --fail-with-body --unix-socket /var/lib/pgraft/api.sock";
   for (const machine of machines) {
     await machine.retry(`${curl} localhost/readyz
       test $(${count}) = ${machines.length - 1}
@@ -80,11 +63,6 @@ export async function untilWhole(
 }
 
 /** Switches over to a machine's node, unless it is the primary already. */
-export async function makePrimaryOf(
-  machine: DocMachine,
-  id: number,
-): Promise<void> {
-  await machine.retry(
-    `curl -fs 127.0.0.1:8008/primary || pgraft ctl switchover --yes ${id}`,
-  );
+export async function makePrimaryOf(machine: DocMachine, id: number): Promise<void> {
+  await machine.retry(`curl -fs 127.0.0.1:8008/primary || pgraft ctl switchover --yes ${id}`);
 }

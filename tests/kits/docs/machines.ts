@@ -1,10 +1,5 @@
 import { dirname } from "node:path";
-import {
-  type ManagedProcess,
-  RUN_PGRAFT,
-  startProcess,
-  until,
-} from "../nodes/mod.ts";
+import { type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../nodes/mod.ts";
 
 /**
  * A machine on which documented commands run unchanged. It has its own network, processes, `/etc`, `/var/lib`, `/run`
@@ -59,10 +54,7 @@ ip link set lo up
 echo booted
 sleep infinity & wait`;
 
-async function boot(
-  stack: AsyncDisposableStack,
-  name: string,
-): Promise<ManagedProcess> {
+async function boot(stack: AsyncDisposableStack, name: string): Promise<ManagedProcess> {
   const words = [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`);
   const init = stack.use(startProcess({
     name,
@@ -83,12 +75,7 @@ async function boot(
 async function enter(name: string, args: readonly string[]): Promise<string> {
   const PATH = `/run/bin:${dirname(Deno.execPath())}:${Deno.env.get("PATH")}`;
   // At a raised priority, the nodes would starve the scripts on a busy machine.
-  const env = {
-    PATH,
-    PGRAFT_NODE_NICE: "0",
-    PGUSER: "postgres",
-    PGCONNECT_TIMEOUT: "30",
-  };
+  const env = { PATH, PGRAFT_NODE_NICE: "0", PGUSER: "postgres", PGCONNECT_TIMEOUT: "30" };
   await using process = startProcess({ name, command: "nsenter", args, env });
   if ((await process.ended).success) return process.output().trim();
   throw new Error(`Failed on ${name}:\n${args.at(-1)}\n${process.output()}`);
@@ -106,16 +93,13 @@ function machineOf(init: ManagedProcess): DocMachine {
     ]);
   return {
     run,
-    retry: (script) =>
-      until(() => run(script), { what: "a script succeeds", ...RETRY }),
+    retry: (script) => until(() => run(script), { what: "a script succeeds", ...RETRY }),
     [Symbol.asyncDispose]: init[Symbol.asyncDispose],
   };
 }
 
 /** Runs a function with a new network. On failure, the error includes the nodes' logs. */
-export async function withMachines(
-  run: (network: DocNetwork) => Promise<void>,
-): Promise<void> {
+export async function withMachines(run: (network: DocNetwork) => Promise<void>): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const hub = await boot(stack, "hub");
   const onHub = (script: string): Promise<string> =>
@@ -124,13 +108,9 @@ export async function withMachines(
   const machines: DocMachine[] = [];
   const add = async (address: string): Promise<DocMachine> => {
     const init = await boot(stack, address);
-    await onHub(
-      `ip link add v${init.pid} up master hub type veth peer name eth0 netns ${init.pid}`,
-    );
+    await onHub(`ip link add v${init.pid} up master hub type veth peer name eth0 netns ${init.pid}`);
     const machine = machineOf(init);
-    await machine.run(
-      `ip addr add ${address}/24 dev eth0; ip link set eth0 up`,
-    );
+    await machine.run(`ip addr add ${address}/24 dev eth0; ip link set eth0 up`);
     machines.push(machine);
     return machine;
   };
@@ -138,12 +118,8 @@ export async function withMachines(
     await run({ add });
   } catch (cause) {
     const logs = await Promise.all(
-      machines.map((one) =>
-        one.run("tail -n 40 /run/pgraft.log").catch(() => "(no log)")
-      ),
+      machines.map((one) => one.run("tail -n 40 /run/pgraft.log").catch(() => "(no log)")),
     );
-    throw new Error(`It failed; the nodes wrote\n${logs.join("\n\n")}`, {
-      cause,
-    });
+    throw new Error(`It failed; the nodes wrote\n${logs.join("\n\n")}`, { cause });
   }
 }

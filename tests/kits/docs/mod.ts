@@ -29,11 +29,7 @@ export function docBlocks(page: string): DocBlock[] {
   const markdown = Deno.readTextFileSync(join(REPOSITORY_ROOT, page));
   return [...markdown.matchAll(/^( *)```(\w*) ?(.*)\n([^]*?)^\1```$/gm)].map((
     [, indent = "", language = "", name = "", text = ""],
-  ) => ({
-    language,
-    name,
-    text: text.replaceAll(new RegExp(`^${indent}`, "gm"), ""),
-  }));
+  ) => ({ language, name, text: text.replaceAll(new RegExp(`^${indent}`, "gm"), "") }));
 }
 
 /**
@@ -44,10 +40,7 @@ export function docBlocks(page: string): DocBlock[] {
  * @returns The text.
  * @throws {Error} If the block or a text to replace is missing.
  */
-export function docBlock(
-  reference: string,
-  replacements: Readonly<Record<string, string>> = {},
-): string {
+export function docBlock(reference: string, replacements: Readonly<Record<string, string>> = {}): string {
   const [page = "", name] = reference.split("#");
   const block = docBlocks(page).find((block) => block.name === name);
   if (!block) throw new Error(`${page} has no block named ${name}`);

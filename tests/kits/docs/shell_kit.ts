@@ -15,18 +15,13 @@ function quoted(words: readonly string[]): string {
  * @param code The exit code that it must have.
  * @returns Its output.
  */
-export async function runBesideNode(
-  node: ClusterNode,
-  script: string,
-  code = 0,
-): Promise<string> {
+export async function runBesideNode(node: ClusterNode, script: string, code = 0): Promise<string> {
   const line = await Deno.readTextFile(`/proc/${node.process().pid}/cmdline`);
   const words = line.split("\0").slice(0, -1);
   const settings = quoted(words.slice(words.indexOf("serve") + 1));
   const api = quoted(["--api", `${node.directory}/api.sock`]);
   const program = quoted([Deno.execPath(), ...RUN_PGRAFT]);
-  const pgraft =
-    `pgraft() { if [ "$1" = ctl ]; then ${program} "$@" ${api}; else ${program} "$@" ${settings}; fi; }`;
+  const pgraft = `pgraft() { if [ "$1" = ctl ]; then ${program} "$@" ${api}; else ${program} "$@" ${settings}; fi; }`;
   const ended = await new Deno.Command("sh", {
     args: ["-ec", 'exec 2>&1; eval "$SCRIPT"'],
     env: { PGPASSWORD: TEST_PASSWORD, SCRIPT: `${pgraft}\n${script}` },

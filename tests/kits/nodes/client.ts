@@ -65,33 +65,15 @@ export interface NodeClient extends Disposable {
   /** Calls `fetch` without the token. */
   fetchAsStranger(path: string, init?: RequestInit): Promise<Response>;
   /** Sends a request. The result's value is the parsed JSON body, or else the text. */
-  request(
-    method: string,
-    path: string,
-    body?: unknown,
-    options?: WriteOptions,
-  ): Promise<NodeClientResult<unknown>>;
+  request(method: string, path: string, body?: unknown, options?: WriteOptions): Promise<NodeClientResult<unknown>>;
   /** Reads a key, linearizable; null when it is absent. */
-  get(
-    key: string,
-    options?: RequestOptions,
-  ): Promise<NodeClientResult<KeyValue | null>>;
+  get(key: string, options?: RequestOptions): Promise<NodeClientResult<KeyValue | null>>;
   /** Reads a key from the node's own copy; null when it is absent. */
-  getStale(
-    key: string,
-    options?: RequestOptions,
-  ): Promise<NodeClientResult<KeyValue | null>>;
+  getStale(key: string, options?: RequestOptions): Promise<NodeClientResult<KeyValue | null>>;
   /** Writes a key, unconditionally or as compare-and-set. */
-  put(
-    key: string,
-    value: string,
-    options?: PutOptions,
-  ): Promise<NodeClientResult<Written>>;
+  put(key: string, value: string, options?: PutOptions): Promise<NodeClientResult<Written>>;
   /** Appends to the log. The result's value is the entry's position. */
-  append(
-    data: string,
-    options?: WriteOptions,
-  ): Promise<NodeClientResult<number>>;
+  append(data: string, options?: WriteOptions): Promise<NodeClientResult<number>>;
   /** Returns whether the node reports ready. */
   isReady(options?: RequestOptions): Promise<boolean>;
   /** Returns the id of the leader as the node knows it, 0 for none. */
@@ -132,8 +114,7 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
   const trust = ca === undefined ? {} : { caCerts: [ca] };
   // A pool of their own: `mayBeOpen` must know of every connection in the other.
   const streams = Deno.createHttpClient(trust);
-  const fetchAsStranger: NodeClient["fetch"] = (path, init) =>
-    fetch(`${url}${path}`, { ...init, client: streams });
+  const fetchAsStranger: NodeClient["fetch"] = (path, init) => fetch(`${url}${path}`, { ...init, client: streams });
   const line: Line = {
     http: Deno.createHttpClient(trust),
     headers: token === undefined ? {} : { authorization: `Bearer ${token}` },
@@ -143,15 +124,10 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
   const request: NodeClient["request"] = (method, path, body, own) =>
     send(line, `${url}${path}`, method, body, { timeoutMs, ...own });
 
-  async function read(
-    path: string,
-    options?: RequestOptions,
-  ): Promise<NodeClientResult<KeyValue | null>> {
+  async function read(path: string, options?: RequestOptions): Promise<NodeClientResult<KeyValue | null>> {
     const answer = await request("GET", path, undefined, options);
     if (answer.kind === "ok") return { ...answer, value: keyValueOf(answer) };
-    return answer.status === 404
-      ? { kind: "ok", status: 404, value: null }
-      : answer;
+    return answer.status === 404 ? { kind: "ok", status: 404, value: null } : answer;
   }
 
   return {
@@ -174,24 +150,16 @@ export function createNodeClient(options: NodeClientOptions): NodeClient {
         ...(ifValue === undefined ? {} : { if_value: ifValue }),
       };
       const answer = await request("PUT", pathOf(key), body, options);
-      return answer.kind === "ok"
-        ? { ...answer, value: { revision: numberIn(answer.value, "revision") } }
-        : answer;
+      return answer.kind === "ok" ? { ...answer, value: { revision: numberIn(answer.value, "revision") } } : answer;
     },
     append: async (data, options) => {
       const answer = await request("POST", "/v1/log", { data }, options);
-      return answer.kind === "ok"
-        ? { ...answer, value: numberIn(answer.value, "index") }
-        : answer;
+      return answer.kind === "ok" ? { ...answer, value: numberIn(answer.value, "index") } : answer;
     },
-    isReady: async (options) =>
-      (await request("GET", "/health?exclude=postgresql", undefined, options))
-        .kind === "ok",
+    isReady: async (options) => (await request("GET", "/health?exclude=postgresql", undefined, options)).kind === "ok",
     leaderId: async (options) => {
       const answer = await request("GET", "/v1/status", undefined, options);
-      return answer.kind === "ok"
-        ? numberIn(memberOf(answer.value, "raft"), "leader_id")
-        : 0;
+      return answer.kind === "ok" ? numberIn(memberOf(answer.value, "raft"), "leader_id") : 0;
     },
     [Symbol.dispose]: () => {
       line.http.close();
@@ -246,11 +214,7 @@ function pathOf(key: string): string {
   return `/v1/kv/${encodeURIComponent(key)}`;
 }
 
-function answerOf(
-  response: Response,
-  text: string,
-  method: string,
-): NodeClientResult<unknown> {
+function answerOf(response: Response, text: string, method: string): NodeClientResult<unknown> {
   const { status } = response;
   const value = parseJson(text);
   if (response.ok) return { kind: "ok", status, value };
@@ -263,17 +227,11 @@ function answerOf(
 }
 
 function gradeOf(status: number, method: string): FailureCertainty {
-  return method !== "GET" && OUTCOME_UNKNOWN.has(status)
-    ? "unknown"
-    : "refused";
+  return method !== "GET" && OUTCOME_UNKNOWN.has(status) ? "unknown" : "refused";
 }
 
-function unanswered(
-  error: unknown,
-  didNothing: boolean,
-): NodeClientResult<never> {
-  const isTimeout = error instanceof DOMException &&
-    error.name === "TimeoutError";
+function unanswered(error: unknown, didNothing: boolean): NodeClientResult<never> {
+  const isTimeout = error instanceof DOMException && error.name === "TimeoutError";
   return {
     kind: didNothing ? "refused" : "unknown",
     status: 0,
@@ -290,9 +248,7 @@ function isConnectRefused(error: unknown): boolean {
 /** Joins the messages of all causes. The outermost message is only "fetch failed". */
 function chainOf(error: unknown): string {
   const cause = error instanceof Error ? error.cause : undefined;
-  return cause === undefined
-    ? messageOf(error)
-    : `${messageOf(error)}: ${chainOf(cause)}`;
+  return cause === undefined ? messageOf(error) : `${messageOf(error)}: ${chainOf(cause)}`;
 }
 
 function parseJson(text: string): unknown {
@@ -304,17 +260,13 @@ function parseJson(text: string): unknown {
 }
 
 function memberOf(value: unknown, name: string): unknown {
-  return typeof value === "object" && value !== null && name in value
-    ? Reflect.get(value, name)
-    : undefined;
+  return typeof value === "object" && value !== null && name in value ? Reflect.get(value, name) : undefined;
 }
 
 function numberIn(value: unknown, name: string): number {
   const found = memberOf(value, name);
   if (typeof found === "number") return found;
-  throw new Error(
-    `The answer has no number ${name}: ${JSON.stringify(value)}`,
-  );
+  throw new Error(`The answer has no number ${name}: ${JSON.stringify(value)}`);
 }
 
 function keyValueOf({ value }: { value: unknown }): KeyValue {

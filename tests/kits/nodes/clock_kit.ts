@@ -2,8 +2,7 @@ import { join } from "node:path";
 import { listNames, pathExists } from "../../../base/mod.ts";
 import { RUN_PGRAFT } from "./program.ts";
 
-const LIBRARY =
-  `/usr/lib/${Deno.build.arch}-linux-gnu/faketime/libfaketimeMT.so.1`;
+const LIBRARY = `/usr/lib/${Deno.build.arch}-linux-gnu/faketime/libfaketimeMT.so.1`;
 
 /** Returns whether Debian's libfaketime is installed, which sets the clock per process. */
 export async function canSetClocks(): Promise<boolean> {
@@ -78,15 +77,12 @@ export async function withClocks(
       ...["sh", "-c", SCRIPT, directory],
       ...[Deno.execPath(), ...RUN_PGRAFT],
     ];
-    const binDir = postgres === null
-      ? ""
-      : await makeBinDir(directory, postgres);
+    const binDir = postgres === null ? "" : await makeBinDir(directory, postgres);
     await run({ command, binDir, set });
   } finally {
     await Deno.remove(directory, { recursive: true });
     for (const path of await listLibraryFiles()) {
-      const isOrphan = !before.includes(path) &&
-        !await pathExists(`/proc/${path.split("_").at(-1)}`);
+      const isOrphan = !before.includes(path) && !await pathExists(`/proc/${path.split("_").at(-1)}`);
       if (isOrphan) await Deno.remove(path).catch(() => {});
     }
   }
@@ -94,7 +90,5 @@ export async function withClocks(
 
 /** libfaketime makes these for each process, and leaves those of a killed one. Each name ends with the PID. */
 async function listLibraryFiles(): Promise<string[]> {
-  return (await listNames("/dev/shm")).filter((name) =>
-    name.includes("faketime_")
-  ).map((name) => `/dev/shm/${name}`);
+  return (await listNames("/dev/shm")).filter((name) => name.includes("faketime_")).map((name) => `/dev/shm/${name}`);
 }

@@ -172,14 +172,10 @@ export interface NodeCluster extends AsyncDisposable {
  * @returns The cluster. The caller must dispose of it.
  * @throws {Error} When a node does not become ready. The message includes the output of all nodes.
  */
-export async function startCluster(
-  options: ClusterOptions = {},
-): Promise<NodeCluster> {
+export async function startCluster(options: ClusterOptions = {}): Promise<NodeCluster> {
   const root = await Deno.makeTempDir({
     prefix: "pgraft-nodes-",
-    ...(options.directory === undefined
-      ? {}
-      : { dir: resolve(options.directory) }),
+    ...(options.directory === undefined ? {} : { dir: resolve(options.directory) }),
   });
   const nodes: ClusterNode[] = [];
   const cluster = createCluster(nodes, root, options);
@@ -201,9 +197,7 @@ export async function startCluster(
   } catch (error) {
     const seen = await diagnoseProcesses(cluster.up());
     await cluster[Symbol.asyncDispose]();
-    throw new Error(`The cluster did not start\n${seen}${cluster.output()}`, {
-      cause: error,
-    });
+    throw new Error(`The cluster did not start\n${seen}${cluster.output()}`, { cause: error });
   }
 }
 
@@ -214,34 +208,21 @@ export async function startCluster(
  * @returns The result of `run`.
  * @throws {Error} When the cluster does not start, or `run` throws (which is then the cause).
  */
-export async function withCluster<T>(
-  options: ClusterOptions,
-  run: (cluster: NodeCluster) => Promise<T>,
-): Promise<T> {
+export async function withCluster<T>(options: ClusterOptions, run: (cluster: NodeCluster) => Promise<T>): Promise<T> {
   await using cluster = await startCluster(options);
   try {
     return await run(cluster);
   } catch (error) {
-    throw new Error(`It failed; the nodes wrote\n${cluster.output()}`, {
-      cause: error,
-    });
+    throw new Error(`It failed; the nodes wrote\n${cluster.output()}`, { cause: error });
   }
 }
 
-function createCluster(
-  nodes: ClusterNode[],
-  root: string,
-  options: ClusterOptions,
-): NodeCluster {
+function createCluster(nodes: ClusterNode[], root: string, options: ClusterOptions): NodeCluster {
   const up = (): ClusterNode[] => nodes.filter((node) => node.isUp());
   const add: NodeCluster["add"] = (id, flags) => {
     const place = placeOf(root, options, id);
     const own = { ...options.init && tlsFlags(root, place), ...flags };
-    const node = createNode(
-      place,
-      wordsOf(root, options, place, own),
-      authorityOf(root, options),
-    );
+    const node = createNode(place, wordsOf(root, options, place, own), authorityOf(root, options));
     nodes.push(node);
     return node;
   };
@@ -251,16 +232,9 @@ function createCluster(
     add,
     join: async (id) => {
       if (!options.init) {
-        return add(id, {
-          "cluster-join": up().map(({ raft }) => raft).join(","),
-        });
+        return add(id, { "cluster-join": up().map(({ raft }) => raft).join(",") });
       }
-      const node = await initJoiningNode(
-        root,
-        options,
-        id,
-        await createJoinToken(up()),
-      );
+      const node = await initJoiningNode(root, options, id, await createJoinToken(up()));
       nodes.push(node);
       return node;
     },
@@ -269,12 +243,8 @@ function createCluster(
       await Promise.all(up().map((node) => node.ready(timeoutMs)));
     },
     leader: (timeoutMs = UNTIL_TIMEOUT_MS) =>
-      until(() => agreedLeader(up()), {
-        what: "all nodes know one leader",
-        timeoutMs,
-      }),
-    output: () =>
-      nodes.map((node) => `--- node ${node.id}\n${node.output()}`).join("\n"),
+      until(() => agreedLeader(up()), { what: "all nodes know one leader", timeoutMs }),
+    output: () => nodes.map((node) => `--- node ${node.id}\n${node.output()}`).join("\n"),
     [Symbol.asyncDispose]: async () => {
       await Promise.all(nodes.map((node) => node.kill()));
       for (const { client } of nodes) client[Symbol.dispose]();
@@ -284,25 +254,15 @@ function createCluster(
   };
 }
 
-async function agreedLeader(
-  up: readonly ClusterNode[],
-): Promise<ClusterNode | null> {
+async function agreedLeader(up: readonly ClusterNode[]): Promise<ClusterNode | null> {
   const options = { timeoutMs: PROBE_TIMEOUT_MS };
-  const ids = await Promise.all(
-    up.map(({ client }) => client.leaderId(options)),
-  );
+  const ids = await Promise.all(up.map(({ client }) => client.leaderId(options)));
   if (new Set(ids).size !== 1) return null;
   return up.find((node) => node.id === ids[0]) ?? null;
 }
 
-async function createNodes(
-  root: string,
-  options: ClusterOptions,
-): Promise<ClusterNode[]> {
-  const places = Array.from(
-    { length: options.size ?? 3 },
-    (_, at) => placeOf(root, options, at + 1),
-  );
+async function createNodes(root: string, options: ClusterOptions): Promise<ClusterNode[]> {
+  const places = Array.from({ length: options.size ?? 3 }, (_, at) => placeOf(root, options, at + 1));
   const members = places.map(({ id, raft }) => `${id}@${raft}`).join(",");
   const planned = places.map((place) => ({
     place,
@@ -315,11 +275,7 @@ async function createNodes(
 }
 
 /** Does what docs/init.md says. Each node starts as soon as it is set up. */
-async function initNodes(
-  nodes: ClusterNode[],
-  root: string,
-  options: ClusterOptions,
-): Promise<void> {
+async function initNodes(nodes: ClusterNode[], root: string, options: ClusterOptions): Promise<void> {
   const place = placeOf(root, options, 1);
   const printed = joinTokensIn(await runInit(root, options, place, []));
   const first = await serveInitialized(root, options, place);
@@ -331,27 +287,16 @@ async function initNodes(
   }
 }
 
-async function initJoiningNode(
-  root: string,
-  options: ClusterOptions,
-  id: number,
-  token: string,
-): Promise<ClusterNode> {
+async function initJoiningNode(root: string, options: ClusterOptions, id: number, token: string): Promise<ClusterNode> {
   const place = placeOf(root, options, id);
-  assertStringIncludes(
-    await runInit(root, options, place, ["--join", token]),
-    `for node ${id} of`,
-  );
+  assertStringIncludes(await runInit(root, options, place, ["--join", token]), `for node ${id} of`);
   return await serveInitialized(root, options, place);
 }
 
 function createJoinToken(members: readonly ClusterNode[]): Promise<string> {
   const { client } = present(members[0], "a running member");
   return until(
-    async () =>
-      joinTokensIn(
-        JSON.stringify(await client.request("POST", "/v1/join-tokens", {})),
-      )[0] ?? null,
+    async () => joinTokensIn(JSON.stringify(await client.request("POST", "/v1/join-tokens", {})))[0] ?? null,
     { what: "a member makes a join token" },
   );
 }
@@ -365,40 +310,21 @@ async function runInit(
 ): Promise<string> {
   const [command = "", ...args] = [
     ...programOf(options),
-    ...[
-      "init",
-      "--yes",
-      "--address",
-      HOST,
-      "--dir",
-      dirname(place.configFile),
-      ...words,
-    ],
-    ...flagsOf({
-      "postgresql-os-user": nodeUser()?.name ?? null,
-      ...settingsOf(root, options, place),
-    }),
+    ...["init", "--yes", "--address", HOST, "--dir", dirname(place.configFile), ...words],
+    ...flagsOf({ "postgresql-os-user": nodeUser()?.name ?? null, ...settingsOf(root, options, place) }),
   ];
   await using init = startProcess({ name: "init", command, args });
   assert((await init.ended).success, init.output());
   return init.output();
 }
 
-async function serveInitialized(
-  root: string,
-  options: ClusterOptions,
-  place: NodeLocation,
-): Promise<ClusterNode> {
+async function serveInitialized(root: string, options: ClusterOptions, place: NodeLocation): Promise<ClusterNode> {
   const { id, configFile } = place;
   const text = await Deno.readTextFile(configFile);
   await Deno.writeTextFile(configFile, options.init?.edit(text, id) ?? text);
   const flags = [`--config=${configFile}`];
   await options.beforeStart?.(flags);
-  return createNode(
-    place,
-    [...launcherOf(options, place), "serve", ...flags],
-    authorityOf(root, options),
-  );
+  return createNode(place, [...launcherOf(options, place), "serve", ...flags], authorityOf(root, options));
 }
 
 /** The directory that `pgraft init` writes for a node. */
@@ -407,16 +333,11 @@ function initDirectory(root: string, id: number): string {
 }
 
 function authorityOf(root: string, { init }: ClusterOptions): string | null {
-  return init
-    ? Deno.readTextFileSync(join(initDirectory(root, 1), "ca.crt"))
-    : null;
+  return init ? Deno.readTextFileSync(join(initDirectory(root, 1), "ca.crt")) : null;
 }
 
 /** What a node needs to join a cluster of `pgraft init` with the secret instead of a token. */
-function tlsFlags(
-  root: string,
-  { directory }: NodeLocation,
-): Record<string, string> {
+function tlsFlags(root: string, { directory }: NodeLocation): Record<string, string> {
   const first = initDirectory(root, 1);
   return {
     "cluster-secret-file": join(first, "secret"),
@@ -429,11 +350,7 @@ function tlsFlags(
   };
 }
 
-function placeOf(
-  root: string,
-  { hosts, init }: ClusterOptions,
-  id: number,
-): NodeLocation {
+function placeOf(root: string, { hosts, init }: ClusterOptions, id: number): NodeLocation {
   const [raft, api] = allocatePorts(2);
   const address = hosts?.[id - 1]?.address ?? HOST;
   const own = initDirectory(root, id);
@@ -488,11 +405,7 @@ function launcherOf(options: ClusterOptions, { id }: NodeLocation): string[] {
 }
 
 /** The settings that both `serve` and `init` take as flags. */
-function settingsOf(
-  root: string,
-  options: ClusterOptions,
-  place: NodeLocation,
-): Record<string, string> {
+function settingsOf(root: string, options: ClusterOptions, place: NodeLocation): Record<string, string> {
   return {
     "node-data-dir": place.directory,
     "raft-listen": place.raft,
@@ -505,22 +418,12 @@ function settingsOf(
 }
 
 function flagsOf(flags: Readonly<Record<string, string | null>>): string[] {
-  return Object.entries(flags).flatMap(([name, value]) =>
-    value === null ? [] : [`--${name}=${value}`]
-  );
+  return Object.entries(flags).flatMap(([name, value]) => value === null ? [] : [`--${name}=${value}`]);
 }
 
-function createNode(
-  place: NodeLocation,
-  words: readonly string[],
-  ca: string | null,
-): ClusterNode {
+function createNode(place: NodeLocation, words: readonly string[], ca: string | null): ClusterNode {
   const name = `node ${place.id}`;
-  const client = createNodeClient({
-    api: place.api,
-    token: place.token,
-    ...ca === null ? {} : { ca },
-  });
+  const client = createNodeClient({ api: place.api, token: place.token, ...ca === null ? {} : { ca } });
   const start = (): ManagedProcess => {
     const [command = "", ...args] = words;
     return startProcess({ name, command, args });
@@ -558,34 +461,21 @@ function createNode(
   };
 }
 
-async function terminate(
-  process: ManagedProcess,
-  timeoutMs = UNTIL_TIMEOUT_MS,
-): Promise<number> {
+async function terminate(process: ManagedProcess, timeoutMs = UNTIL_TIMEOUT_MS): Promise<number> {
   process.signal("SIGTERM");
-  const { code } = await until(() => process.status(), {
-    what: `${process.name} stops after SIGTERM`,
-    timeoutMs,
-  });
+  const { code } = await until(() => process.status(), { what: `${process.name} stops after SIGTERM`, timeoutMs });
   await process.ended;
   return code;
 }
 
-async function ready(
-  process: ManagedProcess,
-  client: NodeClient,
-  timeoutMs = UNTIL_TIMEOUT_MS,
-): Promise<void> {
-  const look = async (): Promise<true | null> =>
-    await client.isReady({ timeoutMs: PROBE_TIMEOUT_MS }) || null;
+async function ready(process: ManagedProcess, client: NodeClient, timeoutMs = UNTIL_TIMEOUT_MS): Promise<void> {
+  const look = async (): Promise<true | null> => await client.isReady({ timeoutMs: PROBE_TIMEOUT_MS }) || null;
   await until(look, {
     what: `${process.name} is ready`,
     timeoutMs,
     vain: () => {
       const status = process.status();
-      return status === null
-        ? null
-        : new Error(`${process.name} ended with code ${status.code}`);
+      return status === null ? null : new Error(`${process.name} ended with code ${status.code}`);
     },
   });
 }

@@ -16,9 +16,7 @@ interface Examined {
  * @param nodes The running nodes.
  * @returns One line per node.
  */
-export async function diagnoseProcesses(
-  nodes: readonly Examined[],
-): Promise<string> {
+export async function diagnoseProcesses(nodes: readonly Examined[]): Promise<string> {
   const lines = await Promise.all(nodes.map(async (node) => {
     const { pid } = node.process();
     const answer = await answerOf(node.client);
@@ -31,9 +29,7 @@ export async function diagnoseProcesses(
 
 async function answerOf(client: NodeClient): Promise<number | null> {
   try {
-    const response = await client.fetch("/livez", {
-      signal: AbortSignal.timeout(ANSWER_TIMEOUT_MS),
-    });
+    const response = await client.fetch("/livez", { signal: AbortSignal.timeout(ANSWER_TIMEOUT_MS) });
     await response.body?.cancel();
     return response.status;
   } catch {

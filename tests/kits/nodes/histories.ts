@@ -1,10 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  present,
-  type Random,
-  randomBelow,
-  seededRandom,
-} from "../../../base/mod.ts";
+import { present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 import {
   checkLinearizable,
   createKvModel,
@@ -15,11 +10,7 @@ import {
   type LogModelInput,
   type LogModelOutput,
 } from "../../sim/raft/mod.ts";
-import {
-  createNodeClient,
-  type NodeClient,
-  type NodeClientResult,
-} from "./client.ts";
+import { createNodeClient, type NodeClient, type NodeClientResult } from "./client.ts";
 import type { ClusterNode, NodeCluster } from "./cluster.ts";
 import { logOf } from "./node_kit.ts";
 import { until } from "./until.ts";
@@ -35,10 +26,7 @@ export interface Histories {
 }
 
 /** A fault's name, and a function that injects the fault and waits until clients are served again. */
-export type Fault = readonly [
-  string,
-  (cluster: NodeCluster, histories: Histories) => Promise<void>,
-];
+export type Fault = readonly [string, (cluster: NodeCluster, histories: Histories) => Promise<void>];
 
 /** Sends one request and records its outcome. A request that certainly had no effect is not recorded. */
 async function record<I, O>(
@@ -52,14 +40,7 @@ async function record<I, O>(
   if (answer.kind === "ok") {
     const returnedAt = performance.now();
     const output = answer.value;
-    history.push({
-      type: "completed",
-      client,
-      input,
-      output,
-      calledAt,
-      returnedAt,
-    });
+    history.push({ type: "completed", client, input, output, calledAt, returnedAt });
     return output;
   }
   if (answer.kind === "unknown") {
@@ -68,37 +49,21 @@ async function record<I, O>(
   return null;
 }
 
-function mapped<T, O>(
-  answer: NodeClientResult<T>,
-  output: (value: T) => O,
-): NodeClientResult<O> {
-  return answer.kind === "ok"
-    ? { ...answer, value: output(answer.value) }
-    : answer;
+function mapped<T, O>(answer: NodeClientResult<T>, output: (value: T) => O): NodeClientResult<O> {
+  return answer.kind === "ok" ? { ...answer, value: output(answer.value) } : answer;
 }
 
-async function askKv(
-  client: NodeClient,
-  input: KvInput,
-): Promise<NodeClientResult<KvOutput>> {
+async function askKv(client: NodeClient, input: KvInput): Promise<NodeClientResult<KvOutput>> {
   switch (input.type) {
     case "get":
-      return mapped(
-        await client.get(input.key),
-        (found) => ({ type: "value", value: found?.value ?? null }),
-      );
+      return mapped(await client.get(input.key), (found) => ({ type: "value", value: found?.value ?? null }));
     case "put":
-      return mapped(
-        await client.put(input.key, input.value),
-        () => ({ type: "done" }),
-      );
+      return mapped(await client.put(input.key, input.value), () => ({ type: "done" }));
     case "delete":
       throw new Error("No client deletes");
     case "compare_and_set": {
       const { key, expected, value } = input;
-      const condition = expected === null
-        ? { ifRevision: 0 }
-        : { ifValue: expected };
+      const condition = expected === null ? { ifRevision: 0 } : { ifValue: expected };
       const answer = await client.put(key, value ?? "", condition);
       if (answer.kind === "refused" && answer.status === 412) {
         const output = { type: "changed", changed: false } as const;
@@ -109,31 +74,18 @@ async function askKv(
   }
 }
 
-async function askLog(
-  client: NodeClient,
-  input: LogModelInput,
-): Promise<NodeClientResult<LogModelOutput>> {
+async function askLog(client: NodeClient, input: LogModelInput): Promise<NodeClientResult<LogModelOutput>> {
   if (input.type === "append") {
-    return mapped(
-      await client.append(input.value),
-      (position) => ({ type: "appended", position }),
-    );
+    return mapped(await client.append(input.value), (position) => ({ type: "appended", position }));
   }
   const answer = await client.request("GET", `/v1/log/${input.position}`);
   if (answer.kind === "refused" && answer.status === 404) {
     return { kind: "ok", status: 404, value: { type: "entry", value: null } };
   }
-  return mapped(answer, (value) => ({
-    type: "entry",
-    value: (value as { data: string }).data,
-  }));
+  return mapped(answer, (value) => ({ type: "entry", value: (value as { data: string }).data }));
 }
 
-function nextKvInput(
-  random: Random,
-  value: string,
-  last: ReadonlyMap<string, string | null>,
-): KvInput {
+function nextKvInput(random: Random, value: string, last: ReadonlyMap<string, string | null>): KvInput {
   const key = present(KEYS[randomBelow(random, KEYS.length)], "key");
   const choice = randomBelow(random, 10);
   if (choice < 4) return { type: "get", key };
@@ -144,30 +96,17 @@ function nextKvInput(
 
 function clientOf({ api, token }: ClusterNode): NodeClient {
   const timeoutMs = ANSWER_TIMEOUT_MS;
-  return createNodeClient({
-    ...{ api, timeoutMs },
-    token,
-  });
+  return createNodeClient({ ...{ api, timeoutMs }, token });
 }
 
 /** Runs random key-value operations through one node while `isOn` returns true. */
-async function runKvClient(
-  histories: Histories,
-  id: number,
-  node: ClusterNode,
-  isOn: () => boolean,
-): Promise<void> {
+async function runKvClient(histories: Histories, id: number, node: ClusterNode, isOn: () => boolean): Promise<void> {
   using client = clientOf(node);
   const random = seededRandom(id);
   const last = new Map<string, string | null>();
   for (let n = 0; isOn(); n++) {
     const input = nextKvInput(random, `${id}.${n}`, last);
-    const output = await record(
-      histories.kv,
-      id,
-      input,
-      () => askKv(client, input),
-    );
+    const output = await record(histories.kv, id, input, () => askKv(client, input));
     if (output?.type === "value") last.set(input.key, output.value);
     else if (output && input.type !== "get" && input.type !== "delete") {
       last.set(input.key, input.value);
@@ -177,12 +116,7 @@ async function runKvClient(
 }
 
 /** Appends and reads around the end of the log. */
-async function runLogClient(
-  histories: Histories,
-  id: number,
-  node: ClusterNode,
-  isOn: () => boolean,
-): Promise<void> {
+async function runLogClient(histories: Histories, id: number, node: ClusterNode, isOn: () => boolean): Promise<void> {
   using client = clientOf(node);
   const random = seededRandom(id);
   let end = 0;
@@ -190,12 +124,7 @@ async function runLogClient(
     const input: LogModelInput = randomBelow(random, 2) === 0
       ? { type: "append", value: `${id}.${n}` }
       : { type: "read", position: end + 1 + randomBelow(random, 3) };
-    const output = await record(
-      histories.log,
-      id,
-      input,
-      () => askLog(client, input),
-    );
+    const output = await record(histories.log, id, input, () => askLog(client, input));
     if (output?.type === "appended") end = output.position;
     if (output?.type === "entry" && output.value !== null) end += 1;
     if (output === null) await breathe();
@@ -208,30 +137,17 @@ function breathe(): Promise<void> {
 }
 
 /** Waits until `count` more operations are recorded. */
-export async function letRun(
-  { kv, log }: Histories,
-  count: number,
-): Promise<void> {
+export async function letRun({ kv, log }: Histories, count: number): Promise<void> {
   const aim = kv.length + log.length + count;
-  await until(() => kv.length + log.length >= aim || null, {
-    what: `${count} more operations are answered`,
-  });
+  await until(() => kv.length + log.length >= aim || null, { what: `${count} more operations are answered` });
 }
 
 /** Reads everything at the end, through every node. */
-async function readAll(
-  cluster: NodeCluster,
-  histories: Histories,
-): Promise<void> {
+async function readAll(cluster: NodeCluster, histories: Histories): Promise<void> {
   for (const { id, client } of cluster.nodes) {
     for (const key of KEYS) {
       const input = { type: "get", key } as const;
-      const output = await record(
-        histories.kv,
-        100 + id,
-        input,
-        () => askKv(client, input),
-      );
+      const output = await record(histories.kv, 100 + id, input, () => askKv(client, input));
       assert(output !== null, `node ${id} does not answer`);
     }
   }
@@ -247,10 +163,7 @@ function assertLinearizable({ kv, log }: Histories): void {
 }
 
 /** Asserts that all nodes have the same log, with every acknowledged entry at its reported position. */
-async function assertSameLogs(
-  cluster: NodeCluster,
-  { log }: Histories,
-): Promise<void> {
+async function assertSameLogs(cluster: NodeCluster, { log }: Histories): Promise<void> {
   const [first = [], ...others] = await until(async () => {
     const logs = await Promise.all(cluster.nodes.map(logOf));
     return new Set(logs.map((one) => one.length)).size === 1 ? logs : null;
@@ -269,10 +182,7 @@ async function assertSameLogs(
  *
  * @param faults The faults to inject, in order.
  */
-export async function checkHistories(
-  cluster: NodeCluster,
-  faults: readonly Fault[],
-): Promise<void> {
+export async function checkHistories(cluster: NodeCluster, faults: readonly Fault[]): Promise<void> {
   const histories: Histories = { kv: [], log: [] };
   let on = true;
   const isOn = (): boolean => on;

@@ -31,13 +31,7 @@ export interface InitShell extends AsyncDisposable {
 }
 
 function createMachine(directory: string): InitMachine {
-  const names = [
-    "api-listen",
-    "router-read-write",
-    "router-read-only",
-    "raft-listen",
-    "postgresql-listen",
-  ];
+  const names = ["api-listen", "router-read-write", "router-read-only", "raft-listen", "postgresql-listen"];
   const ports = allocatePorts(names.length);
   const user = nodeUser();
   const settings = [
@@ -62,14 +56,9 @@ export async function openInitShell(): Promise<InitShell> {
   const cleanup = new AsyncDisposableStack();
   cleanup.defer(() => Deno.remove(root, { recursive: true }));
   await Deno.chmod(root, 0o755);
-  const pgraft = [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`)
-    .join(" ");
+  const pgraft = [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`).join(" ");
   for (const [name, program] of Object.entries({ pgraft, sudo: "" })) {
-    await Deno.writeTextFile(
-      join(root, name),
-      `#!/bin/sh\nexec ${program} "$@"\n`,
-      { mode: 0o755 },
-    );
+    await Deno.writeTextFile(join(root, name), `#!/bin/sh\nexec ${program} "$@"\n`, { mode: 0o755 });
   }
   const start = (script: string): ManagedProcess =>
     startProcess({
@@ -96,9 +85,7 @@ export async function openInitShell(): Promise<InitShell> {
     machine: (name) => createMachine(join(root, name)),
     serve({ config }): ManagedProcess {
       // It runs after the node is killed, so that a primary does not switch over first.
-      cleanup.defer(async () =>
-        void await run(`pgraft stop --postgres --config ${config} || true`)
-      );
+      cleanup.defer(async () => void await run(`pgraft stop --postgres --config ${config} || true`));
       const node = cleanup.use(start(`exec pgraft serve --config ${config}`));
       nodes.push(node);
       return node;

@@ -25,18 +25,8 @@ export {
   startCluster,
   withCluster,
 } from "./cluster.ts";
-export {
-  canMakeNetworks,
-  type Host,
-  type HostNetwork,
-  runInOwnNetwork,
-  startNetwork,
-} from "./network.ts";
-export {
-  type ManagedProcess,
-  type ProcessOptions,
-  startProcess,
-} from "./process.ts";
+export { canMakeNetworks, type Host, type HostNetwork, runInOwnNetwork, startNetwork } from "./network.ts";
+export { type ManagedProcess, type ProcessOptions, startProcess } from "./process.ts";
 export { BUNDLE_VARIABLE, RUN_PGRAFT } from "./program.ts";
 export { until, UNTIL_TIMEOUT_MS, type UntilOptions } from "./until.ts";
 export { giveToNodes, nodeUser } from "./user.ts";

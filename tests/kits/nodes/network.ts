@@ -46,9 +46,7 @@ export function canMakeNetworks(): boolean {
  * @param script The script's path.
  * @returns Whether the script succeeded, and its output.
  */
-export async function runInOwnNetwork(
-  script: string,
-): Promise<{ success: boolean; output: string }> {
+export async function runInOwnNetwork(script: string): Promise<{ success: boolean; output: string }> {
   await using process = startProcess({
     name: script,
     command: "unshare",
@@ -73,11 +71,9 @@ export async function startNetwork(size: number): Promise<HostNetwork> {
   const hosts: Host[] = [];
   for (let id = 1; id <= size; id++) {
     // This process keeps the namespace alive.
-    const holder = stack.use(startProcess({
-      name: `network ${id}`,
-      command: "unshare",
-      args: ["--net", "sleep", "infinity"],
-    }));
+    const holder = stack.use(
+      startProcess({ name: `network ${id}`, command: "unshare", args: ["--net", "sleep", "infinity"] }),
+    );
     hosts.push(await connect(holder, id));
   }
   const ending = stack.move();
@@ -118,10 +114,7 @@ async function connect(holder: ManagedProcess, id: number): Promise<Host> {
   await within("ip", "link", "set", "eth0", "up");
   await within("nft", "add table inet cut");
   await within("nft", "add set inet cut from { type ipv4_addr; }");
-  await within(
-    "nft",
-    "add chain inet cut in { type filter hook input priority 0; }",
-  );
+  await within("nft", "add chain inet cut in { type filter hook input priority 0; }");
   await within("nft", "add rule inet cut in ip saddr @from drop");
   return { address, enter };
 }
@@ -129,10 +122,9 @@ async function connect(holder: ManagedProcess, id: number): Promise<Host> {
 /** Waits until a process has its own network namespace. */
 async function untilApart(pid: number): Promise<void> {
   const own = await Deno.readLink("/proc/self/ns/net");
-  await until(
-    async () => await Deno.readLink(`/proc/${pid}/ns/net`) !== own || null,
-    { what: `process ${pid} has a network of its own` },
-  );
+  await until(async () => await Deno.readLink(`/proc/${pid}/ns/net`) !== own || null, {
+    what: `process ${pid} has a network of its own`,
+  });
 }
 
 async function run(command = "", ...args: string[]): Promise<void> {

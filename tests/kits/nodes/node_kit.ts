@@ -40,9 +40,7 @@ export async function getStatus({ client }: ClusterNode): Promise<Status> {
 }
 
 /** Reads the members as a node knows them. */
-export async function getMembers(
-  { client }: ClusterNode,
-): Promise<NodeListEntry[]> {
+export async function getMembers({ client }: ClusterNode): Promise<NodeListEntry[]> {
   const answer = okValue(await client.request("GET", "/v1/nodes"));
   return (answer as { nodes: NodeListEntry[] }).nodes;
 }
@@ -56,20 +54,16 @@ export async function unreadyReason({ client }: ClusterNode): Promise<string> {
 }
 
 /** Waits until a node's output since its last start matches a pattern. */
-export async function untilWritten(
-  node: ClusterNode,
-  pattern: RegExp,
-): Promise<void> {
+export async function untilWritten(node: ClusterNode, pattern: RegExp): Promise<void> {
   const what = `node ${node.id} writes ${pattern}`;
   await until(() => pattern.test(node.process().output()) || null, { what });
 }
 
 /** Writes until a write is acknowledged. */
 export async function untilWritable(node: ClusterNode): Promise<void> {
-  await until(
-    async () => (await node.client.put("probe", "1")).kind === "ok" || null,
-    { what: `a put through node ${node.id} is acknowledged` },
-  );
+  await until(async () => (await node.client.put("probe", "1")).kind === "ok" || null, {
+    what: `a put through node ${node.id} is acknowledged`,
+  });
 }
 
 /** Reads all log entries from a node's local state. */
@@ -77,9 +71,7 @@ export async function logOf({ client }: ClusterNode): Promise<string[]> {
   const entries: string[] = [];
   while (true) {
     const path = `/v1/log?stale=true&limit=1000&from=${entries.length + 1}`;
-    const page = okValue(await client.request("GET", path)) as {
-      entries: { data: string }[];
-    };
+    const page = okValue(await client.request("GET", path)) as { entries: { data: string }[] };
     if (page.entries.length === 0) return entries;
     entries.push(...page.entries.map(({ data }) => data));
   }

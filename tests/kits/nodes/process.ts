@@ -130,20 +130,12 @@ function createTail(limitBytes: number): Tail {
     },
     text: () => {
       const decoder = new TextDecoder();
-      const text =
-        chunks.map((chunk) => decoder.decode(chunk, { stream: true })).join(
-          "",
-        ) + decoder.decode();
-      return droppedBytes === 0
-        ? text
-        : `(${droppedBytes} bytes before it are not kept)\n${text}`;
+      const text = chunks.map((chunk) => decoder.decode(chunk, { stream: true })).join("") + decoder.decode();
+      return droppedBytes === 0 ? text : `(${droppedBytes} bytes before it are not kept)\n${text}`;
     },
   };
 }
 
-async function drain(
-  stream: ReadableStream<Uint8Array>,
-  tail: Tail,
-): Promise<void> {
+async function drain(stream: ReadableStream<Uint8Array>, tail: Tail): Promise<void> {
   for await (const chunk of stream) tail.add(chunk);
 }

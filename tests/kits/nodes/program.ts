@@ -10,7 +10,5 @@ const BUNDLE = Deno.env.get(BUNDLE_VARIABLE);
 /** The arguments of `deno` that run pgraft as the binary runs. */
 export const RUN_PGRAFT: readonly string[] = [
   ...["run", "-A", V8_FLAGS],
-  ...BUNDLE === undefined
-    ? [join(REPOSITORY_ROOT, "main.ts")]
-    : ["--no-config", "--unstable-no-legacy-abort", BUNDLE],
+  ...BUNDLE === undefined ? [join(REPOSITORY_ROOT, "main.ts")] : ["--no-config", "--unstable-no-legacy-abort", BUNDLE],
 ];

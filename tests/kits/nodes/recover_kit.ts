@@ -8,10 +8,7 @@ export interface RecoverOutput {
 }
 
 /** Runs a command such as `stop --postgres` with a node's configuration. */
-export type LocalCommand = (
-  line: string,
-  input?: string,
-) => Promise<RecoverOutput>;
+export type LocalCommand = (line: string, input?: string) => Promise<RecoverOutput>;
 
 /**
  * Returns a function that runs commands with the configuration that a node runs with now.
@@ -36,10 +33,7 @@ export async function localCommandOf(node: ClusterNode): Promise<LocalCommand> {
 }
 
 /** Writes the cluster's current secret to a node's `secret_file`, as docs/security.md describes. */
-export async function handOutSecret(
-  member: ClusterNode,
-  to = member,
-): Promise<void> {
+export async function handOutSecret(member: ClusterNode, to = member): Promise<void> {
   const answer = await member.client.request("GET", "/v1/secret");
   assert(answer.kind === "ok", JSON.stringify(answer));
   const { secret } = answer.value as { readonly secret: string };

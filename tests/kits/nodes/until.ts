@@ -33,10 +33,7 @@ export interface UntilOptions {
  * @returns The first non-null result of `look`.
  * @throws {Error} On timeout, with the last error of `look`, or when `vain` returns an error.
  */
-export async function until<T>(
-  look: () => T | null | Promise<T | null>,
-  options: UntilOptions,
-): Promise<T> {
+export async function until<T>(look: () => T | null | Promise<T | null>, options: UntilOptions): Promise<T> {
   const { what, timeoutMs = UNTIL_TIMEOUT_MS, vain = () => null } = options;
   const { longestPauseMs = LONGEST_PAUSE_MS } = options;
   const deadlineMs = performance.now() + timeoutMs;
@@ -53,12 +50,8 @@ export async function until<T>(
     }
     if (performance.now() >= deadlineMs) {
       const why = last === null ? "" : `; last: ${messageOf(last)}`;
-      throw new Error(`Did not happen within ${timeoutMs} ms: ${what}${why}`, {
-        cause: last,
-      });
+      throw new Error(`Did not happen within ${timeoutMs} ms: ${what}${why}`, { cause: last });
     }
-    await new Promise((resolve) =>
-      setTimeout(resolve, Math.min(pauseMs, longestPauseMs))
-    );
+    await new Promise((resolve) => setTimeout(resolve, Math.min(pauseMs, longestPauseMs)));
   }
 }

@@ -3,11 +3,7 @@ import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { until } from "../nodes/mod.ts";
-import {
-  makeServiceRoot,
-  type PgService,
-  startPgService,
-} from "../postgres/service_kit.ts";
+import { makeServiceRoot, type PgService, startPgService } from "../postgres/service_kit.ts";
 import { startEtcd } from "./etcd.ts";
 
 /** Options for {@linkcode startPatroni}. */
@@ -46,9 +42,7 @@ const HOST = "127.0.0.1";
 const NAMES = ["node1", "node2", "node3"];
 const SETTLE_TIMEOUT_MS = 240_000;
 const REQUEST_TIMEOUT_MS = 60_000;
-const CLUSTER_RESPONSE = v.object({
-  members: v.array(v.object({ name: v.string(), role: v.string() })),
-});
+const CLUSTER_RESPONSE = v.object({ members: v.array(v.object({ name: v.string(), role: v.string() })) });
 
 /**
  * Starts etcd and Patroni, and waits until the cluster has settled.
@@ -56,9 +50,7 @@ const CLUSTER_RESPONSE = v.object({
  * @param options PostgreSQL's programs and Patroni's settings.
  * @returns The cluster. The caller must dispose of it.
  */
-export async function startPatroni(
-  options: PatroniOptions,
-): Promise<PatroniCluster> {
+export async function startPatroni(options: PatroniOptions): Promise<PatroniCluster> {
   await using stack = new AsyncDisposableStack();
   const root = await makeServiceRoot(stack);
   const { hosts } = stack.use(await startEtcd(root));
@@ -101,11 +93,7 @@ async function startMember(
     etcd3: { hosts },
     watchdog: { mode: "off" },
     bootstrap: {
-      dcs: {
-        synchronous_mode: true,
-        postgresql: { use_pg_rewind: true },
-        ...settings,
-      },
+      dcs: { synchronous_mode: true, postgresql: { use_pg_rewind: true }, ...settings },
       initdb: ["data-checksums", { auth: "trust" }],
     },
     postgresql: {
@@ -113,10 +101,7 @@ async function startMember(
       connect_address: `${HOST}:${port}`,
       data_dir: join(directory, "pg"),
       bin_dir: binDir,
-      authentication: {
-        superuser: { username: "postgres" },
-        replication: { username: "replicator" },
-      },
+      authentication: { superuser: { username: "postgres" }, replication: { username: "replicator" } },
       basebackup: { checkpoint: "fast" },
       parameters: { unix_socket_directories: directory },
     },
@@ -124,10 +109,7 @@ async function startMember(
   const configFile = join(directory, "patroni.yml");
   await Deno.mkdir(directory);
   await Deno.writeTextFile(configFile, JSON.stringify(config, null, 2));
-  const service = await startPgService(directory, port, [
-    "patroni",
-    configFile,
-  ]);
+  const service = await startPgService(directory, port, ["patroni", configFile]);
   return { ...service, name, api, configFile };
 }
 
@@ -152,9 +134,7 @@ async function untilRoles(nodes: readonly PatroniNode[]): Promise<Roles> {
 
 async function readRoles(nodes: readonly PatroniNode[]): Promise<Roles | null> {
   const { api } = present(nodes[0], "a node");
-  const response = await fetch(`http://${api}/cluster`, {
-    signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
-  });
+  const response = await fetch(`http://${api}/cluster`, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
   const { members } = v.parse(CLUSTER_RESPONSE, await response.json());
   const leader = members.find(({ role }) => role === "leader")?.name;
   const candidate = members.find(({ role }) => role === "sync_standby")?.name;

@@ -34,8 +34,7 @@ export async function startEtcd(directory: string): Promise<EtcdCluster> {
   const subject: EtcdCluster = {
     pids: members.map(({ process }) => process.pid),
     hosts: members.map(({ api }) => api),
-    api: (role) =>
-      until(() => findRole(members, role), { what: `etcd has a ${role}` }),
+    api: (role) => until(() => findRole(members, role), { what: `etcd has a ${role}` }),
     [Symbol.asyncDispose]: async () => {
       await Promise.all(members.map(({ process }) => process.kill()));
     },
@@ -52,11 +51,10 @@ export async function startEtcd(directory: string): Promise<EtcdCluster> {
 
 function startMembers(directory: string): Member[] {
   const ports = allocatePorts(2 * SIZE);
-  const places = Array.from({ length: SIZE }, (_, at) => ({
-    name: `etcd${at + 1}`,
-    api: `${HOST}:${ports[2 * at]}`,
-    peer: `${HOST}:${ports[2 * at + 1]}`,
-  }));
+  const places = Array.from(
+    { length: SIZE },
+    (_, at) => ({ name: `etcd${at + 1}`, api: `${HOST}:${ports[2 * at]}`, peer: `${HOST}:${ports[2 * at + 1]}` }),
+  );
   const initial = places.map(({ name, peer }) => `${name}=http://${peer}`);
   return places.map((place) => ({
     ...place,
@@ -78,10 +76,7 @@ function startMembers(directory: string): Member[] {
   }));
 }
 
-async function findRole(
-  members: readonly Member[],
-  role: "leader" | "follower",
-): Promise<string | null> {
+async function findRole(members: readonly Member[], role: "leader" | "follower"): Promise<string | null> {
   const leading = await Promise.all(members.map(({ api }) => isLeader(api)));
   if (!leading.includes(true)) return null;
   return members[leading.indexOf(role === "leader")]?.api ?? null;

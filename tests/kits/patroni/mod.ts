@@ -3,10 +3,5 @@
  *
  * @module
  */
-export {
-  type PatroniCluster,
-  type PatroniNode,
-  type PatroniOptions,
-  startPatroni,
-} from "./cluster.ts";
+export { type PatroniCluster, type PatroniNode, type PatroniOptions, startPatroni } from "./cluster.ts";
 export { type EtcdCluster, startEtcd } from "./etcd.ts";

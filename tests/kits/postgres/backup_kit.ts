@@ -4,18 +4,8 @@ import { present, readCommandLine } from "../../../base/mod.ts";
 import { generateBackupKey } from "../../../server/backup/member.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { runMain } from "../cli/cli_kit.ts";
-import {
-  giveToNodes,
-  type ManagedProcess,
-  RUN_PGRAFT,
-  startProcess,
-  until,
-} from "../nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgClusterOptions,
-  withPgCluster,
-} from "./cluster.ts";
+import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../nodes/mod.ts";
+import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { LedgerRow } from "./ledger.ts";
 import { ctlSocketOf, tryCtl } from "./live_ctl_kit.ts";
 import type { PgNode } from "./node.ts";
@@ -44,15 +34,11 @@ export async function makeTestTarget(): Promise<TestTarget> {
   await Deno.mkdir(path);
   await Deno.writeTextFile(key, generateBackupKey().secret, { mode: 0o600 });
   await giveToNodes(root);
-  const setBlocked = (isBlocked: boolean): Promise<void> =>
-    Deno.chmod(path, isBlocked ? 0 : 0o700);
+  const setBlocked = (isBlocked: boolean): Promise<void> => Deno.chmod(path, isBlocked ? 0 : 0o700);
   // No scheduled job falls into a test but the first ones.
   const flags = {
     "backup-target": path,
-    "backup-start-time": new Date(Date.now() - 3_600_000).toISOString().slice(
-      11,
-      16,
-    ),
+    "backup-start-time": new Date(Date.now() - 3_600_000).toISOString().slice(11, 16),
   };
   return {
     root,
@@ -61,8 +47,7 @@ export async function makeTestTarget(): Promise<TestTarget> {
     keyFile: key,
     encryptedFlags: { ...flags, "backup-key-file": key },
     setBlocked,
-    [Symbol.asyncDispose]: () =>
-      setBlocked(false).then(() => Deno.remove(root, { recursive: true })),
+    [Symbol.asyncDispose]: () => setBlocked(false).then(() => Deno.remove(root, { recursive: true })),
   };
 }
 
@@ -74,14 +59,7 @@ export function untilBackups(
 ): Promise<BackupsJson> {
   return until(async () => {
     const { id } = present(cluster.cluster.up()[0], "a running node");
-    const { out } = await runMain([
-      "ctl",
-      "--api",
-      ctlSocketOf(cluster, id),
-      "backup",
-      "list",
-      "--json",
-    ]);
+    const { out } = await runMain(["ctl", "--api", ctlSocketOf(cluster, id), "backup", "list", "--json"]);
     assert(holds(JSON.parse(out)), out);
     return JSON.parse(out);
   }, { what, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 300 });
@@ -100,33 +78,21 @@ export function untilRestorable(cluster: PgCluster): Promise<BackupsJson> {
 }
 
 /** Runs `ctl backup …`. A busy machine can change the primary, which ends a backup; then it is run again. */
-export async function runBackupCtl(
-  cluster: PgCluster,
-  line: string,
-): Promise<string> {
+export async function runBackupCtl(cluster: PgCluster, line: string): Promise<string> {
   for (let tries = 1;; tries++) {
     const { epoch } = await cluster.settled();
-    const { code, out, err } = await tryCtl(
-      cluster,
-      `backup ${line} -t ${BACKUP_WAIT_MS / 1000}`,
-    );
+    const { code, out, err } = await tryCtl(cluster, `backup ${line} -t ${BACKUP_WAIT_MS / 1000}`);
     if (code === 0) return out;
-    assert(
-      tries < MAX_TRIES && (await cluster.settled()).epoch !== epoch,
-      `${line}: ${out}${err}`,
-    );
+    assert(tries < MAX_TRIES && (await cluster.settled()).epoch !== epoch, `${line}: ${out}${err}`);
   }
 }
 
 /** Runs statements on the primary, and returns the first value. */
-export async function onPrimary(
-  cluster: PgCluster,
-  ...statements: string[]
-): Promise<string> {
-  using session = await until(
-    async () => (await cluster.opened()).primary.connect(),
-    { what: "the primary lets a client in", timeoutMs: BACKUP_WAIT_MS },
-  );
+export async function onPrimary(cluster: PgCluster, ...statements: string[]): Promise<string> {
+  using session = await until(async () => (await cluster.opened()).primary.connect(), {
+    what: "the primary lets a client in",
+    timeoutMs: BACKUP_WAIT_MS,
+  });
   let value = "";
   for (const statement of statements) {
     value = (await session.query(statement, BACKUP_WAIT_MS)).rows[0]?.[0] ?? "";
@@ -135,16 +101,10 @@ export async function onPrimary(
 }
 
 /** Finishes so many WAL segments. */
-export async function finishSegments(
-  cluster: PgCluster,
-  count: number,
-): Promise<void> {
+export async function finishSegments(cluster: PgCluster, count: number): Promise<void> {
   await onPrimary(
     cluster,
-    ...Array(count).fill([
-      "select pg_switch_wal()",
-      "select pg_logical_emit_message(true, 'test', '')",
-    ]).flat(),
+    ...Array(count).fill(["select pg_switch_wal()", "select pg_logical_emit_message(true, 'test', '')"]).flat(),
   );
 }
 
@@ -155,10 +115,7 @@ export function flagsOfNode({ agent }: PgNode): string[] {
 }
 
 /** Starts one line of `pgraft` as on the machine of a node with these flags. */
-export function startWithNodeFlags(
-  flags: readonly string[],
-  line: string,
-): ManagedProcess {
+export function startWithNodeFlags(flags: readonly string[], line: string): ManagedProcess {
   const env = Object.fromEntries(flags.map((flag) => {
     const [, name = "", value = ""] = /^--([^=]+)=(.*)/.exec(flag) ?? [];
     return [`PGRAFT_${name.toUpperCase().replaceAll("-", "_")}`, value];
@@ -166,28 +123,15 @@ export function startWithNodeFlags(
   return startProcess({
     name: line,
     command: "sh",
-    args: [
-      "-c",
-      line.replace(/^pgraft/, 'exec "$@"'),
-      "sh",
-      Deno.execPath(),
-      ...RUN_PGRAFT,
-    ],
+    args: ["-c", line.replace(/^pgraft/, 'exec "$@"'), "sh", Deno.execPath(), ...RUN_PGRAFT],
     env,
   });
 }
 
 /** Runs such a line to its end, and returns its output. */
-export async function runWithNodeFlags(
-  flags: readonly string[],
-  line: string,
-  code = 0,
-): Promise<string> {
+export async function runWithNodeFlags(flags: readonly string[], line: string, code = 0): Promise<string> {
   await using process = startWithNodeFlags(flags, line);
-  await until(process.status, {
-    what: `${line} ends`,
-    timeoutMs: 3 * BACKUP_WAIT_MS,
-  });
+  await until(process.status, { what: `${line} ends`, timeoutMs: 3 * BACKUP_WAIT_MS });
   assertEquals((await process.ended).code, code, process.output());
   return process.output();
 }
@@ -199,17 +143,12 @@ export async function withPreview<T>(
   run: (session: WireConnection, socketDir: string) => Promise<T>,
 ): Promise<T> {
   await using process = startWithNodeFlags(flagsOfNode(node), line);
-  const [, socketDir = "", port] = await until(
-    () => /psql -h (\S+) -p (\d+) /.exec(process.output()),
-    {
-      what: "the preview is open",
-      timeoutMs: BACKUP_WAIT_MS,
-      vain: () => process.status() && new Error(process.output()),
-    },
-  );
-  using session = await connectPostgres({
-    place: { socket: join(socketDir, `.s.PGSQL.${port}`) },
+  const [, socketDir = "", port] = await until(() => /psql -h (\S+) -p (\d+) /.exec(process.output()), {
+    what: "the preview is open",
+    timeoutMs: BACKUP_WAIT_MS,
+    vain: () => process.status() && new Error(process.output()),
   });
+  using session = await connectPostgres({ place: { socket: join(socketDir, `.s.PGSQL.${port}`) } });
   const result = await run(session, socketDir);
   process.signal("SIGINT");
   assertEquals((await process.ended).code, 0, process.output());
@@ -222,31 +161,20 @@ export function withRestoredCluster(
   line: string,
   run: (cluster: PgCluster) => Promise<void>,
 ): Promise<void> {
-  const beforeStart = async (flags: readonly string[]): Promise<void> =>
-    void await runWithNodeFlags(flags, line);
-  return withPgCluster({
-    ...options,
-    beforeStart,
-    settle: false,
-    readyTimeoutMs: BACKUP_WAIT_MS,
-  }, run);
+  const beforeStart = async (flags: readonly string[]): Promise<void> => void await runWithNodeFlags(flags, line);
+  return withPgCluster({ ...options, beforeStart, settle: false, readyTimeoutMs: BACKUP_WAIT_MS }, run);
 }
 
 /** Asserts that a cluster has each of these rows that was acknowledged, once. */
-export async function assertHasRows(
-  cluster: PgCluster,
-  rows: readonly LedgerRow[],
-): Promise<void> {
-  const found = (await onPrimary(
-    cluster,
-    "select string_agg(writer || '.' || number, ' ') from ledger where writer > 0",
-  )).split(" ");
+export async function assertHasRows(cluster: PgCluster, rows: readonly LedgerRow[]): Promise<void> {
+  const found =
+    (await onPrimary(cluster, "select string_agg(writer || '.' || number, ' ') from ledger where writer > 0")).split(
+      " ",
+    );
   const there = new Set(found);
   assertEquals(there.size, found.length);
   assertEquals(
-    rows.filter(({ outcome, writer, number }) =>
-      outcome === "acknowledged" && !there.has(`${writer}.${number}`)
-    ),
+    rows.filter(({ outcome, writer, number }) => outcome === "acknowledged" && !there.has(`${writer}.${number}`)),
     [],
   );
 }

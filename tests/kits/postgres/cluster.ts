@@ -180,8 +180,7 @@ export interface PrimaryEpoch {
 /** The timeout for a bootstrap, clone or failover. Not a performance target. */
 const SETTLE_TIMEOUT_MS = 90_000;
 const HOST = "127.0.0.1";
-const HAND_WRITTEN =
-  "[postgresql.hba]\nclients1 = host all all 127.0.0.1/32 trust\n";
+const HAND_WRITTEN = "[postgresql.hba]\nclients1 = host all all 127.0.0.1/32 trust\n";
 /** The user that `pgraft init` makes. */
 const APP_USER = "app";
 
@@ -191,21 +190,14 @@ const APP_USER = "app";
  * @param options The cluster's size and settings.
  * @returns The cluster. The caller must dispose of it.
  */
-export async function startPgCluster(
-  options: PgClusterOptions = {},
-): Promise<PgCluster> {
+export async function startPgCluster(options: PgClusterOptions = {}): Promise<PgCluster> {
   const size = options.size ?? 3;
-  const ports = new Map(
-    allocatePorts(size).map((port, at): [number, number] => [at + 1, port]),
-  );
+  const ports = new Map(allocatePorts(size).map((port, at): [number, number] => [at + 1, port]));
   const places = new Map<number, PgLocation>();
   let top = "";
   const { isHandWritten = false } = options;
   const edit = (text: string, id: number): string =>
-    editCertificate(
-      id === 1 ? editConfiguration(text, options) : text,
-      options.certificateOf?.(id),
-    );
+    editCertificate(id === 1 ? editConfiguration(text, options) : text, options.certificateOf?.(id));
   let binDir = "";
   const cluster = await startCluster({
     size: size + (options.witness ? 1 : 0),
@@ -219,22 +211,15 @@ export async function startPgCluster(
     ownFlags: ({ id, directory, configFile }) => {
       const port = ports.get(id);
       if (port === undefined) return {};
-      const dataDir = options.isRoots || !isHandWritten
-        ? join(directory, "pg")
-        : `${directory}.pg`;
+      const dataDir = options.isRoots || !isHandWritten ? join(directory, "pg") : `${directory}.pg`;
       const [readWrite = 0, readOnly = 0] = allocatePorts(2);
       places.set(id, { port, dataDir, router: { readWrite, readOnly } });
       return {
-        ...isHandWritten
-          ? { config: configFile }
-          : id === 1
-          ? passwordFlags(top, options)
-          : {},
+        ...isHandWritten ? { config: configFile } : id === 1 ? passwordFlags(top, options) : {},
         "postgresql-managed": "true",
         "postgresql-data-dir": dataDir,
         "postgresql-listen": `${HOST}:${port}`,
-        "postgresql-advertise": options.advertise?.(id, `${HOST}:${port}`) ??
-          `${HOST}:${port}`,
+        "postgresql-advertise": options.advertise?.(id, `${HOST}:${port}`) ?? `${HOST}:${port}`,
         "router-read-write": `${HOST}:${readWrite}`,
         "router-read-only": `${HOST}:${readOnly}`,
         ...binDir && { "postgresql-bin-dir": binDir },
@@ -246,14 +231,9 @@ export async function startPgCluster(
       // PostgreSQL's user must be able to traverse the directory.
       await Deno.chmod(root, 0o755);
       if (isHandWritten) {
-        await Deno.writeTextFile(
-          join(root, "pgraft.conf"),
-          editConfiguration(HAND_WRITTEN, options),
-        );
+        await Deno.writeTextFile(join(root, "pgraft.conf"), editConfiguration(HAND_WRITTEN, options));
       } else {
-        await Deno.writeTextFile(join(root, "password"), TEST_PASSWORD, {
-          mode: 0o600,
-        });
+        await Deno.writeTextFile(join(root, "password"), TEST_PASSWORD, { mode: 0o600 });
         await giveToNodes(join(root, "password"));
       }
       binDir = await prepareBinDir(root, options);
@@ -262,13 +242,10 @@ export async function startPgCluster(
     clear: endAllIn,
   });
   if (!isHandWritten) {
-    const file = options.certificateOf?.(1).ca ??
-      authorityFileOf(cluster.node(1));
+    const file = options.certificateOf?.(1).ca ?? authorityFileOf(cluster.node(1));
     trustAuthority(await Deno.readTextFile(file));
   }
-  const nodes = [...places].map(([id, place]) =>
-    createPgNode(cluster.node(id), place)
-  );
+  const nodes = [...places].map(([id, place]) => createPgNode(cluster.node(id), place));
   const user = isHandWritten ? "postgres" : APP_USER;
   const made = createPgCluster(cluster, nodes, top, user, async (id) => {
     const [port = 0] = allocatePorts(1);
@@ -296,30 +273,21 @@ export async function startPgCluster(
  * @param options The cluster's size and settings.
  * @returns The result of `run`.
  */
-export async function withPgCluster<T>(
-  options: PgClusterOptions,
-  run: (cluster: PgCluster) => Promise<T>,
-): Promise<T> {
+export async function withPgCluster<T>(options: PgClusterOptions, run: (cluster: PgCluster) => Promise<T>): Promise<T> {
   await using cluster = await startPgCluster(options);
   try {
     return await run(cluster);
   } catch (error) {
-    throw new Error(`It failed; the nodes wrote\n${cluster.output()}`, {
-      cause: error,
-    });
+    throw new Error(`It failed; the nodes wrote\n${cluster.output()}`, { cause: error });
   }
 }
 
 /** Returns the nodes' `bin_dir`; empty if they choose their PostgreSQL themselves. */
-async function prepareBinDir(
-  root: string,
-  { extension, flags = {} }: PgClusterOptions,
-): Promise<string> {
+async function prepareBinDir(root: string, { extension, flags = {} }: PgClusterOptions): Promise<string> {
   if ("postgresql-version" in flags || "postgresql-bin-dir" in flags) return "";
   const from = extension
     ? await makeInstallation(join(root, "installation"), { extension })
-    : (await findBinaries(null, Number(Deno.env.get("TEST_POSTGRES")) || null))
-      .dir;
+    : (await findBinaries(null, Number(Deno.env.get("TEST_POSTGRES")) || null)).dir;
   return await withCopyingInitdb(join(root, "bin"), from);
 }
 
@@ -342,18 +310,11 @@ function startOf(options: PgClusterOptions): ClusterOptions {
 }
 
 /** Puts the test's pg_hba rules first, and adds its parameters. */
-function editConfiguration(
-  text: string,
-  { parameters = {}, hba = [] }: PgClusterOptions,
-): string {
+function editConfiguration(text: string, { parameters = {}, hba = [] }: PgClusterOptions): string {
   const title = "[postgresql.hba]\n";
   const rules = hba.map((rule, at) => `rule${at} = ${rule}\n`).join("");
-  const lines = Object.entries(parameters).map(([name, value]) =>
-    `${name} = ${value}\n`
-  ).join("");
-  return `${
-    text.replace(title, () => title + rules)
-  }[postgresql.parameters]\n${lines}`;
+  const lines = Object.entries(parameters).map(([name, value]) => `${name} = ${value}\n`).join("");
+  return `${text.replace(title, () => title + rules)}[postgresql.parameters]\n${lines}`;
 }
 
 function editCertificate(text: string, files?: OwnCertificate): string {
@@ -368,17 +329,9 @@ function editCertificate(text: string, files?: OwnCertificate): string {
 }
 
 /** Gives the superuser and the application's user the password that the clients of the tests know. */
-function passwordFlags(
-  root: string,
-  { flags }: PgClusterOptions,
-): Record<string, string> {
-  const names = [
-    "postgresql-superuser-password-file",
-    "postgresql-first-user-password-file",
-  ];
-  return Object.fromEntries(
-    names.map((name) => [name, flags?.[name] ?? join(root, "password")]),
-  );
+function passwordFlags(root: string, { flags }: PgClusterOptions): Record<string, string> {
+  const names = ["postgresql-superuser-password-file", "postgresql-first-user-password-file"];
+  return Object.fromEntries(names.map((name) => [name, flags?.[name] ?? join(root, "password")]));
 }
 
 /** PostgreSQL, its guards and its tools outlive an agent that was killed. */
@@ -401,13 +354,9 @@ function createPgCluster(
 ): PgCluster {
   const node = (id: number): PgNode => nodeIn(nodes, id);
   const leader = (): Promise<ClusterNode> => leaderOf(cluster);
-  const view = async (): Promise<PgClusterView> =>
-    await readCluster(await leader());
+  const view = async (): Promise<PgClusterView> => await readCluster(await leader());
 
-  async function opened(
-    since = 0,
-    timeoutMs = SETTLE_TIMEOUT_MS,
-  ): Promise<PrimaryEpoch> {
+  async function opened(since = 0, timeoutMs = SETTLE_TIMEOUT_MS): Promise<PrimaryEpoch> {
     return await until(async () => {
       const { primary } = await view();
       if (!primary || primary.epoch <= since) return null;
@@ -420,8 +369,7 @@ function createPgCluster(
     cluster,
     root,
     hosts: () => nodes.map(({ port }) => ({ host: HOST, port, user })),
-    routers: () =>
-      nodes.map(({ router }) => ({ host: HOST, port: router.readWrite, user })),
+    routers: () => nodes.map(({ router }) => ({ host: HOST, port: router.readWrite, user })),
     node,
     view,
     explain: async () => await readExplain(await leader()),
@@ -432,10 +380,7 @@ function createPgCluster(
       return nodes.filter((one) => one !== primary);
     },
     settled: (timeoutMs = SETTLE_TIMEOUT_MS) =>
-      until(() => settledReign(cluster, nodes), {
-        what: "all members stream",
-        timeoutMs,
-      }),
+      until(() => settledReign(cluster, nodes), { what: "all members stream", timeoutMs }),
     lead: (to) => moveLeadership(cluster, to),
     add: async (id) => {
       const node = await join(id);
@@ -446,38 +391,23 @@ function createPgCluster(
       const from = await leader();
       const path = `/v1/nodes/${node.id}?keep_secret=true`;
       const options = { timeoutMs: SETTLE_TIMEOUT_MS };
-      const answer = await from.client.request(
-        "DELETE",
-        path,
-        undefined,
-        options,
-      );
+      const answer = await from.client.request("DELETE", path, undefined, options);
       if (answer.kind !== "ok") throw new Error(answer.detail);
       nodes.splice(nodes.indexOf(node), 1);
       await node.kill();
     },
-    output: () =>
-      [
-        cluster.output(),
-        ...nodes.map((one) => `--- server ${one.id}\n${one.serverLog()}`),
-      ].join("\n"),
+    output: () => [cluster.output(), ...nodes.map((one) => `--- server ${one.id}\n${one.serverLog()}`)].join("\n"),
     [Symbol.asyncDispose]: () => cluster[Symbol.asyncDispose](),
   };
 }
 
-async function moveLeadership(
-  cluster: NodeCluster,
-  to: ClusterNode,
-): Promise<void> {
+async function moveLeadership(cluster: NodeCluster, to: ClusterNode): Promise<void> {
   const from = await leaderOf(cluster);
   if (from.id === to.id) return;
   const body = { target: to.id };
   const answer = await from.client.request("POST", "/v1/transfer", body);
   if (answer.kind !== "ok") throw new Error(answer.detail);
-  await until(
-    async () => (await leaderOf(cluster)).id === to.id || null,
-    { what: `node ${to.id} leads` },
-  );
+  await until(async () => (await leaderOf(cluster)).id === to.id || null, { what: `node ${to.id} leads` });
 }
 
 /** Waits until a node reports itself as the leader. After a failure, that may take an election. */
@@ -494,10 +424,7 @@ async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
 /**
  * Returns the primary if all standbys stream and only the default sync rule is in force. Otherwise throws the reason.
  */
-async function settledReign(
-  cluster: NodeCluster,
-  nodes: readonly PgNode[],
-): Promise<PrimaryEpoch> {
+async function settledReign(cluster: NodeCluster, nodes: readonly PgNode[]): Promise<PrimaryEpoch> {
   const at = await leaderOf(cluster);
   const { primary, members, sync } = await readCluster(at);
   const { rules } = await readExplain(at);
@@ -513,8 +440,7 @@ async function settledReign(
       : role === "standby" && state === "streaming";
     if (!isRight) throw new Error(`node ${id} is ${role}, ${state}`);
   }
-  const isWhole = sync?.required === Math.floor(nodes.length / 2) &&
-    sync.standbys.length === nodes.length - 1;
+  const isWhole = sync?.required === Math.floor(nodes.length / 2) && sync.standbys.length === nodes.length - 1;
   if (!isWhole || rules.length !== 1) {
     throw new Error(`rules: ${rules.join("; ")}`);
   }
@@ -522,8 +448,5 @@ async function settledReign(
 }
 
 function nodeIn(nodes: readonly PgNode[], id: number): PgNode {
-  return present(
-    nodes.find((one) => one.id === id),
-    `node ${id} with PostgreSQL`,
-  );
+  return present(nodes.find((one) => one.id === id), `node ${id} with PostgreSQL`);
 }

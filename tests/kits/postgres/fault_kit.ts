@@ -16,36 +16,24 @@ export async function killWithUnreplicatedWal(
   const standbys = await cluster.standbys();
   await Promise.all(standbys.map((standby) => standby.kill()));
   for (let left = count; left > 0; left--) {
-    await primary.queryLocally(
-      `set synchronous_commit = local; ${sql}`,
-      60_000,
-    );
+    await primary.queryLocally(`set synchronous_commit = local; ${sql}`, 60_000);
   }
   await primary.kill();
   for (const standby of standbys) standby.restart();
 }
 
 /** Runs one of PostgreSQL's programs as the owner of a node's data directory. */
-export async function runAsOwner(
-  { dataDir }: PgNode,
-  program: string,
-  words: readonly string[],
-): Promise<void> {
+export async function runAsOwner({ dataDir }: PgNode, program: string, words: readonly string[]): Promise<void> {
   const { uid, gid } = await Deno.stat(dataDir);
-  const { success, stdout, stderr } = await new Deno.Command(
-    findProgram(program),
-    {
-      args: ["-D", dataDir, ...words],
-      cwd: "/",
-      stdin: "null",
-      ...Deno.uid() === 0 ? { uid: uid ?? 0, gid: gid ?? 0 } : {},
-    },
-  ).output();
+  const { success, stdout, stderr } = await new Deno.Command(findProgram(program), {
+    args: ["-D", dataDir, ...words],
+    cwd: "/",
+    stdin: "null",
+    ...Deno.uid() === 0 ? { uid: uid ?? 0, gid: gid ?? 0 } : {},
+  }).output();
   if (success) return;
   const decoder = new TextDecoder();
-  throw new Error(
-    `${program} failed: ${decoder.decode(stdout)}${decoder.decode(stderr)}`,
-  );
+  throw new Error(`${program} failed: ${decoder.decode(stdout)}${decoder.decode(stderr)}`);
 }
 
 /** Starts a dead node's server as an operator would; returns its socket's directory. */
@@ -71,23 +59,15 @@ export function findProgram(name: string): string {
 }
 
 /** Waits until an agent's output since its last start matches a pattern. */
-export async function untilLogged(
-  node: PgNode,
-  pattern: RegExp,
-): Promise<void> {
-  await until(() => pattern.test(node.agent.process().output()) || null, {
-    what: `node ${node.id} writes ${pattern}`,
-  });
+export async function untilLogged(node: PgNode, pattern: RegExp): Promise<void> {
+  await until(() => pattern.test(node.agent.process().output()) || null, { what: `node ${node.id} writes ${pattern}` });
 }
 
 /** Returns a user's uid and gid. Null if the user does not exist or this process is not root. */
-export async function ownerOf(
-  name: string,
-): Promise<{ uid: number; gid: number } | null> {
+export async function ownerOf(name: string): Promise<{ uid: number; gid: number } | null> {
   if (Deno.uid() !== 0) return null;
   const text = await Deno.readTextFile("/etc/passwd");
-  const fields = text.split("\n").map((line) => line.split(":"))
-    .find(([first]) => first === name);
+  const fields = text.split("\n").map((line) => line.split(":")).find(([first]) => first === name);
   return fields ? { uid: Number(fields[2]), gid: Number(fields[3]) } : null;
 }
 

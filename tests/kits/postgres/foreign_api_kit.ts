@@ -16,9 +16,7 @@ export async function curlNode(
   const [method = "", path = ""] = line.split(" ");
   const response = await agent.client.fetchAsStranger(path, {
     method,
-    headers: token === null
-      ? {}
-      : { authorization: `Basic ${btoa(`admin:${token}`)}` },
+    headers: token === null ? {} : { authorization: `Basic ${btoa(`admin:${token}`)}` },
     body: body ? JSON.stringify(body) : null,
   });
   const text = await response.text();
@@ -33,49 +31,26 @@ export function untilResponse<S extends v.GenericSchema>(
   schema: S,
   check: (body: v.InferOutput<S>) => void,
 ): Promise<void> {
-  return until(
-    async () =>
-      check(
-        v.parse(schema, JSON.parse(await curlNode(node, `GET ${path}`, 200))),
-      ),
-    {
-      what: `${path} of node ${node.id} is as expected`,
-      timeoutMs: 60_000,
-    },
-  );
+  return until(async () => check(v.parse(schema, JSON.parse(await curlNode(node, `GET ${path}`, 200)))), {
+    what: `${path} of node ${node.id} is as expected`,
+    timeoutMs: 60_000,
+  });
 }
 
 /** Waits until every node sees a healthy cluster. Returns the primary and a standby. */
-export async function healthyPair(
-  cluster: PgCluster,
-): Promise<{ primary: PgNode; standby: PgNode }> {
+export async function healthyPair(cluster: PgCluster): Promise<{ primary: PgNode; standby: PgNode }> {
   const { primary } = await cluster.settled();
-  const healthy = v.object({
-    status: v.literal("operational"),
-    primary_node_id: v.literal(primary.id),
-  });
+  const healthy = v.object({ status: v.literal("operational"), primary_node_id: v.literal(primary.id) });
   for (const node of cluster.nodes) {
     await untilResponse(node, "/api/v1/cluster/status", healthy, () => {});
   }
-  return {
-    primary,
-    standby: present(
-      cluster.nodes.find(({ id }) => id !== primary.id),
-      "a standby",
-    ),
-  };
+  return { primary, standby: present(cluster.nodes.find(({ id }) => id !== primary.id), "a standby") };
 }
 
 /** Waits until `/metrics` has a line that begins with each pattern. */
-export function untilMetricLines(
-  node: PgNode,
-  patterns: readonly string[],
-): Promise<void> {
+export function untilMetricLines(node: PgNode, patterns: readonly string[]): Promise<void> {
   return until(async () => {
     const page = await curlNode(node, "GET /metrics", 200, undefined, null);
-    assertEquals(
-      patterns.filter((one) => !new RegExp(`^${one}`, "m").test(page)),
-      [],
-    );
+    assertEquals(patterns.filter((one) => !new RegExp(`^${one}`, "m").test(page)), []);
   }, { what: `node ${node.id} has the metrics` });
 }

@@ -1,10 +1,6 @@
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import {
-  BACKUP_KEYS_FILE,
-  type BackupKey,
-  readObject,
-} from "../../../pg/archive/mod.ts";
+import { BACKUP_KEYS_FILE, type BackupKey, readObject } from "../../../pg/archive/mod.ts";
 import { parseBackupKeys } from "../../../server/backup/member.ts";
 import { giveToNodes, until } from "../nodes/mod.ts";
 import { openAsWriter } from "../server/backup/writer_kit.ts";
@@ -15,10 +11,7 @@ import type { PgCluster } from "./cluster.ts";
 export type ForgedKind = "manifest" | "00000000" | "wal";
 
 /** Waits until the first node's file has at least so many keys. */
-export function untilKeys(
-  cluster: PgCluster,
-  count: number,
-): Promise<BackupKey[]> {
+export function untilKeys(cluster: PgCluster, count: number): Promise<BackupKey[]> {
   const path = join(cluster.node(1).agent.directory, BACKUP_KEYS_FILE);
   return until(async () => {
     const keys = parseBackupKeys(await Deno.readTextFile(path), path);
@@ -35,21 +28,16 @@ export async function forgeObject(
 ): Promise<AsyncDisposable & { readonly name: string }> {
   const { archive, backups } = await untilRestorable(cluster);
   const { id } = present(archive, "an archive");
-  const own = (await openAsWriter(target.path, await untilKeys(cluster, 1)))
-    .archive(id);
+  const own = (await openAsWriter(target.path, await untilKeys(cluster, 1))).archive(id);
   const forger = (await openAsWriter(target.path, [key])).archive(id);
-  const name = kind === "wal"
-    ? `wal/${(await own.list("wal")).at(-1)}`
-    : `base/${backups.at(-1)?.id}/${kind}`;
+  const name = kind === "wal" ? `wal/${(await own.list("wal")).at(-1)}` : `base/${backups.at(-1)?.id}/${kind}`;
   const path = join(target.path, id, name);
   const stored = await Deno.readFile(path);
   const content = await readObject(own, name);
   await forger.remove(name);
   await forger.create(
     name,
-    kind === "manifest"
-      ? new TextEncoder().encode(`${new TextDecoder().decode(content)} `)
-      : content,
+    kind === "manifest" ? new TextEncoder().encode(`${new TextDecoder().decode(content)} `) : content,
   );
   await giveToNodes(path);
   return { name, [Symbol.asyncDispose]: () => Deno.writeFile(path, stored) };

@@ -6,11 +6,7 @@
 import { present } from "../../../base/mod.ts";
 import { until } from "../nodes/mod.ts";
 import { CutProxy } from "../raft/http/proxy_kit.ts";
-import {
-  type PgCluster,
-  type PgClusterOptions,
-  withPgCluster,
-} from "./cluster.ts";
+import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { Ledger } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
 import { commandLineOf, signalPid } from "./processes.ts";
@@ -25,16 +21,11 @@ export async function valueOn(node: PgNode, sql: string): Promise<string> {
 }
 
 export async function walEndOf(primary: PgNode): Promise<number> {
-  return Number(
-    await valueOn(primary, "select pg_current_wal_flush_lsn() - '0/0'"),
-  );
+  return Number(await valueOn(primary, "select pg_current_wal_flush_lsn() - '0/0'"));
 }
 
 /** Writes so much WAL without making the database larger, and then lets checkpoints remove what they may. */
-export async function writeWal(
-  primary: PgNode,
-  megabytes: number,
-): Promise<void> {
+export async function writeWal(primary: PgNode, megabytes: number): Promise<void> {
   using session = await primary.connect();
   for (let left = megabytes; left > 0; left -= 16) {
     await session.query(
@@ -46,73 +37,44 @@ export async function writeWal(
 }
 
 /** Freezes the process with a title as soon as it is there, and returns its PID. */
-export async function freezeTitled(
-  node: PgNode,
-  title: RegExp,
-): Promise<number> {
-  const pid = await until(
-    () =>
-      node.processes().find((pid) => title.test(commandLineOf(pid) ?? "")) ??
-        null,
-    { what: `node ${node.id} has a process ${title}`, longestPauseMs: 1 },
-  );
+export async function freezeTitled(node: PgNode, title: RegExp): Promise<number> {
+  const pid = await until(() => node.processes().find((pid) => title.test(commandLineOf(pid) ?? "")) ?? null, {
+    what: `node ${node.id} has a process ${title}`,
+    longestPauseMs: 1,
+  });
   signalPid(pid, "SIGSTOP");
   return pid;
 }
 
 /** Waits until the leader gives one of these findings, and returns its text. */
-export function untilFinding(
-  cluster: PgCluster,
-  code: RegExp,
-): Promise<string> {
-  return until(
-    async () =>
-      (await cluster.explain()).findings.find((one) => code.test(one.code))
-        ?.text ?? null,
-    { what: `the leader finds ${code}` },
-  );
+export function untilFinding(cluster: PgCluster, code: RegExp): Promise<string> {
+  return until(async () => (await cluster.explain()).findings.find((one) => code.test(one.code))?.text ?? null, {
+    what: `the leader finds ${code}`,
+  });
 }
 
 /** Waits until a member reports a trouble, and returns it. */
-export function untilTrouble(
-  cluster: PgCluster,
-  { id }: PgNode,
-  pattern: RegExp,
-): Promise<string> {
+export function untilTrouble(cluster: PgCluster, { id }: PgNode, pattern: RegExp): Promise<string> {
   return until(async () => {
-    const trouble = (await cluster.view()).members.find((one) =>
-      one.id === id
-    )?.trouble ?? "";
+    const trouble = (await cluster.view()).members.find((one) => one.id === id)?.trouble ?? "";
     return pattern.test(trouble) ? trouble : null;
   }, { what: `node ${id} reports ${pattern}` });
 }
 
 /** Returns the two standbys of a cluster of three. */
-export async function bothStandbys(
-  cluster: PgCluster,
-): Promise<[PgNode, PgNode]> {
+export async function bothStandbys(cluster: PgCluster): Promise<[PgNode, PgNode]> {
   const [a, b] = await cluster.standbys();
   return [present(a, "a standby"), present(b, "a second standby")];
 }
 
 /** Waits for writes, and prints how long there were none since a fault. The figure decides nothing. */
-export async function reportGap(
-  ledger: Ledger,
-  sinceMs: number,
-  what: string,
-): Promise<void> {
+export async function reportGap(ledger: Ledger, sinceMs: number, what: string): Promise<void> {
   await ledger.untilAcknowledged(3);
-  const ends = ledger.rows().filter(({ outcome, endMs }) =>
-    outcome === "acknowledged" && endMs > sinceMs
-  ).map(({ endMs }) => endMs);
-  const gapMs = ends.reduce(
-    (longest, endMs, at) =>
-      Math.max(longest, endMs - (ends[at - 1] ?? sinceMs)),
-    0,
-  );
-  await Deno.stdout.write(
-    new TextEncoder().encode(`gap: ${what}: ${Math.round(gapMs)} ms\n`),
-  );
+  const ends = ledger.rows().filter(({ outcome, endMs }) => outcome === "acknowledged" && endMs > sinceMs).map((
+    { endMs },
+  ) => endMs);
+  const gapMs = ends.reduce((longest, endMs, at) => Math.max(longest, endMs - (ends[at - 1] ?? sinceMs)), 0);
+  await Deno.stdout.write(new TextEncoder().encode(`gap: ${what}: ${Math.round(gapMs)} ms\n`));
 }
 
 /** Proxies in front of the PostgreSQL ports that the members use. Clients go around them. */
@@ -147,8 +109,5 @@ export function testUnderLoad(
   options: PgClusterOptions,
   run: (blow: FaultUnderLoad) => Promise<void>,
 ): void {
-  Deno.test(
-    name,
-    () => withPgCluster(options, (cluster) => underLoad(cluster, run, "light")),
-  );
+  Deno.test(name, () => withPgCluster(options, (cluster) => underLoad(cluster, run, "light")));
 }

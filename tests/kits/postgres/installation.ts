@@ -78,26 +78,18 @@ cp -a "$data" "$template.$$" && { mv -T "$template.$$" "$template" 2>/dev/null |
  *
  * @returns The directory; `from` if the test runner keeps no such data directories.
  */
-export async function withCopyingInitdb(
-  directory: string,
-  from: string,
-): Promise<string> {
+export async function withCopyingInitdb(directory: string, from: string): Promise<string> {
   const templates = Deno.env.get(TEMPLATES_VARIABLE);
   if (templates === undefined) return from;
   linkEntries(from, directory, (name) => name === "initdb");
   const script = join(directory, "initdb");
-  await Deno.writeTextFile(
-    script,
-    `#!/bin/sh\ninitdb='${from}/initdb' templates='${templates}'${COPYING_INITDB}`,
-  );
+  await Deno.writeTextFile(script, `#!/bin/sh\ninitdb='${from}/initdb' templates='${templates}'${COPYING_INITDB}`);
   await Deno.chmod(script, 0o755);
   return directory;
 }
 
 /** The builds from npm have no pg_config. */
-async function layoutOf(
-  bin: string,
-): Promise<{ share: string; libraries: string }> {
+async function layoutOf(bin: string): Promise<{ share: string; libraries: string }> {
   // A relocatable build also has the libraries of its programs there.
   const lib = join(bin, "../lib");
   const pgConfig = join(bin, "pg_config");
@@ -106,29 +98,18 @@ async function layoutOf(
     const { stdout } = await new Deno.Command(pgConfig, { args }).output();
     const [share, modules] = new TextDecoder().decode(stdout).split("\n");
     if (share && modules) {
-      return {
-        share,
-        libraries: modules.startsWith(`${lib}/`) ? lib : modules,
-      };
+      return { share, libraries: modules.startsWith(`${lib}/`) ? lib : modules };
     }
   }
-  for (
-    const share of [join(bin, "../share"), join(bin, "../share/postgresql")]
-  ) {
+  for (const share of [join(bin, "../share"), join(bin, "../share/postgresql")]) {
     if (await pathExists(join(share, "postgres.bki"))) {
       return { share, libraries: lib };
     }
   }
-  throw new Error(
-    `The share directory of the PostgreSQL in "${bin}" was not found: install its pg_config`,
-  );
+  throw new Error(`The share directory of the PostgreSQL in "${bin}" was not found: install its pg_config`);
 }
 
-function linkEntries(
-  from: string,
-  to: string,
-  isLeftOut: (name: string) => boolean,
-): void {
+function linkEntries(from: string, to: string, isLeftOut: (name: string) => boolean): void {
   makeDirectory(to);
   for (const { name } of Deno.readDirSync(from)) {
     if (!isLeftOut(name)) Deno.symlinkSync(join(from, name), join(to, name));

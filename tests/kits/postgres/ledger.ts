@@ -1,11 +1,6 @@
 import { LedgerWriter, SYNC_WAIT_CANCELLED } from "../../../cli/lab/ledger.ts";
 import { until } from "../nodes/mod.ts";
-import {
-  connectPostgres,
-  type WireAddress,
-  type WireConnection,
-  WireError,
-} from "./wire.ts";
+import { connectPostgres, type WireAddress, type WireConnection, WireError } from "./wire.ts";
 
 /**
  * The outcome of an insert as the client saw it: `acknowledged`, `failed` (not committed), or `unknown` (no response,
@@ -110,16 +105,12 @@ export function startLedger(options: LedgerOptions): Ledger {
       connect: async () => {
         // The list may grow while the writer runs.
         const turned = [...hosts.slice(first), ...hosts.slice(0, first)];
-        const connection = await connectToWritable(turned, connectMs).catch(
-          noteBug,
-        );
+        const connection = await connectToWritable(turned, connectMs).catch(noteBug);
         if (connection === null) throw new Error("No server takes writes");
         return connection;
       },
       insert: async (connection, number) => {
-        const row = await insert(connection, at + 1, number, statementMs).catch(
-          noteBug,
-        );
+        const row = await insert(connection, at + 1, number, statementMs).catch(noteBug);
         rows.push(row);
         if (row.outcome !== "acknowledged") throw new Error(row.why);
       },
@@ -135,9 +126,8 @@ export function startLedger(options: LedgerOptions): Ledger {
       const sinceMs = performance.now();
       const first = rows.length;
       const look = (): true | null =>
-        rows.slice(first).filter(({ outcome, sentMs }) =>
-            outcome === "acknowledged" && sentMs > sinceMs
-          ).length >= count || null;
+        rows.slice(first).filter(({ outcome, sentMs }) => outcome === "acknowledged" && sentMs > sinceMs).length >=
+          count || null;
       await until(look, { what: `${count} rows are acknowledged`, timeoutMs });
     },
     stop,
@@ -163,12 +153,8 @@ async function insert(
   });
   try {
     const { warnings } = await connection.query(sql, statementMs);
-    const cancelled = warnings.find((warning) =>
-      SYNC_WAIT_CANCELLED.test(warning)
-    );
-    return cancelled === undefined
-      ? ended("acknowledged", "")
-      : ended("unknown", cancelled);
+    const cancelled = warnings.find((warning) => SYNC_WAIT_CANCELLED.test(warning));
+    return cancelled === undefined ? ended("acknowledged", "") : ended("unknown", cancelled);
   } catch (error) {
     if (!(error instanceof WireError)) throw error;
     const outcome = error.failure === "refused" ? "failed" : "unknown";

@@ -10,26 +10,13 @@ export function ctlSocketOf(cluster: PgCluster, id = 1): string {
 }
 
 /** Runs a line of ctl against node 1. Single quotes join words. */
-export function tryCtl(
-  cluster: PgCluster,
-  line: string,
-  input = "",
-): Promise<CliResult> {
-  const words = (line.match(/'[^']*'|\S+/g) ?? []).map((word) =>
-    word.replaceAll("'", "")
-  );
-  return runMain(["ctl", "--api", ctlSocketOf(cluster), ...words], {
-    input,
-    env: { PGPASSWORD: TEST_PASSWORD },
-  });
+export function tryCtl(cluster: PgCluster, line: string, input = ""): Promise<CliResult> {
+  const words = (line.match(/'[^']*'|\S+/g) ?? []).map((word) => word.replaceAll("'", ""));
+  return runMain(["ctl", "--api", ctlSocketOf(cluster), ...words], { input, env: { PGPASSWORD: TEST_PASSWORD } });
 }
 
 /** Like {@linkcode tryCtl}, but asserts success and returns the output. */
-export async function runCtl(
-  cluster: PgCluster,
-  line: string,
-  input = "",
-): Promise<string> {
+export async function runCtl(cluster: PgCluster, line: string, input = ""): Promise<string> {
   const { code, out, err } = await tryCtl(cluster, line, input);
   assertEquals(code, 0, `${line}: ${out}${err}`);
   return out;

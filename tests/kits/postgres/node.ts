@@ -1,19 +1,9 @@
 import { join } from "node:path";
 import { killProcesses, signalAll } from "../../../cli/lab/processes.ts";
 import { type ClusterNode, until, UNTIL_TIMEOUT_MS } from "../nodes/mod.ts";
-import {
-  freezeAllIn,
-  pidsInDirectory,
-  postmasterIn,
-  processesNaming,
-  signalPid,
-} from "./processes.ts";
+import { freezeAllIn, pidsInDirectory, postmasterIn, processesNaming, signalPid } from "./processes.ts";
 import { noteSharedMemory } from "./shared_memory.ts";
-import {
-  connectPostgres,
-  type WireConnection,
-  type WireResult,
-} from "./wire.ts";
+import { connectPostgres, type WireConnection, type WireResult } from "./wire.ts";
 
 /** The ports and the data directory of a node with PostgreSQL. */
 export interface PgLocation {
@@ -119,8 +109,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       using connection = await connectPostgres({ place: { socket } });
       return await connection.query(sql, timeoutMs);
     },
-    connect: (database = "postgres") =>
-      connectPostgres({ place: { host: HOST, port }, database }),
+    connect: (database = "postgres") => connectPostgres({ place: { host: HOST, port }, database }),
     stopped: async () => {
       const what = `the server of node ${agent.id} has ended`;
       await until(() => processes().length === 0 || null, { what });
@@ -128,8 +117,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
     serverLog: () => {
       try {
         const text = Deno.readTextFileSync(join(runDir, "server.log"));
-        return text.split("\n").filter((line) => !EVERYDAY.test(line))
-          .join("\n").slice(-LOG_CHARS);
+        return text.split("\n").filter((line) => !EVERYDAY.test(line)).join("\n").slice(-LOG_CHARS);
       } catch {
         return "(no log)";
       }

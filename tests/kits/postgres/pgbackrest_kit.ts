@@ -22,10 +22,7 @@ export interface PgBackRest {
 }
 
 /** Runs a program as the nodes' user, and returns its output. Throws if it fails. */
-export async function runAsNodeUser(
-  program: string,
-  ...args: string[]
-): Promise<string> {
+export async function runAsNodeUser(program: string, ...args: string[]): Promise<string> {
   const user = nodeUser();
   const { success, stdout, stderr } = await new Deno.Command(program, {
     args,
@@ -62,12 +59,9 @@ expire-auto=n
   );
   await giveToNodes(root);
   const common = [`--config=${config}`, "--stanza=main"];
-  const run = (...words: string[]): Promise<string> =>
-    runAsNodeUser("pgbackrest", ...common, ...words);
+  const run = (...words: string[]): Promise<string> => runAsNodeUser("pgbackrest", ...common, ...words);
   return {
-    archiveCommand: `pgbackrest ${
-      common.join(" ")
-    } --pg1-path=$PWD archive-push %p`,
+    archiveCommand: `pgbackrest ${common.join(" ")} --pg1-path=$PWD archive-push %p`,
     run,
     runOn: ({ dataDir, port, agent }, ...words) =>
       run(
@@ -81,15 +75,9 @@ expire-auto=n
 }
 
 /** Recovers a member's copy that another tool has restored, runs a function on it, and shuts it down cleanly. */
-export async function withRecoveredCopy<T>(
-  dataDir: string,
-  run: (session: WireConnection) => Promise<T>,
-): Promise<T> {
+export async function withRecoveredCopy<T>(dataDir: string, run: (session: WireConnection) => Promise<T>): Promise<T> {
   const [port = 0] = allocatePorts(1);
-  const [hba, log] = [
-    join(dataDir, "copy_hba.conf"),
-    join(dataDir, "copy.log"),
-  ];
+  const [hba, log] = [join(dataDir, "copy_hba.conf"), join(dataDir, "copy.log")];
   await Deno.writeTextFile(hba, "host all all 127.0.0.1/32 trust\n");
   await Deno.remove(join(dataDir, "standby.signal")).catch(() => {});
   const settings = [
@@ -103,24 +91,14 @@ export async function withRecoveredCopy<T>(
   ].map((one) => `-c ${one}`).join(" ");
   const program = findProgram("pg_ctl");
   const control = (...words: string[]): Promise<string> =>
-    runAsNodeUser(
-      program,
-      "-D",
-      dataDir,
-      "-t",
-      `${BACKUP_WAIT_MS / 1000}`,
-      ...words,
-    );
+    runAsNodeUser(program, "-D", dataDir, "-t", `${BACKUP_WAIT_MS / 1000}`, ...words);
   try {
     await control("start", "-l", log, "-o", settings);
-    using session = await until(
-      () => connectPostgres({ place: { host: "127.0.0.1", port } }),
-      { what: "the copy lets a client in" },
-    );
+    using session = await until(() => connectPostgres({ place: { host: "127.0.0.1", port } }), {
+      what: "the copy lets a client in",
+    });
     await until(
-      async () =>
-        (await session.query("select pg_is_in_recovery()", BACKUP_WAIT_MS))
-            .rows[0]?.[0] === "f" || null,
+      async () => (await session.query("select pg_is_in_recovery()", BACKUP_WAIT_MS)).rows[0]?.[0] === "f" || null,
       { what: "the copy is recovered", timeoutMs: BACKUP_WAIT_MS },
     );
     const result = await run(session);
@@ -128,9 +106,6 @@ export async function withRecoveredCopy<T>(
     return result;
   } catch (cause) {
     await endAllIn(dataDir);
-    throw new Error(
-      `It failed; the copy wrote\n${await Deno.readTextFile(log)}`,
-      { cause },
-    );
+    throw new Error(`It failed; the copy wrote\n${await Deno.readTextFile(log)}`, { cause });
   }
 }

@@ -27,16 +27,12 @@ export function pidsInDirectory(directory: string): number[] {
  * @returns Their ids.
  */
 export function processesNaming(path: string): number[] {
-  return listPids().filter((pid) =>
-    pid !== Deno.pid && (commandLineOf(pid)?.includes(path) ?? false)
-  );
+  return listPids().filter((pid) => pid !== Deno.pid && (commandLineOf(pid)?.includes(path) ?? false));
 }
 
 /** Returns a process's arguments, separated by spaces, or null if it has exited. */
 export function commandLineOf(pid: number): string | null {
-  return orNull(() =>
-    Deno.readTextFileSync(`/proc/${pid}/cmdline`).replaceAll("\0", " ")
-  );
+  return orNull(() => Deno.readTextFileSync(`/proc/${pid}/cmdline`).replaceAll("\0", " "));
 }
 
 /** Sends a signal. Ignores a process that has exited. */
@@ -44,9 +40,7 @@ export function signalPid(pid: number, signal: Deno.Signal): void {
   try {
     Deno.kill(pid, signal);
   } catch (error) {
-    if (
-      !(error instanceof Deno.errors.NotFound || error instanceof TypeError)
-    ) throw error;
+    if (!(error instanceof Deno.errors.NotFound || error instanceof TypeError)) throw error;
   }
 }
 

@@ -1,12 +1,7 @@
 import { until } from "../nodes/mod.ts";
 import { findProgram } from "./fault_kit.ts";
 import type { PgNode } from "./node.ts";
-import {
-  connectPostgres,
-  TEST_PASSWORD,
-  type WireAddress,
-  WireError,
-} from "./wire.ts";
+import { connectPostgres, TEST_PASSWORD, type WireAddress, WireError } from "./wire.ts";
 
 const HOST = "127.0.0.1";
 
@@ -46,22 +41,14 @@ export async function routerOf({ agent }: PgNode): Promise<RouterView> {
 }
 
 /** Waits until the status of a node's router meets a condition. */
-export async function untilRouter(
-  node: PgNode,
-  what: string,
-  holds: (view: RouterView) => boolean,
-): Promise<void> {
+export async function untilRouter(node: PgNode, what: string, holds: (view: RouterView) => boolean): Promise<void> {
   await until(async () => holds(await routerOf(node)) || null, { what });
 }
 
 /** Returns the port of the server that a new session is routed to, and whether that server is a standby. */
-export async function routedTo(
-  place: WireAddress,
-): Promise<{ port: number; isStandby: boolean }> {
+export async function routedTo(place: WireAddress): Promise<{ port: number; isStandby: boolean }> {
   using connection = await connectPostgres({ place, timeoutMs: 15_000 });
-  const { rows } = await connection.query(
-    "select inet_server_port(), pg_is_in_recovery()",
-  );
+  const { rows } = await connection.query("select inet_server_port(), pg_is_in_recovery()");
   const [port, isStandby] = rows[0] ?? [];
   return { port: Number(port), isStandby: isStandby === "t" };
 }
@@ -87,10 +74,7 @@ export interface RoutingProbes extends AsyncDisposable {
 }
 
 /** Starts `size` probing clients, spread over the given routers. */
-export function startRoutingProbes(
-  places: readonly WireAddress[],
-  size: number,
-): RoutingProbes {
+export function startRoutingProbes(places: readonly WireAddress[], size: number): RoutingProbes {
   const sightings: RoutingSample[] = [];
   const stopping = new AbortController();
   let broken = 0;
@@ -102,8 +86,7 @@ export function startRoutingProbes(
         const tookMs = performance.now() - beganMs;
         sightings.push({ port, isStandby, beganMs, tookMs });
       } catch (error) {
-        const isLoss = error instanceof WireError ||
-          error instanceof Deno.errors.ConnectionRefused ||
+        const isLoss = error instanceof WireError || error instanceof Deno.errors.ConnectionRefused ||
           error instanceof Deno.errors.ConnectionReset;
         if (!isLoss) throw error;
         broken += 1;
@@ -121,12 +104,8 @@ export function startRoutingProbes(
     broken: () => broken,
     untilLed: async (count) => {
       const sinceMs = performance.now();
-      const led = (): number =>
-        sightings.filter(({ beganMs }) => beganMs > sinceMs).length;
-      await until(() => led() >= count || null, {
-        what: `${count} clients are led`,
-        timeoutMs: 60_000,
-      });
+      const led = (): number => sightings.filter(({ beganMs }) => beganMs > sinceMs).length;
+      await until(() => led() >= count || null, { what: `${count} clients are led`, timeoutMs: 60_000 });
     },
     [Symbol.asyncDispose]: async () => {
       stopping.abort();
@@ -141,14 +120,11 @@ export async function runClient(
   words: readonly string[],
   env: Readonly<Record<string, string>> = {},
 ): Promise<string> {
-  const { success, stdout, stderr } = await new Deno.Command(
-    findProgram(program),
-    {
-      args: [...words],
-      env: { PGPASSWORD: TEST_PASSWORD, ...env },
-      stdin: "null",
-    },
-  ).output();
+  const { success, stdout, stderr } = await new Deno.Command(findProgram(program), {
+    args: [...words],
+    env: { PGPASSWORD: TEST_PASSWORD, ...env },
+    stdin: "null",
+  }).output();
   const decoder = new TextDecoder();
   const text = decoder.decode(stdout);
   if (success) return text.trim();

@@ -2,12 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { IS_LONG_RUN, ONLY_LONG } from "../long.ts";
 import { type NodeClientResult, until } from "../nodes/mod.ts";
 import { needing } from "../programs.ts";
-import {
-  type PgCluster,
-  type PgClusterOptions,
-  type PrimaryEpoch,
-  withPgCluster,
-} from "./cluster.ts";
+import { type PgCluster, type PgClusterOptions, type PrimaryEpoch, withPgCluster } from "./cluster.ts";
 import { type Ledger, startLedger } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
 import { checkLedger, type LedgerVerdict } from "./verdict.ts";
@@ -24,14 +19,8 @@ export interface FaultUnderLoad {
 export const CHANGE_TIMEOUT_MS = 90_000;
 
 /** Sends a POST request with a timeout long enough for a change of primary. */
-export async function post(
-  { agent }: PgNode,
-  path: string,
-  body: unknown,
-): Promise<NodeClientResult<unknown>> {
-  return await agent.client.request("POST", path, body, {
-    timeoutMs: CHANGE_TIMEOUT_MS,
-  });
+export async function post({ agent }: PgNode, path: string, body: unknown): Promise<NodeClientResult<unknown>> {
+  return await agent.client.request("POST", path, body, { timeoutMs: CHANGE_TIMEOUT_MS });
 }
 
 /** The number of rows that must be acknowledged before and after a fault. */
@@ -50,10 +39,7 @@ export async function underLoad(
 ): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query("truncate ledger");
-  await using ledger = startLedger({
-    hosts: cluster.hosts(),
-    everyMs: EVERY_MS[load],
-  });
+  await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: EVERY_MS[load] });
   await ledger.untilAcknowledged(ROWS);
   await run({ cluster, ledger, reign: await cluster.settled() });
   await ledger.untilAcknowledged(ROWS);
@@ -67,27 +53,17 @@ export function assertSound({ primaries, ...faults }: LedgerVerdict): void {
 }
 
 /** Waits until the primary of a later epoch is open and acknowledges rows. */
-export async function untilFailedOver(
-  { cluster, ledger, reign }: FaultUnderLoad,
-): Promise<PrimaryEpoch> {
+export async function untilFailedOver({ cluster, ledger, reign }: FaultUnderLoad): Promise<PrimaryEpoch> {
   const next = await cluster.opened(reign.epoch);
   await ledger.untilAcknowledged(ROWS);
   return next;
 }
 
 /** A scenario: the guarantee under test, and a function that injects the faults. */
-export type PgTestScenario = readonly [
-  name: string,
-  run: (blow: FaultUnderLoad) => Promise<void>,
-  ...needs: string[],
-];
+export type PgTestScenario = readonly [name: string, run: (blow: FaultUnderLoad) => Promise<void>, ...needs: string[]];
 
 /** A promise, a function that checks it on a running cluster, and what the function needs: programs, or `ONLY_LONG`. */
-export type ClusterStep = readonly [
-  name: string,
-  run: (cluster: PgCluster) => Promise<unknown>,
-  ...needs: string[],
-];
+export type ClusterStep = readonly [name: string, run: (cluster: PgCluster) => Promise<unknown>, ...needs: string[]];
 
 /** With these flags a busy machine does not change the leader or the primary. A crash is still noticed at once. */
 export const PATIENT_FLAGS: Readonly<Record<string, string>> = {
@@ -96,51 +72,24 @@ export const PATIENT_FLAGS: Readonly<Record<string, string>> = {
 };
 
 /** Runs steps in order on one cluster. Stops at the first failure, because the rest would start from a broken state. */
-export async function runSteps(
-  t: Deno.TestContext,
-  cluster: PgCluster,
-  steps: readonly ClusterStep[],
-): Promise<void> {
+export async function runSteps(t: Deno.TestContext, cluster: PgCluster, steps: readonly ClusterStep[]): Promise<void> {
   for (const [title, run, ...needs] of steps) {
     if (needs.includes(ONLY_LONG) && !IS_LONG_RUN) continue;
-    const { name, ignore } = needing(
-      title,
-      ...needs.filter((one) => one !== ONLY_LONG),
-    );
-    const isOk = await t.step({
-      name,
-      ignore,
-      fn: async () => void await run(cluster),
-    });
+    const { name, ignore } = needing(title, ...needs.filter((one) => one !== ONLY_LONG));
+    const isOk = await t.step({ name, ignore, fn: async () => void await run(cluster) });
     if (!isOk && !ignore) throw new Error(`Not tried: what follows "${name}"`);
   }
 }
 
 /** Defines a test whose steps share one cluster. */
-export function testOnCluster(
-  name: string,
-  options: PgClusterOptions,
-  steps: readonly ClusterStep[],
-): void {
+export function testOnCluster(name: string, options: PgClusterOptions, steps: readonly ClusterStep[]): void {
   const flags = { ...PATIENT_FLAGS, ...options.flags };
-  Deno.test(
-    name,
-    (t) =>
-      withPgCluster(
-        { ...options, flags },
-        (cluster) => runSteps(t, cluster, steps),
-      ),
-  );
+  Deno.test(name, (t) => withPgCluster({ ...options, flags }, (cluster) => runSteps(t, cluster, steps)));
 }
 
 /** Makes steps that run each scenario under write load, and check that no acknowledged row is lost. */
-export function stepsUnderLoad(
-  scenarios: readonly PgTestScenario[],
-  load: WriteLoad = "light",
-): ClusterStep[] {
-  return scenarios.map((
-    [name, run, ...needs],
-  ) => [name, (cluster) => underLoad(cluster, run, load), ...needs]);
+export function stepsUnderLoad(scenarios: readonly PgTestScenario[], load: WriteLoad = "light"): ClusterStep[] {
+  return scenarios.map(([name, run, ...needs]) => [name, (cluster) => underLoad(cluster, run, load), ...needs]);
 }
 
 /** Runs scenarios in order on one cluster. */
@@ -153,11 +102,7 @@ export function runScenarios(
 }
 
 /** Requests a member task and waits until it is done. */
-export async function completeMemberTask(
-  cluster: PgCluster,
-  node: PgNode,
-  kind: string,
-): Promise<void> {
+export async function completeMemberTask(cluster: PgCluster, node: PgNode, kind: string): Promise<void> {
   const answer = await post(node, `/v1/nodes/${node.id}/${kind}`, {});
   assert(answer.kind === "ok", JSON.stringify(answer));
   const { order: number } = answer.value as { order: number };
@@ -165,15 +110,10 @@ export async function completeMemberTask(
     const { agent } = node;
     const seen = await agent.client.request("GET", "/v1/cluster");
     if (seen.kind !== "ok") return null;
-    const { members } = seen.value as {
-      members: { id: number; order: { number: number; state: string } }[];
-    };
+    const { members } = seen.value as { members: { id: number; order: { number: number; state: string } }[] };
     const asked = members.find(({ id }) => id === node.id)?.order;
     return asked?.number === number && asked.state === "done" || null;
-  }, {
-    what: `node ${node.id} has done its ${kind}`,
-    timeoutMs: CHANGE_TIMEOUT_MS,
-  });
+  }, { what: `node ${node.id} has done its ${kind}`, timeoutMs: CHANGE_TIMEOUT_MS });
   await cluster.settled();
 }
 
@@ -185,16 +125,11 @@ export const CLONE_FROM_STANDBY: PgTestScenario = [
     const [standby, source] = await cluster.standbys();
     assert(standby && source);
     const tag = (clonefrom: boolean): Promise<NodeClientResult<unknown>> =>
-      primary.agent.client.request("PUT", `/v1/nodes/${source.id}/tags`, {
-        clonefrom,
-      });
+      primary.agent.client.request("PUT", `/v1/nodes/${source.id}/tags`, { clonefrom });
     assertEquals((await tag(true)).kind, "ok");
     await completeMemberTask(cluster, standby, "reinit");
     assertEquals((await tag(false)).kind, "ok");
-    assertMatch(
-      standby.agent.output(),
-      new RegExp(`Cloned from node ${source.id}`),
-    );
+    assertMatch(standby.agent.output(), new RegExp(`Cloned from node ${source.id}`));
   },
   ONLY_LONG,
 ];

@@ -1,10 +1,5 @@
 import { join } from "node:path";
-import {
-  giveToNodes,
-  type ManagedProcess,
-  nodeUser,
-  startProcess,
-} from "../nodes/mod.ts";
+import { giveToNodes, type ManagedProcess, nodeUser, startProcess } from "../nodes/mod.ts";
 import { endAllIn } from "./cluster.ts";
 import { pidsInDirectory, signalPid } from "./processes.ts";
 import { connectPostgres, type WireResult } from "./wire.ts";
@@ -26,34 +21,21 @@ export interface PgService extends AsyncDisposable {
 }
 
 /** Starts a command as PostgreSQL's user, with a directory as its home. */
-function startAsPostgres(
-  directory: string,
-  words: readonly string[],
-): ManagedProcess {
+function startAsPostgres(directory: string, words: readonly string[]): ManagedProcess {
   const user = nodeUser();
-  const asUser = user
-    ? ["setpriv", `--reuid=${user.uid}`, `--regid=${user.gid}`, "--init-groups"]
-    : [];
+  const asUser = user ? ["setpriv", `--reuid=${user.uid}`, `--regid=${user.gid}`, "--init-groups"] : [];
   return startProcess({
     name: words.join(" "),
     // As a service, it leads a session: Linux may share the processors between sessions.
     command: "setsid",
     args: [...asUser, ...words],
     directory,
-    env: {
-      HOME: directory,
-      XDG_RUNTIME_DIR: directory,
-      ...user && { USER: user.name },
-    },
+    env: { HOME: directory, XDG_RUNTIME_DIR: directory, ...user && { USER: user.name } },
   });
 }
 
 /** Starts a manager that keeps its PostgreSQL in `pg` below the directory. */
-export async function startPgService(
-  directory: string,
-  port: number,
-  words: readonly string[],
-): Promise<PgService> {
+export async function startPgService(directory: string, port: number, words: readonly string[]): Promise<PgService> {
   await Deno.mkdir(directory, { recursive: true });
   await giveToNodes(directory);
   let process = startAsPostgres(directory, words);
@@ -79,12 +61,8 @@ export async function startPgService(
 }
 
 /** Makes a temporary directory of PostgreSQL's user, which the stack removes. */
-export async function makeServiceRoot(
-  stack: AsyncDisposableStack,
-): Promise<string> {
-  const root = await Deno.realPath(
-    await Deno.makeTempDir({ prefix: "pgraft-" }),
-  );
+export async function makeServiceRoot(stack: AsyncDisposableStack): Promise<string> {
+  const root = await Deno.realPath(await Deno.makeTempDir({ prefix: "pgraft-" }));
   stack.defer(() => Deno.remove(root, { recursive: true }));
   await giveToNodes(root);
   return root;

@@ -1,44 +1,30 @@
 import { assert, assertEquals } from "@std/assert";
 import untypedPg from "pg";
 import { until } from "../nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgClusterOptions,
-  withPgCluster,
-} from "./cluster.ts";
+import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import { runClient } from "./router_kit.ts";
 import { post } from "./scenario_kit.ts";
 import { TEST_PASSWORD } from "./wire.ts";
 
 /** A statement with a name is prepared once for each connection. */
-export type PgQuery = string | {
-  readonly name?: string;
-  readonly text: string;
-  readonly values?: readonly unknown[];
-};
+export type PgQuery = string | { readonly name?: string; readonly text: string; readonly values?: readonly unknown[] };
 
 /** What the tests use of node-postgres, which comes without types. */
 export interface NodePostgresClient {
   readonly processID: number;
   readonly secretKey: number;
   connect(): Promise<void>;
-  query(
-    query: PgQuery,
-    values?: unknown[],
-  ): Promise<{ rows: Record<string, unknown>[] }>;
+  query(query: PgQuery, values?: unknown[]): Promise<{ rows: Record<string, unknown>[] }>;
   on(event: "error", listener: (error: Error) => void): void;
   end(): Promise<void>;
 }
 
 export const NODE_POSTGRES: {
-  readonly Client: new (
-    options: Readonly<Record<string, unknown>>,
-  ) => NodePostgresClient;
+  readonly Client: new (options: Readonly<Record<string, unknown>>) => NodePostgresClient;
 } = untypedPg;
 
 /** How an open transaction ends in a switchover: by the router, or by PostgreSQL if that hears of it sooner. */
-export const OPEN_TRANSACTION_END =
-  /does not end its transaction|due to administrator command/;
+export const OPEN_TRANSACTION_END = /does not end its transaction|due to administrator command/;
 
 /** A session of node-postgres that notes the error with which it ends. */
 export interface TestSession extends AsyncDisposable {
@@ -67,8 +53,7 @@ export async function openTestSession(
   await client.connect();
   return {
     client,
-    value: async (query) =>
-      String(Object.values((await client.query(query)).rows[0] ?? {})[0]),
+    value: async (query) => String(Object.values((await client.query(query)).rows[0] ?? {})[0]),
     ended: () => until(() => errors[0] ?? null, { what: "the session ends" }),
     [Symbol.asyncDispose]: () => client.end(),
   };
@@ -114,10 +99,7 @@ export async function switchOverAndSettle(cluster: PgCluster): Promise<void> {
 }
 
 /** Runs pgbench over TLS with channel binding until `change` is done. No client may fail, and no row be missing or twice. */
-export async function underPgbench(
-  cluster: PgCluster,
-  change: () => Promise<unknown>,
-): Promise<void> {
+export async function underPgbench(cluster: PgCluster, change: () => Promise<unknown>): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query(
     `drop table if exists steps, done; create table steps (client int, turn int); create table done ();
@@ -137,33 +119,14 @@ commit;
 `,
   );
   const { readWrite } = cluster.node(2).router;
-  const place =
-    `host=127.0.0.1 port=${readWrite} user=app dbname=postgres channel_binding=require`;
-  const words = [
-    "-n",
-    "-M",
-    "prepared",
-    "-c",
-    "6",
-    "-T",
-    "7200",
-    "-R",
-    "100",
-    "-D",
-    "turn=0",
-    "-f",
-    script,
-    place,
-  ];
-  const running = runClient("pgbench", words, { PGPASSWORD: TEST_PASSWORD })
-    .catch(String);
+  const place = `host=127.0.0.1 port=${readWrite} user=app dbname=postgres channel_binding=require`;
+  const words = ["-n", "-M", "prepared", "-c", "6", "-T", "7200", "-R", "100", "-D", "turn=0", "-f", script, place];
+  const running = runClient("pgbench", words, { PGPASSWORD: TEST_PASSWORD }).catch(String);
   const value = async (sql: string): Promise<unknown> =>
     (await (await cluster.settled()).primary.query(sql)).rows[0]?.[0];
-  await until(
-    async () =>
-      await value("select count(distinct client) from steps") === "6" || null,
-    { what: "all clients write" },
-  );
+  await until(async () => await value("select count(distinct client) from steps") === "6" || null, {
+    what: "all clients write",
+  });
   await change();
   await value("insert into done default values");
   // Each client ends by its script's division, and by nothing else.

@@ -20,31 +20,21 @@ function readMaps(pid: number): string {
 /** Remembers the shared memory of processes that are about to be killed. */
 export function noteSharedMemory(pids: readonly number[]): void {
   for (const pid of pids) {
-    const found = readMaps(pid).matchAll(
-      /(\/dev\/shm\/PostgreSQL\.\d+)$|(\d+) +\/SYSV/gm,
-    );
+    const found = readMaps(pid).matchAll(/(\/dev\/shm\/PostgreSQL\.\d+)$|(\d+) +\/SYSV/gm);
     for (const [, file, id = ""] of found) noted.set(file ?? id, pid);
   }
 }
 
 /** Removes the noted memory of processes that have ended. */
 export async function removeSharedMemory(): Promise<void> {
-  const rows = (await readTextFileIfExists("/proc/sysvipc/shm") ?? "").split(
-    "\n",
-  ).map((row) => row.trim().split(/ +/));
-  const unused = new Set(
-    rows.filter((row) => row[6] === "0").map((row) => row[1]),
-  );
-  const ended = [...noted].filter(([, pid]) => readMaps(pid) === "").map((
-    [name],
-  ) => name);
+  const rows = (await readTextFileIfExists("/proc/sysvipc/shm") ?? "").split("\n").map((row) => row.trim().split(/ +/));
+  const unused = new Set(rows.filter((row) => row[6] === "0").map((row) => row[1]));
+  const ended = [...noted].filter(([, pid]) => readMaps(pid) === "").map(([name]) => name);
   for (const name of ended) noted.delete(name);
   // A server that was started again has removed these itself.
   for (const file of ended.filter((name) => name.startsWith("/"))) {
     await Deno.remove(file).catch(() => {});
   }
-  const args = ended.filter((name) => unused.has(name)).flatMap((
-    id,
-  ) => ["-m", id]);
+  const args = ended.filter((name) => unused.has(name)).flatMap((id) => ["-m", id]);
   if (args.length > 0) await new Deno.Command("ipcrm", { args }).output();
 }

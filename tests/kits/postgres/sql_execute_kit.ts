@@ -32,41 +32,27 @@ interface Answer {
 }
 
 /** Starts submitting inserts of 1, 2, 3, … Each is retried with the same idempotency key until a node accepts it. */
-export function startSubmitting(
-  cluster: PgCluster,
-  prefix: string,
-): Submitting {
+export function startSubmitting(cluster: PgCluster, prefix: string): Submitting {
   const submitted: Submitted[] = [];
   let isStopping = false;
 
   async function submit(number: number): Promise<void> {
-    const body = {
-      sql: `insert into run_once values (${number})`,
-      kind: "wal_entry",
-    };
+    const body = { sql: `insert into run_once values (${number})`, kind: "wal_entry" };
     const idempotencyKey = `${prefix}-${number}`;
     const index = await until(async () => {
       const nodes = cluster.cluster.up();
       const node = nodes[Math.floor(Math.random() * nodes.length)];
-      const answer = await node?.client.request("POST", "/v1/sql", body, {
-        idempotencyKey,
-        timeoutMs: TRY_TIMEOUT_MS,
-      });
+      const answer = await node?.client.request("POST", "/v1/sql", body, { idempotencyKey, timeoutMs: TRY_TIMEOUT_MS });
       if (answer?.kind !== "ok") return null;
       return (answer.value as Answer).raft_index ?? null;
-    }, {
-      what: `operation ${number} is taken`,
-      timeoutMs: RUN_TIMEOUT_MS,
-    });
+    }, { what: `operation ${number} is taken`, timeoutMs: RUN_TIMEOUT_MS });
     submitted.push({ number, index });
   }
 
   let last = 0;
-  const working = Promise.all(
-    Array.from({ length: SUBMITTERS }, async () => {
-      while (!isStopping) await submit(++last);
-    }),
-  );
+  const working = Promise.all(Array.from({ length: SUBMITTERS }, async () => {
+    while (!isStopping) await submit(++last);
+  }));
   working.catch(() => {});
   return {
     submitted,
@@ -90,27 +76,17 @@ export async function makeRunTable(primary: PgNode): Promise<void> {
 }
 
 /** Asserts that every accepted operation ran exactly once, in order, and is reported as done. */
-export async function assertRunOnce(
-  cluster: PgCluster,
-  submitting: Submitting,
-): Promise<void> {
+export async function assertRunOnce(cluster: PgCluster, submitting: Submitting): Promise<void> {
   const submitted = submitting.submitted.toSorted((a, b) => a.index - b.index);
   const last = submitted.at(-1);
   if (!last) throw new Error("Nothing was handed in");
   const { primary } = await cluster.settled();
   await until(
-    async () =>
-      await sqlValue(
-          primary,
-          `select state from pgraft_execute_result(${last.index})`,
-        ) === "done" || null,
+    async () => await sqlValue(primary, `select state from pgraft_execute_result(${last.index})`) === "done" || null,
     { what: "the last operation has run", timeoutMs: RUN_TIMEOUT_MS },
   );
   const rows = await rowsOf(primary, "select n from run_once order by at");
-  assertEquals(
-    rows.map(([n]) => Number(n)),
-    submitted.map(({ number }) => number),
-  );
+  assertEquals(rows.map(([n]) => Number(n)), submitted.map(({ number }) => number));
   const all = submitted.map(({ index }) => index).join(",");
   assertEquals(
     await rowsOf(
@@ -120,13 +96,7 @@ export async function assertRunOnce(
     ),
     [],
   );
-  const indexes = await rowsOf(
-    primary,
-    "select raft_index from pgraft.applied_entries order by 1",
-  );
+  const indexes = await rowsOf(primary, "select raft_index from pgraft.applied_entries order by 1");
   const recorded = new Set(indexes.map(([index]) => Number(index)));
-  assertEquals(
-    submitted.filter(({ index }) => !recorded.has(index)),
-    [],
-  );
+  assertEquals(submitted.filter(({ index }) => !recorded.has(index)), []);
 }

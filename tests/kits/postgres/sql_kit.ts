@@ -1,24 +1,19 @@
 import { assert, assertEquals } from "@std/assert";
 import { until } from "../nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgClusterOptions,
-  withPgCluster,
-} from "./cluster.ts";
+import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { PgNode } from "./node.ts";
 import { connectPostgres, type WireConnection, WireError } from "./wire.ts";
 
 /** The result of a statement: its rows, or its error code and message. */
-export type SqlTestResult =
-  | { readonly rows: readonly (readonly (string | null)[])[] }
-  | { readonly code: string; readonly text: string };
+export type SqlTestResult = { readonly rows: readonly (readonly (string | null)[])[] } | {
+  readonly code: string;
+  readonly text: string;
+};
 
 let keptSessions: Map<string, WireConnection> | null = null;
 
 /** Has a step with hundreds of statements, one after the other, log in only once on each node. */
-export function inKeptSessions(
-  step: (cluster: PgCluster) => Promise<void>,
-): (cluster: PgCluster) => Promise<void> {
+export function inKeptSessions(step: (cluster: PgCluster) => Promise<void>): (cluster: PgCluster) => Promise<void> {
   return async (cluster) => {
     const sessions = keptSessions = new Map<string, WireConnection>();
     try {
@@ -31,22 +26,19 @@ export function inKeptSessions(
 }
 
 /** Runs a statement on a node, optionally as another role. */
-export async function trySql(
-  node: PgNode,
-  sql: string,
-  { role, before, database, timeoutMs = 15_000 }: {
-    readonly role?: string;
-    /** A separate statement to run first. */
-    readonly before?: string;
-    readonly database?: string;
-    readonly timeoutMs?: number;
-  } = {},
-): Promise<SqlTestResult> {
+export async function trySql(node: PgNode, sql: string, { role, before, database, timeoutMs = 15_000 }: {
+  readonly role?: string;
+  /** A separate statement to run first. */
+  readonly before?: string;
+  readonly database?: string;
+  readonly timeoutMs?: number;
+} = {}): Promise<SqlTestResult> {
   const key = `${node.id} ${database}`;
-  const connection = keptSessions?.get(key) ?? await connectPostgres({
-    place: { host: "127.0.0.1", port: node.port },
-    ...database === undefined ? {} : { database },
-  });
+  const connection = keptSessions?.get(key) ??
+    await connectPostgres({
+      place: { host: "127.0.0.1", port: node.port },
+      ...database === undefined ? {} : { database },
+    });
   keptSessions?.set(key, connection);
   using _own = keptSessions === null ? connection : null;
   try {
@@ -107,10 +99,9 @@ export async function withSqlCluster(
 /** Waits until the extension is available on all nodes. */
 export async function untilInstalled(cluster: PgCluster): Promise<void> {
   for (const node of cluster.nodes) {
-    await until(
-      async () => await sqlValue(node, "select pgraft_test()") === "t" || null,
-      { what: `node ${node.id} has the extension` },
-    );
+    await until(async () => await sqlValue(node, "select pgraft_test()") === "t" || null, {
+      what: `node ${node.id} has the extension`,
+    });
   }
 }
 
@@ -119,18 +110,14 @@ export async function untilInstalled(cluster: PgCluster): Promise<void> {
  * values may be older than the cluster's, so only later edits count as change requests.
  */
 export async function untilSettingsRead(node: PgNode): Promise<void> {
-  const sql = "select file_setting is not null from pgraft.settings " +
-    "where name = 'pgraft.election_timeout'";
-  await until(
-    async () => await sqlValue(node, sql) === "t" || null,
-    { what: `node ${node.id} has read its server's files` },
-  );
+  const sql = "select file_setting is not null from pgraft.settings " + "where name = 'pgraft.election_timeout'";
+  await until(async () => await sqlValue(node, sql) === "t" || null, {
+    what: `node ${node.id} has read its server's files`,
+  });
 }
 
 /** Returns the Raft leader and one follower. */
-export async function leaderAndOther(
-  cluster: PgCluster,
-): Promise<{ readonly leader: PgNode; readonly other: PgNode }> {
+export async function leaderAndOther(cluster: PgCluster): Promise<{ readonly leader: PgNode; readonly other: PgNode }> {
   const { leader_id: id } = await cluster.view();
   const leader = cluster.node(id);
   const other = cluster.nodes.find((one) => one !== leader);

@@ -14,13 +14,9 @@ export interface StandaloneRouter extends AsyncDisposable {
 }
 
 /** Starts a router that knows only node 1, with a new token of this name. Resolves when it is ready. */
-export async function startStandaloneRouter(
-  cluster: PgCluster,
-  name: string,
-): Promise<StandaloneRouter> {
+export async function startStandaloneRouter(cluster: PgCluster, name: string): Promise<StandaloneRouter> {
   const { agent } = cluster.node(1);
-  const token = (await runCtl(cluster, `token create ${name} --right route`))
-    .trim();
+  const token = (await runCtl(cluster, `token create ${name} --right route`)).trim();
   const tokenFile = join(cluster.root, `${name}.token`);
   await Deno.writeTextFile(tokenFile, token, { mode: 0o600 });
   const [readWrite = 0, readOnly = 0, health = 0] = allocatePorts(3);
@@ -45,18 +41,9 @@ export async function startStandaloneRouter(
     return new TextDecoder().decode((await output).stderr);
   };
   const isReady = (): Promise<boolean> =>
-    fetch(`http://127.0.0.1:${health}/readyz`).then((answer) => answer.json())
-      .then(({ ready }) => ready, () => false);
-  await until(async () => await isReady() || null, {
-    what: "the router is ready",
-  }).catch(async (cause) => {
+    fetch(`http://127.0.0.1:${health}/readyz`).then((answer) => answer.json()).then(({ ready }) => ready, () => false);
+  await until(async () => await isReady() || null, { what: "the router is ready" }).catch(async (cause) => {
     throw new Error(await stop(), { cause });
   });
-  return {
-    readWrite,
-    readOnly,
-    token,
-    isReady,
-    [Symbol.asyncDispose]: async () => void await stop(),
-  };
+  return { readWrite, readOnly, token, isReady, [Symbol.asyncDispose]: async () => void await stop() };
 }

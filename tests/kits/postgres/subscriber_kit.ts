@@ -25,48 +25,34 @@ export function sourceAt(ports: readonly number[]): string {
 }
 
 /** Runs a function with a subscription. Its slot has just been created. */
-export async function withSubscriber(
-  major: number,
-  run: (subscribed: Subscribed) => Promise<void>,
-): Promise<void> {
+export async function withSubscriber(major: number, run: (subscribed: Subscribed) => Promise<void>): Promise<void> {
   const options = {
-    flags: {
-      "postgresql-version": String(major),
-      "postgresql-from-npm": "true",
-    },
+    flags: { "postgresql-version": String(major), "postgresql-from-npm": "true" },
     parameters: { wal_level: "logical" },
     readyTimeoutMs: FETCH_TIMEOUT_MS,
   };
-  await withPgCluster(
-    { ...options, size: 1 },
-    (other) =>
-      withPgCluster(options, async (cluster) => {
-        const subscriber = other.node(1);
-        const { primary } = await cluster.settled();
-        await primary.query(
-          `create publication ${SUBSCRIPTION} for table ${LEDGER_TABLE}`,
-        );
-        const source = sourceAt(cluster.nodes.map(({ port }) => port));
-        await subscriber.query(
-          `create subscription ${SUBSCRIPTION} connection '${source}' publication ${SUBSCRIPTION}
+  await withPgCluster({ ...options, size: 1 }, (other) =>
+    withPgCluster(options, async (cluster) => {
+      const subscriber = other.node(1);
+      const { primary } = await cluster.settled();
+      await primary.query(`create publication ${SUBSCRIPTION} for table ${LEDGER_TABLE}`);
+      const source = sourceAt(cluster.nodes.map(({ port }) => port));
+      await subscriber.query(
+        `create subscription ${SUBSCRIPTION} connection '${source}' publication ${SUBSCRIPTION}
            with (failover = true, copy_data = false)`,
-          CHANGE_TIMEOUT_MS,
-        );
-        await using ledger = startLedger({
-          hosts: cluster.hosts(),
-          everyMs: 20,
-        });
-        await run({ cluster, ledger, subscriber });
-      }),
-  );
+        CHANGE_TIMEOUT_MS,
+      );
+      await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
+      await run({ cluster, ledger, subscriber });
+    }));
 }
 
 /** Waits until a query returns true on a node. */
 export async function untilTrue(node: PgNode, sql: string): Promise<void> {
-  await until(
-    async () => (await node.queryLocally(sql)).rows[0]?.[0] === "t" || null,
-    { what: `on node ${node.id}: ${sql}`, timeoutMs: CHANGE_TIMEOUT_MS },
-  );
+  await until(async () => (await node.queryLocally(sql)).rows[0]?.[0] === "t" || null, {
+    what: `on node ${node.id}: ${sql}`,
+    timeoutMs: CHANGE_TIMEOUT_MS,
+  });
 }
 
 /** Waits until the nodes could serve the slot after a promotion. */
@@ -81,13 +67,9 @@ export async function untilSlotCopied(nodes: readonly PgNode[]): Promise<void> {
 }
 
 /** Waits until the subscriber has a row that was written after this call. */
-export async function untilDelivered(
-  { ledger, subscriber }: Subscribed,
-): Promise<void> {
+export async function untilDelivered({ ledger, subscriber }: Subscribed): Promise<void> {
   await ledger.untilAcknowledged(ROWS);
-  const row = ledger.rows().findLast(({ outcome }) =>
-    outcome === "acknowledged"
-  );
+  const row = ledger.rows().findLast(({ outcome }) => outcome === "acknowledged");
   await untilTrue(
     subscriber,
     `select count(*) > 0 from ${LEDGER_TABLE} where writer = ${row?.writer} and number = ${row?.number}`,
@@ -101,10 +83,7 @@ export async function switchOverTo(target: PgNode): Promise<void> {
 }
 
 /** Kills the primary while it holds back a row that no standby has. The standbys are killed first, and restarted. */
-export async function killWithUnsentRow(
-  primary: PgNode,
-  standbys: readonly PgNode[],
-): Promise<void> {
+export async function killWithUnsentRow(primary: PgNode, standbys: readonly PgNode[]): Promise<void> {
   await Promise.all(standbys.map((standby) => standby.kill()));
   await primary.queryLocally(
     `set synchronous_commit = local; insert into ${LEDGER_TABLE} values (0, 0)`,
@@ -121,27 +100,16 @@ export async function killWithUnsentRow(
 }
 
 async function readRows(node: PgNode): Promise<string[]> {
-  const { rows } = await node.query(
-    `select writer || '.' || number from ${LEDGER_TABLE}`,
-    CHANGE_TIMEOUT_MS,
-  );
+  const { rows } = await node.query(`select writer || '.' || number from ${LEDGER_TABLE}`, CHANGE_TIMEOUT_MS);
   return rows.map(([name]) => name ?? "");
 }
 
 /** Stops the writers, and asserts that the subscriber has exactly the primary's rows. */
-export async function assertSameRows(
-  { cluster, ledger, subscriber }: Subscribed,
-): Promise<void> {
+export async function assertSameRows({ cluster, ledger, subscriber }: Subscribed): Promise<void> {
   await ledger.stop();
   const { primary } = await cluster.opened();
-  await primary.query(
-    `insert into ${LEDGER_TABLE} values (-1, 0)`,
-    CHANGE_TIMEOUT_MS,
-  );
-  await untilTrue(
-    subscriber,
-    `select count(*) > 0 from ${LEDGER_TABLE} where writer = -1`,
-  );
+  await primary.query(`insert into ${LEDGER_TABLE} values (-1, 0)`, CHANGE_TIMEOUT_MS);
+  await untilTrue(subscriber, `select count(*) > 0 from ${LEDGER_TABLE} where writer = -1`);
   const published = new Set(await readRows(primary));
   const rows = await readRows(subscriber);
   const received = new Set(rows);

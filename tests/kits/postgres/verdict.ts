@@ -24,20 +24,13 @@ export interface LedgerVerdict {
  * @param ledger The ledger, which this function stops.
  * @returns The discrepancies.
  */
-export async function checkLedger(
-  cluster: PgCluster,
-  ledger: Ledger,
-): Promise<LedgerVerdict> {
+export async function checkLedger(cluster: PgCluster, ledger: Ledger): Promise<LedgerVerdict> {
   await ledger.stop();
   const { primary } = await cluster.settled();
   const counts = new Map<string, number>();
-  const { rows } = await primary.query(
-    `select writer || '.' || number, count(*) from ${LEDGER_TABLE} group by 1`,
-  );
+  const { rows } = await primary.query(`select writer || '.' || number, count(*) from ${LEDGER_TABLE} group by 1`);
   for (const [name, count] of rows) counts.set(name ?? "", Number(count));
-  const written = new Map(
-    ledger.rows().map((row) => [`${row.writer}.${row.number}`, row]),
-  );
+  const written = new Map(ledger.rows().map((row) => [`${row.writer}.${row.number}`, row]));
   const names = [...counts.keys()];
   const primaries: number[] = [];
   const differing: number[] = [];
@@ -51,13 +44,11 @@ export async function checkLedger(
     }
   }
   return {
-    lost: [...written].filter(([name, { outcome }]) =>
-      outcome === "acknowledged" && !counts.has(name)
-    ).map(([, row]) => row),
-    twice: names.filter((name) => (counts.get(name) ?? 0) > 1),
-    strange: names.filter((name) =>
-      (written.get(name)?.outcome ?? "failed") === "failed"
+    lost: [...written].filter(([name, { outcome }]) => outcome === "acknowledged" && !counts.has(name)).map(([, row]) =>
+      row
     ),
+    twice: names.filter((name) => (counts.get(name) ?? 0) > 1),
+    strange: names.filter((name) => (written.get(name)?.outcome ?? "failed") === "failed"),
     differing,
     primaries,
   };
@@ -65,16 +56,10 @@ export async function checkLedger(
 
 /** A standby accepts clients only shortly after it starts streaming. */
 async function untilServed(node: PgNode): Promise<WireResult> {
-  return await until(() => node.query("select pg_is_in_recovery()"), {
-    what: `node ${node.id} lets clients in`,
-  });
+  return await until(() => node.query("select pg_is_in_recovery()"), { what: `node ${node.id} lets clients in` });
 }
 
-async function hasSameTable(
-  cluster: PgCluster,
-  primaryId: number,
-  id: number,
-): Promise<boolean> {
+async function hasSameTable(cluster: PgCluster, primaryId: number, id: number): Promise<boolean> {
   if (id === primaryId) return true;
   const [primary, node] = [cluster.node(primaryId), cluster.node(id)];
   const end = await primary.query("select pg_current_wal_lsn()");

@@ -4,12 +4,9 @@ import type { ClusterNode, NodeClientResult } from "../nodes/mod.ts";
 export interface PgClusterView {
   readonly leader_id: number;
   readonly paused: boolean;
-  readonly primary: {
-    readonly id: number;
-    readonly epoch: number;
-    readonly timeline: number;
-    readonly lsn: string;
-  } | null;
+  readonly primary:
+    | { readonly id: number; readonly epoch: number; readonly timeline: number; readonly lsn: string }
+    | null;
   readonly sync: {
     readonly mode: string;
     readonly standbys: readonly number[];
@@ -66,9 +63,7 @@ export interface RecordView {
   readonly damage: string | null;
   readonly lost_at_ms: number;
   readonly opened_at_ms: number | null;
-  readonly phases_ms: Readonly<
-    Record<"detect" | "seal" | "promote" | "barrier" | "open", number | null>
-  >;
+  readonly phases_ms: Readonly<Record<"detect" | "seal" | "promote" | "barrier" | "open", number | null>>;
   readonly gap_ms: number | null;
   readonly given_up: readonly {
     readonly id: number;
@@ -83,16 +78,9 @@ const READ_TIMEOUT_MS = 1000;
 /** Sends a GET request and returns the body, or throws. */
 async function read(node: ClusterNode, path: string): Promise<unknown> {
   const options = { timeoutMs: READ_TIMEOUT_MS };
-  const answer: NodeClientResult<unknown> = await node.client.request(
-    "GET",
-    path,
-    undefined,
-    options,
-  );
+  const answer: NodeClientResult<unknown> = await node.client.request("GET", path, undefined, options);
   if (answer.kind === "ok") return answer.value;
-  throw new Error(
-    `Node ${node.id} on ${path}: ${answer.code}, ${answer.detail}`,
-  );
+  throw new Error(`Node ${node.id} on ${path}: ${answer.code}, ${answer.detail}`);
 }
 
 export async function readCluster(node: ClusterNode): Promise<PgClusterView> {

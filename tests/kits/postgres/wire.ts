@@ -6,12 +6,7 @@ export const TEST_PASSWORD = "password-of-tests";
 
 /** A server's Unix socket, or its TCP address with the login for it: by default the superuser's. */
 export type WireAddress =
-  | {
-    readonly host: string;
-    readonly port: number;
-    readonly user?: string;
-    readonly password?: string;
-  }
+  | { readonly host: string; readonly port: number; readonly user?: string; readonly password?: string }
   | { readonly socket: string };
 
 /** Options for {@linkcode connectPostgres}. */
@@ -109,9 +104,7 @@ interface Message {
  * @returns The connection. The caller must dispose of it.
  * @throws {WireError} When the login fails or times out.
  */
-export async function connectPostgres(
-  options: WireConnectOptions,
-): Promise<WireConnection> {
+export async function connectPostgres(options: WireConnectOptions): Promise<WireConnection> {
   const { place, database = "postgres" } = options;
   const login = "socket" in place ? null : place;
   const user = options.user ?? login?.user ?? "postgres";
@@ -160,19 +153,13 @@ export async function connectPostgres(
  * @param place The server.
  * @param cancelKey The key of the connection that runs the statement.
  */
-export async function requestCancel(
-  place: WireAddress,
-  cancelKey: Uint8Array,
-): Promise<void> {
+export async function requestCancel(place: WireAddress, cancelKey: Uint8Array): Promise<void> {
   using conn = await dial(place);
   await conn.write(requestPacket(CANCEL, cancelKey));
   await conn.read(new Uint8Array(1));
 }
 
-async function dial(
-  place: WireAddress,
-  signal: AbortSignal = new AbortController().signal,
-): Promise<Deno.Conn> {
+async function dial(place: WireAddress, signal: AbortSignal = new AbortController().signal): Promise<Deno.Conn> {
   if ("socket" in place) {
     return await Deno.connect({ transport: "unix", path: place.socket });
   }
@@ -191,11 +178,7 @@ interface Line {
   /** The next message; errors that end the session are thrown. */
   next(): Promise<Message>;
   /** Runs a function with a timeout that closes the connection. Later calls then fail immediately. */
-  within<T>(
-    timeoutMs: number,
-    what: string,
-    run: () => Promise<T>,
-  ): Promise<T>;
+  within<T>(timeoutMs: number, what: string, run: () => Promise<T>): Promise<T>;
   close(): void;
 }
 
@@ -231,12 +214,7 @@ function createLine(): Line {
       if (answer[0] !== SSL_ACCEPTED) return;
       // The plain connection is used up, and must not be closed any more.
       conn = null;
-      begin(
-        await Deno.startTls(plain as Deno.TcpConn, {
-          hostname: host,
-          caCerts: [...authorities],
-        }),
-      );
+      begin(await Deno.startTls(plain as Deno.TcpConn, { hostname: host, caCerts: [...authorities] }));
     },
     send: async (bytes) => {
       for (let at = 0; at < bytes.length;) {
@@ -264,9 +242,7 @@ function createLine(): Line {
           const text = `Not within ${timeoutMs} ms: ${what}`;
           throw new WireError("timeout", text);
         }
-        const known = error instanceof WireError
-          ? error
-          : new WireError("lost", String(error));
+        const known = error instanceof WireError ? error : new WireError("lost", String(error));
         if (known.failure !== "refused") close();
         throw known;
       } finally {
@@ -278,9 +254,7 @@ function createLine(): Line {
 }
 
 /** Creates a buffered message reader. */
-function createHeld(
-  conn: () => Deno.Conn | null,
-): { next(): Promise<Message> } {
+function createHeld(conn: () => Deno.Conn | null): { next(): Promise<Message> } {
   let held = new Uint8Array();
   const chunk = new Uint8Array(16_384);
 
@@ -344,10 +318,7 @@ export function startup(user: string, database: string): Uint8Array {
 }
 
 /** Encodes a connection's first packet. */
-function requestPacket(
-  code: number,
-  body: Uint8Array = new Uint8Array(),
-): Uint8Array {
+function requestPacket(code: number, body: Uint8Array = new Uint8Array()): Uint8Array {
   const bytes = new Uint8Array(8 + body.length);
   const view = new DataView(bytes.buffer);
   view.setInt32(0, bytes.length);
@@ -369,9 +340,7 @@ export function frontendMessage(type: string, body: string): Uint8Array {
 /** The fields of an error or notice, by their letter. */
 function fieldsOf(body: Uint8Array): ReadonlyMap<string, string> {
   const fields = DECODER.decode(body).split("\0").filter((one) => one !== "");
-  return new Map(
-    fields.map((field) => [field.slice(0, 1), field.slice(1)]),
-  );
+  return new Map(fields.map((field) => [field.slice(0, 1), field.slice(1)]));
 }
 
 function valuesOf(body: Uint8Array): (string | null)[] {

@@ -1,20 +1,8 @@
 import { Buffer } from "node:buffer";
-import {
-  pause,
-  randomBelow,
-  seededRandom,
-  systemClock,
-  writeAll,
-} from "../../../base/mod.ts";
+import { pause, randomBelow, seededRandom, systemClock, writeAll } from "../../../base/mod.ts";
 
 const SLOW_MS = 300;
-const MIXED = [
-  "slow",
-  "500",
-  "half upload",
-  "half answer",
-  "lost answer",
-] as const;
+const MIXED = ["slow", "500", "half upload", "half answer", "lost answer"] as const;
 
 /** What befalls a request. "away" hangs up on it, and "random mix" gives every third one a passing fault. */
 export type S3Fault = "none" | "away" | "random mix" | typeof MIXED[number];
@@ -26,10 +14,7 @@ export interface S3Proxy extends AsyncDisposable {
 }
 
 /** Reads a request or a response. A reset ends it as a close does. */
-async function readMessage(
-  conn: Deno.Conn,
-  kind: "request" | "response",
-): Promise<Buffer> {
+async function readMessage(conn: Deno.Conn, kind: "request" | "response"): Promise<Buffer> {
   const chunks: Uint8Array[] = [];
   const buffer = new Uint8Array(65_536);
   let total = Infinity;
@@ -39,11 +24,9 @@ async function readMessage(
     chunks.push(buffer.slice(0, count));
     size += count;
     if (kind === "response" || total !== Infinity) continue;
-    const head = /^.*?\r\n\r\n/s.exec(Buffer.concat(chunks).toString("latin1"))
-      ?.[0];
+    const head = /^.*?\r\n\r\n/s.exec(Buffer.concat(chunks).toString("latin1"))?.[0];
     if (head) {
-      total = head.length +
-        Number(/^content-length: (\d+)/im.exec(head)?.[1] ?? 0);
+      total = head.length + Number(/^content-length: (\d+)/im.exec(head)?.[1] ?? 0);
     }
   }
   return Buffer.concat(chunks);
@@ -65,10 +48,7 @@ async function relay(
   const fault = nextFault();
   if (fault === "away") return;
   if (fault === "500") {
-    return await writeAll(
-      client,
-      "HTTP/1.1 500 Fault\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
-    );
+    return await writeAll(client, "HTTP/1.1 500 Fault\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
   }
   if (fault === "slow") await pause(systemClock(), SLOW_MS);
   const lineEnd = received.indexOf("\r\n");
@@ -88,10 +68,7 @@ async function relay(
     writeAll(server, request).catch(() => {}),
   ]);
   if (fault === "lost answer") return;
-  await writeAll(
-    client,
-    fault === "half answer" ? firstHalf(response) : response,
-  );
+  await writeAll(client, fault === "half answer" ? firstHalf(response) : response);
 }
 
 /** Starts a proxy from one loopback port to another. */
@@ -115,8 +92,9 @@ export function startS3Proxy(port: number, serverPort: number): S3Proxy {
   };
   const accepting = (async () => {
     for await (const client of listener) {
-      const done: Promise<unknown> = relay(client, serverPort, nextFault, track)
-        .catch(() => {}).finally(() => relays.delete(done));
+      const done: Promise<unknown> = relay(client, serverPort, nextFault, track).catch(() => {}).finally(() =>
+        relays.delete(done)
+      );
       relays.add(done);
     }
   })();

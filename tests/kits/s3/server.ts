@@ -1,10 +1,6 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
-import {
-  type S3Credentials,
-  signAwsRequest,
-  xmlTexts,
-} from "../../../server/backup/s3_target.ts";
+import { type S3Credentials, signAwsRequest, xmlTexts } from "../../../server/backup/s3_target.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { until } from "../nodes/mod.ts";
 import { type S3Proxy, startS3Proxy } from "./proxy.ts";
@@ -26,9 +22,9 @@ export interface S3Server extends S3Proxy, S3Credentials {
 }
 
 function findMinio(): string | undefined {
-  return (Deno.env.get("PATH") ?? "").split(":").map((folder) =>
-    join(folder, "minio")
-  ).find((path) => existsSync(path));
+  return (Deno.env.get("PATH") ?? "").split(":").map((folder) => join(folder, "minio")).find((path) =>
+    existsSync(path)
+  );
 }
 
 /** Tells whether `minio` is on the PATH. conda-forge has it as `minio-server`. */
@@ -37,11 +33,7 @@ export function isS3ServerInstalled(): boolean {
 }
 
 /** Makes a bucket, or posts a form to the token service. */
-async function administer(
-  url: URL,
-  root: S3Credentials,
-  form: Record<string, string> | null,
-): Promise<string> {
+async function administer(url: URL, root: S3Credentials, form: Record<string, string> | null): Promise<string> {
   using client = Deno.createHttpClient({});
   const method = form ? "POST" : "PUT";
   const body = form && new TextEncoder().encode(`${new URLSearchParams(form)}`);
@@ -51,9 +43,7 @@ async function administer(
     body,
     region: REGION,
     service: form ? "sts" : "s3",
-    headers: form
-      ? { "content-type": "application/x-www-form-urlencoded" }
-      : {},
+    headers: form ? { "content-type": "application/x-www-form-urlencoded" } : {},
   }, root);
   const response = await fetch(url, { method, headers, body, client });
   const text = await response.text();
@@ -61,22 +51,14 @@ async function administer(
   throw new Error(text);
 }
 
-async function assumeRole(
-  endpoint: string,
-  root: S3Credentials,
-  actions: readonly string[],
-): Promise<S3Credentials> {
+async function assumeRole(endpoint: string, root: S3Credentials, actions: readonly string[]): Promise<S3Credentials> {
   const xml = await until(() =>
     administer(new URL(endpoint), root, {
       Action: "AssumeRole",
       Version: "2011-06-15",
       Policy: JSON.stringify({
         Version: "2012-10-17",
-        Statement: [{
-          Effect: "Allow",
-          Action: actions,
-          Resource: ["arn:aws:s3:::*"],
-        }],
+        Statement: [{ Effect: "Allow", Action: actions, Resource: ["arn:aws:s3:::*"] }],
       }),
     }), { what: "MinIO gives out credentials", timeoutMs: START_TIMEOUT_MS });
   return {
@@ -92,18 +74,9 @@ export async function startS3Server(): Promise<S3Server> {
   const home = await Deno.makeTempDir({ prefix: "pgraft-s3-" });
   stack.defer(() => Deno.remove(home, { recursive: true }));
   const [port = 0, proxyPort = 0] = allocatePorts(2);
-  const root = {
-    accessKeyId: "pgraft-test",
-    secretAccessKey: crypto.randomUUID(),
-    sessionToken: null,
-  };
+  const root = { accessKeyId: "pgraft-test", secretAccessKey: crypto.randomUUID(), sessionToken: null };
   const child = stack.use(new Deno.Command(findMinio() ?? "minio", {
-    args: [
-      "server",
-      "--quiet",
-      `--address=127.0.0.1:${port}`,
-      join(home, "data"),
-    ],
+    args: ["server", "--quiet", `--address=127.0.0.1:${port}`, join(home, "data")],
     clearEnv: true,
     env: {
       HOME: home,

@@ -1,13 +1,5 @@
-import {
-  CLUSTER_RESPONSE,
-  type MemberJson,
-} from "../../../server/ha/schemas.ts";
-import type {
-  Examination,
-  ServerFacts,
-  SlotFacts,
-  Vitals,
-} from "../../../server/health/facts.ts";
+import { CLUSTER_RESPONSE, type MemberJson } from "../../../server/ha/schemas.ts";
+import type { Examination, ServerFacts, SlotFacts, Vitals } from "../../../server/health/facts.ts";
 import { withMeasurements } from "../../../server/health/findings.ts";
 import type { Facts } from "../../../server/health/rules.ts";
 import type { ClusterView } from "../../../server/health/status.ts";
@@ -54,18 +46,8 @@ const SERVER: ServerFacts = {
 };
 
 /** How a cluster differs from a healthy one whose primary is n1. */
-export interface FactsChange extends
-  Partial<
-    Pick<
-      Facts,
-      | "nowMs"
-      | "history"
-      | "candidates"
-      | "jobs"
-      | "backupProblems"
-      | "isDoctor"
-    >
-  > {
+export interface FactsChange
+  extends Partial<Pick<Facts, "nowMs" | "history" | "candidates" | "jobs" | "backupProblems" | "isDoctor">> {
   readonly cluster?: Partial<ClusterView>;
   readonly ids?: readonly number[];
   readonly postgres?: string;
@@ -78,9 +60,7 @@ export interface FactsChange extends
 }
 
 /** What a member measures, for its vitals and for the doctor. */
-export function measuredWith(
-  { measured, server }: FactsChange = {},
-): Examination & Vitals {
+export function measuredWith({ measured, server }: FactsChange = {}): Examination & Vitals {
   return {
     version: "0.10.0",
     system: "",
@@ -103,11 +83,7 @@ export function measuredWith(
 }
 
 /** A row of `pg_stat_replication` for a member. */
-export function senderWith(
-  id: number,
-  flushLagMs: number,
-  replayLagMs: number | null,
-): ServerFacts["senders"][number] {
+export function senderWith(id: number, flushLagMs: number, replayLagMs: number | null): ServerFacts["senders"][number] {
   return {
     usename: null,
     application_name: `pgraft_${id}_1_1`,
@@ -132,12 +108,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     server,
     ...rest
   } = change;
-  const standby = {
-    role: "standby",
-    state: "streaming",
-    upstream_id: 1,
-    lag_bytes: 0,
-  };
+  const standby = { role: "standby", state: "streaming", upstream_id: 1, lag_bytes: 0 };
   const view = sampleOf(CLUSTER_RESPONSE, {
     has_quorum: true,
     leader_id: 1,
@@ -155,15 +126,10 @@ export function factsWith(change: FactsChange = {}): Facts {
     })),
     ...cluster,
   });
-  const own = measuredWith({
-    ...measured && { measured },
-    ...server && { server },
-  });
+  const own = measuredWith({ ...measured && { measured }, ...server && { server } });
   return {
     ...view,
-    members: view.members.map((one) =>
-      withMeasurements(one, one.id === 1 ? own : measuredWith())
-    ),
+    members: view.members.map((one) => withMeasurements(one, one.id === 1 ? own : measuredWith())),
     nowMs: FACTS_MS,
     history: [],
     candidates: 2,

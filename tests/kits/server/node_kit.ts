@@ -4,15 +4,9 @@ import { Node } from "../../../server/node.ts";
 import { loadConfiguration } from "../../../server/platform/config/load.ts";
 import { formatConfigProblem } from "../../../server/platform/config/sources.ts";
 import { openCredentials } from "../../../server/platform/http/credentials.ts";
-import {
-  type LocalNode,
-  NO_HOST,
-} from "../../../server/platform/local_node.ts";
+import { type LocalNode, NO_HOST } from "../../../server/platform/local_node.ts";
 import { encodePartOperation } from "../../../server/platform/state/envelope.ts";
-import type {
-  NodeMachine,
-  StatePart,
-} from "../../../server/platform/state/machine.ts";
+import type { NodeMachine, StatePart } from "../../../server/platform/state/machine.ts";
 import { proposerOf } from "../../../server/platform/state/propose.ts";
 import type { BridgeContext } from "../../../server/sql/context.ts";
 
@@ -30,12 +24,7 @@ const FLAGS = [
 /** A witness with all its features and a log in memory. It has opened no file and no port, and hears no peer. */
 export async function idleNode(flags: readonly string[] = []): Promise<Node> {
   const loaded = await loadConfiguration({
-    args: [
-      ...FLAGS.filter((flag) =>
-        !flags.some((one) => one.split("=")[0] === flag.split("=")[0])
-      ),
-      ...flags,
-    ],
+    args: [...FLAGS.filter((flag) => !flags.some((one) => one.split("=")[0] === flag.split("=")[0])), ...flags],
     env: {},
     readFile: () => Promise.resolve(null),
   });
@@ -44,22 +33,13 @@ export async function idleNode(flags: readonly string[] = []): Promise<Node> {
   }
   const { config } = loaded;
   const credentials = await openCredentials(config);
-  const node = new Node({
-    config,
-    version: "1.2.3",
-    credentials,
-    host: NO_HOST,
-    store: createMemoryLogStore(),
-  }, null);
+  const node = new Node({ config, version: "1.2.3", credentials, host: NO_HOST, store: createMemoryLogStore() }, null);
   callPeersBy(node.local, () => Promise.reject(new Error("It stays alone")));
   return node;
 }
 
 /** Replaces a node's peer port by a function that answers its calls. */
-export function callPeersBy(
-  { peers }: LocalNode,
-  call: HttpTransport["call"],
-): void {
+export function callPeersBy({ peers }: LocalNode, call: HttpTransport["call"]): void {
   const http: Partial<HttpTransport> = {
     call,
     send: () => {},
@@ -71,33 +51,13 @@ export function callPeersBy(
 }
 
 /** Makes a node run as a member of a Raft group that the test supplies. Returns its features. */
-export function runOn(
-  { local, sql }: Node,
-  raft: Partial<RaftServer>,
-): BridgeContext {
-  Object.assign(local, {
-    stage: "running",
-    raft,
-    internal: proposerOf(raft as RaftServer),
-  });
+export function runOn({ local, sql }: Node, raft: Partial<RaftServer>): BridgeContext {
+  Object.assign(local, { stage: "running", raft, internal: proposerOf(raft as RaftServer) });
   return sql.context;
 }
 
 /** Applies a command as the next entry, and returns its result. */
-export function applyTo<S, C, R>(
-  machine: NodeMachine,
-  part: StatePart<S, C, R>,
-  command: NoInfer<C>,
-): R {
-  const data = encodePartOperation({
-    part: part.id,
-    once: null,
-    data: part.commands.encode(command),
-  });
-  return part.results.decode(
-    machine.applyOperation(
-      { kind: "custom", data },
-      machine.getLastAppliedIndex() + 1,
-    ),
-  );
+export function applyTo<S, C, R>(machine: NodeMachine, part: StatePart<S, C, R>, command: NoInfer<C>): R {
+  const data = encodePartOperation({ part: part.id, once: null, data: part.commands.encode(command) });
+  return part.results.decode(machine.applyOperation({ kind: "custom", data }, machine.getLastAppliedIndex() + 1));
 }

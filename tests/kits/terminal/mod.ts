@@ -40,9 +40,7 @@ export async function openTerminal(
       cwd: REPOSITORY_ROOT,
       env: { TMPDIR: directory, SHELL: "/bin/sh", ...env },
     });
-  const define = `pgraft() { ${
-    [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`).join(" ")
-  } "$@"; }`;
+  const define = `pgraft() { ${[Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`).join(" ")} "$@"; }`;
   await tmux(
     "new-session",
     "-d",

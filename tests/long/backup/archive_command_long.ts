@@ -1,18 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import {
-  listNames,
-  numbersBetween,
-  pathExists,
-  present,
-  removeIfThere,
-} from "../../../base/mod.ts";
+import { listNames, numbersBetween, pathExists, present, removeIfThere } from "../../../base/mod.ts";
 import { parseWalHistory, timelineOfSegment } from "../../../pg/archive/mod.ts";
-import {
-  historyFileName,
-  segmentOfName,
-  walSegmentName,
-} from "../../../pg/instance/mod.ts";
+import { historyFileName, segmentOfName, walSegmentName } from "../../../pg/instance/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
@@ -75,38 +65,25 @@ async function setMode(root: string, mode: keyof typeof MODES): Promise<void> {
 }
 
 function currentSegment(cluster: PgCluster): Promise<string> {
-  return onPrimary(
-    cluster,
-    "select pg_walfile_name(pg_current_wal_insert_lsn())",
-  );
+  return onPrimary(cluster, "select pg_walfile_name(pg_current_wal_insert_lsn())");
 }
 
 /** Finishes segments that have acknowledged rows, and lets all members recycle what they can. */
-async function writeSegments(
-  { cluster, ledger }: Scene,
-  count = 2,
-): Promise<void> {
+async function writeSegments({ cluster, ledger }: Scene, count = 2): Promise<void> {
   for (let done = 0; done < count; done++) {
     await ledger.untilAcknowledged(ROWS);
     await finishSegments(cluster, 1);
     await onPrimary(cluster, "checkpoint");
     for (const node of await cluster.standbys()) {
-      await until(
-        () => node.queryLocally(`${RELEASE_SLOTS}; checkpoint`, BACKUP_WAIT_MS),
-        {
-          what: `node ${node.id} makes a restartpoint`,
-        },
-      );
+      await until(() => node.queryLocally(`${RELEASE_SLOTS}; checkpoint`, BACKUP_WAIT_MS), {
+        what: `node ${node.id} makes a restartpoint`,
+      });
     }
   }
 }
 
 /** Writes on until these members have a segment only in their backlog. */
-async function untilRecycled(
-  scene: Scene,
-  name: string,
-  nodes: () => Promise<readonly PgNode[]>,
-): Promise<void> {
+async function untilRecycled(scene: Scene, name: string, nodes: () => Promise<readonly PgNode[]>): Promise<void> {
   await writeSegments(scene, 1);
   await untilSaved(name, nodes);
   await until(async () => {
@@ -118,17 +95,11 @@ async function untilRecycled(
   }, { what: `${name} is recycled` });
 }
 
-async function untilSaved(
-  name: string,
-  nodes: () => Promise<readonly PgNode[]>,
-): Promise<void> {
+async function untilSaved(name: string, nodes: () => Promise<readonly PgNode[]>): Promise<void> {
   await until(async () => {
     for (const { agent, id } of await nodes()) {
       const saved = await listNames(join(agent.directory, "wal_backlog"));
-      assert(
-        saved.some((one) => one.endsWith(name)),
-        `node ${id} has ${saved}`,
-      );
+      assert(saved.some((one) => one.endsWith(name)), `node ${id} has ${saved}`);
     }
   }, { what: `${name} is in the backlogs` });
 }
@@ -152,48 +123,24 @@ async function untilWhole({ cluster, root, first }: Scene): Promise<void> {
     const timeline = timelineOf(await currentSegment(cluster));
     const history = parseWalHistory(
       timeline,
-      await onPrimary(
-        cluster,
-        `select pg_read_file('pg_wal/${historyFileName(timeline)}')`,
-      ),
+      await onPrimary(cluster, `select pg_read_file('pg_wal/${historyFileName(timeline)}')`),
     );
     const wanted = [
-      ...numbersBetween(timelineOf(first) + 1, timeline + 1).map(
-        historyFileName,
-      ),
-      ...numbersBetween(segmentOfName(first, SEGMENT_BYTES), last + 1).map((
-        one,
-      ) =>
-        walSegmentName(
-          timelineOfSegment(history, one, SEGMENT_BYTES),
-          one,
-          SEGMENT_BYTES,
-        )
+      ...numbersBetween(timelineOf(first) + 1, timeline + 1).map(historyFileName),
+      ...numbersBetween(segmentOfName(first, SEGMENT_BYTES), last + 1).map((one) =>
+        walSegmentName(timelineOfSegment(history, one, SEGMENT_BYTES), one, SEGMENT_BYTES)
       ),
     ];
     const found = await runAsNodeUser("find", join(root, "repo"), "-type", "f");
-    assertEquals(
-      wanted.filter((name) =>
-        !new RegExp(`/${name}(-\\w+\\.zst)?$`, "m").test(found)
-      ),
-      [],
-    );
-  }, {
-    what: "the command has all files",
-    timeoutMs: 120_000,
-    longestPauseMs: 500,
-  });
+    assertEquals(wanted.filter((name) => !new RegExp(`/${name}(-\\w+\\.zst)?$`, "m").test(found)), []);
+  }, { what: "the command has all files", timeoutMs: 120_000, longestPauseMs: 500 });
 }
 
 async function switchOver({ cluster }: Scene, to?: PgNode): Promise<void> {
   await until(async () => {
     const { primary } = await cluster.settled();
     if (primary === to) return;
-    const answer = await post(
-      primary,
-      "/v1/switchover",
-      to ? { target: to.id } : {},
-    );
+    const answer = await post(primary, "/v1/switchover", to ? { target: to.id } : {});
     assertEquals(answer.kind, "ok", JSON.stringify(answer));
   }, { what: "a switchover succeeds", longestPauseMs: 1000 });
   await cluster.settled();
@@ -208,52 +155,31 @@ async function killPrimary({ cluster }: Scene): Promise<void> {
 }
 
 /** Returns the primary and the process of its command, once that hangs. */
-async function untilHanging(
-  scene: Scene,
-  mode: keyof typeof MODES,
-): Promise<[PgNode, number]> {
+async function untilHanging(scene: Scene, mode: keyof typeof MODES): Promise<[PgNode, number]> {
   await setMode(scene.root, mode);
   await writeSegments(scene);
   const found = await until(async (): Promise<[PgNode, number]> => {
     const { primary } = await scene.cluster.settled();
-    return [
-      primary,
-      present(
-        primary.processes().find((pid) => commandLineOf(pid)?.startsWith(HANG)),
-        "the command",
-      ),
-    ];
+    return [primary, present(primary.processes().find((pid) => commandLineOf(pid)?.startsWith(HANG)), "the command")];
   }, { what: "the command hangs" });
   await setMode(scene.root, "works");
   return found;
 }
 
 /** Prints the longest time without an acknowledged row during a change. */
-async function printGap(
-  { ledger }: Scene,
-  what: string,
-  change: () => Promise<unknown>,
-): Promise<void> {
+async function printGap({ ledger }: Scene, what: string, change: () => Promise<unknown>): Promise<void> {
   const from = ledger.rows().length;
   await ledger.untilAcknowledged(ROWS);
   await change();
   await ledger.untilAcknowledged(ROWS);
-  const times = ledger.rows().slice(from).filter(({ outcome }) =>
-    outcome === "acknowledged"
-  ).map(({ endMs }) => endMs);
+  const times = ledger.rows().slice(from).filter(({ outcome }) => outcome === "acknowledged").map(({ endMs }) => endMs);
   const gapMs = Math.max(...times.map((ms, at) => ms - (times[at - 1] ?? ms)));
   // deno-lint-ignore no-console
   console.log(`${what}: no writes for ${Math.round(gapMs)} ms`);
 }
 
-async function assertHasLedger(
-  { ledger }: Scene,
-  session: WireConnection,
-): Promise<void> {
-  const { rows } = await session.query(
-    "select writer || '.' || number from ledger",
-    BACKUP_WAIT_MS,
-  );
+async function assertHasLedger({ ledger }: Scene, session: WireConnection): Promise<void> {
+  const { rows } = await session.query("select writer || '.' || number from ledger", BACKUP_WAIT_MS);
   const there = new Set(rows.flat());
   assertEquals(
     ledger.rows().filter(({ outcome, writer, number }) =>
@@ -270,34 +196,15 @@ async function runSteps(
   steps: readonly Step[],
 ): Promise<void> {
   await setMode(root, "works");
-  const parameters = {
-    archive_mode: "on",
-    archive_command: `. ${root}/mode && ${command}`,
-    wal_keep_size: "0",
-  };
-  await withPgCluster(
-    { flags, parameters, hba: [REPLICATION_RULE] },
-    async (cluster) => {
-      await using ledger = startLedger({
-        hosts: cluster.hosts(),
-        writers: 1,
-        everyMs: 20,
-      });
-      const scene = {
-        cluster,
-        ledger,
-        root,
-        first: await currentSegment(cluster),
-      };
-      for (const [name, run] of steps) {
-        assert(
-          await t.step(name, async () => void await run(scene)),
-          `Not tried: what follows "${name}"`,
-        );
-      }
-      assert(!cluster.output().includes("has a gap"));
-    },
-  );
+  const parameters = { archive_mode: "on", archive_command: `. ${root}/mode && ${command}`, wal_keep_size: "0" };
+  await withPgCluster({ flags, parameters, hba: [REPLICATION_RULE] }, async (cluster) => {
+    await using ledger = startLedger({ hosts: cluster.hosts(), writers: 1, everyMs: 20 });
+    const scene = { cluster, ledger, root, first: await currentSegment(cluster) };
+    for (const [name, run] of steps) {
+      assert(await t.step(name, async () => void await run(scene)), `Not tried: what follows "${name}"`);
+    }
+    assert(!cluster.output().includes("has a gap"));
+  });
 }
 
 const CHANGES: readonly Step[] = [
@@ -326,28 +233,18 @@ const CHANGES: readonly Step[] = [
     await removeIfThere(fresh.dataDir);
     await removeIfThere(join(fresh.agent.directory, "wal_backlog"));
     fresh.restart();
-    await until(() => fresh.query("select"), {
-      what: "it is cloned",
-      timeoutMs: BACKUP_WAIT_MS,
-    });
+    await until(() => fresh.query("select"), { what: "it is cloned", timeoutMs: BACKUP_WAIT_MS });
     await switchOver(scene, fresh);
     await untilWhole(scene);
   }],
   ["does not hold up a switchover when it hangs", async (scene) => {
     const [primary, pid] = await untilHanging(scene, "hangs");
-    const archiver = await onPrimary(
-      scene.cluster,
-      "select pid from pg_stat_activity where backend_type = 'archiver'",
-    );
+    const archiver = await onPrimary(scene.cluster, "select pid from pg_stat_activity where backend_type = 'archiver'");
     await printGap(scene, "Switchover, command hangs", () => switchOver(scene));
     assert(!primary.processes().includes(pid));
     // A stop that runs into its deadline kills the postmaster, which then logs nothing.
     assertMatch(
-      await runAsNodeUser(
-        "sh",
-        "-c",
-        `cat ${primary.agent.directory}/run/server.log*`,
-      ),
+      await runAsNodeUser("sh", "-c", `cat ${primary.agent.directory}/run/server.log*`),
       new RegExp(`archiver process \\(PID ${archiver}\\) was terminated`),
     );
     await untilWhole(scene);
@@ -366,9 +263,7 @@ const CHANGES: readonly Step[] = [
 ];
 
 Deno.test({
-  name: `pgBackRest, without a backup target${
-    HAS_PGBACKREST ? "" : " (skipped: pgbackrest is not installed)"
-  }`,
+  name: `pgBackRest, without a backup target${HAS_PGBACKREST ? "" : " (skipped: pgbackrest is not installed)"}`,
   ignore: !HAS_PGBACKREST,
 }, async (t) => {
   await using target = await makeTestTarget();
@@ -385,10 +280,7 @@ Deno.test({
     ["leaves no backlog on the members", ({ cluster }) =>
       until(async () => {
         for (const { agent } of cluster.nodes) {
-          assertEquals(
-            await listNames(join(agent.directory, "wal_backlog")),
-            [],
-          );
+          assertEquals(await listNames(join(agent.directory, "wal_backlog")), []);
         }
       }, { what: "the backlogs are empty" })],
     [
@@ -396,16 +288,10 @@ Deno.test({
       async (scene) => {
         await scene.ledger.stop();
         await untilWhole(scene);
-        assertMatch(
-          await tool.run("verify", "--output=text", "--verbose"),
-          /^status: ok/m,
-        );
+        assertMatch(await tool.run("verify", "--output=text", "--verbose"), /^status: ok/m);
         const copy = join(root, "copy");
         await tool.run("restore", `--pg1-path=${copy}`);
-        await withRecoveredCopy(
-          copy,
-          (session) => assertHasLedger(scene, session),
-        );
+        await withRecoveredCopy(copy, (session) => assertHasLedger(scene, session));
       },
     ],
   ]);
@@ -429,17 +315,10 @@ async function blocksTheCommand(scene: Scene): Promise<void> {
   await untilWhole(scene);
 }
 
-async function blocksTheTarget(
-  scene: Scene,
-  target: TestTarget,
-): Promise<void> {
+async function blocksTheTarget(scene: Scene, target: TestTarget): Promise<void> {
   const { cluster } = scene;
   await target.setBlocked(true);
-  await untilRecycled(
-    scene,
-    await currentSegment(cluster),
-    () => Promise.resolve(cluster.nodes),
-  );
+  await untilRecycled(scene, await currentSegment(cluster), () => Promise.resolve(cluster.nodes));
   await switchOver(scene);
   await scene.ledger.stop();
   await untilWhole(scene);
@@ -451,8 +330,7 @@ Deno.test("a command that refuses duplicates, beside a backup target", async (t)
   await using target = await makeTestTarget();
   const [repo, copy] = [join(target.root, "repo"), join(target.root, "copy")];
   await runAsNodeUser("mkdir", repo);
-  const command =
-    `test ! -f ${repo}/%f && cp %p ${repo}/$$ && mv ${repo}/$$ ${repo}/%f`;
+  const command = `test ! -f ${repo}/%f && cp %p ${repo}/$$ && mv ${repo}/$$ ${repo}/%f`;
   await runSteps(t, target, command, [
     ["begins with a base backup in each archive", async ({ cluster }) => {
       await untilRestorable(cluster);
@@ -467,21 +345,13 @@ Deno.test("a command that refuses duplicates, beside a backup target", async (t)
     }],
     ["gets the segments after one that it has already", passesADuplicate],
     ["loses nothing to checkpoints while it fails", blocksTheCommand],
-    [
-      "lets no checkpoint take what the target lacks",
-      (scene) => blocksTheTarget(scene, target),
-    ],
+    ["lets no checkpoint take what the target lacks", (scene) => blocksTheTarget(scene, target)],
     ["has each acknowledged row", async (scene) => {
-      await Deno.writeTextFile(
-        join(copy, "postgresql.auto.conf"),
-        `restore_command = 'cp ${repo}/%f %p'\n`,
-        { append: true },
-      );
+      await Deno.writeTextFile(join(copy, "postgresql.auto.conf"), `restore_command = 'cp ${repo}/%f %p'\n`, {
+        append: true,
+      });
       await runAsNodeUser("touch", join(copy, "recovery.signal"));
-      await withRecoveredCopy(
-        copy,
-        (session) => assertHasLedger(scene, session),
-      );
+      await withRecoveredCopy(copy, (session) => assertHasLedger(scene, session));
     }],
     [
       "and so has the target",

@@ -15,20 +15,13 @@ import {
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
-import {
-  type PgNode,
-  startLedger,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 
 const FAILOVERS = 100;
 const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
   (primary) => primary.killPostmaster(),
-  (primary) =>
-    post(primary, "/v1/switchover", {}).then(({ kind }) =>
-      kind === "ok" || primary.killPostmaster()
-    ),
+  (primary) => post(primary, "/v1/switchover", {}).then(({ kind }) => kind === "ok" || primary.killPostmaster()),
   (primary) => primary.kill(),
   (primary) => primary.freeze(),
   (primary) => primary.freezePostgres(),
@@ -36,33 +29,20 @@ const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
 
 /** Has pg_waldump check each record's checksum and its link to the one before. Returns their number. */
 async function countRecords({ root, path }: TestTarget): Promise<number> {
-  using access = await accessTarget(
-    path,
-    {} as NodeConfig["backup"],
-    new AbortController().signal,
-  );
-  const { backup, wal, stretch: { endLsn } } =
-    (await findRestorePlan(access, [], {
-      oldKeys: false,
-      unverified: true,
-      to: { kind: "latest" },
-      archive: null,
-      from: null,
-    })).plan;
+  using access = await accessTarget(path, {} as NodeConfig["backup"], new AbortController().signal);
+  const { backup, wal, stretch: { endLsn } } = (await findRestorePlan(access, [], {
+    oldKeys: false,
+    unverified: true,
+    to: { kind: "latest" },
+    archive: null,
+    from: null,
+  })).plan;
   assertEquals(wal.stretches.length, 1);
   const { timeline } = headOfHistory(wal.history);
-  assert(
-    wal.history.length > FAILOVERS &&
-      backup.timeline < timeline - FAILOVERS + 1,
-  );
+  assert(wal.history.length > FAILOVERS && backup.timeline < timeline - FAILOVERS + 1);
   const end = segmentOf(endLsn, wal.segmentBytes);
   // pg_waldump reads the files of one timeline.
-  for (
-    const segment of numbersBetween(
-      segmentOf(backup.startLsn, wal.segmentBytes),
-      end,
-    )
-  ) {
+  for (const segment of numbersBetween(segmentOf(backup.startLsn, wal.segmentBytes), end)) {
     await Deno.writeFile(
       join(root, walSegmentName(timeline, segment, wal.segmentBytes)),
       await wal.readSegment(segment, endLsn),
@@ -79,27 +59,17 @@ async function countRecords({ root, path }: TestTarget): Promise<number> {
     "-e",
     formatLsn(end * wal.segmentBytes),
   ];
-  const { success, stdout, stderr } = await new Deno.Command(
-    findProgram("pg_waldump"),
-    { args },
-  ).output();
+  const { success, stdout, stderr } = await new Deno.Command(findProgram("pg_waldump"), { args }).output();
   assert(success, new TextDecoder().decode(stderr));
   return Number(/^Total +(\d+)/m.exec(new TextDecoder().decode(stdout))?.[1]);
 }
 
 Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come while the target is blocked`, async (t) => {
   await using target = await makeTestTarget();
-  const flags = {
-    ...target.flags,
-    "backup-test-interval": "0",
-  };
+  const flags = { ...target.flags, "backup-test-interval": "0" };
   const rows = await withPgCluster({
     flags,
-    parameters: {
-      wal_keep_size: "32MB",
-      max_wal_size: "64MB",
-      shared_buffers: "16MB",
-    },
+    parameters: { wal_keep_size: "32MB", max_wal_size: "64MB", shared_buffers: "16MB" },
   }, async (cluster) => {
     await untilRestorable(cluster);
     await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 50 });

@@ -18,32 +18,16 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
 
 type Step = (cluster: PgCluster, target: TestTarget) => Promise<void>;
 
-async function folderOf(
-  cluster: PgCluster,
-  { path }: TestTarget,
-  ...names: string[]
-): Promise<string> {
-  return join(
-    path,
-    present((await untilRestorable(cluster)).archive, "an archive").id,
-    ...names,
-  );
+async function folderOf(cluster: PgCluster, { path }: TestTarget, ...names: string[]): Promise<string> {
+  return join(path, present((await untilRestorable(cluster)).archive, "an archive").id, ...names);
 }
 
-async function previewValue(
-  cluster: PgCluster,
-  words: string,
-  query: string,
-): Promise<unknown> {
+async function previewValue(cluster: PgCluster, words: string, query: string): Promise<unknown> {
   await untilRestorable(cluster);
   return await withPreview(
     cluster.node(1),
@@ -53,10 +37,7 @@ async function previewValue(
 }
 
 /** Waits until a member has the last finished segment in its backlog. It saves them in order. */
-async function untilSaved(
-  cluster: PgCluster,
-  { agent }: PgNode,
-): Promise<void> {
+async function untilSaved(cluster: PgCluster, { agent }: PgNode): Promise<void> {
   const segment = await onPrimary(
     cluster,
     "select right(pg_walfile_name(pg_current_wal_insert_lsn() - pg_size_bytes(current_setting('wal_segment_size'))), 16)",
@@ -88,16 +69,11 @@ const STEPS: Readonly<Record<string, Step>> = {
         `restore --preview --to ${lsn}`,
       ]
     ) {
-      found.push(
-        await previewValue(cluster, words, "select max(mark) from marks"),
-      );
+      found.push(await previewValue(cluster, words, "select max(mark) from marks"));
     }
     assertEquals(found, ["1", "2", "3"]);
   },
-  "keep their backlog while all copies are replaced": async (
-    cluster,
-    target,
-  ) => {
+  "keep their backlog while all copies are replaced": async (cluster, target) => {
     await target.setBlocked(true);
     await finishSegments(cluster, 2);
     for (const node of cluster.nodes) {
@@ -113,41 +89,24 @@ const STEPS: Readonly<Record<string, Step>> = {
     assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
     await runBackupCtl(cluster, "verify");
   },
-  "declare a gap beyond max_backlog, and begin again after it": async (
-    cluster,
-    target,
-  ) => {
+  "declare a gap beyond max_backlog, and begin again after it": async (cluster, target) => {
     await target.setBlocked(true);
     await finishSegments(cluster, 12);
     // The slot gives way, and checkpoints remove what it has kept.
     await until(async () => {
       await onPrimary(cluster, "checkpoint");
-      return (await runCtl(cluster, "backup list")).includes("Gap after") ||
-        null;
+      return (await runCtl(cluster, "backup list")).includes("Gap after") || null;
     }, { what: "a gap is declared", longestPauseMs: 1000 });
-    assertMatch(
-      (await tryCtl(cluster, "health")).out,
-      /Not healthy[^]*has a gap .* max_backlog/,
-    );
+    assertMatch((await tryCtl(cluster, "health")).out, /Not healthy[^]*has a gap .* max_backlog/);
     await target.setBlocked(false);
     await untilRestorable(cluster);
     await runBackupCtl(cluster, "verify");
   },
   "expire with their WAL": async (cluster, target) => {
-    const { backups } = await untilBackups(
-      cluster,
-      "one backup is left",
-      ({ backups }) => backups.length === 1,
-    );
+    const { backups } = await untilBackups(cluster, "one backup is left", ({ backups }) => backups.length === 1);
     const folder = await folderOf(cluster, target);
-    await until(
-      async () => (await listNames(join(folder, "wal"))).length <= 1 || null,
-      { what: "old WAL is removed" },
-    );
-    assertEquals(
-      await listNames(join(folder, "catalog")),
-      backups.map(({ id }) => id),
-    );
+    await until(async () => (await listNames(join(folder, "wal"))).length <= 1 || null, { what: "old WAL is removed" });
+    assertEquals(await listNames(join(folder, "catalog")), backups.map(({ id }) => id));
     assertMatch(
       (await tryCtl(cluster, `backup delete ${backups[0]?.id} --yes`)).err,
       /No backup of the present would be left/,
@@ -158,27 +117,14 @@ const STEPS: Readonly<Record<string, Step>> = {
     const { primary } = await cluster.settled();
     await post(primary, "/v1/backup-job", { kind: "full" });
     const { id, member_id } = present(
-      (await untilBackups(
-        cluster,
-        "the job runs",
-        ({ jobs }) => jobs.at(-1)?.state === "running",
-      )).jobs.at(-1),
+      (await untilBackups(cluster, "the job runs", ({ jobs }) => jobs.at(-1)?.state === "running")).jobs.at(-1),
       "a job",
     );
     assert(member_id !== primary.id);
-    await until(async () => (await listNames(join(base, id)))[0] ?? null, {
-      what: "a part is stored",
-    });
+    await until(async () => (await listNames(join(base, id)))[0] ?? null, { what: "a part is stored" });
     await cluster.node(member_id).kill();
-    await untilBackups(
-      cluster,
-      "the job has failed",
-      ({ jobs }) => jobs.at(-1)?.state === "failed",
-    );
-    await until(
-      async () => (await listNames(join(base, id))).length === 0 || null,
-      { what: "its parts are removed" },
-    );
+    await untilBackups(cluster, "the job has failed", ({ jobs }) => jobs.at(-1)?.state === "failed");
+    await until(async () => (await listNames(join(base, id))).length === 0 || null, { what: "its parts are removed" });
     cluster.node(member_id).restart();
   },
   "give a standby its copy": async (cluster) => {
@@ -186,21 +132,12 @@ const STEPS: Readonly<Record<string, Step>> = {
     const standby = present((await cluster.standbys())[0], "a standby");
     await completeMemberTask(cluster, standby, "reinit");
     await cluster.settled();
-    await untilLogged(
-      standby,
-      /The copy came from the archive(?![^]*Cloning from)/,
-    );
-    assertEquals(
-      (await standby.queryLocally(
-        "select max(mark), current_setting('restore_command') from marks",
-      )).rows,
-      [["4", ""]],
-    );
+    await untilLogged(standby, /The copy came from the archive(?![^]*Cloning from)/);
+    assertEquals((await standby.queryLocally("select max(mark), current_setting('restore_command') from marks")).rows, [
+      ["4", ""],
+    ]);
   },
-  "fail their test with a damaged page, and with a damaged object": async (
-    cluster,
-    target,
-  ) => {
+  "fail their test with a damaged page, and with a damaged object": async (cluster, target) => {
     const file = await onPrimary(
       cluster,
       "create table rotten as select 1",
@@ -209,31 +146,17 @@ const STEPS: Readonly<Record<string, Step>> = {
     );
     await runBackupCtl(cluster, "create");
     const damage = async (path: string): Promise<void> =>
-      await Deno.writeFile(
-        path,
-        (await Deno.readFile(path)).fill(7, 4000, 4008),
-      );
+      await Deno.writeFile(path, (await Deno.readFile(path)).fill(7, 4000, 4008));
     for (const node of cluster.nodes) {
       await node.queryLocally("checkpoint");
       await damage(join(node.dataDir, file));
     }
-    const { id } = JSON.parse(
-      await runBackupCtl(cluster, "create --full --json"),
-    );
-    assertMatch(
-      (await tryCtl(cluster, "backup verify")).err,
-      new RegExp(`Block 0 of ${file} has a wrong checksum`),
-    );
+    const { id } = JSON.parse(await runBackupCtl(cluster, "create --full --json"));
+    assertMatch((await tryCtl(cluster, "backup verify")).err, new RegExp(`Block 0 of ${file} has a wrong checksum`));
     await onPrimary(cluster, "drop table rotten");
     await damage(await folderOf(cluster, target, "base", id, "00000000"));
-    assertMatch(
-      (await tryCtl(cluster, "backup verify")).err,
-      /00000000 is damaged/,
-    );
-    assertMatch(
-      (await tryCtl(cluster, "health")).out,
-      /The last test restore failed/,
-    );
+    assertMatch((await tryCtl(cluster, "backup verify")).err, /00000000 is damaged/);
+    assertMatch((await tryCtl(cluster, "health")).out, /The last test restore failed/);
   },
 };
 
@@ -249,11 +172,7 @@ Deno.test("backups", async (t) => {
     "backup-use-for-clones": "true",
   };
   await withPgCluster(
-    {
-      flags,
-      parameters: { wal_keep_size: "64MB" },
-      readyTimeoutMs: BACKUP_WAIT_MS,
-    },
+    { flags, parameters: { wal_keep_size: "64MB" }, readyTimeoutMs: BACKUP_WAIT_MS },
     async (cluster) => {
       for (const [name, run] of Object.entries(STEPS)) {
         await cluster.settled();
@@ -266,11 +185,7 @@ Deno.test("backups", async (t) => {
 
 Deno.test("a restore keeps out of a running member's tablespace, and forgets the former cluster's operations", async () => {
   await using target = await makeTestTarget();
-  const options = {
-    size: 1,
-    extension: true,
-    flags: { ...target.encryptedFlags, "backup-test-interval": "0" },
-  };
+  const options = { size: 1, extension: true, flags: { ...target.encryptedFlags, "backup-test-interval": "0" } };
   const space = join(target.root, "space");
   await Deno.mkdir(space);
   await giveToNodes(space);
@@ -283,40 +198,23 @@ Deno.test("a restore keeps out of a running member's tablespace, and forgets the
     );
     await untilRestorable(cluster);
     assertMatch(
-      await runWithNodeFlags(
-        flagsOfNode(cluster.node(1)),
-        "pgraft ctl rescue --time latest",
-        1,
-      ),
+      await runWithNodeFlags(flagsOfNode(cluster.node(1)), "pgraft ctl rescue --time latest", 1),
       new RegExp(`makes a tablespace in ${space},`),
     );
     await runBackupCtl(cluster, "create");
-    await post(cluster.node(1), "/v1/sql", {
-      sql: "insert into far values (2)",
+    await post(cluster.node(1), "/v1/sql", { sql: "insert into far values (2)" });
+    assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select sum(id) from far"), "3");
+    await withRestoredCluster(options, "pgraft restore --to latest", async (copy) => {
+      assertEquals(
+        await onPrimary(
+          copy,
+          "insert into far values (4)",
+          "checkpoint",
+          "select sum(id) || ' ' || (select count(*) from pgraft.applied_entries) from far",
+        ),
+        "7 0",
+      );
     });
-    assertEquals(
-      await previewValue(
-        cluster,
-        "ctl rescue --time latest",
-        "select sum(id) from far",
-      ),
-      "3",
-    );
-    await withRestoredCluster(
-      options,
-      "pgraft restore --to latest",
-      async (copy) => {
-        assertEquals(
-          await onPrimary(
-            copy,
-            "insert into far values (4)",
-            "checkpoint",
-            "select sum(id) || ' ' || (select count(*) from pgraft.applied_entries) from far",
-          ),
-          "7 0",
-        );
-      },
-    );
     await runCtl(cluster, "restart 1 --in-place --yes");
     assertEquals(await onPrimary(cluster, "select sum(id) from far"), "3");
   });
@@ -324,10 +222,7 @@ Deno.test("a restore keeps out of a running member's tablespace, and forgets the
 
 Deno.test("a restore replays a prepared transaction for which the backup's settings have no room", async () => {
   await using target = await makeTestTarget();
-  await withPgCluster({
-    size: 1,
-    flags: { ...target.flags, "backup-test-interval": "0" },
-  }, async (cluster) => {
+  await withPgCluster({ size: 1, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
     await untilRestorable(cluster);
     await runCtl(cluster, "config set max_prepared_transactions=5");
     await runCtl(cluster, "restart 1 --in-place --yes");
@@ -336,13 +231,6 @@ Deno.test("a restore replays a prepared transaction for which the backup's setti
       "begin; insert into ledger values (0, 0); prepare transaction 'one'",
       "commit prepared 'one'",
     );
-    assertEquals(
-      await previewValue(
-        cluster,
-        "ctl rescue --time latest",
-        "select count(*) from ledger",
-      ),
-      "1",
-    );
+    assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select count(*) from ledger"), "1");
   });
 });

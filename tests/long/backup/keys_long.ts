@@ -22,26 +22,13 @@ import {
   withRestoredCluster,
 } from "../../kits/postgres/backup_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import {
-  type ForgedKind,
-  forgeObject,
-  untilKeys,
-} from "../../kits/postgres/forgery_kit.ts";
+import { type ForgedKind, forgeObject, untilKeys } from "../../kits/postgres/forgery_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import {
-  completeMemberTask,
-  PATIENT_FLAGS,
-  runSteps,
-} from "../../kits/postgres/scenario_kit.ts";
+import { completeMemberTask, PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
 
 /** Returns what a test restore says to a forged object. */
-async function verifyForged(
-  cluster: PgCluster,
-  target: TestTarget,
-  kind: ForgedKind,
-  key: BackupKey,
-): Promise<string> {
+async function verifyForged(cluster: PgCluster, target: TestTarget, kind: ForgedKind, key: BackupKey): Promise<string> {
   await using forged = await forgeObject(cluster, target, kind, key);
   const { code, err } = await tryCtl(cluster, "backup verify");
   assertEquals(code, 1, err);
@@ -49,35 +36,20 @@ async function verifyForged(
   return err;
 }
 
-async function refusesForgeries(
-  cluster: PgCluster,
-  target: TestTarget,
-): Promise<void> {
+async function refusesForgeries(cluster: PgCluster, target: TestTarget): Promise<void> {
   await untilRestorable(cluster);
   await finishSegments(cluster, 1);
   for (const kind of ["manifest", "00000000", "wal"] as const) {
-    assertMatch(
-      await verifyForged(cluster, target, kind, generateBackupKey()),
-      /unknown key \w+, so it may be forged/,
-    );
+    assertMatch(await verifyForged(cluster, target, kind, generateBackupKey()), /unknown key \w+, so it may be forged/);
   }
   const [key] = await untilKeys(cluster, 1);
-  assertMatch(
-    await verifyForged(cluster, target, "manifest", present(key, "a key")),
-    /not the one in the catalog/,
-  );
+  assertMatch(await verifyForged(cluster, target, "manifest", present(key, "a key")), /not the one in the catalog/);
 }
 
-async function changesItsKey(
-  cluster: PgCluster,
-  target: TestTarget,
-): Promise<void> {
+async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<void> {
   await onPrimary(cluster, "create table kept as select 7 as id");
   await runBackupCtl(cluster, "create before");
-  await runBesideNode(
-    cluster.node(1).agent,
-    docBlock("docs/backup.md#rotate", { rotate: "rotate --yes" }),
-  );
+  await runBesideNode(cluster.node(1).agent, docBlock("docs/backup.md#rotate", { rotate: "rotate --yes" }));
   const [old] = await untilKeys(cluster, 2);
   await untilBackups(
     cluster,
@@ -86,34 +58,22 @@ async function changesItsKey(
   );
   await finishSegments(cluster, 1);
   for (const kind of ["00000000", "wal"] as const) {
-    assertMatch(
-      await verifyForged(cluster, target, kind, present(old, "a key")),
-      /has the replaced key/,
-    );
+    assertMatch(await verifyForged(cluster, target, kind, present(old, "a key")), /has the replaced key/);
   }
   await runBackupCtl(cluster, "verify");
   const line = "pgraft ctl backup restore before";
-  assertMatch(
-    await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1),
-    /add --old-keys/,
-  );
+  assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), /add --old-keys/);
   await withPreview(cluster.node(1), `${line} --old-keys`, async (session) => {
     assertEquals((await session.query("select id from kept")).rows, [["7"]]);
   });
 }
 
-async function warnsUntilConfirmed(
-  cluster: PgCluster,
-  target: TestTarget,
-): Promise<void> {
+async function warnsUntilConfirmed(cluster: PgCluster, target: TestTarget): Promise<void> {
   assertEquals(await onPrimary(cluster, "select id from kept"), "7");
   await untilRestorable(cluster);
   assertMatch((await tryCtl(cluster, "health")).out, /backup key confirm/);
   assertMatch(
-    await runBesideNode(
-      cluster.node(1).agent,
-      `! pgraft ctl backup key confirm ${target.keyFile} 2>&1`,
-    ),
+    await runBesideNode(cluster.node(1).agent, `! pgraft ctl backup key confirm ${target.keyFile} 2>&1`),
     /The copy lacks the key/,
   );
   const [key] = await untilKeys(cluster, 1);
@@ -125,85 +85,48 @@ async function warnsUntilConfirmed(
     }),
   );
   assertNotMatch((await tryCtl(cluster, "health")).out, /backup key/);
-  assertNotMatch(
-    await runCtl(cluster, "backup list --json"),
-    new RegExp(present(key, "a key").secret),
-  );
+  assertNotMatch(await runCtl(cluster, "backup list --json"), new RegExp(present(key, "a key").secret));
 }
 
 Deno.test("an archive without any set-up", async (t) => {
   await using target = await makeTestTarget();
-  const flags = {
-    ...PATIENT_FLAGS,
-    ...target.flags,
-    "backup-test-interval": "0",
-  };
+  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0" };
   await withPgCluster({ size: 1, flags }, (cluster) =>
     runSteps(t, cluster, [
-      ["names a forged object, and does not restore it", (cluster) =>
-        refusesForgeries(cluster, target)],
-      ["no longer trusts a replaced key, unless told to", (cluster) =>
-        changesItsKey(cluster, target)],
+      ["names a forged object, and does not restore it", (cluster) => refusesForgeries(cluster, target)],
+      ["no longer trusts a replaced key, unless told to", (cluster) => changesItsKey(cluster, target)],
     ]));
   await t.step(
     "is restored without its key on request, and warns of encryption until a copy is confirmed",
     () =>
       withRestoredCluster(
         { size: 1, flags: { ...flags, "backup-encrypt": "true" } },
-        docBlock("docs/backup.md#unverified", {
-          "s3://backups/shop": target.path,
-        }),
+        docBlock("docs/backup.md#unverified", { "s3://backups/shop": target.path }),
         (cluster) => warnsUntilConfirmed(cluster, target),
       ),
   );
 });
 
-async function clonesNothingForged(
-  cluster: PgCluster,
-  target: TestTarget,
-): Promise<void> {
-  await using forged = await forgeObject(
-    cluster,
-    target,
-    "00000000",
-    generateBackupKey(),
-  );
+async function clonesNothingForged(cluster: PgCluster, target: TestTarget): Promise<void> {
+  await using forged = await forgeObject(cluster, target, "00000000", generateBackupKey());
   const standby = present((await cluster.standbys())[0], "a standby");
   // A process tries the archive once in an epoch, and its first clone may have done so.
   await standby.kill();
   standby.restart();
   await cluster.settled();
   await completeMemberTask(cluster, standby, "reinit");
-  await untilLogged(
-    standby,
-    new RegExp(`gave no copy.*${forged.name} has the unknown key`),
-  );
+  await untilLogged(standby, new RegExp(`gave no copy.*${forged.name} has the unknown key`));
   await cluster.settled();
 }
 
-async function replaysNothingForged(
-  cluster: PgCluster,
-  target: TestTarget,
-): Promise<void> {
+async function replaysNothingForged(cluster: PgCluster, target: TestTarget): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   await standby.kill();
   await finishSegments(cluster, 3);
-  await using forged = await forgeObject(
-    cluster,
-    target,
-    "wal",
-    generateBackupKey(),
-  );
-  const segment = await onPrimary(
-    cluster,
-    "select pg_walfile_name(pg_current_wal_lsn())",
-  );
+  await using forged = await forgeObject(cluster, target, "wal", generateBackupKey());
+  const segment = await onPrimary(cluster, "select pg_walfile_name(pg_current_wal_lsn())");
   await finishSegments(cluster, 1);
-  await onPrimary(
-    cluster,
-    "checkpoint",
-    `select pg_drop_replication_slot('${slotName(standby.id)}')`,
-  );
+  await onPrimary(cluster, "checkpoint", `select pg_drop_replication_slot('${slotName(standby.id)}')`);
   await until(
     async () =>
       await onPrimary(
@@ -227,13 +150,10 @@ async function keepsItsKey(cluster: PgCluster): Promise<void> {
   const lost = [cluster.node(2), cluster.node(3)];
   for (const { agent } of lost) agent.freeze();
   await Promise.all(lost.map((node) => node.kill()));
-  await until(
-    async () => await survivor.agent.client.leaderId() === 0 || null,
-    { what: "the survivor knows no leader" },
-  );
-  const { code, text } = await (await localCommandOf(survivor.agent))(
-    "recover --lost 2,3",
-  );
+  await until(async () => await survivor.agent.client.leaderId() === 0 || null, {
+    what: "the survivor knows no leader",
+  });
+  const { code, text } = await (await localCommandOf(survivor.agent))("recover --lost 2,3");
   assertEquals(code, 0, text);
   await cluster.opened(epoch);
   assertEquals((await untilRestorable(cluster)).key, key);
@@ -242,24 +162,11 @@ async function keepsItsKey(cluster: PgCluster): Promise<void> {
 
 Deno.test("three members with an archive", async (t) => {
   await using target = await makeTestTarget();
-  const flags = {
-    ...PATIENT_FLAGS,
-    ...target.flags,
-    "backup-test-interval": "0",
-    "backup-use-for-clones": "true",
-  };
-  await withPgCluster(
-    { flags, parameters: { wal_keep_size: "0" } },
-    (cluster) =>
-      runSteps(t, cluster, [
-        ["clone nothing forged", (cluster) =>
-          clonesNothingForged(cluster, target)],
-        [
-          "replay no forged WAL",
-          (cluster) =>
-            replaysNothingForged(cluster, target),
-        ],
-        ["keep the key through a new secret and a recovery", keepsItsKey],
-      ]),
-  );
+  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0", "backup-use-for-clones": "true" };
+  await withPgCluster({ flags, parameters: { wal_keep_size: "0" } }, (cluster) =>
+    runSteps(t, cluster, [
+      ["clone nothing forged", (cluster) => clonesNothingForged(cluster, target)],
+      ["replay no forged WAL", (cluster) => replaysNothingForged(cluster, target)],
+      ["keep the key through a new secret and a recovery", keepsItsKey],
+    ]));
 });

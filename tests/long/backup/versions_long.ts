@@ -1,16 +1,7 @@
 import { join } from "node:path";
-import {
-  losesTheSite,
-  makesIncrementalBackup,
-  restoresAlone,
-} from "../../cluster/backup/steps.ts";
+import { losesTheSite, makesIncrementalBackup, restoresAlone } from "../../cluster/backup/steps.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
-import {
-  BACKUP_WAIT_MS,
-  makeTestTarget,
-  runBackupCtl,
-  untilRestorable,
-} from "../../kits/postgres/backup_kit.ts";
+import { BACKUP_WAIT_MS, makeTestTarget, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { startS3Server } from "../../kits/s3/mod.ts";
 
@@ -18,10 +9,7 @@ async function runArchiveTest(
   flags: Record<string, string>,
   setBlocked: (isBlocked: boolean) => Promise<void> | void,
 ): Promise<void> {
-  const options = {
-    flags: { ...flags, "backup-test-interval": "0" },
-    readyTimeoutMs: BACKUP_WAIT_MS,
-  };
+  const options = { flags: { ...flags, "backup-test-interval": "0" }, readyTimeoutMs: BACKUP_WAIT_MS };
   const { content, rows } = await withPgCluster(options, async (cluster) => {
     await untilRestorable(cluster);
     const content = await makesIncrementalBackup(cluster);
@@ -52,15 +40,11 @@ Deno.test("a lost site is restored with each promised row from S3, which was awa
     { mode: 0o600 },
   );
   await giveToNodes(credentials);
-  await runArchiveTest(
-    {
-      ...target.encryptedFlags,
-      "backup-target": `s3://${s3.bucket}/shop`,
-      "backup-s3-endpoint": s3.endpoint,
-      "backup-s3-region": s3.region,
-      "backup-s3-credentials-file": credentials,
-    },
-    (isBlocked) =>
-      isBlocked ? s3.setFault("away") : s3.setFault("random mix", 30),
-  );
+  await runArchiveTest({
+    ...target.encryptedFlags,
+    "backup-target": `s3://${s3.bucket}/shop`,
+    "backup-s3-endpoint": s3.endpoint,
+    "backup-s3-region": s3.region,
+    "backup-s3-credentials-file": credentials,
+  }, (isBlocked) => isBlocked ? s3.setFault("away") : s3.setFault("random mix", 30));
 });

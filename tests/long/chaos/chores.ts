@@ -35,20 +35,13 @@ const CATALOGS = [
 ];
 
 /** Creates the table that gives the database its size. */
-export async function fillDatabase(
-  session: WireConnection,
-  megabytes: number,
-): Promise<void> {
-  await session.query(
-    "create table bulk (id int primary key, version int, filler text); create table notes (id int)",
-  );
+export async function fillDatabase(session: WireConnection, megabytes: number): Promise<void> {
+  await session.query("create table bulk (id int primary key, version int, filler text); create table notes (id int)");
   for (let done = 0; done < megabytes; done += MEGABYTES_PER_STATEMENT) {
     const to = Math.min(megabytes, done + MEGABYTES_PER_STATEMENT);
     await session.query(
       `insert into bulk select id, 0, repeat(md5(id::text), 32)
-       from generate_series(${done * ROWS_PER_MEGABYTE}, ${
-        to * ROWS_PER_MEGABYTE - 1
-      }) as id`,
+       from generate_series(${done * ROWS_PER_MEGABYTE}, ${to * ROWS_PER_MEGABYTE - 1}) as id`,
       CHORE_TIMEOUT_MS,
     );
   }
@@ -65,8 +58,7 @@ export function dailyChores(megabytes: number): Chore[] {
       everyMs: 5000,
       // The client does the waiting: pg_sleep would last an hour longer when the server's clock is set back.
       holdMs: 1000 * REPORT_SECONDS,
-      sql: () =>
-        "begin isolation level repeatable read; select count(*) from notes",
+      sql: () => "begin isolation level repeatable read; select count(*) from notes",
     },
     { port: readWrite, everyMs: 20_000, sql: () => "truncate notes" },
     // Every failover resets the counters that start autovacuum, and the table would outgrow the disks.
@@ -86,9 +78,7 @@ export function dailyChores(megabytes: number): Chore[] {
       everyMs: 45_000,
       sql: (below) => {
         const from = below(megabytes + 1) * ROWS_PER_MEGABYTE;
-        return `update bulk set version = version + 1 where id between ${from} and ${
-          from + burstRows
-        }`;
+        return `update bulk set version = version + 1 where id between ${from} and ${from + burstRows}`;
       },
     },
   ];

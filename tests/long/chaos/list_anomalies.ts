@@ -10,39 +10,23 @@ export interface ListTransaction {
 type Lists = ReadonlyMap<number, readonly number[]>;
 
 /** Finds what serializable isolation and durability forbid. The final lists give the order of all writes. */
-export function findListAnomalies(
-  transactions: readonly ListTransaction[],
-  lists: Lists,
-): string[] {
+export function findListAnomalies(transactions: readonly ListTransaction[], lists: Lists): string[] {
   const items = [...lists.values()].flat();
   const held = new Set(items);
-  const committed = transactions.filter(({ id, outcome }) =>
-    held.has(id) && outcome !== "aborted"
-  );
-  const lost = transactions.filter(({ id, outcome }) =>
-    outcome === "acknowledged" && !held.has(id)
-  );
-  const dirty = committed.filter(({ read, readKey }) =>
-    read.some((id, at) => lists.get(readKey)?.[at] !== id)
-  );
+  const committed = transactions.filter(({ id, outcome }) => held.has(id) && outcome !== "aborted");
+  const lost = transactions.filter(({ id, outcome }) => outcome === "acknowledged" && !held.has(id));
+  const dirty = committed.filter(({ read, readKey }) => read.some((id, at) => lists.get(readKey)?.[at] !== id));
   const cycle = leftInCycles(dependenciesOf(committed, lists));
   return [
     ...lost.map(({ id }) => `Append ${id} was acknowledged and is lost`),
     ...dirty.map(({ id }) => `Transaction ${id} read a list that did not last`),
-    ...items.length > committed.length
-      ? ["A list holds an append twice, or one that was aborted"]
-      : [],
-    ...cycle.length > 0
-      ? [`No serial order exists, from transaction ${cycle[0]} on`]
-      : [],
+    ...items.length > committed.length ? ["A list holds an append twice, or one that was aborted"] : [],
+    ...cycle.length > 0 ? [`No serial order exists, from transaction ${cycle[0]} on`] : [],
   ];
 }
 
 /** Maps each transaction to those that must come after it. */
-function dependenciesOf(
-  committed: readonly ListTransaction[],
-  lists: Lists,
-): Map<number, number[]> {
+function dependenciesOf(committed: readonly ListTransaction[], lists: Lists): Map<number, number[]> {
   const after = new Map(committed.map(({ id }) => [id, [] as number[]]));
   const order = (first?: number, second?: number): void => {
     if (first !== undefined && second !== undefined && first !== second) {

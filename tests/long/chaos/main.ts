@@ -7,21 +7,13 @@
 import { parseArgs } from "@std/cli";
 import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { StopListener } from "../../../cli/lab/processes.ts";
-import {
-  isolateStand,
-  printStandEvidence,
-  runStandLine,
-} from "../../../cli/stand/run.ts";
+import { isolateStand, printStandEvidence, runStandLine } from "../../../cli/stand/run.ts";
 import { Stand } from "../../../cli/stand/stand.ts";
 import { parseStandLayout, StandRefusal } from "../../../cli/stand/system.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
-import {
-  type ChaosRecorder,
-  createChaosRecorder,
-  formatChaosTable,
-} from "./report.ts";
+import { type ChaosRecorder, createChaosRecorder, formatChaosTable } from "./report.ts";
 import { type ChaosRound, chaosSchedule } from "./schedule.ts";
 import { startWorkloads } from "./workloads.ts";
 
@@ -55,21 +47,14 @@ function say(line: string): Promise<void> {
 async function runRound(stand: Stand, { lines }: ChaosRound): Promise<void> {
   for (const line of lines) {
     await runStandLine(stand, line).catch(async (error) => {
-      if (
-        !(error instanceof StandRefusal) ||
-        / needs? /.test(error.message) && !line.startsWith("ctl")
-      ) throw error;
+      if (!(error instanceof StandRefusal) || / needs? /.test(error.message) && !line.startsWith("ctl")) throw error;
       await say(`Refused: ${line}: ${error.message}`);
     });
   }
 }
 
 /** Returns the violation that ended the run, or null. */
-async function runRounds(
-  stand: Stand,
-  recorder: ChaosRecorder,
-  plan: ChaosPlan,
-): Promise<string | null> {
+async function runRounds(stand: Stand, recorder: ChaosRecorder, plan: ChaosPlan): Promise<string | null> {
   if (stand.options.hasBackups) await awaitFirstBackup(stand);
   await using workloads = await startWorkloads(stand, plan.megabytes);
   await runStandLine(stand, "expect healthy");
@@ -81,19 +66,13 @@ async function runRounds(
       if (startedMs >= endMs || workloads.violations.length > 0) break;
       moment = `round ${number} at ${
         new Date().toISOString()
-      }, primary ${stand.roles?.primary?.id}, leader ${stand.roles?.leader_id}: ${
-        round.lines.join("; ")
-      }`;
+      }, primary ${stand.roles?.primary?.id}, leader ${stand.roles?.leader_id}: ${round.lines.join("; ")}`;
       await say(moment);
       recorder.beginRound(round.kind);
       await runRound(stand, round);
       const gapMs = recorder.rounds.at(-1)?.longestGapMs ?? 0;
       await say(`  the longest gap: ${Math.round(gapMs)} ms`);
-      await pause(
-        systemClock(),
-        Math.max(0, startedMs + plan.everyMs - performance.now()),
-        stand.signal,
-      );
+      await pause(systemClock(), Math.max(0, startedMs + plan.everyMs - performance.now()), stand.signal);
     }
     await say(`Checked: ${await workloads.finish()}`);
     if (stand.options.hasBackups) await checkChaosArchive(stand);
@@ -109,16 +88,7 @@ async function runRounds(
 async function main(): Promise<number> {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
-    string: [
-      "minutes",
-      "seed",
-      "nodes",
-      "from",
-      "every",
-      "megabytes",
-      "postgres",
-      "other",
-    ],
+    string: ["minutes", "seed", "nodes", "from", "every", "megabytes", "postgres", "other"],
     default: {
       minutes: "10",
       nodes: "3",
@@ -128,25 +98,9 @@ async function main(): Promise<number> {
       seed: String(crypto.getRandomValues(new Uint16Array(1))[0]),
     },
   });
-  const numbers = [
-    given.minutes,
-    given.seed,
-    given.nodes,
-    given.from,
-    given.every,
-    given.megabytes,
-  ].map(Number);
-  const [
-    minutes = 0,
-    seed = 0,
-    nodes = 0,
-    from = 0,
-    seconds = 0,
-    megabytes = 0,
-  ] = numbers;
-  if (
-    given.help || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)
-  ) {
+  const numbers = [given.minutes, given.seed, given.nodes, given.from, given.every, given.megabytes].map(Number);
+  const [minutes = 0, seed = 0, nodes = 0, from = 0, seconds = 0, megabytes = 0] = numbers;
+  if (given.help || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)) {
     await printToTerminal(USAGE);
     return given.help ? 0 : 2;
   }
@@ -167,32 +121,16 @@ async function main(): Promise<number> {
     onAcknowledged: recorder.acknowledged,
   });
   await stand.start();
-  const timer = every(
-    systemClock(),
-    SAMPLE_MS,
-    () => recorder.sample(isMajorityWhole(stand)),
+  const timer = every(systemClock(), SAMPLE_MS, () => recorder.sample(isMajorityWhole(stand)));
+  const rounds = chaosSchedule({ seed, nodes, otherProgram: given.other ?? null }).map((round, at) =>
+    [at + 1, round] as const
+  ).drop(from - 1);
+  const verdict = await runRounds(stand, recorder, { rounds, minutes, everyMs: seconds * 1000, megabytes }).then(
+    (violation) => violation && `VIOLATION by ${violation}`,
+    (error) => `Not finished: ${stop.failure?.stack ?? messageOf(error)}`,
   );
-  const rounds = chaosSchedule({
-    seed,
-    nodes,
-    otherProgram: given.other ?? null,
-  }).map((round, at) => [at + 1, round] as const).drop(from - 1);
-  const verdict = await runRounds(stand, recorder, {
-    rounds,
-    minutes,
-    everyMs: seconds * 1000,
-    megabytes,
-  })
-    .then(
-      (violation) => violation && `VIOLATION by ${violation}`,
-      (error) => `Not finished: ${stop.failure?.stack ?? messageOf(error)}`,
-    );
   timer.cancel();
-  await say(
-    `\n${formatChaosTable(recorder.rounds)}\n${replay}\n${
-      verdict ?? "No violation"
-    }`,
-  );
+  await say(`\n${formatChaosTable(recorder.rounds)}\n${replay}\n${verdict ?? "No violation"}`);
   return verdict === null ? 0 : 1;
 }
 
@@ -204,8 +142,7 @@ function isMajorityWhole({ machines, network }: Stand): boolean {
     [[]],
   );
   return groups.some((group) =>
-    group.length > machines.length / 2 &&
-    !cuts.some(({ from, to }) => group.includes(from) && group.includes(to))
+    group.length > machines.length / 2 && !cuts.some(({ from, to }) => group.includes(from) && group.includes(to))
   );
 }
 

@@ -1,11 +1,4 @@
-import {
-  type FigureColumn,
-  formatFigure,
-  median,
-  quantile,
-  tableHead,
-  tableRow,
-} from "../../bench/measure/figures.ts";
+import { type FigureColumn, formatFigure, median, quantile, tableHead, tableRow } from "../../bench/measure/figures.ts";
 
 const SECOND_MS = 1000;
 /** The longest gap that a fault may cause, also while a catalog is locked or a standby's replay is blocked. */
@@ -25,18 +18,10 @@ const BARS_MS: Readonly<Record<string, number>> = {
 };
 const COLUMNS: readonly FigureColumn[] = [
   { title: "fault", width: 18, isText: true },
-  ...[
-    "rounds",
-    "gap p50",
-    "p95",
-    "max ms",
-    "bar",
-    "over it",
-    "whole s",
-    "written %",
-  ].map((
+  ...["rounds", "gap p50", "p95", "max ms", "bar", "over it", "whole s", "written %"].map((title) => ({
     title,
-  ) => ({ title, width: 9 })),
+    width: 9,
+  })),
 ];
 
 /** What clients got during one round, from its fault to the next round's. */
@@ -73,8 +58,7 @@ export function createChaosRecorder(nowMs: () => number): ChaosRecorder {
   };
   return {
     rounds,
-    beginRound: (kind) =>
-      void rounds.push({ kind, longestGapMs: 0, seconds: [] }),
+    beginRound: (kind) => void rounds.push({ kind, longestGapMs: 0, seconds: [] }),
     acknowledged(): void {
       advance();
       lastWriteMs = nowMs();
@@ -89,9 +73,7 @@ export function createChaosRecorder(nowMs: () => number): ChaosRecorder {
 
 function rowOf(kind: string, rounds: readonly RoundRecord[]): string {
   const gaps = rounds.map(({ longestGapMs }) => longestGapMs);
-  const whole = rounds.flatMap(({ seconds }) => seconds).filter(({ isWhole }) =>
-    isWhole
-  );
+  const whole = rounds.flatMap(({ seconds }) => seconds).filter(({ isWhole }) => isWhole);
   const barMs = BARS_MS[kind] ?? NaN;
   const figures = [
     rounds.length,
@@ -105,18 +87,13 @@ function rowOf(kind: string, rounds: readonly RoundRecord[]): string {
   return tableRow(COLUMNS, [
     kind,
     ...figures.map((one) => formatFigure(one)),
-    formatFigure(
-      100 * whole.filter(({ hasWrite }) => hasWrite).length / whole.length,
-      1,
-    ),
+    formatFigure(100 * whole.filter(({ hasWrite }) => hasWrite).length / whole.length, 1),
   ]);
 }
 
 /** Formats the gaps and the availability by kind of fault. */
 export function formatChaosTable(rounds: readonly RoundRecord[]): string {
-  const rows = [...Map.groupBy(rounds, ({ kind }) => kind)].map((
-    [kind, some],
-  ) => rowOf(kind, some)).sort();
+  const rows = [...Map.groupBy(rounds, ({ kind }) => kind)].map(([kind, some]) => rowOf(kind, some)).sort();
   return `${tableHead(COLUMNS)}${rows.join("")}${rowOf("all", rounds)}
 gap: a round's longest time without a write, also while no majority was whole.
 bar: the longest gap that this fault may cause; over it: the rounds with a longer one.

@@ -1,9 +1,4 @@
-import {
-  present,
-  type Random,
-  randomBelow,
-  seededRandom,
-} from "../../../base/mod.ts";
+import { present, type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
 
 /** One or two faults, as lines of a stand script. */
 export interface ChaosRound {
@@ -33,8 +28,7 @@ const LASTING_MS = { min: 500, max: 7000 };
 const ALONE: Readonly<Record<string, Fault>> = {
   "data lost": ({ node }) => [`wipe postgres ${node}`],
   "machine replaced": ({ node }) => [`wipe ${node}`],
-  "member removed":
-    () => ["ctl nodes remove @standby1 --keep-secret --yes", "wipe standby1"],
+  "member removed": () => ["ctl nodes remove @standby1 --keep-secret --yes", "wipe standby1"],
   "WAL damaged": ({ node }) => [`damage ${node}`],
   "old snapshot": ({ nodes, pick }) => {
     // Roles change on the way, so the node is named by its number.
@@ -52,42 +46,23 @@ const ALONE: Readonly<Record<string, Fault>> = {
 
 const FAULTS: Readonly<Record<string, Fault>> = {
   "node killed": ({ node }) => [`kill ${node}`],
-  "process killed": (
-    { node, pick },
-  ) => [`kill ${pick("agent", "postgres", "checkpointer")} ${node}`],
+  "process killed": ({ node, pick }) => [`kill ${pick("agent", "postgres", "checkpointer")} ${node}`],
   "node stopped": ({ node }) => [`stop ${node}`],
   "node frozen": ({ node }) => [`freeze ${node}`],
-  "process frozen": (
-    { node, pick },
-  ) => [`freeze ${pick("agent", "postgres", "checkpointer")} ${node}`],
+  "process frozen": ({ node, pick }) => [`freeze ${pick("agent", "postgres", "checkpointer")} ${node}`],
   "power lost": ({ node }) => [`poweroff ${node}`],
   "all restarted": ({ pick }) => [`${pick("kill", "poweroff", "stop")} all`],
   "node cut off": ({ node }) => [`brainsplit ${node}`],
   // It lasts longer than the cluster's patience.
   "port blocked": ({ node }) => [`block ${node}`, "wait 8s"],
-  "split in two": (
-    { pick },
-  ) => [`brainsplit ${pick("primary,standby1", "standby1,standby2")}`],
-  "one link cut": (
-    { pick },
-  ) => [`disconnect ${pick("primary", "standby2")} standby1 both`],
+  "split in two": ({ pick }) => [`brainsplit ${pick("primary,standby1", "standby1,standby2")}`],
+  "one link cut": ({ pick }) => [`disconnect ${pick("primary", "standby2")} standby1 both`],
   "one-way cut": (
     { node, pick },
-  ) => [
-    pick(
-      `disconnect ${node} others`,
-      "disconnect standbys primary",
-      "disconnect standby1 primary",
-    ),
-  ],
+  ) => [pick(`disconnect ${node} others`, "disconnect standbys primary", "disconnect standby1 primary")],
   "flapping": ({ node, pick }) =>
     [1, 2, 3].flatMap(
-      () => [
-        `brainsplit ${node}`,
-        `wait ${pick(200, 700, 1300)}ms`,
-        "flush",
-        `wait ${pick(100, 500, 1000)}ms`,
-      ],
+      () => [`brainsplit ${node}`, `wait ${pick(200, 700, 1300)}ms`, "flush", `wait ${pick(100, 500, 1000)}ms`],
     ),
   "delay": ({ node, pick }) => [`slow ${pick(20, 100, 250)} ${node}`],
   "loss": ({ node, pick }) => [`loss ${pick(5, 15, 30)} ${node}`],
@@ -95,67 +70,38 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   "disk slow": ({ node }) => [`disk slow ${node}`],
   "disk hangs": ({ node }) => [`disk hang ${node}`],
   "disk fails": ({ node }) => [`disk fail ${node}`],
-  "clock jumps": (
-    { node, pick },
-  ) => [`clock ${pick("+", "-")}${pick(5, 3600)} ${node}`],
+  "clock jumps": ({ node, pick }) => [`clock ${pick("+", "-")}${pick(5, 3600)} ${node}`],
   "starved": ({ pick }) => ["starve 12", ...pick([], ["ctl switchover --yes"])],
   "switchover": () => ["ctl switchover --yes -t 10"],
   "leader changed": () => ["ctl transfer"],
   "setting changed": (
     { pick },
-  ) => [
-    `ctl config set ${
-      pick(
-        "work_mem=8MB",
-        "work_mem=16MB",
-        "max_connections=90",
-        "max_connections=110",
-      )
-    }`,
-  ],
-  "restart or clone": (
-    { node, pick },
-  ) => [`ctl ${pick(`restart @${node}`, "reinit @standby1")} --yes -t 10`],
+  ) => [`ctl config set ${pick("work_mem=8MB", "work_mem=16MB", "max_connections=90", "max_connections=110")}`],
+  "restart or clone": ({ node, pick }) => [`ctl ${pick(`restart @${node}`, "reinit @standby1")} --yes -t 10`],
 };
 
 /** ctl stops watching, so that the job meets the next fault. */
-const BACK_UP: Fault = (
-  { pick },
-) => [`ctl backup ${pick("create", "create --full", "verify")} -t 2`];
+const BACK_UP: Fault = ({ pick }) => [`ctl backup ${pick("create", "create --full", "verify")} -t 2`];
 
 const CHANGE_VERSION: Fault = (
   { node, pick, otherProgram },
-) => [
-  `program ${pick("own", otherProgram)} ${node}`,
-  `kill agent ${node}`,
-  `start ${node}`,
-];
+) => [`program ${pick("own", otherProgram)} ${node}`, `kill agent ${node}`, `start ${node}`];
 
 function drawRound(random: Random, options: ChaosScheduleOptions): ChaosRound {
-  const pick = <T>(...choices: readonly T[]): T =>
-    choices[randomBelow(random, choices.length)] as T;
+  const pick = <T>(...choices: readonly T[]): T => choices[randomBelow(random, choices.length)] as T;
   const isDouble = random.next() < TWO_FAULTS_SHARE;
   const faults = Object.entries({
     ...FAULTS,
     ...!isDouble && ALONE,
     // The other version may know no backups.
-    ...options.otherProgram === null
-      ? { "backup or restore": BACK_UP }
-      : { "version changed": CHANGE_VERSION },
+    ...options.otherProgram === null ? { "backup or restore": BACK_UP } : { "version changed": CHANGE_VERSION },
   });
   const drawn = Array.from({ length: isDouble ? 2 : 1 }, () => pick(...faults));
   const lines = drawn.flatMap(([, fault]) => {
-    const node = pick(
-      "primary",
-      "primary",
-      "leader",
-      `standby${1 + randomBelow(random, options.nodes - 1)}`,
-    );
+    const node = pick("primary", "primary", "leader", `standby${1 + randomBelow(random, options.nodes - 1)}`);
     return [
       ...fault({ ...options, node, pick }),
-      `wait ${
-        LASTING_MS.min + randomBelow(random, LASTING_MS.max - LASTING_MS.min)
-      }ms`,
+      `wait ${LASTING_MS.min + randomBelow(random, LASTING_MS.max - LASTING_MS.min)}ms`,
     ];
   });
   return {
@@ -165,9 +111,7 @@ function drawRound(random: Random, options: ChaosScheduleOptions): ChaosRound {
 }
 
 /** Draws rounds without end. They depend on the options alone, not on what the cluster does. */
-export function* chaosSchedule(
-  options: ChaosScheduleOptions,
-): Generator<ChaosRound> {
+export function* chaosSchedule(options: ChaosScheduleOptions): Generator<ChaosRound> {
   const random = seededRandom(options.seed);
   for (;;) yield drawRound(random, options);
 }

@@ -1,24 +1,9 @@
-import {
-  pause,
-  present,
-  randomBelow,
-  systemClock,
-  systemRandom,
-} from "../../../base/mod.ts";
+import { pause, present, randomBelow, systemClock, systemRandom } from "../../../base/mod.ts";
 import type { StandMachine } from "../../../cli/stand/machine.ts";
 import type { Stand } from "../../../cli/stand/stand.ts";
 import { STAND_PORTS } from "../../../cli/stand/system.ts";
-import {
-  connectPostgres,
-  type WireConnection,
-  WireError,
-} from "../../kits/postgres/mod.ts";
-import {
-  type Chore,
-  CHORE_TIMEOUT_MS,
-  dailyChores,
-  fillDatabase,
-} from "./chores.ts";
+import { connectPostgres, type WireConnection, WireError } from "../../kits/postgres/mod.ts";
+import { type Chore, CHORE_TIMEOUT_MS, dailyChores, fillDatabase } from "./chores.ts";
 import { findListAnomalies, type ListTransaction } from "./list_anomalies.ts";
 
 const ACCOUNTS = 10;
@@ -28,9 +13,7 @@ const PAUSE_MS = 100;
 const LISTS = { atOnce: 3, appendsEach: 40 };
 /** A session ends after this many steps, so that all routers are used. */
 const SESSION_STEPS = 50;
-const TABLES = `create table accounts as select generate_series(0, ${
-  ACCOUNTS - 1
-}) as id, 0 as balance;
+const TABLES = `create table accounts as select generate_series(0, ${ACCOUNTS - 1}) as id, 0 as balance;
   create table lists (key int primary key, items int[]); create table operations (id int)`;
 
 /** Clients whose work has invariants. */
@@ -64,33 +47,21 @@ function anyMachine({ machines }: Stand): StandMachine {
   return present(machines[below(machines.length)], "a machine");
 }
 
-function connect(
-  stand: Stand,
-  port = STAND_PORTS.readWrite,
-): Promise<WireConnection> {
-  return connectPostgres({
-    place: { host: anyMachine(stand).node.host, port },
-  });
+function connect(stand: Stand, port = STAND_PORTS.readWrite): Promise<WireConnection> {
+  return connectPostgres({ place: { host: anyMachine(stand).node.host, port } });
 }
 
 async function transfer(_work: Work, session: WireConnection): Promise<void> {
   const amount = below(100);
   await session.query(
-    `update accounts set balance = balance - ${amount} where id = ${
-      below(ACCOUNTS)
-    };
-    update accounts set balance = balance + ${amount} where id = ${
-      below(ACCOUNTS)
-    }`,
+    `update accounts set balance = balance - ${amount} where id = ${below(ACCOUNTS)};
+    update accounts set balance = balance + ${amount} where id = ${below(ACCOUNTS)}`,
     TIMEOUT_MS,
   );
 }
 
 async function readTotal(work: Work, session: WireConnection): Promise<void> {
-  const { rows } = await session.query(
-    "select count(*), sum(balance) from accounts",
-    TIMEOUT_MS,
-  );
+  const { rows } = await session.query("select count(*), sum(balance) from accounts", TIMEOUT_MS);
   work.totalsRead += 1;
   if (rows.join() !== `${ACCOUNTS},0`) {
     work.violations.push(`A reader saw accounts and total ${rows}`);
@@ -99,8 +70,7 @@ async function readTotal(work: Work, session: WireConnection): Promise<void> {
 
 async function append(work: Work, session: WireConnection): Promise<void> {
   const id = ++work.lastId;
-  const key = (): number =>
-    Math.floor(id / LISTS.appendsEach) + below(LISTS.atOnce);
+  const key = (): number => Math.floor(id / LISTS.appendsEach) + below(LISTS.atOnce);
   const [readKey, writeKey] = [key(), key()];
   const { rows } = await session.query(
     `begin isolation level serializable; select unnest(items) from lists where key = ${readKey}`,
@@ -120,13 +90,7 @@ async function append(work: Work, session: WireConnection): Promise<void> {
     outcome = "aborted";
     await session.query("rollback", TIMEOUT_MS);
   } finally {
-    work.transactions.push({
-      id,
-      readKey,
-      read: rows.map(Number),
-      writeKey,
-      outcome,
-    });
+    work.transactions.push({ id, readKey, read: rows.map(Number), writeKey, outcome });
   }
 }
 
@@ -152,14 +116,9 @@ async function countUp(work: Work): Promise<void> {
   const { stand, highest, counted, violations } = work;
   const seen = Number((await call(stand, "GET", "/v1/kv/counter"))["value"]);
   if (!(seen >= highest)) {
-    violations.push(
-      `The counter was read as ${seen} after it had reached ${highest}`,
-    );
+    violations.push(`The counter was read as ${seen} after it had reached ${highest}`);
   }
-  await call(stand, "PUT", "/v1/kv/counter", {
-    value: String(seen + 1),
-    if_value: String(seen),
-  });
+  await call(stand, "PUT", "/v1/kv/counter", { value: String(seen + 1), if_value: String(seen) });
   if (counted.has(seen + 1)) {
     violations.push(`Two compare-and-sets from ${seen} succeeded`);
   }
@@ -170,9 +129,13 @@ async function countUp(work: Work): Promise<void> {
 /** After an error, the same operation is sent again. */
 async function runOnce(work: Work): Promise<void> {
   const id = work.operations + 1;
-  const { state } = await call(work.stand, "POST", "/v1/sql", {
-    sql: `insert into operations values (${id})`,
-  }, `operation-${id}-${work.failedOperations}`);
+  const { state } = await call(
+    work.stand,
+    "POST",
+    "/v1/sql",
+    { sql: `insert into operations values (${id})` },
+    `operation-${id}-${work.failedOperations}`,
+  );
   if (state === "done") work.operations = id;
   if (state === "failed") work.failedOperations += 1;
   await pause(systemClock(), 5 * PAUSE_MS, work.signal);
@@ -184,11 +147,7 @@ function inSession(
 ): (work: Work) => Promise<void> {
   return async (work) => {
     using session = await connect(work.stand, port);
-    for (
-      let steps = 0;
-      steps < SESSION_STEPS && !work.signal.aborted;
-      steps++
-    ) {
+    for (let steps = 0; steps < SESSION_STEPS && !work.signal.aborted; steps++) {
       await step(work, session);
       await pause(systemClock(), PAUSE_MS, work.signal);
     }
@@ -215,27 +174,19 @@ async function check(work: Work): Promise<string[]> {
   return [
     ...findListAnomalies(
       work.transactions,
-      new Map(
-        lists.rows.map((
-          [key, items],
-        ) => [Number(key), JSON.parse(items ?? "")]),
-      ),
+      new Map(lists.rows.map(([key, items]) => [Number(key), JSON.parse(items ?? "")])),
     ),
     ...rows.flat().every((count) => Number(count) === work.operations)
       ? []
       : [`${work.operations} operations left rows and distinct rows ${rows}`],
-    ...work.operations > 0 && lists.rows.length > 0 && work.totalsRead > 1 &&
-        work.counted.size > 1
+    ...work.operations > 0 && lists.rows.length > 0 && work.totalsRead > 1 && work.counted.size > 1
       ? []
       : ["A workload did no work"],
   ];
 }
 
 /** Creates the tables and starts the clients. */
-export async function startWorkloads(
-  stand: Stand,
-  megabytes: number,
-): Promise<Workloads> {
+export async function startWorkloads(stand: Stand, megabytes: number): Promise<Workloads> {
   using session = await connect(stand);
   await session.query(TABLES);
   await fillDatabase(session, megabytes);
@@ -262,9 +213,7 @@ export async function startWorkloads(
     countUp,
     countUp,
     runOnce,
-    ...dailyChores(megabytes).map((chore) => (work: Work) =>
-      runChore(work, chore)
-    ),
+    ...dailyChores(megabytes).map((chore) => (work: Work) => runChore(work, chore)),
   ];
   const running = Promise.all(clients.map(async (client) => {
     while (!work.signal.aborted) {
@@ -282,12 +231,7 @@ export async function startWorkloads(
     [Symbol.asyncDispose]: stop,
     async finish(): Promise<string> {
       await stop();
-      work.violations.push(
-        ...await stand.expect(
-          "the workloads can be checked",
-          () => check(work),
-        ),
-      );
+      work.violations.push(...await stand.expect("the workloads can be checked", () => check(work)));
       return `${work.transactions.length} list transactions, ${work.totalsRead} totals read, ${work.counted.size} compare-and-sets, ${work.operations} exactly-once operations, ${work.chores} reports, bursts and catalog rewrites`;
     },
   };

@@ -15,9 +15,7 @@ async function assertPrints(blocks: string[], expected: RegExp): Promise<void> {
   });
 }
 
-Deno.test(`docs/one-machine.md works from top to bottom (${MACHINES_NEED})`, {
-  ignore,
-}, () =>
+Deno.test(`docs/one-machine.md works from top to bottom (${MACHINES_NEED})`, { ignore }, () =>
   assertPrints([
     docBlock("docs/one-machine.md#from-source"),
     docBlock("docs/one-machine.md#start"),
@@ -28,6 +26,8 @@ Deno.test(`docs/one-machine.md works from top to bottom (${MACHINES_NEED})`, {
     "wait",
   ], /INSERT 0 1/));
 
-Deno.test(`the three nodes of docs/node.md share a key (${MACHINES_NEED})`, {
-  ignore,
-}, () => assertPrints([docBlock("docs/node.md#three-nodes")], /^blue$/m));
+Deno.test(
+  `the three nodes of docs/node.md share a key (${MACHINES_NEED})`,
+  { ignore },
+  () => assertPrints([docBlock("docs/node.md#three-nodes")], /^blue$/m),
+);

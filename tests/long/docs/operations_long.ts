@@ -6,31 +6,18 @@ import {
   startExampleCluster,
   untilWhole,
 } from "../../kits/docs/example_cluster.ts";
-import {
-  type DocMachine,
-  MACHINES_NEED,
-  withMachines,
-} from "../../kits/docs/machines.ts";
+import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
 
 const ignore = !canMakeNetworks();
 
 /** Commits row number `n`, and waits until every machine has it and all earlier rows. */
-async function commitRow(
-  machines: readonly [DocMachine, ...DocMachine[]],
-  n: number,
-): Promise<void> {
+async function commitRow(machines: readonly [DocMachine, ...DocMachine[]], n: number): Promise<void> {
   await untilWhole(machines);
-  await machines[0].retry(
-    routedSql(
-      `create table if not exists t (n int); insert into t values (${n})`,
-    ),
-  );
+  await machines[0].retry(routedSql(`create table if not exists t (n int); insert into t values (${n})`));
   for (const machine of machines) {
-    await machine.retry(
-      `test $(psql -h 127.0.0.1 -Atc 'select count(distinct n) from t') = ${n}`,
-    );
+    await machine.retry(`test $(psql -h 127.0.0.1 -Atc 'select count(distinct n) from t') = ${n}`);
   }
   await machines[0].run(docBlock("docs/operations.md#look"));
 }
@@ -72,18 +59,13 @@ Deno.test(
       const moving = [[five, 5], [two, 2], [one, 1]] as const;
       for (const [machine, host] of moving) {
         await machine.run(docBlock("docs/operations.md#move-out"));
-        await machine.run(
-          `ip addr flush eth0; ip addr add 10.1.0.${host}/24 dev eth0`,
-        );
+        await machine.run(`ip addr flush eth0; ip addr add 10.1.0.${host}/24 dev eth0`);
       }
       for (const [machine] of moving) {
         await machine.run(docBlock("docs/operations.md#move-in"));
       }
       await commitRow([one, two, five], 5);
-      assertEquals(
-        (await one.run("pgraft ctl nodes list --json")).match(/10\.0\.0\.\d/g),
-        null,
-      );
+      assertEquals((await one.run("pgraft ctl nodes list --json")).match(/10\.0\.0\.\d/g), null);
     }),
 );
 
@@ -101,18 +83,12 @@ Deno.test(
         await lost.run(docBlock("docs/operations.md#bar"));
       }
       // The command asks only in a terminal.
-      const said = await one.run(
-        `echo 2,3 | script -qec '${
-          docBlock("docs/operations.md#recover")
-        }' /dev/null`,
-      );
+      const said = await one.run(`echo 2,3 | script -qec '${docBlock("docs/operations.md#recover")}' /dev/null`);
       const secret = said.split("\n").at(-1);
       await one.retry(routedSql("insert into t values (2)"));
       for (const lost of [two, three]) {
         await lost.run("ip link set eth0 up");
-        await lost.run(
-          `echo ${secret} | { ${docBlock("docs/operations.md#rejoin-lost")} }`,
-        );
+        await lost.run(`echo ${secret} | { ${docBlock("docs/operations.md#rejoin-lost")} }`);
       }
       await commitRow(machines, 3);
 
@@ -121,10 +97,7 @@ Deno.test(
       sed -i s/10.0.0.3/10.0.0.9/ /etc/pgraft/pgraft.conf
       systemctl enable --now pgraft`);
       await commitRow(machines, 4);
-      assertMatch(
-        await one.run(docBlock("docs/operations.md#logs")),
-        /forced/,
-      );
+      assertMatch(await one.run(docBlock("docs/operations.md#logs")), /forced/);
       await one.run(docBlock("docs/operations.md#debug"));
     }),
 );

@@ -5,8 +5,5 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("the README's first command shows a failover", async () => {
   const script = docBlock("README.md#demo", { demo: "demo --check" });
-  assertMatch(
-    await runTool(["sh", "-ec", script], { cwd: REPOSITORY_ROOT }),
-    /acknowledged rows lost +0\n/,
-  );
+  assertMatch(await runTool(["sh", "-ec", script], { cwd: REPOSITORY_ROOT }), /acknowledged rows lost +0\n/);
 });

@@ -6,20 +6,12 @@ import {
   startExampleCluster,
   untilWhole,
 } from "../../kits/docs/example_cluster.ts";
-import {
-  type DocMachine,
-  MACHINES_NEED,
-  withMachines,
-} from "../../kits/docs/machines.ts";
+import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks, startProcess } from "../../kits/nodes/mod.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
-import {
-  API_DOC_URL,
-  type ApiExample,
-  parseApiExamples,
-} from "../../tools/docs/api_reference/markdown.ts";
+import { API_DOC_URL, type ApiExample, parseApiExamples } from "../../tools/docs/api_reference/markdown.ts";
 import { recordExamples } from "../../tools/docs/api_reference/record.ts";
 
 const ignore = !canMakeNetworks();
@@ -48,9 +40,7 @@ async function configure({ run, retry }: DocMachine): Promise<void> {
 
 async function switchOver(machines: ExampleMachines): Promise<void> {
   const [one] = machines;
-  const alternatives = docBlock("docs/failover.md#switchover").trim().split(
-    "\n",
-  );
+  const alternatives = docBlock("docs/failover.md#switchover").trim().split("\n");
   for (const script of [...alternatives, docBlock("docs/security.md#tokens")]) {
     await makePrimaryOf(one, 1);
     await untilWhole(machines);
@@ -71,9 +61,7 @@ async function useCertificates({ run, retry }: DocMachine): Promise<void> {
   const renewed = await run(readSerial);
   assertNotEquals(renewed, old);
   await run(docBlock("docs/operations.md#renew"));
-  await retry(
-    `{ ${docBlock("docs/operations.md#presented")} } | grep ${renewed}`,
-  );
+  await retry(`{ ${docBlock("docs/operations.md#presented")} } | grep ${renewed}`);
 }
 
 Deno.test(
@@ -101,10 +89,7 @@ Deno.test(
       runuser -u postgres -- $(pg_config --bindir)/initdb /var/lib/old/pg
       printf '%s\n' '[node]' 'id = 1' '[cluster]' 'members = 1@10.0.0.1:7400' \
         '[postgresql]' 'data_dir = /var/lib/old/pg' > node1.conf`);
-      assertMatch(
-        await run(docBlock("docs/postgresql.md#adopt")),
-        /wal_log_hints/,
-      );
+      assertMatch(await run(docBlock("docs/postgresql.md#adopt")), /wal_log_hints/);
     }),
 );
 
@@ -113,21 +98,14 @@ Deno.test("a real cluster accepts the requests of docs/api.md", async () => {
   const request = ({ method, path, body }: ApiExample): string =>
     `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|\d+/g, "N");
   const shown = parseApiExamples(await Deno.readTextFile(API_DOC_URL));
-  const sent = await withPgCluster(
-    { extension: true, areServices: true },
-    recordExamples,
-  );
+  const sent = await withPgCluster({ extension: true, areServices: true }, recordExamples);
   assertEquals(shown.map(request), sent.map(request));
 });
 
 Deno.test("the commands of docs/simulator.md work, with fewer seeds and planted bugs", async () => {
   const fewer = { "--seeds 2000": "--seeds 3", "# 200 seeds": "--seeds 3" };
-  const script = docBlock("docs/simulator.md#raft", {
-    ...fewer,
-    "--planted": "--planted pg_lowest_wins",
-  }) +
-    docBlock("docs/simulator.md#pg", fewer) +
-    docBlock("docs/simulator.md#archive", fewer);
+  const script = docBlock("docs/simulator.md#raft", { ...fewer, "--planted": "--planted pg_lowest_wins" }) +
+    docBlock("docs/simulator.md#pg", fewer) + docBlock("docs/simulator.md#archive", fewer);
   await using process = startProcess({
     name: "simulators",
     command: "bash",

@@ -7,32 +7,20 @@ const FILE_LIMIT = 1024;
 const CONNECTIONS = 1500;
 
 Deno.test("connections to all ports can't take the files that a node needs", () =>
-  withPgCluster({
-    size: 1,
-    command: [
-      "prlimit",
-      `--nofile=${FILE_LIMIT}`,
-      Deno.execPath(),
-      ...RUN_PGRAFT,
-    ],
-  }, async (cluster) => {
-    const { primary: { agent, router }, epoch } = await cluster.settled();
-    using stack = new DisposableStack();
-    const ports = [agent.api, agent.raft].map((address) =>
-      Number(address.split(":")[1])
-    );
-    for (const port of [...ports, router.readWrite, router.readOnly]) {
-      for (let count = 0; count < CONNECTIONS; count++) {
-        stack.use(await Deno.connect({ hostname: "127.0.0.1", port }));
+  withPgCluster(
+    { size: 1, command: ["prlimit", `--nofile=${FILE_LIMIT}`, Deno.execPath(), ...RUN_PGRAFT] },
+    async (cluster) => {
+      const { primary: { agent, router }, epoch } = await cluster.settled();
+      using stack = new DisposableStack();
+      const ports = [agent.api, agent.raft].map((address) => Number(address.split(":")[1]));
+      for (const port of [...ports, router.readWrite, router.readOnly]) {
+        for (let count = 0; count < CONNECTIONS; count++) {
+          stack.use(await Deno.connect({ hostname: "127.0.0.1", port }));
+        }
       }
-    }
-    await runCtl(cluster, "config set work_mem=7MB");
-    const limits = await Deno.readTextFile(
-      `/proc/${agent.process().pid}/limits`,
-    );
-    assert(new RegExp(`open files +${FILE_LIMIT} `).test(limits), limits);
-    assertEquals([agent.process().status(), (await cluster.settled()).epoch], [
-      null,
-      epoch,
-    ]);
-  }));
+      await runCtl(cluster, "config set work_mem=7MB");
+      const limits = await Deno.readTextFile(`/proc/${agent.process().pid}/limits`);
+      assert(new RegExp(`open files +${FILE_LIMIT} `).test(limits), limits);
+      assertEquals([agent.process().status(), (await cluster.settled()).epoch], [null, epoch]);
+    },
+  ));

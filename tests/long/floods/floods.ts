@@ -43,42 +43,15 @@ function headerBomb(): Uint8Array {
     flags: number,
     stream: number,
     content: number[],
-  ): number[] => [
-    0,
-    content.length >> 8,
-    content.length,
-    type,
-    flags,
-    0,
-    0,
-    stream >> 8,
-    stream,
-    ...content,
-  ];
+  ): number[] => [0, content.length >> 8, content.length, type, flags, 0, 0, stream >> 8, stream, ...content];
   const post = [0x83, 0x86, 0x84, 1, 9, ...ascii("127.0.0.1")];
   // The header x with 3800 bytes, which goes into the dynamic table.
-  const large = [
-    0x40,
-    1,
-    ...ascii("x"),
-    0x7f,
-    0xd9,
-    0x1c,
-    ...ascii("a".repeat(3800)),
-  ];
+  const large = [0x40, 1, ...ascii("x"), 0x7f, 0xd9, 0x1c, ...ascii("a".repeat(3800))];
   const requests = Array.from(
     { length: 200 },
-    (_, at) =>
-      frame(1, 4, 2 * at + 1, [
-        ...post,
-        ...at === 0 ? large : Array(4).fill(0xbe),
-      ]),
+    (_, at) => frame(1, 4, 2 * at + 1, [...post, ...at === 0 ? large : Array(4).fill(0xbe)]),
   );
-  return Uint8Array.of(
-    ...ascii("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
-    ...frame(4, 0, 0, []),
-    ...requests.flat(),
-  );
+  return Uint8Array.of(...ascii("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"), ...frame(4, 0, 0, []), ...requests.flat());
 }
 
 /** The floods that a healthy cluster must survive. */
@@ -145,11 +118,7 @@ export const FLOODS: readonly Flood[] = [
     perSecond: 400,
     play: async ({ api, ca }, connect) => {
       const conn = await connect({ ...api, caCerts: [ca] });
-      await conn.write(
-        new TextEncoder().encode(
-          "GET /page/page.js HTTP/1.1\r\nhost: a\r\n\r\n".repeat(4),
-        ),
-      );
+      await conn.write(new TextEncoder().encode("GET /page/page.js HTTP/1.1\r\nhost: a\r\n\r\n".repeat(4)));
       while (await conn.read(HELD.subarray(0, 16)) !== null) await pause(1000);
     },
   },
@@ -170,9 +139,7 @@ export const FLOODS: readonly Flood[] = [
     play: async (target, connect) => {
       const conn = await connect(target[port]);
       // The start of a TLS record of 16 KB.
-      await conn.write(
-        Uint8Array.of(0x16, 3, 1, 0x40, 0, ...new Uint8Array(8000)),
-      );
+      await conn.write(Uint8Array.of(0x16, 3, 1, 0x40, 0, ...new Uint8Array(8000)));
       await conn.read(HELD);
     },
   })),
@@ -192,17 +159,12 @@ export interface FloodSize {
  * @param target The addresses to connect to.
  * @param size The duration and intensity.
  */
-export async function playFlood(
-  flood: Flood,
-  target: FloodTarget,
-  { seconds, share }: FloodSize,
-): Promise<number> {
+export async function playFlood(flood: Flood, target: FloodTarget, { seconds, share }: FloodSize): Promise<number> {
   const open = new Set<Deno.Conn>();
   const running = new Set<Promise<void>>();
   let isOver = false;
   const connect: Connect = async (place) => {
-    const conn =
-      await (place.caCerts ? Deno.connectTls(place) : Deno.connect(place));
+    const conn = await (place.caCerts ? Deno.connectTls(place) : Deno.connect(place));
     open.add(conn);
     if (isOver) close(open, conn);
     return conn;

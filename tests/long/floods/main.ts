@@ -4,12 +4,7 @@
  * @module
  */
 import { present } from "../../../base/mod.ts";
-import {
-  FLOODS,
-  type FloodSize,
-  type FloodTarget,
-  playFlood,
-} from "./floods.ts";
+import { FLOODS, type FloodSize, type FloodTarget, playFlood } from "./floods.ts";
 
 /** The program's argument, passed as JSON. */
 export interface FloodArguments extends FloodSize {
@@ -18,9 +13,7 @@ export interface FloodArguments extends FloodSize {
 }
 
 if (import.meta.main) {
-  const { name, target, ...size }: FloodArguments = JSON.parse(
-    Deno.args[0] ?? "",
-  );
+  const { name, target, ...size }: FloodArguments = JSON.parse(Deno.args[0] ?? "");
   const flood = present(FLOODS.find((one) => one.name === name), name);
   const count = await playFlood(flood, target, size);
   await Deno.stdout.write(new TextEncoder().encode(String(count)));

@@ -10,13 +10,7 @@ import {
   startLedger,
 } from "../../kits/postgres/mod.ts";
 import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
-import {
-  type Flood,
-  FLOODS,
-  type FloodSize,
-  READER,
-  STRANGER,
-} from "./floods.ts";
+import { type Flood, FLOODS, type FloodSize, READER, STRANGER } from "./floods.ts";
 import type { FloodArguments } from "./main.ts";
 
 const HOST = "127.0.0.1";
@@ -24,25 +18,15 @@ const MAX_GROWTH_BYTES = 100 << 20;
 
 /** Options for a cluster that lets the floods in without TLS, and asks only {@linkcode STRANGER} for a password. */
 export const FLOODED: PgClusterOptions = {
-  hba: [
-    `host all ${STRANGER} ${HOST}/32 scram-sha-256`,
-    `host all ${READER} ${HOST}/32 trust`,
-  ],
+  hba: [`host all ${STRANGER} ${HOST}/32 scram-sha-256`, `host all ${READER} ${HOST}/32 trust`],
 };
 
 /** Runs each flood in turn and asserts that the cluster survives it. */
-export async function surviveAllFloods(
-  t: Deno.TestContext,
-  cluster: PgCluster,
-  size: FloodSize,
-): Promise<void> {
+export async function surviveAllFloods(t: Deno.TestContext, cluster: PgCluster, size: FloodSize): Promise<void> {
   const { primary } = await cluster.settled();
   await primary.query(`create role ${READER} login`);
   for (const flood of FLOODS) {
-    const isOk = await t.step(
-      `a healthy cluster outlives ${flood.name}`,
-      () => outlive(cluster, flood, size),
-    );
+    const isOk = await t.step(`a healthy cluster outlives ${flood.name}`, () => outlive(cluster, flood, size));
     if (!isOk) throw new Error("Not tried after a failure: what follows");
   }
 }
@@ -51,11 +35,7 @@ export async function surviveAllFloods(
  * Asserts that a flood causes no failover and no failed write of a connected client, and that a switchover works
  * during it.
  */
-async function outlive(
-  cluster: PgCluster,
-  flood: Flood,
-  size: FloodSize,
-): Promise<void> {
+async function outlive(cluster: PgCluster, flood: Flood, size: FloodSize): Promise<void> {
   const before = await cluster.settled();
   await before.primary.query("truncate ledger");
   await using ledger = startLedger({ ...IMPATIENT, hosts: cluster.routers() });
@@ -75,22 +55,16 @@ async function outlive(
   const halfMs = 500 * size.seconds;
   await untilWritten(ledger, performance.now() + halfMs);
   assertEquals((await cluster.opened()).epoch, before.epoch);
-  const refused = ledger.rows().slice(first).filter(({ outcome }) =>
-    outcome !== "acknowledged"
-  );
+  const refused = ledger.rows().slice(first).filter(({ outcome }) => outcome !== "acknowledged");
   assertEquals(refused, []);
   const { kind } = await post(before.primary, "/v1/switchover", {});
   assertEquals(kind, "ok");
   assert(await flooding > 0);
-  const grown = Math.max(
-    ...flooded.map((node, at) => residentBytes(node) - (sizesBefore[at] ?? 0)),
-  );
+  const grown = Math.max(...flooded.map((node, at) => residentBytes(node) - (sizesBefore[at] ?? 0)));
   assert(grown < MAX_GROWTH_BYTES, `A node has grown by ${grown >> 20} MB`);
   await ledger.untilAcknowledged(ROWS);
   await cluster.settled();
-  const since = (await cluster.history()).filter(({ epoch }) =>
-    epoch > before.epoch
-  );
+  const since = (await cluster.history()).filter(({ epoch }) => epoch > before.epoch);
   assertEquals(since.map(({ kind }) => kind), ["switchover"]);
   assertSound(await checkLedger(cluster, ledger));
 }

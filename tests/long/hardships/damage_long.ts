@@ -1,10 +1,4 @@
-import {
-  assertEquals,
-  assertMatch,
-  assertNotEquals,
-  assertNotMatch,
-  assertStringIncludes,
-} from "@std/assert";
+import { assertEquals, assertMatch, assertNotEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
 import { parseLsn } from "../../../base/mod.ts";
 import { damageWal } from "../../../cli/stand/machine.ts";
 import { until } from "../../kits/nodes/mod.ts";
@@ -19,17 +13,11 @@ import {
   walEndOf,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  type PgCluster,
-  signalPid,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
 import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 
 /** Returns a position, after which so many more rows are acknowledged. */
-async function positionBeforeRows(
-  { ledger, reign: { primary } }: FaultUnderLoad,
-): Promise<number> {
+async function positionBeforeRows({ ledger, reign: { primary } }: FaultUnderLoad): Promise<number> {
   await primary.query("checkpoint");
   await ledger.untilAcknowledged(5);
   const lsn = await walEndOf(primary);
@@ -37,10 +25,7 @@ async function positionBeforeRows(
   return lsn;
 }
 
-async function untilFlushedBeyond(
-  cluster: PgCluster,
-  lsn: number,
-): Promise<void> {
+async function untilFlushedBeyond(cluster: PgCluster, lsn: number): Promise<void> {
   await until(async () => {
     const { flushed } = await cluster.explain();
     return (parseLsn(flushed?.lsn ?? "") ?? 0) > lsn || null;
@@ -56,24 +41,19 @@ testUnderLoad(
     const lsn = await positionBeforeRows(blow);
     await Promise.all(cluster.nodes.map((node) => node.kill()));
     await damageWal(primary.dataDir, lsn);
-    const frozen = Promise.all(
-      standbys.map((node) => freezeTitled(node, /: startup/)),
-    );
+    const frozen = Promise.all(standbys.map((node) => freezeTitled(node, /: startup/)));
     for (const node of cluster.nodes) node.restart();
     const pids = await frozen;
-    await until(
-      async () => await valueOn(primary, "select 1") === "1" || null,
-      { what: "the old primary has recovered" },
-    );
+    await until(async () => await valueOn(primary, "select 1") === "1" || null, {
+      what: "the old primary has recovered",
+    });
     await untilFinding(cluster, /^(recovery|fine)$/);
     for (const pid of pids) signalPid(pid, "SIGCONT");
     assertNotEquals((await cluster.opened(epoch)).primary, primary);
     await cluster.settled();
     assertMatch(
       await runCtl(cluster, "history"),
-      new RegExp(
-        `Damage in epoch \\d+: The disk of node ${primary.id} has lost WAL`,
-      ),
+      new RegExp(`Damage in epoch \\d+: The disk of node ${primary.id} has lost WAL`),
     );
     // Its tables may have changes that its WAL no longer describes.
     assertMatch(primary.agent.process().output(), /Cloned from/);
@@ -103,68 +83,48 @@ testUnderLoad(
 );
 
 Deno.test("R38: a standby that has what its primary lost is kept, and can be made the primary", () =>
-  withPgCluster(
-    { flags: { "cluster-synchronous-mode": "off" }, settle: false },
-    async (cluster) => {
-      const streaming = (): Promise<unknown> =>
-        until(async () => {
-          const { members } = await cluster.view();
-          return members.filter(({ state }) => state === "streaming").length ===
-              2 || null;
-        }, { what: "both standbys stream" });
-      await streaming();
-      const { primary, epoch } = await cluster.opened();
-      const [behind, good] = await bothStandbys(cluster);
-      await behind.kill();
-      await primary.query("create table sold (n int)");
-      await primary.query("checkpoint");
-      const lsn = await walEndOf(primary);
-      await primary.query("insert into sold select generate_series(1, 1000)");
-      const count = "select count(*) from sold";
-      await until(async () => await valueOn(good, count) === "1000" || null, {
-        what: "it has the rows",
-      });
-      await Promise.all([primary.kill(), good.kill()]);
-      await damageWal(primary.dataDir, lsn);
-      primary.restart();
-      behind.restart();
-      assertEquals(
-        await valueOn((await cluster.opened(epoch)).primary, count),
-        "0",
-      );
-      good.restart();
-      await untilTrouble(
-        cluster,
-        good,
-        /may exist only here.*pgraft ctl reinit/,
-      );
-      assertEquals(await valueOn(good, count), "1000");
-      assertEquals((await tryCtl(cluster, "health")).code, 1);
-      assertMatch(
-        (await tryCtl(cluster, `failover ${good.id} --yes`)).err,
-        /would give up all commits/,
-      );
-      await runCtl(cluster, `failover ${good.id} --allow-data-loss --yes`);
-      await streaming();
-      assertEquals((await cluster.opened()).primary, good);
-      assertEquals(await valueOn(good, count), "1000");
-      assertMatch(await runCtl(cluster, "history"), /Possibly lost in epoch/);
-    },
-  ));
+  withPgCluster({ flags: { "cluster-synchronous-mode": "off" }, settle: false }, async (cluster) => {
+    const streaming = (): Promise<unknown> =>
+      until(async () => {
+        const { members } = await cluster.view();
+        return members.filter(({ state }) => state === "streaming").length === 2 || null;
+      }, { what: "both standbys stream" });
+    await streaming();
+    const { primary, epoch } = await cluster.opened();
+    const [behind, good] = await bothStandbys(cluster);
+    await behind.kill();
+    await primary.query("create table sold (n int)");
+    await primary.query("checkpoint");
+    const lsn = await walEndOf(primary);
+    await primary.query("insert into sold select generate_series(1, 1000)");
+    const count = "select count(*) from sold";
+    await until(async () => await valueOn(good, count) === "1000" || null, { what: "it has the rows" });
+    await Promise.all([primary.kill(), good.kill()]);
+    await damageWal(primary.dataDir, lsn);
+    primary.restart();
+    behind.restart();
+    assertEquals(await valueOn((await cluster.opened(epoch)).primary, count), "0");
+    good.restart();
+    await untilTrouble(cluster, good, /may exist only here.*pgraft ctl reinit/);
+    assertEquals(await valueOn(good, count), "1000");
+    assertEquals((await tryCtl(cluster, "health")).code, 1);
+    assertMatch((await tryCtl(cluster, `failover ${good.id} --yes`)).err, /would give up all commits/);
+    await runCtl(cluster, `failover ${good.id} --allow-data-loss --yes`);
+    await streaming();
+    assertEquals((await cluster.opened()).primary, good);
+    assertEquals(await valueOn(good, count), "1000");
+    assertMatch(await runCtl(cluster, "history"), /Possibly lost in epoch/);
+  }));
 
 for (const who of ["primary", "standby"]) {
   testUnderLoad(
     `R38: a ${who} whose disk is set back to an old snapshot costs no commit`,
     {},
     async ({ cluster, ledger, reign }) => {
-      const node = who === "primary"
-        ? reign.primary
-        : (await bothStandbys(cluster))[0];
+      const node = who === "primary" ? reign.primary : (await bothStandbys(cluster))[0];
       const { directory } = node.agent;
       await node.kill();
-      await new Deno.Command("cp", {
-        args: ["-a", directory, `${directory}.snapshot`],
-      }).output();
+      await new Deno.Command("cp", { args: ["-a", directory, `${directory}.snapshot`] }).output();
       node.restart();
       await cluster.settled();
       if ((await cluster.opened()).primary !== reign.primary) {
@@ -182,18 +142,14 @@ for (const who of ["primary", "standby"]) {
   );
 }
 
-testUnderLoad(
-  "R38: WAL that a failover discards is no loss, and no warning",
-  {},
-  async (blow) => {
-    const { cluster, reign: { primary, epoch } } = blow;
-    await killWithUnreplicatedWal(blow, 3);
-    await cluster.opened(epoch);
-    primary.restart();
-    await cluster.settled();
-    const history = await runCtl(cluster, "history");
-    assertMatch(history, /Discarded, never acknowledged, in epoch/);
-    assertNotMatch(history, /Possibly lost/);
-    assertNotMatch(primary.agent.process().output(), /warn.*Discarding/i);
-  },
-);
+testUnderLoad("R38: WAL that a failover discards is no loss, and no warning", {}, async (blow) => {
+  const { cluster, reign: { primary, epoch } } = blow;
+  await killWithUnreplicatedWal(blow, 3);
+  await cluster.opened(epoch);
+  primary.restart();
+  await cluster.settled();
+  const history = await runCtl(cluster, "history");
+  assertMatch(history, /Discarded, never acknowledged, in epoch/);
+  assertNotMatch(history, /Possibly lost/);
+  assertNotMatch(primary.agent.process().output(), /warn.*Discarding/i);
+});

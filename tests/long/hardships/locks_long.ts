@@ -1,12 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  LONG_STATEMENT_MS,
-  reportGap,
-  testUnderLoad,
-  untilTrouble,
-} from "../../kits/postgres/hardship_kit.ts";
+import { LONG_STATEMENT_MS, reportGap, testUnderLoad, untilTrouble } from "../../kits/postgres/hardship_kit.ts";
 import type { PgNode, WireConnection } from "../../kits/postgres/mod.ts";
 
 /** The catalogs that a login or a first statement reads, beside the shared ones. */
@@ -26,18 +21,12 @@ const LOGIN_CATALOGS = [
 ];
 
 async function catalogsOf(primary: PgNode): Promise<string[]> {
-  const { rows } = await primary.query(
-    "select relname from pg_class where relisshared and relkind = 'r' order by 1",
-  );
+  const { rows } = await primary.query("select relname from pg_class where relisshared and relkind = 'r' order by 1");
   return [...rows.map(([name]) => name ?? ""), ...LOGIN_CATALOGS];
 }
 
 /** Begins a transaction with a statement, and returns when every standby has replayed its locks. */
-async function holdLock(
-  primary: PgNode,
-  statement: string,
-  database = "postgres",
-): Promise<WireConnection> {
+async function holdLock(primary: PgNode, statement: string, database = "postgres"): Promise<WireConnection> {
   const session = await primary.connect(database);
   await session.query(`begin; ${statement}`);
   const lsn = (await session.query("select pg_switch_wal()")).rows[0]?.[0];
@@ -50,58 +39,46 @@ async function holdLock(
   return session;
 }
 
-testUnderLoad(
-  "R37: a catalog that is locked for 30 s causes no failover",
-  {},
-  async ({ cluster, reign }) => {
-    using session = await holdLock(reign.primary, "reindex table pg_authid");
-    await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
-    const before = reign.primary.processes().length;
-    await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
-    // Logins that wait for the lock must not use up the connection slots.
-    assert(reign.primary.processes().length < before + 10);
-    await session.query("commit");
-    assertEquals(await cluster.settled(), reign);
-    assertEquals((await cluster.history()).length, 1);
-  },
-);
+testUnderLoad("R37: a catalog that is locked for 30 s causes no failover", {}, async ({ cluster, reign }) => {
+  using session = await holdLock(reign.primary, "reindex table pg_authid");
+  await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
+  const before = reign.primary.processes().length;
+  await session.query("select pg_sleep(30)", LONG_STATEMENT_MS);
+  // Logins that wait for the lock must not use up the connection slots.
+  assert(reign.primary.processes().length < before + 10);
+  await session.query("commit");
+  assertEquals(await cluster.settled(), reign);
+  assertEquals((await cluster.history()).length, 1);
+});
 
-testUnderLoad(
-  "R37: no lock on any catalog that a login reads deposes the primary",
-  { flags: { "cluster-stall-timeout": "1s" } },
-  async ({ cluster, reign }) => {
-    for (const catalog of await catalogsOf(reign.primary)) {
-      using session = await holdLock(reign.primary, `lock table ${catalog}`);
-      await session.query("select pg_sleep(2.5); commit");
-      assertEquals(await cluster.settled(), reign, catalog);
-    }
-  },
-);
+testUnderLoad("R37: no lock on any catalog that a login reads deposes the primary", {
+  flags: { "cluster-stall-timeout": "1s" },
+}, async ({ cluster, reign }) => {
+  for (const catalog of await catalogsOf(reign.primary)) {
+    using session = await holdLock(reign.primary, `lock table ${catalog}`);
+    await session.query("select pg_sleep(2.5); commit");
+    assertEquals(await cluster.settled(), reign, catalog);
+  }
+});
 
-testUnderLoad(
-  "R37: a primary that dies with a catalog locked is replaced",
-  {},
-  async ({ cluster, ledger, reign }) => {
-    await reign.primary.query("create database other");
-    const cases = [
-      ...(await catalogsOf(reign.primary)).map((
-        name,
-      ) => [`lock table ${name}`, "postgres"]),
-      ["reindex table pg_authid", "postgres"],
-      ["lock table pg_authid", "other"],
-      ["lock table pg_class, pg_attribute", "other"],
-    ];
-    for (const [statement = "", database] of cases) {
-      const { primary, epoch } = await cluster.settled();
-      using _session = await holdLock(primary, statement, database);
-      const sinceMs = await primary.kill();
-      await cluster.opened(epoch);
-      await reportGap(ledger, sinceMs, `${statement} in ${database}`);
-      primary.restart();
-      assertEquals((await cluster.settled()).epoch, epoch + 1, statement);
-    }
-  },
-);
+testUnderLoad("R37: a primary that dies with a catalog locked is replaced", {}, async ({ cluster, ledger, reign }) => {
+  await reign.primary.query("create database other");
+  const cases = [
+    ...(await catalogsOf(reign.primary)).map((name) => [`lock table ${name}`, "postgres"]),
+    ["reindex table pg_authid", "postgres"],
+    ["lock table pg_authid", "other"],
+    ["lock table pg_class, pg_attribute", "other"],
+  ];
+  for (const [statement = "", database] of cases) {
+    const { primary, epoch } = await cluster.settled();
+    using _session = await holdLock(primary, statement, database);
+    const sinceMs = await primary.kill();
+    await cluster.opened(epoch);
+    await reportGap(ledger, sinceMs, `${statement} in ${database}`);
+    primary.restart();
+    assertEquals((await cluster.settled()).epoch, epoch + 1, statement);
+  }
+});
 
 for (const size of [1, 3]) {
   testUnderLoad(
@@ -109,9 +86,7 @@ for (const size of [1, 3]) {
     { size },
     async ({ cluster, reign: { primary, epoch } }) => {
       using session = await primary.connect();
-      await session.query(
-        "begin; lock table pg_authid, pg_attribute; select pg_switch_wal()",
-      );
+      await session.query("begin; lock table pg_authid, pg_attribute; select pg_switch_wal()");
       await Promise.all(cluster.nodes.map((node) => node.kill()));
       for (const node of cluster.nodes) node.restart();
       await cluster.opened(epoch);
@@ -119,16 +94,15 @@ for (const size of [1, 3]) {
   );
 }
 
-testUnderLoad(
-  "R6, R37: a commit that holds a catalog's lock does not wait for ever for the only standby",
-  { size: 2, witness: true },
-  async ({ cluster, reign }) => {
-    const standby = present((await cluster.standbys())[0], "a standby");
-    using session = await holdLock(reign.primary, "reindex table pg_authid");
-    await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
-    await standby.kill();
-    await session.query("commit");
-    standby.restart();
-    assertEquals(await cluster.settled(), reign);
-  },
-);
+testUnderLoad("R6, R37: a commit that holds a catalog's lock does not wait for ever for the only standby", {
+  size: 2,
+  witness: true,
+}, async ({ cluster, reign }) => {
+  const standby = present((await cluster.standbys())[0], "a standby");
+  using session = await holdLock(reign.primary, "reindex table pg_authid");
+  await untilTrouble(cluster, reign.primary, /lock on a system catalog/);
+  await standby.kill();
+  await session.query("commit");
+  standby.restart();
+  assertEquals(await cluster.settled(), reign);
+});

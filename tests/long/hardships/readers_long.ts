@@ -1,34 +1,16 @@
 import { assertEquals, assertNotMatch } from "@std/assert";
 import { roleName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  bothStandbys,
-  reportGap,
-  testUnderLoad,
-  untilTrouble,
-  valueOn,
-} from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
-const PATIENT_READERS = {
-  parameters: {
-    max_standby_streaming_delay: "-1",
-    max_standby_archive_delay: "-1",
-  },
-};
+const PATIENT_READERS = { parameters: { max_standby_streaming_delay: "-1", max_standby_archive_delay: "-1" } };
 
 /** What a reader holds, and what the primary then does that conflicts with it. */
 const CONFLICTS = {
-  lock: [
-    "begin; select from report",
-    "begin; lock table report; insert into report values (0); commit",
-  ],
-  snapshot: [
-    "begin isolation level repeatable read; select 1",
-    "delete from report",
-    "vacuum (truncate false) report",
-  ],
+  lock: ["begin; select from report", "begin; lock table report; insert into report values (0); commit"],
+  snapshot: ["begin isolation level repeatable read; select 1", "delete from report", "vacuum (truncate false) report"],
 };
 
 /** Opens a session on each standby that blocks its replay. */
@@ -37,26 +19,19 @@ async function blockReplay(
   standbys: readonly PgNode[],
   [read = "", ...writes]: readonly string[],
 ): Promise<DisposableStack> {
-  await primary.query(
-    "drop table if exists report; create table report as select generate_series(1, 1000) as n",
-  );
+  await primary.query("drop table if exists report; create table report as select generate_series(1, 1000) as n");
   const sessions = new DisposableStack();
   for (const standby of standbys) {
-    await until(
-      async () =>
-        await valueOn(standby, "select count(*) from report") === "1000" ||
-        null,
-      { what: "the standby has the table" },
-    );
+    await until(async () => await valueOn(standby, "select count(*) from report") === "1000" || null, {
+      what: "the standby has the table",
+    });
     await sessions.use(await standby.connect()).query(read);
   }
   for (const sql of writes) await primary.query(sql);
   for (const standby of standbys) {
     const waits =
       "select wait_event ~ 'relation|RecoveryConflict' from pg_stat_activity where backend_type = 'startup'";
-    await until(async () => await valueOn(standby, waits) === "t" || null, {
-      what: "its replay is blocked",
-    });
+    await until(async () => await valueOn(standby, waits) === "t" || null, { what: "its replay is blocked" });
   }
   return sessions;
 }
@@ -69,18 +44,10 @@ testUnderLoad(
       for (const count of [1, 2]) {
         const { primary, epoch } = await cluster.settled();
         const standbys = await bothStandbys(cluster);
-        using _readers = await blockReplay(
-          primary,
-          standbys.slice(-count),
-          conflict,
-        );
+        using _readers = await blockReplay(primary, standbys.slice(-count), conflict);
         const sinceMs = await primary.kill();
         assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
-        await reportGap(
-          ledger,
-          sinceMs,
-          `failover, ${count} blocked by a ${kind}`,
-        );
+        await reportGap(ledger, sinceMs, `failover, ${count} blocked by a ${kind}`);
         primary.restart();
       }
     }
@@ -95,34 +62,18 @@ testUnderLoad(
     const [first] = standbys;
     using idle = await first.connect();
     using _readers = await blockReplay(reign.primary, standbys, CONFLICTS.lock);
-    const readers =
-      "select count(*) from pg_stat_activity where state = 'idle in transaction'";
+    const readers = "select count(*) from pg_stat_activity where state = 'idle in transaction'";
     await reign.primary.query(
-      `select pg_terminate_backend(pid) from pg_stat_replication where usename = '${
-        roleName(first.id)
-      }'`,
+      `select pg_terminate_backend(pid) from pg_stat_replication where usename = '${roleName(first.id)}'`,
     );
-    await untilTrouble(
-      cluster,
-      first,
-      /Queries on this standby block its replay/,
-    );
+    await untilTrouble(cluster, first, /Queries on this standby block its replay/);
     await ledger.untilAcknowledged(20);
     for (const standby of standbys) {
-      assertEquals(
-        await valueOn(standby, readers),
-        "1",
-      );
+      assertEquals(await valueOn(standby, readers), "1");
     }
     const sinceMs = performance.now();
-    await reign.primary.query(
-      "select pg_terminate_backend(pid) from pg_stat_replication",
-    );
-    await reportGap(
-      ledger,
-      sinceMs,
-      "both streams broken, both replays blocked",
-    );
+    await reign.primary.query("select pg_terminate_backend(pid) from pg_stat_replication");
+    await reportGap(ledger, sinceMs, "both streams broken, both replays blocked");
     await idle.query("select 1");
     assertEquals((await cluster.opened()).epoch, reign.epoch);
   },
@@ -131,17 +82,10 @@ testUnderLoad(
 Deno.test("users may set hot_standby_feedback, and stall_timeout gives the limits of the streams", () =>
   withPgCluster({}, async (cluster) => {
     const [standby] = await bothStandbys(cluster);
-    const settings =
-      "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout')";
+    const settings = "select current_setting('hot_standby_feedback') || current_setting('wal_receiver_timeout')";
     assertEquals(await valueOn(standby, settings), "off5s");
-    await runCtl(
-      cluster,
-      "config set hot_standby_feedback=true stall_timeout=60s",
-    );
-    await until(
-      async () => await valueOn(standby, settings) === "on1min" || null,
-      { what: "they are in force" },
-    );
+    await runCtl(cluster, "config set hot_standby_feedback=true stall_timeout=60s");
+    await until(async () => await valueOn(standby, settings) === "on1min" || null, { what: "they are in force" });
     await cluster.settled();
     assertNotMatch(cluster.cluster.output(), /which pgraft undoes/);
   }));

@@ -1,40 +1,28 @@
 import { assertEquals, assertRejects } from "@std/assert";
 import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  reportGap,
-  testUnderLoad,
-  untilTrouble,
-  valueOn,
-} from "../../kits/postgres/hardship_kit.ts";
+import { reportGap, testUnderLoad, untilTrouble, valueOn } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import { withPgCluster } from "../../kits/postgres/mod.ts";
 
 for (const how of ["stopped", "killed"]) {
-  testUnderLoad(`all nodes that are ${how} at once come back in one epoch`, {
-    flags: { "postgresql-on-stop": "stop" },
-  }, async ({ cluster, ledger }) => {
-    for (const _ of [1, 2, 3]) {
-      const { epoch, primary } = await cluster.settled();
-      await primary.query(
-        "drop table if exists staged; create unlogged table staged as select 1 as n",
-      );
-      await Promise.all(
-        cluster.nodes.map((node) =>
-          how === "killed" ? node.kill() : node.agent.terminate()
-        ),
-      );
-      const sinceMs = performance.now();
-      for (const node of cluster.nodes) node.restart();
-      await reportGap(ledger, sinceMs, `all ${how}, from the start`);
-      const next = await cluster.settled();
-      assertEquals(next.epoch, epoch + 1);
-      assertEquals(
-        await valueOn(next.primary, "select count(*) from staged"),
-        how === "killed" ? "0" : "1",
-      );
-    }
-  });
+  testUnderLoad(
+    `all nodes that are ${how} at once come back in one epoch`,
+    { flags: { "postgresql-on-stop": "stop" } },
+    async ({ cluster, ledger }) => {
+      for (const _ of [1, 2, 3]) {
+        const { epoch, primary } = await cluster.settled();
+        await primary.query("drop table if exists staged; create unlogged table staged as select 1 as n");
+        await Promise.all(cluster.nodes.map((node) => how === "killed" ? node.kill() : node.agent.terminate()));
+        const sinceMs = performance.now();
+        for (const node of cluster.nodes) node.restart();
+        await reportGap(ledger, sinceMs, `all ${how}, from the start`);
+        const next = await cluster.settled();
+        assertEquals(next.epoch, epoch + 1);
+        assertEquals(await valueOn(next.primary, "select count(*) from staged"), how === "killed" ? "0" : "1");
+      }
+    },
+  );
 }
 
 Deno.test("R15: PostgreSQL starts closed without waiting for a leader", () =>
@@ -42,11 +30,9 @@ Deno.test("R15: PostgreSQL starts closed without waiting for a leader", () =>
     const { primary } = await cluster.settled();
     await Promise.all(cluster.nodes.map((node) => node.kill()));
     primary.restart();
-    await until(
-      async () =>
-        await valueOn(primary, "select pg_is_in_recovery()") === "t" || null,
-      { what: "it has recovered" },
-    );
+    await until(async () => await valueOn(primary, "select pg_is_in_recovery()") === "t" || null, {
+      what: "it has recovered",
+    });
     await assertRejects(() => primary.query("select 1"));
   }));
 
@@ -69,10 +55,7 @@ Deno.test("a majority that is silent is reported as lost, with the way to recove
       return /1 of 3 nodes are reached[^]*pgraft recover/.test(out) || null;
     }, { what: "node 1 names the missing majority" });
     const { out } = await tryCtl(cluster, "nodes list --json");
-    assertEquals(
-      JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active),
-      [true, false, false],
-    );
+    assertEquals(JSON.parse(out).nodes.map(({ active }: { active: boolean }) => active), [true, false, false]);
   }));
 
 Deno.test("T40: health fails on a subscription that a failover would cost rows, and its command mends it", () =>
@@ -85,9 +68,6 @@ Deno.test("T40: health fails on a subscription that a failover would cost rows, 
     await untilTrouble(cluster, primary, /subscription "orders"/);
     const { code, out } = await tryCtl(cluster, "health");
     assertEquals(code, 1);
-    await runCtl(
-      cluster,
-      present(/pgraft ctl (query .*)/.exec(out)?.[1], "a command"),
-    );
+    await runCtl(cluster, present(/pgraft ctl (query .*)/.exec(out)?.[1], "a command"));
     await runCtl(cluster, "health --wait");
   }));

@@ -1,10 +1,4 @@
-import {
-  assert,
-  assertEquals,
-  assertMatch,
-  assertNotMatch,
-  assertRejects,
-} from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { pause, present, systemClock } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
@@ -17,11 +11,7 @@ import {
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  type PgNode,
-  signalPid,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgNode, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {
@@ -29,9 +19,7 @@ function stall(ms: number): Promise<void> {
 }
 
 function killBackend(node: PgNode): Promise<void> {
-  return freezeTitled(node, /: walwriter/).then((pid) =>
-    signalPid(pid, "SIGKILL")
-  );
+  return freezeTitled(node, /: walwriter/).then((pid) => signalPid(pid, "SIGKILL"));
 }
 
 testUnderLoad(
@@ -53,62 +41,61 @@ testUnderLoad(
 
 const IMPATIENT_FLAGS = { "cluster-stall-timeout": "1s" };
 
-for (
-  const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as const
-) {
-  testUnderLoad(`R39: the slow primary of ${what} is not stopped`, {
-    size,
-    flags: IMPATIENT_FLAGS,
-  }, async ({ cluster, reign }) => {
-    if (size > 1) await runCtl(cluster, "pause");
-    using session = await reign.primary.connect();
-    reign.primary.freezePostgres();
-    await untilFinding(cluster, size > 1 ? /^paused$/ : /^watch$/);
-    await stall(3000);
-    reign.primary.thaw();
-    await session.query("select 1");
-    assertEquals(await cluster.settled(), reign);
-  });
+for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as const) {
+  testUnderLoad(
+    `R39: the slow primary of ${what} is not stopped`,
+    { size, flags: IMPATIENT_FLAGS },
+    async ({ cluster, reign }) => {
+      if (size > 1) await runCtl(cluster, "pause");
+      using session = await reign.primary.connect();
+      reign.primary.freezePostgres();
+      await untilFinding(cluster, size > 1 ? /^paused$/ : /^watch$/);
+      await stall(3000);
+      reign.primary.thaw();
+      await session.query("select 1");
+      assertEquals(await cluster.settled(), reign);
+    },
+  );
 
-  testUnderLoad(`R33: the crashed primary of ${what} restarts where it is`, {
-    size,
-  }, async ({ cluster, ledger, reign }) => {
-    await runCtl(cluster, "pause");
-    const sinceMs = performance.now();
-    await killBackend(reign.primary);
-    assertEquals((await cluster.opened(reign.epoch)).primary, reign.primary);
-    await reportGap(ledger, sinceMs, `crash in ${what}`);
-    assertEquals((await cluster.history())[0]?.kind, "restart");
-    assert((await cluster.view()).paused);
-  });
+  testUnderLoad(
+    `R33: the crashed primary of ${what} restarts where it is`,
+    { size },
+    async ({ cluster, ledger, reign }) => {
+      await runCtl(cluster, "pause");
+      const sinceMs = performance.now();
+      await killBackend(reign.primary);
+      assertEquals((await cluster.opened(reign.epoch)).primary, reign.primary);
+      await reportGap(ledger, sinceMs, `crash in ${what}`);
+      assertEquals((await cluster.history())[0]?.kind, "restart");
+      assert((await cluster.view()).paused);
+    },
+  );
 }
 
+testUnderLoad("R33: a primary that is shut down by hand during a pause stays down", {}, async ({ cluster, reign }) => {
+  await runCtl(cluster, "pause");
+  signalPid(present(reign.primary.postmaster(), "its postmaster"), "SIGINT");
+  await reign.primary.stopped();
+  await untilFinding(cluster, /^shut_down$/);
+  await stall(1500);
+  assertEquals(reign.primary.postmaster(), null);
+  await runCtl(cluster, "resume");
+  await cluster.opened(reign.epoch);
+});
+
 testUnderLoad(
-  "R33: a primary that is shut down by hand during a pause stays down",
-  {},
-  async ({ cluster, reign }) => {
-    await runCtl(cluster, "pause");
-    signalPid(present(reign.primary.postmaster(), "its postmaster"), "SIGINT");
-    await reign.primary.stopped();
-    await untilFinding(cluster, /^shut_down$/);
-    await stall(1500);
-    assertEquals(reign.primary.postmaster(), null);
-    await runCtl(cluster, "resume");
-    await cluster.opened(reign.epoch);
+  "R8, R39: a single node's PostgreSQL outlives its agent",
+  { size: 1 },
+  async ({ cluster, ledger, reign }) => {
+    using session = await reign.primary.connect();
+    await reign.primary.killAgent();
+    await stall(5000);
+    await ledger.untilAcknowledged(3);
+    reign.primary.restart();
+    assertEquals(await cluster.settled(), reign);
+    await session.query("select 1");
   },
 );
-
-testUnderLoad("R8, R39: a single node's PostgreSQL outlives its agent", {
-  size: 1,
-}, async ({ cluster, ledger, reign }) => {
-  using session = await reign.primary.connect();
-  await reign.primary.killAgent();
-  await stall(5000);
-  await ledger.untilAcknowledged(3);
-  reign.primary.restart();
-  assertEquals(await cluster.settled(), reign);
-  await session.query("select 1");
-});
 
 Deno.test("R7: an idle primary is not deposed while its agent restarts", () =>
   withPgCluster({}, async (cluster) => {
@@ -131,10 +118,7 @@ testUnderLoad(
       await cluster.opened(epoch);
     }
     await cluster.settled();
-    assertMatch(
-      await runCtl(cluster, "status"),
-      /a slow primary gets 2 s instead of 1 s/,
-    );
+    assertMatch(await runCtl(cluster, "status"), /a slow primary gets 2 s instead of 1 s/);
   },
 );
 
@@ -158,22 +142,18 @@ testUnderLoad(
 Deno.test("R30: in mode off, a primary whose agent hangs is stopped before another opens", async () => {
   await using proxies = new PortProxies();
   const flags = { "cluster-synchronous-mode": "off" };
-  await withPgCluster(
-    { flags, advertise: proxies.advertise, settle: false },
-    async (cluster) => {
-      await until(async () => {
-        const { members } = await cluster.view();
-        return members.filter(({ state }) => state === "streaming").length ===
-            2 || null;
-      }, { what: "both standbys stream" });
-      const { primary, epoch } = await cluster.opened();
-      await cluster.lead((await bothStandbys(cluster))[0].agent);
-      using session = await primary.connect();
-      proxies.cut(primary);
-      primary.agent.freeze();
-      await cluster.opened(epoch);
-      await assertRejects(() => session.query("create table split ()"));
-      primary.agent.thaw();
-    },
-  );
+  await withPgCluster({ flags, advertise: proxies.advertise, settle: false }, async (cluster) => {
+    await until(async () => {
+      const { members } = await cluster.view();
+      return members.filter(({ state }) => state === "streaming").length === 2 || null;
+    }, { what: "both standbys stream" });
+    const { primary, epoch } = await cluster.opened();
+    await cluster.lead((await bothStandbys(cluster))[0].agent);
+    using session = await primary.connect();
+    proxies.cut(primary);
+    primary.agent.freeze();
+    await cluster.opened(epoch);
+    await assertRejects(() => session.query("create table split ()"));
+    primary.agent.thaw();
+  });
 });

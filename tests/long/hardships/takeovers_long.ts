@@ -2,21 +2,16 @@ import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  bothStandbys,
-  testUnderLoad,
-} from "../../kits/postgres/hardship_kit.ts";
+import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
 import { signalPid } from "../../kits/postgres/mod.ts";
 
-testUnderLoad(
-  "R19: a promotion that takes two seconds is not aborted",
-  { parameters: { recovery_end_command: "sleep 2" } },
-  async ({ cluster, reign: { primary, epoch } }) => {
-    await primary.kill();
-    assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
-    primary.restart();
-  },
-);
+testUnderLoad("R19: a promotion that takes two seconds is not aborted", {
+  parameters: { recovery_end_command: "sleep 2" },
+}, async ({ cluster, reign: { primary, epoch } }) => {
+  await primary.kill();
+  assertEquals((await cluster.opened(epoch)).epoch, epoch + 1);
+  primary.restart();
+});
 
 testUnderLoad(
   "a failover does not depend on how the superuser likes values to be printed",
@@ -43,21 +38,16 @@ testUnderLoad(
   },
 );
 
-testUnderLoad(
-  "R41: a standby that no longer starts is cloned once, and streams again",
-  {},
-  async ({ cluster }) => {
-    const [standby] = await bothStandbys(cluster);
-    const countClones = (): number =>
-      standby.agent.process().output().split("Cloned from").length;
-    const before = countClones();
-    await Deno.remove(join(standby.dataDir, "pg_notify"));
-    signalPid(present(standby.postmaster(), "its postmaster"), "SIGKILL");
-    await until(() => countClones() > before || null, { what: "it is cloned" });
-    await cluster.settled();
-    assertEquals(countClones(), before + 1);
-  },
-);
+testUnderLoad("R41: a standby that no longer starts is cloned once, and streams again", {}, async ({ cluster }) => {
+  const [standby] = await bothStandbys(cluster);
+  const countClones = (): number => standby.agent.process().output().split("Cloned from").length;
+  const before = countClones();
+  await Deno.remove(join(standby.dataDir, "pg_notify"));
+  signalPid(present(standby.postmaster(), "its postmaster"), "SIGKILL");
+  await until(() => countClones() > before || null, { what: "it is cloned" });
+  await cluster.settled();
+  assertEquals(countClones(), before + 1);
+});
 
 testUnderLoad(
   "R37: a standby without a free connection is promoted, and all members open again",
@@ -72,9 +62,7 @@ testUnderLoad(
         for (;;) sessions.use(await standby.connect());
       };
       await fill().catch(() => {});
-      await first.query(
-        "select pg_terminate_backend(pid) from pg_stat_activity where client_port = -1",
-      );
+      await first.query("select pg_terminate_backend(pid) from pg_stat_activity where client_port = -1");
       await fill().catch(() => {});
     }
     await primary.kill();

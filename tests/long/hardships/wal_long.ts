@@ -3,11 +3,7 @@ import { join } from "node:path";
 import { removeIfThere } from "../../../base/mod.ts";
 import { slotName } from "../../../pg/cluster/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  finishSegments,
-  makeTestTarget,
-  untilRestorable,
-} from "../../kits/postgres/backup_kit.ts";
+import { finishSegments, makeTestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import {
   bothStandbys,
@@ -17,20 +13,9 @@ import {
   walEndOf,
   writeWal,
 } from "../../kits/postgres/hardship_kit.ts";
-import {
-  ctlSocketOf,
-  runCtl,
-  tryCtl,
-} from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
-import {
-  type FaultUnderLoad,
-  underLoad,
-} from "../../kits/postgres/scenario_kit.ts";
+import { ctlSocketOf, runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type FaultUnderLoad, underLoad } from "../../kits/postgres/scenario_kit.ts";
 
 /** Only slots keep WAL. */
 const LITTLE_WAL = { wal_keep_size: "0", max_wal_size: "128MB" };
@@ -44,11 +29,7 @@ function countClones({ agent }: PgNode): number {
 }
 
 /** Kills the primary with a commit of its own, and brings it back after the next one has written much WAL. */
-async function returnLate(
-  blow: FaultUnderLoad,
-  megabytes: number,
-  before?: () => Promise<unknown>,
-): Promise<void> {
+async function returnLate(blow: FaultUnderLoad, megabytes: number, before?: () => Promise<unknown>): Promise<void> {
   const { cluster, reign: { primary: old, epoch } } = blow;
   await killWithUnreplicatedWal(blow, 1);
   await writeWal((await cluster.opened(epoch)).primary, megabytes);
@@ -57,55 +38,33 @@ async function returnLate(
   await cluster.settled(SETTLE_MS);
 }
 
-async function withArchive(
-  run: (blow: FaultUnderLoad) => Promise<void>,
-): Promise<void> {
+async function withArchive(run: (blow: FaultUnderLoad) => Promise<void>): Promise<void> {
   await using target = await makeTestTarget();
-  await withPgCluster(
-    { flags: target.flags, parameters: LITTLE_WAL },
-    async (cluster) => {
-      await untilRestorable(cluster);
-      await underLoad(cluster, run, "light");
-    },
-  );
+  await withPgCluster({ flags: target.flags, parameters: LITTLE_WAL }, async (cluster) => {
+    await untilRestorable(cluster);
+    await underLoad(cluster, run, "light");
+  });
 }
 
 /** Waits until the archive has all WAL so far, and has the primary give up what it keeps for an absent node. */
-async function moveWalToArchive(
-  cluster: PgCluster,
-  absent: PgNode,
-): Promise<void> {
+async function moveWalToArchive(cluster: PgCluster, absent: PgNode): Promise<void> {
   await untilRestorable(cluster);
   const { primary } = await cluster.opened();
   await valueOn(primary, "checkpoint");
-  await valueOn(
-    primary,
-    `select pg_drop_replication_slot('${slotName(absent.id)}')`,
-  );
+  await valueOn(primary, `select pg_drop_replication_slot('${slotName(absent.id)}')`);
   await writeWal(primary, 64);
 }
 
-testUnderLoad(
-  "R41: an old primary that returns after 3 GB of WAL is rewound, not cloned",
-  {},
-  async (blow) => {
-    await returnLate(blow, 3072);
-    assertMatch(blow.reign.primary.agent.process().output(), /Rewound to/);
-    assertEquals(countClones(blow.reign.primary), 0);
-  },
-);
+testUnderLoad("R41: an old primary that returns after 3 GB of WAL is rewound, not cloned", {}, async (blow) => {
+  await returnLate(blow, 3072);
+  assertMatch(blow.reign.primary.agent.process().output(), /Rewound to/);
+  assertEquals(countClones(blow.reign.primary), 0);
+});
 
 Deno.test("R41: without room on disk, the old primary gets those 3 GB from the archive", () =>
   withArchive(async (blow) => {
-    await returnLate(
-      blow,
-      3072,
-      () => moveWalToArchive(blow.cluster, blow.reign.primary),
-    );
-    assertMatch(
-      blow.reign.primary.agent.process().output(),
-      /Rewound to[^]*taking it from the archive/,
-    );
+    await returnLate(blow, 3072, () => moveWalToArchive(blow.cluster, blow.reign.primary));
+    assertMatch(blow.reign.primary.agent.process().output(), /Rewound to[^]*taking it from the archive/);
     assertEquals(countClones(blow.reign.primary), 0);
   }));
 
@@ -114,14 +73,10 @@ Deno.test("R41: a standby that has missed a failover and much WAL catches up fro
     const [absent, next] = await bothStandbys(cluster);
     await absent.kill();
     await writeWal(primary, 64);
-    const line = `switchover ${next.id} --yes --api ${
-      ctlSocketOf(cluster, next.id)
-    }`;
-    await until(
-      async () =>
-        (await tryCtl(cluster, `${line} --dry-run`)).code === 0 || null,
-      { what: "the target has caught up" },
-    );
+    const line = `switchover ${next.id} --yes --api ${ctlSocketOf(cluster, next.id)}`;
+    await until(async () => (await tryCtl(cluster, `${line} --dry-run`)).code === 0 || null, {
+      what: "the target has caught up",
+    });
     await runCtl(cluster, line);
     await writeWal(next, 256);
     await moveWalToArchive(cluster, absent);
@@ -137,10 +92,7 @@ Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
     await old.query("checkpoint");
     await finishSegments(cluster, 3);
     await untilRestorable(cluster);
-    const first = await valueOn(
-      old,
-      "select redo_wal_file from pg_control_checkpoint()",
-    );
+    const first = await valueOn(old, "select redo_wal_file from pg_control_checkpoint()");
     await Promise.all(standbys.map((node) => node.kill()));
     await old.queryLocally("checkpoint");
     await old.kill();
@@ -153,28 +105,24 @@ Deno.test("R41: a rewind takes the WAL before the fork from the archive", () =>
     assertEquals(countClones(old), 0);
   }));
 
-testUnderLoad("R41: an old primary whose WAL is nowhere is cloned", {
-  parameters: LITTLE_ROOM,
-}, async (blow) => {
+testUnderLoad("R41: an old primary whose WAL is nowhere is cloned", { parameters: LITTLE_ROOM }, async (blow) => {
   await returnLate(blow, 256);
   assertEquals(countClones(blow.reign.primary), 1);
 });
 
-testUnderLoad(
-  "R41: the first clone holds, however much WAL is written before it streams",
-  { parameters: { max_wal_size: "128MB" } },
-  async ({ cluster, reign: { primary } }) => {
-    const [standby] = await bothStandbys(cluster);
-    await standby.kill();
-    await Deno.remove(standby.dataDir, { recursive: true });
-    standby.restart();
-    await freezeTitled(standby, /: startup/);
-    await writeWal(primary, 1280);
-    standby.thaw();
-    await cluster.settled(SETTLE_MS);
-    assertEquals(countClones(standby), 1);
-  },
-);
+testUnderLoad("R41: the first clone holds, however much WAL is written before it streams", {
+  parameters: { max_wal_size: "128MB" },
+}, async ({ cluster, reign: { primary } }) => {
+  const [standby] = await bothStandbys(cluster);
+  await standby.kill();
+  await Deno.remove(standby.dataDir, { recursive: true });
+  standby.restart();
+  await freezeTitled(standby, /: startup/);
+  await writeWal(primary, 1280);
+  standby.thaw();
+  await cluster.settled(SETTLE_MS);
+  assertEquals(countClones(standby), 1);
+});
 
 testUnderLoad("R41: a bulk load costs no standby that receives slowly", {
   parameters: { max_wal_size: "128MB" },
@@ -193,18 +141,17 @@ testUnderLoad("R41: a bulk load costs no standby that receives slowly", {
   assertEquals(standbys.map(countClones), before);
 });
 
-testUnderLoad("R41: standbys release the WAL that every member has", {
-  parameters: { wal_keep_size: "0" },
-}, async ({ cluster, reign }) => {
-  const lsn = await walEndOf(reign.primary);
-  await writeWal(reign.primary, 64);
-  for (const standby of await cluster.standbys()) {
-    const oldest =
-      "checkpoint; select min(restart_lsn) - '0/0' from pg_replication_slots";
-    await until(
-      async () =>
-        Number(await valueOn(standby, oldest)) > lsn + (60 << 20) || null,
-      { what: "its slots have moved" },
-    );
-  }
-});
+testUnderLoad(
+  "R41: standbys release the WAL that every member has",
+  { parameters: { wal_keep_size: "0" } },
+  async ({ cluster, reign }) => {
+    const lsn = await walEndOf(reign.primary);
+    await writeWal(reign.primary, 64);
+    for (const standby of await cluster.standbys()) {
+      const oldest = "checkpoint; select min(restart_lsn) - '0/0' from pg_replication_slots";
+      await until(async () => Number(await valueOn(standby, oldest)) > lsn + (60 << 20) || null, {
+        what: "its slots have moved",
+      });
+    }
+  },
+);

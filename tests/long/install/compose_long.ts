@@ -19,77 +19,50 @@ function nodesOf({ project }: DockerShell): TestContainer[] {
   return [1, 2, 3].map((id) => containerNamed(`${project}-pg${id}-1`));
 }
 
-async function writeSecrets(
-  shell: DockerShell,
-  port: number,
-): Promise<WireAddress> {
+async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddress> {
   await shell.run(docBlock("docs/docker.md#secrets"));
-  return {
-    host: "127.0.0.1",
-    port,
-    password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD"),
-  };
+  return { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
 }
 
-containerTest("compose.yaml runs a cluster behind one address", [
-  "docker-compose",
-], async (t) => {
+containerTest("compose.yaml runs a cluster behind one address", ["docker-compose"], async (t) => {
   await buildTestImage();
   const port = freePort();
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port) });
-  await assertRejects(
-    () => shell.run("docker compose up"),
-    Error,
-    "into the file .env",
-  );
+  await assertRejects(() => shell.run("docker compose up"), Error, "into the file .env");
   const place = await writeSecrets(shell, port);
   await shell.run(docBlock("docs/docker.md#up"));
   const nodes = nodesOf(shell);
   await untilContainersServe(nodes);
-  assertMatch(
-    await shell.run(docBlock("docs/docker.md#look")),
-    /pg3[^]*CREATE TABLE/,
-  );
+  assertMatch(await shell.run(docBlock("docs/docker.md#look")), /pg3[^]*CREATE TABLE/);
   await using ledger = await startRoutedLedger([place]);
 
-  await t.step(
-    "replication uses TLS, and a client can verify the shared name",
-    async () => {
-      await shell.run(docBlock("docs/docker.md#authority"));
-      const login =
-        "host=db port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt";
-      const sql =
-        "select bool_and(ssl) from pg_stat_ssl join pg_stat_replication using (pid)";
-      assertEquals(
-        await shell.run(
-          `docker compose exec -T pg2 sh -c 'cat > /tmp/ca.crt; PGPASSWORD=$POSTGRES_PASSWORD psql "${login}" -Atc "${sql}"' < ca.crt`,
-        ),
-        "t",
-      );
-    },
-  );
+  await t.step("replication uses TLS, and a client can verify the shared name", async () => {
+    await shell.run(docBlock("docs/docker.md#authority"));
+    const login = "host=db port=7432 sslmode=verify-full sslrootcert=/tmp/ca.crt";
+    const sql = "select bool_and(ssl) from pg_stat_ssl join pg_stat_replication using (pid)";
+    assertEquals(
+      await shell.run(
+        `docker compose exec -T pg2 sh -c 'cat > /tmp/ca.crt; PGPASSWORD=$POSTGRES_PASSWORD psql "${login}" -Atc "${sql}"' < ca.crt`,
+      ),
+      "t",
+    );
+  });
 
-  await t.step(
-    "no row is lost when the primary's container is killed",
-    async () => {
-      await ledger.untilAcknowledged(20);
-      const primary = nodes.indexOf(await untilContainersServe(nodes));
-      const name = `pg${primary + 1}`;
-      await shell.run(docBlock("docs/docker.md#kill", { pg1: name }));
-      await assertNoRowLost(ledger, place);
-      await shell.run(docBlock("docs/docker.md#back", { pg1: name }));
-      await untilContainersServe(nodes);
-    },
-  );
+  await t.step("no row is lost when the primary's container is killed", async () => {
+    await ledger.untilAcknowledged(20);
+    const primary = nodes.indexOf(await untilContainersServe(nodes));
+    const name = `pg${primary + 1}`;
+    await shell.run(docBlock("docs/docker.md#kill", { pg1: name }));
+    await assertNoRowLost(ledger, place);
+    await shell.run(docBlock("docs/docker.md#back", { pg1: name }));
+    await untilContainersServe(nodes);
+  });
 
-  await t.step(
-    "the nodes are replaced one by one while a client writes",
-    async () => {
-      await shell.run(docBlock("docs/docker.md#update"));
-      await untilContainersServe(nodes);
-      await assertNoRowLost(ledger, place);
-    },
-  );
+  await t.step("the nodes are replaced one by one while a client writes", async () => {
+    await shell.run(docBlock("docs/docker.md#update"));
+    await untilContainersServe(nodes);
+    await assertNoRowLost(ledger, place);
+  });
 
   await t.step("the cluster comes back after docker compose down", async () => {
     await shell.run("docker compose down; docker compose up -d");
@@ -100,23 +73,12 @@ containerTest("compose.yaml runs a cluster behind one address", [
   await t.step("the profile adds Prometheus and Grafana", async () => {
     await shell.run("mkdir -p deploy/prometheus");
     // Their images can't be pulled here.
-    const listed = await shell.run(
-      docBlock("docs/docker.md#monitoring", { "up -d": "config --services" }),
-    );
-    assertEquals(listed.split("\n").toSorted(), [
-      "grafana",
-      "pg1",
-      "pg2",
-      "pg3",
-      "port",
-      "prometheus",
-    ]);
+    const listed = await shell.run(docBlock("docs/docker.md#monitoring", { "up -d": "config --services" }));
+    assertEquals(listed.split("\n").toSorted(), ["grafana", "pg1", "pg2", "pg3", "port", "prometheus"]);
   });
 });
 
-containerTest("one node grows to three, which then outlive it", [
-  "docker-compose",
-], async () => {
+containerTest("one node grows to three, which then outlive it", ["docker-compose"], async () => {
   await buildTestImage();
   const port = freePort();
   await using shell = await openDockerShell({ POSTGRES_PORT: String(port) });
@@ -126,12 +88,7 @@ containerTest("one node grows to three, which then outlive it", [
   await ledger.untilAcknowledged(20);
   await shell.run(docBlock("docs/docker.md#up"));
   await untilContainersServe(nodesOf(shell));
-  await until(
-    () => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"),
-    { what: "pg1 can be spared" },
-  );
-  await shell.run(
-    "docker compose kill pg1",
-  );
+  await until(() => shell.run("docker compose exec pg1 pgraft ctl restart --check pg1"), { what: "pg1 can be spared" });
+  await shell.run("docker compose kill pg1");
   await assertNoRowLost(ledger, place);
 });

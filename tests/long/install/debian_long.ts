@@ -1,14 +1,5 @@
-import {
-  assert,
-  assertEquals,
-  assertMatch,
-  assertNotEquals,
-  assertRejects,
-} from "@std/assert";
-import {
-  containerTest,
-  type TestContainer,
-} from "../../kits/containers/mod.ts";
+import { assert, assertEquals, assertMatch, assertNotEquals, assertRejects } from "@std/assert";
+import { containerTest, type TestContainer } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { createPackageFolder, runInSourceTree } from "./package_steps.ts";
@@ -24,30 +15,16 @@ function property(machine: TestContainer, name: string): Promise<string> {
 }
 
 function query(machine: TestContainer, sql: string): Promise<string> {
-  return machine.exec(
-    ..."sudo -u postgres psql -h /var/lib/pgraft/run -Atc".split(" "),
-    sql,
-  );
+  return machine.exec(..."sudo -u postgres psql -h /var/lib/pgraft/run -Atc".split(" "), sql);
 }
 
 /** Waits until systemd shows one open primary and streaming standbys, and returns the primary. */
-function untilSettled(
-  machines: readonly TestContainer[],
-): Promise<TestContainer> {
+function untilSettled(machines: readonly TestContainer[]): Promise<TestContainer> {
   return until(async () => {
-    const texts = await Promise.all(
-      machines.map((one) => property(one, "StatusText")),
-    );
-    const standbys = texts.filter((text) =>
-      text.startsWith("Standby, streaming")
-    );
-    const primary = machines[
-      texts.findIndex((text) => text.startsWith("Primary, open"))
-    ];
-    assert(
-      primary && standbys.length === machines.length - 1,
-      texts.join(" | "),
-    );
+    const texts = await Promise.all(machines.map((one) => property(one, "StatusText")));
+    const standbys = texts.filter((text) => text.startsWith("Standby, streaming"));
+    const primary = machines[texts.findIndex((text) => text.startsWith("Primary, open"))];
+    assert(primary && standbys.length === machines.length - 1, texts.join(" | "));
     return primary;
   }, { what: "systemd shows each node's role", timeoutMs: TIMEOUT_MS });
 }
@@ -60,11 +37,7 @@ async function settledStandby(machines: Machines): Promise<TestContainer> {
   return standby;
 }
 
-async function untilChanged(
-  machine: TestContainer,
-  name: string,
-  from: string,
-): Promise<void> {
+async function untilChanged(machine: TestContainer, name: string, from: string): Promise<void> {
   await until(async () => await property(machine, name) !== from || null, {
     what: `${name} changes`,
     timeoutMs: TIMEOUT_MS,
@@ -79,60 +52,37 @@ async function install(machine: TestContainer): Promise<void> {
 }
 
 async function refusesToStart([machine]: Machines): Promise<void> {
-  assertEquals(
-    await sh(machine, "systemd-analyze verify pgraft.service 2>&1"),
-    "",
-  );
-  await assertRejects(
-    () => sh(machine, "systemctl start pgraft"),
-    Error,
-    "Assertion failed",
-  );
-  await sh(
-    machine,
-    "cp /usr/share/pgraft/pgraft.conf.sample /etc/pgraft/pgraft.conf",
-  );
+  assertEquals(await sh(machine, "systemd-analyze verify pgraft.service 2>&1"), "");
+  await assertRejects(() => sh(machine, "systemctl start pgraft"), Error, "Assertion failed");
+  await sh(machine, "cp /usr/share/pgraft/pgraft.conf.sample /etc/pgraft/pgraft.conf");
   await assertRejects(() => sh(machine, "systemctl start pgraft"));
   assertEquals(await property(machine, "ActiveState"), "failed");
   await sh(machine, "rm /etc/pgraft/pgraft.conf");
 }
 
 async function completes([machine]: Machines): Promise<void> {
-  await machine.exec(
-    "bash",
-    "-ec",
-    ". /usr/share/bash-completion/completions/pgraft; complete -p pgraft",
-  );
+  await machine.exec("bash", "-ec", ". /usr/share/bash-completion/completions/pgraft; complete -p pgraft");
 }
 
 async function formsCluster(machines: Machines): Promise<void> {
   const [first, ...others] = machines;
-  const said = await sh(
-    first,
-    docBlock("docs/linux.md#first", { "10.0.0.1": await first.address() }),
-  );
+  const said = await sh(first, docBlock("docs/linux.md#first", { "10.0.0.1": await first.address() }));
   const tokens = said.match(/(?<=--join )\S+/g) ?? [];
   for (const [index, machine] of others.entries()) {
-    await sh(
-      machine,
-      docBlock("docs/linux.md#join", { TOKEN: tokens[index] ?? "" }),
-    );
+    await sh(machine, docBlock("docs/linux.md#join", { TOKEN: tokens[index] ?? "" }));
   }
   await sh(await untilSettled(machines), docBlock("docs/linux.md#row"));
   assertMatch(await sh(first, docBlock("docs/linux.md#status")), /Status: "/);
-  await until(
-    () =>
-      sh(first, docBlock("docs/init.md#login", { "10.0.0.1": "127.0.0.1" })),
-    { what: "a client logs in through the router", timeoutMs: TIMEOUT_MS },
-  );
+  await until(() => sh(first, docBlock("docs/init.md#login", { "10.0.0.1": "127.0.0.1" })), {
+    what: "a client logs in through the router",
+    timeoutMs: TIMEOUT_MS,
+  });
 }
 
 async function keepsPostgres(machines: Machines): Promise<void> {
   const machine = await settledStandby(machines);
   const server = await sh(machine, `head -1 ${PID_FILE}`);
-  for (
-    const script of [docBlock("docs/linux.md#restart"), "dpkg -i pgraft_*.deb"]
-  ) {
+  for (const script of [docBlock("docs/linux.md#restart"), "dpkg -i pgraft_*.deb"]) {
     const agent = await property(machine, "MainPID");
     await sh(machine, script);
     await untilSettled(machines);
@@ -142,26 +92,17 @@ async function keepsPostgres(machines: Machines): Promise<void> {
 }
 
 async function reloads([machine]: Machines): Promise<void> {
-  await sh(
-    machine,
-    "printf '[log]\\nlevel = debug\\n' >>/etc/pgraft/pgraft.conf; systemctl reload pgraft",
-  );
-  await until(() => sh(machine, "journalctl -u pgraft | grep -F log.level"), {
-    what: "the node reads its file again",
-  });
+  await sh(machine, "printf '[log]\\nlevel = debug\\n' >>/etc/pgraft/pgraft.conf; systemctl reload pgraft");
+  await until(() => sh(machine, "journalctl -u pgraft | grep -F log.level"), { what: "the node reads its file again" });
 }
 
 async function confinesPostgres(machines: Machines): Promise<void> {
   const machine = await settledStandby(machines);
-  const status = await query(
-    machine,
-    "select pg_read_file('/proc/self/status')",
-  );
+  const status = await query(machine, "select pg_read_file('/proc/self/status')");
   assertMatch(status, /^NoNewPrivs:\s1$/m);
   assertMatch(status, /^CapBnd:\s0+$/m);
   await sh(machine, "install -d -o postgres /etc/own /home/own");
-  const write = (path: string): Promise<string> =>
-    query(machine, `copy (select 1) to '${path}'`);
+  const write = (path: string): Promise<string> => query(machine, `copy (select 1) to '${path}'`);
   await assertRejects(() => write("/etc/own/x"), Error, "Read-only");
   await assertRejects(() => write("/home/own/x"), Error, "Permission denied");
   await write("/tmp/x");
@@ -193,10 +134,7 @@ async function replacesFrozenAgent(machines: Machines): Promise<void> {
   await sh(machine, `kill -STOP ${await property(machine, "MainPID")}`);
   await untilChanged(machine, "NRestarts", "0");
   assertMatch(await sh(machine, "journalctl -u pgraft"), /Watchdog timeout/);
-  assertEquals(
-    await query(await untilSettled(machines), "table hello"),
-    "world",
-  );
+  assertEquals(await query(await untilSettled(machines), "table hello"), "world");
 }
 
 async function keepsData([machine]: Machines): Promise<void> {
@@ -217,20 +155,14 @@ const STEPS = {
   "a purge stops the node and keeps its data": keepsData,
 };
 
-containerTest(
-  "the Debian package runs a cluster under systemd",
-  ["dpkg-deb"],
-  async (t) => {
-    await using packages = await createPackageFolder();
-    await runInSourceTree(
-      docBlock("docs/releasing.md#deb", { dist: packages.path }),
-    );
-    await using cleanup = new AsyncDisposableStack();
-    const machines = await bootThreeMachines(cleanup, packages.path, install);
-    for (const [title, step] of Object.entries(STEPS)) {
-      if (await t.step(title, () => step(machines))) continue;
-      const logs = machines.map((one) => sh(one, "journalctl -u pgraft -n 40"));
-      throw new Error((await Promise.all(logs)).join("\n\n"));
-    }
-  },
-);
+containerTest("the Debian package runs a cluster under systemd", ["dpkg-deb"], async (t) => {
+  await using packages = await createPackageFolder();
+  await runInSourceTree(docBlock("docs/releasing.md#deb", { dist: packages.path }));
+  await using cleanup = new AsyncDisposableStack();
+  const machines = await bootThreeMachines(cleanup, packages.path, install);
+  for (const [title, step] of Object.entries(STEPS)) {
+    if (await t.step(title, () => step(machines))) continue;
+    const logs = machines.map((one) => sh(one, "journalctl -u pgraft -n 40"));
+    throw new Error((await Promise.all(logs)).join("\n\n"));
+  }
+});

@@ -26,39 +26,21 @@ containerTest(
     const nodes: TestContainer[] = [];
     for (const name of NAMES) {
       const volume = stack.use(await createEngineObject("volume"));
-      nodes.push(stack.use(
-        await startContainer(
-          ...[
-            `--network=${network.name}`,
-            `--hostname=${name}`,
-            `--network-alias=${name}`,
-          ],
-          ...[
-            `--env=POSTGRES_PASSWORD=${SECRET}`,
-            `--env=PGRAFT_SECRET=${SECRET}`,
-            `--env=PGRAFT_NODES=${NAMES}`,
-          ],
-          ...[
-            "--read-only",
-            "--tmpfs=/tmp",
-            "--tmpfs=/run/postgresql",
-            "--cap-drop=ALL",
-          ],
-          `--volume=${volume.name}:/var/lib/postgresql`,
-          TEST_IMAGE,
+      nodes.push(
+        stack.use(
+          await startContainer(
+            ...[`--network=${network.name}`, `--hostname=${name}`, `--network-alias=${name}`],
+            ...[`--env=POSTGRES_PASSWORD=${SECRET}`, `--env=PGRAFT_SECRET=${SECRET}`, `--env=PGRAFT_NODES=${NAMES}`],
+            ...["--read-only", "--tmpfs=/tmp", "--tmpfs=/run/postgresql", "--cap-drop=ALL"],
+            `--volume=${volume.name}:/var/lib/postgresql`,
+            TEST_IMAGE,
+          ),
         ),
-      ));
+      );
     }
     const primary = await untilContainersServe(nodes);
-    const standby = present(
-      nodes.find((node) => node !== primary),
-      "a standby",
-    );
-    const router = {
-      host: await standby.address(),
-      port: 7432,
-      password: SECRET,
-    };
+    const standby = present(nodes.find((node) => node !== primary), "a standby");
+    const router = { host: await standby.address(), port: 7432, password: SECRET };
     await using ledger = await startRoutedLedger([router]);
     await ledger.untilAcknowledged(20);
 

@@ -28,33 +28,16 @@ psql -U shop -c "create role banned login password 's3cret'; create table t as s
 pg_ctl stop`;
 
 /** Runs psql in another container, as an application would. */
-async function psqlFromOutside(
-  server: TestContainer,
-  login: string,
-  sql: string,
-): Promise<string> {
+async function psqlFromOutside(server: TestContainer, login: string, sql: string): Promise<string> {
   const target = `host=${await server.address()} password=s3cret ${login}`;
   return await podman("run", "--rm", TEST_IMAGE, "psql", target, "-Atc", sql);
 }
 
 function inVolume(flags: readonly string[], script: string): Promise<string> {
-  return podman(
-    "run",
-    "--rm",
-    "--network=none",
-    ...flags,
-    TEST_IMAGE,
-    "bash",
-    "-ec",
-    script,
-  );
+  return podman("run", "--rm", "--network=none", ...flags, TEST_IMAGE, "bash", "-ec", script);
 }
 
-async function takesOver(
-  mountPoint: string,
-  before: string,
-  after: string,
-): Promise<void> {
+async function takesOver(mountPoint: string, before: string, after: string): Promise<void> {
   await using volume = await createEngineObject("volume");
   const mount = `--volume=${volume.name}:${mountPoint}`;
   await inVolume([mount, `--env=PGDATA=${before}`], OFFICIAL_DATABASE);
@@ -62,24 +45,12 @@ async function takesOver(
   for (const port of [5432, 7432]) {
     await using node = await startContainer(mount, ...LOGIN, TEST_IMAGE);
     await untilContainersServe([node]);
-    assertEquals(
-      await psqlFromOutside(node, `port=${port} user=shop`, "table t"),
-      "kept",
-    );
-    await assertRejects(
-      () =>
-        psqlFromOutside(node, `port=${port} user=banned dbname=shop`, "select"),
-      Error,
-      "reject",
-    );
+    assertEquals(await psqlFromOutside(node, `port=${port} user=shop`, "table t"), "kept");
+    await assertRejects(() => psqlFromOutside(node, `port=${port} user=banned dbname=shop`, "select"), Error, "reject");
     await podman("stop", "--time=60", node.name);
-    assertEquals(
-      await podman("inspect", "--format={{.State.ExitCode}}", node.name),
-      "0",
-    );
+    assertEquals(await podman("inspect", "--format={{.State.ExitCode}}", node.name), "0");
   }
-  const back =
-    `cd ${after}; for f in *.before-pgraft; do mv $f \${f%.before-pgraft}; done; rm -f standby.signal
+  const back = `cd ${after}; for f in *.before-pgraft; do mv $f \${f%.before-pgraft}; done; rm -f standby.signal
     pg_ctl -s -D . -l /tmp/log start; psql -U shop -Atc 'insert into t table t'`;
   assertEquals(await inVolume([mount], back), "INSERT 0 1");
 }
@@ -94,16 +65,9 @@ async function writeScripts(scripts: string): Promise<void> {
     "1.sql",
     "create role app login; create database other;\ncreate table t (word text);\ncopy t from stdin;\nsql\n\\.\n",
   );
-  await Deno.writeFile(
-    join(scripts, "2.sql.gz"),
-    gzipSync("insert into t values ('gz'); grant all on t to app"),
-  );
+  await Deno.writeFile(join(scripts, "2.sql.gz"), gzipSync("insert into t values ('gz'); grant all on t to app"));
   await write("3.sh", "export WORD=$POSTGRES_PASSWORD");
-  await write(
-    "4.sh",
-    `#!/bin/sh\npsql -U app -d "$POSTGRES_DB" -c "insert into t values ('$WORD')"`,
-    0o755,
-  );
+  await write("4.sh", `#!/bin/sh\npsql -U app -d "$POSTGRES_DB" -c "insert into t values ('$WORD')"`, 0o755);
   await write("5.sql", "select * from nowhere");
 }
 
@@ -121,56 +85,31 @@ async function runsScripts(): Promise<void> {
       "--env=POSTGRES_USER=shop",
       "--env=POSTGRES_PASSWORD_FILE=/docker-entrypoint-initdb.d/password",
       "--env=POSTGRES_INITDB_ARGS=--data-checksums -E UTF8 --lc-collate C",
-      ...[
-        TEST_IMAGE,
-        "postgres",
-        "-c",
-        "max_connections=177",
-        "-c",
-        "wal_level=logical",
-      ],
+      ...[TEST_IMAGE, "postgres", "-c", "max_connections=177", "-c", "wal_level=logical"],
     ),
   );
-  await untilInContainers(
-    [node],
-    "the script fails",
-    async () => /5\.sql:1: ERROR: .*nowhere/.exec(await node.logs()),
-  );
+  await untilInContainers([node], "the script fails", async () => /5\.sql:1: ERROR: .*nowhere/.exec(await node.logs()));
   await node.exec("test", "!", "-e", `${HOME}/data/pgdata`);
   assertMatch(await node.logs(), /\/dev\/shm has 64 MB.*\n +shm_size/);
 
   await Deno.remove(join(scripts, "5.sql"));
   await untilContainersServe([node]);
-  const facts =
-    `select array(table t), current_setting('max_connections'), datcollate, datctype
+  const facts = `select array(table t), current_setting('max_connections'), datcollate, datctype
     from pg_database where datname = current_database()`;
-  assertEquals(
-    await psqlFromOutside(node, "user=shop", facts),
-    "{sql,gz,s3cret}|177|C|en_US.utf8",
-  );
+  assertEquals(await psqlFromOutside(node, "user=shop", facts), "{sql,gz,s3cret}|177|C|en_US.utf8");
   await assertRejects(
     () => psqlFromOutside(node, "user=shop password=wrong", "select"),
     Error,
     "authentication failed",
   );
-  await untilInContainers(
-    [node],
-    "PostgreSQL's log shows",
-    async () => /FATAL: +password/.exec(await node.logs()),
-  );
-  assertEquals(
-    await node.exec("stat", "--format=%u", `${HOME}/data/pgraft`),
-    "999",
-  );
+  await untilInContainers([node], "PostgreSQL's log shows", async () => /FATAL: +password/.exec(await node.logs()));
+  assertEquals(await node.exec("stat", "--format=%u", `${HOME}/data/pgraft`), "999");
 }
 
 async function refusesBadInput(): Promise<void> {
   await using volume = await createEngineObject("volume");
   const mount = `--volume=${volume.name}:${HOME}/data`;
-  const refused = async (
-    flags: readonly string[],
-    message: RegExp,
-  ): Promise<void> => {
+  const refused = async (flags: readonly string[], message: RegExp): Promise<void> => {
     const { code, stderr } = await tryTool([
       "podman",
       "run",
@@ -185,50 +124,17 @@ async function refusesBadInput(): Promise<void> {
   };
   await refused(LOGIN, /is on no volume.*\n +volumes: /);
   await refused([mount], /needs a password.*\n +POSTGRES_PASSWORD: /);
-  await refused(
-    [mount, ...LOGIN, "--env=POSTGRES_PASSWORD_FILE=/x"],
-    /Both POSTGRES_PASSWORD and/,
-  );
-  await refused(
-    [mount, ...LOGIN, "--env=PGRAFT_NODES=pg1,pg2"],
-    /shared secret.*\n +PGRAFT_SECRET: /,
-  );
-  await refused(
-    [mount, ...LOGIN, "--read-only", "--read-only-tmpfs=false"],
-    /\n +tmpfs: /,
-  );
-  assertEquals(
-    await inVolume(
-      [mount],
-      `cd ${HOME}/data; ls; echo 16 > PG_VERSION; chmod 700 .`,
-    ),
-    "",
-  );
-  await refused(
-    [mount, ...LOGIN],
-    /PostgreSQL 16, and this image has 17.*\n +image: pgraft:16/,
-  );
-  await refused(
-    [mount, ...LOGIN, "--user=4711"],
-    /can't write.*\n +user: "999:999"/,
-  );
-  await inVolume(
-    [mount],
-    `cd ${HOME}/data; echo 17 > PG_VERSION; touch postmaster.pid`,
-  );
+  await refused([mount, ...LOGIN, "--env=POSTGRES_PASSWORD_FILE=/x"], /Both POSTGRES_PASSWORD and/);
+  await refused([mount, ...LOGIN, "--env=PGRAFT_NODES=pg1,pg2"], /shared secret.*\n +PGRAFT_SECRET: /);
+  await refused([mount, ...LOGIN, "--read-only", "--read-only-tmpfs=false"], /\n +tmpfs: /);
+  assertEquals(await inVolume([mount], `cd ${HOME}/data; ls; echo 16 > PG_VERSION; chmod 700 .`), "");
+  await refused([mount, ...LOGIN], /PostgreSQL 16, and this image has 17.*\n +image: pgraft:16/);
+  await refused([mount, ...LOGIN, "--user=4711"], /can't write.*\n +user: "999:999"/);
+  await inVolume([mount], `cd ${HOME}/data; echo 17 > PG_VERSION; touch postmaster.pid`);
   await refused([mount, ...LOGIN], /still runs or has crashed/);
-  assertEquals(
-    await inVolume([mount], `ls ${HOME}/data`),
-    "PG_VERSION\npostmaster.pid",
-  );
-  await inVolume(
-    [mount],
-    `cd ${HOME}/data; rm postmaster.pid; echo 'ssl = on' > postgresql.conf`,
-  );
-  await refused(
-    [mount, ...LOGIN],
-    /turns ssl on.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "false"/,
-  );
+  assertEquals(await inVolume([mount], `ls ${HOME}/data`), "PG_VERSION\npostmaster.pid");
+  await inVolume([mount], `cd ${HOME}/data; rm postmaster.pid; echo 'ssl = on' > postgresql.conf`);
+  await refused([mount, ...LOGIN], /turns ssl on.*\n +PGRAFT_POSTGRESQL_AUTO_TLS: "false"/);
 }
 
 containerTest("the image replaces the official one", [], async (t) => {
@@ -242,8 +148,5 @@ containerTest("the image replaces the official one", [], async (t) => {
     "it takes over a volume of the layout from 18 on, and gives it back",
     () => takesOver(HOME, `${HOME}/17/docker`, `${HOME}/17/docker`),
   );
-  await t.step(
-    "it refuses bad input with the line to write, and changes nothing",
-    refusesBadInput,
-  );
+  await t.step("it refuses bad input with the line to write, and changes nothing", refusesBadInput);
 });

@@ -17,9 +17,7 @@ const AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt";
 /** Starts a machine that has this one's Node and npm, an empty cache, and neither Deno nor PostgreSQL. */
 async function startNpmMachine(packages: string): Promise<TestContainer> {
   const node = await runTool(["node", "-p", "process.execPath"]);
-  const npm = await Deno.realPath(
-    await runTool(["sh", "-c", "command -v npm"]),
-  );
+  const npm = await Deno.realPath(await runTool(["sh", "-c", "command -v npm"]));
   const registry = await runTool(["npm", "config", "get", "registry"]);
   return await startContainer(
     "--network=host",
@@ -35,53 +33,25 @@ async function startNpmMachine(packages: string): Promise<TestContainer> {
   );
 }
 
-containerTest("the packed npm package runs on a machine with nothing but npm", [
-  "node",
-  "npm",
-], async (t) => {
+containerTest("the packed npm package runs on a machine with nothing but npm", ["node", "npm"], async (t) => {
   await using packages = await createPackageFolder();
-  await runInSourceTree(
-    docBlock("docs/releasing.md#npm", { dist: packages.path }),
-  );
+  await runInSourceTree(docBlock("docs/releasing.md#npm", { dist: packages.path }));
   await using machine = await startNpmMachine(packages.path);
   for (const name of ["npm", "npx"]) {
-    await machine.exec(
-      "ln",
-      "-s",
-      `/opt/npm/bin/${name}-cli.js`,
-      `/usr/local/bin/${name}`,
-    );
+    await machine.exec("ln", "-s", `/opt/npm/bin/${name}-cli.js`, `/usr/local/bin/${name}`);
   }
   await machine.exec("useradd", "--create-home", "guest");
 
   await t.step("npx shows a failover, without root", async () => {
-    const demo = docBlock("docs/npm.md#demo", {
-      "pgraft demo": `${PACKED} demo --check`,
-    });
-    const said = await machine.exec(
-      "runuser",
-      "-u",
-      "guest",
-      "--",
-      "sh",
-      "-ec",
-      demo,
-    );
+    const demo = docBlock("docs/npm.md#demo", { "pgraft demo": `${PACKED} demo --check` });
+    const said = await machine.exec("runuser", "-u", "guest", "--", "sh", "-ec", demo);
     assertMatch(said, /acknowledged rows lost +0\n/);
   });
 
-  await t.step(
-    "a global install runs, also for a user without a home",
-    async () => {
-      const install = docBlock("docs/npm.md#install", {
-        "-g pgraft": `-g ${PACKED}`,
-      });
-      await machine.exec("sh", "-ec", install);
-      const homeless = "setpriv --reuid=4321 env -u HOME pgraft --version";
-      assertStringIncludes(
-        await machine.exec("sh", "-ec", homeless),
-        `pgraft ${VERSION} `,
-      );
-    },
-  );
+  await t.step("a global install runs, also for a user without a home", async () => {
+    const install = docBlock("docs/npm.md#install", { "-g pgraft": `-g ${PACKED}` });
+    await machine.exec("sh", "-ec", install);
+    const homeless = "setpriv --reuid=4321 env -u HOME pgraft --version";
+    assertStringIncludes(await machine.exec("sh", "-ec", homeless), `pgraft ${VERSION} `);
+  });
 });

@@ -10,18 +10,10 @@ export interface PackageFolder extends AsyncDisposable {
 export async function createPackageFolder(): Promise<PackageFolder> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-packages-" });
   await Deno.chmod(path, 0o755);
-  return {
-    path,
-    [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }),
-  };
+  return { path, [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }) };
 }
 
 /** Runs commands in the source tree. `deno` is the one that runs the test. */
 export function runInSourceTree(script: string): Promise<string> {
-  return runTool([
-    "sh",
-    "-ec",
-    `deno() { "$0" "$@"; }\n${script}`,
-    Deno.execPath(),
-  ], { cwd: REPOSITORY_ROOT });
+  return runTool(["sh", "-ec", `deno() { "$0" "$@"; }\n${script}`, Deno.execPath()], { cwd: REPOSITORY_ROOT });
 }

@@ -74,9 +74,7 @@ shift 2
 printf %s "$request" | ssh "$@"`;
 
 /** Installs pgraft, Patroni and etcd, and a user `admin` who has sudo and can log in to each copy of the machine. */
-export async function installBesidePatroni(
-  machine: TestContainer,
-): Promise<void> {
+export async function installBesidePatroni(machine: TestContainer): Promise<void> {
   // This machine shares the host's network, so no server may start on it.
   await sh(machine, "systemctl mask etcd ssh ssh.socket");
   await sh(machine, docBlock("docs/linux.md#install"));
@@ -95,26 +93,15 @@ chmod +x /usr/local/bin/ssh-with-fault`,
 }
 
 /** Runs a statement as the superuser, under either manager. */
-export function queryOnMachine(
-  machine: TestContainer,
-  sql: string,
-): Promise<string> {
-  return machine.exec(
-    ..."runuser -u postgres -- /usr/lib/postgresql/17/bin/psql -Atc".split(" "),
-    sql,
-  );
+export function queryOnMachine(machine: TestContainer, sql: string): Promise<string> {
+  return machine.exec(..."runuser -u postgres -- /usr/lib/postgresql/17/bin/psql -Atc".split(" "), sql);
 }
 
 /** Waits until all other machines stream from one, and returns that one. */
-export function untilOnePrimary(
-  machines: readonly TestContainer[],
-): Promise<TestContainer> {
-  const sql =
-    "select count(*) from pg_stat_replication where state = 'streaming' and replay_lsn is not null";
+export function untilOnePrimary(machines: readonly TestContainer[]): Promise<TestContainer> {
+  const sql = "select count(*) from pg_stat_replication where state = 'streaming' and replay_lsn is not null";
   return until(async () => {
-    const counts = await Promise.all(
-      machines.map((one) => queryOnMachine(one, sql)),
-    );
+    const counts = await Promise.all(machines.map((one) => queryOnMachine(one, sql)));
     return machines[counts.indexOf(String(machines.length - 1))] ?? null;
   }, { what: "all standbys stream", ...SETTLE_LIMITS });
 }
@@ -131,14 +118,12 @@ export async function startPatroniOn(
     `printf 'ETCD_%s_CLIENT_URLS=http://${etcd}\\n' LISTEN ADVERTISE >/etc/default/etcd
 systemctl unmask etcd; systemctl enable --now etcd`,
   );
-  await Promise.all(
-    machines.map(async (one) =>
-      sh(
-        one,
-        `ADDRESS=${await one.address()} ETCD=${etcd}${configure}
+  await Promise.all(machines.map(async (one) =>
+    sh(
+      one,
+      `ADDRESS=${await one.address()} ETCD=${etcd}${configure}
 echo 'tags: {clonefrom: true}' >>${file}
 systemctl unmask ssh; systemctl enable --now ssh ${service}`,
-      )
-    ),
-  );
+    )
+  ));
 }

@@ -9,25 +9,16 @@ containerTest(
   ["npm", "dpkg-deb", "git"],
   async () => {
     await using out = await createPackageFolder();
-    const check = docBlock("docs/releasing.md#check", {
-      "--check": `--check --out ${out.path}`,
-    });
+    const check = docBlock("docs/releasing.md#check", { "--check": `--check --out ${out.path}` });
     // Keeps the compiler from downloading its runtime.
-    const said = await runInSourceTree(
-      `export DENORT_BIN=/nonexistent\n${check}`,
-    );
+    const said = await runInSourceTree(`export DENORT_BIN=/nonexistent\n${check}`);
     assertMatch(said, /The binary is NOT built/);
 
     const verify = docBlock("docs/releasing.md#verify");
-    const verified = await runTool(["sh", "-ec", verify], {
-      cwd: out.path,
-      env: { LC_ALL: "C" },
-    });
+    const verified = await runTool(["sh", "-ec", verify], { cwd: out.path, env: { LC_ALL: "C" } });
     assertEquals(verified.match(/\w+(?=: OK)/g), ["json", "tgz", "deb"]);
 
-    const bom = await Deno.readTextFile(
-      `${out.path}/pgraft-${VERSION}.cdx.json`,
-    );
+    const bom = await Deno.readTextFile(`${out.path}/pgraft-${VERSION}.cdx.json`);
     assertMatch(bom, /"pkg:npm\/postgres@/);
     assert(!bom.includes("pkg:npm/pg@"), "Only the tests use the package pg");
   },

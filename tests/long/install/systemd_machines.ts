@@ -21,18 +21,15 @@ exec /lib/systemd/systemd`;
 const SYSTEMD_FLAGS = ["--systemd=always", "--cap-add=SYS_ADMIN,SYS_NICE"];
 
 /** Runs commands as root, in the folder of the packages. */
-export function runOnMachine(
-  machine: TestContainer,
-  script: string,
-): Promise<string> {
+export function runOnMachine(machine: TestContainer, script: string): Promise<string> {
   return machine.exec("sh", "-ec", `cd /packages\n${script}`);
 }
 
 async function untilBooted(machine: TestContainer): Promise<void> {
-  await until(
-    () => machine.exec("systemctl", "is-active", "multi-user.target"),
-    { what: "systemd has booted", timeoutMs: BOOT_TIMEOUT_MS },
-  );
+  await until(() => machine.exec("systemctl", "is-active", "multi-user.target"), {
+    what: "systemd has booted",
+    timeoutMs: BOOT_TIMEOUT_MS,
+  });
 }
 
 /**
@@ -49,12 +46,11 @@ export async function bootThreeMachines(
 ): Promise<[TestContainer, TestContainer, TestContainer]> {
   const flags = [...SYSTEMD_FLAGS, `--volume=${packages}:/packages:ro`];
   const image = `localhost/${uniqueEngineName()}`;
-  await using original = await startContainer(
-    ...flags,
-    "--network=host",
-    await ensureBaseImage(),
-    ...["sh", "-ec", FIRST_BOOT],
-  );
+  await using original = await startContainer(...flags, "--network=host", await ensureBaseImage(), ...[
+    "sh",
+    "-ec",
+    FIRST_BOOT,
+  ]);
   await untilBooted(original);
   await install(original);
   await podman("commit", original.name, image);
@@ -62,12 +58,7 @@ export async function bootThreeMachines(
   const network = cleanup.use(await createEngineObject("network"));
   const boot = async (): Promise<TestContainer> => {
     const machine = cleanup.use(
-      await startContainer(
-        ...flags,
-        `--network=${network.name}`,
-        image,
-        "/lib/systemd/systemd",
-      ),
+      await startContainer(...flags, `--network=${network.name}`, image, "/lib/systemd/systemd"),
     );
     await untilBooted(machine);
     return machine;

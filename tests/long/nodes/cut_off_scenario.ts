@@ -5,11 +5,7 @@
  * @module
  */
 import { assert } from "@std/assert";
-import {
-  checkHistories,
-  type Fault,
-  letRun,
-} from "../../kits/nodes/histories.ts";
+import { checkHistories, type Fault, letRun } from "../../kits/nodes/histories.ts";
 import {
   type ClusterNode,
   type HostNetwork,
@@ -27,9 +23,7 @@ function othersThan(cluster: NodeCluster, node: ClusterNode): ClusterNode[] {
 }
 
 /** Waits until all of these nodes follow one of them. */
-async function leaderAmong(
-  nodes: readonly ClusterNode[],
-): Promise<ClusterNode> {
+async function leaderAmong(nodes: readonly ClusterNode[]): Promise<ClusterNode> {
   return await until(async () => {
     const ids = await Promise.all(nodes.map(({ client }) => client.leaderId()));
     const leader = nodes.find(({ id }) => id === ids[0]);
@@ -93,9 +87,7 @@ function faultsOf(network: HostNetwork): readonly Fault[] {
       await network.cutApart(2, 3);
       await network.cutApart(1, 3);
       await until(async () => {
-        const ids = await Promise.all(
-          cluster.nodes.map(({ client }) => client.leaderId()),
-        );
+        const ids = await Promise.all(cluster.nodes.map(({ client }) => client.leaderId()));
         return ids.every((id) => id === 0) || null;
       }, { what: "nobody claims to lead" });
       await healed(cluster);
@@ -107,9 +99,8 @@ function faultsOf(network: HostNetwork): readonly Fault[] {
 if (import.meta.main) {
   await using network = await startNetwork(SIZE);
   const faults = faultsOf(network);
-  await withCluster({
-    size: SIZE,
-    hosts: network.hosts,
-    flags: { "raft-election-timeout": "600" },
-  }, (cluster) => checkHistories(cluster, [...faults, ...faults]));
+  await withCluster(
+    { size: SIZE, hosts: network.hosts, flags: { "raft-election-timeout": "600" } },
+    (cluster) => checkHistories(cluster, [...faults, ...faults]),
+  );
 }

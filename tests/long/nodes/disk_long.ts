@@ -1,25 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
 import { type ClusterNode, until, withCluster } from "../../kits/nodes/mod.ts";
-import {
-  getStatus,
-  okValue,
-  untilWritable,
-} from "../../kits/nodes/node_kit.ts";
+import { getStatus, okValue, untilWritable } from "../../kits/nodes/node_kit.ts";
 
 /** Mounts a small disk; null where that is not allowed. */
-async function mountDisk(sizeMb: number): Promise<
-  (AsyncDisposable & { path: string }) | null
-> {
+async function mountDisk(sizeMb: number): Promise<(AsyncDisposable & { path: string }) | null> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-disk-" });
-  const { success } = await run(
-    "mount",
-    "-t",
-    "tmpfs",
-    "-o",
-    `size=${sizeMb}m`,
-    "tmpfs",
-    path,
-  );
+  const { success } = await run("mount", "-t", "tmpfs", "-o", `size=${sizeMb}m`, "tmpfs", path);
   if (!success) {
     await Deno.remove(path);
     return null;
@@ -33,24 +19,13 @@ async function mountDisk(sizeMb: number): Promise<
   };
 }
 
-async function run(
-  command: string,
-  ...args: string[]
-): Promise<{ success: boolean }> {
-  return await new Deno.Command(command, {
-    args,
-    stdout: "null",
-    stderr: "null",
-  }).output();
+async function run(command: string, ...args: string[]): Promise<{ success: boolean }> {
+  return await new Deno.Command(command, { args, stdout: "null", stderr: "null" }).output();
 }
 
 /** Writes into a file until there is no space. */
 async function fill(path: string): Promise<void> {
-  using file = await Deno.open(path, {
-    write: true,
-    create: true,
-    append: true,
-  });
+  using file = await Deno.open(path, { write: true, create: true, append: true });
   for (const size of [1 << 20, 4096]) {
     try {
       while (true) await file.write(new Uint8Array(size));
@@ -63,15 +38,13 @@ async function fill(path: string): Promise<void> {
 const canMount = Deno.build.os === "linux" && Deno.uid() === 0;
 
 async function untilDisk(node: ClusterNode, isFull: boolean): Promise<void> {
-  await until(
-    async () => (await getStatus(node)).disk_full === isFull || null,
-    { what: `the node says disk_full: ${isFull}` },
-  );
+  await until(async () => (await getStatus(node)).disk_full === isFull || null, {
+    what: `the node says disk_full: ${isFull}`,
+  });
 }
 
 Deno.test({
-  name:
-    "a node whose disk is full goes on reading, and writes again when there is space",
+  name: "a node whose disk is full goes on reading, and writes again when there is space",
   ignore: !canMount,
   async fn(): Promise<void> {
     await using disk = await mountDisk(64);
@@ -91,14 +64,8 @@ Deno.test({
         return refusals > 0 || null;
       }, { what: "a write is not acknowledged" });
       await untilDisk(node, true);
-      assertEquals(
-        okValue(await node.client.get("a"))?.value,
-        "before",
-      );
-      assertEquals(
-        okValue(await node.client.getStale("a"))?.value,
-        "before",
-      );
+      assertEquals(okValue(await node.client.get("a"))?.value, "before");
+      assertEquals(okValue(await node.client.getStale("a"))?.value, "before");
 
       await Deno.remove(ballast);
       await untilDisk(node, false);

@@ -1,13 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { readEvents } from "../../../base/mod.ts";
-import {
-  type ClusterNode,
-  RUN_PGRAFT,
-  startProcess,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
+import { type ClusterNode, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
 import { okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
 
 /** Everything that a node remembers, as `kind text`. */
@@ -15,9 +9,7 @@ async function remembered({ client }: ClusterNode): Promise<string[]> {
   const response = await client.fetch("/v1/events?last=1024&once=true");
   assert(response.body);
   const events = await Array.fromAsync(readEvents(response.body));
-  return events.slice(1).map(({ event, data }) =>
-    `${event} ${JSON.parse(data).text}`
-  );
+  return events.slice(1).map(({ event, data }) => `${event} ${JSON.parse(data).text}`);
 }
 
 Deno.test("every node tells of a leader that is lost and of the next one, and a node that comes back of nothing old", () =>
@@ -31,14 +23,11 @@ Deno.test("every node tells of a leader that is lost and of the next one, and a 
     for (const node of cluster.up()) {
       await until(async () => {
         const events = await remembered(node);
-        const at = [
-          `leader Node ${first.id} leads in term`,
-          `leader Node ${next.id} leads in term`,
-        ].map((text) => events.findIndex((one) => one.startsWith(text)));
-        const isTold = at.every((place, i) => place > (at[i - 1] ?? -1));
-        const isPaused = events.includes(
-          "paused Automatic failover is paused",
+        const at = [`leader Node ${first.id} leads in term`, `leader Node ${next.id} leads in term`].map((text) =>
+          events.findIndex((one) => one.startsWith(text))
         );
+        const isTold = at.every((place, i) => place > (at[i - 1] ?? -1));
+        const isPaused = events.includes("paused Automatic failover is paused");
         return isTold && isPaused || null;
       }, { what: `node ${node.id} tells of both leaders, and of the pause` });
     }
@@ -46,41 +35,27 @@ Deno.test("every node tells of a leader that is lost and of the next one, and a 
     await first.ready();
     const told = await until(async () => {
       const events = await remembered(first);
-      return events.some((one) => one.includes(`Node ${next.id} leads`))
-        ? events
-        : null;
+      return events.some((one) => one.includes(`Node ${next.id} leads`)) ? events : null;
     }, { what: "the node that came back tells who leads" });
     assertEquals(told.filter((one) => one.startsWith("paused")), []);
     // What is committed before it has caught up is nothing new to it: a read of its own comes after that.
-    okValue(
-      await first.client.request("POST", "/v3/kv/range", { key: btoa("k") }),
-    );
+    okValue(await first.client.request("POST", "/v3/kv/range", { key: btoa("k") }));
     okValue(await next.client.request("POST", "/v1/resume", {}));
-    await until(
-      async () =>
-        (await remembered(first)).includes(
-          "paused Automatic failover is resumed",
-        ) || null,
-      { what: "it tells of what is new" },
-    );
+    await until(async () => (await remembered(first)).includes("paused Automatic failover is resumed") || null, {
+      what: "it tells of what is new",
+    });
   }));
 
 Deno.test("ctl watch prints every revision once and in order across leaders and nodes that are killed", () =>
   withCluster({}, async (cluster) => {
-    const apis = cluster.nodes.map(({ directory }) =>
-      join(directory, "api.sock")
-    ).join(",");
+    const apis = cluster.nodes.map(({ directory }) => join(directory, "api.sock")).join(",");
     await using watching = startProcess({
       name: "ctl watch",
       command: Deno.execPath(),
-      args: [...RUN_PGRAFT, "ctl", "--api", apis].concat(
-        ["--quiet", "watch", "k", "--json", "--from", "1"],
-      ),
+      args: [...RUN_PGRAFT, "ctl", "--api", apis].concat(["--quiet", "watch", "k", "--json", "--from", "1"]),
     });
     const revisions = (): number[] =>
-      watching.output().split("\n").filter((line) => line !== "").map((line) =>
-        JSON.parse(line).revision
-      );
+      watching.output().split("\n").filter((line) => line !== "").map((line) => JSON.parse(line).revision);
     let written = 0;
     const write = async (count: number): Promise<void> => {
       for (const upTo = written + count; written < upTo; written++) {
@@ -92,9 +67,7 @@ Deno.test("ctl watch prints every revision once and in order across leaders and 
           return answer?.kind === "ok" || null;
         }, { what: `write ${written} is acknowledged` });
       }
-      await until(() => revisions().at(-1) === written || null, {
-        what: `revision ${written} is printed`,
-      });
+      await until(() => revisions().at(-1) === written || null, { what: `revision ${written} is printed` });
     };
     await write(10);
     // Its own node, and the leader: node 1 is asked first.
@@ -105,10 +78,7 @@ Deno.test("ctl watch prints every revision once and in order across leaders and 
       for (const each of cluster.nodes) if (!each.isUp()) each.restart();
       await cluster.ready();
     }
-    assertEquals(
-      revisions(),
-      Array.from({ length: written }, (_, at) => at + 1),
-    );
+    assertEquals(revisions(), Array.from({ length: written }, (_, at) => at + 1));
     watching.signal("SIGINT");
     assertEquals((await watching.ended).code, 130);
   }));
@@ -128,10 +98,7 @@ Deno.test("changes are written down in a node's log with who made them, and no s
       node,
       /audit: A changing call was answered caller="token token_file" from=127\.0\.0\.1 call="POST \/v1\/pause" outcome=done/,
     );
-    await untilWritten(
-      node,
-      /call="POST \/v1\/config" request="?parameters=\(primary_conninfo\)"? outcome=\w+/,
-    );
+    await untilWritten(node, /call="POST \/v1\/config" request="?parameters=\(primary_conninfo\)"? outcome=\w+/);
     assertEquals(node.output().includes(secret), false);
     assertEquals(node.output().includes("/v1/kv/key"), false);
   }));

@@ -1,9 +1,5 @@
 import { assert } from "@std/assert";
-import {
-  checkHistories,
-  type Fault,
-  letRun,
-} from "../../kits/nodes/histories.ts";
+import { checkHistories, type Fault, letRun } from "../../kits/nodes/histories.ts";
 import { withCluster } from "../../kits/nodes/mod.ts";
 
 const FAULTS: readonly Fault[] = [

@@ -9,11 +9,7 @@ const KEY = "YQ==";
 type Json = Readonly<Record<string, unknown>>;
 
 /** Tries each node until one responds with 200. Null if none does. */
-async function ask(
-  cluster: NodeCluster,
-  path: string,
-  body: Json,
-): Promise<Json | null> {
+async function ask(cluster: NodeCluster, path: string, body: Json): Promise<Json | null> {
   for (const { client } of cluster.up()) {
     const response = await client.fetch(`/v3/${path}`, {
       method: "POST",
@@ -95,10 +91,9 @@ Deno.test("a lease never ends early across leaders that are killed, frozen and r
       let aliveMs = fromMs;
       while (aliveMs < fromMs + 2 * TTL_SECONDS * 1000) {
         aliveMs = await keepAlive(cluster, id);
-        await until(
-          () => Promise.resolve(performance.now() > aliveMs + 500 || null),
-          { what: "it is time to keep it alive again" },
-        );
+        await until(() => Promise.resolve(performance.now() > aliveMs + 500 || null), {
+          what: "it is time to keep it alive again",
+        });
       }
       await restore();
       aliveMs = await keepAlive(cluster, id);

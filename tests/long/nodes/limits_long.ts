@@ -1,16 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import {
-  makeAuthority,
-  withCertificates,
-} from "../../kits/certificates/mod.ts";
-import {
-  giveToNodes,
-  RUN_PGRAFT,
-  startProcess,
-  until,
-} from "../../kits/nodes/mod.ts";
+import { makeAuthority, withCertificates } from "../../kits/certificates/mod.ts";
+import { giveToNodes, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 
 const HOST = "127.0.0.1";
 const TOKEN = "a-token-of-some-length";
@@ -42,10 +34,7 @@ interface Crowd {
   end(): Promise<void>;
 }
 
-async function withSubject(
-  isTls: boolean,
-  run: (subject: Subject) => Promise<void>,
-): Promise<void> {
+async function withSubject(isTls: boolean, run: (subject: Subject) => Promise<void>): Promise<void> {
   await withCertificates(async (directory) => {
     const authority = await makeAuthority(directory);
     const own = await authority.issue("node");
@@ -68,36 +57,23 @@ async function withSubject(
         ...isTls ? [`--api-tls-key=${own.key}`] : [],
       ],
     });
-    using client = Deno.createHttpClient({
-      caCerts: [await Deno.readTextFile(authority.ca)],
-    });
+    using client = Deno.createHttpClient({ caCerts: [await Deno.readTextFile(authority.ca)] });
     const scheme = isTls ? "https" : "http";
     const subject: Subject = { port, scheme, pid: node.pid, client };
     try {
-      await until(
-        () => put(subject, "ready").catch(() => null),
-        { what: "the node takes puts" },
-      );
+      await until(() => put(subject, "ready").catch(() => null), { what: "the node takes puts" });
       await run(subject);
     } catch (error) {
-      throw new Error(`It failed; the node wrote\n${node.output()}`, {
-        cause: error,
-      });
+      throw new Error(`It failed; the node wrote\n${node.output()}`, { cause: error });
     }
   });
 }
 
-async function put(
-  { scheme, port, client }: Subject,
-  value: string,
-): Promise<true> {
+async function put({ scheme, port, client }: Subject, value: string): Promise<true> {
   const response = await fetch(`${scheme}://${HOST}:${port}/v1/kv/key`, {
     client,
     method: "PUT",
-    headers: {
-      authorization: `Bearer ${TOKEN}`,
-      "content-type": "application/json",
-    },
+    headers: { authorization: `Bearer ${TOKEN}`, "content-type": "application/json" },
     body: JSON.stringify({ value }),
     signal: AbortSignal.timeout(ANSWER_TIMEOUT_MS),
   });
@@ -119,13 +95,7 @@ async function residentBytes({ pid }: Subject): Promise<number> {
  * @param reads Whether the connections read responses.
  * @param size The number of connections.
  */
-async function gather(
-  { port }: Subject,
-  first: string,
-  drip: string,
-  reads: boolean,
-  size: number,
-): Promise<Crowd> {
+async function gather({ port }: Subject, first: string, drip: string, reads: boolean, size: number): Promise<Crowd> {
   const encoder = new TextEncoder();
   const conns: Deno.TcpConn[] = [];
   const reading: Promise<void>[] = [];
@@ -169,8 +139,7 @@ interface Scene {
   readonly valueBytes: number;
 }
 
-const WATCH =
-  `GET /v1/watch?from=1 HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${TOKEN}\r\n\r\n`;
+const WATCH = `GET /v1/watch?from=1 HTTP/1.1\r\nhost: a\r\nauthorization: Bearer ${TOKEN}\r\n\r\n`;
 /** The start of a TLS ClientHello that is never completed. */
 const HALF_GREETING = "\x16\x03\x01\x02\x00\x01";
 
@@ -230,9 +199,7 @@ for (const scene of SCENES) {
             await put(subject, "x".repeat(valueBytes));
           }
           if (areCut) {
-            await until(() => crowd.cutCount() === size || null, {
-              what: "all of them are cut",
-            });
+            await until(() => crowd.cutCount() === size || null, { what: "all of them are cut" });
           } else assertEquals(crowd.cutCount(), 0);
         } finally {
           await crowd.end();
@@ -242,13 +209,7 @@ for (const scene of SCENES) {
       }
       const [before = 0, last = 0] = residents.slice(-2);
       const shown = [atFirst, ...residents].map((bytes) => `${bytes >> 20} MB`);
-      assert(
-        last < before + ROUND_BYTES &&
-          last < RESIDENT_BYTES,
-        `memory grew round by round: ${shown.join(", ")}`,
-      );
-      await Deno.stderr.write(
-        new TextEncoder().encode(`${scene.what}: ${shown.join(", ")}\n`),
-      );
+      assert(last < before + ROUND_BYTES && last < RESIDENT_BYTES, `memory grew round by round: ${shown.join(", ")}`);
+      await Deno.stderr.write(new TextEncoder().encode(`${scene.what}: ${shown.join(", ")}\n`));
     }));
 }

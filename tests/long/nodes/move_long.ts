@@ -14,9 +14,7 @@ Deno.test("members find each other after all addresses have changed, also one th
       });
     const untilRecorded = (node: ClusterNode, count: number): Promise<true> =>
       until(async () => {
-        const recorded = (await getMembers(node)).map((one) =>
-          one.raft_address
-        );
+        const recorded = (await getMembers(node)).map((one) => one.raft_address);
         assertEquals(recorded.slice(0, count), addresses.slice(0, count));
         return true as const;
       }, { what: `node ${node.id} has ${count} new addresses` });

@@ -10,20 +10,10 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 /** Makes `pgraft` the packages' launcher. Its `deno` runs the program under test in place of the bundle. */
 async function installLauncher(root: string): Promise<void> {
-  const launcher = await Deno.readTextFile(
-    join(REPOSITORY_ROOT, "deploy/packaging/launcher.sh"),
-  );
-  await Deno.writeTextFile(
-    join(root, "pgraft"),
-    launcher.replace("@FLAGS@", ""),
-  );
-  const program = [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`)
-    .join(" ");
-  await Deno.writeTextFile(
-    join(root, "deno"),
-    `#!/bin/sh\nshift 2\nexec ${program} "$@"\n`,
-    { mode: 0o755 },
-  );
+  const launcher = await Deno.readTextFile(join(REPOSITORY_ROOT, "deploy/packaging/launcher.sh"));
+  await Deno.writeTextFile(join(root, "pgraft"), launcher.replace("@FLAGS@", ""));
+  const program = [Deno.execPath(), ...RUN_PGRAFT].map((word) => `'${word}'`).join(" ");
+  await Deno.writeTextFile(join(root, "deno"), `#!/bin/sh\nshift 2\nexec ${program} "$@"\n`, { mode: 0o755 });
 }
 
 Deno.test("the names and files of other programs work", async (t) => {
@@ -48,53 +38,30 @@ novelty = 1
     { mode: 0o644 },
   );
 
-  await t.step(
-    "a link named ramd reads ramd's keys, and warns of others",
-    async () => {
-      assertMatch(
-        await run(docBlock("docs/from-ram.md#link")),
-        /Ignoring novelty/,
-      );
-      assertMatch(await run("ramd -c ramd.conf --novelty", 1), /no such flag/);
-    },
-  );
+  await t.step("a link named ramd reads ramd's keys, and warns of others", async () => {
+    assertMatch(await run(docBlock("docs/from-ram.md#link")), /Ignoring novelty/);
+    assertMatch(await run("ramd -c ramd.conf --novelty", 1), /no such flag/);
+  });
 
-  await t.step(
-    "ramd -D leaves one node in the background, which its PID file stops",
-    async () => {
-      using cleanup = new DisposableStack();
-      cleanup.defer(() =>
-        processesNaming(root).forEach((pid) => sendSignal(pid, "SIGKILL"))
-      );
-      const start = `ramd -Dc ${root}/ramd.conf -l notice -L ${root}/data/log`;
-      await run(start);
-      assertMatch(await run(start, 1), /already runs/);
-      const response = await until(
-        () => fetch(`http://127.0.0.1:${api}/livez`),
-        { what: "the node answers" },
-      );
-      assertEquals(response.status, 200, await response.text());
-      await run(`grep novelty data/log; kill $(cat ${pidFile})`);
-      await until(async () => !await pathExists(pidFile) || null, {
-        what: "the node has stopped",
-      });
-    },
-  );
+  await t.step("ramd -D leaves one node in the background, which its PID file stops", async () => {
+    using cleanup = new DisposableStack();
+    cleanup.defer(() => processesNaming(root).forEach((pid) => sendSignal(pid, "SIGKILL")));
+    const start = `ramd -Dc ${root}/ramd.conf -l notice -L ${root}/data/log`;
+    await run(start);
+    assertMatch(await run(start, 1), /already runs/);
+    const response = await until(() => fetch(`http://127.0.0.1:${api}/livez`), { what: "the node answers" });
+    assertEquals(response.status, 200, await response.text());
+    await run(`grep novelty data/log; kill $(cat ${pidFile})`);
+    await until(async () => !await pathExists(pidFile) || null, { what: "the node has stopped" });
+  });
 
   await t.step("a link named ramctrl is ctl", async () => {
-    assertMatch(
-      await run("ln -s pgraft ramctrl; ramctrl status --help"),
-      /ctl status/,
-    );
+    assertMatch(await run("ln -s pgraft ramctrl; ramctrl status --help"), /ctl status/);
   });
 
   await t.step("import writes files that leave nothing to do", async () => {
     await run(docBlock("docs/from-ram.md#import"));
-    await run(
-      `echo 'scope: shop' >patroni.yml\n${
-        docBlock("docs/from-patroni.md#import")
-      }
-grep 'name = shop' pgraft.conf; ! grep 'To do' pgraft.conf`,
-    );
+    await run(`echo 'scope: shop' >patroni.yml\n${docBlock("docs/from-patroni.md#import")}
+grep 'name = shop' pgraft.conf; ! grep 'To do' pgraft.conf`);
   });
 });

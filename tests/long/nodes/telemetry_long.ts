@@ -8,11 +8,7 @@ const CALLER = "b7ad6b7169203331";
 
 interface Attribute {
   readonly key: string;
-  readonly value: {
-    readonly stringValue?: string;
-    readonly intValue?: string | number;
-    readonly doubleValue?: number;
-  };
+  readonly value: { readonly stringValue?: string; readonly intValue?: string | number; readonly doubleValue?: number };
 }
 
 interface Span {
@@ -25,13 +21,9 @@ interface Span {
 
 /** What an exporter sends, as far as it is looked at. */
 interface Export {
-  readonly resourceSpans?: readonly {
-    readonly scopeSpans: readonly { readonly spans: readonly Span[] }[];
-  }[];
+  readonly resourceSpans?: readonly { readonly scopeSpans: readonly { readonly spans: readonly Span[] }[] }[];
   readonly resourceMetrics?: readonly {
-    readonly scopeMetrics: readonly {
-      readonly metrics: readonly { readonly name: string }[];
-    }[];
+    readonly scopeMetrics: readonly { readonly metrics: readonly { readonly name: string }[] }[];
   }[];
 }
 
@@ -47,21 +39,18 @@ function receive(): Receiver {
   const spans: Span[] = [];
   const metrics = new Set<string>();
   const [port = 0] = allocatePorts(1);
-  const server = Deno.serve(
-    { hostname: "127.0.0.1", port, onListen: () => {} },
-    async (request) => {
-      const body: Export = await request.json();
-      for (const { scopeSpans } of body.resourceSpans ?? []) {
-        for (const scope of scopeSpans) spans.push(...scope.spans);
+  const server = Deno.serve({ hostname: "127.0.0.1", port, onListen: () => {} }, async (request) => {
+    const body: Export = await request.json();
+    for (const { scopeSpans } of body.resourceSpans ?? []) {
+      for (const scope of scopeSpans) spans.push(...scope.spans);
+    }
+    for (const { scopeMetrics } of body.resourceMetrics ?? []) {
+      for (const scope of scopeMetrics) {
+        for (const { name } of scope.metrics) metrics.add(name);
       }
-      for (const { scopeMetrics } of body.resourceMetrics ?? []) {
-        for (const scope of scopeMetrics) {
-          for (const { name } of scope.metrics) metrics.add(name);
-        }
-      }
-      return Response.json({});
-    },
-  );
+    }
+    return Response.json({});
+  });
   return {
     env: [
       "OTEL_DENO=true",
@@ -85,18 +74,10 @@ function attribute({ attributes }: Span, name: string): string {
 Deno.test("one trace leads from the client's request over the forward and the commit to every apply", async () => {
   await using receiver = receive();
   const { spans, metrics } = receiver;
-  const command = [
-    "env",
-    ...receiver.env,
-    Deno.execPath(),
-    ...RUN_PGRAFT,
-  ];
+  const command = ["env", ...receiver.env, Deno.execPath(), ...RUN_PGRAFT];
   await withCluster({ command }, async (cluster) => {
     const leader = await cluster.leader();
-    const other = present(
-      cluster.nodes.find(({ id }) => id !== leader.id),
-      "a follower",
-    );
+    const other = present(cluster.nodes.find(({ id }) => id !== leader.id), "a follower");
     const response = await other.client.fetch("/v1/kv/color", {
       method: "PUT",
       headers: {
@@ -116,8 +97,7 @@ Deno.test("one trace leads from the client's request over the forward and the co
     const tree = mine.map((span) => ({
       name: span.name,
       node: Number(attribute(span, "pgraft.node.id")),
-      parent: mine.find(({ spanId }) => spanId === span.parentSpanId)?.name ??
-        span.parentSpanId,
+      parent: mine.find(({ spanId }) => spanId === span.parentSpanId)?.name ?? span.parentSpanId,
     })).toSorted((a, b) => a.name < b.name ? -1 : 1);
     const applied = tree.filter(({ name }) => name === "pgraft.apply");
     assertEquals(applied.map(({ node }) => node).toSorted(), [1, 2, 3]);
@@ -136,9 +116,7 @@ Deno.test("one trace leads from the client's request over the forward and the co
         "pgraft_is_leader",
       ]
     ) {
-      await until(() => metrics.has(name) || null, {
-        what: `${name} is exported`,
-      });
+      await until(() => metrics.has(name) || null, { what: `${name} is exported` });
     }
   });
 });

@@ -3,18 +3,8 @@ import { join } from "node:path";
 import tls from "node:tls";
 import { present } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
-import {
-  makeAuthority,
-  replaceFiles,
-  withCertificates,
-} from "../../kits/certificates/mod.ts";
-import {
-  giveToNodes,
-  type ManagedProcess,
-  RUN_PGRAFT,
-  startProcess,
-  until,
-} from "../../kits/nodes/mod.ts";
+import { makeAuthority, replaceFiles, withCertificates } from "../../kits/certificates/mod.ts";
+import { giveToNodes, type ManagedProcess, RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
 
 interface ApiNode {
   readonly api: string;
@@ -46,9 +36,7 @@ async function withApiNode(
   try {
     await run({ api, process: node, directory });
   } catch (error) {
-    throw new Error(`It failed; the node wrote\n${node.output()}`, {
-      cause: error,
-    });
+    throw new Error(`It failed; the node wrote\n${node.output()}`, { cause: error });
   } finally {
     await node.kill();
   }
@@ -69,10 +57,7 @@ async function ctl(words: readonly string[]): Promise<Said> {
   return { code, out: decoder.decode(stdout), err: decoder.decode(stderr) };
 }
 
-async function untilReady(
-  { api }: ApiNode,
-  client: Deno.HttpClient,
-): Promise<void> {
+async function untilReady({ api }: ApiNode, client: Deno.HttpClient): Promise<void> {
   await until(async () => {
     try {
       const response = await fetch(`https://${api}/readyz`, { client });
@@ -129,19 +114,11 @@ async function watchKeys(
   };
 }
 
-async function putKey(
-  { api }: ApiNode,
-  key: string,
-  token: string,
-  client: Deno.HttpClient,
-): Promise<number> {
+async function putKey({ api }: ApiNode, key: string, token: string, client: Deno.HttpClient): Promise<number> {
   const response = await fetch(`https://${api}/v1/kv/${key}`, {
     client,
     method: "PUT",
-    headers: {
-      authorization: `Bearer ${token}`,
-      "content-type": "application/json",
-    },
+    headers: { authorization: `Bearer ${token}`, "content-type": "application/json" },
     body: JSON.stringify({ value: "1" }),
   });
   await response.body?.cancel();
@@ -178,15 +155,11 @@ Deno.test("the API speaks TLS, and takes new certificates and tokens while a str
       await until(async () => await shownTo(node, ca) === "new" || null, {
         what: "new connections are shown the new certificate",
       });
-      await until(
-        async () =>
-          await putKey(node, "after", NEW_TOKEN, client) === 200 || null,
-        { what: "the new token is taken" },
-      );
-      assertEquals(await putKey(node, "never", OLD_TOKEN, client), 401);
-      await until(() => /"after"/.test(watch.text()) || null, {
-        what: "the old connection's stream goes on",
+      await until(async () => await putKey(node, "after", NEW_TOKEN, client) === 200 || null, {
+        what: "the new token is taken",
       });
+      assertEquals(await putKey(node, "never", OLD_TOKEN, client), 401);
+      await until(() => /"after"/.test(watch.text()) || null, { what: "the old connection's stream goes on" });
       await watch.stop();
     });
   }));
@@ -198,23 +171,14 @@ async function ownToken({ directory }: ApiNode): Promise<string> {
   return path;
 }
 
-async function assertCtlSpeaksTls(
-  { api }: ApiNode,
-  ca: string,
-  tokenFile: string,
-): Promise<void> {
-  const trusting = await ctl(
-    ["--ca-file", ca, "--token-file", tokenFile, "--api", api, "status"],
-  );
+async function assertCtlSpeaksTls({ api }: ApiNode, ca: string, tokenFile: string): Promise<void> {
+  const trusting = await ctl(["--ca-file", ca, "--token-file", tokenFile, "--api", api, "status"]);
   assertEquals(trusting.code, 0, trusting.err);
   const port = api.split(":")[1];
   const quick = ["--timeout", "1", "status"];
   const failures: [words: string[], says: RegExp][] = [
     [["--api", api], /speaks HTTPS; give --ca-file/],
-    [
-      ["--api", `https://${api}`],
-      /its certificate is not signed by an authority of --ca-file/,
-    ],
+    [["--api", `https://${api}`], /its certificate is not signed by an authority of --ca-file/],
     [
       ["--ca-file", ca, "--api", `localhost:${port}`],
       /its certificate is for another name than the address given/,
@@ -251,9 +215,7 @@ Deno.test("an API that verifies its callers serves members of its authority only
       const place = ["--ca-file", authority.ca, "--api", node.api];
       const shown = ["--cert-file", caller.cert, "--key-file", caller.key];
       const words = [...place, ...shown, "status"];
-      const member = await ctl(
-        [...words, "--token-file", await ownToken(node)],
-      );
+      const member = await ctl([...words, "--token-file", await ownToken(node)]);
       assertEquals(member.code, 0, member.err);
       // A certificate takes the place of no token.
       const bare = await ctl(words);
@@ -282,12 +244,9 @@ Deno.test("serve and serve --check say what is wrong with certificates, and noth
       `--raft-tls-ca=${authority.ca}`,
     ];
     for (const [more, code] of [[["--check"], 2], [[], 1]] as const) {
-      const said = await new Deno.Command(Deno.execPath(), {
-        args: [...RUN_PGRAFT, ...words, ...more],
-        stdin: "null",
-      }).output();
-      const text = new TextDecoder().decode(said.stdout) +
-        new TextDecoder().decode(said.stderr);
+      const said = await new Deno.Command(Deno.execPath(), { args: [...RUN_PGRAFT, ...words, ...more], stdin: "null" })
+        .output();
+      const text = new TextDecoder().decode(said.stdout) + new TextDecoder().decode(said.stderr);
       assertEquals(said.code, code, text);
       assertMatch(text, /raft\.tls_cert: the certificate in .* is for DNS:a/);
     }

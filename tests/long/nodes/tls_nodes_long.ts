@@ -9,11 +9,7 @@ import {
   replaceFiles,
   withCertificates,
 } from "../../kits/certificates/mod.ts";
-import {
-  type ClusterOptions,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
+import { type ClusterOptions, until, withCluster } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 
 /** Flags by which every node has a certificate of its own, of one authority, in `directory`. */
@@ -40,13 +36,8 @@ async function issueAll(
   return all;
 }
 
-async function pem(
-  { cert, key }: CertificateFiles,
-): Promise<{ cert: string; key: string }> {
-  return {
-    cert: await Deno.readTextFile(cert),
-    key: await Deno.readTextFile(key),
-  };
+async function pem({ cert, key }: CertificateFiles): Promise<{ cert: string; key: string }> {
+  return { cert: await Deno.readTextFile(cert), key: await Deno.readTextFile(key) };
 }
 
 /** Asks a peer port for a challenge; returns the status, or why there is none. */
@@ -57,9 +48,7 @@ async function askPeer(
 ): Promise<string> {
   using client = Deno.createHttpClient({ ...options, http2: true });
   try {
-    const response = await fetch(`${scheme}://${address}/raft/v1/challenge`, {
-      client,
-    });
+    const response = await fetch(`${scheme}://${address}/raft/v1/challenge`, { client });
     await response.body?.cancel();
     return String(response.status);
   } catch (error) {
@@ -75,17 +64,11 @@ Deno.test("peers speak TLS to members of their authority and to nobody else", ()
     const foreign = await stranger.issue("foreign");
     await withCluster(peersOverTls(directory), async (cluster) => {
       okValue(await cluster.node(2).client.put("a", "1"));
-      assertEquals(
-        okValue(await cluster.node(3).client.get("a"))?.value,
-        "1",
-      );
+      assertEquals(okValue(await cluster.node(3).client.get("a"))?.value, "1");
       const { raft } = cluster.node(1);
       const caCerts = [await Deno.readTextFile(authority.ca)];
       const member = await pem(present(own, "a certificate"));
-      assertEquals(
-        await askPeer(raft, "https", { caCerts, ...member }),
-        "204",
-      );
+      assertEquals(await askPeer(raft, "https", { caCerts, ...member }), "204");
       // An alert, an end or a reset, whichever is there first; never an answer.
       for (
         const refused of [
@@ -107,9 +90,7 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
     const endsAtMs = Date.now() + SHORT_LIFE_MS;
     await withCluster(peersOverTls(directory), async (cluster) => {
       okValue(await cluster.node(1).client.put("a", "before"));
-      await until(() => Date.now() > endsAtMs || null, {
-        what: "the certificates have expired",
-      });
+      await until(() => Date.now() > endsAtMs || null, { what: "the certificates have expired" });
       okValue(await cluster.node(2).client.put("a", "expired"));
 
       const renewed = await issueAll(authority, "new");
@@ -117,15 +98,10 @@ Deno.test("certificates may expire under streams, and renewed ones are taken whi
         await replaceFiles(files, present(short[at], "what it renews"));
       }
       for (const node of cluster.nodes) {
-        await until(
-          () =>
-            /New certificates for peers are in use/.test(node.output()) || null,
-          { what: `node ${node.id} uses its renewed certificate` },
-        );
-        assertMatch(
-          node.output(),
-          /certificate for peers has expired|expires soon/,
-        );
+        await until(() => /New certificates for peers are in use/.test(node.output()) || null, {
+          what: `node ${node.id} uses its renewed certificate`,
+        });
+        assertMatch(node.output(), /certificate for peers has expired|expires soon/);
       }
       okValue(await cluster.node(2).client.put("a", "renewed"));
       // Its new streams are made with, and to, renewed certificates only.

@@ -1,10 +1,5 @@
 import { assert, assertEquals } from "@std/assert";
-import {
-  type ClusterNode,
-  type NodeCluster,
-  until,
-  withCluster,
-} from "../../kits/nodes/mod.ts";
+import { type ClusterNode, type NodeCluster, until, withCluster } from "../../kits/nodes/mod.ts";
 
 /** One revision, as a watcher was told of it. */
 interface Told {
@@ -36,9 +31,7 @@ function follow(cluster: NodeCluster, first: number): Follower {
     if (response.status !== 200) return await response.body.cancel();
     connects += 1;
     let text = "";
-    for await (
-      const part of response.body.pipeThrough(new TextDecoderStream())
-    ) {
+    for await (const part of response.body.pipeThrough(new TextDecoderStream())) {
       text += part;
       const events = text.split("\n\n");
       text = events.pop() ?? "";
@@ -80,10 +73,7 @@ async function write(cluster: NodeCluster, count: number): Promise<void> {
       if (!node) return null;
       const response = await node.client.fetch(`/v1/kv/key${n % 7}`, {
         method: "PUT",
-        headers: {
-          "content-type": "application/json",
-          "idempotency-key": `${writes}-${n}`,
-        },
+        headers: { "content-type": "application/json", "idempotency-key": `${writes}-${n}` },
         body: JSON.stringify({ value: `${writes} ${n}` }),
         signal: AbortSignal.timeout(2000),
       }).catch(() => null);
@@ -121,18 +111,12 @@ Deno.test("watchers see every revision once and in order across leaders that are
       const newest = await newestRevision(cluster);
       assert(newest >= 100);
       for (const { told } of followers) {
-        await until(
-          () => Promise.resolve(told.at(-1)?.revision === newest || null),
-          { what: `a watcher is told of revision ${newest}` },
-        );
-        assertEquals(
-          told.map(({ revision }) => revision),
-          Array.from({ length: newest }, (_, n) => n + 1),
-        );
+        await until(() => Promise.resolve(told.at(-1)?.revision === newest || null), {
+          what: `a watcher is told of revision ${newest}`,
+        });
+        assertEquals(told.map(({ revision }) => revision), Array.from({ length: newest }, (_, n) => n + 1));
       }
-      const [one, ...others] = followers.map(({ told }) =>
-        told.map(({ text }) => text)
-      );
+      const [one, ...others] = followers.map(({ told }) => told.map(({ text }) => text));
       for (const other of others) assertEquals(other, one);
       assert(followers.some(({ reconnects }) => reconnects() > 0));
     } finally {
@@ -141,46 +125,41 @@ Deno.test("watchers see every revision once and in order across leaders that are
   }));
 
 Deno.test("a node that took in a snapshot tells watchers of what it never saw, and skips nothing", () =>
-  withCluster(
-    { flags: { "raft-snapshot-distance": "100" } },
-    async (cluster) => {
-      const leader = await cluster.leader();
-      const behind = cluster.nodes.find(({ id }) => id !== leader.id);
-      assert(behind);
-      await write(cluster, 5);
-      await behind.kill();
-      await write(cluster, 150);
-      await leader.client.fetch("/v1/snapshot", {
-        method: "POST",
-        headers: { "content-type": "application/json" },
-        body: "{}",
-      }).then((response) => response.body?.cancel());
-      await write(cluster, 110);
-      behind.restart();
-      await behind.ready();
-      const newest = await newestRevision(cluster);
-      const told = await until(async () => {
-        const response = await behind.client.fetch("/v1/watch?from=6");
-        if (response.status === 410) return await response.json();
-        await response.body?.cancel();
-        return null;
-      }, { what: "the node says that it has forgotten" });
-      assertEquals(told.code, "compacted");
-      assert(told.oldest_revision > 6 && told.oldest_revision <= newest + 1);
-    },
-  ));
+  withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
+    const leader = await cluster.leader();
+    const behind = cluster.nodes.find(({ id }) => id !== leader.id);
+    assert(behind);
+    await write(cluster, 5);
+    await behind.kill();
+    await write(cluster, 150);
+    await leader.client.fetch("/v1/snapshot", {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: "{}",
+    }).then((response) => response.body?.cancel());
+    await write(cluster, 110);
+    behind.restart();
+    await behind.ready();
+    const newest = await newestRevision(cluster);
+    const told = await until(async () => {
+      const response = await behind.client.fetch("/v1/watch?from=6");
+      if (response.status === 410) return await response.json();
+      await response.body?.cancel();
+      return null;
+    }, { what: "the node says that it has forgotten" });
+    assertEquals(told.code, "compacted");
+    assert(told.oldest_revision > 6 && told.oldest_revision <= newest + 1);
+  }));
 
 const TRANSACTION_PUTS = 128;
 const VALUE = btoa("x".repeat(2048));
 
 /** Changes 128 keys in one revision, 256 KB of values. */
-async function changeMany(
-  { client }: ClusterNode,
-  round: number,
-): Promise<void> {
-  const success = Array.from({ length: TRANSACTION_PUTS }, (_, at) => ({
-    request_put: { key: btoa(`many${at}`), value: VALUE },
-  }));
+async function changeMany({ client }: ClusterNode, round: number): Promise<void> {
+  const success = Array.from(
+    { length: TRANSACTION_PUTS },
+    (_, at) => ({ request_put: { key: btoa(`many${at}`), value: VALUE } }),
+  );
   const response = await client.fetch("/v3/kv/txn", {
     method: "POST",
     headers: { "content-type": "application/json" },

@@ -26,8 +26,7 @@ interface Thing {
 export function createExpected(): ExpectedValues {
   const known = new Map<string, Thing>();
   const thing = (name: string): Thing => {
-    const found = known.get(name) ??
-      { values: new Set(), late: new Set(), running: new Set() };
+    const found = known.get(name) ?? { values: new Set(), late: new Set(), running: new Set() };
     known.set(name, found);
     return found;
   };

@@ -20,10 +20,7 @@ function print(text: string): void {
 }
 
 async function main(): Promise<void> {
-  const given = parseArgs(Deno.args, {
-    string: ["minutes", "seed"],
-    boolean: ["verbose"],
-  });
+  const given = parseArgs(Deno.args, { string: ["minutes", "seed"], boolean: ["verbose"] });
   const seed = Number(given.seed ?? randomBelow(systemRandom(), 2 ** 31));
   const lastMs = Number(given.minutes ?? 1) * MINUTE_MS;
   const lines: string[] = [];

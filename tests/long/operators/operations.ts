@@ -44,26 +44,14 @@ function tag(name: string, ...values: [unknown, ...unknown[]]): Operation {
 }
 
 function order(kind: string, body: unknown = {}): Operation {
-  return (random) => ({
-    method: "POST",
-    path: `/v1/nodes/${nodeOf(random)}/${kind}`,
-    body,
-  });
+  return (random) => ({ method: "POST", path: `/v1/nodes/${nodeOf(random)}/${kind}`, body });
 }
 
-function plain(
-  path: string,
-  body: unknown = {},
-  sets: ValuesByName = {},
-): Operation {
+function plain(path: string, body: unknown = {}, sets: ValuesByName = {}): Operation {
   return () => ({ method: "POST", path, body, sets });
 }
 
-function wrong(
-  method: OperatorCall["method"],
-  path: string,
-  body?: unknown,
-): Operation {
+function wrong(method: OperatorCall["method"], path: string, body?: unknown): Operation {
   return () => ({ method, path, body, isWrong: true });
 }
 
@@ -80,9 +68,7 @@ export const OPERATOR_ACTIONS: readonly [Operation, ...Operation[]] = [
   },
   (random) => {
     const rule = `host shop app 10.${nodeOf(random)}.0.0/16 scram-sha-256`;
-    return plain("/v1/config", { hba: { office: rule } }, {
-      "hba office": rule,
-    })(random);
+    return plain("/v1/config", { hba: { office: rule } }, { "hba office": rule })(random);
   },
   plain("/v1/pause", {}, { paused: "true" }),
   plain("/v1/resume", {}, { paused: "false" }),
@@ -122,12 +108,8 @@ export const OPERATOR_ACTIONS: readonly [Operation, ...Operation[]] = [
   () => ({ method: "PUT", path: "/v1/log-level", body: { level: "debug" } }),
   wrong("POST", "/v1/config", { parameters: { work_mem: "lots" } }),
   wrong("POST", "/v1/config", { parameters: { max_conections: "5" } }),
-  wrong("POST", "/v1/config", {
-    parameters: { synchronous_standby_names: "" },
-  }),
-  wrong("POST", "/v1/config", {
-    hba: { office: "host all all 10.0.0.0/33 trust" },
-  }),
+  wrong("POST", "/v1/config", { parameters: { synchronous_standby_names: "" } }),
+  wrong("POST", "/v1/config", { hba: { office: "host all all 10.0.0.0/33 trust" } }),
   wrong("POST", "/v1/config/rollback", { version: 9999 }),
   wrong("PUT", "/v1/synchronous-mode", { mode: "fast" }),
   wrong("POST", "/v1/switchover", { target: 99 }),

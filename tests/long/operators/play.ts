@@ -1,18 +1,8 @@
 import { messageOf, type Random, randomBelow } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  checkLedger,
-  connectPostgres,
-  type PgCluster,
-  type PgNode,
-  startLedger,
-} from "../../kits/postgres/mod.ts";
+import { checkLedger, connectPostgres, type PgCluster, type PgNode, startLedger } from "../../kits/postgres/mod.ts";
 import { createExpected, type ExpectedValues } from "./expected.ts";
-import {
-  OPERATOR_ACTIONS,
-  type OperatorCall,
-  pickOption,
-} from "./operations.ts";
+import { OPERATOR_ACTIONS, type OperatorCall, pickOption } from "./operations.ts";
 
 export interface PlayOptions {
   readonly cluster: PgCluster;
@@ -46,21 +36,13 @@ interface Game extends PlayOptions {
  */
 export async function play(options: PlayOptions): Promise<number> {
   const { cluster } = options;
-  const game: Game = {
-    ...options,
-    expected: createExpected(),
-    broken: null,
-    done: 0,
-  };
+  const game: Game = { ...options, expected: createExpected(), broken: null, done: 0 };
   await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
   await Promise.all([operate(game, "one"), operate(game, "two")]);
   await restore(game);
   await ledger.untilAcknowledged(20);
   await checkAnswers(game);
-  const { lost, twice, strange, differing } = await checkLedger(
-    cluster,
-    ledger,
-  );
+  const { lost, twice, strange, differing } = await checkLedger(cluster, ledger);
   const wrong = [...lost, ...twice, ...strange, ...differing];
   if (wrong.length > 0) throw new Error(`Rows: ${JSON.stringify(wrong)}`);
   return game.done;
@@ -70,11 +52,7 @@ async function operate(game: Game, who: string): Promise<void> {
   while (game.goesOn(game.done)) {
     game.done += 1;
     if (randomBelow(game.random, OPERATIONS_A_FAULT) === 0) breakOrMend(game);
-    await ask(
-      game,
-      who,
-      pickOption(game.random, OPERATOR_ACTIONS)(game.random),
-    );
+    await ask(game, who, pickOption(game.random, OPERATOR_ACTIONS)(game.random));
     await findTruth(game);
   }
 }
@@ -101,20 +79,14 @@ function breakOrMend(game: Game): void {
   game.broken = { node, mend: () => void dead.then(() => node.restart()) };
 }
 
-async function ask(
-  game: Game,
-  who: string,
-  request: OperatorCall,
-): Promise<void> {
+async function ask(game: Game, who: string, request: OperatorCall): Promise<void> {
   const { cluster, random, expected, broken, tell } = game;
   const up = cluster.nodes.filter((node) => node !== broken?.node);
   const node = up[randomBelow(random, up.length)] ?? up[0];
   if (node === undefined) return;
   const { method, path, body, sets = {}, isWrong = false } = request;
   const setting = expected.begin(sets);
-  const answer = await node.agent.client.request(method, path, body, {
-    timeoutMs: ANSWER_TIMEOUT_MS,
-  });
+  const answer = await node.agent.client.request(method, path, body, { timeoutMs: ANSWER_TIMEOUT_MS });
   setting.end(answer.kind);
   const said = answer.kind === "ok" ? "" : ` ${answer.code}: ${answer.detail}`;
   const asked = `${method} ${path} ${JSON.stringify(body) ?? ""}`;
@@ -127,10 +99,7 @@ async function ask(
 /** Tries every server and returns whether any accepts a write. */
 async function canWrite({ cluster }: Game): Promise<boolean> {
   const tries = cluster.hosts().map(async (place) => {
-    using client = await connectPostgres({
-      place,
-      timeoutMs: CONNECT_TIMEOUT_MS,
-    });
+    using client = await connectPostgres({ place, timeoutMs: CONNECT_TIMEOUT_MS });
     await client.query("insert into operated values (1)", WRITE_TIMEOUT_MS);
   });
   const outcomes = await Promise.allSettled(tries);
@@ -143,14 +112,9 @@ async function findTruth(game: Game): Promise<void> {
     const before = await canWrite(game);
     const { service } = await readHealth(game);
     const after = await canWrite(game);
-    seen = `clients can${
-      after ? "" : "not"
-    } write, health says: ${service.text}`;
+    seen = `clients can${after ? "" : "not"} write, health says: ${service.text}`;
     return before === after && service.writable === after || null;
-  }, {
-    what: "health says what clients find",
-    timeoutMs: TRUTH_TIMEOUT_MS,
-  }).catch((error) => {
+  }, { what: "health says what clients find", timeoutMs: TRUTH_TIMEOUT_MS }).catch((error) => {
     throw new Error(`${messageOf(error)}: ${seen}`, { cause: error });
   });
 }
@@ -198,18 +162,10 @@ async function restore(game: Game): Promise<void> {
       method: "PUT",
       path: `/v1/nodes/${id}/tags`,
       body: { nofailover: false, nosync: false },
-      sets: {
-        [`tag ${id} nofailover`]: "false",
-        [`tag ${id} nosync`]: "false",
-      },
+      sets: { [`tag ${id} nofailover`]: "false", [`tag ${id} nosync`]: "false" },
     },
   ]);
-  const resume: OperatorCall = {
-    method: "POST",
-    path: "/v1/resume",
-    body: {},
-    sets: { paused: "false" },
-  };
+  const resume: OperatorCall = { method: "POST", path: "/v1/resume", body: {}, sets: { paused: "false" } };
   await cluster.cluster.ready();
   for (const request of [resume, ...all]) await ask(game, "one", request);
   await cluster.settled();
@@ -219,15 +175,11 @@ async function restore(game: Game): Promise<void> {
 async function valueOf(game: Game, name: string): Promise<string> {
   const [kind, one = "", two = ""] = name.split(" ");
   if (kind === "parameter") {
-    const { parameters } = await read(game, "/v1/config") as {
-      parameters: Record<string, string>;
-    };
+    const { parameters } = await read(game, "/v1/config") as { parameters: Record<string, string> };
     return parameters[one] ?? "";
   }
   if (kind === "hba") {
-    const { hba } = await read(game, "/v1/config") as {
-      hba: { name: string; rule: string }[];
-    };
+    const { hba } = await read(game, "/v1/config") as { hba: { name: string; rule: string }[] };
     return hba.find(({ name }) => name === one)?.rule ?? "";
   }
   if (kind === "key") {
@@ -238,9 +190,7 @@ async function valueOf(game: Game, name: string): Promise<string> {
   if (kind === "mode") return health.sync.mode;
   if (kind === "paused") return String(health.paused);
   const member = health.members.find(({ id }) => id === Number(one));
-  return String(
-    kind === "maintenance" ? member?.maintenance : member?.tags[two],
-  );
+  return String(kind === "maintenance" ? member?.maintenance : member?.tags[two]);
 }
 
 async function checkAnswers(game: Game): Promise<void> {

@@ -1,16 +1,6 @@
-import {
-  assert,
-  assertEquals,
-  assertMatch,
-  assertStringIncludes,
-} from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { present, quoteIdentifier, quoteLiteral } from "../../../base/mod.ts";
-import {
-  accessibilityFaults,
-  type Browser,
-  type BrowserTab,
-  startBrowser,
-} from "../../kits/browser/browser.ts";
+import { accessibilityFaults, type Browser, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
 import {
   closeDialog,
   confirmPlan,
@@ -23,10 +13,7 @@ import {
 } from "../../kits/browser/page_kit.ts";
 import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  makeTestTarget,
-  untilRestorable,
-} from "../../kits/postgres/backup_kit.ts";
+import { makeTestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
 import {
   connectPostgres,
@@ -40,16 +27,7 @@ import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 
 const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
-const VIEWS = [
-  "",
-  "activity",
-  "history",
-  "settings",
-  "backups",
-  "node/1",
-  "node/1/postgresql",
-  "change/2",
-];
+const VIEWS = ["", "activity", "history", "settings", "backups", "node/1", "node/1/postgresql", "change/2"];
 const LONG_WAIT_MS = 600_000;
 
 interface Scene {
@@ -59,11 +37,7 @@ interface Scene {
 }
 
 /** Also checks that ctl knows the line that the dialog offers. */
-async function plan(
-  tab: BrowserTab,
-  label: string,
-  fields = {},
-): Promise<string> {
+async function plan(tab: BrowserTab, label: string, fields = {}): Promise<string> {
   const text = await planAction(tab, label, fields);
   const line = await tab.textOf("dialog .command code");
   const [program, ...words] = line.replaceAll(/'[^']*'/g, "TEXT").split(" ");
@@ -81,16 +55,12 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   assertEquals(await accessibilityFaults(tab), []);
   assertEquals(await tab.textOf(".node"), "");
 
-  const token = (await runCtl(cluster, "token create wall --right read"))
-    .trim();
+  const token = (await runCtl(cluster, "token create wall --right read")).trim();
   // Node 2 applies a change a moment after the node that ctl has called.
   const untilStatus = (wanted: number): Promise<true> =>
     until(async () => {
       const headers = { authorization: `Bearer ${token}` };
-      const { status } = await client.fetchAsStranger("/v1/status", {
-        method: "HEAD",
-        headers,
-      });
+      const { status } = await client.fetchAsStranger("/v1/status", { method: "HEAD", headers });
       return status === wanted || null;
     }, { what: `node 2 answers the token with ${wanted}` });
   await untilStatus(200);
@@ -99,10 +69,7 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
   await tab.untilText(".node", "Primary");
   assertEquals(await tab.textOf("main button:enabled:not(.plain)"), "");
   await showView(tab, "node/1");
-  assertStringIncludes(
-    await tab.textOf("main"),
-    "Only administrators see the logs",
-  );
+  assertStringIncludes(await tab.textOf("main"), "Only administrators see the logs");
 
   await runCtl(cluster, "token revoke wall");
   await untilStatus(401);
@@ -114,10 +81,7 @@ async function signsIn({ cluster, browser }: Scene): Promise<void> {
 
 async function switchesOver({ cluster, tab }: Scene): Promise<void> {
   const { primary, epoch } = await cluster.settled();
-  using _session = await connectPostgres({
-    place: present(cluster.routers()[0], "a router"),
-    user: "postgres",
-  });
+  using _session = await connectPostgres({ place: present(cluster.routers()[0], "a router"), user: "postgres" });
   await tab.untilText(".router", "1 client");
   const text = await plan(tab, "Switch over");
   assertMatch(
@@ -125,23 +89,13 @@ async function switchesOver({ cluster, tab }: Scene): Promise<void> {
     /takes over from node\d[^]*(1 would move and 0|0 would move and 1) would end[^]*pgraft ctl switchover/,
   );
   assertEquals(await accessibilityFaults(tab), []);
-  assertEquals(
-    (await cluster.opened()).epoch,
-    epoch,
-    "a dry run changes nothing",
-  );
+  assertEquals((await cluster.opened()).epoch, epoch, "a dry run changes nothing");
   const outcome = await confirmPlan(tab);
   const next = (await cluster.settled()).primary;
-  assertEquals([outcome, next === primary], [
-    `node${next.id} is the primary.`,
-    false,
-  ]);
+  assertEquals([outcome, next === primary], [`node${next.id} is the primary.`, false]);
   await tab.untilText(".node.primary", `node${next.id}`);
   await tab.click(".change a", "Replay");
-  await tab.untilText(
-    ".steps",
-    /Detect\s+[\d.]+ m?s[^]*Seal[^]*Promote[^]*is promoted[^]*Barrier[^]*Open/,
-  );
+  await tab.untilText(".steps", /Detect\s+[\d.]+ m?s[^]*Seal[^]*Promote[^]*is promoted[^]*Barrier[^]*Open/);
   await tab.click(".steps button", "Before");
   await tab.untilText(".node.primary", `node${primary.id}`);
   await tab.click(".steps button", "Open");
@@ -149,8 +103,7 @@ async function switchesOver({ cluster, tab }: Scene): Promise<void> {
 }
 
 async function worksByKeyboard({ cluster, tab }: Scene): Promise<void> {
-  const focused = (): Promise<string> =>
-    tab.run("document.activeElement.textContent");
+  const focused = (): Promise<string> => tab.run("document.activeElement.textContent");
   const tabTo = (label: string): Promise<true> =>
     until(async () => {
       await tab.press("Tab");
@@ -168,9 +121,7 @@ async function worksByKeyboard({ cluster, tab }: Scene): Promise<void> {
   await closeDialog(tab);
   await plan(tab, "Resume");
   await confirmPlan(tab);
-  await until(async () => !(await cluster.view()).paused || null, {
-    what: "failover is resumed",
-  });
+  await until(async () => !(await cluster.view()).paused || null, { what: "failover is resumed" });
 }
 
 async function changesSettings({ cluster, tab }: Scene): Promise<void> {
@@ -184,19 +135,13 @@ async function changesSettings({ cluster, tab }: Scene): Promise<void> {
   await closeDialog(tab);
 
   const fields = { name: "shared_buffers", value: "48MB", comment: HOSTILE };
-  assertMatch(
-    await plan(tab, "Set a parameter", fields),
-    /shared_buffers = 48MB[^]*after a restart/,
-  );
+  assertMatch(await plan(tab, "Set a parameter", fields), /shared_buffers = 48MB[^]*after a restart/);
   assertEquals((await runCtl(cluster, "config show")).includes("48MB"), false);
   await confirmPlan(tab);
   await showView(tab, "");
   await tab.untilText("[data-code=restart]", "shared_buffers");
   await showView(tab, "history");
-  await tab.untilText(
-    "main",
-    /shared_buffers = 48MB[^]*Who did what[^]*token token_file[^]*POST \/v1\/config/,
-  );
+  await tab.untilText("main", /shared_buffers = 48MB[^]*Who did what[^]*token token_file[^]*POST \/v1\/config/);
   assertStringIncludes(await tab.textOf("main"), HOSTILE);
   assertEquals((await tab.textOf("main")).includes("dry_run"), false);
   assertStringIncludes(await plan(tab, "Back to"), "shared_buffers");
@@ -209,10 +154,7 @@ async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
   const standby = present((await cluster.standbys())[0], "a standby");
   const name = `node${standby.id}`;
   await tab.click(".node", name);
-  await tab.untilText(
-    "main",
-    /Standby, streaming[^]*free[^]*Replication slots/,
-  );
+  await tab.untilText("main", /Standby, streaming[^]*free[^]*Replication slots/);
   const pid = standby.postmaster();
   for (
     const [label, outcome] of [
@@ -228,10 +170,7 @@ async function actsOnNode({ cluster, tab }: Scene): Promise<void> {
   await cluster.settled();
   assert(standby.postmaster() !== pid);
   await showView(tab, "");
-  assertStringIncludes(
-    await plan(tab, "Add a node"),
-    "Of then 4 voters, 1 may fail",
-  );
+  assertStringIncludes(await plan(tab, "Add a node"), "Of then 4 voters, 1 may fail");
   await closeDialog(tab);
 }
 
@@ -242,64 +181,32 @@ async function backsUp({ cluster, tab }: Scene): Promise<void> {
   await plan(tab, "Back up", { name: "by-button" });
   await confirmPlan(tab);
   await tab.untilText("table", "by-button");
-  assertMatch(
-    await plan(tab, "Restore"),
-    /restores backup \S+, and replays[^]*pgraft ctl rescue --time \d{4}-/,
-  );
+  assertMatch(await plan(tab, "Restore"), /restores backup \S+, and replays[^]*pgraft ctl rescue --time \d{4}-/);
   await closeDialog(tab);
 }
 
 async function showsBlockers({ cluster, tab }: Scene): Promise<void> {
   const { primary } = await cluster.settled();
   const [name, text] = [quoteIdentifier(HOSTILE), quoteLiteral(HOSTILE)];
-  await primary.query(
-    `create role ${name} login superuser password '${TEST_PASSWORD}'`,
-  );
+  await primary.query(`create role ${name} login superuser password '${TEST_PASSWORD}'`);
   await primary.query(`create database ${name}`);
-  await runCtl(
-    cluster,
-    `config set 'app.note=${HOSTILE}' --comment '${HOSTILE}'`,
-  );
-  const login = {
-    place: { host: "127.0.0.1", port: primary.port },
-    user: HOSTILE,
-    database: HOSTILE,
-  };
+  await runCtl(cluster, `config set 'app.note=${HOSTILE}' --comment '${HOSTILE}'`);
+  const login = { place: { host: "127.0.0.1", port: primary.port }, user: HOSTILE, database: HOSTILE };
   using holder = await connectPostgres(login);
   using waiter = await connectPostgres(login);
   await holder.query(`set application_name = ${text}; create table orders ()`);
   await holder.query(`select ${text}::int`).catch(() => {});
   await holder.query(`begin; lock orders; select ${text}`);
-  const waiting = waiter.query("table orders", LONG_WAIT_MS).then(
-    () => "done",
-    (error) => error.code,
-  );
+  const waiting = waiter.query("table orders", LONG_WAIT_MS).then(() => "done", (error) => error.code);
 
-  await tab.untilText(
-    "[data-code=locks]",
-    `in the database ${HOSTILE}. Session`,
-  );
-  for (
-    const route of [
-      "settings",
-      "history",
-      `node/${primary.id}/postgresql`,
-      "activity",
-    ]
-  ) {
+  await tab.untilText("[data-code=locks]", `in the database ${HOSTILE}. Session`);
+  for (const route of ["settings", "history", `node/${primary.id}/postgresql`, "activity"]) {
     await showView(tab, route);
     await tab.untilText("main", HOSTILE);
   }
   const row = await tab.untilText(".session[aria-level='1']", "blocks others");
-  assertEquals(
-    row.split(HOSTILE).length - 1,
-    4,
-    "user, database, application and statement",
-  );
-  await tab.untilText(
-    ".session[aria-level='2']",
-    /waits for \d+[^]*table orders/,
-  );
+  assertEquals(row.split(HOSTILE).length - 1, 4, "user, database, application and statement");
+  await tab.untilText(".session[aria-level='2']", /waits for \d+[^]*table orders/);
   await isAccessibleEverywhere(tab);
 
   await showView(tab, "activity");
@@ -310,10 +217,7 @@ async function showsBlockers({ cluster, tab }: Scene): Promise<void> {
   await tab.untilText("dialog", `It belongs to ${HOSTILE}`);
   await confirmPlan(tab);
   await waiter.query("table orders");
-  assertEquals(
-    await tab.run("[document.scripts.length, document.images.length]"),
-    [1, 1],
-  );
+  assertEquals(await tab.run("[document.scripts.length, document.images.length]"), [1, 1]);
 }
 
 async function isAccessibleEverywhere(tab: BrowserTab): Promise<void> {
@@ -323,10 +227,7 @@ async function isAccessibleEverywhere(tab: BrowserTab): Promise<void> {
       await showView(tab, route);
       const where = `#/${route} at ${screen.width} px`;
       assertEquals(await accessibilityFaults(tab), [], where);
-      assert(
-        await tab.run("document.documentElement.scrollWidth <= innerWidth"),
-        where,
-      );
+      assert(await tab.run("document.documentElement.scrollWidth <= innerWidth"), where);
     }
   }
 }
@@ -335,19 +236,12 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
   const { primary } = await cluster.settled();
   const standbys = await cluster.standbys();
   const receivers = await Promise.all(
-    standbys.map(async (one) =>
-      Number(
-        (await one.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0],
-      )
-    ),
+    standbys.map(async (one) => Number((await one.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0])),
   );
   await showView(tab, "activity");
   await runCtl(cluster, "pause");
   for (const pid of receivers) signalPid(pid, "SIGSTOP");
-  const commit = primary.query(
-    `insert into ${LEDGER_TABLE} values (1, 1)`,
-    LONG_WAIT_MS,
-  ).catch(() => {});
+  const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
   try {
     const row = await tab.untilText(".session", "waits for standbys");
     assertMatch(row, /It can't be cancelled[^]*Terminate…/);
@@ -371,31 +265,19 @@ async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   await primary.kill();
   const next = (await cluster.opened(epoch)).primary;
   await tab.untilText(".node.primary", `node${next.id}`);
-  await tab.untilText(
-    "[data-code=silent]",
-    `pgraft on node${primary.id} does not answer`,
-  );
+  await tab.untilText("[data-code=silent]", `pgraft on node${primary.id} does not answer`);
   await tab.untilText("dialog", "The primary has changed meanwhile");
   assertEquals(await tab.textOf("dialog .primary:enabled"), "");
   await closeDialog(tab);
-  await tab.untilText(
-    "[data-code=failover]",
-    "No acknowledged commit was lost",
-  );
+  await tab.untilText("[data-code=failover]", "No acknowledged commit was lost");
   assertEquals(await tab.run("mostPrimaries"), 1);
   assertEquals(await accessibilityFaults(tab), []);
 
   await next.kill();
   await tab.untilText(".summary", /Not writable: 1 of 3 nodes[^]*may be old/);
   assertEquals(await accessibilityFaults(tab), []);
-  await present(
-    cluster.nodes.find((one) => one !== primary && one !== next),
-    "a third node",
-  ).kill();
-  await tab.untilText(
-    ".summary",
-    /No node answers. What you see is old[^]*\d+ s ago/,
-  );
+  await present(cluster.nodes.find((one) => one !== primary && one !== next), "a third node").kill();
+  await tab.untilText(".summary", /No node answers. What you see is old[^]*\d+ s ago/);
   assertEquals(await accessibilityFaults(tab), []);
   for (const node of cluster.nodes) node.restart();
   await tab.untilText("h1", /^Writable/);
@@ -403,35 +285,21 @@ async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   assertEquals(requestsElsewhere(cluster, tab), []);
 }
 
-function requestsElsewhere(
-  { nodes }: PgCluster,
-  { requests }: BrowserTab,
-): string[] {
+function requestsElsewhere({ nodes }: PgCluster, { requests }: BrowserTab): string[] {
   const members = nodes.map(({ agent }) => `${agent.client.url}/`);
   // Chromium draws the icon of a date field from a data: address.
-  return requests.filter((url) =>
-    !["data:", ...members].some((one) => url.startsWith(one))
-  );
+  return requests.filter((url) => !["data:", ...members].some((one) => url.startsWith(one)));
 }
 
 const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [
   ["refuses a wrong or revoked token, and gives a reader no buttons", signsIn],
   ["switches over by button after a dry run, and replays that", switchesOver],
   ["works with the keyboard alone", worksByKeyboard],
-  [
-    "checks and changes a setting, names its author, and goes back",
-    changesSettings,
-  ],
+  ["checks and changes a setting, names its author, and goes back", changesSettings],
   ["shows a node, and maintains, reloads and restarts it", actsOnNode],
   ["makes a backup, and plans a restore", backsUp],
-  [
-    "shows who blocks whom, shows markup as text, and passes axe in every view",
-    showsBlockers,
-  ],
-  [
-    "offers no cancel for a commit that waits for standbys",
-    sparesWaitingCommit,
-  ],
+  ["shows who blocks whom, shows markup as text, and passes axe in every view", showsBlockers],
+  ["offers no cancel for a commit that waits for standbys", sparesWaitingCommit],
 ];
 
 Deno.test({
@@ -439,39 +307,21 @@ Deno.test({
   async fn(t): Promise<void> {
     await using target = await makeTestTarget();
     await using browser = await startBrowser();
-    await withPgCluster(
-      { flags: { ...PATIENT_FLAGS, ...target.flags } },
-      async (cluster) => {
-        const tab = await openPageOf(browser, cluster.node(1));
-        const scene = { cluster, browser, tab };
-        await t.step(
-          "loads without a complaint, and takes the token out of its address",
-          async () => {
-            assertEquals([await tab.run("location.hash"), tab.complaints], [
-              "",
-              [],
-            ]);
-          },
-        );
-        for (const [name, run] of STEPS) {
-          await showView(tab, "");
-          assert(
-            await t.step(name, () => run(scene)),
-            "The later steps were not tried",
-          );
-        }
-        await t.step("has no error in a script, and asks only members", () => {
-          assertEquals(
-            [scriptComplaints(tab), requestsElsewhere(cluster, tab)],
-            [[], []],
-          );
-        });
-        await tab.goTo("about:blank");
-        await t.step(
-          "goes on when its node is killed, and says when it is old",
-          () => outlivesItsNode(scene),
-        );
-      },
-    );
+    await withPgCluster({ flags: { ...PATIENT_FLAGS, ...target.flags } }, async (cluster) => {
+      const tab = await openPageOf(browser, cluster.node(1));
+      const scene = { cluster, browser, tab };
+      await t.step("loads without a complaint, and takes the token out of its address", async () => {
+        assertEquals([await tab.run("location.hash"), tab.complaints], ["", []]);
+      });
+      for (const [name, run] of STEPS) {
+        await showView(tab, "");
+        assert(await t.step(name, () => run(scene)), "The later steps were not tried");
+      }
+      await t.step("has no error in a script, and asks only members", () => {
+        assertEquals([scriptComplaints(tab), requestsElsewhere(cluster, tab)], [[], []]);
+      });
+      await tab.goTo("about:blank");
+      await t.step("goes on when its node is killed, and says when it is old", () => outlivesItsNode(scene));
+    });
   },
 });

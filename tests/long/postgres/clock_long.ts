@@ -5,9 +5,7 @@ import { ROWS, underLoad } from "../../kits/postgres/scenario_kit.ts";
 
 /** Returns a server's clock offset in days. */
 async function daysOff(node: PgNode): Promise<number> {
-  const { rows } = await node.query(
-    "select extract(epoch from clock_timestamp())",
-  );
+  const { rows } = await node.query("select extract(epoch from clock_timestamp())");
   const seconds = Number(rows[0]?.[0]) - Date.now() / 1000;
   // Adding 0 turns -0 into 0, which `assertEquals` treats as different.
   return Math.round(seconds / 86_400) + 0;
@@ -30,8 +28,7 @@ async function newestBinDir(): Promise<string | null> {
 const BIN_DIR = await newestBinDir();
 
 Deno.test({
-  name:
-    "clocks that jump by a day on each node lose no acknowledged row, and nobody takes over",
+  name: "clocks that jump by a day on each node lose no acknowledged row, and nobody takes over",
   ignore: BIN_DIR === null || !await canSetClocks(),
   fn: () =>
     withClocks([1, 2, 3], BIN_DIR, async ({ command, binDir, set }) => {
@@ -49,10 +46,7 @@ Deno.test({
           }
         }
         const after = await cluster.settled();
-        assertEquals(
-          [after.primary.id, after.epoch],
-          [before.primary.id, before.epoch],
-        );
+        assertEquals([after.primary.id, after.epoch], [before.primary.id, before.epoch]);
       });
     }),
 });

@@ -1,8 +1,4 @@
-import {
-  assertRunOnce,
-  makeRunTable,
-  startSubmitting,
-} from "../../kits/postgres/sql_execute_kit.ts";
+import { assertRunOnce, makeRunTable, startSubmitting } from "../../kits/postgres/sql_execute_kit.ts";
 import { withSqlCluster } from "../../kits/postgres/sql_kit.ts";
 
 const ROUNDS = 12;
@@ -20,9 +16,7 @@ Deno.test("replicated SQL runs once and in order, in the long run, while primari
         if (round % 3 === 0) primary.killPostmaster();
         else if (round % 3 === 1) await primary.kill();
         else {
-          await primary.agent.client.request("POST", "/v1/switchover", {}, {
-            timeoutMs: 60_000,
-          });
+          await primary.agent.client.request("POST", "/v1/switchover", {}, { timeoutMs: 60_000 });
         }
         reign = await cluster.opened(epoch);
         if (round % 3 === 1) primary.restart();

@@ -1,15 +1,7 @@
 import { assert } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
-import {
-  type PgTestScenario,
-  runScenarios,
-  untilFailedOver,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 const SCENARIOS: readonly PgTestScenario[] = [
   ["the primary's agent is killed and stays away", async (blow) => {
@@ -82,27 +74,18 @@ Deno.test("no acknowledged row is lost, in the long run, while", (t) =>
 async function granted(cluster: PgCluster, since: number): Promise<PgNode> {
   return await until(async () => {
     const [record] = await cluster.history();
-    return record && record.epoch > since && record.to !== 0
-      ? cluster.node(record.to)
-      : null;
+    return record && record.epoch > since && record.to !== 0 ? cluster.node(record.to) : null;
   }, { what: "an epoch is granted" });
 }
 
 /** The winner's log lines, from the grant until it opens. */
-const STATES = [
-  /Commits will wait for/,
-  /Promoted to timeline/,
-  /The barrier of rule/,
-  /Open as primary/,
-];
+const STATES = [/Commits will wait for/, /Promoted to timeline/, /The barrier of rule/, /Open as primary/];
 
 const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
   `the winner's agent dies once it has written ${state}`,
   async (blow) => {
     const { cluster, reign } = blow;
-    const marks = new Map(
-      cluster.nodes.map((node) => [node, node.agent.process().output().length]),
-    );
+    const marks = new Map(cluster.nodes.map((node) => [node, node.agent.process().output().length]));
     await reign.primary.kill();
     const winner = await granted(cluster, reign.epoch);
     await until(() => {
@@ -117,24 +100,15 @@ const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
 ]);
 
 /** Scenarios that kill the agent that decides the failover or follows the winner. */
-const OTHERS: readonly PgTestScenario[] = [
-  /Deciding: attempt/,
-  /Deciding: grant/,
-  /Following node/,
-].map((state) => [
+const OTHERS: readonly PgTestScenario[] = [/Deciding: attempt/, /Deciding: grant/, /Following node/].map((state) => [
   `an agent dies once it has written ${state}`,
   async (blow) => {
     const { cluster, reign } = blow;
     const others = cluster.nodes.filter((node) => node !== reign.primary);
-    const marks = new Map(
-      others.map((node) => [node, node.agent.process().output().length]),
-    );
+    const marks = new Map(others.map((node) => [node, node.agent.process().output().length]));
     await reign.primary.kill();
     const victim = await until(
-      () =>
-        others.find((node) =>
-          state.test(node.agent.process().output().slice(marks.get(node)))
-        ) ?? null,
+      () => others.find((node) => state.test(node.agent.process().output().slice(marks.get(node)))) ?? null,
       { what: `a node writes ${state}` },
     );
     await victim.killAgent();
@@ -145,7 +119,4 @@ const OTHERS: readonly PgTestScenario[] = [
 ]);
 
 Deno.test("no acknowledged row is lost when an agent dies at any state of the failover:", (t) =>
-  withPgCluster(
-    {},
-    (cluster) => runScenarios(t, cluster, [...DEATHS, ...OTHERS]),
-  ));
+  withPgCluster({}, (cluster) => runScenarios(t, cluster, [...DEATHS, ...OTHERS])));

@@ -15,9 +15,7 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 /** Returns the first node whose output matches a pattern, or null. */
 function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
-  return cluster.nodes.find((node) =>
-    pattern.test(node.agent.process().output())
-  ) ?? null;
+  return cluster.nodes.find((node) => pattern.test(node.agent.process().output())) ?? null;
 }
 
 for (
@@ -30,18 +28,15 @@ for (
   Deno.test(`one database is founded when a node dies that ${when}`, () =>
     // Hand-written, so that three members could found it; with pgraft init the first node founds alone.
     withPgCluster({ isHandWritten: true, settle: false }, async (cluster) => {
-      const founder = await until(() => whoSaid(cluster, pattern), {
-        what: `a node writes ${pattern}`,
-      });
+      const founder = await until(() => whoSaid(cluster, pattern), { what: `a node writes ${pattern}` });
       await founder.kill();
       founder.restart();
       await cluster.settled();
       const ids = new Set<string>();
       for (const node of cluster.nodes) {
-        const { rows } = await until(
-          () => node.query("select system_identifier from pg_control_system()"),
-          { what: `node ${node.id} lets clients in` },
-        );
+        const { rows } = await until(() => node.query("select system_identifier from pg_control_system()"), {
+          what: `node ${node.id} lets clients in`,
+        });
         ids.add(rows[0]?.[0] ?? "");
       }
       assertEquals(ids.size, 1);
@@ -67,12 +62,10 @@ Deno.test("no password is in a process list, a log line or an answer", async () 
     await cluster.settled();
     watch.dispose();
     const answers = await Promise.all(
-      ["cluster", "explain", "failover/history", "status", "nodes"].map(
-        async (path) => {
-          const node = cluster.nodes[0]?.agent.client;
-          return JSON.stringify(await node?.request("GET", `/v1/${path}`));
-        },
-      ),
+      ["cluster", "explain", "failover/history", "status", "nodes"].map(async (path) => {
+        const node = cluster.nodes[0]?.agent.client;
+        return JSON.stringify(await node?.request("GET", `/v1/${path}`));
+      }),
     );
     const texts = [seen.join("\n"), cluster.output(), answers.join("\n")];
     const passwords = new Set<string>();
@@ -98,9 +91,8 @@ async function packed(root: string): Promise<string[]> {
   await Deno.chmod(deno, 0o755);
   const main = join(REPOSITORY_ROOT, "main.ts");
   const script = join(root, "pgraft.js");
-  const { success, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["bundle", "-o", script, main],
-  }).output();
+  const { success, stderr } = await new Deno.Command(Deno.execPath(), { args: ["bundle", "-o", script, main] })
+    .output();
   assert(success, new TextDecoder().decode(stderr));
   return [deno, "run", "-A", "--no-config", script];
 }
@@ -120,15 +112,7 @@ Deno.test({
       await Deno.chown(cache, owner.uid, owner.gid);
       const user = [`--reuid=${owner.uid}`, `--regid=${owner.gid}`];
       await withPgCluster({
-        command: [
-          "setpriv",
-          ...user,
-          "--clear-groups",
-          "env",
-          `HOME=${root}`,
-          `DENO_DIR=${cache}`,
-          ...words,
-        ],
+        command: ["setpriv", ...user, "--clear-groups", "env", `HOME=${root}`, `DENO_DIR=${cache}`, ...words],
         prepare: async (top) => {
           for (const path of [top, join(top, "secret"), join(top, "token")]) {
             await Deno.chown(path, owner.uid, owner.gid).catch(() => {});

@@ -84,14 +84,8 @@ Deno.test(`a subscriber gets exactly the primary's rows through ${CHANGES} chang
     for (let at = 0; at < CHANGES; at++) {
       const { primary, epoch } = await cluster.settled();
       const isDirect = Math.floor(at / KINDS.length) % 2 === 0;
-      const source = sourceAt(
-        cluster.nodes.map(({ port, router }) =>
-          isDirect ? port : router.readWrite
-        ),
-      );
-      await subscriber.query(
-        `alter subscription ${SUBSCRIPTION} connection '${source}'`,
-      );
+      const source = sourceAt(cluster.nodes.map(({ port, router }) => isDirect ? port : router.readWrite));
+      await subscriber.query(`alter subscription ${SUBSCRIPTION} connection '${source}'`);
       const standbys = await cluster.standbys();
       const one = standbys[at % standbys.length];
       const [name, change] = KINDS[at % KINDS.length] ?? [];
@@ -100,14 +94,7 @@ Deno.test(`a subscriber gets exactly the primary's rows through ${CHANGES} chang
         await cluster.opened(epoch);
         await untilDelivered(subscribed);
       };
-      const round = {
-        ...subscribed,
-        primary,
-        epoch,
-        standbys,
-        one,
-        untilReplaced,
-      };
+      const round = { ...subscribed, primary, epoch, standbys, one, untilReplaced };
       assert(await t.step(`${at + 1}: ${name}`, () => change(round)));
     }
     await assertSameRows(subscribed);

@@ -13,10 +13,7 @@ import {
 const FOUNDED_WITH = 150;
 
 /** Lowers `max_connections`, which standbys must match, and starts the switchover that applies it. */
-async function lower(
-  { reign: { primary } }: FaultUnderLoad,
-  connections: number,
-): Promise<() => Promise<unknown>> {
+async function lower({ reign: { primary } }: FaultUnderLoad, connections: number): Promise<() => Promise<unknown>> {
   const parameters = { max_connections: connections };
   const answer = await post(primary, "/v1/config", { parameters });
   assert(answer.kind === "ok", JSON.stringify(answer));
@@ -33,8 +30,7 @@ async function connectionsOf(node: PgNode): Promise<number> {
 function isUnseen(node: PgNode): boolean {
   const pid = node.postmaster();
   if (pid === null) return false;
-  return Deno.readTextFileSync(`/proc/${pid}/cmdline`)
-    .includes("hot_standby=off");
+  return Deno.readTextFileSync(`/proc/${pid}/cmdline`).includes("hot_standby=off");
 }
 
 function outputOf({ agent }: PgNode): string {
@@ -42,44 +38,31 @@ function outputOf({ agent }: PgNode): string {
 }
 
 /** The points at which to kill the winner, detected from its log or its postmaster's arguments. */
-const MOMENTS:
-  readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
-    [
-      "stops",
-      (_, said) => said.includes("Restarting PostgreSQL during the promotion"),
-    ],
-    ["has started without hot standby", isUnseen],
-    ["has promoted", (_, said) => said.includes("Promoted to timeline")],
-  ];
+const MOMENTS: readonly (readonly [string, (node: PgNode, said: string) => boolean])[] = [
+  ["stops", (_, said) => said.includes("Restarting PostgreSQL during the promotion")],
+  ["has started without hot standby", isUnseen],
+  ["has promoted", (_, said) => said.includes("Promoted to timeline")],
+];
 
 const DEATHS = ["its agent", "all of it"] as const;
 
-const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(
-  ([moment, holds], at) =>
-    DEATHS.map((death, nth): PgTestScenario => [
-      `the winner ${moment}, and ${death} dies`,
-      async (blow) => {
-        const standbys = await blow.cluster.standbys();
-        const marks = new Map(
-          standbys.map((node) => [node, outputOf(node).length]),
-        );
-        const changed = await lower(
-          blow,
-          FOUNDED_WITH - 10 * (at * DEATHS.length + nth + 1),
-        );
-        const winner = await until(
-          () =>
-            standbys.find((node) =>
-              holds(node, outputOf(node).slice(marks.get(node)))
-            ) ?? null,
-          { what: `a winner ${moment}` },
-        );
-        await (death === "its agent" ? winner.killAgent() : winner.kill());
-        winner.restart();
-        await changed();
-        await untilFailedOver(blow);
-      },
-    ]),
+const SCENARIOS: readonly PgTestScenario[] = MOMENTS.flatMap(([moment, holds], at) =>
+  DEATHS.map((death, nth): PgTestScenario => [
+    `the winner ${moment}, and ${death} dies`,
+    async (blow) => {
+      const standbys = await blow.cluster.standbys();
+      const marks = new Map(standbys.map((node) => [node, outputOf(node).length]));
+      const changed = await lower(blow, FOUNDED_WITH - 10 * (at * DEATHS.length + nth + 1));
+      const winner = await until(
+        () => standbys.find((node) => holds(node, outputOf(node).slice(marks.get(node)))) ?? null,
+        { what: `a winner ${moment}` },
+      );
+      await (death === "its agent" ? winner.killAgent() : winner.kill());
+      winner.restart();
+      await changed();
+      await untilFailedOver(blow);
+    },
+  ])
 );
 
 const LAST: PgTestScenario = [

@@ -27,11 +27,7 @@ async function underGrowingLoad(
   assertSound(await checkLedger(cluster, ledger));
 }
 
-async function join(
-  cluster: PgCluster,
-  hosts: WireAddress[],
-  id: number,
-): Promise<void> {
+async function join(cluster: PgCluster, hosts: WireAddress[], id: number): Promise<void> {
   const { port } = await cluster.add(id);
   hosts.push({ host: "127.0.0.1", port });
   await cluster.settled(MEMBERS_TIMEOUT_MS);
@@ -51,34 +47,28 @@ async function retire(cluster: PgCluster, node: PgNode): Promise<void> {
 }
 
 Deno.test("all three nodes are replaced one after the other, and no acknowledged row is lost", () =>
-  withPgCluster(
-    {},
-    (cluster) =>
-      underGrowingLoad(cluster, async (ledger, hosts) => {
-        for (const old of [...cluster.nodes]) {
-          await join(cluster, hosts, old.id + 3);
-          await retire(cluster, old);
-          await ledger.untilAcknowledged(ROWS);
-        }
-        assertEquals(cluster.nodes.map(({ id }) => id), [4, 5, 6]);
-      }),
-  ));
+  withPgCluster({}, (cluster) =>
+    underGrowingLoad(cluster, async (ledger, hosts) => {
+      for (const old of [...cluster.nodes]) {
+        await join(cluster, hosts, old.id + 3);
+        await retire(cluster, old);
+        await ledger.untilAcknowledged(ROWS);
+      }
+      assertEquals(cluster.nodes.map(({ id }) => id), [4, 5, 6]);
+    })));
 
 Deno.test("a fourth and a fifth node join, and two may then be lost", () =>
-  withPgCluster(
-    {},
-    (cluster) =>
-      underGrowingLoad(cluster, async (ledger, hosts) => {
-        await join(cluster, hosts, 4);
-        await join(cluster, hosts, 5);
-        assertEquals((await cluster.view()).sync?.required, 2);
-        const { primary, epoch } = await cluster.settled();
-        const [standby] = await cluster.standbys();
-        await Promise.all([primary.kill(), standby?.kill()]);
-        await cluster.opened(epoch);
-        await ledger.untilAcknowledged(ROWS);
-        primary.restart();
-        standby?.restart();
-        await cluster.settled(MEMBERS_TIMEOUT_MS);
-      }),
-  ));
+  withPgCluster({}, (cluster) =>
+    underGrowingLoad(cluster, async (ledger, hosts) => {
+      await join(cluster, hosts, 4);
+      await join(cluster, hosts, 5);
+      assertEquals((await cluster.view()).sync?.required, 2);
+      const { primary, epoch } = await cluster.settled();
+      const [standby] = await cluster.standbys();
+      await Promise.all([primary.kill(), standby?.kill()]);
+      await cluster.opened(epoch);
+      await ledger.untilAcknowledged(ROWS);
+      primary.restart();
+      standby?.restart();
+      await cluster.settled(MEMBERS_TIMEOUT_MS);
+    })));

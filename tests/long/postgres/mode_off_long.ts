@@ -1,19 +1,12 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { CHANGE_TIMEOUT_MS, post } from "../../kits/postgres/scenario_kit.ts";
 
 /** Above the test's first `maximum_lag_on_failover`, and below its second. */
 const TAIL_BYTES = 1 << 20;
 
-async function setCluster(
-  node: PgNode,
-  cluster: Readonly<Record<string, string | number>>,
-): Promise<void> {
+async function setCluster(node: PgNode, cluster: Readonly<Record<string, string | number>>): Promise<void> {
   const answer = await post(node, "/v1/config", { cluster });
   assert(answer.kind === "ok", JSON.stringify(answer));
 }
@@ -22,16 +15,13 @@ async function untilNobodyIsWaitedFor(cluster: PgCluster): Promise<void> {
   await until(async () => {
     const { sync } = await cluster.view();
     const { rules } = await cluster.explain();
-    return rules.length === 1 && sync?.mode === "off" && sync.required === 0 ||
-      null;
+    return rules.length === 1 && sync?.mode === "off" && sync.required === 0 || null;
   }, { what: "commits wait for nobody" });
 }
 
 /** Freezes the walsenders, so that the standbys miss all later WAL. */
 async function cutSenders(primary: PgNode): Promise<void> {
-  const { rows } = await primary.queryLocally(
-    "select pid from pg_stat_replication",
-  );
+  const { rows } = await primary.queryLocally("select pid from pg_stat_replication");
   assertEquals(rows.length, 2);
   for (const [pid] of rows) Deno.kill(Number(pid), "SIGSTOP");
 }
@@ -39,10 +29,7 @@ async function cutSenders(primary: PgNode): Promise<void> {
 Deno.test("mode off gives up what maximum_lag_on_failover allows, by the cluster's configuration, and no more", () =>
   withPgCluster({}, async (cluster) => {
     const { primary, epoch } = await cluster.settled();
-    await setCluster(primary, {
-      synchronous_mode: "off",
-      maximum_lag_on_failover: "64kB",
-    });
+    await setCluster(primary, { synchronous_mode: "off", maximum_lag_on_failover: "64kB" });
     await untilNobodyIsWaitedFor(cluster);
     await primary.query("create table t (id int, tail text)");
     await primary.query("insert into t values (1, '')");
@@ -54,14 +41,10 @@ Deno.test("mode off gives up what maximum_lag_on_failover allows, by the cluster
     }, { what: "the standby has the first row" });
     await cutSenders(primary);
     await primary.query(
-      `insert into t select 2, string_agg(md5(n::text), '') from generate_series(1, ${
-        TAIL_BYTES / 32
-      }) as n`,
+      `insert into t select 2, string_agg(md5(n::text), '') from generate_series(1, ${TAIL_BYTES / 32}) as n`,
     );
     await until(async () => {
-      const { rows } = await primary.query(
-        "select pg_current_wal_flush_lsn() - '0/0'::pg_lsn",
-      );
+      const { rows } = await primary.query("select pg_current_wal_flush_lsn() - '0/0'::pg_lsn");
       const { primary: told } = await cluster.view();
       const [high = "0", low = "0"] = told?.lsn.split("/") ?? [];
       const heard = parseInt(high, 16) * 2 ** 32 + parseInt(low, 16);

@@ -7,12 +7,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
-import {
-  accessibilityFaults,
-  type BrowserTab,
-  hasChromium,
-  startBrowser,
-} from "../../kits/browser/browser.ts";
+import { accessibilityFaults, type BrowserTab, hasChromium, startBrowser } from "../../kits/browser/browser.ts";
 import {
   closeDialog,
   LAPTOP,
@@ -22,25 +17,11 @@ import {
   scriptComplaints,
   showView,
 } from "../../kits/browser/page_kit.ts";
-import {
-  type Authority,
-  type CertificateFiles,
-  makeAuthority,
-  replaceFiles,
-} from "../../kits/certificates/mod.ts";
+import { type Authority, type CertificateFiles, makeAuthority, replaceFiles } from "../../kits/certificates/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  makeTestTarget,
-  type TestTarget,
-  untilRestorable,
-} from "../../kits/postgres/backup_kit.ts";
+import { makeTestTarget, type TestTarget, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  connectPostgres,
-  type PgCluster,
-  startLedger,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const PICTURES = join(REPOSITORY_ROOT, "dist", "page");
@@ -68,17 +49,10 @@ interface Trouble {
 }
 
 async function run(command: string, ...args: string[]): Promise<void> {
-  assert(
-    (await new Deno.Command(command, { args }).output()).success,
-    `${command} ${args.join(" ")}`,
-  );
+  assert((await new Deno.Command(command, { args }).output()).success, `${command} ${args.join(" ")}`);
 }
 
-async function photograph(
-  tab: BrowserTab,
-  name: string,
-  part: "screen" | "page" = "page",
-): Promise<void> {
+async function photograph(tab: BrowserTab, name: string, part: "screen" | "page" = "page"): Promise<void> {
   await Deno.writeFile(join(PICTURES, `${name}.png`), await tab.picture(part));
   assertEquals(await accessibilityFaults(tab), [], name);
 }
@@ -88,9 +62,7 @@ const TROUBLES: readonly Trouble[] = [{
   async cause({ cluster }, mend): Promise<void> {
     const standby = present((await cluster.standbys())[0], "a standby");
     await standby.query("select pg_wal_replay_pause()");
-    mend.defer(async () =>
-      void await standby.query("select pg_wal_replay_resume()")
-    );
+    mend.defer(async () => void await standby.query("select pg_wal_replay_resume()"));
   },
   headline: /^Writable, but the standby node\d lags\.$/,
   card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl top \d/,
@@ -100,14 +72,10 @@ const TROUBLES: readonly Trouble[] = [{
     const { primary } = await cluster.settled();
     await primary.query("create table orders (id int, paid bool)");
     const holder = await primary.connect();
-    await holder.query(
-      "set application_name = migration; begin; alter table orders add column note text",
+    await holder.query("set application_name = migration; begin; alter table orders add column note text");
+    const waits = ["select count(*) from orders", "update orders set paid = true where id = 7"].map((sql) =>
+      primary.query(sql, LONG_WAIT_MS)
     );
-    const waits = [
-      "select count(*) from orders",
-      "update orders set paid = true where id = 7",
-    ]
-      .map((sql) => primary.query(sql, LONG_WAIT_MS));
     mend.defer(async () => {
       await showView(tab, "activity");
       await photograph(tab, "activity");
@@ -117,34 +85,22 @@ const TROUBLES: readonly Trouble[] = [{
     });
   },
   headline: /^Writable, but statements on node\d are blocked by a lock\.$/,
-  card:
-    /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl terminate \d \d+/,
+  card: /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl terminate \d \d+/,
 }, {
   name: "a slot that holds the log",
   async cause({ cluster }, mend): Promise<void> {
     const { primary } = await cluster.settled();
-    await primary.query(
-      "select pg_create_physical_replication_slot('reporting', true)",
-    );
-    await primary.query(
-      "create table filler as select generate_series(1, 500000)",
-      LONG_WAIT_MS,
-    );
-    mend.defer(async () =>
-      void await primary.query("select pg_drop_replication_slot('reporting')")
-    );
+    await primary.query("select pg_create_physical_replication_slot('reporting', true)");
+    await primary.query("create table filler as select generate_series(1, 500000)", LONG_WAIT_MS);
+    mend.defer(async () => void await primary.query("select pg_drop_replication_slot('reporting')"));
   },
   headline: /^Writable, but a replication slot on node\d/,
-  card:
-    /Nobody reads the slot reporting, which keeps \d\d+ MB[^]*pg_drop_replication_slot/,
+  card: /Nobody reads the slot reporting, which keeps \d\d+ MB[^]*pg_drop_replication_slot/,
 }, {
   name: "a certificate that ends",
   async cause({ authority, certificate }, mend): Promise<void> {
     const renew = async (name: string, days: number): Promise<void> =>
-      await replaceFiles(
-        await authority.issue(name, { lifeMs: days * DAY_MS }),
-        certificate,
-      );
+      await replaceFiles(await authority.issue(name, { lifeMs: days * DAY_MS }), certificate);
     await renew("short", 3);
     mend.defer(() => renew("renewed", 90));
   },
@@ -162,9 +118,7 @@ const TROUBLES: readonly Trouble[] = [{
   name: "a full disk",
   async cause({ cluster }, mend): Promise<void> {
     const file = join(cluster.node(3).agent.directory, "filler");
-    await new Deno.Command("dd", {
-      args: ["if=/dev/zero", `of=${file}`, "bs=1M"],
-    }).output();
+    await new Deno.Command("dd", { args: ["if=/dev/zero", `of=${file}`, "bs=1M"] }).output();
     mend.defer(() => Deno.remove(file));
   },
   headline: /^Writable, but a disk of node3 is full\.$/,
@@ -177,20 +131,15 @@ const TROUBLES: readonly Trouble[] = [{
       mend.defer(() => node.restart());
     }
   },
-  headline:
-    /^Not writable: 1 of 3 nodes are reached and 2 are needed; nodes \d, \d are missing\.$/,
-  card:
-    /since [^]*Start node\d, node\d[^]*Run on each missing node[^]*systemctl start pgraft/,
+  headline: /^Not writable: 1 of 3 nodes are reached and 2 are needed; nodes \d, \d are missing\.$/,
+  card: /since [^]*Start node\d, node\d[^]*Run on each missing node[^]*systemctl start pgraft/,
 }, {
   name: "a failover in the night",
   async cause({ cluster, tab }): Promise<void> {
     const { primary, epoch } = await cluster.settled();
     await primary.kill();
     await cluster.opened(epoch);
-    await tab.untilText(
-      ".view",
-      /[1-9] clients?[^]*lag[^]*does not answer[^]*There was a failover/,
-    );
+    await tab.untilText(".view", /[1-9] clients?[^]*lag[^]*does not answer[^]*There was a failover/);
     await photograph(tab, "failover", "screen");
     await tab.setScreen(PHONE);
     await photograph(tab, "phone");
@@ -199,14 +148,10 @@ const TROUBLES: readonly Trouble[] = [{
     await cluster.settled();
   },
   headline: CALM,
-  card:
-    /failover from node\d to node\d\s+At \d\d:[^]*No acknowledged commit was lost[^]*See what happened/,
+  card: /failover from node\d to node\d\s+At \d\d:[^]*No acknowledged commit was lost[^]*See what happened/,
 }];
 
-async function isOnFirstScreen(
-  scene: Scene,
-  { name, cause, headline, card }: Trouble,
-): Promise<void> {
+async function isOnFirstScreen(scene: Scene, { name, cause, headline, card }: Trouble): Promise<void> {
   const { tab, cluster } = scene;
   await cluster.settled();
   await tab.untilText("h1", CALM);
@@ -214,27 +159,18 @@ async function isOnFirstScreen(
   await cause(scene, mend);
   await tab.untilText(".finding:first-child", card);
   await tab.untilText("h1", headline);
-  const bottom = await tab.run<number>(
-    "document.querySelector('.finding').getBoundingClientRect().bottom + scrollY",
-  );
+  const bottom = await tab.run<number>("document.querySelector('.finding').getBoundingClientRect().bottom + scrollY");
   assert(bottom <= LAPTOP.height, "it needs no scrolling");
   await photograph(tab, name.replaceAll(" ", "-"), "screen");
 }
 
 async function photographCalm({ cluster, tab }: Scene): Promise<void> {
   await untilRestorable(cluster);
-  await runCtl(
-    cluster,
-    "config set work_mem=16MB --comment 'Reports sort on disk'",
-  );
+  await runCtl(cluster, "config set work_mem=16MB --comment 'Reports sort on disk'");
   await until(async () => {
     const response = await cluster.node(1).agent.client.fetch("/v1/charts");
     return (await response.json()).samples.length >= WARM_SAMPLES || null;
-  }, {
-    what: "the charts are filled",
-    timeoutMs: LONG_WAIT_MS,
-    longestPauseMs: 1000,
-  });
+  }, { what: "the charts are filled", timeoutMs: LONG_WAIT_MS, longestPauseMs: 1000 });
   await tab.untilText("h1", CALM);
   assertMatch(await tab.textOf("[data-chart=writes]"), /peak [1-9]/);
   await photograph(tab, "calm", "screen");
@@ -263,17 +199,8 @@ async function walkThrough(t: Deno.TestContext, scene: Scene): Promise<void> {
   const { cluster, tab } = scene;
   await using clients = new AsyncDisposableStack();
   for (const { router } of cluster.nodes.slice(0, 2)) {
-    clients.use(
-      await connectPostgres({
-        place: { host: "127.0.0.1", port: router.readOnly },
-        user: "postgres",
-      }),
-    );
-    const ledger = startLedger({
-      hosts: [{ host: "127.0.0.1", port: router.readWrite }],
-      writers: 3,
-      everyMs: 40,
-    });
+    clients.use(await connectPostgres({ place: { host: "127.0.0.1", port: router.readOnly }, user: "postgres" }));
+    const ledger = startLedger({ hosts: [{ host: "127.0.0.1", port: router.readWrite }], writers: 3, everyMs: 40 });
     clients.use(ledger);
   }
   await t.step("all is well", () => photographCalm(scene));
@@ -300,23 +227,12 @@ Deno.test({
       flags: target.flags,
       // The others learn the name when they join.
       flagsOf: (id) => id === 1 ? { "cluster-name": "shop" } : {},
-      certificateOf: (id) => ({
-        ...id === 3 ? certificate : common,
-        ca: authority.ca,
-      }),
+      certificateOf: (id) => ({ ...id === 3 ? certificate : common, ca: authority.ca }),
       parameters: { max_wal_size: "128MB" },
       async prepare(root): Promise<void> {
         const disk = join(root, "node3", "data");
         await Deno.mkdir(disk, { recursive: true });
-        await run(
-          "mount",
-          "-t",
-          "tmpfs",
-          "-o",
-          "size=3g,mode=700,uid=postgres",
-          "pgraft",
-          disk,
-        );
+        await run("mount", "-t", "tmpfs", "-o", "size=3g,mode=700,uid=postgres", "pgraft", disk);
       },
     }, async (cluster) => {
       try {

@@ -2,43 +2,23 @@ import { assertEquals } from "@std/assert";
 import { join } from "node:path";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import {
-  type ManagedProcess,
-  startProcess,
-  until,
-} from "../../kits/nodes/mod.ts";
+import { type ManagedProcess, startProcess, until } from "../../kits/nodes/mod.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import {
-  authorityFileOf,
-  type PgCluster,
-  TEST_PASSWORD,
-} from "../../kits/postgres/mod.ts";
+import { authorityFileOf, type PgCluster, TEST_PASSWORD } from "../../kits/postgres/mod.ts";
 import { runClient } from "../../kits/postgres/router_kit.ts";
-import {
-  openTestSession,
-  switchOverAndSettle,
-  withSessionCluster,
-} from "../../kits/postgres/session_kit.ts";
+import { openTestSession, switchOverAndSettle, withSessionCluster } from "../../kits/postgres/session_kit.ts";
 import { needing } from "../../kits/programs.ts";
 
 const SWITCHOVERS = 8;
 const CLIENTS = 6;
 
 /** Starts it as the guide says, before the router of a standby. */
-async function startPgBouncer(
-  cluster: PgCluster,
-  port: number,
-  mode: string,
-): Promise<ManagedProcess> {
+async function startPgBouncer(cluster: PgCluster, port: number, mode: string): Promise<ManagedProcess> {
   const [node = cluster.node(1)] = await cluster.standbys();
-  const [file, users, ca] = ["pgbouncer.ini", "userlist.txt", "pgbouncer.crt"]
-    .map((name) => join(cluster.root, name));
+  const [file, users, ca] = ["pgbouncer.ini", "userlist.txt", "pgbouncer.crt"].map((name) => join(cluster.root, name));
   await Deno.writeTextFile(`${users}`, `"app" "${TEST_PASSWORD}"\n`);
-  await Deno.writeTextFile(
-    `${ca}`,
-    await Deno.readTextFile(authorityFileOf(node.agent)),
-  );
+  await Deno.writeTextFile(`${ca}`, await Deno.readTextFile(authorityFileOf(node.agent)));
   await Deno.writeTextFile(
     `${file}`,
     docBlock("docs/router.md#pgbouncer", {
@@ -61,38 +41,23 @@ async function startPgBouncer(
   return pooler;
 }
 
-async function poolsThroughChanges(
-  cluster: PgCluster,
-  mode: string,
-): Promise<void> {
+async function poolsThroughChanges(cluster: PgCluster, mode: string): Promise<void> {
   const [port = 0] = allocatePorts(1);
   const version = await runClient("pgbouncer", ["--version"]);
   // From this version on, PgBouncer keeps prepared statements in transaction mode by default.
-  const mayPrepare = mode === "session" ||
-    Number(version.match(/\d+\.(\d+)/)?.[1]) >= 24;
+  const mayPrepare = mode === "session" || Number(version.match(/\d+\.(\d+)/)?.[1]) >= 24;
   await using pooler = await startPgBouncer(cluster, port, mode);
   await using stack = new AsyncDisposableStack();
   const clients = await Promise.all(
     Array.from(
       { length: CLIENTS },
-      async (_, at) =>
-        stack.use(
-          await openTestSession(port, { application_name: `client ${at}` }),
-        ),
+      async (_, at) => stack.use(await openTestSession(port, { application_name: `client ${at}` })),
     ),
   );
   const everyoneAsks = (): Promise<unknown> =>
     Promise.all(clients.map(async (client, at) => {
-      const text =
-        "select current_setting('application_name') || $1, txid_current()";
-      assertEquals(
-        await client.value({
-          ...mayPrepare && { name: "ask" },
-          text,
-          values: ["!"],
-        }),
-        `client ${at}!`,
-      );
+      const text = "select current_setting('application_name') || $1, txid_current()";
+      assertEquals(await client.value({ ...mayPrepare && { name: "ask" }, text, values: ["!"] }), `client ${at}!`);
     }));
   const whileAsking = async (change: Promise<unknown>): Promise<void> => {
     let isDone = false;
@@ -109,16 +74,11 @@ async function poolsThroughChanges(
     await everyoneAsks();
   }
   await whileAsking(runCtl(cluster, "restart --all --yes"));
-  assertEquals(
-    pooler.output().match(/.*(WARNING|ERROR|closing because).*/g),
-    null,
-  );
+  assertEquals(pooler.output().match(/.*(WARNING|ERROR|closing because).*/g), null);
 
   const { primary, epoch } = await cluster.settled();
   await primary.killPostmaster();
-  await until(async () => (await cluster.settled()).epoch > epoch || null, {
-    what: "the failover",
-  });
+  await until(async () => (await cluster.settled()).epoch > epoch || null, { what: "the failover" });
   await using fresh = await openTestSession(port);
   assertEquals(await fresh.value("select pg_is_in_recovery()"), "false");
 }
@@ -128,10 +88,5 @@ for (const mode of ["transaction", "session"]) {
     `PgBouncer in ${mode} mode notices no planned change, and recovers from a crash`,
     "pgbouncer",
   );
-  Deno.test(
-    name,
-    { ignore },
-    () =>
-      withSessionCluster({}, (cluster) => poolsThroughChanges(cluster, mode)),
-  );
+  Deno.test(name, { ignore }, () => withSessionCluster({}, (cluster) => poolsThroughChanges(cluster, mode)));
 }

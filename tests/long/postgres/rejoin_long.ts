@@ -1,25 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
-import {
-  killWithUnreplicatedWal,
-  untilLogged,
-} from "../../kits/postgres/fault_kit.ts";
-import {
-  commandLineOf,
-  type PgNode,
-  processesNaming,
-  signalPid,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
-import {
-  type PgTestScenario,
-  runScenarios,
-  untilFailedOver,
-} from "../../kits/postgres/scenario_kit.ts";
+import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { commandLineOf, type PgNode, processesNaming, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** Enough data to make a rewind take a while. */
-const MUCH =
-  "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
+const MUCH = "create table much as select n, repeat('x', 500) as text from generate_series(1, 200000) n";
 const CHANGE_MUCH = "update much set text = repeat('y', 500)";
 
 /** Returns the PID of a node's pg_rewind, or null. Ignores dry runs. */
@@ -37,10 +23,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     await killWithUnreplicatedWal(blow, 1, CHANGE_MUCH);
     await untilFailedOver(blow);
     primary.restart();
-    const pid = await until(() => rewindOf(primary), {
-      what: "a rewind is under way",
-      timeoutMs: 60_000,
-    });
+    const pid = await until(() => rewindOf(primary), { what: "a rewind is under way", timeoutMs: 60_000 });
     await primary.killAgent();
     signalPid(pid, "SIGKILL");
     await Deno.stat(`${primary.dataDir}.rewinding`);
@@ -78,8 +61,7 @@ const FROZEN_SOURCE: readonly PgTestScenario[] = [
       await Deno.remove(standby.dataDir, { recursive: true });
       standby.restart();
       const staging = `${standby.dataDir}.pgraft-new/base`;
-      const hasBegun = async (): Promise<boolean | null> =>
-        (await Deno.stat(staging)).isDirectory || null;
+      const hasBegun = async (): Promise<boolean | null> => (await Deno.stat(staging)).isDirectory || null;
       await until(hasBegun, { what: "it is being cloned" });
       primary.freeze();
       try {
@@ -92,8 +74,7 @@ const FROZEN_SOURCE: readonly PgTestScenario[] = [
   ],
 ];
 
-Deno.test("somebody writes when", (t) =>
-  withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_SOURCE)));
+Deno.test("somebody writes when", (t) => withPgCluster({}, (cluster) => runScenarios(t, cluster, FROZEN_SOURCE)));
 
 Deno.test("no acknowledged row is lost, in the long run, when", (t) =>
   withPgCluster({}, (cluster) => runScenarios(t, cluster, SCENARIOS)));
@@ -106,13 +87,9 @@ const AWAY: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       await standby.kill();
-      const filler =
-        "select pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
+      const filler = "select pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
       await until(async () => {
-        await primary.query(
-          `${filler} from generate_series(1, 20); checkpoint`,
-          30_000,
-        );
+        await primary.query(`${filler} from generate_series(1, 20); checkpoint`, 30_000);
         const { rows } = await primary.query(
           `select restart_lsn is null from pg_replication_slots where slot_name = 'pgraft_${standby.id}'`,
         );
@@ -127,12 +104,7 @@ const AWAY: readonly PgTestScenario[] = [
 
 Deno.test("no acknowledged row is lost when the log is short and", (t) =>
   withPgCluster({
-    parameters: {
-      max_slot_wal_keep_size: "32MB",
-      max_wal_size: "64MB",
-      min_wal_size: "32MB",
-      wal_keep_size: "0",
-    },
+    parameters: { max_slot_wal_keep_size: "32MB", max_wal_size: "64MB", min_wal_size: "32MB", wal_keep_size: "0" },
   }, (cluster) => runScenarios(t, cluster, AWAY)));
 
 Deno.test("a forced failover gives up what nobody else has, and only when that is allowed", () =>
@@ -141,18 +113,14 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
     const [standby] = await cluster.standbys();
     assert(standby);
     await standby.kill();
-    await until(async () => (await cluster.view()).sync?.degraded || null, {
-      what: "the cluster is degraded",
-    });
+    await until(async () => (await cluster.view()).sync?.degraded || null, { what: "the cluster is degraded" });
     await primary.query("insert into ledger values (0, 0)", 30_000);
     await primary.kill();
     standby.restart();
     // The witness becomes the leader, because its Raft log is the newest.
     const leader = await cluster.cluster.leader();
     const force = (allow: boolean): Promise<NodeClientResult<unknown>> =>
-      leader.client.request("POST", "/v1/failover", {
-        allow_data_loss: allow,
-      }, { timeoutMs: 90_000 });
+      leader.client.request("POST", "/v1/failover", { allow_data_loss: allow }, { timeoutMs: 90_000 });
     const refused = await until(async () => {
       const answer = await force(false);
       return answer.status === 0 || answer.status === 503 ? null : answer;
@@ -172,10 +140,9 @@ Deno.test("a forced failover gives up what nobody else has, and only when that i
     primary.restart();
     await cluster.settled();
     for (const node of cluster.nodes) {
-      const { rows } = await until(
-        () => node.query("select count(*) from ledger"),
-        { what: `node ${node.id} lets clients in` },
-      );
+      const { rows } = await until(() => node.query("select count(*) from ledger"), {
+        what: `node ${node.id} lets clients in`,
+      });
       assertEquals(rows, [["0"]]);
     }
   }));

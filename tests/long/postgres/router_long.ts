@@ -1,18 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { until } from "../../kits/nodes/mod.ts";
-import {
-  checkLedger,
-  type PgCluster,
-  type PgNode,
-  startLedger,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
-import {
-  routedTo,
-  routerOf,
-  startRoutingProbes,
-  writersOf,
-} from "../../kits/postgres/router_kit.ts";
+import { checkLedger, type PgCluster, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { routedTo, routerOf, startRoutingProbes, writersOf } from "../../kits/postgres/router_kit.ts";
 import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
 
 const CLIENTS = 200;
@@ -27,11 +16,7 @@ const PARAMETERS = { max_connections: "400" };
 Deno.test("200 clients through three routers outlive failovers: none hangs, none is led astray", () =>
   withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
     // Among this many clients a login takes longer than the ledger's default timeout, on two cores about 0.8 s.
-    await using ledger = startLedger({
-      hosts: cluster.routers(),
-      writers: 6,
-      connectMs: CLIENT_DEADLINE_MS,
-    });
+    await using ledger = startLedger({ hosts: cluster.routers(), writers: 6, connectMs: CLIENT_DEADLINE_MS });
     await using crowd = startRoutingProbes(cluster.routers(), CLIENTS);
     await crowd.untilLed(CLIENTS);
     for (let round = 0; round < 4; round++) {

@@ -30,11 +30,7 @@ interface Pool extends AsyncDisposable {
 }
 
 function startProgram(program: string, ...args: string[]): Pool {
-  const child = new Deno.Command(program, {
-    args,
-    stdin: "piped",
-    stdout: "piped",
-  }).spawn();
+  const child = new Deno.Command(program, { args, stdin: "piped", stdout: "piped" }).spawn();
   const output = child.output();
   let ending: Promise<void> | null = null;
   const stop = async (): Promise<string[]> => {
@@ -48,16 +44,10 @@ function startNodePostgres(port: number): Pool {
   const stopping = new AbortController();
   const run = async (name: string): Promise<string> => {
     await using session = await openTestSession(port, OVER_TLS);
-    await session.client.query(
-      `set app.tenant = '${name}'; set work_mem = '7MB'`,
-    );
+    await session.client.query(`set app.tenant = '${name}'; set work_mem = '7MB'`);
     let turn = 0;
     while (!stopping.signal.aborted) {
-      const state = await session.value({
-        name: "turn",
-        text: INSERT,
-        values: [name, ++turn],
-      });
+      const state = await session.value({ name: "turn", text: INSERT, values: [name, ++turn] });
       assertEquals(state, `${name}7MB`);
       await pause(systemClock(), 1000, stopping.signal);
     }
@@ -66,10 +56,7 @@ function startNodePostgres(port: number): Pool {
   const running = Promise.all(
     Array.from(
       { length: POOL_SIZE },
-      (_, at) =>
-        run(`node${at}`).catch((error) =>
-          `node${at} failed: ${messageOf(error)}`
-        ),
+      (_, at) => run(`node${at}`).catch((error) => `node${at} failed: ${messageOf(error)}`),
     ),
   );
   const stop = (): Promise<string[]> => {
@@ -86,9 +73,7 @@ async function changeAgainAndAgain(cluster: PgCluster): Promise<void> {
       continue;
     }
     await using long = await openTestSession(cluster.node(1).router.readWrite);
-    await long.client.query(
-      "begin; insert into turns values ('never committed', 1)",
-    );
+    await long.client.query("begin; insert into turns values ('never committed', 1)");
     assertStringIncludes(
       await runCtl(cluster, "switchover --dry-run"),
       "1 × a session that does not end its transaction",
@@ -107,24 +92,10 @@ Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a
     flags: { "router-session-settings": "app.tenant" },
   }, async (cluster) => {
     const rows = async (sql: string): Promise<unknown[]> =>
-      (await (await cluster.settled()).primary.query(sql)).rows.map(([one]) =>
-        one
-      );
-    await rows(
-      "create table turns (client text, turn int); grant all on turns to app",
-    );
-    const words = (
-      id: number,
-    ): string[] => [
-      `${cluster.node(id).router.readWrite}`,
-      `${POOL_SIZE}`,
-      TEST_PASSWORD,
-    ];
-    await using python = startProgram(
-      "/usr/bin/python3",
-      join(DRIVERS, "pool.py"),
-      ...words(1),
-    );
+      (await (await cluster.settled()).primary.query(sql)).rows.map(([one]) => one);
+    await rows("create table turns (client text, turn int); grant all on turns to app");
+    const words = (id: number): string[] => [`${cluster.node(id).router.readWrite}`, `${POOL_SIZE}`, TEST_PASSWORD];
+    await using python = startProgram("/usr/bin/python3", join(DRIVERS, "pool.py"), ...words(1));
     await using java = startProgram(
       "java",
       "-cp",
@@ -133,19 +104,12 @@ Deno.test(`200 sessions of four drivers outlive ${SWITCHOVERS} switchovers and a
       ...words(2),
     );
     await using node = startNodePostgres(cluster.node(3).router.readWrite);
-    await until(
-      async () =>
-        (await rows("select distinct client from turns")).length ===
-          3 * POOL_SIZE || null,
-      {
-        what: "all sessions write",
-        timeoutMs: 180_000,
-      },
-    );
+    await until(async () => (await rows("select distinct client from turns")).length === 3 * POOL_SIZE || null, {
+      what: "all sessions write",
+      timeoutMs: 180_000,
+    });
     await underPgbench(cluster, () => changeAgainAndAgain(cluster));
-    const told = await Promise.all(
-      [python, java, node].map((pool) => pool.stop()),
-    );
+    const told = await Promise.all([python, java, node].map((pool) => pool.stop()));
     const found = await rows(
       "select client || ' ' || count(*) from turns group by client having count(*) = max(turn) and count(*) = count(distinct turn)",
     );

@@ -3,17 +3,8 @@ import { readProcessStat } from "../../../base/mod.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import {
-  type PgNode,
-  signalPid,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
-import {
-  post,
-  ROWS,
-  underLoad,
-  untilFailedOver,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type PgNode, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
+import { post, ROWS, underLoad, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** A load of 15 on two cores. */
 const BUSY_LOOPS = Math.ceil(7.5 * navigator.hardwareConcurrency);
@@ -22,37 +13,32 @@ const ROWS_BETWEEN = 500;
 
 Deno.test("a starved machine causes no failover and no failed switchover", () =>
   // The agents get no priority over the load, as in a container without SYS_NICE.
-  withPgCluster(
-    { flags: { "node-nice": "0" }, areServices: true },
-    (cluster) =>
-      underLoad(cluster, async ({ ledger }) => {
-        await using load = new AsyncDisposableStack();
-        for (let count = 0; count < BUSY_LOOPS; count++) {
-          // The kernel may share processors between sessions, so each loop gets its own.
-          const args = ["sh", "-c", "while :; do :; done"];
-          load.use(startProcess({ name: "load", command: "setsid", args }));
-        }
-        for (let round = 0; round < SWITCHOVERS; round++) {
-          await ledger.untilAcknowledged(ROWS_BETWEEN);
-          const { primary } = await cluster.settled();
-          okValue(await post(primary, "/v1/switchover", {}));
-        }
-        await cluster.settled();
-        const changes = (await cluster.history()).slice(0, -1);
-        assertEquals(
-          changes.map(({ kind, from, to }) => [kind, from !== to]),
-          Array.from({ length: SWITCHOVERS }, () => ["switchover", true]),
-        );
-      }),
-  ));
+  withPgCluster({ flags: { "node-nice": "0" }, areServices: true }, (cluster) =>
+    underLoad(cluster, async ({ ledger }) => {
+      await using load = new AsyncDisposableStack();
+      for (let count = 0; count < BUSY_LOOPS; count++) {
+        // The kernel may share processors between sessions, so each loop gets its own.
+        const args = ["sh", "-c", "while :; do :; done"];
+        load.use(startProcess({ name: "load", command: "setsid", args }));
+      }
+      for (let round = 0; round < SWITCHOVERS; round++) {
+        await ledger.untilAcknowledged(ROWS_BETWEEN);
+        const { primary } = await cluster.settled();
+        okValue(await post(primary, "/v1/switchover", {}));
+      }
+      await cluster.settled();
+      const changes = (await cluster.history()).slice(0, -1);
+      assertEquals(
+        changes.map(({ kind, from, to }) => [kind, from !== to]),
+        Array.from({ length: SWITCHOVERS }, () => ["switchover", true]),
+      );
+    })));
 
 /** Stops a standby's startup process at a moment when it waits for WAL. */
 async function freezeWaitingReplay(standby: PgNode): Promise<void> {
   using connection = await standby.connect();
   const read = async (column: string): Promise<unknown> =>
-    (await connection.query(
-      `select ${column} from pg_stat_activity where backend_type = 'startup'`,
-    )).rows[0]?.[0];
+    (await connection.query(`select ${column} from pg_stat_activity where backend_type = 'startup'`)).rows[0]?.[0];
   const pid = Number(await read("pid"));
   await until(async () => {
     // A process that is stopped while it runs may hold a lock that the query needs.

@@ -15,21 +15,15 @@ import {
 } from "../../kits/postgres/subscriber_kit.ts";
 
 async function mendsPlainSlot(primary: PgNode): Promise<void> {
-  await primary.query(
-    "select pg_create_logical_replication_slot('plain', 'pgoutput')",
-    CHANGE_TIMEOUT_MS,
-  );
+  await primary.query("select pg_create_logical_replication_slot('plain', 'pgoutput')", CHANGE_TIMEOUT_MS);
   const { command } = await until(async () => {
     const answer = await primary.agent.client.request("GET", "/v1/doctor");
     if (answer.kind !== "ok") return null;
-    return (answer.value as DoctorJson).checks
-      .flatMap(({ findings }) => findings)
-      .find(({ text }) => text.includes("plain lacks failover")) ?? null;
+    return (answer.value as DoctorJson).checks.flatMap(({ findings }) => findings).find(({ text }) =>
+      text.includes("plain lacks failover")
+    ) ?? null;
   }, { what: "the doctor names the slot", timeoutMs: CHANGE_TIMEOUT_MS });
-  await new Deno.Command("sh", {
-    args: ["-c", command],
-    env: { PGPASSWORD: TEST_PASSWORD },
-  }).output();
+  await new Deno.Command("sh", { args: ["-c", command], env: { PGPASSWORD: TEST_PASSWORD } }).output();
   const { rows } = await primary.query(
     "select failover, pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name = 'plain'",
     CHANGE_TIMEOUT_MS,
@@ -55,10 +49,7 @@ Deno.test("a subscriber gets exactly the primary's rows through a switchover and
     await untilDelivered(subscribed);
     await assertSameRows(subscribed);
 
-    await subscriber.query(
-      `drop subscription ${SUBSCRIPTION}`,
-      CHANGE_TIMEOUT_MS,
-    );
+    await subscriber.query(`drop subscription ${SUBSCRIPTION}`, CHANGE_TIMEOUT_MS);
     for (const node of standbys) {
       await untilTrue(
         node,

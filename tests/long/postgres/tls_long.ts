@@ -3,16 +3,10 @@ import { join } from "node:path";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
-import {
-  type PgTestScenario,
-  runScenarios,
-  untilFailedOver,
-} from "../../kits/postgres/scenario_kit.ts";
+import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** Creates one self-signed certificate for all members. */
-async function makeCertificate(
-  directory: string,
-): Promise<Record<string, string>> {
+async function makeCertificate(directory: string): Promise<Record<string, string>> {
   const [cert, key] = [join(directory, "crt"), join(directory, "key")];
   const { success, stderr } = await new Deno.Command("openssl", {
     args: [
@@ -23,19 +17,13 @@ async function makeCertificate(
   }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));
   await Deno.chmod(key, 0o600);
-  return {
-    "postgresql-tls-cert": cert,
-    "postgresql-tls-key": key,
-    "postgresql-tls-ca": cert,
-  };
+  return { "postgresql-tls-cert": cert, "postgresql-tls-key": key, "postgresql-tls-ca": cert };
 }
 
 /** Asserts that both standbys stream over TLS. */
 async function assertEncrypted(cluster: PgCluster): Promise<void> {
   const { primary } = await cluster.settled();
-  const { rows } = await primary.queryLocally(
-    "select ssl from pg_stat_replication join pg_stat_ssl using (pid)",
-  );
+  const { rows } = await primary.queryLocally("select ssl from pg_stat_replication join pg_stat_ssl using (pid)");
   assertEquals(rows, [["t"], ["t"]]);
 }
 

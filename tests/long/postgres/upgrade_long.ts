@@ -25,9 +25,7 @@ const OLD_FROM = await findBinaries(Deno.env.get("TEST_OLD_BIN_DIR") ?? null);
 const OLD = await findBinaries(await withExtension(OLD_FROM.dir));
 /** Rows of 1 kB, to measure the downtime with more data. */
 const BALLAST_ROWS = Number(Deno.env.get("TEST_BALLAST_ROWS") ?? 1000);
-const LACKS = NEW_BIN === ""
-  ? " (lacks a newer PostgreSQL with pg_upgrade in TEST_NEW_BIN_DIR)"
-  : "";
+const LACKS = NEW_BIN === "" ? " (lacks a newer PostgreSQL with pg_upgrade in TEST_NEW_BIN_DIR)" : "";
 const DOCUMENTED_BIN = "/usr/lib/postgresql/18/bin";
 const TO_NEW = { [DOCUMENTED_BIN]: NEW_BIN };
 const REHEARSE = docBlock("docs/upgrade.md#rehearse", TO_NEW);
@@ -38,24 +36,16 @@ const WAIT_MS = 120_000;
 /** Returns the bin directory of a private installation with the extension's files. */
 async function withExtension(from: string): Promise<string> {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-installation-" });
-  addEventListener(
-    "unload",
-    () => Deno.removeSync(directory, { recursive: true }),
-  );
+  addEventListener("unload", () => Deno.removeSync(directory, { recursive: true }));
   await Deno.chmod(directory, 0o755);
   return await makeInstallation(directory, { from, extension: true });
 }
 
 async function setBinDir({ nodes }: PgCluster, binDir: string): Promise<void> {
-  const block = docBlock("docs/upgrade.md#bin-dir", {
-    [DOCUMENTED_BIN]: binDir,
-  });
+  const block = docBlock("docs/upgrade.md#bin-dir", { [DOCUMENTED_BIN]: binDir });
   for (const { agent: { configFile } } of nodes) {
     const text = await Deno.readTextFile(configFile);
-    await Deno.writeTextFile(
-      configFile,
-      text.replace(/^bin_dir = .*\n/m, "").replace(/^\[postgresql\]\n/m, block),
-    );
+    await Deno.writeTextFile(configFile, text.replace(/^bin_dir = .*\n/m, "").replace(/^\[postgresql\]\n/m, block));
   }
 }
 
@@ -64,21 +54,14 @@ async function restart(node: PgNode): Promise<void> {
   node.restart();
 }
 
-async function untilTrouble(
-  cluster: PgCluster,
-  trouble: RegExp,
-): Promise<void> {
-  await until(
-    async () => trouble.test(JSON.stringify(await cluster.view())) || null,
-    { what: `a member says ${trouble}`, timeoutMs: WAIT_MS },
-  );
+async function untilTrouble(cluster: PgCluster, trouble: RegExp): Promise<void> {
+  await until(async () => trouble.test(JSON.stringify(await cluster.view())) || null, {
+    what: `a member says ${trouble}`,
+    timeoutMs: WAIT_MS,
+  });
 }
 
-async function resume(
-  cluster: PgCluster,
-  primary: PgNode,
-  epoch: number,
-): Promise<void> {
+async function resume(cluster: PgCluster, primary: PgNode, epoch: number): Promise<void> {
   const other = cluster.nodes.find((one) => one !== primary) ?? primary;
   await runBesideNode(other.agent, RESUME);
   await cluster.opened(epoch);
@@ -108,10 +91,7 @@ async function survivesObstacle(cluster: PgCluster): Promise<void> {
   await (await cluster.settled()).primary.query("drop table obstacle");
 }
 
-async function refusesOvertaken(
-  cluster: PgCluster,
-  ledger: Ledger,
-): Promise<void> {
+async function refusesOvertaken(cluster: PgCluster, ledger: Ledger): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   await runBesideNode(primary.agent, UPGRADE);
   await primary.agent.terminate();
@@ -130,11 +110,7 @@ async function refusesOvertaken(
   primary.restart();
 }
 
-async function upgrades(
-  cluster: PgCluster,
-  _: Ledger,
-  t: Deno.TestContext,
-): Promise<void> {
+async function upgrades(cluster: PgCluster, _: Ledger, t: Deno.TestContext): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const [first = primary, late = primary] = await cluster.standbys();
   const { agent, dataDir } = primary;
@@ -170,18 +146,10 @@ async function upgrades(
   assertMatch(await runBesideNode(agent, "pgraft ctl token list"), /kept/);
   await untilInstalled(cluster);
   assertEquals(await sqlValue(primary, "select pgraft_get_leader() > 0"), "t");
-  const record = (await cluster.history()).find(({ reason }) =>
-    reason === "upgrade"
-  );
+  const record = (await cluster.history()).find(({ reason }) => reason === "upgrade");
   const [took] = /pg_upgrade took.*/.exec(rehearsal) ?? [];
-  await t.step(
-    `no writes for ${record?.gap_ms} ms; in the rehearsal ${took}`,
-    () => assert(record && took),
-  );
-  await t.step(
-    "a new cluster can adopt the old data",
-    () => adopts(`${dataDir}.pg${OLD.major}`),
-  );
+  await t.step(`no writes for ${record?.gap_ms} ms; in the rehearsal ${took}`, () => assert(record && took));
+  await t.step("a new cluster can adopt the old data", () => adopts(`${dataDir}.pg${OLD.major}`));
 }
 
 async function adopts(oldDir: string): Promise<void> {
@@ -193,10 +161,7 @@ async function adopts(oldDir: string): Promise<void> {
     flagsOf: () => ({ "postgresql-data-dir": oldDir }),
   }, async (cluster) => {
     const { primary } = await cluster.settled();
-    assertEquals(
-      await sqlValue(primary, "select count(*) from ballast"),
-      String(BALLAST_ROWS),
-    );
+    assertEquals(await sqlValue(primary, "select count(*) from ballast"), String(BALLAST_ROWS));
   });
 }
 
@@ -208,18 +173,9 @@ async function failsOver(cluster: PgCluster): Promise<void> {
 }
 
 const STEPS: readonly [string, typeof upgrades][] = [
-  [
-    "it is refused on a standby, without a pause and to the same version",
-    refusesEarly,
-  ],
-  [
-    "the rehearsal names an obstacle, and the cluster survives it",
-    survivesObstacle,
-  ],
-  [
-    "data that a failover has overtaken is refused, and put back",
-    refusesOvertaken,
-  ],
+  ["it is refused on a standby, without a pause and to the same version", refusesEarly],
+  ["the rehearsal names an obstacle, and the cluster survives it", survivesObstacle],
+  ["data that a failover has overtaken is refused, and put back", refusesOvertaken],
   ["it keeps configuration, tokens and keys", upgrades],
   ["the new version fails over", failsOver],
 ];
@@ -229,10 +185,7 @@ Deno.test({
   ignore: LACKS !== "",
   fn: (t) =>
     withPgCluster({
-      flags: {
-        "bridge-create-extension": "true",
-        "postgresql-bin-dir": OLD.dir,
-      },
+      flags: { "bridge-create-extension": "true", "postgresql-bin-dir": OLD.dir },
       readyTimeoutMs: WAIT_MS,
     }, async (cluster) => {
       await untilInstalled(cluster);
@@ -247,8 +200,7 @@ Deno.test({
 
 for (const size of [1, 3]) {
   Deno.test({
-    name:
-      `a major upgrade of ${size} nodes with on_stop = stop survives a crash of the new primary${LACKS}`,
+    name: `a major upgrade of ${size} nodes with on_stop = stop survives a crash of the new primary${LACKS}`,
     ignore: LACKS !== "",
     fn: () =>
       withPgCluster({
@@ -258,18 +210,12 @@ for (const size of [1, 3]) {
       }, async (cluster) => {
         const { primary } = await cluster.settled();
         const standbys = await cluster.standbys();
-        await using ledger = startLedger({
-          hosts: cluster.hosts(),
-          everyMs: 20,
-        });
+        await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
         await ledger.untilAcknowledged(ROWS);
         await runBesideNode(primary.agent, UPGRADE);
         await setBinDir(cluster, NEW_BIN);
         await restart(primary);
-        await until(() => primary.postmaster(), {
-          what: "the new version starts",
-          timeoutMs: WAIT_MS,
-        });
+        await until(() => primary.postmaster(), { what: "the new version starts", timeoutMs: WAIT_MS });
         await primary.kill();
         for (const node of standbys) await restart(node);
         primary.restart();
@@ -282,9 +228,7 @@ for (const size of [1, 3]) {
 
 /** An earlier minor version of the major in `TEST_NEW_BIN_DIR`. */
 const EARLIER_BIN = Deno.env.get("TEST_EARLIER_MINOR_BIN_DIR") ?? "";
-const LACKS_MINOR = EARLIER_BIN === ""
-  ? " (lacks an earlier minor version in TEST_EARLIER_MINOR_BIN_DIR)"
-  : LACKS;
+const LACKS_MINOR = EARLIER_BIN === "" ? " (lacks an earlier minor version in TEST_EARLIER_MINOR_BIN_DIR)" : LACKS;
 
 async function runningVersions({ agent }: PgNode): Promise<string[]> {
   const said = await runBesideNode(agent, docBlock("docs/upgrade.md#check"));
@@ -292,8 +236,7 @@ async function runningVersions({ agent }: PgNode): Promise<string[]> {
 }
 
 Deno.test({
-  name:
-    `a minor upgrade and its way back lose no acknowledged row${LACKS_MINOR}`,
+  name: `a minor upgrade and its way back lose no acknowledged row${LACKS_MINOR}`,
   ignore: LACKS_MINOR !== "",
   fn: () => {
     let link = "";

@@ -30,18 +30,14 @@ const SCENARIOS: readonly PgTestScenario[] = [
       assertMatch(said, new RegExp(`Cloned from node ${next.primary.id}`));
       const [record] = await cluster.history();
       assert((record?.given_up[0]?.commits ?? 0) >= TAIL);
-      const { rows } = await next.primary.query(
-        "select count(*) from ledger where writer = 0",
-      );
+      const { rows } = await next.primary.query("select count(*) from ledger where writer = 0");
       assertEquals(rows, [["0"]]);
     },
   ],
 ];
 
 /** Through the standby's agent here. */
-const MORE: ReadonlyMap<number, readonly PgTestScenario[]> = new Map([
-  [17, [CLONE_FROM_STANDBY]],
-]);
+const MORE: ReadonlyMap<number, readonly PgTestScenario[]> = new Map([[17, [CLONE_FROM_STANDBY]]]);
 
 /** The first version whose ALTER SYSTEM takes unknown names, and the newest. */
 const WITH_SQL = [17, 19];
@@ -74,30 +70,23 @@ async function agreesWithServer(cluster: PgCluster): Promise<void> {
 // All other tests run on the distribution's version.
 for (const major of [16, 17, 18, 19]) {
   Deno.test(`no acknowledged row is lost on npm's PostgreSQL ${major} while`, (t) =>
-    withPgCluster(
-      {
-        flags: {
-          "postgresql-version": String(major),
-          "postgresql-from-npm": "true",
-          "bridge-create-extension": "true",
-        },
-        readyTimeoutMs: FETCH_TIMEOUT_MS,
-      },
-      async (cluster) => {
-        const { primary } = await cluster.settled();
-        const { rows } = await primary.query("show server_version");
-        assertMatch(rows[0]?.[0] ?? "", new RegExp(`^${major}\\.`));
-        for (const standby of await cluster.standbys()) {
-          const said = standby.agent.process().output();
-          assertEquals([...said.matchAll(/Cloning from node/g)].length, 1);
-        }
-        const more = MORE.get(major) ?? [];
-        await runScenarios(t, cluster, [...SCENARIOS, ...more]);
-        await t.step(
-          "pg_control and the default limits are read as the server has them",
-          () => agreesWithServer(cluster),
-        );
-        if (WITH_SQL.includes(major)) await speaksSql(t, cluster);
-      },
-    ));
+    withPgCluster({
+      flags: { "postgresql-version": String(major), "postgresql-from-npm": "true", "bridge-create-extension": "true" },
+      readyTimeoutMs: FETCH_TIMEOUT_MS,
+    }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      const { rows } = await primary.query("show server_version");
+      assertMatch(rows[0]?.[0] ?? "", new RegExp(`^${major}\\.`));
+      for (const standby of await cluster.standbys()) {
+        const said = standby.agent.process().output();
+        assertEquals([...said.matchAll(/Cloning from node/g)].length, 1);
+      }
+      const more = MORE.get(major) ?? [];
+      await runScenarios(t, cluster, [...SCENARIOS, ...more]);
+      await t.step(
+        "pg_control and the default limits are read as the server has them",
+        () => agreesWithServer(cluster),
+      );
+      if (WITH_SQL.includes(major)) await speaksSql(t, cluster);
+    }));
 }

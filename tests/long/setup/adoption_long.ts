@@ -1,24 +1,18 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
-import {
-  findProgram,
-  listing,
-  ownerOf,
-} from "../../kits/postgres/fault_kit.ts";
-import {
-  connectPostgres,
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { findProgram, listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
+import { connectPostgres, type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
 async function run(program: string, words: readonly string[]): Promise<void> {
   const owner = await ownerOf("postgres");
-  const { success, stderr } = await new Deno.Command(
-    findProgram(program),
-    { args: [...words], cwd: "/", stdin: "null", stdout: "null", ...owner },
-  ).output();
+  const { success, stderr } = await new Deno.Command(findProgram(program), {
+    args: [...words],
+    cwd: "/",
+    stdin: "null",
+    stdout: "null",
+    ...owner,
+  }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));
 }
 
@@ -31,25 +25,18 @@ async function makeForeign(dataDir: string): Promise<void> {
     if (owner) await Deno.chown(directory, owner.uid, owner.gid);
   }
   await run("initdb", ["-D", dataDir, "-U", "boss", "-A", "trust", "-N"]);
-  await Deno.writeTextFile(
-    join(dataDir, "postgresql.conf"),
-    "work_mem = 7MB\nsynchronous_commit = off\n",
-    { append: true },
-  );
+  await Deno.writeTextFile(join(dataDir, "postgresql.conf"), "work_mem = 7MB\nsynchronous_commit = off\n", {
+    append: true,
+  });
   await Deno.writeTextFile(join(dataDir, "standby.signal"), "");
   const options = `-c listen_addresses= -k ${dataDir} -p 1`;
   const log = join(dataDir, "by_hand.log");
   await run("pg_ctl", ["-D", dataDir, "-w", "-o", options, "-l", log, "start"]);
   await run("pg_ctl", ["-D", dataDir, "-w", "promote"]);
   {
-    using boss = await connectPostgres({
-      place: { socket: join(dataDir, ".s.PGSQL.1") },
-      user: "boss",
-    });
+    using boss = await connectPostgres({ place: { socket: join(dataDir, ".s.PGSQL.1") }, user: "boss" });
     await boss.query(`create tablespace space location '${space}'`);
-    await boss.query(
-      "create table kept (id int) tablespace space; insert into kept values (7)",
-    );
+    await boss.query("create table kept (id int) tablespace space; insert into kept values (7)");
   }
   await run("pg_ctl", ["-D", dataDir, "-m", "fast", "-w", "stop"]);
 }
@@ -57,10 +44,7 @@ async function makeForeign(dataDir: string): Promise<void> {
 /** A server lets clients in a moment after the cluster knows that it may. */
 async function rowsOf({ id, port }: PgNode): Promise<unknown> {
   return await until(async () => {
-    using boss = await connectPostgres({
-      place: { host: "127.0.0.1", port },
-      user: "boss",
-    });
+    using boss = await connectPostgres({ place: { host: "127.0.0.1", port }, user: "boss" });
     const { rows } = await boss.query(
       "select (select string_agg(id::text, ',') from kept), current_setting('work_mem')",
     );
@@ -68,11 +52,7 @@ async function rowsOf({ id, port }: PgNode): Promise<unknown> {
   }, { what: `node ${id} lets its superuser in` });
 }
 
-async function dryRun(
-  cluster: PgCluster,
-  node: PgNode,
-  user: string,
-): Promise<{ code: number; text: string }> {
+async function dryRun(cluster: PgCluster, node: PgNode, user: string): Promise<{ code: number; text: string }> {
   const { code, stdout } = await new Deno.Command(Deno.execPath(), {
     args: [
       ...[...RUN_PGRAFT, "serve", "--adopt", "--dry-run"],
@@ -100,10 +80,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     prepare: (root) => makeForeign(join(root, "node2.pg")),
   }, async (cluster) => {
     const adopter = cluster.node(2);
-    await until(
-      () => /Adopting the database/.test(adopter.agent.output()) || null,
-      { what: "the adoption begins" },
-    );
+    await until(() => /Adopting the database/.test(adopter.agent.output()) || null, { what: "the adoption begins" });
     await adopter.kill();
     adopter.restart();
     const { primary } = await cluster.settled();
@@ -116,9 +93,7 @@ Deno.test("a database that was there becomes the first primary, whoever is kille
     const [founding] = await cluster.history();
     assertMatch(founding?.why ?? "", /database that is adopted/);
     assertMatch(
-      await Deno.readTextFile(
-        `${adopter.dataDir}/postgresql.conf.before-pgraft`,
-      ),
+      await Deno.readTextFile(`${adopter.dataDir}/postgresql.conf.before-pgraft`),
       /synchronous_commit = off/,
     );
     await adopter.kill();
@@ -142,14 +117,11 @@ Deno.test("of two databases none is adopted or touched, and a dry run says what 
   }, async (cluster) => {
     const [first, second] = cluster.nodes;
     assert(first && second);
-    const listData = (): Promise<string[][]> =>
-      Promise.all(cluster.nodes.map(({ dataDir }) => listing(dataDir)));
+    const listData = (): Promise<string[][]> => Promise.all(cluster.nodes.map(({ dataDir }) => listing(dataDir)));
     const before = await listData();
     await until(async () => {
       const { findings } = await cluster.explain();
-      return findings.some(({ text }) =>
-        /Nodes 1, 2 have a database each.*move the others away/.test(text)
-      ) || null;
+      return findings.some(({ text }) => /Nodes 1, 2 have a database each.*move the others away/.test(text)) || null;
     }, { what: "explain says why nothing is founded" });
     const { code, text } = await dryRun(cluster, first, "boss");
     assertEquals(code, 0, text);

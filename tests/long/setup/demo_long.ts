@@ -3,20 +3,10 @@ import { join } from "node:path";
 import { hasChromium, startBrowser } from "../../kits/browser/browser.ts";
 import { scriptComplaints } from "../../kits/browser/page_kit.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
-import {
-  commandLineOf,
-  processesNaming,
-  signalPid,
-} from "../../kits/postgres/mod.ts";
+import { commandLineOf, processesNaming, signalPid } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
-const DEMO = [
-  Deno.execPath(),
-  "run",
-  "-A",
-  join(REPOSITORY_ROOT, "main.ts"),
-  "demo",
-];
+const DEMO = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
 const WAIT_MS = 60_000;
 
 function isThere(program: string): boolean {
@@ -31,9 +21,7 @@ function isThere(program: string): boolean {
 }
 
 /** The demo's directories are made in there, and nothing else. */
-async function inDirectory(
-  run: (root: string) => Promise<void>,
-): Promise<void> {
+async function inDirectory(run: (root: string) => Promise<void>): Promise<void> {
   const root = await Deno.makeTempDir({ prefix: "pgraft-demos-" });
   try {
     await Deno.chmod(root, 0o711);
@@ -46,8 +34,7 @@ async function inDirectory(
 }
 
 async function namesIn(directory: string): Promise<string[]> {
-  return (await Array.fromAsync(Deno.readDir(directory)))
-    .map(({ name }) => name);
+  return (await Array.fromAsync(Deno.readDir(directory))).map(({ name }) => name);
 }
 
 /**
@@ -64,10 +51,7 @@ async function commandWithoutPostgres(root: string): Promise<string[]> {
   const empty = await Deno.makeTempDir({ prefix: "pgraft-empty-" });
   addEventListener("unload", () => Deno.removeSync(empty, { recursive: true }));
   const hide = ["unshare", "-m", "sh", "-c", WITHOUT_POSTGRES, empty];
-  const { success } = await new Deno.Command("unshare", {
-    args: [...hide.slice(1), "true"],
-    stderr: "null",
-  }).output();
+  const { success } = await new Deno.Command("unshare", { args: [...hide.slice(1), "true"], stderr: "null" }).output();
   // Where nothing can be hidden, a version is asked for that distributions do not have beside another.
   return success && !root.includes(" ")
     ? [...hide, ...DEMO, "--check", "--json"]
@@ -77,8 +61,7 @@ async function commandWithoutPostgres(root: string): Promise<string[]> {
 Deno.test("demo --check finds all as promised without a PostgreSQL, also beside another demo, and leaves nothing", () =>
   inDirectory(async (root) => {
     const [bare = "", ...args] = await commandWithoutPostgres(root);
-    const path = (Deno.env.get("PATH") ?? "").split(":")
-      .filter((each) => !each.includes("postgresql")).join(":");
+    const path = (Deno.env.get("PATH") ?? "").split(":").filter((each) => !each.includes("postgresql")).join(":");
     const env = { TMPDIR: root, PATH: path, NO_COLOR: "1" };
     await using one = startProcess({ name: "bare", command: bare, args, env });
     const [command = "", ...rest] = DEMO;
@@ -96,10 +79,7 @@ Deno.test("demo --check finds all as promised without a PostgreSQL, also beside 
       assertMatch(one.output(), /no user postgres: .* runs as nobody, in \//);
     }
     assertMatch(report.postgresql, /^PostgreSQL \d+\.\d+ from npm$/);
-    assertEquals(
-      [report.ok, report.rows_lost, report.rows_twice, report.problems],
-      [true, 0, 0, []],
-    );
+    assertEquals([report.ok, report.rows_lost, report.rows_twice, report.problems], [true, 0, 0, []]);
     assert(report.rows_acknowledged >= 200 && report.epoch === 2);
     assert(report.primary !== report.killed);
     assertMatch(other.output(), /As promised: node \d is the primary/);
@@ -126,28 +106,21 @@ async function tmux(socket: string, ...args: string[]): Promise<string> {
 }
 
 function plain(line: string): string {
-  return line
-    .replaceAll(/\/\S*pgraft-demo-[0-9a-f]+/g, "DIR")
-    .replaceAll(/127\.0\.0\.1:\d+/g, "HOST")
-    .replaceAll(/demo:[0-9a-f]+@/g, "demo:PASSWORD@")
-    .replaceAll(/\d+ rows/g, "N rows")
-    .replaceAll(/\d+\.\d\d s\b/g, "T")
-    .replaceAll(/PostgreSQL \d+\.\d+ from npm/g, "PostgreSQL from npm")
-    .trimEnd();
+  return line.replaceAll(/\/\S*pgraft-demo-[0-9a-f]+/g, "DIR").replaceAll(/127\.0\.0\.1:\d+/g, "HOST").replaceAll(
+    /demo:[0-9a-f]+@/g,
+    "demo:PASSWORD@",
+  ).replaceAll(/\d+ rows/g, "N rows").replaceAll(/\d+\.\d\d s\b/g, "T").replaceAll(
+    /PostgreSQL \d+\.\d+ from npm/g,
+    "PostgreSQL from npm",
+  ).trimEnd();
 }
 
-async function inTerminal(
-  root: string,
-  run: (screen: Screen) => Promise<void>,
-): Promise<void> {
+async function inTerminal(root: string, run: (screen: Screen) => Promise<void>): Promise<void> {
   const socket = join(root, "tmux");
   const words = [...DEMO, "--postgres", "17"].map((word) => `'${word}'`);
-  const shell = `TMPDIR='${root}' BROWSER= NO_COLOR=1 ${
-    words.join(" ")
-  }; echo "ended with $?"; sleep 600`;
+  const shell = `TMPDIR='${root}' BROWSER= NO_COLOR=1 ${words.join(" ")}; echo "ended with $?"; sleep 600`;
   await tmux(socket, "new-session", "-d", "-x", "170", "-y", "40", shell);
-  const read = async (): Promise<string[]> =>
-    (await tmux(socket, "capture-pane", "-p")).split("\n").map(plain);
+  const read = async (): Promise<string[]> => (await tmux(socket, "capture-pane", "-p")).split("\n").map(plain);
   try {
     await run({
       read,
@@ -182,16 +155,10 @@ const NODE_ROW = /^\d +(running|killed|frozen) /;
 
 /** The rows of nodes, without their numbers, sorted. */
 function nodeRows(lines: readonly string[]): string[] {
-  return lines.filter((line) => NODE_ROW.test(line)).map((line) =>
-    line.split(/ {2,}/).slice(1, 4).join(" ")
-  ).sort();
+  return lines.filter((line) => NODE_ROW.test(line)).map((line) => line.split(/ {2,}/).slice(1, 4).join(" ")).sort();
 }
 
-const HEALTHY = [
-  "running primary running",
-  "running standby streaming",
-  "running standby streaming",
-];
+const HEALTHY = ["running primary running", "running standby streaming", "running standby streaming"];
 
 async function untilShown(
   screen: Screen,
@@ -238,26 +205,19 @@ function assertPromised(lines: readonly string[]): void {
 }
 
 Deno.test({
-  name:
-    "a demo in a terminal shows what kill, freeze, thaw, a return and a switchover do, and ends with Ctrl-C",
+  name: "a demo in a terminal shows what kill, freeze, thaw, a return and a switchover do, and ends with Ctrl-C",
   ignore: !isThere("tmux"),
   fn: () =>
     inDirectory((root) =>
       inTerminal(root, async (screen) => {
-        const wait = (what: string, rows: string[], event: RegExp | null) =>
-          untilShown(screen, what, rows, event);
-        assertPromised(
-          await wait("a healthy cluster", HEALTHY, /N rows .*, none lost$/),
-        );
+        const wait = (what: string, rows: string[], event: RegExp | null) => untilShown(screen, what, rows, event);
+        assertPromised(await wait("a healthy cluster", HEALTHY, /N rows .*, none lost$/));
 
         const left = HEALTHY.slice(0, 2);
         await screen.press("k");
         await wait(
           "a killed primary and its successor",
-          [
-            "killed - -",
-            ...left,
-          ],
+          ["killed - -", ...left],
           /^ {2}node \d was killed: T without writes; node \d is the primary, in epoch 2$/,
         );
 
@@ -271,10 +231,7 @@ Deno.test({
         await screen.press("f");
         await wait(
           "a frozen primary and its successor",
-          [
-            "frozen - -",
-            ...left,
-          ],
+          ["frozen - -", ...left],
           /^ {2}node \d was frozen: T without writes; node \d is the primary, in epoch 3$/,
         );
 
@@ -309,59 +266,36 @@ Deno.test({
 async function statusForNobody(address: string): Promise<string> {
   const script = `exec 3<>/dev/tcp/127.0.0.1/${new URL(address).port}
     printf 'GET / HTTP/1.1\\r\\nhost: a\\r\\n\\r\\n' >&3; read -r _ status _ <&3; printf %s "$status"`;
-  const { stdout } = await new Deno.Command("bash", {
-    args: ["-c", script],
-    uid: 65534,
-    cwd: "/",
-  }).output();
+  const { stdout } = await new Deno.Command("bash", { args: ["-c", script], uid: 65534, cwd: "/" }).output();
   return new TextDecoder().decode(stdout);
 }
 
 Deno.test({
-  name:
-    "a demo opens its page without a token in the command line, and a button there kills the primary",
+  name: "a demo opens its page without a token in the command line, and a button there kills the primary",
   ignore: !hasChromium(),
   fn: () =>
     inDirectory(async (root) => {
       await using browser = await startBrowser();
       using held = new DisposableStack();
       const [opener, asked] = [join(root, "opener"), join(root, "asked")];
-      await Deno.writeTextFile(opener, `#!/bin/sh\necho "$@" >'${asked}'\n`, {
-        mode: 0o700,
-      });
+      await Deno.writeTextFile(opener, `#!/bin/sh\necho "$@" >'${asked}'\n`, { mode: 0o700 });
       const [command = "", ...args] = DEMO;
-      const demo = startProcess({
-        name: "demo",
-        command,
-        args,
-        env: { TMPDIR: root, BROWSER: opener },
-      });
+      const demo = startProcess({ name: "demo", command, args, env: { TMPDIR: root, BROWSER: opener } });
       try {
         const address = await until(
-          async () =>
-            /^http:\/\/127\.0\.0\.1:\d+\/(?=\n$)/.exec(
-              await Deno.readTextFile(asked),
-            )?.[0] ?? null,
+          async () => /^http:\/\/127\.0\.0\.1:\d+\/(?=\n$)/.exec(await Deno.readTextFile(asked))?.[0] ?? null,
           { what: "the demo starts a browser", timeoutMs: 2 * WAIT_MS },
         );
         if (Deno.uid() === 0) {
           assertEquals(await statusForNobody(address), "403");
         }
         // Half a request must not keep the demo from ending.
-        const stranger = held.use(
-          await Deno.connect({
-            hostname: "127.0.0.1",
-            port: Number(new URL(address).port),
-          }),
-        );
+        const stranger = held.use(await Deno.connect({ hostname: "127.0.0.1", port: Number(new URL(address).port) }));
         await stranger.write(new TextEncoder().encode("GET / HTTP/1.1\r\n"));
         const tab = await browser.openTab();
         await tab.goTo(address);
         await tab.click("button", "Kill the primary");
-        await tab.untilText(
-          ".demo",
-          /none lost\. Node \d was killed: [\d.]+ s without writes; node \d is the primary/,
-        );
+        await tab.untilText(".demo", /none lost\. Node \d was killed: [\d.]+ s without writes; node \d is the primary/);
         await tab.click("button", "Bring it back");
         await tab.untilText(".summary", "One more node may fail.");
         assertEquals(scriptComplaints(tab), []);

@@ -1,12 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  TEST_PASSWORD,
-  withPgCluster,
-} from "../../kits/postgres/mod.ts";
+import { type PgCluster, type PgNode, TEST_PASSWORD, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
 /** A command that hangs for a primary as long as its file is there. */
@@ -25,16 +20,10 @@ exit 5
   return path;
 }
 
-async function assertHookHoldsNothingUp(
-  cluster: PgCluster,
-  first: PgNode,
-  root: string,
-): Promise<void> {
+async function assertHookHoldsNothingUp(cluster: PgCluster, first: PgNode, root: string): Promise<void> {
   first.killPostmaster();
   const { primary } = await cluster.opened(1);
-  await until(() => primary.query("create table after_failover (id int)"), {
-    what: "the new primary takes writes",
-  });
+  await until(() => primary.query("create table after_failover (id int)"), { what: "the new primary takes writes" });
   await until(async () => {
     const roles = await Deno.readTextFile(join(root, "roles"));
     return roles.includes(`${primary.id} primary`) || null;
@@ -75,25 +64,16 @@ Deno.test("the first user, database and SQL are made once, by the founder, a fai
         }, { what: "a member says what is wrong" });
         const { members, primary } = await cluster.view();
         const trouble = members.map((one) => one.trouble).join(" ");
-        assertMatch(
-          trouble,
-          /column "x" does not exist \(line 2\); correct it/,
-        );
+        assertMatch(trouble, /column "x" does not exist \(line 2\); correct it/);
         assertEquals(primary, null);
-        await Deno.writeTextFile(
-          sql,
-          "create table goods (id int);\ninsert into goods values (7);\n",
-        );
+        await Deno.writeTextFile(sql, "create table goods (id int);\ninsert into goods values (7);\n");
         const { primary: first } = await cluster.settled();
         using client = await first.connect();
         const { rows } = await client.query(
           "select rolname, rolsuper, rolpassword like 'SCRAM-SHA-256%' " +
             "from pg_authid where rolname not like 'pgraft%' and rolpassword is not null order by 1",
         );
-        assertEquals(rows, [
-          ["app", "f", "t"],
-          ["postgres", "t", "t"],
-        ]);
+        assertEquals(rows, [["app", "f", "t"], ["postgres", "t", "t"]]);
         for (const node of cluster.nodes) {
           using own = await node.connect("shop");
           const found = await own.query(
@@ -101,11 +81,7 @@ Deno.test("the first user, database and SQL are made once, by the founder, a fai
           );
           assertEquals(found.rows, [["7", "app"]]);
         }
-        const answer = JSON.stringify([
-          await cluster.view(),
-          await cluster.explain(),
-          await cluster.history(),
-        ]);
+        const answer = JSON.stringify([await cluster.view(), await cluster.explain(), await cluster.history()]);
         await assertHookHoldsNothingUp(cluster, first, root);
         assert(!`${answer}${cluster.output()}`.includes(TEST_PASSWORD));
       },

@@ -5,17 +5,7 @@ import { tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { copyTree, patchedFiles, STAND_BUGS } from "../../sim/planted/mod.ts";
 
-const PROGRAM = [
-  "deno.json",
-  "deno.lock",
-  "main.ts",
-  "base",
-  "cli",
-  "pg",
-  "raft",
-  "server",
-  "tests/std",
-];
+const PROGRAM = ["deno.json", "deno.lock", "main.ts", "base", "cli", "pg", "raft", "server", "tests/std"];
 /** Whether a bug shows may depend on timing. */
 const MAX_RUNS = 5;
 
@@ -30,28 +20,16 @@ for (const bug of STAND_BUGS) {
     for (const name of PROGRAM) {
       await copyTree(join(REPOSITORY_ROOT, name), join(copy, name));
     }
-    for (
-      const [file, text] of await patchedFiles(
-        bug,
-        (file) => Deno.readTextFile(join(copy, file)),
-      )
-    ) await Deno.writeTextFile(join(copy, file), text);
-    await runTool([Deno.execPath(), "bundle", "-o", "pgraft.js", "main.ts"], {
-      cwd: copy,
-    });
+    for (const [file, text] of await patchedFiles(bug, (file) => Deno.readTextFile(join(copy, file)))) {
+      await Deno.writeTextFile(join(copy, file), text);
+    }
+    await runTool([Deno.execPath(), "bundle", "-o", "pgraft.js", "main.ts"], { cwd: copy });
     let failure = null;
     for (let runs = 0; failure === null && runs < MAX_RUNS; runs++) {
-      failure = await tryFaultScript(bug.script, [
-        "run",
-        "-A",
-        join(copy, "pgraft.js"),
-      ]);
+      failure = await tryFaultScript(bug.script, ["run", "-A", join(copy, "pgraft.js")]);
     }
     const [reason = ""] = (failure ?? "not caught").split("\n");
     // Line 2 comes before any fault.
-    await t.step(
-      reason.replace(/^\S+ \S+\//, ""),
-      () => assertMatch(reason, /\.stand:(?!2:)\d+: expect/),
-    );
+    await t.step(reason.replace(/^\S+ \S+\//, ""), () => assertMatch(reason, /\.stand:(?!2:)\d+: expect/));
   });
 }

@@ -4,10 +4,7 @@ import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
 import { runTool } from "../../kits/containers/mod.ts";
 import { canMakeNetworks, RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
-import {
-  startStandProcess,
-  tryFaultScript,
-} from "../../kits/nodes/stand_kit.ts";
+import { startStandProcess, tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { processesNaming } from "../../kits/postgres/mod.ts";
 import { openTerminal, TMUX_PROGRAM } from "../../kits/terminal/mod.ts";
 
@@ -16,32 +13,20 @@ const WAIT_MS = 120_000;
 
 for (
   const [promise, script] of [
-    [
-      "F3: a primary that is cut off acknowledges nothing, and follows afterwards",
-      "split-brain",
-    ],
-    [
-      "F4: of five nodes split two to three, only the three take writes",
-      "five-two-three",
-    ],
+    ["F3: a primary that is cut off acknowledges nothing, and follows afterwards", "split-brain"],
+    ["F4: of five nodes split two to three, only the three take writes", "five-two-three"],
   ] as const
 ) {
-  Deno.test(
-    `${promise} (${NEEDS})`,
-    { ignore: !canMakeNetworks() },
-    async () => {
-      const failure = await tryFaultScript(script);
-      assert(failure === null, failure ?? "");
-    },
-  );
+  Deno.test(`${promise} (${NEEDS})`, { ignore: !canMakeNetworks() }, async () => {
+    const failure = await tryFaultScript(script);
+    assert(failure === null, failure ?? "");
+  });
 }
 
 async function killStandWithHungDisk(directory: string): Promise<void> {
   const script = join(directory, "hang.stand");
   await Deno.writeTextFile(script, "disk hang\nwait 600s\n");
-  await using stand = startStandProcess(["--nodes", "1", script], RUN_PGRAFT, {
-    TMPDIR: directory,
-  });
+  await using stand = startStandProcess(["--nodes", "1", script], RUN_PGRAFT, { TMPDIR: directory });
   await until(() => stand.output().includes("wait 600s") || null, {
     what: "the disk hangs",
     timeoutMs: WAIT_MS,
@@ -50,55 +35,41 @@ async function killStandWithHungDisk(directory: string): Promise<void> {
   await stand.kill();
 }
 
-Deno.test(
-  `the stand draws a cut above its prompt, and clears away a killed one (${NEEDS}, loop devices and tmux)`,
-  { ignore: !canMakeNetworks() || !existsSync(TMUX_PROGRAM) },
-  async () => {
-    await using stack = new AsyncDisposableStack();
-    const directory = stack.adopt(
-      await Deno.makeTempDir({ prefix: "pgraft-" }),
-      (path) => Deno.remove(path, { recursive: true }),
-    );
-    await Deno.chmod(directory, 0o711);
-    await killStandWithHungDisk(directory);
-    const terminal = stack.use(
-      await openTerminal("pgraft stand; echo ended $?", { directory, env: {} }),
-    );
-    // The prompt must end the stand before its directory goes, also after a failure.
-    stack.defer(async () => {
-      await terminal.type("C-c");
-      await terminal.shows(/ended \d/).catch(() => {});
-    });
-    for (
-      const [line, shown] of [
-        ["", /^NODE[^]*primary +writes[^]*stand>$/],
-        ["d 1 1", /no link to itself/],
-        ["kill 7", /no node "7"/],
-        ["flsh", /did you mean flush/],
-        ["d 1 2", /\n1 +\. 2 3 .*\n2 +x \. 3 /],
-        ["stat", /1 > 2 +cut/],
-        ["r 1 2", /\n2 +1 \. 3 /],
-        ["check", /No acknowledged row is lost/],
-        ["q", /ended 0/],
-      ] as const
-    ) {
-      await terminal.type(line, "Enter");
-      await until(() => terminal.shows(shown), {
-        what: `${line} is answered`,
-        timeoutMs: WAIT_MS,
-      });
-    }
-    assertEquals(
-      (await listNames(directory)).filter((name) => name.startsWith("pgraft-")),
-      [],
-    );
-    assertEquals(processesNaming(join(directory, "pgraft-")), []);
-    await until(
-      async () =>
-        !(await runTool(["losetup", "--all"])).includes(directory) || null,
-      {
-        what: "the loop devices are free",
-      },
-    );
-  },
-);
+Deno.test(`the stand draws a cut above its prompt, and clears away a killed one (${NEEDS}, loop devices and tmux)`, {
+  ignore: !canMakeNetworks() || !existsSync(TMUX_PROGRAM),
+}, async () => {
+  await using stack = new AsyncDisposableStack();
+  const directory = stack.adopt(
+    await Deno.makeTempDir({ prefix: "pgraft-" }),
+    (path) => Deno.remove(path, { recursive: true }),
+  );
+  await Deno.chmod(directory, 0o711);
+  await killStandWithHungDisk(directory);
+  const terminal = stack.use(await openTerminal("pgraft stand; echo ended $?", { directory, env: {} }));
+  // The prompt must end the stand before its directory goes, also after a failure.
+  stack.defer(async () => {
+    await terminal.type("C-c");
+    await terminal.shows(/ended \d/).catch(() => {});
+  });
+  for (
+    const [line, shown] of [
+      ["", /^NODE[^]*primary +writes[^]*stand>$/],
+      ["d 1 1", /no link to itself/],
+      ["kill 7", /no node "7"/],
+      ["flsh", /did you mean flush/],
+      ["d 1 2", /\n1 +\. 2 3 .*\n2 +x \. 3 /],
+      ["stat", /1 > 2 +cut/],
+      ["r 1 2", /\n2 +1 \. 3 /],
+      ["check", /No acknowledged row is lost/],
+      ["q", /ended 0/],
+    ] as const
+  ) {
+    await terminal.type(line, "Enter");
+    await until(() => terminal.shows(shown), { what: `${line} is answered`, timeoutMs: WAIT_MS });
+  }
+  assertEquals((await listNames(directory)).filter((name) => name.startsWith("pgraft-")), []);
+  assertEquals(processesNaming(join(directory, "pgraft-")), []);
+  await until(async () => !(await runTool(["losetup", "--all"])).includes(directory) || null, {
+    what: "the loop devices are free",
+  });
+});

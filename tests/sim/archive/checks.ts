@@ -16,30 +16,15 @@ import {
   type WalArchive,
 } from "../../../pg/archive/mod.ts";
 import { Violation } from "../raft/mod.ts";
-import {
-  type ArchiveSim,
-  committedArchive,
-  newestBranch,
-  SIM_SEGMENT_BYTES,
-  trueWal,
-} from "./model.ts";
+import { type ArchiveSim, committedArchive, newestBranch, SIM_SEGMENT_BYTES, trueWal } from "./model.ts";
 import { faultlessStore } from "./ports.ts";
 
 /** Those of one block, those since the last cleanup, and one for each finished block. */
 const MAX_IDLE_TAILS = 30;
 const MAX_HEALED_LAG_MS = 3000;
 
-async function checkBytes(
-  sim: ArchiveSim,
-  wal: ArchivedWal,
-  startLsn: Lsn,
-  endLsn: Lsn,
-): Promise<void> {
-  for (
-    let lsn = startLsn - startLsn % SIM_SEGMENT_BYTES;
-    lsn < endLsn;
-    lsn += SIM_SEGMENT_BYTES
-  ) {
+async function checkBytes(sim: ArchiveSim, wal: ArchivedWal, startLsn: Lsn, endLsn: Lsn): Promise<void> {
+  for (let lsn = startLsn - startLsn % SIM_SEGMENT_BYTES; lsn < endLsn; lsn += SIM_SEGMENT_BYTES) {
     const wanted = trueWal(sim, wal.history, lsn, endLsn);
     const found = await wal.readSegment(lsn / SIM_SEGMENT_BYTES, endLsn);
     if (Buffer.compare(found.subarray(0, wanted.length), wanted) !== 0) {
@@ -70,85 +55,54 @@ async function checkBackup(
   await checkBytes(sim, plan.wal, plan.backup.startLsn, plan.backup.endLsn);
 }
 
-function checkWhole(
-  archive: WalArchive,
-  { history, stretches }: ArchivedWal,
-): void {
+function checkWhole(archive: WalArchive, { history, stretches }: ArchivedWal): void {
   // The target learns of a new history a moment after the state.
-  const endLsn = Math.min(
-    archive.position.lsn,
-    sharedWalEnd(history, archive.history),
-  );
-  const covered = [
-    ...stretches,
-    ...archive.gaps.map(({ fromLsn, toLsn }) => ({
-      startLsn: fromLsn,
-      endLsn: toLsn,
-    })),
-  ];
-  let lsn = archive.backups.find(({ isAbandoned }) => !isAbandoned)?.startLsn ??
-    Infinity;
+  const endLsn = Math.min(archive.position.lsn, sharedWalEnd(history, archive.history));
+  const covered = [...stretches, ...archive.gaps.map(({ fromLsn, toLsn }) => ({ startLsn: fromLsn, endLsn: toLsn }))];
+  let lsn = archive.backups.find(({ isAbandoned }) => !isAbandoned)?.startLsn ?? Infinity;
   for (const one of covered.sort((a, b) => a.startLsn - b.startLsn)) {
     if (one.startLsn <= lsn) lsn = Math.max(lsn, one.endLsn);
   }
   if (lsn < endLsn) {
-    throw new Violation(
-      `The archive counts WAL up to ${endLsn}, but has a hole at ${lsn}`,
-    );
+    throw new Violation(`The archive counts WAL up to ${endLsn}, but has a hole at ${lsn}`);
   }
 }
 
-function checkPromise(
-  sim: ArchiveSim,
-  commits: ArchiveSim["commits"],
-  atMs: number,
-  endLsn: Lsn,
-): void {
+function checkPromise(sim: ArchiveSim, commits: ArchiveSim["commits"], atMs: number, endLsn: Lsn): void {
   const trueMs = atMs === 0 ? 0 : sim.trueTimes.get(atMs) ?? Infinity;
   const lost = commits.find((one) => one.atMs < trueMs && one.lsn > endLsn);
   if (lost) {
-    throw new Violation(
-      `The time ${atMs} is promised at ${endLsn}, without the commit at ${lost.lsn}`,
-    );
+    throw new Violation(`The time ${atMs} is promised at ${endLsn}, without the commit at ${lost.lsn}`);
   }
 }
 
 /** Restores from the target alone, and compares that with the truth and with what the state promises. */
 export async function checkArchive(sim: ArchiveSim): Promise<void> {
   const archive = committedArchive(sim);
-  const content = await readArchiveContent(
-    faultlessStore(sim),
-    SIM_SEGMENT_BYTES,
-  );
+  const content = await readArchiveContent(faultlessStore(sim), SIM_SEGMENT_BYTES);
   checkPromise(sim, sim.commits, archive.position.atMs, archive.position.lsn);
   for (const one of archive.backups) await checkBackup(sim, content, one);
   if (content === null) return;
   const { wal } = content;
   checkWhole(archive, wal);
   for (const { startLsn, endLsn, atMs } of wal.stretches) {
-    const firstLsn = Math.ceil(startLsn / SIM_SEGMENT_BYTES) *
-      SIM_SEGMENT_BYTES;
+    const firstLsn = Math.ceil(startLsn / SIM_SEGMENT_BYTES) * SIM_SEGMENT_BYTES;
     await checkBytes(sim, wal, firstLsn, endLsn);
     // A former primary can't know of the commits of a successor that has archived nothing.
-    const epoch = wal.history.findLast(({ beginLsn }) =>
-      beginLsn < endLsn
-    )?.timeline ?? 0;
-    const known = sim.commits.filter((one) =>
-      one.epoch <= epoch && one.lsn <= timelineEndLsn(wal.history, one.epoch)
-    );
+    const epoch = wal.history.findLast(({ beginLsn }) => beginLsn < endLsn)?.timeline ?? 0;
+    const known = sim.commits.filter((one) => one.epoch <= epoch && one.lsn <= timelineEndLsn(wal.history, one.epoch));
     checkPromise(sim, known, atMs, endLsn);
   }
 }
 
 async function checkTails(sim: ArchiveSim, idleFromLsn: Lsn): Promise<void> {
   const archive = committedArchive(sim);
-  const tails = (await listWalObjects(faultlessStore(sim), "tail")).filter((
-    { timeline },
-  ) => timeline === archive.epoch);
+  const tails = (await listWalObjects(faultlessStore(sim), "tail")).filter(({ timeline }) =>
+    timeline === archive.epoch
+  );
   const idle = tails.filter(({ startLsn }) => startLsn >= idleFromLsn);
   const replaced = tails.filter(({ endLsn }) =>
-    endLsn + SIM_SEGMENT_BYTES <= idleFromLsn &&
-    !hasGapWithin(archive, endLsn, endLsn + SIM_SEGMENT_BYTES)
+    endLsn + SIM_SEGMENT_BYTES <= idleFromLsn && !hasGapWithin(archive, endLsn, endLsn + SIM_SEGMENT_BYTES)
   );
   if (idle.length > MAX_IDLE_TAILS || replaced.length > 0) {
     throw new Violation(`Healed, but ${tails.length} tails stay`);
@@ -156,35 +110,20 @@ async function checkTails(sim: ArchiveSim, idleFromLsn: Lsn): Promise<void> {
 }
 
 /** Checks that the archive has caught up and is tidy. The database has been idle from a position on. */
-export async function checkHealedArchive(
-  sim: ArchiveSim,
-  idleFromLsn: Lsn,
-): Promise<void> {
+export async function checkHealedArchive(sim: ArchiveSim, idleFromLsn: Lsn): Promise<void> {
   const archive = committedArchive(sim);
-  const content = await readArchiveContent(
-    faultlessStore(sim),
-    SIM_SEGMENT_BYTES,
-  );
+  const content = await readArchiveContent(faultlessStore(sim), SIM_SEGMENT_BYTES);
   const plan = content && await planRestore(content, { kind: "latest" });
-  const dueLsn =
-    sim.commits.findLast(({ atMs }) =>
-      atMs < sim.world.nowMs - MAX_HEALED_LAG_MS
-    )?.lsn ?? 0;
+  const dueLsn = sim.commits.findLast(({ atMs }) => atMs < sim.world.nowMs - MAX_HEALED_LAG_MS)?.lsn ?? 0;
   if (
     !content || !plan || currentBackups(archive).length === 0 ||
     sharedWalEnd(plan.wal.history, newestBranch(sim).history) < Infinity ||
     Math.min(plan.stretch.endLsn, archive.position.lsn) < dueLsn
   ) throw new Violation("Healed, but the present can't be restored");
-  const known = [
-    ...archive.garbage,
-    archive.jobs.at(-1)?.id,
-    ...archive.backups.map(({ id }) => id),
-  ];
+  const known = [...archive.garbage, archive.jobs.at(-1)?.id, ...archive.backups.map(({ id }) => id)];
   const stray = content.backups.find(({ id }) => !known.includes(id));
   if (stray) {
-    throw new Violation(
-      `Healed, but the target offers the failed backup ${stray.id}`,
-    );
+    throw new Violation(`Healed, but the target offers the failed backup ${stray.id}`);
   }
   await checkTails(sim, idleFromLsn);
 }

@@ -15,20 +15,13 @@ function print(line: string): void {
   Deno.stdout.writeSync(new TextEncoder().encode(`${line}\n`));
 }
 
-async function runSeeds(
-  from: number,
-  count: number,
-  mode: "all" | "until_failure" | "trace",
-): Promise<number> {
+async function runSeeds(from: number, count: number, mode: "all" | "until_failure" | "trace"): Promise<number> {
   const totals = new Map<string, number>();
   let [runs, failed] = [0, 0];
   for (const seed of numbersBetween(from, from + count)) {
     runs += 1;
     try {
-      const counts = await simulateArchive(
-        seed,
-        mode === "trace" ? print : null,
-      );
+      const counts = await simulateArchive(seed, mode === "trace" ? print : null);
       for (const [name, times] of counts) {
         totals.set(name, (totals.get(name) ?? 0) + times);
       }
@@ -52,11 +45,7 @@ export async function runArchiveSimulator(args: string[]): Promise<number> {
     unknown: rejectUnknownOption,
   });
   if (flags.seed !== undefined) {
-    return await runSeeds(
-      parseIntegerOption("seed", flags.seed, 1),
-      1,
-      "trace",
-    );
+    return await runSeeds(parseIntegerOption("seed", flags.seed, 1), 1, "trace");
   }
   return await runSeeds(
     parseIntegerOption("from", flags.from, 1),

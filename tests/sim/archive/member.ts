@@ -28,12 +28,7 @@ import {
   type WalBranch,
   wallClockOf,
 } from "./model.ts";
-import {
-  type ArchivePorts,
-  createArchivePorts,
-  ignoreInjectedFault,
-  InjectedFault,
-} from "./ports.ts";
+import { type ArchivePorts, createArchivePorts, ignoreInjectedFault, InjectedFault } from "./ports.ts";
 
 // These steps follow those of server/backup. Change them together.
 
@@ -48,11 +43,7 @@ function manager({ sim, process, propose }: ArchivePorts): Step {
     if (view.epoch !== epoch) {
       return await propose({ type: "resume", epoch, history });
     }
-    const toLsn = backlogStartLsn(
-      flushedLsn,
-      sim.maxBacklogBytes,
-      SIM_SEGMENT_BYTES,
-    );
+    const toLsn = backlogStartLsn(flushedLsn, sim.maxBacklogBytes, SIM_SEGMENT_BYTES);
     if (toLsn > view.position.lsn) {
       await propose({ type: "gap", epoch, toLsn, why: "backlog" });
     }
@@ -84,33 +75,17 @@ function uploader({ sim, process, store, propose }: ArchivePorts): Step {
     );
     isClaimed = true;
     if (to !== null) {
-      return await propose({
-        type: "advance",
-        epoch,
-        archive: view.id,
-        fromLsn: view.position.lsn,
-        to,
-      });
+      return await propose({ type: "advance", epoch, archive: view.id, fromLsn: view.position.lsn, to });
     }
     if (chance(world, 0.7)) throw new InjectedFault("No member gives the WAL");
-    await propose({
-      type: "gap",
-      epoch,
-      toLsn: objects[0]?.endLsn ?? 0,
-      why: "missing",
-    });
+    await propose({ type: "gap", epoch, toLsn: objects[0]?.endLsn ?? 0, why: "missing" });
   }
 
   return async () => {
-    const flushed = {
-      atMs: wallClockOf(sim, process),
-      lsn: process.branch.flushedLsn,
-    };
+    const flushed = { atMs: wallClockOf(sim, process), lsn: process.branch.flushedLsn };
     if (!trueTimes.has(flushed.atMs)) trueTimes.set(flushed.atMs, world.nowMs);
     try {
-      while (
-        process.view.epoch === epoch && process.view.position.lsn < flushed.lsn
-      ) await uploadNext(flushed);
+      while (process.view.epoch === epoch && process.view.position.lsn < flushed.lsn) await uploadNext(flushed);
     } catch (error) {
       ignoreInjectedFault(error);
       if (process.view.trouble === null) {
@@ -127,13 +102,7 @@ function scheduler({ sim, process, propose }: ArchivePorts): Step {
     const job = activeBackupJob(view);
     const atMs = wallClockOf(sim, process);
     if (job?.state === "waiting") {
-      return await propose({
-        type: "assign",
-        epoch,
-        id: job.id,
-        member: 1,
-        checkpointLsn: flushedLsn,
-      });
+      return await propose({ type: "assign", epoch, id: job.id, member: 1, checkpointLsn: flushedLsn });
     }
     if (job) {
       if (job.epoch !== epoch) {
@@ -150,9 +119,7 @@ function scheduler({ sim, process, propose }: ArchivePorts): Step {
   };
 }
 
-function cleaner(
-  { sim: { world }, process, store, propose }: ArchivePorts,
-): Step {
+function cleaner({ sim: { world }, process, store, propose }: ArchivePorts): Step {
   let [removedLsn, tailsDueMs] = [0, 0];
   return async () => {
     const { view, branch } = process;
@@ -172,15 +139,10 @@ function cleaner(
   };
 }
 
-async function makeBackup(
-  { sim, process, store, sleep }: ArchivePorts,
-  job: BackupJob,
-): Promise<BaseBackup> {
+async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: BackupJob): Promise<BaseBackup> {
   const { id, task, checkpointLsn: startLsn } = job;
   const keys = backupKeys(id);
-  const parent = task.kind === "full"
-    ? null
-    : newestBackup(process.view)?.id ?? null;
+  const parent = task.kind === "full" ? null : newestBackup(process.view)?.id ?? null;
   await createJsonObject(store, keys.part(0), { copiedAtMs: sim.world.nowMs });
   await sleep(randomBetween(sim.world, 0, 3 * INTERVAL_MS));
   const endLsn = ++process.branch.flushedLsn;
@@ -211,25 +173,16 @@ function worker(ports: ArchivePorts): Step {
       return;
     }
     const { id } = job;
-    const fail = (): Promise<void> =>
-      propose({ type: "fail", id, atMs: wallClockOf(sim, process), text: "" });
+    const fail = (): Promise<void> => propose({ type: "fail", id, atMs: wallClockOf(sim, process), text: "" });
     if (job.state === "running") return await fail();
     await propose({ type: "progress", id, text: "" });
     try {
       const backup = await makeBackup(ports, job);
-      await propose({
-        type: "finish",
-        id,
-        atMs: wallClockOf(sim, process),
-        text: "",
-        backup,
-      });
+      await propose({ type: "finish", id, atMs: wallClockOf(sim, process), text: "", backup });
     } catch (error) {
       ignoreInjectedFault(error);
       await fail().catch(ignoreInjectedFault);
-      if (
-        process.view.jobs.some((one) => one.id === id && one.state === "failed")
-      ) {
+      if (process.view.jobs.some((one) => one.id === id && one.state === "failed")) {
         await removeBackupObjects(store, id);
       }
     }
@@ -252,10 +205,7 @@ export function startArchiveProcess(sim: ArchiveSim, branch: WalBranch): void {
     status: "connected",
     clockOffsetMs: randomBetween(sim.world, -2000, 2000),
   };
-  sim.processes = [
-    ...sim.processes.filter(({ status }) => status !== "dead"),
-    process,
-  ];
+  sim.processes = [...sim.processes.filter(({ status }) => status !== "dead"), process];
   const ports = createArchivePorts(sim, process);
   for (const create of [manager, uploader, scheduler, cleaner, worker]) {
     repeat(ports, create(ports)).catch((error) => sim.errors.push(error));

@@ -47,11 +47,7 @@ export interface ArchiveSim {
   /** What the processes have thrown, apart from injected faults. */
   readonly errors: unknown[];
   /** The acknowledged commits that no failover has discarded. */
-  commits: {
-    readonly epoch: number;
-    readonly lsn: Lsn;
-    readonly atMs: number;
-  }[];
+  commits: { readonly epoch: number; readonly lsn: Lsn; readonly atMs: number }[];
   processes: ArchiveProcess[];
   state: ArchiveState;
   index: number;
@@ -74,35 +70,21 @@ export function newestBranch({ branches }: ArchiveSim): WalBranch {
 }
 
 /** The time of day on a member. */
-export function wallClockOf(
-  { world }: ArchiveSim,
-  { clockOffsetMs }: ArchiveProcess,
-): number {
+export function wallClockOf({ world }: ArchiveSim, { clockOffsetMs }: ArchiveProcess): number {
   return Math.floor(Date.UTC(2027, 0) + world.nowMs + clockOffsetMs);
 }
 
 /** Counts and traces an event. */
-export function noteArchiveEvent(
-  { world, counts }: ArchiveSim,
-  name: string,
-  details: unknown = "",
-): void {
+export function noteArchiveEvent({ world, counts }: ArchiveSim, name: string, details: unknown = ""): void {
   counts.set(name, (counts.get(name) ?? 0) + 1);
   traceLine(world, () => `${name} ${JSON.stringify(details)}`);
 }
 
 /** The true WAL within one segment. Each byte depends on its position and on who wrote it. */
-export function trueWal(
-  { files }: ArchiveSim,
-  history: WalHistory,
-  startLsn: Lsn,
-  endLsn: Lsn,
-): Uint8Array {
+export function trueWal({ files }: ArchiveSim, history: WalHistory, startLsn: Lsn, endLsn: Lsn): Uint8Array {
   const segment = Math.floor(startLsn / SIM_SEGMENT_BYTES);
   const firstLsn = segment * SIM_SEGMENT_BYTES;
-  const name = `${
-    timelineOfSegment(history, segment, SIM_SEGMENT_BYTES)
-  } ${segment}`;
+  const name = `${timelineOfSegment(history, segment, SIM_SEGMENT_BYTES)} ${segment}`;
   let file = files.get(name);
   if (!file) {
     files.set(name, file = new Uint8Array(SIM_SEGMENT_BYTES));

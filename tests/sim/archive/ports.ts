@@ -1,22 +1,7 @@
 import { Buffer } from "node:buffer";
-import {
-  applyArchiveCommand,
-  type ArchiveCommand,
-  type ObjectStore,
-} from "../../../pg/archive/mod.ts";
-import {
-  chance,
-  randomBetween,
-  schedule,
-  traceLine,
-  Violation,
-} from "../raft/mod.ts";
-import {
-  type ArchiveProcess,
-  type ArchiveSim,
-  committedArchive,
-  noteArchiveEvent,
-} from "./model.ts";
+import { applyArchiveCommand, type ArchiveCommand, type ObjectStore } from "../../../pg/archive/mod.ts";
+import { chance, randomBetween, schedule, traceLine, Violation } from "../raft/mod.ts";
+import { type ArchiveProcess, type ArchiveSim, committedArchive, noteArchiveEvent } from "./model.ts";
 
 const DELAY_MS = { usual: 80, slow: 5000, afterFailure: 20_000 };
 
@@ -53,10 +38,9 @@ function storeBehind(
     read: (key) => call(() => objects.get(key) ?? null),
     list: (folder) =>
       call(() =>
-        [...objects.keys()].filter((key) =>
-          key[folder.length] === "/" && key.startsWith(folder)
-        )
-          .map((key) => key.slice(folder.length + 1)).sort()
+        [...objects.keys()].filter((key) => key[folder.length] === "/" && key.startsWith(folder)).map((key) =>
+          key.slice(folder.length + 1)
+        ).sort()
       ),
     remove: (key) =>
       call(() => {
@@ -71,20 +55,10 @@ export function faultlessStore(sim: ArchiveSim): ObjectStore {
 }
 
 /** Applies a command at once. Returns false if it is refused. */
-export function commitArchiveCommand(
-  sim: ArchiveSim,
-  command: ArchiveCommand,
-): boolean {
-  const { state, result } = applyArchiveCommand(sim.state, command, {
-    index: ++sim.index,
-    openEpoch: sim.openEpoch,
-  });
+export function commitArchiveCommand(sim: ArchiveSim, command: ArchiveCommand): boolean {
+  const { state, result } = applyArchiveCommand(sim.state, command, { index: ++sim.index, openEpoch: sim.openEpoch });
   sim.state = state;
-  noteArchiveEvent(
-    sim,
-    result.kind === "done" ? command.type : "refused",
-    command,
-  );
+  noteArchiveEvent(sim, result.kind === "done" ? command.type : "refused", command);
   for (const process of sim.processes) {
     if (process.status === "connected") process.view = committedArchive(sim);
   }
@@ -92,10 +66,7 @@ export function commitArchiveCommand(
 }
 
 /** Connects a process to the target and the log. */
-export function createArchivePorts(
-  sim: ArchiveSim,
-  process: ArchiveProcess,
-): ArchivePorts {
+export function createArchivePorts(sim: ArchiveSim, process: ArchiveProcess): ArchivePorts {
   const { world } = sim;
   const sleep = (delayMs: number): Promise<void> =>
     new Promise((resolve) =>
@@ -103,28 +74,19 @@ export function createArchivePorts(
         if (process.status !== "dead") resolve();
       })
     );
-  const delayMs = (): number =>
-    randomBetween(
-      world,
-      1,
-      chance(world, sim.faultRate) ? DELAY_MS.slow : DELAY_MS.usual,
-    );
+  const delayMs = (): number => randomBetween(world, 1, chance(world, sim.faultRate) ? DELAY_MS.slow : DELAY_MS.usual);
 
   /** A call takes effect even if its caller has died, and a failed one may do so much later. */
   async function call<T>(effect: () => T, isAway: boolean): Promise<T> {
     if (isAway || chance(world, sim.faultRate)) {
       if (!isAway && chance(world, 0.6)) {
-        const lateMs = chance(world, 0.5)
-          ? 0
-          : randomBetween(world, 0, DELAY_MS.afterFailure);
+        const lateMs = chance(world, 0.5) ? 0 : randomBetween(world, 0, DELAY_MS.afterFailure);
         schedule(world, lateMs, effect);
       }
       await sleep(delayMs());
       throw new InjectedFault("The call has failed");
     }
-    const result = await new Promise<T>((resolve) =>
-      schedule(world, delayMs(), () => resolve(effect()))
-    );
+    const result = await new Promise<T>((resolve) => schedule(world, delayMs(), () => resolve(effect())));
     await sleep(delayMs());
     return result;
   }
@@ -133,15 +95,9 @@ export function createArchivePorts(
     sim,
     process,
     sleep,
-    store: storeBehind(
-      sim,
-      (effect) => call(effect, world.nowMs < sim.outageUntilMs),
-    ),
+    store: storeBehind(sim, (effect) => call(effect, world.nowMs < sim.outageUntilMs)),
     async propose(command): Promise<void> {
-      const isDone = await call(
-        () => commitArchiveCommand(sim, command),
-        false,
-      );
+      const isDone = await call(() => commitArchiveCommand(sim, command), false);
       if (!isDone || process.status === "cut_off") {
         throw new InjectedFault("The proposal has failed");
       }

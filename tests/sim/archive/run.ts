@@ -1,20 +1,8 @@
 import { setImmediate } from "node:timers/promises";
 import { NO_ARCHIVE } from "../../../pg/archive/mod.ts";
-import {
-  chance,
-  createWorld,
-  pickRandom,
-  randomBetween,
-  runNext,
-  schedule,
-  type World,
-} from "../raft/mod.ts";
+import { chance, createWorld, pickRandom, randomBetween, runNext, schedule, type World } from "../raft/mod.ts";
 import { checkArchive, checkHealedArchive } from "./checks.ts";
-import {
-  MAX_ARCHIVE_FAULT_MS,
-  requestSimBackup,
-  scheduleArchiveFaults,
-} from "./faults.ts";
+import { MAX_ARCHIVE_FAULT_MS, requestSimBackup, scheduleArchiveFaults } from "./faults.ts";
 import { startArchiveProcess } from "./member.ts";
 import { type ArchiveSim, newestBranch, SIM_SEGMENT_BYTES } from "./model.ts";
 import { commitArchiveCommand } from "./ports.ts";
@@ -26,10 +14,7 @@ const WRITE_INTERVAL_MS = 500;
 const CHECK_INTERVAL_MS = 6000;
 
 function createSim(world: World): ArchiveSim {
-  const history = [{ timeline: 1, beginLsn: 0 }, {
-    timeline: 2,
-    beginLsn: SIM_SEGMENT_BYTES + 100,
-  }];
+  const history = [{ timeline: 1, beginLsn: 0 }, { timeline: 2, beginLsn: SIM_SEGMENT_BYTES + 100 }];
   const oneOf = (...values: number[]): number => pickRandom(world, values) ?? 0;
   return {
     world,
@@ -78,11 +63,7 @@ function keepWriting(sim: ArchiveSim): void {
   schedule(world, WRITE_INTERVAL_MS, () => keepWriting(sim));
 }
 
-async function runFor(
-  sim: ArchiveSim,
-  lengthMs: number,
-  checkEveryMs = Infinity,
-): Promise<void> {
+async function runFor(sim: ArchiveSim, lengthMs: number, checkEveryMs = Infinity): Promise<void> {
   const { world, errors } = sim;
   const endMs = world.nowMs + lengthMs;
   for (let checkAtMs = 0; world.nowMs < endMs && runNext(world);) {
@@ -96,10 +77,7 @@ async function runFor(
 }
 
 /** Runs one seed. Returns how often each event happened, or throws the first violation. */
-export async function simulateArchive(
-  seed: number,
-  trace: World["trace"],
-): Promise<ReadonlyMap<string, number>> {
+export async function simulateArchive(seed: number, trace: World["trace"]): Promise<ReadonlyMap<string, number>> {
   const sim = createSim({ ...createWorld(seed), trace });
   const { epoch, history } = newestBranch(sim);
   const identity = {

@@ -17,18 +17,8 @@ import {
 } from "../../../pg/policy/mod.ts";
 import { randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { writeProbe } from "./commit.ts";
-import {
-  ELECTION_TIMEOUT_MS,
-  proposeSimCommand,
-  readIndex,
-} from "./consensus.ts";
-import {
-  commitCommand,
-  saveSimState,
-  type SimCoroutine,
-  type SimStepContext,
-  StepFailed,
-} from "./coroutine.ts";
+import { ELECTION_TIMEOUT_MS, proposeSimCommand, readIndex } from "./consensus.ts";
+import { commitCommand, saveSimState, type SimCoroutine, type SimStepContext, StepFailed } from "./coroutine.ts";
 import { isPgLinkUpBothWays, sendOverPgLink } from "./net.ts";
 import {
   appliedSimState,
@@ -41,13 +31,7 @@ import {
   type SimReceivedReport,
   simVerifierOf,
 } from "./node.ts";
-import {
-  noteProbe,
-  observeSimNode,
-  refreshSimObservation,
-  type SimObservation,
-  simViewOf,
-} from "./observe.ts";
+import { noteProbe, observeSimNode, refreshSimObservation, type SimObservation, simViewOf } from "./observe.ts";
 import { performSimStep } from "./perform.ts";
 import { noteFailure, runCoroutine, withCrashPoint } from "./scheduler.ts";
 import { killServer } from "./server.ts";
@@ -72,11 +56,7 @@ export function startSimAgent(sim: PgSim, node: SimPgNode): void {
     isActing: false,
     confirmed: false,
     // The files show the new agent whether the primary was closed and needs a barrier.
-    rendered: {
-      hba: node.areFilesClosed ? "closing" : null,
-      rule: null,
-      upstream: null,
-    },
+    rendered: { hba: node.areFilesClosed ? "closing" : null, rule: null, upstream: null },
     job: null,
     barrier: 0,
     checkpointed: 0,
@@ -141,22 +121,13 @@ interface CachedObservation extends SimObservation {
 }
 
 /** Reuses the last observation if it is still valid, or if the next step is a pledge. */
-function* nextView(
-  context: SimStepContext,
-  cached: CachedObservation | null,
-): SimCoroutine<LocalView> {
+function* nextView(context: SimStepContext, cached: CachedObservation | null): SimCoroutine<LocalView> {
   const { sim, node, agent } = context;
   if (cached === null || agent.job !== null) {
     return yield* observeAndReport(context);
   }
-  const again = simViewOf(
-    sim,
-    node,
-    agent,
-    refreshSimObservation(agent, cached),
-  );
-  const holds = cached.isGood ||
-    isPledging(plan(appliedSimState(sim, agent), again));
+  const again = simViewOf(sim, node, agent, refreshSimObservation(agent, cached));
+  const holds = cached.isGood || isPledging(plan(appliedSimState(sim, agent), again));
   return holds ? again : yield* observeAndReport(context);
 }
 
@@ -201,12 +172,7 @@ function* stepLoop(context: SimStepContext): SimCoroutine {
 /** Starts PostgreSQL on a state that may be outdated. */
 function* startUnconfirmed(context: SimStepContext): SimCoroutine {
   const { sim, node, agent } = context;
-  if (
-    !mayStartUnconfirmed(
-      appliedSimState(sim, agent),
-      simViewOf(sim, node, agent),
-    )
-  ) return;
+  if (!mayStartUnconfirmed(appliedSimState(sim, agent), simViewOf(sim, node, agent))) return;
   try {
     yield* performSimStep(context, { kind: "start" });
   } catch (error) {
@@ -238,8 +204,7 @@ function* confirmState(context: SimStepContext): SimCoroutine {
 function* fenceWithoutQuorum(context: SimStepContext): SimCoroutine {
   const { sim, node, agent } = context;
   const view = simViewOf(sim, node, agent);
-  const mayBeOpen = view.server.kind === "primary" &&
-    view.rendered.hba !== "closed";
+  const mayBeOpen = view.server.kind === "primary" && view.rendered.hba !== "closed";
   if (!mayBeOpen || !isFenced(appliedSimState(sim, agent), view)) return;
   try {
     yield* performSimStep(context, { kind: "close" });
@@ -273,8 +238,7 @@ function* probeLoop({ sim, node, agent }: SimStepContext): SimCoroutine {
     yield PROBE_MS / 2;
     noteProbe(sim, node, agent);
     const { proc } = node;
-    const isHung = sim.world.nowMs < node.diskHungUntilMs ||
-      sim.world.nowMs < node.diskFullUntilMs;
+    const isHung = sim.world.nowMs < node.diskHungUntilMs || sim.world.nowMs < node.diskFullUntilMs;
     if (proc?.mode === "primary" && proc.hasPostmaster && !isHung) {
       writeProbe(sim, node, proc);
     }
@@ -287,13 +251,9 @@ function* checkpointLoop({ sim, node, agent }: SimStepContext): SimCoroutine {
     yield TICK_MS;
     const { proc } = node;
     const { epoch } = node.saved;
-    const isAwaited = [...agent.heard].some(([id, { report }]) =>
-      id !== node.id && report?.awaitsCheckpoint
-    );
+    const isAwaited = [...agent.heard].some(([id, { report }]) => id !== node.id && report?.awaitsCheckpoint);
     const view = simViewOf(sim, node, agent);
-    if (
-      !proc || !wantsCheckpoint(appliedSimState(sim, agent), view, isAwaited)
-    ) {
+    if (!proc || !wantsCheckpoint(appliedSimState(sim, agent), view, isAwaited)) {
       continue;
     }
     yield Math.max(0, proc.checkpointerStalledUntilMs - sim.world.nowMs);
@@ -332,12 +292,7 @@ function* observeAndReport(context: SimStepContext): SimCoroutine<LocalView> {
   return view;
 }
 
-function send(
-  sim: PgSim,
-  node: SimPgNode,
-  agent: SimAgent,
-  report: AgentReport | null,
-): void {
+function send(sim: PgSim, node: SimPgNode, agent: SimAgent, report: AgentReport | null): void {
   const boot = agent.life;
   const sequence = agent.sequence;
   for (const other of sim.nodes.values()) {
@@ -354,15 +309,11 @@ function receiveReport(
   { world }: PgSim,
   receiver: SimAgent,
   from: MemberId,
-  { report, boot, sequence }: Pick<
-    SimReceivedReport,
-    "report" | "boot" | "sequence"
-  >,
+  { report, boot, sequence }: Pick<SimReceivedReport, "report" | "boot" | "sequence">,
 ): void {
   const { nowMs } = world;
   const known = receiver.heard.get(from);
-  const isNewer = !known || boot > known.boot ||
-    (boot === known.boot && sequence > known.sequence);
+  const isNewer = !known || boot > known.boot || (boot === known.boot && sequence > known.sequence);
   if (known && boot >= known.boot) known.heardAtMs = nowMs;
   if (!isNewer) return;
   const atMs = { reportAtMs: nowMs, heardAtMs: nowMs };
@@ -387,11 +338,7 @@ function* policyLoop({ sim, node, agent }: SimStepContext): SimCoroutine {
     const state = appliedSimState(sim, agent);
     const { command, findings } = decide(state, {
       observations: observe(sim, node, agent),
-      settings: {
-        electionTimeoutMs: ELECTION_TIMEOUT_MS,
-        agentGraceMs: SIM_AGENT_GRACE_MS,
-        maximumLagBytes: 1 << 20,
-      },
+      settings: { electionTimeoutMs: ELECTION_TIMEOUT_MS, agentGraceMs: SIM_AGENT_GRACE_MS, maximumLagBytes: 1 << 20 },
       phaseMs: clockOf(sim, node) - agent.phaseSinceMs,
       raftMembers: [...sim.consensus.members],
       wallMs: Math.round(sim.world.nowMs),
@@ -408,11 +355,7 @@ function* policyLoop({ sim, node, agent }: SimStepContext): SimCoroutine {
   }
 }
 
-function observe(
-  sim: PgSim,
-  node: SimPgNode,
-  agent: SimAgent,
-): Map<MemberId, Observation> {
+function observe(sim: PgSim, node: SimPgNode, agent: SimAgent): Map<MemberId, Observation> {
   const { nowMs } = sim.world;
   const found = new Map<MemberId, Observation>();
   for (const other of sim.nodes.values()) {
@@ -420,8 +363,8 @@ function observe(
     const heardAtMs = known?.heardAtMs ?? agent.bootedAtMs;
     const silentMs = (nowMs - heardAtMs) * node.clockRate;
     // A broken stream and a refused reconnect mean that the process is gone.
-    const isGone = other.agent === null && !isFrozen(sim, other) &&
-      isPgLinkUpBothWays(sim.net, node.id, other.id) && silentMs > 10;
+    const isGone = other.agent === null && !isFrozen(sim, other) && isPgLinkUpBothWays(sim.net, node.id, other.id) &&
+      silentMs > 10;
     const kind = silentMs < ELECTION_TIMEOUT_MS ? "alive" : "silent";
     found.set(other.id, {
       agent: isGone ? "gone" : kind,

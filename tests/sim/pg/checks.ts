@@ -10,14 +10,7 @@ import {
   transitionalRules,
 } from "../../../pg/cluster/mod.ts";
 import { traceLine, Violation } from "../raft/mod.ts";
-import {
-  committedState,
-  countSimEvent,
-  type PgChecks,
-  type PgProcess,
-  type PgSim,
-  type SimPgNode,
-} from "./node.ts";
+import { committedState, countSimEvent, type PgChecks, type PgProcess, type PgSim, type SimPgNode } from "./node.ts";
 import { hasWalRecord, simWalEnd, type WalRecord } from "./wal.ts";
 
 /** Creates the invariant checker's state. */
@@ -34,20 +27,12 @@ export function createPgChecks(): PgChecks {
 }
 
 /** Records and checks a commit that was acknowledged to a client. */
-export function noteAcknowledged(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  record: WalRecord,
-  by: number,
-): void {
+export function noteAcknowledged(sim: PgSim, node: SimPgNode, proc: PgProcess, record: WalRecord, by: number): void {
   const { checks } = sim;
   const { epoch } = proc;
   countSimEvent(sim, "acknowledged");
   if (epoch <= 0) {
-    throw new Violation(
-      `Node ${node.id} acknowledges row ${record.row} without a grant`,
-    );
+    throw new Violation(`Node ${node.id} acknowledges row ${record.row} without a grant`);
   }
   if (epoch < checks.voidBelow) return;
   checkReplicated(sim, node, record, epoch, by);
@@ -65,20 +50,12 @@ export function noteAcknowledged(
 }
 
 /** An acknowledged commit must satisfy at least one sync rule of its epoch. */
-function checkReplicated(
-  sim: PgSim,
-  node: SimPgNode,
-  record: WalRecord,
-  epoch: number,
-  by: number,
-): void {
-  const rules = committedState(sim).rules.filter((rule) =>
-    rule.epoch === epoch
-  );
+function checkReplicated(sim: PgSim, node: SimPgNode, record: WalRecord, epoch: number, by: number): void {
+  const rules = committedState(sim).rules.filter((rule) => rule.epoch === epoch);
   if (rules.length === 0) return;
-  const isMet = [...rules, ...transitionalRules(rules)].some((
-    { standbys, required },
-  ) => required <= by && countHolding(sim, standbys, record) >= required);
+  const isMet = [...rules, ...transitionalRules(rules)].some(({ standbys, required }) =>
+    required <= by && countHolding(sim, standbys, record) >= required
+  );
   if (isMet) return;
   throw new Violation(
     `Node ${node.id} acknowledges row ${record.row} of epoch ${epoch} ` +
@@ -90,18 +67,13 @@ function checkReplicated(
 const UNDER_WAY_MS = 1000;
 
 /** Counts the copies that hold a record, including recently wiped ones whose confirmation may be in flight. */
-function countHolding(
-  { nodes, world }: PgSim,
-  copies: readonly Copy[],
-  record: WalRecord,
-): number {
+function countHolding({ nodes, world }: PgSim, copies: readonly Copy[], record: WalRecord): number {
   return copies.filter(({ id }) => {
     const disk = nodes.get(id)?.disk;
     if (!disk) return false;
     const { wiped } = disk;
     const isLate = wiped !== null && world.nowMs - wiped.atMs < UNDER_WAY_MS;
-    return hasWalRecord(disk.wal, record) ||
-      isLate && hasWalRecord(wiped.wal, record);
+    return hasWalRecord(disk.wal, record) || isLate && hasWalRecord(wiped.wal, record);
   }).length;
 }
 
@@ -125,9 +97,7 @@ function checkHolds(sim: PgSim, node: SimPgNode, what: string): void {
   const { wal } = node.disk;
   for (const [row, { record, epoch }] of checks.acknowledged) {
     if (hasWalRecord(wal, record)) continue;
-    throw new Violation(
-      `Node ${node.id} ${what} without row ${row}, acknowledged in epoch ${epoch}`,
-    );
+    throw new Violation(`Node ${node.id} ${what} without row ${row}, acknowledged in epoch ${epoch}`);
   }
   for (const [row, { record, epoch }] of checks.seen) {
     if (hasWalRecord(wal, record)) continue;
@@ -136,9 +106,7 @@ function checkHolds(sim: PgSim, node: SimPgNode, what: string): void {
       checks.seen.delete(row);
       continue;
     }
-    throw new Violation(
-      `Node ${node.id} ${what} without row ${row}, read in epoch ${epoch}`,
-    );
+    throw new Violation(`Node ${node.id} ${what} without row ${row}, read in epoch ${epoch}`);
   }
 }
 
@@ -158,20 +126,13 @@ export function noteRead(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   }
 }
 
-function noteRowRead(
-  sim: PgSim,
-  node: SimPgNode,
-  { epoch }: PgProcess,
-  record: WalRecord,
-): void {
+function noteRowRead(sim: PgSim, node: SimPgNode, { epoch }: PgProcess, record: WalRecord): void {
   const { checks } = sim;
   const { row } = record;
   if (checks.seen.has(row)) return;
   checks.seen.set(row, { record, epoch });
   const { openNode, openEpoch } = checks;
-  if (
-    epoch >= openEpoch || !openNode || hasWalRecord(openNode.disk.wal, record)
-  ) {
+  if (epoch >= openEpoch || !openNode || hasWalRecord(openNode.disk.wal, record)) {
     return;
   }
   checks.seen.delete(row);
@@ -180,8 +141,7 @@ function noteRowRead(
     return;
   }
   throw new Violation(
-    `Node ${node.id} shows row ${row} of epoch ${epoch}, ` +
-      `which the open primary of epoch ${openEpoch} lacks`,
+    `Node ${node.id} shows row ${row} of epoch ${epoch}, ` + `which the open primary of epoch ${openEpoch} lacks`,
   );
 }
 
@@ -249,15 +209,10 @@ function checkRequired({ consensus }: PgSim, required: number): void {
   // The mode and members may have changed since the decision. The next decision corrects that.
   const lately = consensus.states.slice(-DECISION_LAG);
   if (lately.some((state) => mayRequire(state, required))) return;
-  throw new Violation(
-    `A rule asks for ${required} standbys, which the membership does not`,
-  );
+  throw new Violation(`A rule asks for ${required} standbys, which the membership does not`);
 }
 
-function mayRequire(
-  { members, mode }: ClusterState,
-  required: number,
-): boolean {
+function mayRequire({ members, mode }: ClusterState, required: number): boolean {
   const counting = [...members.values()].filter(countsForQuorum).length;
   const wanted = mode === "off" ? 0 : Math.floor(counting / 2);
   const isAlone = required === 0 && mode === "quorum" && counting === 2;
@@ -269,48 +224,34 @@ function checkSealed({ nodes }: PgSim, epoch: number, copy: Copy): void {
   const node = nodes.get(copy.id);
   if (node?.saved.incarnation !== copy.incarnation) return;
   if (node.saved.pledge < epoch) {
-    throw new Violation(
-      `Node ${copy.id} counts as sealed for ${epoch}, pledged to ${node.saved.pledge}`,
-    );
+    throw new Violation(`Node ${copy.id} counts as sealed for ${epoch}, pledged to ${node.saved.pledge}`);
   }
   const upstream = node.saved.upstream;
   const isCatchingUp = upstream !== null && upstream.epoch >= epoch;
   if (node.proc?.receiver && !isCatchingUp) {
-    throw new Violation(
-      `Node ${copy.id} counts as sealed for ${epoch} and still streams`,
-    );
+    throw new Violation(`Node ${copy.id} counts as sealed for ${epoch} and still streams`);
   }
   if (node.proc?.mode === "primary" && node.proc.epoch > 0) {
-    throw new Violation(
-      `Node ${copy.id} counts as sealed for ${epoch} and is still primary`,
-    );
+    throw new Violation(`Node ${copy.id} counts as sealed for ${epoch} and is still primary`);
   }
 }
 
 /** Checks on the nodes themselves that a sync rule's primary can no longer get k confirmations. */
-function checkCovered(
-  sim: PgSim,
-  rule: SyncRule,
-  epoch: number,
-  winner: SimPgNode,
-): void {
+function checkCovered(sim: PgSim, rule: SyncRule, epoch: number, winner: SimPgNode): void {
   const { primary, standbys, required, number } = rule;
   // Epochs before an uncovered grant have no guarantees (R30, R31).
   if (rule.epoch < sim.checks.voidBelow) return;
   const node = sim.nodes.get(primary.id);
   // The rule is covered if the primary's copy was replaced, or it pledged to a later epoch and was demoted.
   if (!node || node.saved.incarnation !== primary.incarnation) return;
-  const reigns = node.proc?.mode === "primary" &&
-    node.proc.epoch === rule.epoch;
+  const reigns = node.proc?.mode === "primary" && node.proc.epoch === rule.epoch;
   if (node.saved.pledge > rule.epoch && !reigns) return;
   const able = standbys.filter((copy) => {
     const one = sim.nodes.get(copy.id);
     if (!one || one.saved.incarnation !== copy.incarnation) return false;
     if (one === winner) return false;
-    const mayStream = one.proc?.receiver?.upstream === node ||
-      one.proc?.conninfo?.upstream === node.id ||
-      one.disk.conninfo?.upstream === node.id ||
-      one.saved.upstream?.id === node.id;
+    const mayStream = one.proc?.receiver?.upstream === node || one.proc?.conninfo?.upstream === node.id ||
+      one.disk.conninfo?.upstream === node.id || one.saved.upstream?.id === node.id;
     return mayStream || one.saved.pledge <= rule.epoch;
   });
   // A standby whose copy was replaced cannot confirm commits under this rule.
@@ -337,6 +278,5 @@ function dropGuarantees(sim: PgSim, winner: SimPgNode, epoch: number): void {
 /** Checks whether a copy is the node's current data directory. */
 export function isCopyOf(node: SimPgNode, copy: Copy | null): boolean {
   const { incarnation } = node.saved;
-  return incarnation !== null &&
-    isSameCopy({ id: node.id, incarnation }, copy);
+  return incarnation !== null && isSameCopy({ id: node.id, incarnation }, copy);
 }

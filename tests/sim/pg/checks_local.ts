@@ -8,15 +8,12 @@ import { hasWalRecord, isPrefix, simWalEnd, timelineOf } from "./wal.ts";
 export function checkSaved(node: SimPgNode, next: DurableState): void {
   const { saved } = node;
   if (next.pledge < saved.pledge) {
-    throw new Violation(
-      `Node ${node.id} takes back its pledge: ${saved.pledge} to ${next.pledge}`,
-    );
+    throw new Violation(`Node ${node.id} takes back its pledge: ${saved.pledge} to ${next.pledge}`);
   }
   const isNew = next.upstream !== saved.upstream;
   if (isNew && next.upstream && next.upstream.epoch < next.pledge) {
     throw new Violation(
-      `Node ${node.id} is told to stream in epoch ${next.upstream.epoch}, ` +
-        `though pledged to ${next.pledge}`,
+      `Node ${node.id} is told to stream in epoch ${next.upstream.epoch}, ` + `though pledged to ${next.pledge}`,
     );
   }
 }
@@ -25,48 +22,29 @@ export function checkSaved(node: SimPgNode, next: DurableState): void {
 export function checkStart(_sim: PgSim, node: SimPgNode): void {
   const { disk, proc } = node;
   if (proc) {
-    throw new Violation(
-      `PostgreSQL of node ${node.id} starts beside processes that are left`,
-    );
+    throw new Violation(`PostgreSQL of node ${node.id} starts beside processes that are left`);
   }
   if (disk.kind === "empty" || disk.marker) {
-    throw new Violation(
-      `PostgreSQL of node ${node.id} starts on ${disk.marker ?? "no"} data`,
-    );
+    throw new Violation(`PostgreSQL of node ${node.id} starts on ${disk.marker ?? "no"} data`);
   }
 }
 
 /** A start without recovery needs a clean shutdown, and a grant to this copy from exactly there (R42). */
-export function checkStartAsPrimary(
-  sim: PgSim,
-  { id, disk }: SimPgNode,
-  epoch: number,
-): void {
+export function checkStartAsPrimary(sim: PgSim, { id, disk }: SimPgNode, epoch: number): void {
   const grant = grantOf(committedState(sim), epoch);
-  const isGranted = grant?.winner.id === id &&
-    grant.startLsn === simWalEnd(disk.wal) &&
+  const isGranted = grant?.winner.id === id && grant.startLsn === simWalEnd(disk.wal) &&
     grant.timeline === timelineOf(disk.wal);
   if (isGranted && disk.shutdownLsn !== null) return;
-  throw new Violation(
-    `Node ${id} starts as a primary without a clean shutdown or a grant`,
-  );
+  throw new Violation(`Node ${id} starts as a primary without a clean shutdown or a grant`);
 }
 
 /** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */
-export function checkJoin(
-  _sim: PgSim,
-  node: SimPgNode,
-  upstream: SimPgNode,
-): void {
+export function checkJoin(_sim: PgSim, node: SimPgNode, upstream: SimPgNode): void {
   if (node.disk.isDamaged) {
-    throw new Violation(
-      `Node ${node.id} streams, although it has lost WAL that it wrote`,
-    );
+    throw new Violation(`Node ${node.id} streams, although it has lost WAL that it wrote`);
   }
   if (isPrefix(node.disk.wal, upstream.disk.wal)) return;
-  throw new Violation(
-    `Node ${node.id} streams from ${upstream.id}, whose log is another`,
-  );
+  throw new Violation(`Node ${node.id} streams from ${upstream.id}, whose log is another`);
 }
 
 /** A copy that is discarded must not be the only one with an acknowledged row (R4). */
@@ -77,8 +55,6 @@ export function checkDiscard(sim: PgSim, node: SimPgNode, what: string): void {
   for (const [row, { record }] of sim.checks.acknowledged) {
     if (!hasWalRecord(node.disk.wal, record)) continue;
     if (others.some(({ disk }) => hasWalRecord(disk.wal, record))) continue;
-    throw new Violation(
-      `Node ${node.id} ${what} the only copy that holds row ${row}`,
-    );
+    throw new Violation(`Node ${node.id} ${what} the only copy that holds row ${row}`);
   }
 }

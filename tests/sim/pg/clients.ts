@@ -1,14 +1,7 @@
 import { chance, pickRandom, randomBetween, schedule } from "../raft/mod.ts";
 import { noteOpen, noteRead } from "./checks.ts";
 import { commitRow } from "./commit.ts";
-import {
-  countSimEvent,
-  isFrozen,
-  type PgProcess,
-  type PgSim,
-  type SimPgNode,
-  type SimSession,
-} from "./node.ts";
+import { countSimEvent, isFrozen, type PgProcess, type PgSim, type SimPgNode, type SimSession } from "./node.ts";
 
 const CLIENT_TIMEOUT_MS = 3000;
 
@@ -30,11 +23,7 @@ function runClient(sim: PgSim, coroutine: ClientCoroutine): void {
   }
 }
 
-function* clientLoop(
-  sim: PgSim,
-  client: number,
-  staysConnected: boolean,
-): ClientCoroutine {
+function* clientLoop(sim: PgSim, client: number, staysConnected: boolean): ClientCoroutine {
   const { world } = sim;
   for (;;) {
     yield randomBetween(world, 5, 60);
@@ -43,9 +32,7 @@ function* clientLoop(
     if (!node || !proc || !canConnect(sim, node, proc)) continue;
     const session: SimSession = { client, ended: false };
     proc.sessions.add(session);
-    const operations = Math.ceil(
-      randomBetween(world, 1, staysConnected ? 200 : 30),
-    );
+    const operations = Math.ceil(randomBetween(world, 1, staysConnected ? 200 : 30));
     for (let i = 0; i < operations && !session.ended; i++) {
       yield* operate(sim, node, proc, session);
     }
@@ -54,10 +41,7 @@ function* clientLoop(
   }
 }
 
-function chooseNode(
-  sim: PgSim,
-  staysConnected: boolean,
-): SimPgNode | undefined {
+function chooseNode(sim: PgSim, staysConnected: boolean): SimPgNode | undefined {
   const data = [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
   if (staysConnected || chance(sim.world, 0.1)) {
     return pickRandom(sim.world, data);
@@ -66,18 +50,11 @@ function chooseNode(
 }
 
 function canConnect(sim: PgSim, node: SimPgNode, proc: PgProcess): boolean {
-  return proc.hasPostmaster && proc.hbaOpen && proc.mode !== "starting" &&
-    !isFrozen(sim, node) &&
-    sim.world.nowMs >= proc.postmasterFrozenUntilMs &&
-    proc.sessions.size < 50;
+  return proc.hasPostmaster && proc.hbaOpen && proc.mode !== "starting" && !isFrozen(sim, node) &&
+    sim.world.nowMs >= proc.postmasterFrozenUntilMs && proc.sessions.size < 50;
 }
 
-function* operate(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  session: SimSession,
-): ClientCoroutine {
+function* operate(sim: PgSim, node: SimPgNode, proc: PgProcess, session: SimSession): ClientCoroutine {
   const { world } = sim;
   yield randomBetween(world, 5, 80);
   if (session.ended || node.proc !== proc || isFrozen(sim, node)) return;
@@ -89,9 +66,7 @@ function* operate(
   if (!waiter) return;
   countSimEvent(sim, "writes");
   const endMs = world.nowMs + CLIENT_TIMEOUT_MS;
-  while (
-    waiter.outcome === "waits" && world.nowMs < endMs && !session.ended
-  ) yield 3;
+  while (waiter.outcome === "waits" && world.nowMs < endMs && !session.ended) yield 3;
   // T3: when a client disconnects, its backend keeps waiting.
   if (waiter.outcome === "waits") countSimEvent(sim, "writes unknown");
   if (waiter.outcome === "warned") countSimEvent(sim, "writes warned");

@@ -1,44 +1,23 @@
 import { randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { noteAcknowledged } from "./checks.ts";
-import type {
-  PgProcess,
-  PgSim,
-  SimPgNode,
-  SimSession,
-  WaitingCommit,
-} from "./node.ts";
+import type { PgProcess, PgSim, SimPgNode, SimSession, WaitingCommit } from "./node.ts";
 import { scheduleInServer } from "./process.ts";
 import { sendPendingWal } from "./streaming.ts";
 import { writeWalRecord } from "./wal.ts";
 
 /** Commits a row in a session. The returned object receives the outcome later. */
-export function commitRow(
-  sim: PgSim,
-  node: SimPgNode,
-  session: SimSession,
-): WaitingCommit | null {
+export function commitRow(sim: PgSim, node: SimPgNode, session: SimSession): WaitingCommit | null {
   const { proc } = node;
   if (!proc?.hasPostmaster || proc.mode !== "primary" || session.ended) {
     return null;
   }
   const { world } = sim;
   const row = sim.nextRow++;
-  const waiter: WaitingCommit = {
-    row,
-    ordinal: -1,
-    end: 0,
-    session,
-    outcome: "waits",
-  };
+  const waiter: WaitingCommit = { row, ordinal: -1, end: 0, session, outcome: "waits" };
   flushSoon(sim, node, proc, () => {
     if (session.ended) return;
     const bytes = Math.floor(randomBetween(world, 20, 400));
-    const record = writeWalRecord(node.disk.wal, {
-      kind: "row",
-      epoch: proc.epoch,
-      row,
-      bytes,
-    });
+    const record = writeWalRecord(node.disk.wal, { kind: "row", epoch: proc.epoch, row, bytes });
     Object.assign(waiter, { ordinal: record.ordinal, end: record.end });
     traceLine(world, () => `${node.id} flushes row ${row} to ${record.end}`);
     // SyncRepWaitForLSN reads the flag that the checkpointer publishes, not the list itself (T8).
@@ -55,12 +34,7 @@ export function commitRow(
 }
 
 /** Runs something once the disk has synced. */
-function flushSoon(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  run: () => void,
-): void {
+function flushSoon(sim: PgSim, node: SimPgNode, proc: PgProcess, run: () => void): void {
   const { world } = sim;
   scheduleInServer(sim, node, proc, randomBetween(world, 0.2, 2), () => {
     const until = Math.max(node.diskHungUntilMs, node.diskFullUntilMs);

@@ -1,25 +1,8 @@
-import {
-  applyCommand,
-  type ClusterCommand,
-  EMPTY_STATE,
-} from "../../../pg/cluster/mod.ts";
-import {
-  chance,
-  pickRandom,
-  randomBetween,
-  schedule,
-  traceLine,
-} from "../raft/mod.ts";
+import { applyCommand, type ClusterCommand, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
+import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { checkCommitted } from "./checks.ts";
 import { isPgLinkUp, isPgLinkUpBothWays, sendOverPgLink } from "./net.ts";
-import {
-  type Consensus,
-  countSimEvent,
-  isFrozen,
-  type PgSim,
-  type SimPgNode,
-  type SimProposal,
-} from "./node.ts";
+import { type Consensus, countSimEvent, isFrozen, type PgSim, type SimPgNode, type SimProposal } from "./node.ts";
 
 /** How long a leader may be silent before an election. */
 export const ELECTION_TIMEOUT_MS = 1000;
@@ -129,11 +112,7 @@ function announceCommit(sim: PgSim, leader: SimPgNode): void {
       const hear = (): void => {
         if (node.agent !== agent) return;
         if (isFrozen(sim, node)) {
-          schedule(
-            sim.world,
-            node.frozenUntilMs - sim.world.nowMs + 0.01,
-            hear,
-          );
+          schedule(sim.world, node.frozenUntilMs - sim.world.nowMs + 0.01, hear);
           return;
         }
         if (term > agent.term) agent.leads = 0;
@@ -239,11 +218,7 @@ function commit(sim: PgSim, { command, done }: SimProposal): void {
 }
 
 /** Runs a read-index. `done` gets the index up to which the node must apply (R15). */
-export function readIndex(
-  sim: PgSim,
-  node: SimPgNode,
-  done: (index: number) => void,
-): void {
+export function readIndex(sim: PgSim, node: SimPgNode, done: (index: number) => void): void {
   const { net, consensus } = sim;
   const leaderId = node.agent?.leaderHint ?? 0;
   const leader = sim.nodes.get(leaderId);

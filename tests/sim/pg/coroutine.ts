@@ -1,8 +1,5 @@
 import type { ClusterCommand } from "../../../pg/cluster/mod.ts";
-import {
-  type DurableState,
-  patchDurableState,
-} from "../../../pg/policy/mod.ts";
+import { type DurableState, patchDurableState } from "../../../pg/policy/mod.ts";
 import { randomBetween } from "../raft/mod.ts";
 import { checkSaved } from "./checks_local.ts";
 import { proposeSimCommand } from "./consensus.ts";
@@ -41,10 +38,7 @@ export function* waitInStep(
 }
 
 /** Saves and syncs the agent's durable state (R12, R15). */
-export function* saveSimState(
-  { sim, node }: SimStepContext,
-  patch: Partial<DurableState>,
-): SimCoroutine {
+export function* saveSimState({ sim, node }: SimStepContext, patch: Partial<DurableState>): SimCoroutine {
   const { world } = sim;
   const hungMs = Math.max(0, node.diskHungUntilMs - world.nowMs);
   yield hungMs + randomBetween(world, 0.2, 4);
@@ -61,20 +55,13 @@ export function requireSimServer({ node }: SimStepContext): PgProcess {
 }
 
 /** Proposes a command and waits until this node has applied it. */
-export function* commitCommand(
-  context: SimStepContext,
-  command: ClusterCommand,
-): SimCoroutine {
+export function* commitCommand(context: SimStepContext, command: ClusterCommand): SimCoroutine {
   const { sim, node, agent } = context;
   let answer: number | null | undefined;
   proposeSimCommand(sim, node, command, (index) => {
     answer = index;
   });
-  yield* waitInStep(
-    context,
-    () => answer !== undefined,
-    `Committing ${command.type}`,
-  );
+  yield* waitInStep(context, () => answer !== undefined, `Committing ${command.type}`);
   const index = answer ?? null;
   if (index === null) throw new StepFailed(`${command.type} got no answer`);
   yield* waitInStep(context, () => agent.applied >= index, "Applying it");

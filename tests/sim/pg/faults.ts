@@ -1,30 +1,14 @@
 import { type ClusterCommand, NO_TAGS } from "../../../pg/cluster/mod.ts";
-import {
-  chance,
-  pickRandom,
-  randomBetween,
-  schedule,
-  traceLine,
-} from "../raft/mod.ts";
+import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { crashAgent, startSimAgent } from "./agent.ts";
 import { writeProbe } from "./commit.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
 import { lockCatalog, unlockCatalog } from "./locks.ts";
 import { setPgLinkCut } from "./net.ts";
-import {
-  committedState,
-  countSimEvent,
-  type PgSim,
-  type SimPgNode,
-} from "./node.ts";
+import { committedState, countSimEvent, type PgSim, type SimPgNode } from "./node.ts";
 import { FREEZE_MS } from "./observe.ts";
 import { endSimSession } from "./process.ts";
-import {
-  killServer,
-  orphanServer,
-  promoteSimServer,
-  startSimServer,
-} from "./server.ts";
+import { killServer, orphanServer, promoteSimServer, startSimServer } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
 import { simWalEnd, truncateWal } from "./wal.ts";
 
@@ -72,16 +56,12 @@ export function grantedSimPrimary(sim: PgSim): SimPgNode | undefined {
 }
 
 function victim(sim: PgSim): SimPgNode | undefined {
-  return chance(sim.world, 0.6)
-    ? grantedSimPrimary(sim) ?? anyData(sim)
-    : anyData(sim);
+  return chance(sim.world, 0.6) ? grantedSimPrimary(sim) ?? anyData(sim) : anyData(sim);
 }
 
 function reviveLater(sim: PgSim, node: SimPgNode): void {
   const quick = chance(sim.world, 0.4);
-  const downMs = quick
-    ? randomBetween(sim.world, 5, 300)
-    : randomBetween(sim.world, 300, 9000);
+  const downMs = quick ? randomBetween(sim.world, 5, 300) : randomBetween(sim.world, 300, 9000);
   schedule(sim.world, downMs, () => startSimAgent(sim, node));
 }
 
@@ -102,11 +82,7 @@ export function killNode(sim: PgSim, node: SimPgNode): void {
 }
 
 /** Partitions a set of nodes from the others, in one or both directions. */
-export function partitionPgNodes(
-  sim: PgSim,
-  inside: readonly number[],
-  way: "in" | "out" | "both" = "both",
-): void {
+export function partitionPgNodes(sim: PgSim, inside: readonly number[], way: "in" | "out" | "both" = "both"): void {
   for (const a of inside) {
     for (const b of sim.nodes.keys()) {
       if (inside.includes(b)) continue;
@@ -117,15 +93,10 @@ export function partitionPgNodes(
 }
 
 function cutFor(sim: PgSim, inside: readonly number[]): void {
-  const way = pickRandom(
-    sim.world,
-    ["in", "out", "both", "both", "both"] as const,
-  );
+  const way = pickRandom(sim.world, ["in", "out", "both", "both", "both"] as const);
   partitionPgNodes(sim, inside, way);
   const quick = chance(sim.world, 0.3);
-  const ms = quick
-    ? randomBetween(sim.world, 50, 900)
-    : randomBetween(sim.world, 900, 9000);
+  const ms = quick ? randomBetween(sim.world, 50, 900) : randomBetween(sim.world, 900, 9000);
   schedule(sim.world, ms, () => {
     for (const a of inside) {
       for (const b of sim.nodes.keys()) {
@@ -150,19 +121,15 @@ export function isFullyReplicated(sim: PgSim): boolean {
   const primary = grantedSimPrimary(sim);
   return dataNodes(sim).every((node) =>
     node === primary || !members.has(node.id) ||
-    (node.proc?.receiver?.upstream === primary &&
-      members.get(node.id)?.incarnation === node.saved.incarnation &&
-      rules[0]?.standbys.some((copy) =>
-        copy.id === node.id && copy.incarnation === node.saved.incarnation
-      ))
+    (node.proc?.receiver?.upstream === primary && members.get(node.id)?.incarnation === node.saved.incarnation &&
+      rules[0]?.standbys.some((copy) => copy.id === node.id && copy.incarnation === node.saved.incarnation))
   ) && primary?.proc?.mode === "primary";
 }
 
 /** Checks that every copy is complete and on a granted timeline. Only one at a time may be promoted manually. */
 function areCopiesIntact(sim: PgSim): boolean {
   return dataNodes(sim).every(({ disk }) =>
-    disk.kind === "present" && !disk.marker &&
-    disk.wal.records.at(-1)?.epoch !== -1
+    disk.kind === "present" && !disk.marker && disk.wal.records.at(-1)?.epoch !== -1
   );
 }
 
@@ -174,8 +141,7 @@ function mayPromoteByHand(sim: PgSim, node: SimPgNode): boolean {
   const { id } = node;
   return node !== grantedSimPrimary(sim) && areCopiesIntact(sim) &&
     dataNodes(sim).every(({ disk, proc, saved }) =>
-      disk.conninfo?.upstream !== id && proc?.conninfo?.upstream !== id &&
-      saved.upstream?.id !== id
+      disk.conninfo?.upstream !== id && proc?.conninfo?.upstream !== id && saved.upstream?.id !== id
     );
 }
 
@@ -194,8 +160,7 @@ export function recycleWal({ disk, proc }: SimPgNode): void {
   if (proc?.mode !== "primary") return;
   const sent = [...proc.senders].map(({ flushLsn }) => flushLsn);
   const keptLsn = Math.min(simWalEnd(disk.wal), ...sent);
-  disk.oldestLsn =
-    disk.wal.records.findLast(({ end }) => end <= keptLsn)?.end ?? 0;
+  disk.oldestLsn = disk.wal.records.findLast(({ end }) => end <= keptLsn)?.end ?? 0;
 }
 
 /** A stopped node's WAL loses all but its first so many records. */
@@ -293,25 +258,18 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
       tardyRatio: randomBetween(sim.world, 0, 0.05),
     });
     schedule(sim.world, randomBetween(sim.world, 300, 5000), () => {
-      Object.assign(sim.net, {
-        lossRatio: 0,
-        repeatRatio: 0,
-        maxDelayMs: 2,
-        tardyRatio: 0,
-      });
+      Object.assign(sim.net, { lossRatio: 0, repeatRatio: 0, maxDelayMs: 2, tardyRatio: 0 });
     });
   }],
   ["full disk", 2, (sim) => {
     const node = victim(sim);
     if (!node) return;
-    node.diskFullUntilMs = sim.world.nowMs +
-      randomBetween(sim.world, 200, 4000);
+    node.diskFullUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, 4000);
   }],
   ["hung disk", 2, (sim) => {
     const node = victim(sim);
     if (!node) return;
-    node.diskHungUntilMs = sim.world.nowMs +
-      randomBetween(sim.world, 200, 5000);
+    node.diskHungUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, 5000);
   }],
   ["ambush", 14, (sim) => {
     const kind = pickRandom(sim.world, STEP_KINDS) ?? "pledge";
@@ -331,16 +289,14 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["stalled checkpointer", 3, (sim) => {
     for (const { proc } of dataNodes(sim)) {
       if (proc) {
-        proc.checkpointerStalledUntilMs = sim.world.nowMs +
-          randomBetween(sim.world, 100, 3000);
+        proc.checkpointerStalledUntilMs = sim.world.nowMs + randomBetween(sim.world, 100, 3000);
       }
     }
   }],
   ["held replay", 4, (sim) => {
     const { proc } = anyData(sim) ?? {};
     if (proc) {
-      proc.replayHeldUntilMs = sim.world.nowMs +
-        randomBetween(sim.world, 200, 4000);
+      proc.replayHeldUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, 4000);
     }
   }],
   ["blocked replay", 4, (sim) => {
@@ -359,17 +315,14 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["cut port", 3, (sim) => {
     const node = victim(sim);
     if (!node) return;
-    node.portCutUntilMs = sim.world.nowMs +
-      randomBetween(sim.world, 200, 12_000);
+    node.portCutUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, 12_000);
   }],
   ["recycled WAL", 3, (sim) => {
     const node = victim(sim);
     if (node && sim.hasArchive) recycleWal(node);
   }],
   ["start by the system", 3, (sim) => {
-    const node = dataNodes(sim).find(({ proc, disk }) =>
-      !proc && disk.kind === "present" && !disk.marker
-    );
+    const node = dataNodes(sim).find(({ proc, disk }) => !proc && disk.kind === "present" && !disk.marker);
     if (node) startSimServer(sim, node);
   }],
   ["promotion by hand", 1, (sim) => {

@@ -1,37 +1,17 @@
 import type { AgentStep } from "../../../pg/policy/mod.ts";
 import { chance, randomBetween, traceLine } from "../raft/mod.ts";
 import { checkDiscard } from "./checks_local.ts";
-import {
-  saveSimState,
-  type SimCoroutine,
-  type SimStepContext,
-  StepFailed,
-} from "./coroutine.ts";
+import { saveSimState, type SimCoroutine, type SimStepContext, StepFailed } from "./coroutine.ts";
 import { isPgLinkUpBothWays } from "./net.ts";
-import {
-  acceptsMemberLogin,
-  countSimEvent,
-  isPortOpen,
-  type PgProcess,
-  type SimPgNode,
-} from "./node.ts";
+import { acceptsMemberLogin, countSimEvent, isPortOpen, type PgProcess, type SimPgNode } from "./node.ts";
 import { runJob } from "./scheduler.ts";
 import { performStop } from "./stop.ts";
-import {
-  copyWal,
-  createWal,
-  simWalEnd,
-  timelineOf,
-  writeWalRecord,
-} from "./wal.ts";
+import { copyWal, createWal, simWalEnd, timelineOf, writeWalRecord } from "./wal.ts";
 
 type JobStep = Extract<AgentStep, { kind: "initialize" | "clone" | "rewind" }>;
 
 /** Starts a background job. The agent's main loop continues. */
-export function* performJob(
-  context: SimStepContext,
-  step: JobStep,
-): SimCoroutine {
+export function* performJob(context: SimStepContext, step: JobStep): SimCoroutine {
   const { agent } = context;
   const epoch = step.kind === "initialize" ? 0 : step.epoch;
   agent.job = { kind: step.kind, epoch };
@@ -59,11 +39,7 @@ function* initialize(context: SimStepContext, attempt: number): SimCoroutine {
   disk.systemId = `system-${sim.nextIncarnation}`;
   writeWalRecord(disk.wal, { kind: "init", epoch: 0, bytes: 100 });
   disk.knownTimeline = 1;
-  yield* saveSimState(context, {
-    incarnation: sim.nextIncarnation++,
-    epoch: 0,
-    founding: attempt,
-  });
+  yield* saveSimState(context, { incarnation: sim.nextIncarnation++, epoch: 0, founding: attempt });
   disk.kind = "present";
 }
 
@@ -114,21 +90,12 @@ function* clone(context: SimStepContext, from: number): SimCoroutine {
   disk.oldestLsn = source.disk.oldestLsn;
   disk.isDamaged = false;
   const incarnation = sim.nextIncarnation++;
-  yield* saveSimState(context, {
-    incarnation,
-    epoch: agent.job?.epoch ?? 0,
-    upstream: null,
-    rewound: 0,
-    founding: 0,
-  });
+  yield* saveSimState(context, { incarnation, epoch: agent.job?.epoch ?? 0, upstream: null, rewound: 0, founding: 0 });
   yield 1;
   disk.marker = null;
   agent.rendered = { hba: null, rule: null, upstream: null };
   countSimEvent(sim, "clones");
-  traceLine(
-    sim.world,
-    () => `${node.id} is a clone of ${from}: ${incarnation}`,
-  );
+  traceLine(sim.world, () => `${node.id} is a clone of ${from}: ${incarnation}`);
 }
 
 /** Rewinds a stopped server. A marker is set while the directory is inconsistent (R29). */

@@ -1,9 +1,5 @@
 import { writeProbe } from "./commit.ts";
-import {
-  type SimCoroutine,
-  type SimStepContext,
-  StepFailed,
-} from "./coroutine.ts";
+import { type SimCoroutine, type SimStepContext, StepFailed } from "./coroutine.ts";
 import { isCatalogLocked, type PgSim, type SimPgNode } from "./node.ts";
 import { scheduleInServer } from "./process.ts";
 

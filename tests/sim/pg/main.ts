@@ -38,13 +38,7 @@ export interface PgSeeds {
 /** Runs seeds and prints what they did; returns how many failed. */
 function runPgSeeds(options: PgSeeds): number {
   const { from, seeds, untilFailure } = options;
-  const totals: Totals = {
-    runs: 0,
-    failed: 0,
-    simulatedMs: 0,
-    events: 0,
-    counts: new Map(),
-  };
+  const totals: Totals = { runs: 0, failed: 0, simulatedMs: 0, events: 0, counts: new Map() };
   for (let seed = from; seed < from + seeds; seed++) {
     totals.runs += 1;
     if (!runOne(seed, totals)) {
@@ -75,10 +69,7 @@ function runOne(seed: number, totals: Totals): boolean {
 function printTotals(totals: Totals): void {
   const { runs, failed, simulatedMs, events, counts } = totals;
   const hours = (simulatedMs / 3_600_000).toFixed(1);
-  print(
-    `${runs} runs, ${failed} failed: ${hours} simulated hours, ` +
-      `${events} events`,
-  );
+  print(`${runs} runs, ${failed} failed: ${hours} simulated hours, ` + `${events} events`);
   const sorted = [...counts].sort(([a], [b]) => a < b ? -1 : 1);
   print(sorted.map(([name, times]) => `${name} ${times}`).join(", "));
 }

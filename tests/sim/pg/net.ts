@@ -15,52 +15,27 @@ const MAX_TARDY_MS = 3000;
 
 /** Makes links without faults. */
 export function createNet(world: World): PgSimNetwork {
-  return {
-    world,
-    cut: new Set(),
-    lossRatio: 0,
-    repeatRatio: 0,
-    maxDelayMs: 2,
-    tardyRatio: 0,
-  };
+  return { world, cut: new Set(), lossRatio: 0, repeatRatio: 0, maxDelayMs: 2, tardyRatio: 0 };
 }
 
 /** Checks whether a link works in one direction. */
-export function isPgLinkUp(
-  { cut }: PgSimNetwork,
-  from: number,
-  to: number,
-): boolean {
+export function isPgLinkUp({ cut }: PgSimNetwork, from: number, to: number): boolean {
   return from === to || !cut.has(`${from}>${to}`);
 }
 
 /** Checks whether a link works in both directions. */
-export function isPgLinkUpBothWays(
-  net: PgSimNetwork,
-  a: number,
-  b: number,
-): boolean {
+export function isPgLinkUpBothWays(net: PgSimNetwork, a: number, b: number): boolean {
   return isPgLinkUp(net, a, b) && isPgLinkUp(net, b, a);
 }
 
 /** Cuts or restores a link in one direction. */
-export function setPgLinkCut(
-  { cut }: PgSimNetwork,
-  from: number,
-  to: number,
-  isCut: boolean,
-): void {
+export function setPgLinkCut({ cut }: PgSimNetwork, from: number, to: number, isCut: boolean): void {
   if (isCut) cut.add(`${from}>${to}`);
   else cut.delete(`${from}>${to}`);
 }
 
 /** Sends a message that may be lost, repeated or late. */
-export function sendOverPgLink(
-  net: PgSimNetwork,
-  from: number,
-  to: number,
-  deliver: () => void,
-): void {
+export function sendOverPgLink(net: PgSimNetwork, from: number, to: number, deliver: () => void): void {
   const { world } = net;
   const copies = chance(world, net.repeatRatio) ? 2 : 1;
   for (let copy = 0; copy < copies; copy++) {

@@ -5,13 +5,7 @@ import {
   type CopyIncarnation,
   roleName,
 } from "../../../pg/cluster/mod.ts";
-import type {
-  AgentReport,
-  DurableState,
-  Job,
-  PrimaryServer,
-  RenderedState,
-} from "../../../pg/policy/mod.ts";
+import type { AgentReport, DurableState, Job, PrimaryServer, RenderedState } from "../../../pg/policy/mod.ts";
 import type { World } from "../raft/mod.ts";
 import type { PgSimNetwork } from "./net.ts";
 import type { Wal, WalRecord } from "./wal.ts";
@@ -310,10 +304,7 @@ export function isFrozen({ world }: PgSim, node: SimPgNode): boolean {
 }
 
 /** The state that an agent has applied. */
-export function appliedSimState(
-  { consensus }: PgSim,
-  agent: SimAgent,
-): ClusterState {
+export function appliedSimState({ consensus }: PgSim, agent: SimAgent): ClusterState {
   const state = consensus.states[agent.applied];
   if (!state) throw new Error("an agent applied more than there is");
   return state;
@@ -327,12 +318,7 @@ export function committedState({ consensus }: PgSim): ClusterState {
 }
 
 /** Makes a machine with an empty directory. */
-export function createSimPgNode(
-  id: number,
-  isWitness: boolean,
-  clockRate: number,
-  saved: DurableState,
-): SimPgNode {
+export function createSimPgNode(id: number, isWitness: boolean, clockRate: number, saved: DurableState): SimPgNode {
   return {
     id,
     isWitness,
@@ -372,8 +358,7 @@ export function createSimPgNode(
 export function isCatalogLocked({ proc, disk }: SimPgNode): boolean {
   if (!proc) return false;
   const { records } = disk.wal;
-  return records[(proc.mode === "primary" ? records.length : proc.replayed) - 1]
-    ?.isLocked ?? false;
+  return records[(proc.mode === "primary" ? records.length : proc.replayed) - 1]?.isLocked ?? false;
 }
 
 /** Whether a standby's packets reach the PostgreSQL of its upstream. */

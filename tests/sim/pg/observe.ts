@@ -1,10 +1,4 @@
-import {
-  applicationName,
-  copyOfName,
-  currentPrimary,
-  newestRule,
-  roleName,
-} from "../../../pg/cluster/mod.ts";
+import { applicationName, copyOfName, currentPrimary, newestRule, roleName } from "../../../pg/cluster/mod.ts";
 import {
   type AgentReport,
   type DataView,
@@ -51,9 +45,7 @@ const LOOK_MS = 3;
  * Observes the node as an agent does: the result is already old when it is returned. Retries if the durable state
  * changed or a job ended meanwhile (R12).
  */
-export function* observeSimNode(
-  { sim, node, agent }: SimStepContext,
-): SimCoroutine<SimObservation> {
+export function* observeSimNode({ sim, node, agent }: SimStepContext): SimCoroutine<SimObservation> {
   const { world } = sim;
   // Serialize observations, so that an older one is never reported after a newer one.
   while (agent.isObserving) yield 0.5;
@@ -74,22 +66,14 @@ export function* observeSimNode(
 }
 
 /** Updates an observation with the agent's own changes: closing has ended all sessions. */
-export function refreshSimObservation(
-  { rendered }: SimAgent,
-  seen: SimObservation,
-): SimObservation {
+export function refreshSimObservation({ rendered }: SimAgent, seen: SimObservation): SimObservation {
   return rendered.hba === "closed" && "sessions" in seen.server
     ? { ...seen, server: { ...seen.server, sessions: 0 } }
     : seen;
 }
 
 /** Builds the agent's view of its PostgreSQL, from `seen` or else from the current state. */
-export function simViewOf(
-  sim: PgSim,
-  node: SimPgNode,
-  agent: SimAgent,
-  seen: SimObservation | null = null,
-): LocalView {
+export function simViewOf(sim: PgSim, node: SimPgNode, agent: SimAgent, seen: SimObservation | null = null): LocalView {
   const now = clockOf(sim, node);
   const server = seen?.server ?? serverOf(sim, node, agent);
   noteState(agent, server, now);
@@ -102,15 +86,8 @@ export function simViewOf(
     job: agent.job,
     barrier: agent.barrier,
     slots: node.slots,
-    logins: {
-      roles: node.disk.roles,
-      users: [...node.proc?.senders ?? []].map(({ standby }) =>
-        roleName(standby.id)
-      ),
-    },
-    isShutOut: !primaryReportOf(sim, agent)?.admitted.includes(
-      verifierFingerprint(simVerifierOf(node.id)),
-    ),
+    logins: { roles: node.disk.roles, users: [...node.proc?.senders ?? []].map(({ standby }) => roleName(standby.id)) },
+    isShutOut: !primaryReportOf(sim, agent)?.admitted.includes(verifierFingerprint(simVerifierOf(node.id))),
     checkpointEpoch: agent.checkpointEpoch,
     checkpointed: agent.checkpointed,
     checkpointingFor: agent.checkpointingFor,
@@ -118,8 +95,7 @@ export function simViewOf(
     canRewind: node.id % 2 === 1 || node.id % 3 === 0,
     source: sourceOf(sim, agent),
     rewindFailed: agent.rewindFailed,
-    upstreamOldestLsn:
-      reportHeard(sim, agent, node.saved.upstream?.id ?? 0)?.oldestLsn ?? null,
+    upstreamOldestLsn: reportHeard(sim, agent, node.saved.upstream?.id ?? 0)?.oldestLsn ?? null,
     mayFetchWal: sim.hasArchive,
     areCommitsWaiting: areCommitsWaiting(sim, node, agent),
     isShutDownByHand: false,
@@ -132,8 +108,7 @@ export function simViewOf(
     failures: agent.failures,
     failure: agent.failure,
     lonelyMs: (sim.world.nowMs - agent.leaderAtMs) * node.clockRate,
-    unacknowledgedMs: (sim.world.nowMs - agent.acknowledgedAtMs) *
-      node.clockRate,
+    unacknowledgedMs: (sim.world.nowMs - agent.acknowledgedAtMs) * node.clockRate,
     electionTimeoutMs: ELECTION_TIMEOUT_MS,
     phaseMs: now - agent.phaseSinceMs,
     lostMs: agent.lostSinceMs === null ? 0 : now - agent.lostSinceMs,
@@ -141,24 +116,13 @@ export function simViewOf(
 }
 
 /** A member's newest report, unless its agent is lost. */
-function reportHeard(
-  sim: PgSim,
-  agent: SimAgent,
-  id: number,
-): AgentReport | null {
+function reportHeard(sim: PgSim, agent: SimAgent, id: number): AgentReport | null {
   const heard = agent.heard.get(id);
-  return heard && sim.world.nowMs - heard.heardAtMs < ELECTION_TIMEOUT_MS
-    ? heard.report
-    : null;
+  return heard && sim.world.nowMs - heard.heardAtMs < ELECTION_TIMEOUT_MS ? heard.report : null;
 }
 
-function areCommitsWaiting(
-  sim: PgSim,
-  node: SimPgNode,
-  agent: SimAgent,
-): boolean {
-  const { standbys = [], required = 0, epoch } =
-    newestRule(appliedSimState(sim, agent)) ?? {};
+function areCommitsWaiting(sim: PgSim, node: SimPgNode, agent: SimAgent): boolean {
+  const { standbys = [], required = 0, epoch } = newestRule(appliedSimState(sim, agent)) ?? {};
   return standbys.filter(({ id }) => {
     const following = reportHeard(sim, agent, id)?.following;
     return id !== node.id && following?.streaming && following.epoch === epoch;
@@ -186,17 +150,12 @@ function primaryReportOf(sim: PgSim, agent: SimAgent): PrimaryReport | null {
   const heard = agent.heard.get(currentPrimary(state)?.id ?? 0);
   const primary = heard?.report?.primary;
   const isHeard = heard !== undefined && "epoch" in state.phase &&
-    sim.world.nowMs - heard.heardAtMs < ELECTION_TIMEOUT_MS &&
-    primary?.epoch === state.phase.epoch;
+    sim.world.nowMs - heard.heardAtMs < ELECTION_TIMEOUT_MS && primary?.epoch === state.phase.epoch;
   return isHeard ? primary : null;
 }
 
 /** Chooses the cascading source from the newest reports, as a real agent does. */
-function cascadeOf(
-  sim: PgSim,
-  node: SimPgNode,
-  agent: SimAgent,
-): number | null {
+function cascadeOf(sim: PgSim, node: SimPgNode, agent: SimAgent): number | null {
   const state = appliedSimState(sim, agent);
   const source = state.members.get(node.id)?.tags.cascadeFrom ?? null;
   const { phase } = state;
@@ -204,11 +163,8 @@ function cascadeOf(
   if (currentPrimary(state)?.id === source) return null;
   const heard = agent.heard.get(source);
   const following = heard?.report?.following;
-  const isRecent = heard !== undefined &&
-    sim.world.nowMs - heard.heardAtMs < ELECTION_TIMEOUT_MS;
-  return isRecent && following?.epoch === phase.epoch && following.streaming
-    ? source
-    : null;
+  const isRecent = heard !== undefined && sim.world.nowMs - heard.heardAtMs < ELECTION_TIMEOUT_MS;
+  return isRecent && following?.epoch === phase.epoch && following.streaming ? source : null;
 }
 
 function dataOf({ disk, proc }: SimPgNode): DataView {
@@ -227,13 +183,7 @@ function serverOf(sim: PgSim, node: SimPgNode, agent: SimAgent): ServerView {
   const { disk } = node;
   const lsn = simWalEnd(disk.wal);
   const end = disk.kind === "present" && !disk.marker &&
-    {
-      end: {
-        lsn,
-        timeline: timelineOf(disk.wal),
-        isShort: lsn < disk.consistentLsn,
-      },
-    };
+    { end: { lsn, timeline: timelineOf(disk.wal), isShort: lsn < disk.consistentLsn } };
   if (!proc) return { kind: "stopped", ...end };
   if (!proc.hasPostmaster) return { kind: "leftovers" };
   const frozenMs = proc.postmasterFrozenUntilMs - sim.world.nowMs;
@@ -241,9 +191,7 @@ function serverOf(sim: PgSim, node: SimPgNode, agent: SimAgent): ServerView {
   if (proc.mode === "primary") {
     const seen = primaryOf(sim, node, proc, agent);
     const detail = "No connection within its deadline";
-    const failing = isHung
-      ? { reason: "postmaster_hung" as const, detail }
-      : seen.failing;
+    const failing = isHung ? { reason: "postmaster_hung" as const, detail } : seen.failing;
     if (!isCatalogLocked(node)) return agent.lastAnswer = { ...seen, failing };
     const { timeline } = seen;
     const last = agent.lastAnswer?.timeline === timeline
@@ -256,37 +204,24 @@ function serverOf(sim: PgSim, node: SimPgNode, agent: SimAgent): ServerView {
   }
   if (proc.mode === "standby") return standbyOf(sim, node, proc);
   // Without a password in its file, a walreceiver that starts later can't log in (R12).
-  return {
-    kind: "starting",
-    receiver: proc.receiver !== null || proc.conninfo !== null,
-    ...end,
-  };
+  return { kind: "starting", receiver: proc.receiver !== null || proc.conninfo !== null, ...end };
 }
 
 /** The duration of a postmaster freeze. */
 export const FREEZE_MS = 5000;
 
-function standbyOf(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-): StandbyServer {
+function standbyOf(sim: PgSim, node: SimPgNode, proc: PgProcess): StandbyServer {
   const { id, disk, clockRate } = node;
   const streaming = proc.receiver !== null && !proc.receiver.senderEnded;
-  const triedMs = sim.world.nowMs -
-    Math.max(proc.heardAtMs, proc.replayingAtMs);
+  const triedMs = sim.world.nowMs - Math.max(proc.heardAtMs, proc.replayingAtMs);
   const replayLsn = endAfter(disk.wal, proc.replayed);
   const upstream = sim.nodes.get(proc.conninfo?.upstream ?? 0);
-  const reaches = upstream && !sim.net.cut.has(`${id}>${upstream.id}`) &&
-    !sim.net.cut.has(`${upstream.id}>${id}`);
+  const reaches = upstream && !sim.net.cut.has(`${id}>${upstream.id}`) && !sim.net.cut.has(`${upstream.id}>${id}`);
   return {
     kind: "standby",
-    endLsn: streaming
-      ? Math.max(proc.receivedLsn ?? 0, replayLsn)
-      : simWalEnd(disk.wal),
+    endLsn: streaming ? Math.max(proc.receivedLsn ?? 0, replayLsn) : simWalEnd(disk.wal),
     isEndKnown: !streaming,
-    isReplayBlocked: proc.isReplayBlocked &&
-      proc.replayed < disk.wal.records.length,
+    isReplayBlocked: proc.isReplayBlocked && proc.replayed < disk.wal.records.length,
     replayLsn,
     replayDone: proc.replayed === disk.wal.records.length,
     receiver: proc.receiver !== null || proc.conninfo !== null,
@@ -300,22 +235,13 @@ function standbyOf(
   };
 }
 
-function primaryOf(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  agent: SimAgent,
-): PrimaryServer {
+function primaryOf(sim: PgSim, node: SimPgNode, proc: PgProcess, agent: SimAgent): PrimaryServer {
   const { nowMs } = sim.world;
-  const standbys = [...proc.senders].flatMap(
-    ({ name, flushLsn, repliedAtMs }) => {
-      const named = copyOfName(name);
-      const streaming = nowMs - repliedAtMs < ELECTION_TIMEOUT_MS;
-      return named?.epoch === node.saved.epoch
-        ? [{ copy: named.copy, streaming, flushLsn }]
-        : [];
-    },
-  );
+  const standbys = [...proc.senders].flatMap(({ name, flushLsn, repliedAtMs }) => {
+    const named = copyOfName(name);
+    const streaming = nowMs - repliedAtMs < ELECTION_TIMEOUT_MS;
+    return named?.epoch === node.saved.epoch ? [{ copy: named.copy, streaming, flushLsn }] : [];
+  });
   const absent: { id: number; ms: number }[] = [];
   for (const id of appliedSimState(sim, agent).members.keys()) {
     if (id === node.id) continue;
@@ -363,13 +289,9 @@ export function noteProbe(sim: PgSim, node: SimPgNode, agent: SimAgent): void {
     return;
   }
   const rule = newestRule(appliedSimState(sim, agent));
-  const isMet = !rule ||
-    flushedBy(proc, proc.list.names, agent.probeLsn) >= rule.required;
-  const names =
-    rule?.standbys.map((copy) => applicationName(copy, rule.epoch)) ?? [];
-  if (
-    rule?.required && flushedBy(proc, names, agent.probeLsn) >= rule.required
-  ) {
+  const isMet = !rule || flushedBy(proc, proc.list.names, agent.probeLsn) >= rule.required;
+  const names = rule?.standbys.map((copy) => applicationName(copy, rule.epoch)) ?? [];
+  if (rule?.required && flushedBy(proc, names, agent.probeLsn) >= rule.required) {
     agent.confirmedLsn = agent.probeLsn;
   }
   if (isMet) {

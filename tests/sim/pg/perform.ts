@@ -24,29 +24,16 @@ import {
 import { performJob } from "./jobs.ts";
 import { requireSql, unlockCatalog } from "./locks.ts";
 import { committedState, countSimEvent, isCatalogLocked } from "./node.ts";
-import {
-  performBarrier,
-  performRetireRules,
-  performSetRule,
-} from "./primary_steps.ts";
+import { performBarrier, performRetireRules, performSetRule } from "./primary_steps.ts";
 import { endSimSession, scheduleInServer } from "./process.ts";
 import { runCoroutine } from "./scheduler.ts";
-import {
-  promoteSimServer,
-  reloadSimServer,
-  renderClosed,
-  setHba,
-  startSimServer,
-} from "./server.ts";
+import { promoteSimServer, reloadSimServer, renderClosed, setHba, startSimServer } from "./server.ts";
 import { performStop } from "./stop.ts";
 import { endSender } from "./streaming.ts";
 import { appendRecord, timelineOf } from "./wal.ts";
 
 /** Executes a planned step. */
-export function* performSimStep(
-  context: SimStepContext,
-  step: AgentStep,
-): SimCoroutine {
+export function* performSimStep(context: SimStepContext, step: AgentStep): SimCoroutine {
   switch (step.kind) {
     case "idle":
     case "await_leave":
@@ -128,11 +115,7 @@ function* performPrimaryStep(
         systemId: node.disk.systemId,
         incarnation: winner.incarnation,
         parameters: {},
-        cluster: {
-          kvQuotaBytes: 1 << 26,
-          maximumLagBytes: 1 << 20,
-          stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS,
-        },
+        cluster: { kvQuotaBytes: 1 << 26, maximumLagBytes: 1 << 20, stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS },
         hba: [],
         timeline: 2,
         isAdopted: false,
@@ -155,13 +138,7 @@ function* performPrimaryStep(
     case "announce_opening": {
       const { epoch, rule } = step;
       const gap = { barrierAtMs: atMs, gapMs: null, atMs };
-      return yield* commitCommand(context, {
-        type: "opened",
-        epoch,
-        winner,
-        rule,
-        ...gap,
-      });
+      return yield* commitCommand(context, { type: "opened", epoch, winner, rule, ...gap });
     }
     case "retire_rules":
       return yield* performRetireRules(context, step, winner);
@@ -172,10 +149,7 @@ function* performPrimaryStep(
 }
 
 /** Runs a checkpoint in the background. A stalled checkpointer delays it. */
-function* checkpoint(
-  { sim, node, agent }: SimStepContext,
-  handover: number,
-): SimCoroutine {
+function* checkpoint({ sim, node, agent }: SimStepContext, handover: number): SimCoroutine {
   const { proc } = node;
   const stallMs = (proc?.checkpointerStalledUntilMs ?? 0) - sim.world.nowMs;
   yield Math.max(0, stallMs) + randomBetween(sim.world, 2, 30);
@@ -187,10 +161,7 @@ function* checkpoint(
 }
 
 /** The primary updates the roles. Every server ends the walsenders of removed roles. */
-function* setLogins(
-  context: SimStepContext,
-  members: ReadonlyMap<string, string>,
-): SimCoroutine {
+function* setLogins(context: SimStepContext, members: ReadonlyMap<string, string>): SimCoroutine {
   const { node, sim } = context;
   const proc = requireSimServer(context);
   yield* requireSql(context);
@@ -261,48 +232,25 @@ function* cutUpstream(context: SimStepContext, pledge = 0): SimCoroutine {
   node.disk.conninfo = null;
   context.agent.rendered = { ...context.agent.rendered, upstream: null };
   reloadSimServer(sim, node);
-  yield* waitInStep(
-    context,
-    () => !node.proc?.conninfo && !node.proc?.receiver,
-    "Ending the walreceiver",
-  );
+  yield* waitInStep(context, () => !node.proc?.conninfo && !node.proc?.receiver, "Ending the walreceiver");
   yield* saveSimState(context, { upstream: null, pledge });
 }
 
-function* follow(
-  context: SimStepContext,
-  epoch: number,
-  upstream: number,
-  follows: number,
-): SimCoroutine {
+function* follow(context: SimStepContext, epoch: number, upstream: number, follows: number): SimCoroutine {
   const { node } = context;
   requireSimServer(context);
   const pledge = Math.max(node.saved.pledge, follows);
-  yield* saveSimState(context, {
-    upstream: { id: upstream, epoch },
-    epoch: follows,
-    pledge,
-  });
+  yield* saveSimState(context, { upstream: { id: upstream, epoch }, epoch: follows, pledge });
   yield* stream(context, { id: upstream, epoch });
 }
 
-function* recoverFrom(
-  context: SimStepContext,
-  epoch: number,
-  upstream: number,
-): SimCoroutine {
+function* recoverFrom(context: SimStepContext, epoch: number, upstream: number): SimCoroutine {
   requireSimServer(context);
-  yield* saveSimState(context, {
-    upstream: { id: upstream, epoch },
-    pledge: epoch,
-  });
+  yield* saveSimState(context, { upstream: { id: upstream, epoch }, pledge: epoch });
   yield* stream(context, { id: upstream, epoch: UNCOUNTED });
 }
 
-function* stream(
-  context: SimStepContext,
-  upstream: UpstreamMember,
-): SimCoroutine {
+function* stream(context: SimStepContext, upstream: UpstreamMember): SimCoroutine {
   const { node, sim } = context;
   const { saved: { incarnation } } = node;
   yield 1;
@@ -349,16 +297,11 @@ function* unblockReplay(context: SimStepContext): SimCoroutine {
 }
 
 /** The archive has what the primary of the epoch has recycled. */
-function* fetchWal(
-  context: SimStepContext,
-  { epoch, toLsn }: Extract<AgentStep, { kind: "fetch_wal" }>,
-): SimCoroutine {
+function* fetchWal(context: SimStepContext, { epoch, toLsn }: Extract<AgentStep, { kind: "fetch_wal" }>): SimCoroutine {
   const { node, sim } = context;
   const proc = requireSimServer(context);
   yield randomBetween(sim.world, 1, 30);
-  const source = sim.nodes.get(
-    grantOf(committedState(sim), epoch)?.winner.id ?? 0,
-  );
+  const source = sim.nodes.get(grantOf(committedState(sim), epoch)?.winner.id ?? 0);
   if (!source || source.proc?.epoch !== epoch || node.proc !== proc) {
     throw new StepFailed("The archive does not answer");
   }
@@ -389,11 +332,7 @@ function* promote(context: SimStepContext, timeline: number): SimCoroutine {
       }
     });
   }
-  yield* waitInStep(
-    context,
-    () => node.proc !== proc || proc.mode === "primary",
-    "Promoting",
-  );
+  yield* waitInStep(context, () => node.proc !== proc || proc.mode === "primary", "Promoting");
   yield randomBetween(sim.world, 0, 30);
 }
 

@@ -2,12 +2,7 @@ import type { Copy, SyncRule } from "../../../pg/cluster/mod.ts";
 import { randomBetween, traceLine, Violation } from "../raft/mod.ts";
 import { isCopyOf } from "./checks.ts";
 import { grantedSimPrimary, killNode } from "./faults.ts";
-import {
-  committedState,
-  countSimEvent,
-  type PgSim,
-  type SimPgNode,
-} from "./node.ts";
+import { committedState, countSimEvent, type PgSim, type SimPgNode } from "./node.ts";
 
 /** The maximum delay between the end of the faults and the loss of the primary. */
 const LATEST_LOSS_MS = 4000;
@@ -22,10 +17,7 @@ const WRITES_RESUME_MS = 30_000;
  * @param runUntil Advances time until a condition holds.
  * @throws {Violation} When writes do not resume although the other copies are intact.
  */
-export function losePrimary(
-  sim: PgSim,
-  runUntil: (ms: number, holds: () => boolean) => boolean,
-): void {
+export function losePrimary(sim: PgSim, runUntil: (ms: number, holds: () => boolean) => boolean): void {
   const { world } = sim;
   runUntil(randomBetween(world, 0, LATEST_LOSS_MS), () => false);
   const victim = grantedSimPrimary(sim);
@@ -34,14 +26,9 @@ export function losePrimary(
   sim.gone = victim.id;
   killNode(sim, victim);
   const before = sim.counts.get("acknowledged") ?? 0;
-  const isOutlived = runUntil(
-    WRITES_RESUME_MS,
-    () => (sim.counts.get("acknowledged") ?? 0) > before,
-  );
+  const isOutlived = runUntil(WRITES_RESUME_MS, () => (sim.counts.get("acknowledged") ?? 0) > before);
   if (!isOutlived) {
-    throw new Violation(
-      `Node ${victim.id} is lost, and nobody writes for ${WRITES_RESUME_MS} ms`,
-    );
+    throw new Violation(`Node ${victim.id} is lost, and nobody writes for ${WRITES_RESUME_MS} ms`);
   }
   countSimEvent(sim, "primaries outlived");
   sim.gone = 0;
@@ -56,29 +43,20 @@ function mustSurviveLoss(sim: PgSim, victim: SimPgNode): boolean {
   if (mode !== "quorum" || sim.counts.has("promotions without a grant")) {
     return false;
   }
-  const others = [...sim.nodes.values()].filter((node) =>
-    node !== victim && !node.isWitness
-  );
+  const others = [...sim.nodes.values()].filter((node) => node !== victim && !node.isWitness);
   // A copy on a later epoch holds all earlier commits, and can prove it once its agent has recorded that epoch.
   const newest = Math.max(
-    ...others.filter(isIntact).map(({ disk, saved }) =>
-      Math.min(disk.wal.records.at(-1)?.epoch ?? 0, saved.epoch)
-    ),
+    ...others.filter(isIntact).map(({ disk, saved }) => Math.min(disk.wal.records.at(-1)?.epoch ?? 0, saved.epoch)),
   );
   const isKept = (copy: Copy, { primary, epoch }: SyncRule): boolean =>
     copy.id === victim.id ||
     others.some((node) =>
-      isCopyOf(node, copy) &&
-      (isIntact(node) || (copy !== primary && node.saved.followed < epoch))
+      isCopyOf(node, copy) && (isIntact(node) || (copy !== primary && node.saved.followed < epoch))
     );
   const counts = (rule: SyncRule): boolean =>
-    rule.epoch < newest ||
-    (rule.required > 0 &&
-      [rule.primary, ...rule.standbys].every((copy) => isKept(copy, rule)));
+    rule.epoch < newest || (rule.required > 0 && [rule.primary, ...rule.standbys].every((copy) => isKept(copy, rule)));
   // An epoch that has not opened has acknowledged no commit.
-  const opened = rules.filter(({ epoch }) =>
-    phase.kind !== "granted" || epoch !== phase.epoch
-  );
+  const opened = rules.filter(({ epoch }) => phase.kind !== "granted" || epoch !== phase.epoch);
   return others.some(isIntact) && opened.every(counts);
 }
 

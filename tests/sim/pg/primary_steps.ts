@@ -26,10 +26,7 @@ import { endSender } from "./streaming.ts";
 import { flushedBy, isPlaceholder, parseSimSyncList } from "./waits.ts";
 
 /** Sets `synchronous_standby_names` to a sync rule or the placeholder. */
-export function* performSetRule(
-  context: SimStepContext,
-  rule: SyncRule | null,
-): SimCoroutine {
+export function* performSetRule(context: SimStepContext, rule: SyncRule | null): SimCoroutine {
   const { node, sim, agent } = context;
   const proc = requireSimServer(context);
   const text = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
@@ -42,9 +39,7 @@ export function* performSetRule(
   const wanted = parseSimSyncList(text);
   yield* waitInStep(
     context,
-    () =>
-      proc.list.required === wanted.required &&
-      proc.list.names.join() === wanted.names.join(),
+    () => proc.list.required === wanted.required && proc.list.names.join() === wanted.names.join(),
     "Reloading the list",
   );
   if (rule) endOldSenders(context, rule, proc);
@@ -52,11 +47,7 @@ export function* performSetRule(
 }
 
 /** Ends the walsenders that could still release a commit under the previous list (R18). */
-function endOldSenders(
-  { sim, agent }: SimStepContext,
-  rule: SyncRule,
-  proc: PgProcess,
-): void {
+function endOldSenders({ sim, agent }: SimStepContext, rule: SyncRule, proc: PgProcess): void {
   for (const stream of [...proc.senders]) {
     const named = copyOfName(stream.name);
     if (named && mustReconnect(appliedSimState(sim, agent), rule, named.copy)) {
@@ -66,11 +57,7 @@ function endOldSenders(
 }
 
 /** Waits until k standbys flush a barrier commit. With `seeWaiting`, first checks that commits wait (T8, R20). */
-export function* performBarrier(
-  context: SimStepContext,
-  rule: SyncRule,
-  seeWaiting: boolean,
-): SimCoroutine {
+export function* performBarrier(context: SimStepContext, rule: SyncRule, seeWaiting: boolean): SimCoroutine {
   const { node, sim, agent } = context;
   const proc = requireSimServer(context);
   yield* requireSql(context);
@@ -84,23 +71,13 @@ export function* performBarrier(
   if (node.proc !== proc) throw new StepFailed("PostgreSQL has stopped");
   const lsn = writeProbe(sim, node, proc);
   const names = rule.standbys.map((copy) => applicationName(copy, rule.epoch));
-  yield* waitInStep(
-    context,
-    () => flushedBy(proc, names, lsn) >= rule.required,
-    "The barrier",
-  );
+  yield* waitInStep(context, () => flushedBy(proc, names, lsn) >= rule.required, "The barrier");
   if (node.proc !== proc) throw new StepFailed("PostgreSQL has stopped");
-  traceLine(
-    sim.world,
-    () => `${node.id} barrier of rule ${rule.number} stands`,
-  );
+  traceLine(sim.world, () => `${node.id} barrier of rule ${rule.number} stands`);
   agent.barrier = rule.number;
 }
 
-function* seeOneWaiting(
-  context: SimStepContext,
-  proc: PgProcess,
-): SimCoroutine {
+function* seeOneWaiting(context: SimStepContext, proc: PgProcess): SimCoroutine {
   const { node, sim } = context;
   const endMs = sim.world.nowMs + DEADLINE_MS;
   for (;;) {
@@ -120,10 +97,5 @@ export function* performRetireRules(
   primary: Copy,
 ): SimCoroutine {
   yield 3;
-  yield* commitCommand(context, {
-    type: "retire_rules",
-    epoch,
-    primary,
-    rule: rule.number,
-  });
+  yield* commitCommand(context, { type: "retire_rules", epoch, primary, rule: rule.number });
 }

@@ -1,20 +1,8 @@
 import { schedule } from "../raft/mod.ts";
-import {
-  isFrozen,
-  type PgProcess,
-  type PgSim,
-  type SimPgNode,
-  type SimSession,
-} from "./node.ts";
+import { isFrozen, type PgProcess, type PgSim, type SimPgNode, type SimSession } from "./node.ts";
 
 /** Schedules an event in a server. It is dropped if the server dies, and delayed while the node is frozen. */
-export function scheduleInServer(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  delayMs: number,
-  run: () => void,
-): void {
+export function scheduleInServer(sim: PgSim, node: SimPgNode, proc: PgProcess, delayMs: number, run: () => void): void {
   schedule(sim.world, delayMs, () => {
     if (node.proc !== proc || !proc.hasPostmaster) return;
     if (isFrozen(sim, node)) {

@@ -14,21 +14,9 @@ import { startSimAgent } from "./agent.ts";
 import { createPgChecks } from "./checks.ts";
 import { startPgSimClients } from "./clients.ts";
 import { createConsensus, superviseElections } from "./consensus.ts";
-import {
-  grantedSimPrimary,
-  isFullyReplicated,
-  isInAnySyncRule,
-  proposeAsOperator,
-  startFaults,
-} from "./faults.ts";
+import { grantedSimPrimary, isFullyReplicated, isInAnySyncRule, proposeAsOperator, startFaults } from "./faults.ts";
 import { createNet, healNet } from "./net.ts";
-import {
-  committedState,
-  countSimEvent,
-  createSimPgNode,
-  type PgSim,
-  type SimPgNode,
-} from "./node.ts";
+import { committedState, countSimEvent, createSimPgNode, type PgSim, type SimPgNode } from "./node.ts";
 import { losePrimary } from "./primary_loss.ts";
 
 /** Options of {@linkcode simulatePg}. */
@@ -70,14 +58,13 @@ export function createPgSim(
 ): PgSim {
   const world = createWorld(seed);
   world.trace = trace;
-  const { data, witness, moreWitnesses = 0 } = shape ??
-    pickRandom<SimTopology>(world, [
-      { data: 3, witness: false },
-      { data: 3, witness: false },
-      { data: 2, witness: true },
-      { data: 4, witness: false },
-      { data: 5, witness: false },
-    ]) ?? { data: 3, witness: false };
+  const { data, witness, moreWitnesses = 0 } = shape ?? pickRandom<SimTopology>(world, [
+    { data: 3, witness: false },
+    { data: 3, witness: false },
+    { data: 2, witness: true },
+    { data: 4, witness: false },
+    { data: 5, witness: false },
+  ]) ?? { data: 3, witness: false };
   const nodes = new Map<number, SimPgNode>();
   for (let id = 1; id <= data + moreWitnesses + (witness ? 1 : 0); id++) {
     const rate = randomBetween(world, 0.97, 1.03);
@@ -124,20 +111,11 @@ export function simulatePg(options: PgSimOptions): PgSimReport {
     losePrimary(sim, (ms, holds) => runUntil(sim, ms, holds));
   }
   checkPgRecovery(sim);
-  return {
-    seed,
-    simulatedMs: world.nowMs,
-    events: world.ran,
-    counts: sim.counts,
-  };
+  return { seed, simulatedMs: world.nowMs, events: world.ran, counts: sim.counts };
 }
 
 /** Advances time until a condition holds. Returns false on timeout. */
-export function runUntil(
-  { world }: PgSim,
-  ms: number,
-  holds: () => boolean,
-): boolean {
+export function runUntil({ world }: PgSim, ms: number, holds: () => boolean): boolean {
   const endMs = world.nowMs + ms;
   while (world.nowMs < endMs && runNext(world)) if (holds()) return true;
   return false;
@@ -186,16 +164,9 @@ export function healPgSim(sim: PgSim): void {
     const { phase } = state;
     const isSpoilt = sim.counts.has("promotions without a grant");
     const isLate = world.nowMs > healedAtMs + OPERATOR_MS;
-    if (
-      phase.kind === "sealing" && isLate && (isSpoilt || isOnlyOneLost(sim))
-    ) {
+    if (phase.kind === "sealing" && isLate && (isSpoilt || isOnlyOneLost(sim))) {
       const { epoch } = phase;
-      proposeAsOperator(sim, {
-        type: "force",
-        epoch,
-        target: null,
-        atMs: world.nowMs,
-      });
+      proposeAsOperator(sim, { type: "force", epoch, target: null, atMs: world.nowMs });
     }
     schedule(world, 300, again);
   };
@@ -212,8 +183,7 @@ function isOnlyOneLost(sim: PgSim): boolean {
 /** Checks that a healed cluster recovers fully and accepts writes in time. */
 export function checkPgRecovery(sim: PgSim): void {
   const before = sim.counts.get("acknowledged") ?? 0;
-  const isWritten = (): boolean =>
-    (sim.counts.get("acknowledged") ?? 0) > before;
+  const isWritten = (): boolean => (sim.counts.get("acknowledged") ?? 0) > before;
   let nextLookMs = 0;
   const isDone = runUntil(sim, RECOVERY_MS, () => {
     if (sim.world.nowMs < nextLookMs) return false;
@@ -225,11 +195,7 @@ export function checkPgRecovery(sim: PgSim): void {
     return;
   }
   if (!isDone) {
-    throw new Violation(
-      `Healed, but after ${RECOVERY_MS} ms not everybody streams: ${
-        describe(sim)
-      }`,
-    );
+    throw new Violation(`Healed, but after ${RECOVERY_MS} ms not everybody streams: ${describe(sim)}`);
   }
 }
 
@@ -237,37 +203,26 @@ export function checkPgRecovery(sim: PgSim): void {
 function isLeftToAdoption(sim: PgSim): boolean {
   const { phase } = committedState(sim);
   const leader = sim.nodes.get(sim.consensus.leader);
-  return sim.counts.has("promotions without a grant") &&
-    phase.kind === "sealing" && phase.attempt.kind === "forced" &&
+  return sim.counts.has("promotions without a grant") && phase.kind === "sealing" && phase.attempt.kind === "forced" &&
     leader?.agent?.findings === "No sealed member has valid data";
 }
 
 function isComplete(sim: PgSim): boolean {
   const { members, rules } = committedState(sim);
   const data = [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
-  return members.size === data.length &&
-    [...members.values()].every(({ counted, leaving }) =>
-      counted && !leaving
-    ) && rules.length === 1 &&
-    rules[0]?.required === requiredStandbyCount(committedState(sim)) &&
-    rules[0].standbys.length === data.length - 1 &&
-    grantedSimPrimary(sim)?.proc?.hbaOpen === true;
+  return members.size === data.length && [...members.values()].every(({ counted, leaving }) => counted && !leaving) &&
+    rules.length === 1 && rules[0]?.required === requiredStandbyCount(committedState(sim)) &&
+    rules[0].standbys.length === data.length - 1 && grantedSimPrimary(sim)?.proc?.hbaOpen === true;
 }
 
 function describe(sim: PgSim): string {
   const { phase, rules, members } = committedState(sim);
   const nodes = [...sim.nodes.values()].map(({ id, saved, disk, proc }) =>
-    `${id}: ${JSON.stringify(saved)} ${disk.marker ?? disk.kind} ${
-      proc?.mode ?? "stopped"
-    } conninfo=${JSON.stringify(proc?.conninfo)} receiver=${
-      Boolean(proc?.receiver)
-    } ${disk.wal.records.length - (proc?.replayed ?? 0)} to replay, end ${
+    `${id}: ${JSON.stringify(saved)} ${disk.marker ?? disk.kind} ${proc?.mode ?? "stopped"} conninfo=${
+      JSON.stringify(proc?.conninfo)
+    } receiver=${Boolean(proc?.receiver)} ${disk.wal.records.length - (proc?.replayed ?? 0)} to replay, end ${
       disk.wal.records.at(-1)?.end
-    }, timelines ${
-      disk.wal.history.map(({ timeline, lsn }) => `${timeline}@${lsn}`).slice(
-        -4,
-      )
-    }`
+    }, timelines ${disk.wal.history.map(({ timeline, lsn }) => `${timeline}@${lsn}`).slice(-4)}`
   );
   const leader = sim.nodes.get(sim.consensus.leader);
   return [
@@ -276,9 +231,9 @@ function describe(sim: PgSim): string {
     JSON.stringify(rules),
     JSON.stringify(
       [...members.values()].map(({ id, incarnation, counted, leaving, tags }) =>
-        `${id}/${incarnation} ${counted ? "counted" : ""} ${
-          leaving ? "leaving" : ""
-        }${tags.nofailover ? " nofailover" : ""}`
+        `${id}/${incarnation} ${counted ? "counted" : ""} ${leaving ? "leaving" : ""}${
+          tags.nofailover ? " nofailover" : ""
+        }`
       ),
     ),
     ...nodes,

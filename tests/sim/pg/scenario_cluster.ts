@@ -3,22 +3,10 @@ import { Violation } from "../raft/mod.ts";
 import { crashAgent, startSimAgent } from "./agent.ts";
 import { startPgSimClients } from "./clients.ts";
 import { electSimLeader } from "./consensus.ts";
-import {
-  grantedSimPrimary,
-  isFullyReplicated,
-  killNode,
-  partitionPgNodes,
-  proposeAsOperator,
-} from "./faults.ts";
+import { grantedSimPrimary, isFullyReplicated, killNode, partitionPgNodes, proposeAsOperator } from "./faults.ts";
 import { setPgLinkCut } from "./net.ts";
 import { committedState, type PgSim, type SimPgNode } from "./node.ts";
-import {
-  checkPgRecovery,
-  createPgSim,
-  healPgSim,
-  runUntil,
-  type SimTopology,
-} from "./run.ts";
+import { checkPgRecovery, createPgSim, healPgSim, runUntil, type SimTopology } from "./run.ts";
 
 /** The cluster that a scenario controls. */
 export interface ScenarioCluster {
@@ -64,8 +52,7 @@ export function createScenarioCluster(
   const sim = createPgSim(seed, shape, trace);
   startPgSimClients(sim, 6);
   const cluster = controlsOf(sim);
-  const hasFormed = (): boolean =>
-    committedState(sim).members.size === shape.data && isFullyReplicated(sim);
+  const hasFormed = (): boolean => committedState(sim).members.size === shape.data && isFullyReplicated(sim);
   cluster.until("the cluster has formed", hasFormed, 15_000);
   cluster.wait(300);
   return cluster;
@@ -83,13 +70,9 @@ function controlsOf(sim: PgSim): ScenarioCluster {
     sim,
     expect,
     wait: (ms) => void runUntil(sim, ms, () => false),
-    until: (what, holds, ms = 20_000) =>
-      expect(holds() || runUntil(sim, ms, holds), `Not in ${ms} ms: ${what}`),
+    until: (what, holds, ms = 20_000) => expect(holds() || runUntil(sim, ms, holds), `Not in ${ms} ms: ${what}`),
     primary: () => present(grantedSimPrimary(sim)),
-    standbys: () =>
-      [...sim.nodes.values()].filter((node) =>
-        !node.isWitness && node !== grantedSimPrimary(sim)
-      ),
+    standbys: () => [...sim.nodes.values()].filter((node) => !node.isWitness && node !== grantedSimPrimary(sim)),
     node: (id) => present(sim.nodes.get(id)),
     kill: (node) => killNode(sim, node),
     revive: (node) => startSimAgent(sim, node),
@@ -111,10 +94,7 @@ function controlsOf(sim: PgSim): ScenarioCluster {
 }
 
 /** Repeats elections until the given node wins, at most 50 times. */
-export function forceSimLeader(
-  { sim }: ScenarioCluster,
-  node: SimPgNode,
-): void {
+export function forceSimLeader({ sim }: ScenarioCluster, node: SimPgNode): void {
   for (let tries = 0; tries < 50 && sim.consensus.leader !== node.id; tries++) {
     electSimLeader(sim);
   }

@@ -2,12 +2,7 @@ import { newestEpoch, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import { isFullyReplicated, loseDirectory, promoteByHand } from "./faults.ts";
 import { committedState, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
-import {
-  createScenarioCluster,
-  finishScenario,
-  forceSimLeader,
-  type SimScenario,
-} from "./scenario_cluster.ts";
+import { createScenarioCluster, finishScenario, forceSimLeader, type SimScenario } from "./scenario_cluster.ts";
 import { HARDSHIP_SCENARIOS } from "./scenarios_hardships.ts";
 import { LATER_SCENARIOS } from "./scenarios_later.ts";
 import { killServer, startSimServer } from "./server.ts";
@@ -25,8 +20,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
     play: (cluster) => {
       const [a] = cluster.standbys();
       cluster.kill(cluster.primary());
-      const granted = (): boolean =>
-        committedState(cluster.sim).phase.kind === "granted";
+      const granted = (): boolean => committedState(cluster.sim).phase.kind === "granted";
       cluster.until("a grant", granted);
       cluster.wait(60);
       cluster.kill(cluster.primary());
@@ -85,8 +79,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       if (!a || !b) return;
       cluster.isolate(old);
       forceSimLeader(cluster, a);
-      const isSealing = (): boolean =>
-        committedState(cluster.sim).phase.kind === "sealing";
+      const isSealing = (): boolean => committedState(cluster.sim).phase.kind === "sealing";
       cluster.until("an attempt", isSealing, 5000);
       cluster.kill(b);
       // The server read its files before they were closed, and streams as soon as it reaches the old primary.
@@ -99,8 +92,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name:
-      "R3, R14: who streams a reign unseen covers it, when its disk is lost",
+    name: "R3, R14: who streams a reign unseen covers it, when its disk is lost",
     shape: THREE,
     play: (cluster) => {
       const old = cluster.primary();
@@ -147,21 +139,14 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       const [other] = cluster.standbys();
       if (!other) return;
       cluster.kill(other);
-      cluster.until(
-        "the survivor goes on alone",
-        () => committedState(cluster.sim).rules.at(-1)?.required === 0,
-      );
+      cluster.until("the survivor goes on alone", () => committedState(cluster.sim).rules.at(-1)?.required === 0);
       const { proc } = cluster.primary();
       cluster.wait(1500);
       if (proc) {
         proc.checkpointerStalledUntilMs = cluster.sim.world.nowMs + 3000;
       }
       cluster.revive(other);
-      cluster.until(
-        "k = 1 again",
-        () => isFullyReplicated(cluster.sim),
-        30_000,
-      );
+      cluster.until("k = 1 again", () => isFullyReplicated(cluster.sim), 30_000);
       cluster.isolate(cluster.primary());
       cluster.wait(4000);
     },
@@ -177,10 +162,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       cluster.revive(primary);
       cluster.wait(2500);
       cluster.expect(cluster.openEpoch() === 1, "Its restart cost the reign");
-      cluster.expect(
-        cluster.acknowledged() > before,
-        "Its restart cost writes",
-      );
+      cluster.expect(cluster.acknowledged() > before, "Its restart cost writes");
     },
   },
   {
@@ -204,10 +186,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       cluster.kill(cluster.primary());
       cluster.healLinks();
       cluster.wait(2500);
-      cluster.expect(
-        cluster.sim.nodes.get(a.id)?.proc?.epoch !== -1,
-        "What was promoted by hand is left running",
-      );
+      cluster.expect(cluster.sim.nodes.get(a.id)?.proc?.epoch !== -1, "What was promoted by hand is left running");
     },
   },
   {
@@ -218,22 +197,13 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       if (!a || !b) return;
       const tags = { ...NO_TAGS, nofailover: true };
       cluster.propose({ type: "tags", id: a.id, tags });
-      cluster.until(
-        "the tag",
-        () =>
-          committedState(cluster.sim).members.get(a.id)?.tags.nofailover ===
-            true,
-      );
+      cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
       const old = cluster.primary();
       cluster.cut(old, b);
       cluster.wait(700);
       cluster.kill(old);
       cluster.healLinks();
-      cluster.until(
-        "the other is the primary",
-        () => cluster.openEpoch() > 1,
-        10_000,
-      );
+      cluster.until("the other is the primary", () => cluster.openEpoch() > 1, 10_000);
       cluster.expect(cluster.primary() !== a, "Who must not win has won");
     },
   },
@@ -246,12 +216,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       if (!a || !b) return;
       const tags = { ...NO_TAGS, nofailover: true };
       cluster.propose({ type: "tags", id: a.id, tags });
-      cluster.until(
-        "the tag",
-        () =>
-          committedState(cluster.sim).members.get(a.id)?.tags.nofailover ===
-            true,
-      );
+      cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
       cluster.isolate(b);
       cluster.wait(1500);
       killServer(cluster.sim, old);
@@ -259,11 +224,7 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       cluster.wait(700);
       cluster.kill(old);
       cluster.healLinks();
-      cluster.until(
-        "the other is the primary",
-        () => cluster.openEpoch() > 2,
-        10_000,
-      );
+      cluster.until("the other is the primary", () => cluster.openEpoch() > 2, 10_000);
       cluster.expect(cluster.primary() === b, "Who must not win has won");
     },
   },
@@ -273,11 +234,7 @@ function nameBefore({ id, saved }: SimPgNode, epoch: number): string {
   return `pgraft_${id}_${(saved.incarnation ?? 0).toString(36)}_${epoch}`;
 }
 
-export const SCENARIOS: readonly SimScenario[] = [
-  ...EARLIER_SCENARIOS,
-  ...LATER_SCENARIOS,
-  ...HARDSHIP_SCENARIOS,
-];
+export const SCENARIOS: readonly SimScenario[] = [...EARLIER_SCENARIOS, ...LATER_SCENARIOS, ...HARDSHIP_SCENARIOS];
 
 /**
  * Runs a scenario, heals the cluster and checks all invariants.
@@ -285,10 +242,7 @@ export const SCENARIOS: readonly SimScenario[] = [
  * @param trace Receives the trace lines.
  * @throws {Violation} When an invariant is violated.
  */
-export function runScenario(
-  { shape, play }: SimScenario,
-  trace: ((line: string) => void) | null = null,
-): void {
+export function runScenario({ shape, play }: SimScenario, trace: ((line: string) => void) | null = null): void {
   for (let seed = 1; seed <= SEEDS_EACH; seed++) {
     const cluster = createScenarioCluster(seed, shape, trace);
     play(cluster);

@@ -1,11 +1,6 @@
 import { present } from "../../../base/mod.ts";
 import { newestEpoch } from "../../../pg/cluster/mod.ts";
-import {
-  damageWal,
-  loseDirectory,
-  recycleWal,
-  shutDownCleanly,
-} from "./faults.ts";
+import { damageWal, loseDirectory, recycleWal, shutDownCleanly } from "./faults.ts";
 import { lockCatalog } from "./locks.ts";
 import { committedState, isCatalogLocked, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
@@ -31,10 +26,7 @@ function untilWritten(cluster: ScenarioCluster, ms: number): void {
 
 function untilLocked(cluster: ScenarioCluster): void {
   lockCatalog(cluster.sim, cluster.primary(), 30_000);
-  cluster.until(
-    "the standbys have the lock",
-    () => cluster.standbys().every(isCatalogLocked),
-  );
+  cluster.until("the standbys have the lock", () => cluster.standbys().every(isCatalogLocked));
 }
 
 function blockReplay(...nodes: SimPgNode[]): void {
@@ -46,16 +38,10 @@ function epochs(cluster: ScenarioCluster): number {
 }
 
 /** Kills the primary right after a flushed position is committed, and damages what it has written since. */
-function damageAboveFlushed(
-  cluster: ScenarioCluster,
-  behind: SimPgNode | null,
-): SimPgNode {
+function damageAboveFlushed(cluster: ScenarioCluster, behind: SimPgNode | null): SimPgNode {
   const old = cluster.primary();
   const before = committedState(cluster.sim).flushed;
-  cluster.until(
-    "a flushed position",
-    () => committedState(cluster.sim).flushed !== before,
-  );
+  cluster.until("a flushed position", () => committedState(cluster.sim).flushed !== before);
   if (behind) cluster.kill(behind);
   const count = old.disk.wal.records.length;
   untilWritten(cluster, 1000);
@@ -73,10 +59,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     play: (cluster) => {
       untilLocked(cluster);
       cluster.wait(31_000);
-      cluster.expect(
-        epochs(cluster) === 1,
-        "The lock cost the primary its epoch",
-      );
+      cluster.expect(epochs(cluster) === 1, "The lock cost the primary its epoch");
     },
   },
   {
@@ -87,10 +70,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       for (const node of cluster.standbys()) node.slots = [];
       cluster.kill(cluster.primary());
       untilWritten(cluster, 5000);
-      cluster.expect(
-        epochs(cluster) === 2,
-        "The takeover needed a second attempt",
-      );
+      cluster.expect(epochs(cluster) === 2, "The takeover needed a second attempt");
     },
   },
   {
@@ -116,8 +96,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name:
-      "R38: a standby shows that the primary has lost WAL, and the one with the rest is down",
+    name: "R38: a standby shows that the primary has lost WAL, and the one with the rest is down",
     shape: THREE,
     play: (cluster) => {
       const [a, b] = both(cluster);
@@ -133,8 +112,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name:
-      "R38: two copies are below what standbys had flushed, and the third is down",
+    name: "R38: two copies are below what standbys had flushed, and the third is down",
     shape: THREE,
     play: (cluster) => {
       const [a, b] = both(cluster);
@@ -150,17 +128,13 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       cluster.revive(a);
       cluster.revive(b);
       cluster.wait(5000);
-      cluster.expect(
-        b.disk.wal.records.length < records.length,
-        "It has its WAL again",
-      );
+      cluster.expect(b.disk.wal.records.length < records.length, "It has its WAL again");
       cluster.revive(old);
       untilWritten(cluster, 10_000);
     },
   },
   {
-    name:
-      "R38: a standby returns with WAL that its primary has lost, and is kept",
+    name: "R38: a standby returns with WAL that its primary has lost, and is kept",
     shape: THREE,
     play: (cluster) => {
       const { sim } = cluster;
@@ -177,9 +151,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       cluster.revive(b);
       cluster.wait(8000);
       cluster.expect(
-        [...promised.values()].every(({ record }) =>
-          hasWalRecord(b.disk.wal, record)
-        ),
+        [...promised.values()].every(({ record }) => hasWalRecord(b.disk.wal, record)),
         "The only copy of acknowledged rows was destroyed",
       );
       loseDirectory(sim, b);
@@ -191,15 +163,11 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     play: (cluster) => {
       cluster.primary().diskHungUntilMs = cluster.sim.world.nowMs + 5000;
       cluster.wait(6000);
-      cluster.expect(
-        epochs(cluster) === 1,
-        "It was stopped although nobody could take over",
-      );
+      cluster.expect(epochs(cluster) === 1, "It was stopped although nobody could take over");
     },
   },
   {
-    name:
-      "R33, R39: the primary crashes during a pause, and restarts where it is",
+    name: "R33, R39: the primary crashes during a pause, and restarts where it is",
     shape: THREE,
     play: (cluster) => {
       const old = cluster.primary();
@@ -208,15 +176,11 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       old.slowStartMs = 1000;
       killServer(cluster.sim, old);
       untilWritten(cluster, 5000);
-      cluster.expect(
-        cluster.primary() === old,
-        "Another node took over during the pause",
-      );
+      cluster.expect(cluster.primary() === old, "Another node took over during the pause");
     },
   },
   {
-    name:
-      "R40: queries block the replay of both standbys, and the primary dies",
+    name: "R40: queries block the replay of both standbys, and the primary dies",
     shape: THREE,
     play: (cluster) => {
       blockReplay(...both(cluster));
@@ -234,10 +198,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       cluster.wait(500);
       if (a.proc?.receiver) endReceiver(cluster.sim, a.proc.receiver);
       cluster.wait(3000);
-      cluster.expect(
-        a.proc?.isReplayBlocked === true,
-        "Its readers were ended for nothing",
-      );
+      cluster.expect(a.proc?.isReplayBlocked === true, "Its readers were ended for nothing");
       if (a.proc) a.proc.isReplayBlocked = false;
     },
   },
@@ -267,8 +228,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
-    name:
-      "R42: the primary restarts without recovery, while a standby's agent is down",
+    name: "R42: the primary restarts without recovery, while a standby's agent is down",
     shape: THREE,
     play: (cluster) => {
       const [old, [a]] = [cluster.primary(), both(cluster)];
@@ -277,8 +237,7 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       shutDownCleanly(cluster.sim, old);
       untilWritten(cluster, 3000);
       cluster.expect(
-        cluster.primary() === old &&
-          cluster.sim.counts.has("starts without recovery"),
+        cluster.primary() === old && cluster.sim.counts.has("starts without recovery"),
         "Recovery has emptied its unlogged relations",
       );
       cluster.wait(1000);

@@ -23,11 +23,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const [a] = cluster.standbys();
       if (!a) return;
       cluster.propose({ type: "leave", id: a.id });
-      cluster.until(
-        "two rules",
-        () => committedState(cluster.sim).rules.length > 1,
-        3000,
-      );
+      cluster.until("two rules", () => committedState(cluster.sim).rules.length > 1, 3000);
       cluster.isolate(cluster.primary(), a);
       cluster.wait(2500);
       cluster.healLinks();
@@ -48,9 +44,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       cluster.propose({ ...order, tags: { ...NO_TAGS, nosync: true } });
       const rules = (): number => committedState(sim).rules.length;
       cluster.until("a second rule", () => rules() > 1);
-      const late = [...old.proc?.senders ?? []].find(({ standby }) =>
-        standby === b
-      );
+      const late = [...old.proc?.senders ?? []].find(({ standby }) => standby === b);
       const { list } = late ?? {};
       // Keep this walsender on the old list for as long as it lives.
       const isProved = (): boolean => {
@@ -108,18 +102,11 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const first = cluster.openEpoch();
       if (cluster.primary() !== old) {
         cluster.propose({ type: "handover", epoch: first, target: old.id });
-        cluster.until(
-          "node 2 is the primary",
-          () => cluster.openEpoch() > first && cluster.primary() === old,
-        );
+        cluster.until("node 2 is the primary", () => cluster.openEpoch() > first && cluster.primary() === old);
         cluster.wait(1500);
       }
       cluster.isolate(old);
-      cluster.until(
-        "a grant",
-        () => committedState(cluster.sim).phase.kind === "granted",
-        10_000,
-      );
+      cluster.until("a grant", () => committedState(cluster.sim).phase.kind === "granted", 10_000);
       const winner = cluster.primary();
       for (const one of cluster.standbys()) {
         if (one !== old) cluster.kill(one);
@@ -139,10 +126,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     play: (cluster) => {
       cluster.wait(1500);
       cluster.kill(cluster.primary());
-      cluster.until(
-        "a grant",
-        () => committedState(cluster.sim).phase.kind === "granted",
-      );
+      cluster.until("a grant", () => committedState(cluster.sim).phase.kind === "granted");
       cluster.wait(40);
       cluster.kill(cluster.primary());
       cluster.wait(500);
@@ -186,10 +170,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       cluster.wait(5000);
       const before = cluster.acknowledged();
       cluster.wait(1500);
-      cluster.expect(
-        cluster.acknowledged() > before,
-        "The pair stopped writing",
-      );
+      cluster.expect(cluster.acknowledged() > before, "The pair stopped writing");
     },
   },
   {
@@ -210,11 +191,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
     play: (cluster) => {
       const old = cluster.primary();
       cluster.propose({ type: "pause", paused: true });
-      cluster.until(
-        "the pause",
-        () => committedState(cluster.sim).paused,
-        3000,
-      );
+      cluster.until("the pause", () => committedState(cluster.sim).paused, 3000);
       const strike = (node: SimPgNode): void => {
         cluster.crashAgent(node);
         cluster.revive(node);
@@ -222,10 +199,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       cluster.sim.crashPoint = { kind: "close", after: 1, strike };
       cluster.isolate(old);
       cluster.until("it died", () => cluster.sim.crashPoint === null, 6000);
-      cluster.expect(
-        old.proc?.hbaOpen === true,
-        "It had closed itself already",
-      );
+      cluster.expect(old.proc?.hbaOpen === true, "It had closed itself already");
       const isClosed = (): boolean => old.proc?.hbaOpen === false;
       cluster.until("the next one closes", isClosed, 6000);
       cluster.healLinks();
@@ -238,11 +212,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const old = cluster.primary();
       const standbys = cluster.standbys();
       cluster.propose({ type: "pause", paused: true });
-      cluster.until(
-        "the pause",
-        () => committedState(cluster.sim).paused,
-        3000,
-      );
+      cluster.until("the pause", () => committedState(cluster.sim).paused, 3000);
       cluster.isolate(old);
       cluster.wait(4500);
       cluster.expect(old.proc?.hbaOpen === false, "It has not closed itself");
@@ -291,8 +261,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const old = cluster.primary();
       const [other] = cluster.standbys();
       if (!other) return;
-      const known = committedState(cluster.sim).members.get(other.id)
-        ?.incarnation;
+      const known = committedState(cluster.sim).members.get(other.id)?.incarnation;
       promoteByHand(cluster.sim, other);
       const isCloned = (): boolean => {
         const { incarnation } = other.saved;
@@ -300,20 +269,13 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       };
       cluster.until("a clone", isCloned);
       cluster.crashAgent(other);
-      const isKnown = (): boolean =>
-        committedState(cluster.sim).members.get(other.id)?.incarnation !==
-          known;
+      const isKnown = (): boolean => committedState(cluster.sim).members.get(other.id)?.incarnation !== known;
       cluster.expect(!isKnown(), "It has entered already");
-      cluster.propose({
-        type: "tags",
-        id: old.id,
-        tags: { ...NO_TAGS, nofailover: true },
-      });
+      cluster.propose({ type: "tags", id: old.id, tags: { ...NO_TAGS, nofailover: true } });
       cluster.kill(old);
       cluster.revive(old);
       const isSealed = (): boolean =>
-        committedState(cluster.sim).phase.kind === "sealing" &&
-        old.proc?.mode === "standby";
+        committedState(cluster.sim).phase.kind === "sealing" && old.proc?.mode === "standby";
       cluster.until("the old primary seals", isSealed);
       promoteByHand(cluster.sim, old);
       cluster.revive(other);
@@ -349,11 +311,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       if (!a) return;
       const epoch = cluster.openEpoch();
       cluster.propose({ type: "handover", epoch, target: a.id });
-      cluster.until(
-        "the attempt",
-        () => committedState(cluster.sim).phase.kind === "sealing",
-        4000,
-      );
+      cluster.until("the attempt", () => committedState(cluster.sim).phase.kind === "sealing", 4000);
       cluster.kill(a);
       cluster.until("somebody opens", () => cluster.openEpoch() > epoch, 8000);
     },
@@ -382,18 +340,12 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       if (!other) return;
       cluster.crashAgent(other);
       cluster.wait(2000);
-      const isIn = committedState(cluster.sim).rules.every(({ required }) =>
-        required === 1
-      );
+      const isIn = committedState(cluster.sim).rules.every(({ required }) => required === 1);
       cluster.expect(isIn, "A standby that streams was left out");
       cluster.revive(other);
       cluster.wait(1000);
       cluster.kill(cluster.primary());
-      cluster.until(
-        "the standby takes over",
-        () => cluster.openEpoch() > 1,
-        5000,
-      );
+      cluster.until("the standby takes over", () => cluster.openEpoch() > 1, 5000);
     },
   },
   {
@@ -403,10 +355,7 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const [other] = cluster.standbys();
       if (!other) return;
       cluster.kill(other);
-      cluster.until(
-        "alone",
-        () => committedState(cluster.sim).rules.at(-1)?.required === 0,
-      );
+      cluster.until("alone", () => committedState(cluster.sim).rules.at(-1)?.required === 0);
       const before = cluster.acknowledged();
       cluster.wait(1500);
       cluster.expect(cluster.acknowledged() > before, "The survivor waits");
@@ -457,19 +406,12 @@ export const LATER_SCENARIOS: readonly SimScenario[] = [
       const old = cluster.node(3);
       const first = cluster.openEpoch();
       cluster.propose({ type: "handover", epoch: first, target: old.id });
-      cluster.until(
-        "node 3 is the primary",
-        () => cluster.openEpoch() > 0 && cluster.primary() === old,
-      );
+      cluster.until("node 3 is the primary", () => cluster.openEpoch() > 0 && cluster.primary() === old);
       cluster.isolate(old);
       cluster.wait(500);
       cluster.kill(old);
       cluster.healLinks();
-      cluster.until(
-        "another opens",
-        () => cluster.openEpoch() > 0 && cluster.primary() !== old,
-        8000,
-      );
+      cluster.until("another opens", () => cluster.openEpoch() > 0 && cluster.primary() !== old, 8000);
       cluster.revive(old);
       cluster.until("the first is rewound", () => old.saved.rewound > 0, 8000);
       old.disk.consistentLsn = Infinity;

@@ -1,16 +1,6 @@
 import { schedule, traceLine } from "../raft/mod.ts";
-import {
-  type SimCoroutine,
-  type SimStepContext,
-  StepFailed,
-} from "./coroutine.ts";
-import {
-  countSimEvent,
-  isFrozen,
-  type PgSim,
-  type SimAgent,
-  type SimPgNode,
-} from "./node.ts";
+import { type SimCoroutine, type SimStepContext, StepFailed } from "./coroutine.ts";
+import { countSimEvent, isFrozen, type PgSim, type SimAgent, type SimPgNode } from "./node.ts";
 
 /** Runs a coroutine until its agent dies, pausing it while the node is frozen. */
 export function runCoroutine(
@@ -37,11 +27,7 @@ export function runCoroutine(
 }
 
 /** Runs a job in the background. */
-export function runJob(
-  context: SimStepContext,
-  kind: string,
-  work: SimCoroutine,
-): void {
+export function runJob(context: SimStepContext, kind: string, work: SimCoroutine): void {
   const { agent, sim, node } = context;
   const whole = function* (): SimCoroutine {
     yield* withCrashPoint(context, kind, work);
@@ -69,11 +55,7 @@ export function noteFailure(
 }
 
 /** Runs a step, and crashes the agent midway if a crash is pending for this kind of step. */
-export function* withCrashPoint(
-  context: SimStepContext,
-  kind: string,
-  work: SimCoroutine,
-): SimCoroutine {
+export function* withCrashPoint(context: SimStepContext, kind: string, work: SimCoroutine): SimCoroutine {
   const { sim, node } = context;
   let turns = 0;
   for (;;) {

@@ -1,23 +1,9 @@
-import {
-  DEFAULT_STALL_TIMEOUT_MS,
-  PLACEHOLDER_LIST,
-} from "../../../pg/cluster/mod.ts";
+import { DEFAULT_STALL_TIMEOUT_MS, PLACEHOLDER_LIST } from "../../../pg/cluster/mod.ts";
 import { chance, randomBetween, traceLine } from "../raft/mod.ts";
 import { checkStart } from "./checks_local.ts";
-import {
-  countSimEvent,
-  type PgProcess,
-  type PgSim,
-  type SimPgNode,
-  type SimWalStream,
-} from "./node.ts";
+import { countSimEvent, type PgProcess, type PgSim, type SimPgNode, type SimWalStream } from "./node.ts";
 import { scheduleInServer } from "./process.ts";
-import {
-  endReceiver,
-  endSender,
-  sendPendingWal,
-  tryConnect,
-} from "./streaming.ts";
+import { endReceiver, endSender, sendPendingWal, tryConnect } from "./streaming.ts";
 import { endAllCommitWaits, parseSimSyncList } from "./waits.ts";
 import { endAfter, timelineOf, writeWalRecord } from "./wal.ts";
 
@@ -44,9 +30,7 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
     isListDefined: list.required > 0,
     checkpointerStalledUntilMs: 0,
     receivedLsn: null,
-    replayed: Math.floor(
-      disk.wal.records.length * randomBetween(world, 0.6, 1),
-    ),
+    replayed: Math.floor(disk.wal.records.length * randomBetween(world, 0.6, 1)),
     replayHeldUntilMs: 0,
     isReplayBlocked: false,
     replayingAtMs: world.nowMs,
@@ -65,24 +49,14 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
   disk.shutdownLsn = null;
   countSimEvent(sim, "starts");
   traceLine(world, () => `${node.id} PostgreSQL starts`);
-  recoverSoon(
-    sim,
-    node,
-    proc,
-    node.slowStartMs + randomBetween(world, 10, 150),
-  );
+  recoverSoon(sim, node, proc, node.slowStartMs + randomBetween(world, 10, 150));
   node.slowStartMs = 0;
   tick(sim, node, proc);
   return proc;
 }
 
 /** Hot standby starts once the copy is consistent. After a rewind, that needs WAL from the source. */
-function recoverSoon(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  delayMs: number,
-): void {
+function recoverSoon(sim: PgSim, node: SimPgNode, proc: PgProcess, delayMs: number): void {
   scheduleInServer(sim, node, proc, delayMs, () => {
     if (proc.mode !== "starting") return;
     const { wal, consistentLsn } = node.disk;
@@ -104,11 +78,7 @@ function tick(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   });
 }
 
-function replay(
-  { world }: PgSim,
-  { disk }: SimPgNode,
-  proc: PgProcess,
-): void {
+function replay({ world }: PgSim, { disk }: SimPgNode, proc: PgProcess): void {
   if (proc.mode === "primary") {
     proc.replayed = disk.wal.records.length;
     return;
@@ -139,10 +109,7 @@ export function killServer(sim: PgSim, node: SimPgNode): void {
 export function orphanServer(sim: PgSim, node: SimPgNode): void {
   const { proc } = node;
   if (!proc?.hasPostmaster) return;
-  traceLine(
-    sim.world,
-    () => `${node.id} the postmaster is gone, backends are left`,
-  );
+  traceLine(sim.world, () => `${node.id} the postmaster is gone, backends are left`);
   endAllCommitWaits(proc, "lost");
   for (const session of proc.sessions) session.ended = true;
   proc.sessions.clear();
@@ -170,41 +137,24 @@ export function reloadSimServer(sim: PgSim, node: SimPgNode): void {
   if (!proc?.hasPostmaster) return;
   const { world } = sim;
   const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - world.nowMs);
-  scheduleInServer(
-    sim,
-    node,
-    proc,
-    frozenMs + randomBetween(world, 0.2, 6),
-    () => {
-      // A running primary can be open while its file is closed for the next start (R25). See `setHba`.
-      if (proc.mode !== "primary") proc.hbaOpen = disk.hbaOpen;
-      proc.list = parseSimSyncList(disk.syncList);
-      if (proc.list.required === 0) {
-        endAllCommitWaits(
-          proc,
-          "acknowledged",
-          sim,
-          node,
-        );
-      }
-      takeConninfo(sim, node, proc);
-      for (const stream of proc.senders) {
-        reloadWalsender(
-          sim,
-          node,
-          proc,
-          stream,
-        );
-      }
-      publishListDefined(sim, node, proc);
-    },
-  );
+  scheduleInServer(sim, node, proc, frozenMs + randomBetween(world, 0.2, 6), () => {
+    // A running primary can be open while its file is closed for the next start (R25). See `setHba`.
+    if (proc.mode !== "primary") proc.hbaOpen = disk.hbaOpen;
+    proc.list = parseSimSyncList(disk.syncList);
+    if (proc.list.required === 0) {
+      endAllCommitWaits(proc, "acknowledged", sim, node);
+    }
+    takeConninfo(sim, node, proc);
+    for (const stream of proc.senders) {
+      reloadWalsender(sim, node, proc, stream);
+    }
+    publishListDefined(sim, node, proc);
+  });
 }
 
 function takeConninfo(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { disk: { conninfo } } = node;
-  const same = proc.conninfo?.upstream === conninfo?.upstream &&
-    proc.conninfo?.name === conninfo?.name;
+  const same = proc.conninfo?.upstream === conninfo?.upstream && proc.conninfo?.name === conninfo?.name;
   proc.conninfo = conninfo;
   const { receiver } = proc;
   if (same || !receiver) return;
@@ -214,12 +164,7 @@ function takeConninfo(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   });
 }
 
-function reloadWalsender(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  stream: SimWalStream,
-): void {
+function reloadWalsender(sim: PgSim, node: SimPgNode, proc: PgProcess, stream: SimWalStream): void {
   const tardy = chance(sim.world, 0.1);
   const delayMs = randomBetween(sim.world, 0.2, tardy ? 300 : 10);
   scheduleInServer(sim, node, proc, delayMs, () => {
@@ -228,22 +173,12 @@ function reloadWalsender(
 }
 
 /** The checkpointer publishes whether a list is set. A busy checkpointer does so late (T8). */
-function publishListDefined(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-): void {
+function publishListDefined(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { world } = sim;
   const stallMs = Math.max(0, proc.checkpointerStalledUntilMs - world.nowMs);
-  scheduleInServer(
-    sim,
-    node,
-    proc,
-    stallMs + randomBetween(world, 0.2, 8),
-    () => {
-      proc.isListDefined = proc.list.required > 0;
-    },
-  );
+  scheduleInServer(sim, node, proc, stallMs + randomBetween(world, 0.2, 8), () => {
+    proc.isListDefined = proc.list.required > 0;
+  });
 }
 
 /** Opens or closes the server to new clients. Existing sessions stay. */
@@ -253,15 +188,9 @@ export function setHba(sim: PgSim, node: SimPgNode, isOpen: boolean): void {
   node.areFilesClosed = !isOpen;
   disk.hbaOpen = isOpen && proc.mode !== "primary";
   const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - sim.world.nowMs);
-  scheduleInServer(
-    sim,
-    node,
-    proc,
-    frozenMs + randomBetween(sim.world, 0.2, 5),
-    () => {
-      proc.hbaOpen = isOpen;
-    },
-  );
+  scheduleInServer(sim, node, proc, frozenMs + randomBetween(sim.world, 0.2, 5), () => {
+    proc.hbaOpen = isOpen;
+  });
 }
 
 /** Promotes a standby, and returns its new timeline. */
@@ -275,11 +204,7 @@ export function promoteSimServer(
   if (proc.receiver) endReceiver(sim, proc.receiver);
   proc.conninfo = null;
   wal.tail = 0;
-  const next = Math.max(
-    timeline,
-    timelineOf(wal) + 1,
-    node.disk.knownTimeline + 1,
-  );
+  const next = Math.max(timeline, timelineOf(wal) + 1, node.disk.knownTimeline + 1);
   node.disk.knownTimeline = next;
   proc.mode = "primary";
   proc.epoch = epoch;
@@ -287,10 +212,7 @@ export function promoteSimServer(
   writeWalRecord(wal, { kind: "switch", epoch, bytes: 40, timeline: next });
   proc.replayed = wal.records.length;
   countSimEvent(sim, epoch > 0 ? "promotions" : "promotions without a grant");
-  traceLine(
-    sim.world,
-    () => `${node.id} promotes to timeline ${next} (${epoch})`,
-  );
+  traceLine(sim.world, () => `${node.id} promotes to timeline ${next} (${epoch})`);
   sendPendingWal(sim, proc);
   return next;
 }

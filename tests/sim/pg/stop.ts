@@ -10,10 +10,7 @@ import { simWalEnd } from "./wal.ts";
 const SHUTDOWN_MS = 3000;
 
 /** Closes, and ends PostgreSQL with all of its processes (R12, R22, R23, R26). */
-export function* performStop(
-  { sim, node }: SimStepContext,
-  mode: "fast" | "immediate",
-): SimCoroutine {
+export function* performStop({ sim, node }: SimStepContext, mode: "fast" | "immediate"): SimCoroutine {
   const { world } = sim;
   yield randomBetween(world, 0.5, 3);
   const { proc } = node;
@@ -37,15 +34,10 @@ export function* performStop(
   unlockCatalog(sim, node);
   const lsn = writeProbe(sim, node, proc, "checkpoint");
   const endMs = world.nowMs + SHUTDOWN_MS;
-  while (
-    world.nowMs < endMs && node.proc === proc &&
-    [...proc.senders].some(({ flushLsn }) => flushLsn < lsn)
-  ) yield 2;
+  while (world.nowMs < endMs && node.proc === proc && [...proc.senders].some(({ flushLsn }) => flushLsn < lsn)) yield 2;
   if (node.proc !== proc) return;
   const end = simWalEnd(node.disk.wal);
   killServer(sim, node);
   // A commit after the checkpoint means that the shutdown was not clean.
-  node.disk.shutdownLsn = end === lsn
-    ? node.disk.wal.records.at(-1)?.lsn ?? null
-    : null;
+  node.disk.shutdownLsn = end === lsn ? node.disk.wal.records.at(-1)?.lsn ?? null : null;
 }

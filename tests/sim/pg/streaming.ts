@@ -13,23 +13,13 @@ import {
   type SimWalStream,
 } from "./node.ts";
 import { releaseWaitingCommits } from "./waits.ts";
-import {
-  appendRecord,
-  SEGMENT_BYTES,
-  simWalEnd,
-  timelineOf,
-  type WalRecord,
-} from "./wal.ts";
+import { appendRecord, SEGMENT_BYTES, simWalEnd, timelineOf, type WalRecord } from "./wal.ts";
 
 const RETRY_MS = 100;
 const MAX_BATCH = 8;
 
 /** Connects a standby to its configured upstream, if possible. */
-export function tryConnect(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-): void {
+export function tryConnect(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
   const { world, net, nodes } = sim;
   const { receiver } = proc;
   if (receiver) {
@@ -50,8 +40,8 @@ export function tryConnect(
   if (!upstream || !server || !isPgLinkUpBothWays(net, node.id, upstream.id)) {
     return;
   }
-  const isThere = server.hasPostmaster && server.mode !== "starting" &&
-    world.nowMs >= server.postmasterFrozenUntilMs && !isFrozen(sim, upstream);
+  const isThere = server.hasPostmaster && server.mode !== "starting" && world.nowMs >= server.postmasterFrozenUntilMs &&
+    !isFrozen(sim, upstream);
   if (!isThere || !isPortOpen(sim, upstream) || isCatalogLocked(upstream)) {
     return;
   }
@@ -76,10 +66,7 @@ function connect(
   sim: PgSim,
   node: SimPgNode,
   proc: PgProcess,
-  { upstream, server }: {
-    readonly upstream: SimPgNode;
-    readonly server: PgProcess;
-  },
+  { upstream, server }: { readonly upstream: SimPgNode; readonly server: PgProcess },
 ): void {
   const { world } = sim;
   const { wal } = node.disk;
@@ -121,11 +108,7 @@ function pump(sim: PgSim, stream: SimWalStream): void {
   if (stream.underWay || stream.senderEnded) return;
   if (sent >= upstream.disk.wal.records.length) return;
   stream.underWay = true;
-  schedule(
-    sim.world,
-    randomBetween(sim.world, 0.1, 2),
-    () => arrive(sim, stream),
-  );
+  schedule(sim.world, randomBetween(sim.world, 0.1, 2), () => arrive(sim, stream));
 }
 
 function arrive(sim: PgSim, stream: SimWalStream): void {
@@ -134,10 +117,8 @@ function arrive(sim: PgSim, stream: SimWalStream): void {
   const proc = standby.proc;
   if (stream.receiverEnded || stream.senderEnded) return;
   if (!proc || proc.receiver !== stream) return;
-  const isHeld = isFrozen(sim, standby) || isFrozen(sim, upstream) ||
-    !isPgLinkUp(net, upstream.id, standby.id) || !isPortOpen(sim, upstream) ||
-    world.nowMs < standby.diskHungUntilMs ||
-    world.nowMs < standby.diskFullUntilMs;
+  const isHeld = isFrozen(sim, standby) || isFrozen(sim, upstream) || !isPgLinkUp(net, upstream.id, standby.id) ||
+    !isPortOpen(sim, upstream) || world.nowMs < standby.diskHungUntilMs || world.nowMs < standby.diskFullUntilMs;
   if (isHeld) {
     schedule(world, 10, () => arrive(sim, stream));
     return;
@@ -153,9 +134,7 @@ function arrive(sim: PgSim, stream: SimWalStream): void {
   const { wal } = standby.disk;
   const next = records[stream.sent];
   if (isTorn && next) {
-    wal.tail = Math.floor(
-      (next.end - next.lsn) * randomBetween(world, 0.1, 0.95),
-    );
+    wal.tail = Math.floor((next.end - next.lsn) * randomBetween(world, 0.1, 0.95));
   }
   proc.receivedLsn = Math.max(proc.receivedLsn ?? 0, simWalEnd(wal) + wal.tail);
   proc.heardAtMs = world.nowMs;
@@ -165,16 +144,10 @@ function arrive(sim: PgSim, stream: SimWalStream): void {
   sendPendingWal(sim, proc);
 }
 
-function take(
-  { world }: PgSim,
-  { disk }: SimPgNode,
-  proc: PgProcess,
-  records: readonly WalRecord[],
-): void {
+function take({ world }: PgSim, { disk }: SimPgNode, proc: PgProcess, records: readonly WalRecord[]): void {
   for (const record of records) appendRecord(disk.wal, record);
   disk.knownTimeline = Math.max(disk.knownTimeline, timelineOf(disk.wal));
-  const isHeld = world.nowMs < proc.replayHeldUntilMs || proc.isReplayBlocked ||
-    chance(world, 0.3);
+  const isHeld = world.nowMs < proc.replayHeldUntilMs || proc.isReplayBlocked || chance(world, 0.3);
   if (!isHeld) proc.replayed = disk.wal.records.length;
 }
 
@@ -186,8 +159,7 @@ function acknowledge(sim: PgSim, stream: SimWalStream, lsn: number): void {
     const { upstream, standby } = stream;
     const proc = upstream.proc;
     if (stream.senderEnded || proc?.life !== stream.upstreamLife) return;
-    const isHeld = isFrozen(sim, upstream) ||
-      !isPgLinkUp(net, standby.id, upstream.id);
+    const isHeld = isFrozen(sim, upstream) || !isPgLinkUp(net, standby.id, upstream.id);
     if (isHeld) {
       if (--tries > 0) schedule(world, 20, arriveBack);
       return;
@@ -205,8 +177,7 @@ function keepAlive(sim: PgSim, stream: SimWalStream): void {
   schedule(world, 200, () => {
     const { standby, upstream } = stream;
     if (stream.receiverEnded || stream.senderEnded) return;
-    const isAwake = !isFrozen(sim, standby) && !isFrozen(sim, upstream) &&
-      isPortOpen(sim, upstream);
+    const isAwake = !isFrozen(sim, standby) && !isFrozen(sim, upstream) && isPortOpen(sim, upstream);
     if (isAwake && isPgLinkUp(net, upstream.id, standby.id)) {
       stream.heardAtMs = world.nowMs;
       if (standby.proc) standby.proc.heardAtMs = world.nowMs;
@@ -226,13 +197,11 @@ export function endReceiver(sim: PgSim, stream: SimWalStream): void {
   const { standby, upstream } = stream;
   if (standby.proc?.receiver === stream) {
     standby.proc.receiver = null;
-    standby.proc.retryAtMs = sim.world.nowMs +
-      randomBetween(sim.world, 5, RETRY_MS);
+    standby.proc.retryAtMs = sim.world.nowMs + randomBetween(sim.world, 5, RETRY_MS);
   }
   const hangUp = (): void => {
     if (stream.senderEnded) return;
-    const isHeld = isFrozen(sim, upstream) ||
-      !isPgLinkUp(sim.net, standby.id, upstream.id);
+    const isHeld = isFrozen(sim, upstream) || !isPgLinkUp(sim.net, standby.id, upstream.id);
     if (isHeld) schedule(sim.world, 50, hangUp);
     else endSender(stream);
   };

@@ -1,14 +1,7 @@
 import { PLACEHOLDER_NAME } from "../../../pg/cluster/mod.ts";
 import { chance } from "../raft/mod.ts";
 import { noteAcknowledged } from "./checks.ts";
-import type {
-  PgProcess,
-  PgSim,
-  SimPgNode,
-  SimWalStream,
-  SyncList,
-  WaitingCommit,
-} from "./node.ts";
+import type { PgProcess, PgSim, SimPgNode, SimWalStream, SyncList, WaitingCommit } from "./node.ts";
 
 const EMPTY_LIST: SyncList = { required: 0, names: [] };
 
@@ -16,9 +9,7 @@ const EMPTY_LIST: SyncList = { required: 0, names: [] };
 export function parseSimSyncList(text: string): SyncList {
   const match = /^ANY (\d+) \((.*)\)$/.exec(text);
   if (!match) return EMPTY_LIST;
-  const names = (match[2] ?? "").split(", ").map((name) =>
-    name.replaceAll('"', "")
-  );
+  const names = (match[2] ?? "").split(", ").map((name) => name.replaceAll('"', ""));
   return { required: Number(match[1]), names };
 }
 
@@ -28,11 +19,7 @@ export function isPlaceholder({ names }: SyncList): boolean {
 }
 
 /** Counts the named standbys that have flushed up to an LSN. */
-export function flushedBy(
-  { senders }: PgProcess,
-  names: readonly string[],
-  lsn: number,
-): number {
+export function flushedBy({ senders }: PgProcess, names: readonly string[], lsn: number): number {
   const found = new Set<string>();
   for (const { name, flushLsn, senderEnded } of senders) {
     if (!senderEnded && flushLsn >= lsn && names.includes(name)) {
@@ -57,9 +44,7 @@ export function releaseWaitingCommits(sim: PgSim, stream: SimWalStream): void {
   if (!proc || proc.mode !== "primary" || list.required === 0) return;
   if (!isCandidate(stream)) return;
   const names = [...proc.senders].filter(isCandidate).map(({ name }) => name);
-  const done = proc.waiters.filter(({ end }) =>
-    flushedBy(proc, names, end) >= list.required
-  );
+  const done = proc.waiters.filter(({ end }) => flushedBy(proc, names, end) >= list.required);
   if (done.length === 0) return;
   proc.waiters = proc.waiters.filter((one) => !done.includes(one));
   for (const waiter of done) {
@@ -69,11 +54,7 @@ export function releaseWaitingCommits(sim: PgSim, stream: SimWalStream): void {
   }
 }
 
-function resolve(
-  proc: PgProcess,
-  waiter: WaitingCommit,
-  outcome: WaitingCommit["outcome"],
-): void {
+function resolve(proc: PgProcess, waiter: WaitingCommit, outcome: WaitingCommit["outcome"]): void {
   waiter.outcome = outcome;
   proc.hidden.delete(waiter.row);
 }

@@ -7,14 +7,7 @@ export interface WalRecord {
   readonly timeline: number;
   /** The epoch that wrote the record; 0 for initdb, -1 after a promotion without a grant. */
   readonly epoch: number;
-  readonly kind:
-    | "init"
-    | "row"
-    | "probe"
-    | "checkpoint"
-    | "switch"
-    | "lock"
-    | "unlock";
+  readonly kind: "init" | "row" | "probe" | "checkpoint" | "switch" | "lock" | "unlock";
   /** Whether a catalog is locked after this record. Only the end of its transaction or a promotion releases it. */
   readonly isLocked: boolean;
   /** The number of the row that it commits; 0 for none. */
@@ -70,29 +63,22 @@ export function appendRecord(wal: Wal, record: WalRecord): void {
   wal.records.push(record);
   wal.tail = 0;
   if (timelineOf(wal) !== record.timeline) {
-    wal.history = [
-      ...wal.history,
-      { timeline: record.timeline, lsn: record.lsn },
-    ];
+    wal.history = [...wal.history, { timeline: record.timeline, lsn: record.lsn }];
   }
 }
 
 /** Makes the next record of a log and appends it. */
-export function writeWalRecord(
-  wal: Wal,
-  { kind, epoch, row = 0, bytes, timeline = timelineOf(wal) }: {
-    readonly kind: WalRecord["kind"];
-    readonly epoch: number;
-    readonly row?: number;
-    readonly bytes: number;
-    readonly timeline?: number;
-  },
-): WalRecord {
+export function writeWalRecord(wal: Wal, { kind, epoch, row = 0, bytes, timeline = timelineOf(wal) }: {
+  readonly kind: WalRecord["kind"];
+  readonly epoch: number;
+  readonly row?: number;
+  readonly bytes: number;
+  readonly timeline?: number;
+}): WalRecord {
   const lsn = simWalEnd(wal);
   const ordinal = wal.records.length;
   const end = lsn + bytes;
-  const isLocked = kind === "lock" || kind !== "unlock" && kind !== "switch" &&
-      (wal.records.at(-1)?.isLocked ?? false);
+  const isLocked = kind === "lock" || kind !== "unlock" && kind !== "switch" && (wal.records.at(-1)?.isLocked ?? false);
   const record = { ordinal, lsn, end, timeline, epoch, kind, row, isLocked };
   appendRecord(wal, record);
   return record;

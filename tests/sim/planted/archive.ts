@@ -9,8 +9,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     edits: [{
       file: "pg/archive/reducer.ts",
       old: '"epoch" in command && command.epoch !== entry.openEpoch',
-      new:
-        '"epoch" in command && command.type !== "advance" && command.epoch !== entry.openEpoch',
+      new: '"epoch" in command && command.type !== "advance" && command.epoch !== entry.openEpoch',
     }],
   },
   {
@@ -47,11 +46,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_needed_parent_expires",
     wrong: "A backup expires although a kept one builds on it",
     standsFor: "Only what nothing needs is removed",
-    edits: [{
-      file: "pg/archive/catalog.ts",
-      old: "needed.add(parent);",
-      new: "continue;",
-    }, {
+    edits: [{ file: "pg/archive/catalog.ts", old: "needed.add(parent);", new: "continue;" }, {
       file: "pg/archive/catalog.ts",
       old: "if (child) return",
       new: "if (false) return",
@@ -59,14 +54,9 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "archive_resumes_past_fork",
-    wrong:
-      "The new primary goes on where the old one stopped, even after the fork",
+    wrong: "The new primary goes on where the old one stopped, even after the fork",
     standsFor: "The archive is whole across failovers",
-    edits: [{
-      file: "pg/archive/reducer.ts",
-      old: "sharedWalEnd(history, archive.history),",
-      new: "Infinity,",
-    }],
+    edits: [{ file: "pg/archive/reducer.ts", old: "sharedWalEnd(history, archive.history),", new: "Infinity," }],
   },
   {
     name: "archive_time_promised_early",
@@ -82,45 +72,24 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_tails_pile_up",
     wrong: "Tails stay although a longer one repeats them",
     standsFor: "An idle database does not fill the target",
-    edits: [{
-      file: "pg/archive/cleanup.ts",
-      old: "...repeatedTails(archive, known),",
-      new: "",
-    }],
+    edits: [{ file: "pg/archive/cleanup.ts", old: "...repeatedTails(archive, known),", new: "" }],
   },
   {
     name: "archive_headless_after_gap",
     wrong: "After a gap the tails go on in the middle of a segment",
     standsFor: "A listed backup can be restored",
-    edits: [{
-      file: "pg/archive/reducer.ts",
-      old: "timeline: 0, lsn: toLsn",
-      new: "lsn: toLsn",
-    }],
+    edits: [{ file: "pg/archive/reducer.ts", old: "timeline: 0, lsn: toLsn", new: "lsn: toLsn" }],
   },
   {
     name: "archive_lost_timeline_ignored",
     wrong: "A restore leaves out the shared WAL in a timeline that has lost",
     standsFor: "The archive is whole across failovers",
-    edits: [{
-      file: "pg/archive/wal.ts",
-      old: "if (endLsn > 0) return endLsn;",
-      new: "return endLsn;",
-    }],
+    edits: [{ file: "pg/archive/wal.ts", old: "if (endLsn > 0) return endLsn;", new: "return endLsn;" }],
   },
   {
     name: "archive_late_entry_stays",
     wrong: "The entry of a failed backup stays if it arrives after the removal",
     standsFor: "A listed backup can be restored",
-    edits: [{
-      file: "pg/archive/cleanup.ts",
-      old: "if (failed.length === 0) return;",
-      new: "return;",
-    }],
+    edits: [{ file: "pg/archive/cleanup.ts", old: "if (failed.length === 0) return;", new: "return;" }],
   },
-].map((bug) => ({
-  ...bug,
-  simulator: "archive",
-  seeds: 500,
-  says: "Violation",
-}));
+].map((bug) => ({ ...bug, simulator: "archive", seeds: 500, says: "Violation" }));

@@ -25,9 +25,7 @@ export async function runPlanted(args: string[]): Promise<number> {
     print(`No planted bug is called ${unknown.join(", ")}`);
     return 2;
   }
-  const bugs = BUGS.filter(({ name }) =>
-    names.length === 0 || names.includes(name)
-  );
+  const bugs = BUGS.filter(({ name }) => names.length === 0 || names.includes(name));
   const left = bugs[Symbol.iterator]();
   let failed = 0;
   const work = async (): Promise<void> => {
@@ -46,9 +44,7 @@ function isKnown(name: string): boolean {
   return BUGS.some((bug) => bug.name === name);
 }
 
-async function lineOf(
-  bug: PlantedBug,
-): Promise<{ readonly caught: boolean; readonly text: string }> {
+async function lineOf(bug: PlantedBug): Promise<{ readonly caught: boolean; readonly text: string }> {
   try {
     const trial = await tryBug(REPOSITORY_ROOT, bug);
     return { caught: trial.seed !== null, text: describe(trial) };
@@ -65,11 +61,8 @@ function describe({ bug, seed, said, tookMs }: Trial): string {
     ? "a scenario"
     : `seed ${String(seed).padStart(4)} of ${bug.seeds}`;
   const seconds = (tookMs / 1000).toFixed(1).padStart(6);
-  const short = said.length > MAX_SAID_CHARACTERS
-    ? said.slice(0, MAX_SAID_CHARACTERS - 1) + "…"
-    : said;
-  return [bug.name.padEnd(38), found.padEnd(18), `${seconds} s`, short]
-    .join("  ");
+  const short = said.length > MAX_SAID_CHARACTERS ? said.slice(0, MAX_SAID_CHARACTERS - 1) + "…" : said;
+  return [bug.name.padEnd(38), found.padEnd(18), `${seconds} s`, short].join("  ");
 }
 
 function print(line: string): void {

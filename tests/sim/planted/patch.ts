@@ -65,11 +65,7 @@ export async function patchedFiles(
   return files;
 }
 
-function applyEdit(
-  bug: Pick<PlantedBug, "name" | "edits">,
-  edit: Edit,
-  source: string,
-): string {
+function applyEdit(bug: Pick<PlantedBug, "name" | "edits">, edit: Edit, source: string): string {
   const pattern = patternOf(edit.old);
   const times = source.match(pattern)?.length ?? 0;
   if (times !== 1) {
@@ -85,11 +81,6 @@ function applyEdit(
 /** Matches the tokens of a text, with any white space between them, and with or without trailing commas. */
 function patternOf(text: string): RegExp {
   const tokens = text.replaceAll(/,(?=\s*[)\]}])/g, "").match(/\w+|\S/g) ?? [];
-  const parts = tokens.map((token, at) =>
-    (at > 0 && ")]}".includes(token) ? ",?\\s*" : "") + RegExp.escape(token)
-  );
-  return new RegExp(
-    (/^\s+\w/.test(text) ? "(?<![\\w.])" : "") + parts.join("\\s*"),
-    "g",
-  );
+  const parts = tokens.map((token, at) => (at > 0 && ")]}".includes(token) ? ",?\\s*" : "") + RegExp.escape(token));
+  return new RegExp((/^\s+\w/.test(text) ? "(?<![\\w.])" : "") + parts.join("\\s*"), "g");
 }

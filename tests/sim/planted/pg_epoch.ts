@@ -22,8 +22,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_start_awaits_the_opening",
-    wrong:
-      "A stopped member delays its start until the opening, although the barrier needs it.",
+    wrong: "A stopped member delays its start until the opening, although the barrier needs it.",
     standsFor: "R20",
     edits: [{
       file: "pg/policy/plan_following.ts",
@@ -34,13 +33,11 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_roles_after_the_opening",
-    wrong:
-      "A winner makes the roles of members that its copy does not know only once it is open.",
+    wrong: "A winner makes the roles of members that its copy does not know only once it is open.",
     standsFor: "R20",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old:
-        "if (access && view.failures === 0 && !server.unanswered) return access;",
+      old: "if (access && view.failures === 0 && !server.unanswered) return access;",
       new: 'if (access && phase.kind === "open") return access;',
     }],
     seeds: 100,
@@ -58,14 +55,9 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_who_left_lets_go_on",
-    wrong:
-      "A rule is proved while the walsender of a copy that left may read the list of before.",
+    wrong: "A rule is proved while the walsender of a copy that left may read the list of before.",
     standsFor: "R18, R20",
-    edits: [{
-      file: "pg/cluster/rules.ts",
-      old: "  return grows || hasLeft;",
-      new: "  return grows;",
-    }],
+    edits: [{ file: "pg/cluster/rules.ts", old: "  return grows || hasLeft;", new: "  return grows;" }],
     seeds: 100,
   },
   {
@@ -85,11 +77,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     name: "pg_names_before_seen_waiting",
     wrong: "The names go into a list that was empty before a commit waited.",
     standsFor: "R20, T8",
-    edits: [{
-      file: "pg/policy/plan_primary.ts",
-      old: "view.mayHaveBeenEmpty && rule.required > 0;",
-      new: "false;",
-    }],
+    edits: [{ file: "pg/policy/plan_primary.ts", old: "view.mayHaveBeenEmpty && rule.required > 0;", new: "false;" }],
     seeds: 300,
   },
   {
@@ -121,8 +109,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     standsFor: "R24, T5",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old:
-        "      return active.grant.promoted ||\n          isPastTakeover(state, active, view, server)\n        ?",
+      old: "      return active.grant.promoted ||\n          isPastTakeover(state, active, view, server)\n        ?",
       new: "      return false\n        ?",
     }, {
       file: "pg/policy/plan_primary.ts",
@@ -240,16 +227,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
         old: "_${incarnation.toString(36)}_${epoch}`;",
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },
-      {
-        file: "tests/sim/pg/observe.ts",
-        old: "    return named?.epoch === node.saved.epoch",
-        new: "    return named",
-      },
-      {
-        file: "tests/sim/pg/scenarios.ts",
-        old: "_${epoch}`;",
-        new: "_${Math.min(epoch, 1)}`;",
-      },
+      { file: "tests/sim/pg/observe.ts", old: "    return named?.epoch === node.saved.epoch", new: "    return named" },
+      { file: "tests/sim/pg/scenarios.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
     ],
     seeds: 400,
   },
@@ -311,8 +290,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_checkpoint_after_opening_only",
-    wrong:
-      "A primary makes the checkpoint that others need for a rewind only once it is open.",
+    wrong: "A primary makes the checkpoint that others need for a rewind only once it is open.",
     standsFor: "T17, R20",
     edits: [{
       file: "pg/policy/local_copy.ts",
@@ -323,8 +301,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_unopened_reign_binds",
-    wrong:
-      "The rules of a reign that never opened bind who takes over, whose copies may be gone.",
+    wrong: "The rules of a reign that never opened bind who takes over, whose copies may be gone.",
     standsFor: "R1, R21",
     edits: [{
       file: "pg/cluster/rules.ts",
@@ -337,15 +314,12 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_half_rewound_seals_nothing",
-    wrong:
-      "A copy that is being rewound is waited for, though it never followed the reign that is lost.",
+    wrong: "A copy that is being rewound is waited for, though it never followed the reign that is lost.",
     standsFor: "R2, R12, R29",
     edits: [{
       file: "pg/policy/plan_sealing.ts",
-      old:
-        "  if (saved.incarnation === null || saved.epoch <= 0) return false;",
-      new:
-        "  if (saved.incarnation === null || saved.epoch !== -9) return false;",
+      old: "  if (saved.incarnation === null || saved.epoch <= 0) return false;",
+      new: "  if (saved.incarnation === null || saved.epoch !== -9) return false;",
     }],
     seeds: 10,
   },

@@ -4,13 +4,11 @@ import type { PgBug } from "./patch.ts";
 export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
   {
     name: "pg_slots_before_promotion",
-    wrong:
-      "A winner insists on making its slots, which needs SQL, before it promotes.",
+    wrong: "A winner insists on making its slots, which needs SQL, before it promotes.",
     standsFor: "R37",
     edits: [{
       file: "pg/policy/plan_primary.ts",
-      old:
-        "if (slots && view.failures === 0 && !server.unanswered) return slots;",
+      old: "if (slots && view.failures === 0 && !server.unanswered) return slots;",
       new: "if (slots) return slots;",
     }],
     seeds: 1,
@@ -22,8 +20,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     edits: [{
       file: "pg/policy/local_copy.ts",
       old: "return isEndKnown ? { lsn, timeline } : null;",
-      new:
-        "return isEndKnown && !server.unanswered ? { lsn, timeline } : null;",
+      new: "return isEndKnown && !server.unanswered ? { lsn, timeline } : null;",
     }],
     seeds: 1,
   },
@@ -41,8 +38,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_blind_primary_believed",
-    wrong:
-      "What a primary last said of its only standby is believed while a catalog is locked.",
+    wrong: "What a primary last said of its only standby is believed while a catalog is locked.",
     standsFor: "R6, R37",
     edits: [{
       file: "pg/policy/active_epoch.ts",
@@ -53,8 +49,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_crashed_primary_wins_alone",
-    wrong:
-      "A primary that has crashed wins without a look at the members that are starting.",
+    wrong: "A primary that has crashed wins without a look at the members that are starting.",
     standsFor: "R38",
     edits: [{
       file: "pg/policy/choose_winner.ts",
@@ -80,8 +75,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R38",
     edits: [{
       file: "pg/cluster/lineage.ts",
-      old:
-        "return flushed !== null && comparePositions(position, flushed) < 0;",
+      old: "return flushed !== null && comparePositions(position, flushed) < 0;",
       new: "return flushed !== null && position.lsn < 0;",
     }],
     seeds: 1,
@@ -114,8 +108,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     standsFor: "R39",
     edits: [{
       file: "pg/policy/primary_failure.ts",
-      old:
-        'if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;',
+      old: 'if (!isStall(loss.reason) && loss.reason !== "disk_full") return loss;',
       new: 'if (loss.reason !== "unreachable") return loss;',
     }],
     seeds: 1,
@@ -124,11 +117,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_pause_keeps_it_down",
     wrong: "A primary that crashes during a pause stays down.",
     standsFor: "R33, R39",
-    edits: [{
-      file: "pg/policy/decide.ts",
-      old: 'state.paused && reason === "postmaster_gone"',
-      new: "false",
-    }],
+    edits: [{ file: "pg/policy/decide.ts", old: 'state.paused && reason === "postmaster_gone"', new: "false" }],
     seeds: 1,
   },
   {
@@ -177,14 +166,9 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_unreachable_wins_again",
-    wrong:
-      "A primary that no standby reaches wins again with its unconfirmed tail.",
+    wrong: "A primary that no standby reaches wins again with its unconfirmed tail.",
     standsFor: "R16, R40",
-    edits: [{
-      file: "pg/policy/choose_winner.ts",
-      old: '  "unreachable",\n',
-      new: "",
-    }, {
+    edits: [{ file: "pg/policy/choose_winner.ts", old: '  "unreachable",\n', new: "" }, {
       file: "pg/policy/choose_winner.ts",
       old: "[sound.filter(isReady), sound,",
       new: "[sound,",
@@ -215,25 +199,16 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_restart_through_recovery",
-    wrong:
-      "A clean restart goes through recovery, which empties unlogged relations.",
+    wrong: "A clean restart goes through recovery, which empties unlogged relations.",
     standsFor: "R42",
-    edits: [{
-      file: "pg/policy/sealing.ts",
-      old: "  if (last && isRestart) return last.timeline;\n",
-      new: "",
-    }],
+    edits: [{ file: "pg/policy/sealing.ts", old: "  if (last && isRestart) return last.timeline;\n", new: "" }],
     seeds: 1,
   },
   {
     name: "pg_primary_start_after_crash",
     wrong: "A winner that has crashed starts as a primary again.",
     standsFor: "R24, R42",
-    edits: [{
-      file: "pg/policy/plan_primary.ts",
-      old: " || !isShutDown(view)) {",
-      new: ") {",
-    }, {
+    edits: [{ file: "pg/policy/plan_primary.ts", old: " || !isShutDown(view)) {", new: ") {" }, {
       file: "pg/policy/plan_primary.ts",
       old: "end?.lsn === grant.startLsn",
       new: "true",
@@ -242,8 +217,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_continued_timeline_diverges",
-    wrong:
-      "WAL that a standby has streamed after a clean restart counts for the epoch before.",
+    wrong: "WAL that a standby has streamed after a clean restart counts for the epoch before.",
     standsFor: "R42",
     edits: [{
       file: "pg/cluster/lineage.ts",

@@ -14,8 +14,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
       },
       {
         file: "pg/policy/plan_sealing.ts",
-        old:
-          "  if (saved.pledge < phase.epoch || saved.upstream !== null) return",
+        old: "  if (saved.pledge < phase.epoch || saved.upstream !== null) return",
         new: "  if (saved.upstream !== null) return",
       },
     ],
@@ -24,8 +23,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
   },
   {
     name: "pg_pledge_not_obeyed",
-    wrong:
-      "A member that restarts follows an epoch below its pledge, on an old state that it did not confirm.",
+    wrong: "A member that restarts follows an epoch below its pledge, on an old state that it did not confirm.",
     standsFor: "R12, R15",
     edits: [
       {
@@ -47,8 +45,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R2, R11",
     edits: [{
       file: "pg/policy/sealing.ts",
-      old:
-        "if (report?.sealed !== epoch || report.incarnation === null) return [];",
+      old: "if (report?.sealed !== epoch || report.incarnation === null) return [];",
       new: "if (!report || report.incarnation === null) return [];",
     }],
     seeds: 10,
@@ -59,8 +56,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R10",
     edits: [{
       file: "pg/policy/sealing.ts",
-      old:
-        "if (report?.sealed !== epoch || report.incarnation === null) return [];",
+      old: "if (report?.sealed !== epoch || report.incarnation === null) return [];",
       new: "if (!report?.sealed || report.incarnation === null) return [];",
     }],
     seeds: 200,
@@ -71,8 +67,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R12, T13",
     edits: [{
       file: "pg/policy/plan_sealing.ts",
-      old:
-        "if (saved.pledge < phase.epoch || saved.upstream !== null) return false;",
+      old: "if (saved.pledge < phase.epoch || saved.upstream !== null) return false;",
       new: "if (saved.pledge < phase.epoch) return false;",
     }, {
       file: "pg/policy/plan_sealing.ts",
@@ -99,8 +94,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     standsFor: "R1, R2",
     edits: [{
       file: "pg/cluster/rules.ts",
-      old:
-        "  return [...state.rules, ...transitionalRules(state.rules)].filter((rule) =>",
+      old: "  return [...state.rules, ...transitionalRules(state.rules)].filter((rule) =>",
       new: "  return state.rules.slice(-1).filter((rule) =>",
     }],
     seeds: 300,
@@ -136,11 +130,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     name: "pg_nofailover_wins",
     wrong: "A member with the tag nofailover is promoted.",
     standsFor: "R16",
-    edits: [{
-      file: "pg/policy/choose_winner.ts",
-      old: "!tags.nofailover && !maintenance",
-      new: "!maintenance",
-    }],
+    edits: [{ file: "pg/policy/choose_winner.ts", old: "!tags.nofailover && !maintenance", new: "!maintenance" }],
     says: "R16",
     seeds: 1,
   },
@@ -171,8 +161,7 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     edits: [{
       file: "pg/policy/active_epoch.ts",
       old: "  if (!absent) return false;",
-      new:
-        `  if (!absent) return observations.get(copy.id)?.agent !== "alive";`,
+      new: `  if (!absent) return observations.get(copy.id)?.agent !== "alive";`,
     }],
     says: "R6",
     seeds: 1,

@@ -6,26 +6,15 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     name: "sessions_ignored",
     wrong: "A command that comes twice is applied twice.",
     standsFor: "duplicate on retry",
-    edits: [
-      {
-        file: "raft/node/sessions.ts",
-        old: "results.get(id.sequence) ?? apply()",
-        new: "apply()",
-      },
-    ],
+    edits: [{ file: "raft/node/sessions.ts", old: "results.get(id.sequence) ?? apply()", new: "apply()" }],
     seeds: 20,
   },
   {
     name: "acknowledged_duplicate_applied",
-    wrong:
-      "A late copy of a command whose result was acknowledged and forgotten is applied again.",
+    wrong: "A late copy of a command whose result was acknowledged and forgotten is applied again.",
     standsFor: "duplicate on retry: the window does not protect",
     edits: [
-      {
-        file: "raft/node/sessions.ts",
-        old: "if (id.sequence < session.ackedBelow)",
-        new: "if (id.sequence < 0)",
-      },
+      { file: "raft/node/sessions.ts", old: "if (id.sequence < session.ackedBelow)", new: "if (id.sequence < 0)" },
     ],
     seeds: 200,
   },
@@ -33,26 +22,14 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     name: "refusal_of_one_attempt_counts_for_all",
     wrong: "A refused attempt counts for an earlier one that may be in a log.",
     standsFor: "refused proposal told as certain",
-    edits: [
-      {
-        file: "raft/node/requests.ts",
-        old: "waiter.open &= ~(1 << attempt);",
-        new: "waiter.open = 0;",
-      },
-    ],
+    edits: [{ file: "raft/node/requests.ts", old: "waiter.open &= ~(1 << attempt);", new: "waiter.open = 0;" }],
     seeds: 400,
   },
   {
     name: "failed_sync_ignored",
     wrong: "A sync that failed is taken for done.",
     standsFor: 'fsync failure retried and "succeeds"',
-    edits: [
-      {
-        file: "raft/node/driver.ts",
-        old: "if (error) return this.fail(error);",
-        new: "",
-      },
-    ],
+    edits: [{ file: "raft/node/driver.ts", old: "if (error) return this.fail(error);", new: "" }],
     seeds: 20,
   },
   {
@@ -62,8 +39,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/node/driver.ts",
-        old:
-          `      entries.length = Math.min(entries.length, Math.max(0, from - start));
+        old: `      entries.length = Math.min(entries.length, Math.max(0, from - start));
 `,
         new: "",
       },
@@ -72,8 +48,7 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "hard_state_lost_in_join",
-    wrong:
-      "Of batches that share a write the first one's hard state is written.",
+    wrong: "Of batches that share a write the first one's hard state is written.",
     standsFor: "hard state and entries out of step",
     edits: [
       {
@@ -88,14 +63,12 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     name: "compaction_keeps_term_wrong",
     wrong: "A compacted log forgets the term of its base.",
     standsFor: "snapshot and log boundary: prev entry compacted",
-    edits: [
-      {
-        file: "raft/core/log.ts",
-        old: `  log.baseTerm = entryAt(log, index).term;
+    edits: [{
+      file: "raft/core/log.ts",
+      old: `  log.baseTerm = entryAt(log, index).term;
 `,
-        new: "",
-      },
-    ],
+      new: "",
+    }],
     seeds: 20,
   },
 ];

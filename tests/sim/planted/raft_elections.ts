@@ -4,10 +4,8 @@ import type { PlantedBug } from "./patch.ts";
 export const ELECTION_BUGS: readonly PlantedBug[] = [
   {
     name: "vote_said_before_durable",
-    wrong:
-      "A vote is granted before it is durable, so that a crash forgets it and the voter votes twice.",
-    standsFor:
-      "paper §5.2: the vote belongs to the durable state; forgotten over a restart",
+    wrong: "A vote is granted before it is durable, so that a crash forgets it and the voter votes twice.",
+    standsFor: "paper §5.2: the vote belongs to the durable state; forgotten over a restart",
     edits: [
       {
         file: "raft/core/election.ts",
@@ -19,8 +17,7 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "vote_forgotten_in_its_term",
-    wrong:
-      "A node that hears of its term's leader forgets whom it voted for in that term.",
+    wrong: "A node that hears of its term's leader forgets whom it voted for in that term.",
     standsFor: "vote cleared when stepping down in the same term",
     edits: [
       {
@@ -42,8 +39,7 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/election.ts",
-        old:
-          "const free = core.votedFor === 0 || core.votedFor === request.from;",
+        old: "const free = core.votedFor === 0 || core.votedFor === request.from;",
         new: "const free = true;",
       },
     ],
@@ -51,10 +47,8 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "candidate_votes_for_itself_too_early",
-    wrong:
-      "A candidate asks for votes and counts its own before that is durable.",
-    standsFor:
-      "own vote counted before it is durable, with parallel disk writes",
+    wrong: "A candidate asks for votes and counts its own before that is durable.",
+    standsFor: "own vote counted before it is durable, with parallel disk writes",
     edits: [
       {
         file: "raft/core/election.ts",
@@ -79,8 +73,7 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/log.ts",
-        old:
-          "return term > ownTerm || (term === ownTerm && index >= lastIndex(log));",
+        old: "return term > ownTerm || (term === ownTerm && index >= lastIndex(log));",
         new: "return term >= 0 && ownTerm >= 0 && index >= lastIndex(log);",
       },
     ],
@@ -130,8 +123,7 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "wiped_member_votes",
-    wrong:
-      "A member that lost its disk votes and acknowledges under its old name.",
+    wrong: "A member that lost its disk votes and acknowledges under its old name.",
     standsFor: "lost disk joins again under the same id",
     edits: [
       {
@@ -140,18 +132,13 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: `  if (message.to === core.id) return true;
   const { toIncarnation } = message;`,
       },
-      {
-        file: "raft/core/election.ts",
-        old: "if (configurationOf(core).members.length === 0) return true;",
-        new: "",
-      },
+      { file: "raft/core/election.ts", old: "if (configurationOf(core).members.length === 0) return true;", new: "" },
     ],
     seeds: 100,
   },
   {
     name: "former_self_counted",
-    wrong:
-      "What a wiped member's former self acknowledged counts for its new, empty directory.",
+    wrong: "What a wiped member's former self acknowledged counts for its new, empty directory.",
     standsFor: "incarnation ignored: old match believed after a disk was lost",
     edits: [
       {
@@ -169,8 +156,7 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/state.ts",
-        old:
-          "core.nowMs - oldest.startedAtMs >= core.options.diskStallTimeoutMs;",
+        old: "core.nowMs - oldest.startedAtMs >= core.options.diskStallTimeoutMs;",
         new: "core.nowMs - oldest.startedAtMs >= 1e9;",
       },
     ],

@@ -10,17 +10,14 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/outbox.ts",
-        old:
-          `  if (to === core.leaderId && to !== core.id) return core.leaderIncarnation;
+        old: `  if (to === core.leaderId && to !== core.id) return core.leaderIncarnation;
 `,
         new: "",
       },
       {
         file: "raft/core/outbox.ts",
-        old:
-          "withEnvelope(core, requester.from, requester.fromIncarnation, term, body)",
-        new:
-          "withEnvelope(core, requester.from, incarnationOf(core, requester.from), term, body)",
+        old: "withEnvelope(core, requester.from, requester.fromIncarnation, term, body)",
+        new: "withEnvelope(core, requester.from, incarnationOf(core, requester.from), term, body)",
       },
       {
         file: "raft/core/outbox.ts",
@@ -31,8 +28,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
       core.term,
       body,
     )`,
-        new:
-          "withEnvelope(core, requester.from, incarnationOf(core, requester.from), core.term, body)",
+        new: "withEnvelope(core, requester.from, incarnationOf(core, requester.from), core.term, body)",
       },
     ],
     seeds: 2500,
@@ -41,22 +37,18 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
     name: "learners_counted",
     wrong: "Learners count among those that commit.",
     standsFor: "learners counted in the quorum",
-    edits: [
-      {
-        file: "raft/core/commit.ts",
-        old: `    if (member.role === "learner") continue;
+    edits: [{
+      file: "raft/core/commit.ts",
+      old: `    if (member.role === "learner") continue;
 `,
-        new: "",
-      },
-    ],
+      new: "",
+    }],
     seeds: 60,
   },
   {
     name: "change_before_own_commit",
-    wrong:
-      "A leader changes the membership before it has committed an entry of its term.",
-    standsFor:
-      "two leaders with a change each over majorities that do not meet",
+    wrong: "A leader changes the membership before it has committed an entry of its term.",
+    standsFor: "two leaders with a change each over majorities that do not meet",
     edits: [
       {
         file: "raft/core/membership.ts",
@@ -84,14 +76,12 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
     name: "configuration_not_rolled_back",
     wrong: "A configuration stays in force after its entry was truncated.",
     standsFor: "configuration rollback after a truncation",
-    edits: [
-      {
-        file: "raft/core/entries.ts",
-        old: `  truncateConfigurations(core.configurations, index);
+    edits: [{
+      file: "raft/core/entries.ts",
+      old: `  truncateConfigurations(core.configurations, index);
 `,
-        new: "",
-      },
-    ],
+      new: "",
+    }],
     seeds: 100,
   },
   {
@@ -111,8 +101,7 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "removal_never_heard",
-    wrong:
-      "A removed member does not learn of it and stands for election for ever.",
+    wrong: "A removed member does not learn of it and stands for election for ever.",
     standsFor: "removed server keeps electing",
     edits: [
       {
@@ -140,14 +129,12 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
     name: "witness_leads_for_ever",
     wrong: "A witness that leads never hands over to a data member.",
     standsFor: "a witness leads only when nobody else can",
-    edits: [
-      {
-        file: "raft/core/step.ts",
-        old: `    yieldAsWitness(core, leader);
+    edits: [{
+      file: "raft/core/step.ts",
+      old: `    yieldAsWitness(core, leader);
 `,
-        new: "",
-      },
-    ],
+      new: "",
+    }],
     seeds: 100,
   },
 ];

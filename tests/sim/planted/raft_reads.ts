@@ -4,8 +4,7 @@ import type { PlantedBug } from "./patch.ts";
 export const READ_BUGS: readonly PlantedBug[] = [
   {
     name: "read_before_own_commit",
-    wrong:
-      "A new leader answers reads before it has committed an entry of its own term.",
+    wrong: "A new leader answers reads before it has committed an entry of its own term.",
     standsFor: "dissertation §6.4: read index of a new leader",
     edits: [
       {
@@ -19,44 +18,28 @@ export const READ_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "read_round_reused",
-    wrong:
-      "All reads of a term share one round: answers from before a read confirm it.",
+    wrong: "All reads of a term share one round: answers from before a read confirm it.",
     standsFor: "read confirmed by an acknowledgement of an older round",
-    edits: [
-      {
-        file: "raft/core/reads.ts",
-        old: `  leader.round += 1;
+    edits: [{
+      file: "raft/core/reads.ts",
+      old: `  leader.round += 1;
 `,
-        new: "",
-      },
-    ],
+      new: "",
+    }],
     seeds: 50,
   },
   {
     name: "read_request_id_reused",
-    wrong:
-      "A restarted process numbers its reads anew, and takes the answer to its former self.",
+    wrong: "A restarted process numbers its reads anew, and takes the answer to its former self.",
     standsFor: "re-used read request id",
-    edits: [
-      {
-        file: "raft/node/driver.ts",
-        old: "1 + randomBelow(ports.random, 0x7fffffff)",
-        new: "1",
-      },
-    ],
+    edits: [{ file: "raft/node/driver.ts", old: "1 + randomBelow(ports.random, 0x7fffffff)", new: "1" }],
     seeds: 1500,
   },
   {
     name: "read_before_apply",
     wrong: "A read is answered before its index is applied.",
     standsFor: "read served before apply reached the read index",
-    edits: [
-      {
-        file: "raft/node/driver.ts",
-        old: "applier.restoring ? 0 : applier.applied",
-        new: "Infinity",
-      },
-    ],
+    edits: [{ file: "raft/node/driver.ts", old: "applier.restoring ? 0 : applier.applied", new: "Infinity" }],
     seeds: 20,
   },
   {
@@ -66,8 +49,7 @@ export const READ_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/reads.ts",
-        old:
-          "perVoter(core, leader, leader.round, (progress) => progress.ackedRound)",
+        old: "perVoter(core, leader, leader.round, (progress) => progress.ackedRound)",
         new: "perVoter(core, leader, leader.round, () => leader.round)",
       },
     ],
@@ -77,14 +59,12 @@ export const READ_BUGS: readonly PlantedBug[] = [
     name: "learners_confirm_reads",
     wrong: "Learners count among those that confirm a leader.",
     standsFor: "read quorum counts wrong members",
-    edits: [
-      {
-        file: "raft/core/reads.ts",
-        old: `    if (member.role === "learner") continue;
+    edits: [{
+      file: "raft/core/reads.ts",
+      old: `    if (member.role === "learner") continue;
 `,
-        new: "",
-      },
-    ],
+      new: "",
+    }],
     seeds: 200,
   },
 ];

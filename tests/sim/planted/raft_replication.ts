@@ -4,16 +4,13 @@ import type { PlantedBug } from "./patch.ts";
 export const REPLICATION_BUGS: readonly PlantedBug[] = [
   {
     name: "older_term_committed_by_counting",
-    wrong:
-      "A new leader commits entries of an older term as soon as a majority holds them.",
+    wrong: "A new leader commits entries of an older term as soon as a majority holds them.",
     standsFor: "paper §5.4.2, figure 8",
     edits: [
       {
         file: "raft/core/commit.ts",
-        old:
-          "if (index <= core.commit || termAt(core.log, index) !== core.term) return;",
-        new:
-          "if (index <= core.commit || termAt(core.log, index) === null) return;",
+        old: "if (index <= core.commit || termAt(core.log, index) !== core.term) return;",
+        new: "if (index <= core.commit || termAt(core.log, index) === null) return;",
       },
     ],
     seeds: 20,
@@ -21,8 +18,7 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
   {
     name: "duplicate_append_truncates",
     wrong: "An append that comes late or twice cuts off what follows it.",
-    standsFor:
-      "paper §5.3: only a conflict deletes; truncation on a duplicate append",
+    standsFor: "paper §5.3: only a conflict deletes; truncation on a duplicate append",
     edits: [
       {
         file: "raft/core/append.ts",
@@ -39,8 +35,7 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "commit_beyond_verified",
-    wrong:
-      "A follower commits up to the leader's commit index, also entries that no append has verified.",
+    wrong: "A follower commits up to the leader's commit index, also entries that no append has verified.",
     standsFor: "paper figure 2, rule 5 of AppendEntries",
     edits: [
       {
@@ -53,8 +48,7 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "heartbeat_commits_unmatched",
-    wrong:
-      "A heartbeat carries the leader's commit index, not what the follower is known to hold.",
+    wrong: "A heartbeat carries the leader's commit index, not what the follower is known to hold.",
     standsFor: "heartbeat commits more than matched",
     edits: [
       {
@@ -67,8 +61,7 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "stale_write_counts",
-    wrong:
-      "A write that was answered late makes entries durable that were truncated and written anew.",
+    wrong: "A write that was answered late makes entries durable that were truncated and written anew.",
     standsFor: "ABA of a storage acknowledgement after truncation",
     edits: [
       {
@@ -83,13 +76,7 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
     name: "leader_counts_unsynced",
     wrong: "A leader counts its own entries before they are synced.",
     standsFor: "parallel disk write whose own match moves at send time",
-    edits: [
-      {
-        file: "raft/core/commit.ts",
-        old: "? core.log.stableIndex",
-        new: "? core.log.savedIndex",
-      },
-    ],
+    edits: [{ file: "raft/core/commit.ts", old: "? core.log.stableIndex", new: "? core.log.savedIndex" }],
     seeds: 20,
   },
   {
@@ -100,14 +87,12 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
       {
         file: "raft/core/commit.ts",
         old: "? core.log.stableIndex",
-        new:
-          "? (votersOfOne(core) ? core.log.savedIndex : core.log.stableIndex)",
+        new: "? (votersOfOne(core) ? core.log.savedIndex : core.log.stableIndex)",
       },
       {
         file: "raft/core/commit.ts",
         old: "function matchesOfVoters(",
-        new:
-          `const votersOfOne = (core: Core): boolean => configurationOf(core).members.length === 1;
+        new: `const votersOfOne = (core: Core): boolean => configurationOf(core).members.length === 1;
 
 function matchesOfVoters(`,
       },
@@ -131,14 +116,12 @@ function matchesOfVoters(`,
     name: "stuck_follower_not_poked",
     wrong: "A follower whose acknowledgement was lost is never asked again.",
     standsFor: "paused follower never resumes",
-    edits: [
-      {
-        file: "raft/core/heartbeat.ts",
-        old: `  probeIfStalled(core, progress);
+    edits: [{
+      file: "raft/core/heartbeat.ts",
+      old: `  probeIfStalled(core, progress);
 `,
-        new: "",
-      },
-    ],
+      new: "",
+    }],
     seeds: 20,
   },
   {
@@ -148,10 +131,8 @@ function matchesOfVoters(`,
     edits: [
       {
         file: "raft/core/entries.ts",
-        old:
-          "core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));",
-        new:
-          "core.leader.uncommittedBytes -= entryAt(core.log, at).data.length;",
+        old: "core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));",
+        new: "core.leader.uncommittedBytes -= entryAt(core.log, at).data.length;",
       },
     ],
     seeds: 20,
@@ -175,13 +156,7 @@ function matchesOfVoters(`,
     name: "rejected_append_repeated",
     wrong: "A leader whose append did not match tries the same place again.",
     standsFor: "paper §5.3: nextIndex is not decremented",
-    edits: [
-      {
-        file: "raft/core/progress.ts",
-        old: "Math.min(rejected, hint + 1)",
-        new: "rejected + 1",
-      },
-    ],
+    edits: [{ file: "raft/core/progress.ts", old: "Math.min(rejected, hint + 1)", new: "rejected + 1" }],
     seeds: 20,
   },
 ];

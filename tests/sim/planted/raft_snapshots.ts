@@ -4,8 +4,7 @@ import type { PlantedBug } from "./patch.ts";
 export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
   {
     name: "old_snapshot_installed",
-    wrong:
-      "A snapshot that comes late, older than what is committed, is installed.",
+    wrong: "A snapshot that comes late, older than what is committed, is installed.",
     standsFor: "stale snapshot rewinds the state",
     edits: [
       {
@@ -27,30 +26,20 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "snapshot_without_sessions",
-    wrong:
-      "A snapshot leaves the sessions out: whoever installs it decides otherwise about repeated commands.",
+    wrong: "A snapshot leaves the sessions out: whoever installs it decides otherwise about repeated commands.",
     standsFor: "sessions are part of the replicated state (dissertation §6.3)",
-    edits: [
-      {
-        file: "raft/node/applier.ts",
-        old: "this.sessions.snapshot()",
-        new: "new Sessions().snapshot()",
-      },
-    ],
+    edits: [{ file: "raft/node/applier.ts", old: "this.sessions.snapshot()", new: "new Sessions().snapshot()" }],
     seeds: 20,
   },
   {
     name: "compaction_beyond_snapshot",
-    wrong:
-      "The log is compacted up to the commit index instead of the snapshot.",
+    wrong: "The log is compacted up to the commit index instead of the snapshot.",
     standsFor: "log compacted beyond what a snapshot covers",
     edits: [
       {
         file: "raft/core/snapshots.ts",
-        old:
-          "compactLog(core, Math.max(keepFrom, snapshot.index - maxTrailingEntries));",
-        new:
-          "compactLog(core, Math.max(core.commit, keepFrom, snapshot.index - maxTrailingEntries));",
+        old: "compactLog(core, Math.max(keepFrom, snapshot.index - maxTrailingEntries));",
+        new: "compactLog(core, Math.max(core.commit, keepFrom, snapshot.index - maxTrailingEntries));",
       },
     ],
     seeds: 20,
@@ -75,8 +64,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     edits: [
       {
         file: "raft/core/snapshots.ts",
-        old:
-          "const keepLog = termAt(core.log, snapshot.index) === snapshot.term;",
+        old: "const keepLog = termAt(core.log, snapshot.index) === snapshot.term;",
         new: "const keepLog = termAt(core.log, snapshot.index) !== undefined;",
       },
     ],
@@ -84,8 +72,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "snapshots_mixed",
-    wrong:
-      "The pieces of two senders' snapshots of the same index are put together.",
+    wrong: "The pieces of two senders' snapshots of the same index are put together.",
     standsFor: "partially received snapshot used",
     edits: [
       {
@@ -114,8 +101,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "applies_while_restoring",
-    wrong:
-      "Entries are applied while a snapshot is being put into the machine.",
+    wrong: "Entries are applied while a snapshot is being put into the machine.",
     standsFor: "applied index not atomic with the state",
     edits: [
       {
@@ -128,8 +114,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
   },
   {
     name: "installed_before_restored",
-    wrong:
-      "A snapshot counts as installed before the log behind it is reset on disk.",
+    wrong: "A snapshot counts as installed before the log behind it is reset on disk.",
     standsFor: "log released in the wrong order around an install",
     edits: [
       {
@@ -137,11 +122,7 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
         old: "if (command.keepLog) return done();",
         new: "done();\nif (command.keepLog) return;",
       },
-      {
-        file: "raft/node/driver.ts",
-        old: 'kind: "reset", index, term, done',
-        new: 'kind: "reset", index, term',
-      },
+      { file: "raft/node/driver.ts", old: 'kind: "reset", index, term, done', new: 'kind: "reset", index, term' },
     ],
     seeds: 20,
   },

@@ -11,61 +11,32 @@ function bug(
   script: string,
   ...edits: readonly [file: string, old: string, planted: string][]
 ): StandBug {
-  return {
-    name,
-    script,
-    edits: edits.map(([file, old, planted]) => ({ file, old, new: planted })),
-  };
+  return { name, script, edits: edits.map(([file, old, planted]) => ({ file, old, new: planted })) };
 }
 
 /** The bugs that the fault stand must catch. */
 export const STAND_BUGS: readonly StandBug[] = [
-  bug("seal_keeps_the_stream", "slow-seal", [
-    "pg/agent/server.ts",
-    "    await this.#files.write({ upstream: null });\n",
-    "",
-  ], [
-    "pg/agent/server.ts",
-    "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n",
-    "",
-  ], [
-    "pg/agent/standby.ts",
-    "receiver: receiver !== null ||\n        (seen",
-    "receiver: false &&\n        (seen",
-  ], [
-    "pg/agent/standby.ts",
-    "streaming ? null : this.readWalEnd(",
-    "this.readWalEnd(",
-  ]),
+  bug(
+    "seal_keeps_the_stream",
+    "slow-seal",
+    ["pg/agent/server.ts", "    await this.#files.write({ upstream: null });\n", ""],
+    ["pg/agent/server.ts", "    await pg.sessions.stopReceiving({ timeoutMs: CUT_TIMEOUT_MS });\n", ""],
+    ["pg/agent/standby.ts", "receiver: receiver !== null ||\n        (seen", "receiver: false &&\n        (seen"],
+    ["pg/agent/standby.ts", "streaming ? null : this.readWalEnd(", "this.readWalEnd("],
+  ),
   bug("fence_trusts_the_clock", "clock-jumps", [
     "pg/agent/agent.ts",
     "hasLeader()) this.#leaderSeenAtMs = nowMs",
     "hasLeader()) this.#leaderSeenAtMs = Date.now()",
-  ], [
-    "pg/agent/agent.ts",
-    "lonelyMs: nowMs -",
-    "lonelyMs: Date.now() -",
-  ]),
+  ], ["pg/agent/agent.ts", "lonelyMs: nowMs -", "lonelyMs: Date.now() -"]),
   bug("router_keeps_old_sessions", "frozen-node", [
     "server/router/loop/connecting.ts",
     ": target.epoch === epoch;",
     ": true;",
   ]),
-  bug("postgres_does_not_sync", "any-majority", [
-    "pg/instance/settings.ts",
-    '["fsync", "on"]',
-    '["fsync", "off"]',
-  ]),
-  bug("raft_log_not_synced", "any-majority", [
-    "raft/log/log_writer.ts",
-    "log.file.syncData()",
-    "Promise.resolve()",
-  ]),
-  bug("guard_never_acts", "dead-agent", [
-    "pg/agent/server.ts",
-    "startGuard(how)",
-    "startGuard({ graceMs: 600_000 })",
-  ]),
+  bug("postgres_does_not_sync", "any-majority", ["pg/instance/settings.ts", '["fsync", "on"]', '["fsync", "off"]']),
+  bug("raft_log_not_synced", "any-majority", ["raft/log/log_writer.ts", "log.file.syncData()", "Promise.resolve()"]),
+  bug("guard_never_acts", "dead-agent", ["pg/agent/server.ts", "startGuard(how)", "startGuard({ graceMs: 600_000 })"]),
   bug("hung_probe_ignored", "hung-disk", [
     "pg/agent/observer.ts",
     '{ reason: "postmaster_hung", detail: result.why }',
@@ -76,11 +47,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "const { bavail, bsize }",
     "const { blocks: bavail, bsize }",
   ]),
-  bug("fence_ignores_standbys", "raft-stalls", [
-    "pg/agent/observer.ts",
-    "        newest.startedAtMs,\n",
-    "",
-  ]),
+  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observer.ts", "        newest.startedAtMs,\n", ""]),
   bug("commits_do_not_wait", "majority-lost", [
     "pg/instance/settings.ts",
     '["fsync", "on"],',

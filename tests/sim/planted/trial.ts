@@ -2,15 +2,7 @@ import { dirname, join } from "node:path";
 import { patchedFiles, type PlantedBug } from "./patch.ts";
 
 /** The parts of the repository that the simulator needs. */
-const NEEDED = [
-  "base",
-  "pg",
-  "raft",
-  "tests/sim",
-  "tests/std",
-  "deno.json",
-  "deno.lock",
-];
+const NEEDED = ["base", "pg", "raft", "tests/sim", "tests/std", "deno.json", "deno.lock"];
 const DEFAULT_STEPS = 20_000;
 /** Stops a simulation that a bug has sent into an endless loop. */
 const TRIAL_TIMEOUT_MS = 600_000;
@@ -44,15 +36,8 @@ export async function tryBug(root: string, bug: PlantedBug): Promise<Trial> {
   }
 }
 
-async function plant(
-  root: string,
-  copy: string,
-  bug: PlantedBug,
-): Promise<void> {
-  const files = await patchedFiles(
-    bug,
-    (file) => Deno.readTextFile(join(root, file)),
-  );
+async function plant(root: string, copy: string, bug: PlantedBug): Promise<void> {
+  const files = await patchedFiles(bug, (file) => Deno.readTextFile(join(root, file)));
   for (const name of NEEDED) await copyTree(join(root, name), join(copy, name));
   for (const [file, text] of files) {
     await Deno.writeTextFile(join(copy, file), text);
@@ -80,10 +65,7 @@ async function simulate(copy: string, bug: PlantedBug): Promise<string> {
     archive: ["tests/sim/archive/main.ts"],
   }[simulator];
   const child = new Deno.Command(Deno.execPath(), {
-    args: [
-      ...["run", "-A", ...which],
-      ...["--until-failure", "--seeds", String(seeds)],
-    ],
+    args: [...["run", "-A", ...which], ...["--until-failure", "--seeds", String(seeds)]],
     cwd: copy,
     env: { NO_COLOR: "1" },
     stdin: "null",

@@ -9,9 +9,7 @@ export class ArgumentsError extends Error {
  * @throws {ArgumentsError} Always.
  */
 export function rejectUnknownOption(word: string): never {
-  throw new ArgumentsError(
-    `There is no "${word}": docs/simulator.md lists the options`,
-  );
+  throw new ArgumentsError(`There is no "${word}": docs/simulator.md lists the options`);
 }
 
 /**
@@ -21,11 +19,7 @@ export function rejectUnknownOption(word: string): never {
  * @param otherwise The default.
  * @throws {ArgumentsError} When the value is not a whole number.
  */
-export function parseIntegerOption(
-  name: string,
-  text: string | undefined,
-  otherwise: number,
-): number {
+export function parseIntegerOption(name: string, text: string | undefined, otherwise: number): number {
   if (text === undefined) return otherwise;
   if (/^\d{1,15}$/.test(text)) return Number(text);
   throw new ArgumentsError(`--${name} takes a whole number, not "${text}"`);

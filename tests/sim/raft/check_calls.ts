@@ -2,11 +2,7 @@ import { Violation } from "./checks.ts";
 import type { ClientCall } from "./clients.ts";
 import type { HistoryOperation } from "./history.ts";
 import { checkLinearizable } from "./linearizable.ts";
-import {
-  createKvModel,
-  type KvInput,
-  type KvOutput,
-} from "./linearizable_models.ts";
+import { createKvModel, type KvInput, type KvOutput } from "./linearizable_models.ts";
 
 /**
  * Checks that the clients' calls are linearizable.

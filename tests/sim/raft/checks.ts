@@ -78,11 +78,7 @@ export function createRaftChecks(): RaftChecks {
 }
 
 /** Resets a starting node's progress to the state on its disk. */
-export function noteStart(
-  checks: RaftChecks,
-  core: Core,
-  applied: Index,
-): void {
+export function noteStart(checks: RaftChecks, core: Core, applied: Index): void {
   checks.seen.set(core.id, {
     term: core.term,
     commit: 0,
@@ -94,11 +90,7 @@ export function noteStart(
 }
 
 /** Checks a node's changes since the last call against the cluster's history. */
-export function checkNode(
-  checks: RaftChecks,
-  core: Core,
-  applied: Index,
-): void {
+export function checkNode(checks: RaftChecks, core: Core, applied: Index): void {
   const view = present(checks.seen.get(core.id), "the view of a node");
   checkTerm(core, view);
   checkLog(checks, core, view);
@@ -122,10 +114,7 @@ function checkLog(checks: RaftChecks, core: Core, view: NodeView): void {
   const { log } = core;
   const last = lastIndex(log);
   const unchanged = termAt(log, view.logIndex) === view.logTerm;
-  const from = Math.max(
-    log.baseIndex,
-    unchanged ? view.logIndex : view.commit,
-  );
+  const from = Math.max(log.baseIndex, unchanged ? view.logIndex : view.commit);
   for (let index = from + 1; index <= last; index++) {
     const entry = entryAt(log, index);
     const prevTerm = termAt(log, index - 1) ?? 0;
@@ -134,10 +123,7 @@ function checkLog(checks: RaftChecks, core: Core, view: NodeView): void {
     if (!known) {
       const { data, kind } = entry;
       checks.entries.set(key, { data, kind, prevTerm });
-    } else if (
-      known.prevTerm !== prevTerm || known.kind !== entry.kind ||
-      !sameBytes(known.data, entry.data)
-    ) {
+    } else if (known.prevTerm !== prevTerm || known.kind !== entry.kind || !sameBytes(known.data, entry.data)) {
       fail(core, `entry ${index} of term ${entry.term} differs from another's`);
     }
   }
@@ -154,10 +140,7 @@ function checkCommit(checks: RaftChecks, core: Core, view: NodeView): void {
     if (!known && committed.length === index - 1) {
       noteCommitted(checks, entry, core.term);
     } else if (known?.term !== entry.term) {
-      fail(
-        core,
-        `committed entry ${index} has term ${entry.term}, another's ${known?.term}`,
-      );
+      fail(core, `committed entry ${index} has term ${entry.term}, another's ${known?.term}`);
     }
   }
   view.commit = core.commit;
@@ -222,27 +205,15 @@ export function checkCounters(core: Core): void {
   }
   if (!leader) return;
   if (uncommitted !== leader.uncommittedBytes) {
-    fail(
-      core,
-      `counts ${leader.uncommittedBytes} uncommitted bytes, has ${uncommitted}`,
-    );
+    fail(core, `counts ${leader.uncommittedBytes} uncommitted bytes, has ${uncommitted}`);
   }
   for (const progress of leader.progress.values()) {
-    const inflight = progress.inflight.reduce(
-      (sum, { bytes }) => sum + bytes,
-      0,
-    );
+    const inflight = progress.inflight.reduce((sum, { bytes }) => sum + bytes, 0);
     if (inflight !== progress.inflightBytes) {
-      fail(
-        core,
-        `counts ${progress.inflightBytes} bytes in flight, has ${inflight}`,
-      );
+      fail(core, `counts ${progress.inflightBytes} bytes in flight, has ${inflight}`);
     }
     if (progress.match >= progress.next || progress.match > lastIndex(log)) {
-      fail(
-        core,
-        `matches ${progress.match} of ${progress.id}, sends ${progress.next} next`,
-      );
+      fail(core, `matches ${progress.match} of ${progress.id}, sends ${progress.next} next`);
     }
   }
 }
@@ -271,9 +242,7 @@ export function checkMessage(
   switch (message.kind) {
     case "append_response":
       if (!message.ok || message.index <= durable.lastIndex) return;
-      throw new Violation(
-        `Node ${from} acknowledges ${message.index} but only ${durable.lastIndex} is durable`,
-      );
+      throw new Violation(`Node ${from} acknowledges ${message.index} but only ${durable.lastIndex} is durable`);
     case "vote_response":
       if (message.granted) checkVote(checks, message, message.to, durable);
       return;
@@ -290,9 +259,7 @@ export function checkMessage(
       const granted = checks.preVotes.get(`${from}:${term}`);
       const willing = voters.filter((id) => id === from || granted?.has(id));
       if (willing.length * 2 > voters.length) return;
-      throw new Violation(
-        `Node ${from} stands for term ${term} though no majority is willing`,
-      );
+      throw new Violation(`Node ${from} stands for term ${term} though no majority is willing`);
     }
   }
 }
@@ -306,26 +273,17 @@ function checkVote(
   const key = `${from}/${fromIncarnation}:${term}`;
   const before = checks.votes.get(key);
   if (before !== undefined && before !== candidate) {
-    throw new Violation(
-      `Node ${from} votes for ${candidate} in term ${term}, where it voted for ${before}`,
-    );
+    throw new Violation(`Node ${from} votes for ${candidate} in term ${term}, where it voted for ${before}`);
   }
   checks.votes.set(key, candidate);
-  const kept = durable.term > term ||
-    (durable.term === term && durable.votedFor === candidate);
+  const kept = durable.term > term || (durable.term === term && durable.votedFor === candidate);
   if (!kept) {
-    throw new Violation(
-      `Node ${from} votes in term ${term}, which a crash would lose`,
-    );
+    throw new Violation(`Node ${from} votes in term ${term}, which a crash would lose`);
   }
 }
 
 /** An entry that is applied must be the next, and the committed one. */
-export function checkApply(
-  checks: RaftChecks,
-  core: Core,
-  entry: Entry,
-): void {
+export function checkApply(checks: RaftChecks, core: Core, entry: Entry): void {
   const view = present(checks.seen.get(core.id), "the view of a node");
   if (entry.index !== view.applied + 1) {
     fail(core, `applies ${entry.index} after ${view.applied}`);
@@ -338,11 +296,7 @@ export function checkApply(
 }
 
 /** Records that a node installed a snapshot. */
-export function noteInstalled(
-  checks: RaftChecks,
-  core: Core,
-  index: Index,
-): void {
+export function noteInstalled(checks: RaftChecks, core: Core, index: Index): void {
   const view = present(checks.seen.get(core.id), "the view of a node");
   view.applied = Math.max(view.applied, index);
 }
@@ -377,7 +331,5 @@ function sameBytes(a: Uint8Array, b: Uint8Array): boolean {
 }
 
 function fail(core: Core, what: string): never {
-  throw new Violation(
-    `Node ${core.id} (${core.role}, term ${core.term}) ${what}`,
-  );
+  throw new Violation(`Node ${core.id} (${core.role}, term ${core.term}) ${what}`);
 }

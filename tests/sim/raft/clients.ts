@@ -1,14 +1,7 @@
 import { Violation } from "./checks.ts";
 import type { SimOperation } from "./machine.ts";
 import type { SimCluster, SimNode } from "./node.ts";
-import {
-  chance,
-  pickRandom,
-  randomBetween,
-  schedule,
-  traceLine,
-  type World,
-} from "./world.ts";
+import { chance, pickRandom, randomBetween, schedule, traceLine, type World } from "./world.ts";
 
 /** A client's request. */
 export type ClientInput =
@@ -50,10 +43,7 @@ const KEYS = ["a", "b", "c"];
 const MAX_CALLS = 4000;
 
 /** Starts clients that call one after the other until they are stopped. */
-export function startRaftSimClients(
-  cluster: SimCluster,
-  count: number,
-): RaftSimClients {
+export function startRaftSimClients(cluster: SimCluster, count: number): RaftSimClients {
   const clients: RaftSimClients = {
     calls: [],
     acknowledged: new Set(),
@@ -67,9 +57,7 @@ export function startRaftSimClients(
 
 function scheduleNextCall(cluster: SimCluster, clients: RaftSimClients): void {
   const { world } = cluster;
-  const pauseMs = chance(world, 0.1)
-    ? randomBetween(world, 20, 400)
-    : randomBetween(world, 0, 10);
+  const pauseMs = chance(world, 0.1) ? randomBetween(world, 20, 400) : randomBetween(world, 0, 10);
   schedule(world, pauseMs, () => {
     if (!clients.running) return;
     const node = pickRandom(world, [...cluster.nodes.values()]);
@@ -78,12 +66,7 @@ function scheduleNextCall(cluster: SimCluster, clients: RaftSimClients): void {
       scheduleNextCall(cluster, clients);
       return;
     }
-    sendRandomCall(
-      cluster,
-      clients,
-      node,
-      once(() => scheduleNextCall(cluster, clients)),
-    );
+    sendRandomCall(cluster, clients, node, once(() => scheduleNextCall(cluster, clients)));
     if (!chance(world, BURST_RATIO)) return;
     // A burst makes a partitioned leader's log longer than the others.
     for (let i = 0; i < BURST_CALLS; i++) mark(clients, node, () => {});
@@ -99,12 +82,7 @@ function once(run: () => void): () => void {
   };
 }
 
-function sendRandomCall(
-  cluster: SimCluster,
-  clients: RaftSimClients,
-  node: SimNode,
-  next: () => void,
-): void {
+function sendRandomCall(cluster: SimCluster, clients: RaftSimClients, node: SimNode, next: () => void): void {
   const { world } = cluster;
   // A node that dies does not answer.
   schedule(world, CALL_TIMEOUT_MS * 1.5, next);
@@ -114,11 +92,7 @@ function sendRandomCall(
   else put(cluster, clients, node, next);
 }
 
-function mark(
-  clients: RaftSimClients,
-  node: SimNode,
-  next: () => void,
-): void {
+function mark(clients: RaftSimClients, node: SimNode, next: () => void): void {
   const value = clients.nextValue++;
   const operation: SimOperation = { kind: "mark", mark: value };
   propose(node, operation, (outcome) => {
@@ -128,19 +102,12 @@ function mark(
   });
 }
 
-function put(
-  cluster: SimCluster,
-  clients: RaftSimClients,
-  node: SimNode,
-  next: () => void,
-): void {
+function put(cluster: SimCluster, clients: RaftSimClients, node: SimNode, next: () => void): void {
   const { world } = cluster;
   const value = clients.nextValue++;
   const key = pickRandom(world, KEYS) ?? "a";
   const expected = node.machine.get(key);
-  const input: ClientInput = chance(world, 0.3)
-    ? { kind: "cas", expected, value }
-    : { kind: "put", value };
+  const input: ClientInput = chance(world, 0.3) ? { kind: "cas", expected, value } : { kind: "put", value };
   const call = invoke(world, clients, key, input);
   propose(node, { key, ...input }, (outcome) => {
     if (outcome === "refused") call.refused = true;
@@ -149,12 +116,7 @@ function put(
   });
 }
 
-function get(
-  cluster: SimCluster,
-  clients: RaftSimClients,
-  node: SimNode,
-  next: () => void,
-): void {
+function get(cluster: SimCluster, clients: RaftSimClients, node: SimNode, next: () => void): void {
   const { world } = cluster;
   const { driver, machine } = node;
   if (!driver) return;
@@ -176,10 +138,7 @@ const WATCH_INTERVAL_MS = 40;
 const WATCH_MS = 2000;
 
 /** Sends background reads to every node for a while, and checks each result. */
-export function startBackgroundReads(
-  cluster: SimCluster,
-  leftMs: number = WATCH_MS,
-): void {
+export function startBackgroundReads(cluster: SimCluster, leftMs: number = WATCH_MS): void {
   if (leftMs <= 0) return;
   const { world, nodes } = cluster;
   for (const node of nodes.values()) sendBackgroundRead(cluster, node);
@@ -200,17 +159,10 @@ function sendBackgroundRead(cluster: SimCluster, node: SimNode): void {
 /** A read must reflect all entries that were committed when it began, whichever keys they changed. */
 function checkRead(node: SimNode, applied: number, committed: number): void {
   if (applied >= committed) return;
-  throw new Violation(
-    `Node ${node.id} reads at ${applied} what was asked when ${committed} was committed`,
-  );
+  throw new Violation(`Node ${node.id} reads at ${applied} what was asked when ${committed} was committed`);
 }
 
-function invoke(
-  world: World,
-  clients: RaftSimClients,
-  key: string,
-  input: ClientInput,
-): ClientCall {
+function invoke(world: World, clients: RaftSimClients, key: string, input: ClientInput): ClientCall {
   const call: ClientCall = {
     key,
     input,
@@ -231,19 +183,14 @@ function finish(world: World, call: ClientCall, output: number): void {
 
 type CallOutcome = number | "refused" | "unknown";
 
-function propose(
-  node: SimNode,
-  operation: SimOperation,
-  done: (outcome: CallOutcome) => void,
-): void {
+function propose(node: SimNode, operation: SimOperation, done: (outcome: CallOutcome) => void): void {
   const { driver } = node;
   if (!driver) return;
   const data = new TextEncoder().encode(JSON.stringify(operation));
   driver.proposals.add({ kind: "custom", data }, CALL_TIMEOUT_MS, (outcome) => {
     if ("result" in outcome) return done(outcome.result[0] ?? 0);
     const { code } = outcome;
-    const certain = code === "busy" || code === "no_quorum" ||
-      code === "too_large";
+    const certain = code === "busy" || code === "no_quorum" || code === "too_large";
     done(certain ? "refused" : "unknown");
   });
 }

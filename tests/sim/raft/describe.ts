@@ -14,9 +14,7 @@ export function describeCore(core: Core): string {
   const { configuration } = latestConfiguration(core.configurations);
   return `${core.id} ${core.role} term ${core.term} vote ${core.votedFor} ` +
     `leader ${core.leaderId} commit ${core.commit} log ${log_} ` +
-    `durable ${log.stableIndex} members ${
-      describeConfiguration(configuration)
-    }`;
+    `durable ${log.stableIndex} members ${describeConfiguration(configuration)}`;
 }
 
 /** Describes a message in one line. */
@@ -26,9 +24,7 @@ export function describeMessage(message: Message): string {
     case "pre_vote":
     case "vote":
       return `${head} log ${message.lastIndex}@${message.lastTerm}` +
-        `${message.early ? " early" : ""}${
-          message.transfer ? " transfer" : ""
-        }`;
+        `${message.early ? " early" : ""}${message.transfer ? " transfer" : ""}`;
     case "pre_vote_response":
     case "vote_response":
       return `${head} ${message.granted ? "granted" : "refused"}`;
@@ -46,9 +42,7 @@ export function describeMessage(message: Message): string {
     case "snapshot_chunk":
       return `${head} ${message.snapshot.index} bytes ${message.offset}+${message.data.length}`;
     case "snapshot_response":
-      return `${head} ${message.index} ${
-        message.done ? "done" : `next ${message.nextOffset}`
-      }`;
+      return `${head} ${message.index} ${message.done ? "done" : `next ${message.nextOffset}`}`;
     case "forward":
       return `${head} ${message.proposals.length} proposals`;
     case "forward_refused":

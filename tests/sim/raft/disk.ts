@@ -81,10 +81,7 @@ export function openDisk(disk: SimDisk): StoredLog {
 }
 
 /** A snapshot that the log does not reach, or contradicts, was installed just before the crash. */
-function dropInterruptedInstall(
-  disk: SimDisk,
-  snapshot: SnapshotMeta | null,
-): void {
+function dropInterruptedInstall(disk: SimDisk, snapshot: SnapshotMeta | null): void {
   if (!snapshot || snapshot.index <= disk.baseIndex) return;
   const at = disk.entries[snapshot.index - disk.baseIndex - 1];
   if (at?.term !== snapshot.term) {
@@ -110,10 +107,7 @@ export function crashDisk(disk: SimDisk): void {
   disk.pending = null;
   if (!pending || chance(world, 0.4)) return;
   const kept = Math.floor(randomBetween(world, 0, pending.entries.length + 1));
-  write(disk, {
-    hardState: pending.hardState,
-    entries: pending.entries.slice(0, kept),
-  });
+  write(disk, { hardState: pending.hardState, entries: pending.entries.slice(0, kept) });
 }
 
 function write(disk: SimDisk, batch: LogBatch): void {
@@ -121,19 +115,13 @@ function write(disk: SimDisk, batch: LogBatch): void {
   const [first] = entries;
   if (first) {
     const keep = first.index - disk.baseIndex - 1;
-    invariant(
-      keep >= 0 && keep <= disk.entries.length,
-      `entry ${first.index} does not follow ${durableIndex(disk)}`,
-    );
+    invariant(keep >= 0 && keep <= disk.entries.length, `entry ${first.index} does not follow ${durableIndex(disk)}`);
     disk.entries.length = keep;
     for (const entry of entries) disk.entries.push(entry);
   }
   if (hardState) {
     const reach = Math.max(durableIndex(disk), disk.baseIndex);
-    disk.hardState = {
-      ...hardState,
-      commit: Math.min(hardState.commit, reach),
-    };
+    disk.hardState = { ...hardState, commit: Math.min(hardState.commit, reach) };
   }
 }
 
@@ -214,13 +202,7 @@ function snapshotWriter(
       later(() => {
         const bytes = concat(pieces);
         const { index, term, configuration, configurationIndex } = meta;
-        const complete: SnapshotMeta = {
-          index,
-          term,
-          configuration,
-          configurationIndex,
-          sizeBytes: bytes.length,
-        };
+        const complete: SnapshotMeta = { index, term, configuration, configurationIndex, sizeBytes: bytes.length };
         keepSnapshot(disk, { meta: complete, bytes });
         done(complete);
       });
@@ -234,9 +216,7 @@ function snapshotWriter(
 function keepSnapshot(disk: SimDisk, snapshot: StoredSnapshot): void {
   const { index } = snapshot.meta;
   const others = disk.snapshots.filter(({ meta }) => meta.index !== index);
-  disk.snapshots = [...others, snapshot]
-    .sort((a, b) => a.meta.index - b.meta.index)
-    .slice(-KEPT_SNAPSHOTS);
+  disk.snapshots = [...others, snapshot].sort((a, b) => a.meta.index - b.meta.index).slice(-KEPT_SNAPSHOTS);
 }
 
 function concat(pieces: readonly Uint8Array[]): Uint8Array {

@@ -19,20 +19,9 @@ import {
   scheduleFault,
 } from "./nemesis.ts";
 import { healNetwork, setRaftLinkCut } from "./network.ts";
-import {
-  crashNode,
-  createSimNode,
-  probeSimPeer,
-  type SimCluster,
-} from "./node.ts";
+import { crashNode, createSimNode, probeSimPeer, type SimCluster } from "./node.ts";
 import { deposeLeader } from "./stale_leader.ts";
-import {
-  chance,
-  pickRandom,
-  randomBetween,
-  schedule,
-  traceLine,
-} from "./world.ts";
+import { chance, pickRandom, randomBetween, schedule, traceLine } from "./world.ts";
 
 /** The highest member ID. */
 const MAX_ID = 6;
@@ -77,12 +66,7 @@ const FAULTS: readonly (readonly [name: string, weight: number, Fault])[] = [
 
 /** Injects random faults until `running` is cleared. */
 export function startNemesis(cluster: SimCluster): Nemesis {
-  const nemesis: Nemesis = {
-    cluster,
-    counts: new Map(),
-    wiped: new Set(),
-    running: true,
-  };
+  const nemesis: Nemesis = { cluster, counts: new Map(), wiped: new Set(), running: true };
   cluster.newLeader = () => faultNewLeader(nemesis);
   scheduleNextFault(nemesis);
   return nemesis;
@@ -135,19 +119,14 @@ function crashAll(nemesis: Nemesis): void {
 
 function freeze(nemesis: Nemesis): void {
   const { cluster } = nemesis;
-  const node = chance(cluster.world, 0.5)
-    ? findSimLeader(cluster)
-    : pickSimNode(nemesis);
+  const node = chance(cluster.world, 0.5) ? findSimLeader(cluster) : pickSimNode(nemesis);
   if (!node) return;
-  node.frozenUntilMs = cluster.world.nowMs +
-    randomBetween(cluster.world, 50, 3000);
+  node.frozenUntilMs = cluster.world.nowMs + randomBetween(cluster.world, 50, 3000);
 }
 
 function isolate(nemesis: Nemesis): void {
   const { cluster } = nemesis;
-  const node = chance(cluster.world, 0.5)
-    ? findSimLeader(cluster)
-    : pickSimNode(nemesis);
+  const node = chance(cluster.world, 0.5) ? findSimLeader(cluster) : pickSimNode(nemesis);
   if (node) partitionSimNode(cluster, node);
 }
 
@@ -198,11 +177,7 @@ function refuseConnections(nemesis: Nemesis): void {
   tellAll();
   startBackgroundReads(cluster);
   if (chance(world, 0.5)) {
-    scheduleFault(
-      nemesis,
-      randomBetween(world, 4, 20),
-      () => partitionSimNode(cluster, node),
-    );
+    scheduleFault(nemesis, randomBetween(world, 4, 20), () => partitionSimNode(cluster, node));
   }
   schedule(world, randomBetween(world, 10, 1500), () => {
     network.refusing.delete(node.id);
@@ -219,19 +194,14 @@ function slowDisk(nemesis: Nemesis): void {
   if (!node) return;
   const { world } = nemesis.cluster;
   node.disk.slowness = randomBetween(world, 10, 300);
-  schedule(
-    world,
-    randomBetween(world, 100, 3000),
-    () => node.disk.slowness = 1,
-  );
+  schedule(world, randomBetween(world, 100, 3000), () => node.disk.slowness = 1);
 }
 
 function stallDisk(nemesis: Nemesis): void {
   const { cluster } = nemesis;
   const node = findSimLeader(cluster) ?? pickSimNode(nemesis);
   if (!node) return;
-  node.disk.stalledUntilMs = cluster.world.nowMs +
-    randomBetween(cluster.world, 500, 8000);
+  node.disk.stalledUntilMs = cluster.world.nowMs + randomBetween(cluster.world, 500, 8000);
 }
 
 function failSync(nemesis: Nemesis): void {
@@ -285,9 +255,7 @@ function isChangeUnderWay(cluster: SimCluster): boolean {
   return [...cluster.nodes.values()].some(({ driver, disk }) => {
     if (driver?.inputs.some(({ kind }) => kind === "change")) return true;
     const entries = driver ? driver.core.log.entries : disk.entries;
-    return entries.some(({ kind, index }) =>
-      kind === "configuration" && index > committed
-    );
+    return entries.some(({ kind, index }) => kind === "configuration" && index > committed);
   });
 }
 
@@ -304,17 +272,11 @@ function forgetReplaced({ cluster, wiped }: Nemesis): void {
 
 function replaceDisk(cluster: SimCluster, id: NodeId): void {
   const { world } = cluster;
-  const incarnation = randomIdentity({
-    next: () => randomBetween(world, 0, 1),
-  });
+  const incarnation = randomIdentity({ next: () => randomBetween(world, 0, 1) });
   const identity = { clusterId: "sim", nodeId: id, incarnation };
   const node = createSimNode(cluster, createDisk(world, identity));
   cluster.nodes.set(id, node);
-  schedule(
-    world,
-    randomBetween(world, 10, 1000),
-    () => reviveSimNode(cluster, node),
-  );
+  schedule(world, randomBetween(world, 10, 1000), () => reviveSimNode(cluster, node));
 }
 
 /** Returns the leader's configuration. */
@@ -352,20 +314,11 @@ function changeMember(nemesis: Nemesis, id: NodeId): void {
     (nemesis.wiped.size > 0 ? null : changeOf(cluster, configuration, id));
   if (!change) return;
   traceLine(world, () => `change ${JSON.stringify(change)}`);
-  leader.driver.enqueue({
-    kind: "change",
-    requestId: 0,
-    change,
-    expectedIndex: null,
-    force: false,
-  });
+  leader.driver.enqueue({ kind: "change", requestId: 0, change, expectedIndex: null, force: false });
 }
 
 /** Removes a member whose disk was lost, so that it can be added again. */
-function repairOf(
-  cluster: SimCluster,
-  configuration: Configuration,
-): ConfigurationChange | null {
+function repairOf(cluster: SimCluster, configuration: Configuration): ConfigurationChange | null {
   for (const member of configuration.members) {
     const node = cluster.nodes.get(member.id);
     if (node && node.disk.identity.incarnation !== member.incarnation) {
@@ -375,11 +328,7 @@ function repairOf(
   return null;
 }
 
-function changeOf(
-  cluster: SimCluster,
-  configuration: Configuration,
-  id: NodeId,
-): ConfigurationChange | null {
+function changeOf(cluster: SimCluster, configuration: Configuration, id: NodeId): ConfigurationChange | null {
   const { world } = cluster;
   const member = memberOf(configuration, id);
   const committed = memberOf(cluster.checks.configuration, id);
@@ -398,11 +347,8 @@ function additionOf(cluster: SimCluster, id: NodeId): ConfigurationChange {
     if (node) crashNode(cluster, node);
     replaceDisk(cluster, id);
   }
-  const { incarnation } = cluster.nodes.get(id)?.disk.identity ??
-    { incarnation: 0 };
-  const promoteTo =
-    pickRandom(world, ["voter", "voter", "witness", null] as const) ??
-      null;
+  const { incarnation } = cluster.nodes.get(id)?.disk.identity ?? { incarnation: 0 };
+  const promoteTo = pickRandom(world, ["voter", "voter", "witness", null] as const) ?? null;
   return { kind: "add", id, incarnation, address: `sim:${id}`, promoteTo };
 }
 

@@ -19,9 +19,7 @@ export interface UnknownOperation<I> {
 }
 
 /** One operation of a history. Operations that definitely failed must be left out. */
-export type HistoryOperation<I, O> =
-  | CompletedOperation<I, O>
-  | UnknownOperation<I>;
+export type HistoryOperation<I, O> = CompletedOperation<I, O> | UnknownOperation<I>;
 
 /** The sequential specification of an object. `S` is its immutable state, `I` its input and `O` its output. */
 export interface SequentialModel<S, I, O> {

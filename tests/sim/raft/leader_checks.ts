@@ -28,14 +28,7 @@ export interface LeaderRecord {
 
 /** Creates the record for a starting process. */
 export function createLeaderRecord(): LeaderRecord {
-  return {
-    heardAtMs: new Map(),
-    term: 0,
-    configurationIndex: 0,
-    sinceMs: 0,
-    firstCommit: 0,
-    lastCommit: 0,
-  };
+  return { heardAtMs: new Map(), term: 0, configurationIndex: 0, sinceMs: 0, firstCommit: 0, lastCommit: 0 };
 }
 
 /**
@@ -44,10 +37,7 @@ export function createLeaderRecord(): LeaderRecord {
  *
  * @param diskOf Each node's disk.
  */
-export function checkDurableIndexes(
-  core: Core,
-  diskOf: (id: NodeId) => SimDisk | undefined,
-): void {
+export function checkDurableIndexes(core: Core, diskOf: (id: NodeId) => SimDisk | undefined): void {
   const { log } = core;
   const own = diskOf(core.id);
   if (own && !holds(own, log.stableIndex, termAt(log, log.stableIndex))) {
@@ -77,12 +67,7 @@ function holds(disk: SimDisk, index: Index, term: Term | null): boolean {
  * @param record The node's record, which this function updates.
  * @param nowMs The true time.
  */
-export function checkLeaderStepsDown(
-  core: Core,
-  record: LeaderRecord,
-  disk: SimDisk,
-  nowMs: number,
-): void {
+export function checkLeaderStepsDown(core: Core, record: LeaderRecord, disk: SimDisk, nowMs: number): void {
   if (core.role !== "leader") return;
   const { electionTimeoutMs, diskStallTimeoutMs } = core.options;
   const pendingMs = disk.pending ? nowMs - disk.pendingSinceMs : 0;
@@ -90,8 +75,7 @@ export function checkLeaderStepsDown(
     fail(core, `leads though its disk hangs since ${Math.round(pendingMs)} ms`);
   }
   const configurationIndex = core.configurations.at(-1)?.index ?? 0;
-  const same = record.term === core.term &&
-    record.configurationIndex === configurationIndex;
+  const same = record.term === core.term && record.configurationIndex === configurationIndex;
   if (record.term !== core.term) record.firstCommit = core.commit;
   if (!same) {
     record.term = core.term;
@@ -107,8 +91,7 @@ export function checkLeaderStepsDown(
   if (recent.length * 2 <= voters.length) {
     fail(core, "leads though it heard from no majority for too long");
   }
-  const overdueMs = core.nowMs -
-    (core.leader?.transfer?.deadlineMs ?? Infinity);
+  const overdueMs = core.nowMs - (core.leader?.transfer?.deadlineMs ?? Infinity);
   if (overdueMs > electionTimeoutMs) fail(core, "does not end a transfer");
 }
 
@@ -119,11 +102,7 @@ export function checkLeaderStepsDown(
  * @param record The node's record, which this function updates.
  * @param diskOf Each node's disk.
  */
-export function checkCommits(
-  core: Core,
-  record: LeaderRecord,
-  diskOf: (id: NodeId) => SimDisk | undefined,
-): void {
+export function checkCommits(core: Core, record: LeaderRecord, diskOf: (id: NodeId) => SimDisk | undefined): void {
   const { leader, commit, log } = core;
   if (!leader || record.term !== core.term) return;
   const { termStartIndex } = leader;
@@ -175,7 +154,5 @@ export function checkConfigurations(core: Core, committed: Index): void {
 }
 
 function fail(core: Core, what: string): never {
-  throw new Violation(
-    `Node ${core.id} (${core.role}, term ${core.term}) ${what}`,
-  );
+  throw new Violation(`Node ${core.id} (${core.role}, term ${core.term}) ${what}`);
 }

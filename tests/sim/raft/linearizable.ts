@@ -1,10 +1,6 @@
 import { present } from "../../../base/mod.ts";
 import type { HistoryOperation, SequentialModel } from "./history.ts";
-import {
-  type DeadEnd,
-  searchOrder,
-  type SearchResult,
-} from "./linearizable_search.ts";
+import { type DeadEnd, searchOrder, type SearchResult } from "./linearizable_search.ts";
 
 /** The number of linearized operations that a report lists. Earlier ones are only counted. */
 const REPORTED_OPERATIONS = 12;
@@ -72,27 +68,17 @@ export function checkLinearizable<S, I, O>(
 ): LinearizableVerdict<S, I, O> {
   const { maxConfigurations = 500_000 } = options;
   const unknown: string[] = [];
-  const partitions = Map.groupBy(
-    history,
-    ({ input }) => model.partition(input),
-  );
+  const partitions = Map.groupBy(history, ({ input }) => model.partition(input));
   for (const [partition, operations] of partitions) {
     const decide = (part: readonly HistoryOperation<I, O>[]): Decision =>
       searchOrder(model, part, { maxConfigurations, purpose: "decide" }).type;
     const decision = decide(operations);
     if (decision === "unknown") unknown.push(partition);
     if (decision !== "illegal") continue;
-    const { deadEnd } = searchOrder(
-      model,
-      shortestIllegal(operations, decide),
-      {
-        maxConfigurations: Math.min(
-          maxConfigurations,
-          EXPLAINED_CONFIGURATIONS,
-        ),
-        purpose: "explain",
-      },
-    );
+    const { deadEnd } = searchOrder(model, shortestIllegal(operations, decide), {
+      maxConfigurations: Math.min(maxConfigurations, EXPLAINED_CONFIGURATIONS),
+      purpose: "explain",
+    });
     const report = describe(model, partition, deadEnd);
     return { type: "illegal", partition, deadEnd, report };
   }
@@ -105,9 +91,7 @@ function shortestIllegal<I, O>(
   history: readonly HistoryOperation<I, O>[],
   decide: (part: readonly HistoryOperation<I, O>[]) => Decision,
 ): readonly HistoryOperation<I, O>[] {
-  const returns = history
-    .flatMap((it) => it.type === "completed" ? [it.returnedAt] : [])
-    .sort((a, b) => a - b);
+  const returns = history.flatMap((it) => it.type === "completed" ? [it.returnedAt] : []).sort((a, b) => a - b);
   let shortest = history;
   let low = 0;
   let high = returns.length - 1;
@@ -125,17 +109,12 @@ function shortestIllegal<I, O>(
   return shortest;
 }
 
-function historyUntil<I, O>(
-  history: readonly HistoryOperation<I, O>[],
-  until: number,
-): HistoryOperation<I, O>[] {
-  return history
-    .filter(({ calledAt }) => calledAt <= until)
-    .map((operation) => {
-      const { type, client, input, calledAt } = operation;
-      if (type === "unknown" || operation.returnedAt <= until) return operation;
-      return { type: "unknown", client, input, calledAt };
-    });
+function historyUntil<I, O>(history: readonly HistoryOperation<I, O>[], until: number): HistoryOperation<I, O>[] {
+  return history.filter(({ calledAt }) => calledAt <= until).map((operation) => {
+    const { type, client, input, calledAt } = operation;
+    if (type === "unknown" || operation.returnedAt <= until) return operation;
+    return { type: "unknown", client, input, calledAt };
+  });
 }
 
 function describe<S, I, O>(
@@ -152,17 +131,12 @@ function describe<S, I, O>(
     `${what}. In this order it can be explained:`,
     ...(hidden > 0 ? [`  (${hidden} operations before these)`] : []),
     ...placed.slice(hidden).map((it) => describeOperation(model, it)),
-    `Then the state is ${
-      model.describeState(state)
-    }, and one of these must come next, but cannot:`,
+    `Then the state is ${model.describeState(state)}, and one of these must come next, but cannot:`,
     ...stuck.map((it) => describeOperation(model, it)),
   ].join("\n");
 }
 
-function describeOperation<S, I, O>(
-  model: SequentialModel<S, I, O>,
-  operation: HistoryOperation<I, O>,
-): string {
+function describeOperation<S, I, O>(model: SequentialModel<S, I, O>, operation: HistoryOperation<I, O>): string {
   const { client, input, calledAt } = operation;
   const known = operation.type === "completed";
   const words = model.describe(input, known ? operation.output : undefined);

@@ -42,9 +42,7 @@ export function createKvModel(
 ): SequentialModel<KvModelState, KvInput, KvOutput> {
   const seen = seenValues(history);
   const stateOf = (key: string, value: string | null): KvModelState =>
-    value === null || seen.has(JSON.stringify([key, value]))
-      ? text(value)
-      : UNSEEN;
+    value === null || seen.has(JSON.stringify([key, value])) ? text(value) : UNSEEN;
   return {
     init: text(null),
     step: (state, input, output) => {
@@ -56,8 +54,7 @@ export function createKvModel(
     partition: (input) => input.key,
     describe: describeKv,
     describeState: (state) => state,
-    isReadOnly: (input, output) =>
-      input.type === "get" || (output.type === "changed" && !output.changed),
+    isReadOnly: (input, output) => input.type === "get" || (output.type === "changed" && !output.changed),
     requires: requiredByKv,
     produces: (input) => {
       if (input.type === "get") return null;
@@ -70,9 +67,7 @@ export function createKvModel(
   };
 }
 
-function seenValues(
-  history: readonly HistoryOperation<KvInput, KvOutput>[],
-): ReadonlySet<string> {
+function seenValues(history: readonly HistoryOperation<KvInput, KvOutput>[]): ReadonlySet<string> {
   const seen = new Set<string>();
   for (const operation of history) {
     const { input } = operation;
@@ -99,28 +94,20 @@ function nextState(
     case "delete":
       return text(null);
     case "compare_and_set":
-      return state === text(input.expected)
-        ? stateOf(input.key, input.value)
-        : state;
+      return state === text(input.expected) ? stateOf(input.key, input.value) : state;
   }
 }
 
-function isRight(
-  state: KvModelState,
-  input: KvInput,
-  output: KvOutput,
-): boolean {
+function isRight(state: KvModelState, input: KvInput, output: KvOutput): boolean {
   switch (input.type) {
     case "get":
       return output.type === "value" && text(output.value) === state;
     case "put":
       return output.type === "done";
     case "delete":
-      return output.type === "done" || (output.type === "changed" &&
-        output.changed === (state !== text(null)));
+      return output.type === "done" || (output.type === "changed" && output.changed === (state !== text(null)));
     case "compare_and_set":
-      return output.type === "changed" &&
-        output.changed === (state === text(input.expected));
+      return output.type === "changed" && output.changed === (state === text(input.expected));
   }
 }
 
@@ -146,16 +133,15 @@ function describeKv(input: KvInput, output: KvOutput | undefined): string {
     case "delete":
       return `delete(${input.key}) -> ${answer}`;
     case "compare_and_set":
-      return `compare_and_set(${input.key}, ${text(input.expected)} to ${
-        text(input.value)
-      }) -> ${answer}`;
+      return `compare_and_set(${input.key}, ${text(input.expected)} to ${text(input.value)}) -> ${answer}`;
   }
 }
 
 /** A request to a log. */
-export type LogModelInput =
-  | { readonly type: "append"; readonly value: string }
-  | { readonly type: "read"; readonly position: number };
+export type LogModelInput = { readonly type: "append"; readonly value: string } | {
+  readonly type: "read";
+  readonly position: number;
+};
 
 /** A response of a log. */
 export type LogModelOutput =
@@ -180,13 +166,10 @@ export function createLogModel(
     init: 0,
     step: (length, input, output) => {
       if (input.type === "read") {
-        return isRead(valueAt, length, input.position, output)
-          ? { state: length }
-          : null;
+        return isRead(valueAt, length, input.position, output) ? { state: length } : null;
       }
       const position = length + 1;
-      const right = output === undefined ||
-        (output.type === "appended" && output.position === position);
+      const right = output === undefined || (output.type === "appended" && output.position === position);
       const fits = (valueAt.get(position) ?? input.value) === input.value &&
         (positionOf.get(input.value) ?? position) === position;
       return right && fits ? { state: position } : null;
@@ -197,8 +180,7 @@ export function createLogModel(
     describe: describeLog,
     describeState: (length) => `a log of ${length} entries`,
     isReadOnly: (input) => input.type === "read",
-    requires: (_, output) =>
-      output.type === "appended" ? output.position - 1 : null,
+    requires: (_, output) => output.type === "appended" ? output.position - 1 : null,
     produces: () => null,
     effect: (input) => {
       if (input.type === "read") return "read";
@@ -229,9 +211,7 @@ interface ObservedEntries {
   readonly isUnique: boolean;
 }
 
-function observe(
-  history: readonly HistoryOperation<LogModelInput, LogModelOutput>[],
-): ObservedEntries {
+function observe(history: readonly HistoryOperation<LogModelInput, LogModelOutput>[]): ObservedEntries {
   const valueAt = new Map<number, string>();
   const positionOf = new Map<string, number>();
   const appended = new Set<string>();
@@ -263,16 +243,9 @@ function seenBy(
   return value === null ? null : { position: input.position, value };
 }
 
-function describeLog(
-  input: LogModelInput,
-  output: LogModelOutput | undefined,
-): string {
-  const answer = output === undefined
-    ? "?"
-    : text(output.type === "appended" ? output.position : output.value);
-  return input.type === "append"
-    ? `append(${text(input.value)}) -> ${answer}`
-    : `read(${input.position}) -> ${answer}`;
+function describeLog(input: LogModelInput, output: LogModelOutput | undefined): string {
+  const answer = output === undefined ? "?" : text(output.type === "appended" ? output.position : output.value);
+  return input.type === "append" ? `append(${text(input.value)}) -> ${answer}` : `read(${input.position}) -> ${answer}`;
 }
 
 function text(value: string | number | boolean | null): string {

@@ -1,18 +1,6 @@
 import { present } from "../../../base/mod.ts";
-import {
-  createChain,
-  firstInChain,
-  type IndexChain,
-  nextInChain,
-  removeFromChain,
-  restoreToChain,
-} from "./chain.ts";
-import type {
-  CompletedOperation,
-  HistoryOperation,
-  SequentialModel,
-  UnknownOperation,
-} from "./history.ts";
+import { createChain, firstInChain, type IndexChain, nextInChain, removeFromChain, restoreToChain } from "./chain.ts";
+import type { CompletedOperation, HistoryOperation, SequentialModel, UnknownOperation } from "./history.ts";
 
 /** The furthest point that a search reached. */
 export interface DeadEnd<S, I, O> {
@@ -144,9 +132,7 @@ function createSearch<S, I, O>(
   purpose: "decide" | "explain",
 ): Search<S, I, O> {
   const inOrder = history.toSorted((a, b) => a.calledAt - b.calledAt);
-  const completed = inOrder.filter((operation) =>
-    operation.type === "completed"
-  );
+  const completed = inOrder.filter((operation) => operation.type === "completed");
   const unknown = inOrder.filter((operation) => operation.type === "unknown");
   const search: Search<S, I, O> = {
     model,
@@ -176,11 +162,7 @@ function count<S, I, O>(
   add(requirers, model.requires(operation.input, operation.output), by);
 }
 
-function add(
-  counts: Map<string | number, number>,
-  hash: string | number | null,
-  by: 1 | -1,
-): void {
+function add(counts: Map<string | number, number>, hash: string | number | null, by: 1 | -1): void {
   if (hash !== null) counts.set(hash, (counts.get(hash) ?? 0) + by);
 }
 
@@ -191,10 +173,7 @@ function rootOf<S, I, O>(search: Search<S, I, O>): SearchNode<S> {
 
 function withMoves<S, I, O>(
   search: Search<S, I, O>,
-  reached: Pick<
-    SearchNode<S>,
-    "operation" | "state" | "placed" | "high" | "used"
-  >,
+  reached: Pick<SearchNode<S>, "operation" | "state" | "placed" | "high" | "used">,
 ): SearchNode<S> {
   const moves = completedMoves(search, reached.state);
   const unknownsPending = moves[0]?.forced !== true;
@@ -225,9 +204,7 @@ function arrive<S, I, O>(
   const isCompleted = operation < search.completed.length;
   const placed = from.placed + (isCompleted ? 1 : 0);
   const high = isCompleted ? Math.max(from.high, operation + 1) : from.high;
-  const used = isCompleted
-    ? from.used
-    : [...from.used, operation].sort((a, b) => a - b);
+  const used = isCompleted ? from.used : [...from.used, operation].sort((a, b) => a - b);
   if (!forced) {
     const looksAhead = search.purpose === "decide";
     if (looksAhead && isLostBy(search, from.state, state)) return null;
@@ -237,38 +214,23 @@ function arrive<S, I, O>(
 }
 
 /** Checks whether a step leaves a state that is still required and cannot be restored. */
-function isLostBy<S, I, O>(
-  { model, producers, requirers }: Search<S, I, O>,
-  from: S,
-  to: S,
-): boolean {
+function isLostBy<S, I, O>({ model, producers, requirers }: Search<S, I, O>, from: S, to: S): boolean {
   const left = model.hash(from);
   if (left === model.hash(to)) return false;
   return (requirers.get(left) ?? 0) > 0 && (producers.get(left) ?? 0) === 0;
 }
 
 /** Records a search state. Returns false if an equal or better one was visited before. */
-function remember<S, I, O>(
-  search: Search<S, I, O>,
-  high: number,
-  state: S,
-  used: readonly number[],
-): boolean {
+function remember<S, I, O>(search: Search<S, I, O>, high: number, state: S, used: readonly number[]): boolean {
   const { model, seen, completedChain } = search;
   // The placed operations are those below `high`, except the few that are still in the chain.
   let key = `${model.hash(state)}|${high}`;
   const end = search.completed.length;
-  for (
-    let i = firstInChain(completedChain);
-    i < Math.min(high, end);
-    i = nextInChain(completedChain, i)
-  ) {
+  for (let i = firstInChain(completedChain); i < Math.min(high, end); i = nextInChain(completedChain, i)) {
     key += `,${i}`;
   }
   const points = seen.get(key) ?? [];
-  const known = points.some((point) =>
-    isSubset(point.used, used) && model.equal(point.state, state)
-  );
+  const known = points.some((point) => isSubset(point.used, used) && model.equal(point.state, state));
   if (known) return false;
   points.push({ state, used });
   seen.set(key, points);
@@ -277,18 +239,11 @@ function remember<S, I, O>(
 }
 
 /** Finds the completed operations that may come next: all but those called after another's return. */
-function completedMoves<S, I, O>(
-  search: Search<S, I, O>,
-  state: S,
-): Move<S>[] {
+function completedMoves<S, I, O>(search: Search<S, I, O>, state: S): Move<S>[] {
   const { model, completed, completedChain } = search;
   const moves: Move<S>[] = [];
   const latest = latestCall(search);
-  for (
-    let i = firstInChain(completedChain);
-    i < completed.length;
-    i = nextInChain(completedChain, i)
-  ) {
+  for (let i = firstInChain(completedChain); i < completed.length; i = nextInChain(completedChain, i)) {
     const { input, output, calledAt } = operationAt(completed, i);
     if (calledAt > latest) break;
     const step = model.step(state, input, output);
@@ -313,11 +268,7 @@ function unknownMoves<S, I, O>(
   const latest = latestCall(search);
   const beforeUnknown = node.operation >= base ? parent : undefined;
   const effects = new Set<string>();
-  for (
-    let i = firstInChain(unknownChain);
-    i < unknown.length;
-    i = nextInChain(unknownChain, i)
-  ) {
+  for (let i = firstInChain(unknownChain); i < unknown.length; i = nextInChain(unknownChain, i)) {
     const { input, calledAt } = operationAt(unknown, i);
     if (calledAt > latest) break;
     const effect = search.effects[i] ?? null;
@@ -325,9 +276,7 @@ function unknownMoves<S, I, O>(
     if (effect !== null) effects.add(effect);
     const step = model.step(node.state, input, undefined);
     if (step === null || model.equal(step.state, node.state)) continue;
-    const without = beforeUnknown === undefined
-      ? null
-      : model.step(beforeUnknown.state, input, undefined);
+    const without = beforeUnknown === undefined ? null : model.step(beforeUnknown.state, input, undefined);
     if (without !== null && model.equal(without.state, step.state)) continue;
     moves.push({ operation: base + i, state: step.state, forced: false });
   }
@@ -338,11 +287,7 @@ function unknownMoves<S, I, O>(
 function latestCall<S, I, O>(search: Search<S, I, O>): number {
   const { completed, completedChain } = search;
   let latest = Infinity;
-  for (
-    let i = firstInChain(completedChain);
-    i < completed.length;
-    i = nextInChain(completedChain, i)
-  ) {
+  for (let i = firstInChain(completedChain); i < completed.length; i = nextInChain(completedChain, i)) {
     const { calledAt, returnedAt } = operationAt(completed, i);
     if (calledAt > latest) break;
     latest = Math.min(latest, returnedAt);
@@ -350,22 +295,13 @@ function latestCall<S, I, O>(search: Search<S, I, O>): number {
   return latest;
 }
 
-function deadEndOf<S, I, O>(
-  search: Search<S, I, O>,
-  path: readonly SearchNode<S>[],
-): DeadEnd<S, I, O> {
+function deadEndOf<S, I, O>(search: Search<S, I, O>, path: readonly SearchNode<S>[]): DeadEnd<S, I, O> {
   const { completed, completedChain } = search;
-  const placed = path.slice(1).map((node) =>
-    operationOf(search, node.operation)
-  );
+  const placed = path.slice(1).map((node) => operationOf(search, node.operation));
   const { state } = present(path.at(-1), "the end of a path");
   const latest = latestCall(search);
   const stuck: CompletedOperation<I, O>[] = [];
-  for (
-    let i = firstInChain(completedChain);
-    i < completed.length;
-    i = nextInChain(completedChain, i)
-  ) {
+  for (let i = firstInChain(completedChain); i < completed.length; i = nextInChain(completedChain, i)) {
     const operation = operationAt(completed, i);
     if (operation.calledAt > latest) break;
     stuck.push(operation);
@@ -387,10 +323,7 @@ function unplace<S, I, O>(search: Search<S, I, O>, operation: number): void {
   count(search, operationOf(search, operation), 1);
 }
 
-function operationOf<S, I, O>(
-  { completed, unknown }: Search<S, I, O>,
-  operation: number,
-): HistoryOperation<I, O> {
+function operationOf<S, I, O>({ completed, unknown }: Search<S, I, O>, operation: number): HistoryOperation<I, O> {
   return operation < completed.length
     ? operationAt(completed, operation)
     : operationAt(unknown, operation - completed.length);

@@ -1,10 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
 import { type Random, randomBelow, seededRandom } from "../../../base/mod.ts";
-import type {
-  CompletedOperation,
-  HistoryOperation,
-  SequentialModel,
-} from "./history.ts";
+import type { CompletedOperation, HistoryOperation, SequentialModel } from "./history.ts";
 import { checkLinearizable } from "./linearizable.ts";
 import {
   createKvModel,
@@ -55,23 +51,11 @@ function entry(value: string | null): LogModelOutput {
 }
 
 /** An operation from `calledAt` to `returnedAt`, or one whose outcome nobody knows. */
-function op<I, O>(
-  calledAt: number,
-  returnedAt: number | null,
-  input: I,
-  output?: O,
-): HistoryOperation<I, O> {
+function op<I, O>(calledAt: number, returnedAt: number | null, input: I, output?: O): HistoryOperation<I, O> {
   if (returnedAt === null || output === undefined) {
     return { type: "unknown", client: calledAt, input, calledAt };
   }
-  return {
-    type: "completed",
-    client: calledAt,
-    input,
-    output,
-    calledAt,
-    returnedAt,
-  };
+  return { type: "completed", client: calledAt, input, output, calledAt, returnedAt };
 }
 
 const KV_CASES: [string, "linearizable" | "illegal", KvOperation[]][] = [
@@ -87,11 +71,7 @@ const KV_CASES: [string, "linearizable" | "illegal", KvOperation[]][] = [
     op(2, 3, GET, is("a")),
     op(4, 5, GET, is(null)),
   ]],
-  ["a stale read", "illegal", [
-    op(1, 2, put("a"), DONE),
-    op(3, 4, put("b"), DONE),
-    op(5, 6, GET, is("a")),
-  ]],
+  ["a stale read", "illegal", [op(1, 2, put("a"), DONE), op(3, 4, put("b"), DONE), op(5, 6, GET, is("a"))]],
   ["a put that touches a read in time may come later", "linearizable", [
     op(1, 2, put("a"), DONE),
     op(2, 3, GET, is(null)),
@@ -101,10 +81,7 @@ const KV_CASES: [string, "linearizable" | "illegal", KvOperation[]][] = [
     op(3, 8, cas("0", "1"), changed(true)),
     op(4, 7, cas("0", "2"), changed(true)),
   ]],
-  ["an aborted read: of what nobody wrote", "illegal", [
-    op(1, 2, put("a"), DONE),
-    op(3, 4, GET, is("z")),
-  ]],
+  ["an aborted read: of what nobody wrote", "illegal", [op(1, 2, put("a"), DONE), op(3, 4, GET, is("z"))]],
   ["a compare-and-set that failed took effect", "illegal", [
     op(1, 2, put("a"), DONE),
     op(3, 4, cas("b", "c"), changed(false)),
@@ -133,10 +110,7 @@ const KV_CASES: [string, "linearizable" | "illegal", KvOperation[]][] = [
     op(4, 5, put("b"), DONE),
     op(6, 7, GET, is("a")),
   ]],
-  ["an unknown put took effect before its call", "illegal", [
-    op(1, 2, GET, is("a")),
-    op(3, null, put("a")),
-  ]],
+  ["an unknown put took effect before its call", "illegal", [op(1, 2, GET, is("a")), op(3, null, put("a"))]],
   ["two unknown operations build on each other", "linearizable", [
     op(1, null, put("a")),
     op(2, null, cas("a", "b")),
@@ -186,14 +160,8 @@ const LOG_CASES: [string, "linearizable" | "illegal", LogOperation[]][] = [
     op(7, 8, read(2), entry("b")),
     op(9, 10, read(3), entry(null)),
   ]],
-  ["two appends got one position", "illegal", [
-    op(1, 5, append("a"), at(1)),
-    op(2, 6, append("b"), at(1)),
-  ]],
-  ["an append was applied twice", "illegal", [
-    op(1, 2, append("a"), at(1)),
-    op(3, 4, read(2), entry("a")),
-  ]],
+  ["two appends got one position", "illegal", [op(1, 5, append("a"), at(1)), op(2, 6, append("b"), at(1))]],
+  ["an append was applied twice", "illegal", [op(1, 2, append("a"), at(1)), op(3, 4, read(2), entry("a"))]],
   ["an unknown append was applied twice", "illegal", [
     op(1, null, append("a")),
     op(2, 3, append("b"), at(2)),
@@ -210,14 +178,8 @@ const LOG_CASES: [string, "linearizable" | "illegal", LogOperation[]][] = [
       op(7, 8, read(1), entry("b")),
     ],
   ],
-  ["positions go against time", "illegal", [
-    op(1, 2, append("a"), at(2)),
-    op(3, 4, append("b"), at(1)),
-  ]],
-  ["an acknowledged entry is gone", "illegal", [
-    op(1, 2, append("a"), at(1)),
-    op(3, 4, read(1), entry(null)),
-  ]],
+  ["positions go against time", "illegal", [op(1, 2, append("a"), at(2)), op(3, 4, append("b"), at(1))]],
+  ["an acknowledged entry is gone", "illegal", [op(1, 2, append("a"), at(1)), op(3, 4, read(1), entry(null))]],
   ["an entry changed", "illegal", [
     op(1, null, append("a")),
     op(2, null, append("b")),
@@ -258,9 +220,7 @@ function stepPlainLog(
   input: LogModelInput,
   output: LogModelOutput | undefined,
 ): { readonly state: readonly string[] } | null {
-  const right = input.type === "append"
-    ? at(state.length + 1)
-    : entry(state[input.position - 1] ?? null);
+  const right = input.type === "append" ? at(state.length + 1) : entry(state[input.position - 1] ?? null);
   if (output && JSON.stringify(output) !== JSON.stringify(right)) return null;
   return { state: input.type === "append" ? [...state, input.value] : state };
 }
@@ -270,17 +230,14 @@ function stepPlainKv(
   input: KvInput,
   output: KvOutput | undefined,
 ): { readonly state: string | null } | null {
-  const fits = (right: KvOutput): boolean =>
-    output === undefined || JSON.stringify(output) === JSON.stringify(right);
+  const fits = (right: KvOutput): boolean => output === undefined || JSON.stringify(output) === JSON.stringify(right);
   switch (input.type) {
     case "get":
       return fits(is(state)) ? { state } : null;
     case "put":
       return fits(DONE) ? { state: input.value } : null;
     case "delete":
-      return fits(DONE) || fits(changed(state !== null))
-        ? { state: null }
-        : null;
+      return fits(DONE) || fits(changed(state !== null)) ? { state: null } : null;
     case "compare_and_set": {
       const equal = state === input.expected;
       if (!fits(changed(equal))) return null;
@@ -296,16 +253,11 @@ function pick<T>(random: Random, values: readonly T[]): T {
 }
 
 /** Makes a few operations, with answers that may or may not fit together. */
-function anyHistory<I, O>(
-  random: Random,
-  operations: readonly (readonly [I, O])[],
-): HistoryOperation<I, O>[] {
+function anyHistory<I, O>(random: Random, operations: readonly (readonly [I, O])[]): HistoryOperation<I, O>[] {
   return Array.from({ length: 2 + randomBelow(random, 6) }, () => {
     const [input, output] = pick(random, operations);
     const calledAt = randomBelow(random, 12);
-    const returnedAt = randomBelow(random, 5) === 0
-      ? null
-      : calledAt + randomBelow(random, 8);
+    const returnedAt = randomBelow(random, 5) === 0 ? null : calledAt + randomBelow(random, 8);
     return op(calledAt, returnedAt, input, output);
   });
 }
@@ -338,18 +290,14 @@ Deno.test("checkLinearizable() agrees with trying every order, on small historie
   const found = { linearizable: 0, illegal: 0 };
   for (let round = 0; round < 6000; round++) {
     const history = anyHistory(random, KV_ANSWERS);
-    const expected = hasOrder(stepPlainKv, null, history)
-      ? "linearizable"
-      : "illegal";
+    const expected = hasOrder(stepPlainKv, null, history) ? "linearizable" : "illegal";
     const verdict = checkLinearizable(createKvModel(history), history);
     assertEquals(verdict.type, expected, JSON.stringify(history));
     found[expected] += 1;
   }
   for (let round = 0; round < 6000; round++) {
     const history = anyHistory(random, LOG_ANSWERS);
-    const expected = hasOrder(stepPlainLog, [], history)
-      ? "linearizable"
-      : "illegal";
+    const expected = hasOrder(stepPlainLog, [], history) ? "linearizable" : "illegal";
     const verdict = checkLinearizable(createLogModel(history), history);
     assertEquals(verdict.type, expected, JSON.stringify(history));
     found[expected] += 1;
@@ -386,16 +334,14 @@ function run<I, O>(
     freeAt[call.client] = returnedAt;
     return { ...call, calledAt, effectAt, returnedAt };
   });
-  return timed
-    .sort((a, b) => a.effectAt - b.effectAt)
-    .map(({ client, count, isUnknown, calledAt, returnedAt }) => {
-      const input = draw(count);
-      const isLost = isUnknown && randomBelow(random, 2) === 0;
-      if (isLost) return { type: "unknown", client, input, calledAt };
-      const output = carryOut(input);
-      if (isUnknown) return { type: "unknown", client, input, calledAt };
-      return { type: "completed", client, input, output, calledAt, returnedAt };
-    });
+  return timed.sort((a, b) => a.effectAt - b.effectAt).map(({ client, count, isUnknown, calledAt, returnedAt }) => {
+    const input = draw(count);
+    const isLost = isUnknown && randomBelow(random, 2) === 0;
+    if (isLost) return { type: "unknown", client, input, calledAt };
+    const output = carryOut(input);
+    if (isUnknown) return { type: "unknown", client, input, calledAt };
+    return { type: "completed", client, input, output, calledAt, returnedAt };
+  });
 }
 
 function kvRun(seed: number, keys: number, options: RunOptions): KvOperation[] {
@@ -428,9 +374,7 @@ function logRun(seed: number, options: RunOptions): LogOperation[] {
   const random = seededRandom(seed);
   const values: string[] = [];
   const draw = (count: number): LogModelInput =>
-    randomBelow(random, 2) === 0
-      ? append(`v${count}`)
-      : read(1 + randomBelow(random, values.length + 2));
+    randomBelow(random, 2) === 0 ? append(`v${count}`) : read(1 + randomBelow(random, values.length + 2));
   return run(random, options, draw, (input): LogModelOutput => {
     if (input.type === "read") return entry(values[input.position - 1] ?? null);
     values.push(input.value);
@@ -452,10 +396,9 @@ Deno.test("checkLinearizable() passes long histories of a right object", () => {
 });
 
 /** Makes one read of a history answer what was replaced long before it began. */
-function withStaleRead(history: readonly KvOperation[]): {
-  readonly history: KvOperation[];
-  readonly stale: CompletedOperation<KvInput, KvOutput>;
-} {
+function withStaleRead(
+  history: readonly KvOperation[],
+): { readonly history: KvOperation[]; readonly stale: CompletedOperation<KvInput, KvOutput> } {
   const reads = history.filter((it) => it.type === "completed").filter((it) =>
     it.output.type === "value" && it.output.value !== null
   );
@@ -479,8 +422,7 @@ Deno.test("checkLinearizable() finds one stale read in a long history and says w
 Deno.test("checkLinearizable() finds one acknowledged append missing in a long history", () => {
   const history = logRun(4, LONG);
   const broken = history.map((it): LogOperation =>
-    it.type === "completed" && it.output.type === "appended" &&
-      it.output.position >= 2000
+    it.type === "completed" && it.output.type === "appended" && it.output.position >= 2000
       ? { ...it, output: at(it.output.position + 1000) }
       : it
   );

@@ -3,12 +3,7 @@ import type { RaftStateMachine, SnapshotRestore } from "../../../raft/mod.ts";
 /** An operation of the simulated clients. */
 export type SimOperation =
   | { readonly kind: "put"; readonly key: string; readonly value: number }
-  | {
-    readonly kind: "cas";
-    readonly key: string;
-    readonly expected: number;
-    readonly value: number;
-  }
+  | { readonly kind: "cas"; readonly key: string; readonly expected: number; readonly value: number }
   /** Must take effect exactly once. */
   | { readonly kind: "mark"; readonly mark: number };
 

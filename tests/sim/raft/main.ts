@@ -33,12 +33,7 @@ interface Seeds {
 }
 
 function runSeeds({ from, count, steps, untilFailure }: Seeds): Totals {
-  const totals: Totals = {
-    runs: 0,
-    failed: 0,
-    sums: new Map(),
-    faults: new Map(),
-  };
+  const totals: Totals = { runs: 0, failed: 0, sums: new Map(), faults: new Map() };
   for (let seed = from; seed < from + count; seed++) {
     totals.runs += 1;
     try {
@@ -67,20 +62,15 @@ function printTotals(totals: Totals): void {
   const sum = (name: string): number => totals.sums.get(name) ?? 0;
   const hours = sum("simulatedMs") / 3_600_000;
   print(
-    `${totals.runs} runs, ${totals.failed} failed: ${hours.toFixed(1)} ` +
-      `simulated hours, ${sum("events")} events`,
+    `${totals.runs} runs, ${totals.failed} failed: ${hours.toFixed(1)} ` + `simulated hours, ${sum("events")} events`,
   );
   print(
-    `${sum("leaderChanges")} leader changes, ` +
-      `${sum("membershipChanges")} membership changes, ` +
+    `${sum("leaderChanges")} leader changes, ` + `${sum("membershipChanges")} membership changes, ` +
       `${sum("snapshots")} snapshots taken and ${sum("installs")} installed, ` +
-      `${sum("crashes")} crashes, ${sum("committed")} entries committed, ` +
-      `${sum("calls")} client calls`,
+      `${sum("crashes")} crashes, ${sum("committed")} entries committed, ` + `${sum("calls")} client calls`,
   );
   const faults = [...totals.faults].sort(([a], [b]) => a < b ? -1 : 1);
-  print(
-    `faults: ${faults.map(([name, times]) => `${name} ${times}`).join(", ")}`,
-  );
+  print(`faults: ${faults.map(([name, times]) => `${name} ${times}`).join(", ")}`);
 }
 
 function replay(seed: number, steps: number): number {

@@ -5,17 +5,8 @@
  */
 export { ArgumentsError, parseIntegerOption } from "./arguments.ts";
 export { Violation } from "./checks.ts";
-export type {
-  CompletedOperation,
-  HistoryOperation,
-  SequentialModel,
-  UnknownOperation,
-} from "./history.ts";
-export {
-  checkLinearizable,
-  type LinearizableOptions,
-  type LinearizableVerdict,
-} from "./linearizable.ts";
+export type { CompletedOperation, HistoryOperation, SequentialModel, UnknownOperation } from "./history.ts";
+export { checkLinearizable, type LinearizableOptions, type LinearizableVerdict } from "./linearizable.ts";
 export {
   createKvModel,
   createLogModel,

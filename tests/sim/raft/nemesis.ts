@@ -1,11 +1,6 @@
 import type { NodeId } from "../../../raft/mod.ts";
 import { setRaftLinkCut } from "./network.ts";
-import {
-  crashNode,
-  type SimCluster,
-  type SimNode,
-  startSimNode,
-} from "./node.ts";
+import { crashNode, type SimCluster, type SimNode, startSimNode } from "./node.ts";
 import { chance, pickRandom, randomBetween, schedule } from "./world.ts";
 
 /** The fault injector of a run, with a count for each fault and operator command. */
@@ -18,11 +13,7 @@ export interface Nemesis {
 }
 
 /** Injects a fault after a delay, unless fault injection has stopped by then. */
-export function scheduleFault(
-  nemesis: Nemesis,
-  delayMs: number,
-  fault: () => void,
-): void {
+export function scheduleFault(nemesis: Nemesis, delayMs: number, fault: () => void): void {
   schedule(nemesis.cluster.world, delayMs, () => {
     if (nemesis.running) fault();
   });
@@ -52,11 +43,7 @@ export function restartAfterRandomDelay(nemesis: Nemesis, node: SimNode): void {
 }
 
 /** Crashes a node and restarts it after `downMs`. */
-export function restartSimNode(
-  { cluster }: Nemesis,
-  node: SimNode,
-  downMs: number = 5,
-): void {
+export function restartSimNode({ cluster }: Nemesis, node: SimNode, downMs: number = 5): void {
   crashNode(cluster, node);
   schedule(cluster.world, downMs, () => reviveSimNode(cluster, node));
 }
@@ -67,11 +54,7 @@ export function reviveSimNode(cluster: SimCluster, node: SimNode): void {
 }
 
 /** Cuts a node's incoming links, outgoing links, or both. */
-export function partitionSimNode(
-  cluster: SimCluster,
-  node: SimNode,
-  way: "in" | "out" | "both" | null = null,
-): void {
+export function partitionSimNode(cluster: SimCluster, node: SimNode, way: "in" | "out" | "both" | null = null): void {
   const chosen = way ?? pickRandom(cluster.world, ["in", "out", "both"]);
   for (const other of cluster.nodes.keys()) {
     if (other === node.id) continue;

@@ -37,19 +37,12 @@ export function createNetwork(world: World): RaftSimNetwork {
 }
 
 /** Whether messages pass from one node to another. */
-export function isRaftLinkUp(
-  network: RaftSimNetwork,
-  from: NodeId,
-  to: NodeId,
-): boolean {
+export function isRaftLinkUp(network: RaftSimNetwork, from: NodeId, to: NodeId): boolean {
   return !network.cut.has(`${from}>${to}`);
 }
 
 /** Sends a message that may be lost, duplicated or delayed. */
-export function sendSimMessage(
-  network: RaftSimNetwork,
-  message: Message,
-): void {
+export function sendSimMessage(network: RaftSimNetwork, message: Message): void {
   const { world } = network;
   network.sent += 1;
   const copies = chance(world, network.repeatRatio) ? 2 : 1;
@@ -68,12 +61,7 @@ export function sendSimMessage(
 }
 
 /** Cuts or restores a link in one direction. */
-export function setRaftLinkCut(
-  network: RaftSimNetwork,
-  from: NodeId,
-  to: NodeId,
-  isCut: boolean,
-): void {
+export function setRaftLinkCut(network: RaftSimNetwork, from: NodeId, to: NodeId, isCut: boolean): void {
   const link = `${from}>${to}`;
   if (isCut) network.cut.add(link);
   else network.cut.delete(link);

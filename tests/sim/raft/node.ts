@@ -1,11 +1,5 @@
 import { present, randomBelow, seededRandom } from "../../../base/mod.ts";
-import {
-  configurationOf,
-  type CoreOptions,
-  type Message,
-  type NodeId,
-  votersOf,
-} from "../../../raft/mod.ts";
+import { configurationOf, type CoreOptions, type Message, type NodeId, votersOf } from "../../../raft/mod.ts";
 import { Driver } from "../../../raft/node/driver.ts";
 import type { DriverPorts } from "../../../raft/node/mod.ts";
 import {
@@ -18,14 +12,7 @@ import {
   type RaftChecks,
 } from "./checks.ts";
 import { describeMessage } from "./describe.ts";
-import {
-  crashDisk,
-  DiskFault,
-  diskPort,
-  durableIndex,
-  openDisk,
-  type SimDisk,
-} from "./disk.ts";
+import { crashDisk, DiskFault, diskPort, durableIndex, openDisk, type SimDisk } from "./disk.ts";
 import {
   checkCommits,
   checkConfigurations,
@@ -35,18 +22,8 @@ import {
   type LeaderRecord,
 } from "./leader_checks.ts";
 import { createSimMachine, type SimMachine } from "./machine.ts";
-import {
-  isRaftLinkUp,
-  type RaftSimNetwork,
-  sendSimMessage,
-} from "./network.ts";
-import {
-  chance,
-  randomBetween,
-  schedule,
-  traceLine,
-  type World,
-} from "./world.ts";
+import { isRaftLinkUp, type RaftSimNetwork, sendSimMessage } from "./network.ts";
+import { chance, randomBetween, schedule, traceLine, type World } from "./world.ts";
 
 /** A simulated node: a persistent disk, and a process that crashes and restarts. */
 export interface SimNode {
@@ -129,18 +106,13 @@ export function startSimNode(cluster: SimCluster, node: SimNode): void {
   schedulePump(cluster, node, 0);
 }
 
-function portsOf(
-  cluster: SimCluster,
-  node: SimNode,
-): DriverPorts {
+function portsOf(cluster: SimCluster, node: SimNode): DriverPorts {
   const { world, network, checks } = cluster;
   const { generation } = node;
   return {
     disk: diskPort(node.disk),
     machine: node.machine,
-    random: seededRandom(
-      randomBelow({ next: () => randomBetween(world, 0, 1) }, 1 << 30),
-    ),
+    random: seededRandom(randomBelow({ next: () => randomBetween(world, 0, 1) }, 1 << 30)),
     observer: {
       applying: (entry) => {
         const core = present(node.driver, "the node that applies").core;
@@ -158,9 +130,7 @@ function portsOf(
       const { disk } = node;
       const core = present(node.driver, "the node that sends").core;
       // A vote request that waited for the disk may be sent after the candidacy has ended.
-      const voters = core.role === "follower"
-        ? null
-        : votersOf(configurationOf(core));
+      const voters = core.role === "follower" ? null : votersOf(configurationOf(core));
       checkMessage(checks, message, {
         lastIndex: durableIndex(disk),
         term: disk.hardState.term,
@@ -189,11 +159,7 @@ function rootOf(error: Error): Error {
   return error.cause instanceof Error ? rootOf(error.cause) : error;
 }
 
-function schedulePump(
-  cluster: SimCluster,
-  node: SimNode,
-  delayMs: number,
-): void {
+function schedulePump(cluster: SimCluster, node: SimNode, delayMs: number): void {
   if (node.pumpScheduled) return;
   node.pumpScheduled = true;
   const { generation } = node;
@@ -236,11 +202,7 @@ function checkPumped(cluster: SimCluster, node: SimNode, driver: Driver): void {
   checkConfigurations(core, checks.committed.length);
 }
 
-function scheduleWake(
-  cluster: SimCluster,
-  node: SimNode,
-  driver: Driver,
-): void {
+function scheduleWake(cluster: SimCluster, node: SimNode, driver: Driver): void {
   const atMs = driver.wakeAtMs / node.clockRate;
   const { world } = cluster;
   if (node.wakeAtMs <= atMs && node.wakeAtMs > world.nowMs) return;
@@ -277,22 +239,13 @@ export function crashNode(cluster: SimCluster, node: SimNode): void {
 }
 
 /** Probes a peer. A refused connection shows that the process is gone; a cut link proves nothing. */
-export function probeSimPeer(
-  cluster: SimCluster,
-  node: SimNode,
-  peer: NodeId,
-): void {
+export function probeSimPeer(cluster: SimCluster, node: SimNode, peer: NodeId): void {
   const { world, network } = cluster;
   const { generation } = node;
   schedule(world, randomBetween(world, 0.2, 3), () => {
-    const open = isRaftLinkUp(network, node.id, peer) &&
-      isRaftLinkUp(network, peer, node.id);
-    const gone = open &&
-      (network.refusing.has(peer) || !cluster.nodes.get(peer)?.driver);
+    const open = isRaftLinkUp(network, node.id, peer) && isRaftLinkUp(network, peer, node.id);
+    const gone = open && (network.refusing.has(peer) || !cluster.nodes.get(peer)?.driver);
     if (!node.driver || node.generation !== generation) return;
-    node.driver.enqueue({
-      kind: gone ? "peer_gone" : "peer_present",
-      peer,
-    });
+    node.driver.enqueue({ kind: gone ? "peer_gone" : "peer_present", peer });
   });
 }

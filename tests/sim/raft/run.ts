@@ -17,20 +17,8 @@ import { createDisk } from "./disk.ts";
 import { startNemesis } from "./faults.ts";
 import { findSimLeader, type Nemesis, reviveSimNode } from "./nemesis.ts";
 import { createNetwork, healNetwork } from "./network.ts";
-import {
-  createSimNode,
-  deliverSimMessage,
-  type SimCluster,
-  startSimNode,
-} from "./node.ts";
-import {
-  chance,
-  createWorld,
-  pickRandom,
-  randomBetween,
-  runNext,
-  traceLine,
-} from "./world.ts";
+import { createSimNode, deliverSimMessage, type SimCluster, startSimNode } from "./node.ts";
+import { chance, createWorld, pickRandom, randomBetween, runNext, traceLine } from "./world.ts";
 
 /** Options of {@linkcode simulate}. */
 export interface SimOptions {
@@ -71,10 +59,7 @@ export function simulate(options: SimOptions): SimReport {
   const world = createWorld(options.seed);
   world.trace = options.trace ?? null;
   const cluster = bootstrap(world);
-  const clients = startRaftSimClients(
-    cluster,
-    1 + Math.floor(randomBetween(world, 1, 6)),
-  );
+  const clients = startRaftSimClients(cluster, 1 + Math.floor(randomBetween(world, 1, 6)));
   const nemesis = startNemesis(cluster);
   while (world.ran < options.steps && runNext(world));
   nemesis.running = false;
@@ -105,9 +90,7 @@ function bootstrap(world: SimCluster["world"]): SimCluster {
   const size = pickRandom(world, [1, 2, 3, 3, 3, 4, 5]) ?? 3;
   const members: Member[] = [];
   for (let id = 1; id <= size; id++) {
-    const incarnation = randomIdentity({
-      next: () => nextRandom(world.random),
-    });
+    const incarnation = randomIdentity({ next: () => nextRandom(world.random) });
     const identity = { clusterId: "sim", nodeId: id, incarnation };
     cluster.nodes.set(id, createSimNode(cluster, createDisk(world, identity)));
     const role = id === 3 && chance(world, 0.3) ? "witness" : "voter";
@@ -121,10 +104,7 @@ function bootstrap(world: SimCluster["world"]): SimCluster {
   return cluster;
 }
 
-function writeFirstEntry(
-  cluster: SimCluster,
-  configuration: Configuration,
-): void {
+function writeFirstEntry(cluster: SimCluster, configuration: Configuration): void {
   const data = encodeConfiguration(configuration);
   const entry = { index: 1, term: 1, kind: "configuration", data } as const;
   for (const { disk } of cluster.nodes.values()) {
@@ -166,8 +146,7 @@ function heal({ cluster }: Nemesis): void {
 /** A majority is up and reachable, so the cluster must become writable and agree. */
 function recover(cluster: SimCluster, clients: RaftSimClients): void {
   const { world, options } = cluster;
-  const deadlineMs = world.nowMs +
-    options.electionTimeoutMs * RECOVERY_TIMEOUTS;
+  const deadlineMs = world.nowMs + options.electionTimeoutMs * RECOVERY_TIMEOUTS;
   const proof: { state: "none" | "asked" | "done" } = { state: "none" };
   let nextLookMs = 0;
   while (world.nowMs < deadlineMs && runNext(world)) {
@@ -179,36 +158,27 @@ function recover(cluster: SimCluster, clients: RaftSimClients): void {
       clients.running = false;
       proof.state = "asked";
       const data = new TextEncoder().encode('{"kind":"mark","mark":0}');
-      driver.proposals.add(
-        { kind: "custom", data },
-        options.electionTimeoutMs * 5,
-        (outcome) => {
-          proof.state = outcome instanceof RaftError ? "none" : "done";
-        },
-      );
+      driver.proposals.add({ kind: "custom", data }, options.electionTimeoutMs * 5, (outcome) => {
+        proof.state = outcome instanceof RaftError ? "none" : "done";
+      });
     }
     for (const each of cluster.nodes.values()) reviveSimNode(cluster, each);
     if (proof.state === "done" && agree(cluster)) return;
   }
   const nodes = [...cluster.nodes.values()].map(({ id, driver }) =>
-    driver
-      ? describeCore(driver.core) + ` applied ${driver.applier.applied}`
-      : `${id} down`
+    driver ? describeCore(driver.core) + ` applied ${driver.applier.applied}` : `${id} down`
   );
   throw new Violation(
     `Healed, but ${
-      proof.state === "done"
-        ? "the members do not agree"
-        : "nothing can be written"
+      proof.state === "done" ? "the members do not agree" : "nothing can be written"
     } after ${RECOVERY_TIMEOUTS} election timeouts:\n  ${nodes.join("\n  ")}`,
   );
 }
 
 function agree(cluster: SimCluster): boolean {
   const committed = cluster.checks.committed.length;
-  return memberNodes(cluster).every(({ driver }) =>
-    driver?.applier.applied === committed
-  ) && !isLedByWitness(cluster) && !hasUnawareOutsider(cluster);
+  return memberNodes(cluster).every(({ driver }) => driver?.applier.applied === committed) &&
+    !isLedByWitness(cluster) && !hasUnawareOutsider(cluster);
 }
 
 /** Whether a node that was removed believes that it may stand for election (dissertation §4.2.3). */
@@ -233,21 +203,13 @@ function hasUnawareOutsider(cluster: SimCluster): boolean {
 /** A witness may lead only until a voter with data can take over. */
 function isLedByWitness(cluster: SimCluster): boolean {
   const { members } = cluster.checks.configuration;
-  const roleOfLeader = members.find(({ id }) =>
-    id === findSimLeader(cluster)?.id
-  )
-    ?.role;
+  const roleOfLeader = members.find(({ id }) => id === findSimLeader(cluster)?.id)?.role;
   const alive = new Set(memberNodes(cluster).map(({ id }) => id));
-  return roleOfLeader === "witness" &&
-    members.some(({ id, role }) => role === "voter" && alive.has(id));
+  return roleOfLeader === "witness" && members.some(({ id, role }) => role === "voter" && alive.has(id));
 }
 
 /** Returns the nodes whose ID and incarnation are in the latest committed configuration. */
-function memberNodes(cluster: SimCluster): SimCluster["nodes"] extends Map<
-  number,
-  infer N
-> ? N[]
-  : never {
+function memberNodes(cluster: SimCluster): SimCluster["nodes"] extends Map<number, infer N> ? N[] : never {
   return [...cluster.nodes.values()].filter(({ id, disk }) => {
     const member = memberOf(cluster.checks.configuration, id);
     return member?.incarnation === disk.identity.incarnation;
@@ -256,26 +218,19 @@ function memberNodes(cluster: SimCluster): SimCluster["nodes"] extends Map<
 
 function checkEnd(cluster: SimCluster, clients: RaftSimClients): void {
   const members = memberNodes(cluster);
-  checkLogsMatch(
-    members.flatMap(({ driver }) => driver ? [driver.core] : []),
-  );
+  checkLogsMatch(members.flatMap(({ driver }) => driver ? [driver.core] : []));
   const [first, ...others] = members;
   if (!first) throw new Violation("No member is left");
   for (const other of others) {
     if (other.machine.digest() !== first.machine.digest()) {
-      throw new Violation(
-        `The machines of ${first.id} and ${other.id} differ at the same index`,
-      );
+      throw new Violation(`The machines of ${first.id} and ${other.id} differ at the same index`);
     }
   }
   checkMarks(first.machine.marks, clients);
   checkCalls(clients.calls);
 }
 
-function checkMarks(
-  marks: ReadonlyMap<number, number>,
-  clients: RaftSimClients,
-): void {
+function checkMarks(marks: ReadonlyMap<number, number>, clients: RaftSimClients): void {
   for (const [mark, times] of marks) {
     if (times > 1 && mark !== 0) {
       throw new Violation(`Mark ${mark} was applied ${times} times`);
@@ -291,11 +246,7 @@ function checkMarks(
   }
 }
 
-function reportOf(
-  seed: number,
-  { cluster, counts }: Nemesis,
-  clients: RaftSimClients,
-): SimReport {
+function reportOf(seed: number, { cluster, counts }: Nemesis, clients: RaftSimClients): SimReport {
   const { world, checks } = cluster;
   return {
     seed,

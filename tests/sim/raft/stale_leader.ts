@@ -1,12 +1,6 @@
 import { lastIndex } from "../../../raft/mod.ts";
 import { startBackgroundReads } from "./clients.ts";
-import {
-  findSimLeader,
-  type Nemesis,
-  partitionSimNode,
-  restartSimNode,
-  scheduleFault,
-} from "./nemesis.ts";
+import { findSimLeader, type Nemesis, partitionSimNode, restartSimNode, scheduleFault } from "./nemesis.ts";
 import { healNetwork, setRaftLinkCut } from "./network.ts";
 import type { SimNode } from "./node.ts";
 import { chance, pickRandom, randomBetween } from "./world.ts";
@@ -47,10 +41,7 @@ interface Takeover {
 }
 
 /** The leader starts a transfer and then receives no more messages. */
-function byTransfer(
-  takeover: Takeover,
-  leftTries: number = CATCH_UP_TRIES,
-): void {
+function byTransfer(takeover: Takeover, leftTries: number = CATCH_UP_TRIES): void {
   const { nemesis, leader, successor } = takeover;
   const { cluster } = nemesis;
   const { world } = cluster;
@@ -63,11 +54,7 @@ function byTransfer(
     partitionSimNode(cluster, leader, "in");
     startBackgroundReads(cluster);
   });
-  scheduleFault(
-    nemesis,
-    randomBetween(world, 4, 500),
-    () => partitionSimNode(cluster, leader),
-  );
+  scheduleFault(nemesis, randomBetween(world, 4, 500), () => partitionSimNode(cluster, leader));
 }
 
 /** Checks whether the successor has the leader's whole log, so that a transfer needs no response from it. */
@@ -154,11 +141,7 @@ function byQuietElection({ nemesis, leader, successor }: Takeover): void {
 /** Campaigns repeatedly, to win as soon as the voters allow it. */
 function campaignRepeatedly(nemesis: Nemesis, successor: SimNode): void {
   const { world } = nemesis.cluster;
-  for (
-    let delayMs = 8;
-    delayMs < 1200;
-    delayMs += randomBetween(world, 10, 60)
-  ) {
+  for (let delayMs = 8; delayMs < 1200; delayMs += randomBetween(world, 10, 60)) {
     scheduleFault(nemesis, delayMs, () => campaign(successor));
   }
 }

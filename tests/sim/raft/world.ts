@@ -22,14 +22,7 @@ export interface World {
 
 /** Makes a world at time 0. */
 export function createWorld(seed: number): World {
-  return {
-    nowMs: 0,
-    random: { state: seed | 0 },
-    events: [],
-    made: 0,
-    ran: 0,
-    trace: null,
-  };
+  return { nowMs: 0, random: { state: seed | 0 }, events: [], made: 0, ran: 0, trace: null };
 }
 
 /** Schedules an event after a delay. */
@@ -79,8 +72,7 @@ function sink(events: WorldEvent[]): void {
 function isBefore(events: WorldEvent[], a: number, b: number): boolean {
   const first = present(events[a], "an event");
   const second = present(events[b], "an event");
-  return first.atMs < second.atMs ||
-    (first.atMs === second.atMs && first.order < second.order);
+  return first.atMs < second.atMs || (first.atMs === second.atMs && first.order < second.order);
 }
 
 function swap(events: WorldEvent[], a: number, b: number): void {
@@ -98,10 +90,7 @@ export function randomBetween(world: World, from: number, to: number): number {
   return from + nextRandom(world.random) * (to - from);
 }
 
-export function pickRandom<T>(
-  world: World,
-  items: readonly T[],
-): T | undefined {
+export function pickRandom<T>(world: World, items: readonly T[]): T | undefined {
   return items[Math.floor(nextRandom(world.random) * items.length)];
 }
 

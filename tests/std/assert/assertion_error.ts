@@ -29,10 +29,6 @@ export class AssertionError extends Error {
  * @param options May name the cause.
  * @returns The error, to be thrown.
  */
-export function assertionError(
-  seen: string,
-  msg: string | undefined,
-  options?: ErrorOptions,
-): AssertionError {
+export function assertionError(seen: string, msg: string | undefined, options?: ErrorOptions): AssertionError {
   return new AssertionError(msg ? `${seen}: ${msg}` : seen, options);
 }

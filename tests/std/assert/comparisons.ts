@@ -1,7 +1,4 @@
-import {
-  AssertionError as NodeAssertionError,
-  deepStrictEqual,
-} from "node:assert/strict";
+import { AssertionError as NodeAssertionError, deepStrictEqual } from "node:assert/strict";
 import { inspect, isDeepStrictEqual } from "node:util";
 import { assertionError } from "./assertion_error.ts";
 
@@ -64,17 +61,10 @@ export function assertNotEquals<T>(actual: T, expected: T, msg?: string): void {
  * @param msg What it means.
  * @throws {AssertionError} When they are not the same.
  */
-export function assertStrictEquals<T>(
-  actual: unknown,
-  expected: T,
-  msg?: string,
-): asserts actual is T {
+export function assertStrictEquals<T>(actual: unknown, expected: T, msg?: string): asserts actual is T {
   if (Object.is(actual, expected)) return;
   const alike = equal(actual, expected) ? " (alike, but not the same)" : "";
-  throw assertionError(
-    `Expected ${inspect(expected)}, got ${inspect(actual)}${alike}`,
-    msg,
-  );
+  throw assertionError(`Expected ${inspect(expected)}, got ${inspect(actual)}${alike}`, msg);
 }
 
 /**
@@ -99,24 +89,11 @@ export function assertGreater<T>(actual: T, expected: T, msg?: string): void {
  * @param msg What it means.
  * @throws {AssertionError} When it lies below.
  */
-export function assertGreaterOrEqual<T>(
-  actual: T,
-  expected: T,
-  msg?: string,
-): void {
+export function assertGreaterOrEqual<T>(actual: T, expected: T, msg?: string): void {
   order(actual >= expected, actual, ">=", expected, msg);
 }
 
-function order(
-  holds: boolean,
-  actual: unknown,
-  sign: string,
-  expected: unknown,
-  msg: string | undefined,
-): void {
+function order(holds: boolean, actual: unknown, sign: string, expected: unknown, msg: string | undefined): void {
   if (holds) return;
-  throw assertionError(
-    `Expected ${inspect(actual)} ${sign} ${inspect(expected)}`,
-    msg,
-  );
+  throw assertionError(`Expected ${inspect(actual)} ${sign} ${inspect(expected)}`, msg);
 }

@@ -9,11 +9,7 @@ import { assertionError } from "./assertion_error.ts";
  * @param msg What it means.
  * @throws {AssertionError} When it does not.
  */
-export function assertMatch(
-  actual: string,
-  expected: RegExp,
-  msg?: string,
-): void {
+export function assertMatch(actual: string, expected: RegExp, msg?: string): void {
   // search() ignores lastIndex, which a sticky or global pattern carries from one call to the next.
   if (actual.search(expected) !== -1) return;
   throw assertionError(`Expected ${inspect(actual)} to match ${expected}`, msg);
@@ -27,16 +23,9 @@ export function assertMatch(
  * @param msg What it means.
  * @throws {AssertionError} When it does not.
  */
-export function assertStringIncludes(
-  actual: string,
-  expected: string,
-  msg?: string,
-): void {
+export function assertStringIncludes(actual: string, expected: string, msg?: string): void {
   if (actual.includes(expected)) return;
-  throw assertionError(
-    `Expected ${inspect(actual)} to include ${inspect(expected)}`,
-    msg,
-  );
+  throw assertionError(`Expected ${inspect(actual)} to include ${inspect(expected)}`, msg);
 }
 
 /**
@@ -47,14 +36,7 @@ export function assertStringIncludes(
  * @param msg What it means.
  * @throws {AssertionError} When it does.
  */
-export function assertNotMatch(
-  actual: string,
-  expected: RegExp,
-  msg?: string,
-): void {
+export function assertNotMatch(actual: string, expected: RegExp, msg?: string): void {
   if (actual.search(expected) === -1) return;
-  throw assertionError(
-    `Expected ${inspect(actual)} not to match ${expected}`,
-    msg,
-  );
+  throw assertionError(`Expected ${inspect(actual)} not to match ${expected}`, msg);
 }

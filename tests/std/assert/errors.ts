@@ -66,10 +66,7 @@ export function assertThrows<E extends Error = Error>(
  * @returns What the promise rejected with.
  * @throws {AssertionError} When it does not reject, or when the function itself throws.
  */
-export function assertRejects(
-  fn: () => PromiseLike<unknown>,
-  msg?: string,
-): Promise<unknown>;
+export function assertRejects(fn: () => PromiseLike<unknown>, msg?: string): Promise<unknown>;
 /**
  * Asserts that a function's promise rejects with an error of a class, and what its message holds.
  *
@@ -116,25 +113,15 @@ export async function assertRejects<E extends Error = Error>(
   throw assertionError("Expected the promise to reject", expected.msg);
 }
 
-function started(
-  fn: () => PromiseLike<unknown>,
-  msg: string | undefined,
-): PromiseLike<unknown> {
+function started(fn: () => PromiseLike<unknown>, msg: string | undefined): PromiseLike<unknown> {
   let promise: PromiseLike<unknown>;
   try {
     promise = fn();
   } catch (error) {
-    throw assertionError(
-      "Expected the function to return a promise, but it threw",
-      msg,
-      { cause: error },
-    );
+    throw assertionError("Expected the function to return a promise, but it threw", msg, { cause: error });
   }
   if (typeof promise?.then === "function") return promise;
-  throw assertionError(
-    `Expected the function to return a promise, got ${inspect(promise)}`,
-    msg,
-  );
+  throw assertionError(`Expected the function to return a promise, got ${inspect(promise)}`, msg);
 }
 
 function expectation<E extends Error>(
@@ -145,31 +132,18 @@ function expectation<E extends Error>(
   if (typeof errorClassOrMsg !== "string") {
     return { errorClass: errorClassOrMsg, msgIncludes, msg };
   }
-  return {
-    errorClass: undefined,
-    msgIncludes: undefined,
-    msg: errorClassOrMsg,
-  };
+  return { errorClass: undefined, msgIncludes: undefined, msg: errorClassOrMsg };
 }
 
-function checkError<E extends Error>(
-  error: unknown,
-  expected: Expectation<E>,
-): void {
+function checkError<E extends Error>(error: unknown, expected: Expectation<E>): void {
   const { errorClass, msgIncludes, msg } = expected;
   if (errorClass === undefined) return;
   if (!(error instanceof errorClass)) {
-    throw assertionError(
-      `Expected an error of class ${errorClass.name}, got ${inspect(error)}`,
-      msg,
-      { cause: error },
-    );
+    throw assertionError(`Expected an error of class ${errorClass.name}, got ${inspect(error)}`, msg, { cause: error });
   }
   if (msgIncludes === undefined || error.message.includes(msgIncludes)) return;
   throw assertionError(
-    `Expected the error's message to include ${inspect(msgIncludes)}, got ${
-      inspect(error.message)
-    }`,
+    `Expected the error's message to include ${inspect(msgIncludes)}, got ${inspect(error.message)}`,
     msg,
     { cause: error },
   );

@@ -67,29 +67,10 @@ export function parseArgs<
   TDoubleDash extends boolean = false,
 >(
   args: string[],
-  options?: ParseOptions<
-    TBooleans,
-    TStrings,
-    TCollected,
-    TNegatable,
-    TDefaults,
-    TAliases,
-    TDoubleDash
-  >,
-): Args<
-  TBooleans,
-  TStrings,
-  TCollected,
-  TNegatable,
-  TDefaults,
-  TAliases,
-  TDoubleDash
->;
+  options?: ParseOptions<TBooleans, TStrings, TCollected, TNegatable, TDefaults, TAliases, TDoubleDash>,
+): Args<TBooleans, TStrings, TCollected, TNegatable, TDefaults, TAliases, TDoubleDash>;
 // The types of the result follow from the options' types only; inside, a flag's value is unknown.
-export function parseArgs(
-  args: string[],
-  options: ParseOptions = {},
-): { [flag: string]: unknown } {
+export function parseArgs(args: string[], options: ParseOptions = {}): { [flag: string]: unknown } {
   const dashes = args.indexOf("--");
   const parse: Parse = {
     rules: rulesOf(options),
@@ -124,12 +105,7 @@ function rulesOf(options: ParseOptions): Rules {
     }
   }
   const withAliases = (names: string | readonly string[] | undefined) =>
-    new Set(
-      listOf(names).flatMap((name) => [
-        name,
-        ...(aliases.get(name) ?? []),
-      ]),
-    );
+    new Set(listOf(names).flatMap((name) => [name, ...(aliases.get(name) ?? [])]));
   const { boolean } = options;
   return {
     aliases,
@@ -226,14 +202,11 @@ function following(parse: Parse, name: string, alone: boolean): Value {
 
 function set(parse: Parse, name: string, value: Value, arg: string): void {
   const { rules } = parse;
-  const declared = rules.booleans.has(name) || rules.strings.has(name) ||
-    rules.collected.has(name) || rules.aliases.has(name) ||
-    rules.allBooleans && arg.startsWith("--") && !arg.includes("=");
+  const declared = rules.booleans.has(name) || rules.strings.has(name) || rules.collected.has(name) ||
+    rules.aliases.has(name) || rules.allBooleans && arg.startsWith("--") && !arg.includes("=");
   if (!declared && rules.unknown(arg, name, value) === false) return;
 
-  const kept = typeof value === "string" && !rules.strings.has(name)
-    ? numberIf(value)
-    : value;
+  const kept = typeof value === "string" && !rules.strings.has(name) ? numberIf(value) : value;
   if (!rules.collected.has(name)) {
     setPlain(parse, name, kept);
     return;
@@ -263,8 +236,7 @@ function fillIn(parse: Parse, defaults: object): void {
 }
 
 function looksLikeNumber(text: string): boolean {
-  return /^0x[0-9a-f]+$/i.test(text) ||
-    /^[-+]?(\d+(\.\d*)?|\.\d+)(e[-+]?\d+)?$/.test(text);
+  return /^0x[0-9a-f]+$/i.test(text) || /^[-+]?(\d+(\.\d*)?|\.\d+)(e[-+]?\d+)?$/.test(text);
 }
 
 function numberIf(text: string): string | number {

@@ -9,27 +9,14 @@ interface Case {
 }
 
 const cases: Case[] = [
-  {
-    name: "leaves what is no flag in order",
-    args: ["a", "-", "b"],
-    want: { _: ["a", "-", "b"] },
-  },
+  { name: "leaves what is no flag in order", args: ["a", "-", "b"], want: { _: ["a", "-", "b"] } },
   {
     name: "makes numbers of what looks like one",
     args: ["7", "0x10", "1.5e3", "1a"],
     want: { _: [7, 16, 1500, "1a"] },
   },
-  {
-    name: "keeps positional strings when told",
-    args: ["7"],
-    options: { string: "_" },
-    want: { _: ["7"] },
-  },
-  {
-    name: "takes the next argument as a value",
-    args: ["--port", "7400", "x"],
-    want: { port: 7400, _: ["x"] },
-  },
+  { name: "keeps positional strings when told", args: ["7"], options: { string: "_" }, want: { _: ["7"] } },
+  { name: "takes the next argument as a value", args: ["--port", "7400", "x"], want: { port: 7400, _: ["x"] } },
   {
     name: "does not take a flag as a value",
     args: ["--quiet", "--port=1"],
@@ -47,29 +34,15 @@ const cases: Case[] = [
     options: { string: "id" },
     want: { id: "", _: [] },
   },
-  {
-    name: "leaves an absent string flag out",
-    args: [],
-    options: { string: "id" },
-    want: { _: [] },
-  },
-  {
-    name: "takes an equals sign inside a value",
-    args: ["--tag=a=b"],
-    want: { tag: "a=b", _: [] },
-  },
+  { name: "leaves an absent string flag out", args: [], options: { string: "id" }, want: { _: [] } },
+  { name: "takes an equals sign inside a value", args: ["--tag=a=b"], want: { tag: "a=b", _: [] } },
   {
     name: "takes an empty value after an equals sign",
     args: ["--id="],
     options: { string: "id" },
     want: { id: "", _: [] },
   },
-  {
-    name: "makes an absent boolean false",
-    args: [],
-    options: { boolean: ["yes"] },
-    want: { yes: false, _: [] },
-  },
+  { name: "makes an absent boolean false", args: [], options: { boolean: ["yes"] }, want: { yes: false, _: [] } },
   {
     name: "does not give a boolean the next argument",
     args: ["--yes", "x"],
@@ -106,11 +79,7 @@ const cases: Case[] = [
     options: { string: "peer", collect: "peer" },
     want: { peer: [], _: [] },
   },
-  {
-    name: "keeps the last of what is not collected",
-    args: ["--a=1", "--a=2"],
-    want: { a: 2, _: [] },
-  },
+  { name: "keeps the last of what is not collected", args: ["--a=1", "--a=2"], want: { a: 2, _: [] } },
   {
     name: "fills defaults in",
     args: ["--a=1"],
@@ -126,11 +95,7 @@ const cases: Case[] = [
   {
     name: "makes a default known under every name",
     args: [],
-    options: {
-      string: "config",
-      alias: { config: "c" },
-      default: { config: "f" },
-    },
+    options: { string: "config", alias: { config: "c" }, default: { config: "f" } },
     want: { config: "f", c: "f", _: [] },
   },
   {
@@ -139,33 +104,16 @@ const cases: Case[] = [
     options: { string: "peer", collect: "peer", alias: { peer: "p" } },
     want: { peer: ["a", "b"], p: ["a", "b"], _: [] },
   },
-  {
-    name: "reads clusters of letters",
-    args: ["-vqn5", "-o=x"],
-    want: { v: true, q: true, n: 5, o: "x", _: [] },
-  },
+  { name: "reads clusters of letters", args: ["-vqn5", "-o=x"], want: { v: true, q: true, n: 5, o: "x", _: [] } },
   {
     name: "gives a cluster's last letter the next argument",
     args: ["-vc", "file"],
     options: { boolean: "v", string: "c" },
     want: { v: true, c: "file", _: [] },
   },
-  {
-    name: "takes a path glued to a letter",
-    args: ["-c/etc/x"],
-    want: { c: "/etc/x", _: [] },
-  },
-  {
-    name: "gives a letter a lone hyphen",
-    args: ["-f", "-"],
-    options: { string: "f" },
-    want: { f: "-", _: [] },
-  },
-  {
-    name: "reads no flag after the dashes",
-    args: ["a", "--", "--b", "7"],
-    want: { _: ["a", "--b", "7"] },
-  },
+  { name: "takes a path glued to a letter", args: ["-c/etc/x"], want: { c: "/etc/x", _: [] } },
+  { name: "gives a letter a lone hyphen", args: ["-f", "-"], options: { string: "f" }, want: { f: "-", _: [] } },
+  { name: "reads no flag after the dashes", args: ["a", "--", "--b", "7"], want: { _: ["a", "--b", "7"] } },
   {
     name: "keeps apart what follows the dashes when told",
     args: ["a", "--", "--b"],
@@ -203,11 +151,7 @@ Deno.test("parseArgs() hands undeclared arguments to unknown() and drops what it
   });
 
   assertEquals(args, { yes: true, _: [] });
-  assertEquals(seen, [
-    ["--oops=1", "oops", "1"],
-    ["stray"],
-    ["-x", "x", true],
-  ]);
+  assertEquals(seen, [["--oops=1", "oops", "1"], ["stray"], ["-x", "x", true]]);
 });
 
 Deno.test("parseArgs() takes a collected flag for declared", () => {

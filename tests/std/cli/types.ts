@@ -11,35 +11,22 @@ interface Flags {
 /** Other names of flags: the flag, and what else it may be called. */
 export type Aliases = { readonly [name: string]: string | readonly string[] };
 
-type OrFalse<Name, F extends Flags> = Name extends F["negatable"] ? false
-  : never;
+type OrFalse<Name, F extends Flags> = Name extends F["negatable"] ? false : never;
 
 type Untouched<F extends Flags> =
   & { [K in Exclude<F["strings"], F["collected"]>]?: string | OrFalse<K, F> }
   & { [K in Extract<F["strings"], F["collected"]>]: string[] | OrFalse<K, F> }
   & { [K in Exclude<F["booleans"], F["collected"]>]: boolean }
   & { [K in Extract<F["booleans"], F["collected"]>]: boolean[] }
-  & {
-    [K in Exclude<F["collected"], F["strings"] | F["booleans"]>]:
-      | unknown[]
-      | OrFalse<K, F>;
-  };
+  & { [K in Exclude<F["collected"], F["strings"] | F["booleans"]>]: unknown[] | OrFalse<K, F> };
 
-type WithDefaults<V, D> =
-  & Omit<V, keyof D>
-  & {
-    [K in keyof D]: K extends keyof V ? D[K] | NonNullable<V[K]> : unknown;
-  };
+type WithDefaults<V, D> = Omit<V, keyof D> & { [K in keyof D]: K extends keyof V ? D[K] | NonNullable<V[K]> : unknown };
 
 type NamesOf<K, A extends Aliases> = K extends keyof A
-  ? A[K] extends string ? K | A[K]
-  : A[K] extends readonly string[] ? K | A[K][number]
-  : K
+  ? A[K] extends string ? K | A[K] : A[K] extends readonly string[] ? K | A[K][number] : K
   : K;
 
-type WithAliases<V, A extends Aliases> = {
-  [K in keyof V as NamesOf<K, A>]: V[K];
-};
+type WithAliases<V, A extends Aliases> = { [K in keyof V as NamesOf<K, A>]: V[K] };
 
 type Rest<TDoubleDash extends boolean> = TDoubleDash extends true ? {
     /** What stood after `--`. */

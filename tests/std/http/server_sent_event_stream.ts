@@ -23,30 +23,21 @@ function manyLines(field: string, text: string | undefined): string {
 function oneLine(field: string, value: string | number | undefined): string {
   if (value === undefined) return "";
   if (LINE_END.test(`${value}`)) {
-    throw new SyntaxError(
-      `The field ${field} of a server-sent event cannot contain a newline`,
-    );
+    throw new SyntaxError(`The field ${field} of a server-sent event cannot contain a newline`);
   }
   return `${field}:${value}\n`;
 }
 
 function written(message: ServerSentEventMessage): string {
-  return manyLines("", message.comment) +
-    oneLine("event", message.event) +
-    manyLines("data", message.data) +
-    oneLine("id", message.id) +
-    oneLine("retry", message.retry) + "\n";
+  return manyLines("", message.comment) + oneLine("event", message.event) + manyLines("data", message.data) +
+    oneLine("id", message.id) + oneLine("retry", message.retry) + "\n";
 }
 
 /** Turns events into the bytes of a `text/event-stream` body. */
-export class ServerSentEventStream
-  extends TransformStream<ServerSentEventMessage, Uint8Array> {
+export class ServerSentEventStream extends TransformStream<ServerSentEventMessage, Uint8Array> {
   /** Makes a stream. */
   constructor() {
     const encoder = new TextEncoder();
-    super({
-      transform: (message, controller) =>
-        controller.enqueue(encoder.encode(written(message))),
-    });
+    super({ transform: (message, controller) => controller.enqueue(encoder.encode(written(message))) });
   }
 }

@@ -1,13 +1,10 @@
 import { assertEquals, assertRejects } from "@std/assert";
-import {
-  type ServerSentEventMessage,
-  ServerSentEventStream,
-} from "./server_sent_event_stream.ts";
+import { type ServerSentEventMessage, ServerSentEventStream } from "./server_sent_event_stream.ts";
 
 async function textOf(...messages: ServerSentEventMessage[]): Promise<string> {
-  const stream = ReadableStream.from(messages)
-    .pipeThrough(new ServerSentEventStream())
-    .pipeThrough(new TextDecoderStream());
+  const stream = ReadableStream.from(messages).pipeThrough(new ServerSentEventStream()).pipeThrough(
+    new TextDecoderStream(),
+  );
   return (await Array.fromAsync(stream)).join("");
 }
 
@@ -27,20 +24,11 @@ Deno.test("a ServerSentEventStream writes each field on a line, each event befor
   for (const [message, text] of table) {
     assertEquals(await textOf(message), text);
   }
-  assertEquals(
-    await textOf({ data: "a" }, { data: "b" }),
-    "data:a\n\ndata:b\n\n",
-  );
+  assertEquals(await textOf({ data: "a" }, { data: "b" }), "data:a\n\ndata:b\n\n");
 });
 
 Deno.test("a ServerSentEventStream refuses a newline where it would begin another field", async () => {
-  for (
-    const message of [
-      { event: "a\ndata:b" },
-      { event: "a\rb" },
-      { id: "1\r\n" },
-    ]
-  ) {
+  for (const message of [{ event: "a\ndata:b" }, { event: "a\rb" }, { id: "1\r\n" }]) {
     await assertRejects(() => textOf(message), SyntaxError, "newline");
   }
 });

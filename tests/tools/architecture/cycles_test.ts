@@ -4,20 +4,12 @@ import { join } from "node:path";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { visitImports } from "./lint.ts";
 
-const SOURCES = [
-  "main.ts",
-  "{base,cli,deploy,docs,pg,raft,server,tests}/**/*.{js,ts}",
-];
+const SOURCES = ["main.ts", "{base,cli,deploy,docs,pg,raft,server,tests}/**/*.{js,ts}"];
 
 function importsOf(path: string, text: string): string[] {
   const targets: string[] = [];
-  const create = (): Deno.lint.LintVisitor =>
-    visitImports(path, ({ target }) => target && targets.push(target));
-  Deno.lint.runPlugin(
-    { name: "graph", rules: { imports: { create } } },
-    path,
-    text,
-  );
+  const create = (): Deno.lint.LintVisitor => visitImports(path, ({ target }) => target && targets.push(target));
+  Deno.lint.runPlugin({ name: "graph", rules: { imports: { create } } }, path, text);
   return targets;
 }
 
@@ -27,9 +19,7 @@ function findCycles(files: ReadonlyMap<string, string>): string[] {
   const done = new Set<string>();
   const visit = (path: string, way: readonly string[]): void => {
     if (way.includes(path)) {
-      return void cycles.push(
-        [...way.slice(way.indexOf(path)), path].join(" -> "),
-      );
+      return void cycles.push([...way.slice(way.indexOf(path)), path].join(" -> "));
     }
     const text = files.get(path);
     if (done.has(path) || text === undefined) return;
@@ -41,10 +31,7 @@ function findCycles(files: ReadonlyMap<string, string>): string[] {
 }
 
 Deno.test("a cycle is found, also through an import of types", () => {
-  const files = new Map([["a.ts", `import "./b.ts";`], [
-    "b.ts",
-    `import type { A } from "./a.ts";`,
-  ]]);
+  const files = new Map([["a.ts", `import "./b.ts";`], ["b.ts", `import type { A } from "./a.ts";`]]);
   assertEquals(findCycles(files), ["a.ts -> b.ts -> a.ts"]);
 });
 
@@ -52,13 +39,7 @@ Deno.test("the repository has no import cycle", () => {
   const paths = globSync(SOURCES, { cwd: REPOSITORY_ROOT }).sort();
   assertGreater(paths.length, 20);
   assertEquals(
-    findCycles(
-      new Map(
-        paths.map((
-          path,
-        ) => [path, Deno.readTextFileSync(join(REPOSITORY_ROOT, path))]),
-      ),
-    ),
+    findCycles(new Map(paths.map((path) => [path, Deno.readTextFileSync(join(REPOSITORY_ROOT, path))]))),
     [],
   );
 });

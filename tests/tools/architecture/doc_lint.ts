@@ -14,16 +14,12 @@ const { success, stderr } = await new Deno.Command(Deno.execPath(), {
   stdout: "null",
 }).output();
 const output = new TextDecoder().decode(stderr);
-const findings = output.split(/^(?=error)/m).filter((text) =>
-  text.startsWith("error[")
-);
+const findings = output.split(/^(?=error)/m).filter((text) => text.startsWith("error["));
 const problems = findings.filter((text) => !UNDOCUMENTED_MEMBER.test(text));
 // Another count means another kind of failure, or a changed output format.
 if (!success && !output.includes(`Found ${findings.length} documentation`)) {
   problems.push(output);
 }
 if (problems.length > 0) {
-  throw new Error(
-    `The Raft library is not fully documented:\n${problems.join("")}`,
-  );
+  throw new Error(`The Raft library is not fully documented:\n${problems.join("")}`);
 }

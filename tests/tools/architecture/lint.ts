@@ -23,18 +23,7 @@ const ARROWS: Readonly<Record<string, readonly string[]>> = {
 };
 
 /** The folders of `server/`. Each imports only those before it. The files directly in `server/` are the wiring. */
-const SERVER_FOLDERS = [
-  "platform",
-  "ha",
-  "members",
-  "backup",
-  "router",
-  "health",
-  "kv",
-  "sql",
-  "compat",
-  "page",
-];
+const SERVER_FOLDERS = ["platform", "ha", "members", "backup", "router", "health", "kv", "sql", "compat", "page"];
 
 const SHIPPED = /^(?:main\.ts$|(?:base|cli|pg|raft|server)\/)/;
 /** The folders that shipped code enters through their `mod.ts`. */
@@ -43,19 +32,14 @@ const KIT_FILE_NAME = /(?:[/_](?:kit|fixtures)|\/test_\w+)\.ts$/;
 
 /** No I/O, clock, random numbers or promises here: the simulators rely on it. */
 const PURE = /^(?:raft\/core|pg\/policy|pg\/cluster)\//;
-const IMPURE_NAMES =
-  /^(?:Date\.now|Math\.random|Deno|performance|crypto|setTimeout|setInterval|fetch|Promise)$/;
+const IMPURE_NAMES = /^(?:Date\.now|Math\.random|Deno|performance|crypto|setTimeout|setInterval|fetch|Promise)$/;
 
 /**
  * The only files that make privileged calls. All other code runs as the database user, and never changes a file's
  * owner or switches users: that user could plant a symlink for root to follow.
  */
-const PRIVILEGED_FILES = [
-  "server/platform/os/user.ts",
-  "server/platform/os/root_files.ts",
-];
-const PRIVILEGED_NAMES =
-  /^(?:[lf]?chown(?:Sync)?|set(?:re|res|fs|e)?[ug]id|(?:init|set)groups)$/;
+const PRIVILEGED_FILES = ["server/platform/os/user.ts", "server/platform/os/root_files.ts"];
+const PRIVILEGED_NAMES = /^(?:[lf]?chown(?:Sync)?|set(?:re|res|fs|e)?[ug]id|(?:init|set)groups)$/;
 
 /**
  * The code that runs before the process drops root privileges. `secret_file.ts` is exempt: it reads the configuration
@@ -93,8 +77,7 @@ const MAX_FUNCTION_LINES = 120;
 /** The agent's own SQL. Each function of the extension, in `pg/sql`, sets its `search_path`, as its tests check. */
 const SQL_FOLDERS = /^(?:pg\/(?!sql\/)|server\/)/;
 /** The start of an SQL statement. Only all-lowercase or all-uppercase keywords match, which excludes sentences. */
-const SQL =
-  /^\s*(?:select|insert into|update|delete from|do \$|SELECT|INSERT INTO|UPDATE|DELETE FROM|DO \$)(?=\s|\$)/;
+const SQL = /^\s*(?:select|insert into|update|delete from|do \$|SELECT|INSERT INTO|UPDATE|DELETE FROM|DO \$)(?=\s|\$)/;
 const SQL_STRING = /'(?:[^']|'')*'/g;
 const UNQUALIFIED_NAMES = [
   // A function call. A name after `as` is an alias with a column list.
@@ -122,32 +105,15 @@ export interface Import {
 }
 
 /** Visits the imports of the file at `path`, also those of types. */
-export function visitImports(
-  path: string,
-  found: (one: Import) => void,
-): Deno.lint.LintVisitor {
-  const add = (
-    node: Node | null | undefined,
-    isDynamic: boolean,
-    form = /./,
-  ): void => {
-    if (
-      node?.type !== "Literal" || typeof node.value !== "string" ||
-      !form.test(node.value)
-    ) return;
+export function visitImports(path: string, found: (one: Import) => void): Deno.lint.LintVisitor {
+  const add = (node: Node | null | undefined, isDynamic: boolean, form = /./): void => {
+    if (node?.type !== "Literal" || typeof node.value !== "string" || !form.test(node.value)) return;
     const specifier = node.value;
-    const target = specifier.startsWith(".")
-      ? posix.join(posix.dirname(path), specifier)
-      : null;
+    const target = specifier.startsWith(".") ? posix.join(posix.dirname(path), specifier) : null;
     found({ node, specifier, target, isDynamic });
   };
-  const byUrl = (
-    { callee, arguments: [first] }:
-      | Deno.lint.NewExpression
-      | Deno.lint.CallExpression,
-  ): void => {
-    const isResolve = callee.type === "MemberExpression" &&
-      callee.object.type === "MetaProperty";
+  const byUrl = ({ callee, arguments: [first] }: Deno.lint.NewExpression | Deno.lint.CallExpression): void => {
+    const isResolve = callee.type === "MemberExpression" && callee.object.type === "MetaProperty";
     if (isResolve || nameOf(callee) === "URL") add(first, true, /^\..*\.ts$/);
   };
   return {
@@ -155,11 +121,7 @@ export function visitImports(
     ExportAllDeclaration: ({ source }) => add(source, false),
     ExportNamedDeclaration: ({ source }) => add(source, false),
     ImportExpression: ({ source }) => add(source, true),
-    TSImportType: ({ argument }) =>
-      add(
-        argument.type === "TSLiteralType" ? argument.literal : argument,
-        true,
-      ),
+    TSImportType: ({ argument }) => add(argument.type === "TSLiteralType" ? argument.literal : argument, true),
     NewExpression: byUrl,
     CallExpression: byUrl,
   };
@@ -175,15 +137,11 @@ function nameOf(node: Node): string {
 }
 
 function visitNames(
-  found: (
-    node: Deno.lint.Identifier | Deno.lint.MemberExpression,
-    name: string,
-  ) => void,
+  found: (node: Deno.lint.Identifier | Deno.lint.MemberExpression, name: string) => void,
 ): Deno.lint.LintVisitor {
   return {
     Identifier: (node) => found(node, node.name),
-    MemberExpression: (node) =>
-      found(node, nameOf(node).replace(/^globalThis\.(?=\w+\.)/, "")),
+    MemberExpression: (node) => found(node, nameOf(node).replace(/^globalThis\.(?=\w+\.)/, "")),
   };
 }
 
@@ -209,15 +167,10 @@ function misplaced(path: string): string | null {
   if (!SERVER_FOLDERS.includes(folder)) {
     return `server/${folder} is not listed in SERVER_FOLDERS`;
   }
-  return path.endsWith("/mod.ts")
-    ? "The folders of server/ have no mod.ts"
-    : null;
+  return path.endsWith("/mod.ts") ? "The folders of server/ have no mod.ts" : null;
 }
 
-function forbiddenImport(
-  path: string,
-  { target, isDynamic }: Import,
-): string | null {
+function forbiddenImport(path: string, { target, isDynamic }: Import): string | null {
   // Any file may import data, such as deno.json for the version.
   if (!target?.endsWith(".ts") || path.endsWith("_test.ts")) return null;
   const [from, to] = [topOf(path), topOf(target)];
@@ -225,10 +178,7 @@ function forbiddenImport(
     return `${from} may not import ${to}`;
   }
   const module = MODULE.exec(target)?.[0];
-  if (
-    module && isProduct(path) && !isDynamic && !path.startsWith(module) &&
-    target !== `${module}mod.ts`
-  ) {
+  if (module && isProduct(path) && !isDynamic && !path.startsWith(module) && target !== `${module}mod.ts`) {
     return `Import ${target} through ${module}mod.ts`;
   }
   const [own, other] = [serverFolderOf(path), serverFolderOf(target)];
@@ -236,10 +186,7 @@ function forbiddenImport(
   if (other === undefined) {
     return `server/${own} may not import the wiring in ${target}`;
   }
-  if (
-    path.startsWith("server/platform/config/") &&
-    target === `server/${other}/settings.ts`
-  ) return null;
+  if (path.startsWith("server/platform/config/") && target === `server/${other}/settings.ts`) return null;
   return SERVER_FOLDERS.indexOf(other) > SERVER_FOLDERS.indexOf(own)
     ? `server/${own} may not import server/${other}`
     : null;
@@ -260,19 +207,15 @@ function layout(path: string, report: Report): Deno.lint.LintVisitor {
 
 function purity(path: string, report: Report): Deno.lint.LintVisitor {
   if (!PURE.test(path) || !isProduct(path)) return {};
-  const refuse = (node: Node, name: string): void =>
-    report(node, `A pure folder may not use ${name}`);
-  const refuseAsync = (node: Node & { async: boolean }): void =>
-    void (node.async && refuse(node, "async"));
+  const refuse = (node: Node, name: string): void => report(node, `A pure folder may not use ${name}`);
+  const refuseAsync = (node: Node & { async: boolean }): void => void (node.async && refuse(node, "async"));
   return {
     ...visitImports(path, ({ node, specifier, target }) => {
       if (target === null || !PURE.test(target) && topOf(target) !== "base") {
         refuse(node, specifier);
       }
     }),
-    ...visitNames((node, name) =>
-      IMPURE_NAMES.test(name) && refuse(node, name)
-    ),
+    ...visitNames((node, name) => IMPURE_NAMES.test(name) && refuse(node, name)),
     FunctionDeclaration: refuseAsync,
     FunctionExpression: refuseAsync,
     ArrowFunctionExpression: refuseAsync,
@@ -288,15 +231,12 @@ function privilegedCalls(path: string, report: Report): Deno.lint.LintVisitor {
   let groupChangeEnd = 0;
   return {
     CallExpression({ callee, arguments: [, owner] }): void {
-      if (
-        /chown/.test(nameOf(callee)) && owner?.type === "Literal" &&
-        owner.value === null
-      ) groupChangeEnd = callee.range[1];
+      if (/chown/.test(nameOf(callee)) && owner?.type === "Literal" && owner.value === null) {
+        groupChangeEnd = callee.range[1];
+      }
     },
     Identifier(node): void {
-      if (
-        PRIVILEGED_NAMES.test(node.name) && node.range[1] !== groupChangeEnd
-      ) refuse(node, node.name);
+      if (PRIVILEGED_NAMES.test(node.name) && node.range[1] !== groupChangeEnd) refuse(node, node.name);
     },
     Property(node): void {
       if (nameOf(node.key) === "uid" && /\w\.uid$/.test(nameOf(node.value))) {
@@ -340,27 +280,17 @@ function sqlSchemas(path: string, report: Report): Deno.lint.LintVisitor {
   };
   return {
     Literal: (node) => check(node, node.value),
-    TemplateLiteral: (node) =>
-      check(node, node.quasis.map(({ cooked }) => cooked).join("$0")),
+    TemplateLiteral: (node) => check(node, node.quasis.map(({ cooked }) => cooked).join("$0")),
   };
 }
 
-function lengths(
-  path: string,
-  report: Report,
-  text: string,
-): Deno.lint.LintVisitor {
+function lengths(path: string, report: Report, text: string): Deno.lint.LintVisitor {
   if (path.endsWith("_test.ts") || path.startsWith("tests/kits/")) return {};
   const functions: Node[] = [];
   /** In the order of their starts. */
   const tables: Deno.lint.Range[] = [];
-  const linesOf = (range: Deno.lint.Range): number =>
-    text.slice(...range).trimEnd().split("\n").length;
-  const check = (
-    node: Node,
-    [start, end]: Deno.lint.Range,
-    limit: number,
-  ): void => {
+  const linesOf = (range: Deno.lint.Range): number => text.slice(...range).trimEnd().split("\n").length;
+  const check = (node: Node, [start, end]: Deno.lint.Range, limit: number): void => {
     let lines = linesOf([start, end]);
     let at = start;
     for (const table of tables) {
@@ -388,13 +318,7 @@ function lengths(
   };
 }
 
-function rule(
-  visitor: (
-    path: string,
-    report: Report,
-    text: string,
-  ) => Deno.lint.LintVisitor,
-): Deno.lint.Rule {
+function rule(visitor: (path: string, report: Report, text: string) => Deno.lint.LintVisitor): Deno.lint.Rule {
   return {
     create: (context) =>
       visitor(

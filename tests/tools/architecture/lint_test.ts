@@ -4,13 +4,10 @@ import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import plugin from "./lint.ts";
 
 const calls = (count: number): string => "a(),\n".repeat(count) + "a()";
-const ONLY =
-  "Only server/platform/os/user.ts and server/platform/os/root_files.ts may use";
+const ONLY = "Only server/platform/os/user.ts and server/platform/os/root_files.ts may use";
 
 /** By rule: a file, its text, and the violations in it. */
-const CASES: Readonly<
-  Record<string, readonly (readonly [string, string, ...string[]])[]>
-> = {
+const CASES: Readonly<Record<string, readonly (readonly [string, string, ...string[]])[]>> = {
   layout: [
     ["lib/a.ts", "", "lib is not listed in ARROWS"],
     ["server/api/a.ts", "", "server/api is not listed in SERVER_FOLDERS"],
@@ -18,78 +15,36 @@ const CASES: Readonly<
     ["pg/a_kit.ts", "", "A test kit belongs in tests/kits/"],
     ["pg/a.ts", `import "../raft/mod.ts";`, "pg may not import raft"],
     ["pg/a.ts", `export * from "../raft/mod.ts";`, "pg may not import raft"],
-    [
-      "pg/a.ts",
-      `type A = import("../raft/mod.ts").A;`,
-      "pg may not import raft",
-    ],
+    ["pg/a.ts", `type A = import("../raft/mod.ts").A;`, "pg may not import raft"],
     ["pg/a.ts", `import("../tests/kits/a.ts");`, "pg may not import tests"],
-    [
-      "pg/a.ts",
-      `new URL("../cli/a.ts", import.meta.url);`,
-      "pg may not import cli",
-    ],
+    ["pg/a.ts", `new URL("../cli/a.ts", import.meta.url);`, "pg may not import cli"],
     ["pg/a.ts", `import.meta.resolve("../cli/a.ts");`, "pg may not import cli"],
-    [
-      "pg/a_test.ts",
-      `import "../tests/kits/a.ts"; import "../raft/node/a.ts";`,
-    ],
+    ["pg/a_test.ts", `import "../tests/kits/a.ts"; import "../raft/node/a.ts";`],
     ["tests/a.ts", `import "../raft/node/a.ts";`],
-    [
-      "cli/a.ts",
-      `import "../pg/agent/mod.ts"; import "../server/ha/a.ts"; import "../deno.json";`,
-    ],
-    [
-      "cli/a.ts",
-      `export { a } from "../base/a.ts";`,
-      "Import base/a.ts through base/mod.ts",
-    ],
-    [
-      "server/a.ts",
-      `import "../raft/a.ts";`,
-      "Import raft/a.ts through raft/mod.ts",
-    ],
+    ["cli/a.ts", `import "../pg/agent/mod.ts"; import "../server/ha/a.ts"; import "../deno.json";`],
+    ["cli/a.ts", `export { a } from "../base/a.ts";`, "Import base/a.ts through base/mod.ts"],
+    ["server/a.ts", `import "../raft/a.ts";`, "Import raft/a.ts through raft/mod.ts"],
     [
       "raft/node/a.ts",
       `import "../a.ts"; import "./b.ts"; import "../core/a.ts";`,
       "Import raft/core/a.ts through raft/core/mod.ts",
     ],
     ["server/a.ts", `import("../pg/agent/a.ts"); import "./page/a.ts";`],
-    [
-      "server/ha/a.ts",
-      `import "../platform/a.ts"; import "../kv/a.ts";`,
-      "server/ha may not import server/kv",
-    ],
-    [
-      "server/page/a.ts",
-      `import "../node.ts";`,
-      "server/page may not import the wiring in server/node.ts",
-    ],
+    ["server/ha/a.ts", `import "../platform/a.ts"; import "../kv/a.ts";`, "server/ha may not import server/kv"],
+    ["server/page/a.ts", `import "../node.ts";`, "server/page may not import the wiring in server/node.ts"],
     [
       "server/platform/config/a.ts",
       `import "../../ha/settings.ts"; import "../../kv/a.ts";`,
       "server/platform may not import server/kv",
     ],
-    [
-      "server/platform/a.ts",
-      `import "../ha/settings.ts";`,
-      "server/platform may not import server/ha",
-    ],
+    ["server/platform/a.ts", `import "../ha/settings.ts";`, "server/platform may not import server/ha"],
   ],
   purity: [
     ["raft/core/a.ts", "Date.now();", "A pure folder may not use Date.now"],
     ["pg/policy/a.ts", "Deno.pid;", "A pure folder may not use Deno"],
-    [
-      "pg/policy/a.ts",
-      "let a: Promise<void>;",
-      "A pure folder may not use Promise",
-    ],
+    ["pg/policy/a.ts", "let a: Promise<void>;", "A pure folder may not use Promise"],
     ["pg/cluster/a.ts", "async () => {};", "A pure folder may not use async"],
-    [
-      "raft/core/a.ts",
-      `import "node:fs";`,
-      "A pure folder may not use node:fs",
-    ],
+    ["raft/core/a.ts", `import "node:fs";`, "A pure folder may not use node:fs"],
     ["raft/core/a.ts", `import "../../base/mod.ts"; "Date.now"; // await`],
     ["raft/core/a_test.ts", "Date.now();"],
   ],
@@ -101,22 +56,10 @@ const CASES: Readonly<
     ["server/platform/os/user.ts", "Deno.chown(a, 1, 1);"],
   ],
   "files-as-root": [
-    [
-      "cli/serve.ts",
-      "Deno.open(a);",
-      "Code that root runs may not use Deno.open",
-    ],
+    ["cli/serve.ts", "Deno.open(a);", "Code that root runs may not use Deno.open"],
     ["cli/serve.ts", "Deno.removeSignalListener(a);"],
-    [
-      "server/ha/settings.ts",
-      "new Deno.Command(a);",
-      "Code that root runs may not use Deno.Command",
-    ],
-    [
-      "server/platform/config/a.ts",
-      "writeFileDurably(a);",
-      "Code that root runs may not use writeFileDurably",
-    ],
+    ["server/ha/settings.ts", "new Deno.Command(a);", "Code that root runs may not use Deno.Command"],
+    ["server/platform/config/a.ts", "writeFileDurably(a);", "Code that root runs may not use writeFileDurably"],
     [
       "cli/ramd.ts",
       "function holdRamdPidFile() { Deno.open(a); } Deno.remove(a);",
@@ -140,16 +83,8 @@ const CASES: Readonly<
     ["pg/a.ts", `const A = [\n${calls(1000)}];`],
     ["pg/a.ts", `const A = {\n${"a: 1,\n".repeat(1000)}};`],
     ["pg/a.ts", `// Ünïcödé …\nfunction f() {\n${calls(117)}\n}`],
-    [
-      "pg/a.ts",
-      `// Ünïcödé …\nfunction f() {\n${calls(118)}\n}`,
-      "121 lines, more than 120",
-    ],
-    [
-      "pg/a.ts",
-      `[class { #f() {\n${calls(118)}\n} }];`,
-      "121 lines, more than 120",
-    ],
+    ["pg/a.ts", `// Ünïcödé …\nfunction f() {\n${calls(118)}\n}`, "121 lines, more than 120"],
+    ["pg/a.ts", `[class { #f() {\n${calls(118)}\n} }];`, "121 lines, more than 120"],
     ["pg/a.ts", `function f() {\nswitch (a) { default:\n${calls(118)}\n}\n}`],
     ["pg/a_test.ts", calls(1000)],
   ],
@@ -158,11 +93,7 @@ const CASES: Readonly<
 for (const [rule, cases] of Object.entries(CASES)) {
   Deno.test(`the lint rule house/${rule} finds its violations, and nothing else`, () => {
     for (const [path, text, ...wanted] of cases) {
-      const found = Deno.lint.runPlugin(
-        plugin,
-        join(REPOSITORY_ROOT, path),
-        text,
-      );
+      const found = Deno.lint.runPlugin(plugin, join(REPOSITORY_ROOT, path), text);
       assertEquals(
         found.map(({ id, message }) => `${id}: ${message}`),
         wanted.map((message) => `house/${rule}: ${message}`),

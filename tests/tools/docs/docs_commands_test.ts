@@ -7,25 +7,18 @@ import { docBlocks } from "../../kits/docs/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { parseApiExamples } from "./api_reference/markdown.ts";
 
-const find = (pattern: string): string[] =>
-  globSync(pattern, { cwd: REPOSITORY_ROOT });
-const read = (path: string): string =>
-  Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+const find = (pattern: string): string[] => globSync(pattern, { cwd: REPOSITORY_ROOT });
+const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
 
 const PAGES = ["README.md", ...find("docs/**/*.md")];
 const SHELLS = ["sh", "bash", "shell", "console"];
-const TESTS = [...find("tests/**/*.ts"), ...find("*/**/*_test.ts")]
-  .map(read).join("\n");
+const TESTS = [...find("tests/**/*.ts"), ...find("*/**/*_test.ts")].map(read).join("\n");
 
 function blockProblems(page: string): string[] {
-  const names = docBlocks(page).filter(({ language }) =>
-    SHELLS.includes(language)
-  ).map(({ name }) => name);
+  const names = docBlocks(page).filter(({ language }) => SHELLS.includes(language)).map(({ name }) => name);
   const named = names.filter((name) => name !== "");
   // The API's examples are recorded from real calls.
-  const recorded = page === "docs/api.md"
-    ? parseApiExamples(read(page)).length
-    : 0;
+  const recorded = page === "docs/api.md" ? parseApiExamples(read(page)).length : 0;
   const unnamed = names.length - named.length - recorded;
   return [
     ...unnamed > 0 ? [`${page}: blocks without a name: ${unnamed}`] : [],
@@ -40,17 +33,12 @@ function blockProblems(page: string): string[] {
 /** Checks the code spans that start with `pgraft`, and such commands in shell blocks. */
 function usageProblems(markdown: string): string[] {
   const parts = markdown.split(/^ *```/m);
-  const spans = parts.filter((_, at) => at % 2 === 0).join("").split("`")
-    .filter((_, at) => at % 2 === 1);
-  const lines = parts.filter((part) => /^sh\b/.test(part)).join("").replaceAll(
-    "\\\n",
-    "",
-  ).split("\n");
+  const spans = parts.filter((_, at) => at % 2 === 0).join("").split("`").filter((_, at) => at % 2 === 1);
+  const lines = parts.filter((part) => /^sh\b/.test(part)).join("").replaceAll("\\\n", "").split("\n");
   return [...spans, ...lines].flatMap((text) => {
     const command = /^ *pgraft\s+([a-z-][^|<>&;#…]*)/.exec(text)?.[1];
     if (command === undefined) return [];
-    const words = command.replaceAll(/'[^']*'|"[^"]*"|\$\([^)]*\)?/g, "TEXT")
-      .match(/[^\s[\]]+/g);
+    const words = command.replaceAll(/'[^']*'|"[^"]*"|\$\([^)]*\)?/g, "TEXT").match(/[^\s[\]]+/g);
     const problem = findUnknownUsage(words ?? []);
     return problem === null ? [] : [`${text}: ${problem}`];
   });
@@ -61,9 +49,7 @@ Deno.test("every shell block of the documentation has a name that a test refers 
 });
 
 Deno.test("every pgraft command and flag that the documentation names exists", () => {
-  const problems = PAGES.flatMap((page) =>
-    usageProblems(read(page)).map((problem) => `${page}: ${problem}`)
-  );
+  const problems = PAGES.flatMap((page) => usageProblems(read(page)).map((problem) => `${page}: ${problem}`));
   assertEquals(problems, []);
 });
 

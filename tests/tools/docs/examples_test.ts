@@ -26,17 +26,14 @@ Deno.test("docs/examples/distributed.ts loses two leaders and no write, in memor
   assertMatch(text, /\nConsistent\.\n$/);
 });
 
-longTest(
-  "docs/examples/distributed.ts does so over files, and again on what it left",
-  async () => {
-    const directory = await Deno.makeTempDir({ prefix: "pgraft-test-" });
-    try {
-      for (let run = 0; run < 2; run++) {
-        const args = ["docs/examples/distributed.ts", "--files", directory];
-        assertMatch(await runExample(...args), / 0 lost[^]*\nConsistent\.\n$/);
-      }
-    } finally {
-      await Deno.remove(directory, { recursive: true });
+longTest("docs/examples/distributed.ts does so over files, and again on what it left", async () => {
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-test-" });
+  try {
+    for (let run = 0; run < 2; run++) {
+      const args = ["docs/examples/distributed.ts", "--files", directory];
+      assertMatch(await runExample(...args), / 0 lost[^]*\nConsistent\.\n$/);
     }
-  },
-);
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+});

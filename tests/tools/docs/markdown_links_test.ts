@@ -9,11 +9,7 @@ const CODE_BLOCK = /^ *```[^]*?^ *```/gm;
 const TARGET = /(?<=\]\(|^\[[^\]\n]+\]: )[^\s)]+/gm;
 
 function* readPages(folder: string): Generator<[string, string]> {
-  for (
-    const { name, isDirectory } of Deno.readDirSync(
-      join(REPOSITORY_ROOT, folder),
-    )
-  ) {
+  for (const { name, isDirectory } of Deno.readDirSync(join(REPOSITORY_ROOT, folder))) {
     if (SKIPPED.test(name)) continue;
     const path = join(folder, name);
     if (isDirectory) yield* readPages(path);
@@ -26,11 +22,8 @@ function* readPages(folder: string): Generator<[string, string]> {
 /** The anchors that GitHub gives to a page's headings. A repeated heading gets a number. */
 function anchorsOf(page: string): Set<string> {
   const anchors = new Set<string>();
-  for (
-    const [heading] of page.replace(CODE_BLOCK, "").matchAll(/(?<=^#+ ).+/gm)
-  ) {
-    const slug = heading.toLowerCase().replace(/[^\p{L}\p{N}_ -]/gu, "")
-      .replaceAll(" ", "-");
+  for (const [heading] of page.replace(CODE_BLOCK, "").matchAll(/(?<=^#+ ).+/gm)) {
+    const slug = heading.toLowerCase().replace(/[^\p{L}\p{N}_ -]/gu, "").replaceAll(" ", "-");
     let anchor = slug;
     for (let n = 1; anchors.has(anchor); n++) anchor = `${slug}-${n}`;
     anchors.add(anchor);
@@ -43,14 +36,12 @@ function brokenLinks(pages: ReadonlyMap<string, string>): string[] {
     if (URL.canParse(target)) return true;
     const [file, anchor] = target.split("#");
     const path = file ? join(dirname(from), file) : from;
-    return anchor
-      ? anchorsOf(pages.get(path) ?? "").has(anchor)
-      : existsSync(join(REPOSITORY_ROOT, path));
+    return anchor ? anchorsOf(pages.get(path) ?? "").has(anchor) : existsSync(join(REPOSITORY_ROOT, path));
   };
   return [...pages].flatMap(([path, page]) =>
-    [...page.replace(CODE_BLOCK, "").matchAll(TARGET)]
-      .filter(([target]) => !resolves(path, target))
-      .map(([target]) => `${path}: ${target}`)
+    [...page.replace(CODE_BLOCK, "").matchAll(TARGET)].filter(([target]) => !resolves(path, target)).map(([target]) =>
+      `${path}: ${target}`
+    )
   );
 }
 

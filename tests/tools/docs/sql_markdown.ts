@@ -1,10 +1,4 @@
-import {
-  SQL_FUNCTIONS,
-  SQL_VIEWS,
-  type SqlField,
-  type SqlFunction,
-  type SqlTopic,
-} from "../../../pg/sql/mod.ts";
+import { SQL_FUNCTIONS, SQL_VIEWS, type SqlField, type SqlFunction, type SqlTopic } from "../../../pg/sql/mod.ts";
 
 function cell(text: string): string {
   return text.replaceAll("|", "\\|");
@@ -25,41 +19,26 @@ function returnsText({ returns }: SqlFunction): string {
   }
 }
 
-function table(
-  head: readonly string[],
-  rows: readonly (readonly string[])[],
-): string {
-  const line = (cells: readonly string[]): string =>
-    `| ${cells.map(cell).join(" | ")} |`;
-  return [line(head), line(head.map(() => "---")), ...rows.map(line)].join(
-    "\n",
-  );
+function table(head: readonly string[], rows: readonly (readonly string[])[]): string {
+  const line = (cells: readonly string[]): string => `| ${cells.map(cell).join(" | ")} |`;
+  return [line(head), line(head.map(() => "---")), ...rows.map(line)].join("\n");
 }
 
 /** Generates the Markdown reference of all functions and views for `docs/sql.md`. */
 export function referenceMarkdown(): string {
-  const topics = [
-    ...new Set<SqlTopic>(SQL_FUNCTIONS.map(({ topic }) => topic)),
-  ];
+  const topics = [...new Set<SqlTopic>(SQL_FUNCTIONS.map(({ topic }) => topic))];
   const functions = topics.map((topic) => {
     const rows = SQL_FUNCTIONS.filter((row) => row.topic === topic).map((
       row,
-    ) => [
-      `\`${row.name}(${row.arguments.map(fieldText).join(", ")})\``,
-      returnsText(row),
-      row.access,
-      row.doc,
-    ]);
+    ) => [`\`${row.name}(${row.arguments.map(fieldText).join(", ")})\``, returnsText(row), row.access, row.doc]);
     const head = ["function", "returns", "who", "what it does"];
     return `### ${topic}\n\n${table(head, rows)}`;
   });
   const views = table(
     ["view", "columns", "what it shows"],
-    SQL_VIEWS.map(({ schema, name, columns, doc }) => [
-      `\`${schema}.${name}\``,
-      `\`${columns.map(fieldText).join(", ")}\``,
-      doc,
-    ]),
+    SQL_VIEWS.map((
+      { schema, name, columns, doc },
+    ) => [`\`${schema}.${name}\``, `\`${columns.map(fieldText).join(", ")}\``, doc]),
   );
   return [...functions, `### Views\n\n${views}`].join("\n\n");
 }

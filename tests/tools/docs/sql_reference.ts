@@ -13,18 +13,13 @@ export async function documentedReference(): Promise<string> {
 
 /** Removes the alignment padding from Markdown tables. */
 export function unaligned(markdown: string): string {
-  return markdown.replaceAll(/-{3,}/g, "---").replaceAll(/[ \t]+/g, " ")
-    .replaceAll(/\n{2,}/g, "\n\n").trim();
+  return markdown.replaceAll(/-{3,}/g, "---").replaceAll(/[ \t]+/g, " ").replaceAll(/\n{2,}/g, "\n\n").trim();
 }
 
 if (import.meta.main) {
   const text = await Deno.readTextFile(PATH);
   const before = text.slice(0, text.indexOf(BEGIN) + BEGIN.length);
   const after = text.slice(text.indexOf(END));
-  await Deno.writeTextFile(
-    PATH,
-    `${before}\n\n${referenceMarkdown()}\n\n${after}`,
-  );
-  await new Deno.Command(Deno.execPath(), { args: ["fmt", "docs/sql.md"] })
-    .output();
+  await Deno.writeTextFile(PATH, `${before}\n\n${referenceMarkdown()}\n\n${after}`);
+  await new Deno.Command(Deno.execPath(), { args: ["fmt", "docs/sql.md"] }).output();
 }

@@ -4,17 +4,14 @@ const NPM_TIMEOUT_MS = 60_000;
 const { compare } = new Intl.Collator("en", { numeric: true });
 
 /** Returns the newest published version of each major that is ahead of its pin, or of all pins. */
-export function newerThanPins(
-  pinned: readonly string[],
-  published: readonly string[],
-): string[] {
+export function newerThanPins(pinned: readonly string[], published: readonly string[]): string[] {
   const byMajor = (versions: readonly string[]): Map<number, string> =>
     new Map(versions.toSorted(compare).map((one) => [parseInt(one, 10), one]));
   const pins = byMajor(pinned);
   const newest = pinned.toSorted(compare).at(-1) ?? "";
-  return [...byMajor(published)]
-    .filter(([major, one]) => compare(one, pins.get(major) ?? newest) > 0)
-    .map(([, version]) => version);
+  return [...byMajor(published)].filter(([major, one]) => compare(one, pins.get(major) ?? newest) > 0).map((
+    [, version],
+  ) => version);
 }
 
 async function publishedVersions(name: string): Promise<string[]> {

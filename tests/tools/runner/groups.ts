@@ -18,14 +18,9 @@ const NODES_FOLDER = "tests/cluster/nodes/";
 const UNIT_JOBS = 3;
 
 /** Lists the files below a folder of the repository whose names have this ending. */
-export async function listFiles(
-  folder: string,
-  ending: string,
-): Promise<string[]> {
+export async function listFiles(folder: string, ending: string): Promise<string[]> {
   const found: string[] = [];
-  for await (
-    const { name, isDirectory } of Deno.readDir(join(REPOSITORY_ROOT, folder))
-  ) {
+  for await (const { name, isDirectory } of Deno.readDir(join(REPOSITORY_ROOT, folder))) {
     const path = join(folder, name);
     if (name.endsWith(ending)) found.push(path);
     else if (isDirectory && !/^(\.|node_modules$|dist$)/.test(name)) {
@@ -37,23 +32,15 @@ export async function listFiles(
 
 /** A job for one file that starts whole nodes. */
 export function clusterJob(file: string): Job {
-  return {
-    name: file,
-    files: [file],
-    kind: "cluster",
-    needsPostgres: !file.startsWith(NODES_FOLDER),
-  };
+  return { name: file, files: [file], kind: "cluster", needsPostgres: !file.startsWith(NODES_FOLDER) };
 }
 
 /** Groups test files into jobs. Those that take longest come first, so that the lanes end together. */
 export async function planJobs(files: readonly string[]): Promise<Job[]> {
-  const clusters = files.filter((file) => file.startsWith("tests/cluster/"))
-    .map(clusterJob);
+  const clusters = files.filter((file) => file.startsWith("tests/cluster/")).map(clusterJob);
   const servers: string[] = [];
   const units: string[] = [];
-  for (
-    const file of files.filter((file) => !file.startsWith("tests/cluster/"))
-  ) {
+  for (const file of files.filter((file) => !file.startsWith("tests/cluster/"))) {
     const text = await Deno.readTextFile(join(REPOSITORY_ROOT, file));
     (SERVER_KIT.test(text) ? servers : units).push(file);
   }
@@ -64,12 +51,7 @@ export async function planJobs(files: readonly string[]): Promise<Job[]> {
     needsPostgres: false,
   }));
   const jobs: Job[] = [
-    {
-      name: "tests of one PostgreSQL server",
-      files: servers,
-      kind: "server",
-      needsPostgres: true,
-    },
+    { name: "tests of one PostgreSQL server", files: servers, kind: "server", needsPostgres: true },
     ...clusters.filter(({ needsPostgres }) => needsPostgres),
     ...unitJobs,
     ...clusters.filter(({ needsPostgres }) => !needsPostgres),
@@ -79,18 +61,9 @@ export async function planJobs(files: readonly string[]): Promise<Job[]> {
 
 /** The job that runs the examples of JSDoc comments and of the documentation. */
 export async function examplesJob(): Promise<Job> {
-  const sources = [
-    ...await listFiles("", ".ts"),
-    ...await listFiles("docs", ".md"),
-  ];
+  const sources = [...await listFiles("", ".ts"), ...await listFiles("docs", ".md")];
   const files = sources.filter((file) =>
-    !file.endsWith("_test.ts") &&
-    /^( \* )?```ts$/m.test(Deno.readTextFileSync(join(REPOSITORY_ROOT, file)))
+    !file.endsWith("_test.ts") && /^( \* )?```ts$/m.test(Deno.readTextFileSync(join(REPOSITORY_ROOT, file)))
   );
-  return {
-    name: "examples in the documentation",
-    files,
-    kind: "examples",
-    needsPostgres: false,
-  };
+  return { name: "examples in the documentation", files, kind: "examples", needsPostgres: false };
 }

@@ -22,24 +22,15 @@ const JOB_TIMEOUT_MS = 20 * 60_000;
 const words = Deno.args.filter((word) => !OWN_FLAGS.includes(word));
 const firstFlag = words.findIndex((word) => word.startsWith("-"));
 const args = firstFlag < 0 ? [] : words.slice(firstFlag);
-const paths = words.slice(0, words.length - args.length).map((path) =>
-  relative(REPOSITORY_ROOT, resolve(path))
-);
+const paths = words.slice(0, words.length - args.length).map((path) => relative(REPOSITORY_ROOT, resolve(path)));
 const isWanted = (file: string): boolean =>
-  paths.length === 0 ||
-  paths.some((path) =>
-    path === "" || file === path || file.startsWith(`${path}/`)
-  );
+  paths.length === 0 || paths.some((path) => path === "" || file === path || file.startsWith(`${path}/`));
 
 const examples = await examplesJob();
 const jobs = [
   ...await planJobs((await listFiles("", "_test.ts")).filter(isWanted)),
-  ...Deno.args.includes("--quick")
-    ? []
-    : [{ ...examples, files: examples.files.filter(isWanted) }],
-].filter(({ files, needsPostgres }) =>
-  files.length > 0 && !(needsPostgres && Deno.args.includes("--quick"))
-);
+  ...Deno.args.includes("--quick") ? [] : [{ ...examples, files: examples.files.filter(isWanted) }],
+].filter(({ files, needsPostgres }) => files.length > 0 && !(needsPostgres && Deno.args.includes("--quick")));
 const lanes = Number(Deno.env.get("TEST_LANES")) ||
   Math.min(LANES_PER_PROCESSOR * navigator.hardwareConcurrency, MAX_LANES);
 

@@ -14,8 +14,7 @@ export async function findMemory(): Promise<string | null> {
   if (Deno.env.has("TMPDIR")) return null;
   try {
     const mounts = await Deno.readTextFile("/proc/mounts");
-    const mount = mounts.split("\n").map((line) => line.split(" "))
-      .find(([, path]) => path === MEMORY);
+    const mount = mounts.split("\n").map((line) => line.split(" ")).find(([, path]) => path === MEMORY);
     // Tests execute scripts from this directory.
     if (mount?.[3]?.split(",").includes("noexec") ?? true) return null;
     const { bavail, bsize } = await statfs(MEMORY);

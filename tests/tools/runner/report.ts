@@ -12,21 +12,17 @@ export interface TestCase {
   readonly command: string;
 }
 
-const CASE =
-  /<testcase name="([^"]*)" classname="([^"]*)" time="([^"]*)"[^>]*?(?:\/>|>([^]*?)<\/testcase>)/g;
+const CASE = /<testcase name="([^"]*)" classname="([^"]*)" time="([^"]*)"[^>]*?(?:\/>|>([^]*?)<\/testcase>)/g;
 const FAILURE = /<(?:failure|error)\b[^>]*>([^<]*)/;
 /** Errors are repeated at the end, because the middle of a long log is often cut. */
 const MAX_ERROR_CHARACTERS = 1500;
 const STEP_SEPARATOR = " > ";
 const SLOWEST_CASES = 40;
 
-const ENTITIES: ReadonlyMap<string, string> = new Map([
-  ["&lt;", "<"],
-  ["&gt;", ">"],
-  ["&quot;", '"'],
-  ["&apos;", "'"],
-  ["&amp;", "&"],
-]);
+const ENTITIES: ReadonlyMap<string, string> = new Map([["&lt;", "<"], ["&gt;", ">"], ["&quot;", '"'], ["&apos;", "'"], [
+  "&amp;",
+  "&",
+]]);
 
 function decodeXml(text: string): string {
   return text.replaceAll(/&\w+;/g, (entity) => ENTITIES.get(entity) ?? entity);
@@ -37,37 +33,22 @@ function decodeXml(text: string): string {
  *
  * @param ownFile The file that was run, if it was only one. The report names a kit if that defined the test.
  */
-export function readReport(
-  xml: string,
-  ownFile: string | null,
-  isLong: boolean,
-): TestCase[] {
-  return [...xml.matchAll(CASE)].map(
-    ([, title = "", path = "", time, body = ""]) => {
-      const name = decodeXml(title);
-      const file = ownFile ?? decodeXml(path).replace(/^\.\/|[#$]\d.*/g, "");
-      const failure = FAILURE.exec(body);
-      const [test = ""] = name.split(STEP_SEPARATOR);
-      const filter = /_(test|long)\.ts$/.test(file)
-        ? ` --filter '${test.replaceAll("'", "'\\''")}'`
-        : "";
-      return {
-        file,
-        name,
-        outcome: failure
-          ? "failed"
-          : body.includes("<skipped")
-          ? "skipped"
-          : "passed",
-        seconds: Number(time),
-        error: decodeXml(failure?.[1] ?? "").trim().slice(
-          0,
-          MAX_ERROR_CHARACTERS,
-        ),
-        command: commandFor(file, isLong) + filter,
-      };
-    },
-  );
+export function readReport(xml: string, ownFile: string | null, isLong: boolean): TestCase[] {
+  return [...xml.matchAll(CASE)].map(([, title = "", path = "", time, body = ""]) => {
+    const name = decodeXml(title);
+    const file = ownFile ?? decodeXml(path).replace(/^\.\/|[#$]\d.*/g, "");
+    const failure = FAILURE.exec(body);
+    const [test = ""] = name.split(STEP_SEPARATOR);
+    const filter = /_(test|long)\.ts$/.test(file) ? ` --filter '${test.replaceAll("'", "'\\''")}'` : "";
+    return {
+      file,
+      name,
+      outcome: failure ? "failed" : body.includes("<skipped") ? "skipped" : "passed",
+      seconds: Number(time),
+      error: decodeXml(failure?.[1] ?? "").trim().slice(0, MAX_ERROR_CHARACTERS),
+      command: commandFor(file, isLong) + filter,
+    };
+  });
 }
 
 /** The name of a file for `deno task test:long`, such as `backup/faults` or `cluster/sql/execute`. */
@@ -77,15 +58,12 @@ export function longNameOf(file: string): string {
 
 /** The command that runs a file. */
 export function commandFor(file: string, isLong: boolean): string {
-  return isLong
-    ? `deno task test:long ${longNameOf(file)}`
-    : `deno task test ${file}`.trim();
+  return isLong ? `deno task test:long ${longNameOf(file)}` : `deno task test ${file}`.trim();
 }
 
 /** Such as `12 passed, 0 failed`. */
 export function formatTotals(cases: readonly TestCase[]): string {
-  const count = (wanted: TestCase["outcome"]): number =>
-    cases.filter(({ outcome }) => outcome === wanted).length;
+  const count = (wanted: TestCase["outcome"]): number => cases.filter(({ outcome }) => outcome === wanted).length;
   const skipped = count("skipped") > 0 ? `, ${count("skipped")} skipped` : "";
   return `${count("passed")} passed, ${count("failed")} failed${skipped}`;
 }
@@ -94,9 +72,9 @@ export function formatTotals(cases: readonly TestCase[]): string {
 export function formatProblems(cases: readonly TestCase[]): string[] {
   const failed = cases.filter(({ outcome }) => outcome === "failed");
   return [
-    ...cases.filter(({ outcome }) => outcome === "skipped").map((
-      { name, command },
-    ) => `Skipped: ${name}\n  ${command}`),
+    ...cases.filter(({ outcome }) => outcome === "skipped").map(({ name, command }) =>
+      `Skipped: ${name}\n  ${command}`
+    ),
     ...withoutParents(failed).map(({ name, command, error }) =>
       `Failed: ${name}\n${error.replaceAll(/^/gm, "    ")}\n  ${command}`
     ),
@@ -105,22 +83,14 @@ export function formatProblems(cases: readonly TestCase[]): string[] {
 
 /** Lists the tests and steps that took longest. */
 export function formatSlowest(cases: readonly TestCase[]): string[] {
-  return withoutParents(cases).toSorted((a, b) => b.seconds - a.seconds).slice(
-    0,
-    SLOWEST_CASES,
-  )
-    .map(({ seconds, file, name }) =>
-      `${seconds.toFixed(1).padStart(6)} s  ${file}: ${
-        name.split(STEP_SEPARATOR).at(-1)
-      }`
-    );
+  return withoutParents(cases).toSorted((a, b) => b.seconds - a.seconds).slice(0, SLOWEST_CASES).map((
+    { seconds, file, name },
+  ) => `${seconds.toFixed(1).padStart(6)} s  ${file}: ${name.split(STEP_SEPARATOR).at(-1)}`);
 }
 
 function withoutParents(cases: readonly TestCase[]): TestCase[] {
   const parents = new Set(
-    cases.map(({ file, name }) =>
-      `${file} ${name.split(STEP_SEPARATOR).slice(0, -1).join(STEP_SEPARATOR)}`
-    ),
+    cases.map(({ file, name }) => `${file} ${name.split(STEP_SEPARATOR).slice(0, -1).join(STEP_SEPARATOR)}`),
   );
   return cases.filter(({ file, name }) => !parents.has(`${file} ${name}`));
 }

@@ -13,14 +13,7 @@ import { noteSharedMemory } from "../../kits/postgres/shared_memory.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import type { Job } from "./groups.ts";
 import { findMemory } from "./memory.ts";
-import {
-  commandFor,
-  formatProblems,
-  formatSlowest,
-  formatTotals,
-  readReport,
-  type TestCase,
-} from "./report.ts";
+import { commandFor, formatProblems, formatSlowest, formatTotals, readReport, type TestCase } from "./report.ts";
 
 export interface RunOptions {
   /** How many jobs run at once. With one, their output is shown as it comes; otherwise only that of a failure. */
@@ -41,10 +34,7 @@ const NOTE_INTERVAL_MS = 1000;
 const EXIT_INTERRUPTED = 130;
 
 /** Runs jobs, shows their progress, and ends with a line of totals. Returns the exit code. */
-export async function runJobs(
-  jobs: readonly Job[],
-  options: RunOptions,
-): Promise<number> {
+export async function runJobs(jobs: readonly Job[], options: RunOptions): Promise<number> {
   await using stack = new AsyncDisposableStack();
   const interrupt = new AbortController();
   for (const signal of ["SIGINT", "SIGTERM"] as const) {
@@ -53,10 +43,7 @@ export async function runJobs(
     stack.defer(() => Deno.removeSignalListener(signal, abort));
   }
   const memory = options.isLong ? null : await findMemory();
-  const directory = await Deno.makeTempDir({
-    prefix: "pgraft-",
-    ...memory === null ? {} : { dir: memory },
-  });
+  const directory = await Deno.makeTempDir({ prefix: "pgraft-", ...memory === null ? {} : { dir: memory } });
   stack.defer(async () => {
     await endAllIn(directory);
     await Deno.remove(directory, { recursive: true });
@@ -65,9 +52,7 @@ export async function runJobs(
   const seen = new Set<number>();
   stack.adopt(
     setInterval(() => {
-      const started = pidsInDirectory(directory).filter((pid) =>
-        !seen.has(pid)
-      );
+      const started = pidsInDirectory(directory).filter((pid) => !seen.has(pid));
       for (const pid of started) seen.add(pid);
       noteSharedMemory(started);
     }, NOTE_INTERVAL_MS),
@@ -77,14 +62,10 @@ export async function runJobs(
   await Deno.chmod(directory, 0o1777);
   const env = {
     TMPDIR: directory,
-    ...options.isLong
-      ? { [LONG_VARIABLE]: "1" }
-      : { [TEMPLATES_VARIABLE]: directory },
+    ...options.isLong ? { [LONG_VARIABLE]: "1" } : { [TEMPLATES_VARIABLE]: directory },
     PGRAFT_POSTGRESQL_PUBLIC_SOCKET: "false",
-    ...jobs.some(({ needsPostgres }) => needsPostgres) &&
-      { PATH: await pathWithPostgres(directory) },
-    ...jobs.some(({ kind }) => kind === "cluster") &&
-      { [BUNDLE_VARIABLE]: await bundleProgram(directory) },
+    ...jobs.some(({ needsPostgres }) => needsPostgres) && { PATH: await pathWithPostgres(directory) },
+    ...jobs.some(({ kind }) => kind === "cluster") && { [BUNDLE_VARIABLE]: await bundleProgram(directory) },
   };
 
   const cases: TestCase[] = [];
@@ -95,33 +76,19 @@ export async function runJobs(
     for (const job of queue) {
       if (interrupt.signal.aborted) return;
       const startMs = performance.now();
-      const own = await runJob(
-        job,
-        { ...env, [LANE_VARIABLE]: `${lane}/${options.lanes}` },
-        options,
-        interrupt.signal,
-      );
+      const own = await runJob(job, { ...env, [LANE_VARIABLE]: `${lane}/${options.lanes}` }, options, interrupt.signal);
       cases.push(...own);
       const seconds = Math.round((performance.now() - startMs) / 1000);
-      print(
-        `[${++done}/${jobs.length}] ${job.name}: ${
-          formatTotals(own)
-        } (${seconds} s)`,
-      );
+      print(`[${++done}/${jobs.length}] ${job.name}: ${formatTotals(own)} (${seconds} s)`);
     }
   }));
   if (interrupt.signal.aborted) return EXIT_INTERRUPTED;
   return conclude(cases, options);
 }
 
-function conclude(
-  cases: readonly TestCase[],
-  { showsSlowest }: RunOptions,
-): number {
-  const has = (wanted: TestCase["outcome"]): boolean =>
-    cases.some(({ outcome }) => outcome === wanted);
-  const isSkipFailure = has("skipped") &&
-    ["true", "1"].includes(Deno.env.get("CI") ?? "");
+function conclude(cases: readonly TestCase[], { showsSlowest }: RunOptions): number {
+  const has = (wanted: TestCase["outcome"]): boolean => cases.some(({ outcome }) => outcome === wanted);
+  const isSkipFailure = has("skipped") && ["true", "1"].includes(Deno.env.get("CI") ?? "");
   print([
     "",
     ...showsSlowest ? formatSlowest(cases) : [],
@@ -144,15 +111,7 @@ async function runJob(
   const [command = "", ...words] = [
     ...job.kind === "cluster" ? ["setsid"] : LOW_PRIORITY,
     ...job.kind === "server" ? asNodeUser() : [],
-    ...[
-      Deno.execPath(),
-      "test",
-      "-A",
-      "--no-check",
-      "--config=deno.json",
-      `--junit-path=${stem}.xml`,
-      ...args,
-    ],
+    ...[Deno.execPath(), "test", "-A", "--no-check", "--config=deno.json", `--junit-path=${stem}.xml`, ...args],
     ...job.kind === "examples"
       ? ["--doc", ...job.files]
       : job.kind === "cluster"
@@ -171,17 +130,10 @@ async function runJob(
     signal: AbortSignal.any([interrupt, timeout]),
   }).output();
   if (!result.success && output === "piped" && !interrupt.aborted) {
-    print(
-      new TextDecoder().decode(result.stdout) +
-        new TextDecoder().decode(result.stderr),
-    );
+    print(new TextDecoder().decode(result.stdout) + new TextDecoder().decode(result.stderr));
   }
   const ownFile = job.kind === "cluster" ? job.name : null;
-  const cases = readReport(
-    await readTextFileIfExists(`${stem}.xml`) ?? "",
-    ownFile,
-    options.isLong,
-  );
+  const cases = readReport(await readTextFileIfExists(`${stem}.xml`) ?? "", ownFile, options.isLong);
   if (result.success || cases.some(({ outcome }) => outcome === "failed")) {
     return cases;
   }
@@ -202,12 +154,7 @@ async function runJob(
 /** PostgreSQL refuses to run as root. In a user namespace, root's process appears as an ordinary user. */
 function asNodeUser(): string[] {
   const user = nodeUser();
-  return user === null ? [] : [
-    "unshare",
-    "--user",
-    `--map-user=${user.uid}`,
-    `--map-group=${user.gid}`,
-  ];
+  return user === null ? [] : ["unshare", "--user", `--map-user=${user.uid}`, `--map-group=${user.gid}`];
 }
 
 /** Bundles the program once, for the hundreds of nodes that the tests start. */
@@ -221,24 +168,14 @@ async function bundleProgram(directory: string): Promise<string> {
   if (!success) throw new Error(new TextDecoder().decode(stderr));
   // The pinned versions of PostgreSQL are read from beside the program.
   for (const name of ["deno.json", "deno.lock"]) {
-    await Deno.copyFile(
-      join(REPOSITORY_ROOT, "pg/embedded", name),
-      join(folder, name),
-    );
+    await Deno.copyFile(join(REPOSITORY_ROOT, "pg/embedded", name), join(folder, name));
   }
   return path;
 }
 
 /** Writes a module that imports the test files. Loading their shared imports only once saves minutes. */
-async function joinTests(
-  path: string,
-  files: readonly string[],
-): Promise<string> {
-  const lines = files.map((file) =>
-    `import ${
-      JSON.stringify(pathToFileURL(join(REPOSITORY_ROOT, file)).href)
-    };\n`
-  );
+async function joinTests(path: string, files: readonly string[]): Promise<string> {
+  const lines = files.map((file) => `import ${JSON.stringify(pathToFileURL(join(REPOSITORY_ROOT, file)).href)};\n`);
   await Deno.writeTextFile(path, lines.join(""));
   return path;
 }
@@ -247,11 +184,7 @@ async function joinTests(
 async function pathWithPostgres(directory: string): Promise<string> {
   const path = Deno.env.get("PATH") ?? "";
   try {
-    const found = await findSharedPostgres({
-      major: null,
-      directory,
-      onProgress: print,
-    });
+    const found = await findSharedPostgres({ major: null, directory, onProgress: print });
     return found.isFromNpm ? `${path}:${found.binDir}` : path;
   } catch (error) {
     // Most tests do not need PostgreSQL. The others report that it is missing.

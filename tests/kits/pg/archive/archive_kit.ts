@@ -1,10 +1,4 @@
-import type {
-  BackupJob,
-  BackupPolicy,
-  BaseBackup,
-  TargetReport,
-  WalArchive,
-} from "../../../../pg/archive/mod.ts";
+import type { BackupJob, BackupPolicy, BaseBackup, TargetReport, WalArchive } from "../../../../pg/archive/mod.ts";
 
 /** A time, in days after 02:00 UTC on a Sunday. */
 export function backupDay(days: number): number {
@@ -22,24 +16,12 @@ export const SAMPLE_BACKUP_POLICY: BackupPolicy = {
 };
 
 /** A member's report of a usable target. */
-export function usableTarget(
-  marker = "m",
-  policy: Partial<BackupPolicy> = {},
-): TargetReport {
-  return {
-    kind: "usable",
-    target: "/t",
-    marker,
-    encrypts: false,
-    policy: { ...SAMPLE_BACKUP_POLICY, ...policy },
-  };
+export function usableTarget(marker = "m", policy: Partial<BackupPolicy> = {}): TargetReport {
+  return { kind: "usable", target: "/t", marker, encrypts: false, policy: { ...SAMPLE_BACKUP_POLICY, ...policy } };
 }
 
 /** A full backup whose ID is its day. Each day has 100 bytes of WAL. */
-export function sampleBackup(
-  day: number,
-  more: Partial<BaseBackup> = {},
-): BaseBackup {
+export function sampleBackup(day: number, more: Partial<BaseBackup> = {}): BaseBackup {
   return {
     id: String(day),
     name: null,
@@ -58,10 +40,7 @@ export function sampleBackup(
 }
 
 /** A job that runs, or has failed at a time. */
-export function sampleBackupJob(
-  kind: "full" | "test",
-  failedAtMs: number | null = null,
-): BackupJob {
+export function sampleBackupJob(kind: "full" | "test", failedAtMs: number | null = null): BackupJob {
   return {
     id: "j",
     task: kind === "test" ? { kind, backup: null } : { kind, name: null },

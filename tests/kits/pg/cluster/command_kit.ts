@@ -9,26 +9,12 @@ import {
 import { applyAccepted } from "./state_kit.ts";
 
 /** A command that registers a member. */
-export function registerCommand(
-  id: number,
-  mode: "quorum" | "off" = "quorum",
-): RegisterCommand {
-  return {
-    type: "register",
-    id,
-    host: `h${id}`,
-    port: 5432,
-    version: "15.18",
-    mode,
-    verifier: `verifier of ${id}`,
-  };
+export function registerCommand(id: number, mode: "quorum" | "off" = "quorum"): RegisterCommand {
+  return { type: "register", id, host: `h${id}`, port: 5432, version: "15.18", mode, verifier: `verifier of ${id}` };
 }
 
 /** A command by which the bootstrap node reports that it has created the database. */
-export function foundCommand(
-  founder: number,
-  attempt: number,
-): BootstrapDatabaseCommand {
+export function foundCommand(founder: number, attempt: number): BootstrapDatabaseCommand {
   return {
     type: "found",
     founder,
@@ -36,11 +22,7 @@ export function foundCommand(
     systemId: "7000",
     incarnation: founder * 10,
     parameters: {},
-    cluster: {
-      maximumLagBytes: 1000,
-      stallTimeoutMs: 5000,
-      kvQuotaBytes: 1 << 26,
-    },
+    cluster: { maximumLagBytes: 1000, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
     timeline: 2,
     isAdopted: false,
@@ -49,9 +31,7 @@ export function foundCommand(
 }
 
 /** A command that starts a failover attempt for epoch 2. */
-export function attemptCommand(
-  patch: Partial<AttemptCommand> = {},
-): AttemptCommand {
+export function attemptCommand(patch: Partial<AttemptCommand> = {}): AttemptCommand {
   return {
     type: "attempt",
     epoch: 2,
@@ -67,12 +47,7 @@ export function attemptCommand(
 
 /** Three members that have registered, none of them with a database. */
 export function registeredState(): ClusterState {
-  return applyAccepted(
-    EMPTY_STATE,
-    registerCommand(1),
-    registerCommand(2),
-    registerCommand(3),
-  );
+  return applyAccepted(EMPTY_STATE, registerCommand(1), registerCommand(2), registerCommand(3));
 }
 
 /** The state right after bootstrap, with the first configuration version. */
@@ -87,12 +62,7 @@ export function configureCommand(after: number, value: string): ClusterCommand {
     type: "configure",
     after,
     parameters: { work_mem: value },
-    cluster: {
-      synchronousMode: "quorum",
-      maximumLagBytes: 1000,
-      stallTimeoutMs: 5000,
-      kvQuotaBytes: 1 << 26,
-    },
+    cluster: { synchronousMode: "quorum", maximumLagBytes: 1000, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },
     hba: [],
     author: "ann",
     comment: "",

@@ -22,9 +22,7 @@ export function copy(id: MemberId, incarnation = id * 10): Copy {
 /** A member that counts toward the quorum and has its first copy. */
 export function member(
   id: MemberId,
-  { tags, ...patch }: Partial<Omit<DataMember, "tags">> & {
-    readonly tags?: Partial<Tags>;
-  } = {},
+  { tags, ...patch }: Partial<Omit<DataMember, "tags">> & { readonly tags?: Partial<Tags> } = {},
 ): DataMember {
   return {
     id,
@@ -45,9 +43,7 @@ export function member(
 }
 
 /** Indexes members by id. */
-export function membersById(
-  ...members: readonly DataMember[]
-): ReadonlyMap<MemberId, DataMember> {
+export function membersById(...members: readonly DataMember[]): ReadonlyMap<MemberId, DataMember> {
   return new Map(members.map((one) => [one.id, one]));
 }
 
@@ -97,25 +93,14 @@ export function openState(patch: Partial<ClusterState> = {}): ClusterState {
 
 /** {@linkcode openState} during the failover attempt for epoch 2. */
 export function sealingState(patch: Partial<ClusterState> = {}): ClusterState {
-  return openState({
-    phase: {
-      kind: "sealing",
-      epoch: 2,
-      attempt: { kind: "automatic" },
-      catchUp: null,
-    },
-    ...patch,
-  });
+  return openState({ phase: { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp: null }, ...patch });
 }
 
 /** Epoch 2 is granted to node 2 at LSN 100. Node 2 is promoted but not yet open. */
 export function grantedState(patch: Partial<ClusterState> = {}): ClusterState {
   return openState({
     phase: { kind: "granted", epoch: 2 },
-    rules: [
-      rule([2, 3], 1),
-      rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) }),
-    ],
+    rules: [rule([2, 3], 1), rule([1, 3], 1, { number: 2, epoch: 2, primary: copy(2) })],
     grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
     lastRule: 2,
     ...patch,
@@ -134,10 +119,7 @@ export function grantCommand(patch: Partial<GrantCommand> = {}): GrantCommand {
     standbys: [copy(1), copy(3)],
     required: 1,
     coverage: "covered",
-    sealed: [
-      { ...copy(2), position: { epoch: 1, lsn: 100 } },
-      { ...copy(3), position: { epoch: 1, lsn: 100 } },
-    ],
+    sealed: [{ ...copy(2), position: { epoch: 1, lsn: 100 } }, { ...copy(3), position: { epoch: 1, lsn: 100 } }],
     why: "",
     gaveUp: [],
     possibleLoss: null,
@@ -148,10 +130,7 @@ export function grantCommand(patch: Partial<GrantCommand> = {}): GrantCommand {
 }
 
 /** Applies commands and asserts that each is accepted. */
-export function applyAccepted(
-  state: ClusterState,
-  ...commands: readonly ClusterCommand[]
-): ClusterState {
+export function applyAccepted(state: ClusterState, ...commands: readonly ClusterCommand[]): ClusterState {
   let next = state;
   for (const command of commands) {
     const applied = applyCommand(next, command);
@@ -164,10 +143,7 @@ export function applyAccepted(
 }
 
 /** Asserts that a command is refused and changes nothing. Returns the reason. */
-export function applyRefused(
-  state: ClusterState,
-  command: ClusterCommand,
-): string {
+export function applyRefused(state: ClusterState, command: ClusterCommand): string {
   const applied = applyCommand(state, command);
   const { result } = applied;
   invariant(result.kind === "refused", `${command.type} was taken`);

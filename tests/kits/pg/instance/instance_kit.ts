@@ -15,10 +15,7 @@ import {
 } from "../../../../pg/instance/mod.ts";
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { freePort } from "../../base/ports.ts";
-import {
-  noteSharedMemory,
-  removeSharedMemory,
-} from "../../postgres/shared_memory.ts";
+import { noteSharedMemory, removeSharedMemory } from "../../postgres/shared_memory.ts";
 
 /** The PostgreSQL binaries under test. The `has…` fields show some of the tools that a build from npm lacks. */
 export const PROGRAMS = await findBinaries(null);
@@ -27,15 +24,10 @@ export const PROGRAMS = await findBinaries(null);
 export const PASSWORD = "se'c:r\\et-9f3";
 
 /** The member's role as which the instances of most tests stream, clone and rewind. */
-export const LOGIN = {
-  replicationUser: "pgraft_replication_9",
-  replicationPassword: PASSWORD,
-} as const;
+export const LOGIN = { replicationUser: "pgraft_replication_9", replicationPassword: PASSWORD } as const;
 
 /** The roles of a primary that admits {@linkcode LOGIN}. */
-export const ROLES: ReplicationRoles = new Map([
-  [LOGIN.replicationUser, createScramVerifier(PASSWORD)],
-]);
+export const ROLES: ReplicationRoles = new Map([[LOGIN.replicationUser, createScramVerifier(PASSWORD)]]);
 
 /** A synchronous standby name that no server has. */
 export const ABSENT_STANDBY = "pgraft_nobody";
@@ -66,27 +58,17 @@ export interface InstanceKit {
   readonly root: string;
   make(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
   /** Creates an instance with an initialized data directory. */
-  initialized(
-    name: string,
-    more?: Partial<InstanceOptions>,
-  ): Promise<TestInstance>;
+  initialized(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
   /** Starts a primary without standbys. */
   primary(name: string, more?: Partial<InstanceOptions>): Promise<TestInstance>;
   /** Starts a standby that streams from `of`. */
-  standby(
-    name: string,
-    of: TestInstance,
-    more?: Partial<InstanceOptions>,
-  ): Promise<TestInstance>;
+  standby(name: string, of: TestInstance, more?: Partial<InstanceOptions>): Promise<TestInstance>;
   /** Registers a cleanup function, which runs even if the test fails. */
   defer(run: () => Promise<unknown> | void): void;
 }
 
 /** Waits for a condition. The timeout error includes `what`. */
-export async function untilInstance(
-  what: string,
-  look: () => Promise<boolean> | boolean,
-): Promise<void> {
+export async function untilInstance(what: string, look: () => Promise<boolean> | boolean): Promise<void> {
   const seen = await pollUntil(async () => await look() ? true : null, {
     clock: systemClock(),
     timeoutMs: LIMIT_MS,
@@ -99,20 +81,13 @@ export async function untilInstance(
 export function following(of: TestInstance, name: string): ServerFileSettings {
   return {
     ...STANDALONE,
-    upstream: {
-      host: "127.0.0.1",
-      port: of.port,
-      applicationName: name,
-      slotName: `pgraft_${name}`,
-    },
+    upstream: { host: "127.0.0.1", port: of.port, applicationName: name, slotName: `pgraft_${name}` },
   };
 }
 
 /** Kills all processes under `root` and removes the directory. */
 async function clear(root: string): Promise<void> {
-  const names = (await Array.fromAsync(Deno.readDir(root))).map(({ name }) =>
-    join(root, name)
-  );
+  const names = (await Array.fromAsync(Deno.readDir(root))).map(({ name }) => join(root, name));
   await untilInstance(`nobody is left in ${root}`, () => {
     const left = names.flatMap(pidsIn);
     noteSharedMemory(left);
@@ -128,9 +103,7 @@ let template: Promise<string> | null = null;
 /** Copies a cached data directory, because initdb takes most of a second. */
 async function copyTemplate(dataDir: string): Promise<void> {
   template ??= makeTemplate();
-  const { success, stderr } = await new Deno.Command("cp", {
-    args: ["-a", "--", await template, dataDir],
-  }).output();
+  const { success, stderr } = await new Deno.Command("cp", { args: ["-a", "--", await template, dataDir] }).output();
   if (!success) throw new Error(new TextDecoder().decode(stderr));
 }
 
@@ -139,23 +112,16 @@ async function makeTemplate(): Promise<string> {
   addEventListener("unload", () => Deno.removeSync(root, { recursive: true }));
   await Deno.chmod(root, 0o755);
   const made = await kitIn(await Deno.realPath(root), []).make("data");
-  await made.instance.founding.initialize({
-    firstContent: { ...NO_CONTENT, initdbOptions: ["--wal-segsize=1"] },
-  });
+  await made.instance.founding.initialize({ firstContent: { ...NO_CONTENT, initdbOptions: ["--wal-segsize=1"] } });
   await made.instance.close();
   // A killed server then leaves nothing in /dev/shm.
-  await Deno.writeTextFile(
-    join(made.dataDir, "postgresql.conf"),
-    "dynamic_shared_memory_type = mmap\n",
-    { append: true },
-  );
+  await Deno.writeTextFile(join(made.dataDir, "postgresql.conf"), "dynamic_shared_memory_type = mmap\n", {
+    append: true,
+  });
   return made.dataDir;
 }
 
-function kitIn(
-  root: string,
-  undo: (() => Promise<unknown> | void)[],
-): InstanceKit {
+function kitIn(root: string, undo: (() => Promise<unknown> | void)[]): InstanceKit {
   const kit: InstanceKit = {
     root,
     make: async (name, more = {}) => {
@@ -191,16 +157,12 @@ function kitIn(
       await made.instance.files.render(STANDALONE);
       await made.instance.start();
       await made.instance.promote({ timeoutMs: LIMIT_MS });
-      await made.instance.logins.setReplicationRoles(ROLES, {
-        timeoutMs: LIMIT_MS,
-      });
+      await made.instance.logins.setReplicationRoles(ROLES, { timeoutMs: LIMIT_MS });
       return made;
     },
     standby: async (name, of, more) => {
       const made = await kit.make(name, more);
-      const { slots } = await of.instance.status.observe({
-        timeoutMs: LIMIT_MS,
-      });
+      const { slots } = await of.instance.status.observe({ timeoutMs: LIMIT_MS });
       await of.instance.sessions.setSlots([...slots, `pgraft_${name}`]);
       await made.instance.rejoin.clone({
         source: { host: "127.0.0.1", port: of.port },
@@ -239,22 +201,14 @@ export async function isStreaming(made: TestInstance): Promise<boolean> {
 }
 
 /** Returns whether a standby has replayed all WAL that its upstream has flushed. */
-export async function hasReplayedAll(
-  standby: TestInstance,
-  primary: TestInstance,
-): Promise<boolean> {
+export async function hasReplayedAll(standby: TestInstance, primary: TestInstance): Promise<boolean> {
   const there = await primary.instance.status.observe({ timeoutMs: LIMIT_MS });
   const here = await standby.instance.status.observe({ timeoutMs: LIMIT_MS });
   return (here.replayLsn ?? 0) >= (there.flushLsn ?? Infinity);
 }
 
-async function undoAll(
-  root: string,
-  undo: readonly (() => Promise<unknown> | void)[],
-): Promise<void> {
-  const ends = await Promise.allSettled(
-    undo.toReversed().map(async (run) => await run()),
-  );
+async function undoAll(root: string, undo: readonly (() => Promise<unknown> | void)[]): Promise<void> {
+  const ends = await Promise.allSettled(undo.toReversed().map(async (run) => await run()));
   await clear(root);
   for (const end of ends) if (end.status === "rejected") throw end.reason;
 }
@@ -281,15 +235,13 @@ async function runFileAsUser(): Promise<string> {
   }).output();
   if (success) return "";
   const decoder = new TextDecoder();
-  return `As an ordinary user the tests of this file fail, or can't be run:\n${
-    decoder.decode(stdout)
-  }${decoder.decode(stderr)}`;
+  return `As an ordinary user the tests of this file fail, or can't be run:\n${decoder.decode(stdout)}${
+    decoder.decode(stderr)
+  }`;
 }
 
 /** Runs a test with an instance kit, and cleans up even after a failure. */
-export async function withKit(
-  test: (kit: InstanceKit) => Promise<void>,
-): Promise<void> {
+export async function withKit(test: (kit: InstanceKit) => Promise<void>): Promise<void> {
   if (Deno.uid() === 0) {
     const failure = await (asUser.outcome ??= runFileAsUser());
     if (failure !== "") throw new Error(failure);
@@ -307,8 +259,7 @@ export async function withKit(
 
 /** Returns the titles of all processes, which any local user can read. */
 export function allProcessTitles(): string {
-  const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name))
-    .filter((pid) => pid > 0);
+  const pids = [...Deno.readDirSync("/proc")].map(({ name }) => Number(name)).filter((pid) => pid > 0);
   return pids.map(titleOf).join("\n");
 }
 
@@ -320,8 +271,6 @@ export async function writeRow(made: TestInstance, id: number): Promise<void> {
 
 /** Reads the rows of the test table. */
 export async function readRows(made: TestInstance): Promise<number[]> {
-  const rows = await made.instance.query<{ id: number }>(
-    "select id from public.t order by id",
-  );
+  const rows = await made.instance.query<{ id: number }>("select id from public.t order by id");
   return rows.map(({ id }) => id);
 }

@@ -1,17 +1,9 @@
 import type { ClusterState } from "../../../../pg/cluster/mod.ts";
-import {
-  type AgentStep,
-  isWaiting,
-  type LocalView,
-  plan,
-} from "../../../../pg/policy/mod.ts";
+import { type AgentStep, isWaiting, type LocalView, plan } from "../../../../pg/policy/mod.ts";
 import { applyAccepted, copy } from "../cluster/state_kit.ts";
 import { cutStandby, primaryServer } from "./policy_kit.ts";
 
-export function nextStepKind(
-  state: ClusterState,
-  view: LocalView,
-): AgentStep["kind"] {
+export function nextStepKind(state: ClusterState, view: LocalView): AgentStep["kind"] {
   return plan(state, view).kind;
 }
 
@@ -34,38 +26,19 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
     case "cut_upstream":
       return {
         ...view,
-        saved: {
-          ...saved,
-          upstream: null,
-          pledge: step.pledge ?? saved.pledge,
-        },
-        server: {
-          ...server,
-          receiver: false,
-          streaming: false,
-          isEndKnown: true,
-        },
+        saved: { ...saved, upstream: null, pledge: step.pledge ?? saved.pledge },
+        server: { ...server, receiver: false, streaming: false, isEndKnown: true },
       };
     case "set_logins":
       return { ...view, logins: { roles: step.members, users: [] } };
     case "set_slots":
       return { ...view, slots: step.wanted };
     case "set_rule":
-      return {
-        ...view,
-        rendered: { ...rendered, rule: step.rule?.number ?? 0 },
-      };
+      return { ...view, rendered: { ...rendered, rule: step.rule?.number ?? 0 } };
     case "close":
-      return {
-        ...view,
-        rendered: { ...rendered, hba: "closed" },
-        server: { ...server, sessions: 0 },
-      };
+      return { ...view, rendered: { ...rendered, hba: "closed" }, server: { ...server, sessions: 0 } };
     case "unblock_replay":
-      return {
-        ...view,
-        server: { ...server, replayLsn: server.endLsn, replayDone: true },
-      };
+      return { ...view, server: { ...server, replayLsn: server.endLsn, replayDone: true } };
     case "own":
       return { ...view, saved: { ...saved, epoch: step.epoch } };
     case "promote":
@@ -75,19 +48,11 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
     case "open":
       return { ...view, rendered: { ...rendered, hba: "open" } };
     case "stop":
-      return {
-        ...view,
-        server: STOPPED,
-        rendered: { hba: null, rule: null, upstream: null },
-        barrier: 0,
-        slots: [],
-      };
+      return { ...view, server: STOPPED, rendered: { hba: null, rule: null, upstream: null }, barrier: 0, slots: [] };
     case "start":
       return {
         ...view,
-        server: cutStandby({
-          timeline: view.data.kind === "present" ? view.data.timeline : 1,
-        }),
+        server: cutStandby({ timeline: view.data.kind === "present" ? view.data.timeline : 1 }),
         rendered: { hba: "closed", rule: 0, upstream: null },
         saved: { ...saved, upstream: null },
       };
@@ -108,21 +73,11 @@ export function effectOf(view: LocalView, step: AgentStep): LocalView {
 }
 
 /** Returns the cluster state after a step's command, if any, is committed. */
-export function committed(
-  state: ClusterState,
-  view: LocalView,
-  step: AgentStep,
-): ClusterState {
+export function committed(state: ClusterState, view: LocalView, step: AgentStep): ClusterState {
   const winner = copy(view.id, view.saved.incarnation ?? 0);
   switch (step.kind) {
     case "announce_promotion":
-      return applyAccepted(state, {
-        type: "promoted",
-        epoch: step.epoch,
-        winner,
-        switchLsn: 100,
-        atMs: 0,
-      });
+      return applyAccepted(state, { type: "promoted", epoch: step.epoch, winner, switchLsn: 100, atMs: 0 });
     case "announce_opening":
       return applyAccepted(state, {
         type: "opened",
@@ -134,12 +89,7 @@ export function committed(
         atMs: 0,
       });
     case "retire_rules":
-      return applyAccepted(state, {
-        type: "retire_rules",
-        epoch: step.epoch,
-        primary: winner,
-        rule: step.rule.number,
-      });
+      return applyAccepted(state, { type: "retire_rules", epoch: step.epoch, primary: winner, rule: step.rule.number });
     case "propose":
       return applyAccepted(state, step.command);
     default:

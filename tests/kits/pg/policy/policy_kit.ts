@@ -37,17 +37,10 @@ export {
 } from "../cluster/state_kit.ts";
 
 /** An election timeout of 1 s, and a grace period of 3 s for a dead agent. */
-export const POLICY_SETTINGS: PolicySettings = {
-  electionTimeoutMs: 1000,
-  agentGraceMs: 3000,
-  maximumLagBytes: 1000,
-};
+export const POLICY_SETTINGS: PolicySettings = { electionTimeoutMs: 1000, agentGraceMs: 3000, maximumLagBytes: 1000 };
 
 /** The report of a standby of node 1 in epoch 1, at LSN 100. */
-export function report(
-  id: MemberId,
-  patch: Partial<AgentReport> = {},
-): AgentReport {
+export function report(id: MemberId, patch: Partial<AgentReport> = {}): AgentReport {
   return {
     id,
     boot: "b",
@@ -65,14 +58,7 @@ export function report(
     lostDetail: "",
     lostMs: 0,
     primary: null,
-    following: {
-      epoch: 1,
-      upstream: 1,
-      streaming: true,
-      silentMs: 10,
-      refused: false,
-      unreachedMs: 0,
-    },
+    following: { epoch: 1, upstream: 1, streaming: true, silentMs: 10, refused: false, unreachedMs: 0 },
     needsClone: false,
     readyForSwitchover: 0,
     config: { version: 0, pendingRestart: [], fault: null },
@@ -82,26 +68,12 @@ export function report(
 }
 
 /** The report of a member that is sealed for epoch 2, at an LSN of epoch 1. */
-export function sealedReport(
-  id: MemberId,
-  lsn: number,
-  patch: Partial<AgentReport> = {},
-): AgentReport {
-  return report(id, {
-    pledge: 2,
-    state: "sealed",
-    sealed: 2,
-    position: { epoch: 1, lsn },
-    following: null,
-    ...patch,
-  });
+export function sealedReport(id: MemberId, lsn: number, patch: Partial<AgentReport> = {}): AgentReport {
+  return report(id, { pledge: 2, state: "sealed", sealed: 2, position: { epoch: 1, lsn }, following: null, ...patch });
 }
 
 /** The report of node 1 as the primary of epoch 1, with nodes 2 and 3 streaming. */
-export function primaryReport(
-  patch: Partial<PrimaryReport> = {},
-  others: Partial<AgentReport> = {},
-): AgentReport {
+export function primaryReport(patch: Partial<PrimaryReport> = {}, others: Partial<AgentReport> = {}): AgentReport {
   return report(1, {
     state: "running",
     role: "primary",
@@ -110,11 +82,7 @@ export function primaryReport(
       epoch: 1,
       flushLsn: 100,
       confirmedLsn: 0,
-      standbys: [2, 3].map((id) => ({
-        copy: copy(id),
-        streaming: true,
-        flushLsn: 100,
-      })),
+      standbys: [2, 3].map((id) => ({ copy: copy(id), streaming: true, flushLsn: 100 })),
       absent: [],
       open: true,
       hasCheckpoint: true,
@@ -128,20 +96,13 @@ export function primaryReport(
 }
 
 /** A member whose agent responds. */
-export function alive(
-  told: AgentReport | null,
-  patch: Partial<Observation> = {},
-): Observation {
+export function alive(told: AgentReport | null, patch: Partial<Observation> = {}): Observation {
   const now = { silentMs: 10, absentMs: 10, reportMs: 0 };
   return { agent: "alive", report: told, ...now, ...patch };
 }
 
 /** A member whose agent refuses connections or does not respond. */
-export function unheard(
-  agent: "gone" | "silent",
-  silentMs: number,
-  told: AgentReport | null = null,
-): Observation {
+export function unheard(agent: "gone" | "silent", silentMs: number, told: AgentReport | null = null): Observation {
   const since = { silentMs, absentMs: silentMs, reportMs: silentMs };
   return { agent, report: told, ...since };
 }
@@ -152,9 +113,7 @@ export function policyInput(
   patch: Partial<PolicyInput> = {},
 ): PolicyInput {
   return {
-    observations: new Map(
-      Object.entries(observations).map(([id, one]) => [Number(id), one]),
-    ),
+    observations: new Map(Object.entries(observations).map(([id, one]) => [Number(id), one])),
     settings: POLICY_SETTINGS,
     phaseMs: 10_000,
     raftMembers: [1, 2, 3],
@@ -190,9 +149,7 @@ export function cutStandby(patch: Partial<StandbyServer> = {}): StandbyServer {
 }
 
 /** A running primary at LSN 100. */
-export function primaryServer(
-  patch: Partial<PrimaryServer> = {},
-): PrimaryServer {
+export function primaryServer(patch: Partial<PrimaryServer> = {}): PrimaryServer {
   return {
     kind: "primary",
     flushLsn: 100,
@@ -210,25 +167,17 @@ export function primaryServer(
 
 /** A server that has the roles of `ids`, and sessions of `users`. */
 export function loginsOf(ids: readonly MemberId[], users = ids): Logins {
-  return {
-    roles: new Map(ids.map((id) => [roleName(id), member(id).verifier])),
-    users: users.map(roleName),
-  };
+  return { roles: new Map(ids.map((id) => [roleName(id), member(id).verifier])), users: users.map(roleName) };
 }
 
 /** Overrides for a view. `saved` and `rendered` may be partial. */
-export type ViewPatch =
-  & Partial<Omit<LocalView, "saved" | "rendered">>
-  & {
-    readonly saved?: Partial<DurableState>;
-    readonly rendered?: Partial<RenderedState>;
-  };
+export type ViewPatch = Partial<Omit<LocalView, "saved" | "rendered">> & {
+  readonly saved?: Partial<DurableState>;
+  readonly rendered?: Partial<RenderedState>;
+};
 
 /** The local view of an idle standby of node 1 in epoch 1. */
-export function testView(
-  id: MemberId,
-  { saved: savedPatch, ...patch }: ViewPatch = {},
-): LocalView {
+export function testView(id: MemberId, { saved: savedPatch, ...patch }: ViewPatch = {}): LocalView {
   const saved: DurableState = {
     ...EMPTY_DURABLE_STATE,
     pledge: 1,
@@ -275,12 +224,7 @@ export function testView(
     ...rest,
     saved,
     // The server is configured with the saved upstream.
-    rendered: {
-      hba: "open",
-      rule: 0,
-      upstream: saved.upstream,
-      ...rendered,
-    },
+    rendered: { hba: "open", rule: 0, upstream: saved.upstream, ...rendered },
   };
 }
 
@@ -296,18 +240,12 @@ export function primaryTestView(patch: ViewPatch = {}): LocalView {
 }
 
 /** The kind of a decision's command. */
-export function commandTypeOf(
-  { command }: { readonly command: { readonly type: string } | null },
-): string | null {
+export function commandTypeOf({ command }: { readonly command: { readonly type: string } | null }): string | null {
   return command?.type ?? null;
 }
 
 /** A state whose history has so many failovers for one reason, all at time 0. */
-export function afterFailovers(
-  state: ClusterState,
-  reason: EpochEndReason,
-  count: number,
-): ClusterState {
+export function afterFailovers(state: ClusterState, reason: EpochEndReason, count: number): ClusterState {
   const times = { lostAtMs: 0, detectedAtMs: 0 };
   const start = { epoch: 1, reason, detail: "", from: 2, ...times };
   return Array.from({ length: count }).reduce<ClusterState>(

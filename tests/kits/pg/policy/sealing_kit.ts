@@ -1,16 +1,7 @@
 import { invariant } from "../../../../base/mod.ts";
-import {
-  applyCommand,
-  type ClusterState,
-  type Tags,
-} from "../../../../pg/cluster/mod.ts";
+import { applyCommand, type ClusterState, type Tags } from "../../../../pg/cluster/mod.ts";
 import { decide, type Observation } from "../../../../pg/policy/mod.ts";
-import {
-  member,
-  membersById,
-  rule,
-  sealingState,
-} from "../cluster/state_kit.ts";
+import { member, membersById, rule, sealingState } from "../cluster/state_kit.ts";
 import { alive, policyInput, sealedReport } from "./policy_kit.ts";
 
 /** The leader's observations, by member id. */
@@ -19,11 +10,7 @@ export type ObservedMembers = Record<number, Observation>;
 export type SealingOutcome = readonly [string | null, number | null];
 
 /** Runs the policy during a failover attempt and summarizes its decision. */
-export function outcome(
-  seen: ObservedMembers,
-  state = sealingState(),
-  phaseMs = 10_000,
-): SealingOutcome {
+export function outcome(seen: ObservedMembers, state = sealingState(), phaseMs = 10_000): SealingOutcome {
   const { command, findings } = decide(state, policyInput(seen, { phaseMs }));
   if (command?.type === "grant") {
     // The state machine must accept the policy's command (R2).
@@ -38,25 +25,14 @@ export function outcome(
 }
 
 /** Builds observations of sealed members from their WAL end positions. */
-export function membersSealedAt(
-  lsns: Readonly<Record<number, number>>,
-): ObservedMembers {
-  return Object.fromEntries(
-    Object.entries(lsns).map(([id, lsn]) => [
-      id,
-      alive(sealedReport(Number(id), lsn)),
-    ]),
-  );
+export function membersSealedAt(lsns: Readonly<Record<number, number>>): ObservedMembers {
+  return Object.fromEntries(Object.entries(lsns).map(([id, lsn]) => [id, alive(sealedReport(Number(id), lsn))]));
 }
 
 /** A failover attempt for epoch 2 with five nodes. Node 1 needed two synchronous standbys. */
-export function fiveNodes(
-  tags: Readonly<Record<number, Partial<Tags>>> = {},
-): ClusterState {
+export function fiveNodes(tags: Readonly<Record<number, Partial<Tags>>> = {}): ClusterState {
   return sealingState({
-    members: membersById(
-      ...[1, 2, 3, 4, 5].map((id) => member(id, { tags: tags[id] ?? {} })),
-    ),
+    members: membersById(...[1, 2, 3, 4, 5].map((id) => member(id, { tags: tags[id] ?? {} }))),
     rules: [rule([2, 3, 4, 5], 2)],
   });
 }

@@ -29,13 +29,7 @@ import {
   termAt,
   type TransferOutcome,
 } from "../../../../raft/mod.ts";
-import {
-  emptyDisk,
-  TEST_OPTIONS,
-  testConfiguration,
-  type TestDisk,
-  testDisk,
-} from "./fixtures.ts";
+import { emptyDisk, TEST_OPTIONS, testConfiguration, type TestDisk, testDisk } from "./fixtures.ts";
 export {
   configurationEntry,
   emptyDisk,
@@ -97,9 +91,7 @@ export function startCores(
     leaders: new Map(),
     committed: new Map(),
   };
-  const founding = typeof members === "string"
-    ? testConfiguration(members)
-    : members;
+  const founding = typeof members === "string" ? testConfiguration(members) : members;
   for (const { id, incarnation } of founding.members) {
     addNode(cluster, id, disks[id] ?? testDisk(founding), incarnation);
   }
@@ -131,24 +123,11 @@ export function addNode(
   return node;
 }
 
-function coreOf(
-  cluster: TestCluster,
-  id: NodeId,
-  disk: TestDisk,
-  incarnation: number,
-): Core {
+function coreOf(cluster: TestCluster, id: NodeId, disk: TestDisk, incarnation: number): Core {
   const { options, nowMs } = cluster;
   const seed = id * 7919;
   const entries = [...disk.entries];
-  return createCore({
-    ...disk,
-    id,
-    incarnation,
-    options,
-    seed,
-    nowMs,
-    entries,
-  });
+  return createCore({ ...disk, id, incarnation, options, seed, nowMs, entries });
 }
 
 export function coreNode(cluster: TestCluster, id: NodeId): CoreTestNode {
@@ -175,11 +154,7 @@ export function restartCore(cluster: TestCluster, id: NodeId): void {
 }
 
 /** Steps one node and performs the effects. Messages are queued but not delivered. */
-export function stepCore(
-  cluster: TestCluster,
-  id: NodeId,
-  ...inputs: readonly CoreInput[]
-): void {
+export function stepCore(cluster: TestCluster, id: NodeId, ...inputs: readonly CoreInput[]): void {
   const node = coreNode(cluster, id);
   if (!node.up) return;
   for (const each of inputs) step(node.core, cluster.nowMs, each);
@@ -187,11 +162,7 @@ export function stepCore(
   check(cluster, node);
 }
 
-function perform(
-  cluster: TestCluster,
-  node: CoreTestNode,
-  done: Effects,
-): void {
+function perform(cluster: TestCluster, node: CoreTestNode, done: Effects): void {
   cluster.wire.push(...done.messages);
   cluster.sent.push(...done.messages);
   node.reads.push(...done.reads);
@@ -206,11 +177,7 @@ function perform(
 }
 
 /** Makes the oldest `count` batches durable and notifies the core. */
-export function persist(
-  cluster: TestCluster,
-  id: NodeId,
-  count = Infinity,
-): void {
+export function persist(cluster: TestCluster, id: NodeId, count = Infinity): void {
   const node = coreNode(cluster, id);
   for (const batch of node.unsynced.splice(0, count)) {
     write(node.disk, batch);
@@ -237,11 +204,7 @@ export function runSnapshotCommands(cluster: TestCluster, id: NodeId): void {
   }
 }
 
-function obeyOne(
-  disk: TestDisk,
-  command: SnapshotCommand,
-  options: CoreOptions,
-): CoreInput | null {
+function obeyOne(disk: TestDisk, command: SnapshotCommand, options: CoreOptions): CoreInput | null {
   switch (command.kind) {
     case "read_chunk": {
       const { to, snapshot, offset } = command;
@@ -288,11 +251,7 @@ export function deliverOne(cluster: TestCluster, message: Message): void {
 }
 
 /** Advances time in steps of 10 ms. Each step ticks the given nodes (default: all) and delivers messages. */
-export function elapse(
-  cluster: TestCluster,
-  ms: number,
-  ids: readonly NodeId[] = [...cluster.nodes.keys()],
-): void {
+export function elapse(cluster: TestCluster, ms: number, ids: readonly NodeId[] = [...cluster.nodes.keys()]): void {
   for (let left = ms; left > 0; left -= 10) {
     cluster.nowMs += Math.min(10, left);
     for (const id of ids) stepCore(cluster, id, { kind: "tick" });
@@ -320,12 +279,7 @@ export function healCluster(cluster: TestCluster): void {
 }
 
 /** Proposes entries of `sizeBytes` at a node. Messages are queued but not delivered. */
-export function proposeAt(
-  cluster: TestCluster,
-  id: NodeId,
-  count = 1,
-  sizeBytes = 1,
-): void {
+export function proposeAt(cluster: TestCluster, id: NodeId, count = 1, sizeBytes = 1): void {
   const proposals = Array.from({ length: count }, (_, i) => {
     const data = new Uint8Array(sizeBytes);
     return { id: i + 1, kind: "command" as const, data };
@@ -334,26 +288,13 @@ export function proposeAt(
 }
 
 /** Takes a snapshot at a node's commit index. */
-export function snapshotNode(
-  cluster: TestCluster,
-  id: NodeId,
-  sizeBytes = 10,
-): SnapshotMeta {
+export function snapshotNode(cluster: TestCluster, id: NodeId, sizeBytes = 10): SnapshotMeta {
   const node = coreNode(cluster, id);
   const { core } = node;
   const index = core.commit;
   const term = present(termAt(core.log, index), "the committed term");
-  const { configuration, index: configurationIndex } = configurationAt(
-    core.configurations,
-    index,
-  );
-  const snapshot = {
-    index,
-    term,
-    configuration,
-    configurationIndex,
-    sizeBytes,
-  };
+  const { configuration, index: configurationIndex } = configurationAt(core.configurations, index);
+  const snapshot = { index, term, configuration, configurationIndex, sizeBytes };
   node.disk.snapshot = snapshot;
   stepCore(cluster, id, { kind: "snapshot_taken", snapshot });
   return snapshot;
@@ -390,19 +331,10 @@ function checkAccounts(core: Core): void {
     core.leader.uncommittedBytes === bytes,
     `${core.leader.uncommittedBytes} bytes counted as uncommitted, not ${bytes}`,
   );
-  for (
-    const { id, match, next, inflight, inflightBytes } of core.leader.progress
-      .values()
-  ) {
+  for (const { id, match, next, inflight, inflightBytes } of core.leader.progress.values()) {
     const sum = inflight.reduce((total, sent) => total + sent.bytes, 0);
-    invariant(
-      sum === inflightBytes,
-      `in flight to ${id}: ${inflightBytes}, not ${sum}`,
-    );
-    invariant(
-      next > match,
-      `next ${next} of ${id} is not beyond match ${match}`,
-    );
+    invariant(sum === inflightBytes, `in flight to ${id}: ${inflightBytes}, not ${sum}`);
+    invariant(next > match, `next ${next} of ${id} is not beyond match ${match}`);
   }
 }
 
@@ -413,8 +345,7 @@ function checkConfigurations(core: Core): void {
   if (last.index < (core.snapshot?.configurationIndex ?? 0)) return;
   invariant(
     latest?.index === last.index &&
-      latest.configuration.members.length ===
-        decodeConfiguration(last.data).members.length,
+      latest.configuration.members.length === decodeConfiguration(last.data).members.length,
     `node ${core.id} is not under the newest configuration of its log`,
   );
   const own = localMember(core);

@@ -2,19 +2,8 @@ import { assert, assertEquals } from "@std/assert";
 import { Buffer } from "node:buffer";
 import type { FileSystem } from "../../../../raft/log/file_system.ts";
 import { createFileLogStore } from "../../../../raft/log/mod.ts";
-import type {
-  Entry,
-  HardState,
-  LogBatch,
-  RaftLogStore,
-  StoredLog,
-} from "../../../../raft/mod.ts";
-import {
-  content,
-  storeEntries,
-  storeEntry,
-  writeSnapshot,
-} from "./store_kit.ts";
+import type { Entry, HardState, LogBatch, RaftLogStore, StoredLog } from "../../../../raft/mod.ts";
+import { content, storeEntries, storeEntry, writeSnapshot } from "./store_kit.ts";
 
 /** Small segments, so that a short script fills several. */
 export const SCRIPT_SEGMENT_BYTES = 8 * 1024;
@@ -48,12 +37,7 @@ export const NEW_STORE_LOG: AcknowledgedLog = {
 };
 
 /** A step that appends entries and sets the hard state. */
-export function appendStep(
-  list: readonly Entry[],
-  term: number,
-  commit: number,
-  votedFor = 1,
-): StoreStep {
+export function appendStep(list: readonly Entry[], term: number, commit: number, votedFor = 1): StoreStep {
   const hardState = { term, votedFor, commit };
   const batch: LogBatch = { hardState, entries: list };
   return {
@@ -61,8 +45,7 @@ export function appendStep(
     after: (truth) => {
       const first = list[0]?.index ?? truth.log.length + 1;
       const log = [...truth.log.slice(0, first - 1), ...list];
-      const lazy = list.length === 0 && truth.hardState.term === term &&
-        truth.hardState.votedFor === votedFor;
+      const lazy = list.length === 0 && truth.hardState.term === term && truth.hardState.votedFor === votedFor;
       const syncedCommit = lazy ? truth.syncedCommit : commit;
       return { ...truth, log, hardState, syncedCommit };
     },
@@ -75,38 +58,24 @@ export function snapshotStep(index: number, term: number): StoreStep {
     run: (store) => writeSnapshot(store, index, term),
     after: (truth) =>
       // After a snapshot beyond the log's end, the log starts at the snapshot even if `reset` did not run.
-      index > truth.log.length
-        ? installed(truth, index)
-        : { ...truth, snapshot: index },
+      index > truth.log.length ? installed(truth, index) : { ...truth, snapshot: index },
   };
 }
 
 function installed(truth: AcknowledgedLog, index: number): AcknowledgedLog {
   const log = new Array<Entry | null>(index).fill(null);
   const hardState = { ...truth.hardState, commit: index };
-  return {
-    log,
-    hardState,
-    syncedCommit: index,
-    snapshot: index,
-    base: index,
-  };
+  return { log, hardState, syncedCommit: index, snapshot: index, base: index };
 }
 
 /** A step that compacts the log. */
 export function compactStep(index: number, term: number): StoreStep {
-  return {
-    run: (store) => store.compact(index, term),
-    after: (truth) => ({ ...truth, base: index }),
-  };
+  return { run: (store) => store.compact(index, term), after: (truth) => ({ ...truth, base: index }) };
 }
 
 /** A step that resets the log. */
 export function resetStep(index: number, term: number): StoreStep {
-  return {
-    run: (store) => store.reset(index, term),
-    after: (truth) => installed(truth, index),
-  };
+  return { run: (store) => store.reset(index, term), after: (truth) => installed(truth, index) };
 }
 
 /** A short script with every kind of write to a store. */
@@ -149,18 +118,13 @@ export function storeScript(): StoreStep[] {
 }
 
 /** Creates a file store with the script's segment size. */
-export function scriptStore(
-  fileSystem: FileSystem,
-  warn: (message: string) => void = () => {},
-): RaftLogStore {
+export function scriptStore(fileSystem: FileSystem, warn: (message: string) => void = () => {}): RaftLogStore {
   const segmentBytes = SCRIPT_SEGMENT_BYTES;
   return createFileLogStore("dir", { fileSystem, segmentBytes, warn });
 }
 
 /** Returns the expected state after 0, 1, 2, … steps. */
-export function acknowledgedLogsOf(
-  steps: readonly StoreStep[],
-): AcknowledgedLog[] {
+export function acknowledgedLogsOf(steps: readonly StoreStep[]): AcknowledgedLog[] {
   const truths = [NEW_STORE_LOG];
   let truth = NEW_STORE_LOG;
   for (const step of steps) {
@@ -171,23 +135,18 @@ export function acknowledgedLogsOf(
 }
 
 /** Describes how a recovered log differs from the expected state. Null if they match. */
-export function difference(
-  stored: StoredLog,
-  truth: AcknowledgedLog,
-): string | null {
+export function difference(stored: StoredLog, truth: AcknowledgedLog): string | null {
   const last = stored.baseIndex + stored.entries.length;
   const { hardState } = stored;
   if (last !== truth.log.length) {
     return `ends at ${last}, not at ${truth.log.length}`;
   }
-  if (
-    hardState.term !== truth.hardState.term ||
-    hardState.votedFor !== truth.hardState.votedFor
-  ) return `has term ${hardState.term} and vote ${hardState.votedFor}`;
-  if (
-    hardState.commit < truth.syncedCommit ||
-    hardState.commit > truth.hardState.commit
-  ) return `has commit ${hardState.commit}`;
+  if (hardState.term !== truth.hardState.term || hardState.votedFor !== truth.hardState.votedFor) {
+    return `has term ${hardState.term} and vote ${hardState.votedFor}`;
+  }
+  if (hardState.commit < truth.syncedCommit || hardState.commit > truth.hardState.commit) {
+    return `has commit ${hardState.commit}`;
+  }
   if (stored.baseIndex > truth.base) return `begins after ${stored.baseIndex}`;
   if ((stored.snapshot?.index ?? 0) > truth.snapshot) {
     return `has snapshot ${stored.snapshot?.index}`;
@@ -195,10 +154,7 @@ export function difference(
   return differentEntry(stored, truth);
 }
 
-function differentEntry(
-  stored: StoredLog,
-  truth: AcknowledgedLog,
-): string | null {
+function differentEntry(stored: StoredLog, truth: AcknowledgedLog): string | null {
   for (const found of stored.entries) {
     const wanted = truth.log[found.index - 1] ?? null;
     if (wanted === null) return `has entry ${found.index} of nowhere`;
@@ -210,15 +166,8 @@ function differentEntry(
 }
 
 /** Asserts that a store matches one of the expected states, with no gap between snapshot and log. */
-export function assertHolds(
-  stored: StoredLog,
-  truths: readonly AcknowledgedLog[],
-  where: string,
-): AcknowledgedLog {
-  assert(
-    stored.baseIndex <= (stored.snapshot?.index ?? 0),
-    `${where}: base ${stored.baseIndex} without snapshot`,
-  );
+export function assertHolds(stored: StoredLog, truths: readonly AcknowledgedLog[], where: string): AcknowledgedLog {
+  assert(stored.baseIndex <= (stored.snapshot?.index ?? 0), `${where}: base ${stored.baseIndex} without snapshot`);
   const found: string[] = [];
   for (const truth of truths) {
     const different = difference(stored, truth);
@@ -229,20 +178,13 @@ export function assertHolds(
 }
 
 /** Appends to a recovered store. Returns the state that the store must have after another power loss. */
-export async function assertStillWritable(
-  store: RaftLogStore,
-  stored: StoredLog,
-): Promise<StoredLog> {
+export async function assertStillWritable(store: RaftLogStore, stored: StoredLog): Promise<StoredLog> {
   const last = stored.baseIndex + stored.entries.length;
   const term = stored.hardState.term + 1;
   const hardState = { term, votedFor: 9, commit: stored.hardState.commit };
   const more = storeEntries(last + 1, last + 2, term, 100);
   await store.append({ hardState, entries: more });
-  return {
-    ...stored,
-    hardState,
-    entries: [...stored.entries, ...more],
-  };
+  return { ...stored, hardState, entries: [...stored.entries, ...more] };
 }
 
 /** Asserts that two recovered logs are equal. */
@@ -251,22 +193,14 @@ export function assertSame(found: StoredLog, wanted: StoredLog): void {
   assertEquals(found.baseIndex, wanted.baseIndex);
   assertEquals(found.snapshot, wanted.snapshot);
   const plain = (list: readonly Entry[]): unknown[] =>
-    list.map((
-      { index, term, kind, data },
-    ) => [index, term, kind, data.toHex()]);
+    list.map(({ index, term, kind, data }) => [index, term, kind, data.toHex()]);
   assertEquals(plain(found.entries), plain(wanted.entries));
 }
 
 /** Asserts that the newest snapshot can be read whole. */
-export async function assertSnapshotReads(
-  store: RaftLogStore,
-  stored: StoredLog,
-): Promise<void> {
+export async function assertSnapshotReads(store: RaftLogStore, stored: StoredLog): Promise<void> {
   const meta = stored.snapshot;
   if (meta === null) return;
   const data = await store.readSnapshot(meta.index, 0, meta.sizeBytes + 1);
-  assertEquals(
-    data.toHex(),
-    content(meta.index, meta.term, meta.sizeBytes).toHex(),
-  );
+  assertEquals(data.toHex(), content(meta.index, meta.term, meta.sizeBytes).toHex());
 }

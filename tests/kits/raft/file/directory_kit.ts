@@ -1,8 +1,5 @@
 import { present } from "../../../../base/mod.ts";
-import {
-  createFileLogStore,
-  type FileLogStoreOptions,
-} from "../../../../raft/log/mod.ts";
+import { createFileLogStore, type FileLogStoreOptions } from "../../../../raft/log/mod.ts";
 import type { StoredLog } from "../../../../raft/mod.ts";
 import { TEST_IDENTITY } from "./store_kit.ts";
 
@@ -10,10 +7,7 @@ import { TEST_IDENTITY } from "./store_kit.ts";
 export const SMALL_SEGMENTS: FileLogStoreOptions = { segmentBytes: 16 * 1024 };
 
 /** What a store finds in a directory. */
-export async function reopenedStore(
-  path: string,
-  options: FileLogStoreOptions = SMALL_SEGMENTS,
-): Promise<StoredLog> {
+export async function reopenedStore(path: string, options: FileLogStoreOptions = SMALL_SEGMENTS): Promise<StoredLog> {
   const store = createFileLogStore(path, options);
   const found = await store.open(TEST_IDENTITY);
   await store.close();

@@ -1,21 +1,11 @@
 import { present, type Random, randomBelow } from "../../../../base/mod.ts";
-import type {
-  FileSystem,
-  StoreFile,
-} from "../../../../raft/log/file_system.ts";
+import type { FileSystem, StoreFile } from "../../../../raft/log/file_system.ts";
 import { SECTOR_BYTES } from "../../../../raft/log/mod.ts";
 import { DiskFullError } from "../../../../raft/mod.ts";
 
 /** One call that reaches the modelled disk. */
 export interface FileOperation {
-  readonly kind:
-    | "read"
-    | "write"
-    | "sync"
-    | "create"
-    | "rename"
-    | "remove"
-    | "sync_directory";
+  readonly kind: "read" | "write" | "sync" | "create" | "rename" | "remove" | "sync_directory";
   /** The file, or "" for the directory. */
   readonly name: string;
 }
@@ -53,11 +43,7 @@ export interface MemoryFileSystem extends FileSystem {
    * @param random The source of the plan's random choices.
    * @param options Options for the new directory.
    */
-  crash(
-    plan: CrashPlan,
-    random: Random,
-    options?: MemoryFileSystemOptions,
-  ): MemoryFileSystem;
+  crash(plan: CrashPlan, random: Random, options?: MemoryFileSystemOptions): MemoryFileSystem;
   /** Returns a copy that includes unsynced changes, as a restarted process would see it. */
   fork(options?: MemoryFileSystemOptions): MemoryFileSystem;
   /** Returns a file's content. */
@@ -83,12 +69,7 @@ interface Inode {
 type NameChange =
   | { readonly kind: "put"; readonly name: string; readonly inode: Inode }
   | { readonly kind: "drop"; readonly name: string }
-  | {
-    readonly kind: "rename";
-    readonly from: string;
-    readonly to: string;
-    readonly inode: Inode;
-  };
+  | { readonly kind: "rename"; readonly from: string; readonly to: string; readonly inode: Inode };
 
 interface Disk {
   readonly names: Map<string, Inode>;
@@ -151,12 +132,7 @@ function requireSpace(disk: Disk, inode: Inode, end: number): void {
   if (used > disk.capacityBytes) throw new DiskFullError("a file in memory");
 }
 
-async function writeFile(
-  disk: Disk,
-  name: string,
-  inode: Inode,
-  write: Write,
-): Promise<void> {
+async function writeFile(disk: Disk, name: string, inode: Inode, write: Write): Promise<void> {
   let kept = write;
   try {
     await disk.before({ kind: "write", name });
@@ -172,11 +148,7 @@ async function writeFile(
   }
 }
 
-async function syncFile(
-  disk: Disk,
-  name: string,
-  inode: Inode,
-): Promise<void> {
+async function syncFile(disk: Disk, name: string, inode: Inode): Promise<void> {
   const { unsynced } = inode;
   let failed = true;
   try {
@@ -209,11 +181,7 @@ function openInode(disk: Disk, name: string): StoreFile {
 }
 
 /** Returns the parts of a file's unsynced writes that survive a power loss. */
-function survivors(
-  unsynced: readonly Write[],
-  plan: CrashPlan["writes"],
-  random: Random,
-): Write[] {
+function survivors(unsynced: readonly Write[], plan: CrashPlan["writes"], random: Random): Write[] {
   if (plan === "lost") return [];
   if (plan === "kept") return [...unsynced];
   const left: Write[] = [];
@@ -239,17 +207,11 @@ function survivors(
   return left;
 }
 
-function crashed(
-  disk: Disk,
-  plan: CrashPlan,
-  random: Random,
-  options: MemoryFileSystemOptions,
-): Disk {
+function crashed(disk: Disk, plan: CrashPlan, random: Random, options: MemoryFileSystemOptions): Disk {
   const after = emptyDisk(options);
   const names = new Map(disk.durableNames);
   for (const change of disk.unsynced) {
-    const kept = plan.names === "kept" ||
-      (plan.names === "some" && random.next() < 0.5);
+    const kept = plan.names === "kept" || (plan.names === "some" && random.next() < 0.5);
     if (kept) applyName(names, change);
   }
   for (const [name, inode] of names) {
@@ -269,11 +231,7 @@ function forked(disk: Disk, options: MemoryFileSystemOptions): Disk {
   const copyOf = (inode: Inode): Inode => {
     const known = copies.get(inode);
     if (known !== undefined) return known;
-    const copy = {
-      current: inode.current.slice(),
-      durable: inode.durable.slice(),
-      unsynced: [...inode.unsynced],
-    };
+    const copy = { current: inode.current.slice(), durable: inode.durable.slice(), unsynced: [...inode.unsynced] };
     copies.set(inode, copy);
     return copy;
   };
@@ -331,8 +289,7 @@ function filesOf(disk: Disk): FileSystem {
 function portTo(disk: Disk): MemoryFileSystem {
   return {
     ...filesOf(disk),
-    crash: (plan, random, options = {}) =>
-      portTo(crashed(disk, plan, random, options)),
+    crash: (plan, random, options = {}) => portTo(crashed(disk, plan, random, options)),
     fork: (options = {}) => portTo(forked(disk, options)),
     content: (name) => inodeAt(disk, name).current.slice(),
     flipBit: (name, offset, bit) => {
@@ -366,8 +323,6 @@ function portTo(disk: Disk): MemoryFileSystem {
  * if ((await after.list()).length > 0) throw new Error("Never synced");
  * ```
  */
-export function createMemoryFileSystem(
-  options: MemoryFileSystemOptions = {},
-): MemoryFileSystem {
+export function createMemoryFileSystem(options: MemoryFileSystemOptions = {}): MemoryFileSystem {
   return portTo(emptyDisk(options));
 }

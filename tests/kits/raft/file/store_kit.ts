@@ -1,16 +1,7 @@
-import type {
-  Entry,
-  LogIdentity,
-  RaftLogStore,
-  SnapshotMeta,
-} from "../../../../raft/mod.ts";
+import type { Entry, LogIdentity, RaftLogStore, SnapshotMeta } from "../../../../raft/mod.ts";
 
 /** The identity of the stores in tests. */
-export const TEST_IDENTITY: LogIdentity = {
-  clusterId: "test",
-  nodeId: 1,
-  incarnation: 77,
-};
+export const TEST_IDENTITY: LogIdentity = { clusterId: "test", nodeId: 1, incarnation: 77 };
 
 /** Derives content from an index and a term, so that tests detect mixed-up entries. */
 export function content(index: number, term: number, size = 40): Uint8Array {
@@ -23,28 +14,15 @@ export function storeEntry(index: number, term: number, size = 40): Entry {
   return { index, term, kind: "command", data: content(index, term, size) };
 }
 
-export function storeEntries(
-  first: number,
-  last: number,
-  term: number,
-  size = 40,
-): Entry[] {
+export function storeEntries(first: number, last: number, term: number, size = 40): Entry[] {
   const made: Entry[] = [];
   for (let at = first; at <= last; at++) made.push(storeEntry(at, term, size));
   return made;
 }
 
 /** Creates the metadata for `beginSnapshot`. */
-export function snapshotOf(
-  index: number,
-  term: number,
-): Omit<SnapshotMeta, "sizeBytes"> {
-  return {
-    index,
-    term,
-    configuration: { members: [] },
-    configurationIndex: 0,
-  };
+export function snapshotOf(index: number, term: number): Omit<SnapshotMeta, "sizeBytes"> {
+  return { index, term, configuration: { members: [] }, configurationIndex: 0 };
 }
 
 /** Writes a snapshot with content derived from its index and term. */
@@ -74,10 +52,7 @@ export async function rejection<E extends Error>(
   throw new Error(`${kind.name} was expected`);
 }
 
-export function thrown<E extends Error>(
-  run: () => unknown,
-  kind: new (...args: never[]) => E,
-): E {
+export function thrown<E extends Error>(run: () => unknown, kind: new (...args: never[]) => E): E {
   try {
     run();
   } catch (error) {
@@ -88,9 +63,7 @@ export function thrown<E extends Error>(
 }
 
 /** Runs a test in a directory that is removed afterwards. */
-export async function withStoreDirectory(
-  run: (path: string) => Promise<void>,
-): Promise<void> {
+export async function withStoreDirectory(run: (path: string) => Promise<void>): Promise<void> {
   const path = await Deno.makeTempDir();
   try {
     await run(path);

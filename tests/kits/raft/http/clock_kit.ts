@@ -10,9 +10,7 @@ export interface ManualClock extends Clock {
 
 /** Makes a clock at 0. */
 export function manualClock(): ManualClock {
-  const timers = new Set<
-    { readonly dueMs: number; readonly run: () => void }
-  >();
+  const timers = new Set<{ readonly dueMs: number; readonly run: () => void }>();
   let nowMs = 0;
 
   function runDue(untilMs: number): void {

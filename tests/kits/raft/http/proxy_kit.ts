@@ -55,14 +55,10 @@ export class CutProxy implements AsyncDisposable {
   async #relay(caller: Deno.Conn, port: number): Promise<void> {
     this.#connections.add(caller);
     await this.toNode.untilOpen();
-    const node = await Deno.connect({ hostname: "127.0.0.1", port })
-      .catch(() => null);
+    const node = await Deno.connect({ hostname: "127.0.0.1", port }).catch(() => null);
     if (node === null) return this.#close(caller);
     this.#connections.add(node);
-    await Promise.all([
-      this.#copy(caller, node, this.toNode),
-      this.#copy(node, caller, this.fromNode),
-    ]);
+    await Promise.all([this.#copy(caller, node, this.toNode), this.#copy(node, caller, this.fromNode)]);
   }
 
   async #copy(from: Deno.Conn, to: Deno.Conn, valve: Valve): Promise<void> {

@@ -1,27 +1,14 @@
 import { Buffer } from "node:buffer";
-import {
-  type Random,
-  randomBelow,
-  randomIdentity,
-} from "../../../../base/mod.ts";
+import { type Random, randomBelow, randomIdentity } from "../../../../base/mod.ts";
 import type { Configuration, Entry, Message } from "../../../../raft/mod.ts";
-import {
-  encodeFrame,
-  type Frame,
-  FRAME_KINDS,
-} from "../../../../raft/transport/codec.ts";
+import { encodeFrame, type Frame, FRAME_KINDS } from "../../../../raft/transport/codec.ts";
 
 const ENTRY_KINDS = ["noop", "configuration", "command"] as const;
-const PROPOSAL_REFUSALS = [
-  "not_leader",
-  "busy",
-  "transferring",
-  "too_large",
-] as const;
+const PROPOSAL_REFUSALS = ["not_leader", "busy", "transferring", "too_large"] as const;
 /** The kinds of all Raft messages. */
-export const MESSAGE_KINDS: readonly Message["kind"][] = FRAME_KINDS.filter((
-  kind,
-) => kind !== "ping" && kind !== "pong" && kind !== "note");
+export const MESSAGE_KINDS: readonly Message["kind"][] = FRAME_KINDS.filter((kind) =>
+  kind !== "ping" && kind !== "pong" && kind !== "note"
+);
 
 /** Options for generating random messages. */
 export interface SampleOptions {
@@ -81,11 +68,7 @@ function entries(random: Random, prevIndex: number, max: number): Entry[] {
  * @param random The source of randomness.
  * @param options The sender, the receiver and the size limit.
  */
-export function sampleMessage(
-  random: Random,
-  kind: Message["kind"],
-  options: SampleOptions,
-): Message {
+export function sampleMessage(random: Random, kind: Message["kind"], options: SampleOptions): Message {
   const envelope = {
     from: options.from,
     to: options.to,
@@ -107,12 +90,7 @@ export function sampleMessage(
       };
     case "pre_vote_response":
     case "vote_response":
-      return {
-        kind,
-        ...envelope,
-        granted: truth(random),
-        removedAt: anyNumber(),
-      };
+      return { kind, ...envelope, granted: truth(random), removedAt: anyNumber() };
     case "append": {
       const prevIndex = randomIdentity(random);
       return {
@@ -134,12 +112,7 @@ export function sampleMessage(
         hintTerm: anyNumber(),
       };
     case "heartbeat":
-      return {
-        kind,
-        ...envelope,
-        commit: anyNumber(),
-        round: anyNumber(),
-      };
+      return { kind, ...envelope, commit: anyNumber(), round: anyNumber() };
     case "heartbeat_response":
       return { kind, ...envelope, round: anyNumber() };
     case "snapshot_chunk":
@@ -157,13 +130,7 @@ export function sampleMessage(
         data: data(random, options.maxDataBytes),
       };
     case "snapshot_response":
-      return {
-        kind,
-        ...envelope,
-        index: anyNumber(),
-        nextOffset: anyNumber(),
-        done: truth(random),
-      };
+      return { kind, ...envelope, index: anyNumber(), nextOffset: anyNumber(), done: truth(random) };
     case "timeout_now":
     case "transfer_request":
       return { kind, ...envelope };
@@ -171,11 +138,10 @@ export function sampleMessage(
       return {
         kind,
         ...envelope,
-        proposals: Array.from({ length: randomBelow(random, 4) }, () => ({
-          id: anyNumber(),
-          kind: "command" as const,
-          data: data(random, options.maxDataBytes),
-        })),
+        proposals: Array.from(
+          { length: randomBelow(random, 4) },
+          () => ({ id: anyNumber(), kind: "command" as const, data: data(random, options.maxDataBytes) }),
+        ),
       };
     case "forward_refused":
       return {
@@ -198,16 +164,11 @@ export function sampleMessage(
  * @param random The source of randomness.
  * @param options The sender, the receiver and the size limit.
  */
-export function sampleMessages(
-  random: Random,
-  options: SampleOptions,
-): Message[] {
+export function sampleMessages(random: Random, options: SampleOptions): Message[] {
   return MESSAGE_KINDS.map((kind) => sampleMessage(random, kind, options));
 }
 
 /** Encodes frames one after the other. */
-export function encodeFrames(
-  frames: readonly Frame[],
-): Uint8Array<ArrayBuffer> {
+export function encodeFrames(frames: readonly Frame[]): Uint8Array<ArrayBuffer> {
   return new Uint8Array(Buffer.concat(frames.map(encodeFrame)));
 }

@@ -43,21 +43,14 @@ export const SHORT_TIMEOUTS: Partial<HttpTransportLimits> = {
 };
 
 /** The secret of a cluster under test. */
-export const TEST_SECRET: Uint8Array = new TextEncoder().encode(
-  "the secret of a test",
-);
+export const TEST_SECRET: Uint8Array = new TextEncoder().encode("the secret of a test");
 
 const WAIT_MS = 10_000;
 const POLL_MS = 2;
 
 /** Creates an authenticator that signs and verifies requests with a secret. */
 export function authenticatorOf(secret: Uint8Array): Authenticator {
-  return new Authenticator({
-    ...limitsFrom(),
-    secret: () => secret,
-    keys: null,
-    clock: systemClock(),
-  });
+  return new Authenticator({ ...limitsFrom(), secret: () => secret, keys: null, clock: systemClock() });
 }
 
 /** Returns the headers with which a fake peer accepts a stream request. */
@@ -66,28 +59,15 @@ export function proveStream(
   bootId: string,
   secret: Uint8Array = TEST_SECRET,
 ): Record<string, string> {
-  const signedRequest = present(
-    signedRequestOf(request, new Uint8Array(0)),
-    "the sender of the request",
-  );
-  const responder = {
-    nodeId: signedRequest.to,
-    incarnation: 1,
-    bootId,
-    content: null,
-  };
-  return identityHeaders(
-    responder,
-    authenticatorOf(secret).signResponse(signedRequest, responder),
-  );
+  const signedRequest = present(signedRequestOf(request, new Uint8Array(0)), "the sender of the request");
+  const responder = { nodeId: signedRequest.to, incarnation: 1, bootId, content: null };
+  return identityHeaders(responder, authenticatorOf(secret).signResponse(signedRequest, responder));
 }
 
 /** Passes a signed request from node 2 directly to node 1's handler, bypassing the network. */
 export async function sendRawRequest(
   { handler }: HttpTransport,
-  { method, path, body }: Pick<SignedRequest, "method" | "path"> & {
-    readonly body?: Uint8Array<ArrayBuffer>;
-  },
+  { method, path, body }: Pick<SignedRequest, "method" | "path"> & { readonly body?: Uint8Array<ArrayBuffer> },
 ): Promise<Response> {
   const origin = "http://127.0.0.1";
   const info = { host: "127.0.0.1" };
@@ -106,19 +86,13 @@ export async function sendRawRequest(
     configurationIndex: 0,
     body: body ?? new Uint8Array(0),
   };
-  const headers = signedRequestHeaders(
-    signedRequest,
-    authenticatorOf(TEST_SECRET).signRequest(signedRequest),
-  );
+  const headers = signedRequestHeaders(signedRequest, authenticatorOf(TEST_SECRET).signRequest(signedRequest));
   const request = { method, headers, ...(body === undefined ? {} : { body }) };
   return await handler(new Request(origin + path, request), info);
 }
 
 /** Waits for a condition. The timeout error includes `what`. */
-export async function untilTransport(
-  what: string,
-  isSo: () => boolean,
-): Promise<void> {
+export async function untilTransport(what: string, isSo: () => boolean): Promise<void> {
   const deadlineMs = performance.now() + WAIT_MS;
   while (!isSo()) {
     if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);
@@ -130,11 +104,7 @@ export async function startTransportNode(
   id: NodeId,
   options: Partial<HttpTransportOptions> = {},
 ): Promise<TransportTestNode> {
-  const seen: TransportTestEvents = {
-    messages: [],
-    evidence: [],
-    refusals: [],
-  };
+  const seen: TransportTestEvents = { messages: [], evidence: [], refusals: [] };
   const transport = createHttpTransport({
     nodeId: id,
     incarnation: id * 11,
@@ -162,16 +132,13 @@ export function introduce(nodes: readonly TransportTestNode[]): void {
 }
 
 /** Waits until every node receives from every other. */
-export function untilConnected(
-  nodes: readonly TransportTestNode[],
-): Promise<void> {
+export function untilConnected(nodes: readonly TransportTestNode[]): Promise<void> {
   return untilTransport(
     "every stream stands",
     () =>
       nodes.every((node) =>
-        [...node.transport.stats().values()].filter((peer) =>
-          peer.receivingSinceMs !== null && peer.sending
-        ).length === nodes.length - 1
+        [...node.transport.stats().values()].filter((peer) => peer.receivingSinceMs !== null && peer.sending).length ===
+          nodes.length - 1
       ),
   );
 }

@@ -16,10 +16,7 @@ export interface ReferenceKv {
 }
 
 /** Whether a key belongs to a range. */
-export function inRange(
-  key: string,
-  { key: start, rangeEnd }: KvRange,
-): boolean {
+export function inRange(key: string, { key: start, rangeEnd }: KvRange): boolean {
   if (rangeEnd === "") return key === start;
   return key >= start && (rangeEnd === "\0" || key < rangeEnd);
 }
@@ -29,12 +26,7 @@ export function sortedRecords(model: ReferenceKv): KvRecord[] {
   return [...model.records.values()].sort((a, b) => a.key < b.key ? -1 : 1);
 }
 
-function modelSet(
-  model: ReferenceKv,
-  key: string,
-  value: string,
-  revision = model.revision + 1,
-): void {
+function modelSet(model: ReferenceKv, key: string, value: string, revision = model.revision + 1): void {
   model.revision = revision;
   const before = model.records.get(key);
   model.records.set(key, {
@@ -49,11 +41,7 @@ function modelSet(
   });
 }
 
-function modelDelete(
-  model: ReferenceKv,
-  range: KvRange,
-  revision = model.revision + 1,
-): KvRecord[] {
+function modelDelete(model: ReferenceKv, range: KvRange, revision = model.revision + 1): KvRecord[] {
   const deleted = sortedRecords(model).filter(({ key }) => inRange(key, range));
   for (const { key } of deleted) model.records.delete(key);
   if (deleted.length > 0) model.revision = revision;
@@ -61,9 +49,7 @@ function modelDelete(
 }
 
 function modelHolds(model: ReferenceKv, comparison: KvComparison): boolean {
-  const found = sortedRecords(model).filter(({ key }) =>
-    inRange(key, comparison)
-  );
+  const found = sortedRecords(model).filter(({ key }) => inRange(key, comparison));
   const { operand, relation } = comparison;
   const sides = (found.length === 0 ? [null] : found).map((record) => {
     if (operand.type === "value") return [record?.value ?? null, operand.value];
@@ -85,19 +71,10 @@ function modelHolds(model: ReferenceKv, comparison: KvComparison): boolean {
   });
 }
 
-function modelStep(
-  model: ReferenceKv,
-  step: KvStep,
-  revision: number,
-): KvStepResult {
+function modelStep(model: ReferenceKv, step: KvStep, revision: number): KvStepResult {
   if (step.type === "range") {
     const found = sortedRecords(model).filter(({ key }) => inRange(key, step));
-    return {
-      type: "range",
-      revision: model.revision,
-      count: found.length,
-      records: found.slice(0, step.limit),
-    };
+    return { type: "range", revision: model.revision, count: found.length, records: found.slice(0, step.limit) };
   }
   if (step.type === "put") {
     const before = model.records.get(step.key) ?? null;
@@ -115,16 +92,10 @@ function modelStep(
 }
 
 /** The operations that the model supports. Leases and their clock have separate tests. */
-export type ModelOperation = Extract<
-  KvOperation,
-  { type: "put" | "delete" | "compare_and_set" | "transaction" }
->;
+export type ModelOperation = Extract<KvOperation, { type: "put" | "delete" | "compare_and_set" | "transaction" }>;
 
 /** Applies an operation to the model and returns the expected result. */
-export function modelApply(
-  model: ReferenceKv,
-  operation: ModelOperation,
-): KvResult {
+export function modelApply(model: ReferenceKv, operation: ModelOperation): KvResult {
   if (operation.type === "delete") {
     const deleted = modelDelete(model, operation);
     return {
@@ -138,9 +109,7 @@ export function modelApply(
     const { comparisons, success, failure } = operation;
     const succeeded = comparisons.every((one) => modelHolds(model, one));
     const next = model.revision + 1;
-    const answers = (succeeded ? success : failure).map((step) =>
-      modelStep(model, step, next)
-    );
+    const answers = (succeeded ? success : failure).map((step) => modelStep(model, step, next));
     const { revision } = model;
     return { type: "transaction", revision, succeeded, answers };
   }
@@ -159,12 +128,7 @@ export function modelApply(
   } else if (succeeded) {
     modelDelete(model, { key: operation.key, rangeEnd: "" });
   }
-  return {
-    type: "compare_and_set",
-    revision: model.revision,
-    succeeded,
-    current: succeeded ? null : before,
-  };
+  return { type: "compare_and_set", revision: model.revision, succeeded, current: succeeded ? null : before };
 }
 
 /** Picks one of `keys` distinct keys. */
@@ -173,11 +137,7 @@ export function randomKey(random: Random, keys: number): string {
 }
 
 /** Generates a random operation. Most conditions use values from the model's current state. */
-export function randomOperation(
-  random: Random,
-  keys: number,
-  model: ReferenceKv,
-): ModelOperation {
+export function randomOperation(random: Random, keys: number, model: ReferenceKv): ModelOperation {
   const key = randomKey(random, keys);
   const value = `v${randomBelow(random, 3)}`;
   const returnPrevious = randomBelow(random, 2) === 0;
@@ -185,9 +145,7 @@ export function randomOperation(
   if (dice < 50) return { type: "put", key, value, returnPrevious };
   if (dice < 70) return { type: "delete", key, rangeEnd: "", returnPrevious };
   if (dice < 73) {
-    const rangeEnd = ["\0", randomKey(random, keys), key + "5"][
-      randomBelow(random, 3)
-    ] ?? "";
+    const rangeEnd = ["\0", randomKey(random, keys), key + "5"][randomBelow(random, 3)] ?? "";
     if (rangeEnd === "\0" && randomBelow(random, 4) > 0) {
       return { type: "delete", key, rangeEnd: "", returnPrevious };
     }
@@ -211,30 +169,16 @@ function pick<T>(random: Random, items: readonly [T, ...T[]]): T {
   return items[randomBelow(random, items.length)] ?? items[0];
 }
 
-function randomComparison(
-  random: Random,
-  keys: number,
-  model: ReferenceKv,
-): KvComparison {
+function randomComparison(random: Random, keys: number, model: ReferenceKv): KvComparison {
   const key = randomKey(random, keys);
   const known = model.records.get(key);
-  const number = pick(random, [
-    0,
-    known?.version ?? 1,
-    known?.modRevision ?? 1,
-    known?.createRevision ?? 1,
-  ]);
-  const type = pick(
-    random,
-    ["version", "create_revision", "mod_revision"] as const,
-  );
+  const number = pick(random, [0, known?.version ?? 1, known?.modRevision ?? 1, known?.createRevision ?? 1]);
+  const type = pick(random, ["version", "create_revision", "mod_revision"] as const);
   return {
     key,
     rangeEnd: pick(random, ["", "", key + "5"]),
     relation: pick(random, RELATIONS),
-    operand: randomBelow(random, 3) === 0
-      ? { type: "value", value: known?.value ?? "v1" }
-      : { type, number },
+    operand: randomBelow(random, 3) === 0 ? { type: "value", value: known?.value ?? "v1" } : { type, number },
   };
 }
 
@@ -259,19 +203,7 @@ function randomSteps(random: Random, keys: number): KvStep[] {
   return steps;
 }
 
-function randomTransaction(
-  random: Random,
-  keys: number,
-  model: ReferenceKv,
-): ModelOperation {
-  const comparisons = Array.from(
-    { length: randomBelow(random, 3) },
-    () => randomComparison(random, keys, model),
-  );
-  return {
-    type: "transaction",
-    comparisons,
-    success: randomSteps(random, keys),
-    failure: randomSteps(random, keys),
-  };
+function randomTransaction(random: Random, keys: number, model: ReferenceKv): ModelOperation {
+  const comparisons = Array.from({ length: randomBelow(random, 3) }, () => randomComparison(random, keys, model));
+  return { type: "transaction", comparisons, success: randomSteps(random, keys), failure: randomSteps(random, keys) };
 }

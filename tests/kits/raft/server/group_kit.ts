@@ -16,14 +16,8 @@ import {
   type RaftServerOptions,
 } from "../../../../raft/mod.ts";
 import { textToByteString } from "../../../../raft/node/mod.ts";
-import {
-  createKvMachine,
-  type KvMachine,
-} from "../../../../server/kv/machine.ts";
-import {
-  decodeKvResult,
-  encodeKvOperation,
-} from "../../../../server/kv/operation.ts";
+import { createKvMachine, type KvMachine } from "../../../../server/kv/machine.ts";
+import { decodeKvResult, encodeKvOperation } from "../../../../server/kv/operation.ts";
 
 /** The poll interval of {@linkcode untilGroup}. */
 const LOOK_INTERVAL_MS = 20;
@@ -49,10 +43,7 @@ export interface GroupSettings {
   /** Returns a node's store. Called again on each restart. */
   readonly storeOf: (id: NodeId) => RaftLogStore;
   readonly cluster?: Partial<RaftServerOptions["cluster"]>;
-  readonly wrapMachine?: (
-    machine: KvMachine,
-    id: NodeId,
-  ) => RaftServerOptions["stateMachine"];
+  readonly wrapMachine?: (machine: KvMachine, id: NodeId) => RaftServerOptions["stateMachine"];
   readonly options?: Partial<RaftServerOptions>;
 }
 
@@ -77,12 +68,7 @@ export function makeNode(group: TestGroup, id: NodeId): TestServer {
   const machine = createKvMachine();
   const server = createRaftServer({
     id,
-    cluster: {
-      clusterId: "test",
-      heartbeatIntervalMs: 20,
-      electionTimeoutMs: 200,
-      ...settings.cluster,
-    },
+    cluster: { clusterId: "test", heartbeatIntervalMs: 20, electionTimeoutMs: 200, ...settings.cluster },
     stateMachine: settings.wrapMachine?.(machine, id) ?? machine,
     store: settings.storeOf(id),
     transport: network.transport(id),
@@ -94,10 +80,7 @@ export function makeNode(group: TestGroup, id: NodeId): TestServer {
 }
 
 /** Bootstraps a group, runs a test and stops the group. */
-export async function withGroup(
-  settings: GroupSettings,
-  run: (group: TestGroup) => Promise<void>,
-): Promise<void> {
+export async function withGroup(settings: GroupSettings, run: (group: TestGroup) => Promise<void>): Promise<void> {
   const network = createMemoryNetwork();
   const group: TestGroup = { network, nodes: new Map(), settings };
   for (let id = 1; id <= settings.size; id++) makeNode(group, id);
@@ -110,9 +93,7 @@ export async function withGroup(
 }
 
 /** Runs a test in a directory that is removed afterwards. */
-export async function withGroupDirectory(
-  run: (path: string) => Promise<void>,
-): Promise<void> {
+export async function withGroupDirectory(run: (path: string) => Promise<void>): Promise<void> {
   const path = await Deno.makeTempDir({ prefix: "pgraft-test-" });
   try {
     await run(path);
@@ -132,10 +113,7 @@ export async function stopGroup({ nodes }: TestGroup): Promise<void> {
 }
 
 /** Recreates a node on its previous store and starts it. */
-export async function restartGroupNode(
-  group: TestGroup,
-  id: NodeId,
-): Promise<TestServer> {
+export async function restartGroupNode(group: TestGroup, id: NodeId): Promise<TestServer> {
   const node = makeNode(group, id);
   await node.server.start();
   return node;
@@ -174,11 +152,7 @@ export async function untilGroup<T>(
   const ends = all.map(({ server }) => server.onChange(check));
   const looking = setInterval(check, LOOK_INTERVAL_MS);
   const timer = setTimeout(() => {
-    const seen = all.map((node) =>
-      isGroupNodeRunning(node)
-        ? node.server.status().summary
-        : `${node.id} is stopped`
-    );
+    const seen = all.map((node) => isGroupNodeRunning(node) ? node.server.status().summary : `${node.id} is stopped`);
     reject(new Error(`Never came: ${what}; ${seen.join("; ")}`));
   }, DEADLINE_MS);
   try {
@@ -197,8 +171,9 @@ export async function groupLeader(
   ids: readonly NodeId[] = [...group.nodes.keys()],
 ): Promise<TestServer> {
   return await untilGroup(group, `a leader of ${ids.join(", ")}`, () => {
-    const states = ids.map((id) => groupNode(group, id))
-      .filter(isGroupNodeRunning).map(({ server }) => server.status());
+    const states = ids.map((id) => groupNode(group, id)).filter(isGroupNodeRunning).map(({ server }) =>
+      server.status()
+    );
     const leaderId = states[0]?.leaderId ?? 0;
     const agreed = states.every((state) => state.leaderId === leaderId);
     return agreed && ids.includes(leaderId) && groupNode(group, leaderId);

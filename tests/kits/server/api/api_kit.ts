@@ -1,8 +1,5 @@
 import { encodeJson } from "../../../../base/mod.ts";
-import {
-  createHttpTransport,
-  createKeyPair,
-} from "../../../../raft/transport/mod.ts";
+import { createHttpTransport, createKeyPair } from "../../../../raft/transport/mod.ts";
 import { Node } from "../../../../server/node.ts";
 import { loadConfiguration } from "../../../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
@@ -27,12 +24,7 @@ export interface ApiTestNode {
   /** Calls the global `fetch` with the admin token. */
   fetch(path: string, init?: RequestInit): Promise<Response>;
   /** Sends a request. A body that is not a string is encoded as JSON. */
-  ask(
-    method: string,
-    path: string,
-    body?: unknown,
-    headers?: Record<string, string>,
-  ): Promise<ApiTestResponse>;
+  ask(method: string, path: string, body?: unknown, headers?: Record<string, string>): Promise<ApiTestResponse>;
   /** Starts a node that only says who it is, until the test ends. Returns its address. */
   newcomer(id: number): Promise<string>;
 }
@@ -102,11 +94,7 @@ export async function withNode(
   }
 }
 
-async function startNewcomer(
-  { cluster, node }: NodeConfig,
-  id: number,
-  stack: AsyncDisposableStack,
-): Promise<string> {
+async function startNewcomer({ cluster, node }: NodeConfig, id: number, stack: AsyncDisposableStack): Promise<string> {
   const port = freePort();
   const identity = { incarnation: port, key: createKeyPair().publicKey };
   const secret = await Deno.readTextFile(`${node.dataDir}/secret`);
@@ -118,11 +106,7 @@ async function startNewcomer(
     listen: { host: "127.0.0.1", port },
     onCall: () => Promise.resolve(encodeJson({ ok: true, value: identity })),
   });
-  await transport.start({
-    message: () => {},
-    gone: () => {},
-    present: () => {},
-  });
+  await transport.start({ message: () => {}, gone: () => {}, present: () => {} });
   stack.defer(() => transport.stop());
   return `127.0.0.1:${port}`;
 }
@@ -159,16 +143,10 @@ async function ask(
       ...(body === undefined ? {} : { "content-type": "application/json" }),
       ...headers,
     },
-    ...(body === undefined
-      ? {}
-      : { body: typeof body === "string" ? body : JSON.stringify(body) }),
+    ...(body === undefined ? {} : { body: typeof body === "string" ? body : JSON.stringify(body) }),
   });
   const text = await response.text();
-  return {
-    status: response.status,
-    headers: response.headers,
-    body: parse(text),
-  };
+  return { status: response.status, headers: response.headers, body: parse(text) };
 }
 
 function parse(text: string): TestJson {

@@ -1,19 +1,8 @@
 import { join } from "node:path";
 import { pollUntil, present, systemClock } from "../../../../base/mod.ts";
-import {
-  generateAuthority,
-  generateTlsKey,
-} from "../../../../server/members/authority.ts";
-import {
-  checkNewNode,
-  firstNodeSettings,
-  INIT_FILES,
-} from "../../../../server/members/init.ts";
-import {
-  type AdmissionRequest,
-  encryptJoinMessage,
-  parseJoinToken,
-} from "../../../../server/members/join_token.ts";
+import { generateAuthority, generateTlsKey } from "../../../../server/members/authority.ts";
+import { checkNewNode, firstNodeSettings, INIT_FILES } from "../../../../server/members/init.ts";
+import { type AdmissionRequest, encryptJoinMessage, parseJoinToken } from "../../../../server/members/join_token.ts";
 import { Node } from "../../../../server/node.ts";
 import { freePort } from "../../base/ports.ts";
 
@@ -26,9 +15,7 @@ export interface JoinTestNode {
 const READY_TIMEOUT_MS = 60_000;
 
 /** Runs a function against a single witness with a certificate authority, in this process. */
-export async function withJoinNode<T>(
-  run: (node: JoinTestNode) => Promise<T>,
-): Promise<T> {
+export async function withJoinNode<T>(run: (node: JoinTestNode) => Promise<T>): Promise<T> {
   await using cleanup = new AsyncDisposableStack();
   const directory = await Deno.makeTempDir({ prefix: "pgraft-join-" });
   cleanup.defer(() => Deno.remove(directory, { recursive: true }));
@@ -39,9 +26,7 @@ export async function withJoinNode<T>(
     "postgresql.managed": "false",
     "postgresql.os_user": "nobody",
   };
-  const config = await checkNewNode(
-    firstNodeSettings({ directory, host: "127.0.0.1", settings }, []),
-  );
+  const config = await checkNewNode(firstNodeSettings({ directory, host: "127.0.0.1", settings }, []));
   const { certificate, key } = generateAuthority();
   const files = {
     [INIT_FILES.caCertificates]: certificate.toString(),
@@ -55,9 +40,7 @@ export async function withJoinNode<T>(
   }
   const running = await Node.start(config, "1.2.3");
   cleanup.defer(() => running.stop());
-  using client = Deno.createHttpClient({
-    proxy: { transport: "unix", path: config.api.socket },
-  });
+  using client = Deno.createHttpClient({ proxy: { transport: "unix", path: config.api.socket } });
   const post = async (path: string, body?: object): Promise<string> => {
     const text = await pollUntil(async () => {
       const response = await fetch(`http://localhost${path}`, {

@@ -21,14 +21,10 @@ export interface SchemaNode {
 export const API_ROUTE_TABLE: readonly Route[] = (await idleNode()).routes;
 
 /** Finds the route of a request. The path may have a query. */
-export function routeOfRequest(
-  method: string,
-  path: string,
-): Route | undefined {
+export function routeOfRequest(method: string, path: string): Route | undefined {
   return API_ROUTE_TABLE.find((route) => {
     const pattern = route.path.replace(/:\w+\*/, ".+").replace(/:\w+/, "[^/]+");
-    return route.method === method &&
-      new RegExp(`^${pattern}(\\?|$)`).test(path);
+    return route.method === method && new RegExp(`^${pattern}(\\?|$)`).test(path);
   });
 }
 
@@ -47,8 +43,7 @@ export function withRequiredFields(
   value: unknown = schema.enum?.[0] ?? EMPTY[schema.type ?? ""] ?? null,
 ): unknown {
   if (typeof value !== "object" || value === null) return value;
-  const { items = {}, properties = {}, required = [] } = schema.anyOf?.[0] ??
-    schema;
+  const { items = {}, properties = {}, required = [] } = schema.anyOf?.[0] ?? schema;
   if (Array.isArray(value)) {
     return value.map((one) => withRequiredFields(items, one));
   }
@@ -62,9 +57,6 @@ export function withRequiredFields(
 }
 
 /** Completes a partial response. */
-export function sampleOf<S extends v.GenericSchema>(
-  schema: S,
-  fields: object,
-): JsonOf<S> {
+export function sampleOf<S extends v.GenericSchema>(schema: S, fields: object): JsonOf<S> {
   return withRequiredFields(jsonSchemaOf(schema), fields) as JsonOf<S>;
 }

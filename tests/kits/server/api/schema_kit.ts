@@ -8,12 +8,7 @@ import type { JsonSchema } from "../../../../server/platform/http/route.ts";
  * @param root The schema against which `$ref` is resolved.
  * @returns The violations. Empty if the value is valid.
  */
-export function schemaViolations(
-  schema: JsonSchema,
-  value: unknown,
-  path = "$",
-  root: JsonSchema = schema,
-): string[] {
+export function schemaViolations(schema: JsonSchema, value: unknown, path = "$", root: JsonSchema = schema): string[] {
   return Object.entries(schema).flatMap(([keyword, rule]) => {
     const check = CHECKS[keyword];
     if (!check) return [`${path}: the keyword ${keyword} is unknown`];
@@ -34,56 +29,32 @@ const CHECKS: Readonly<Record<string, (check: Check) => string[]>> = {
   default: () => [],
   format: () => [],
   contentEncoding: () => [],
-  $ref: ({ rule, value, path, root }) =>
-    schemaViolations(at(root, String(rule)), value, path, root),
-  type: ({ rule, value, path }) =>
-    isOfType(value, String(rule)) ? [] : [`${path}: this is no ${rule}`],
+  $ref: ({ rule, value, path, root }) => schemaViolations(at(root, String(rule)), value, path, root),
+  type: ({ rule, value, path }) => isOfType(value, String(rule)) ? [] : [`${path}: this is no ${rule}`],
   enum: ({ rule, value, path }) =>
-    Array.isArray(rule) && rule.includes(value)
-      ? []
-      : [`${path}: ${value} is none of ${rule}`],
-  const: ({ rule, value, path }) =>
-    rule === value ? [] : [`${path}: ${value} is not ${rule}`],
-  minimum: ({ rule, value, path }) =>
-    Number(value) >= Number(rule) ? [] : [`${path}: ${value} < ${rule}`],
-  maximum: ({ rule, value, path }) =>
-    Number(value) <= Number(rule) ? [] : [`${path}: ${value} > ${rule}`],
-  minLength: ({ rule, value, path }) =>
-    String(value).length >= Number(rule) ? [] : [`${path}: too short`],
-  maxLength: ({ rule, value, path }) =>
-    String(value).length <= Number(rule) ? [] : [`${path}: too long`],
+    Array.isArray(rule) && rule.includes(value) ? [] : [`${path}: ${value} is none of ${rule}`],
+  const: ({ rule, value, path }) => rule === value ? [] : [`${path}: ${value} is not ${rule}`],
+  minimum: ({ rule, value, path }) => Number(value) >= Number(rule) ? [] : [`${path}: ${value} < ${rule}`],
+  maximum: ({ rule, value, path }) => Number(value) <= Number(rule) ? [] : [`${path}: ${value} > ${rule}`],
+  minLength: ({ rule, value, path }) => String(value).length >= Number(rule) ? [] : [`${path}: too short`],
+  maxLength: ({ rule, value, path }) => String(value).length <= Number(rule) ? [] : [`${path}: too long`],
   anyOf: ({ rule, value, path, root }) => {
-    const found = schemasOf(rule).map((one) =>
-      schemaViolations(one, value, path, root)
-    );
+    const found = schemasOf(rule).map((one) => schemaViolations(one, value, path, root));
     return found.some(({ length }) => length === 0) ? [] : found.flat();
   },
   items: ({ rule, value, path, root }) =>
-    Array.isArray(value)
-      ? value.flatMap((one, i) =>
-        schemaViolations(schemaOf(rule), one, `${path}[${i}]`, root)
-      )
-      : [],
+    Array.isArray(value) ? value.flatMap((one, i) => schemaViolations(schemaOf(rule), one, `${path}[${i}]`, root)) : [],
   required: ({ rule, value, path }) =>
-    (Array.isArray(rule) ? rule : []).filter((name) =>
-      !(name in objectOf(value))
-    ).map((name) => `${path}.${name}: this is missing`),
+    (Array.isArray(rule) ? rule : []).filter((name) => !(name in objectOf(value))).map((name) =>
+      `${path}.${name}: this is missing`
+    ),
   properties: ({ rule, value, path, root }) =>
     Object.entries(objectOf(rule)).flatMap(([name, schema]) =>
-      name in objectOf(value)
-        ? schemaViolations(
-          schemaOf(schema),
-          objectOf(value)[name],
-          `${path}.${name}`,
-          root,
-        )
-        : []
+      name in objectOf(value) ? schemaViolations(schemaOf(schema), objectOf(value)[name], `${path}.${name}`, root) : []
     ),
   additionalProperties: ({ rule, value, path, schema, root }) => {
     const known = objectOf(schema.properties);
-    const others = Object.entries(objectOf(value)).filter(([name]) =>
-      !(name in known)
-    );
+    const others = Object.entries(objectOf(value)).filter(([name]) => !(name in known));
     return others.flatMap(([name, one]) =>
       rule === false
         ? [`${path}.${name}: this is too much`]

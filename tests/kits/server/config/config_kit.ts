@@ -1,7 +1,4 @@
-import {
-  type LoadConfigResult,
-  loadConfiguration,
-} from "../../../../server/platform/config/load.ts";
+import { type LoadConfigResult, loadConfiguration } from "../../../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../../../server/platform/config/node_config.ts";
 import { formatConfigProblem } from "../../../../server/platform/config/sources.ts";
 
@@ -22,8 +19,7 @@ export function loadFrom(sources: TestSources): Promise<LoadConfigResult> {
   return loadConfiguration({
     args,
     env,
-    readFile: (path) =>
-      Promise.resolve(Object.hasOwn(files, path) ? files[path] ?? null : null),
+    readFile: (path) => Promise.resolve(Object.hasOwn(files, path) ? files[path] ?? null : null),
     defaultFile: TEST_FILE,
   });
 }
@@ -38,9 +34,7 @@ export async function configFrom(sources: TestSources): Promise<NodeConfig> {
 }
 
 /** Loads a configuration and returns its errors and warnings as lines. */
-export async function problemsFrom(
-  sources: TestSources,
-): Promise<{ errors: string[]; warnings: string[] }> {
+export async function problemsFrom(sources: TestSources): Promise<{ errors: string[]; warnings: string[] }> {
   const result = await loadFrom(sources);
   return {
     errors: result.ok ? [] : result.errors.map(formatConfigProblem),

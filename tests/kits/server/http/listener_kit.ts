@@ -1,13 +1,6 @@
 import { systemClock } from "../../../../base/mod.ts";
-import {
-  HTTP_LISTENER_LIMITS,
-  type HttpListenerLimits,
-} from "../../../../server/platform/http/connection_table.ts";
-import {
-  type Http1Options,
-  type HttpListener,
-  listenHttp1,
-} from "../../../../server/platform/http/listener.ts";
+import { HTTP_LISTENER_LIMITS, type HttpListenerLimits } from "../../../../server/platform/http/connection_table.ts";
+import { type Http1Options, type HttpListener, listenHttp1 } from "../../../../server/platform/http/listener.ts";
 
 export const HOST = "127.0.0.1";
 const PATIENCE_MS = 10_000;
@@ -17,11 +10,7 @@ const QUICK: Partial<HttpListenerLimits> = { sweepIntervalMs: 10 };
 export async function withHttpListener(
   limits: Partial<HttpListenerLimits>,
   handler: Http1Options["handler"],
-  run: (
-    httpListener: HttpListener,
-    url: string,
-    client: Deno.HttpClient,
-  ) => Promise<void>,
+  run: (httpListener: HttpListener, url: string, client: Deno.HttpClient) => Promise<void>,
 ): Promise<void> {
   const httpListener = await listenHttp1({
     where: { host: HOST, port: 0 },
@@ -31,20 +20,13 @@ export async function withHttpListener(
   });
   using client = Deno.createHttpClient({});
   try {
-    await run(
-      httpListener,
-      `http://${HOST}:${httpListener.address.port}/`,
-      client,
-    );
+    await run(httpListener, `http://${HOST}:${httpListener.address.port}/`, client);
   } finally {
     httpListener.close();
   }
 }
 
-export async function receivedText(
-  url: string,
-  client: Deno.HttpClient,
-): Promise<string> {
+export async function receivedText(url: string, client: Deno.HttpClient): Promise<string> {
   return await (await fetch(url, { client })).text();
 }
 
@@ -52,10 +34,7 @@ export function connect({ address }: HttpListener): Promise<Deno.TcpConn> {
   return Deno.connect({ hostname: HOST, port: address.port });
 }
 
-export async function writeToListener(
-  conn: Deno.Conn,
-  text: string,
-): Promise<void> {
+export async function writeToListener(conn: Deno.Conn, text: string): Promise<void> {
   const bytes = new TextEncoder().encode(text);
   for (let at = 0; at < bytes.length;) {
     at += await conn.write(bytes.subarray(at));
@@ -74,10 +53,7 @@ export async function readAll(conn: Deno.Conn): Promise<string> {
   }
 }
 
-export async function untilListener(
-  what: string,
-  isSo: () => boolean,
-): Promise<void> {
+export async function untilListener(what: string, isSo: () => boolean): Promise<void> {
   const deadlineMs = performance.now() + PATIENCE_MS;
   while (!isSo()) {
     if (performance.now() > deadlineMs) throw new Error(`Never so: ${what}`);

@@ -7,11 +7,7 @@ import { logger } from "../../../../server/platform/observe/logger.ts";
 import { configureLogging } from "../../../../server/platform/observe/logging.ts";
 
 if (import.meta.main) {
-  const logging = configureLogging({
-    level: "info",
-    format: "json",
-    node: { id: 1, name: "node1" },
-  });
+  const logging = configureLogging({ level: "info", format: "json", node: { id: 1, name: "node1" } });
   const log = logger("exit");
   for (let line = 0; line < 2000; line++) log.info("A line", { line });
   const [how] = Deno.args;

@@ -1,7 +1,4 @@
-import {
-  type MetricType,
-  validateMetricName,
-} from "../../../../server/platform/observe/metrics.ts";
+import { type MetricType, validateMetricName } from "../../../../server/platform/observe/metrics.ts";
 
 interface Sample {
   readonly line: number;
@@ -47,11 +44,7 @@ function parseLabels(text: string): ReadonlyMap<string, string> | null {
   return labels;
 }
 
-function parseSample(
-  text: string,
-  line: number,
-  report: Report,
-): Sample | null {
+function parseSample(text: string, line: number, report: Report): Sample | null {
   const match = SAMPLE.exec(text);
   if (match === null) {
     report(line, `no sample: ${text}`);
@@ -62,9 +55,7 @@ function parseSample(
   if (labels === null) report(line, `bad labels: ${labelText}`);
   const value = parseValue(valueText);
   if (value === null) report(line, `bad value: ${valueText}`);
-  return labels === null || value === null
-    ? null
-    : { line, name, labels, value };
+  return labels === null || value === null ? null : { line, name, labels, value };
 }
 
 /** Groups lines into metrics, and reports a metric whose lines are not contiguous. */
@@ -80,12 +71,7 @@ function readMetrics(text: string, report: Report): MetricText[] {
     return current;
   }
 
-  function comment(
-    kind: string,
-    name: string,
-    rest: string,
-    line: number,
-  ): void {
+  function comment(kind: string, name: string, rest: string, line: number): void {
     const metric = enter(name, line);
     const field = kind === "HELP" ? "help" : "type";
     if (metric[field] !== null) report(line, `${name} has two ${kind} lines`);
@@ -94,9 +80,7 @@ function readMetrics(text: string, report: Report): MetricText[] {
   }
 
   function sample(found: Sample): void {
-    const base = current?.type === "histogram"
-      ? found.name.replace(/_(bucket|sum|count)$/, "")
-      : found.name;
+    const base = current?.type === "histogram" ? found.name.replace(/_(bucket|sum|count)$/, "") : found.name;
     enter(base, found.line).samples.push(found);
   }
 
@@ -120,24 +104,14 @@ function seriesKey(sample: Sample, without?: string): string {
   return JSON.stringify(pairs);
 }
 
-function checkHistogramSeries(
-  name: string,
-  series: readonly Sample[],
-  problem: (text: string) => void,
-): void {
+function checkHistogramSeries(name: string, series: readonly Sample[], problem: (text: string) => void): void {
   const buckets = series.filter((sample) => sample.name === `${name}_bucket`);
-  const bounds = buckets.map(({ labels }) =>
-    parseValue(labels.get("le") ?? "") ?? NaN
-  );
+  const bounds = buckets.map(({ labels }) => parseValue(labels.get("le") ?? "") ?? NaN);
   if (!bounds.every((bound, i) => i === 0 || bound > (bounds[i - 1] ?? NaN))) {
     problem(`the buckets of ${name} do not ascend`);
   }
   if (bounds.at(-1) !== Infinity) problem(`${name} has no last bucket +Inf`);
-  if (
-    !buckets.every(({ value }, i) =>
-      i === 0 || value >= (buckets[i - 1]?.value ?? 0)
-    )
-  ) {
+  if (!buckets.every(({ value }, i) => i === 0 || value >= (buckets[i - 1]?.value ?? 0))) {
     problem(`the buckets of ${name} are not cumulative`);
   }
   const count = series.find((sample) => sample.name === `${name}_count`)?.value;

@@ -9,10 +9,7 @@ import {
   type ClusterRoutesOptions,
 } from "../../../../server/router/cluster_routes.ts";
 import type { RouterStats } from "../../../../server/router/loop/messages.ts";
-import {
-  Router,
-  type RouterOptions,
-} from "../../../../server/router/router.ts";
+import { Router, type RouterOptions } from "../../../../server/router/router.ts";
 import {
   openPhase,
   reportsByMember,
@@ -80,10 +77,7 @@ export interface FakeServer extends Disposable {
 }
 
 /** Encodes a startup packet. */
-export function startupPacket(
-  code = 196_608,
-  body = "user\0u\0\0",
-): Uint8Array {
+export function startupPacket(code = 196_608, body = "user\0u\0\0"): Uint8Array {
   const text = ENCODER.encode(code === 196_608 ? body : "");
   const bytes = new Uint8Array(8 + text.length);
   const view = new DataView(bytes.buffer);
@@ -105,10 +99,7 @@ export function cancelPacket(pid: number, key: number): Uint8Array {
   return bytes;
 }
 
-export function protocolMessage(
-  type: string,
-  body: string | Uint8Array,
-): Uint8Array {
+export function protocolMessage(type: string, body: string | Uint8Array): Uint8Array {
   const text = typeof body === "string" ? ENCODER.encode(body) : body;
   const bytes = new Uint8Array(5 + text.length);
   bytes[0] = type.charCodeAt(0);
@@ -136,11 +127,7 @@ export const GREETING_BYTES = 9 + 13 + 6;
 export const HEALTHY_CLUSTER: FakeClusterView = {
   phase: openPhase(1),
   grant: { winner: 1, epoch: 1 },
-  seen: reportsByMember(
-    [1, routedPrimaryReport(1, 1)],
-    [2, routedStandbyReport(2, 1)],
-    [3, routedStandbyReport(3, 1)],
-  ),
+  seen: reportsByMember([1, routedPrimaryReport(1, 1)], [2, routedStandbyReport(2, 1)], [3, routedStandbyReport(3, 1)]),
   configs: [],
   hasContact: true,
   waits: false,
@@ -181,18 +168,11 @@ export function startTestRouter(
   settings: Partial<NodeConfig["router"]>,
   hba: string,
   { syncWaiters = noAgent, ...cluster }:
-    & Pick<
-      ClusterRoutesOptions,
-      "state" | "observations" | "confirm" | "electionTimeoutMs"
-    >
+    & Pick<ClusterRoutesOptions, "state" | "observations" | "confirm" | "electionTimeoutMs">
     & Partial<Pick<AgentQueries, "syncWaiters">>,
   certificates: RouterOptions["certificates"] = null,
 ): Promise<Router> {
-  const node = {
-    ...cluster,
-    settings: { ...TEST_ROUTER_SETTINGS, ...settings },
-    clock: systemClock(),
-  };
+  const node = { ...cluster, settings: { ...TEST_ROUTER_SETTINGS, ...settings }, clock: systemClock() };
   const source = new ClusterRoutes({
     ...node,
     id: 1,
@@ -207,13 +187,7 @@ export function startTestRouter(
       noteCancellingRole: noAgent,
     },
   });
-  return Router.start({
-    ...node,
-    source,
-    certificates,
-    access: { hba, guarded: ["postgres"] },
-    onReport: () => {},
-  });
+  return Router.start({ ...node, source, certificates, access: { hba, guarded: ["postgres"] }, onReport: () => {} });
 }
 
 /** Starts three fake servers and a router in front of them. */
@@ -225,15 +199,8 @@ export async function openRouterFixture(
   await using stack = new AsyncDisposableStack();
   const servers = [1, 2, 3].map(() => stack.use(openServer()));
   const members = servers.map(({ port }, at) => routedMember(at + 1, { port }));
-  const now = {
-    known: { ...HEALTHY_CLUSTER, ...known },
-    confirms: 0,
-    questions: 0,
-  };
-  const cache: { of: FakeClusterView | null; state: ClusterState | null } = {
-    of: null,
-    state: null,
-  };
+  const now = { known: { ...HEALTHY_CLUSTER, ...known }, confirms: 0, questions: 0 };
+  const cache: { of: FakeClusterView | null; state: ClusterState | null } = { of: null, state: null };
   const router = await startTestRouter(settings, hba, {
     electionTimeoutMs: 300,
     state: () => {
@@ -245,9 +212,7 @@ export async function openRouterFixture(
     observations: () => now.known.seen,
     confirm: () => {
       now.confirms += 1;
-      return now.known.hasContact
-        ? Promise.resolve()
-        : Promise.reject(new Error());
+      return now.known.hasContact ? Promise.resolve() : Promise.reject(new Error());
     },
     syncWaiters: () => {
       now.questions += 1;
@@ -258,10 +223,7 @@ export async function openRouterFixture(
   const ending = stack.move();
   const { ports } = router;
   const dial: RouterFixture["dial"] = async (portKind = "read_write") => {
-    const conn = await Deno.connect({
-      hostname: HOST,
-      port: ports[portKind] ?? 0,
-    });
+    const conn = await Deno.connect({ hostname: HOST, port: ports[portKind] ?? 0 });
     const wire = wireOf(conn);
     wires.push(wire);
     return wire;
@@ -298,19 +260,14 @@ export async function openRouterFixture(
 }
 
 /** Waits until the router has looked up every cancel request that it currently holds. */
-export async function untilCancelsLookedUp(
-  scene: RouterFixture,
-): Promise<void> {
+export async function untilCancelsLookedUp(scene: RouterFixture): Promise<void> {
   // The lookup in progress may have started before the latest cancel request.
   const enough = scene.questions() + 2;
   await scene.until(() => scene.questions() >= enough);
 }
 
 /** Returns the fake server of a node. */
-export function fakeServerOf(
-  { servers }: RouterFixture,
-  id: number,
-): FakeServer {
+export function fakeServerOf({ servers }: RouterFixture, id: number): FakeServer {
   return present(servers[id - 1], `server ${id}`);
 }
 
@@ -327,11 +284,7 @@ export async function establishSession(
 }
 
 /** Sends a text from one end to the other. */
-export async function echo(
-  from: TestConnection,
-  to: TestConnection,
-  text: string,
-): Promise<void> {
+export async function echo(from: TestConnection, to: TestConnection, text: string): Promise<void> {
   await from.send(text);
   assertEquals(DECODER.decode(await to.take(text.length)), text);
 }
@@ -420,10 +373,7 @@ function wireOf(conn: Deno.TcpConn): TestConnection {
 
 async function inTime<T>(work: Promise<T>, what: string): Promise<T> {
   const late = Promise.withResolvers<never>();
-  const timer = setTimeout(
-    () => late.reject(new Error(`Not in time: ${what}`)),
-    PATIENCE_MS,
-  );
+  const timer = setTimeout(() => late.reject(new Error(`Not in time: ${what}`)), PATIENCE_MS);
   try {
     return await Promise.race([work, late.promise]);
   } finally {

@@ -7,17 +7,10 @@ import {
   type MemberId,
   NO_TAGS,
 } from "../../../../pg/cluster/mod.ts";
-import type {
-  AgentReport,
-  Observation,
-  Observations,
-} from "../../../../pg/policy/mod.ts";
+import type { AgentReport, Observation, Observations } from "../../../../pg/policy/mod.ts";
 
 /** A member for {@linkcode routedState}. */
-export function routedMember(
-  id: MemberId,
-  patch: Partial<DataMember> = {},
-): DataMember {
+export function routedMember(id: MemberId, patch: Partial<DataMember> = {}): DataMember {
   return {
     id,
     host: "127.0.0.1",
@@ -39,11 +32,7 @@ export function routedMember(
 /** A cluster state in which `epoch` is granted to `winner`. It has three members by default. */
 export function routedState(
   phase: ClusterPhase,
-  { winner, epoch, startLsn = 0 }: {
-    readonly winner: MemberId;
-    readonly epoch: Epoch;
-    readonly startLsn?: number;
-  },
+  { winner, epoch, startLsn = 0 }: { readonly winner: MemberId; readonly epoch: Epoch; readonly startLsn?: number },
   members: readonly DataMember[] = [1, 2, 3].map((id) => routedMember(id)),
 ): ClusterState {
   return {
@@ -68,12 +57,7 @@ export function openPhase(epoch: Epoch): ClusterPhase {
 
 /** The phase of a failover attempt for an epoch. */
 export function sealingPhase(epoch: Epoch): ClusterPhase {
-  return {
-    kind: "sealing",
-    epoch,
-    attempt: { kind: "automatic" },
-    catchUp: null,
-  };
+  return { kind: "sealing", epoch, attempt: { kind: "automatic" }, catchUp: null };
 }
 
 const SILENT_REPORT: AgentReport = {
@@ -101,11 +85,7 @@ const SILENT_REPORT: AgentReport = {
 };
 
 /** The report of an epoch's primary at LSN 1000, open by default. */
-export function routedPrimaryReport(
-  id: MemberId,
-  epoch: Epoch,
-  open = true,
-): Observation {
+export function routedPrimaryReport(id: MemberId, epoch: Epoch, open = true): Observation {
   return observed({
     ...SILENT_REPORT,
     id,
@@ -127,23 +107,12 @@ export function routedPrimaryReport(
 }
 
 /** The report of a standby that streams in an epoch. */
-export function routedStandbyReport(
-  id: MemberId,
-  epoch: Epoch,
-  patch: Partial<AgentReport> = {},
-): Observation {
+export function routedStandbyReport(id: MemberId, epoch: Epoch, patch: Partial<AgentReport> = {}): Observation {
   return observed({
     ...SILENT_REPORT,
     id,
     replayLsn: 1000,
-    following: {
-      epoch,
-      upstream: 1,
-      streaming: true,
-      silentMs: 0,
-      refused: false,
-      unreachedMs: 0,
-    },
+    following: { epoch, upstream: 1, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 },
     ...patch,
   });
 }
@@ -153,8 +122,6 @@ function observed(report: AgentReport): Observation {
 }
 
 /** Indexes observations by member id. */
-export function reportsByMember(
-  ...all: readonly (readonly [MemberId, Observation])[]
-): Observations {
+export function reportsByMember(...all: readonly (readonly [MemberId, Observation])[]): Observations {
   return new Map(all);
 }

@@ -11,33 +11,22 @@ export function randomObject(sizeBytes: number): Uint8Array<ArrayBuffer> {
 }
 
 /** Asserts the content of an object, without printing it. */
-export async function assertStored(
-  store: ObjectStore,
-  key: string,
-  bytes: Uint8Array | undefined,
-): Promise<void> {
+export async function assertStored(store: ObjectStore, key: string, bytes: Uint8Array | undefined): Promise<void> {
   const found = await store.read(key);
-  assert(
-    found && bytes && Buffer.compare(found, bytes) === 0,
-    `${key} differs`,
-  );
+  assert(found && bytes && Buffer.compare(found, bytes) === 0, `${key} differs`);
 }
 
 /** Checks an empty store. `fill` makes an object in the existing folder `many`, if there is a quicker way. */
 export async function checkStoreContract(
   t: Deno.TestContext,
   store: ObjectStore,
-  fill: (key: string) => Promise<unknown> = (key) =>
-    store.create(key, randomObject(1)),
+  fill: (key: string) => Promise<unknown> = (key) => store.create(key, randomObject(1)),
 ): Promise<void> {
   await t.step("an object of any size is kept and never replaced", async () => {
     for (const size of [0, 1, 20 * 1024 * 1024]) {
       const [key, bytes] = [`sizes/a_b-c.${size}`, randomObject(size)];
       assertEquals(await store.create(key, bytes), "created");
-      assertEquals(
-        await store.create(key, new Uint8Array(size || 1)),
-        "exists",
-      );
+      assertEquals(await store.create(key, new Uint8Array(size || 1)), "exists");
       await assertStored(store, key, bytes);
     }
   });
@@ -51,9 +40,7 @@ export async function checkStoreContract(
   });
   await t.step("one of several creates at once wins", async () => {
     const objects = Array.from({ length: 8 }, () => randomObject(30_000));
-    const results = await Promise.all(
-      objects.map((bytes) => store.create("race/x", bytes)),
-    );
+    const results = await Promise.all(objects.map((bytes) => store.create("race/x", bytes)));
     assertEquals(results.filter((result) => result === "created").length, 1);
     await assertStored(store, "race/x", objects[results.indexOf("created")]);
   });
@@ -68,9 +55,7 @@ export async function checkStoreContract(
     const names = Array.from({ length: MANY }, (_, index) => `${index}`);
     await store.create("many/0", randomObject(1));
     for (let at = 1; at < MANY; at += 8) {
-      await Promise.all(
-        names.slice(at, at + 8).map((name) => fill(`many/${name}`)),
-      );
+      await Promise.all(names.slice(at, at + 8).map((name) => fill(`many/${name}`)));
     }
     assertEquals(await store.list("many"), names.sort());
   });

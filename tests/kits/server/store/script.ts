@@ -13,9 +13,5 @@ export async function makeTargetScript(text: string): Promise<TargetScript> {
   // A link, because temporary files may be on a file system that runs no programs.
   await Deno.symlink(join(import.meta.dirname ?? ".", "run_script.sh"), path);
   await Deno.writeTextFile(join(directory, "script"), `${text}\n`);
-  return {
-    path,
-    directory,
-    [Symbol.asyncDispose]: () => Deno.remove(directory, { recursive: true }),
-  };
+  return { path, directory, [Symbol.asyncDispose]: () => Deno.remove(directory, { recursive: true }) };
 }

@@ -1,21 +1,11 @@
 import { assert, assertEquals } from "@std/assert";
 import { jsonSchemaOf } from "../../../../server/platform/http/openapi.ts";
 import type { JsonSchema } from "../../../../server/platform/http/route.ts";
-import {
-  API_ROUTE_TABLE,
-  routeOfRequest,
-} from "../../../kits/server/api/sample_kit.ts";
+import { API_ROUTE_TABLE, routeOfRequest } from "../../../kits/server/api/sample_kit.ts";
 import { schemaViolations } from "../../../kits/server/api/schema_kit.ts";
-import {
-  API_DOC_MARKER,
-  API_DOC_URL,
-  formatApiReference,
-  parseApiExamples,
-} from "./markdown.ts";
+import { API_DOC_MARKER, API_DOC_URL, formatApiReference, parseApiExamples } from "./markdown.ts";
 
-const [, REFERENCE = ""] = (await Deno.readTextFile(API_DOC_URL)).split(
-  API_DOC_MARKER,
-);
+const [, REFERENCE = ""] = (await Deno.readTextFile(API_DOC_URL)).split(API_DOC_MARKER);
 const EXAMPLES = parseApiExamples(REFERENCE);
 
 /** Forbids undescribed fields at every level, except in an object that describes none. */
@@ -23,16 +13,12 @@ function closed(schema: JsonSchema): JsonSchema {
   return JSON.parse(
     JSON.stringify(schema),
     (_key, value) =>
-      Object.keys(value?.properties ?? {}).length > 0
-        ? { ...value, additionalProperties: false }
-        : value,
+      Object.keys(value?.properties ?? {}).length > 0 ? { ...value, additionalProperties: false } : value,
   );
 }
 
 Deno.test("docs/api.md has an example for every route", () => {
-  const shown = EXAMPLES.map(({ method, path }) =>
-    routeOfRequest(method, path)
-  );
+  const shown = EXAMPLES.map(({ method, path }) => routeOfRequest(method, path));
   const missing = API_ROUTE_TABLE.filter((route) => !shown.includes(route));
   assertEquals(
     missing.map(({ method, path }) => `${method} ${path}`),
@@ -46,22 +32,13 @@ Deno.test("each response in docs/api.md fits its schema and has no undescribed f
     const [spec] = Object.values(routeOfRequest(method, path)?.answers ?? {});
     assert(spec, `${method} ${path} has no described response`);
     return spec.schema
-      ? schemaViolations(
-        closed(jsonSchemaOf(spec.schema)),
-        JSON.parse(response),
-        `${method} ${path}`,
-      )
+      ? schemaViolations(closed(jsonSchemaOf(spec.schema)), JSON.parse(response), `${method} ${path}`)
       : [];
   });
   assertEquals(violations, []);
 });
 
 Deno.test("docs/api.md shows the current rights and fields", () => {
-  const sections = (text: string): string[] =>
-    text.replaceAll(/\s+/g, " ").trim().split("### ");
-  assertEquals(
-    sections(REFERENCE),
-    sections(formatApiReference(EXAMPLES)),
-    "run deno task docs api",
-  );
+  const sections = (text: string): string[] => text.replaceAll(/\s+/g, " ").trim().split("### ");
+  assertEquals(sections(REFERENCE), sections(formatApiReference(EXAMPLES)), "run deno task docs api");
 });

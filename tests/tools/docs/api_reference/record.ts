@@ -3,16 +3,8 @@ import { present } from "../../../../base/mod.ts";
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
 import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
 import { until } from "../../../kits/nodes/mod.ts";
-import {
-  makeTestTarget,
-  untilBackups,
-  untilRestorable,
-} from "../../../kits/postgres/backup_kit.ts";
-import {
-  type PgCluster,
-  type PgNode,
-  withPgCluster,
-} from "../../../kits/postgres/mod.ts";
+import { makeTestTarget, untilBackups, untilRestorable } from "../../../kits/postgres/backup_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../../kits/postgres/mod.ts";
 import { withJoinNode } from "../../../kits/server/api/join_kit.ts";
 import type { ApiExample } from "./markdown.ts";
 import { recordForeignRoutes } from "./record_foreign.ts";
@@ -113,11 +105,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/resume", {}],
   ["PUT", "/v1/synchronous-mode", { mode: "quorum" }],
   ["POST", "/v1/dry-run", { kind: "switchover" }],
-  ["POST", "/v1/schedule", {
-    kind: "restart",
-    pending: true,
-    at_ms: Date.now() + 86_400_000,
-  }],
+  ["POST", "/v1/schedule", { kind: "restart", pending: true, at_ms: Date.now() + 86_400_000 }],
   ["GET", "/v1/schedule"],
   ["DELETE", "/v1/schedule/INDEX"],
   ["POST", "/v1/switchover", {}],
@@ -145,10 +133,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v3/kv/put", { key, value: "MQ==", lease: "7" }],
   ["POST", "/v3/kv/range", { key }],
   ["POST", "/v3/watch", { create_request: { key } }],
-  ["POST", "/v3/kv/txn", {
-    compare: [{ key, target: "VALUE", value: "MQ==" }],
-    success: [{ request_range: { key } }],
-  }],
+  ["POST", "/v3/kv/txn", { compare: [{ key, target: "VALUE", value: "MQ==" }], success: [{ request_range: { key } }] }],
   ["POST", "/v3/lease/keepalive", { ID: "7" }],
   ["POST", "/v3/lease/timetolive", { ID: "7", keys: true }],
   ["POST", "/v3/lease/leases", {}],
@@ -160,23 +145,16 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
 ];
 
 /** Sends every request to a running cluster, and returns the responses without secrets and local paths. */
-export async function recordExamples(
-  cluster: PgCluster,
-): Promise<ApiExample[]> {
+export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> {
   const examples: ApiExample[] = [];
   let index = "";
   for (const [method, template, given] of REQUESTS) {
     // The cluster does not count as settled while it has node 4, or a stopped node.
-    const { primary } = /^\/v1\/nodes\/(4|INDEX)/.test(template)
-      ? await cluster.opened()
-      : await cluster.settled();
+    const { primary } = /^\/v1\/nodes\/(4|INDEX)/.test(template) ? await cluster.opened() : await cluster.settled();
     if (template.endsWith("/promote")) await connectNewMember(cluster);
     const standby = present((await cluster.standbys())[0], "a standby");
     const { client } = (STANDBY_CHECK.test(template) ? standby : primary).agent;
-    const path = template.replace("STANDBY", String(standby.id)).replace(
-      "INDEX",
-      index,
-    );
+    const path = template.replace("STANDBY", String(standby.id)).replace("INDEX", index);
     const fields = given === NEW_MEMBER ? await startNewMember(cluster) : given;
     const body = fields ? JSON.stringify(fields) : null;
     // A node refuses a task until the previous one has finished.
@@ -223,82 +201,48 @@ async function recordCall(
 /** These routes need a backup target. */
 async function recordBackups(): Promise<ApiExample[]> {
   await using target = await makeTestTarget();
-  return await withPgCluster(
-    { size: 1, flags: target.flags },
-    async (cluster) => {
-      const node = cluster.node(1);
-      await untilBackups(
-        cluster,
-        "a backup is tested",
-        ({ archive }) => archive?.tested_at_ms,
-      );
-      const listed = await recordCall(node, "/v1/backups");
-      const started = await recordCall(node, "/v1/backup-job", {
-        kind: "incremental",
-        name: "before-migration",
-      });
-      await untilRestorable(cluster);
-      await recordCall(node, "/v1/backup-job", { kind: "test" });
-      const cancelled = await recordCall(
-        node,
-        "/v1/backup-job",
-        undefined,
-        "DELETE",
-      );
-      const deleted = await recordCall(
-        node,
-        "/v1/backups/before-migration",
-        undefined,
-        "DELETE",
-      );
-      const confirmed = await recordCall(node, "/v1/backup-key/copy", {
-        key_ids: [JSON.parse(listed.response).key.id],
-      }, "PUT");
-      const rotated = await recordCall(
-        node,
-        "/v1/backup-key",
-        undefined,
-        "POST",
-      );
-      return [
-        {
-          ...listed,
-          response: listed.response.replace(target.path, "/mnt/backups/shop"),
-        },
-        started,
-        deleted,
-        cancelled,
-        confirmed,
-        rotated,
-      ];
-    },
-  );
+  return await withPgCluster({ size: 1, flags: target.flags }, async (cluster) => {
+    const node = cluster.node(1);
+    await untilBackups(cluster, "a backup is tested", ({ archive }) => archive?.tested_at_ms);
+    const listed = await recordCall(node, "/v1/backups");
+    const started = await recordCall(node, "/v1/backup-job", { kind: "incremental", name: "before-migration" });
+    await untilRestorable(cluster);
+    await recordCall(node, "/v1/backup-job", { kind: "test" });
+    const cancelled = await recordCall(node, "/v1/backup-job", undefined, "DELETE");
+    const deleted = await recordCall(node, "/v1/backups/before-migration", undefined, "DELETE");
+    const confirmed = await recordCall(
+      node,
+      "/v1/backup-key/copy",
+      { key_ids: [JSON.parse(listed.response).key.id] },
+      "PUT",
+    );
+    const rotated = await recordCall(node, "/v1/backup-key", undefined, "POST");
+    return [
+      { ...listed, response: listed.response.replace(target.path, "/mnt/backups/shop") },
+      started,
+      deleted,
+      cancelled,
+      confirmed,
+      rotated,
+    ];
+  });
 }
 
 /** These routes need a session that runs a statement. */
 async function recordSessions(cluster: PgCluster): Promise<ApiExample[]> {
   const { primary } = await cluster.settled();
-  const record = (path: string, fields?: object): Promise<ApiExample> =>
-    recordCall(primary, path, fields);
+  const record = (path: string, fields?: object): Promise<ApiExample> => recordCall(primary, path, fields);
   using client = await primary.connect();
   const sleeping = client.query("select pg_sleep(60)").catch(() => {});
   const listed = await until(async () => {
     const example = await record(`/v1/sessions?node=${primary.id}`);
     return example.response.includes("PgSleep") ? example : null;
   }, { what: "the statement runs" });
-  const [{ pid, statement_start, session_start }] =
-    JSON.parse(listed.response).sessions;
+  const [{ pid, statement_start, session_start }] = JSON.parse(listed.response).sessions;
   const node = `/v1/nodes/${primary.id}`;
-  const cancel = await record(`${node}/cancel`, {
-    pid,
-    start: statement_start,
-  });
+  const cancel = await record(`${node}/cancel`, { pid, start: statement_start });
   await sleeping;
-  return [
-    listed,
-    cancel,
-    await record(`${node}/terminate`, { pid, start: session_start }),
-  ];
+  return [listed, cancel, await record(`${node}/terminate`, { pid, start: session_start })];
 }
 
 /** These routes need a node with a certificate authority. */
@@ -308,18 +252,11 @@ export function recordJoin(): Promise<ApiExample[]> {
     const joined = await redeem(JSON.parse(created).token);
     return [
       { path: "/v1/join-tokens", body: "{}", response: created },
-      {
-        path: "/v1/join?token_id=ID&message=REQUEST",
-        body: null,
-        response: joined,
-      },
+      { path: "/v1/join?token_id=ID&message=REQUEST", body: null, response: joined },
     ].map((one) => ({
       ...one,
       method: "POST",
-      response: one.response.replace(
-        /"(token|message)":"[^"]*"/,
-        '"$1":"REDACTED"',
-      ),
+      response: one.response.replace(/"(token|message)":"[^"]*"/, '"$1":"REDACTED"'),
     }));
   });
 }
@@ -363,7 +300,8 @@ async function readExcerpt(path: string, { body }: Response): Promise<string> {
 }
 
 function redact(text: string, root: string): string {
-  return text.replaceAll(root, "/var/lib/pgraft")
-    .replaceAll(/"(secret|token)":"[^"]*"/g, '"$1":"REDACTED"')
-    .replaceAll(/"directory":"[^"]*"/g, '"directory":"SHAREDIR/extension"');
+  return text.replaceAll(root, "/var/lib/pgraft").replaceAll(/"(secret|token)":"[^"]*"/g, '"$1":"REDACTED"').replaceAll(
+    /"directory":"[^"]*"/g,
+    '"directory":"SHAREDIR/extension"',
+  );
 }

@@ -1,9 +1,6 @@
 import { allocatePorts } from "../../../kits/base/ports.ts";
 import { until } from "../../../kits/nodes/mod.ts";
-import {
-  curlNode,
-  healthyPair,
-} from "../../../kits/postgres/foreign_api_kit.ts";
+import { curlNode, healthyPair } from "../../../kits/postgres/foreign_api_kit.ts";
 import type { PgCluster, PgNode } from "../../../kits/postgres/mod.ts";
 import type { ApiExample } from "./markdown.ts";
 
@@ -50,27 +47,19 @@ const REQUESTS: readonly Request[] = [
 
 const SHOWN_LINES = 3;
 
-async function record(
-  node: PgNode,
-  [line, status, body]: Request,
-): Promise<ApiExample> {
-  const text = await until(() => curlNode(node, line, status, body), {
-    what: `${line} returns ${status}`,
-  });
+async function record(node: PgNode, [line, status, body]: Request): Promise<ApiExample> {
+  const text = await until(() => curlNode(node, line, status, body), { what: `${line} returns ${status}` });
   const [method = "", path = ""] = line.split(" ");
   const response = text.trim().split("\n", SHOWN_LINES).join("\n");
   return { method, path, body: body ? JSON.stringify(body) : null, response };
 }
 
 /** Sends a request to each route of Patroni and ramd. */
-export async function recordForeignRoutes(
-  cluster: PgCluster,
-): Promise<ApiExample[]> {
+export async function recordForeignRoutes(cluster: PgCluster): Promise<ApiExample[]> {
   const examples: ApiExample[] = [];
   for (const template of REQUESTS) {
     const { primary, standby } = await healthyPair(cluster);
-    const request = JSON.stringify(template).replace("PRIMARY", `${primary.id}`)
-      .replace("STANDBY", `${standby.id}`);
+    const request = JSON.stringify(template).replace("PRIMARY", `${primary.id}`).replace("STANDBY", `${standby.id}`);
     examples.push(await record(standby, JSON.parse(request)));
   }
   return [...examples, ...await recordMembership(cluster)];
@@ -89,15 +78,10 @@ async function recordMembership(cluster: PgCluster): Promise<ApiExample[]> {
   const address = "127.0.0.1";
   using _deaf = Deno.listen({ hostname: address, port });
   const peers = cluster.nodes.map(({ agent }) => agent.raft);
-  const added = cluster.cluster.add(5, {
-    "cluster-join": `${address}:${port},${peers}`,
-    "cluster-secret-file": file,
-  });
+  const added = cluster.cluster.add(5, { "cluster-join": `${address}:${port},${peers}`, "cluster-secret-file": file });
   const body = { node_id: 5, address, port: Number(added.raft.split(":")[1]) };
   return [
     await record(node, ["POST /api/v1/cluster/add-node", 200, body]),
-    await record(node, ["POST /api/v1/cluster/remove-node", 200, {
-      node_id: 5,
-    }]),
+    await record(node, ["POST /api/v1/cluster/remove-node", 200, { node_id: 5 }]),
   ];
 }

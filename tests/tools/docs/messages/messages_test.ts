@@ -46,30 +46,28 @@ function explains(quote: string, text: string): boolean {
 }
 
 Deno.test("docs/messages.md explains every logged warning, error and code, and quotes nothing that is gone", () => {
-  const read = (path: string): string =>
-    Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+  const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
   const quotes = quotesOf(read("docs/messages.md"));
   const files = FOLDERS.flatMap((folder) =>
-    readdirSync(join(REPOSITORY_ROOT, folder), { recursive: true }).map((
-      name,
-    ) => `${folder}/${name}`)
-  ).filter((path) =>
-    /(?<!_test)\.ts$/.test(path) && !path.includes("node_modules")
-  )
-    .map((path) => ({ path, ...findSourceTexts(read(path)) }));
+    readdirSync(join(REPOSITORY_ROOT, folder), { recursive: true }).map((name) => `${folder}/${name}`)
+  ).filter((path) => /(?<!_test)\.ts$/.test(path) && !path.includes("node_modules")).map((path) => ({
+    path,
+    ...findSourceTexts(read(path)),
+  }));
 
   const missing = files.flatMap(({ path, reported, indirect }) => [
-    ...reported.filter((text) => !quotes.some((one) => explains(one, text)))
-      .map((text) => `Add for ${path}: - \`${text}\`: what to do`),
-    ...indirect.filter((code) => !PASSED_ON.has(code))
-      .map((code) => `Explain ${code} of ${path}, and add it to PASSED_ON`),
+    ...reported.filter((text) => !quotes.some((one) => explains(one, text))).map((text) =>
+      `Add for ${path}: - \`${text}\`: what to do`
+    ),
+    ...indirect.filter((code) => !PASSED_ON.has(code)).map((code) =>
+      `Explain ${code} of ${path}, and add it to PASSED_ON`
+    ),
   ]);
   const strings = files.flatMap(({ all }) => all).join("\n");
   const codes = new Set(files.flatMap(({ reported }) => reported));
-  const stale = quotes.filter((quote) =>
-    isCode(quote) ? !codes.has(quote) : !strings.includes(quote)
-  )
-    .map((quote) => `Update or remove: \`${quote}\``);
+  const stale = quotes.filter((quote) => isCode(quote) ? !codes.has(quote) : !strings.includes(quote)).map((quote) =>
+    `Update or remove: \`${quote}\``
+  );
 
   assertEquals([...missing, ...stale], []);
 });

@@ -14,29 +14,20 @@ export interface SourceTexts {
 const REPORTING_CALL = /(?:^|\.)warn$|\.(?:warning|error|fatal)$|^LOG\[|^idle$/;
 const GRAVE_LEVEL = /^(?:warning|error|fatal)$/;
 /** The tables whose keys or items reach operators as codes. */
-const CODE_TABLES: readonly string[] = [
-  "PROBLEM_STATUS",
-  "CLIENT_REFUSAL_REASONS",
-  "HANDSHAKE_REFUSALS",
-];
+const CODE_TABLES: readonly string[] = ["PROBLEM_STATUS", "CLIENT_REFUSAL_REASONS", "HANDSHAKE_REFUSALS"];
 
 /** Finds the value of a variable in the blocks around its use. */
 function valueOf(name: string, at: Node): Node | null {
   if (at.type === "BlockStatement" || at.type === "Program") {
     const statements: Node[] = at.body;
-    const found = statements
-      .map((one) =>
-        one.type === "ExportNamedDeclaration" ? one.declaration : one
-      )
-      .flatMap((one) =>
-        one?.type === "VariableDeclaration" ? one.declarations : []
-      )
-      .find(({ id }) => id.type === "Identifier" && id.name === name);
+    const found = statements.map((one) => one.type === "ExportNamedDeclaration" ? one.declaration : one).flatMap((
+      one,
+    ) => one?.type === "VariableDeclaration" ? one.declarations : []).find(({ id }) =>
+      id.type === "Identifier" && id.name === name
+    );
     if (found) return found.init;
   }
-  return at.type === "Program"
-    ? null
-    : valueOf(name, (at as { parent: Node }).parent);
+  return at.type === "Program" ? null : valueOf(name, (at as { parent: Node }).parent);
 }
 
 /** Lists the texts that an expression can have. */
@@ -50,9 +41,7 @@ function textsOf(node: Node | null): string[] {
       return [node.consequent, node.alternate].flatMap(textsOf);
     case "BinaryExpression":
       return node.operator === "+"
-        ? textsOf(node.left).flatMap((left) =>
-          textsOf(node.right).map((right) => left + right)
-        )
+        ? textsOf(node.left).flatMap((left) => textsOf(node.right).map((right) => left + right))
         : ["…"];
     default:
       return ["…"];
@@ -70,9 +59,7 @@ function isGrave(level: Node): boolean {
 function propertiesOf(node: Deno.lint.ObjectExpression): Map<string, Node> {
   return new Map(
     node.properties.flatMap((one) =>
-      one.type === "Property" && one.key.type === "Identifier"
-        ? [[one.key.name, one.value]]
-        : []
+      one.type === "Property" && one.key.type === "Identifier" ? [[one.key.name, one.value]] : []
     ),
   );
 }

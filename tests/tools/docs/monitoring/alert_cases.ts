@@ -16,23 +16,14 @@ interface AlertCase {
 
 /** The finding fires the alert, and another one does not. */
 function memberCase(alert: string, code: string): AlertCase {
-  const series = (code: string): string =>
-    `pgraft_findings{code="${code}",severity="problem"}`;
-  return {
-    alert,
-    fires: { [series(code)]: 1 },
-    quiet: [{ [series(code)]: "_x", [series("silent")]: 1 }],
-  };
+  const series = (code: string): string => `pgraft_findings{code="${code}",severity="problem"}`;
+  return { alert, fires: { [series(code)]: 1 }, quiet: [{ [series(code)]: "_x", [series("silent")]: 1 }] };
 }
 
 /** Only the leader's finding counts. */
 function clusterCase(alert: string, code: string): AlertCase {
   const { fires, quiet } = memberCase(alert, code);
-  return {
-    alert,
-    fires: { ...fires, pgraft_is_leader: 1 },
-    quiet: [...quiet, { pgraft_is_leader: 0 }],
-  };
+  return { alert, fires: { ...fires, pgraft_is_leader: 1 }, quiet: [...quiet, { pgraft_is_leader: 0 }] };
 }
 
 /** At least one case for each alert. */
@@ -52,46 +43,23 @@ export const ALERT_CASES: readonly AlertCase[] = [
     fires: { pgraft_node_info: 1, pgraft_has_leader: 0 },
     quiet: [{ pgraft_has_leader: "1+0x119 0+0x" }],
   },
-  {
-    alert: "PgraftClusterDown",
-    fires: { up: 0 },
-    quiet: [{ 'up{instance="b"}': 1 }],
-  },
-  {
-    alert: "PgraftNotScraped",
-    fires: { pgraft_node_info: 1 },
-    quiet: [{ up: 1 }],
-  },
-  {
-    alert: "PgraftNodeDown",
-    fires: { up: 0 },
-    quiet: [{ up: 1 }],
-  },
+  { alert: "PgraftClusterDown", fires: { up: 0 }, quiet: [{ 'up{instance="b"}': 1 }] },
+  { alert: "PgraftNotScraped", fires: { pgraft_node_info: 1 }, quiet: [{ up: 1 }] },
+  { alert: "PgraftNodeDown", fires: { up: 0 }, quiet: [{ up: 1 }] },
   {
     alert: "PgraftNodeIsolated",
-    fires: {
-      pgraft_node_info: 1,
-      pgraft_has_leader: 0,
-      'pgraft_is_leader{instance="b"}': 1,
-    },
+    fires: { pgraft_node_info: 1, pgraft_has_leader: 0, 'pgraft_is_leader{instance="b"}': 1 },
     quiet: [{ pgraft_has_leader: 1 }, { 'pgraft_is_leader{instance="b"}': 0 }],
   },
   {
     alert: "PgraftNoSpareNode",
-    fires: {
-      'pgraft_cluster_service{code="unprotected"}': 1,
-      pgraft_is_leader: 1,
-    },
-    quiet: [{ 'pgraft_cluster_service{code="unprotected"}': 0 }, {
-      pgraft_is_leader: 0,
-    }],
+    fires: { 'pgraft_cluster_service{code="unprotected"}': 1, pgraft_is_leader: 1 },
+    quiet: [{ 'pgraft_cluster_service{code="unprotected"}': 0 }, { pgraft_is_leader: 0 }],
   },
   {
     alert: "PgraftPrimaryChanged",
     fires: { pgraft_postgresql_epoch: "1+0x115 2+0x" },
-    quiet: [{ pgraft_postgresql_epoch: "1+0x100 2+0x" }, {
-      pgraft_postgresql_epoch: "0+0x115 1+0x",
-    }],
+    quiet: [{ pgraft_postgresql_epoch: "1+0x100 2+0x" }, { pgraft_postgresql_epoch: "0+0x115 1+0x" }],
   },
   {
     alert: "PgraftFrequentElections",
@@ -119,11 +87,7 @@ export const ALERT_CASES: readonly AlertCase[] = [
     fires: { pgraft_kv_bytes: 90, pgraft_kv_quota_bytes: 100 },
     quiet: [{ pgraft_kv_bytes: 70, pgraft_kv_quota_bytes: 100 }],
   },
-  {
-    alert: "PgraftRouterDrained",
-    fires: { pgraft_router_drained: 1 },
-    quiet: [{ pgraft_router_drained: 0 }],
-  },
+  { alert: "PgraftRouterDrained", fires: { pgraft_router_drained: 1 }, quiet: [{ pgraft_router_drained: 0 }] },
   {
     alert: "PgraftRouterRefusesClients",
     fires: { 'pgraft_router_refused_total{reason="too_many"}': "0+1x" },
@@ -134,14 +98,8 @@ export const ALERT_CASES: readonly AlertCase[] = [
   },
   {
     alert: "PgraftMixedVersions",
-    fires: {
-      'pgraft_node_info{version="1"}': 1,
-      'pgraft_node_info{instance="b",version="2"}': 1,
-    },
-    quiet: [{
-      'pgraft_node_info{instance="b",version="2"}': "_x",
-      'pgraft_node_info{instance="b",version="1"}': 1,
-    }],
+    fires: { 'pgraft_node_info{version="1"}': 1, 'pgraft_node_info{instance="b",version="2"}': 1 },
+    quiet: [{ 'pgraft_node_info{instance="b",version="2"}': "_x", 'pgraft_node_info{instance="b",version="1"}': 1 }],
   },
   clusterCase("PgraftNoFailoverCandidate", "no_candidate"),
   clusterCase("PgraftDegraded", "degraded"),
@@ -165,10 +123,7 @@ export const ALERT_CASES: readonly AlertCase[] = [
   {
     alert: "PgraftDiskFull",
     fires: { pgraft_disk_full: 1 },
-    quiet: [{
-      pgraft_disk_full: 0,
-      'pgraft_findings{code="disk",severity="warning"}': 1,
-    }],
+    quiet: [{ pgraft_disk_full: 0, 'pgraft_findings{code="disk",severity="warning"}': 1 }],
   },
   memberCase("PgraftProblem", "wraparound"),
 ];

@@ -16,16 +16,12 @@ function ofMember(...codes: string[]): string {
 }
 
 function ofCluster(...codes: string[]): string {
-  return `max by (job) (pgraft_findings{code=~"${
-    codes.join("|")
-  }"} and on (job, instance) pgraft_is_leader == 1)`;
+  return `max by (job) (pgraft_findings{code=~"${codes.join("|")}"} and on (job, instance) pgraft_is_leader == 1)`;
 }
 
 /** Lists the codes of the findings that a query selects. */
 export function findingCodesOf(expr: string): string[] {
-  return [...expr.matchAll(/pgraft_findings\{code[=!]~?"([^"]+)"/g)].flatMap((
-    [, codes = ""],
-  ) => codes.split("|"));
+  return [...expr.matchAll(/pgraft_findings\{code[=!]~?"([^"]+)"/g)].flatMap(([, codes = ""]) => codes.split("|"));
 }
 
 /**
@@ -46,11 +42,9 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftNoLeader",
     severity: "critical",
-    expr:
-      "count by (job) (pgraft_node_info) unless max by (job) (pgraft_has_leader) == 1",
+    expr: "count by (job) (pgraft_node_info) unless max by (job) (pgraft_has_leader) == 1",
     after: "30s",
-    summary:
-      "No node knows a Raft leader, so routers take no writers and nothing fails over",
+    summary: "No node knows a Raft leader, so routers take no writers and nothing fails over",
     advice:
       "Start the missing nodes, or repair the network between them. Use `pgraft recover` only if a majority is lost for good.",
   },
@@ -68,8 +62,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "warning",
     expr: 'absent(up{job=~"pgraft.*"})',
     after: "5m",
-    summary:
-      "No scrape job has a name that begins with pgraft, so a dead cluster would raise no alert",
+    summary: "No scrape job has a name that begins with pgraft, so a dead cluster would raise no alert",
     advice: "Rename the job, or repair its service discovery.",
   },
   {
@@ -84,18 +77,15 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftNodeIsolated",
     severity: "warning",
-    expr:
-      "(pgraft_node_info unless on (job, instance) pgraft_has_leader == 1) and on (job) pgraft_is_leader == 1",
+    expr: "(pgraft_node_info unless on (job, instance) pgraft_has_leader == 1) and on (job) pgraft_is_leader == 1",
     after: "1m",
     summary: "The node runs, but has no contact with the leader",
-    advice:
-      "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed.",
+    advice: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed.",
   },
   {
     name: "PgraftNoSpareNode",
     severity: "warning",
-    expr:
-      'max by (job) (pgraft_cluster_service{code="unprotected"} and on (job, instance) pgraft_is_leader == 1) == 1',
+    expr: 'max by (job) (pgraft_cluster_service{code="unprotected"} and on (job, instance) pgraft_is_leader == 1) == 1',
     after: "2m",
     summary: "One more failure may stop writes",
     advice:
@@ -130,8 +120,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftPrimaryChanged",
     severity: "info",
-    expr:
-      "max by (job) (pgraft_postgresql_epoch) > (max by (job) (pgraft_postgresql_epoch offset 10m) > 0)",
+    expr: "max by (job) (pgraft_postgresql_epoch) > (max by (job) (pgraft_postgresql_epoch offset 10m) > 0)",
     after: "0s",
     summary: "The primary changed or restarted in the last ten minutes",
     advice:
@@ -143,16 +132,14 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: "max by (job) (increase(pgraft_leader_changes_total[15m])) > 5",
     after: "0s",
     summary: "The Raft leader changed more than five times in 15 minutes",
-    advice:
-      "Look for packet loss, slow disks and overloaded machines. On a slow network, raise `election_timeout`.",
+    advice: "Look for packet loss, slow disks and overloaded machines. On a slow network, raise `election_timeout`.",
   },
   {
     name: "PgraftPostgresNotServing",
     severity: "warning",
     expr: ofMember("server"),
     after: "5m",
-    summary:
-      "PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault",
+    summary: "PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault",
     advice:
       "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory.",
   },
@@ -170,18 +157,15 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     severity: "warning",
     expr: ofMember("replay_lag"),
     after: "5m",
-    summary:
-      "The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly",
-    advice:
-      "Look on the standby for long queries, a slow disk, and `pg_is_wal_replay_paused()`.",
+    summary: "The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly",
+    advice: "Look on the standby for long queries, a slow disk, and `pg_is_wal_replay_paused()`.",
   },
   {
     name: "PgraftSlotRetainsWal",
     severity: "warning",
     expr: ofMember("slot"),
     after: "5m",
-    summary:
-      "A slot is not read, or keeps more than half of the WAL that it may",
+    summary: "A slot is not read, or keeps more than half of the WAL that it may",
     advice:
       "Start its standby or consumer before it reaches `max_slot_wal_keep_size` (half of the free disk space by default). Drop a slot of your own that nobody needs.",
   },
@@ -200,8 +184,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofCluster("backup_upload", "backup_behind"),
     after: "2m",
     summary: "WAL is not archived, or the archive is more than a minute behind",
-    advice:
-      "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`.",
+    advice: "`pgraft ctl backup list` says why. Mend the target before the waiting WAL exceeds `max_backlog`.",
   },
   {
     name: "PgraftBackupProblem",
@@ -217,8 +200,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       "backup_key",
     ),
     after: "10m",
-    summary:
-      "A backup or test restore is missing or has failed, or the archive has a gap",
+    summary: "A backup or test restore is missing or has failed, or the archive has a gap",
     advice: "`pgraft ctl backup list` names the problem and its remedy.",
   },
   {
@@ -247,8 +229,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
       '1 - rate(pgraft_persist_duration_seconds_bucket{le="0.256"}[5m]) / ignoring (le) rate(pgraft_persist_duration_seconds_count[5m]) > 0.1',
     after: "10m",
     summary: "One in ten writes to the Raft log takes over 256 ms",
-    advice:
-      "Each step of a failover waits for such a write. Check the disk, or give the node's directory its own.",
+    advice: "Each step of a failover waits for such a write. Check the disk, or give the node's directory its own.",
   },
   {
     name: "PgraftNodeOverloaded",
@@ -266,8 +247,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofMember("connections"),
     after: "5m",
     summary: "80% of PostgreSQL's connections are in use",
-    advice:
-      "Shrink the clients' pools, or raise `max_connections` with `pgraft ctl config set`.",
+    advice: "Shrink the clients' pools, or raise `max_connections` with `pgraft ctl config set`.",
   },
   {
     name: "PgraftCertificateExpiresSoon",
@@ -275,8 +255,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofMember("certificate", "certificate_ends"),
     after: "10m",
     summary: "A certificate expires within 14 days",
-    advice:
-      "Replace the files that `pgraft ctl health` names. The node loads them without a restart.",
+    advice: "Replace the files that `pgraft ctl health` names. The node loads them without a restart.",
   },
   {
     name: "PgraftCertificateExpiring",
@@ -293,8 +272,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: "pgraft_kv_bytes / pgraft_kv_quota_bytes > 0.8",
     after: "5m",
     summary: "Keys take more than 80 % of their quota",
-    advice:
-      "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused.",
+    advice: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused.",
   },
   {
     name: "PgraftRestartPending",
@@ -302,8 +280,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofCluster("restart"),
     after: "1h",
     summary: "Changed parameters wait for a restart",
-    advice:
-      "`pgraft ctl restart --pending` restarts one node at a time, the primary last.",
+    advice: "`pgraft ctl restart --pending` restarts one node at a time, the primary last.",
   },
   {
     name: "PgraftConfigRefused",
@@ -342,12 +319,10 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftRouterRefusesClients",
     severity: "warning",
-    expr:
-      'rate(pgraft_router_refused_total{reason!~"bad_startup|startup_timeout|not_allowed"}[2m]) > 0',
+    expr: 'rate(pgraft_router_refused_total{reason!~"bad_startup|startup_timeout|not_allowed"}[2m]) > 0',
     after: "5m",
     summary: "The router keeps refusing clients",
-    advice:
-      "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/messages.md`.",
+    advice: "Run `pgraft ctl router status` on that node, and look the alert's `reason` up in `docs/messages.md`.",
   },
   {
     name: "PgraftMixedVersions",
@@ -371,9 +346,7 @@ const NAMED_CODES = new Set([
 export const ALERT_RULES: readonly AlertRule[] = [...NAMED_ALERTS, {
   name: "PgraftProblem",
   severity: "warning",
-  expr: `max by (job, member, code) (pgraft_findings{code!~"${
-    [...NAMED_CODES].join("|")
-  }",severity="problem"})`,
+  expr: `max by (job, member, code) (pgraft_findings{code!~"${[...NAMED_CODES].join("|")}",severity="problem"})`,
   after: "5m",
   summary: "The cluster has a problem that no other alert names",
   advice: "`pgraft ctl health` gives its cause and its remedy.",

@@ -16,24 +16,19 @@ Deno.test("the rules, the dashboard and docs/monitoring.md are current (deno tas
 
 Deno.test("alerts and panels use only metrics that a node defines", () => {
   const known = new Set(definedMetrics().map(({ name }) => name));
-  const used = [...ALERT_RULES, ...Object.values(DASHBOARD_ROWS).flat()]
-    .flatMap(({ expr }) => metricsOf(expr));
+  const used = [...ALERT_RULES, ...Object.values(DASHBOARD_ROWS).flat()].flatMap(({ expr }) => metricsOf(expr));
   assertEquals(used.filter((name) => !known.has(name)), []);
 });
 
 Deno.test("alerts name only findings that a rule makes", () => {
-  const read = (path: string): string =>
-    Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
+  const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROOT, path));
   const source = read("server/health/rules.ts") + read("pg/archive/health.ts");
   const codes = ALERT_RULES.flatMap(({ expr }) => findingCodesOf(expr));
   assertEquals(codes.filter((code) => !source.includes(`"${code}"`)), []);
 });
 
 Deno.test("every alert has a test case", () => {
-  assertEquals(
-    new Set(ALERT_CASES.map(({ alert }) => alert)),
-    new Set(ALERT_RULES.map(({ name }) => name)),
-  );
+  assertEquals(new Set(ALERT_CASES.map(({ alert }) => alert)), new Set(ALERT_RULES.map(({ name }) => name)));
 });
 
 function inputSeries(job: string, series: CaseSeries): object[] {
@@ -41,10 +36,7 @@ function inputSeries(job: string, series: CaseSeries): object[] {
     const [name, labels = ""] = selector.split(/[{}]/);
     const instance = labels.includes("instance=") ? "" : 'instance="a",';
     const runs = typeof values === "number" ? `${values}+0x` : values;
-    return {
-      series: `${name}{job="${job}",${instance}${labels}}`,
-      values: `${runs}${CASE_MINUTES}`,
-    };
+    return { series: `${name}{job="${job}",${instance}${labels}}`, values: `${runs}${CASE_MINUTES}` };
   });
 }
 
@@ -59,16 +51,12 @@ function promtoolTests(): object[] {
     }))
   );
   // That alert is about all jobs.
-  const groups = Map.groupBy(
-    cases,
-    ({ alert, job }) => alert === "PgraftNotScraped" ? job : "",
-  );
+  const groups = Map.groupBy(cases, ({ alert, job }) => alert === "PgraftNotScraped" ? job : "");
   return [...groups.values()].map((group) => ({
     interval: "1m",
     input_series: group.flatMap(({ job, series }) => inputSeries(job, series)),
     promql_expr_test: group.map(({ alert, job, value }) => ({
-      expr:
-        `count(ALERTS{alertname="${alert}",alertstate="firing",job=~"${job}|"}) or vector(0)`,
+      expr: `count(ALERTS{alertname="${alert}",alertstate="firing",job=~"${job}|"}) or vector(0)`,
       eval_time: `${CASE_MINUTES}m`,
       exp_samples: [{ labels: "{}", value }],
     })),
@@ -76,8 +64,7 @@ function promtoolTests(): object[] {
 }
 
 Deno.test({
-  name:
-    "each alert fires on its condition, and not next to it (needs promtool)",
+  name: "each alert fires on its condition, and not next to it (needs promtool)",
   ignore: !hasPrometheus(),
   async fn(): Promise<void> {
     await outputOfScript(docBlock("docs/monitoring.md#check"));
@@ -89,9 +76,7 @@ Deno.test({
         tests: promtoolTests(),
       };
       await Deno.writeTextFile(join(directory, "suite"), JSON.stringify(suite));
-      await outputOfScript(
-        `cd '${directory}'; TMPDIR=$PWD promtool test rules suite`,
-      );
+      await outputOfScript(`cd '${directory}'; TMPDIR=$PWD promtool test rules suite`);
     } finally {
       await Deno.remove(directory, { recursive: true });
     }

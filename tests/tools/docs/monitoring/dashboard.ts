@@ -4,9 +4,7 @@ const GRID_COLUMNS = 24;
 const DATASOURCE = { type: "prometheus", uid: "${datasource}" };
 const LAST_VALUE = { calcs: ["lastNotNull"], fields: "", values: false };
 
-function lookOf(
-  panel: DashboardPanel,
-): { type: string; defaults: object; options: object } {
+function lookOf(panel: DashboardPanel): { type: string; defaults: object; options: object } {
   switch (panel.kind) {
     case "graph":
       return {
@@ -18,11 +16,7 @@ function lookOf(
       return {
         type: "stat",
         defaults: { noValue: "none" },
-        options: {
-          reduceOptions: LAST_VALUE,
-          textMode: "name",
-          colorMode: "none",
-        },
+        options: { reduceOptions: LAST_VALUE, textMode: "name", colorMode: "none" },
       };
     case "number": {
       const [low, high] = panel.colors;
@@ -34,18 +28,10 @@ function lookOf(
       };
     }
     case "states": {
-      const options = Object.fromEntries(
-        panel.states.map((
-          [text, color],
-          index,
-        ) => [index, { text, color, index }]),
-      );
+      const options = Object.fromEntries(panel.states.map(([text, color], index) => [index, { text, color, index }]));
       return {
         type: "state-timeline",
-        defaults: {
-          color: { mode: "fixed" },
-          mappings: [{ type: "value", options }],
-        },
+        defaults: { color: { mode: "fixed" }, mappings: [{ type: "value", options }] },
         options: { mergeValues: true, legend: { showLegend: false } },
       };
     }
@@ -56,11 +42,7 @@ function layOutPanels(): object[] {
   const placed: object[] = [];
   const next = { x: 0, y: 0 };
   function place(w: number, h: number, panel: object): void {
-    placed.push({
-      id: placed.length + 1,
-      ...panel,
-      gridPos: { ...next, w, h },
-    });
+    placed.push({ id: placed.length + 1, ...panel, gridPos: { ...next, w, h } });
     next.x = (next.x + w) % GRID_COLUMNS;
     if (next.x === 0) next.y += h;
   }
@@ -68,12 +50,7 @@ function layOutPanels(): object[] {
     if (next.x !== 0) {
       throw new Error(`Fill the line of panels before ${title}`);
     }
-    place(GRID_COLUMNS, 1, {
-      type: "row",
-      title,
-      collapsed: false,
-      panels: [],
-    });
+    place(GRID_COLUMNS, 1, { type: "row", title, collapsed: false, panels: [] });
     for (const panel of panels) {
       const { type, defaults, options } = lookOf(panel);
       // With a range, a stat would show former primaries next to the current one.
@@ -83,13 +60,7 @@ function layOutPanels(): object[] {
         type,
         title: panel.title,
         datasource: DATASOURCE,
-        targets: [{
-          refId: "A",
-          expr: panel.expr,
-          legendFormat,
-          instant,
-          range: !instant,
-        }],
+        targets: [{ refId: "A", expr: panel.expr, legendFormat, instant, range: !instant }],
         fieldConfig: { defaults, overrides: [] },
         options,
       });
@@ -101,12 +72,7 @@ function layOutPanels(): object[] {
 /** Renders the dashboard in Grafana's JSON model. */
 export function dashboardJson(): string {
   const variables = [
-    {
-      name: "datasource",
-      label: "Data source",
-      type: "datasource",
-      query: "prometheus",
-    },
+    { name: "datasource", label: "Data source", type: "datasource", query: "prometheus" },
     {
       name: "job",
       label: "Cluster",

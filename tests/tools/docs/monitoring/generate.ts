@@ -10,21 +10,13 @@ const MARK = "<!-- deno task docs monitoring writes the rest of this page -->";
 const NODE = await idleNode();
 
 /** Lists every metric that a node defines, by name. */
-export function definedMetrics(): {
-  name: string;
-  type: string;
-  help: string;
-}[] {
-  return NODE.local.metrics.registry.scrape().toSorted((a, b) =>
-    a.name < b.name ? -1 : 1
-  );
+export function definedMetrics(): { name: string; type: string; help: string }[] {
+  return NODE.local.metrics.registry.scrape().toSorted((a, b) => a.name < b.name ? -1 : 1);
 }
 
 /** Lists the metrics that a query uses. */
 export function metricsOf(expr: string): string[] {
-  return selectorsOf(expr).map((selector) =>
-    selector.replace(/(_bucket|_count|_sum)?(\{.*)?$/, "")
-  );
+  return selectorsOf(expr).map((selector) => selector.replace(/(_bucket|_count|_sum)?(\{.*)?$/, ""));
 }
 
 function rulesYaml(): string {
@@ -35,11 +27,7 @@ function rulesYaml(): string {
         labels:
           severity: ${rule.severity}
         annotations:
-          summary: ${
-    JSON.stringify(
-      `{{ or $labels.member $labels.instance $labels.job "pgraft" }}: ${rule.summary}`,
-    )
-  }
+          summary: ${JSON.stringify(`{{ or $labels.member $labels.instance $labels.job "pgraft" }}: ${rule.summary}`)}
           description: ${JSON.stringify(rule.advice)}`);
   return `# pgraft's alerts. See docs/monitoring.md.
 # "deno task docs monitoring" writes this file from tests/tools/docs/monitoring/alerts.ts.
@@ -50,15 +38,12 @@ groups:
 
 function referenceTables(): string {
   const alerts = ALERT_RULES.map(({ name, severity, after, summary, advice }) =>
-    `### ${name}\n\n${summary} (${severity}, ${
-      after === "0s" ? "at once" : `after ${after}`
-    }).\n\n${advice}\n`
+    `### ${name}\n\n${summary} (${severity}, ${after === "0s" ? "at once" : `after ${after}`}).\n\n${advice}\n`
   );
   const metrics = definedMetrics().map(({ name, type, help }) => {
-    const links = ALERT_RULES.filter(({ expr }) =>
-      metricsOf(expr).includes(name)
-    )
-      .map((rule) => `[${rule.name}](#${rule.name.toLowerCase()})`);
+    const links = ALERT_RULES.filter(({ expr }) => metricsOf(expr).includes(name)).map((rule) =>
+      `[${rule.name}](#${rule.name.toLowerCase()})`
+    );
     return `| \`${name}\` | ${type} | ${help} | ${links.join(", ")} |`;
   });
   return [
@@ -78,10 +63,7 @@ async function formatted(path: string, text: string): Promise<string> {
     stdin: "piped",
     stdout: "piped",
   }).spawn();
-  const [{ success, stdout }] = await Promise.all([
-    child.output(),
-    new Blob([text]).stream().pipeTo(child.stdin),
-  ]);
+  const [{ success, stdout }] = await Promise.all([child.output(), new Blob([text]).stream().pipeTo(child.stdin)]);
   if (!success) throw new Error(`The text for ${path} cannot be formatted`);
   return new TextDecoder().decode(stdout);
 }
@@ -95,9 +77,7 @@ export async function monitoringFiles(): Promise<[string, string][]> {
     [PAGE]: `${page.split(MARK)[0]}${MARK}\n\n${referenceTables()}\n`,
   };
   return await Promise.all(
-    Object.entries(files).map(async (
-      [path, text],
-    ) => [join(REPOSITORY_ROOT, path), await formatted(path, text)]),
+    Object.entries(files).map(async ([path, text]) => [join(REPOSITORY_ROOT, path), await formatted(path, text)]),
   );
 }
 

@@ -6,8 +6,4 @@
 export { ALERT_RULES, type AlertRule, selectorsOf } from "./alerts.ts";
 export { DASHBOARD_ROWS, type DashboardPanel } from "./panels.ts";
 export { hasPrometheus, outputOfScript } from "./programs.ts";
-export {
-  type QueriedSeries,
-  startPrometheus,
-  type TestPrometheus,
-} from "./prometheus.ts";
+export { type QueriedSeries, startPrometheus, type TestPrometheus } from "./prometheus.ts";

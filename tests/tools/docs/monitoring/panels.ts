@@ -18,9 +18,7 @@ export type DashboardPanel =
   );
 
 /** The panels, by the title of their row. */
-export const DASHBOARD_ROWS: Readonly<
-  Record<string, readonly DashboardPanel[]>
-> = {
+export const DASHBOARD_ROWS: Readonly<Record<string, readonly DashboardPanel[]>> = {
   Cluster: [
     {
       title: "Writable",
@@ -36,17 +34,10 @@ export const DASHBOARD_ROWS: Readonly<
       kind: "name",
       legend: "{{name}}",
     },
-    {
-      title: "Nodes up",
-      expr: 'sum(up{job="$job"})',
-      kind: "number",
-      unit: "none",
-      colors: ["red", "text"],
-    },
+    { title: "Nodes up", expr: 'sum(up{job="$job"})', kind: "number", unit: "none", colors: ["red", "text"] },
     {
       title: "Nodes that may fail",
-      expr:
-        'max(pgraft_cluster_spare_nodes{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
+      expr: 'max(pgraft_cluster_spare_nodes{job="$job"} and on (job, instance) pgraft_is_leader{job="$job"} == 1)',
       kind: "number",
       unit: "none",
       colors: ["orange", "green"],
@@ -72,12 +63,7 @@ export const DASHBOARD_ROWS: Readonly<
         '(1 + pgraft_postgresql_streaming{job="$job"} + 2 * pgraft_postgresql_open{job="$job"}) or 0 * (up{job="$job"} == 0)',
       kind: "states",
       legend: "{{instance}}",
-      states: [
-        ["down", "red"],
-        ["not serving", "orange"],
-        ["standby", "blue"],
-        ["primary", "green"],
-      ],
+      states: [["down", "red"], ["not serving", "orange"], ["standby", "blue"], ["primary", "green"]],
     },
     {
       title: "Nodes by their view of the service",
@@ -142,8 +128,7 @@ export const DASHBOARD_ROWS: Readonly<
   Clients: [
     {
       title: "PostgreSQL connections in use",
-      expr:
-        'pgraft_postgresql_connections{job="$job"} / pgraft_postgresql_connection_limit{job="$job"}',
+      expr: 'pgraft_postgresql_connections{job="$job"} / pgraft_postgresql_connection_limit{job="$job"}',
       kind: "graph",
       unit: "percentunit",
       legend: "{{instance}}",
@@ -171,16 +156,14 @@ export const DASHBOARD_ROWS: Readonly<
     },
     {
       title: "Refused clients",
-      expr:
-        'sum by (reason) (rate(pgraft_router_refused_total{job="$job"}[$__rate_interval]))',
+      expr: 'sum by (reason) (rate(pgraft_router_refused_total{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "cps",
       legend: "{{reason}}",
     },
     {
       title: "Routed traffic",
-      expr:
-        'sum by (from) (rate(pgraft_router_bytes_total{job="$job"}[$__rate_interval]))',
+      expr: 'sum by (from) (rate(pgraft_router_bytes_total{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "Bps",
       legend: "from {{from}}",
@@ -203,8 +186,7 @@ export const DASHBOARD_ROWS: Readonly<
     },
     {
       title: "Log write, 99th percentile",
-      expr:
-        'histogram_quantile(0.99, rate(pgraft_persist_duration_seconds_bucket{job="$job"}[$__rate_interval]))',
+      expr: 'histogram_quantile(0.99, rate(pgraft_persist_duration_seconds_bucket{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "s",
       legend: "{{instance}}",
@@ -213,8 +195,7 @@ export const DASHBOARD_ROWS: Readonly<
   Nodes: [
     {
       title: "Free disk space",
-      expr:
-        'min by (instance) (pgraft_disk_free_bytes{job="$job"} / pgraft_disk_size_bytes{job="$job"})',
+      expr: 'min by (instance) (pgraft_disk_free_bytes{job="$job"} / pgraft_disk_size_bytes{job="$job"})',
       kind: "graph",
       unit: "percentunit",
       legend: "{{instance}}",
@@ -228,8 +209,7 @@ export const DASHBOARD_ROWS: Readonly<
     },
     {
       title: "Timer delay, 99th percentile",
-      expr:
-        'histogram_quantile(0.99, rate(pgraft_event_loop_delay_seconds_bucket{job="$job"}[$__rate_interval]))',
+      expr: 'histogram_quantile(0.99, rate(pgraft_event_loop_delay_seconds_bucket{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "s",
       legend: "{{instance}}",
@@ -250,8 +230,7 @@ export const DASHBOARD_ROWS: Readonly<
     },
     {
       title: "API requests",
-      expr:
-        'sum by (status) (rate(pgraft_http_requests_total{job="$job"}[$__rate_interval]))',
+      expr: 'sum by (status) (rate(pgraft_http_requests_total{job="$job"}[$__rate_interval]))',
       kind: "graph",
       unit: "reqps",
       legend: "{{status}}",

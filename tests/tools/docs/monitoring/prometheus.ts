@@ -1,10 +1,6 @@
 import { join } from "node:path";
 import { allocatePorts } from "../../../kits/base/ports.ts";
-import {
-  startProcess,
-  until,
-  UNTIL_TIMEOUT_MS,
-} from "../../../kits/nodes/mod.ts";
+import { startProcess, until, UNTIL_TIMEOUT_MS } from "../../../kits/nodes/mod.ts";
 import { REPOSITORY_ROOT } from "../../../kits/repository.ts";
 
 /** One series of a query's result. */
@@ -29,14 +25,13 @@ export async function startPrometheus(
   await Deno.mkdir(directory);
   await Deno.copyFile(caFile, join(directory, "ca.crt"));
   for (const name of ["prometheus.yml", "rules.yml"]) {
-    const text = await Deno.readTextFile(
-      join(REPOSITORY_ROOT, "deploy/prometheus", name),
-    );
+    const text = await Deno.readTextFile(join(REPOSITORY_ROOT, "deploy/prometheus", name));
     await Deno.writeTextFile(
       join(directory, name),
-      text.replaceAll(/pg(\d):8008/g, (all, id) => targets[id - 1] ?? all)
-        .replaceAll(/_interval: \w+/g, "_interval: 2s")
-        .replaceAll(/ for: \w+$/gm, " for: 0s"),
+      text.replaceAll(/pg(\d):8008/g, (all, id) => targets[id - 1] ?? all).replaceAll(
+        /_interval: \w+/g,
+        "_interval: 2s",
+      ).replaceAll(/ for: \w+$/gm, " for: 0s"),
     );
   }
   const address = `127.0.0.1:${allocatePorts(1)[0]}`;
@@ -49,8 +44,7 @@ export async function startPrometheus(
       `--web.listen-address=${address}`,
     ],
   });
-  const vain = (): Error | null =>
-    process.status() && new Error(process.output());
+  const vain = (): Error | null => process.status() && new Error(process.output());
 
   async function get<T>(path: string): Promise<T> {
     const response = await fetch(`http://${address}/api/v1/${path}`);
@@ -61,16 +55,12 @@ export async function startPrometheus(
   return {
     shows: (query, timeoutMs = UNTIL_TIMEOUT_MS) =>
       until(async () => {
-        const { result } = await get<{ result: QueriedSeries[] }>(
-          `query?${new URLSearchParams({ query })}`,
-        );
+        const { result } = await get<{ result: QueriedSeries[] }>(`query?${new URLSearchParams({ query })}`);
         return result.length > 0 ? result : null;
       }, { what: `Prometheus shows ${query}`, timeoutMs, vain }),
     healthyRules: () =>
       until(async () => {
-        const { groups } = await get<
-          { groups: { rules: { name: string; health: string }[] }[] }
-        >("rules");
+        const { groups } = await get<{ groups: { rules: { name: string; health: string }[] }[] }>("rules");
         const rules = groups.flatMap((group) => group.rules);
         const bad = rules.find(({ health }) => health !== "ok");
         if (bad) throw new Error(JSON.stringify(bad));
