@@ -29,7 +29,7 @@ Deno.test("the backup service has timers only while there is something to archiv
   const copy = { role: "standby", epoch: 1 };
   const { servingCopy } = BackupMember.prototype;
   Object.assign(BackupMember.prototype, { servingCopy: () => Promise.resolve(copy) });
-  const instance = { socketDir: () => Promise.resolve(root) };
+  const instance = { data: { socketDir: root } };
   const service = new BackupService(ha, { instance } as unknown as LocalPostgres);
   const timersAfter = async (command: CommandProgress | null, count: number): Promise<void> => {
     state = { ...NO_ARCHIVE, command };

@@ -38,6 +38,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
       leader_id: 1,
       has_quorum: true,
       backup: null,
+      findings: [],
       paused: false,
       service: null,
       primary: null,

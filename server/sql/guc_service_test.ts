@@ -50,9 +50,8 @@ async function bench(): Promise<Bench> {
   });
   const instance = {
     query: () => Promise.resolve([...files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting }))),
-    setPlaceholders: (all: Map<string, string>) => {
-      written.push(new Map(all));
-      return Promise.resolve(true);
+    files: {
+      setPlaceholders: (all: Map<string, string>) => written.push(new Map(all)) > 0,
     },
   };
   Object.assign(node, {

@@ -56,7 +56,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_resumes_past_fork",
     wrong: "The new primary goes on where the old one stopped, even after the fork",
     standsFor: "The archive is whole across failovers",
-    edits: [{ file: "pg/archive/reducer.ts", old: "sharedWalEnd(history, archive.history),", new: "Infinity," }],
+    edits: [{ file: "pg/archive/reducer.ts", old: "sharedWalEnd(history, archive.history)", new: "Infinity" }],
   },
   {
     name: "archive_time_promised_early",
@@ -72,7 +72,7 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     name: "archive_tails_pile_up",
     wrong: "Tails stay although a longer one repeats them",
     standsFor: "An idle database does not fill the target",
-    edits: [{ file: "pg/archive/cleanup.ts", old: "...repeatedTails(archive, known),", new: "" }],
+    edits: [{ file: "pg/archive/cleanup.ts", old: "...repeatedTails(archive, known)", new: "" }],
   },
   {
     name: "archive_headless_after_gap",

@@ -144,10 +144,8 @@ function matchesOfVoters(`,
     edits: [
       {
         file: "raft/core/heartbeat.ts",
-        old: `      commit,
-      round: leader.round,`,
-        new: `      commit: 0,
-      round: leader.round,`,
+        old: "commit, round: leader.round",
+        new: "commit: 0, round: leader.round",
       },
     ],
     seeds: 300,

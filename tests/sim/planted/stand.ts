@@ -47,7 +47,7 @@ export const STAND_BUGS: readonly StandBug[] = [
     "const { bavail, bsize }",
     "const { blocks: bavail, bsize }",
   ]),
-  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observer.ts", "        newest.startedAtMs,\n", ""]),
+  bug("fence_ignores_standbys", "raft-stalls", ["pg/agent/observer.ts", ", newest.startedAtMs)", ")"]),
   bug("commits_do_not_wait", "majority-lost", [
     "pg/instance/settings.ts",
     '["fsync", "on"],',
