@@ -39,6 +39,8 @@ testUnderLoad(
     const { cluster, reign: { primary, epoch } } = blow;
     const standbys = await cluster.standbys();
     const lsn = await positionBeforeRows(blow);
+    // The kills come one after the other, and two survivors would fail over meanwhile.
+    for (const { agent } of cluster.nodes) signalPid(agent.process().pid, "SIGSTOP");
     await Promise.all(cluster.nodes.map((node) => node.kill()));
     await damageWal(primary.dataDir, lsn);
     const frozen = Promise.all(standbys.map((node) => freezeTitled(node, /: startup/)));
@@ -73,9 +75,12 @@ testUnderLoad(
     await damageWal(primary.dataDir, lsn);
     primary.restart();
     behind.restart();
-    const text = await untilFinding(cluster, /^wal_lost$/);
+    // Until the other standby has started, the finding names both.
+    const text = await until(async () => {
+      const text = await untilFinding(cluster, /^wal_lost$/);
+      return text.includes(`Start node ${good.id}`) ? text : null;
+    }, { what: "only the good copy is missing" });
     assertStringIncludes(text, `node ${primary.id} has WAL up to`);
-    assertStringIncludes(text, `Start node ${good.id}`);
     assertStringIncludes(text, "pgraft ctl failover --allow-data-loss");
     good.restart();
     assertEquals((await cluster.opened(epoch)).primary, good);
