@@ -108,7 +108,7 @@ export class Node {
     this.membership = new OwnMembership(members);
     this.#onStop = node.config.postgresql.onStop;
     defineHaMetrics(ha);
-    node.metrics.registry.read(() => backupsToJson(node), BACKUP_METRICS);
+    node.metrics.collectors.read(() => backupsToJson(node), BACKUP_METRICS);
     defineKvMetrics(node);
     const aliases = createMetricAliases(health);
     const routes = [
@@ -116,8 +116,8 @@ export class Node {
         if (!settings.live.metricsEnabled) {
           throw new Problem("not_found", "pgraft.metrics_enabled is off on this node");
         }
-        const [registry, render] = await Promise.all([health.measure(), aliases()]);
-        return registry.render() + render(registry);
+        const [collectors, render] = await Promise.all([health.measure(), aliases()]);
+        return collectors.render() + render(collectors);
       }),
       ...tokenRoutes(node),
       ...pageRoutes(node, roleRoutes(ha)),
@@ -194,7 +194,7 @@ export class Node {
     node.telemetry?.exportMetrics(() => {
       // An export cannot wait, so it measures for the next one.
       void health.meter.refresh();
-      return node.metrics.registry.scrape();
+      return node.metrics.collectors.scrape();
     });
     running.loops = Promise.all([this.membership.runUpkeep(), health.run()]);
     running.sql = this.sql.listen();

@@ -435,12 +435,13 @@ export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
 }
 
 /** Creates the function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer. */
-export function createMetricAliases({ ha, meter }: Health): () => Promise<(registry: MetricRegistry) => string> {
+export function createMetricAliases({ ha, meter }: Health): () => Promise<(collectors: MetricRegistry) => string> {
   const aliases = ha.node.config.api.metricsAliases;
   const has = (name: typeof aliases): boolean => aliases === name || aliases === "all";
   const [patroni, ramd] = [createPatroniMetrics(ha), createRamdMetrics(ha)];
   return async () => {
     const facts = aliases === "none" ? null : await meter.serverFacts();
-    return (registry) => (has("patroni") ? patroni(facts) : "") + (has("ramd") ? ramd(facts, registry.samples()) : "");
+    return (collectors) =>
+      (has("patroni") ? patroni(facts) : "") + (has("ramd") ? ramd(facts, collectors.samples()) : "");
   };
 }

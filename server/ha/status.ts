@@ -198,10 +198,10 @@ export function unixSeconds(atMs: number = Date.now()): number {
 }
 
 export function defineHaMetrics(ha: Ha): void {
-  const { metrics: { registry }, id } = ha.node;
-  registry.read(
+  const { metrics: { collectors }, id } = ha.node;
+  collectors.read(
     () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: ha.reports.report(id) } : null,
     POSTGRES_METRICS,
   );
-  registry.read(() => availabilityOf(ha), CLUSTER_METRICS);
+  collectors.read(() => availabilityOf(ha), CLUSTER_METRICS);
 }

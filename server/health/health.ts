@@ -44,7 +44,7 @@ export class Health {
     const meter = this.meter = new Meter(members, routing);
     this.recorder = new EventRecorder(node, ha.reports);
     ha.reports.listeners.push(() => this.recorder.observeAll());
-    node.metrics.registry.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
+    node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     this.#questions = {
       vitals: new Question<null, Vitals>(node, "vitals", meter.vitals),
       samples: new Question(node, "samples", (_input: null) => this.monitor.samples),
@@ -99,7 +99,7 @@ export class Health {
   async measure(): Promise<MetricRegistry> {
     // While the router restarts, its last statistics are used.
     await Promise.all([this.routing.router?.stats().catch(() => {}), this.meter.refresh()]);
-    return this.node.metrics.registry;
+    return this.node.metrics.collectors;
   }
 
   #facts(view: ClusterView, measured: ReadonlyMap<number, Partial<Examination>>): Facts {

@@ -93,7 +93,7 @@ export class Meter {
 
   constructor(private readonly members: Members, private readonly routing: Routing) {
     const { node } = this.#ha = members.ha;
-    const { clock, config, metrics: { registry } } = node;
+    const { clock, config, metrics: { collectors } } = node;
     const { managed, dataDir } = config.postgresql;
     this.#disks = Object.entries({
       node: config.node.dataDir,
@@ -102,11 +102,11 @@ export class Meter {
     this.#server = new Measurement(clock, () => this.#queryServer());
     this.#serverExpiry = new Measurement(clock, () => readServerExpiry(config));
     this.vitals = shareResult(() => this.#measureVitals(), { nowMs: () => clock.nowMs(), forMs: SHARED_MS });
-    registry.read(
+    collectors.read(
       () => ({ disks: this.#diskUsage(), isRaftDiskFull: node.isDiskFull, server: this.#server.value }),
       GAUGES.map((one) => ({ ...one, type: "gauge" })),
     );
-    defineListenerMetrics(registry, () => {
+    defineListenerMetrics(collectors, () => {
       const { api, raft, postgresql } = this.#expiry();
       return [
         { name: "api", stats: node.apiStats(), expiresAt: api },

@@ -91,7 +91,7 @@ export async function appendToLog(
 }
 
 export function defineKvMetrics({ metrics, machine }: LocalNode): void {
-  metrics.registry.read(() => machine, [{
+  metrics.collectors.read(() => machine, [{
     name: "pgraft_kv_bytes",
     help: "The size of all keys and values",
     type: "gauge",

@@ -84,6 +84,6 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
 ];
 
 /** `stats` returns null where there is no router. */
-export function defineRouterMetrics(registry: MetricRegistry, stats: () => RouterStats | null): void {
-  registry.read(stats, METRICS);
+export function defineRouterMetrics(collectors: MetricRegistry, stats: () => RouterStats | null): void {
+  collectors.read(stats, METRICS);
 }

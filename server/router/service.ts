@@ -94,7 +94,7 @@ export class Routing {
       new AttachedRouters(source, { describe: () => this.#describe(), clock, onReport: () => ha.agent.report() });
     signal.addEventListener("abort", () => this.attached?.stop());
     reports.listeners.push(() => this.refresh());
-    defineRouterMetrics(node.metrics.registry, () => this.router?.lastStats() ?? null);
+    defineRouterMetrics(node.metrics.collectors, () => this.router?.lastStats() ?? null);
   }
 
   /** Starts the node's own router, if one is configured. */

@@ -49,9 +49,9 @@ async function answerHealthCheck(router: Router, { url }: Request): Promise<Resp
   }
   const stats = await router.stats();
   if (pathname === "/metrics") {
-    const registry = createMetricRegistry();
-    defineRouterMetrics(registry, () => stats);
-    return new Response(registry.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
+    const collectors = createMetricRegistry();
+    defineRouterMetrics(collectors, () => stats);
+    return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
   }
   return Response.json({ ready: stats.isTrusted }, { status: stats.isTrusted ? 200 : 503 });
 }

@@ -9,16 +9,16 @@ function clean(text: string): string {
 }
 
 Deno.test("render() writes counters and gauges with their headers", () => {
-  const registry = createMetricRegistry();
-  const made = registry.counter({ name: "pgraft_made_total", help: "Made" });
-  const level = registry.gauge({ name: "pgraft_level", help: "Level" });
+  const collectors = createMetricRegistry();
+  const made = collectors.counter({ name: "pgraft_made_total", help: "Made" });
+  const level = collectors.gauge({ name: "pgraft_level", help: "Level" });
   made.add();
   made.add(2.5);
   level.set(7);
   level.add(-9);
 
   assertEquals(
-    clean(registry.render()),
+    clean(collectors.render()),
     `# HELP pgraft_made_total Made
 # TYPE pgraft_made_total counter
 pgraft_made_total 3.5
@@ -30,12 +30,12 @@ pgraft_level -2
 });
 
 Deno.test("render() writes a histogram cumulatively, a bound in its own bucket", () => {
-  const registry = createMetricRegistry();
-  const sizes = registry.histogram({ name: "pgraft_size_bytes", help: "Sizes", bounds: [1, 10] });
+  const collectors = createMetricRegistry();
+  const sizes = collectors.histogram({ name: "pgraft_size_bytes", help: "Sizes", bounds: [1, 10] });
   for (const size of [0.5, 1, 2, 10, 11]) sizes.observe(size);
 
   assertEquals(
-    clean(registry.render()),
+    clean(collectors.render()),
     `# HELP pgraft_size_bytes Sizes
 # TYPE pgraft_size_bytes histogram
 pgraft_size_bytes_bucket{le="1"} 2
@@ -48,15 +48,15 @@ pgraft_size_bytes_count 5
 });
 
 Deno.test("render() writes one series for each combination of label values", () => {
-  const registry = createMetricRegistry();
-  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route", "method"] });
+  const collectors = createMetricRegistry();
+  const calls = collectors.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route", "method"] });
   calls.with({ method: "GET", route: "/a" }).add();
   calls.with({ route: "/b", method: "GET" }).add();
   calls.with({ route: "/a", method: "GET" }).add();
-  const times = registry.histograms({ name: "pgraft_time_seconds", help: "Times", labels: ["route"], bounds: [1] });
+  const times = collectors.histograms({ name: "pgraft_time_seconds", help: "Times", labels: ["route"], bounds: [1] });
   times.with({ route: "/a" }).observe(2);
 
-  const text = clean(registry.render());
+  const text = clean(collectors.render());
   assertStringIncludes(text, 'calls_total{route="/a",method="GET"} 2\n');
   assertStringIncludes(text, 'calls_total{route="/b",method="GET"} 1\n');
   assertStringIncludes(text, 'seconds_bucket{route="/a",le="1"} 0\n');
@@ -65,18 +65,18 @@ Deno.test("render() writes one series for each combination of label values", () 
 });
 
 Deno.test("render() escapes help texts and label values", () => {
-  const registry = createMetricRegistry();
-  const named = registry.gauges({ name: "pgraft_named", help: 'A \\ and "\na line', labels: ["name"] });
+  const collectors = createMetricRegistry();
+  const named = collectors.gauges({ name: "pgraft_named", help: 'A \\ and "\na line', labels: ["name"] });
   named.with({ name: 'a\\b"c\nd},e \ud800' }).set(1);
 
-  const text = clean(registry.render());
+  const text = clean(collectors.render());
   assertStringIncludes(text, '# HELP pgraft_named A \\\\ and "\\na line\n');
   assertStringIncludes(text, '{name="a\\\\b\\"c\\nd},e \ufffd"} 1\n');
 });
 
 Deno.test("render() writes numbers as the format has them", () => {
-  const registry = createMetricRegistry();
-  const gauge = registry.gauge({ name: "pgraft_number", help: "A number" });
+  const collectors = createMetricRegistry();
+  const gauge = collectors.gauge({ name: "pgraft_number", help: "A number" });
   const table: readonly (readonly [number, string])[] = [
     [Infinity, "+Inf"],
     [-Infinity, "-Inf"],
@@ -87,14 +87,14 @@ Deno.test("render() writes numbers as the format has them", () => {
   ];
   for (const [value, written] of table) {
     gauge.set(value);
-    assertStringIncludes(clean(registry.render()), `\npgraft_number ${written}\n`);
+    assertStringIncludes(clean(collectors.render()), `\npgraft_number ${written}\n`);
   }
 });
 
 Deno.test("read() asks its source once for all of its metrics, at each rendering", () => {
-  const registry = createMetricRegistry();
+  const collectors = createMetricRegistry();
   let asked = 0;
-  registry.read(() => ++asked, [
+  collectors.read(() => ++asked, [
     { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
     { name: "pgraft_b_total", help: "B", type: "counter", read: (n) => n },
     { name: "pgraft_c", help: "C", type: "gauge", read: () => null },
@@ -102,8 +102,8 @@ Deno.test("read() asks its source once for all of its metrics, at each rendering
   ]);
   assertEquals(asked, 0);
 
-  registry.render();
-  const text = clean(registry.render());
+  collectors.render();
+  const text = clean(collectors.render());
 
   assertEquals(asked, 2);
   assertStringIncludes(text, "\npgraft_a 2\n");
@@ -113,59 +113,61 @@ Deno.test("read() asks its source once for all of its metrics, at each rendering
 });
 
 Deno.test("read() leaves its metrics out while there is no source", () => {
-  const registry = createMetricRegistry();
-  registry.read((): number | null => null, [{ name: "pgraft_a", help: "A", type: "gauge", read: (n) => n }]);
-  assertEquals(registry.render(), "");
+  const collectors = createMetricRegistry();
+  collectors.read((): number | null => null, [{ name: "pgraft_a", help: "A", type: "gauge", read: (n) => n }]);
+  assertEquals(collectors.render(), "");
 });
 
 Deno.test("with() counts what exceeds the limit of series together", () => {
-  const registry = createMetricRegistry();
-  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
+  const collectors = createMetricRegistry();
+  const calls = collectors.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
   for (let i = 0; i < MAX_SERIES + 5; i++) {
     calls.with({ route: `/${i}` }).add();
   }
   calls.with({ route: "/0" }).add();
 
-  const text = clean(registry.render());
+  const text = clean(collectors.render());
   assertEquals(text.split("\n").length, 2 + MAX_SERIES + 1 + 1);
   assertStringIncludes(text, '{route="other"} 5\n');
   assertStringIncludes(text, '{route="/0"} 2\n');
 });
 
 Deno.test("a registry refuses what breaks the conventions, and a name that is taken", () => {
-  const registry = createMetricRegistry();
-  registry.gauge({ name: "pgraft_taken", help: "Taken" });
+  const collectors = createMetricRegistry();
+  collectors.gauge({ name: "pgraft_taken", help: "Taken" });
   const faults: readonly (() => unknown)[] = [
-    () => registry.counter({ name: "pgraft_taken", help: "Counter" }),
-    () => registry.gauge({ name: "pgraft_taken", help: "Again" }),
-    () => registry.gauge({ name: "pgraft_mute", help: "" }),
-    () => registry.gauges({ name: "pgraft_g", help: "G", labels: ["le"] }),
-    () => registry.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [2, 1] }),
-    () => registry.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [1, Infinity] }),
-    () => registry.read(() => 1, [{ name: "pgraft_taken", help: "Read", type: "gauge", read: (n) => n }]),
+    () => collectors.counter({ name: "pgraft_taken", help: "Counter" }),
+    () => collectors.gauge({ name: "pgraft_taken", help: "Again" }),
+    () => collectors.gauge({ name: "pgraft_mute", help: "" }),
+    () => collectors.gauges({ name: "pgraft_g", help: "G", labels: ["le"] }),
+    () => collectors.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [2, 1] }),
+    () => collectors.histogram({ name: "pgraft_h_seconds", help: "H", bounds: [1, Infinity] }),
+    () => collectors.read(() => 1, [{ name: "pgraft_taken", help: "Read", type: "gauge", read: (n) => n }]),
   ];
   for (const fault of faults) assertThrows(fault, InvariantError);
 });
 
 Deno.test("a counter refuses to go down, and a histogram what is no number", () => {
-  const registry = createMetricRegistry();
-  const made = registry.counter({ name: "pgraft_made_total", help: "Made" });
-  const times = registry.histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
+  const collectors = createMetricRegistry();
+  const made = collectors.counter({ name: "pgraft_made_total", help: "Made" });
+  const times = collectors.histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
   assertThrows(() => made.add(-1), InvariantError);
   assertThrows(() => made.add(NaN), InvariantError);
   assertThrows(() => times.observe(NaN), InvariantError);
 });
 
 Deno.test("scrape() reads all metrics, also those of a source, and those without a value", () => {
-  const registry = createMetricRegistry();
-  registry.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
-  const levels = registry.gauges({ name: "pgraft_level", help: "Level", labels: ["room"] });
+  const collectors = createMetricRegistry();
+  collectors.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
+  const levels = collectors.gauges({ name: "pgraft_level", help: "Level", labels: ["room"] });
   levels.with({ room: "a" }).set(7);
-  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] });
+  collectors.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] });
   let source: number | null = null;
-  registry.read(() => source, [{ name: "pgraft_term", help: "Term", type: "gauge", read: (value) => value }]);
+  collectors.read(() => source, [{ name: "pgraft_term", help: "Term", type: "gauge", read: (value) => value }]);
   const read = (): unknown[] =>
-    registry.scrape().map(({ name, type, samples }) => [name, type, samples.map(({ pairs, value }) => [pairs, value])]);
+    collectors.scrape().map((
+      { name, type, samples },
+    ) => [name, type, samples.map(({ pairs, value }) => [pairs, value])]);
   assertEquals(read(), [
     ["pgraft_made_total", "counter", [[[], 2]]],
     ["pgraft_level", "gauge", [[[["room", "a"]], 7]]],
@@ -178,23 +180,23 @@ Deno.test("scrape() reads all metrics, also those of a source, and those without
 
 Deno.test("a mirror is told of every value of a histogram, with its labels", () => {
   const told: unknown[] = [];
-  const registry = new MetricRegistry(({ name }) => (value, labels) => told.push([name, value, labels]));
+  const collectors = new MetricRegistry(({ name }) => (value, labels) => told.push([name, value, labels]));
   const bounds = [1];
-  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds }).observe(5);
-  registry.histograms({ name: "pgraft_wait_seconds", help: "Wait", labels: ["room"], bounds }).with({ room: "a" })
+  collectors.histogram({ name: "pgraft_size_bytes", help: "Size", bounds }).observe(5);
+  collectors.histograms({ name: "pgraft_wait_seconds", help: "Wait", labels: ["room"], bounds }).with({ room: "a" })
     .observe(0.5);
   assertEquals(told, [["pgraft_size_bytes", 5, {}], ["pgraft_wait_seconds", 0.5, { room: "a" }]]);
 });
 
 Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", () => {
-  const registry = createMetricRegistry();
-  registry.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
-  registry.gauge({ name: "pgraft_level", help: "Level" }).set(7);
-  const calls = registry.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
+  const collectors = createMetricRegistry();
+  collectors.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
+  collectors.gauge({ name: "pgraft_level", help: "Level" }).set(7);
+  const calls = collectors.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
   calls.with({ route: "/a" }).add();
-  registry.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] }).observe(5);
-  registry.reset();
-  const text = clean(registry.render());
+  collectors.histogram({ name: "pgraft_size_bytes", help: "Size", bounds: [1] }).observe(5);
+  collectors.reset();
+  const text = clean(collectors.render());
   for (
     const line of [
       "pgraft_made_total 0",
@@ -207,10 +209,10 @@ Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", (
 });
 
 Deno.test("samples() returns every line of the text, a histogram's too", () => {
-  const registry = createMetricRegistry();
+  const collectors = createMetricRegistry();
   const name = "pgraft_wait_seconds";
-  registry.histogram({ name, help: "Waits", bounds: [1] }).observe(2);
-  assertEquals(registry.samples(), [
+  collectors.histogram({ name, help: "Waits", bounds: [1] }).observe(2);
+  assertEquals(collectors.samples(), [
     { name: `${name}_bucket`, pairs: [["le", "1"]], value: 0 },
     { name: `${name}_bucket`, pairs: [["le", "+Inf"]], value: 1 },
     { name: `${name}_sum`, pairs: [], value: 2 },

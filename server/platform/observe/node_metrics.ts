@@ -203,8 +203,8 @@ interface HttpListenerStatus {
 }
 
 /** Defines the metrics of the node's HTTP listeners. */
-export function defineListenerMetrics(registry: MetricRegistry, servers: () => readonly HttpListenerStatus[]): void {
-  registry.read(servers, [
+export function defineListenerMetrics(collectors: MetricRegistry, servers: () => readonly HttpListenerStatus[]): void {
+  collectors.read(servers, [
     gauge(
       "pgraft_server_connections",
       "Open connections of listeners with limits: those that other machines can reach, or that use TLS",
@@ -226,36 +226,36 @@ export function defineListenerMetrics(registry: MetricRegistry, servers: () => r
   ]);
 }
 
-function defineDriverMetrics(registry: MetricRegistry): DriverObserver {
-  const persist = registry.histogram({
+function defineDriverMetrics(collectors: MetricRegistry): DriverObserver {
+  const persist = collectors.histogram({
     name: "pgraft_persist_duration_seconds",
     help: "Time to write a batch to disk",
     bounds: DISK_BUCKETS_SECONDS,
   });
-  const persisted = registry.counter({
+  const persisted = collectors.counter({
     name: "pgraft_persisted_entries_total",
     help: "Entries that were written to disk",
   });
-  const applied = registry.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
-  const applying = registry.counter({ name: "pgraft_apply_seconds_total", help: "Time spent in the state machine" });
-  const commit = registry.histogram({
+  const applied = collectors.counter({ name: "pgraft_applied_entries_total", help: "Entries that were applied" });
+  const applying = collectors.counter({ name: "pgraft_apply_seconds_total", help: "Time spent in the state machine" });
+  const commit = collectors.histogram({
     name: "pgraft_commit_duration_seconds",
     help: "Time from a proposal of this node until it was applied here",
     bounds: LATENCY_BUCKETS_SECONDS,
   });
-  const taken = registry.counter({
+  const taken = collectors.counter({
     name: "pgraft_snapshots_taken_total",
     help: "Snapshots of this node's state that became durable",
   });
-  const taking = registry.counter({
+  const taking = collectors.counter({
     name: "pgraft_snapshots_taken_seconds_total",
     help: "Time from the beginning of snapshots until they were durable",
   });
-  const installed = registry.counter({
+  const installed = collectors.counter({
     name: "pgraft_snapshots_installed_total",
     help: "Snapshots of a leader that this node has installed",
   });
-  const size = registry.gauge({
+  const size = collectors.gauge({
     name: "pgraft_snapshot_size_bytes",
     help: "Size of the last snapshot that was taken or installed, 0 before",
   });
@@ -291,7 +291,7 @@ export interface NodeMetricsOptions {
 
 /** The metrics of Raft, the API and the process. Each feature adds its own to the registry. */
 export class NodeMetrics {
-  readonly registry: MetricRegistry;
+  readonly collectors: MetricRegistry;
   /** To be handed to the Raft server. */
   readonly observer: DriverObserver;
   readonly proposals: Readonly<Record<ProposalOutcome, Counter>>;
@@ -304,32 +304,32 @@ export class NodeMetrics {
   #sampler: Timer | null = null;
 
   constructor({ node, status, peers, mirror }: NodeMetricsOptions) {
-    const registry = this.registry = new MetricRegistry(mirror);
-    registry.gauges({
+    const collectors = this.collectors = new MetricRegistry(mirror);
+    collectors.gauges({
       name: "pgraft_node_info",
       help: "Always 1; the labels say which node this is",
       labels: ["id", "name", "cluster", "version"],
     }).with({ ...node, id: `${node.id}` }).set(1);
-    registry.read(status, RAFT_METRICS);
-    registry.read(peers, PEER_METRICS);
-    registry.read(Deno.memoryUsage, PROCESS_METRICS);
-    this.observer = defineDriverMetrics(registry);
-    this.#requests = registry.counters({
+    collectors.read(status, RAFT_METRICS);
+    collectors.read(peers, PEER_METRICS);
+    collectors.read(Deno.memoryUsage, PROCESS_METRICS);
+    this.observer = defineDriverMetrics(collectors);
+    this.#requests = collectors.counters({
       name: "pgraft_http_requests_total",
       help: "HTTP requests by route, method and class of status",
       labels: ["route", "method", "status"],
     });
-    this.#durations = registry.histograms({
+    this.#durations = collectors.histograms({
       name: "pgraft_http_request_duration_seconds",
       help: "Time until a response was handed over, by route",
       labels: ["route"],
       bounds: LATENCY_BUCKETS_SECONDS,
     });
-    this.requestsInFlight = registry.gauge({
+    this.requestsInFlight = collectors.gauge({
       name: "pgraft_http_requests_in_flight",
       help: "HTTP requests that are being answered",
     });
-    const proposals = registry.counters({
+    const proposals = collectors.counters({
       name: "pgraft_proposals_total",
       help: "Proposals of this node by outcome",
       labels: ["outcome"],
@@ -340,11 +340,11 @@ export class NodeMetrics {
       refused: proposals.with({ outcome: "refused" }),
       unknown: proposals.with({ outcome: "unknown" }),
     };
-    this.#elections = registry.counter({
+    this.#elections = collectors.counter({
       name: "pgraft_leader_changes_total",
       help: "Elected leaders that this node has seen",
     });
-    this.#delays = registry.histogram({
+    this.#delays = collectors.histogram({
       name: "pgraft_event_loop_delay_seconds",
       help: "How late timers ran: how long something held the event loop",
       bounds: DELAY_BUCKETS_SECONDS,

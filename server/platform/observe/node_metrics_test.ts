@@ -82,8 +82,8 @@ function create(options: Partial<NodeMetricsOptions> = {}): NodeMetrics {
   });
 }
 
-function render({ registry }: NodeMetrics): string {
-  const text = registry.render();
+function render({ collectors }: NodeMetrics): string {
+  const text = collectors.render();
   assertEquals(checkExposition(text), []);
   return `\n${text}`;
 }

@@ -77,7 +77,7 @@ function setLevel(node: LocalNode, level: LogLevel | null): RouteResponse {
 
 function reset({ activity, metrics, journal }: LocalNode, page: MetricsPage): RouteResponse {
   activity.reset();
-  metrics.registry.reset();
+  metrics.collectors.reset();
   page.invalidate();
   journal.record({ kind: "metrics_reset", text: "This node's metrics were reset", fields: {} });
   return respondWith(METRICS_RESET_RESPONSE, { reset: true });

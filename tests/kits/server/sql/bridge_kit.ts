@@ -9,7 +9,7 @@ export async function contextBeforeBootstrap(): Promise<BridgeContext> {
   return {
     ...sql.context,
     settings: Object.assign(sql.settings, { views: () => [] }),
-    measure: () => Promise.resolve(local.metrics.registry),
+    measure: () => Promise.resolve(local.metrics.collectors),
     stopNode: () => {},
   };
 }

@@ -11,7 +11,7 @@ const NODE = await idleNode();
 
 /** Lists every metric that a node defines, by name. */
 export function definedMetrics(): { name: string; type: string; help: string }[] {
-  return NODE.local.metrics.registry.scrape().toSorted((a, b) => a.name < b.name ? -1 : 1);
+  return NODE.local.metrics.collectors.scrape().toSorted((a, b) => a.name < b.name ? -1 : 1);
 }
 
 /** Lists the metrics that a query uses. */
