@@ -361,3 +361,8 @@ Deno.test("a finding keeps its time while its numbers change or a measurement is
     60_000,
   ]);
 });
+
+Deno.test("a cluster with a member that can't be measured is not healthy", () => {
+  const { findings } = clusterWith({ measured: { failure: "Timed out" } });
+  assertEquals(findings.map(({ code, severity }) => [code, severity]), [["unmeasured", "problem"]]);
+});

@@ -296,8 +296,8 @@ export const RULES: readonly Rule[] = [{
         serverLog(id),
       );
     } else if (failure && facts.service?.writable !== false) {
-      // The doctor waits much longer for an answer.
-      yield (facts.isDoctor ? problem : warning)(
+      // What could not be checked must not count as healthy.
+      yield problem(
         "unmeasured",
         `the state of ${name} is unknown`,
         `It can't be measured, so a full disk or a lock there may not be shown. ${failure}`,
