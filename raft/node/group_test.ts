@@ -192,7 +192,6 @@ Deno.test("members are added as learners, become voters, and are removed again",
 Deno.test("promoteMember() makes a voter of a learner that stayed one", async () => {
   await withGroup(three(), async (group) => {
     const leader = await groupLeader(group);
-    await putAll(leader, ["the term is open"]);
     const added = await restartGroupNode(group, 4);
     const { incarnation } = added.server.status();
     const member = { id: 4, incarnation, address: "", role: "learner" } as const;
@@ -220,7 +219,6 @@ Deno.test("removeMember() of the leader itself hands leadership over", async () 
   await withGroup(three(), async (group) => {
     const leader = await groupLeader(group);
     const rest = others(group, leader).map(({ id }) => id);
-    await putAll(leader, ["the term is open"]);
 
     await leader.server.removeMember(leader.id);
 

@@ -340,3 +340,21 @@ Deno.test("a store in memory refuses another cluster and another node", async ()
     await assertRefused(work, "bad_call", /node 1 of "test"; give each node/);
   }
 });
+
+Deno.test("a change that is asked of a leader in the moment of its election waits for the term's first commit", async () => {
+  await withGroup(settings(), async (group) => {
+    const former = await groupLeader(group);
+    await putAll(former, ["before"]);
+    const { server, id } = await followerOf(group);
+    const moved = Promise.withResolvers<void>();
+    const unsubscribe = server.onChange(() => {
+      if (server.status().role !== "leader") return;
+      unsubscribe();
+      moved.resolve(server.moveMember(former.id, "elsewhere"));
+    });
+
+    await Promise.all([former.server.transferLeadership(id), moved.promise]);
+
+    assertEquals(server.status().members.find(({ id }) => id === former.id)?.address, "elsewhere");
+  });
+});

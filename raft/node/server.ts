@@ -313,9 +313,12 @@ class Server implements RaftServer {
     return this.#change({ kind: "rekey", id, key }, options);
   }
 
-  #change(change: ConfigurationChange, options: ChangeOptions = {}): Promise<void> {
+  async #change(change: ConfigurationChange, options: ChangeOptions = {}): Promise<void> {
     const { expectedIndex = null, force = false } = options;
-    return this.#operate(
+    const { leader, commit } = this.#running().core;
+    // A new leader changes no members until it has committed an entry of its term. A read waits for just that.
+    if (leader !== null && commit < leader.termStartIndex) await this.read(() => {}, options);
+    return await this.#operate(
       options,
       (operations, waiter) => ({
         kind: "change",

@@ -209,8 +209,6 @@ export class Members {
       // Transfer leadership first: the others accept no message from a removed member.
       await this.onLeader({ kind: "transfer", target: 0 }, end);
       leaderId = await this.#awaitLeader(end, leaderId);
-      // A new leader changes no members until it has committed an entry, and a read waits for just that.
-      await raft.read(() => {}, { timeoutMs: Math.min(LEADER_WAIT_MS, end.remainingMs()) });
     }
     if (leaderId === ownId) {
       return await executeMembershipRequest(raft, request, end);

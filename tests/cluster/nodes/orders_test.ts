@@ -158,12 +158,13 @@ Deno.test("no change happens after its caller was told that it did not:", (t) =>
   }));
 
 Deno.test("an order that the leader takes with it has an unknown outcome", () =>
-  withCluster({}, async (cluster) => {
+  // The frozen leader stays the leader, however slow the machine is.
+  withCluster({ flags: { "raft-election-timeout": "1min" } }, async (cluster) => {
     const leader = await cluster.leader();
     const [asked, target] = followersOf(cluster, leader);
     leader.freeze();
-    const path = `/v1/nodes/${target.id}?keep_secret=true`;
-    const answer = asked.client.request("DELETE", path);
+    // Unlike a removal, this goes to the leader at once, so no successor can get it.
+    const answer = asked.client.request("POST", `/v1/nodes/${target.id}/promote`);
     await untilInFlight(asked, 2, "the order is under way");
     await leader.kill();
 
