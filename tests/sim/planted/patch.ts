@@ -35,6 +35,9 @@ export interface PlantedBug {
   readonly says?: string;
 }
 
+/** A bug in the Raft library. */
+export type RaftBug = Omit<PlantedBug, "simulator" | "seeds">;
+
 /** A bug in PostgreSQL failover. */
 export type PgBug = Omit<PlantedBug, "simulator" | "steps">;
 

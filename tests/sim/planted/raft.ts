@@ -6,6 +6,9 @@ import { READ_BUGS } from "./raft_reads.ts";
 import { REPLICATION_BUGS } from "./raft_replication.ts";
 import { SNAPSHOT_BUGS } from "./raft_snapshots.ts";
 
+/** Any new fault changes which seed catches a bug, so the limit is generous. A trial ends at the first that does. */
+const MAX_SEEDS = 5000;
+
 /** Bugs in the Raft library, each of a known kind. */
 export const RAFT_BUGS: readonly PlantedBug[] = [
   ...ELECTION_BUGS,
@@ -14,4 +17,4 @@ export const RAFT_BUGS: readonly PlantedBug[] = [
   ...MEMBERSHIP_BUGS,
   ...SNAPSHOT_BUGS,
   ...DRIVER_BUGS,
-];
+].map((bug) => ({ ...bug, seeds: MAX_SEEDS }));

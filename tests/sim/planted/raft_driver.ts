@@ -1,13 +1,12 @@
-import type { PlantedBug } from "./patch.ts";
+import type { RaftBug } from "./patch.ts";
 
 /** Bugs in proposals, sessions and persistence. */
-export const DRIVER_BUGS: readonly PlantedBug[] = [
+export const DRIVER_BUGS: readonly RaftBug[] = [
   {
     name: "sessions_ignored",
     wrong: "A command that comes twice is applied twice.",
     standsFor: "duplicate on retry",
     edits: [{ file: "raft/node/sessions.ts", old: "results.get(id.sequence) ?? apply()", new: "apply()" }],
-    seeds: 20,
   },
   {
     name: "acknowledged_duplicate_applied",
@@ -16,21 +15,18 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
     edits: [
       { file: "raft/node/sessions.ts", old: "if (id.sequence < session.ackedBelow)", new: "if (id.sequence < 0)" },
     ],
-    seeds: 200,
   },
   {
     name: "refusal_of_one_attempt_counts_for_all",
     wrong: "A refused attempt counts for an earlier one that may be in a log.",
     standsFor: "refused proposal told as certain",
     edits: [{ file: "raft/node/requests.ts", old: "waiter.open &= ~(1 << attempt);", new: "waiter.open = 0;" }],
-    seeds: 400,
   },
   {
     name: "failed_sync_ignored",
     wrong: "A sync that failed is taken for done.",
     standsFor: 'fsync failure retried and "succeeds"',
     edits: [{ file: "raft/node/driver.ts", old: "if (error) return this.fail(error);", new: "" }],
-    seeds: 20,
   },
   {
     name: "joined_batches_overlap",
@@ -44,7 +40,6 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
         new: "",
       },
     ],
-    seeds: 2200,
   },
   {
     name: "hard_state_lost_in_join",
@@ -57,7 +52,6 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
         new: "hardState = hardState ?? batch.hardState;",
       },
     ],
-    seeds: 20,
   },
   {
     name: "compaction_keeps_term_wrong",
@@ -69,6 +63,5 @@ export const DRIVER_BUGS: readonly PlantedBug[] = [
 `,
       new: "",
     }],
-    seeds: 20,
   },
 ];

@@ -1,7 +1,7 @@
-import type { PlantedBug } from "./patch.ts";
+import type { RaftBug } from "./patch.ts";
 
 /** Bugs in terms, votes and leader eligibility. */
-export const ELECTION_BUGS: readonly PlantedBug[] = [
+export const ELECTION_BUGS: readonly RaftBug[] = [
   {
     name: "vote_said_before_durable",
     wrong: "A vote is granted before it is durable, so that a crash forgets it and the voter votes twice.",
@@ -13,7 +13,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "sendReply(core, request, core.term, {",
       },
     ],
-    seeds: 20,
   },
   {
     name: "vote_forgotten_in_its_term",
@@ -30,7 +29,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
   core.votedFor = 0;`,
       },
     ],
-    seeds: 20,
   },
   {
     name: "vote_given_twice",
@@ -43,7 +41,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "const free = true;",
       },
     ],
-    seeds: 100,
   },
   {
     name: "candidate_votes_for_itself_too_early",
@@ -64,7 +61,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
   core.votes.set(core.id, true);`,
       },
     ],
-    seeds: 20,
   },
   {
     name: "election_by_length_alone",
@@ -77,7 +73,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "return term >= 0 && ownTerm >= 0 && index >= lastIndex(log);",
       },
     ],
-    seeds: 1000,
   },
   {
     name: "half_is_a_majority",
@@ -90,7 +85,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "return Math.ceil(voters / 2);",
       },
     ],
-    seeds: 20,
   },
   {
     name: "no_pre_vote",
@@ -106,7 +100,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
   requestVotes(core, "vote");`,
       },
     ],
-    seeds: 20,
   },
   {
     name: "no_check_quorum",
@@ -119,7 +112,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "return heardAtMs + Infinity;",
       },
     ],
-    seeds: 20,
   },
   {
     name: "wiped_member_votes",
@@ -134,7 +126,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
       },
       { file: "raft/core/election.ts", old: "if (configurationOf(core).members.length === 0) return true;", new: "" },
     ],
-    seeds: 100,
   },
   {
     name: "former_self_counted",
@@ -147,7 +138,6 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "return member !== undefined;",
       },
     ],
-    seeds: 2500,
   },
   {
     name: "stalled_disk_leads_on",
@@ -160,6 +150,5 @@ export const ELECTION_BUGS: readonly PlantedBug[] = [
         new: "core.nowMs - oldest.startedAtMs >= 1e9;",
       },
     ],
-    seeds: 50,
   },
 ];

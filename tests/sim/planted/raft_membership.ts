@@ -1,7 +1,7 @@
-import type { PlantedBug } from "./patch.ts";
+import type { RaftBug } from "./patch.ts";
 
 /** Bugs in membership changes and leadership transfer. */
-export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
+export const MEMBERSHIP_BUGS: readonly RaftBug[] = [
   {
     name: "answers_to_a_former_self",
     wrong:
@@ -31,7 +31,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
         new: "withEnvelope(core, requester.from, incarnationOf(core, requester.from), core.term, body)",
       },
     ],
-    seeds: 2500,
   },
   {
     name: "learners_counted",
@@ -43,7 +42,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
 `,
       new: "",
     }],
-    seeds: 60,
   },
   {
     name: "change_before_own_commit",
@@ -57,7 +55,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
         new: "",
       },
     ],
-    seeds: 20,
   },
   {
     name: "two_changes_at_once",
@@ -70,7 +67,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
         new: `return core.commit < 0 ? "change_pending" : null;`,
       },
     ],
-    seeds: 500,
   },
   {
     name: "configuration_not_rolled_back",
@@ -82,7 +78,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
 `,
       new: "",
     }],
-    seeds: 100,
   },
   {
     name: "removed_leader_stays",
@@ -97,7 +92,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
 `,
       },
     ],
-    seeds: 100,
   },
   {
     name: "removal_never_heard",
@@ -110,7 +104,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
         new: "if (core.id < 0 && isRemoved(core, request)) {",
       },
     ],
-    seeds: 60,
   },
   {
     name: "transfer_never_ends",
@@ -123,7 +116,6 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
         new: "if (!transfer || core.nowMs < Infinity) return;",
       },
     ],
-    seeds: 50,
   },
   {
     name: "witness_leads_for_ever",
@@ -135,6 +127,5 @@ export const MEMBERSHIP_BUGS: readonly PlantedBug[] = [
 `,
       new: "",
     }],
-    seeds: 100,
   },
 ];

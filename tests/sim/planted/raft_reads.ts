@@ -1,7 +1,7 @@
-import type { PlantedBug } from "./patch.ts";
+import type { RaftBug } from "./patch.ts";
 
 /** Bugs in linearizable reads. */
-export const READ_BUGS: readonly PlantedBug[] = [
+export const READ_BUGS: readonly RaftBug[] = [
   {
     name: "read_before_own_commit",
     wrong: "A new leader answers reads before it has committed an entry of its own term.",
@@ -14,7 +14,6 @@ export const READ_BUGS: readonly PlantedBug[] = [
         new: "  if (leader.queuedReads.length === 0) return false;",
       },
     ],
-    seeds: 20,
   },
   {
     name: "read_round_reused",
@@ -26,21 +25,18 @@ export const READ_BUGS: readonly PlantedBug[] = [
 `,
       new: "",
     }],
-    seeds: 50,
   },
   {
     name: "read_request_id_reused",
     wrong: "A restarted process numbers its reads anew, and takes the answer to its former self.",
     standsFor: "re-used read request id",
     edits: [{ file: "raft/node/driver.ts", old: "1 + randomBelow(ports.random, 0x7fffffff)", new: "1" }],
-    seeds: 1500,
   },
   {
     name: "read_before_apply",
     wrong: "A read is answered before its index is applied.",
     standsFor: "read served before apply reached the read index",
     edits: [{ file: "raft/node/driver.ts", old: "applier.restoring ? 0 : applier.applied", new: "Infinity" }],
-    seeds: 20,
   },
   {
     name: "read_without_confirmation",
@@ -53,7 +49,6 @@ export const READ_BUGS: readonly PlantedBug[] = [
         new: "perVoter(core, leader, leader.round, () => leader.round)",
       },
     ],
-    seeds: 50,
   },
   {
     name: "learners_confirm_reads",
@@ -65,6 +60,5 @@ export const READ_BUGS: readonly PlantedBug[] = [
 `,
       new: "",
     }],
-    seeds: 200,
   },
 ];

@@ -1,7 +1,7 @@
-import type { PlantedBug } from "./patch.ts";
+import type { RaftBug } from "./patch.ts";
 
 /** Bugs in replicating and committing entries. */
-export const REPLICATION_BUGS: readonly PlantedBug[] = [
+export const REPLICATION_BUGS: readonly RaftBug[] = [
   {
     name: "older_term_committed_by_counting",
     wrong: "A new leader commits entries of an older term as soon as a majority holds them.",
@@ -13,7 +13,6 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
         new: "if (index <= core.commit || termAt(core.log, index) === null) return;",
       },
     ],
-    seeds: 20,
   },
   {
     name: "duplicate_append_truncates",
@@ -31,7 +30,6 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
 `,
       },
     ],
-    seeds: 20,
   },
   {
     name: "commit_beyond_verified",
@@ -44,7 +42,6 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
         new: "Math.min(request.commit, lastIndex(log))",
       },
     ],
-    seeds: 2000,
   },
   {
     name: "heartbeat_commits_unmatched",
@@ -57,7 +54,6 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
         new: "const commit = core.commit;",
       },
     ],
-    seeds: 50,
   },
   {
     name: "stale_write_counts",
@@ -70,14 +66,12 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
         new: "persist.lastIndex = Math.max(persist.lastIndex, 0);",
       },
     ],
-    seeds: 50,
   },
   {
     name: "leader_counts_unsynced",
     wrong: "A leader counts its own entries before they are synced.",
     standsFor: "parallel disk write whose own match moves at send time",
     edits: [{ file: "raft/core/commit.ts", old: "? core.log.stableIndex", new: "? core.log.savedIndex" }],
-    seeds: 20,
   },
   {
     name: "single_voter_commits_unsynced",
@@ -97,7 +91,6 @@ export const REPLICATION_BUGS: readonly PlantedBug[] = [
 function matchesOfVoters(`,
       },
     ],
-    seeds: 20,
   },
   {
     name: "acknowledged_before_durable",
@@ -110,7 +103,6 @@ function matchesOfVoters(`,
         new: "  sendReply(core, request, core.term, {",
       },
     ],
-    seeds: 20,
   },
   {
     name: "stuck_follower_not_poked",
@@ -122,7 +114,6 @@ function matchesOfVoters(`,
 `,
       new: "",
     }],
-    seeds: 20,
   },
   {
     name: "uncommitted_bytes_leak",
@@ -135,7 +126,6 @@ function matchesOfVoters(`,
         new: "core.leader.uncommittedBytes -= entryAt(core.log, at).data.length;",
       },
     ],
-    seeds: 20,
   },
   {
     name: "commit_index_not_repeated",
@@ -148,13 +138,11 @@ function matchesOfVoters(`,
         new: "commit: 0, round: leader.round",
       },
     ],
-    seeds: 300,
   },
   {
     name: "rejected_append_repeated",
     wrong: "A leader whose append did not match tries the same place again.",
     standsFor: "paper §5.3: nextIndex is not decremented",
     edits: [{ file: "raft/core/progress.ts", old: "Math.min(rejected, hint + 1)", new: "rejected + 1" }],
-    seeds: 20,
   },
 ];

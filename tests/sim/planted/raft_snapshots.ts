@@ -1,7 +1,7 @@
-import type { PlantedBug } from "./patch.ts";
+import type { RaftBug } from "./patch.ts";
 
 /** Bugs in snapshots and compaction. */
-export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
+export const SNAPSHOT_BUGS: readonly RaftBug[] = [
   {
     name: "old_snapshot_installed",
     wrong: "A snapshot that comes late, older than what is committed, is installed.",
@@ -22,14 +22,12 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
   if (snapshot.index <= 0) {`,
       },
     ],
-    seeds: 1000,
   },
   {
     name: "snapshot_without_sessions",
     wrong: "A snapshot leaves the sessions out: whoever installs it decides otherwise about repeated commands.",
     standsFor: "sessions are part of the replicated state (dissertation §6.3)",
     edits: [{ file: "raft/node/applier.ts", old: "this.sessions.snapshot()", new: "new Sessions().snapshot()" }],
-    seeds: 20,
   },
   {
     name: "compaction_beyond_snapshot",
@@ -42,7 +40,6 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
         new: "compactLog(core, Math.max(core.commit, keepFrom, snapshot.index - maxTrailingEntries));",
       },
     ],
-    seeds: 20,
   },
   {
     name: "snapshot_answer_misread",
@@ -55,7 +52,6 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
         new: "recordAck(progress, core.snapshot?.index ?? response.index);",
       },
     ],
-    seeds: 100,
   },
   {
     name: "conflicting_log_kept",
@@ -68,7 +64,6 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
         new: "const keepLog = termAt(core.log, snapshot.index) !== undefined;",
       },
     ],
-    seeds: 20,
   },
   {
     name: "snapshots_mixed",
@@ -84,7 +79,6 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
     receiving`,
       },
     ],
-    seeds: 1000,
   },
   {
     name: "snapshot_piece_twice",
@@ -97,7 +91,6 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
         new: "  if (offset > receiving.offset) {",
       },
     ],
-    seeds: 200,
   },
   {
     name: "applies_while_restoring",
@@ -110,7 +103,6 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
         new: "this.applied >= commit",
       },
     ],
-    seeds: 20,
   },
   {
     name: "installed_before_restored",
@@ -124,6 +116,5 @@ export const SNAPSHOT_BUGS: readonly PlantedBug[] = [
       },
       { file: "raft/node/driver.ts", old: 'kind: "reset", index, term, done', new: 'kind: "reset", index, term' },
     ],
-    seeds: 20,
   },
 ];

@@ -20,7 +20,7 @@ import {
 } from "./nemesis.ts";
 import { healNetwork, setRaftLinkCut } from "./network.ts";
 import { crashNode, createSimNode, probeSimPeer, type SimCluster } from "./node.ts";
-import { deposeLeader } from "./stale_leader.ts";
+import { deposeLeader, returnWithLongerLog } from "./stale_leader.ts";
 import { chance, pickRandom, randomBetween, schedule, traceLine } from "./world.ts";
 
 /** The highest member ID. */
@@ -59,6 +59,7 @@ const FAULTS: readonly (readonly [name: string, weight: number, Fault])[] = [
   ["wipe_late", 2, wipeLate],
   ["transfer", 4, transfer],
   ["overthrow", 6, deposeLeader],
+  ["longer_log", 2, returnWithLongerLog],
   ["campaign", 3, campaign],
   ["change", 9, changeMembers],
   ["snapshot", 5, takeSnapshot],

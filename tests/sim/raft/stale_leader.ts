@@ -32,6 +32,8 @@ const TAKEOVERS: readonly ((takeover: Takeover) => void)[] = [
 
 /** How many milliseconds a transfer waits for its target to catch up. */
 const CATCH_UP_TRIES = 300;
+/** More entries than the clients commit in a few election timeouts. */
+const LONG_TAIL_ENTRIES = 200;
 
 interface Takeover {
   readonly nemesis: Nemesis;
@@ -155,4 +157,27 @@ function campaign({ driver }: SimNode): void {
   if (driver && driver.core.leaderId === 0) {
     driver.enqueue({ kind: "campaign" });
   }
+}
+
+/**
+ * A leader is cut off and goes on appending, while a successor commits fewer entries. When the successor dies, the
+ * former leader has the longest log, but not the newest (paper §5.4.1).
+ */
+export function returnWithLongerLog(nemesis: Nemesis): void {
+  const { cluster } = nemesis;
+  const former = findSimLeader(cluster);
+  if (!former?.driver) return;
+  healNetwork(cluster.network);
+  partitionSimNode(cluster, former, "both");
+  const data = new TextEncoder().encode('{"kind":"mark","mark":0}');
+  for (let count = 0; count < LONG_TAIL_ENTRIES; count++) {
+    former.driver.proposals.add({ kind: "custom", data }, cluster.options.electionTimeoutMs, () => {});
+  }
+  scheduleFault(nemesis, randomBetween(cluster.world, 1500, 2500), () => {
+    const successor = findSimLeader(cluster);
+    if (!successor || successor === former) return;
+    restartSimNode(nemesis, successor, 1500);
+    healNetwork(cluster.network);
+    campaignRepeatedly(nemesis, former);
+  });
 }
