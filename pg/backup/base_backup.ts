@@ -1,19 +1,16 @@
 import { join } from "node:path";
-import { forEachInParallel, type Lsn, nullIfMissing, pause, readFully } from "../../base/mod.ts";
+import { forEachInParallel, type Lsn, pause } from "../../base/mod.ts";
 import { backupKeys, type BaseBackup, type ObjectStore } from "../archive/mod.ts";
 import {
   type BackupFile,
   CLOCK,
-  CONTROL_FILE,
   type DedicatedConnection,
   listBackup,
-  parseControl,
+  type Piece,
   readControl,
-  requireLsn,
-  startBackupStatement,
-  stopBackupStatement,
+  readPieces,
+  startBackup,
   totalBytesOf,
-  WAL_END_QUERY,
 } from "../instance/mod.ts";
 import {
   type BackupManifest,
@@ -64,17 +61,14 @@ function emptyPart(spare: Part["buffer"][]): Part {
   return { buffer: spare.pop() ?? new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES), pieces: [], bytes: 0 };
 }
 
-/** Of the bytes that were just read to the end of the part, keeps those that the parent lacks. */
-function keepChanges(part: Part, [path, offset, length]: PartPiece, knownBytes: number, sinceLsn: Lsn): void {
+/** Adds to a part those pages of a piece that the parent lacks. */
+function keepChanges(part: Part, { path, offset, data }: Piece, knownBytes: number, sinceLsn: Lsn): void {
   const { buffer, pieces } = part;
-  const read = buffer.subarray(part.bytes, part.bytes + length);
-  const step = knownBytes > offset ? DATA_PAGE_BYTES : length;
-  for (let at = 0; at < length; at += step) {
-    const page = read.subarray(at, at + step);
-    if (offset + at + step <= knownBytes && isPageUnchanged(page, sinceLsn)) {
-      continue;
-    }
-    if (page.byteOffset !== part.bytes) buffer.set(page, part.bytes);
+  const step = knownBytes > offset ? DATA_PAGE_BYTES : data.length;
+  for (let at = 0; at < data.length; at += step) {
+    const page = data.subarray(at, at + step);
+    if (offset + at + step <= knownBytes && isPageUnchanged(page, sinceLsn)) continue;
+    buffer.set(page, part.bytes);
     part.bytes += page.length;
     const [lastPath, lastOffset = 0, lastLength = 0] = pieces.at(-1) ?? [];
     if (lastPath === path && lastOffset + lastLength === offset + at) {
@@ -83,41 +77,25 @@ function keepChanges(part: Part, [path, offset, length]: PartPiece, knownBytes: 
   }
 }
 
-/** The server may write pg_control during a read, and no WAL repairs that file. */
-async function readControlFile(path: string, into: Uint8Array): Promise<number> {
-  const reads = [await Deno.readFile(path), await Deno.readFile(path), await Deno.readFile(path)];
-  const stable = reads.find((one) => typeof parseControl(one) !== "string");
-  if (!stable) throw new Error(`${path} has a wrong checksum: check the disk`);
-  into.set(stable);
-  return stable.length;
-}
-
-/**
- * A file is read up to its listed size, and skipped if it is gone: the WAL has all later changes. `known` has the
- * parent's sizes of the files whose pages tell when they changed. `files` receives the sizes that were read.
- */
+/** `known` has the parent's sizes of the files whose pages tell when they changed. `sizes` receives those that were read. */
 async function* readParts(
   options: BaseBackupOptions,
   listed: readonly BackupFile[],
   known: ReadonlyMap<string, number>,
-  files: BackupFile[],
+  sizes: Map<string, number>,
   spare: Part["buffer"][],
 ): AsyncGenerator<Part> {
   const { dataDir, signal, maxRate, parent } = options;
   const totalBytes = totalBytesOf(listed);
   let [part, doneBytes, dueMs] = [emptyPart(spare), 0, CLOCK.nowMs()];
-  for (const { path, bytes: listedBytes } of listed) {
-    using file = await nullIfMissing(Deno.open(join(dataDir, path)));
-    if (file === null) continue;
-    // Other files than relations may have been replaced by longer ones.
-    const bytes = databaseOfMainFork(path) === null ? (await file.stat()).size : listedBytes;
-    let offset = 0;
-    while (offset < bytes) {
+  const buffer = new Uint8Array(READ_BYTES);
+  for (const { path, bytes } of listed) {
+    // A relation's later growth is in the WAL. Other files may have been replaced by longer ones.
+    for await (const piece of readPieces(dataDir, path, buffer, databaseOfMainFork(path) === null ? Infinity : bytes)) {
       signal.throwIfAborted();
-      const into = part.buffer.subarray(part.bytes, part.bytes + Math.min(READ_BYTES, bytes - offset));
-      const length = await (path === CONTROL_FILE ? readControlFile(join(dataDir, path), into) : readFully(file, into));
-      keepChanges(part, [path, offset, length], known.get(path) ?? 0, parent?.startLsn ?? 0);
-      offset += length;
+      const { length } = piece.data;
+      keepChanges(part, piece, known.get(path) ?? 0, parent?.startLsn ?? 0);
+      sizes.set(path, piece.offset + length);
       options.onProgress(`Copying, ${percentOf(doneBytes += length, totalBytes)}`);
       if (part.bytes >= PART_BYTES || part.pieces.length >= MAX_PIECES) {
         yield part;
@@ -130,11 +108,7 @@ async function* readParts(
       if (dueMs > CLOCK.nowMs()) {
         await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
       }
-      if (length < into.length) {
-        break;
-      }
     }
-    files.push({ path, bytes: offset });
   }
   yield part;
 }
@@ -160,29 +134,28 @@ export async function copyBaseBackup(
   options: BaseBackupOptions,
 ): Promise<Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest">> {
   const { id, store, dataDir, session, major, superuser, config, parent } = options;
-  const run = <T>(text: string, ...params: string[]): Promise<T[]> =>
-    session.run<T>(text, params, STATEMENT_TIMEOUT_MS);
   const control = await readControl(dataDir);
   if (typeof control === "string") {
     throw new Error(`The pg_control of ${dataDir} can't be used, ${control}: check the disk`);
   }
   const { hasChecksums } = control;
   const former = parent && await readManifest(store, parent);
-  const [start] = await run<{ lsn: string }>(startBackupStatement(major), `pgraft ${id}`);
-  const rows = await run<{ oid: string; xmin: string }>(
+  const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
+  const rows = await session.run<{ oid: string; xmin: string }>(
     "select oid::pg_catalog.text, xmin::pg_catalog.text from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1",
-    String(DATA_PAGE_BYTES),
+    [String(DATA_PAGE_BYTES)],
+    STATEMENT_TIMEOUT_MS,
   );
   const databases = Object.fromEntries(rows.map(({ oid, xmin }) => [oid, xmin]));
   // Enabling checksums changes all pages without a WAL record.
   const known = former?.hasChecksums === hasChecksums ? comparableFiles(former, databases) : new Map();
   const listing = await listBackup(dataDir);
   const keys = backupKeys(id);
-  const files: BackupFile[] = [];
+  const sizes = new Map<string, number>();
   const spare: Part["buffer"][] = [];
   let parts = 0;
   await forEachInParallel(
-    readParts(options, listing.files, known, files, spare),
+    readParts(options, listing.files, known, sizes, spare),
     MAX_UPLOADS,
     async ({ buffer, bytes, pieces }) => {
       await store.create(keys.part(parts++), encodePart(buffer, bytes, pieces));
@@ -192,9 +165,10 @@ export async function copyBaseBackup(
   if ((await store.list(keys.folder)).length < parts) {
     throw new Error("The target lacks parts that it had taken: check its storage");
   }
-  const [stop] = await run<{ lsn: string; label: string }>(stopBackupStatement(major));
-  const [end] = await run<{ lsn: string }>(WAL_END_QUERY);
+  const { lsn, label } = await backup.stop();
+  const endLsn = Math.max(lsn, await backup.walEnd(STATEMENT_TIMEOUT_MS));
   await refuseNewTablespace(options);
+  const files = Array.from(sizes, ([path, bytes]) => ({ path, bytes }));
   const manifest: BackupManifest = {
     ...listing,
     files,
@@ -204,13 +178,13 @@ export async function copyBaseBackup(
     config,
     hasChecksums,
     databases,
-    label: stop?.label ?? "",
+    label,
   };
   return {
     manifestDigest: await createManifest(store, id, manifest),
     parent: parent && known.size > 0 ? parent.id : null,
-    startLsn: requireLsn(start?.lsn),
-    endLsn: Math.max(requireLsn(stop?.lsn), requireLsn(end?.lsn)),
+    startLsn: backup.startLsn,
+    endLsn,
     databaseBytes: totalBytesOf(files),
   };
 }

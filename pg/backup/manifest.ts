@@ -1,8 +1,9 @@
 import { createHash } from "node:crypto";
 import * as v from "valibot";
+import { decodeJson, encodeJson } from "../../base/mod.ts";
 import { backupKeys, type BaseBackup, type ObjectStore, readObject } from "../archive/mod.ts";
 import type { ConfigVersion } from "../cluster/mod.ts";
-import type { BackupListing } from "../instance/mod.ts";
+import type { BackupListing, Piece } from "../instance/mod.ts";
 
 /** Everything about a backup but its files' content. It lists all files, also those without a change. */
 export interface BackupManifest extends BackupListing {
@@ -45,7 +46,7 @@ function digestOf(bytes: Uint8Array): string {
 
 /** Stores a backup's manifest, and returns its digest for the catalog. */
 export async function createManifest(store: ObjectStore, id: string, manifest: BackupManifest): Promise<string> {
-  const bytes = new TextEncoder().encode(JSON.stringify(manifest));
+  const bytes = encodeJson(manifest);
   await store.create(backupKeys(id).manifest, bytes);
   return digestOf(bytes);
 }
@@ -79,16 +80,16 @@ export function encodePart(
   dataBytes: number,
   pieces: readonly PartPiece[],
 ): Uint8Array<ArrayBuffer> {
-  const index = new TextEncoder().encode(JSON.stringify(pieces));
+  const index = encodeJson(pieces);
   buffer.set(index, dataBytes);
   new DataView(buffer.buffer).setUint32(dataBytes + index.length, index.length);
   return buffer.subarray(0, dataBytes + index.length + 4);
 }
 
 /** Returns the pieces of a part. */
-export function decodePart(part: Uint8Array): { path: string; offset: number; data: Uint8Array }[] {
+export function decodePart(part: Uint8Array): Piece[] {
   const indexBytes = new DataView(part.buffer, part.byteOffset).getUint32(part.length - 4);
-  const pieces: PartPiece[] = JSON.parse(new TextDecoder().decode(part.subarray(-4 - indexBytes, -4)));
+  const pieces = decodeJson<PartPiece[]>(part.subarray(-4 - indexBytes, -4));
   let at = 0;
   return pieces.map(([path, offset, length]) => ({ path, offset, data: part.subarray(at, at += length) }));
 }

@@ -3,25 +3,24 @@ import { forEachInParallel, type Lsn, numbersBetween, readFully } from "../../ba
 import { backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
 import {
   type Binaries,
-  checkDataPath,
+  type FilePieces,
   freeBytesAt,
   listBackup,
+  makeDirectories,
   makeLocation,
-  openInCopy,
+  makePrivate,
   runCommand,
+  type Tablespace,
   totalBytesOf,
-  writePiece,
+  writePieces,
 } from "../instance/mod.ts";
 import { type BackupManifest, type BackupProgress, decodePart, percentOf, readManifest } from "./manifest.ts";
 
 const MAX_DOWNLOADS = 4;
-const MAX_OPEN_FILES = 8;
 const MB = 1024 * 1024;
-const EARLY_SYNC_BYTES = MB;
 /** A restore ends before less than this is free. A temporary copy shares the disk with a running node. */
 const RESERVE_BYTES = { node: 256 * MB, temporary: 1024 * MB };
 const SYNC_TIMEOUT_MS = 86_400_000;
-const PRIVATE = { recursive: true, mode: 0o700 };
 /** The size of a page of a table or index. */
 export const DATA_PAGE_BYTES = 8192;
 const PAGES_PER_FILE = 131_072;
@@ -68,41 +67,20 @@ export async function checkRestoreSite({ major, files }: BackupManifest, site: R
   await requireRestoreRoom(site, totalBytesOf(here));
 }
 
-async function makeDirectories(
-  { directories, tablespaces, files }: BackupManifest,
-  { dataDir, purpose }: RestoreSite,
-): Promise<void> {
-  [...directories, ...[...tablespaces, ...files].map(({ path }) => path)].forEach(checkDataPath);
-  await Deno.mkdir(join(dataDir, "pg_tblspc"), PRIVATE);
-  for (const { path, location } of tablespaces) {
-    const isOutside = purpose === "node" && isAbsolute(location);
-    const here = isOutside ? await makeLocation(location, dataDir) : join("..", "pgraft_tablespaces", basename(path));
-    if (!isOutside) await Deno.mkdir(join(dataDir, "pg_tblspc", here), PRIVATE);
-    await Deno.symlink(here, join(dataDir, path));
-  }
-  for (const path of directories) {
-    await Deno.mkdir(join(dataDir, path), PRIVATE);
-  }
+async function placeTablespace({ dataDir, purpose }: RestoreSite, { path, location }: Tablespace): Promise<string> {
+  if (purpose === "node" && isAbsolute(location)) return await makeLocation(location, dataDir);
+  const inside = join("..", "pgraft_tablespaces", basename(path));
+  await makePrivate(join(dataDir, "pg_tblspc", inside));
+  return inside;
 }
 
 /** An older backup of the chain may have files that are shorter by now, or gone. */
-async function writePart(
-  { dataDir, purpose }: RestoreSite,
-  part: Uint8Array,
-  sizes: ReadonlyMap<string, number>,
-): Promise<void> {
-  const wanted = decodePart(part).filter(({ path, offset }) => offset < (sizes.get(path) ?? 0));
-  await forEachInParallel(Map.groupBy(wanted, ({ path }) => path), MAX_OPEN_FILES, async ([path, pieces]) => {
-    using file = await openInCopy(dataDir, path);
-    for (const { offset, data } of pieces) {
-      await writePiece(file, offset, data.subarray(0, (sizes.get(path) ?? 0) - offset));
-    }
-    // The disk writes large files while later parts are unpacked, and not all of them at the end.
-    const bytes = pieces.reduce((sum, { data }) => sum + data.length, 0);
-    if (purpose === "node" && bytes >= EARLY_SYNC_BYTES) {
-      await file.syncData();
-    }
+function wantedPieces(part: Uint8Array, sizes: ReadonlyMap<string, number>): Iterable<FilePieces> {
+  const wanted = decodePart(part).flatMap((piece) => {
+    const bytes = (sizes.get(piece.path) ?? 0) - piece.offset;
+    return bytes > 0 ? [{ ...piece, data: piece.data.subarray(0, bytes) }] : [];
   });
+  return Map.groupBy(wanted, ({ path }) => path);
 }
 
 /** Writes the files of a plan's backup into an empty directory, with its `backup_label`. */
@@ -113,7 +91,8 @@ export async function unpackBackup(
 ): Promise<void> {
   const { dataDir, signal } = site;
   await checkRestoreSite(manifest, site);
-  await makeDirectories(manifest, site);
+  await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(site, tablespace));
+  const isDurable = site.purpose === "node";
   const sizes = new Map(manifest.files.map(({ path, bytes }) => [path, bytes]));
   for (const backup of chain) {
     const { id } = backup;
@@ -123,14 +102,10 @@ export async function unpackBackup(
       signal.throwIfAborted();
       site.onProgress(`Unpacking ${id}, ${percentOf(number, parts)}`);
       await requireRestoreRoom(site, 0);
-      await writePart(site, await readObject(store, keys.part(number)), sizes);
+      await writePieces(dataDir, wantedPieces(await readObject(store, keys.part(number)), sizes), isDurable);
     });
   }
-  await forEachInParallel(
-    manifest.files.filter(({ bytes }) => bytes === 0),
-    MAX_OPEN_FILES,
-    async ({ path }) => (await openInCopy(dataDir, path)).close(),
-  );
+  await writePieces(dataDir, manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? [[path, []]] : []), isDurable);
   await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, { mode: 0o600 });
 }
 

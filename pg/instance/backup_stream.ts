@@ -1,11 +1,11 @@
 /** A base backup as a stream of frames from one agent to another, for a clone without pg_basebackup. */
-import { basename, isAbsolute, join } from "node:path";
+import { isAbsolute, join } from "node:path";
 import {
+  decodeJson,
+  encodeJson,
+  forEachInParallel,
   formatLsn,
-  type Lsn,
   messageOf,
-  nullIfMissing,
-  readFully,
   removeIfThere,
   syncPath,
   type Timer,
@@ -14,18 +14,19 @@ import type { Connections, DedicatedConnection } from "./connection.ts";
 import { type ControlData, readControl } from "./control_file.ts";
 import {
   BackupFormatError,
-  checkDataPath,
+  type BackupListing,
+  type FilePieces,
   listBackup,
-  openInCopy,
-  requireLsn,
-  startBackupStatement,
-  stopBackupStatement,
+  makeDirectories,
+  readPieces,
+  startBackup,
+  type StartedBackup,
+  type Tablespace,
   totalBytesOf,
-  WAL_END_QUERY,
-  writePiece,
+  writePieces,
 } from "./copying.ts";
 import type { DataDir } from "./data_dir.ts";
-import { asDiskFull, makeLocation, makePrivate, mapTablespaces, UNFINISHED, writeDurably } from "./disk.ts";
+import { asDiskFull, makeLocation, UNFINISHED, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { CLOCK, settleWithin } from "./processes.ts";
 import { listWalFiles, segmentOf, walSegmentName } from "./wal_reader.ts";
@@ -46,12 +47,10 @@ select pg_catalog.pg_is_in_recovery() as standby,
   (select received_tli from pg_catalog.pg_stat_wal_receiver where status = 'streaming') as received`;
 /** The limit on concurrent fsyncs. */
 const MAX_SYNCING = 16;
-/** A piece of this size is written before the next is read. */
-const LARGE_BYTES = 64 * 1024;
 /** How many bytes of a file a piece holds at most. */
 const MAX_PIECE_BYTES = 256 * 1024;
-/** A path has 1 kB at most, a tablespace map a line for each tablespace. */
-const MAX_HEADER_BYTES = 1024 * 1024;
+/** The first frame lists all directories. */
+const MAX_HEADER_BYTES = 16 * 1024 * 1024;
 const PREFIX_BYTES = 8;
 const NOTHING = new Uint8Array(0);
 
@@ -59,17 +58,14 @@ const NOTHING = new Uint8Array(0);
 type BackupFrame =
   /** A keepalive while the source runs a checkpoint or waits for its disk. */
   | { readonly type: "wait" }
-  /** Comes first. */
-  | {
+  /** Comes first. A tablespace's files follow below `pg_tblspc`. */
+  | Omit<BackupListing, "files"> & {
     readonly type: "begin";
     readonly systemId: string;
     readonly major: number;
     /** The total size of the files when they were listed. */
     readonly totalBytes: number;
   }
-  | { readonly type: "directory"; readonly path: string }
-  /** Where a tablespace's files are; they follow below `pg_tblspc`. */
-  | { readonly type: "tablespace"; readonly path: string; readonly location: string }
   /** Bytes of a file; an empty piece makes an empty file. */
   | { readonly type: "piece"; readonly path: string; readonly offset: number }
   /** The last frame. Without it the backup is incomplete. */
@@ -77,23 +73,15 @@ type BackupFrame =
     readonly type: "end";
     /** The text of `backup_label`. */
     readonly label: string;
-    /** The text of `tablespace_map`; empty where there are no tablespaces. */
-    readonly tablespaceMap: string;
     /** How many pieces there were. */
     readonly pieces: number;
   }
   /** Ends the stream with an error. */
   | { readonly type: "failed"; readonly why: string };
 
-/** A frame with the bytes that belong to it. */
-interface BackupPiece {
-  readonly frame: BackupFrame;
-  readonly data: Uint8Array;
-}
-
 /** Writes a frame. */
 export function encodeBackup(frame: BackupFrame, data: Uint8Array = NOTHING): Uint8Array<ArrayBuffer> {
-  const header = new TextEncoder().encode(JSON.stringify(frame));
+  const header = encodeJson(frame);
   const bytes = new Uint8Array(PREFIX_BYTES + header.length + data.length);
   const view = new DataView(bytes.buffer);
   view.setUint32(0, header.length);
@@ -117,7 +105,9 @@ function readPrefix(bytes: Uint8Array): { header: number; data: number } {
  *
  * @throws {BackupFormatError} If the stream is malformed or truncated.
  */
-export async function* decodeBackup(bytes: AsyncIterable<Uint8Array>): AsyncGenerator<BackupPiece> {
+export async function* decodeBackup(
+  bytes: AsyncIterable<Uint8Array>,
+): AsyncGenerator<{ frame: BackupFrame; data: Uint8Array }> {
   let held: Uint8Array = NOTHING;
   for await (const more of bytes) {
     const joined = new Uint8Array(held.length + more.length);
@@ -131,7 +121,7 @@ export async function* decodeBackup(bytes: AsyncIterable<Uint8Array>): AsyncGene
       const text = joined.subarray(at + PREFIX_BYTES, end - data);
       yield {
         // Peers share a secret and a version: what they send is a frame.
-        frame: JSON.parse(new TextDecoder().decode(text)) as BackupFrame,
+        frame: decodeJson<BackupFrame>(text),
         data: joined.subarray(end - data, end),
       };
       at = end;
@@ -214,7 +204,7 @@ async function beginBackup(
   data: DataDir,
   session: DedicatedConnection,
   slot: string,
-): Promise<ControlData & { startLsn: Lsn }> {
+): Promise<ControlData & StartedBackup> {
   const [now] = await session.run<{ standby: boolean; received: number | null }>(
     SOURCE_STATE,
     [],
@@ -232,11 +222,7 @@ async function beginBackup(
     [slot],
     STATEMENT_TIMEOUT_MS,
   );
-  const [started] = await session.run<{ lsn: string }>(
-    startBackupStatement(data.options.binaries.major),
-    ["pgraft"],
-    CHECKPOINT_TIMEOUT_MS,
-  );
+  const backup = await startBackup(session, data.options.binaries.major, "pgraft", CHECKPOINT_TIMEOUT_MS);
   const control = await readControl(data.path);
   if (typeof control === "string") {
     throw new InstanceError(
@@ -247,32 +233,26 @@ async function beginBackup(
   if (received !== null && received !== control.timeline) {
     throw timelineMismatch(data);
   }
-  return { ...control, startLsn: requireLsn(started?.lsn) };
+  return { ...control, ...backup };
 }
 
 async function* send(data: DataDir, session: DedicatedConnection): Frames {
   const { major } = data.options.binaries;
   const slot = `pgraft_backup_${crypto.randomUUID().slice(0, 8)}`;
-  const { systemId, segmentBytes, timeline, startLsn } = yield* keepAlive(beginBackup(data, session, slot));
+  const { systemId, segmentBytes, timeline, startLsn, walEnd, stop } = yield* keepAlive(
+    beginBackup(data, session, slot),
+  );
   let nextSegment = segmentOf(startLsn, segmentBytes);
   let pieces = 0;
   let bytesSinceWal = 0;
+  const buffer = new Uint8Array(MAX_PIECE_BYTES);
 
-  /** Sends a file up to its current size. WAL covers any later growth, and the drop of a file that is gone. */
   async function* sendFile(path: string): Frames {
-    using file = await nullIfMissing(Deno.open(data.file(path)));
-    if (!file) return;
-    const { size } = await file.stat();
-    let offset = 0;
-    do {
-      const buffer = new Uint8Array(Math.min(MAX_PIECE_BYTES, size - offset));
-      const length = await readFully(file, buffer);
-      yield encodeBackup({ type: "piece", path, offset }, buffer.subarray(0, length));
+    for await (const piece of readPieces(data.path, path, buffer)) {
+      yield encodeBackup({ type: "piece", path, offset: piece.offset }, piece.data);
       pieces += 1;
-      bytesSinceWal += length;
-      if (length === 0) return;
-      offset += length;
-    } while (offset < size);
+      bytesSinceWal += piece.data.length;
+    }
   }
 
   /** Sends the WAL segments before `until`, which must be complete, and advances the slot. */
@@ -295,38 +275,25 @@ async function* send(data: DataDir, session: DedicatedConnection): Frames {
     ], STATEMENT_TIMEOUT_MS);
   }
 
-  const { directories, tablespaces, files } = await listBackup(data.path);
-  yield encodeBackup({ type: "begin", systemId, major, totalBytes: totalBytesOf(files) });
-  const { own = [], linked = [] } = Object.groupBy(
-    directories,
-    (path) => path.startsWith("pg_tblspc/") ? "linked" : "own",
-  );
-  for (const path of own) yield encodeBackup({ type: "directory", path });
-  for (const tablespace of tablespaces) {
-    yield encodeBackup({ type: "tablespace", ...tablespace });
-  }
-  for (const path of linked) yield encodeBackup({ type: "directory", path });
+  const { files, ...layout } = await listBackup(data.path);
+  yield encodeBackup({ type: "begin", systemId, major, totalBytes: totalBytesOf(files), ...layout });
   for (const { path } of files) {
     for await (const piece of sendFile(path)) {
       yield piece;
-      if (bytesSinceWal < LOG_EVERY_BYTES) continue;
-      const [end] = await session.run<{ lsn: string }>(WAL_END_QUERY, [], STATEMENT_TIMEOUT_MS);
-      yield* sendWal(segmentOf(requireLsn(end?.lsn), segmentBytes));
+      if (bytesSinceWal >= LOG_EVERY_BYTES) yield* sendWal(segmentOf(await walEnd(STATEMENT_TIMEOUT_MS), segmentBytes));
     }
   }
-  const [stop] = yield* keepAlive(
-    session.run<{ lsn: string; label: string; map: string }>(stopBackupStatement(major), [], CHECKPOINT_TIMEOUT_MS),
-  );
+  const { lsn, label } = yield* keepAlive(stop());
   // A standby may have followed its upstream to another timeline meanwhile, where the copy's end then lies.
   const endTimeline = (await data.control())?.minRecoveryTimeline;
   if (endTimeline && endTimeline !== timeline) throw timelineMismatch(data);
   // The remaining WAL that the copy needs to become consistent.
-  yield* sendWal(segmentOf(requireLsn(stop?.lsn) - 1, segmentBytes) + 1);
+  yield* sendWal(segmentOf(lsn - 1, segmentBytes) + 1);
   // Fillers too (R17): recovery looks for newer timelines one number after the other.
   for (const name of await listWalFiles(data.path, /^[0-9A-F]{8}\.history$/)) {
     yield* sendFile(`pg_wal/${name}`);
   }
-  yield encodeBackup({ type: "end", label: stop?.label ?? "", tablespaceMap: stop?.map ?? "", pieces });
+  yield encodeBackup({ type: "end", label, pieces });
 }
 
 /** The receiver's expectations of a backup. */
@@ -371,53 +338,6 @@ async function checkSource(
   }
 }
 
-/** Writes files one after the other, and syncs and closes them in the background. */
-class FileWriter {
-  /** The error of the first file that could not be written or synced. */
-  failure: unknown = null;
-  readonly #directory: string;
-  readonly #syncing = new Set<Promise<unknown>>();
-  /** The current file and its pending writes. */
-  #open: { readonly path: string; work: Promise<Deno.FsFile> } | null = null;
-
-  constructor(directory: string) {
-    this.#directory = directory;
-  }
-
-  /** Most files are small: several are written at a time, while a large piece is waited for. */
-  async write(path: string, offset: number, data: Uint8Array): Promise<void> {
-    if (this.#open?.path !== path) {
-      await this.#close();
-      this.#open = { path, work: openInCopy(this.#directory, path) };
-    }
-    const work = this.#open.work = this.#open.work.then((file) =>
-      writePiece(file, offset, data).then(() => file, (error) => {
-        file.close();
-        throw error;
-      })
-    );
-    // The code that awaits `work` handles the error.
-    work.catch(() => {});
-    if (data.length >= LARGE_BYTES) await work;
-  }
-
-  async #close(): Promise<void> {
-    if (!this.#open) return;
-    const syncing: Promise<unknown> = this.#open.work.then((file) => file.sync().finally(() => file.close())).catch((
-      error,
-    ) => this.failure ??= error).finally(() => this.#syncing.delete(syncing));
-    this.#open = null;
-    this.#syncing.add(syncing);
-    if (this.#syncing.size >= MAX_SYNCING) await Promise.race(this.#syncing);
-  }
-
-  /** Resolves when all files are synced and closed, or have failed. */
-  async flush(): Promise<void> {
-    await this.#close();
-    await Promise.all(this.#syncing);
-  }
-}
-
 /**
  * Writes a streamed backup into a staging directory. The label comes last, after all else is synced; without it the
  * directory must not be started.
@@ -431,72 +351,60 @@ export async function writeBackup(
   bytes: AsyncIterable<Uint8Array>,
   wants: BackupExpectations,
 ): Promise<void> {
-  const writer = new FileWriter(staging);
-  const directories: string[] = [];
-  /** Tablespaces' directories, which are outside of the staging directory, by their numbers. */
-  const locations = new Map<string, string>();
-  let totalBytes: number | null = null;
-  let doneBytes = 0;
-  let pieces = 0;
-  try {
+  /** The copy's files and directories. */
+  const written = new Set<string>();
+  /** Tablespaces' directories, which are outside of the staging directory. */
+  const locations: string[] = [];
+  let label = "";
+
+  /** At the source's location, like pg_basebackup, if that is free. */
+  async function place({ location }: Tablespace): Promise<string> {
+    if (!isAbsolute(location)) throw new BackupFormatError(`"${location}" is no tablespace's directory`);
+    const here = await makeLocation(location, staging);
+    await writeDurably(join(here, UNFINISHED), staging);
+    locations.push(here);
+    return here;
+  }
+
+  async function* receive(): AsyncGenerator<FilePieces> {
+    let totalBytes: number | null = null;
+    let doneBytes = 0;
+    let pieces = 0;
     for await (const { frame, data } of decodeBackup(bytes)) {
-      if (writer.failure !== null) throw writer.failure;
       if (frame.type === "wait") continue;
-      if (frame.type === "failed") {
-        throw new InstanceError("command_failed", frame.why);
-      }
+      if (frame.type === "failed") throw new InstanceError("command_failed", frame.why);
       if (frame.type === "begin") {
         await checkSource(dataDir, wants, frame);
+        await makeDirectories(staging, frame, place);
+        for (const path of frame.directories) written.add(path);
         totalBytes = frame.totalBytes;
         continue;
       }
-      if (totalBytes === null) {
-        throw new BackupFormatError("The backup stream does not start with a begin frame");
+      if (totalBytes === null) throw new BackupFormatError("The backup stream does not start with a begin frame");
+      if (frame.type === "end") {
+        if (frame.pieces !== pieces) throw new BackupFormatError(`${pieces} of ${frame.pieces} pieces have come`);
+        label = frame.label;
+        return;
       }
-      if (frame.type !== "end") checkDataPath(frame.path);
-      switch (frame.type) {
-        case "directory":
-          await makePrivate(join(staging, frame.path));
-          directories.push(frame.path);
-          break;
-        case "tablespace": {
-          // At the source's location, like pg_basebackup, if that is free.
-          if (!isAbsolute(frame.location)) {
-            throw new BackupFormatError(`"${frame.location}" is no tablespace's directory`);
-          }
-          const here = await makeLocation(frame.location, staging);
-          await writeDurably(join(here, UNFINISHED), staging);
-          locations.set(basename(frame.path), here);
-          await Deno.symlink(here, join(staging, frame.path));
-          break;
-        }
-        case "piece":
-          await writer.write(frame.path, frame.offset, data);
-          pieces += 1;
-          doneBytes += data.length;
-          wants.onProgress?.(doneBytes, Math.max(totalBytes, doneBytes));
-          break;
-        case "end":
-          if (frame.pieces !== pieces) {
-            throw new BackupFormatError(`${pieces} of ${frame.pieces} pieces have come`);
-          }
-          await writer.flush();
-          if (writer.failure !== null) throw writer.failure;
-          for (const path of directories) await syncPath(join(staging, path));
-          for (const location of locations.values()) {
-            await removeIfThere(join(location, UNFINISHED));
-            await syncPath(location);
-          }
-          if (frame.tablespaceMap !== "") {
-            await writeDurably(join(staging, "tablespace_map"), mapTablespaces(frame.tablespaceMap, locations));
-          }
-          return await writeDurably(join(staging, "backup_label"), frame.label);
-      }
+      yield [frame.path, [{ ...frame, data }]];
+      written.add(frame.path);
+      pieces += 1;
+      doneBytes += data.length;
+      wants.onProgress?.(doneBytes, Math.max(totalBytes, doneBytes));
     }
     throw new BackupFormatError("The backup stream ended before its last frame");
+  }
+
+  try {
+    await writePieces(staging, receive(), true);
+    await forEachInParallel(written, MAX_SYNCING, (path) => syncPath(join(staging, path)));
+    for (const location of locations) {
+      await removeIfThere(join(location, UNFINISHED));
+      await syncPath(location);
+    }
+    await writeDurably(join(staging, "backup_label"), label);
   } catch (error) {
-    await writer.flush();
-    for (const location of locations.values()) await removeIfThere(location);
+    for (const location of locations) await removeIfThere(location);
     throw asDiskFull(error, staging);
   }
 }

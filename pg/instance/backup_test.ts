@@ -17,7 +17,7 @@ import {
   writeRow,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
 import { decodeBackup, encodeBackup } from "./backup_stream.ts";
-import { BackupFormatError, namesToCopy } from "./copying.ts";
+import { BackupFormatError, namesToCopy, readPieces } from "./copying.ts";
 import type { CloneOptions } from "./rejoin.ts";
 import { walSegmentName } from "./wal_reader.ts";
 
@@ -238,7 +238,7 @@ Deno.test("an agent killed in the middle of a clone leaves one that counts as no
 
 Deno.test("decodeBackup() reads frames out of bytes in any pieces, and refuses torn and foreign ones", async () => {
   const frames = [
-    encodeBackup({ type: "directory", path: "base" }),
+    encodeBackup({ type: "failed", why: "none" }),
     encodeBackup({ type: "piece", path: "base/1", offset: 0 }, new Uint8Array(999)),
     encodeBackup({ type: "wait" }),
   ];
@@ -250,7 +250,7 @@ Deno.test("decodeBackup() reads frames out of bytes in any pieces, and refuses t
   }
   for (const size of [1, 7, 100, 5000]) {
     const read = await Array.fromAsync(decodeBackup(inPieces(size, bytes.length)));
-    assertEquals(read.map(({ frame, data }) => [frame.type, data.length]), [["directory", 0], ["piece", 999], [
+    assertEquals(read.map(({ frame, data }) => [frame.type, data.length]), [["failed", 0], ["piece", 999], [
       "wait",
       0,
     ]]);
@@ -267,19 +267,24 @@ Deno.test("decodeBackup() reads frames out of bytes in any pieces, and refuses t
 Deno.test("clone() refuses paths that lead out of the data directory", () =>
   withKit(async (kit) => {
     const copy = await bare(kit, "b");
-    const control = { systemId: "1", totalBytes: 1 };
+    const control = { systemId: "1", totalBytes: 1, directories: [], tablespaces: [] };
     const { major } = copy.options.binaries;
     for (const path of ["../x", "/etc/x", "a//b", "base/./1", "", "a\0b"]) {
-      const evil = (): ReadableStream<Uint8Array> =>
-        ReadableStream.from([
-          encodeBackup({ type: "begin", ...control, major }),
-          encodeBackup({ type: "piece", path, offset: 0 }),
-        ]);
-      await assertRejects(
-        () => copy.instance.rejoin.clone({ ...cloneFrom(copy, evil), systemId: "1" }),
-        Error,
-        "is no path within",
-      );
+      const begin = { type: "begin", ...control, major } as const;
+      for (
+        const frames of [
+          [begin, { type: "piece", path, offset: 0 } as const, { type: "end", label: "", pieces: 1 } as const],
+          [{ ...begin, directories: [path] }],
+          [{ ...begin, tablespaces: [{ path, location: join(kit.root, "space") }] }],
+        ]
+      ) {
+        const evil = (): ReadableStream<Uint8Array> => ReadableStream.from(frames.map((frame) => encodeBackup(frame)));
+        await assertRejects(
+          () => copy.instance.rejoin.clone({ ...cloneFrom(copy, evil), systemId: "1" }),
+          Error,
+          "is no path within",
+        );
+      }
     }
     for (
       const [said, frame] of [
@@ -292,6 +297,25 @@ Deno.test("clone() refuses paths that lead out of the data directory", () =>
       await assertRejects(() => copy.instance.rejoin.clone({ ...cloneFrom(copy, other), systemId: "2" }), Error, said);
     }
   }));
+
+Deno.test("readPieces() gives one piece of an empty file, none of a missing one, and stops at the limit", async () => {
+  const directory = await Deno.makeTempDir();
+  const read = async (path: string, maxBytes?: number): Promise<string[]> =>
+    await Array.fromAsync(
+      readPieces(directory, path, new Uint8Array(4), maxBytes),
+      ({ offset, data }) => `${offset}:${new TextDecoder().decode(data)}`,
+    );
+  try {
+    await Deno.writeTextFile(join(directory, "empty"), "");
+    await Deno.writeTextFile(join(directory, "full"), "abcdefgh");
+    assertEquals(await read("missing"), []);
+    assertEquals(await read("empty"), ["0:"]);
+    assertEquals(await read("full"), ["0:abcd", "4:efgh"]);
+    assertEquals(await read("full", 5), ["0:abcd", "4:e"]);
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+});
 
 Deno.test("namesToCopy() leaves out what belongs to the running server", () => {
   const names = [

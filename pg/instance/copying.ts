@@ -1,15 +1,26 @@
-/** What both kinds of base backup share, the stream to another node and the one in an archive. */
+/**
+ * Copies a running server's data directory: start the backup, list the directory, read its files in pieces, write them
+ * elsewhere, stop the backup. A clone sends the pieces to another node, and a base backup keeps them in an archive.
+ */
 import { isAbsolute, join } from "node:path";
-import { type Lsn, nullIfMissing, parseLsn, writeAll } from "../../base/mod.ts";
+import { forEachInParallel, type Lsn, nullIfMissing, parseLsn, readFully, writeAll } from "../../base/mod.ts";
+import type { DedicatedConnection } from "./connection.ts";
+import { parseControl } from "./control_file.ts";
+import { makePrivate } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
 /** pg_control is copied last, after all files that it may refer to. */
-export const CONTROL_FILE = "global/pg_control";
+const CONTROL_FILE = "global/pg_control";
 const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
 /** A temporary relation. */
 const SESSIONS_OWN = /^t\d+_\d+(?:_\w+)?(?:\.\d+)?$/;
 /** A relation's number, its fork and its part. */
 const RELATION = /^(\d+)(?:_(\w+))?(?:\.\d+)?$/;
+
+const MAX_CONTROL_READS = 3;
+const MAX_OPEN_FILES = 8;
+/** A large file is synced after each stretch of this size, so that the disk does not write all of it at the end. */
+const EARLY_SYNC_BYTES = 8 * 1024 * 1024;
 
 /** Parses a position that PostgreSQL has returned. */
 export function requireLsn(text: string | undefined): Lsn {
@@ -18,25 +29,40 @@ export function requireLsn(text: string | undefined): Lsn {
   throw new InstanceError("query_failed", `PostgreSQL said "${text}" for a position of its log: see its log`);
 }
 
-/** Starts a backup with the label `$1`. Up to 14 the functions had other names. */
-export function startBackupStatement(major: number): string {
-  return major < 15
-    ? "select pg_catalog.pg_start_backup($1, true, false)::pg_catalog.text as lsn"
-    : "select pg_catalog.pg_backup_start($1, true)::pg_catalog.text as lsn";
-}
-
-/** Ends the backup of a session. */
-export function stopBackupStatement(major: number): string {
-  const columns = "lsn::text, labelfile as label, spcmapfile as map";
-  return major < 15
-    ? `select ${columns} from pg_catalog.pg_stop_backup(false, false)`
-    : `select ${columns} from pg_catalog.pg_backup_stop(false)`;
-}
-
 /** Selects as `lsn` how far a primary has flushed, or a standby has replayed. */
 export const WAL_END_QUERY = `
 select (case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
   else pg_catalog.pg_current_wal_flush_lsn() end)::pg_catalog.text as lsn`;
+
+/** A backup that a server has started. PostgreSQL gives it up when the session ends. */
+export interface StartedBackup {
+  readonly startLsn: Lsn;
+  /** How far the server's WAL reaches now. */
+  walEnd(timeoutMs: number): Promise<Lsn>;
+  /** Returns where the copy becomes consistent, and the text of its `backup_label`. */
+  stop(): Promise<{ readonly lsn: Lsn; readonly label: string }>;
+}
+
+/** Starts a backup, which includes a checkpoint. The timeout holds for the start and for the stop. */
+export async function startBackup(
+  session: DedicatedConnection,
+  major: number,
+  name: string,
+  timeoutMs: number,
+): Promise<StartedBackup> {
+  const [start, stop] = major < 15
+    ? ["pg_start_backup($1, true, false)", "pg_stop_backup(false, false)"]
+    : ["pg_backup_start($1, true)", "pg_backup_stop(false)"];
+  const run = async (text: string, params: string[] = [], limitMs = timeoutMs): ReturnType<StartedBackup["stop"]> => {
+    const [row] = await session.run<{ lsn: string; label?: string }>(text, params, limitMs);
+    return { lsn: requireLsn(row?.lsn), label: row?.label ?? "" };
+  };
+  return {
+    startLsn: (await run(`select pg_catalog.${start}::pg_catalog.text as lsn`, [name])).lsn,
+    walEnd: async (limitMs) => (await run(WAL_END_QUERY, [], limitMs)).lsn,
+    stop: () => run(`select lsn::pg_catalog.text, labelfile as label from pg_catalog.${stop}`),
+  };
+}
 
 /** A file of a data directory, and how long it is. */
 export interface BackupFile {
@@ -46,7 +72,7 @@ export interface BackupFile {
 }
 
 /** A tablespace outside of the data directory. */
-interface Tablespace {
+export interface Tablespace {
   /** The symbolic link, relative to the data directory. */
   readonly path: string;
   /** The link's target. */
@@ -157,27 +183,89 @@ export function totalBytesOf(files: readonly BackupFile[]): number {
   return files.reduce((sum, { bytes }) => sum + bytes, 0);
 }
 
+/** Bytes of a file of a data directory. */
+export interface Piece {
+  readonly path: string;
+  readonly offset: number;
+  readonly data: Uint8Array;
+}
+
+/**
+ * Reads a file up to its size of now, or `maxBytes`. An empty file gives one empty piece, and one that is gone none:
+ * the WAL has all later changes. Each piece overwrites the last one in `buffer`.
+ */
+export async function* readPieces(
+  dataDir: string,
+  path: string,
+  buffer: Uint8Array,
+  maxBytes = Infinity,
+): AsyncGenerator<Piece> {
+  if (path === CONTROL_FILE) return yield { path, offset: 0, data: await readControlFile(join(dataDir, path)) };
+  using file = await nullIfMissing(Deno.open(join(dataDir, path)));
+  if (!file) return;
+  const size = Math.min((await file.stat()).size, maxBytes);
+  for (let offset = 0;; offset += buffer.length) {
+    const length = await readFully(file, buffer.subarray(0, size - offset));
+    yield { path, offset, data: buffer.subarray(0, length) };
+    if (length < buffer.length || offset + length === size) return;
+  }
+}
+
+/** The server may write pg_control during a read, and no WAL repairs that file. */
+async function readControlFile(path: string): Promise<Uint8Array> {
+  for (let reads = 0; reads < MAX_CONTROL_READS; reads++) {
+    const bytes = await Deno.readFile(path);
+    if (typeof parseControl(bytes) !== "string") return bytes;
+  }
+  throw new Error(`${path} has a wrong checksum: check the disk`);
+}
+
 /** Thrown for a malformed backup stream. */
 export class BackupFormatError extends Error {
   override readonly name = "BackupFormatError";
 }
 
 /** Refuses a path that would lead out of a data directory. */
-export function checkDataPath(path: string): void {
+function pathInCopy(copy: string, path: string): string {
   const parts = path.split("/");
   const isPlain = !isAbsolute(path) && !path.includes("\0") &&
     parts.every((part) => part !== "" && part !== "." && part !== "..");
-  if (isPlain) return;
+  if (isPlain) return join(copy, path);
   throw new BackupFormatError(`"${path}" is no path within a data directory`);
 }
 
-/** Opens a file of a copy for writing, and keeps what it has. */
-export function openInCopy(directory: string, path: string): Promise<Deno.FsFile> {
-  return Deno.open(join(directory, path), { write: true, create: true, mode: 0o600 });
+/** Makes the directories of a copy. `place` makes that of a tablespace, and returns the target for its link. */
+export async function makeDirectories(
+  copy: string,
+  { directories, tablespaces }: Omit<BackupListing, "files">,
+  place: (tablespace: Tablespace) => Promise<string>,
+): Promise<void> {
+  await makePrivate(join(copy, "pg_tblspc"));
+  for (const tablespace of tablespaces) {
+    const link = pathInCopy(copy, tablespace.path);
+    await Deno.symlink(await place(tablespace), link);
+  }
+  for (const path of directories) await makePrivate(pathInCopy(copy, path));
 }
 
-/** Writes a piece of a file. The pieces of one open file must come in order. */
-export async function writePiece(file: Deno.FsFile, offset: number, data: Uint8Array): Promise<void> {
-  if (offset > 0) await file.seek(offset, Deno.SeekMode.Start);
-  await writeAll(file, data);
+/** Pieces of one file. Without any, the file is only created. */
+export type FilePieces = readonly [path: string, pieces: readonly Piece[]];
+
+/**
+ * Writes pieces into a copy, several files at a time and in any order. A file keeps its other bytes. The caller of a
+ * durable copy must still sync it.
+ */
+export function writePieces(
+  copy: string,
+  files: Iterable<FilePieces> | AsyncIterable<FilePieces>,
+  isDurable: boolean,
+): Promise<void> {
+  return forEachInParallel(files, MAX_OPEN_FILES, async ([path, pieces]) => {
+    using file = await Deno.open(pathInCopy(copy, path), { write: true, create: true, mode: 0o600 });
+    for (const { offset, data } of pieces) {
+      await file.seek(offset, Deno.SeekMode.Start);
+      await writeAll(file, data);
+      if (isDurable && offset % EARLY_SYNC_BYTES + data.length >= EARLY_SYNC_BYTES) await file.syncData();
+    }
+  });
 }

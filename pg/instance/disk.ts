@@ -141,16 +141,6 @@ export async function locationsOf(dataDir: string): Promise<string[]> {
   return found;
 }
 
-/** Rewrites tablespace_map with the local locations. */
-export function mapTablespaces(text: string, links: ReadonlyMap<string, string>): string {
-  const lines = text.split(/(?<!\\)\n/).filter((line) => line !== "");
-  return lines.map((line) => {
-    const [, oid = ""] = /^(\d+) /.exec(line) ?? [];
-    const location = links.get(oid);
-    return location === undefined ? `${line}\n` : `${oid} ${location.replaceAll(/[\n\r\\]/g, "\\$&")}\n`;
-  }).join("");
-}
-
 /**
  * Removes a copy and the tablespace subdirectories created for it, except those in `kept`. A tablespace's top
  * directory may hold other files, so it stays, with a warning.

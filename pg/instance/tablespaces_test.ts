@@ -16,7 +16,7 @@ import {
   untilInstance,
   withKit,
 } from "../../tests/kits/pg/instance/instance_kit.ts";
-import { locationsOf, mapTablespaces } from "./disk.ts";
+import { locationsOf } from "./disk.ts";
 import type { CloneOptions } from "./rejoin.ts";
 
 /** A primary with a row in a tablespace, and where that is. */
@@ -133,10 +133,3 @@ Deno.test("a free place is taken, and what this node's own copy left unfinished 
     assertMatch(own, /\/space\/pgraft-[0-9a-f]{8}$/);
     assert((await namesIn(location)).includes("pgraft_unfinished_copy"));
   }));
-
-Deno.test("mapTablespaces() changes what is elsewhere here, and quotes as PostgreSQL does", () => {
-  assertEquals(
-    mapTablespaces("16385 /a b\n16386 /c\\\nd\n16387 /e\n", new Map([["16385", "/x"], ["16387", "/back\\slash"]])),
-    "16385 /x\n16386 /c\\\nd\n16387 /back\\\\slash\n",
-  );
-});
