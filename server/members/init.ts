@@ -1,9 +1,11 @@
 import { Buffer } from "node:buffer";
+import http from "node:http";
 import { dirname, join } from "node:path";
 import tls from "node:tls";
 import * as v from "valibot";
 import {
   canChange,
+  decodeJson,
   formatHostPort,
   ipBytes,
   isLoopback,
@@ -332,10 +334,9 @@ type CallOutcome =
   | { readonly kind: "accepted"; readonly message: string }
   | { readonly kind: "retry" | "refused"; readonly why: string };
 
-function parseResponse(text: string): CallOutcome {
-  const status = Number(text.split(" ", 2)[1]);
+function outcomeOf(status: number, bytes: Uint8Array): CallOutcome {
   try {
-    const body = JSON.parse(text.slice(text.indexOf("\r\n\r\n")));
+    const body = decodeJson<unknown>(bytes);
     if (status === 200) {
       return { kind: "accepted", ...v.parse(JOIN_RESPONSE, body) };
     }
@@ -367,18 +368,16 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
           `${where} does not have the key that the token names, so nothing was sent: check the address, and who is in between`,
       });
     }
-    socket.write(
-      `POST /v1/join?token_id=${id}&message=${message} HTTP/1.0\r\nhost: ${where}\r\ncontent-length: 0\r\n\r\n`,
-    );
+    const path = `/v1/join?token_id=${id}&message=${message}`;
+    http.request({ createConnection: () => socket, method: "POST", path, headers: { host: where } }, (response) => {
+      let received = Buffer.alloc(0);
+      response.on("data", (chunk: Buffer) => {
+        received = Buffer.concat([received, chunk]);
+        if (received.length > MAX_RESPONSE_BYTES) retry("The response is too large");
+      });
+      response.on("close", () => resolve(outcomeOf(response.statusCode ?? 0, received)));
+    }).on("error", (error) => retry(messageOf(error))).end();
   });
-  let received = Buffer.alloc(0);
-  socket.on("data", (chunk: Buffer) => {
-    received = Buffer.concat([received, chunk]);
-    if (received.length > MAX_RESPONSE_BYTES) {
-      retry("The response is too large");
-    }
-  });
-  socket.on("end", () => resolve(parseResponse(received.toString())));
   socket.on("error", (error) => retry(messageOf(error)));
   const timer = setTimeout(() => retry("There is no response"), CALL_TIMEOUT_MS);
   try {

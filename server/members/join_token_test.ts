@@ -80,6 +80,23 @@ for (
   });
 }
 
+for (const [why, bytes] of [["The response is incomplete", 1], ["The response is too large", 10_000_000]] as const) {
+  Deno.test(`a new node waits and tries again when ${why.toLowerCase()}`, async () => {
+    const [hostname, port] = ["127.0.0.1", freePort()];
+    const cert = certificateOf(memberKey).toString();
+    await using _server = Deno.serve(
+      { hostname, port, cert, key: memberKey, onListen: () => {} },
+      () => new Response("{".repeat(bytes)),
+    );
+    await assertRejects(
+      () =>
+        redeemJoinToken(tokenFor(hostname, port), { raftAddress: "a:1" }, (text) => Promise.reject(new Error(text))),
+      Error,
+      why,
+    );
+  });
+}
+
 function use(machine: NodeMachine, tokenId: string, attempt: string): unknown {
   return applyTo(machine, USED_JOIN_TOKENS, { tokenId, attempt, takenIds: [1, 3] });
 }
