@@ -1,4 +1,4 @@
-/** Launches a cluster on this machine, for the demo and the stand. */
+/** Launches a cluster on this machine, for the demo, the stand and the tests. */
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import * as v from "valibot";
@@ -100,36 +100,35 @@ export async function writeSecret(path: string, { account }: LabPostgres, bytes 
 }
 
 /** Where a node lives. */
-interface NodePlace {
+interface NodePlace<Ports> {
   readonly id: number;
   readonly host: string;
-  readonly ports: NodePorts;
+  readonly ports: Ports;
   readonly directory: string;
 }
 
 /** A pgraft process and its PostgreSQL. */
-export class LocalNode {
+export class LocalNode<Ports = NodePorts> {
   readonly id: number;
   readonly host: string;
-  readonly ports: NodePorts;
+  readonly ports: Ports;
   readonly directory: string;
   readonly configFile: string;
   condition: NodeCondition = "ended";
   /** The command line before `serve` of its next start. */
   command: readonly string[] = ownCommand();
-  readonly #logFile: string;
-  readonly #http: Deno.HttpClient;
+  readonly logFile: string;
+  #http: Deno.HttpClient | null = null;
   #child: Deno.ChildProcess | null = null;
   #ended: Promise<void> = Promise.resolve();
 
-  constructor(root: string, { id, host, ports, directory }: NodePlace) {
+  constructor(root: string, { id, host, ports, directory }: NodePlace<Ports>) {
     this.id = id;
     this.host = host;
     this.ports = ports;
     this.directory = directory;
     this.configFile = join(root, `node${id}.conf`);
-    this.#logFile = join(root, `node${id}.log`);
-    this.#http = Deno.createHttpClient({ proxy: { transport: "unix", path: join(directory, "api.sock") } });
+    this.logFile = join(root, `node${id}.log`);
   }
 
   /** The agent's PID, if it runs. */
@@ -137,22 +136,22 @@ export class LocalNode {
     return this.#child?.pid;
   }
 
-  address(port: keyof NodePorts): string {
+  address(port: keyof Ports): string {
     return `${this.host}:${this.ports[port]}`;
   }
 
-  start(): void {
+  /** A detached node has its own session: only the launcher gets Ctrl-C, and then stops its nodes cleanly. */
+  start(flags: readonly string[] = ["--config", this.configFile], detached = true): Deno.ChildProcess {
     // The user's PGRAFT_* variables are not meant for these nodes.
     const inherited = Object.entries(Deno.env.toObject()).filter(([name]) => !name.startsWith("PGRAFT_"));
     const child = this.#child = new Deno.Command("/bin/sh", {
-      args: ["-c", START_SCRIPT, "sh", this.#logFile, ...this.command, "serve", "--config", this.configFile],
+      args: ["-c", START_SCRIPT, "sh", this.logFile, ...this.command, "serve", ...flags],
       clearEnv: true,
       env: { ...Object.fromEntries(inherited), NO_COLOR: "1" },
       stdin: "null",
       stdout: "null",
       stderr: "null",
-      // Only the launcher gets Ctrl-C. It then stops its nodes cleanly.
-      detached: true,
+      detached,
     }).spawn();
     this.condition = "running";
     this.#ended = child.status.then(() => {
@@ -160,6 +159,7 @@ export class LocalNode {
       this.#child = null;
       if (this.condition !== "killed") this.condition = "ended";
     });
+    return child;
   }
 
   signalAgent(signal: Deno.Signal): void {
@@ -205,6 +205,7 @@ export class LocalNode {
 
   /** Calls the node's API over its Unix socket, which needs no token. */
   ask(path: string, init: RequestInit): Promise<Response> {
+    this.#http ??= Deno.createHttpClient({ proxy: { transport: "unix", path: join(this.directory, "api.sock") } });
     return fetch(`http://localhost${path}`, { ...init, client: this.#http });
   }
 
@@ -217,7 +218,7 @@ export class LocalNode {
   }
 
   async readLog(): Promise<string[]> {
-    return (await Deno.readTextFile(this.#logFile).catch(() => "")).trimEnd().split("\n");
+    return (await Deno.readTextFile(this.logFile).catch(() => "")).trimEnd().split("\n");
   }
 }
 

@@ -1,6 +1,5 @@
-import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
 import { type Random, randomBelow } from "../../base/mod.ts";
-import { scramKeys } from "../../pg/protocol/mod.ts";
+import { clientFinalOf, scramKeys } from "../../pg/protocol/mod.ts";
 import { SQL_FUNCTIONS, SQL_VIEWS } from "../../pg/sql/mod.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
 import { AuditTrail } from "../../server/platform/observe/audit.ts";
@@ -10,6 +9,7 @@ import { ClientConnection, ClientProtocolError } from "../../server/sql/client_c
 import { serveSession, type SessionOptions } from "../../server/sql/session.ts";
 import { parseStatement } from "../../server/sql/statement.ts";
 import { freePort } from "../kits/base/ports.ts";
+import { clientKeyOf } from "../kits/postgres/scram_client.ts";
 import { protocolMessage, startupPacket } from "../kits/server/router/router_kit.ts";
 import { openMemoryNode } from "./memory_node.ts";
 import { draw, fuzzBytes, join, jsonOf, mutate, mutateValue, oddText, oddValue, oneIn } from "./mutate.ts";
@@ -131,17 +131,10 @@ function trusted(random: Random): Bytes {
 type Prover = (heard: Bytes) => Bytes;
 
 function createProver(keys: BridgeUser["keys"]): Prover {
-  const salt = Uint8Array.fromBase64(keys.salt);
-  const salted = pbkdf2Sync(PASSWORD, salt, 4096, 32, "sha256");
-  const clientKey = createHmac("sha256", salted).update("Client Key").digest();
-  const stored = createHash("sha256").update(clientKey).digest();
+  const key = clientKeyOf(PASSWORD, keys.salt);
   return (heard) => {
     const serverFirst = /r=[^,]*,s=[^,]*,i=\d+/.exec(latin1(heard))?.[0] ?? "";
-    const without = `c=biws,${serverFirst.split(",")[0]}`;
-    const all = `n=,r=${NONCE},${serverFirst},${without}`;
-    const signature = createHmac("sha256", stored).update(all).digest();
-    const proof = clientKey.map((byte, at) => byte ^ (signature[at] ?? 0));
-    return protocolMessage("p", `${without},p=${proof.toBase64()}`).slice();
+    return protocolMessage("p", clientFinalOf(`n=,r=${NONCE}`, serverFirst, "n,,", key)).slice();
   };
 }
 

@@ -1,6 +1,6 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { present } from "../../../base/mod.ts";
-import { IMPATIENT, LEDGER_TABLE, type LedgerRow, signalPid, startLedger } from "../../kits/postgres/mod.ts";
+import { present, sendSignal } from "../../../base/mod.ts";
+import { IMPATIENT, LEDGER_TABLE, type LedgerRow, startLedger } from "../../kits/postgres/mod.ts";
 import { postmasterIn } from "../../kits/postgres/processes.ts";
 import type { PgService } from "../../kits/postgres/service_kit.ts";
 
@@ -52,7 +52,7 @@ export async function measureComparedRound(
   await ledger.untilAcknowledged(ROWS);
   if (fault === "node killed") await primary.kill();
   else if (fault === "switchover") await cluster.switchover();
-  else signalPid(present(postmasterIn(primary.dataDir), "a postmaster"), "SIGKILL");
+  else sendSignal(present(postmasterIn(primary.dataDir), "a postmaster"), "SIGKILL");
   await ledger.untilAcknowledged(ROWS, RECOVERY_TIMEOUT_MS);
   await ledger.stop();
   if (fault === "node killed") primary.restart();

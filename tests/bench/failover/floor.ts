@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { parseLsn, pollUntil, present, systemClock } from "../../../base/mod.ts";
+import { parseLsn, pollUntil, present, sendSignal, systemClock } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
@@ -9,7 +9,6 @@ import {
   IMPATIENT,
   LEDGER_TABLE,
   pidsInDirectory,
-  signalPid,
   startLedger,
   type WireConnection,
 } from "../../kits/postgres/mod.ts";
@@ -82,7 +81,7 @@ async function failOverByHand(root: string): Promise<number> {
   await ledger.untilAcknowledged(FIRST_ROWS);
   const doomed = pidsInDirectory(join(root, "server0"));
   const startMs = performance.now();
-  for (const pid of doomed) signalPid(pid, "SIGKILL");
+  for (const pid of doomed) sendSignal(pid, "SIGKILL");
   const [first = 0, second = 0] = await Promise.all(standbys.map(cutOff));
   const best = first >= second ? 0 : 1;
   await Promise.all([
@@ -120,7 +119,7 @@ export async function measureFloor(rounds: number, parent: string | undefined): 
 async function stopServers(root: string): Promise<void> {
   for (const at of [0, 1, 2]) {
     const dataDir = join(root, `server${at}`);
-    for (const pid of pidsInDirectory(dataDir)) signalPid(pid, "SIGQUIT");
+    for (const pid of pidsInDirectory(dataDir)) sendSignal(pid, "SIGQUIT");
     await until(() => pidsInDirectory(dataDir).length === 0 || null, { what: "a server has stopped" });
     await Deno.remove(dataDir, { recursive: true });
   }

@@ -1,9 +1,10 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
+import { sendSignal } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { findProgram, untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { connectPostgres, type PgNode, signalPid } from "../../kits/postgres/mod.ts";
+import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
 import type { PgTestScenario } from "../../kits/postgres/scenario_kit.ts";
 
 /** What a server says whose upstream does not have the log that comes next. */
@@ -36,9 +37,9 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
       const startup = await processOf(standby, "startup");
       const receiver = await processOf(standby, "walreceiver");
       // Nobody asks for another stream meanwhile.
-      signalPid(startup, "SIGSTOP");
+      sendSignal(startup, "SIGSTOP");
       try {
-        signalPid(receiver, "SIGTERM");
+        sendSignal(receiver, "SIGTERM");
         const { port } = standby;
         await assertRejects(() => connectPostgres({ place: { host: "127.0.0.1", port }, user: HOPELESS }));
         assertMatch(standby.serverLog(), new RegExp(HOPELESS));
@@ -48,7 +49,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
           what: "the stream has been away for a while",
         });
       } finally {
-        signalPid(startup, "SIGCONT");
+        sendSignal(startup, "SIGCONT");
       }
       await cluster.settled();
       assertEquals(await copyOf(standby), copy);
@@ -91,7 +92,7 @@ export const STRANGER_SCENARIOS: readonly PgTestScenario[] = [
       try {
         await untilLogged(primary, new RegExp(`${POSER} streamed under the name`));
       } finally {
-        signalPid(receiver.pid, "SIGKILL");
+        sendSignal(receiver.pid, "SIGKILL");
         await receiver.status;
       }
       const { rows } = await primary.query(`select rolreplication from pg_roles where rolname = '${POSER}'`);

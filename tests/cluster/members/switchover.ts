@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { sendSignal } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { type PgCluster, type PgNode, signalPid } from "../../kits/postgres/mod.ts";
+import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** Why something is refused; it must be. */
@@ -99,7 +100,7 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       const { primary } = reign;
       const postmaster = primary.postmaster();
       for (const pid of primary.processes()) {
-        if (pid !== postmaster) signalPid(pid, "SIGSTOP");
+        if (pid !== postmaster) sendSignal(pid, "SIGSTOP");
       }
       primary.killPostmaster();
       assertEquals((await cluster.opened(reign.epoch)).primary, primary);

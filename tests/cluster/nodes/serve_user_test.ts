@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes, nodeUser, RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { giveToNodes, RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 
 const IS_ROOT = Deno.uid() === 0;
 const LOW_PORT = 623;
@@ -30,7 +31,7 @@ secret_file = ${secret}
 [raft]
 listen = 127.0.0.1:7400
 [postgresql]
-os_user = ${nodeUser()?.name}
+os_user = ${nodeAccount()?.name}
 `,
     );
     await run({ root, config, secret });
@@ -120,7 +121,7 @@ Deno.test({
       await giveToNodes(config);
       assertEquals(await ownerAfterStart(), 0);
       await Deno.chown(config, 0, 0);
-      assertEquals(await ownerAfterStart(), nodeUser()?.uid);
+      assertEquals(await ownerAfterStart(), nodeAccount()?.uid);
     }),
 });
 
@@ -143,7 +144,7 @@ Deno.test({
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {
-      const { uid } = nodeUser() ?? { uid: 0 };
+      const { uid } = nodeAccount() ?? { uid: 0 };
       const as = ["unshare", "--user", `--map-user=${uid}`];
       const words = [Deno.execPath(), ...RUN_PGRAFT, "serve", "--check"];
       const own = await run([...as, ...words, "--config", place.config]);

@@ -1,8 +1,9 @@
 import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { longTest } from "../../kits/long.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
-import { nodeUser, until } from "../../kits/nodes/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
 
 const WITNESS = "--postgresql-managed false";
@@ -12,7 +13,7 @@ Deno.test("pgraft init with networks, a domain and a certificate for the API:", 
   await using shell = await openInitShell();
   const { run, root } = shell;
   const [one, two] = [shell.machine("a"), shell.machine("b")];
-  const user = nodeUser();
+  const user = nodeAccount();
   await run(`
     openssl req -x509 ${NEW_KEY} -subj /CN=page -keyout api.key -out api.crt \\
       -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE
@@ -64,7 +65,7 @@ longTest("nodes that share only a secret use TLS:", async (t) => {
   const peerPort = (at: InitMachine): string => /--raft-listen (\S+)/.exec(at.settings)?.[1] ?? "";
   const configure = (at: InitMachine, lines: string): Promise<string> => {
     const flags = at.settings.matchAll(/--(\w+)-(\S+) (\S+)/g);
-    const user = nodeUser();
+    const user = nodeAccount();
     return run(`mkdir ${at.directory}; cd ${at.directory}
       (umask 077; openssl rand -hex 32 > secret; echo the-token-of-all-nodes > token)
       ${user ? `chown -R ${user.name} .` : ""}

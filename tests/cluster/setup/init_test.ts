@@ -1,10 +1,11 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { listNames } from "../../../base/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { longTest } from "../../kits/long.ts";
 import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
-import { nodeUser, until } from "../../kits/nodes/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { findProgram, listing, ownerOf } from "../../kits/postgres/fault_kit.ts";
 
 /** The test starts the nodes itself. */
@@ -45,7 +46,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
   await t.step("only the node's user and root can read the secrets", async () => {
     for (const name of ["secret", "ca.key", "node.key", "first_user.password"]) {
       const { mode, uid } = await Deno.stat(join(one.directory, name));
-      assertEquals([(mode ?? 0) & 0o777, uid], [nodeUser() ? 0o640 : 0o600, Deno.uid()]);
+      assertEquals([(mode ?? 0) & 0o777, uid], [nodeAccount() ? 0o640 : 0o600, Deno.uid()]);
     }
   });
 
@@ -159,7 +160,7 @@ Deno.test("pgraft init refuses, and writes nothing:", async (t) => {
     ["a link in place of a secret", "ln -s ../victim secret", "", /secret exists/],
     ["another node's data", "mkdir -p data/raft", "", /data of another node/],
     ["a wrong setting", "", "--cluster-name 'a b'", /cluster.name/],
-    ...nodeUser()
+    ...nodeAccount()
       ? [["as root, a directory that others can change", "chmod 777 .", "", /Others can change/] as const]
       : [],
   ] as const;

@@ -1,6 +1,7 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { giveToNodes, nodeUser, until } from "../../kits/nodes/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 
@@ -71,7 +72,7 @@ Deno.test({
           // A short session may end before its status is read.
           const texts = await Promise.all(pids.map((pid) => Deno.readTextFile(`/proc/${pid}/status`).catch(() => "")));
           const users = texts.flatMap((text) => /^Uid:\t(.*)$/m.exec(text)?.[1] ?? []);
-          const own = Array(4).fill(nodeUser()?.uid).join("\t");
+          const own = Array(4).fill(nodeAccount()?.uid).join("\t");
           assertEquals(new Set(users), new Set([own]));
         });
 

@@ -1,6 +1,8 @@
 import { assert, assertStringIncludes } from "@std/assert";
-import { dirname, join, resolve } from "node:path";
+import { tmpdir } from "node:os";
+import { basename, dirname, join, resolve } from "node:path";
 import { present } from "../../../base/mod.ts";
+import { LocalNode, nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts, LANE_VARIABLE } from "../base/ports.ts";
 import { createNodeClient, type NodeClient } from "./client.ts";
 import { diagnoseProcesses } from "./diagnose.ts";
@@ -9,10 +11,11 @@ import type { Host } from "./network.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { RUN_PGRAFT } from "./program.ts";
 import { until, UNTIL_TIMEOUT_MS } from "./until.ts";
-import { giveToNodes, nodeUser } from "./user.ts";
+import { giveToNodes, userVariable } from "./user.ts";
 
 const HOST = "127.0.0.1";
 const PROBE_TIMEOUT_MS = 3000;
+const OUTPUT_BYTES = 65_536;
 /**
  * Linux shares the processors between sessions first. In one session with the test, nodes at their high priority would
  * starve it and each node that starts. The test runner ends what an interrupted test leaves.
@@ -119,12 +122,15 @@ export interface NodeLocation {
   readonly secretFile: string;
 }
 
+/** One run of a node. */
+type NodeProcess = Pick<ManagedProcess, "pid" | "ended" | "status" | "signal" | "output">;
+
 /** A node of a test cluster. */
 export interface ClusterNode extends NodeLocation {
   /** A client for the node's API. */
   readonly client: NodeClient;
   /** Returns the current process. */
-  process(): ManagedProcess;
+  process(): NodeProcess;
   /** Returns whether the process is running and not frozen. */
   isUp(): boolean;
   /** Kills the node with SIGKILL. */
@@ -177,6 +183,7 @@ export async function startCluster(options: ClusterOptions = {}): Promise<NodeCl
     prefix: "pgraft-nodes-",
     ...(options.directory === undefined ? {} : { dir: resolve(options.directory) }),
   });
+  await Deno.mkdir(logsOf(root));
   const nodes: ClusterNode[] = [];
   const cluster = createCluster(nodes, root, options);
   try {
@@ -195,9 +202,9 @@ export async function startCluster(options: ClusterOptions = {}): Promise<NodeCl
     await cluster.ready(options.readyTimeoutMs);
     return cluster;
   } catch (error) {
-    const seen = await diagnoseProcesses(cluster.up());
+    const seen = await diagnoseProcesses(cluster.up()) + cluster.output();
     await cluster[Symbol.asyncDispose]();
-    throw new Error(`The cluster did not start\n${seen}${cluster.output()}`, { cause: error });
+    throw new Error(`The cluster did not start\n${seen}`, { cause: error });
   }
 }
 
@@ -222,7 +229,7 @@ function createCluster(nodes: ClusterNode[], root: string, options: ClusterOptio
   const add: NodeCluster["add"] = (id, flags) => {
     const place = placeOf(root, options, id);
     const own = { ...options.init && tlsFlags(root, place), ...flags };
-    const node = createNode(place, wordsOf(root, options, place, own), authorityOf(root, options));
+    const node = startNode(root, options, place, serveFlags(root, options, place, own));
     nodes.push(node);
     return node;
   };
@@ -249,7 +256,7 @@ function createCluster(nodes: ClusterNode[], root: string, options: ClusterOptio
       await Promise.all(nodes.map((node) => node.kill()));
       for (const { client } of nodes) client[Symbol.dispose]();
       await options.clear?.(root);
-      await Deno.remove(root, { recursive: true });
+      for (const path of [root, logsOf(root)]) await Deno.remove(path, { recursive: true });
     },
   };
 }
@@ -266,12 +273,10 @@ async function createNodes(root: string, options: ClusterOptions): Promise<Clust
   const members = places.map(({ id, raft }) => `${id}@${raft}`).join(",");
   const planned = places.map((place) => ({
     place,
-    words: wordsOf(root, options, place, { "cluster-members": members }),
+    flags: serveFlags(root, options, place, { "cluster-members": members }),
   }));
-  for (const { words } of planned) {
-    await options.beforeStart?.(words.slice(words.indexOf("serve") + 1));
-  }
-  return planned.map(({ place, words }) => createNode(place, words, null));
+  for (const { flags } of planned) await options.beforeStart?.(flags);
+  return planned.map(({ place, flags }) => startNode(root, options, place, flags));
 }
 
 /** Does what docs/init.md says. Each node starts as soon as it is set up. */
@@ -311,7 +316,7 @@ async function runInit(
   const [command = "", ...args] = [
     ...programOf(options),
     ...["init", "--yes", "--address", HOST, "--dir", dirname(place.configFile), ...words],
-    ...flagsOf({ "postgresql-os-user": nodeUser()?.name ?? null, ...settingsOf(root, options, place) }),
+    ...flagsOf({ "postgresql-os-user": nodeAccount()?.name ?? null, ...settingsOf(root, options, place) }),
   ];
   await using init = startProcess({ name: "init", command, args });
   assert((await init.ended).success, init.output());
@@ -324,7 +329,7 @@ async function serveInitialized(root: string, options: ClusterOptions, place: No
   await Deno.writeTextFile(configFile, options.init?.edit(text, id) ?? text);
   const flags = [`--config=${configFile}`];
   await options.beforeStart?.(flags);
-  return createNode(place, [...launcherOf(options, place), "serve", ...flags], authorityOf(root, options));
+  return startNode(root, options, place, flags);
 }
 
 /** The directory that `pgraft init` writes for a node. */
@@ -365,6 +370,11 @@ function placeOf(root: string, { hosts, init }: ClusterOptions, id: number): Nod
   };
 }
 
+/** The nodes' output is kept outside the cluster's directory, since tests check its files and fill its disk. */
+function logsOf(root: string): string {
+  return join(tmpdir(), `${basename(root)}.logs`);
+}
+
 function tokenIn(root: string): string {
   return join(root, "token");
 }
@@ -373,33 +383,31 @@ function secretIn(root: string): string {
   return join(root, "secret");
 }
 
-function wordsOf(
+function serveFlags(
   root: string,
   options: ClusterOptions,
   place: NodeLocation,
   own: Readonly<Record<string, string | null>>,
 ): string[] {
-  return [
-    ...launcherOf(options, place),
-    "serve",
-    ...flagsOf({
-      "node-id": String(place.id),
-      "cluster-secret-file": secretIn(root),
-      ...settingsOf(root, options, place),
-      ...own,
-    }),
-  ];
+  return flagsOf({
+    "node-id": String(place.id),
+    "cluster-secret-file": secretIn(root),
+    ...settingsOf(root, options, place),
+    ...own,
+  });
 }
 
 function programOf({ command }: ClusterOptions): readonly string[] {
   return command ?? [Deno.execPath(), ...RUN_PGRAFT];
 }
 
-/** The words before `serve`. */
-function launcherOf(options: ClusterOptions, { id }: NodeLocation): string[] {
+/** The words before `serve`. The launcher drops all PGRAFT_* variables, but those of the test runner are meant. */
+function commandOf(options: ClusterOptions, id: number): string[] {
+  const variables = Object.entries({ ...Deno.env.toObject(), ...userVariable() });
   return [
+    "env",
+    ...variables.filter(([name]) => name.startsWith("PGRAFT_")).map((variable) => variable.join("=")),
     ...options.hosts?.[id - 1]?.enter ?? [],
-    ...options.areServices || IS_IN_LANE ? ["setsid"] : [],
     ...programOf(options),
   ];
 }
@@ -421,61 +429,78 @@ function flagsOf(flags: Readonly<Record<string, string | null>>): string[] {
   return Object.entries(flags).flatMap(([name, value]) => value === null ? [] : [`--${name}=${value}`]);
 }
 
-function createNode(place: NodeLocation, words: readonly string[], ca: string | null): ClusterNode {
-  const name = `node ${place.id}`;
-  const client = createNodeClient({ api: place.api, token: place.token, ...ca === null ? {} : { ca } });
-  const start = (): ManagedProcess => {
-    const [command = "", ...args] = words;
-    return startProcess({ name, command, args });
-  };
+/** Starts a node with the launcher of the demo and the stand. Its faults hit only the agent, and not PostgreSQL. */
+function startNode(root: string, options: ClusterOptions, place: NodeLocation, flags: readonly string[]): ClusterNode {
+  const { id, api, token } = place;
+  const ca = authorityOf(root, options);
+  const client = createNodeClient({ api, token, ...ca === null ? {} : { ca } });
+  // Two nodes may have one ID, so each has a directory for its log.
+  const node = new LocalNode(Deno.makeTempDirSync({ dir: logsOf(root) }), { ...place, host: HOST, ports: {} });
+  node.command = commandOf(options, id);
+  Deno.writeTextFileSync(node.logFile, "");
+
+  function start(): NodeProcess {
+    const from = Deno.statSync(node.logFile).size;
+    const child = node.start(flags, options.areServices || IS_IN_LANE);
+    let status: Deno.CommandStatus | null = null;
+    let lastOutput: string | null = null;
+    return {
+      pid: child.pid,
+      ended: child.status.then((ended) => {
+        lastOutput = tailOf(node.logFile, from);
+        return status = ended;
+      }),
+      status: () => status,
+      signal: (signal) => status ?? node.signalAgent(signal),
+      output: () => lastOutput ?? tailOf(node.logFile, from),
+    };
+  }
+
   let current = start();
   let before = "";
-  let isFrozen = false;
-
-  const signal = (one: Deno.Signal): void => current.signal(one);
   return {
     ...place,
     client,
     process: () => current,
-    isUp: () => current.status() === null && !isFrozen,
+    isUp: () => node.condition === "running",
     kill: async () => {
-      await current.kill();
+      node.signalAgent("SIGKILL");
+      await current.ended;
     },
-    terminate: (timeoutMs) => terminate(current, timeoutMs),
+    terminate: async (timeoutMs = UNTIL_TIMEOUT_MS) => {
+      node.signalAgent("SIGTERM");
+      return (await until(current.status, { what: `node ${id} stops after SIGTERM`, timeoutMs })).code;
+    },
     freeze: () => {
-      signal("SIGSTOP");
-      isFrozen = true;
+      node.signalAgent("SIGSTOP");
+      if (node.pid) node.condition = "frozen";
     },
     thaw: () => {
-      signal("SIGCONT");
-      isFrozen = false;
+      node.signalAgent("SIGCONT");
+      if (node.pid) node.condition = "running";
     },
     restart: () => {
-      if (current.status() === null) throw new Error(`${name} runs already`);
+      if (current.status() === null) throw new Error(`node ${id} runs already`);
       before = current.output();
       current = start();
-      isFrozen = false;
     },
-    ready: (timeoutMs) => ready(current, client, timeoutMs),
+    ready: async (timeoutMs = UNTIL_TIMEOUT_MS) => {
+      const { status } = current;
+      await until(async () => await client.isReady({ timeoutMs: PROBE_TIMEOUT_MS }) || null, {
+        what: `node ${id} is ready`,
+        timeoutMs,
+        vain: () => status() && new Error(`node ${id} ended with code ${status()?.code}`),
+      });
+    },
     output: () => `${before}${current.output()}`,
   };
 }
 
-async function terminate(process: ManagedProcess, timeoutMs = UNTIL_TIMEOUT_MS): Promise<number> {
-  process.signal("SIGTERM");
-  const { code } = await until(() => process.status(), { what: `${process.name} stops after SIGTERM`, timeoutMs });
-  await process.ended;
-  return code;
-}
-
-async function ready(process: ManagedProcess, client: NodeClient, timeoutMs = UNTIL_TIMEOUT_MS): Promise<void> {
-  const look = async (): Promise<true | null> => await client.isReady({ timeoutMs: PROBE_TIMEOUT_MS }) || null;
-  await until(look, {
-    what: `${process.name} is ready`,
-    timeoutMs,
-    vain: () => {
-      const status = process.status();
-      return status === null ? null : new Error(`${process.name} ended with code ${status.code}`);
-    },
-  });
+/** The end of what a file has after an offset. */
+function tailOf(path: string, from: number): string {
+  using file = Deno.openSync(path);
+  const start = file.seekSync(Math.max(from, file.statSync().size - OUTPUT_BYTES), Deno.SeekMode.Start);
+  const bytes = new Uint8Array(OUTPUT_BYTES);
+  const text = new TextDecoder().decode(bytes.subarray(0, file.readSync(bytes) ?? 0));
+  return start === from ? text : `(${start - from} bytes before it are not kept)\n${text}`;
 }

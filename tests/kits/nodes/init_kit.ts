@@ -1,10 +1,10 @@
 import { assertEquals } from "@std/assert";
 import { join } from "node:path";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts } from "../base/ports.ts";
 import { type ManagedProcess, startProcess } from "./process.ts";
 import { RUN_PGRAFT } from "./program.ts";
 import { until } from "./until.ts";
-import { nodeUser } from "./user.ts";
 
 /** The directory and ports of a node that `pgraft init` sets up. */
 export interface InitMachine {
@@ -33,7 +33,7 @@ export interface InitShell extends AsyncDisposable {
 function createMachine(directory: string): InitMachine {
   const names = ["api-listen", "router-read-write", "router-read-only", "raft-listen", "postgresql-listen"];
   const ports = allocatePorts(names.length);
-  const user = nodeUser();
+  const user = nodeAccount();
   const settings = [
     ...names.map((name, at) => `--${name} 127.0.0.1:${ports[at]}`),
     ...user ? [`--postgresql-os-user ${user.name}`] : [],

@@ -29,4 +29,4 @@ export { canMakeNetworks, type Host, type HostNetwork, runInOwnNetwork, startNet
 export { type ManagedProcess, type ProcessOptions, startProcess } from "./process.ts";
 export { BUNDLE_VARIABLE, RUN_PGRAFT } from "./program.ts";
 export { until, UNTIL_TIMEOUT_MS, type UntilOptions } from "./until.ts";
-export { giveToNodes, nodeUser } from "./user.ts";
+export { giveToNodes } from "./user.ts";

@@ -1,16 +1,4 @@
-import { findAccount, type OsAccount } from "../../../base/mod.ts";
-
-/**
- * Returns the OS user that test nodes switch to.
- *
- * @returns The user, or null if this process is not root. The nodes then run as the current user.
- */
-export function nodeUser(): OsAccount | null {
-  if (Deno.uid() !== 0) return null;
-  const account = findAccount("postgres") ?? findAccount("nobody");
-  if (account) return account;
-  throw new Error("Root can't run nodes here: there is no user postgres");
-}
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
 
 /**
  * Makes the nodes' user the owner of a path, if this process is root.
@@ -18,7 +6,7 @@ export function nodeUser(): OsAccount | null {
  * @param path A file, or a directory to change recursively.
  */
 export async function giveToNodes(path: string): Promise<void> {
-  const account = nodeUser();
+  const account = nodeAccount();
   if (account === null) return;
   const { success, stderr } = await new Deno.Command("chown", {
     args: ["-hR", `${account.uid}:${account.gid}`, "--", path],
@@ -29,6 +17,6 @@ export async function giveToNodes(path: string): Promise<void> {
 
 /** Returns the environment variable that sets the nodes' OS user. */
 export function userVariable(): Record<string, string> {
-  const account = nodeUser();
+  const account = nodeAccount();
   return account === null ? {} : { PGRAFT_POSTGRESQL_OS_USER: account.name };
 }

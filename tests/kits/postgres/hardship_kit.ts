@@ -3,13 +3,13 @@
  *
  * @module
  */
-import { present } from "../../../base/mod.ts";
+import { present, sendSignal } from "../../../base/mod.ts";
 import { until } from "../nodes/mod.ts";
 import { CutProxy } from "../raft/http/proxy_kit.ts";
 import { type PgCluster, type PgClusterOptions, withPgCluster } from "./cluster.ts";
 import type { Ledger } from "./ledger.ts";
 import type { PgNode } from "./node.ts";
-import { commandLineOf, signalPid } from "./processes.ts";
+import { commandLineOf } from "./processes.ts";
 import { type FaultUnderLoad, underLoad } from "./scenario_kit.ts";
 
 /** The limit for a statement that writes much WAL, or that sleeps on purpose. */
@@ -42,7 +42,7 @@ export async function freezeTitled(node: PgNode, title: RegExp): Promise<number>
     what: `node ${node.id} has a process ${title}`,
     longestPauseMs: 1,
   });
-  signalPid(pid, "SIGSTOP");
+  sendSignal(pid, "SIGSTOP");
   return pid;
 }
 

@@ -23,7 +23,7 @@ export {
   startLedger,
 } from "./ledger.ts";
 export type { PgLocation, PgNode } from "./node.ts";
-export { commandLineOf, pidsInDirectory, processesNaming, signalPid } from "./processes.ts";
+export { commandLineOf, pidsInDirectory, processesNaming } from "./processes.ts";
 export { checkLedger, type LedgerVerdict } from "./verdict.ts";
 export type { ExplainView, FindingView, PgClusterView, PgMemberView, RecordView } from "./views.ts";
 export {

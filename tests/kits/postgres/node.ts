@@ -1,7 +1,8 @@
 import { join } from "node:path";
+import { sendSignal } from "../../../base/mod.ts";
 import { killProcesses, signalAll } from "../../../cli/lab/processes.ts";
 import { type ClusterNode, until, UNTIL_TIMEOUT_MS } from "../nodes/mod.ts";
-import { freezeAllIn, pidsInDirectory, postmasterIn, processesNaming, signalPid } from "./processes.ts";
+import { freezeAllIn, pidsInDirectory, postmasterIn, processesNaming } from "./processes.ts";
 import { noteSharedMemory } from "./shared_memory.ts";
 import { connectPostgres, type WireConnection, type WireResult } from "./wire.ts";
 
@@ -72,7 +73,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       if (pid === null) throw new Error(`Node ${agent.id} has no postmaster`);
       noteSharedMemory([pid]);
       const nowMs = performance.now();
-      signalPid(pid, "SIGKILL");
+      sendSignal(pid, "SIGKILL");
       return nowMs;
     },
     killAgent: () => agent.kill(),
@@ -81,7 +82,7 @@ export function createPgNode(agent: ClusterNode, place: PgLocation): PgNode {
       const all = [agent.process().pid, ...guards, ...processes()];
       noteSharedMemory(processes());
       const nowMs = performance.now();
-      for (const pid of new Set(all)) signalPid(pid, "SIGKILL");
+      for (const pid of new Set(all)) sendSignal(pid, "SIGKILL");
       await agent.kill();
       await killProcesses(dataDir, pidsInDirectory, UNTIL_TIMEOUT_MS);
       return nowMs;

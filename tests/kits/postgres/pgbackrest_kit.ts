@@ -1,7 +1,8 @@
 import { assert } from "@std/assert";
 import { join } from "node:path";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { allocatePorts } from "../base/ports.ts";
-import { giveToNodes, nodeUser, until } from "../nodes/mod.ts";
+import { giveToNodes, until } from "../nodes/mod.ts";
 import { BACKUP_WAIT_MS } from "./backup_kit.ts";
 import { endAllIn } from "./cluster.ts";
 import { findProgram } from "./fault_kit.ts";
@@ -23,7 +24,7 @@ export interface PgBackRest {
 
 /** Runs a program as the nodes' user, and returns its output. Throws if it fails. */
 export async function runAsNodeUser(program: string, ...args: string[]): Promise<string> {
-  const user = nodeUser();
+  const user = nodeAccount();
   const { success, stdout, stderr } = await new Deno.Command(program, {
     args,
     cwd: "/",

@@ -1,4 +1,4 @@
-import { cwdOf, listPids } from "../../../base/mod.ts";
+import { cwdOf, listPids, sendSignal } from "../../../base/mod.ts";
 import { isWithin, signalAll } from "../../../cli/lab/processes.ts";
 
 /** Returns null if the read fails, as when the process has exited or access is denied. */
@@ -35,15 +35,6 @@ export function commandLineOf(pid: number): string | null {
   return orNull(() => Deno.readTextFileSync(`/proc/${pid}/cmdline`).replaceAll("\0", " "));
 }
 
-/** Sends a signal. Ignores a process that has exited. */
-export function signalPid(pid: number, signal: Deno.Signal): void {
-  try {
-    Deno.kill(pid, signal);
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound || error instanceof TypeError)) throw error;
-  }
-}
-
 /** A running server's postmaster; null when there is none. */
 export function postmasterIn(dataDir: string): number | null {
   const text = orNull(() => Deno.readTextFileSync(`${dataDir}/postmaster.pid`));
@@ -57,7 +48,7 @@ export function freezeAllIn(dataDir: string): number {
   const all = pidsInDirectory(dataDir);
   const sinceMs = performance.now();
   for (const pid of first === null ? all : [first, ...all]) {
-    signalPid(pid, "SIGSTOP");
+    sendSignal(pid, "SIGSTOP");
   }
   signalAll(() => pidsInDirectory(dataDir), "SIGSTOP");
   return sinceMs;

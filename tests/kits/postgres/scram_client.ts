@@ -1,29 +1,29 @@
-import { createHash, createHmac, pbkdf2Sync } from "node:crypto";
+import { createHmac, pbkdf2Sync } from "node:crypto";
+import {
+  AUTHENTICATION_CODE,
+  clientFinalOf,
+  rawInteger,
+  rawIntegerAt,
+  type RawText,
+  SCRAM,
+  scramAttribute,
+} from "../../../pg/protocol/mod.ts";
 
-const SASL = 10;
-const SASL_CONTINUE = 11;
+/** The key with which a client proves a password. pgraft itself only recovers such keys. */
+export function clientKeyOf(password: string, salt: string, iterations = 4096): Uint8Array {
+  const salted = pbkdf2Sync(password, Uint8Array.fromBase64(salt), iterations, 32, "sha256");
+  return createHmac("sha256", salted).update("Client Key").digest();
+}
 
-/**
- * Starts a SCRAM login. It does not verify the server.
- *
- * @returns A function that answers the body of an authentication request, with null if no answer is due.
- */
-export function createScramClient(password: string): (request: Uint8Array) => string | null {
-  const first = `n=,r=${crypto.randomUUID()}`;
+/** Starts a SCRAM login, which answers the body of each authentication request. It does not verify the server. */
+export function createScramClient(password: string): (request: RawText) => RawText | null {
+  const bare = `n=,r=${crypto.randomUUID()}`;
   return (request) => {
-    const kind = request[3];
-    if (kind === SASL) {
-      return `SCRAM-SHA-256\0\0\0\0${String.fromCharCode(first.length + 3)}n,,${first}`;
-    }
-    if (kind !== SASL_CONTINUE) return null;
-    const challenge = new TextDecoder().decode(request.subarray(4));
-    const [nonce, salt = "", rounds] = challenge.split(",").map((field) => field.slice(2));
-    const salted = pbkdf2Sync(password, Uint8Array.fromBase64(salt), Number(rounds), 32, "sha256");
-    const key = createHmac("sha256", salted).update("Client Key").digest();
-    const last = `c=biws,r=${nonce}`;
-    const stored = createHash("sha256").update(key).digest();
-    const signature = createHmac("sha256", stored).update(`${first},${challenge},${last}`).digest();
-    const proof = Uint8Array.from(key, (byte, at) => byte ^ (signature[at] ?? 0));
-    return `${last},p=${proof.toBase64()}`;
+    const kind = rawIntegerAt(request);
+    if (kind === AUTHENTICATION_CODE.sasl) return `${SCRAM.plain}\0${rawInteger(bare.length + 3)}n,,${bare}`;
+    if (kind !== AUTHENTICATION_CODE.saslContinue) return null;
+    const serverFirst = request.slice(4);
+    const key = clientKeyOf(password, scramAttribute(serverFirst, "s"), Number(scramAttribute(serverFirst, "i")));
+    return clientFinalOf(bare, serverFirst, "n,,", key);
   };
 }

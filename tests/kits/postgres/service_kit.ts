@@ -1,7 +1,9 @@
 import { join } from "node:path";
-import { giveToNodes, type ManagedProcess, nodeUser, startProcess } from "../nodes/mod.ts";
+import { sendSignal } from "../../../base/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { giveToNodes, type ManagedProcess, startProcess } from "../nodes/mod.ts";
 import { endAllIn } from "./cluster.ts";
-import { pidsInDirectory, signalPid } from "./processes.ts";
+import { pidsInDirectory } from "./processes.ts";
 import { connectPostgres, type WireResult } from "./wire.ts";
 
 /** A PostgreSQL under another manager than pgraft. Disposal kills both. */
@@ -22,7 +24,7 @@ export interface PgService extends AsyncDisposable {
 
 /** Starts a command as PostgreSQL's user, with a directory as its home. */
 function startAsPostgres(directory: string, words: readonly string[]): ManagedProcess {
-  const user = nodeUser();
+  const user = nodeAccount();
   const asUser = user ? ["setpriv", `--reuid=${user.uid}`, `--regid=${user.gid}`, "--init-groups"] : [];
   return startProcess({
     name: words.join(" "),
@@ -40,7 +42,7 @@ export async function startPgService(directory: string, port: number, words: rea
   await giveToNodes(directory);
   let process = startAsPostgres(directory, words);
   const kill = async (): Promise<void> => {
-    for (const pid of pidsInDirectory(directory)) signalPid(pid, "SIGKILL");
+    for (const pid of pidsInDirectory(directory)) sendSignal(pid, "SIGKILL");
     await Promise.all([process.kill(), endAllIn(directory)]);
   };
   return {

@@ -1,4 +1,20 @@
+import { assert } from "@std/assert";
 import { connectTo } from "../../../base/mod.ts";
+import {
+  bytesOfRawText,
+  CANCEL_REQUEST,
+  decodeRawText,
+  encodeRawMessage,
+  encodeRawText,
+  encodeSslRequest,
+  MessageReader,
+  PG_PROTOCOL_VERSION,
+  rawInteger,
+  rawIntegerAt,
+  type RawMessage,
+  type RawText,
+  rawTextOf,
+} from "../../../pg/protocol/mod.ts";
 import { createScramClient } from "./scram_client.ts";
 
 /** The password of the superuser and of the application's user in test clusters. */
@@ -79,9 +95,6 @@ export interface WireConnection extends Disposable {
 /** Callers that measure time pass a shorter timeout. */
 const DEFAULT_CONNECT_MS = 10_000;
 const DEFAULT_QUERY_MS = 20_000;
-const PROTOCOL = 196_608;
-const CANCEL = 80_877_102;
-const SSL_REQUEST = 80_877_103;
 const SSL_ACCEPTED = "S".charCodeAt(0);
 
 /** The authorities of the clusters that this process has started. Clients use TLS only if there is one. */
@@ -90,11 +103,6 @@ const authorities = new Set<string>();
 /** Has all clients of this process trust an authority, given as PEM. */
 export function trustAuthority(certificate: string): void {
   authorities.add(certificate);
-}
-
-interface Message {
-  readonly type: string;
-  readonly body: Uint8Array;
 }
 
 /**
@@ -121,13 +129,13 @@ export async function connectPostgres(options: WireConnectOptions): Promise<Wire
       for (let type = ""; type !== "Z";) {
         const told = await line.next();
         type = told.type;
-        if (type === "R" && told.body[3] !== 0) {
+        if (type === "R") {
           const answer = scram(told.body);
           if (answer !== null) await line.send(frontendMessage("p", answer));
         }
-        if (type === "K") cancelKey = told.body.slice();
+        if (type === "K") cancelKey = new Uint8Array(bytesOfRawText(told.body));
         if (type !== "S") continue;
-        const words = new TextDecoder().decode(told.body).split("\0");
+        const words = decodeRawText(told.body).split("\0");
         parameters.set(words[0] ?? "", words[1] ?? "");
       }
     });
@@ -155,7 +163,7 @@ export async function connectPostgres(options: WireConnectOptions): Promise<Wire
  */
 export async function requestCancel(place: WireAddress, cancelKey: Uint8Array): Promise<void> {
   using conn = await dial(place);
-  await conn.write(requestPacket(CANCEL, cancelKey));
+  await conn.write(requestPacket(CANCEL_REQUEST, rawTextOf(cancelKey)));
   await conn.read(new Uint8Array(1));
 }
 
@@ -176,7 +184,7 @@ interface Line {
   startTls(host: string): Promise<void>;
   send(bytes: Uint8Array): Promise<void>;
   /** The next message; errors that end the session are thrown. */
-  next(): Promise<Message>;
+  next(): Promise<RawMessage>;
   /** Runs a function with a timeout that closes the connection. Later calls then fail immediately. */
   within<T>(timeoutMs: number, what: string, run: () => Promise<T>): Promise<T>;
   close(): void;
@@ -186,7 +194,7 @@ function createLine(): Line {
   let conn: Deno.Conn | null = null;
   let isClosed = false;
   const opening = new AbortController();
-  const held = createHeld(() => conn);
+  const read = createReader(() => conn);
 
   function close(): void {
     if (isClosed) return;
@@ -206,7 +214,7 @@ function createLine(): Line {
     startTls: async (host) => {
       if (authorities.size === 0 || conn === null) return;
       const plain = conn;
-      await plain.write(requestPacket(SSL_REQUEST));
+      await plain.write(encodeSslRequest());
       const answer = new Uint8Array(1);
       if (await plain.read(answer) === null) {
         throw new WireError("lost", "The server hung up");
@@ -221,7 +229,7 @@ function createLine(): Line {
         at += await conn?.write(bytes.subarray(at)) ?? bytes.length;
       }
     },
-    next: async () => checked(await held.next()),
+    next: async () => checked(await read()),
     within: async (timeoutMs, what, run) => {
       if (isClosed) throw new WireError("lost", "The connection is closed");
       let isLate = false;
@@ -253,37 +261,23 @@ function createLine(): Line {
   };
 }
 
-/** Creates a buffered message reader. */
-function createHeld(conn: () => Deno.Conn | null): { next(): Promise<Message> } {
-  let held = new Uint8Array();
+/** Returns a function that reads the next message. */
+function createReader(conn: () => Deno.Conn | null): () => Promise<RawMessage> {
+  const messages = new MessageReader();
   const chunk = new Uint8Array(16_384);
-
-  async function fill(count: number): Promise<void> {
-    while (held.length < count) {
+  return async () => {
+    while (true) {
+      const message = messages.take((length) => assert(length >= 4));
+      if (message) return message;
       const read = await conn()?.read(chunk) ?? null;
       if (read === null) throw new WireError("lost", "The server hung up");
-      const joined = new Uint8Array(held.length + read);
-      joined.set(held);
-      joined.set(chunk.subarray(0, read), held.length);
-      held = joined;
+      messages.push(chunk.subarray(0, read));
     }
-  }
-
-  return {
-    next: async () => {
-      await fill(5);
-      const size = new DataView(held.buffer, held.byteOffset).getInt32(1) + 1;
-      await fill(size);
-      const type = String.fromCharCode(held[0] ?? 0);
-      const body = held.slice(5, size);
-      held = held.slice(size);
-      return { type, body };
-    },
   };
 }
 
 /** Throws on a fatal error. The outcome is then unknown: the error may come while a commit waits for standbys. */
-function checked({ type, body }: Message): Message {
+function checked({ type, body }: RawMessage): RawMessage {
   const failure = type === "E" ? fieldsOf(body) : null;
   if (failure && failure.get("V") !== "ERROR") {
     throw new WireError("lost", failure.get("M") ?? "", failure.get("C"));
@@ -308,54 +302,33 @@ async function readResult(line: Line): Promise<WireResult> {
   }
 }
 
-const ENCODER = new TextEncoder();
-const DECODER = new TextDecoder();
-
 /** Encodes a StartupMessage. */
 export function startup(user: string, database: string): Uint8Array {
-  const words = `user\0${user}\0database\0${database}\0\0`;
-  return requestPacket(PROTOCOL, ENCODER.encode(words));
+  return requestPacket(PG_PROTOCOL_VERSION, encodeRawText(`user\0${user}\0database\0${database}\0\0`));
 }
 
 /** Encodes a connection's first packet. */
-function requestPacket(code: number, body: Uint8Array = new Uint8Array()): Uint8Array {
-  const bytes = new Uint8Array(8 + body.length);
-  const view = new DataView(bytes.buffer);
-  view.setInt32(0, bytes.length);
-  view.setInt32(4, code);
-  bytes.set(body, 8);
-  return bytes;
+function requestPacket(code: number, body: RawText): Uint8Array {
+  return bytesOfRawText(encodeRawMessage("", rawInteger(code) + body));
 }
 
 /** Encodes a frontend message. */
 export function frontendMessage(type: string, body: string): Uint8Array {
-  const text = ENCODER.encode(body);
-  const bytes = new Uint8Array(5 + text.length);
-  bytes[0] = type.charCodeAt(0);
-  new DataView(bytes.buffer).setInt32(1, 4 + text.length);
-  bytes.set(text, 5);
-  return bytes;
+  return bytesOfRawText(encodeRawMessage(type, encodeRawText(body)));
 }
 
 /** The fields of an error or notice, by their letter. */
-function fieldsOf(body: Uint8Array): ReadonlyMap<string, string> {
-  const fields = DECODER.decode(body).split("\0").filter((one) => one !== "");
+function fieldsOf(body: RawText): ReadonlyMap<string, string> {
+  const fields = decodeRawText(body).split("\0").filter((one) => one !== "");
   return new Map(fields.map((field) => [field.slice(0, 1), field.slice(1)]));
 }
 
-function valuesOf(body: Uint8Array): (string | null)[] {
-  const view = new DataView(body.buffer, body.byteOffset, body.length);
+function valuesOf(body: RawText): (string | null)[] {
   const values: (string | null)[] = [];
-  let at = 2;
-  for (let left = view.getInt16(0); left > 0; left--) {
-    const size = view.getInt32(at);
+  for (let at = 2; at < body.length;) {
+    const size = rawIntegerAt(body, at);
     at += 4;
-    if (size < 0) {
-      values.push(null);
-      continue;
-    }
-    values.push(DECODER.decode(body.subarray(at, at + size)));
-    at += size;
+    values.push(size < 0 ? null : decodeRawText(body.slice(at, at += size)));
   }
   return values;
 }

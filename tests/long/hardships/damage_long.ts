@@ -1,5 +1,5 @@
 import { assertEquals, assertMatch, assertNotEquals, assertNotMatch, assertStringIncludes } from "@std/assert";
-import { parseLsn } from "../../../base/mod.ts";
+import { parseLsn, sendSignal } from "../../../base/mod.ts";
 import { damageWal } from "../../../cli/stand/machine.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal } from "../../kits/postgres/fault_kit.ts";
@@ -13,7 +13,7 @@ import {
   walEndOf,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import type { FaultUnderLoad } from "../../kits/postgres/scenario_kit.ts";
 
 /** Returns a position, after which so many more rows are acknowledged. */
@@ -40,7 +40,7 @@ testUnderLoad(
     const standbys = await cluster.standbys();
     const lsn = await positionBeforeRows(blow);
     // The kills come one after the other, and two survivors would fail over meanwhile.
-    for (const { agent } of cluster.nodes) signalPid(agent.process().pid, "SIGSTOP");
+    for (const { agent } of cluster.nodes) sendSignal(agent.process().pid, "SIGSTOP");
     await Promise.all(cluster.nodes.map((node) => node.kill()));
     await damageWal(primary.dataDir, lsn);
     const frozen = Promise.all(standbys.map((node) => freezeTitled(node, /: startup/)));
@@ -50,7 +50,7 @@ testUnderLoad(
       what: "the old primary has recovered",
     });
     await untilFinding(cluster, /^(recovery|fine)$/);
-    for (const pid of pids) signalPid(pid, "SIGCONT");
+    for (const pid of pids) sendSignal(pid, "SIGCONT");
     assertNotEquals((await cluster.opened(epoch)).primary, primary);
     await cluster.settled();
     assertMatch(

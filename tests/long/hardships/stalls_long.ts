@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
-import { pause, present, systemClock } from "../../../base/mod.ts";
+import { pause, present, sendSignal, systemClock } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
@@ -11,7 +11,7 @@ import {
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
 import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgNode, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {
@@ -19,7 +19,7 @@ function stall(ms: number): Promise<void> {
 }
 
 function killBackend(node: PgNode): Promise<void> {
-  return freezeTitled(node, /: walwriter/).then((pid) => signalPid(pid, "SIGKILL"));
+  return freezeTitled(node, /: walwriter/).then((pid) => sendSignal(pid, "SIGKILL"));
 }
 
 testUnderLoad(
@@ -74,7 +74,7 @@ for (const [what, size] of [["a single node", 1], ["a paused cluster", 3]] as co
 
 testUnderLoad("R33: a primary that is shut down by hand during a pause stays down", {}, async ({ cluster, reign }) => {
   await runCtl(cluster, "pause");
-  signalPid(present(reign.primary.postmaster(), "its postmaster"), "SIGINT");
+  sendSignal(present(reign.primary.postmaster(), "its postmaster"), "SIGINT");
   await reign.primary.stopped();
   await untilFinding(cluster, /^shut_down$/);
   await stall(1500);

@@ -1,9 +1,8 @@
 import { assert, assertEquals } from "@std/assert";
 import { join } from "node:path";
-import { present } from "../../../base/mod.ts";
+import { present, sendSignal } from "../../../base/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { bothStandbys, testUnderLoad } from "../../kits/postgres/hardship_kit.ts";
-import { signalPid } from "../../kits/postgres/mod.ts";
 
 testUnderLoad("R19: a promotion that takes two seconds is not aborted", {
   parameters: { recovery_end_command: "sleep 2" },
@@ -43,7 +42,7 @@ testUnderLoad("R41: a standby that no longer starts is cloned once, and streams 
   const countClones = (): number => standby.agent.process().output().split("Cloned from").length;
   const before = countClones();
   await Deno.remove(join(standby.dataDir, "pg_notify"));
-  signalPid(present(standby.postmaster(), "its postmaster"), "SIGKILL");
+  sendSignal(present(standby.postmaster(), "its postmaster"), "SIGKILL");
   await until(() => countClones() > before || null, { what: "it is cloned" });
   await cluster.settled();
   assertEquals(countClones(), before + 1);

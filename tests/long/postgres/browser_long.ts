@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
-import { present, quoteIdentifier, quoteLiteral } from "../../../base/mod.ts";
+import { present, quoteIdentifier, quoteLiteral, sendSignal } from "../../../base/mod.ts";
 import { accessibilityFaults, type Browser, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
 import {
   closeDialog,
@@ -19,7 +19,6 @@ import {
   connectPostgres,
   LEDGER_TABLE,
   type PgCluster,
-  signalPid,
   TEST_PASSWORD,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
@@ -240,14 +239,14 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
   );
   await showView(tab, "activity");
   await runCtl(cluster, "pause");
-  for (const pid of receivers) signalPid(pid, "SIGSTOP");
+  for (const pid of receivers) sendSignal(pid, "SIGSTOP");
   const commit = primary.query(`insert into ${LEDGER_TABLE} values (1, 1)`, LONG_WAIT_MS).catch(() => {});
   try {
     const row = await tab.untilText(".session", "waits for standbys");
     assertMatch(row, /It can't be cancelled[^]*Terminate…/);
     assertEquals(row.includes("Cancel…"), false);
   } finally {
-    for (const pid of receivers) signalPid(pid, "SIGCONT");
+    for (const pid of receivers) sendSignal(pid, "SIGCONT");
     await commit;
     await runCtl(cluster, "resume");
   }

@@ -1,7 +1,8 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
+import { sendSignal } from "../../../base/mod.ts";
 import { type NodeClientResult, until } from "../../kits/nodes/mod.ts";
 import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { commandLineOf, type PgNode, processesNaming, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
+import { commandLineOf, type PgNode, processesNaming, withPgCluster } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, runScenarios, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** Enough data to make a rewind take a while. */
@@ -25,7 +26,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
     primary.restart();
     const pid = await until(() => rewindOf(primary), { what: "a rewind is under way", timeoutMs: 60_000 });
     await primary.killAgent();
-    signalPid(pid, "SIGKILL");
+    sendSignal(pid, "SIGKILL");
     await Deno.stat(`${primary.dataDir}.rewinding`);
     primary.restart();
     await untilLogged(primary, /Cloned from node/);

@@ -1,9 +1,9 @@
 import { assert, assertEquals } from "@std/assert";
-import { readProcessStat } from "../../../base/mod.ts";
+import { readProcessStat, sendSignal } from "../../../base/mod.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
 import { okValue } from "../../kits/nodes/node_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
-import { type PgNode, signalPid, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post, ROWS, underLoad, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
 
 /** A load of 15 on two cores. */
@@ -43,9 +43,9 @@ async function freezeWaitingReplay(standby: PgNode): Promise<void> {
   await until(async () => {
     // A process that is stopped while it runs may hold a lock that the query needs.
     if (readProcessStat(pid)?.state !== "S") return null;
-    signalPid(pid, "SIGSTOP");
+    sendSignal(pid, "SIGSTOP");
     if (await read("wait_event") === "RecoveryWalStream") return true;
-    signalPid(pid, "SIGCONT");
+    sendSignal(pid, "SIGCONT");
     return null;
   }, { what: "replay is frozen while it waits" });
 }
@@ -61,7 +61,7 @@ Deno.test("a standby whose replay gets no processor time does not seal below wha
       const { rows } = await primary.query(
         `select pid from pg_stat_replication where usename = 'pgraft_replication_${behind.id}'`,
       );
-      signalPid(Number(rows[0]?.[0]), "SIGSTOP");
+      sendSignal(Number(rows[0]?.[0]), "SIGSTOP");
       await ledger.untilAcknowledged(ROWS);
       await primary.kill();
       await untilLogged(ahead, /Timed out .* the walreceiver has ended/);

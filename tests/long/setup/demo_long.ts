@@ -1,9 +1,10 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { sendSignal } from "../../../base/mod.ts";
 import { hasChromium, startBrowser } from "../../kits/browser/browser.ts";
 import { scriptComplaints } from "../../kits/browser/page_kit.ts";
 import { startProcess, until } from "../../kits/nodes/mod.ts";
-import { commandLineOf, processesNaming, signalPid } from "../../kits/postgres/mod.ts";
+import { commandLineOf, processesNaming } from "../../kits/postgres/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const DEMO = [Deno.execPath(), "run", "-A", join(REPOSITORY_ROOT, "main.ts"), "demo"];
@@ -145,7 +146,7 @@ async function endAll(root: string): Promise<string> {
   const what = "everything in the terminal has ended";
   const ended = until(() => left().length === 0 || null, { what });
   const lines = await ended.then(() => [], () => left().map(commandLineOf));
-  for (const pid of left()) signalPid(pid, "SIGKILL");
+  for (const pid of left()) sendSignal(pid, "SIGKILL");
   await until(() => left().length === 0 || null, { what });
   await Deno.remove(join(root, "tmux")).catch(() => {});
   return lines.join("\n");

@@ -1,11 +1,12 @@
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { readTextFileIfExists } from "../../../base/mod.ts";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
 import { findSharedPostgres } from "../../../server/ha/local_postgres.ts";
 import { LANE_VARIABLE } from "../../kits/base/ports.ts";
 import { LONG_VARIABLE } from "../../kits/long.ts";
-import { BUNDLE_VARIABLE, nodeUser } from "../../kits/nodes/mod.ts";
+import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
 import { endAllIn } from "../../kits/postgres/cluster.ts";
 import { TEMPLATES_VARIABLE } from "../../kits/postgres/installation.ts";
 import { pidsInDirectory } from "../../kits/postgres/mod.ts";
@@ -153,7 +154,7 @@ async function runJob(
 
 /** PostgreSQL refuses to run as root. In a user namespace, root's process appears as an ordinary user. */
 function asNodeUser(): string[] {
-  const user = nodeUser();
+  const user = nodeAccount();
   return user === null ? [] : ["unshare", "--user", `--map-user=${user.uid}`, `--map-group=${user.gid}`];
 }
 
