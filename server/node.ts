@@ -25,7 +25,7 @@ import { etcdRoutes } from "./kv/etcd.ts";
 import { etcdLeaseRoutes } from "./kv/etcd_leases.ts";
 import { etcdWatchRoutes } from "./kv/etcd_watch.ts";
 import { kvRoutes } from "./kv/routes.ts";
-import { defineKvMetrics, KV, REPLICATED_LOG } from "./kv/state.ts";
+import { defineKvMetrics, keyUsageOf, KV, REPLICATED_LOG } from "./kv/state.ts";
 import { WatchHub, watchRoutes } from "./kv/watch.ts";
 import { Member } from "./member.ts";
 import { configAfterRestore, forgetRestoreOnceFounded, refuseSecondBootstrap } from "./members/bootstrap.ts";
@@ -102,7 +102,7 @@ export class Node {
     const ha = this.#ha = Ha.create(node, postgres);
     const members = new Members(ha);
     const routing = this.#routing = new Routing(ha);
-    const health = this.#health = new Health(members, routing);
+    const health = this.#health = new Health(members, routing, () => keyUsageOf(node));
     const hub = new WatchHub(node);
     const { settings } = this.sql = new SqlServices(health, hub, () => void this.#end(null));
     this.membership = new OwnMembership(members);
@@ -127,7 +127,7 @@ export class Node {
       ...backupRoutes(ha),
       ...routerRoutes(routing),
       ...healthRoutes(health),
-      ...clusterRoutes(ha, () => health.cluster()),
+      ...clusterRoutes(ha, () => health.checked()),
       ...overviewRoutes(health),
       ...eventRoutes(node, health.recorder),
       ...kvRoutes(node),

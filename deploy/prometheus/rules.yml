@@ -57,6 +57,15 @@ groups:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The node runs, but has no contact with the leader"
           description: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed."
 
+      - alert: PgraftMemberSilent
+        expr: max by (job, member) (pgraft_findings{code="silent",cause=""}) unless on (job) (up == 0 or pgraft_has_leader == 0)
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: A member does not answer the others, though no node that Prometheus knows is down or isolated"
+          description: "Run the command that `pgraft ctl health` gives. If the job does not scrape that member, add it."
+
       - alert: PgraftNoSpareNode
         expr: max by (job) (pgraft_cluster_service{code="unprotected"} and on (job, instance) pgraft_is_leader == 1) == 1
         for: 2m
@@ -112,7 +121,7 @@ groups:
           description: "Look for packet loss, slow disks and overloaded machines. On a slow network, raise `election_timeout`."
 
       - alert: PgraftPostgresNotServing
-        expr: max by (job, member) (pgraft_findings{code=~"server"})
+        expr: max by (job, member) (pgraft_findings{code="server",cause=""})
         for: 5m
         labels:
           severity: warning
@@ -121,7 +130,7 @@ groups:
           description: "`pgraft ctl status` shows the finding, or the progress of a clone. PostgreSQL's log is `run/server.log` in the node's directory."
 
       - alert: PgraftReplicationLag
-        expr: max by (job, member) (pgraft_findings{code=~"lag"})
+        expr: max by (job, member) (pgraft_findings{code="lag",cause=""})
         for: 5m
         labels:
           severity: warning
@@ -130,7 +139,7 @@ groups:
           description: "Check its network and disk. If it falls behind by more than `max_slot_wal_keep_size`, it needs the archive or a new clone."
 
       - alert: PgraftReplayLag
-        expr: max by (job, member) (pgraft_findings{code=~"replay_lag"})
+        expr: max by (job, member) (pgraft_findings{code="replay_lag",cause=""})
         for: 5m
         labels:
           severity: warning
@@ -238,7 +247,7 @@ groups:
           description: "Replace it before you restart anything: only established connections outlast it. If you already did, the node's log says why it refuses the new one."
 
       - alert: PgraftKeysNearQuota
-        expr: pgraft_kv_bytes / pgraft_kv_quota_bytes > 0.8
+        expr: max by (job) (pgraft_findings{code=~"kv_quota"} and on (job, instance) pgraft_is_leader == 1)
         for: 5m
         labels:
           severity: warning
@@ -310,7 +319,7 @@ groups:
           description: "Finish the upgrade."
 
       - alert: PgraftProblem
-        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|disk|connections|certificate|certificate_ends|restart|config|role_hook|maintenance",severity="problem"})
+        expr: max by (job, member, code) (pgraft_findings{code!~"not_writable|no_majority|silent|no_candidate|degraded|paused|server|lag|replay_lag|slot|slot_lost|backup_upload|backup_behind|backup_gap|backup_missing|backup_overdue|backup_failed|backup_test_failed|backup_test_overdue|backup_target|backup_key|disk|connections|certificate|certificate_ends|kv_quota|restart|config|role_hook|maintenance",severity="problem",cause=""})
         for: 5m
         labels:
           severity: warning

@@ -117,7 +117,7 @@ export const BACKUP_HEALTH_SCHEMA = described(
 /** The worst first. */
 export const SEVERITIES = ["problem", "warning", "notice"] as const;
 
-export const FINDING_SCHEMA = v.object({
+const SYMPTOM_SCHEMA = v.object({
   code: v.string(),
   severity: described(
     v.picklist(SEVERITIES),
@@ -130,6 +130,16 @@ export const FINDING_SCHEMA = v.object({
   title: described(v.string(), 'It can follow the words "Writable, but"'),
   text: described(v.string(), "The cause, and what comes of it"),
   command: described(v.string(), "What mends it, or finds its cause. Words in capitals are to be filled in"),
+});
+/** What one rule says, before it is known whether another finding causes it. */
+export type SymptomJson = JsonOf<typeof SYMPTOM_SCHEMA>;
+
+export const FINDING_SCHEMA = v.object({
+  ...SYMPTOM_SCHEMA.entries,
+  consequences: described(
+    v.array(SYMPTOM_SCHEMA),
+    "What would be a finding without this cause. The text names them, and the severity is the worst of all",
+  ),
 });
 /** Something that is wrong, or worth knowing. The rules are in server/health/rules.ts. */
 export type FindingJson = JsonOf<typeof FINDING_SCHEMA>;

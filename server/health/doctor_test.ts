@@ -55,7 +55,10 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [disk(14, 100), /^disks warning/],
   [disk(4, 100), /^disks problem/],
   [disk(0.5, 1), /^disks warning .*max_wal_size/],
-  [{ measured: { disks: [{ directory: "", path: "/d", usage: null }] } }, /^disks warning .*df -h/],
+  [
+    { measured: { disks: [{ directory: "", path: "/d", usage: null }] } },
+    /^disks problem .*state of n1 is unknown.*df -h/,
+  ],
   [link({ clock: { aheadMs: 1400, roundTripMs: 900 } }), null],
   [link({ clock: { aheadMs: 1400, roundTripMs: 2 } }), /^clocks warning n1 .*1.4 s behind/],
   [link({ clock: { aheadMs: -5000, roundTripMs: 2 } }), /^clocks warning .*ahead of.*set-ntp/],

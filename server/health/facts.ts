@@ -16,6 +16,8 @@ export interface Measured {
   readonly nowMs: number;
   readonly superuser: string;
   readonly disks: readonly Disk[];
+  /** Whether the Raft log's writes wait for space, as they may also at a quota. */
+  readonly isRaftDiskFull: boolean;
   readonly certificates: readonly { readonly path: string; readonly expiresAtMs: number }[];
   /** Null unless PostgreSQL serves and answers in time. */
   readonly server: ServerFacts | null;

@@ -1,7 +1,16 @@
-import { type ClusterJson, type FindingJson, type MemberJson, SEVERITIES } from "../ha/schemas.ts";
+import { type ClusterJson, type FindingJson, type MemberJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
 import type { Examination } from "./facts.ts";
-import { CHECKS, type Draft, type Facts, isMemberSilent, isServing, type MemberFacts, RULES } from "./rules.ts";
+import {
+  CHECKS,
+  type Draft,
+  type Facts,
+  isMemberSilent,
+  isServing,
+  type MemberFacts,
+  RULES,
+  WRITES_STOP,
+} from "./rules.ts";
 import type { DoctorJson, OverviewJson } from "./schemas.ts";
 
 /** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
@@ -11,15 +20,52 @@ const SAME_FINDING_MS = 15_000;
 const NUMBER_WORDS = ["No", "One", "Two", "Three"];
 
 /** Joins a member's current state with its last measurements, without those that the state has overtaken. */
-export function withMeasurements(member: MemberJson, measured: Partial<Examination> = {}): MemberFacts {
+export function withMeasurements(member: MemberFacts, measured: Partial<Examination> = {}): MemberFacts {
   if (isMemberSilent(member)) {
     return { ...member, failure: measured.failure ?? null };
   }
   return { ...member, ...measured, ...!isServing(member) && { server: null, locks: null } };
 }
 
-function worstFirst(a: Draft, b: Draft): number {
+function worstFirst(a: Pick<Draft, "severity">, b: Pick<Draft, "severity">): number {
   return SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity);
+}
+
+/** Makes one finding of each symptom that no other explains, with all that follows from it, directly or not. */
+function groupByCause(causesOf: ReadonlyMap<SymptomJson, Draft["causes"]>): FindingJson[] {
+  const symptoms = [...causesOf.keys()].sort(worstFirst);
+  const parents = new Map<SymptomJson, SymptomJson>();
+  const rootOf = (symptom: SymptomJson): SymptomJson => {
+    const parent = parents.get(symptom);
+    return parent ? rootOf(parent) : symptom;
+  };
+  // From the last, so that of two that explain each other the first remains.
+  for (const symptom of symptoms.toReversed()) {
+    const cause = causesOf.get(symptom)
+      ?.flatMap(([code, id = null]) => symptoms.filter((one) => one.code === code && one.member_id === id))
+      .find((one) => rootOf(one) !== symptom);
+    if (cause) parents.set(symptom, cause);
+  }
+  return symptoms.filter((one) => !parents.has(one)).map((root) => {
+    const consequences = symptoms.filter((one) => one !== root && rootOf(one) === root);
+    const [{ severity } = root] = [root, ...consequences].sort(worstFirst);
+    const titles = consequences.map((one) => isStop(one) ? `${one.title} (see ${one.command})` : one.title);
+    const text = titles.length === 0 ? root.text : `${root.text}. Consequences: ${titles.join("; ")}`;
+    return { ...root, severity, text, consequences };
+  }).sort(worstFirst);
+}
+
+/** The findings and their consequences. */
+export function symptomsOf(findings: readonly FindingJson[]): SymptomJson[] {
+  return findings.flatMap((one) => [one, ...one.consequences]);
+}
+
+function isStop({ code }: SymptomJson): boolean {
+  return WRITES_STOP.some(([stop]) => stop === code);
+}
+
+export function stopsWrites(findings: readonly FindingJson[]): boolean {
+  return symptomsOf(findings).some(isStop);
 }
 
 /** Applies the rules, and remembers since when each finding holds. */
@@ -32,16 +78,16 @@ export class Findings {
     for (const [key, { lastMs }] of this.#seen) {
       if (Math.abs(nowMs - lastMs) > SAME_FINDING_MS) this.#seen.delete(key);
     }
-    const found: FindingJson[] = [];
+    const found = new Map<SymptomJson, Draft["causes"]>();
     for (const { check, onlyDoctor, cluster, member } of RULES) {
       if (onlyDoctor && !isDoctor) continue;
-      const add = (draft: Draft, about?: MemberJson): void => {
+      const add = ({ causes, ...draft }: Draft, about?: MemberJson): void => {
         const { id = null, name = null } = about ?? {};
         // Numbers in a title change while the finding stays the same.
         const key = `${draft.code} ${id} ${draft.title.replaceAll(/\d+/g, "")}`;
         const firstMs = this.#seen.get(key)?.firstMs ?? nowMs;
         this.#seen.set(key, { firstMs, lastMs: nowMs });
-        found.push({ since_ms: firstMs, ...draft, check, member_id: id, member: name });
+        found.set({ since_ms: firstMs, ...draft, check, member_id: id, member: name }, causes);
       };
       for (const draft of cluster?.(facts) ?? []) add(draft);
       for (const one of facts.members) {
@@ -49,7 +95,7 @@ export class Findings {
         for (const draft of isDoctor ? drafts : drafts.slice(0, MAX_PER_RULE_AND_MEMBER)) add(draft, one);
       }
     }
-    return found.sort(worstFirst);
+    return groupByCause(found);
   }
 
   /** The findings by check. A check is not "ok" unless every member gave the facts that it needs. */
@@ -68,7 +114,8 @@ export class Findings {
       // A cluster without a target must not read "backups: ok".
       checks: Object.entries(CHECKS).filter(([name]) => name !== "backups" || facts.backup).map(([name, needs]) => {
         const findings = all.filter(({ check }) => check === name);
-        const { severity = "notice" } = findings[0] ?? {};
+        // A consequence is listed under its cause, and still fails its own check.
+        const { severity = "notice" } = symptomsOf(all).filter(({ check }) => check === name).sort(worstFirst)[0] ?? {};
         const status = severity !== "notice" ? severity : isComplete[needs] ? "ok" : "incomplete";
         return { name, status, findings };
       }),
@@ -79,20 +126,21 @@ export class Findings {
 export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   name: "pgraft_findings",
   type: "gauge",
-  help: "The cluster's findings as this node sees them, by code, severity and member; absent for none",
+  help:
+    "The cluster's findings as this node sees them, by code, severity and member; absent for none. A consequence has its finding's code as cause",
   read: (findings) => {
     const samples = new Map<string, MetricSample>();
-    for (const { code, severity, member } of findings) {
-      const key = `${code} ${severity} ${member}`;
-      samples.set(key, { labels: { code, severity, member: member ?? "" }, value: (samples.get(key)?.value ?? 0) + 1 });
+    for (const finding of findings) {
+      for (const symptom of symptomsOf([finding])) {
+        const { code, severity, member } = symptom;
+        const labels = { code, severity, member: member ?? "", cause: symptom === finding ? "" : finding.code };
+        const key = Object.values(labels).join();
+        samples.set(key, { labels, value: (samples.get(key)?.value ?? 0) + 1 });
+      }
     }
     return [...samples.values()];
   },
 };
-
-export function stopsWrites({ code }: FindingJson): boolean {
-  return code === "no_majority" || code === "not_writable";
-}
 
 function spareSentence(spare: number, isReplaceable: boolean): string {
   if (spare === 0) return "No further node may fail.";
@@ -105,7 +153,7 @@ function spareSentence(spare: number, isReplaceable: boolean): string {
 export function summarizeCluster({ service, backup, sync, findings }: ClusterJson): OverviewJson["summary"] {
   const [restorable = "", tested] = backup?.text.split(", ") ?? [];
   const backups = backup ? `${backup.text}.` : "No backups are set up.";
-  if (findings.some(stopsWrites)) {
+  if (stopsWrites(findings)) {
     return { level: "down", text: `${service?.text ?? "There is no database yet"}.`, detail: service ? backups : "" };
   }
   const worst = findings.find(({ severity }) => severity !== "notice");
@@ -114,7 +162,10 @@ export function summarizeCluster({ service, backup, sync, findings }: ClusterJso
     ? "No member has PostgreSQL."
     : sync?.mode === "off"
     ? "A failover may lose commits."
-    : spareSentence(service.spare_nodes, !findings.some(({ code }) => code === "paused" || code === "no_candidate"));
+    : spareSentence(
+      service.spare_nodes,
+      !symptomsOf(findings).some(({ code }) => code === "paused" || code === "no_candidate"),
+    );
   if (worst) {
     const text = `${start}, but ${worst.title}.`;
     return { level: "warning", text, detail: `${spare} ${backups}` };

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { describeFinding } from "../../cli/ctl/postgres.ts";
 import type { HistoryRecord } from "../../pg/cluster/mod.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
@@ -12,7 +12,7 @@ import {
   senderWith,
 } from "../../tests/kits/server/facts_kit.ts";
 import { AGENT_IS_SILENT } from "../ha/responses.ts";
-import { type ClusterJson, JOB_RESPONSE, SEVERITIES } from "../ha/schemas.ts";
+import { type ClusterJson, JOB_RESPONSE, type ServiceJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
 import { rateCluster } from "../sql/health.ts";
 import { Findings, FINDINGS_GAUGE, summarizeCluster, withMeasurements } from "./findings.ts";
 
@@ -265,8 +265,200 @@ for (const [name, change, headline, advice] of CASES) {
   });
 }
 
+const DEAD = { role: "none", state: "stopped", trouble: AGENT_IS_SILENT } as const;
+const HUNG = { trouble: "PostgreSQL did not answer" };
+const CUT_OFF = { state: "running", trouble: "It does not reach PostgreSQL on node 1", unreached: 1 } as const;
+const SEALED = { state: "sealed", trouble: "Sealed" } as const;
+const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
+const BEHIND = [{ code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
+const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
+
+function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Partial<ClusterJson> {
+  return { service: { code, writable: false, spare_nodes: 0, text: "Not writable", next: null }, ...more };
+}
+
+/** Faults with several symptoms. Each finding is given as its code and member, then those of its consequences. */
+const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
+  [
+    "a dead standby and its slot",
+    { each: { 2: DEAD }, server: { slots: [SLOT_OF_N2] } },
+    "silent n2: slot n1",
+  ],
+  [
+    "a dead standby, and a slot of somebody else",
+    { each: { 2: DEAD }, server: { slots: [SLOT] } },
+    "silent n2",
+    "slot n1",
+  ],
+  ["a dead standby, and another that lags", { each: { 2: DEAD, 3: { lag_bytes: 99 * MB } } }, "silent n2", "lag n3"],
+  ["the only standby dead", { ids: [1, 2], each: { 2: DEAD }, cluster: { sync: DEGRADED } }, "silent n2: degraded"],
+  [
+    "commits that wait for a dead standby",
+    { each: { 2: DEAD }, cluster: stopped("commits_wait") },
+    "silent n2: not_writable",
+  ],
+  [
+    "a dead standby, and a primary that refuses logins",
+    { each: { 2: DEAD }, cluster: stopped("logins_refused") },
+    "not_writable",
+    "silent n2",
+  ],
+  [
+    "a primary without free connections",
+    { server: { connections: 95 }, cluster: stopped("logins_refused") },
+    "connections n1: not_writable",
+  ],
+  ["the last candidate dead", { each: { 2: DEAD }, candidates: 0 }, "silent n2: no_candidate"],
+  [
+    "a dead standby that was no candidate",
+    { each: { 2: { ...DEAD, tags: { nofailover: true } } }, candidates: 0 },
+    "silent n2",
+    "no_candidate",
+  ],
+  [
+    "a frozen server",
+    { each: { 2: { ...HUNG, lag_bytes: 99 * MB } }, server: { slots: [SLOT_OF_N2] } },
+    "server n2: slot n1, lag n2",
+  ],
+  [
+    "a cascade behind a standby that lags",
+    { each: { 2: { lag_bytes: 99 * MB }, 3: { lag_bytes: 99 * MB, upstream_id: 2 } } },
+    "lag n2: lag n3",
+  ],
+  [
+    "a dead primary while failover is paused",
+    {
+      each: { 1: DEAD, 2: CUT_OFF, 3: CUT_OFF },
+      cluster: stopped("primary_silent", { paused: true }),
+      backupProblems: BEHIND,
+    },
+    "silent n1: not_writable, server n2, server n3, backup_behind",
+    "paused",
+  ],
+  [
+    "a dead primary, and a standby with a fault of its own",
+    { each: { 1: DEAD, 2: CUT_OFF, 3: HUNG }, cluster: stopped("primary_silent") },
+    "silent n1: not_writable, server n2",
+    "server n3",
+  ],
+  [
+    "a failover that waits",
+    {
+      each: { 1: DEAD, 2: SEALED, 3: SEALED },
+      cluster: stopped("no_primary", { primary: null }),
+      history: [failover(0, { from: 1, grantedAtMs: null, openedAtMs: null })],
+    },
+    "silent n1: not_writable, server n2, server n3",
+  ],
+  [
+    "a restart of the primary",
+    {
+      each: { 1: SEALED, 2: SEALED },
+      cluster: stopped("no_primary", { primary: null }),
+      history: [failover(0, { from: 1, grantedAtMs: null, openedAtMs: null })],
+    },
+    "not_writable: server n1, server n2",
+  ],
+  ["a firewall between a standby and a primary that works", { each: { 2: CUT_OFF } }, "server n2"],
+  [
+    "a lost majority, seen by a standby",
+    { each: { 1: DEAD, 2: CUT_OFF, 3: DEAD }, cluster: stopped("no_majority"), backupProblems: BEHIND },
+    "no_majority: server n2, backup_behind",
+  ],
+  [
+    "a lost majority, seen by the primary",
+    { each: { 1: { open: false, trouble: "Closed" }, 2: DEAD, 3: DEAD }, cluster: stopped("no_majority") },
+    "no_majority: server n1",
+  ],
+  [
+    "a primary's full disk",
+    {
+      each: { 1: { ...FULL_DISK, state: "failed", trouble: "No space" }, 2: CUT_OFF },
+      cluster: stopped("primary_silent"),
+    },
+    "disk n1: not_writable, server n1, server n2",
+  ],
+  [
+    "a failed server on a disk that has space left",
+    {
+      each: {
+        2: { ...HUNG, disks: [{ directory: "", path: "/data", usage: { freeBytes: 99 * MB, sizeBytes: 9999 * MB } }] },
+      },
+    },
+    "disk n2",
+    "server n2",
+  ],
+  [
+    "a disk that refuses writes although it has space",
+    {
+      measured: {
+        isRaftDiskFull: true,
+        disks: [{ directory: "node", path: "/data", usage: { freeBytes: 99 * MB, sizeBytes: 100 * MB } }],
+      },
+    },
+    "disk n1",
+  ],
+  [
+    "a dead primary, and a standby that can't be measured",
+    { each: { 1: DEAD, 2: { failure: "Timed out" } }, cluster: stopped("primary_silent") },
+    "silent n1: not_writable",
+    "unmeasured n2",
+  ],
+  ["a standby that runs and does not stream", { each: { 2: { state: "running" } } }, "server n2"],
+  ["keys near their quota", { keys: { bytes: 90, quotaBytes: 100 } }, "kv_quota"],
+];
+
+for (const [name, change, ...expected] of FAULTS) {
+  Deno.test(`the findings of ${name}: ${expected.join("; ")}`, () => {
+    const nameOf = ({ code, member }: SymptomJson): string => member ? `${code} ${member}` : code;
+    const { findings } = clusterWith(change);
+    assertEquals(
+      findings.map((one) => [nameOf(one), one.consequences.map(nameOf).join(", ")].filter(Boolean).join(": ")),
+      expected,
+    );
+    for (const { text, consequences } of findings) {
+      for (const { title } of consequences) assertStringIncludes(text, title);
+    }
+  });
+}
+
+Deno.test("a cause that stops writes does so in every renderer", () => {
+  const cluster = clusterWith({ each: { 1: DEAD }, cluster: stopped("primary_silent") });
+  assertMatch(
+    cluster.findings[0]?.text ?? "",
+    /start pgraft there\. Consequences: clients can't write \(see pgraft ctl explain\)$/,
+  );
+  assertEquals([summarizeCluster(cluster).level, rateCluster(cluster).overall_status], ["down", "critical"]);
+  assertEquals(FINDINGS_GAUGE.read(cluster.findings), [
+    { labels: { code: "silent", severity: "problem", member: "n1", cause: "" }, value: 1 },
+    { labels: { code: "not_writable", severity: "problem", member: "", cause: "silent" }, value: 1 },
+  ]);
+});
+
+Deno.test("the doctor does not call a check ok whose finding is listed under its cause", () => {
+  const { checks } = new Findings().byCheck(factsWith({ each: { 2: { ...FULL_DISK, ...HUNG } }, isDoctor: true }));
+  const failed = checks.filter(({ status }) => status === "problem");
+  assertEquals(failed.map(({ name, findings }) => [name, findings.length]), [["members", 0], ["disks", 1]]);
+});
+
+Deno.test("SQL does not count a member with a problem as healthy", () => {
+  assertEquals(rateCluster(clusterWith({ each: { 2: HUNG } })).healthy_nodes, 2);
+});
+
+Deno.test("a cluster is not healthy until the disks and the server of every member were measured", () => {
+  const facts = factsWith();
+  const unknownDisk = { directory: "", path: "/data", usage: null };
+  for (const measured of [{}, { disks: [] }, { ...measuredWith(), disks: [unknownDisk] }]) {
+    const members = facts.members.map(({ disks: _disks, server: _server, ...one }) => withMeasurements(one, measured));
+    assertEquals(
+      new Findings().of({ ...facts, members }).map(({ code, severity }) => `${code} ${severity}`),
+      Array(3).fill("unmeasured problem"),
+    );
+  }
+});
+
 Deno.test("ctl, the page, SQL, the metrics and the doctor agree on every case", async () => {
-  for (const [name, change] of CASES) {
+  for (const [name, change] of [...CASES, ...FAULTS]) {
     const cluster = clusterWith(change);
     const { findings } = cluster;
     const [problems = [], warnings = []] = SEVERITIES.map((severity) =>
@@ -299,7 +491,12 @@ Deno.test("ctl, the page, SQL, the metrics and the doctor agree on every case", 
 
     assertEquals(
       FINDINGS_GAUGE.read(findings),
-      findings.map(({ code, severity, member }) => ({ labels: { code, severity, member: member ?? "" }, value: 1 })),
+      findings.flatMap((one) =>
+        [one, ...one.consequences].map(({ code, severity, member }, at) => ({
+          labels: { code, severity, member: member ?? "", cause: at === 0 ? "" : one.code },
+          value: 1,
+        }))
+      ),
       name,
     );
 

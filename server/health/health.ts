@@ -1,4 +1,4 @@
-import { delayToNextTick, messageOf, pause } from "../../base/mod.ts";
+import { delayToNextTick, messageOf, pause, shareResult, withTimeout } from "../../base/mod.ts";
 import { activeBackupJob } from "../../pg/archive/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
@@ -18,14 +18,16 @@ import type { Routing } from "../router/service.ts";
 import { EventRecorder } from "./events.ts";
 import type { Examination, Vitals } from "./facts.ts";
 import { Findings, FINDINGS_GAUGE, withMeasurements } from "./findings.ts";
-import { Meter } from "./meter.ts";
+import { MEASURE_TIMEOUT_MS, Meter } from "./meter.ts";
 import { CHART_INTERVAL_MS, Monitor } from "./monitor.ts";
-import type { Facts } from "./rules.ts";
+import { type Facts, lacksMeasurement, type MemberFacts } from "./rules.ts";
 import type { DoctorJson } from "./schemas.ts";
 import { clusterToJson, type ClusterView } from "./status.ts";
 
 /** Until the node runs, nothing announces a change of its stage. */
 const STARTING_POLL_MS = 500;
+/** How long an answer waits for a measurement that is missing. It then says that it is. */
+const MISSING_WAIT_MS = 2000;
 const LOG = logger("api");
 
 /** What a node knows of its own and its cluster's health. */
@@ -37,8 +39,9 @@ export class Health {
   readonly monitor = new Monitor(() => Date.now());
   readonly #questions;
   readonly #findings = new Findings();
+  readonly #measureMissing = shareResult(() => this.#askForMissing(), { nowMs: () => 0, forMs: 0 });
 
-  constructor(readonly members: Members, readonly routing: Routing) {
+  constructor(readonly members: Members, readonly routing: Routing, private readonly keys: () => Facts["keys"]) {
     const ha = this.ha = members.ha;
     const node = this.node = ha.node;
     const meter = this.meter = new Meter(members, routing);
@@ -47,6 +50,7 @@ export class Health {
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     this.#questions = {
       vitals: new Question<null, Vitals>(node, "vitals", meter.vitals),
+      measure: new Question(node, "measure", (_input: null) => meter.measure()),
       samples: new Question(node, "samples", (_input: null) => this.monitor.samples),
     };
   }
@@ -55,6 +59,17 @@ export class Health {
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
     return { ...view, findings: this.#findings.of(this.#facts(view, this.monitor.vitals)) };
+  }
+
+  /**
+   * The same, after measuring what the last vitals lack: everything after this node's start, and a server that has begun
+   * to serve since. Otherwise it asks nobody.
+   */
+  async checked(timeoutMs = MISSING_WAIT_MS): Promise<ClusterJson> {
+    const cluster = this.cluster();
+    if (this.#unmeasured(cluster).length === 0) return cluster;
+    await withTimeout(this.#measureMissing(), { clock: this.node.clock, timeoutMs });
+    return this.cluster();
   }
 
   /** Applies the same rules to what the members have answered to the question `facts`. */
@@ -98,8 +113,29 @@ export class Health {
   /** Fetches the router's statistics, measures the resources, and returns the node's metrics. */
   async measure(): Promise<MetricRegistry> {
     // While the router restarts, its last statistics are used.
-    await Promise.all([this.routing.router?.stats().catch(() => {}), this.meter.refresh()]);
+    await Promise.all([
+      this.routing.router?.stats().catch(() => {}),
+      this.meter.refresh(),
+      this.node.stage === "running" && this.checked(MEASURE_TIMEOUT_MS),
+    ]);
     return this.node.metrics.collectors;
+  }
+
+  /** A failure may be over by now. But no answer waits again for a member that did not answer, or is known to be in trouble. */
+  #unmeasured(view: ClusterView): MemberFacts[] {
+    return view.members.map((one) => withMeasurements(one, this.monitor.vitals.get(one.id)))
+      .filter((one) => one.failure ? one.disks && !one.trouble : lacksMeasurement(one, view));
+  }
+
+  async #askForMissing(): Promise<void> {
+    const { monitor } = this;
+    await Promise.all(
+      this.#unmeasured(clusterToJson(this.ha)).map(async ({ id }) => {
+        const measured = await this.#questions.measure.ask(id, null).catch(() => null);
+        if (measured === null || measured.failure) return;
+        monitor.vitals = new Map(monitor.vitals).set(id, { ...monitor.vitals.get(id), ...measured });
+      }),
+    );
   }
 
   #facts(view: ClusterView, measured: ReadonlyMap<number, Partial<Examination>>): Facts {
@@ -108,13 +144,17 @@ export class Health {
     const backupJob = archive && activeBackupJob(archive);
     return {
       ...view,
-      members: view.members.map((one) => withMeasurements(one, measured.get(one.id))),
+      members: view.members.map((one) => {
+        const { upstream = null, unreachedMs = 0 } = ha.reports.report(one.id)?.following ?? {};
+        return withMeasurements({ ...one, unreached: unreachedMs > 0 ? upstream : null }, measured.get(one.id));
+      }),
       nowMs: Date.now(),
       history: ha.state().history,
       candidates: countFailoverCandidates(ha),
       jobs: node.state(SCHEDULE).map(jobToJson),
       backupJob: backupJob ? backupJobToJson(backupJob) : null,
       backupProblems: currentBackupHealth(node)?.problems ?? [],
+      keys: this.keys(),
     };
   }
 }

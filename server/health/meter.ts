@@ -71,7 +71,9 @@ export class Measurement<T> {
   async #attempt(): Promise<void> {
     this.#dueAtMs = Infinity;
     await this.measure().then((value) => this.#set(value, null), (error) => this.#set(null, messageOf(error)));
-    this.#dueAtMs = this.clock.nowMs() + MEASURE_INTERVAL_MS;
+    // There was nothing to measure, which costs nothing to find out again: a server may serve a moment later.
+    const isEmpty = this.value === null && this.failure === null;
+    this.#dueAtMs = this.clock.nowMs() + (isEmpty ? 0 : MEASURE_INTERVAL_MS);
   }
 
   #set(value: T | null, failure: string | null): void {
@@ -165,23 +167,30 @@ export class Meter {
     };
   }
 
-  async #measureVitals(): Promise<Vitals> {
-    const [machine, server, router] = await Promise.all([
-      this.#measureMachine(),
-      this.serverFacts(),
-      this.routing.router?.stats().then(routerToJson, () => null),
-    ]);
-    const before = this.#reported;
-    const counters = this.#reported = server && this.#counters;
+  /** Measures what the findings need. */
+  async measure(): Promise<Measured> {
+    const [machine, server] = await Promise.all([this.#measureMachine(), this.serverFacts()]);
     return {
       ...machine,
       server,
       failure: this.#server.failure,
-      commits: before && counters && commitRateBetween(before, counters),
-      router: router ? { sessions: router.sessions, waiting: router.waiting } : null,
       // pg_locks can be large, so it is read on a connection of its own.
       ...server?.mayWaitForLock &&
         await this.#ha.inspect(queryLocks).then((locks) => ({ locks }), (error) => ({ failure: messageOf(error) })),
+    };
+  }
+
+  async #measureVitals(): Promise<Vitals> {
+    const [measured, router] = await Promise.all([
+      this.measure(),
+      this.routing.router?.stats().then(routerToJson, () => null),
+    ]);
+    const before = this.#reported;
+    const counters = this.#reported = measured.server && this.#counters;
+    return {
+      ...measured,
+      commits: before && counters && commitRateBetween(before, counters),
+      router: router ? { sessions: router.sessions, waiting: router.waiting } : null,
     };
   }
 
@@ -223,6 +232,7 @@ export class Meter {
       nowMs: Date.now(),
       superuser: config.postgresql.superuser,
       disks: this.#diskUsage(),
+      isRaftDiskFull: this.#ha.node.isDiskFull,
       certificates: [...ends].map(([path, expiresAtMs]) => ({ path, expiresAtMs })),
       server: null,
       locks: null,
@@ -298,7 +308,7 @@ async function readAuthorityExpiry(path: string | null): Promise<Date | null> {
   return ends.length === 0 ? null : new Date(Math.max(...ends));
 }
 
-type Gauge = Omit<CollectedMetric<Pick<Measured, "disks" | "server"> & { readonly isRaftDiskFull: boolean }>, "type">;
+type Gauge = Omit<CollectedMetric<Pick<Measured, "disks" | "server" | "isRaftDiskFull">>, "type">;
 
 function perDisk(field: "freeBytes" | "sizeBytes"): Gauge["read"] {
   return ({ disks }) =>

@@ -24,7 +24,12 @@ const STREAM_LIFE_MS = 60_000;
 
 /** The routes that the page's first screen reads. */
 export function overviewRoutes(health: Health): Route[] {
-  const streams = new OverviewStreams(health.node, () => overviewToJson(health));
+  const streams = new OverviewStreams(health.node, () => {
+    const overview = overviewToJson(health);
+    // A line can't wait, so this measures what is missing for the next one.
+    void health.checked().catch(() => {});
+    return overview;
+  });
   return [
     defineRoute({
       method: "GET",
@@ -33,7 +38,9 @@ export function overviewRoutes(health: Health): Route[] {
       summary: "The cluster in one sentence, what is wrong, and what helps",
       query: { follow: booleanParameter("Send a line after each event and every two seconds, for a minute") },
       answers: jsonAnswers(OVERVIEW_RESPONSE),
-      handle: ({ query }, { identity, request }) => {
+      handle: async ({ query }, { identity, request }) => {
+        health.node.requireMember();
+        await health.checked();
         const right = identity.right ?? "read";
         return query.follow
           ? streams.follow(right, request.signal)

@@ -181,7 +181,7 @@ function doctorRoutes(health: Health): Route[] {
   async function gatherReport(lines: number): Promise<JsonOf<typeof BUG_REPORT_RESPONSE>> {
     const ha = node.hasJoined ? health.ha : null;
     // A node that has not joined reports on itself.
-    const cluster = ha && health.cluster();
+    const cluster = ha && await health.checked();
     const members = cluster?.members ?? [node];
     const tail = { lines, after: "" };
     const [facts, agents, servers] = await Promise.all([

@@ -2,18 +2,21 @@
  * The one table of rules that says what is wrong with a cluster. `ctl status`, `health` and `doctor`, the page, SQL, the
  * metrics and the alerts only render its findings. To add a finding, add a rule here and a case to findings_test.ts.
  *
+ * One cause gives one finding: a rule names the findings that would explain its own, and if one of them holds, its own
+ * becomes a consequence of that. Name only what explains it for certain, or a fault hides behind another.
+ *
  * @module
  */
 import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
-import type { HistoryRecord, NamedHbaRule } from "../../pg/cluster/mod.ts";
+import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluster/mod.ts";
 import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import { AGENT_IS_SILENT } from "../ha/responses.ts";
 import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
-import { type Examination, type LinkFacts, senderTo } from "./facts.ts";
+import { type Disk, type Examination, type LinkFacts, senderTo } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
 
 const MB = 1024 ** 2;
@@ -24,6 +27,8 @@ const MAX_LAG_BYTES = 16 * MB;
 const MAX_LAG_MS = 10_000;
 const LOW_DISK_SHARE = 0.15;
 const FULL_DISK_SHARE = 0.05;
+/** A disk is full if it has no room for another WAL segment. */
+const FULL_DISK_BYTES = 16 * MB;
 const BUSY_SHARE = 0.8;
 const MAX_CLOCK_OFFSET_MS = 1000;
 const MIN_OPEN_FILES = 4096;
@@ -45,7 +50,10 @@ const KEEP_SIZE = "pgraft ctl config set max_slot_wal_keep_size=SIZE";
 const HBA_MODEL = "'host DATABASE USER NETWORK scram-sha-256'";
 
 /** A member's current state, and whatever has been measured of it. */
-export type MemberFacts = MemberJson & Partial<Examination>;
+export type MemberFacts = MemberJson & Partial<Examination> & {
+  /** The upstream that a standby tries in vain to stream from, though nothing is wrong with the standby. */
+  readonly unreached?: number | null;
+};
 
 /** All that the rules read. */
 export interface Facts extends ClusterView {
@@ -58,6 +66,7 @@ export interface Facts extends ClusterView {
   readonly jobs: readonly JobJson[];
   readonly backupJob: BackupJobJson | null;
   readonly backupProblems: readonly BackupProblem[];
+  readonly keys: { readonly bytes: number; readonly quotaBytes: number };
   /** Whether the doctor asks. Only it gathers the rest. */
   readonly isDoctor?: boolean;
   /** Absent while the cluster's configuration has no rules of its own. */
@@ -69,7 +78,14 @@ export interface Facts extends ClusterView {
 /** A finding as a rule makes it. Most rules do not know when it began. */
 export type Draft = Pick<FindingJson, "severity" | "code" | "title" | "text" | "command"> & {
   readonly since_ms?: number;
+  /** The findings that would explain it, the likeliest first. */
+  readonly causes: readonly Cause[];
 };
+
+/** A finding's code, and its member's ID unless it is about the whole cluster. */
+type Cause = readonly [code: string, id?: number];
+
+export const WRITES_STOP: readonly Cause[] = [["no_majority"], ["not_writable"]];
 
 type Drafts = Iterable<Draft>;
 
@@ -99,8 +115,10 @@ interface Rule {
   member?(member: MemberFacts, facts: Facts): Drafts;
 }
 
-function drafter(severity: Draft["severity"]): (code: string, title: string, text: string, command: string) => Draft {
-  return (code, title, text, command) => ({ severity, code, title, text, command });
+function drafter(
+  severity: Draft["severity"],
+): (code: string, title: string, text: string, command: string, causes?: readonly Cause[]) => Draft {
+  return (code, title, text, command, causes = []) => ({ severity, code, title, text, command, causes });
 }
 
 /** Does harm now, or at the next failure. */
@@ -110,11 +128,12 @@ const warning = drafter("warning");
 /** Asks for nothing. */
 const notice = drafter("notice");
 
-/** Within a severity, findings keep this order: a cause such as a full disk comes before the server that it has stopped. */
+/** Within a severity, findings keep this order. */
 export const RULES: readonly Rule[] = [{
   check: "members",
   *cluster(facts): Drafts {
-    const { service, sync, members, candidates } = facts;
+    const { service, sync, members, candidates, primary } = facts;
+    const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
     if (lacksMajority(facts)) {
       const missing = members.filter(isMemberSilent).map(({ name }) => name).join(", ");
       yield problem(
@@ -131,6 +150,7 @@ export const RULES: readonly Rule[] = [{
         "clients can't write",
         `${service?.text ?? "There is no database yet"}. ${service?.next ?? "pgraft works on it"}`,
         EXPLAIN,
+        whyNotWritable(facts),
       );
     } else if (sync?.degraded) {
       yield problem(
@@ -138,6 +158,7 @@ export const RULES: readonly Rule[] = [{
         "commits wait for no standby",
         "New commits are only on the primary's disk until a standby is back",
         EXPLAIN,
+        standbys.flatMap(outageOf),
       );
     } else if (candidates === 0) {
       yield warning(
@@ -145,27 +166,35 @@ export const RULES: readonly Rule[] = [{
         "no standby may become the primary",
         "Each is down, in maintenance or tagged nofailover, so a primary that is lost is not replaced",
         EXPLAIN,
+        standbys.filter(({ maintenance, tags }) => !maintenance && !tags.nofailover).flatMap(outageOf),
       );
     }
   },
 }, {
   check: "disks",
-  *member({ name, disks = [], server }): Drafts {
+  *member(member): Drafts {
+    const { name, disks = [], server } = member;
     // Directories on one disk get one finding.
     const told = new Set<string>();
-    for (const { path, usage } of disks) {
+    for (const disk of disks) {
+      const { path, usage } = disk;
       if (usage === null) continue;
       const { freeBytes, sizeBytes } = usage;
       const free = `${megabytes(freeBytes)} of ${megabytes(sizeBytes)} free`;
       if (told.has(free)) continue;
-      const title = `a disk of ${name} ${freeBytes < MB ? "is full" : "runs out of space"}`;
+      const isFull = isDiskFull(member, disk);
+      const title = `a disk of ${name} ${isFull ? "is full" : "runs out of space"}`;
       const text = `A full disk stops the node. Never delete files in pg_wal. ${path} has ${free}`;
-      if (freeBytes < LOW_DISK_SHARE * sizeBytes) {
+      if (isFull || freeBytes < LOW_DISK_SHARE * sizeBytes) {
         told.add(free);
-        yield (freeBytes < FULL_DISK_SHARE * sizeBytes ? problem : warning)(
+        yield (isFull || freeBytes < FULL_DISK_SHARE * sizeBytes ? problem : warning)(
           "disk",
           title,
-          `${text}. Enlarge the disk, or see what fills it`,
+          `${text}. ${
+            isFull && freeBytes >= FULL_DISK_BYTES
+              ? "It refuses writes all the same: check its quota and its inodes"
+              : "Enlarge the disk"
+          }, or see what fills it`,
           `du -xh --max-depth=2 ${commandWord(`${path}/`)}`,
         );
       } else if (path.endsWith("/pg_wal") && freeBytes < (server?.maxWalBytes ?? 0)) {
@@ -214,9 +243,20 @@ export const RULES: readonly Rule[] = [{
       doubleParameter("max_connections", maxConnections),
     );
   },
+  *cluster({ keys: { bytes, quotaBytes } }): Drafts {
+    if (bytes <= BUSY_SHARE * quotaBytes) return;
+    yield warning(
+      "kv_quota",
+      "the keys have nearly reached their quota",
+      `At the quota, writes of keys are refused. They take ${formatRoundedBytes(bytes)} of ${
+        formatRoundedBytes(quotaBytes)
+      }. Delete some, or`,
+      "pgraft ctl config set kv_quota=SIZE",
+    );
+  },
 }, {
   check: "slots",
-  *member(member, { primary }): Drafts {
+  *member(member, { primary, members }): Drafts {
     const title = `a replication slot on ${member.name} holds WAL back`;
     const danger = "That WAL takes disk space. If you drop a slot, its reader must start over";
     for (const slot of member.server?.slots ?? []) {
@@ -225,6 +265,7 @@ export const RULES: readonly Rule[] = [{
       if (slot.isCopy) continue;
       // Only on the primary does a member need its slot while it is not connected.
       if (managed && !active && member.id !== primary?.id) continue;
+      const readers = members.filter(({ id }) => slotName(id) === name);
       const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
       // PostgreSQL allows only letters, digits and underscores in the name.
       const drop = `psql ${clientOptions(member)} -d postgres -c "select pg_drop_replication_slot('${name}')"`;
@@ -234,6 +275,7 @@ export const RULES: readonly Rule[] = [{
           `a replication slot on ${member.name} is lost`,
           `The slot ${name} has lost WAL that its reader needs`,
           managed ? KEEP_SIZE : drop,
+          readers.flatMap(outageOf),
         );
       } else if (!managed && !active) {
         yield warning(
@@ -248,6 +290,7 @@ export const RULES: readonly Rule[] = [{
           title,
           `${danger}. The slot ${name} ${keeps}, more than half of what it may. Let its reader catch up, or`,
           KEEP_SIZE,
+          readers.flatMap((one) => [...outageOf(one), ["lag", one.id]]),
         );
       }
     }
@@ -270,7 +313,6 @@ export const RULES: readonly Rule[] = [{
     }
   },
 }, {
-  // One cause gives one finding: only the first that applies to a member is reported.
   check: "members",
   *member(member, facts): Drafts {
     const { id, name, kind, role, state, trouble, failure } = member;
@@ -283,9 +325,7 @@ export const RULES: readonly Rule[] = [{
         failure ?? "Check its machine and its network, and start pgraft there",
         START_AGENT,
       );
-    } else if (trouble || !isServing(member) || kind === "data" && role === "none") {
-      // While there is no primary, no standby can stream.
-      if (!trouble && facts.primary === null) return;
+    } else if (trouble || !isServing(member) || kind === "data" && role !== "primary" && state !== "streaming") {
       const how = isServing(member)
         ? trouble ? "is in trouble" : "is starting"
         : `${state === "failed" ? "has" : "is"} ${state}`;
@@ -294,14 +334,18 @@ export const RULES: readonly Rule[] = [{
         `the server of ${name} ${how}`,
         trouble ?? "It is no copy to count on until it streams",
         serverLog(id),
+        whyNotServing(member, facts),
       );
-    } else if (failure && facts.service?.writable !== false) {
+    } else if (failure || lacksMeasurement(member, facts)) {
       // What could not be checked must not count as healthy.
       yield problem(
         "unmeasured",
         `the state of ${name} is unknown`,
-        `It can't be measured, so a full disk or a lock there may not be shown. ${failure}`,
+        `It can't be measured, so a full disk or a lock there may not be shown. ${
+          failure ?? "No whole measurement has arrived yet"
+        }`,
         `pgraft ctl top ${id}`,
+        [["disk_unknown", id], ...fullDiskOf(member), ...id === facts.primary?.id ? WRITES_STOP : []],
       );
     }
   },
@@ -359,7 +403,8 @@ export const RULES: readonly Rule[] = [{
   *member(member, facts): Drafts {
     const { id, name, upstream_id: upstream } = member;
     const bytes = bytesBehind(member) ?? 0;
-    const lagMs = senderTo(id, memberOf(facts, upstream)?.server)?.replayLagMs ?? 0;
+    const source = memberOf(facts, upstream);
+    const lagMs = senderTo(id, source?.server)?.replayLagMs ?? 0;
     if (bytes < MAX_LAG_BYTES && (bytes === 0 || lagMs < MAX_LAG_MS)) return;
     const time = lagMs < 1000 ? "" : ` and ${Math.round(lagMs / 1000)} s`;
     const [code, cause] = (member.replay_lag_bytes ?? 0) > (member.lag_bytes ?? 0)
@@ -373,6 +418,10 @@ export const RULES: readonly Rule[] = [{
       `the standby ${name} lags`,
       `It is ${formatRoundedBytes(bytes)}${time} behind, so reads there give old data. ${cause}`,
       `pgraft ctl top ${id}`,
+      [
+        ...outageOf(member),
+        ...code === "lag" && source?.role === "standby" ? [...outageOf(source), ["lag", source.id] as const] : [],
+      ],
     );
   },
 }, {
@@ -383,7 +432,7 @@ export const RULES: readonly Rule[] = [{
       const meanwhile = code === "backup_upload" && primary
         ? `. ${nameOf(facts, primary.id)} uploads it, and the members keep it on their disks meanwhile`
         : "";
-      yield problem(code, title, text + meanwhile, BACKUP_LIST);
+      yield problem(code, title, text + meanwhile, BACKUP_LIST, code === "backup_behind" ? WRITES_STOP : []);
     }
     if (backupJob === null) return;
     yield notice(
@@ -481,7 +530,7 @@ export const RULES: readonly Rule[] = [{
         "There are fewer than three voters. Add a node or a witness",
         "pgraft ctl join-token",
       );
-    } else if (service?.spare_nodes === 0 && members.every(isServing)) {
+    } else if (service?.spare_nodes === 0 && members.every((one) => isServing(one) && !one.trouble)) {
       yield warning("no_spare", "no node may fail", service.text, EXPLAIN);
     }
   },
@@ -765,6 +814,52 @@ export const RULES: readonly Rule[] = [{
     );
   },
 }];
+
+function isDiskFull({ isRaftDiskFull = false }: MemberFacts, { directory, usage }: Disk): boolean {
+  return isRaftDiskFull && directory === "node" || (usage?.freeBytes ?? Infinity) < FULL_DISK_BYTES;
+}
+
+/** A disk that only runs out of space explains nothing. */
+function fullDiskOf(member: MemberFacts): Cause[] {
+  return member.disks?.some((disk) => isDiskFull(member, disk)) ? [["disk", member.id]] : [];
+}
+
+/** The findings that say that a member's PostgreSQL does not do its work. */
+function outageOf(member: MemberFacts | undefined): Cause[] {
+  return member ? [["silent", member.id], ["server", member.id], ...fullDiskOf(member)] : [];
+}
+
+function whyNotWritable(facts: Facts): Cause[] {
+  const { service, sync, members, history } = facts;
+  // During a failover there is no primary, and the history names the one that was lost.
+  const primary = memberOf(facts, facts.primary?.id ?? history.at(-1)?.from);
+  switch (service?.code) {
+    case "no_leader":
+      return members.map(({ id }) => ["silent", id]);
+    case "commits_wait":
+      return sync?.standbys.flatMap((id) => outageOf(memberOf(facts, id))) ?? [];
+    case "logins_refused":
+      return primary?.server && primary.server.connections >= primary.server.connectionLimit
+        ? [["connections", primary.id]]
+        : [];
+    default:
+      return outageOf(primary);
+  }
+}
+
+function whyNotServing(member: MemberFacts, facts: Facts): Cause[] {
+  const { role, state, open, trouble, unreached } = member;
+  const isStopped = facts.primary === null || lacksMajority(facts);
+  const waits = unreached || !trouble || state === "sealed" || role === "primary" && state === "running" && !open;
+  return [...fullDiskOf(member), ...outageOf(memberOf(facts, unreached)), ...isStopped && waits ? WRITES_STOP : []];
+}
+
+/** Whether a member serves, and its disks or its server were not measured. No server is asked during a takeover. */
+export function lacksMeasurement(member: MemberFacts, { primary }: Pick<Facts, "primary">): boolean {
+  const { state, open, disks, server } = member;
+  const isAsked = primary !== null && (open === true || state === "streaming");
+  return isServing(member) && (!disks?.every(({ usage }) => usage) || isAsked && !server);
+}
 
 function lacksMajority({ service, has_quorum }: Facts): boolean {
   return service ? service.code === "no_majority" : !has_quorum;

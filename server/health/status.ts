@@ -46,7 +46,7 @@ export function showRoute<S extends Parameters<typeof jsonAnswers>[0]>(
 }
 
 /** The routes that show this node and its cluster. */
-export function clusterRoutes(ha: Ha, cluster: () => ClusterJson): Route[] {
+export function clusterRoutes(ha: Ha, cluster: () => Promise<ClusterJson>): Route[] {
   return [
     showRoute("/v1/status", "read", "This node", STATUS_RESPONSE, () => statusToJson(ha)),
     showRoute("/v1/cluster", "read", "The cluster as this node sees it", CLUSTER_RESPONSE, cluster),

@@ -90,6 +90,10 @@ export async function appendToLog(
   return decodeLogResult(result);
 }
 
+export function keyUsageOf({ machine }: LocalNode): { bytes: number; quotaBytes: number } {
+  return { bytes: machine.get(KV).sizeBytes(), quotaBytes: quotaOf(machine) };
+}
+
 export function defineKvMetrics({ metrics, machine }: LocalNode): void {
   metrics.collectors.read(() => machine, [{
     name: "pgraft_kv_bytes",

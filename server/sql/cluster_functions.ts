@@ -256,8 +256,8 @@ export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
 };
 
-function clusterHealth(context: BridgeContext): string {
-  const { warnings, errors, ...row } = context.health.check();
+async function clusterHealth(context: BridgeContext): Promise<string> {
+  const { warnings, errors, ...row } = await context.health.check();
   return JSON.stringify({
     ...row,
     warnings_count: warnings.length,
@@ -307,7 +307,7 @@ function quorum(context: BridgeContext): string {
 /** The operations for health, metrics, logs and settings. */
 export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_get_cluster_health: clusterHealth,
-  pgraft_is_cluster_healthy: ({ health }) => health.check().errors.length === 0,
+  pgraft_is_cluster_healthy: async ({ health }) => (await health.check()).errors.length === 0,
   pgraft_is_healthy: ({ node, ha }) => {
     const trouble = ha.reports.report(node.id)?.trouble ?? null;
     return notReadyReason(node) === null && trouble === null;
@@ -339,8 +339,8 @@ export const HEALTH_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   settings: ({ settings }) => settings.views(),
 };
 
-function health(context: BridgeContext): unknown {
-  const { warnings, errors, ...row } = context.health.check();
+async function health(context: BridgeContext): Promise<unknown> {
+  const { warnings, errors, ...row } = await context.health.check();
   return [{ ...row, warnings: warnings.join("; "), errors: errors.join("; ") }];
 }
 

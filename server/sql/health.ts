@@ -1,6 +1,6 @@
 import type { Timer } from "../../base/mod.ts";
 import type { ClusterJson, FindingJson } from "../ha/schemas.ts";
-import { stopsWrites } from "../health/findings.ts";
+import { stopsWrites, symptomsOf } from "../health/findings.ts";
 import type { Health } from "../health/health.ts";
 import { isServing } from "../health/rules.ts";
 import { isoTime } from "./statement.ts";
@@ -19,22 +19,23 @@ export function rateCluster({ findings, members }: ClusterJson): ClusterHealth {
   const texts = (severity: FindingJson["severity"]): string[] =>
     findings.filter((one) => one.severity === severity).map(({ title, text }) => `${title}: ${text}`);
   const [errors, warnings] = [texts("problem"), texts("warning")];
+  const troubled = symptomsOf(findings).filter(({ severity }) => severity === "problem").map((one) => one.member_id);
   return {
-    overall_status: findings.some(stopsWrites)
+    overall_status: stopsWrites(findings)
       ? "critical"
       : errors.length > 0
       ? "error"
       : warnings.length > 0
       ? "warning"
       : "ok",
-    healthy_nodes: members.filter(isServing).length,
+    healthy_nodes: members.filter((one) => isServing(one) && !troubled.includes(one.id)).length,
     total_nodes: members.length,
     warnings,
     errors,
   };
 }
 
-/** Checks the cluster's health periodically. A check reads only local state, so it is cheap. */
+/** Checks the cluster's health periodically. A check asks others only for a measurement that is missing. */
 export class HealthMonitor {
   /** `failed_checks` counts those that found a problem. */
   readonly #past = { failed_checks: 0, last_check: isoTime(null), last_healthy: isoTime(null) };
@@ -48,9 +49,9 @@ export class HealthMonitor {
   ) {}
 
   /** Checks now, and adds what the checks so far have found. */
-  check(): ClusterHealth {
+  async check(): Promise<ClusterHealth> {
     const { stage, waitingFor } = this.health.node;
-    const health: ClusterHealth = stage === "running" ? rateCluster(this.health.cluster()) : {
+    const health: ClusterHealth = stage === "running" ? rateCluster(await this.health.checked()) : {
       overall_status: "critical",
       healthy_nodes: 0,
       total_nodes: stage === "removed" ? 1 : 0,
@@ -70,7 +71,7 @@ export class HealthMonitor {
   start(periodMs: () => number): void {
     const { node } = this.health;
     this.#timer = node.clock.after(periodMs(), () => {
-      if (node.stage === "running") this.check();
+      if (node.stage === "running") void this.check();
       this.start(periodMs);
     });
   }

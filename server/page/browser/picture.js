@@ -60,7 +60,9 @@ export function liveScene(overview) {
   const { cluster } = overview;
   return cluster.members.map((member) => {
     const { id, name, state, upstream_id: from } = member;
-    const own = cluster.findings.filter((one) => one.member_id === id && one.severity !== "notice");
+    const own = cluster.findings.flatMap((one) => [one, ...one.consequences]).filter((one) =>
+      one.member_id === id && one.severity !== "notice"
+    );
     const isUp = state === "running" || state === "streaming";
     const sessions = byId(overview.members, id)?.sessions ?? null;
     const behind = (member.lag_bytes ?? 0) + (member.replay_lag_bytes ?? 0);
@@ -85,7 +87,7 @@ export function liveScene(overview) {
         ? {
           from,
           label: `lag ${sizeText(behind).replace(" ", "\u00a0")}`,
-          isLate: own.some(({ code }) => code === "lag"),
+          isLate: own.some(({ code }) => code === "lag" || code === "replay_lag"),
         }
         : null,
       router: routerOf(overview, member),

@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { present } from "../../../base/mod.ts";
+import type { ClusterJson, FindingJson } from "../../../server/ha/schemas.ts";
 import type { DoctorJson, SessionJson } from "../../../server/health/schemas.ts";
 import { type CliResult, type FakeIoOptions, runMain } from "../../kits/cli/cli_kit.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
@@ -283,6 +284,48 @@ async function reportsWithoutSecrets(scene: Scene): Promise<void> {
   assertEquals(JSON.parse(text).parts.members[primary.id].links.length, 4);
 }
 
+/** Waits until `ctl health` has just these problems, each given as its code and its member's ID. */
+function untilProblems(scene: Scene, ...expected: string[]): Promise<FindingJson[]> {
+  return until(async () => {
+    const { findings }: ClusterJson = JSON.parse((await tryCtl(scene, "health --json")).out);
+    // The machine's disk may be nearly full, and an earlier step has broken archive_command.
+    const problems = findings.filter(({ severity, code }) =>
+      severity === "problem" && code !== "disk" && code !== "archive_command"
+    );
+    assertEquals(problems.map(({ code, member_id }) => `${code} ${member_id}`), expected);
+    return problems;
+  }, { what: `the problems are ${expected}`, ...PATIENCE });
+}
+
+/** The standbys' lost streams and the stop of writes are consequences. The pause has a cause of its own. */
+async function blamesDeadPrimary(scene: Scene): Promise<void> {
+  const { primary } = scene;
+  await primary.kill();
+  await until(async () => {
+    const [silent] = await untilProblems(scene, `silent ${primary.id}`, "paused null");
+    assertEquals(silent?.consequences.map(({ code }) => code), ["not_writable", "server", "server"]);
+  }, { what: "the dead primary has its consequences" });
+  await shows(scene, "status", /does not answer.*Consequences: clients can't write/);
+  await shows(scene, "metrics", /^(?=[^]*\npgraft_cluster_writable 0)[^]*code="not_writable".*cause="silent"/);
+  primary.restart();
+}
+
+/** A node's first answer must not leave out what it has not measured yet. */
+async function measuresBeforeAnswering(scene: Scene): Promise<void> {
+  const { primary, near } = scene;
+  await primary.query("select pg_create_physical_replication_slot('unread', true)");
+  await near.killAgent();
+  near.restart();
+  const codes = await until(async () => {
+    const { members, findings }: ClusterJson = await (await near.agent.client.fetch("/v1/cluster")).json();
+    assert(members.some(({ role, state, trouble }) => role === "primary" && state === "running" && trouble === null));
+    return findings.filter(({ member_id }) => member_id === primary.id).map(({ code }) => code);
+  }, { what: "the node has heard of the primary", ...PATIENCE });
+  // On a busy machine the measurement may come too late, which the answer must then say.
+  assert(codes.includes("slot") || codes.includes("unmeasured"), codes.join());
+  await primary.query("select pg_drop_replication_slot('unread')");
+}
+
 async function worksWithOneNode(scene: Scene): Promise<void> {
   const { primary, near, far } = scene;
   await far.kill();
@@ -292,6 +335,7 @@ async function worksWithOneNode(scene: Scene): Promise<void> {
   }
   await primary.kill();
   await shows(scene, "doctor", /no majority/, /clocks +incomplete/);
+  await untilProblems(scene, "no_majority null", "paused null");
   await shows(scene, "top", /exit 3$/);
   const file = join(scene.cluster.root, "alone.json");
   assertMatch((await tryCtl(scene, `report ${file}`)).err, new RegExp(sentence));
@@ -328,6 +372,8 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
     );
     await step("cancels and terminates in top", drivesTop, "tmux");
     await step("sees no statement and no log with the right to read", keepsRights);
+    await step("learns of an unread slot from a node that has just started", measuresBeforeAnswering);
+    await step("gets one finding for a dead primary", blamesDeadPrimary);
     await step("gets a report without secrets", reportsWithoutSecrets);
     await step("learns which members are dead, and sees the rest", worksWithOneNode);
   }));

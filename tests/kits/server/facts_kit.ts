@@ -1,7 +1,7 @@
 import { CLUSTER_RESPONSE, type MemberJson } from "../../../server/ha/schemas.ts";
 import type { Examination, ServerFacts, SlotFacts, Vitals } from "../../../server/health/facts.ts";
 import { withMeasurements } from "../../../server/health/findings.ts";
-import type { Facts } from "../../../server/health/rules.ts";
+import type { Facts, MemberFacts } from "../../../server/health/rules.ts";
 import type { ClusterView } from "../../../server/health/status.ts";
 import { sampleOf } from "./api/sample_kit.ts";
 
@@ -47,13 +47,15 @@ const SERVER: ServerFacts = {
 
 /** How a cluster differs from a healthy one whose primary is n1. */
 export interface FactsChange
-  extends Partial<Pick<Facts, "nowMs" | "history" | "candidates" | "jobs" | "backupProblems" | "isDoctor">> {
+  extends Partial<Pick<Facts, "nowMs" | "history" | "candidates" | "jobs" | "backupProblems" | "keys" | "isDoctor">> {
   readonly cluster?: Partial<ClusterView>;
   readonly ids?: readonly number[];
   readonly postgres?: string;
   readonly hba?: readonly string[];
   /** Of the standby n2. */
   readonly member?: Partial<MemberJson>;
+  /** Of any member, by its ID. */
+  readonly each?: Readonly<Record<number, Partial<MemberFacts>>>;
   /** What the primary has measured. */
   readonly measured?: Partial<Examination>;
   readonly server?: Partial<ServerFacts>;
@@ -68,6 +70,7 @@ export function measuredWith({ measured, server }: FactsChange = {}): Examinatio
     superuser: "postgres",
     settings: {},
     disks: [],
+    isRaftDiskFull: false,
     maxOpenFiles: 65536,
     certificates: [],
     withoutTls: [],
@@ -104,6 +107,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     postgres = "17.10",
     hba = ["host all all all scram-sha-256"],
     member,
+    each,
     measured,
     server,
     ...rest
@@ -121,7 +125,7 @@ export function factsWith(change: FactsChange = {}): Facts {
       name: `n${id}`,
       postgresql_version: postgres,
       trouble: null,
-      ...id === 1 ? { role: "primary", state: "running" } : standby,
+      ...id === 1 ? { role: "primary", state: "running", open: true } : standby,
       ...id === 2 && member,
     })),
     ...cluster,
@@ -129,13 +133,17 @@ export function factsWith(change: FactsChange = {}): Facts {
   const own = measuredWith({ ...measured && { measured }, ...server && { server } });
   return {
     ...view,
-    members: view.members.map((one) => withMeasurements(one, one.id === 1 ? own : measuredWith())),
+    members: view.members.map((one) => ({
+      ...withMeasurements(one, one.id === 1 ? own : measuredWith()),
+      ...each?.[one.id],
+    })),
     nowMs: FACTS_MS,
     history: [],
     candidates: 2,
     jobs: [],
     backupJob: null,
     backupProblems: [],
+    keys: { bytes: 0, quotaBytes: 100 },
     hba: hba.map((rule, at) => ({ name: `r${at}`, rule })),
     ...rest,
   };

@@ -20,6 +20,13 @@ function memberCase(alert: string, code: string): AlertCase {
   return { alert, fires: { [series(code)]: 1 }, quiet: [{ [series(code)]: "_x", [series("silent")]: 1 }] };
 }
 
+/** The finding does not fire the alert as a consequence of another. */
+function causeCase(alert: string, code: string): AlertCase {
+  const { fires, quiet } = memberCase(alert, code);
+  const consequence = `pgraft_findings{code="${code}",severity="problem",cause="silent"}`;
+  return { alert, fires, quiet: [...quiet, { ...quiet[0], [consequence]: 1 }] };
+}
+
 /** Only the leader's finding counts. */
 function clusterCase(alert: string, code: string): AlertCase {
   const { fires, quiet } = memberCase(alert, code);
@@ -82,11 +89,18 @@ export const ALERT_CASES: readonly AlertCase[] = [
     },
     quiet: [{ 'pgraft_event_loop_delay_seconds_bucket{le="0.1"}': "0+95x" }],
   },
+  clusterCase("PgraftKeysNearQuota", "kv_quota"),
   {
-    alert: "PgraftKeysNearQuota",
-    fires: { pgraft_kv_bytes: 90, pgraft_kv_quota_bytes: 100 },
-    quiet: [{ pgraft_kv_bytes: 70, pgraft_kv_quota_bytes: 100 }],
+    alert: "PgraftMemberSilent",
+    fires: { 'pgraft_findings{code="silent"}': 1, up: 1, pgraft_has_leader: 1 },
+    quiet: [{ 'up{instance="b"}': 0 }, { 'pgraft_has_leader{instance="b"}': 0 }],
   },
+  {
+    alert: "PgraftDegraded",
+    fires: { 'pgraft_findings{code="degraded",cause="silent"}': 1, pgraft_is_leader: 1 },
+    quiet: [],
+  },
+  { alert: "PgraftSlotRetainsWal", fires: { 'pgraft_findings{code="slot",cause="silent"}': 1 }, quiet: [] },
   { alert: "PgraftRouterDrained", fires: { pgraft_router_drained: 1 }, quiet: [{ pgraft_router_drained: 0 }] },
   {
     alert: "PgraftRouterRefusesClients",
@@ -104,9 +118,9 @@ export const ALERT_CASES: readonly AlertCase[] = [
   clusterCase("PgraftNoFailoverCandidate", "no_candidate"),
   clusterCase("PgraftDegraded", "degraded"),
   clusterCase("PgraftFailoverPaused", "paused"),
-  memberCase("PgraftPostgresNotServing", "server"),
-  memberCase("PgraftReplicationLag", "lag"),
-  memberCase("PgraftReplayLag", "replay_lag"),
+  causeCase("PgraftPostgresNotServing", "server"),
+  causeCase("PgraftReplicationLag", "lag"),
+  causeCase("PgraftReplayLag", "replay_lag"),
   memberCase("PgraftSlotRetainsWal", "slot"),
   memberCase("PgraftSlotLost", "slot_lost"),
   clusterCase("PgraftArchiveBehind", "backup_upload"),
@@ -125,5 +139,5 @@ export const ALERT_CASES: readonly AlertCase[] = [
     fires: { pgraft_disk_full: 1 },
     quiet: [{ pgraft_disk_full: 0, 'pgraft_findings{code="disk",severity="warning"}': 1 }],
   },
-  memberCase("PgraftProblem", "wraparound"),
+  causeCase("PgraftProblem", "wraparound"),
 ];

@@ -15,6 +15,11 @@ function ofMember(...codes: string[]): string {
   return `max by (job, member) (pgraft_findings{code=~"${codes.join("|")}"})`;
 }
 
+/** Leaves out what is only a consequence, since its cause raises an alert. The others are urgent whatever their cause. */
+function ofCause(code: string): string {
+  return `max by (job, member) (pgraft_findings{code="${code}",cause=""})`;
+}
+
 function ofCluster(...codes: string[]): string {
   return `max by (job) (pgraft_findings{code=~"${codes.join("|")}"} and on (job, instance) pgraft_is_leader == 1)`;
 }
@@ -83,6 +88,14 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     advice: "Check its Raft port in both directions. Its log says if it is refused, still joining, or removed.",
   },
   {
+    name: "PgraftMemberSilent",
+    severity: "warning",
+    expr: `${ofCause("silent")} unless on (job) (up == 0 or pgraft_has_leader == 0)`,
+    after: "2m",
+    summary: "A member does not answer the others, though no node that Prometheus knows is down or isolated",
+    advice: "Run the command that `pgraft ctl health` gives. If the job does not scrape that member, add it.",
+  },
+  {
     name: "PgraftNoSpareNode",
     severity: "warning",
     expr: 'max by (job) (pgraft_cluster_service{code="unprotected"} and on (job, instance) pgraft_is_leader == 1) == 1',
@@ -137,7 +150,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftPostgresNotServing",
     severity: "warning",
-    expr: ofMember("server"),
+    expr: ofCause("server"),
     after: "5m",
     summary: "PostgreSQL is neither an open primary nor a streaming standby, or its agent reports a fault",
     advice:
@@ -146,7 +159,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftReplicationLag",
     severity: "warning",
-    expr: ofMember("lag"),
+    expr: ofCause("lag"),
     after: "5m",
     summary: "The standby is 16 MB or 10 s behind, because WAL does not arrive",
     advice:
@@ -155,7 +168,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftReplayLag",
     severity: "warning",
-    expr: ofMember("replay_lag"),
+    expr: ofCause("replay_lag"),
     after: "5m",
     summary: "The standby is 16 MB or 10 s behind in its replay, so it serves old data and takes over slowly",
     advice: "Look on the standby for long queries, a slow disk, and `pg_is_wal_replay_paused()`.",
@@ -269,7 +282,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   {
     name: "PgraftKeysNearQuota",
     severity: "warning",
-    expr: "pgraft_kv_bytes / pgraft_kv_quota_bytes > 0.8",
+    expr: ofCluster("kv_quota"),
     after: "5m",
     summary: "Keys take more than 80 % of their quota",
     advice: "Delete keys, or raise `kv_quota` with `pgraft ctl config set`. At the quota, writes of keys are refused.",
@@ -334,11 +347,10 @@ const NAMED_ALERTS: readonly AlertRule[] = [
   },
 ];
 
-/** The first three are raised by PgraftNotWritable, PgraftNoLeader, PgraftNodeDown and PgraftNodeIsolated. */
+/** The first two are raised by PgraftNotWritable and PgraftNoLeader. */
 const NAMED_CODES = new Set([
   "not_writable",
   "no_majority",
-  "silent",
   ...NAMED_ALERTS.flatMap(({ expr }) => findingCodesOf(expr)),
 ]);
 
@@ -346,7 +358,9 @@ const NAMED_CODES = new Set([
 export const ALERT_RULES: readonly AlertRule[] = [...NAMED_ALERTS, {
   name: "PgraftProblem",
   severity: "warning",
-  expr: `max by (job, member, code) (pgraft_findings{code!~"${[...NAMED_CODES].join("|")}",severity="problem"})`,
+  expr: `max by (job, member, code) (pgraft_findings{code!~"${
+    [...NAMED_CODES].join("|")
+  }",severity="problem",cause=""})`,
   after: "5m",
   summary: "The cluster has a problem that no other alert names",
   advice: "`pgraft ctl health` gives its cause and its remedy.",
