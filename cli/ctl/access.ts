@@ -1,11 +1,6 @@
-import { CATALOG_CHANGED_RESPONSE, DATABASES_RESPONSE, USERS_RESPONSE } from "../../server/health/schemas.ts";
-import { RIGHTS } from "../../server/platform/http/problem.ts";
-import {
-  TOKEN_CREATED_RESPONSE,
-  TOKEN_REVOKED_RESPONSE,
-  type TokenJson,
-  TOKENS_RESPONSE,
-} from "../../server/platform/http/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
+import { RIGHTS } from "../../server/platform/http/contract.ts";
+import type { TokenJson } from "../../server/platform/http/schemas.ts";
 import {
   choiceType,
   type CliCommand,
@@ -57,8 +52,8 @@ async function readPassword(
 async function sendWithPassword(
   session: CtlSession,
   options: Values<typeof PASSWORD_OPTIONS>,
-  path: string,
-  fields: object,
+  route: "POST /v1/users" | "POST /v1/users/password",
+  fields: Omit<BodyFor<"POST /v1/users">, "verifier">,
 ): Promise<void> {
   const given = await readPassword(session, options);
   const password = given ?? crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES)).toHex();
@@ -67,10 +62,11 @@ async function sendWithPassword(
   }
   // Imported lazily, so that other commands start faster.
   const { createScramVerifier } = await import("../../pg/protocol/scram.ts");
-  const answer = await session.client.post(CATALOG_CHANGED_RESPONSE, path, {
-    ...fields,
-    verifier: createScramVerifier(password),
-  }, { checkCommand: "pgraft ctl user list, and set the password again" });
+  const answer = await session.client.call(
+    route,
+    { body: { ...fields, verifier: createScramVerifier(password) } },
+    "pgraft ctl user list, and set the password again",
+  );
   if (given !== null) {
     return await session.printSuccess(answer, escapeLine(`The user ${answer.name} has that password`));
   }
@@ -92,7 +88,7 @@ const CREATE_USER: CliCommand = ctlCommand({
   args: { name: NAME },
   run: async ({ options, args: { name } }, session) => {
     const { superuser, createdb } = options;
-    await sendWithPassword(session, options, "/v1/users", { name, superuser, createdb });
+    await sendWithPassword(session, options, "POST /v1/users", { name, superuser, createdb });
     await session.note("It can log in where a rule of pgraft ctl hba list admits it");
   },
 });
@@ -107,10 +103,11 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
   },
   args: { name: NAME },
   run: async ({ options: { owner }, args: { name } }, session) => {
-    const answer = await session.client.post(CATALOG_CHANGED_RESPONSE, "/v1/databases", {
-      name,
-      ...owner !== null && { owner },
-    }, { checkCommand: "pgraft ctl database list" });
+    const answer = await session.client.call(
+      "POST /v1/databases",
+      { body: { name, ...owner !== null && { owner } } },
+      "pgraft ctl database list",
+    );
     await session.printSuccess(answer, escapeLine(`The database ${name} is created`));
   },
 });
@@ -131,7 +128,7 @@ export const USER_COMMANDS: readonly CliCommand[] = [
     args: { name: NAME },
     run: async ({ options, args: { name } }, session) => {
       if (await session.mayProceed(options, [`New sessions of ${name} can't log in with the old password.`])) {
-        await sendWithPassword(session, options, "/v1/users/password", { name });
+        await sendWithPassword(session, options, "POST /v1/users/password", { name });
       }
     },
   }),
@@ -140,7 +137,7 @@ export const USER_COMMANDS: readonly CliCommand[] = [
     summary: "List the roles that may log in",
     examples: { "pgraft ctl user list": "See who is a superuser" },
     run: async (_call, session) => {
-      const body = await session.client.get(USERS_RESPONSE, "/v1/users");
+      const body = await session.client.call("GET /v1/users");
       const rows = body.users.map((one) => [
         one.name,
         ...[one.superuser, one.createdb, one.has_password].map((is) => is ? "yes" : "no"),
@@ -156,7 +153,7 @@ export const USER_COMMANDS: readonly CliCommand[] = [
     summary: "List the databases, with their sessions on the primary",
     examples: { "pgraft ctl database list": "See who owns which" },
     run: async (_call, session) => {
-      const body = await session.client.get(DATABASES_RESPONSE, "/v1/databases");
+      const body = await session.client.call("GET /v1/databases");
       const rows = body.databases.map((
         one,
       ) => [one.name, one.owner, one.encoding, one.collation, String(one.sessions)]);
@@ -179,7 +176,7 @@ function expiryCell(token: TokenJson): TableCell {
 }
 
 async function listTokens(session: CtlSession): Outcome {
-  const body = await session.client.get(TOKENS_RESPONSE, "/v1/tokens");
+  const body = await session.client.call("GET /v1/tokens");
   const rows = body.tokens.map((token) => [
     token.name,
     token.prefix === "" ? token.right : `${token.right} ${JSON.stringify(token.prefix)}`,
@@ -223,12 +220,9 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     },
     args: { name: TOKEN_NAME },
     run: async ({ options: { right, prefix, expires }, args: { name } }, session) => {
-      const body = await session.client.post(TOKEN_CREATED_RESPONSE, "/v1/tokens", {
-        name,
-        right,
-        ...prefix !== null && { prefix },
-        ...expires !== null && { expires_in_ms: expires },
-      }, { checkCommand: "pgraft ctl token list" });
+      const body = await session.client.call("POST /v1/tokens", {
+        body: { name, right, ...prefix !== null && { prefix }, ...expires !== null && { expires_in_ms: expires } },
+      }, "pgraft ctl token list");
       await session.print(body, body.token);
       const end = timeText(body.expires_at_ms);
       const until = end === null ? "until it is revoked" : `until ${end}`;
@@ -250,9 +244,7 @@ export const TOKEN_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl token revoke deploy": "Revoke the token named deploy" },
     args: { name: TOKEN_NAME },
     run: async ({ args: { name } }, session) => {
-      const body = await session.client.delete(TOKEN_REVOKED_RESPONSE, `/v1/tokens/${encodeURIComponent(name)}`, {
-        isIdempotent: true,
-      });
+      const body = await session.client.call("DELETE /v1/tokens/:name", { name });
       await session.printSuccess(body, `The token ${name} is revoked`);
     },
   }),

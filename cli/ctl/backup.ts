@@ -1,12 +1,6 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import {
-  BACKUP_JOB_RESPONSE,
-  BACKUP_KEY_RESPONSE,
-  BACKUP_RESPONSE,
-  type BackupJson,
-  BACKUPS_RESPONSE,
-  type BackupsJson,
-} from "../../server/backup/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
+import type { BackupJson, BackupsJson } from "../../server/backup/schemas.ts";
 import { type CliCommand, flagOption, optionalArgument, type Outcome, requiredArgument, textType } from "../command.ts";
 import { commandFailure, escapeLine, readNamedText } from "../io.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
@@ -18,20 +12,14 @@ const CONFIRM_LINE = "pgraft ctl backup key confirm /media/safe/backup_keys";
 const BACKUP_TYPE = textType("BACKUP");
 const WAIT_OPTIONS = { timeout: waitTimeoutOption(1440) };
 
-function fetchBackups({ client }: CtlSession): Promise<BackupsJson> {
-  return client.get(BACKUPS_RESPONSE, "/v1/backups");
-}
-
-async function runJob(session: CtlSession, body: object): Outcome {
-  const started = await session.client.post(BACKUP_JOB_RESPONSE, "/v1/backup-job", body, {
-    checkCommand: LIST_COMMAND,
-  });
+async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">): Outcome {
+  const started = await session.client.call("POST /v1/backup-job", { body }, LIST_COMMAND);
   const name = `Job ${started.id}`;
   const ended = await followWork(session, {
     name,
     hint: `${LIST_COMMAND} shows it; pgraft ctl backup cancel ends it`,
     look: async () => {
-      const job = (await fetchBackups(session)).jobs.find(({ id }) => id === started.id) ?? started;
+      const job = (await session.client.call("GET /v1/backups")).jobs.find(({ id }) => id === started.id) ?? started;
       return job.state === "done" || job.state === "failed"
         ? { text: "", result: job }
         : { text: job.text && `Node ${job.member_id}: ${job.text}`, result: null };
@@ -90,7 +78,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     summary: "Say what can be restored, and list the base backups",
     examples: { [LIST_COMMAND]: "See how far back and how near the archive reaches" },
     run: async (_call, session) => {
-      const all = await fetchBackups(session);
+      const all = await session.client.call("GET /v1/backups");
       const rows = all.backups.map((one) => [
         one.id,
         one.parent ? "incr" : "full",
@@ -113,7 +101,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl backup show": "See the newest" },
     args: { backup: optionalArgument(BACKUP_TYPE, "Its ID or name; by default the newest") },
     run: async ({ args }, session) => {
-      const backup = (await fetchBackups(session)).backups.findLast(({ id, name }) =>
+      const backup = (await session.client.call("GET /v1/backups")).backups.findLast(({ id, name }) =>
         [null, id, name].includes(args.backup)
       );
       if (!backup) {
@@ -146,7 +134,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     about: ["It counts as failed, so a scheduled one is tried again."],
     examples: { "pgraft ctl backup cancel": "End it, and remove what it has stored" },
     run: async (_call, session) => {
-      const job = await session.client.delete(BACKUP_JOB_RESPONSE, "/v1/backup-job", { checkCommand: LIST_COMMAND });
+      const job = await session.client.call("DELETE /v1/backup-job", {}, LIST_COMMAND);
       await session.printSuccess(job, escapeLine(`Job ${job.id} is cancelled`));
     },
   }),
@@ -158,19 +146,13 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     options: CONFIRM_OPTIONS,
     args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
     run: async ({ options, args }, session) => {
-      const { id } = await session.client.delete(
-        BACKUP_RESPONSE,
-        `/v1/backups/${encodeURIComponent(args.backup)}?dry_run=true`,
-        { isIdempotent: true, isLocal: true },
-      );
+      const { id } = await session.client.call("DELETE /v1/backups/:backup", { backup: args.backup, dry_run: true });
       if (
         !await session.mayProceed(options, [
           `Backup ${id} is deleted. If it is the oldest, the time before the next one can't be restored any more.`,
         ])
       ) return;
-      const backup = await session.client.delete(BACKUP_RESPONSE, `/v1/backups/${encodeURIComponent(id)}`, {
-        checkCommand: LIST_COMMAND,
-      });
+      const backup = await session.client.call("DELETE /v1/backups/:backup", { backup: id }, LIST_COMMAND);
       await session.printSuccess(backup, escapeLine(`Backup ${id} is deleted`));
     },
   }),
@@ -188,9 +170,9 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { file } }, session) => {
       const { parseBackupKeys } = await import("../../server/backup/member.ts");
       const text = await readNamedText(session.io, file);
-      const key = await session.client.put(BACKUP_KEY_RESPONSE, "/v1/backup-key/copy", {
-        key_ids: parseBackupKeys(text, file).map(({ id }) => id),
-      }, { isIdempotent: true });
+      const key = await session.client.call("PUT /v1/backup-key/copy", {
+        body: { key_ids: parseBackupKeys(text, file).map(({ id }) => id) },
+      });
       await session.printSuccess(
         key,
         "The copy has all keys. Keep it where it outlives the members, and not in the backup target",
@@ -209,9 +191,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
           "Your copy of backup_keys must be renewed. A restore from an older backup needs --old-keys.",
         ])
       ) return;
-      const key = await session.client.post(BACKUP_KEY_RESPONSE, "/v1/backup-key", undefined, {
-        checkCommand: LIST_COMMAND,
-      });
+      const key = await session.client.call("POST /v1/backup-key", {}, LIST_COMMAND);
       await session.printSuccess(
         key,
         escapeLine(

@@ -1,12 +1,6 @@
 import { formatRoundedBytes, messageOf } from "../../base/mod.ts";
-import {
-  EXPLAIN_RESPONSE,
-  type ExplainJson,
-  NEW_PRIMARY_RESPONSE,
-  type NewPrimaryJson,
-} from "../../server/ha/schemas.ts";
-import type { JsonOf } from "../../server/platform/http/schemas.ts";
-import { MOVE_RISKS_RESPONSE, SURVEY_RESPONSE } from "../../server/router/schemas.ts";
+import type { BodyFor, ResponseFrom } from "../../server/api.ts";
+import type { ExplainJson, NewPrimaryJson } from "../../server/ha/schemas.ts";
 import {
   type CliCommand,
   flagOption,
@@ -65,10 +59,14 @@ function changeLines(answer: NewPrimaryJson): string[] {
   ]);
 }
 
-async function changePrimary(session: CtlSession, path: string, body: object): Outcome {
+async function changePrimary(
+  session: CtlSession,
+  route: "POST /v1/switchover" | "POST /v1/failover",
+  body: BodyFor<typeof route>,
+): Outcome {
   try {
-    const answer = await session.client.post(NEW_PRIMARY_RESPONSE, path, body, { isLong: true, checkCommand: HISTORY });
-    if (path === "/v1/switchover" && answer.record?.from === answer.primary) {
+    const answer = await session.client.call(route, { body }, HISTORY);
+    if (route === "POST /v1/switchover" && answer.record?.from === answer.primary) {
       throw commandFailure(
         `No standby took over: node ${answer.primary} is the primary again`,
         `${HISTORY} --json says why`,
@@ -109,10 +107,7 @@ function onlyTarget(target: number | null, candidate: number | null): number | n
 }
 
 async function surveyLines({ client }: CtlSession): Promise<string[]> {
-  const { movable, ending, missing } = await client.post(SURVEY_RESPONSE, "/v1/router/survey", {}, {
-    isIdempotent: true,
-    isLocal: true,
-  });
+  const { movable, ending, missing } = await client.call("POST /v1/router/survey");
   const count = ending.reduce((sum, one) => sum + one.count, 0);
   return [
     `Of the routers' sessions on the primary, ${movable} would move and ${count} would end.`,
@@ -125,9 +120,9 @@ async function surveyLines({ client }: CtlSession): Promise<string[]> {
 export async function moveRiskLines({ client }: CtlSession, { yes, dryRun }: ConfirmFlags): Promise<string[]> {
   if (yes && !dryRun) return [];
   try {
-    const pages: JsonOf<typeof MOVE_RISKS_RESPONSE>[] = [];
+    const pages: ResponseFrom<"GET /v1/router/risks">[] = [];
     for (let from: string | null = ""; from !== null; from = pages.at(-1)?.next ?? null) {
-      pages.push(await client.get(MOVE_RISKS_RESPONSE, `/v1/router/risks?from=${encodeURIComponent(from)}`));
+      pages.push(await client.call("GET /v1/router/risks", { from }));
     }
     const unlogged = pages.flatMap((page) => page.unlogged);
     return [
@@ -159,7 +154,7 @@ async function switchOver(
   // The primary may change while the question is open, or before the scheduled time.
   const from = leader ?? (options.yes && atMs === null ? null : primary?.id ?? null);
   const body = { ...target !== null && { target }, ...from !== null && { from } };
-  const job = { kind: "switchover", at_ms: atMs, ...body };
+  const job = { kind: "switchover", at_ms: atMs, ...body } as const;
   if (options.dryRun) await session.checkAction(job);
   const lines = [
     `${target === null ? "The best standby" : `Node ${target}`} takes over${
@@ -172,7 +167,7 @@ async function switchOver(
   ];
   if (!await session.mayProceed(options, lines)) return;
   return atMs === null
-    ? await changePrimary(session, "/v1/switchover", body)
+    ? await changePrimary(session, "POST /v1/switchover", body)
     : await submitJob(session, job, options.wait);
 }
 
@@ -245,10 +240,10 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     const target = onlyTarget(args.target, candidate);
     const { allowDataLoss, dryRun } = options;
     // Reading first moves a responsive node to the front, where it gets the whole timeout.
-    const explained = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
+    const explained = await session.client.call("GET /v1/explain");
     const body = { ...target !== null && { target }, ...allowDataLoss && { allow_data_loss: true } };
     if (dryRun) await session.checkAction({ kind: "failover", ...body });
     if (!await session.mayProceed(options, warnings(explained, allowDataLoss))) return;
-    return await changePrimary(session, "/v1/failover", body);
+    return await changePrimary(session, "POST /v1/failover", body);
   },
 });

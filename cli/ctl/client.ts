@@ -12,8 +12,10 @@ import {
   tlsErrorCodeOf,
   withDeadline,
 } from "../../base/mod.ts";
-import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
-import { type JsonOf, PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
+import { API, type RequestArguments, type RequestTo, type ResponseFrom, type RouteName } from "../../server/api.ts";
+import type { ClusterJson } from "../../server/ha/schemas.ts";
+import { type Contract, type JsonOf, type Method, parseRouteName } from "../../server/platform/http/contract.ts";
+import { PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
 import { CommandFailure, commandFailure, compact, EXIT, type FailureKind, readBounded } from "../io.ts";
 
 /** The pause between two rounds over all addresses. */
@@ -143,26 +145,37 @@ interface Endpoint {
   readonly http: Deno.HttpClient;
 }
 
-/** How a request may be sent, and what the user is told if its outcome is unknown. */
-interface CallOptions {
-  /** Whether a retry is safe: by default only for reads. Writes that their idempotency key deduplicates may set it. */
-  readonly isIdempotent?: boolean;
-  /** Whether the request is long-running. The node that responded last then gets the whole timeout. */
-  readonly isLong?: boolean;
-  /** Whether the request affects only the contacted node, so that no other node knows its outcome. */
-  readonly isLocal?: boolean;
+/** A request, and the contract's rules for sending it. */
+interface ApiRequest extends Pick<Contract, "isIdempotent" | "isLong" | "isLocal"> {
+  readonly method: Method;
+  /** With its query. */
+  readonly path: string;
+  readonly body?: string | null;
   /** Whether to return the response body as a stream. */
   readonly isStream?: boolean;
   readonly headers?: Readonly<Record<string, string>>;
-  /** The command that shows whether the change was applied. */
-  readonly checkCommand?: string;
+  readonly checkCommand?: string | undefined;
 }
 
-interface ApiRequest extends CallOptions {
-  readonly method: "GET" | "POST" | "PUT" | "DELETE";
-  /** From `/v1` on, with its query. */
-  readonly path: string;
-  readonly body?: unknown;
+/** Fills in the path's parameters. The others make the query, except those that are null or false. */
+export function requestTo<N extends RouteName>(name: N, request: RequestTo<N> | undefined): ApiRequest {
+  const { body: json = {}, ...params }: Readonly<Record<string, unknown>> = request ?? {};
+  const { method, path: pattern, pathKeys } = parseRouteName(name);
+  const path = pattern.replace(/:(\w+)\*?/g, (_, key) => encodeURIComponent(String(params[key])));
+  const query = new URLSearchParams();
+  for (const [key, value = null] of Object.entries(params)) {
+    if (value !== null && value !== false && !pathKeys.includes(key)) query.set(key, String(value));
+  }
+  const body = JSON.stringify(json);
+  const contract: Contract = API[name];
+  return {
+    isIdempotent: method === "GET",
+    ...contract,
+    ...contract.isDryRun?.(body, query) && { isIdempotent: true, isLocal: true },
+    method,
+    path: query.size === 0 ? path : `${path}?${query}`,
+    body: method === "GET" || method === "DELETE" ? null : body,
+  };
 }
 
 /**
@@ -201,40 +214,26 @@ export class CtlClient implements Disposable {
     return { name: address.hostPort, origin: `${scheme}://${address.hostPort}`, http: open() };
   }
 
-  async call<S extends v.GenericSchema>(schema: S, request: ApiRequest): Promise<JsonOf<S>> {
-    return await new Call(this.#options, this.#endpoints, request).run(schema);
-  }
-
-  get<S extends v.GenericSchema>(schema: S, path: string, options?: CallOptions): Promise<JsonOf<S>> {
-    return this.call(schema, { method: "GET", path, isIdempotent: true, ...options });
-  }
-
-  post<S extends v.GenericSchema>(
-    schema: S,
-    path: string,
-    body: unknown = {},
-    options?: CallOptions,
-  ): Promise<JsonOf<S>> {
-    return this.call(schema, { method: "POST", path, body, ...options });
-  }
-
-  put<S extends v.GenericSchema>(schema: S, path: string, body: unknown, options?: CallOptions): Promise<JsonOf<S>> {
-    return this.call(schema, { method: "PUT", path, body, ...options });
-  }
-
-  delete<S extends v.GenericSchema>(schema: S, path: string, options?: CallOptions): Promise<JsonOf<S>> {
-    return this.call(schema, { method: "DELETE", path, ...options });
+  /** `checkCommand` shows whether a change was applied. The user is told it if the outcome is unknown. */
+  async call<N extends RouteName>(
+    name: N,
+    ...[request, checkCommand]: RequestArguments<N, [checkCommand?: string]>
+  ): Promise<ResponseFrom<N>> {
+    const { response }: Contract = API[name];
+    const call = new Call(this.#options, this.#endpoints, { ...requestTo(name, request), checkCommand });
+    return await call.run(response ?? v.unknown()) as ResponseFrom<N>;
   }
 
   /** Returns the body of a response while it still arrives. */
   async stream(path: string, headers = {}): Promise<ReadableStream> {
-    const body = await this.get(v.unknown(), path, { isStream: true, headers });
+    const request = { method: "GET", path, headers, isIdempotent: true, isStream: true } as const;
+    const body = await new Call(this.#options, this.#endpoints, request).run(v.unknown());
     if (body instanceof ReadableStream) return body;
     throw commandFailure("The node answered with no stream");
   }
 
   cluster(): Promise<ClusterJson> {
-    return this.get(CLUSTER_RESPONSE, "/v1/cluster");
+    return this.call("GET /v1/cluster");
   }
 
   [Symbol.dispose](): void {
@@ -306,7 +305,7 @@ class Call {
     this.#deadlineMs = performance.now() + this.#timeoutMs;
   }
 
-  async run<S extends v.GenericSchema>(schema: S): Promise<JsonOf<S>> {
+  async run(schema: v.GenericSchema): Promise<unknown> {
     const { signal, onRetry } = this.#options;
     for (let round = 1;; round++) {
       const answer = await this.#tryEachNode();
@@ -358,7 +357,7 @@ class Call {
 
   #attempt({ origin, http }: Endpoint, limitMs: number): Promise<AttemptOutcome> {
     const { token, clusterName, signal: interrupt } = this.#options;
-    const { method, path, body, isStream } = this.#request;
+    const { method, path, body = null, isStream } = this.#request;
     const headers = {
       accept: isStream ? "text/event-stream" : "application/json",
       ...this.#request.headers,
@@ -380,7 +379,7 @@ class Call {
           headers,
           redirect: "manual",
           signal,
-          body: JSON.stringify(body),
+          body,
         });
         return isStream && response.ok ? { kind: "answer", body: response.body } : await readResponse(response);
       } catch (error) {
@@ -391,7 +390,7 @@ class Call {
   }
 
   /** A change with an unreadable response must not look like a refused one. */
-  #validate<S extends v.GenericSchema>(schema: S, body: unknown): JsonOf<S> {
+  #validate(schema: v.GenericSchema, body: unknown): unknown {
     const { method, path } = this.#request;
     try {
       return validateResponse(schema, body, `The response to ${method} ${path}`);
@@ -513,12 +512,4 @@ function parseJsonBody(text: string): unknown {
   } catch {
     return undefined;
   }
-}
-
-/** Formats a URL query string, without the fields that are null or false. */
-export function formatQuery(fields: Readonly<Record<string, string | number | boolean | null>>): string {
-  const given = Object.entries(fields).flatMap(([name, value]) =>
-    value === null || value === false ? [] : [[name, String(value)]]
-  );
-  return given.length === 0 ? "" : `?${new URLSearchParams(given)}`;
 }

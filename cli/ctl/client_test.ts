@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { freePort } from "../../tests/kits/base/ports.ts";
 import { fakeProblem, type FakeResponder, runMain, startFakeNode } from "../../tests/kits/cli/cli_kit.ts";
+import { requestTo } from "./client.ts";
 
 const GET = ["kv", "get", "k"];
 const PUT = ["kv", "put", "k", "v"];
@@ -299,4 +300,28 @@ Deno.test("Ctrl-C ends a call with 130", async () => {
     assertEquals(code, 130);
     assertStringIncludes(err, "Interrupted");
   });
+});
+
+Deno.test("requestTo() escapes the path's parameters, and puts the others that are set into the query", () => {
+  assertEquals(requestTo("GET /v1/kv/:key*", { key: "a/b?$&", stale: false }).path, "/v1/kv/a%2Fb%3F%24%26");
+  assertEquals(requestTo("GET /v1/nodes/:id/logs", { id: 2, lines: 0, after: null }).path, "/v1/nodes/2/logs?lines=0");
+});
+
+Deno.test("requestTo() lets a dry run be repeated, but not the change itself", () => {
+  const mayRepeat = (isDryRun: boolean): unknown[] => [
+    requestTo("POST /v1/config", { body: { dry_run: isDryRun } }).isIdempotent,
+    requestTo("DELETE /v1/backups/:backup", { backup: "b", dry_run: isDryRun }).isIdempotent,
+  ];
+  assertEquals([mayRepeat(true), mayRepeat(false)], [[true, true], [false, false]]);
+});
+
+Deno.test("the compiler refuses a request that does not fit its route", () => {
+  // @ts-expect-error The path needs an ID.
+  requestTo("GET /v1/nodes/:id", {});
+  // @ts-expect-error The query has no such parameter.
+  requestTo("GET /v1/slots", { member: 1 });
+  // @ts-expect-error The body is required.
+  requestTo("PUT /v1/nodes/:id/maintenance", { id: 1 });
+  // @ts-expect-error The target is a number.
+  requestTo("POST /v1/switchover", { body: { target: "node2" } });
 });

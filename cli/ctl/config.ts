@@ -1,4 +1,4 @@
-import { CONFIG_VERSIONS_RESPONSE, type ConfigHeadJson, type ConfigJson } from "../../server/ha/schemas.ts";
+import type { ConfigHeadJson, ConfigJson } from "../../server/ha/schemas.ts";
 import { parseIni, quoteIniValue } from "../../server/platform/config/ini.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
 import { CLUSTER_SETTING_NAMES } from "../../server/platform/config/settings.ts";
@@ -108,7 +108,7 @@ async function replaceConfig(
   }
   await session.mayProceed({ yes }, lines);
   const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));
-  return await submitConfigChange(session, "/v1/config", body, { comment, expect: config.version });
+  return await submitConfigChange(session, "POST /v1/config", body, { comment, expect: config.version });
 }
 
 function withParameters(config: ConfigJson, assignments: readonly string[]): Map<string, string> {
@@ -265,7 +265,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
         throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
       }
       const body = configChangeBody(given);
-      return await submitConfigChange(session, "/v1/config", body, options);
+      return await submitConfigChange(session, "POST /v1/config", body, options);
     },
   }),
   ctlCommand({
@@ -350,7 +350,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     summary: "Show the versions of the configuration, newest first",
     examples: { "pgraft ctl config history": "List the changes with their authors and times" },
     run: async (_call, session) => {
-      const answer = await session.client.get(CONFIG_VERSIONS_RESPONSE, "/v1/config/history");
+      const answer = await session.client.call("GET /v1/config/history");
       const text = answer.versions.map((version) =>
         [formatVersionHeader(version), ...(version.changes ?? []).map((one) => `  ${formatConfigChange(one)}`)].join(
           "\n",
@@ -367,7 +367,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     options: BY_OPTIONS,
     args: { version: requiredArgument(VERSION_TYPE, "The version to go back to") },
     run: ({ options, args: { version } }, session) =>
-      submitConfigChange(session, "/v1/config/rollback", { version }, options),
+      submitConfigChange(session, "POST /v1/config/rollback", { version }, options),
   }),
   ctlCommand({
     path: "ctl config export",

@@ -1,14 +1,5 @@
-import {
-  CONFIG_CHANGED_RESPONSE,
-  CONFIG_RESPONSE,
-  type ConfigChangeJson,
-  type ConfigJson,
-  EXPLAIN_RESPONSE,
-  type MemberJson,
-  PAUSE_RESPONSE,
-  SYNC_MODE_RESPONSE,
-  TAGS_RESPONSE,
-} from "../../server/ha/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
+import type { ConfigChangeJson, ConfigJson, MemberJson } from "../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
 import { CLUSTER_SETTING_NAMES, CLUSTER_SETTINGS } from "../../server/platform/config/settings.ts";
 import { BOOLEAN_TYPE } from "../../server/platform/config/value_types.ts";
@@ -46,8 +37,7 @@ const MAX_PRIORITY = 1000;
 
 /** Reads a version of the configuration; null for the current one. */
 export function fetchConfig(session: CtlSession, version: number | null): Promise<ConfigJson> {
-  const query = version === null ? "" : `?version=${version}`;
-  return session.client.get(CONFIG_RESPONSE, `/v1/config${query}`);
+  return session.client.call("GET /v1/config", { version });
 }
 
 /** Lists the cluster settings, then PostgreSQL's parameters. */
@@ -69,18 +59,20 @@ export function currentAuthor({ io }: CtlSession): string {
 /** Sends a change, which fails if another came first, and prints what it did. */
 export async function submitConfigChange(
   session: CtlSession,
-  path: string,
-  body: object,
+  route: "POST /v1/config" | "POST /v1/config/rollback",
+  body: BodyFor<typeof route>,
   by: { readonly comment?: string | null; readonly expect?: number | null; readonly dryRun?: boolean } = {},
 ): Outcome {
   const { version: before } = await fetchConfig(session, null);
-  const answer = await session.client.post(CONFIG_CHANGED_RESPONSE, path, {
-    ...body,
-    author: currentAuthor(session),
-    comment: by.comment ?? "",
-    expected_version: by.expect ?? before,
-    ...by.dryRun && { dry_run: true },
-  }, { isIdempotent: by.dryRun === true, isLocal: by.dryRun === true, checkCommand: "pgraft ctl config history" });
+  const answer = await session.client.call(route, {
+    body: {
+      ...body,
+      author: currentAuthor(session),
+      comment: by.comment ?? "",
+      expected_version: by.expect ?? before,
+      ...by.dryRun && { dry_run: true },
+    },
+  }, "pgraft ctl config history");
   const lines = answer.changes.map(formatConfigChange);
   if (lines.length === 0) {
     return await session.printSuccess(answer, "Nothing differs from what is in force");
@@ -111,7 +103,7 @@ export function formatConfigChange({ name, from = null, to = null }: ConfigChang
 }
 
 /** Sorts assignments into the fields of `POST /v1/config`. */
-export function configChangeBody(given: readonly [string, string | null][]): object {
+export function configChangeBody(given: readonly [string, string | null][]): BodyFor<"POST /v1/config"> {
   const body: {
     parameters: Record<string, string | null>;
     cluster: Record<string, string>;
@@ -157,16 +149,13 @@ function positionOf(rules: Rules, name: string): number {
 }
 
 async function setPaused(session: CtlSession, paused: boolean): Outcome {
-  const answer = await session.client.post(PAUSE_RESPONSE, paused ? "/v1/pause" : "/v1/resume", {}, {
-    // The request is idempotent.
-    isIdempotent: true,
-  });
+  const answer = await session.client.call(`POST /v1/${paused ? "pause" : "resume"}`);
   const text = paused ? "Paused: a primary that is lost is not replaced until pgraft ctl resume" : "Resumed";
   await session.printSuccess(answer, text);
 }
 
 async function showMode(session: CtlSession): Outcome {
-  const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
+  const answer = await session.client.call("GET /v1/explain");
   const { mode } = answer;
   await session.print({ mode }, mode);
 }
@@ -243,7 +232,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       }
       const earlier = before === null ? rules : rules.slice(0, positionOf(rules, before));
       const body = { hba: { [name]: rule }, hba_order: [...earlier.map((one) => one.name), name] };
-      return await submitConfigChange(session, "/v1/config", body, { expect: config.version });
+      return await submitConfigChange(session, "POST /v1/config", body, { expect: config.version });
     },
   }),
   ctlCommand({
@@ -258,7 +247,9 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       const found = rules[positionOf(rules, name)];
       const line = `This rule would no longer apply to new sessions: ${found?.rule ?? HIDDEN_VALUE}`;
       if (!await session.mayProceed(options, [line])) return;
-      return await submitConfigChange(session, "/v1/config", { hba: { [name]: null } }, { expect: config.version });
+      return await submitConfigChange(session, "POST /v1/config", { hba: { [name]: null } }, {
+        expect: config.version,
+      });
     },
   }),
 ];
@@ -302,10 +293,9 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { mode: word } }, session) => {
       if (word === null) return await showMode(session);
       const mode = word === "sync" ? "quorum" : word === "async" ? "off" : word;
-      const answer = await session.client.put(SYNC_MODE_RESPONSE, "/v1/synchronous-mode", {
-        mode,
-        author: currentAuthor(session),
-      }, { isIdempotent: true });
+      const answer = await session.client.call("PUT /v1/synchronous-mode", {
+        body: { mode, author: currentAuthor(session) },
+      });
       await session.printSuccess(answer, `The mode is ${mode}`);
       if (mode === "off") {
         await session.note("In mode off a failover may lose acknowledged commits");
@@ -319,7 +309,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl replication set-lag 16MB": "Lose at most about 16 MB in a failover" },
     args: { size: requiredArgument(textType("SIZE"), "Bytes, or a size with a unit") },
     run: ({ args: { size } }, session) =>
-      submitConfigChange(session, "/v1/config", { cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size } }),
+      submitConfigChange(session, "POST /v1/config", { cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size } }),
   }),
   ctlCommand({
     path: "ctl tags",
@@ -344,12 +334,10 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { node, tags } }, session) => {
       if (tags.length === 0) return await showTags(session, node);
       const given = Object.fromEntries(tags.map(readTag));
-      const answer = await session.client.put(
-        TAGS_RESPONSE,
-        `/v1/nodes/${node}/tags`,
-        await resolveNodeNames(session.client, given),
-        { isIdempotent: true },
-      );
+      const answer = await session.client.call("PUT /v1/nodes/:id/tags", {
+        id: node,
+        body: await resolveNodeNames(session.client, given),
+      });
       await session.printSuccess(answer, tagsText(node, answer.tags));
     },
   }),

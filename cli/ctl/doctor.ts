@@ -1,13 +1,6 @@
 import { messageOf, pause, systemClock } from "../../base/mod.ts";
 import type { FindingJson } from "../../server/ha/schemas.ts";
-import {
-  BUG_REPORT_RESPONSE,
-  DOCTOR_RESPONSE,
-  LOG_PAGE_RESPONSE,
-  type LogPageJson,
-  MAX_LOG_PAGE_LINES,
-} from "../../server/health/schemas.ts";
-import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE, STATUS_RESPONSE } from "../../server/platform/http/schemas.ts";
+import { type LogPageJson, MAX_LOG_PAGE_LINES } from "../../server/health/schemas.ts";
 import {
   choiceType,
   type CliCommand,
@@ -19,8 +12,8 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { CommandFailure, commandFailure, escapeLine, escapeLines, EXIT, formatLines, wrapText } from "../io.ts";
-import { ApiFailure, formatQuery } from "./client.ts";
-import { inspectMembers, PLAIN_COLUMNS } from "./inspect.ts";
+import { ApiFailure } from "./client.ts";
+import { PLAIN_COLUMNS } from "./inspect.ts";
 import { formatData } from "./output.ts";
 import { describeFinding } from "./postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE } from "./session.ts";
@@ -109,15 +102,14 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
   args: { node: optionalArgument(NODE_TYPE, "The node; default the contacted one") },
   run: async ({ options, args }, session) => {
     const { client, output } = session;
-    const id = args.node ?? (await client.get(STATUS_RESPONSE, "/v1/status")).id;
-    const read = (after: string | null): Promise<LogPageJson> => {
-      const query = formatQuery({
+    const id = args.node ?? (await client.call("GET /v1/status")).id;
+    const read = (after: string | null): Promise<LogPageJson> =>
+      client.call("GET /v1/nodes/:id/logs", {
+        id,
         postgresql: options.postgresql,
         lines: after === null ? options.lines : MAX_LOG_PAGE_LINES,
         after,
       });
-      return inspectMembers(session, LOG_PAGE_RESPONSE, `/v1/nodes/${id}/logs${query}`);
-    };
     const { lines, cursor, gap } = await read(null);
     if (gap) {
       await session.note("Older lines can be read only on the node's machine");
@@ -127,22 +119,6 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
     return options.follow ? await followLog(session, cursor, read) : EXIT.ok;
   },
 });
-
-async function showOrSetLevel(session: CtlSession, level: string | null): Outcome {
-  const path = "/v1/log-level";
-  const answer = await session.client.call(
-    LOG_LEVEL_RESPONSE,
-    level === null ? { method: "GET", path, isIdempotent: true } : {
-      method: "PUT",
-      path,
-      body: { level: level === "configured" ? null : level },
-      isIdempotent: true,
-      isLocal: true,
-    },
-  );
-  const words = `The node logs at level ${answer.level}; configured is ${answer.configured}`;
-  await session.printSuccess(answer, words);
-}
 
 /** The commands for the contacted node's log level and metrics. */
 export const PROCESS_COMMANDS: readonly CliCommand[] = [
@@ -158,7 +134,13 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
       "pgraft ctl log-level configured": "Log as configured again",
     },
     args: { level: optionalArgument(LEVEL_TYPE, "The level; else it is shown") },
-    run: ({ args }, session) => showOrSetLevel(session, args.level),
+    run: async ({ args: { level } }, session) => {
+      const answer = await (level === null
+        ? session.client.call("GET /v1/log-level")
+        : session.client.call("PUT /v1/log-level", { body: { level: level === "configured" ? null : level } }));
+      const words = `The node logs at level ${answer.level}; configured is ${answer.configured}`;
+      await session.printSuccess(answer, words);
+    },
   }),
   ctlCommand({
     path: "ctl metrics",
@@ -188,10 +170,7 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
     ],
     examples: { "pgraft ctl metrics reset": "Before something is measured" },
     run: async (_call, session) => {
-      const answer = await session.client.post(METRICS_RESET_RESPONSE, "/v1/metrics/reset", {}, {
-        isIdempotent: true,
-        isLocal: true,
-      });
+      const answer = await session.client.call("POST /v1/metrics/reset");
       await session.printSuccess(answer, "The node's counters were reset");
     },
   }),
@@ -211,7 +190,7 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl doctor": "Check all members" },
     options: { strict: flagOption("Exit with 1 unless every check is ok") },
     run: async ({ options }, session) => {
-      const { checks } = await inspectMembers(session, DOCTOR_RESPONSE, "/v1/doctor");
+      const { checks } = await session.client.call("GET /v1/doctor");
       const lines = checks.flatMap(({ name, status, findings }) => [
         escapeLine(name).padEnd(NAME_COLUMNS) + session.paint(STYLES[status] ?? "red", escapeLine(status)),
         ...groupedLines(findings),
@@ -235,11 +214,7 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
     args: { file: optionalArgument(FILE_TYPE, "A new file, or - for standard output") },
     run: async ({ options, args }, session) => {
       const { io, output } = session;
-      const report = await inspectMembers(
-        session,
-        BUG_REPORT_RESPONSE,
-        options.noLogs ? "/v1/report?lines=0" : "/v1/report",
-      );
+      const report = await session.client.call("GET /v1/report", { lines: options.noLogs ? 0 : null });
       const { missing } = report;
       for (const why of missing) {
         await session.note(`Not in the report: ${why}`);

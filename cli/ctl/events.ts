@@ -14,7 +14,7 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { escapeLine } from "../io.ts";
-import { formatQuery, parseEventData } from "./client.ts";
+import { parseEventData, requestTo } from "./client.ts";
 import { KEY_WATCH_OPTIONS, watchKeys } from "./kv.ts";
 import { fetchNodeTable, fetchReplication } from "./nodes.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
@@ -73,8 +73,8 @@ export const EVENTS_COMMAND: CliCommand = ctlCommand({
     once: flagOption("Exit after the past events"),
   },
   run: ({ options: { last, kind, once } }, session) => {
-    const query = formatQuery({ last, kinds: kind.join(",") || null, once });
-    return followEventStream(session, `/v1/events${query}`, (event) => print(session, event), once);
+    const { path } = requestTo("GET /v1/events", { last, kinds: kind.join(",") || null, once });
+    return followEventStream(session, path, (event) => print(session, event), once);
   },
 });
 

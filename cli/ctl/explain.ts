@@ -1,11 +1,5 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import {
-  EXPLAIN_RESPONSE,
-  type ExplainJson,
-  type ExplanationJson,
-  HISTORY_RESPONSE,
-  type HistoryRecordJson,
-} from "../../server/ha/schemas.ts";
+import type { ExplainJson, ExplanationJson, HistoryRecordJson } from "../../server/ha/schemas.ts";
 import { type CliCommand, optionWithDefault, wholeNumberType } from "../command.ts";
 import { compact, escapeLine } from "../io.ts";
 import { formatCell, formatUtc, type TableCell, tableLinesWithout, WIDE_OPTION } from "./output.ts";
@@ -62,7 +56,7 @@ function formatExplanation(answer: ExplainJson, { paint }: CtlSession): string {
 }
 
 async function fetchExplanation(session: CtlSession, node: number | null): Promise<WatchOutput> {
-  const answer = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
+  const answer = await session.client.call("GET /v1/explain");
   if (node === null) {
     return { body: answer, text: formatExplanation(answer, session) };
   }
@@ -142,7 +136,7 @@ function recordRow(record: HistoryRecordJson): TableCell[] {
 }
 
 async function fetchHistory({ client, paint }: CtlSession, limit: number, isWide: boolean): Promise<WatchOutput> {
-  const answer = await client.get(HISTORY_RESPONSE, "/v1/failover/history");
+  const answer = await client.call("GET /v1/failover/history");
   const history = answer.history.slice(0, limit);
   const lines = [
     ...tableLinesWithout(

@@ -1,17 +1,7 @@
-import type * as v from "valibot";
 import { formatRoundedBytes } from "../../base/mod.ts";
-import {
-  type SessionJson,
-  SESSIONS_RESPONSE,
-  SIGNAL_RESPONSE,
-  type SignalJson,
-  type SlotJson,
-  SLOTS_RESPONSE,
-} from "../../server/health/schemas.ts";
-import type { JsonOf } from "../../server/platform/http/schemas.ts";
+import type { SessionJson, SignalJson, SlotJson } from "../../server/health/schemas.ts";
 import { type CliCommand, flagOption, optionalArgument, requiredArgument, wholeNumberType } from "../command.ts";
 import { commandFailure, escapeLine, EXIT, type Paint } from "../io.ts";
-import { formatQuery } from "./client.ts";
 import { tableLines } from "./output.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE, YES_OPTION } from "./session.ts";
 
@@ -23,15 +13,6 @@ const WIDE = /[\u1100-\u115f\u2e80-\u{10ffff}\p{Extended_Pictographic}]/u;
 /** What the other columns leave of 80 for the names of member and slot. */
 const NAME_COLUMNS = 34;
 const MEMBER_COLUMNS = 14;
-
-/** Reads a route for which the contacted node asks other members. It may wait for one, so it gets the whole timeout. */
-export async function inspectMembers<S extends v.GenericSchema>(
-  { client }: CtlSession,
-  schema: S,
-  path: string,
-): Promise<JsonOf<S>> {
-  return await client.get(schema, path, { isLong: true });
-}
 
 /** Escapes untrusted text, and cuts it to a number of columns. */
 export function fitColumns(text: string, columns: number): string {
@@ -78,9 +59,8 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
   ],
   examples: { "pgraft ctl replication slots": "List those of all members" },
   args: { node: optionalArgument(NODE_TYPE, "Only this node's slots") },
-  run: async ({ args }, session) => {
-    const query = formatQuery({ node: args.node });
-    const { slots, missing } = await inspectMembers(session, SLOTS_RESPONSE, `/v1/slots${query}`);
+  run: async ({ args: { node } }, session) => {
+    const { slots, missing } = await session.client.call("GET /v1/slots", { node });
     await session.print({ slots }, slotLines(slots, session.paint));
     if (missing.length === 0) return;
     throw commandFailure("The list is incomplete", ...missing.map(({ why }) => why));
@@ -134,20 +114,17 @@ export async function sendSessionOrder(
   const [start, subject] = kind === "cancel"
     ? [target.statement_start ?? "", `The statement of session ${pid}`]
     : [target.session_start, `Session ${pid}`];
-  const body = await client.post(SIGNAL_RESPONSE, `/v1/nodes/${id}/${kind}`, { pid, start }, {
-    isLocal: true,
-    checkCommand: `pgraft ctl top ${id} --count 1`,
-  });
+  const body = await client.call(
+    `POST /v1/nodes/:id/${kind}`,
+    { id, body: { pid, start } },
+    `pgraft ctl top ${id} --count 1`,
+  );
   const outcome = body.ended ? "has ended" : "got the signal, but has not ended yet";
   return { body, lines: [`${subject} ${outcome}`, ...body.waited_for_standbys ? NOT_ROLLED_BACK : []] };
 }
 
 async function findSession(session: CtlSession, node: number, pid: number): Promise<SessionJson> {
-  const { sessions: [found], missing } = await inspectMembers(
-    session,
-    SESSIONS_RESPONSE,
-    `/v1/sessions?node=${node}&pid=${pid}`,
-  );
+  const { sessions: [found], missing } = await session.client.call("GET /v1/sessions", { node, pid });
   if (found) return found;
   throw commandFailure(
     missing[0]?.why ?? `No client of node ${node} has the PID ${pid}`,

@@ -1,14 +1,6 @@
 import { Buffer, isUtf8 } from "node:buffer";
-import {
-  ETCD_DONE_RESPONSE,
-  KV_CHANGE_EVENT,
-  KV_DELETE_RESPONSE,
-  KV_GET_RESPONSE,
-  KV_LIST_RESPONSE,
-  KV_PUT_RESPONSE,
-  type KvChangeJson,
-  type KvRecordJson,
-} from "../../server/kv/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
+import { KV_CHANGE_EVENT, type KvChangeJson, type KvRecordJson } from "../../server/kv/schemas.ts";
 import { NOTICE_EVENT } from "../../server/platform/http/schemas.ts";
 import {
   type CliCommand,
@@ -34,7 +26,7 @@ import {
   readNamedFile,
   usageFailure,
 } from "../io.ts";
-import { ApiFailure, formatQuery, parseEventData } from "./client.ts";
+import { ApiFailure, parseEventData, requestTo } from "./client.ts";
 import { formatCell, type TableCell, tableLines } from "./output.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
 import { followEventStream } from "./watch.ts";
@@ -48,12 +40,8 @@ export const BASE64_INPUT_OPTION: OptionSpec<boolean> = flagOption("Decode the i
 
 export const BASE64_OUTPUT_OPTION: OptionSpec<boolean> = flagOption("Print the data as base64");
 
-function pathOf(key: string, query: Parameters<typeof formatQuery>[0] = {}): string {
-  return `/v1/kv/${encodeURIComponent(key)}${formatQuery(query)}`;
-}
-
-async function put(session: CtlSession, key: string, body: Readonly<Record<string, unknown>>): Outcome {
-  const answer = await session.client.put(KV_PUT_RESPONSE, pathOf(key), body, { isIdempotent: true });
+async function put(session: CtlSession, key: string, body: BodyFor<"PUT /v1/kv/:key*">): Outcome {
+  const answer = await session.client.call("PUT /v1/kv/:key*", { key, body });
   const what = "created" in answer && answer.created ? "Created" : "Changed";
   await session.printSuccess(answer, `${what} at revision ${answer.revision}`);
 }
@@ -96,7 +84,7 @@ export async function watchKeys(
   { exact, from, previous, base64 }: Values<typeof KEY_WATCH_OPTIONS>,
   prefix: string | null,
 ): Outcome {
-  const path = `/v1/watch${formatQuery({ [exact ? "key" : "prefix"]: prefix, from, previous })}`;
+  const { path } = requestTo("GET /v1/watch", { [exact ? "key" : "prefix"]: prefix, from, previous });
   try {
     return await followEventStream(session, path, async (event) => {
       if (event.event === "compacted") {
@@ -162,7 +150,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     options: { stale: STALE_OPTION, base64: BASE64_OUTPUT_OPTION },
     args: { key: requiredArgument(KEY_TYPE, "The key") },
     run: async ({ options, args }, session) => {
-      const answer = await session.client.get(KV_GET_RESPONSE, pathOf(args.key, { stale: options.stale }));
+      const answer = await session.client.call("GET /v1/kv/:key*", { key: args.key, stale: options.stale });
       await printPayload(session, answer, "value", options.base64);
     },
   }),
@@ -207,9 +195,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     args: { key: requiredArgument(KEY_TYPE, "The key") },
     run: async ({ options, args }, session) => {
       const { ifRevision } = options;
-      const answer = await session.client.delete(KV_DELETE_RESPONSE, pathOf(args.key, { if_revision: ifRevision }), {
-        isIdempotent: true,
-      });
+      const answer = await session.client.call("DELETE /v1/kv/:key*", { key: args.key, if_revision: ifRevision });
       const isGone = answer.deleted === 0;
       const words = isGone ? "There was no such key" : `Deleted at revision ${answer.revision}`;
       await session.printSuccess(answer, words);
@@ -233,8 +219,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     args: { prefix: optionalArgument(textType("PREFIX"), "The key prefix") },
     run: async ({ options, args }, session) => {
       const { limit, stale, keys, base64 } = options;
-      const query = formatQuery({ prefix: args.prefix, limit, stale });
-      const answer = await session.client.get(KV_LIST_RESPONSE, `/v1/kv${query}`);
+      const answer = await session.client.call("GET /v1/kv", { prefix: args.prefix, limit, stale });
       const { kvs } = answer;
       const rows = kvs.map((
         kv,
@@ -277,9 +262,7 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl kv compact 1200": "Forget revision 1200 and all before it" },
     args: { revision: requiredArgument(wholeNumberType("REVISION", 1), "The revision") },
     run: async ({ args }, session) => {
-      const answer = await session.client.post(ETCD_DONE_RESPONSE, "/v3/kv/compaction", {
-        revision: String(args.revision),
-      }, { isIdempotent: true });
+      const answer = await session.client.call("POST /v3/kv/compaction", { body: { revision: String(args.revision) } });
       const words = `Changes up to revision ${args.revision} are forgotten`;
       await session.printSuccess(answer, words);
     },

@@ -1,12 +1,5 @@
 import { formatDuration, pause, systemClock, type ValueType } from "../../base/mod.ts";
-import {
-  LOG_APPEND_RESPONSE,
-  LOG_ENTRIES_RESPONSE,
-  LOG_ENTRY_RESPONSE,
-  LOG_WAIT_RESPONSE,
-  type LogEntryJson,
-} from "../../server/kv/schemas.ts";
-import type { JsonOf } from "../../server/platform/http/schemas.ts";
+import type { LogEntryJson } from "../../server/kv/schemas.ts";
 import {
   type CliCommand,
   flagOption,
@@ -17,7 +10,7 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { CommandFailure, escapeLine, EXIT } from "../io.ts";
-import { ApiFailure, type CtlClient, formatQuery } from "./client.ts";
+import { ApiFailure, type CtlClient } from "./client.ts";
 import {
   BASE64_INPUT_OPTION,
   BASE64_OUTPUT_OPTION,
@@ -44,19 +37,11 @@ async function printEntries(session: CtlSession, entries: readonly LogEntryJson[
   }
 }
 
-function readPage(
-  { client }: CtlSession,
-  from: number | null,
-  limit: number,
-): Promise<JsonOf<typeof LOG_ENTRIES_RESPONSE>> {
-  return client.get(LOG_ENTRIES_RESPONSE, `/v1/log${formatQuery({ from, limit })}`);
-}
-
 /** Prints all entries from an index on, and returns the next index. */
 async function printFrom(session: CtlSession, from: number, base64: boolean): Promise<number> {
   let next = from;
   for (;;) {
-    const page = await readPage(session, next, PAGE);
+    const page = await session.client.call("GET /v1/log", { from: next, limit: PAGE });
     const { entries } = page;
     await printEntries(session, entries, base64);
     const last = entries.at(-1)?.index;
@@ -69,9 +54,7 @@ async function printFrom(session: CtlSession, from: number, base64: boolean): Pr
 /** Waits for a log entry with one long poll. Returns null if it is not applied yet. */
 function awaitEntry(client: CtlClient, index: number, longestMs: number): Promise<object | null> {
   const roundMs = Math.min(WAIT_ROUND_MS, longestMs, client.nodeTimeoutMs / 2);
-  const path = `/v1/log/wait?index=${index}&timeout_ms=${Math.max(1, Math.floor(roundMs))}`;
-  // Without retries: status 504 is an expected result here.
-  return client.get(LOG_WAIT_RESPONSE, path, { isIdempotent: false }).catch((error) => {
+  return client.call("GET /v1/log/wait", { index, timeout_ms: Math.max(1, Math.floor(roundMs)) }).catch((error) => {
     if (error instanceof ApiFailure && error.problem.code === "outcome_unknown") return null;
     throw error;
   });
@@ -95,12 +78,9 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
     args: { data: optionalArgument(textType("DATA"), "The data; - for standard input") },
     run: async ({ options, args }, session) => {
-      const answer = await session.client.post(
-        LOG_APPEND_RESPONSE,
-        "/v1/log",
-        await readPayload(session.io, "data", args.data, options),
-        { isIdempotent: true },
-      );
+      const answer = await session.client.call("POST /v1/log", {
+        body: await readPayload(session.io, "data", args.data, options),
+      });
       await session.print(answer, formatCell(answer.index));
     },
   }),
@@ -127,10 +107,10 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     run: async ({ options, args }, session) => {
       const { from, limit, stale, base64 } = options;
       if (args.index !== null) {
-        const entry = await session.client.get(LOG_ENTRY_RESPONSE, `/v1/log/${args.index}${formatQuery({ stale })}`);
+        const entry = await session.client.call("GET /v1/log/:index", { index: args.index, stale });
         return await printPayload(session, entry, "data", base64);
       }
-      const answer = await session.client.get(LOG_ENTRIES_RESPONSE, `/v1/log${formatQuery({ from, limit, stale })}`);
+      const answer = await session.client.call("GET /v1/log", { from, limit, stale });
       await (session.output === "table" ? printEntries(session, answer.entries, base64) : session.print(answer));
     },
   }),
@@ -149,7 +129,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     },
     run: async ({ options: { lines, follow, base64 } }, session) => {
       const { client, signal, timeoutMs } = session;
-      const ends = await readPage(session, null, 1);
+      const ends = await client.call("GET /v1/log", { limit: 1 });
       let next = Math.max(1, ends.first_index, ends.last_index - lines + 1);
       if (next <= ends.last_index) {
         next = await printFrom(session, next, base64);

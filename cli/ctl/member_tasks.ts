@@ -1,4 +1,4 @@
-import { MAINTENANCE_RESPONSE, MEMBER_TASK_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
+import type { MemberJson } from "../../server/ha/schemas.ts";
 import { choiceType, type CliCommand, flagOption, type Outcome, requiredArgument } from "../command.ts";
 import { CommandFailure, commandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
 import { formatCell } from "./output.ts";
@@ -60,12 +60,10 @@ type TaskKind = keyof typeof DONE_MESSAGES;
 
 /** Requests a task, and waits until the node has finished it and is back in service. */
 async function runTask(session: CtlSession, node: number, kind: TaskKind, inPlace: boolean): Promise<void> {
-  const answer = await session.client.post(
-    MEMBER_TASK_RESPONSE,
-    `/v1/nodes/${node}/${kind}`,
-    inPlace ? { in_place: true } : {},
-    { isLong: true, checkCommand: "pgraft ctl status" },
-  );
+  const answer = await session.client.call(`POST /v1/nodes/:id/${kind}`, {
+    id: node,
+    body: inPlace ? { in_place: true } : {},
+  }, "pgraft ctl status");
   const { order } = answer;
   const member = await followMember(
     session,
@@ -140,10 +138,7 @@ async function setMaintenance(
   if (!await session.mayProceed({ yes: yes || !switches, dryRun }, lines)) {
     return;
   }
-  const answer = await session.client.put(MAINTENANCE_RESPONSE, `/v1/nodes/${node}/maintenance`, { maintenance }, {
-    isIdempotent: true,
-    isLong: true,
-  });
+  const answer = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body: { maintenance } });
   if (!maintenance) await followMember(session, node, isMemberServing);
   await session.printSuccess(answer, `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`);
 }
@@ -250,9 +245,7 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
         ...role === "primary" ? [SWITCHES_OVER] : [],
       ];
       if (!await session.mayProceed(options, lines)) return;
-      const answer = await session.client.post(MAINTENANCE_RESPONSE, `/v1/nodes/${node}/stop`, {}, {
-        checkCommand: "pgraft ctl status",
-      });
+      const answer = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
       // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
       await followMember(session, node, ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""));
       await session.printSuccess(answer, `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`);

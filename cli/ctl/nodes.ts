@@ -1,18 +1,8 @@
 import { formatHostPort, formatRoundedBytes, parseHost, parseHostPort } from "../../base/mod.ts";
-import {
-  type ClusterJson,
-  JOIN_TOKEN_RESPONSE,
-  KEY_RENEWED_RESPONSE,
-  type MemberJson,
-  NEW_LEADER_RESPONSE,
-  NODE_ADDED_RESPONSE,
-  NODE_PROMOTED_RESPONSE,
-  NODE_REMOVED_RESPONSE,
-  type NodeJson,
-  NODES_RESPONSE,
-  SECRET_RESPONSE,
-} from "../../server/ha/schemas.ts";
-import { type JsonOf, SNAPSHOT_RESPONSE } from "../../server/platform/http/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
+import type { ClusterJson, MemberJson, NodeJson } from "../../server/ha/schemas.ts";
+import type { SECRET_RESPONSE } from "../../server/members/schemas.ts";
+import type { JsonOf } from "../../server/platform/http/contract.ts";
 import {
   choiceType,
   type CliCommand,
@@ -26,7 +16,6 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
-import { formatQuery } from "./client.ts";
 import { formatCell, type TableCell, tableLines, tableLinesWithout, WIDE_OPTION } from "./output.ts";
 import {
   findingLines,
@@ -89,7 +78,7 @@ export async function fetchNodeTable(
   isWide = false,
   only: number | null = null,
 ): Promise<WatchOutput> {
-  const all = await client.get(NODES_RESPONSE, "/v1/nodes");
+  const all = await client.call("GET /v1/nodes");
   const nodes = all.nodes.filter(({ id }) => id === (only ?? id));
   if (only !== null && nodes.length === 0) {
     throw new CommandFailure(`Node ${only} is no member of the cluster`, EXIT.failure, [
@@ -232,12 +221,9 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
     expires: valueOption(secondsType("TIME", MIN_LIFE_MS, MAX_LIFE_MS), "How long the token is valid; else an hour"),
   },
   run: async ({ options: { expires } }, session) => {
-    const body = await session.client.post(
-      JOIN_TOKEN_RESPONSE,
-      "/v1/join-tokens",
-      expires === null ? {} : { expires_in_ms: expires },
-      { isIdempotent: true },
-    );
+    const body = await session.client.call("POST /v1/join-tokens", {
+      body: expires === null ? {} : { expires_in_ms: expires },
+    });
     await session.print(body, body.token);
     const end = new Date(body.expires_at_ms).toISOString();
     await session.note(`Give it to sudo pgraft init --join on the new machine; it works once, until ${end}`);
@@ -258,7 +244,7 @@ export const SECRET_COMMANDS: readonly CliCommand[] = [
     path: "ctl secret show",
     summary: "Print the secret that a node needs to join",
     examples: { "pgraft ctl secret show > secret": "Make the secret_file of a new node" },
-    run: async (_call, session) => printSecret(session, await session.client.get(SECRET_RESPONSE, "/v1/secret")),
+    run: async (_call, session) => printSecret(session, await session.client.call("GET /v1/secret")),
   }),
   ctlCommand({
     path: "ctl secret rotate",
@@ -268,15 +254,16 @@ export const SECRET_COMMANDS: readonly CliCommand[] = [
       "Write the new one into the secret_file of nodes that may have to join again with an empty disk.",
     ],
     examples: { "pgraft ctl secret rotate": "Change it" },
-    run: async (_call, session) => printSecret(session, await session.client.post(SECRET_RESPONSE, "/v1/secret")),
+    run: async (_call, session) => printSecret(session, await session.client.call("POST /v1/secret")),
   }),
 ];
 
-async function moveLeadership(session: CtlSession, path: string, body: unknown): Outcome {
-  const answer = await session.client.post(NEW_LEADER_RESPONSE, path, body, {
-    // An election is local to the contacted node. A transfer goes through the Raft group.
-    isLocal: path === "/v1/election",
-  });
+async function moveLeadership(
+  session: CtlSession,
+  route: "POST /v1/transfer" | "POST /v1/election",
+  body: BodyFor<"POST /v1/transfer">,
+): Outcome {
+  const answer = await session.client.call(route, { body });
   const words = `Node ${answer.leader_id} leads in term ${answer.term}`;
   await session.printSuccess(answer, words);
 }
@@ -289,21 +276,21 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl transfer": "Let the leader choose", "pgraft ctl transfer 2": "Hand it to node 2" },
     args: { target: optionalArgument(TARGET_TYPE, "The new leader; by default the current leader chooses") },
     run: ({ args }, session) =>
-      moveLeadership(session, "/v1/transfer", args.target === null ? {} : { target: args.target }),
+      moveLeadership(session, "POST /v1/transfer", args.target === null ? {} : { target: args.target }),
   }),
   ctlCommand({
     path: "ctl election",
     aliases: ["ctl force-election"],
     summary: "Start a Raft election on the contacted node",
     examples: { "pgraft ctl --api 10.0.0.2:8008 election": "Make the node at 10.0.0.2 a candidate" },
-    run: (_call, session) => moveLeadership(session, "/v1/election", {}),
+    run: (_call, session) => moveLeadership(session, "POST /v1/election", {}),
   }),
   ctlCommand({
     path: "ctl snapshot",
     summary: "Take a Raft snapshot on the contacted node",
     examples: { "pgraft ctl snapshot": "Take one on this machine's node" },
     run: async (_call, session) => {
-      const answer = await session.client.post(SNAPSHOT_RESPONSE, "/v1/snapshot", {}, { isLocal: true });
+      const answer = await session.client.call("POST /v1/snapshot");
       await session.printSuccess(answer, "A snapshot is being taken");
     },
   }),
@@ -358,11 +345,13 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     run: async ({ options, args }, session) => {
       const { role, expectedConfiguration } = options;
       const address = raftAddress(args.address, args.port);
-      const body = await session.client.post(NODE_ADDED_RESPONSE, "/v1/nodes", {
-        id: args.id,
-        raft_address: address,
-        ...role !== null && { role },
-        ...expectedConfiguration !== null && { expected_configuration_index: expectedConfiguration },
+      const body = await session.client.call("POST /v1/nodes", {
+        body: {
+          id: args.id,
+          raft_address: address,
+          ...role !== null && { role },
+          ...expectedConfiguration !== null && { expected_configuration_index: expectedConfiguration },
+        },
       });
       await session.printSuccess(body, `Node ${args.id} at ${address} is a member`);
     },
@@ -391,10 +380,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
         `Node ${args.id} leaves for good: its PostgreSQL stops, and it can come back with an empty directory only.`,
       ];
       if (!await session.mayProceed(options, lines)) return;
-      const body = await session.client.delete(
-        NODE_REMOVED_RESPONSE,
-        `/v1/nodes/${args.id}${formatQuery({ force, keep_secret: keepSecret })}`,
-      );
+      const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force, keep_secret: keepSecret });
       const rest = keepSecret ? "" : ". Nodes that join need the new secret: pgraft ctl secret show";
       await session.printSuccess(body, [
         `Node ${args.id} is no longer a member${rest}`,
@@ -410,7 +396,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     examples: { "pgraft ctl nodes promote 4": "Let node 4 vote, once it has caught up" },
     args: { id: NODE_ARGUMENT },
     run: async ({ args }, session) => {
-      const body = await session.client.post(NODE_PROMOTED_RESPONSE, `/v1/nodes/${args.id}/promote`);
+      const body = await session.client.call("POST /v1/nodes/:id/promote", { id: args.id });
       await session.printSuccess(body, `Node ${args.id} is a voter`);
     },
   }),
@@ -427,11 +413,9 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     args: { id: optionalArgument(NODE_TYPE, "The node's ID or name; by default all nodes") },
     run: async ({ args }, session) => {
       const { client } = session;
-      const ids = args.id === null
-        ? (await client.get(NODES_RESPONSE, "/v1/nodes")).nodes.map(({ id }) => id)
-        : [args.id];
+      const ids = args.id === null ? (await client.call("GET /v1/nodes")).nodes.map(({ id }) => id) : [args.id];
       for (const id of ids) {
-        const body = await client.post(KEY_RENEWED_RESPONSE, `/v1/nodes/${id}/key`);
+        const body = await client.call("POST /v1/nodes/:id/key", { id });
         await session.printSuccess(body, `Node ${id} has a new key`);
       }
     },

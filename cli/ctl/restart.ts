@@ -1,12 +1,7 @@
 import { messageOf, parseLsn, pollUntil, systemClock, writeAll } from "../../base/mod.ts";
-import {
-  DRILL_RESPONSE,
-  HISTORY_RESPONSE,
-  type HistoryRecordJson,
-  NODES_RESPONSE,
-  RESTART_CHECK_RESPONSE,
-} from "../../server/ha/schemas.ts";
-import type { JsonOf } from "../../server/platform/http/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
+import type { DRILL_RESPONSE, HistoryRecordJson } from "../../server/ha/schemas.ts";
+import type { JsonOf } from "../../server/platform/http/contract.ts";
 import { type CliCommand, FILE_TYPE, flagOption, type Outcome, valueOption, type Values } from "../command.ts";
 import { versionText } from "../help.ts";
 import { commandFailure, compact, escapeLine, escapeLines, EXIT, usageFailure } from "../io.ts";
@@ -38,7 +33,7 @@ type RestartOptions = Values<typeof OPTIONS>;
 
 /** Checks whether a node can be restarted now. If not, the call throws with the reason. */
 async function checkRestart(session: CtlSession, node: number | null): Outcome {
-  const answer = await session.client.get(RESTART_CHECK_RESPONSE, `/v1/restart${node === null ? "" : `?node=${node}`}`);
+  const answer = await session.client.call("GET /v1/restart", { node });
   const name = node === null ? "A node" : `Node ${node}`;
   await session.printSuccess(answer, `${name} may be restarted`);
 }
@@ -68,7 +63,7 @@ async function restartOne(session: CtlSession, options: RestartOptions, node: nu
 async function restartByJob(session: CtlSession, options: RestartOptions, node: number | null): Outcome {
   const { role, pending, any } = options;
   const atMs = options.at?.(session.io.now()) ?? null;
-  const job = {
+  const job: BodyFor<"POST /v1/schedule"> = {
     kind: "restart",
     nodes: node === null ? null : [node],
     role: role === "any" ? null : role,
@@ -135,7 +130,7 @@ interface NodeVersions {
 
 async function readVersions({ client }: CtlSession): Promise<NodeVersions[]> {
   const { members } = await client.cluster();
-  const { nodes } = await client.get(NODES_RESPONSE, "/v1/nodes");
+  const { nodes } = await client.call("GET /v1/nodes");
   return members.map(({ id, name, kind, role, postgresql_version }) => {
     const node = nodes.find((one) => one.id === id);
     return {
@@ -170,7 +165,7 @@ function isBehind(node: NodeVersions, other: NodeVersions): boolean {
 
 async function whyWait({ client }: CtlSession, id: number): Promise<string | null> {
   try {
-    await client.get(RESTART_CHECK_RESPONSE, `/v1/restart?node=${id}`);
+    await client.call("GET /v1/restart", { node: id });
     return null;
   } catch (error) {
     if (error instanceof ApiFailure && error.problem.status === 409) {
@@ -241,13 +236,13 @@ interface DrillReport extends JsonOf<typeof DRILL_RESPONSE> {
 
 function fetchMeasuredRecord({ client, signal }: CtlSession, epoch: number): Promise<HistoryRecordJson | null> {
   return pollUntil(async () => {
-    const { history } = await client.get(HISTORY_RESPONSE, "/v1/failover/history");
+    const { history } = await client.call("GET /v1/failover/history");
     return history.find((one) => one.epoch === epoch && one.gap_ms !== null) ?? null;
   }, { ...GAP_WAIT, clock: systemClock(), signal });
 }
 
 async function runDrill(session: CtlSession): Promise<DrillReport> {
-  const result = await session.client.post(DRILL_RESPONSE, "/v1/drill", {}, { checkCommand: "pgraft ctl history" });
+  const result = await session.client.call("POST /v1/drill", {}, "pgraft ctl history");
   const { crashed, primary, epoch } = result;
   const openedMs = performance.now();
   await session.note(`Node ${crashed} has crashed; node ${primary} is the primary`);

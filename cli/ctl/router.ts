@@ -1,5 +1,5 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import { ROUTER_RESPONSE, type RouterJson } from "../../server/platform/http/schemas.ts";
+import type { RouterJson } from "../../server/router/schemas.ts";
 import type { CliCommand, Outcome } from "../command.ts";
 import type { Paint } from "../io.ts";
 import { formatCell, tableLines } from "./output.ts";
@@ -42,15 +42,12 @@ function routerText(router: RouterJson, paint: Paint): string {
 }
 
 async function fetchRouterStatus({ client, paint }: CtlSession): Promise<WatchOutput> {
-  const router = await client.get(ROUTER_RESPONSE, "/v1/router");
+  const router = await client.call("GET /v1/router");
   return { body: router, text: routerText(router, paint) };
 }
 
 async function drain(session: CtlSession, what: "drain" | "resume"): Outcome {
-  const answer = await session.client.post(ROUTER_RESPONSE, `/v1/router/${what}`, {}, {
-    isIdempotent: true,
-    isLocal: true,
-  });
+  const answer = await session.client.call(`POST /v1/router/${what}`);
   await session.printSuccess(answer, stateText(answer));
 }
 

@@ -1,6 +1,7 @@
 import { parseDurationMs } from "../../base/mod.ts";
-import { type ChangeJson, JOB_RESPONSE, type JobJson, SCHEDULE_RESPONSE } from "../../server/ha/schemas.ts";
-import { CHANGE_RESPONSE } from "../../server/platform/http/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
+import type { JobJson } from "../../server/ha/schemas.ts";
+import type { ChangeJson } from "../../server/platform/http/schemas.ts";
 import {
   type CliCommand,
   flagOption,
@@ -39,7 +40,7 @@ export const SCHEDULE_OPTIONS = {
 };
 
 async function fetchJobs({ client }: CtlSession): Promise<readonly JobJson[]> {
-  return (await client.get(SCHEDULE_RESPONSE, "/v1/schedule")).jobs;
+  return (await client.call("GET /v1/schedule")).jobs;
 }
 
 function hasEnded({ state }: JobJson): boolean {
@@ -52,10 +53,12 @@ export function startTimeLines(atMs: number | null): string[] {
 }
 
 /** Hands a job to the cluster. Waits for its end if it starts at once, or if `wait` is set. */
-export async function submitJob(session: CtlSession, body: object, wait: boolean): Outcome {
-  const job = await session.client.post(JOB_RESPONSE, "/v1/schedule", { ...body, author: currentAuthor(session) }, {
-    checkCommand: "pgraft ctl schedule",
-  });
+export async function submitJob(session: CtlSession, body: BodyFor<"POST /v1/schedule">, wait: boolean): Outcome {
+  const job = await session.client.call(
+    "POST /v1/schedule",
+    { body: { ...body, author: currentAuthor(session) } },
+    "pgraft ctl schedule",
+  );
   const name = `Job ${job.id}`;
   const hint = `pgraft ctl schedule shows it; pgraft ctl flush ${job.id} cancels it`;
   if (job.at_ms !== null && !wait) {
@@ -132,11 +135,7 @@ function describeChange(id: string, answer: ChangeJson): string {
 }
 
 async function printChange(session: CtlSession, id: string, cancels: boolean): Outcome {
-  const answer = await session.client.call(CHANGE_RESPONSE, {
-    method: cancels ? "DELETE" : "GET",
-    path: `/v1/changes/${encodeURIComponent(id)}`,
-    isIdempotent: true,
-  });
+  const answer = await session.client.call(`${cancels ? "DELETE" : "GET"} /v1/changes/:id`, { id });
   await session.print(answer, escapeLine(describeChange(id, answer)));
   const isKnown = !["unknown", "begun", "over"].includes(answer.state);
   return isKnown ? EXIT.ok : EXIT.unknown;
@@ -200,7 +199,7 @@ export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
       ) return;
       const jobs: JobJson[] = [];
       for (const id of ids) {
-        jobs.push(await session.client.delete(JOB_RESPONSE, `/v1/schedule/${id}`, { isIdempotent: true }));
+        jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));
       }
       const lines = jobs.map(({ id, text }) => escapeLine(`Job ${id}: ${text}`));
       await session.printSuccess({ jobs }, lines.join("\n") || `No ${what} is scheduled`);

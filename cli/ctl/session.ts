@@ -8,7 +8,7 @@ import {
   parseHostPort,
   type ValueType,
 } from "../../base/mod.ts";
-import { DRY_RUN_RESPONSE, NODES_RESPONSE } from "../../server/ha/schemas.ts";
+import type { BodyFor } from "../../server/api.ts";
 import { parseIni } from "../../server/platform/config/ini.ts";
 import { findApiSocket } from "../../server/platform/config/load.ts";
 import { readSecretFile } from "../../server/platform/config/secret_file.ts";
@@ -210,8 +210,8 @@ export class CtlSession implements Disposable {
   }
 
   /** Has a node check an action. Returns the members whose sessions would end, or throws the refusal. */
-  async checkAction(body: object): Promise<readonly number[]> {
-    return (await this.client.post(DRY_RUN_RESPONSE, "/v1/dry-run", body, { isIdempotent: true, isLocal: true })).nodes;
+  async checkAction(body: BodyFor<"POST /v1/dry-run">): Promise<readonly number[]> {
+    return (await this.client.call("POST /v1/dry-run", { body })).nodes;
   }
 
   [Symbol.dispose](): void {
@@ -347,7 +347,7 @@ function isNodeName(value: unknown): value is NodeName {
  * @throws {CommandFailure} When no member or more than one has that name.
  */
 async function findNodeId(client: CtlClient, name: string): Promise<number> {
-  const { nodes: members } = await client.get(NODES_RESPONSE, "/v1/nodes");
+  const { nodes: members } = await client.call("GET /v1/nodes");
   const [found, ...more] = members.filter((one) => one.name === name);
   if (found !== undefined && more.length === 0) return found.id;
   if (found === undefined && name === "primary") {

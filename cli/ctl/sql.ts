@@ -1,8 +1,7 @@
 import { join, resolve } from "node:path";
 import { nullIfMissing } from "../../base/mod.ts";
-import { LOCAL_LOGIN_RESPONSE } from "../../server/health/schemas.ts";
-import { EXTENSION_RESPONSE, type ExtensionJson } from "../../server/platform/http/schemas.ts";
 import { resolveTrustedPath, ROOT_ONLY } from "../../server/platform/os/root_files.ts";
+import type { ExtensionJson } from "../../server/sql/schemas.ts";
 import {
   type CliCommand,
   defineCommand,
@@ -63,7 +62,7 @@ const SQL: CliCommand = ctlCommand({
 async function resolveSqlLogin(session: CtlSession, options: Values<typeof LOGIN_OPTIONS>): Promise<SqlLogin> {
   const { client, io } = session;
   const member = await chooseMember(session, options);
-  const local = client.isLocal ? await client.get(LOCAL_LOGIN_RESPONSE, "/v1/local-login").catch(() => null) : null;
+  const local = client.isLocal ? await client.call("GET /v1/local-login").catch(() => null) : null;
   const user = options.username ?? local?.superuser ?? "postgres";
   const directory = local?.id === member.id && local.superuser === user ? local.socket_directory : null;
   const isUsable = directory !== null && await Deno.stat(join(directory, `.s.PGSQL.${member.port}`)).catch(() => null);
@@ -187,9 +186,7 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
     },
     options: { database: optionWithDefault(DATABASE_TYPE, "postgres", "The database to install into") },
     run: async ({ options }, session) => {
-      const answer = await session.client.post(EXTENSION_RESPONSE, "/v1/extension", { database: options.database }, {
-        isLocal: true,
-      });
+      const answer = await session.client.call("POST /v1/extension", { body: { database: options.database } });
       await session.printSuccess(answer, describeInstall(answer));
     },
   }),

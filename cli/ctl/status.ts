@@ -1,6 +1,6 @@
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
-import { STATUS_RESPONSE, type StatusJson } from "../../server/platform/http/schemas.ts";
+import type { StatusJson } from "../../server/platform/http/schemas.ts";
 import { type CliCommand, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
 import { CommandFailure, compact, escapeLine, EXIT } from "../io.ts";
 import { formatCell, type TableCell, tableLinesWithout, WIDE_OPTION } from "./output.ts";
@@ -109,7 +109,7 @@ function nodeLine(node: StatusJson): string {
 export async function fetchClusterStatus(session: CtlSession, isWide = false): Promise<WatchOutput> {
   const { client } = session;
   const cluster = await client.cluster();
-  const node = await client.get(STATUS_RESPONSE, "/v1/status");
+  const node = await client.call("GET /v1/status");
   const isGood = cluster.has_quorum && hasLeader(cluster);
   const lines = [
     ...serviceLines(cluster, session.paint),

@@ -1,12 +1,6 @@
 import { createWaker, formatRoundedBytes, messageOf, pause, systemClock } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
-import {
-  type SessionJson,
-  SESSIONS_RESPONSE,
-  type SessionsJson,
-  type SlotJson,
-  SLOTS_RESPONSE,
-} from "../../server/health/schemas.ts";
+import type { SessionJson, SessionsJson, SlotJson } from "../../server/health/schemas.ts";
 import {
   choiceType,
   type CliCommand,
@@ -18,11 +12,9 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { CommandFailure, compact, createPaint, escapeLine, EXIT, type Paint, usageFailure, wrapText } from "../io.ts";
-import { formatQuery } from "./client.ts";
 import {
   describeSessionOrder,
   fitColumns,
-  inspectMembers,
   PLAIN_COLUMNS,
   sendSessionOrder,
   type SessionOrder,
@@ -154,13 +146,12 @@ const FILTERS: Readonly<Record<TopView, (one: SessionJson) => boolean>> = {
 
 /** Fetches a frame, with the sessions and slots of one node or of all. */
 async function fetchTopFrame(session: CtlSession, node: number | null): Promise<TopFrame> {
-  const query = formatQuery({ node });
   // First, because it finds a node that answers.
   const cluster = await session.client.cluster();
   const time = session.io.now().toISOString();
   const [sessions, { slots, missing }] = await Promise.all([
-    inspectMembers(session, SESSIONS_RESPONSE, `/v1/sessions${query}`),
-    inspectMembers(session, SLOTS_RESPONSE, `/v1/slots${query}`),
+    session.client.call("GET /v1/sessions", { node }),
+    session.client.call("GET /v1/slots", { node }),
   ]);
   const byId = new Map([...missing, ...sessions.missing].map((one) => [one.member_id, one]));
   return { time, cluster, slots, ...sessions, missing: [...byId.values()] };

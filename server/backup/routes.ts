@@ -1,4 +1,3 @@
-import * as v from "valibot";
 import { formatLsn, present } from "../../base/mod.ts";
 import {
   activeBackupJob,
@@ -7,7 +6,6 @@ import {
   type BackupHealth,
   backupHealthOf,
   type BackupJob,
-  type BackupTask,
   type BaseBackup,
   currentBackups,
   findBackup,
@@ -19,45 +17,11 @@ import {
 } from "../../pg/archive/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
-import {
-  booleanParameter,
-  defineRoute,
-  jsonAnswers,
-  jsonBody,
-  respondWith,
-  stringParameter,
-} from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Route, RouteCall } from "../platform/http/route.ts";
+import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { ARCHIVE, archivingMembers, generateBackupKey } from "./member.ts";
-import {
-  BACKUP_JOB_RESPONSE,
-  BACKUP_KEY_RESPONSE,
-  BACKUP_NAME_PATTERN,
-  BACKUP_RESPONSE,
-  type BackupJobJson,
-  type BackupJson,
-  type BackupKeyJson,
-  BACKUPS_RESPONSE,
-  type BackupsJson,
-} from "./schemas.ts";
-
-const NAME = v.pipe(
-  v.string(),
-  v.regex(BACKUP_NAME_PATTERN, "a name has up to 63 letters, digits and _ . -, and starts with a letter"),
-);
-const JOB_BODY = v.variant("kind", [
-  v.strictObject({ kind: v.picklist(["full", "incremental"]), name: v.optional(v.nullable(NAME), null) }),
-  v.strictObject({
-    kind: v.literal("test"),
-    backup: v.optional(v.nullable(v.pipe(v.string(), v.maxLength(63))), null),
-  }),
-]);
-
-const COPY_BODY = v.strictObject({
-  key_ids: v.array(v.pipe(v.string(), v.regex(/^[\da-f]{16}$/, "a key's ID has 16 hexadecimal digits"))),
-});
+import { BACKUP_API, type BackupJobJson, type BackupJson, type BackupKeyJson, type BackupsJson } from "./schemas.ts";
 
 async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
   await ha.confirmedFor(call);
@@ -89,106 +53,43 @@ async function changeKeys(ha: Ha, call: RouteCall, change: KeyChange): Promise<B
   return present(backupKeyToJson(ha.node), "a backup key");
 }
 
-function keyRoutes(ha: Ha): Route[] {
-  return [
-    defineRoute({
-      method: "POST",
-      path: "/v1/backup-key",
-      access: "administer",
-      summary: "Replace the backup key by a new one",
-      answers: jsonAnswers(BACKUP_KEY_RESPONSE),
-      handle: async (_input, call) =>
-        respondWith(
-          BACKUP_KEY_RESPONSE,
-          await changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
-        ),
-    }),
-    defineRoute({
-      method: "PUT",
-      path: "/v1/backup-key/copy",
-      access: "administer",
-      summary: "Confirm that a copy of all backup keys is kept elsewhere",
-      body: jsonBody(COPY_BODY),
-      answers: jsonAnswers(BACKUP_KEY_RESPONSE),
-      handle: async ({ body }, call) =>
-        respondWith(BACKUP_KEY_RESPONSE, await changeKeys(ha, call, { type: "keys_kept", ids: body.key_ids })),
-    }),
-  ];
-}
-
-function deleteRoute(ha: Ha): Route {
-  return defineRoute({
-    method: "DELETE",
-    path: "/v1/backups/:backup",
-    isDryRun: (_body, query) => ["true", ""].includes(query.get("dry_run") ?? "false"),
-    access: "administer",
-    summary: "Delete a backup that no other needs",
-    params: { backup: stringParameter("Its ID or name", { required: true }) },
-    query: { dry_run: booleanParameter("Only check that it can be deleted") },
-    answers: jsonAnswers(BACKUP_RESPONSE),
-    handle: async ({ params, query }, call) => {
+export function backupRoutes(ha: Ha): Route[] {
+  return bindRoutes(BACKUP_API, {
+    "GET /v1/backups": () => backupsToJson(ha.node),
+    "DELETE /v1/backups/:backup": async ({ backup: wanted, dry_run: isDryRun }, call) => {
       const archive = await requireArchive(ha, call);
-      const backup = findBackup(archive.backups, params.backup);
+      const backup = findBackup(archive.backups, wanted);
       if (!backup) {
         throw new Problem("not_found", "There is no such backup; pgraft ctl backup list shows them");
       }
       const why = whyNotDelete(archive, [backup.id]);
       if (why !== null) throw new Problem("conflict", why);
-      if (!query.dry_run) {
+      if (!isDryRun) {
         await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
       }
-      return respondWith(BACKUP_RESPONSE, backupToJson(backup, currentBackups(archive).includes(backup)));
+      return backupToJson(backup, currentBackups(archive).includes(backup));
+    },
+    "POST /v1/backup-key": (_input, call) =>
+      changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
+    "PUT /v1/backup-key/copy": ({ body }, call) => changeKeys(ha, call, { type: "keys_kept", ids: body.key_ids }),
+    "POST /v1/backup-job": async ({ body: task }, call) => {
+      await requireArchive(ha, call);
+
+      return await changeBackups(ha.node, call, { type: "request", task, atMs: Date.now() });
+    },
+    "DELETE /v1/backup-job": async (_input, call) => {
+      const job = activeBackupJob(await requireArchive(ha, call));
+      if (!job) {
+        throw new Problem("not_found", "No backup or test restore is under way");
+      }
+      return await changeBackups(ha.node, call, {
+        type: "fail",
+        id: job.id,
+        text: "It was cancelled",
+        atMs: Date.now(),
+      });
     },
   });
-}
-
-export function backupRoutes(ha: Ha): Route[] {
-  return [
-    defineRoute({
-      method: "GET",
-      path: "/v1/backups",
-      access: "read",
-      summary: "The archive, its backups and their jobs",
-      answers: jsonAnswers(BACKUPS_RESPONSE),
-      handle: () => respondWith(BACKUPS_RESPONSE, backupsToJson(ha.node)),
-    }),
-    deleteRoute(ha),
-    ...keyRoutes(ha),
-    defineRoute({
-      method: "POST",
-      path: "/v1/backup-job",
-      access: "operate",
-      summary: "Start a backup or a test restore",
-      body: jsonBody(JOB_BODY),
-      answers: jsonAnswers(BACKUP_JOB_RESPONSE, [201]),
-      handle: async ({ body }, call) => {
-        await requireArchive(ha, call);
-        const task: BackupTask = body;
-        return respondWith(
-          BACKUP_JOB_RESPONSE,
-          await changeBackups(ha.node, call, { type: "request", task, atMs: Date.now() }),
-          201,
-        );
-      },
-    }),
-    defineRoute({
-      method: "DELETE",
-      path: "/v1/backup-job",
-      access: "operate",
-      summary: "Cancel the backup or test restore that is under way",
-      answers: jsonAnswers(BACKUP_JOB_RESPONSE),
-      handle: async (_input, call) => {
-        const job = activeBackupJob(await requireArchive(ha, call));
-        if (!job) {
-          throw new Problem("not_found", "No backup or test restore is under way");
-        }
-        return respondWith(
-          BACKUP_JOB_RESPONSE,
-          await changeBackups(ha.node, call, { type: "fail", id: job.id, text: "It was cancelled", atMs: Date.now() }),
-        );
-      },
-    }),
-  ];
 }
 
 /** How far backups protect the cluster; null if no member has a target. */

@@ -1,11 +1,12 @@
 import * as v from "valibot";
 import { BACKUP_HEALTH_SCHEMA } from "../ha/schemas.ts";
-import { described, type JsonOf, responseSchema, UINT } from "../platform/http/schemas.ts";
+import { booleanParameter, type Contracts, type JsonOf, requiredStringParameter } from "../platform/http/contract.ts";
+import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 /** The name of a backup. It starts with a letter, so that it is no time and no ID. */
-export const BACKUP_NAME_PATTERN = /^(?!latest$)[A-Za-z][\w.-]{0,62}$/;
+const BACKUP_NAME_PATTERN = /^(?!latest$)[A-Za-z][\w.-]{0,62}$/;
 
-export const BACKUP_RESPONSE = responseSchema("A base backup", {
+const BACKUP_RESPONSE = responseSchema("A base backup", {
   id: v.string(),
   name: v.nullable(v.string()),
   parent: described(v.nullable(v.string()), "The backup that it builds on; null for a full one"),
@@ -22,7 +23,7 @@ export const BACKUP_RESPONSE = responseSchema("A base backup", {
 /** A base backup. */
 export type BackupJson = JsonOf<typeof BACKUP_RESPONSE>;
 
-export const BACKUP_JOB_RESPONSE = responseSchema("A backup or a test restore that a member carries out", {
+const BACKUP_JOB_RESPONSE = responseSchema("A backup or a test restore that a member carries out", {
   id: v.string(),
   kind: v.picklist(["full", "incremental", "test"]),
   state: v.picklist(["waiting", "assigned", "running", "done", "failed"]),
@@ -32,7 +33,7 @@ export const BACKUP_JOB_RESPONSE = responseSchema("A backup or a test restore th
 /** A backup or a test restore. */
 export type BackupJobJson = JsonOf<typeof BACKUP_JOB_RESPONSE>;
 
-export const BACKUP_KEY_RESPONSE = responseSchema("The key that proves new objects of the archive", {
+const BACKUP_KEY_RESPONSE = responseSchema("The key that proves new objects of the archive", {
   id: described(v.string(), "It is no secret"),
   encrypts: v.boolean(),
   is_kept: described(v.boolean(), "Whether an operator has confirmed a copy of all keys"),
@@ -59,3 +60,54 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
 });
 /** The archive and its backups. */
 export type BackupsJson = JsonOf<typeof BACKUPS_RESPONSE>;
+
+const NAME = v.pipe(
+  v.string(),
+  v.regex(BACKUP_NAME_PATTERN, "a name has up to 63 letters, digits and _ . -, and starts with a letter"),
+);
+
+export const BACKUP_API = {
+  "GET /v1/backups": { access: "read", summary: "The archive, its backups and their jobs", response: BACKUPS_RESPONSE },
+  "DELETE /v1/backups/:backup": {
+    isDryRun: (_body, query) => ["true", ""].includes(query.get("dry_run") ?? "false"),
+    access: "administer",
+    summary: "Delete a backup that no other needs",
+    params: {
+      backup: requiredStringParameter("Its ID or name"),
+      dry_run: booleanParameter("Only check that it can be deleted"),
+    },
+    response: BACKUP_RESPONSE,
+  },
+  "POST /v1/backup-key": {
+    access: "administer",
+    summary: "Replace the backup key by a new one",
+    response: BACKUP_KEY_RESPONSE,
+  },
+  "PUT /v1/backup-key/copy": {
+    access: "administer",
+    summary: "Confirm that a copy of all backup keys is kept elsewhere",
+    body: v.strictObject({
+      key_ids: v.array(v.pipe(v.string(), v.regex(/^[\da-f]{16}$/, "a key's ID has 16 hexadecimal digits"))),
+    }),
+    response: BACKUP_KEY_RESPONSE,
+    isIdempotent: true,
+  },
+  "POST /v1/backup-job": {
+    access: "operate",
+    summary: "Start a backup or a test restore",
+    body: v.variant("kind", [
+      v.strictObject({ kind: v.picklist(["full", "incremental"]), name: v.optional(v.nullable(NAME), null) }),
+      v.strictObject({
+        kind: v.literal("test"),
+        backup: v.optional(v.nullable(v.pipe(v.string(), v.maxLength(63))), null),
+      }),
+    ]),
+    status: 201,
+    response: BACKUP_JOB_RESPONSE,
+  },
+  "DELETE /v1/backup-job": {
+    access: "operate",
+    summary: "Cancel the backup or test restore that is under way",
+    response: BACKUP_JOB_RESPONSE,
+  },
+} satisfies Contracts;

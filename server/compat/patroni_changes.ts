@@ -8,13 +8,14 @@ import {
   type TaskOutcome,
 } from "../../pg/cluster/mod.ts";
 import { changeConfig, currentClusterConfig, type HbaChange, parseClusterChanges } from "../ha/cluster_config.ts";
-import { PARAMETER_VALUES, parameterChangesOf } from "../ha/config_routes.ts";
+import { parameterChangesOf } from "../ha/config_routes.ts";
 import type { Ha } from "../ha/ha.ts";
 import { failOver, requestMemberTask, setPaused, switchOver, waitForClusterState } from "../ha/operator_requests.ts";
 import { requireMajority, scheduleJob } from "../ha/routes.ts";
-import { defineRoute, EMPTY_BODY, jsonAnswers, jsonBody, respondWith } from "../platform/http/define_route.ts";
+import { PARAMETER_VALUES } from "../ha/schemas.ts";
+import { EMPTY_BODY, type JsonOf } from "../platform/http/contract.ts";
 import { hasRight, Problem } from "../platform/http/problem.ts";
-import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
+import { defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
 import { reloadConfigFile } from "../platform/observe/routes.ts";
 import {
   nextScheduledJob,
@@ -50,41 +51,61 @@ export function patroniChangeRoutes(ha: Ha): Route[] {
   return [
     ...patroniConfigRoutes(ha),
     ...patroniSwitchoverRoutes(ha),
-    ...patroniTaskRoutes(ha),
+    defineRoute(
+      "POST /restart",
+      {
+        access: "operate",
+        anyContentType: true,
+        summary: "Patroni: restart this node's PostgreSQL in place",
+        body: RESTART_BODY,
+        answers: textAnswers("PostgreSQL runs again, or the restart is scheduled", [200, 202]),
+      },
+      ({ body }, call) =>
+        body.schedule !== undefined
+          ? scheduleRestart(ha, call, body.schedule, body)
+          : restart(ha.forCall(call), body).catch(notDone),
+    ),
+    defineRoute("POST /reload", {
+      access: "operate",
+      anyContentType: true,
+      summary: "Patroni: reload this node's file and its PostgreSQL",
+      body: EMPTY_BODY,
+      answers: textAnswers("The file was read, and PostgreSQL will reload", [202]),
+    }, (_input, call) => reload(ha.forCall(call)).catch(notDone)),
+    defineRoute("POST /reinitialize", {
+      access: "administer",
+      summary: "Patroni: replace this standby's data by a new clone",
+      body: REINITIALIZE_BODY,
+      answers: textAnswers("The node has the task"),
+    }, ({ body }, call) => reinitialize(ha.forCall(call), body).catch(notDone)),
     ...patroniScheduleRoutes(ha),
   ];
 }
 
 /** Patroni's routes of the dynamic configuration. */
 function patroniConfigRoutes(ha: Ha): Route[] {
-  const answers = jsonAnswers(PATRONI_CONFIG_RESPONSE);
+  const response = PATRONI_CONFIG_RESPONSE;
   return [
-    {
-      method: "GET",
-      path: "/config",
-      access: "read",
-      summary: "Patroni: the configuration",
-      answers,
-      handle: (call) => show(ha.joined().state(), call),
-    },
+    defineRoute(
+      "GET /config",
+      { access: "read", summary: "Patroni: the configuration", response },
+      (_input, call) => show(ha.joined().state(), call),
+    ),
     ...(["PATCH", "PUT"] as const).map((method) =>
-      defineRoute({
-        method,
-        path: "/config",
+      defineRoute(`${method} /config`, {
         access: "administer",
         summary: `Patroni: ${method === "PUT" ? "replace" : "change"} the configuration`,
-        body: jsonBody(CONFIG_BODY),
-        answers,
-        handle: ({ body }, call) => change(ha, body, call),
-      })
+        body: CONFIG_BODY,
+        response,
+      }, ({ body }, call) => change(ha, body, call))
     ),
   ];
 }
 
-function show(state: ClusterState, { identity }: RouteCall): RouteResponse {
+function show(state: ClusterState, { identity }: RouteCall): JsonOf<typeof PATRONI_CONFIG_RESPONSE> {
   const { parameters, hba, cluster } = currentClusterConfig(state);
   const { synchronousMode: mode, maximumLagBytes } = cluster;
-  return respondWith(PATRONI_CONFIG_RESPONSE, {
+  return {
     synchronous_mode: mode !== "off" && "quorum",
     synchronous_mode_strict: mode === "strict",
     maximum_lag_on_failover: maximumLagBytes,
@@ -92,10 +113,10 @@ function show(state: ClusterState, { identity }: RouteCall): RouteResponse {
     postgresql: hasRight(identity, "administer")
       ? { parameters, pg_hba: hba.map(({ rule }) => rule) }
       : { parameters: Object.fromEntries(Object.keys(parameters).map((name) => [name, null])) },
-  });
+  };
 }
 
-async function change(shared: Ha, body: ConfigBody, call: RouteCall): Promise<RouteResponse> {
+async function change(shared: Ha, body: ConfigBody, call: RouteCall): Promise<JsonOf<typeof PATRONI_CONFIG_RESPONSE>> {
   const { method } = call.request;
   const replaces = method === "PUT";
   const { parameters, pg_hba: lines } = body.postgresql ?? {};
@@ -167,25 +188,19 @@ function patroniSwitchoverRoutes(ha: Ha): Route[] {
         throw recodeProblem(error, "conflict", code);
       });
   return [
-    defineRoute({
-      method: "POST",
-      path: "/switchover",
+    defineRoute("POST /switchover", {
       access: "operate",
       anyContentType: true,
       summary: "Patroni: switch over from `leader`",
-      body: jsonBody(SWITCHOVER_BODY),
+      body: SWITCHOVER_BODY,
       answers: textAnswers("The new primary is open, or the switchover is scheduled", [200, 202]),
-      handle: handleWith(handleSwitchover),
-    }),
-    defineRoute({
-      method: "POST",
-      path: "/failover",
+    }, handleWith(handleSwitchover)),
+    defineRoute("POST /failover", {
       access: "administer",
       summary: "Patroni: fail over to `candidate`, if no commit can be lost",
-      body: jsonBody(SWITCHOVER_BODY),
+      body: SWITCHOVER_BODY,
       answers: textAnswers("The new primary is open"),
-      handle: handleWith(handleFailover),
-    }),
+    }, handleWith(handleFailover)),
   ];
 }
 
@@ -247,44 +262,6 @@ const RESTART_BODY = v.strictObject({
 const REINITIALIZE_BODY = v.strictObject({ force: v.optional(v.boolean()), from_leader: v.optional(v.boolean()) });
 
 type RestartBody = v.InferOutput<typeof RESTART_BODY>;
-
-/** Patroni's routes that act on the contacted node's PostgreSQL. */
-function patroniTaskRoutes(ha: Ha): Route[] {
-  return [
-    defineRoute({
-      method: "POST",
-      path: "/restart",
-      access: "operate",
-      anyContentType: true,
-      summary: "Patroni: restart this node's PostgreSQL in place",
-      body: jsonBody(RESTART_BODY),
-      answers: textAnswers("PostgreSQL runs again, or the restart is scheduled", [200, 202]),
-      handle: ({ body }, call) =>
-        body.schedule !== undefined
-          ? scheduleRestart(ha, call, body.schedule, body)
-          : restart(ha.forCall(call), body).catch(notDone),
-    }),
-    defineRoute({
-      method: "POST",
-      path: "/reload",
-      access: "operate",
-      anyContentType: true,
-      summary: "Patroni: reload this node's file and its PostgreSQL",
-      body: EMPTY_BODY,
-      answers: textAnswers("The file was read, and PostgreSQL will reload", [202]),
-      handle: (_input, call) => reload(ha.forCall(call)).catch(notDone),
-    }),
-    defineRoute({
-      method: "POST",
-      path: "/reinitialize",
-      access: "administer",
-      summary: "Patroni: replace this standby's data by a new clone",
-      body: jsonBody(REINITIALIZE_BODY),
-      answers: textAnswers("The node has the task"),
-      handle: ({ body }, call) => reinitialize(ha.forCall(call), body).catch(notDone),
-    }),
-  ];
-}
 
 function notDone(error: unknown): never {
   throw recodeProblem(error, "conflict", "not_done");

@@ -1,9 +1,9 @@
 import type { Ha } from "../ha/ha.ts";
 import { type JobAction, SCHEDULE, type ScheduledJob } from "../ha/jobs.ts";
 import { cancelScheduledJob } from "../ha/routes.ts";
+import type { JsonOf, ResponseSpecs } from "../platform/http/contract.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
-import type { ResponseSpecs, Route, RouteResponse } from "../platform/http/route.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
+import type { Route, RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
 import type { PATRONI_CLUSTER_RESPONSE, PATRONI_NODE_RESPONSE } from "./schemas.ts";

@@ -1,4 +1,3 @@
-import type * as v from "valibot";
 import { formatLsn } from "../../base/mod.ts";
 import { continuesTimeline, copyOfName, type DataMember, grantOf, NO_TAGS, type Tags } from "../../pg/cluster/mod.ts";
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
@@ -8,9 +7,8 @@ import { CLUSTER } from "../ha/state.ts";
 import { liveReportOf, openPrimaryOf, syncRoleOf, unixSeconds } from "../ha/status.ts";
 import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
-import { jsonAnswers, respondWith } from "../platform/http/define_route.ts";
-import type { Route } from "../platform/http/route.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
+import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { renderForeignMetrics } from "../platform/observe/metrics.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
@@ -38,23 +36,23 @@ const STATES: Readonly<Record<InstanceState, string>> = {
 
 /** Patroni's routes that show a node and its cluster. */
 export function patroniStatusRoutes({ ha, meter }: Health): Route[] {
-  const show = <S extends v.GenericSchema & { readonly description: string }>(
-    path: string,
-    summary: string,
-    schema: S,
-    read: (ha: Ha) => JsonOf<S> | Promise<JsonOf<S>>,
-  ): Route => ({
-    method: "GET",
-    path,
-    access: ha.node.config.api.openPatroniStatus ? "open" : "read",
-    summary: `Patroni: ${summary}`,
-    answers: jsonAnswers(schema),
-    handle: async () => respondWith(schema, await read(ha)),
-  });
+  const access = ha.node.config.api.openPatroniStatus ? "open" : "read";
   return [
-    show("/patroni", "this node", PATRONI_NODE_RESPONSE, async () => patroniNodeOf(ha, await meter.serverFacts())),
-    show("/cluster", "the members", PATRONI_CLUSTER_RESPONSE, clusterOf),
-    show("/history", "the timelines", PATRONI_HISTORY_RESPONSE, historyOf),
+    defineRoute(
+      "GET /patroni",
+      { access, summary: "Patroni: this node", response: PATRONI_NODE_RESPONSE },
+      async () => patroniNodeOf(ha, await meter.serverFacts()),
+    ),
+    defineRoute(
+      "GET /cluster",
+      { access, summary: "Patroni: the members", response: PATRONI_CLUSTER_RESPONSE },
+      () => clusterOf(ha),
+    ),
+    defineRoute(
+      "GET /history",
+      { access, summary: "Patroni: the timelines", response: PATRONI_HISTORY_RESPONSE },
+      () => historyOf(ha),
+    ),
   ];
 }
 

@@ -8,13 +8,12 @@ import { requireMajority } from "../ha/routes.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { unixSeconds } from "../ha/status.ts";
 import type { Members } from "../members/members.ts";
-import { EMPTY_BODY, jsonBody, MEMBER_ID_FIELD } from "../platform/http/define_route.ts";
+import { EMPTY_BODY, type JsonOf, MEMBER_ID, MEMBER_ID_FIELD } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Route, RouteCall } from "../platform/http/route.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
+import { defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { reloadConfigFile } from "../platform/observe/routes.ts";
-import { defineRamdRoute, ramdMaintenanceOf, ramdSyncOf, requireRamdNode } from "./ramd_status.ts";
+import { ramdMaintenanceOf, ramdSyncOf, requireRamdNode } from "./ramd_status.ts";
 import {
   RAMD_FAILOVER_RESPONSE,
   RAMD_MAINTENANCE_RESPONSE,
@@ -37,101 +36,74 @@ const ADD_BODY = v.strictObject({
 
 /** ramd's routes that change something. */
 export function ramdChangeRoutes(members: Members): Route[] {
-  return [...primaryRoutes(members), ...settingRoutes(members), ...memberRoutes(members)];
-}
-
-function primaryRoutes(members: Members): Route[] {
   return [
-    defineRamdRoute({
-      path: "promote/:id",
+    defineRoute("POST /api/v1/promote/:id", {
       access: "operate",
-      summary: "switch over to a member",
+      summary: "ramd: switch over to a member",
       body: EMPTY_BODY,
       response: RAMD_SWITCHOVER_RESPONSE,
-      run: async ({ id }, call) => {
-        requireRamdNode(members.ha, id);
-        return switched(await switchOver(members.ha.forCall(call), id));
-      },
+      params: MEMBER_ID,
+    }, async ({ id }, call) => {
+      requireRamdNode(members.ha, id);
+      return switched(await switchOver(members.ha.forCall(call), id));
     }),
-    defineRamdRoute({
-      path: "demote/:id",
+    defineRoute("POST /api/v1/demote/:id", {
       access: "operate",
-      summary: "switch over from a member",
+      summary: "ramd: switch over from a member",
       body: EMPTY_BODY,
       response: RAMD_SWITCHOVER_RESPONSE,
-      run: async ({ id }, call) => {
-        requireRamdNode(members.ha, id);
-        const ha = members.ha.forCall(call);
-        const result = await switchOver(ha, null, id);
-        if (result.primary !== id) return switched(result);
-        throw new Problem("conflict", `Node ${id} is the primary again; see /v1/failover/history`);
-      },
+      params: MEMBER_ID,
+    }, async ({ id }, call) => {
+      requireRamdNode(members.ha, id);
+      const ha = members.ha.forCall(call);
+      const result = await switchOver(ha, null, id);
+      if (result.primary !== id) return switched(result);
+      throw new Problem("conflict", `Node ${id} is the primary again; see /v1/failover/history`);
     }),
-    defineRamdRoute({
-      path: "failover",
+    defineRoute("POST /api/v1/failover", {
       access: "administer",
-      summary: "fail over if the primary is lost or a target is named",
-      body: jsonBody(v.strictObject({ target_node: v.optional(MEMBER_ID_FIELD) })),
+      summary: "ramd: fail over if the primary is lost or a target is named",
+      body: v.strictObject({ target_node: v.optional(MEMBER_ID_FIELD) }),
       response: RAMD_FAILOVER_RESPONSE,
-      run: ({ body }, call) => failOverIfNeeded(members, body.target_node ?? null, call),
-    }),
-  ];
-}
-
-function settingRoutes(members: Members): Route[] {
-  return [
-    defineRamdRoute({
-      path: "maintenance/:id",
+    }, ({ body }, call) => failOverIfNeeded(members, body.target_node ?? null, call)),
+    defineRoute("POST /api/v1/maintenance/:id", {
       access: "operate",
-      summary: "start or end maintenance of a member",
-      body: jsonBody(v.strictObject({ enabled: v.boolean() })),
+      summary: "ramd: start or end maintenance of a member",
+      body: v.strictObject({ enabled: v.boolean() }),
       response: RAMD_MAINTENANCE_RESPONSE,
-      run: async ({ id, body }, call) => {
-        await setMaintenance(members.ha.forCall(call), id, body.enabled);
-        return ramdMaintenanceOf(members.ha, id);
-      },
+      params: MEMBER_ID,
+    }, async ({ id, body }, call) => {
+      await setMaintenance(members.ha.forCall(call), id, body.enabled);
+      return ramdMaintenanceOf(members.ha, id);
     }),
-    defineRamdRoute({
-      path: "replication/sync",
+    defineRoute("POST /api/v1/replication/sync", {
       access: "administer",
-      summary: "turn synchronous replication on or off",
-      body: jsonBody(SYNC_BODY),
+      summary: "ramd: turn synchronous replication on or off",
+      body: SYNC_BODY,
       response: RAMD_SYNC_RESPONSE,
-      run: ({ body }, call) => setSync(members, body, call),
-    }),
-    defineRamdRoute({
-      path: "config/reload",
+    }, ({ body }, call) => setSync(members, body, call)),
+    defineRoute("POST /api/v1/config/reload", {
       access: "operate",
-      summary: "read this node's file again",
+      summary: "ramd: read this node's file again",
       body: EMPTY_BODY,
       response: RAMD_RELOAD_RESPONSE,
-      run: () => reload(members.node),
-    }),
-  ];
-}
-
-function memberRoutes(members: Members): Route[] {
-  return [
-    defineRamdRoute({
-      path: "cluster/add-node",
+    }, () => reload(members.node)),
+    defineRoute("POST /api/v1/cluster/add-node", {
       access: "administer",
-      summary: "add a running node by the address of its peer port",
-      body: jsonBody(ADD_BODY),
+      summary: "ramd: add a running node by the address of its peer port",
+      body: ADD_BODY,
       response: RAMD_MEMBERSHIP_RESPONSE,
-      run: ({ body }, call) => add(members, body, call),
-    }),
-    defineRamdRoute({
-      path: "cluster/remove-node",
+    }, ({ body }, call) => add(members, body, call)),
+    defineRoute("POST /api/v1/cluster/remove-node", {
       access: "administer",
-      summary: "remove a member",
-      body: jsonBody(v.strictObject({ node_id: MEMBER_ID_FIELD })),
+      summary: "ramd: remove a member",
+      body: v.strictObject({ node_id: MEMBER_ID_FIELD }),
       response: RAMD_MEMBERSHIP_RESPONSE,
-      run: async ({ body: { node_id: id } }, { end }) => {
-        members.node.requireMember();
-        const { name } = requireRamdNode(members.ha, id);
-        await members.remove(id, end);
-        return { success: true, message: `${name} was removed`, node_id: id };
-      },
+    }, async ({ body: { node_id: id } }, { end }) => {
+      members.node.requireMember();
+      const { name } = requireRamdNode(members.ha, id);
+      await members.remove(id, end);
+      return { success: true, message: `${name} was removed`, node_id: id };
     }),
     {
       method: "POST",

@@ -1,4 +1,3 @@
-import type * as v from "valibot";
 import { parseHostPort } from "../../base/mod.ts";
 import { copyOfName, type HistoryRecord, newestRule, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -7,19 +6,11 @@ import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
 import { unhealthyReason } from "../health/routes.ts";
 import { clusterToJson } from "../health/status.ts";
-import {
-  defineRoute,
-  jsonAnswers,
-  MEMBER_ID_PARAMETER,
-  optionalIntegerParameter,
-  respondWith,
-  type RouteBody,
-  type RouteParameter,
-} from "../platform/http/define_route.ts";
-import { Problem, type Right } from "../platform/http/problem.ts";
-import type { Route, RouteCall } from "../platform/http/route.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
-import { type AuditEntry, MAX_AUDIT_ENTRIES } from "../platform/observe/audit.ts";
+import { type JsonOf, MEMBER_ID, optionalIntegerParameter } from "../platform/http/contract.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { defineRoute, type Route } from "../platform/http/route.ts";
+import { MAX_AUDIT_ENTRIES } from "../platform/http/schemas.ts";
+import type { AuditEntry } from "../platform/observe/audit.ts";
 import {
   type MetricRegistry,
   type MetricSample,
@@ -51,105 +42,78 @@ type RamdClusterJson = JsonOf<typeof RAMD_CLUSTER_RESPONSE>;
 /** ramd's routes that change nothing. */
 export function ramdStatusRoutes(ha: Ha): Route[] {
   return [
-    defineRamdRoute({
-      path: "cluster/status",
+    defineRoute("GET /api/v1/cluster/status", {
       access: "read",
-      summary: "the cluster",
+      summary: "ramd: the cluster",
       response: RAMD_CLUSTER_RESPONSE,
-      run: () => ramdClusterOf(ha),
-    }),
-    defineRamdRoute({
-      path: "cluster/health",
+    }, () => ramdClusterOf(ha)),
+    defineRoute("GET /api/v1/cluster/health", {
       access: "read",
-      summary: "the cluster's health",
+      summary: "ramd: the cluster's health",
       response: RAMD_CLUSTER_HEALTH_RESPONSE,
-      run: () => {
-        const cluster = ramdClusterOf(ha);
-        return success({
-          cluster_status: cluster.status,
-          healthy_nodes: cluster.healthy_nodes,
-          total_nodes: cluster.node_count,
-          primary_node_id: cluster.primary_node_id,
-        });
-      },
+    }, () => {
+      const cluster = ramdClusterOf(ha);
+      return success({
+        cluster_status: cluster.status,
+        healthy_nodes: cluster.healthy_nodes,
+        total_nodes: cluster.node_count,
+        primary_node_id: cluster.primary_node_id,
+      });
     }),
-    defineRamdRoute({
-      path: "nodes",
-      access: "read",
-      summary: "the members",
-      response: RAMD_NODES_RESPONSE,
-      run: () => {
+    defineRoute(
+      "GET /api/v1/nodes",
+      { access: "read", summary: "ramd: the members", response: RAMD_NODES_RESPONSE },
+      () => {
         const nodes = ramdNodesOf(ha);
         return success({ nodes, total_count: nodes.length });
       },
-    }),
-    defineRamdRoute({
-      path: "nodes/:id",
+    ),
+    defineRoute("GET /api/v1/nodes/:id", {
       access: "read",
-      summary: "one member",
+      summary: "ramd: one member",
       response: RAMD_NODE_RESPONSE,
-      run: ({ id }) => success(requireRamdNode(ha, id)),
-    }),
-    defineRamdRoute({
-      path: "maintenance/:id",
+      params: MEMBER_ID,
+    }, ({ id }) => success(requireRamdNode(ha, id))),
+    defineRoute("GET /api/v1/maintenance/:id", {
       access: "read",
-      summary: "whether a member is in maintenance",
+      summary: "ramd: whether a member is in maintenance",
       response: RAMD_MAINTENANCE_RESPONSE,
-      run: ({ id }) => ramdMaintenanceOf(ha, id),
-    }),
-    defineRamdRoute({
-      path: "replication/sync",
+      params: MEMBER_ID,
+    }, ({ id }) => ramdMaintenanceOf(ha, id)),
+    defineRoute("GET /api/v1/replication/sync", {
       access: "read",
-      summary: "synchronous replication",
+      summary: "ramd: synchronous replication",
       response: RAMD_SYNC_RESPONSE,
-      run: () => ramdSyncOf(ha),
-    }),
-    ...localRoutes(ha),
-  ];
-}
-
-function localRoutes(ha: Ha): Route[] {
-  return [
-    {
-      method: "GET",
-      path: "/api/v1/health",
+    }, () => ramdSyncOf(ha)),
+    defineRoute("GET /api/v1/health", {
       access: "open",
       summary: "ramd: whether this node is healthy",
-      answers: jsonAnswers(RAMD_HEALTH_RESPONSE, [200, 503]),
-      handle: () => {
-        const error = unhealthyReason(ha);
-        return error === null
-          ? respondWith(RAMD_HEALTH_RESPONSE, { status: "healthy" })
-          : respondWith(RAMD_HEALTH_RESPONSE, { status: "unhealthy", error }, 503);
-      },
-    },
-    defineRamdRoute({
-      path: "security/status",
+      response: RAMD_HEALTH_RESPONSE,
+    }, () => {
+      const error = unhealthyReason(ha);
+      return error === null ? { status: "healthy" } : { status: "unhealthy", error };
+    }, ({ status }) => status === "healthy"),
+    defineRoute("GET /api/v1/security/status", {
       access: "read",
-      summary: "how this node's API is protected",
+      summary: "ramd: how this node's API is protected",
       response: RAMD_SECURITY_RESPONSE,
-      run: () => {
-        const { api, log } = ha.node.config;
-        return {
-          auth_enabled: !api.trustLoopback,
-          ssl_enabled: ha.node.schemes.api === "https",
-          audit_enabled: log.audit !== "off",
-          active_connections: ha.node.apiStats()?.connections ?? 0,
-        };
-      },
+    }, () => {
+      const { api, log } = ha.node.config;
+      return {
+        auth_enabled: !api.trustLoopback,
+        ssl_enabled: ha.node.schemes.api === "https",
+        audit_enabled: log.audit !== "off",
+        active_connections: ha.node.apiStats()?.connections ?? 0,
+      };
     }),
-    defineRoute({
-      method: "GET",
-      path: "/api/v1/security/audit",
+    defineRoute("GET /api/v1/security/audit", {
       access: "administer",
       summary: "ramd: the end of this node's audit log",
-      query: {
+      params: {
         limit: optionalIntegerParameter(DEFAULT_AUDIT_ENTRIES, "How many calls", { min: 1, max: MAX_AUDIT_ENTRIES }),
       },
-      answers: jsonAnswers(RAMD_AUDIT_RESPONSE),
-      handle: ({ query: { limit } }) =>
-        respondWith(RAMD_AUDIT_RESPONSE, ha.node.audit.recent().slice(-limit).reverse().map(auditEntryToJson)),
-    }),
+      response: RAMD_AUDIT_RESPONSE,
+    }, ({ limit }) => ha.node.audit.recent().slice(-limit).reverse().map(auditEntryToJson)),
   ];
 }
 
@@ -402,36 +366,6 @@ function createRamdMetrics(ha: Ha): (facts: ServerFacts | null, samples: readonl
       cpuPercent,
     }, [...GAUGES, ...COUNTERS]);
   };
-}
-
-/** A route below `/api/v1`. With a body it is a POST, otherwise a GET. */
-interface RamdRoute<S extends v.GenericSchema, B> {
-  readonly path: string;
-  readonly access: Right;
-  readonly summary: string;
-  readonly body?: RouteBody<B>;
-  readonly response: S & { readonly description: string };
-  /** `id` is the path's `:id`; 0 if it has none. */
-  readonly run: (
-    input: { readonly id: number; readonly body: B },
-    call: RouteCall,
-  ) => NoInfer<JsonOf<S> | Promise<JsonOf<S>>>;
-}
-
-export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
-  { path, access, summary, body, response, run }: RamdRoute<S, B>,
-): Route {
-  const params: Record<string, RouteParameter<number>> = path.endsWith(":id") ? { id: MEMBER_ID_PARAMETER } : {};
-  return defineRoute({
-    method: body ? "POST" : "GET",
-    path: `/api/v1/${path}`,
-    access,
-    summary: `ramd: ${summary}`,
-    params,
-    ...body && { body },
-    answers: jsonAnswers(response),
-    handle: async ({ params: { id = 0 }, body }, call) => respondWith<S>(response, await run({ id, body }, call)),
-  });
 }
 
 /** Creates the function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer. */

@@ -1,7 +1,8 @@
 import { assertEquals } from "@std/assert";
 import type { ClusterState } from "../../pg/cluster/mod.ts";
 import { idleNode, runOn } from "../../tests/kits/server/node_kit.ts";
-import { type CallerIdentity, NO_CALL_DEADLINE, type Right } from "../platform/http/problem.ts";
+import type { Right } from "../platform/http/contract.ts";
+import { type CallerIdentity, NO_CALL_DEADLINE } from "../platform/http/problem.ts";
 import { configRoutes, formatConfigAuthor } from "./config_routes.ts";
 
 const KEY = "AKIA-of-the-archive";

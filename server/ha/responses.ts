@@ -19,7 +19,7 @@ import {
   type GroupView,
   type RoleChange,
 } from "../../pg/policy/mod.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
 import type { Ha } from "./ha.ts";
 import { describeHookFailure } from "./role_hook.ts";

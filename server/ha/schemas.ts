@@ -1,9 +1,16 @@
 import * as v from "valibot";
-import { type CHANGE_RESPONSE, described, type JsonOf, responseSchema, UINT } from "../platform/http/schemas.ts";
+import {
+  type Contracts,
+  EMPTY_BODY,
+  integerParameter,
+  type JsonOf,
+  MEMBER_ID,
+  MEMBER_ID_FIELD,
+  optionalIntegerParameter,
+} from "../platform/http/contract.ts";
+import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 const TASK_KIND = v.picklist(["restart", "reload", "reinit", "password"]);
-const STILL_KNOWN = v.object({ what: v.string(), change: v.string() });
-export const NEW_LEADER_RESPONSE = responseSchema("The new leader", { leader_id: UINT, term: UINT });
 
 const TAGS = v.object({
   nofailover: v.boolean(),
@@ -14,18 +21,10 @@ const TAGS = v.object({
   cascade_from: v.nullable(UINT),
 });
 
-export const TAGS_RESPONSE = responseSchema("All tags of the member", { id: UINT, tags: TAGS });
-
 const SYNC_MODE_SCHEMA = v.picklist(["quorum", "strict", "off"]);
 
 /** The time or duration of a step; null until it has happened. Clocks differ, so a duration can be negative. */
 const STEP_MS = v.nullable(v.number());
-
-export const PAUSE_RESPONSE = responseSchema("The new value", { paused: v.boolean() });
-
-export const SYNC_MODE_RESPONSE = responseSchema("The new value", { mode: SYNC_MODE_SCHEMA });
-
-export const SECRET_RESPONSE = responseSchema("The secret", { secret: v.string() });
 
 /** A member's tags. */
 export type TagsJson = JsonOf<typeof TAGS>;
@@ -197,43 +196,7 @@ export const NODES_RESPONSE = responseSchema("The members", {
   configuration_index: UINT,
 });
 
-export const NODE_ADDED_RESPONSE = responseSchema("The member was added", { id: UINT, added: v.boolean() });
-
-/** Something that a removed member's machine knows, and the remedy. */
-export type StillKnownJson = JsonOf<typeof STILL_KNOWN>;
-
-export const NODE_REMOVED_RESPONSE = responseSchema("The member was removed", {
-  id: UINT,
-  removed: v.boolean(),
-  still_known: described(
-    v.array(STILL_KNOWN),
-    "What the machine still knows, and what to change if you do not trust it",
-  ),
-});
-
-export const NODE_PROMOTED_RESPONSE = responseSchema("The learner is now a voter", { id: UINT, promoted: v.boolean() });
-
-export const KEY_RENEWED_RESPONSE = responseSchema("The member has a new key", { id: UINT, renewed: v.boolean() });
-
-export const MAINTENANCE_RESPONSE = responseSchema("The new value", { id: UINT, maintenance: v.boolean() });
-
-export const MEMBER_TASK_RESPONSE = responseSchema("The task's number; GET /v1/cluster shows its outcome", {
-  id: UINT,
-  kind: TASK_KIND,
-  order: UINT,
-});
-
-/** The outcome of a change. */
-export type ChangeJson = JsonOf<typeof CHANGE_RESPONSE>;
-
-export const JOIN_TOKEN_RESPONSE = responseSchema("A token for pgraft init --join, which admits one node", {
-  token: v.string(),
-  expires_at_ms: UINT,
-});
-
-export const JOIN_RESPONSE = responseSchema("The new node's ID and secrets, encrypted with the join token", {
-  message: v.string(),
-});
+const MAINTENANCE_RESPONSE = responseSchema("The new value", { id: UINT, maintenance: v.boolean() });
 
 /** The service that clients get now. */
 export type ServiceJson = NonNullable<JsonOf<typeof SERVICE_SCHEMA>>;
@@ -307,15 +270,13 @@ export const HISTORY_RESPONSE = responseSchema("The last 100 changes of primary,
   history: v.array(HISTORY_RECORD_SCHEMA),
 });
 
-export const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is open", {
+const NEW_PRIMARY_RESPONSE = responseSchema("The new primary, once it is open", {
   primary: UINT,
   epoch: UINT,
   record: v.nullable(HISTORY_RECORD_SCHEMA),
 });
 /** The result of a switchover or failover. */
 export type NewPrimaryJson = JsonOf<typeof NEW_PRIMARY_RESPONSE>;
-
-export const RESTART_CHECK_RESPONSE = responseSchema("A node may be restarted now", { allowed: v.boolean() });
 
 /** How far a member has applied the configuration. */
 export type MemberConfigJson = JsonOf<typeof MEMBER_CONFIG_SCHEMA>;
@@ -330,7 +291,7 @@ const CHANGE = v.object({
 /** One changed value. */
 export type ConfigChangeJson = JsonOf<typeof CHANGE>;
 
-export const CONFIG_RESPONSE = responseSchema("The configuration of all members", {
+const CONFIG_RESPONSE = responseSchema("The configuration of all members", {
   ...HEAD.entries,
   parameters: described(
     v.record(v.string(), v.nullable(v.string())),
@@ -375,16 +336,215 @@ export const JOB_RESPONSE = responseSchema("A switchover or rolling restart that
 /** A job of the schedule. */
 export type JobJson = JsonOf<typeof JOB_RESPONSE>;
 
-export const SCHEDULE_RESPONSE = responseSchema("The waiting and running jobs, and the last 20 that ended", {
-  jobs: v.array(JOB_RESPONSE),
-});
-
-export const DRY_RUN_RESPONSE = responseSchema("The action would be accepted now", {
-  nodes: described(v.array(UINT), "The members whose sessions would end, in order"),
-});
-
 export const DRILL_RESPONSE = responseSchema("The failover that followed the crash", {
   ...NEW_PRIMARY_RESPONSE.entries,
   crashed: UINT,
   acknowledged_lsn: described(v.string(), "A commit that was acknowledged just before the crash"),
 });
+
+const MAX_AUTHOR_CHARS = 100;
+const MAX_COMMENT_CHARS = 500;
+/** The author and the comment of a configuration change. */
+const AUTHOR_FIELDS = {
+  author: v.optional(v.pipe(v.string(), v.maxLength(MAX_AUTHOR_CHARS)), ""),
+  comment: v.optional(v.pipe(v.string(), v.maxLength(MAX_COMMENT_CHARS)), ""),
+};
+/** PostgreSQL's parameters in a body. Null resets one. */
+export const PARAMETER_VALUES = v.record(v.string(), v.nullable(v.union([v.string(), v.number(), v.boolean()])));
+const CHANGE_FIELDS = {
+  ...AUTHOR_FIELDS,
+  expected_version: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1))),
+  dry_run: v.optional(v.boolean(), false),
+};
+
+export const ROLLBACK_BODY = v.strictObject({
+  version: v.pipe(v.number(), v.integer(), v.minValue(1)),
+  ...CHANGE_FIELDS,
+});
+
+const DRY_RUN_TEXT = v.pipe(v.string(), v.parseJson(), v.object({ dry_run: v.literal(true) }));
+
+const NODE = v.optional(v.nullable(MEMBER_ID_FIELD), null);
+const FLAG = v.optional(v.boolean(), false);
+const JOB_FIELDS = {
+  at_ms: v.optional(v.nullable(v.pipe(v.number(), v.integer())), null),
+  author: AUTHOR_FIELDS.author,
+};
+
+const JOB_BODIES = [
+  v.strictObject({ kind: v.literal("switchover"), target: NODE, from: NODE, ...JOB_FIELDS }),
+  v.strictObject({
+    kind: v.literal("restart"),
+    nodes: v.optional(v.nullable(v.array(MEMBER_ID_FIELD)), null),
+    role: v.optional(v.nullable(v.picklist(["primary", "standby"])), null),
+    pending: FLAG,
+    in_place: FLAG,
+    ...JOB_FIELDS,
+  }),
+] as const;
+
+export const JOB_BODY = v.variant("kind", JOB_BODIES);
+export const DRY_RUN_BODY = v.variant("kind", [
+  ...JOB_BODIES,
+  v.strictObject({ kind: v.literal("drill") }),
+  v.strictObject({ kind: v.literal("failover"), target: NODE, allow_data_loss: FLAG }),
+  v.strictObject({ kind: v.literal("stop"), node: MEMBER_ID_FIELD }),
+]);
+
+const MEMBER_TASK = {
+  params: MEMBER_ID,
+  body: EMPTY_BODY,
+  response: responseSchema("The task's number; GET /v1/cluster shows its outcome", {
+    id: UINT,
+    kind: TASK_KIND,
+    order: UINT,
+  }),
+  isLong: true,
+};
+
+const PAUSE = {
+  access: "operate",
+  body: EMPTY_BODY,
+  response: responseSchema("The new value", { paused: v.boolean() }),
+  isIdempotent: true,
+} as const;
+
+const CONFIG_CHANGE = {
+  access: "administer",
+  response: CONFIG_CHANGED_RESPONSE,
+  isDryRun: (text: string) => v.safeParse(DRY_RUN_TEXT, text).success,
+} as const;
+
+export const HA_API = {
+  "GET /v1/explain": { access: "read", summary: "Explain the cluster's state", response: EXPLAIN_RESPONSE },
+  "GET /v1/failover/history": { access: "read", summary: "The changes of primary", response: HISTORY_RESPONSE },
+  "POST /v1/switchover": {
+    access: "operate",
+    summary: "Switch over to another primary",
+    body: v.strictObject({ target: v.optional(MEMBER_ID_FIELD), from: v.optional(MEMBER_ID_FIELD) }),
+    response: NEW_PRIMARY_RESPONSE,
+    isLong: true,
+  },
+  "POST /v1/failover": {
+    access: "administer",
+    summary: "Fail over to a standby",
+    body: v.strictObject({
+      target: v.optional(MEMBER_ID_FIELD),
+      allow_data_loss: v.optional(v.boolean(), false),
+    }),
+    response: NEW_PRIMARY_RESPONSE,
+    isLong: true,
+  },
+  "POST /v1/pause": { ...PAUSE, summary: "Suspend failover" },
+  "POST /v1/resume": { ...PAUSE, summary: "Resume failover" },
+  "PUT /v1/synchronous-mode": {
+    access: "administer",
+    summary: "Set the synchronous mode",
+    body: v.strictObject({ mode: SYNC_MODE_SCHEMA, ...AUTHOR_FIELDS }),
+    response: responseSchema("The new value", { mode: SYNC_MODE_SCHEMA }),
+    isIdempotent: true,
+  },
+  "PUT /v1/nodes/:id/tags": {
+    access: "operate",
+    summary: "Set tags of a member",
+    params: MEMBER_ID,
+    body: v.strictObject({
+      nofailover: v.optional(v.boolean()),
+      noloadbalance: v.optional(v.boolean()),
+      nosync: v.optional(v.boolean()),
+      clonefrom: v.optional(v.boolean()),
+      failover_priority: v.optional(v.pipe(v.number(), v.integer(), v.minValue(0), v.maxValue(1000))),
+      cascade_from: v.optional(v.nullable(MEMBER_ID_FIELD)),
+    }),
+    response: responseSchema("All tags of the member", { id: UINT, tags: TAGS }),
+    isIdempotent: true,
+  },
+  "PUT /v1/nodes/:id/maintenance": {
+    access: "operate",
+    summary: "Start or end maintenance of a member",
+    params: MEMBER_ID,
+    body: v.strictObject({ maintenance: v.boolean() }),
+    response: MAINTENANCE_RESPONSE,
+    isIdempotent: true,
+    isLong: true,
+  },
+  "POST /v1/nodes/:id/restart": {
+    ...MEMBER_TASK,
+    access: "operate",
+    summary: "Restart a member's PostgreSQL",
+    body: v.strictObject({ in_place: v.optional(v.boolean()) }),
+  },
+  "POST /v1/nodes/:id/reload": { ...MEMBER_TASK, access: "operate", summary: "Reload a member's PostgreSQL" },
+  "POST /v1/nodes/:id/reinit": { ...MEMBER_TASK, access: "administer", summary: "Reinitialize a member's PostgreSQL" },
+  "POST /v1/nodes/:id/password": {
+    ...MEMBER_TASK,
+    access: "administer",
+    summary: "Give a member another password for replication",
+  },
+  "GET /v1/schedule": {
+    access: "read",
+    summary: "List the scheduled and running jobs",
+    response: responseSchema("The waiting and running jobs, and the last 20 that ended", {
+      jobs: v.array(JOB_RESPONSE),
+    }),
+  },
+  "POST /v1/schedule": {
+    access: "operate",
+    summary: "Start a switchover or rolling restart, now or later",
+    body: JOB_BODY,
+    status: 201,
+    response: JOB_RESPONSE,
+  },
+  "DELETE /v1/schedule/:id": {
+    access: "operate",
+    summary: "Cancel a job",
+    params: { id: integerParameter("The job's ID", { min: 1 }) },
+    response: JOB_RESPONSE,
+    isIdempotent: true,
+  },
+  "POST /v1/dry-run": {
+    isDryRun: () => true,
+    access: "operate",
+    summary: "Check a switchover, restart, failover, drill or stop, and change nothing",
+    body: DRY_RUN_BODY,
+    response: responseSchema("The action would be accepted now", {
+      nodes: described(v.array(UINT), "The members whose sessions would end, in order"),
+    }),
+  },
+  "POST /v1/nodes/:id/stop": {
+    access: "operate",
+    summary: "Stop a member's PostgreSQL until its maintenance is ended",
+    params: MEMBER_ID,
+    body: EMPTY_BODY,
+    response: MAINTENANCE_RESPONSE,
+  },
+  "POST /v1/drill": {
+    access: "administer",
+    summary: "Crash the primary's PostgreSQL if that is safe, and wait for the failover",
+    body: EMPTY_BODY,
+    response: DRILL_RESPONSE,
+  },
+  "GET /v1/config": {
+    access: "read",
+    summary: "PostgreSQL's parameters and the cluster's settings, for all members",
+    params: { version: optionalIntegerParameter(null, "An earlier version of them", { min: 1 }) },
+    response: CONFIG_RESPONSE,
+  },
+  "GET /v1/config/history": {
+    access: "read",
+    summary: "Their versions, newest first",
+    response: CONFIG_VERSIONS_RESPONSE,
+  },
+  "POST /v1/config": {
+    ...CONFIG_CHANGE,
+    summary: "Change PostgreSQL's parameters and the cluster's settings",
+    body: v.strictObject({
+      parameters: v.optional(PARAMETER_VALUES, {}),
+      cluster: v.optional(v.record(v.string(), v.union([v.string(), v.number()])), {}),
+      hba: v.optional(v.record(v.string(), v.nullable(v.string()))),
+      hba_order: v.optional(v.array(v.string())),
+      ...CHANGE_FIELDS,
+    }),
+  },
+  "POST /v1/config/rollback": { ...CONFIG_CHANGE, summary: "Go back to a version of them", body: ROLLBACK_BODY },
+} satisfies Contracts;

@@ -2,15 +2,8 @@ import { parseByteSize } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
 import type { AgentReport, GroupView } from "../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../raft/mod.ts";
-import {
-  defineRoute,
-  jsonAnswers,
-  respondWith,
-  type RouteParameter,
-  stringParameter,
-} from "../platform/http/define_route.ts";
-import { Problem } from "../platform/http/problem.ts";
-import type { Route } from "../platform/http/route.ts";
+import { type Parameter, stringParameter } from "../platform/http/contract.ts";
+import { defineRoute, type Route } from "../platform/http/route.ts";
 import { ROLE_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { Ha } from "./ha.ts";
@@ -64,7 +57,7 @@ function availabilityOf(ha: Ha): ClusterAvailability | null {
 type ServedRole = "primary" | "sync" | "quorum" | "async";
 
 /** Patroni's paths, what each asks for, and the roles that pass. */
-const CHECKS: readonly (readonly [readonly string[], string, readonly ServedRole[]])[] = [
+const CHECKS: readonly (readonly [readonly `/${string}`[], string, readonly ServedRole[]])[] = [
   [["/", "/primary", "/master", "/leader", "/read-write"], "the primary", ["primary"]],
   [["/replica"], "a readable standby", STANDBYS],
   [["/read-only"], "the primary or a readable standby", ["primary", ...STANDBYS]],
@@ -80,52 +73,37 @@ const CHECKS: readonly (readonly [readonly string[], string, readonly ServedRole
   [["/standby-leader"], "the leader of a standby cluster, which pgraft does not have", []],
 ];
 
-const LAG_PARAMETER: RouteParameter<number> = {
+const LAG_PARAMETER: Parameter<number> = {
   ...stringParameter("How far a standby's replay may be behind the primary, such as 16MB"),
-  read(name, text): number {
-    const bytes = text === null ? Infinity : parseByteSize(text);
-    if (bytes !== null) return bytes;
-    throw new Problem("bad_request", `${name}: expected a size, such as 16MB`);
-  },
+  read: (text, refuse) => text === null ? Infinity : parseByteSize(text) ?? refuse("expected a size, such as 16MB"),
 };
 
 /** The unauthenticated role checks for load balancers. The HTTP status is the result. */
 export function roleRoutes(ha: Ha): Route[] {
   const checks = CHECKS.flatMap(([paths, words, roles]) =>
     paths.map((path) =>
-      defineRoute({
-        method: "GET",
-        path,
+      defineRoute(`GET ${path}`, {
         access: "open",
         summary: `Whether this node is ${words}`,
-        query: { lag: LAG_PARAMETER },
-        answers: jsonAnswers(ROLE_RESPONSE, [200, 503]),
-        handle: ({ query: { lag } }, { query }) => {
-          const role = isPrimary(ha) ? "primary" : standbyRole(ha, lag);
-          const isOnlyForPrimary = roles.every((one) => one === "primary");
-          const ok = role !== null && roles.includes(role) && (isOnlyForPrimary || fitsQuery(ha.node, role, query));
-          return respondWith(ROLE_RESPONSE, { ok }, ok ? 200 : 503);
-        },
-      })
+        params: { lag: LAG_PARAMETER },
+        response: ROLE_RESPONSE,
+      }, ({ lag }, { query }) => {
+        const role = isPrimary(ha) ? "primary" : standbyRole(ha, lag);
+        const isOnlyForPrimary = roles.every((one) => one === "primary");
+        return { ok: role !== null && roles.includes(role) && (isOnlyForPrimary || fitsQuery(ha.node, role, query)) };
+      }, ({ ok }) => ok)
     )
   );
-  return [...checks, readinessRoute(ha)];
-}
-
-function readinessRoute(ha: Ha): Route {
-  return defineRoute({
-    method: "GET",
-    path: "/readiness",
+  const readiness = defineRoute("GET /readiness", {
     access: "open",
     summary: "Whether this node is the primary or a standby that has caught up",
-    query: { lag: LAG_PARAMETER, mode: stringParameter("With `write`, WAL counts once it is received") },
-    answers: jsonAnswers(ROLE_RESPONSE, [200, 503]),
-    handle: ({ query: { lag, mode } }) => {
-      const limit = lag === Infinity ? ha.state().maximumLagBytes ?? lag : lag;
-      const ok = isPrimary(ha) || streamsWithin(ha, limit, mode === "write" ? "write" : "apply");
-      return respondWith(ROLE_RESPONSE, { ok }, ok ? 200 : 503);
-    },
-  });
+    params: { lag: LAG_PARAMETER, mode: stringParameter("With `write`, WAL counts once it is received") },
+    response: ROLE_RESPONSE,
+  }, ({ lag, mode }) => {
+    const limit = lag === Infinity ? ha.state().maximumLagBytes ?? lag : lag;
+    return { ok: isPrimary(ha) || streamsWithin(ha, limit, mode === "write" ? "write" : "apply") };
+  }, ({ ok }) => ok);
+  return [...checks, readiness];
 }
 
 function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {

@@ -12,19 +12,15 @@ import type { AgentReports } from "../ha/agent_reports.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
 import { AGENT_IS_SILENT, orderToJson, tagsToJson } from "../ha/responses.ts";
 import { CLUSTER } from "../ha/state.ts";
-import {
-  booleanParameter,
-  defineRoute,
-  optionalIntegerParameter,
-  stringParameter,
-} from "../platform/http/define_route.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Route } from "../platform/http/route.ts";
-import type { JsonOf, NOW_EVENT } from "../platform/http/schemas.ts";
+import { bindRoutes, type Route } from "../platform/http/route.ts";
+import type { NOW_EVENT } from "../platform/http/schemas.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { EVENT_KINDS, type EventDraft, type EventJournal, MAX_EVENTS } from "../platform/observe/event_journal.ts";
+import { EVENT_KINDS, type EventDraft, type EventJournal } from "../platform/observe/event_journal.ts";
 import { RAFT_TIMING, type RaftTimingSettings } from "../platform/state/parts.ts";
+import { HEALTH_API } from "./schemas.ts";
 
 /** More are refused as busy. */
 export const MAX_EVENT_SUBSCRIBERS = 200;
@@ -366,34 +362,14 @@ function* dataMemberEvents(id: number, was?: DataMember, is?: DataMember): Gener
 /** The route that streams a node's events. */
 export function eventRoutes(node: LocalNode, recorder: EventRecorder): Route[] {
   const streams = new EventStreams(node, () => observedStateToJson(recorder.seen));
-  return [defineRoute({
-    method: "GET",
-    path: "/v1/events",
-    access: "read",
-    summary: "Follow what happens on this node and in its cluster",
-    query: {
-      last: optionalIntegerParameter(
-        0,
-        "How many past events are sent first. The Last-Event-ID header takes precedence",
-        { max: MAX_EVENTS },
-      ),
-      kinds: stringParameter("The kinds of events to send, separated by commas; all when empty"),
-      once: booleanParameter("End the stream after the past events"),
-    },
-    answers: {
-      200: {
-        summary: `Events: now, lost, end, ${EVENT_KINDS.join(", ")}`,
-        contentType: "text/event-stream",
-        schema: null,
-      },
-    },
-    handle: ({ query }, { request }) => ({
+  return bindRoutes(HEALTH_API, {
+    "GET /v1/events": (query, { request }) => ({
       status: 200,
       contentType: "text/event-stream",
       text: "",
       stream: streams.follow(query, request).pipeThrough(new ServerSentEventStream()),
     }),
-  })];
+  });
 }
 
 /** Serves the journal's subscribers. Each is only a cursor into the journal, without a queue. */

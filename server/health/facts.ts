@@ -2,7 +2,7 @@ import { present } from "../../base/mod.ts";
 import type { ProbeTotals } from "../../pg/agent/mod.ts";
 import { copyOfName } from "../../pg/cluster/mod.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
-import type { RouterJson } from "../platform/http/schemas.ts";
+import type { RouterJson } from "../router/schemas.ts";
 import type { SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
 

@@ -1,8 +1,8 @@
 import { every, systemClock, type Timer } from "../../base/mod.ts";
 import { historyRecordToJson } from "../ha/responses.ts";
-import { booleanParameter, defineRoute, jsonAnswers, respondWith } from "../platform/http/define_route.ts";
-import { Problem, type Right } from "../platform/http/problem.ts";
-import type { Route, RouteResponse } from "../platform/http/route.ts";
+import type { Right } from "../platform/http/contract.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { bindRoutes, jsonResponse, type Route, type RouteResponse } from "../platform/http/route.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
@@ -10,8 +10,7 @@ import type { Vitals } from "./facts.ts";
 import { summarizeCluster } from "./findings.ts";
 import type { Health } from "./health.ts";
 import { isMemberSilent } from "./rules.ts";
-import { CHARTS_RESPONSE, type MemberVitalsJson, OVERVIEW_RESPONSE, type OverviewJson } from "./schemas.ts";
-import { showRoute } from "./status.ts";
+import { HEALTH_API, type MemberVitalsJson, type OverviewJson } from "./schemas.ts";
 
 /** How many pages a node serves at once; more are refused as busy, and go to another node. */
 export const MAX_OVERVIEW_STREAMS = 500;
@@ -30,31 +29,15 @@ export function overviewRoutes(health: Health): Route[] {
     void health.checked().catch(() => {});
     return overview;
   });
-  return [
-    defineRoute({
-      method: "GET",
-      path: "/v1/overview",
-      access: "read",
-      summary: "The cluster in one sentence, what is wrong, and what helps",
-      query: { follow: booleanParameter("Send a line after each event and every two seconds, for a minute") },
-      answers: jsonAnswers(OVERVIEW_RESPONSE),
-      handle: async ({ query }, { identity, request }) => {
-        health.node.requireMember();
-        await health.checked();
-        const right = identity.right ?? "read";
-        return query.follow
-          ? streams.follow(right, request.signal)
-          : respondWith(OVERVIEW_RESPONSE, { right, ...overviewToJson(health) });
-      },
-    }),
-    showRoute(
-      "/v1/charts",
-      "read",
-      "Writes, commit latency, lag and sessions of the last hour",
-      CHARTS_RESPONSE,
-      () => ({ samples: health.monitor.samples }),
-    ),
-  ];
+  return bindRoutes(HEALTH_API, {
+    "GET /v1/overview": async ({ follow }, { identity, request }) => {
+      health.node.requireMember();
+      await health.checked();
+      const right = identity.right ?? "read";
+      return follow ? streams.follow(right, request.signal) : jsonResponse({ right, ...overviewToJson(health) });
+    },
+    "GET /v1/charts": () => ({ samples: health.monitor.samples }),
+  });
 }
 
 function vitalsToJson(

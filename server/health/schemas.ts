@@ -1,12 +1,38 @@
 import * as v from "valibot";
-import { CLUSTER_RESPONSE, FINDING_SCHEMA, HISTORY_RECORD_SCHEMA } from "../ha/schemas.ts";
-import { described, type JsonOf, MISSING, OF_MEMBER, responseSchema, UINT } from "../platform/http/schemas.ts";
+import {
+  CLUSTER_RESPONSE,
+  FINDING_SCHEMA,
+  HISTORY_RECORD_SCHEMA,
+  NODE_RESPONSE,
+  NODES_RESPONSE,
+} from "../ha/schemas.ts";
+import {
+  booleanParameter,
+  type Contracts,
+  eventStreamAnswers,
+  jsonAnswers,
+  type JsonOf,
+  MEMBER_ID,
+  optionalIntegerParameter,
+  RIGHTS,
+  stringParameter,
+} from "../platform/http/contract.ts";
+import {
+  described,
+  MAX_AUDIT_ENTRIES,
+  MISSING,
+  OF_MEMBER,
+  responseSchema,
+  STATUS_RESPONSE,
+  UINT,
+} from "../platform/http/schemas.ts";
+import { EVENT_KINDS, MAX_EVENTS } from "../platform/observe/event_journal.ts";
 
 /** The most lines that one request returns. */
 export const MAX_LOG_PAGE_LINES = 10_000;
 const MEASURED = v.nullable(v.number());
 
-export const LOG_PAGE_RESPONSE = responseSchema("Lines, oldest first", {
+const LOG_PAGE_RESPONSE = responseSchema("Lines, oldest first", {
   lines: v.array(v.string()),
   cursor: described(v.string(), "Give it as `after` to get the next lines"),
   gap: described(v.boolean(), "Whether lines that were asked for may be missing before these"),
@@ -44,7 +70,7 @@ export const SESSIONS_RESPONSE = responseSchema("The sessions of clients and of 
 /** The sessions of the members. */
 export type SessionsJson = JsonOf<typeof SESSIONS_RESPONSE>;
 
-export const SIGNAL_RESPONSE = responseSchema("The signal was sent", {
+const SIGNAL_RESPONSE = responseSchema("The signal was sent", {
   pid: UINT,
   ended: described(v.boolean(), "Whether the statement or the session was seen to end"),
   waited_for_standbys: described(
@@ -70,9 +96,7 @@ const SLOT = v.object({
 /** A replication slot. */
 export type SlotJson = JsonOf<typeof SLOT>;
 
-export const SLOTS_RESPONSE = responseSchema("The replication slots", { slots: v.array(SLOT), missing: MISSING });
-
-export const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
+const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
   checks: v.array(v.object({
     name: v.string(),
     status: described(
@@ -119,10 +143,6 @@ const SAMPLE = v.object({
 /** The cluster at one moment. A value is null if it could not be measured. */
 export type ChartSampleJson = JsonOf<typeof SAMPLE>;
 
-export const CHARTS_RESPONSE = responseSchema("The last hour, with a sample every five seconds", {
-  samples: described(v.array(SAMPLE), "Oldest first"),
-});
-
 const MEMBER = v.object({
   id: UINT,
   version: described(v.string(), "Of pgraft"),
@@ -142,10 +162,10 @@ const MEMBER = v.object({
 /** A member's last measurements. */
 export type MemberVitalsJson = JsonOf<typeof MEMBER>;
 
-export const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows", {
+const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows", {
   node: described(UINT, "The node that answers"),
   at_ms: v.number(),
-  right: described(v.picklist(["read", "operate", "administer", "keys", "route"]), "The caller's right"),
+  right: described(v.picklist(RIGHTS), "The caller's right"),
   summary: v.object({
     level: described(v.picklist(["ok", "warning", "down"]), "With a warning, clients can still write"),
     text: v.string(),
@@ -160,7 +180,7 @@ export const OVERVIEW_RESPONSE = responseSchema("All that the page's first scree
 /** The page's first screen. */
 export type OverviewJson = JsonOf<typeof OVERVIEW_RESPONSE>;
 
-export const USERS_RESPONSE = responseSchema("The roles that may log in, without those of pgraft", {
+const USERS_RESPONSE = responseSchema("The roles that may log in, without those of pgraft", {
   users: v.array(v.object({
     name: v.string(),
     superuser: v.boolean(),
@@ -172,7 +192,7 @@ export const USERS_RESPONSE = responseSchema("The roles that may log in, without
 /** The users of PostgreSQL. */
 export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
 
-export const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
+const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
   databases: v.array(
     v.object({ name: v.string(), owner: v.string(), encoding: v.string(), collation: v.string(), sessions: UINT }),
   ),
@@ -180,12 +200,156 @@ export const DATABASES_RESPONSE = responseSchema("The databases, without templat
 /** The databases of PostgreSQL. */
 export type DatabasesJson = JsonOf<typeof DATABASES_RESPONSE>["databases"];
 
-export const CATALOG_CHANGED_RESPONSE = responseSchema("The change is committed under the sync rule", {
-  name: v.string(),
+const REPORT_LINES = 1000;
+const DEFAULT_LINES = 50;
+const MAX_PID = 2 ** 31 - 1;
+const MAX_START_CHARS = 32;
+const NODE = optionalIntegerParameter(null, "Only this member", { min: 1 });
+const NAME = v.pipe(v.string(), v.nonEmpty());
+const PASSWORD_BODY = v.strictObject({ name: NAME, verifier: v.string() });
+const TARGET = v.strictObject({
+  pid: v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_PID)),
+  start: v.pipe(v.string(), v.maxLength(MAX_START_CHARS)),
 });
 
-export const LOCAL_LOGIN_RESPONSE = responseSchema("How root and the node's OS user log in on this machine", {
-  id: UINT,
-  socket_directory: v.nullable(v.string()),
-  superuser: v.string(),
-});
+const SIGNAL = {
+  access: "operate",
+  params: MEMBER_ID,
+  body: TARGET,
+  response: SIGNAL_RESPONSE,
+  isLocal: true,
+} as const;
+
+const CATALOG_CHANGE = {
+  access: "administer",
+  response: responseSchema("The change is committed under the sync rule", {
+    name: v.string(),
+  }),
+} as const;
+
+export const HEALTH_API = {
+  "GET /v1/status": { access: "read", summary: "This node", response: STATUS_RESPONSE },
+  "GET /v1/cluster": { access: "read", summary: "The cluster as this node sees it", response: CLUSTER_RESPONSE },
+  "GET /v1/nodes": { access: "read", summary: "The members", response: NODES_RESPONSE },
+  "GET /v1/nodes/:id": { access: "read", summary: "One member", params: MEMBER_ID, response: NODE_RESPONSE },
+  "GET /v1/restart": {
+    access: "read",
+    summary: "Whether a node may be restarted now",
+    params: {
+      node: optionalIntegerParameter(null, "The node to restart; any node if omitted", { min: 1, max: 1000 }),
+    },
+    response: responseSchema("A node may be restarted now", { allowed: v.boolean() }),
+  },
+  "GET /v1/overview": {
+    access: "read",
+    summary: "The cluster in one sentence, what is wrong, and what helps",
+    params: { follow: booleanParameter("Send a line after each event and every two seconds, for a minute") },
+    response: OVERVIEW_RESPONSE,
+    answers: jsonAnswers(OVERVIEW_RESPONSE),
+  },
+  "GET /v1/charts": {
+    access: "read",
+    summary: "Writes, commit latency, lag and sessions of the last hour",
+    response: responseSchema("The last hour, with a sample every five seconds", {
+      samples: described(v.array(SAMPLE), "Oldest first"),
+    }),
+  },
+  "GET /v1/events": {
+    access: "read",
+    summary: "Follow what happens on this node and in its cluster",
+    params: {
+      last: optionalIntegerParameter(
+        0,
+        "How many past events are sent first. The Last-Event-ID header takes precedence",
+        { max: MAX_EVENTS },
+      ),
+      kinds: stringParameter("The kinds of events to send, separated by commas; all when empty"),
+      once: booleanParameter("End the stream after the past events"),
+    },
+    answers: eventStreamAnswers(["now", "lost", "end", ...EVENT_KINDS]),
+  },
+  "GET /v1/doctor": {
+    access: "administer",
+    summary: "Check all members for what will cause trouble later",
+    response: DOCTOR_RESPONSE,
+    isLong: true,
+  },
+  "GET /v1/report": {
+    access: "administer",
+    summary: "State, settings and logs of all members, for a bug report",
+    params: { lines: optionalIntegerParameter(REPORT_LINES, "The most lines of each log", { max: REPORT_LINES }) },
+    response: BUG_REPORT_RESPONSE,
+    isLong: true,
+  },
+  "GET /v1/nodes/:id/logs": {
+    access: "administer",
+    summary: "The log of a member's agent or PostgreSQL",
+    params: {
+      ...MEMBER_ID,
+      postgresql: booleanParameter("PostgreSQL's log instead of the agent's"),
+      lines: optionalIntegerParameter(DEFAULT_LINES, "The most lines", { max: MAX_LOG_PAGE_LINES }),
+      after: stringParameter("A cursor; without one, the last lines"),
+    },
+    response: LOG_PAGE_RESPONSE,
+    isLong: true,
+  },
+  "GET /v1/slots": {
+    access: "read",
+    summary: "The members' replication slots",
+    params: { node: NODE },
+    response: responseSchema("The replication slots", { slots: v.array(SLOT), missing: MISSING }),
+    isLong: true,
+  },
+  "GET /v1/sessions": {
+    access: "read",
+    summary: "The members' sessions; only administrators see the statements",
+    params: {
+      node: NODE,
+      pid: optionalIntegerParameter(null, "Only this session", { max: MAX_PID }),
+      shared: booleanParameter("Accept the answer that another caller got a moment ago; only without node and pid"),
+    },
+    response: SESSIONS_RESPONSE,
+    isLong: true,
+  },
+  "GET /v1/audit": {
+    access: "administer",
+    summary: "Who did what, from the audit logs of all members",
+    params: { limit: optionalIntegerParameter(DEFAULT_LINES, "The most calls", { min: 1, max: MAX_AUDIT_ENTRIES }) },
+    response: AUDIT_RESPONSE,
+  },
+  "POST /v1/nodes/:id/cancel": {
+    ...SIGNAL,
+    summary: "Cancel the statement with this PID and statement_start, unless it waits for standbys",
+  },
+  "POST /v1/nodes/:id/terminate": { ...SIGNAL, summary: "End the session with this PID and session_start" },
+  "GET /v1/users": { access: "administer", summary: "List PostgreSQL's users", response: USERS_RESPONSE },
+  "GET /v1/databases": { access: "administer", summary: "List the databases", response: DATABASES_RESPONSE },
+  "GET /v1/local-login": {
+    access: "administer",
+    summary: "Where this node's PostgreSQL has its socket",
+    response: responseSchema("How root and the node's OS user log in on this machine", {
+      id: UINT,
+      socket_directory: v.nullable(v.string()),
+      superuser: v.string(),
+    }),
+  },
+  "POST /v1/users": {
+    ...CATALOG_CHANGE,
+    summary: "Create a user, given a SCRAM verifier",
+    body: v.strictObject({
+      ...PASSWORD_BODY.entries,
+      superuser: v.optional(v.boolean(), false),
+      createdb: v.optional(v.boolean(), false),
+    }),
+  },
+  "POST /v1/users/password": {
+    ...CATALOG_CHANGE,
+    summary: "Set a user's password, given a SCRAM verifier",
+    body: PASSWORD_BODY,
+  },
+  "POST /v1/databases": {
+    ...CATALOG_CHANGE,
+    summary: "Create a database",
+    body: v.strictObject({ name: NAME, owner: v.optional(NAME) }),
+  },
+} satisfies Contracts;

@@ -4,74 +4,32 @@ import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/routes.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
 import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/responses.ts";
-import {
-  CLUSTER_RESPONSE,
-  type ClusterJson,
-  type MemberJson,
-  NODE_RESPONSE,
-  type NodeJson,
-  NODES_RESPONSE,
-  RESTART_CHECK_RESPONSE,
-} from "../ha/schemas.ts";
+import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
 import { groupOf, serviceStatusOf } from "../ha/status.ts";
-import {
-  defineRoute,
-  jsonAnswers,
-  MEMBER_ID_PARAMETER,
-  optionalIntegerParameter,
-  respondWith,
-} from "../platform/http/define_route.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { jsonResponse, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
-import { type JsonOf, STATUS_RESPONSE, type StatusJson } from "../platform/http/schemas.ts";
+import { bindRoutes, type Route } from "../platform/http/route.ts";
+import type { StatusJson } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
-
-/** A route without parameters that answers with one value. */
-export function showRoute<S extends Parameters<typeof jsonAnswers>[0]>(
-  path: string,
-  access: Route["access"],
-  summary: string,
-  schema: S,
-  show: (call: RouteCall) => NoInfer<JsonOf<S> | Promise<JsonOf<S>>>,
-): Route {
-  return {
-    method: "GET",
-    path,
-    access,
-    summary,
-    answers: jsonAnswers(schema),
-    handle: async (call) => jsonResponse(await show(call), 200),
-  };
-}
+import { HEALTH_API } from "./schemas.ts";
 
 /** The routes that show this node and its cluster. */
 export function clusterRoutes(ha: Ha, cluster: () => Promise<ClusterJson>): Route[] {
-  return [
-    showRoute("/v1/status", "read", "This node", STATUS_RESPONSE, () => statusToJson(ha)),
-    showRoute("/v1/cluster", "read", "The cluster as this node sees it", CLUSTER_RESPONSE, cluster),
-    showRoute("/v1/nodes", "read", "The members", NODES_RESPONSE, () => nodesToJson(ha.node)),
-    defineRoute({
-      method: "GET",
-      path: "/v1/nodes/:id",
-      access: "read",
-      summary: "One member",
-      params: { id: MEMBER_ID_PARAMETER },
-      answers: jsonAnswers(NODE_RESPONSE),
-      handle: ({ params }) => respondWith(NODE_RESPONSE, requireNode(ha.node, params.id)),
-    }),
-    defineRoute({
-      method: "GET",
-      path: "/v1/restart",
-      access: "read",
-      summary: "Whether a node may be restarted now",
-      query: {
-        node: optionalIntegerParameter(null, "The node to restart; any node if omitted", { min: 1, max: 1000 }),
-      },
-      answers: jsonAnswers(RESTART_CHECK_RESPONSE),
-      handle: ({ query }) => checkRestart(ha, query.node),
-    }),
-  ];
+  return bindRoutes(HEALTH_API, {
+    "GET /v1/status": () => statusToJson(ha),
+    "GET /v1/cluster": cluster,
+    "GET /v1/nodes": () => nodesToJson(ha.node),
+    "GET /v1/nodes/:id": ({ id }) => requireNode(ha.node, id),
+    "GET /v1/restart": ({ node }) => {
+      const raft = ha.node.status();
+      if (node !== null) requireNode(ha.node, node);
+
+      const why = whyNotRestart(ha.state(), ha.reports.observations(), groupOf(ha.node, raft), node);
+      if (why !== null) throw new Problem("conflict", why);
+      return { allowed: true };
+    },
+  });
 }
 
 function statusToJson({ node, local }: Ha): StatusJson {
@@ -129,16 +87,6 @@ export function clusterToJson(ha: Ha): ClusterView {
     backup: backupHealthToJson(ha.node),
     members: raft.members.map((member) => memberToJson(ha, raft, member)),
   };
-}
-
-/** Checks whether a node may be restarted now. If not, throws a conflict with the reason. */
-function checkRestart(ha: Ha, node: number | null): RouteResponse {
-  const raft = ha.node.status();
-  if (node !== null) requireNode(ha.node, node);
-
-  const why = whyNotRestart(ha.state(), ha.reports.observations(), groupOf(ha.node, raft), node);
-  if (why !== null) throw new Problem("conflict", why);
-  return respondWith(RESTART_CHECK_RESPONSE, { allowed: true });
 }
 
 function memberToJson(ha: Ha, raft: RaftStatus, member: MemberStatus): MemberJson {

@@ -1,7 +1,6 @@
 import type { MemberStatus } from "../../raft/mod.ts";
-import { defineRoute, jsonAnswers, respondWith, type RouteBody } from "../platform/http/define_route.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { ResponseSpecs, Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
+import { defineRoute, type Route } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import {
@@ -10,7 +9,6 @@ import {
   enumField,
   etcdBody,
   type EtcdField,
-  type EtcdFields,
   etcdProblem,
   type EtcdValues,
   INTEGER_FIELD,
@@ -67,29 +65,10 @@ const ETCD_RANGE_FIELDS = {
   max_create_revision: unsupportedField(0, "0"),
 };
 
-/** An etcd-compatible route. */
-interface EtcdRoute<F extends EtcdFields> {
-  readonly path: string;
-  readonly access: Route["access"];
-  readonly isData?: boolean;
-  readonly isForKeys?: boolean;
-  readonly summary: string;
-  readonly fields: F;
-  readonly answers: ResponseSpecs;
-  readonly handle: (node: LocalNode, body: EtcdValues<F>, call: RouteCall) => Promise<RouteResponse> | RouteResponse;
-}
-
-/** Creates a route that follows the conventions of etcd's gateway. */
-export function etcdRoute<F extends EtcdFields>(node: LocalNode, { fields, handle, ...rest }: EtcdRoute<F>): Route {
-  const body: RouteBody<EtcdValues<F>> = etcdBody(fields);
-  return defineRoute({
-    ...rest,
-    method: "POST",
-    anyContentType: true,
-    body,
-    handle: ({ body }, call) => handle(node, body, call),
-  });
-}
+/** What etcd's routes have in common: those for members, and those that read or write keys. */
+export const ETCD_INFO = { access: "read", anyContentType: true } as const;
+export const ETCD_READ = { ...ETCD_INFO, isForKeys: true };
+export const ETCD_WRITE = { ...ETCD_READ, access: "operate", isData: true } as const;
 
 /**
  * Etcd's JSON routes, so that programs written for its gateway run unchanged. As in etcd, responses omit zero, empty
@@ -98,89 +77,105 @@ export function etcdRoute<F extends EtcdFields>(node: LocalNode, { fields, handl
 export function etcdRoutes(node: LocalNode): Route[] {
   return [
     ...etcdTransactionRoutes(node),
-    ...etcdMemberRoutes(node),
-    etcdRoute(node, {
-      path: "/v3/kv/put",
-      access: "operate",
-      isForKeys: true,
-      isData: true,
+    defineRoute("POST /v3/cluster/member/list", {
+      ...ETCD_INFO,
+      summary: "The members, as etcd lists them",
+      body: etcdBody({}),
+      response: ETCD_MEMBERS_RESPONSE,
+    }, () => {
+      const { members } = node.status();
+      return {
+        header: etcdHeader(node, node.state(KV).revision()),
+        members: members.map((member) => memberToEtcd(node, member)),
+      };
+    }),
+    defineRoute("POST /v3/kv/put", {
+      ...ETCD_WRITE,
       summary: "Set a key, as etcd does",
-      fields: ETCD_PUT_FIELDS,
-      answers: jsonAnswers(ETCD_PUT_RESPONSE),
-      handle: put,
+      body: etcdBody(ETCD_PUT_FIELDS),
+      response: ETCD_PUT_RESPONSE,
+    }, async ({ body: { key, value, lease, prev_kv: withPrevious } }, call) => {
+      const result = await commitKvOperation(node, call, {
+        type: "put",
+        key,
+        value,
+        returnPrevious: withPrevious,
+        lease,
+        atMs: Date.now(),
+      });
+      const header = etcdHeader(node, result.revision);
+      const previous = result.type === "put" ? result.previous : null;
+      if (!previous) return { header };
+      return { header, prev_kv: recordToEtcd(previous) };
     }),
-    etcdRoute(node, {
-      path: "/v3/kv/range",
-      access: "read",
-      isForKeys: true,
+    defineRoute("POST /v3/kv/range", {
+      ...ETCD_READ,
       summary: "Read keys, as etcd does",
-      fields: ETCD_RANGE_FIELDS,
-      answers: jsonAnswers(ETCD_RANGE_RESPONSE),
-      handle: range,
+      body: etcdBody(ETCD_RANGE_FIELDS),
+      response: ETCD_RANGE_RESPONSE,
+    }, async ({ body }, { identity }) => {
+      const range = keyRangeOf(body);
+      requireKeys(identity, range);
+      const { count_only: countOnly, keys_only: keysOnly } = body;
+      const kv = node.state(KV);
+      const limit = rangeLimitOf(body);
+      const answer = await node.readAt(body.serializable, () => ({
+        listing: body.revision > 0 ? listAtRevision(kv, range, body.revision, limit) : listRange(kv, range, limit),
+        revision: kv.revision(),
+      }));
+      const { records, count, more } = answer.listing;
+      const header = etcdHeader(node, answer.revision);
+      const kvs = records.map((record) => recordToEtcd(record, keysOnly));
+      return {
+        header,
+        ...kvs.length > 0 && { kvs },
+        ...more && !countOnly && { more },
+        ...count > 0 && { count: String(count) },
+      };
     }),
-    etcdRoute(node, {
-      path: "/v3/kv/deleterange",
-      access: "operate",
-      isForKeys: true,
-      isData: true,
+    defineRoute("POST /v3/kv/deleterange", {
+      ...ETCD_WRITE,
       summary: "Delete keys, as etcd does",
-      fields: ETCD_DELETE_FIELDS,
-      answers: jsonAnswers(ETCD_DELETE_RESPONSE),
-      handle: remove,
+      body: etcdBody(ETCD_DELETE_FIELDS),
+      response: ETCD_DELETE_RESPONSE,
+    }, async ({ body }, call) => {
+      const withPrevious = body.prev_kv;
+      const result = await commitKvOperation(node, call, {
+        type: "delete",
+        ...keyRangeOf(body),
+        returnPrevious: withPrevious,
+      });
+      const header = etcdHeader(node, result.revision);
+      if (result.type !== "delete" || result.deleted === 0) return { header };
+      const { deleted, previous } = result;
+      return {
+        header,
+        deleted: String(deleted),
+        ...withPrevious && { prev_kvs: previous.map((record) => recordToEtcd(record)) },
+      };
     }),
-    etcdRoute(node, {
-      path: "/v3/maintenance/status",
-      access: "read",
+    defineRoute("POST /v3/maintenance/status", {
+      ...ETCD_INFO,
       summary: "The member's state",
-      fields: {},
-      answers: jsonAnswers(ETCD_STATUS_RESPONSE),
-      handle: status,
+      body: etcdBody({}),
+      response: ETCD_STATUS_RESPONSE,
+    }, () => {
+      const raft = node.status();
+      const size = String(node.state(KV).sizeBytes());
+      const isLearner = raft.members.some(({ id, role }) => id === node.id && role === "learner");
+      return {
+        header: etcdHeader(node, node.state(KV).revision()),
+        version: node.version,
+        dbSize: size,
+        leader: String(raft.leaderId),
+        raftIndex: String(raft.commitIndex),
+        raftTerm: String(raft.term),
+        raftAppliedIndex: String(raft.appliedIndex),
+        dbSizeInUse: size,
+        ...isLearner && { isLearner },
+      };
     }),
   ];
-}
-
-async function put(
-  node: LocalNode,
-  { key, value, lease, prev_kv: withPrevious }: EtcdValues<typeof ETCD_PUT_FIELDS>,
-  call: RouteCall,
-): Promise<RouteResponse> {
-  const result = await commitKvOperation(node, call, {
-    type: "put",
-    key,
-    value,
-    returnPrevious: withPrevious,
-    lease,
-    atMs: Date.now(),
-  });
-  const header = etcdHeader(node, result.revision);
-  const previous = result.type === "put" ? result.previous : null;
-  if (!previous) return respondWith(ETCD_PUT_RESPONSE, { header });
-  return respondWith(ETCD_PUT_RESPONSE, { header, prev_kv: recordToEtcd(previous) });
-}
-
-async function range(
-  node: LocalNode,
-  body: EtcdValues<typeof ETCD_RANGE_FIELDS>,
-  { identity }: RouteCall,
-): Promise<RouteResponse> {
-  const range = keyRangeOf(body);
-  requireKeys(identity, range);
-  const { count_only: countOnly, keys_only: keysOnly } = body;
-  const kv = node.state(KV);
-  const limit = rangeLimitOf(body);
-  const answer = await node.readAt(body.serializable, () => ({
-    listing: body.revision > 0 ? listAtRevision(kv, range, body.revision, limit) : listRange(kv, range, limit),
-    revision: kv.revision(),
-  }));
-  const { records, count, more } = answer.listing;
-  const header = etcdHeader(node, answer.revision);
-  const kvs = records.map((record) => recordToEtcd(record, keysOnly));
-  return respondWith(ETCD_RANGE_RESPONSE, {
-    header,
-    ...(kvs.length > 0 ? { kvs } : {}),
-    ...(more && !countOnly ? { more } : {}),
-    ...(count > 0 ? { count: String(count) } : {}),
-  });
 }
 
 /** How many keys a range returns. As in etcd, a limit of 0 or less counts as unset. */
@@ -204,46 +199,6 @@ function listRange(kv: KvMachine, range: KvRange, limit: number): KvListing {
   const record = kv.get(range.key);
   const records = record && limit > 0 ? [record] : [];
   return { records, count: record ? 1 : 0, more: false };
-}
-
-async function remove(
-  node: LocalNode,
-  body: EtcdValues<typeof ETCD_DELETE_FIELDS>,
-  call: RouteCall,
-): Promise<RouteResponse> {
-  const withPrevious = body.prev_kv;
-  const result = await commitKvOperation(node, call, {
-    type: "delete",
-    ...keyRangeOf(body),
-    returnPrevious: withPrevious,
-  });
-  const header = etcdHeader(node, result.revision);
-  if (result.type !== "delete" || result.deleted === 0) {
-    return respondWith(ETCD_DELETE_RESPONSE, { header });
-  }
-  const { deleted, previous } = result;
-  return respondWith(ETCD_DELETE_RESPONSE, {
-    header,
-    deleted: String(deleted),
-    ...(withPrevious ? { prev_kvs: previous.map((record) => recordToEtcd(record)) } : {}),
-  });
-}
-
-function status(node: LocalNode): RouteResponse {
-  const raft = node.status();
-  const size = String(node.state(KV).sizeBytes());
-  const isLearner = raft.members.some(({ id, role }) => id === node.id && role === "learner");
-  return respondWith(ETCD_STATUS_RESPONSE, {
-    header: etcdHeader(node, node.state(KV).revision()),
-    version: node.version,
-    dbSize: size,
-    leader: String(raft.leaderId),
-    raftIndex: String(raft.commitIndex),
-    raftTerm: String(raft.term),
-    raftAppliedIndex: String(raft.appliedIndex),
-    dbSizeInUse: size,
-    ...(isLearner ? { isLearner } : {}),
-  });
 }
 
 /** The `header` field of every etcd response. */
@@ -290,7 +245,6 @@ const TRANSACTION = {
 };
 
 type Step = EtcdValues<typeof STEP>;
-type TransactionBody = EtcdValues<typeof TRANSACTION>;
 
 const RELATIONS: Readonly<Record<EtcdValues<typeof COMPARE>["result"], KvRelation>> = {
   EQUAL: "equal",
@@ -301,15 +255,29 @@ const RELATIONS: Readonly<Record<EtcdValues<typeof COMPARE>["result"], KvRelatio
 
 function etcdTransactionRoutes(node: LocalNode): Route[] {
   return [
-    etcdRoute(node, {
-      path: "/v3/kv/txn",
-      access: "operate",
-      isForKeys: true,
-      isData: true,
+    defineRoute("POST /v3/kv/txn", {
+      ...ETCD_WRITE,
       summary: "Run a transaction, as etcd does",
-      fields: TRANSACTION,
-      answers: jsonAnswers(ETCD_TXN_RESPONSE),
-      handle: transact,
+      body: etcdBody(TRANSACTION),
+      response: ETCD_TXN_RESPONSE,
+    }, async ({ body }, call) => {
+      const result = await commitKvOperation(node, call, {
+        type: "transaction",
+        comparisons: body.compare.map(comparisonOf),
+        success: body.success.map((step, at) => stepOf(step, `success[${at}]`)),
+        failure: body.failure.map((step, at) => stepOf(step, `failure[${at}]`)),
+        atMs: Date.now(),
+      });
+      const header = etcdHeader(node, result.revision);
+      if (result.type !== "transaction") return { header };
+      const { succeeded, answers } = result;
+      const steps = succeeded ? body.success : body.failure;
+      const responses = answers.map((answer, at) => responseOf(answer, steps[at] ?? null));
+      return {
+        header,
+        ...succeeded && { succeeded },
+        ...responses.length > 0 && { responses },
+      };
     }),
   ];
 }
@@ -322,28 +290,6 @@ function nestedTransactionField(): EtcdField<null> {
       throw new Problem("bad_request", `${name}: nested transactions are not supported; list their steps instead`);
     },
   };
-}
-
-async function transact(node: LocalNode, body: TransactionBody, call: RouteCall): Promise<RouteResponse> {
-  const result = await commitKvOperation(node, call, {
-    type: "transaction",
-    comparisons: body.compare.map(comparisonOf),
-    success: body.success.map((step, at) => stepOf(step, `success[${at}]`)),
-    failure: body.failure.map((step, at) => stepOf(step, `failure[${at}]`)),
-    atMs: Date.now(),
-  });
-  const header = etcdHeader(node, result.revision);
-  if (result.type !== "transaction") {
-    return respondWith(ETCD_TXN_RESPONSE, { header });
-  }
-  const { succeeded, answers } = result;
-  const steps = succeeded ? body.success : body.failure;
-  const responses = answers.map((answer, at) => responseOf(answer, steps[at] ?? null));
-  return respondWith(ETCD_TXN_RESPONSE, {
-    header,
-    ...(succeeded ? { succeeded } : {}),
-    ...(responses.length > 0 ? { responses } : {}),
-  });
 }
 
 function comparisonOf(compare: EtcdValues<typeof COMPARE>): KvComparison {
@@ -379,9 +325,7 @@ function stepOf(step: Step, name: string): KvStep {
     const { key, value, lease, prev_kv: returnPrevious } = put;
     return { type: "put", key, value, returnPrevious, lease };
   }
-  if (range) {
-    return { type: "range", ...keyRangeOf(range), limit: rangeLimitOf(range) };
-  }
+  if (range) return { type: "range", ...keyRangeOf(range), limit: rangeLimitOf(range) };
   if (remove) {
     const returnPrevious = remove.prev_kv;
     return { type: "delete", ...keyRangeOf(remove), returnPrevious };
@@ -401,8 +345,8 @@ function responseOf(answer: KvStepResult, step: Step | null): EtcdStepJson {
       return {
         response_delete_range: {
           header,
-          ...(answer.deleted > 0 ? { deleted: String(answer.deleted) } : {}),
-          ...(answer.previous.length > 0 ? { prev_kvs: answer.previous.map((one) => recordToEtcd(one)) } : {}),
+          ...answer.deleted > 0 && { deleted: String(answer.deleted) },
+          ...answer.previous.length > 0 && { prev_kvs: answer.previous.map((one) => recordToEtcd(one)) },
         },
       };
     case "range": {
@@ -413,35 +357,13 @@ function responseOf(answer: KvStepResult, step: Step | null): EtcdStepJson {
       return {
         response_range: {
           header,
-          ...(kvs.length > 0 ? { kvs } : {}),
-          ...(more ? { more } : {}),
-          ...(count > 0 ? { count: String(count) } : {}),
+          ...kvs.length > 0 && { kvs },
+          ...more && { more },
+          ...count > 0 && { count: String(count) },
         },
       };
     }
   }
-}
-
-/** Etcd's routes about members. */
-function etcdMemberRoutes(node: LocalNode): Route[] {
-  return [
-    etcdRoute(node, {
-      path: "/v3/cluster/member/list",
-      access: "read",
-      summary: "The members, as etcd lists them",
-      fields: {},
-      answers: jsonAnswers(ETCD_MEMBERS_RESPONSE),
-      handle: listMembers,
-    }),
-  ];
-}
-
-function listMembers(node: LocalNode): RouteResponse {
-  const { members } = node.status();
-  return respondWith(ETCD_MEMBERS_RESPONSE, {
-    header: etcdHeader(node, node.state(KV).revision()),
-    members: members.map((member) => memberToEtcd(node, member)),
-  });
 }
 
 /** As in etcd, a member that has not started yet has no name and no client URL. */
@@ -449,9 +371,9 @@ function memberToEtcd({ machine, schemes }: LocalNode, { id, address, role }: Me
   const info = machine.get(MEMBER_TABLE).get(id);
   return {
     ID: String(id),
-    ...(info ? { name: info.name } : {}),
+    ...info && { name: info.name },
     peerURLs: [`${schemes.peers}://${address}`],
-    ...(info ? { clientURLs: [`${schemes.api}://${info.api}`] } : {}),
-    ...(role === "learner" ? { isLearner: true } : {}),
+    ...info && { clientURLs: [`${schemes.api}://${info.api}`] },
+    ...role === "learner" && { isLearner: true },
   };
 }

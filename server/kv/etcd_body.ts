@@ -1,7 +1,7 @@
 import { isObject, present } from "../../base/mod.ts";
-import { fromBase64, parseJsonObject, type RouteBody } from "../platform/http/define_route.ts";
+import type { JsonSchema, RouteBody } from "../platform/http/contract.ts";
 import { Problem, type ProblemCode } from "../platform/http/problem.ts";
-import type { JsonSchema } from "../platform/http/route.ts";
+import { parseJsonObject } from "../platform/http/route.ts";
 import { REVISION_COMPACTED, REVISION_IN_FUTURE } from "./machine.ts";
 import type { KvRange } from "./operation.ts";
 
@@ -14,7 +14,7 @@ export interface EtcdField<T> {
 }
 
 /** The fields of a body. */
-export type EtcdFields = Readonly<Record<string, EtcdField<unknown>>>;
+type EtcdFields = Readonly<Record<string, EtcdField<unknown>>>;
 
 /** The parsed values of the fields. */
 export type EtcdValues<F extends EtcdFields> = { readonly [K in keyof F]: F[K] extends EtcdField<infer T> ? T : never };
@@ -49,9 +49,7 @@ export const INTEGER_FIELD: EtcdField<number> = {
   schema: { anyOf: [{ type: "string", format: "int64" }, { type: "integer" }] },
   read(name, value = 0): number {
     const number = typeof value === "string" ? Number(value) : value;
-    if (typeof number === "number" && Number.isSafeInteger(number)) {
-      return number;
-    }
+    if (typeof number === "number" && Number.isSafeInteger(number)) return number;
     throw invalidField(name, "send a whole number");
   },
 };
@@ -189,4 +187,13 @@ export function etcdProblem(sentence: string): Problem {
   const [grpc, code] = present(KINDS.get(sentence), `etcd's "${sentence}"`);
   const extra = { error: sentence, message: sentence, code: grpc };
   return new Problem(code, sentence, { extra });
+}
+
+/** Decodes base64 into a byte string. */
+export function fromBase64(name: string, base64: string): string {
+  try {
+    return atob(base64);
+  } catch {
+    throw new Problem("bad_request", `${name}: this is not base64`);
+  }
 }

@@ -1,12 +1,13 @@
-import { jsonAnswers } from "../platform/http/define_route.ts";
+import { jsonAnswers } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Route, RouteResponse } from "../platform/http/route.ts";
+import { defineRoute, type Route, type RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { etcdHeader, etcdRoute, recordToEtcd } from "./etcd.ts";
+import { ETCD_READ, etcdHeader, recordToEtcd } from "./etcd.ts";
 import {
   BOOLEAN_FIELD,
   BYTES_FIELD,
   enumField,
+  etcdBody,
   type EtcdField,
   type EtcdValues,
   INTEGER_FIELD,
@@ -40,17 +41,14 @@ type CreateRequest = EtcdValues<typeof CREATE>;
 /** Etcd's route that watches keys. */
 export function etcdWatchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   return [
-    etcdRoute(node, {
-      path: "/v3/watch",
-      access: "read",
-      isForKeys: true,
+    defineRoute("POST /v3/watch", {
+      ...ETCD_READ,
       summary: "Watch keys, as etcd does: a line of JSON for each revision",
-      fields: WATCH,
+      body: etcdBody(WATCH),
       answers: jsonAnswers(ETCD_WATCH_RESPONSE),
-      handle: (node, { create_request: create }, { request, identity }) => {
-        requireKeys(identity, keyRangeOf(create));
-        return watch(node, hub, create, request);
-      },
+    }, ({ body: { create_request: create } }, { request, identity }) => {
+      requireKeys(identity, keyRangeOf(create));
+      return watch(node, hub, create, request);
     }),
   ];
 }

@@ -1,7 +1,15 @@
 import * as v from "valibot";
-import { described, type JsonOf, responseSchema, UINT } from "../platform/http/schemas.ts";
-
-export const KV_PUT_RESPONSE = responseSchema("The revision of the change", { revision: UINT });
+import {
+  booleanParameter,
+  type Contracts,
+  eventStreamAnswers,
+  integerParameter,
+  type JsonOf,
+  optionalIntegerParameter,
+  requiredStringParameter,
+  stringParameter,
+} from "../platform/http/contract.ts";
+import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 const RECORD = v.object({
   key: v.optional(v.string()),
@@ -22,8 +30,6 @@ const CHANGE = v.object({
 
 /** The event `change` of `/v1/watch`. */
 export const KV_CHANGE_EVENT = v.object({ revision: UINT, changes: v.array(CHANGE) });
-
-const SQL_STATE = { raft_index: UINT, state: v.picklist(["waiting", "done", "failed"]) };
 
 /** Etcd's JSON sends numbers as strings, and omits zero, empty and false fields. */
 const TEXT = v.optional(v.string());
@@ -57,26 +63,13 @@ const STEP_HEADER = v.pick(header, ["revision"]);
 
 const EVENT = v.object({ type: TEXT, kv: ETCD_RECORD, prev_kv: v.optional(ETCD_RECORD) });
 
-export const LOG_ENTRY_RESPONSE = responseSchema("The entry", {
+const LOG_ENTRY_RESPONSE = responseSchema("The entry", {
   index: UINT,
   data: v.optional(v.string()),
   data_base64: v.optional(v.string()),
 });
 /** An entry of the replicated log. */
 export type LogEntryJson = JsonOf<typeof LOG_ENTRY_RESPONSE>;
-
-export const LOG_APPEND_RESPONSE = responseSchema("The index of the committed entry", { index: UINT });
-
-export const LOG_ENTRIES_RESPONSE = responseSchema("The entries, and the retained range", {
-  entries: v.array(v.object(LOG_ENTRY_RESPONSE.entries)),
-  first_index: UINT,
-  last_index: UINT,
-});
-
-export const LOG_WAIT_RESPONSE = responseSchema("The entry is committed and applied on this node", {
-  index: UINT,
-  last_index: UINT,
-});
 
 /** A key with its value. */
 export type KvRecordJson = JsonOf<typeof RECORD>;
@@ -86,38 +79,8 @@ export const KV_GET_RESPONSE = responseSchema("The key, and the store's revision
   revision: UINT,
 });
 
-export const KV_LIST_RESPONSE = responseSchema("The keys, in order", {
-  kvs: v.array(RECORD),
-  count: described(UINT, "All keys with the prefix"),
-  more: described(v.boolean(), "Whether the limit cut the list"),
-  revision: UINT,
-});
-
-export const KV_DELETE_RESPONSE = responseSchema("The store's revision, and how many keys were deleted", {
-  revision: UINT,
-  deleted: UINT,
-});
-
 /** The change of one key. */
 export type KvChangeJson = JsonOf<typeof CHANGE>;
-
-export const SQL_OPERATION_RESPONSE = responseSchema("The state of the statements", {
-  ...SQL_STATE,
-  kind: v.string(),
-  sqlstate: v.nullable(v.string()),
-  error: v.nullable(v.string()),
-  database: v.string(),
-  role: v.string(),
-  sql: described(v.string(), "The statements, with literals redacted"),
-  submitted_at: v.string(),
-  finished_at: v.nullable(v.string()),
-  epoch: v.nullable(UINT),
-});
-
-export const SQL_SUBMITTED_RESPONSE = responseSchema("The statements are in the log", {
-  ...v.partial(v.object(SQL_OPERATION_RESPONSE.entries)).entries,
-  ...SQL_STATE,
-});
 
 /** The header of every response. */
 export type EtcdHeaderJson = JsonOf<typeof header>;
@@ -201,3 +164,138 @@ export type EtcdWatchJson = JsonOf<typeof WATCH>;
 export const ETCD_WATCH_RESPONSE = responseSchema("Lines of JSON, until the client or the node ends the watch", {
   result: v.object({ header, watch_id: TEXT, ...WATCH.entries }),
 });
+
+/** How many keys a list returns at most. */
+const MAX_LIST = 10_000;
+const DEFAULT_LIST = 100;
+const MAX_RANGE = 1000;
+const DEFAULT_RANGE = 100;
+const MAX_WAIT_MS = 60_000;
+const DEFAULT_WAIT_MS = 5000;
+const KEY = { key: requiredStringParameter("The key; slashes need no escaping") };
+const STALE = { stale: booleanParameter("Reads this node's own copy") };
+
+export const KV_API = {
+  "POST /v1/log": {
+    access: "operate",
+    isData: true,
+    summary: "Append an entry",
+    body: v.strictObject({ data: v.optional(v.string()), data_base64: v.optional(v.string()) }),
+    status: 201,
+    response: responseSchema("The index of the committed entry", { index: UINT }),
+    isIdempotent: true,
+  },
+  "GET /v1/log": {
+    access: "read",
+    summary: "Read a range of entries",
+    params: {
+      from: optionalIntegerParameter(1, "The first position", { min: 1 }),
+      limit: optionalIntegerParameter(DEFAULT_RANGE, "How many at most", { min: 1, max: MAX_RANGE }),
+      ...STALE,
+    },
+    response: responseSchema("The entries, and the retained range", {
+      entries: v.array(v.object(LOG_ENTRY_RESPONSE.entries)),
+      first_index: UINT,
+      last_index: UINT,
+    }),
+  },
+  // Status 504 is an expected result, and no reason to repeat the call.
+  "GET /v1/log/wait": {
+    access: "read",
+    summary: "Wait until an entry is committed",
+    params: {
+      index: integerParameter("The entry's index", { min: 1 }),
+      timeout_ms: optionalIntegerParameter(DEFAULT_WAIT_MS, "How long at most", { max: MAX_WAIT_MS }),
+    },
+    response: responseSchema("The entry is committed and applied on this node", {
+      index: UINT,
+      last_index: UINT,
+    }),
+    isIdempotent: false,
+  },
+  "GET /v1/log/:index": {
+    access: "read",
+    summary: "Read an entry",
+    params: { index: integerParameter("The entry's index", { min: 1 }), ...STALE },
+    response: LOG_ENTRY_RESPONSE,
+  },
+  "GET /v1/kv": {
+    access: "read",
+    isForKeys: true,
+    summary: "List keys by prefix",
+    params: {
+      prefix: stringParameter("The key prefix"),
+      limit: optionalIntegerParameter(DEFAULT_LIST, "How many at most; 0 only counts", { max: MAX_LIST }),
+      ...STALE,
+    },
+    response: responseSchema("The keys, in order", {
+      kvs: v.array(RECORD),
+      count: described(UINT, "All keys with the prefix"),
+      more: described(v.boolean(), "Whether the limit cut the list"),
+      revision: UINT,
+    }),
+  },
+  "GET /v1/kv/:key*": {
+    access: "read",
+    isForKeys: true,
+    summary: "Read a key",
+    params: { ...KEY, ...STALE },
+    response: KV_GET_RESPONSE,
+  },
+  "PUT /v1/kv/:key*": {
+    access: "operate",
+    isForKeys: true,
+    isData: true,
+    summary: "Set a key, always or under a condition",
+    params: KEY,
+    body: v.strictObject({
+      value: v.optional(v.string()),
+      value_base64: v.optional(v.string()),
+      if_revision: v.optional(UINT),
+      if_value: v.optional(v.string()),
+      if_value_base64: v.optional(v.string()),
+    }),
+    response: responseSchema("The revision of the change", { revision: UINT }),
+    isIdempotent: true,
+  },
+  "DELETE /v1/kv/:key*": {
+    access: "operate",
+    isForKeys: true,
+    isData: true,
+    summary: "Delete a key, always or under a condition",
+    params: {
+      ...KEY,
+      if_revision: optionalIntegerParameter(null, "Only if this is the key's mod_revision", { min: 1 }),
+    },
+    response: responseSchema("The store's revision, and how many keys were deleted", {
+      revision: UINT,
+      deleted: UINT,
+    }),
+    isIdempotent: true,
+  },
+  "GET /v1/watch": {
+    access: "read",
+    isForKeys: true,
+    summary: "Watch keys by server-sent events, from a revision",
+    params: {
+      prefix: stringParameter("The key prefix"),
+      key: stringParameter("A single key to watch"),
+      from: optionalIntegerParameter(
+        null,
+        "The first revision; the next one if omitted. The Last-Event-ID header names the revision before it and takes precedence",
+        { min: 1 },
+      ),
+      previous: booleanParameter("Include the previous value of each changed key"),
+    },
+    answers: eventStreamAnswers(["change", "progress", "compacted", "end"]),
+  },
+  // The only route of etcd that `ctl` calls. The server accepts all of etcd's body.
+  "POST /v3/kv/compaction": {
+    access: "operate",
+    summary: "Compact the history up to a revision, as etcd does",
+    body: v.object({ revision: v.string() }),
+    response: ETCD_DONE_RESPONSE,
+    anyContentType: true,
+    isIdempotent: true,
+  },
+} satisfies Contracts;

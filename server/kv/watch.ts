@@ -1,21 +1,15 @@
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
 import type { RaftServer } from "../../raft/mod.ts";
 import { textToByteString } from "../../raft/node/mod.ts";
-import {
-  booleanParameter,
-  defineRoute,
-  optionalIntegerParameter,
-  parseIntegerParameter,
-  stringParameter,
-} from "../platform/http/define_route.ts";
+import { integerParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
+import { bindRoutes, readParameter, type Route } from "../platform/http/route.ts";
 import { followStream, type StreamListener } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { KvRevision } from "./machine.ts";
 import { type KvRange, prefixRange } from "./operation.ts";
 import { kvRecordToJson, requireKeys } from "./routes.ts";
-import type { KvChangeJson } from "./schemas.ts";
+import { KV_API, type KvChangeJson } from "./schemas.ts";
 import { KV } from "./state.ts";
 import type { KvChange } from "./store.ts";
 
@@ -26,67 +20,39 @@ export const MAX_WATCHERS = 2000;
 /** The interval of progress notifications, for watchers that requested them. */
 const PROGRESS_INTERVAL_MS = 5000;
 
+const LAST_EVENT_ID = integerParameter("The last revision that the watcher has");
+
 /** The route that watches keys. */
 export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
-  return [
-    defineRoute({
-      method: "GET",
-      path: "/v1/watch",
-      access: "read",
-      isForKeys: true,
-      summary: "Watch keys by server-sent events, from a revision",
-      query: {
-        prefix: stringParameter("The key prefix"),
-        key: stringParameter("A single key to watch"),
-        from: optionalIntegerParameter(
-          null,
-          "The first revision; the next one if omitted. The Last-Event-ID header names the revision before it and takes precedence",
-          { min: 1 },
-        ),
-        previous: booleanParameter("Include the previous value of each changed key"),
-      },
-      answers: {
-        200: { summary: "Events: change, progress, compacted, end", contentType: "text/event-stream", schema: null },
-      },
-      handle: ({ query }, call) => watch(node, hub, query, call),
-    }),
-  ];
-}
-
-async function watch(
-  node: LocalNode,
-  hub: WatchHub,
-  { prefix, key, from, previous }: {
-    readonly prefix: string;
-    readonly key: string;
-    readonly from: number | null;
-    readonly previous: boolean;
-  },
-  { request, identity }: RouteCall,
-): Promise<RouteResponse> {
-  if (prefix !== "" && key !== "") {
-    throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
-  }
-  const range: KvRange = key === ""
-    ? prefixRange(textToByteString(prefix))
-    : { key: textToByteString(key), rangeEnd: "" };
-  requireKeys(identity, range);
-  const known = request.headers.get("last-event-id");
-  const after = known === null ? from === null ? null : from - 1 : parseIntegerParameter("Last-Event-ID", known);
-  const start = await resolveWatchStart(node, after);
-  if (start.kind === "compacted") throw compactedProblem(start.oldest);
-  const stream = hub.watch<ServerSentEventMessage>({
-    ...range,
-    after: start.after,
-    format: eventFormat(previous),
-    signal: request.signal,
+  return bindRoutes(KV_API, {
+    "GET /v1/watch": async ({ prefix, key, from, previous }, { request, identity }) => {
+      if (prefix !== "" && key !== "") {
+        throw new Problem("bad_request", "prefix and key exclude each other; send one of them");
+      }
+      const range: KvRange = key === ""
+        ? prefixRange(textToByteString(prefix))
+        : { key: textToByteString(key), rangeEnd: "" };
+      requireKeys(identity, range);
+      const known = request.headers.get("last-event-id");
+      const after = known === null
+        ? from === null ? null : from - 1
+        : readParameter("Last-Event-ID", LAST_EVENT_ID, known);
+      const start = await resolveWatchStart(node, after);
+      if (start.kind === "compacted") throw compactedProblem(start.oldest);
+      const stream = hub.watch<ServerSentEventMessage>({
+        ...range,
+        after: start.after,
+        format: eventFormat(previous),
+        signal: request.signal,
+      });
+      return {
+        status: 200,
+        contentType: "text/event-stream",
+        text: "",
+        stream: stream.pipeThrough(new ServerSentEventStream()),
+      };
+    },
   });
-  return {
-    status: 200,
-    contentType: "text/event-stream",
-    text: "",
-    stream: stream.pipeThrough(new ServerSentEventStream()),
-  };
 }
 
 /** Where a watch begins. */

@@ -17,7 +17,6 @@ import {
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
-import { JOIN_RESPONSE } from "../ha/schemas.ts";
 import { type LoadConfigResult, loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
@@ -35,11 +34,11 @@ import {
   createJoinToken,
   decryptJoinMessage,
   encryptJoinMessage,
-  JOIN_TOKEN_LIFETIME_MS,
   type JoinToken,
   parseJoinToken,
   pinOf,
 } from "./join_token.ts";
+import { JOIN_RESPONSE, JOIN_TOKEN_LIFETIME_MS } from "./schemas.ts";
 import { generateClusterSecret, makeOwnCertificate, readApiPin } from "./secret.ts";
 
 /** With the first node they make a cluster of three. */

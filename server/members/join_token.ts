@@ -3,12 +3,9 @@ import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, 
 import * as v from "valibot";
 import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import type { MemberTable } from "../platform/state/parts.ts";
-
-/** How long a token is valid by default. */
-export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
 
 const EXPIRY_BYTES = 6;
 const ID_BYTES = 14;

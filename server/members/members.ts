@@ -3,7 +3,6 @@ import { type NodeId, RaftError } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { removeFromSyncRules } from "../ha/operator_requests.ts";
-import type { StillKnownJson } from "../ha/schemas.ts";
 import {
   type CallDeadline,
   createCallDeadline,
@@ -26,6 +25,7 @@ import {
   type LeaderOperation,
   type MembershipRequest,
 } from "./leader_requests.ts";
+import type { StillKnownJson } from "./schemas.ts";
 import { generateClusterSecret, generateNextSecret, readOwnSecret } from "./secret.ts";
 import { digestSecrets, listStillKnown, type SecretDigests } from "./shared_secrets.ts";
 

@@ -1,6 +1,6 @@
 import { createHmac } from "node:crypto";
-import type { StillKnownJson } from "../ha/schemas.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import type { StillKnownJson } from "./schemas.ts";
 
 interface SharedSecret {
   /** Null if the node uses none. Empty if it has one in no file of its configuration. */

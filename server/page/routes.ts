@@ -1,6 +1,6 @@
-import { defineRoute, stringParameter } from "../platform/http/define_route.ts";
+import { requiredStringParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { Route, RouteCall, RouteResponse } from "../platform/http/route.ts";
+import { defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
 
@@ -14,18 +14,15 @@ export function pageRoutes(node: LocalNode, roleChecks: readonly Route[]): Route
 
 /** The route of the page's scripts, styles and icon. They hold nothing of the cluster. */
 function pageFileRoute(): Route {
-  return defineRoute({
-    method: "GET",
-    path: "/page/:file",
+  return defineRoute("GET /page/:file", {
     access: "open",
     summary: "A file of the page, which a browser gets at /",
-    params: { file: stringParameter("Its name", { required: true }) },
+    params: { file: requiredStringParameter("Its name") },
     answers: { 200: { summary: "The file", contentType: "image/svg+xml", schema: null } },
-    handle: ({ params }) => {
-      const file = pageFile(params.file);
-      if (file) return file;
-      throw new Problem("not_found", "The page has no such file; load / anew");
-    },
+  }, ({ file: name }) => {
+    const file = pageFile(name);
+    if (file) return file;
+    throw new Problem("not_found", "The page has no such file; load / anew");
   });
 }
 
@@ -42,9 +39,7 @@ function withPageAtRoot(node: LocalNode, route: Route): Route {
     summary: `${route.summary}; for a browser, the page`,
     async handle(call): Promise<RouteResponse> {
       const check = await route.handle(call);
-      if (!call.request.headers.get("accept")?.includes("text/html")) {
-        return check;
-      }
+      if (!call.request.headers.get("accept")?.includes("text/html")) return check;
       const page = pageDocument(node.memberOrigins());
       return isBrowser(call) ? page : { ...page, status: check.status };
     },

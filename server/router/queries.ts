@@ -1,7 +1,7 @@
 import { type Clock, formatLsn, type Lsn, messageOf, parseLsn, pollUntil } from "../../base/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { encodeRawText } from "../../pg/protocol/mod.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
 import type { MOVE_RISKS_RESPONSE } from "./schemas.ts";
 import {
   DATABASE_FACTS,

@@ -1,22 +1,14 @@
 import * as v from "valibot";
 import { messageOf } from "../../base/mod.ts";
-import {
-  defineRoute,
-  EMPTY_BODY,
-  jsonAnswers,
-  jsonBody,
-  MEMBER_ID_FIELD,
-  respondWith,
-  stringParameter,
-} from "../platform/http/define_route.ts";
+import { MEMBER_ID_FIELD } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { jsonResponse, type Route, type RouteResponse } from "../platform/http/route.ts";
-import { READY_RESPONSE, ROUTER_RESPONSE, type RouterJson } from "../platform/http/schemas.ts";
+import { bindRoutes, defineRoute, jsonResponse, type Route } from "../platform/http/route.ts";
+import { READY_RESPONSE } from "../platform/http/schemas.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import type { RouterStats } from "./loop/messages.ts";
 import type { Router } from "./router.ts";
-import { MOVE_RISKS_RESPONSE, SURVEY_RESPONSE } from "./schemas.ts";
+import { ROUTER_API, type RouterJson } from "./schemas.ts";
 import type { Routing } from "./service.ts";
 
 const AUDIT = logger("audit");
@@ -65,93 +57,50 @@ const FOR_ROUTERS = { 200: { summary: "Only pgraft router reads it, and it may c
 
 /** The routes of this node's router, and those for routers that run alone. */
 export function routerRoutes(routing: Routing): Route[] {
-  const drain = (path: string, summary: string, isDrained: boolean): Route =>
-    defineRoute({
-      method: "POST",
-      path,
-      access: "operate",
-      summary,
-      body: EMPTY_BODY,
-      answers: jsonAnswers(ROUTER_RESPONSE),
-      handle: () => queryRouter(routing, (router) => router.setDrained(isDrained)),
-    });
   return [
-    defineRoute({
-      method: "GET",
-      path: "/v1/router",
-      access: "read",
-      summary: "The state and statistics of this node's router",
-      answers: jsonAnswers(ROUTER_RESPONSE),
-      handle: () => queryRouter(routing, (router) => router.stats()),
+    ...bindRoutes(ROUTER_API, {
+      "GET /v1/router": () => queryRouter(routing, (router) => router.stats()),
+      "POST /v1/router/survey": async () => {
+        const { survey, missing } = await routing.askRouters({ kind: "survey" });
+        return {
+          movable: survey.find(({ reason }) => reason === "movable")?.count ?? 0,
+          ending: survey.filter(({ reason }) => reason !== "movable"),
+          missing,
+        };
+      },
+      "GET /v1/router/risks": ({ from }) => routing.askMoveRisks(from),
+      "POST /v1/router/drain": () => queryRouter(routing, (router) => router.setDrained(true)),
+      "POST /v1/router/resume": () => queryRouter(routing, (router) => router.setDrained(false)),
     }),
-    defineRoute({
-      method: "POST",
-      path: "/v1/router/survey",
-      isDryRun: () => true,
-      access: "operate",
-      summary: "Ask the sessions of all routers whether they would outlive a switchover",
-      body: EMPTY_BODY,
-      answers: jsonAnswers(SURVEY_RESPONSE),
-      handle: () => surveySessions(routing),
-    }),
-    defineRoute({
-      method: "GET",
-      path: "/v1/router/risks",
-      access: "operate",
-      summary: "The unlogged relations that a change of primary would empty, and what keeps sessions from moving",
-      query: { from: stringParameter("The first database to examine") },
-      answers: jsonAnswers(MOVE_RISKS_RESPONSE),
-      handle: async ({ query: { from } }) => respondWith(MOVE_RISKS_RESPONSE, await routing.askMoveRisks(from)),
-    }),
-    defineRoute({
-      method: "GET",
-      path: "/readyz/router",
+    defineRoute("GET /readyz/router", {
       access: "open",
       summary: "Whether this node's router takes sessions, and has contact with a majority",
-      answers: jsonAnswers(READY_RESPONSE, [200, 503]),
-      handle: async () => {
-        const stats = await routing.router?.stats().catch(() => null);
-        return stats?.isTrusted && !stats.isDrained
-          ? respondWith(READY_RESPONSE, { ready: true })
-          : respondWith(READY_RESPONSE, { ready: false, reason: "See pgraft ctl router status" }, 503);
-      },
-    }),
-    defineRoute({
-      method: "POST",
-      path: "/v1/routers/poll",
+      response: READY_RESPONSE,
+    }, async () => {
+      const stats = await routing.router?.stats().catch(() => null);
+      return stats?.isTrusted && !stats.isDrained
+        ? { ready: true }
+        : { ready: false, reason: "See pgraft ctl router status" };
+    }, ({ ready }) => ready),
+    defineRoute("POST /v1/routers/poll", {
       access: "route",
       summary: "For a router that runs alone: report, and wait for new routes",
-      body: jsonBody(POLL_BODY),
+      body: POLL_BODY,
       answers: FOR_ROUTERS,
-      handle: async ({ body }) => jsonResponse(await requireAttached(routing).poll(body)),
-    }),
-    defineRoute({
-      method: "POST",
-      path: "/v1/routers/ask",
+    }, async ({ body }) => jsonResponse(await requireAttached(routing).poll(body))),
+    defineRoute("POST /v1/routers/ask", {
       access: "route",
       summary: "For a router that runs alone: ask on behalf of a session",
-      body: jsonBody(QUESTION_BODY),
+      body: QUESTION_BODY,
       answers: FOR_ROUTERS,
-      handle: async ({ body }, { identity: { caller }, from }) => {
-        const answer = await requireAttached(routing).source.answer(body);
-        if (body.kind === "verifier" && answer === "") {
-          AUDIT.warning("A router has shown a wrong proof of a password", { caller, from, role: body.user });
-        }
-        return jsonResponse({ answer });
-      },
+    }, async ({ body }, { identity: { caller }, from }) => {
+      const answer = await requireAttached(routing).source.answer(body);
+      if (body.kind === "verifier" && answer === "") {
+        AUDIT.warning("A router has shown a wrong proof of a password", { caller, from, role: body.user });
+      }
+      return jsonResponse({ answer });
     }),
-    drain("/v1/router/drain", "Take no new sessions on this node", true),
-    drain("/v1/router/resume", "Take sessions on this node again", false),
   ];
-}
-
-async function surveySessions(routing: Routing): Promise<RouteResponse> {
-  const { survey, missing } = await routing.askRouters({ kind: "survey" });
-  return respondWith(SURVEY_RESPONSE, {
-    movable: survey.find(({ reason }) => reason === "movable")?.count ?? 0,
-    ending: survey.filter(({ reason }) => reason !== "movable"),
-    missing,
-  });
 }
 
 function requireAttached(routing: Routing): AttachedRouters {
@@ -163,7 +112,7 @@ function requireAttached(routing: Routing): AttachedRouters {
 async function queryRouter(
   { router: own }: Routing,
   ask: (router: Router) => Promise<RouterStats>,
-): Promise<RouteResponse> {
+): Promise<RouterJson> {
   if (!own) {
     throw new Problem(
       "not_found",
@@ -171,7 +120,7 @@ async function queryRouter(
     );
   }
   try {
-    return respondWith(ROUTER_RESPONSE, routerToJson(await ask(own)));
+    return routerToJson(await ask(own));
   } catch (error) {
     throw new Problem("busy", messageOf(error));
   }

@@ -6,12 +6,12 @@ import { ownOpenEpoch } from "../ha/state.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { CONTROL_DATABASE } from "./schemas.ts";
 
 /** How long a statement about the extension may take. */
 const STATEMENT_TIMEOUT_MS = 30_000;
 /** How long to wait for the locks of other sessions. */
 const LOCK_TIMEOUT = "5s";
-export const CONTROL_DATABASE = "postgres";
 
 /** The delay after a primary opens, so that clients are served first. */
 const DELAY_MS = 300;

@@ -1,10 +1,10 @@
 import { RAFT_OPERATION_KINDS, type RaftOperationKind } from "../../raft/mod.ts";
 import { openEpochOf } from "../ha/state.ts";
-import type { SQL_OPERATION_RESPONSE } from "../kv/schemas.ts";
+import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import type { JsonOf } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
+import type { SQL_OPERATION_RESPONSE } from "./schemas.ts";
 import { redactSqlLiterals, whyNotReplicable } from "./statements.ts";
 
 /** A queue without operations. */

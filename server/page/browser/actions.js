@@ -1,4 +1,4 @@
-/** @import { ActionPlan, BackupsJson, ClusterJson, CONFIG_CHANGED_RESPONSE, DRY_RUN_RESPONSE, JOIN_TOKEN_RESPONSE, JsonOf, MemberJson, MOVE_RISKS_RESPONSE, NewPrimaryJson, PageAction, SessionJson, SignalJson, SURVEY_RESPONSE, ViewAnswers } from "./types.ts" */
+/** @import { ActionPlan, BackupsJson, BodyFor, ClusterJson, MemberJson, PageAction, SessionJson } from "./types.ts" */
 import { call } from "./connection.js";
 import { differenceText } from "./dom.js";
 import { byId, countText, nodeName, pastedWord, sizeText, spanText, timeText } from "./format.js";
@@ -10,25 +10,23 @@ const TASK_TIMEOUT_MS = 120_000;
 /**
  * The dry run of `pgraft ctl`.
  *
- * @param {object} job
- * @returns {Promise<JsonOf<typeof DRY_RUN_RESPONSE>>}
+ * @param {BodyFor<"POST /v1/dry-run">} body
  */
-function check(job) {
-  return call("POST", "/v1/dry-run", job);
+function check(body) {
+  return call("POST /v1/dry-run", { body });
 }
 
 /** What moving the primary costs, by this cluster's own sessions and history. */
 async function switchoverCost() {
-  /** @type {[JsonOf<typeof SURVEY_RESPONSE>, JsonOf<typeof MOVE_RISKS_RESPONSE>, ViewAnswers["history"]]} */
   const [{ movable, ending, missing }, risks, { history }] = await Promise.all([
-    call("POST", "/v1/router/survey", {}),
-    call("GET", "/v1/router/risks").catch((error) => ({
+    call("POST /v1/router/survey"),
+    call("GET /v1/router/risks").catch((error) => ({
       unlogged: [],
       obstacles: [],
       unexamined: [{ database: "The primary", why: error.message }],
       next: null,
     })),
-    call("GET", "/v1/failover/history"),
+    call("GET /v1/failover/history"),
   ]);
   const gapMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ?? null;
   const count = ending.reduce((sum, one) => sum + one.count, 0);
@@ -56,8 +54,7 @@ async function switchoverCost() {
  * @param {"restart" | "reload"} kind
  */
 async function runTask(id, kind) {
-  /** @type {{ order: number }} */
-  const { order: number } = await call("POST", `/v1/nodes/${id}/${kind}`, {});
+  const { order: number } = await call(`POST /v1/nodes/:id/${kind}`, { id });
   for (let waitedMs = 0; waitedMs < TASK_TIMEOUT_MS; waitedMs += TASK_POLL_MS) {
     const { order } = byId(state.overview?.cluster.members, id) ?? {};
     if (order?.number === number && order.state === "done") return;
@@ -123,8 +120,7 @@ export function switchoverAction(cluster, chosen) {
       return {
         effects: [`${who} takes over from ${nodeName(from)}.`, ...await switchoverCost()],
         async run() {
-          /** @type {NewPrimaryJson} */
-          const { primary } = await call("POST", "/v1/switchover", { ...to, from });
+          const { primary } = await call("POST /v1/switchover", { body: { ...to, from } });
           const name = nodeName(primary);
           if (primary !== from) return `${name} is the primary.`;
           throw new Error(`No standby took over, so ${name} is the primary again. The history says why`);
@@ -138,7 +134,7 @@ export function switchoverAction(cluster, chosen) {
 async function planOneRestart(id) {
   const name = nodeName(id);
   const switching = await switchoverFirst(id);
-  const risk = await call("GET", `/v1/restart?node=${id}`).then(
+  const risk = await call("GET /v1/restart", { node: id }).then(
     () => [],
     (error) => [`Now is a bad time: ${error.message}.`],
   );
@@ -177,6 +173,7 @@ export function restartAction(cluster, chosen = "--all") {
       if (Number(where) > 0) {
         return await planOneRestart(Number(where));
       }
+      /** @type {BodyFor<"POST /v1/schedule">} */
       const job = { kind: "restart", pending: where === "--pending" };
       const { nodes } = await check(job);
       if (nodes.length === 0) {
@@ -189,7 +186,9 @@ export function restartAction(cluster, chosen = "--all") {
           ...switches ? ["The primary switches over before its restart.", ...await switchoverCost()] : [],
         ],
         run: () =>
-          call("POST", "/v1/schedule", job).then(() => "The restart has begun. The overview shows how far it is."),
+          call("POST /v1/schedule", { body: job }).then(() =>
+            "The restart has begun. The overview shows how far it is."
+          ),
       };
     },
   };
@@ -243,7 +242,7 @@ export function pauseAction(pauses) {
     verb: pauses ? "Pause" : "Resume",
     right: "operate",
     command: () => `pgraft ctl ${word}`,
-    plan: () => ({ effects, run: () => call("POST", `/v1/${word}`, {}).then(() => `Failover is ${word}d.`) }),
+    plan: () => ({ effects, run: () => call(`POST /v1/${word}`).then(() => `Failover is ${word}d.`) }),
   };
 }
 
@@ -267,7 +266,7 @@ export function maintenanceAction({ id, name, maintenance: ends }) {
           ...switching,
         ],
         run: () =>
-          call("PUT", `/v1/nodes/${id}/maintenance`, { maintenance: !ends }).then(() =>
+          call("PUT /v1/nodes/:id/maintenance", { id, body: { maintenance: !ends } }).then(() =>
             `${name} ${ends ? "serves again" : "is in maintenance"}.`
           ),
       };
@@ -294,8 +293,7 @@ export function addNodeAction({ members }) {
         `Of then ${countText(voters, "voter")}, ${spare} may fail.`,
       ],
       async run() {
-        /** @type {JsonOf<typeof JOIN_TOKEN_RESPONSE>} */
-        const { token } = await call("POST", "/v1/join-tokens", {});
+        const { token } = await call("POST /v1/join-tokens");
         return {
           text: "Install pgraft on the new machine, and run this there:",
           command: `sudo pgraft init --join ${token}`,
@@ -313,13 +311,12 @@ const NOT_ROLLED_BACK =
 /**
  * The change applies only to the version that was checked.
  *
- * @param {string} path
- * @param {object} body
+ * @param {"POST /v1/config" | "POST /v1/config/rollback"} route
+ * @param {BodyFor<"POST /v1/config" | "POST /v1/config/rollback">} body
  * @returns {Promise<ActionPlan>}
  */
-async function planConfigChange(path, body) {
-  /** @type {JsonOf<typeof CONFIG_CHANGED_RESPONSE>} */
-  const checked = await call("POST", path, { ...body, dry_run: true });
+async function planConfigChange(route, body) {
+  const checked = await call(route, { body: { ...body, dry_run: true } });
   const { changes, version, needs_restart: restarts = null } = checked;
   if (changes.length === 0) {
     return { effects: ["Nothing differs from what is in force."], run: null };
@@ -332,8 +329,7 @@ async function planConfigChange(path, body) {
   return {
     effects: [...changes.map(differenceText), cost],
     async run() {
-      /** @type {{ version: number }} */
-      const made = await call("POST", path, { ...body, expected_version: version });
+      const made = await call(route, { body: { ...body, expected_version: version } });
       return `Version ${made.version} is in force.`;
     },
   };
@@ -375,7 +371,7 @@ export function settingAction(name = "", value = "") {
       return `pgraft ctl config set ${what}${comment ? ` --comment ${pastedWord(comment)}` : ""}`;
     },
     plan: ({ name = "", value = "", comment }) =>
-      planConfigChange("/v1/config", { ...settingBody(name.trim(), value.trim() || null), comment }),
+      planConfigChange("POST /v1/config", { ...settingBody(name.trim(), value.trim() || null), comment }),
   };
 }
 
@@ -389,7 +385,7 @@ export function rollbackAction(version) {
     verb: "Go back",
     right: "administer",
     command: () => `pgraft ctl config rollback ${version}`,
-    plan: () => planConfigChange("/v1/config/rollback", { version }),
+    plan: () => planConfigChange("POST /v1/config/rollback", { version }),
   };
 }
 
@@ -403,7 +399,7 @@ export function rollbackAction(version) {
 export function signalAction(kind, session) {
   const { pid, member, member_id: id, user, statement } = session;
   const cancels = kind === "cancel";
-  const start = cancels ? session.statement_start : session.session_start;
+  const start = cancels ? session.statement_start ?? "" : session.session_start;
   const effect = cancels
     ? "Its client gets an error, and stays connected."
     : session.waits_for_standbys
@@ -417,8 +413,7 @@ export function signalAction(kind, session) {
     plan: () => ({
       effects: [`It belongs to ${user ?? "autovacuum"} on ${member}.`, ...statement ? [statement] : [], effect],
       async run() {
-        /** @type {SignalJson} */
-        const sent = await call("POST", `/v1/nodes/${id}/${kind}`, { pid, start });
+        const sent = await call(`POST /v1/nodes/:id/${kind}`, { id, body: { pid, start } });
         const text = sent.ended ? "It has ended." : "It got the signal, but has not ended yet.";
         return sent.waited_for_standbys ? `${text} ${NOT_ROLLED_BACK}` : text;
       },
@@ -428,15 +423,14 @@ export function signalAction(kind, session) {
 
 /** @returns {Promise<BackupsJson & { archive: object }>} */
 async function readArchive() {
-  /** @type {BackupsJson} */
-  const all = await call("GET", "/v1/backups");
+  const all = await call("GET /v1/backups");
   if (all.archive) return { ...all, archive: all.archive };
   throw new Error(all.health?.problems[0] ?? "There is no backup target: set target in [backup] on all data members");
 }
 
-/** @param {object} job */
-function startBackupJob(job) {
-  return call("POST", "/v1/backup-job", job).then(() => "It has begun. The page of backups shows how far it is.");
+/** @param {BodyFor<"POST /v1/backup-job">} body */
+function startBackupJob(body) {
+  return call("POST /v1/backup-job", { body }).then(() => "It has begun. The page of backups shows how far it is.");
 }
 
 /** @returns {PageAction} */
@@ -465,7 +459,7 @@ export function backupAction() {
             ]
             : [],
         ],
-        run: () => startBackupJob({ kind, name: name || null }),
+        run: () => startBackupJob({ kind: kind === "full" ? kind : "incremental", name: name || null }),
       };
     },
   };

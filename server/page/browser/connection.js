@@ -1,4 +1,4 @@
-/** @import { Connection, OverviewJson } from "./types.ts" */
+/** @import { Connection, OverviewJson, PageRequest, RequestArguments, ResponseFrom, RouteName } from "./types.ts" */
 import { errorText } from "./format.js";
 import { state, update } from "./state.js";
 
@@ -65,15 +65,42 @@ function statusOf(error) {
 }
 
 /**
+ * Fills in the path's parameters. The others make the query, except those that are null.
+ *
+ * @template {RouteName} N
+ * @param {N} route
+ * @param {RequestArguments<N>} request
+ * @returns {PageRequest}
+ */
+export function requestTo(route, ...request) {
+  /** @type {Record<string, unknown>} */
+  const { body = {}, ...params } = request[0] ?? {};
+  const [method = "", pattern = ""] = route.split(" ");
+  const path = pattern.replace(/:(\w+)\*?/g, (_, key) => encodeURIComponent(`${params[key]}`));
+  const query = Object.entries(params).filter(([key, value]) =>
+    value !== null && !pattern.split(/[/*]/).includes(`:${key}`)
+  ).map((
+    [key, value],
+  ) => [key, `${value}`]);
+  return { route, method, path: query.length === 0 ? path : `${path}?${new URLSearchParams(query)}`, body };
+}
+
+/**
+ * @template {RouteName} N
+ * @param {N} route
+ * @param {RequestArguments<N>} request
+ * @returns {Promise<ResponseFrom<N>>} Rejects with a text for people.
+ */
+export function call(route, ...request) {
+  return perform(requestTo(route, ...request));
+}
+
+/**
  * Calls the node that the page follows. A change is sent once, and never to a second node.
  *
- * @template T
- * @param {string} method
- * @param {string} path
- * @param {object} [body]
- * @returns {Promise<T>} Rejects with a text for people.
+ * @param {PageRequest} request
  */
-export async function call(method, path, body) {
+export async function perform({ method, path, body }) {
   const { connection } = state;
   if (!connection) throw new Error("You are signed out");
   const isRead = method === "GET";
@@ -81,7 +108,7 @@ export async function call(method, path, body) {
     const response = await send(connection, `${connection.origin}${path}`, {
       method,
       signal: AbortSignal.timeout(isRead ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS),
-      ...body && {
+      ...!isRead && {
         body: JSON.stringify(body),
         headers: { "content-type": "application/json", "x-pgraft-timeout-ms": `${START_WITHIN_MS}` },
       },
@@ -106,7 +133,9 @@ export async function call(method, path, body) {
  */
 function findNode(connection, origins) {
   const answers = origins.map(async (origin) => {
-    const response = await send(connection, `${origin}/v1/overview`, { signal: AbortSignal.timeout(ASK_TIMEOUT_MS) });
+    const response = await send(connection, origin + requestTo("GET /v1/overview").path, {
+      signal: AbortSignal.timeout(ASK_TIMEOUT_MS),
+    });
     return { origin, overview: await response.json() };
   });
   const withMajority = answers.map(async (answer) =>
@@ -134,7 +163,7 @@ async function* readOverviews(connection) {
   const end = () => ending.abort();
   let timer = setTimeout(end, SILENCE_MS);
   try {
-    const url = `${connection.origin}/v1/overview?follow=true`;
+    const url = connection.origin + requestTo("GET /v1/overview", { follow: true }).path;
     const { body } = await send(connection, url, {
       signal: AbortSignal.any([ending.signal, connection.ending.signal]),
     });

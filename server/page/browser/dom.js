@@ -1,4 +1,4 @@
-/** @import { ConfigChangeJson, Markup, OverviewJson, Tag, ViewAnswers } from "./types.ts" */
+/** @import { ConfigChangeJson, Markup, OverviewJson, Tag, ResponseFrom, RouteName } from "./types.ts" */
 import { asSentence } from "./format.js";
 import { state } from "./state.js";
 
@@ -181,9 +181,9 @@ export function commandBox(command) {
 /**
  * Shows what a view has read, and says if it is missing or old.
  *
- * @template {keyof ViewAnswers} K
+ * @template {RouteName} K
  * @param {K} name
- * @param {(value: ViewAnswers[K]) => Markup} show
+ * @param {(value: ResponseFrom<K>) => Markup} show
  */
 export function whenRead(name, show) {
   const { value = null, error = null } = state.answers[name] ?? {};

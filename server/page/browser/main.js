@@ -1,5 +1,5 @@
-/** @import { ChartSampleJson, Connection, OverviewJson, PageView, ViewAnswers } from "./types.ts" */
-import { allowedOrigins, call, followCluster, isAtMemberAddress, SILENCE_MS } from "./connection.js";
+/** @import { Connection, OverviewJson, PageView } from "./types.ts" */
+import { allowedOrigins, call, followCluster, isAtMemberAddress, perform, SILENCE_MS } from "./connection.js";
 import { actionDialog } from "./dialog.js";
 import { commandBox, drawInto, h, quiet, tag } from "./dom.js";
 import { ageText, asSentence, errorText, nodeName, timeText } from "./format.js";
@@ -139,27 +139,29 @@ function wholePage(overview) {
   ];
 }
 
-/** The paths that the shown view reads, by the name of the answer. */
-function wantedPaths() {
+/** The requests that the shown view reads. */
+function wantedReads() {
   const { overview } = state;
-  return overview ? shownView().reads(overview) : {};
+  return overview ? shownView().reads(overview) : [];
 }
 
 /** Reads what the shown view needs. A path is asked for once at a time. */
 function readView() {
-  const wanted = /** @type {[keyof ViewAnswers, string][]} */ (Object.entries(wantedPaths()));
-  return Promise.all(wanted.map(async ([name, path]) => {
-    if (UNDER_WAY.has(path)) return;
-    UNDER_WAY.add(path);
-    const answer = await call("GET", path).then(
-      (value) => ({ value, error: null }),
-      (error) => ({ value: state.answers[name]?.value ?? null, error: errorText(error) }),
-    );
-    UNDER_WAY.delete(path);
-    if (wantedPaths()[name] === path) {
-      update({ answers: { ...state.answers, [name]: answer } });
-    }
-  }));
+  return Promise.all(
+    wantedReads().map(async (request) => {
+      const { route, path } = request;
+      if (UNDER_WAY.has(path)) return;
+      UNDER_WAY.add(path);
+      const answer = await perform(request).then(
+        (value) => ({ value, error: null }),
+        (error) => ({ value: state.answers[route]?.value ?? null, error: errorText(error) }),
+      );
+      UNDER_WAY.delete(path);
+      if (wantedReads().some((one) => one.path === path)) {
+        update({ answers: { ...state.answers, [route]: answer } });
+      }
+    }),
+  );
 }
 
 /**
@@ -172,8 +174,7 @@ async function extendCharts({ sample }) {
   const gapMs = (sample?.at_ms ?? 0) - (samples.at(-1)?.at_ms ?? 0);
   update({ samples: withSample(samples, sample) });
   if (gapMs <= MAX_SAMPLE_GAP_MS) return;
-  /** @type {{ samples: ChartSampleJson[] } | null} */
-  const hour = await call("GET", "/v1/charts").catch(() => null);
+  const hour = await call("GET /v1/charts").catch(() => null);
   if (hour && hour.samples.length >= samples.length) {
     update({ samples: hour.samples });
   }

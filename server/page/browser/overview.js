@@ -7,7 +7,7 @@ import {
   restartAction,
   switchoverAction,
 } from "./actions.js";
-import { call } from "./connection.js";
+import { call, requestTo } from "./connection.js";
 import { actionButton } from "./dialog.js";
 import { commandBox, factList, h, panel, quiet, tag } from "./dom.js";
 import { ageText, asSentence, byId, capitalized, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
@@ -130,8 +130,6 @@ function chartsPanel(overview) {
 }
 
 /** The page may call only members, so it talks to `pgraft demo` through their key-value store. */
-const DEMO_STATUS_PATH = "/v1/kv/demo/status?stale=true";
-const DEMO_REQUEST_PATH = "/v1/kv/demo/request";
 
 /**
  * The buttons that break the demo's cluster. They take one node at a time: without a majority the store could not
@@ -148,12 +146,12 @@ function demoPanel({ cluster }) {
       type: "button",
       disabled: !isOn,
       // The node that takes the request may be killed before it answers.
-      onclick: () => call("PUT", DEMO_REQUEST_PATH, { value }).catch(() => {}),
+      onclick: () => call("PUT /v1/kv/:key*", { key: "demo/request", body: { value } }).catch(() => {}),
     }, label);
   return h(
     "section.panel.demo",
     { "aria-label": "Demo" },
-    tag("p", tag("strong", "This is a demo. "), state.answers.demo?.value?.value ?? ""),
+    tag("p", tag("strong", "This is a demo. "), state.answers["GET /v1/kv/:key*"]?.value?.value ?? ""),
     tag(
       "div.row",
       button("button.primary", "Kill the primary", "kill", isWhole),
@@ -272,7 +270,7 @@ function clusterPanel(overview) {
 
 /** @type {PageView} The first screen. */
 export const OVERVIEW_VIEW = {
-  reads: () => state.isDemo ? { demo: DEMO_STATUS_PATH } : {},
+  reads: () => state.isDemo ? [requestTo("GET /v1/kv/:key*", { key: "demo/status", stale: true })] : [],
   render: (overview) => [
     state.isDemo && demoPanel(overview),
     tag(

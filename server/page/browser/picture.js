@@ -1,4 +1,5 @@
 /** @import { ClusterJson, HistoryRecordJson, MemberJson, OverviewJson, PageView, SceneNode } from "./types.ts" */
+import { requestTo } from "./connection.js";
 import { h, panel, quiet, tag, whenRead } from "./dom.js";
 import { asSentence, byId, capitalized, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
 import { state, update } from "./state.js";
@@ -454,9 +455,9 @@ function replayOf(record) {
 
 /** @type {PageView} A change of primary, played slowly from its record. */
 export const REPLAY_VIEW = {
-  reads: () => ({ history: "/v1/failover/history" }),
+  reads: () => [requestTo("GET /v1/failover/history")],
   render: () =>
-    whenRead("history", ({ history }) => {
+    whenRead("GET /v1/failover/history", ({ history }) => {
       const record = history.find(({ epoch }) => `${epoch}` === state.route[1]);
       return record ? replayOf(record) : quiet("This change of primary is not among the last 100.");
     }),

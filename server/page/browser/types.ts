@@ -1,17 +1,16 @@
 /**
  * The types of the page's scripts. No browser gets this file; `deno task check` holds the scripts to it, and so to the
- * API's schemas.
+ * routes' contracts.
  *
  * @module
  */
-import type { BackupsJson } from "../../backup/schemas.ts";
-import type * as ha from "../../ha/schemas.ts";
+import type { ResponseFrom, RouteName } from "../../api.ts";
 import type * as health from "../../health/schemas.ts";
-import type { JsonOf } from "../../platform/http/schemas.ts";
 
+export type * from "../../api.ts";
+export type { BackupsJson } from "../../backup/schemas.ts";
 export type * from "../../ha/schemas.ts";
 export type * from "../../health/schemas.ts";
-export type { BackupsJson, JsonOf };
 
 /** What to show: an element, a text, nothing, or several of these. */
 export type Markup = Tag | string | number | null | false | readonly Markup[];
@@ -23,17 +22,12 @@ export interface Tag {
   readonly children: readonly Markup[];
 }
 
-/** The answers that views read, by path. */
-export interface ViewAnswers {
-  history: JsonOf<typeof ha.HISTORY_RESPONSE>;
-  versions: JsonOf<typeof ha.CONFIG_VERSIONS_RESPONSE>;
-  audit: JsonOf<typeof health.AUDIT_RESPONSE>;
-  config: ha.ConfigJson;
-  backups: BackupsJson;
-  sessions: health.SessionsJson;
-  slots: JsonOf<typeof health.SLOTS_RESPONSE>;
-  log: health.LogPageJson;
-  demo: { readonly value: string };
+export interface PageRequest {
+  readonly route: RouteName;
+  readonly method: string;
+  /** With its query. */
+  readonly path: string;
+  readonly body: unknown;
 }
 
 /** The last answer to a view's request, and why the newest attempt failed. */
@@ -55,7 +49,7 @@ export interface PageState {
   silence: string | null;
   /** The parts of the address after `#/`. */
   route: readonly string[];
-  answers: { readonly [K in keyof ViewAnswers]?: ViewAnswer<ViewAnswers[K]> };
+  answers: { readonly [N in RouteName]?: ViewAnswer<ResponseFrom<N>> };
   samples: readonly health.ChartSampleJson[];
   /** The time in the charts that the pointer is on. */
   pointedAtMs: number | null;
@@ -77,8 +71,8 @@ export interface Connection {
 
 /** One address of the page. */
 export interface PageView {
-  /** The paths that it reads again and again while it is shown. */
-  reads(overview: health.OverviewJson): Partial<Record<keyof ViewAnswers, string>>;
+  /** What it reads again and again while it is shown. */
+  reads(overview: health.OverviewJson): readonly PageRequest[];
   render(overview: health.OverviewJson): Markup;
 }
 
@@ -147,4 +141,3 @@ export interface SceneNode {
     readonly flows: readonly { readonly to: number; readonly kind: "writes" | "reads" | "idle" }[];
   } | null;
 }
-export type * from "../../router/schemas.ts";

@@ -10,6 +10,7 @@ import {
   signalAction,
   switchoverAction,
 } from "./actions.js";
+import { requestTo } from "./connection.js";
 import { actionButton } from "./dialog.js";
 import {
   dataTable,
@@ -78,7 +79,7 @@ function disksOf(disks) {
 
 function slotsOf() {
   return whenRead(
-    "slots",
+    "GET /v1/slots",
     ({ slots, missing }) =>
       missing.length > 0 ? missingMembers(missing) : dataTable(
         ["Slot", "Type", "Reader", "Keeps", "May keep more"],
@@ -109,7 +110,7 @@ function logPanel({ id, kind }) {
     "Log",
     tabs,
     whenRead(
-      "log",
+      "GET /v1/nodes/:id/logs",
       ({ lines }) =>
         h("div.log", { tabindex: 0, role: "group", "aria-label": "Log lines" }, tag("pre", lines.join("\n"))),
     ),
@@ -120,12 +121,13 @@ function logPanel({ id, kind }) {
 export const NODE_VIEW = {
   reads(overview) {
     const member = memberOf(overview);
-    if (!member) return {};
-    const isServer = state.route[2] === "postgresql";
-    return {
-      ...member.kind === "data" && { slots: `/v1/slots?node=${member.id}` },
-      ...tokenMay("administer") && { log: `/v1/nodes/${member.id}/logs?lines=${LOG_LINES}&postgresql=${isServer}` },
-    };
+    if (!member) return [];
+    const { id, kind } = member;
+    const postgresql = state.route[2] === "postgresql";
+    return [
+      ...kind === "data" ? [requestTo("GET /v1/slots", { node: id })] : [],
+      ...tokenMay("administer") ? [requestTo("GET /v1/nodes/:id/logs", { id, lines: LOG_LINES, postgresql })] : [],
+    ];
   },
   render(overview) {
     const { cluster, members } = overview;
@@ -233,9 +235,9 @@ function sessionRow(session, depth) {
 
 /** @type {PageView} What the database does now. */
 export const ACTIVITY_VIEW = {
-  reads: () => ({ sessions: "/v1/sessions?shared=true" }),
+  reads: () => [requestTo("GET /v1/sessions", { shared: true })],
   render: (overview) =>
-    whenRead("sessions", ({ sessions, totals, missing }) => {
+    whenRead("GET /v1/sessions", ({ sessions, totals, missing }) => {
       const primary = overview.cluster.primary?.id;
       const members = totals.toSorted((a, b) => Number(b.member_id === primary) - Number(a.member_id === primary));
       return [
@@ -256,7 +258,7 @@ export const ACTIVITY_VIEW = {
 
 function changesOf() {
   return whenRead(
-    "history",
+    "GET /v1/failover/history",
     ({ history }) =>
       dataTable(
         ["When", "What", "Why", "Pause of writes"],
@@ -276,7 +278,7 @@ function changesOf() {
 
 function versionsOf() {
   return whenRead(
-    "versions",
+    "GET /v1/config/history",
     ({ versions }) =>
       dataTable(
         ["When", "Who and why", "Differences", "Version"],
@@ -295,7 +297,7 @@ function callsOf() {
   if (!tokenMay("administer")) {
     return quiet("Only administrators see this.");
   }
-  return whenRead("audit", ({ calls, missing }) => [
+  return whenRead("GET /v1/audit", ({ calls, missing }) => [
     dataTable(
       ["When", "Who", "What", "Outcome"],
       calls.map((one) => [
@@ -313,11 +315,11 @@ function callsOf() {
 
 /** @type {PageView} Changes of primary and of the configuration, and who did what. */
 export const HISTORY_VIEW = {
-  reads: () => ({
-    history: "/v1/failover/history",
-    versions: "/v1/config/history",
-    ...tokenMay("administer") && { audit: "/v1/audit?limit=100" },
-  }),
+  reads: () => [
+    requestTo("GET /v1/failover/history"),
+    requestTo("GET /v1/config/history"),
+    ...tokenMay("administer") ? [requestTo("GET /v1/audit", { limit: 100 })] : [],
+  ],
   render: () => [
     panel("Changes of primary", null, changesOf()),
     panel("Configuration", null, versionsOf()),
@@ -327,12 +329,12 @@ export const HISTORY_VIEW = {
 
 /** @type {PageView} The configuration that all members share. */
 export const SETTINGS_VIEW = {
-  reads: () => ({ config: "/v1/config" }),
+  reads: () => [requestTo("GET /v1/config")],
   render: () =>
     panel(
       "Settings of all nodes",
       actionButton("Set a parameter…", settingAction()),
-      whenRead("config", ({ version, cluster, parameters, hba, members }) => {
+      whenRead("GET /v1/config", ({ version, cluster, parameters, hba, members }) => {
         const rules = Object.fromEntries((hba ?? []).map(({ name, rule }) => [`hba.${name}`, rule]));
         const rows = Object.entries({ ...cluster, ...parameters, ...rules }).map(([name, value]) => {
           const waiting = members.filter(({ pending_restart }) => pending_restart.includes(name)).map(({ id }) =>
@@ -401,9 +403,9 @@ function archivePanel({ health, archive, key, jobs }) {
 
 /** @type {PageView} The archive and its base backups. */
 export const BACKUPS_VIEW = {
-  reads: () => ({ backups: "/v1/backups" }),
+  reads: () => [requestTo("GET /v1/backups")],
   render: () =>
-    whenRead("backups", (all) => [
+    whenRead("GET /v1/backups", (all) => [
       archivePanel(all),
       all.health &&
       panel(

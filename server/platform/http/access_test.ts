@@ -1,6 +1,7 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
 import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
-import { Problem, type Right, type RouteAccess } from "./problem.ts";
+import type { Right, RouteAccess } from "./contract.ts";
+import { Problem } from "./problem.ts";
 
 const RULES: AccessRules = {
   identify: (token) => {

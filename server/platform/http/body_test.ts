@@ -1,8 +1,8 @@
 import { assert, assertEquals, assertRejects, assertThrows } from "@std/assert";
 import { Deadlines, systemClock } from "../../../base/mod.ts";
-import { parseJsonObject } from "./define_route.ts";
 import { Problem } from "./problem.ts";
 import { readBodyText } from "./request_handler.ts";
+import { parseJsonObject } from "./route.ts";
 
 const PATIENCE_MS = 30_000;
 

@@ -5,8 +5,9 @@
  */
 import { toJsonSchema } from "@valibot/to-json-schema";
 import * as v from "valibot";
+import type { BodySchema, JsonSchema, ResponseSpecs } from "./contract.ts";
 import { PROBLEM_STATUS } from "./problem.ts";
-import type { BodySchema, JsonSchema, ResponseSpecs, Route } from "./route.ts";
+import type { Route } from "./route.ts";
 import { PROBLEM_RESPONSE } from "./schemas.ts";
 
 const ANY_JSON: ResponseSpecs = { 200: { summary: "Done", schema: {} } };

@@ -4,8 +4,10 @@ import { type ApiTestNode, type ApiTestResponse, withNode } from "../../../tests
 import { FOREIGN_ROUTE_SAMPLES } from "../../../tests/kits/server/api/foreign_samples.ts";
 import { schemaViolations } from "../../../tests/kits/server/api/schema_kit.ts";
 import { idleNode } from "../../../tests/kits/server/node_kit.ts";
+import { API } from "../../api.ts";
+import type { JsonSchema } from "./contract.ts";
 import { jsonSchemaOf } from "./openapi.ts";
-import { isMutatingRoute, type JsonSchema } from "./route.ts";
+import { isMutatingRoute } from "./route.ts";
 
 const { routes: ROUTES } = await idleNode();
 
@@ -365,4 +367,9 @@ Deno.test("jsonSchemaOf() says what a schema takes in", () => {
     required: ["id", "set"],
     additionalProperties: false,
   });
+});
+
+Deno.test("every contract that ctl and the page may call has exactly one handler", () => {
+  const served = ROUTES.map(nameOf).filter((name) => name in API);
+  assertEquals(served.toSorted(), Object.keys(API).toSorted());
 });

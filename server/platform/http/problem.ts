@@ -1,11 +1,7 @@
 import { createHash } from "node:crypto";
 import type { LeaderHint, ProposeOptions } from "../../../raft/mod.ts";
+import type { Right } from "./contract.ts";
 
-/**
- * The access rights. The first three each include those before: read state; run routine operations and write keys and
- * entries; do and see everything. The others stand alone: use keys, and be a router that runs alone.
- */
-export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
 /** The header with the client's timeout. Clocks differ, so it is a duration and not a timestamp. */
 const TIMEOUT_HEADER = "x-pgraft-timeout-ms";
 /** The time limit for committing one step, even if the client would wait longer. */
@@ -82,11 +78,6 @@ export class Problem extends Error {
 export function busyProblem(detail: string): Problem {
   return new Problem("busy", detail, { headers: { "retry-after": "1" } });
 }
-
-export type Right = typeof RIGHTS[number];
-
-/** The right that a route requires; "open" needs no authentication. */
-export type RouteAccess = "open" | Right;
 
 /** A caller, identified by how it authenticated. */
 export type AuditCaller =

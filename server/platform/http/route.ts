@@ -1,6 +1,18 @@
 import { Buffer } from "node:buffer";
-import type { GenericSchema } from "valibot";
-import type { CallDeadline, CallerIdentity, RouteAccess } from "./problem.ts";
+import * as v from "valibot";
+import { isObject, present } from "../../../base/mod.ts";
+import {
+  type Contract,
+  type Contracts,
+  type InputOf,
+  jsonAnswers,
+  type Method,
+  type Parameter,
+  parseRouteName,
+  type ResponseOf,
+  type RouteBody,
+} from "./contract.ts";
+import { type CallDeadline, type CallerIdentity, Problem } from "./problem.ts";
 
 const NO_PARAMS: Readonly<Record<string, string>> = {};
 
@@ -23,73 +35,105 @@ export interface RouteCall {
   readonly end: CallDeadline;
 }
 
-/** A JSON Schema, of the dialect that OpenAPI 3.1 takes. */
-export type JsonSchema = Readonly<Record<string, unknown>>;
-
-/** A valibot schema is converted only when the OpenAPI document is asked for. */
-export type BodySchema = JsonSchema | GenericSchema;
-
-/** Describes a path or query parameter. */
-export interface RouteParameterSpec {
-  readonly schema: JsonSchema;
-  /** A one-line description. */
-  readonly summary: string;
-  readonly required: boolean;
-}
-
-/** Describes a request body. */
-export interface BodySpec {
-  readonly schema: BodySchema;
-  /** Whether the body may be omitted, which counts as `{}`. */
-  readonly optional: boolean;
-}
-
-/** Describes the response for one HTTP status. */
-interface ResponseSpec {
-  readonly summary: string;
-  /** @default {"application/json"} */
-  readonly contentType?: string;
-  /** The schema of the body; null if it is not JSON. */
-  readonly schema: BodySchema | null;
-}
-
-/** Responses by HTTP status. */
-export type ResponseSpecs = Readonly<Record<number, ResponseSpec>>;
-
-/** One route. A last segment `:name*` matches the rest of the path, including slashes. */
-export interface Route {
-  readonly method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
+/** A contract with its handler. */
+export interface Route extends Contract {
+  readonly method: Method;
   readonly path: string;
-  readonly access: RouteAccess;
-  /**
-   * Whether the route only writes keys or entries. Such calls arrive by the thousand per second.
-   *
-   * @default {false}
-   */
-  readonly isData?: boolean;
-  /** Whether a read returns a secret. The audit log records it like a change. */
-  readonly isSecret?: boolean;
-  /** Whether the right `keys` is enough. The handler must then check the keys against the caller's prefix. */
-  readonly isForKeys?: boolean;
-  /** Whether a call only checks a change. The audit log says so. */
-  readonly isDryRun?: (body: string, query: URLSearchParams) => boolean;
-  /** Accepts any content type, as etcd's gateway does, unless the client is a browser. */
-  readonly anyContentType?: boolean;
-  /** A one-line description. */
-  readonly summary: string;
-  /** @default {any text} */
-  readonly params?: Readonly<Record<string, RouteParameterSpec>>;
-  /** @default {none} */
-  readonly query?: Readonly<Record<string, RouteParameterSpec>>;
-  /** @default {the body is ignored} */
-  readonly body?: BodySpec;
-  /**
-   * The responses other than problems.
-   *
-   * @default {200 with any JSON}
-   */
-  readonly answers?: ResponseSpecs;
+  /** Only those of the path. */
+  readonly params?: Readonly<Record<string, Parameter>>;
+  readonly query?: Readonly<Record<string, Parameter>>;
+  readonly body?: RouteBody;
   readonly handle: (call: RouteCall) => RouteResponse | Promise<RouteResponse>;
+}
+
+type ResultOf<C> = C extends { answers: unknown } ? RouteResponse : ResponseOf<C>;
+type Handler<C extends Contract> = (input: InputOf<C>, call: RouteCall) => ResultOf<C> | Promise<ResultOf<C>>;
+
+/**
+ * Binds a handler to a contract. The route parses the input; only the compiler checks the response.
+ *
+ * @param passes Makes the route a health check, whose status is 503 if this is false.
+ */
+export function defineRoute<C extends Contract>(
+  name: keyof Contracts,
+  contract: C,
+  handler: NoInfer<Handler<C>>,
+  passes?: NoInfer<(response: ResultOf<C>) => boolean>,
+): Route {
+  const { method, path, pathKeys } = parseRouteName(name);
+  const { params = {}, body: given, response, status = 200, answers, ...traits }: Contract = contract;
+  const body = given && ("read" in given ? given : jsonBody(given));
+  const { inPath = [], inQuery = [] } = Object.groupBy(
+    Object.entries(params),
+    ([key]) => pathKeys.includes(key) ? "inPath" : "inQuery",
+  );
+  return {
+    ...traits,
+    method,
+    path,
+    params: Object.fromEntries(inPath),
+    query: Object.fromEntries(inQuery),
+    ...body && { body },
+    answers: answers ?? jsonAnswers(present(response, `the response of ${name}`), passes ? [status, 503] : [status]),
+    handle: async (call) => {
+      const input: Record<string, unknown> = {};
+      for (const [key, parameter] of inPath) input[key] = readParameter(key, parameter, call.params[key] ?? null);
+      for (const [key, parameter] of inQuery) input[key] = readParameter(key, parameter, call.query.get(key));
+      input["body"] = body?.read(call.body);
+      const result = await handler(input as InputOf<C>, call);
+      return answers ? result as RouteResponse : jsonResponse(result, passes?.(result) === false ? 503 : status);
+    },
+  };
+}
+
+/** Binds handlers to routes of a feature's table. */
+export function bindRoutes<T extends Contracts>(
+  table: T,
+  handlers: NoInfer<{ readonly [N in keyof T]?: T[N] extends Contract ? Handler<T[N]> : never }>,
+): Route[] {
+  const entries = Object.entries(handlers) as [keyof Contracts, Handler<Contract>][];
+  return entries.map(([name, handler]) => defineRoute<Contract>(name, present(table[name], name), handler));
+}
+
+/** @throws {Problem} If the text is invalid. */
+export function readParameter<T>(name: string, { read }: Parameter<T>, text: string | null): T {
+  return read(text, (why) => {
+    throw new Problem("bad_request", `${name}: ${why}`);
+  });
+}
+
+/** A JSON body that is validated against a schema. */
+function jsonBody<S extends v.GenericSchema>(schema: S): RouteBody<v.InferOutput<S>> {
+  return {
+    schema,
+    optional: v.is(schema, {}),
+    read: (text) => {
+      const result = v.safeParse(schema, parseJsonObject(text));
+      if (result.success) return result.output;
+      const details = result.issues.map((issue) => `${v.getDotPath(issue) ?? "body"}: ${issue.message}`);
+      throw new Problem("bad_request", details.join("; "));
+    },
+  };
+}
+
+/**
+ * Parses a JSON object.
+ *
+ * @param text The body; an empty one counts as `{}`.
+ * @throws {Problem} If the body is not a JSON object.
+ */
+export function parseJsonObject(text: string): Record<string, unknown> {
+  if (text === "") return {};
+  let value: unknown;
+  try {
+    value = JSON.parse(text);
+  } catch {
+    throw new Problem("bad_request", "The body is not JSON");
+  }
+  if (!isObject(value)) {
+    throw new Problem("bad_request", "The body is not a JSON object");
+  }
+  return value;
 }
 
 /** Whether a route changes state. The right alone does not decide: some reads need more than the read right. */

@@ -1,4 +1,5 @@
 import * as v from "valibot";
+import { type Contracts, EMPTY_BODY, type JsonOf, requiredStringParameter, RIGHTS } from "./contract.ts";
 
 /** An ID, an index or a count. */
 export const UINT = v.pipe(v.number(), v.integer(), v.minValue(0));
@@ -9,11 +10,6 @@ export const JOURNAL_EVENT = v.object({ node: UINT, at_ms: v.number(), text: v.s
 /** The field that the events `lost`, `compacted` and `end` have in common. */
 export const NOTICE_EVENT = v.object({ detail: v.string() });
 export const OF_MEMBER = { member_id: UINT, member: v.string() };
-
-type DeepReadonly<T> = { readonly [K in keyof T]: DeepReadonly<T[K]> };
-
-/** The type of the JSON that a schema describes. */
-export type JsonOf<S extends v.GenericSchema> = DeepReadonly<v.InferOutput<S>>;
 
 type Described<S extends v.GenericSchema> =
   & v.SchemaWithPipe<readonly [S, v.DescriptionAction<v.InferOutput<S>, string>]>
@@ -98,55 +94,6 @@ export const LOG_LEVEL_RESPONSE = responseSchema("The level in force, and that o
   configured: v.string(),
 });
 
-export const METRICS_RESET_RESPONSE = responseSchema("The metrics were reset", { reset: v.boolean() });
-
-export const SNAPSHOT_RESPONSE = responseSchema("The snapshot was started", { started: v.boolean() });
-
-export const ROUTER_RESPONSE = responseSchema("The router of this node", {
-  threads: described(v.array(UINT), "The number of clients of each thread"),
-  drained: v.boolean(),
-  in_contact: described(v.boolean(), "Whether a majority confirmed this node's state within the election timeout"),
-  epoch: described(UINT, "The epoch of the read-write sessions; 0 for none"),
-  why_waiting: described(v.nullable(v.string()), "Why read-write clients wait"),
-  sessions: v.array(v.object({
-    port: v.picklist(["read_write", "read_only"]),
-    node: UINT,
-    role: v.picklist(["primary", "standby"]),
-    epoch: UINT,
-    count: UINT,
-  })),
-  opening: described(UINT, "Clients that have not finished their startup"),
-  waiting: UINT,
-  longest_wait_ms: UINT,
-  longest_wait_ever_ms: described(UINT, "The longest wait that ended in a connection"),
-  accepted: UINT,
-  refused: described(v.record(v.string(), UINT), "Refused clients by reason"),
-  ended: described(v.record(v.string(), UINT), "Sessions that the router ended, by reason"),
-  moved: described(UINT, "Sessions that went on with another server after a planned stop"),
-  cancels: described(UINT, "Cancel requests that are held or in progress"),
-  held_cancels: described(UINT, "Cancel requests that were held because a commit waited for standbys"),
-  dropped_cancels: described(UINT, "Cancel requests with an unknown key, or over the limit"),
-  bytes_from_clients: UINT,
-  bytes_from_servers: UINT,
-});
-/** A router's state and statistics. */
-export type RouterJson = JsonOf<typeof ROUTER_RESPONSE>;
-
-export const EXTENSION_RESPONSE = responseSchema("The extension is installed", {
-  database: v.string(),
-  action: v.picklist(["created", "current", "newer", "standby"]),
-  form: v.nullable(v.string()),
-  version: v.nullable(v.string()),
-  files: v.object({
-    kind: v.picklist(["installed", "newer", "not_writable"]),
-    directory: v.string(),
-    version: v.nullable(v.string()),
-    why: v.optional(v.string()),
-  }),
-});
-/** The result of installing the extension. */
-export type ExtensionJson = JsonOf<typeof EXTENSION_RESPONSE>;
-
 /** The first event of `/v1/events`: the current state. */
 export const NOW_EVENT = v.object({
   node: UINT,
@@ -163,7 +110,7 @@ export const NOW_EVENT = v.object({
   mode: v.string(),
 });
 
-export const CHANGE_RESPONSE = responseSchema("The state of the change", {
+const CHANGE_RESPONSE = responseSchema("The state of the change", {
   id: v.string(),
   state: v.picklist(["unknown", "committed", "begun", "refused", "cancelled", "over"]),
   why: described(v.optional(v.string()), "The reason for a refusal"),
@@ -171,7 +118,7 @@ export const CHANGE_RESPONSE = responseSchema("The state of the change", {
 
 const TOKEN = v.object({
   name: v.string(),
-  right: v.picklist(["read", "operate", "administer", "keys", "route"]),
+  right: v.picklist(RIGHTS),
   prefix: described(v.string(), "With the right keys, what every key must begin with"),
   created_at_ms: v.number(),
   expires_at_ms: described(v.nullable(v.number()), "Null if the token never expires"),
@@ -179,23 +126,84 @@ const TOKEN = v.object({
 /** A named token, without its secret. */
 export type TokenJson = JsonOf<typeof TOKEN>;
 
-export const TOKEN_CREATED_RESPONSE = responseSchema("The token, which is shown only once", {
-  ...TOKEN.entries,
-  token: v.string(),
-});
-
-export const TOKENS_RESPONSE = responseSchema("All tokens, including expired ones, without their secrets", {
-  tokens: v.array(TOKEN),
-});
-
-export const TOKEN_REVOKED_RESPONSE = responseSchema("The token is revoked", {
-  name: v.string(),
-  revoked: v.boolean(),
-});
-
 export const MISSING = described(
   v.array(v.object({ ...OF_MEMBER, why: v.string() })),
   "The members that could not be asked",
 );
 /** The members that could not be asked. */
 export type MissingMembersJson = JsonOf<typeof MISSING>;
+
+/** How many calls an audit trail remembers. */
+export const MAX_AUDIT_ENTRIES = 1000;
+const MAX_PREFIX_CHARS = 500;
+/** A hundred years, so that every expiry is a valid date. */
+const MAX_LIFETIME_MS = 36_500 * 86_400_000;
+const CHANGE_ID = { id: requiredStringParameter("The Idempotency-Key of the change") };
+
+export const PLATFORM_API = {
+  "GET /v1/log-level": { access: "read", summary: "This node's log level", response: LOG_LEVEL_RESPONSE },
+  "PUT /v1/log-level": {
+    access: "operate",
+    summary: "Log at another level until this node's process ends; null goes back to what is configured",
+    body: v.strictObject({ level: v.nullable(v.picklist(["debug", "info", "warning", "error"])) }),
+    response: LOG_LEVEL_RESPONSE,
+    isIdempotent: true,
+    isLocal: true,
+  },
+  "POST /v1/metrics/reset": {
+    access: "operate",
+    summary: "Reset this node's counters and histograms",
+    body: EMPTY_BODY,
+    response: responseSchema("The metrics were reset", { reset: v.boolean() }),
+    isIdempotent: true,
+    isLocal: true,
+  },
+  "GET /v1/changes/:id": {
+    access: "read",
+    summary: "The outcome of a change",
+    params: CHANGE_ID,
+    response: CHANGE_RESPONSE,
+  },
+  "DELETE /v1/changes/:id": {
+    access: "operate",
+    summary: "Cancel a change that is not committed yet",
+    params: CHANGE_ID,
+    response: CHANGE_RESPONSE,
+    isIdempotent: true,
+  },
+  "POST /v1/tokens": {
+    access: "administer",
+    summary: "Create an API token",
+    body: v.strictObject({
+      name: v.string(),
+      right: v.picklist(RIGHTS),
+      prefix: v.optional(v.pipe(v.string(), v.maxLength(MAX_PREFIX_CHARS))),
+      expires_in_ms: v.optional(v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS))),
+    }),
+    status: 201,
+    response: responseSchema("The token, which is shown only once", {
+      ...TOKEN.entries,
+      token: v.string(),
+    }),
+  },
+  "GET /v1/tokens": {
+    access: "administer",
+    summary: "List the tokens and their rights",
+    response: responseSchema("All tokens, including expired ones, without their secrets", {
+      tokens: v.array(TOKEN),
+    }),
+  },
+  "DELETE /v1/tokens/:name": {
+    access: "administer",
+    summary: "Revoke a token",
+    params: { name: requiredStringParameter("The token's name") },
+    response: responseSchema("The token is revoked", {
+      name: v.string(),
+      revoked: v.boolean(),
+    }),
+    isIdempotent: true,
+  },
+} satisfies Contracts;
+
+/** The outcome of a change. */
+export type ChangeJson = JsonOf<typeof CHANGE_RESPONSE>;

@@ -1,8 +1,7 @@
 import type { AuditCaller } from "../http/problem.ts";
+import { MAX_AUDIT_ENTRIES } from "../http/schemas.ts";
 import { logger } from "./logger.ts";
 
-/** How many calls an audit trail remembers. */
-export const MAX_AUDIT_ENTRIES = 1000;
 /** How much of a call's path and summary it remembers. */
 const MAX_ENTRY_CHARS = 500;
 /** How many calls without a valid token are logged in a second: anybody can make them. */

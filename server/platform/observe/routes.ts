@@ -1,13 +1,10 @@
-import * as v from "valibot";
-import { defineRoute, EMPTY_BODY, jsonAnswers, jsonBody, respondWith } from "../http/define_route.ts";
+import type { JsonOf } from "../http/contract.ts";
 import { busyProblem, Problem } from "../http/problem.ts";
-import type { Route, RouteCall, RouteResponse } from "../http/route.ts";
-import { LOG_LEVEL_RESPONSE, METRICS_RESET_RESPONSE } from "../http/schemas.ts";
+import { bindRoutes, type Route, type RouteCall } from "../http/route.ts";
+import { type LOG_LEVEL_RESPONSE, PLATFORM_API } from "../http/schemas.ts";
 import type { LocalNode, ReloadOutcome } from "../local_node.ts";
-import type { LogLevel } from "./logger.ts";
 import { METRICS_CONTENT_TYPE } from "./metrics.ts";
 
-const LEVEL_BODY = jsonBody(v.strictObject({ level: v.nullable(v.picklist(["debug", "info", "warning", "error"])) }));
 /** How long a rendered page is cached. */
 const CACHE_MS = 1000;
 /** The responses per cached page to one address without a token. A scraper polls only every few seconds. */
@@ -30,57 +27,31 @@ export function processRoutes(node: LocalNode, renderMetrics: () => Promise<stri
       handle: async (call) => ({ status: 200, contentType: METRICS_CONTENT_TYPE, text: await page.read(call) }),
     })),
 
-    defineRoute({
-      method: "GET",
-      path: "/v1/log-level",
-      access: "read",
-      summary: "This node's log level",
-      answers: jsonAnswers(LOG_LEVEL_RESPONSE),
-      handle: () => levelResponse(node),
-    }),
-    defineRoute({
-      method: "PUT",
-      path: "/v1/log-level",
-      access: "operate",
-      summary: "Log at another level until this node's process ends; null goes back to what is configured",
-      body: LEVEL_BODY,
-      answers: jsonAnswers(LOG_LEVEL_RESPONSE),
-      handle: ({ body }) => setLevel(node, body.level),
-    }),
-    defineRoute({
-      method: "POST",
-      path: "/v1/metrics/reset",
-      access: "operate",
-      summary: "Reset this node's counters and histograms",
-      body: EMPTY_BODY,
-      answers: jsonAnswers(METRICS_RESET_RESPONSE),
-      handle: () => reset(node, page),
+    ...bindRoutes(PLATFORM_API, {
+      "GET /v1/log-level": () => levelsOf(node),
+      "PUT /v1/log-level": ({ body: { level } }) => {
+        const before = node.logLevel.current();
+        node.logLevel.override(level);
+        const now = node.logLevel.current();
+        if (now !== before) {
+          const text = `This node logs at level ${now}`;
+          node.journal.record({ kind: "log_level", text, fields: { level: now } });
+        }
+        return levelsOf(node);
+      },
+      "POST /v1/metrics/reset": () => {
+        node.activity.reset();
+        node.metrics.collectors.reset();
+        page.invalidate();
+        node.journal.record({ kind: "metrics_reset", text: "This node's metrics were reset", fields: {} });
+        return { reset: true };
+      },
     }),
   ];
 }
 
-function levelResponse({ logLevel }: LocalNode): RouteResponse {
-  return respondWith(LOG_LEVEL_RESPONSE, { level: logLevel.current(), configured: logLevel.configured() });
-}
-
-function setLevel(node: LocalNode, level: LogLevel | null): RouteResponse {
-  const { logLevel, journal } = node;
-  const before = logLevel.current();
-  logLevel.override(level);
-  const now = logLevel.current();
-  if (now !== before) {
-    const text = `This node logs at level ${now}`;
-    journal.record({ kind: "log_level", text, fields: { level: now } });
-  }
-  return levelResponse(node);
-}
-
-function reset({ activity, metrics, journal }: LocalNode, page: MetricsPage): RouteResponse {
-  activity.reset();
-  metrics.collectors.reset();
-  page.invalidate();
-  journal.record({ kind: "metrics_reset", text: "This node's metrics were reset", fields: {} });
-  return respondWith(METRICS_RESET_RESPONSE, { reset: true });
+function levelsOf({ logLevel }: LocalNode): JsonOf<typeof LOG_LEVEL_RESPONSE> {
+  return { level: logLevel.current(), configured: logLevel.configured() };
 }
 
 /** Reads the node's file again. The reason for a failure may quote the file, so only the log has it. */

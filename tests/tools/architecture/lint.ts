@@ -183,6 +183,7 @@ function forbiddenImport(path: string, { target, isDynamic }: Import): string | 
   }
   const [own, other] = [serverFolderOf(path), serverFolderOf(target)];
   if (own === undefined || to !== "server") return null;
+  if (own === "page" && target === "server/api.ts") return null;
   if (other === undefined) {
     return `server/${own} may not import the wiring in ${target}`;
   }

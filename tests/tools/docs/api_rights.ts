@@ -1,4 +1,4 @@
-import { RIGHTS } from "../../../server/platform/http/problem.ts";
+import { RIGHTS } from "../../../server/platform/http/contract.ts";
 import { API_ROUTE_TABLE } from "../../kits/server/api/sample_kit.ts";
 
 /** The document that contains the table. */

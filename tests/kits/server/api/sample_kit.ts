@@ -1,7 +1,7 @@
 import type * as v from "valibot";
+import type { JsonOf } from "../../../../server/platform/http/contract.ts";
 import { jsonSchemaOf } from "../../../../server/platform/http/openapi.ts";
 import type { Route } from "../../../../server/platform/http/route.ts";
-import type { JsonOf } from "../../../../server/platform/http/schemas.ts";
 import { idleNode } from "../node_kit.ts";
 
 /** The keywords of JSON Schema that describe a structure. */

@@ -1,4 +1,4 @@
-import type { JsonSchema } from "../../../../server/platform/http/route.ts";
+import type { JsonSchema } from "../../../../server/platform/http/contract.ts";
 
 /**
  * Validates a value against a JSON Schema. Supports only the keywords that the OpenAPI document uses, and reports any

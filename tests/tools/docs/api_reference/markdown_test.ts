@@ -1,6 +1,6 @@
 import { assert, assertEquals } from "@std/assert";
+import type { JsonSchema } from "../../../../server/platform/http/contract.ts";
 import { jsonSchemaOf } from "../../../../server/platform/http/openapi.ts";
-import type { JsonSchema } from "../../../../server/platform/http/route.ts";
 import { API_ROUTE_TABLE, routeOfRequest } from "../../../kits/server/api/sample_kit.ts";
 import { schemaViolations } from "../../../kits/server/api/schema_kit.ts";
 import { API_DOC_MARKER, API_DOC_URL, formatApiReference, parseApiExamples } from "./markdown.ts";

@@ -1,0 +1,36 @@
+/**
+ * The contracts of all features, by which `ctl` and the page call routes. It loads none of the handlers.
+ *
+ * @module
+ */
+import { BACKUP_API } from "./backup/schemas.ts";
+import { HA_API } from "./ha/schemas.ts";
+import { HEALTH_API } from "./health/schemas.ts";
+import { KV_API } from "./kv/schemas.ts";
+import { MEMBERS_API } from "./members/schemas.ts";
+import type { RequestOf, ResponseOf } from "./platform/http/contract.ts";
+import { PLATFORM_API } from "./platform/http/schemas.ts";
+import { ROUTER_API } from "./router/schemas.ts";
+import { SQL_API } from "./sql/schemas.ts";
+
+export const API = {
+  ...PLATFORM_API,
+  ...HA_API,
+  ...MEMBERS_API,
+  ...BACKUP_API,
+  ...ROUTER_API,
+  ...HEALTH_API,
+  ...KV_API,
+  ...SQL_API,
+};
+
+/** A method and a path, such as `GET /v1/nodes/:id`. */
+export type RouteName = keyof typeof API;
+export type RequestTo<N extends RouteName> = RequestOf<typeof API[N]>;
+export type BodyFor<N extends RouteName> = NonNullable<RequestTo<N>["body"]>;
+export type ResponseFrom<N extends RouteName> = ResponseOf<typeof API[N]>;
+
+/** The arguments after a route's name. The request may be left out if nothing in it is required. */
+export type RequestArguments<N extends RouteName, More extends unknown[] = []> = object extends RequestTo<N>
+  ? [request?: RequestTo<N>, ...More]
+  : [request: RequestTo<N>, ...More];

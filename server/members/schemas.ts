@@ -1,0 +1,127 @@
+import * as v from "valibot";
+import {
+  booleanParameter,
+  type Contracts,
+  EMPTY_BODY,
+  type JsonOf,
+  MEMBER_ID,
+  MEMBER_ID_FIELD,
+  requiredStringParameter,
+} from "../platform/http/contract.ts";
+import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
+
+/** How long a token is valid by default. */
+export const JOIN_TOKEN_LIFETIME_MS = 3_600_000;
+const MAX_LIFETIME_MS = 7 * 86_400_000;
+
+const STILL_KNOWN = v.object({ what: v.string(), change: v.string() });
+/** Something that a removed member's machine knows, and the remedy. */
+export type StillKnownJson = JsonOf<typeof STILL_KNOWN>;
+
+export const NEW_LEADER_RESPONSE = responseSchema("The new leader", { leader_id: UINT, term: UINT });
+export const SECRET_RESPONSE = responseSchema("The secret", { secret: v.string() });
+export const JOIN_RESPONSE = responseSchema("The new node's ID and secrets, encrypted with the join token", {
+  message: v.string(),
+});
+
+export const MEMBERS_API = {
+  "POST /v1/nodes": {
+    access: "administer",
+    summary: "Add a member",
+    body: v.strictObject({
+      id: MEMBER_ID_FIELD,
+      raft_address: v.pipe(v.string(), v.nonEmpty()),
+      role: v.optional(v.picklist(["voter", "witness", "learner"]), "voter"),
+      expected_configuration_index: v.optional(UINT),
+    }),
+    status: 201,
+    response: responseSchema("The member was added", { id: UINT, added: v.boolean() }),
+  },
+  "DELETE /v1/nodes/:id": {
+    access: "administer",
+    summary: "Remove a member",
+    params: {
+      ...MEMBER_ID,
+      force: booleanParameter("Remove the member even if too few live members would remain"),
+      keep_secret: booleanParameter("Keep the cluster secret valid, although the removed member knows it"),
+    },
+    response: responseSchema("The member was removed", {
+      id: UINT,
+      removed: v.boolean(),
+      still_known: described(
+        v.array(STILL_KNOWN),
+        "What the machine still knows, and what to change if you do not trust it",
+      ),
+    }),
+  },
+  "GET /v1/secret": {
+    isSecret: true,
+    access: "administer",
+    summary: "The secret that lets new nodes into the cluster",
+    response: SECRET_RESPONSE,
+  },
+  "POST /v1/secret": {
+    access: "administer",
+    summary: "Rotate the cluster secret",
+    body: EMPTY_BODY,
+    response: SECRET_RESPONSE,
+  },
+  "POST /v1/nodes/:id/promote": {
+    access: "administer",
+    summary: "Make a learner a voter",
+    params: MEMBER_ID,
+    response: responseSchema("The learner is now a voter", { id: UINT, promoted: v.boolean() }),
+  },
+  "POST /v1/nodes/:id/key": {
+    access: "administer",
+    summary: "Rotate a member's key",
+    params: MEMBER_ID,
+    response: responseSchema("The member has a new key", { id: UINT, renewed: v.boolean() }),
+  },
+  "POST /v1/transfer": {
+    access: "operate",
+    summary: "Hand leadership over",
+    body: v.strictObject({ target: v.optional(MEMBER_ID_FIELD) }),
+    response: NEW_LEADER_RESPONSE,
+  },
+  "POST /v1/election": {
+    access: "operate",
+    summary: "Start an election on this node",
+    body: EMPTY_BODY,
+    response: NEW_LEADER_RESPONSE,
+    isLocal: true,
+  },
+  "POST /v1/snapshot": {
+    access: "operate",
+    summary: "Take a snapshot now",
+    body: EMPTY_BODY,
+    status: 202,
+    response: responseSchema("The snapshot was started", { started: v.boolean() }),
+    isLocal: true,
+  },
+  "POST /v1/join-tokens": {
+    access: "administer",
+    summary: "Create a token that admits one new node",
+    body: v.strictObject({
+      expires_in_ms: v.optional(
+        v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(MAX_LIFETIME_MS)),
+        JOIN_TOKEN_LIFETIME_MS,
+      ),
+    }),
+    status: 201,
+    response: responseSchema("A token for pgraft init --join, which admits one node", {
+      token: v.string(),
+      expires_at_ms: UINT,
+    }),
+    isIdempotent: true,
+  },
+  "POST /v1/join": {
+    access: "open",
+    summary: "Use a join token up; the request must be encrypted with that token",
+    params: {
+      token_id: requiredStringParameter("The public part of the token"),
+      message: requiredStringParameter("The request, encrypted with the token"),
+    },
+    response: JOIN_RESPONSE,
+  },
+} satisfies Contracts;

@@ -1,0 +1,194 @@
+/**
+ * How a route is described, once, for the server, `ctl` and the page. `ctl` loads the descriptions at its start, and
+ * the page's scripts are checked against them without Deno's types. So they import nothing of the server's code.
+ *
+ * @module
+ */
+import * as v from "valibot";
+
+/**
+ * The access rights. The first three each include those before: read state; run routine operations and write keys and
+ * entries; do and see everything. The others stand alone: use keys, and be a router that runs alone.
+ */
+export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
+export type Right = typeof RIGHTS[number];
+/** The right that a route requires; "open" needs no authentication. */
+export type RouteAccess = "open" | Right;
+
+/** A JSON Schema, of the dialect that OpenAPI 3.1 takes. */
+export type JsonSchema = Readonly<Record<string, unknown>>;
+/** A valibot schema is converted only when the OpenAPI document is asked for. */
+export type BodySchema = JsonSchema | v.GenericSchema;
+/** Describes the response for one HTTP status. */
+interface ResponseSpec {
+  readonly summary: string;
+  /** @default {"application/json"} */
+  readonly contentType?: string;
+  /** The schema of the body; null if it is not JSON. */
+  readonly schema: BodySchema | null;
+}
+/** Responses by HTTP status. */
+export type ResponseSpecs = Readonly<Record<number, ResponseSpec>>;
+
+type DeepReadonly<T> = { readonly [K in keyof T]: DeepReadonly<T[K]> };
+
+/** The type of the JSON that a schema describes. */
+export type JsonOf<S extends v.GenericSchema> = DeepReadonly<v.InferOutput<S>>;
+
+/** A path or query parameter. */
+export interface Parameter<T = unknown, Required extends boolean = boolean> {
+  readonly schema: JsonSchema;
+  readonly summary: string;
+  readonly required: Required;
+  /** Parses the text, which is null if absent. */
+  read(text: string | null, refuse: (why: string) => never): T;
+}
+
+/** A request body with its own parser. */
+export interface RouteBody<T = unknown> {
+  readonly schema: BodySchema;
+  /** Whether the body may be omitted, which counts as `{}`. */
+  readonly optional: boolean;
+  /** Throws a problem that names the invalid field. */
+  read(text: string): T;
+}
+
+/** All that a route's callers may rely on. */
+export interface Contract {
+  readonly access: RouteAccess;
+  /** A one-line description. */
+  readonly summary: string;
+  /** Those that the path does not name belong to the query. */
+  readonly params?: Readonly<Record<string, Parameter>>;
+  /** @default {the body is ignored} */
+  readonly body?: v.GenericSchema | RouteBody;
+  /** The JSON that the handler returns. */
+  readonly response?: v.GenericSchema & { readonly description: string };
+  /** @default {200} */
+  readonly status?: number;
+  /** The responses other than problems, if the handler makes the whole response itself. */
+  readonly answers?: ResponseSpecs;
+  /** Whether the route only writes keys or entries. Such calls arrive by the thousand per second. */
+  readonly isData?: boolean;
+  /** Whether a read returns a secret. The audit log records it like a change. */
+  readonly isSecret?: boolean;
+  /** Whether the right `keys` is enough. The handler must then check the keys against the caller's prefix. */
+  readonly isForKeys?: boolean;
+  /** Whether a call only checks a change. The audit log says so, and `ctl` may repeat it. */
+  readonly isDryRun?: (body: string, query: URLSearchParams) => boolean;
+  /** Accepts any content type, as etcd's gateway does, unless the client is a browser. */
+  readonly anyContentType?: boolean;
+  /**
+   * Whether `ctl` may repeat a call of unknown outcome: by default only a GET. A change may say so if doing it twice is
+   * harmless, or if its idempotency key deduplicates it.
+   */
+  readonly isIdempotent?: boolean;
+  /** Whether a call may wait for other members or for long work. `ctl` then gives one node the whole timeout. */
+  readonly isLong?: boolean;
+  /** Whether a change affects only the contacted node, so that no other node knows its outcome. */
+  readonly isLocal?: boolean;
+}
+
+export type Method = "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
+
+/** Contracts by method and path. A last segment `:name*` matches the rest of the path, including slashes. */
+export type Contracts = Readonly<Record<`${Method} /${string}`, Contract>>;
+
+export function parseRouteName(name: keyof Contracts): { method: Method; path: string; pathKeys: string[] } {
+  const [method, path = ""] = name.split(" ");
+  return { method: method as Method, path, pathKeys: path.match(/(?<=:)\w+/g) ?? [] };
+}
+
+type ValuesOf<P> = { readonly [K in keyof P]: P[K] extends Parameter<infer T> ? T : never };
+type ParsedBody<B> = B extends v.GenericSchema ? v.InferOutput<B> : B extends RouteBody<infer T> ? T : undefined;
+
+/** What a handler receives: the parsed parameters by their names, and the body. */
+export type InputOf<C extends Contract> = ValuesOf<C["params"]> & { readonly body: ParsedBody<C["body"]> };
+
+type SentParams<P> =
+  & { readonly [K in keyof P]?: ValuesOf<P>[K] | null }
+  & ValuesOf<{ [K in keyof P as P[K] extends { required: true } ? K : never]: P[K] }>;
+type SentBody<B> = B extends v.GenericSchema<infer T, unknown>
+  ? object extends T ? { readonly body?: DeepReadonly<T> } : { readonly body: DeepReadonly<T> }
+  : { readonly body?: never };
+
+/** What a caller sends. A parameter that is null or false is left out. */
+export type RequestOf<C> = C extends Contract ? SentParams<C["params"]> & SentBody<C["body"]> : never;
+
+export type ResponseOf<C> = C extends { response: infer S extends v.GenericSchema } ? JsonOf<S> : never;
+
+interface Bounds {
+  /** @default {0} */
+  readonly min?: number;
+  /** @default {2 ** 53 - 1} */
+  readonly max?: number;
+}
+
+export function integerParameter(summary: string, bounds: Bounds = {}): Parameter<number, true> {
+  const { min = 0, max = Number.MAX_SAFE_INTEGER } = bounds;
+  return {
+    schema: { type: "integer", minimum: min, maximum: bounds.max },
+    summary,
+    required: true,
+    read: (text, refuse) => {
+      const value = /^\d{1,16}$/.test(text ??= "") ? Number(text) : NaN;
+      return value >= min && value <= max ? value : refuse(`"${text}" is no whole number from ${min} to ${max}`);
+    },
+  };
+}
+
+export function optionalIntegerParameter<T extends number | null>(
+  fallback: T,
+  summary: string,
+  bounds?: Bounds,
+): Parameter<number | T> {
+  const { schema, read } = integerParameter(summary, bounds);
+  return {
+    schema: { ...schema, default: fallback ?? undefined },
+    summary,
+    required: false,
+    read: (text, refuse) => text === null ? fallback : read(text, refuse),
+  };
+}
+
+/** A boolean parameter; false if absent. */
+export function booleanParameter(summary: string): Parameter<boolean> {
+  return {
+    schema: { enum: ["true", "false", ""], default: "false" },
+    summary,
+    required: false,
+    read: (text, refuse) => {
+      if (text === null || text === "false") return false;
+      return text === "true" || text === "" || refuse(`"${text}" is not true or false`);
+    },
+  };
+}
+
+/** A string parameter; empty if absent. */
+export function stringParameter(summary: string): Parameter<string> {
+  return { schema: { type: "string" }, summary, required: false, read: (text) => text ?? "" };
+}
+
+export function requiredStringParameter(summary: string): Parameter<string, true> {
+  return { ...stringParameter(summary), required: true };
+}
+
+/** The `:id` of a member in a path. */
+export const MEMBER_ID = { id: integerParameter("The member's number", { min: 1, max: 1000 }) };
+
+/** A member ID in a body. */
+export const MEMBER_ID_FIELD = v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(1000));
+
+export const EMPTY_BODY = v.strictObject({});
+
+/** Describes a JSON response, which has the same schema for each status. */
+export function jsonAnswers(
+  schema: NonNullable<Contract["response"]>,
+  statuses: readonly number[] = [200],
+): ResponseSpecs {
+  return Object.fromEntries(statuses.map((status) => [status, { summary: schema.description, schema }]));
+}
+
+export function eventStreamAnswers(events: readonly string[]): ResponseSpecs {
+  return { 200: { summary: `Events: ${events.join(", ")}`, contentType: "text/event-stream", schema: null } };
+}
