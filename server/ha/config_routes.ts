@@ -20,7 +20,7 @@ import { type CONFIG_CHANGED_RESPONSE, HA_API, type PARAMETER_VALUES, type ROLLB
 
 const NEEDS_RESTART = `
 select name from pg_catalog.pg_settings
-where ha = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
+where context = 'postmaster' and pg_catalog.lower(name) = any (pg_catalog.string_to_array($1, ' '))`;
 
 /** The author for the history. The claimed name is unverified, so the authenticated caller is always included. */
 export function formatConfigAuthor({ caller }: CallerIdentity, said: string): string {

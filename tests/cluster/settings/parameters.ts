@@ -57,6 +57,14 @@ async function settingOf(node: PgNode, name: string): Promise<unknown> {
 /** PostgreSQL's parameters, and what members are asked to do. */
 export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   [
+    "a dry run names the parameters that need a restart",
+    async ({ cluster }) => {
+      const parameters = { max_files_per_process: "777", work_mem: "7MB" };
+      const answer = await post(cluster.node(1), "/v1/config", { parameters, dry_run: true });
+      assertMatch(JSON.stringify(answer), /"needs_restart":\["max_files_per_process"\]/);
+    },
+  ],
+  [
     "every node refuses keys beyond the cluster's quota",
     async ({ cluster }) => {
       const put = async (id: number, key: string): Promise<string> =>
