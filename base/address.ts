@@ -16,15 +16,9 @@ function parseIpv6(host: string): string | null {
   return URL.parse(`http://[${host}]/`)?.hostname.slice(1, -1) ?? null;
 }
 
-/**
- * Parses a host: a name, an IPv4 address, or an IPv6 address with or without brackets.
- *
- * @returns The host as in {@linkcode HostPort}, or null if it is invalid.
- */
+/** Parses a name, an IPv4 address, or an IPv6 address with or without brackets; null if it is invalid. */
 export function parseHost(text: string): string | null {
-  if (text.startsWith("[") && text.endsWith("]")) {
-    return parseIpv6(text.slice(1, -1));
-  }
+  if (text.startsWith("[") && text.endsWith("]")) return parseIpv6(text.slice(1, -1));
   if (text.includes(":")) return parseIpv6(text);
   if (/^[\d.]+$/.test(text)) return isIPv4(text) ? text : null;
   const isName = /^[A-Za-z0-9_]([A-Za-z0-9._-]*[A-Za-z0-9])?$/.test(text);
@@ -32,10 +26,7 @@ export function parseHost(text: string): string | null {
 }
 
 /**
- * Parses `host:port`. An IPv6 address must be in brackets.
- *
- * @param text For example `10.0.0.1:7400` or `[::1]:7400`.
- * @returns The address, or null if it is invalid.
+ * Parses `10.0.0.1:7400` or `[::1]:7400`; null if it is invalid.
  *
  * @example Usage
  * ```ts
@@ -53,12 +44,7 @@ export function parseHostPort(text: string): HostPort | null {
   return host === null ? null : { host, port: written.port };
 }
 
-/**
- * Splits `host:port` and leaves the host as it is written, an IPv6 zone included.
- *
- * @param text For example `[fe80::1%2]:7400`.
- * @returns The parts, the host without brackets; null if the text has another form.
- */
+/** Splits `[fe80::1%2]:7400` without normalizing the host, so an IPv6 zone is kept. Returns null if it is invalid. */
 export function splitHostPort(text: string): HostPort | null {
   // Without brackets, the port cannot be distinguished from the last group of an IPv6 address.
   const [, ipv6, name, digits] = /^(?:\[([0-9a-f:.%]+)\]|([^\s:/[\]]+)):(\d{1,5})$/i.exec(text) ?? [];
@@ -66,23 +52,13 @@ export function splitHostPort(text: string): HostPort | null {
   return host !== undefined && port >= 1 && port <= 65535 ? { host, port } : null;
 }
 
-/**
- * Formats an address.
- *
- * @returns `host:port`, with an IPv6 address in brackets.
- */
+/** Formats `host:port`, with an IPv6 address in brackets. */
 export function formatHostPort(address: HostPort): string {
   const host = address.host.includes(":") ? `[${address.host}]` : address.host;
   return `${host}:${address.port}`;
 }
 
-/**
- * Checks whether a host is a loopback address.
- *
- * @param host A host as in {@linkcode HostPort}.
- * @returns Whether it is `localhost`, 127.0.0.0/8 or `::1`. A server on `::` sees callers from 127.0.0.1
- * as `::ffff:127.0.0.1`.
- */
+/** Whether a host is `localhost`, 127.0.0.0/8 or `::1`. A server on `::` sees 127.0.0.1 as `::ffff:127.0.0.1`. */
 export function isLoopback(host: string): boolean {
   // Fast path for the most common case.
   if (host === "127.0.0.1") return true;
@@ -90,21 +66,13 @@ export function isLoopback(host: string): boolean {
   return host === "localhost" || host === "::1" || (plain.startsWith("127.") && isIPv4(plain));
 }
 
-/**
- * Checks whether a host is the wildcard address, which a server can listen on but not advertise.
- *
- * @param host A host as in {@linkcode HostPort}.
- * @returns Whether it is `0.0.0.0` or `::`.
- */
+/** Whether a host is `0.0.0.0` or `::`, which a server can listen on but not advertise. */
 export function isUnspecified(host: string): boolean {
   return host === "0.0.0.0" || host === "::";
 }
 
 /**
- * Returns the bytes of an IP address: 4 for IPv4, 16 for IPv6.
- *
- * @param host The address without brackets. An IPv6 zone is ignored.
- * @returns The bytes, or null if the text is not an IP address.
+ * Returns the 4 or 16 bytes of an IP address without brackets; null for other text. An IPv6 zone is ignored.
  *
  * @example Usage
  * ```ts

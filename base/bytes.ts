@@ -11,7 +11,6 @@ export interface ByteWriter {
   at: number;
 }
 
-/** Creates a writer that starts with the given buffer. */
 export function createByteWriter(bytes: Uint8Array<ArrayBuffer>): ByteWriter {
   return { bytes, at: 0 };
 }
@@ -45,7 +44,7 @@ export function writeBytes(writer: ByteWriter, value: Uint8Array): void {
   writer.bytes.set(value, at);
 }
 
-/** Writes a number below 2^32, the highest byte first. With `at`, it overwrites four bytes there. */
+/** Writes a big-endian uint32. With `at`, it overwrites four bytes there. */
 export function writeU32(writer: ByteWriter, value: number, at: number = reserveBytes(writer, 4)): void {
   const { bytes } = writer;
   bytes[at] = value >>> 24;
@@ -59,18 +58,11 @@ export function writeVarint(writer: ByteWriter, value: number): void {
   let at = reserveBytes(writer, varintSize(value));
   const { bytes } = writer;
   let rest = value;
-  for (; rest >= 0x80; rest = Math.floor(rest / 128)) {
-    bytes[at++] = (rest % 128) | 0x80;
-  }
+  for (; rest >= 0x80; rest = Math.floor(rest / 128)) bytes[at++] = (rest % 128) | 0x80;
   bytes[at] = rest;
 }
 
-/**
- * Returns the encoded size of a varint.
- *
- * @param value A whole number from 0 to 2^53 - 1.
- * @returns 1 to 8 bytes.
- */
+/** Returns the encoded size of a varint: 1 to 8 bytes. */
 function varintSize(value: number): number {
   let size = 1;
   for (let rest = value; rest >= 0x80; rest = Math.floor(rest / 128)) size += 1;
@@ -115,7 +107,7 @@ export function readVarint(reader: VarintReader): number {
   return 0;
 }
 
-/** Reads bytes with a varint of their length before them, as a view of the input. */
+/** Reads varint-length-prefixed bytes, as a view of the input. */
 export function readBytes(reader: VarintReader): Uint8Array {
   const length = readVarint(reader);
   reader.failed ||= reader.at + length > reader.data.length;
@@ -128,50 +120,29 @@ export function isFullyRead(reader: VarintReader): boolean {
   return !reader.failed && reader.at === reader.data.length;
 }
 
-/** Allocates small arrays one after another from large buffers, so that arrays of similar lifetime share a buffer. */
-export interface Slab {
+/**
+ * A slab allocator: it cuts small arrays from large buffers, so that arrays of similar lifetime share a buffer.
+ *
+ * An array with its own buffer costs more than a microsecond to allocate, however small it is, and again to collect. A
+ * subarray costs a tenth of that, but keeps its whole buffer in memory.
+ */
+export class Slab {
+  #buffer = new Uint8Array(0);
+  #used = 0;
+
   /** Returns an array of zeros. */
-  allocate(sizeBytes: number): Uint8Array<ArrayBuffer>;
+  allocate(sizeBytes: number): Uint8Array<ArrayBuffer> {
+    if (sizeBytes > MAX_ALLOCATION_BYTES) return new Uint8Array(sizeBytes);
+    if (this.#used + sizeBytes > this.#buffer.length) {
+      this.#buffer = new Uint8Array(SLAB_BYTES);
+      this.#used = 0;
+    }
+    this.#used += sizeBytes;
+    return this.#buffer.subarray(this.#used - sizeBytes, this.#used);
+  }
 }
 
-/**
- * Creates a slab allocator.
- *
- * An array with its own buffer costs more than a microsecond to allocate, however small it is, and again to collect.
- * A subarray costs a tenth of that, but keeps its whole buffer in memory.
- *
- * @example Usage
- * ```ts
- * import { createSlab } from "./bytes.ts";
- *
- * const slab = createSlab();
- * const [one, two] = [slab.allocate(3), slab.allocate(3)];
- * one.fill(1);
- * if (two.some((byte) => byte !== 0)) throw new Error("Pieces do not overlap");
- * ```
- */
-export function createSlab(): Slab {
-  let whole = new Uint8Array(0);
-  let at = 0;
-  return {
-    allocate(sizeBytes): Uint8Array<ArrayBuffer> {
-      if (sizeBytes > MAX_ALLOCATION_BYTES) return new Uint8Array(sizeBytes);
-      if (at + sizeBytes > whole.length) {
-        whole = new Uint8Array(SLAB_BYTES);
-        at = 0;
-      }
-      const piece = whole.subarray(at, at + sizeBytes);
-      at += sizeBytes;
-      return piece;
-    },
-  };
-}
-
-/**
- * Allocates a small, short-lived array from the shared `Buffer` pool.
- *
- * @returns An uninitialized array. The caller must write every byte.
- */
+/** Allocates a small, short-lived array from the shared `Buffer` pool. It is uninitialized: write every byte. */
 export function shortLivedBytes(sizeBytes: number): Uint8Array<ArrayBuffer> {
   const { buffer, byteOffset } = Buffer.allocUnsafe(sizeBytes);
   return new Uint8Array(buffer, byteOffset, sizeBytes);

@@ -50,7 +50,7 @@ function createBench(): Bench {
   };
 }
 
-Deno.test("new Deadlines() lets each expire once, at its own time", () => {
+Deno.test("Deadlines expires each deadline once, at its own time", () => {
   const { begin, pass, expired } = createBench();
   begin("a");
   pass(30);
@@ -65,7 +65,7 @@ Deno.test("new Deadlines() lets each expire once, at its own time", () => {
   assertEquals(expired, ["a", "b"]);
 });
 
-Deno.test("new Deadlines() lets none expire that was met", () => {
+Deno.test("Deadlines does not expire a deadline that was met", () => {
   const { begin, pass, expired } = createBench();
   const met = begin("a");
   pass(10);
@@ -75,7 +75,7 @@ Deno.test("new Deadlines() lets none expire that was met", () => {
   assertEquals(expired, ["b"]);
 });
 
-Deno.test("new Deadlines() runs one timer, and none when nothing is open for long", () => {
+Deno.test("Deadlines runs one timer, and none while idle", () => {
   const { begin, pass, dueMs } = createBench();
   assertEquals(dueMs(), null);
   for (let i = 0; i < 10; i++) begin(`${i}`)();
@@ -86,7 +86,7 @@ Deno.test("new Deadlines() runs one timer, and none when nothing is open for lon
   assertEquals(dueMs(), 2 * TIMEOUT_MS);
 });
 
-Deno.test("new Deadlines() lets none expire once stopped, and keeps no timer", () => {
+Deno.test("Deadlines expires nothing after stop(), and keeps no timer", () => {
   const { begin, pass, dueMs, deadlines, expired } = createBench();
   begin("a");
   deadlines.stop();

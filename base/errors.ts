@@ -1,9 +1,4 @@
-/**
- * Returns the message of an error.
- *
- * @param error Anything that was thrown.
- * @returns The `message` of an `Error`; any other value as a string.
- */
+/** Returns the `message` of an `Error`, and any other thrown value as a string. */
 export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
@@ -14,9 +9,8 @@ export class InvariantError extends Error {
 }
 
 /**
- * Asserts an invariant of the program.
+ * Throws an {@linkcode InvariantError} unless `condition` holds. `message` states the invariant and names the values.
  *
- * @param message A sentence fragment that describes the invariant and names the values.
  * @throws {InvariantError} When `condition` is false.
  *
  * @example Usage
@@ -32,11 +26,8 @@ export function invariant(condition: boolean, message: string): asserts conditio
 }
 
 /**
- * Asserts that `value` is neither null nor undefined.
+ * Asserts that `value` is neither null nor undefined. `what` names it in the error.
  *
- * @param value A value that an earlier check or the data's structure guarantees.
- * @param what The value's name, for the error message.
- * @returns The value, with a non-nullable type.
  * @throws {InvariantError} When it is absent.
  */
 export function present<T>(value: T | null | undefined, what: string): T {
@@ -66,16 +57,9 @@ const PATTERNS = [
 /** Why a client's TLS connection failed. */
 export type TlsErrorCode = typeof PATTERNS[number][0];
 
-/**
- * Classifies a client's TLS error.
- *
- * @param error The error thrown by `fetch` or a connection. Its causes count too.
- * @returns The code; null if it is not a TLS error.
- */
+/** Classifies a TLS error of `fetch` or a connection, including its causes; null for any other error. */
 export function tlsErrorCodeOf(error: unknown): TlsErrorCode | null {
   let text = "";
-  for (let at = error; at instanceof Error; at = at.cause) {
-    text += ` ${at.message}`;
-  }
+  for (let at = error; at instanceof Error; at = at.cause) text += ` ${at.message}`;
   return PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
 }

@@ -17,11 +17,11 @@ export interface StreamEvent {
 }
 
 /**
- * Reads server-sent events, skipping comments and unused fields. Passing a signal to `fetch` is not enough to cancel
- * the stream: Deno 2.9 may ignore that signal after a garbage collection.
+ * Reads server-sent events, skipping comments and unused fields.
  *
- * @param body The body of a `text/event-stream`.
- * @returns The events, until the stream ends.
+ * Passing a signal to `fetch` is not enough to cancel the stream: Deno 2.9 may ignore that signal after a garbage
+ * collection.
+ *
  * @throws {RangeError} When an event does not end within 64 Mi characters.
  *
  * @example Usage
@@ -52,9 +52,7 @@ export async function* readEvents(
       const texts = (rest + decoder.decode(value, { stream: true })).split(/\n\n|\r\n\r\n|\r\r/);
       rest = texts.pop() ?? "";
       yield* texts.flatMap((text) => parseEvent(text) ?? []);
-      if (rest.length > MAX_EVENT_CHARACTERS) {
-        throw new RangeError("An event in the stream is too large");
-      }
+      if (rest.length > MAX_EVENT_CHARACTERS) throw new RangeError("An event in the stream is too large");
     }
   } finally {
     signal?.removeEventListener("abort", leave);

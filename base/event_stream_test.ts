@@ -27,7 +27,7 @@ for (const [name, parts, want] of CASES) {
   });
 }
 
-Deno.test("readEvents() leaves a stream that says nothing when it is told to, and lets go of it", async () => {
+Deno.test("readEvents() cancels a silent stream when it is aborted", async () => {
   let wasCancelled = false;
   const silent = new ReadableStream<Uint8Array<ArrayBuffer>>({
     start: (controller) => controller.enqueue(new TextEncoder().encode("data: a\n\n")),

@@ -53,7 +53,7 @@ Deno.test("every() does not call twice for a timer that ran early", () => {
   assertEquals(next(), 500);
 });
 
-Deno.test("every() meets what has a period that divides its own", () => {
+Deno.test("every() coincides with a timer whose period divides its own", () => {
   for (const nowMs of [0, 17, 249, 251, 499.5, 1234.5]) {
     const rare = nowMs + delayToNextTick(nowMs, 1000);
     let often = nowMs + delayToNextTick(nowMs, 250);
@@ -62,7 +62,7 @@ Deno.test("every() meets what has a period that divides its own", () => {
   }
 });
 
-Deno.test("every() calls no more once cancelled, also from within a call", () => {
+Deno.test("every() stops once cancelled, also from within a call", () => {
   const { clock, next, isArmed } = createBench(0);
   const timer = every(clock, 250, () => timer.cancel());
   next();

@@ -1,17 +1,13 @@
 import { dirname } from "node:path";
 import { currentUserAndGroup } from "./processes.ts";
 
-/** The files that no connection may take: those of Raft's log, the agent, backups and outgoing connections. */
+/** File descriptors reserved for Raft's log, the agent, backups and outgoing connections. */
 const RESERVED_FILES = 512;
 const MAX_API_FILES = 4096;
 const MAX_PEER_FILES = 2048;
 const MAX_BRIDGE_FILES = 512;
 
-/**
- * Awaits a file operation whose path may be missing.
- *
- * @returns Its result, or null if there is nothing at the path.
- */
+/** Awaits a file operation. Returns null if its path does not exist. */
 export async function nullIfMissing<T>(operation: Promise<T>): Promise<T | null> {
   try {
     return await operation;
@@ -49,21 +45,12 @@ export async function syncPath(path: string): Promise<void> {
   await file.sync();
 }
 
-/**
- * Reads a text file that may be missing.
- *
- * @returns The text, or null if the file does not exist.
- */
+/** Returns null if the file does not exist. */
 export async function readTextFileIfExists(path: string): Promise<string | null> {
   return await nullIfMissing(Deno.readTextFile(path)).catch(nullIfBelowFile);
 }
 
-/**
- * Writes the whole buffer. On a nearly full disk, a single `write()` may write only a part.
- *
- * @param file An open file.
- * @param content The text or bytes to write at the current position.
- */
+/** Writes the whole buffer. On a nearly full disk, a single `write()` may write only a part. */
 export async function writeAll(file: Pick<Deno.FsFile, "write">, content: string | Uint8Array): Promise<void> {
   const data = typeof content === "string" ? new TextEncoder().encode(content) : content;
   for (let at = 0; at < data.length;) at += await file.write(data.subarray(at));
@@ -83,7 +70,6 @@ export async function readFully(file: Pick<Deno.FsFile, "read">, into: Uint8Arra
 /**
  * Atomically replaces a file, with mode 0600, and syncs the file and its directory.
  *
- * @param content The text or bytes.
  * @param draft The temporary file, in the same directory.
  */
 export async function writePrivateFile(
@@ -111,7 +97,7 @@ export function openFileLimit(): number {
   }
 }
 
-/** Divides a limit of open files, so that connections can't take those that the node itself needs. */
+/** Divides the file descriptor limit, so that incoming connections can't starve the node itself. */
 export function shareFiles(limit: number): Readonly<Record<"api" | "peers" | "bridge" | "router", number>> {
   const free = Math.max(limit - RESERVED_FILES, limit / 2);
   const share = (part: number, max: number): number => Math.min(Math.floor(free * part), max);
@@ -133,9 +119,6 @@ function canEnter(directory: string): boolean {
 /**
  * Explains how to make a file readable for this process's user and root only.
  *
- * @param path The file that the user cannot read.
- * @returns The missing permission, and the command that grants it.
- *
  * @example Usage
  * ```ts
  * import { explainReadPermission } from "./files.ts";
@@ -147,9 +130,7 @@ function canEnter(directory: string): boolean {
 export function explainReadPermission(path: string): string {
   const { user, group } = currentUserAndGroup();
   const parents: string[] = [];
-  for (let at = dirname(path); at !== dirname(at); at = dirname(at)) {
-    parents.unshift(at);
-  }
+  for (let at = dirname(path); at !== dirname(at); at = dirname(at)) parents.unshift(at);
   const closed = parents.find((parent) => !canEnter(parent));
   return closed === undefined
     ? `${user} may not read it: chown root:${group} ${path} && chmod 640 ${path}`

@@ -2,7 +2,7 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pathExists, readTextFileIfExists, removeIfThere, writePrivateFile } from "./files.ts";
 
-Deno.test("writePrivateFile() writes all where the disk takes a part at a time", async () => {
+Deno.test("writePrivateFile() writes everything despite short writes", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-private-" });
   const { write } = Deno.FsFile.prototype;
   // As a disk does that is nearly full.

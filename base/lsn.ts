@@ -9,10 +9,7 @@ export type Lsn = number;
 const LOW = 2 ** 32;
 
 /**
- * Parses an LSN in PostgreSQL's format.
- *
- * @param text Two hexadecimal halves, such as `16/B374D848`.
- * @returns The LSN, or null if the text is invalid or the value is not a safe integer.
+ * Parses an LSN such as `16/B374D848`; null if it is invalid or not a safe integer.
  *
  * @example Usage
  * ```ts
@@ -30,11 +27,7 @@ export function parseLsn(text: string): Lsn | null {
   return Number.isSafeInteger(lsn) ? lsn : null;
 }
 
-/**
- * Formats an LSN as PostgreSQL does.
- *
- * @returns Its text, such as `16/B374D848`.
- */
+/** Formats an LSN as PostgreSQL does: `16/B374D848`. */
 export function formatLsn(lsn: Lsn): string {
   const high = Math.floor(lsn / LOW).toString(16);
   return `${high}/${(lsn % LOW).toString(16)}`.toUpperCase();

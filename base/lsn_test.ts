@@ -14,7 +14,7 @@ Deno.test("parseLsn() orders positions as bytes", () => {
   assertEquals(parseLsn("0/b374d848"), 0xb374d848);
 });
 
-Deno.test("parseLsn() refuses what is no position", () => {
+Deno.test("parseLsn() refuses text that is not an LSN", () => {
   const texts = ["", "0", "/", "0/", "/0", "0/0 ", "g/0", "0/123456789", "-1/0"];
   for (const text of texts) assertEquals(parseLsn(text), null, text);
 });

@@ -10,7 +10,7 @@ function niceOf({ program, args }: CommandLine): number {
 
 const PLAIN: CommandLine = { program: "nice", args: [] };
 
-Deno.test("what withNormalPriority() starts has no claim before others, and its starter keeps it", () => {
+Deno.test("withNormalPriority() starts a child at normal priority, and the parent keeps its own", () => {
   const refused = setNice(-3);
   if (refused !== null) {
     // Whoever may not claim anything is told so, and is as before.
@@ -29,6 +29,6 @@ Deno.test("what withNormalPriority() starts has no claim before others, and its 
   assertEquals(getPriority(0), 0);
 });
 
-Deno.test("setNice() says why not, of a thread that is not there", () => {
+Deno.test("setNice() returns the error for a thread that does not exist", () => {
   assertMatch(setNice(5, 0x3fffffff) ?? "", /ESRCH|no such process/i);
 });

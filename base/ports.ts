@@ -24,11 +24,7 @@ const BLOCKED_PORTS: ReadonlySet<number> = new Set([
   [6665, 6666, 6667, 6668, 6669, 6679, 6697, 10080],
 ].flat());
 
-/**
- * Checks whether `fetch` refuses to connect to a port.
- *
- * @returns True if the port is blocked. Browsers block the same ports.
- */
+/** Whether `fetch` and browsers refuse to connect to a port. */
 export function isBlockedPort(port: number): boolean {
   return BLOCKED_PORTS.has(port);
 }
@@ -44,7 +40,6 @@ interface FreePortsOptions {
  * Finds free loopback ports by binding them all before releasing any. Candidates are random, so that concurrent
  * searches find different ports. Ports that `fetch` blocks are skipped.
  *
- * @param options The random source, and ports to skip.
  * @throws {Error} When `MAX_TRIES` attempts do not find enough ports.
  */
 export function freePorts(
@@ -84,11 +79,7 @@ export type PortState =
   /** The probe was inconclusive. */
   | { readonly kind: "unknown"; readonly why: string };
 
-/**
- * Opens a TCP connection.
- *
- * @param signal Aborts the attempt.
- */
+/** Opens a TCP connection that `signal` can abort. */
 export async function connectTo(address: HostPort, signal: AbortSignal): Promise<Deno.TcpConn> {
   const ending = new AbortController();
   // Deno leaks a connection that is established in the same event loop turn in which its signal is aborted. So abort
@@ -104,20 +95,14 @@ export async function connectTo(address: HostPort, signal: AbortSignal): Promise
   }
 }
 
-/**
- * Connects and disconnects, to distinguish a dead process from an unresponsive one.
- *
- * @param signal Aborts the probe, with the result `unknown`.
- */
+/** Connects and disconnects, to distinguish a dead process from an unresponsive one. An abort gives `unknown`. */
 export async function probePort(address: HostPort, signal: AbortSignal): Promise<PortState> {
   try {
     const connection = await connectTo(address, signal);
     connection.close();
     return { kind: "listening" };
   } catch (error) {
-    if (error instanceof Deno.errors.ConnectionRefused) {
-      return { kind: "refused" };
-    }
+    if (error instanceof Deno.errors.ConnectionRefused) return { kind: "refused" };
     return { kind: "unknown", why: messageOf(error) };
   }
 }
@@ -143,9 +128,7 @@ export interface SocketPath extends Disposable {
  * ```
  */
 export function openSocketPath(path: string): SocketPath {
-  if (new TextEncoder().encode(path).length <= MAX_SOCKET_PATH_BYTES) {
-    return { path, [Symbol.dispose]: () => {} };
-  }
+  if (new TextEncoder().encode(path).length <= MAX_SOCKET_PATH_BYTES) return { path, [Symbol.dispose]: () => {} };
   const fd = openSync(dirname(path), "r");
   return { path: `/proc/self/fd/${fd}/${basename(path)}`, [Symbol.dispose]: () => closeSync(fd) };
 }

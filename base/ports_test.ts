@@ -19,7 +19,7 @@ Deno.test("freePorts() finds ports that can be bound together, below the ephemer
   }
 });
 
-Deno.test("freePorts() passes over a port that somebody listens on", () => {
+Deno.test("freePorts() skips a port that is in use", () => {
   const [taken = 0] = freePorts(1);
   using _listener = Deno.listen({ hostname: "127.0.0.1", port: taken });
   const random = drawing(taken);
@@ -30,7 +30,7 @@ Deno.test("freePorts() passes over a port that somebody listens on", () => {
   assert(port !== taken);
 });
 
-Deno.test("freePorts() passes over a port that fetch refuses, and one that its caller says is taken", () => {
+Deno.test("freePorts() skips a port that fetch blocks, and one that the caller marks as taken", () => {
   const [taken = 0] = freePorts(1);
   const random = drawing(10_080, taken);
 
@@ -40,11 +40,11 @@ Deno.test("freePorts() passes over a port that fetch refuses, and one that its c
   assert(port !== 10_080 && port !== taken);
 });
 
-Deno.test("freePorts() ends where there are none", () => {
+Deno.test("freePorts() gives up if no port is free", () => {
   assertThrows(() => freePorts(1, { isTaken: () => true }), Error, "Could not find 1 free ports");
 });
 
-Deno.test("isBlockedPort() tells the ports that fetch refuses", async () => {
+Deno.test("isBlockedPort() recognizes the ports that fetch blocks", async () => {
   // Each is refused before anything is sent; a port that is allowed would be connected to.
   for (let port = 1; port <= HIGHEST_FREE_PORT; port++) {
     if (!isBlockedPort(port)) continue;

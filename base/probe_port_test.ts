@@ -1,7 +1,7 @@
 import { assertEquals } from "@std/assert";
 import { probePort } from "./ports.ts";
 
-Deno.test("probePort() tells a port that refuses from one that listens and from no answer", async () => {
+Deno.test("probePort() distinguishes a refused connection, a listener and no answer", async () => {
   const { signal } = new AbortController();
   const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
   const address = { host: "127.0.0.1", port: listener.addr.port };

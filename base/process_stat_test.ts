@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { parseProcessStat, readProcessStat } from "./processes.ts";
 
-Deno.test("parseProcessStat() counts from behind a name that looks like fields", () => {
+Deno.test("parseProcessStat() handles a command name that looks like fields", () => {
   const text = "42 (a) S 7 (b c) T 7 42 41 0 -1 4194560 100 0 1 0 250 13 0 0 20 -5 1 0 987654 1000 200\n";
   assertEquals(parseProcessStat(text), {
     state: "T",
@@ -13,7 +13,7 @@ Deno.test("parseProcessStat() counts from behind a name that looks like fields",
   });
 });
 
-Deno.test("readProcessStat() knows this process, and none that there can't be", () => {
+Deno.test("readProcessStat() reads this process, and returns null for an impossible PID", () => {
   const own = readProcessStat(Deno.pid);
   assertEquals(own?.parent, Deno.ppid);
   assert((own?.cpuTicks ?? -1) >= 0);

@@ -82,11 +82,7 @@ export function parseProcessStat(text: string): ProcessStat {
   };
 }
 
-/**
- * Reads /proc/PID/stat.
- *
- * @returns The fields, or null if there is no such process.
- */
+/** Reads /proc/PID/stat; null if there is no such process. */
 export function readProcessStat(pid: number): ProcessStat | null {
   try {
     return parseProcessStat(Deno.readTextFileSync(`/proc/${pid}/stat`));
@@ -123,10 +119,9 @@ export interface CommandLine {
 }
 
 /**
- * Builds a command line that runs a program without the calling thread's raised priority. An unprivileged thread
- * cannot raise its priority again after lowering it, so the child lowers its own, with nice(1).
+ * Builds a command line that runs a program without the calling thread's raised priority. An unprivileged thread cannot
+ * raise its priority again after lowering it, so the child lowers its own, with nice(1).
  *
- * @returns The command line to run instead.
  * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
 export function withNormalPriority(program: string, args: readonly string[]): CommandLine {
@@ -171,12 +166,7 @@ function textAt(view: Deno.UnsafePointerView, offset: number): string {
   return text === null ? "" : Deno.UnsafePointerView.getCString(text);
 }
 
-/**
- * Looks up a user in /etc/passwd or a directory service.
- *
- * @param who The user name or uid.
- * @returns The user; null when there is none.
- */
+/** Looks up a user in /etc/passwd or a directory service; null if there is none. */
 export function findAccount(who: string | number): OsAccount | null {
   return withLibc(SYMBOLS, (call) => {
     const found = typeof who === "string" ? call.getpwnam(new TextEncoder().encode(`${who}\0`)) : call.getpwuid(who);
@@ -191,11 +181,7 @@ export function findAccount(who: string | number): OsAccount | null {
   });
 }
 
-/**
- * Looks up a group in /etc/group or a directory service.
- *
- * @returns The gid, or null if there is no such group.
- */
+/** Looks up a gid in /etc/group or a directory service; null if there is no such group. */
 export function findGroup(name: string): number | null {
   return withLibc(SYMBOLS, (call) => {
     const found = call.getgrnam(new TextEncoder().encode(`${name}\0`));
@@ -238,7 +224,9 @@ export const PERMISSION_FLAGS: readonly string[] = [
   "--allow-import", // Only for /proc: the program imports nothing from the network.
 ];
 
-/** The flags of `deno run` for the bundle. It loads no other code, and ignores any deno.json or package.json near it. */
+/**
+ * The flags of `deno run` for the bundle. It loads no other code, and ignores any deno.json or package.json near it.
+ */
 export const BUNDLE_FLAGS: readonly string[] = [
   "--no-config",
   "--no-remote",
@@ -253,13 +241,13 @@ export function killGroup({ pid }: Deno.ChildProcess): void {
   try {
     Deno.kill(-pid, "SIGKILL");
   } catch {
-    // All of it has exited, or runs as another user.
+    // The group has exited, or belongs to another user.
   }
 }
 
 /**
- * Reads a child's output as it comes, and holds the part that `keep` returns. A child of that child, such as a shared
- * ssh connection, may hold the pipe open forever, so the wait for its end has limits.
+ * Streams a child's output, and buffers the part that `keep` returns. A grandchild, such as a shared ssh connection,
+ * may hold the pipe open forever, so the wait for EOF is bounded.
  */
 export function followText(
   stream: ReadableStream<Uint8Array>,

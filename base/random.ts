@@ -10,12 +10,7 @@ export interface RandomState {
   state: number;
 }
 
-/**
- * Draws the next number of a small deterministic generator (mulberry32).
- *
- * @param random The generator's state, moved on by the draw.
- * @returns A number from 0 (inclusive) to 1 (exclusive).
- */
+/** Advances a small deterministic generator (mulberry32), and returns a number in [0, 1). */
 export function nextRandom(random: RandomState): number {
   random.state = (random.state + 0x6d2b79f5) | 0;
   let t = Math.imul(random.state ^ (random.state >>> 15), 1 | random.state);
@@ -55,12 +50,7 @@ export function systemRandom(): Random {
   };
 }
 
-/**
- * Draws a whole number.
- *
- * @param below The exclusive upper bound.
- * @returns A whole number from 0 to `below - 1`.
- */
+/** Draws an integer in [0, below). */
 export function randomBelow(random: Random, below: number): number {
   return Math.floor(random.next() * below);
 }

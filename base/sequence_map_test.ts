@@ -1,13 +1,13 @@
 import { assertEquals } from "@std/assert";
 import { seededRandom } from "./random.ts";
-import { createSequenceMap, type SequenceMap } from "./sequence_map.ts";
+import { SequenceMap } from "./sequence_map.ts";
 
 interface Value {
   readonly of: number;
 }
 
 function filled(...numbers: number[]): SequenceMap<Value> {
-  const numbered = createSequenceMap<Value>();
+  const numbered = new SequenceMap<Value>();
   for (const of of numbers) numbered.set(of, { of });
   return numbered;
 }
@@ -19,20 +19,20 @@ function numbersIn(numbered: SequenceMap<Value>): number[] {
   });
 }
 
-Deno.test("createSequenceMap() hands values out by number, and all of them by rising numbers", () => {
+Deno.test("SequenceMap returns values by key, and iterates in key order", () => {
   const numbered = filled(9, 7, 12, 8);
   assertEquals(numbersIn(numbered), [7, 8, 9, 12]);
   assertEquals(numbered.get(12), { of: 12 });
-  assertEquals([0, 6, 10, 13, 7 + 64].filter(numbered.get), []);
+  assertEquals([0, 6, 10, 13, 7 + 64].filter((key) => numbered.get(key)), []);
   assertEquals([numbered.size, numbered.lowest], [4, 7]);
 });
 
-Deno.test("createSequenceMap() replaces the value of a number that has one", () => {
+Deno.test("SequenceMap replaces the value of an existing key", () => {
   const numbered = filled(7, 7);
   assertEquals([numbered.size, numbersIn(numbered)], [1, [7]]);
 });
 
-Deno.test("createSequenceMap() has the next number with a value for the lowest when the lowest goes", () => {
+Deno.test("SequenceMap advances its lowest key when that entry is deleted", () => {
   const numbered = filled(7, 9);
   numbered.delete(8);
   numbered.delete(7);
@@ -42,7 +42,7 @@ Deno.test("createSequenceMap() has the next number with a value for the lowest w
   assertEquals([numbered.size, numbered.lowest], [0, undefined]);
 });
 
-Deno.test("dropBelow() lets go of all lower numbers, and of no other", () => {
+Deno.test("dropBelow() deletes all lower keys, and no others", () => {
   const numbered = filled(7, 8, 9, 200);
   numbered.dropBelow(9);
   assertEquals(numbersIn(numbered), [9, 200]);
@@ -52,7 +52,7 @@ Deno.test("dropBelow() lets go of all lower numbers, and of no other", () => {
   assertEquals([numbersIn(numbered), numbered.lowest], [[], undefined]);
 });
 
-Deno.test("values may be let go of, and come, while they are gone through", () => {
+Deno.test("entries may be deleted and added during an iteration", () => {
   const numbered = filled(7, 8, 9);
   const seen: number[] = [];
   for (const [number] of numbered) {
@@ -64,11 +64,11 @@ Deno.test("values may be let go of, and come, while they are gone through", () =
   assertEquals(numbered.size, 0);
 });
 
-Deno.test("createSequenceMap() holds what a Map holds, whatever comes and goes", () => {
+Deno.test("SequenceMap agrees with a Map under any insertions and deletions", () => {
   for (let seed = 1; seed <= 200; seed++) {
     const source = seededRandom(seed);
     const random = (): number => source.next();
-    const numbered = createSequenceMap<Value>();
+    const numbered = new SequenceMap<Value>();
     const model = new Map<number, Value>();
     let last = Math.floor(random() * 2 ** 40);
     for (let step = 0; step < 400; step++) {

@@ -1,8 +1,8 @@
 import { assertEquals, assertStrictEquals } from "@std/assert";
-import { createSlab } from "./bytes.ts";
+import { Slab } from "./bytes.ts";
 
-Deno.test("a slab cuts pieces of zeros that share a buffer and do not overlap", () => {
-  const slab = createSlab();
+Deno.test("a slab allocates zeroed arrays that share a buffer and do not overlap", () => {
+  const slab = new Slab();
   const pieces = Array.from({ length: 5000 }, (_, n) => {
     const piece = slab.allocate(n % 40);
     assertEquals(piece, new Uint8Array(n % 40), `piece ${n}`);
@@ -15,8 +15,8 @@ Deno.test("a slab cuts pieces of zeros that share a buffer and do not overlap", 
   assertEquals(buffers.size < 10, true, `${buffers.size} buffers`);
 });
 
-Deno.test("what is large has a buffer of its own, and small pieces go on where they were", () => {
-  const slab = createSlab();
+Deno.test("a large allocation gets its own buffer, and does not disturb small ones", () => {
+  const slab = new Slab();
   const before = slab.allocate(10);
   const large = slab.allocate(2049);
   const after = slab.allocate(10);

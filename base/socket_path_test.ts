@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { openSocketPath } from "./ports.ts";
 
-Deno.test("a socket below a path that is too long for the kernel is listened at and reached", async () => {
+Deno.test("a socket whose path is too long for the kernel can be listened on and connected to", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-socket-" });
   try {
     const directory = `${root}/${"long".repeat(40)}`;

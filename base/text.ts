@@ -14,12 +14,7 @@ export function commandWord(text: string): string {
   return /^[\w./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
-/**
- * Counts the single-character changes between two words; two neighbours swapped count as one.
- *
- * @param a One word.
- * @returns The number of insertions, deletions, replacements and swaps.
- */
+/** Counts the insertions, deletions, replacements and swaps of neighbours between two words. */
 export function editDistance(a: string, b: string): number {
   let beforeLast: number[] = [];
   let last = Array.from({ length: b.length + 1 }, (_, column) => column);
@@ -42,20 +37,13 @@ export function editDistance(a: string, b: string): number {
   return last[b.length] ?? 0;
 }
 
-/**
- * Returns how much a known word may differ from a mistyped word and still be suggested.
- *
- * @returns The greatest edit distance.
- */
+/** Returns how much a known word may differ from a mistyped word and still be suggested. */
 export function maxSuggestionDistance(word: string): number {
   return Math.max(2, Math.floor(word.length / 3));
 }
 
 /**
- * Finds the known word that a mistyped one was probably meant to be.
- *
- * @param known The candidates. In a tie the first wins.
- * @returns The nearest, or null when none is near enough.
+ * Suggests a known word for a mistyped one; null if none is near enough. In a tie the first wins.
  *
  * @example Usage
  * ```ts
@@ -77,7 +65,7 @@ export function findNearestWord(word: string, known: Iterable<string>): string |
   return best;
 }
 
-/** The end of a message that suggests a word, if there is one. */
+/** Returns the "did you mean" suffix of a message; empty without a suggestion. */
 export function didYouMean(meant: string | null): string {
   return meant === null ? "" : `; did you mean ${meant}`;
 }

@@ -26,10 +26,8 @@ function formatQuantity(value: number, units: ReadonlyMap<string, number>): stri
 }
 
 /**
- * Parses a size in PostgreSQL's units: B, kB, MB, GB and TB, with a factor of 1024. Case is ignored.
- *
- * @param text For example `1MB` or `65536`.
- * @returns The bytes, or null if the text is invalid or not a whole number of bytes.
+ * Parses a size in PostgreSQL's units (B, kB, MB, GB, TB; factor 1024; any case). Returns null if the text is invalid
+ * or not a whole number of bytes.
  *
  * @example Usage
  * ```ts
@@ -45,20 +43,14 @@ export function parseByteSize(text: string): number | null {
   );
 }
 
-/**
- * Formats a size in the largest unit that gives an integer.
- *
- * @returns Text that {@linkcode parseByteSize} reads back as the same size.
- */
+/** Formats a size in the largest unit that gives an integer, so that it parses back exactly. */
 export function formatByteSize(bytes: number): string {
   return formatQuantity(bytes, BYTE_UNITS) ?? String(bytes);
 }
 
 /**
- * Parses a duration in PostgreSQL's units: ms, s, min, h and d, in lower case.
- *
- * @param text For example `500ms`, `5s` or `1min`.
- * @returns The milliseconds, or null if the text is invalid or not a whole number of milliseconds.
+ * Parses a duration in PostgreSQL's units (ms, s, min, h, d; lower case). Returns null if the text is invalid or not a
+ * whole number of milliseconds.
  *
  * @example Usage
  * ```ts
@@ -72,20 +64,12 @@ export function parseDurationMs(text: string, { unit = "ms" }: { readonly unit?:
   return parseQuantity(text, (written) => DURATION_UNITS_MS.get(written || unit));
 }
 
-/**
- * Formats a duration in the largest unit that gives an integer.
- *
- * @returns Text that {@linkcode parseDurationMs} reads back as the same duration.
- */
+/** Formats a duration in the largest unit that gives an integer, so that it parses back exactly. */
 export function formatDuration(durationMs: number): string {
   return formatQuantity(durationMs, DURATION_UNITS_MS) ?? `${durationMs}ms`;
 }
 
-/**
- * Formats a size with a rounded unit.
- *
- * @returns `512 B`, `1.5 MB`.
- */
+/** Formats a rounded size: `512 B`, `1.5 MB`. */
 export function formatRoundedBytes(bytes: number): string {
   let amount = bytes;
   let unit = "B";

@@ -16,7 +16,7 @@ export interface ValueType<T> {
   parse(text: string): ParsedValue<T>;
 }
 
-/** The least and the greatest value that are allowed. */
+/** An inclusive range. */
 export interface ValueRange {
   readonly min: number;
   readonly max: number;

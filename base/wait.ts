@@ -1,5 +1,5 @@
 import type { Clock, Timer } from "./clock.ts";
-import { createSequenceMap } from "./sequence_map.ts";
+import { SequenceMap } from "./sequence_map.ts";
 
 /** A timer may run a fraction of a millisecond early. */
 const EARLY_MS = 1;
@@ -12,11 +12,8 @@ export interface WaitLimits {
 }
 
 /**
- * Waits until a condition holds. The condition is checked at once, and again after each change.
- *
- * @param onChange Subscribes to changes, and returns a function that unsubscribes.
- * @param limits How long to wait.
- * @returns Whether the condition held in time.
+ * Waits until `holds()`, which is checked at once and after each change. Returns false at the timeout. `onChange`
+ * subscribes a listener, and returns the function that unsubscribes it.
  */
 export async function waitForChange(
   onChange: (listener: () => void) => () => void,
@@ -34,13 +31,7 @@ export async function waitForChange(
   }
 }
 
-/**
- * Calls `read` until it returns something other than null. It is called at least once.
- *
- * @param read Returns the awaited value, or null. An error ends the wait.
- * @param limits How long to wait, and the pause between two calls.
- * @returns The value, or null at the timeout.
- */
+/** Calls `read`, at least once, until it returns non-null or throws. Returns null at the timeout. */
 export async function pollUntil<T>(
   read: () => T | null | Promise<T | null>,
   { clock, timeoutMs, everyMs, signal }: WaitLimits & { readonly everyMs: number },
@@ -54,13 +45,7 @@ export async function pollUntil<T>(
   return null;
 }
 
-/**
- * Waits for a promise, but not for ever. The promise keeps running after the timeout, and its result is dropped.
- *
- * @param promise The promise. A rejection before the timeout is passed on.
- * @param limits How long to wait.
- * @returns The promise's value in an object, or null at the timeout.
- */
+/** Waits for a promise. Returns null at the timeout; the promise then keeps running, and its result is dropped. */
 export async function withTimeout<T>(promise: Promise<T>, limits: WaitLimits): Promise<{ readonly value: T } | null> {
   const result = Promise.withResolvers<{ readonly value: T } | null>();
   promise.then((value) => result.resolve({ value }), result.reject);
@@ -72,14 +57,7 @@ export async function withTimeout<T>(promise: Promise<T>, limits: WaitLimits): P
   }
 }
 
-/**
- * Runs an operation with a signal that aborts at a deadline or when the owner stops.
- *
- * @param timeoutMs How long the operation may take.
- * @param parent Aborted when the owner stops.
- * @param run The operation; it must honour the signal.
- * @returns The result of `run`.
- */
+/** Runs an operation with a signal that aborts at the timeout or with `parent`. `run` must honour the signal. */
 export async function withDeadline<T>(
   clock: Clock,
   timeoutMs: number,
@@ -98,17 +76,12 @@ export async function withDeadline<T>(
   }
 }
 
-/**
- * Waits for a time.
- *
- * @param delayMs How long to wait.
- * @param signal Ends the wait at once, without an error.
- */
+/** Sleeps. An abort ends the sleep at once, without an error. */
 export function pause(clock: Clock, delayMs: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve) => atLimit({ clock, timeoutMs: delayMs, signal }, resolve));
 }
 
-/** Calls `run` once at the timeout or the abort. Leaves no listener on the signal, which may live long. */
+/** Calls `run` once, at the timeout or the abort. Removes its listener, because the signal may be long-lived. */
 function atLimit({ clock, timeoutMs, signal }: WaitLimits, run: () => void): () => void {
   const cancel = (): void => {
     timer.cancel();
@@ -125,42 +98,41 @@ function atLimit({ clock, timeoutMs, signal }: WaitLimits, run: () => void): () 
 }
 
 /** Wakes one loop that sleeps. */
-export interface Waker {
-  /** Ends the current sleep. If the loop is awake, its next sleep returns at once. */
-  wake(): void;
-  /** Resolves at the next wake, or after the timeout if there is one. */
-  sleep(timeoutMs?: number): Promise<void>;
-  isSleeping(): boolean;
-}
+export class Waker {
+  readonly #clock: Clock;
+  #isWoken = false;
+  #endSleep: (() => void) | null = null;
 
-export function createWaker(clock: Clock): Waker {
-  let isWoken = false;
-  let endSleep: (() => void) | null = null;
-  return {
-    wake(): void {
-      isWoken = true;
-      endSleep?.();
-    },
-    async sleep(timeoutMs): Promise<void> {
-      if (!isWoken) {
-        const { promise, resolve } = Promise.withResolvers<void>();
-        const timer = timeoutMs === undefined ? null : clock.after(timeoutMs, resolve);
-        endSleep = resolve;
-        await promise;
-        endSleep = null;
-        timer?.cancel();
-      }
-      isWoken = false;
-    },
-    isSleeping: () => endSleep !== null,
+  constructor(clock: Clock) {
+    this.#clock = clock;
+  }
+
+  /** Ends the current sleep. If the loop is awake, its next sleep returns at once. Bound, to serve as a listener. */
+  readonly wake = (): void => {
+    this.#isWoken = true;
+    this.#endSleep?.();
   };
+
+  /** Resolves at the next wake, or after the timeout if there is one. */
+  async sleep(timeoutMs?: number): Promise<void> {
+    if (!this.#isWoken) {
+      const { promise, resolve } = Promise.withResolvers<void>();
+      const timer = timeoutMs === undefined ? null : this.#clock.after(timeoutMs, resolve);
+      this.#endSleep = resolve;
+      await promise;
+      this.#endSleep = null;
+      timer?.cancel();
+    }
+    this.#isWoken = false;
+  }
+
+  isSleeping(): boolean {
+    return this.#endSleep !== null;
+  }
 }
 
 /**
- * Returns the delay before the next try. It doubles with each failure.
- *
- * @param failures How many tries in a row have failed; at least 1.
- * @param bounds The delay after the first failure, and the longest delay.
+ * Exponential backoff: `firstMs` after the first failure, doubled for each further one, up to `maxMs`.
  *
  * @example Usage
  * ```ts
@@ -199,12 +171,7 @@ export function delayToNextTick(nowMs: number, periodMs: number): number {
   return (begun + 1) * periodMs - nowMs;
 }
 
-/**
- * Calls a function periodically until the timer is cancelled.
- *
- * @param periodMs The period. The first call is at its next multiple.
- * @param run The function to call.
- */
+/** Calls `run` at each multiple of the period, until the timer is cancelled. */
 export function every(clock: Clock, periodMs: number, run: () => void): Timer {
   let timer = arm();
 
@@ -219,35 +186,28 @@ export function every(clock: Clock, periodMs: number, run: () => void): Timer {
 }
 
 /** A set of background promises that their owner awaits at shutdown. */
-export interface Tasks {
-  /** Tracks a promise. A rejection is a bug, so it stays unhandled. */
-  own(task: Promise<void>): void;
-  /** Returns the number of running tasks. */
-  count(): number;
-  /** Resolves when all have ended. */
-  settled(): Promise<void>;
-}
+export class Tasks {
+  readonly #running = new Set<Promise<void>>();
 
-/** Creates an empty task set. */
-export function createTasks(): Tasks {
-  const running = new Set<Promise<void>>();
-  return {
-    own: (task) => {
-      const owned = task.finally(() => running.delete(owned));
-      running.add(owned);
-    },
-    count: () => running.size,
-    settled: async () => {
-      while (running.size > 0) await Promise.all(running);
-    },
-  };
+  /** Tracks a promise. A rejection is a bug, so it stays unhandled. */
+  own(task: Promise<void>): void {
+    const owned = task.finally(() => this.#running.delete(owned));
+    this.#running.add(owned);
+  }
+
+  count(): number {
+    return this.#running.size;
+  }
+
+  /** Resolves when all have ended. */
+  async settled(): Promise<void> {
+    while (this.#running.size > 0) await Promise.all(this.#running);
+  }
 }
 
 /**
- * Lets callers share the result of a costly function. A failure is shared too, so that callers can't hammer what fails.
- *
- * @param run The function. It never runs twice at the same time.
- * @param options The time source, and how long a result is reused after it came.
+ * Caches the result of a costly function for `forMs`, and lets concurrent callers share one run. A failure is cached
+ * too, so that callers can't hammer what fails.
  *
  * @example Usage
  * ```ts
@@ -274,12 +234,8 @@ export function shareResult<T>(
 }
 
 /**
- * Runs a function for each item, some at a time. After a failure it starts no more, and rejects once all that have
- * started have ended.
- *
- * @param items They are taken only when there is room.
- * @param limit How many run at a time.
- * @param run The work for one item.
+ * Runs `run` for each item, at most `limit` at a time, and pulls items lazily. After a failure it starts no more, and
+ * rejects once the running ones have settled.
  */
 export async function forEachInParallel<T>(
   items: Iterable<T> | AsyncIterable<T>,
@@ -301,7 +257,7 @@ export async function forEachInParallel<T>(
   if (errors.length > 0) throw errors[0];
 }
 
-/** The whole numbers from `first` up to, and without, `end`. */
+/** The integers in [first, end). */
 export function* numbersBetween(first: number, end: number): Generator<number> {
   for (let number = first; number < end; number++) yield number;
 }
@@ -309,14 +265,14 @@ export function* numbersBetween(first: number, end: number): Generator<number> {
 /**
  * Deadlines that have the same timeout and share one timer.
  *
- * Setting and clearing a timer for each request takes a tenth of the request's time. Here one timer fires at the
- * oldest deadline, met or not, and expires those that are overdue. No timer runs while there is no use.
+ * Setting and clearing a timer for each request takes a tenth of the request's time. Here one timer fires at the oldest
+ * deadline, met or not, and expires those that are overdue. No timer runs while idle.
  */
 export class Deadlines {
   readonly timeoutMs: number;
   readonly #clock: Clock;
   /** In order of expiry. */
-  readonly #pending = createSequenceMap<{ readonly endsAtMs: number; readonly expire: () => void }>();
+  readonly #pending = new SequenceMap<{ readonly endsAtMs: number; readonly expire: () => void }>();
   #next = 0;
   #timer: Timer | null = null;
   #isStopped = false;

@@ -24,7 +24,7 @@ function counted(): { abort: AbortController; listeners(): number } {
   return { abort, listeners: () => listeners };
 }
 
-Deno.test("pause() leaves nothing behind with a signal that lives on", async () => {
+Deno.test("pause() leaves no listener on a long-lived signal", async () => {
   const { abort, listeners } = counted();
   for (let i = 0; i < 3; i++) await pause(systemClock(), 1, abort.signal);
   assertEquals(listeners(), 0);
@@ -77,7 +77,7 @@ Deno.test("pollUntil() ends with the first value, at the timeout, or at an abort
   assertEquals(await pollUntil(() => null, { ...LONG, everyMs, signal }), null);
 });
 
-Deno.test("withDeadline() tells a timeout from the owner's stop", async () => {
+Deno.test("withDeadline() distinguishes a timeout from the parent's abort", async () => {
   const reason = async (signal: AbortSignal): Promise<string> => {
     await pause(LONG.clock, LONG_MS, signal);
     return signal.reason.name;

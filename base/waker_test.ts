@@ -1,9 +1,9 @@
 import { assertEquals } from "@std/assert";
 import { systemClock } from "./clock.ts";
-import { createWaker } from "./wait.ts";
+import { Waker } from "./wait.ts";
 
 Deno.test("a waker keeps one wake for the next sleep", async () => {
-  const waker = createWaker(systemClock());
+  const waker = new Waker(systemClock());
   waker.wake();
   waker.wake();
   await waker.sleep();

@@ -98,7 +98,7 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
       throw usageFailure("Give only one of --dry-run, --undo and --finish");
     }
     const given = readWrittenFlags(args.settings);
-    // A lost terminal must not leave the cluster between two managers.
+    // Losing the terminal must not leave the cluster half adopted.
     using signal = listenForInterrupt(io, TERMINAL_SIGNALS, new Error("Interrupted"));
     try {
       await io.out(`${await adopt(options, given, io, signal)}\n`);
@@ -116,9 +116,7 @@ export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   summary: "Do one step on this member; pgraft adopt runs this",
   examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {
-    if (!io.isRoot || io.inIsTerminal) {
-      throw usageFailure("This is a part of pgraft adopt: run that");
-    }
+    if (!io.isRoot || io.inIsTerminal) throw usageFailure("This is a part of pgraft adopt: run that");
     const { answerStep } = await import("../server/compat/adopt/steps.ts");
     const request = new TextDecoder().decode(await io.readInput());
     await io.out(`\n${await answerStep(request, VERSION)}\n`);

@@ -10,13 +10,12 @@ import {
 } from "../base/mod.ts";
 import { type Io, usageFailure } from "./io.ts";
 
-/** The context that every command receives. */
 export interface CliContext {
   readonly io: Io;
   readonly root: CommandNode;
 }
 
-/** A command's exit code. Nothing means success. */
+/** A command's exit code; undefined means success. */
 export type Outcome = Promise<number | void>;
 
 /** Flags that a command passes on to the configuration. */
@@ -124,7 +123,7 @@ export interface OptionSpec<T> extends OptionNames {
   readonly help: string;
   /** Null for a flag. */
   readonly type: ValueType<unknown> | null;
-  /** If so, the option takes the next word only if that is a valid value. */
+  /** If set, the option consumes the next word only if that is a valid value. */
   readonly isValueOptional?: boolean;
   /** The default, as the help shows it. */
   readonly fallback?: string;

@@ -12,7 +12,7 @@ interface CompletionModel {
   /** From a place plus one word to the resulting place. */
   readonly steps: readonly (readonly [from: string, to: string])[];
   readonly takers: readonly ValueOption[];
-  /** The names of all takers. */
+  /** The names of all options that take a value. */
   readonly skipped: readonly string[];
 }
 

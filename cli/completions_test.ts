@@ -7,7 +7,7 @@ import { completionScript, SHELLS } from "./completions.ts";
 const ROOT = buildCommandTree();
 
 for (const shell of SHELLS) {
-  Deno.test(`the ${shell} script knows every command, other name and option`, () => {
+  Deno.test(`the ${shell} script completes every command, alias and option`, () => {
     const script = completionScript(shell, ROOT);
     for (const { row } of ROOT.list()) {
       for (const path of [row.path, ...row.aliases ?? []]) {

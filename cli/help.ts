@@ -127,7 +127,6 @@ async function printHelp(words: readonly string[], { io, root }: CliContext): Ou
   return EXIT.usage;
 }
 
-/** Commands about the program itself. */
 export const GENERAL_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "completions",

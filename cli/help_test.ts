@@ -48,7 +48,7 @@ Deno.test("help COMMAND prints what COMMAND --help prints", async () => {
   assertEquals(one, other);
 });
 
-Deno.test("help names the nearest of what there is not", async () => {
+Deno.test("help suggests the nearest command for an unknown one", async () => {
   const { code, out, err } = await runMain(["help", "ctl", "kv", "putt"]);
 
   assertEquals([code, out], [2, ""]);
@@ -69,7 +69,7 @@ Deno.test("a group without a command prints short help", async () => {
   assertStringIncludes(out, "More: pgraft ctl nodes --help");
 });
 
-Deno.test("a group of other names lists what they stand for", () => {
+Deno.test("a group of aliases lists what they stand for", () => {
   const node = ROOT.find("ctl", "show");
   const text = node === undefined ? "" : shortHelp(node, false);
 
@@ -84,7 +84,7 @@ Deno.test("a wrong command line says what to read, on standard error", async () 
   assertStringIncludes(err, "pgraft ctl nodes --help");
 });
 
-Deno.test("a wrong command line cannot upset the terminal", async () => {
+Deno.test("a wrong command line cannot inject terminal escapes", async () => {
   const { err } = await runMain(["ctl\x1b[2J\x9b"]);
 
   assertEquals(err.includes("\x1b") || err.includes("\x9b"), false);

@@ -36,7 +36,7 @@ postgresql:
   - local all all peer map=staff
 `;
 
-Deno.test("import translates a patroni.yml, names what has no equal, and shows no password", async () => {
+Deno.test("import translates a patroni.yml, names what has no equivalent, and shows no password", async () => {
   const { code, out, err } = await runImport("patroni.yml", PATRONI);
   assertEquals(code, 0, err);
   assertEquals(settingsIn(out), {

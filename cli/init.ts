@@ -74,7 +74,7 @@ async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io
   const ask: AskOperator = io.inIsTerminal && !options.yes
     ? askOnTerminal(io)
     : (_question, _type, fallback) => Promise.resolve(fallback);
-  // An unset variable in a script must not found a second cluster.
+  // An unset variable in a script must not bootstrap a second cluster.
   const token = options.join ?? (await ask("Join token (empty for a new cluster)", textType("TOKEN"), "") || null);
   const host = options.address ?? await askForAddress(ask);
   const settings = directory === usual ? given : { "node.data_dir": join(directory, "data"), ...given };

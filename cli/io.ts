@@ -12,20 +12,15 @@ const CONTROLS = /[\p{Cc}\u2028\u2029\u202a-\u202e\u2066-\u2069]/gu;
 
 /** The process's I/O and environment. Tests inject a fake. */
 export interface Io {
-  /** Writes to standard output. */
   out(data: string | Uint8Array): Promise<void>;
-  /** Writes to standard error. */
   err(text: string): Promise<void>;
   /** Reads all of standard input. */
   readInput(): Promise<Uint8Array>;
   readFile(path: string): Promise<Uint8Array>;
-  /** The environment variables. */
   readonly env: Environment;
-  /** Whether standard input is a terminal. */
   readonly inIsTerminal: boolean;
   /** Reads a line of standard input; null at its end. */
   readLine(): Promise<string | null>;
-  /** Whether standard output is a terminal. */
   readonly outIsTerminal: boolean;
   /** Whether the output may be coloured. */
   readonly color: boolean;
@@ -65,7 +60,6 @@ async function readLine(): Promise<string | null> {
   return count === null ? null : new TextDecoder().decode(buffer.subarray(0, count));
 }
 
-/** Creates the real I/O of this process. */
 export function systemIo(): Io {
   const outIsTerminal = Deno.stdout.isTerminal();
   return {
@@ -100,7 +94,7 @@ export type Paint = (style: TextStyle, text: string) => string;
 /** Creates a function that styles text, or returns it unchanged if colour is off. */
 export function createPaint(color: boolean): Paint {
   return (style, text) =>
-    // Whether the stream is a terminal has been decided by the caller.
+    // The caller has already checked that the stream is a terminal.
     color ? styleText(style, text, { validateStream: false }) : text;
 }
 
@@ -139,7 +133,6 @@ export function wrapText(text: string, width: number): string[] {
 
 /** The exit codes of pgraft's commands. */
 export const EXIT = {
-  /** Success. */
   ok: 0,
   /** The command failed or was refused. */
   failure: 1,
@@ -188,7 +181,7 @@ export function usageFailure(message: string, ...hints: readonly string[]): Comm
   return new CommandFailure(message, EXIT.usage, hints);
 }
 
-/** A lost terminal or SSH session must not cut such work off without its clean-up. */
+/** Losing the terminal or SSH session must not skip the clean-up of long work. */
 export const TERMINAL_SIGNALS: readonly Deno.Signal[] = ["SIGHUP", "SIGTERM"];
 
 /** Returns a signal that aborts at Ctrl-C and at the signals in `also`, until it is disposed of. */
@@ -217,9 +210,7 @@ export async function confirmAction(
   }
   await io.err(`${escapeLines(lines.join("\n"))}\nGo on? [y/N] `);
   const answer = await Promise.race([io.readLine(), untilInterrupted(signal)]);
-  if (!/^y(es)?$/i.test(answer?.trim() ?? "")) {
-    throw commandFailure("Nothing was done");
-  }
+  if (!/^y(es)?$/i.test(answer?.trim() ?? "")) throw commandFailure("Nothing was done");
 }
 
 export function readNamedFile(io: Io, path: string): Promise<Uint8Array> {
@@ -245,7 +236,7 @@ export function formatLines(...lines: readonly string[]): string {
   return `${escapeLines(lines.join("\n"))}\n`;
 }
 
-/** Drops the items whose condition is false. */
+/** Drops falsy items, so that a list can have `condition && item` entries. */
 export function compact<T>(items: readonly (T | false | null | undefined)[]): T[] {
   return items.filter((item): item is T => item !== false && item !== null && item !== undefined);
 }

@@ -90,9 +90,7 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
   },
   settingFlags: WRITTEN_FLAGS,
   run: async ({ args: { file, settings } }, { io }) => {
-    if (file.startsWith("-")) {
-      throw usageFailure("Name the file first, then the settings");
-    }
+    if (file.startsWith("-")) throw usageFailure("Name the file first, then the settings");
     const given = { settings: readWrittenFlags(settings), notes: [] };
     const text = new TextDecoder().decode(
       await io.readFile(file).catch((error) => {
@@ -116,7 +114,6 @@ export const IMPORT_COMMAND: CliCommand = defineCommand({
   },
 });
 
-/** The commands that work on the process and the files of this machine's node. */
 export const LOCAL_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "stop",
@@ -145,9 +142,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
     run: async ({ options: { force }, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
-      if (io.inIsTerminal) {
-        await io.err("The cluster's secret (empty for secret_file): ");
-      }
+      if (io.inIsTerminal) await io.err("The cluster's secret (empty for secret_file): ");
       const secret = (await io.readLine())?.trim() || null;
       const { rejoinLocalNode } = await import("../server/mod.ts");
       await io.out(formatLines(...await rejoinLocalNode(config, { secret, force })));
@@ -163,9 +158,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
     run: async ({ options: { yes }, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
-      if (!yes) {
-        await confirmAction(io, [`The database and the Raft log of node ${config.node.id} will be deleted.`]);
-      }
+      if (!yes) await confirmAction(io, [`The database and the Raft log of node ${config.node.id} will be deleted.`]);
       const { wipeLocalNode } = await import("../server/mod.ts");
       await io.out(formatLines(...await wipeLocalNode(config)));
     },
@@ -189,9 +182,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
     run: async ({ options: { to, rehearse, yes }, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
-      if (!rehearse && !yes) {
-        await confirmAction(io, ["Clients cannot write until the upgrade is finished."]);
-      }
+      if (!rehearse && !yes) await confirmAction(io, ["Clients cannot write until the upgrade is finished."]);
       const server = await import("../server/mod.ts");
       const run = rehearse ? server.rehearseMajorUpgrade : server.upgradeMajor;
       const onProgress = (line: string): Promise<void> => io.err(`${line}\n`);

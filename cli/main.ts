@@ -8,7 +8,7 @@ import { parseCommandLine, type ParsedCommandLine } from "./parse.ts";
 
 /** A launcher runs deno, which hides the launcher's name. So it passes the name on as the first argument. */
 const NAME_FLAG = "--program-name=";
-/** ramctrl takes these with every command. Leaving them out is harmless, which is not true of `--dry-run`. */
+/** Global flags of ramctrl that are safe to ignore, unlike `--dry-run`. */
 const COSMETIC_FLAGS = ["-T", "--table", "-v", "--verbose"];
 
 const RAMCTRL_CODES = new Map<FailureKind | number, number>([["not_found", 3], ["unreachable", 4], ["denied", 5], [
@@ -55,13 +55,13 @@ export async function main(args: readonly string[], io: Io, calledAs = "pgraft")
   }
 }
 
-/** What a command line means under the name that the program was called by. */
+/** A command line, interpreted according to the name that the program was started under. */
 interface Invocation {
   readonly program: "pgraft" | "ramd";
   readonly args: readonly string[];
 }
 
-/** Tells the names `ramd` and `ramctrl` from all others. */
+/** Recognizes the program names `ramd` and `ramctrl`. */
 export function resolveInvocation(calledAs: string, words: readonly string[]): Invocation {
   const [first = "", ...rest] = words;
   const [name, args] = first.startsWith(NAME_FLAG)
@@ -71,7 +71,7 @@ export function resolveInvocation(calledAs: string, words: readonly string[]): I
   return { program: "pgraft", args: name === "ramctrl" ? ["ctl", "--ramctrl", ...args] : args };
 }
 
-/** The name that this process was started by. Unlike the program's path, it shows a link. */
+/** The name that this process was started under (argv[0]). Unlike the executable's path, it is that of a symlink. */
 export function ownProgramName(): string {
   return readCommandLine(Deno.pid)[0] ?? Deno.execPath();
 }
@@ -101,8 +101,8 @@ function parseRamctrlLine(root: CommandNode, [, , ...args]: readonly string[], e
 }
 
 /**
- * The entry point of a worker thread. In a single-file bundle, workers run the same file as the main thread. The
- * module that owns the worker detects this when it is loaded.
+ * The entry point of a worker thread. In a single-file bundle, workers run the same file as the main thread. The module
+ * that owns the worker detects this when it is loaded.
  */
 export async function runThread(): Promise<void> {
   await import("../server/router/loop/worker.ts");

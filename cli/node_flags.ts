@@ -12,7 +12,6 @@ import { CONFIG_FILE_VARIABLE, type Environment, SETTING_FLAG_NAMES } from "../s
 import { type CliContext, restArguments, type SettingFlags } from "./command.ts";
 import { usageFailure } from "./io.ts";
 
-/** A node's settings as flags of commands. */
 export const NODE_FLAGS: SettingFlags = {
   names: SETTING_FLAG_NAMES,
   help: () =>

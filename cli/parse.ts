@@ -12,7 +12,7 @@ import {
 } from "./command.ts";
 import { CommandFailure, usageFailure } from "./io.ts";
 
-/** Options of patronictl and ramctrl, and ours. They apply where a command has no option of that name. */
+/** Maps options of patronictl and ramctrl to ours. They apply where a command has no option of that name. */
 const OTHER_OPTIONS: ReadonlyMap<string, string> = new Map([
   ["-f", "--force"],
   ["--force", "--yes"],
@@ -29,7 +29,7 @@ const OTHER_OPTIONS: ReadonlyMap<string, string> = new Map([
   ["-W", "--watch"],
 ]);
 
-/** Options of ramctrl that stand for an argument here, with the placeholders that they can fill. */
+/** Options of ramctrl that are positional arguments here, with the placeholders that they can fill. */
 const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
   ["--node-id", ["ID", "NODE", "TARGET"]],
   ["--node", ["NODE", "TARGET"]],
@@ -38,10 +38,10 @@ const ARGUMENT_OPTIONS: ReadonlyMap<string, readonly string[]> = new Map([
   ["--port", ["PORT"]],
 ]);
 
-/** Flags of commands that may stand before the command, as in ramctrl. */
+/** Command flags that may precede the command, as in ramctrl. */
 const EARLY_FLAGS: readonly string[] = ["-n", "--dry-run", "-f", "--force", "-v", "--verbose"];
 
-/** Commands of repmgr, pg_autoctl, etcdctl, kubectl cnpg and others, and our nearest. */
+/** Maps commands of repmgr, pg_autoctl, etcdctl, kubectl cnpg and others to our closest equivalent. */
 export const OTHER_COMMANDS: ReadonlyMap<string, string> = new Map(
   Object.entries({
     "ctl list": ["ls", "ps", "members", "state"],
@@ -84,13 +84,13 @@ export class CommandScan {
   readonly #given = new Map<string, (string | null)[]>();
   /** Arguments that were given as options, by position. */
   readonly #named = new Map<number, string>();
-  /** Flags that stood before their command. */
+  /** Flags that preceded their command. */
   readonly #early: string[] = [];
 
   /** @param node The root. It moves down to the command or group that the line names. */
   constructor(public node: CommandNode) {}
 
-  /** An option may stand anywhere after the command or group that declares it. All after `--` are arguments. */
+  /** An option may appear anywhere after the command or group that declares it. Words after `--` are arguments. */
   read(args: readonly string[]): "help" | "version" | null {
     const { run, settingFlags } = this.node.row;
     for (const one of splitArguments(args, (flag, next) => this.#takes(flag, next))) {
@@ -118,9 +118,7 @@ export class CommandScan {
       if (!found || found[1].type) throw this.#unknown(flag);
       this.#given.set(found[0], [null]);
     }
-    for (const [position, text] of [...this.#named].sort(([a], [b]) => a - b)) {
-      this.words.splice(position, 0, text);
-    }
+    for (const [position, text] of [...this.#named].sort(([a], [b]) => a - b)) this.words.splice(position, 0, text);
     return null;
   }
 
@@ -152,7 +150,7 @@ export class CommandScan {
 
   #find(flag: string): [key: string, OptionSpec<unknown>] | undefined {
     const ours = OTHER_OPTIONS.get(flag);
-    // A command's own letter hides that of its group.
+    // A command's short option shadows that of its group.
     return Object.entries(this.node.options).findLast(([key, { short }]) =>
       flag === longOptionName(key) || short && flag === `-${short}`
     ) ?? (ours ? this.#find(ours) : undefined);
@@ -160,10 +158,8 @@ export class CommandScan {
 
   #takes(flag: string, next?: string): boolean {
     const [, spec] = this.#find(flag) ?? [];
-    // The flag of a setting is passed on whole, and the word after it as a word.
-    if (!spec) {
-      return this.node.row.settingFlags ? next === undefined : ARGUMENT_OPTIONS.has(flag);
-    }
+    // Pass a setting's flag on unparsed. Its value follows as an ordinary argument.
+    if (!spec) return this.node.row.settingFlags ? next === undefined : ARGUMENT_OPTIONS.has(flag);
     return spec.type !== null && (next === undefined || !spec.isValueOptional || spec.type.parse(next).ok);
   }
 
@@ -171,12 +167,8 @@ export class CommandScan {
     const found = this.#find(flag);
     if (!found) return this.#addForeignFlag(flag, value);
     const [key, { type, isValueOptional }] = found;
-    if (!type && value !== null) {
-      throw usageFailure(`${flag} takes no value, got ${quoteInput(value)}`);
-    }
-    if (type && value === null && !isValueOptional) {
-      throw usageFailure(`${flag} needs a value: ${type.placeholder}`);
-    }
+    if (!type && value !== null) throw usageFailure(`${flag} takes no value, got ${quoteInput(value)}`);
+    if (type && value === null && !isValueOptional) throw usageFailure(`${flag} needs a value: ${type.placeholder}`);
     this.#given.set(key, [...this.#given.get(key) ?? [], value]);
   }
 
@@ -187,9 +179,7 @@ export class CommandScan {
     }
     const position = this.node.args.findIndex(({ type }) => ARGUMENT_OPTIONS.get(flag)?.includes(type.placeholder));
     if (position < 0) throw this.#unknown(flag);
-    if (value === null || this.#named.has(position)) {
-      throw usageFailure(`${flag} needs exactly one value`);
-    }
+    if (value === null || this.#named.has(position)) throw usageFailure(`${flag} needs exactly one value`);
     this.#named.set(position, value);
   }
 

@@ -74,7 +74,7 @@ Deno.test("C5: both forms of add-node send the same request", async () => {
   }
 });
 
-Deno.test("another tool's word leads to our command", async () => {
+Deno.test("another tool's command suggests ours", async () => {
   const root = buildCommandTree();
   for (const [word, ours] of OTHER_COMMANDS) {
     assert(root.find(...ours.split(" ")), ours);

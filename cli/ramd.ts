@@ -91,7 +91,7 @@ export async function runRamd(args: readonly string[], context: CliContext): Out
   if (action === "--version") return await io.out(versionText());
   const path = flags["--config"] ?? (io.env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
   const read = (): Promise<RamdConfig> => loadRamdConfig(path, settings, nodeEnvironment(context));
-  // A reload reports a broken file, and the node goes on.
+  // On a reload, a broken file is reported and the node keeps running.
   const load = (): Promise<LoadConfigResult> =>
     read().then(
       ({ loaded }) => loaded,
@@ -119,7 +119,7 @@ interface RamdConfig {
   readonly daemonize: boolean;
 }
 
-/** The lines of the translation are not those of the file. */
+/** Line numbers refer to the translated text, not to the user's file, so drop them. */
 function withoutLine({ origin, message }: ConfigProblem): ConfigProblem {
   if (origin?.kind !== "file") return { origin, message };
   const place = new RegExp(`${RegExp.escape(origin.path)}:\\d+`, "g");
@@ -153,9 +153,7 @@ async function loadRamdConfig(path: string, args: readonly string[], env: Enviro
   ];
   const [pidFile, daemonize] = PROCESS_KEYS.map((name) => entries.findLast(({ key }) => key === name)?.value);
   const isDaemon = BOOLEAN_TYPE.parse(daemonize || "false");
-  if (!isDaemon.ok) {
-    throw new Error(`daemonize in ${path} must be true or false`);
-  }
+  if (!isDaemon.ok) throw new Error(`daemonize in ${path} must be true or false`);
   return {
     loaded: loaded.ok ? { ...loaded, warnings } : { ok: false, errors: loaded.errors.map(withoutLine), warnings },
     pidFile: pidFile || null,
@@ -173,12 +171,10 @@ async function isListening({ api }: NodeConfig): Promise<boolean> {
   }
 }
 
-/** Runs this command line again in a session of its own, and waits until that node's API listens. */
+/** Daemonizes: runs this command line again in a new session, and waits until that node's API listens. */
 async function startRamdDaemon(config: NodeConfig, args: readonly string[]): Promise<void> {
-  if (await isListening(config)) {
-    throw new Error(`A node already runs in ${config.node.dataDir}: stop it first`);
-  }
-  // The line ends with an empty word. A compiled program has no words for the runtime.
+  if (await isListening(config)) throw new Error(`A node already runs in ${config.node.dataDir}: stop it first`);
+  // The command line ends with an empty string. A compiled binary has no runtime arguments.
   const runtimeWords = readCommandLine(Deno.pid).slice(1, -Deno.args.length - 1);
   const child = new Deno.Command(Deno.execPath(), {
     args: [...runtimeWords, "--program-name=ramd", ...args, "--foreground"],
@@ -202,7 +198,7 @@ async function startRamdDaemon(config: NodeConfig, args: readonly string[]): Pro
   );
 }
 
-/** Keeps this process's ID in a file until the result is disposed of. Root must have become the node's user. */
+/** Holds a PID file until the result is disposed of. Call it after dropping root. */
 async function holdRamdPidFile(path: string): Promise<AsyncDisposable> {
   await using held = new AsyncDisposableStack();
   const file = held.use(
@@ -210,9 +206,7 @@ async function holdRamdPidFile(path: string): Promise<AsyncDisposable> {
       throw new Error(`${messageOf(cause)}: give a --pid-file that the node's user may write`, { cause });
     }),
   );
-  if (!await file.tryLock(true)) {
-    throw new Error(`A running node holds ${path}: stop it first`);
-  }
+  if (!await file.tryLock(true)) throw new Error(`A running node holds ${path}: stop it first`);
   // The directory may be root's.
   held.defer(() => Deno.remove(path).catch(() => file.truncate()));
   await file.truncate();

@@ -13,7 +13,7 @@ function recover(directory: string, ...more: string[]): Promise<unknown> {
   ]).then(({ code, err }) => [code, err]);
 }
 
-Deno.test("recover makes nothing where there is no node", async () => {
+Deno.test("recover creates nothing if there is no node", async () => {
   const directory = await Deno.makeTempDir();
   for (const lost of [["--lost", "2,3"], ["--lost=2,3"], []]) {
     assertEquals(await recover(directory, ...lost), [1, `Nothing was done. There is no node in ${directory}\n`]);
@@ -22,7 +22,7 @@ Deno.test("recover makes nothing where there is no node", async () => {
   await Deno.remove(directory);
 });
 
-Deno.test("recover exits 2 for a node that is none", async () => {
+Deno.test("recover exits 2 for an invalid node", async () => {
   const { code, err } = await runMain(["recover", "--lost", "two"]);
   assertEquals(code, 2);
   assertStringIncludes(err, "--lost");

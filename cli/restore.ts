@@ -68,16 +68,14 @@ async function restore(
 ): Outcome {
   const { io } = context;
   const config = await loadLocalConfig(context, settings, { makesDirectories: true });
-  // The work must not outrank a running PostgreSQL.
+  // A restore must not run at a higher CPU priority than PostgreSQL.
   resetPriority();
   const server = await import("../server/mod.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
   let [printed, printing] = ["", Promise.resolve()];
   const onProgress = (text: string): void => {
     const step = text.replace(/\d %$/, "");
-    if (step !== printed) {
-      printing = printing.then(() => io.err(formatLines(text))).catch(() => {});
-    }
+    if (step !== printed) printing = printing.then(() => io.err(formatLines(text))).catch(() => {});
     printed = step;
   };
   const print = (text: string): Promise<void> => printing.then(() => io.out(formatLines(text)));
@@ -93,9 +91,8 @@ async function restore(
     onProgress,
   };
   try {
-    if (preview) {
-      await server.previewRestore(config, options, (open) => print(previewText(open)));
-    } else await print((await server.restoreLocalNode(config, options)).join("\n"));
+    if (preview) await server.previewRestore(config, options, (open) => print(previewText(open)));
+    else await print((await server.restoreLocalNode(config, options)).join("\n"));
     return EXIT.ok;
   } catch (error) {
     onProgress(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
@@ -144,7 +141,6 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
     }, context),
 });
 
-/** The commands of ctl that open a preview. */
 export const PREVIEW_COMMANDS: readonly CliCommand[] = [
   defineCommand({
     path: "ctl backup restore",
@@ -165,7 +161,7 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
   }),
 ];
 
-/** Returns the state to restore, given the present. */
+/** Resolves to the restore target, given the current time. */
 type WantedState = (now: Date) => RestoreOptions["to"];
 
 function parseWantedState(text: string): WantedState | null {
@@ -175,12 +171,10 @@ function parseWantedState(text: string): WantedState | null {
   const atMs = parseTimestamp(text);
   if (atMs !== null) return () => ({ kind: "time", atMs });
   const agoMs = parseDurationMs(/^(.*[a-z]) ago$/.exec(text)?.[1] ?? "", { unit: "s" });
-  if (agoMs !== null) {
-    return (now) => ({ kind: "time", atMs: now.getTime() - agoMs });
-  }
+  if (agoMs !== null) return (now) => ({ kind: "time", atMs: now.getTime() - agoMs });
   if (/^([01]?\d|2[0-3])(:[0-5]\d){1,2}$/.test(text)) {
     return (now) => ({ kind: "time", atMs: timeOfDay(now, text, -1) });
   }
-  // A mistyped time would be looked for in all WAL.
+  // Reject a mistyped time, which would otherwise be taken for a name and searched for in all WAL.
   return /^$|^\d{4}-\d|^\d+:| ago$/.test(text) ? null : () => ({ kind: "name", name: text });
 }

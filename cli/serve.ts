@@ -75,7 +75,7 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
   },
 });
 
-/** These are about the cluster, so the router follows the nodes' values. */
+/** These settings are cluster-wide, so the router takes them from the nodes. */
 const {
   maxLagBytes: _maxLagBytes,
   maxLogins: _maxLogins,
@@ -129,9 +129,7 @@ function settingsOf(given: Readonly<Record<string, string | null>>): StandaloneR
 
 function urlOf(api: string): string {
   const url = URL.parse(api.trim());
-  if (url?.protocol === "http:" || url?.protocol === "https:") {
-    return url.origin;
-  }
+  if (url?.protocol === "http:" || url?.protocol === "https:") return url.origin;
   throw usageFailure(`--api has "${api}"; give URLs such as https://10.0.0.1:8008`);
 }
 
@@ -149,9 +147,7 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
   options: { ...OPTIONS, ...SETTING_OPTIONS },
   run: async ({ options }, { io }) => {
     const { api, tokenFile, caFile, tlsCert: cert, tlsKey: key, health } = options;
-    if ((cert === null) !== (key === null)) {
-      throw usageFailure("Give both --tls-cert and --tls-key, or neither");
-    }
+    if ((cert === null) !== (key === null)) throw usageFailure("Give both --tls-cert and --tls-key, or neither");
     const given = {
       settings: settingsOf(options),
       apis: api.split(",").map(urlOf),

@@ -1,9 +1,9 @@
 /**
  * The Raft library: a replicated state machine over ports of your choice.
  *
- * Implement `RaftStateMachine`, take a store (`createFileLogStore` from `raft/log`,
- * `createMemoryLogStore`) and a transport (`createMemoryNetwork`, `createHttpTransport` from
- * `raft/transport`), and make a node with `createRaftServer`.
+ * Implement `RaftStateMachine`, take a store (`createFileLogStore` from `raft/log`, `createMemoryLogStore`) and a
+ * transport (`createMemoryNetwork`, `createHttpTransport` from `raft/transport`), and make a node with
+ * `createRaftServer`.
  *
  * @module
  */

@@ -43,8 +43,8 @@ export interface SnapshotRestore {
 }
 
 /**
- * The deterministic state machine that a library user implements. Every member applies the same operations in the
- * same order, so it must not depend on a clock or on random numbers.
+ * The deterministic state machine that a library user implements. Every member applies the same operations in the same
+ * order, so it must not depend on a clock or on random numbers.
  */
 export interface RaftStateMachine {
   /**
@@ -53,8 +53,8 @@ export interface RaftStateMachine {
    */
   applyOperation(operation: RaftOperation, index: Index, term?: Term): Uint8Array;
   /**
-   * Starts a snapshot of the current state, after the operation at `index`. The pieces (about 64 KiB each) are read
-   * one by one while further operations are applied. Those operations must not affect the snapshot.
+   * Starts a snapshot of the current state, after the operation at `index`. The pieces (about 64 KiB each) are read one
+   * by one while further operations are applied. Those operations must not affect the snapshot.
    */
   createSnapshot(index: Index): Iterable<Uint8Array>;
   /** Begins to replace the state by that of a snapshot taken at `index`. */
@@ -104,8 +104,8 @@ export interface SnapshotWriter {
 }
 
 /**
- * Where a node keeps its log, hard state and snapshots. Calls to `append`, `compact` and `reset` are
- * made one after the other; snapshots are written and read beside them.
+ * Where a node keeps its log, hard state and snapshots. Calls to `append`, `compact` and `reset` are made one after the
+ * other; snapshots are written and read beside them.
  */
 export interface RaftLogStore {
   /**
@@ -115,9 +115,9 @@ export interface RaftLogStore {
    */
   open(identity: LogIdentity): Promise<StoredLog>;
   /**
-   * Writes a batch atomically, and resolves when it is durable. A batch that changes only the commit index need not
-   * be durable. After a rejection the store accepts no more writes, unless the disk was full or the batch too large:
-   * those are refused before anything is written.
+   * Writes a batch atomically, and resolves when it is durable. A batch that changes only the commit index need not be
+   * durable. After a rejection the store accepts no more writes, unless the disk was full or the batch too large: those
+   * are refused before anything is written.
    */
   append(batch: LogBatch): Promise<void>;
   /**
@@ -126,15 +126,13 @@ export interface RaftLogStore {
    */
   compact(index: Index, term: Term): Promise<void>;
   /**
-   * Drops every entry: the log goes on after `index`, which a committed snapshot covers. A snapshot that
-   * the log does not reach has the same effect when the store is opened.
+   * Drops every entry: the log continues after `index`, which a committed snapshot covers. A snapshot that the log does
+   * not reach has the same effect when the store is opened.
    */
   reset(index: Index, term: Term): Promise<void>;
   /** Begins to write a snapshot. */
   beginSnapshot(meta: Omit<SnapshotMeta, "sizeBytes">): Promise<SnapshotWriter>;
-  /**
-   * Reads up to `maxBytes` of the snapshot at `index`; empty at its end. Rejects if that snapshot was deleted.
-   */
+  /** Reads up to `maxBytes` of the snapshot at `index`; empty at its end. Rejects if that snapshot was deleted. */
   readSnapshot(index: Index, offset: number, maxBytes: number): Promise<Uint8Array>;
   /** Releases files and locks. The stored data remains. */
   close(): Promise<void>;
@@ -145,8 +143,8 @@ export interface TransportEvents {
   /** A message for this node. */
   readonly message: (message: Message) => void;
   /**
-   * A peer's process is gone: its stream broke and a reconnect was refused, or another process
-   * answers in its place. Also the answer to `probe`.
+   * A peer's process is gone: its stream broke and a reconnect was refused, or another process answers in its place.
+   * Also the answer to `probe`.
    */
   readonly gone: (peer: NodeId) => void;
   /** The peer is reachable, or there is no evidence that it is gone. Also the answer to `probe`. */

@@ -53,7 +53,10 @@ export class Member {
     return node.signal.aborted ? null : new Member(features);
   }
 
-  /** Call it after the node's signal, and before Raft stops: the agent must still report that PostgreSQL runs on. */
+  /**
+   * Call it after the node's signal has aborted, and before Raft stops: the agent must still report that PostgreSQL
+   * keeps running.
+   */
   async stop(onStop: NodeConfig["postgresql"]["onStop"]): Promise<void> {
     await this.started.catch(() => {});
     await this.#ha.agent.stop(onStop);

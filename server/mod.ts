@@ -1,6 +1,6 @@
 /**
- * What the commands on a node's machine need. They load it on demand, so that `pgraft ctl` starts fast, and before
- * they give up root's rights, which reading the program may need.
+ * What the commands on a node's machine need. They load it on demand, so that `pgraft ctl` starts fast, and before they
+ * drop root, which may be needed to read the program's files.
  *
  * @module
  */

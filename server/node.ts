@@ -72,7 +72,10 @@ export const STATE_PARTS: readonly StatePart[] = [
   SQL_QUEUE,
 ];
 
-/** A node: all features, connected. It serves from its start, and becomes a {@linkcode Member} when it has joined. */
+/**
+ * A node with all its features wired together. It serves from its start, and runs a {@linkcode Member} once it has
+ * joined.
+ */
 export class Node {
   readonly local: LocalNode;
   readonly routes: readonly Route[];
@@ -96,7 +99,7 @@ export class Node {
   #onStop: NodeConfig["postgresql"]["onStop"];
   #ending: Promise<void> | null = null;
 
-  /** Connects the features. Nothing is read or opened yet. */
+  /** Wires the features together. Nothing is read or opened yet. */
   constructor(options: LocalNodeOptions, postgres: LocalPostgres | null) {
     const node = this.local = new LocalNode(options, STATE_PARTS);
     const ha = this.#ha = Ha.create(node, postgres);
@@ -113,9 +116,7 @@ export class Node {
     const aliases = createMetricAliases(health);
     const routes = [
       ...processRoutes(node, async () => {
-        if (!settings.live.metricsEnabled) {
-          throw new Problem("not_found", "pgraft.metrics_enabled is off on this node");
-        }
+        if (!settings.live.metricsEnabled) throw new Problem("not_found", "pgraft.metrics_enabled is off on this node");
         const [collectors, render] = await Promise.all([health.measure(), aliases()]);
         return collectors.render() + render(collectors);
       }),
@@ -192,7 +193,7 @@ export class Node {
     LOG.info("Serving the API", { address: `${host}:${port}` });
     node.metrics.start();
     node.telemetry?.exportMetrics(() => {
-      // An export cannot wait, so it measures for the next one.
+      // The exporter's callback is synchronous, so this refreshes the values for the next export.
       void health.meter.refresh();
       return node.metrics.collectors.scrape();
     });
@@ -252,7 +253,7 @@ export class Node {
     await this.#routing.router?.stop();
     await running.member?.stop(this.#onStop);
     await node.raft.stop({ timeoutMs: HAND_OVER_TIMEOUT_MS });
-    // If Raft never started, it does not stop the transport. A question to a frozen member ends with it.
+    // If Raft never started, it does not stop the transport. Stopping it also aborts calls to a frozen member.
     await node.peers.transport.stop();
     await Promise.all([running.loops, running.member?.ended()]);
     await node.credentials.close();

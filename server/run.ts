@@ -37,12 +37,7 @@ interface SignalState {
   reload: NodeHost["reloadConfig"];
 }
 
-/**
- * Runs a node until a signal stops it: gracefully on the first signal, immediately on the second.
- *
- * @param options The program's version and the configuration loader.
- * @returns The exit code.
- */
+/** Runs a node until a signal stops it: gracefully on the first signal, immediately on the second. */
 export async function runNode({ config, warnings }: ConfigWithWarnings, options: RunNodeOptions): Promise<number> {
   const { level, format, file: path } = config.log;
   using file = path === null ? null : await openLogFile(path);
@@ -80,17 +75,13 @@ export async function runNode({ config, warnings }: ConfigWithWarnings, options:
       if (code !== "suspended") return code;
       // The command that suspended the node has checked the file as it is now.
       const loaded = await options.load();
-      if (!loaded.ok) {
-        throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
-      }
+      if (!loaded.ok) throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
       current = loaded.config;
       if (signals.exit.signal.aborted) return 0;
       signals.request = Promise.withResolvers();
     }
   } catch (error) {
-    if (error instanceof Deno.errors.Busy && signals.exit.signal.aborted) {
-      return 0;
-    }
+    if (error instanceof Deno.errors.Busy && signals.exit.signal.aborted) return 0;
     LOG.fatal(`The node can't run: ${messageOf(error)}`);
     return 1;
   } finally {
@@ -113,7 +104,7 @@ function listenForSignals(state: SignalState, onHangUp: () => void): Disposable 
   listen(STOP_SIGNALS.stop, () => exit("stop"));
   listen(STOP_SIGNALS.stop_postgres, () => exit("stop_postgres"));
   listen(STOP_SIGNALS.suspend, () => state.request.resolve("suspend"));
-  // A closed terminal sends this one too.
+  // A closed terminal also sends SIGHUP.
   listen("SIGHUP", onHangUp);
   return listeners;
 }
@@ -153,11 +144,10 @@ async function runOnce(
   return end === "suspend" ? "suspended" : 0;
 }
 
-/** The settings that count only at the founding. After it, not even a restart applies them. */
+/** The settings that apply only at bootstrap. After it, not even a restart applies them. */
 const SEEDS_ONLY =
   /^postgresql\.(?:hba|parameters)\.|^cluster\.(?:synchronous_mode|maximum_lag_on_failover|stall_timeout|kv_quota)$/;
 
-/** Options of {@linkcode createReloadHandler}. */
 interface ReloadOptions {
   /** The configuration that the node was started with. */
   readonly config: NodeConfig;
@@ -167,10 +157,8 @@ interface ReloadOptions {
 
 /**
  * Creates the handler for SIGHUP and the API. It rereads the configuration, applies the reloadable settings and logs
- * those that need a restart. An invalid configuration changes nothing.
- *
- * @param options How to load the configuration.
- * @returns The handler, which never rejects. Calls that arrive during a reload cause one more reload.
+ * those that need a restart. An invalid configuration changes nothing. The handler never rejects. Calls that arrive
+ * during a reload cause one more reload.
  */
 function createReloadHandler({ config, load, logLevel }: ReloadOptions): () => Promise<ReloadOutcome> {
   let inForce = config;

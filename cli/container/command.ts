@@ -17,9 +17,7 @@ export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
     parameters: restArguments("ARGUMENT", "The arguments of postgres"),
   },
   run: async ({ args }, { io }) => {
-    if (io.isRoot) {
-      throw usageFailure("Root prepares no volume; run this as PostgreSQL's user");
-    }
+    if (io.isRoot) throw usageFailure("Root prepares no volume; run this as PostgreSQL's user");
     const { prepareContainer } = await import("./prepare.ts");
     await io.out(`${await prepareContainer(io, args.file, args.parameters)}\n`);
   },

@@ -35,9 +35,7 @@ const SECRET_VARIABLES = {
   PGRAFT_SECRET: "cluster.secret_file",
 };
 
-/**
- * Writes a container's configuration and readies its volume. All checks come before the first change to the volume.
- */
+/** Writes a container's configuration and readies its volume. All checks come before the first change to the volume. */
 export async function prepareContainer(io: Io, file: string, args: readonly string[]): Promise<string> {
   const { env } = io;
   const layout = await findVolumeLayout({
@@ -72,9 +70,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
     await io.err(`pgraft: Moved the database to ${layout.dataDir}\n`);
   }
   await Deno.mkdir(layout.nodeDir, { recursive: true, mode: 0o700 });
-  if (adoptedHba !== null) {
-    await writePrivateFile(join(layout.nodeDir, ADOPTED_HBA_FILE), adoptedHba);
-  }
+  if (adoptedHba !== null) await writePrivateFile(join(layout.nodeDir, ADOPTED_HBA_FILE), adoptedHba);
   // Kubernetes' fsGroup opens all files to the group. PostgreSQL refuses that for its directory, and pgraft for keys.
   if (layout.database !== "none") await Deno.chmod(layout.dataDir, 0o700);
   for (const key of [AUTO_TLS_FILES.tlsKey, AUTO_TLS_FILES.tlsCaKey]) {
@@ -165,10 +161,8 @@ async function warnOfSmallShm(io: Io): Promise<void> {
 export function memberSettings(hostname: string, nodes: string): Record<string, string> {
   const hosts = nodes.split(/[\s,]+/).filter((host) => host !== "");
   const [first] = hosts;
-  // The engine makes up a new host name for each container, so it is no name for the node.
-  if (first === undefined) {
-    return { "node.id": "1", "cluster.members": `1@${hostname}:${RAFT_PORT}` };
-  }
+  // The container engine generates a new host name for each container, so it can't name the node.
+  if (first === undefined) return { "node.id": "1", "cluster.members": `1@${hostname}:${RAFT_PORT}` };
   // A StatefulSet counts from 0, and IDs start at 1.
   const offset = hosts.some((host) => numberOf(host) === 0) ? 1 : 0;
   const name = shortName(hostname);

@@ -5,7 +5,7 @@ import { usageFailure } from "../io.ts";
 
 /** The data directory inside a volume that the official image used as the data directory itself. */
 const INNER_DATA_DIR = "pgdata";
-/** Collects the files while they move there. */
+/** The staging directory of that move. */
 const MOVING_DIR = "pgdata.moving";
 const NODE_DIR = "pgraft";
 /** The engine copies this file from the image into a new volume. */
@@ -17,7 +17,7 @@ const DEFAULT_LOCALE = "en_US.utf8";
 /** pgraft always turns checksums on, and writes pg_hba.conf itself. */
 const NEEDLESS_INITDB_OPTION = /^--(?:data-checksums$|auth|encoding=utf-?8$|locale=|no-locale$)/i;
 
-/** What decides where a container keeps its data. */
+/** The inputs that determine where a container keeps its data. */
 export interface VolumeQuery {
   /** The official image's home for data, `/var/lib/postgresql`. */
   readonly home: string;
@@ -85,16 +85,14 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
   return { ...places, database: "none" };
 }
 
-/** After a mistake in PGDATA or the mount point, an empty database must not take the real one's clients. */
+/** After a mistake in PGDATA or the mount point, a new empty database must not serve the real one's clients. */
 async function refuseOtherDatabase(directory: string, depth: number): Promise<void> {
   const names = await listNames(directory).catch((): string[] => []);
   if (names.includes("PG_VERSION")) {
     refuseContainer(`The volume's database is in ${directory}, where the image does not look`, `PGDATA: ${directory}`);
   }
   if (depth === 0) return;
-  for (const name of names) {
-    await refuseOtherDatabase(join(directory, name), depth - 1);
-  }
+  for (const name of names) await refuseOtherDatabase(join(directory, name), depth - 1);
 }
 
 /** Up to version 17, the official image mounts an unnamed volume over `data`, also inside the user's volume. */
@@ -117,9 +115,7 @@ async function findOfficialDataDir({ home, major, mounts }: VolumeQuery): Promis
   // The last two are an older volume that is now mounted in the newer place.
   for (const directory of [own, ...others, older, home, join(home, INNER_DATA_DIR)]) {
     const isData = await pathExists(join(directory, "PG_VERSION")).catch(() => true);
-    if (isData || await pathExists(join(directory, MOVING_DIR))) {
-      return directory;
-    }
+    if (isData || await pathExists(join(directory, MOVING_DIR))) return directory;
   }
   return own;
 }
@@ -128,9 +124,7 @@ async function refuseOthersDirectory(directory: string): Promise<void> {
   if (canChange(directory) || !await pathExists(directory)) return;
   const { uid, gid } = await Deno.stat(directory);
   const what = `The container runs as user ${Deno.uid()}, who can't write to ${directory}`;
-  if (uid !== 0 && uid !== Deno.uid()) {
-    refuseContainer(what, `user: "${uid}:${gid}"`);
-  }
+  if (uid !== 0 && uid !== Deno.uid()) refuseContainer(what, `user: "${uid}:${gid}"`);
   throw usageFailure(`${what}; mount it writable, and run on the host:`, `chown ${Deno.uid()} DIRECTORY`);
 }
 
@@ -150,7 +144,7 @@ export async function refuseUncleanDatabase({ dataDir, database }: VolumeLayout)
   }
 }
 
-/** Moves a database from the top of its volume into `dataDir`, without copying. After a crash, it goes on. */
+/** Moves a database from the top of its volume into `dataDir`, without copying. It resumes after a crash. */
 export async function moveDatabaseDown({ dataDir }: VolumeLayout): Promise<void> {
   const volume = dirname(dataDir);
   const moving = join(volume, MOVING_DIR);
@@ -161,9 +155,7 @@ export async function moveDatabaseDown({ dataDir }: VolumeLayout): Promise<void>
   const names = (await listNames(volume)).filter((name) => ![MOVING_DIR, NODE_DIR, "lost+found"].includes(name));
   // PG_VERSION moves first: without it, no server starts on the remaining files.
   const order = names.toSorted((a, b) => Number(b === "PG_VERSION") - Number(a === "PG_VERSION"));
-  for (const name of order) {
-    await Deno.rename(join(volume, name), join(moving, name));
-  }
+  for (const name of order) await Deno.rename(join(volume, name), join(moving, name));
   await syncPath(moving);
   await syncPath(volume);
   await Deno.rename(moving, dataDir);
@@ -182,7 +174,7 @@ export function refuseContainer(what: string, line: string): never {
   throw usageFailure(`${what}; write a line such as:`, line);
 }
 
-/** Where containers and pods have their addresses. */
+/** The address ranges of containers and pods. */
 const PRIVATE_NETWORKS = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"];
 const SHORT_INITDB_OPTIONS: Readonly<Record<string, string>> = {
   "-A": "--auth",

@@ -53,7 +53,7 @@ Deno.test("findVolumeLayout() starts no empty database beside one that it would 
   });
 });
 
-Deno.test("moveDatabaseDown() goes on after a crash", () =>
+Deno.test("moveDatabaseDown() resumes after a crash", () =>
   withVolume("data", ["data/pgdata.moving/PG_VERSION", "data/base/1", "data/lost+found/x"], async (query) => {
     const layout = await findVolumeLayout(query);
     assertEquals(layout.database, "at_top");

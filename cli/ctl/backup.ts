@@ -78,7 +78,6 @@ function backupLines(backup: BackupJson): string[] {
   ].map((line) => escapeLine(line));
 }
 
-/** The commands of backups that call a node. */
 export const BACKUP_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl backup",

@@ -121,7 +121,10 @@ async function surveyLines({ client }: CtlSession): Promise<string[]> {
   ];
 }
 
-/** What a change of primary would empty, and the databases whose sessions would all end. Only a person reads it. */
+/**
+ * Warns of the unlogged tables that a change of primary would empty, and of the databases whose sessions can't move.
+ * Only for human-readable output.
+ */
 export async function moveRiskLines({ client }: CtlSession, { yes, dryRun }: ConfirmFlags): Promise<string[]> {
   if (yes && !dryRun) return [];
   try {
@@ -154,7 +157,7 @@ async function switchOver(
   leader: number | null,
 ): Outcome {
   const atMs = options.at?.(session.io.now()) ?? null;
-  // This read also moves a responsive node to the front.
+  // This read also moves a responsive node to the front of the list.
   const { primary } = await session.client.cluster();
   // The primary may change while the question is open, or before the scheduled time.
   const from = leader ?? (options.yes && atMs === null ? null : primary?.id ?? null);
@@ -244,7 +247,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     const { candidate } = await resolveNodeNames(session.client, options);
     const target = onlyTarget(args.target, candidate);
     const { allowDataLoss, dryRun } = options;
-    // Reading first moves a responsive node to the front, where it gets the whole timeout.
+    // The read moves a responsive node to the front of the list, so the change goes there with the whole timeout.
     const explained = await session.client.get(EXPLAIN_RESPONSE, "/v1/explain");
     const body = { ...target !== null && { target }, ...allowDataLoss && { allow_data_loss: true } };
     if (dryRun) await session.checkAction({ kind: "failover", ...body });

@@ -128,7 +128,7 @@ export interface ClientOptions {
   readonly tls: { readonly caCerts?: string[]; readonly cert?: string; readonly key?: string };
   /** The timeout of a call, including all retries. */
   readonly timeoutMs: number;
-  /** A lower timeout for idempotent calls that are not long, where `timeoutMs` is meant for long work. */
+  /** A shorter timeout for quick idempotent calls, in commands whose `timeoutMs` covers long work. */
   readonly shortTimeoutMs: number;
   /** Ends all calls. */
   readonly signal: AbortSignal;
@@ -226,7 +226,7 @@ export class CtlClient implements Disposable {
     return this.call(schema, { method: "DELETE", path, ...options });
   }
 
-  /** Returns the body of a response while it still arrives. */
+  /** Returns the response body as a stream. */
   async stream(path: string, headers = {}): Promise<ReadableStream> {
     const body = await this.get(v.unknown(), path, { isStream: true, headers });
     if (body instanceof ReadableStream) return body;
@@ -258,7 +258,9 @@ function openShortPath(socket: string): SocketPath {
 /** Why an attempt gave no result. */
 type Miss =
   | { readonly kind: "problem"; readonly reason: string; readonly problem: ProblemResponse }
-  /** An unreachable node got no request. With a broken connection or an unreadable response, it may have. */
+  /**
+   * An unreachable node got no request. After a broken connection or an unreadable response, the node may have got it.
+   */
   | { readonly kind: "unreachable" | "broken" | "timeout"; readonly reason: string };
 
 type AttemptOutcome = Miss | { readonly kind: "answer"; readonly body: unknown };
@@ -290,7 +292,7 @@ class Call {
   readonly #deadlineMs: number;
   /** All retries use the same idempotency key, so that a change is applied once. */
   readonly #id = crypto.randomUUID();
-  /** The last miss of each node, by its name. */
+  /** The last failed attempt of each node, by name. */
   readonly #misses = new Map<string, Miss>();
   /** Whether an attempt of a change may have been applied. */
   #isUncertain = false;
@@ -320,7 +322,7 @@ class Call {
     }
   }
 
-  /** Null if no attempt may start any more. For a change, a definite response would arrive too late. */
+  /** Null if it is too late for another attempt: the response to a change would not arrive in time. */
   #leftMs(): number | null {
     const leftMs = this.#deadlineMs - performance.now();
     return leftMs > (this.#isChange ? responseMarginMs(this.#timeoutMs) : 0) ? leftMs : null;
@@ -334,7 +336,8 @@ class Call {
       const { name } = endpoint;
       const leftMs = this.#leftMs();
       if (leftMs === null) return null;
-      // If such a request may have been applied, no other node is tried. So the first gets all the time.
+      // Such a request is not retried on another node once it may have been applied, so the first gets the whole
+      // timeout.
       const isOnly = request.isLong || !request.isIdempotent;
       const outcome = await this.#attempt(endpoint, isOnly ? leftMs : leftMs / (endpoints.length - at));
       if (outcome.kind === "answer") {

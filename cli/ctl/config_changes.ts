@@ -66,7 +66,7 @@ export function currentAuthor({ io }: CtlSession): string {
   return io.env["USER"] ?? io.env["LOGNAME"] ?? "";
 }
 
-/** Sends a change, which fails if another came first, and prints what it did. */
+/** Sends a change with a version check, and prints the result. */
 export async function submitConfigChange(
   session: CtlSession,
   path: string,
@@ -263,7 +263,6 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
   }),
 ];
 
-/** The commands that configure failover. */
 export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl pause",

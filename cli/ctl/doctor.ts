@@ -29,12 +29,12 @@ const STYLES = { ok: "green", incomplete: "yellow", warning: "yellow", problem: 
 const NAME_COLUMNS = 14;
 
 const FOLLOW_INTERVAL_MS = 250;
-/** Waiting does not mend a revoked token or a removed member. */
+/** Retrying does not help against a revoked token or a removed member. */
 const FINAL_STATUSES: readonly number[] = [400, 401, 403, 404];
 
 const LEVEL_TYPE = choiceType("LEVEL", ["debug", "info", "warning", "error", "configured"]);
 
-/** Members with the same finding share it. A command is not wrapped, so that it can be pasted. */
+/** Groups the members that have the same finding. Commands are not wrapped, so that they can be pasted. */
 function groupedLines(findings: readonly FindingJson[]): string[] {
   const groups = Map.groupBy(findings, ({ text, command }) => text + command);
   return [...groups.values()].flatMap((same) => {
@@ -144,7 +144,6 @@ async function showOrSetLevel(session: CtlSession, level: string | null): Outcom
   await session.printSuccess(answer, words);
 }
 
-/** The commands for the contacted node's log level and metrics. */
 export const PROCESS_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl log-level",
@@ -197,7 +196,6 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
   }),
 ];
 
-/** The commands that examine the whole cluster. */
 export const DOCTOR_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl doctor",

@@ -101,7 +101,7 @@ const COLUMNS = [
   ...FAILOVER_PHASES.map((phase) => phase.toUpperCase()),
 ];
 
-/** What a change of primary has left behind: first what may have been acknowledged, then what never was. */
+/** The WAL that a change of primary discarded: first what may have been acknowledged, then the rest. */
 function discardedLines(
   record: HistoryRecordJson,
 ): { readonly title: string; readonly text: string; readonly isLoss: boolean }[] {

@@ -15,16 +15,16 @@ import { formatQuery } from "./client.ts";
 import { tableLines } from "./output.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE, YES_OPTION } from "./session.ts";
 
-/** The width of output that does not follow a terminal's. */
+/** The output width without a terminal. */
 export const PLAIN_COLUMNS = 80;
 
-/** Characters that may take two columns. Too many is harmless: the line then ends early. */
+/** Characters that may be two columns wide. A false positive only shortens the line. */
 const WIDE = /[\u1100-\u115f\u2e80-\u{10ffff}\p{Extended_Pictographic}]/u;
-/** What the other columns leave of 80 for the names of member and slot. */
+/** The width left for member and slot names in 80 columns. */
 const NAME_COLUMNS = 34;
 const MEMBER_COLUMNS = 14;
 
-/** Reads a route for which the contacted node asks other members. It may wait for one, so it gets the whole timeout. */
+/** Reads a route that fans out to other members. The node may wait for one of them, so it gets the whole timeout. */
 export async function inspectMembers<S extends v.GenericSchema>(
   { client }: CtlSession,
   schema: S,
@@ -87,7 +87,7 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
   },
 });
 
-/** What an operator wants done to a session that was listed. */
+/** A request to cancel or terminate a listed session. */
 export interface SessionOrder {
   readonly kind: "cancel" | "terminate";
   readonly target: SessionJson;
@@ -114,7 +114,7 @@ function consequences({ kind, target }: SessionOrder): readonly string[] {
   ];
 }
 
-/** Says what an order will do, in lines that are safe to print. */
+/** Describes the request's effect, in lines that are safe to print. */
 export function describeSessionOrder(order: SessionOrder): string[] {
   const { kind, target: { pid, member, user, statement } } = order;
   const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
@@ -125,7 +125,7 @@ export function describeSessionOrder(order: SessionOrder): string[] {
   ].map((line) => fitColumns(line, PLAIN_COLUMNS));
 }
 
-/** Sends an order, and says what came of it. It applies only to the statement or session that was listed. */
+/** Sends the request and describes the outcome. It affects only the statement or session that was listed. */
 export async function sendSessionOrder(
   { client }: CtlSession,
   { kind, target }: SessionOrder,

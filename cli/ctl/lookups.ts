@@ -70,7 +70,7 @@ function healthProblems({ findings }: ClusterJson): string[] {
   return findings.filter(({ severity }) => severity === "problem").map(({ title, text }) => `${title}. ${text}`);
 }
 
-/** Prints what the cluster lacks until it is healthy. */
+/** Waits until the cluster is healthy, and prints its problems meanwhile. */
 async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
   return await followWork(session, {
     name: "The cluster's recovery",
@@ -90,7 +90,6 @@ async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
   });
 }
 
-/** The commands that answer one question about the cluster. */
 export const LOOKUP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl health",

@@ -148,7 +148,6 @@ async function setMaintenance(
   await session.printSuccess(answer, `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`);
 }
 
-/** The commands that run a task on a node's PostgreSQL. */
 export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl reload",
@@ -204,7 +203,6 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   }),
 ];
 
-/** The commands that take a node out of service and back. */
 export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl maintenance",
@@ -253,7 +251,7 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
       const answer = await session.client.post(MAINTENANCE_RESPONSE, `/v1/nodes/${node}/stop`, {}, {
         checkCommand: "pgraft ctl status",
       });
-      // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
+      // A member whose agent is silent is listed as stopped too, so wait for the agent's own report.
       await followMember(session, node, ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""));
       await session.printSuccess(answer, `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`);
     },

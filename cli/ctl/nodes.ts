@@ -133,7 +133,7 @@ function listRow(cluster: ClusterJson, member: MemberJson, prefix = ""): TableCe
   ];
 }
 
-/** Reports are of different moments and may form a cycle, so each member is taken once. */
+/** Reports come from different moments and may form a cycle, so each member is visited once. */
 function topologyRows(cluster: ClusterJson): TableCell[][] {
   const rank = (one: MemberJson): number => one.role === "primary" ? 0 : one.upstream_id ? 2 : 1;
   const members = cluster.members.toSorted((a, b) => rank(a) - rank(b));
@@ -200,7 +200,6 @@ function viewCommand(path: string, aliases: readonly string[], summary: string, 
   });
 }
 
-/** The tables of the members' PostgreSQL. */
 export const MEMBER_LIST_COMMANDS: readonly CliCommand[] = [
   viewCommand("ctl list", [], "List the members with their roles and lag", {
     columns: MEMBER_COLUMNS,
@@ -281,7 +280,6 @@ async function moveLeadership(session: CtlSession, path: string, body: unknown):
   await session.printSuccess(answer, words);
 }
 
-/** The commands for Raft leadership and snapshots. */
 export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl transfer",

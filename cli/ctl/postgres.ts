@@ -31,7 +31,6 @@ export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "c
   return `${state} ${Math.min(100, Math.floor(share * 100))} %`;
 }
 
-/** Checks whether a member has PostgreSQL. */
 export function hasPostgres(member: MemberJson): boolean {
   return member.timeline !== undefined;
 }

@@ -54,7 +54,6 @@ async function drain(session: CtlSession, what: "drain" | "resume"): Outcome {
   await session.printSuccess(answer, stateText(answer));
 }
 
-/** The commands for the contacted node's router. */
 export const ROUTER_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl router",

@@ -82,7 +82,7 @@ export async function submitJob(session: CtlSession, body: object, wait: boolean
   await session.printSuccess(ended, escapeLine(ended.text));
 }
 
-/** Returns a time in Unix milliseconds, given the present; null for at once. */
+/** Resolves to Unix milliseconds, given the current time; null means now. */
 type StartTime = (now: Date) => number | null;
 
 /** Returns the next (1) or the last (-1) moment at which this machine's clock shows a time such as `03:00`. */
@@ -94,7 +94,7 @@ export function timeOfDay(now: Date, text: string, direction: 1 | -1): number {
   return inDays(isAhead === (direction === 1) ? 0 : direction);
 }
 
-/** Parses the value of `--at`; null if it is no time. */
+/** Parses the value of `--at`; null if it is invalid. */
 export function parseStartTime(text: string): StartTime | null {
   if (text === "now") return () => null;
   if (/^\+.*[a-z]$/.test(text)) {
@@ -106,11 +106,11 @@ export function parseStartTime(text: string): StartTime | null {
   return atMs === null ? null : () => atMs;
 }
 
-/** Parses a date with a time; null if it is none. Without a zone, this machine's applies. */
+/** Parses a date and time; null if it is invalid. The default zone is the local one. */
 export function parseTimestamp(text: string): number | null {
   const [, day, time, zone = ""] = TIMESTAMP.exec(text) ?? [];
   const atMs = Date.parse(`${day}T${time}${zone.length === 3 ? `${zone}:00` : zone}`);
-  // Date.parse() takes 30 February for a day in March.
+  // Date.parse() rolls 30 February over into March.
   return day && !Number.isNaN(atMs) && new Date(day).toISOString().startsWith(day) ? atMs : null;
 }
 
@@ -159,7 +159,6 @@ export const CHANGE_COMMAND: CliCommand = ctlCommand({
   run: ({ args: { id }, options: { cancel } }, session) => printChange(session, id, cancel),
 });
 
-/** The commands that list and cancel jobs. */
 export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl schedule",

@@ -61,12 +61,12 @@ import {
   tableLines,
 } from "./output.ts";
 
-/** A command that may wait long for its work gives up on a silent cluster after this time. */
+/** The timeout of quick lookups in a command whose `--timeout` covers long work. */
 const LOOKUP_TIMEOUT_MS = 20_000;
 const MAX_PASSWORD_CHARS = 1024;
 const HOUR_MS = 3_600_000;
 const KEYS = ["api", "name", "token_file", "ca_file", "cert_file", "key_file"];
-/** The port of `[api] listen` by default. */
+/** The default port of `[api] listen`. */
 const DEFAULT_PORT = 8008;
 const MAX_NODE_ID = 1000;
 
@@ -149,7 +149,7 @@ export const ALWAYS_WAIT_OPTION: OptionSpec<boolean> = flagOption("The default: 
 export const NODE_ARGUMENT = requiredArgument(NODE_TYPE, "The node's ID or name");
 export const OPTIONAL_NODE_ARGUMENT = optionalArgument(NODE_TYPE, NODE_ARGUMENT.help);
 
-/** What a command prints for a person: a text, or its lines. */
+/** Human-readable output: a string, or its lines. */
 export type Lines = string | readonly string[];
 
 /** The client, I/O and common options of a running ctl command. */
@@ -174,7 +174,7 @@ export class CtlSession implements Disposable {
     });
   }
 
-  /** Prints a command's result: `text` for a person, or `body` in the format that was asked for. */
+  /** Prints a command's result: `text` in table format, otherwise `body` in the requested format. */
   async print(body: unknown, text: Lines = ""): Promise<void> {
     await this.io.out(this.output === "table" ? `${[text].flat().join("\n")}\n` : await formatData(this.output, body));
   }
@@ -184,7 +184,7 @@ export class CtlSession implements Disposable {
     if (!this.#isQuiet || this.output !== "table") await this.print(body, text);
   }
 
-  /** Prints one of many results. Without a text, a person gets JSON too. */
+  /** Prints one item of a stream. Without `text`, table format falls back to JSON. */
   async printItem(item: unknown, text?: string): Promise<void> {
     const { io, output } = this;
     await io.out(
@@ -209,7 +209,7 @@ export class CtlSession implements Disposable {
     return !dryRun;
   }
 
-  /** Has a node check an action. Returns the members whose sessions would end, or throws the refusal. */
+  /** Dry-runs an action on a node. Returns the members whose sessions would end, or throws the refusal. */
   async checkAction(body: object): Promise<readonly number[]> {
     return (await this.client.post(DRY_RUN_RESPONSE, "/v1/dry-run", body, { isIdempotent: true, isLocal: true })).nodes;
   }
@@ -269,7 +269,7 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
   });
 }
 
-/** Reads a configuration file; null if it is missing. Root follows no link that others can change. */
+/** Reads a configuration file; null if it is missing. Root does not follow symlinks that other users can change. */
 async function readCtlConfigFile(io: Io, path: string): Promise<string | null> {
   if (io.isRoot) return await nullIfMissing(readTextAsRoot(path));
   const bytes = await nullIfMissing(io.readFile(path));
@@ -277,8 +277,8 @@ async function readCtlConfigFile(io: Io, path: string): Promise<string | null> {
 }
 
 /**
- * Reads a cluster's section of the user's ctl.conf. The section replaces all five options: a variable that is left
- * over from another cluster must neither redirect the command nor send that cluster's token here.
+ * Reads a cluster's section of the user's ctl.conf. The section replaces all five options: a variable that is left over
+ * from another cluster must neither redirect the command nor send that cluster's token here.
  */
 async function readNamedCluster(io: Io, name: string): Promise<Partial<CtlOptions>> {
   const home = io.env["HOME"] || "/";
@@ -340,10 +340,8 @@ function isNodeName(value: unknown): value is NodeName {
 }
 
 /**
- * Looks a member up by its name. Unless a member has that name, `primary` stands for the primary.
+ * Looks a member up by name; `primary` is an alias unless a member has that name.
  *
- * @param client The API client.
- * @returns The member's ID.
  * @throws {CommandFailure} When no member or more than one has that name.
  */
 async function findNodeId(client: CtlClient, name: string): Promise<number> {
@@ -366,11 +364,8 @@ async function findNodeId(client: CtlClient, name: string): Promise<number> {
 }
 
 /**
- * Replaces node names with IDs.
+ * Replaces node names with IDs. Calls the API only if there is a name.
  *
- * @param client The API client. It is used only if a value is a name.
- * @param values The parsed values.
- * @returns The values with IDs.
  * @throws {CommandFailure} When a name is not that of exactly one member.
  */
 export async function resolveNodeNames<T extends object>(client: CtlClient, values: T): Promise<Resolved<T>> {

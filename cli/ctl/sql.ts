@@ -103,7 +103,7 @@ async function runOnce(session: CtlSession, login: SqlLogin, text: string): Outc
 }
 
 async function runPsql({ io }: CtlSession, login: SqlLogin, args: readonly string[]): Promise<number> {
-  // These two would lead to another server.
+  // These two variables would redirect the connection to another server.
   const inherited = Object.entries(io.env).filter(([name]) => name !== "PGHOSTADDR" && name !== "PGSERVICE");
   const env = {
     ...Object.fromEntries(inherited.map(([name, value = ""]) => [name, value])),
@@ -156,7 +156,7 @@ function describeInstall(answer: ExtensionJson): string {
   }${form} in the database ${answer.database}\n${put}`;
 }
 
-/** Its owner could replace a new file by a link, and root would change the mode of the link's target. */
+/** The directory's owner could replace a new file by a symlink, and root would then chmod the link's target. */
 async function refuseOthersDirectory(directory: string): Promise<void> {
   if (Deno.uid() !== 0) return;
   const way = await resolveTrustedPath(resolve(directory), ROOT_ONLY);
@@ -167,7 +167,6 @@ async function refuseOthersDirectory(directory: string): Promise<void> {
   );
 }
 
-/** Commands about the extension. */
 export const EXTENSION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl extension",
@@ -226,7 +225,6 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
   }),
 ];
 
-/** The commands that run SQL. */
 export const SQL_COMMANDS: readonly CliCommand[] = [
   SQL,
   ctlCommand({

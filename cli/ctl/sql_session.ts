@@ -49,7 +49,8 @@ export class SqlSession implements AsyncDisposable {
       fetch_types: false,
       max_lifetime: null,
       onnotice: (notice: postgres.Notice) => this.#notices.push(notice),
-      // PostgreSQL then ends a statement whose client has gone. A cancel request could fake a commit (R26).
+      // PostgreSQL then ends a statement whose client has gone. A cancel request could make an unreplicated commit
+      // report success (R26).
       connection: { application_name: "pgraft ctl", client_connection_check_interval: 1000 },
     };
     this.#ctl = ctl;

@@ -20,7 +20,6 @@ import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 const POLL_MS = 200;
 const DAY_MS = 86_400_000;
 
-/** Formats an elapsed time. */
 export function formatElapsed(ms: number | null): string {
   if (ms === null) return "-";
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
@@ -149,20 +148,20 @@ export function waitTimeoutOption(minutes: number): OptionSpec<number> {
   });
 }
 
-/** Work that the cluster does while ctl watches. */
+/** A long-running operation of the cluster that ctl watches. */
 interface ClusterWork<T> {
   /** Such as `Job 7`. */
   readonly name: string;
   /** How to see it later. */
   readonly hint: string;
-  /** Returns the present state in words, and the result once there is one. */
+  /** Returns a description of the current state, and the result once there is one. */
   readonly look: () => Promise<{ readonly text: string; readonly result: T | null }>;
 }
 
 /**
  * Waits for work in the cluster. Prints each change of its state, and at the end how long it took.
  *
- * @throws {CommandFailure} If ctl stops watching first. The message says that the work goes on.
+ * @throws {CommandFailure} If ctl stops watching first. The message says that the work continues.
  */
 export async function followWork<T>(session: CtlSession, { name, hint, look }: ClusterWork<T>): Promise<T> {
   const { signal, timeoutMs } = session;

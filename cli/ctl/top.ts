@@ -1,4 +1,4 @@
-import { createWaker, formatRoundedBytes, messageOf, pause, systemClock } from "../../base/mod.ts";
+import { formatRoundedBytes, messageOf, pause, systemClock, Waker } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
 import {
   type SessionJson,
@@ -37,11 +37,11 @@ const MIN_INTERVAL_MS = 100;
 const MAX_INTERVAL_MS = 3_600_000;
 /** What the lower table of `top` can list. */
 const TOP_VIEWS = ["busy", "running", "waiting", "blocking", "all", "slots"] as const;
-/** Lines are cut to the screen before they get a style. */
+/** No styles yet: lines are truncated to the screen first. */
 const PLAIN = createPaint(false);
-/** A name may take this share of the screen's width. */
+/** The maximum width of a name, as a share of the screen. */
 const NAME_SHARE = 1 / 8;
-/** The alternate screen, without a cursor and without line wrap. */
+/** Switches to the alternate screen, hides the cursor and turns line wrap off. */
 const ENTER = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 /** An escape sequence, or one character. */
@@ -67,7 +67,7 @@ function printFrame(session: CtlSession, frame: TopFrame, view: TopView): Promis
   );
 }
 
-/** A recording outlasts an outage: only a failure of the first frame ends it. */
+/** Keeps printing through an outage: only a failure of the first or the last frame ends the command. */
 async function printFrames(session: CtlSession, { fetchFrame, view, intervalMs }: TopOptions, count: number): Outcome {
   const { signal } = session;
   for (let number = 1; !signal.aborted; number++) {
@@ -155,7 +155,7 @@ const FILTERS: Readonly<Record<TopView, (one: SessionJson) => boolean>> = {
 /** Fetches a frame, with the sessions and slots of one node or of all. */
 async function fetchTopFrame(session: CtlSession, node: number | null): Promise<TopFrame> {
   const query = formatQuery({ node });
-  // First, because it finds a node that answers.
+  // This call comes first, because it moves a responsive node to the front of the list.
   const cluster = await session.client.cluster();
   const time = session.io.now().toISOString();
   const [sessions, { slots, missing }] = await Promise.all([
@@ -207,7 +207,7 @@ function topSummaryLines(frame: TopFrame): string[] {
   ]);
 }
 
-/** Formats how long something has lasted, in a few columns. */
+/** Formats a duration compactly: `1.5s`, `3min`, `2h`. */
 function formatLasted(ms: number | null): string {
   if (ms === null) return "-";
   if (ms < 60_000) return `${(ms / 1000).toFixed(1)}s`;
@@ -250,11 +250,11 @@ interface TopOptions {
   readonly intervalMs: number;
 }
 
-/** `top` on the whole terminal. Keys work while a node is slow to answer. */
+/** The full-screen `top`. It handles keys even while a node is slow to answer. */
 class LiveTop {
   readonly #session: CtlSession;
-  readonly #drawing = createWaker(systemClock());
-  readonly #fetching = createWaker(systemClock());
+  readonly #drawing = new Waker(systemClock());
+  readonly #fetching = new Waker(systemClock());
   #screen: TopScreen;
   /** Null while it runs. */
   #exitCode: number | null = null;
@@ -314,7 +314,7 @@ class LiveTop {
         if (key === CTRL_C) return EXIT.interrupted;
         this.#show(pressTopKey(this.#screen, key));
         const { footer } = this.#screen;
-        // Pasted text must not answer a question that nobody saw.
+        // Drop the rest of the input, so that pasted text can't confirm a prompt.
         if (footer.kind === "asking") break;
         if (footer.kind !== "sending") continue;
         const { lines } = await sendSessionOrder(this.#session, footer.order).catch((error) => ({
@@ -352,7 +352,7 @@ export interface TopScreen {
   /** Why the frame is out of date; null if the last refresh succeeded. */
   readonly failure: string | null;
   readonly view: TopView;
-  /** Names a row by its identity, so that a refresh never moves the mark to another session. */
+  /** The selected row's identity, not its index, so that a refresh never moves the selection to another session. */
   readonly selected: string | null;
   readonly footer: TopFooter;
 }
@@ -391,7 +391,7 @@ function detailLines(one: SessionJson): string[] {
   ];
 }
 
-/** Returns the screen after a key. With a footer of the kind `sending`, the caller sends its order. */
+/** Returns the screen after a key press. If the footer is then `sending`, the caller sends its request. */
 export function pressTopKey(screen: TopScreen, key: string): TopScreen {
   const noting = (...lines: string[]): TopScreen => ({ ...screen, footer: { kind: "note", lines } });
   const { footer } = screen;

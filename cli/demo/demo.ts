@@ -36,10 +36,12 @@ const TOKEN_BYTES = 16;
 /** Generous timeouts for a slow machine, not expected durations. */
 const BOOTSTRAP_TIMEOUT_MS = 60_000;
 const WAIT_MS = 40_000;
-const SETUP = { timeoutMs: 10_000, tries: 5, pauseMs: 500 };
+const SETUP_TIMEOUT_MS = 10_000;
+const SETUP_TRIES = 5;
+const SETUP_RETRY_MS = 500;
 const POLL_MS = 25;
 const VIEW_TIMEOUT_MS = 400;
-/** The writer is impatient, because its waiting would count as downtime. */
+/** The writer has short timeouts, because its waiting would count as downtime. */
 const WRITER = { connectMs: 250, statementMs: 500, everyMs: 10, retryMs: 25 };
 
 /**
@@ -47,7 +49,6 @@ const WRITER = { connectMs: 250, statementMs: 500, everyMs: 10, retryMs: 25 };
  * killed one leaves them free for a while.
  *
  * @param marks Holds the reservations until its disposal.
- * @param random Picks the candidates.
  */
 export function reserveDemoPorts(count: number, marks: DisposableStack, random: Random = systemRandom()): number[] {
   return freePorts(count, { random, isTaken: (port) => marks.use(listenIfFree(port, MARK_HOST)) === null });
@@ -141,12 +142,12 @@ export class Demo {
            create role ${ROLE} login createdb password '${this.password}';
            create table ${TABLE} (number bigint, at timestamptz default now());
            alter table ${TABLE} owner to ${ROLE}`,
-          SETUP.timeoutMs,
+          SETUP_TIMEOUT_MS,
         );
         return;
       } catch (error) {
-        if (tries === SETUP.tries) throw error;
-        await pause(systemClock(), SETUP.pauseMs, this.signal);
+        if (tries === SETUP_TRIES) throw error;
+        await pause(systemClock(), SETUP_RETRY_MS, this.signal);
       }
     }
   }
@@ -207,7 +208,7 @@ export class Demo {
     );
   }
 
-  /** Waits for so many acknowledged rows since the mark. */
+  /** Waits until this many rows were acknowledged since the mark. */
   async waitForRows(count: number): Promise<void> {
     if (await this.poll(() => this.sinceMark >= count || null)) return;
     throw new Error(`Only ${this.sinceMark} of ${count} rows were acknowledged within ${WAIT_MS} ms`);

@@ -18,7 +18,7 @@ import {
 } from "./screen.ts";
 
 const FRAME_MS = 200;
-/** How often the page's buttons are looked at, and how many looks lie between two reports to it. */
+/** How often the page's button presses are polled, and after how many polls the page gets a report. */
 const PAGE_POLL_MS = 100;
 const POLLS_PER_REPORT = 10;
 const VERIFY_EVERY_MS = 3_000;
@@ -44,7 +44,7 @@ export class LiveDemo {
   readonly #quitting = new AbortController();
   readonly #signal: AbortSignal;
   readonly #events: ScreenEvent[] = [];
-  /** The event whose gap still grows. */
+  /** The event whose write gap is still being measured. */
   #measured: ScreenEvent | null = null;
   /** The primary's epoch at the start of the last event. */
   #formerEpoch: number | undefined;
@@ -128,7 +128,7 @@ export class LiveDemo {
     this.#view = await this.#demo.view();
     const over = this.#measure();
     if (this.#io.outIsTerminal) {
-      // In place, so that nothing flickers.
+      // Redraw in place, to avoid flicker.
       const lines = fitToTerminal(this.#render(), Deno.consoleSize());
       await this.#io.out(`\x1b[H${lines.join("\x1b[K\r\n")}\x1b[K\r\n\x1b[J`);
     } else if (over) await this.#io.out(`${eventLine(over)}\n`);
@@ -154,9 +154,7 @@ export class LiveDemo {
       doneRevision = output.mod_revision;
       const { value } = output;
       if (value === "kill" || value === "freeze") this.#perform(value);
-      else if (value === "mend") {
-        this.#perform(nodes.some(({ condition }) => condition === "frozen") ? "thaw" : "back");
-      }
+      else if (value === "mend") this.#perform(nodes.some(({ condition }) => condition === "frozen") ? "thaw" : "back");
     });
   }
 
@@ -184,9 +182,7 @@ export class LiveDemo {
       this.#events.push(this.#measured);
     }, async (error) => {
       this.#note = escapeLine(messageOf(error));
-      if (!this.#io.outIsTerminal) {
-        await this.#io.out(`${this.#note}\n`).catch(() => {});
-      }
+      if (!this.#io.outIsTerminal) await this.#io.out(`${this.#note}\n`).catch(() => {});
     }).finally(() => this.#acting = null);
   }
 }
@@ -203,7 +199,7 @@ async function askRunningNode(nodes: readonly LocalNode[], path: string, init?: 
   }).then((one) => one.json()).catch(() => null);
 }
 
-/** Performs an action and says what was done, or throws why it was not. */
+/** Performs an action and describes it, or throws the reason why it can't. */
 async function act(
   action: Exclude<DemoAction, "quit">,
   nodes: readonly LocalNode[],
@@ -264,14 +260,14 @@ async function* readActions({ inIsTerminal, readLine, err }: Io, signal: AbortSi
   }
 }
 
-/** The program that opens an address; null if there is no desktop, or the browser would run as root. */
+/** The program that opens a URL; null if there is no desktop, or the browser would run as root. */
 function openerOf({ env, outIsTerminal }: Io): string | null {
   if (env["BROWSER"] !== undefined) return env["BROWSER"] || null;
   const hasDesktop = Boolean(env["DISPLAY"] || env["WAYLAND_DISPLAY"]);
   return hasDesktop && outIsTerminal && Deno.uid() !== 0 ? "xdg-open" : null;
 }
 
-/** Returns whether there is such a program. */
+/** Returns whether the program exists. */
 function startOpener(opener: string, address: string): boolean {
   try {
     new Deno.Command(opener, {
@@ -279,7 +275,7 @@ function startOpener(opener: string, address: string): boolean {
       stdin: "null",
       stdout: "null",
       stderr: "null",
-      // Ctrl-C ends the demo, and not the browser.
+      // Ctrl-C must end the demo but not the browser.
       detached: true,
     }).spawn().unref();
     return true;
@@ -297,8 +293,8 @@ async function isOwnUser(from: number, to: number): Promise<boolean> {
 }
 
 /**
- * Opens the page in the user's browser. Every user of the machine can read a command line, so the browser gets an
- * address without the token, which leads on to the page once, and only for this user.
+ * Opens the page in the user's browser. Command lines are visible to all users, so the browser gets a one-time URL
+ * without the token, which redirects only this user to the page.
  */
 async function openInBrowser(url: string, io: Io, signal: AbortSignal): Promise<boolean> {
   const opener = openerOf(io);

@@ -18,7 +18,7 @@ import { formatSeconds } from "./screen.ts";
 const CLEANED_UP = "Everything is stopped, and nothing is left behind";
 const CONNECT_TIMEOUT_MS = 2_000;
 /** The number of rows to write before the primary is killed, and again afterwards. */
-const ROWS = 100;
+const ROWS_PER_PHASE = 100;
 
 /** The result of `--check`, as `--json` prints it. */
 export interface DemoCheckReport {
@@ -74,12 +74,12 @@ async function checkDemo(demo: Demo, startedMs: number, say: LabOptions["say"]):
   const { primary: before } = await demo.waitForView("two standbys stream", isDemoHealthy);
   const wholeMs = since(nodesStartedMs);
   demo.mark();
-  await demo.waitForRows(ROWS);
+  await demo.waitForRows(ROWS_PER_PHASE);
   const killed = demo.node(before?.id);
   await say(`Killing node ${killed.id}, the primary: its agent and its PostgreSQL`);
   demo.mark();
   await killed.kill();
-  await demo.waitForRows(ROWS);
+  await demo.waitForRows(ROWS_PER_PHASE);
   const { gapMs, writer } = demo;
   const after = await demo.waitForView(
     "another node is the primary",
@@ -115,7 +115,6 @@ async function checkDemo(demo: Demo, startedMs: number, say: LabOptions["say"]):
   };
 }
 
-/** Formats a report as text. */
 export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
   const rows = [
     ["start of three nodes until the first row", formatSeconds(report.writable_ms)],
@@ -194,9 +193,8 @@ export async function runDemo(
       await say(CLEANED_UP);
       return EXIT.interrupted;
     }
-    if (json) {
-      await io.out(await formatData("json", { ok: false, problems: [messageOf(stop.failure ?? error)] }));
-    } else await io.err(stop.explain(error));
+    if (json) await io.out(await formatData("json", { ok: false, problems: [messageOf(stop.failure ?? error)] }));
+    else await io.err(stop.explain(error));
     return EXIT.failure;
   }
 }

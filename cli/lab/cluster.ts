@@ -32,7 +32,7 @@ export type NodePorts = Readonly<Record<"raft" | "api" | "postgres" | "readWrite
 
 export type NodeCondition = "running" | "frozen" | "killed" | "ended";
 
-/** What a local cluster is asked for, and how it reports. */
+/** The options of a local cluster. */
 export interface LabOptions {
   /** PostgreSQL's major version; null for the newest available. */
   readonly major: number | null;
@@ -75,11 +75,7 @@ export async function findLabPostgres(root: string, { major, say }: LabOptions):
   return { binDir, account, words: `PostgreSQL ${version} ${isFromNpm ? "from npm" : `of ${binDir}`}` };
 }
 
-/**
- * Returns the command line that starts this program.
- *
- * @returns The program and its first arguments.
- */
+/** Returns the command line that starts this program. */
 export function ownCommand(): string[] {
   if (Deno.build.standalone) return [Deno.execPath()];
   const main = fileURLToPath(Deno.mainModule);
@@ -115,7 +111,7 @@ export class LocalNode<Ports = NodePorts> {
   readonly directory: string;
   readonly configFile: string;
   condition: NodeCondition = "ended";
-  /** The command line before `serve` of its next start. */
+  /** The command line that precedes `serve` at the next start. */
   command: readonly string[] = ownCommand();
   readonly logFile: string;
   #http: Deno.HttpClient | null = null;
@@ -209,7 +205,7 @@ export class LocalNode<Ports = NodePorts> {
     return fetch(`http://localhost${path}`, { ...init, client: this.#http });
   }
 
-  /** The cluster as this node sees it; null if it does not say. */
+  /** The cluster as this node sees it; null if it does not answer. */
   async view(timeoutMs: number): Promise<ClusterJson | null> {
     if (this.condition !== "running") return null;
     return await this.ask("/v1/cluster", { signal: AbortSignal.timeout(timeoutMs) }).then(async (response) =>

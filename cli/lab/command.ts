@@ -12,7 +12,6 @@ import { EXIT } from "../io.ts";
 /** The supported major versions of PostgreSQL. */
 const MAJOR_TYPE = wholeNumberType("MAJOR", 14, 19);
 
-/** `pgraft demo`. */
 export const DEMO_COMMAND: CliCommand = defineCommand({
   path: "demo",
   summary: "Show a failover: three nodes on this machine, and what it costs",
@@ -53,7 +52,6 @@ export const DEMO_COMMAND: CliCommand = defineCommand({
   },
 });
 
-/** `pgraft stand`. */
 export const STAND_COMMAND: CliCommand = defineCommand({
   path: "stand",
   summary: "Cut, slow and break a cluster on this machine, and see what clients get",

@@ -11,11 +11,11 @@ const CONNECT_TIMEOUT_S = 5;
 /** A commit that came with this warning may be lost in a failover. */
 export const SYNC_WAIT_CANCELLED = /canceling (the )?wait for synchronous replication/;
 
-/** How a writer reaches the database. */
+/** How a writer connects and inserts. */
 interface WriterPlan<Session> {
-  /** Throws if no server admits it. */
+  /** Throws if no server accepts the connection. */
   connect(): Session | Promise<Session>;
-  /** If so, the writer keeps its session and waits for a promotion. */
+  /** Whether the server is a standby. The writer then keeps its session and waits for a promotion. */
   isStandby?(session: Session): Promise<boolean>;
   /** Throws unless the row is acknowledged. */
   insert(session: Session, number: number): Promise<void>;
@@ -28,7 +28,7 @@ interface WriterPlan<Session> {
 export class LedgerWriter<Session extends Disposable = LabSession> {
   /** The number of the last insert that has ended. */
   last = 0;
-  /** The numbers whose insert failed or timed out. */
+  /** The rows with an unknown outcome: their insert failed or timed out. */
   readonly doubtful: number[] = [];
   /** When the last acknowledged insert was sent. */
   acknowledgedSentMs = 0;
@@ -67,9 +67,7 @@ export class LedgerWriter<Session extends Disposable = LabSession> {
 
   async #write(): Promise<string> {
     const session = this.#session ??= await this.#plan.connect();
-    if (this.outcome !== "writes" && await this.#plan.isStandby?.(session)) {
-      return "read-only";
-    }
+    if (this.outcome !== "writes" && await this.#plan.isStandby?.(session)) return "read-only";
     const sentMs = performance.now();
     try {
       await this.#plan.insert(session, this.last + 1);

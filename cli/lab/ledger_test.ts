@@ -3,7 +3,7 @@ import { LedgerWriter, verifyRows, type WriterRecord } from "./ledger.ts";
 
 const LEDGER: WriterRecord = { acknowledged: 7, last: 9, doubtful: [4, 8] };
 
-Deno.test("verifyRows() counts what was acknowledged and is not there, and what is there twice", async () => {
+Deno.test("verifyRows() counts lost and duplicate rows", async () => {
   for (
     const [held, twice, verdict] of [["7", "0", { lost: 0, twice: 0 }], ["5", "0", { lost: 2, twice: 0 }], ["7", "1", {
       lost: 0,

@@ -12,7 +12,7 @@ import {
 } from "../../base/mod.ts";
 import { formatLines } from "../io.ts";
 
-/** Finds and ends the processes of a local cluster, and keeps its temporary directory. */
+/** Finds and kills the processes of a local cluster, and manages its temporary directory. */
 
 /** The programs of PostgreSQL that a node runs. Clients such as psql belong to the user. */
 const SERVER_PROGRAM = /(?:^|\/)(?:postgres|initdb|pg_(?:basebackup|ctl|rewind|waldump))$/;
@@ -40,32 +40,20 @@ export function isWithin(path: string | null, directory: string): boolean {
   return path === directory || (path?.startsWith(`${directory}/`) ?? false);
 }
 
-/**
- * Returns a process's start time. Together with the PID it identifies the process.
- *
- * @returns The start time in ticks, or null if the process is gone or a zombie.
- */
+/** Returns a process's start time in ticks, which with the PID identifies it; null if it is gone or a zombie. */
 export function processStartTime(pid: number): string | null {
   const stat = readProcessStat(pid);
   return stat === null || stat.state === "Z" ? null : stat.startTime;
 }
 
-/**
- * Finds PostgreSQL's processes whose working directory is in or below a directory.
- *
- * @param directory The directory, by its real path.
- * @returns Their PIDs.
- */
+/** Finds PostgreSQL's processes whose working directory is in or below `directory`, a real path. */
 export function postgresProcessesIn(directory: string): number[] {
   return listPids().filter((pid) => isWithin(cwdOf(pid), directory) && isPostgres(readCommandLine(pid)));
 }
 
 /**
- * Finds the nodes, guards and PostgreSQL processes of a directory. The user's own processes, such as a shell in the
- * directory or `tail -f` on a log, are not among them.
- *
- * @param directory The directory, by its real path.
- * @returns Their PIDs.
+ * Finds the nodes, guards and PostgreSQL processes of `directory`, a real path. It skips the user's own processes, such
+ * as a shell in the directory or `tail -f` on a log.
  */
 export function processesUsing(directory: string): number[] {
   return listPids().filter((pid) => {
@@ -120,7 +108,7 @@ async function isLeftBehind(root: string): Promise<boolean> {
     if (!isDirectory || uid !== Deno.uid()) return false;
     const text = await Deno.readTextFile(join(root, OWNER_FILE));
     const [pid, beginning] = text.trim().split(" ");
-    // An empty file is just being written.
+    // An empty file is still being written.
     return text !== "" && processStartTime(Number(pid)) !== beginning;
   } catch {
     // The directory is being created or removed.
@@ -143,8 +131,8 @@ export async function removeStaleDirectories(beside: string, remove = removeLabD
 }
 
 /**
- * Listens for OS signals and uncaught errors. An uncaught error, for example from the driver's socket, would
- * otherwise end the process at once and leave nodes and databases running.
+ * Listens for OS signals and uncaught errors. An uncaught error, for example from the driver's socket, would otherwise
+ * end the process at once and leave nodes and databases running.
  */
 export class StopListener implements Disposable {
   /** The first uncaught error. */
@@ -180,7 +168,7 @@ export class StopListener implements Disposable {
     return this.signal.aborted && this.failure === null;
   }
 
-  /** Words an error for the user. The stack trace is the only clue to an uncaught one. */
+  /** Formats an error for the user. An uncaught one includes its stack trace, which is the only clue. */
   explain(error: unknown): string {
     return formatLines(`pgraft: ${this.failure?.stack ?? messageOf(error)}`);
   }

@@ -23,7 +23,7 @@ const DAMAGE_BEFORE_END_BYTES = 4096;
 
 type Run = (stand: Stand, words: readonly string[]) => unknown;
 
-/** `names` is the name, then the short forms, with commas. */
+/** `names` is comma-separated: the name, then its abbreviations. */
 export type StandCommand = readonly [names: string, usage: string, help: string, run: Run];
 
 /** Parses a whole number within bounds. */
@@ -40,9 +40,7 @@ function between(stand: Stand, [one, another, both, ...more]: readonly string[])
   const first = stand.named([one]);
   const second = another === "others" ? stand.machines.filter((each) => !first.includes(each)) : stand.named([another]);
   const twice = first.find((each) => second.includes(each));
-  if (twice) {
-    throw new StandRefusal(`Node ${twice.id} has no link to itself; name another`);
-  }
+  if (twice) throw new StandRefusal(`Node ${twice.id} has no link to itself; name another`);
   const leads: LinkFilter = (from, to) => first.some(({ id }) => id === from) && second.some(({ id }) => id === to);
   return (from, to) => leads(from, to) || both !== undefined && leads(to, from);
 }
@@ -76,14 +74,12 @@ async function printStatistics({ network, say }: Stand): Promise<void> {
   );
 }
 
-/** The kernel lets no process end, or start, while it waits for a disk. So this refuses a machine whose disk hangs. */
+/** A process in uninterruptible disk wait can't exit or start, so this refuses a machine whose disk hangs. */
 function onEach(act: (machine: StandMachine, stand: Stand) => unknown, fallback?: string): Run {
   return (stand, words) => {
     const machines = stand.named(words, fallback);
     const hung = machines.find(({ disk }) => disk.state === "hang");
-    if (hung) {
-      throw new StandRefusal(`The disk of node ${hung.id} hangs; type disk ok ${hung.id} first`);
-    }
+    if (hung) throw new StandRefusal(`The disk of node ${hung.id} hangs; type disk ok ${hung.id} first`);
     return Promise.all(machines.map((one) => act(one, stand)));
   };
 }
@@ -98,9 +94,7 @@ function kill(stand: Stand, words: readonly string[]): unknown {
   return onEach(async (machine) => {
     if (!part) return await machine.kill();
     machine.signalPart(part, "SIGKILL");
-    if (part === "agent") {
-      await stand.expect("the agent has ended", () => !machine.node.pid);
-    }
+    if (part === "agent") await stand.expect("the agent has ended", () => !machine.node.pid);
   })(stand, nodes);
 }
 
@@ -145,9 +139,7 @@ async function copyDisk(machine: StandMachine, source: string, target: string): 
 
 async function rollBack(machine: StandMachine, { root }: Stand): Promise<void> {
   const snapshot = join(root, `snapshot${machine.id}`);
-  if (!await pathExists(snapshot)) {
-    throw new StandRefusal(`Type snapshot ${machine.id} first`);
-  }
+  if (!await pathExists(snapshot)) throw new StandRefusal(`Type snapshot ${machine.id} first`);
   await copyDisk(machine, snapshot, machine.node.directory);
 }
 
@@ -175,20 +167,16 @@ async function expectNoWrites(stand: Stand, nodes: readonly string[]): Promise<v
   const ids = stand.named(nodes, "all").map(({ id }) => id);
   await stand.pause(QUIET_MS);
   const client = stand.clients.find(({ id, writer }) => ids.includes(id) && writer.acknowledgedSentMs > sinceMs);
-  if (client) {
-    throw new Error(`A write of the ${client.via} client of node ${client.id} was acknowledged`);
-  }
+  if (client) throw new Error(`A write of the ${client.via} client of node ${client.id} was acknowledged`);
 }
 
 function expectOfEach(what: string, holds: (machine: StandMachine) => Promise<boolean>): Run {
   return async (stand, nodes) => {
-    for (const machine of stand.named(nodes)) {
-      await stand.expect(`node ${machine.id} ${what}`, () => holds(machine));
-    }
+    for (const machine of stand.named(nodes)) await stand.expect(`node ${machine.id} ${what}`, () => holds(machine));
   };
 }
 
-/** Compares the primary with what the clients were told. */
+/** Checks the primary's rows against those that were acknowledged to clients. */
 async function checkRows(stand: Stand): Promise<void> {
   const violations = await stand.expect("the primary can be checked", async () => {
     using session = present(stand.machine((await stand.leadingView())?.primary?.id), "a primary").connect();
@@ -208,9 +196,7 @@ async function expectHealthy(stand: Stand): Promise<void> {
   const digest = `select count(*), sum(hashtext(client || number)) from stand_rows where ${ended.join(" or ")}`;
   await stand.expect("all copies have the same rows", async () => {
     const all = await Promise.all(stand.machines.map((one) => one.query(digest, PROBE_TIMEOUT_MS)));
-    if (new Set(all.map((rows) => JSON.stringify(rows))).size === 1) {
-      return true;
-    }
+    if (new Set(all.map((rows) => JSON.stringify(rows))).size === 1) return true;
     throw new Error(`they have ${JSON.stringify(all.flat())}`);
   });
   stand.roles = await stand.expectHealthy();
@@ -309,9 +295,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "Break or mend a disk",
     (stand, [word, ...nodes]) => {
       const state = DISK_STATES.find((one) => one === word);
-      if (!state) {
-        throw new StandRefusal(`Give one of ${DISK_STATES.join(", ")} first`);
-      }
+      if (!state) throw new StandRefusal(`Give one of ${DISK_STATES.join(", ")} first`);
       return Promise.all(stand.named(nodes, state === "ok" ? "all" : "primary").map((one) => one.setDisk(state)));
     },
   ],
@@ -361,9 +345,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
   ],
   ["wait", "TIME", "Let a fault last, such as 500ms", (stand, [text = ""]) => {
     const ms = parseDurationMs(text, { unit: "s" });
-    if (ms === null || ms > MAX_WAIT_MS) {
-      throw new StandRefusal("Give a time of at most a day, such as 3s or 500ms");
-    }
+    if (ms === null || ms > MAX_WAIT_MS) throw new StandRefusal("Give a time of at most a day, such as 3s or 500ms");
     return stand.pause(ms);
   }],
   ["check", "", "Look for lost rows and two primaries", async (stand) => {
@@ -384,9 +366,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
   ["expect no-failover", "", "The epoch stays for 3 s more", async (stand) => {
     await stand.pause(QUIET_MS);
     const { primary } = await stand.expect("a node leads", () => stand.leadingView());
-    if (primary?.epoch !== stand.roles?.primary?.epoch) {
-      throw new Error("The primary's epoch has ended");
-    }
+    if (primary?.epoch !== stand.roles?.primary?.epoch) throw new Error("The primary's epoch has ended");
   }],
   ["expect writes", "[NODES]", "Their routers' clients write, or any", expectWrites],
   ["expect no-writes", "[NODES]", "None is acknowledged there for 3 s", expectNoWrites],
@@ -425,9 +405,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     "The cluster refuses this ctl command",
     async (stand, words) => {
       const answer = await runCtl(stand, words).catch(messageOf);
-      if (!/\((?:conflict|no_quorum)\)/.test(answer)) {
-        throw new Error(`It was not refused: ${answer}`);
-      }
+      if (!/\((?:conflict|no_quorum)\)/.test(answer)) throw new Error(`It was not refused: ${answer}`);
       await stand.say(answer);
     },
   ],

@@ -9,15 +9,16 @@ import { LabSession, type Rows } from "../lab/ledger.ts";
 import { killProcesses, removeLabDirectory } from "../lab/processes.ts";
 import { openDeviceFile, runSystemProgram, STAND_PORTS, StandRefusal } from "./system.ts";
 
-/** In a user namespace, an agent can't look into processes that have inherited the stand's capabilities. */
+/** In a user namespace, an agent can't read /proc of processes that have inherited the stand's capabilities. */
 const WITHOUT_CAPABILITIES = ["setpriv", "--inh-caps=-all", "--ambient-caps=-all"];
 const VIEW_TIMEOUT_MS = 1000;
-/** What a disk can do. */
+/** The states of a simulated disk. */
 export const DISK_STATES = ["ok", "full", "slow", "hang", "fail"] as const;
 /** The image is sparse. */
 const IMAGE_BYTES = 8 * 1024 ** 3;
-/** A slow disk stalls and works in turns. */
-const SLOW = { stallMs: 250, workMs: 50 };
+/** A slow disk alternates between stalling and working. */
+const SLOW_DISK_STALL_MS = 250;
+const SLOW_DISK_WORK_MS = 50;
 const SECTOR_BYTES = 512;
 const SEGMENT_BYTES = 16 * 1024 ** 2;
 const EXT4_IOC_SHUTDOWN = 0x8004587dn;
@@ -49,7 +50,7 @@ export class StandMachine implements AsyncDisposable {
     return this.node.id;
   }
 
-  /** Whether the stand lets it work, however slowly. */
+  /** Whether the machine can make progress, however slowly. */
   get isWhole(): boolean {
     return this.node.condition === "running" && this.frozen.size === 0 && ["ok", "slow"].includes(this.disk.state);
   }
@@ -59,7 +60,7 @@ export class StandMachine implements AsyncDisposable {
     this.node.command = [...this.#prefix, ...program];
   }
 
-  /** The cluster as its node sees it; null if that does not say. */
+  /** The cluster as its node sees it; null if the node does not answer. */
   async view(): Promise<ClusterJson | null> {
     return this.frozen.has("agent") ? null : await this.node.view(VIEW_TIMEOUT_MS);
   }
@@ -115,7 +116,7 @@ const FAKETIME_LIBRARY = [`/usr/lib/${Deno.build.arch}-linux-gnu`, "/usr/lib64",
 
 /**
  * The wall clock of a node and its PostgreSQL. As in a real jump, monotonic clocks are not affected. Without
- * libfaketime it is the machine's, and refuses to be set.
+ * libfaketime it is the host's clock, and can't be set.
  */
 export class StandClock {
   offsetSeconds = 0;
@@ -146,15 +147,16 @@ export class StandClock {
     this.offsetSeconds = seconds;
   }
 
-  /** Returns a directory of programs whose server has this clock. A node passes no environment on to it. */
+  /**
+   * Returns a bin directory whose `postgres` uses this clock. It needs a wrapper, because a node passes no environment
+   * on.
+   */
   async wrapPrograms(programs: string, binDir: string): Promise<string> {
     if (!FAKETIME_LIBRARY) return programs;
     await this.set(0);
     await Deno.mkdir(binDir);
     for (const name of await listNames(programs)) {
-      if (name !== "postgres") {
-        await Deno.symlink(join(programs, name), join(binDir, name));
-      }
+      if (name !== "postgres") await Deno.symlink(join(programs, name), join(binDir, name));
     }
     const line = [...this.prefix, join(programs, "postgres")].map(quoteShell).join(" ");
     await Deno.writeTextFile(join(binDir, "postgres"), `#!/bin/sh\nexec ${line} "$@"\n`, { mode: 0o755 });
@@ -168,9 +170,7 @@ async function mount(path: string): Promise<void> {
 
 /** Returns why the directory can't get a file system of its own, or null once it has one. */
 async function makeFileSystem(path: string): Promise<string | null> {
-  if (Deno.uid() !== 0) {
-    return "Disk faults need root: start the stand with sudo";
-  }
+  if (Deno.uid() !== 0) return "Disk faults need root: start the stand with sudo";
   try {
     using image = await Deno.open(`${path}.img`, { write: true, createNew: true, mode: 0o600 });
     await image.truncate(IMAGE_BYTES);
@@ -189,9 +189,9 @@ async function setFrozen(path: string, isFrozen: boolean): Promise<void> {
 async function stallInTurns(path: string, signal: AbortSignal): Promise<void> {
   while (!signal.aborted) {
     await setFrozen(path, true);
-    await pause(systemClock(), SLOW.stallMs, signal);
+    await pause(systemClock(), SLOW_DISK_STALL_MS, signal);
     await setFrozen(path, false);
-    await pause(systemClock(), SLOW.workMs, signal);
+    await pause(systemClock(), SLOW_DISK_WORK_MS, signal);
   }
 }
 
@@ -200,14 +200,14 @@ async function breakDisk(path: string, state: Exclude<DiskState, "ok">): Promise
   switch (state) {
     case "full": {
       const filler = join(path, "filler");
-      // It fails when it has taken the last block.
+      // fallocate is expected to fail once it has taken the last block.
       await runSystemProgram("fallocate", "-l", String(IMAGE_BYTES), filler).catch(async (error) => {
         const { bavail, blocks } = await statfs(path);
         if (bavail > blocks / 10) throw error;
       });
       return async () => {
         await removeIfThere(filler);
-        // A power failure must not bring it back.
+        // Sync the removal, so that a power failure does not undo it.
         await syncPath(path);
       };
     }
@@ -236,7 +236,7 @@ async function breakDisk(path: string, state: Exclude<DiskState, "ok">): Promise
   }
 }
 
-/** Whether a directory is the root of a file system. A fault must never hit the machine's own. */
+/** Whether a directory is a mount point. A fault must never hit the host's own file system. */
 async function isMounted(path: string): Promise<boolean> {
   const mounts = await Deno.readTextFile("/proc/self/mounts");
   return mounts.includes(` ${path.replaceAll(" ", "\\040")} ext4 `);
@@ -256,7 +256,7 @@ export class StandDisk {
     await Deno.chmod(this.path, 0o755);
   }
 
-  /** A failed disk is mounted anew, so nothing may use it any more. What was not synced is then gone. */
+  /** A failed disk is remounted, so nothing may still use it. Unsynced data is lost. */
   async set(state: DiskState): Promise<void> {
     await this.#mend?.();
     this.#mend = null;
@@ -279,7 +279,7 @@ export async function removeStandDirectory(root: string): Promise<void> {
     if (!await isMounted(path)) await mount(path).catch(() => {});
     if (await isMounted(path)) disks.push(path);
   }
-  // A process that waits for a frozen disk can't be killed. Most disks are not frozen, and say so.
+  // A process that waits for a frozen disk can't be killed. Thawing a disk that is not frozen fails harmlessly.
   for (const path of disks) await setFrozen(path, false).catch(() => {});
   await killProcesses(root);
   for (const path of disks) await runSystemProgram("umount", "--lazy", path);

@@ -13,14 +13,14 @@ import {
 /** The network device whose packets are held back. */
 const DELAY_DEVICE = "delay";
 const TICK_MS = 4;
-/** More packets are dropped, as by a full router. */
+/** Packets beyond this are dropped, as by a congested router. */
 const MAX_HELD_PACKETS = 20_000;
 const MAX_PACKET_BYTES = 2048;
 const O_RDWR_NONBLOCK = 0o4002;
 const TUNSETIFF = 0x400454can;
 const IFF_TUN_NO_PI = 0x1001;
 const IFREQ = { bytes: 40, flagsAt: 16 };
-/** Where an IPv4 header has the last byte of each address. */
+/** The offsets of the last byte of each address in an IPv4 header. */
 const LAST_BYTE = { source: 15, destination: 19 };
 
 /** One direction between two nodes. Clients are not affected by it. */
@@ -48,7 +48,7 @@ async function ip(prefix: readonly string[], ...commands: string[]): Promise<voi
   }
 }
 
-/** Starts a process that keeps a namespace alive until its input closes, which also a killed stand causes. */
+/** Starts a process that keeps a namespace alive until its stdin closes, so it also ends when the stand is killed. */
 async function holdNamespace(stack: AsyncDisposableStack): Promise<number> {
   const child = new Deno.Command("unshare", {
     args: ["--net", "sh", "-c", "echo; exec cat"],

@@ -65,9 +65,7 @@ export async function runStand({ nodes, config, postgres: major, scripts }: Stan
   const layout = parseStandLayout(nodes, config === null ? "" : await readNamedText(io, config));
   for (const path of scripts) await readStandScript(path);
   await isolateStand({ major, say });
-  if (layout.ignored.length > 0) {
-    await say(`Without meaning here: ${layout.ignored.join(", ")}`);
-  }
+  if (layout.ignored.length > 0) await say(`Without meaning here: ${layout.ignored.join(", ")}`);
   using stop = new StopListener();
   try {
     await using stand = new Stand({ layout, major, program: ownCommand(), say, signal: stop.signal });
@@ -81,7 +79,7 @@ export async function runStand({ nodes, config, postgres: major, scripts }: Stan
   }
 }
 
-/** Redraws the top of the terminal. The lines below scroll, and keep the cursor. */
+/** Redraws the top of the terminal. The lines below are a scroll region, and the cursor stays there. */
 async function keepPicture(stand: Stand, io: Io, signal: AbortSignal): Promise<void> {
   const below = `\x1b[${stand.machines.length + EXTRA_LINES + 1}r`;
   while (!signal.aborted) {
@@ -97,9 +95,7 @@ async function keepPicture(stand: Stand, io: Io, signal: AbortSignal): Promise<v
 /** Reads commands from a terminal until exit or Ctrl-C. */
 async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
   const ending = new AbortController();
-  if (io.outIsTerminal) {
-    await io.out(`\x1b[2J\x1b[${stand.machines.length + EXTRA_LINES + 1}H`);
-  }
+  if (io.outIsTerminal) await io.out(`\x1b[2J\x1b[${stand.machines.length + EXTRA_LINES + 1}H`);
   // The terminal may close first.
   const drawing = io.outIsTerminal && keepPicture(stand, io, ending.signal).catch(() => {});
   try {
@@ -110,9 +106,7 @@ async function runStandPrompt(stand: Stand, io: Io): Promise<void> {
       await io.err("stand> ");
       const line = await Promise.race([io.readLine(), untilInterrupted(stand.signal)]);
       // An expectation compares with the roles before the fault.
-      if (!line?.startsWith("expect")) {
-        stand.roles = await stand.leadingView() ?? stand.roles;
-      }
+      if (!line?.startsWith("expect")) stand.roles = await stand.leadingView() ?? stand.roles;
       goesOn = await runStandLine(stand, line ?? "exit").catch(async (error) => {
         await stand.say(messageOf(error));
         return true;
@@ -157,9 +151,7 @@ function parseStandLine(line: string): { readonly command: StandCommand; readonl
   if (name === "" || name.startsWith("#")) return null;
   const command = COMMANDS_BY_NAME.get(name);
   const [, usage] = command ?? [];
-  if (usage === "" && words.length > 0) {
-    throw new StandRefusal(`${name} takes no arguments`);
-  }
+  if (usage === "" && words.length > 0) throw new StandRefusal(`${name} takes no arguments`);
   if (command) return { command, words };
   const meant = findNearestWord(name, COMMANDS_BY_NAME.keys());
   throw new StandRefusal(`There is no command "${name}"; ${meant ? `did you mean ${meant}` : "type help"}`);
@@ -191,9 +183,7 @@ export async function readStandScript(path: string): Promise<string[]> {
 async function runStandScript(stand: Stand, path: string): Promise<void> {
   const startedMs = performance.now();
   for (const [at, line] of (await readStandScript(path)).entries()) {
-    if (parseStandLine(line)) {
-      await stand.say(`${formatStopwatch(startedMs)}  ${line}`);
-    }
+    if (parseStandLine(line)) await stand.say(`${formatStopwatch(startedMs)}  ${line}`);
     const goesOn = await runStandLine(stand, line).catch((error) => {
       throw new Error(`${path}:${at + 1}: ${line}: ${messageOf(error)}`);
     });

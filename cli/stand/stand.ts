@@ -16,10 +16,10 @@ import { STAND_PORTS, type StandLayout, StandRefusal } from "./system.ts";
  * `docs/faults.md` describes it.
  */
 
-/** Generous for a slow machine, and shorter than the patience of the clients. */
+/** Generous for a slow machine, and shorter than the clients' statement timeout. */
 export const EXPECT_TIMEOUT_MS = 75_000;
 const POLL_MS = 200;
-/** As patient as an application: it is the router's job to end a session with a lost primary. */
+/** Long timeouts, as in an application: it is the router's job to end a session with a lost primary. */
 const CLIENT = { statementMs: 90_000, everyMs: 100, retryMs: 250 };
 const MAX_VIOLATIONS = 100;
 /** A client whose statement takes longer is shown as waiting. */
@@ -58,7 +58,7 @@ export class Stand implements AsyncDisposable {
   readonly #stack = new AsyncDisposableStack();
   /** The busy loops that starve the processors. */
   readonly #hogs: Deno.ChildProcess[] = [];
-  /** What the clients have seen wrong. */
+  /** The violations that clients have observed. */
   readonly #violations: string[] = [];
   /** The highest timeline that has acknowledged a row. Each change of primary brings a higher one. */
   #timeline = 0;
@@ -166,7 +166,7 @@ export class Stand implements AsyncDisposable {
     }));
   }
 
-  /** Returns what is wrong with a server's rows, or was seen wrong by a client. */
+  /** Returns the violations in a server's rows, and those that clients have observed. */
   async findViolations(server: LabSession): Promise<string[]> {
     const found = [...this.#violations];
     for (const { id, via, writer } of this.clients) {
@@ -182,7 +182,7 @@ export class Stand implements AsyncDisposable {
     return found;
   }
 
-  /** Finds the machines that words name, or else those that `fallback` names. */
+  /** Resolves words such as `primary` to machines; without words, it uses `fallback`. */
   named(words: readonly string[], fallback = "primary"): StandMachine[] {
     const names = (words.length > 0 ? words : [fallback]).flatMap((word) => word.toLowerCase().split(","));
     return [
@@ -224,7 +224,7 @@ export class Stand implements AsyncDisposable {
     return pause(systemClock(), ms, this.signal);
   }
 
-  /** Waits until `look` returns something other than null or false. An error of it counts as "not yet". */
+  /** Polls `look` until it returns neither null nor false. An error counts as "not yet". */
   async expect<T>(
     what: string,
     look: () => T | null | false | Promise<T | null | false>,
@@ -246,17 +246,13 @@ export class Stand implements AsyncDisposable {
     const size = this.machines.length;
     return this.expect("the cluster is healthy", async () => {
       const view = await this.leadingView();
-      if (!view?.primary || !view.sync) {
-        throw new Error(view?.service?.text ?? "There is no leader");
-      }
+      if (!view?.primary || !view.sync) throw new Error(view?.service?.text ?? "There is no leader");
       const { members, sync } = view;
       const ailing = members.find((one) =>
         one.raft === "learner" || one.order?.state === "under way" || one.trouble ||
         !(one.open || one.state === "streaming")
       );
-      if (ailing) {
-        throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`);
-      }
+      if (ailing) throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`);
       const isGuarded = sync.mode === "off"
         ? sync.required === 0
         : sync.standbys.length === size - 1 && sync.required === Math.floor(size / 2);
@@ -266,9 +262,7 @@ export class Stand implements AsyncDisposable {
 
   /** Sets the number of busy loops. Each ends by itself if the stand is killed. */
   async setHogs(count: number): Promise<void> {
-    for (const hog of this.#hogs.splice(count)) {
-      await hog[Symbol.asyncDispose]();
-    }
+    for (const hog of this.#hogs.splice(count)) await hog[Symbol.asyncDispose]();
     while (this.#hogs.length < count) {
       this.#hogs.push(
         new Deno.Command("sh", {
@@ -317,8 +311,6 @@ export class Stand implements AsyncDisposable {
 
 function clientCell(writer?: LedgerWriter): TableCell {
   const waitedMs = performance.now() - (writer?.waitingSinceMs ?? Infinity);
-  if (waitedMs > WAITING_MS) {
-    return { text: `waits ${Math.round(waitedMs / 1000)} s`, style: "yellow" };
-  }
+  if (waitedMs > WAITING_MS) return { text: `waits ${Math.round(waitedMs / 1000)} s`, style: "yellow" };
   return writer?.outcome === "writes" ? { text: "writes", style: "green" } : { text: "fails", style: "red" };
 }

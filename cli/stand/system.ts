@@ -23,12 +23,12 @@ const SYMBOLS = {
 
 const NETWORK_PROGRAMS = { unshare: "util-linux", nsenter: "util-linux", ip: "iproute2", nft: "nftables" };
 
-/** A command that the stand does not carry out. The message says why. */
+/** A command that the stand refuses. The message says why. */
 export class StandRefusal extends Error {
   override readonly name = "StandRefusal";
 }
 
-/** Finds a program on PATH or among the administrator's; null if it is missing. */
+/** Finds a program on PATH or in the sbin directories; null if it is missing. */
 export function findSystemProgram(name: string): string | null {
   const folders = [...(Deno.env.get("PATH") ?? "").split(":").filter(Boolean), "/usr/sbin", "/sbin"];
   return folders.map((folder) => join(folder, name)).find((path) => existsSync(path)) ?? null;
@@ -83,17 +83,13 @@ export function hasPrivateNetwork(): boolean {
 }
 
 /**
- * Replaces this process by a command line in new network, mount and IPC namespaces. So no rule, link or mount
- * touches the machine's own, and the kernel removes them all with the last process.
+ * Replaces this process by a command line in new network, mount and IPC namespaces. So no rule, link or mount touches
+ * the machine's own, and the kernel removes them all with the last process.
  */
 export async function enterPrivateNetwork(line: readonly string[]): Promise<never> {
-  if (Deno.build.os !== "linux") {
-    throw new StandRefusal("The stand needs Linux: run it in a virtual machine");
-  }
+  if (Deno.build.os !== "linux") throw new StandRefusal("The stand needs Linux: run it in a virtual machine");
   for (const [program, from] of Object.entries(NETWORK_PROGRAMS)) {
-    if (!findSystemProgram(program)) {
-      throw new StandRefusal(`The stand needs the program ${program}: install ${from}`);
-    }
+    if (!findSystemProgram(program)) throw new StandRefusal(`The stand needs the program ${program}: install ${from}`);
   }
   const flags = ["--net", "--mount", "--ipc", ...Deno.uid() === 0 ? [] : ["--map-current-user", "--keep-caps"]];
   await runSystemProgram("unshare", ...flags, "true").catch(() => {
@@ -108,7 +104,7 @@ export async function enterPrivateNetwork(line: readonly string[]): Promise<neve
     cString(findSystemProgram("unshare") ?? ""),
     new BigUint64Array([...pointers, 0n]),
   );
-  // Using the words here keeps them alive during the call.
+  // Referring to the arguments here keeps them from being garbage-collected during the call.
   throw new Error(`unshare could not be started with ${words.length} arguments`);
 }
 

@@ -1,4 +1,4 @@
-import { type Clock, createTasks, createWaker, messageOf, pause, type Tasks, type Waker } from "../../base/mod.ts";
+import { type Clock, messageOf, pause, Tasks, Waker } from "../../base/mod.ts";
 import { type ClusterState, patienceMs, roleName } from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
 import type { AgentReport, DurableState, Job, LocalView, ServerView } from "../policy/mod.ts";
@@ -30,7 +30,7 @@ export class Context {
   readonly store: Store;
   readonly waker: Waker;
   /** Background work that a stop waits for. */
-  readonly tasks: Tasks = createTasks();
+  readonly tasks: Tasks = new Tasks();
   readonly stopping: AbortController = new AbortController();
   readonly failures: Failures;
   /** The latest observation of this node. */
@@ -49,7 +49,7 @@ export class Context {
     this.log = options.log;
     this.machine = machine;
     this.store = store;
-    this.waker = createWaker(options.clock);
+    this.waker = new Waker(options.clock);
     this.failures = new Failures(options.log);
   }
 

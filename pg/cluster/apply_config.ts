@@ -6,7 +6,7 @@ export const DEFAULT_STALL_TIMEOUT_MS = 5000;
 /** The failures in which the primary's machine and its PostgreSQL were alive. */
 const STALL_REASONS: readonly EpochEndReason[] = ["postmaster_hung", "disk_hung", "unreachable"];
 
-/** How long a failover for such a reason counts. */
+/** How long such a failover is remembered. */
 const REMEMBERED_MS = 600_000;
 
 const MAX_DOUBLINGS = 4;
@@ -23,9 +23,7 @@ export function applyConfigure(
 ): Transition {
   const newest = newestConfig(state);
   if (!newest) return "There is no database yet";
-  if (newest.version !== after) {
-    return `The configuration has version ${newest.version} by now, not ${after}`;
-  }
+  if (newest.version !== after) return `The configuration has version ${newest.version} by now, not ${after}`;
   return addConfig(state, { parameters, cluster, hba, author, comment, atMs });
 }
 
@@ -47,8 +45,8 @@ export function stallTimeoutMs(state: ClusterState): number {
 }
 
 /**
- * How long a primary that is slow but alive gets now. If such failovers repeat, the cause is not in one node, and
- * each of them only ends all sessions. So from the second on, each doubles the time (R39).
+ * The current stall timeout of a primary that is slow but alive. If such failovers repeat, the cause is not in one
+ * node, and each of them only ends all sessions. So from the second on, each doubles the timeout (R39).
  */
 export function patienceMs(state: ClusterState, wallMs: number): number {
   const recent = state.history.filter(({ reason, detectedAtMs }) =>
@@ -58,7 +56,7 @@ export function patienceMs(state: ClusterState, wallMs: number): number {
   return stallTimeoutMs(state) * 2 ** doublings;
 }
 
-/** Says that the cluster is more patient than its setting; null if it is not. */
+/** Reports that the stall timeout is currently raised above its setting; null if it is not. */
 export function describePatience(state: ClusterState, wallMs: number): string | null {
   const [nowMs, setMs] = [patienceMs(state, wallMs), stallTimeoutMs(state)];
   return nowMs === setMs

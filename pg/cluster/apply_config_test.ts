@@ -9,7 +9,7 @@ import { applyAccepted, applyRefused } from "../../tests/kits/pg/cluster/state_k
 import { newestConfig } from "./apply_config.ts";
 import { EMPTY_STATE, MAX_CONFIGS } from "./types.ts";
 
-Deno.test("the configuration changes from the version it was decided on, and from no other", () => {
+Deno.test("a configuration change applies only to the version that it is based on", () => {
   assertMatch(applyRefused(EMPTY_STATE, configureCommand(0, "1MB")), /no database/);
   const founded = foundedState();
   assertEquals(newestConfig(founded)?.version, 1);
@@ -26,7 +26,7 @@ Deno.test("the configuration changes from the version it was decided on, and fro
   assertMatch(applyRefused(changed, configureCommand(1, "3MB")), /version 2 by now/);
 });
 
-Deno.test("a version says what counts for the cluster, and what it says is in force", () => {
+Deno.test("a configuration version puts its cluster settings in force", () => {
   const found1 = {
     ...foundCommand(1, 1),
     cluster: { maximumLagBytes: 500, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },

@@ -40,9 +40,7 @@ import {
 export function appointFounder(state: ClusterState, command: AppointCommand): Transition {
   const { phase } = state;
   const attempts = phase.kind === "founding" ? phase.attempt : 0;
-  if (phase.kind !== "unformed" && phase.kind !== "founding") {
-    return "There is a database already";
-  }
+  if (phase.kind !== "unformed" && phase.kind !== "founding") return "There is a database already";
   if (attempts !== command.after) return "Another founder was appointed";
   if (!state.members.has(command.founder)) return "The founder is no member";
   const { founder } = command;
@@ -101,8 +99,8 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
 }
 
 /**
- * Accepts the primary's upgraded data, unless its epoch has ended: a later primary may have commits that it lacks.
- * WAL of the old version is of no use to the new one, so grants, sync rules and the other copies are dropped.
+ * Accepts the primary's upgraded data, unless its epoch has ended: a later primary may have commits that it lacks. WAL
+ * of the old version is of no use to the new one, so grants, sync rules and the other copies are dropped.
  */
 export function applyUpgrade(state: ClusterState, { primary, origin, systemId }: UpgradedCommand): Transition {
   const { phase } = state;
@@ -116,7 +114,7 @@ export function applyUpgrade(state: ClusterState, { primary, origin, systemId }:
     ...state,
     systemId,
     formerSystemId: origin.systemId,
-    // The pause kept the epoch. Now it would keep the new copies out of the sync rule.
+    // The pause protected the epoch during the upgrade. Now it would keep the new copies out of the sync rule.
     paused: false,
     members,
     grants: [],
@@ -167,16 +165,12 @@ function startEpoch(
 export function applyAttempt(state: ClusterState, command: AttemptCommand): Transition {
   const { phase } = state;
   const { epoch, expected } = command;
-  if (phase.kind === "unformed" || phase.kind === "founding") {
-    return "There is no database yet";
-  }
+  if (phase.kind === "unformed" || phase.kind === "founding") return "There is no database yet";
   if (phase.kind !== expected.kind || phase.epoch !== expected.epoch) {
     return `The cluster is ${phase.kind} in epoch ${phase.epoch} by now`;
   }
   if (epoch !== newestEpoch(state) + 1) return "Another epoch is next";
-  if (state.paused && command.attempt.kind === "automatic") {
-    return "Failover is paused";
-  }
+  if (state.paused && command.attempt.kind === "automatic") return "Failover is paused";
   const from = currentPrimary(state)?.id ?? 0;
   const next: ClusterState = {
     ...state,
@@ -202,18 +196,14 @@ function recordKindOf({ attempt: { kind }, reason }: AttemptCommand): HistoryRec
 /** Makes a preferred member stream the WAL that it lacks (R16). */
 export function applyCatchUp(state: ClusterState, command: CatchUpCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
-    return "That attempt is over";
-  }
+  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";
   return { ...state, phase: { ...phase, catchUp: command.catchUp } };
 }
 
 /** Allows an attempt to abandon uncovered sync rules (R31). */
 export function forceAttempt(state: ClusterState, command: ForceCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) {
-    return "That attempt is over";
-  }
+  if (phase.kind !== "sealing" || phase.epoch !== command.epoch) return "That attempt is over";
   const { target } = command;
   const forced: ClusterPhase = { ...phase, attempt: { kind: "forced", target } };
   return amendRecord({ ...state, phase: forced }, command.epoch, { kind: "forced" });
@@ -223,16 +213,12 @@ export function forceAttempt(state: ClusterState, command: ForceCommand): Transi
 export function grantEpoch(state: ClusterState, command: GrantCommand): Transition {
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn, atMs } = command;
-  if (phase.kind !== "sealing" || phase.epoch !== epoch) {
-    return "That attempt is over";
-  }
+  if (phase.kind !== "sealing" || phase.epoch !== epoch) return "That attempt is over";
   const entered = withWinner(state, command);
   if (typeof entered === "string") return entered;
   const highest = Math.max(1, ...state.grants.map((one) => one.timeline));
   const isContinued = timeline === highest && mayContinueTimeline(state, winner, parent);
-  if (timeline <= highest && !isContinued) {
-    return `Timeline ${timeline} was granted before`;
-  }
+  if (timeline <= highest && !isContinued) return `Timeline ${timeline} was granted before`;
   const refusal = refuseUncovered(state, command);
   if (refusal !== null) return refusal;
   const next = startEpoch(entered, {
@@ -301,12 +287,8 @@ function refuseUncovered(state: ClusterState, { coverage, sealed, parent, startL
 export function recordPromotion(state: ClusterState, command: PromotedCommand): Transition {
   const { epoch, winner, switchLsn, atMs } = command;
   const granted = grantOf(state, epoch);
-  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
-    return "That epoch is over, or open already";
-  }
-  if (!granted || !isSameCopy(granted.winner, winner)) {
-    return "That epoch was granted to another";
-  }
+  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
+  if (!granted || !isSameCopy(granted.winner, winner)) return "That epoch was granted to another";
   const grants = state.grants.map((one) => one.epoch === epoch ? { ...one, startLsn: switchLsn, promoted: true } : one);
   const patch: Partial<HistoryRecord> = { promotedAtMs: atMs };
   return amendRecord({ ...state, grants }, epoch, { ...patch, startLsn: switchLsn });
@@ -316,17 +298,13 @@ export function recordPromotion(state: ClusterState, command: PromotedCommand): 
 export function openEpoch(state: ClusterState, command: OpenedCommand): Transition {
   const { epoch, winner } = command;
   const granted = grantOf(state, epoch);
-  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) {
-    return "That epoch is over, or open already";
-  }
+  if (state.phase.kind !== "granted" || state.phase.epoch !== epoch) return "That epoch is over, or open already";
   if (!granted?.promoted || !isSameCopy(granted.winner, winner)) {
     return "That epoch was granted to another, or has not promoted";
   }
   const rules = state.rules.filter(({ number }) => number >= command.rule);
   const [rule] = rules;
-  if (!rule || rule.number !== command.rule || rule.epoch !== epoch) {
-    return `Rule ${command.rule} is not in force`;
-  }
+  if (!rule || rule.number !== command.rule || rule.epoch !== epoch) return `Rule ${command.rule} is not in force`;
   return amendRecord({ ...state, rules, phase: { kind: "open", epoch, handover: null } }, epoch, {
     barrierAtMs: command.barrierAtMs,
     openedAtMs: command.atMs,
@@ -338,9 +316,7 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
 export function prepareSwitchover(state: ClusterState, command: PrepareSwitchoverCommand): Transition {
   const { phase } = state;
   const { epoch, target } = command;
-  if (phase.kind !== "open" || phase.epoch !== epoch) {
-    return "The primary has changed meanwhile";
-  }
+  if (phase.kind !== "open" || phase.epoch !== epoch) return "The primary has changed meanwhile";
   if (phase.handover) return "A switchover is under way already";
   const number = state.lastHandover + 1;
   return { ...state, lastHandover: number, phase: { ...phase, handover: { number, target } } };
@@ -349,8 +325,6 @@ export function prepareSwitchover(state: ClusterState, command: PrepareSwitchove
 /** Cancels a switchover whose attempt has not begun. */
 export function cancelSwitchover(state: ClusterState, command: CancelSwitchoverCommand): Transition {
   const { phase } = state;
-  if (phase.kind !== "open" || phase.handover?.number !== command.number) {
-    return "That switchover is over";
-  }
+  if (phase.kind !== "open" || phase.handover?.number !== command.number) return "That switchover is over";
   return { ...state, phase: { ...phase, handover: null } };
 }

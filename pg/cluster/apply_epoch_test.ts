@@ -26,7 +26,7 @@ Deno.test("one founder at a time is appointed, by compare-and-set (R34)", () => 
   assertMatch(applyRefused(openState(), first), /database already/);
 });
 
-Deno.test("a founder that was replaced meanwhile founds nothing (R34)", () => {
+Deno.test("a founder that was replaced meanwhile cannot bootstrap (R34)", () => {
   const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, {
     type: "appoint",
     founder: 2,
@@ -39,7 +39,7 @@ Deno.test("a founder that was replaced meanwhile founds nothing (R34)", () => {
   assertMatch(applyRefused(granted, foundCommand(2, 2)), /Another founder/);
 });
 
-Deno.test("the founding grants epoch 1 under a rule that lets nobody commit alone (R6, R17)", () => {
+Deno.test("the bootstrap grants epoch 1 under a rule that lets nobody commit alone (R6, R17)", () => {
   const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, foundCommand(1, 1));
   assertEquals(state.phase, { kind: "granted", epoch: 1 });
   assertEquals(state.rules, [rule([], 1)]);
@@ -48,7 +48,7 @@ Deno.test("the founding grants epoch 1 under a rule that lets nobody commit alon
   assertEquals(state.history.map(({ kind, to }) => [kind, to]), [["founding", 1]]);
 });
 
-Deno.test("a database that was adopted reigns above all timelines that it knows (R17)", () => {
+Deno.test("an adopted database gets a timeline above all that it knows (R17)", () => {
   const state = applyAccepted(registeredState(), { type: "appoint", founder: 1, after: 0 }, {
     ...foundCommand(1, 1),
     timeline: 8,
@@ -76,7 +76,7 @@ Deno.test("an attempt must follow the phase that it was decided on (R10)", () =>
   assertMatch(applyRefused(registeredState(), attemptCommand()), /no database/);
 });
 
-Deno.test("an attempt ends the rules of a reign that never opened, and no others (R1, R21)", () => {
+Deno.test("an attempt retires the rules of an epoch that never opened, and no others (R1, R21)", () => {
   const next = (state: ClusterState, kind: "granted" | "open"): number[] =>
     applyAccepted(state, attemptCommand({ epoch: 3, expected: { kind, epoch: 2 } })).rules.map(({ number }) => number);
   assertEquals(next(grantedState(), "granted"), [1]);
@@ -84,7 +84,7 @@ Deno.test("an attempt ends the rules of a reign that never opened, and no others
   assertEquals(next(grantedState({ phase }), "open"), [1, 2]);
 });
 
-Deno.test("a pause refuses what policy begins and takes what an operator asks for (R33)", () => {
+Deno.test("a pause refuses automatic attempts and accepts an operator's (R33)", () => {
   const state = applyAccepted(openState(), { type: "pause", paused: true });
   assertMatch(applyRefused(state, attemptCommand()), /paused/);
   const planned = { kind: "planned", target: 2 } as const;
@@ -121,7 +121,7 @@ Deno.test("an epoch is granted once, to a copy that is still there, with a timel
   assertMatch(applyRefused(sealingState(), grantCommand({ timeline: 2 })), /Timeline 2/);
 });
 
-Deno.test("data may be given up in mode off and by a forced attempt only (R30, R31)", () => {
+Deno.test("only mode off and a forced attempt may lose data (R30, R31)", () => {
   const time = grantCommand({ coverage: "time", sealed: [] });
   const forced = grantCommand({ coverage: "forced", sealed: [] });
   assertMatch(applyRefused(sealingState(), time), /Mode off only/);
@@ -134,7 +134,7 @@ Deno.test("data may be given up in mode off and by a forced attempt only (R30, R
   assertEquals(given.rules.map(({ epoch }) => epoch), [2]);
 });
 
-Deno.test("a copy that has not entered wins where rules are given up only, and enters by it (R3, R31)", () => {
+Deno.test("an unregistered copy wins only if rules are abandoned, and is registered by the grant (R3, R31)", () => {
   const unknown = { winner: copy(2, 21), sealed: [] };
   const force = { type: "force", epoch: 2, target: null, atMs: 1 } as const;
   const given = applyAccepted(sealingState(), force, grantCommand({ ...unknown, coverage: "forced" }));
@@ -146,7 +146,7 @@ Deno.test("a copy that has not entered wins where rules are given up only, and e
   assertMatch(applyRefused(forced, stranger), /no member/);
 });
 
-Deno.test("a grant to who had reigned is told as a restart (R16)", () => {
+Deno.test("a grant to the former primary is recorded as a restart (R16)", () => {
   const state = applyAccepted(
     openState(),
     attemptCommand(),
@@ -155,7 +155,7 @@ Deno.test("a grant to who had reigned is told as a restart (R16)", () => {
   assertEquals(state.history.at(-1)?.kind, "restart");
 });
 
-Deno.test("force and catch_up need the attempt that they speak of (R10)", () => {
+Deno.test("force and catch_up apply only to the attempt that they name (R10)", () => {
   const force = { type: "force", epoch: 2, target: 3, atMs: 1 } as const;
   const catchUp = { source: copy(3), target: copy(2), epoch: 1, lsn: 7 };
   assertMatch(applyRefused(openState(), force), /attempt is over/);
@@ -165,7 +165,7 @@ Deno.test("force and catch_up need the attempt that they speak of (R10)", () => 
   assertEquals(state.phase, { kind: "sealing", epoch: 2, attempt: { kind: "automatic" }, catchUp });
 });
 
-Deno.test("a promotion is taken from the winner, and tells where the timeline branches off (R17)", () => {
+Deno.test("a promotion is accepted from the winner, and records the fork point (R17)", () => {
   const command = { type: "promoted", epoch: 2, winner: copy(2), switchLsn: 90, atMs: 3 } as const;
   const granted = applyAccepted(sealingState(), grantCommand());
   const state = applyAccepted(granted, command);
@@ -180,7 +180,7 @@ Deno.test("a promotion is taken from the winner, and tells where the timeline br
 /** Node 2 opens epoch 2. */
 const OPENED = { type: "opened", epoch: 2, winner: copy(2), rule: 2, barrierAtMs: 4, gapMs: null, atMs: 5 } as const;
 
-Deno.test("an epoch opens after its promotion only, and retires what the barrier stood over (R20)", () => {
+Deno.test("an epoch opens only after its promotion, and retires the rules older than the barrier's (R20)", () => {
   const command = OPENED;
   const state = applyAccepted(grantedState(), command);
   assertEquals(state.phase, { kind: "open", epoch: 2, handover: null });
@@ -204,7 +204,7 @@ Deno.test("an opening keeps a rule that was proposed after its barrier (R18)", (
   assertEquals(state.rules.map(({ number }) => number), [2, 3]);
 });
 
-Deno.test("a switchover is prepared once, in the reign that it was asked in (R32)", () => {
+Deno.test("a switchover is prepared once, in the epoch in which it was requested (R32)", () => {
   const ask = { type: "handover", epoch: 1, target: 2 } as const;
   const state = applyAccepted(openState(), ask);
   assertEquals(state.phase, { kind: "open", epoch: 1, handover: { number: 1, target: 2 } });
@@ -218,7 +218,7 @@ Deno.test("a switchover is prepared once, in the reign that it was asked in (R32
   assertEquals(again.lastHandover, 2);
 });
 
-Deno.test("a primary hands its reign over before it is worked on", () => {
+Deno.test("a primary must switch over before maintenance", () => {
   const work = (id: number): ClusterCommand => ({ type: "maintenance", id, maintenance: true });
   assertMatch(applyRefused(openState(), work(1)), /switch over first/);
   const state = applyAccepted(openState(), work(2));

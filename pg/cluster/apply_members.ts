@@ -36,9 +36,7 @@ export function registerCopy(state: ClusterState, command: RegisterCopyCommand):
   const { id, incarnation, replaces, epoch } = command;
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
-  if (member.incarnation !== replaces) {
-    return "The member's data directory has changed meanwhile";
-  }
+  if (member.incarnation !== replaces) return "The member's data directory has changed meanwhile";
   const { phase } = state;
   const isActive = phase.kind === "granted" || phase.kind === "open";
   if (!isActive || phase.epoch !== epoch) return "That epoch is over";
@@ -49,9 +47,7 @@ export function registerCopy(state: ClusterState, command: RegisterCopyCommand):
 /** Includes a member in n, the number from which k is computed. */
 export function joinQuorum(state: ClusterState, { id }: JoinQuorumCommand): Transition {
   const member = state.members.get(id);
-  if (!member || member.counted) {
-    return "The node is already in the quorum or is not a member";
-  }
+  if (!member || member.counted) return "The node is already in the quorum or is not a member";
   return patchMember(state, id, { ...member, counted: true });
 }
 
@@ -59,9 +55,7 @@ export function joinQuorum(state: ClusterState, { id }: JoinQuorumCommand): Tran
 export function markLeaving(state: ClusterState, { id, leftGroup }: LeaveCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
-  if (currentPrimary(state)?.id === id) {
-    return "It is the primary; switch over first";
-  }
+  if (currentPrimary(state)?.id === id) return "It is the primary; switch over first";
   return patchMember(state, id, { ...member, leaving: true, ...leftGroup && { leftGroup } });
 }
 
@@ -70,9 +64,7 @@ export function forgetMember(state: ClusterState, { id }: ForgetCommand): Transi
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
   const { incarnation } = member;
-  if (incarnation !== null && isNamedInRules(state, { id, incarnation })) {
-    return "A rule still names it";
-  }
+  if (incarnation !== null && isNamedInRules(state, { id, incarnation })) return "A rule still names it";
   const members = new Map(state.members);
   members.delete(id);
   return { ...state, members };
@@ -81,12 +73,8 @@ export function forgetMember(state: ClusterState, { id }: ForgetCommand): Transi
 /** Records that a leaving member has lost its access to the data. */
 export function excludeMember(state: ClusterState, { id }: ExcludeCommand): Transition {
   const member = state.members.get(id);
-  if (!member || member.excluded) {
-    return "The node is not a member or is already excluded";
-  }
-  if (!hasLeftRules(state, member)) {
-    return "The member is not leaving, or a sync rule still names it";
-  }
+  if (!member || member.excluded) return "The node is not a member or is already excluded";
+  if (!hasLeftRules(state, member)) return "The member is not leaving, or a sync rule still names it";
   return patchMember(state, id, { ...member, excluded: true });
 }
 
@@ -97,7 +85,6 @@ export function setAgentStopped(state: ClusterState, { id, away: isAway }: Agent
   return patchMember(state, id, { ...member, away: isAway });
 }
 
-/** Sets a member's tags. */
 export function applyTags(state: ClusterState, command: TagsCommand): Transition {
   const member = state.members.get(command.id);
   if (!member) return "The node is not a member";
@@ -110,9 +97,7 @@ export function applyTags(state: ClusterState, command: TagsCommand): Transition
 function whyNoCascade({ members }: ClusterState, { id, tags: { cascadeFrom } }: TagsCommand): string | null {
   if (cascadeFrom === null) return null;
   const source = members.get(cascadeFrom);
-  if (!source || cascadeFrom === id) {
-    return `It can't stream from node ${cascadeFrom}, which is itself or no member`;
-  }
+  if (!source || cascadeFrom === id) return `It can't stream from node ${cascadeFrom}, which is itself or no member`;
   const isChained = source.tags.cascadeFrom !== null ||
     [...members.values()].some(({ tags }) => tags.cascadeFrom === id);
   return isChained
@@ -125,7 +110,6 @@ export function applyMode(state: ClusterState, command: ModeCommand): Transition
   return { ...state, mode: command.mode, seeded: true };
 }
 
-/** Pauses or resumes the policy. */
 export function applyPause(state: ClusterState, { paused }: PauseCommand): Transition {
   return { ...state, paused };
 }
@@ -143,14 +127,10 @@ export function recordDiscardedWal(state: ClusterState, command: DiscardedWalCom
 export function applyMaintenance(state: ClusterState, command: MaintenanceCommand): Transition {
   const member = state.members.get(command.id);
   if (!member) return "The node is not a member";
-  if (command.maintenance && currentPrimary(state)?.id === command.id) {
-    return "It is the primary; switch over first";
-  }
+  if (command.maintenance && currentPrimary(state)?.id === command.id) return "It is the primary; switch over first";
   const { id, maintenance } = command;
   const other = [...state.members.values()].find((one) => one.stopped && one.id !== id);
-  if (command.stopped && other) {
-    return `Node ${other.id} is stopped already; start it first`;
-  }
+  if (command.stopped && other) return `Node ${other.id} is stopped already; start it first`;
   const { stopped = command.stopped, ...rest } = member;
   return patchMember(state, id, { ...rest, maintenance, ...maintenance && stopped && { stopped } });
 }
@@ -167,9 +147,7 @@ export function applyAssignTask(state: ClusterState, { id, kind, inPlace, atMs }
 /** Records the outcome of a member's task. */
 export function completeTask(state: ClusterState, { id, number, outcome }: TaskDoneCommand): Transition {
   const member = state.members.get(id);
-  if (!member?.order || member.order.number !== number) {
-    return "A newer task has replaced this one";
-  }
+  if (!member?.order || member.order.number !== number) return "A newer task has replaced this one";
   const done = { ...member.order, outcome };
   return patchMember(state, id, { ...member, order: done });
 }

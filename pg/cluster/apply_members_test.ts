@@ -38,7 +38,7 @@ Deno.test("a member leaves by steps: no rule names it, then it is forgotten (R18
   assertMatch(applyRefused(free, forget), /not a member/);
 });
 
-Deno.test("a member is put out when it is to leave and no rule names it (R18)", () => {
+Deno.test("a leaving member is excluded once no rule names it (R18)", () => {
   const exclude = { type: "exclude", id: 3 } as const;
   assertMatch(applyRefused(openState({ rules: [] }), exclude), /is not leaving/);
   const leaving = applyAccepted(openState(), { type: "leave", id: 3 });
@@ -49,7 +49,7 @@ Deno.test("a member is put out when it is to leave and no rule names it (R18)", 
   assertMatch(applyRefused(free, { ...exclude, id: 9 }), /not a member/);
 });
 
-Deno.test("what members gave up is told once for each, in the record of the epoch (R29)", () => {
+Deno.test("discarded WAL is recorded once for each member, in the record of the epoch (R29)", () => {
   const gaveUp = { type: "gave_up", id: 1, epoch: 2, bytes: 10, commits: 1, mayBeAcknowledged: false } as const;
   const state = applyAccepted(openState(), attemptCommand(), gaveUp, {
     ...gaveUp,
@@ -64,7 +64,7 @@ Deno.test("what members gave up is told once for each, in the record of the epoc
   assertMatch(applyRefused(openState(), gaveUp), /forgotten/);
 });
 
-Deno.test("words on members need the member", () => {
+Deno.test("commands about a member are refused if it does not exist", () => {
   const commands: readonly ClusterCommand[] = [
     { type: "count", id: 9 },
     { type: "away", id: 9, away: true },
@@ -80,7 +80,7 @@ Deno.test("words on members need the member", () => {
   assertEquals(away.members.get(1), member(1, { away: true }));
 });
 
-Deno.test("a member has one order at a time, and an outcome belongs to its order", () => {
+Deno.test("a member has one task at a time, and an outcome belongs to its task", () => {
   const order = (kind: "restart" | "reload"): ClusterCommand => ({
     type: "order",
     id: 2,

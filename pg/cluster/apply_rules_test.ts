@@ -46,7 +46,7 @@ Deno.test("a change that cannot be finished is replaced, with a bound, and all s
   assertEquals(retired.rules.map(({ number }) => number), [MAX_RULES]);
 });
 
-Deno.test("a new copy enters in the reign that it was told of, and never for the primary (R3, R4)", () => {
+Deno.test("a new copy registers only in the epoch that it names, and never for the primary (R3, R4)", () => {
   const enter = { type: "enter", id: 3, incarnation: 31, replaces: 30, epoch: 1 } as const;
   const state = applyAccepted(openState(), enter);
   assertEquals(state.members.get(3), member(3, { incarnation: 31 }));

@@ -225,7 +225,6 @@ export interface AgentStoppedCommand {
   readonly away: boolean;
 }
 
-/** Sets a member's tags. */
 export interface TagsCommand {
   readonly type: "tags";
   readonly id: MemberId;

@@ -22,7 +22,7 @@ export function positionOf(state: ClusterState, followed: Epoch, lsn: Lsn): Posi
     if (!grant || grant.parent === 0 || lsn > grant.startLsn) break;
     epoch = grant.parent;
   }
-  // A standby whose agent is down streams on from a primary that has restarted on the same timeline (R42).
+  // A standby whose agent is down keeps streaming from a primary that has restarted on the same timeline (R42).
   for (const grant of state.grants) {
     const isNext = grant.parent === epoch && lsn > grant.startLsn;
     if (isNext && continuesTimeline(state, grant)) epoch = grant.epoch;
@@ -30,12 +30,14 @@ export function positionOf(state: ClusterState, followed: Epoch, lsn: Lsn): Posi
   return { epoch, lsn };
 }
 
-/** Whether an epoch goes on with its parent's timeline, because its winner starts again without recovery (R42). */
+/** Whether an epoch continues its parent's timeline, because its winner restarts without recovery (R42). */
 export function continuesTimeline(state: ClusterState, { parent, timeline }: Grant): boolean {
   return grantOf(state, parent)?.timeline === timeline;
 }
 
-/** Whether a copy is the last primary, with WAL of its own epoch at the end. No other may continue the timeline (R42). */
+/**
+ * Whether a copy is the last primary, with WAL of its own epoch at the end. No other may continue the timeline (R42).
+ */
 export function mayContinueTimeline(state: ClusterState, copy: Copy, parent: Epoch): boolean {
   const last = newestGrant(state);
   return last?.epoch === parent && last.promoted && isSameCopy(last.winner, copy);
@@ -75,15 +77,13 @@ export function isBeyondBranch(state: ClusterState, epoch: Epoch, timeline: Time
   let next = grantOf(state, epoch);
   while (next && next.timeline !== timeline) {
     const parent = grantOf(state, next.parent);
-    if (parent?.timeline === timeline) {
-      return next.promoted && lsn > next.startLsn;
-    }
+    if (parent?.timeline === timeline) return next.promoted && lsn > next.startLsn;
     next = parent;
   }
   return false;
 }
 
-/** Maps each epoch of a history to the LSN at which the next one forks, for so many epochs back. */
+/** Maps each epoch of a history to the LSN at which the next one forks, for a limited number of epochs back. */
 export function branchesOf(state: ClusterState, epoch: Epoch, maxEpochs = Infinity): Map<Epoch, Lsn> {
   const limits = new Map<Epoch, Lsn>([[epoch, Infinity]]);
   let grant = grantOf(state, epoch);
@@ -105,14 +105,12 @@ export function isBelowFlushed({ flushed }: ClusterState, position: Position): b
 }
 
 /**
- * Whether a copy has whole records that the primary which wrote them no longer had when it sealed. Only a damaged
- * disk explains that. They may have been acknowledged, and this may be their only copy (R38).
+ * Whether a copy has whole records that the primary which wrote them no longer had when it sealed. Only a damaged disk
+ * explains that. They may have been acknowledged, and this may be their only copy (R38).
  */
 export function holdsLostWal(state: ClusterState, position: Position, epoch: Epoch): boolean {
   let grant = grantOf(state, epoch);
-  while (grant && grant.parent !== position.epoch) {
-    grant = grantOf(state, grant.parent);
-  }
+  while (grant && grant.parent !== position.epoch) grant = grantOf(state, grant.parent);
   return grant?.proof === "primary" && position.lsn > grant.startLsn;
 }
 

@@ -12,14 +12,14 @@ const STATE = openState({
   ],
 });
 
-Deno.test("a position belongs to the epoch in which its log was written (R14)", () => {
+Deno.test("a position belongs to the epoch in which its WAL was written (R14)", () => {
   const at = (followed: number, lsn: number): number => positionOf(STATE, followed, lsn).epoch;
   assertEquals([at(3, 201), at(3, 200), at(3, 101)], [3, 2, 2]);
   assertEquals([at(3, 100), at(3, 1), at(1, 900)], [1, 1, 1]);
   assertEquals([at(4, 151), at(4, 150)], [4, 2]);
 });
 
-Deno.test("a position is moved up when a promotion tells an earlier branch than was granted (R17)", () => {
+Deno.test("a position moves to the later epoch when a promotion forks earlier than was granted (R17)", () => {
   const provisional = openState({ grants: [grantAt(1), grantAt(2, { promoted: false })] });
   assertEquals(positionOf(provisional, 2, 95).epoch, 1);
   const real = openState({ grants: [grantAt(1), grantAt(2, { startLsn: 90 })] });
@@ -34,7 +34,7 @@ Deno.test("the epoch of a position counts before its LSN (R14)", () => {
   assertEquals(comparePositions(later, later), 0);
 });
 
-Deno.test("data is told apart by epochs: a beginning, divergence, unknown (R29)", () => {
+Deno.test("epochs tell whether a copy is a prefix, diverged or unknown (R29)", () => {
   const cases = [
     { at: [1, 100, 3], is: { kind: "prefix" } },
     { at: [1, 101, 3], is: { kind: "diverged", sinceLsn: 100, from: 1 } },
@@ -52,7 +52,7 @@ Deno.test("data is told apart by epochs: a beginning, divergence, unknown (R29)"
   }
 });
 
-Deno.test("a lost reign shorter than the branch is no beginning of the history (R29)", () => {
+Deno.test("a lost epoch that ends before the fork point is not a prefix of the history (R29)", () => {
   // Epoch 2 wrote 101 to 120; epoch 3 went off from epoch 1 at 130.
   const state = openState({ grants: [grantAt(1), grantAt(2), grantAt(3, { parent: 1, startLsn: 130 })] });
   assertEquals(relationTo(state, { epoch: 2, lsn: 120 }, 3), { kind: "diverged", sinceLsn: 100, from: 1 });
@@ -65,7 +65,7 @@ Deno.test("data from before the remembered grants is unknown, so it is cloned (R
   assertEquals(positionOf(state, 4, 50), { epoch: 2, lsn: 50 });
 });
 
-Deno.test("log of an older timeline beyond the next one's beginning is of no use to its history (R17)", () => {
+Deno.test("WAL of an older timeline beyond the fork point is useless to its history (R17)", () => {
   const timelines = STATE.grants.map(({ timeline }) => timeline);
   const isBeyond = (grant: number, lsn: number, epoch = 3): boolean =>
     isBeyondBranch(STATE, epoch, timelines[grant - 1] ?? 0, lsn);

@@ -48,10 +48,6 @@ interface AppliedClusterCommand {
 /**
  * Applies a committed command. Every command is a compare-and-set: if it is based on an outdated state, it changes
  * nothing (R10).
- *
- * @param state The state before.
- * @param command The committed command.
- * @returns The new state and the result.
  */
 export function applyCommand(state: ClusterState, command: ClusterCommand): AppliedClusterCommand {
   const change = changeOf(state, command);
@@ -174,13 +170,9 @@ function proposeRule(state: ClusterState, command: ProposeRuleCommand): Transiti
 function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Transition {
   const { phase } = state;
   const { epoch, primary, rule } = command;
-  if (phase.kind !== "open" || phase.epoch !== epoch) {
-    return "That epoch is over, or not open yet";
-  }
+  if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
   const granted = grantOf(state, epoch);
-  if (!granted || !isSameCopy(granted.winner, primary)) {
-    return "Another member is the primary";
-  }
+  if (!granted || !isSameCopy(granted.winner, primary)) return "Another member is the primary";
   if (newestRule(state)?.number !== rule) return "The rule has changed again";
   return { ...state, rules: state.rules.slice(-1) };
 }
@@ -188,14 +180,8 @@ function applyRetireRules(state: ClusterState, command: RetireRulesCommand): Tra
 /** Raises the position below which no member may win (R38). */
 function recordFlushed(state: ClusterState, { epoch, lsn, atMs }: FlushedCommand): Transition {
   const { phase, rules, flushed } = state;
-  if (phase.kind !== "open" || phase.epoch !== epoch) {
-    return "That epoch is over, or not open yet";
-  }
-  if (rules.some(({ required }) => required === 0)) {
-    return "Commits may wait for no standby";
-  }
-  if (flushed !== null && comparePositions({ epoch, lsn }, flushed) <= 0) {
-    return "A higher position is known";
-  }
+  if (phase.kind !== "open" || phase.epoch !== epoch) return "That epoch is over, or not open yet";
+  if (rules.some(({ required }) => required === 0)) return "Commits may wait for no standby";
+  if (flushed !== null && comparePositions({ epoch, lsn }, flushed) <= 0) return "A higher position is known";
   return { ...state, flushed: { epoch, lsn, atMs } };
 }

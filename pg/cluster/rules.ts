@@ -23,8 +23,8 @@ export function isCovered(rule: SyncRule, sealed: readonly SealedAt[]): boolean 
 }
 
 /**
- * Whether a sealed copy with an unknown position never followed the rule's epoch. Such a copy has confirmed nothing
- * in that epoch (R3), so no commit depends on it.
+ * Whether a sealed copy with an unknown position never followed the rule's epoch. Such a copy has confirmed nothing in
+ * that epoch (R3), so no commit depends on it.
  */
 function neverFollowedEpoch({ position, followed }: SealedAt, { epoch }: SyncRule): boolean {
   return position === null && followed !== undefined && followed < epoch;
@@ -43,8 +43,8 @@ function isSuperseded({ grants }: ClusterState, rule: SyncRule, sealed: readonly
 }
 
 /**
- * The sync rules that the next primary must cover. Rules of an epoch that was granted but never opened are left out:
- * no client could commit under them, and the entry that ends the epoch prevents its opening. Keeping them would mean
+ * The sync rules that the next primary must cover. Rules of an epoch that was granted but never opened are left out: no
+ * client could commit under them, and the entry that ends the epoch prevents its opening. Keeping them would mean
  * waiting in vain for copies replaced before the barrier (R21), or for a lone winner (R6).
  */
 export function bindingRules({ phase, rules }: ClusterState): readonly SyncRule[] {
@@ -60,8 +60,8 @@ export function uncoveredRules(state: ClusterState, sealed: readonly SealedAt[])
 
 /**
  * The rules that PostgreSQL may effectively apply while an epoch's sync rule changes (R18). A walsender releases
- * commits by the k that it has loaded, and counts every standby whose own walsender has loaded a list naming it. So
- * the smallest k out of the standbys of all these rules may suffice, although no single rule says so.
+ * commits by the k that it has loaded, and counts every standby whose own walsender has loaded a list naming it. So the
+ * smallest k out of the standbys of all these rules may suffice, although no single rule says so.
  */
 export function transitionalRules(rules: readonly SyncRule[]): SyncRule[] {
   const epochs = new Set(rules.map(({ epoch }) => epoch));
@@ -145,9 +145,7 @@ export function hasLeftRules(state: ClusterState, { id, incarnation, leaving }: 
 export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "required" | "epoch">): string {
   if (rule.required === 0) return "";
   const names = rule.standbys.map((copy) => `"${applicationName(copy, rule.epoch)}"`);
-  while (names.length < rule.required) {
-    names.push(`"${PLACEHOLDER_NAME}${names.length || ""}"`);
-  }
+  while (names.length < rule.required) names.push(`"${PLACEHOLDER_NAME}${names.length || ""}"`);
   return `ANY ${rule.required} (${names.join(", ")})`;
 }
 

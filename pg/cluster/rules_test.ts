@@ -105,7 +105,7 @@ Deno.test("while rules change, the smallest k of all copies that they name may h
   assertEquals(transitionalRules([...before, next]).map(({ epoch, required }) => [epoch, required]), [[1, 1]]);
 });
 
-Deno.test("before a rule is proved, walsenders come back whose copy left, and all where k grows (R18)", () => {
+Deno.test("before a barrier, removed standbys must reconnect, and all of them if k grows (R18)", () => {
   const back = (...rules: ReturnType<typeof rule>[]): number[] => {
     const state = openState({ rules });
     const newest = rules.at(-1);
@@ -122,7 +122,7 @@ Deno.test("before a rule is proved, walsenders come back whose copy left, and al
   assertEquals(back(rule([2, 3], 1), rule([4], 1, other)), []);
 });
 
-Deno.test("k is half of those who count, and no death changes it (R6)", () => {
+Deno.test("k is half of the counted members, dead or alive (R6)", () => {
   const of = (n: number): number =>
     requiredStandbyCount(openState({ members: membersById(...Array.from({ length: n }, (_, i) => member(i + 1))) }));
   assertEquals([1, 2, 3, 4, 5, 6, 7].map(of), [0, 1, 1, 2, 2, 3, 3]);
@@ -148,7 +148,7 @@ Deno.test("the list names copies one by one and is never empty for k of 1 or mor
   assertEquals(PLACEHOLDER_LIST, 'ANY 1 ("pgraft_nobody")');
 });
 
-Deno.test("a replication connection's name tells the copy, and the placeholder is none (R3)", () => {
+Deno.test("an application name identifies the copy, and the placeholder identifies none (R3)", () => {
   for (const one of [copy(2), copy(12, 281474976710655), copy(1, 1)]) {
     const named = copyOfName(applicationName(one, 7));
     assertEquals(named, { copy: one, epoch: 7 });
@@ -181,7 +181,7 @@ Deno.test("a copy is named by any rule in force, as primary or standby", () => {
   assertEquals(isNamedInRules(state, copy(3, 31)), false);
 });
 
-Deno.test("a reign that has not opened binds nobody who comes after it (R1, R21)", () => {
+Deno.test("the rules of an epoch that never opened bind no successor (R1, R21)", () => {
   const numbers = (state: ClusterState): number[] => bindingRules(state).map(({ number }) => number);
   assertEquals(numbers(grantedState()), [1]);
   assertEquals(numbers(openState()), [1]);
@@ -189,7 +189,7 @@ Deno.test("a reign that has not opened binds nobody who comes after it (R1, R21)
   assertEquals(numbers(grantedState({ phase: opened })), [1, 2]);
 });
 
-Deno.test("a rule is passed by who goes on from a later grant, which covered it (R1, R2)", () => {
+Deno.test("a rule is superseded for a copy that descends from a later grant, which covered it (R1, R2)", () => {
   // Node 2 won epoch 2 with all that rule 1 let through; node 3 was cloned since, and node 1 is dead.
   const state = openState({ grants: [grantAt(1), grantAt(2, { winner: copy(2) })], rules: [rule([2, 3], 1)] });
   const left = (one: Copy, epoch: number): number =>

@@ -48,7 +48,6 @@ export interface Tags {
   readonly cascadeFrom: MemberId | null;
 }
 
-/** The default tags. */
 export const NO_TAGS: Tags = {
   nofailover: false,
   noloadbalance: false,
@@ -73,7 +72,7 @@ export interface DataMember {
   readonly counted: boolean;
   /** The member is about to be removed and must be taken out of the sync rules (R18). */
   readonly leaving: boolean;
-  /** It is leaving because it has left the Raft group. A node that is there under its ID is a new one. */
+  /** It is leaving because it has left the Raft group. Any node that now has its ID is a new one. */
   readonly leftGroup?: true;
   /** The member is leaving, no sync rule names it, and the primary has removed its role and slot. */
   readonly excluded: boolean;
@@ -155,7 +154,7 @@ export interface ConfigVersion {
   /** The author's name, as given by the author. */
   readonly author: string;
   readonly comment: string;
-  /** Milliseconds since 1970. */
+  /** Unix milliseconds. */
   readonly atMs: number;
 }
 
@@ -184,7 +183,9 @@ export interface Grant {
   readonly proof: GrantProof;
 }
 
-/** What showed that a winner had every acknowledged commit. It tells what WAL beyond the fork point is (R38). */
+/**
+ * The evidence that a winner had every acknowledged commit. It tells whether WAL beyond the fork point matters (R38).
+ */
 export type GrantProof =
   /** The parent epoch's primary was sealed. Its WAL ended at or before the fork point, so it has lost any later WAL. */
   | "primary"
@@ -195,7 +196,7 @@ export type GrantProof =
 
 /** A position that k standbys have flushed. No winner may be below it (R38). */
 export interface FlushedPosition extends Position {
-  /** Milliseconds since 1970. */
+  /** Unix milliseconds. */
   readonly atMs: number;
 }
 
@@ -230,7 +231,7 @@ export type AttemptKind =
   | { readonly kind: "automatic" }
   /** A switchover: the old primary shuts down cleanly, and the target is preferred (R32). */
   | { readonly kind: "planned"; readonly target: MemberId | null }
-  /** The old primary starts again where it is: on request, or after a crash during a pause (R33). */
+  /** The old primary restarts in place: on request, or after a crash during a pause (R33). */
   | { readonly kind: "restart"; readonly target: MemberId }
   /** A forced failover: uncovered sync rules are abandoned (R31). */
   | { readonly kind: "forced"; readonly target: MemberId | null };
@@ -242,7 +243,7 @@ export interface CatchUp {
   /** The epoch of the source's last WAL record. The target follows it from now on (R14). */
   readonly epoch: Epoch;
   readonly lsn: Lsn;
-  /** Set if another member could win at once, and only the operator's choice of the target asks for this. */
+  /** Set if another member could win at once, and the catch-up only serves the operator's choice of target. */
   readonly isOptional?: true;
 }
 
@@ -284,7 +285,7 @@ export interface SealedAt {
   readonly followed?: Epoch;
 }
 
-/** One change of primary. Times are milliseconds since 1970, by the clock of the node that proposed the step. */
+/** One change of primary. Times are Unix milliseconds, by the clock of the node that proposed the step. */
 export interface HistoryRecord {
   readonly epoch: Epoch;
   readonly kind: "founding" | "failover" | "switchover" | "forced" | "restart";
@@ -321,9 +322,9 @@ export interface HistoryRecord {
 /** The WAL that a member discarded to follow the new primary (R29). */
 export interface DiscardedWal {
   readonly id: MemberId;
-  /** Null where it could not be counted. */
+  /** Null if it could not be counted. */
   readonly bytes: number | null;
-  /** Null where it could not be counted. */
+  /** Null if it could not be counted. */
   readonly commits: number | null;
   /** False if no client was told that any of it had committed. */
   readonly mayBeAcknowledged: boolean;

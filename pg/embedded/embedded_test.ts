@@ -66,7 +66,7 @@ Deno.test("copyPackage() makes a copy that everybody can read, with its links, a
     assertEquals(await Deno.readLink(join(destination, LINK.target)), "libq.so.5");
   }));
 
-Deno.test("copyPackage() shows nothing before all is there", () =>
+Deno.test("copyPackage() is atomic", () =>
   inDirectory(async (root) => {
     const from = await makePackage(root, [LINK]);
     for (let at = 0; at < 200; at++) {
@@ -115,7 +115,7 @@ Deno.test("listPinnedPackages() has one exact version of each major, and what np
   assertEquals(await listPinnedPackages("plan9-mips"), []);
 });
 
-Deno.test("provideEmbedded() names the versions that there are, for one that there is not", async () => {
+Deno.test("provideEmbedded() lists the available versions if the wanted one is missing", async () => {
   if (npmPlatform() === null) return;
   assertEquals(await embeddedMajors(), [19, 18, 17, 16, 15]);
   await assertRejects(

@@ -172,7 +172,7 @@ async function changesOf(
   ].filter((change) => change !== false);
 }
 
-/** The options of LDAP and RADIUS may hold a password. */
+/** The options of LDAP and RADIUS may contain a password. */
 function withoutSecrets(rule: string): string {
   return rule.replace(/((?:ldapbindpasswd|radiussecrets)"?=).*/i, "$1...");
 }

@@ -63,54 +63,57 @@ async function problemsOf(made: TestInstance): Promise<string> {
   return survey.kind === "empty" ? "" : survey.problems.join("; ");
 }
 
-longTest("what is adopted goes on as a closed standby, with all that it had kept beside", () =>
-  withKit(async (kit) => {
-    const settings = ["wal_level = minimal", "max_wal_senders = 0", "synchronous_standby_names = 'former'"];
-    const made = await foreign(kit, "a", settings);
-    const { dataDir, instance } = made;
-    // As in databases that PostgreSQL 14 made.
-    await runSingle(made.options.binaries, dataDir, ["GRANT CREATE ON SCHEMA public TO PUBLIC"]);
-    const before = await contentsOf(dataDir);
-    const survey = await surveyAdoption(made.options);
-    assertEquals(await contentsOf(dataDir), before);
-    assert(survey.kind === "present");
-    assertEquals(survey.problems, []);
-    const words = survey.changes.join("\n");
-    for (
-      const part of [
-        /first primary of cluster test/,
-        /wal_level becomes replica \(so far minimal\)/,
-        /synchronous_standby_names is pgraft's own.*former/,
-        /rules of pg_hba.conf count no more .*host all all 127/,
-        /no data checksums/,
-      ]
-    ) assertMatch(words, part);
-    await instance.founding.adopt({ resumes: false });
-    assertMatch(made.log.join("\n"), /Everybody may create in the schema public of the database "postgres"/);
-    // As after a crash in the middle.
-    await Deno.remove(join(dataDir, "standby.signal"));
-    await startByHand(made);
-    await instance.stop("immediate");
-    await instance.founding.adopt({ resumes: true });
-    const kept = (name: string): Promise<string> => Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
-    assertEquals(await kept("pg_hba.conf"), OWN_HBA);
-    assertMatch(await kept("postgresql.conf"), /synchronous_standby_names/);
-    await instance.files.render(STANDALONE);
-    await instance.start();
-    const view = await instance.status.observe({ timeoutMs: LIMIT_MS });
-    assertEquals([view.inRecovery, view.drift], [true, []]);
-    await instance.wal.createFillerHistory(await instance.wal.newestTimeline() + 1);
-    await instance.promote({ timeoutMs: LIMIT_MS });
-    const [row] = await instance.query<{ all: string }>(
-      `select concat_ws(' ', current_user, current_setting('work_mem'), current_setting('wal_level'),
+longTest(
+  "an adopted database starts as a closed standby, and its former files are backed up",
+  () =>
+    withKit(async (kit) => {
+      const settings = ["wal_level = minimal", "max_wal_senders = 0", "synchronous_standby_names = 'former'"];
+      const made = await foreign(kit, "a", settings);
+      const { dataDir, instance } = made;
+      // As in databases that PostgreSQL 14 made.
+      await runSingle(made.options.binaries, dataDir, ["GRANT CREATE ON SCHEMA public TO PUBLIC"]);
+      const before = await contentsOf(dataDir);
+      const survey = await surveyAdoption(made.options);
+      assertEquals(await contentsOf(dataDir), before);
+      assert(survey.kind === "present");
+      assertEquals(survey.problems, []);
+      const words = survey.changes.join("\n");
+      for (
+        const part of [
+          /first primary of cluster test/,
+          /wal_level becomes replica \(so far minimal\)/,
+          /synchronous_standby_names is pgraft's own.*former/,
+          /rules of pg_hba.conf count no more .*host all all 127/,
+          /no data checksums/,
+        ]
+      ) assertMatch(words, part);
+      await instance.founding.adopt({ resumes: false });
+      assertMatch(made.log.join("\n"), /Everybody may create in the schema public of the database "postgres"/);
+      // As after a crash in the middle.
+      await Deno.remove(join(dataDir, "standby.signal"));
+      await startByHand(made);
+      await instance.stop("immediate");
+      await instance.founding.adopt({ resumes: true });
+      const kept = (name: string): Promise<string> => Deno.readTextFile(join(dataDir, `${name}.before-pgraft`));
+      assertEquals(await kept("pg_hba.conf"), OWN_HBA);
+      assertMatch(await kept("postgresql.conf"), /synchronous_standby_names/);
+      await instance.files.render(STANDALONE);
+      await instance.start();
+      const view = await instance.status.observe({ timeoutMs: LIMIT_MS });
+      assertEquals([view.inRecovery, view.drift], [true, []]);
+      await instance.wal.createFillerHistory(await instance.wal.newestTimeline() + 1);
+      await instance.promote({ timeoutMs: LIMIT_MS });
+      const [row] = await instance.query<{ all: string }>(
+        `select concat_ws(' ', current_user, current_setting('work_mem'), current_setting('wal_level'),
          rolreplication, rolsuper) as all from pg_roles where rolname = 'pgraft_replication'`,
-    );
-    assertEquals(row?.all, "boss 7MB replica f f");
-    await writeRow(made, 1);
-    assertEquals(await readRows(made), [1]);
-  }));
+      );
+      assertEquals(row?.all, "boss 7MB replica f f");
+      await writeRow(made, 1);
+      assertEquals(await readRows(made), [1]);
+    }),
+);
 
-Deno.test("what cannot be adopted is not touched, and the reason says what to do:", async (t) => {
+Deno.test("a database that cannot be adopted is not touched, and the reason says what to do:", async (t) => {
   const cases: readonly (readonly [string, RegExp, (made: TestInstance) => Promise<unknown>])[] = [
     ["a server that runs", /PostgreSQL runs in .* stop it in order/, startByHand],
     [
@@ -178,7 +181,7 @@ Deno.test("what cannot be adopted is not touched, and the reason says what to do
   });
 });
 
-longTest("an adoption needs a superuser that may log in, and changes no file without", () =>
+longTest("an adoption needs a superuser that may log in, and otherwise changes no file", () =>
   withKit(async (kit) => {
     const made = await foreign(kit, "a");
     const other = await kit.make("a", { superuser: "nobody_here" });

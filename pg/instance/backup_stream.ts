@@ -128,16 +128,14 @@ export async function* decodeBackup(
     }
     held = joined.subarray(at);
   }
-  if (held.length > 0) {
-    throw new BackupFormatError("The backup stream ends within a frame");
-  }
+  if (held.length > 0) throw new BackupFormatError("The backup stream ends within a frame");
 }
 
 type Frames = AsyncGenerator<Uint8Array<ArrayBuffer>>;
 
 /**
- * Streams a base backup for another node. One session stays open throughout, and its end cleans up. A streaming
- * standby is a valid source: it has the WAL up to the minimum recovery point in pg_control, which is sent last.
+ * Streams a base backup for another node. One session stays open throughout, and its end cleans up. A streaming standby
+ * is a valid source: it has the WAL up to the minimum recovery point in pg_control, which is sent last.
  */
 export function streamBackup(data: DataDir, connections: Connections): ReadableStream<Uint8Array<ArrayBuffer>> {
   const frames = sendOrSayWhyNot(data, connections);
@@ -185,9 +183,7 @@ async function* sendOrSayWhyNot(data: DataDir, connections: Connections): Frames
 /** Sends keepalives until `work` settles, and returns its result. */
 async function* keepAlive<T>(work: Promise<T>): AsyncGenerator<Uint8Array<ArrayBuffer>, T> {
   const ended = work.catch(() => {});
-  while (!await settleWithin(TELL_EVERY_MS, ended)) {
-    yield encodeBackup({ type: "wait" });
-  }
+  while (!await settleWithin(TELL_EVERY_MS, ended)) yield encodeBackup({ type: "wait" });
   return await work;
 }
 
@@ -230,9 +226,7 @@ async function beginBackup(
       `The pg_control of "${data.path}" cannot be used, ${control}: check the disk`,
     );
   }
-  if (received !== null && received !== control.timeline) {
-    throw timelineMismatch(data);
-  }
+  if (received !== null && received !== control.timeline) throw timelineMismatch(data);
   return { ...control, ...backup };
 }
 
@@ -290,9 +284,7 @@ async function* send(data: DataDir, session: DedicatedConnection): Frames {
   // The remaining WAL that the copy needs to become consistent.
   yield* sendWal(segmentOf(lsn - 1, segmentBytes) + 1);
   // Fillers too (R17): recovery looks for newer timelines one number after the other.
-  for (const name of await listWalFiles(data.path, /^[0-9A-F]{8}\.history$/)) {
-    yield* sendFile(`pg_wal/${name}`);
-  }
+  for (const name of await listWalFiles(data.path, /^[0-9A-F]{8}\.history$/)) yield* sendFile(`pg_wal/${name}`);
   yield encodeBackup({ type: "end", label, pieces });
 }
 
@@ -333,9 +325,7 @@ async function checkSource(
     );
   }
   const freeBytes = await data.diskFreeBytes();
-  if (freeBytes !== null && totalBytes > freeBytes) {
-    throw noRoomForClone(data, totalBytes, freeBytes);
-  }
+  if (freeBytes !== null && totalBytes > freeBytes) throw noRoomForClone(data, totalBytes, freeBytes);
 }
 
 /**

@@ -129,7 +129,7 @@ longTest(
     }),
 );
 
-Deno.test("a standby without a stream makes no copies", () =>
+Deno.test("a standby that does not stream refuses to be a clone source", () =>
   withKit(async (kit) => {
     const primary = await kit.primary("a");
     const source = await kit.standby("s", primary);
@@ -145,7 +145,7 @@ Deno.test("a standby without a stream makes no copies", () =>
   }));
 
 longTest(
-  "clone() from an agent that goes in between leaves what was there, and nothing else",
+  "clone() from an agent that dies midway leaves the former data, and nothing else",
   () =>
     withKit(async (kit) => {
       const source = await kit.primary("a");
@@ -212,7 +212,7 @@ async function killInClone(kit: InstanceKit, copy: TestInstance, task: Record<st
   await reader.cancel();
 }
 
-Deno.test("an agent killed in the middle of a clone leaves one that counts as none, and the next takes its place", () =>
+Deno.test("an agent killed during a clone leaves a copy that does not count, and the next clone replaces it", () =>
   withKit(async (kit) => {
     const source = await kit.primary("a");
     await writeRow(source, 1);
@@ -338,7 +338,7 @@ Deno.test("namesToCopy() leaves out what belongs to the running server", () => {
   assertEquals(namesToCopy("", ["backup_label", "postmaster.pid", "pg_hba.conf", "x.pgraft-new"]), ["pg_hba.conf"]);
 });
 
-Deno.test("walSegmentName() names the log's files as PostgreSQL does", () => {
+Deno.test("walSegmentName() names WAL files as PostgreSQL does", () => {
   assertEquals(walSegmentName(1, 1, 16 << 20), "000000010000000000000001");
   assertEquals(walSegmentName(26, 256, 16 << 20), "0000001A0000000100000000");
   assertEquals(walSegmentName(1, 5, 1 << 30), "000000010000000100000001");

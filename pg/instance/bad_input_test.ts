@@ -50,7 +50,7 @@ Deno.test("findBinaries() refuses programs of two versions", () =>
     await refuses("bad_version", /16\.9.*16\.8: install both/, () => findBinaries(dir));
   }));
 
-Deno.test("findBinaries() takes links that lead nowhere for no programs, and another version for none", () =>
+Deno.test("findBinaries() ignores dangling links and other versions", () =>
   withKit(async (kit) => {
     const dir = await programs(kit, { postgres: says("16.9"), initdb: says("16.9") });
     assertEquals((await findBinaries(dir, 16)).version, "16.9");
@@ -107,7 +107,7 @@ Deno.test("start() says that the port is taken, and leaves nothing running", () 
     assertEquals(instance.processes.isOccupied(), false);
   }));
 
-Deno.test("start() hands on what PostgreSQL says of a wrong parameter", () =>
+Deno.test("start() reports PostgreSQL's error for a wrong parameter", () =>
   withKit(async (kit) => {
     const { instance } = await kit.initialized("a", { parameters: new Map([["shared_buffers", "much"]]) });
     await refuses("start_failed", /server\.log" ends with: .*shared_buffers/, () => instance.start());
@@ -211,7 +211,7 @@ Deno.test({
     }),
 });
 
-Deno.test("a directory of data that could not be replaced is refused, and one that can't be read is unusable", () =>
+Deno.test("a data directory that could not be replaced is refused, and an unreadable one is unusable", () =>
   withKit(async (kit) => {
     const parent = `${kit.root}/shut`;
     await Deno.mkdir(parent, { mode: 0o500 });
@@ -228,7 +228,7 @@ Deno.test("a directory of data that could not be replaced is refused, and one th
     assertEquals((await other.data.inspect()).kind, "present");
   }));
 
-Deno.test("a socket's directory in /tmp that somebody else has prepared is not entered", () =>
+Deno.test("a socket directory in /tmp that another user has created is not used", () =>
   withKit(async (kit) => {
     const runDir = `${kit.root}/${"long/".repeat(20)}run`;
     await Deno.mkdir(runDir, { recursive: true });

@@ -81,7 +81,7 @@ Deno.test("a server starts whatever line of its files it can't read", () =>
     assertEquals(warnings(a).length, 2);
   }));
 
-Deno.test("words about a line that somebody had the server say change no file", () =>
+Deno.test("an error text that a client injects into the log changes no file", () =>
   withKit(async (kit) => {
     const path = join(kit.root, "others.conf");
     const words = `LOG:  syntax error in file "${path}" line 1`;

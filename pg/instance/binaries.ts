@@ -3,9 +3,8 @@ import { numbersBetween } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { runCommand } from "./processes.ts";
 
-/** PostgreSQL's programs, found and tried. */
+/** PostgreSQL's binaries, verified to run. */
 export interface Binaries {
-  /** The directory that holds them. */
   readonly dir: string;
   /** Such as `15.18`. */
   readonly version: string;
@@ -19,18 +18,16 @@ export interface Binaries {
 
 const OLDEST_MAJOR = 14;
 const NEWEST_MAJOR = 19;
-/** Older versions get no more fixes from the PostgreSQL project. */
+/** Older versions are past their end of life. */
 const OLDEST_MAINTAINED_MAJOR = 15;
 const TRIAL_TIMEOUT_MS = 10_000;
 
-/** T9: the first minor version of each major without the race at start. */
+/** The first minor version of each major that fixes the startup race of synchronous replication (T9). */
 const RACE_FIXED_IN: ReadonlyMap<number, number> = new Map([[14, 18], [15, 13], [16, 9], [17, 5]]);
 
 /**
- * T9, R5: tells whether a version may let commits through without waiting for standbys while it starts.
- *
- * @param version Such as `15.12`.
- * @returns Null when it does not, else the version to install.
+ * Returns the version to install if this one, such as `15.12`, may acknowledge commits without standbys during startup
+ * (T9, R5); otherwise null.
  *
  * @example Usage
  * ```ts
@@ -47,12 +44,7 @@ export function syncRaceFixedIn(version: string): string | null {
   return `${major}.${fixed}`;
 }
 
-/**
- * Warns of a major version that gets no more fixes.
- *
- * @param major Such as 14.
- * @returns The warning; null for a maintained version.
- */
+/** Returns a warning if a major version is past its end of life; otherwise null. */
 export function endOfLifeWarning(major: number): string | null {
   return major >= OLDEST_MAINTAINED_MAJOR
     ? null
@@ -61,9 +53,9 @@ export function endOfLifeWarning(major: number): string | null {
 
 /** Distributions have a directory for each major version. The newest comes first. */
 function usualPlaces(): string[] {
-  const versioned = [...numbersBetween(OLDEST_MAJOR, NEWEST_MAJOR + 1)].reverse().flatMap((
-    major,
-  ) => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
+  const versioned = [...numbersBetween(OLDEST_MAJOR, NEWEST_MAJOR + 1)]
+    .reverse()
+    .flatMap((major) => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
   const path = (Deno.env.get("PATH") ?? "").split(":").filter((dir) => dir.startsWith("/"));
   return [...versioned, "/usr/local/pgsql/bin", "/usr/local/bin", ...path];
 }
@@ -86,7 +78,8 @@ async function versionOf(dir: string): Promise<string> {
 }
 
 /**
- * Finds PostgreSQL's programs and tries them: in `binDir` or the usual places, of the `wanted` major version or any.
+ * Finds PostgreSQL's programs and checks that they run: in `binDir` or the usual places, of the `wanted` major version
+ * or any.
  *
  * @throws {InstanceError} When there are none, they do not run, or their version is not supported.
  */

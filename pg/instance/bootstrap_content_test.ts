@@ -32,7 +32,7 @@ async function readAs(
   }
 }
 
-Deno.test("a new database has the user, the database and the SQL that were asked for, before anybody comes in", () =>
+Deno.test("a new database has the requested user, database and SQL before any client connects", () =>
   withKit(async (kit) => {
     const made = await kit.make("a", {
       hbaRules: [{ name: "all", rule: "host all all 127.0.0.1/32 scram-sha-256" }],
@@ -119,7 +119,7 @@ longTest(
 );
 
 longTest(
-  "a server that a killed founder left in the making is ended before its directory goes",
+  "a server that a killed founder left in the staging directory is stopped before that is removed",
   () =>
     withKit(async (kit) => {
       const made = await kit.make("a");

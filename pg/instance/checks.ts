@@ -1,4 +1,4 @@
-/** Has PostgreSQL check parameters, pg_hba rules and certificates, without a running server. */
+/** Validates parameters, pg_hba rules and certificates with PostgreSQL's own binary, without a running server. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
 import { explainReadPermission, messageOf, pathExists, removeIfThere } from "../../base/mod.ts";
@@ -34,7 +34,7 @@ const FAULT = / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+)
 interface PostgresConfigProblem {
   /** The setting in `[postgresql]`, or the section below it. */
   readonly of: "parameters" | "hba" | "tls_cert";
-  /** The parameter or rule; null where none is named. */
+  /** The parameter or rule; null if none is named. */
   readonly name: string | null;
   readonly why: string;
 }
@@ -44,7 +44,10 @@ interface CheckSite {
   readonly binaries: Binaries;
   /** The parent of the temporary directory. */
   readonly runDir: string;
-  /** A data directory of the same major version to copy pg_control from. With null, initdb creates one, which takes a second. */
+  /**
+   * A data directory of the same major version to copy pg_control from. With null, initdb creates one, which takes a
+   * second.
+   */
   readonly model: string | null;
 }
 
@@ -63,9 +66,7 @@ export async function checkPostgresConfig(
     const names = [...parameters.keys()];
     for (const name of names) {
       const reason = ownedReason(name);
-      if (reason) {
-        problems.push({ of: "parameters", name, why: `pgraft owns it: ${reason}; remove it` });
-      }
+      if (reason) problems.push({ of: "parameters", name, why: `pgraft owns it: ${reason}; remove it` });
     }
     const why = names.length > 0 ? await findParameterFault(binaries, runDir, parameters) : null;
     if (why !== null) {
@@ -73,9 +74,7 @@ export async function checkPostgresConfig(
     }
     for (const fault of rules) problems.push({ of: "hba", ...fault });
     const tlsFault = tls ? await findTlsFault(site, tls).catch(messageOf) : null;
-    if (tlsFault !== null) {
-      problems.push({ of: "tls_cert", name: null, why: tlsFault });
-    }
+    if (tlsFault !== null) problems.push({ of: "tls_cert", name: null, why: tlsFault });
     return problems;
   } finally {
     await removeIfThere(runDir);
@@ -104,7 +103,10 @@ async function inScratchDir<T>(runDir: string, use: (directory: string) => Promi
   }
 }
 
-/** Returns null if parameters are valid. They are passed in a file, because values may be secret and process arguments are public. */
+/**
+ * Returns null if parameters are valid. They are passed in a file, because values may be secret and process arguments
+ * are public.
+ */
 export async function findParameterFault(
   binaries: Binaries,
   runDir: string,
@@ -119,7 +121,7 @@ export async function findParameterFault(
   });
 }
 
-/** Has PostgreSQL read a directory's configuration and print a setting. This starts no server. */
+/** Runs `postgres -C` to print a setting of a directory. This starts no server. */
 export function showSetting(binaries: Binaries, directory: string, name: string): Promise<SubprocessResult> {
   return runCommand(join(binaries.dir, "postgres"), ["-C", name, "-D", directory], { timeoutMs: CHECK_TIMEOUT_MS });
 }
@@ -134,7 +136,7 @@ function refusalIn(said: string): string {
 }
 
 /**
- * Returns the rules that PostgreSQL's own parser refuses, with its words.
+ * Returns the rules that PostgreSQL's own parser refuses, with its messages.
  *
  * @throws {InstanceError} When it could not be asked.
  */
@@ -183,9 +185,7 @@ function runTrialStart(
         "--auth=reject",
         "--username=postgres",
       ], limit);
-      if (made.code !== 0) {
-        throw commandFailed("initdb for the configuration check", made, "Fix the cause");
-      }
+      if (made.code !== 0) throw commandFailed("initdb for the configuration check", made, "Fix the cause");
     }
     for (const name of DIRECTORIES) await makePrivate(join(directory, name));
     for (const name of ["PG_VERSION", "global/pg_control"]) {
@@ -214,7 +214,7 @@ export async function templateDataDir(dataDir: string, { major }: Binaries): Pro
   return parseInt(version, 10) === major ? dataDir : null;
 }
 /**
- * Reads certificates, and sees that the key is the certificate's.
+ * Reads certificates, and checks that the key matches.
  *
  * @throws {InstanceError} When a file can't be used.
  */

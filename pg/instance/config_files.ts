@@ -42,7 +42,7 @@ import { listWalFiles } from "./wal_reader.ts";
 const INCLUDE_LINE = "include_if_exists 'pgraft_parameters.conf'";
 /** Stores the last rule set that PostgreSQL accepted. */
 const ACCEPTED_FILE = "hba_rules.json";
-/** How long a clone or a rewind outlasts a silent network. */
+/** The network timeout of a clone or rewind. */
 const TOOL_TIMEOUT_MS = 10_000;
 /** How long an edit of a file may take. */
 const EDIT_TIMEOUT_MS = 5_000;
@@ -50,7 +50,7 @@ const EDIT_TIMEOUT_MS = 5_000;
 const SAID = /^[^"]*LOG: +(syntax error|unrecognized configuration parameter "([^"]*)") in file "([^"]+)" line (\d+)/gm;
 const MB = 2 ** 20;
 
-/** For a directory that can't be measured yet. */
+/** The WAL retention limit while the disk can't be measured yet. */
 const FALLBACK_BYTES = 1024 * MB;
 
 /** A smaller change of the limit is not worth a reload. */
@@ -78,11 +78,11 @@ export interface ServerFileSettings extends ReplicationLogin {
   readonly upstream: UpstreamConnection | null;
   /** The rule, as PostgreSQL reads it (R5). */
   readonly synchronousStandbyNames: string;
-  /** Whether clients get in (R22). */
+  /** Whether clients are admitted (R22). */
   readonly hba: "closed" | "open";
-  /** How long a stream outlasts a silent peer (R39). */
+  /** The replication timeout for a silent peer (R39). */
   readonly stallTimeoutMs: number;
-  /** What failover slots need; absent for nothing. */
+  /** The settings for failover slots; absent if there are none. */
   readonly slots?: SlotSettings;
 }
 
@@ -128,14 +128,12 @@ export class ConfigFiles {
     this.#rules = { wanted: { version: 0, rules: options.hbaRules }, accepted: null, fault: null };
   }
 
-  /** Copies the certificates, and reads which pg_hba rules were in force, so that they stay so over restarts. */
+  /** Copies the certificates, and loads the last accepted pg_hba rules, so that they survive restarts. */
   async prepare(): Promise<void> {
     await this.writeTls();
     const text = await readTextFileIfExists(join(this.#data.runDir, ACCEPTED_FILE));
     const kept: HbaRuleSet & { readonly major: number } | null = JSON.parse(text ?? "null");
-    if (kept?.major === this.#options.binaries.major) {
-      this.#rules.accepted = kept;
-    }
+    if (kept?.major === this.#options.binaries.major) this.#rules.accepted = kept;
   }
 
   /** Writes the running server's configuration files, and returns whether any changed (R27). */
@@ -156,13 +154,13 @@ export class ConfigFiles {
     return changed.includes(true);
   }
 
-  /** R27: the settings that can change while the server runs, last in postgresql.auto.conf. */
+  /** The settings that can change while the server runs, last in postgresql.auto.conf (R27). */
   #ownedSettings(
     { upstream, stallTimeoutMs, synchronousStandbyNames, slots = NO_SLOT_SETTINGS }: ServerFileSettings,
   ): Map<string, string> {
     const sendsFeedback = slots.sendsFeedback || TRUE_SETTING.test(this.#parameters.get("hot_standby_feedback") ?? "");
     const canSync = this.#options.binaries.major >= SLOT_SYNC_MAJOR;
-    // Only the worker that copies slots uses the database. It is always there, because a change would end the stream.
+    // Only the slot sync worker uses `dbname`. It is always set, because changing it would restart the stream.
     const source = upstream &&
       { ...this.conninfo(upstream, upstream.applicationName, stallTimeoutMs), ...canSync && { dbname: "postgres" } };
     const settings = new Map([
@@ -170,7 +168,7 @@ export class ConfigFiles {
       ["primary_slot_name", upstream?.slotName ?? ""],
       ["synchronous_standby_names", synchronousStandbyNames],
       ["wal_receiver_timeout", showDuration(stallTimeoutMs)],
-      // The standby gives up first, so that its report decides (R40).
+      // The standby times out first, so that its report decides (R40).
       ["wal_sender_timeout", showDuration(2 * stallTimeoutMs)],
       ["hot_standby_feedback", sendsFeedback ? "on" : "off"],
       ...STEADY_SETTINGS,
@@ -218,7 +216,9 @@ export class ConfigFiles {
     return await replaceIfChanged(this.#passFile, fields ? `${fields.join(":")}\n` : "");
   }
 
-  /** Writes the default files, which keep a server closed that pgraft did not start (R25). Returns whether any changed. */
+  /**
+   * Writes the default files, which keep a server closed that pgraft did not start (R25). Returns whether any changed.
+   */
   async writeClosed(directory = this.#data.path): Promise<boolean> {
     const hba = join(directory, "pg_hba.conf");
     const ident = join(directory, "pg_ident.conf");
@@ -231,7 +231,9 @@ export class ConfigFiles {
     ].includes(true);
   }
 
-  /** Makes any start of a directory that of a closed standby (R25). Returns whether a configuration file changed. */
+  /**
+   * Ensures that any start of the directory is a closed standby (R25). Returns whether a configuration file changed.
+   */
   async writeClosedStandby(directory = this.#data.path): Promise<boolean> {
     const changed = await this.writeClosed(directory);
     await writeStandbySignal(directory);
@@ -274,7 +276,7 @@ export class ConfigFiles {
     return configuredLimits(this.#parameters, this.#options.binaries.major);
   }
 
-  /** The settings of a start with the configured limits, even if those in pg_control and in the files are higher. */
+  /** The settings for a start with the configured limits, even if those in pg_control and in the files are higher. */
   get loweredSettings(): Map<string, string | number> {
     const given = { parameters: this.#parameters, least: new Map(), major: this.#options.binaries.major };
     return new Map<string, string | number>([...fixedSettings(given), ...this.limits]);
@@ -317,15 +319,13 @@ export class ConfigFiles {
     return await includeParameters(directory) || wrote;
   }
 
-  /** Measures the disk, and returns whether the WAL that slots may keep has changed (R41). */
+  /** Measures the disk, and returns whether the WAL retention limit of slots has changed (R41). */
   async measureRetention(neededBytes: number): Promise<boolean> {
     const roomBytes = await nullIfMissing(measureRoom(this.#data));
     if (roomBytes === null) return false;
     const bytes = retentionBytes(roomBytes, neededBytes);
     const former = this.#retentionBytes;
-    if (former !== null && Math.abs(bytes - former) < TOLERANCE * former) {
-      return false;
-    }
+    if (former !== null && Math.abs(bytes - former) < TOLERANCE * former) return false;
     this.#retentionBytes = bytes;
     return true;
   }
@@ -345,9 +345,7 @@ export class ConfigFiles {
     } catch (error) {
       const why = messageOf(error);
       if (!await pathExists(paths.key)) throw error;
-      if (why !== this.tlsFault) {
-        log("error", `${why}. The ones before stay in use`);
-      }
+      if (why !== this.tlsFault) log("error", `${why}. The ones before stay in use`);
       this.tlsFault = why;
       return false;
     }
@@ -359,7 +357,7 @@ export class ConfigFiles {
     ].includes(true);
   }
 
-  /** Sets the pg_hba rules that shall be in force. They replace accepted rules only after `validateWantedRules`. */
+  /** Sets the wanted pg_hba rules. They replace the accepted ones only after `validateWantedRules`. */
   wantRules(rules: HbaRuleSet): void {
     this.#rules.wanted = rules;
   }
@@ -381,16 +379,17 @@ export class ConfigFiles {
     rules.fault = why === null
       ? null
       : { why: `PostgreSQL refuses the pg_hba rules: ${why}`, isShut: accepted === null };
-    if (rules.fault || isSame && accepted?.version === wanted.version) {
-      return rules.fault;
-    }
+    if (rules.fault || isSame && accepted?.version === wanted.version) return rules.fault;
     const kept = { ...wanted, major: this.#options.binaries.major };
     await writeDurably(join(this.#data.runDir, ACCEPTED_FILE), `${JSON.stringify(kept)}\n`);
     rules.accepted = wanted;
     return null;
   }
 
-  /** Returns why PostgreSQL would refuse the rules, or null. It needs no server, and is faster with a data directory `like` the real one. */
+  /**
+   * Returns why PostgreSQL would refuse the rules, or null. It needs no server, and is faster with a data directory
+   * `like` the real one.
+   */
   async checkRules(rules: readonly NamedHbaRule[], like = this.#data.path): Promise<string | null> {
     const { runDir, path, options: { binaries } } = this.#data;
     const faults = await checkHbaRules({ binaries, runDir, model: await templateDataDir(like, binaries) }, rules, path);
@@ -399,7 +398,10 @@ export class ConfigFiles {
       : faults.map(({ name, why }) => name === null ? why : `the rule "${name}" is wrong: ${why}`).join("; ");
   }
 
-  /** Finds the lines that prevent a start. It uses `postgres -C`, because any client can inject text into the server log. */
+  /**
+   * Finds the lines that prevent a start. It uses `postgres -C`, because any client can inject text into the server
+   * log.
+   */
   async findUnreadableLines(): Promise<BadLine[]> {
     const { stderr } = await showSetting(this.#options.binaries, this.#data.path, "server_version");
     return [...stderr.matchAll(SAID)].map(([, why = "", name = null, file = "", line]) => ({
@@ -418,7 +420,7 @@ export class ConfigFiles {
     for (const [file, lines] of Map.groupBy(bad, (one) => one.file)) {
       await commentOut(file, lines.map(({ line }) => line));
       for (const { line, why, name } of lines) {
-        // An unknown parameter of the users must be forgotten, or pgraft would write it again.
+        // Drop an unknown user parameter, or pgraft would write it again.
         const known = new Map([...this.#parameters].filter(([one]) => one.toLowerCase() !== name?.toLowerCase()));
         const isUsers = known.size < this.#parameters.size;
         this.#parameters = known;
@@ -460,9 +462,7 @@ export async function keepOriginal(path: string): Promise<void> {
   const former = await readTextFileIfExists(path);
   if (former === null || former.startsWith(OWNED_FILE_MARK)) return;
   const copy = `${path}.before-pgraft`;
-  if (!await pathExists(copy)) {
-    await writeDurably(copy, former);
-  }
+  if (!await pathExists(copy)) await writeDurably(copy, former);
 }
 
 async function includeParameters(dataDir: string): Promise<boolean> {

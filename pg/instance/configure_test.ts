@@ -2,7 +2,7 @@ import { assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { PROGRAMS, withKit } from "../../tests/kits/pg/instance/instance_kit.ts";
 
-Deno.test("checkParameters() gives no value to a process as an argument, where everybody reads it", () =>
+Deno.test("checkParameters() passes no value as a process argument, which all users can read", () =>
   withKit(async (kit) => {
     const dir = join(kit.root, "bin");
     const said = join(kit.root, "said");

@@ -27,8 +27,8 @@ const START_SETTINGS: Settings = {
 
 /** Additional settings for the agent's own statements. */
 const OWN_SETTINGS: Settings = {
-  // With another path a superuser's session runs the functions and operators of whoever may create in `public`, or
-  // owns the database.
+  // With any other path, a superuser's session could run functions and operators planted by the database's owner or by
+  // anyone who may create in `public`.
   search_path: "pg_catalog, pg_temp",
   // A missing library would block the login. The client library omits empty values, hence the space.
   local_preload_libraries: " ",
@@ -42,20 +42,20 @@ const OWN_SETTINGS: Settings = {
   default_transaction_isolation: "read committed",
   // With jit_above_cost = 0 each health check takes seconds, and a healthy primary counts as hung.
   jit: "off",
-  // Otherwise the status query is planned anew at least five times on each new connection.
+  // Otherwise the status query is planned again at least five times on each new connection.
   plan_cache_mode: "force_generic_plan",
 };
 
 /**
- * How long the agent waits for a lock before it goes on without the answer (R37). This also keeps its sessions out of
- * the deadlocks of a transaction that locks one catalog after another.
+ * How long the agent waits for a lock before it gives up on the query (R37). This also keeps its sessions out of the
+ * deadlocks of a transaction that locks one catalog after another.
  */
 const LOCK_WAIT_MS = 100;
 
 /** The agent reports these errors itself. In the server's log they would repeat twice a second. */
 const IMPATIENT = { lock_timeout: String(LOCK_WAIT_MS), log_min_messages: "fatal" };
 
-/** R9: the probe never waits for standbys. */
+/** The probe never waits for standbys (R9). */
 const KEPT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
   control: IMPATIENT,
   probe: { ...IMPATIENT, synchronous_commit: "local" },
@@ -64,10 +64,10 @@ const KEPT_SETTINGS: Readonly<Record<ConnectionName, Settings>> = {
   waits: {},
 };
 
-/** How long a statement may take where the caller does not say. */
+/** The default statement timeout. */
 export const DEFAULT_QUERY_TIMEOUT_MS = 5_000;
 
-/** The library's own pauses between tries grow to seconds. */
+/** A fixed reconnect delay: the library's own backoff grows to seconds. */
 const RECONNECT_PAUSE_S = 0.01;
 
 /** The error codes of a lost connection, from the client library and from PostgreSQL. */
@@ -129,25 +129,27 @@ interface Link {
 interface Target {
   readonly socketPath: string;
   readonly superuser: string;
-  /** Its processes show a login that waits for a lock, and clients that fill the server without having logged in. */
+  /**
+   * Its process titles reveal logins that wait for a lock, and unauthenticated clients that fill the connection slots.
+   */
   readonly dataDir: string;
   readonly log: InstanceLog;
 }
 
 /**
- * All connections of this process to a local server. None has a statement without a deadline: where one passes, the
- * connection is thrown away, since it may be stuck for ever.
+ * All connections of this process to a local server. Every statement has a deadline. When it expires, the connection is
+ * discarded, because it may be stuck.
  */
 export class Connections {
   /** Called when a connection closes. */
   onLost: () => void = () => {};
   readonly #target: Target;
-  /** The connections of the agent's own that have not been ended. */
+  /** The agent's open connections. */
   readonly #links = new Set<Link>();
   readonly #kept = new Map<ConnectionName, Link>();
   /**
    * For each database, the login that waits for a lock. Its backend does not notice a closed connection, so each new
-   * try would take another connection slot. There is none until this one has ended.
+   * try would take another connection slot. So no new login is tried until this one has ended.
    */
   readonly #lockedLogins = new Map<string, { readonly link: Link; readonly ended: Promise<void> }>();
 
@@ -155,7 +157,10 @@ export class Connections {
     this.#target = target;
   }
 
-  /** The backends of the agent's sessions, which are spared when clients are terminated. Unlike a name, a PID cannot be faked. */
+  /**
+   * The backends of the agent's sessions, which are spared when clients are terminated. Unlike a name, a PID cannot be
+   * faked.
+   */
   ownPids(): number[] {
     return [...this.#links].map(({ pid }) => pid).filter((pid) => pid > 0);
   }
@@ -167,9 +172,7 @@ export class Connections {
       const wasKept = this.#kept.has(name);
       return await this.#runKept<T>(name, text, params, timeoutMs).catch((error) => {
         // Retry only on a reused connection, which may have been lost while idle.
-        if (!wasKept || !LOST_CODES.includes(nativeCodeOf(error))) {
-          throw error;
-        }
+        if (!wasKept || !LOST_CODES.includes(nativeCodeOf(error))) throw error;
         return this.#runKept<T>(name, text, params, Math.max(1, Math.ceil(deadlineMs - CLOCK.nowMs())));
       }).catch((error) => Promise.reject(this.#translate(error)));
     });
@@ -210,11 +213,11 @@ export class Connections {
         end: () => this.#end(link),
       };
     };
-    // A login over TCP stands for a client, and takes no slot away from others.
+    // A TCP login simulates a client, so it must not evict others from their slots.
     return options.tcp ? open() : this.#withRoom(open);
   }
 
-  /** Runs `use` on a dedicated connection. Each of its statements gets the timeout anew. */
+  /** Runs `use` on a dedicated connection. The timeout applies to each statement. */
   async session<R>(options: ConnectionOptions, use: (run: RunSql, pid: number) => Promise<R>): Promise<R> {
     const connection = await this.open(options);
     try {
@@ -273,15 +276,16 @@ export class Connections {
     await link.sql.end({ timeout: 0 }).catch(() => {});
   }
 
-  /** Logs in and learns the backend's PID. No `lock_timeout` holds yet, so the process titles show a wait. */
+  /**
+   * Logs in and reads the backend's PID. `lock_timeout` does not apply yet, so a lock wait is detected by process
+   * title.
+   */
   async #logIn(link: Link, timeoutMs: number): Promise<void> {
     const { user, database } = link;
     const locked = this.#lockedLogins;
     const deadlineMs = CLOCK.nowMs() + timeoutMs;
     const former = locked.get(database)?.ended;
-    if (former && !await settleWithin(LOCK_WAIT_MS, former)) {
-      throw lockedError(null);
-    }
+    if (former && !await settleWithin(LOCK_WAIT_MS, former)) throw lockedError(null);
     // This statement does nothing in a new session, and needs no catalog.
     const login = link.sql.unsafe("discard plans").then((rows) => {
       link.pid = rows.state.pid;
@@ -329,9 +333,7 @@ export class Connections {
       try {
         return await run();
       } catch (error) {
-        if (sqlStateOf(error) !== TOO_MANY_CONNECTIONS || tries === MAX_TRIES) {
-          throw error;
-        }
+        if (sqlStateOf(error) !== TOO_MANY_CONNECTIONS || tries === MAX_TRIES) throw error;
         const pids = pidsIn(dataDir).filter((pid) => UNPROVEN.test(titleOf(pid)));
         if (pids.length === 0) throw error;
         for (const pid of pids) sendSignal(pid, "SIGTERM");
@@ -348,9 +350,7 @@ export class Connections {
     if (error instanceof InstanceError) return error;
     const code = nativeCodeOf(error);
     if (code === LOCK_NOT_AVAILABLE) return lockedError(code);
-    if (/^[0-9A-Z]{5}$/.test(code) && !LOST_CODES.includes(code)) {
-      return refusalOf(error);
-    }
+    if (/^[0-9A-Z]{5}$/.test(code) && !LOST_CODES.includes(code)) return refusalOf(error);
     return new InstanceError(
       "no_connection",
       `PostgreSQL does not answer at "${this.#target.socketPath}": ${messageOf(error)} (${code}); see its log`,
@@ -382,7 +382,7 @@ function lockedError(sqlState: string | null): InstanceError {
   );
 }
 
-/** An error of the statement leaves the connection good; after any other, a new one is surest. */
+/** A SQL error leaves the connection usable. After any other error, reconnecting is safer. */
 function isStillGood(error: InstanceError): boolean {
   return error.code === "locked" || error.code === "query_failed" && !/^(53|57P)/.test(error.sqlState ?? "");
 }

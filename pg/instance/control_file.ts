@@ -24,7 +24,6 @@ const POLYNOMIAL = 0x82f63b78;
 /** Eight tables of 256 entries, so that eight bytes take one step ("slicing-by-8"). */
 const TABLES = new Int32Array(8 * 256);
 
-/** What pg_control says of a data directory. */
 export interface ControlData {
   /** Decimal, as PostgreSQL writes it. */
   readonly systemId: string;
@@ -66,7 +65,7 @@ const STATES = [
 
 /** Where a format of pg_control has the fields that move between versions. */
 interface Layout {
-  /** How far the fields between the checkpoint and the limits lie behind those of version 14. */
+  /** The offset of the fields between the checkpoint and the limits, relative to version 14. */
   readonly shift: number;
   readonly segmentBytesAt: number;
   readonly checksumsAt: number;
@@ -80,24 +79,15 @@ const LAYOUTS: ReadonlyMap<number, Layout> = new Map([
   [1905, { shift: 8, segmentBytesAt: 240, checksumsAt: 268, crcAt: 308 }],
 ]);
 
-/**
- * Reads pg_control's bytes.
- *
- * @param bytes The file.
- * @returns The content, or the reason why it is invalid.
- */
+/** Parses pg_control, or returns why it is invalid. */
 export function parseControl(bytes: Uint8Array): ControlData | string {
   if (bytes.length < MIN_BYTES) return `it has ${bytes.length} bytes only`;
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const version = view.getUint32(8, true);
   const layout = LAYOUTS.get(version);
-  if (layout === undefined) {
-    return `it has format ${version}, which is not known`;
-  }
+  if (layout === undefined) return `it has format ${version}, which is not known`;
   const { shift, segmentBytesAt, checksumsAt, crcAt } = layout;
-  if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) {
-    return "its checksum is wrong";
-  }
+  if (crc32c(bytes.subarray(0, crcAt)) !== view.getUint32(crcAt, true)) return "its checksum is wrong";
   const controlState = STATES[view.getUint32(16, true)];
   if (controlState === undefined) return "its state is not known";
   const lsn = (at: number): Lsn => Number(view.getBigUint64(at, true));
@@ -116,12 +106,7 @@ export function parseControl(bytes: Uint8Array): ControlData | string {
   };
 }
 
-/**
- * Reads a data directory's pg_control, also while the server runs.
- *
- * @param dataDir The data directory.
- * @returns The content, or the reason why it is invalid.
- */
+/** Reads a data directory's pg_control, even while the server runs, or returns why it is invalid. */
 export async function readControl(dataDir: string): Promise<ControlData | string> {
   let found: ControlData | string = "it was not read";
   for (let reads = 0; reads < MAX_READS && typeof found === "string"; reads++) {
@@ -132,9 +117,7 @@ export async function readControl(dataDir: string): Promise<ControlData | string
 
 for (let at = 0; at < TABLES.length; at++) {
   let crc = at < 256 ? at : entry(at - 256);
-  for (let bit = 0; bit < 8; bit++) {
-    crc = (crc & 1) === 1 ? (crc >>> 1) ^ POLYNOMIAL : crc >>> 1;
-  }
+  for (let bit = 0; bit < 8; bit++) crc = (crc & 1) === 1 ? (crc >>> 1) ^ POLYNOMIAL : crc >>> 1;
   TABLES[at] = crc;
 }
 
@@ -142,7 +125,7 @@ function entry(at: number): number {
   return TABLES[at] ?? 0;
 }
 
-/** Continues the checksum that PostgreSQL uses over a range of bytes. The checksum of nothing is 0. */
+/** Extends a CRC-32C over a range of bytes. The initial value is 0. */
 export function extendCrc32c(former: number, view: DataView, start: number, end: number): number {
   let crc = ~former;
   let at = start;
@@ -153,13 +136,11 @@ export function extendCrc32c(former: number, view: DataView, start: number, end:
       entry(0x400 + (low >>> 24)) ^ entry(0x300 + (high & 0xff)) ^ entry(0x200 + ((high >>> 8) & 0xff)) ^
       entry(0x100 + ((high >>> 16) & 0xff)) ^ entry(high >>> 24);
   }
-  for (; at < end; at++) {
-    crc = entry((crc ^ view.getUint8(at)) & 0xff) ^ (crc >>> 8);
-  }
+  for (; at < end; at++) crc = entry((crc ^ view.getUint8(at)) & 0xff) ^ (crc >>> 8);
   return ~crc >>> 0;
 }
 
-/** The checksum that PostgreSQL uses. */
+/** CRC-32C, the checksum that PostgreSQL uses. */
 export function crc32c({ buffer, byteOffset, length }: Uint8Array): number {
   return extendCrc32c(0, new DataView(buffer, byteOffset, length), 0, length);
 }

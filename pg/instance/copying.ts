@@ -165,9 +165,7 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
         tablespaces.push({ path, location: await Deno.readLink(join(dataDir, path)) });
         // Only PostgreSQL's own subdirectories of a tablespace are copied.
         for (const entry of await entriesOf(path)) {
-          if (entry.isDirectory && /^PG_\d+_\d+$/.test(entry.name)) {
-            await list(join(path, entry.name));
-          }
+          if (entry.isDirectory && /^PG_\d+_\d+$/.test(entry.name)) await list(join(path, entry.name));
         }
       } else if ((isDirectory || isSymlink && path === "pg_wal") && !TEMPORARY.test(name)) await list(path);
     }

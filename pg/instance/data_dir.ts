@@ -23,15 +23,15 @@ import {
   type SubprocessResult,
 } from "./processes.ts";
 
-/** The kernel's bound on a socket's path is 108 with its closing zero. */
+/** The kernel limits a socket path to 108 bytes, including the terminating zero. */
 const MAX_SOCKET_PATH_BYTES = 106;
 const LONGEST_SOCKET_NAME = ".s.PGSQL.65535.lock";
 const PUBLIC_SOCKET_DIR = "/var/run/postgresql";
-/** A hung disk does not answer. */
+/** statfs blocks on a hung disk. */
 const STATFS_TIMEOUT_MS = 2_000;
-/** Backups and pg_rewind skip names that begin so. */
+/** Backups and pg_rewind skip names with this prefix. */
 const PROBE_FILE = "pgsql_tmp_pgraft_probe";
-/** In the data directory, so that it goes wherever the data goes: to a clone, and with a rewind. */
+/** In the data directory, so that clones and rewinds copy it with the data. */
 const MARK_FILE = "pgraft_copy";
 /** In the data directory, so that one rename puts the data and its origin in place. */
 export const UPGRADE_MARK_FILE = "pgraft_upgrade.json";
@@ -104,7 +104,7 @@ export interface UpgradeMark {
   readonly systemId: string;
   /** The epoch in which the old server was the primary. */
   readonly epoch: number;
-  /** When the old server was stopped, in milliseconds since 1970. */
+  /** When the old server was stopped, in Unix milliseconds. */
   readonly stoppedAtMs: number;
   /** When pg_upgrade ended. */
   readonly upgradedAtMs: number;
@@ -122,7 +122,7 @@ export class DataDir {
   readonly socketDirs: readonly string[];
   /** Where new data is made before it is renamed into place. */
   readonly staging: string;
-  /** The write of `syncsInTime`, while it has not returned. */
+  /** The write of `syncsInTime` that is in flight. */
   #probing: Promise<void> | null = null;
 
   constructor(options: InstanceOptions, path: string, runDir: string, socketDir: string) {
@@ -171,7 +171,7 @@ export class DataDir {
     return inspectDataDir(this.path, this.options.binaries);
   }
 
-  /** Writes which copy the data directory is (R3, R4). */
+  /** Records the identity of this copy in the data directory (R3, R4). */
   async writeMark(mark: string): Promise<void> {
     await writeDurably(this.file(MARK_FILE), `${mark}\n`);
   }
@@ -185,14 +185,17 @@ export class DataDir {
     return (await settleWithin(STATFS_TIMEOUT_MS, freeBytesAt(this.path)))?.value ?? null;
   }
 
-  /** Whether a write of the agent's own to the data directory returns in time, with or without an error. */
+  /** Whether a probe write to the data directory returns in time, even with an error. */
   async syncsInTime(timeoutMs: number): Promise<boolean> {
-    // Each write that hangs holds a thread, so there is only one.
+    // A hung write blocks a thread, so only one may be in flight.
     this.#probing ??= writeAndSync(this.file(PROBE_FILE)).catch(() => {}).finally(() => this.#probing = null);
     return await settleWithin(timeoutMs, this.#probing) !== null;
   }
 
-  /** The unlogged tables and sequences of a stopped server that a start in recovery would reset, as `DATABASE_OID/FILENODE`. */
+  /**
+   * The unlogged tables and sequences of a stopped server that a start in recovery would reset, as
+   * `DATABASE_OID/FILENODE`.
+   */
   async listFilledUnlogged(): Promise<string[]> {
     const tablespaces = await childrenOf(await childrenOf([this.file("pg_tblspc")]));
     const databases = await childrenOf([this.file("base"), ...tablespaces]);
@@ -200,9 +203,7 @@ export class DataDir {
     for (const file of await childrenOf(databases)) {
       if (!file.endsWith(INIT_FORK)) continue;
       const path = file.slice(0, -INIT_FORK.length);
-      if (await isFilled(path)) {
-        filled.push(path.split("/").slice(-2).join("/"));
-      }
+      if (await isFilled(path)) filled.push(path.split("/").slice(-2).join("/"));
     }
     return filled;
   }
@@ -252,13 +253,14 @@ export class DataDir {
     await removeWithTablespaces(copy, kept, (message) => this.options.log("warning", message));
   }
 
-  /** Frees the data directory's name. An existing `.old` predates a clone that never streamed, so it is kept instead of that clone. */
+  /**
+   * Frees the data directory's name. An existing `.old` predates a clone that never streamed, so it is kept instead of
+   * that clone.
+   */
   async vacate(keepOld: boolean): Promise<void> {
     const { path } = this;
     if (!await pathExists(path)) return;
-    if (keepOld && !await pathExists(`${path}.old`)) {
-      return await renameDurably(path, `${path}.old`);
-    }
+    if (keepOld && !await pathExists(`${path}.old`)) return await renameDurably(path, `${path}.old`);
     const dropped = `${path}.pgraft-dropped`;
     await this.removeCopy(dropped);
     await renameDurably(path, dropped);
@@ -288,9 +290,7 @@ export class DataDir {
     }
     await renameDurably(this.path, target);
     const marker = rewindMarker(this.path);
-    if (await pathExists(marker)) {
-      await renameDurably(marker, rewindMarker(target));
-    }
+    if (await pathExists(marker)) await renameDurably(marker, rewindMarker(target));
     return target;
   }
 }
@@ -308,7 +308,7 @@ async function findDataDir(path: string): Promise<string> {
   return await pathExists(path) ? await Deno.realPath(path) : join(await Deno.realPath(parent), basename(path));
 }
 
-/** Why a directory of data could not be replaced where it is; null where it could. */
+/** Why a data directory could not be replaced by a rename; null if it could. */
 export function dataDirParentProblem(dataDir: string): string | null {
   const parent = dirname(dataDir);
   if (canChange(parent)) return null;
@@ -329,9 +329,7 @@ async function fallbackSocketDir(runDir: string): Promise<string> {
   // Any user can create files and links in /tmp. Accept only a private directory of our own, which others cannot
   // replace.
   const { isDirectory, uid, mode } = await Deno.lstat(path);
-  if (isDirectory && uid === Deno.uid() && ((mode ?? 0) & 0o077) === 0) {
-    return path;
-  }
+  if (isDirectory && uid === Deno.uid() && ((mode ?? 0) & 0o077) === 0) return path;
   throw new InstanceError(
     "bad_directory",
     `"${path}", needed since "${runDir}" is too long for a socket, was made by another user, or others can enter it: remove it, or choose a shorter directory`,
@@ -363,7 +361,7 @@ async function isFilled(path: string): Promise<boolean> {
   // A promotion may leave a page of zeros.
   return page.some((byte) => byte !== 0) && page.some((byte, at) => at >= PAGE_HEADER_BYTES && byte !== empty[at]);
 }
-/** R25: makes the next start that of a standby. */
+/** Makes the next start a standby (R25). */
 export async function writeStandbySignal(dataDir: string): Promise<void> {
   const path = join(dataDir, "standby.signal");
   if (await pathExists(path)) return;
@@ -378,7 +376,7 @@ function unusable(reason: string): DataState {
   return { kind: "unusable", reason };
 }
 
-/** Says which major version wrote a data directory. */
+/** Returns the major version that wrote a data directory. */
 export async function dataMajor(dataDir: string): Promise<number | null> {
   try {
     const text = await readTextFileIfExists(join(dataDir, "PG_VERSION"));
@@ -394,9 +392,7 @@ export async function dataMajor(dataDir: string): Promise<number | null> {
 export async function inspectDataDir(dataDir: string, binaries: Binaries): Promise<DataState> {
   try {
     // A fresh file system has lost+found in its root.
-    if ((await listNames(dataDir)).every((name) => name === "lost+found")) {
-      return { kind: "empty" };
-    }
+    if ((await listNames(dataDir)).every((name) => name === "lost+found")) return { kind: "empty" };
     const version = (await readTextFileIfExists(join(dataDir, "PG_VERSION")))?.trim();
     if (version === undefined) {
       return unusable(`"${dataDir}" holds files but no PostgreSQL data: choose an empty directory, or move them away`);

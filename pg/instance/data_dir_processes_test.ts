@@ -31,7 +31,7 @@ function sleepIn(directory: string): Sleeper {
   };
 }
 
-Deno.test("occupants are seen, killed, and newcomers with them once those have gone (R23)", async () => {
+Deno.test("the data directory's processes are found and killed, and later ones too (R23)", async () => {
   const root = await Deno.makeTempDir({ prefix: "pgraft-occupants-" });
   try {
     const occupants = new Occupants(root);

@@ -98,9 +98,7 @@ export async function makeLocation(location: string, staging: string): Promise<s
   await removeUnfinished(top, staging);
   await makeSpace(top);
   for (const name of await listNames(top)) {
-    if (OWN_NAME.test(name)) {
-      await removeUnfinished(join(top, name), staging);
-    }
+    if (OWN_NAME.test(name)) await removeUnfinished(join(top, name), staging);
   }
   if ((await listNames(top)).length === 0) return top;
   const own = join(top, `pgraft-${crypto.randomUUID().slice(0, 8)}`);
@@ -111,9 +109,7 @@ export async function makeLocation(location: string, staging: string): Promise<s
 /** Never uses a directory of another user, whatever the source requests. */
 async function makeSpace(path: string): Promise<void> {
   try {
-    if (!await pathExists(path) || (await Deno.stat(path)).uid === Deno.uid()) {
-      return await makePrivate(path);
-    }
+    if (!await pathExists(path) || (await Deno.stat(path)).uid === Deno.uid()) return await makePrivate(path);
   } catch (error) {
     if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
   }
@@ -142,8 +138,8 @@ export async function locationsOf(dataDir: string): Promise<string[]> {
 }
 
 /**
- * Removes a copy and the tablespace subdirectories created for it, except those in `kept`. A tablespace's top
- * directory may hold other files, so it stays, with a warning.
+ * Removes a copy and the tablespace subdirectories created for it, except those in `kept`. A tablespace's top directory
+ * may hold other files, so it stays, with a warning.
  */
 export async function removeWithTablespaces(
   copy: string,

@@ -27,7 +27,6 @@ export type InstanceErrorCode =
 /** Thrown by everything that touches the local PostgreSQL; never holds a password. */
 export class InstanceError extends Error {
   override readonly name = "InstanceError";
-  /** The kind of error. */
   readonly code: InstanceErrorCode;
   /** The SQLSTATE, if PostgreSQL returned one. */
   readonly sqlState: string | null;

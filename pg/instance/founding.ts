@@ -35,15 +35,15 @@ import { fixedSettings } from "./settings.ts";
 import type { Wal } from "./wal.ts";
 
 const INITDB_TIMEOUT_MS = 120_000;
-/** The same on every machine and release of its C library, so that indexes fit wherever data is copied. */
+/** These collate the same on every machine and libc version, so that indexes stay valid wherever data is copied. */
 const LOCALES: readonly string[] = ["C.UTF-8", "C"];
 const START_TIMEOUT_MS = 60_000;
 const START_POLL_MS = 20;
 const STATEMENT_TIMEOUT_MS = 60_000;
-/** How long the users' own SQL may take, and their program. */
+/** The timeouts of the user's bootstrap SQL and program. */
 const SQL_TIMEOUT_MS = 3_600_000;
 const STOP_TIMEOUT_MS = 60_000;
-/** No server listens at this number: it only names the socket. */
+/** Nothing listens on this port: it only names the socket. */
 const SOCKET_NUMBER = 1;
 const NOTHING_LEFT = "nothing was left behind, and it is tried again";
 
@@ -89,7 +89,6 @@ export interface BootstrapContent {
   /** Runs last, with libpq's variables set for that database. */
   readonly program: string | null;
 }
-/** The default: no initial content. */
 export const NO_CONTENT: BootstrapContent = {
   locale: null,
   initdbOptions: [],
@@ -100,7 +99,7 @@ export const NO_CONTENT: BootstrapContent = {
   program: null,
 };
 
-/** Makes a cluster's first database, or takes over an existing one. */
+/** Creates a cluster's first database, or adopts an existing one. */
 export class Founding {
   readonly #data: DataDir;
   readonly #wal: Wal;
@@ -114,7 +113,7 @@ export class Founding {
     this.#files = files;
   }
 
-  /** Makes a new database. A crash in between leaves no directory that looks whole. */
+  /** Creates a new database atomically: a crash leaves no directory that looks complete. */
   initialize(
     { firstContent = NO_CONTENT }: { readonly firstContent?: BootstrapContent } = {},
   ): Promise<{ readonly systemId: string }> {
@@ -164,15 +163,11 @@ export class Founding {
         `"${path}" is empty, so there is nothing to adopt: correct data_dir in [postgresql]`,
       );
     }
-    if (survey.problems.length > 0) {
-      throw new InstanceError("foreign_data", survey.problems.join("; "));
-    }
+    if (survey.problems.length > 0) throw new InstanceError("foreign_data", survey.problems.join("; "));
     await this.#refuseBadRules(path);
     await this.#processes.removeStaleFiles();
     // pgraft left this file in an interrupted adoption or a former cluster. Single-user mode refuses it.
-    if (await wasManaged(path)) {
-      await removeIfThere(data.file("standby.signal"));
-    }
+    if (await wasManaged(path)) await removeIfThere(data.file("standby.signal"));
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
     // Debian keeps this file elsewhere, and single-user mode needs one.
     const settings = data.file("postgresql.conf");
@@ -228,13 +223,14 @@ export class Founding {
     );
   }
 
-  /** Takes over a stopped standby whose WAL ends with its primary's shutdown checkpoint. Safe to repeat. A dry run only checks. */
+  /**
+   * Takes over a stopped standby whose WAL ends with its primary's shutdown checkpoint. Safe to repeat. A dry run only
+   * checks.
+   */
   async adoptStandby(end: ShutdownCheckpoint, { isDryRun }: { readonly isDryRun: boolean }): Promise<void> {
     const data = this.#data;
     const why = await this.#whyNotAt(end);
-    if (why !== null) {
-      throw new InstanceError("foreign_data", `"${data.path}" cannot be adopted as a standby: ${why}`);
-    }
+    if (why !== null) throw new InstanceError("foreign_data", `"${data.path}" cannot be adopted as a standby: ${why}`);
     if (isDryRun) return;
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
     await this.#files.writeClosed();
@@ -267,8 +263,8 @@ export class Founding {
 }
 
 /**
- * Runs statements, one a line, in single-user mode: no port, no other session, and passwords come over a
- * pipe. The server must be stopped, and must not be a standby.
+ * Runs statements, one a line, in single-user mode: no port, no other session, and passwords come over a pipe. The
+ * server must be stopped, and must not be a standby.
  */
 export function runSingle(
   binaries: Binaries,
@@ -288,9 +284,7 @@ export function runSingle(
 
 /** Throws if a statement in single-user mode has failed. */
 function outputOf(result: SubprocessResult, what: string, wayOut: string): string {
-  if (result.code === 0 && !/\b(ERROR|FATAL|PANIC):/.test(result.stderr)) {
-    return result.stdout;
-  }
+  if (result.code === 0 && !/\b(ERROR|FATAL|PANIC):/.test(result.stderr)) return result.stdout;
   throw commandFailed(what, { ...result, stdout: "" }, wayOut);
 }
 
@@ -312,9 +306,7 @@ async function initdb(
   ];
   if (superuserPassword !== null) args.push(`--pwfile=${pwFile}`);
   try {
-    if (superuserPassword !== null) {
-      await writeDurably(pwFile, `${superuserPassword}\n`);
-    }
+    if (superuserPassword !== null) await writeDurably(pwFile, `${superuserPassword}\n`);
     const locales = wanted === null ? LOCALES : [wanted];
     for (const locale of locales) {
       await removeIfThere(staging);
@@ -400,9 +392,7 @@ async function createBootstrapContent(
     await removeIfThere(hbaFile);
   }
   const result = await ended;
-  if (result.code !== 0) {
-    throw commandFailed("Filling the new database", result, NOTHING_LEFT);
-  }
+  if (result.code !== 0) throw commandFailed("Filling the new database", result, NOTHING_LEFT);
 }
 
 async function runProgram(
@@ -426,7 +416,7 @@ async function runProgram(
   throw commandFailed(`"${program}"`, { ...result, stdout: "" }, `Correct it: ${NOTHING_LEFT}`);
 }
 
-/** Runs a text as one message, and so as one transaction, on a connection of its own. */
+/** Runs SQL as one simple query, and so as one transaction, on a dedicated connection. */
 async function runIn(
   { options, socketDir }: DataDir,
   database: string,
@@ -449,12 +439,10 @@ async function runIn(
   });
   try {
     const result = await settleWithin<unknown>(timeoutMs, sql.unsafe(text).simple());
-    if (result === null) {
-      throw new Error(`it took longer than ${timeoutMs / 1000} s`);
-    }
+    if (result === null) throw new Error(`it took longer than ${timeoutMs / 1000} s`);
     const answer = result.value;
     if (Array.isArray(answer)) return;
-    // The library gives a stream to write to, which fails when the connection ends.
+    // For COPY FROM STDIN the library returns a writable stream, which fails when the connection ends.
     if (answer instanceof Writable) answer.on("error", () => {});
     throw new Error("COPY FROM STDIN is not possible there, INSERT is");
   } catch (error) {

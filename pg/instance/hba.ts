@@ -9,10 +9,7 @@ export const OWNED_FILE_MARK = "# Written by pgraft, which undoes changes.";
 
 const MAP = "pgraft";
 
-/**
- * The role as which the agent runs an operation of replicated SQL, made for each; it comes over the local socket
- * only.
- */
+/** The temporary role that runs one operation of replicated SQL. It may log in only over the local socket. */
 export const OPERATION_ROLE = "pgraft_operation";
 
 /** The role with which the agent checks that clients can log in. It has no privilege. */
@@ -27,7 +24,7 @@ export interface HbaRuleSet {
   readonly rules: readonly NamedHbaRule[];
 }
 
-/** Why PostgreSQL does not take the users' rules for pg_hba. */
+/** Why PostgreSQL rejects the user's pg_hba rules. */
 export interface RulesFault {
   readonly why: string;
   /** Whether no client can log in, because there are no earlier rules to fall back to. */
@@ -48,10 +45,10 @@ function quoteName(name: string): string {
 }
 
 /**
- * Writes a pg_hba.conf.
+ * Formats pg_hba.conf.
  *
- * Closed (R22, R25): control over the local socket, and replication. The two lines with a password are for
- * standbys and, to one database, for pg_rewind. Open: the users' lines behind them, and nothing else.
+ * Closed (R22, R25), it admits only the agent over the local socket, and replication. The two lines with a password are
+ * for standbys and, to one database, for pg_rewind. Open, it adds the user's rules after these.
  */
 export function formatHba(options: HbaOptions, hba: "closed" | "open"): string {
   // The members' own roles, by their group.
@@ -85,14 +82,12 @@ function formatRule({ name, rule }: NamedHbaRule): string[] {
   return [`# ${name.replaceAll(/[\r\n]/g, " ")}`, rule];
 }
 
-/** Writes a pg_ident.conf: the user of this process is the superuser, and so is root, who could become that user. */
+/** Formats pg_ident.conf. It maps this process's user to the superuser, and root too, who could become that user. */
 export function formatIdent(options: InstanceOptions, ownUser: string, hba: "closed" | "open"): string {
   const users = new Set([ownUser, "root"]);
   const superuser = quoteName(options.superuser);
   const lines = [...users].map((user) => `${MAP} ${quoteName(user)} ${superuser}\n`);
-  if (hba === "open") {
-    lines.push(`${MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`);
-  }
+  if (hba === "open") lines.push(`${MAP} ${quoteName(ownUser)} ${OPERATION_ROLE}\n`);
   return `${OWNED_FILE_MARK}\n${lines.join("")}`;
 }
 /**
@@ -109,7 +104,7 @@ export function isOneLine({ rule }: NamedHbaRule): boolean {
   return !/[\r\n]/.test(rule);
 }
 
-/** PostgreSQL quotes what it refuses of a rule, and a rule can hold the password of a directory service. */
+/** PostgreSQL's error quotes the rejected rule, which may contain an LDAP or RADIUS password. */
 export function withoutPasswords(why: string): string {
   return /passw|secret|name=value/i.test(why) ? why.replace(/".*"|(?<=format: ).*/s, "…") : why;
 }

@@ -27,7 +27,7 @@ async function settled(
   return await instance.files.validateWantedRules();
 }
 
-Deno.test("the last whole set of rules that PostgreSQL accepted counts, over restarts, and no part of another", () =>
+Deno.test("the last complete rule set that PostgreSQL accepted applies, across restarts, and no part of another", () =>
   withKit(async (kit) => {
     await kit.initialized("a");
     const shut = await rendered(kit, [BAD]);
@@ -42,7 +42,7 @@ Deno.test("the last whole set of rules that PostgreSQL accepted counts, over res
     assertEquals((await rendered(kit, [GOOD])).rules, [GOOD.rule]);
   }));
 
-Deno.test("a new primary opens without an answer of PostgreSQL's", () => {
+Deno.test("a new primary opens without waiting for PostgreSQL to validate the rules", () => {
   const fault = { why: "", isShut: true };
   const of = (rules: Partial<UserRules>): readonly NamedHbaRule[] =>
     rulesToOpen({ wanted: { version: 2, rules: [GOOD] }, accepted: null, fault: null, ...rules });
@@ -52,7 +52,7 @@ Deno.test("a new primary opens without an answer of PostgreSQL's", () => {
   assertEquals(of({ wanted: { version: 2, rules: [{ name: "two", rule: "local\nlocal" }] } }), []);
 });
 
-Deno.test("what is said of a rule shows no password that it holds", () => {
+Deno.test("an error about a rule shows no password that it contains", () => {
   const list = "could not parse RADIUS secrets list";
   assertEquals(withoutPasswords(`${list} "a"b`), `${list} …b`);
   const option = "authentication option not in name=value format";

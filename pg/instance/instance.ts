@@ -47,7 +47,7 @@ const LAUNCH_TIMEOUT_MS = 10_000;
 const TRY_TIMEOUT_MS = 2_000;
 /** PostgreSQL needs room for one WAL segment to start. */
 const MIN_FREE_BYTES = 16 * 1024 * 1024;
-/** The server reads its files in passes, each of which may find something else wrong with them. */
+/** The server parses its files in several passes, and each may report another bad line. */
 const MAX_MENDS = 5;
 
 /**
@@ -57,7 +57,7 @@ const MAX_MENDS = 5;
 const LAUNCH_SCRIPT = 'log=$1; shift; "$@" </dev/null >>"$log" 2>&1 & echo $!';
 const STOP_TIMEOUTS_MS = { fast: 60_000, immediate: 5_000 } as const;
 const ARCHIVER_POLL_MS = 20;
-/** How long an `archive_command` that was running may go on after the shutdown. */
+/** How long a running `archive_command` may continue after the shutdown. */
 const COMMAND_GRACE_MS = 250;
 /** If a reload takes longer than this, the files are checked for bad lines. */
 const ASK_AFTER_MS = 100;
@@ -70,7 +70,7 @@ const BAD_LINES = `
    where error <> 'setting could not be applied'
      and error not like '%without restarting the server'
      and sourcefile is not null`;
-/** T24: PostgreSQL's own tools look ten times a second, which is too slow. */
+/** PostgreSQL's own tools poll ten times a second, which is too slow (T24). */
 const PROMOTE_POLL_MS = 2;
 const SYNC_SETTINGS = { synchronous_commit: "on" };
 const SYNC_COMMIT = "select pg_catalog.pg_logical_emit_message(true, 'pgraft', '')";
@@ -81,11 +81,13 @@ where pg_catalog.lpad(pg_catalog.upper(pg_catalog.to_hex(timeline_id)), 8, '0') 
 
 /** How to stop a server. */
 interface ServerStopOptions {
-  /** When what is left is killed. */
+  /** The remaining processes are killed after this time. */
   readonly timeoutMs?: number;
-  /** Whether the backlog of `archive_command` stays. */
+  /** Whether to stop without waiting for the backlog of `archive_command`. */
   readonly skipsArchiver?: boolean;
-  /** Logical walsenders to terminate. A clean shutdown would wait for their consumers, and for standbys that are down. */
+  /**
+   * Logical walsenders to terminate. A clean shutdown would wait for their consumers, and for standbys that are down.
+   */
   readonly ends?: readonly number[];
 }
 interface Loaded {
@@ -100,8 +102,8 @@ interface LaunchedServer {
 }
 
 /**
- * Gives access to one local PostgreSQL. It makes the run directory and copies the certificates. An earlier agent's
- * running postmaster is found and adopted as it is.
+ * Opens one local PostgreSQL instance: creates the run directory and copies the certificates. A postmaster left running
+ * by an earlier agent is adopted as it is.
  */
 export async function createInstance(options: InstanceOptions): Promise<Instance> {
   const instance = new Instance(await DataDir.open(options));
@@ -109,7 +111,7 @@ export async function createInstance(options: InstanceOptions): Promise<Instance
   return instance;
 }
 
-/** One local PostgreSQL server: its start, stop, reload, promotion and commits. Its parts do the rest. */
+/** One local PostgreSQL server: its start, stop, reload, promotion and commits. */
 export class Instance {
   readonly data: DataDir;
   readonly wal: Wal;
@@ -159,7 +161,7 @@ export class Instance {
     return this.#connections.open(options);
   }
 
-  /** Calls `listener` when the server ends a connection, as it does when it goes. */
+  /** Calls `listener` when the server closes a connection, as it does when it exits. */
   onConnectionLost(listener: () => void): void {
     this.#connections.onLost = listener;
   }
@@ -245,7 +247,9 @@ export class Instance {
     return await this.serverLog.open();
   }
 
-  /** Returns the postmaster's pid. The settings are on the command line, where ALTER SYSTEM cannot override them (R27). */
+  /**
+   * Returns the postmaster's pid. The settings are on the command line, where ALTER SYSTEM cannot override them (R27).
+   */
   async #launch(settings: ReadonlyMap<string, string | number>): Promise<number> {
     const { path, socketDirs, options: { binaries, listen, clusterName } } = this.data;
     const own = {
@@ -280,7 +284,8 @@ export class Instance {
         `PostgreSQL in "${data.path}" runs but did not answer within ${timeoutMs} ms: wait, or stop it; its log ends with: ${tail}`,
       );
     }
-    // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into it.
+    // The error's code comes from the port and the disk. The log is only quoted, because clients can inject text into
+    // it.
     if (await isPortTaken(data)) {
       throw new InstanceError(
         "port_taken",
@@ -319,8 +324,8 @@ export class Instance {
   }
 
   /**
-   * Stops the server, and resolves when no process has its working directory in the data directory (R23).
-   * The postmaster gets SIGINT or SIGQUIT, a backend never SIGINT (R26); what is left at the deadline is killed.
+   * Stops the server, and resolves when no process has its working directory in the data directory (R23). The
+   * postmaster gets SIGINT or SIGQUIT, a backend never SIGINT (R26); what is left at the deadline is killed.
    */
   async stop(
     mode: "fast" | "immediate",
@@ -328,16 +333,13 @@ export class Instance {
   ): Promise<void> {
     const { data, processes } = this;
     const postmaster = await processes.postmaster();
-    // Without a postmaster, what is left can only end by itself or be killed. A stopped process reacts only to SIGKILL.
+    // Without a postmaster, the remaining processes can only exit by themselves or be killed. A stopped process reacts
+    // only to SIGKILL.
     const isAsked = postmaster !== null && !/^[Tt]$/.test(readProcessStat(postmaster.pid)?.state ?? "");
     const archiver = isAsked && mode === "fast" && skipsArchiver ? suspendArchiver(data) : null;
-    if (isAsked) {
-      sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
-    }
+    if (isAsked) sendSignal(postmaster.pid, mode === "fast" ? "SIGINT" : "SIGQUIT");
     for (const pid of ends) processes.signal(pid, "SIGTERM");
-    if (archiver !== null) {
-      await endSuspendedArchiver(data, archiver, timeoutMs);
-    }
+    if (archiver !== null) await endSuspendedArchiver(data, archiver, timeoutMs);
     if (!isAsked || !await holdsWithin(timeoutMs, () => !processes.isOccupied())) await processes.killAll();
     await processes.removeStaleFiles();
     await this.close();
@@ -380,17 +382,11 @@ export class Instance {
       : await pollFor(timeoutMs, () =>
         this.#connections.session(limit, async (run) => {
           const [seen] = await run<Loaded>(LOADED, since);
-          if (seen?.loaded) {
-            return seen;
-          }
-          if (CLOCK.nowMs() - atMs < ASK_AFTER_MS) {
-            return null;
-          }
+          if (seen?.loaded) return seen;
+          if (CLOCK.nowMs() - atMs < ASK_AFTER_MS) return null;
           const bad = await run<BadLine>(BAD_LINES);
           await this.files.disableBadLines(bad);
-          if (bad.length > 0) {
-            signal();
-          }
+          if (bad.length > 0) signal();
           return null;
         }));
     if (after === null) {
@@ -409,15 +405,13 @@ export class Instance {
 
   /** Restores the closed default files and standby.signal after an outside edit or promotion (R25). */
   async keepClosed(): Promise<void> {
-    // Certificates are renewed, and must be read again.
+    // Renewed certificates need a reload.
     const isRenewed = await this.files.writeTls();
     const isChanged = await this.files.writeClosedStandby();
-    if (await this.processes.postmaster() && (isRenewed || isChanged)) {
-      await this.reload({ settle: false });
-    }
+    if (await this.processes.postmaster() && (isRenewed || isChanged)) await this.reload({ settle: false });
   }
 
-  /** Fits the WAL that slots may keep to the disk, and to the lag of the standbys that commits depend on (R41). */
+  /** Adjusts the WAL retention of slots to the disk, and to the lag of the standbys that commits depend on (R41). */
   async fitRetention(neededBytes: number): Promise<void> {
     if (await this.files.measureRetention(neededBytes) && await this.files.writeParameters()) {
       await this.reload({ settle: false });
@@ -425,7 +419,7 @@ export class Instance {
   }
 
   /**
-   * R19: promotes, and resolves when the server takes writes and `meanwhile` is done. It uses a file and a signal,
+   * Promotes, and resolves when the server takes writes and `meanwhile` is done (R19). It uses a file and a signal,
    * because only the promotion releases the locks of the old primary's transactions (R37).
    */
   async promote({ timeoutMs, meanwhile }: Timeout & { readonly meanwhile?: () => Promise<void> }): Promise<void> {
@@ -481,7 +475,10 @@ export class Instance {
     await this.files.writeParameters();
   }
 
-  /** R20: commits synchronously; resolves when standbys have confirmed, rejects at the deadline. It connects before it awaits `after`. */
+  /**
+   * Commits synchronously; resolves when standbys have confirmed, rejects at the deadline (R20). It connects before it
+   * awaits `after`.
+   */
   barrier(
     { timeoutMs, after }: Timeout & { readonly after?: Promise<void> | undefined },
   ): Promise<{ readonly lsn: Lsn }> {
@@ -542,20 +539,16 @@ export class Instance {
 
   /** Makes sure that there is a checkpoint on a primary's own timeline, which its promotion may not have made. */
   async ensureCheckpoint(limit: Timeout): Promise<void> {
-    if ((await this.query(ON_OWN_TIMELINE)).length === 0) {
-      await this.checkpoint(limit);
-    }
+    if ((await this.query(ON_OWN_TIMELINE)).length === 0) await this.checkpoint(limit);
   }
 }
 
-/** Whether somebody else listens where the server would, or has locked its socket. */
+/** Whether another process holds the server's port or socket lock. */
 async function isPortTaken(data: DataDir): Promise<boolean> {
   const { host: hostname, port } = data.options.listen;
   for (const directory of data.socketDirs) {
     const lock = await readTextFileIfExists(`${socketIn(directory, port)}.lock`);
-    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) {
-      return true;
-    }
+    if (lock !== null && readProcessStat(parseInt(lock, 10)) !== null) return true;
   }
   try {
     Deno.listen({ hostname, port }).close();
@@ -583,12 +576,12 @@ async function endSuspendedArchiver(data: DataDir, pid: number, timeoutMs: numbe
     const hasCrashed = pidsTitled(data, "checkpointer").length === 0;
     return (isDown || hasCrashed) && pidsTitled(data, "walsender").length === 0;
   }, ARCHIVER_POLL_MS);
-  // Any other title is that of a command.
+  // Any other title means that a command is running.
   await holdsWithin(
     COMMAND_GRACE_MS,
     () => listTitles(data.path).every(({ title }) => /^postgres: |^\S*postgres -D /.test(title)),
     ARCHIVER_POLL_MS,
   );
-  // It leads a process group with its command.
+  // The archiver leads the process group of its command.
   if (pidsIn(data.path).includes(pid)) sendSignal(-pid, "SIGKILL");
 }

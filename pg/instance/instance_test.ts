@@ -153,7 +153,7 @@ Deno.test("clone() makes a standby that streams", () =>
     assertEquals([receiver?.senderPort, receiver?.receivedTli], [a.port, 2]);
   }));
 
-Deno.test("a standby without upstream lets go of its walreceiver and waits (R12, R13)", () =>
+Deno.test("a standby without an upstream stops its walreceiver and waits (R12, R13)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
@@ -233,7 +233,7 @@ Deno.test("endSessions() ends clients and leaves walsenders and ours (R22)", () 
     assertEquals([view.sessions, view.replication.length], [0, 1]);
   }));
 
-Deno.test("endSessions() ends who came before and has not yet said who it is (R22)", () =>
+Deno.test("endSessions() ends an earlier client that has not authenticated yet (R22)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", RULES);
     await a.instance.files.render(OPEN);

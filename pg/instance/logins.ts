@@ -19,7 +19,7 @@ const REWIND_FUNCTIONS: readonly string[] = [
   "pg_read_binary_file(text, bigint, bigint, boolean)",
 ];
 
-/** A statement that fails, or any, may be logged with its text, and this one holds a password's verifier. */
+/** Turns statement logging off, because the statement contains a password verifier. */
 export const QUIET_SETTINGS = {
   log_statement: "none",
   log_min_error_statement: "panic",
@@ -28,8 +28,8 @@ export const QUIET_SETTINGS = {
 };
 
 /**
- * Statements, one line each, that create or reset the members' group role: it has pg_rewind's privileges and cannot
- * log in.
+ * Statements, one line each, that create or reset the members' group role: it has pg_rewind's privileges and cannot log
+ * in.
  */
 export function groupStatements(group: string, isThere: boolean): string[] {
   const role = quoteIdentifier(group);
@@ -132,14 +132,10 @@ export class MemberLogins {
         }
         return strangers.length === 0;
       });
-      if (!areGone) {
-        throw didNotEnd("Sessions of members that left", timeoutMs);
-      }
+      if (!areGone) throw didNotEnd("Sessions of members that left", timeoutMs);
       for (const name of changed) {
         // A role that owns objects cannot be dropped and stays disabled.
-        if (name !== group && !wanted.has(name)) {
-          await run(`DROP ROLE ${quoteIdentifier(name)}`).catch(() => {});
-        }
+        if (name !== group && !wanted.has(name)) await run(`DROP ROLE ${quoteIdentifier(name)}`).catch(() => {});
       }
       return posing;
     });
@@ -181,9 +177,7 @@ async function stopPosing(group: string, run: RunSql): Promise<string[]> {
     group,
   );
   const names = [...new Set(found.map(({ name }) => name))];
-  for (const name of names) {
-    await run(`ALTER ROLE ${quoteIdentifier(name)} WITH NOREPLICATION`);
-  }
+  for (const name of names) await run(`ALTER ROLE ${quoteIdentifier(name)} WITH NOREPLICATION`);
   for (const { pid } of found) sendSignal(pid, "SIGTERM");
   return names;
 }
@@ -191,8 +185,8 @@ async function stopPosing(group: string, run: RunSql): Promise<string[]> {
 /**
  * An SQL condition on `pg_stat_replication`: the connection uses a member's name but not that member's role.
  *
- * PostgreSQL identifies synchronous standbys only by `application_name`, ignoring case, and trusts their flush LSN.
- * So any role with REPLICATION could confirm commits that no standby has.
+ * PostgreSQL identifies synchronous standbys only by `application_name`, ignoring case, and trusts their flush LSN. So
+ * any role with REPLICATION could confirm commits that no standby has.
  *
  * @param group The parameter that holds the name of the members' group.
  */

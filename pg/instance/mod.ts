@@ -1,6 +1,6 @@
 /**
- * One local PostgreSQL: its programs, directory, files, processes and connections. Everything that
- * touches a server stands here; who is primary is decided elsewhere.
+ * One local PostgreSQL: its programs, directory, files, processes and connections. All code that touches a server is
+ * here. Who is primary is decided elsewhere.
  *
  * @module
  */

@@ -39,12 +39,12 @@ const STEP_MS = 100;
 /** How long PostgreSQL may take to stop by itself before it is killed. */
 const STOP_STEPS = 20;
 
-/** In how many periods in a row a guard that expects heartbeats must get none before it acts. */
+/** How many heartbeats in a row a guard must miss before it acts. */
 const MISSED_PERIODS = 5;
 
 /**
- * Blocks on stdin, which closes when the agent dies. Unless another guard writes its token within the grace period,
- * it stops all processes in the data directory (R23). With a period, it also does so when no line arrives (R30).
+ * Blocks on stdin, which closes when the agent dies. Unless another guard writes its token within the grace period, it
+ * stops all processes in the data directory (R23). With a period, it also does so when no line arrives (R30).
  */
 const GUARD_SCRIPT = `
 token=$1 file=$2 data=$3 grace=$4 patience=$5 period=$6
@@ -100,7 +100,6 @@ taken || stop
 `;
 /** The postmaster that runs in the data directory. */
 export interface Postmaster {
-  /** Its process. */
   readonly pid: number;
   /** The kernel's start time. With the PID it identifies the process uniquely. */
   readonly startTime: string;
@@ -131,7 +130,7 @@ export class Processes {
   readonly #wal: Wal;
   readonly #pidFile: string;
   readonly #occupants: Occupants;
-  /** The postmaster that was found last, once it listens. */
+  /** The cached postmaster, set once it listens. */
   #last: Postmaster | null = null;
 
   constructor(data: DataDir, wal: Wal) {
@@ -152,13 +151,13 @@ export class Processes {
     if (last && this.has(last.pid) && readProcessStat(last.pid)?.startTime === last.startTime) return last;
     this.#last = null;
     const [first = "", , , port, socketDir = ""] = await this.#readPidFile();
-    // A minus stands before the pid of a server in single-user mode.
+    // The PID of a server in single-user mode is negative.
     const pid = parseInt(first, 10);
     if (!(pid > 0) || !this.has(pid)) return null;
     this.#wal.forgetSearch();
     const stat = readProcessStat(pid);
     if (stat === null) return null;
-    // Port and first socket directory stand in the pid file once it listens.
+    // The port and the first socket directory appear in the PID file once the server listens.
     const listens = socketDir !== "";
     const isForeign = listens &&
       (Number(port) !== this.#data.options.listen.port || socketDir !== this.#data.socketDir);
@@ -194,14 +193,14 @@ export class Processes {
       );
       return count === 1 ? "answered" : "refused";
     }, (error) =>
-      // A frozen postmaster's queue fills up, and the kernel then says to try again.
+      // A frozen postmaster's accept queue fills up, and connecting then fails with EAGAIN.
       error instanceof Deno.errors.ConnectionRefused || error instanceof Deno.errors.NotFound
         ? "refused" as const
         : "silent" as const);
     return (await settleWithin(timeoutMs, attempt))?.value ?? "silent";
   }
 
-  /** Whether a process works in the data directory. The PID of one that has exited may be another program's by now. */
+  /** Whether a process's working directory is the data directory. This guards against PID reuse. */
   has(pid: number): boolean {
     return cwdOf(pid) === this.#data.path;
   }
@@ -211,14 +210,15 @@ export class Processes {
     if (this.has(pid)) sendSignal(pid, signal);
   }
 
-  /** R23: whether processes have their working directory in the data directory. */
+  /** Whether processes have their working directory in the data directory (R23). */
   isOccupied(): boolean {
     return this.#occupants.isAny();
   }
 
   /**
    * Kills a dead postmaster's children (R23). They would exit by themselves, but at twice the cost, and late if busy.
-   * Their acknowledged commits are already in the local WAL and on the required standbys. Do not call it during a start.
+   * Their acknowledged commits are already in the local WAL and on the required standbys. Do not call it during a
+   * start.
    */
   async endOrphans(): Promise<void> {
     if (!await this.postmaster()) this.#occupants.kill();
@@ -226,9 +226,7 @@ export class Processes {
 
   async killAll(): Promise<void> {
     // Repeat, because a dying postmaster may still fork a child.
-    if (await holdsWithin(KILL_TIMEOUT_MS, () => !this.#occupants.kill())) {
-      return;
-    }
+    if (await holdsWithin(KILL_TIMEOUT_MS, () => !this.#occupants.kill())) return;
     const { path } = this.#data;
     throw new InstanceError(
       "stop_failed",
@@ -258,7 +256,8 @@ export class Processes {
 
   /**
    * Resolves with true when a postmaster exits; with false at once if it cannot be watched. Like its children, it waits
-   * for the end of the death-watch pipe. A closed session would show the exit too, but may be the last of hundreds to end.
+   * for the end of the death-watch pipe. A closed session would show the exit too, but may be the last of hundreds to
+   * end.
    */
   async waitForExit(pid: number): Promise<boolean> {
     try {
@@ -273,7 +272,7 @@ export class Processes {
     }
   }
 
-  /** R8: starts a guard that outlives this process. Its token in the file takes over from any earlier guard. */
+  /** Starts a guard that outlives this process (R8). Its token in the file takes over from any earlier guard. */
   async startGuard({ graceMs, heartbeatMs }: GuardOptions): Promise<Guard> {
     const token = crypto.randomUUID();
     const takeover = join(this.#data.runDir, "guard.takeover");
@@ -377,13 +376,11 @@ export class ServerLog {
   async #rotateOnce(): Promise<boolean> {
     const { path } = this;
     const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } = this.#options.serverLog ?? {};
-    if (!await pathExists(path) || (await Deno.stat(path)).size <= maxBytes) {
-      return false;
-    }
+    if (!await pathExists(path) || (await Deno.stat(path)).size <= maxBytes) return false;
     try {
       if (files > 1) await archiveLog(path, files);
     } catch (error) {
-      // A log without bound would fill the disk that the data is on.
+      // An unbounded log would fill the data disk.
       this.#options.log("warning", `What "${path}" held is given up, it could not be put aside: ${messageOf(error)}`);
     }
     await Deno.truncate(path, 0);
@@ -406,7 +403,7 @@ export class ServerLog {
 
 async function archiveLog(path: string, files: number): Promise<void> {
   const draft = `${path}.pgraft-new`;
-  // The oldest goes first, which makes room for the copy.
+  // Remove the oldest first, to make room for the copy.
   await removeIfThere(`${path}.${files - 1}`);
   try {
     await removeIfThere(draft);
@@ -425,7 +422,5 @@ async function copyGrowing(from: string, to: string): Promise<void> {
   using source = await Deno.open(from);
   using target = await Deno.open(to, { write: true, createNew: true, mode: 0o600 });
   const chunk = new Uint8Array(CHUNK_BYTES);
-  for (let count; (count = await source.read(chunk)) !== null;) {
-    await writeAll(target, chunk.subarray(0, count));
-  }
+  for (let count; (count = await source.read(chunk)) !== null;) await writeAll(target, chunk.subarray(0, count));
 }

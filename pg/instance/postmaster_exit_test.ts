@@ -16,7 +16,7 @@ function hears(made: TestInstance, pid: number): () => boolean {
   return () => isHeard;
 }
 
-Deno.test("waitForExit() hears of a postmaster's end though a session of its does not end, and endOrphans() ends that (R23)", () =>
+Deno.test("waitForExit() detects a postmaster's exit although a session survives, and endOrphans() ends that (R23)", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);
@@ -31,7 +31,7 @@ Deno.test("waitForExit() hears of a postmaster's end though a session of its doe
     await untilInstance("it has gone", () => !made.instance.processes.isOccupied());
   }));
 
-Deno.test("waitForExit() hears of a stop in order, and says so where there is nothing to hear", () =>
+Deno.test("waitForExit() detects a clean stop, and reports if it cannot watch", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const pid = await postmasterOf(made);

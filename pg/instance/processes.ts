@@ -21,9 +21,9 @@ export const CLOCK: Clock = systemClock();
 export const INSTANCE_POLL_MS = 5;
 /** How long a killed process may take to exit; it may be blocked in I/O. */
 export const KILL_TIMEOUT_MS = 10_000;
-/** More output than this of one command is cut off at the front. */
+/** Only this much of the end of a command's output is kept. */
 const MAX_OUTPUT_CHARS = 256 * 1024;
-/** A client's title has its address. The rest of it, role and database, may read like a helper's. */
+/** A client's title has its address. The rest of it, role and database, can be chosen to look like a helper's. */
 export const CLIENT_ADDRESS = /\(\d+\)|\[local\]/;
 
 /** A backend that waits for a lock on a catalog before its session has begun. */
@@ -33,7 +33,6 @@ const MAX_LINES = 8;
 /** The environment variables passed to children. None configures libpq or PostgreSQL. */
 const PASSED_ON = ["PATH", "TZ", "LD_LIBRARY_PATH", "RES_OPTIONS", "PG_OOM_ADJUST_FILE", "PG_OOM_ADJUST_VALUE"];
 
-/** A time limit. */
 export interface Timeout {
   readonly timeoutMs: number;
 }
@@ -66,7 +65,7 @@ export function settingFlags(settings: Iterable<readonly [string, string | numbe
   return [...settings].flatMap(([name, value]) => ["-c", `${name}=${value}`]);
 }
 
-/** R23: the processes that have their working directory in the data directory. */
+/** The processes that have their working directory in the data directory (R23). */
 export function pidsIn(dataDir: string): number[] {
   return listPids().filter((pid) => cwdOf(pid) === dataDir);
 }
@@ -91,14 +90,13 @@ export function childEnvironment(): Record<string, string> {
   return env;
 }
 
-/** How to run a command. */
 export interface CommandOptions extends Timeout {
   readonly stdin?: string;
   /** Its working directory; `/` by default. */
   readonly directory?: string;
   readonly env?: Readonly<Record<string, string>>;
   readonly signal?: AbortSignal | undefined;
-  /** Sees what arrives on standard error. */
+  /** Receives standard error as it arrives. */
   readonly onError?: (text: string) => void;
 }
 
@@ -118,7 +116,7 @@ async function collect(stream: ReadableStream<BufferSource>, seen?: (text: strin
   return text;
 }
 
-/** Writes a text and closes the pipe. A child that has ended without reading it tells why by its exit code. */
+/** Writes a text and closes the pipe. If the child has exited without reading it, its exit code tells why. */
 export async function feed(writer: WritableStreamDefaultWriter<Uint8Array>, text: string): Promise<void> {
   await writer.write(new TextEncoder().encode(text)).then(() => writer.close()).catch(() => {});
 }
@@ -141,7 +139,7 @@ export async function runCommand(
     try {
       Deno.kill(-child.pid, "SIGKILL");
     } catch {
-      // It has ended by itself.
+      // It has already exited.
     }
   };
   const timer = CLOCK.after(

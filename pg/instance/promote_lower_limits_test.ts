@@ -48,7 +48,7 @@ Deno.test("promoteWithLowerLimits() lowers what standbys must match, and loses n
     assertEquals(await readRows(a), [1, 2]);
   }));
 
-Deno.test("a standby waits for its primary to have less, then for a restart (T30)", () =>
+Deno.test("a standby waits for its primary to lower a limit, then for a restart (T30)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     const b = await kit.standby("b", a, { parameters: HIGH });
@@ -85,7 +85,7 @@ Deno.test("a standby waits for its primary to have less, then for a restart (T30
     await untilInstance("b streams with less", () => isStreaming(b));
   }));
 
-Deno.test("a promotion with less that is cut short is seen, and the next start is as before (T30)", () =>
+Deno.test("an interrupted promotion with lower limits is detected, and the next start uses the old ones (T30)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);
@@ -102,7 +102,7 @@ Deno.test("a promotion with less that is cut short is seen, and the next start i
     assert((await a.instance.status.observe(LIMIT)).inRecovery);
   }));
 
-Deno.test("what the data does not come up with is not lowered, and nothing is lost (T30)", () =>
+Deno.test("a limit with which the data does not start is not lowered, and nothing is lost (T30)", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a", { parameters: HIGH });
     await writeRow(a, 1);

@@ -32,7 +32,6 @@ const NOT_INHERITED: ReadonlyMap<string, string> = new Map([["primary_conninfo",
 const MAX_DRY_RUNS = 16;
 const NOT_BELIEVED = "pg_rewind found nothing to rewind although the data has diverged: a clone is needed";
 
-/** How to clone. */
 export interface CloneOptions extends ReplicationLogin {
   /** Where to copy from. */
   readonly source: HostPort;
@@ -40,7 +39,7 @@ export interface CloneOptions extends ReplicationLogin {
   readonly systemId: string | null;
   /** This member's slot on the source, which then keeps the WAL until the copy streams (R41). */
   readonly slotName?: string;
-  /** Whether the former data is kept beside, as `.old`, until `dropOld()`; else it goes first. */
+  /** Whether to keep the former data as `.old` until `dropOld()`. Otherwise it is deleted first. */
   readonly keepOld: boolean;
   /** Awaited before the former data is moved or removed. */
   readonly beforeReplacing?: () => Promise<void>;
@@ -54,7 +53,6 @@ export interface CloneOptions extends ReplicationLogin {
   readonly openBackup?: (signal: AbortSignal | undefined) => AsyncIterable<Uint8Array>;
 }
 
-/** How to rewind. */
 interface RewindOptions extends ReplicationLogin {
   /** The source server. It must have run a checkpoint since its promotion (T17). */
   readonly source: HostPort;
@@ -81,7 +79,7 @@ export class Rejoin {
     this.#files = files;
   }
 
-  /** Copies another server's data into the staging directory, and renames it when it is whole. */
+  /** Copies another server's data into the staging directory, then renames that to the data directory. */
   async clone(options: CloneOptions): Promise<void> {
     const data = this.#data;
     const { staging } = data;
@@ -96,7 +94,7 @@ export class Rejoin {
       await makePrivate(staging);
       await this.#copy(options);
       await checkCopy(data, options);
-      // From here on a start of the copy by anybody is a closed standby without upstream (R25).
+      // From here on, the copy starts as a closed standby without an upstream, whoever starts it (R25).
       const auto = join(staging, "postgresql.auto.conf");
       await writeDurably(auto, mergeAutoConf(await readTextFileIfExists(auto) ?? "", NOT_INHERITED));
       await this.#files.writeClosedStandby(staging);
@@ -142,12 +140,8 @@ export class Rejoin {
     try {
       await writeBackup(this.#data, staging, openBackup(signal), { systemId, from, onProgress });
     } catch (error) {
-      if (signal?.aborted) {
-        throw new InstanceError("aborted", `Cloning from ${from} was aborted`);
-      }
-      if (error instanceof InstanceError && error.code !== "command_failed") {
-        throw error;
-      }
+      if (signal?.aborted) throw new InstanceError("aborted", `Cloning from ${from} was aborted`);
+      if (error instanceof InstanceError && error.code !== "command_failed") throw error;
       throw new InstanceError(
         "command_failed",
         `Cloning from the agent of ${from} failed: ${messageOf(error)}. The former data was left as it was`,
@@ -182,9 +176,7 @@ export class Rejoin {
           if (!match) return;
           const totalBytes = Number(match[2]) * KIB;
           onProgress?.(Number(match[1]) * KIB, totalBytes);
-          if (freeBytes !== null && totalBytes > freeBytes) {
-            tooSmall.abort(noRoomForClone(data, totalBytes, freeBytes));
-          }
+          if (freeBytes !== null && totalBytes > freeBytes) tooSmall.abort(noRoomForClone(data, totalBytes, freeBytes));
         },
       });
       if (result.code !== 0) {
@@ -213,25 +205,20 @@ export class Rejoin {
     const { path } = data;
     data.requireStopped("rewind");
     const state = await data.inspect();
-    if (state.kind !== "present") {
-      return state.kind === "empty" ? "there is no data" : state.reason;
-    }
+    if (state.kind !== "present") return state.kind === "empty" ? "there is no data" : state.reason;
     const { controlState, segmentBytes } = state;
     if (!data.options.binaries.hasRewind) return "there is no pg_rewind";
-    if (!state.hasChecksums && !state.walLogHints) {
-      return "the data has neither checksums nor wal_log_hints";
-    }
-    // T20: to end such a recovery, pg_rewind would run single-user mode, which ignores timelines.
-    if (controlState === "in archive recovery") {
-      return "the standby was not stopped cleanly";
-    }
+    if (!state.hasChecksums && !state.walLogHints) return "the data has neither checksums nor wal_log_hints";
+    // To end such a recovery, pg_rewind would run single-user mode, which ignores timelines (T20).
+    if (controlState === "in archive recovery") return "the standby was not stopped cleanly";
     await this.#processes.removeStaleFiles();
     await this.#files.writePassFile(options, options.source);
-    // T18: pg_rewind refuses a directory with a signal file where it must recover it first.
+    // pg_rewind refuses a directory with a signal file if it must recover it first (T18).
     await removeIfThere(data.file("standby.signal"));
     await syncPath(path);
     try {
-      // pg_rewind would run crash recovery itself, but then no dry run is possible and any failure would leave the marker.
+      // pg_rewind would run crash recovery itself, but then no dry run is possible and any failure would leave the
+      // marker.
       if (!controlState.startsWith("shut down")) {
         await data.run("postgres", ["--single", "-D", path, "template1"], { timeoutMs: options.timeoutMs });
       }
@@ -275,7 +262,9 @@ export class Rejoin {
     }
   }
 
-  /** pg_rewind reads backwards to the last checkpoint before the fork. WAL that it misses comes from the archive (R41). */
+  /**
+   * pg_rewind reads backwards to the last checkpoint before the fork. WAL that it misses comes from the archive (R41).
+   */
   async #dryRun(options: RewindOptions, segmentBytes: number): Promise<{ code: number; said: string }> {
     let formerName = "";
     for (let tries = 0;; tries++) {
@@ -304,9 +293,7 @@ async function checkCopy({ staging, options: { binaries } }: DataDir, options: C
   if (typeof control === "string") {
     throw new InstanceError("unreadable_data", `The copied pg_control cannot be used, ${control}: clone again`);
   }
-  if (options.systemId === null || options.systemId === control.systemId) {
-    return;
-  }
+  if (options.systemId === null || options.systemId === control.systemId) return;
   throw new InstanceError(
     "foreign_data",
     `The server at ${options.source.host}:${options.source.port} holds cluster ${control.systemId}, expected ${options.systemId}: correct the address`,

@@ -62,7 +62,7 @@ Deno.test("ALTER SYSTEM does not reach what the command line fixes (R24, R27)", 
     assertEquals(rows.map(({ setting }) => setting), ["on", "off"]);
   }));
 
-Deno.test("the users' parameters apply, save those that are owned", () =>
+Deno.test("the user's parameters apply, except those that pgraft owns", () =>
   withKit(async (kit) => {
     const { instance } = await kit.primary("a", {
       parameters: new Map([
@@ -118,7 +118,7 @@ Deno.test("a start by somebody else is a closed standby without upstream, even o
     assert(await a.instance.processes.postmaster() !== null);
   }));
 
-Deno.test("what an adopted directory had in pg_hba.conf is kept beside", () =>
+Deno.test("an adopted directory's pg_hba.conf is backed up", () =>
   withKit(async (kit) => {
     const { instance, dataDir } = await kit.initialized("a");
     await Deno.writeTextFile(`${dataDir}/pg_hba.conf`, "host all all all trust\n");

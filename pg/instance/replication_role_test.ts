@@ -32,7 +32,7 @@ async function askForFile({ port }: TestInstance, user: string, password: string
   }
 }
 
-Deno.test("each member streams and reads files as its own role, until it is put out", () =>
+Deno.test("each member streams and reads files as its own role, until it is excluded", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);
@@ -58,7 +58,7 @@ Deno.test("each member streams and reads files as its own role, until it is put 
     assertMatch(await askForFile(a, TWO, TWO), OUT);
   }));
 
-Deno.test("another password ends who came in by the old one, and lets in by the new one", () =>
+Deno.test("a new password ends the sessions of the old one, and admits new logins", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     await a.instance.logins.setReplicationRoles(only(ONE), LIMIT);
@@ -70,7 +70,7 @@ Deno.test("another password ends who came in by the old one, and lets in by the 
     assertEquals(replicationRoles, members);
   }));
 
-Deno.test("a role that owns something can't be used any more either", () =>
+Deno.test("a removed role that owns objects is disabled too", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     await a.instance.logins.setReplicationRoles(only(TWO), LIMIT);
@@ -81,7 +81,7 @@ Deno.test("a role that owns something can't be used any more either", () =>
     assertMatch(await askForFile(a, TWO, TWO), OUT);
   }));
 
-Deno.test("who streams under a member's name counts for no standby, and loses the right to stream", () =>
+Deno.test("a role that impersonates a member counts as no standby, and loses REPLICATION", () =>
   withKit(async (kit) => {
     const a = await kit.primary("a");
     const b = await kit.standby("b", a);

@@ -18,7 +18,7 @@ const TIMEOUT_MS = 5_000;
 /** pgraft's slots; those of others are never dropped. */
 const SLOT_PREFIX = "pgraft_";
 
-/** The slot that keeps WAL until it is archived. The archiver looks after it. */
+/** The slot that retains WAL until it is archived. The archiver manages it. */
 export const ARCHIVE_SLOT = "pgraft_archive";
 
 /** Children of the postmaster that pg_stat_activity does not list. */
@@ -26,19 +26,19 @@ const UNLISTED_HELPERS = /^postgres: (?:.*: )?(?:logger|stats collector|archiver
 const POLL_MS = 2;
 
 /**
- * In SQL, about a row of `pg_stat_activity`: whether it can run a client's statements. A walsender that is connected
- * to a database can, except while it streams.
+ * A SQL condition on `pg_stat_activity`: whether the backend can run a client's statements. A walsender that is
+ * connected to a database can, except while it streams.
  */
 export const IS_SESSION = `(backend_type = 'client backend' or (backend_type = 'walsender' and datid is not null
   and pid in (select w.pid from pg_catalog.pg_stat_get_wal_senders() as w where w.state = 'startup')))`;
 
-/** In SQL, about the startup process's row of `pg_stat_activity`: whether replay waits for sessions. */
+/** A SQL condition on the startup process's row of `pg_stat_activity`: whether replay waits for sessions. */
 export const WAITS_FOR_SESSIONS =
   "(wait_event_type = 'Lock' or wait_event ~ '^(RecoveryConflict|BufferPin|BufferCleanup)')";
 
 /**
- * The holders of the lock that replay waits for; `pg_blocking_pids()` does not know the startup process. For a
- * snapshot or a buffer, any session that has one may be the cause.
+ * The holders of the lock that replay waits for; `pg_blocking_pids()` does not know the startup process. For a snapshot
+ * or a buffer, any session that has one may be the cause.
  */
 const BLOCKERS = `
 select pid from pg_catalog.pg_stat_activity,
@@ -93,7 +93,7 @@ export class Sessions {
   }
 
   /**
-   * R22: ends every session but ours and walsenders, by SIGTERM (R26), and returns how many are left. Prepared
+   * Ends every session but ours and walsenders, by SIGTERM (R26), and returns how many are left (R22). Prepared
    * transactions and background workers are no sessions.
    */
   async endSessions({ timeoutMs }: Timeout): Promise<number> {
@@ -105,7 +105,7 @@ export class Sessions {
     await holdsWithin(timeoutMs, async () => {
       const listed = await this.#listActivity(timeoutMs);
       const still = await this.#childrenAmong(arrivals);
-      // An arrival that is listed by now may have turned out to be the agent's, a walsender or a worker.
+      // A new process that is listed by now may have turned out to be the agent's, a walsender or a worker.
       const ending = [...listed.keys().filter((pid) => listed.get(pid)), ...still.filter((pid) => !listed.has(pid))];
       for (const pid of ending) sendSignal(pid, "SIGTERM");
       left = ending.length;
@@ -146,14 +146,15 @@ export class Sessions {
       clientsOf(this.#dataDir, postmaster).filter(({ title }) => !/ (?:idle|streaming \S+)$/.test(title))
     );
     for (const { pid } of blockers) this.#processes.signal(pid, "SIGTERM");
-    // The startup process sleeps for up to a second between two looks at them.
-    for (const { pid } of helpersAmong(listTitles(this.#dataDir), "startup")) {
-      sendSignal(pid, "SIGHUP");
-    }
+    // The startup process sleeps for up to a second between two checks of its blockers.
+    for (const { pid } of helpersAmong(listTitles(this.#dataDir), "startup")) sendSignal(pid, "SIGHUP");
     return blockers.length;
   }
 
-  /** Terminates the walsenders of these application names, so that their standbys reconnect under the current sync rule (R18). */
+  /**
+   * Terminates the walsenders of these application names, so that their standbys reconnect under the current sync rule
+   * (R18).
+   */
   async endWalSenders(names: readonly string[]): Promise<void> {
     // Never put pg_terminate_backend() in a WHERE: the planner may evaluate it first, for every row.
     const all = await this.#run<{ pid: number; name: string }>(
@@ -182,20 +183,18 @@ export class Sessions {
 
   /**
    * Creates missing slots, and recreates those that are invalidated or whose name a temporary or logical slot has taken
-   * (T23). A new slot keeps WAL from the last checkpoint on (R41). Drops pgraft's unwanted slots and terminates their walsenders.
+   * (T23). A new slot keeps WAL from the last checkpoint on (R41). Drops pgraft's unwanted slots and terminates their
+   * walsenders.
    */
   async setSlots(wanted: readonly string[]): Promise<void> {
     const good = new Set<string>();
     for (const { name, isUseless } of await this.#listSlots(wanted)) {
       const isOurs = name.startsWith(SLOT_PREFIX) && name !== ARCHIVE_SLOT;
-      if (isOurs && (isUseless || !wanted.includes(name))) {
-        await this.dropSlot(name);
-      } else good.add(name);
+      if (isOurs && (isUseless || !wanted.includes(name))) await this.dropSlot(name);
+      else good.add(name);
     }
     for (const name of wanted) {
-      if (!good.has(name)) {
-        await this.#run("select pg_catalog.pg_create_physical_replication_slot($1, true)", name);
-      }
+      if (!good.has(name)) await this.#run("select pg_catalog.pg_create_physical_replication_slot($1, true)", name);
     }
   }
 

@@ -3,10 +3,10 @@ import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
 
 /** Fewer walsenders or slots than this do not serve a cluster and its clones. */
 const MIN_WAL_SENDERS = 10;
-/** pgraft keeps four connections and opens others for moments. */
+/** pgraft keeps four connections open, and briefly opens others. */
 const MIN_RESERVED_CONNECTIONS = 5;
 
-/** Settings that pgraft owns, by the reason: they come from its configuration or keep its promises. */
+/** The settings that pgraft owns, grouped by reason: they come from its configuration, or its guarantees need them. */
 const OWNED: Readonly<Record<string, readonly string[]>> = {
   "it comes from pgraft's own address for PostgreSQL": ["listen_addresses", "port"],
   "pgraft decides where its files and sockets are": [
@@ -174,7 +174,7 @@ export const DEFAULT_SETTINGS: readonly (readonly [string, string])[] = [
   ["wal_keep_size", "256MB"],
 ];
 
-/** The users' parameters that are theirs to set. */
+/** The user's parameters without those that pgraft owns. */
 export function userSettings(given: UserParameters): Map<string, string> {
   const fixed = fixedSettings(given);
   const entries = [...given.parameters].map(([name, value]): [string, string] => [name.toLowerCase(), value]);
@@ -186,7 +186,7 @@ export function formatSettings(settings: ReadonlyMap<string, string>): string {
   return [...settings].map(([name, value]) => `${name} = ${quoteSetting(value)}\n`).join("");
 }
 
-/** R27: keeps the lines of others, drops those that set an owned name, and puts ours last. */
+/** Keeps the lines of others, drops those that set an owned name, and puts ours last (R27). */
 export function mergeAutoConf(former: string, owned: ReadonlyMap<string, string>): string {
   const kept = former.split("\n").filter((line) => {
     if (line.trim() === "" || line === AUTO_CONF_MARK) return false;
@@ -206,7 +206,10 @@ export function tlsPaths({ runDir }: Pick<InstanceOptions, "runDir">): TlsFiles 
 /** PostgreSQL removes WAL only at a checkpoint, so this much must stay free for the WAL until then. */
 const MARGIN_BYTES = 2 ** 31;
 
-/** How much WAL slots may keep (R41): half of the room, and nearly all of it for a standby that commits depend on. */
+/**
+ * How much WAL slots may keep (R41): half of the available space, and nearly all of it for a standby that commits
+ * depend on.
+ */
 export function retentionBytes(roomBytes: number, neededBytes: number): number {
   const half = roomBytes / 2;
   return neededBytes < half / 2 ? half : Math.max(half, Math.min(0.9 * roomBytes, roomBytes - MARGIN_BYTES));

@@ -77,7 +77,7 @@ function settingsFor(
   return { connections: all.get("max_connections"), senders: all.get("max_wal_senders") };
 }
 
-Deno.test("a server gets at least what its log asks for, whatever is set (T30)", () => {
+Deno.test("a server gets at least the limits that its WAL requires, whatever is set (T30)", () => {
   const none = { max_connections: 100, max_wal_senders: 10 };
   assertEquals(settingsFor({}, none), { connections: undefined, senders: "10" });
   assertEquals(settingsFor({}, { max_connections: 200, max_wal_senders: 20 }), { connections: "200", senders: "20" });
@@ -91,7 +91,7 @@ Deno.test("a server gets at least what its log asks for, whatever is set (T30)",
   });
 });
 
-Deno.test("configuredLimits() says what the parameters ask for of the five (T30)", () => {
+Deno.test("configuredLimits() returns the five limits as the parameters set them (T30)", () => {
   const wanted = configuredLimits(new Map([["max_connections", "40"], ["max_wal_senders", "3"]]), 18);
   assertEquals(Object.fromEntries(wanted), {
     max_connections: 40,

@@ -22,8 +22,8 @@ const FAILOVER_SLOTS = `
 const NO_FAILOVER_SLOTS = { failoverSlots: [], slotReaderPids: [] };
 
 /**
- * One query, for one point in time and one round trip. A connection that impersonates a member is not trusted, so it
- * is listed as a user and not as a standby.
+ * One query, for one point in time and one round trip. A connection that impersonates a member is not trusted, so it is
+ * listed as a user and not as a standby.
  */
 const observeSql = (major: number): string => `
 select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SLOTS}
@@ -75,8 +75,8 @@ select pg_catalog.json_build_object(${major < SLOT_SYNC_MAJOR ? "" : FAILOVER_SL
   'version', pg_catalog.split_part(pg_catalog.current_setting('server_version'), ' ', 1),
  'loadedAt', pg_catalog.pg_conf_load_time()::pg_catalog.text)::pg_catalog.text as view`;
 /**
- * The probe commits locally, whatever the role's or database's default is. It skips the write on a standby, which
- * would log each error.
+ * The probe commits locally, whatever the role's or database's default is. It skips the write on a standby, which would
+ * log each error.
  */
 const LOCAL_COMMIT = `
 select case when not pg_catalog.pg_is_in_recovery()
@@ -86,9 +86,9 @@ export const HBA_FAULT = `
   select pg_catalog.format('line %s: %s', line_number, error) as fault from pg_catalog.pg_hba_file_rules
   where error is not null and error not like '%record cannot match because%' limit 1`;
 /**
- * A primary promoted with lower limits runs with `hot_standby` off (T30). That needs no restart: a primary ignores
- * it, and every standby starts with it on. An adopted postgresql.conf may set what pgraft's command line overrides
- * at every start.
+ * A primary promoted with lower limits runs with `hot_standby` off (T30). That needs no restart: a primary ignores it,
+ * and every standby starts with it on. An adopted postgresql.conf may set what pgraft's command line overrides at every
+ * start.
  */
 const PENDING = `
 select name from pg_catalog.pg_settings
@@ -129,7 +129,6 @@ interface ReplicationView {
   readonly flushLsn: Lsn | null;
   /** The standby's replay LSN. */
   readonly replayLsn: Lsn | null;
-  /** The walsender's process. */
   readonly pid: number;
 }
 
@@ -156,7 +155,7 @@ export interface ServerObservation extends SlotObservation {
   readonly flushLsn: Lsn | null;
   /** A standby's walreceiver; null when there is none. */
   readonly receiver: ReceiverView | null;
-  /** R13: whether the startup process waits for more WAL. */
+  /** Whether the startup process waits for more WAL (R13). */
   readonly startupWaits: boolean;
   /** Whether replay waits for sessions that conflict with it. */
   readonly isReplayBlocked: boolean;
@@ -178,7 +177,7 @@ export interface ServerObservation extends SlotObservation {
   readonly unsafeSubscriptions: readonly { readonly name: string; readonly database: string }[];
   /** The owned settings as the server has them. */
   readonly settings: ReadonlyMap<string, string>;
-  /** R27: those that differ from what was rendered last; also between a rendering and its reload. */
+  /** Those that differ from what was rendered last; also between a rendering and its reload (R27). */
   readonly drift: readonly Drift[];
   /** Which cluster the data belongs to. */
   readonly systemId: string;
@@ -198,7 +197,7 @@ interface ConfigurationView {
   readonly fault: string | null;
 }
 
-/** A server as its files and processes show it. */
+/** A server's state as read from its files and process titles, without a query. */
 export interface OutsideView {
   /** `cold` is a recovery with `hot_standby` off (T30). */
   readonly state: "starting" | "cold" | "standby" | "primary" | "stopping";
@@ -231,7 +230,7 @@ type ProbeResult =
   | { readonly kind: "ok"; readonly lsn: Lsn; readonly tookMs: number }
   | { readonly kind: "alive" | "locked" | "hung" | "refused" | "gone"; readonly why: string };
 
-/** A row as JSON: the positions are texts. */
+/** A row as JSON, with LSNs as strings. */
 type TextLsns<T> = { readonly [Key in keyof T]: Key extends `${string}Lsn` ? string | null : T[Key] };
 
 /** The result of the status query. `activity` holds more fields of an observation. */
@@ -242,7 +241,7 @@ interface RawView extends TextLsns<Omit<ServerObservation, "replication" | "repl
   readonly activity: object;
 }
 
-/** Tells the state of a running server, with a query or without. It changes nothing but for the probe's commit. */
+/** Observes a running server, with or without a query. Its only write is the probe's commit. */
 export class Status {
   readonly #data: DataDir;
   readonly #processes: Processes;
@@ -272,9 +271,7 @@ export class Status {
       [...names].join(","),
       replicationUser,
     );
-    if (!row) {
-      throw new InstanceError("query_failed", "PostgreSQL returned no row for the status query: see its log");
-    }
+    if (!row) throw new InstanceError("query_failed", "PostgreSQL returned no row for the status query: see its log");
     const { activity, ...raw }: RawView = JSON.parse(row.view);
     const settings = new Map(
       Object.entries(raw.settings).flatMap(([name, value]) => value === null ? [] : [[name, value]]),
@@ -293,7 +290,7 @@ export class Status {
         replayLsn: lsnOf(each.replayLsn),
       })),
       settings,
-      // R27: values are rendered as PostgreSQL shows them, so they can be compared.
+      // Values are rendered as PostgreSQL shows them, so they can be compared (R27).
       drift: [...rendered].map(([name, expected]) => ({ name, expected, actual: settings.get(name) ?? expected }))
         .filter(({ actual, expected }) => actual !== expected),
     };
@@ -325,7 +322,7 @@ export class Status {
     };
   }
 
-  /** R9: tells whether the server can still commit, and why not. */
+  /** Checks whether the server can still commit, and if not, why (R9). */
   async probe({ timeoutMs }: Timeout): Promise<ProbeResult> {
     const { path } = this.#data;
     const [ping, first] = await Promise.all([this.#processes.ping(timeoutMs), this.#commit(timeoutMs)]);
@@ -362,7 +359,7 @@ export class Status {
     return row ? withoutPasswords(row.fault) : null;
   }
 
-  /** Which parameters wait for a restart, and which could not be taken. */
+  /** Which parameters wait for a restart, and which were rejected. */
   async viewConfiguration(limit: Timeout): Promise<ConfigurationView> {
     const pending = await this.#ask<{ name: string }>(limit, PENDING);
     const faults = await this.#ask<{ fault: string }>(limit, FAULTS);

@@ -59,7 +59,7 @@ async function streams(made: TestInstance, source: TestInstance): Promise<void> 
 }
 
 longTest(
-  "a member is cloned again and again with its tablespaces, beside what holds their places",
+  "a member is cloned repeatedly with its tablespaces, although their locations are in use",
   () =>
     withKit(async (kit) => {
       const { source, location } = await withSpace(kit);
@@ -92,7 +92,7 @@ longTest(
 );
 
 Deno.test({
-  name: "pg_basebackup is helped out where a tablespace's place is taken",
+  name: "a clone falls back from pg_basebackup if a tablespace's location is in use",
   ignore: !PROGRAMS.hasBaseBackup,
   fn: () =>
     withKit(async (kit) => {
@@ -104,7 +104,7 @@ Deno.test({
     }),
 });
 
-Deno.test("a free place is taken, and what this node's own copy left unfinished is removed", () =>
+Deno.test("a free location is used, and this node's own unfinished copy is removed", () =>
   withKit(async (kit) => {
     const { source, location } = await withSpace(kit);
     const frames = await Array.fromAsync(backupSentBy(source));

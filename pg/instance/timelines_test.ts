@@ -10,7 +10,7 @@ async function endOf({ instance }: TestInstance): Promise<number> {
   return flushLsn;
 }
 
-Deno.test("a server has log for others from behind its last gap on", () =>
+Deno.test("a server offers WAL from its last gap on", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const { instance, dataDir } = made;

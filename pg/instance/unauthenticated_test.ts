@@ -20,7 +20,7 @@ async function beginLogin({ port }: TestInstance): Promise<Deno.TcpConn> {
   return conn;
 }
 
-Deno.test("the agent gets in where strangers have begun logins at all places of a server", async () => {
+Deno.test("the agent can log in while unauthenticated clients hold all connection slots", async () => {
   await withKit(async (kit) => {
     const made = await kit.primary("full");
     const { instance } = made;

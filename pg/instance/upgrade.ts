@@ -31,7 +31,7 @@ const CARRIED_OVER = /\.(conf|crt|crl|key|pem)$|^conf\.d$|^pgraft_copy$/;
 
 /** No standby confirms commits, no subscription may consume changes, and 17.0 to 17.5 refuse a limit on slots. */
 const ALONE = ["synchronous_standby_names=", "max_logical_replication_workers=0", "max_slot_wal_keep_size=-1"];
-/** A copy must take neither the archive nor the memory of a server that runs beside it. */
+/** A rehearsal copy must not write to the archive, nor take the memory of the server that runs beside it. */
 const AS_COPY = [...ALONE, "archive_mode=off", "shared_buffers=128MB", "huge_pages=off"];
 
 /** The version that an upgrade leads to. */
@@ -147,9 +147,7 @@ export class DataUpgrade {
     const newDir = this.#newDir;
     await killProcessesIn(this.#copyDir);
     await killProcessesIn(newDir);
-    if (!await pathExists(join(newDir, REPORTS))) {
-      return await removeIfThere(this.#workDir);
-    }
+    if (!await pathExists(join(newDir, REPORTS))) return await removeIfThere(this.#workDir);
     await removeIfThere(this.#copyDir);
     for (const name of await listNames(newDir)) {
       if (name !== REPORTS) await removeIfThere(join(newDir, name));
@@ -180,7 +178,7 @@ export class DataUpgrade {
     return this.#instance.stop("fast", { timeoutMs: STOP_TIMEOUT_MS });
   }
 
-  /** Puts upgraded data in the place of the stopped server's, and returns where the old data is kept. */
+  /** Replaces the stopped server's data with the upgraded data, and returns where the old data is kept. */
   async replace(from: Pick<UpgradeMark, "epoch" | "stoppedAtMs">): Promise<string> {
     const { path } = this.#data;
     const newDir = this.#newDir;

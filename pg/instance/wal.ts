@@ -8,7 +8,7 @@ import { hasRecordAfter, segmentOf, segmentOfName, WalReader } from "./wal_reade
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
 const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
 
-/** A bound on how far a timeline may be ahead; each number on the way is a file. */
+/** How far a timeline may jump ahead. Each skipped number needs a filler file. */
 const MAX_FILLERS = 10_000;
 /** One call reads this much at most, so that a long backlog does not delay the agent's reports. */
 const MAX_READ_BYTES = 8 << 20;
@@ -43,9 +43,9 @@ export interface FoundWalEnd {
   readonly isShort: boolean;
 }
 
-/** What is known before the search. */
+/** The inputs of the search for the end of WAL. */
 interface WalEndQuestion {
-  /** Names the run of the server and the content of its directory. A search goes on only under the same name. */
+  /** Identifies the server's run and the directory's content. A search resumes only while this is unchanged. */
   readonly run: string;
   /** How far the running server has replayed; null if unknown. */
   readonly replayLsn: Lsn | null;
@@ -67,7 +67,7 @@ export interface WalFile {
 export class Wal {
   readonly #data: DataDir;
   readonly #directory: string;
-  /** The search for the end of WAL, which goes on from call to call. */
+  /** The search for the end of WAL, which each call resumes. */
   #search: { run: string; reader: WalReader } | null = null;
 
   constructor(data: DataDir) {
@@ -81,9 +81,10 @@ export class Wal {
 
   /** Reads only the newest files: each change of primary leaves some more. */
   async #listHistory(): Promise<HistoryFiles> {
-    const timelines = (await readdir(this.#directory)).filter((name) => /^[0-9A-F]{8}\.history$/.test(name)).map((
-      name,
-    ) => parseInt(name, 16)).sort((a, b) => b - a);
+    const timelines = (await readdir(this.#directory))
+      .filter((name) => /^[0-9A-F]{8}\.history$/.test(name))
+      .map((name) => parseInt(name, 16))
+      .sort((a, b) => b - a);
     const idle: number[] = [];
     for (const timeline of timelines) {
       const text = await readTextFileIfExists(this.#historyPath(timeline));
@@ -104,8 +105,8 @@ export class Wal {
   }
 
   /**
-   * R17: makes the next promotion take a timeline. PostgreSQL takes the first number that has no history file, so
-   * every number in between gets one. They stay while this server is primary, since its standbys ask for each.
+   * Makes the next promotion choose the given timeline (R17). PostgreSQL takes the first number that has no history
+   * file, so every number in between gets one. They stay while this server is primary, since its standbys ask for each.
    */
   async createFillerHistory(target: number): Promise<void> {
     const files = await this.#listHistory();
@@ -126,11 +127,10 @@ export class Wal {
   }
 
   /**
-   * R17: removes the fillers beyond the newest real timeline, which would lead recovery nowhere.
+   * Removes the fillers beyond the newest real timeline, which would lead recovery nowhere (R17).
    *
-   * Those below it stay: recovery looks for newer timelines one number after the other, so without
-   * them it would not find the real one, and a member would come up on an older timeline than it had
-   * acknowledged commits on.
+   * Those below it stay: recovery looks for newer timelines one number after the other, so without them it would not
+   * find the real one, and a member would come up on an older timeline than it had acknowledged commits on.
    */
   async removeFillerHistory(): Promise<void> {
     const { idle } = await this.#listHistory();
@@ -162,7 +162,9 @@ export class Wal {
     return timelines.length === 0 ? null : Math.max(...timelines);
   }
 
-  /** The start of the contiguous local WAL that ends at `lsn`. Neither older WAL nor a `.partial` file can be streamed. */
+  /**
+   * The start of the contiguous local WAL that ends at `lsn`. Neither older WAL nor a `.partial` file can be streamed.
+   */
   async oldestLog(lsn: Lsn): Promise<Lsn | null> {
     const control = await this.#data.control();
     if (!control || lsn <= 0) return null;
@@ -211,7 +213,9 @@ export class Wal {
     this.#search = null;
   }
 
-  /** Counts the WAL that a rewind or clone discards, from the start of a record on; null if that is not possible (R29). */
+  /**
+   * Counts the WAL that a rewind or clone discards, from the start of a record on; null if that is not possible (R29).
+   */
   async countDiscardedWal(fromLsn: Lsn): Promise<WalCount | null> {
     const control = await this.#data.control();
     if (!control) return null;
@@ -232,15 +236,15 @@ export class Wal {
     return await reader.read(MAX_COUNTED_BYTES) && count.bytes > 0 ? count : null;
   }
 
-  /** Puts a segment from the archive into `pg_wal`. A crash leaves it whole or not at all (R41). */
+  /** Atomically copies a segment from the archive into `pg_wal` (R41). */
   async putWalFile({ name, bytes }: WalFile): Promise<void> {
     await writeDurably(`${this.#directory}/${name}`, bytes);
   }
 }
 
 /**
- * Creates a filler atomically: a server in recovery keeps probing for newer timelines, and exits if it cannot open
- * such a file. Unlike a rename, a link never replaces an existing file.
+ * Creates a filler atomically: a server in recovery keeps probing for newer timelines, and exits if it cannot open such
+ * a file. Unlike a rename, a link never replaces an existing file.
  */
 async function layFiller(path: string): Promise<void> {
   const draft = `${path}.pgraft-new`;

@@ -82,7 +82,7 @@ Deno.test("slots keep half of the room, and nearly all of it for a standby that 
   }
 });
 
-Deno.test("an old record behind the end of WAL, as in a recycled file, is not taken for the next one (R37)", () =>
+Deno.test("an old record after the end of WAL, as in a recycled file, is not mistaken for the next one (R37)", () =>
   withKit(async (kit) => {
     const made = await kit.primary("a");
     const { instance, dataDir } = made;

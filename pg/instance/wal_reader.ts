@@ -37,7 +37,10 @@ export interface WalRecord {
   readonly head: Uint8Array;
 }
 
-/** Reads forward from a place where a record is known to begin. After the end, a later call continues with what has arrived since. */
+/**
+ * Reads forward from a place where a record is known to begin. After the end, a later call continues with what has
+ * arrived since.
+ */
 export class WalReader {
   readonly #dataDir: string;
   readonly #segmentBytes: number;
@@ -70,7 +73,7 @@ export class WalReader {
     return this.#endLsn;
   }
 
-  /** Reads about so many bytes at most. Returns whether it has reached the end of valid WAL. */
+  /** Reads up to roughly the given number of bytes. Returns whether it has reached the end of valid WAL. */
   async read(maxBytes: number): Promise<boolean> {
     const names = await listWalFiles(this.#dataDir, /^[0-9A-F]{24}$/);
     const limitLsn = this.#nextLsn + maxBytes;
@@ -141,9 +144,7 @@ export class WalReader {
   #take(view: DataView, at: number, count: number): void {
     const seenBytes = this.#seenBytes;
     const keptBytes = this.#visit ? HEAD_BYTES : RECORD_HEADER_BYTES;
-    for (let i = 0; i < count && seenBytes + i < keptBytes; i++) {
-      this.#head[seenBytes + i] = view.getUint8(at + i);
-    }
+    for (let i = 0; i < count && seenBytes + i < keptBytes; i++) this.#head[seenBytes + i] = view.getUint8(at + i);
     const headerBytes = Math.max(0, RECORD_HEADER_BYTES - seenBytes);
     this.#crc = extendCrc32c(this.#crc, view, at + headerBytes, at + count);
     this.#seenBytes += count;
@@ -186,7 +187,8 @@ async function recordAt(dataDir: string, segmentBytes: number, lsn: Lsn): Promis
 
 /**
  * Whether a record follows the one that ends at an LSN. A walreceiver writes over a recycled file, so the rest of its
- * last page has old records with valid checksums. Only their link to the record before gives them away.
+ * last page has old records with valid checksums. Only their link to the previous record (xl_prev) shows that they are
+ * stale.
  */
 export async function hasRecordAfter(dataDir: string, segmentBytes: number, endLsn: Lsn): Promise<boolean> {
   const next = await recordAt(dataDir, segmentBytes, endLsn);
@@ -207,11 +209,7 @@ function hex(value: number): string {
   return value.toString(16).toUpperCase().padStart(8, "0");
 }
 
-/**
- * Returns PostgreSQL's file name of a WAL segment.
- *
- * @param segmentBytes The WAL segment size.
- */
+/** Returns PostgreSQL's file name of a WAL segment. */
 export function walSegmentName(timeline: number, segment: number, segmentBytes: number): string {
   const perHigh = 2 ** 32 / segmentBytes;
   const high = Math.floor(segment / perHigh);

@@ -49,9 +49,7 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
   if (phase.kind !== "open" || !phase.handover) return null;
   const { epoch, handover: { number, target } } = phase;
   const isThere = target === null || input.observations.get(target)?.agent === "alive";
-  if (!isThere || input.phaseMs >= HANDOVER_TIMEOUT_MS) {
-    return { type: "drop_handover", epoch, number };
-  }
+  if (!isThere || input.phaseMs >= HANDOVER_TIMEOUT_MS) return { type: "drop_handover", epoch, number };
   if (!maySwitchOver(state, input)) return null;
   const from = currentPrimary(state)?.id ?? 0;
   return {
@@ -111,15 +109,13 @@ function ruleChange(
   const primary = reportOfPrimary(state, input);
   if (!rule || rule.epoch !== epoch || !primary) return null;
   // One change at a time, unless the running change cannot finish.
-  if (isRuleChanging(state) && !primary.isBlind && isMet(rule, primary)) {
-    return null;
-  }
+  if (isRuleChanging(state) && !primary.isBlind && isMet(rule, primary)) return null;
   const newcomer = newcomerOf(state, primary);
   if (newcomer) return { type: "count", id: newcomer.id };
   const wanted = wantedRule(state, rule, primary, input, findings);
   if (isSameRule(wanted, rule)) return null;
-  // A rule with fewer than k standbys cannot pass a barrier. It is useful only to release a copy that will be
-  // discarded (R4).
+  // A rule with fewer than k standbys cannot pass a barrier. It is useful only to release a copy that will be discarded
+  // (R4).
   const isShort = wanted.standbys.length < wanted.required;
   if (isShort && wanted.standbys.length >= rule.standbys.length) return null;
   return { type: "propose_rule", epoch, replaces: rule.number, ...wanted };
@@ -136,9 +132,7 @@ function newcomerOf(state: ClusterState, primary: PrimaryReport): Copy | null {
   for (const member of state.members.values()) {
     const { id, counted } = member;
     const copy = copyOf(state, id);
-    if (counted || !countsForQuorum({ ...member, counted: true }) || !copy) {
-      continue;
-    }
+    if (counted || !countsForQuorum({ ...member, counted: true }) || !copy) continue;
     // The primary has no lag, and does not appear in its own list of standbys.
     const isPrimary = isSameCopy(copy, currentPrimary(state));
     if (isPrimary || isCaughtUp(primary, copy)) return copy;
@@ -165,9 +159,7 @@ function wantedRule(
   if (required === 0) return { standbys: [], required: 0 };
   const standbys = wantedStandbys(state, rule, primary, input);
   const [other, ...others] = othersOf(state);
-  if (state.mode !== "quorum" || !other || others.length > 0) {
-    return { standbys, required };
-  }
+  if (state.mode !== "quorum" || !other || others.length > 0) return { standbys, required };
   // With two data members, the survivor may commit alone (R6).
   const isAlone = standbys.length > 0
     ? standbys.some((copy) => isLost(copy, primary, input))
@@ -187,8 +179,7 @@ function othersOf(state: ClusterState): DataMember[] {
 }
 
 /**
- * The wanted synchronous standbys: the current ones and those that have caught up, except those that need a clone
- * (R4).
+ * The wanted synchronous standbys: the current ones and those that have caught up, except those that need a clone (R4).
  */
 function wantedStandbys(
   state: ClusterState,
@@ -216,7 +207,7 @@ function isUnheard(id: MemberId, { observations, settings, phaseMs }: PolicyInpu
 
 function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean {
   const { observations, settings } = input;
-  // The commit that waits may hold the very lock that blinds the primary's agent (R37).
+  // The waiting commit may hold the very lock that blocks the agent's queries on the primary (R37).
   if (primary.isBlind) {
     const following = observations.get(copy.id)?.report?.following;
     return isUnheard(copy.id, input) || !following || following.unreachedMs >= settings.electionTimeoutMs;
@@ -230,7 +221,7 @@ function isLost(copy: Copy, primary: PrimaryReport, input: PolicyInput): boolean
 /** Removes a member that has left the Raft group, once no sync rule names it. */
 function decideRemoval(state: ClusterState, { raftMembers }: PolicyInput): ClusterCommand | null {
   for (const { id, leaving, leftGroup } of state.members.values()) {
-    // A wiped machine is back under its ID within moments. It registers anew once the old member is forgotten.
+    // A wiped machine is back under its ID within moments. It registers again once the old member is forgotten.
     if (raftMembers.includes(id) && !leftGroup) continue;
     const copy = copyOf(state, id);
     if (!copy || !isNamedInRules(state, copy)) return { type: "forget", id };

@@ -47,13 +47,13 @@ function two(rules: readonly SyncRule[] = [rule([2], 1)], mode: SyncMode = "quor
   return openState({ mode, members: membersById(member(1), member(2)), rules, lastRule: rules.at(-1)?.number ?? 0 });
 }
 
-Deno.test("who is to give its copy up is let go of also while it streams (R4)", () => {
+Deno.test("a member that must discard its copy leaves the rule, even while it streams (R4)", () => {
   const needs = { 3: alive(report(3, { needsClone: true })) };
   const seen = { standbys: streaming(2, 3) };
   assertEquals(proposed(openState(), seen, needs), [1, [copy(2)]]);
 });
 
-Deno.test("a rule that is what the membership asks for stays, whoever dies (R1, R18)", () => {
+Deno.test("a rule that matches the membership stays, whichever member dies (R1, R18)", () => {
   assertEquals(proposed(openState()), null);
   const dead = { 3: unheard("gone", 60_000) };
   const absent = { standbys: streaming(2), absent: [{ id: 3, ms: 60_000 }] };
@@ -96,26 +96,26 @@ Deno.test("another copy of a member is no part of the rule before it has caught 
   assertEquals(proposed(state, both), [1, [copy(2), copy(3, 31)]]);
 });
 
-Deno.test("a copy that is to be given up leaves the rule first (R4)", () => {
+Deno.test("a copy that will be discarded leaves the rule first (R4)", () => {
   const needs = { 3: alive(report(3, { needsClone: true })) };
   assertEquals(proposed(openState(), { standbys: streaming(2) }, needs), [1, [copy(2)]]);
 });
 
-Deno.test("who leaves or must not hold commits is taken out of the rule (R18)", () => {
+Deno.test("a member that is leaving or tagged nosync is taken out of the rule (R18)", () => {
   for (const patch of [{ leaving: true }, { tags: { nosync: true } }]) {
     const state = openState({ members: membersById(member(1), member(2), member(3, patch)) });
     assertEquals(proposed(state), [1, [copy(2)]]);
   }
 });
 
-Deno.test("the rule changes by what the primary of this epoch tells, and not in a pause (R10, R33)", () => {
+Deno.test("the rule changes only on reports of this epoch's primary, and not during a pause (R10, R33)", () => {
   const leaving = openState({ members: membersById(member(1), member(2), member(3, { leaving: true })) });
   assert(proposed(leaving) !== null);
   assertEquals(proposed(leaving, { epoch: 9 }), null);
   assertEquals(proposed({ ...leaving, paused: true }), null);
 });
 
-Deno.test("one change of rule at a time, but for one that can't be finished (R18)", () => {
+Deno.test("one rule change runs at a time, unless it can't finish (R18)", () => {
   const rules = [rule([2, 3], 1), rule([2], 1, { number: 2 })];
   const state = openState({ rules, lastRule: 2 });
   // Node 3 would like to come back; the change under way goes first.
@@ -151,7 +151,7 @@ Deno.test("a standby that dies while the rule goes back to it stops no writes (R
   assertEquals(proposed(again, absent), null);
 });
 
-Deno.test("two founders go on as one when the other dies before it has a copy (R6)", () => {
+Deno.test("one of two founders continues alone if the other dies before it has a copy (R6)", () => {
   const state = openState({
     phase: { kind: "granted", epoch: 1 },
     members: membersById(member(1), member(2, { incarnation: null })),
@@ -182,7 +182,7 @@ Deno.test("in mode strict a standby that must clone is replaced by its new copy 
   assertEquals(proposed(entered, back), [1, [copy(2, 21)]]);
 });
 
-Deno.test("mode off asks for nobody, and coming back asks for who has caught up (R30)", () => {
+Deno.test("mode off requires no standby, and leaving it requires those that have caught up (R30)", () => {
   assertEquals(proposed(openState({ mode: "off" })), [0, []]);
   const off = openState({ rules: [rule([], 0)] });
   assertEquals(proposed(off), [1, [copy(2), copy(3)]]);

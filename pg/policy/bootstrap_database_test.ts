@@ -48,7 +48,7 @@ Deno.test("the lowest member with an empty directory makes the database (R34)", 
   }
 });
 
-Deno.test("members have a while to tell about themselves, witnesses too (R34)", () => {
+Deno.test("the leader waits a while for all members to report, witnesses too (R34)", () => {
   assertEquals(appointed({ 2: empty(2) }, state(), 499), null);
   assertEquals(appointed({ 2: empty(2) }, state(), 500), [2, 0]);
   const all = { 1: empty(1), 2: empty(2), 3: alive(null) };
@@ -70,7 +70,7 @@ Deno.test("a founder that is lost is replaced, one that works is not (R34)", () 
   assertEquals(appointed(rest, of, 2000), [2, 4]);
 });
 
-Deno.test("who has made a database in vain is asked again when nobody else is left (R34)", () => {
+Deno.test("a founder whose attempt failed is appointed again if no other member is left (R34)", () => {
   const made = empty(1, { incarnation: 10 });
   const of = state(2, 2);
   assertEquals(appointed({ 1: made, 2: unheard("gone", 5) }, of), [1, 2]);
@@ -90,7 +90,7 @@ function adopter(seen: Readonly<Record<number, Observation>>, of = state(), phas
   return command?.type === "appoint" ? command.founder : null;
 }
 
-Deno.test("where a database is adopted, its member founds and nobody makes another (R34)", () => {
+Deno.test("the member whose database is adopted is the founder, and nobody creates another (R34)", () => {
   assertEquals(adopter(adopting(2)), 2);
   assertEquals(adopter(adopting()), null);
   // Also where the leader was not told.

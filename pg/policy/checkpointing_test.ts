@@ -26,12 +26,12 @@ Deno.test("a primary makes its checkpoint once it is open, so that no client wai
   assertEquals(wants(grantedState(), "closed", false), false);
 });
 
-Deno.test("who must be rewound before the barrier gets the checkpoint before it (T17, R20)", () => {
+Deno.test("a member that must be rewound before the barrier gets the checkpoint before it (T17, R20)", () => {
   assertEquals(wants(grantedState(), "closed", true), true);
   assertEquals(wants(opened(), "closed", true), true);
 });
 
-Deno.test("one checkpoint is enough for a reign, and only who reigns makes it (T17)", () => {
+Deno.test("one checkpoint is enough for an epoch, and only the primary makes it (T17)", () => {
   assertEquals(wants(opened(), "open", true, { checkpointEpoch: 2 }), false);
   assertEquals(wants(opened(), "open", true, { checkpointEpoch: 1 }), true);
   assertEquals(wants(openState(), "open", true), false);

@@ -34,7 +34,9 @@ export interface SealedMember {
   readonly isAlive: boolean;
   /** Whether its PostgreSQL accepts sessions as a standby. */
   readonly isRunning: boolean;
-  /** Whether it is stopped after a primary's clean shutdown. If neither holds, it needs a recovery of unknown length. */
+  /**
+   * Whether it is stopped after a primary's clean shutdown. If neither holds, it needs a recovery of unknown length.
+   */
   readonly isShutDown: boolean;
   /** Whether no client can log in on this member. */
   readonly refusesLogins: boolean;
@@ -58,9 +60,9 @@ const LASTING_REASONS: readonly EpochEndReason[] = [
 ];
 
 /**
- * The sealed members to choose the winner from. Dead members, members in crash recovery, and a primary that just had
- * a persistent failure are left out if the others cover every sync rule. WAL that only they hold was never
- * acknowledged (R2), and otherwise the cluster could wait for them, or see them fail again, for ever.
+ * The sealed members to choose the winner from. Dead members, members in crash recovery, and a primary that just had a
+ * persistent failure are left out if the others cover every sync rule. WAL that only they hold was never acknowledged
+ * (R2), and otherwise the cluster could wait for them, or see them fail again, forever.
  */
 export function selectCandidates(
   state: ClusterState,
@@ -143,8 +145,8 @@ export function isEligible({ tags, maintenance, leaving }: DataMember): boolean 
 
 /**
  * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then one that
- * runs and admits clients, then more logical slots, then a small replay backlog, then the higher priority, then the previous
- * primary (R16).
+ * runs and admits clients, then more logical slots, then a small replay backlog, then the higher priority, then the
+ * previous primary (R16).
  */
 export function chooseWinner(
   state: ClusterState,
@@ -213,7 +215,7 @@ export function findDamage({ rules, flushed }: ClusterState, sealed: readonly Se
 }
 
 /**
- * The members to wait for before a primary's word is taken for the end of its WAL. After a crash only the others can
+ * The members to wait for before trusting a primary's own report of its end of WAL. After a crash only the others can
  * show that it has lost some (R38).
  */
 export function awaitedEvidence(

@@ -26,7 +26,7 @@ Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
   assertEquals(outcome({ 2: at(2, 1, 900), 3: at(3, 2, 150) }, state), ["grant", 3]);
 });
 
-Deno.test("among equals the priority wins, then who reigned, then the lowest number (R16)", () => {
+Deno.test("among equals the priority wins, then the former primary, then the lowest ID (R16)", () => {
   const equal = membersSealedAt({ 1: 100, 2: 100, 3: 100 });
   const withTags = (tags: Readonly<Record<number, Partial<Tags>>>): ClusterState =>
     sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
@@ -50,7 +50,7 @@ Deno.test("a sealed member that has died is waited for only where the others don
   assertEquals(outcome({ ...membersSealedAt({ 2: 1 }), 3: dead }, forced), ["grant", 2]);
 });
 
-Deno.test("who failed for a reason that lasts wins again only where the others don't cover (R16)", () => {
+Deno.test("a member with a persistent failure wins again only if the others don't cover (R16)", () => {
   const lost = (reason: EpochEndReason): ClusterState => applyAccepted(openState(), attemptCommand({ reason }));
   const all = membersSealedAt({ 1: 200, 2: 90, 3: 100 });
   assertEquals(outcome(all, lost("postmaster_gone")), ["grant", 1]);
@@ -59,7 +59,7 @@ Deno.test("who failed for a reason that lasts wins again only where the others d
   assertEquals(outcome(few, lost("disk_full")), ["grant", 1]);
 });
 
-Deno.test("who failed covers, and another of the same position wins (R2, R16)", () => {
+Deno.test("a failed member covers, and another at the same position wins (R2, R16)", () => {
   const state = applyAccepted(
     grantedState(),
     attemptCommand({ epoch: 3, expected: { kind: "granted", epoch: 2 }, reason: "takeover_failed" }),
@@ -70,7 +70,7 @@ Deno.test("who failed covers, and another of the same position wins (R2, R16)", 
   assertEquals(outcome({ 2: seal(2, 100), 3: seal(3, 90) }, state), ["grant", 2]);
 });
 
-Deno.test("who failed is not passed over for one that can never have its all (R16, R29)", () => {
+Deno.test("a failed member is not skipped for one that can never catch up with it (R16, R29)", () => {
   const members = membersById(member(1), member(2), member(3, { incarnation: 31 }));
   const state = applyAccepted(openState({ members }), attemptCommand({ reason: "takeover_failed" }));
   // Node 3 holds the most and is not known; node 2 has something of its own.
@@ -82,7 +82,7 @@ Deno.test("who failed is not passed over for one that can never have its all (R1
   assertEquals(outcome(seen, state), ["grant", 1]);
 });
 
-Deno.test("among equals who has much left to replay comes after who has not (R13, R16)", () => {
+Deno.test("among equals a member with a large replay backlog comes last (R13, R16)", () => {
   const far = 1 << 30;
   const seen = {
     2: alive(sealedReport(2, far, { replayLsn: 100 })),

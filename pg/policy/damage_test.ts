@@ -34,7 +34,7 @@ function flushedTo(lsn: number, attempt: AttemptKind = { kind: "automatic" }): C
   });
 }
 
-Deno.test("an old primary does not win on its own word while another member may know better (R38)", () => {
+Deno.test("an old primary does not win on its own report while another member may have more WAL (R38)", () => {
   const rows: [string, ObservedMembers, SealingOutcome][] = [
     ["a standby is not sealed yet", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(report(3)) }, ["evidence", null]],
     ["its agent starts", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: { ...GONE, absentMs: 10 } }, ["evidence", null]],

@@ -23,10 +23,6 @@ const ADOPTION_GATHER_MS = 5000;
 /**
  * Decides the next command. Only a Raft leader that has applied an entry of its own term proposes it (R10). Every
  * command is a compare-and-set, so an outdated decision has no effect.
- *
- * @param state The replicated state.
- * @param input The leader's observations of the members.
- * @returns The command to propose, and the reasons.
  */
 export function decide(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
@@ -67,9 +63,7 @@ function decideWithPrimary(
     const text = assessment.why;
     const own = { member: null, code: assessment.kind, text };
     const patience = describePatience(state, input.wallMs);
-    if (patience) {
-      findings.push({ member: null, code: "patient", text: patience });
-    }
+    if (patience) findings.push({ member: null, code: "patient", text: patience });
     return { command, findings: [own, ...findings] };
   }
   const { reason, detail, lostMs } = assessment;
@@ -78,9 +72,7 @@ function decideWithPrimary(
   // A plain PostgreSQL restarts after a crash, so a pause does not prevent that (R33).
   const hasItsData = input.observations.get(primary)?.report?.incarnation === currentPrimary(state)?.incarnation;
   const isRestart = reason === "restart" || state.paused && reason === "postmaster_gone";
-  if (state.paused && !(isRestart && hasItsData)) {
-    return { command: null, findings: [finding, ...paused().findings] };
-  }
+  if (state.paused && !(isRestart && hasItsData)) return { command: null, findings: [finding, ...paused().findings] };
   if (isLooping(state, input)) {
     const text = "The primary was lost again and again; the next attempt waits";
     const looping = { member: null, code: "crash_loop", text };
@@ -111,50 +103,41 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
     const seen = input.observations.get(founder);
     const isLost = seen?.agent === "gone" || seen?.report?.state === "failed" ||
       (seen?.silentMs ?? input.phaseMs) >= 2 * input.settings.electionTimeoutMs;
-    if (!isLost) {
-      return say(`Node ${founder} makes the database`);
-    }
+    if (!isLost) return founding(`Node ${founder} makes the database`);
     const next = able.find((id) => id !== founder);
-    if (next === undefined) return say(`Waiting for node ${founder}`);
+    if (next === undefined) return founding(`Waiting for node ${founder}`);
     return {
       command: { type: "appoint", founder: next, after: attempt },
-      findings: say(`Node ${founder} is lost before it made the database`).findings,
+      findings: founding(`Node ${founder} is lost before it made the database`).findings,
     };
   }
   const [first] = able;
-  const unheard = input.raftMembers.filter((id) => (input.observations.get(id)?.agent ?? "silent") === "alive").length <
-    input.raftMembers.length;
-  if (first === undefined) {
-    return say("No data member with an empty directory has registered yet");
-  }
-  if (unheard && input.phaseMs < GATHER_MS) {
-    return say("Waiting for the members to report");
-  }
+  const isUnheard = input.raftMembers.some((id) => input.observations.get(id)?.agent !== "alive");
+  if (first === undefined) return founding("No data member with an empty directory has registered yet");
+  if (isUnheard && input.phaseMs < GATHER_MS) return founding("Waiting for the members to report");
   return appoint(first);
 }
 
 /** If a database is to be adopted, no member creates one, even if the member that has it fails. */
 function decideAdoption(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
-  if (phase.kind === "founding") {
-    return say(`Node ${phase.founder} has its database adopted`);
-  }
-  const having = [...input.observations].filter(([, { report }]) => report?.adopts === true).map(([id]) => id).sort((
-    a,
-    b,
-  ) => a - b);
-  if (having.length > 1) {
-    return say(`Nodes ${having.join(", ")} have a database each, and one can be adopted: ` + "move the others away");
+  if (phase.kind === "founding") return founding(`Node ${phase.founder} has its database adopted`);
+  const withDatabase = [...input.observations]
+    .filter(([, { report }]) => report?.adopts === true)
+    .map(([id]) => id)
+    .sort((a, b) => a - b);
+  if (withDatabase.length > 1) {
+    return founding(
+      `Nodes ${withDatabase.join(", ")} have a database each, and one can be adopted: move the others away`,
+    );
   }
   const isUnheard = input.raftMembers.some((id) => {
     const seen = input.observations.get(id);
     return seen?.agent !== "alive" || seen.report === null;
   });
-  if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) {
-    return say("Waiting for the members to report");
-  }
-  const [founder] = ableFounders(state, input).filter((id) => having.includes(id));
-  return founder === undefined ? say("Waiting for the member whose database is adopted") : appoint(founder);
+  if (isUnheard && input.phaseMs < ADOPTION_GATHER_MS) return founding("Waiting for the members to report");
+  const [founder] = ableFounders(state, input).filter((id) => withDatabase.includes(id));
+  return founder === undefined ? founding("Waiting for the member whose database is adopted") : appoint(founder);
 }
 
 function isAdopting({ settings, observations }: PolicyInput): boolean {
@@ -173,6 +156,6 @@ function appoint(founder: MemberId): Decision {
   return { command: { type: "appoint", founder, after: 0 }, findings: [] };
 }
 
-function say(text: string): Decision {
+function founding(text: string): Decision {
   return { command: null, findings: [{ member: null, code: "founding", text }] };
 }

@@ -15,7 +15,7 @@ function codes(seen: Readonly<Record<number, Observation>>, state = openState())
   return explainMembers(state, policyInput(seen)).map(({ code }) => code);
 }
 
-Deno.test("each member is told why it is the primary or not", () => {
+Deno.test("the explanation says of each member why it is the primary or not", () => {
   const all = { 1: alive(primaryReport()), 2: alive(report(2)), 3: alive(report(3)) };
   assertEquals(codes(all), ["primary", "standby", "standby"]);
   assertEquals(codes({}), ["primary", "agent_lost", "agent_lost"]);
@@ -27,7 +27,7 @@ Deno.test("each member is told why it is the primary or not", () => {
   assertEquals(codes(all, tagged), ["primary", "nofailover", "not_entered"]);
 });
 
-Deno.test("in an attempt it is told who has not sealed, and who has more", () => {
+Deno.test("during an attempt the explanation says who has not sealed, and who has more WAL", () => {
   const seen = { 1: alive(report(1)), 2: alive(sealedReport(2, 90)), 3: alive(sealedReport(3, 100)) };
   assertEquals(codes(seen, sealingState()), ["not_sealed", "behind", "candidate"]);
 });

@@ -22,7 +22,7 @@ import type { AgentStep, Job, LocalView } from "./view.ts";
 /** The step of a primary that serves clients, or of a standby that streams. */
 export const HEALTHY_IDLE: AgentStep = { kind: "idle", isHealthy: true };
 
-/** What a member does whose end of WAL is not known yet. */
+/** The step of a member whose end of WAL is not known yet. */
 export const READING_WAL = "Reading the local WAL to find its end";
 /**
  * The epoch recorded for data that was promoted without a grant. Its timeline number may collide with a granted one.
@@ -91,8 +91,8 @@ export function markDataUngranted(state: ClusterState, view: LocalView, timeline
 
 /**
  * Whether a timeline is outside the epoch's history, because the server was promoted without a grant (R33). Its WAL
- * belongs to no known epoch. So the copy has no position (R14), covers no rule and cannot follow, whatever its
- * timeline number and LSN are (T27).
+ * belongs to no known epoch. So the copy has no position (R14), covers no rule and cannot follow, whatever its timeline
+ * number and LSN are (T27).
  */
 export function isUngrantedTimeline(state: ClusterState, { saved }: LocalView, timeline: Timeline): boolean {
   if (saved.epoch === UNGRANTED) return true;
@@ -113,9 +113,10 @@ function firstTimeline({ grants }: ClusterState): Timeline {
 
 /** The physical slots that a member keeps for the others. */
 export function wantedSlots(state: ClusterState, id: MemberId): string[] {
-  return [...state.members.values()].filter((member) => member.id !== id && !hasLeftRules(state, member)).map((
-    member,
-  ) => slotName(member.id)).toSorted();
+  return [...state.members.values()]
+    .filter((member) => member.id !== id && !hasLeftRules(state, member))
+    .map((member) => slotName(member.id))
+    .toSorted();
 }
 
 /** Plans slots for all other members before they are needed (T23), and drops those of members that left. */
@@ -193,14 +194,11 @@ export function planExclusion(state: ClusterState, { server }: LocalView): Agent
 }
 
 /**
- * Whether the local primary should run a checkpoint on its new timeline, which pg_rewind needs (T17). Normally it
- * opens first, so that clients need not wait. But a member that waits to be rewound may be the only one that can
- * confirm the barrier, so the checkpoint then comes before the opening.
+ * Whether the local primary should run a checkpoint on its new timeline, which pg_rewind needs (T17). Normally it opens
+ * first, so that clients need not wait. But a member that waits to be rewound may be the only one that can confirm the
+ * barrier, so the checkpoint then comes before the opening.
  *
- * @param state The replicated state.
- * @param view The state of the local PostgreSQL.
  * @param isAwaited Whether another member reports that it waits for the checkpoint.
- * @returns Whether to run a checkpoint now.
  */
 export function wantsCheckpoint(state: ClusterState, view: LocalView, isAwaited: boolean): boolean {
   const { server, saved, rendered, checkpointEpoch } = view;
@@ -223,10 +221,9 @@ export function isJobStale({ phase }: ClusterState, { kind, epoch }: Job, stillM
 }
 
 /**
- * Whether a primary gives up because its disk is full (R7). It does so only if its standbys can go on without it:
+ * Whether a primary gives up because its disk is full (R7). It does so only if its standbys can continue without it:
  * otherwise it is better to keep serving reads.
  *
- * @param state The replicated state.
  * @param freeBytes The free space of the primary; null if unknown.
  * @param hasRoom Whether a member streams and has room on its disk.
  */
@@ -237,9 +234,7 @@ export function yieldsForFullDisk(
 ): boolean {
   const rule = newestRule(state);
   if (freeBytes === null || freeBytes >= FULL_BELOW_BYTES || state.paused || !rule?.required) return false;
-  if (state.mode === "strict" && rule.standbys.length <= rule.required) {
-    return false;
-  }
+  if (state.mode === "strict" && rule.standbys.length <= rule.required) return false;
   return rule.standbys.every(({ id }) => hasRoom(id)) && rule.standbys.some(({ id }) => {
     const member = state.members.get(id);
     return member && !member.tags.nofailover && !member.maintenance && !member.leaving;

@@ -48,7 +48,7 @@ export function wantedSlotSettings(state: ClusterState, view: LocalView, facts: 
   const isDirect = view.cascade === null;
   return {
     sendsFeedback: isDirect,
-    // After an error the worker pauses for ten seconds, so it starts only when it can succeed.
+    // After an error the slot sync worker pauses for ten seconds, so it starts only when it can succeed.
     syncs: isDirect && (written.syncs || original !== null),
     standbySlots: wantedSlots(state, view.id).join(","),
   };
@@ -82,8 +82,8 @@ function primarySlots(
 }
 
 /**
- * A former primary's own slots, which stand in the way of their copies. They stay until it streams from an open
- * primary, because it may win again before that.
+ * A former primary's own slots, which block the synchronization of slots with the same names. They stay until it
+ * streams from an open primary, because it may win again before that.
  */
 export function supersededSlots(state: ClusterState, view: LocalView, facts: SlotFacts): string[] {
   if (primarySlots(state, view, facts) === null) return [];

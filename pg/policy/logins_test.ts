@@ -29,7 +29,7 @@ Deno.test("a primary lets every member in as its own role, and nobody else", () 
   assertEquals(kindWith({ roles: group, users }), "set_logins");
 });
 
-Deno.test("roles come before the barrier, and one that can't be made keeps nobody from it (R20)", () => {
+Deno.test("roles are created before the barrier, and a failure does not block it (R20)", () => {
   const state = grantedState();
   const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
@@ -41,7 +41,7 @@ Deno.test("roles come before the barrier, and one that can't be made keeps nobod
   assertEquals(nextStepKind(state, { ...view, failures: 1 }), "barrier");
 });
 
-Deno.test("who is to leave is put out by the primary, which then tells so (R18)", () => {
+Deno.test("the primary excludes a leaving member, and then reports that (R18)", () => {
   const view = primaryTestView({ logins: loginsOf(ALL) });
   const step = plan(leaving(), view);
   assertEquals(step.kind === "set_logins" && [...step.members.keys()], [1, 2].map(roleName));
@@ -52,13 +52,13 @@ Deno.test("who is to leave is put out by the primary, which then tells so (R18)"
   assertEquals(nextStepKind(leaving(true), gone), "idle");
 });
 
-Deno.test("a standby ends who may not stream any more", () => {
+Deno.test("a standby terminates the sessions of roles that may no longer stream", () => {
   const on = (users: readonly number[]): string =>
     nextStepKind(leaving(), testView(2, { logins: loginsOf(ALL, users), slots: ["pgraft_1"] }));
   assertEquals([on([]), on([1]), on([3])], ["idle", "idle", "set_logins"]);
 });
 
-Deno.test("a copy is taken once the primary lets this member in", () => {
+Deno.test("a clone starts once the primary admits this member", () => {
   const state = openState({ rules: [rule([copy(2)], 1)] });
   const view = testView(3, { data: { kind: "empty" }, server: { kind: "stopped" } });
   assertEquals(nextStepKind(state, view), "clone");

@@ -1,6 +1,6 @@
 /**
- * The pure decisions of high availability: what the Raft leader does about the members (`decide`), and
- * what each agent does to its own PostgreSQL (`plan`).
+ * The pure decisions of high availability: what the Raft leader does about the members (`decide`), and what each agent
+ * does to its own PostgreSQL (`plan`).
  *
  * @module
  */

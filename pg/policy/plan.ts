@@ -9,36 +9,24 @@ import type { AgentStep, LocalView } from "./view.ts";
  * Finds the next step that reconciles the local PostgreSQL with the replicated state. It keeps no state, so an agent
  * that crashes at any point resumes from what it observes. The caller must have confirmed the state with a read-index
  * since the process started (R15).
- *
- * @param state The replicated state.
- * @param view The state of the local PostgreSQL.
- * @returns The next step.
  */
 export function plan(state: ClusterState, view: LocalView): AgentStep {
   const { phase } = state;
-  if (phase.kind === "unformed") {
-    return idle("Waiting for a member to make the database");
-  }
+  if (phase.kind === "unformed") return idle("Waiting for a member to make the database");
   if (phase.kind === "founding") return planFounding(phase, view);
-  if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) {
-    return planPledge(state, view, phase.epoch);
-  }
+  if (phase.kind === "sealing" && view.saved.pledge < phase.epoch) return planPledge(state, view, phase.epoch);
   if (view.job) return idle(`Under way: ${view.job.kind}`);
   const stranger = planUpgrade(state, view) ?? planForeignData(state, view);
   if (stranger) return stranger;
-  // A grant may have overtaken the operator's stop. A server that runs as a primary has its own rules (R33).
+  // A grant may have come after the operator's stop. A server that runs as a primary has its own rules (R33).
   const isPrimary = newestGrant(state)?.winner.id === view.id || view.server.kind === "primary";
-  if (state.members.get(view.id)?.stopped && !isPrimary) {
-    return planStopped(view);
-  }
+  if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);
   if (phase.kind === "sealing") return planSealing(state, phase, view);
   if (view.saved.pledge > phase.epoch) {
     return idle(`Pledged to epoch ${view.saved.pledge}`);
   }
   const grant = grantOf(state, phase.epoch);
-  if (!grant) {
-    return idle("The cluster state no longer has the grant of this epoch");
-  }
+  if (!grant) return idle("The cluster state no longer has the grant of this epoch");
   return isSameCopy(grant.winner, localCopy(view))
     ? planPrimary(state, { phase, grant }, view)
     : planFollowing(state, { phase, grant }, view);
@@ -54,7 +42,9 @@ export function mayStartUnconfirmed(state: ClusterState, view: LocalView): boole
     state.members.get(view.id)?.stopped !== true;
 }
 
-/** A standby that disconnects next syncs one file for both. It reports nothing as sealed before that (R12). */
+/**
+ * A standby that disconnects next saves the pledge with that step, in one fsync. It reports no seal before that (R12).
+ */
 function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentStep {
   const next = plan(state, { ...view, saved: { ...view.saved, pledge: epoch } });
   return next.kind === "cut_upstream" && view.failures === 0 ? { ...next, pledge: epoch } : { kind: "pledge", epoch };
@@ -62,10 +52,8 @@ function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentSt
 
 function planStopped({ id, server }: LocalView): AgentStep {
   const why = `Stopped by an operator until pgraft ctl start ${id}`;
-  // What still works in the data directory may be the operator's own tools.
-  if (server.kind === "stopped" || server.kind === "leftovers") {
-    return idle(why);
-  }
+  // Processes that remain in the data directory may be the operator's own tools.
+  if (server.kind === "stopped" || server.kind === "leftovers") return idle(why);
   if (server.kind === "hung") return stopBrokenServer(server);
   return { kind: "stop", mode: "fast", why };
 }
@@ -85,9 +73,7 @@ function planFounding(
         const isAdopted = saved.adopted === data.systemId && saved.incarnation !== null;
         return isAdopted ? { kind: "announce_founding", attempt } : { kind: "adopt", attempt };
       }
-      if (saved.founding === 0) {
-        return idle("The data directory holds a database that pgraft did not make");
-      }
+      if (saved.founding === 0) return idle("The data directory holds a database that pgraft did not make");
       return saved.incarnation === null
         ? { kind: "move_aside", why: "The creation of the database was interrupted" }
         : { kind: "announce_founding", attempt };

@@ -37,9 +37,7 @@ export function planFollowing(state: ClusterState, active: ActiveEpoch, view: Lo
   const { phase } = active;
   // Before the epoch opens, this standby may be the only one that can confirm the barrier (R21).
   const mayClone = phase.kind === "open" && view.server.kind !== "primary";
-  if (view.mustClone && mayClone) {
-    return planClone(state, active, view);
-  }
+  if (view.mustClone && mayClone) return planClone(state, active, view);
   const kept = planKeeping(state, active, view);
   if (kept) return kept;
   const { server } = view;
@@ -74,9 +72,7 @@ function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, vie
     ? knownPosition(state, view)
     : null;
   if (position === null || !holdsLostWal(state, position, epoch)) return null;
-  if (server.kind === "standby" && rendered.hba !== "closed") {
-    return { kind: "close" };
-  }
+  if (server.kind === "standby" && rendered.hba !== "closed") return { kind: "close" };
   return {
     kind: "keep",
     why:
@@ -88,7 +84,7 @@ function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, vie
   };
 }
 
-/** How long a stopped member leaves a shared machine or disk to a takeover that does not need it. */
+/** How long a stopped member delays its start, so that it does not slow down a takeover on a shared machine or disk. */
 const TAKEOVER_PATIENCE_MS = 300;
 
 /** Whether enough other members have sealed to confirm the barrier. */
@@ -106,8 +102,8 @@ const REWOUND_STILL_MS = 60_000;
 const START_STILL_MS = 1_800_000;
 
 /**
- * A rewound copy becomes consistent only with WAL from the history that it was rewound to (R29). Until then its data
- * is unusable, so it must not confirm commits.
+ * A rewound copy becomes consistent only with WAL from the history that it was rewound to (R29). Until then its data is
+ * unusable, so it must not confirm commits.
  */
 function planStarting(
   state: ClusterState,
@@ -178,12 +174,8 @@ function planStandby(state: ClusterState, active: ActiveEpoch, view: LocalView, 
     return server.streaming ? planStreaming(state, view, server) : planReconnecting(state, active, view, server);
   }
   // Disconnect first: the position must stop growing before a decision rests on it.
-  if (saved.upstream !== null || server.receiver) {
-    return { kind: "cut_upstream" };
-  }
-  if (isUngrantedTimeline(state, view, server.timeline)) {
-    return planClone(state, active, view);
-  }
+  if (saved.upstream !== null || server.receiver) return { kind: "cut_upstream" };
+  if (isUngrantedTimeline(state, view, server.timeline)) return planClone(state, active, view);
   // A diverged tail that is not replayed yet would go unnoticed, and count as WAL of the new epoch (T12).
   const position = knownPosition(state, view);
   if (position === null) return idle(READING_WAL);
@@ -215,12 +207,8 @@ function planStreaming(state: ClusterState, view: LocalView, { unanswered }: Sta
 /** PostgreSQL asks for a stream only when it has replayed all local WAL (R40). */
 function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalView, server: StandbyServer): AgentStep {
   const { endLsn, isEndKnown, replayLsn, replayDone, timeline } = server;
-  if (server.isReplayBlocked && view.areCommitsWaiting) {
-    return { kind: "unblock_replay" };
-  }
-  if (isEndKnown && isBeyondBranch(state, view.saved.epoch, timeline, endLsn)) {
-    return planClone(state, active, view);
-  }
+  if (server.isReplayBlocked && view.areCommitsWaiting) return { kind: "unblock_replay" };
+  if (isEndKnown && isBeyondBranch(state, view.saved.epoch, timeline, endLsn)) return planClone(state, active, view);
   const gap = isEndKnown && planGap(state, active, view, endLsn, replayLsn);
   if (gap) return gap;
   if (!server.unanswered) {
@@ -239,8 +227,8 @@ function planReconnecting(state: ClusterState, active: ActiveEpoch, view: LocalV
 }
 
 /**
- * A former primary's slots have the last feedback of its standbys, and would hold back vacuum for ever. They are
- * dropped, and the next step creates them anew. The slot of a member that cascades from this one stays.
+ * A former primary's slots have the last feedback of its standbys, and would hold back vacuum forever. They are
+ * dropped, and the next step creates them again. The slot of a member that cascades from this one stays.
  */
 function planIdleSlots({ members }: ClusterState, { id, slots, idleSlots = [] }: LocalView): AgentStep | null {
   const useless = [...members.values()].filter(({ tags }) => tags.cascadeFrom !== id).map((member) =>
@@ -270,9 +258,7 @@ function planCopyRegistration(
 function planRejoin(state: ClusterState, active: ActiveEpoch, view: LocalView, lost: DivergedWal): AgentStep {
   const { phase: { epoch }, grant } = active;
   if (!grant.promoted) return idle("Waiting for the primary to promote");
-  if (!view.canRewind || view.rewindFailed === epoch) {
-    return planClone(state, active, view, lost);
-  }
+  if (!view.canRewind || view.rewindFailed === epoch) return planClone(state, active, view, lost);
   const source = grant.winner.id;
   if (view.isShutOut) return idle(shutOutBy(source));
   return view.source === "checkpointed"
@@ -286,14 +272,10 @@ function planClone(
   view: LocalView,
   lost: DivergedWal | null = null,
 ): AgentStep {
-  if (isHeldByRule(state, view)) {
-    return { kind: "await_leave" };
-  }
+  if (isHeldByRule(state, view)) return { kind: "await_leave" };
   if (!grant.promoted) return idle("Waiting for the primary to promote");
   // A dead primary cannot be cloned, and as long as this copy is intact it can still be sealed.
-  if (view.source === "unheard") {
-    return idle(`Waiting to hear node ${grant.winner.id}, to clone it`);
-  }
+  if (view.source === "unheard") return idle(`Waiting to hear node ${grant.winner.id}, to clone it`);
   const { data } = view;
   if (data.kind === "unusable" && data.isForeign) return idle(data.why);
   if (view.isShutOut) return idle(shutOutBy(grant.winner.id));

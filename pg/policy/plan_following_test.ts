@@ -25,7 +25,7 @@ function returning(server: StandbyServer, patch: ViewPatch = {}): LocalView {
   });
 }
 
-Deno.test("a beginning follows, something beyond is rewound or cloned, by epochs (R29)", () => {
+Deno.test("a prefix follows, and a diverged copy is rewound or cloned, decided by epochs (R29)", () => {
   const at = (lsn: number, patch: ViewPatch = {}): AgentStep =>
     plan(followed({ rules: [] }), returning(cutStandby({ endLsn: lsn, replayLsn: lsn }), patch));
   assertEquals(at(100), { kind: "follow", epoch: 2, upstream: 2 });
@@ -46,7 +46,7 @@ Deno.test("a beginning follows, something beyond is rewound or cloned, by epochs
   assertEquals(at(50, { saved: { epoch: 0 } }), { ...clone, lost: null });
 });
 
-Deno.test("nobody waits for a barrier to rewind, and only what is promoted is a source (R21)", () => {
+Deno.test("a rewind does not wait for the barrier, and only a promoted server is a source (R21)", () => {
   const view = returning(cutStandby({ endLsn: 101, replayLsn: 101 }));
   assertEquals(nextStepKind(grantedState(), view), "rewind");
   const [first, second] = grantedState().grants;
@@ -56,7 +56,7 @@ Deno.test("nobody waits for a barrier to rewind, and only what is promoted is a 
   assertEquals(nextStepKind(early, returning(cutStandby())), "follow");
 });
 
-Deno.test("who must be rewound stays as it is until the primary has made a checkpoint (T17)", () => {
+Deno.test("a member that must be rewound waits until the primary has made a checkpoint (T17)", () => {
   const view = returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { source: "promoted" });
   const waits = { kind: "await_checkpoint", source: 2 } as const;
   assertEquals(plan(followed(), view), waits);
@@ -123,7 +123,7 @@ Deno.test("a member obeys no epoch below its pledge (R15)", () => {
   assertEquals(nextStepKind(followed(), view), "idle");
 });
 
-Deno.test("log of an older timeline beyond the next one is cloned (R17)", () => {
+Deno.test("WAL of an older timeline beyond the fork point needs a clone (R17)", () => {
   const timeline = followed().grants[0]?.timeline ?? 0;
   const kindAt = (patch: Partial<StandbyServer>): AgentStep["kind"] =>
     nextStepKind(
@@ -140,7 +140,7 @@ Deno.test("log of an older timeline beyond the next one is cloned (R17)", () => 
   assertEquals(kindAt({ endLsn: 101, streaming: true }), "idle");
 });
 
-Deno.test("a stream that can never go on is cloned, once no rule counts on the copy (R4)", () => {
+Deno.test("a copy that can never stream is cloned, once no rule depends on it (R4)", () => {
   const view = testView(3, {
     server: standby({ streaming: false }),
     upstreamOldestLsn: 500,
@@ -164,7 +164,7 @@ Deno.test("unusable data is cloned over, unless it is another cluster's", () => 
   assertEquals(kindFor({ ...data, isForeign: true }), "idle");
 });
 
-Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R12)", () => {
+Deno.test("no copy is discarded for a clone while the primary does not report (R4, R12)", () => {
   const patch = { canRewind: false } as const;
   const at = (source: LocalView["source"], state = followed()): AgentStep["kind"] =>
     nextStepKind(state, returning(cutStandby({ endLsn: 101, replayLsn: 101 }), { ...patch, source }));
@@ -173,7 +173,7 @@ Deno.test("nothing is given up for a clone of a primary that is not heard (R4, R
   assertEquals(at("promoted", followed({ rules: [] })), "clone");
 });
 
-Deno.test("a server that is out of reach is ended with the reason that was seen", () => {
+Deno.test("an unresponsive server is stopped with the observed reason", () => {
   const detail = "It was started with another port";
   const view = testView(3, {
     server: { kind: "hung", detail },
@@ -182,13 +182,13 @@ Deno.test("a server that is out of reach is ended with the reason that was seen"
   assertEquals(plan(followed(), view), { kind: "stop", mode: "immediate", why: detail });
 });
 
-Deno.test("a copy is taken anew by order only while somebody is open (R21)", () => {
+Deno.test("a requested clone starts only while a primary is open (R21)", () => {
   const view = returning(cutStandby(), { mustClone: true });
   assertEquals(nextStepKind(followed({ rules: [] }), view), "clone");
   assertEquals(nextStepKind(grantedState(), view), "follow");
 });
 
-Deno.test("a copy is given up when the rule without it can't be met, and only then (R4)", () => {
+Deno.test("a copy is discarded if the rule can't be met without it, and only then (R4)", () => {
   const rest = { epoch: 2, primary: copy(2) };
   const state = (standbys: number[], required: number): ClusterState =>
     followed({ rules: [rule([1], 1, { number: 2, ...rest }), rule(standbys, required, { number: 3, ...rest })] });
@@ -231,7 +231,7 @@ Deno.test("a rewound copy streams from its source before it is consistent, and f
   assertEquals(at({ saved: { upstream: null, rewound: 1 } }), "clone");
 });
 
-Deno.test("a new copy enters before it counts for anything, whatever rules name the old one (R3)", () => {
+Deno.test("a new copy is registered before it counts, whatever rules name the old one (R3)", () => {
   const view = returning(cutStandby(), { saved: { incarnation: 11 } });
   for (const state of [followed(), followed({ rules: [] }), grantedState()]) {
     assertEquals(plan(state, view), {
@@ -244,7 +244,7 @@ Deno.test("a new copy enters before it counts for anything, whatever rules name 
   assertEquals(state.members.get(1)?.incarnation, 11);
 });
 
-Deno.test("a log on a timeline of nobody's grant is cloned, however its numbers compare (R14, T27)", () => {
+Deno.test("WAL on an ungranted timeline needs a clone, however its numbers compare (R14, T27)", () => {
   const state = followed({ rules: [] });
   const at = (timeline: number): AgentStep["kind"] => nextStepKind(state, returning(cutStandby({ timeline })));
   assertEquals([at(1), at(2)], ["follow", "follow"]);
@@ -256,7 +256,7 @@ Deno.test("a grant that is forgotten moves nothing", () => {
   assertEquals(nextStepKind(state, returning(cutStandby())), "idle");
 });
 
-Deno.test("a job goes on to its end before anything else (R29)", () => {
+Deno.test("a running job finishes before any other step (R29)", () => {
   const job = { kind: "rewind", epoch: 2 } as const;
   const server: PrimaryServer = primaryServer();
   assertEquals(nextStepKind(openState(), testView(2, { job, server })), "idle");

@@ -45,7 +45,7 @@ export function planPrimary(state: ClusterState, active: ActiveEpoch, view: Loca
   }
 }
 
-/** The winner starts as a standby, unless it goes on with its own timeline exactly where it has shut down (R25, R42). */
+/** The winner starts as a standby, unless it continues its own timeline exactly where it shut down (R25, R42). */
 function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView): AgentStep {
   const rule = newestRule(state);
   if (!rule || !continuesTimeline(state, grant) || !isShutDown(view)) {
@@ -58,8 +58,8 @@ function planStart(state: ClusterState, { grant }: ActiveEpoch, view: LocalView)
 
 /**
  * Whether the winner can no longer take over. Either it promoted and stopped before it could announce that (a second
- * promotion would create another timeline), or the copy no longer matches the grant: an ungranted or late promotion
- * has added WAL since the seal, or the disk has lost some.
+ * promotion would create another timeline), or the copy no longer matches the grant: an ungranted or late promotion has
+ * added WAL since the seal, or the disk has lost some.
  */
 export function isPastTakeover(
   state: ClusterState,
@@ -69,9 +69,7 @@ export function isPastTakeover(
 ): boolean {
   const { saved } = view;
   const { timeline } = server;
-  if (timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)) {
-    return true;
-  }
+  if (timeline >= grant.timeline || isUngrantedTimeline(state, view, timeline)) return true;
   const position = knownPosition(state, view);
   if (position === null) return false;
   return position.lsn < grant.startLsn || saved.epoch !== grant.epoch && position.epoch !== grant.parent;
@@ -81,9 +79,7 @@ function takeOver(state: ClusterState, { grant }: ActiveEpoch, view: LocalView, 
   const { saved, rendered } = view;
   const rule = newestRule(state);
   if (!rule) return idle("There is no sync rule");
-  if (saved.upstream !== null || server.receiver) {
-    return { kind: "cut_upstream" };
-  }
+  if (saved.upstream !== null || server.receiver) return { kind: "cut_upstream" };
   const slots = planSlots(state, view);
   // Slots need SQL, which must not block the promotion (R37). They are also made after it.
   if (slots && view.failures === 0 && !server.unanswered) return slots;
@@ -106,9 +102,7 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
     const why = `PostgreSQL was promoted without the grant of epoch ${epoch}`;
     return markDataUngranted(state, view, server.timeline) ?? { kind: "stop", mode: "immediate", why };
   }
-  if (!grant.promoted) {
-    return { kind: "announce_promotion", epoch, timeline: grant.timeline };
-  }
+  if (!grant.promoted) return { kind: "announce_promotion", epoch, timeline: grant.timeline };
   // Create roles and slots before the barrier: a standby that needs them may be the only one that can confirm it. A
   // failure here must not block the takeover.
   const access = planLogins(state, view) ?? planSlots(state, view);
@@ -117,16 +111,12 @@ function planPromoted(state: ClusterState, active: ActiveEpoch, view: LocalView,
   if (fence) return fence;
   const barrier = planBarrier(state, active, rule, view);
   if (barrier) return barrier;
-  if (phase.kind === "granted") {
-    return { kind: "announce_opening", epoch, rule: rule.number };
-  }
+  if (phase.kind === "granted") return { kind: "announce_opening", epoch, rule: rule.number };
   if (view.rendered.hba !== "open") return { kind: "open" };
   if (server.unanswered) return idle(server.unanswered);
   const { handover } = phase;
   const isDone = handover === null || view.checkpointed === handover.number;
-  if (!isDone && view.checkpointingFor !== handover.number) {
-    return { kind: "checkpoint", handover: handover.number };
-  }
+  if (!isDone && view.checkpointingFor !== handover.number) return { kind: "checkpoint", handover: handover.number };
   return planSlots(state, view) ?? planExclusion(state, view) ?? HEALTHY_IDLE;
 }
 
@@ -146,9 +136,7 @@ function planBarrier(state: ClusterState, { phase }: ActiveEpoch, rule: SyncRule
   if (view.rendered.rule !== rule.number && !seeWaiting) {
     return { kind: "set_rule", rule };
   }
-  if (rule.standbys.length < rule.required) {
-    return idle(`Waiting for ${rule.required} standbys that hold commits`);
-  }
+  if (rule.standbys.length < rule.required) return idle(`Waiting for ${rule.required} standbys that hold commits`);
   // Commits that were waiting when the primary fenced itself are in its WAL but on no standby. As after a start, it
   // opens only after standbys have flushed a newer commit (R24, R28).
   const { hba } = view.rendered;

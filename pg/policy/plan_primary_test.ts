@@ -20,7 +20,7 @@ import {
 import { plan } from "./plan.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
-Deno.test("a reign that stopped waits for a new grant, paused or not (R24, R33)", () => {
+Deno.test("a primary that stopped waits for a new grant, paused or not (R24, R33)", () => {
   const at = (server: LocalView["server"], paused = false): AgentStep["kind"] =>
     nextStepKind(openState({ paused }), primaryTestView({ server }));
   assertEquals(at(STOPPED), "idle");
@@ -45,7 +45,7 @@ Deno.test("a promotion without a grant is ended at once, paused or not (R33)", (
   }
 });
 
-Deno.test("nothing opens before the barrier of the newest rule stands (R20, T5, T8)", () => {
+Deno.test("nothing opens before the barrier of the newest rule has passed (R20, T5, T8)", () => {
   const view = testView(2, {
     server: primaryServer({ timeline: 3 }),
     rendered: { hba: "closed", rule: 2 },
@@ -86,7 +86,7 @@ Deno.test("a rule with too few standbys waits, and commits with it (R5, R20)", (
   assertEquals(nextStepKind(founding, { ...view, rendered: { hba: "closed", rule: 0, upstream: null } }), "set_rule");
 });
 
-Deno.test("a changed rule is followed, proved, and only then are the others retired (R18)", () => {
+Deno.test("a changed rule is applied and passes a barrier before the others are retired (R18)", () => {
   const next = rule([2], 1, { number: 2 });
   const state = openState({ rules: [rule([2, 3], 1), next], lastRule: 2 });
   const { kinds, state: end } = runPlan(state, primaryTestView());
@@ -96,7 +96,7 @@ Deno.test("a changed rule is followed, proved, and only then are the others reti
   assertEquals(plan(state, ready), { kind: "retire_rules", epoch: 1, rule: next });
 });
 
-Deno.test("a primary that nobody can see closes, and opens again when it is seen (R28)", () => {
+Deno.test("an isolated primary closes, and opens again when contact returns (R28)", () => {
   const at = (patch: ViewPatch): AgentStep["kind"] => nextStepKind(openState(), primaryTestView(patch));
   const cut = { lonelyMs: 3000, unacknowledgedMs: 3000 };
   assertEquals(at(cut), "close");
@@ -108,7 +108,7 @@ Deno.test("a primary that nobody can see closes, and opens again when it is seen
   assertEquals(at(closed), "open");
 });
 
-Deno.test("what an earlier agent began to close is closed, and opens behind a barrier (R24, R28)", () => {
+Deno.test("a close that an earlier agent began is completed, and opening needs a barrier (R24, R28)", () => {
   const at = (patch: ViewPatch): AgentStep["kind"] =>
     nextStepKind(openState(), primaryTestView({ rendered: { hba: "closing", rule: 1 }, ...patch }));
   assertEquals(at({ lonelyMs: 3000, unacknowledgedMs: 3000 }), "close");
@@ -116,7 +116,7 @@ Deno.test("what an earlier agent began to close is closed, and opens behind a ba
   assertEquals(at({}), "open");
 });
 
-Deno.test("a switchover's checkpoint is made once, while the primary serves on (R32)", () => {
+Deno.test("a switchover's checkpoint is made once, while the primary keeps serving (R32)", () => {
   const state = applyAccepted(openState(), { type: "handover", epoch: 1, target: 2 });
   assertEquals(plan(state, primaryTestView()), { kind: "checkpoint", handover: 1 });
   assertEquals(nextStepKind(state, primaryTestView({ checkpointed: 1 })), "idle");
@@ -127,7 +127,7 @@ Deno.test("a switchover's checkpoint is made once, while the primary serves on (
   assertEquals(nextStepKind(state, { ...during, rendered }), "set_rule");
 });
 
-Deno.test("a primary keeps slots of all others, and none of who left (T23)", () => {
+Deno.test("a primary keeps slots for all other members, and none for those that left (T23)", () => {
   const state = openState({ members: membersById(member(1), member(2)) });
   const view = primaryTestView({ logins: loginsOf([1, 2]) });
   assertEquals(plan(state, view), { kind: "set_slots", wanted: ["pgraft_2"] });

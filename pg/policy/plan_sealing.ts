@@ -104,9 +104,7 @@ function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, serve
   }
   if (isCut) return idle(server.isEndKnown ? "Sealed" : READING_WAL);
   // The old primary's last record should arrive before the standby disconnects.
-  if (isOrderly(phase, view) && server.streaming) {
-    return idle("Waiting for the end of the old primary's log");
-  }
+  if (isOrderly(phase, view) && server.streaming) return idle("Waiting for the end of the old primary's log");
   return { kind: "cut_upstream" };
 }
 
@@ -135,8 +133,8 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
 }
 
 /**
- * Whether this copy receives no WAL and its data is unusable: a rewind or clone is running, was interrupted, or has
- * not reached consistency. It can report only the last epoch that it followed.
+ * Whether this copy receives no WAL and its data is unusable: a rewind or clone is running, was interrupted, or has not
+ * reached consistency. It can report only the last epoch that it followed.
  */
 export function isDetachedWithoutData(state: ClusterState, view: LocalView): boolean {
   const { saved, server, job } = view;

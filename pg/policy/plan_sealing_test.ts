@@ -59,7 +59,7 @@ Deno.test("a primary is ended and comes back as a closed standby (R12, R23)", ()
   }
 });
 
-Deno.test("a planned end is in order, and standbys wait for it, for a while (R32, T25)", () => {
+Deno.test("a switchover shuts the primary down cleanly, and standbys wait a while for that (R32, T25)", () => {
   const old = (phaseMs: number, server: LocalView["server"]): AgentStep =>
     plan(planned(), primaryTestView({ phaseMs, server, saved: { pledge: 2 } }));
   const modeOf = (step: AgentStep): string => step.kind === "stop" ? step.mode : step.kind;
@@ -80,7 +80,7 @@ Deno.test("a planned end is in order, and standbys wait for it, for a while (R32
   assertEquals(nextStepKind(sealingState(), inOrder), "start");
 });
 
-Deno.test("who ended in order comes up for the member that lacks its end, and for what it lacks itself (R16, R32)", () => {
+Deno.test("a cleanly stopped member starts as the source or the target of a catch-up (R16, R32)", () => {
   const lacking = (source: number, target = 2): ClusterState =>
     applyAccepted(planned(), {
       type: "catch_up",
@@ -147,7 +147,7 @@ Deno.test("a member without valid data pledges and does nothing more (R11)", () 
   }
 });
 
-Deno.test("the old primary leaves the disk to those who take over, unless it is alone (R6, R12)", () => {
+Deno.test("the old primary delays its recovery for the takeover, unless it is alone (R6, R12)", () => {
   const at = (rules: SyncRule[], phaseMs: number): AgentStep["kind"] =>
     nextStepKind(sealingState({ rules }), primaryTestView({ server: STOPPED, saved: { pledge: 2 }, phaseMs }));
   assertEquals(at([rule([copy(2), copy(3)], 1)], 100), "idle");

@@ -17,7 +17,7 @@ import {
 import { plan } from "./plan.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
-Deno.test("a standby seals, wins, and has its is closed and replayed before it promotes (R12, R19, R20)", () => {
+Deno.test("a standby seals, wins, and is closed and has replayed before it promotes (R12, R19, R20)", () => {
   const before = testView(2, {
     server: standby({ endLsn: 100, replayLsn: 80, replayDone: false, sessions: 2 }),
     slots: [],
@@ -65,7 +65,7 @@ Deno.test("the old primary may win, as a closed standby that promotes anew (R16,
   ]);
 });
 
-Deno.test("a takeover goes on from wherever the agent died (R15)", () => {
+Deno.test("a takeover resumes from wherever the agent died (R15)", () => {
   const granted = applyAccepted(sealingState(), grantCommand());
   let view = testView(2, {
     server: cutStandby({ replayLsn: 80, replayDone: false }),
@@ -86,7 +86,7 @@ Deno.test("a takeover goes on from wherever the agent died (R15)", () => {
   assertEquals(state.phase.kind, "open");
 });
 
-Deno.test("nothing is promoted before each thing that it rests on (R13, R19)", () => {
+Deno.test("a promotion waits for each of its preconditions (R13, R19)", () => {
   const granted = applyAccepted(sealingState(), grantCommand());
   const ready = testView(2, {
     server: cutStandby(),
@@ -113,7 +113,7 @@ Deno.test("nothing is promoted before each thing that it rests on (R13, R19)", (
   assertEquals(at({ saved: { epoch: 1 } }), "own");
 });
 
-Deno.test("what promoted and stopped before it could tell does not promote twice (R17, R24)", () => {
+Deno.test("a winner that promoted and stopped before it could announce that does not promote twice (R17, R24)", () => {
   const granted = applyAccepted(sealingState(), grantCommand());
   const view = testView(2, {
     server: cutStandby({ timeline: 3 }),

@@ -25,7 +25,7 @@ function founding(founder: number, attempt = 1): ClusterState {
   return { ...EMPTY_STATE, members: membersById(member(1), member(2)), phase };
 }
 
-Deno.test("the founder makes the database and tells, the others wait (R34)", () => {
+Deno.test("the founder creates and announces the database, and the others wait (R34)", () => {
   const at = (id: number, patch: ViewPatch = {}): AgentStep =>
     plan(
       founding(1, 3),
@@ -83,7 +83,7 @@ Deno.test("a founder opens only when others hold commits (R6, R34)", () => {
   assertEquals(kinds, ["start", "set_slots", "set_rule", "promote", "announce_promotion", "set_logins"]);
 });
 
-Deno.test("who made a database in vain keeps it aside and clones, a stranger's is never touched (R34)", () => {
+Deno.test("a founder that lost the bootstrap moves its database aside and clones; a foreign one is never touched (R34)", () => {
   const foreign = { kind: "present", systemId: "9", timeline: 1, shutdownLsn: 1 } as const;
   for (const state of [openState(), sealingState(), grantedState()]) {
     const at = (founding: number, server: LocalView["server"]): AgentStep["kind"] =>

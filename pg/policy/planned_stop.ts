@@ -19,9 +19,7 @@ export interface PlannedStop {
 export function plannedStopOf(state: ClusterState, observations: Observations = new Map()): PlannedStop | null {
   const { phase, members, lastHandover } = state;
   const switchover = { id: `switchover ${lastHandover}`, members: [...members.keys()] };
-  if (phase.kind === "sealing") {
-    return phase.attempt.kind === "planned" ? switchover : null;
-  }
+  if (phase.kind === "sealing") return phase.attempt.kind === "planned" ? switchover : null;
   if (phase.kind !== "open") return null;
   if (phase.handover) {
     const { target } = phase.handover;
@@ -55,11 +53,9 @@ export function isStopPrepared(state: ClusterState, observations: Observations):
 
 /**
  * Whether a pending switchover has a target that can take over at once: it has looked at its PostgreSQL since the
- * request, has nothing left to do, streams, is close behind (R32), and has the failover slots (R35).
- * True for other stops.
+ * request, has nothing left to do, streams, is close behind (R32), and has the failover slots (R35). True for other
+ * stops.
  *
- * @param state The replicated state.
- * @param observations The agents' reports.
  * @param preparedMs How long the stop has been prepared.
  */
 export function isTargetReady(state: ClusterState, observations: Observations, preparedMs: number): boolean {
@@ -90,7 +86,7 @@ export function areRoutersQuiet(observations: Observations, { id }: PlannedStop)
   return liveRouters(observations).every(({ stop, stage }) => stop === id && stage !== "waiting");
 }
 
-/** Whether the stop may begin: each router holds its sessions, or has had its time. */
+/** Whether the stop may begin: each router holds its sessions, or has timed out. */
 export function areSessionsHeld(observations: Observations, { id }: PlannedStop, preparedMs: number): boolean {
   const hasSlots = liveReports(observations).some(({ logicalSlots }) => logicalSlots?.length);
   const targetMs = hasSlots ? SLOT_WAIT_MS : TARGET_PATIENCE_MS;

@@ -69,9 +69,7 @@ function assessAlive(
       : { kind: "watch", why: `Node ${primary.id} has not reported yet` };
   }
   const lostMs = unreachedMs(state, primary, input);
-  if (lostMs < patienceMs(state, input.wallMs)) {
-    return { kind: "fine", why: `Node ${primary.id} says that it serves` };
-  }
+  if (lostMs < patienceMs(state, input.wallMs)) return { kind: "fine", why: `Node ${primary.id} says that it serves` };
   const since = `on node ${primary.id} for ${Math.round(lostMs)} ms`;
   // If its own agent gets no answer either, the network is not to blame.
   const isHung = report.primary?.isBlind ?? false;
@@ -192,9 +190,7 @@ function walState(state: ClusterState, primary: Copy, { observations, settings }
     asked += 1;
     const silentMs = following.silentMs + seen.reportMs;
     const isCut = !following.streaming && following.refused;
-    if (!isCut && silentMs < settings.electionTimeoutMs) {
-      return { kind: "flows" };
-    }
+    if (!isCut && silentMs < settings.electionTimeoutMs) return { kind: "flows" };
     refused &&= isCut;
     leastSilentMs = Math.min(leastSilentMs, silentMs);
   }
@@ -216,9 +212,7 @@ function couldCoverWithout(state: ClusterState, primary: Copy, { observations }:
     if (report?.incarnation !== copy.incarnation) continue;
     const { position, followed } = report;
     if (position !== null) copies.push({ ...copy, position });
-    else if (followed !== undefined) {
-      copies.push({ ...copy, position, followed });
-    }
+    else if (followed !== undefined) copies.push({ ...copy, position, followed });
   }
   if (copies.every(({ position }) => position === null)) return false;
   const binding = { ...state, rules: bindingRules(state) };

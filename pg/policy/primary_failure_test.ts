@@ -34,7 +34,7 @@ function kindOf(observations: Record<number, Observation>, state = openState(), 
   return found.kind === "lost" ? found.reason : found.kind;
 }
 
-Deno.test("the primary's own agent says that the reign is lost (R7 a)", () => {
+Deno.test("the primary's own agent reports its failure (R7 a)", () => {
   const told = (patch: Partial<AgentReport>): string =>
     kindOf({ 1: alive(primaryReport({}, patch)), ...standbys(FLOWS) });
   assertEquals(told({}), "fine");
@@ -44,7 +44,7 @@ Deno.test("the primary's own agent says that the reign is lost (R7 a)", () => {
   assertEquals(told({ lost: "postmaster_gone", lostEpoch: 2 }), "fine");
 });
 
-Deno.test("a primary whose directory is gone or another is lost, and one that has not told is not (R7 a)", () => {
+Deno.test("a primary whose directory is gone or replaced is lost, and one that has not reported is not (R7 a)", () => {
   const told = (told: AgentReport | null): string => kindOf({ 1: alive(told), ...standbys(FLOWS) });
   assertEquals(told(null), "watch");
   assertEquals(told(report(1, { pledge: 0, incarnation: null })), "watch");
@@ -55,7 +55,7 @@ Deno.test("a primary whose directory is gone or another is lost, and one that ha
   assertEquals(told(empty), "postmaster_gone");
 });
 
-Deno.test("a gone agent is a gone primary when its log has stopped too (R7 b)", () => {
+Deno.test("a primary whose agent is gone is lost when its WAL has stopped too (R7 b)", () => {
   const cases = [
     { agent: "gone", ms: 5, two: REFUSED, three: REFUSED, is: "node_gone" },
     { agent: "gone", ms: 5, two: FLOWS, three: REFUSED, is: "watch" },
@@ -73,7 +73,7 @@ Deno.test("a gone agent is a gone primary when its log has stopped too (R7 b)", 
   }
 });
 
-Deno.test("a report's age counts for the silence that it tells of (R7 b)", () => {
+Deno.test("a report's age is added to the silence that it reports (R7 b)", () => {
   const seen = (id: number, reportMs: number): Observation =>
     alive(report(id, { following: { ...FLOWS, silentMs: 600 } }), { reportMs });
   const all = (ms: number): Record<number, Observation> => ({
@@ -85,7 +85,7 @@ Deno.test("a report's age counts for the silence that it tells of (R7 b)", () =>
   assertEquals(kindOf(all(399)), "watch");
 });
 
-Deno.test("an agent that stays gone is lost after its grace though the log flows (R7 c)", () => {
+Deno.test("a primary whose agent stays gone is lost after the grace period, although WAL flows (R7 c)", () => {
   const seen = (ms: number): Record<number, Observation> => ({ 1: unheard("gone", ms), ...standbys(FLOWS) });
   assertEquals(kindOf(seen(2999)), "watch");
   assertEquals(kindOf(seen(3000)), "agent_gone");
@@ -97,13 +97,13 @@ Deno.test("an agent that stays gone is lost after its grace though the log flows
   assertEquals(kindOf(blind), "watch");
 });
 
-Deno.test("an agent that left on purpose is not lost by its silence, but with its log (R8)", () => {
+Deno.test("a primary whose agent was stopped on purpose is lost only when its WAL stops (R8)", () => {
   const state = openState({ members: membersById(member(1, { away: true }), member(2), member(3)) });
   assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(FLOWS) }, state), "watch");
   assertEquals(kindOf({ 1: unheard("gone", 9000), ...standbys(REFUSED) }, state), "node_gone");
 });
 
-Deno.test("what streamed from the primary of another epoch says nothing (R7 b)", () => {
+Deno.test("streaming from the primary of another epoch is no evidence (R7 b)", () => {
   const old = { ...REFUSED, epoch: 0 };
   assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, REFUSED) }), "node_gone");
   const flows = { ...FLOWS, epoch: 0 };
@@ -111,7 +111,7 @@ Deno.test("what streamed from the primary of another epoch says nothing (R7 b)",
   assertEquals(kindOf({ 1: unheard("gone", 5), ...standbys(old, old) }), "watch");
 });
 
-Deno.test("nobody is deposed whom the others can't replace without losing commits (R2, R6)", () => {
+Deno.test("a primary is not deposed if the others can't replace it without losing commits (R2, R6)", () => {
   const gone = { 1: unheard("gone", 9000), ...standbys(REFUSED) };
   const one = { ...gone, 3: unheard("gone", 9000, report(3)) };
   assertEquals(kindOf(one), "watch");
@@ -148,7 +148,7 @@ Deno.test("a leader that has not heard of the primary waits as long as for a sil
   assertEquals(kindOf(standbys(SILENT), openState(), 1000), "node_silent");
 });
 
-Deno.test("a lost primary is an attempt on the next epoch, once (R10, R11)", () => {
+Deno.test("a lost primary starts one attempt on the next epoch (R10, R11)", () => {
   const seen = { 1: unheard("gone", 5), ...standbys(REFUSED) };
   assertEquals(decide(openState(), policyInput(seen)).command, {
     type: "attempt",
@@ -181,7 +181,7 @@ Deno.test("a pause begins no attempt, and says so (R33)", () => {
   assertEquals(findings.map(({ code }) => code), ["node_gone", "paused"]);
 });
 
-Deno.test("nobody reigns while members seal, so nobody is lost", () => {
+Deno.test("there is no primary to lose while members seal", () => {
   assertEquals(kindOf({}, sealingState()), "fine");
 });
 

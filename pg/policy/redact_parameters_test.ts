@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { openState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { redactParameterValues } from "./report_of.ts";
 
-Deno.test("redactParameterValues() leaves of a server's words all but what parameters are set to", () => {
+Deno.test("redactParameterValues() removes only parameter values from a server's message", () => {
   const base = {
     version: 1,
     cluster: { synchronousMode: "quorum", maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 1 << 26 },

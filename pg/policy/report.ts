@@ -35,12 +35,11 @@ export interface PrimaryReport {
   readonly flushLsn: Lsn;
   /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
   readonly confirmedLsn: Lsn;
-  /** Set while PostgreSQL answers no query. What is said of the standbys is then old. */
+  /** Set while PostgreSQL answers no query. The data on the standbys is then stale. */
   readonly isBlind?: true;
   readonly standbys: readonly StandbyView[];
   /**
-   * How long each standby of the sync rule has not been streaming. For one never seen, the time counts from the
-   * start.
+   * How long each standby of the sync rule has not been streaming. For one never seen, the time counts from the start.
    */
   readonly absent: readonly { readonly id: MemberId; readonly ms: number }[];
   readonly open: boolean;
@@ -90,7 +89,7 @@ export interface RoleChange {
   readonly state: "running" | "done" | "timed_out" | "not_started";
   /** Null while the command runs, or if a signal ended it. */
   readonly exitCode: number | null;
-  /** The start time, in milliseconds since 1970. */
+  /** The start time, in Unix milliseconds. */
   readonly atMs: number;
   readonly tookMs: number;
   /** The beginning of the command's standard error. */
@@ -166,7 +165,7 @@ export interface AgentReport {
   readonly lostMs: number;
   /** Why clients cannot log in although the server is open; absent if they can. It causes no failover. */
   readonly loginsRefused?: string;
-  /** Set while all connection slots for clients are taken. Open sessions go on, so the node stays ready. */
+  /** Set while all connection slots for clients are taken. Open sessions continue, so the node stays ready. */
   readonly isFull?: boolean;
   /** The version of the configuration whose pg_hba rules are in force; 0 for the node's own file. */
   readonly hbaVersion?: number;
@@ -195,7 +194,7 @@ export interface AgentReport {
   readonly hasRoom?: boolean;
   /** The logical slots with `failover = true` that this server could serve as a primary; absent for none. */
   readonly logicalSlots?: readonly string[];
-  /** A primary's first few subscriptions that a failover would cost rows; absent for none (T40). */
+  /** A primary's first few subscriptions that could lose rows in a failover; absent for none (T40). */
   readonly unsafeSubscriptions?: readonly { readonly name: string; readonly database: string }[];
   /** The version of the server that answered last; absent before that. */
   readonly version?: string;
@@ -236,11 +235,11 @@ export interface PolicySettings {
 export interface PolicyInput {
   readonly observations: Observations;
   readonly settings: PolicySettings;
-  /** How long this leader has seen the present phase. A switchover's request and its checkpoint each begin one. */
+  /** How long this leader has seen the current phase. A switchover's request and its checkpoint each begin one. */
   readonly phaseMs: number;
   /** The members of the Raft group. */
   readonly raftMembers: readonly MemberId[];
-  /** Milliseconds since 1970, for the history only. */
+  /** Unix milliseconds, for the history only. */
   readonly wallMs: number;
 }
 

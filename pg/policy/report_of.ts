@@ -119,9 +119,7 @@ function isForeignDatabase(state: ClusterState, view: LocalView): boolean {
 function positionOfView(state: ClusterState, view: LocalView): Position | null {
   if (!hasData(state, view) || view.job) return null;
   const { server, saved } = view;
-  if (server.kind !== "standby" && server.kind !== "primary") {
-    return knownPosition(state, view);
-  }
+  if (server.kind !== "standby" && server.kind !== "primary") return knownPosition(state, view);
   if (isUngrantedTimeline(state, view, server.timeline)) return null;
   const lsn = server.kind === "standby" ? server.endLsn : server.flushLsn;
   return positionOf(state, saved.epoch, lsn);
@@ -187,12 +185,8 @@ function awaitsStandbys(state: ClusterState, server: ServerView): boolean {
 
 function serverFailureOf({ members }: ClusterState, epoch: number, view: LocalView): PrimaryFailure | null {
   const { id, server, saved, isShutDownByHand } = view;
-  if (server.kind === "primary") {
-    return server.failing && { epoch, ...server.failing };
-  }
-  if (server.kind === "hung") {
-    return { epoch, reason: "postmaster_gone", detail: server.detail };
-  }
+  if (server.kind === "primary") return server.failing && { epoch, ...server.failing };
+  if (server.kind === "hung") return { epoch, reason: "postmaster_gone", detail: server.detail };
   const task = members.get(id)?.order;
   if (task?.kind === "restart" && task.inPlace && task.outcome === null) {
     const detail = `An operator asked for a restart of node ${id}`;
@@ -269,7 +263,7 @@ export function redactParameterValues({ configs }: ClusterState, text: string | 
   return values.reduce((rest, value) => rest.replaceAll(value, "…"), text);
 }
 
-/** Data that pg_upgrade has made is no copy of the cluster's until the cluster has accepted it. */
+/** Data from pg_upgrade does not count as a copy until the cluster has accepted it. */
 function isUpgradePending({ systemId }: ClusterState, { data }: LocalView): boolean {
   return data.kind === "present" && data.origin?.systemId === systemId;
 }

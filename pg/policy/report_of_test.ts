@@ -55,7 +55,7 @@ Deno.test("a member is sealed when it has pledged and nothing can reach it (R12,
   assertEquals(told({}, openState()).sealed, 0);
 });
 
-Deno.test("a copy that is brought back seals with what it never followed alone (R2, R12, R29)", () => {
+Deno.test("a copy that is being rewound or cloned seals only for epochs that it never followed (R2, R12, R29)", () => {
   const rewound = { epoch: 2, followed: 1, rewound: 2 };
   const starting = { kind: "starting" } as const;
   const unusable = { kind: "unusable", why: "A rewind broke" } as const;
@@ -86,7 +86,7 @@ Deno.test("a copy that is brought back seals with what it never followed alone (
   assertEquals(seal({ ...broken, saved: { pledge: 2 } }), null);
 });
 
-Deno.test("a copy keeps its name while it is brought back, and none that reigns does (R2, R7)", () => {
+Deno.test("a copy keeps its incarnation while it rejoins, unless it is the primary (R2, R7)", () => {
   const job = { kind: "rewind", epoch: 1 } as const;
   const named = (view: LocalView): number | null => reportOf(openState(), view).incarnation;
   assertEquals(named(testView(2, { job, saved: { upstream: null } })), 20);
@@ -94,7 +94,7 @@ Deno.test("a copy keeps its name while it is brought back, and none that reigns 
   assertEquals(named(primaryTestView(wiped)), null);
 });
 
-Deno.test("a pledge never goes down, and what is rewound has not followed yet (R12, R29)", () => {
+Deno.test("a pledge never decreases, and a rewound copy has not followed yet (R12, R29)", () => {
   const at = (saved: DurableState): number[] => [saved.epoch, saved.followed];
   const first = patchDurableState(EMPTY_DURABLE_STATE, { incarnation: 7, epoch: 1 });
   assertEquals(at(first), [1, 1]);
@@ -140,7 +140,7 @@ Deno.test("a server that is stopped or starts is sealed by its files, unless the
   for (const patch of unsealed) assertEquals(told(patch).sealed, 0);
 });
 
-Deno.test("only data of this cluster under a name of its own has a position (R3, R34)", () => {
+Deno.test("only data of this cluster with its own incarnation has a position (R3, R34)", () => {
   const position = (patch: ViewPatch): AgentReport["position"] => reportOf(openState(), testView(2, patch)).position;
   assertEquals(position({}), { epoch: 1, lsn: 100 });
   assertEquals(position({ job: { kind: "clone", epoch: 1 } }), null);
@@ -151,7 +151,7 @@ Deno.test("only data of this cluster under a name of its own has a position (R3,
   assertEquals(reportOf(openState(), testView(2, { data })).state, "failed");
 });
 
-Deno.test("a member says that it waits for leave, and what it waits for (R4)", () => {
+Deno.test("a member reports that it waits to be released by the rules, and what it waits for (R4)", () => {
   const broken = testView(2, { server: standby({ streaming: false }), upstreamOldestLsn: 500 });
   assertEquals(reportOf(openState(), broken).needsClone, true);
   assertEquals(reportOf(openState(), testView(2)).needsClone, false);
@@ -163,7 +163,7 @@ Deno.test("a member says that it waits for leave, and what it waits for (R4)", (
   assertEquals(reportOf(openState(), failing).trouble, "No space left");
 });
 
-Deno.test("a reign that was begun is lost with its server (R7 a, R24)", () => {
+Deno.test("an epoch that has begun is lost with its server (R7 a, R24)", () => {
   const lost = (patch: ViewPatch): string | null =>
     primaryFailureOf(openState(), primaryTestView(patch))?.reason ?? null;
   assertEquals(lost({}), null);
@@ -202,7 +202,7 @@ Deno.test("a takeover is lost when it fails often, or ended right after the prom
   assertEquals(primaryFailureOf(grantedState(), told)?.reason, "postmaster_gone");
 });
 
-Deno.test("a barrier that fails is a loss only when standbys are there to hold it (R20, R21)", () => {
+Deno.test("a failing barrier is a loss only if enough standbys stream to confirm it (R20, R21)", () => {
   const reason = (failures: number, streaming: boolean): string | null =>
     primaryFailureOf(
       grantedState(),

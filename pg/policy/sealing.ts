@@ -41,7 +41,7 @@ import { nameNodes } from "./service.ts";
 
 /** How long a switchover waits for its target and for the old primary's shutdown (R32). */
 const PLANNED_WAIT_MS = 2000;
-/** How long it waits for a slow standby before the old primary succeeds itself, which takes a restart. */
+/** How long a switchover waits for a slow standby before the old primary wins again, which takes a restart. */
 const SUCCESSOR_WAIT_MS = 8000;
 
 /** How long a requested restart may take before a standby takes over instead. */
@@ -57,7 +57,7 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const all = withoutLaggards(phase, sealedMembers(reports).filter((one) => one.isAlive || !isForced), input);
   const damage = findDamage(state, all);
   const sound = all.filter((one) => !damage.some(({ primary }) => primary === one));
-  // With k = 0 no other copy can cover the rule, so waiting would bring nothing back.
+  // With k = 0 no other copy can cover the rule, so waiting would recover nothing.
   const others = [
     ...sealedBlank(reports),
     ...damage.filter(({ wasAlone }) => wasAlone).map(({ primary }) => toSealedAt(primary)),
@@ -68,9 +68,7 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const uncovered = uncoveredRules(state, covering);
   const isShort = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
   const coverage = coverageOf(state, phase, uncovered, isShort, input);
-  if (coverage === null) {
-    return waitFor(state, phase, { all, covering, uncovered, damage });
-  }
+  if (coverage === null) return waitFor(state, phase, { all, covering, uncovered, damage });
   const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
   if (awaited.length > 0) {
     return say(
@@ -80,9 +78,7 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   }
   const choice = { others, coverage, uncovered, damage, input };
   const kept = keptTarget(state, phase, usable);
-  if (kept) {
-    return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
-  }
+  if (kept) return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
   const sealed = awaitsRestart(state, phase, input) ? usable : selectCandidates(state, phase, usable, others, coverage);
   return chooseAmong(state, phase, { ...choice, sealed });
 }
@@ -233,9 +229,7 @@ function isFencedByTime(
     if (silentMs < 2 * settings.electionTimeoutMs) return false;
     for (const { id } of state.members.values()) {
       const following = observations.get(id)?.report?.following;
-      if (following?.upstream === primary.id && following.streaming) {
-        return false;
-      }
+      if (following?.upstream === primary.id && following.streaming) return false;
     }
     return true;
   });
@@ -250,8 +244,8 @@ function lagOf(state: ClusterState, { position }: SealedMember, { observations }
 }
 
 /**
- * A switchover waits for its target, which seals when the old primary has ended its stream. A forced
- * failover waits for all live members to seal, so that it loses as little as possible (R31).
+ * A switchover waits for its target, which seals when the old primary has ended its stream. A forced failover waits for
+ * all live members to seal, so that it loses as little as possible (R31).
  */
 function isTooEarly(
   state: ClusterState,
@@ -277,9 +271,7 @@ function awaitsSuccessor(
   { phaseMs, observations }: PolicyInput,
 ): boolean {
   if (attempt.kind !== "planned" || phaseMs >= SUCCESSOR_WAIT_MS) return false;
-  if (!isSameCopy(winner.copy, newestGrant(state)?.winner ?? null)) {
-    return false;
-  }
+  if (!isSameCopy(winner.copy, newestGrant(state)?.winner ?? null)) return false;
   const awaited = attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
     const seen = observations.get(id);
@@ -328,7 +320,7 @@ function abandonCatchUp(
   const isLost = seen?.agent === "gone" || silentMs >= settings.electionTimeoutMs;
   const isLate = catchUp.isOptional && phaseMs >= SUCCESSOR_WAIT_MS;
   if (!isLost && !isLate) return null;
-  const text = `Node ${catchUp.target.id} did not get what it lacks from ` + `node ${catchUp.source.id}`;
+  const text = `Node ${catchUp.target.id} did not get what it lacks from node ${catchUp.source.id}`;
   return {
     command: { type: "catch_up", epoch, catchUp: null },
     findings: [{ member: catchUp.target.id, code: "catch_up_lost", text }],
@@ -346,7 +338,7 @@ function catchUpFor(
   const { epoch, catchUp } = phase;
   const able = willing.filter((one) => canCatchUp(state, one, best));
   if (!best.isAlive || able.length === 0) {
-    const text = `Node ${best.member.id} has the highest position, ` + "and nobody who may win can get it from there";
+    const text = `Node ${best.member.id} has the highest position, and nobody who may win can get it from there`;
     return say("highest_unreachable", text);
   }
   const runner = mostAdvanced(able);
@@ -356,7 +348,7 @@ function catchUpFor(
     able.filter(({ position }) => runner !== null && comparePositions(position, runner.position) === 0),
   );
   if (!target) return say("no_candidate", "No member is eligible as primary");
-  const text = `Node ${target.member.id} streams from node ` + `${best.member.id} what it lacks before it can win`;
+  const text = `Node ${target.member.id} streams from node ${best.member.id} what it lacks before it can win`;
   // A target is not sealed while it streams. Switching to another target would let neither finish.
   const isUnderWay = isSameCopy(catchUp?.source ?? null, best.copy) &&
     (isSameCopy(catchUp?.target ?? null, target.copy) || observations.get(catchUp?.target.id ?? 0)?.agent === "alive");
@@ -485,7 +477,7 @@ function whyChosen(winner: SealedMember, sealed: readonly SealedMember[]): strin
   const what = comparePositions(winner.position, best.position) === 0
     ? "has the highest position"
     : "was named by an operator";
-  return `Node ${winner.member.id} ${what}, ` + `${formatPosition(winner.position)}${rest}`;
+  return `Node ${winner.member.id} ${what}, ${formatPosition(winner.position)}${rest}`;
 }
 
 /** Says what is missing. If waiting may not help, also what each copy holds and what the operator can do. */

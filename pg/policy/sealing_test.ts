@@ -27,7 +27,7 @@ import type { ClusterState } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation } from "./report.ts";
 
-Deno.test("nobody who is in maintenance is granted an epoch, and what it holds counts", () => {
+Deno.test("a member in maintenance is granted no epoch, but its copy counts", () => {
   const state = sealingState({ members: membersById(member(1), member(2, { maintenance: true }), member(3)) });
   assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), state), ["grant", 3]);
 });
@@ -61,7 +61,7 @@ Deno.test("reports of another attempt, of no data, of another copy cover nothing
   }
 });
 
-Deno.test("who must not win covers and is a source; the best of the others streams first (R16)", () => {
+Deno.test("an ineligible member covers and is a source, and the best of the others catches up first (R16)", () => {
   const state = sealingState({ members: membersById(member(1), member(2), member(3, { tags: { nofailover: true } })) });
   const seen = membersSealedAt({ 2: 80, 3: 100 });
   const { command } = decide(state, policyInput(seen));
@@ -88,7 +88,7 @@ Deno.test("a target that streams is not changed for another one (R16)", () => {
   assertEquals(outcome(dead, under), ["catch_up", 3]);
 });
 
-Deno.test("who has another history than the source is no target: it would have to rewind (R16, R29)", () => {
+Deno.test("a member with another history than the source is no catch-up target: it would have to rewind (R16, R29)", () => {
   const state = sealingState({
     members: membersById(member(1), member(2), member(3, { tags: { nofailover: true } })),
     grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
@@ -121,7 +121,7 @@ Deno.test("a catch-up ends with its source, so that its target seals again (R12,
   assertEquals(outcome(there, state), ["catching_up", null]);
 });
 
-Deno.test("a grant carries the rule of all who count, dead or alive, and a timeline above all seen (R1, R6, R17)", () => {
+Deno.test("a grant carries the rule of all counted members, dead or alive, and a timeline above all seen (R1, R6, R17)", () => {
   const seen = {
     ...membersSealedAt({ 2: 100 }),
     3: alive(sealedReport(3, 90, { timeline: 7 })),
@@ -184,7 +184,7 @@ Deno.test("mode off grants when the primary must have closed itself (R30)", () =
   assertEquals(outcome({ ...two, 1: unheard("gone", 9000) }, older), waits);
 });
 
-Deno.test("mode off gives up no more than it may, as far as the old primary was heard (R30)", () => {
+Deno.test("mode off loses no more than allowed, measured by the old primary's last report (R30)", () => {
   const off = sealingState({ mode: "off", rules: [rule([], 0)] });
   const heard = (flushLsn: number): ObservedMembers => ({
     ...membersSealedAt({ 2: 100 }),
@@ -197,7 +197,7 @@ Deno.test("mode off gives up no more than it may, as far as the old primary was 
   assertEquals(outcome(heard(1100), { ...off, maximumLagBytes: 999 }), ["lag", null]);
 });
 
-Deno.test("a copy that streamed a reign it was not told of covers it, and is not chosen (R2, R3, R14)", () => {
+Deno.test("a copy that streamed an epoch without recording it covers it, and is not chosen (R2, R3, R14)", () => {
   const state = sealingState({
     phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     grants: [grantAt(1), grantAt(2)],
@@ -222,7 +222,7 @@ Deno.test("a forced attempt names the rules that it gives up (R31)", () => {
   assertEquals(covered.command.coverage, "covered");
 });
 
-Deno.test("a forced attempt takes a clone that has not entered when it holds the most (R3, R31)", () => {
+Deno.test("a forced attempt takes an unregistered clone if it has the most WAL (R3, R31)", () => {
   const clone = alive(sealedReport(2, 100, { incarnation: 21 }));
   const seen = { 2: clone, 3: unheard("gone", 5) };
   assertEquals(outcome(seen), ["uncovered", null]);
@@ -237,7 +237,7 @@ Deno.test("a forced attempt takes a clone that has not entered when it holds the
   assertEquals(outcome(beside, applyAccepted(known, force)), ["catch_up", 3]);
 });
 
-Deno.test("a forced attempt gives those who are there time to seal (R31)", () => {
+Deno.test("a forced attempt gives the live members time to seal (R31)", () => {
   const forced = sealingState({
     phase: { kind: "sealing", epoch: 2, attempt: { kind: "forced", target: null }, catchUp: null },
   });
@@ -295,7 +295,7 @@ Deno.test("a pause holds an automatic attempt and lets a planned one go on (R33)
   assertEquals(outcome(seen, planned), ["grant", 3]);
 });
 
-Deno.test("who leaves, or has a copy that is not known, does not win (R3, R18)", () => {
+Deno.test("a member that is leaving or has an unregistered copy does not win (R3, R18)", () => {
   const leaving = sealingState({ members: membersById(member(1), member(2, { leaving: true }), member(3)) });
   assertEquals(outcome(membersSealedAt({ 2: 100, 3: 100 }), leaving), ["grant", 3]);
   const fresh = { ...membersSealedAt({ 1: 100, 3: 90 }), 2: alive(sealedReport(2, 100, { incarnation: 21 })) };

@@ -48,13 +48,7 @@ export interface GroupView {
   readonly voters: readonly { readonly id: MemberId; readonly isReached: boolean }[];
 }
 
-/**
- * Describes the cluster's availability to clients, with advice. The worst problem takes precedence.
- *
- * @param state The replicated state.
- * @param observations The agents' reports.
- * @param group The Raft group.
- */
+/** Describes the cluster's availability to clients, with advice. The worst problem takes precedence. */
 export function describeService(state: ClusterState, observations: Observations, group: GroupView): Service {
   return withoutLeader(group) ?? withoutPrimary(state, observations) ?? withPrimary(state, observations, group);
 }
@@ -78,9 +72,7 @@ function withoutLeader(group: GroupView): Service | null {
   const missing = group.voters.filter(({ isReached }) => !isReached);
   const reached = group.voters.length - missing.length;
   const needed = majorityOf(group);
-  if (reached >= needed) {
-    return stopped("no_leader", "Not writable: the nodes elect a leader", null);
-  }
+  if (reached >= needed) return stopped("no_leader", "Not writable: the nodes elect a leader", null);
   const names = nameNodes(missing.map(({ id }) => id));
   const verb = missing.length === 1 ? "is" : "are";
   return stopped(
@@ -174,7 +166,7 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
   return writable(state, id, spareNodes(state, rule, streaming, group));
 }
 
-/** What keeps each standby of the sync rule from streaming, in its own words. */
+/** Why each standby of the sync rule does not stream, as it reports it. */
 function whyStandbysAreMissing(state: ClusterState, observations: Observations): string {
   return (newestRule(state)?.standbys ?? []).flatMap(({ id }) => {
     const seen = observations.get(id);
@@ -232,13 +224,8 @@ function spareNodes({ mode }: ClusterState, rule: SyncRule | null, streaming: nu
 }
 
 /**
- * Returns why no node should be restarted now. A rolling restart checks this before each node.
- *
- * @param state The replicated state.
- * @param observations The agents' reports.
- * @param group The Raft group.
- * @param node The node to restart, whose own PostgreSQL may be in any state; null for any node.
- * @returns The reason as text; null if a node may be restarted.
+ * Returns why `node` (null: any node) should not be restarted now; null if it may. A rolling restart checks this before
+ * each node. The node's own PostgreSQL may be in any state.
  */
 export function whyNotRestart(
   state: ClusterState,
@@ -254,11 +241,8 @@ export function whyNotRestart(
 }
 
 /**
- * Returns why no PostgreSQL should be stopped now: something is under way, or a member does not serve.
- *
- * @param state The replicated state.
- * @param observations The agents' reports.
- * @param node A member whose PostgreSQL may be in any state; null for none.
+ * Returns why no PostgreSQL should be stopped now: an operation is in progress, or a member other than `node` does not
+ * serve.
  */
 export function whyNotSettled(state: ClusterState, observations: Observations, node: MemberId | null): string | null {
   const members = [...state.members.values()];
@@ -296,9 +280,7 @@ function whyNotServing({ id, away }: DataMember, observations: Observations): st
   const { report } = seen;
   if (report === null) return `Node ${id} has not reported yet`;
   const { primary, state } = report;
-  if (primary !== null) {
-    return primary.open ? null : `Node ${id} is closed to clients`;
-  }
+  if (primary !== null) return primary.open ? null : `Node ${id} is closed to clients`;
   return state === "streaming" ? null : `PostgreSQL on node ${id} does not stream: it is ${state}`;
 }
 
@@ -340,21 +322,15 @@ function explainIneligible(
   if (stopped) {
     return say(id, "maintenance", `${name} is kept stopped, and a failover may need it: pgraft ctl start ${id}`);
   }
-  if (maintenance) {
-    return say(id, "maintenance", `${name} must not: it is in maintenance`);
-  }
-  if (tags.nofailover) {
-    return say(id, "nofailover", `${name} must not: it has the tag nofailover`);
-  }
+  if (maintenance) return say(id, "maintenance", `${name} must not: it is in maintenance`);
+  if (tags.nofailover) return say(id, "nofailover", `${name} must not: it has the tag nofailover`);
   const { report } = seen;
   if (!report) return say(id, "no_report", `${name} has not reported yet`);
   if (report.incarnation === null || report.position === null) {
     const why = report.trouble ?? `it is ${report.state}`;
     return say(id, "no_data", `${name} can't: it has no valid data (${why})`);
   }
-  if (incarnation !== report.incarnation) {
-    return say(id, "not_entered", `${name} can't: its copy is not known yet`);
-  }
+  if (incarnation !== report.incarnation) return say(id, "not_entered", `${name} can't: its copy is not known yet`);
   return state.phase.kind === "sealing" && report.sealed !== state.phase.epoch
     ? say(id, "not_sealed", `${name} has not sealed yet: ${report.trouble}`)
     : null;

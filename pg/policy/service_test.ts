@@ -96,7 +96,7 @@ Deno.test("a survivor that commits alone is writable and unprotected", () => {
   assertEquals(service.text, "Writable on node 1. No further node may fail");
 });
 
-Deno.test("two copies and a witness stand the loss of one of them in mode quorum, not in strict", () => {
+Deno.test("two copies and a witness survive the loss of one copy in mode quorum, not in strict", () => {
   const members = membersById(member(1), member(2));
   const rules = [rule([2], 1)];
   const seen = { 1: alive(primaryReport({ standbys: streaming(2) })) };

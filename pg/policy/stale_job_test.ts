@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { grantedState, sealingState } from "../../tests/kits/pg/cluster/state_kit.ts";
 import { isJobStale } from "./local_copy.ts";
 
-Deno.test("a copy that stands still is given up once another reigns, and no sooner", () => {
+Deno.test("a stalled copy job is aborted once there is a newer primary, and no sooner", () => {
   const clone = { kind: "clone", epoch: 1 } as const;
   const next = grantedState();
   assertEquals(isJobStale(next, clone, 10_000), true);

@@ -155,7 +155,7 @@ export interface StandbyServer {
   readonly sessions: number;
   /** How long it has had nothing left to replay, and no message from the upstream. 0 while it streams. */
   readonly unreachedMs: number;
-  /** Why it answers no query, so that the rest comes from its files and processes; null if it does (R37). */
+  /** Why it answers no query; null if it does. The other fields then come from its files and processes (R37). */
   readonly unanswered: string | null;
 }
 
@@ -171,7 +171,7 @@ export interface PrimaryServer {
   readonly syncWaiters: number;
   /** The end of the newest record that k standbys of the sync rule are known to have flushed; 0 for none. */
   readonly confirmedLsn: Lsn;
-  /** Why it answers no query, so that the rest is what it said last; null if it does (R37). */
+  /** Why it answers no query; null if it does. The other fields then keep their last values (R37). */
   readonly unanswered: string | null;
   /** Why the primary cannot serve; null if its write probe commits (R9). */
   readonly failing: { readonly reason: EpochEndReason; readonly detail: string } | null;
@@ -261,7 +261,7 @@ export interface LocalView {
   /** The time since this primary last saw enough standbys confirm a commit. */
   readonly unacknowledgedMs: number;
   readonly electionTimeoutMs: number;
-  /** How long this node has seen the present phase. */
+  /** How long this node has seen the current phase. */
   readonly phaseMs: number;
   /** How long the phase, the server's state and the replay position have been unchanged. */
   readonly stillMs: number;

@@ -38,12 +38,7 @@ const OPAQUE: ParsedHbaRule = {
   options: "",
 };
 
-/**
- * Parses pg_hba.conf as PostgreSQL does.
- *
- * @param text The file.
- * @returns Its rules for TCP, in order.
- */
+/** Parses the TCP rules of pg_hba.conf as PostgreSQL does, in order. */
 export function parseHba(text: string): ParsedHbaRule[] {
   return text.split("\n").flatMap((line) => {
     const fields = fieldsOf(line);
@@ -86,9 +81,7 @@ function networkOf(
     return { address: { kind: "network", address, mask: own }, fields: 1 };
   }
   const own = ipBytes(mask);
-  if (own?.length !== address.length) {
-    return { address: { kind: "unknown" }, fields: 1 };
-  }
+  if (own?.length !== address.length) return { address: { kind: "unknown" }, fields: 1 };
   return { address: { kind: "network", address, mask: own }, fields: 2 };
 }
 
@@ -238,11 +231,7 @@ function findRefusal(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): Hb
 
 /**
  * Checks whether the rules may admit a client through the proxy that they would refuse on a direct connection. The
- * client's own address decides first.
- *
- * @param rules The server's rules.
- * @param proxied The login and its two addresses.
- * @returns The reason to refuse the login, or null.
+ * client's own address decides first. Returns the reason to refuse the login, or null.
  */
 export function findHbaBypass(rules: readonly ParsedHbaRule[], proxied: ProxiedLogin): HbaBypass | null {
   return findRefusal(rules, proxied) ?? compareAddresses(rules, proxied);
@@ -280,13 +269,7 @@ function isForOtherGuardedGroup({ users }: ParsedHbaRule, { login: { user }, gua
   return guarded.includes(user) && users.every(({ text }) => groups.includes(text));
 }
 
-/**
- * Like {@linkcode findHbaBypass}, for an encrypted startup packet: checks every login that the rules distinguish.
- *
- * @param rules The server's rules.
- * @param proxied The two addresses and the encryption.
- * @returns The reason to refuse one of the possible logins, or null.
- */
+/** Like {@linkcode findHbaBypass}, for an encrypted startup packet: checks every login that the rules distinguish. */
 export function findEncryptedHbaBypass(
   rules: readonly ParsedHbaRule[],
   proxied: Omit<ProxiedLogin, "login" | "guarded">,
@@ -299,9 +282,7 @@ export function findEncryptedHbaBypass(
   // No role has the empty name, so it represents all roles that no rule names.
   const allUsers = new Set(["", ...users, ...isSame ? databases : []]);
   const allDatabases = new Set([" ", ...databases, ...isSame ? allUsers : []]);
-  if (2 * allUsers.size * allDatabases.size > MAX_LOGINS) {
-    return { kind: "differs", asked: "unknown", seen: "unknown" };
-  }
+  if (2 * allUsers.size * allDatabases.size > MAX_LOGINS) return { kind: "differs", asked: "unknown", seen: "unknown" };
   const refusals: (HbaBypass | null)[] = [];
   for (const user of allUsers) {
     for (const database of allDatabases) {
@@ -333,9 +314,7 @@ function applyRule(finding: MatchPair, rule: ParsedHbaRule, { client, seen, logi
 
 /** Compares the matches of the two addresses. Returns null while either has no match yet. */
 function compareMatches({ client, seen }: MatchPair): HbaBypass | null {
-  if (client === undefined || seen === undefined || !admitsLogin(seen)) {
-    return null;
-  }
+  if (client === undefined || seen === undefined || !admitsLogin(seen)) return null;
   if (!admitsLogin(client)) return { kind: "rejected" };
   if (client.method === "trust") return null;
   const isSame = client.method === seen.method && client.options === seen.options;
@@ -361,9 +340,7 @@ function matchConnection(rule: ParsedHbaRule, proxied: ProxiedLogin): HbaMatch {
     encryption === "tls" ? "hostssl" : "hostnossl",
     encryption === "gss" ? "hostgssenc" : "hostnogssenc",
   ];
-  if (!types.includes(rule.type) || isForOtherGuardedGroup(rule, proxied)) {
-    return "no";
-  }
+  if (!types.includes(rule.type) || isForOtherGuardedGroup(rule, proxied)) return "no";
   return allOf(
     anyOf(rule.databases, (word) => matchDatabase(word, login)),
     anyOf(rule.users, (word) => matchUser(word, login)),
@@ -379,24 +356,18 @@ function anyOf(words: readonly HbaToken[], fit: (word: HbaToken) => HbaMatch): H
 function matchDatabase({ text, isQuoted }: HbaToken, { user, database, isPhysical }: HbaLogin): HbaMatch {
   const keyword = isQuoted ? "" : text;
   // Physical replication matches only `replication`, not even `all`.
-  if (isPhysical) {
-    return keyword === "replication" ? "yes" : matchIncludedFile(keyword);
-  }
+  if (isPhysical) return keyword === "replication" ? "yes" : matchIncludedFile(keyword);
   if (keyword === "all") return "yes";
   if (keyword === "replication") return "no";
   if (keyword === "sameuser") return user === database ? "yes" : "no";
-  if (keyword === "samerole" || keyword === "samegroup") {
-    return user === database ? "yes" : "maybe";
-  }
+  if (keyword === "samerole" || keyword === "samegroup") return user === database ? "yes" : "maybe";
   return matchName(keyword, text, database);
 }
 
 function matchUser({ text, isQuoted }: HbaToken, login: HbaLogin): HbaMatch {
   const keyword = isQuoted ? "" : text;
   if (keyword === "all") return "yes";
-  if (keyword.startsWith("+")) {
-    return keyword.slice(1) === login.user ? "yes" : "maybe";
-  }
+  if (keyword.startsWith("+")) return keyword.slice(1) === login.user ? "yes" : "maybe";
   return matchName(keyword, text, login.user);
 }
 
@@ -407,9 +378,7 @@ function matchIncludedFile(keyword: string): HbaMatch {
 
 /** A text with a leading slash is a regular expression from PostgreSQL 16 on, and a plain name before. */
 function matchName(keyword: string, text: string, name: string): HbaMatch {
-  if (text.startsWith("/") || matchIncludedFile(keyword) === "maybe") {
-    return "maybe";
-  }
+  if (text.startsWith("/") || matchIncludedFile(keyword) === "maybe") return "maybe";
   return text === name ? "yes" : "no";
 }
 
@@ -429,11 +398,7 @@ export function matchHbaAddress(rule: HbaAddress, origin: HbaOrigin): HbaMatch {
   }
 }
 
-/**
- * Whether an address is in a network.
- *
- * @param network Any address of the network.
- */
+/** Whether an address is in a network. */
 export function isInNetwork(address: Uint8Array, network: Uint8Array, mask: Uint8Array): boolean {
   return address.length === network.length &&
     address.every((byte, at) => ((byte ^ (network[at] ?? 0)) & (mask[at] ?? 0)) === 0);

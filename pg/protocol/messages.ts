@@ -50,7 +50,7 @@ export function encodeRawText(text: string): RawText {
   return Buffer.from(text).toString("latin1");
 }
 
-/** Decodes a text for people, on the assumption that it is UTF-8. */
+/** Decodes a text for display, assuming UTF-8. */
 export function decodeRawText(text: RawText): string {
   return Buffer.from(text, "latin1").toString();
 }
@@ -114,9 +114,8 @@ export function commandComplete(tag: string): RawText {
 }
 
 export function errorResponse({ severity, sqlState, message, detail, hint }: ErrorFields): RawText {
-  const fields = Object.entries({ S: severity, V: severity, C: sqlState, M: message, D: detail, H: hint }).map((
-    [letter, value],
-  ) => value === undefined ? "" : letter + cString(value));
+  const fields = Object.entries({ S: severity, V: severity, C: sqlState, M: message, D: detail, H: hint })
+    .map(([letter, value]) => value === undefined ? "" : letter + cString(value));
   return encodeRawMessage("E", `${fields.join("")}\0`);
 }
 
@@ -131,7 +130,7 @@ export class MessageReader {
   #start = 0;
   #end = 0;
 
-  /** What has arrived beyond the last message. */
+  /** The buffered bytes after the last message. */
   get unread(): RawText {
     return rawTextOf(this.#buffer, this.#start, this.#end);
   }

@@ -110,7 +110,7 @@ for (
   ]
 ) {
   const who = JSON.stringify(trial);
-  Deno.test(`findHbaBypass() holds a client against "${text}" ${who}`, () => {
+  Deno.test(`findHbaBypass() checks a client against "${text}" ${who}`, () => {
     assertEquals(objectionOf(text, trial), expected);
   });
 }
@@ -129,7 +129,7 @@ const HIDDEN: readonly (readonly [string, string])[] = [
 ];
 
 for (const [text, expected] of HIDDEN) {
-  Deno.test(`findEncryptedHbaBypass() holds every login against "${text}"`, () => {
+  Deno.test(`findEncryptedHbaBypass() checks every login against "${text}"`, () => {
     const objection = findEncryptedHbaBypass(parseHba(text), {
       client: originOf("10.9.9.9"),
       seen: originOf(NODE),

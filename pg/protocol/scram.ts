@@ -41,13 +41,13 @@ function sha256(bytes: Uint8Array): Uint8Array {
   return createHash("sha256").update(bytes).digest();
 }
 
-/** Turns a client's key into its proof, and the proof back into the key. */
+/** XORs a client's key into its proof, or the proof back into the key. */
 function mask(bytes: Uint8Array, storedKey: Uint8Array, authMessage: RawText): Uint8Array {
   const signature = hmac(storedKey, authMessage);
   return Uint8Array.from(bytes, (byte, at) => byte ^ (signature[at] ?? 0));
 }
 
-/** Whatever is not a key gives no bytes, and so matches nothing. */
+/** An invalid key decodes to no bytes, and so matches nothing. */
 function decodeKey(base64 = ""): Uint8Array {
   return bytesOfRawText(/^[A-Za-z0-9+/]{43}=$/.test(base64) ? atob(base64) : "");
 }
@@ -108,7 +108,7 @@ export function serverFirstOf(bare: RawText, salt: string, iterations = `${ITERA
   return `r=${scramAttribute(bare, "r")}${createScramNonce()},s=${salt},i=${iterations}`;
 }
 
-/** Without a key the proof is a wrong one. */
+/** Without a key, the proof is deliberately wrong. */
 export function clientFinalOf(
   bare: RawText,
   serverFirst: RawText,
@@ -122,9 +122,7 @@ export function clientFinalOf(
 
 /** Why a client-final-message does not belong to this channel and exchange; null if it does. */
 export function scramMismatch(serverFirst: RawText, clientFinal: RawText, binding: RawText): string | null {
-  if (scramAttribute(clientFinal, "c") !== btoa(binding)) {
-    return "SCRAM channel binding check failed";
-  }
+  if (scramAttribute(clientFinal, "c") !== btoa(binding)) return "SCRAM channel binding check failed";
   return scramAttribute(clientFinal, "r") === scramAttribute(serverFirst, "r")
     ? null
     : "the client has changed the SCRAM nonce";
@@ -135,7 +133,7 @@ export function scramProofOf(bare: RawText, serverFirst: RawText, clientFinal: R
   return { kind: "scram", authMessage: `${bare},${serverFirst},${unsigned}`, proof };
 }
 
-/** Returns the key with which the client logs in; null if the proof is not one of these keys' password. */
+/** Recovers the ClientKey from a proof; null if the proof does not match these keys. */
 export function recoverClientKey({ authMessage, proof }: ScramProof, { storedKey }: ScramKeys): Uint8Array | null {
   const key = mask(decodeKey(proof), storedKey, authMessage);
   return storedKey.length === KEY_BYTES && timingSafeEqual(sha256(key), storedKey) ? key : null;

@@ -21,7 +21,7 @@ function clientFinal(password: string, serverFirst: string, nonce?: string): str
   return `${without},p=${Buffer.from(proof).toString("base64")}`;
 }
 
-Deno.test("SCRAM lets in who knows the password, and shows that the server does", () => {
+Deno.test("SCRAM admits a client that knows the password, and authenticates the server", () => {
   const keys = scramKeys("correct horse");
   const exchange = beginScram(keys, `n,,${BARE}`);
   assert(exchange);
@@ -29,7 +29,7 @@ Deno.test("SCRAM lets in who knows the password, and shows that the server does"
   assertMatch(said ?? "", /^v=[A-Za-z0-9+/]{43}=$/);
 });
 
-Deno.test("SCRAM refuses a wrong password, another nonce, no proof, and nobody's name", () => {
+Deno.test("SCRAM refuses a wrong password, another nonce, no proof, and an unknown user", () => {
   const keys = scramKeys("correct horse");
   const tried = (known: typeof keys, last: (first: string) => string) => {
     const exchange = beginScram(known, `n,,${BARE}`);

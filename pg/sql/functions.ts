@@ -27,8 +27,8 @@ const EXECUTE_BODY = `DECLARE
   END;`;
 
 /**
- * Every function of the extension: the script, the wrappers in `public`, the bridge's checks and the
- * reference in `docs/sql.md` are made from these rows.
+ * Every function of the extension: the script, the wrappers in `public`, the bridge's checks and the reference in
+ * `docs/sql.md` are made from these rows.
  */
 export const SQL_FUNCTIONS: readonly SqlFunction[] = [
   ...defineSqlFunctions("Node and members", [
@@ -446,9 +446,7 @@ function unsupportedFunction(
 }
 
 /**
- * Returns the port in the name of the bridge's socket.
- *
- * @param port PostgreSQL's port.
+ * Returns the port in the name of the bridge's socket, given PostgreSQL's port.
  *
  * @example Usage
  * ```ts

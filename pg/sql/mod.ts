@@ -1,6 +1,5 @@
 /**
- * The extension `pgraft`: one table of functions and views, and the scripts and reference that are made
- * from it.
+ * The extension `pgraft`: one table of functions and views, and the scripts and reference that are made from it.
  *
  * @module
  */

@@ -61,9 +61,7 @@ export function parseSqlFields(text: string): SqlField[] {
 }
 
 function returnsOf(returns: FunctionRow["returns"]): SqlReturns {
-  if (typeof returns === "object") {
-    return { kind: "rows", columns: parseSqlFields(returns.rows) };
-  }
+  if (typeof returns === "object") return { kind: "rows", columns: parseSqlFields(returns.rows) };
   return returns === "nothing" ? { kind: "nothing" } : { kind: "value", type: returns };
 }
 

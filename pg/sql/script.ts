@@ -163,7 +163,7 @@ export function extensionFiles(): ExtensionFile[] {
   return [{ name: "pgraft.control", text: control }, { name: `pgraft--${EXTENSION_VERSION}.sql`, text: script }];
 }
 
-/** Returns the same as one idempotent script, for a server whose extension directory is not writable. */
+/** Returns the extension as one idempotent script, for a server whose extension directory is not writable. */
 export function plainSql(): string {
   return [
     "-- The same as CREATE EXTENSION pgraft, without an extension. Run it as a superuser, in one transaction.",
@@ -263,16 +263,16 @@ LANGUAGE sql IMMUTABLE AS $$SELECT '${version}'::text$$;`;
 }
 
 /**
- * Defines the function that calls the bridge of the local agent. Only its owner may execute it. A session cannot
- * change the target: the address comes from settings that are fixed on the server's command line.
+ * Defines the function that calls the bridge of the local agent. Only its owner may execute it. A session cannot change
+ * the target: the address comes from settings that are fixed on the server's command line.
  *
  * A short call is sent in libpq's `options`. The agent completes the startup when it has the result, and sends the
- * result as a notification. So the call takes one round trip and needs no polling: `pg_sleep` takes at least 2 ms,
- * and busy polling takes a CPU from the agents. For a slow call the agent completes the startup first, and the
- * function requests the result. Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function then polls.
+ * result as a notification. So the call takes one round trip and needs no polling: `pg_sleep` takes at least 2 ms, and
+ * busy polling takes a CPU from the agents. For a slow call the agent completes the startup first, and the function
+ * requests the result. Up to PostgreSQL 16 a dblink wait cannot be interrupted, so the function then polls.
  *
- * If a connection that carried a change fails, the change may have been applied, unless nothing listened or the
- * bridge refused the connection. Both cases are recognized by their unique error texts.
+ * If a connection that carried a change fails, the change may have been applied, unless nothing listened or the bridge
+ * refused the connection. Both cases are recognized by their unique error texts.
  */
 function callSql(create: string): string {
   const [port, other] = BRIDGE_PORTS;
@@ -346,9 +346,9 @@ $pgraft$;`;
  * Creates the objects of replicated SQL. A table records each operation, in the same transaction as its statements.
  * None of them holds a secret: `pg_read_all_data` and logical replication can read every table.
  *
- * A SECURITY DEFINER function cannot see its caller, and an argument could be forged. But PostgreSQL checks a
- * cursor's privileges for the user who opens it, and evaluates `current_user` when a row is fetched. So the owner
- * opens a cursor over a private function, and the caller fetches from it.
+ * A SECURITY DEFINER function cannot see its caller, and an argument could be forged. But PostgreSQL checks a cursor's
+ * privileges for the user who opens it, and evaluates `current_user` when a row is fetched. So the owner opens a cursor
+ * over a private function, and the caller fetches from it.
  *
  * To mark an operation, the executor presents a token. The table stores only the token's digest. It is unlogged,
  * because its row is useless on another server, and a publication of all tables would forbid deleting the row.

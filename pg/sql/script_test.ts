@@ -15,7 +15,7 @@ Deno.test("the extension replaces nothing, and plain SQL takes over all", () => 
   assertEquals([...plainSql().matchAll(/^CREATE (FUNCTION|VIEW) /gm)], []);
 });
 
-Deno.test("every function is taken from PUBLIC, in both schemas", () => {
+Deno.test("every function is revoked from PUBLIC, in both schemas", () => {
   const sql = plainSql();
   for (const row of SQL_FUNCTIONS) {
     for (const schema of ["pgraft", "public"]) {

@@ -10,9 +10,7 @@ import type { Index } from "./types.ts";
 /** Follows the sender as the leader of this term, and restarts the election timeout. */
 export function onLeaderContact(core: Core, message: Message): void {
   invariant(core.role !== "leader", `members ${core.id} and ${message.from} both lead term ${message.term}`);
-  if (core.role !== "follower" || core.leaderId !== message.from) {
-    becomeFollower(core, message.term, message.from);
-  }
+  if (core.role !== "follower" || core.leaderId !== message.from) becomeFollower(core, message.term, message.from);
   core.leaderIncarnation = message.fromIncarnation;
   endFastElections(core);
   core.removedAt = 0;
@@ -58,9 +56,7 @@ function appendNewEntries(core: Core, request: AppendRequest): Index {
     }
     known++;
   }
-  for (let i = known; i < entries.length; i++) {
-    appendReceived(core, present(entries[i], "an entry"));
-  }
+  for (let i = known; i < entries.length; i++) appendReceived(core, present(entries[i], "an entry"));
   return prevIndex + entries.length;
 }
 

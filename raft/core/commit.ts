@@ -17,9 +17,7 @@ export function maybeCommit(core: Core): void {
   if (index <= core.commit || termAt(core.log, index) !== core.term) return;
   const configurationWasCommitted = isConfigurationCommitted(core);
   advanceCommit(core, index);
-  if (!configurationWasCommitted && isConfigurationCommitted(core)) {
-    stepDownIfRemoved(core, leader);
-  }
+  if (!configurationWasCommitted && isConfigurationCommitted(core)) stepDownIfRemoved(core, leader);
 }
 
 function matchesOfVoters(core: Core, leader: LeaderState): number[] {

@@ -146,9 +146,7 @@ export function truncateConfigurations(history: ConfigurationHistory, index: Ind
 
 /** Drops the configurations older than the one in effect at the snapshot's `index`. */
 export function compactConfigurations(history: ConfigurationHistory, index: Index): void {
-  while (history.length > 1 && present(history[1], "it").index <= index) {
-    history.shift();
-  }
+  while (history.length > 1 && present(history[1], "it").index <= index) history.shift();
 }
 
 /** Describes a configuration briefly: `1 2 3w 4l`. */

@@ -66,7 +66,7 @@ Deno.test("voters and witnesses vote, learners do not", () => {
   assertEquals(votersOf(testConfiguration("1 2w 3l 4")), [1, 2, 4]);
 });
 
-Deno.test("a configuration survives its entry", () => {
+Deno.test("a configuration survives encoding and decoding", () => {
   const configuration = testConfiguration("1 2w 3l>voter");
   const decoded = decodeConfiguration(encodeConfiguration(configuration));
   assertEquals(decoded, configuration);

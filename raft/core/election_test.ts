@@ -81,7 +81,7 @@ Deno.test("a vote depends on term, log, former vote and leader alone", () => {
   }
 });
 
-Deno.test("while its leader lives a node moves neither term nor vote, unless the leader asks", () => {
+Deno.test("while its leader lives a node changes neither term nor vote, unless the leader asks", () => {
   const table: [string, Ask, string][] = [
     ["vote", { kind: "vote", term: 6 }, "no t5"],
     ["pre-vote", { kind: "pre_vote", term: 6 }, "no t5"],
@@ -98,7 +98,7 @@ Deno.test("while its leader lives a node moves neither term nor vote, unless the
   assertEquals(later, "yes t6", "after an election timeout");
 });
 
-Deno.test("one vote a term: it survives restarts and the sight of a leader", () => {
+Deno.test("one vote per term: it survives restarts and contact with a leader", () => {
   const cluster = startCores("1 2 3");
   deliverOne(cluster, ask({ kind: "vote", term: 6 }));
   const other = { kind: "vote", term: 6, from: 3, fromIncarnation: 30 } as const;
@@ -112,7 +112,7 @@ Deno.test("one vote a term: it survives restarts and the sight of a leader", () 
   assertEquals(answers(cluster), ["yes t6", "no t6", "no t6", "yes t6", "no t6"]);
 });
 
-Deno.test("a vote is said once it is durable, and forgotten with the crash before", () => {
+Deno.test("a vote is sent once it is durable, and forgotten by a crash before that", () => {
   const cluster = startCores("1 2 3");
   coreNode(cluster, 1).autoPersist = false;
   deliverOne(cluster, ask({ kind: "vote", term: 6 }));
@@ -142,7 +142,7 @@ Deno.test("an early vote needs evidence of the voter's own", () => {
   }
 });
 
-Deno.test("a node without a configuration votes for nobody and never stands", () => {
+Deno.test("a node without a configuration votes for nobody and never campaigns", () => {
   const cluster = startCores("2 3");
   addNode(cluster, 1, emptyDisk());
   for (const kind of ["pre_vote", "vote"] as const) {
@@ -169,7 +169,7 @@ Deno.test("the only voter leads at once, unless there may be others yet", () => 
   assertEquals(roleAfterStart("1 2 3", "1"), "follower");
 });
 
-Deno.test("a group that was just founded has a leader long before the timeout, also where members come late", () => {
+Deno.test("a new group has a leader long before the timeout, even if members come late", () => {
   const cluster = startCores("1 2 3");
   cluster.lose = () => true;
   for (const id of [1, 2, 3]) stepCore(cluster, id, { kind: "founded" });
@@ -180,7 +180,7 @@ Deno.test("a group that was just founded has a leader long before the timeout, a
   assertEquals(cluster.leaders.size, 1);
 });
 
-Deno.test("what another incarnation says or is told counts for nothing", () => {
+Deno.test("messages from or to another incarnation are ignored", () => {
   const cluster = startCores("1 2 3");
   stepCore(cluster, 1, { kind: "campaign" });
   const body = { kind: "pre_vote_response", granted: true, removedAt: 0 } as const;

@@ -39,9 +39,7 @@ export function truncateFrom(core: Core, index: Index): void {
   invariant(index > core.commit, `entry ${index} is committed (up to ${core.commit}) and can't be dropped`);
   truncateLog(core.log, index);
   truncateConfigurations(core.configurations, index);
-  for (const persist of core.persists) {
-    persist.lastIndex = Math.min(persist.lastIndex, index - 1);
-  }
+  for (const persist of core.persists) persist.lastIndex = Math.min(persist.lastIndex, index - 1);
 }
 
 /** Advances the commit index. */
@@ -49,9 +47,7 @@ export function advanceCommit(core: Core, index: Index): void {
   invariant(index <= lastIndex(core.log), `can't commit ${index} beyond the log's end ${lastIndex(core.log)}`);
   if (index <= core.commit) return;
   if (core.leader) {
-    for (let at = core.commit + 1; at <= index; at++) {
-      core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));
-    }
+    for (let at = core.commit + 1; at <= index; at++) core.leader.uncommittedBytes -= entrySize(entryAt(core.log, at));
   }
   const before = configurationAt(core.configurations, core.commit);
   core.commit = index;

@@ -48,7 +48,7 @@ Deno.test("limits refuse each proposal by itself, on the leader and through a fo
   }
 });
 
-Deno.test("a leader that has lost its quorum refuses what it would take for ever", () => {
+Deno.test("a leader that has lost its quorum refuses proposals that could never commit", () => {
   const cluster = startCores("1 2 3", { maxEntryBytes: 100, maxUncommittedBytes: 200 });
   electNode(cluster, 1);
   isolate(cluster, 1);

@@ -68,9 +68,7 @@ function takePersistBatch(core: Core): PersistBatch | null {
     return null;
   }
   const entries = [];
-  for (let at = log.savedIndex + 1; at <= last; at++) {
-    entries.push(entryAt(log, at));
-  }
+  for (let at = log.savedIndex + 1; at <= last; at++) entries.push(entryAt(log, at));
   log.savedIndex = last;
   core.persistSeq += 1;
   core.persists.push({

@@ -95,9 +95,7 @@ export function appendToLog(log: Log, entry: Entry): void {
 /** Drops the entries from `index` on. */
 export function truncateLog(log: Log, index: Index): void {
   invariant(index > log.baseIndex, `can't truncate at ${index}: compacted`);
-  while (lastIndex(log) >= index) {
-    log.sizeBytes -= entrySize(present(log.entries.pop(), "the last entry"));
-  }
+  while (lastIndex(log) >= index) log.sizeBytes -= entrySize(present(log.entries.pop(), "the last entry"));
   log.savedIndex = Math.min(log.savedIndex, index - 1);
   log.stableIndex = Math.min(log.stableIndex, index - 1);
 }
@@ -107,9 +105,7 @@ export function dropLogPrefix(log: Log, index: Index): void {
   if (index <= log.baseIndex) return;
   invariant(index <= log.stableIndex, `can't compact to ${index} beyond the durable ${log.stableIndex}`);
   log.baseTerm = entryAt(log, index).term;
-  for (const entry of log.entries.splice(0, index - log.baseIndex)) {
-    log.sizeBytes -= entrySize(entry);
-  }
+  for (const entry of log.entries.splice(0, index - log.baseIndex)) log.sizeBytes -= entrySize(entry);
   log.baseIndex = index;
 }
 
@@ -130,8 +126,8 @@ export function isUpToDate(log: Log, index: Index, term: Term): boolean {
 }
 
 /**
- * The highest index at or below `index` whose term is at most `term`: no entry above it can match
- * a log whose entry at `index` has that term.
+ * The highest index at or below `index` whose term is at most `term`: no entry above it can match a log whose entry at
+ * `index` has that term.
  */
 export function conflictByTerm(log: Log, index: Index, term: Term): Index {
   let at = Math.min(index, lastIndex(log));

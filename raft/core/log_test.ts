@@ -63,7 +63,7 @@ Deno.test("appendToLog() refuses a gap, a repetition and a term that goes back",
   assertEquals([log.savedIndex, log.stableIndex], [9, 9]);
 });
 
-Deno.test("what is cut off counts neither as written nor as durable nor in bytes", () => {
+Deno.test("truncated entries count neither as written, nor as durable, nor in bytes", () => {
   for (const index of [4, 7, 9, 10]) {
     const log = sample();
     truncateLog(log, index);

@@ -44,9 +44,7 @@ function decideChange(core: Core, leader: LeaderState, input: ChangeInput): Conf
   if (typeof next === "string") return next;
   const behind = change.kind === "promote" && !hasCaughtUp(core, leader.progress.get(change.id));
   if (behind) return "not_caught_up";
-  if (!force && !hasActiveMajority(core, leader, next)) {
-    return "would_lose_quorum";
-  }
+  if (!force && !hasActiveMajority(core, leader, next)) return "would_lose_quorum";
   return next;
 }
 

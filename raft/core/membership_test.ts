@@ -38,7 +38,7 @@ function clusterWithReincarnation(): TestCluster {
   return cluster;
 }
 
-Deno.test("a member that slept through the leader's reincarnation catches up", () => {
+Deno.test("a member that missed the leader's new incarnation catches up", () => {
   const cluster = clusterWithReincarnation();
   const leader = electNode(cluster, 3);
   elapse(cluster, 500);
@@ -175,7 +175,7 @@ Deno.test("a leader that removes itself commits that with the others, then leave
   assertEquals(coreAt(cluster, 2).commit, lastIndex(coreAt(cluster, 2).log));
 });
 
-Deno.test("with a voter less, what the others hold commits at once", () => {
+Deno.test("with one voter less, entries that the others hold commit at once", () => {
   const cluster = startCores("1 2");
   const leader = electNode(cluster, 1);
   elapse(cluster, 200);

@@ -1,6 +1,6 @@
 /**
- * The pure Raft core. `step` takes messages, time and observations; `drain` returns the effects. It has no clock,
- * disk or promises: those are behind the ports.
+ * The pure Raft core. `step` takes messages, time and observations; `drain` returns the effects. It has no clock, disk
+ * or promises: those are behind the ports.
  *
  * @module
  */

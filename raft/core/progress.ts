@@ -115,9 +115,8 @@ export function freeOneInflight(progress: Progress): void {
 }
 
 /**
- * Records that the append after `rejected` did not match; the next append starts after `hint`.
- *
- * @returns False if the rejection is stale.
+ * Records that the append after `rejected` did not match; the next append starts after `hint`. Returns false if the
+ * rejection is stale.
  */
 export function recordRejection(progress: Progress, rejected: Index, hint: Index): boolean {
   if (progress.state.kind === "snapshot") return false;
@@ -127,7 +126,7 @@ export function recordRejection(progress: Progress, rejected: Index, hint: Index
     return true;
   }
   if (progress.next - 1 !== rejected) return false;
-  // It lacks an entry that it has acknowledged, so its disk was set back. Otherwise it would never catch up.
+  // The member lacks an entry that it has acknowledged, so its disk was rolled back. Otherwise it would never catch up.
   if (rejected <= progress.match) progress.match = progress.sentCommit = 0;
   progress.next = Math.max(Math.min(rejected, hint + 1), progress.match + 1, 1);
   progress.state.sent = false;
@@ -137,6 +136,6 @@ export function recordRejection(progress: Progress, rejected: Index, hint: Index
 function clearInflight(progress: Progress): void {
   progress.inflight.length = 0;
   progress.inflightBytes = 0;
-  // Only a streaming follower gathers. A deadline left in the past would wake the leader without end.
+  // Only a pipelining follower batches. A deadline left in the past would wake the leader in a busy loop.
   progress.batchDueMs = Infinity;
 }

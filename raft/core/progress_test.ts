@@ -38,7 +38,7 @@ Deno.test("recordAck() frees what is answered, and moves forward only", () => {
   }
 });
 
-Deno.test("a rejection of something older than what matches changes nothing", () => {
+Deno.test("a rejection below the match index changes nothing", () => {
   for (const rejected of [0, 4, 5]) {
     const progress = streaming();
     assertEquals(recordRejection(progress, rejected, 0), false);
@@ -46,7 +46,7 @@ Deno.test("a rejection of something older than what matches changes nothing", ()
   }
 });
 
-Deno.test("a rejection while streaming starts a probe behind the last match", () => {
+Deno.test("a rejection while pipelining starts a probe after the match index", () => {
   const progress = streaming();
   assertEquals(recordRejection(progress, 8, 7), true);
   const { next, inflightBytes, inflight, state } = progress;
@@ -79,7 +79,7 @@ Deno.test("a member that is sent a snapshot ignores rejections", () => {
   assertEquals(recordRejection(progress, 5, 0), false);
 });
 
-Deno.test("room made by force and by a probe leaves no byte counted", () => {
+Deno.test("freeing in-flight slots by force or by a probe leaves no byte counted", () => {
   const progress = streaming();
   freeOneInflight(progress);
   assertEquals([progress.inflight.length, progress.inflightBytes], [1, 200]);

@@ -2,7 +2,7 @@ import { assertEquals } from "@std/assert";
 import { nextRandom } from "../../base/mod.ts";
 import { countVotes, majority, majorityValue } from "./quorum.ts";
 
-Deno.test("majority() is the smallest number of which two sets always meet", () => {
+Deno.test("majority() is the smallest size at which any two sets overlap", () => {
   for (let voters = 1; voters <= 31; voters++) {
     const needed = majority(voters);
     assertEquals([2 * needed > voters, 2 * (needed - 1) > voters], [true, false], `${voters} voters`);

@@ -58,9 +58,8 @@ export function perVoter(core: Core, leader: LeaderState, own: number, of: (prog
 
 /**
  * Assigns the queued reads to a new heartbeat round. One round runs at a time, which batches reads. The leader knows
- * the commit index only after it has committed an entry of its own term.
- *
- * @returns Whether a round started; the caller must then send heartbeats.
+ * the commit index only after it has committed an entry of its own term. Returns whether a round started; the caller
+ * must then send heartbeats.
  */
 export function beginReadRound(core: Core, leader: LeaderState): boolean {
   if (leader.queuedReads.length === 0) return false;
@@ -84,9 +83,7 @@ export function confirmReads(core: Core, leader: LeaderState): void {
   const confirmed = majorityValue(perVoter(core, leader, leader.round, (progress) => progress.ackedRound));
   while (isConfirmed(leader.readRounds[0], confirmed)) {
     const round = leader.readRounds.shift();
-    for (const read of round?.reads ?? []) {
-      answerRead(core, read, round?.index ?? 0);
-    }
+    for (const read of round?.reads ?? []) answerRead(core, read, round?.index ?? 0);
   }
 }
 

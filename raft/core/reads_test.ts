@@ -55,7 +55,7 @@ Deno.test("a read waits for a majority's answers to a round that began after it"
   assertEquals(outcomes(cluster, 1), [2]);
 });
 
-Deno.test("a read behind a round under way waits for the next one", () => {
+Deno.test("a read that arrives during a round waits for the next one", () => {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
   elapse(cluster, 200);
@@ -70,7 +70,7 @@ Deno.test("a read behind a round under way waits for the next one", () => {
   assertEquals(outcomes(cluster, 1), [2, 2]);
 });
 
-Deno.test("learners and strangers confirm no read", () => {
+Deno.test("learners and non-members confirm no read", () => {
   const cluster = startCores("1 2 3 4l 5l");
   electNode(cluster, 1);
   elapse(cluster, 200);

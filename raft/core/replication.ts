@@ -158,20 +158,16 @@ function onRejected(core: Core, progress: Progress, response: AppendResponse): v
 function leaveProbe(progress: Progress): void {
   const { state } = progress;
   if (state.kind === "probe") becomeReplicate(progress);
-  if (state.kind === "snapshot" && progress.match >= state.snapshot.index) {
-    becomeReplicate(progress);
-  }
+  if (state.kind === "snapshot" && progress.match >= state.snapshot.index) becomeReplicate(progress);
 }
 
 /**
- * Sends an empty append to a member that stopped acknowledging. If an earlier append was lost, the member rejects
- * this one and goes back to the probe state.
+ * Sends an empty append to a member that stopped acknowledging. If an earlier append was lost, the member rejects this
+ * one and goes back to the probe state.
  */
 export function probeIfStalled(core: Core, progress: Progress): void {
   // Rate limit: reads can make heartbeats very frequent, and a probe may carry a full append.
-  if (core.nowMs - progress.probedAtMs < core.options.heartbeatIntervalMs) {
-    return;
-  }
+  if (core.nowMs - progress.probedAtMs < core.options.heartbeatIntervalMs) return;
   const { state } = progress;
   if (state.kind === "probe") {
     progress.probedAtMs = core.nowMs;
@@ -216,17 +212,13 @@ export function onForward(core: Core, request: ForwardRequest): void {
     refused.set(reason, [...refused.get(reason) ?? [], proposal.id]);
   }
   const { leaderId } = core;
-  for (const [reason, ids] of refused) {
-    send(core, request.from, { kind: "forward_refused", ids, reason, leaderId });
-  }
+  for (const [reason, ids] of refused) send(core, request.from, { kind: "forward_refused", ids, reason, leaderId });
 }
 
 /** Passes the leader's refusal on to the local proposer. */
 export function onForwardRefused(core: Core, message: ForwardRefused): void {
   const { reason, leaderId } = message;
-  for (const id of message.ids) {
-    core.outbox.refused.push({ id, reason, leaderId, forwarded: true });
-  }
+  for (const id of message.ids) core.outbox.refused.push({ id, reason, leaderId, forwarded: true });
 }
 
 function appendProposal(core: Core, leader: LeaderState, proposal: Proposal): ProposalRefusal | null {
@@ -259,7 +251,5 @@ function forward(core: Core, proposals: readonly Proposal[]): void {
     batch.push(proposal);
     bytes += proposal.data.length;
   }
-  if (batch.length > 0) {
-    send(core, core.leaderId, { kind: "forward", proposals: batch });
-  }
+  if (batch.length > 0) send(core, core.leaderId, { kind: "forward", proposals: batch });
 }

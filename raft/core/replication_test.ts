@@ -53,7 +53,7 @@ function answersOf(cluster: TestCluster): string[] {
   return said;
 }
 
-Deno.test("a follower takes what matches, drops what contradicts, and hints where to look", () => {
+Deno.test("a follower appends matching entries, truncates conflicts, and returns a hint", () => {
   const table: [string, Term[], Message, string, Term[], number][] = [
     ["the next", [2, 2], append([3, 2], [9]), "ok 4", [1, 2, 2, 9], 1],
     ["nothing new", [2, 2], append([3, 2], []), "ok 3", [1, 2, 2], 1],
@@ -126,7 +126,7 @@ Deno.test("an older term's entry commits with one of the leader's own term only 
   assertEquals(leader.commit, 3);
 });
 
-Deno.test("a leader finds where logs part in as many probes as terms differ, not entries", () => {
+Deno.test("a leader finds the divergence with one probe per term, not per entry", () => {
   const long = (term: Term): Term[] => Array.from({ length: 300 }, () => term);
   const table: [string, Term[], Term[], number][] = [
     ["the follower's tail is of an old term", [...long(3), ...long(5)], long(2), 4],
@@ -193,7 +193,7 @@ Deno.test("messages in any order lead to the same log", () => {
   assertEquals(commits, [62, 62, 62]);
 });
 
-Deno.test("a deposed leader's tail gives way, and its bytes are not counted for ever", () => {
+Deno.test("a deposed leader's tail is overwritten, and its bytes are no longer counted", () => {
   const cluster = startCores("1 2 3", { maxUncommittedBytes: 1 << 20 });
   electNode(cluster, 1);
   elapse(cluster, 200);

@@ -6,9 +6,7 @@ import { createProgress, type Progress } from "./progress.ts";
 import { configurationOf, type Core, endFastElections, resetElectionDeadline } from "./state.ts";
 import type { NodeId, Term } from "./types.ts";
 
-/**
- * Becomes a follower of `leaderId` (0 if unknown) in `term` (paper §5.1). Only a new term clears the vote.
- */
+/** Becomes a follower of `leaderId` (0 if unknown) in `term` (paper §5.1). Only a new term clears the vote. */
 export function becomeFollower(core: Core, term: Term, leaderId: NodeId): void {
   invariant(term >= core.term, `term ${term} goes back from ${core.term}`);
   const led = core.leader;

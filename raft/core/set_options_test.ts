@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
 import { coreAt, deliverAll, elapse, electNode, startCores, stepCore } from "../../tests/kits/raft/core/cluster_kit.ts";
 
-Deno.test("a leader that is to speak up more often does so at once", () => {
+Deno.test("a shorter heartbeat interval applies at once", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
   elapse(cluster, 100);
@@ -23,7 +23,7 @@ Deno.test("a follower waits for its leader by the new election timeout", () => {
   assert(follower.electionDeadlineMs >= cluster.nowMs + 9000);
 });
 
-Deno.test("a group stays together while its members change their times one after the other", () => {
+Deno.test("a group stays together while its members change their timeouts one by one", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
   const { term } = leader;

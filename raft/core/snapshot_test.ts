@@ -146,7 +146,7 @@ Deno.test("a snapshot that is not ahead of the commit index is answered, not ins
   assertEquals(coreNode(cluster, 2).disk.snapshot, null);
 });
 
-Deno.test("the log goes on behind a snapshot that it matches, and starts anew otherwise", () => {
+Deno.test("the log continues after a snapshot that it matches, and is reset otherwise", () => {
   const founding = testConfiguration("1 2 3");
   const table: [string, number, boolean, number][] = [["matching", 1, true, 11], ["of another term", 2, false, 9]];
   for (const [why, term, keepLog, last] of table) {

@@ -44,16 +44,12 @@ export function onChunkRead(core: Core, input: Extract<CoreInput, { kind: "chunk
   const { snapshot, offset, data } = input;
   if (!leader || progress?.state.kind !== "snapshot") return;
   const { state } = progress;
-  if (state.snapshot.index !== snapshot.index || state.offset !== offset) {
-    return;
-  }
+  if (state.snapshot.index !== snapshot.index || state.offset !== offset) return;
   if (data === null) {
     state.isUnreadable = true;
     state.sentAtMs = core.nowMs;
     // The damaged snapshot must be replaced by one with a higher index. An idle cluster needs an entry for that.
-    if (lastIndex(core.log) === snapshot.index) {
-      appendAsLeader(core, leader, "noop", new Uint8Array());
-    }
+    if (lastIndex(core.log) === snapshot.index) appendAsLeader(core, leader, "noop", new Uint8Array());
     return;
   }
   send(core, progress.id, { kind: "snapshot_chunk", snapshot, offset, data });
@@ -140,9 +136,7 @@ export function onChunkWritten(core: Core, input: Extract<CoreInput, { kind: "ch
   const { receiving } = core;
   if (!receiving || receiving.snapshot.index !== input.index) return;
   // With another offset, the chunk belongs to a former leader's snapshot at the same index.
-  if (receiving.stage !== "writing" || receiving.offset !== input.nextOffset) {
-    return;
-  }
+  if (receiving.stage !== "writing" || receiving.offset !== input.nextOffset) return;
   const { snapshot } = receiving;
   receiving.stage = "idle";
   if (snapshot.index <= core.commit) {
@@ -176,9 +170,7 @@ export function onSnapshotInstalled(core: Core, snapshot: SnapshotMeta): void {
     compactLog(core, snapshot.index);
   } else {
     clearLog(log, snapshot.index, snapshot.term);
-    for (const persist of core.persists) {
-      persist.lastIndex = Math.min(persist.lastIndex, snapshot.index);
-    }
+    for (const persist of core.persists) persist.lastIndex = Math.min(persist.lastIndex, snapshot.index);
     core.commit = snapshot.index;
     core.configurations.length = 0;
     core.configurations.push({ index: snapshot.configurationIndex, configuration: snapshot.configuration });

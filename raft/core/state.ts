@@ -225,9 +225,7 @@ export function createCore(start: CoreStart): Core {
     outbox: emptyOutbox(),
   };
   resetElectionDeadline(core);
-  if (isOnlyVoter(core)) {
-    core.electionDeadlineMs = start.nowMs;
-  }
+  if (isOnlyVoter(core)) core.electionDeadlineMs = start.nowMs;
   return core;
 }
 

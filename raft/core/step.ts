@@ -91,9 +91,7 @@ export function step(core: Core, nowMs: number, input: CoreInput): void {
 }
 
 function onMessage(core: Core, message: Message): void {
-  if (!hasExpectedIncarnations(core, message) || !enterTerm(core, message)) {
-    return;
-  }
+  if (!hasExpectedIncarnations(core, message) || !enterTerm(core, message)) return;
   switch (message.kind) {
     case "pre_vote":
     case "vote":
@@ -133,8 +131,8 @@ function onMessage(core: Core, message: Message): void {
 }
 
 /**
- * Whether a message is for this incarnation and, if it is a response, from the incarnation in the configuration.
- * Votes and acknowledgements of a wiped member's old incarnation must not count (docs/rules.md, R34).
+ * Whether a message is for this incarnation and, if it is a response, from the incarnation in the configuration. Votes
+ * and acknowledgements of a wiped member's old incarnation must not count (docs/rules.md, R34).
  */
 function hasExpectedIncarnations(core: Core, message: Message): boolean {
   if (message.to !== core.id || message.from === core.id) return false;
@@ -207,9 +205,7 @@ function onPersisted(core: Core, seq: number): void {
   maybeCommit(core);
 }
 
-/**
- * Replaces the options. Shorter timeouts apply at once; promises made to the leader keep their old expiry.
- */
+/** Replaces the options. Shorter timeouts apply at once; promises made to the leader keep their old expiry. */
 function setCoreOptions(core: Core, options: CoreOptions): void {
   assertCoreOptions(options);
   core.options = options;
@@ -249,7 +245,9 @@ function onPeerPresent(core: Core, peer: NodeId): void {
   resetElectionDeadline(core);
 }
 
-/** After a restart of all nodes there is no leader to wait for. If there is one, the pre-vote fails and harms nothing. */
+/**
+ * After a restart of all nodes there is no leader to wait for. If there is one, the pre-vote fails and harms nothing.
+ */
 function campaignWithMajority(core: Core, peer: NodeId): void {
   if (core.arrived === null || core.leaderId !== 0) return;
   const arrived = core.arrived.add(peer);
@@ -297,8 +295,8 @@ function quorumLostAtMs(core: Core, leader: LeaderState): number {
 }
 
 /**
- * A leading witness transfers leadership once a data member has caught up. Proposals are refused during a transfer,
- * so a failed attempt is retried rarely, and with a random target.
+ * A leading witness transfers leadership once a data member has caught up. Proposals are refused during a transfer, so
+ * a failed attempt is retried rarely, and with a random target.
  */
 function yieldAsWitness(core: Core, leader: LeaderState): void {
   if (leader.transfer || core.nowMs < leader.yieldDueMs) return;
@@ -319,8 +317,6 @@ export function nextDeadlineMs(core: Core): number {
   const { leader } = core;
   if (!leader) return core.electionDeadlineMs;
   let deadlineMs = Math.min(leader.dueMs, leader.commitNotifyDueMs);
-  for (const { batchDueMs } of leader.progress.values()) {
-    deadlineMs = Math.min(deadlineMs, batchDueMs);
-  }
+  for (const { batchDueMs } of leader.progress.values()) deadlineMs = Math.min(deadlineMs, batchDueMs);
   return deadlineMs;
 }

@@ -7,11 +7,8 @@ import { configurationOf, type Core, type LeaderState } from "./state.ts";
 import type { NodeId } from "./types.ts";
 
 /**
- * Starts a leadership transfer (dissertation §3.10). The leader refuses proposals from now on, and sends TimeoutNow
- * once the target has the whole log.
- *
- * @param target The next leader; 0 selects the best successor.
- * @returns Whether the transfer began.
+ * Starts a leadership transfer (dissertation §3.10) to `target`, or with 0 to the best successor. The leader refuses
+ * proposals from now on, and sends TimeoutNow once the target has the whole log. Returns whether the transfer began.
  */
 export function startTransfer(core: Core, target: NodeId): TransferOutcome {
   const { leader } = core;
@@ -56,9 +53,7 @@ function bestSuccessor(core: Core, leader: LeaderState): NodeId {
   let bestRank = -Infinity;
   for (const member of configurationOf(core).members) {
     const progress = leader.progress.get(member.id);
-    if (!progress || member.role === "learner" || !isRecentlyActive(core, progress)) {
-      continue;
-    }
+    if (!progress || member.role === "learner" || !isRecentlyActive(core, progress)) continue;
     const rank = progress.match + (member.role === "voter" ? 0.5 : 0);
     if (rank > bestRank) {
       best = member.id;

@@ -12,7 +12,7 @@ import {
 } from "../../tests/kits/raft/core/cluster_kit.ts";
 import { testMessage } from "../../tests/kits/raft/core/fixtures.ts";
 
-Deno.test("asking again for the same transfer does not put its end off", () => {
+Deno.test("repeating a transfer request does not extend its deadline", () => {
   const cluster = startCores("1 2 3");
   electNode(cluster, 1);
   elapse(cluster, 100);
@@ -98,7 +98,7 @@ Deno.test("only a leader transfers, and only to a voter", () => {
   assertEquals(coreNode(cluster, 2).transfers, ["not_leader"]);
 });
 
-Deno.test("a failed transfer is said, and the leader takes proposals again", () => {
+Deno.test("a failed transfer is reported, and the leader accepts proposals again", () => {
   const cluster = startCores("1 2 3");
   const leader = electNode(cluster, 1);
   elapse(cluster, 100);
@@ -111,7 +111,7 @@ Deno.test("a failed transfer is said, and the leader takes proposals again", () 
   assertEquals([coreNode(cluster, 1).refused, leader.commit], [[], 3]);
 });
 
-Deno.test("an order to stand that comes late, or to a learner, changes nothing", () => {
+Deno.test("a TimeoutNow that comes late, or to a learner, changes nothing", () => {
   const cluster = startCores("1 2 3l");
   const { term } = electNode(cluster, 1);
   elapse(cluster, 100);

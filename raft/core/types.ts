@@ -143,11 +143,7 @@ export const DEFAULT_CORE_OPTIONS: CoreOptions = {
   maxTrailingEntries: 100000,
 };
 
-/**
- * Asserts that the options are consistent.
- *
- * @param options The options to check.
- */
+/** Asserts that the options are consistent. */
 export function assertCoreOptions(options: CoreOptions): void {
   invariant(
     options.heartbeatIntervalMs > 0 && options.heartbeatIntervalMs * MIN_HEARTBEATS <= options.electionTimeoutMs,

@@ -102,7 +102,7 @@ Deno.test("a crash before any operation loses nothing acknowledged, however writ
   }
 });
 
-Deno.test("a second crash while the first is mended loses nothing", async () => {
+Deno.test("a second crash during recovery loses nothing", async () => {
   const moments = await recordMoments();
   for (let at = 0; at < moments.length; at += 3) {
     const moment = present(moments[at], "moment");
@@ -140,7 +140,7 @@ async function openOrRefuse(files: MemoryFileSystem): Promise<StoredLog | null> 
   }
 }
 
-Deno.test("a flipped bit in what was acknowledged is refused, never cut", async () => {
+Deno.test("a flipped bit in acknowledged data is refused, never truncated", async () => {
   const moments = await recordMoments();
   let refused = 0;
   let tried = 0;

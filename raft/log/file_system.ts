@@ -10,13 +10,8 @@ const MAX_DIRECT_BYTES = 128 * 1024;
 
 /** One open file. */
 export interface StoreFile {
-  /** Returns the file's size in bytes. */
   size(): Promise<number>;
-  /**
-   * Reads from `offset` until `into` is full or the file ends.
-   *
-   * @returns How many bytes were read.
-   */
+  /** Reads from `offset` until `into` is full or the file ends. Returns the number of bytes. */
   read(offset: number, into: Uint8Array): Promise<number>;
   /**
    * Writes all of `data` at `offset`; the file grows as needed.
@@ -26,27 +21,19 @@ export interface StoreFile {
   write(offset: number, data: Uint8Array): Promise<void>;
   /** Makes content and size durable (fdatasync) without blocking the event loop. */
   syncData(): Promise<void>;
-  /** Closes the file. */
   close(): void;
 }
 
 /** A held lock. */
 export interface FileLock {
-  /** Releases the lock. */
   release(): void;
 }
 
-/**
- * One directory: the store's whole interface to the operating system. Calls on one file never overlap.
- */
+/** One directory: the store's whole interface to the operating system. Calls on one file never overlap. */
 export interface FileSystem {
   /** Creates the directory durably, if it is missing. */
   prepare(): Promise<void>;
-  /**
-   * Takes an exclusive lock without waiting. The lock is released when the process exits.
-   *
-   * @returns The lock, or null if it is already held.
-   */
+  /** Takes an exclusive lock without waiting; null if it is already held. It is released when the process exits. */
   lock(name: string): Promise<FileLock | null>;
   /** Returns the names of the files. */
   list(): Promise<string[]>;
@@ -60,19 +47,12 @@ export interface FileSystem {
   create(name: string): Promise<StoreFile>;
   /** Renames a file; one that has the new name is replaced. */
   rename(from: string, to: string): Promise<void>;
-  /** Removes a file. */
   remove(name: string): Promise<void>;
   /** Makes the creations, renames and removals so far durable. */
   syncDirectory(): Promise<void>;
 }
 
-/**
- * Reads a whole file.
- *
- * @param files The directory.
- * @param name The file's name.
- * @returns Its content.
- */
+/** Reads a whole file. */
 export async function readStoreFile(files: FileSystem, name: string): Promise<Uint8Array> {
   const file = await files.open(name);
   try {
@@ -96,7 +76,7 @@ function writeAllAtOnce(file: Deno.FsFile, data: Uint8Array): void {
 }
 
 function denoFile(file: Deno.FsFile, name: string): StoreFile {
-  // Appends come one after the other, so most writes are where the last one ended.
+  // Appends are sequential, so most writes need no seek.
   let position = 0;
   async function moveTo(offset: number): Promise<void> {
     if (offset === position) return;
@@ -155,12 +135,7 @@ async function tryLock(path: string): Promise<FileLock | null> {
   return held ? { release: () => file.close() } : null;
 }
 
-/**
- * Creates a {@linkcode FileSystem} for a local directory.
- *
- * @param path The directory; it need not exist.
- * @returns The file system.
- */
+/** Creates a {@linkcode FileSystem} for a local directory, which need not exist. */
 export function denoFileSystem(path: string): FileSystem {
   const at = (name: string): string => `${path}/${name}`;
   const guarded = async <T>(name: string, run: Promise<T>): Promise<T> => {

@@ -5,45 +5,25 @@ export const SECTOR_BYTES = 512;
 
 const HIGH = 0x1_0000_0000;
 
-/**
- * Writes a whole number of up to 53 bits in 8 bytes, little-endian.
- *
- * @param view The buffer.
- * @param at The byte offset.
- * @param value The number.
- */
+/** Writes a whole number of up to 53 bits in 8 bytes, little-endian. */
 export function setUint53(view: DataView, at: number, value: number): void {
   view.setUint32(at, value >>> 0, true);
   view.setUint32(at + 4, Math.floor(value / HIGH), true);
 }
 
-/**
- * Reads what {@linkcode setUint53} wrote.
- *
- * @param view The buffer.
- * @param at The byte offset.
- * @returns The number.
- */
+/** Reads what {@linkcode setUint53} wrote. */
 export function getUint53(view: DataView, at: number): number {
   return view.getUint32(at + 4, true) * HIGH + view.getUint32(at, true);
 }
 
-/**
- * Makes a view over the same bytes.
- *
- * @param bytes The bytes.
- * @returns The view.
- */
+/** Makes a view over the same bytes. */
 export function dataViewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
 /**
- * Whether the bytes are all zero, allowing for one flipped bit. Such bytes were never written, because every header
- * and record starts and ends with a byte that has several bits set.
- *
- * @param bytes The bytes.
- * @returns Whether at most one bit is set.
+ * Whether the bytes are all zero, allowing for one flipped bit. Such bytes were never written, because every header and
+ * record starts and ends with a byte that has several bits set.
  */
 export function isUnwritten(bytes: Uint8Array): boolean {
   let bits = 0;
@@ -55,13 +35,7 @@ export function isUnwritten(bytes: Uint8Array): boolean {
   return true;
 }
 
-/**
- * Finds the start of the trailing zeros.
- *
- * @param bytes The bytes.
- * @param from The lowest offset to examine.
- * @returns The offset after the last byte that is not zero, `from` at least.
- */
+/** Returns the offset at which the trailing zeros start, `from` at least. */
 export function trailingZerosStart(bytes: Uint8Array, from: number): number {
   let end = bytes.length;
   while (end > from && (bytes.byteOffset + end) % 8 !== 0) {
@@ -86,13 +60,7 @@ export class CorruptLogError extends Error {
   /** Where in the file the damage begins, in bytes. */
   readonly offset: number;
 
-  /**
-   * Makes the error.
-   *
-   * @param file The damaged or missing file.
-   * @param offset Where the damage begins, in bytes.
-   * @param what What is wrong there, as a sentence fragment.
-   */
+  /** `what` describes the damage, as a sentence fragment. */
   constructor(file: string, offset: number, what: string) {
     super(
       `File "${file}" is damaged at byte ${offset}: ${what}. Nothing was changed; ` +
@@ -112,13 +80,7 @@ export class ForeignStoreError extends Error {
 export class NewerFormatError extends Error {
   override readonly name = "NewerFormatError";
 
-  /**
-   * Makes the error.
-   *
-   * @param file The file with the newer format.
-   * @param found The format version it has.
-   * @param known The newest format version this program knows.
-   */
+  /** `known` is the newest format version that this program reads. */
   constructor(file: string, found: number, known: number) {
     super(
       `File "${file}" has format version ${found}, this program knows versions up to ` +
@@ -131,11 +93,6 @@ export class NewerFormatError extends Error {
 export class StoreLockedError extends Error {
   override readonly name = "StoreLockedError";
 
-  /**
-   * Makes the error.
-   *
-   * @param directory The directory in use.
-   */
   constructor(directory: string) {
     super(`Directory "${directory}" is in use by another process: stop that one, or choose another directory`);
   }
@@ -145,16 +102,10 @@ export class StoreLockedError extends Error {
 export class StorageFailedError extends Error {
   override readonly name = "StorageFailedError";
 
-  /**
-   * Makes the error.
-   *
-   * @param directory The store's directory.
-   * @param cause The first failure.
-   */
   constructor(directory: string, cause: unknown) {
     const reason = cause instanceof Error ? cause.message : String(cause);
     super(
-      `Storage in "${directory}" failed, and nothing more is written: ${reason}. ` + "Check the disk, then restart",
+      `Storage in "${directory}" failed, and nothing more is written: ${reason}. Check the disk, then restart`,
       { cause },
     );
   }
@@ -164,11 +115,6 @@ export class StorageFailedError extends Error {
 export class SnapshotGoneError extends Error {
   override readonly name = "SnapshotGoneError";
 
-  /**
-   * Makes the error.
-   *
-   * @param index The snapshot's index.
-   */
   constructor(index: number) {
     super(`Snapshot at index ${index} is not stored: use the newest`);
   }

@@ -67,11 +67,8 @@ function nextRecordPosition(log: LogWriter): RecordPosition {
 }
 
 /**
- * Appends a batch; resolves once it is durable. A batch that only moves the commit index is written
- * without a sync.
+ * Appends a batch; resolves once it is durable. A batch that only moves the commit index is written without a sync.
  *
- * @param log The log.
- * @param batch The batch.
  * @throws {DiskFullError} When there is no space for it; nothing was written.
  * @throws {StorageFailedError} When a write or sync failed, now or before.
  * @throws {RangeError} When it is too large; nothing was written.
@@ -128,12 +125,7 @@ function requireLaterVote(before: HardState, after: HardState): void {
   );
 }
 
-/**
- * Discards the entries up to a position, and deletes the segments that hold no later ones.
- *
- * @param log The log.
- * @param base The position.
- */
+/** Discards the entries up to a position, and deletes the segments that hold no later ones. */
 export async function compactSegments(log: LogWriter, base: LogPosition): Promise<void> {
   requireUsable(log);
   if (base.index <= log.base.index) return;
@@ -144,12 +136,7 @@ export async function compactSegments(log: LogWriter, base: LogPosition): Promis
   }
 }
 
-/**
- * Drops every entry: the log goes on after a position.
- *
- * @param log The log.
- * @param base The position.
- */
+/** Drops every entry, and continues the log after a position. */
 export async function resetLog(log: LogWriter, base: LogPosition): Promise<void> {
   requireUsable(log);
   const { commit } = log.hardState;
@@ -233,8 +220,6 @@ async function takeSegment(log: LogWriter, sizeBytes: number): ReturnType<Segmen
 /**
  * Writes empty records as evidence that the preceding ones were durable. The last starts in a new sector, so that the
  * loss of one sector cannot remove both a record and its evidence.
- *
- * @param log The log.
  */
 export async function writeSyncMarkers(log: LogWriter): Promise<void> {
   if (log.sealed || log.failure !== null) return;
@@ -249,11 +234,7 @@ export async function writeSyncMarkers(log: LogWriter): Promise<void> {
   log.sealed = true;
 }
 
-/**
- * Writes the sync markers and closes the log's files.
- *
- * @param log The log.
- */
+/** Writes the sync markers and closes the log's files. */
 export async function closeLog(log: LogWriter): Promise<void> {
   try {
     await writeSyncMarkers(log);
@@ -322,9 +303,7 @@ export class SegmentAllocator {
    */
   async take(sequence: number, sizeBytes: number): Promise<BlankSegment> {
     await this.#pending;
-    if (this.#spare === null || this.#spare.sizeBytes < sizeBytes) {
-      await this.#make(sequence, sizeBytes);
-    }
+    if (this.#spare === null || this.#spare.sizeBytes < sizeBytes) await this.#make(sequence, sizeBytes);
     const taken = this.#spare;
     this.#spare = null;
     this.#attempted = false;

@@ -7,8 +7,8 @@ import type { LogIdentity, RaftLogStore, SnapshotWriter } from "../ports.ts";
 const KEPT_SNAPSHOTS = 2;
 
 /**
- * Creates an in-memory log store for tests, examples and dry runs. Closing it keeps its content, so a node can
- * restart on it.
+ * Creates an in-memory log store for tests, examples and dry runs. Closing it keeps its content, so a node can restart
+ * on it.
  *
  * @returns The store, empty.
  *

@@ -157,7 +157,7 @@ function randomPlan(random: Random): CrashPlan {
   return { writes: writes[randomBelow(random, 4)] ?? "lost", names: names[randomBelow(random, 3)] ?? "lost" };
 }
 
-Deno.test("random lives with many crashes lose nothing acknowledged", async () => {
+Deno.test("random runs with many crashes lose nothing acknowledged", async () => {
   let longest = 0;
   for (let seed = 1; seed <= LIVES; seed++) {
     const random = seededRandom(seed);

@@ -57,12 +57,7 @@ export type RecordInspection =
   | { readonly state: "record"; readonly header: RecordHeader }
   | { readonly state: "blank" | "torn" | "damaged"; readonly what: string };
 
-/**
- * Returns the size of a record.
- *
- * @param payloadBytes The size of the payload.
- * @returns The size with header, end mark and padding.
- */
+/** Returns the size of a record, with header, end mark and padding. */
 function recordBytes(payloadBytes: number): number {
   const unpadded = HEADER_BYTES + payloadBytes + 1;
   return Math.ceil(unpadded / RECORD_ALIGNMENT) * RECORD_ALIGNMENT;
@@ -76,12 +71,7 @@ function payloadBytes(batch: LogBatch): number {
   return bytes;
 }
 
-/**
- * Returns the size of a batch's record.
- *
- * @param batch The batch.
- * @returns The size in bytes.
- */
+/** Returns the size of a batch's record. */
 export function batchBytes(batch: LogBatch): number {
   return recordBytes(payloadBytes(batch));
 }
@@ -89,9 +79,9 @@ export function batchBytes(batch: LogBatch): number {
 /** The size of a record that moves the log's base. */
 export const BASE_RECORD_BYTES = recordBytes(16);
 
-function countZeroSectors(bytes: Uint8Array, view: DataView, start: number, end: number, place: number): number {
+function countZeroSectors(bytes: Uint8Array, view: DataView, start: number, end: number, position: number): number {
   let count = 0;
-  const skip = (SECTOR_BYTES - place % SECTOR_BYTES) % SECTOR_BYTES;
+  const skip = (SECTOR_BYTES - position % SECTOR_BYTES) % SECTOR_BYTES;
   for (let at = start + skip; at + SECTOR_BYTES <= end; at += SECTOR_BYTES) {
     // Fast path: a written sector rarely starts with a zero word.
     if (view.getUint32(at, true) !== 0) continue;
@@ -105,37 +95,34 @@ function isZero(bytes: Uint8Array, from: number, to: number): boolean {
   return true;
 }
 
-/** Fills in header and end mark of a record whose payload is in place. */
+/** Fills in header and end mark of a record whose payload is in position. */
 function finishRecord(
   bytes: Uint8Array,
   view: DataView,
   kind: RecordKind,
   payload: number,
-  place: RecordPosition,
+  position: RecordPosition,
 ): Uint8Array {
   bytes[bytes.length - 1] = LAST_BYTE;
   bytes[0] = FIRST_BYTE;
   bytes[1] = KINDS.indexOf(kind) + 1;
   view.setUint32(4, payload, true);
   view.setUint32(8, crc32(bytes.subarray(HEADER_BYTES)), true);
-  view.setUint32(12, place.offset, true);
-  view.setUint32(16, place.durable, true);
-  const zeros = countZeroSectors(bytes, view, 0, bytes.length, place.offset);
+  view.setUint32(12, position.offset, true);
+  view.setUint32(16, position.durable, true);
+  const zeros = countZeroSectors(bytes, view, 0, bytes.length, position.offset);
   view.setUint32(20, zeros, true);
-  view.setUint32(24, crc32(bytes.subarray(0, 24), place.sequence >>> 0), true);
+  view.setUint32(24, crc32(bytes.subarray(0, 24), position.sequence >>> 0), true);
   bytes[31] = LAST_BYTE;
   return bytes;
 }
 
 /**
- * Encodes a batch as one record, which recovery treats atomically.
+ * Encodes a batch of consecutive entries as one record, which recovery treats atomically.
  *
- * @param batch The batch; its entries are without a gap.
- * @param place Where the record goes.
- * @returns The record's bytes.
  * @throws {RangeError} When an entry or the batch is too large.
  */
-export function encodeBatch(batch: LogBatch, place: RecordPosition): Uint8Array {
+export function encodeBatch(batch: LogBatch, position: RecordPosition): Uint8Array {
   const payload = payloadBytes(batch);
   const size = recordBytes(payload);
   if (size > MAX_RECORD_BYTES) {
@@ -152,29 +139,17 @@ export function encodeBatch(batch: LogBatch, place: RecordPosition): Uint8Array 
     at += HARD_STATE_BYTES;
   }
   putEntries(bytes, view, at, batch.entries);
-  return finishRecord(bytes, view, "batch", payload, place);
+  return finishRecord(bytes, view, "batch", payload, position);
 }
 
-/**
- * Writes a hard state in 24 bytes.
- *
- * @param view The buffer.
- * @param at The byte offset.
- * @param hardState The hard state.
- */
+/** Writes a hard state in 24 bytes. */
 export function putHardState(view: DataView, at: number, hardState: HardState): void {
   setUint53(view, at, hardState.term);
   setUint53(view, at + 8, hardState.commit);
   setUint53(view, at + 16, hardState.votedFor);
 }
 
-/**
- * Reads what {@linkcode putHardState} wrote.
- *
- * @param view The buffer.
- * @param at The byte offset.
- * @returns The hard state.
- */
+/** Reads what {@linkcode putHardState} wrote. */
 export function getHardState(view: DataView, at: number): HardState {
   return { term: getUint53(view, at), votedFor: getUint53(view, at + 16), commit: getUint53(view, at + 8) };
 }
@@ -202,31 +177,16 @@ function putEntries(bytes: Uint8Array, view: DataView, start: number, entries: r
   }
 }
 
-/**
- * Encodes a record that moves the log's base.
- *
- * @param kind `compact` keeps the entries after the new base, `reset` drops all.
- * @param base The new base.
- * @param place Where the record goes.
- * @returns The record's bytes.
- */
-export function encodeBase(kind: "compact" | "reset", base: LogPosition, place: RecordPosition): Uint8Array {
+/** Encodes a record that moves the log's base. `compact` keeps the entries after the new base, `reset` drops all. */
+export function encodeBase(kind: "compact" | "reset", base: LogPosition, position: RecordPosition): Uint8Array {
   const bytes = new Uint8Array(BASE_RECORD_BYTES);
   const view = dataViewOf(bytes);
   setUint53(view, HEADER_BYTES, base.index);
   setUint53(view, HEADER_BYTES + 8, base.term);
-  return finishRecord(bytes, view, kind, 16, place);
+  return finishRecord(bytes, view, kind, 16, position);
 }
 
-/**
- * Reads a record's header.
- *
- * @param bytes The segment.
- * @param view A view over it.
- * @param offset Where the header would be.
- * @param sequence The segment's number.
- * @returns The header, or null when there is no valid one.
- */
+/** Reads a record's header; null if there is no valid one. */
 export function readRecordHeader(
   bytes: Uint8Array,
   view: DataView,
@@ -234,9 +194,7 @@ export function readRecordHeader(
   sequence: number,
 ): RecordHeader | null {
   if (offset + HEADER_BYTES > bytes.length) return null;
-  if (bytes[offset] !== FIRST_BYTE || bytes[offset + 31] !== LAST_BYTE) {
-    return null;
-  }
+  if (bytes[offset] !== FIRST_BYTE || bytes[offset + 31] !== LAST_BYTE) return null;
   const crc = crc32(bytes.subarray(offset, offset + 24), sequence >>> 0);
   if (view.getUint32(offset + 24, true) !== crc) return null;
   if (view.getUint32(offset + 12, true) !== offset) return null;
@@ -253,31 +211,19 @@ export function readRecordHeader(
   };
 }
 
-/**
- * Classifies the bytes at an offset where a record is expected.
- *
- * @param bytes The segment.
- * @param view A view over it.
- * @param offset The expected start of the record.
- * @param sequence The segment's number.
- * @returns The record's header, or why there is none.
- */
+/** Returns the header of the record expected at an offset, or why there is none. */
 export function inspectRecord(bytes: Uint8Array, view: DataView, offset: number, sequence: number): RecordInspection {
   const end = offset + HEADER_BYTES;
   if (end > bytes.length) return { state: "blank", what: "the file ends" };
   const header = readRecordHeader(bytes, view, offset, sequence);
   if (header === null) {
     const raw = bytes.subarray(offset, end);
-    if (isUnwritten(raw)) {
-      return { state: "blank", what: "no record begins here" };
-    }
+    if (isUnwritten(raw)) return { state: "blank", what: "no record begins here" };
     const torn = raw[0] === 0 || raw[HEADER_BYTES - 1] === 0;
     return { state: torn ? "torn" : "damaged", what: "invalid record header" };
   }
   const last = offset + header.sizeBytes;
-  if (last > bytes.length) {
-    return { state: "damaged", what: "the record exceeds the file" };
-  }
+  if (last > bytes.length) return { state: "damaged", what: "the record exceeds the file" };
   const body = bytes.subarray(end, last);
   if (crc32(body) === header.bodyCrc) return { state: "record", header };
   const zeros = countZeroSectors(bytes, view, offset, last, offset);
@@ -285,14 +231,7 @@ export function inspectRecord(bytes: Uint8Array, view: DataView, offset: number,
   return { state: torn ? "torn" : "damaged", what: "wrong record checksum" };
 }
 
-/**
- * Decodes a batch record; the entries' data are views into the segment.
- *
- * @param bytes The segment.
- * @param view A view over it.
- * @param offset Where the valid record begins.
- * @returns The batch.
- */
+/** Decodes a validated batch record. The entries' data are views into the segment. */
 export function decodeBatch(
   bytes: Uint8Array,
   view: DataView,
@@ -321,13 +260,7 @@ export function decodeBatch(
   return { hardState, entries };
 }
 
-/**
- * Decodes a record that moves the log's base.
- *
- * @param view A view over the segment.
- * @param offset Where the valid record begins.
- * @returns The new base.
- */
+/** Decodes a validated record that moves the log's base. */
 export function decodeBase(view: DataView, offset: number): LogPosition {
   return { index: getUint53(view, offset + HEADER_BYTES), term: getUint53(view, offset + HEADER_BYTES + 8) };
 }

@@ -63,7 +63,7 @@ for (const [what, batch] of BATCHES) {
     assertEquals(plain(read.entries), plain(batch.entries));
   });
 
-  Deno.test(`any flipped bit in a batch of ${what} is told from a torn write`, () => {
+  Deno.test(`any flipped bit in a batch of ${what} is distinguished from a torn write`, () => {
     const record = encodeBatch(batch, PLACE);
     for (let bit = 0; bit < record.length * 8; bit++) {
       const byte = bit >> 3;

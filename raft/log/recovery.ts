@@ -1,10 +1,10 @@
 /**
  * Recovery distinguishes torn writes from corruption, and loses no acknowledged write.
  *
- * What a crash may leave. Segments are zeros until a record is written, and bytes are written once (a truncated tail
- * is zeroed again). So an unacknowledged write may show as any mix of its whole sectors and zeros, or as its first
- * bytes followed by zeros. Anything else is corruption, and startup fails with file and offset. An invalid record is
- * corrupt, not torn, if
+ * What a crash may leave. Segments are zeros until a record is written, and bytes are written once (a truncated tail is
+ * zeroed again). So an unacknowledged write may show as any mix of its whole sectors and zeros, or as its first bytes
+ * followed by zeros. Anything else is corruption, and startup fails with file and offset. An invalid record is corrupt,
+ * not torn, if
  *
  * - a later record states that it was already durable (each record carries the offset up to which the segment was
  *   synced; a commit index written without a sync does not advance that offset);
@@ -14,8 +14,8 @@
  *
  * What cannot be detected: whole sectors or the end of the last acknowledged record became zeros, and nothing was
  * written after it. That takes a disk that lost synced data, or an overwrite with zeros. A clean stop and every start
- * close this gap with a sync marker in a new sector; between them only the last batch is exposed. The loss of the
- * last segment's whole file cannot be detected either.
+ * close this gap with a sync marker in a new sector; between them only the last batch is exposed. The loss of the last
+ * segment's whole file cannot be detected either.
  *
  * @module
  */
@@ -210,9 +210,7 @@ function contiguousRun(
     const follower = run[0]?.segment.sequence ?? segment.sequence + 1;
     if (segment.sequence + 1 !== follower) break;
     const head = present(heads[at], "head");
-    if (head.state !== "header") {
-      throw new CorruptLogError(segment.name, 0, "invalid segment header");
-    }
+    if (head.state !== "header") throw new CorruptLogError(segment.name, 0, "invalid segment header");
     if (head.header.sequence !== segment.sequence) {
       const what = `it is segment ${head.header.sequence} under another name`;
       throw new CorruptLogError(segment.name, 0, what);
@@ -266,12 +264,10 @@ function replayLastSegment(segment: SegmentBytes, replay: Replay): RecoveredTail
     sealed: replay.sealed,
   };
   if (finding === null || usedEnd === offset) return tail;
-  if (finding.state === "damaged") {
-    throw new CorruptLogError(name, offset, finding.what);
-  }
+  if (finding.state === "damaged") throw new CorruptLogError(name, offset, finding.what);
   const proven = findSyncEvidence(segment, offset + RECORD_ALIGNMENT, offset);
   if (proven !== null) {
-    const what = `${finding.what}, but a record at byte ${proven} ` + "was written after it was durable";
+    const what = `${finding.what}, but a record at byte ${proven} was written after it was durable`;
     throw new CorruptLogError(name, offset, what);
   }
   return { ...tail, cut: finding.what };
@@ -312,9 +308,7 @@ function replayRecord(segment: SegmentBytes, view: DataView, offset: number, kin
     replay.entries.splice(0, base.index - replay.base.index);
   }
   replay.base = base;
-  if (replay.hardState.commit < base.index) {
-    replay.hardState = { ...replay.hardState, commit: base.index };
-  }
+  if (replay.hardState.commit < base.index) replay.hardState = { ...replay.hardState, commit: base.index };
 }
 
 function replayBatch(segment: SegmentBytes, view: DataView, offset: number, replay: Replay): void {
@@ -331,9 +325,7 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
     throw new CorruptLogError(segment.name, offset, what);
   }
   const kept = first.index - 1 - replay.base.index;
-  if (kept < replay.entries.length) {
-    replay.entries.length = Math.max(0, kept);
-  }
+  if (kept < replay.entries.length) replay.entries.length = Math.max(0, kept);
   for (const entry of batch.entries) {
     if (entry.index > replay.base.index) replay.entries.push(entry);
   }
@@ -342,9 +334,7 @@ function replayBatch(segment: SegmentBytes, view: DataView, offset: number, repl
 }
 
 /**
- * Searches for a record written after the offset `damage` was durable. It proves that no crash tore that data.
- *
- * @returns The record's offset, or null.
+ * Returns the offset of a record written after `damage` was durable, or null. It proves that no crash tore that data.
  */
 function findSyncEvidence(segment: SegmentBytes, from: number, damage: number): number | null {
   const { bytes, sequence } = segment;
@@ -377,32 +367,20 @@ type SegmentHeaderInspection =
   | { readonly state: "header"; readonly header: SegmentHeader }
   | { readonly state: "blank" | "torn" | "damaged" };
 
-/**
- * Returns the file name of a segment.
- *
- * @param sequence Its number.
- * @returns The name; names sort as numbers do.
- */
+/** Returns the file name of a segment. Names sort in numeric order. */
 export function logSegmentName(sequence: number): string {
   return `${String(sequence).padStart(16, "0")}.log`;
 }
 
-/**
- * Reads the number out of a segment's file name.
- *
- * @param name Any file name.
- * @returns The number, or null when it is no segment.
- */
+/** Parses the number in a segment's file name; null for other files. */
 export function segmentSequence(name: string): number | null {
   const digits = /^(\d{16})\.log$/.exec(name)?.[1];
   return digits === undefined ? null : Number(digits);
 }
 
 /**
- * Encodes a segment's header.
+ * Encodes a segment's header as one sector.
  *
- * @param header The header.
- * @returns One sector.
  * @throws {RangeError} When the cluster id is too long.
  */
 export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
@@ -434,17 +412,12 @@ export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
 }
 
 /**
- * Validates and decodes a segment's header.
+ * Validates and decodes a segment's header, or says why there is none. `name` is for the error.
  *
- * @param bytes The segment.
- * @param name Its name, for the error.
- * @returns The header, or why there is none.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
 function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHeaderInspection {
-  if (bytes.length < SEGMENT_HEADER_BYTES) {
-    return isUnwritten(bytes) ? { state: "blank" } : { state: "torn" };
-  }
+  if (bytes.length < SEGMENT_HEADER_BYTES) return isUnwritten(bytes) ? { state: "blank" } : { state: "torn" };
   const head = bytes.subarray(0, SEGMENT_HEADER_BYTES);
   const view = dataViewOf(head);
   const whole = MAGIC.every((byte, at) => head[at] === byte) &&
@@ -455,9 +428,7 @@ function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHeaderIns
     return { state: torn ? "torn" : "damaged" };
   }
   const version = view.getUint32(8, true);
-  if (version > FORMAT_VERSION) {
-    throw new NewerFormatError(name, version, FORMAT_VERSION);
-  }
+  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version, FORMAT_VERSION);
   return { state: "header", header: decodeHeader(head, view) };
 }
 

@@ -81,7 +81,7 @@ const PLAYS: readonly (readonly [string, readonly Part[], string])[] = [
 ];
 
 for (const [what, parts, wanted] of PLAYS) {
-  Deno.test(`recoverSegments() plays back ${what}`, () => {
+  Deno.test(`recoverSegments() replays ${what}`, () => {
     assertEquals(termsOf([make(1, parts)]), wanted);
   });
 }
@@ -107,7 +107,7 @@ function twoSegments(): [Made, Made] {
   return [first, make(2, [batch(5, 6, 2)], head)];
 }
 
-Deno.test("recoverSegments() goes on over segments", () => {
+Deno.test("recoverSegments() continues across segments", () => {
   const log = present(recoverSegments(twoSegments()), "log");
   assertEquals(log.entries.map(({ term }) => term), [1, 1, 1, 1, 2, 2]);
   assertEquals(log.segments, [{ sequence: 1, maxIndex: 5 }, { sequence: 2, maxIndex: 6 }]);
@@ -210,7 +210,7 @@ Deno.test("recoverSegments() refuses a commit index beyond the log", () => {
   assert(error.message.includes("up to 4"), error.message);
 });
 
-Deno.test("recoverSegments() refuses a gap, a strange segment, a renamed one", () => {
+Deno.test("recoverSegments() refuses a gap, a foreign segment, a renamed one", () => {
   assertEquals(refusal([make(1, [batch(1, 1, 1), batch(3, 3, 1)])]).offset, 640);
   const [first, second] = twoSegments();
   const bytes = encodeSegmentHeader({

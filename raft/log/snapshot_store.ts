@@ -46,11 +46,7 @@ export interface SnapshotStore {
 /**
  * Finds the newest snapshot that is complete. Changes nothing.
  *
- * @param files The directory.
- * @param directory The path for error messages.
- * @param clusterId The expected cluster id.
  * @param warn Called for each damaged snapshot.
- * @returns The snapshot store.
  * @throws {ForeignStoreError} When the newest is another cluster's.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
@@ -91,11 +87,7 @@ async function checkNamed(files: FileSystem, directory: string, name: string): P
   }
 }
 
-/**
- * Deletes the temporary files of interrupted snapshot writes.
- *
- * @param files The directory.
- */
+/** Deletes the temporary files of interrupted snapshot writes. */
 export async function removeTemporarySnapshots(files: FileSystem): Promise<void> {
   for (const name of await files.list()) {
     if (name.endsWith(TEMPORARY_SUFFIX)) await files.remove(name);
@@ -103,13 +95,8 @@ export async function removeTemporarySnapshots(files: FileSystem): Promise<void>
 }
 
 /**
- * Reads a part of a snapshot.
+ * Reads a part of a snapshot; empty at the end.
  *
- * @param snapshots The snapshots.
- * @param index The snapshot's index.
- * @param offset Where to begin.
- * @param maxBytes How much to read.
- * @returns The bytes; empty at the end.
  * @throws {SnapshotGoneError} When it is not kept.
  * @throws {CorruptLogError} When it is damaged.
  */
@@ -146,9 +133,6 @@ interface SnapshotWriteState {
 /**
  * Begins to write a snapshot.
  *
- * @param snapshots The snapshot store.
- * @param meta The snapshot's metadata.
- * @returns Its writer.
  * @throws {DiskFullError} When there is no space; so do the writer's functions.
  */
 export async function createSnapshotWriter(
@@ -297,34 +281,18 @@ export interface SnapshotFile {
   readonly blockCrcs: Uint32Array;
 }
 
-/**
- * Returns the file name of a snapshot.
- *
- * @param index Its index.
- * @param term Its term.
- * @returns The name; names sort as indexes do.
- */
+/** Returns the file name of a snapshot. Names sort in index order. */
 export function snapshotName(index: Index, term: Term): string {
   const pad = (value: number): string => String(value).padStart(16, "0");
   return `${pad(index)}-${pad(term)}.snapshot`;
 }
 
-/**
- * Whether a file name is that of a committed snapshot.
- *
- * @param name Any file name.
- * @returns False for temporary and other files.
- */
+/** Whether a file name is that of a committed snapshot, and not of a temporary or other file. */
 function isSnapshotName(name: string): boolean {
   return /^\d{16}-\d{16}\.snapshot$/.test(name);
 }
 
-/**
- * Encodes a snapshot's header.
- *
- * @param head The header.
- * @returns The bytes before the content.
- */
+/** Encodes a snapshot's header. */
 function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
   const json = new TextEncoder().encode(JSON.stringify(head));
   const bytes = new Uint8Array(PREFIX_BYTES + json.length);
@@ -337,14 +305,7 @@ function encodeSnapshotFileHeader(head: SnapshotFileHeader): Uint8Array {
   return bytes;
 }
 
-/**
- * Encodes what comes after a snapshot's content: the blocks' checksums and a trailer.
- *
- * @param head The encoded header.
- * @param contentBytes The content's size.
- * @param blockCrcs The checksum of each block.
- * @returns The bytes.
- */
+/** Encodes what comes after a snapshot's content: the blocks' checksums and a trailer. */
 function encodeSnapshotTrailer(head: Uint8Array, contentBytes: number, blockCrcs: readonly number[]): Uint8Array {
   const table = blockCrcs.length * 4;
   const bytes = new Uint8Array(table + TRAILER_BYTES);
@@ -371,9 +332,7 @@ class SnapshotDamageError extends Error {
 async function readPart(file: StoreFile, offset: number, length: number): Promise<Uint8Array> {
   const bytes = new Uint8Array(length);
   const count = await file.read(offset, bytes);
-  if (count < length) {
-    throw new SnapshotDamageError(offset + count, "the file ends early");
-  }
+  if (count < length) throw new SnapshotDamageError(offset + count, "the file ends early");
   return bytes;
 }
 
@@ -384,19 +343,13 @@ async function readHead(file: StoreFile, name: string): Promise<{ bytes: Uint8Ar
     throw new SnapshotDamageError(0, "it does not begin as a snapshot");
   }
   const length = view.getUint32(12, true);
-  if (length > MAX_META_BYTES) {
-    throw new SnapshotDamageError(12, "its header is too long");
-  }
+  if (length > MAX_META_BYTES) throw new SnapshotDamageError(12, "its header is too long");
   const bytes = await readPart(file, 0, PREFIX_BYTES + length);
   const json = bytes.subarray(PREFIX_BYTES);
   const crc = crc32(json, crc32(bytes.subarray(0, 16)));
-  if (crc !== view.getUint32(16, true)) {
-    throw new SnapshotDamageError(PREFIX_BYTES, "wrong checksum of its header");
-  }
+  if (crc !== view.getUint32(16, true)) throw new SnapshotDamageError(PREFIX_BYTES, "wrong checksum of its header");
   const version = view.getUint32(8, true);
-  if (version > FORMAT_VERSION) {
-    throw new NewerFormatError(name, version, FORMAT_VERSION);
-  }
+  if (version > FORMAT_VERSION) throw new NewerFormatError(name, version, FORMAT_VERSION);
   // The checksum and version are valid, so the JSON needs no validation.
   const head: SnapshotFileHeader = JSON.parse(new TextDecoder().decode(json));
   return { bytes, head };
@@ -406,9 +359,7 @@ async function readSnapshotFile(file: StoreFile, name: string): Promise<Snapshot
   const size = await file.size();
   const { bytes, head } = await readHead(file, name);
   const trailerAt = size - TRAILER_BYTES;
-  if (trailerAt < bytes.length) {
-    throw new SnapshotDamageError(size, "the file ends early");
-  }
+  if (trailerAt < bytes.length) throw new SnapshotDamageError(size, "the file ends early");
   const trailer = await readPart(file, trailerAt, TRAILER_BYTES);
   const view = dataViewOf(trailer);
   const sizeBytes = getUint53(view, 0);
@@ -416,19 +367,13 @@ async function readSnapshotFile(file: StoreFile, name: string): Promise<Snapshot
   const tableAt = bytes.length + sizeBytes;
   const whole = END_MAGIC.every((byte, at) => trailer[24 + at] === byte) && tableAt + blocks * 4 === trailerAt &&
     view.getUint32(12, true) === crc32(bytes);
-  if (!whole) {
-    throw new SnapshotDamageError(trailerAt, "its trailer does not fit");
-  }
+  if (!whole) throw new SnapshotDamageError(trailerAt, "its trailer does not fit");
   const table = await readPart(file, tableAt, blocks * 4);
   const crc = crc32(trailer.subarray(0, 16), crc32(table));
-  if (crc !== view.getUint32(16, true)) {
-    throw new SnapshotDamageError(tableAt, "wrong checksum of its trailer");
-  }
+  if (crc !== view.getUint32(16, true)) throw new SnapshotDamageError(tableAt, "wrong checksum of its trailer");
   const blockCrcs = new Uint32Array(blocks);
   const tableView = dataViewOf(table);
-  for (let at = 0; at < blocks; at++) {
-    blockCrcs[at] = tableView.getUint32(at * 4, true);
-  }
+  for (let at = 0; at < blocks; at++) blockCrcs[at] = tableView.getUint32(at * 4, true);
   const { clusterId, ...rest } = head;
   return { name, meta: { ...rest, sizeBytes }, clusterId, contentAt: bytes.length, blockCrcs };
 }
@@ -470,10 +415,6 @@ async function withPathInErrors<T>(path: string, work: Promise<T>): Promise<T> {
 /**
  * Reads a snapshot file's metadata and verifies all of its checksums.
  *
- * @param file The open file.
- * @param name Its name.
- * @param path The path for error messages.
- * @returns The snapshot.
  * @throws {CorruptLogError} When it is incomplete or damaged.
  * @throws {NewerFormatError} When a newer version wrote it.
  */
@@ -481,23 +422,15 @@ function checkSnapshotFile(file: StoreFile, name: string, path: string): Promise
   async function check(): Promise<SnapshotFile> {
     const snapshot = await readSnapshotFile(file, name);
     const step = SNAPSHOT_BLOCK_BYTES * 16;
-    for (let at = 0; at < snapshot.meta.sizeBytes; at += step) {
-      await readBlocks(file, snapshot, at, step);
-    }
+    for (let at = 0; at < snapshot.meta.sizeBytes; at += step) await readBlocks(file, snapshot, at, step);
     return snapshot;
   }
   return withPathInErrors(path, check());
 }
 
 /**
- * Reads a part of a snapshot's content and checks it.
+ * Reads a part of a snapshot's content and verifies its checksums; empty at the end.
  *
- * @param file The open file.
- * @param snapshot The snapshot.
- * @param path The path for error messages.
- * @param offset Where in the content to begin.
- * @param maxBytes How much to read.
- * @returns The bytes; empty at the end.
  * @throws {CorruptLogError} When it is damaged.
  */
 function readSnapshotContent(

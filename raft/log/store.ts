@@ -35,11 +35,10 @@ const DEFAULT_SEGMENT_BYTES = 16 * 1024 * 1024;
 const MIN_SEGMENT_BYTES = 8 * 1024;
 const LOCK_NAME = "lock";
 
-/** Options for {@linkcode createFileLogStore}. */
 export interface FileLogStoreOptions {
   /**
-   * The size of a segment; a batch that is larger gets a larger one. The disk holds one segment more
-   * than the log needs.
+   * The size of a segment; a batch that is larger gets a larger one. The disk holds one segment more than the log
+   * needs.
    *
    * @default {16777216}
    */
@@ -61,9 +60,9 @@ export interface FileLogStoreOptions {
 /**
  * Makes a store that keeps a node's log, hard state and snapshots in a directory.
  *
- * Errors: `open` throws `CorruptLogError`, `ForeignStoreError`, `NewerFormatError` or `StoreLockedError`. Writes
- * throw `StorageFailedError`, after which the store accepts no more, or `DiskFullError`, after which it remains
- * usable. `readSnapshot` throws `SnapshotGoneError`.
+ * Errors: `open` throws `CorruptLogError`, `ForeignStoreError`, `NewerFormatError` or `StoreLockedError`. Writes throw
+ * `StorageFailedError`, after which the store accepts no more, or `DiskFullError`, after which it remains usable.
+ * `readSnapshot` throws `SnapshotGoneError`.
  *
  * @param path The directory; it is made when it does not exist.
  * @param options The segment size, the warning callback and the file system.
@@ -198,9 +197,7 @@ async function scanStore(settings: StoreSettings, identity: LogIdentity): Promis
   const snapshot = snapshots.kept[0] ?? null;
   const damaged = snapshots.damaged[0];
   if (log === null) {
-    if (snapshot === null && damaged === undefined) {
-      return { identity, log, segments, snapshots, join: "keep" };
-    }
+    if (snapshot === null && damaged === undefined) return { identity, log, segments, snapshots, join: "keep" };
     const missing = `${directory}/${logSegmentName(1)}`;
     const what = "there are snapshots, but the log is missing";
     throw new CorruptLogError(missing, 0, what);
@@ -221,7 +218,7 @@ function reconcileSnapshot(
   if (base.index > index) {
     if (damaged !== undefined) throw damaged;
     const missing = snapshotName(base.index, base.term);
-    const what = `the log begins after entry ${base.index}, ` + "and no snapshot that reaches it is there";
+    const what = `the log begins after entry ${base.index}, and no snapshot that reaches it is there`;
     throw new CorruptLogError(`${settings.directory}/${missing}`, 0, what);
   }
   const termInLog = base.index === index ? base.term : entries[index - base.index - 1]?.term ?? null;
@@ -260,9 +257,7 @@ async function repairTail(settings: StoreSettings, found: StoreScan, log: Recove
 async function removeLeftovers(settings: StoreSettings, found: StoreScan, allocator: SegmentAllocator): Promise<void> {
   const next = (found.log?.tail.sequence ?? 0) + 1;
   const unused = found.log?.unused ?? found.segments.map((s) => s.sequence);
-  for (const sequence of found.log?.leftover ?? []) {
-    await settings.files.remove(logSegmentName(sequence));
-  }
+  for (const sequence of found.log?.leftover ?? []) await settings.files.remove(logSegmentName(sequence));
   for (const { name, sequence, bytes } of found.segments) {
     if (!unused.includes(sequence)) continue;
     if (sequence === next && trailingZerosStart(bytes, 0) === 0) {
@@ -400,13 +395,7 @@ async function openLocked(
   }
 }
 
-/**
- * Opens a store: locks the directory and reads all of it before making any change.
- *
- * @param settings The store's location and settings.
- * @param identity The expected owner.
- * @returns The store and its content.
- */
+/** Opens a store: locks the directory and reads all of it before making any change. */
 async function openStore(
   settings: StoreSettings,
   identity: LogIdentity,
@@ -450,7 +439,7 @@ class SnapshotWork {
     };
   }
 
-  /** Waits for what is running, and aborts the writers that are left. */
+  /** Waits for the operations in flight, and aborts the remaining writers. */
   async end(): Promise<void> {
     while (this.#running.size > 0) await Promise.allSettled(this.#running);
     const left = [...this.#writers];

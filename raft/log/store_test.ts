@@ -135,7 +135,7 @@ Deno.test("open() cuts a torn tail with a warning that names file and byte", () 
     assertEquals(warnings.length, 1);
   }));
 
-Deno.test("open() removes a segment that was never begun whole, with a warning", () =>
+Deno.test("open() removes a segment whose header is incomplete, with a warning", () =>
   withStoreDirectory(async (path) => {
     await reopenedStore(path);
     const file = `${path}/${logSegmentName(2)}`;

@@ -37,8 +37,8 @@ export interface SnapshotPolicy {
   /** The minimum number of entries between two snapshots; 0 disables them. */
   distanceEntries: number;
   /**
-   * The minimum log size for a snapshot, unless `MAX_DISTANCE_RATIO` times the distance is reached. Without it, a
-   * small state under heavy load would be snapshotted constantly.
+   * The minimum log size for a snapshot, unless `MAX_DISTANCE_RATIO` times the distance is reached. Without it, a small
+   * state under heavy load would be snapshotted constantly.
    */
   readonly minLogBytes: number;
   /** The size of one read during a restore. */
@@ -104,12 +104,8 @@ export class Applier {
         if (last === index) return answer;
         throw new Error(`its last applied index is ${last} afterwards`);
       }));
-    if (result === "expired") {
-      return this.#proposals.onSessionExpired(id.session);
-    }
-    if (result === "acknowledged" || id.session !== this.#proposals.session) {
-      return;
-    }
+    if (result === "expired") return this.#proposals.onSessionExpired(id.session);
+    if (result === "acknowledged" || id.session !== this.#proposals.session) return;
     this.#proposals.onApplied(id.sequence, { index, result }, nowMs);
   }
 
@@ -123,9 +119,7 @@ export class Applier {
       // The machine's snapshot may be a generator, which captures nothing until it is read.
       let next = read();
       for (const piece of sessions) yield encodeFrame(SESSIONS_SECTION, piece);
-      for (; !next.done; next = read()) {
-        yield encodeFrame(MACHINE_SECTION, next.value);
-      }
+      for (; !next.done; next = read()) yield encodeFrame(MACHINE_SECTION, next.value);
     } finally {
       pieces.return?.();
     }
@@ -306,9 +300,7 @@ export class Snapshots {
     const { index } = snapshot;
     const written = (error: Error | null): void => {
       if (this.#incoming !== incoming) return;
-      if (!error) {
-        return this.#enqueue({ kind: "chunk_written", index, nextOffset: offset + data.length });
-      }
+      if (!error) return this.#enqueue({ kind: "chunk_written", index, nextOffset: offset + data.length });
       if (!(error instanceof DiskFullError)) return this.#ports.fail(error);
       this.discard();
       this.#enqueue({ kind: "chunk_failed", index });

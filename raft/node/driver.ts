@@ -166,9 +166,7 @@ export class Driver {
       this.#lastLeader = { term, leaderId };
     }
     const proposals = this.proposals.takeUnsent();
-    if (proposals.length > 0) {
-      step(this.core, nowMs, { kind: "propose", proposals });
-    }
+    if (proposals.length > 0) step(this.core, nowMs, { kind: "propose", proposals });
     const requestId = this.reads.takeRequest(nowMs);
     if (requestId !== null) step(this.core, nowMs, { kind: "read", requestId });
     return proposals.length > 0 || requestId !== null;
@@ -196,9 +194,8 @@ export class Driver {
     // append is sent first (dissertation §10.2.1). A large batch is better written at once.
     const sendsFirst = isLeader && messages.length > 0 && persist !== null &&
       persist.entries.length <= MAX_ENTRIES_SENT_FIRST;
-    if (sendsFirst) {
-      ports.afterSending(() => this.guard(() => this.#writeNext()));
-    } else this.#writeNext();
+    if (sendsFirst) ports.afterSending(() => this.guard(() => this.#writeNext()));
+    else this.#writeNext();
   }
 
   #executeSnapshot(command: SnapshotCommand): void {
@@ -239,9 +236,8 @@ export class Driver {
       } else write.done?.();
       this.#writeNext();
     };
-    if (write.kind === "append") {
-      disk.append(mergeBatches(write.batches), written);
-    } else disk[write.kind](write.index, write.term, written);
+    if (write.kind === "append") disk.append(mergeBatches(write.batches), written);
+    else disk[write.kind](write.index, write.term, written);
   }
 
   #report(): void {
@@ -270,9 +266,7 @@ function mergeBatches(batches: readonly PersistBatch[]): LogBatch {
     hardState = batch.hardState ?? hardState;
     const from = batch.entries[0]?.index;
     const start = entries[0]?.index;
-    if (from !== undefined && start !== undefined) {
-      entries.length = Math.min(entries.length, Math.max(0, from - start));
-    }
+    if (from !== undefined && start !== undefined) entries.length = Math.min(entries.length, Math.max(0, from - start));
     for (const entry of batch.entries) entries.push(entry);
   }
   return { hardState, entries };

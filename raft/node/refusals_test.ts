@@ -319,7 +319,7 @@ Deno.test("calls in the wrong order are refused, and say what comes first", asyn
   await server.stop();
 });
 
-Deno.test("start() refuses a machine that has applied entries in another life", async () => {
+Deno.test("start() refuses a state machine that has already applied entries", async () => {
   await withGroup(settings(1), async (group) => {
     const used = await groupLeader(group);
     await putAll(used, ["k"]);
@@ -341,7 +341,7 @@ Deno.test("a store in memory refuses another cluster and another node", async ()
   }
 });
 
-Deno.test("a change that is asked of a leader in the moment of its election waits for the term's first commit", async () => {
+Deno.test("a change requested at the moment of an election waits for the term's first commit", async () => {
   await withGroup(settings(), async (group) => {
     const former = await groupLeader(group);
     await putAll(former, ["before"]);

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { createSequenceMap, createSlab, randomIdentity } from "../../base/mod.ts";
+import { randomIdentity, SequenceMap, Slab } from "../../base/mod.ts";
 import {
   type ChangeRefusal,
   type Core,
@@ -34,7 +34,7 @@ const READ_SWEEP_MS = 20;
 const OPEN_SESSION_ID = 0;
 /** The number of attempts with distinct ids. Later ones share the last id, so their refusal proves nothing. */
 const MAX_ATTEMPTS = 16;
-/** The send time of what still has to be sent. */
+/** The send time of a request that is not sent yet. */
 const UNSENT = -Infinity;
 
 /** Called once, with null on success. */
@@ -62,10 +62,10 @@ export class Proposals {
   sweepAtMs = Infinity;
   readonly #ports: DriverPorts;
   /** By sequence number. */
-  readonly #pending = createSequenceMap<PendingProposal>();
+  readonly #pending = new SequenceMap<PendingProposal>();
   /** The sequence numbers added since the last send; some may have completed already. */
   readonly #fresh: number[] = [];
-  readonly #slab = createSlab();
+  readonly #slab = new Slab();
   #isSessionOpen = false;
   #sessionSentAtMs = UNSENT;
   #nextSequence = 1;
@@ -211,9 +211,7 @@ export class Proposals {
     if (!waiter) return;
     // Retried at the next sweep or leader change.
     waiter.sentAtMs = UNSENT;
-    if (!forwarded && attempt < MAX_ATTEMPTS - 1) {
-      waiter.open &= ~(1 << attempt);
-    }
+    if (!forwarded && attempt < MAX_ATTEMPTS - 1) waiter.open &= ~(1 << attempt);
     if (reason === "too_large") {
       this.#fail(
         sequence,
@@ -245,9 +243,7 @@ export class Proposals {
         this.#rescan = true;
       }
     }
-    if (nowMs - this.#sessionSentAtMs >= resendAfterMs) {
-      this.#sessionSentAtMs = UNSENT;
-    }
+    if (nowMs - this.#sessionSentAtMs >= resendAfterMs) this.#sessionSentAtMs = UNSENT;
     this.sweepAtMs = this.size === 0 ? Infinity : nowMs + PROPOSAL_SWEEP_MS;
   }
 
@@ -269,7 +265,9 @@ export interface Waiter {
   readonly done: RequestDone;
 }
 
-/** Linearizable reads (ReadIndex). They wait for the next request, for the leader's answer, and for the machine. */
+/**
+ * Linearizable reads (ReadIndex). A read waits for the next request, then for the leader's answer, then for the apply.
+ */
 export class Reads {
   size = 0;
   sweepAtMs = Infinity;
@@ -350,9 +348,7 @@ export class Reads {
     // A callback may queue another read.
     const waiting = [...this.#queued.splice(0), ...this.#refused.splice(0)];
     this.#queued.unshift(...expire(waiting, unconfirmedError));
-    for (const ready of this.#ready) {
-      ready.readers = expire(ready.readers, behindError);
-    }
+    for (const ready of this.#ready) ready.readers = expire(ready.readers, behindError);
     this.sweepAtMs = this.size === 0 ? Infinity : nowMs + READ_SWEEP_MS;
   }
 
@@ -459,16 +455,12 @@ export class Operations {
 
   /** Handles the core's result for a transfer request, or the transfer's later failure. */
   onTransfer(outcome: TransferOutcome): void {
-    if (outcome === "failed") {
-      return this.#endTransfers(({ started }) => started, outcome);
-    }
+    if (outcome === "failed") return this.#endTransfers(({ started }) => started, outcome);
     // Results arrive in request order.
     const asked = this.#transfers.find(({ started }) => !started);
     if (!asked) return;
     asked.started = true;
-    if (outcome !== "started") {
-      this.#endTransfers((each) => each === asked, outcome);
-    }
+    if (outcome !== "started") this.#endTransfers((each) => each === asked, outcome);
   }
 
   /** Completes the operations that have finished or timed out. */
@@ -509,8 +501,6 @@ export class Operations {
   #endTransfers(matches: (transfer: PendingTransfer) => boolean, failure: keyof typeof TRANSFER_ERRORS | null): void {
     const ended = this.#transfers.filter(matches);
     this.#transfers = this.#transfers.filter((transfer) => !matches(transfer));
-    for (const { done } of ended) {
-      done(failure && new RaftError(...TRANSFER_ERRORS[failure]));
-    }
+    for (const { done } of ended) done(failure && new RaftError(...TRANSFER_ERRORS[failure]));
   }
 }

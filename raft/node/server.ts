@@ -83,8 +83,8 @@ const SNAPSHOT_READ_BYTES = 1 << 20;
 const SNAPSHOT_MIN_LOG_BYTES = 16 << 20;
 
 /**
- * This many turns per `WINDOW_MS` run immediately, so that a single caller has no delay. Under load a turn waits
- * until all pending I/O is read; its inputs then share one write and one message per member.
+ * This many turns per `WINDOW_MS` run immediately, so that a single caller has no delay. Under load a turn waits until
+ * all pending I/O is read; its inputs then share one write and one message per member.
  */
 const QUIET_TURNS = 6;
 const WINDOW_MS = 1;
@@ -510,7 +510,7 @@ class Loop {
       this.#turnsInWindow = 0;
     }
     if (++this.#turnsInWindow <= QUIET_TURNS) return queueMicrotask(this.#turn);
-    // Not a timer: one of 0 ms takes a millisecond or two.
+    // setImmediate, because even a timer of 0 ms takes a millisecond or two.
     this.#immediate = setImmediate(this.#turn);
   }
 
@@ -561,9 +561,7 @@ function memberStatus(core: Core, { id, incarnation, address, role }: Member): M
     return { ...known, matchIndex: core.log.stableIndex, lastContactMs: 0, active: true };
   }
   const progress = core.leader?.progress.get(id);
-  if (!progress) {
-    return { ...known, matchIndex: null, lastContactMs: null, active: null };
-  }
+  if (!progress) return { ...known, matchIndex: null, lastContactMs: null, active: null };
   return {
     ...known,
     matchIndex: progress.match,
@@ -572,7 +570,7 @@ function memberStatus(core: Core, { id, incarnation, address, role }: Member): M
   };
 }
 
-/** Rejects a caller's mistake. */
+/** Throws a {@linkcode RaftError} for a caller's mistake. */
 function check(condition: boolean, message: string, code: RaftErrorCode = "bad_call"): asserts condition {
   if (!condition) throw new RaftError(code, message);
 }

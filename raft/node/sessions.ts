@@ -1,4 +1,4 @@
-import { createSequenceMap, invariant, present, type SequenceMap, type Slab } from "../../base/mod.ts";
+import { invariant, present, SequenceMap, type Slab } from "../../base/mod.ts";
 import type { Entry, Index } from "../core/mod.ts";
 import { RAFT_OPERATION_KINDS, type RaftOperation } from "../ports.ts";
 
@@ -39,7 +39,7 @@ export class Sessions {
       const [oldest] = [...this.#byId].reduce((a, b) => b[1].lastUsedIndex < a[1].lastUsedIndex ? b : a);
       this.#byId.delete(oldest);
     }
-    this.#byId.set(id, { lastUsedIndex: index, ackedBelow: 0, results: createSequenceMap() });
+    this.#byId.set(id, { lastUsedIndex: index, ackedBelow: 0, results: new SequenceMap() });
   }
 
   /**
@@ -91,7 +91,7 @@ export class Sessions {
   /** Adds the session in one piece of a snapshot. */
   restore(piece: Uint8Array): void {
     const view = new DataView(piece.buffer, piece.byteOffset, piece.byteLength);
-    const results = createSequenceMap<Uint8Array>();
+    const results = new SequenceMap<Uint8Array>();
     let at = SESSION_HEADER_BYTES;
     for (let left = view.getUint32(24); left > 0; left--) {
       const length = view.getUint32(at + 8);
@@ -151,7 +151,7 @@ export function decodeSessionCommand(bytes: Uint8Array): SessionCommand {
  * Extracts the proposed operation's data from an entry.
  *
  * @param entry An entry of the log.
- * @returns A view of the data, or null where the entry holds no operation.
+ * @returns A view of the data, or null if the entry holds no operation.
  */
 export function operationBytesOf({ kind, data }: Entry): Uint8Array | null {
   return kind === "command" && data[0] === OPERATION ? data.subarray(COMMAND_HEADER_BYTES) : null;

@@ -42,7 +42,7 @@ function watchedStore(pace: Pace): RaftLogStore {
   };
 }
 
-Deno.test("taking a snapshot lets others run between its pieces", async () => {
+Deno.test("taking a snapshot yields to the event loop between its pieces", async () => {
   const pace: Pace = { pieces: 0, crowded: 0, taken: false };
   const storeOf = (): RaftLogStore => watchedStore(pace);
   await withGroup({ size: 1, storeOf }, async (group) => {

@@ -5,7 +5,7 @@ import { createMemoryLogStore } from "../log/mod.ts";
 import { createMemoryNetwork } from "../transport/mod.ts";
 import { createRaftServer } from "./server.ts";
 
-Deno.test("tune() takes times that fit together, and refuses others without a change", async () => {
+Deno.test("tune() accepts consistent timeouts, and refuses others without a change", async () => {
   const server = createRaftServer({
     id: 1,
     cluster: { clusterId: "tune", electionTimeoutMs: 200, heartbeatIntervalMs: 50 },

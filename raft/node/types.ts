@@ -26,8 +26,7 @@ export interface RaftServerOptions {
   /** Where log and snapshots are kept. */
   readonly store: RaftLogStore;
   /**
-   * The peer transport. If it needs the node's incarnation, pass a factory, which is called after the store is
-   * opened.
+   * The peer transport. If it needs the node's incarnation, pass a factory, which is called after the store is opened.
    */
   readonly transport: RaftTransport | ((identity: LogIdentity) => RaftTransport);
   /**
@@ -176,9 +175,7 @@ export interface RaftServer {
   stop(options?: StopOptions): Promise<void>;
   /** Resolves when the node has stopped, with the error that stopped it, or null. */
   readonly stopped: Promise<RaftError | null>;
-  /**
-   * Commits and applies an operation exactly once. It may be resent, so do not modify its data until the call ends.
-   */
+  /** Commits and applies an operation exactly once. It may be resent, so do not modify its data until the call ends. */
   proposeOperation(operation: RaftOperation, options?: ProposeOptions): Promise<AppliedOperation>;
   /** Reads the state machine. */
   read<T>(query: () => T, options?: ReadOptions): Promise<T>;
@@ -213,8 +210,8 @@ export interface RaftServer {
   /** The leadership state; cheaper than the full status. */
   leadership(): Leadership;
   /**
-   * Calls `listener` whenever role, term, leader, members, the commit index, the applied index or the
-   * snapshot changed, never after the node has stopped. It must not throw.
+   * Calls `listener` whenever role, term, leader, members, the commit index, the applied index or the snapshot changed,
+   * never after the node has stopped. It must not throw.
    */
   onChange(listener: () => void): () => void;
 }
@@ -308,9 +305,7 @@ export interface DiskSnapshotWriter {
   abort(): void;
 }
 
-/**
- * A log store with callbacks, so that a simulator can schedule completions. A callback never runs synchronously.
- */
+/** A log store with callbacks, so that a simulator can schedule completions. A callback never runs synchronously. */
 export interface DriverDisk {
   append(batch: LogBatch, done: DiskCallback): void;
   compact(index: Index, term: Term, done: DiskCallback): void;

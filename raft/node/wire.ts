@@ -27,22 +27,12 @@ export function readByteString(reader: VarintReader): ByteString {
   return bytesToByteString(readBytes(reader));
 }
 
-/**
- * Creates a writer.
- *
- * @param capacityBytes The expected size; exact saves a copy.
- * @returns An empty writer.
- */
+/** Creates an empty writer. An exact `capacityBytes` saves a copy. */
 export function createVarintWriter(capacityBytes: number): ByteWriter {
   return createByteWriter(shortLivedBytes(capacityBytes));
 }
 
-/**
- * Writes a length-prefixed byte string.
- *
- * @param writer Advances past it.
- * @param value The bytes.
- */
+/** Writes a length-prefixed byte string. */
 export function writeLengthPrefixed(writer: ByteWriter, value: ByteString): void {
   writeVarint(writer, value.length);
   const at = reserveBytes(writer, value.length);
@@ -55,36 +45,18 @@ export function writeLengthPrefixed(writer: ByteWriter, value: ByteString): void
  */
 export type ByteString = string;
 
-/**
- * Reads part of `data` as a byte string.
- *
- * @param data The bytes, which are copied.
- * @param start Where to begin.
- * @param end Where to stop, exclusive.
- * @returns The byte string.
- */
+/** Copies a part of `data` into a byte string. `end` is exclusive. */
 export function bytesToByteString(data: Uint8Array, start = 0, end = data.length): ByteString {
   return Buffer.from(data.buffer, data.byteOffset, data.byteLength).toString("latin1", start, end);
 }
 
-/**
- * Writes a byte string into `target`.
- *
- * @param value The byte string.
- * @param target The destination; must be large enough.
- * @param offset The first position written.
- */
+/** Writes a byte string into `target`, which must be large enough. */
 function writeByteString(value: ByteString, target: Uint8Array, offset: number): void {
   const length = value.length;
   for (let i = 0; i < length; i++) target[offset + i] = value.charCodeAt(i);
 }
 
-/**
- * Converts a byte string to bytes.
- *
- * @param value The byte string.
- * @returns Its bytes, in an array of their own.
- */
+/** Copies a byte string into a new array. */
 export function byteStringToBytes(value: ByteString): Uint8Array<ArrayBuffer> {
   const bytes = new Uint8Array(value.length);
   writeByteString(value, bytes, 0);
@@ -92,10 +64,7 @@ export function byteStringToBytes(value: ByteString): Uint8Array<ArrayBuffer> {
 }
 
 /**
- * Encodes text as a byte string.
- *
- * @param text Any text.
- * @returns Its UTF-8 bytes as a byte string.
+ * Encodes text as a UTF-8 byte string.
  *
  * @example Usage
  * ```ts
@@ -120,13 +89,7 @@ export interface MachineRefusal {
   readonly message: string;
 }
 
-/**
- * Encodes a refusal.
- *
- * @param reason The reason code.
- * @param message A human-readable explanation.
- * @returns The result.
- */
+/** Encodes a refusal. */
 export function encodeMachineRefusal(reason: MachineRefusalReason, message: string): Uint8Array {
   const text = new TextEncoder().encode(message);
   const data = new Uint8Array(2 + text.length);
@@ -137,10 +100,8 @@ export function encodeMachineRefusal(reason: MachineRefusalReason, message: stri
 }
 
 /**
- * Decodes a result as a refusal.
+ * Decodes the result of `applyOperation` as a refusal; null if the operation was carried out.
  *
- * @param data What `applyOperation` returned.
- * @returns The refusal, or null when the operation was carried out.
  * @throws {RangeError} If the bytes are not a result of one of these state machines.
  */
 export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
@@ -148,70 +109,38 @@ export function decodeMachineRefusal(data: Uint8Array): MachineRefusal | null {
   const status = readByte(reader);
   if (!reader.failed && status === ACCEPTED) return null;
   const reason = REFUSAL_REASONS[readByte(reader)];
-  if (reader.failed || status !== REFUSED || reason === undefined) {
-    throw unreadableResultError();
-  }
+  if (reader.failed || status !== REFUSED || reason === undefined) throw unreadableResultError();
   const message = new TextDecoder().decode(data.subarray(reader.at));
   return { type: "refused", reason, message };
 }
 
-/**
- * Creates the error for a result that cannot be decoded.
- *
- * @returns The error.
- */
 export function unreadableResultError(): RangeError {
   return new RangeError(
     "Cannot decode the result of an operation: another program or version made it; run the same version on every member",
   );
 }
 
-/**
- * Adds an integer to a digest.
- *
- * @param digest The digest so far.
- * @param value A safe integer.
- * @returns The new digest.
- */
+/** Adds a safe integer to a digest. */
 export function digestNumber(digest: number, value: number): number {
   const high = Math.floor(value / 0x100000000);
   return Math.imul(Math.imul(digest ^ (value | 0), PRIME) ^ high, PRIME) >>> 0;
 }
 
-/**
- * Adds a byte string and its length to a digest.
- *
- * @param digest The digest so far.
- * @param value The byte string.
- * @returns The new digest.
- */
+/** Adds a byte string and its length to a digest. */
 export function digestByteString(digest: number, value: ByteString): number {
   let hash = digestNumber(digest, value.length);
-  for (let i = 0; i < value.length; i++) {
-    hash = Math.imul(hash ^ value.charCodeAt(i), PRIME);
-  }
+  for (let i = 0; i < value.length; i++) hash = Math.imul(hash ^ value.charCodeAt(i), PRIME);
   return hash >>> 0;
 }
 
-/**
- * Adds bytes and their length to a digest.
- *
- * @param digest The digest so far.
- * @param value The bytes.
- * @returns The new digest.
- */
+/** Adds bytes and their length to a digest. */
 export function digestBytes(digest: number, value: Uint8Array): number {
   let hash = digestNumber(digest, value.length);
   for (const byte of value) hash = Math.imul(hash ^ byte, PRIME);
   return hash >>> 0;
 }
 
-/**
- * Makes the error for a snapshot that cannot be restored.
- *
- * @param what What is wrong with it, as a clause.
- * @returns The error.
- */
+/** The error for a snapshot that cannot be restored. `what` is a clause. */
 export function badSnapshotError(what: string): RangeError {
   return new RangeError(`Cannot restore the snapshot: ${what}; take it again from another member`);
 }

@@ -88,9 +88,9 @@ interface AuthenticatorOptions {
 }
 
 /**
- * Authenticates requests and responses by HMAC-SHA-256 with the cluster secret and, if members have keys, signatures.
- * A listed member is believed by its signature alone. The HMAC serves only where no key is known yet: in founding and
- * joining. The sender cannot know whether it is listed, so it sends both.
+ * Authenticates requests and responses by HMAC-SHA-256 with the cluster secret and, if members have keys, signatures. A
+ * listed member is authenticated by its signature alone. The HMAC is needed only while no key is known yet: during
+ * bootstrap and join. The sender cannot know whether it is listed, so it sends both.
  *
  * A request answers a challenge from the server, so the clocks need not be synchronized.
  */
@@ -105,8 +105,8 @@ export class Authenticator {
   }
 
   /**
-   * Issues a short-lived, single-use challenge. It carries its time and an HMAC under a key of this process. So
-   * issuing needs no memory, and a flood cannot evict other callers' challenges.
+   * Issues a short-lived, single-use challenge. It carries its time and an HMAC under a key of this process. So issuing
+   * needs no memory, and a flood cannot evict other callers' challenges.
    */
   challenge(): string {
     const nonce = randomBytes(16).toString("hex");
@@ -238,8 +238,8 @@ export interface ListedMember {
 }
 
 /**
- * Per-member keys for authentication. With them, the secret only lets new nodes join. A member must
- * sign with its listed key, and an unlisted node cannot use streams, messages or downloads.
+ * Per-member keys for authentication. With them, the secret only lets new nodes join. A member must sign with its
+ * listed key, and an unlisted node cannot use streams, messages or downloads.
  */
 export interface MemberKeys {
   /** Returns a node's entry, or null if it is not a member. */

@@ -43,7 +43,7 @@ Deno.test("verifyRequest() accepts a proof once", () => {
   assertEquals(auth.verifyRequest(signedRequest, proof), "stale_challenge");
 });
 
-Deno.test("verifyRequest() refuses a proof whose time is over", () => {
+Deno.test("verifyRequest() refuses an expired proof", () => {
   const { auth, advance } = fixture();
   const signedRequest = claimFor(auth);
   advance(5001);
@@ -110,7 +110,7 @@ Deno.test("verifyRequest() remembers a bounded number of used challenges, each u
   assertEquals(auth.verifyRequest(fresh, auth.signRequest(fresh)), "member");
 });
 
-Deno.test("verifyResponse() believes only who knows the secret, about this request alone", () => {
+Deno.test("verifyResponse() accepts only a proof made with the secret, for this very request", () => {
   const { auth } = fixture();
   const signedRequest = claimFor(auth);
   const server = { nodeId: 2, incarnation: 9, bootId: "s", content: null };

@@ -106,7 +106,7 @@ Deno.test("createHttpTransport() drops a stream that falls silent, and tries aga
   });
 });
 
-Deno.test("createHttpTransport() gives up an opening that is never answered", async () => {
+Deno.test("createHttpTransport() gives up a handshake that is never answered", async () => {
   const fake = fakePeer(({ signal }) => once(signal, "abort").then(() => new Response()));
   const node = await startTransportNode(1, { limits: { openTimeoutMs: 200 } });
   try {
@@ -169,7 +169,7 @@ for (const version of [2, WIRE_VERSION + 1]) {
   });
 }
 
-Deno.test("createHttpTransport() believes no server that does not know the secret", async () => {
+Deno.test("createHttpTransport() trusts no server that does not know the secret", async () => {
   const guess = new TextEncoder().encode("a guess");
   const fake = fakePeer((request) => streamOf(proveStream(request, "b", guess), encodeFrame(message("vote", 9))));
   const node = await startTransportNode(1);
@@ -184,7 +184,7 @@ Deno.test("createHttpTransport() believes no server that does not know the secre
   }
 });
 
-Deno.test("createHttpTransport() tells that another process answers in a peer's place", async () => {
+Deno.test("createHttpTransport() reports that another process answers at a peer's address", async () => {
   let boots = 0;
   const fake = fakePeer((request) => streamOf(proveStream(request, `boot ${++boots}`)));
   const node = await startTransportNode(1, { limits: { ...SHORT_TIMEOUTS, silenceMs: 60 } });

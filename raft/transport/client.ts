@@ -24,14 +24,17 @@ import {
   WIRE_VERSION,
 } from "./protocol.ts";
 
-/** Calls share their connections for this long. No longer: one to a vanished peer swallows every call. */
+/**
+ * Calls reuse their connections for this long. The limit is short, because a connection to a vanished peer hangs every
+ * call.
+ */
 const SHARED_CLIENT_MS = 1000;
 const PROXY_VARIABLES = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
 
 /** How a node listens and connects, for example with TLS. */
 export interface PeerDialer {
   listen(where: HostPort, serve: ServePeer): Promise<PeerListener>;
-  /** Returns the certificates with which to call an address; null to call it in clear. */
+  /** Returns the certificates with which to call an address; null for plaintext. */
   tlsFor(address: HostPort, signal: AbortSignal): Promise<Deno.CreateHttpClientOptions | null>;
   /** Explains an error that means that one end rejected the other's certificate; null for other errors. */
   describeTlsError(error: unknown): string | null;
@@ -43,7 +46,7 @@ export interface PeerListener {
   close(): Promise<void>;
 }
 
-/** Speaks in clear, and has no limits on connections. */
+/** No TLS, and no limits on connections. */
 export const PLAINTEXT_DIALER: PeerDialer = {
   listen({ host: hostname, port }, serve): Promise<PeerListener> {
     const abort = new AbortController();
@@ -66,7 +69,7 @@ export const PLAINTEXT_DIALER: PeerDialer = {
 
 /** The target of a call. */
 export interface CalledPeer {
-  /** Null where only the address is known. */
+  /** Null if only the address is known. */
   readonly id: NodeId | null;
   /** `host:port` */
   readonly address: string;
@@ -76,13 +79,16 @@ export interface CalledPeer {
  * Sends requests to peers with `fetch`, and authenticates both ends. Its methods throw
  * {@linkcode HandshakeRefusedError} if one end rejects the other, and `TypeError` if the connection fails.
  *
- * A stream has an HTTP/2 connection of its own. Other requests use HTTP/1.1: Deno's client leaves Nagle's algorithm
- * on, which costs a request on a new HTTP/2 connection 40 ms, and a failover waits for calls.
+ * A stream has an HTTP/2 connection of its own. Other requests use HTTP/1.1: Deno's client leaves Nagle's algorithm on,
+ * which costs a request on a new HTTP/2 connection 40 ms, and a failover waits for calls.
  */
 export class PeerClient {
   readonly #context: PeerContext;
   readonly #dialer: PeerDialer;
-  /** By scheme. A stranger can cause many calls, and each TLS handshake takes time and memory. */
+  /**
+   * The shared clients, by scheme. An unauthenticated peer can cause many calls, and each TLS handshake takes time and
+   * memory.
+   */
   readonly #shared = new Map<string, Deno.HttpClient>();
   #timer: Timer | null = null;
   #isClosed = false;
@@ -123,7 +129,7 @@ export class PeerClient {
     this.#retireShared();
   }
 
-  /** Requests in flight go on. */
+  /** Requests in flight continue. */
   #retireShared(): void {
     this.#timer?.cancel();
     this.#timer = null;
@@ -210,9 +216,7 @@ export class PeerClient {
       bootId: headers.get(BOOT_HEADER) ?? "",
       content,
     };
-    if (authenticator.verifyResponse(request, responder, readProof(headers))) {
-      return responder;
-    }
+    if (authenticator.verifyResponse(request, responder, readProof(headers))) return responder;
     if (!body?.locked) await body?.cancel();
     throw new HandshakeRefusedError("unproven", `Node ${request.to} did not prove ${claim}`);
   }
@@ -233,15 +237,15 @@ function ensureAccepted({ ok, status, headers }: Response, what: string): void {
 }
 
 /**
- * A client that ignores `HTTP_PROXY` and its kin: through a proxy, a refused connection would prove nothing. Deno has
- * no option for that, and reads the variables when a client is made.
+ * A client that ignores `HTTP_PROXY` and related variables: through a proxy, a refused connection would prove nothing.
+ * Deno has no option for that, and reads the variables when a client is made.
  */
 export function createDirectClient(options: Deno.CreateHttpClientOptions): Deno.HttpClient {
   if (!PROXY_VARIABLES.some((name) => Deno.env.has(name) || Deno.env.has(name.toLowerCase()))) {
     return Deno.createHttpClient(options);
   }
   const former = Deno.env.get("NO_PROXY");
-  // The star matches only names.
+  // In NO_PROXY, `*` matches only host names, not IP addresses.
   Deno.env.set("NO_PROXY", "*,0.0.0.0/0,::/0");
   try {
     return Deno.createHttpClient(options);

@@ -50,7 +50,7 @@ interface Format<T> {
 
 type Fields<T> = { readonly [Name in keyof T]-?: Format<T[Name]> };
 
-/** Adds a rule. A peer that breaks it has sent a bad frame, and breaking it ourselves is a bug. */
+/** Adds a validation. A violation is a bad frame when reading, and a bug when writing. */
 function checked<T>(format: Format<T>, what: string, isValid: (value: T) => boolean): Format<T> {
   return {
     write(writer, value): void {
@@ -65,7 +65,7 @@ function checked<T>(format: Format<T>, what: string, isValid: (value: T) => bool
   };
 }
 
-/** A value by its position in a list. */
+/** An enum, encoded as its index in a list. */
 function oneOf<const T>(values: readonly T[]): Format<T> {
   return {
     write: (writer, value) => writeByte(writer, values.indexOf(value)),
@@ -86,13 +86,9 @@ function listOf<T>(item: Format<T>): Format<readonly T[]> {
     },
     read(reader): T[] {
       const count = readVarint(reader);
-      if (count > reader.data.length - reader.at) {
-        throw new FrameError(`Frame is too short for ${count} parts`);
-      }
+      if (count > reader.data.length - reader.at) throw new FrameError(`Frame is too short for ${count} parts`);
       const items: T[] = [];
-      while (items.length < count && !reader.failed) {
-        items.push(item.read(reader));
-      }
+      while (items.length < count && !reader.failed) items.push(item.read(reader));
       return items;
     },
   };
@@ -108,7 +104,7 @@ function optional<T>(format: Format<T>): Format<T | undefined> {
   };
 }
 
-/** An object as its fields, in the order given. */
+/** An object, encoded as its fields in the given order. */
 function record<T>(fields: Fields<T>): Format<T> {
   const names = Object.keys(fields) as (keyof T)[];
   return {
@@ -256,9 +252,7 @@ export function decodeFrame(content: Uint8Array): Frame {
 
 /** @throws {FrameError} If the frame is a message with another sender or receiver. */
 export function checkAddressed(frame: Frame, from: NodeId, to: NodeId): Frame {
-  if (!("term" in frame) || frame.from === from && frame.to === to) {
-    return frame;
-  }
+  if (!("term" in frame) || frame.from === from && frame.to === to) return frame;
   throw new FrameError(`Node ${from} sent a message from node ${frame.from} to node ${frame.to}`);
 }
 
@@ -295,9 +289,7 @@ export class FrameDecoder {
       frames.push(decodeFrame(rest.slice(FRAME_HEADER_BYTES, end)));
       rest = rest.subarray(end);
     }
-    if (frames.length > 0) {
-      this.#pending = { bytes: rest.slice(), at: rest.length };
-    }
+    if (frames.length > 0) this.#pending = { bytes: rest.slice(), at: rest.length };
     return frames;
   }
 }

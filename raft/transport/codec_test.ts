@@ -166,7 +166,7 @@ const REFUSED_CONTENTS: readonly [string, readonly number[]][] = [
   ["members out of order", chunkOf(2, 1)],
 ];
 
-Deno.test("decodeFrame() takes the valid neighbours of the refused contents", () => {
+Deno.test("decodeFrame() accepts the valid neighbours of the refused contents", () => {
   const gapless = [codeOf("append"), ...HEAD, 4, 0, 0, 1, 5, 1, 0, 0];
   for (const content of [[TIMEOUT_NOW, ...HEAD], gapless, chunkOf(1, 2)]) {
     assertEquals(codeOf(decodeFrame(Uint8Array.from(content)).kind), content[0]);

@@ -69,21 +69,21 @@ Deno.test("download() gives nothing to a node that does not know the secret", as
   });
 });
 
-Deno.test("download() refuses names that there are not", async () => {
+Deno.test("download() refuses unknown names", async () => {
   const { options } = source(1, "ends");
   await withNodes([{}, options], async (a, b) => {
     await assertRejects(() => read(a, b, "other"), HandshakeRefusedError);
   });
 });
 
-Deno.test("download() gives a sender up that is silent for too long", async () => {
+Deno.test("download() gives up on a sender that is silent for too long", async () => {
   const { options } = source(3, "is silent");
   await withNodes([{}, options], async (a, b) => {
     await assertRejects(() => read(a, b, "data", { idleTimeoutMs: 150 }), Error, "has sent nothing for 150 ms");
   });
 });
 
-Deno.test("download() makes a sender no faster than its reader, and ends it with the reader", async () => {
+Deno.test("download() applies backpressure to the sender, and ends it with the reader", async () => {
   const endless = source(Infinity, "ends");
   await withNodes([{}, endless.options], async (a, b) => {
     const peer = { id: 2, address: present(b, "node 2").address };
@@ -104,7 +104,7 @@ Deno.test("download() makes a sender no faster than its reader, and ends it with
   });
 });
 
-Deno.test("download() ends when its caller wants it to", async () => {
+Deno.test("download() ends when it is aborted", async () => {
   const endless = source(Infinity, "ends");
   await withNodes([{}, endless.options], async (a, b) => {
     const ending = new AbortController();

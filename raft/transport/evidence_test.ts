@@ -65,7 +65,7 @@ async function withChild(
   });
 }
 
-Deno.test("gone is told once when a peer's process is killed, and present when it is back", async () => {
+Deno.test("gone is emitted once when a peer's process is killed, and present when it is back", async () => {
   await withChild(async (node, child, respawn) => {
     assertEquals(node.evidence, ["present 2"]);
     child.kill("SIGKILL");
@@ -84,7 +84,7 @@ Deno.test("gone is told once when a peer's process is killed, and present when i
   });
 });
 
-Deno.test("gone is not told of a process that is only frozen", async () => {
+Deno.test("gone is not emitted for a process that is only frozen", async () => {
   await withChild(async (node, child) => {
     child.kill("SIGSTOP");
     await untilTransport("its stream is dropped", () => {
@@ -100,7 +100,7 @@ Deno.test("gone is not told of a process that is only frozen", async () => {
   });
 });
 
-Deno.test("gone is not told of a peer that was never there, but by a probe", async () => {
+Deno.test("gone is emitted for a peer that never connected only after a probe", async () => {
   const node = await startTransportNode(1);
   try {
     node.transport.setPeers(new Map([[CHILD, `127.0.0.1:${freePort()}`]]));
@@ -115,7 +115,7 @@ Deno.test("gone is not told of a peer that was never there, but by a probe", asy
   }
 });
 
-Deno.test("gone is told when a peer stops in good order", async () => {
+Deno.test("gone is emitted when a peer stops gracefully", async () => {
   await withNodes([{}, {}], async (a, b) => {
     a.transport.setPeers(new Map([[2, b.address]]));
     await untilTransport("it is there", () => a.evidence.includes("present 2"));
@@ -124,7 +124,7 @@ Deno.test("gone is told when a peer stops in good order", async () => {
   });
 });
 
-Deno.test("a node that comes back is received from at once, however patient the wait for it", async () => {
+Deno.test("a node that comes back is reconnected at once, however long the backoff", async () => {
   const LONG_MS = 60_000;
   const limits = { retryMinMs: LONG_MS, retryRefusedMs: LONG_MS };
   const listen = { host: "127.0.0.1", port: freePort() };

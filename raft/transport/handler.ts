@@ -46,8 +46,8 @@ export interface PeerServices {
   /** Handles named calls from authenticated nodes. */
   readonly onCall?: CallHandler;
   /**
-   * Returns a download's body for a member, or null if the name is unknown or too many downloads run. The body is
-   * read with backpressure, and cancelled when the peer disconnects.
+   * Returns a download's body for a member, or null if the name is unknown or too many downloads run. The body is read
+   * with backpressure, and cancelled when the peer disconnects.
    */
   readonly onDownload?: (name: string) => Promise<ReadableStream<Uint8Array<ArrayBuffer>> | null>;
 }
@@ -64,7 +64,7 @@ export interface PeerHandlerOptions extends PeerServices {
 export class PeerHandler {
   readonly #context: PeerContext;
   readonly #options: PeerHandlerOptions;
-  /** By address, so that a stranger's unfinished requests take no place from members. */
+  /** Counted by address, so that unfinished requests of unauthenticated callers can't crowd out members. */
   readonly #inFlight = new Map<string, number>();
 
   constructor(context: PeerContext, options: PeerHandlerOptions) {
@@ -75,15 +75,11 @@ export class PeerHandler {
   readonly serve: ServePeer = async (request, { host, trust }) => {
     const { self, authenticator, limits } = this.#context;
     const { names, isServing } = this.#options;
-    if (!isServing()) {
-      return refuse("unavailable", "The node is not accepting requests now");
-    }
+    if (!isServing()) return refuse("unavailable", "The node is not accepting requests now");
     const refusal = refuseBrowser(request, names);
     if (refusal) return refusal;
     const inFlight = this.#inFlight.get(host) ?? 0;
-    if (inFlight >= limits.maxServedRequests) {
-      return refuse("unavailable", "Too many requests at once; try again");
-    }
+    if (inFlight >= limits.maxServedRequests) return refuse("unavailable", "Too many requests at once; try again");
     if (request.method === "GET" && pathOf(request) === CHALLENGE_PATH) {
       const headers = {
         [CHALLENGE_HEADER]: authenticator.challenge(),
@@ -112,19 +108,11 @@ export class PeerHandler {
       );
     }
     const request = signedRequestOf(raw, body);
-    if (request === null) {
-      return refuse("malformed", "The request does not identify its sender");
-    }
+    if (request === null) return refuse("malformed", "The request does not identify its sender");
     const { from, to, version } = request;
-    if (version !== WIRE_VERSION) {
-      return refuse("other_protocol", otherProtocolError(from, version).message);
-    }
-    if (request.clusterId !== self.clusterId) {
-      return refuse("foreign_cluster", "This node belongs to another cluster");
-    }
-    if (to !== self.nodeId || from === self.nodeId) {
-      return refuse("wrong_node", `This is node ${self.nodeId}`);
-    }
+    if (version !== WIRE_VERSION) return refuse("other_protocol", otherProtocolError(from, version).message);
+    if (request.clusterId !== self.clusterId) return refuse("foreign_cluster", "This node belongs to another cluster");
+    if (to !== self.nodeId || from === self.nodeId) return refuse("wrong_node", `This is node ${self.nodeId}`);
     const verdict = authenticator.verifyRequest(request, readProof(raw.headers));
     switch (verdict) {
       case "member":
@@ -155,9 +143,7 @@ export class PeerHandler {
       const caller = { id, incarnation, isMember };
       return this.#respond(request, await onCall(name, body, caller));
     }
-    if (!isMember) {
-      return refuse("unknown_member", "Only members may use this path");
-    }
+    if (!isMember) return refuse("unknown_member", "Only members may use this path");
     if (isPost && path.startsWith(DOWNLOAD_PATH)) {
       const download = await onDownload?.(path.slice(DOWNLOAD_PATH.length));
       return download
@@ -171,15 +157,11 @@ export class PeerHandler {
       } catch (error) {
         return refuse("malformed", messageOf(error));
       }
-      if (!("term" in message)) {
-        return refuse("malformed", "This is no message");
-      }
+      if (!("term" in message)) return refuse("malformed", "This is no message");
       peerOf(id)?.receive(message);
       return this.#respond(request, new Uint8Array());
     }
-    if (method !== "GET" || path !== STREAM_PATH) {
-      return refuse("malformed", unknown);
-    }
+    if (method !== "GET" || path !== STREAM_PATH) return refuse("malformed", unknown);
     const stream = peerOf(id)?.acceptStream();
     return stream
       ? this.#respond(request, stream)
@@ -220,8 +202,8 @@ export class PeerHandler {
   }
 
   /**
-   * Passes a download on while its reader is a member, and cancels the source after that, also while nobody reads.
-   * A copy of a database ends with the newest WAL, so a removed member would get what was written since.
+   * Streams a download only while its reader is a member, and cancels the source on removal, even if nobody reads. A
+   * copy of a database ends with the newest WAL, so a removed member would get what was written since.
    */
   #whileMember({ from, incarnation }: SignedRequest, source: ReadableStream<Uint8Array>): ReadableStream<Uint8Array> {
     const { keys, clock } = this.#context;
@@ -274,9 +256,7 @@ function refuse(reason: HandshakeRefusal, detail: string, proof: Record<string, 
  * Refusing other names prevents DNS rebinding.
  */
 function refuseBrowser({ headers, url }: Request, names: readonly string[]): Response | null {
-  if (headers.has("origin")) {
-    return refuse("malformed", "Only nodes are served here, no web pages");
-  }
+  if (headers.has("origin")) return refuse("malformed", "Only nodes are served here, no web pages");
   // On a Unix socket, only the URL of an HTTP/2 request has the host that was asked for.
   const host = headers.get("host");
   const hostname = URL.parse(host ? `http://${host}` : url)?.hostname ?? "";

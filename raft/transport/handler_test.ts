@@ -128,7 +128,7 @@ Deno.test("PeerHandler opens a stream for a peer that proves itself, once for ea
   assertEquals(node.opened, [1]);
 });
 
-Deno.test("PeerHandler refuses openings, and says why", async (t) => {
+Deno.test("PeerHandler refuses streams, and says why", async (t) => {
   const cases: [string, Partial<SignedRequest>, number, string][] = [
     ["another cluster", { clusterId: "d" }, 403, "foreign_cluster"],
     ["another node", { to: 3 }, 421, "wrong_node"],
@@ -156,7 +156,7 @@ Deno.test("PeerHandler refuses openings, and says why", async (t) => {
   }
 });
 
-Deno.test("PeerHandler refuses who does not know the secret", async () => {
+Deno.test("PeerHandler refuses a caller that does not know the secret", async () => {
   const node = fixture();
   const signedRequest = await claimBy(node);
   const forged = authenticatorOf(new TextEncoder().encode("other")).signRequest(signedRequest);
@@ -166,7 +166,7 @@ Deno.test("PeerHandler refuses who does not know the secret", async () => {
   assertEquals(node.opened, []);
 });
 
-Deno.test("PeerHandler answers no web page, also not under a name that leads here for a moment", async (t) => {
+Deno.test("PeerHandler answers no web page, even with DNS rebinding", async (t) => {
   const cases: [string, string, Record<string, string>, number][] = [
     ["its name", "node2", {}, 204],
     ["its name in capitals", "NODE2:7400", {}, 204],
@@ -188,7 +188,7 @@ Deno.test("PeerHandler answers no web page, also not under a name that leads her
   }
 });
 
-Deno.test("PeerHandler takes a message from whom it names, and no other body", async (t) => {
+Deno.test("PeerHandler accepts a message only from the sender that it names, and no other body", async (t) => {
   const cases: [string, Uint8Array, number][] = [
     ["a message of the caller", vote(1, 2), 200],
     ["a message of another node", vote(3, 2), 400],
@@ -229,7 +229,7 @@ Deno.test("PeerHandler does not wait for a body for ever, and serves no more tha
   assert((await hanging().then((answer) => answer.status)) === 400);
 });
 
-Deno.test("PeerHandler feeds a peer that proves itself, and says who feeds it", async () => {
+Deno.test("PeerHandler serves a download to an authenticated peer, and authenticates itself", async () => {
   const node = fixture();
   const ask = async (path: string, proof?: AuthProof): Promise<Response> => {
     const signedRequest = await claimBy(node, { method: "POST", path });
@@ -257,7 +257,7 @@ Deno.test("PeerHandler feeds a peer that proves itself, and says who feeds it", 
   }
 });
 
-Deno.test("who only says that it was a member learns nothing of the secret, and nothing that another would believe", async () => {
+Deno.test("a caller that only claims to be a former member learns nothing of the secret, and gets no usable proof", async () => {
   const pair = createKeyPair();
   const keys: MemberKeys = {
     memberOf: () => null,
@@ -301,7 +301,7 @@ Deno.test("PeerHandler serves a member while another address holds all the reque
 });
 
 for (const [what, later] of [["removed", null], ["replaced", { incarnation: 6, key: "k" }]] as const) {
-  Deno.test(`PeerHandler ends the open feed of a member that is ${what}`, async () => {
+  Deno.test(`PeerHandler ends the open download of a member that is ${what}`, async () => {
     let listed: ListedMember | null = { incarnation: 5, key: "k" };
     const cancelled = Promise.withResolvers<void>();
     const feed = new ReadableStream<Uint8Array<ArrayBuffer>>({

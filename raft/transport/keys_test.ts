@@ -126,7 +126,7 @@ Deno.test("verifyRequest() refuses a signed claim that says another version or c
   }
 });
 
-Deno.test("verifyResponse() believes a member's key, also where that has a newer one, and nobody with the secret alone", () => {
+Deno.test("verifyResponse() accepts a member's key, even if it has a newer one, and never the secret alone", () => {
   const one = endOf({ members: BOTH, pairs: [ONE] });
   const answers: [End, number, boolean][] = [
     [{ members: BOTH, pairs: [TWO] }, 22, true],

@@ -34,9 +34,7 @@ export function createMemoryNetwork(): MemoryNetwork {
     transport: (id) => ({
       start(events): Promise<void> {
         nodes.set(id, events);
-        for (const [, other] of others(id)) {
-          queueMicrotask(() => other.present(id));
-        }
+        for (const [, other] of others(id)) queueMicrotask(() => other.present(id));
         return Promise.resolve();
       },
       send(message: Message): void {
@@ -56,9 +54,7 @@ export function createMemoryNetwork(): MemoryNetwork {
       },
       stop(): Promise<void> {
         nodes.delete(id);
-        for (const [, other] of others(id)) {
-          queueMicrotask(() => other.gone(id));
-        }
+        for (const [, other] of others(id)) queueMicrotask(() => other.gone(id));
         return Promise.resolve();
       },
     }),

@@ -18,8 +18,8 @@ interface QueuedFrame {
 }
 
 /**
- * The frames for one peer, and the response body in which it reads them. Frames leave the bounded queues only when
- * the reader pulls, so a stalled reader can't make memory grow.
+ * The frames for one peer, and the response body in which it reads them. Frames leave the bounded queues only when the
+ * reader pulls, so a stalled reader can't make memory grow.
  */
 export class Outbox {
   readonly #limits: HttpTransportLimits;
@@ -84,9 +84,8 @@ export class Outbox {
   }
 
   /**
-   * Queues a frame if there is a stream. A full urgent queue drops its oldest frame, and a full ordered one the new.
-   *
-   * @returns False if the frame was dropped because it exceeds `maxFrameBytes`.
+   * Queues a frame if there is a stream. A full urgent queue drops its oldest frame, and a full ordered queue the new
+   * one. Returns false if the frame exceeds `maxFrameBytes`.
    */
   send(frame: Frame): boolean {
     const limits = this.#limits;
@@ -95,9 +94,7 @@ export class Outbox {
     const fits = bytes.length <= limits.maxFrameBytes;
     if (!fits || !this.isOpen) this.#drop([queued]);
     else if (!ORDERED.has(frame.kind)) {
-      if (this.#urgent.push(queued) > limits.maxUrgentMessages) {
-        this.#drop(this.#urgent.splice(0, 1));
-      }
+      if (this.#urgent.push(queued) > limits.maxUrgentMessages) this.#drop(this.#urgent.splice(0, 1));
     } else if (
       this.#ordered.length < limits.maxQueueMessages && this.#orderedBytes + bytes.length <= limits.maxQueueBytes
     ) {

@@ -90,7 +90,7 @@ Deno.test("Outbox drops what waits, whichever end closes, and counts only messag
   }
 });
 
-Deno.test("Outbox bears a reader that cancels between a send and its write", async () => {
+Deno.test("Outbox tolerates a reader that cancels between a send and its write", async () => {
   const { outbox, read, cancel } = open();
   const next = read();
   await Promise.resolve();

@@ -1,14 +1,4 @@
-import {
-  backoffMs,
-  createTasks,
-  createWaker,
-  messageOf,
-  pause,
-  probePort,
-  type Random,
-  type Waker,
-  withDeadline,
-} from "../../base/mod.ts";
+import { backoffMs, messageOf, pause, probePort, type Random, Tasks, Waker, withDeadline } from "../../base/mod.ts";
 import type { Message, NodeId } from "../core/mod.ts";
 import type { TransportEvents } from "../ports.ts";
 import type { PeerClient } from "./client.ts";
@@ -32,7 +22,7 @@ const PROBES_AFTER_BREAK = 3;
  * which triggers a reconnect at once.
  */
 const MANY_REFUSALS = 64;
-/** These go in a request of their own while the peer has no stream from this node. Others are dropped. */
+/** These are sent in a request of their own while the peer has no stream from this node. Others are dropped. */
 const BY_REQUEST: ReadonlySet<Message["kind"]> = new Set([
   "pre_vote",
   "pre_vote_response",
@@ -47,7 +37,7 @@ export interface PeerStats {
   readonly address: string | null;
   /** When the incoming stream was established, by the transport's clock; null without one. */
   readonly receivingSinceMs: number | null;
-  /** Roughly how long that stream has brought nothing; null without one. A live peer pings an idle stream. */
+  /** Roughly how long that stream has been silent; null without one. A live peer pings an idle stream. */
   readonly silentMs: number | null;
   /** Whether the outgoing stream is established. */
   readonly sending: boolean;
@@ -67,7 +57,7 @@ export interface PeerCallbacks {
   /** Called when a peer refuses this node or fails authentication: once per reason, until a stream is established. */
   readonly onRefused?: (peer: NodeId, reason: HandshakeRefusal) => void;
   /** Receives the description of a problem with a peer, for logging. */
-  readonly onTrouble?: (peer: NodeId, what: string) => void;
+  readonly onProblem?: (peer: NodeId, what: string) => void;
   /** Receives the notes of peers. */
   readonly onNote?: (peer: NodeId, data: Uint8Array) => void;
 }
@@ -90,7 +80,7 @@ export class Peer {
   readonly #context: PeerContext;
   readonly #client: PeerClient;
   readonly #events: TransportEvents & PeerCallbacks;
-  readonly #tasks = createTasks();
+  readonly #tasks = new Tasks();
   readonly #stopping = new AbortController();
   /** The refusals reported since a stream was last established. */
   readonly #reported = new Set<HandshakeRefusal>();
@@ -113,7 +103,7 @@ export class Peer {
     this.#context = context;
     this.#client = client;
     this.#events = events;
-    this.#retry = createWaker(context.clock);
+    this.#retry = new Waker(context.clock);
     this.outbox = new Outbox(context.limits);
   }
 
@@ -145,7 +135,7 @@ export class Peer {
     this.#retry.wake();
     if (address === null) return;
     this.#dialing = new AbortController();
-    this.#retry = createWaker(this.#context.clock);
+    this.#retry = new Waker(this.#context.clock);
     this.#tasks.own(this.#keepReceiving(address, this.#dialing.signal));
   }
 
@@ -163,7 +153,7 @@ export class Peer {
     ) return this.#tasks.own(this.#post(this.#address, message));
     if (this.outbox.send(message)) return;
     const why = `Dropped one ${message.kind} over ${maxFrameBytes} bytes`;
-    this.#events.onTrouble?.(this.#id, why);
+    this.#events.onProblem?.(this.#id, why);
   }
 
   /** Takes a message from a stream or a request. */
@@ -225,7 +215,7 @@ export class Peer {
     if (!(error instanceof HandshakeRefusedError)) return;
     if (this.#reported.has(error.reason)) return;
     this.#reported.add(error.reason);
-    this.#events.onTrouble?.(this.#id, error.message);
+    this.#events.onProblem?.(this.#id, error.message);
     this.#events.onRefused?.(this.#id, error.reason);
   }
 
@@ -240,7 +230,7 @@ export class Peer {
     return kind === "refused" && !signal.aborted;
   }
 
-  /** Opens a stream again and again. Emits `gone` when a stream broke and a connection is then refused. */
+  /** Reconnects the stream in a loop. Emits `gone` when a stream broke and a connection is then refused. */
   async #keepReceiving(address: string, signal: AbortSignal): Promise<void> {
     const { clock, limits, random } = this.#context;
     const probe = (): Promise<boolean> => this.#isRefused(address, limits.openTimeoutMs, signal);
@@ -254,10 +244,10 @@ export class Peer {
       let attempts = failures += 1;
       if (stoodMs !== null) {
         // A wake from before the break is stale.
-        this.#retry = createWaker(clock);
+        this.#retry = new Waker(clock);
         if (stoodMs >= limits.stableMs) quickBreaks = 0;
-        // Two processes with the same id must not disconnect each other in a tight loop, so the reconnect after a
-        // quick break is delayed. The probes are not: a dead peer must be detected quickly.
+        // Two processes with the same id must not disconnect each other in a tight loop, so the reconnect after a quick
+        // break is delayed. The probes are not: a dead peer must be detected quickly.
         attempts = quickBreaks++;
         failures = 0;
         hasBroken = true;
@@ -276,7 +266,7 @@ export class Peer {
     }
   }
 
-  /** Opens a stream and reads it to its end. Returns how long it stood, or null if it was not established. */
+  /** Opens a stream and reads it to its end. Returns how long it lasted, or null if it was not established. */
   async #readStream(address: string, signal: AbortSignal): Promise<number | null> {
     const { self, clock, limits } = this.#context;
     const id = this.#id;
@@ -309,13 +299,13 @@ export class Peer {
         isDelivering = false;
       }
     } catch (error) {
-      // An error of the node itself is a bug, and must not pass for a broken stream.
+      // An error of the node itself is a bug, and must not be mistaken for a broken stream.
       if (isDelivering) throw error;
       why = messageOf(error);
     }
     if (signal.aborted) return null;
     this.#incoming = null;
-    this.#events.onTrouble?.(id, `The stream from the peer broke: ${why}`);
+    this.#events.onProblem?.(id, `The stream from the peer broke: ${why}`);
     return clock.nowMs() - stream.sinceMs;
   }
 

@@ -3,7 +3,7 @@ import type { NodeId } from "../core/mod.ts";
 import type { Authenticator, AuthProof, MemberKeys, Responder, SignedRequest } from "./auth.ts";
 import { isNodeId } from "./codec.ts";
 
-/** The number of the protocol: of all that peers send each other, the replicated state included. */
+/** The protocol version. It covers all that peers send each other, including the replicated state. */
 export const WIRE_VERSION = 6;
 /** The path that issues challenges. */
 export const CHALLENGE_PATH = "/raft/v1/challenge";
@@ -40,7 +40,7 @@ export interface PeerContext {
   readonly random: Random;
 }
 
-/** Why a peer refused this node or failed authentication itself, in words for this node. */
+/** Why a peer refused this node or failed authentication itself, as messages for this node's log. */
 export const HANDSHAKE_REFUSALS = {
   foreign_cluster: "it belongs to another cluster",
   wrong_node: "another node answers there",
@@ -189,7 +189,7 @@ export const DEFAULT_LIMITS = {
   maxNoteBytes: 64 * 1024,
   /** The largest request body. */
   maxRequestBytes: 1000,
-  /** How many requests may be under way to one peer. */
+  /** How many requests may be in progress to one peer. */
   maxRequestsInFlight: 4,
   /** How many requests of one address are served at once, established streams not counted. */
   maxServedRequests: 256,
@@ -247,7 +247,7 @@ export function parseAddress(address: string): HostPort {
   throw new TypeError(`Address "${address}" is not host:port`);
 }
 
-/** An abort signal with a timeout that can be set again and again. */
+/** An abort signal with a resettable timeout. */
 export class Watchdog implements Disposable {
   readonly #abort = new AbortController();
   readonly signal: AbortSignal = this.#abort.signal;

@@ -34,7 +34,6 @@ import {
   Watchdog,
 } from "./protocol.ts";
 
-/** Options for {@linkcode createHttpTransport}. */
 export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
   readonly nodeId: NodeId;
   /** The identity of this node's data directory. */
@@ -85,19 +84,15 @@ export interface HttpTransportOptions extends PeerCallbacks, PeerServices {
  */
 export function createHttpTransport(options: HttpTransportOptions): HttpTransport {
   const { nodeId, secret, clusterId } = options;
-  if (!isNodeId(nodeId)) {
-    throw new RangeError(`Node id ${nodeId} is not 1 to 1000`);
-  }
+  if (!isNodeId(nodeId)) throw new RangeError(`Node id ${nodeId} is not 1 to 1000`);
   if (clusterId === "") throw new TypeError("Cluster id is empty");
-  if (typeof secret !== "function" && secret.length === 0) {
-    throw new TypeError("Secret is empty");
-  }
+  if (typeof secret !== "function" && secret.length === 0) throw new TypeError("Secret is empty");
   return new HttpTransport(options);
 }
 
 /**
- * Raft over HTTP/2. Request bodies stall in Deno's client, so each node opens one stream to each peer, and that
- * peer's messages come in the response.
+ * Raft over HTTP/2. Request bodies stall in Deno's client, so each node opens one stream to each peer, and that peer's
+ * messages come in the response.
  *
  * A request and the headers of its response are authenticated by HMAC or by member keys. The frames of a stream are
  * not: only TLS protects against an attacker who can write into a connection.
@@ -196,8 +191,8 @@ export class HttpTransport implements RaftTransport {
   }
 
   /**
-   * Sends opaque bytes to a peer's `onNote`, in order with other notes. They are dropped if there is no stream to
-   * the peer or its queue is full.
+   * Sends opaque bytes to a peer's `onNote`, in order with other notes. They are dropped if there is no stream to the
+   * peer or its queue is full.
    */
   note(id: NodeId, data: Uint8Array): void {
     const { maxNoteBytes } = this.#context.limits;
@@ -245,9 +240,7 @@ export class HttpTransport implements RaftTransport {
     if (known) return known;
     const isUnlisted = (id: NodeId): boolean => !this.#addresses.has(id);
     const strangers = [...this.#peers.keys()].filter(isUnlisted).length;
-    if (isUnlisted(id) && strangers >= this.#context.limits.maxStrangers) {
-      return null;
-    }
+    if (isUnlisted(id) && strangers >= this.#context.limits.maxStrangers) return null;
     const peer = new Peer(id, this.#context, this.#client, {
       ...this.#options,
       message: (message) => this.#events?.message(message),

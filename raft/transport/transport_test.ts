@@ -54,7 +54,7 @@ Deno.test("send() carries every kind of message, both ways", async () => {
   });
 });
 
-Deno.test("note() reaches the layer above the peer in order, and is lost where no stream stands", async () => {
+Deno.test("note() reaches the peer's application in order, and is lost without a stream", async () => {
   const heard: string[] = [];
   const onNote = (peer: number, data: Uint8Array): void => {
     heard.push(`${peer} ${new TextDecoder().decode(data)}`);
@@ -149,8 +149,8 @@ Deno.test("send() drops what does not fit while the reader does not read, and en
 Deno.test("send() drops a message over the frame limit", async () => {
   const troubles: string[] = [];
   const limits = { maxFrameBytes: 10_000 };
-  const onTrouble = (_: number, what: string): unknown => troubles.push(what);
-  await withNodes([{ limits, onTrouble }, { limits }], async (a, b) => {
+  const onProblem = (_: number, what: string): unknown => troubles.push(what);
+  await withNodes([{ limits, onProblem }, { limits }], async (a, b) => {
     introduce([a, b]);
     await untilConnected([a, b]);
     a.transport.send(append(1, 2, 10_000));
@@ -173,7 +173,7 @@ Deno.test("createHttpTransport() measures the round trip and keeps an idle strea
   });
 });
 
-Deno.test("createHttpTransport() tells once why it was refused, and connects when that is mended", async () => {
+Deno.test("createHttpTransport() reports once why it was refused, and connects when that is fixed", async () => {
   const other = { secret: new TextEncoder().encode("another secret") };
   const cases = [["wrong_secret", {}, other], ["foreign_cluster", {}, { clusterId: "cluster-b" }]] as const;
   for (const [reason, mine, theirs] of cases) {
@@ -190,7 +190,7 @@ Deno.test("createHttpTransport() tells once why it was refused, and connects whe
   }
 });
 
-Deno.test("createHttpTransport() tells when another node answers at a peer's address", async () => {
+Deno.test("createHttpTransport() reports when another node answers at a peer's address", async () => {
   await withNodes([{}, {}], async (a, b) => {
     a.transport.setPeers(new Map([[3, b.address]]));
     await untilTransport("a refusal", () => a.refusals.length > 0);
@@ -206,7 +206,7 @@ Deno.test("createHttpTransport() refuses to do without a secret", () => {
   );
 });
 
-Deno.test("setPeers() follows a peer to another address and lets go of one that left", async () => {
+Deno.test("setPeers() follows a peer to another address and drops one that left", async () => {
   await withNodes([{}, {}], async (a, b) => {
     const wrong = `127.0.0.1:${freePort()}`;
     b.transport.setPeers(new Map([[1, a.address]]));
@@ -221,7 +221,7 @@ Deno.test("setPeers() follows a peer to another address and lets go of one that 
   });
 });
 
-Deno.test("stop() leaves nothing behind, even while peers are being sought", async () => {
+Deno.test("stop() leaves nothing behind, even while it is connecting to peers", async () => {
   const silent = Deno.listen({ hostname: "127.0.0.1", port: freePort() });
   const node = await startTransportNode(1);
   node.transport.setPeers(new Map([[2, `127.0.0.1:${freePort()}`], [3, `127.0.0.1:${silent.addr.port}`]]));

@@ -1,4 +1,4 @@
-import { createWaker, delayToNextTick, messageOf, numbersBetween, type Waker, withTimeout } from "../../base/mod.ts";
+import { delayToNextTick, messageOf, numbersBetween, Waker, withTimeout } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
@@ -174,7 +174,7 @@ export class BackupService {
   async #repeat(task: string, step: Step): Promise<void> {
     const { node } = this.#member;
     const { clock, signal } = node;
-    const waker = createWaker(clock);
+    const waker = new Waker(clock);
     this.#wakers.set(task, waker);
     signal.addEventListener("abort", waker.wake);
     for (let failures = 0; !signal.aborted;) {

@@ -6,7 +6,7 @@ import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platfo
 import { type KnownSetting, lookUpSettingName, whyNoHbaRule } from "../platform/config/setting_names.ts";
 import { RAFT_SETTINGS } from "../platform/config/settings.ts";
 
-/** YAML's aliases can make a document endless. */
+/** YAML aliases can make a document recursive. */
 const MAX_DEPTH = 12;
 const MEMBER_KEY = /^node_(\d+)_hostname$/;
 
@@ -15,7 +15,7 @@ type Texts = Record<string, string>;
 /** A translated configuration. */
 export interface Imported {
   readonly settings: SettingTexts;
-  /** One line for each thing that has no equal. A note names a key and never its value, which may be secret. */
+  /** One line for each thing that has no equivalent. A note names a key and never its value, which may be secret. */
   readonly notes: readonly string[];
 }
 
@@ -59,9 +59,7 @@ function whyNoParameter(name: string): string | null {
   // In a node's file these names would set the node's own settings.
   if (name.startsWith("pgraft.")) return "the node's own settings replace it";
   if (name === "wal_keep_segments") return "wal_keep_size has replaced it";
-  if (name === "stats_temp_directory") {
-    return "Patroni's service removes that directory";
-  }
+  if (name === "stats_temp_directory") return "Patroni's service removes that directory";
   return ownedReason(name);
 }
 
@@ -181,7 +179,7 @@ function importMode(keys: PatroniKeys): Imported {
   };
 }
 
-/** Lays a member's file over the cluster's dynamic settings, of which it can override only PostgreSQL's. */
+/** Overlays a member's file on the cluster's dynamic settings, of which it can override only PostgreSQL's. */
 export function effectivePatroniKeys(file: PatroniKeys, dynamic: PatroniKeys): PatroniKeys {
   const local = [...file].filter(([key]) =>
     !key.startsWith("bootstrap.dcs.") && (key.startsWith("postgresql.") || !dynamic.has(key))
@@ -226,13 +224,9 @@ function itemText(item: unknown): string {
 }
 
 function leaves(value: unknown, path: readonly string[]): [string, string][] {
-  if (path.length > MAX_DEPTH) {
-    throw new Error(`${path[0]} is nested too deeply for a setting of Patroni`);
-  }
+  if (path.length > MAX_DEPTH) throw new Error(`${path[0]} is nested too deeply for a setting of Patroni`);
   if (value === null || value === undefined) return [];
-  if (isObject(value)) {
-    return Object.entries(value).flatMap(([key, one]) => leaves(one, [...path, key]));
-  }
+  if (isObject(value)) return Object.entries(value).flatMap(([key, one]) => leaves(one, [...path, key]));
   const text = Array.isArray(value) ? value.map(itemText).join("\n") : String(value).replace(/\n+$/, "");
   return [[path.join("."), text]];
 }
@@ -273,7 +267,7 @@ export function keysBelow(keys: PatroniKeys, path: string): PatroniKeys {
 
 type AddressParts = Map<KnownSetting, { host?: string; port?: string }>;
 
-/** Old files have a host and a port apart. A missing half comes from the address that the node listens on. */
+/** Old files set host and port separately. A missing half comes from the address that the node listens on. */
 function joinAddresses(settings: Texts, parts: AddressParts): void {
   const listenersFirst = [...parts].toSorted(([a], [b]) =>
     Number(b.row.key === "listen") - Number(a.row.key === "listen")

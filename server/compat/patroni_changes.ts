@@ -27,7 +27,7 @@ import {
 import { PATRONI_CONFIG_RESPONSE } from "./schemas.ts";
 
 const NO_EQUAL = "pgraft has no such setting, so nothing was changed; GET /config shows those it has";
-/** Null counts as left out. */
+/** Null counts as absent. */
 const TEXT = v.optional(v.nullable(v.string()));
 const SWITCHOVER_BODY = v.strictObject({ leader: TEXT, candidate: TEXT, member: TEXT, scheduled_at: TEXT });
 /** How long a response waits for the end of a restart. */
@@ -45,7 +45,6 @@ const CONFIG_BODY = v.strictObject({
 
 type ConfigBody = v.InferOutput<typeof CONFIG_BODY>;
 
-/** Patroni's routes that change something. */
 export function patroniChangeRoutes(ha: Ha): Route[] {
   return [
     ...patroniConfigRoutes(ha),
@@ -100,7 +99,7 @@ async function change(shared: Ha, body: ConfigBody, call: RouteCall): Promise<Ro
   const replaces = method === "PUT";
   const { parameters, pg_hba: lines } = body.postgresql ?? {};
   if (replaces && (!parameters || Object.values(parameters).includes(null))) {
-    // The document that a reader gets has only nulls, and would reset every parameter.
+    // A token with only read access sees null values. Sending that document back would reset every parameter.
     throw new Problem(
       "bad_request",
       "postgresql.parameters: PUT needs all parameters with their values; use PATCH to change a part",
@@ -123,9 +122,7 @@ async function change(shared: Ha, body: ConfigBody, call: RouteCall): Promise<Ro
   }).catch((error) => {
     throw recodeProblem(error, "precondition_failed", "conflict");
   });
-  if (replaces || body.pause !== undefined) {
-    await setPaused(ha, body.pause === true);
-  }
+  if (replaces || body.pause !== undefined) await setPaused(ha, body.pause === true);
   return show(ha.state(), call);
 }
 
@@ -143,7 +140,7 @@ export function modeAfterPatch(
   return isStrict ? "strict" : "quorum";
 }
 
-/** Replaces all rules. A line that exists keeps its name; a new one is named after its version and place. */
+/** Replaces all rules. A line that exists keeps its name; a new one is named after its version and position. */
 function hbaChangeOf(current: readonly NamedHbaRule[], lines: readonly string[], version: number): HbaChange {
   const names = new Map(current.map(({ name, rule }) => [rule, name]));
   const wanted = lines.map((line, at) => [names.get(line) ?? `rule_${version}_${at + 1}`, line] as const);
@@ -190,9 +187,7 @@ function patroniSwitchoverRoutes(ha: Ha): Route[] {
 }
 
 async function handleSwitchover(shared: Ha, body: SwitchoverBody, call: RouteCall): Promise<RouteResponse> {
-  if (!body.leader) {
-    throw new Problem("bad_request", "leader: name the present primary");
-  }
+  if (!body.leader) throw new Problem("bad_request", "leader: name the present primary");
   const ha = await shared.confirmedFor(call);
   const from = currentPrimary(ha.state())?.id;
   if (from === undefined || shared.node.nameOf(from) !== body.leader) {
@@ -209,16 +204,12 @@ async function handleSwitchover(shared: Ha, body: SwitchoverBody, call: RouteCal
   }
   const { primary } = await switchOver(ha, target, from);
   const name = shared.node.nameOf(primary);
-  if (primary !== from) {
-    return respondWithText(`Successfully switched over to "${name}"`);
-  }
+  if (primary !== from) return respondWithText(`Successfully switched over to "${name}"`);
   throw new Problem("conflict", `Switchover failed: ${name} is the primary again; see /v1/failover/history`);
 }
 
 async function handleFailover(shared: Ha, body: SwitchoverBody, call: RouteCall): Promise<RouteResponse> {
-  if (!body.candidate && !body.member) {
-    throw new Problem("bad_request", "candidate: name the new primary");
-  }
+  if (!body.candidate && !body.member) throw new Problem("bad_request", "candidate: name the new primary");
   if (body.leader) return await handleSwitchover(shared, body, call);
   if (typeof body.scheduled_at === "string") {
     throw new Problem("bad_request", "scheduled_at: only a switchover can be scheduled");
@@ -290,7 +281,7 @@ function notDone(error: unknown): never {
   throw recodeProblem(error, "conflict", "not_done");
 }
 
-/** A new task would take the place of one that is under way. */
+/** A new task would replace one that is in progress. */
 async function requireIdle(ha: Ha, id: number): Promise<void> {
   await ha.confirm();
   const task = ha.state().members.get(id)?.order;
@@ -309,9 +300,7 @@ async function restart(ha: Ha, body: RestartBody): Promise<RouteResponse> {
     isPending: Boolean(report?.config.pendingRestart.length),
     version: report?.version ?? "",
   });
-  if (unmet !== null) {
-    throw new Problem("conflict", `restart conditions are not satisfied: ${unmet}`);
-  }
+  if (unmet !== null) throw new Problem("conflict", `restart conditions are not satisfied: ${unmet}`);
   if (isPrimary && ha.state().paused) {
     throw new Problem("conflict", "Failover is paused, so the primary would not open again; resume first");
   }
@@ -361,7 +350,7 @@ export function unmetRestartCondition(
   return isOlder ? null : "postgres_version";
 }
 
-/** NaN for an unknown version, which is older than none. */
+/** NaN for an unknown version, so that every comparison is false. */
 function versionNumberOf(text: string): number {
   const [, major, minor = 0] = /^(\d+)(?:\.(\d+))?/.exec(text) ?? [];
   return Number(major) * 10_000 + Number(minor);
@@ -385,9 +374,7 @@ async function reload(ha: Ha): Promise<RouteResponse> {
   const { id, kind } = ha.node;
   await requireIdle(ha, id);
   await reloadConfigFile(ha.node);
-  if (kind === "data") {
-    await requestMemberTask(ha, { id, kind: "reload", inPlace: false });
-  }
+  if (kind === "data") await requestMemberTask(ha, { id, kind: "reload", inPlace: false });
   return respondWithText("reload scheduled", 202);
 }
 

@@ -36,11 +36,9 @@ export function formatPatroniTime(atMs: number, separator = "T"): string {
 /** Reads the time of a scheduled action: ISO 8601 with a zone, and after `nowMs`. */
 export function parseScheduledTime(text: string, nowMs: number): number {
   const [, day = "", time, zone] = TIME.exec(text) ?? [];
-  if (time && !zone) {
-    throw new Problem("bad_request", "The time needs a zone, such as +02:00");
-  }
+  if (time && !zone) throw new Problem("bad_request", "The time needs a zone, such as +02:00");
   const atMs = Date.parse(`${day}T${time}${zone?.length === 3 ? `${zone}:00` : zone}`);
-  // Date.parse() takes February 30 for a day in March.
+  // Date.parse() rolls February 30 over into March.
   if (Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
     throw new Problem("bad_time", "The time is not like 2030-01-31T22:00+02:00");
   }
@@ -103,9 +101,7 @@ export function patroniScheduleRoutes(ha: Ha): Route[] {
     handle: async (call) => {
       await ha.confirmedFor(call);
       const job = nextScheduledJob(ha.node, kind, ha.node.id);
-      if (!job) {
-        throw new Problem("not_found", `no ${kind} is scheduled; /v1/schedule lists all jobs`);
-      }
+      if (!job) throw new Problem("not_found", `no ${kind} is scheduled; /v1/schedule lists all jobs`);
       await cancelScheduledJob(ha, call, job.id);
       return respondWithText(`scheduled ${kind} deleted`);
     },

@@ -254,7 +254,7 @@ const GAUGES = metricsOfRows<Source>("patroni", "gauge", [
     "The tag of that name; 0 with nofailover",
     ({ allTags }) => allTags?.nofailover ? 0 : allTags?.failoverPriority,
   ],
-  // Rules join these with others, and would match nothing without them.
+  // Alert rules join these with other metrics, and would match nothing without them.
   ["standby_leader", "Always 0: pgraft has no standby clusters", () => 0],
   ["failsafe_mode_is_active", NO_FAILSAFE, () => 0],
   ["failsafe_mode_enabled", NO_FAILSAFE, () => 0],
@@ -267,7 +267,7 @@ const COUNTERS = metricsOfRows<Source>("patroni", "counter", [
   ["xlog_replayed_location", "How far a standby has replayed, else 0", (s) => s.xlog?.replayed_location ?? 0],
 ]);
 
-/** Creates the function that renders Patroni's metrics. A witness has none, or it would count as a dead server. */
+/** Returns a function that renders Patroni's metrics. A witness has none, or it would count as a dead server. */
 export function createPatroniMetrics(ha: Ha): (facts: ServerFacts | null) => string {
   let lastSeen = 0;
   return (facts) => {

@@ -35,7 +35,6 @@ const ADD_BODY = v.strictObject({
   port: v.number(),
 });
 
-/** ramd's routes that change something. */
 export function ramdChangeRoutes(members: Members): Route[] {
   return [...primaryRoutes(members), ...settingRoutes(members), ...memberRoutes(members)];
 }
@@ -218,14 +217,10 @@ async function add(
   { end }: RouteCall,
 ): Promise<JsonOf<typeof RAMD_MEMBERSHIP_RESPONSE>> {
   const address = formatHostPort({ host, port });
-  if (parseHostPort(address) === null) {
-    throw new Problem("bad_request", "address, port: expected a host and a port");
-  }
+  if (parseHostPort(address) === null) throw new Problem("bad_request", "address, port: expected a host and a port");
   members.node.requireMember();
   const same = members.node.status().members.find((one) => one.id === id || one.address === address);
-  if (same) {
-    throw new Problem("conflict", `Node ${same.id} at ${same.address} is a member already`);
-  }
+  if (same) throw new Problem("conflict", `Node ${same.id} at ${same.address} is a member already`);
   await members.add({ id, address }, end);
   return { success: true, message: `Node ${id} was added`, node_id: id };
 }

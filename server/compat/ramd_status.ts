@@ -170,7 +170,6 @@ function auditEntryToJson(entry: AuditEntry): JsonOf<typeof RAMD_AUDIT_RESPONSE>
   };
 }
 
-/** Describes all members. */
 function ramdNodesOf(ha: Ha): RamdNodeJson[] {
   const primary = openPrimaryOf(ha);
   return clusterToJson(ha).members.map((member) => {
@@ -199,7 +198,6 @@ export function requireRamdNode(ha: Ha, id: number): RamdNodeJson {
   throw new Problem("not_found", "Node not found");
 }
 
-/** Describes the cluster. */
 function ramdClusterOf(ha: Ha): RamdClusterJson {
   const { leaderId } = ha.node.status();
   const nodes = ramdNodesOf(ha);
@@ -229,7 +227,6 @@ export function ramdMaintenanceOf(ha: Ha, id: number): JsonOf<typeof RAMD_MAINTE
   return success({ maintenance_mode: isOn, message: `${name} is ${isOn ? "in" : "not in"} maintenance` });
 }
 
-/** Describes synchronous replication. */
 export function ramdSyncOf(ha: Ha): JsonOf<typeof RAMD_SYNC_RESPONSE> {
   const state = ha.joined().state();
   const rule = newestRule(state);
@@ -245,7 +242,7 @@ export function ramdSyncOf(ha: Ha): JsonOf<typeof RAMD_SYNC_RESPONSE> {
   });
 }
 
-/** The changes of primary up to an epoch. The history forgets old ones, and a counter must not. */
+/** The changes of primary up to an epoch. The history drops old records, but a counter must never decrease. */
 interface Changes {
   epoch: number;
   all: number;
@@ -380,7 +377,7 @@ function countChanges(changes: Changes, history: readonly HistoryRecord[]): void
   }
 }
 
-/** Creates the function that renders ramd's metrics. A node has none until it has joined. */
+/** Returns a function that renders ramd's metrics. A node has none until it has joined. */
 function createRamdMetrics(ha: Ha): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
   const changes: Changes = { epoch: 0, all: 0, planned: 0 };
   let last = { atMs: ha.node.startedAtMs, cpuMs: 0 };
@@ -434,7 +431,10 @@ export function defineRamdRoute<S extends v.GenericSchema, B = undefined>(
   });
 }
 
-/** Creates the function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer. */
+/**
+ * Returns a function that takes the measurements for the configured Patroni and ramd metrics, and returns their
+ * renderer.
+ */
 export function createMetricAliases({ ha, meter }: Health): () => Promise<(collectors: MetricRegistry) => string> {
   const aliases = ha.node.config.api.metricsAliases;
   const has = (name: typeof aliases): boolean => aliases === name || aliases === "all";

@@ -1,7 +1,7 @@
 import * as v from "valibot";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
-/** Patroni leaves out what is false. */
+/** Patroni omits false fields. */
 const FLAG = v.optional(v.boolean());
 const TEXT = v.optional(v.string());
 const LAG = v.optional(described(v.union([UINT, v.picklist(["unknown"])]), "In bytes"));

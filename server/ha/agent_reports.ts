@@ -30,7 +30,7 @@ export class AgentReports {
     this.#node = node;
   }
 
-  /** Whether the node runs as a member. Until then it takes no reports. */
+  /** Whether the node runs as a member. Until then it ignores reports. */
   get isStarted(): boolean {
     return this.#startedAtMs !== null;
   }

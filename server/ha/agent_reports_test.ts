@@ -53,7 +53,7 @@ Deno.test("an agent is silent after an election timeout without a report, and al
   assertEquals(reports.observations().get(2)?.silentMs, 0);
 });
 
-Deno.test("who says that it runs late has that much more time, and twice the timeout at most (R7)", () => {
+Deno.test("an agent that reports running late gets that much more time, and twice the timeout at most (R7)", () => {
   const { clock, watch: reports } = watching();
   reports.record(report(2, { lateMs: 400 }));
   reports.record(report(3, { lateMs: 9000 }));
@@ -67,7 +67,7 @@ Deno.test("who says that it runs late has that much more time, and twice the tim
   assert(reports.isLost(3));
 });
 
-Deno.test("a process that is gone is gone until its agent reports, though another stands in its place (R7)", () => {
+Deno.test("a process stays gone until its agent reports, even if another listens at its address (R7)", () => {
   const { clock, watch: reports } = watching();
   reports.record(report(2));
   reports.presence(2, false);
@@ -81,7 +81,7 @@ Deno.test("a process that is gone is gone until its agent reports, though anothe
   assertEquals(reports.observations().get(2)?.agent, "alive");
 });
 
-Deno.test("a report that another has overtaken counts for nothing (R10)", () => {
+Deno.test("a report that arrives out of order is ignored (R10)", () => {
   const { clock, watch: reports, news } = watching();
   reports.record(report(2, { sequence: 5, pledge: 3 }));
   clock.pass(10);

@@ -52,7 +52,7 @@ interface ParameterDifference {
 export function currentClusterConfig(state: ClusterState): ConfigVersion {
   const newest = newestConfig(state);
   if (!newest) throw new Problem("conflict", "There is no database yet");
-  // A change of mode that races with the founding makes no version.
+  // A change of mode that races with the bootstrap creates no version.
   const cluster = { ...newest.cluster, synchronousMode: state.mode };
   return { ...newest, cluster };
 }
@@ -121,9 +121,9 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
 }
 
 /**
- * Changes the cluster settings and the PostgreSQL parameters of all members.
+ * Changes the cluster settings and the PostgreSQL parameters of all members. Returns the version in force afterwards,
+ * which is the old one if nothing differs.
  *
- * @returns The version in force afterwards; the same as before where nothing differs.
  * @throws {Problem} As {@linkcode checkConfigChange} does.
  */
 export async function changeConfig(ha: Ha, request: ConfigChange): Promise<ConfigVersion> {
@@ -167,9 +167,7 @@ function parametersOf({ parameters: changes, replaces }: ConfigChange, current: 
     else if (value === null) parameters.delete(name);
     else parameters.set(name, value);
   }
-  if (parameters.size > MAX_PARAMETERS) {
-    faults.push(`more than ${MAX_PARAMETERS} parameters`);
-  }
+  if (parameters.size > MAX_PARAMETERS) faults.push(`more than ${MAX_PARAMETERS} parameters`);
   if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
   return Object.fromEntries([...parameters].toSorted(([a], [b]) => a < b ? -1 : 1));
 }
@@ -182,12 +180,8 @@ function faultOf(name: string, value: string | null): string | null {
     return `${name} is no parameter of PostgreSQL but a setting of the cluster, which has a value always`;
   }
   if (value === null) return null;
-  if (name.startsWith(HBA_PREFIX)) {
-    return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
-  }
-  if (value.length > MAX_VALUE_CHARS) {
-    return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
-  }
+  if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
+  if (value.length > MAX_VALUE_CHARS) return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
   // deno-lint-ignore no-control-regex
   return /[\x00-\x1f]/.test(value) ? `${name}: a value has no line breaks or control characters` : null;
 }
@@ -294,9 +288,7 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
     if (why !== null) throw refusal(name, why);
     rules.set(name, rule);
   }
-  if (rules.size > MAX_RULES) {
-    throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
-  }
+  if (rules.size > MAX_RULES) throw new Problem("bad_request", `There may be at most ${MAX_RULES} pg_hba rules`);
   return [...new Set([...change.order, ...rules.keys()])].map(existing);
 }
 

@@ -79,7 +79,6 @@ const ROLLBACK_BODY = v.strictObject({ version: v.pipe(v.number(), v.integer(), 
 
 const DRY_RUN_TEXT = v.pipe(v.string(), v.parseJson(), v.object({ dry_run: v.literal(true) }));
 
-/** The routes of the configuration, which is the same for all members. */
 export function configRoutes(ha: Ha): Route[] {
   const change = <B extends object>(
     path: string,
@@ -125,9 +124,7 @@ export function configRoutes(ha: Ha): Route[] {
 function show(ha: Ha, version: number | null, identity: CallerIdentity): RouteResponse {
   const config = version === null ? currentClusterConfig(ha.state()) : getConfigVersion(ha.state(), version);
   const json = configToJson(ha, config);
-  if (hasRight(identity, "administer")) {
-    return respondWith(CONFIG_RESPONSE, json);
-  }
+  if (hasRight(identity, "administer")) return respondWith(CONFIG_RESPONSE, json);
   const names = Object.keys(config.parameters);
   const parameters = Object.fromEntries(names.map((name) => [name, null]));
   const hba = config.hba.map(({ name }) => ({ name, rule: null }));
@@ -136,9 +133,7 @@ function show(ha: Ha, version: number | null, identity: CallerIdentity): RouteRe
 
 function showHistory(ha: Ha, identity: CallerIdentity): RouteResponse {
   const json = configVersionsToJson(ha);
-  if (hasRight(identity, "administer")) {
-    return respondWith(CONFIG_VERSIONS_RESPONSE, json);
-  }
+  if (hasRight(identity, "administer")) return respondWith(CONFIG_VERSIONS_RESPONSE, json);
   const versions = json.versions.map(({ changes, ...head }) => ({
     ...head,
     changes: changes && changes.map(({ name }) => ({ name })),

@@ -33,7 +33,7 @@ async function textFor(path: string, right: Right): Promise<string> {
 }
 
 for (const path of ["/v1/config", "/v1/config/history"]) {
-  Deno.test(`${path} tells names to all who may read, and values to administrators`, async () => {
+  Deno.test(`${path} shows names to all readers, and values only to administrators`, async () => {
     for (const right of ["read", "operate", "administer"] as const) {
       const text = await textFor(path, right);
       assertEquals(text.includes("archive_command"), true, right);
@@ -42,7 +42,7 @@ for (const path of ["/v1/config", "/v1/config/history"]) {
   });
 }
 
-Deno.test("formatConfigAuthor() always has by what a change was let in", () => {
+Deno.test("formatConfigAuthor() always includes the authenticated caller", () => {
   const by: CallerIdentity = { caller: "token deploy", right: "administer" };
   assertEquals(formatConfigAuthor(by, ""), "token deploy");
   assertEquals(formatConfigAuthor(by, "alice"), "alice (token deploy)");

@@ -15,7 +15,9 @@ import { CLUSTER } from "./state.ts";
 
 /** What limits the commands of a caller. */
 type Limit =
-  /** No change starts after a call's deadline. The steps after a committed command still run, so none stays half done. */
+  /**
+   * No change starts after a call's deadline. The steps after a committed command still run, so none stays half done.
+   */
   | { readonly end: CallDeadline }
   /** A former leader must not repeat a step that its successor has taken. */
   | { readonly term: Term }
@@ -30,7 +32,7 @@ export class Ha {
     readonly reports: AgentReports,
     readonly policy: PolicyLoop,
     readonly agent: LocalAgent,
-    /** Lends the connection for operators' queries. */
+    /** Lends out the connection for operators' queries. */
     readonly inspect: <T>(use: (query: InspectQuery) => Promise<T>) => Promise<T>,
     private readonly limit: Limit,
   ) {}
@@ -89,16 +91,12 @@ export class Ha {
   async propose(command: ClusterCommand): Promise<CommandResult> {
     const { node: { internal, raft }, limit } = this;
     if (limit === null) return await internal.propose(CLUSTER, command);
-    if ("end" in limit) {
-      return await internal.proposeStep(CLUSTER, command, limit.end);
-    }
-    if (raft.leadership().term !== limit.term) {
-      throw new RaftError("not_leader", "The leader has changed");
-    }
+    if ("end" in limit) return await internal.proposeStep(CLUSTER, command, limit.end);
+    if (raft.leadership().term !== limit.term) throw new RaftError("not_leader", "The leader has changed");
     return await internal.propose(CLUSTER, command, { forward: false });
   }
 
-  /** The local PostgreSQL while it is open or streams. Measurements stay out of a start, a stop and a takeover. */
+  /** The local PostgreSQL while it is open or streams. Measurements must not disturb a start, a stop or a takeover. */
   servingInstance(): Instance | null {
     const report = this.reports.report(this.node.id);
     const isServing = this.state().phase.kind === "open" && (report?.primary?.open || report?.state === "streaming");
@@ -110,12 +108,10 @@ export class Ha {
     throw new Problem("conflict", "It is a witness, which has no PostgreSQL");
   }
 
-  /** An operator's queries stay out of a takeover. */
+  /** An operator's queries must not disturb a takeover. */
   requireQueryable(): Instance {
     const instance = this.requireInstance();
-    if (this.reports.isStarted && this.state().phase.kind === "open") {
-      return instance;
-    }
+    if (this.reports.isStarted && this.state().phase.kind === "open") return instance;
     throw new Problem(
       "conflict",
       "Its PostgreSQL is not asked while the cluster has no primary; see pgraft ctl explain",

@@ -4,18 +4,15 @@ import { Problem } from "../platform/http/problem.ts";
 
 const QUERY_TIMEOUT_MS = 3000;
 const MAX_WAITING = 16;
-/** A later turn is given up: its caller may have gone, and a signal must not come long after that. */
+/** A caller that waits longer gives up: its client may have gone, and a signal must not be sent long after that. */
 const MAX_TURN_WAIT_MS = 3000;
 
 /** Runs one query, once, and returns its rows as JSON values. */
 export type InspectQuery = <T>(text: string, params?: readonly unknown[]) => Promise<T[]>;
 
 /**
- * Lends a new connection to one caller at a time. So operators never delay the agent's queries, and take at most one
- * of PostgreSQL's connections.
- *
- * @param instance Returns the local PostgreSQL, or throws why it can't be asked.
- * @param clock The time source.
+ * Lends a new connection to one caller at a time. So operators never delay the agent's queries, and take at most one of
+ * PostgreSQL's connections. `instance` throws if the local PostgreSQL can't be queried.
  */
 export function createInspectConnection(
   instance: () => Pick<Instance, "open">,

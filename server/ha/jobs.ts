@@ -14,7 +14,9 @@ const IDLE_POLL_MS = 500;
 const BUSY_POLL_MS = 50;
 
 const LOG = logger("postgresql");
-/** A job fails if it can't start or finish a step within this time. What was meant for the night must not run at noon. */
+/**
+ * A job fails if it can't start or finish a step within this time. What was meant for the night must not run at noon.
+ */
 const MAX_JOB_DELAY_MS = 600_000;
 
 /** A switchover or a rolling restart. */
@@ -31,7 +33,7 @@ export interface RestartAction {
   readonly inPlace: boolean;
 }
 
-/** How far a job is. It is replicated, so that the next leader goes on from there. */
+/** A job's progress. It is replicated, so that the next leader resumes from there. */
 interface JobProgress {
   readonly state: "waiting" | "running" | "done" | "failed" | "cancelled";
   /** What the job does now, or how it ended. */
@@ -58,7 +60,7 @@ interface JobRequest {
   readonly author: string;
 }
 
-/** Work that the leader carries out without its operator. */
+/** Work that the leader carries out unattended. */
 export interface ScheduledJob extends JobRequest, JobProgress {
   readonly id: number;
   /** Counts the updates, so that one based on an old state is refused. */
@@ -102,9 +104,7 @@ export function applySchedule(
 /** Why a job that starts at that time (null for at once) can't be added; null if it can. */
 export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null): string | null {
   const active = jobs.filter(isActiveJob);
-  if (active.length >= MAX_ACTIVE_JOBS) {
-    return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
-  }
+  if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
   const other = active.find((job) => job.atMs === atMs || atMs === null && job.state === "running");
   if (!other) return null;
   return `Job ${other.id}, a ${other.action.kind} by ${other.author}, ${
@@ -135,9 +135,7 @@ function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleComma
   const { id } = command;
   const job = jobs.find((one) => one.id === id);
   if (!job) return { kind: "not_found", why: `There is no job ${id}` };
-  if (!isActiveJob(job)) {
-    return { kind: "conflict", why: `Job ${id} has ended: ${job.text}` };
-  }
+  if (!isActiveJob(job)) return { kind: "conflict", why: `Job ${id} has ended: ${job.text}` };
   const next = { ...job, revision: job.revision + 1 };
   if (command.type === "update") {
     return command.revision === job.revision
@@ -186,9 +184,7 @@ async function takeStep(ha: Ha): Promise<void> {
   const job = dueJob(node.state(SCHEDULE), Date.now());
   if (job === null) return;
   const step = nextJobStep(job, jobViewOf(ha));
-  if (step.kind === "update") {
-    return await save(node, job, { ...step.progress, sinceMs: Date.now() });
-  }
+  if (step.kind === "update") return await save(node, job, { ...step.progress, sinceMs: Date.now() });
   if (step.kind === "wait") {
     if (step.why !== job.text) await save(node, job, { text: step.why });
     return;
@@ -197,18 +193,14 @@ async function takeStep(ha: Ha): Promise<void> {
     if (step.kind === "restart") await requestMemberTask(asLeader, step);
     else await switchOver(asLeader, step.target, step.from ?? undefined);
   } catch (error) {
-    if (!(error instanceof Problem) || error.code === "outcome_unknown") {
-      throw error;
-    }
+    if (!(error instanceof Problem) || error.code === "outcome_unknown") throw error;
     await save(node, job, { state: "failed", text: error.message, sinceMs: Date.now() });
   }
 }
 
 async function save(node: LocalNode, { id, revision }: ScheduledJob, progress: Partial<JobProgress>): Promise<void> {
   await node.internal.propose(SCHEDULE, { type: "update", id, revision, progress }, { forward: false });
-  if (progress.state === "failed") {
-    LOG.warning("A job has failed", { job: id, why: progress.text });
-  }
+  if (progress.state === "failed") LOG.warning("A job has failed", { job: id, why: progress.text });
 }
 
 /** What the leader knows when it chooses a job's next step. */
@@ -231,7 +223,7 @@ export function dueJob(jobs: readonly ScheduledJob[], nowMs: number): ScheduledJ
   return jobs.find(({ state }) => state === "running") ?? due.toSorted((a, b) => a.sinceMs - b.sinceMs)[0] ?? null;
 }
 
-/** Finds the next step of a job that is due. It depends on nothing that only one leader knows. */
+/** Finds the next step of a job that is due. It uses no leader-local state, so any leader can resume the job. */
 export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
   const { action } = job;
   const step = job.state === "waiting"
@@ -266,23 +258,15 @@ function advance(progress: Partial<JobProgress>, { state }: JobView): JobStep {
 
 function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const { state, observations } = view;
-  if (state.paused && atMs !== null) {
-    return end("failed", "The cluster was paused at the scheduled time");
-  }
-  if (state.phase.kind !== "open") {
-    return { kind: "wait", why: "No primary is open" };
-  }
-  if (action.kind === "switchover") {
-    return advance({ epoch: newestEpoch(state) }, view);
-  }
+  if (state.paused && atMs !== null) return end("failed", "The cluster was paused at the scheduled time");
+  if (state.phase.kind !== "open") return { kind: "wait", why: "No primary is open" };
+  if (action.kind === "switchover") return advance({ epoch: newestEpoch(state) }, view);
   const version = state.configs.at(-1)?.version ?? 0;
   const behind = [...state.members.keys()].find((id) => {
     const config = observations.get(id)?.report?.config;
     return !config || action.pending && config.isStale || config.version < version && config.fault === null;
   });
-  if (behind !== undefined) {
-    return { kind: "wait", why: `Node ${behind} has not applied the configuration` };
-  }
+  if (behind !== undefined) return { kind: "wait", why: `Node ${behind} has not applied the configuration` };
   const hasSecondPass = action.pending && action.nodes === null && action.role === null;
   return advance({ queue: membersToRestart(action, view), hasSecondPass }, view);
 }
@@ -298,9 +282,7 @@ function continueSwitchover(
   { state }: JobView,
 ): JobStep {
   const { phase, history } = state;
-  if (phase.kind !== "open" || phase.handover) {
-    return { kind: "wait", why: "The primary is changing" };
-  }
+  if (phase.kind !== "open" || phase.handover) return { kind: "wait", why: "The primary is changing" };
   if (phase.epoch === job.epoch) return action;
   const primary = currentPrimary(state)?.id;
   const former = history.find(({ epoch }) => epoch === job.epoch)?.to;
@@ -315,31 +297,19 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   if (id === undefined) return endPass(job, action, view);
   const order = state.members.get(id)?.order;
   if (!order || order.number <= job.afterTask) {
-    if (state.paused && job.atMs !== null) {
-      return end("failed", "The cluster was paused meanwhile");
-    }
-    if (action.role === "standby" && currentPrimary(state)?.id === id) {
-      return advance({ queue }, view);
-    }
+    if (state.paused && job.atMs !== null) return end("failed", "The cluster was paused meanwhile");
+    if (action.role === "standby" && currentPrimary(state)?.id === id) return advance({ queue }, view);
     const why = whyNotSettled(state, observations, id);
     return why === null ? { kind: "restart", id, inPlace: action.inPlace } : { kind: "wait", why };
   }
-  if (order.kind !== "restart") {
-    return end("failed", `Node ${id} was asked for a ${order.kind} meanwhile`);
-  }
-  if (order.outcome === null) {
-    return { kind: "wait", why: `Node ${id} restarts` };
-  }
-  if (!order.outcome.done) {
-    return end("failed", `Node ${id} refuses: ${order.outcome.why}`);
-  }
+  if (order.kind !== "restart") return end("failed", `Node ${id} was asked for a ${order.kind} meanwhile`);
+  if (order.outcome === null) return { kind: "wait", why: `Node ${id} restarts` };
+  if (!order.outcome.done) return end("failed", `Node ${id} refuses: ${order.outcome.why}`);
   const why = whyNotSettled(state, observations, null);
   if (why !== null) return { kind: "wait", why };
   const fault = observations.get(id)?.report?.config.fault;
   // The other members would fail too.
-  if (fault) {
-    return end("failed", `Node ${id} runs with its former settings: ${fault}`);
-  }
+  if (fault) return end("failed", `Node ${id} runs with its former settings: ${fault}`);
   return advance({ queue, restarted: [...job.restarted, id], text: `Node ${id} is restarted` }, view);
 }
 

@@ -111,9 +111,7 @@ export class LocalAgent {
           const report = { ...seen, ...roleChange && { roleChange }, ...router && { router } };
           reports.record(report);
           const note = encodeJson(report);
-          for (const member of node.otherMembers()) {
-            node.peers.http.note(member.id, note);
-          }
+          for (const member of node.otherMembers()) node.peers.http.note(member.id, note);
         },
         hasLeader: () => raft.leadership().leaderId !== 0,
         isAdmitted: (verifier) =>
@@ -128,7 +126,7 @@ export class LocalAgent {
     this.#running = { agent, hook };
   }
 
-  /** Has the agent report at once. */
+  /** Makes the agent report at once. */
   report(): void {
     this.#running?.agent.report();
   }
@@ -193,10 +191,8 @@ const MAX_BACKUPS = 4;
 type BackupStream = ReadableStream<Uint8Array<ArrayBuffer>>;
 
 /**
- * Serves base backups of an instance, with limited concurrency.
- *
- * @param instance The source; null for a witness.
- * @returns A function that opens a backup, or returns null on a witness or at the limit.
+ * Returns a function that opens a base backup of the instance, or returns null on a witness or at the concurrency
+ * limit.
  */
 function createBackupSource(instance: Instance | null): () => BackupStream | null {
   let running = 0;

@@ -42,7 +42,6 @@ export interface PrimaryChangeResult {
 /**
  * Switches over to the given member, or to the best standby (R32).
  *
- * @param ha The node's high availability service.
  * @param target The new primary; null for the best standby.
  * @throws {Problem} Before any change if commits could be lost, or later if the switchover failed.
  */
@@ -60,9 +59,7 @@ export function checkSwitchover(ha: Ha, target: MemberId | null, from?: MemberId
   if (phase.kind !== "open") {
     throw new Problem("conflict", "There is no open primary to switch over from; see /v1/explain");
   }
-  if (phase.handover) {
-    throw new Problem("conflict", "A switchover is under way already");
-  }
+  if (phase.handover) throw new Problem("conflict", "A switchover is under way already");
   // The command names the epoch, so this also holds when it is applied.
   const primary = currentPrimary(state)?.id;
   if (from !== undefined && from !== primary) {
@@ -83,14 +80,12 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const name = `node ${id}`;
   // It streams until its clone begins, and would then miss the last WAL.
   const task = state.members.get(id)?.order;
-  if (task?.kind === "reinit" && task.outcome === null) {
-    return `${name} is being reinitialized`;
-  }
+  if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
   const report = ha.reports.report(id);
   if (!report?.following?.streaming) return `${name} does not stream`;
   const primary = currentPrimary(state);
   const sent = ha.reports.report(primary?.id ?? 0)?.primary;
-  // The two reports are of different moments, which under load looks like lag.
+  // The two reports are from different moments, which under load looks like lag.
   const confirmed = sent?.standbys.find(({ copy }) => copy.id === id);
   const lagBytes = (sent?.flushLsn ?? 0) - Math.max(confirmed?.flushLsn ?? 0, report.position?.lsn ?? 0);
   return lagBytes > MAX_TARGET_LAG_BYTES ? `${name} is ${lagBytes} bytes behind` : null;
@@ -151,35 +146,25 @@ export async function failOver(ha: Ha, { target, allowDataLoss }: FailoverReques
 export function checkFailover(ha: Ha, { target, allowDataLoss }: FailoverRequest): void {
   const state = ha.state();
   const { phase } = state;
-  if (phase.kind === "unformed" || phase.kind === "founding") {
-    throw new Problem("conflict", "There is no database yet");
-  }
+  if (phase.kind === "unformed" || phase.kind === "founding") throw new Problem("conflict", "There is no database yet");
   if (target !== null) memberOf(state, target);
   // A target that can't win is refused before anything stops (R32).
   const why = target === null ? null : whyCannotWin(ha, target, allowDataLoss);
-  if (why !== null) {
-    throw new Problem("conflict", `Node ${target} can't take over: ${why}`);
-  }
+  if (why !== null) throw new Problem("conflict", `Node ${target} can't take over: ${why}`);
   if (allowDataLoss) return;
   refuseLoss(ha, state);
   // The primary must not stop while no other member can take over.
   const asked = target === null ? [...state.members.keys()] : [target];
   const reasons = asked.map((id) => whyIneligible(ha, id));
-  if (!reasons.includes(null)) {
-    throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
-  }
-  if (phase.kind === "sealing") {
-    throw new Problem("conflict", "An attempt is under way; see /v1/explain");
-  }
+  if (!reasons.includes(null)) throw new Problem("conflict", `Nobody can take over: ${reasons.join("; ")}`);
+  if (phase.kind === "sealing") throw new Problem("conflict", "An attempt is under way; see /v1/explain");
 }
 
 function whyCannotWin(ha: Ha, id: MemberId, allowDataLoss: boolean): string | null {
   const state = ha.state();
   const seen = ha.reports.observations().get(id);
   const report = seen?.agent === "alive" ? seen.report : null;
-  if (!report?.position) {
-    return "its agent does not answer, or it has no valid data";
-  }
+  if (!report?.position) return "its agent does not answer, or it has no valid data";
   const barred = whyBarred(state, id);
   if (barred !== null) return barred;
   if (report.isKept) {
@@ -248,9 +233,7 @@ async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId | null):
   );
   const { phase } = state;
   const primary = currentPrimary(state)?.id ?? 0;
-  if (phase.kind !== "open") {
-    throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
-  }
+  if (phase.kind !== "open") throw new Problem("outcome_unknown", "No primary has opened in time; see /v1/explain");
   if (phase.epoch === since) {
     throw new Problem("conflict", "The switchover was cancelled before the primary stopped; see /v1/explain");
   }
@@ -266,7 +249,6 @@ export async function setPaused(ha: Ha, paused: boolean): Promise<void> {
   await proposeRequest(ha, { type: "pause", paused });
 }
 
-/** Changes some tags of a member. */
 export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>): Promise<Tags> {
   await ha.confirm();
   const member = memberOf(ha.state(), id);
@@ -295,9 +277,7 @@ export async function removeFromSyncRules(ha: Ha, id: MemberId): Promise<void> {
 function whyNotRemovable(state: ClusterState, id: MemberId): string | null {
   const member = state.members.get(id);
   if (!member) return null;
-  if (!hasLeftRules(state, member)) {
-    return `Node ${id} is still part of a sync rule; see /v1/explain`;
-  }
+  if (!hasLeftRules(state, member)) return `Node ${id} is still part of a sync rule; see /v1/explain`;
   return member.excluded || state.systemId === null
     ? null
     : `The primary has not cut off replication to node ${id} yet; see /v1/explain, or remove it with force`;
@@ -310,13 +290,7 @@ export async function proposeRequest(ha: Ha, command: ClusterCommand): Promise<v
   throw new Problem("conflict", result.why);
 }
 
-/**
- * Waits until the locally applied state meets a condition.
- *
- * @param ha The node's high availability service.
- * @param holds The condition.
- * @returns The state then, or at the deadline.
- */
+/** Waits until the locally applied state meets a condition. Returns the state at that moment, or at the deadline. */
 export async function waitForClusterState(
   ha: Ha,
   timeoutMs: number,
@@ -388,9 +362,7 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
   const why = needsEveryMember(state)
     ? "Commits would wait for it"
     : whyNotSettled(state, ha.reports.observations(), id);
-  if (why !== null) {
-    throw new Problem("conflict", `Node ${id} can't be stopped now. ${why}`);
-  }
+  if (why !== null) throw new Problem("conflict", `Node ${id} can't be stopped now. ${why}`);
   if (isPrimary(state, id)) checkSwitchover(ha, null);
 }
 
@@ -421,9 +393,7 @@ function requireLiveAgent(ha: Ha, id: MemberId): void {
 /** Throws unless a crash of the primary would lose no commit, and a standby would take over soon. */
 export function checkDrill(ha: Ha): { readonly id: MemberId; readonly epoch: Epoch } {
   const why = whyUnsafe(ha);
-  if (why !== null) {
-    throw new Problem("conflict", `A drill is not safe now. ${why}`);
-  }
+  if (why !== null) throw new Problem("conflict", `A drill is not safe now. ${why}`);
   const epoch = checkSwitchover(ha, null);
   return { id: present(currentPrimary(ha.state()), "the primary").id, epoch };
 }
@@ -434,9 +404,7 @@ function whyUnsafe(ha: Ha): string | null {
   if (state.mode === "off" || !newestRule(state)?.required) {
     return "Commits wait for no standby, so a crash could lose some";
   }
-  if (needsEveryMember(state)) {
-    return "Commits would wait until the crashed node is back";
-  }
+  if (needsEveryMember(state)) return "Commits would wait until the crashed node is back";
   for (const id of state.members.keys()) {
     const report = ha.reports.report(id);
     if (report?.config.fault) return `Node ${id} has refused its settings`;

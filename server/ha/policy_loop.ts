@@ -1,4 +1,4 @@
-import { createWaker, messageOf, type Waker } from "../../base/mod.ts";
+import { messageOf, Waker } from "../../base/mod.ts";
 import type { ClusterPhase, DataMember, MemberId } from "../../pg/cluster/mod.ts";
 import { decide, type Decision, isStopPrepared, type Observation, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
@@ -28,7 +28,7 @@ const ALERT_MS = 3000;
 const AGENT_GRACE_TIMEOUTS = 3;
 const MIN_AGENT_GRACE_MS = 3000;
 
-/** An operator who makes the cluster patient with a slow machine also gives its agent more time to restart. */
+/** A longer election timeout, as for a slow machine, also gives the agent more time to restart. */
 export function agentGraceMs(electionTimeoutMs: number): number {
   return Math.max(MIN_AGENT_GRACE_MS, AGENT_GRACE_TIMEOUTS * electionTimeoutMs);
 }
@@ -46,11 +46,11 @@ export class PolicyLoop {
   constructor(node: LocalNode, reports: AgentReports) {
     this.#node = node;
     this.#reports = reports;
-    this.#waker = createWaker(node.clock);
+    this.#waker = new Waker(node.clock);
     reports.listeners.push(this.#waker.wake);
   }
 
-  /** Decides until the signal. A node that is stopping goes on, since its own agent may need a switchover. */
+  /** Runs until the signal aborts. It continues while the node stops, since its own agent may need a switchover. */
   async run(signal: AbortSignal): Promise<void> {
     const { wake } = this.#waker;
     const unsubscribe = onClusterChange(this.#node, wake);
@@ -129,9 +129,7 @@ export class PolicyLoop {
       timeoutMs: PROPOSE_TIMEOUT_MS,
       forward: false,
     });
-    if (result.kind === "refused") {
-      LOG.info(`The state machine refused a policy decision: ${result.why}`);
-    }
+    if (result.kind === "refused") LOG.info(`The state machine refused a policy decision: ${result.why}`);
     this.#waker.wake();
   }
 }
@@ -142,22 +140,13 @@ interface PolicyPollState {
   readonly members: ReadonlyMap<MemberId, Pick<DataMember, "away">>;
 }
 
-/**
- * Returns the leader's next poll interval. Only polling detects silence, and any delay lengthens a failover.
- *
- * @param state The replicated state.
- * @param observations What is known of the members.
- * @param phaseMs For how long the phase has lasted.
- * @returns The interval in milliseconds.
- */
+/** Returns the leader's next poll interval. Only polling detects silence, and any delay lengthens a failover. */
 export function policyPollIntervalMs(
   { phase, members }: PolicyPollState,
   observations: ReadonlyMap<MemberId, Pick<Observation, "silentMs">>,
   phaseMs: number,
 ): number {
-  if (phase.kind !== "open" || phase.handover) {
-    return phaseMs < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
-  }
+  if (phase.kind !== "open" || phase.handover) return phaseMs < ALERT_MS ? POLICY_FAST_POLL_MS : POLICY_SLOW_POLL_MS;
   const unheardMs = [...members].filter(([, { away }]) => !away).map(([id]) =>
     observations.get(id)?.silentMs ?? Infinity
   ).filter((silentMs) => silentMs >= REPORT_OVERDUE_MS);

@@ -109,7 +109,9 @@ export function memberPostgresToJson(
   };
 }
 
-/** Names the subscriptions of one database that a failover would cost rows, and the command that mends them (T40). */
+/**
+ * Names the subscriptions of one database that could lose rows in a failover, and the command that fixes them (T40).
+ */
 function subscriptionTrouble({ members }: ClusterState, report: AgentReport | null): string | null {
   const all = report?.unsafeSubscriptions ?? [];
   const database = all[0]?.database;
@@ -200,7 +202,6 @@ export function roleChangeToJson(change: RoleChange | undefined): MemberPostgres
   };
 }
 
-/** A member's tags for the API. */
 export function tagsToJson({ failoverPriority, cascadeFrom, ...flags }: Tags): TagsJson {
   return { ...flags, failover_priority: failoverPriority, cascade_from: cascadeFrom };
 }

@@ -17,8 +17,8 @@ interface RoleTransition {
 }
 
 /**
- * Runs `on_role_change` in the background, so nothing waits for it. One command runs at a time. Of the changes during
- * a run, only the last counts.
+ * Runs `on_role_change` in the background, so nothing waits for it. One command runs at a time. Of the changes during a
+ * run, only the last counts.
  */
 export class RoleHook {
   /** The state of the latest run; null before the first. */
@@ -39,18 +39,14 @@ export class RoleHook {
   observe(report: AgentReport): void {
     const role = roleOf(report, this.#role);
     const epoch = report.primary?.epoch ?? report.following?.epoch ?? 0;
-    if (role !== null) {
-      this.#request({ role, epoch, timeline: report.timeline });
-    }
+    if (role !== null) this.#request({ role, epoch, timeline: report.timeline });
   }
 
   /** Stops the hook. If PostgreSQL has stopped too, the command first runs for the role `none`. */
   async stop(isStopped: boolean): Promise<void> {
     if (isStopped) {
       this.#request({ role: "none", epoch: 0, timeline: 0 });
-      if (this.#running) {
-        await withTimeout(this.#running, { clock: this.#node.clock, timeoutMs: STOP_TIMEOUT_MS });
-      }
+      if (this.#running) await withTimeout(this.#running, { clock: this.#node.clock, timeoutMs: STOP_TIMEOUT_MS });
     }
     this.#killing.abort();
     await this.#running;
@@ -77,9 +73,8 @@ export class RoleHook {
       const tookMs = Math.round(clock.nowMs() - begunMs);
       const change = this.last = { ...begun, ...end, tookMs };
       const fields = { tookMs, ...end.said !== "" && { said: end.said } };
-      if (end.state === "done" && end.exitCode === 0) {
-        this.#log("info", `on_role_change for ${role} is done`, fields);
-      } else this.#log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
+      if (end.state === "done" && end.exitCode === 0) this.#log("info", `on_role_change for ${role} is done`, fields);
+      else this.#log("warning", `on_role_change (${command}) for ${role} ${describeHookFailure(change)}`, fields);
     }
   }
 

@@ -92,7 +92,7 @@ function ended(hook: RoleHook, role: string): Promise<RoleChange> {
   });
 }
 
-Deno.test("the command is told each role that clients find, once", () =>
+Deno.test("the command runs once for each role that clients see", () =>
   withScript(async (kit) => {
     const hook = await kit.hook('echo "$1 $PGRAFT_FORMER_ROLE $PGRAFT_NODE_ID $PGRAFT_EPOCH $PGRAFT_TIMELINE" >> out');
     const steps: readonly (readonly [AgentReport, string])[] = [
@@ -113,7 +113,7 @@ Deno.test("the command is told each role that clients find, once", () =>
     assertEquals(await kit.written(), ["standby  7 0 4", "primary standby 7 3 4", "none primary 7 3 4"]);
   }));
 
-Deno.test("of roles that change while the command runs only the last is told", () =>
+Deno.test("of the roles that change while the command runs, only the last is passed on", () =>
   withScript(async (kit) => {
     const hook = await kit.hook('echo "$1" >> out; while [ ! -e go ]; do sleep 0.02; done');
     hook.observe(report("standby"));
@@ -129,7 +129,7 @@ Deno.test("of roles that change while the command runs only the last is told", (
     assertEquals(await kit.written(), ["standby", "primary"]);
   }));
 
-Deno.test("how it ended is kept and said: by itself, at the deadline with its children, or not at all", () =>
+Deno.test("the command's outcome is recorded: an exit, a kill with its children at the deadline, or no start", () =>
   withScript(async (kit) => {
     const failing = await kit.hook("echo no such address >&2; exit 3");
     const beforeMs = Date.now();
@@ -160,7 +160,7 @@ Deno.test("how it ended is kept and said: by itself, at the deadline with its ch
     await missing.stop(false);
   }));
 
-Deno.test("a stop ends the command that runs, and tells of PostgreSQL's end where it ends too", () =>
+Deno.test("a stop ends the running command, and reports PostgreSQL's stop if that stops too", () =>
   withScript(async (kit) => {
     const hook = await kit.hook('echo "$1" >> out; [ "$1" = none ] || sleep 3600');
     hook.observe(report("standby"));

@@ -20,7 +20,7 @@ Deno.test("a node explains itself while there is no database, and has no history
     assertEquals([history.status, history.body], [200, { history: [] }]);
   }));
 
-Deno.test("failover is paused and taken up again, and the cluster shows it", () =>
+Deno.test("failover is paused and resumed, and the cluster shows it", () =>
   withNode(async ({ ask }) => {
     const steps = [
       ["/v1/pause", true],
@@ -71,7 +71,7 @@ Deno.test("a member without PostgreSQL has no tags", () =>
     assertMatch(String(tagged.body.detail), /Node 1 is no data member/);
   }));
 
-Deno.test("malformed wishes are refused, and name their field", () =>
+Deno.test("malformed requests are refused, and name their field", () =>
   withNode(async ({ ask }) => {
     const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [
       ["POST", "/v1/switchover", { target: "2" }, /^target: /],
@@ -95,7 +95,7 @@ Deno.test("malformed wishes are refused, and name their field", () =>
     }
   }));
 
-Deno.test("wishes need the right method", () =>
+Deno.test("requests need the right method", () =>
   withNode(async ({ ask }) => {
     for (const path of ["/v1/switchover", "/v1/failover", "/v1/pause", "/v1/resume", "/v1/synchronous-mode"]) {
       const got = await ask("GET", path);
@@ -104,7 +104,7 @@ Deno.test("wishes need the right method", () =>
     assertEquals((await ask("GET", "/v1/cluster")).body.paused, false);
   }));
 
-Deno.test("the only node may not be restarted, and a stranger is none", () =>
+Deno.test("the only node may not be restarted, and an unknown one is not found", () =>
   withNode(async ({ ask }) => {
     const alone = await ask("GET", "/v1/restart");
     assertEquals([alone.status, alone.body.code], [409, "conflict"]);

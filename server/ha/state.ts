@@ -31,7 +31,10 @@ export function openEpochOf(machine: NodeMachine): number {
   return phase.kind === "open" ? phase.epoch : 0;
 }
 
-/** Tells of changes to the cluster or the Raft leadership, and not of writes to keys. Returns what unsubscribes. */
+/**
+ * Subscribes to changes of the cluster or the Raft leadership, but not to writes of keys. Returns the unsubscribe
+ * function.
+ */
 export function onClusterChange(node: LocalNode, listener: () => void): () => void {
   const { raft } = node;
   let seen = node.state(CLUSTER);

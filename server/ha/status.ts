@@ -48,7 +48,7 @@ export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   return serviceToJson(ha, groupOf(ha.node, raft));
 }
 
-/** The values for the metrics of the cluster; null where {@linkcode serviceStatusOf} is, and on a removed node. */
+/** The values for the metrics of the cluster; null if {@linkcode serviceStatusOf} is, and on a removed node. */
 function availabilityOf(ha: Ha): ClusterAvailability | null {
   if (ha.node.stage !== "running") return null;
   const service = serviceStatusOf(ha, ha.node.raft.status());
@@ -131,9 +131,7 @@ function readinessRoute(ha: Ha): Route {
 function streamsWithin(ha: Ha, maxLagBytes: number, mode: "write" | "apply"): boolean {
   const { id } = ha.node;
   const report = ha.reports.report(id);
-  if (report?.state !== "streaming" || report.loginsRefused !== undefined) {
-    return false;
-  }
+  if (report?.state !== "streaming" || report.loginsRefused !== undefined) return false;
   const lagBytes = lagOf(ha, report);
   const replayLagBytes = replayLagOf(report);
   const unapplied = mode === "write" ? 0 : replayLagBytes ?? Infinity;
@@ -156,7 +154,7 @@ function standbyRole(ha: Ha, maxLagBytes: number): ServedRole | null {
   return streamsWithin(ha, maxLagBytes, "apply") ? syncRoleOf(ha, id) : null;
 }
 
-/** The part that the sync rule gives to a standby. */
+/** A standby's role in the sync rule. */
 export function syncRoleOf(ha: Ha, id: number): typeof STANDBYS[number] {
   const rule = syncToJson(ha);
   if (!rule?.standbys.includes(id) || rule.required === 0) return "async";
@@ -170,9 +168,7 @@ function fitsQuery({ id, machine }: LocalNode, role: ServedRole, query: URLSearc
     Object.entries(member ? tagsToJson(member.tags) : {}).map(([name, value]) => [`tag_${name}`, String(value)]),
   );
   return [...query].every(([name, value]) => {
-    if (name === "replication_state") {
-      return role === "primary" || value === "streaming";
-    }
+    if (name === "replication_state") return role === "primary" || value === "streaming";
     return !name.startsWith("tag_") || tags.get(name) === value.toLowerCase();
   });
 }
@@ -183,7 +179,9 @@ export function liveReportOf(ha: Ha, id: number): AgentReport | null {
   return seen && (seen.agent === "alive" || id === ha.node.id) ? seen.report : null;
 }
 
-/** The primary that a script may send clients to, or null. Without a Raft leader, this node may have missed a failover. */
+/**
+ * The primary that a script may send clients to, or null. Without a Raft leader, this node may have missed a failover.
+ */
 export function openPrimaryOf(ha: Ha): number | null {
   const state = ha.state();
   const id = currentPrimary(state)?.id;

@@ -82,7 +82,7 @@ Deno.test("a node shows itself, its cluster and its members", () =>
     assertEquals((await ask("GET", "/v1/nodes/2")).body.code, "not_found");
   }));
 
-Deno.test("members are added, promoted and removed as far as the group bears it", () =>
+Deno.test("members are added, promoted and removed as far as the quorum allows", () =>
   withNode(async ({ ask, newcomer }) => {
     const absent = { id: 2, raft_address: "127.0.0.1:8" };
     const unknown = await ask("POST", "/v1/nodes", absent);
@@ -127,7 +127,7 @@ Deno.test("an election and a snapshot can be asked for; a node alone has nobody 
     assertEquals([snapshot.status, snapshot.body], [202, { started: true }]);
   }));
 
-Deno.test("malformed orders are refused, and name their field", () =>
+Deno.test("malformed requests are refused, and name their field", () =>
   withNode(async ({ ask }) => {
     const node = { id: 2, raft_address: "127.0.0.1:8" };
     const cases: [method: string, path: string, body: unknown, detail: RegExp][] = [

@@ -87,9 +87,7 @@ export function listOf<T>(codec: Codec<T>): Codec<readonly T[]> {
     read(reader): T[] {
       const count = readVarint(reader);
       const items: T[] = [];
-      while (items.length < count && !reader.failed) {
-        items.push(codec.read(reader));
-      }
+      while (items.length < count && !reader.failed) items.push(codec.read(reader));
       return items;
     },
   };

@@ -218,9 +218,7 @@ async function remove(
     returnPrevious: withPrevious,
   });
   const header = etcdHeader(node, result.revision);
-  if (result.type !== "delete" || result.deleted === 0) {
-    return respondWith(ETCD_DELETE_RESPONSE, { header });
-  }
+  if (result.type !== "delete" || result.deleted === 0) return respondWith(ETCD_DELETE_RESPONSE, { header });
   const { deleted, previous } = result;
   return respondWith(ETCD_DELETE_RESPONSE, {
     header,
@@ -333,9 +331,7 @@ async function transact(node: LocalNode, body: TransactionBody, call: RouteCall)
     atMs: Date.now(),
   });
   const header = etcdHeader(node, result.revision);
-  if (result.type !== "transaction") {
-    return respondWith(ETCD_TXN_RESPONSE, { header });
-  }
+  if (result.type !== "transaction") return respondWith(ETCD_TXN_RESPONSE, { header });
   const { succeeded, answers } = result;
   const steps = succeeded ? body.success : body.failure;
   const responses = answers.map((answer, at) => responseOf(answer, steps[at] ?? null));
@@ -379,9 +375,7 @@ function stepOf(step: Step, name: string): KvStep {
     const { key, value, lease, prev_kv: returnPrevious } = put;
     return { type: "put", key, value, returnPrevious, lease };
   }
-  if (range) {
-    return { type: "range", ...keyRangeOf(range), limit: rangeLimitOf(range) };
-  }
+  if (range) return { type: "range", ...keyRangeOf(range), limit: rangeLimitOf(range) };
   if (remove) {
     const returnPrevious = remove.prev_kv;
     return { type: "delete", ...keyRangeOf(remove), returnPrevious };

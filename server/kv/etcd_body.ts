@@ -49,9 +49,7 @@ export const INTEGER_FIELD: EtcdField<number> = {
   schema: { anyOf: [{ type: "string", format: "int64" }, { type: "integer" }] },
   read(name, value = 0): number {
     const number = typeof value === "string" ? Number(value) : value;
-    if (typeof number === "number" && Number.isSafeInteger(number)) {
-      return number;
-    }
+    if (typeof number === "number" && Number.isSafeInteger(number)) return number;
     throw invalidField(name, "send a whole number");
   },
 };
@@ -181,9 +179,8 @@ export function isEtcdError(sentence: string): boolean {
 }
 
 /**
- * Creates the problem for an etcd error, with etcd's `error`, `message` and gRPC code added to the usual fields.
- *
- * @param sentence Etcd's error message.
+ * Creates the problem for an etcd error message, with etcd's `error`, `message` and gRPC code added to the usual
+ * fields.
  */
 export function etcdProblem(sentence: string): Problem {
   const [grpc, code] = present(KINDS.get(sentence), `etcd's "${sentence}"`);

@@ -16,14 +16,13 @@ import {
 } from "./schemas.ts";
 import { KV } from "./state.ts";
 
-/** The shortest time to live; etcd rounds up, too. */
+/** The minimum TTL; etcd rounds up, too. */
 const MIN_TTL_SECONDS = 1;
 const ID_BYTES = 6;
 const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 
 const ID = { ID: UNSIGNED_FIELD };
 
-/** Etcd's lease and compaction routes. */
 export function etcdLeaseRoutes(node: LocalNode): Route[] {
   return [
     etcdRoute(node, {
@@ -95,9 +94,7 @@ async function grant(node: LocalNode, ttlSeconds: number, wanted: number, call: 
   const seconds = Math.max(ttlSeconds, MIN_TTL_SECONDS);
   const id = wanted === 0 ? leaseIdFor(call) : wanted;
   const ttlMs = seconds * 1000;
-  if (!Number.isSafeInteger(ttlMs)) {
-    throw etcdProblem("etcdserver: too large lease TTL");
-  }
+  if (!Number.isSafeInteger(ttlMs)) throw etcdProblem("etcdserver: too large lease TTL");
   const operation: KvOperation = { type: "lease_grant", id, ttlMs };
   const { revision } = await commitKvOperation(node, call, operation);
   const header = etcdHeader(node, revision);
@@ -121,9 +118,7 @@ async function keepAlive(node: LocalNode, id: number, call: RouteCall): Promise<
   requireLease(node, call.identity, id);
   const data = encodeKvOperation({ type: "lease_renew", id });
   const result = decodeKvResult(await node.proposer.proposeOnce(KV, data, call));
-  if (result.type === "refused" && result.message !== LEASE_NOT_FOUND) {
-    throw new Problem("bad_request", result.message);
-  }
+  if (result.type === "refused" && result.message !== LEASE_NOT_FOUND) throw new Problem("bad_request", result.message);
   const { revision, ttlMs } = result.type === "lease" ? result : { revision: node.state(KV).revision(), ttlMs: 0 };
   const header = etcdHeader(node, revision);
   const ttl = ttlMs === 0 ? {} : { TTL: String(ttlMs / 1000) };
@@ -143,9 +138,7 @@ async function timeToLive(
     remainingMs: kv.remainingMs(id),
   }));
   const header = etcdHeader(node, revision);
-  if (!lease) {
-    return respondWith(ETCD_TTL_RESPONSE, { header, ID: String(id), TTL: "-1" });
-  }
+  if (!lease) return respondWith(ETCD_TTL_RESPONSE, { header, ID: String(id), TTL: "-1" });
   requireLease(node, identity, id);
   const keys = withKeys ? [...lease.keys].sort() : [];
   return respondWith(ETCD_TTL_RESPONSE, {

@@ -111,7 +111,7 @@ async function assertUntyped({ ask }: Pick<ApiTestNode, "ask">): Promise<void> {
   assertEquals((await ask("POST", "/v3/kv/put", body, form)).status, 200);
 }
 
-Deno.test("a put of etcd's with an Idempotency-Key happens once", () =>
+Deno.test("an etcd put with an Idempotency-Key happens once", () =>
   withNode(async ({ ask }) => {
     const once = { "idempotency-key": "once" };
     const put = { key: "YQ==", value: ONE };
@@ -142,7 +142,7 @@ const COMPARES: readonly (readonly [TestJson, boolean])[] = [
   [{ range_end: "Yw==", target: "VERSION", result: "GREATER" }, true],
 ];
 
-Deno.test("a transaction of etcd's takes one list or the other by what it compares", () =>
+Deno.test("an etcd transaction runs one list or the other, by its comparisons", () =>
   withNode(async ({ ask }) => {
     await ask("POST", "/v3/kv/put", { key: "YQ==", value: ONE });
     await ask("POST", "/v3/kv/put", { key: "YQ==", value: TWO });
@@ -155,7 +155,7 @@ Deno.test("a transaction of etcd's takes one list or the other by what it compar
     }
   }));
 
-Deno.test("a transaction of etcd's answers step by step, in one revision", () =>
+Deno.test("an etcd transaction answers step by step, in one revision", () =>
   withNode(async ({ ask }) => {
     await ask("POST", "/v3/kv/put", { key: "YQ==", value: ONE });
     const { body } = await ask("POST", "/v3/kv/txn", {
@@ -218,7 +218,7 @@ Deno.test("etcd's list of members names peers and clients", () =>
     assertEquals([rest, more], [{ ID: "1", name: "node1", clientURLs: [`http://${api}`] }, []]);
   }));
 
-Deno.test("a range of etcd's at a revision is what was there", () =>
+Deno.test("an etcd range at a revision shows the keys of that revision", () =>
   withNode(async ({ ask }) => {
     await ask("POST", "/v3/kv/put", { key: "YQ==", value: ONE });
     await ask("POST", "/v3/kv/put", { key: "YQ==", value: TWO });
@@ -239,7 +239,7 @@ Deno.test("a range of etcd's at a revision is what was there", () =>
 
 const LEASE = { ID: "77" };
 
-Deno.test("a lease of etcd's is granted, kept alive, told of and revoked, with its keys", () =>
+Deno.test("an etcd lease is granted, kept alive, described and revoked, with its keys", () =>
   withNode(async ({ ask }) => {
     const grant = await ask("POST", "/v3/lease/grant", { ...LEASE, TTL: 600 });
     const { header: _header, ...granted } = grant.body;

@@ -37,7 +37,6 @@ const CREATE = {
 const WATCH = { create_request: requiredField(optionalField(objectField(CREATE))) };
 type CreateRequest = EtcdValues<typeof CREATE>;
 
-/** Etcd's route that watches keys. */
 export function etcdWatchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   return [
     etcdRoute(node, {

@@ -40,7 +40,7 @@ function shown(revisions: readonly KvRevision[] | null): unknown {
   ]);
 }
 
-Deno.test("changes() tells every revision once, whole and in order", () => {
+Deno.test("changes() returns every revision once, whole and in order", () => {
   const machine = createKvMachine();
   put(machine, "a", "1");
   put(machine, "a", "2");
@@ -90,7 +90,7 @@ Deno.test("a revision that is partly forgotten is wholly forgotten", () => {
   assertEquals(follow(machine, before + 2)?.length, 1);
 });
 
-Deno.test("what is remembered is bounded in bytes", () => {
+Deno.test("the history is bounded in bytes", () => {
   const machine = createKvMachine();
   const value = "x".repeat(1024 * 1024);
   for (let n = 0; n < 40; n++) put(machine, "k", value);

@@ -94,7 +94,7 @@ Deno.test("a key belongs to the lease of its last put", () => {
   assertEquals(keysOf(machine), ["b", "c"]);
 });
 
-Deno.test("what names no lease, or one twice, is refused and changes nothing", () => {
+Deno.test("an unknown or duplicate lease is refused and changes nothing", () => {
   const machine = createKvMachine();
   grant(machine, 7, 1000);
   put(machine, "a", 7);
@@ -116,7 +116,7 @@ Deno.test("what names no lease, or one twice, is refused and changes nothing", (
   }
 });
 
-Deno.test("there is a bound to leases, and to those that end at once", () => {
+Deno.test("the number of leases is bounded, and so is the number that expire at once", () => {
   const machine = createKvMachine();
   for (let id = 1; id <= 10_000; id++) grant(machine, id, 1000);
   const more = grant(machine, 10_001, 1000);
@@ -139,7 +139,7 @@ Deno.test("a tick counts once, and not at all after another one", () => {
   assertEquals(machine.clockMs(), 400 + MAX_TICK_MS);
 });
 
-Deno.test("leases and the clock stand in snapshots, and go on there", () => {
+Deno.test("leases and their clock survive a snapshot", () => {
   const machine = createKvMachine();
   for (let id = 1; id <= 3000; id++) grant(machine, id, 1000 + id);
   put(machine, "a", 1);

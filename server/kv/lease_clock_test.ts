@@ -32,7 +32,7 @@ function bench(): Bench {
   return one;
 }
 
-Deno.test("the clock of leases goes on by what has gone since it was seen", async () => {
+Deno.test("the lease clock advances by the time since it was read", async () => {
   const one = bench();
   const beat = createLeaseClock(one.parts);
   await beat();
@@ -53,7 +53,7 @@ Deno.test("a pause counts as one tick at most", async () => {
   assertEquals(one.ticks, [[70, 1000]]);
 });
 
-Deno.test("what was measured before another moved the clock is given up", async () => {
+Deno.test("a measurement is dropped if another leader has advanced the clock", async () => {
   const one = bench();
   const beat = createLeaseClock(one.parts);
   await beat();

@@ -1,4 +1,4 @@
-import { createSequenceMap, createSlab, invariant, present } from "../../base/mod.ts";
+import { invariant, present, SequenceMap, Slab } from "../../base/mod.ts";
 import type { Index, RaftOperation, RaftStateMachine, SnapshotRestore } from "../../raft/mod.ts";
 import {
   badSnapshotError,
@@ -67,9 +67,9 @@ export class LogMachine implements RaftStateMachine {
   readonly #retainEntries: number;
   readonly #retainBytes: () => number;
   /** Entries are discarded in the order of their allocation, so whole slabs become free. */
-  readonly #slab = createSlab();
+  readonly #slab = new Slab();
   /** By position. */
-  #entries = createSequenceMap<Uint8Array>();
+  #entries = new SequenceMap<Uint8Array>();
   #last = 0;
   #sizeBytes = 0;
   #applied: Index = 0;
@@ -126,9 +126,7 @@ export class LogMachine implements RaftStateMachine {
   applyOperation({ data }: RaftOperation, index: Index): Uint8Array {
     invariant(index > this.#applied, "an operation is applied out of order");
     this.#applied = index;
-    if (data[0] !== APPEND) {
-      return encodeMachineRefusal("malformed", "These bytes are no log operation");
-    }
+    if (data[0] !== APPEND) return encodeMachineRefusal("malformed", "These bytes are no log operation");
     this.#append(data.subarray(1));
     const entries = this.#entries;
     const retainBytes = this.#retainBytes();
@@ -170,17 +168,11 @@ export class LogMachine implements RaftStateMachine {
           last = piece.last;
           return;
         }
-        if (piece.first !== log.#last + 1) {
-          throw badSnapshotError("a piece is out of order");
-        }
-        for (const entry of piece.entries) {
-          log.#append(byteStringToBytes(entry));
-        }
+        if (piece.first !== log.#last + 1) throw badSnapshotError("a piece is out of order");
+        for (const entry of piece.entries) log.#append(byteStringToBytes(entry));
       },
       done: () => {
-        if (log.#last !== last) {
-          throw badSnapshotError(`it ends before position ${last}`);
-        }
+        if (log.#last !== last) throw badSnapshotError(`it ends before position ${last}`);
         this.#entries = log.#entries;
         this.#last = last;
         this.#sizeBytes = log.#sizeBytes;

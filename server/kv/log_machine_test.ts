@@ -101,7 +101,7 @@ Deno.test("createLogMachine() holds what a plain model holds, also in snapshots 
   });
 });
 
-Deno.test("a restored log goes on exactly as its origin does", () => {
+Deno.test("a restored log continues exactly like the original", () => {
   const options = { retainEntries: 700, retainBytes: 100_000 };
   const machine = createLogMachine(options);
   for (let i = 0; i < 3000; i++) append(machine, text(`entry ${i}`));

@@ -133,9 +133,7 @@ export class KvMachine implements RaftStateMachine {
   /** The next changes of a range after a revision, from this member's history. No revision is split. */
   changes({ after, ...range }: KvRange & { readonly after: number }): KvChanges {
     const { history } = this.#store;
-    if (after < history.floor) {
-      return { type: "compacted", oldest: this.oldestRevision() };
-    }
+    if (after < history.floor) return { type: "compacted", oldest: this.oldestRevision() };
     const span = spanOf(range);
     const revisions: KvRevision[] = [];
     let through = after;
@@ -311,9 +309,7 @@ export class KvMachine implements RaftStateMachine {
       ? before?.value === expected.value
       : (before?.modRevision ?? 0) === expected.modRevision;
     if (succeeded && value === null) this.#store.delete(spanOfKey(key), next);
-    if (succeeded && value !== null) {
-      this.#store.put(key, value, next, before?.lease ?? 0, atMs);
-    }
+    if (succeeded && value !== null) this.#store.put(key, value, next, before?.lease ?? 0, atMs);
     return { type: "compare_and_set", revision: this.revision(), succeeded, current: succeeded ? null : before };
   }
 
@@ -355,9 +351,7 @@ export class KvMachine implements RaftStateMachine {
     const { leases } = this.#store;
     if (id === 0) return refusal("invalid", "A lease's number is from 1");
     if (leases.has(id)) return refusal("invalid", LEASE_EXISTS);
-    if (ttlMs > MAX_LEASE_TTL_MS) {
-      return refusal("invalid", LEASE_TTL_TOO_LARGE);
-    }
+    if (ttlMs > MAX_LEASE_TTL_MS) return refusal("invalid", LEASE_TTL_TOO_LARGE);
     if (leases.size >= MAX_LEASES) {
       return refusal(
         "full",
@@ -378,9 +372,7 @@ export class KvMachine implements RaftStateMachine {
   #revoke({ id, keys }: KvLease): void {
     this.#store.leases.delete(id);
     const next = this.revision() + 1;
-    for (const key of [...keys].sort()) {
-      this.#store.delete(spanOfKey(key), next);
-    }
+    for (const key of [...keys].sort()) this.#store.delete(spanOfKey(key), next);
   }
 
   #tick(byMs: number): void {
@@ -389,19 +381,13 @@ export class KvMachine implements RaftStateMachine {
     const expired = [...store.leases.values()].filter(({ deadlineMs }) => deadlineMs <= store.clockMs).sort((a, b) =>
       a.deadlineMs - b.deadlineMs || a.id - b.id
     );
-    for (const lease of expired.slice(0, MAX_EXPIRED_AT_ONCE)) {
-      this.#revoke(lease);
-    }
+    for (const lease of expired.slice(0, MAX_EXPIRED_AT_ONCE)) this.#revoke(lease);
   }
 
   #compact(revision: number): KvResult {
     const store = this.#store;
-    if (revision <= store.compacted) {
-      return refusal("out_of_range", REVISION_COMPACTED);
-    }
-    if (revision > store.revision) {
-      return refusal("out_of_range", REVISION_IN_FUTURE);
-    }
+    if (revision <= store.compacted) return refusal("out_of_range", REVISION_COMPACTED);
+    if (revision > store.revision) return refusal("out_of_range", REVISION_IN_FUTURE);
     store.compacted = revision;
     store.history.forget(revision);
     return { type: "compact", revision: store.revision };
@@ -439,14 +425,12 @@ function firstRecords(records: Iterable<KvRecord>, limit: number): KvRecord[] {
 /** The checks that do not need the store. Returns etcd's error text, or null. */
 function validateTransaction({ comparisons, success, failure }: KvOperationOf<"transaction">): string | null {
   const lists = [comparisons, success, failure];
-  if (lists.some(({ length }) => length > MAX_TRANSACTION_STEPS)) {
-    return TOO_MANY_STEPS;
-  }
+  if (lists.some(({ length }) => length > MAX_TRANSACTION_STEPS)) return TOO_MANY_STEPS;
   if (lists.flat().some((one) => one.key === "" && !("rangeEnd" in one && one.rangeEnd))) return KEY_MISSING;
   return [success, failure].some(changesTwice) ? KEY_TWICE : null;
 }
 
-/** Whether the steps put a key twice, or both put and delete it. One revision allows neither. */
+/** Whether the steps put a key twice, or both put and delete it. Neither is allowed within one revision. */
 function changesTwice(steps: readonly KvStep[]): boolean {
   const keys = steps.flatMap((step) => step.type === "put" ? [step.key] : []);
   return new Set(keys).size < keys.length ||

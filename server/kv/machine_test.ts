@@ -117,7 +117,7 @@ Deno.test("createSnapshot() shows the state at its call, whatever is applied bet
   }
 });
 
-Deno.test("a restored store goes on exactly as its origin does", () => {
+Deno.test("a restored store continues exactly like the original", () => {
   const random = seededRandom(5);
   const machine = createKvMachine();
   const model: ReferenceKv = { records: new Map(), revision: 0 };

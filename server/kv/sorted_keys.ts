@@ -23,8 +23,8 @@ export function bisect(low: number, high: number, isBefore: (position: number) =
 }
 
 /**
- * A sorted set of keys, stored in blocks of a few hundred. An insertion shifts one block instead of a million keys,
- * and iteration reads contiguous memory.
+ * A sorted set of keys, stored in blocks of a few hundred. An insertion shifts one block instead of a million keys, and
+ * iteration reads contiguous memory.
  */
 export class SortedKeys {
   size = 0;
@@ -43,9 +43,7 @@ export class SortedKeys {
       return true;
     }
     block.splice(offset, 0, key);
-    if (block.length > BLOCK_KEYS) {
-      this.#blocks.splice(index + 1, 0, block.splice(BLOCK_KEYS / 2));
-    }
+    if (block.length > BLOCK_KEYS) this.#blocks.splice(index + 1, 0, block.splice(BLOCK_KEYS / 2));
     return true;
   }
 

@@ -55,9 +55,7 @@ export const REPLICATED_LOG: StatePart<
     const { log, terms } = state;
     const before = log.lastPosition();
     const result = log.applyOperation({ kind: "wal_entry", data }, index);
-    if (log.lastPosition() > before) {
-      noteTerm(terms, log.lastPosition(), term, log.firstPosition());
-    }
+    if (log.lastPosition() > before) noteTerm(terms, log.lastPosition(), term, log.firstPosition());
     return { state, result };
   },
   snapshot: ({ log, terms }, index) =>
@@ -108,7 +106,10 @@ export function defineKvMetrics({ metrics, machine }: LocalNode): void {
   }]);
 }
 
-/** Advances the lease clock whenever this node leads and leases exist, until the node stops. Without leases it has no timer. */
+/**
+ * Advances the lease clock whenever this node leads and leases exist, until the node stops. Without leases it has no
+ * timer.
+ */
 export async function runLeaseClock(node: LocalNode): Promise<void> {
   const { raft, clock, signal } = node;
   const kv = node.state(KV);
@@ -139,7 +140,6 @@ export interface TermSpan {
  * Notes the term of an entry that was appended.
  *
  * @param spans The known spans; updated in place.
- * @param position The entry's position.
  * @param first The oldest retained entry. Earlier spans are dropped.
  *
  * @example Usage
@@ -158,13 +158,7 @@ export function noteTerm(spans: TermSpan[], position: number, term: number, firs
   while ((spans[1]?.from ?? Infinity) <= first) spans.shift();
 }
 
-/**
- * Returns the term in which an entry was committed.
- *
- * @param spans The known spans.
- * @param position The entry's position.
- * @returns The term; 0 for an entry from before terms were kept.
- */
+/** Returns the term in which an entry was committed; 0 for an entry from before terms were kept. */
 export function termAtPosition(spans: readonly TermSpan[], position: number): number {
   return spans.findLast(({ from }) => from <= position)?.term ?? 0;
 }
@@ -189,7 +183,6 @@ export interface LeaseClockOptions {
  * clock, then commits a compare-and-set. A tick from a stale value does nothing, so two leaders never count the same
  * interval twice.
  *
- * @param parts The dependencies.
  * @returns To be called every {@linkcode TICK_INTERVAL_MS}; one call at a time.
  */
 export function createLeaseClock(parts: LeaseClockOptions): () => Promise<void> {

@@ -1,4 +1,4 @@
-import { createSequenceMap, invariant, present } from "../../base/mod.ts";
+import { invariant, present, SequenceMap } from "../../base/mod.ts";
 import type { SnapshotRestore } from "../../raft/mod.ts";
 import { badSnapshotError, type ByteString, PIECE_BYTES } from "../../raft/node/mod.ts";
 import { decode, encode, listOf, NUMBER, struct, union } from "./codec.ts";
@@ -75,9 +75,7 @@ export class KvStore {
 
   /** Iterates in key order. The store must not change meanwhile. */
   *records(span: KeySpan): Generator<KvRecord, void> {
-    for (const key of this.keys.keys(span)) {
-      yield present(this.get(key), "the record of an indexed key");
-    }
+    for (const key of this.keys.keys(span)) yield present(this.get(key), "the record of an indexed key");
   }
 
   /** Sets a key, and returns the record that it replaces. The lease must exist, or be 0. */
@@ -138,8 +136,8 @@ export class KvStore {
   }
 
   /**
-   * A copy-on-write snapshot: when a key changes that is not written yet, its old record (or its absence) is kept
-   * until the snapshot reaches it.
+   * A copy-on-write snapshot: when a key changes that is not written yet, its old record (or its absence) is kept until
+   * the snapshot reaches it.
    *
    * Call `next()` at once, and drop its empty piece. A generator captures nothing before that, and if it is abandoned
    * earlier, its `finally` never runs.
@@ -179,7 +177,7 @@ export class KvStore {
         const records: KvRecord[] = [];
         let scanned = 0;
         let bytes = 0;
-        // The keys may have changed since the last piece, so the scan begins anew.
+        // The keys may have changed since the last piece, so the scan begins again.
         for (const key of mergeSorted(this.keys.keysAfter(passed), deleted.keysAfter(passed))) {
           if (bytes >= PIECE_BYTES || scanned++ === KEYS_PER_PIECE) break;
           const shard = old.shardOf(key);
@@ -211,23 +209,17 @@ export class KvStore {
           throw badSnapshotError("a piece has an unexpected type for a key-value store");
         }
         if (piece.type === "header") {
-          if (piece.format !== SNAPSHOT_FORMAT) {
-            throw badSnapshotError("its header is not that of a key-value store");
-          }
+          if (piece.format !== SNAPSHOT_FORMAT) throw badSnapshotError("its header is not that of a key-value store");
           count = piece.count;
           store.revision = piece.revision;
           store.compacted = piece.compacted;
           store.clockMs = piece.clockMs;
           store.history.forget(piece.revision);
-          for (const lease of piece.leases) {
-            store.leases.set(lease.id, { ...lease, keys: new Set() });
-          }
+          for (const lease of piece.leases) store.leases.set(lease.id, { ...lease, keys: new Set() });
           return;
         }
         for (const record of piece.records) {
-          if (record.key <= last) {
-            throw badSnapshotError("a piece is out of order");
-          }
+          if (record.key <= last) throw badSnapshotError("a piece is out of order");
           if (record.lease !== 0 && !store.leases.has(record.lease)) {
             throw badSnapshotError("a key has a lease that is not there");
           }
@@ -237,9 +229,7 @@ export class KvStore {
         }
       },
       done(): void {
-        if (count !== store.keys.size) {
-          throw badSnapshotError(`it has ${store.keys.size} of ${count} keys`);
-        }
+        if (count !== store.keys.size) throw badSnapshotError(`it has ${store.keys.size} of ${count} keys`);
         done(store);
       },
     };
@@ -253,7 +243,7 @@ export class KvStore {
 class History {
   /** The newest revision that is not fully retained. All later ones are complete. */
   floor = 0;
-  readonly #changes = createSequenceMap<KvChange>();
+  readonly #changes = new SequenceMap<KvChange>();
   #first = 0;
   #end = 0;
   #bytes = 0;
@@ -275,9 +265,7 @@ class History {
 
   /** Iterates over the changes after a revision, which must not be below the floor. */
   *after(revision: number): Iterable<KvChange> {
-    for (let at = this.#positionAfter(revision); at < this.#end; at++) {
-      yield this.#at(at);
-    }
+    for (let at = this.#positionAfter(revision); at < this.#end; at++) yield this.#at(at);
   }
 
   #positionAfter(revision: number): number {
@@ -310,9 +298,7 @@ class ShardedMap<T> {
   shardOf(key: ByteString): Map<ByteString, T> {
     const step = Math.ceil(key.length / SAMPLED_CHARACTERS);
     let hash = key.length;
-    for (let i = key.length - 1; i >= 0; i -= step) {
-      hash = (Math.imul(hash, 31) + key.charCodeAt(i)) | 0;
-    }
+    for (let i = key.length - 1; i >= 0; i -= step) hash = (Math.imul(hash, 31) + key.charCodeAt(i)) | 0;
     return this.#shards[(hash ^ (hash >>> 8) ^ (hash >>> 16)) & (SHARDS - 1)] ??= new Map();
   }
 }

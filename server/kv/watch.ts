@@ -26,7 +26,6 @@ export const MAX_WATCHERS = 2000;
 /** The interval of progress notifications, for watchers that requested them. */
 const PROGRESS_INTERVAL_MS = 5000;
 
-/** The route that watches keys. */
 export function watchRoutes(node: LocalNode, hub: WatchHub): Route[] {
   return [
     defineRoute({
@@ -232,9 +231,7 @@ export class WatchHub {
       first: format.started(after),
       keepAlive: () => format.progress(at.through),
       mustEnd: () => {
-        if (node.signal.aborted || node.stage === "removed") {
-          return format.ended({ kind: "stopping" });
-        }
+        if (node.signal.aborted || node.stage === "removed") return format.ended({ kind: "stopping" });
         const oldest = kv.oldestRevision();
         return at.through + 1 < oldest ? format.ended({ kind: "compacted", oldest }) : null;
       },
@@ -249,9 +246,7 @@ export class WatchHub {
           const messages = next.revisions.flatMap((one) => format.revision(one) ?? []);
           at.through = next.through;
           at.told += messages.length;
-          if (messages.length > 0 || at.through >= kv.revision()) {
-            return messages;
-          }
+          if (messages.length > 0 || at.through >= kv.revision()) return messages;
         }
       },
       subscribe: (listener) => {

@@ -75,7 +75,7 @@ async function read(reader: ReadableStreamDefaultReader<string>, count: number):
   return chunks;
 }
 
-Deno.test("a watcher is told what was before it came and what comes, once and in order", async () => {
+Deno.test("a watcher gets earlier and later changes, once and in order", async () => {
   const one = bench();
   one.put("a");
   one.put("b");
@@ -89,7 +89,7 @@ Deno.test("a watcher is told what was before it came and what comes, once and in
   assertEquals([one.hub.list().length, one.listeners()], [0, 0]);
 });
 
-Deno.test("a watcher of a range is told of that alone, and does not fall behind by others", async () => {
+Deno.test("a watcher of a range gets only its changes, and others do not make it fall behind", async () => {
   const one = bench();
   const reader = watch(one, 0, { key: "x", rangeEnd: "" });
   assertEquals(await read(reader, 1), ["started 0"]);
@@ -111,7 +111,7 @@ Deno.test("a watcher that does not read is told that it fell behind, and ended",
   assertEquals(await read(reader, 9), ["started 0", "oldest 2", "end"]);
 });
 
-Deno.test("a watcher of what is forgotten is told so at once", async () => {
+Deno.test("a watcher of a compacted revision is told so at once", async () => {
   const one = bench();
   for (let n = 0; n < 20_000; n++) one.put("k");
   const reader = watch(one, 5);
@@ -119,7 +119,7 @@ Deno.test("a watcher of what is forgotten is told so at once", async () => {
   assertEquals(one.hub.list().length, 0);
 });
 
-Deno.test("a watcher from a later revision is told of that one first", async () => {
+Deno.test("a watcher from a later revision gets that one first", async () => {
   const one = bench();
   const reader = watch(one, 2);
   const next = read(reader, 2);
@@ -141,7 +141,7 @@ Deno.test("watchers are ended when the node stops, and when it is removed", asyn
   assertEquals([stopped.listeners(), removed.listeners()], [0, 0]);
 });
 
-Deno.test("a watcher that went is forgotten", async () => {
+Deno.test("a watcher that disconnects is forgotten", async () => {
   const one = bench();
   const gone = new AbortController();
   const reader = watch(one, 0, { signal: gone.signal });

@@ -67,7 +67,7 @@ function watch(node: ApiTestNode, query: string, headers: Record<string, string>
   return open(node, `/v1/watch${query}`, "\n\n", { headers });
 }
 
-Deno.test("a watch tells changes from now on, by revision", () =>
+Deno.test("a watch reports changes from now on, by revision", () =>
   withNode(async (node) => {
     await node.ask("PUT", "/v1/kv/old", { value: "0" });
     await using stream = await watch(node, "?prefix=a&previous=true");
@@ -113,7 +113,7 @@ Deno.test("a watch tells changes from now on, by revision", () =>
     ]);
   }));
 
-Deno.test("a watch begins at a revision, or goes on behind the last event that came", () =>
+Deno.test("a watch begins at a revision, or resumes after the last event received", () =>
   withNode(async (node) => {
     for (const value of ["1", "2", "3"]) {
       await node.ask("PUT", "/v1/kv/a", { value });
@@ -196,7 +196,7 @@ function etcdWatch(node: ApiTestNode, create: TestJson): Promise<Stream> {
   return open(node, "/v3/watch", "\n", { method: "POST", body });
 }
 
-Deno.test("a watch of etcd's is answered line by line as etcd does", () =>
+Deno.test("an etcd watch is answered line by line as etcd does", () =>
   withNode(async (node) => {
     await node.ask("POST", "/v3/kv/put", { key: "YQ==", value: "MQ==" });
     await using stream = await etcdWatch(node, {
@@ -216,7 +216,7 @@ Deno.test("a watch of etcd's is answered line by line as etcd does", () =>
     ]);
   }));
 
-Deno.test("a watch of etcd's leaves out what its filters name", () =>
+Deno.test("an etcd watch leaves out what its filters name", () =>
   withNode(async (node) => {
     await using stream = await etcdWatch(node, { key: "YQ==", filters: ["NOPUT"] });
     await node.ask("POST", "/v3/kv/put", { key: "YQ==" });

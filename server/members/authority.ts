@@ -12,18 +12,18 @@ import {
 } from "node:crypto";
 import { ipBytes, present } from "../../base/mod.ts";
 
-/** The curve of all keys: P-256, which every TLS library takes. */
+/** The curve of all keys: P-256, which every TLS library supports. */
 export const KEY_CURVE = "prime256v1";
 const POINT_BYTES = 65;
 const SCALAR_BYTES = 32;
 const SERIAL_BYTES = 16;
 const SUBJECT_POSITION = 5;
 const LIFETIME_MS = 3650 * 86_400_000;
-/** A clock that is behind must not cut a member off. */
+/** Backdated, so that a clock that is behind does not cut a member off. */
 const VALID_FROM = new Date(0);
 /** RFC 5280's date for "does not expire". */
 const NO_EXPIRY = new Date("9999-12-31T23:59:59Z");
-/** The end of a secret that has replaced the founders': the private key of the authority. */
+/** The suffix of a rotated secret, which carries the CA's private key. */
 const CARRIED_KEY = /\.ca\.([0-9a-f]{64})$/;
 const LONG_LENGTH = 0x80;
 /** RFC 5280 writes earlier years with two digits. */
@@ -124,7 +124,7 @@ function certify(issuer: Party, subject: Party, until: Date, extensions: Buffer[
   const algorithm = sequence(oid("ecdsaWithSha256"));
   const content = sequence(
     VERSION_3,
-    // The first byte keeps the number positive.
+    // The leading byte keeps the serial number positive.
     der(DER_TAG.integer, Uint8Array.of(1), randomBytes(SERIAL_BYTES)),
     algorithm,
     issuer.name,
@@ -162,7 +162,7 @@ function masked(ip: Uint8Array, mask: Uint8Array): Uint8Array {
 }
 
 /**
- * Makes a certificate authority. All that have the same key accept each other's certificates.
+ * Creates a CA. All CAs with the same key accept each other's certificates.
  *
  * @param key Its private key, PEM.
  * @param limits The domains and networks that it may sign for. Without a domain it may sign for any name, and without
@@ -180,7 +180,7 @@ export function generateAuthority(key: string = generateTlsKey(), limits: readon
   return { certificate, key };
 }
 
-/** Returns the authority's key that follows from a cluster's secret, as PEM. */
+/** Derives the CA's private key from the cluster's secret, as PEM. */
 export function authorityKeyOf(secret: string): string {
   const carried = CARRIED_KEY.exec(secret)?.[1];
   // Anybody who sees a certificate can test guesses of the secret, so each guess must be slow.
@@ -199,7 +199,10 @@ export function authorityKeyOf(secret: string): string {
   }).toString();
 }
 
-/** Extends a new secret, so that the present authority follows from it. That of an operator cannot. */
+/**
+ * Appends the CA's key to a new secret, so that the CA can still be derived from it. An operator's own CA is never
+ * derived, so the secret is then returned unchanged.
+ */
 export function secretWithAuthority(secret: string, { certificate, key }: ClusterAuthority): string {
   if (certificate.subject !== `CN=${nameOfAuthority(key)}`) return secret;
   const { d = "" } = createPrivateKey(key).export({ format: "jwk" });
@@ -210,7 +213,7 @@ function fieldsOf({ raw }: X509Certificate): Buffer[] {
   return derElements(derElements(raw)[0]);
 }
 
-/** Returns the encoded domains and networks that an authority is limited to. */
+/** Returns a CA's encoded name constraints: the domains and networks that it may sign for. */
 function limitsOf(certificate: X509Certificate): Buffer[] {
   const [extensions] = derElements(fieldsOf(certificate).find(([tag]) => tag === DER_TAG.extensions));
   const found = derElements(extensions).map(derElements).find(([id]) => id?.equals(oid("nameConstraints")));
@@ -221,13 +224,11 @@ function limitsOf(certificate: X509Certificate): Buffer[] {
 
 function isWithin(host: string, limit: Buffer): boolean {
   const ip = ipBytes(host);
-  if (!ip) {
-    return `.${host}`.endsWith(`.${limit.toString().replace(/^\./, "")}`);
-  }
+  if (!ip) return `.${host}`.endsWith(`.${limit.toString().replace(/^\./, "")}`);
   return limit.length === 2 * ip.length && limit.subarray(0, ip.length).equals(masked(ip, limit.subarray(ip.length)));
 }
 
-/** Describes a host that an authority may not sign for; null if there is none. */
+/** Describes a host that the CA's name constraints exclude; null if there is none. */
 export function limitObjection({ certificate }: ClusterAuthority, hosts: readonly string[]): string | null {
   const all = limitsOf(certificate);
   const outside = hosts.find((host) => {
@@ -240,7 +241,7 @@ export function limitObjection({ certificate }: ClusterAuthority, hosts: readonl
     'stay within the networks and domains that its first node was given, or see "Certificates" in docs/init.md';
 }
 
-/** Issues a certificate that a node can show as a server and as a client. */
+/** Issues a certificate that is valid for both server and client authentication. */
 export function issueNodeCertificate(
   authority: ClusterAuthority,
   { name, hosts, key }: CertifiedNode,
@@ -299,7 +300,7 @@ function boundsOf(value: Buffer): { start: number; end: number } {
   return { start: 2 + digits, end: 2 + digits + value.readUIntBE(2, digits) };
 }
 
-/** Returns what a valid value holds, without its tag and length. */
+/** Returns the content of a valid DER value, without its tag and length. */
 function derContent(value: Buffer): Buffer {
   const { start, end } = boundsOf(value);
   return value.subarray(start, end);

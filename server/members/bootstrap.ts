@@ -8,7 +8,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { NodeIntroduction } from "./join_token.ts";
 
-/** Marks a node whose database was restored, until it has founded its cluster. */
+/** Marks a node whose database was restored, until it has bootstrapped its cluster. */
 export const RESTORED_FILE = "restored.json";
 const FOUNDING_WAIT_MS = 60_000;
 /** Lists the founding members. It is kept beside the log for founders that ask later. */
@@ -53,8 +53,6 @@ export type BootstrapDecision =
 /**
  * Computes the bootstrap id, which is equal on nodes that know the same incarnations at the same addresses. Each
  * founder writes the first log entry without a vote, so the entries must be byte-identical.
- *
- * @param founders All founding members.
  */
 export function bootstrapIdOf(clusterId: string, founders: readonly Founder[]): string {
   const sorted = [...founders].sort((a, b) => a.id - b.id);
@@ -96,12 +94,7 @@ function idsOf(members: readonly BootstrapPeer[]): NodeId[] {
   return members.map(({ id }) => id);
 }
 
-/**
- * Lists the founders that have responded.
- *
- * @param others The other founding members.
- * @param answers Their responses.
- */
+/** Lists the founders that have responded. */
 export function foundersOf(
   own: Founder,
   others: readonly BootstrapPeer[],
@@ -117,12 +110,14 @@ export function foundersOf(
   return founders.sort((a, b) => a.id - b.id);
 }
 
-/** Has a node found a cluster alone at its next start, with the configuration that a backup has recorded. */
+/** Makes a node bootstrap a cluster alone at its next start, with the configuration that a backup has recorded. */
 export function markRestored({ node }: NodeConfig, former: BackupManifest["config"]): Promise<void> {
   return writePrivateFile(join(node.dataDir, RESTORED_FILE), JSON.stringify(former));
 }
 
-/** The configuration with which a restored node founds its cluster; null for any other node. The others then join. */
+/**
+ * The configuration with which a restored node bootstraps its cluster; null for any other node. The others then join.
+ */
 export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig | null> {
   const { node, cluster, postgresql, raft } = config;
   // A directory that can't be read is reported later, with its remedy.
@@ -150,7 +145,7 @@ export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig
   };
 }
 
-/** Removes the mark, so that a node which later loses its Raft log joins instead of founding again. */
+/** Removes the mark, so that a node which later loses its Raft log joins instead of bootstrapping again. */
 export async function forgetRestoreOnceFounded(node: LocalNode): Promise<void> {
   const { dataDir } = node.config.node;
   const path = join(dataDir, RESTORED_FILE);

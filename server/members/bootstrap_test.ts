@@ -82,11 +82,11 @@ for (const [run, two, three, want] of CASES) {
   });
 }
 
-Deno.test("decideRaftBootstrap() lets a node alone found at once", () => {
+Deno.test("decideRaftBootstrap() lets a single node bootstrap at once", () => {
   assertEquals(decideRaftBootstrap(CLUSTER, ONE, [ONE], new Map()), { kind: "found", founders: [ONE] });
 });
 
-Deno.test("all members that decide on the same answers found the same", () => {
+Deno.test("all members that see the same answers bootstrap the same cluster", () => {
   const decisions = ALL.map((own) => {
     const others = ALL.filter((other) => other !== own).toReversed();
     const answers = new Map(others.map((one) => [one.id, empty(one)]));
@@ -95,7 +95,7 @@ Deno.test("all members that decide on the same answers found the same", () => {
   for (const decision of decisions) assertEquals(decision, FOUND);
 });
 
-Deno.test("bootstrapIdOf() knows clusters, members, directories and addresses apart, not their order", () => {
+Deno.test("bootstrapIdOf() distinguishes clusters, members, directories and addresses, but not their order", () => {
   assertEquals(bootstrapIdOf(CLUSTER, ALL.toReversed()), ID);
   const others = [
     bootstrapIdOf("d", ALL),

@@ -81,9 +81,7 @@ export async function checkHost(
   if (withSecrets) {
     const config = await withoutUnmadeTls(loaded.config);
     errors.push(...await secretProblems({ ...loaded, config }));
-    for (const one of await contentProblems(config)) {
-      errors.push(problemOf(loaded, one.setting, one.message));
-    }
+    for (const one of await contentProblems(config)) errors.push(problemOf(loaded, one.setting, one.message));
   }
   const open = await findUntrustedFile(loaded, { uids: [0, Deno.uid() ?? 0], gids: [Deno.gid() ?? 0] });
   const warnings = [...loaded.warnings, ...open === null ? [] : [{ origin: null, message: open }]];
@@ -181,7 +179,7 @@ export function checkPortsAvailable(
   command: "serve" | "init" = "serve",
 ): void {
   const isInit = command === "init";
-  const addresses: [section: string, key: string, place: HostPort | null][] = [
+  const addresses: [section: string, key: string, address: HostPort | null][] = [
     ["raft", "listen", raft.listen],
     ["api", "listen", api.listen],
     ["bridge", "listen", bridge.listen],

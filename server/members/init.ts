@@ -42,7 +42,7 @@ import {
 } from "./join_token.ts";
 import { generateClusterSecret, makeOwnCertificate, readApiPin } from "./secret.ts";
 
-/** With the first node they make a cluster of three. */
+/** Together with the first node, these tokens make a cluster of three. */
 const FIRST_TOKENS = 2;
 const PORTS = { raft: 7400, api: 8008, postgresql: 5432 } as const;
 /** The first node may still be starting. */
@@ -72,7 +72,10 @@ function secretFile(name: string, text: string): NewConfigFile {
   return { name, text: `${text.trim()}\n`, readers: "node" };
 }
 
-/** Creates the data directory and the certificate. The node's user owns that directory, so root becomes that user before it writes there. */
+/**
+ * Creates the data directory and the certificate. The node's user owns that directory, so root becomes that user before
+ * it writes there.
+ */
 export async function prepareDataDirectory(configFile: string): Promise<NodeConfig> {
   const loaded = valid(await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere }));
   const { config } = loaded;
@@ -119,7 +122,7 @@ function authorityLimits(
   const advertised = [raft, postgresql, api].map(({ advertise }) => advertise.host);
   const own = [...advertised, ...raft.tlsNames, "localhost"];
   const hasNetworks = !networks.includes("all");
-  // If the nodes go by names, those of later nodes are unknown without a domain.
+  // If nodes are addressed by host name, the names of later nodes can't be allowed without a domain.
   const hasDomains = domains.length > 0 || (hasNetworks && ipBytes(raft.advertise.host) !== null);
   return [
     ...new Set([
@@ -159,7 +162,7 @@ export async function initFirstNode(
 }
 
 /**
- * Uses a join token up, and writes the files of the new node. Root is the node's user afterwards.
+ * Redeems a join token, and writes the files of the new node. Root is the node's user afterwards.
  *
  * @param onWait Called with each new reason to wait.
  */
@@ -169,7 +172,7 @@ export async function initJoiningNode(
   onWait: (text: string) => Promise<void>,
 ): Promise<InitializedNode> {
   const token = parseJoinToken(tokenText);
-  // A mistake must not cost the token, so the check runs before the cluster's values are known.
+  // A mistake must not consume the token, so the check runs before the cluster's values are known.
   const config = await checkNewNode(joiningNodeSettings(choices, {
     nodeId: 1,
     clusterName: "unknown",
@@ -188,9 +191,7 @@ export async function initJoiningNode(
 
 async function refuseUnwritable(directory: string): Promise<void> {
   let nearest = directory;
-  while (!await pathExists(nearest).catch(() => true)) {
-    nearest = dirname(nearest);
-  }
+  while (!await pathExists(nearest).catch(() => true)) nearest = dirname(nearest);
   if (canChange(nearest)) return;
   throw new Error(`This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`);
 }
@@ -208,9 +209,7 @@ export async function checkInitDirectory(directory: string): Promise<void> {
 /** Checks the settings of a new node, and this machine against them. Changes nothing, and opens no file. */
 export async function checkNewNode(settings: SettingTexts): Promise<NodeConfig> {
   const loaded = await loadSettingTexts(settings);
-  if (!loaded.ok) {
-    throw new Error(loaded.errors.map(({ message }) => message).join("; "));
-  }
+  if (!loaded.ok) throw new Error(loaded.errors.map(({ message }) => message).join("; "));
   const { config } = loaded;
   const { node, postgresql, cluster } = config;
   if (Deno.uid() === 0) nodeAccount(postgresql.osUser);
@@ -230,7 +229,7 @@ interface NodeChoices {
   readonly directory: string;
   /** Where other nodes and clients reach this machine. */
   readonly host: string;
-  /** They win over the defaults of `pgraft init`. */
+  /** They override the defaults of `pgraft init`. */
   readonly settings: SettingTexts;
 }
 
@@ -282,9 +281,7 @@ function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts):
     fixed[`${section}.tls_ca`] = join(directory, INIT_FILES.caCertificates);
   }
   const clash = Object.keys(fixed).find((name) => name in settings);
-  if (clash) {
-    throw new Error(`pgraft init sets ${clash} itself: leave that flag out`);
-  }
+  if (clash) throw new Error(`pgraft init sets ${clash} itself: leave that flag out`);
   return {
     "node.data_dir": dataDirOf(choices),
     "raft.advertise": raftAddressOf(choices),
@@ -337,9 +334,7 @@ type CallOutcome =
 function outcomeOf(status: number, bytes: Uint8Array): CallOutcome {
   try {
     const body = decodeJson<unknown>(bytes);
-    if (status === 200) {
-      return { kind: "accepted", ...v.parse(JOIN_RESPONSE, body) };
-    }
+    if (status === 200) return { kind: "accepted", ...v.parse(JOIN_RESPONSE, body) };
     const kind = RETRIED_STATUSES.includes(status) ? "retry" : "refused";
     return { kind, why: v.parse(PROBLEM, body).detail };
   } catch {
@@ -389,7 +384,7 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
 }
 
 /**
- * Uses a token up, and returns what the node needs to join.
+ * Redeems a token, and returns what the node needs to join.
  *
  * @param onWait Called with each new reason to wait.
  * @throws {Error} If the member refuses, is not the token's, or does not respond in time.
@@ -409,15 +404,11 @@ export async function redeemJoinToken(
     const outcome = await callPinned(token, message);
     if (outcome.kind === "accepted") {
       const admission = decryptJoinMessage(token.key, outcome.message);
-      if (v.is(ADMISSION, admission) && admission.attempt === attempt) {
-        return admission;
-      }
+      if (v.is(ADMISSION, admission) && admission.attempt === attempt) return admission;
       throw new Error(`${where} responded without knowing the token: check the address, and who is in between`);
     }
     if (outcome.kind === "refused") throw new Error(outcome.why);
-    if (outcome.why !== why) {
-      await onWait(`Waiting for ${where}: ${outcome.why}`);
-    }
+    if (outcome.why !== why) await onWait(`Waiting for ${where}: ${outcome.why}`);
     why = outcome.why;
     await pause(clock, RETRY_MS);
   }

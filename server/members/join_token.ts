@@ -30,7 +30,7 @@ export interface JoinToken {
   readonly id: string;
   /** Encrypts the request and the response. It is never sent. */
   readonly key: Uint8Array;
-  /** The digest of the key that the member's API shows, whoever has certified it. */
+  /** The digest of the public key of the member's API certificate, whoever issued it. */
   readonly pin: Uint8Array;
   /** The API of a member. */
   readonly address: HostPort;
@@ -70,8 +70,8 @@ export function createJoinToken(
 
 /** Parses the text of a token. The error does not quote it. */
 export function parseJoinToken(text: string): JoinToken {
-  const [, protocol, encoded = "", place = ""] = TOKEN_TEXT.exec(text) ?? [];
-  const address = parseHostPort(place);
+  const [, protocol, encoded = "", hostPort = ""] = TOKEN_TEXT.exec(text) ?? [];
+  const address = parseHostPort(hostPort);
   if (address === null) {
     throw new Error(
       "That is no join token: copy all of pgraft_join_…@HOST:PORT, which pgraft ctl join-token prints on a member",
@@ -91,7 +91,7 @@ export function parseJoinToken(text: string): JoinToken {
   };
 }
 
-/** Encrypts and authenticates a message. TLS does not show that the other end knows the token. */
+/** Encrypts and authenticates a message. TLS does not prove that the other end knows the token. */
 export function encryptJoinMessage(key: Uint8Array, message: object): string {
   const nonce = randomBytes(NONCE_BYTES);
   const cipher = createCipheriv(CIPHER, key, nonce);
@@ -116,7 +116,7 @@ export function decryptJoinMessage(key: Uint8Array, text: string): unknown {
 /** What a node says about itself before it becomes a member. */
 export interface NodeIntroduction {
   readonly name?: string | undefined;
-  /** Its time of day. */
+  /** Its wall-clock time. */
   readonly nowMs?: number;
 }
 
@@ -164,7 +164,7 @@ export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
   return nameObjection(name, named) ?? (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
 }
 
-/** A join token that has been used. Each takes a node ID for good, which bounds their number. */
+/** A redeemed join token. Each permanently takes a node ID, which bounds their number. */
 interface UsedJoinToken {
   readonly tokenId: string;
   /** The run of `pgraft init` that used it. Its retries get the same result. */
@@ -172,7 +172,7 @@ interface UsedJoinToken {
   readonly nodeId: number;
 }
 
-/** Uses a token up. */
+/** Redeems a token. */
 export interface UseJoinToken extends Omit<UsedJoinToken, "nodeId"> {
   /** The IDs of current and former members. */
   readonly takenIds: readonly number[];

@@ -82,9 +82,7 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
     case "remove":
     case "promote":
       // A follower may not know the member yet.
-      if (role !== "leader" || members.some(({ id }) => id === request.id)) {
-        return;
-      }
+      if (role !== "leader" || members.some(({ id }) => id === request.id)) return;
       throw new Problem("not_found", `Node ${request.id} is no member of the cluster`);
     case "rekey":
       return requirePublicKey(request);
@@ -93,7 +91,7 @@ function validateRequest(raft: RaftServer, request: MembershipRequest): void {
   }
 }
 
-/** A member without a key would count for the majority, and could never be heard. */
+/** A member without a key would count for the majority, and could never authenticate. */
 function requirePublicKey({ id, key }: Pick<JoinRequest, "id" | "key">): void {
   if (isPublicKey(key)) return;
   throw new Problem("bad_request", `Node ${id} gave no valid public key: check its member_keys.json`);

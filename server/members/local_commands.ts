@@ -64,10 +64,8 @@ async function stopLocalPostgres(config: NodeConfig, warnings: string[]): Promis
 }
 
 /**
- * Stops the node on this machine, and waits until it has stopped.
- *
- * @param options With `postgres`, PostgreSQL stops whatever `on_stop` says, also if the node is not running.
- * @returns What was done, one sentence for each line.
+ * Stops the node on this machine, waits for it, and returns what was done, one sentence per line. With `postgres`,
+ * PostgreSQL stops whatever `on_stop` says, even if the node is not running.
  */
 export async function stopLocalNode(
   config: NodeConfig,
@@ -78,14 +76,12 @@ export async function stopLocalNode(
   const wasRunning = await signalNode(dataDir, postgres ? "stop_postgres" : "stop");
   const lines = [`Node ${id} ${wasRunning ? "has stopped" : "was not running"}`];
   if (!managed) return lines;
-  if (!postgres && onStop === "keep") {
-    return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
-  }
+  if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
   await stopLocalPostgres(config, lines);
   return [...lines, "PostgreSQL is stopped"];
 }
 
-/** What makes a node a member. Other files in its data directory may be the operator's. */
+/** The files that make a node a member. Other files in its data directory may be the operator's. */
 const MEMBER_FILES = [
   "ha",
   "run",
@@ -115,9 +111,8 @@ async function wasRemoved(directory: string): Promise<boolean> {
 }
 
 /**
- * Stops a removed node and deletes its data.
+ * Stops a removed node and deletes its data. Returns what was done, one sentence per line.
  *
- * @returns What was done, one sentence for each line.
  * @throws {Error} When the node has not been removed.
  */
 export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
@@ -133,17 +128,14 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
   await instance?.data.removeData();
-  for (const name of MEMBER_FILES) {
-    await removeIfThere(join(dataDir, name));
-  }
+  for (const name of MEMBER_FILES) await removeIfThere(join(dataDir, name));
   return [...lines, `The data of node ${id} is deleted. Disable its service`];
 }
 
 /**
- * Moves a former member's data aside, and has the node join as a new member.
+ * Moves a former member's data aside, and makes the node join as a new member. Returns what was done, one sentence per
+ * line.
  *
- * @param options The secret to join with.
- * @returns What was done, one sentence for each line.
  * @throws {Error} When the node is still a member, or the cluster does not admit it.
  */
 export async function rejoinLocalNode(config: NodeConfig, { secret, force }: {
@@ -160,18 +152,12 @@ export async function rejoinLocalNode(config: NodeConfig, { secret, force }: {
     const wasRunning = await signalNode(dataDir, "suspend");
     await writePrivateFile(join(dataDir, WIPED_FILE), "");
     lines.push(...await moveMemberAside(config));
-    if (secret !== null) {
-      await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
-    }
+    if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
     await Deno.remove(join(dataDir, WIPED_FILE));
-    if (!wasRunning) {
-      return [...lines, `Start node ${id}, and it joins the cluster`];
-    }
+    if (!wasRunning) return [...lines, `Start node ${id}, and it joins the cluster`];
   }
   const why = await waitForMembership(config);
-  if (why === null) {
-    return [...lines, `Node ${id} has joined: pgraft ctl status shows how far its copy is`];
-  }
+  if (why === null) return [...lines, `Node ${id} has joined: pgraft ctl status shows how far its copy is`];
   throw new Error([
     ...lines,
     `Node ${id} has not joined yet, and keeps trying: ${why}`,
@@ -213,9 +199,7 @@ async function moveMemberAside(config: NodeConfig): Promise<string[]> {
   const aside = join(dataDir, suffix);
   await Deno.mkdir(aside, { mode: 0o700 });
   for (const name of MEMBER_FILES) {
-    if (await hasFile(dataDir, name)) {
-      await Deno.rename(join(dataDir, name), join(aside, name));
-    }
+    if (await hasFile(dataDir, name)) await Deno.rename(join(dataDir, name), join(aside, name));
   }
   return [...lines, `The node's former files are kept in ${aside}`];
 }

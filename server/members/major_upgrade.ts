@@ -7,7 +7,6 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 
-/** Options of a major upgrade and of its rehearsal. */
 interface MajorUpgradeOptions {
   /** The directory of the new version's programs. */
   readonly binDir: string;
@@ -17,7 +16,7 @@ interface MajorUpgradeOptions {
   readonly onProgress: (line: string) => Promise<void>;
 }
 
-/** Checks that this node is the primary of a whole cluster. */
+/** Checks that this node is the primary, and that all standbys stream from it. */
 async function checkCluster(config: NodeConfig): Promise<{ epoch: number; paused: boolean }> {
   const { id } = config.node;
   const cluster = await queryLocalCluster(config);
@@ -59,11 +58,7 @@ function seconds(durationMs: number): string {
 }
 
 /**
- * Upgrades a copy of the running primary on this machine, and removes it.
- *
- * @param config The primary's configuration.
- * @param options The new version.
- * @returns The result, one sentence for each line.
+ * Upgrades a copy of the running primary on this machine, and removes it. Returns the result, one sentence per line.
  */
 export async function rehearseMajorUpgrade(config: NodeConfig, options: MajorUpgradeOptions): Promise<string[]> {
   await checkCluster(config);
@@ -81,8 +76,6 @@ export async function rehearseMajorUpgrade(config: NodeConfig, options: MajorUpg
  * Stops the primary on this machine and upgrades its data. Its agent proposes the result to the cluster as soon as it
  * runs with the new programs.
  *
- * @param config The primary's configuration.
- * @param options The new version.
  * @returns The result and the next steps, one sentence for each line.
  */
 export async function upgradeMajor(config: NodeConfig, options: MajorUpgradeOptions): Promise<string[]> {

@@ -48,10 +48,10 @@ interface MembershipCall extends WithDeadline, NodeIntroduction {
   readonly mayForward: boolean;
 }
 
-/** Changes who is a member, and the keys and the secret by which nodes prove it. */
+/** Changes the membership, and the keys and the secret with which nodes authenticate. */
 export class Members {
   readonly node: LocalNode;
-  /** What this node tells those who ask whether the cluster exists. */
+  /** This node's answer to bootstrap queries. */
   bootstrapState: BootstrapResponse = { incarnation: 0, key: "", foundingId: "", founded: null };
   readonly #queryBootstrap: RemoteCall<null, BootstrapResponse>;
   readonly #request: RemoteCall<MembershipCall, MemberList | null>;
@@ -128,9 +128,7 @@ export class Members {
     refusal?: (why: string) => Error,
   ): Promise<void> {
     const objection = addressObjection(address);
-    if (objection !== null) {
-      throw refusal?.(objection) ?? new Problem("bad_request", objection);
-    }
+    if (objection !== null) throw refusal?.(objection) ?? new Problem("bad_request", objection);
     const { incarnation, key } = await this.queryBootstrap({ id, address }).catch((error) => {
       const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
       throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
@@ -139,22 +137,18 @@ export class Members {
   }
 
   /**
-   * Removes a member for good. Unless the secret is kept, joins are blocked meanwhile and the secret is replaced: the
-   * member must not rejoin with the old one, nor learn the new one before its removal.
+   * Removes a member permanently. Unless the secret is kept, joins are blocked meanwhile and the secret is replaced:
+   * the member must not rejoin with the old one, nor learn the new one before its removal.
    */
   async remove(id: number, end: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
     // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
     if (!force) await removeFromSyncRules(this.ha.forCall({ end }), id);
-    if (keepsSecret) {
-      return await this.change({ kind: "remove", id, force }, end);
-    }
+    if (keepsSecret) return await this.change({ kind: "remove", id, force }, end);
     try {
       await this.node.internal.proposeStep(CLUSTER_SECRET, "", end);
     } catch (error) {
       // The block may still be committed. Lift it in the background.
-      if (error instanceof RaftError && error.code === "outcome_unknown") {
-        void this.#unblockJoins();
-      }
+      if (error instanceof RaftError && error.code === "outcome_unknown") void this.#unblockJoins();
       throw error;
     }
     try {
@@ -176,17 +170,13 @@ export class Members {
     });
   }
 
-  /** Has a member replace its key. Established streams stay open. */
+  /** Makes a member rotate its key. Established streams stay open. */
   async rotateKey(id: number, end: CallDeadline): Promise<void> {
     const { node } = this;
     await node.internal.beginCall(end);
     const member = node.raft.status().configuration.members.find((one) => one.id === id);
-    if (!member) {
-      throw new Problem("not_found", `Node ${id} is no member of the cluster`);
-    }
-    if (id !== node.id) {
-      return await this.#rotateKey(member, limitOf(end), { timeoutMs: callTimeoutMs(limitOf(end)) });
-    }
+    if (!member) throw new Problem("not_found", `Node ${id} is no member of the cluster`);
+    if (id !== node.id) return await this.#rotateKey(member, limitOf(end), { timeoutMs: callTimeoutMs(limitOf(end)) });
     await this.onLeader({ kind: "rekey", id, key: await node.peers.keys.next(member.key) }, end);
     LOG.info("This node's member key was rotated");
   }
@@ -210,9 +200,7 @@ export class Members {
       await this.onLeader({ kind: "transfer", target: 0 }, end);
       leaderId = await this.#awaitLeader(end, leaderId);
     }
-    if (leaderId === ownId) {
-      return await executeMembershipRequest(raft, request, end);
-    }
+    if (leaderId === ownId) return await executeMembershipRequest(raft, request, end);
     const leader = raft.status().members.find(({ id }) => id === leaderId);
     if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
     const call = { request, mayForward: false, ...limitOf(end) };
@@ -230,9 +218,7 @@ export class Members {
     const { node } = this;
     const { request, mayForward } = call;
     authorizeRequest(request, caller);
-    if (!node.hasJoined) {
-      throw new Problem("no_quorum", "The node has not joined yet");
-    }
+    if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined yet");
     const { members, leaderId } = node.raft.status();
     const former = request.kind === "join" ? members.find(({ id }) => id === request.id) : undefined;
     if (request.kind === "join" && former?.incarnation !== request.incarnation) {
@@ -240,9 +226,8 @@ export class Members {
       const objection = newcomerObjection(call, { id: node.id, table: node.state(MEMBER_TABLE), others });
       if (objection !== null) throw new Problem("conflict", objection);
     }
-    if (leaderId === node.id || !mayForward) {
-      await executeMembershipRequest(node.raft, request, endOf(call));
-    } else await this.onLeader(request, endOf(call));
+    if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, endOf(call));
+    else await this.onLeader(request, endOf(call));
     return request.kind === "join" ? node.peers.committedMembers() : null;
   }
 

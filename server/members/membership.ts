@@ -60,7 +60,7 @@ const PUBLISH_RETRY_MS = 500;
 const MAX_LOGGED_MESSAGES = 64;
 const LOG = logger("node");
 
-/** This node's own way into the cluster, and out of it: bootstrap or join, registration, upkeep and removal. */
+/** This node's membership life cycle: bootstrap or join, registration, upkeep and removal. */
 export class OwnMembership {
   readonly #members: Members;
   readonly #node: LocalNode;
@@ -132,9 +132,7 @@ export class OwnMembership {
           node.peers.learnMembers(await this.#members.requestJoin(address, { name: node.name, nowMs: Date.now() }));
           this.#progress(`Join accepted by ${address}; waiting for the leader`);
         } catch (error) {
-          if (!signal.aborted) {
-            this.#progress(`Requesting to join through ${address}: ${messageOf(error)}`);
-          }
+          if (!signal.aborted) this.#progress(`Requesting to join through ${address}: ${messageOf(error)}`);
         }
         await pause(clock, JOIN_INTERVAL_MS, signal);
       }
@@ -158,9 +156,7 @@ export class OwnMembership {
         await this.#announceAddress();
         await raft.read(() => {});
         const info: MemberInfo = { id, name: this.#nameToPublish(), api, kind, version, protocol: WIRE_VERSION };
-        if (!isDeepStrictEqual(node.state(MEMBER_TABLE).get(id), info)) {
-          await node.internal.propose(MEMBER_TABLE, info);
-        }
+        if (!isDeepStrictEqual(node.state(MEMBER_TABLE).get(id), info)) await node.internal.propose(MEMBER_TABLE, info);
         return;
       } catch (error) {
         LOG.debug("Could not publish this node's member info yet", { reason: messageOf(error) });
@@ -187,7 +183,10 @@ export class OwnMembership {
     }
   }
 
-  /** The mark survives a restart. Otherwise removed members could meet later, and form a majority of an old configuration. */
+  /**
+   * The mark survives a restart. Otherwise removed members could meet later, and form a majority of an old
+   * configuration.
+   */
   markRemoved(): void {
     const { stage, incarnation, config } = this.#node;
     if (stage === "removed") return;
@@ -220,7 +219,10 @@ export class OwnMembership {
     this.#members.bootstrapState = { incarnation, key: peers.publicKey, foundingId, founded };
   }
 
-  /** Bootstraps with the other founders if all are empty (R34), or finds that the cluster exists. False if the node stops. */
+  /**
+   * Bootstraps with the other founders if all are empty (R34), or finds that the cluster exists. False if the node
+   * stops.
+   */
   async #bootstrap(): Promise<boolean> {
     const { config, raft, clock, signal } = this.#node;
     const [name, listed] = [this.#bootstrapName, this.#founders()];
@@ -257,9 +259,7 @@ export class OwnMembership {
             if (objection === null) return [member.id, answer] as const;
             refusals.set(member.id, objection);
           } catch (error) {
-            if (error instanceof HandshakeRefusedError) {
-              refusals.set(member.id, error.message);
-            }
+            if (error instanceof HandshakeRefusedError) refusals.set(member.id, error.message);
           }
           return [member.id, null] as const;
         }),
@@ -298,9 +298,7 @@ export class OwnMembership {
     await Promise.all(
       this.#otherFounders().map(async ({ id, address }) => {
         const member = peers.membership.memberOf(id);
-        if (!member || address === (peers.movedTo(id) ?? member.address)) {
-          return;
-        }
+        if (!member || address === (peers.movedTo(id) ?? member.address)) return;
         try {
           if ((await this.#members.queryBootstrap({ id, address })).incarnation !== member.incarnation) return;
           peers.learnMove(member, address);
@@ -318,9 +316,8 @@ export class OwnMembership {
     const own = raft.status().members.find((member) => member.id === id);
     if (!own || own.address === address) return;
     const movedLeader = peers.movedTo(raft.leadership().leaderId);
-    if (movedLeader === null) {
-      await this.#members.onLeader(this.#members.joinRequest(), NO_CALL_DEADLINE);
-    } else await this.#members.requestJoin(movedLeader);
+    if (movedLeader === null) await this.#members.onLeader(this.#members.joinRequest(), NO_CALL_DEADLINE);
+    else await this.#members.requestJoin(movedLeader);
     LOG.info("Published this node's new address", { address });
   }
 
@@ -335,7 +332,7 @@ export class OwnMembership {
   }
 }
 
-/** Returns why a due certificate could not be issued, or null. The one that is there may still do. */
+/** Returns why a due certificate could not be issued, or null. The current one may still be valid. */
 export async function tryToRenewCertificate(config: NodeConfig): Promise<string | null> {
   if (config.raft.tlsCaKey === null) return null;
   try {

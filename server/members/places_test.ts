@@ -45,7 +45,7 @@ Deno.test("a port that is taken is named with its setting", async () => {
   checkPortsAvailable(await configOf({}));
 });
 
-Deno.test("a directory that can't be is named with its setting", async () => {
+Deno.test("a directory that can't be created is named with its setting", async () => {
   const file = await Deno.makeTempFile({ prefix: "pgraft-place-" });
   try {
     const config = await configOf({ "node-data-dir": file, "postgresql-managed": "false" });

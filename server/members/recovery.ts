@@ -49,8 +49,7 @@ interface QuorumRecovery extends AsyncDisposable {
 /**
  * Examines a survivor. A running one is suspended until the result is disposed of.
  *
- * @param config The survivor's configuration.
- * @throws {Error} When the node must not go on without the others.
+ * @throws {Error} When the node must not continue without the others.
  */
 export async function openQuorumRecovery(config: NodeConfig, parts: readonly StatePart[]): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
@@ -85,17 +84,13 @@ export async function openQuorumRecovery(config: NodeConfig, parts: readonly Sta
 async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
   const cluster = await queryLocalCluster(config);
   if (cluster === null) return;
-  if (cluster.leader_id !== 0) {
-    throw new Error(`The cluster has a majority: node ${cluster.leader_id} is its leader`);
-  }
+  if (cluster.leader_id !== 0) throw new Error(`The cluster has a majority: node ${cluster.leader_id} is its leader`);
   const others = cluster.members.filter(({ id }) => id !== config.node.id).map(({ id, raft_address: address }) => ({
     id,
     address,
   }));
   const answering = await answeringOf(others);
-  if (answering.length > 0) {
-    throw new Error(describeAnsweringMembers(answering));
-  }
+  if (answering.length > 0) throw new Error(describeAnsweringMembers(answering));
 }
 
 async function openGroup({ cluster, node, raft }: NodeConfig, stateMachine: NodeMachine): Promise<SingleMemberCluster> {
@@ -110,9 +105,7 @@ async function openGroup({ cluster, node, raft }: NodeConfig, stateMachine: Node
       store: createFileLogStore(directory),
     });
   } catch (error) {
-    if (error instanceof Deno.errors.NotFound) {
-      throw new Error(`There is no node in ${node.dataDir}`, { cause: error });
-    }
+    if (error instanceof Deno.errors.NotFound) throw new Error(`There is no node in ${node.dataDir}`, { cause: error });
     if (!(error instanceof StoreLockedError)) throw error;
     throw new Error(`Node ${node.id} runs: stop its service first, so that nobody else decides meanwhile`, {
       cause: error,
@@ -137,11 +130,11 @@ async function checkRecoverable(
   return survey;
 }
 
-/** Returns the members at whose address anything listens. A frozen process counts. */
+/** Returns the members at whose address any process listens, even a frozen one. */
 async function answeringOf<M extends Pick<Member, "address">>(members: readonly M[]): Promise<M[]> {
   const probes = await Promise.all(members.map(({ address }) => {
-    const place = parseHostPort(address);
-    return place && probePort(place, AbortSignal.timeout(REACH_TIMEOUT_MS));
+    const hostPort = parseHostPort(address);
+    return hostPort && probePort(hostPort, AbortSignal.timeout(REACH_TIMEOUT_MS));
   }));
   return members.filter((_, at) => probes[at]?.kind === "listening");
 }
@@ -181,18 +174,11 @@ function lostMemberIds({ id, members }: RecoverySurvey): NodeId[] {
   return members.map((member) => member.id).filter((one) => one !== id);
 }
 
-/**
- * Checks whether the survivor may continue without the other members.
- *
- * @param survey The facts about the cluster.
- * @returns The reason against it, with advice; null if only the operator's confirmation is needed.
- */
+/** Returns why the survivor may not continue alone, with advice; null if only the operator's confirmation is needed. */
 export function whyNotRecover(survey: RecoverySurvey): string | null {
   const { id, answering, state } = survey;
   const others = lostMemberIds(survey);
-  if (others.length === 0) {
-    return `Node ${id} is the only member already, so no majority is missing: start it`;
-  }
+  if (others.length === 0) return `Node ${id} is the only member already, so no majority is missing: start it`;
   if (answering.length > 0) {
     return describeAnsweringMembers(survey.members.filter((member) => answering.includes(member.id)));
   }
@@ -202,20 +188,14 @@ export function whyNotRecover(survey: RecoverySurvey): string | null {
   if (phase.kind === "unformed" || phase.kind === "founding") {
     return "The cluster has no database yet: found it anew, with empty directories";
   }
-  if (copyOf(state, id) === null) {
-    return `Node ${id} has no copy of the database: recover a node that has one`;
-  }
+  if (copyOf(state, id) === null) return `Node ${id} has no copy of the database: recover a node that has one`;
   if (state.members.get(id)?.leaving) {
     return `Node ${id} was being removed, so its copy may be old: recover another node`;
   }
   return null;
 }
 
-/**
- * Returns whether the operator named exactly the nodes that must stay off permanently.
- *
- * @param survey The facts about the cluster.
- */
+/** Returns whether the operator named exactly the nodes that must stay off permanently. */
 export function namesAllLostMembers(survey: RecoverySurvey, named: readonly NodeId[]): boolean {
   const others = new Set(lostMemberIds(survey));
   return others.symmetricDifference(new Set(named)).size === 0;
@@ -247,11 +227,8 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
 }
 
 /**
- * Builds the survivor's first commands as the only voter: it takes over with its own data, under a sync rule that
- * waits for no standby (R31).
- *
- * @param survey The facts about the cluster, accepted by {@linkcode whyNotRecover}.
- * @param atMs The date and time.
+ * Builds the survivor's first commands as the only voter: it takes over with its own data, under a sync rule that waits
+ * for no standby (R31). {@linkcode whyNotRecover} must have accepted the survey.
  */
 export function recoveryCommands({ id, state }: RecoverySurvey, atMs: number): ClusterCommand[] {
   const { phase, members } = state;
@@ -275,12 +252,8 @@ export function recoveryCommands({ id, state }: RecoverySurvey, atMs: number): C
   }
   // The survivor is the only candidate, so it must be eligible.
   const { tags, maintenance } = own;
-  if (tags.nofailover) {
-    commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });
-  }
-  if (maintenance) {
-    commands.push({ type: "maintenance", id, maintenance: false });
-  }
+  if (tags.nofailover) commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });
+  if (maintenance) commands.push({ type: "maintenance", id, maintenance: false });
   return commands;
 }
 

@@ -84,7 +84,7 @@ Deno.test("all others must be named, and nobody else", () => {
   }
 });
 
-Deno.test("what the others may have is said before anything is done", () => {
+Deno.test("the possible loss is described before anything is done", () => {
   const standby = describeRecovery(survey()).join("\n");
   assertMatch(standby, /may be missing here: node 1 needs 1 of 2, 3/);
   assertMatch(standby, /writes that nodes 1, 3 committed without node/);

@@ -21,15 +21,17 @@ import { pinOf } from "./join_token.ts";
 
 /** The file for the generated secret of a cluster that a single node bootstrapped. */
 const FILE = "secret";
-/** The secret that `pgraft rejoin` was given. It wins over `secret_file`, which the node may not write. */
+/** The secret that `pgraft rejoin` was given. It overrides `secret_file`, which the node may not write. */
 export const JOIN_SECRET_FILE = "join_secret";
 const SECRET_BYTES = 32;
 
 const LOG = logger("node");
-/** While this file exists, the authority follows the node's secret, which may be a wrong one that is corrected later. */
+/**
+ * While this file exists, the CA is derived from the node's secret, which may be a wrong one that is corrected later.
+ */
 const UNPROVEN_FILE = "unproven";
 
-/** The authority that a node issues with. */
+/** The CA with which a node issues certificates. */
 export interface LocalAuthority extends ClusterAuthority {
   /** All of `tls_ca`: it holds two authorities while one replaces the other. */
   readonly trusted: string;
@@ -42,9 +44,7 @@ export async function readAuthority({ raft: { tlsCa, tlsCaKey } }: NodeConfig): 
   const trusted = await Deno.readTextFile(tlsCa);
   const parsed = createPrivateKey(key);
   const certificate = parseCertificates(trusted).find((one) => one.ca && one.checkPrivateKey(parsed));
-  if (certificate && parsed.asymmetricKeyDetails?.namedCurve === KEY_CURVE) {
-    return { certificate, key, trusted };
-  }
+  if (certificate && parsed.asymmetricKeyDetails?.namedCurve === KEY_CURVE) return { certificate, key, trusted };
   throw new Error(
     `${tlsCaKey} is not the P-256 key of an authority in ${tlsCa}: correct tls_ca_key in [raft], or add its certificate`,
   );
@@ -64,9 +64,7 @@ export async function dueCertificate(config: NodeConfig): Promise<string | null>
     key: await readSecretFile(raft.tlsKey),
   };
   const [own] = parseCertificates(await readTextFileIfExists(raft.tlsCert) ?? "");
-  if (own && isCertificateCurrent(own, authority, node, Date.now())) {
-    return null;
-  }
+  if (own && isCertificateCurrent(own, authority, node, Date.now())) return null;
   const objection = limitObjection(authority, node.hosts);
   if (objection !== null) throw new Error(objection);
   return issueNodeCertificate(authority, node, Date.now()).toString();
@@ -79,7 +77,7 @@ async function renewOwnCertificate(config: NodeConfig): Promise<void> {
   await writePrivateFile(present(config.raft.tlsCert, "tls_cert"), due);
 }
 
-/** Reads the pin by which a new node knows this node's API; null if that has no certificate. */
+/** Reads the key pin by which a new node verifies this node's API; null if the API has no certificate. */
 export async function readApiPin({ api }: NodeConfig): Promise<Uint8Array | null> {
   if (api.tlsCert === null) return null;
   const [own] = parseCertificates(await Deno.readTextFile(api.tlsCert));
@@ -91,7 +89,7 @@ export function generateClusterSecret(): string {
   return crypto.getRandomValues(new Uint8Array(SECRET_BYTES)).toHex();
 }
 
-/** Generates a secret to replace the cluster's. A node that joins with it arrives at the members' authority. */
+/** Generates a secret to replace the cluster's. A node that joins with it derives the members' CA. */
 export async function generateNextSecret(config: NodeConfig): Promise<string> {
   const secret = generateClusterSecret();
   // A file that cannot be read must not keep the old secret valid. The node's upkeep reports it.
@@ -100,8 +98,8 @@ export async function generateNextSecret(config: NodeConfig): Promise<string> {
 }
 
 /**
- * Reads the secret with which a node bootstraps or joins a cluster. A node that bootstraps alone generates it. For
- * all other nodes, configuration validation requires a secret file.
+ * Reads the secret with which a node bootstraps or joins a cluster. A node that bootstraps alone generates it. For all
+ * other nodes, configuration validation requires a secret file.
  *
  * @param config The node's configuration. Its directory must exist.
  * @throws {Error} If the secret is unusable.
@@ -109,9 +107,7 @@ export async function generateNextSecret(config: NodeConfig): Promise<string> {
 export async function readOwnSecret({ cluster, node }: NodeConfig): Promise<string> {
   const given = await readTextFileIfExists(join(node.dataDir, JOIN_SECRET_FILE));
   if (given !== null) return given.trim();
-  if (cluster.secretFile !== null) {
-    return await readSecretFile(cluster.secretFile);
-  }
+  if (cluster.secretFile !== null) return await readSecretFile(cluster.secretFile);
   const path = join(node.dataDir, FILE);
   if (await readTextFileIfExists(path) === null) {
     await writePrivateFile(path, `${generateClusterSecret()}\n`);
@@ -146,17 +142,16 @@ export async function makeOwnCertificate(config: NodeConfig): Promise<void> {
   if (isAutomatic(config, "tlsCert")) {
     await Deno.mkdir(pathOf(config, ""), { recursive: true, mode: 0o700 });
     const keyFile = pathOf(config, AUTO_TLS_FILES.tlsKey);
-    if (isAutomatic(config, "tlsKey") && !await pathExists(keyFile)) {
-      await writePrivateFile(keyFile, generateTlsKey());
-    }
+    if (isAutomatic(config, "tlsKey") && !await pathExists(keyFile)) await writePrivateFile(keyFile, generateTlsKey());
     if (isAutomatic(config, "tlsCaKey")) await deriveAuthority(config);
   }
   await renewOwnCertificate(config);
 }
 
-/** A member keeps its authority, whatever its `secret_file` holds later. */
+/** A member keeps its CA, whatever its `secret_file` holds later. */
 export async function keepAuthority(config: NodeConfig): Promise<void> {
-  // A node that has made up its secret may be given one when the cluster grows, and the new nodes follow that.
+  // A node that generated its own secret may be given another when the cluster grows, and the new nodes derive the CA
+  // from that.
   if (config.cluster.secretFile === null) return;
   const path = pathOf(config, UNPROVEN_FILE);
   if (await pathExists(path)) await Deno.remove(path);
@@ -166,9 +161,7 @@ export async function keepAuthority(config: NodeConfig): Promise<void> {
 export async function withoutUnmadeTls(config: NodeConfig): Promise<NodeConfig> {
   const { raft, api, postgresql } = config;
   const own = pathOf(config, AUTO_TLS_FILES.tlsCert);
-  if (raft.tlsCert !== own || await pathExists(own).catch(() => true)) {
-    return config;
-  }
+  if (raft.tlsCert !== own || await pathExists(own).catch(() => true)) return config;
   const none = { tlsCert: null, tlsKey: null, tlsCa: null };
   return {
     ...config,

@@ -21,7 +21,7 @@ async function configFor(directory: string): Promise<NodeConfig> {
   return loaded.config;
 }
 
-Deno.test("readOwnSecret() makes a secret for who founds alone, and finds it again", async () => {
+Deno.test("readOwnSecret() generates a secret for a node that bootstraps alone, and finds it again", async () => {
   const directory = await Deno.makeTempDir({ prefix: "pgraft-secret-" });
   try {
     const config = await configFor(directory);

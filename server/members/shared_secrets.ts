@@ -38,7 +38,7 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
   },
 };
 
-/** The secrets that a member uses, each with a digest; null where it has nothing to compare. */
+/** The secrets that a member uses, each with a digest; null if it has nothing to compare. */
 export type SecretDigests = Readonly<Record<string, string | null>>;
 
 /** Computes this node's digests. They can be compared only with those for the same salt. */
@@ -48,7 +48,7 @@ export async function digestSecrets(config: NodeConfig, salt: string): Promise<S
     const path = secret.path(config);
     if (path === null) continue;
     digests[name] = await Deno.readTextFile(path).then(
-      // Without the label, the asker could choose the salt of a key derivation, and get that key.
+      // Without the label, the requester could pass the salt of a key derivation, and so obtain that key.
       (text) => createHmac("sha256", salt).update(`pgraft digest ${text.trim()}`).digest("hex"),
       () => null,
     );

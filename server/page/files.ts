@@ -13,17 +13,17 @@ import state from "./browser/state.js" with { type: "text" };
 import style from "./browser/style.css" with { type: "text" };
 import views from "./browser/views.js" with { type: "text" };
 
-/** Each stands after those that it imports. */
+/** In dependency order: each module follows those that it imports. */
 const MODULES = [state, format, dom, connection, dialog, actions, picture, overview, views, main];
 
 const IMPORT = /^import \{[^}]*\} from "\.\/\w+\.js";\n/gm;
 
-/** The HTML, with a place for the members. */
+/** The HTML, with a placeholder for the members. */
 export const PAGE_TEMPLATE: string = template;
 
 /**
- * The other files, by name. The modules are sent one after the other as one script, because a request for each took
- * half the time to the first picture. So no two of them may declare the same name.
+ * The other files, by name. The modules are concatenated into one script, because a request for each took half the time
+ * to the first paint. So no two of them may declare the same name.
  */
 export const PAGE_FILES: ReadonlyMap<string, string> = new Map([["icon.svg", icon], ["style.css", style], [
   "page.js",

@@ -61,7 +61,7 @@ Deno.test("the streams of overviews share one rendering, are bounded, and end wi
   assertEquals(await nextLines(), [""]);
 });
 
-Deno.test("who did what leaves out dry runs and strangers, and nobody hides a change as one", () =>
+Deno.test("the list of changes leaves out dry runs and anonymous calls, and no change can pose as one", () =>
   withNode(async ({ ask }) => {
     await ask("POST", "/v1/config", { author: '"dry_run":true' });
     await ask("POST", "/v1/config", { dry_run: true });

@@ -66,7 +66,7 @@ export interface LocalNodeOptions {
   readonly store: RaftLogStore;
 }
 
-/** What every feature builds on: this node's identity, its place in the Raft group, and its instruments. */
+/** What every feature builds on: this node's identity, its Raft server, and its metrics and logs. */
 export class LocalNode {
   readonly config: NodeConfig;
   readonly version: string;
@@ -90,7 +90,7 @@ export class LocalNode {
   readonly machine: NodeMachine;
   readonly peers: Peers;
   readonly raft: RaftServer;
-  /** For what clients ask for. It is counted and traced, and refused unless the node is a member. */
+  /** Proposes on behalf of clients. It is counted and traced, and refuses unless the node is a member. */
   readonly proposer = new Proposer((operation, options) => this.#commit(operation, options));
   /** For pgraft's own commands. */
   readonly internal: Proposer;
@@ -156,9 +156,8 @@ export class LocalNode {
       observer: observerOf(this.metrics, this.journal, this.telemetry),
       onDiskFull: (isFull) => {
         this.isDiskFull = isFull;
-        if (isFull) {
-          LOG.error("The disk is full: writes wait until there is space, reads go on");
-        } else LOG.info("The disk has space again");
+        if (isFull) LOG.error("The disk is full: writes wait until there is space, reads go on");
+        else LOG.info("The disk has space again");
       },
     });
     this.internal = proposerOf(this.raft);
@@ -175,16 +174,12 @@ export class LocalNode {
 
   /** @throws {Problem} While the node is still bootstrapping or joining. */
   requireJoined(): void {
-    if (!this.hasJoined) {
-      throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
-    }
+    if (!this.hasJoined) throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
   }
 
   /** @throws {Problem} Also on a removed node, which would wait for a leader forever. */
   requireMember(): void {
-    if (this.stage !== "running") {
-      throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
-    }
+    if (this.stage !== "running") throw new Problem("no_quorum", this.waitingFor ?? NOT_JOINED);
   }
 
   /** @throws {Problem} Until the node has joined. */
@@ -218,7 +213,7 @@ export class LocalNode {
     return holds();
   }
 
-  /** What a member has registered, or what stands in until it has. */
+  /** What a member has registered, or a fallback until it has. */
   describe({ id, role }: Pick<MemberStatus, "id" | "role">): Pick<MemberInfo, "id" | "name" | "kind" | "api"> {
     const { kind = role === "witness" ? "witness" : "data", api = "" } = this.state(MEMBER_TABLE).get(id) ?? {};
     return { id, name: this.nameOf(id), kind, api };
@@ -277,9 +272,7 @@ export class LocalNode {
       trace?.ended(null);
       return result;
     } catch (error) {
-      if (error instanceof RaftError) {
-        this.metrics.proposals[PROPOSAL_OUTCOMES[error.code]].add();
-      }
+      if (error instanceof RaftError) this.metrics.proposals[PROPOSAL_OUTCOMES[error.code]].add();
       trace?.ended(error instanceof RaftError ? error.code : "failed");
       throw error;
     }

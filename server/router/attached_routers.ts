@@ -1,6 +1,6 @@
 /**
- * A node's side of the routers that run alone. Each such router keeps a request open at every node. The node answers it
- * when the routes change, or when it has a question about the router's sessions.
+ * A node's side of standalone routers. Each router long-polls every node. The node responds when the routes change, or
+ * when it has a query about the router's sessions.
  *
  * @module
  */
@@ -13,12 +13,12 @@ import { mergeSessionAnswers, type SessionAnswer, type SessionQuery } from "./lo
 import type { RoutingTable } from "./route_table.ts";
 import type { RouteSource } from "./router.ts";
 
-/** What a router that runs alone must know besides its table. None of it is secret. */
+/** What a standalone router must know besides its table. None of it is secret. */
 export interface ClusterDescription {
   /** The API of each member with PostgreSQL, as `HOST:PORT`. */
   readonly apis: readonly string[];
   readonly access: HbaCheckSettings;
-  /** The authority of PostgreSQL's certificates, as PEM; null without TLS. */
+  /** The CA of PostgreSQL's certificates, as PEM; null without TLS. */
   readonly authority: string | null;
   readonly electionTimeoutMs: number;
   /** Grows with each phase of each epoch. */
@@ -26,13 +26,13 @@ export interface ClusterDescription {
   readonly hasLeader: boolean;
 }
 
-/** A router's request. */
+/** A router's long poll. */
 export interface RouterPoll {
   /** A random ID of the router's process. */
   readonly router: string;
   /** Orders the router's requests. */
   readonly sequence: number;
-  /** The version of the routes that it has from this node. Empty asks for an answer at once. */
+  /** The version of the routes that the router has from this node. Empty asks for an immediate response. */
   readonly version: string;
   /** Whether the routes must first be confirmed by a majority. */
   readonly confirm: boolean;
@@ -43,7 +43,7 @@ export interface RouterPoll {
   readonly answers: readonly { readonly id: number; readonly answer: SessionAnswer }[];
 }
 
-/** The routes as they travel. */
+/** The routes in their wire format. */
 export interface SentRoutes extends ClusterDescription {
   readonly table: RoutingTable;
   readonly hba: readonly (readonly [number, string])[];
@@ -64,7 +64,7 @@ export interface RouterUpdate {
   readonly queries: readonly NumberedQuery[];
 }
 
-/** How long a request stays open without news. */
+/** How long a long poll stays open if nothing changes. */
 export const POLL_MS = 1000;
 /** A router that has sent no request for this long is forgotten, and no stop waits for it. */
 const ABSENT_MS = 2 * POLL_MS;
@@ -76,7 +76,7 @@ interface AttachedRouter {
   poll: RouterPoll;
   heardAtMs: number;
   readonly queries: NumberedQuery[];
-  /** Ends the open request; null if there is none. */
+  /** Ends the open long poll; null if there is none. */
   wake: (() => void) | null;
   /** The version of the routes with which that request came. */
   version: string;
@@ -87,7 +87,7 @@ function withoutSecrets(rules: string): string {
   return rules.replaceAll(/\b(ldapbindpasswd|radiussecrets)=("[^"]*"|\S)*/g, "$1=hidden");
 }
 
-/** The routers that run alone, as one node knows them. */
+/** The standalone routers that poll this node. */
 export class AttachedRouters {
   readonly #describe: () => ClusterDescription;
   readonly #clock: Clock;
@@ -98,7 +98,7 @@ export class AttachedRouters {
   #nextId = 1;
   #isStopped = false;
 
-  /** `source` gives them their routes and answers. */
+  /** `source` provides their routes, and answers their questions. */
   constructor(
     readonly source: RouteSource,
     { describe, clock, onReport }: { describe(): ClusterDescription; readonly clock: Clock; onReport(): void },
@@ -108,7 +108,7 @@ export class AttachedRouters {
     this.#onReport = onReport;
   }
 
-  /** Answers a router's request, as soon as there is news for it. */
+  /** Responds to a long poll as soon as there are new routes or queries. */
   async poll(poll: RouterPoll): Promise<RouterUpdate> {
     const router = this.#record(poll);
     if (poll.confirm) await this.source.confirm();
@@ -133,27 +133,25 @@ export class AttachedRouters {
     }
   }
 
-  /** How far each has come before a planned stop. */
+  /** Each router's progress towards a planned stop. */
   reports(): RouterReport[] {
     return this.#present().flatMap(({ poll }) => poll.report ?? []);
   }
 
-  /** Asks those that follow this node about their sessions. */
+  /** Queries the sessions of the routers that follow this node. */
   async query(query: SessionQuery): Promise<SessionAnswer> {
     const asked = this.#present().filter(({ poll }) => poll.follows && poll.report);
     return mergeSessionAnswers(await Promise.all(asked.map((router) => this.#ask(router, query))));
   }
 
-  /** Ends all open requests. The routers go on with the other nodes. */
+  /** Ends all long polls. The routers continue with the other nodes. */
   stop(): void {
     this.#isStopped = true;
     for (const { wake } of this.#routers.values()) wake?.();
   }
 
   async #ask(router: AttachedRouter, query: SessionQuery): Promise<SessionAnswer> {
-    if (this.#answers.size >= MAX_QUERIES) {
-      throw new Problem("busy", "Too many questions to routers are under way");
-    }
+    if (this.#answers.size >= MAX_QUERIES) throw new Problem("busy", "Too many questions to routers are under way");
     const { promise, resolve } = Promise.withResolvers<SessionAnswer>();
     const id = this.#nextId++;
     this.#answers.set(id, resolve);

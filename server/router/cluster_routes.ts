@@ -14,7 +14,7 @@ export interface AgentQueries {
   verifier(member: MemberId, user: string): Promise<string | null>;
   /** How far a primary has flushed its WAL; null if the member is not the primary of that epoch. */
   flushPosition(member: MemberId, epoch: Epoch): Promise<Lsn | null>;
-  /** Waits a moment for a member to replay an epoch's WAL up to a position. Returns how far it has come. */
+  /** Waits briefly for a member to replay an epoch's WAL up to a position. Returns its replay position. */
   awaitReplay(member: MemberId, epoch: Epoch, lsn: Lsn): Promise<Lsn>;
   /** Which backends of a member wait for synchronous replication. */
   syncWaiters(member: MemberId): Promise<ReadonlySet<number>>;
@@ -24,7 +24,6 @@ export interface AgentQueries {
   noteCancellingRole(user: string): Promise<void>;
 }
 
-/** What {@linkcode ClusterRoutes} needs of its node. */
 export interface ClusterRoutesOptions {
   readonly id: MemberId;
   readonly settings: NodeConfig["router"];
@@ -65,7 +64,7 @@ function shareFreshCalls<T>(call: () => Promise<T>): () => Promise<T> {
   };
 }
 
-/** What a node tells routers: its own, and those that run alone. */
+/** What a node tells routers: its own, and the standalone ones. */
 export class ClusterRoutes implements RouteSource {
   readonly #node: ClusterRoutesOptions;
   /** The planned stop that is prepared, and since when. */
@@ -84,9 +83,7 @@ export class ClusterRoutes implements RouteSource {
     const [state, seen] = [this.#node.state(), this.#node.observations()];
     if (seen === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
     const stop = isStopPrepared(state, seen) ? plannedStopOf(state, seen)?.id ?? null : null;
-    if (stop !== this.#prepared.id) {
-      this.#prepared = { id: stop, sinceMs: clock.nowMs() };
-    }
+    if (stop !== this.#prepared.id) this.#prepared = { id: stop, sinceMs: clock.nowMs() };
     const table = computeRoutingTable(state, seen, {
       ...settings,
       lastResort: settings.readOnlyWithoutLeader && !this.#node.hasLeader() ? id : null,
@@ -129,9 +126,7 @@ export class ClusterRoutes implements RouteSource {
   async #provenVerifier({ member, user, proof }: Question<"verifier">): Promise<string | null> {
     const { agents, clock, signal } = this.#node;
     const recent = await this.#recentVerifier(user);
-    if (recent !== null && proof.kind === "scram" && isProofOf(proof, recent)) {
-      return recent;
-    }
+    if (recent !== null && proof.kind === "scram" && isProofOf(proof, recent)) return recent;
     const found = await pollUntil(() => agents.verifier(member, user).then((one) => one ?? "", () => null), {
       clock,
       signal,
@@ -155,14 +150,14 @@ export class ClusterRoutes implements RouteSource {
     return found;
   }
 
-  /** A position that no commit exceeds which was acknowledged before the call; null while there is no primary. */
+  /** An upper bound on the position of every commit acknowledged before the call; null while there is no primary. */
   async #latestPosition(): Promise<{ epoch: Epoch; lsn: Lsn } | null> {
     const { state, agents } = this.#node;
     const { phase } = state();
     const primary = currentPrimary(state());
     if (phase.kind !== "open" || !primary) return null;
     const { epoch } = phase;
-    // A primary that has been replaced would answer too.
+    // Confirm the state too, because a deposed primary would also answer.
     const [lsn] = await Promise.all([agents.flushPosition(primary.id, epoch), this.confirm()]);
     const now = state().phase;
     return lsn !== null && now.kind === "open" && now.epoch === epoch ? { epoch, lsn } : null;

@@ -37,7 +37,7 @@ function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {
   };
 }
 
-Deno.test("mergeStats() adds up what loops did, and takes the longest of what they waited", () => {
+Deno.test("mergeStats() adds up the loops' counts, and takes the longest wait", () => {
   const one = statsOf(1);
   const ten = statsOf(10, {
     isDrained: false,

@@ -83,7 +83,7 @@ const METRICS: readonly CollectedMetric<RouterStats>[] = [
   ),
 ];
 
-/** `stats` returns null where there is no router. */
+/** `stats` returns null if there is no router. */
 export function defineRouterMetrics(collectors: MetricRegistry, stats: () => RouterStats | null): void {
   collectors.read(stats, METRICS);
 }

@@ -14,7 +14,7 @@ import {
 const QUERY_TIMEOUT_MS = 500;
 /** How long one question waits for replay. The router asks again. */
 const REPLAY_WAIT_MS = 200;
-/** The wait shares a connection with other questions of routers, so each look is short. */
+/** The wait shares a connection with other queries of routers, so each poll is short. */
 const LOOK_MS = 5;
 const POLL_MS = 1;
 const FIRST_MAJOR_WITH_WAIT = 19;
@@ -49,7 +49,7 @@ export async function queryWalPosition(
   return { lsn: parseLsn(row?.lsn ?? "") ?? 0, isStandby: row?.isStandby ?? true };
 }
 
-/** Waits a moment for a position, and returns the one that the server has then. */
+/** Waits briefly for a WAL position, and returns the one that the server has reached. */
 export async function awaitWalPosition(
   instance: Instance,
   { lsn, major, clock }: { readonly lsn: Lsn; readonly major: number; readonly clock: Clock },
@@ -67,7 +67,9 @@ export async function awaitWalPosition(
   return reached;
 }
 
-/** What a change of primary would empty, and what keeps all sessions of a database from moving. */
+/**
+ * The unlogged relations that a change of primary would empty, and what keeps all sessions of a database from moving.
+ */
 export type MoveRisks = JsonOf<typeof MOVE_RISKS_RESPONSE>;
 
 const DATABASES =
@@ -90,9 +92,7 @@ export async function queryMoveRisks(instance: Instance, clock: Clock, from: str
       obstacles.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
       for (const [relation, parts] of Map.groupBy(facts.unlogged, ({ name }) => name)) {
         const bytes = parts.reduce((sum, one) => sum + one.bytes, 0);
-        if (bytes > 0) {
-          unlogged.push({ database, relation, bytes, cache: parts.some(({ isCache }) => isCache) });
-        }
+        if (bytes > 0) unlogged.push({ database, relation, bytes, cache: parts.some(({ isCache }) => isCache) });
       }
     } catch (error) {
       unexamined.push({ database, why: messageOf(error) });

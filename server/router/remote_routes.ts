@@ -1,4 +1,4 @@
-import { type Clock, createTasks, messageOf, pause, present, withDeadline } from "../../base/mod.ts";
+import { type Clock, messageOf, pause, present, Tasks, withDeadline } from "../../base/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { POLL_MS, type RouterPoll, type RouterUpdate, type SentRoutes } from "./attached_routers.ts";
@@ -38,12 +38,12 @@ interface NodeLink {
   lastError: string;
 }
 
-/** The routes of a router that runs alone. It reports to all nodes, and follows the routes of one. */
+/** The routes of a standalone router. It reports to all nodes, and follows the routes of one. */
 export class RemoteRoutes implements RouteSource {
   readonly #options: RemoteRoutesOptions;
   readonly #id = crypto.randomUUID();
   readonly #links = new Map<string, NodeLink>();
-  readonly #tasks = createTasks();
+  readonly #tasks = new Tasks();
   #followed: NodeLink | null = null;
   #routes: SentRoutes | null = null;
   #followedAtMs = 0;
@@ -81,7 +81,7 @@ export class RemoteRoutes implements RouteSource {
     return null;
   }
 
-  /** Tells all nodes at once how far the router has come. */
+  /** Reports the router's progress to all nodes at once. */
   sendReport(): void {
     for (const link of this.#links.values()) {
       if (link.update) this.#send(link, {});
@@ -164,7 +164,9 @@ export class RemoteRoutes implements RouteSource {
     });
   }
 
-  /** Stays with a node until another is further on, because the nodes learn of a planned stop at different moments. */
+  /**
+   * Sticks with a node until another is further ahead, because the nodes learn of a planned stop at different moments.
+   */
   #choose(): void {
     const rank = ({ update }: NodeLink): number => update ? 2 * update.routes.progress + +update.routes.hasLeader : -1;
     const links = [...this.#links.values()];

@@ -151,9 +151,7 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
     lastResort: own && isReadable && readers.includes(own.id) && !isExcludedFromReads(own) ? targetOf(own, 0) : null,
   };
   const member = members.get(winner);
-  if (epoch === 0 || !member) {
-    return { ...EMPTY_ROUTING_TABLE, ...always, why: whyClosed(state) };
-  }
+  if (epoch === 0 || !member) return { ...EMPTY_ROUTING_TABLE, ...always, why: whyClosed(state) };
   const report = seen.get(winner)?.report ?? null;
   const isOpen = report?.primary?.epoch === epoch && report.primary.open;
   const primary = isOpen && winner in hbaVersions ? targetOf(member, epoch) : null;

@@ -43,7 +43,7 @@ const PHASES: readonly (readonly [string, ClusterPhase, unknown[]])[] = [
 ];
 
 for (const [when, phase, expected] of PHASES) {
-  Deno.test(`computeRoutingTable() leads and ends sessions as it must when ${when}`, () => {
+  Deno.test(`computeRoutingTable() routes and ends sessions correctly when ${when}`, () => {
     const routes = computeRoutingTable(routedState(phase, GRANT), ALL_WELL, RULES);
     assertEquals(brief(routes), expected);
     assertEquals(routes.why === "", routes.primary !== null);
@@ -116,14 +116,14 @@ Deno.test("computeRoutingTable() honours noloadbalance, and a fallback that is o
   assertEquals(computeRoutingTable(state, ALL_WELL, rules).fallback, null);
 });
 
-Deno.test("computeRoutingTable() leads no reader to a member in maintenance, or that leaves", () => {
+Deno.test("computeRoutingTable() routes no reader to a member that is in maintenance or leaving", () => {
   const members = [routedMember(1), routedMember(2, { maintenance: true }), routedMember(3, { leaving: true })];
   const state = routedState(openPhase(4), GRANT, members);
   const expected = [4, 1, [], 1, [2, 3]];
   assertEquals(brief(computeRoutingTable(state, ALL_WELL, RULES)), expected);
 });
 
-Deno.test("computeRoutingTable() leads nobody to a primary that is no member any more", () => {
+Deno.test("computeRoutingTable() routes nobody to a primary that is no longer a member", () => {
   const state = routedState(openPhase(4), GRANT, [routedMember(2), routedMember(3)]);
   assertEquals(brief(computeRoutingTable(state, ALL_WELL, RULES)), [0, 0, [], 0, [2, 3]]);
 });

@@ -1,15 +1,6 @@
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
-import {
-  type Clock,
-  createTasks,
-  every,
-  type HostPort,
-  messageOf,
-  pause,
-  present,
-  withTimeout,
-} from "../../base/mod.ts";
+import { type Clock, every, type HostPort, messageOf, pause, present, Tasks, withTimeout } from "../../base/mod.ts";
 import type { Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
@@ -68,7 +59,6 @@ export interface RouteSource {
   answer(question: LoopQuestion): Promise<string | null>;
 }
 
-/** Options of {@linkcode Router.start}. */
 export interface RouterOptions {
   readonly settings: RouterSettings;
   /** The router's certificate and the authority of PostgreSQL's; null without TLS. */
@@ -82,15 +72,15 @@ export interface RouterOptions {
   onReport(): void;
 }
 
-/** Keeps the threads that relay sessions supplied with routes, and answers their questions. */
+/** Manages the threads that relay sessions: sends them the routes, and answers their questions. */
 export class Router {
   readonly #options: RouterOptions;
   readonly #settings: LoopSettings;
   readonly #addresses = new Map<string, { address: string | null; askedAtMs: number; isAsking: boolean }>();
   readonly #cancelGate: CancelGate;
   readonly #stopping = new AbortController();
-  /** The answers that are under way, and the watch of the certificates. */
-  readonly #tasks = createTasks();
+  /** The answers that are in progress, and the watch of the certificates. */
+  readonly #tasks = new Tasks();
   readonly #requests = new Map<number, (reply: unknown) => void>();
   /** How far each loop has come before a planned stop. */
   readonly #progress = new Map<number, StopProgress>();
@@ -133,12 +123,10 @@ export class Router {
       threads: settings.threads || Math.min(navigator.hardwareConcurrency, MAX_DEFAULT_THREADS),
       listen: { read_write: await addressFor(settings.readWrite), read_only: await addressFor(settings.readOnly) },
     });
-    // The first clients must find them loaded, or their TLS would pass through.
+    // The certificates must be loaded before the first clients arrive, or their TLS would be passed through.
     router.#hasCertificates = certificates !== null && await readTls(certificates).then(() => true, () => false);
     await router.#startThreads();
-    if (certificates) {
-      router.#tasks.own(router.#watchCertificates(certificates));
-    }
+    if (certificates) router.#tasks.own(router.#watchCertificates(certificates));
     // An agent's silence causes no event, so poll.
     const timer = every(clock, electionTimeoutMs / REFRESHES_PER_TIMEOUT, () => {
       router.refreshRoutes();
@@ -165,9 +153,7 @@ export class Router {
 
   /** Collects current statistics. */
   async stats(): Promise<RouterStats> {
-    if (this.#pool && this.#pool.nowMs() >= this.#renewLeaseMs) {
-      await this.#confirm();
-    }
+    if (this.#pool && this.#pool.nowMs() >= this.#renewLeaseMs) await this.#confirm();
     return await this.#collectStats();
   }
 
@@ -181,7 +167,7 @@ export class Router {
     return mergeSessionAnswers(await this.#request(query));
   }
 
-  /** How far the router has come before a planned stop; null once it has stopped. */
+  /** The router's progress towards a planned stop; null once it has stopped. */
   report(): RouterReport | null {
     const { quietTimeoutMs, holdTimeoutMs } = this.#settings;
     const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
@@ -236,9 +222,7 @@ export class Router {
 
   #sendCertificates(): void {
     const files = this.#options.certificates;
-    if (files && this.#hasCertificates) {
-      this.#pool?.send({ kind: "certificates", files });
-    }
+    if (files && this.#hasCertificates) this.#pool?.send({ kind: "certificates", files });
   }
 
   /** Renews the lease. Concurrent callers share one renewal. */
@@ -287,9 +271,7 @@ export class Router {
 
   async #answer(question: LoopQuestion | HeldCancel): Promise<string | null> {
     const { source } = this.#options;
-    if (question.kind === "held_cancel") {
-      return await this.#cancelGate.decide(question);
-    }
+    if (question.kind === "held_cancel") return await this.#cancelGate.decide(question);
     if (question.kind !== "cancel") return await source.answer(question);
     // A cancel request goes to this router's loops, and then to the other routers. Only a loop that holds it for a
     // commit lets the query time out.
@@ -321,13 +303,11 @@ export class Router {
       signal: this.#stopping.signal,
     });
     this.#requests.delete(id);
-    if (replies.length < expected) {
-      throw new Error("The router does not answer");
-    }
+    if (replies.length < expected) throw new Error("The router does not answer");
     return replies;
   }
 
-  /** Files that can't be used are passed over: the agent reports them, and PostgreSQL keeps the former ones too. */
+  /** Unusable files are ignored: the agent reports them, and PostgreSQL keeps the former ones too. */
   async #watchCertificates(files: RouterCertificates): Promise<void> {
     const { signal } = this.#stopping;
     for (let known = ""; !signal.aborted; await pause(this.#options.clock, CERTIFICATE_CHECK_MS, signal)) {
@@ -345,9 +325,7 @@ export class Router {
     const known = this.#addresses.get(host) ?? { address: null, askedAtMs: -Infinity, isAsking: false };
     if (this.#addresses.size < MAX_HOSTS) this.#addresses.set(host, known);
     const nowMs = this.#options.clock.nowMs();
-    if (known.isAsking || nowMs - known.askedAtMs < ADDRESS_TTL_MS) {
-      return known.address;
-    }
+    if (known.isAsking || nowMs - known.askedAtMs < ADDRESS_TTL_MS) return known.address;
     known.isAsking = true;
     known.askedAtMs = nowMs;
     // After a failure the last known address stays.

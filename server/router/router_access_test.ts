@@ -45,7 +45,7 @@ function openBehindBalancer(hba: string): Promise<RouterFixture> {
   return openRouterFixture({ proxyProtocol: true }, {}, hba);
 }
 
-Deno.test("a rule for local clients lets nobody in who comes through a router from elsewhere", async () => {
+Deno.test("a rule for local clients admits no remote client through a router", async () => {
   await using scene = await openBehindBalancer("host all all 127.0.0.1/32 trust");
   const stranger = await dialFrom(scene, FOREIGN);
   await stranger.send(startupPacket());
@@ -67,13 +67,13 @@ Deno.test("an address of loopback that is not this machine's own has its own rul
   assertStringIncludes(await answerToOutsider(scene, startupPacket()), 'no pg_hba.conf entry for host "127.0.0.9"');
 });
 
-Deno.test("another machine can't say that a client is on this one", async () => {
+Deno.test("a remote proxy can't claim that a client is local", async () => {
   await using scene = await openBehindBalancer("host all all 127.0.0.0/8 trust");
   const header = proxyHeader([127, 0, 0, 1]);
   assertStringIncludes(await answerToOutsider(scene, header), "header names this machine, and came from another");
 });
 
-Deno.test("behind TLS every login must come to the same from both addresses", async () => {
+Deno.test("with TLS passthrough every login must get the same rule from both addresses", async () => {
   await using scene = await openBehindBalancer(
     "hostssl all monitor 127.0.0.0/8 trust\nhostssl all all all scram-sha-256",
   );
@@ -92,7 +92,7 @@ Deno.test("behind TLS every login must come to the same from both addresses", as
   );
 });
 
-Deno.test("a rule for everybody lets the superuser in from nowhere else", async () => {
+Deno.test("a rule for all users does not admit the superuser from other machines", async () => {
   await using scene = await openBehindBalancer(
     "host all postgres 10.9.9.8/32 scram-sha-256\nhost all all all scram-sha-256",
   );

@@ -32,7 +32,7 @@ Deno.test("a router carries a cancel request to the server of its session only",
   assertEquals(primaryOf(scene).count(), 0);
 });
 
-Deno.test("a router carries a cancel request that it can't place to the servers of sessions that it can't read", async () => {
+Deno.test("a router forwards a cancel request with an unknown key to the servers of its encrypted sessions", async () => {
   await using scene = await openRouterFixture();
   // A session behind TLS: its key can't be seen.
   const hidden = await scene.dial();
@@ -144,7 +144,7 @@ Deno.test("a router carries a held cancel request on where the statement goes on
   assertEquals(await carried.take(CANCEL_BYTES), cancelPacket(1, 1001));
 });
 
-Deno.test("a router drops a held cancel request when the reign is over", async () => {
+Deno.test("a router drops a held cancel request when the epoch is over", async () => {
   await using scene = await openRouterFixture();
   const { cancel, client } = await hold(scene);
   scene.know({ phase: sealingPhase(2) });

@@ -10,7 +10,7 @@ import {
   TLS_REQUEST_PACKET,
 } from "../../tests/kits/server/router/router_kit.ts";
 
-Deno.test("a router has few sessions logging in at once, and leads the next when one is in", async () => {
+Deno.test("a router limits concurrent logins, and starts the next when one completes", async () => {
   await using scene = await openRouterFixture({ maxLogins: 4 });
   const server = fakeServerOf(scene, 1);
   // Half of them from one address.
@@ -34,7 +34,7 @@ Deno.test("a router has few sessions logging in at once, and leads the next when
   await third.take(GREETING_BYTES);
 });
 
-Deno.test("a client that finds no place to log in is told why", async () => {
+Deno.test("a client that gets no login slot is told why", async () => {
   await using scene = await openRouterFixture({ maxLogins: 1, waitTimeoutMs: 300 });
   await scene.login();
   const late = await scene.login();
@@ -59,7 +59,7 @@ async function encrypt(
   };
 }
 
-Deno.test("a session behind TLS is in when its server has spoken at length for the second time", async () => {
+Deno.test("a TLS passthrough login counts as complete after the server's second long response", async () => {
   await using scene = await openRouterFixture({ maxLogins: 1 });
   const client = await scene.dial();
   await client.send(TLS_REQUEST_PACKET);

@@ -23,7 +23,7 @@ const NEXT_REIGN = {
   seen: reportsByMember([2, routedPrimaryReport(2, 2)], [3, routedStandbyReport(3, 2)]),
 };
 
-Deno.test("a router leads writers to the primary and passes on what they say", async () => {
+Deno.test("a router routes writers to the primary and relays their traffic", async () => {
   await using scene = await openRouterFixture();
   const { client, server } = await establishSession(scene);
   await echo(client, server, "to the server");
@@ -32,7 +32,7 @@ Deno.test("a router leads writers to the primary and passes on what they say", a
   assertEquals(sessions, [{ portKind: "read_write", member: 1, epoch: 1, count: 1 }]);
 });
 
-Deno.test("a router lets writers wait for a primary, and leads them when it opens", async () => {
+Deno.test("a router lets writers wait for a primary, and connects them when it opens", async () => {
   await using scene = await openRouterFixture({}, { phase: sealingPhase(2) });
   const clients = [await scene.login(), await scene.login()];
   await scene.until(({ waiting }) => waiting === 2);
@@ -55,7 +55,7 @@ Deno.test("a router turns a writer away that has waited long enough, and says wh
   assertEquals(refused.wait_timeout, 1);
 });
 
-Deno.test("a router tells a client that asked for TLS in clear why it is turned away", async () => {
+Deno.test("a router tells a client that asked for TLS in plaintext why it is refused", async () => {
   await using scene = await openRouterFixture({ waitTimeoutMs: 100 }, { phase: sealingPhase(2) });
   const client = await scene.dial();
   await client.send(TLS_REQUEST_PACKET);
@@ -104,7 +104,7 @@ Deno.test("a router ends readers of the standby that takes over", async () => {
   await echo(third.client, third.server, "still here");
 });
 
-Deno.test("a router that has lost the quorum lets new writers wait and old sessions be", async () => {
+Deno.test("a router that has lost the quorum makes new writers wait and keeps old sessions", async () => {
   await using scene = await openRouterFixture();
   const old = await establishSession(scene);
   scene.know({ hasContact: false });
@@ -128,7 +128,7 @@ Deno.test("a router asks for the state to be confirmed while writers come, and o
   assert(scene.confirms() <= count);
 });
 
-Deno.test("a router leads readers to standbys in turn, and past one that can't be reached", async () => {
+Deno.test("a router routes readers to standbys round robin, and skips one that can't be reached", async () => {
   await using scene = await openRouterFixture();
   await establishSession(scene, 2, "read_only");
   await establishSession(scene, 3, "read_only");
@@ -179,7 +179,7 @@ Deno.test("a router closes bad clients by their deadlines, and others are unhurt
   assertEquals([refused.startup_timeout, refused.bad_startup], [2, 1]);
 });
 
-Deno.test("a router passes on that one side writes no more", async () => {
+Deno.test("a router forwards a half-close", async () => {
   await using scene = await openRouterFixture();
   const { client, server } = await establishSession(scene);
   await client.conn.closeWrite();
@@ -190,7 +190,7 @@ Deno.test("a router passes on that one side writes no more", async () => {
   await scene.until(({ sessions }) => sessions.length === 0);
 });
 
-Deno.test("a router holds a fast side back and loses no byte", async () => {
+Deno.test("a router applies backpressure to a fast side and loses no byte", async () => {
   await using scene = await openRouterFixture();
   const { client, server } = await establishSession(scene);
   const bytes = new Uint8Array(16 << 20);
@@ -230,7 +230,7 @@ Deno.test("a router takes the client's address from a balancer, and nobody witho
   assertStringIncludes(await (await scene.login()).rest(), "PROXY");
 });
 
-Deno.test("a router goes on in clear where the server does not encrypt, and blindly where it does", async () => {
+Deno.test("a router continues in plaintext if the server does not encrypt, and passes encryption through if it does", async () => {
   await using scene = await openRouterFixture();
   const [clear, blind] = [await scene.dial(), await scene.dial()];
   const warning = protocolMessage("N", "RSyncRepWaitForLSN\0\0");
@@ -254,7 +254,7 @@ Deno.test("a router goes on in clear where the server does not encrypt, and blin
   assertEquals(await blind.take(warning.length), warning);
 });
 
-Deno.test("a router makes a lost connection of a success that nobody else holds", async () => {
+Deno.test("a router closes the connection instead of relaying the success of an unreplicated commit", async () => {
   await using scene = await openRouterFixture();
   const { client, server } = await establishSession(scene);
   await server.send(
@@ -281,7 +281,7 @@ Deno.test("a router that is drained takes nobody new, and resumes", async () => 
   await establishSession(scene);
 });
 
-Deno.test("a router ends sessions in which nothing is said, where that is wanted", async () => {
+Deno.test("a router ends idle sessions if that is configured", async () => {
   await using scene = await openRouterFixture({ idleTimeoutMs: 300 });
   const { client } = await establishSession(scene);
   assertEquals(await client.rest(), "");
@@ -299,7 +299,7 @@ Deno.test("a router says that its port is taken", async () => {
   );
 });
 
-Deno.test("a router keeps nothing of many short sessions", async () => {
+Deno.test("a router leaks nothing over many short sessions", async () => {
   await using scene = await openRouterFixture();
   const countFiles = (): number => [...Deno.readDirSync("/proc/self/fd")].length;
   const round = async (count: number): Promise<void> => {

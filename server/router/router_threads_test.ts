@@ -40,7 +40,7 @@ async function crowd(
   return sessions;
 }
 
-Deno.test("a router gets threads as clients come, and each serves as many of them", async () => {
+Deno.test("a router adds threads as clients come, and balances clients over them", async () => {
   await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   for (const { client, server } of sessions) {
@@ -71,7 +71,7 @@ Deno.test("a router's threads end all sessions of an epoch when the attempt on t
   assertEquals([ended.epoch_over, threads], [15, [0, 0, 0]]);
 });
 
-Deno.test("a router's threads keep its limits together, and give back what is free again", async () => {
+Deno.test("a router's threads share its limits, and release what is free again", async () => {
   await using scene = await openRouterFixture({
     threads: THREADS,
     maxConnections: 16,
@@ -97,7 +97,7 @@ Deno.test("a router's threads keep its limits together, and give back what is fr
   assertEquals([refused.waiting_full, refused.too_many], [1, 1]);
 });
 
-Deno.test("a router's threads lead readers to standbys in turn, all together", async () => {
+Deno.test("a router's threads share one round robin over the standbys", async () => {
   await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   for (let left = 5; left > 0; left--) {
@@ -127,7 +127,7 @@ Deno.test("a cancel request reaches its session in whatever thread that is", asy
   await scene.until(({ cancels }) => cancels === 0);
 });
 
-Deno.test("a cancel request that no thread can place goes once to every server with sessions that can't be read", async () => {
+Deno.test("a cancel request with a key that no thread knows goes once to every server with encrypted sessions", async () => {
   await using scene = await openRouterFixture({ threads: THREADS });
   // Sessions behind TLS in all threads: their keys can't be seen.
   await crowd(scene);
@@ -184,7 +184,7 @@ Deno.test("a cancel request of another thread is held while the commit waits, an
   assertEquals((await scene.router.stats()).heldCancels, sessions.length);
 });
 
-Deno.test("a cancel request of another thread is dropped when the reign is over", async () => {
+Deno.test("a cancel request of another thread is dropped when the epoch is over", async () => {
   await using scene = await openRouterFixture({ threads: THREADS });
   const sessions = await crowd(scene);
   const cancels = await holdCancels(scene, sessions.length);
@@ -204,7 +204,7 @@ Deno.test("a router's threads drain and resume together", async () => {
   for (let left = THREADS; left > 0; left--) await establishSession(scene);
 });
 
-Deno.test("a router's threads keep nothing of many short sessions", async () => {
+Deno.test("a router's threads leak nothing over many short sessions", async () => {
   await using scene = await openRouterFixture({ threads: THREADS });
   const countFiles = (): number => [...Deno.readDirSync("/proc/self/fd")].length;
   await crowd(scene);

@@ -1,7 +1,6 @@
 import * as v from "valibot";
 import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
 
-/** The answer of `POST /v1/router/survey`. */
 export const SURVEY_RESPONSE = responseSchema("What a switchover would do to the primary's sessions", {
   movable: described(UINT, "Sessions that would go on with the new primary"),
   ending: v.array(
@@ -14,7 +13,6 @@ export const SURVEY_RESPONSE = responseSchema("What a switchover would do to the
   missing: MISSING,
 });
 
-/** The answer of `GET /v1/router/risks`. */
 export const MOVE_RISKS_RESPONSE = responseSchema(
   "What a change of primary would empty, and what keeps all sessions of a database from moving",
   {

@@ -33,19 +33,25 @@ import type { CancelRequest } from "./wire/startup.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;
 const SYNC_WAITERS_TIMEOUT_MS = 1000;
-/** How long a read of PostgreSQL's certificate authority is used. */
-const AUTHORITY_MS = 5000;
+/** How long the CA file of PostgreSQL is cached. */
+const CA_CACHE_MS = 5000;
+/** The phases of an epoch, in order. */
 const PHASES = ["unformed", "founding", "sealing", "granted", "open"];
+/** A longer list of cancelling roles becomes `*`. */
 const MAX_ROLE_LIST_CHARS = 2000;
-const NOTE_ROLE_MS = { timeout: 10_000, retry: 100 };
-/** Anybody can send cancel requests. Spaced out, their lookups share one connection to each member. */
-const LOOKUP_MS = { spacing: 15, longestWait: 2000 };
+/** Recording a role is a compare-and-set of the configuration, so it is retried for this long. */
+const NOTE_ROLE_TIMEOUT_MS = 10_000;
+const NOTE_ROLE_RETRY_MS = 100;
+/** Anybody can send cancel requests. Spaced this far apart, their lookups share one connection to each member. */
+const CANCEL_LOOKUP_INTERVAL_MS = 15;
+/** A lookup that would have to wait longer for its turn is dropped. */
+const MAX_CANCEL_LOOKUP_WAIT_MS = 2000;
 /** The timeout of the query for waiting backends. */
 const QUERY_TIMEOUT_MS = 500;
 /** The minimum interval between queries. Router clients can trigger any number of requests, so these share a query. */
 const QUERY_INTERVAL_MS = 20;
 
-/** The router's part of a node: its own router, if one is configured, and its service for routers that run alone. */
+/** The router's part of a node: its own router, if one is configured, and its service for standalone routers. */
 export class Routing {
   /** Null on a witness. */
   readonly attached: AttachedRouters | null;
@@ -76,7 +82,7 @@ export class Routing {
     const certificates = postgresCertificatesOf(config.postgresql);
     this.#readAuthority = shareResult(
       async () => this.#authority = certificates && await Deno.readTextFile(certificates.ca).catch(() => ""),
-      { nowMs: () => clock.nowMs(), forMs: AUTHORITY_MS },
+      { nowMs: () => clock.nowMs(), forMs: CA_CACHE_MS },
     );
     const source = new ClusterRoutes({
       id,
@@ -102,9 +108,7 @@ export class Routing {
     const { node: { config, clock }, agent } = this.ha;
     if (!this.attached) return;
     await this.#readAuthority();
-    if (config.router.readWrite === null && config.router.readOnly === null) {
-      return;
-    }
+    if (config.router.readWrite === null && config.router.readOnly === null) return;
     this.router = await Router.start({
       settings: config.router,
       certificates: postgresCertificatesOf(config.postgresql),
@@ -122,7 +126,7 @@ export class Routing {
     this.attached?.refreshRoutes();
   }
 
-  /** How far this node's router and those that run alone have come before a planned stop; null without any. */
+  /** The progress of this node's router and the standalone ones towards a planned stop; null without any. */
   report(): RouterReport | null {
     const reports = [this.router?.report() ?? [], this.attached?.reports() ?? []].flat();
     if (reports.length === 0) return null;
@@ -137,7 +141,7 @@ export class Routing {
     return { ...mergeSessionAnswers(answers.map(({ answer }) => answer)), missing };
   }
 
-  /** Has the primary examine its databases. */
+  /** Asks the primary to examine its databases. */
   async askMoveRisks(from = ""): Promise<MoveRisks> {
     const primary = currentPrimary(this.ha.state());
     if (primary) return await this.#risks.ask(primary.id, from);
@@ -151,7 +155,7 @@ export class Routing {
 
   #describe(): ClusterDescription {
     const { node, reports } = this.ha;
-    // An answer can't wait for the file, so it is read for the next one.
+    // This method is synchronous, so it refreshes the cached CA for the next call.
     void this.#readAuthority();
     const state = this.ha.state();
     return {
@@ -179,12 +183,16 @@ export class Routing {
     });
     const replayed = question("await_replay", async ([epoch, lsn]: [number, number]) => {
       const report = reports.report(node.id);
-      // A position says nothing in the history of another epoch.
+      // An LSN is meaningless in the history of another epoch.
       if (!ha.local || (report?.primary ?? report?.following)?.epoch !== epoch) return 0;
       return await awaitWalPosition(ha.local.instance, { lsn, major: ha.local.binaries.major, clock: node.clock });
     });
-    const findWaiters = createSyncWaiterLookup(ha.local, node.clock);
-    const waiters = question("sync_waiters", async (_input: null) => [...await findWaiters()], SYNC_WAITERS_TIMEOUT_MS);
+    const backends = new SyncWaiters(ha.local, node.clock);
+    const waiters = question(
+      "sync_waiters",
+      async (_input: null) => [...await backends.find()],
+      SYNC_WAITERS_TIMEOUT_MS,
+    );
     return {
       verifier: (id, user) => verifier.ask(id, user),
       flushPosition: (id, epoch) => flushed.ask(id, epoch),
@@ -198,8 +206,8 @@ export class Routing {
   async #cancel({ pid, key }: CancelRequest): Promise<CancelLookupResult> {
     const { node: { clock, signal }, reports } = this.ha;
     const waitMs = Math.max(0, this.#nextLookupMs - clock.nowMs());
-    if (waitMs > LOOKUP_MS.longestWait) return NO_SESSIONS;
-    this.#nextLookupMs = clock.nowMs() + waitMs + LOOKUP_MS.spacing;
+    if (waitMs > MAX_CANCEL_LOOKUP_WAIT_MS) return NO_SESSIONS;
+    this.#nextLookupMs = clock.nowMs() + waitMs + CANCEL_LOOKUP_INTERVAL_MS;
     if (waitMs > 0) await pause(clock, waitMs, signal);
     const asked = [...this.ha.state().members.keys()].filter((id) => !reports.isLost(id)).map((id) =>
       this.#sessions.ask(id, { kind: "cancel", pid, key }).catch(() => NO_SESSIONS)
@@ -225,52 +233,44 @@ async function noteCancellingRole(ha: Ha, user: string): Promise<void> {
       comment: "The role cancels statements by process ID, so its sessions no longer move",
       expectedVersion: version,
     }).catch(() => null);
-  }, { clock: ha.node.clock, timeoutMs: NOTE_ROLE_MS.timeout, everyMs: NOTE_ROLE_MS.retry, signal: ha.node.signal });
-  if (added === null) {
-    throw new Error("The cluster's configuration could not be changed");
-  }
+  }, { clock: ha.node.clock, timeoutMs: NOTE_ROLE_TIMEOUT_MS, everyMs: NOTE_ROLE_RETRY_MS, signal: ha.node.signal });
+  if (added === null) throw new Error("The cluster's configuration could not be changed");
 }
 
-/** Finds the pids of the local backends that wait for synchronous replication. */
-type FindSyncWaiters = () => Promise<ReadonlySet<number>>;
+/** Finds the local backends that wait for synchronous replication, on a dedicated connection. */
+export class SyncWaiters {
+  /** Null on a witness. */
+  readonly #local: LocalPostgres | null;
+  readonly #clock: Clock;
+  #running: Promise<unknown> = Promise.resolve();
+  /** The query that has not started yet. */
+  #next: Promise<ReadonlySet<number>> | null = null;
+  #queriedMs = -Infinity;
 
-/**
- * Creates the lookup of backends that wait for synchronous replication. Each caller gets the result of a query that
- * started after its call, on a dedicated connection.
- *
- * @param local This node's PostgreSQL; null where it has none.
- * @param clock The time source.
- */
-export function createSyncWaiterLookup(local: LocalPostgres | null, clock: Clock): FindSyncWaiters {
-  let next: Promise<ReadonlySet<number>> | null = null;
-  let current: Promise<unknown> = Promise.resolve();
-  let lookedMs = -Infinity;
+  constructor(local: LocalPostgres | null, clock: Clock) {
+    this.#local = local;
+    this.#clock = clock;
+  }
 
-  async function lookAfter(former: Promise<unknown>): Promise<ReadonlySet<number>> {
+  /** Returns their PIDs, from a query that starts after this call. Concurrent callers share it. */
+  find(): Promise<ReadonlySet<number>> {
+    if (this.#next) return this.#next;
+    this.#next = this.#queryAfter(this.#running);
+    this.#running = this.#next.catch(() => {});
+    return this.#next;
+  }
+
+  async #queryAfter(former: Promise<unknown>): Promise<ReadonlySet<number>> {
     await former;
-    const pauseMs = lookedMs + QUERY_INTERVAL_MS - clock.nowMs();
-    if (pauseMs > 0) {
-      await pause(clock, pauseMs);
-    }
-    next = null;
-    lookedMs = clock.nowMs();
-    return await querySyncWaiters(local);
+    const pauseMs = this.#queriedMs + QUERY_INTERVAL_MS - this.#clock.nowMs();
+    if (pauseMs > 0) await pause(this.#clock, pauseMs);
+    this.#next = null;
+    this.#queriedMs = this.#clock.nowMs();
+    const rows = await this.#local?.instance.query<{ pid: number }>(
+      "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'",
+      [],
+      { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" },
+    );
+    return new Set(rows?.map(({ pid }) => pid));
   }
-
-  return () => {
-    if (next) return next;
-    next = lookAfter(current);
-    current = next.catch(() => {});
-    return next;
-  };
-}
-
-async function querySyncWaiters(local: LocalPostgres | null): Promise<ReadonlySet<number>> {
-  if (!local) return new Set();
-  const rows = await local.instance.query<{ pid: number }>(
-    "select pid from pg_catalog.pg_stat_activity where wait_event = 'SyncRep'",
-    [],
-    { timeoutMs: QUERY_TIMEOUT_MS, connection: "waits" },
-  );
-  return new Set(rows.map(({ pid }) => pid));
 }

@@ -1,10 +1,10 @@
 import { join } from "node:path";
-import { createWaker, type HostPort, messageOf, present, systemClock } from "../../base/mod.ts";
+import { type HostPort, messageOf, present, systemClock, Waker } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import { generateAuthority, generateTlsKey, issueNodeCertificate } from "../members/authority.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { createMetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
+import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
 import type { RouterSettings } from "./loop/messages.ts";
 import { defineRouterMetrics } from "./metrics.ts";
 import { RemoteRoutes } from "./remote_routes.ts";
@@ -18,7 +18,7 @@ export interface StandaloneRouterOptions {
   readonly tokenFile: string;
   /** The authority of the API's certificates; null for the system's. */
   readonly caFile: string | null;
-  /** What the router shows its clients; null for a certificate that it makes itself. */
+  /** The certificate that the router presents to clients; null for a self-signed one. */
   readonly tls: { readonly cert: string; readonly key: string } | null;
   /** Where it answers health checks; null for nowhere. */
   readonly health: HostPort | null;
@@ -30,7 +30,7 @@ export interface StandaloneRouterOptions {
 const REREAD_MS = 5000;
 const LOG = logger("router");
 
-/** Writes a certificate that nothing vouches for. It is enough for `sslmode=require` and for channel binding. */
+/** Writes a self-signed certificate. It is enough for `sslmode=require` and for channel binding. */
 async function writeOwnCertificate(directory: string): Promise<{ cert: string; key: string }> {
   const files = { cert: join(directory, "router.crt"), key: join(directory, "router.key") };
   const key = generateTlsKey();
@@ -44,12 +44,10 @@ async function writeOwnCertificate(directory: string): Promise<{ cert: string; k
 async function answerHealthCheck(router: Router, { url }: Request): Promise<Response> {
   const { pathname } = new URL(url);
   if (pathname === "/livez") return Response.json({ live: true });
-  if (pathname !== "/readyz" && pathname !== "/metrics") {
-    return new Response(null, { status: 404 });
-  }
+  if (pathname !== "/readyz" && pathname !== "/metrics") return new Response(null, { status: 404 });
   const stats = await router.stats();
   if (pathname === "/metrics") {
-    const collectors = createMetricRegistry();
+    const collectors = new MetricRegistry();
     defineRouterMetrics(collectors, () => stats);
     return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
   }
@@ -66,7 +64,7 @@ export async function runStandaloneRouter(
 ): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
-  const waker = createWaker(clock);
+  const waker = new Waker(clock);
   signal.addEventListener("abort", () => waker.wake());
   let token = await readSecretFile(tokenFile);
   let router: Router | null = null;
@@ -92,9 +90,7 @@ export async function runStandaloneRouter(
     });
     if (source.sent === null) continue;
     const { authority, access, electionTimeoutMs } = source.sent;
-    if (authority !== null && authority !== written) {
-      await Deno.writeTextFile(files.ca, written = authority);
-    }
+    if (authority !== null && authority !== written) await Deno.writeTextFile(files.ca, written = authority);
     if (router) continue;
     const started = router = await Router.start({
       settings,

@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
-import { createSyncWaiterLookup } from "./service.ts";
+import { SyncWaiters } from "./service.ts";
 
-Deno.test("one look answers all who asked before it began, and the next one comes after a pause", async () => {
+Deno.test("one query answers all who asked before it began, and the next one comes after a pause", async () => {
   const looks: number[] = [];
   let nowMs = 1000;
   const instance = {
@@ -16,7 +16,7 @@ Deno.test("one look answers all who asked before it began, and the next one come
       return Promise.resolve([{ pid: looks.length }]);
     },
   };
-  const find = createSyncWaiterLookup({ instance } as unknown as LocalPostgres, {
+  const backends = new SyncWaiters({ instance } as unknown as LocalPostgres, {
     nowMs: () => nowMs,
     after: (ms, run) => {
       nowMs += ms;
@@ -24,13 +24,13 @@ Deno.test("one look answers all who asked before it began, and the next one come
       return { cancel: () => {} };
     },
   });
-  const first = await Promise.all(Array.from({ length: 1000 }, () => find()));
+  const first = await Promise.all(Array.from({ length: 1000 }, () => backends.find()));
   assertEquals(new Set(first.flatMap((waiters) => [...waiters])), new Set([1]));
-  assertEquals([...await find()], [2]);
+  assertEquals([...await backends.find()], [2]);
   assertEquals(looks, [1000, 1020]);
 });
 
 Deno.test("nobody waits on a node without PostgreSQL", async () => {
   const clock = { nowMs: () => 0, after: () => ({ cancel: () => {} }) };
-  assertEquals(await createSyncWaiterLookup(null, clock)(), new Set());
+  assertEquals(await new SyncWaiters(null, clock).find(), new Set());
 });

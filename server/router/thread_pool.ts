@@ -74,9 +74,7 @@ export class ThreadPool {
   }
 
   send(command: ThreadCommand): void {
-    if (["table", "lease", "certificates"].includes(command.kind)) {
-      this.#lastCommands.set(command.kind, command);
-    }
+    if (["table", "lease", "certificates"].includes(command.kind)) this.#lastCommands.set(command.kind, command);
     for (const thread of this.#threads) thread.send(command);
   }
 
@@ -96,9 +94,7 @@ export class ThreadPool {
     const { call } = this.#libc;
     // Some clients may still be queued between the loops.
     for (const loop of this.#threads.keys()) {
-      for (let client; (client = this.#shared.take(loop));) {
-        call.close(client.fd);
-      }
+      for (let client; (client = this.#shared.take(loop));) call.close(client.fd);
     }
     for (const fd of this.#eventFds) call.close(fd);
     this.#libc.close();
@@ -108,11 +104,9 @@ export class ThreadPool {
   /** If that fails, the running threads serve all clients, only slower. */
   #grow(): void {
     if (this.#ending) return;
-    this.#growing ??= this.#startThread({ ...this.#settings, listen: { read_write: null, read_only: null } }).catch((
-      error,
-    ) => LOG.warning("The router could not start another thread", { reason: messageOf(error) })).finally(() =>
-      this.#growing = null
-    );
+    this.#growing ??= this.#startThread({ ...this.#settings, listen: { read_write: null, read_only: null } })
+      .catch((error) => LOG.warning("The router could not start another thread", { reason: messageOf(error) }))
+      .finally(() => this.#growing = null);
   }
 
   async #startThread(settings: LoopSettings): Promise<ListeningPorts> {
@@ -191,7 +185,7 @@ function addUp<K extends string, T extends Record<K, number>>(one: T, other: T, 
   return { ...one, ...Object.fromEntries(keys.map((key) => [key, one[key] + other[key]])) };
 }
 
-/** Merges the progress of loops or routers before a stop. Together they are as far as the slowest, but hold as soon as one does. */
+/** Merges the progress of loops or routers towards a stop: that of the slowest, but `holding` once any holds. */
 export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
   const stop = parts[0]?.stop ?? null;
   const stages = parts.map((one) => one.stop === stop ? one.stage : "waiting");

@@ -86,7 +86,7 @@ Deno.test("a pool ends as a whole where one of its threads fails, and says why",
   await untilFilesClosed(before);
 });
 
-longTest("a pool that is stopped ends all its sessions, for no reason of its own", async () => {
+longTest("a pool that is stopped ends all its sessions, and reports no failure", async () => {
   const before = countFiles();
   for (let round = 0; round < ROUNDS; round++) {
     await withPool(async (pool, clients) => {

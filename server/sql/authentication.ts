@@ -111,12 +111,8 @@ async function readStartup(connection: ClientConnection, maxBytes: number): Prom
       await connection.write("N", AUTH_TIMEOUT_MS);
       continue;
     }
-    if (code >>> 16 !== PG_PROTOCOL_VERSION >>> 16) {
-      throw new ClientProtocolError("The client speaks another protocol");
-    }
-    if (code !== PG_PROTOCOL_VERSION) {
-      await connection.write(negotiateVersion(), AUTH_TIMEOUT_MS);
-    }
+    if (code >>> 16 !== PG_PROTOCOL_VERSION >>> 16) throw new ClientProtocolError("The client speaks another protocol");
+    if (code !== PG_PROTOCOL_VERSION) await connection.write(negotiateVersion(), AUTH_TIMEOUT_MS);
     return body;
   }
   throw new ClientProtocolError("The client sent too many encryption requests");

@@ -14,7 +14,6 @@ const DRAIN_TIMEOUT_MS = 500;
 const REFUSE_TIMEOUT_MS = 100;
 const ACCEPT_RETRY_MS = 100;
 
-/** Options of {@linkcode startBridge}. */
 export interface BridgeOptions extends Omit<SessionOptions, "guard" | "from"> {
   /** The socket; null without a PostgreSQL. */
   readonly socket: BridgeSocket | null;
@@ -29,12 +28,7 @@ interface BridgeSocket {
   readonly port: number;
 }
 
-/**
- * Starts the bridge: the listeners that serve pgraft's SQL functions over PostgreSQL's protocol.
- *
- * @param options The addresses and the node.
- * @returns A handle that stops the listeners.
- */
+/** Starts the bridge: the listeners that serve pgraft's SQL functions over PostgreSQL's protocol. */
 export async function startBridge({ socket, tcp, ...shared }: BridgeOptions): Promise<BridgeListener> {
   const listeners: BridgeListener[] = [];
   if (socket) {
@@ -70,17 +64,12 @@ async function listenAt(socket: BridgeSocket): Promise<Deno.Listener<Deno.UnixCo
   return listener;
 }
 
-/** A running SQL listener. */
 export interface BridgeListener {
   /** Stops accepting, and closes open connections after a short wait. */
   stop(): Promise<void>;
 }
 
-/**
- * Accepts and serves the clients of a listener.
- *
- * @param listener The listening socket, which `stop` closes.
- */
+/** Accepts and serves the clients of a listener. */
 function acceptClients(listener: Deno.Listener<Deno.Conn>, options: Omit<SessionOptions, "from">): BridgeListener {
   const clients = new Map<ClientConnection, Promise<void>>();
   let isStopping = false;
@@ -102,7 +91,7 @@ function acceptClients(listener: Deno.Listener<Deno.Conn>, options: Omit<Session
 
   const accepting = (async () => {
     while (!isStopping) {
-      // It fails when the listener is closed, and while the process is out of files.
+      // accept() fails when the listener is closed, and while the process is out of file descriptors.
       const conn = await listener.accept().catch(() => null);
       if (conn === null) {
         if (!isStopping) await pause(systemClock(), ACCEPT_RETRY_MS);
@@ -121,9 +110,7 @@ function acceptClients(listener: Deno.Listener<Deno.Conn>, options: Omit<Session
       );
     }
   })().catch((error) => {
-    if (!isStopping) {
-      LOG.error("The SQL listener stopped accepting connections", { reason: messageOf(error) });
-    }
+    if (!isStopping) LOG.error("The SQL listener stopped accepting connections", { reason: messageOf(error) });
   });
 
   return {

@@ -98,7 +98,7 @@ Deno.test({
   },
 });
 
-Deno.test("the bridge lets go of who does not speak its protocol, and serves others", async () =>
+Deno.test("the bridge disconnects a client that does not speak its protocol, and serves others", async () =>
   withSocket(await contextBeforeBootstrap(), async (path) => {
     assertEquals(((await Deno.stat(path)).mode ?? 0) & 0o777, 0o600);
     const greetings = ["GET / HTTP/1.1\r\n\r\n", "\0\0\0\x04", "\xff\xff\xff\xff", "\0\0\0\x08\0\x02\0\0"];
@@ -153,14 +153,14 @@ async function withSocket(context: BridgeContext, run: (path: string) => Promise
   }
 }
 
-Deno.test("a call that comes along with a connection is answered with its opening", async () =>
+Deno.test("a call in the startup message is answered with the startup response", async () =>
   withSocket(await contextBeforeBootstrap(), async (path) => {
     const { conn, told } = await bring(path, "pgraft_get_leader");
     using _ = conn;
     assertMatch(told, /A\0\0\0.\0{4}answer\0\{"value":0\}\0Z/s);
   }));
 
-Deno.test("a call that comes along and fails is told of when it is asked for", async () =>
+Deno.test("a startup call that fails reports its error when the result is fetched", async () =>
   withSocket(await contextBeforeBootstrap(), async (path) => {
     const { conn, told } = await bring(path, "nothing");
     using _ = conn;
@@ -169,7 +169,7 @@ Deno.test("a call that comes along and fails is told of when it is asked for", a
     assertMatch(await untilReady(conn), /C42883\0/);
   }));
 
-Deno.test("a call that takes long does not keep its client at the door", async () => {
+Deno.test("a slow startup call does not delay the login", async () => {
   const done = Promise.withResolvers<void>();
   const context = await contextBeforeBootstrap();
   const raft = { read: () => done.promise } as unknown as RaftServer;

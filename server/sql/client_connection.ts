@@ -38,9 +38,7 @@ export class ClientConnection {
   write(text: RawText, timeoutMs: number): Promise<void> {
     const bytes = bytesOfRawText(text);
     return this.#within(timeoutMs, async () => {
-      for (let at = 0; at < bytes.length;) {
-        at += await this.#conn.write(bytes.subarray(at));
-      }
+      for (let at = 0; at < bytes.length;) at += await this.#conn.write(bytes.subarray(at));
     });
   }
 

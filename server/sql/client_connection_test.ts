@@ -49,7 +49,7 @@ Deno.test("a message that is too long, or shorter than its length, is refused", 
   }
 });
 
-Deno.test("a client that hangs up in the middle of a message has said nothing", async () => {
+Deno.test("a client that hangs up in the middle of a message yields no message", async () => {
   const sent = messageOf("Q", new Uint8Array(100)).subarray(0, 50);
   assertEquals(await new ClientConnection(connOf(sent, 10)).next(...LIMITS), null);
 });

@@ -17,9 +17,7 @@ function raftStatusOrNull({ node }: BridgeContext): RaftStatus | null {
 /** This node's Raft role, as the SQL functions name it. */
 function raftStateName(context: BridgeContext): string {
   const role = raftStatusOrNull(context)?.role;
-  if (role === undefined || context.node.stage !== "running") {
-    return "unknown";
-  }
+  if (role === undefined || context.node.stage !== "running") return "unknown";
   return role === "pre_candidate" ? "candidate" : role;
 }
 

@@ -24,9 +24,9 @@ export interface BridgeContext {
   readonly health: HealthMonitor;
   readonly settings: GucService;
   readonly hub: WatchHub;
-  /** Changes that came over the bridge and are under way. */
+  /** Changes that came over the bridge and are in progress. */
   readonly pending: Set<PendingSqlCall>;
-  /** Of what came over the bridge; `connections` are those that are open. */
+  /** Counts of the bridge's traffic; `connections` are the open ones. */
   readonly counts: Record<"puts" | "deletes" | "gets" | "failedAppends" | "connections", number>;
   /** Schedules a graceful stop of the node. */
   stopNode(): void;

@@ -173,9 +173,7 @@ async function append(context: BridgeContext, text: string, end: CallDeadline): 
       new TextEncoder().encode(text),
       (data) => node.proposer.propose(REPLICATED_LOG, data, options),
     );
-    if (result.type === "refused") {
-      throw new SqlProblem("22023", result.message);
-    }
+    if (result.type === "refused") throw new SqlProblem("22023", result.message);
   } catch (error) {
     context.counts.failedAppends += 1;
     throw error;
@@ -216,9 +214,7 @@ export const LOG_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   pgraft_log_append: async (context, args, end) => {
     const term = requireNumberArgument(args, 0, "term");
     const now = context.node.status().term;
-    if (term !== now) {
-      throw new Problem("conflict", `invalid term ${term}: the present one is ${now}`);
-    }
+    if (term !== now) throw new Problem("conflict", `invalid term ${term}: the present one is ${now}`);
     return await append(context, requireTextArgument(args, 1, "data"), end);
   },
   pgraft_read_log: async (context, args) => JSON.stringify(await readEntry(context, positionOf(args))),

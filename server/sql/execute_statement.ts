@@ -54,9 +54,6 @@ export function isMutatingStatement(statement: BridgeStatement): boolean {
 /**
  * Executes a statement.
  *
- * @param context The node.
- * @param statement The parsed statement.
- * @param caller The principal and the deadline.
  * @throws {Error} When it failed; see `toSqlError`.
  */
 export async function executeStatement(
@@ -64,12 +61,8 @@ export async function executeStatement(
   statement: Extract<BridgeStatement, { kind: "call" | "select" }>,
   caller: SqlCaller,
 ): Promise<ResultSet> {
-  if (statement.kind === "select") {
-    return await executeSelect(context, statement, caller);
-  }
-  if (caller.principal !== "extension") {
-    throw new SqlProblem("42501", "Only the extension may use CALL");
-  }
+  if (statement.kind === "select") return await executeSelect(context, statement, caller);
+  if (caller.principal !== "extension") throw new SqlProblem("42501", "Only the extension may use CALL");
   const result = await run(context, statement.operation, statement.arguments, caller.end);
   const json = Array.isArray(result) ? { rows: result } : { value: result };
   return { columns: ["answer"], rows: [[asciiJson(json)]] };
@@ -114,28 +107,20 @@ async function executeSelect(
 ): Promise<ResultSet> {
   if (args === null) {
     const view = SQL_VIEWS.find((one) => one.name === name);
-    if (!view) {
-      throw new SqlProblem("42P01", `There is no view "${name}" here`);
-    }
+    if (!view) throw new SqlProblem("42P01", `There is no view "${name}" here`);
     if (principal === "monitor" && view.access === "admin") {
       throw new SqlProblem("42501", `Only pgraft_admin may read ${name}`);
     }
     return toResultSet(view.columns, await run(context, view.operation, [], end));
   }
   const row = SQL_FUNCTIONS.find((one) => one.name === name && fits(one, args));
-  if (!row) {
-    throw new SqlProblem("42883", `There is no function ${name} that takes these values`);
-  }
+  if (!row) throw new SqlProblem("42883", `There is no function ${name} that takes these values`);
   if (principal === "monitor" && row.access === "admin") {
     throw new SqlProblem("42501", `Only pgraft_admin may call ${name}`);
   }
   const { implementation, returns } = row;
-  if (implementation.kind === "refuse") {
-    throw new SqlProblem("0A000", implementation.why, implementation.instead);
-  }
-  if (implementation.kind === "body") {
-    throw new SqlProblem("0A000", `${name} needs a database: call it in PostgreSQL`);
-  }
+  if (implementation.kind === "refuse") throw new SqlProblem("0A000", implementation.why, implementation.instead);
+  if (implementation.kind === "body") throw new SqlProblem("0A000", `${name} needs a database: call it in PostgreSQL`);
   const result = await run(context, implementation.operation, args, end);
   return returns.kind === "rows" ? toResultSet(returns.columns, result) : { columns: [name], rows: [[asText(result)]] };
 }

@@ -1,4 +1,4 @@
-import { backoffMs, createWaker, messageOf, pause, present, quoteIdentifier, type Waker } from "../../base/mod.ts";
+import { backoffMs, messageOf, pause, present, quoteIdentifier, Waker } from "../../base/mod.ts";
 import { type DedicatedConnection, type Instance, InstanceError, OPERATION_ROLE } from "../../pg/instance/mod.ts";
 import { RAFT_OPERATION_KINDS } from "../../raft/mod.ts";
 import type { Ha } from "../ha/ha.ts";
@@ -27,8 +27,8 @@ const QUERY_CANCELED = "57014";
 const OWN_PATH = "set local search_path = pg_catalog, pg_temp";
 const DONE: SqlAttemptResult = { state: "done", sqlState: "", message: "" };
 /**
- * Transient errors, usually from the server, the network or a concurrent transaction, cause a retry. The statements
- * can raise these codes too, so retries are bounded: the queue must not block forever.
+ * Transient errors, usually from the server, the network or a concurrent transaction, cause a retry. The statements can
+ * raise these codes too, so retries are bounded: the queue must not block forever.
  */
 const TRANSIENT_SQLSTATE = /^(08|53|57P|25006|58|40001$|40P01$)/;
 const USED_OBJECT_COUNT = 4;
@@ -59,7 +59,7 @@ export class SqlExecutor {
   constructor(ha: Ha, instance: Instance) {
     this.#ha = ha;
     this.#instance = instance;
-    this.#waker = createWaker(ha.node.clock);
+    this.#waker = new Waker(ha.node.clock);
     this.#running = this.#run();
   }
 
@@ -68,7 +68,7 @@ export class SqlExecutor {
     this.#waker.wake();
   }
 
-  /** Call it after the node's signal. */
+  /** Call it after the node's signal has aborted. */
   async stop(): Promise<void> {
     this.#waker.wake();
     await Promise.all([...this.#open].map((one) => one.end()));
@@ -124,9 +124,7 @@ export class SqlExecutor {
     try {
       const verdict = await this.#connect(operation, { isForUsers: false }, (own) => this.#attempt(own, operation));
       // An earlier attempt may have committed without any standby's confirmation.
-      if (verdict.state === "done") {
-        await this.#instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
-      }
+      if (verdict.state === "done") await this.#instance.barrier({ timeoutMs: OWN_TIMEOUT_MS });
       return verdict;
     } catch (error) {
       const sqlState = sqlStateOf(error);
@@ -153,9 +151,7 @@ export class SqlExecutor {
     const { isSuper, applied } = present(row, "PostgreSQL's answer");
     if (applied) return DONE;
     // Only now is it certain that no earlier attempt has committed or still can.
-    if (breaks.length >= MAX_INTERRUPTIONS) {
-      return failureBy(breaks.at(-1), operation);
-    }
+    if (breaks.length >= MAX_INTERRUPTIONS) return failureBy(breaks.at(-1), operation);
     if (isSuper === null) return failed("42704", `There is no role "${role}"`);
     try {
       await makeOperationRole(own, operation, isSuper);
@@ -329,8 +325,8 @@ async function endFormerRuns(own: Query): Promise<void> {
 }
 
 /**
- * Terminates all operation sessions and drops their role. If the role still owns objects, it is stripped of its
- * rights and renamed instead: the objects may be needed, and must not block the next operation.
+ * Terminates all operation sessions and drops their role. If the role still owns objects, it is stripped of its rights
+ * and renamed instead: the objects may be needed, and must not block the next operation.
  *
  * @param own A superuser's session.
  * @throws {Error} If a session has not terminated.
@@ -358,8 +354,8 @@ async function retireRole(own: Query): Promise<void> {
 }
 
 /**
- * Creates the login role for an operation. It gets the requested role and that role's settings. It is always new, so
- * no user can have tampered with it.
+ * Creates the login role for an operation. It gets the requested role and that role's settings. It is always new, so no
+ * user can have tampered with it.
  *
  * @param own A superuser's session in the operation's database.
  */
@@ -415,7 +411,6 @@ const TARGET = new RegExp(
 /**
  * Finds the table that statements change.
  *
- * @param sql One or more statements.
  * @returns The name, case-folded as in PostgreSQL; null if a statement has no recognizable table, there are several
  * tables, or the SQL is too long.
  *

@@ -33,9 +33,7 @@ type ExtensionFilesResult =
   };
 
 /**
- * Compares versions number by number.
- *
- * @returns Below 0 when `a` is older, above 0 when it is newer.
+ * Compares versions number by number: negative if `a` is older, positive if it is newer.
  *
  * @example Usage
  * ```ts
@@ -56,8 +54,6 @@ export function compareVersions(a: string, b: string): number {
 /**
  * Writes the extension's files to a directory. Several nodes may share it, so files are replaced atomically, the
  * control file last, and a newer version is kept.
- *
- * @param directory PostgreSQL's extension directory.
  */
 export async function writeExtensionFiles(directory: string): Promise<ExtensionFilesResult> {
   const there = await readTextFileIfExists(join(directory, "pgraft.control"));
@@ -66,9 +62,7 @@ export async function writeExtensionFiles(directory: string): Promise<ExtensionF
     return { kind: "newer", directory, version };
   }
   try {
-    for (const { name, text } of extensionFiles().toReversed()) {
-      await replace(join(directory, name), text);
-    }
+    for (const { name, text } of extensionFiles().toReversed()) await replace(join(directory, name), text);
     return { kind: "installed", directory, version: EXTENSION_VERSION };
   } catch (error) {
     const why = messageOf(error);
@@ -151,21 +145,15 @@ async function installFilesForInstance(instance: Instance): Promise<ExtensionFil
     "select setting from pg_catalog.pg_config where name = 'SHAREDIR'",
   );
   const shareDir = rows[0]?.setting ?? "";
-  if (shareDir.startsWith("/")) {
-    return await writeExtensionFiles(join(shareDir, "extension"));
-  }
+  if (shareDir.startsWith("/")) return await writeExtensionFiles(join(shareDir, "extension"));
   const why = "The server does not say where it looks for extensions";
   return { kind: "not_writable", directory: shareDir, why, version: null };
 }
 
 async function createIfMissing(connection: DedicatedConnection): Promise<ExtensionCreateResult> {
   const [installed] = await connection.run<InstalledState>(INSTALLED_STATE_QUERY, [], STATEMENT_TIMEOUT_MS);
-  if (!installed || installed.inRecovery) {
-    return { action: "standby", form: null, version: null };
-  }
-  if (installed.extension !== null) {
-    return acceptInstalled("extension", installed.extension);
-  }
+  if (!installed || installed.inRecovery) return { action: "standby", form: null, version: null };
+  if (installed.extension !== null) return acceptInstalled("extension", installed.extension);
   if (installed.plain !== null) {
     const version = /'([\d.]+)'/.exec(installed.plain)?.[1] ?? "0";
     return acceptInstalled("plain", version);
@@ -207,9 +195,7 @@ export class ExtensionInstaller {
 
   /** Called when the primary may have changed. */
   groupChanged(): void {
-    if (ownOpenEpoch(this.#node) > this.#doneEpoch) {
-      this.#tasks.after(DELAY_MS, this.#create);
-    }
+    if (ownOpenEpoch(this.#node) > this.#doneEpoch) this.#tasks.after(DELAY_MS, this.#create);
   }
 
   /** Called when the server responds, so that the extension's files can be installed. */
@@ -226,9 +212,7 @@ export class ExtensionInstaller {
     if (epoch <= this.#doneEpoch) return;
     try {
       const { action, form, version, files } = await installExtension(this.#instance, CONTROL_DATABASE);
-      if (action === "standby") {
-        throw new Error("The server is still a standby");
-      }
+      if (action === "standby") throw new Error("The server is still a standby");
       if (action === "created") {
         LOG.info("The extension was created", {
           version,

@@ -241,7 +241,7 @@ interface SettingRow {
   readonly file_setting: string | null;
   /** `applied`, `refused`, or `inert` for a legacy name that is ignored. */
   readonly state: "applied" | "refused" | "inert";
-  /** Why it is refused or inert; null where it isn't. */
+  /** Why it is refused or inert; null if it isn't. */
   readonly reason: string | null;
   readonly description: string;
 }
@@ -296,9 +296,7 @@ export class GucService {
   /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
   async prepare(): Promise<void> {
     const defaults = this.#defaults();
-    if (await this.#ha.local?.instance.files.setPlaceholders(defaults)) {
-      this.#needsReload = true;
-    }
+    if (await this.#ha.local?.instance.files.setPlaceholders(defaults)) this.#needsReload = true;
     this.#written = defaults;
   }
 
@@ -356,9 +354,8 @@ export class GucService {
   readonly #readLater = async (): Promise<void> => {
     const { kind } = this.#ha.state().phase;
     // PostgreSQL is left alone during a failover.
-    if (kind === "sealing" || kind === "granted") {
-      this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
-    } else await this.#read().catch(this.#retry);
+    if (kind === "sealing" || kind === "granted") this.#tasks.after(BUSY_DELAY_MS, this.#readLater);
+    else await this.#read().catch(this.#retry);
   };
 
   readonly #retry = (error: unknown): void => {

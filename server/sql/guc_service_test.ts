@@ -118,7 +118,7 @@ Deno.test("an invalid value is refused with what is allowed, and the old one sta
   await one.settings.stop();
 });
 
-Deno.test("times are proposed to the group once, and taken from it", async () => {
+Deno.test("timeouts are proposed to the group once, and taken from it", async () => {
   const one = await bench();
   await one.reload();
   one.files.set("heartbeat_interval", "200");
@@ -131,7 +131,7 @@ Deno.test("times are proposed to the group once, and taken from it", async () =>
   await one.settings.stop();
 });
 
-Deno.test("times that stood in the files before the start are not proposed", async () => {
+Deno.test("timeouts that were in the files before the start are not proposed", async () => {
   const one = await bench();
   one.files.set("heartbeat_interval", "250");
   await one.reload();
@@ -141,7 +141,7 @@ Deno.test("times that stood in the files before the start are not proposed", asy
   await one.settings.stop();
 });
 
-Deno.test("times that do not fit, or can't change now, are refused", async () => {
+Deno.test("timeouts that are inconsistent, or can't change now, are refused", async () => {
   const one = await bench();
   await one.reload();
   one.files.set("heartbeat_interval", "900");
@@ -181,7 +181,7 @@ Deno.test("a default from before a promotion is not taken for a request", async 
   await one.settings.stop();
 });
 
-Deno.test("what needs a restart, only shows, or means nothing is refused with the reason", async () => {
+Deno.test("a setting that needs a restart, is read-only or is ignored is refused with the reason", async () => {
   const one = await bench();
   await one.reload();
   for (const name of ["node_id", "cluster_size", "worker_interval"]) {

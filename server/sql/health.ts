@@ -48,7 +48,7 @@ export class HealthMonitor {
     private readonly onCheck: (health: ClusterHealth, isNews: boolean) => void,
   ) {}
 
-  /** Checks now, and adds what the checks so far have found. */
+  /** Checks now, and adds the totals of earlier checks. */
   async check(): Promise<ClusterHealth> {
     const { stage, waitingFor } = this.health.node;
     const health: ClusterHealth = stage === "running" ? rateCluster(await this.health.checked()) : {

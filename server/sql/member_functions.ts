@@ -1,12 +1,12 @@
 import { formatHostPort, type HostPort, isLoopback, parseHostPort } from "../../base/mod.ts";
 import { clusterToJson } from "../health/status.ts";
+import { MEMBER_ID_RANGE } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { uptimeSeconds } from "./cluster_functions.ts";
 import { type BridgeContext, type BridgeOperation, requireLeader } from "./context.ts";
 import { type BridgeArgument, requireNumberArgument, requireTextArgument, SqlProblem } from "./statement.ts";
 
-const IDS = { min: 1, max: 1000 };
-const PORTS = { min: 1, max: 65_535 };
+const PORT_RANGE = { min: 1, max: 65_535 };
 const OTHER_COMMAND = 6;
 /** The timeout of the probe read in `endpoint_health`. */
 const TRY_TIMEOUT_MS = 2000;
@@ -22,13 +22,11 @@ const COMMAND_TYPES: ReadonlyMap<string, number> = new Map([
 ]);
 
 function requireOwn({ node, ha }: BridgeContext, args: readonly BridgeArgument[]): void {
-  const id = requireNumberArgument(args, 0, "node_id", IDS);
+  const id = requireNumberArgument(args, 0, "node_id", MEMBER_ID_RANGE);
   const given = addressAt(args, 1, 2);
   const member = ha.state().members.get(node.id);
   const own = [parseHostPort(node.raftAddress), member ? { host: member.host, port: member.port } : null];
-  if (id === node.id && own.some((one) => one && isSameAddress(one, given))) {
-    return;
-  }
+  if (id === node.id && own.some((one) => one && isSameAddress(one, given))) return;
   throw new SqlProblem(
     "55000",
     `This is node ${node.id} at ${node.raftAddress}, not node ${id} at ${formatHostPort(given)}`,
@@ -42,10 +40,8 @@ function isSameAddress(a: HostPort, b: HostPort): boolean {
 
 function addressAt(args: readonly BridgeArgument[], hostAt: number, portAt: number): HostPort {
   const host = requireTextArgument(args, hostAt, "address").trim();
-  if (host === "") {
-    throw new SqlProblem("22023", "invalid address: it is empty");
-  }
-  return { host, port: requireNumberArgument(args, portAt, "port", PORTS) };
+  if (host === "") throw new SqlProblem("22023", "invalid address: it is empty");
+  return { host, port: requireNumberArgument(args, portAt, "port", PORT_RANGE) };
 }
 
 function peerAt(args: readonly BridgeArgument[]): string {
@@ -80,7 +76,7 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
     context.node.requireMember();
     requireLeader(context);
     const isShort = args.length === 2;
-    const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", IDS);
+    const id = requireNumberArgument(args, isShort ? 1 : 0, "node_id", MEMBER_ID_RANGE);
     const address = isShort ? peerAt(args) : formatHostPort(addressAt(args, 1, 2));
     refuseDouble(context, id, address);
     await context.members.add(
@@ -97,7 +93,7 @@ export const MEMBER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
   },
   pgraft_remove_node: async (context, args, end) => {
     context.node.requireMember();
-    const id = requireNumberArgument(args, 0, "node_id", IDS);
+    const id = requireNumberArgument(args, 0, "node_id", MEMBER_ID_RANGE);
     requireLeader(context);
     const { node } = context;
     if (!node.status().members.some((member) => member.id === id)) {

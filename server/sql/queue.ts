@@ -150,16 +150,11 @@ function isKind(kind: string): kind is RaftOperationKind {
 /**
  * Validates a submission, and makes the command for it.
  *
- * @param submission The request.
  * @throws {Problem} If the submission is invalid. Nothing was appended.
  */
 export function submissionOf({ sql, kind, database, role }: SqlSubmission): SqlCommand {
-  if (!isKind(kind)) {
-    throw new Problem("bad_request", `invalid kind "${kind}": it is one of ${SQL_KINDS.join(", ")}`);
-  }
-  if (database === "" || role === "") {
-    throw new Problem("bad_request", "Name the database and the role");
-  }
+  if (!isKind(kind)) throw new Problem("bad_request", `invalid kind "${kind}": it is one of ${SQL_KINDS.join(", ")}`);
+  if (database === "" || role === "") throw new Problem("bad_request", "Name the database and the role");
   const why = whyNotReplicable(sql);
   if (why !== null) throw new Problem("bad_request", why);
   const atMs = Date.now();
@@ -169,7 +164,6 @@ export function submissionOf({ sql, kind, database, role }: SqlSubmission): SqlC
 /**
  * Returns the index of a submission that was queued.
  *
- * @returns The operation's index.
  * @throws {Problem} When it was refused.
  */
 export function submissionIndex(answer: SqlResult): number {

@@ -50,7 +50,7 @@ Deno.test("operations are queued in the order of the log, under its index", () =
   assertEquals(nextSqlOperation(second.queue)?.index, 5);
 });
 
-Deno.test("only the operation whose turn it is is finished, once, by the reigning primary", () => {
+Deno.test("only the next operation is finished, once, by the current primary", () => {
   const { queue } = submitted(submitted(EMPTY_SQL_QUEUE, 5).queue, 9);
   assertEquals(finished(queue, 9).result.kind, "refused");
   assertEquals(finished(queue, 5, { epoch: 1 }).result.kind, "refused");

@@ -26,7 +26,7 @@ export class SqlServices {
   readonly settings: GucService;
   readonly context: BridgeContext;
   readonly #ha: Ha;
-  /** Null where there is no PostgreSQL, or no extension is wanted. */
+  /** Null if there is no PostgreSQL, or no extension is wanted. */
   readonly #installer: ExtensionInstaller | null;
   readonly #executor: SqlExecutor | null;
   #listener: BridgeListener | null = null;
@@ -110,12 +110,8 @@ function tcpOf({ config, credentials }: LocalNode): BridgeOptions["tcp"] {
   const take = (): void => {
     const { admin, read } = tokens.current();
     users.clear();
-    if (admin) {
-      users.set("pgraft_admin", { keys: scramKeys(admin), principal: "admin" });
-    }
-    if (read) {
-      users.set("pgraft_monitor", { keys: scramKeys(read), principal: "monitor" });
-    }
+    if (admin) users.set("pgraft_admin", { keys: scramKeys(admin), principal: "admin" });
+    if (read) users.set("pgraft_monitor", { keys: scramKeys(read), principal: "monitor" });
   };
   take();
   tokens.onChange(take);

@@ -32,8 +32,7 @@ const WRITE_TIMEOUT_MS = 10_000;
 const CALL_RATIO = 12;
 const CALL_OVERHEAD_BYTES = 65_536;
 /**
- * How long the startup response is delayed for the result of the startup call. A client that waits there wakes at
- * once.
+ * How long the startup response is delayed for the result of the startup call. A client that waits there wakes at once.
  */
 const STARTUP_CALL_WAIT_MS = 50;
 /** The longest result that is sent with the startup response: PostgreSQL's limit for a notification. */
@@ -43,7 +42,6 @@ const LOG = logger("bridge");
 /** The arguments that the SQL body of pgraft_execute passes to the agent. */
 const EXECUTE_ARGUMENTS = ["sql", "kind", "database", "role"] as const;
 
-/** Options of {@linkcode serveSession}. */
 export interface SessionOptions {
   readonly context: BridgeContext;
   readonly guard: AuthMethod;
@@ -78,14 +76,10 @@ export async function serveSession(connection: ClientConnection, options: Sessio
   while (true) {
     const message = await ahead;
     if (message === null || message.type === "X") return;
-    if (message.type !== "Q") {
-      throw new ClientProtocolError("The bridge speaks the simple query protocol only");
-    }
+    if (message.type !== "Q") throw new ClientProtocolError("The bridge speaks the simple query protocol only");
     ahead = readAhead();
     const outcome = await run(message.body, startupCall);
-    if (outcome.kind === "done" && outcome.encoding !== null) {
-      isUtf8 = outcome.encoding === "UTF8";
-    }
+    if (outcome.kind === "done" && outcome.encoding !== null) isUtf8 = outcome.encoding === "UTF8";
     const answer = outcome.kind === "done"
       ? outcome.messages
       : errorResponse(isUtf8 ? outcome.fields : inAscii(outcome.fields));
@@ -136,12 +130,8 @@ async function runQuery(query: QueryContext, body: RawText, startupCall: Promise
     const changes = statement !== null && isMutatingStatement(statement);
     const problem = problemOfCall(problemOf(error, changes), end);
     const fields = toSqlError(problem, changes);
-    if (statement) {
-      auditStatement(query, statement, fields.sqlState, startedAtMs);
-    }
-    if (fields.sqlState === "XX000") {
-      LOG.error("A call failed", { reason: messageOf(error) });
-    }
+    if (statement) auditStatement(query, statement, fields.sqlState, startedAtMs);
+    if (fields.sqlState === "XX000") LOG.error("A call failed", { reason: messageOf(error) });
     return { kind: "failed", fields };
   }
 }

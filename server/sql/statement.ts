@@ -68,9 +68,7 @@ function parseCall(hex: string): BridgeStatement {
     const { operation, arguments: values }: Record<string, unknown> = JSON.parse(json);
     if (typeof operation === "string" && Array.isArray(values)) {
       const checked = values.map(asArgument);
-      if (checked.length <= MAX_ARGUMENTS) {
-        return { kind: "call", operation, arguments: checked };
-      }
+      if (checked.length <= MAX_ARGUMENTS) return { kind: "call", operation, arguments: checked };
     }
   } catch (error) {
     if (error instanceof Problem) throw error;
@@ -172,22 +170,15 @@ const HINTS: Partial<Readonly<Record<ProblemCode, string>>> = {
 
 /** A problem with an explicit SQLSTATE. */
 export class SqlProblem extends Problem {
-  /** The SQLSTATE. */
   readonly sqlState: string;
 
-  /** Creates the problem. */
   constructor(sqlState: string, message: string, hint?: string) {
     super("bad_request", message, hint === undefined ? {} : { extra: { hint } });
     this.sqlState = sqlState;
   }
 }
 
-/**
- * Converts an error to the fields of an ErrorResponse.
- *
- * @param error What was thrown.
- * @param changes Whether the failed statement changes state.
- */
+/** Converts an error to the fields of an ErrorResponse. `changes` says whether the failed statement changes state. */
 export function toSqlError(error: unknown, changes: boolean): ErrorFields {
   const problem = problemOf(error, changes);
   const { leader, extra } = problem.options;
@@ -225,9 +216,8 @@ export function formatTextOrHex(bytes: string): string {
 }
 
 /**
- * Decodes bytes that must be valid text.
+ * Decodes bytes that must be valid text. `what` names the value in the error.
  *
- * @param what The name of the value in the error.
  * @throws {SqlProblem} If the bytes are not valid text.
  */
 export function requireText(bytes: Uint8Array, what: string): string {
@@ -245,11 +235,7 @@ export function encodeSqlText(text: string): string {
   return bytesToByteString(new TextEncoder().encode(text));
 }
 
-/**
- * Formats a time as an ISO 8601 timestamp for PostgreSQL.
- *
- * @param atMs Unix time in milliseconds. Null is passed through.
- */
+/** Formats Unix milliseconds as an ISO 8601 timestamp for PostgreSQL. Null is passed through. */
 export function isoTime(atMs: number | null): string | null {
   return atMs === null ? null : new Date(atMs).toISOString();
 }

@@ -76,10 +76,7 @@ export function endsWithSemicolon(sql: string): boolean {
 }
 
 /**
- * Finds the first words of each statement.
- *
- * @param sql One or more statements.
- * @returns For each, its first words in upper case; what is between them is left out.
+ * Returns the first words of each statement, in upper case and without what is between them.
  *
  * @example Usage
  * ```ts
@@ -98,10 +95,7 @@ export function statementWords(sql: string): string[][] {
 }
 
 /**
- * Returns the statements without comments and with white space collapsed.
- *
- * @param sql One or more statements.
- * @returns The beginning of each statement, without the content of dollar-quoted strings.
+ * Returns the beginning of each statement, without comments and dollar-quoted content, and with white space collapsed.
  */
 export function normalizeStatements(sql: string): string[] {
   return Array.from(statements(sql), (lexemes) => lexemes.map(({ text }) => text).join(""));
@@ -113,10 +107,7 @@ const NO_VALUE = "'...'";
 const MAX_SHOWN_CHARACTERS = 2000;
 
 /**
- * Redacts the string literals in SQL, because they may be passwords.
- *
- * @param sql One or more statements.
- * @returns The beginning of the SQL, without comments and without quoted or dollar-quoted strings.
+ * Returns the beginning of the SQL, without comments and string literals, which may be passwords.
  *
  * @example Usage
  * ```ts
@@ -130,19 +121,15 @@ export function redactSqlLiterals(sql: string): string {
   let shown = "";
   for (const { text } of lexemes(sql)) {
     const isValue = /^(?:[eE]?'|\$.*\$$)/.test(text);
-    if (text !== " " || !shown.endsWith(" ")) {
-      shown += isValue ? NO_VALUE : text;
-    }
+    if (text !== " " || !shown.endsWith(" ")) shown += isValue ? NO_VALUE : text;
     // After an unterminated quote, all the rest may be a literal.
     if (text === "'" || text === '"') break;
-    if (shown.length > MAX_SHOWN_CHARACTERS) {
-      return `${shown.slice(0, MAX_SHOWN_CHARACTERS)}...`;
-    }
+    if (shown.length > MAX_SHOWN_CHARACTERS) return `${shown.slice(0, MAX_SHOWN_CHARACTERS)}...`;
   }
   return shown.trim();
 }
 
-/** Returns an error of PostgreSQL's without the string constant that it quotes, as a syntax error does. */
+/** Removes the string constant that a PostgreSQL error quotes, as a syntax error does. */
 export function errorWithoutValues(message: string): string {
   return message.replace(/(?<=\s)"(?:(?:[eE]|[uU]&)?'|\$\w*\$)[^]*/, `"${NO_VALUE}"`);
 }
@@ -185,12 +172,7 @@ function begins(words: readonly string[], pattern: string): boolean {
   return pattern.split(" ").every((part, i) => part === "*" ? words[i] !== undefined : words[i] === part);
 }
 
-/**
- * Checks whether statements can be replicated.
- *
- * @param sql One or more statements.
- * @returns The reason for refusing them; null if they are accepted.
- */
+/** Returns why statements can't be replicated; null if they can. */
 export function whyNotReplicable(sql: string): string | null {
   const statements = statementWords(sql);
   if (statements.length === 0) return "There is no statement";
@@ -207,9 +189,7 @@ export function whyNotReplicable(sql: string): string | null {
     if (words[0] === "ALTER" && words.includes("CONCURRENTLY")) {
       return "DETACH PARTITION CONCURRENTLY can't run in a transaction";
     }
-    if (words[0] === "COPY" && words.includes("STDIN")) {
-      return "COPY FROM STDIN has no input here; use INSERT";
-    }
+    if (words[0] === "COPY" && words.includes("STDIN")) return "COPY FROM STDIN has no input here; use INSERT";
   }
   return null;
 }

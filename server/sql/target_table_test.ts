@@ -33,6 +33,6 @@ const CASES: readonly (readonly [string, string | null])[] = [
 ];
 
 for (const [sql, expected] of CASES) {
-  Deno.test(`targetTableOf() tells the table of ${JSON.stringify(sql.slice(0, 80))}`, () =>
+  Deno.test(`targetTableOf() finds the table of ${JSON.stringify(sql.slice(0, 80))}`, () =>
     assertEquals(targetTableOf(sql), expected));
 }

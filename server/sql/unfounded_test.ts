@@ -73,9 +73,11 @@ for (const { name, implementation, arguments: args } of SQL_FUNCTIONS) {
   if (implementation.kind !== "call") continue;
   const { operation } = implementation;
   const takes = args.map(({ type }) => type).join(", ");
-  Deno.test(`${name}(${takes}) of a node that is not founded claims no lead`, () => assertSaid(name, operation, args));
+  Deno.test(`${name}(${takes}) of a node that is not bootstrapped claims no leadership`, () =>
+    assertSaid(name, operation, args));
 }
 
 for (const { name, operation } of SQL_VIEWS) {
-  Deno.test(`the view ${name} of a node that is not founded claims no lead`, () => assertSaid(name, operation, []));
+  Deno.test(`the view ${name} of a node that is not bootstrapped claims no leadership`, () =>
+    assertSaid(name, operation, []));
 }

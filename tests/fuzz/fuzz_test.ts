@@ -6,7 +6,7 @@ import { TARGETS } from "./targets.ts";
 const FEW = 50;
 
 for (const [name, open] of TARGETS) {
-  Deno.test(`${name} takes a few hostile inputs of each way`, async () => {
+  Deno.test(`${name} survives a few hostile inputs of each kind`, async () => {
     await using target = await open();
     for (const way of target.ways) {
       const before = target.state();

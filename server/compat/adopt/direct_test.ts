@@ -61,7 +61,7 @@ Deno.test("Patroni is paused and stopped everywhere before any PostgreSQL is tou
   );
 });
 
-Deno.test("a failure or Ctrl-C leads back before the decision, and never from it on", async () => {
+Deno.test("a failure or Ctrl-C rolls back before the decision, and never after it", async () => {
   const { calls: all } = await attempt({});
   for (const [at, failed] of all.entries()) {
     if (failed.startsWith("prepare")) continue;
@@ -77,7 +77,7 @@ Deno.test("a failure or Ctrl-C leads back before the decision, and never from it
   }
 });
 
-Deno.test("the way back resumes Patroni without a standby, but not without the primary", async () => {
+Deno.test("a rollback resumes Patroni without a standby, but not without the primary", async () => {
   for (const [lost, resumes] of [["c", true], ["b", false]] as const) {
     const { calls, error } = await attempt(failing(`(stopPatroni|restore) ${lost}`));
     assertEquals(calls.includes("resume b"), resumes);

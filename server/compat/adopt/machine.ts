@@ -12,7 +12,7 @@ const POLL_MS = 100;
 const TEXTS = v.record(v.string(), v.string());
 const LINES = v.pipe(v.array(v.string()), v.readonly());
 const IMPORTED = v.object({ settings: TEXTS, notes: LINES });
-/** The name of a host or a unit becomes an argument, and must not pass for an option. */
+/** The name of a host or a unit becomes an argument, so it must not look like an option. */
 const WORD = v.pipe(v.string(), v.regex(/^[\w:][\w.:@\\-]*$/));
 const MEMBER = v.object({ name: v.string(), host: WORD });
 
@@ -31,7 +31,7 @@ export const TAKEOVER_RECORD = v.object({ plan: PLAN, name: v.string(), patroni:
 
 const CHECKPOINT = v.object({ systemId: v.string(), timeline: v.number(), checkpointLsn: v.number() });
 
-/** The primary's machine keeps one decision for each attempt: back, or forward from this checkpoint. */
+/** The primary's machine records one decision for each attempt: roll back, or roll forward from this checkpoint. */
 export const TAKEOVER_DECISION = v.union([v.literal("back"), CHECKPOINT]);
 
 const ATTEMPT = v.object({ id: v.string() });
@@ -66,7 +66,7 @@ export async function waitOnMember(
   throw new Error(`Waited ${timeoutMs / 1000} s in vain for ${what}${why}`);
 }
 
-/** Gives root up for the rest of this step. */
+/** Drops root privileges for the rest of this step. */
 export function continueAs(user: string): void {
   becomeUser(nodeAccount(user), { lowPorts: false });
   Deno.chdir("/");

@@ -49,7 +49,6 @@ export class LocalPatroni {
     return new LocalPatroni(keys, name, dataDir, dirname(program));
   }
 
-  /** The cluster, as this member's Patroni sees it. */
   cluster(): Promise<v.InferOutput<typeof CLUSTER>> {
     return this.get(CLUSTER, "/cluster");
   }
@@ -84,14 +83,11 @@ export class LocalPatroni {
   async query(sql: string): Promise<string> {
     const { keys, dataDir, binDir } = this;
     const listen = parseHostPort(importPatroniNode(keys).settings["postgresql.listen"] ?? "");
-    if (listen === null) {
-      throw new Error("Patroni's postgresql.listen is no address: correct it");
-    }
+    if (listen === null) throw new Error("Patroni's postgresql.listen is no address: correct it");
     const pidFile = await readTextFileIfExists(join(dataDir, "postmaster.pid"));
     const socket = isPatroniTrue(keys.get("postgresql.use_unix_socket")) && pidFile?.split("\n")[SOCKET_LINE];
-    const login = [...keysBelow(keys, "postgresql.authentication.superuser")].map((
-      [key, text],
-    ) => [key === "username" ? "PGUSER" : `PG${key.replace("_", "").toUpperCase()}`, text]);
+    const login = [...keysBelow(keys, "postgresql.authentication.superuser")]
+      .map(([key, text]) => [key === "username" ? "PGUSER" : `PG${key.replace("_", "").toUpperCase()}`, text]);
     return await runOnMember(join(binDir, "psql"), ["-XAtwq", "-d", "postgres", "-c", sql], {
       ...Object.fromEntries(login),
       PGHOST: socket || (isUnspecified(listen.host) ? "localhost" : listen.host),
@@ -150,15 +146,11 @@ export async function findPatroniService(given: string | null): Promise<PatroniS
 /** Returns a function that says why pgraft's service could not run a data directory. */
 export async function inspectOwnService(user: string): Promise<(dataDir: string) => string[]> {
   const unit = await showUnit(OWN_SERVICE);
-  if (unit.LoadState !== "loaded") {
-    throw new Error(`${OWN_SERVICE} is missing or masked: install pgraft's package`);
-  }
+  if (unit.LoadState !== "loaded") throw new Error(`${OWN_SERVICE} is missing or masked: install pgraft's package`);
   if (unit.MainPID !== "0" || unit.UnitFileState === "enabled") {
     throw new Error(`${OWN_SERVICE} runs or is enabled: systemctl disable --now pgraft`);
   }
-  if (unit.User !== user) {
-    throw new Error(`Patroni runs as ${user}: set User=${user} with systemctl edit pgraft`);
-  }
+  if (unit.User !== user) throw new Error(`Patroni runs as ${user}: set User=${user} with systemctl edit pgraft`);
   const shielded = { ProtectHome: /^\/(home|root)\//, ProtectSystem: /^\/(usr|etc)\// };
   return (dataDir) =>
     Object.entries(shielded).filter(([name, paths]) => unit[name] !== "no" && paths.test(dataDir)).map(([name]) =>
@@ -169,12 +161,10 @@ export async function inspectOwnService(user: string): Promise<(dataDir: string)
 /** Stops Patroni so that no reboot starts it. */
 export async function disablePatroni({ service }: PatroniService): Promise<void> {
   await systemctl("disable", service);
-  // A mask also holds against packages and other units. A unit that is a file in /etc cannot get one.
+  // Masking also stops packages and other units from starting it. A unit whose file is in /etc cannot be masked.
   const { FragmentPath, Id } = await showUnit(service);
   await systemctl("stop", service);
-  if (FragmentPath !== `/etc/systemd/system/${Id}`) {
-    await systemctl("mask", service);
-  }
+  if (FragmentPath !== `/etc/systemd/system/${Id}`) await systemctl("mask", service);
   await runOnMember("sync", ["--file-system", "/etc/systemd/system"]);
   const { MainPID, UnitFileState, WantedBy, RequiredBy } = await showUnit(service);
   const isOff = UnitFileState === "masked" || !(WantedBy || RequiredBy);

@@ -42,7 +42,7 @@ import {
 /** Several rounds of Patroni's loop. */
 const PATRONI_WAIT_MS = 90_000;
 const STATUS = v.object({ pause: v.optional(v.boolean(), false) });
-/** Clients wait meanwhile, so the attempt rather ends. */
+/** Clients wait meanwhile, so it is better to abort the attempt than to wait longer. */
 const REPLAY_TIMEOUT_MS = 30_000;
 const STOP_TIMEOUT_S = 120;
 const MEET_TIMEOUT_MS = 30_000;
@@ -97,7 +97,7 @@ async function withRecord<O>({ id }: Attempt, run: (record: TakeoverRecord | nul
   return await run(record?.plan.id === id ? record : null);
 }
 
-/** A step forward must not arrive late, after this member has gone back. */
+/** Guards a forward step, which must not run late, after this member has rolled back. */
 function forward<I extends Attempt, O>(work: Work<I, O>): (input: I) => Promise<O> {
   return (input) =>
     withRecord(input, async (record) => {
@@ -106,14 +106,12 @@ function forward<I extends Attempt, O>(work: Work<I, O>): (input: I) => Promise<
     });
 }
 
-/** There is nothing to undo on a member that the attempt has not reached. */
+/** Guards a rollback step: there is nothing to undo on a member that the attempt has not reached. */
 function back(work: Work<Attempt, void>): (input: Attempt) => Promise<void> {
   return (input) =>
     withRecord(input, async (record) => {
       if (record === null) return;
-      if (await decideOnce("back") !== "back") {
-        throw new Error("The last step has begun, so there is no way back");
-      }
+      if (await decideOnce("back") !== "back") throw new Error("The last step has begun, so there is no way back");
       await work(record, input);
     });
 }
@@ -157,13 +155,9 @@ const MEMBER_STEPS: { readonly [N in StepName]: (input: StepInput<N>) => Promise
     await shutDown(local, instance);
     const { isOk, text } = await reportAdoption(config);
     const data = await instance.data.inspect();
-    if (!isOk || data.kind !== "present") {
-      throw new Error(text.replaceAll("\n", " "));
-    }
+    if (!isOk || data.kind !== "present") throw new Error(text.replaceAll("\n", " "));
     const { systemId, timeline, checkpointLsn } = data;
-    if (await instance.wal.newestTimeline() === timeline) {
-      return { systemId, timeline, checkpointLsn };
-    }
+    if (await instance.wal.newestTimeline() === timeline) return { systemId, timeline, checkpointLsn };
     throw new Error(`pg_wal has the history of a timeline after ${timeline}: switch over once, and try again`);
   }),
   // Shuts a standby down once it has replayed all of the primary's WAL, and checks that it can be adopted.
@@ -179,7 +173,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: (input: StepInput<N>) => Promise
     await shutDown(local, instance);
     await instance.founding.adoptStandby(end, { isDryRun: true });
   }),
-  // The primary's record is written first and removed last, and only by an attempt that went back.
+  // The primary's record is written first and removed last, and only by an attempt that rolled back.
   decide: (input) => withRecord(input, async (record) => record === null ? "back" : await decideOnce(input.wanted)),
   // Makes the stopped standby's data this node's copy.
   keepStandby: forward(async ({ patroni }, { end }) => {
@@ -201,7 +195,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: (input: StepInput<N>) => Promise
   tidy: forward(async ({ patroni, plan, name }) => {
     continueAs(patroni.user);
     const config = await loadWrittenConfig();
-    // A refused tag must keep neither the other tags nor the slots from being dealt with.
+    // A refused tag must not prevent the other tags or the removal of the slots.
     const tagged = await Promise.allSettled(
       (name === plan.primary.name ? plan.tags : []).map((words) => runOnMember("pgraft", ["ctl", "tags", ...words])),
     );
@@ -231,9 +225,7 @@ const MEMBER_STEPS: { readonly [N in StepName]: (input: StepInput<N>) => Promise
       const { pause } = await local.cluster();
       // Without a pause, Patroni does what is needed.
       if (!pause) return true;
-      if (await local.query("select 1").then(() => true, () => false)) {
-        return true;
-      }
+      if (await local.query("select 1").then(() => true, () => false)) return true;
       // Never start a second primary beside one that an operator has promoted.
       if (name === plan.primary.name && (await leaderOf(local) ?? name) !== name) return true;
       await local.send("POST", "/restart", {});
@@ -290,12 +282,12 @@ export type RunMemberStep = <N extends StepName>(
   input: StepInput<N>,
 ) => Promise<StepOutput<N>>;
 
-/** No question may wait for an answer, and a dead member must show within seconds. */
+/** SSH must never prompt, and must detect a dead member within seconds. */
 const SSH_OPTIONS = ["BatchMode=yes", "ConnectTimeout=10", "ServerAliveInterval=5"].flatMap((option) => ["-o", option]);
 
 async function send(host: string | null, ssh: string, request: unknown): Promise<unknown> {
   const line = host === null ? [AS_ROOT] : [`exec ${ssh} "$@"`, "sh", ...SSH_OPTIONS, host, AS_ROOT];
-  // Ctrl-C does not reach the child, so a step that has begun ends.
+  // Ctrl-C does not reach the child, so a step that has begun runs to its end.
   const { code, stdout, stderr } = await runCommand("sh", ["-c", ...line], {
     timeoutMs: STEP_TIMEOUT_MS,
     stdin: JSON.stringify(request),

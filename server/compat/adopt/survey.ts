@@ -44,7 +44,7 @@ const DECISION = "adoption_decision.json";
 /** In the order of their removal. */
 const FILES = [INIT_FILES.config, INIT_FILES.secret, DECISION, RECORD];
 
-/** Carried over under other names, or Patroni's own business. A note on them would be noise. */
+/** These are carried over under other names, or matter only to Patroni. A note on them would be noise. */
 const PATRONIS_PARAMETERS =
   /^(listen_addresses|port|cluster_name|data_directory|(hba|ident|external_pid)_file|hot_standby|wal_log_hints|primary_\w+|recovery_target\w*|synchronous_standby_names)$/;
 
@@ -154,16 +154,12 @@ export async function checkMember({ settings }: StepInput<"check">): Promise<voi
   const { node, postgresql, cluster, api } = config;
   continueAs(postgresql.osUser);
   const isUsed = await pathExists(join(node.dataDir, "raft")) || await pathExists(join(node.dataDir, "ha"));
-  if (isUsed) {
-    throw new Error(`${node.dataDir} holds the data of another node: move it away, or give --node-data-dir`);
-  }
+  if (isUsed) throw new Error(`${node.dataDir} holds the data of another node: move it away, or give --node-data-dir`);
   // Patroni still holds the API's port.
   checkPortsAvailable({ ...config, api: { ...api, listen: { ...api.listen, port: 0 } } });
   refuseSyncRace((await findBinaries(postgresql.binDir)).version, cluster.synchronousMode);
   const faults = await validatePostgresSettings(await withoutUnmadeTls(config));
-  if (faults.length > 0) {
-    throw new Error(faults.map(({ message }) => message).join("; "));
-  }
+  if (faults.length > 0) throw new Error(faults.map(({ message }) => message).join("; "));
 }
 
 /** The path of a file beside the service's configuration. */
@@ -181,13 +177,11 @@ export function readTakeoverRecord(): Promise<TakeoverRecord | null> {
   return readJson(TAKEOVER_RECORD, RECORD);
 }
 
-/** Keeps other steps out. One whose SSH session was lost may still run. */
+/** Locks out other steps. One whose SSH session was lost may still run. */
 export async function lockTakeoverRecord(): Promise<Disposable> {
   using held = new DisposableStack();
   const file = held.use(await nullIfMissing(Deno.open(besideConfig(RECORD))));
-  if (file) {
-    await waitOnMember("another pgraft adopt to end its step", () => file.tryLock(true));
-  }
+  if (file) await waitOnMember("another pgraft adopt to end its step", () => file.tryLock(true));
   return held.move();
 }
 
@@ -197,9 +191,7 @@ async function refuseEarlierFiles(): Promise<void> {
     throw new Error("Another pgraft adopt runs or has run: if it was cut off, run pgraft adopt --undo there");
   }
   for (const path of FILES.map(besideConfig)) {
-    if (await pathExists(path)) {
-      throw new Error(`${path} exists, and pgraft adopt overwrites nothing: move it away`);
-    }
+    if (await pathExists(path)) throw new Error(`${path} exists, and pgraft adopt overwrites nothing: move it away`);
   }
 }
 

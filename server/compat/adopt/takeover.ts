@@ -11,7 +11,8 @@ import { besideConfig } from "./survey.ts";
 const RAFT_PORT = 7400;
 const FLAG_TAGS = ["nofailover", "noloadbalance", "nosync", "clonefrom"];
 /** Patroni's default priority is 1, and pgraft's 100. */
-const PRIORITY = { offset: 99, max: 1000 };
+const PRIORITY_OFFSET = 99;
+const MAX_PRIORITY = 1000;
 const IS_BACK = "Patroni runs the cluster as before";
 
 /** An attempt that has changed nothing yet. */
@@ -29,7 +30,7 @@ interface TakeoverDraft {
 
 type Found = MemberSurvey & TakeoverMember & { readonly id: number };
 
-/** These differ between members, or the safety of the steps rests on them. */
+/** These differ between members, or the safety of the steps depends on them. */
 const OWN_SETTINGS =
   /^(node\.(id|name)|cluster\.(members|join|adopt|\w+_file)|raft\.(auto_tls|tls_(?!names)\w+)|\w+\.advertise|postgresql\.(managed|data_dir|os_user|superuser))$/;
 
@@ -70,16 +71,12 @@ function problemsOf(one: Found, primary: Found, given: SettingTexts): string[] {
   ].map((problem) => `${one.name}: ${problem}`);
 }
 
-/** Returns the arguments of `pgraft ctl tags`, or null for a tag that has no equal. */
+/** Returns the arguments of `pgraft ctl tags`, or null for a tag that has no equivalent. */
 function translateTag(tag: string, value: string, all: readonly Found[]): string[] | null {
-  if (FLAG_TAGS.includes(tag)) {
-    return isPatroniTrue(value) ? [`${tag}=true`] : [];
-  }
-  if (tag === "replicatefrom") {
-    return all.filter(({ name }) => name === value).map(({ id }) => `cascade_from=${id}`);
-  }
+  if (FLAG_TAGS.includes(tag)) return isPatroniTrue(value) ? [`${tag}=true`] : [];
+  if (tag === "replicatefrom") return all.filter(({ name }) => name === value).map(({ id }) => `cascade_from=${id}`);
   if (tag !== "failover_priority" || !/^-?\d+$/.test(value)) return null;
-  const priority = Math.min(Number(value) + PRIORITY.offset, PRIORITY.max);
+  const priority = Math.min(Number(value) + PRIORITY_OFFSET, MAX_PRIORITY);
   return [Number(value) > 0 ? `failover_priority=${priority}` : "nofailover=true"];
 }
 
@@ -108,9 +105,7 @@ function configOf(one: Found, primary: Found, all: readonly Found[], given: Sett
 
 function draftOf(all: readonly Found[], given: SettingTexts): TakeoverDraft {
   const [primary, second] = all.filter(({ isPrimary }) => isPrimary);
-  if (!primary || second) {
-    throw new Error("The cluster must have exactly one primary: see patronictl list");
-  }
+  if (!primary || second) throw new Error("The cluster must have exactly one primary: see patronictl list");
   const problems = all.flatMap((one) => problemsOf(one, primary, given));
   if (problems.length > 0) throw new Error(problems.join("\n"));
   const memberOf = ({ name, host }: Found): TakeoverMember => ({ name, host });
@@ -132,11 +127,9 @@ function draftOf(all: readonly Found[], given: SettingTexts): TakeoverDraft {
 }
 
 /**
- * Asks every member, and checks all that can be checked while Patroni runs. Changes nothing.
+ * Asks every member, and checks all that can be checked while Patroni runs. Changes nothing. With a null `service`, it
+ * finds Patroni's unit.
  *
- * @param ask Reaches the members.
- * @param service Patroni's unit; null to find it.
- * @param given The operator's settings for all nodes.
  * @throws {Error} With a line for each obstacle.
  */
 export async function planTakeover(
@@ -145,15 +138,11 @@ export async function planTakeover(
   given: SettingTexts,
 ): Promise<TakeoverDraft> {
   const clash = Object.keys(given).find((name) => OWN_SETTINGS.test(name));
-  if (clash) {
-    throw new Error(`pgraft adopt sets ${clash} itself: leave that flag out`);
-  }
+  if (clash) throw new Error(`pgraft adopt sets ${clash} itself: leave that flag out`);
   const local = await ask(null, "survey", { service });
   const all = await fromAllMembers(local.members.map(async (member, at) => {
     const survey = await ask(member, "survey", { service });
-    if (survey.name === member.name) {
-      return { ...survey, ...member, id: at + 1 };
-    }
+    if (survey.name === member.name) return { ...survey, ...member, id: at + 1 };
     throw new Error(
       `${member.name}: ${member.host} leads to ${survey.name}, and each member needs a machine of its own`,
     );
@@ -182,12 +171,12 @@ function withAdvice(cause: unknown, advice: string): Error {
   return new Error(`${messageOf(cause)}\n${advice}`, { cause });
 }
 
-/** Directs `pgraft adopt` from this member. The lines of an error say what failed, what is so now, and what to do. */
+/** Coordinates `pgraft adopt` from this member. An error's lines say what failed, the current state, and what to do. */
 export class Takeover {
   readonly #ask: RunMemberStep;
   /** Shows progress. It must not fail, even when the terminal is gone. */
   readonly #say: (line: string) => Promise<void>;
-  /** Leads back to Patroni after the running step, unless the last one has begun. */
+  /** An abort rolls back to Patroni after the running step, unless the last one has begun. */
   readonly #signal: AbortSignal;
 
   constructor(ask: RunMemberStep, say: (line: string) => Promise<void>, signal: AbortSignal) {
@@ -203,9 +192,9 @@ export class Takeover {
   }
 
   /**
-   * Takes the cluster over, or goes back to Patroni if anything fails before the last step.
+   * Takes the cluster over, or rolls back to Patroni if anything fails before the last step.
    *
-   * @throws {Error} With lines that say what failed, what is so now, and what to do.
+   * @throws {Error} With lines that say what failed, the current state, and what to do.
    */
   async run(draft: TakeoverDraft): Promise<void> {
     const { plan } = draft;
@@ -225,13 +214,11 @@ export class Takeover {
         "PostgreSQL is down on all members. Run pgraft adopt --undo: it goes back, or tells you to finish",
       );
     });
-    if (decided === "back") {
-      throw new Error("Somebody has run pgraft adopt --undo meanwhile: see patronictl list");
-    }
+    if (decided === "back") throw new Error("Somebody has run pgraft adopt --undo meanwhile: see patronictl list");
     await this.#goForward(plan, end);
   }
 
-  /** Goes back to Patroni after an attempt was cut off before its last step. */
+  /** Rolls back to Patroni after an attempt was interrupted before its last step. */
   async undo(): Promise<void> {
     const plan = await this.#recallPlan();
     if (await this.#ask(plan.primary, "decide", { id: plan.id, wanted: "back" }) !== "back") {
@@ -240,7 +227,7 @@ export class Takeover {
     await this.#goBack(plan);
   }
 
-  /** Completes a last step that was cut off. */
+  /** Completes a last step that was interrupted. */
   async finish(): Promise<void> {
     const plan = await this.#recallPlan();
     const decided = await this.#ask(plan.primary, "decide", { id: plan.id, wanted: null });
@@ -259,7 +246,7 @@ export class Takeover {
   async #writeFiles({ plan, nodes }: TakeoverDraft): Promise<void> {
     await this.#say("Writing /etc/pgraft on each member");
     const secret = generateClusterSecret();
-    // The primary comes first, so that of two operators only one gets further.
+    // The primary comes first, so that only one of two concurrent operators proceeds.
     for (const { member, patroni, config } of nodes) {
       await this.#ask(member, "prepare", { record: { plan, name: member.name, patroni }, config, secret });
     }
@@ -293,7 +280,7 @@ export class Takeover {
     return end;
   }
 
-  /** A standby that cannot be asked does not keep the others down. The records stay until it is back too. */
+  /** An unreachable standby does not keep the others down. The records stay until it has rolled back too. */
   async #goBack(plan: TakeoverPlan): Promise<void> {
     const { id, primary, standbys } = plan;
     await this.#say("Going back to Patroni");
@@ -335,7 +322,7 @@ export class Takeover {
   }
 }
 
-/** A takeover that reaches the members with the command `ssh`, as a shell reads it. All must have `version`. */
+/** Creates a takeover that reaches the members with the shell command `ssh`. All must run `version`. */
 export function createTakeover({ ssh, version, say, signal }: {
   readonly ssh: string;
   readonly version: string;

@@ -61,9 +61,7 @@ async function runTask(id, kind) {
   for (let waitedMs = 0; waitedMs < TASK_TIMEOUT_MS; waitedMs += TASK_POLL_MS) {
     const { order } = byId(state.overview?.cluster.members, id) ?? {};
     if (order?.number === number && order.state === "done") return;
-    if (order?.number === number && order.state === "refused") {
-      throw new Error(order.why);
-    }
+    if (order?.number === number && order.state === "refused") throw new Error(order.why);
     await new Promise((resolve) => setTimeout(resolve, TASK_POLL_MS));
   }
   throw new Error(`The ${kind} has not ended yet; the node's page shows its outcome`);
@@ -174,14 +172,10 @@ export function restartAction(cluster, chosen = "--all") {
     }],
     command: ({ nodes }) => `pgraft ctl restart ${nodes}`,
     async plan({ nodes: where }) {
-      if (Number(where) > 0) {
-        return await planOneRestart(Number(where));
-      }
+      if (Number(where) > 0) return await planOneRestart(Number(where));
       const job = { kind: "restart", pending: where === "--pending" };
       const { nodes } = await check(job);
-      if (nodes.length === 0) {
-        return { effects: ["No node waits for a restart."], run: null };
-      }
+      if (nodes.length === 0) return { effects: ["No node waits for a restart."], run: null };
       const switches = nodes.some(isPrimaryNow);
       return {
         effects: [
@@ -321,9 +315,7 @@ async function planConfigChange(path, body) {
   /** @type {JsonOf<typeof CONFIG_CHANGED_RESPONSE>} */
   const checked = await call("POST", path, { ...body, dry_run: true });
   const { changes, version, needs_restart: restarts = null } = checked;
-  if (changes.length === 0) {
-    return { effects: ["Nothing differs from what is in force."], run: null };
-  }
+  if (changes.length === 0) return { effects: ["Nothing differs from what is in force."], run: null };
   const cost = restarts === null
     ? "Some parameters take effect only after a restart."
     : restarts.length > 0
@@ -344,12 +336,8 @@ async function planConfigChange(path, body) {
  * @param {string | null} value
  */
 function settingBody(name, value) {
-  if (name.startsWith(HBA_PREFIX)) {
-    return { hba: { [name.slice(HBA_PREFIX.length)]: value } };
-  }
-  if (value !== null && name === "hba_order") {
-    return { hba_order: value.split(/\s*,\s*/) };
-  }
+  if (name.startsWith(HBA_PREFIX)) return { hba: { [name.slice(HBA_PREFIX.length)]: value } };
+  if (value !== null && name === "hba_order") return { hba_order: value.split(/\s*,\s*/) };
   const isOwn = value !== null && CLUSTER_SETTINGS.includes(name);
   return { [isOwn ? "cluster" : "parameters"]: { [name]: value } };
 }
@@ -478,7 +466,8 @@ function localTimeOf(atMs) {
 }
 
 /**
- * A restored copy has only a socket, so opening it takes a shell on its machine. The page plans it, and can rehearse it.
+ * A restored copy has only a socket, so opening it takes a shell on its machine. The page plans it, and can rehearse
+ * it.
  *
  * @param {number} newestMs The end of the archive.
  * @returns {PageAction}
@@ -503,12 +492,8 @@ export function restoreAction(newestMs) {
       const base = backups.findLast(({ ended_at_ms }) => ended_at_ms <= atMs);
       const gap = archive.gaps.find(({ after_ms }) => after_ms < atMs && after_ms >= (base?.ended_at_ms ?? 0));
       if (!base) throw new Error("No backup is as old as that");
-      if (gap) {
-        throw new Error(`The archive has a gap after ${timeText(gap.after_ms)}: ${gap.why}`);
-      }
-      if (atMs > (archive.archived_at_ms ?? 0)) {
-        throw new Error("The archive does not reach that time yet");
-      }
+      if (gap) throw new Error(`The archive has a gap after ${timeText(gap.after_ms)}: ${gap.why}`);
+      if (atMs > (archive.archived_at_ms ?? 0)) throw new Error("The archive does not reach that time yet");
       return {
         effects: [
           `The command below restores backup ${base.id}, and replays ${spanText(atMs - base.ended_at_ms)} of WAL.`,

@@ -6,14 +6,14 @@ import { state, update } from "./state.js";
 export const SILENCE_MS = 3500;
 const ASK_TIMEOUT_MS = 1500;
 const RETRY_MS = 1000;
-/** A node is without a majority during an election too, and is not left for that. */
+/** A node also lacks a majority during an election. That is no reason to switch to another node. */
 const ELECTION_MS = 1500;
-/** A browser has six connections for each node, so a tab in the background keeps none. */
+/** A browser allows only six connections per host, so a background tab polls instead of holding one. */
 const BACKGROUND_POLL_MS = 10_000;
 const READ_TIMEOUT_MS = 10_000;
 /** A switchover may take a minute. */
 const CHANGE_TIMEOUT_MS = 75_000;
-/** A request that a frozen node finds later than this is not carried out. */
+/** A node that was frozen drops a request that it reads later than this. */
 const START_WITHIN_MS = 60_000;
 
 /** The members that the content security policy lists. */
@@ -214,9 +214,7 @@ async function moveOn(connection, failure) {
     }
     if (connection.ending.signal.aborted) return;
     const answers = failures.filter((one) => statusOf(one) !== null);
-    if (answers.length > 0 && answers.every((one) => statusOf(one) === 401)) {
-      return "refused";
-    }
+    if (answers.length > 0 && answers.every((one) => statusOf(one) === 401)) return "refused";
     update({ silence: answers.length > 0 ? errorText(answers[0]) : "No node answers" });
     await rest(connection, RETRY_MS);
     origins = candidatesOf(connection);
@@ -236,9 +234,7 @@ export async function followCluster(connection) {
       await followNode(connection);
     } catch (failure) {
       // A node that answers and refuses streams must not be asked in a tight loop.
-      if (performance.now() - failedAtMs < RETRY_MS) {
-        await rest(connection, RETRY_MS);
-      }
+      if (performance.now() - failedAtMs < RETRY_MS) await rest(connection, RETRY_MS);
       failedAtMs = performance.now();
       if (await moveOn(connection, failure) === "refused") return "refused";
     }

@@ -4,8 +4,8 @@ import { asSentence, errorText } from "./format.js";
 import { state, update } from "./state.js";
 
 /**
- * Shows that the dialog waits, and then the result. A result is dropped if the dialog has changed meanwhile, so
- * nobody confirms a plan that was made for other values.
+ * Shows that the dialog waits, and then the result. A result is dropped if the dialog has changed meanwhile, so nobody
+ * confirms a plan that was made for other values.
  *
  * @param {ActionDialog} waiting
  * @param {() => Promise<ActionDialog["stage"]>} work
@@ -15,9 +15,7 @@ async function advance(waiting, work) {
   const kind = waiting.stage.kind === "running" ? "failed" : "refused";
   /** @type {ActionDialog["stage"]} */
   const stage = await work().catch((error) => ({ kind, why: errorText(error) }));
-  if (state.dialog === waiting) {
-    update({ dialog: { ...waiting, stage } });
-  }
+  if (state.dialog === waiting) update({ dialog: { ...waiting, stage } });
 }
 
 /**

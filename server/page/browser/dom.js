@@ -48,10 +48,8 @@ function flatten(markup) {
 function setProp(element, name, value) {
   if (name.startsWith("on")) Reflect.set(element, name, value ?? null);
   else if (name === "style") {
-    // The content security policy forbids the attribute.
-    for (const [property, text] of Object.entries(value ?? {})) {
-      element.style.setProperty(property, text);
-    }
+    // The content security policy forbids the `style` attribute.
+    for (const [property, text] of Object.entries(value ?? {})) element.style.setProperty(property, text);
   } else if (value === undefined || value === null || value === false) {
     element.removeAttribute(name);
   } else element.setAttribute(name, value === true ? "" : `${value}`);
@@ -164,7 +162,7 @@ async function copyCommand({ currentTarget }) {
   const code = currentTarget.previousElementSibling;
   if (code === null) return;
   getSelection()?.selectAllChildren(code);
-  // The clipboard's interface exists only with HTTPS and on loopback.
+  // The clipboard API exists only with HTTPS and on loopback.
   if (!isSecureContext) document.execCommand("copy");
   else await navigator.clipboard.writeText(code.textContent ?? "").catch(() => {});
 }

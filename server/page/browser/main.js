@@ -66,9 +66,7 @@ function signInForm() {
     event.preventDefault();
     signIn(`${new FormData(event.target).get("token")}`.trim());
   };
-  if (connection && silence === null) {
-    return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
-  }
+  if (connection && silence === null) return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
   const trouble = refusal ?? (silence && `${asSentence(silence)} The page keeps trying.`);
   return h(
     "main.entrance",
@@ -145,7 +143,7 @@ function wantedPaths() {
   return overview ? shownView().reads(overview) : {};
 }
 
-/** Reads what the shown view needs. A path is asked for once at a time. */
+/** Fetches what the current view needs, with at most one request per path in flight. */
 function readView() {
   const wanted = /** @type {[keyof ViewAnswers, string][]} */ (Object.entries(wantedPaths()));
   return Promise.all(wanted.map(async ([name, path]) => {
@@ -156,9 +154,7 @@ function readView() {
       (error) => ({ value: state.answers[name]?.value ?? null, error: errorText(error) }),
     );
     UNDER_WAY.delete(path);
-    if (wantedPaths()[name] === path) {
-      update({ answers: { ...state.answers, [name]: answer } });
-    }
+    if (wantedPaths()[name] === path) update({ answers: { ...state.answers, [name]: answer } });
   }));
 }
 
@@ -174,9 +170,7 @@ async function extendCharts({ sample }) {
   if (gapMs <= MAX_SAMPLE_GAP_MS) return;
   /** @type {{ samples: ChartSampleJson[] } | null} */
   const hour = await call("GET", "/v1/charts").catch(() => null);
-  if (hour && hour.samples.length >= samples.length) {
-    update({ samples: hour.samples });
-  }
+  if (hour && hour.samples.length >= samples.length) update({ samples: hour.samples });
 }
 
 function drawPage() {
@@ -192,9 +186,7 @@ function drawPage() {
   const widthPx = ROOT.querySelector(".picture")?.clientWidth;
   if (!widthPx) return;
   const pictureRem = widthPx / parseFloat(getComputedStyle(document.documentElement).fontSize);
-  if (Math.abs(pictureRem - state.pictureRem) > 0.05) {
-    update({ pictureRem });
-  }
+  if (Math.abs(pictureRem - state.pictureRem) > 0.05) update({ pictureRem });
 }
 
 /**
@@ -256,9 +248,7 @@ async function followAddress() {
 
 function advanceReplay() {
   const { step, isPlaying } = state.replay;
-  if (isPlaying) {
-    update({ replay: { step: step + 1, isPlaying: step + 2 < REPLAY_STEPS } });
-  }
+  if (isPlaying) update({ replay: { step: step + 1, isPlaying: step + 2 < REPLAY_STEPS } });
 }
 
 drawWith(drawPage);
@@ -274,7 +264,7 @@ setInterval(async () => {
 addEventListener("resize", () => update());
 addEventListener("hashchange", async () => {
   const following = followAddress();
-  // The link that was followed may be gone, and the keyboard needs a place.
+  // The link that was followed may be gone, so move the keyboard focus.
   queueMicrotask(() => /** @type {HTMLElement | null} */ (ROOT.querySelector(".view"))?.focus({ preventScroll: true }));
   await following;
 });

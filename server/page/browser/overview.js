@@ -34,9 +34,7 @@ const CHARTS = [
  * @param {ChartSampleJson | null} sample
  */
 export function withSample(samples, sample) {
-  if (sample === null || sample.at_ms <= (samples.at(-1)?.at_ms ?? 0)) {
-    return samples;
-  }
+  if (sample === null || sample.at_ms <= (samples.at(-1)?.at_ms ?? 0)) return samples;
   return [...samples.slice(1 - MAX_SAMPLES), sample];
 }
 
@@ -69,7 +67,7 @@ function pathsOf(points) {
 function chartOf(overview, samples, spanMs, [field, title, format, least]) {
   const endMs = samples.at(-1)?.at_ms ?? 0;
   const peak = Math.max(0, ...samples.map((one) => one[field] ?? 0));
-  // The axis doubles, so that it seldom changes.
+  // The scale is a power of two times its minimum, so that it seldom changes.
   const top = least * 2 ** Math.max(0, Math.ceil(Math.log2(peak / least)));
   /** @param {number} atMs */
   const xOf = (atMs) => Math.round(WIDTH * (1 - (endMs - atMs) / spanMs));
@@ -134,8 +132,8 @@ const DEMO_STATUS_PATH = "/v1/kv/demo/status?stale=true";
 const DEMO_REQUEST_PATH = "/v1/kv/demo/request";
 
 /**
- * The buttons that break the demo's cluster. They take one node at a time: without a majority the store could not
- * pass on the request to bring them back.
+ * The buttons that break the demo's cluster. They take one node at a time: without a majority the store could not pass
+ * on the request to bring them back.
  *
  * @param {OverviewJson} overview
  */
@@ -222,7 +220,7 @@ function findingCard(overview, finding) {
     { key: `${code} ${id}`, "data-code": code },
     tag("h3", capitalized(title)),
     tag("small", code === "failover" ? `At ${time}, ${age} ago` : `${URGENCIES[severity]} since ${time}, for ${age}`),
-    // A text may lead over to its command.
+    // A text may end in words that introduce its command.
     tag("p", /, (or|then)$|for good$/.test(text) ? `${text}:` : asSentence(text)),
     severity !== "notice" && [tag("small", `Run ${placeOf(overview, finding)}:`), commandBox(command)],
     help && tag("div.row", help),

@@ -43,9 +43,8 @@ function routerOf({ cluster, members }, { id }) {
     isWaiting: primary === null || waiting > 0,
     flows: [
       ...writes,
-      ...readers.filter(({ node }) => byId(members, node)?.answers).map((
-        { node },
-      ) => /** @type {const} */ ({ to: node, kind: "reads" })),
+      ...readers.filter(({ node }) => byId(members, node)?.answers)
+        .map(({ node }) => /** @type {const} */ ({ to: node, kind: "reads" })),
     ],
   };
 }
@@ -102,9 +101,7 @@ export function liveScene(overview) {
  * @returns {Pick<SceneNode, "role" | "state" | "tone">}
  */
 function pastStateOf({ from, to, kind, sealed }, step, id) {
-  if (step === 0 && id === from) {
-    return { role: "Primary", state: "running", tone: "primary" };
-  }
+  if (step === 0 && id === from) return { role: "Primary", state: "running", tone: "primary" };
   if (step >= 3 && id === to) {
     return step === 5
       ? { role: "Primary", state: "open", tone: "primary" }
@@ -116,12 +113,8 @@ function pastStateOf({ from, to, kind, sealed }, step, id) {
       ? { role: "Old primary", state: "shut down", tone: "warning" }
       : { role: "Old primary", state: "lost", tone: "down" };
   }
-  if (!isSealed) {
-    return { role: "Standby", state: "not waited for", tone: "warning" };
-  }
-  if (step === 0 || step >= 4) {
-    return { role: "Standby", state: step === 0 ? "streaming" : "following", tone: "ok" };
-  }
+  if (!isSealed) return { role: "Standby", state: "not waited for", tone: "warning" };
+  if (step === 0 || step >= 4) return { role: "Standby", state: step === 0 ? "streaming" : "following", tone: "ok" };
   return { role: "Standby", state: step === 1 ? "no upstream" : "sealed", tone: "warning" };
 }
 
@@ -155,7 +148,7 @@ function pastScene(record, step) {
   });
 }
 
-/** All lengths are in rem. With less room for each node than this, the nodes stand below each other. */
+/** All lengths are in rem. With less room for each node than this, the nodes are stacked vertically. */
 const MIN_ROW_PITCH = 9;
 /** In a narrower card the words take more lines. */
 const WIDE_CARD = 10;

@@ -1,6 +1,6 @@
 /**
- * The types of the page's scripts. No browser gets this file; `deno task check` holds the scripts to it, and so to the
- * API's schemas.
+ * The types of the page's scripts. No browser gets this file; `deno task check` checks the scripts against it, and so
+ * against the API's schemas.
  *
  * @module
  */
@@ -77,7 +77,7 @@ export interface Connection {
 
 /** One address of the page. */
 export interface PageView {
-  /** The paths that it reads again and again while it is shown. */
+  /** The paths that the view polls while it is shown. */
   reads(overview: health.OverviewJson): Partial<Record<keyof ViewAnswers, string>>;
   render(overview: health.OverviewJson): Markup;
 }
@@ -108,7 +108,7 @@ export interface PageAction {
 /** What would happen. */
 export interface ActionPlan {
   readonly effects: readonly string[];
-  /** Does exactly that. Null if there is nothing to do. */
+  /** Executes the plan. Null if there is nothing to do. */
   readonly run: (() => Promise<ActionOutcome>) | null;
 }
 

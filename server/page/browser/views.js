@@ -102,9 +102,7 @@ function logPanel({ id, kind }) {
     kind === "data" &&
     h("a.tab", { href: `#/node/${id}/postgresql`, "aria-current": isServer && "true" }, "PostgreSQL"),
   ];
-  if (!tokenMay("administer")) {
-    return panel("Log", null, quiet("Only administrators see the logs."));
-  }
+  if (!tokenMay("administer")) return panel("Log", null, quiet("Only administrators see the logs."));
   return panel(
     "Log",
     tabs,
@@ -160,7 +158,7 @@ export const NODE_VIEW = {
 export function sessionTree(sessions) {
   const busy = sessions.filter(({ state, blocking }) => blocking || state !== "idle");
   const byPid = new Map(busy.map((one) => [one.pid, one]));
-  // In a queue for one lock all before a session block it. It is shown below the one that has the lock.
+  // In a lock queue, every earlier session blocks a session. It is shown below the one that holds the lock.
   const children = Map.groupBy(busy, ({ blocked_by: pids }) => {
     const blockers = pids.flatMap((pid) => byPid.get(pid) ?? []);
     return blockers.find(({ blocked_by }) => blocked_by.length === 0) ?? blockers[0];
@@ -174,9 +172,7 @@ export function sessionTree(sessions) {
     for (const child of children.get(session) ?? []) visit(child, depth + 1);
   };
   // The sessions of a deadlock have no root, and are found in the second pass.
-  for (const session of [...children.get(undefined) ?? [], ...busy]) {
-    visit(session, 0);
-  }
+  for (const session of [...children.get(undefined) ?? [], ...busy]) visit(session, 0);
   return [...depths].map(([session, depth]) => ({ session, depth }));
 }
 
@@ -292,9 +288,7 @@ function versionsOf() {
 }
 
 function callsOf() {
-  if (!tokenMay("administer")) {
-    return quiet("Only administrators see this.");
-  }
+  if (!tokenMay("administer")) return quiet("Only administrators see this.");
   return whenRead("audit", ({ calls, missing }) => [
     dataTable(
       ["When", "Who", "What", "Outcome"],

@@ -46,7 +46,7 @@ export function splitArguments(args: readonly string[], takes: TakesValue): Argu
   return found;
 }
 
-/** Writes an argument back, for a second reader. */
+/** Formats an argument, so that a second parser can read it. */
 export function formatArgument(one: Argument): string {
   if (one.flag === null) return one.word;
   return one.value === null ? one.flag : `${one.flag}=${one.value}`;

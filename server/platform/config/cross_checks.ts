@@ -19,7 +19,7 @@ const SECRET_HINT = "openssl rand -hex 32, in a file of mode 600 that belongs to
 
 type Row = SettingDefinition<unknown>;
 
-/** Refuses two settings that contradict each other. The error stands where `culprit` was set. */
+/** Refuses two settings that contradict each other. The error points to where `culprit` was set. */
 function refusePair(values: SettingValues, first: Row, second: Row, allowed: string, culprit = first): void {
   values.refuse(culprit, `${values.describe(first)} and ${values.describe(second)}${allowed}`);
 }
@@ -27,9 +27,7 @@ function refusePair(values: SettingValues, first: Row, second: Row, allowed: str
 /** Refuses `row` if it is set and `needed` is not. Returns whether it did. */
 function refuseAlone(values: SettingValues, row: Row, needed: Row, advice: string): boolean {
   const isAlone = Boolean(values.get(row)) && values.get(needed) === null;
-  if (isAlone) {
-    values.refuseValue(row, `, but ${settingName(needed)} is not set${advice}`);
-  }
+  if (isAlone) values.refuseValue(row, `, but ${settingName(needed)} is not set${advice}`);
   return isAlone;
 }
 
@@ -169,9 +167,7 @@ function checkApi(values: SettingValues): void {
   }
   const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
     refuseAlone(values, tlsKey, tlsCert, "; set both or none");
-  if (!isHalf) {
-    [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
-  }
+  if (!isHalf) [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
   refuseAlone(values, readTokenFile, tokenFile, "; set it too");
   refuseAlone(values, BRIDGE_SETTINGS.listen, tokenFile, ", whose token is the password there; set it too");
   if (values.get(tokenFile) && values.get(tokenFile) === values.get(readTokenFile)) {
@@ -197,9 +193,7 @@ function checkTlsFiles(
   const rows = [tlsCert, tlsKey, tlsCa];
   const given = rows.find((row) => values.get(row));
   const missing = rows.filter((row) => values.get(row) === null).map(settingName).join(" and ");
-  if (given && missing) {
-    values.refuseValue(given, `, but ${missing} is not set; set all three or none`);
-  }
+  if (given && missing) values.refuseValue(given, `, but ${missing} is not set; set all three or none`);
 }
 
 function checkTls(values: SettingValues): void {

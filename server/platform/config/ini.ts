@@ -31,17 +31,14 @@ function closingQuote(text: string, start: number): number {
   const quote = text[start];
   for (let at = start + 1; at < text.length; at++) {
     if (quote === '"' && text[at] === "\\") at++;
-    else if (text[at] === quote && quote === "'" && text[at + 1] === quote) {
-      at++;
-    } else if (text[at] === quote) return at;
+    else if (text[at] === quote && quote === "'" && text[at + 1] === quote) at++;
+    else if (text[at] === quote) return at;
   }
   return -1;
 }
 
 function unquote(text: string): string {
-  if (!opensQuote(text, 0) || closingQuote(text, 0) !== text.length - 1) {
-    return text;
-  }
+  if (!opensQuote(text, 0) || closingQuote(text, 0) !== text.length - 1) return text;
   const inner = text.slice(1, -1);
   if (text.startsWith("'")) return inner.replaceAll("''", "'");
   if (/\\(?![\\"])/.test(inner.replaceAll("\\\\", ""))) {
@@ -59,9 +56,7 @@ function readValue(written: string): string {
   for (; at < text.length; at++) {
     const character = text.charAt(at);
     if (opensQuote(text, at)) at = closingQuote(text, at);
-    else if (";#".includes(character) && " \t".includes(text.charAt(at - 1))) {
-      break;
-    }
+    else if (";#".includes(character) && " \t".includes(text.charAt(at - 1))) break;
     if (at < 0) throw new SyntaxError(`The quote ${character} is never closed`);
   }
   return unquote(text.slice(0, at).trim());
@@ -75,13 +70,9 @@ function readSection(line: string): string {
 
 function readPair(line: string): { key: string; value: string } {
   const equals = line.indexOf("=");
-  if (equals < 0) {
-    throw new SyntaxError("A line is a [section], a key = value or a comment");
-  }
+  if (equals < 0) throw new SyntaxError("A line is a [section], a key = value or a comment");
   const key = line.slice(0, equals).trim();
-  if (!/^[^\s"';#[\]]+$/.test(key)) {
-    throw new SyntaxError("A key is one word without quotes, brackets, ; and #");
-  }
+  if (!/^[^\s"';#[\]]+$/.test(key)) throw new SyntaxError("A key is one word without quotes, brackets, ; and #");
   return { key, value: readValue(line.slice(equals + 1)) };
 }
 
@@ -127,7 +118,7 @@ export function quoteIniValue(value: string): string {
   try {
     if (readValue(value) === value) return value;
   } catch {
-    // It has a lone quote.
+    // The value has an unbalanced quote.
   }
   return `"${value.replaceAll(/[\\"]/g, "\\$&")}"`;
 }

@@ -77,12 +77,8 @@ export async function loadConfiguration({ args, env, readFile, defaultFile }: {
   if (config.postgresql.managed === false) ignorePostgres(values, sources);
   crossCheckSettings(values);
   const warnings = values.warnings.sort(compareProblems);
-  if (values.errors.length > 0) {
-    return { ok: false, errors: values.errors.sort(compareProblems), warnings };
-  }
-  for (const { name } of KNOWN_SETTINGS) {
-    invariant(sources.has(name), `${name} has a value`);
-  }
+  if (values.errors.length > 0) return { ok: false, errors: values.errors.sort(compareProblems), warnings };
+  for (const { name } of KNOWN_SETTINGS) invariant(sources.has(name), `${name} has a value`);
   return { ok: true, config, sources, warnings };
 }
 
@@ -93,9 +89,7 @@ function sourcesOf(values: SettingValues): Map<string, SettingOrigin> {
     if (origin) sources.set(name, origin);
   }
   for (const [section, entries] of Object.entries(values.free)) {
-    for (const [key, { origin }] of entries) {
-      sources.set(`${section}.${key}`, origin);
-    }
+    for (const [key, { origin }] of entries) sources.set(`${section}.${key}`, origin);
   }
   return sources;
 }
@@ -112,9 +106,7 @@ function ignorePostgres(values: SettingValues, sources: ReadonlyMap<string, Sett
     });
   }
   for (const { section, row } of KNOWN_SETTINGS) {
-    if (["postgresql", "router", "bridge"].includes(section)) {
-      values.forget(row);
-    }
+    if (["postgresql", "router", "bridge"].includes(section)) values.forget(row);
   }
 }
 
@@ -132,9 +124,8 @@ function deriveDefaults(values: SettingValues): void {
   deriveInDataDir(values, API_SETTINGS.socket, "api.sock");
 
   const own = values.get(CLUSTER_SETTINGS.members)?.find((member) => member.id === id);
-  if (own) {
-    deriveAddress(RAFT_SETTINGS.advertise, own.address, "cluster.members");
-  } else deriveAddress(RAFT_SETTINGS.advertise, values.get(RAFT_SETTINGS.listen), "raft.listen");
+  if (own) deriveAddress(RAFT_SETTINGS.advertise, own.address, "cluster.members");
+  else deriveAddress(RAFT_SETTINGS.advertise, values.get(RAFT_SETTINGS.listen), "raft.listen");
   const raft = values.get(RAFT_SETTINGS.advertise);
   for (const { listen, advertise } of [API_SETTINGS, POSTGRESQL_SETTINGS]) {
     const address = values.get(listen);

@@ -179,7 +179,7 @@ Deno.test("loadConfiguration() reads the flat files and names of the programs it
   ]);
 });
 
-Deno.test("loadConfiguration() puts a stronger part of an address on a weaker whole", async () => {
+Deno.test("loadConfiguration() overlays a part of an address from a stronger source on a weaker whole", async () => {
   const files = { [TEST_FILE]: "[api]\nlisten = 127.0.0.1:9000\n" };
   const port = await configFrom({ files, args: [...MINIMAL_ARGS, "--http-port=9001"] });
   assertEquals(formatHostPort(port.api.listen), "127.0.0.1:9001");

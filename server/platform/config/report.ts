@@ -31,9 +31,7 @@ function* textsOf(config: NodeConfig): Generator<{ section: string; key: string;
       yield { section, key: row.key, text: row.type.format(configValue(config, section, property)) };
     }
     for (const { name } of section === "postgresql" ? FREE_SECTIONS : []) {
-      for (const [key, text] of freeEntries(config, name)) {
-        yield { section: name, key, text, isFree: true };
-      }
+      for (const [key, text] of freeEntries(config, name)) yield { section: name, key, text, isFree: true };
     }
   }
 }
@@ -113,23 +111,13 @@ export type SettingTexts = Readonly<Record<string, string>>;
  */
 export function settingsOfFlags(args: readonly string[]): SettingTexts {
   const { assignments, errors, configFile } = readFlagLayer(args);
-  if (errors.length > 0) {
-    throw new Error(errors.map(formatConfigProblem).join("; "));
-  }
-  if (configFile !== null) {
-    throw new Error("--config names a file to read: give --dir for the directory to write");
-  }
+  if (errors.length > 0) throw new Error(errors.map(formatConfigProblem).join("; "));
+  if (configFile !== null) throw new Error("--config names a file to read: give --dir for the directory to write");
   return Object.fromEntries(assignments.map(({ name, key, text }) => {
     const target = lookUpSettingName(name, key);
-    if (/[\r\n]/.test(text)) {
-      throw new Error(`${name} has a line break: remove it`);
-    }
-    if (target?.kind === "free") {
-      return [`${target.section.name}.${target.key}`, text];
-    }
-    if (target?.kind === "setting" && target.part === "whole") {
-      return [target.setting.name, target.rewrite(text)];
-    }
+    if (/[\r\n]/.test(text)) throw new Error(`${name} has a line break: remove it`);
+    if (target?.kind === "free") return [`${target.section.name}.${target.key}`, text];
+    if (target?.kind === "setting" && target.part === "whole") return [target.setting.name, target.rewrite(text)];
     throw new Error(`${name} cannot be written: use a name of pgraft serve --help`);
   }));
 }

@@ -44,7 +44,7 @@ Deno.test("formatCheckReport() shows values with their sources, and no secret", 
   assert(!report.includes("hunter2"));
 });
 
-Deno.test("formatCheckReport() writes a file that comes to the same configuration", async () => {
+Deno.test("formatCheckReport() writes a file that yields the same configuration", async () => {
   const sources = { ...SOURCES, files: { [TEST_FILE]: "[postgresql]\nsuperuser = 'a ; b'\n" } };
   const report = formatCheckReport(await loadFrom(sources));
   assertEquals(await configFrom({ files: { [TEST_FILE]: report } }), await configFrom(sources));

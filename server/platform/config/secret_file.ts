@@ -62,9 +62,7 @@ async function readPrivate(path: string): Promise<string> {
   checkFile(path, await file.stat());
   const buffer = new Uint8Array(MAX_SECRET_BYTES + 1);
   const size = await readFully(file, buffer);
-  if (size > MAX_SECRET_BYTES) {
-    throw new Error(`The secret ${path} is larger than ${MAX_SECRET_BYTES} bytes`);
-  }
+  if (size > MAX_SECRET_BYTES) throw new Error(`The secret ${path} is larger than ${MAX_SECRET_BYTES} bytes`);
   const text = new TextDecoder().decode(buffer.subarray(0, size));
   if (text.trim() === "") throw new Error(`The secret ${path} is empty`);
   return text;
@@ -87,8 +85,6 @@ export async function readSecretFile(path: string): Promise<string> {
 /** Reads a role's password. It may be short, and keeps outer white space, as with PostgreSQL's own tools. */
 export async function readPasswordFile(path: string): Promise<string> {
   const password = (await readPrivate(path)).replace(/\r?\n$/, "");
-  if (/[\r\n\0]/.test(password)) {
-    throw new Error(`The secret ${path} has more than one line`);
-  }
+  if (/[\r\n\0]/.test(password)) throw new Error(`The secret ${path} has more than one line`);
   return password;
 }

@@ -39,7 +39,7 @@ const CONTENTS: readonly (readonly [string, number, string])[] = [
 ];
 
 Deno.test({
-  name: "readSecretFile() trims a good secret and refuses a bad or an open one",
+  name: "readSecretFile() trims a good secret, and refuses a bad one or one that others can read",
   ignore: Deno.build.os === "windows",
   fn: () =>
     withDirectory(async (directory) => {
@@ -69,7 +69,7 @@ Deno.test("readFileIfThere() tells a missing file from one that cannot be read",
     assertEquals(failed, true);
   }));
 
-Deno.test("readPasswordFile() takes one line as it is, and no open file", () =>
+Deno.test("readPasswordFile() reads one line verbatim, and no file that others can read", () =>
   withDirectory(async (directory) => {
     const path = `${directory}/password`;
     const cases: readonly (readonly [string, number, string])[] = [

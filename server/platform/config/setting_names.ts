@@ -276,9 +276,7 @@ function* listTargets(): Generator<[string, NameTarget]> {
     }
   }
   for (const section of FREE_SECTIONS) {
-    for (const alias of section.aliases) {
-      yield [alias, { kind: "free", section, key: keyOfSetting(alias) }];
-    }
+    for (const alias of section.aliases) yield [alias, { kind: "free", section, key: keyOfSetting(alias) }];
   }
   for (const [reason, names] of Object.entries(IGNORED_KEYS)) {
     for (const name of names) yield [name, { kind: "inert", reason }];
@@ -325,8 +323,7 @@ export function nameOfVariable(variable: string): string | null {
 }
 
 /**
- * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section
- * wins.
+ * Suggests a known name for a mistyped one. The right key in the wrong section matches; the most similar section wins.
  */
 export function suggestSettingName(name: string): string | null {
   let best: { words: string; score: number } | null = null;
@@ -375,9 +372,7 @@ export function hbaAsSettings<T>(
 
 /** Returns why a text is not exactly one pg_hba rule, or null. PostgreSQL checks the rest. */
 export function whyNoHbaRule(rule: string): string | null {
-  if (/[\0\r\n]|\\$/.test(rule)) {
-    return "must be one line, without a backslash at its end";
-  }
+  if (/[\0\r\n]|\\$/.test(rule)) return "must be one line, without a backslash at its end";
   // No more than the first word is shown: a rule may hold a password further on.
   const first = rule.split(/\s+/, 1)[0] ?? "";
   if (HBA_KINDS.includes(first)) return null;

@@ -89,7 +89,7 @@ export interface Assignment {
   readonly origin: SettingOrigin;
 }
 
-/** What one source says: the file, the environment or the flags. */
+/** The assignments of one source: the file, the environment or the flags. */
 export interface ConfigLayer {
   readonly assignments: readonly Assignment[];
   readonly errors?: readonly ConfigProblem[];
@@ -111,12 +111,8 @@ export async function readFileLayer(
   } catch (error) {
     return failed(`The configuration cannot be read: ${whyUnreadable(path, error)}`);
   }
-  if (text === null) {
-    return named === null ? { assignments: [] } : failed("There is no such file");
-  }
-  if (text.length > MAX_FILE_LENGTH) {
-    return failed("The file is over 1 MB, too large for a configuration");
-  }
+  if (text === null) return named === null ? { assignments: [] } : failed("There is no such file");
+  if (text.length > MAX_FILE_LENGTH) return failed("The file is over 1 MB, too large for a configuration");
   const { entries, errors } = parseIni(text);
   return {
     assignments: entries.map(({ section, key, value, line }) => ({
@@ -130,8 +126,8 @@ export async function readFileLayer(
 }
 
 /**
- * An empty variable counts as unset, because compose files pass missing variables on as empty. An unknown one is only
- * a warning, because other programs may use the prefix.
+ * An empty variable counts as unset, because compose files pass missing variables on as empty. An unknown one is only a
+ * warning, because other programs may use the prefix.
  */
 export function readEnvironmentLayer(env: Environment): ConfigLayer {
   const assignments: Assignment[] = [];
@@ -158,7 +154,10 @@ function lookUpFlag(written: string): { flag: string; name: string; target: Name
   return { flag, name, target: lookUpSettingName(name, name) };
 }
 
-/** A boolean flag takes only a boolean. An unknown flag takes the next word, which is most likely no second mistake. */
+/**
+ * A boolean flag takes only a boolean. An unknown flag consumes the next word, so that its value is not reported as a
+ * second mistake.
+ */
 function takesValue(flag: string, next?: string): boolean {
   const { target } = lookUpFlag(flag);
   return target?.kind !== "setting" || target.setting.row.type !== BOOLEAN_TYPE || BOOLEAN_TYPE.parse(next ?? "").ok;
@@ -180,9 +179,7 @@ export function readFlagLayer(
       refuse(one.flag === null ? one.word : flag + (one.value ?? ""), "No such argument is expected here");
     } else if (flag === "--config") {
       if (!one.value) refuse(flag, "A file is missing after it");
-      else if ((configFile ??= one.value) !== one.value) {
-        refuse(flag, `Both ${configFile} and ${one.value} are given`);
-      }
+      else if ((configFile ??= one.value) !== one.value) refuse(flag, `Both ${configFile} and ${one.value} are given`);
     } else if (flag === "--set") {
       const [, name, text = ""] = /^([^=]+)=(.*)$/s.exec(one.value ?? "")?.map((part) => part.trim()) ?? [];
       if (name === undefined) refuse(flag, "The flag needs section.key=value");

@@ -141,9 +141,7 @@ function listType<T>(
       const items: T[] = [];
       for (const written of text.trim() === "" ? [] : text.split(",").map((one) => one.trim())) {
         const item = parseItem(written);
-        if (!item) {
-          return { ok: false, ...noun && { reason: `${JSON.stringify(written)} is no ${noun}` } };
-        }
+        if (!item) return { ok: false, ...noun && { reason: `${JSON.stringify(written)} is no ${noun}` } };
         items.push(item);
       }
       return parsedValue(items);
@@ -166,11 +164,8 @@ export const MEMBERS_TYPE: SettingType<readonly InitialMember[]> = {
   parse: (text) => {
     const parsed = MEMBER_LIST.parse(text);
     if (!parsed.ok) return parsed;
-    const twice = parsed.value.flatMap(({ id, address }) => [`id ${id}`, formatHostPort(address)]).find((
-      name,
-      at,
-      names,
-    ) => names.indexOf(name) < at);
+    const twice = parsed.value.flatMap(({ id, address }) => [`id ${id}`, formatHostPort(address)])
+      .find((name, at, names) => names.indexOf(name) < at);
     if (twice) return { ok: false, reason: `${twice} is listed twice` };
     return parsedValue(parsed.value.toSorted((a, b) => a.id - b.id));
   },

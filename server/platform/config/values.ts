@@ -26,16 +26,14 @@ type RawParts = Partial<Record<ValuePart, RawValue>>;
 /** Overrides the host and port of an address with those that were set separately. */
 function withParts(whole: string | undefined, parts: RawParts): string | undefined {
   const base = parseHostPort(whole ?? "");
-  if (!parts.host && !parts.port || whole !== undefined && base === null) {
-    return whole;
-  }
+  if (!parts.host && !parts.port || whole !== undefined && base === null) return whole;
   const host = (parts.host?.text ?? base?.host)?.replace(/^\[(.*)\]$/, "$1");
   const port = parts.port?.text ?? base?.port;
   if (host === undefined || port === undefined) return undefined;
   return `${host.includes(":") ? `[${host}]` : host}:${port}`;
 }
 
-/** The settings of a node while they are loaded: what the sources say, the values so far, and what is wrong. */
+/** A node's settings while they are loaded: the raw values of the sources, the parsed ones, and the errors. */
 export class SettingValues {
   readonly errors: ConfigProblem[] = [];
   readonly warnings: ConfigProblem[] = [];
@@ -70,9 +68,7 @@ export class SettingValues {
       this.#addFree(target.section, target.key, given);
     } else {
       const message = `${name} has no meaning here: ${target.reason}`;
-      if (!this.warnings.some((one) => one.message === message)) {
-        this.warnings.push({ origin, message });
-      }
+      if (!this.warnings.some((one) => one.message === message)) this.warnings.push({ origin, message });
     }
   }
 
@@ -91,11 +87,9 @@ export class SettingValues {
       ? "has a control character; allowed: text of one line"
       : section.validate(key, given.text);
     const other = this.free[section.name].get(key);
-    if (refused !== null) {
-      this.errors.push({ origin: given.origin, message: `${name} ${refused}` });
-    } else if (other?.rank === given.rank && other.text !== given.text) {
-      this.#conflict(given, other, name);
-    } else this.free[section.name].set(key, given);
+    if (refused !== null) this.errors.push({ origin: given.origin, message: `${name} ${refused}` });
+    else if (other?.rank === given.rank && other.text !== given.text) this.#conflict(given, other, name);
+    else this.free[section.name].set(key, given);
   }
 
   #conflict(given: RawValue, other: RawValue, name: string): void {

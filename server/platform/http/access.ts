@@ -15,7 +15,7 @@ export type RequestSource =
   | {
     readonly kind: "tcp";
     readonly host: string;
-    /** Told when the request has shown a valid token. */
+    /** Called when the request has presented a valid token. */
     readonly trust?: () => void;
   };
 
@@ -47,7 +47,7 @@ const PROXY_HEADERS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Finds out who calls. An open route refuses nobody.
+ * Identifies the caller. An unauthenticated route refuses nobody.
  *
  * @throws {Problem} If the caller is unknown.
  */
@@ -68,9 +68,7 @@ export function authenticate(
 
 /** @throws {Problem} If a caller may not use a route. */
 export function authorize(identity: CallerIdentity, { access, isForKeys }: Pick<Route, "access" | "isForKeys">): void {
-  if (access !== "open" && !(isForKeys && identity.right === "keys")) {
-    requireRight(identity, access);
-  }
+  if (access !== "open" && !(isForKeys && identity.right === "keys")) requireRight(identity, access);
 }
 
 function identityOf(rules: AccessRules, { headers }: RouteRequest, host: string): CallerIdentity {
@@ -88,8 +86,8 @@ function identityOf(rules: AccessRules, { headers }: RouteRequest, host: string)
 }
 
 /**
- * Reads a bearer token, or the password of HTTP Basic. A browser adds a remembered password to the requests of any
- * page (CSRF). So no response asks for Basic, and a browser, which sends Origin with every change, may not use it.
+ * Reads a bearer token, or the password of HTTP Basic. A browser adds a remembered password to the requests of any page
+ * (CSRF). So no response asks for Basic, and a browser, which sends Origin with every change, may not use it.
  */
 function tokenOf(authorization: string, headers: Headers): string {
   const [, scheme = "", value = ""] = /^(Bearer|Basic) +(\S+) *$/i.exec(authorization) ?? [];
@@ -109,7 +107,7 @@ function isProxied(headers: Headers): boolean {
   return [...headers.keys()].some((name) => PROXY_HEADERS.has(name) || name.startsWith("x-forwarded-"));
 }
 
-/** Without a token a page in a browser on this machine must not get through (DNS rebinding, CSRF). */
+/** Without a token, reject requests from pages in a browser on this machine (DNS rebinding, CSRF). */
 function checkBrowser({ hosts }: AccessRules, route: AccessedRoute, request: RouteRequest): void {
   const host = request.headers.get("host") ?? new URL(request.url).host;
   if (!hosts.has(host)) {
@@ -127,23 +125,14 @@ function checkBrowser({ hosts }: AccessRules, route: AccessedRoute, request: Rou
   throw new Problem("unsupported_media_type", "Changes without a token need the content type application/json");
 }
 
-/**
- * Converts the members' API addresses to origins, as a browser writes them.
- *
- * @param scheme The scheme of the members' APIs.
- * @param addresses Each as `host:port`.
- */
+/** Converts the members' API addresses (`host:port`) to origins, as a browser writes them. */
 export function browserOrigins(scheme: "http" | "https", addresses: readonly string[]): string[] {
   return addresses.filter((address) => NAMEABLE_ADDRESS.test(address)).flatMap((address) =>
     URL.parse(`${scheme}://${address}`)?.origin ?? []
   );
 }
 
-/**
- * Whether a page was loaded from a member. People type `localhost` for a member on loopback.
- *
- * @param origin The request's `Origin`.
- */
+/** Whether a request's `Origin` is a member. People type `localhost` for a member on loopback. */
 export function isMemberOrigin(origin: string, members: readonly string[]): boolean {
   return members.includes(origin) || members.includes(origin.replace("//localhost:", "//127.0.0.1:"));
 }

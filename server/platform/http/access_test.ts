@@ -180,7 +180,7 @@ for (const [rules, cases] of [[RULES, CASES], [TRUSTING, TRUSTED]] as const) {
   }
 }
 
-Deno.test("whoever comes by the socket may do everything, whatever the headers say", () => {
+Deno.test("a client of the socket may do everything, whatever the headers say", () => {
   const headers = { host: "evil.example", origin: "null", ...bearer("wrong") };
   for (const access of ["open", "read", "operate", "administer"] as const) {
     const from = { kind: "socket" } as const;
@@ -188,7 +188,7 @@ Deno.test("whoever comes by the socket may do everything, whatever the headers s
   }
 });
 
-Deno.test("who is refused is told how to get in, and nothing of a token", () => {
+Deno.test("a refused client is told how to authenticate, and nothing about a token", () => {
   const details = [{}, bearer("wrong"), bearer("administe")].map((headers) => {
     const request = new Request("http://a/", { headers });
     const from = { kind: "tcp", host: "10.0.0.9" } as const;

@@ -44,13 +44,12 @@ const OWNER_ONLY_MASK = 0o177;
 
 const RELISTEN_MS = 200;
 
-/** A running API server. */
 export interface ApiServer extends HostPort {
   /** Stops accepting requests, and aborts those in flight after a short wait. */
   stop(): Promise<void>;
 }
 
-/** How long a browser may remember that it may call a path. */
+/** How long a browser may cache a CORS preflight. */
 const PREFLIGHT_SECONDS = 600;
 const PREFLIGHT_HEADERS = {
   "access-control-allow-methods": "GET, POST, PUT, DELETE",
@@ -74,9 +73,7 @@ function accessRules(node: LocalNode): AccessRules {
     identify: (token) => {
       const asked = hashToken(token);
       const named = findToken(node.state(TOKENS), asked.toString("hex"), Date.now());
-      if (named) {
-        return { caller: `token ${named.name}`, right: named.right, prefix: named.prefix };
-      }
+      if (named) return { caller: `token ${named.name}`, right: named.right, prefix: named.prefix };
       // Compare the hashes of all file tokens, so that timing reveals nothing about them.
       return known.filter(([hash]) => timingSafeEqual(asked, hash))[0]?.[1] ?? null;
     },
@@ -128,12 +125,11 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
     );
   }
   const handler = createHandler(node, routes);
-  // The page of another member may call this node, so that it goes on when its own node is gone. It needs a token.
+  // CORS: the page of another member may call this node with a token, so that it keeps working when its own node is
+  // gone.
   const forBrowsers = async (request: RouteRequest, from: RequestSource): Promise<Response> => {
     const origin = request.headers.get("origin");
-    if (origin === null || !isMemberOrigin(origin, node.memberOrigins())) {
-      return await handler.handle(request, from);
-    }
+    if (origin === null || !isMemberOrigin(origin, node.memberOrigins())) return await handler.handle(request, from);
     const isPreflight = request.method === "OPTIONS" && request.headers.has("access-control-request-method");
     const response = isPreflight
       ? new Response(null, { status: 204, headers: PREFLIGHT_HEADERS })
@@ -201,14 +197,13 @@ export async function serveSocket(
   let server = await open();
   LOG.info("Serving the API to local operators", { socket: path });
   let isShut = false;
-  // Deno's server ends when an accept fails, as when files run out. Unlike that of node:net, its socket is not inherited.
+  // Deno's server ends when an accept fails, as with EMFILE. Unlike that of node:net, its socket is not inherited by
+  // children.
   const serving = (async () => {
     while (await server.finished.then(() => false, () => !isShut && !abort.signal.aborted)) {
       await pause(systemClock(), RELISTEN_MS, abort.signal);
       await Deno.remove(path).catch(() => {});
-      if (!isShut && !abort.signal.aborted) {
-        server = await open().catch(() => server);
-      }
+      if (!isShut && !abort.signal.aborted) server = await open().catch(() => server);
     }
   })();
   return {
@@ -301,9 +296,7 @@ export function withClusterCheck(node: LocalNode, route: Route): Route {
     ...route,
     handle: (call) => {
       const meant = call.request.headers.get("x-pgraft-cluster");
-      if (meant === null || meant === encodeURIComponent(node.clusterName)) {
-        return route.handle(call);
-      }
+      if (meant === null || meant === encodeURIComponent(node.clusterName)) return route.handle(call);
       throw new Problem(
         "conflict",
         "This node belongs to another cluster than the one that was named; nothing was done. Check the address",

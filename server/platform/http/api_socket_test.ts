@@ -52,7 +52,7 @@ Deno.test("the socket of an agent that runs is not taken from it, and that of a 
     await second.close();
   }));
 
-Deno.test("what is no socket is left where it is", () =>
+Deno.test("a file that is not a socket is left alone", () =>
   withDirectory(async (directory) => {
     const path = `${directory}/api.sock`;
     await Deno.writeTextFile(path, "somebody's");
@@ -60,7 +60,7 @@ Deno.test("what is no socket is left where it is", () =>
     assertEquals(await Deno.readTextFile(path), "somebody's");
   }));
 
-Deno.test("a group gets the socket, where it can come to it", () =>
+Deno.test("a group gets the socket if it can enter the directory", () =>
   withDirectory(async (directory) => {
     const config = configOf(`${directory}/api.sock`, "no-such-group");
     await assertRejects(() => serveSocket(config, answer), Error, "no such group");

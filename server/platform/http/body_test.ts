@@ -55,7 +55,7 @@ for (const sized of [true, false]) {
   });
 }
 
-Deno.test("readBodyText() stops to take chunks at its limit", async () => {
+Deno.test("readBodyText() stops reading at its limit", async () => {
   const { request, wasCancelled } = requestOf("x".repeat(1000), { sized: false });
   await assertRejects(() => read(request), Problem);
   assert(wasCancelled());
@@ -79,7 +79,7 @@ for (const headers of [{}, { "content-length": "5" }]) {
   });
 }
 
-Deno.test("readBodyText() takes no body for an empty one", async () => {
+Deno.test("readBodyText() treats a missing body as empty", async () => {
   assertEquals(await read(new Request("http://a/")), "");
 });
 

@@ -21,7 +21,7 @@ function createBench(): Bench {
   return Object.assign(bench, { caller, end });
 }
 
-Deno.test("nothing of a call begins once its time is over", () => {
+Deno.test("no step of a call starts after its deadline", () => {
   const bench = createBench();
   requireTimeLeft(bench.end);
   assertEquals(bench.end.remainingMs(), 50);
@@ -31,14 +31,14 @@ Deno.test("nothing of a call begins once its time is over", () => {
   assertEquals([code, bench.end.remainingMs()], ["no_quorum", 0]);
 });
 
-Deno.test("nothing of a call begins once its caller has hung up", () => {
+Deno.test("no step of a call starts once its caller has hung up", () => {
   const { caller, end } = createBench();
   caller.abort();
 
   assertThrows(() => requireTimeLeft(end), Problem, "nothing happened");
 });
 
-Deno.test("what follows on a committed step needs no caller", () => {
+Deno.test("the steps after a committed one run without the caller", () => {
   const bench = createBench();
   bench.end.markCommitted();
   bench.nowMs = 1000;

@@ -27,7 +27,7 @@ const TAKEN = [
   "POST /v1/pause",
 ];
 
-Deno.test("nobody gets in for coming from this machine, with or without a proxy", () =>
+Deno.test("a local address alone admits nobody, with or without a proxy", () =>
   withNode(async (node) => {
     for (const line of TAKEN) {
       for (const headers of [{}, { "x-forwarded-for": "203.0.113.9" }]) {
@@ -41,7 +41,7 @@ Deno.test("nobody gets in for coming from this machine, with or without a proxy"
     }
   }));
 
-Deno.test("where loopback is trusted, it gets no further than to operate, and not through a proxy or a page", () =>
+Deno.test("trusted loopback gets only the right to operate, and not through a proxy or a page", () =>
   withNode(async (node) => {
     const cases: [string, Record<string, string>, number][] = [
       ["GET /v1/cluster", {}, 200],

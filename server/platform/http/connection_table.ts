@@ -16,7 +16,6 @@ export interface HttpListenerLimits {
   readonly sweepIntervalMs: number;
 }
 
-/** The default limits. */
 export const HTTP_LISTENER_LIMITS: HttpListenerLimits = {
   maxConnections: 4096,
   strangerBytes: 32 << 20,
@@ -47,7 +46,7 @@ type DisconnectReason =
   | "idle"
   /** The client stopped reading the response. */
   | "stalled"
-  /** There was no room, and its address had the most. */
+  /** The table was full, and its address had the most connections. */
   | "displaced"
   /** Its address has made too many connections without a credential. */
   | "too_often";
@@ -117,13 +116,16 @@ class Pool {
   }
 }
 
-/** The connections of an HTTP listener. Strangers displace only strangers, so a flood costs no client that was there. */
+/**
+ * The connections of an HTTP listener. Strangers evict only strangers, so a flood never disconnects an authenticated
+ * client.
+ */
 export class ConnectionTable {
   readonly #limits: HttpListenerLimits;
   readonly #strangers = new Pool();
   readonly #trusted = new Pool();
   readonly #cuts = { no_request: 0, idle: 0, stalled: 0, displaced: 0, too_often: 0 };
-  /** By address, the costly strangers that have left, less what the rate has allowed since. */
+  /** A leaky bucket for each address, which counts the costly strangers that have disconnected. */
   readonly #departed = new Map<string, number>();
   #sweptAtMs = 0;
   readonly #maxStrangerBytes: number;
@@ -160,7 +162,7 @@ export class ConnectionTable {
     return connection;
   }
 
-  /** Counts bytes that wait for a stranger. A negative number releases them. */
+  /** Counts the bytes that are buffered for a stranger. A negative number releases them. */
   hold(connection: HttpConnection, bytes: number): void {
     if (!this.#strangers.weights.has(connection)) return;
     this.#strangers.add(connection, bytes);
@@ -179,7 +181,7 @@ export class ConnectionTable {
     const heldBytes = this.#strangers.weights.get(connection) ?? 0;
     if (!this.#strangers.delete(connection)) this.#trusted.delete(connection);
     else if (connection.isCostly) {
-      // One that leaves responses unread leaves more garbage, and counts as several.
+      // A connection with unread responses leaves more garbage, and counts as several.
       const count = heldBytes / CONNECTION_BYTES;
       for (const host of [connection.host, ALL_HOSTS]) {
         this.#departed.set(host, (this.#departed.get(host) ?? 0) + count);
@@ -188,8 +190,8 @@ export class ConnectionTable {
   }
 
   /**
-   * Closes a new connection that may not get TLS state or an inner server, and returns whether it may. An address that
-   * was quiet always may.
+   * Returns whether a new connection may get TLS state or an inner server, and closes it if not. An address without
+   * recent connections always may.
    */
   admitCostly(connection: HttpConnection): boolean {
     if (connection.isCostly) return true;
@@ -217,16 +219,16 @@ export class ConnectionTable {
         isNew ? firstRequestMs : Infinity,
         this.#strangers.weights.has(connection) ? strangerMs : Infinity,
       );
-      if (nowMs - (stalledSinceMs ?? nowMs) > stallMs) {
-        this.#cut(connection, "stalled");
-      } else if (nowMs - sinceMs > limitMs) this.#cut(connection, "no_request");
-      else if (active === 0 && nowMs - (idleSinceMs ?? nowMs) > idleMs) {
-        this.#cut(connection, "idle");
-      }
+      if (nowMs - (stalledSinceMs ?? nowMs) > stallMs) this.#cut(connection, "stalled");
+      else if (nowMs - sinceMs > limitMs) this.#cut(connection, "no_request");
+      else if (active === 0 && nowMs - (idleSinceMs ?? nowMs) > idleMs) this.#cut(connection, "idle");
     }
   }
 
-  /** An address that also has trusted connections comes last, so that many small addresses can't keep a member out. */
+  /**
+   * An address that also has trusted connections is evicted last, so that a flood from many addresses can't keep a
+   * member out.
+   */
   #displaceStrangers(grown: string): void {
     const [strangers, max] = [this.#strangers, this.#maxStrangerBytes];
     while (strangers.weightOf(grown) > ADDRESS_SHARE * max) {

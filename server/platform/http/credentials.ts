@@ -35,7 +35,7 @@ function tlsRequirement(config: NodeConfig, section: "raft" | "api"): TlsRequire
 /** Standbys and routers check the name of PostgreSQL's certificate, and bind SCRAM to its hash. */
 async function checkPostgresCertificate({ postgresql }: NodeConfig): Promise<void> {
   const { tlsCert: cert, advertise, managed } = postgresql;
-  // The agent says why a file can't be read.
+  // An unreadable file is reported by the agent.
   const own = cert && managed &&
     await Deno.readTextFile(cert).then((pem) => new X509Certificate(pem)).catch(() => null);
   if (!own) return;
@@ -46,20 +46,14 @@ async function checkPostgresCertificate({ postgresql }: NodeConfig): Promise<voi
   );
 }
 
-/**
- * Checks the certificates that a configuration names.
- *
- * @returns The problems, each with its setting.
- */
+/** Checks the certificates that a configuration names. Returns the problems, each with its setting. */
 export async function certificateProblems(config: NodeConfig): Promise<{ setting: string; message: string }[]> {
   const problems: { setting: string; message: string }[] = [];
   for (const section of ["raft", "api", "postgresql"] as const) {
     try {
       if (section === "postgresql") await checkPostgresCertificate(config);
       const wanted = section !== "postgresql" && tlsRequirement(config, section);
-      if (wanted) {
-        await verifyTls(wanted.files, await readTlsFiles(wanted.files), wanted.use, new Date());
-      }
+      if (wanted) await verifyTls(wanted.files, await readTlsFiles(wanted.files), wanted.use, new Date());
     } catch (error) {
       if (!(error instanceof TlsError)) throw error;
       const { message } = error;
@@ -106,7 +100,7 @@ async function readTokens({ tokenFile, readTokenFile }: NodeConfig["api"]): Prom
 
 /** A node's TLS certificates and API tokens. Both are reloaded when their files change. */
 export interface Credentials {
-  /** Null where the node has none. */
+  /** Null if the node has none. */
   readonly certificates: Readonly<Record<"peers" | "api", TlsStore | null>>;
   readonly tokens: FileWatcher<FileTokens>;
   /** Stops watching the files. */

@@ -52,11 +52,7 @@ interface RouteDefinition<P extends Parameters, Q extends Parameters, B> extends
   readonly handle: (input: RouteInput<P, Q, B>, call: RouteCall) => RouteResponse | Promise<RouteResponse>;
 }
 
-/**
- * Creates a route that parses its parameters and body according to their descriptions.
- *
- * @returns The entry for the route table.
- */
+/** Creates a route that parses its parameters and body according to their descriptions. */
 export function defineRoute<P extends Parameters = None, Q extends Parameters = None, B = undefined>(
   definition: RouteDefinition<P, Q, B>,
 ): Route {
@@ -79,9 +75,7 @@ function readerOf<P extends Parameters>(
   const entries = Object.entries(parameters ?? {});
   return (textOf) => {
     const values: Record<string, unknown> = {};
-    for (const [name, { read }] of entries) {
-      values[name] = read(name, textOf(name));
-    }
+    for (const [name, { read }] of entries) values[name] = read(name, textOf(name));
     return values as ParameterValues<P>;
   };
 }
@@ -181,9 +175,8 @@ export function respondWith<S extends v.GenericSchema>(
 }
 
 /**
- * Parses a JSON object.
+ * Parses a body as a JSON object. An empty body counts as `{}`.
  *
- * @param text The body; an empty one counts as `{}`.
  * @throws {Problem} If the body is not a JSON object.
  */
 export function parseJsonObject(text: string): Record<string, unknown> {
@@ -194,9 +187,7 @@ export function parseJsonObject(text: string): Record<string, unknown> {
   } catch {
     throw new Problem("bad_request", "The body is not JSON");
   }
-  if (!isObject(value)) {
-    throw new Problem("bad_request", "The body is not a JSON object");
-  }
+  if (!isObject(value)) throw new Problem("bad_request", "The body is not a JSON object");
   return value;
 }
 

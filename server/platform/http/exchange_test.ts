@@ -73,7 +73,7 @@ Deno.test("a streamed answer is cancelled when its caller hangs up", () => {
   });
 });
 
-Deno.test("who hangs up without a whole request leaves its place at once", () =>
+Deno.test("a client that hangs up before a whole request frees its slot at once", () =>
   withHttpListener({}, () => new Response(null), async (httpListener) => {
     const conns: Deno.Conn[] = [];
     for (const text of ["", "GET /dir", "GET / HTTP/1.1\r\nhost: a\r\n\r\n"]) {
@@ -104,7 +104,7 @@ Deno.test("a request whose caller hangs up before the answer is aborted", () => 
   });
 });
 
-Deno.test("a request that fails ends its connection, and frees its place", () =>
+Deno.test("a request that fails ends its connection, and frees its slot", () =>
   withHttpListener({}, () => {
     throw new Error("It fails");
   }, async (httpListener) => {

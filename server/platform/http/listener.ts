@@ -31,13 +31,12 @@ export interface HttpClient {
   trust(): void;
 }
 
-/** The options of {@linkcode HttpListener.open}. */
 interface HttpListenerOptions {
   /** Port 0 picks a free port. */
   readonly where: HostPort;
   readonly limits: HttpListenerLimits;
   readonly clock: Clock;
-  /** Without it, the listener speaks in clear. */
+  /** Without it, the listener speaks plaintext. */
   readonly tls?: {
     readonly source: TlsSource;
     /** Whether clients without TLS are accepted too. */
@@ -49,7 +48,7 @@ interface HttpListenerOptions {
 export interface Http1Options extends HttpListenerOptions {
   /** A response with a `content-length` is sent whole, and any other is streamed. */
   readonly handler: (request: RouteRequest, client: HttpClient) => Response | Promise<Response>;
-  /** Runs the handling of a request, given the platform's response object. It is for tracing. */
+  /** Wraps the handling of a request for tracing. It gets the platform's response object. */
   readonly around?: ((response: object, handle: () => void) => void) | undefined;
 }
 
@@ -58,14 +57,14 @@ type ServeSocket = (socket: net.Socket, connection: HttpConnection, listener: Ht
 
 /**
  * A TCP port with TLS and limits. `Deno.serve` has no limits, can't refuse HTTP/2, ask for a client's certificate or
- * reload its own, and ends when it runs out of files.
+ * reload its own, and ends when it runs out of file descriptors.
  */
 export class HttpListener {
   readonly table: ConnectionTable;
   readonly #options: HttpListenerOptions;
   readonly #serve: ServeSocket;
   readonly #server = net.createServer({ noDelay: true }, (raw) => this.#accept(raw));
-  /** What to do after each handshake that is under way. */
+  /** The continuation of each handshake in progress. */
   readonly #handshakes = new Map<string, (socket: net.Socket) => void>();
   #secure: tls.Server | null = null;
   #unwatch = (): void => {};
@@ -139,10 +138,9 @@ export class HttpListener {
   #sweep(): void {
     const { clock, limits } = this.#options;
     this.table.closeExpired(clock.nowMs());
-    // After an accept has failed for lack of files, Deno reports nothing and accepts no more until it is told to listen.
-    if (this.#server.listening) {
-      Reflect.get(this.#server, "_handle")?.listen?.(BACKLOG);
-    }
+    // After an accept has failed with EMFILE, Deno reports nothing and stops accepting until it is told to listen
+    // again.
+    if (this.#server.listening) Reflect.get(this.#server, "_handle")?.listen?.(BACKLOG);
     this.#timer = clock.after(limits.sweepIntervalMs, () => this.#sweep());
   }
 
@@ -163,7 +161,7 @@ export class HttpListener {
     if (!tls) return serve(raw);
     const ends = addressPairOf(raw);
     raw.once("close", () => this.#handshakes.delete(ends));
-    // A connection that says nothing gets no TLS state.
+    // Wait for the first bytes, so that a silent connection gets no TLS state.
     raw.once("data", (first: Uint8Array) => {
       raw.pause().unshift(first);
       if (first[0] === TLS_HANDSHAKE || !tls.isOptional) {
@@ -203,7 +201,7 @@ export class HttpListener {
   }
 }
 
-/** A TLS socket shows its addresses, but not the socket under it. */
+/** A TLS socket exposes its addresses but not the underlying socket, so the addresses identify it. */
 function addressPairOf({ remoteAddress, remotePort, localAddress }: net.Socket): string {
   return `${remoteAddress} ${remotePort} ${localAddress}`;
 }
@@ -219,9 +217,7 @@ export async function listenHttp1(options: Http1Options): Promise<HttpListener> 
       around(out, () => {
         const { socket } = message;
         const connection = connections.get(socket);
-        if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) {
-          return void socket.destroy();
-        }
+        if (!connection || socket.destroyed || connection.active >= MAX_PIPELINED) return void socket.destroy();
         respond(options, listener, connection, message, out).catch(() => socket.destroy());
       }),
   );
@@ -250,7 +246,7 @@ async function respond(
   socket.once("close", abort);
   out.once("finish", () => {
     socket.off("close", abort);
-    // The next request comes behind what is left of this body.
+    // Drain the rest of the body, because the next request follows it.
     message.resume();
     connection.active -= 1;
     connection.idleSinceMs = clock.nowMs();
@@ -263,7 +259,7 @@ async function respond(
   if (headers.has("content-length") || !body) {
     const text = await response.text();
     out.writeHead(status, [...headers].flat()).end(text.length < LARGE_TEXT_CHARS ? text : Buffer.from(text));
-    // What the kernel has not taken waits as text, as bytes, and encrypted.
+    // Unsent output is held three times: as text, as bytes, and encrypted.
     heldBytes = 3 * out.writableLength;
     if (heldBytes === 0) return;
     connection.stalledSinceMs ??= clock.nowMs();
@@ -277,12 +273,12 @@ async function respond(
     await once(out, "drain", { signal: request.signal });
     connection.stalledSinceMs = null;
   }
-  // Over TLS, Deno never finishes a response whose end has no bytes.
+  // Over TLS, Deno never finishes a response if `end()` writes no bytes.
   if (out.chunkedEncoding) out.end();
   else socket.destroySoon();
 }
 
-/** A request. Its signal and its stream are made only on demand, because they cost more than all of a put. */
+/** A request. Its signal and its stream are created lazily, because they cost more than a whole put. */
 class IncomingRequest implements RouteRequest {
   readonly method: string;
   readonly url: string;
@@ -298,9 +294,7 @@ class IncomingRequest implements RouteRequest {
       this.headers.append(rawHeaders[at] ?? "", rawHeaders[at + 1] ?? "");
     }
     const host = this.headers.get("host") || "localhost";
-    if (!/^[\w.:[\]-]+$/.test(host)) {
-      throw new TypeError("The host is malformed");
-    }
+    if (!/^[\w.:[\]-]+$/.test(host)) throw new TypeError("The host is malformed");
     this.method = method;
     this.url = url.startsWith("/") ? `http://${host}${url}` : new URL(url).href;
     this.#message = message;

@@ -77,7 +77,7 @@ Deno.test("a header that comes byte by byte is cut, and meanwhile others are ser
     assertEquals(httpListener.stats().cuts.no_request, 1);
   }));
 
-Deno.test("a connection that brings no second request is let go, one with an answer under way is not", () => {
+Deno.test("an idle connection is closed, and one with a response in progress is not", () => {
   const held = Promise.withResolvers<Response>();
   return withHttpListener(
     { idleMs: 100 },
@@ -94,7 +94,7 @@ Deno.test("a connection that brings no second request is let go, one with an ans
   );
 });
 
-Deno.test("who never reads is cut, and no more waits for him than sockets hold", () => {
+Deno.test("a client that never reads is disconnected, and no more is buffered for it than sockets hold", () => {
   const { answer, sentBytes, isCancelled } = createEndlessBody();
   return withHttpListener({ stallMs: 200 }, answer, async (httpListener) => {
     using conn = await connect(httpListener);
@@ -105,7 +105,7 @@ Deno.test("who never reads is cut, and no more waits for him than sockets hold",
   });
 });
 
-Deno.test("a crowd that asks nothing keeps nobody out", () =>
+Deno.test("many silent connections keep nobody out", () =>
   withHttpListener({ maxConnections: 8 }, hello, async (httpListener, url) => {
     const crowd: Deno.Conn[] = [];
     try {
@@ -139,7 +139,7 @@ async function* listeningPorts(): AsyncGenerator<number> {
   }
 }
 
-Deno.test("shutdown lets what was answered go out whole, and takes nobody in", () => {
+Deno.test("shutdown completes the responses in flight, and accepts no new client", () => {
   const large = "x".repeat(4 << 20);
   return withHttpListener({}, () => new Response(large), async (httpListener, url, client) => {
     using conn = await connect(httpListener);

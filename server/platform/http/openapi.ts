@@ -1,5 +1,6 @@
 /**
- * Describes the routes in OpenAPI 3.1. A lazy import would fail: after the node has given up root, it may not be able to read the npm package.
+ * Describes the routes in OpenAPI 3.1. A lazy import would fail: after the node has dropped root, it may not be able to
+ * read the npm package.
  *
  * @module
  */
@@ -85,9 +86,10 @@ function operationOf(
       schema,
     })),
   ];
-  const responses = Object.entries(answers).map((
-    [status, { summary, schema, contentType }],
-  ) => [status, { description: summary, content: contentOf(schema, contentType) }]);
+  const responses = Object.entries(answers)
+    .map((
+      [status, { summary, schema, contentType }],
+    ) => [status, { description: summary, content: contentOf(schema, contentType) }]);
   return {
     operationId: [method.toLowerCase(), ...path.match(/\w+/g) ?? []].join("_"),
     summary,

@@ -258,7 +258,7 @@ Deno.test("every route answers as its description says", () =>
     }
   }));
 
-Deno.test("no change happens that was cancelled before it came, and all others say that they were committed", () =>
+Deno.test("a change that was cancelled before it arrived does not happen, and all others report their commit", () =>
   withNode(async ({ ask, ...node }) => {
     const changing = new Set(ROUTES.filter(isMutatingRoute).map(nameOf));
     const stateOf = async (method: string, id: string): Promise<unknown> =>

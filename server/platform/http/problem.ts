@@ -3,7 +3,7 @@ import type { LeaderHint, ProposeOptions } from "../../../raft/mod.ts";
 
 /**
  * The access rights. The first three each include those before: read state; run routine operations and write keys and
- * entries; do and see everything. The others stand alone: use keys, and be a router that runs alone.
+ * entries; do and see everything. The others stand alone: use keys, and be a standalone router.
  */
 export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
 /** The header with the client's timeout. Clocks differ, so it is a duration and not a timestamp. */
@@ -55,30 +55,22 @@ interface ProblemOptions extends ErrorOptions {
 /** An error that is reported to the client. */
 export class Problem extends Error {
   override readonly name = "Problem";
-  /** The error code. */
   readonly code: ProblemCode;
-  /** Additional fields and headers of the response. */
   readonly options: ProblemOptions;
 
-  /**
-   * Makes a problem.
-   *
-   * @param detail What happened, to what, and what to do.
-   * @param options Additional fields and headers of the response.
-   */
+  /** Makes a problem. */
   constructor(code: ProblemCode, detail: string, options: ProblemOptions = {}) {
     super(detail, options);
     this.code = code;
     this.options = options;
   }
 
-  /** The HTTP status. */
   get status(): number {
     return PROBLEM_STATUS[this.code][0];
   }
 }
 
-/** A request over a limit, which the client may repeat in a second. */
+/** The problem for a request over a limit. The client may retry in a second. */
 export function busyProblem(detail: string): Problem {
   return new Problem("busy", detail, { headers: { "retry-after": "1" } });
 }
@@ -114,11 +106,7 @@ export interface CallerIdentity {
   readonly prefix?: string;
 }
 
-/**
- * Whether a caller has a right.
- *
- * @param right The right; each includes those before it.
- */
+/** Whether a caller has a right, or one that includes it. */
 export function hasRight({ right: own }: CallerIdentity, right: Right): boolean {
   return own === right || own === "administer" || own === "operate" && right === "read";
 }
@@ -164,11 +152,7 @@ interface CallDeadlineOptions {
   readonly id: string | null;
 }
 
-/**
- * Creates the deadline of a call.
- *
- * @param options The time limit, the abort signal and the idempotency key.
- */
+/** Creates the deadline of a call. */
 export function createCallDeadline({ nowMs, endMs, signal, id }: CallDeadlineOptions): CallDeadline {
   let hasCommitted = false;
   return {
@@ -201,9 +185,7 @@ export function requireTimeLeft(end: CallDeadline): void {
 
 /** Converts the problem of one step to the problem of the whole call. */
 export function problemOfCall(problem: Problem, end: CallDeadline): Problem {
-  if (!end.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) {
-    return problem;
-  }
+  if (!end.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) return problem;
   return new Problem(
     "outcome_unknown",
     "Only the first step of the change is committed: no leader accepted the next one. Check the cluster's state and repeat the request",
@@ -212,9 +194,8 @@ export function problemOfCall(problem: Problem, end: CallDeadline): Problem {
 }
 
 /**
- * Reads the client's timeout.
+ * Reads the client's timeout in milliseconds; Infinity without the header.
  *
- * @returns Milliseconds; Infinity without the header.
  * @throws {Problem} If the header is not a number.
  */
 export function clientTimeoutOf({ headers }: Pick<Request, "headers">): number {

@@ -95,9 +95,7 @@ export class RequestHandler {
     let response: Response;
     begin(route);
     try {
-      if (++this.#active > maxRequests) {
-        throw busyProblem(`${maxRequests} requests are under way; try again`);
-      }
+      if (++this.#active > maxRequests) throw busyProblem(`${maxRequests} requests are under way; try again`);
       if (match.kind !== "route") throw problemOfMiss(match, method);
       const { route, params } = match;
       if (route.access !== "open" && this.#drained) {
@@ -114,7 +112,7 @@ export class RequestHandler {
           id: idempotencyKeyOf(request, identity),
         });
       }
-      // A stranger must not hold memory or a slot with a slow body.
+      // An unauthenticated client must not hold memory or a slot with a slow body.
       if (route.access !== "open" && route.method !== "GET" && route.method !== "DELETE") {
         body = await readBodyText(request, maxBodyBytes, this.#bodies);
       }
@@ -210,9 +208,7 @@ function splitUrl(url: string): { path: string; search: string } {
 }
 
 function problemOfMiss(match: RouteMatch, method: string): Problem {
-  if (match.kind !== "other_methods") {
-    return new Problem("not_found", "Endpoint not found; see docs/api.md");
-  }
+  if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/api.md");
   const allow = match.allow.join(", ");
   return new Problem("method_not_allowed", `The route does not support ${method}; allowed: ${allow}`, {
     headers: { allow },
@@ -225,7 +221,7 @@ function idempotencyKeyOf({ headers }: RouteRequest, { right, caller }: CallerId
   if (!/^[\x21-\x7e]{1,128}$/.test(id)) {
     throw new Problem("bad_request", "Idempotency-Key must be 1 to 128 visible ASCII characters");
   }
-  // An application must not use up the key of an operator's change.
+  // Scoped by caller, so that an application can't take the idempotency key of an operator's change.
   return right === "keys" ? `${caller} ${id}` : id;
 }
 
@@ -236,7 +232,7 @@ export function problemOf(error: unknown, isChange: boolean): Problem {
     return new Problem("internal", `The node failed on this request: ${messageOf(error)}`, { cause: error });
   }
   const known = RAFT_PROBLEMS[error.code];
-  // A change that was under way when the node ended may have been committed.
+  // A change that was in progress when the node ended may have been committed.
   const code = known === "stopping" && isChange ? "outcome_unknown" : known;
   return new Problem(code, error.message, { leader: error.leader, cause: error });
 }

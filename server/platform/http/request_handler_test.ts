@@ -116,7 +116,7 @@ Deno.test("an answer to a problem follows RFC 9457, with the request's id and th
   });
 });
 
-Deno.test("what no handler expected is 500, and told with the request's id", async () => {
+Deno.test("an unexpected error is 500, and is reported with the request's id", async () => {
   const told: unknown[] = [];
   const error = new Error("A defect");
   const handler = handlerOf(failing(error), { onError: (...args) => told.push(args) });
@@ -129,7 +129,7 @@ Deno.test("what no handler expected is 500, and told with the request's id", asy
   assertEquals(told, [[error, "r1"]]);
 });
 
-Deno.test("X-Request-Id is taken over when it is sound, else made, each another", async () => {
+Deno.test("X-Request-Id is kept if it is valid, and otherwise a unique one is generated", async () => {
   const handler = handlerOf(() => jsonResponse({}));
   const idOf = async (given: string | null): Promise<string> => {
     const headers = given === null ? {} : { "x-request-id": given };
@@ -153,7 +153,7 @@ Deno.test("a route that does not know the method names those it knows", async ()
   assertEquals((await response.json()).code, "method_not_allowed");
 });
 
-Deno.test("a path that leads nowhere is 404", async () => {
+Deno.test("an unknown path is 404", async () => {
   const response = await handlerOf(() => jsonResponse({}))(get("/b"));
   assertEquals([response.status, (await response.json()).code], [404, "not_found"]);
 });
@@ -222,7 +222,7 @@ Deno.test("every request is observed once, with its route, status and time", asy
   assert(begun === seen.length);
 });
 
-Deno.test("every change and refusal is written down with who, what and what came of it, and no other one", async () => {
+Deno.test("every change and refusal is audited with caller, call and outcome, and nothing else is", async () => {
   const told: AuditedCall[] = [];
   const handle: Handle = ({ body }) => {
     if (body === "{}") return jsonResponse({});
@@ -276,7 +276,7 @@ Deno.test("a change whose caller's time is over does not reach its handler; a re
   assertEquals([body.code, asked], ["no_quorum", ["GET"]]);
 });
 
-Deno.test("a change of which a first step is committed has not come to nothing when the next one fails", async () => {
+Deno.test("a change whose first step is committed is not reported as without effect when the next fails", async () => {
   const handler = handlerOf(({ end }) => {
     end.markCommitted();
     return Promise.reject(new RaftError("no_quorum", "Nothing happened"));

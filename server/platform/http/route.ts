@@ -111,9 +111,8 @@ export class RouteTable {
 
   constructor(routes: readonly Route[]) {
     for (const route of routes) {
-      if (route.path.includes(":")) {
-        this.#patterns.push({ route, parts: route.path.split("/") });
-      } else this.#exact.set(`${route.method} ${route.path}`, route);
+      if (route.path.includes(":")) this.#patterns.push({ route, parts: route.path.split("/") });
+      else this.#exact.set(`${route.method} ${route.path}`, route);
     }
   }
 

@@ -1,4 +1,4 @@
-import { createWaker, systemClock } from "../../../base/mod.ts";
+import { systemClock, Waker } from "../../../base/mod.ts";
 
 /** How a source notifies a stream. */
 export interface StreamListener {
@@ -26,7 +26,7 @@ interface StreamSource<T> {
 /** Creates a pull stream. It reads the source only when the client reads, so a slow client needs no queue. */
 export function followStream<T>(source: StreamSource<T>): ReadableStream<T> {
   const { signal } = source;
-  const waker = createWaker(systemClock());
+  const waker = new Waker(systemClock());
   let out: ReadableStreamDefaultController<T>;
   let unsubscribe: () => void;
   let isEnded = false;

@@ -62,7 +62,6 @@ export class TlsError extends Error {
 /**
  * Reads the configured TLS files.
  *
- * @returns The file contents.
  * @throws {TlsError} If a file is unreadable or invalid.
  */
 export async function readTlsFiles({ section, cert, key, ca }: TlsFiles): Promise<TlsMaterial> {
@@ -163,9 +162,7 @@ export async function verifyTls(
   }
   checkCertificateName(files, own, name);
   checkPurpose(files, own, isCaller);
-  if (material.ca !== null) {
-    await testHandshake(files, material, material.ca, isCaller);
-  }
+  if (material.ca !== null) await testHandshake(files, material, material.ca, isCaller);
 }
 
 /** Formats a certificate's subject on one line. */
@@ -180,9 +177,7 @@ function formatUtc(date: Date): string {
 function checkDates({ section, cert }: TlsFiles, own: X509Certificate, now: Date): void {
   const what = `${section}.tls_cert: the certificate of ${subjectOf(own)} in ${cert}`;
   const ends = new Date(own.validTo);
-  if (ends <= now) {
-    throw new TlsError(`${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
-  }
+  if (ends <= now) throw new TlsError(`${what} expired on ${formatUtc(ends)}; put a renewed one in its place`);
   const begins = new Date(own.validFrom);
   if (begins <= now) return;
   throw new TlsError(
@@ -283,12 +278,7 @@ const EXPLANATIONS: Readonly<Record<TlsErrorCode, string | null>> = {
   unexpected_tls: null,
 };
 
-/**
- * Explains a TLS error.
- *
- * @param error The error thrown by `fetch` or a connection.
- * @returns The explanation; null if it is not a TLS error.
- */
+/** Explains a TLS error of `fetch` or a connection; null for any other error. */
 export function describeTlsError(error: unknown): string | null {
   const code = tlsErrorCodeOf(error);
   return code && EXPLANATIONS[code];
@@ -402,9 +392,7 @@ export async function openTlsStore(
   const watcher: FileWatcher<TlsMaterial> = new FileWatcher(initial, async () => {
     warnIfExpiring();
     const found = await readTlsFiles(files);
-    if (!isDeepStrictEqual(found, watcher.current())) {
-      await verifyTls(files, found, use, now());
-    }
+    if (!isDeepStrictEqual(found, watcher.current())) await verifyTls(files, found, use, now());
     return found;
   }, (why) => LOG.error(`${why}; until then the certificates read before stay in use`));
   watcher.onChange(() => {

@@ -56,7 +56,7 @@ Deno.test("tokens that are wrong, expired or revoked get the same answer", () =>
     assertEquals(bodies.size, 1);
   }));
 
-Deno.test("the list has names, rights and ends, and nothing to get in by", () =>
+Deno.test("the list has names, rights and expiries, and no secret", () =>
   withNode(async (node) => {
     await create(node, "ci", "operate", { expires_in_ms: 1000 });
     const { body } = await node.ask("GET", "/v1/tokens");
@@ -70,7 +70,7 @@ Deno.test("the list has names, rights and ends, and nothing to get in by", () =>
     });
   }));
 
-Deno.test("names of tokens are plain, and each stands for one", () =>
+Deno.test("names of tokens are plain and unique", () =>
   withNode(async ({ ask }) => {
     const cases = [["ci", 201], ["ci", 409], ["token_file", 400], ["", 400]];
     for (const [name, want] of cases) {

@@ -65,13 +65,7 @@ export function isTokenName(name: string): boolean {
   return /^[A-Za-z0-9][A-Za-z0-9.-]{0,62}$/.test(name);
 }
 
-/**
- * Finds a valid token.
- *
- * @param hash The hash of the presented token.
- * @param nowMs The time of day.
- * @returns The token, or null when there is none or it has expired.
- */
+/** Finds a token; null if it is unknown or has expired by the wall-clock time `nowMs`. */
 export function findToken(table: TokenTable, hash: string, nowMs: number): NamedToken | null {
   const token = table.get(hash);
   return token && !hasExpired(token, nowMs) ? token : null;
@@ -181,9 +175,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
       answers: jsonAnswers(TOKEN_REVOKED_RESPONSE),
       handle: async ({ params: { name } }, call) => {
         const result = await node.proposer.proposeOnce(TOKENS, { type: "revoke", name }, call);
-        if (result.kind === "done") {
-          return respondWith(TOKEN_REVOKED_RESPONSE, { name, revoked: true });
-        }
+        if (result.kind === "done") return respondWith(TOKEN_REVOKED_RESPONSE, { name, revoked: true });
         throw new Problem("not_found", `There is no token "${name}"`);
       },
     }),

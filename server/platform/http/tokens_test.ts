@@ -64,7 +64,7 @@ for (const [what, commands, kinds, names] of CASES) {
   });
 }
 
-Deno.test("applyTokens() holds so many tokens, and one that has expired makes room", () => {
+Deno.test("applyTokens() bounds the number of tokens, and evicts an expired one", () => {
   const full =
     run(Array.from({ length: MAX_TOKENS }, (_, n) => create(`t${n}`, n === 7 ? { expiresAtMs: 1000 } : {}))).table;
   const early = run([create("new", { createdAtMs: 999 })], full);
@@ -77,7 +77,7 @@ Deno.test("applyTokens() holds so many tokens, and one that has expired makes ro
   assertEquals(late.table.has("hash of new"), true);
 });
 
-Deno.test("findToken() knows tokens by their hashes, until they end", () => {
+Deno.test("findToken() finds tokens by their hashes, until they expire", () => {
   const { table } = run([create("a", { expiresAtMs: 200 }), create("b")]);
   assertEquals(findToken(table, "hash of a", 199)?.name, "a");
   assertEquals(findToken(table, "hash of a", 200), null);

@@ -20,8 +20,8 @@ const MAX_TEXT = 100;
 const MAX_FIELDS = 32;
 
 /**
- * Which mutating calls are logged: none; changes to the cluster, its nodes or its configuration; or also writes of
- * keys and entries, which may arrive by the thousand per second.
+ * Which mutating calls are logged: none; changes to the cluster, its nodes or its configuration; or also writes of keys
+ * and entries, which may arrive by the thousand per second.
  */
 export type AuditMode = "off" | "control" | "all";
 
@@ -59,7 +59,7 @@ export interface AuditedCall {
 
 /** A call as it was logged. */
 export interface AuditEntry extends Pick<AuditedCall, "caller" | "from" | "call" | "outcome"> {
-  /** Milliseconds since 1970. */
+  /** Unix milliseconds. */
   readonly atMs: number;
   /** The request without its secrets. */
   readonly summary: string;
@@ -68,7 +68,9 @@ export interface AuditEntry extends Pick<AuditedCall, "caller" | "from" | "call"
 /** The outcomes that mean access was denied. */
 const DENIED_OUTCOMES: ReadonlySet<string> = new Set(["unauthorized", "forbidden", "unsupported_media_type", "42501"]);
 
-/** Recent calls. The most frequent kind of call makes room, so no flood pushes another call out. */
+/**
+ * Recent calls. When full, it evicts from the most frequent kind of call, so that a flood can't push other calls out.
+ */
 class RecentCalls {
   readonly entries: AuditEntry[] = [];
   readonly #kinds = new Map<string, AuditEntry[]>();
@@ -109,7 +111,7 @@ export class AuditTrail {
     return this.#mode === "all" || (this.#mode === "control" && kind !== "data");
   }
 
-  /** The logged calls that were no writes of keys or entries, oldest first. */
+  /** The logged calls other than writes of keys or entries, oldest first. */
   recent(): readonly AuditEntry[] {
     return this.#recent.entries;
   }
@@ -139,9 +141,7 @@ export class AuditTrail {
       };
       const group = [caller, call.split(" ")[0], route, outcome, isDryRun].join(" ");
       this.#recent.add(group, kept);
-      if (!isAnonymous && !isDryRun && (kind === "control" || isRefused)) {
-        this.#changes.add(group, kept);
-      }
+      if (!isAnonymous && !isDryRun && (kind === "control" || isRefused)) this.#changes.add(group, kept);
     }
     // The log omits fields that are undefined.
     LOG[isRefused ? "warning" : "info"](
@@ -162,9 +162,7 @@ export class AuditTrail {
 
   #isRepeated(read: string): boolean {
     const nowMs = this.#nowMs();
-    if (nowMs >= this.#reads.untilMs) {
-      this.#reads = { seen: new Set(), untilMs: nowMs + REPEATED_READ_MS };
-    }
+    if (nowMs >= this.#reads.untilMs) this.#reads = { seen: new Set(), untilMs: nowMs + REPEATED_READ_MS };
     if (this.#reads.seen.has(read)) return true;
     this.#reads.seen.add(read);
     return false;
@@ -173,9 +171,7 @@ export class AuditTrail {
   /** Returns null for a call over the rate limit, else how many were over it since the last line. */
   #admitAnonymous(): number | null {
     const nowMs = this.#nowMs();
-    if (nowMs >= this.#anonymous.untilMs) {
-      this.#anonymous = { logged: 0, untilMs: nowMs + 1000 };
-    }
+    if (nowMs >= this.#anonymous.untilMs) this.#anonymous = { logged: 0, untilMs: nowMs + 1000 };
     const isAdmitted = this.#anonymous.logged++ < MAX_ANONYMOUS_PER_S;
     const skipped = this.#skipped;
     this.#skipped = isAdmitted ? 0 : skipped + 1;
@@ -206,8 +202,8 @@ const SAFE_FIELDS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Summarizes a request without possible secrets. Numbers, booleans and a few safe text fields show their values;
- * other fields show only their names.
+ * Summarizes a request without possible secrets. Numbers, booleans and a few safe text fields show their values; other
+ * fields show only their names.
  *
  * @param request The body's text, or its fields.
  * @returns The summary, or null if there are no fields.

@@ -42,7 +42,7 @@ async function linesOf(mode: AuditMode, ...calls: Partial<AuditedCall>[]): Promi
   );
 }
 
-Deno.test("a changing call is one line that says who, from where, what and what came of it", async () => {
+Deno.test("a mutating call is one line with caller, address, call and outcome", async () => {
   assertEquals(await linesOf("control", {}), [
     'INFO node1 audit: A changing call was answered caller="token token_file" from=10.0.0.9 call="POST /v1/switchover" request="target=2" outcome=done ms=12.346 requestId=c0ffee',
   ]);

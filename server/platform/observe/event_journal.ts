@@ -38,7 +38,7 @@ export interface EventDraft {
 interface NodeEvent extends EventDraft {
   /** Counts from 1 since the node's start. */
   readonly sequence: number;
-  /** Milliseconds since 1970 by this node's clock. */
+  /** Unix milliseconds by this node's clock. */
   readonly atMs: number;
 }
 
@@ -82,7 +82,7 @@ const NO_ACTIVITY = {
   failed: 0,
   appended: 0,
   committed: 0,
-  /** Milliseconds since 1970 of the last request. */
+  /** Unix milliseconds of the last request. */
   lastAtMs: null as number | null,
 };
 

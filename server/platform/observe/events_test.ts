@@ -17,7 +17,7 @@ async function eventsOf(
   return await Array.fromAsync(readEvents(response.body));
 }
 
-Deno.test("events tell how things are, and what happened before on request", () =>
+Deno.test("events report the current state, and earlier events on request", () =>
   withNode(async (node) => {
     const [now, ...before] = await eventsOf(node, "?last=1024&once=true");
     const is = JSON.parse(now?.data ?? "");
@@ -42,7 +42,7 @@ Deno.test("events come as they happen, and those of other kinds don't", () =>
     await events.return(undefined);
   }));
 
-Deno.test("a client that comes back is told of what it missed, once", () =>
+Deno.test("a client that reconnects gets what it missed, once", () =>
   withNode(async (node) => {
     const [now] = await eventsOf(node, "?once=true");
     assert(now?.id);
@@ -58,7 +58,7 @@ Deno.test("a client that comes back is told of what it missed, once", () =>
     assertEquals(none.map(({ event }) => event), ["now"]);
   }));
 
-Deno.test("a client with another node's place is told that something is lost, and all that is remembered", () =>
+Deno.test("a client with another node's event ID is told of a loss, and gets all retained events", () =>
   withNode(async (node) => {
     const told = await eventsOf(node, "?once=true", { "last-event-id": "00000000-7" });
     const [now, lost, ...others] = told;
@@ -78,7 +78,7 @@ Deno.test("followers are told when the node stops", async () => {
   assertEquals(events?.at(-1)?.event, "end");
 });
 
-Deno.test("malformed questions for events are refused", () =>
+Deno.test("malformed requests for events are refused", () =>
   withNode(async ({ ask }) => {
     const cases: [string, Record<string, string>][] = [["?kinds=leader,nonsense", {}], ["?last=many", {}], [
       "?once=maybe",

@@ -42,12 +42,12 @@ Deno.test("sanitizeLogFields() makes every kind of value writable as JSON", () =
   }
 });
 
-Deno.test("sanitizeLogFields() shows the same object twice when it is no circle", () => {
+Deno.test("sanitizeLogFields() shows the same object twice if there is no cycle", () => {
   const shared = { a: 1 };
   assertEquals(plain([shared, shared]), [shared, shared]);
 });
 
-Deno.test("sanitizeLogFields() hides what stands under a secret's name at every depth", () => {
+Deno.test("sanitizeLogFields() redacts fields with secret names at every depth", () => {
   const hidden = "hunter2";
   const fields = sanitizeLogFields({
     token: hidden,

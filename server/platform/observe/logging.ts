@@ -54,9 +54,7 @@ export interface Logging {
  * @throws {Error} When logging is configured already.
  */
 export function configureLogging({ level, format, node, output = Deno.stderr }: LoggingOptions): Logging {
-  if (getConfig() !== null) {
-    throw new Error("Logging is configured already: dispose of it first");
-  }
+  if (getConfig() !== null) throw new Error("Logging is configured already: dispose of it first");
   const lineOf = format === "json" ? jsonLine : textLine;
   const writer = new LineWriter(output, systemClock(), (count) =>
     lineOf(node, {
@@ -86,7 +84,8 @@ export function configureLogging({ level, format, node, output = Deno.stderr }: 
       sinks: { lines },
       loggers: [
         { category: ROOT_CATEGORY, sinks: ["lines"], lowestLevel },
-        // Only `[log] audit` decides on these. A caller with the right to operate can change the level.
+        // Only `[log] audit` controls audit lines. The log level must not, because a caller with the right to operate
+        // can change it.
         { category: [ROOT_CATEGORY, "audit"], sinks: ["lines"], parentSinks: "override", lowestLevel: "info" },
         // LogTape's own messages, for example about a sink that threw.
         { category: ["logtape", "meta"], sinks: ["lines"], lowestLevel: "warning" },
@@ -206,9 +205,7 @@ export class LineWriter {
     try {
       while (this.#lines.length + this.#lost > 0) {
         const { bytes } = this.#takeBatch();
-        for (let at = 0; at < bytes.length;) {
-          at += requireProgress(this.#output.writeSync(bytes.subarray(at)));
-        }
+        for (let at = 0; at < bytes.length;) at += requireProgress(this.#output.writeSync(bytes.subarray(at)));
       }
     } catch {
       // The process is exiting and its output is already closed.
@@ -218,9 +215,7 @@ export class LineWriter {
   /** Takes no more lines, and resolves when all are written or the time has run out. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    if (this.#pumping) {
-      await withTimeout(this.#pumping, { clock: this.#clock, timeoutMs: FLUSH_TIMEOUT_MS });
-    }
+    if (this.#pumping) await withTimeout(this.#pumping, { clock: this.#clock, timeoutMs: FLUSH_TIMEOUT_MS });
     // Discard the lines that a stalled reader has not taken, so that the exit does not retry them.
     this.#lines = [];
     this.#lost = 0;
@@ -231,9 +226,7 @@ export class LineWriter {
       const { bytes, count } = this.#takeBatch();
       this.#writingSinceMs = this.#clock.nowMs();
       try {
-        for (let at = 0; at < bytes.length;) {
-          at += requireProgress(await this.#output.write(bytes.subarray(at)));
-        }
+        for (let at = 0; at < bytes.length;) at += requireProgress(await this.#output.write(bytes.subarray(at)));
       } catch {
         // The error cannot be logged now. The next successful write reports the loss.
         this.#lost += count;
@@ -266,8 +259,8 @@ export class LineWriter {
 }
 
 /**
- * Opens a file to append log lines to, and creates it if it is missing. It can be rotated by renaming or truncating
- * it. If `reopen` fails, lines keep going to the previous file.
+ * Opens a file to append log lines to, and creates it if it is missing. It can be rotated by renaming or truncating it.
+ * If `reopen` fails, lines keep going to the previous file.
  */
 export async function openLogFile(path: string): Promise<LogDestination & Disposable & { reopen(): Promise<void> }> {
   let file = await openToAppend(path);

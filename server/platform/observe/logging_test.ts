@@ -129,7 +129,7 @@ for (const format of ["text", "json"] as const) {
   });
 }
 
-Deno.test("braces in a message are no places to fill", async () => {
+Deno.test("braces in a message are not placeholders", async () => {
   const lines = await linesOf({}, () => {
     logger("api").info('Got {"a": {term}} and {}', { term: 3 });
   });

@@ -249,9 +249,7 @@ export class MetricRegistry {
     create: (labels: Labels) => T,
   ): MetricFamily<L, T> {
     this.#register(type, { name, help });
-    for (const fault of labels.map(validateLabelName)) {
-      invariant(fault === null, `${name}: ${fault}`);
-    }
+    for (const fault of labels.map(validateLabelName)) invariant(fault === null, `${name}: ${fault}`);
     const family = new Map<string, { pairs: LabelPairs; series: T }>();
     const find = (pairs: LabelPairs): T => {
       const key = JSON.stringify(pairs);
@@ -275,11 +273,6 @@ export class MetricRegistry {
   }
 }
 
-/** A registry for a process that exports to Prometheus only. */
-export function createMetricRegistry(): MetricRegistry {
-  return new MetricRegistry();
-}
-
 function collect<S>(
   source: S | null,
   metrics: readonly CollectedMetric<S>[],
@@ -297,11 +290,7 @@ function collect<S>(
   });
 }
 
-/**
- * Renders metrics that have another tool's names, to which the registry's conventions do not apply.
- *
- * @param labels The labels that every series gets.
- */
+/** Renders metrics that have another tool's names, to which the registry's conventions do not apply. */
 export function renderForeignMetrics<S>(
   source: S,
   metrics: readonly CollectedMetric<S>[],
@@ -330,21 +319,11 @@ function escapeText(text: string): string {
   return text.replaceAll("\\", "\\\\").replaceAll("\n", "\\n");
 }
 
-/**
- * Checks a metric's name against the conventions.
- *
- * @returns The first violation, or null.
- */
+/** Returns the first violation of the naming conventions, or null. */
 export function validateMetricName(type: MetricType, name: string): string | null {
-  if (!METRIC_NAME.test(name)) {
-    return `${name} is not in lower case after pgraft_ or process_`;
-  }
-  if (NOT_A_BASE_UNIT.test(name)) {
-    return `${name} is not in base units (seconds, bytes, ratio)`;
-  }
-  if (RESERVED_SUFFIX.test(name)) {
-    return `${name} ends like a part of a histogram`;
-  }
+  if (!METRIC_NAME.test(name)) return `${name} is not in lower case after pgraft_ or process_`;
+  if (NOT_A_BASE_UNIT.test(name)) return `${name} is not in base units (seconds, bytes, ratio)`;
+  if (RESERVED_SUFFIX.test(name)) return `${name} ends like a part of a histogram`;
   if ((type === "counter") !== name.endsWith("_total")) {
     return type === "counter"
       ? `The counter ${name} does not end in _total`
@@ -355,11 +334,7 @@ export function validateMetricName(type: MetricType, name: string): string | nul
     : null;
 }
 
-/**
- * Checks a label's name against the conventions.
- *
- * @returns The violation, or null.
- */
+/** Returns the violation of the naming conventions, or null. */
 export function validateLabelName(name: string): string | null {
   if (!LABEL_NAME.test(name)) return `The label ${name} is not in lower case`;
   return RESERVED_LABELS.has(name) ? `The label ${name} is reserved` : null;

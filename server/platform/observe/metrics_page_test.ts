@@ -4,7 +4,7 @@ import { MetricsPage } from "./routes.ts";
 
 const STRANGER = { from: "10.0.0.9", identity: { caller: "nobody", right: null } } as const;
 
-Deno.test("however many ask for the measurements, they are written once a second, and few get them", async () => {
+Deno.test("metrics are rendered once a second however many ask, and few clients get them at once", async () => {
   let written = 0;
   let nowMs = 0;
   const page = new MetricsPage(() => `text ${++written}`, () => nowMs);

@@ -1,7 +1,7 @@
 import { assertEquals, assertStringIncludes, assertThrows } from "@std/assert";
 import { InvariantError } from "../../../base/mod.ts";
 import { checkExposition } from "../../../tests/kits/server/observe/exposition.ts";
-import { createMetricRegistry, MAX_SERIES, MetricRegistry } from "./metrics.ts";
+import { MAX_SERIES, MetricRegistry } from "./metrics.ts";
 
 function clean(text: string): string {
   assertEquals(checkExposition(text), [], text);
@@ -9,7 +9,7 @@ function clean(text: string): string {
 }
 
 Deno.test("render() writes counters and gauges with their headers", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const made = collectors.counter({ name: "pgraft_made_total", help: "Made" });
   const level = collectors.gauge({ name: "pgraft_level", help: "Level" });
   made.add();
@@ -30,7 +30,7 @@ pgraft_level -2
 });
 
 Deno.test("render() writes a histogram cumulatively, a bound in its own bucket", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const sizes = collectors.histogram({ name: "pgraft_size_bytes", help: "Sizes", bounds: [1, 10] });
   for (const size of [0.5, 1, 2, 10, 11]) sizes.observe(size);
 
@@ -48,7 +48,7 @@ pgraft_size_bytes_count 5
 });
 
 Deno.test("render() writes one series for each combination of label values", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const calls = collectors.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route", "method"] });
   calls.with({ method: "GET", route: "/a" }).add();
   calls.with({ route: "/b", method: "GET" }).add();
@@ -65,7 +65,7 @@ Deno.test("render() writes one series for each combination of label values", () 
 });
 
 Deno.test("render() escapes help texts and label values", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const named = collectors.gauges({ name: "pgraft_named", help: 'A \\ and "\na line', labels: ["name"] });
   named.with({ name: 'a\\b"c\nd},e \ud800' }).set(1);
 
@@ -75,7 +75,7 @@ Deno.test("render() escapes help texts and label values", () => {
 });
 
 Deno.test("render() writes numbers as the format has them", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const gauge = collectors.gauge({ name: "pgraft_number", help: "A number" });
   const table: readonly (readonly [number, string])[] = [
     [Infinity, "+Inf"],
@@ -92,7 +92,7 @@ Deno.test("render() writes numbers as the format has them", () => {
 });
 
 Deno.test("read() asks its source once for all of its metrics, at each rendering", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   let asked = 0;
   collectors.read(() => ++asked, [
     { name: "pgraft_a", help: "A", type: "gauge", read: (n) => n },
@@ -113,13 +113,13 @@ Deno.test("read() asks its source once for all of its metrics, at each rendering
 });
 
 Deno.test("read() leaves its metrics out while there is no source", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   collectors.read((): number | null => null, [{ name: "pgraft_a", help: "A", type: "gauge", read: (n) => n }]);
   assertEquals(collectors.render(), "");
 });
 
 Deno.test("with() counts what exceeds the limit of series together", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const calls = collectors.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
   for (let i = 0; i < MAX_SERIES + 5; i++) {
     calls.with({ route: `/${i}` }).add();
@@ -133,7 +133,7 @@ Deno.test("with() counts what exceeds the limit of series together", () => {
 });
 
 Deno.test("a registry refuses what breaks the conventions, and a name that is taken", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   collectors.gauge({ name: "pgraft_taken", help: "Taken" });
   const faults: readonly (() => unknown)[] = [
     () => collectors.counter({ name: "pgraft_taken", help: "Counter" }),
@@ -148,7 +148,7 @@ Deno.test("a registry refuses what breaks the conventions, and a name that is ta
 });
 
 Deno.test("a counter refuses to go down, and a histogram what is no number", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const made = collectors.counter({ name: "pgraft_made_total", help: "Made" });
   const times = collectors.histogram({ name: "pgraft_time_seconds", help: "Times", bounds: [1] });
   assertThrows(() => made.add(-1), InvariantError);
@@ -157,7 +157,7 @@ Deno.test("a counter refuses to go down, and a histogram what is no number", () 
 });
 
 Deno.test("scrape() reads all metrics, also those of a source, and those without a value", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   collectors.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
   const levels = collectors.gauges({ name: "pgraft_level", help: "Level", labels: ["room"] });
   levels.with({ room: "a" }).set(7);
@@ -178,7 +178,7 @@ Deno.test("scrape() reads all metrics, also those of a source, and those without
   assertEquals(read()[3], ["pgraft_term", "gauge", [[[], 3]]]);
 });
 
-Deno.test("a mirror is told of every value of a histogram, with its labels", () => {
+Deno.test("a mirror gets every value of a histogram, with its labels", () => {
   const told: unknown[] = [];
   const collectors = new MetricRegistry(({ name }) => (value, labels) => told.push([name, value, labels]));
   const bounds = [1];
@@ -189,7 +189,7 @@ Deno.test("a mirror is told of every value of a histogram, with its labels", () 
 });
 
 Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   collectors.counter({ name: "pgraft_made_total", help: "Made" }).add(2);
   collectors.gauge({ name: "pgraft_level", help: "Level" }).set(7);
   const calls = collectors.counters({ name: "pgraft_calls_total", help: "Calls", labels: ["route"] });
@@ -209,7 +209,7 @@ Deno.test("reset() has counters and histograms begin at 0, and leaves gauges", (
 });
 
 Deno.test("samples() returns every line of the text, a histogram's too", () => {
-  const collectors = createMetricRegistry();
+  const collectors = new MetricRegistry();
   const name = "pgraft_wait_seconds";
   collectors.histogram({ name, help: "Waits", bounds: [1] }).observe(2);
   assertEquals(collectors.samples(), [

@@ -202,7 +202,6 @@ interface HttpListenerStatus {
   readonly expiresAt: Date | null;
 }
 
-/** Defines the metrics of the node's HTTP listeners. */
 export function defineListenerMetrics(collectors: MetricRegistry, servers: () => readonly HttpListenerStatus[]): void {
   collectors.read(servers, [
     gauge(

@@ -92,7 +92,7 @@ function assertLines(text: string, lines: readonly string[]): void {
   for (const line of lines) assertStringIncludes(text, `\n${line}\n`);
 }
 
-Deno.test("a node's metrics tell its Raft status as it is when they are read", () => {
+Deno.test("a node's metrics show its Raft status at the time of the scrape", () => {
   let status: RaftStatus | null = null;
   const metrics = create({ status: () => status });
   assertEquals(render(metrics).includes("pgraft_term"), false);
@@ -135,7 +135,7 @@ Deno.test("a node's metrics tell its Raft status as it is when they are read", (
   assertEquals(text.includes('pgraft_member_match_index{peer="3"}'), false);
 });
 
-Deno.test("a node's metrics tell the traffic with its peers", () => {
+Deno.test("a node's metrics show the traffic with its peers", () => {
   const text = render(create());
   assertLines(text, [
     'pgraft_peer_connected{peer="2",direction="in"} 1',
@@ -150,7 +150,7 @@ Deno.test("a node's metrics tell the traffic with its peers", () => {
   assertEquals(text.includes('round_trip_seconds{peer="3"}'), false);
 });
 
-Deno.test("a node's observer counts what the driver tells", () => {
+Deno.test("a node's observer counts the driver's events", () => {
   const metrics = create();
   const { observer } = metrics;
   observer.persisted?.(3, 1.5);
@@ -198,7 +198,7 @@ Deno.test("proposals are counted by outcome, all from 0", () => {
   ]);
 });
 
-Deno.test("an open outcome never counts as refused", () => {
+Deno.test("an unknown outcome never counts as refused", () => {
   assertEquals(PROPOSAL_OUTCOMES.outcome_unknown, "unknown");
   assertEquals(PROPOSAL_OUTCOMES.stopped, "unknown");
   assertEquals(PROPOSAL_OUTCOMES.apply_failed, "unknown");
@@ -233,7 +233,7 @@ Deno.test("an HTTP recorder has a bounded number of series, whatever clients sen
   assertEquals(counters?.length, 5);
 });
 
-Deno.test("a node's metrics tell what the process uses", () => {
+Deno.test("a node's metrics show the process's resource use", () => {
   const text = render(create());
   for (
     const name of [

@@ -34,12 +34,7 @@ const SECRET_NAMES: readonly string[] = [
 const IN_PAIR =
   /((?:secret|token|password|passwd|passphrase|apikey)(?:\s*=\s*|\\*["']\s*:\s*\\*))('(?:[^'\\]|\\.)*'?|"(?:[^"\\]|\\.)*"?|[^\s,;&"'}]+)/gi;
 
-/**
- * Checks whether a field name suggests a secret.
- *
- * @param name A field's name, such as `token`, `api_token` or `userPassword`.
- * @returns Whether its value must not be shown.
- */
+/** Whether a field name, such as `api_token` or `userPassword`, suggests a secret. */
 export function isSecretName(name: string): boolean {
   const letters = name.toLowerCase().replace(/[^a-z0-9]/g, "");
   return SECRET_NAMES.some((part) => letters.includes(part));
@@ -56,11 +51,7 @@ export function redactText(text: string): string {
 /** A value that can be written as JSON, without secrets. */
 export type LogValue = null | boolean | number | string | readonly LogValue[] | { readonly [name: string]: LogValue };
 
-/**
- * Truncates a text and redacts its secrets.
- *
- * @returns The text that is safe to log.
- */
+/** Makes a text safe to log: truncates it and redacts its secrets. */
 export function sanitizeLogText(text: string): string {
   const more = text.length - MAX_LOG_TEXT_CHARS;
   // Cut first: the search for secrets must not take long for a long text.
@@ -110,9 +101,7 @@ export function sanitizeLogFields(
   }
 
   function ofObject(value: object): LogValue {
-    if (ArrayBuffer.isView(value) || value instanceof ArrayBuffer) {
-      return `[${value.byteLength} bytes]`;
-    }
+    if (ArrayBuffer.isView(value) || value instanceof ArrayBuffer) return `[${value.byteLength} bytes]`;
     if (value instanceof Date) return String(value.toJSON());
     if (value instanceof URL) return sanitizeLogText(value.href);
     if (value instanceof Error) {

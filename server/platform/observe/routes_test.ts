@@ -15,7 +15,7 @@ Deno.test("a node logs at another level until it is told to go back", () =>
     assertEquals(await levels(), ["warning", "warning"]);
   }, ["--log-level=warning"]));
 
-Deno.test("counts and histograms begin at 0 when they are told to, and states stay", () =>
+Deno.test("a reset sets counters and histograms to 0, and leaves gauges", () =>
   withNode(async ({ ask }) => {
     const value = async (name: string): Promise<number> => {
       const { body } = await ask("GET", "/metrics");

@@ -87,9 +87,7 @@ export class Telemetry {
   }
 
   answered(status: number): void {
-    if (status >= 500) {
-      this.#activeSpan()?.setStatus({ code: SPAN_STATUS_ERROR });
-    }
+    if (status >= 500) this.#activeSpan()?.setStatus({ code: SPAN_STATUS_ERROR });
   }
 
   propose(part: string, leaderId: NodeId): ProposalTrace {
@@ -103,9 +101,7 @@ export class Telemetry {
       mark: Uint8Array.of(...Uint8Array.fromHex(own.traceId + own.spanId), own.traceFlags),
       ended: (code) => {
         this.#endForward(own);
-        if (code !== null) {
-          span.setStatus({ code: SPAN_STATUS_ERROR, message: code });
-        }
+        if (code !== null) span.setStatus({ code: SPAN_STATUS_ERROR, message: code });
         span.end();
       },
     };
@@ -182,9 +178,7 @@ export class Telemetry {
     this.#meter.addBatchObservableCallback((result) => {
       for (const { name, pairs, value } of scrape().flatMap(({ samples }) => samples)) {
         const instrument = instruments.get(name);
-        if (instrument && Number.isFinite(value)) {
-          result.observe(instrument, value, Object.fromEntries(pairs));
-        }
+        if (instrument && Number.isFinite(value)) result.observe(instrument, value, Object.fromEntries(pairs));
       }
     }, [...instruments.values()]);
   }

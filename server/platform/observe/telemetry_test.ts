@@ -50,7 +50,7 @@ function fakeOtel(): { otel: Otel; made: Made[] } {
 }
 
 function entryOf(index: number, mark: Uint8Array | null): Entry {
-  const operation = encodePartOperation({ part: KV.id, once: null, mark, data: new Uint8Array() });
+  const operation = encodePartOperation({ part: KV.id, idempotencyKey: null, mark, data: new Uint8Array() });
   // The driver's own header: an operation, of a session.
   const data = new Uint8Array(20 + operation.length);
   data[0] = 1;
@@ -111,7 +111,7 @@ Deno.test("a proposal that fails ends with its forward, and says why", () => {
   assertEquals(stateOf(made), ["pgraft.propose in none ended no_quorum", "pgraft.forward in 1 ended"]);
 });
 
-Deno.test("a commit that another leader's entry takes the place of is over", () => {
+Deno.test("the commit span ends when another leader's entry overwrites its entry", () => {
   const { otel, made } = fakeOtel();
   const tracing = new Telemetry(otel, 1, "1.2.3");
   const { mark } = tracing.propose("kv", 1);
@@ -133,7 +133,7 @@ Deno.test("what is applied again after a restart, or was never traced, has no sp
   assertEquals(made, []);
 });
 
-Deno.test("entries that are never applied do not add up", () => {
+Deno.test("entries that are never applied do not accumulate", () => {
   const { otel, made } = fakeOtel();
   const tracing = new Telemetry(otel, 1, "1.2.3");
   const { mark } = tracing.propose("kv", 1);

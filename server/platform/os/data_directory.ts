@@ -39,7 +39,7 @@ function earlierCommit(directory: string): Error {
 /** Refuses a directory with state and without a format number. It opens no file, so root may call it. */
 export async function refuseUnmarkedDirectory(directory: string): Promise<void> {
   for (const folder of STATE_FOLDERS) {
-    // What keeps the node from using the folder is reported when it tries.
+    // If the folder is unreadable, that is reported when the node uses it.
     const names = await listNames(join(directory, folder)).catch(() => []);
     const hasState = names.some((name) => name !== "lost+found");
     if (hasState && !await isMarked(directory)) throw earlierCommit(directory);
@@ -48,9 +48,7 @@ export async function refuseUnmarkedDirectory(directory: string): Promise<void> 
 
 /** Refuses a directory that is neither new nor of this program's format. Changes nothing. */
 export async function refuseOtherFormat(directory: string): Promise<void> {
-  if (!await isMarked(directory)) {
-    return await refuseUnmarkedDirectory(directory);
-  }
+  if (!await isMarked(directory)) return await refuseUnmarkedDirectory(directory);
   const path = join(directory, FILE);
   const text = (await Deno.readTextFile(path)).trim();
   if (!/^\d{1,9}$/.test(text)) {
@@ -77,7 +75,6 @@ export async function markDirectory(directory: string): Promise<void> {
  * the operator never wrote.
  *
  * @param setting Such as `data_dir in [node]`.
- * @param path The value of the setting.
  * @throws {Error} With the setting, its value and the system's reason.
  */
 export async function createConfiguredDirectory(
@@ -152,9 +149,8 @@ export async function holdPidFile(directory: string): Promise<Disposable> {
 }
 
 /**
- * Signals the running node, and waits until it has closed its files. The caller holds the data directory's lock.
- *
- * @returns Whether a node was running.
+ * Signals the running node, and waits until it has closed its files. Returns whether a node was running. The caller
+ * holds the data directory's lock.
  */
 export async function signalNode(directory: string, request: StopRequest): Promise<boolean> {
   const path = join(directory, PID_FILE);
@@ -170,8 +166,6 @@ export async function signalNode(directory: string, request: StopRequest): Promi
   // A live process without the lock is still suspended by an earlier command.
   if (isUnlocked && request === "suspend") return true;
   Deno.kill(Number(pid), STOP_SIGNALS[request]);
-  if (await waitForLock(file, AbortSignal.timeout(STOP_TIMEOUT_MS))) {
-    return true;
-  }
+  if (await waitForLock(file, AbortSignal.timeout(STOP_TIMEOUT_MS))) return true;
   throw new Error(`The node (process ${pid}) did not stop within ${STOP_TIMEOUT_MS / 1000} s: see its log`);
 }

@@ -4,8 +4,8 @@ import { logger } from "../observe/logger.ts";
 const LOG = logger("node");
 
 /**
- * Raises the scheduling priority of all threads of this process. Failover must not queue behind PostgreSQL's
- * backends: hundreds of them wake at once when the postmaster dies.
+ * Raises the scheduling priority of all threads of this process. Failover must not queue behind PostgreSQL's backends:
+ * hundreds of them wake at once when the postmaster dies.
  *
  * @param nice The value as in nice(1); 0 changes nothing.
  */
@@ -19,9 +19,7 @@ export function raisePriority(nice: number): void {
       { why: refused },
     );
   }
-  for (const { name } of Deno.readDirSync("/proc/self/task")) {
-    setNice(nice, Number(name));
-  }
+  for (const { name } of Deno.readDirSync("/proc/self/task")) setNice(nice, Number(name));
   raiseSession(nice);
 }
 

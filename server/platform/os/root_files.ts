@@ -64,9 +64,7 @@ export interface NewConfigFile {
  * @throws {Error} If this process is root, and another user can change the path.
  */
 export async function makeConfigDirectory(path: string): Promise<void> {
-  if (Deno.uid() !== 0) {
-    return await Deno.mkdir(path, { recursive: true, mode: 0o755 });
-  }
+  if (Deno.uid() !== 0) return await Deno.mkdir(path, { recursive: true, mode: 0o755 });
   const resolved = await resolveTrustedPath(path, ROOT_ONLY);
   if (resolved.kind === "there") return;
   if (resolved.kind === "others") {
@@ -78,7 +76,7 @@ export async function makeConfigDirectory(path: string): Promise<void> {
   for (const name of ["", ...resolved.left]) {
     at = join(at, name);
     await Deno.mkdir(at, { mode: 0o755 });
-    // The node's user must get in, whatever root's umask is.
+    // The node's user must be able to enter it, whatever root's umask is.
     await Deno.chmod(at, 0o755);
   }
 }
@@ -109,10 +107,8 @@ export async function createConfigFiles(
 }
 
 /**
- * Reads a configuration file as root. On a path that another user can change, root follows no link: it could lead to
- * a file of root's, and error messages would quote that file.
- *
- * @returns The file's text.
+ * Reads a configuration file as root. On a path that another user can change, root follows no link: it could lead to a
+ * file of root's, and error messages would quote that file.
  */
 export async function readTextAsRoot(path: string): Promise<string> {
   const absolute = resolve(path);
@@ -125,9 +121,7 @@ export async function readTextAsRoot(path: string): Promise<string> {
     // Checked on the open file, so that the path cannot change in between.
     const opened = await Deno.readLink(`/proc/self/fd/${file.fd}`);
     const info = await file.stat();
-    if (opened === absolute && info.isFile() && info.nlink === 1) {
-      return await file.readFile("utf8");
-    }
+    if (opened === absolute && info.isFile() && info.nlink === 1) return await file.readFile("utf8");
   } finally {
     await file.close();
   }
@@ -164,27 +158,21 @@ function isWritableByUntrusted({ uid, gid, mode, isDirectory }: Deno.FileInfo, {
 }
 
 /**
- * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change.
- *
- * @param trusted The trusted users and groups.
- * @returns The resolved path, or the component at which resolution stopped.
+ * Resolves a path, including symlinks. Stops at the first component that an untrusted user can change, and returns
+ * that.
  */
 export async function resolveTrustedPath(path: string, trusted: TrustedOwners): Promise<PathResolution> {
   let at = "/";
   let left = partsOf(path);
   for (let links = 0; links <= MAX_LINKS;) {
     const info = await Deno.lstat(at);
-    if (isWritableByUntrusted(info, trusted)) {
-      return { kind: "others", path: at };
-    }
+    if (isWritableByUntrusted(info, trusted)) return { kind: "others", path: at };
     const [name, ...rest] = left;
     if (name === undefined) return { kind: "there", path: at, info };
     const next = join(at, name);
     const found = await nullIfMissing(Deno.lstat(next));
     if (found === null) return { kind: "missing", path: next, left: rest };
-    if (!trusted.uids.includes(found.uid ?? -1)) {
-      return { kind: "others", path: next };
-    }
+    if (!trusted.uids.includes(found.uid ?? -1)) return { kind: "others", path: next };
     if (found.isSymlink) {
       links += 1;
       const target = await Deno.readLink(next);

@@ -45,7 +45,7 @@ async function ownersIn(path: string): Promise<Record<string, number>> {
 }
 
 Deno.test({
-  name: "makeDirectoryFor() makes what only root can, and nothing where others say where it is",
+  name: "makeDirectoryFor() creates what only root can, and nothing on a path that others control",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, account }) => {

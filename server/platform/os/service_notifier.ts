@@ -12,7 +12,7 @@ const SOCK_DGRAM = 2;
 const SOCK_NONBLOCK = 0o4000;
 const SOCK_CLOEXEC = 0o2000000;
 
-/** Keeps systemd informed, and pings its watchdog for as long as the event loop turns. */
+/** Keeps systemd informed, and pings its watchdog while the event loop is responsive. */
 export interface ServiceNotifier extends Disposable {
   /** Reports that the node has started, and follows its status from now on. */
   ready(describe: () => string): void;
@@ -20,7 +20,6 @@ export interface ServiceNotifier extends Disposable {
   show(status: string): void;
 }
 
-/** What {@linkcode startServiceNotifier} needs from the process. */
 interface ServiceNotifierOptions {
   readonly env: Environment;
   readonly pid: number;
@@ -35,10 +34,8 @@ function watchdogTimeoutMs({ env, pid }: ServiceNotifierOptions): number {
 }
 
 /**
- * Starts the notifications of a `Type=notify` service. The watchdog does not depend on the cluster's health: a
- * restart brings back no lost majority.
- *
- * @returns Null if no service manager listens.
+ * Starts the notifications of a `Type=notify` service; null if no service manager listens. The watchdog does not depend
+ * on the cluster's health, because a restart does not restore a lost majority.
  */
 export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNotifier | null {
   const { env, clock, open } = options;
@@ -57,9 +54,7 @@ export function startServiceNotifier(options: ServiceNotifierOptions): ServiceNo
   }
 
   const timers = [every(clock, STATUS_INTERVAL_MS, report)];
-  if (pingMs !== Infinity) {
-    timers.push(every(clock, pingMs, () => socket.send("WATCHDOG=1")));
-  }
+  if (pingMs !== Infinity) timers.push(every(clock, pingMs, () => socket.send("WATCHDOG=1")));
   return {
     ready(describeNode): void {
       describe = describeNode;

@@ -20,8 +20,8 @@ export function threadModuleUrl(source: URL): string {
 }
 
 /**
- * Keeps the thread module readable across a change of user. A thread loads the module when it starts, and it may be
- * in a directory that only root can enter, such as /root.
+ * Keeps the thread module readable across a change of user. A thread loads the module when it starts, and it may be in
+ * a directory that only root can enter, such as /root.
  *
  * @returns A function to call as the new user. It selects a readable path.
  */

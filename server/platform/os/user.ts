@@ -27,9 +27,7 @@ export function becomeUser(account: OsAccount, kept: { readonly lowPorts: boolea
       );
     }
     // A container may lack the capability. The port check reports that later.
-    if (!kept.lowPorts || !setCapabilities(call, CAP_NET_BIND_SERVICE)) {
-      setCapabilities(call, 0);
-    }
+    if (!kept.lowPorts || !setCapabilities(call, CAP_NET_BIND_SERVICE)) setCapabilities(call, 0);
     // Other processes of this user must not read from memory what root has loaded.
     call.prctl(PR_SET_DUMPABLE, 0n, 0n, 0n, 0n);
   });

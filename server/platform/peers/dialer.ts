@@ -1,21 +1,23 @@
 import { once } from "node:events";
 import net from "node:net";
 import { dirname, join } from "node:path";
-import { type Clock, createTasks, type HostPort, openFileLimit, shareFiles, withTimeout } from "../../../base/mod.ts";
+import { type Clock, type HostPort, openFileLimit, shareFiles, Tasks, withTimeout } from "../../../base/mod.ts";
 import type { PeerDialer, PeerListener, ServePeer } from "../../../raft/transport/mod.ts";
 import { HTTP_LISTENER_LIMITS, type HttpListenerStats } from "../http/connection_table.ts";
 import { HttpListener, MAX_PIPELINED } from "../http/listener.ts";
 import { describeTlsError, type TlsStore } from "../http/tls.ts";
 
-/** A member proves itself with its second request. */
+/** The limits before authentication. A member authenticates with its second request. */
 const STRANGER_LIMITS = { strangerMs: 5000, strangerBytes: 8 << 20 };
-/** What each request of a stranger counts as, besides its bytes. HTTP/2 can compress 16 KB of headers to a few bytes. */
+/**
+ * What each request of a stranger counts as, besides its bytes. HTTP/2 can compress 16 KB of headers to a few bytes.
+ */
 const REQUEST_BYTES = 32 << 10;
 /** The TCP socket, the inner server's listener, and the two ends of the connection to it. */
 const FILES_PER_CONNECTION = 4;
-/** Enough for the members, however low the limit of files. */
+/** Enough for the members, however low the file descriptor limit is. */
 const MIN_CONNECTIONS = 32;
-/** It is in memory, so a full or stalled disk keeps no peer out. */
+/** This directory is in memory, so a full or stalled disk can't block peer connections. */
 const SOCKET_PARENT = "/dev/shm";
 /** How long a stop waits for peers to read the last frames of their streams and hang up. */
 const DRAIN_TIMEOUT_MS = 100;
@@ -75,7 +77,7 @@ async function listen(
 ): Promise<PeerListener> {
   const trial = await Deno.makeTempDir({ dir: SOCKET_PARENT }).catch(() => Deno.makeTempDir());
   await Deno.remove(trial);
-  const servers = createTasks();
+  const servers = new Tasks();
   const files = shareFiles(openFileLimit()).peers;
   const front = await HttpListener.open(
     {
@@ -105,7 +107,7 @@ async function listen(
         return serve(request, { host: connection.host, trust });
       };
       socket.on("data", ({ length }) => table.hold(connection, length));
-      // A connection that says nothing gets no server.
+      // Wait for the first bytes, so that a silent connection gets no server.
       socket.once("data", (first) => {
         if (socket.destroyed || !table.admitCostly(connection)) return;
         const inner = new net.Socket().on("pause", () => connection.stalledSinceMs ??= clock.nowMs()).on(
@@ -137,8 +139,8 @@ async function listen(
 /**
  * Connects `client` to a `Deno.serve` of its own, and runs that until the client closes.
  *
- * A request on a Unix socket does not tell which connection it came on, but the limits must know which one has proven
- * a member. And a server that runs out of files ends, which here costs only its own connection. The socket is in a
+ * A request on a Unix socket does not tell which connection it came on, but the limits must know which one has proven a
+ * member. And a server that runs out of files ends, which here costs only its own connection. The socket is in a
  * private directory and is removed once it is connected, so nobody can get around the front.
  */
 async function serveOne(
@@ -162,7 +164,7 @@ async function serveOne(
     await once(client.connect(path), "connect", { signal });
     onConnected();
   } finally {
-    // Not recursively, which needs a free file.
+    // Not recursively, because that needs a free file descriptor.
     await Deno.remove(path).catch(() => {});
     await Deno.remove(directory);
     await finished;

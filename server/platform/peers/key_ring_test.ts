@@ -12,7 +12,7 @@ async function inDirectory(run: (directory: string) => Promise<void>): Promise<v
   }
 }
 
-Deno.test("openKeyRing() makes a key pair once, for its owner's eyes only", () =>
+Deno.test("openKeyRing() generates a key pair once, readable only by its owner", () =>
   inDirectory(async (directory) => {
     const first = await openKeyRing(directory);
     const again = await openKeyRing(directory);

@@ -14,15 +14,10 @@ import {
 const FILE = "member_keys.json";
 const NO_MEMBERS: MemberList = { index: 0, members: [] };
 
-/** The key pairs of a node. */
 export interface KeyRing {
   /** Newest first. Older pairs serve members that were down during a key rotation. */
   pairs(): readonly KeyPair[];
-  /**
-   * Returns the public key to register next: the newest if it is not registered yet, else a new one.
-   *
-   * @param listed The key that is registered now.
-   */
+  /** Returns the public key to register next: the newest if it is not registered yet, else a new one. */
   next(listed: string | undefined): Promise<string>;
 }
 
@@ -30,11 +25,7 @@ interface KeyFile {
   readonly pairs: readonly KeyPair[];
 }
 
-/**
- * Loads a node's key pairs. Generates one if there is none.
- *
- * @param directory The node's directory.
- */
+/** Loads a node's key pairs. Generates one if there is none. */
 export async function openKeyRing(directory: string): Promise<KeyRing> {
   const path = join(directory, FILE);
   const keep = async (pairs: readonly KeyPair[]): Promise<void> => {
@@ -50,9 +41,7 @@ export async function openKeyRing(directory: string): Promise<KeyRing> {
     pairs: () => pairs,
     next: async (listed) => {
       const [newest] = pairs;
-      if (newest !== undefined && newest.publicKey !== listed) {
-        return newest.publicKey;
-      }
+      if (newest !== undefined && newest.publicKey !== listed) return newest.publicKey;
       const pair = createKeyPair();
       const all = [pair, ...pairs].slice(0, MAX_KEY_PAIRS);
       await keep(all);
@@ -82,20 +71,7 @@ export interface MemberList {
   readonly members: readonly KnownMember[];
 }
 
-/** The cluster membership as this node knows it. */
-export interface Membership extends MemberKeys {
-  memberOf(id: NodeId): KnownMember | null;
-  /** Records this node's current Raft configuration. */
-  follow(at: ConfigurationAt): void;
-  /**
-   * Records a peer's member list, which is used until the local log catches up. A joining node knows no members yet,
-   * and a node that was down may not know the current leader.
-   */
-  learn(roster: MemberList): void;
-  roster(): MemberList;
-}
-
-interface MembershipOptions {
+interface KnownMembersOptions {
   readonly id: NodeId;
   /** The key pairs of this node. */
   readonly pairs: () => readonly KeyPair[];
@@ -105,38 +81,61 @@ interface MembershipOptions {
   readonly onUnknownPeer: () => void;
 }
 
-/**
- * Creates an empty membership.
- *
- * @param options The node.
- */
-export function createMembership({ id: ownId, pairs, commitIndex, onUnknownPeer }: MembershipOptions): Membership {
-  let own = NO_MEMBERS;
-  let heard = NO_MEMBERS;
-  const isOwn = (): boolean => own.members.length > 0 && own.index >= heard.index;
-  const roster = (): MemberList => isOwn() ? own : heard;
-  const find = (id: NodeId): KnownMember | null => roster().members.find((member) => member.id === id) ?? null;
-  return {
-    follow: ({ index, configuration }) => {
-      // Raft does not require keys. No signature fits an empty one.
-      const members = configuration.members.map(({ id, incarnation, address, key = "" }) => ({
-        id,
-        incarnation,
-        address,
-        key,
-      }));
-      own = { index, members };
-    },
-    learn: (told) => {
-      if (told.index >= heard.index) heard = told;
-    },
-    roster,
-    memberOf: find,
-    index: () => roster().index,
-    ownIndex: () => find(ownId) === null ? 0 : roster().index,
-    // Peers send only committed configurations.
-    isCommitted: () => !isOwn() || own.index <= commitIndex(),
-    sign: (data) => signWith(pairs(), data),
-    onUnknownPeer,
-  };
+/** The cluster's members as this node knows them: from its own log, or from a peer whose list is newer. */
+export class KnownMembers implements MemberKeys {
+  readonly #options: KnownMembersOptions;
+  #own = NO_MEMBERS;
+  #heard = NO_MEMBERS;
+
+  constructor(options: KnownMembersOptions) {
+    this.#options = options;
+  }
+
+  /** Records this node's current Raft configuration. */
+  follow({ index, configuration: { members } }: ConfigurationAt): void {
+    // Raft does not require keys. An empty key matches no signature.
+    const known = members.map(({ id, incarnation, address, key = "" }) => ({ id, incarnation, address, key }));
+    this.#own = { index, members: known };
+  }
+
+  /**
+   * Records a peer's member list, which is used until the local log catches up. A joining node knows no members yet,
+   * and a node that was down may not know the current leader.
+   */
+  learn(list: MemberList): void {
+    if (list.index >= this.#heard.index) this.#heard = list;
+  }
+
+  roster(): MemberList {
+    return this.#isOwn() ? this.#own : this.#heard;
+  }
+
+  memberOf(id: NodeId): KnownMember | null {
+    return this.roster().members.find((member) => member.id === id) ?? null;
+  }
+
+  index(): Index {
+    return this.roster().index;
+  }
+
+  ownIndex(): Index {
+    return this.memberOf(this.#options.id) === null ? 0 : this.index();
+  }
+
+  /** Peers send only committed configurations. */
+  isCommitted(): boolean {
+    return !this.#isOwn() || this.#own.index <= this.#options.commitIndex();
+  }
+
+  sign(data: Uint8Array): string {
+    return signWith(this.#options.pairs(), data);
+  }
+
+  onUnknownPeer(): void {
+    this.#options.onUnknownPeer();
+  }
+
+  #isOwn(): boolean {
+    return this.#own.members.length > 0 && this.#own.index >= this.#heard.index;
+  }
 }

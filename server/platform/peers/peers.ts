@@ -15,14 +15,7 @@ import { Problem, type ProblemCode } from "../http/problem.ts";
 import type { TlsStore } from "../http/tls.ts";
 import { logger } from "../observe/logger.ts";
 import { createPeerDialer } from "./dialer.ts";
-import {
-  createMembership,
-  type KeyRing,
-  type KnownMember,
-  type MemberList,
-  type Membership,
-  openKeyRing,
-} from "./member_keys.ts";
+import { type KeyRing, type KnownMember, KnownMembers, type MemberList, openKeyRing } from "./member_keys.ts";
 
 /** The minimum interval between two searches for a newer member list, and the timeout of one query. */
 const SEARCH_INTERVAL_MS = 1000;
@@ -65,14 +58,14 @@ interface RaftMessageCounts {
 
 /** This node's connections to the other members: Raft's messages, calls, notes and downloads. */
 export class Peers {
-  readonly membership: Membership;
+  readonly membership: KnownMembers;
   readonly traffic: RaftMessageCounts = {
     messagesReceived: 0,
     heartbeatsSent: 0,
     electionsStarted: 0,
     electionTerm: 0,
   };
-  /** Each has one owner, which replaces it. */
+  /** Event handlers. Each has one owner, which assigns it. */
   readonly on = {
     note: (_data: Uint8Array): void => {},
     /** A peer's process was found up or gone. */
@@ -98,7 +91,7 @@ export class Peers {
   constructor(config: NodeConfig, signal: AbortSignal, commitIndex: () => Index) {
     this.#config = config;
     this.#signal = signal;
-    this.membership = createMembership({
+    this.membership = new KnownMembers({
       id: config.node.id,
       pairs: () => this.#keys?.pairs() ?? [],
       commitIndex,
@@ -106,7 +99,7 @@ export class Peers {
     });
   }
 
-  /** What Raft sends through. It exists before the port is open, which needs the identity in Raft's log. */
+  /** Raft's transport. It exists before the port is open, because opening needs the identity from Raft's log. */
   readonly transport: RaftTransport = {
     start: (events) => Promise.resolve(void (this.#events = events)),
     send: (message) => this.#send(message),
@@ -162,11 +155,9 @@ export class Peers {
       onRefused: (peer, reason) => {
         if (reason === "removed") return this.on.removed();
         // Temporary: the peer is still bootstrapping, or its membership is slightly behind.
-        if (reason !== "unknown_member") {
-          LOG.warning("A peer refused this node's connection", { peer, reason });
-        }
+        if (reason !== "unknown_member") LOG.warning("A peer refused this node's connection", { peer, reason });
       },
-      onTrouble: (peer, what) => LOG.info(what, { peer }),
+      onProblem: (peer, what) => LOG.info(what, { peer }),
       onNote: (_peer, data) => this.on.note(data),
       onDownload: (name) => this.#serveDownload(name),
       onCall: async (name, body, caller) => encodeJson(await this.serveCall(name, body, caller)),
@@ -188,8 +179,8 @@ export class Peers {
   }
 
   /**
-   * Serves a function to the members, and returns what calls it on one of them. Input and output travel as JSON, and
-   * are not validated, since peers are authenticated and share a protocol version.
+   * Registers a remote procedure, and returns the function that calls it on a member. Input and output travel as JSON,
+   * and are not validated, since peers are authenticated and share a protocol version.
    */
   define<I, O>(
     name: string,
@@ -197,9 +188,7 @@ export class Peers {
     { isForNewcomers = false } = {},
   ): RemoteCall<I, O> {
     this.#calls.set(name, (body, caller) => {
-      if (caller.isMember || isForNewcomers) {
-        return serve(decodeJson(body), caller);
-      }
+      if (caller.isMember || isForNewcomers) return serve(decodeJson(body), caller);
       throw new Problem("forbidden", `Node ${caller.id} is not a member: it may only ask to join`);
     });
     return async ({ id, address }, input, options) => {
@@ -248,7 +237,10 @@ export class Peers {
     return this.#moves.get(id)?.to ?? null;
   }
 
-  /** Stops all Raft traffic for good. A removed node must not vote for a former member that is unaware of its removal. */
+  /**
+   * Stops all Raft traffic permanently. A removed node must not vote for a former member that is unaware of its
+   * removal.
+   */
   silence(): void {
     this.#isSilent = true;
     this.#http?.setPeers(new Map());

@@ -4,7 +4,7 @@ import type { MissingMembersJson } from "../http/schemas.ts";
 import type { LocalNode } from "../local_node.ts";
 import type { RemoteCall } from "./peers.ts";
 
-/** Longer than a member waits for its PostgreSQL, so that it can still say that this hangs. */
+/** Longer than a member's own query timeout, so that the member can still report that its PostgreSQL hangs. */
 const READ_TIMEOUT_MS = 4000;
 
 /** The answers of those members that gave one. */
@@ -13,7 +13,10 @@ export interface GatheredAnswers<T> {
   readonly missing: MissingMembersJson;
 }
 
-/** Something that an operator asks of a member, which may be this node. The asking node has checked the right. */
+/**
+ * A remote procedure that an operator calls on a member, which may be this node. The calling node has checked the
+ * right.
+ */
 export class Question<I, O> {
   readonly #node: LocalNode;
   readonly #answer: (input: I) => O | Promise<O>;
@@ -40,9 +43,7 @@ export class Question<I, O> {
     const node = this.#node;
     const timeoutMs = this.#timeoutMs;
     const peer = node.otherMembers().find((one) => one.id === id);
-    if (!peer && id !== node.id) {
-      throw new Problem("not_found", `Node ${id} is not a member`);
-    }
+    if (!peer && id !== node.id) throw new Problem("not_found", `Node ${id} is not a member`);
     try {
       if (peer) return await this.#call(peer, input, { timeoutMs });
       const answer = await withTimeout(Promise.resolve(this.#answer(input)), { clock: node.clock, timeoutMs });
@@ -77,7 +78,7 @@ export class Question<I, O> {
 
 function refusalOf(id: number, error: unknown): Problem {
   const code = error instanceof Problem ? error.code : "internal";
-  // This is about the two nodes, and not about the operator's right.
+  // This refusal is between the two nodes, and says nothing about the operator's rights.
   if (code === "forbidden") {
     return new Problem("conflict", `Node ${id} does not know this node as a member, and may be starting: try again`);
   }

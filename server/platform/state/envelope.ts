@@ -5,7 +5,7 @@ import type { IdempotencyKey } from "./idempotency.ts";
 export interface PartOperation {
   /** The ID of a part; 0 for an operation without effect. */
   readonly part: number;
-  readonly once: IdempotencyKey | null;
+  readonly idempotencyKey: IdempotencyKey | null;
   /**
    * The request's trace context. It does not affect the state.
    *
@@ -23,22 +23,22 @@ const TRACE_CONTEXT_BYTES = 25;
 
 /** Encodes an operation: a byte for the part, the optional idempotency key and trace context, then the data. */
 export function encodePartOperation(operation: PartOperation): Uint8Array {
-  const { part, once, mark = null, data } = operation;
-  const onceEnd = once ? 1 + 2 * DIGEST_BYTES : 1;
-  const header = mark ? onceEnd + TRACE_CONTEXT_BYTES : onceEnd;
+  const { part, idempotencyKey, mark = null, data } = operation;
+  const keyEnd = idempotencyKey ? 1 + 2 * DIGEST_BYTES : 1;
+  const header = mark ? keyEnd + TRACE_CONTEXT_BYTES : keyEnd;
   const bytes = shortLivedBytes(header + data.length);
-  bytes[0] = part | (once ? IDEMPOTENCY_FLAG : 0) | (mark ? TRACE_FLAG : 0);
+  bytes[0] = part | (idempotencyKey ? IDEMPOTENCY_FLAG : 0) | (mark ? TRACE_FLAG : 0);
   if (mark) {
     invariant(mark.length === TRACE_CONTEXT_BYTES, "a mark has 25 bytes");
-    bytes.set(mark, onceEnd);
+    bytes.set(mark, keyEnd);
   }
-  if (once) {
+  if (idempotencyKey) {
     invariant(
-      once.key.length === DIGEST_BYTES && once.fingerprint.length === DIGEST_BYTES,
-      "a once-key has 16 bytes and 16 of a fingerprint",
+      idempotencyKey.key.length === DIGEST_BYTES && idempotencyKey.fingerprint.length === DIGEST_BYTES,
+      "a idempotencyKey-key has 16 bytes and 16 of a fingerprint",
     );
-    bytes.set(once.key, 1);
-    bytes.set(once.fingerprint, 1 + DIGEST_BYTES);
+    bytes.set(idempotencyKey.key, 1);
+    bytes.set(idempotencyKey.fingerprint, 1 + DIGEST_BYTES);
   }
   bytes.set(data, header);
   return bytes;
@@ -48,13 +48,13 @@ export function encodePartOperation(operation: PartOperation): Uint8Array {
 export function decodePartOperation(bytes: Uint8Array): PartOperation {
   const first = bytes[0] ?? 0xff;
   const part = first & PART_BITS;
-  const onceEnd = idempotencyKeyEnd(first);
-  const header = (first & TRACE_FLAG) === 0 ? onceEnd : onceEnd + TRACE_CONTEXT_BYTES;
+  const keyEnd = idempotencyKeyEnd(first);
+  const header = (first & TRACE_FLAG) === 0 ? keyEnd : keyEnd + TRACE_CONTEXT_BYTES;
   const data = bytes.subarray(header);
-  if ((first & IDEMPOTENCY_FLAG) === 0) return { part, once: null, data };
+  if ((first & IDEMPOTENCY_FLAG) === 0) return { part, idempotencyKey: null, data };
   return {
     part,
-    once: { key: bytes.subarray(1, 1 + DIGEST_BYTES), fingerprint: bytes.subarray(1 + DIGEST_BYTES, onceEnd) },
+    idempotencyKey: { key: bytes.subarray(1, 1 + DIGEST_BYTES), fingerprint: bytes.subarray(1 + DIGEST_BYTES, keyEnd) },
     data,
   };
 }
@@ -63,12 +63,7 @@ function idempotencyKeyEnd(first: number): number {
   return (first & IDEMPOTENCY_FLAG) === 0 ? 1 : 1 + 2 * DIGEST_BYTES;
 }
 
-/**
- * Extracts the trace context from an encoded operation.
- *
- * @param bytes The output of {@linkcode encodePartOperation}.
- * @returns A view of the trace context, or null if there is none.
- */
+/** Returns a view of the trace context in an encoded operation; null if there is none. */
 export function traceContextOf(bytes: Uint8Array): Uint8Array | null {
   const first = bytes[0] ?? 0;
   if ((first & TRACE_FLAG) === 0) return null;

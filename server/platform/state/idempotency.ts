@@ -72,9 +72,7 @@ export class IdempotencyTable {
   stateOf(key: Uint8Array): ChangeState {
     const answer = this.#answers.get(bytesToByteString(key));
     if (!answer) return { kind: "unknown" };
-    if (answer.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) {
-      return { kind: "begun" };
-    }
+    if (answer.fingerprint === bytesToByteString(BEGUN_FINGERPRINT)) return { kind: "begun" };
     if (answer.fingerprint === bytesToByteString(CANCELLED_FINGERPRINT)) {
       const mayHaveEvicted = this.#answers.size >= MAX_IDEMPOTENCY_KEYS;
       return { kind: mayHaveEvicted ? "over" : "cancelled" };
@@ -130,9 +128,7 @@ export class IdempotencyTable {
 
 /** The key-value store and the log return binary results; all other parts return JSON. */
 function refusalIn(result: Uint8Array): string | null {
-  if (result[0] !== OPENING_BRACE) {
-    return decodeMachineRefusal(result)?.message ?? null;
-  }
+  if (result[0] !== OPENING_BRACE) return decodeMachineRefusal(result)?.message ?? null;
   const said = decodeJson<{ kind: string; why: string }>(result);
   return said.kind === "refused" ? said.why : null;
 }

@@ -23,7 +23,7 @@ function restored(pieces: Iterable<Uint8Array>): IdempotencyTable {
   return table;
 }
 
-Deno.test("lookUp() knows a repetition from a key that came with another request", () => {
+Deno.test("lookUp() distinguishes a retry from a key reused for another request", () => {
   const table = new IdempotencyTable();
   assertEquals(table.lookUp(keyOf(1)), { kind: "new" });
   const result = Uint8Array.of(7, 8);
@@ -34,7 +34,7 @@ Deno.test("lookUp() knows a repetition from a key that came with another request
   assertEquals(table.lookUp(keyOf(2)), { kind: "new" });
 });
 
-Deno.test("the key that came first goes first once there are too many, however often it is asked for", () => {
+Deno.test("the oldest key is evicted first, however often it is looked up", () => {
   const table = new IdempotencyTable();
   for (let n = 0; n < MAX_IDEMPOTENCY_KEYS; n++) {
     table.store(keyOf(n), Uint8Array.of(n & 255));
@@ -75,7 +75,7 @@ Deno.test("a snapshot is the table of the moment it was begun", () => {
   assertEquals(copy.lookUp(keyOf(5000)).kind, "new");
 });
 
-Deno.test("a cancelled request surely did not happen, unless so many came that one may be forgotten", () => {
+Deno.test("a cancelled request certainly did not happen, unless its key may have been evicted", () => {
   const table = new IdempotencyTable();
   const { key } = keyOf(0);
   table.store({ key, fingerprint: CANCELLED_FINGERPRINT }, new Uint8Array(2));

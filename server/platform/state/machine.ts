@@ -58,9 +58,7 @@ export function valuePart<S, C, R>(
     create: () => empty,
     *snapshot(state): Generator<Uint8Array> {
       const bytes = codec.encode(state);
-      for (let at = 0; at < bytes.length; at += PIECE_BYTES) {
-        yield bytes.subarray(at, at + PIECE_BYTES);
-      }
+      for (let at = 0; at < bytes.length; at += PIECE_BYTES) yield bytes.subarray(at, at + PIECE_BYTES);
     },
     restore: () => {
       const pieces: Uint8Array[] = [];
@@ -98,14 +96,14 @@ export class NodeMachine implements RaftStateMachine {
 
   applyOperation({ data }: RaftOperation, index: Index, term = 0): Uint8Array {
     const operation = decodePartOperation(data);
-    const { once } = operation;
+    const { idempotencyKey } = operation;
     this.#applied = index;
-    if (!once) return this.#apply(operation, index, term);
-    const verdict = this.#idempotency.lookUp(once);
+    if (!idempotencyKey) return this.#apply(operation, index, term);
+    const verdict = this.#idempotency.lookUp(idempotencyKey);
     if (verdict.kind === "reused") return Uint8Array.of(IDEMPOTENCY_KEY_REUSED);
     if (verdict.kind === "repeated") return verdict.result;
     const result = prefixSection(IDEMPOTENCY_OK, this.#apply(operation, index, term));
-    this.#idempotency.store(once, result);
+    this.#idempotency.store(idempotencyKey, result);
     return result;
   }
 
@@ -122,9 +120,8 @@ export class NodeMachine implements RaftStateMachine {
     return {
       piece: (data) => {
         const [section = 0, piece] = [data[0], data.subarray(1)];
-        if (section === IDEMPOTENCY_SECTION) {
-          idempotency.restore(piece);
-        } else (restores.get(section) ?? unknownPart(section)).piece(piece);
+        if (section === IDEMPOTENCY_SECTION) idempotency.restore(piece);
+        else (restores.get(section) ?? unknownPart(section)).piece(piece);
       },
       done: () => {
         for (const [id, restore] of restores) this.#states[id] = restore.done();
@@ -154,9 +151,7 @@ export function joinSections(sections: readonly (readonly [number, Iterable<Uint
     next(): IteratorResult<Uint8Array> {
       for (const { section, pieces } of iterators) {
         const next = pieces.next();
-        if (!next.done) {
-          return { done: false, value: prefixSection(section, next.value) };
-        }
+        if (!next.done) return { done: false, value: prefixSection(section, next.value) };
       }
       return { done: true, value: undefined };
     },

@@ -43,14 +43,16 @@ function append(data: string): Uint8Array {
 }
 
 /** Applies operations one after the other. */
-function applierOf(machine: NodeMachine): (part: string, data: Uint8Array, once?: IdempotencyKey | null) => Uint8Array {
-  return (part, data, once = null) =>
+function applierOf(
+  machine: NodeMachine,
+): (part: string, data: Uint8Array, idempotencyKey?: IdempotencyKey | null) => Uint8Array {
+  return (part, data, idempotencyKey = null) =>
     machine.applyOperation(
       {
         kind: "custom",
         data: encodePartOperation({
           part: present(STATE_PARTS.find(({ name }) => name === part), part).id,
-          once,
+          idempotencyKey,
           data,
         }),
       },
@@ -77,7 +79,7 @@ function tokenOf(name: string): Uint8Array {
   });
 }
 
-function onceOf(key: number, request: number): IdempotencyKey {
+function keyOf(key: number, request: number): IdempotencyKey {
   return { key: new Uint8Array(16).fill(key), fingerprint: new Uint8Array(16).fill(request) };
 }
 
@@ -103,11 +105,11 @@ function contentOf(machine: NodeMachine): unknown {
 Deno.test("a repeated request is answered as the first time and changes nothing", () => {
   const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
-  const once = onceOf(1, 1);
+  const idempotencyKey = keyOf(1, 1);
 
-  const first = apply("log", append("a"), once);
+  const first = apply("log", append("a"), idempotencyKey);
   const plain = apply("log", append("b"));
-  const again = apply("log", append("a"), once);
+  const again = apply("log", append("a"), idempotencyKey);
 
   assertEquals(first[0], IDEMPOTENCY_OK);
   assertEquals(again, first);
@@ -118,9 +120,9 @@ Deno.test("a repeated request is answered as the first time and changes nothing"
 Deno.test("a key that came with another request changes nothing and says so", () => {
   const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
-  apply("kv", put("a", "1"), onceOf(1, 1));
+  apply("kv", put("a", "1"), keyOf(1, 1));
 
-  assertEquals(apply("kv", put("a", "2"), onceOf(1, 2)), Uint8Array.of(IDEMPOTENCY_KEY_REUSED));
+  assertEquals(apply("kv", put("a", "2"), keyOf(1, 2)), Uint8Array.of(IDEMPOTENCY_KEY_REUSED));
   assertEquals(machine.get(KV).get("a")?.value, "1");
   assertEquals(machine.getLastAppliedIndex(), 2);
 });
@@ -129,7 +131,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   const machine = new NodeMachine(STATE_PARTS);
   const apply = applierOf(machine);
   for (let n = 0; n < 200; n++) {
-    apply("kv", put(`key ${n}`, "before"), onceOf(n, n));
+    apply("kv", put(`key ${n}`, "before"), keyOf(n, n));
     apply("log", append(`entry ${n}`));
   }
   apply("members", encodeJson(INFO));
@@ -147,7 +149,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   for (const piece of machine.createSnapshot(index)) {
     pieces.push(piece);
     apply("kv", put(`key ${n++}`, "after"));
-    apply("kv", put(`new ${n}`, "after"), onceOf(n, 250));
+    apply("kv", put(`new ${n}`, "after"), keyOf(n, 250));
     apply("log", append("after"));
     apply("members", encodeJson({ ...INFO, name: `after ${n}` }));
     apply("cluster", encodeClusterCommand({ ...REGISTER, port: n }));
@@ -164,7 +166,7 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   assertEquals(contentOf(copy), before);
 
   // It goes on as the original did: repetitions are still known.
-  const known = applierOf(copy)("kv", put("key 7", "before"), onceOf(7, 7));
+  const known = applierOf(copy)("kv", put("key 7", "before"), keyOf(7, 7));
   assertEquals(known[0], IDEMPOTENCY_OK);
   assertEquals(copy.get(KV).revision(), 200);
 });

@@ -28,7 +28,9 @@ export const MEMBER_TABLE = valuePart<MemberTable, MemberInfo, typeof DONE>({
   apply: (table, info) => ({ state: new Map([...table, [info.id, info]]), result: DONE }),
 });
 
-/** The secret that new nodes need to join: null while the members' secret files apply, empty while joins are blocked. */
+/**
+ * The secret that new nodes need to join: null while the members' secret files apply, empty while joins are blocked.
+ */
 export const CLUSTER_SECRET = valuePart<string | null, string, typeof DONE>({
   id: 11,
   name: "secret",

@@ -23,9 +23,7 @@ export class Proposer {
   async proposeOnce<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, call: RouteCall): Promise<R> {
     const { end } = call;
     const key = end.key();
-    if (key === null) {
-      return await this.propose(part, command, proposeLimitsFor(end));
-    }
+    if (key === null) return await this.propose(part, command, proposeLimitsFor(end));
     const result = await this.#claim(operationOf(part, command, { key, fingerprint: fingerprintOf(call) }), end);
     if (result) return part.results.decode(result);
     throw new Problem(
@@ -43,8 +41,8 @@ export class Proposer {
   async proposeStep<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, end: CallDeadline): Promise<R> {
     const key = end.key();
     // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
-    const once = key && { key, fingerprint: crypto.getRandomValues(new Uint8Array(key.length)) };
-    const claimed = once && await this.#claim(operationOf(part, command, once), end);
+    const idempotencyKey = key && { key, fingerprint: crypto.getRandomValues(new Uint8Array(key.length)) };
+    const claimed = idempotencyKey && await this.#claim(operationOf(part, command, idempotencyKey), end);
     const result = claimed ? part.results.decode(claimed) : await this.propose(part, command, proposeLimitsFor(end));
     end.markCommitted();
     return result;
@@ -71,9 +69,7 @@ export class Proposer {
   async #claim(operation: PartOperation, end: CallDeadline): Promise<Uint8Array | null> {
     const result = await this.commit(operation, proposeLimitsFor(end));
     if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
-    if (!await this.cancel(present(operation.once, "a key").key, end)) {
-      return null;
-    }
+    if (!await this.cancel(present(operation.idempotencyKey, "a key").key, end)) return null;
     throw new Problem("conflict", "The change was cancelled; nothing happened");
   }
 }
@@ -85,12 +81,16 @@ export function proposerOf(raft: Pick<RaftServer, "proposeOperation">): Proposer
   );
 }
 
-function operationOf<S, C, R>(part: StatePart<S, C, R>, command: C, once: IdempotencyKey | null): PartOperation {
-  return { part: part.id, once, data: part.commands.encode(command) };
+function operationOf<S, C, R>(
+  part: StatePart<S, C, R>,
+  command: C,
+  idempotencyKey: IdempotencyKey | null,
+): PartOperation {
+  return { part: part.id, idempotencyKey, data: part.commands.encode(command) };
 }
 
 function markOf(key: Uint8Array, fingerprint: Uint8Array): PartOperation {
-  return { part: 0, once: { key, fingerprint }, data: new Uint8Array() };
+  return { part: 0, idempotencyKey: { key, fingerprint }, data: new Uint8Array() };
 }
 
 function fingerprintOf({ request, body }: RouteCall): Uint8Array {

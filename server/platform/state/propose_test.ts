@@ -58,9 +58,9 @@ type Entry = readonly [what: string, run: (group: Group) => Promise<boolean>];
 /** An entry of the change; says whether it took effect. */
 function attempt(number: number): Entry {
   const fingerprint = new Uint8Array(16).fill(number);
-  const once = { key: KEY, fingerprint };
+  const idempotencyKey = { key: KEY, fingerprint };
   const run = async ({ propose }: Group): Promise<boolean> =>
-    (await propose({ ...PUT, once }, {}))[0] === IDEMPOTENCY_OK;
+    (await propose({ ...PUT, idempotencyKey }, {}))[0] === IDEMPOTENCY_OK;
   return [`attempt ${number}`, run];
 }
 
@@ -103,14 +103,14 @@ Deno.test("nothing of a call is committed once it was cancelled", async () => {
   assertEquals(group.machine.get(KV).revision(), 0);
 });
 
-Deno.test("only the first step of a call stands under its key, and each attempt takes its own steps", async () => {
+Deno.test("only the first step of a call carries its key, and each attempt takes its own steps", async () => {
   const group = createGroup();
   const { propose, operations } = group;
   const end = callOf(ID);
   await new Proposer(propose).proposeStep(KV, PUT.data, end);
   await new Proposer(propose).proposeStep(KV, PUT.data, end);
   await new Proposer(propose).beginCall(end);
-  assertEquals(operations.map(({ once }) => once !== null), [true, false]);
+  assertEquals(operations.map(({ idempotencyKey }) => idempotencyKey !== null), [true, false]);
 
   await new Proposer(propose).proposeStep(KV, PUT.data, callOf(ID));
   await new Proposer(propose).proposeStep(KV, PUT.data, callOf(null));

@@ -12,7 +12,7 @@ const MAX_CANCELS = 1000;
 
 /**
  * Carries out a client's cancel request. Its session may be in any loop of any router. If none knows the key, it may
- * be that of a session whose TLS passes through, so the request goes to the servers that have such sessions.
+ * belong to a TLS passthrough session, so the request goes to the servers that have such sessions.
  */
 export function beginCancel(session: Session, request: CancelRequest): void {
   const { loop, slot } = session;
@@ -37,7 +37,9 @@ export function beginCancel(session: Session, request: CancelRequest): void {
   });
 }
 
-/** Carries out a request that another loop or router has got, if its session is here. Answers when that is done. */
+/**
+ * Carries out a request that another loop or router has received, if its session is here. Answers when that is done.
+ */
 export function adoptCancel(
   loop: Loop,
   request: CancelRequest,
@@ -104,18 +106,14 @@ function applyVerdict(loop: Loop, cancel: PendingCancel, verdict: string | null)
   const isRunning = aim
     ? aim.session.stage === "open" && aim.session.readable?.backend.readyCount === aim.readyCount
     : verdict === "at_once";
-  if (isRunning && verdict !== "over" && held.epoch === loop.table.epoch) {
-    forward(loop, cancel, held);
-  }
+  if (isRunning && verdict !== "over" && held.epoch === loop.table.epoch) forward(loop, cancel, held);
   endIfDone(loop, cancel);
 }
 
 /** Drops held requests whose epoch has ended. */
 export function dropOldCancels(loop: Loop): void {
   for (const cancel of loop.cancels) {
-    if (cancel.held?.epoch !== loop.table.epoch) {
-      applyVerdict(loop, cancel, "over");
-    }
+    if (cancel.held?.epoch !== loop.table.epoch) applyVerdict(loop, cancel, "over");
   }
 }
 
@@ -133,9 +131,7 @@ function forward(loop: Loop, cancel: PendingCancel, target: RoutingTarget): void
     if (isSent) socket.watch(POLL_EVENT.peerEnded);
     else disconnect(loop, cancel, socket);
   });
-  if (socket) {
-    cancel.connections.set(socket, loop.nowMs + loop.settings.connectTimeoutMs);
-  }
+  if (socket) cancel.connections.set(socket, loop.nowMs + loop.settings.connectTimeoutMs);
 }
 
 /** Closes the connections whose deadline is not after `untilMs`. */
@@ -160,10 +156,8 @@ function endIfDone(loop: Loop, cancel: PendingCancel): void {
 /** Ends a moved session whose role cancels by process ID, and cancels its statement, as the role may have meant to. */
 export function endIfPidIsStale(session: Session): void {
   const { loop, readable, stage, target } = session;
-  if (!readable?.movedKey || !isCancellingRole(loop.table, session.user)) {
-    return;
-  }
-  // Its backend would not notice the end in time.
+  if (!readable?.movedKey || !isCancellingRole(loop.table, session.user)) return;
+  // Cancel explicitly: the backend would not notice the closed connection in time.
   if (stage === "open" && target && session.hasUnansweredRequest) {
     dispatch(loop, register(loop, readable.movedKey, null, () => {}), [target]);
   }

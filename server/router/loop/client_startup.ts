@@ -52,7 +52,7 @@ function onClientWithoutRelay(session: Session, events: number): void {
       if (events & CONNECTION_LOST) return session.close();
       if (readable?.skipped) return skipCancelledRequest(session);
       if (readable?.move) readable.move.isWanted = true;
-      // The client's data stays in the socket, so one that floods is slowed down like any other.
+      // The client's data stays in the socket, so backpressure slows down a client that floods.
       return client.watch(0);
     default:
       // The client disconnected while it waited for a server.
@@ -69,9 +69,7 @@ function receive(session: Session): void {
   held.set(session.loop.poller.buffer.subarray(0, got), session.held.length);
   session.held = held;
   if (session.awaitsHeader) consumeProxyHeader(session);
-  if (!session.awaitsHeader && session.held.length > 0) {
-    handleFirstPacket(session);
-  }
+  if (!session.awaitsHeader && session.held.length > 0) handleFirstPacket(session);
 }
 
 /** The session still awaits the header if that is incomplete or refused. */
@@ -113,13 +111,11 @@ function handleFirstPacket(session: Session): void {
   if (hasTls && kind !== "session" && kind !== "cancel") {
     return refuseClient(session, "bad_startup", "it asks for TLS twice");
   }
-  // What follows would reach the server before the router has checked the login.
+  // Data after the request would reach the server before the router has checked the login.
   if (kind === "encryption" && held.length > ENCRYPTION_REQUEST_BYTES) {
     return refuseClient(session, "bad_startup", "data follows its request for encryption");
   }
-  if (kind !== "tls" && session.hasAgreedToTls && !hasTls) {
-    return session.close();
-  }
+  if (kind !== "tls" && session.hasAgreedToTls && !hasTls) return session.close();
   if (loop.poller.openssl.hasCertificates) {
     if (kind === "encryption" && packet.isTls) return agreeToTls(session);
     if (kind === "tls" && !passesThrough(session)) return;
@@ -144,26 +140,26 @@ function agreeToTls(session: Session): void {
   session.releaseSessionSlot();
   session.held = NOTHING_HELD;
   session.hasAgreedToTls = true;
-  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.tls))) {
-    session.close();
-  }
+  if (!session.client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.tls))) session.close();
 }
 
-/** Whether the client's handshake goes to a server. If not, the router waits for more of it, or has taken it over. */
+/**
+ * Whether the client's TLS handshake is passed through to a server. If not, it is incomplete, or the router terminates
+ * TLS.
+ */
 function passesThrough(session: Session): boolean {
   const { tls, passthroughName } = session.loop.settings;
   const hello = readClientHello(session.held);
   if (hello === null) return false;
   const [label] = hello.serverName.toLowerCase().split(".");
-  // PostgreSQL demands this too, so that no client of another protocol gets in.
+  // PostgreSQL requires ALPN for direct TLS too, against protocol confusion.
   if (!session.hasAgreedToTls && !hello.offersPostgres) session.close();
-  else if (tls === "passthrough" || label && label === passthroughName) {
-    return true;
-  } else session.run("negotiating", acceptTls(session));
+  else if (tls === "passthrough" || label && label === passthroughName) return true;
+  else session.run("negotiating", acceptTls(session));
   return false;
 }
 
-/** Makes the handshake that the held bytes begin. The client's startup packet comes next. */
+/** Completes the TLS handshake that the held bytes begin. The client's startup packet comes next. */
 function* acceptTls(session: Session): RouterScript<void> {
   const { client, held } = session;
   session.held = NOTHING_HELD;

@@ -34,9 +34,7 @@ export const READ_ONLY_SETTING = "default_transaction_read_only";
 /** Connects a client to a server after its first packet. If there is no server, the client waits. */
 export function connectClient(session: Session): void {
   const { shared, settings, nowMs } = session.loop;
-  if (!shared.claimSession(settings.maxConnections)) {
-    return refuseClient(session, "too_many");
-  }
+  if (!shared.claimSession(settings.maxConnections)) return refuseClient(session, "too_many");
   session.routingSinceMs = nowMs;
   connectToTarget(session);
 }
@@ -46,12 +44,8 @@ function connectToTarget(session: Session): void {
   session.client.watch(POLL_EVENT.peerEnded);
   for (;;) {
     const target = session.retryMs > loop.nowMs ? null : loop.chooseTarget(session);
-    if (target === null || !session.claimLoginSlot()) {
-      return enterWaitingRoom(session);
-    }
-    if (openServer(session, target)) {
-      return session.enter("connecting", loop.settings.connectTimeoutMs);
-    }
+    if (target === null || !session.claimLoginSlot()) return enterWaitingRoom(session);
+    if (openServer(session, target)) return session.enter("connecting", loop.settings.connectTimeoutMs);
     noteFailure(session, target);
   }
 }
@@ -103,9 +97,7 @@ function onServerWithoutRelay(session: Session, events: number): void {
       return onEncryptionAnswer(session, server);
     case "held":
       // An event of this iteration may be from before the hold.
-      if (events & ~POLL_EVENT.readable & ~POLL_EVENT.writable) {
-        parkSession(session);
-      }
+      if (events & ~POLL_EVENT.readable & ~POLL_EVENT.writable) parkSession(session);
       return;
     default:
       // The server closed the connection before the client sent its startup packet.
@@ -119,9 +111,7 @@ function onConnected(session: Session, server: Socket): void {
   if (!libc.isConnected(server.fd)) return failConnect(session);
   counters.longestWaitEverMs = Math.max(counters.longestWaitEverMs, nowMs - session.routingSinceMs);
   session.log("debug", "A session begins", { door: portKind, member });
-  if (!hasTls && !session.hasAgreedToTls) {
-    return forwardStartup(session, server);
-  }
+  if (!hasTls && !session.hasAgreedToTls) return forwardStartup(session, server);
   function* beginTls(): RouterScript<void> {
     try {
       yield* server.requestTls();
@@ -148,7 +138,9 @@ function noteFailure(session: Session, { member, host, port }: RoutingTarget): v
   session.connectError = `node ${member} can't be reached at ${host} port ${port}`;
 }
 
-/** The startup packet for a session's present server. On a primary, the read-only port gives no right to write. */
+/**
+ * The startup packet for a session's current server. On a primary, sessions of the read-only port are made read-only.
+ */
 export function startupPacketFor({ portKind, target }: Session, { startup, login }: ReadableSession): RawText {
   return portKind === "read_only" && target?.epoch && login?.isReplication === false
     ? withStartupParameter(startup, READ_ONLY_SETTING, "on")
@@ -200,7 +192,10 @@ export function forwardStartup(session: Session, server: Socket): void {
   } else startRelay(session, server);
 }
 
-/** Handles the response to an encryption request. The encryption passes through, or the client goes on in clear. */
+/**
+ * Handles the response to an encryption request. The encryption is passed through, or the client continues in
+ * plaintext.
+ */
 function onEncryptionAnswer(session: Session, server: Socket): void {
   const { client } = session;
   const answer = new Uint8Array(1);
@@ -228,7 +223,7 @@ function* logIn(session: Session, socket: Socket, needsProof: boolean): RouterSc
   const [client, server] = [session.lineTo(session.client), session.lineTo(socket)];
   try {
     let first = yield* server.receive();
-    // The server may first say which version of the protocol it speaks.
+    // The server may first send NegotiateProtocolVersion.
     if (first.type === "v") {
       yield* client.send(encodeRawMessage("v", first.body));
       first = yield* server.receive();
@@ -274,9 +269,7 @@ export function endOldSessions(loop: Loop): void {
   for (const session of [...loop.sessions]) {
     endIfPidIsStale(session);
     const { target, stage } = session;
-    if (target === null || stage === "cancelling" || stage === "closed") {
-      continue;
-    }
+    if (target === null || stage === "cancelling" || stage === "closed") continue;
     const mayLive = target.epoch === 0 ? readers.includes(target.member) : target.epoch === epoch;
     if (!mayLive) reroute(session);
   }
@@ -323,14 +316,12 @@ export function refuseClient(session: Session, reason: ClientRefusalReason, deta
   }
   if (session.asksEncryption && !session.server) {
     // Without a certificate of the router's, the client can display an error only after its request is declined.
-    if (client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.none))) {
-      return refuseAfterStartup();
-    }
+    if (client.sendAtOnce(Uint8Array.of(ENCRYPTION_ANSWER.none))) return refuseAfterStartup();
   } else if (
     parseFirstPacket(held).kind === "tls" && !session.hasTls && reason !== "startup_timeout" &&
     loop.poller.openssl.hasCertificates
   ) {
-    // The handshake was to pass through. The router makes it instead.
+    // The handshake was meant to be passed through. The router completes it itself, so that it can send the error.
     return session.run("negotiating", refuseInsideTls());
   } else client.send(encodeClientRefusal(refusal));
   session.close();

@@ -72,9 +72,8 @@ export class HbaCheck {
   /** Takes the cluster's rules, by version. */
   setRules(texts: ReadonlyMap<number, string>): void {
     this.#checks = new Map(
-      [...texts].map((
-        [version, text],
-      ) => [version, this.#checks.get(version) ?? createRuleCheck(this.#settings, text)]),
+      [...texts]
+        .map(([version, text]) => [version, this.#checks.get(version) ?? createRuleCheck(this.#settings, text)]),
     );
   }
 
@@ -99,12 +98,8 @@ export class HbaCheck {
       );
     }
     // A local client could also connect to the server directly from this machine's address.
-    if (isOwn(client.address, interfaces)) {
-      return { kind: "admitted", needsProof: false };
-    }
-    if (hbaVersions === null) {
-      return refused("the pg_hba rules of the server are changing: try again");
-    }
+    if (isOwn(client.address, interfaces)) return { kind: "admitted", needsProof: false };
+    if (hbaVersions === null) return refused("the pg_hba rules of the server are changing: try again");
     let needsProof = login !== null;
     for (const version of hbaVersions) {
       const check = this.#checks.get(version) ?? this.#ofFile;

@@ -16,34 +16,30 @@ import type { InspectionRound, Loop, LoopStop, ReadableSession, Session } from "
 
 /** A moment is quiet if no transaction has been open for longer than this. */
 const SHORT_TRANSACTION_MS = 100;
-/** Anybody can begin a login, so none keeps the clients waiting for longer than this. */
+/** Anybody can begin a login, so a login may delay a planned stop only this long. */
 const LOGIN_WAIT_MS = 500;
-/** If the stop has not ended this long after all sessions were held, they go on. */
+/** If the stop has not ended this long after all sessions were held, they are released. */
 const MAX_HELD_MS = 10_000;
 /** How many sessions a loop inspects at a time while clients work. */
 const MAX_INSPECTING = 4;
 /** A survey waits for a session's transaction as long as a hold would, and ends before its caller gives up. */
 const MAX_SURVEY_MS = 3000;
 
-/** How often sessions are looked at: while clients wait for that, and while they work. */
-const WATCH_MS = { holding: 2, inspecting: 10 };
+/** How often sessions are checked while clients are held, and so wait for it. */
+const HOLDING_POLL_MS = 2;
+/** How often they are checked during an inspection, while clients work. */
+const INSPECTING_POLL_MS = 10;
 const SEED_OPTION = /\bseed[=\0]/i;
 
-/** Why a session can't move, as far as that is known without asking it; null if nothing is known. */
+/** Why a session can't move, as far as that is known without querying it; null if nothing is known. */
 export function knownObstacle({ loop, readable }: Session): MoveObstacle | null {
   if (readable === null) return new MoveObstacle("encrypted");
   const { login, credential, frontend, inspected, startup } = readable;
-  if (login === null || frontend.framing.isLost) {
-    return new MoveObstacle("unreadable");
-  }
+  if (login === null || frontend.framing.isLost) return new MoveObstacle("unreadable");
   if (login.isReplication) return new MoveObstacle("replication");
   if (credential?.kind === "other") return new MoveObstacle("login");
-  if (loop.isCancellingRole(login.user)) {
-    return new MoveObstacle("cancels_by_pid");
-  }
-  if (frontend.unnamedStatement() === null) {
-    return new MoveObstacle("prepared_statement");
-  }
+  if (loop.isCancellingRole(login.user)) return new MoveObstacle("cancels_by_pid");
+  if (frontend.unnamedStatement() === null) return new MoveObstacle("prepared_statement");
   const command = frontend.notes?.command ?? (SEED_OPTION.test(startup) ? "SET seed" : null);
   if (command) return new MoveObstacle("backend_state", command);
   return inspected instanceof MoveObstacle ? inspected : null;
@@ -55,7 +51,7 @@ export function snapshotOfSession({ readable }: Session): SessionSnapshot | null
   return inspected instanceof MoveObstacle ? null : inspected;
 }
 
-/** Asks an idle session for its state. Also returns what the server has said to the client meanwhile. */
+/** Queries an idle session's state. Also returns the messages that the server has sent for the client meanwhile. */
 export function* inspectIdleSession(
   session: Session,
   socket: Socket,
@@ -66,7 +62,7 @@ export function* inspectIdleSession(
     "an idle session's messages",
   );
   const server = session.lineTo(socket);
-  // Sessions with the same key find the same in their database, in the same encoding.
+  // Sessions with the same key see the same database facts in the same encoding, so they can share them.
   const who = /pgraft/i.test(startup) ? startup : `${login?.user}\0${login?.database}`;
   const key = `${session.target?.member} ${backend.parameters.get("client_encoding")} ${who}`;
   const shared = databases.get(key) ?? { facts: null };
@@ -83,7 +79,7 @@ export function* inspectIdleSession(
   return { found, forClient: others.join("") + server.unread };
 }
 
-/** Asks an idle session for its state, and notes the verdict in the round. The relay goes on afterwards. */
+/** Queries an idle session's state, and records the verdict in the round. Relaying resumes afterwards. */
 function* inspect(
   session: Session,
   readable: ReadableSession,
@@ -110,7 +106,7 @@ function hold(session: Session, readable: ReadableSession): void {
   server.watch(POLL_EVENT.peerEnded);
 }
 
-/** Takes its server from a session that is held or being restored. If the session can't move, it ends. */
+/** Detaches a held or restoring session from its server. If the session can't move, it ends. */
 export function parkSession(session: Session): void {
   const { loop, server, stage, readable } = session;
   const move = present(readable?.move, "a held session's move");
@@ -141,13 +137,13 @@ export function endUnmovedSession(session: Session, why: MoveObstacle | Error): 
   });
 }
 
-/** How long the loop may leave {@linkcode watchSessions} uncalled. */
+/** The longest allowed interval between two calls of {@linkcode watchSessions}. */
 export function watchIntervalMs({ round, moving, isHolding }: Loop): number {
-  if (moving.size > 0 || isHolding) return WATCH_MS.holding;
-  return round === null ? Infinity : WATCH_MS.inspecting;
+  if (moving.size > 0 || isHolding) return HOLDING_POLL_MS;
+  return round === null ? Infinity : INSPECTING_POLL_MS;
 }
 
-/** Returns the round that is under way, or begins one. */
+/** Returns the round that is in progress, or begins one. */
 export function beginRound(loop: Loop): InspectionRound {
   if (loop.round) return loop.round;
   loop.onTraffic = onTraffic;
@@ -182,7 +178,7 @@ export function followPlannedStop(loop: Loop): void {
   for (const session of [...loop.sessions]) onTraffic(session);
 }
 
-/** Held sessions go on with the server that they have. */
+/** Releases held sessions, which continue on their current server. */
 function endStop(loop: Loop, stop: LoopStop): void {
   if (stop.stage === "over") return;
   stop.stage = "over";
@@ -196,12 +192,10 @@ function endStop(loop: Loop, stop: LoopStop): void {
 }
 
 function resumeReading({ stage, client, server }: Session): void {
-  if (stage === "open" && !client.hasEnded && server?.pending === null) {
-    client.toggle(POLL_EVENT.readable, true);
-  }
+  if (stage === "open" && !client.hasEnded && server?.pending === null) client.toggle(POLL_EVENT.readable, true);
 }
 
-/** Whether the planned stop or a survey is about a session. */
+/** Whether the planned stop or a survey affects a session. */
 function isConcerned({ loop: { stop, round }, target }: Session): boolean {
   if (target === null) return false;
   return stop !== null && stop.stage !== "over"
@@ -215,19 +209,18 @@ function onTraffic(session: Session): boolean {
   if (!round || !readable || readable.login?.isReplication || stage !== "open" || !isConcerned(session)) return false;
   if (!isHolding) return inspectOnce(session, readable, round);
   if (session.isIdle) {
-    if (knownObstacle(session) ?? snapshotOfSession(session)) {
-      hold(session, readable);
-    } else session.run("inspecting", inspect(session, readable, round));
+    if (knownObstacle(session) ?? snapshotOfSession(session)) hold(session, readable);
+    else session.run("inspecting", inspect(session, readable, round));
     return true;
   }
-  // A client that always has a request under way would never be seen idle.
+  // A client that always has a request in flight would never be seen idle.
   const isPaused = session.hasUnansweredRequest && readable.frontend.hasSentWholeRequests(readable.backend);
   if (isPaused) session.client.toggle(POLL_EVENT.readable, false);
   else resumeReading(session);
   return isPaused;
 }
 
-/** What is found before the hold need not be asked during it, unless the client goes on. */
+/** A session inspected before the hold needs no second inspection during it, unless the client sends more. */
 function inspectOnce(session: Session, readable: ReadableSession, round: InspectionRound): boolean {
   const { verdicts, inspecting } = round;
   if (verdicts.has(session) || !session.isIdle) return false;
@@ -245,7 +238,7 @@ function inspectOnce(session: Session, readable: ReadableSession, round: Inspect
   return true;
 }
 
-/** Whether a session has work under way that the router can see the end of. */
+/** Whether a session has work in progress whose end the router can detect. */
 function isBusy({ stage, readable, hasLogin, isIdle }: Session): boolean {
   if (stage === "held" || stage === "connecting") return false;
   if (stage !== "open" || hasLogin) return true;
@@ -271,9 +264,7 @@ function advanceStop(loop: Loop, stop: LoopStop, { verdicts }: InspectionRound, 
     const isQuiet = nowMs - stop.preparedMs >= quietTimeoutMs || isInspected && !hasLong;
     stop.stage = isQuiet ? "quiet" : "waiting";
   }
-  if (stop.stage === "held" && heldMs > holdTimeoutMs + MAX_HELD_MS) {
-    endStop(loop, stop);
-  }
+  if (stop.stage === "held" && heldMs > holdTimeoutMs + MAX_HELD_MS) endStop(loop, stop);
 }
 
 function advanceSurvey(
@@ -292,21 +283,18 @@ function advanceSurvey(
       new MoveObstacle(isOpen ? "open_transaction" : "unreadable");
     return verdict === "movable" ? { reason: verdict, text: "", count: 1 } : { ...verdict, count: 1 };
   });
-  for (const answer of surveys.splice(0)) {
-    answer(sumCounts(counts, ({ text }) => text));
-  }
+  for (const answer of surveys.splice(0)) answer(sumCounts(counts, ({ text }) => text));
 }
 
-/** Goes on with the survey and the planned stop, and tells the main thread how far that has come. */
+/** Advances the survey and the planned stop, and reports the progress to the main thread. */
 export function watchSessions(loop: Loop): void {
   const { round, stop } = loop;
   if (round !== null) {
     const concerned = [...loop.sessions].filter(isConcerned);
     for (const session of concerned) onTraffic(session);
     if (round.surveys.length > 0) advanceSurvey(loop, round, concerned);
-    if (stop && stop.stage !== "over") {
-      advanceStop(loop, stop, round, concerned);
-    } else if (round.surveys.length === 0) loop.round = loop.onTraffic = null;
+    if (stop && stop.stage !== "over") advanceStop(loop, stop, round, concerned);
+    else if (round.surveys.length === 0) loop.round = loop.onTraffic = null;
   }
   const progress: StopProgress = {
     stop: stop?.id ?? null,

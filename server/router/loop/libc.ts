@@ -90,7 +90,10 @@ export function decodeAddress(bytes: Uint8Array): HostPort {
   return { host: ipText(own), port };
 }
 
-/** The C library, opened by one thread and used by that thread. It needs Linux with glibc. All its sockets are non-blocking. */
+/**
+ * The C library, opened by one thread and used by that thread. It needs Linux with glibc. All its sockets are
+ * non-blocking.
+ */
 export class Libc {
   readonly #library = Deno.dlopen("libc.so.6", LIBC_SYMBOLS);
   readonly call = this.#library.symbols;
@@ -147,9 +150,7 @@ export class Libc {
   accept(listener: number): { readonly fd: number; readonly from: HostPort } | "full" | null {
     this.#size[0] = MAX_ADDRESS_BYTES;
     const fd = this.call.accept4(listener, this.#address, this.#size, SOCK_NONBLOCK | SOCK_CLOEXEC);
-    if (fd < 0) {
-      return this.errno() === ERRNO.emfile || this.errno() === ERRNO.enfile ? "full" : null;
-    }
+    if (fd < 0) return this.errno() === ERRNO.emfile || this.errno() === ERRNO.enfile ? "full" : null;
     this.#prepare(fd);
     return { fd, from: decodeAddress(this.#address) };
   }

@@ -21,13 +21,13 @@ export interface LoopSettings extends Omit<RouterSettings, "readWrite" | "readOn
   readonly access: HbaCheckSettings;
 }
 
-/** What a router asks of a node, which can reach the agents. The answer is null if none could be had. */
+/** A router's request to a node, which can reach the agents. The answer is null if the request failed. */
 export type LoopQuestion =
-  /** The role's stored password; empty if the proof is not one of that password. */
+  /** The role's password verifier; empty if the proof does not match it. */
   | { readonly kind: "verifier"; readonly member: MemberId; readonly user: string; readonly proof: PasswordProof }
-  /** An empty text once the member has replayed that far. `latest` is the primary's present position. */
+  /** Answers with an empty string once the member has replayed that far. `latest` is the primary's current position. */
   | { readonly kind: "replay"; readonly member: MemberId; readonly lsn: Lsn | "latest" }
-  /** An empty text once all routers will learn that this role cancels by process ID. */
+  /** Answers with an empty string once it is recorded for all routers that this role cancels by process ID. */
   | { readonly kind: "cancelling_role"; readonly user: string }
   /** The process IDs that wait for standbys, with commas. */
   | { readonly kind: "sync_waiters"; readonly member: MemberId }
@@ -42,7 +42,7 @@ export interface HeldCancel {
   readonly pid: number;
 }
 
-/** What is asked of a router about its sessions. */
+/** A query to a router about its sessions. */
 export type SessionQuery =
   /** Whether those on the primary could move. */
   | { readonly kind: "survey" }
@@ -82,19 +82,22 @@ export function sumSessions(counts: readonly TargetCount[]): TargetCount[] {
 /** The answer of a router without sessions. */
 export const NO_SESSIONS: SessionAnswer = { survey: [], clients: {}, isTaken: false, members: [] };
 
-/** Names a backend by its process ID, and by the router's end of its connection for where that ID is encrypted. */
+/**
+ * Identifies a backend by its process ID, and, for sessions where that is encrypted, by the router's end of its
+ * connection.
+ */
 export function backendKeysOf(member: MemberId, pid: number, router: HostPort): [string, string] {
   return [`${member} ${pid}`, `${member} ${formatHostPort(router)}`];
 }
 
-/** How far a loop has come before a planned stop. */
+/** A loop's progress towards a planned stop. */
 export type StopProgress = Omit<RouterReport, "patienceMs">;
 
 /** How many of the primary's sessions can move, and how many can't, by reason. */
 export type SessionSurvey = readonly {
   /** A key of `MOVE_OBSTACLES`, or `movable`. */
   readonly reason: string;
-  /** Continues the words "a session that"; empty for those that can move. */
+  /** Completes the phrase "a session that"; empty for those that can move. */
   readonly text: string;
   readonly count: number;
 }[];
@@ -106,7 +109,9 @@ export interface RouteLease {
   readonly renewMs: number;
 }
 
-/** Whether a router has carried out a cancel request; if not, the servers on which it has sessions with unknown keys. */
+/**
+ * Whether a router has carried out a cancel request; if not, the servers on which it has sessions with unknown keys.
+ */
 export interface CancelLookupResult {
   readonly isTaken: boolean;
   readonly members: readonly MemberId[];
@@ -135,11 +140,14 @@ export type ThreadCommand =
   /** The certificates are new or have changed. */
   | { readonly kind: "certificates"; readonly files: RouterCertificates }
   | { readonly kind: "request"; readonly id: number; readonly request: LoopRequest }
-  /** The answer to a question; null if none could be had. */
+  /** The answer to a question; null if it failed. */
   | { readonly kind: "answer"; readonly id: number; readonly answer: string | null }
   | { readonly kind: "stop" };
 
-/** The answer to a {@linkcode HeldCancel}. `at_once`: the backend was not waiting. `after_wait`: its wait for standbys has ended. `over`: its epoch has ended. */
+/**
+ * The answer to a {@linkcode HeldCancel}. `at_once`: the backend was not waiting. `after_wait`: its wait for standbys
+ * has ended. `over`: its epoch has ended.
+ */
 export type CancelVerdict = "at_once" | "after_wait" | "over";
 
 /** An event from a router thread to the main thread. */
@@ -202,7 +210,7 @@ export const SESSION_END_REASONS = [
   "cancelled_wait",
   /** A planned stop came, and the session could not move to another server. */
   "not_moved",
-  /** A read could not be shown the commits that it had asked for. */
+  /** A read's server did not replay the commits that it had asked to see. */
   "read_after",
   /** The session had moved, and then relied on something that a move does not keep. */
   "lost_state",
@@ -232,7 +240,7 @@ export interface RouterStats {
   /** Clients that are in startup or being refused. */
   readonly opening: number;
   readonly waiting: number;
-  /** Cancel requests that are held or under way. */
+  /** Cancel requests that are held or in progress. */
   readonly cancels: number;
   /** The longest current wait. */
   readonly longestWaitMs: number;
@@ -247,6 +255,6 @@ export interface RouterStats {
   readonly droppedCancels: number;
   readonly bytesFromClients: number;
   readonly bytesFromServers: number;
-  /** Sessions that went on with another server after a planned stop. */
+  /** Sessions that moved to another server after a planned stop. */
   readonly moved: number;
 }

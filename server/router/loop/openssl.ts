@@ -71,7 +71,7 @@ const OPENSSL = {
   alpnRefused: 2,
   /** Partial writes, from a buffer that may move; no buffers for an idle connection. */
   modes: 0x01n | 0x02n | 0x10n,
-  /** An end without close_notify is an end; no tickets; no renegotiation. */
+  /** Treat EOF without close_notify as a normal end; no session tickets; no renegotiation. */
   options: 1n << 7n | 1n << 14n | 1n << 30n,
   pem: 1,
   verifyPeer: 1,
@@ -94,7 +94,7 @@ type Libssl = Deno.DynamicLibrary<typeof LIBSSL_SYMBOLS>["symbols"];
 
 /** One thread's OpenSSL, with the contexts for the router's two roles. */
 export class Openssl {
-  /** The library stays loaded: OpenSSL has registered a function for the end of this thread. */
+  /** The library is never unloaded: OpenSSL has registered a destructor that runs when this thread exits. */
   #ssl: Libssl | null = null;
   #selectProtocol: Deno.UnsafeCallback<typeof SELECT_PROTOCOL> | null = null;
   /** As a server and as a client; none before the first certificates. */
@@ -122,9 +122,7 @@ export class Openssl {
       ssl.SSL_CTX_use_PrivateKey_file(server, cString(files.key), OPENSSL.pem) === 1 &&
       ssl.SSL_CTX_load_verify_file(client, cString(files.ca)) === 1;
     // A connection keeps its context alive.
-    for (const unused of isLoaded ? this.#contexts : contexts) {
-      ssl.SSL_CTX_free(unused);
-    }
+    for (const unused of isLoaded ? this.#contexts : contexts) ssl.SSL_CTX_free(unused);
     if (!isLoaded) throw new Error(takeError(ssl));
     this.#contexts = contexts;
   }
@@ -159,9 +157,7 @@ export class TlsConnection {
     const [ssl, connection] = [this.#ssl, this.#pointer];
     ssl.SSL_set_fd(connection, fd);
     if (typeof peer === "string") {
-      if (ssl.SSL_set1_host(connection, cString(peer)) !== 1) {
-        throw new Error(takeError(ssl));
-      }
+      if (ssl.SSL_set1_host(connection, cString(peer)) !== 1) throw new Error(takeError(ssl));
       return ssl.SSL_set_connect_state(connection);
     }
     ssl.SSL_set_accept_state(connection);
@@ -207,9 +203,7 @@ export class TlsConnection {
   send(bytes: Uint8Array, size: number): number {
     for (let sent = 0; sent < size;) {
       const wrote = this.#ssl.SSL_write(this.#pointer, sent === 0 ? bytes : bytes.subarray(sent), size - sent);
-      if (wrote <= 0) {
-        return this.#failure(wrote) === WOULD_BLOCK ? sent : SOCKET_ERROR;
-      }
+      if (wrote <= 0) return this.#failure(wrote) === WOULD_BLOCK ? sent : SOCKET_ERROR;
       sent += wrote;
     }
     return size;
@@ -226,9 +220,7 @@ export class TlsConnection {
 
   #failure(result: number): number {
     const code = this.#ssl.SSL_get_error(this.#pointer, result);
-    if (code === OPENSSL.wantRead || code === OPENSSL.wantWrite) {
-      return WOULD_BLOCK;
-    }
+    if (code === OPENSSL.wantRead || code === OPENSSL.wantWrite) return WOULD_BLOCK;
     this.#ssl.ERR_clear_error();
     return code === OPENSSL.zeroReturn ? 0 : SOCKET_ERROR;
   }
@@ -259,9 +251,7 @@ function applyParameters(ssl: Libssl, context: Deno.PointerValue, {
 }: RoutingTable["tlsParameters"]): boolean {
   const limit = (control: number, name: string): boolean =>
     ssl.SSL_CTX_ctrl(context, control, OPENSSL.versions.get(name.toLowerCase()) ?? -1n, null) === 1n;
-  if (isOn(prefers)) {
-    ssl.SSL_CTX_set_options(context, OPENSSL.preferServerCiphers);
-  }
+  if (isOn(prefers)) ssl.SSL_CTX_set_options(context, OPENSSL.preferServerCiphers);
   return limit(OPENSSL.controlMinVersion, min) && limit(OPENSSL.controlMaxVersion, max) &&
     ssl.SSL_CTX_set_cipher_list(context, cString(ciphers)) === 1 &&
     (!suites || ssl.SSL_CTX_set_ciphersuites(context, cString(suites)) === 1) &&

@@ -24,8 +24,8 @@ import type { ReadableSession, Session } from "./state.ts";
 
 /**
  * After authentication a server sends more than this at once: its parameters and ReadyForQuery. Earlier messages are
- * shorter, except for the TLS certificate. PostgreSQL 15 with a small certificate sends 783 bytes, challenges of 65
- * and 115, and finally 491.
+ * shorter, except for the TLS certificate. PostgreSQL 15 with a small certificate sends 783 bytes, challenges of 65 and
+ * 115, and finally 491.
  */
 const LONG_RESPONSE_BYTES = 300;
 /** The number of long server responses in a TLS login: the certificate, and the one after authentication. */
@@ -36,7 +36,7 @@ const CANCELLED = bytesOfRawText(
 );
 
 // A move can't keep a backend's process ID, its `currval`, or a prepared statement that no longer fits the schema. Most
-// clients never notice. These are for one that does.
+// clients never notice. The constants below are for one that does.
 
 /** The routine field of PostgreSQL's error that `currval` or `lastval` is not defined yet. */
 const NO_SEQUENCE_VALUE = /\0C55000\0[^]*\0R(?:currval_oid|lastval)\0/;
@@ -62,9 +62,7 @@ export function startRelay(session: Session, server: Socket): void {
   // The client's first packet may have been forwarded already.
   session.hasAsked = true;
   for (const socket of [client, server]) {
-    if (settings.stallTimeoutMs > 0) {
-      libc.setUserTimeout(socket.fd, settings.stallTimeoutMs);
-    }
+    if (settings.stallTimeoutMs > 0) libc.setUserTimeout(socket.fd, settings.stallTimeoutMs);
     socket.watch(POLL_EVENT.readable);
   }
 }
@@ -84,11 +82,9 @@ function relayUnsent(session: Session): void {
   relayText(session, unsent, false);
 }
 
-/** Relays what a script has read and not used. */
+/** Relays the bytes that a script has read but not consumed. */
 export function relayText(session: Session, text: RawText, isServer: boolean): void {
-  if (text !== "" && session.stage === "open") {
-    relayBytes(session, bytesOfRawText(text), text.length, isServer);
-  }
+  if (text !== "" && session.stage === "open") relayBytes(session, bytesOfRawText(text), text.length, isServer);
 }
 
 /** Handles the events of an open session's client socket, or of its server socket. */
@@ -133,17 +129,13 @@ function relayBytes(session: Session, bytes: Uint8Array, got: number, isServer: 
   if (session.hasLogin) trackLogin(session, isServer, got);
   if (!isServer) {
     const isGated = session.stage === "open" && gateStatement(session);
-    if (session.stage === "open") {
-      send(session, client, server, bytes, size, isGated);
-    }
+    if (session.stage === "open") send(session, client, server, bytes, size, isGated);
     return;
   }
   if (readable?.untold || readable?.backend.errors?.length) {
     sendAmended(session, readable, server, rawTextOf(bytes, 0, size));
   } else send(session, server, client, bytes, size);
-  if (size < got && session.stage === "open") {
-    session.terminate("cancelled_wait");
-  }
+  if (size < got && session.stage === "open") session.terminate("cancelled_wait");
 }
 
 /** Returns how many of the bytes may be forwarded. */
@@ -166,9 +158,7 @@ function parseTraffic(
   readable.inspected = null;
   frontend.parse(bytes, got);
   // Anybody can send a statement before a login has succeeded.
-  if (frontend.notes && backend.readyCount > 0) {
-    checkStatementNotes(session, readable, frontend.notes);
-  }
+  if (frontend.notes && backend.readyCount > 0) checkStatementNotes(session, readable, frontend.notes);
   return got;
 }
 
@@ -219,13 +209,14 @@ function trackLogin(session: Session, isServer: boolean, size: number): void {
   } else if (!isServer) session.hasAsked = true;
   else if (session.hasAsked && size >= LONG_RESPONSE_BYTES) {
     session.hasAsked = false;
-    if (++session.longResponses === TLS_LONG_RESPONSES) {
-      session.releaseLoginSlot();
-    }
+    if (++session.longResponses === TLS_LONG_RESPONSES) session.releaseLoginSlot();
   }
 }
 
-/** Sends a moved session's answer after the parameters that have changed, and amends the errors that the move has caused. */
+/**
+ * Sends a moved session's answer after the parameters that have changed, and amends the errors that the move has
+ * caused.
+ */
 function sendAmended(session: Session, readable: ReadableSession, server: Socket, answer: RawText): void {
   let [text, copied, isLost] = [readable.untold, 0, false];
   readable.untold = "";
@@ -244,7 +235,7 @@ function sendAmended(session: Session, readable: ReadableSession, server: Socket
   if (isLost && session.stage === "open") session.terminate("lost_state");
 }
 
-/** Acts on what a client's statement has just said, before a server gets it. */
+/** Acts on the notes taken from a client's statement, before the server gets it. */
 function checkStatementNotes(
   session: Session,
   { movedKey, mayMissSequence }: ReadableSession,
@@ -265,7 +256,7 @@ function reportCancellingRole({ loop, user }: Session): void {
   loop.ask({ kind: "cancelling_role", user }, () => loop.reportedRoles.delete(user));
 }
 
-/** Applies a client's value of `pgraft.read_after`. A wrong one ends the session, because PostgreSQL takes any. */
+/** Applies a client's value of `pgraft.read_after`. An invalid one ends the session, because PostgreSQL accepts any. */
 export function setReadAfter(session: Session, given: string): void {
   if (session.portKind !== "read_only") return;
   const word = given.toLowerCase();
@@ -319,12 +310,11 @@ export function cancelHeldRequest(session: Session): void {
   const { loop, readable, client } = session;
   if (!readable || readable.skipped) return;
   readable.unsent ||= rawTextOf(loop.poller.buffer, 0, Math.max(0, client.receive()));
-  // Terminate is no request.
+  // A Terminate message is not a request.
   if (readable.unsent === "" || readable.unsent.startsWith("X")) return;
   readable.skipped = new MessageFraming();
-  if (client.sendAtOnce(CANCELLED)) {
-    skip(session, bytesOfRawText(readable.unsent));
-  } else session.close();
+  if (client.sendAtOnce(CANCELLED)) skip(session, bytesOfRawText(readable.unsent));
+  else session.close();
 }
 
 /** Reads and skips more of the cancelled request. */

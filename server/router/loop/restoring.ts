@@ -19,10 +19,12 @@ import { resumeRelay } from "./relay.ts";
 import type { Socket } from "./sockets.ts";
 import type { Loop, Session } from "./state.ts";
 
-/** How many sessions a loop restores at a time. Those whose clients do not wait leave the processors to the others. */
-const MAX_RESTORING = { wanted: 32, idle: 2 };
+/** How many sessions a loop restores at a time. */
+const MAX_RESTORING = 32;
+/** The limit for sessions whose clients do not wait. It leaves the CPU to the others. */
+const MAX_RESTORING_IDLE = 2;
 const RETRY_MS = 50;
-/** The server starts, stops, or has no free connection. */
+/** Transient errors: the server is starting, stopping, or has no free connection. */
 const PASSING_CODES: readonly string[] = ["57P01", "57P02", "57P03", "53300"];
 /** A server that has just opened may not have loaded its rules yet. */
 const NO_RULE_CODE = "28000";
@@ -31,7 +33,7 @@ const NO_RULE_CODE = "28000";
 const UNLOGGED_WAIT_MS = 2000;
 /** A standby that has just come back may leave again. */
 const SETTLED_MS = 1000;
-/** For so long after a change of the standbys, readers are spread over them. Later, differences are the clients' own. */
+/** For this long after the standbys change, readers are rebalanced over them. Later imbalances are left alone. */
 const SPREAD_MS = 60_000;
 /** The client waits meanwhile, so a standby that is slow to answer or to replay gets no more time. */
 const MOVE_TIMEOUT_MS = 1000;
@@ -63,7 +65,7 @@ export function restoreParkedSessions(loop: Loop): void {
     const target = loop.chooseTarget(session);
     if (target === null) session.failed = [];
     else if (awaitsUnloggedReport(session)) continue;
-    else if (restoring < MAX_RESTORING[isWanted(session) ? "wanted" : "idle"]) {
+    else if (restoring < (isWanted(session) ? MAX_RESTORING : MAX_RESTORING_IDLE)) {
       restoring += 1;
       session.run("restoring", restore(session, target));
     } else if (session.readable?.move?.failures === 0) {
@@ -79,7 +81,8 @@ function* restore(session: Session, target: RoutingTarget): RouterScript<void> {
   const move = present(readable?.move, "a parked session's move");
   const snapshot = present(snapshotOfSession(session), "its state");
   try {
-    // Clients take a lost connection as a sign to check their work. This one would get none (R36).
+    // A lost connection tells a client to check its work. If this session moved, its client would get no such sign
+    // (R36).
     if (move.epoch > 0 && snapshot.lsn > (loop.table.forks[move.epoch] ?? -1)) {
       throw new MoveRefusal("the new primary may lack some of its commits");
     }
@@ -105,9 +108,7 @@ function* connectAgain(session: Session, target: RoutingTarget): RouterScript<So
   const server = openServer(session, target);
   session.deadlineMs = loop.nowMs + loop.settings.connectTimeoutMs;
   if (server) yield* server.until("writable");
-  if (!server || !loop.libc.isConnected(server.fd)) {
-    throw new Error(`node ${target.member} can't be reached`);
-  }
+  if (!server || !loop.libc.isConnected(server.fd)) throw new Error(`node ${target.member} can't be reached`);
   if (session.hasTls) {
     yield* server.requestTls();
     yield* server.handshake(target.name);
@@ -116,7 +117,10 @@ function* connectAgain(session: Session, target: RoutingTarget): RouterScript<So
   return server;
 }
 
-/** Logs in at a target and rebuilds the session there. If it is the same as before, it goes on; else this says why not. */
+/**
+ * Logs in at a target and rebuilds the session there. The session continues if it is equivalent; otherwise this says
+ * why not.
+ */
 function* moveSession(
   session: Session,
   target: RoutingTarget,
@@ -129,9 +133,7 @@ function* moveSession(
   const socket = yield* connectAgain(session, target);
   const verdict = judgeClient(session);
   if (verdict.kind === "refused") throw new MoveRefusal(verdict.why);
-  if (verdict.needsProof && credential?.kind === "none") {
-    throw new MoveRefusal("pg_hba.conf now asks for a password");
-  }
+  if (verdict.needsProof && credential?.kind === "none") throw new MoveRefusal("pg_hba.conf now asks for a password");
   // The session must not see an older state than it has seen.
   const isBehind = epoch === 0 && (yield* session.ask({ kind: "replay", member, lsn: snapshot.lsn })) === null;
   if (isBehind) throw new Error(`node ${member} is too far behind`);
@@ -167,7 +169,9 @@ function* moveSession(
   return null;
 }
 
-/** Begins to move some readers that are on the primary, on a drained member, or on a standby with more than its share. */
+/**
+ * Begins to move some readers that are on the primary, on a drained member, or on a standby with more than its share.
+ */
 export function returnReaders(loop: Loop): void {
   const { table: { standbys, drained, stop }, nowMs } = loop;
   const sinceMs = nowMs - loop.standbysSinceMs;

@@ -155,14 +155,12 @@ export class SharedState {
   }
 
   /**
-   * Takes one unit of a quota, if this address has fewer than are free. So one address gets half of `inAll`, two get a
-   * third each, and some are left for the next.
+   * Takes one unit of a quota, if this address holds fewer units than are free. So one address gets half of `inAll`,
+   * two get a third each, and some are left for the next.
    */
   claim(quota: Quota, slot: number, inAll: number): boolean {
     const { quotas } = this.memory;
-    if (!claimUnit(quotas, wordOf(quota, slot), inAll - this.count(quota))) {
-      return false;
-    }
+    if (!claimUnit(quotas, wordOf(quota, slot), inAll - this.count(quota))) return false;
     if (claimUnit(quotas, wordOf(quota), inAll)) return true;
     Atomics.sub(quotas, wordOf(quota, slot), 1);
     return false;
@@ -191,7 +189,9 @@ export class SharedState {
     Atomics.add(this.memory.keys, keySlotOf(request), change);
   }
 
-  /** A false positive once in thousands, and never a false negative. It saves a search for each unknown key. */
+  /**
+   * A counting filter: one false positive in thousands, and no false negatives. It saves a search for each unknown key.
+   */
   mayHaveKey(request: CancelRequest): boolean {
     return Atomics.load(this.memory.keys, keySlotOf(request)) > 0;
   }

@@ -49,7 +49,7 @@ Deno.test("take() returns clients in the order in which they were handed over, a
   assertEquals([other.take(1), other.take(1), other.take(1)], [...clients, null]);
 });
 
-Deno.test("assignClient() passes over a loop that has not taken what was handed to it, round after round", () => {
+Deno.test("assignClient() skips a loop that has not taken its handed clients, round after round", () => {
   const shared = new SharedState();
   for (const wakeFd of [11, 12]) shared.addLoop(wakeFd);
   const client = { portKind: "read_write", from: FROM } as const;
@@ -106,7 +106,7 @@ Deno.test("claim() gives one address half of what there is, and leaves some for 
   assert(one.claim("waiting", 1, 4), "each is counted for itself");
 });
 
-Deno.test("claimCancel() gives so many in a second to one address, and to all", () => {
+Deno.test("claimCancel() limits the rate for one address, and for all", () => {
   const addresses = new SharedState();
   const given = (slot: number, nowMs: number): number =>
     Array.from({ length: 1000 }, () => addresses.claimCancel(slot, nowMs)).filter((isGiven) => isGiven).length;

@@ -193,9 +193,7 @@ export class Socket {
   *requestTls(): RouterScript<void> {
     yield* this.sendAll(encodeSslRequest());
     const [answer] = yield* this.receiveSome(new Uint8Array(1));
-    if (answer !== ENCRYPTION_ANSWER.tls) {
-      throw new Error("the server declines TLS");
-    }
+    if (answer !== ENCRYPTION_ANSWER.tls) throw new Error("the server declines TLS");
   }
 
   /** Makes the TLS handshake: with a client whose first bytes were read, or with the server of this name. */
@@ -212,7 +210,7 @@ export class Socket {
   }
 }
 
-/** A script's line on a socket. It reads `maxBytes` at most. */
+/** A script's connection over a socket. It reads at most `maxBytes`. */
 export class SocketLine implements ScriptLine {
   readonly others: RawMessage[] = [];
   readonly #reader = new MessageReader();
@@ -244,9 +242,7 @@ export class SocketLine implements ScriptLine {
       });
       if (message) return message;
       const bytes = yield* this.#socket.receiveSome();
-      if ((this.#leftBytes -= bytes.length) < 0) {
-        throw new Error("too much data has come");
-      }
+      if ((this.#leftBytes -= bytes.length) < 0) throw new Error("too much data has come");
       this.#reader.push(bytes);
     }
   }

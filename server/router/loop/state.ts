@@ -39,7 +39,7 @@ import type { HandedClient, PortKind, SharedState } from "./shared_state.ts";
 import { CONNECTION_LOST, POLL_EVENT, Poller, type Socket, SocketLine } from "./sockets.ts";
 
 const LOG_LINES_PER_S = 20;
-/** What one script reads of a server. A session with more prepared statements than that can't move. */
+/** The most that one script reads from a server. A session with more prepared statements than that can't move. */
 const MAX_SERVER_BYTES = 16 * 1024 * 1024;
 /** A script reads a client only before that has logged in. */
 const MAX_CLIENT_BYTES = 64 * 1024;
@@ -59,7 +59,7 @@ type SessionStage =
   | "asking"
   /** Relaying in both directions. */
   | "open"
-  /** The router ends the client's TLS, and makes the handshakes or checks the password. */
+  /** The router terminates the client's TLS, and runs the handshakes or checks the password. */
   | "negotiating"
   /** The router asks the idle session for its state. */
   | "inspecting"
@@ -90,19 +90,19 @@ interface SessionMove {
 export interface LoopStop {
   readonly id: string;
   members: readonly MemberId[];
-  /** `over`: sessions go on, although the stop may still be pending. */
+  /** `over`: sessions continue, although the stop may still be pending. */
   stage: RouterStage | "over";
-  /** Since when only the routers are waited for; null before that. */
+  /** Since when the stop waits only for the routers; null before that. */
   preparedMs: number | null;
   /** When the hold began. */
   holdMs: number;
 }
 
-/** One look at the sessions on some members, for a survey or before a hold. */
+/** One pass over the sessions on some members, for a survey or before a hold. */
 export interface InspectionRound {
   readonly startMs: number;
   readonly verdicts: Map<Session, MoveObstacle | "movable">;
-  /** By role and database, what a session has found there. */
+  /** The database facts that a session has found, by role and database. */
   readonly databases: Map<string, { facts: DatabaseMoveFacts | null }>;
   /** The sessions whose inspection has begun outside a hold. */
   readonly inspecting: Set<Session>;
@@ -110,7 +110,7 @@ export interface InspectionRound {
   readonly surveys: ((survey: SessionSurvey) => void)[];
 }
 
-/** A cancel request under way. */
+/** A cancel request in progress. */
 export interface PendingCancel {
   readonly request: CancelRequest;
   /** The target session, if readable, and its ReadyForQuery count when the request arrived. */
@@ -136,7 +136,7 @@ export class Loop {
 
   certificates: RouterCertificates | null = null;
   table = EMPTY_ROUTING_TABLE;
-  /** Since when the table has named its present primary, and its present standbys. */
+  /** Since when the table has named its current primary, and its current standbys. */
   primarySinceMs = 0;
   standbysSinceMs = 0;
   /** The roles that this loop has reported as cancelling by process ID, and that the table does not have yet. */
@@ -208,7 +208,9 @@ export class Loop {
     this.#isRenewalAsked = false;
   }
 
-  /** Null if there is none. The primary is chosen only under a valid lease, and a server that is about to stop never. */
+  /**
+   * Null if there is none. The primary is chosen only under a valid lease, and a server that is about to stop never.
+   */
   chooseTarget({ portKind, failed, readAfter }: Session): RoutingTarget | null {
     const { primary, standbys, fallback, lastResort } = this.table;
     const usable = (target?: RoutingTarget | null): RoutingTarget | null =>
@@ -270,15 +272,20 @@ export class ReadableSession {
   credential: SessionCredential | null = null;
   /** The present server's pid and cancel key, if the client has those of an earlier one. */
   movedKey: CancelRequest | null = null;
-  /** The result of an inspection since which the client has sent nothing. */
+  /** The result of the last inspection, valid until the client sends more. */
   inspected: SessionSnapshot | MoveObstacle | null = null;
-  /** The custom settings that earlier moves have carried. Without its library, PostgreSQL no longer lists such a one. */
+  /**
+   * The custom settings that earlier moves have carried. Without its library, PostgreSQL no longer lists such a one.
+   */
   carried: readonly RawText[] = [];
   /** Whether the style of dates or strings has changed since the client has prepared a statement. */
   hasNewStyle = false;
   /** Whether it has moved, and a definition in its database reads `currval`. */
   mayMissSequence = false;
-  /** The parameters that a move has changed. They go with the next answer, because an idle client expects nothing. */
+  /**
+   * The parameters that a move has changed. They are sent with the next response, because an idle client expects no
+   * message.
+   */
   untold: RawText = "";
   /** Set while the rest of a request is skipped that was cancelled before it reached a server. */
   skipped: MessageFraming | null = null;
@@ -305,7 +312,7 @@ export class Session {
   slot: number;
   server: Socket | null = null;
   target: RoutingTarget | null = null;
-  /** The connection that a reader has, while it tries to get one to a standby. */
+  /** A reader's current connection, kept while it tries to connect to a standby. */
   formerServer: Socket | null = null;
   stage: SessionStage = "opening";
   /** The deadline of the current stage. */
@@ -321,9 +328,9 @@ export class Session {
   asksEncryption = false;
   /** Whether the router has agreed to a request for TLS. A server that gets the handshake must be asked too. */
   hasAgreedToTls = false;
-  /** Whether the router ends the session's TLS, and has its own to the server. */
+  /** Whether the router terminates the session's TLS, and has its own TLS connection to the server. */
   hasTls = false;
-  /** Null where the encryption passes through. */
+  /** Null if the encryption passes through. */
   readable: ReadableSession | null = null;
 
   /** When the search for a server began; 0 before that. */
@@ -343,7 +350,9 @@ export class Session {
   /** Whether its relayed login waits for the client, and for how long its login has done so. */
   isClientsTurn = false;
   silentMs = 0;
-  /** For encrypted logins: whether the client has sent data since the last long server response, and the count of those. */
+  /**
+   * For encrypted logins: whether the client has sent data since the last long server response, and the count of those.
+   */
   hasAsked = false;
   longResponses = 0;
   /** Whether the session's cancel key is in the shared filter. */
@@ -370,9 +379,7 @@ export class Session {
     this.from = from;
     this.slot = slot;
     this.awaitsHeader = loop.settings.proxyProtocol;
-    if (portKind === "read_only" && loop.settings.readAfter === "latest") {
-      this.readAfter = "latest";
-    }
+    if (portKind === "read_only" && loop.settings.readAfter === "latest") this.readAfter = "latest";
     this.busySinceMs = this.lastTrafficMs = loop.nowMs;
     this.enter("opening");
   }
@@ -382,7 +389,7 @@ export class Session {
     return this.readable?.login?.user ?? "";
   }
 
-  /** Whether the router may use the connection to the server: nothing is under way in either direction. */
+  /** Whether the router may use the connection to the server: nothing is in flight in either direction. */
   get isIdle(): boolean {
     const { stage, readable, client, server } = this;
     return stage === "open" && readable !== null && readable.frontend.isIdle(readable.backend) &&
@@ -439,9 +446,7 @@ export class Session {
   }
 
   leaveWaitingRoom(): void {
-    if (this.loop.waiting.delete(this)) {
-      this.loop.shared.release("waiting", this.slot);
-    }
+    if (this.loop.waiting.delete(this)) this.loop.shared.release("waiting", this.slot);
   }
 
   disconnectServer(): void {
@@ -460,9 +465,7 @@ export class Session {
     this.releaseLoginSlot();
     this.leaveWaitingRoom();
     if (this.hasKey && readable) loop.shared.countKey(readable.backend, -1);
-    for (const socket of [this.client, this.server, this.formerServer]) {
-      loop.poller.remove(socket);
-    }
+    for (const socket of [this.client, this.server, this.formerServer]) loop.poller.remove(socket);
     this.server = this.formerServer = this.script = null;
     // PostgreSQL's own log has only the router's address.
     if (readable?.backend.loginError) {
@@ -513,7 +516,7 @@ export class Session {
     this.resume();
   }
 
-  /** Lets the script go on. With a failure, the call in which it waits throws that. */
+  /** Resumes the script. With a failure, the call in which it waits throws that. */
   resume(failure?: string): void {
     const { script } = this;
     if (script === null) return;

@@ -38,7 +38,7 @@ const CLIENTS_PER_LOOP = 4;
 
 /** While others wait, a login may wait this long for its client, in all. */
 const SILENT_LOGIN_MS = 1000;
-/** A router that was itself delayed does not blame the client for it. */
+/** Caps one step of that wait, so that a delay of the router itself is not counted against the client. */
 const MAX_STEP_MS = 200;
 
 interface WorkerScope {
@@ -76,9 +76,7 @@ class Listeners {
   }
 
   close(): void {
-    for (const socket of this.#sockets.splice(0)) {
-      this.#loop.poller.remove(socket);
-    }
+    for (const socket of this.#sockets.splice(0)) this.#loop.poller.remove(socket);
   }
 
   /** If another process took a port meanwhile, the router stays drained until the operator retries. */
@@ -177,9 +175,7 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
     });
     poller.add(handFd, POLL_EVENT.readable, () => {
       libc.call.eventfd_read(handFd, count);
-      for (let client; (client = shared.take(index));) {
-        startSession(loop, client);
-      }
+      for (let client; (client = shared.take(index));) startSession(loop, client);
     });
     for (let [sweptMs, watchedMs] = [loop.nowMs, loop.nowMs];; woken = 0) {
       poller.wait(pollTimeoutMs(loop, listeners), readClock);
@@ -188,9 +184,7 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
         poller.closeRemoved();
       }
       if (woken > 0) {
-        while (commands.length < woken) {
-          await new Promise<void>((resolve) => onCommand = resolve);
-        }
+        while (commands.length < woken) await new Promise<void>((resolve) => onCommand = resolve);
         readClock();
         for (const command of commands.splice(0, woken)) {
           if (command.kind === "stop") return;
@@ -223,7 +217,7 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
   }
 }
 
-/** How long the loop may sleep while nothing happens; -1 for ever. */
+/** How long the loop may sleep while nothing happens; -1 forever. */
 function pollTimeoutMs(loop: Loop, { pausedUntilMs }: Listeners): number {
   if (watchIntervalMs(loop) < SWEEP_MS) return watchIntervalMs(loop);
   if (pausedUntilMs > 0) return SWEEP_MS;
@@ -249,11 +243,9 @@ function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand)
       const { id, request } = command;
       const answer = (part: Partial<SessionAnswer>): void =>
         loop.emit({ kind: "reply", id, reply: { ...NO_SESSIONS, ...part } });
-      if (request.kind === "stats") {
-        loop.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
-      } else if (request.kind === "survey") {
-        beginRound(loop).surveys.push((survey) => answer({ survey }));
-      } else if (request.kind === "cancel") adoptCancel(loop, request, answer);
+      if (request.kind === "stats") loop.emit({ kind: "reply", id, reply: statsOf(loop, listeners) });
+      else if (request.kind === "survey") beginRound(loop).surveys.push((survey) => answer({ survey }));
+      else if (request.kind === "cancel") adoptCancel(loop, request, answer);
       else answer({ clients: findClients(loop, request.backends) });
     }
   }
@@ -276,9 +268,7 @@ function useRoutes(loop: Loop, { table, hba }: Routes): void {
 
 function configureTls(loop: Loop): void {
   try {
-    if (loop.certificates) {
-      loop.poller.openssl.configure(loop.certificates, loop.table.tlsParameters);
-    }
+    if (loop.certificates) loop.poller.openssl.configure(loop.certificates, loop.table.tlsParameters);
   } catch (error) {
     loop.log("warning", "The router can't use the certificates or the ssl_ parameters", { reason: messageOf(error) });
   }
@@ -332,9 +322,7 @@ function expire(session: Session): void {
       );
     case "opening":
       // A client that sent nothing is taken for a load balancer's health check and gets no error.
-      if (session.held.length > 0) {
-        return refuseClient(session, "startup_timeout");
-      }
+      if (session.held.length > 0) return refuseClient(session, "startup_timeout");
       loop.counters.refused.startup_timeout += 1;
       return session.close();
     case "waiting": {

@@ -1,6 +1,6 @@
 /**
- * What in a database decides whether its sessions can move. The router asks in a client's session, so every name in
- * the query is qualified. The doctor and the dry run ask in the agent's.
+ * The properties of a database that decide whether its sessions can move. The router queries them in a client's
+ * session, so every name is schema-qualified. The doctor and the dry run query them in the agent's.
  *
  * @module
  */
@@ -11,7 +11,10 @@ import { MoveObstacle, type RawRows } from "./line.ts";
 /** Turns moving off for the cluster, a database, a role or a session. */
 export const MOVE_SETTING = "pgraft.move_sessions";
 
-/** Their functions keep nothing in a backend, or only settings. Of dblink and isn, the calls that do are searched for. */
+/**
+ * Extensions whose functions keep no state in a backend, except settings. For dblink and isn, the stateful calls are
+ * searched for.
+ */
 const STATELESS_EXTENSIONS = `pgraft vector postgis postgis_raster postgis_sfcgal postgis_topology
   postgis_tiger_geocoder address_standardizer adminpack amcheck autoinc bloom btree_gin btree_gist citext cube dblink
   dict_int dict_xsyn earthdistance file_fdw fuzzystrmatch hstore insert_username intagg intarray isn lo ltree
@@ -37,7 +40,10 @@ select 'declared', name, pg_catalog.set_config(name, null, true), '' from pg_cat
   where pg_catalog.current_setting(name, true) is not null`;
 
 const LENDS_RIGHTS = "exists (select from routine where prosecdef)";
-/** The role that has logged in may become any of its roles. A view, a parent, a foreign key or a function may lend it more rights. */
+/**
+ * The role that has logged in may become any of its roles. A view, a parent, a foreign key or a function may lend it
+ * more rights.
+ */
 const UNLOGGED = `
 select 'unlogged', pg_catalog.concat(nspname, '.', case when own.relpersistence ${IS} 'u' then own.relname else c.relname end),
   pg_catalog.concat_ws(' ', pg_catalog.pg_relation_filenode(c.oid), pg_catalog.pg_relation_filenode(c.reltoastrelid)),
@@ -179,9 +185,7 @@ export function databaseFactsOf(rows: RawRows): DatabaseMoveFacts {
   );
   const unused = new Set(ofKind("unused").map(([, file]) => file));
   const named = new HiddenState();
-  for (const name of [...presets.keys(), ...declared("session_settings")]) {
-    noteSettingName(named, name);
-  }
+  for (const name of [...presets.keys(), ...declared("session_settings")]) noteSettingName(named, name);
   const settings = new Set(named.settings);
   const obstacles = named.command ? [new MoveObstacle("backend_state", `its default for ${named.command}`)] : [];
   let sequenceReader: string | null = null;
@@ -199,9 +203,7 @@ export function databaseFactsOf(rows: RawRows): DatabaseMoveFacts {
       obstacles.push(new MoveObstacle("backend_state", `${cause}, which pgraft.stateless does not name`));
     }
     const isComputed = found.hasComputedName || runsArgument(code, parameters);
-    if (isComputed && !isListComplete) {
-      obstacles.push(new MoveObstacle("computed_setting", what));
-    }
+    if (isComputed && !isListComplete) obstacles.push(new MoveObstacle("computed_setting", what));
     if (found.readsSequence) sequenceReader ??= what;
   }
   return {
@@ -241,9 +243,7 @@ export function unloggedObstacle(
     if (!file.startsWith(`${oid}/`)) continue;
     // A relation that was created or truncated since the inspection has a new file.
     const relation = unlogged.find(({ files }) => files.includes(file));
-    if (!relation || counts(relation)) {
-      return new MoveObstacle("unlogged", relation?.name);
-    }
+    if (!relation || counts(relation)) return new MoveObstacle("unlogged", relation?.name);
   }
   return null;
 }

@@ -29,18 +29,18 @@ import {
 /** A session with more text in prepared statements does not move. */
 const MAX_STATEMENT_BYTES = 4 << 20;
 const NOT_YET_DEFINED = "55000";
-/** A constant that is read by the session's style of dates or strings. */
+/** A literal whose meaning depends on the session's date or string style. */
 const STYLED_CONSTANT = /\d|\\|null/i;
 const EQUALS_NULL = /=\s*null\b|\bnull\b[\w\s:]*=/;
-/** A constant that has got its value when the statement was prepared. */
+/** A literal such as 'now', which was evaluated when the statement was prepared. */
 const TIMED_CONSTANT = /(?:^|[[({,"\d])\s*(?:now|today|tomorrow|yesterday)\b/i;
-/** They belong to a transaction, whatever their source says. */
+/** These settings are transaction-scoped, whatever their source says. */
 const OF_TRANSACTION = /^transaction_(?:isolation|read_only|deferrable)$/;
 const OF_LOGIN = /^(?:global|database|user|database user|client)$/;
 /** Later values are in the client's encoding. A role may lack the right to set what the login role has set. */
 const SET_FIRST = "client_encoding";
 const SET_LAST = ["session_authorization", "role"];
-/** The error of a stale statement's stand-in has this text. */
+/** The error text of the placeholder that replaces a stale statement. */
 export const STALE_STATEMENT = "pgraft: prepare this statement again";
 
 const SET = "select pg_catalog.set_config($1, $2, false)";
@@ -67,7 +67,7 @@ export interface SessionSnapshot {
 
 /** What {@linkcode inspectSession} needs. */
 interface SessionInspection {
-  /** What its statements have said; null for nothing. */
+  /** The notes taken from its statements; null if there are none. */
   readonly notes: HiddenState | null;
   /** More custom settings that it may have. */
   readonly names: readonly RawText[];
@@ -77,7 +77,7 @@ interface SessionInspection {
   readonly shared: { facts: DatabaseMoveFacts | null };
 }
 
-/** Until the end of the request, the client waits for no lock and no long search. */
+/** Timeouts for this request, so that the client waits for no lock and no long query. */
 const LIMITS = encodeStatement(`
 select where pg_catalog.concat(pg_catalog.set_config('lock_timeout', '200ms', true),
   pg_catalog.set_config('statement_timeout', '3s', true), pg_catalog.set_config('jit', 'off', true),
@@ -124,7 +124,7 @@ union all select 'obstacle', 'temporary_object', '', '' where exists (select fro
 union all select 'position', ${FUNCTIONS_VERSION}, case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
   else pg_catalog.pg_current_wal_insert_lsn() end::pg_catalog.text, ''`;
 
-/** Whether an error says that a statement no longer fits the schema, and not that the server is in trouble. */
+/** Whether an error says that a statement no longer fits the schema, as opposed to a server failure. */
 function isStaleStatementError(code: string): boolean {
   return /^(?:0A|22|3F|42)/.test(code);
 }
@@ -140,9 +140,7 @@ function prepareCommandOf(name: RawText, query: RawText): RawText | null {
 function statementsOf(rows: RawRows, hasNewStyle: boolean): SessionStatement[] | MoveObstacle {
   const statements: SessionStatement[] = [];
   for (const [kind, name = "", marked = "", extra = ""] of rows) {
-    if (kind !== "sql" && kind !== "protocol" || name === OWN_STATEMENT) {
-      continue;
-    }
+    if (kind !== "sql" && kind !== "protocol" || name === OWN_STATEMENT) continue;
     const text = kind === "sql" ? prepareCommandOf(name, marked) : marked.slice(1);
     const { code, strings } = splitSql(text ?? "");
     const isAltered = hasNewStyle && EQUALS_NULL.test(code) ||
@@ -171,7 +169,7 @@ function obstacleOf(
   return notes?.hasComputedName && !facts.isListComplete ? new MoveObstacle("computed_setting") : null;
 }
 
-/** Asks an idle session what it has set up. It is unchanged afterwards. */
+/** Queries an idle session's state, without changing it. */
 export function* inspectSession(
   server: ScriptLine,
   inspection: SessionInspection,
@@ -216,9 +214,7 @@ export function* inspectSession(
   if (statements instanceof MoveObstacle) return statements;
   if (facts.sequenceReader !== null && facts.catchesErrors) {
     const { error } = yield* request(encodeStatement("select pg_catalog.lastval()"));
-    if (error?.code !== NOT_YET_DEFINED) {
-      return new MoveObstacle("sequence_value", facts.sequenceReader);
-    }
+    if (error?.code !== NOT_YET_DEFINED) return new MoveObstacle("sequence_value", facts.sequenceReader);
   }
   // This fails where a table has changed, and a new server would return other columns than the client expects.
   for (let at = 0; at < statements.length; at++) {
@@ -226,9 +222,7 @@ export function* inspectSession(
     const answer = yield* request(LIMITS + describe.join(""));
     if (answer.error === null) break;
     const stale = statements[at += answer.descriptions];
-    if (!stale || !isStaleStatementError(answer.error.code)) {
-      return unreadable(answer);
-    }
+    if (!stale || !isStaleStatementError(answer.error.code)) return unreadable(answer);
     statements[at] = { ...stale, kind: "stale" };
   }
   return { facts, names, settings, statements, lsn };
@@ -254,9 +248,7 @@ function sessionSettingsOf(rows: RawRows): SessionSettings {
   for (const [kind, name = "", value = "", extra = ""] of rows) {
     if (OF_TRANSACTION.test(name)) continue;
     // An empty setting differs from a missing one, which is null.
-    if (kind === "setting" || kind === "custom" && (value !== extra || !value)) {
-      own.push([name, value]);
-    }
+    if (kind === "setting" || kind === "custom" && (value !== extra || !value)) own.push([name, value]);
     if (kind === "custom") custom.set(name, [value, extra]);
     if (kind !== "default") continue;
     if (name.includes(".")) {

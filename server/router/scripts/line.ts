@@ -13,14 +13,17 @@ export const OWN_STATEMENT = "pgraft_router";
 /** Ends a request of the extended protocol. */
 export const SYNC_MESSAGE: RawText = encodeRawMessage("S");
 
-/** Work that pauses until a socket is ready or an answer has come. */
+/** A coroutine that yields until a socket is ready or an answer has come. */
 export type RouterScript<T> = Generator<void, T, void>;
 
-/** One end of a conversation. Its calls throw if the connection is lost. */
+/** A script's connection to a client or a server. Its calls throw if the connection is lost. */
 export interface ScriptLine {
   send(text: RawText): RouterScript<void>;
   receive(): RouterScript<RawMessage>;
-  /** The hash of the TLS server's certificate for channel binding; empty if its algorithm has none (RFC 5929), null without TLS. */
+  /**
+   * The hash of the TLS server's certificate for channel binding; empty if its algorithm has none (RFC 5929), null
+   * without TLS.
+   */
   certificateHash(): RawText | null;
   /** Collects the notifications and parameter changes, which are meant for the client. */
   readonly others: RawMessage[];
@@ -52,7 +55,9 @@ export function encodeStatement(text: RawText, parameters: readonly RawText[] = 
     encodeRawMessage("E", "\0\0\0\0\0") + CLOSE_OWN_STATEMENT;
 }
 
-/** Removes the router's statement. An error skips the rest of a request, so this also goes into one of its own. */
+/**
+ * Closes the router's statement. An error skips the rest of a request, so this is also sent as a request of its own.
+ */
 export const CLOSE_OWN_STATEMENT: RawText = encodeRawMessage("C", `S${OWN_STATEMENT}\0`);
 
 /** A null value is an empty text. */
@@ -90,7 +95,7 @@ function valuesOf(body: RawText): RawText[] {
   return values;
 }
 
-/** Why a session can't move to another server, as it continues the words "a session that". */
+/** Why a session can't move to another server. Each text completes the phrase "a session that". */
 const MOVE_OBSTACLES = {
   disabled: "has pgraft.move_sessions off",
   open_transaction: "does not end its transaction or statement in time",
@@ -113,7 +118,7 @@ const MOVE_OBSTACLES = {
 
 /** Why a session can't move. */
 export class MoveObstacle {
-  /** Continues the words "a session that". */
+  /** Completes the phrase "a session that". */
   readonly text: string;
 
   /** `cause` names the function, relation or setting. */
@@ -122,5 +127,5 @@ export class MoveObstacle {
   }
 }
 
-/** A session can't go on with a server, and another attempt would not help. */
+/** A session can't continue on a server, and a retry would not help. */
 export class MoveRefusal extends Error {}

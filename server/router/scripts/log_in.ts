@@ -30,14 +30,14 @@ const BINDING_HEADER = "p=tls-server-end-point,,";
 /** A client's answer to a challenge, which only somebody who knows the password can give. */
 export type PasswordProof = ScramProof | { readonly kind: "md5"; readonly salt: RawText; readonly message: RawText };
 
-/** What a client has shown at its login. The router has nothing else with which to log in for it again. */
+/** The credential that a client presented at its login. It is all that the router has to log in for it again. */
 export type SessionCredential =
   | PasswordProof
   | { readonly kind: "password"; readonly message: RawText }
   /** The server asked for nothing, or for something like GSSAPI or OAuth. */
   | { readonly kind: "none" | "other" };
 
-/** Finds the stored password of the session's role, if the proof is one of that password. */
+/** Finds the password verifier of the session's role, if the proof matches it. */
 type FindVerifier = (proof: PasswordProof) => RouterScript<string | null>;
 
 /** Reads the credential from the bodies of the server's and the client's messages in a relayed login. */
@@ -48,19 +48,15 @@ export function credentialOf(
   const code = rawIntegerAt(request);
   if (code === AUTHENTICATION_CODE.ok) return { kind: "none" };
   if (message === "") return { kind: "other" };
-  if (code === AUTHENTICATION_CODE.password) {
-    return { kind: "password", message };
-  }
-  if (code === AUTHENTICATION_CODE.md5) {
-    return { kind: "md5", salt: request.slice(4), message };
-  }
+  if (code === AUTHENTICATION_CODE.password) return { kind: "password", message };
+  if (code === AUTHENTICATION_CODE.md5) return { kind: "md5", salt: request.slice(4), message };
   const { mechanism, bare } = parseClientFirst(message);
   return code === AUTHENTICATION_CODE.sasl && mechanism === SCRAM.plain
     ? scramProofOf(bare, serverFirst.slice(4), clientFinal)
     : { kind: "other" };
 }
 
-/** Whether a proof shows the password of which a verifier was made. */
+/** Whether a proof matches a password verifier. */
 export function isProofOf(proof: PasswordProof, verifier: string): boolean {
   return proof.kind === "scram"
     ? recoverClientKey(proof, parseScramVerifier(verifier)) !== null
@@ -73,8 +69,9 @@ function md5Response(verifier: string, salt: RawText): RawText {
 }
 
 /**
- * Logs in with the client's own startup packet, and with what it has shown to an earlier server. This server applies
- * its own rules, and checks the role's present password and right to log in. Returns the body of BackendKeyData.
+ * Logs in with the client's own startup packet, and with the credential that it presented to an earlier server. This
+ * server applies its own rules, and checks the role's present password and right to log in. Returns the body of
+ * BackendKeyData.
  *
  * @throws {ServerRefusal} If the server refuses the login.
  */
@@ -101,9 +98,7 @@ export function* logInAgain(
     } else if (code === AUTHENTICATION_CODE.md5 && credential.kind === "md5") {
       const verifier = yield* findVerifier(credential);
       // The client has proved only the password that the role had then.
-      if (verifier === null) {
-        throw new MoveRefusal("the role's password has changed");
-      }
+      if (verifier === null) throw new MoveRefusal("the role's password has changed");
       yield* sendResponse(server, md5Response(verifier, body.slice(4)));
     } else if (code === AUTHENTICATION_CODE.sasl && credential.kind === "scram") {
       yield* finishScramLogin(server, yield* beginScramLogin(server, body), credential, findVerifier);
@@ -117,9 +112,9 @@ export function isScramRequest({ type, body }: RawMessage): boolean {
 }
 
 /**
- * Logs a client in whose TLS ends at the router. Its proof is bound to the router's certificate, so it is of no use
- * to the server. The router recovers the client's key from it, and makes a proof of its own with that. The server
- * still decides. Its AuthenticationOk is left for the relay.
+ * Logs in a client whose TLS the router terminates. Its proof is bound to the router's certificate, so it is of no use
+ * to the server. The router recovers the client's key from it, and makes a proof of its own with that. The server still
+ * decides. Its AuthenticationOk is left for the relay.
  *
  * @throws {ServerRefusal} If the server refuses the login.
  */
@@ -139,11 +134,9 @@ export function* relayScram(
   const mechanisms = `${ownHash ? `${SCRAM.plus}\0` : ""}${SCRAM.plain}\0\0`;
   const { mechanism, header, bare } = parseClientFirst(yield* askClient(encodeAuthentication("sasl", mechanisms)));
   const isBound = mechanism === SCRAM.plus && header === BINDING_HEADER && ownHash;
-  // With `y` a client says that it was offered no channel binding. If it was, somebody has removed the offer.
+  // With `y` a client says that it was offered no channel binding. If it was, this is a downgrade attack.
   const isUnbound = mechanism === SCRAM.plain && (header === "n,," || header === "y,," && !ownHash);
-  if (!isBound && !isUnbound) {
-    throw new Error("SCRAM channel binding negotiation error");
-  }
+  if (!isBound && !isUnbound) throw new Error("SCRAM channel binding negotiation error");
   const exchange = yield* beginScramLogin(server, offer);
   const serverFirst = serverFirstOf(
     bare,
@@ -179,7 +172,7 @@ function* beginScramLogin(server: ScriptLine, offer: RawText): RouterScript<Scra
   return { bare, serverFirst, binding: header + (hash ?? "") };
 }
 
-/** For a wrong proof of the client's it sends a wrong one too, so that the server refuses and logs the login. */
+/** If the client's proof is wrong, this sends a wrong one too, so that the server refuses and logs the login. */
 function* finishScramLogin(
   server: ScriptLine,
   { bare, serverFirst, binding }: ScramLogin,

@@ -1,6 +1,6 @@
 /**
- * Finds in SQL text what may set up state in a backend that PostgreSQL lists nowhere. It reads both the statements of
- * clients and the definitions in a database.
+ * Finds SQL that may create backend state which PostgreSQL does not expose. It reads both the statements of clients and
+ * the definitions in a database.
  *
  * @module
  */
@@ -8,7 +8,7 @@ import { rawIntegerAt, type RawText } from "../../../pg/protocol/mod.ts";
 
 /** With more names, they count as computed. */
 const MAX_SETTINGS = 1024;
-/** Code in a string in a string in a string is the deepest that is told from data. */
+/** How deeply nested strings are searched for code. */
 const MAX_DEPTH = 3;
 const MAX_ARGUMENT_CHARS = 1000;
 
@@ -23,7 +23,7 @@ const LOCAL_ARGUMENT = new RegExp(String.raw`^(?:true|'(?:t|true|on|y|yes|1)'|\$
 /** An escape may hide any word. */
 const BACKSLASH = "\\".charCodeAt(0);
 const DOT = ".".charCodeAt(0);
-/** A part of each word that {@linkcode noteStatement} looks for, by its hash. */
+/** The hashes of one substring of each word that {@linkcode noteStatement} looks for. */
 const WINDOWS = new Int32Array(1024);
 const NAME = /^[\w$.\x80-\xff]{0,200}$/;
 const ESCAPE = /\\(?:[0-7]{1,3}|x[\da-f]{1,2}|u[\da-f]{4}|U[\da-f]{8}|[^])|''/gi;
@@ -33,7 +33,7 @@ const CONTINUATION = /[ \t\f]*(?:--[^\n\r]*)?[\n\r](?:\s|--[^\n\r]*[\n\r])*'/y;
 /** The setting by which a session asks to see earlier commits on a standby. */
 export const READ_AFTER_SETTING = "pgraft.read_after";
 const MAX_BOUND_STATEMENTS = 64;
-/** They change how a statement is read, and PostgreSQL does not tell the client of a change. */
+/** These settings change how a statement is parsed, and PostgreSQL does not report their changes to the client. */
 const UNREPORTED_STYLE = /\b(?:timezone_abbreviations|array_nulls|transform_null_equals|lc_monetary)\b/;
 
 /** A call of `set_config` that depends on a statement's parameters, which are given by their numbers. */
@@ -44,7 +44,7 @@ interface BoundSetConfig {
   readonly isLocal: number | null;
 }
 
-/** What some SQL may leave behind in its backend. */
+/** The state that some SQL may leave behind in its backend. */
 export class HiddenState {
   /** The names of custom settings, in lower case. */
   readonly settings = new Set<RawText>();
@@ -78,7 +78,7 @@ const COMMAND =
 /** In text that is not split, a comment may stand anywhere, so a word is enough. */
 const COMMAND_WORD =
   /\b(setseed|dblink_connect|pg_replication_origin_session_setup|pg_backup_start|set_session_auth|set_user|isn_weak)\b|(?:^|[;\0]|\*\/|\n)\s{0,99}(load)\s{0,99}(?:e?'|\$|\/\*)/;
-/** Its strings are code. */
+/** A statement whose string constants are executed as code. */
 const RUNS_STRINGS =
   /(?:^|[;\0])\s{0,99}do\b|\bcreate\s+(?:or\s+replace\s+)?(?:function|procedure)\b|\b(?:query_to_xml\w*|ts_stat|crosstab\w*)\s*\(/;
 
@@ -120,7 +120,7 @@ function noteCode(state: HiddenState, code: string): BoundSetConfig[] {
   if (load || seed) state.command = load ? "LOAD" : "SET seed";
   if (called) state.command = `${called}()`;
   if (/\buescape\b|\bu&/.test(code)) state.hasComputedName = true;
-  // Without a number or a parameter, the process IDs come from the server, and so are its own.
+  // Without a literal or a parameter, the process IDs come from the server, and so are valid there.
   state.cancelsByPid ||= /\bpg_(?:cancel|terminate)_backend\s*\(/.test(code) && /\b\d/.test(code);
   const bound: BoundSetConfig[] = [];
   for (const { index, 0: { length } } of code.matchAll(SET_CONFIG)) {
@@ -130,9 +130,8 @@ function noteCode(state: HiddenState, code: string): BoundSetConfig[] {
     const isLocal = local?.[1] ? Number(local[1]) : null;
     if (literal !== undefined) noteSettingName(state, literal);
     else if (local && isLocal === null) continue;
-    else if (number || isLocal) {
-      bound.push({ name: number ? Number(number) : null, isLocal });
-    } else state.hasComputedName = true;
+    else if (number || isLocal) bound.push({ name: number ? Number(number) : null, isLocal });
+    else state.hasComputedName = true;
   }
   return bound;
 }
@@ -172,9 +171,7 @@ export function noteProcedure(state: HiddenState, text: RawText, depth = 1): str
   if (noteCode(state, code).length > 0) state.hasComputedName = true;
   state.catchesErrors ||= /\bexception\s+when\b/.test(code);
   state.readsSequence ||= /\b(?:curr|last)val\s*\(/.test(code);
-  if (/\bexecute\b/.test(code) || RUNS_STRINGS.test(code)) {
-    noteStrings(state, split, depth);
-  }
+  if (/\bexecute\b/.test(code) || RUNS_STRINGS.test(code)) noteStrings(state, split, depth);
   return code;
 }
 
@@ -218,9 +215,7 @@ export function mayChangeHiddenState(bytes: Uint8Array, from: number, to: number
     const byte = bytes[at] ?? 0;
     window = window << 8 | byte | 32;
     hasSet ||= (window & 0xffffff) === SET_WORD;
-    if (hasSet && byte === DOT || byte === BACKSLASH || WINDOWS[slotOf(window)] === window) {
-      return true;
-    }
+    if (hasSet && byte === DOT || byte === BACKSLASH || WINDOWS[slotOf(window)] === window) return true;
   }
   return false;
 }
@@ -233,7 +228,7 @@ interface SplitSql {
   readonly strings: readonly { readonly at: number; readonly text: RawText }[];
   /** The offsets in the text of the semicolons between statements. */
   readonly ends: readonly number[];
-  /** Whether a backslash leaves it to the session's settings where a string ends. */
+  /** Whether a backslash makes the end of a string depend on the session's settings. */
   readonly isAmbiguous: boolean;
 }
 
@@ -271,9 +266,7 @@ function closingQuote(text: RawText, from: number, opening: string): number {
 /** Only what an escape gives in ASCII matters here. */
 function unescape(escape: string, radix: number): string {
   if (escape === "''") return "'";
-  if (escape.length === 2 && !/\d/.test(escape)) {
-    return /[nrtf]/.test(escape) ? "\n" : escape.slice(1);
-  }
+  if (escape.length === 2 && !/\d/.test(escape)) return /[nrtf]/.test(escape) ? "\n" : escape.slice(1);
   const digits = escape.replace(/^\\[xuU+]?/, "");
   const code = parseInt(digits, /^\\\d/.test(escape) ? radix : 16);
   return code < 128 ? String.fromCharCode(code) : "\x80";
@@ -292,17 +285,13 @@ function quotedAt(text: RawText, from: number, opening: string): { raw: RawText;
     const end = closingQuote(text, from, opening);
     raw += text.slice(from, end);
     CONTINUATION.lastIndex = end + 1;
-    if (opening.endsWith('"') || !CONTINUATION.test(text)) {
-      return { raw, end: end + 1 };
-    }
+    if (opening.endsWith('"') || !CONTINUATION.test(text)) return { raw, end: end + 1 };
   }
 }
 
 function contentOf(raw: RawText, opening: string): RawText {
   if (opening.startsWith("$")) return raw;
-  if (opening.includes("&")) {
-    return raw.replaceAll(UNICODE_ESCAPE, (one) => unescape(one, 16));
-  }
+  if (opening.includes("&")) return raw.replaceAll(UNICODE_ESCAPE, (one) => unescape(one, 16));
   return opening.length === 2 ? raw.replaceAll(ESCAPE, (one) => unescape(one, 8)) : raw.replaceAll("''", "'");
 }
 
@@ -352,7 +341,7 @@ const READ_AFTER =
 const STYLE =
   /\b(?:(?:re)?set\s+(?:(?:session|local)\s+)?|set_config\s*\(\s*')(?:datestyle|intervalstyle|time\s*zone|standard_conforming_strings)\b/;
 
-/** Whether code sets a style of dates or strings. The server reports only what is left of that at the end of a request. */
+/** Whether code sets a style of dates or strings. The server reports only the net change at the end of a request. */
 export function setsStyle(code: string): boolean {
   return STYLE.test(code);
 }
@@ -360,7 +349,6 @@ export function setsStyle(code: string): boolean {
 /**
  * Notes a whole statement.
  *
- * @param notes The session's notes.
  * @param name Its name in a Parse message; null in a simple query.
  * @returns Its code, in lower case and without comments and strings.
  */

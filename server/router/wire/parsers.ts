@@ -34,7 +34,7 @@ const IDLE = codeOf("I");
 const CANCELLED_WAIT = new TextEncoder().encode("RSyncRepWaitForLSN");
 /** How much of a message is buffered. The warning of interest names its routine well within this. */
 const MAX_KEPT_BYTES = 4096;
-/** The parameters by which a constant in a statement is read when that is prepared. */
+/** The parameters that determine how literals are parsed when a statement is prepared. */
 const CONSTANT_STYLES = ["DateStyle", "IntervalStyle", "TimeZone", "standard_conforming_strings"];
 /** A server reports about fifteen. */
 const MAX_PARAMETERS = 100;
@@ -71,7 +71,7 @@ export function splitParameter(body: RawText): [name: RawText, value: RawText] {
   return [name, value];
 }
 
-/** Where a parser is in a stream of messages. */
+/** A parser's position in a stream of messages. */
 export class MessageFraming {
   /** How many bytes of the next message's type and length have arrived. */
   headerSize = 0;
@@ -88,7 +88,10 @@ export class MessageFraming {
     return this.headerSize === 0 && this.left === 0 && !this.isLost;
   }
 
-  /** Reads type and length as far as they are there, and returns the next offset. They are complete if `headerSize` is 0. */
+  /**
+   * Reads type and length as far as they are there, and returns the next offset. They are complete if `headerSize` is
+   * 0.
+   */
   readHeader(bytes: Uint8Array, at: number, size: number): number {
     if (this.headerSize === 0) {
       this.type = bytes[at++] ?? 0;
@@ -105,7 +108,7 @@ export class MessageFraming {
     return at;
   }
 
-  /** Skips a client's messages up to the end of a request. Returns the offset after it; null if it goes on. */
+  /** Skips a client's messages up to the end of a request. Returns the offset after it; null if it continues. */
   skipRequest(bytes: Uint8Array): number | null {
     for (let at = 0; at < bytes.length && !this.isLost;) {
       if (this.left === 0) at = this.readHeader(bytes, at, bytes.length);
@@ -166,9 +169,7 @@ export class BackendParser {
           if (isCancelledWaitNotice(bytes, at, at += left)) return start;
           continue;
         }
-        if (type === ERROR && isNew && left <= size - at) {
-          this.errors?.push(start);
-        }
+        if (type === ERROR && isNew && left <= size - at) this.errors?.push(start);
         this.#begin(type, left);
       }
       const taken = Math.min(framing.left, size - at);
@@ -177,9 +178,7 @@ export class BackendParser {
         const offset = Math.min(framing.length - 4 - framing.left, kept.length);
         kept.set(bytes.subarray(at, at + Math.min(taken, kept.length - offset)), offset);
       }
-      if (framing.type === READY && taken > 0) {
-        this.isInTransaction = bytes[at] !== IDLE;
-      }
+      if (framing.type === READY && taken > 0) this.isInTransaction = bytes[at] !== IDLE;
       framing.left -= taken;
       at += taken;
       if (framing.left === 0 && kept !== null && !this.#end(framing.type, kept)) return start;
@@ -248,7 +247,7 @@ export class FrontendParser {
   unnamedSize = 0;
   /** Whether the client has prepared a statement that it may use again. */
   hasPrepared = false;
-  /** What the statements have said of state that PostgreSQL does not list; null for nothing. */
+  /** The notes on hidden state taken from the statements; null if there are none. */
   notes: HiddenState | null = null;
   /** The bodies of the password messages; null after the login. */
   responses: RawText[] | null = [];
@@ -267,7 +266,9 @@ export class FrontendParser {
   /** The earlier pieces of the current statement, or their end. */
   #overlap: RawText = "";
 
-  /** The body of the last Parse without a name, which PostgreSQL lists nowhere: empty for none, null if it was too long. */
+  /**
+   * The body of the last Parse without a name, which PostgreSQL lists nowhere: empty for none, null if it was too long.
+   */
   unnamedStatement(): RawText | null {
     if (this.unnamedSize > MAX_UNNAMED_BYTES) return null;
     return this.#unnamed ? rawTextOf(this.#unnamed, 0, this.unnamedSize) : "";
@@ -350,9 +351,7 @@ export class FrontendParser {
     if (type === PARSE) this.#keepUnnamed(bytes, from, to, offset);
     if (type === QUERY || type === PARSE) this.#readStatement(bytes, from, to);
     if (offset > 0) return;
-    if (type === BIND && notes !== null && notes.bound.size > 0) {
-      noteBind(notes, rawTextOf(bytes, from, to));
-    }
+    if (type === BIND && notes !== null && notes.bound.size > 0) noteBind(notes, rawTextOf(bytes, from, to));
     if (type !== FUNCTION_CALL) return;
     const called = rawTextOf(bytes, from, Math.min(to, from + 4));
     if (called.length < 4 || STATEFUL_FUNCTIONS.includes(rawIntegerAt(called))) {
@@ -396,9 +395,7 @@ export class FrontendParser {
     }
     const size = this.unnamedSize = this.framing.length - 4;
     if (size > MAX_UNNAMED_BYTES) return;
-    if (this.#unnamed === null || this.#unnamed.length < size) {
-      this.#unnamed = new Uint8Array(size);
-    }
+    if (this.#unnamed === null || this.#unnamed.length < size) this.#unnamed = new Uint8Array(size);
     this.#unnamed.set(bytes.subarray(from, to), offset);
   }
 }

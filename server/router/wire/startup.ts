@@ -19,7 +19,7 @@ import { READ_AFTER_SETTING } from "./hidden_state.ts";
 const TLS_HANDSHAKE = 0x16;
 const MIN_CANCEL_BYTES = 16;
 const MAX_CANCEL_BYTES = 12 + 256;
-/** PostgreSQL cuts longer names off. */
+/** PostgreSQL truncates longer names. */
 const MAX_NAME_BYTES = 63;
 const READ_AFTER_OPTION = /pgraft\.read[_-]after=(\S*)/i;
 /** PostgreSQL's name in ALPN. */
@@ -77,23 +77,17 @@ export function parseFirstPacket(bytes: Uint8Array): FirstPacket {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   const size = view.getUint32(0);
   const code = view.getUint32(4);
-  if (size < 8 || size > MAX_STARTUP_BYTES) {
-    return bad(`invalid startup packet length: ${size} bytes`);
-  }
+  if (size < 8 || size > MAX_STARTUP_BYTES) return bad(`invalid startup packet length: ${size} bytes`);
   switch (code) {
     case SSL_REQUEST:
     case GSS_REQUEST:
       return size === 8 ? { kind: "encryption", isTls: code === SSL_REQUEST } : bad("invalid request length");
     case CANCEL_REQUEST:
-      if (size < MIN_CANCEL_BYTES || size > MAX_CANCEL_BYTES) {
-        return bad("invalid request length");
-      }
+      if (size < MIN_CANCEL_BYTES || size > MAX_CANCEL_BYTES) return bad("invalid request length");
       if (bytes.length < size) return { kind: "partial" };
       return { kind: "cancel", ...cancelKeyOf(rawTextOf(bytes, 8, size)) };
   }
-  if (code >>> 16 < 2 || code >>> 16 > 3) {
-    return bad(`protocol ${code >>> 16}.${code & 0xffff} is not known`);
-  }
+  if (code >>> 16 < 2 || code >>> 16 > 3) return bad(`protocol ${code >>> 16}.${code & 0xffff} is not known`);
   return bytes.length < size ? { kind: "partial" } : { kind: "session" };
 }
 
@@ -189,16 +183,12 @@ export function readProxyHeader(bytes: Uint8Array): ProxyHeader {
   const version = view.getUint8(12) >> 4;
   const command = view.getUint8(12) & 0xf;
   const size = PROXY_FIXED_BYTES + view.getUint16(14);
-  if (version !== PROXY_VERSION || command > PROXY_RELAYED || size > MAX_PROXY_BYTES) {
-    return { kind: "bad" };
-  }
+  if (version !== PROXY_VERSION || command > PROXY_RELAYED || size > MAX_PROXY_BYTES) return { kind: "bad" };
   if (bytes.length < size) return { kind: "partial" };
   const hostBytes = PROXY_HOST_BYTES.get(view.getUint8(13));
   // The two hosts come first, and then the two ports.
   const portAt = PROXY_FIXED_BYTES + 2 * (hostBytes ?? 0);
-  if (command === PROXY_LOCAL || !hostBytes || size < portAt + 4) {
-    return { kind: "header", size, from: null };
-  }
+  if (command === PROXY_LOCAL || !hostBytes || size < portAt + 4) return { kind: "header", size, from: null };
   const host = ipText(bytes.subarray(PROXY_FIXED_BYTES, PROXY_FIXED_BYTES + hostBytes));
   return { kind: "header", size, from: { host, port: view.getUint16(portAt) } };
 }

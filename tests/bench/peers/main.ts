@@ -71,7 +71,7 @@ async function createNode(nodeId: number, way: Way, directory: string): Promise<
     incarnation: nodeId,
     clusterId: "bench",
     secret: SECRET,
-    onTrouble: (_peer, what) => troubles.push(what),
+    onProblem: (_peer, what) => troubles.push(what),
     listen: { host: HOST, port: 0 },
   });
 }

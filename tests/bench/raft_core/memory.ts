@@ -1,4 +1,4 @@
-import { createSlab } from "../../../base/mod.ts";
+import { Slab } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
 import type { Entry } from "../../../raft/mod.ts";
 import { encodeOperation } from "../../../raft/node/mod.ts";
@@ -27,7 +27,7 @@ async function heldBytes(make: () => readonly Entry[] | Promise<readonly Entry[]
 /** The memory of entries that were proposed here. */
 export async function proposedBytes(count: number, dataBytes: number): Promise<number> {
   const operation = { kind: "custom", data: new Uint8Array(dataBytes) } as const;
-  const slab = createSlab();
+  const slab = new Slab();
   return await heldBytes(() =>
     Array.from({ length: count }, (_, at): Entry => {
       const id = { session: 1, sequence: at, ackedBelow: at };

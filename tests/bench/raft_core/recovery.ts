@@ -1,4 +1,4 @@
-import { createSlab, seededRandom } from "../../../base/mod.ts";
+import { seededRandom, Slab } from "../../../base/mod.ts";
 import { createFileLogStore } from "../../../raft/log/mod.ts";
 import { DEFAULT_CORE_OPTIONS, type Entry, type StoredLog } from "../../../raft/mod.ts";
 import { Driver } from "../../../raft/node/driver.ts";
@@ -10,7 +10,7 @@ import { writeLog } from "./files.ts";
 /** The value size of each put in the log. */
 export const VALUE_BYTES = 256;
 const SESSION = 7;
-const SLAB = createSlab();
+const SLAB = new Slab();
 const KEYS = 10_000;
 const VALUE = textToByteString("v".repeat(VALUE_BYTES));
 

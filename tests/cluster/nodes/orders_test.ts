@@ -61,7 +61,7 @@ longTest(
 );
 
 longTest(
-  "a transfer that is asked of a follower answers with the leader that it was to have",
+  "a transfer requested at a follower answers with the intended leader",
   () =>
     withCluster({}, async (cluster) => {
       for (let round = 0; round < 6; round++) {
@@ -157,7 +157,7 @@ Deno.test("no change happens after its caller was told that it did not:", (t) =>
     await t.step("those that wait for a majority when it comes back", () => giveUpWithoutMajority(cluster));
   }));
 
-Deno.test("an order that the leader takes with it has an unknown outcome", () =>
+Deno.test("a request that the leader dies with has an unknown outcome", () =>
   // The frozen leader stays the leader, however slow the machine is.
   withCluster({ flags: { "raft-election-timeout": "1min" } }, async (cluster) => {
     const leader = await cluster.leader();

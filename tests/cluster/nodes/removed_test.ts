@@ -127,7 +127,7 @@ async function configurationIndexOf({ client }: ClusterNode): Promise<number> {
   return (answer as { configuration_index: number }).configuration_index;
 }
 
-Deno.test("a removed machine gets nothing any more with what is on its disk, under no name", () =>
+Deno.test("a removed machine gains no access with the files on its disk, under any name", () =>
   withCluster({}, async (cluster) => {
     const leader = await cluster.leader();
     const [other, removed] = cluster.nodes.filter((node) => node !== leader);

@@ -53,7 +53,7 @@ function check({ config }: Place, ...more: string[]): Promise<{ code: number; sa
 }
 
 Deno.test({
-  name: "serve --check says how the node's user comes to read a secret, and is content when that was done",
+  name: "serve --check says how to let the node's user read a secret, and passes once that is done",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {
@@ -78,7 +78,7 @@ Deno.test({
 });
 
 Deno.test({
-  name: "root becomes nobody that others name: who can change the configuration is refused",
+  name: "root refuses to switch users by a configuration that others can change",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {
@@ -102,7 +102,7 @@ Deno.test({
 });
 
 Deno.test({
-  name: "root gives a directory to the node's user where root says so, and not where that user does",
+  name: "root gives a directory to the node's user only by a configuration that root controls",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async ({ root, config, secret }) => {
@@ -126,7 +126,7 @@ Deno.test({
 });
 
 Deno.test({
-  name: "root runs no node as root, nor as somebody who is not there",
+  name: "root runs no node as root, nor as an unknown user",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {
@@ -140,7 +140,7 @@ Deno.test({
 });
 
 Deno.test({
-  name: "an ordinary user runs a node as no other",
+  name: "an ordinary user cannot run a node as another user",
   ignore: !IS_ROOT,
   fn: () =>
     inPlace(async (place) => {

@@ -139,7 +139,7 @@ async function check(files: TlsFiles): Promise<void> {
   await verifyTls(files, await readTlsFiles(files), USE, new Date());
 }
 
-Deno.test("certificates are refused before anything starts, in a sentence with the way out", (t) =>
+Deno.test("certificates are refused before anything starts, with the remedy", (t) =>
   withGround(async (ground) => {
     await check(filesOf(ground, ground.good));
     for (const { what, files, says } of CASES) {
@@ -222,7 +222,7 @@ async function withStore(
   }
 }
 
-Deno.test("a store takes over what can be used, and keeps what it has otherwise", () =>
+Deno.test("a store loads usable certificates, and otherwise keeps its current ones", () =>
   withGround(async (ground) => {
     const { ours, theirs, good } = ground;
     await withStore(ground, good, () => new Date(), async ({ lines, store }) => {
@@ -246,7 +246,7 @@ Deno.test("a store takes over what can be used, and keeps what it has otherwise"
     });
   }));
 
-Deno.test("a store tells once a day that its certificate ends, and at once that it has ended", () =>
+Deno.test("a store warns once a day that its certificate will expire, and at once that it has", () =>
   withGround(async (ground) => {
     const files = await ground.ours.issue("day", { lifeMs: 24 * HOUR_MS });
     const startMs = Date.now();

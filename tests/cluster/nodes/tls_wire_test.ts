@@ -123,7 +123,7 @@ const WAYS: [what: string, one: (ours: Authority) => PeerOptions, two: (ours: Au
 ];
 
 for (const [what, one, two] of WAYS) {
-  Deno.test(`peers talk both ways, and send each other all of a feed: ${what}`, () =>
+  Deno.test(`peers talk both ways, and send each other a whole download: ${what}`, () =>
     withCertificates(async (directory) => {
       const ours = await makeAuthority(directory);
       await withPeers([one(ours), two(ours)], async (first, second) => {
@@ -147,7 +147,7 @@ const STRANGERS: [what: string, two: (theirs: Authority) => PeerOptions][] = [[
 ], ["no TLS", () => ({ authority: null })]];
 
 for (const [what, two] of STRANGERS) {
-  Deno.test(`a peer with ${what} is told to be untrusted, once, and never talked to`, () =>
+  Deno.test(`a peer with ${what} is reported as untrusted once, and never talked to`, () =>
     withCertificates(async (directory) => {
       const ours = await makeAuthority(directory, "ours");
       const theirs = await makeAuthority(directory, "theirs");

@@ -58,6 +58,6 @@ export function runOn({ local, sql }: Node, raft: Partial<RaftServer>): BridgeCo
 
 /** Applies a command as the next entry, and returns its result. */
 export function applyTo<S, C, R>(machine: NodeMachine, part: StatePart<S, C, R>, command: NoInfer<C>): R {
-  const data = encodePartOperation({ part: part.id, once: null, data: part.commands.encode(command) });
+  const data = encodePartOperation({ part: part.id, idempotencyKey: null, data: part.commands.encode(command) });
   return part.results.decode(machine.applyOperation({ kind: "custom", data }, machine.getLastAppliedIndex() + 1));
 }

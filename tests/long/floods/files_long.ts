@@ -6,7 +6,7 @@ import { withPgCluster } from "../../kits/postgres/mod.ts";
 const FILE_LIMIT = 1024;
 const CONNECTIONS = 1500;
 
-Deno.test("connections to all ports can't take the files that a node needs", () =>
+Deno.test("connections to all ports can't exhaust the file descriptors that a node needs", () =>
   withPgCluster(
     { size: 1, command: ["prlimit", `--nofile=${FILE_LIMIT}`, Deno.execPath(), ...RUN_PGRAFT] },
     async (cluster) => {

@@ -19,7 +19,7 @@ function open(server: S3Server, changes: Changes = {}): ReturnType<typeof create
 async function checkFaults(t: Deno.TestContext, server: S3Server): Promise<void> {
   using store = open(server);
   for (const fault of ["slow", "500", "away", "half upload", "half answer", "lost answer", "random mix"] as const) {
-    await t.step(`each call gets over the fault "${fault}"`, async () => {
+    await t.step(`each call survives the fault "${fault}"`, async () => {
       for (const bytes of [randomObject(5000), randomObject(500_000)]) {
         const folder = `${fault.replace(" ", "-")}/${bytes.length}`;
         server.setFault(fault, 2);

@@ -12,7 +12,7 @@ async function remembered({ client }: ClusterNode): Promise<string[]> {
   return events.slice(1).map(({ event, data }) => `${event} ${JSON.parse(data).text}`);
 }
 
-Deno.test("every node tells of a leader that is lost and of the next one, and a node that comes back of nothing old", () =>
+Deno.test("every node reports a lost leader and the next one, and a node that comes back reports nothing old", () =>
   withCluster({}, async (cluster) => {
     const first = await cluster.leader();
     // A node records no event for an entry that was committed before its first linearizable read.
@@ -83,7 +83,7 @@ Deno.test("ctl watch prints every revision once and in order across leaders and 
     assertEquals((await watching.ended).code, 130);
   }));
 
-Deno.test("changes are written down in a node's log with who made them, and no secret of theirs", () =>
+Deno.test("changes are audited in a node's log with their author, and without secrets", () =>
   withCluster({ size: 1 }, async (cluster) => {
     const { client } = cluster.node(1);
     const secret = "hunter2hunter2";

@@ -124,7 +124,7 @@ Deno.test("watchers see every revision once and in order across leaders that are
     }
   }));
 
-Deno.test("a node that took in a snapshot tells watchers of what it never saw, and skips nothing", () =>
+Deno.test("a node that installed a snapshot tells watchers of the revisions that it never saw, and skips nothing", () =>
   withCluster({ flags: { "raft-snapshot-distance": "100" } }, async (cluster) => {
     const leader = await cluster.leader();
     const behind = cluster.nodes.find(({ id }) => id !== leader.id);

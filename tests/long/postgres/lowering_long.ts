@@ -76,7 +76,7 @@ const LAST: PgTestScenario = [
   },
 ];
 
-Deno.test("no acknowledged row is lost while what standbys must match goes down:", (t) =>
+Deno.test("no acknowledged row is lost while the limits that standbys must match are lowered:", (t) =>
   withPgCluster(
     { parameters: { max_connections: String(FOUNDED_WITH) } },
     (cluster) => runScenarios(t, cluster, [...SCENARIOS, LAST]),

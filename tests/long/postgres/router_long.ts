@@ -13,7 +13,7 @@ const WARM_UP_SESSIONS = 60_000;
 const AT_ONCE = 16;
 const PARAMETERS = { max_connections: "400" };
 
-Deno.test("200 clients through three routers outlive failovers: none hangs, none is led astray", () =>
+Deno.test("200 clients through three routers survive failovers: none hangs, none is misrouted", () =>
   withPgCluster({ parameters: PARAMETERS }, async (cluster) => {
     // Among this many clients a login takes longer than the ledger's default timeout, on two cores about 0.8 s.
     await using ledger = startLedger({ hosts: cluster.routers(), writers: 6, connectMs: CLIENT_DEADLINE_MS });
