@@ -116,7 +116,10 @@ async function surveyLines({ client }: CtlSession): Promise<string[]> {
   ];
 }
 
-/** What a change of primary would empty, and the databases whose sessions would all end. Only a person reads it. */
+/**
+ * Warns of the unlogged tables that a change of primary would empty, and of the databases whose sessions can't move.
+ * Only for human-readable output.
+ */
 export async function moveRiskLines({ client }: CtlSession, { yes, dryRun }: ConfirmFlags): Promise<string[]> {
   if (yes && !dryRun) return [];
   try {
@@ -149,7 +152,7 @@ async function switchOver(
   leader: number | null,
 ): Outcome {
   const atMs = options.at?.(session.io.now()) ?? null;
-  // This read also moves a responsive node to the front.
+  // This read also moves a responsive node to the front of the list.
   const { primary } = await session.client.cluster();
   // The primary may change while the question is open, or before the scheduled time.
   const from = leader ?? (options.yes && atMs === null ? null : primary?.id ?? null);

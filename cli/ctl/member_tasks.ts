@@ -143,7 +143,6 @@ async function setMaintenance(
   await session.printSuccess(answer, `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`);
 }
 
-/** The commands that run a task on a node's PostgreSQL. */
 export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl reload",
@@ -199,7 +198,6 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   }),
 ];
 
-/** The commands that take a node out of service and back. */
 export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl maintenance",

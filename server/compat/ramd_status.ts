@@ -134,7 +134,6 @@ function auditEntryToJson(entry: AuditEntry): JsonOf<typeof RAMD_AUDIT_RESPONSE>
   };
 }
 
-/** Describes all members. */
 function ramdNodesOf(ha: Ha): RamdNodeJson[] {
   const primary = openPrimaryOf(ha);
   return clusterToJson(ha).members.map((member) => {
@@ -163,7 +162,6 @@ export function requireRamdNode(ha: Ha, id: number): RamdNodeJson {
   throw new Problem("not_found", "Node not found");
 }
 
-/** Describes the cluster. */
 function ramdClusterOf(ha: Ha): RamdClusterJson {
   const { leaderId } = ha.node.status();
   const nodes = ramdNodesOf(ha);
@@ -193,7 +191,6 @@ export function ramdMaintenanceOf(ha: Ha, id: number): JsonOf<typeof RAMD_MAINTE
   return success({ maintenance_mode: isOn, message: `${name} is ${isOn ? "in" : "not in"} maintenance` });
 }
 
-/** Describes synchronous replication. */
 export function ramdSyncOf(ha: Ha): JsonOf<typeof RAMD_SYNC_RESPONSE> {
   const state = ha.joined().state();
   const rule = newestRule(state);
@@ -209,7 +206,7 @@ export function ramdSyncOf(ha: Ha): JsonOf<typeof RAMD_SYNC_RESPONSE> {
   });
 }
 
-/** The changes of primary up to an epoch. The history forgets old ones, and a counter must not. */
+/** The changes of primary up to an epoch. The history drops old records, but a counter must never decrease. */
 interface Changes {
   epoch: number;
   all: number;
@@ -344,7 +341,7 @@ function countChanges(changes: Changes, history: readonly HistoryRecord[]): void
   }
 }
 
-/** Creates the function that renders ramd's metrics. A node has none until it has joined. */
+/** Returns a function that renders ramd's metrics. A node has none until it has joined. */
 function createRamdMetrics(ha: Ha): (facts: ServerFacts | null, samples: readonly SeriesSample[]) => string {
   const changes: Changes = { epoch: 0, all: 0, planned: 0 };
   let last = { atMs: ha.node.startedAtMs, cpuMs: 0 };

@@ -16,14 +16,13 @@ import {
 } from "./schemas.ts";
 import { KV } from "./state.ts";
 
-/** The shortest time to live; etcd rounds up, too. */
+/** The minimum TTL; etcd rounds up, too. */
 const MIN_TTL_SECONDS = 1;
 const ID_BYTES = 6;
 const LEASE_NOT_FOUND = "etcdserver: requested lease not found";
 
 const ID = { ID: UNSIGNED_FIELD };
 
-/** Etcd's lease and compaction routes. */
 export function etcdLeaseRoutes(node: LocalNode): Route[] {
   return [
     defineRoute("POST /v3/lease/grant", {

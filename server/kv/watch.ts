@@ -198,9 +198,7 @@ export class WatchHub {
       first: format.started(after),
       keepAlive: () => format.progress(at.through),
       mustEnd: () => {
-        if (node.signal.aborted || node.stage === "removed") {
-          return format.ended({ kind: "stopping" });
-        }
+        if (node.signal.aborted || node.stage === "removed") return format.ended({ kind: "stopping" });
         const oldest = kv.oldestRevision();
         return at.through + 1 < oldest ? format.ended({ kind: "compacted", oldest }) : null;
       },
@@ -215,9 +213,7 @@ export class WatchHub {
           const messages = next.revisions.flatMap((one) => format.revision(one) ?? []);
           at.through = next.through;
           at.told += messages.length;
-          if (messages.length > 0 || at.through >= kv.revision()) {
-            return messages;
-          }
+          if (messages.length > 0 || at.through >= kv.revision()) return messages;
         }
       },
       subscribe: (listener) => {

@@ -66,9 +66,7 @@ function signInForm() {
     event.preventDefault();
     signIn(`${new FormData(event.target).get("token")}`.trim());
   };
-  if (connection && silence === null) {
-    return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
-  }
+  if (connection && silence === null) return h("main", { key: "waiting" }, tag("h1.unseen", "Connecting"));
   const trouble = refusal ?? (silence && `${asSentence(silence)} The page keeps trying.`);
   return h(
     "main.entrance",
@@ -145,7 +143,7 @@ function wantedReads() {
   return overview ? shownView().reads(overview) : [];
 }
 
-/** Reads what the shown view needs. A path is asked for once at a time. */
+/** Fetches what the current view needs, with at most one request per path in flight. */
 function readView() {
   return Promise.all(
     wantedReads().map(async (request) => {
@@ -193,9 +191,7 @@ function drawPage() {
   const widthPx = ROOT.querySelector(".picture")?.clientWidth;
   if (!widthPx) return;
   const pictureRem = widthPx / parseFloat(getComputedStyle(document.documentElement).fontSize);
-  if (Math.abs(pictureRem - state.pictureRem) > 0.05) {
-    update({ pictureRem });
-  }
+  if (Math.abs(pictureRem - state.pictureRem) > 0.05) update({ pictureRem });
 }
 
 /**
@@ -257,9 +253,7 @@ async function followAddress() {
 
 function advanceReplay() {
   const { step, isPlaying } = state.replay;
-  if (isPlaying) {
-    update({ replay: { step: step + 1, isPlaying: step + 2 < REPLAY_STEPS } });
-  }
+  if (isPlaying) update({ replay: { step: step + 1, isPlaying: step + 2 < REPLAY_STEPS } });
 }
 
 drawWith(drawPage);
@@ -275,7 +269,7 @@ setInterval(async () => {
 addEventListener("resize", () => update());
 addEventListener("hashchange", async () => {
   const following = followAddress();
-  // The link that was followed may be gone, and the keyboard needs a place.
+  // The link that was followed may be gone, so move the keyboard focus.
   queueMicrotask(() => /** @type {HTMLElement | null} */ (ROOT.querySelector(".view"))?.focus({ preventScroll: true }));
   await following;
 });

@@ -4,8 +4,11 @@
  *
  * @module
  */
-import type { ResponseFrom, RouteName } from "../../api.ts";
+import type { BackupsJson } from "../../backup/schemas.ts";
+import type * as ha from "../../ha/schemas.ts";
 import type * as health from "../../health/schemas.ts";
+import type { JsonOf } from "../../platform/http/schemas.ts";
+import type { ResponseFrom, RouteName } from "../../api.ts";
 
 export type * from "../../api.ts";
 export type { BackupsJson } from "../../backup/schemas.ts";
@@ -102,7 +105,7 @@ export interface PageAction {
 /** What would happen. */
 export interface ActionPlan {
   readonly effects: readonly string[];
-  /** Does exactly that. Null if there is nothing to do. */
+  /** Executes the plan. Null if there is nothing to do. */
   readonly run: (() => Promise<ActionOutcome>) | null;
 }
 

@@ -54,13 +54,7 @@ export function isTokenName(name: string): boolean {
   return /^[A-Za-z0-9][A-Za-z0-9.-]{0,62}$/.test(name);
 }
 
-/**
- * Finds a valid token.
- *
- * @param hash The hash of the presented token.
- * @param nowMs The time of day.
- * @returns The token, or null when there is none or it has expired.
- */
+/** Finds a token; null if it is unknown or has expired by the wall-clock time `nowMs`. */
 export function findToken(table: TokenTable, hash: string, nowMs: number): NamedToken | null {
   const token = table.get(hash);
   return token && !hasExpired(token, nowMs) ? token : null;
