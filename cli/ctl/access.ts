@@ -40,9 +40,7 @@ async function readPassword(
   { io }: CtlSession,
   { password, passwordFile }: Values<typeof PASSWORD_OPTIONS>,
 ): Promise<string | null> {
-  if (passwordFile !== null) {
-    return (await readExactText(io, passwordFile)).replace(/\r?\n$/, "");
-  }
+  if (passwordFile !== null) return (await readExactText(io, passwordFile)).replace(/\r?\n$/, "");
   if (!password) return null;
   const typed = await promptForPassword(io, "New password");
   if (typed === await promptForPassword(io, "Again")) return typed;

@@ -25,9 +25,7 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
         : { text: job.text && `Node ${job.member_id}: ${job.text}`, result: null };
     },
   });
-  if (ended.state === "failed") {
-    throw commandFailure(`${name} has failed on node ${ended.member_id}. ${ended.text}`);
-  }
+  if (ended.state === "failed") throw commandFailure(`${name} has failed on node ${ended.member_id}. ${ended.text}`);
   await session.printSuccess(ended, escapeLine(ended.text));
 }
 
@@ -103,9 +101,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
       const backup = (await session.client.call("GET /v1/backups")).backups.findLast(({ id, name }) =>
         [null, id, name].includes(args.backup)
       );
-      if (!backup) {
-        throw commandFailure(`There is no such backup; ${LIST_COMMAND} shows them`);
-      }
+      if (!backup) throw commandFailure(`There is no such backup; ${LIST_COMMAND} shows them`);
       await session.print(backup, backupLines(backup));
     },
   }),

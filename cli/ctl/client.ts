@@ -457,9 +457,7 @@ class Call {
 
 async function readResponse(response: Response): Promise<AttemptOutcome> {
   const bytes = response.body === null ? new Uint8Array() : await readBounded(response.body, MAX_RESPONSE_BYTES);
-  if (bytes === null) {
-    return { kind: "broken", reason: `the answer is larger than ${MAX_RESPONSE_BYTES} bytes` };
-  }
+  if (bytes === null) return { kind: "broken", reason: `the answer is larger than ${MAX_RESPONSE_BYTES} bytes` };
   const body = parseJsonBody(new TextDecoder().decode(bytes) || "{}");
   if (!response.ok) {
     const problem = readProblem(response.status, body);

@@ -103,9 +103,7 @@ async function replaceConfig(
     to !== null || !(isClusterSetting(name) || name === HBA_ORDER)
   );
   const lines = changes.map(formatConfigChange);
-  if (dryRun || changes.length === 0) {
-    return await session.print({ changes }, lines.join("\n") || "Nothing differs");
-  }
+  if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
   await session.mayProceed({ yes }, lines);
   const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));
   return await submitConfigChange(session, "POST /v1/config", body, { comment, expect: config.version });
@@ -138,9 +136,8 @@ async function editConfig(session: CtlSession, config: ConfigJson, options: Edit
     isUnsaved = false;
     return code;
   } finally {
-    if (isUnsaved) {
-      await session.note(`Your text is kept in ${path}, for --replace`);
-    } else await Deno.remove(path);
+    if (isUnsaved) await session.note(`Your text is kept in ${path}, for --replace`);
+    else await Deno.remove(path);
   }
 }
 
@@ -178,9 +175,7 @@ function parseConfigSections(text: string): Map<string, string> {
   const wrong = [...errors, ...misplaced].map(({ line, message }) => `Line ${line}: ${message}`);
   // An empty file is more likely an accident than the wish to remove every rule.
   if (entries.length === 0) wrong.push("It holds no setting");
-  if (wrong.length > 0) {
-    throw usageFailure("The new configuration can't be read, and nothing was changed", ...wrong);
-  }
+  if (wrong.length > 0) throw usageFailure("The new configuration can't be read, and nothing was changed", ...wrong);
   const rules = entries.filter(({ section }) => section === HBA).map(({ key, value }) => ({ name: key, rule: value }));
   return new Map([
     ...entries.filter(({ section }) => section !== HBA).map(({ key, value }) => [key.toLowerCase(), value] as const),
@@ -261,9 +256,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
         ...args.parameters.map(readAssignment),
         ...options.unset.map((name): [string, null] => [name, null]),
       ];
-      if (given.length === 0) {
-        throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
-      }
+      if (given.length === 0) throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
       const body = configChangeBody(given);
       return await submitConfigChange(session, "POST /v1/config", body, options);
     },
@@ -314,13 +307,9 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     run: async ({ options }, session) => {
       const { io } = session;
       const { replace, pg } = options;
-      if (replace !== null && pg.length > 0) {
-        throw usageFailure("Give either --replace or --pg");
-      }
+      if (replace !== null && pg.length > 0) throw usageFailure("Give either --replace or --pg");
       const config = await fetchConfig(session, null);
-      if (pg.length > 0) {
-        return await replaceConfig(session, config, withParameters(config, pg), options);
-      }
+      if (pg.length > 0) return await replaceConfig(session, config, withParameters(config, pg), options);
       if (replace === null) return await editConfig(session, config, options);
       const text = replace === "-" ? new TextDecoder().decode(await io.readInput()) : await readNamedText(io, replace);
       return await replaceConfig(session, config, parseConfigSections(text), options);

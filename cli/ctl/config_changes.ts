@@ -74,9 +74,7 @@ export async function submitConfigChange(
     },
   }, "pgraft ctl config history");
   const lines = answer.changes.map(formatConfigChange);
-  if (lines.length === 0) {
-    return await session.printSuccess(answer, "Nothing differs from what is in force");
-  }
+  if (lines.length === 0) return await session.printSuccess(answer, "Nothing differs from what is in force");
   if (by.dryRun) {
     const restarts = (answer.needs_restart ?? []).map((name) => `${name} takes effect after a restart.`);
     await session.mayProceed(by, [...lines, ...restarts]);
@@ -94,9 +92,7 @@ export async function submitConfigChange(
 
 /** Formats one line of a diff. */
 export function formatConfigChange({ name, from = null, to = null }: ConfigChangeJson): string {
-  if (from === null && to === null) {
-    return escapeLine(`~ ${name} ${HIDDEN_VALUE}`);
-  }
+  if (from === null && to === null) return escapeLine(`~ ${name} ${HIDDEN_VALUE}`);
   if (to === null) return escapeLine(`- ${name} = ${from}`);
   if (from === null) return escapeLine(`+ ${name} = ${to}`);
   return escapeLine(`~ ${name} = ${to} (was ${from})`);
@@ -111,13 +107,10 @@ export function configChangeBody(given: readonly [string, string | null][]): Bod
     hba_order?: string[];
   } = { parameters: {}, cluster: {} };
   for (const [name, text] of given) {
-    if (name.startsWith(HBA_PREFIX)) {
-      body.hba = { ...body.hba, [name.slice(HBA_PREFIX.length)]: text };
-    } else if (text !== null && name === HBA_ORDER) {
-      body.hba_order = text.split(",").map((one) => one.trim());
-    } else if (text !== null && isClusterSetting(name)) {
-      body.cluster[name] = text;
-    } else body.parameters[name] = text;
+    if (name.startsWith(HBA_PREFIX)) body.hba = { ...body.hba, [name.slice(HBA_PREFIX.length)]: text };
+    else if (text !== null && name === HBA_ORDER) body.hba_order = text.split(",").map((one) => one.trim());
+    else if (text !== null && isClusterSetting(name)) body.cluster[name] = text;
+    else body.parameters[name] = text;
   }
   return body;
 }
@@ -196,9 +189,7 @@ async function showTags(session: CtlSession, node: number): Outcome {
   const cluster = await session.client.cluster();
   const member = cluster.members.find((one) => one.id === node);
   const tags = member?.tags ?? {};
-  if (Object.keys(tags).length === 0) {
-    throw noDataMember(node);
-  }
+  if (Object.keys(tags).length === 0) throw noDataMember(node);
   await session.print({ id: node, tags }, tagsText(node, tags));
 }
 
@@ -296,9 +287,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
         body: { mode, author: currentAuthor(session) },
       });
       await session.printSuccess(answer, `The mode is ${mode}`);
-      if (mode === "off") {
-        await session.note("In mode off a failover may lose acknowledged commits");
-      }
+      if (mode === "off") await session.note("In mode off a failover may lose acknowledged commits");
     },
   }),
   ctlCommand({

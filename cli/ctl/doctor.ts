@@ -51,9 +51,7 @@ async function writeNewFile(file: string, text: string): Promise<void> {
 }
 
 async function printLines(session: CtlSession, lines: readonly string[]): Promise<void> {
-  for (const line of lines) {
-    await session.printItem({ line }, formatLines(line));
-  }
+  for (const line of lines) await session.printItem({ line }, formatLines(line));
 }
 
 async function followLog(session: CtlSession, start: string, read: (after: string) => Promise<LogPageJson>): Outcome {
@@ -64,9 +62,7 @@ async function followLog(session: CtlSession, start: string, read: (after: strin
     const page = await read(cursor).catch(async (error) => {
       const isFinal = error instanceof ApiFailure && FINAL_STATUSES.includes(error.problem.status);
       if (isFinal || !(error instanceof CommandFailure)) throw error;
-      if (!isAway && !signal.aborted) {
-        await session.note(`${error.message}; retrying until Ctrl-C`);
-      }
+      if (!isAway && !signal.aborted) await session.note(`${error.message}; retrying until Ctrl-C`);
       return null;
     });
     isAway = page === null;
@@ -111,9 +107,7 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
         after,
       });
     const { lines, cursor, gap } = await read(null);
-    if (gap) {
-      await session.note("Older lines can be read only on the node's machine");
-    }
+    if (gap) await session.note("Older lines can be read only on the node's machine");
     if (options.follow || output === "table") await printLines(session, lines);
     else await session.print({ lines });
     return options.follow ? await followLog(session, cursor, read) : EXIT.ok;
@@ -215,9 +209,7 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
       const { io, output } = session;
       const report = await session.client.call("GET /v1/report", { lines: options.noLogs ? 0 : null });
       const { missing } = report;
-      for (const why of missing) {
-        await session.note(`Not in the report: ${why}`);
-      }
+      for (const why of missing) await session.note(`Not in the report: ${why}`);
       if (args.file === "-") {
         await io.out(await formatData(output === "table" ? "json" : output, report));
         return;

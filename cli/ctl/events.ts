@@ -33,9 +33,7 @@ function lineOf(event: StreamEvent): string {
 
 /** Formats a control message of the stream. Returns null for an ordinary event. */
 function noteOf(event: StreamEvent): string | null {
-  if (event.event === "lost" || event.event === "end") {
-    return parseEventData(NOTICE_EVENT, event).detail;
-  }
+  if (event.event === "lost" || event.event === "end") return parseEventData(NOTICE_EVENT, event).detail;
   if (event.event !== "now") return null;
   const now = parseEventData(NOW_EVENT, event);
   return `Following node ${now.node}, which is ${now.stage}: leader ${now.leader_id} in term ${now.term}, primary ${now.primary}`;
@@ -110,9 +108,7 @@ export const WATCH_COMMAND: CliCommand = ctlCommand({
   run: ({ options, args: { what } }, session) => {
     const { exact, from, previous, base64, interval, count } = options;
     const view = VIEWS.get(what ?? "cluster");
-    if (!view || exact || previous || base64 || from !== null) {
-      return watchKeys(session, options, what);
-    }
+    if (!view || exact || previous || base64 || from !== null) return watchKeys(session, options, what);
     return printOrWatch(session, interval, () => view(session), count ?? Infinity);
   },
 });

@@ -57,9 +57,7 @@ function formatExplanation(answer: ExplainJson, { paint }: CtlSession): string {
 
 async function fetchExplanation(session: CtlSession, node: number | null): Promise<WatchOutput> {
   const answer = await session.client.call("GET /v1/explain");
-  if (node === null) {
-    return { body: answer, text: formatExplanation(answer, session) };
-  }
+  if (node === null) return { body: answer, text: formatExplanation(answer, session) };
   const isOwn = ({ member }: ExplanationJson): boolean => member === node;
   const [members, findings] = [answer.members.filter(isOwn), answer.findings.filter(isOwn)];
   if (members.length === 0) throw noDataMember(node);
@@ -101,13 +99,12 @@ function discardedLines(
 ): { readonly title: string; readonly text: string; readonly isLoss: boolean }[] {
   // Skip discarded WAL without commits: a server's shutdown also writes WAL.
   const amounts = (mayBeAcknowledged: boolean): string[] =>
-    record.given_up.filter((one) => one.commits !== 0 && one.may_be_acknowledged === mayBeAcknowledged).map((
-      { id, bytes, commits },
-    ) =>
-      bytes === null || commits === null
-        ? `node ${id}: not counted`
-        : `node ${id}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`
-    );
+    record.given_up.filter((one) => one.commits !== 0 && one.may_be_acknowledged === mayBeAcknowledged)
+      .map(({ id, bytes, commits }) =>
+        bytes === null || commits === null
+          ? `node ${id}: not counted`
+          : `node ${id}: ${formatRoundedBytes(bytes)}, ${commits} ${commits === 1 ? "commit" : "commits"}`
+      );
   const { gave_up: rules, possible_loss: loss, damage } = record;
   const risks = [
     ...loss ? [`commits, because ${loss}`] : [],

@@ -68,7 +68,7 @@ export const SLOTS_COMMAND: CliCommand = ctlCommand({
 });
 
 /** A request to cancel or terminate a listed session. */
-export interface SessionOrder {
+export interface SessionRequest {
   readonly kind: "cancel" | "terminate";
   readonly target: SessionJson;
 }
@@ -78,15 +78,13 @@ const NOT_ROLLED_BACK: readonly string[] = [
   "Its client sees a broken connection, and no success.",
 ];
 
-function consequences({ kind, target }: SessionOrder): readonly string[] {
+function consequences({ kind, target }: SessionRequest): readonly string[] {
   if (kind === "terminate") {
     return target.waits_for_standbys
       ? NOT_ROLLED_BACK
       : ["Its client is disconnected, and what it has not committed is rolled back."];
   }
-  if (target.waits_for_standbys) {
-    return ["This is refused while it waits for its standbys."];
-  }
+  if (target.waits_for_standbys) return ["This is refused while it waits for its standbys."];
   return [
     target.state === "active"
       ? "Its client gets an error, and stays connected."
@@ -95,7 +93,7 @@ function consequences({ kind, target }: SessionOrder): readonly string[] {
 }
 
 /** Describes the request's effect, in lines that are safe to print. */
-export function describeSessionOrder(order: SessionOrder): string[] {
+export function describeSessionRequest(order: SessionRequest): string[] {
   const { kind, target: { pid, member, user, statement } } = order;
   const verb = kind === "cancel" ? "Cancel the statement of" : "Terminate";
   return [
@@ -106,9 +104,9 @@ export function describeSessionOrder(order: SessionOrder): string[] {
 }
 
 /** Sends the request and describes the outcome. It affects only the statement or session that was listed. */
-export async function sendSessionOrder(
+export async function sendSessionRequest(
   { client }: CtlSession,
-  { kind, target }: SessionOrder,
+  { kind, target }: SessionRequest,
 ): Promise<{ body: SignalJson; lines: string[] }> {
   const { pid, member_id: id } = target;
   const [start, subject] = kind === "cancel"
@@ -132,7 +130,7 @@ async function findSession(session: CtlSession, node: number, pid: number): Prom
   );
 }
 
-function signalCommand(kind: SessionOrder["kind"], summary: string, about: string): CliCommand {
+function signalCommand(kind: SessionRequest["kind"], summary: string, about: string): CliCommand {
   return ctlCommand({
     path: `ctl ${kind}`,
     summary,
@@ -145,13 +143,13 @@ function signalCommand(kind: SessionOrder["kind"], summary: string, about: strin
     },
     run: async ({ options, args: { node, pid } }, session) => {
       const order = { kind, target: await findSession(session, node, pid) };
-      const plan = describeSessionOrder(order);
+      const plan = describeSessionRequest(order);
       if (options.dryRun) {
         await session.print({ dry_run: true, plan, session: order.target }, plan);
         return EXIT.ok;
       }
       await session.mayProceed(options, plan);
-      const { body, lines } = await sendSessionOrder(session, order);
+      const { body, lines } = await sendSessionRequest(session, order);
       await session.printSuccess(body, lines);
       return body.ended ? EXIT.ok : EXIT.unknown;
     },

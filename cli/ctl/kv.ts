@@ -87,9 +87,7 @@ export async function watchKeys(
   const { path } = requestTo("GET /v1/watch", { [exact ? "key" : "prefix"]: prefix, from, previous });
   try {
     return await followEventStream(session, path, async (event) => {
-      if (event.event === "compacted") {
-        throw compactedFailure(parseEventData(NOTICE_EVENT, event).detail);
-      }
+      if (event.event === "compacted") throw compactedFailure(parseEventData(NOTICE_EVENT, event).detail);
       if (event.event !== "change") return;
       const data = parseEventData(KV_CHANGE_EVENT, event);
       await session.printItem(data, data.changes.map((change) => `${lineOf(change, base64)}\n`).join(""));
@@ -226,12 +224,8 @@ export const KV_COMMANDS: readonly CliCommand[] = [
       ): TableCell[] => [kv.key ?? "", formatCell(kv.mod_revision), formatPayload(kv, "value", base64)]);
       const header = keys ? [] : ["KEY", "MOD_REVISION", "VALUE"];
       const lines = keys ? kvs.map((kv) => keyLine(kv, session)) : tableLines(header, rows, session.paint);
-      if (session.output !== "table" || lines.length > 0) {
-        await session.print(answer, lines);
-      }
-      if (answer.more) {
-        await session.note(`There are more than ${limit}; raise --limit`);
-      }
+      if (session.output !== "table" || lines.length > 0) await session.print(answer, lines);
+      if (answer.more) await session.note(`There are more than ${limit}; raise --limit`);
     },
   }),
   ctlCommand({
@@ -275,9 +269,7 @@ type PayloadName = "key" | "value" | "data";
 type PayloadFields = { readonly [K in PayloadName | `${PayloadName}_base64`]?: string | undefined };
 
 async function payloadBytes(io: Io, name: string, text: string | null, file: string | null): Promise<Uint8Array> {
-  if (text !== null && file !== null) {
-    throw usageFailure(`Both ${name} and --file are given`);
-  }
+  if (text !== null && file !== null) throw usageFailure(`Both ${name} and --file are given`);
   if (file !== null) return await readNamedFile(io, file);
   if (text === STANDARD_INPUT) return await io.readInput();
   if (text !== null) return Buffer.from(text);
@@ -326,9 +318,7 @@ export async function printPayload(
   const { io, output } = session;
   if (output === "table" && !base64) {
     if (!io.outIsTerminal) return await io.out(decodePayload(from, name));
-    if (typeof from[name] !== "string") {
-      await session.note("The data is not valid UTF-8, so it is printed as base64");
-    }
+    if (typeof from[name] !== "string") await session.note("The data is not valid UTF-8, so it is printed as base64");
   }
   await session.print(from, escapeLines(formatPayload(from, name, base64)));
 }

@@ -131,9 +131,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
       const { client, signal, timeoutMs } = session;
       const ends = await client.call("GET /v1/log", { limit: 1 });
       let next = Math.max(1, ends.first_index, ends.last_index - lines + 1);
-      if (next <= ends.last_index) {
-        next = await printFrom(session, next, base64);
-      }
+      if (next <= ends.last_index) next = await printFrom(session, next, base64);
       if (!follow) return EXIT.ok;
       while (!signal.aborted) {
         if (!await awaitEntry(client, next, timeoutMs)) continue;
@@ -155,9 +153,7 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
       const deadlineMs = performance.now() + timeoutMs;
       for (let leftMs = timeoutMs; leftMs > 0; leftMs = deadlineMs - performance.now()) {
         const answer = await awaitEntry(client, args.index, leftMs);
-        if (answer) {
-          return await session.printSuccess(answer, `Entry ${args.index} is applied`);
-        }
+        if (answer) return await session.printSuccess(answer, `Entry ${args.index} is applied`);
       }
       throw new CommandFailure(
         `Entry ${args.index} was not applied within ${formatDuration(timeoutMs)}`,

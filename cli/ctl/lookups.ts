@@ -52,9 +52,7 @@ export async function chooseMember(
   options: Values<typeof MEMBER_OPTIONS>,
 ): Promise<HostPort & { readonly id: number }> {
   const { role, member: wanted } = await resolveNodeNames(session.client, options);
-  if (role !== null && wanted !== null) {
-    throw usageFailure("Give either --role or --member");
-  }
+  if (role !== null && wanted !== null) throw usageFailure("Give either --role or --member");
   // A member's address is known without a majority too.
   const { members } = wanted === null ? await fetchCurrentCluster(session) : await session.client.cluster();
   const { id, host, port } =
@@ -78,9 +76,7 @@ async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
     look: async () => {
       const cluster = await session.client.cluster().catch((error) => {
         // The node may still be starting.
-        if (error instanceof CommandFailure && error.kind !== "denied") {
-          return error.message;
-        }
+        if (error instanceof CommandFailure && error.kind !== "denied") return error.message;
         throw error;
       });
       if (typeof cluster === "string") return { text: cluster, result: null };

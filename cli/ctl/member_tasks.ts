@@ -88,9 +88,7 @@ function refuseFormerSettings(member: MemberJson): void {
 
 function whyFailed({ id, order }: MemberJson, number: number): string | null {
   if (!order || order.number < number) return null;
-  if (order.number > number) {
-    return `Node ${id} was asked for something else meanwhile`;
-  }
+  if (order.number > number) return `Node ${id} was asked for something else meanwhile`;
   return order.state === "refused" ? `Node ${id} refuses: ${formatCell(order.why)}` : null;
 }
 
@@ -135,9 +133,7 @@ async function setMaintenance(
     `Node ${node} gets ${maintenance ? "no new clients" : "clients again"}.`,
     ...switches ? [SWITCHES_OVER] : [],
   ];
-  if (!await session.mayProceed({ yes: yes || !switches, dryRun }, lines)) {
-    return;
-  }
+  if (!await session.mayProceed({ yes: yes || !switches, dryRun }, lines)) return;
   const answer = await session.client.call("PUT /v1/nodes/:id/maintenance", { id: node, body: { maintenance } });
   if (!maintenance) await followMember(session, node, isMemberServing);
   await session.printSuccess(answer, `Node ${node} ${maintenance ? "is in maintenance" : "serves again"}`);

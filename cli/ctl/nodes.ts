@@ -402,7 +402,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
     path: "ctl nodes rotate-key",
     summary: "Rotate the keys with which members authenticate",
     about: [
-      "Use this if a key may have leaked. Each member has its own key; " + "no connection ends and no write waits.",
+      "Use this if a key may have leaked. Each member has its own key; no connection ends and no write waits.",
     ],
     examples: {
       "pgraft ctl nodes rotate-key 2": "Give node 2 a new key",

@@ -33,9 +33,7 @@ function childrenOf(value: unknown): [string, unknown][] {
 /** Lists the values of nested objects by their dotted paths. A list stays one value, so that columns do not vary. */
 function flatten(value: unknown, path: readonly string[] = []): [string, string][] {
   const children = Array.isArray(value) ? [] : childrenOf(value);
-  if (children.length > 0) {
-    return children.flatMap(([key, child]) => flatten(child, [...path, key]));
-  }
+  if (children.length > 0) return children.flatMap(([key, child]) => flatten(child, [...path, key]));
   const text = typeof value === "string" ? value : value === null ? "" : JSON.stringify(value);
   return [[path.join(".") || "value", text]];
 }

@@ -115,9 +115,8 @@ export function describeFinding({ severity, title, text }: FindingJson): string 
 
 /** The problems and warnings, each with its command. Nothing is wrapped, so that commands can be pasted. */
 export function findingLines(findings: readonly FindingJson[]): string[] {
-  return findings.filter(({ severity }) => severity !== "notice").flatMap((
-    one,
-  ) => [describeFinding(one), `  $ ${one.command}`]);
+  return findings.filter(({ severity }) => severity !== "notice")
+    .flatMap((one) => [describeFinding(one), `  $ ${one.command}`]);
 }
 
 /** The phases of a change of primary, in their order. */

@@ -48,9 +48,7 @@ function primaryLine({ inPlace }: RestartOptions): string {
 async function restartOne(session: CtlSession, options: RestartOptions, node: number): Outcome {
   const { inPlace, dryRun } = options;
   const isPrimary = (await fetchDataMember(session, node)).role === "primary";
-  if (dryRun && isPrimary && !inPlace) {
-    await session.checkAction({ kind: "switchover" });
-  }
+  if (dryRun && isPrimary && !inPlace) await session.checkAction({ kind: "switchover" });
   const lines = [
     `PostgreSQL restarts on node ${node}, and sessions that can't move end.`,
     ...isPrimary ? [primaryLine(options)] : [],
@@ -80,9 +78,7 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
     ...startTimeLines(atMs),
   ];
   if (!await session.mayProceed(options, lines)) return;
-  if (options.yes && role !== "standby") {
-    await session.note(primaryLine(options));
-  }
+  if (options.yes && role !== "standby") await session.note(primaryLine(options));
   return await submitJob(session, any ? { ...job, nodes } : job, options.wait);
 }
 
@@ -108,9 +104,7 @@ export const RESTART_COMMAND: CliCommand = ctlCommand({
   run: ({ options, args: { node } }, session) => {
     const { all, pending, role, any, at, inPlace, check } = options;
     const needsJob = all || pending || any || role !== null || at !== null;
-    if (check && (needsJob || inPlace)) {
-      throw usageFailure("--check goes with NODE alone");
-    }
+    if (check && (needsJob || inPlace)) throw usageFailure("--check goes with NODE alone");
     if (check) return checkRestart(session, node);
     if (all && (node !== null || any || pending)) {
       throw usageFailure("--all goes with none of NODE, --any and --pending");
@@ -168,9 +162,7 @@ async function whyWait({ client }: CtlSession, id: number): Promise<string | nul
     await client.call("GET /v1/restart", { node: id });
     return null;
   } catch (error) {
-    if (error instanceof ApiFailure && error.problem.status === 409) {
-      return error.problem.detail;
-    }
+    if (error instanceof ApiFailure && error.problem.status === 409) return error.problem.detail;
     throw error;
   }
 }
@@ -180,9 +172,7 @@ async function checkUpgrade(session: CtlSession): Outcome {
   const ordered = nodes.toSorted((a, b) => Number(a.role === "primary") - Number(b.role === "primary"));
   const behind = ordered.filter((node) => nodes.some((other) => isBehind(node, other))).map(({ id }) => id);
   const next = behind[0] ?? ordered[0]?.id;
-  if (next === undefined) {
-    throw commandFailure("The cluster has no members yet");
-  }
+  if (next === undefined) throw commandFailure("The cluster has no members yet");
   const why = await whyWait(session, next);
   const lines = [
     ...versionLines(nodes, session),

@@ -17,9 +17,7 @@ function reasonsText(counts: Readonly<Record<string, number>>): string {
 }
 
 function stateText(router: RouterJson): string {
-  if (router.drained) {
-    return "Drained: the router accepts no new sessions";
-  }
+  if (router.drained) return "Drained: the router accepts no new sessions";
   const why = router.why_waiting;
   return why === null ? "The router accepts sessions" : `Writers wait: ${why}`;
 }

@@ -197,9 +197,7 @@ export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
         )
       ) return;
       const jobs: JobJson[] = [];
-      for (const id of ids) {
-        jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));
-      }
+      for (const id of ids) jobs.push(await session.client.call("DELETE /v1/schedule/:id", { id }));
       const lines = jobs.map(({ id, text }) => escapeLine(`Job ${id}: ${text}`));
       await session.printSuccess({ jobs }, lines.join("\n") || `No ${what} is scheduled`);
     },

@@ -287,9 +287,7 @@ async function readNamedCluster(io: Io, name: string): Promise<Partial<CtlOption
   if (error) throw usageFailure(`${path}:${error.line}: ${error.message}`);
   const own = new Map(entries.filter(({ section }) => section === name).map((entry) => [entry.key, entry]));
   for (const { key, line } of own.values()) {
-    if (!KEYS.includes(key)) {
-      throw usageFailure(`${path}:${line}: There is no key ${key}; allowed: ${KEYS.join(", ")}`);
-    }
+    if (!KEYS.includes(key)) throw usageFailure(`${path}:${line}: There is no key ${key}; allowed: ${KEYS.join(", ")}`);
   }
   const api = own.get("api");
   if (!api) {
@@ -378,9 +376,7 @@ export async function resolveNodeNames<T extends object>(client: CtlClient, valu
 
 /** Reads a line from the terminal without showing it. */
 export async function promptForPassword(io: Io, label: string): Promise<string> {
-  if (!io.inIsTerminal) {
-    throw usageFailure("--password needs a terminal; --help shows the other ways");
-  }
+  if (!io.inIsTerminal) throw usageFailure("--password needs a terminal; --help shows the other ways");
   Deno.stdin.setRaw(true);
   try {
     await io.err(`${label}: `);
@@ -388,9 +384,7 @@ export async function promptForPassword(io: Io, label: string): Promise<string> 
     while (typed.length <= MAX_PASSWORD_CHARS) {
       for (const key of await io.readLine() ?? "\x04") {
         if (key === "\r" || key === "\n") return typed.join("");
-        if (key === "\x03" || key === "\x04") {
-          throw new CommandFailure("Interrupted", EXIT.interrupted);
-        }
+        if (key === "\x03" || key === "\x04") throw new CommandFailure("Interrupted", EXIT.interrupted);
         if (key === "\x7f" || key === "\b") typed.pop();
         else if (key === "\x15") typed.length = 0;
         else typed.push(key);

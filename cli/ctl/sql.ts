@@ -50,9 +50,7 @@ const SQL: CliCommand = ctlCommand({
     const login = await resolveSqlLogin(session, options);
     const code = await nullIfMissing(runPsql(session, login, rest));
     if (code !== null) return code;
-    if (rest.length > 0) {
-      throw usageFailure("psql is not installed; leave its arguments out, or use pgraft ctl query");
-    }
+    if (rest.length > 0) throw usageFailure("psql is not installed; leave its arguments out, or use pgraft ctl query");
     if (session.io.inIsTerminal) return await runPrompt(session, login);
     return await runOnce(session, login, await readExactText(session.io, "-"));
   },
@@ -205,9 +203,7 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
       // Imported lazily, so that other commands start faster.
       const { writeExtensionFiles } = await import("../../server/sql/extension.ts");
       const done = await writeExtensionFiles(directory);
-      if (done.kind === "not_writable") {
-        throw commandFailure(`The files can't be put into ${directory}: ${done.why}`);
-      }
+      if (done.kind === "not_writable") throw commandFailure(`The files can't be put into ${directory}: ${done.why}`);
       await io.out(`The files of the extension in ${directory} are of version ${done.version}\n`);
     },
   }),
@@ -244,9 +240,7 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
     run: async ({ options, args: { sql } }, session) => {
       const { command, file } = options;
       const [given, ...more] = [sql, command, file].filter((one) => one !== null);
-      if (given === undefined || more.length > 0) {
-        throw usageFailure("Give one of SQL, --command and --file");
-      }
+      if (given === undefined || more.length > 0) throw usageFailure("Give one of SQL, --command and --file");
       const text = file === null ? given : await readExactText(session.io, file);
       return await runOnce(session, await resolveSqlLogin(session, options), text);
     },

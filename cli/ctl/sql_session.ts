@@ -83,9 +83,7 @@ export class SqlSession implements AsyncDisposable {
     if (copiesWithClient(text)) return "COPY from or to the client needs psql";
     const outcome = await this.#send(text, ctl.timeoutMs).catch((error) => error);
     const notices = this.#notices.splice(0);
-    for (const { severity, message } of notices) {
-      await ctl.io.err(formatLines(`${severity}: ${message}`));
-    }
+    for (const { severity, message } of notices) await ctl.io.err(formatLines(`${severity}: ${message}`));
     if (notices.some(({ routine }) => routine === SYNC_WAIT_ROUTINE)) {
       throw unknownOutcome(ctl, "No standby has confirmed the commit");
     }
@@ -120,9 +118,7 @@ interface RawResult extends ReadonlyArray<readonly (Uint8Array | null)[]> {
 /** Values stay in PostgreSQL's text form, so that no number loses digits. */
 async function printRows(session: CtlSession, result: RawResult): Promise<void> {
   const { command, count, columns } = result;
-  if (!columns) {
-    return await session.print({ command, count }, [command, count].join(" ").trim());
-  }
+  if (!columns) return await session.print({ command, count }, [command, count].join(" ").trim());
   const names = columns.map(({ name }, at) =>
     columns.findIndex((one) => one.name === name) < at ? `${name}_${at + 1}` : name
   );

@@ -13,11 +13,11 @@ import {
 } from "../command.ts";
 import { CommandFailure, compact, createPaint, escapeLine, EXIT, type Paint, usageFailure, wrapText } from "../io.ts";
 import {
-  describeSessionOrder,
+  describeSessionRequest,
   fitColumns,
   PLAIN_COLUMNS,
-  sendSessionOrder,
-  type SessionOrder,
+  sendSessionRequest,
+  type SessionRequest,
   slotLines,
 } from "./inspect.ts";
 import { formatCell, type TableCell, tableLines } from "./output.ts";
@@ -49,9 +49,7 @@ const MIN_TABLE_ROWS = 5;
 
 function printFrame(session: CtlSession, frame: TopFrame, view: TopView): Promise<void> {
   const sessions = sessionsInView(frame, view);
-  if (session.output === "csv") {
-    return session.print({ rows: view === "slots" ? frame.slots : sessions });
-  }
+  if (session.output === "csv") return session.print({ rows: view === "slots" ? frame.slots : sessions });
   const lines = [...topSummaryLines(frame), ...topTableLines(frame, view, PLAIN_COLUMNS), ""];
   return session.printItem(
     { ...frame, sessions },
@@ -115,9 +113,7 @@ export const TOP_COMMAND: CliCommand = ctlCommand({
       return await new LiveTop(session, await options.fetchFrame(), view).run(options);
     }
     const frames = count ?? (interval === null ? 1 : Infinity);
-    if (output === "csv" && frames > 1) {
-      throw usageFailure("CSV holds one frame; give --output json for more");
-    }
+    if (output === "csv" && frames > 1) throw usageFailure("CSV holds one frame; give --output json for more");
     return await printFrames(session, options, frames);
   },
 });
@@ -209,9 +205,7 @@ function formatLasted(ms: number | null): string {
 function stateOf(one: SessionJson): string {
   if (one.waits_for_standbys) return "wait standbys";
   if (isWaiting(one)) return `wait ${one.blocked_by[0] || "prepared"}`;
-  if (one.blocking) {
-    return one.state === "active" ? "blocking" : "idle, blocking";
-  }
+  if (one.blocking) return one.state === "active" ? "blocking" : "idle, blocking";
   if (one.state?.startsWith("idle in")) return "idle in tx";
   return one.state === "active" ? "running" : formatCell(one.state);
 }
@@ -308,7 +302,7 @@ class LiveTop {
         // Drop the rest of the input, so that pasted text can't confirm a prompt.
         if (footer.kind === "asking") break;
         if (footer.kind !== "sending") continue;
-        const { lines } = await sendSessionOrder(this.#session, footer.order).catch((error) => ({
+        const { lines } = await sendSessionRequest(this.#session, footer.order).catch((error) => ({
           lines: [messageOf(error)],
         }));
         this.#show({ footer: { kind: "note", lines } });
@@ -335,7 +329,7 @@ class LiveTop {
 /** What the bottom of the screen shows. */
 type TopFooter =
   | { readonly kind: "note"; readonly lines: readonly string[] }
-  | { readonly kind: "asking" | "sending"; readonly order: SessionOrder };
+  | { readonly kind: "asking" | "sending"; readonly order: SessionRequest };
 
 /** The state of the live screen. */
 export interface TopScreen {
@@ -409,7 +403,7 @@ export function pressTopKey(screen: TopScreen, key: string): TopScreen {
 
 function footerLines(footer: TopFooter): readonly string[] {
   if (footer.kind === "note") return [...footer.lines, KEYS];
-  return [...describeSessionOrder(footer.order), footer.kind === "asking" ? "Go on? [y/N]" : "Sending"];
+  return [...describeSessionRequest(footer.order), footer.kind === "asking" ? "Go on? [y/N]" : "Sending"];
 }
 
 function tabsLine(screen: TopScreen): string {

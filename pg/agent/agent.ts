@@ -83,7 +83,9 @@ export async function startAgent(
   return new Agent({ ctx, files, parameters, reports, observer: new Observer(ctx, files, reports) });
 }
 
-/** Reconciles the local PostgreSQL with the replicated state, step by step, and reports its observations to all members. */
+/**
+ * Reconciles the local PostgreSQL with the replicated state, step by step, and reports its observations to all members.
+ */
 export class Agent {
   readonly #ctx: Context;
   readonly #files: ServerFiles;
@@ -240,9 +242,7 @@ export class Agent {
     const jobs = this.#jobs;
     if (ctx.ports.isRemoved()) {
       // Clients would read stale data here. The data is kept.
-      if (ctx.pg.processes.isOccupied()) {
-        await server.stop("fast", "This node was removed from the cluster");
-      }
+      if (ctx.pg.processes.isOccupied()) await server.stop("fast", "This node was removed from the cluster");
       return await ctx.waker.sleep(REMOVED_POLL_MS);
     }
     const before = ctx.server?.kind;
@@ -317,9 +317,7 @@ export class Agent {
       case "keep":
         return;
       case "pledge":
-        if (step.epoch > store.saved.pledge) {
-          await store.update({ pledge: step.epoch });
-        }
+        if (step.epoch > store.saved.pledge) await store.update({ pledge: step.epoch });
         return;
       case "own":
         return await store.enterEpoch(step.epoch);
@@ -410,7 +408,7 @@ export class Agent {
       return delayToNextTick(nowMs, Math.min(quietMs, options.electionTimeoutMs / 2));
     }
     if (state.members.get(upstream.id)?.away) return AWAY_POLL_MS;
-    // An agent may be gone for long while its PostgreSQL goes on.
+    // An agent may be gone for long while its PostgreSQL continues.
     return alarmMs < ALARM_MS ? ALARM_POLL_MS : LATE_POLL_MS;
   }
 
@@ -478,8 +476,8 @@ export class Agent {
    * Updates the last view with the agent's own changes, without querying PostgreSQL. Returns it if it can be reused:
    * right after a step that keeps it valid, while it is very recent, or for a pledge, which needs none.
    *
-   * Measured over 7 failovers on two overloaded cores: an observation took 2.3 ms at least and 7.1 ms in the median. The
-   * winner skips three observations after steps (21 ms at the median) and usually one before its pledge (7 ms).
+   * Measured over 7 failovers on two overloaded cores: an observation took 2.3 ms at least and 7.1 ms in the median.
+   * The winner skips three observations after steps (21 ms at the median) and usually one before its pledge (7 ms).
    */
   #recentView(): LocalView | null {
     const ctx = this.#ctx;
@@ -562,9 +560,7 @@ export class Agent {
 function areCommitsWaiting({ options: { id }, ports, state }: Context): boolean {
   const rule = newestRule(state);
   const own = state.members.get(id);
-  if (!rule || !own || !countsForQuorum({ ...own, counted: true })) {
-    return false;
-  }
+  if (!rule || !own || !countsForQuorum({ ...own, counted: true })) return false;
   return rule.standbys.filter((copy) => copy.id !== id && ports.isStreaming(copy.id, rule.epoch)).length <
     rule.required;
 }

@@ -169,7 +169,9 @@ export class Lateness {
   #worstAtMs = -Infinity;
   #tickedAtMs = Infinity;
 
-  /** Records a tick that was due `dueAfterMs` after the last. A delay of `stopMs` or more is a freeze, and is ignored. */
+  /**
+   * Records a tick that was due `dueAfterMs` after the last. A delay of `stopMs` or more is a freeze, and is ignored.
+   */
   tick(nowMs: number, dueAfterMs: number, stopMs: number): void {
     const lateMs = Math.max(0, nowMs - this.#tickedAtMs - dueAfterMs);
     this.#tickedAtMs = nowMs;

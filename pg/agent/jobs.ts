@@ -190,7 +190,8 @@ export class Jobs {
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
   async #clone({ epoch, source, lost }: Step<"clone">, signal: AbortSignal): Promise<void> {
     const { pg, ports, state, store, log, failures, options } = this.#ctx;
-    // A `clonefrom` standby that streams in this epoch shares the primary's history. After a failure, the primary is the source.
+    // A `clonefrom` standby that streams in this epoch shares the primary's history. After a failure, the primary is
+    // the source.
     const standby = failures.count > 0
       ? null
       : state.members.values().find(({ id, tags }) =>
@@ -217,9 +218,7 @@ export class Jobs {
       beforeReplacing: () => store.update(NO_COPY),
       signal,
       onProgress: (doneBytes, totalBytes) => {
-        if (doneBytes !== this.progress?.doneBytes) {
-          this.#progressAtMs = this.#ctx.nowMs;
-        }
+        if (doneBytes !== this.progress?.doneBytes) this.#progressAtMs = this.#ctx.nowMs;
         this.progress = { doneBytes, totalBytes };
       },
       copyFromArchive: (staging) => ports.copyFromArchive(epoch, staging, signal),
@@ -285,9 +284,7 @@ export class Jobs {
   async fetchWal({ epoch, fromLsn, toLsn }: Step<"fetch_wal">): Promise<void> {
     const { pg, log, store } = this.#ctx;
     const { lsn, tries } = this.#fetched;
-    if (tries === 0) {
-      log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
-    }
+    if (tries === 0) log("info", "The upstream has removed WAL that this standby needs: taking it from the archive");
     this.#fetched = { lsn: fromLsn, tries: lsn === fromLsn ? tries + 1 : 1 };
     const files = this.#fetched.tries > MAX_FETCHES_IN_VAIN ? [] : await this.#readArchive(epoch, fromLsn, toLsn);
     for (const file of files) await pg.wal.putWalFile(file);

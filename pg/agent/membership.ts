@@ -135,13 +135,9 @@ export class MemberDuties {
 
 /** Since the request, the task may have expired or the member may have become primary. */
 function whyNot({ server, ports }: Context, { kind, inPlace, atMs }: MemberTask): string | null {
-  if (ports.wallMs() - atMs > MAX_AGE_MS) {
-    return "The task has expired; request it again";
-  }
+  if (ports.wallMs() - atMs > MAX_AGE_MS) return "The task has expired; request it again";
   if (server?.kind !== "primary") return null;
-  if (kind === "reinit") {
-    return "The primary cannot be reinitialized: it is the source of all clones";
-  }
+  if (kind === "reinit") return "The primary cannot be reinitialized: it is the source of all clones";
   return kind === "restart" && !inPlace ? "The node has become the primary; request the restart again" : null;
 }
 

@@ -136,9 +136,7 @@ export class Observer {
     // A refused connection would only fill the log of a server that is in recovery.
     if (ctx.server?.kind === "starting" && !postmaster.isForeign) {
       const outside = await status.viewFromOutside(pid);
-      if (outside?.state === "starting" && outside.replaying) {
-        return await this.#starting(pid, outside);
-      }
+      if (outside?.state === "starting" && outside.replaying) return await this.#starting(pid, outside);
     }
     let seen: ServerObservation;
     try {
@@ -178,22 +176,14 @@ export class Observer {
     }
     if (!(error instanceof InstanceError)) throw error;
     const outside = await this.#ctx.pg.status.viewFromOutside(pid);
-    if (outside?.state === "starting") {
-      return await this.#starting(pid, outside);
-    }
-    if (outside?.state === "stopping" && this.#isOpenPrimary()) {
-      this.#isShutDownByHand = true;
-    }
+    if (outside?.state === "starting") return await this.#starting(pid, outside);
+    if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownByHand = true;
     // The queue of a frozen postmaster fills up, and then connections fail too.
     const isRefused = error.sqlState === CANNOT_CONNECT_NOW ||
       error.code === "no_connection" && this.probe.failing === null;
-    if (!outside || outside.state === "stopping" || isRefused) {
-      return { kind: "starting" };
-    }
+    if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
     this.#watchExit(pid);
-    if (outside.state === "primary") {
-      return await this.#blindPrimary(error.message);
-    }
+    if (outside.state === "primary") return await this.#blindPrimary(error.message);
     const { nowMs, state } = this.#ctx;
     this.#hungSinceMs = error.code === "timeout" ? this.#hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS : null;
     const silentMs = Math.round(nowMs - (this.#hungSinceMs ?? nowMs));
@@ -299,7 +289,9 @@ export class Observer {
     });
   }
 
-  /** Kills the children of a dead postmaster (R23), in any phase and even during a pause, if the data is this cluster's. */
+  /**
+   * Kills the children of a dead postmaster (R23), in any phase and even during a pause, if the data is this cluster's.
+   */
   async endOrphans(): Promise<void> {
     const { job, view, state, pg } = this.#ctx;
     if (!job && view && hasData(state, view)) await pg.processes.endOrphans();
@@ -309,9 +301,7 @@ export class Observer {
     const { job, view, saved, pg, ports } = this.#ctx;
     const isRunning = kind === "standby" || kind === "primary";
     const last = view?.data;
-    if (isRunning && last?.kind === "present" && last.shutdownLsn === null) {
-      return last;
-    }
+    if (isRunning && last?.kind === "present" && last.shutdownLsn === null) return last;
     if (job) return last ?? { kind: "empty" };
     try {
       const found = await pg.data.inspect();

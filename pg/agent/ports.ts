@@ -87,7 +87,7 @@ export interface AgentPorts {
   readArchivedWal(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]>;
   /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
   keepsUnarchivedWal(): boolean;
-  /** Milliseconds since 1970, for the history. */
+  /** Unix milliseconds, for the history. */
   wallMs(): number;
   /** The server has read its configuration files again, or was looked at for the first time. */
   configurationLoaded(): void;

@@ -79,9 +79,7 @@ export class Primary {
     const { log, server } = this.#ctx;
     const files = this.#files;
     const names = rule ? synchronousStandbyNames(rule) : PLACEHOLDER_LIST;
-    if (rule && server?.kind === "standby") {
-      return await this.#preparePromotion(rule, names);
-    }
+    if (rule && server?.kind === "standby") return await this.#preparePromotion(rule, names);
     const changed = await files.write({ names });
     // The list in effect is unknown until the reload is confirmed.
     if (changed) files.loaded({ rule: null });
@@ -173,16 +171,14 @@ export class Primary {
   }
 
   /**
-   * Promotes with lower values of the settings that standbys must match, if so configured and this is a
-   * switchover. That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and
-   * epoch are already on disk and bind the restarted server, even if the agent dies meanwhile.
+   * Promotes with lower values of the settings that standbys must match, if so configured and this is a switchover.
+   * That needs an extra restart, so a failover never does it (T30). The sync rule, closed pg_hba.conf and epoch are
+   * already on disk and bind the restarted server, even if the agent dies meanwhile.
    */
   async #tryPromoteWithLowerLimits(timeline: Timeline): Promise<boolean> {
     const { pg, state, log, saved: { epoch } } = this.#ctx;
     const record = state.history.find((one) => one.epoch === epoch);
-    if (this.#loweringFailed === epoch || record?.kind !== "switchover") {
-      return false;
-    }
+    if (this.#loweringFailed === epoch || record?.kind !== "switchover") return false;
     await this.#parameters.prepareStart();
     const names = (await pg.files.settingsToLower()).join(", ");
     if (names === "") return false;
@@ -209,9 +205,7 @@ export class Primary {
     const switchLsn = grant && continuesTimeline(state, grant)
       ? grant.startLsn
       : (await pg.wal.history(timeline))?.switchLsn;
-    if (switchLsn === undefined || incarnation === null) {
-      throw new Error(`There is no history of timeline ${timeline}`);
-    }
+    if (switchLsn === undefined || incarnation === null) throw new Error(`There is no history of timeline ${timeline}`);
     if (switchLsn < (grant?.startLsn ?? 0)) {
       await store.enterEpoch(UNGRANTED);
       throw new Error(
@@ -229,9 +223,9 @@ export class Primary {
   }
 
   /**
-   * Passes the barrier: a synchronous commit returns, and k of the rule's copies are seen to hold it. That
-   * it returns proves nothing by itself (T8), so where the list may have been empty a commit must first be
-   * seen waiting under the placeholder (R20).
+   * Passes the barrier: a synchronous commit returns, and k of the rule's copies are seen to hold it. That it returns
+   * proves nothing by itself (T8), so where the list may have been empty a commit must first be seen waiting under the
+   * placeholder (R20).
    */
   async commitBarrier(rule: SyncRule, seeWaiting: boolean, after?: Promise<void>): Promise<void> {
     const { pg, log, clock, stopping: { signal } } = this.#ctx;
@@ -277,9 +271,7 @@ export class Primary {
   /** Commits `opened` after k standbys hold the barrier commit. PostgreSQL accepts clients only after that (R20). */
   async announceOpening(epoch: Epoch, rule: number): Promise<void> {
     const { pg, ports, state, store, log, nowMs, options: { id }, saved: { incarnation } } = this.#ctx;
-    if (incarnation === null) {
-      throw new Error("This node has no valid data directory");
-    }
+    if (incarnation === null) throw new Error("This node has no valid data directory");
     const atMs = ports.wallMs();
     const record = state.history.find((one) => one.epoch === epoch);
     const proposed = ports.propose({

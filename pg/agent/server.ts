@@ -158,9 +158,7 @@ export class ServerControl {
       ends: this.#observer.logical.slotReaderPids,
     });
     this.forget();
-    if (server?.kind === "primary" && mode === "fast") {
-      this.#listingUnlogged = this.#listUnlogged();
-    }
+    if (server?.kind === "primary" && mode === "fast") this.#listingUnlogged = this.#listUnlogged();
   }
 
   async #listUnlogged(): Promise<void> {
@@ -224,15 +222,13 @@ export class ServerControl {
     if (left > 0) {
       const why = `Could not terminate ${left} sessions`;
       // A standby loses nothing by a stop, and may be all that can take over.
-      if (this.#ctx.server?.kind === "standby") {
-        await this.stop("immediate", why);
-      }
+      if (this.#ctx.server?.kind === "standby") await this.stop("immediate", why);
       throw new Error(why);
     }
     files.loaded({ hba: "closed" });
   }
 
-  /** Ends the stream for good, and sees the walreceiver gone: nothing is acknowledged after this (R12, T13). */
+  /** Ends the stream permanently, and sees the walreceiver gone: nothing is acknowledged after this (R12, T13). */
   async cutUpstream(pledge = 0): Promise<void> {
     const { pg, store } = this.#ctx;
     await this.#files.write({ upstream: null });
@@ -264,9 +260,7 @@ export class ServerControl {
   async #stream(upstream: UpstreamMember): Promise<void> {
     const { state, saved: { incarnation }, nowMs, options: { id } } = this.#ctx;
     const member = state.members.get(upstream.id);
-    if (!member || incarnation === null) {
-      throw new Error(`Node ${upstream.id} is no data member`);
-    }
+    if (!member || incarnation === null) throw new Error(`Node ${upstream.id} is no data member`);
     this.#observer.standby.upstream.restart(nowMs);
     await this.#files.apply({
       upstream: {
@@ -301,16 +295,14 @@ export class ServerControl {
     const { standby } = this.#observer;
     if (server?.kind !== "standby" || server.unanswered || !standby.takePauseCheck()) return;
     const short = await pg.status.settingsBelowPrimary({ timeoutMs: SHORTAGE_TIMEOUT_MS });
-    if (short.length > 0) {
-      return await this.stop("fast", `The primary has higher values of ${short.join(", ")}`);
-    }
+    if (short.length > 0) return await this.stop("fast", `The primary has higher values of ${short.join(", ")}`);
     // Respect a manual pause while the standby streams. Without a stream, the pause would prevent reconnecting.
     if (!server.streaming) await standby.resumeReplay();
   }
 
   /**
-   * A standby that has fetched the history of a failed takeover aims at that timeline, even without any of its WAL.
-   * It then refuses all timelines that do not descend from it. A start aims at the newest one.
+   * A standby that has fetched the history of a failed takeover aims at that timeline, even without any of its WAL. It
+   * then refuses all timelines that do not descend from it. A start aims at the newest one.
    */
   async leaveDeadTimeline(): Promise<void> {
     const { view, server, state, pg } = this.#ctx;
@@ -323,7 +315,10 @@ export class ServerControl {
     await this.stop("fast", `It does not follow timeline ${grant.timeline}, whose history it has`);
   }
 
-  /** The periodic chores. They run between steps, because a reload during one could activate prepared files too early (R22). */
+  /**
+   * The periodic chores. They run between steps, because a reload during one could activate prepared files too early
+   * (R22).
+   */
   async maintain(): Promise<void> {
     const ctx = this.#ctx;
     const { pg } = ctx;
@@ -380,9 +375,7 @@ export class ServerControl {
   async reconcileGuard(): Promise<void> {
     const { server } = this.#ctx;
     if (server?.kind === "primary") await this.holdGuard();
-    else if (server?.kind === "standby" && server.streaming) {
-      await this.releaseGuard();
-    }
+    else if (server?.kind === "standby" && server.streaming) await this.releaseGuard();
   }
 
   beatGuard(): void {

@@ -44,7 +44,10 @@ export class ServerFiles {
   written: WrittenSettings = { upstream: null, names: PLACEHOLDER_LIST, hba: "closed", slots: NO_SLOT_SETTINGS };
   /** What the running server is known to have loaded. */
   rendered: RenderedState = { hba: null, rule: null, upstream: null };
-  /** Whether `synchronous_standby_names` may have been empty since the start. A commit must then be seen waiting (T8, R20). */
+  /**
+   * Whether `synchronous_standby_names` may have been empty since the start. A commit must then be seen waiting (T8,
+   * R20).
+   */
   mayHaveBeenEmpty = true;
   readonly loginCheck: LoginChecker;
   readonly #ctx: Context;
@@ -92,9 +95,7 @@ export class ServerFiles {
     const former = this.written;
     const next = { ...former, ...change };
     // Slots are copied only from an upstream that is known to be an open primary (R35).
-    if (change.upstream !== undefined) {
-      next.slots = { ...next.slots, syncs: false };
-    }
+    if (change.upstream !== undefined) next.slots = { ...next.slots, syncs: false };
     const { names, ...others } = next;
     pg.files.wantRules(wantedRules(this.#ctx));
     const changed = await pg.files.render({
@@ -129,9 +130,7 @@ export class ServerFiles {
   /** Resolves when the settings are reloaded. A pg_hba error is logged once and not thrown. */
   async reloadSettings(): Promise<void> {
     const fault = await this.#ctx.pg.reload({ of: "settings" });
-    if (fault !== null && fault !== this.#hbaFault) {
-      this.#ctx.log("warning", fault);
-    }
+    if (fault !== null && fault !== this.#hbaFault) this.#ctx.log("warning", fault);
     this.#hbaFault = fault;
   }
 
@@ -262,9 +261,7 @@ export class ClusterParameters {
       this.#isStale = false;
       this.fault = seen.fault ?? this.fault;
       const names = seen.pendingRestart.join(", ");
-      if (names !== "" && names !== before) {
-        log("info", `Settings that wait for a restart: ${names}`);
-      }
+      if (names !== "" && names !== before) log("info", `Settings that wait for a restart: ${names}`);
     } catch (error) {
       log("info", `Could not query PostgreSQL's settings: ${messageOf(error)}`);
     }
@@ -298,9 +295,7 @@ export class ClusterParameters {
    */
   async revert(why: string): Promise<boolean> {
     const proven = this.#proven;
-    if (!proven || proven.version === this.#version || this.fault !== null) {
-      return false;
-    }
+    if (!proven || proven.version === this.#version || this.fault !== null) return false;
     await this.#ctx.pg.files.configure(new Map(Object.entries(proven.parameters)));
     this.fault =
       `PostgreSQL does not start with configuration ${this.#version} and has that of ${proven.version}: ${why}`;

@@ -44,9 +44,7 @@ export class Slots {
     const facts: SlotFacts = { local: failoverSlots, written, reportedBy: ports.logicalSlotsOf };
     try {
       // A worker that waits for a frozen primary ignores a reload, and a promotion waits for the worker.
-      if (!written.syncs && slotSyncPid !== null) {
-        pg.processes.signal(slotSyncPid, "SIGTERM");
-      }
+      if (!written.syncs && slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGTERM");
       for (const name of supersededSlots(state, view, facts)) {
         await pg.sessions.dropSlot(name);
         this.#ctx.expireView();
@@ -60,9 +58,7 @@ export class Slots {
       this.#fault = null;
     } catch (error) {
       const fault = messageOf(error);
-      if (fault !== this.#fault) {
-        log("warning", `Logical slots may not survive a failover: ${fault}`);
-      }
+      if (fault !== this.#fault) log("warning", `Logical slots may not survive a failover: ${fault}`);
       this.#fault = fault;
     }
   }
@@ -78,9 +74,8 @@ export class Slots {
     if (names.length === 0 || unsettledMs >= HURRY_MS || nowMs - this.#hurriedAtMs < HURRY_INTERVAL_MS) return;
     this.#hurriedAtMs = nowMs;
     const { slotSyncPid } = this.#observer.logical;
-    if (server.kind === "primary") {
-      await pg.query("select pg_catalog.pg_log_standby_snapshot()", [], BRIEFLY);
-    } else if (slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGHUP");
+    if (server.kind === "primary") await pg.query("select pg_catalog.pg_log_standby_snapshot()", [], BRIEFLY);
+    else if (slotSyncPid !== null) pg.processes.signal(slotSyncPid, "SIGHUP");
   }
 
   /** Moves the slots of members that stream elsewhere, and fits the limit of all slots to the disk. */
@@ -93,9 +88,7 @@ export class Slots {
       const report = ports.reportOf(other);
       const isOnHistory = other === currentPrimary(state)?.id ||
         ports.isStreaming(other, state.phase.epoch) && report?.following?.upstream !== id;
-      if (other !== id && isOnHistory && report?.position) {
-        positions.set(slotName(other), report.position.lsn);
-      }
+      if (other !== id && isOnHistory && report?.position) positions.set(slotName(other), report.position.lsn);
     }
     try {
       if (positions.size > 0) await pg.sessions.advanceSlots(positions);

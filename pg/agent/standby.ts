@@ -104,9 +104,7 @@ export class Standby {
   async #viewOf(postmaster: number, { activity, receiveLsn, doneLsn, ...signs }: StandbySigns): Promise<StandbyServer> {
     const { server: last, saved, nowMs } = this.#ctx;
     // The new timeline is in the files before recovery ends. That must not look like a promotion without a grant.
-    if (this.#promotingPid === postmaster && last?.kind === "standby") {
-      return last;
-    }
+    if (this.#promotingPid === postmaster && last?.kind === "standby") return last;
     const { upstream } = this;
     const { streaming, replayLsn } = signs;
     this.isReading = false;
@@ -187,9 +185,7 @@ export class Standby {
     const { state: { phase }, pg } = this.#ctx;
     const isAwaited = phase.kind === "granted" && phaseMs < HURRY_MS && saved.upstream?.epoch === phase.epoch;
     if (!isAwaited || server.kind !== "standby" || server.streaming) return;
-    if (this.#waitingPid !== null) {
-      pg.processes.signal(this.#waitingPid, "SIGHUP");
-    }
+    if (this.#waitingPid !== null) pg.processes.signal(this.#waitingPid, "SIGHUP");
     this.#waitingPid = null;
   }
 

@@ -58,9 +58,7 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
   const job = activeBackupJob(archive);
   if (job) return `Job ${job.id} may need it; wait for its end`;
   const backups = archive.backups.filter(({ id }) => !ids.includes(id));
-  if (backups.length + ids.length !== archive.backups.length) {
-    return "It is deleted already";
-  }
+  if (backups.length + ids.length !== archive.backups.length) return "It is deleted already";
   const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
   if (child) return `Backup ${child.id} builds on it; delete that first`;
   return currentBackups({ ...archive, backups }).length > 0
@@ -101,9 +99,7 @@ export function failedBackupJobs({ jobs }: WalArchive, kind: "backup" | "test"):
 
 /** Returns the job that is due. */
 export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupTask | null {
-  if (activeBackupJob(archive) !== null || archive.trouble !== null) {
-    return null;
-  }
+  if (activeBackupJob(archive) !== null || archive.trouble !== null) return null;
   // "Not equal", so that one job under a clock that ran ahead does not stop the schedule.
   const isDue = (lastMs: number | undefined, intervalMs: number): boolean =>
     intervalMs > 0 &&

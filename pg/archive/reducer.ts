@@ -47,15 +47,9 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     const { [command.member]: _former, ...others } = state.targets;
     return { ...state, targets: command.report ? { ...others, [command.member]: command.report } : others };
   }
-  if (command.type === "keys" || command.type === "keys_kept") {
-    return applyKeyChange(state, command, entry);
-  }
-  if ("epoch" in command && command.epoch !== entry.openEpoch) {
-    return `Epoch ${command.epoch} has ended`;
-  }
-  if (command.type === "command") {
-    return { ...state, command: command.progress };
-  }
+  if (command.type === "keys" || command.type === "keys_kept") return applyKeyChange(state, command, entry);
+  if ("epoch" in command && command.epoch !== entry.openEpoch) return `Epoch ${command.epoch} has ended`;
+  if (command.type === "command") return { ...state, command: command.progress };
   if (command.type === "end") return { ...state, archive: null };
   if (command.type === "begin") {
     return { ...state, archive: newArchive(command.identity, command.epoch, command.history) };
@@ -118,7 +112,7 @@ function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
   };
 }
 
-/** The old primary may have archived WAL that the new one lacks. The new one goes on from where they part. */
+/** The old primary may have archived WAL that the new one lacks. The new one continues from where they part. */
 function onHistory(archive: WalArchive, history: WalHistory): WalArchive {
   const lsn = Math.min(archive.position.lsn, sharedWalEnd(history, archive.history));
   return {
@@ -157,9 +151,7 @@ function applyBackupChange(
   const job = activeBackupJob(archive);
   if (job?.id !== change.id) return `Job ${change.id} has ended`;
   const { text } = change;
-  if (change.type === "progress") {
-    return withJob(archive, { ...job, state: "running", text });
-  }
+  if (change.type === "progress") return withJob(archive, { ...job, state: "running", text });
   const ended = { ...job, text, endedAtMs: change.atMs };
   if (change.type === "fail") {
     return {
@@ -187,9 +179,7 @@ function assignBackupJob(
   epoch: number,
 ): WalArchive | string {
   const job = activeBackupJob(archive);
-  if (job?.id !== id || job.state !== "waiting") {
-    return `Job ${id} does not wait`;
-  }
+  if (job?.id !== id || job.state !== "waiting") return `Job ${id} does not wait`;
   return withJob(archive, { ...job, state: "assigned", member, epoch, checkpointLsn });
 }
 
@@ -221,9 +211,7 @@ function withNewJob(archive: WalArchive, task: BackupTask, id: string, createdAt
 
 function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
   const other = activeBackupJob(archive);
-  if (other) {
-    return `Job ${other.id} is under way; wait for it, or end it with pgraft ctl backup cancel`;
-  }
+  if (other) return `Job ${other.id} is under way; wait for it, or end it with pgraft ctl backup cancel`;
   if (task.kind === "test") {
     const backup = task.backup === null ? newestBackup(archive) : findBackup(archive.backups, task.backup);
     if (backup?.hasOldKey) {
@@ -245,8 +233,8 @@ export function missingKeys(ring: readonly BackupKey[], keys: readonly BackupKey
 }
 
 /**
- * Adds keys. Their last comes into use if it is new, and either `replaces` the key in use or follows that in `keys`.
- * So an old key never comes back.
+ * Adds keys. Their last comes into use if it is new, and either `replaces` the key in use or follows that in `keys`. So
+ * an old key never comes back.
  */
 export function withKeys(ring: readonly BackupKey[], keys: readonly BackupKey[], replaces: boolean): BackupKey[] {
   const added = missingKeys(ring, keys);
@@ -273,12 +261,8 @@ function applyKeyChange(state: ArchiveState, change: KeyChange, entry: ArchiveEn
       : { ...state, keptKeys: state.keys.length };
   }
   const keys = withKeys(state.keys, change.keys, change.replaces);
-  if (keys.length > MAX_KEYS) {
-    return `There are ${MAX_KEYS} backup keys already`;
-  }
-  if (!state.archive || keys.at(-1) === state.keys.at(-1)) {
-    return { ...state, keys };
-  }
+  if (keys.length > MAX_KEYS) return `There are ${MAX_KEYS} backup keys already`;
+  if (!state.archive || keys.at(-1) === state.keys.at(-1)) return { ...state, keys };
   const job = activeBackupJob(state.archive);
   const archive = job === null ? state.archive : applyBackupChange(
     state.archive,

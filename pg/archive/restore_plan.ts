@@ -62,9 +62,7 @@ export async function readArchiveContent(store: ObjectStore, segmentBytes: numbe
       ),
   );
   refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
-  if (backups.length === 0 && refused.length > 0) {
-    throw new Error(refused.at(-1)?.why);
-  }
+  if (backups.length === 0 && refused.length > 0) throw new Error(refused.at(-1)?.why);
   if (backups.length === 0) return null;
   backups.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
   const history = await readArchivedHistory(store, await newestArchivedTimeline(store));
@@ -83,17 +81,13 @@ function plansOf({ store, backups, wal }: ArchiveContent, stop: RecoveryStop): R
 }
 
 function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
-  if (stop.kind === "time") {
-    return backup.endedAtMs <= stop.atMs && stop.atMs <= stretch.atMs;
-  }
+  if (stop.kind === "time") return backup.endedAtMs <= stop.atMs && stop.atMs <= stretch.atMs;
   return stop.kind === "latest" || backup.endLsn <= stop.lsn && stop.lsn <= stretch.endLsn;
 }
 
 /** Chooses the newest backup from which the target can be reached; null if there is none. */
 export async function planRestore(content: ArchiveContent, target: RestoreTarget): Promise<RestorePlan | null> {
-  if (target.kind !== "name") {
-    return plansOf(content, target).findLast(reachesStop) ?? null;
-  }
+  if (target.kind !== "name") return plansOf(content, target).findLast(reachesStop) ?? null;
   const named = findBackup(content.backups, target.name);
   if (!named) return await planRestorePoint(content, target.name);
   const { store } = content;

@@ -89,9 +89,8 @@ function stretchesOf(pieces: readonly Piece[]): WalStretch[] {
   const stretches: { startLsn: Lsn; endLsn: Lsn; atMs: number }[] = [];
   for (const { startLsn, endLsn, atMs } of pieces) {
     const last = stretches.at(-1);
-    if (!last || startLsn > last.endLsn) {
-      stretches.push({ startLsn, endLsn, atMs });
-    } else if (endLsn >= last.endLsn) Object.assign(last, { endLsn, atMs });
+    if (!last || startLsn > last.endLsn) stretches.push({ startLsn, endLsn, atMs });
+    else if (endLsn >= last.endLsn) Object.assign(last, { endLsn, atMs });
   }
   return stretches;
 }

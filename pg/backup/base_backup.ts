@@ -77,7 +77,10 @@ function keepChanges(part: Part, { path, offset, data }: Piece, knownBytes: numb
   }
 }
 
-/** `known` has the parent's sizes of the files whose pages tell when they changed. `sizes` receives those that were read. */
+/**
+ * `known` has the parent's sizes of the files whose pages tell when they changed. `sizes` receives those that were
+ * read.
+ */
 async function* readParts(
   options: BaseBackupOptions,
   listed: readonly BackupFile[],
@@ -102,12 +105,8 @@ async function* readParts(
         part = emptyPart(spare);
       }
       // Rate limit: after a stall, allow a burst of at most one second.
-      if (maxRate > 0) {
-        dueMs = Math.max(dueMs, CLOCK.nowMs() - 1000) + 1000 * length / maxRate;
-      }
-      if (dueMs > CLOCK.nowMs()) {
-        await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
-      }
+      if (maxRate > 0) dueMs = Math.max(dueMs, CLOCK.nowMs() - 1000) + 1000 * length / maxRate;
+      if (dueMs > CLOCK.nowMs()) await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
     }
   }
   yield part;

@@ -74,7 +74,9 @@ export type BackupProgress = (text: string) => void;
 /** Bytes of a file in a part. */
 export type PartPiece = readonly [path: string, offset: number, length: number];
 
-/** A part is the bytes of its pieces, their list as JSON, and the length of that list. The buffer must have the room. */
+/**
+ * A part is the bytes of its pieces, their list as JSON, and the length of that list. The buffer must have the room.
+ */
 export function encodePart(
   buffer: Uint8Array<ArrayBuffer>,
   dataBytes: number,

@@ -82,9 +82,7 @@ async function replay(
   if (site.purpose === "node") {
     // The new cluster numbers its SQL operations from the start, and would take those with a known number for done.
     for (const { name } of await query<{ name: string }>("postgres", DATABASES)) {
-      if ((await query(name, HAS_OPERATIONS)).length > 0) {
-        await query(name, "truncate pgraft.applied_entries");
-      }
+      if ((await query(name, HAS_OPERATIONS)).length > 0) await query(name, "truncate pgraft.applied_entries");
     }
   }
   await server.stop();
@@ -133,9 +131,7 @@ export async function restoreForStandby(plan: RestorePlan, site: RestoreSite): P
   ];
   for (const name of names) {
     const bytes = await feed.provide(name);
-    if (bytes) {
-      await Deno.writeFile(join(site.dataDir, "pg_wal", name), bytes, { mode: 0o600 });
-    }
+    if (bytes) await Deno.writeFile(join(site.dataDir, "pg_wal", name), bytes, { mode: 0o600 });
   }
   feed.requireNothingWithheld();
   await syncRestoredData(site);
@@ -181,9 +177,7 @@ class WalFeed {
       for (
         const record of this.#scanner.scan(await this.#read(this.#unscanned), this.#unscanned * segmentBytes, endLsn)
       ) {
-        if (record.lsn >= startLsn && !await this.#mayReplay(record)) {
-          this.#withheld ??= record;
-        }
+        if (record.lsn >= startLsn && !await this.#mayReplay(record)) this.#withheld ??= record;
       }
     }
     const usableBytes = (this.#withheld?.lsn ?? endLsn) - segmentLsn;

@@ -93,9 +93,7 @@ async function answerRequests(child: Deno.ChildProcess, dataDir: string, provide
 
 async function readErrors(child: Deno.ChildProcess): Promise<string> {
   let log = "";
-  for await (const chunk of child.stderr) {
-    log = (log + new TextDecoder().decode(chunk)).slice(-LOG_CHARS);
-  }
+  for await (const chunk of child.stderr) log = (log + new TextDecoder().decode(chunk)).slice(-LOG_CHARS);
   const errors = [...log.matchAll(/\b(?:FATAL|PANIC): +(.*)/g)].map(([, text]) => text);
   return errors.join("; ") || (log.trimEnd().split("\n").at(-1) ?? "");
 }

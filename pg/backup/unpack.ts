@@ -115,9 +115,7 @@ export async function syncRestoredData({ binaries, dataDir, signal }: RestoreSit
     timeoutMs: SYNC_TIMEOUT_MS,
     signal,
   });
-  if (code !== 0) {
-    throw new Error(`${dataDir} could not be synced: ${stderr.trim()}. Check the disk`);
-  }
+  if (code !== 0) throw new Error(`${dataDir} could not be synced: ${stderr.trim()}. Check the disk`);
 }
 
 /** The start values of the 32 sums, which are part of PostgreSQL's page format. */

@@ -147,9 +147,7 @@ export class CommandHandover {
     const stats = present(row, "the archiver's statistics");
     for (const name of stray) {
       // No later primary archives .partial and .backup files. Let archive_command try once.
-      if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) {
-        continue;
-      }
+      if (/\.(partial|backup)$/.test(name) && name !== stats.lastFailed) continue;
       await this.#markDone(name);
     }
     await this.#settleOffers(copy, new Set(ready), stats);
@@ -164,15 +162,11 @@ export class CommandHandover {
     for (const [name, file] of this.#owed) {
       if (ready.has(name)) {
         file.offeredAt ??= stats.failed;
-        if (name === stats.lastFailed && stats.failed !== file.offeredAt) {
-          await this.#withdraw(copy, file, stats);
-        }
+        if (name === stats.lastFailed && stats.failed !== file.offeredAt) await this.#withdraw(copy, file, stats);
       } else if (file.offeredAt !== null) {
         file.offeredAt = null;
-        // A checkpoint that was under way may have removed the file with its new mark.
-        if (await pathExists(this.#statusPath(`${name}.done`))) {
-          this.#owed.delete(name);
-        }
+        // A checkpoint that was in progress may have removed the file with its new mark.
+        if (await pathExists(this.#statusPath(`${name}.done`))) this.#owed.delete(name);
       }
     }
   }
@@ -197,10 +191,8 @@ export class CommandHandover {
     const { clock } = this.#member.node;
     const waiting = [...this.#owed.values()].filter(({ offeredAt }) => offeredAt === null);
     const room = Math.max(0, MAX_OFFERED - (this.#owed.size - waiting.length));
-    const due = waiting.filter(({ dueMs, refusedAt }) => dueMs <= clock.nowMs() || stats.archived > refusedAt).sort((
-      a,
-      b,
-    ) => a.dueMs - b.dueMs);
+    const due = waiting.filter(({ dueMs, refusedAt }) => dueMs <= clock.nowMs() || stats.archived > refusedAt)
+      .sort((a, b) => a.dueMs - b.dueMs);
     for (const file of due.slice(0, room)) {
       if (await this.#offer(copy, file)) {
         file.offeredAt = stats.failed;

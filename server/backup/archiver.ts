@@ -70,13 +70,9 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
     return await member.propose({ type: "end", epoch });
   }
   const own = member.readyTarget();
-  if (own && own.marker !== archive?.marker) {
-    return await beginArchive(member, copy, own);
-  }
+  if (own && own.marker !== archive?.marker) return await beginArchive(member, copy, own);
   if (!archive) return;
-  if (archive.epoch !== epoch) {
-    return await member.propose({ type: "resume", epoch, history });
-  }
+  if (archive.epoch !== epoch) return await member.propose({ type: "resume", epoch, history });
   const { maxBacklogBytes } = member.node.config.backup;
   const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn ?? 0;
   const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, segmentBytes);
@@ -111,9 +107,7 @@ export class Archiver {
     const flushed = { atMs: Date.now(), lsn: await member.walEnd(copy) };
     for (;;) {
       const { archive } = member.state();
-      if (archive?.epoch !== epoch || archive.position.lsn >= flushed.lsn) {
-        return;
-      }
+      if (archive?.epoch !== epoch || archive.position.lsn >= flushed.lsn) return;
       try {
         await this.#uploadNext(copy, archive, flushed);
       } catch (error) {
@@ -148,9 +142,7 @@ export class Archiver {
         beganAtMs,
       };
       await createJsonObject(target.store, `${ARCHIVES_FOLDER}/${id}`, identity);
-      if (!await claimTimeline(store, archive)) {
-        return await beginArchive(member, copy, archive);
-      }
+      if (!await claimTimeline(store, archive)) return await beginArchive(member, copy, archive);
       this.#missingSinceMs = null;
     }
     // The first tail with a key begins with its segment, so that the next backup needs nothing with the former key.
@@ -160,9 +152,7 @@ export class Archiver {
     const to = await uploadWalObjects(store, objects, (range) => this.#backlog.read(copy, range));
     await target.confirm();
     this.#claimed = claim;
-    if (to === null) {
-      return await this.#skipMissing(archive, objects[0]?.endLsn ?? 0);
-    }
+    if (to === null) return await this.#skipMissing(archive, objects[0]?.endLsn ?? 0);
     this.#missingSinceMs = null;
     this.#keyId = keyId;
     await member.propose({ type: "advance", epoch, archive: id, fromLsn: position.lsn, to });

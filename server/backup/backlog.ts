@@ -87,9 +87,7 @@ export async function moveSlot(member: BackupMember, lsn: Lsn | null): Promise<v
   const [slot] = await run<{ lsn: string | null }>(
     "select case when wal_status <> 'lost' then restart_lsn::pg_catalog.text end as lsn from pg_catalog.pg_replication_slots where slot_name = $1",
   );
-  if (slot && (lsn === null || slot.lsn === null)) {
-    await run("select pg_catalog.pg_drop_replication_slot($1)");
-  }
+  if (slot && (lsn === null || slot.lsn === null)) await run("select pg_catalog.pg_drop_replication_slot($1)");
   if (lsn === null) return;
   if (!slot?.lsn) {
     await run("select pg_catalog.pg_create_physical_replication_slot($1, true)");
@@ -165,9 +163,7 @@ export class WalBacklog {
       } catch {
         // That member does not have it.
       }
-      if (length === bytes.length && hasOwnWalPages(bytes, range.startLsn)) {
-        return bytes;
-      }
+      if (length === bytes.length && hasOwnWalPages(bytes, range.startLsn)) return bytes;
     }
     return null;
   }
@@ -224,9 +220,7 @@ export class WalBacklog {
 
   async #keepNothing(): Promise<void> {
     const { dataDir } = this.#member.node.config.postgresql;
-    if (await pathExists(join(dataDir, "pg_replslot", ARCHIVE_SLOT))) {
-      await moveSlot(this.#member, null);
-    }
+    if (await pathExists(join(dataDir, "pg_replslot", ARCHIVE_SLOT))) await moveSlot(this.#member, null);
     await removeIfThere(this.#directory);
     this.#mayKeep = false;
   }

@@ -39,9 +39,7 @@ async function inFolder<T>(root: string, folder: string, run: (path: string) => 
   });
   try {
     const held = Deno.build.os === "linux" ? `/proc/self/fd/${opened.fd}` : path;
-    if (await Deno.realPath(held) !== path) {
-      throw new Error(`${folder} is behind a symbolic link`);
-    }
+    if (await Deno.realPath(held) !== path) throw new Error(`${folder} is behind a symbolic link`);
     return await run(`${held}/`);
   } finally {
     await opened.close();
@@ -50,9 +48,7 @@ async function inFolder<T>(root: string, folder: string, run: (path: string) => 
 
 /** Never makes the target itself: a missing one may be a file system that is not mounted. */
 async function makeFolder(root: string, folder: string): Promise<void> {
-  if (folder === "." || await nullIfMissing(Deno.stat(join(root, folder)))) {
-    return;
-  }
+  if (folder === "." || await nullIfMissing(Deno.stat(join(root, folder)))) return;
   await makeFolder(root, dirname(folder));
   await inFolder(root, dirname(folder), async (parent) => {
     await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch((error) => {
@@ -91,17 +87,13 @@ async function createFile(root: string, key: string, bytes: Uint8Array): Promise
 function removeOldDrafts(root: string): Promise<void> {
   return inFolder(root, DRAFTS, async (drafts) => {
     for (const name of await listNames(drafts)) {
-      if (Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS) {
-        await removeIfThere(drafts + name);
-      }
+      if (Date.now() - parseInt(name, 10) > DRAFT_LIFETIME_MS) await removeIfThere(drafts + name);
     }
   });
 }
 
 async function readFile(path: string): Promise<Bytes> {
-  if (!(await Deno.lstat(path)).isFile) {
-    throw new Error(`${basename(path)} is no regular file`);
-  }
+  if (!(await Deno.lstat(path)).isFile) throw new Error(`${basename(path)} is no regular file`);
   return await Deno.readFile(path);
 }
 

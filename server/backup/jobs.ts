@@ -109,21 +109,15 @@ export class Scheduler {
       const policy = commonBackupPolicy(member.state(), archivingMembers(ha.state()));
       if (policy === null) return;
       const ids = expiredBackups(archive, policy, atMs);
-      if (ids.length > 0 && whyNotDelete(archive, ids) === null) {
-        return await member.propose({ type: "delete", ids });
-      }
+      if (ids.length > 0 && whyNotDelete(archive, ids) === null) return await member.propose({ type: "delete", ids });
       const task = dueBackupTask(archive, policy, atMs);
       if (task) await member.propose({ type: "request", task, atMs });
       return;
     }
-    if (job.state === "waiting") {
-      return await assign(member, copy, archive, job);
-    }
+    if (job.state === "waiting") return await assign(member, copy, archive, job);
     const isThere = ha.state().members.has(job.member) && ha.reports.report(job.member) !== null &&
       !ha.reports.isLost(job.member);
-    if (isThere || this.#seen.job !== job.id) {
-      this.#seen = { job: job.id, atMs: clock.nowMs() };
-    }
+    if (isThere || this.#seen.job !== job.id) this.#seen = { job: job.id, atMs: clock.nowMs() };
     if (clock.nowMs() - this.#seen.atMs >= MEMBER_WAIT_MS) {
       await member.propose({ type: "fail", id: job.id, atMs, text: `Node ${job.member} has gone` });
     }
@@ -141,9 +135,7 @@ export class Scheduler {
       await this.#member.propose({ type: "removed", id });
     }
     const neededLsn = oldestNeededLsn(archive);
-    if (this.#removedLsn !== neededLsn) {
-      await removeNeedlessWal(store, archive, "wal");
-    }
+    if (this.#removedLsn !== neededLsn) await removeNeedlessWal(store, archive, "wal");
     this.#removedLsn = neededLsn;
     const nowMs = this.#member.node.clock.nowMs();
     if (nowMs < this.#tailsDueMs) return;
@@ -174,9 +166,7 @@ async function waitFor<T>(
   onProgress(`Waiting for ${what}`);
   const found = await pollUntil(read, { clock: member.node.clock, everyMs: POLL_MS, timeoutMs, signal });
   signal.throwIfAborted();
-  if (found === null) {
-    throw new Error(`It has waited ${timeoutMs / 60_000} minutes for ${what}; see pgraft ctl health`);
-  }
+  if (found === null) throw new Error(`It has waited ${timeoutMs / 60_000} minutes for ${what}; see pgraft ctl health`);
   return found;
 }
 
@@ -245,9 +235,7 @@ async function testRestore(
     throw new Error("The target lacks the backup or its WAL. Find out who removes objects, and make a full backup");
   }
   for (const { id, manifestDigest } of plan.chain) {
-    if (findBackup(archive.backups, id)?.manifestDigest === manifestDigest) {
-      continue;
-    }
+    if (findBackup(archive.backups, id)?.manifestDigest === manifestDigest) continue;
     throw new Error(
       `The object ${archive.id}/${
         backupKeys(id).entry
@@ -296,9 +284,7 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {
     const why = whyAborted(member, given.job);
     if (why !== null) abort.abort(new Error(why));
-    else if (text !== reported) {
-      await member.propose({ type: "progress", id, text: reported = text }).catch(() => {});
-    }
+    else if (text !== reported) await member.propose({ type: "progress", id, text: reported = text }).catch(() => {});
   }
   abort.signal.throwIfAborted();
   abort.abort();
@@ -315,9 +301,7 @@ export async function runOwnJob(member: BackupMember, targets: TargetCheck): Pro
   // A second run would mix its parts with those of the first.
   await member.ha.confirm();
   if (member.state().archive?.jobs.at(-1) !== job) return;
-  if (job.state === "running") {
-    return await fail(`It was interrupted on node ${job.member}`);
-  }
+  if (job.state === "running") return await fail(`It was interrupted on node ${job.member}`);
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
     const outcome = await supervise({ member, job, archive, target: await targets.require(archive) });
@@ -330,9 +314,7 @@ export async function runOwnJob(member: BackupMember, targets: TargetCheck): Pro
     await fail(why).catch(() => {});
     // The primary may have removed its objects before the last ones came.
     const hasFailed = member.state().archive?.jobs.some((one) => one.id === id && one.state === "failed");
-    if (hasFailed) {
-      await removeBackupObjects((await targets.require(archive)).archive(archive.id), id);
-    }
+    if (hasFailed) await removeBackupObjects((await targets.require(archive)).archive(archive.id), id);
   }
 }
 

@@ -120,7 +120,6 @@ async function run(target: Target, call: Call): Promise<Bytes | null> {
  *
  * @param program An absolute path.
  * @param signal Ends all calls, and kills their processes.
- * @param clock The time source for time limits.
  */
 export function createProgramStore(program: string, signal: AbortSignal, clock: Clock = systemClock()): ObjectStore {
   const target = { program, signal, clock };

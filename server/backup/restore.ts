@@ -106,7 +106,6 @@ function describeTarget(to: RestoreTarget): string {
  * Finds the way to a state in a target. A target has one archive for each founding and each major version.
  *
  * @param keys Those that prove its objects, oldest first.
- * @param choice The state.
  * @throws {Error} If no archive has that state, or several have. It says what would work.
  */
 export async function findRestorePlan(
@@ -183,9 +182,7 @@ function* notesOn(
     yield `The archive has a gap at ${formatLsn(stretch.endLsn)}. The WAL after it can't be used`;
   }
   const older = backups.findLast(({ endLsn }) => endLsn < (chain[0]?.endLsn ?? 0));
-  if (older) {
-    yield `If that backup is damaged, --from ${older.id} begins with an older one`;
-  }
+  if (older) yield `If that backup is damaged, --from ${older.id} begins with an older one`;
 }
 
 /** Options of {@linkcode restoreLocalNode} and {@linkcode previewRestore}. */
@@ -221,12 +218,8 @@ async function prepare(
   stack: DisposableStack,
 ): Promise<Prepared> {
   const { backup, postgresql, node } = config;
-  if (!postgresql.managed) {
-    throw new Error("This node is a witness: restore on one with PostgreSQL");
-  }
-  if (backup.target === null) {
-    throw new Error("No archive is named: give --target, or set target in [backup]");
-  }
+  if (!postgresql.managed) throw new Error("This node is a witness: restore on one with PostgreSQL");
+  if (backup.target === null) throw new Error("No archive is named: give --target, or set target in [backup]");
   const { kept, given } = await readLocalKeys(config);
   const keys = withKeys(kept, given, true);
   const { plan, notes } = await findRestorePlan(
@@ -249,9 +242,7 @@ async function prepare(
   );
   const site = { ...await temporarySiteOf(config, { instance, binaries }, "preview"), signal, onProgress };
   const lock = stack.use(await Deno.open(join(site.socketDir, "restore.lock"), { create: true, write: true }));
-  if (!await lock.tryLock(true)) {
-    throw new Error("Another restore or preview runs on this node: end it first");
-  }
+  if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
   await removeTemporaryCopy(site.dataDir);
   return { keys, plan, manifest, instance, site };
 }
@@ -329,9 +320,7 @@ async function keepOpen(server: TemporaryServer, site: TemporaryServerSite): Pro
   for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !site.signal.aborted; leftMs -= ROOM_INTERVAL_MS) {
     await requireRestoreRoom(site, 0);
     const ended = await withTimeout(server.ended, limits);
-    if (ended) {
-      throw new Error(`The preview's PostgreSQL has ended: ${ended.value}`);
-    }
+    if (ended) throw new Error(`The preview's PostgreSQL has ended: ${ended.value}`);
   }
 }
 

@@ -59,14 +59,10 @@ export function backupRoutes(ha: Ha): Route[] {
     "DELETE /v1/backups/:backup": async ({ backup: wanted, dry_run: isDryRun }, call) => {
       const archive = await requireArchive(ha, call);
       const backup = findBackup(archive.backups, wanted);
-      if (!backup) {
-        throw new Problem("not_found", "There is no such backup; pgraft ctl backup list shows them");
-      }
+      if (!backup) throw new Problem("not_found", "There is no such backup; pgraft ctl backup list shows them");
       const why = whyNotDelete(archive, [backup.id]);
       if (why !== null) throw new Problem("conflict", why);
-      if (!isDryRun) {
-        await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
-      }
+      if (!isDryRun) await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
       return backupToJson(backup, currentBackups(archive).includes(backup));
     },
     "POST /v1/backup-key": (_input, call) =>
@@ -79,9 +75,7 @@ export function backupRoutes(ha: Ha): Route[] {
     },
     "DELETE /v1/backup-job": async (_input, call) => {
       const job = activeBackupJob(await requireArchive(ha, call));
-      if (!job) {
-        throw new Problem("not_found", "No backup or test restore is under way");
-      }
+      if (!job) throw new Problem("not_found", "No backup or test restore is under way");
       return await changeBackups(ha.node, call, {
         type: "fail",
         id: job.id,

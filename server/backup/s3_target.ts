@@ -214,12 +214,8 @@ function explainS3Response(response: S3Response, region: string, action: string)
   const known = explainCode(code);
   if (known) return known;
   const why = `the server answers ${status}${code ? ` ${code}` : ""}`;
-  if (status < 400) {
-    return refusal("the server redirects", "set the endpoint to the bucket's final address");
-  }
-  if (status === 401 || status === 403) {
-    return refusal(why, `give the access key the right ${action}`);
-  }
+  if (status < 400) return refusal("the server redirects", "set the endpoint to the bucket's final address");
+  if (status === 401 || status === 403) return refusal(why, `give the access key the right ${action}`);
   if (status === 507) return refusal(why, "make room on it");
   if (status >= 500 || [408, 409, 429].includes(status) || UPLOAD_CODES.includes(code)) {
     return { kind: "busy", why, advice: "check its health and its load" };
@@ -340,7 +336,6 @@ function parseProfiles(text: string): Map<string, Map<string, string>> {
 /**
  * Parses a file like `~/.aws/credentials`. It takes the only profile, or else `[default]`, whose heading is optional.
  *
- * @param text The content of the file.
  * @throws {Error} When a key is missing or the profile is ambiguous. The message quotes nothing of the file.
  */
 export function parseS3Credentials(text: string): S3Credentials {
@@ -387,17 +382,13 @@ async function call(
   let timeouts = 0;
   for (let tries = 1;; tries++) {
     let result = await sendS3Request(session, request);
-    if (result.kind === "broken" && isLarge) {
-      result = await findRefusal(session, request) ?? result;
-    }
+    if (result.kind === "broken" && isLarge) result = await findRefusal(session, request) ?? result;
     if (result.kind === "response") {
       if (isWanted(result)) return result;
       result = explainS3Response(result, session.region, action);
     }
     if (result.kind === "timeout") timeouts += 1;
-    if (result.kind === "final" || tries === MAX_TRIES || timeouts === MAX_TIMEOUTS) {
-      throw errorOf(session, result);
-    }
+    if (result.kind === "final" || tries === MAX_TRIES || timeouts === MAX_TIMEOUTS) throw errorOf(session, result);
     await pause(session.clock, backoffMs(tries, RETRY_DELAY), session.signal);
   }
 }
@@ -427,9 +418,7 @@ async function listPrefix(session: S3Session, prefix: string): Promise<string[]>
     }
     if (xmlTexts(xml, "IsTruncated")[0] === "false") return [...names].sort();
     const [token] = xmlTexts(xml, "NextContinuationToken");
-    if (!token || token === query["continuation-token"]) {
-      throw errorOf(session, NOT_S3);
-    }
+    if (!token || token === query["continuation-token"]) throw errorOf(session, NOT_S3);
     query["continuation-token"] = token;
   }
   throw errorOf(session, refusal(`${prefix} has too many objects`, "remove old ones"));
@@ -441,10 +430,9 @@ function awsEndpoint(region: string): string {
 }
 
 /**
- * Keeps objects in an S3 bucket. The server must honour `If-None-Match`. After a lost answer, `create` says "exists"
- * of the object that it has stored itself.
+ * Keeps objects in an S3 bucket. The server must honour `If-None-Match`. After a lost answer, `create` says "exists" of
+ * the object that it has stored itself.
  *
- * @param options The bucket.
  * @param clock The time source for time limits and retries.
  */
 export function createS3Store(options: S3StoreOptions, clock: Clock = systemClock()): ObjectStore & Disposable {
@@ -501,9 +489,7 @@ async function readS3Credentials(file: string | null): Promise<S3Credentials> {
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
   ].map((name) => Deno.env.get(name));
-  if (accessKeyId && secretAccessKey) {
-    return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
-  }
+  if (accessKeyId && secretAccessKey) return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
   throw new Error("There are no credentials for S3: set s3_credentials_file in [backup]");
 }
 

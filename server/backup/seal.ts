@@ -1,6 +1,6 @@
 /**
- * The proof on each object: the tag of AES-256-GCM over its header, its name and its body. A body that is not
- * encrypted is part of the additional data.
+ * The proof on each object: the tag of AES-256-GCM over its header, its name and its body. A body that is not encrypted
+ * is part of the additional data.
  *
  * @module
  */
@@ -168,9 +168,7 @@ function uint32(value: number): Buffer {
 
 async function unpack(name: string, packed: Bytes): Promise<Bytes> {
   const view = new DataView(packed.buffer, packed.byteOffset, packed.length);
-  if (view.getUint8(0) !== FORMAT || view.getUint32(5) > MAX_CONTENT_BYTES) {
-    throw new RangeError("Its header is wrong");
-  }
+  if (view.getUint8(0) !== FORMAT || view.getUint32(5) > MAX_CONTENT_BYTES) throw new RangeError("Its header is wrong");
   const content = new Uint8Array(view.getUint32(5));
   let crc = crc32(name);
   let from = FRAME_HEADER_BYTES;

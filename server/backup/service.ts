@@ -37,14 +37,17 @@ const MAX_SEGMENTS = 4;
 /** A job goes from one member to the next, and has its last WAL archived, without waiting for the ticks of these. */
 const JOB_STEPS = ["schedule", "job", "upload"];
 
-/** One round of a loop. False if it needs a serving copy and found none: no event tells of one, so it keeps its timer. */
+/**
+ * One round of a loop. False if it needs a serving copy and found none: no event tells of one, so it keeps its timer.
+ */
 type Step = () => Promise<void | boolean>;
 
 /** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
 function historyOf(state: ClusterState, epoch: number): WalHistory {
-  const grants = [...branchesOf(state, epoch).keys()].toReversed().flatMap((one) => grantOf(state, one) ?? []).filter((
-    grant,
-  ) => !continuesTimeline(state, grant));
+  const grants = [...branchesOf(state, epoch).keys()]
+    .toReversed()
+    .flatMap((one) => grantOf(state, one) ?? [])
+    .filter((grant) => !continuesTimeline(state, grant));
   return grants.map(({ timeline, startLsn }, at) => ({ timeline, beginLsn: at === 0 ? 0 : startLsn }));
 }
 
@@ -97,9 +100,7 @@ export class BackupService {
       cleanup: on("primary", (copy) => scheduler.cleanUp(copy)),
       archive_command: on("primary", (copy) => handover.run(copy)),
       async job(): Promise<void> {
-        if (!isClean) {
-          await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir);
-        }
+        if (!isClean) await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir);
         isClean = true;
         await runOwnJob(member, targets);
       },
@@ -184,9 +185,8 @@ export class BackupService {
         failures = 0;
       } catch (error) {
         const fields = { task, why: messageOf(error) };
-        if (++failures === WARN_AFTER_FAILURES) {
-          LOG.warning("A task of the backup service keeps failing", fields);
-        } else LOG.debug("A task of the backup service is tried again", fields);
+        if (++failures === WARN_AFTER_FAILURES) LOG.warning("A task of the backup service keeps failing", fields);
+        else LOG.debug("A task of the backup service is tried again", fields);
       }
       if (isDone && !this.#isOn(this.#member.state())) await waker.sleep();
       else await waker.sleep(delayToNextTick(clock.nowMs(), INTERVAL_MS));

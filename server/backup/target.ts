@@ -94,9 +94,7 @@ export async function openTarget(access: TargetAccess, protection: () => Protect
     store: withEncoding(raw, { compress, sealer }),
     archive: (archive, onStored) => storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive),
     async confirm(): Promise<void> {
-      if ((await readMarker(access))?.id !== marker.id) {
-        throw markerIsGone(name);
-      }
+      if ((await readMarker(access))?.id !== marker.id) throw markerIsGone(name);
     },
   };
 }
@@ -150,9 +148,7 @@ export class TargetCheck {
     const { id } = member.node;
     await this.#lookIfDue();
     // Before the report, so that the primary makes a key only if no member brings one.
-    for (const change of changesForLocalKeys(member.state().keys, this.#keys)) {
-      await member.propose(change);
-    }
+    for (const change of changesForLocalKeys(member.state().keys, this.#keys)) await member.propose(change);
     const report = this.#report;
     if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(report)) return;
     await member.propose({ type: "target", member: id, report });
@@ -189,9 +185,7 @@ export class TargetCheck {
     } catch (error) {
       signal.throwIfAborted();
       const why = messageOf(error);
-      if (this.#report?.kind !== "unusable") {
-        LOG.error("The backup target can't be used", { why });
-      }
+      if (this.#report?.kind !== "unusable") LOG.error("The backup target can't be used", { why });
       this.#target = null;
       this.#report = { kind: "unusable", target, ...this.#wishes, why };
     }
@@ -215,9 +209,7 @@ export class TargetCheck {
     }
     if (target === null) await ha.confirm();
     const { archive } = member.state();
-    if (archive?.target === name && target?.marker !== archive.marker) {
-      throw markerIsGone(name);
-    }
+    if (archive?.target === name && target?.marker !== archive.marker) throw markerIsGone(name);
     if (this.#target === null) await requireWritableTarget(access);
     if (target === null) await createTargetMarker(access, clusterName);
     target ??= await openTarget(access, protection);

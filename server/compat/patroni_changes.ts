@@ -181,7 +181,7 @@ function patroniSwitchoverRoutes(ha: Ha): Route[] {
     (run: typeof handleSwitchover) =>
     ({ body }: { readonly body: SwitchoverBody }, call: RouteCall): Promise<RouteResponse> =>
       run(ha, body, call).catch((error) => {
-        const code = call.end.hasCommitted() ? "not_done" : "precondition_failed";
+        const code = call.deadline.hasCommitted() ? "not_done" : "precondition_failed";
         throw recodeProblem(error, "conflict", code);
       });
   return [

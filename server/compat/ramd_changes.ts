@@ -98,10 +98,10 @@ export function ramdChangeRoutes(members: Members): Route[] {
       summary: "ramd: remove a member",
       body: v.strictObject({ node_id: MEMBER_ID_FIELD }),
       response: RAMD_MEMBERSHIP_RESPONSE,
-    }, async ({ body: { node_id: id } }, { end }) => {
+    }, async ({ body: { node_id: id } }, { deadline }) => {
       members.node.requireMember();
       const { name } = requireRamdNode(members.ha, id);
-      await members.remove(id, end);
+      await members.remove(id, deadline);
       return { success: true, message: `${name} was removed`, node_id: id };
     }),
     {
@@ -186,13 +186,13 @@ async function reload(node: LocalNode): Promise<JsonOf<typeof RAMD_RELOAD_RESPON
 async function add(
   members: Members,
   { node_id: id, address: host, port }: v.InferOutput<typeof ADD_BODY>,
-  { end }: RouteCall,
+  { deadline }: RouteCall,
 ): Promise<JsonOf<typeof RAMD_MEMBERSHIP_RESPONSE>> {
   const address = formatHostPort({ host, port });
   if (parseHostPort(address) === null) throw new Problem("bad_request", "address, port: expected a host and a port");
   members.node.requireMember();
   const same = members.node.status().members.find((one) => one.id === id || one.address === address);
   if (same) throw new Problem("conflict", `Node ${same.id} at ${same.address} is a member already`);
-  await members.add({ id, address }, end);
+  await members.add({ id, address }, deadline);
   return { success: true, message: `Node ${id} was added`, node_id: id };
 }

@@ -365,7 +365,9 @@ function createRamdMetrics(ha: Ha): (facts: ServerFacts | null, samples: readonl
   };
 }
 
-/** Creates the function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer. */
+/**
+ * Returns a function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer.
+ */
 export function createMetricAliases({ ha, meter }: Health): () => Promise<(collectors: MetricRegistry) => string> {
   const aliases = ha.node.config.api.metricsAliases;
   const has = (name: typeof aliases): boolean => aliases === name || aliases === "all";

@@ -27,7 +27,7 @@ async function textFor(path: string, right: Right): Promise<string> {
     body: "",
     from: "",
     requestId: "",
-    end: NO_CALL_DEADLINE,
+    deadline: NO_CALL_DEADLINE,
     identity: { caller: "token one", right },
   });
   return answer?.text ?? "";

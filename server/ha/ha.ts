@@ -18,7 +18,7 @@ type Limit =
   /**
    * No change starts after a call's deadline. The steps after a committed command still run, so none stays half done.
    */
-  | { readonly end: CallDeadline }
+  | { readonly deadline: CallDeadline }
   /** A former leader must not repeat a step that its successor has taken. */
   | { readonly term: Term }
   | null;
@@ -53,13 +53,13 @@ export class Ha {
   }
 
   /** @throws {Problem} Unless the node is a member. */
-  forCall({ end }: Pick<RouteCall, "end">): Ha {
+  forCall({ deadline }: Pick<RouteCall, "deadline">): Ha {
     this.node.requireMember();
-    return this.#limited({ end });
+    return this.#limited({ deadline });
   }
 
   /** Like `forCall`, and sees every change that was committed before the call. */
-  async confirmedFor(call: Pick<RouteCall, "end">): Promise<Ha> {
+  async confirmedFor(call: Pick<RouteCall, "deadline">): Promise<Ha> {
     const ha = this.forCall(call);
     await ha.confirm();
     return ha;
@@ -84,14 +84,14 @@ export class Ha {
     const { node, limit } = this;
     return node.raft.read(
       () => {},
-      limit && "end" in limit ? { timeoutMs: proposeLimitsFor(limit.end).timeoutMs } : {},
+      limit && "deadline" in limit ? { timeoutMs: proposeLimitsFor(limit.deadline).timeoutMs } : {},
     );
   }
 
   async propose(command: ClusterCommand): Promise<CommandResult> {
     const { node: { internal, raft }, limit } = this;
     if (limit === null) return await internal.propose(CLUSTER, command);
-    if ("end" in limit) return await internal.proposeStep(CLUSTER, command, limit.end);
+    if ("deadline" in limit) return await internal.proposeStep(CLUSTER, command, limit.deadline);
     if (raft.leadership().term !== limit.term) throw new RaftError("not_leader", "The leader has changed");
     return await internal.propose(CLUSTER, command, { forward: false });
   }

@@ -33,9 +33,9 @@ Deno.test("tags are not changed once their caller has given up, though a leader 
     mode: "quorum",
     verifier: "v",
   });
-  const end = createCallDeadline({ nowMs: () => 0, endMs: 5000, signal: caller.signal, id: null });
+  const deadline = createCallDeadline({ nowMs: () => 0, endMs: 5000, signal: caller.signal, id: null });
 
-  const change = setTags(ha.forCall({ end }), 1, { nofailover: true });
+  const change = setTags(ha.forCall({ deadline }), 1, { nofailover: true });
 
   await assertRejects(() => change, Error, GIVEN_UP);
   assertEquals(proposed, []);

@@ -128,7 +128,7 @@ export function haRoutes(shared: Ha): Route[] {
     "POST /v1/drill": async (_input, call) => {
       const ha = await shared.confirmedFor(call);
       const { id, epoch } = drillTarget(ha);
-      await node.internal.beginCall(call.end);
+      await node.internal.beginCall(call.deadline);
       const lsn = await crash.ask(id, epoch);
       return { ...newPrimaryToJson(await waitForEpochAfter(ha, epoch)), crashed: id, acknowledged_lsn: lsn };
     },
@@ -213,16 +213,10 @@ function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
     return primaryIds(ha);
   }
   const unknown = action.nodes?.find((id) => !state.members.has(id));
-  if (unknown !== undefined) {
-    throw new Problem("not_found", `Node ${unknown} is no data member`);
-  }
+  if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
   const nodes = membersToRestart(action, view);
-  if (atMs === null) {
-    refuse(whyNotSettled(state, observations, nodes[0] ?? null));
-  }
-  if (!action.inPlace && primaryIds(ha).some((id) => nodes.includes(id))) {
-    checkSwitchover(ha, null);
-  }
+  if (atMs === null) refuse(whyNotSettled(state, observations, nodes[0] ?? null));
+  if (!action.inPlace && primaryIds(ha).some((id) => nodes.includes(id))) checkSwitchover(ha, null);
   return nodes;
 }
 

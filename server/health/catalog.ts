@@ -47,9 +47,7 @@ export function queryDatabases(query: InspectQuery): Promise<DatabasesJson> {
 
 function statementOf(change: CatalogChange): string {
   const name = quoteIdentifier(change.name);
-  if (change.kind === "create_database") {
-    return `create database ${name} owner ${quoteIdentifier(change.owner)}`;
-  }
+  if (change.kind === "create_database") return `create database ${name} owner ${quoteIdentifier(change.owner)}`;
   const password = `password ${quoteLiteral(change.verifier)}`;
   if (change.kind === "set_password") return `alter role ${name} ${password}`;
   const rights = (["superuser", "createdb"] as const).filter((right) => change[right]);

@@ -80,15 +80,11 @@ export class EventRecorder {
     const members = raft && raft.configurationIndex !== this.seen.raft?.configurationIndex
       ? node.raft.status().members
       : this.seen.members;
-    if (this.#replay !== "caught up") {
-      this.seen = { ...this.seen, ...replicated, members };
-    }
+    if (this.#replay !== "caught up") this.seen = { ...this.seen, ...replicated, members };
     const { seen } = this;
     const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull && seen.cluster === replicated.cluster &&
       seen.settings === replicated.settings && isSameRaft(seen.raft, raft);
-    if (!isSame) {
-      this.#take({ stage, waitingFor, isDiskFull, raft, members, ...replicated });
-    }
+    if (!isSame) this.#take({ stage, waitingFor, isDiskFull, raft, members, ...replicated });
     if (this.#replay !== "behind" || !raft?.leaderId) return;
     this.#replay = "asking";
     // A linearizable read proves that all entries committed before it are applied.
@@ -123,9 +119,7 @@ export class EventRecorder {
   #take(change: Partial<ObservedState>): void {
     const before = this.seen;
     this.seen = { ...before, ...change };
-    for (const event of eventsBetween(before, this.seen)) {
-      this.node.journal.record(event);
-    }
+    for (const event of eventsBetween(before, this.seen)) this.node.journal.record(event);
   }
 }
 
@@ -178,9 +172,7 @@ function* nodeEvents(before: ObservedState, after: ObservedState): Generator<Eve
     if (was?.role !== role) {
       yield event("raft_role", `This node is ${RAFT_ROLE_WORDS[role]}, in term ${term}`, { role, term });
     }
-    if (index !== 0 && index !== was?.configurationIndex) {
-      yield* groupEvents(before.members, after.members, index);
-    }
+    if (index !== 0 && index !== was?.configurationIndex) yield* groupEvents(before.members, after.members, index);
   }
   if (before.isDiskFull !== isDiskFull) {
     yield event(
@@ -267,9 +259,7 @@ function* clusterEvents(before: ClusterState, after: ClusterState): Generator<Ev
   if (before.paused !== paused) {
     yield event("paused", paused ? "Automatic failover is paused" : "Automatic failover is resumed", { paused });
   }
-  if (before.mode !== mode) {
-    yield event("mode", `The synchronous mode is ${mode}`, { mode });
-  }
+  if (before.mode !== mode) yield event("mode", `The synchronous mode is ${mode}`, { mode });
 
   for (const id of new Set([...before.members.keys(), ...after.members.keys()])) {
     yield* dataMemberEvents(id, before.members.get(id), after.members.get(id));

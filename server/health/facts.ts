@@ -6,7 +6,7 @@ import type { RouterJson } from "../router/schemas.ts";
 import type { SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
 
-/** What a member measures of its machine and its PostgreSQL. Times are milliseconds since 1970. */
+/** What a member measures of its machine and its PostgreSQL. Times are Unix milliseconds. */
 
 /** A shorter wait for a lock is everyday work. */
 const LONG_LOCK_WAIT_MS = 3000;

@@ -21,9 +21,7 @@ const NUMBER_WORDS = ["No", "One", "Two", "Three"];
 
 /** Joins a member's current state with its last measurements, without those that the state has overtaken. */
 export function withMeasurements(member: MemberFacts, measured: Partial<Examination> = {}): MemberFacts {
-  if (isMemberSilent(member)) {
-    return { ...member, failure: measured.failure ?? null };
-  }
+  if (isMemberSilent(member)) return { ...member, failure: measured.failure ?? null };
   return { ...member, ...measured, ...!isServing(member) && { server: null, locks: null } };
 }
 

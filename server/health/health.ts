@@ -62,8 +62,8 @@ export class Health {
   }
 
   /**
-   * The same, after measuring what the last vitals lack: everything after this node's start, and a server that has begun
-   * to serve since. Otherwise it asks nobody.
+   * The same, after measuring what the last vitals lack: everything after this node's start, and a server that has
+   * begun to serve since. Otherwise it asks nobody.
    */
   async checked(timeoutMs = MISSING_WAIT_MS): Promise<ClusterJson> {
     const cluster = this.cluster();
@@ -75,12 +75,8 @@ export class Health {
   /** Applies the same rules to what the members have answered to the question `facts`. */
   diagnose({ answers, missing }: GatheredAnswers<Examination>, risks?: MoveRisks): DoctorJson {
     const measured = new Map<number, Partial<Examination>>();
-    for (const { member_id, answer } of answers) {
-      measured.set(member_id, answer);
-    }
-    for (const { member_id, why } of missing) {
-      measured.set(member_id, { failure: why });
-    }
+    for (const { member_id, answer } of answers) measured.set(member_id, answer);
+    for (const { member_id, why } of missing) measured.set(member_id, { failure: why });
     return this.#findings.byCheck({
       ...this.#facts(clusterToJson(this.ha), measured),
       isDoctor: true,
@@ -121,7 +117,10 @@ export class Health {
     return this.node.metrics.collectors;
   }
 
-  /** A failure may be over by now. But no answer waits again for a member that did not answer, or is known to be in trouble. */
+  /**
+   * A failure may be over by now. But no answer waits again for a member that did not answer, or is known to be in
+   * trouble.
+   */
   #unmeasured(view: ClusterView): MemberFacts[] {
     return view.members.map((one) => withMeasurements(one, this.monitor.vitals.get(one.id)))
       .filter((one) => one.failure ? one.disks && !one.trouble : lacksMeasurement(one, view));

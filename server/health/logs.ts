@@ -34,9 +34,7 @@ function parseCursor(cursor: string): { mark: string; at: number } {
 /**
  * Returns a part of the agent's log.
  *
- * @param events The events that the process remembers.
  * @param run Tells this process from earlier ones.
- * @param request The part.
  */
 export function pageOfAgentLog(
   events: readonly RecentLogEvent[],
@@ -106,9 +104,7 @@ async function readAfter(path: string, { lines, after }: LogPageRequest): Promis
   for (let count = 0; count < lines; count++) {
     const next = bytes.indexOf(LINE_FEED, end) + 1;
     // A line that is longer than a page comes in pieces.
-    if (next === 0 && count === 0 && bytes.length === MAX_PAGE_BYTES) {
-      end = bytes.length;
-    }
+    if (next === 0 && count === 0 && bytes.length === MAX_PAGE_BYTES) end = bytes.length;
     if (next === 0) break;
     end = next;
   }
@@ -185,12 +181,8 @@ export function redactServerLog(lines: readonly string[]): string[] {
   return lines.map((line) => {
     const [, head = "", severity = "", message = ""] = SEVERITY.exec(line) ?? [];
     const isKnown = severity === "LOG" && KNOWN_LOG.test(message);
-    if (isKnown || ["FATAL", "PANIC"].includes(severity)) {
-      return head + message.replace(BEFORE_VALUE, `$1${REDACTED}`);
-    }
-    if (["WARNING", "ERROR"].includes(severity)) {
-      return head + message.replace(/["'].*|(?<=: ).*/s, REDACTED);
-    }
+    if (isKnown || ["FATAL", "PANIC"].includes(severity)) return head + message.replace(BEFORE_VALUE, `$1${REDACTED}`);
+    if (["WARNING", "ERROR"].includes(severity)) return head + message.replace(/["'].*|(?<=: ).*/s, REDACTED);
     return head + REDACTED;
   });
 }
@@ -198,9 +190,9 @@ export function redactServerLog(lines: readonly string[]): string[] {
 /** Hides known secrets, and whatever looks like one, in every text of a JSON value. */
 export function redactDeeply<T>(value: T, secrets: readonly string[]): T {
   // The agent's log quotes values as JSON does.
-  const searched = secrets.filter(({ length }) => length >= MIN_SEARCHED_CHARS).flatMap((
-    one,
-  ) => [one, JSON.stringify(one).slice(1, -1)]).toSorted((a, b) => b.length - a.length);
+  const searched = secrets.filter(({ length }) => length >= MIN_SEARCHED_CHARS)
+    .flatMap((one) => [one, JSON.stringify(one).slice(1, -1)])
+    .toSorted((a, b) => b.length - a.length);
   const redact = (text: string): string =>
     redactText(searched.reduce((rest, one) => rest.replaceAll(one, REDACTED), text));
   return JSON.parse(JSON.stringify(value), (_name, one) => typeof one === "string" ? redact(one) : one);

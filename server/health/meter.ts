@@ -49,7 +49,9 @@ export const MEASURE_TIMEOUT_MS = 500;
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
 const PROBE_TIMEOUT_MS = 2000;
 
-/** A value that takes I/O to get. One attempt runs at a time, so a hung disk holds one thread and not one per scrape. */
+/**
+ * A value that takes I/O to get. One attempt runs at a time, so a hung disk holds one thread and not one per scrape.
+ */
 export class Measurement<T> {
   /** Null if the last attempt failed or is overdue. */
   value: T | null = null;

@@ -91,8 +91,8 @@ export function notReadyReason(node: LocalNode): string | null {
 
 /**
  * Returns why clients cannot use the local PostgreSQL. A node that is cloning or recovering is not ready. Whether the
- * next node may be restarted is a separate check (`GET /v1/restart`). The route is unauthenticated, so the reason
- * omits error output of PostgreSQL and its tools, which may contain settings and statements.
+ * next node may be restarted is a separate check (`GET /v1/restart`). The route is unauthenticated, so the reason omits
+ * error output of PostgreSQL and its tools, which may contain settings and statements.
  *
  * @param report The agent's report; null for a node without PostgreSQL.
  */
@@ -222,8 +222,8 @@ function inspectRoutes({ node, ha, routing }: Health): Route[] {
         const send = (): Promise<SignalJson> => signalSession(query, node.clock, kind, target);
         return kind === "cancel" ? watchForCancelledWait(serverLogOf(node.config), send) : send();
       }), SIGNAL);
-    return ({ id, body }: { id: number; body: SignalTarget }, { end }: RouteCall) => {
-      requireTimeLeft(end);
+    return ({ id, body }: { id: number; body: SignalTarget }, { deadline }: RouteCall) => {
+      requireTimeLeft(deadline);
       return question.ask(id, body);
     };
   };
@@ -284,7 +284,7 @@ function catalogRoutes(ha: Ha): Route[] {
     const why = whyInvalid(wanted);
     if (why !== null) throw new Problem("bad_request", why);
     const id = await primaryId(call);
-    await node.internal.beginCall(call.end);
+    await node.internal.beginCall(call.deadline);
     await catalog.ask(id, wanted);
     return { name: wanted.name };
   }

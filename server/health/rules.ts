@@ -1,6 +1,7 @@
 /**
- * The one table of rules that says what is wrong with a cluster. `ctl status`, `health` and `doctor`, the page, SQL, the
- * metrics and the alerts only render its findings. To add a finding, add a rule here and a case to findings_test.ts.
+ * The one table of rules that says what is wrong with a cluster. `ctl status`, `health` and `doctor`, the page, SQL,
+ * the metrics and the alerts only render its findings. To add a finding, add a rule here and a case to
+ * findings_test.ts.
  *
  * One cause gives one finding: a rule names the findings that would explain its own, and if one of them holds, its own
  * becomes a consequence of that. Name only what explains it for certain, or a fault hides behind another.
@@ -109,7 +110,9 @@ export const CHECKS = {
 
 interface Rule {
   readonly check: keyof typeof CHECKS;
-  /** Lasting advice about the setup, or what only the doctor's facts show. It does not count for the cluster's health. */
+  /**
+   * Lasting advice about the setup, or what only the doctor's facts show. It does not count for the cluster's health.
+   */
   readonly onlyDoctor?: true;
   cluster?(facts: Facts): Drafts;
   member?(member: MemberFacts, facts: Facts): Drafts;
@@ -588,9 +591,7 @@ export const RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const newest = newestOf(facts, "postgresql_version");
     const text = newest && endOfLifeWarning(parseInt(newest, 10));
-    if (text) {
-      yield warning("end_of_life", "PostgreSQL needs an upgrade", text, "pgraft upgrade --help");
-    }
+    if (text) yield warning("end_of_life", "PostgreSQL needs an upgrade", text, "pgraft upgrade --help");
   },
 }, {
   // A directory is also missing before a clone, and the agent reports a disk that hangs.
@@ -683,9 +684,7 @@ export const RULES: readonly Rule[] = [{
       const isForAll = [databases, users].every((tokens) =>
         tokens.some(({ text, isQuoted }) => text === "all" && !isQuoted)
       );
-      if (type === "host" && address.kind === "all" && isForAll) {
-        catchAll ??= name;
-      }
+      if (type === "host" && address.kind === "all" && isForAll) catchAll ??= name;
     }
   },
 }, {

@@ -64,7 +64,7 @@ from listed
 order by blocking desc, state = 'idle', state_ms desc, pid limit ${MAX_SESSIONS}`;
 
 /**
- * T1: a cancel ends a commit's wait for standbys, and the client reads that as success. A cancel that arrives while
+ * A cancel ends a commit's wait for standbys, and the client reads that as success (T1). A cancel that arrives while
  * the commit is flushed stays pending, and does the same. So one statement rules both out and signals. PostgreSQL
  * offers nothing atomic: docs/guarantees.md names what remains.
  */
@@ -77,7 +77,7 @@ select case when waits_for_standbys then 'waits_for_standbys'
   when pg_catalog.pg_cancel_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
 from ${CLIENT_ACTIVITY} where statement_start = $2`;
 
-/** T2: a terminated session acknowledges nothing, so this is safe at any moment. */
+/** A terminated session acknowledges nothing, so this is safe at any moment (T2). */
 const TERMINATE = `
 select case when pg_catalog.pg_terminate_backend(pid) then 'sent' else 'gone' end as verdict, waits_for_standbys
 from ${CLIENT_ACTIVITY} where session_start = $2`;

@@ -34,9 +34,7 @@ export function etcdLeaseRoutes(node: LocalNode): Route[] {
       const seconds = Math.max(ttlSeconds, MIN_TTL_SECONDS);
       const id = wanted === 0 ? leaseIdFor(call) : wanted;
       const ttlMs = seconds * 1000;
-      if (!Number.isSafeInteger(ttlMs)) {
-        throw etcdProblem("etcdserver: too large lease TTL");
-      }
+      if (!Number.isSafeInteger(ttlMs)) throw etcdProblem("etcdserver: too large lease TTL");
       const operation: KvOperation = { type: "lease_grant", id, ttlMs };
       const { revision } = await commitKvOperation(node, call, operation);
       const header = etcdHeader(node, revision);
@@ -117,8 +115,8 @@ export function etcdLeaseRoutes(node: LocalNode): Route[] {
 }
 
 /** A retry gets the first attempt's result, so the same Idempotency-Key must lead to the same ID. */
-function leaseIdFor({ end }: RouteCall): number {
-  const seed = end.key() ?? crypto.randomUUID();
+function leaseIdFor({ deadline }: RouteCall): number {
+  const seed = deadline.key() ?? crypto.randomUUID();
   const bytes = createHash("sha256").update(seed).digest().subarray(0, ID_BYTES);
   return 1 + bytes.reduce((number, byte) => number * 256 + byte, 0);
 }

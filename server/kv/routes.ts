@@ -45,9 +45,7 @@ export function kvRoutes(node: LocalNode): Route[] {
       },
       "PUT /v1/kv/:key*": async ({ key: name, body }, call) => {
         const value = parseBytesField("value", body.value, body.value_base64);
-        if (value === undefined) {
-          throw new Problem("bad_request", "value: send value or value_base64");
-        }
+        if (value === undefined) throw new Problem("bad_request", "value: send value or value_base64");
         const ifValue = parseBytesField("if_value", body.if_value, body.if_value_base64);
         const expected = expectationOf(body.if_revision, ifValue);
         const key = textToByteString(name);
@@ -132,17 +130,13 @@ function logRoutes(node: LocalNode): Route[] {
   return bindRoutes(KV_API, {
     "POST /v1/log": async ({ body }, call) => {
       const bytes = parseBytesField("data", body.data, body.data_base64);
-      if (bytes === undefined) {
-        throw new Problem("bad_request", "data: send data or data_base64");
-      }
+      if (bytes === undefined) throw new Problem("bad_request", "data: send data or data_base64");
       const result = await appendToLog(
         node,
         byteStringToBytes(bytes),
         (data) => node.proposer.proposeOnce(REPLICATED_LOG, data, call),
       );
-      if (result.type === "refused") {
-        throw new Problem("bad_request", result.message);
-      }
+      if (result.type === "refused") throw new Problem("bad_request", result.message);
       return { index: result.position };
     },
     "GET /v1/log": ({ from, limit, stale }) => {
@@ -200,9 +194,7 @@ export function requireKeys({ prefix, caller }: CallerIdentity, ...wanted: reado
 /** @throws {Problem} If a lease has keys beyond the caller's prefix. */
 export function requireLease({ machine }: LocalNode, identity: CallerIdentity, id: number): void {
   if (!identity.prefix) return;
-  for (const key of machine.get(KV).lease(id)?.keys ?? []) {
-    requireKeys(identity, { key });
-  }
+  for (const key of machine.get(KV).lease(id)?.keys ?? []) requireKeys(identity, { key });
 }
 
 /** @throws {Problem} If an operation reads or changes anything beyond the caller's prefix. */
@@ -216,9 +208,7 @@ function requireOperation(node: LocalNode, identity: CallerIdentity, operation: 
     : [operation];
   for (const part of parts) {
     if ("key" in part) requireKeys(identity, part);
-    if ("lease" in part && part.lease) {
-      requireLease(node, identity, part.lease);
-    }
+    if ("lease" in part && part.lease) requireLease(node, identity, part.lease);
   }
 }
 

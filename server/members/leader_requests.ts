@@ -37,16 +37,16 @@ export type MembershipRequest = LeaderOperation | JoinRequest | RekeyRequest;
  * Executes a request on the leader.
  *
  * @param raft This node, which must be the leader.
- * @param end The deadline for starting the change and for learning its outcome.
+ * @param deadline The deadline for starting the change and for learning its outcome.
  * @throws {RaftError} If this node is not the leader, or the change is refused.
  */
 export async function executeMembershipRequest(
   raft: RaftServer,
   request: MembershipRequest,
-  end: CallDeadline,
+  deadline: CallDeadline,
 ): Promise<void> {
-  requireTimeLeft(end);
-  const timeoutMs = Math.min(MEMBERSHIP_TIMEOUT_MS, end.remainingMs());
+  requireTimeLeft(deadline);
+  const timeoutMs = Math.min(MEMBERSHIP_TIMEOUT_MS, deadline.remainingMs());
   validateRequest(raft, request);
   switch (request.kind) {
     case "transfer":

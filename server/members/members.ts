@@ -113,10 +113,10 @@ export class Members {
   }
 
   /** Makes a change that an operator asks for. */
-  async change(request: LeaderOperation, end: CallDeadline): Promise<void> {
+  async change(request: LeaderOperation, deadline: CallDeadline): Promise<void> {
     this.node.requireMember();
-    await this.node.internal.beginCall(end);
-    await this.onLeader(request, end);
+    await this.node.internal.beginCall(deadline);
+    await this.onLeader(request, deadline);
   }
 
   /** Adds a node that runs and waits to be added. `refusal` makes the error for one that can't be reached. */
@@ -124,7 +124,7 @@ export class Members {
     { id, address, role = "voter", expectedIndex = null }:
       & BootstrapPeer
       & Partial<Extract<LeaderOperation, { kind: "add" }>>,
-    end: CallDeadline,
+    deadline: CallDeadline,
     refusal?: (why: string) => Error,
   ): Promise<void> {
     const objection = addressObjection(address);
@@ -133,26 +133,26 @@ export class Members {
       const why = `No node ${id} answers at ${address}: ${messageOf(error)}`;
       throw refusal?.(why) ?? new Problem("conflict", `${why}; start pgraft serve there first`);
     });
-    await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, end);
+    await this.change({ kind: "add", id, incarnation, key, address, role, expectedIndex }, deadline);
   }
 
   /**
    * Removes a member permanently. Unless the secret is kept, joins are blocked meanwhile and the secret is replaced:
    * the member must not rejoin with the old one, nor learn the new one before its removal.
    */
-  async remove(id: number, end: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
+  async remove(id: number, deadline: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
     // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
-    if (!force) await removeFromSyncRules(this.ha.forCall({ end }), id);
-    if (keepsSecret) return await this.change({ kind: "remove", id, force }, end);
+    if (!force) await removeFromSyncRules(this.ha.forCall({ deadline }), id);
+    if (keepsSecret) return await this.change({ kind: "remove", id, force }, deadline);
     try {
-      await this.node.internal.proposeStep(CLUSTER_SECRET, "", end);
+      await this.node.internal.proposeStep(CLUSTER_SECRET, "", deadline);
     } catch (error) {
       // The block may still be committed. Lift it in the background.
       if (error instanceof RaftError && error.code === "outcome_unknown") void this.#unblockJoins();
       throw error;
     }
     try {
-      await this.change({ kind: "remove", id, force }, end);
+      await this.change({ kind: "remove", id, force }, deadline);
     } finally {
       await this.#unblockJoins();
     }
@@ -171,19 +171,21 @@ export class Members {
   }
 
   /** Makes a member rotate its key. Established streams stay open. */
-  async rotateKey(id: number, end: CallDeadline): Promise<void> {
+  async rotateKey(id: number, deadline: CallDeadline): Promise<void> {
     const { node } = this;
-    await node.internal.beginCall(end);
+    await node.internal.beginCall(deadline);
     const member = node.raft.status().configuration.members.find((one) => one.id === id);
     if (!member) throw new Problem("not_found", `Node ${id} is no member of the cluster`);
-    if (id !== node.id) return await this.#rotateKey(member, limitOf(end), { timeoutMs: callTimeoutMs(limitOf(end)) });
-    await this.onLeader({ kind: "rekey", id, key: await node.peers.keys.next(member.key) }, end);
+    if (id !== node.id) {
+      return await this.#rotateKey(member, limitOf(deadline), { timeoutMs: callTimeoutMs(limitOf(deadline)) });
+    }
+    await this.onLeader({ kind: "rekey", id, key: await node.peers.keys.next(member.key) }, deadline);
     LOG.info("This node's member key was rotated");
   }
 
   /** Afterwards no node can join with the old secret. Members do not need it. */
-  async rotateSecret(end: CallDeadline): Promise<void> {
-    await this.node.internal.proposeStep(CLUSTER_SECRET, await generateNextSecret(this.node.config), end);
+  async rotateSecret(deadline: CallDeadline): Promise<void> {
+    await this.node.internal.proposeStep(CLUSTER_SECRET, await generateNextSecret(this.node.config), deadline);
     LOG.info("The cluster has a new secret: pgraft ctl secret show prints it");
   }
 
@@ -192,18 +194,18 @@ export class Members {
    *
    * @throws {Problem} If the request times out or is refused.
    */
-  async onLeader(request: MembershipRequest, end: CallDeadline): Promise<void> {
+  async onLeader(request: MembershipRequest, deadline: CallDeadline): Promise<void> {
     const { raft, id: ownId } = this.node;
-    let leaderId = await this.#awaitLeader(end);
+    let leaderId = await this.#awaitLeader(deadline);
     if (request.kind === "remove" && request.id === leaderId) {
       // Transfer leadership first: the others accept no message from a removed member.
-      await this.onLeader({ kind: "transfer", target: 0 }, end);
-      leaderId = await this.#awaitLeader(end, leaderId);
+      await this.onLeader({ kind: "transfer", target: 0 }, deadline);
+      leaderId = await this.#awaitLeader(deadline, leaderId);
     }
-    if (leaderId === ownId) return await executeMembershipRequest(raft, request, end);
+    if (leaderId === ownId) return await executeMembershipRequest(raft, request, deadline);
     const leader = raft.status().members.find(({ id }) => id === leaderId);
     if (!leader) throw new Problem("no_quorum", "The leader is no member yet");
-    const call = { request, mayForward: false, ...limitOf(end) };
+    const call = { request, mayForward: false, ...limitOf(deadline) };
     await this.#request(leader, call, { timeoutMs: callTimeoutMs(call) }).catch((error) => {
       if (error instanceof Problem) throw error;
       throw new Problem(
@@ -232,12 +234,12 @@ export class Members {
   }
 
   /** Waits until this node knows a leader other than `formerId`, until the deadline at most. */
-  async #awaitLeader(end: CallDeadline, formerId = 0): Promise<NodeId> {
+  async #awaitLeader(deadline: CallDeadline, formerId = 0): Promise<NodeId> {
     const { node } = this;
     const isKnown = (): boolean => ![0, formerId].includes(node.raft.leadership().leaderId);
-    requireTimeLeft(end);
-    await node.waitFor(isKnown, Math.min(LEADER_WAIT_MS, end.remainingMs()));
-    requireTimeLeft(end);
+    requireTimeLeft(deadline);
+    await node.waitFor(isKnown, Math.min(LEADER_WAIT_MS, deadline.remainingMs()));
+    requireTimeLeft(deadline);
     if (isKnown()) return node.raft.leadership().leaderId;
     throw new Problem("no_quorum", "No leader is known; try again when there is");
   }
@@ -259,8 +261,8 @@ interface WithDeadline {
   readonly leftMs?: number;
 }
 
-function limitOf(end: CallDeadline): WithDeadline {
-  const leftMs = end.remainingMs();
+function limitOf(deadline: CallDeadline): WithDeadline {
+  const leftMs = deadline.remainingMs();
   return leftMs === Infinity ? {} : { leftMs };
 }
 

@@ -34,44 +34,44 @@ const LOG = logger("audit");
 export function membershipRoutes(members: Members): Route[] {
   const { node } = members;
   return bindRoutes(MEMBERS_API, {
-    "POST /v1/nodes": async ({ body }, { end }) => {
+    "POST /v1/nodes": async ({ body }, { deadline }) => {
       await members.add({
         id: body.id,
         address: body.raft_address,
         role: body.role,
         expectedIndex: body.expected_configuration_index ?? null,
-      }, end);
+      }, deadline);
       return { id: body.id, added: true };
     },
-    "DELETE /v1/nodes/:id": async ({ id, force, keep_secret: keepsSecret }, { end }) => {
+    "DELETE /v1/nodes/:id": async ({ id, force, keep_secret: keepsSecret }, { deadline }) => {
       node.requireMember();
       // Afterwards the member would not answer.
       const known = await members.findStillKnown(id, keepsSecret);
-      await members.remove(id, end, { force, keepsSecret });
+      await members.remove(id, deadline, { force, keepsSecret });
       return { id, removed: true, still_known: known };
     },
     "GET /v1/secret": () => {
       node.requireMember();
       return { secret: members.secret() };
     },
-    "POST /v1/secret": async (_input, { end }) => {
+    "POST /v1/secret": async (_input, { deadline }) => {
       node.requireMember();
-      await members.rotateSecret(end);
+      await members.rotateSecret(deadline);
       return { secret: members.secret() };
     },
-    "POST /v1/nodes/:id/promote": async ({ id }, { end }) => {
-      await members.change({ kind: "promote", id }, end);
+    "POST /v1/nodes/:id/promote": async ({ id }, { deadline }) => {
+      await members.change({ kind: "promote", id }, deadline);
       return { id, promoted: true };
     },
-    "POST /v1/nodes/:id/key": async ({ id }, { end }) => {
+    "POST /v1/nodes/:id/key": async ({ id }, { deadline }) => {
       node.requireMember();
-      await members.rotateKey(id, end);
+      await members.rotateKey(id, deadline);
       return { id, renewed: true };
     },
-    "POST /v1/transfer": async ({ body: { target = 0 } }, { end }) => {
+    "POST /v1/transfer": async ({ body: { target = 0 } }, { deadline }) => {
       node.requireJoined();
       const { term } = node.raft.leadership();
-      await members.change({ kind: "transfer", target }, end);
+      await members.change({ kind: "transfer", target }, deadline);
       // A follower still reports the former leader for a moment after the transfer.
       return await waitForNewLeader(node, (leader) => target === 0 ? leader.term > term : leader.id === target);
     },
@@ -100,8 +100,8 @@ export function membershipRoutes(members: Members): Route[] {
       const token = createJoinToken({ secret, pin, address, expiresAtMs });
       return { token, expires_at_ms: expiresAtMs };
     },
-    "POST /v1/join": async ({ token_id: tokenId, message }, { end }) => ({
-      message: await admit(members, tokenId, message, end),
+    "POST /v1/join": async ({ token_id: tokenId, message }, { deadline }) => ({
+      message: await admit(members, tokenId, message, deadline),
     }),
   });
 }
@@ -144,7 +144,7 @@ async function admit(
   members: Members,
   tokenId: string,
   message: string,
-  end: CallDeadline,
+  deadline: CallDeadline,
 ): Promise<string> {
   const secret = members.secret();
   const key = joinTokenKey(secret, tokenId);
@@ -161,7 +161,7 @@ async function admit(
   refuseNewcomer(members.node, request, authority);
   requireReadyCluster(members.node);
   const { attempt, raftAddress } = request;
-  const nodeId = await useToken(members, { tokenId, attempt }, end);
+  const nodeId = await useToken(members, { tokenId, attempt }, deadline);
   if (members.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
   const admission: Admission = {
@@ -196,10 +196,18 @@ function requireReadyCluster({ kind, machine }: LocalNode): void {
   }
 }
 
-async function useToken(members: Members, use: Omit<UseJoinToken, "takenIds">, end: CallDeadline): Promise<number> {
+async function useToken(
+  members: Members,
+  use: Omit<UseJoinToken, "takenIds">,
+  deadline: CallDeadline,
+): Promise<number> {
   const { raft, machine } = members.node;
   const takenIds = [...raft.status().members, ...machine.get(MEMBER_TABLE).values()].map(({ id }) => id);
-  const result = await members.node.proposer.propose(USED_JOIN_TOKENS, { ...use, takenIds }, proposeLimitsFor(end));
+  const result = await members.node.proposer.propose(
+    USED_JOIN_TOKENS,
+    { ...use, takenIds },
+    proposeLimitsFor(deadline),
+  );
   switch (result.kind) {
     case "admitted":
       return result.nodeId;

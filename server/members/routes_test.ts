@@ -33,7 +33,7 @@ Deno.test("a transfer waits until this node hears of the leader that it made", a
     body: '{"target":3}',
     from: "",
     requestId: "r",
-    end: NO_CALL_DEADLINE,
+    deadline: NO_CALL_DEADLINE,
     identity: { caller: "local operator", right: "administer" },
   }));
   for (let turns = 0; turns < MAX_TURNS && listeners.size === 0; turns++) {

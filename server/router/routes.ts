@@ -55,7 +55,7 @@ const QUESTION_BODY = v.variant("kind", [
 ]);
 const FOR_ROUTERS = { 200: { summary: "Only pgraft router reads it, and it may change", schema: { type: "object" } } };
 
-/** The routes of this node's router, and those for routers that run alone. */
+/** The routes of this node's router, and those for standalone routers. */
 export function routerRoutes(routing: Routing): Route[] {
   return [
     ...bindRoutes(ROUTER_API, {

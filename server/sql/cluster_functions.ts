@@ -219,10 +219,10 @@ function recordRow(record: HistoryRecord): Record<string, unknown> {
 
 /** The operations for switchover, failover history and replication status. */
 export const FAILOVER_OPERATIONS: Readonly<Record<string, BridgeOperation>> = {
-  pgraft_switchover: async (context, args, end) => {
+  pgraft_switchover: async (context, args, deadline) => {
     context.node.requireMember();
     const target = (args[0] ?? null) === null ? null : requireNumberArgument(args, 0, "target", { min: 1, max: 1000 });
-    const { primary, epoch } = await switchOver(context.ha.forCall({ end }), target);
+    const { primary, epoch } = await switchOver(context.ha.forCall({ deadline }), target);
     return [{ primary_id: primary, epoch }];
   },
   pgraft_explain: (context) => {

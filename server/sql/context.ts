@@ -34,12 +34,16 @@ export interface BridgeContext {
 }
 
 /** Implements an SQL function or view, and returns a value or rows. It starts no change after the deadline. */
-export type BridgeOperation = (context: BridgeContext, args: readonly BridgeArgument[], end: CallDeadline) => unknown;
+export type BridgeOperation = (
+  context: BridgeContext,
+  args: readonly BridgeArgument[],
+  deadline: CallDeadline,
+) => unknown;
 
 /** Returns the options for proposing a write within the deadline. Throws on a follower, unless writes are forwarded. */
-export function proposeOptions(context: BridgeContext, end: CallDeadline): ProposeOptions {
+export function proposeOptions(context: BridgeContext, deadline: CallDeadline): ProposeOptions {
   requireLeader(context);
-  return { ...proposeLimitsFor(end), forward: context.settings.live.forwardWrites };
+  return { ...proposeLimitsFor(deadline), forward: context.settings.live.forwardWrites };
 }
 
 /**

@@ -36,10 +36,10 @@ const RUN_WAIT_MS = 55_000;
 
 type Done = Exclude<KvResult, { type: "refused" }>;
 
-async function change(context: BridgeContext, operation: KvOperation, end: CallDeadline): Promise<Done> {
+async function change(context: BridgeContext, operation: KvOperation, deadline: CallDeadline): Promise<Done> {
   const { node } = context;
   node.requireMember();
-  const options = proposeOptions(context, end);
+  const options = proposeOptions(context, deadline);
   const data = encodeKvOperation(operation);
   const result = decodeKvResult(await node.proposer.propose(KV, data, options));
   if (result.type !== "refused") return result;
@@ -163,11 +163,11 @@ interface Entry {
   readonly data: string;
 }
 
-async function append(context: BridgeContext, text: string, end: CallDeadline): Promise<true> {
+async function append(context: BridgeContext, text: string, deadline: CallDeadline): Promise<true> {
   const { node } = context;
   try {
     node.requireMember();
-    const options = proposeOptions(context, end);
+    const options = proposeOptions(context, deadline);
     const result = await appendToLog(
       node,
       new TextEncoder().encode(text),

@@ -18,7 +18,7 @@ export type Principal = "extension" | "monitor" | "admin";
 /** The principal and the deadline of a statement. */
 interface SqlCaller {
   readonly principal: Principal;
-  readonly end: CallDeadline;
+  readonly deadline: CallDeadline;
 }
 
 /** All operations by name. */
@@ -63,7 +63,7 @@ export async function executeStatement(
 ): Promise<ResultSet> {
   if (statement.kind === "select") return await executeSelect(context, statement, caller);
   if (caller.principal !== "extension") throw new SqlProblem("42501", "Only the extension may use CALL");
-  const result = await run(context, statement.operation, statement.arguments, caller.end);
+  const result = await run(context, statement.operation, statement.arguments, caller.deadline);
   const json = Array.isArray(result) ? { rows: result } : { value: result };
   return { columns: ["answer"], rows: [[asciiJson(json)]] };
 }
@@ -72,7 +72,7 @@ async function run(
   context: BridgeContext,
   operation: string,
   args: readonly BridgeArgument[],
-  end: CallDeadline,
+  deadline: CallDeadline,
 ): Promise<unknown> {
   const perform = BRIDGE_OPERATIONS.get(operation);
   if (!perform) {
@@ -82,11 +82,11 @@ async function run(
       "Run the same version of pgraft as that of the extension, or a later one.",
     );
   }
-  if (!CHANGING.has(operation)) return await perform(context, args, end);
+  if (!CHANGING.has(operation)) return await perform(context, args, deadline);
   const change: PendingSqlCall = { operation, arguments: args };
   context.pending.add(change);
   try {
-    return await perform(context, args, end);
+    return await perform(context, args, deadline);
   } finally {
     context.pending.delete(change);
   }
@@ -103,7 +103,7 @@ function asciiJson(value: unknown): string {
 async function executeSelect(
   context: BridgeContext,
   { name, arguments: args }: Extract<BridgeStatement, { kind: "select" }>,
-  { principal, end }: SqlCaller,
+  { principal, deadline }: SqlCaller,
 ): Promise<ResultSet> {
   if (args === null) {
     const view = SQL_VIEWS.find((one) => one.name === name);
@@ -111,7 +111,7 @@ async function executeSelect(
     if (principal === "monitor" && view.access === "admin") {
       throw new SqlProblem("42501", `Only pgraft_admin may read ${name}`);
     }
-    return toResultSet(view.columns, await run(context, view.operation, [], end));
+    return toResultSet(view.columns, await run(context, view.operation, [], deadline));
   }
   const row = SQL_FUNCTIONS.find((one) => one.name === name && fits(one, args));
   if (!row) throw new SqlProblem("42883", `There is no function ${name} that takes these values`);
@@ -121,7 +121,7 @@ async function executeSelect(
   const { implementation, returns } = row;
   if (implementation.kind === "refuse") throw new SqlProblem("0A000", implementation.why, implementation.instead);
   if (implementation.kind === "body") throw new SqlProblem("0A000", `${name} needs a database: call it in PostgreSQL`);
-  const result = await run(context, implementation.operation, args, end);
+  const result = await run(context, implementation.operation, args, deadline);
   return returns.kind === "rows" ? toResultSet(returns.columns, result) : { columns: [name], rows: [[asText(result)]] };
 }
 

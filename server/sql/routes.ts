@@ -37,9 +37,7 @@ export function sqlRoutes(ha: Ha): Route[] {
     },
     "POST /v1/extension": async ({ body: { database } }) => {
       const instance = ha.local?.instance ?? null;
-      if (!instance) {
-        throw new Problem("conflict", "This node has no PostgreSQL");
-      }
+      if (!instance) throw new Problem("conflict", "This node has no PostgreSQL");
       const { files, action, form, version } = await installExtension(instance, database);
       return { database, action, form, version, files };
     },

@@ -116,19 +116,19 @@ async function runQuery(query: QueryContext, body: RawText, startupCall: Promise
   const { activity, clock } = query.context.node;
   const startedAtMs = clock.nowMs();
   const { signal } = query;
-  const end = createCallDeadline({ nowMs: () => clock.nowMs(), endMs: Infinity, signal, id: null });
+  const deadline = createCallDeadline({ nowMs: () => clock.nowMs(), endMs: Infinity, signal, id: null });
   let statement: BridgeStatement | null = null;
   try {
     statement = parseStatement(textOfQuery(body));
     if (statement.kind === "answer" && startupCall) return await startupCall;
-    const outcome = await outcomeOf(query, statement, end);
+    const outcome = await outcomeOf(query, statement, deadline);
     activity.ended(true);
     auditStatement(query, statement, "done", startedAtMs);
     return outcome;
   } catch (error) {
     activity.ended(false);
     const changes = statement !== null && isMutatingStatement(statement);
-    const problem = problemOfCall(problemOf(error, changes), end);
+    const problem = problemOfCall(problemOf(error, changes), deadline);
     const fields = toSqlError(problem, changes);
     if (statement) auditStatement(query, statement, fields.sqlState, startedAtMs);
     if (fields.sqlState === "XX000") LOG.error("A call failed", { reason: messageOf(error) });
@@ -167,7 +167,7 @@ function textOfQuery(body: RawText): string {
 async function outcomeOf(
   { context, principal, traces }: QueryContext,
   statement: BridgeStatement,
-  end: CallDeadline,
+  deadline: CallDeadline,
 ): Promise<Outcome> {
   const kind = "done";
   switch (statement.kind) {
@@ -185,7 +185,7 @@ async function outcomeOf(
     }
     default: {
       const startedAtMs = context.node.clock.nowMs();
-      const caller = { principal, end };
+      const caller = { principal, deadline };
       const { columns, rows } = await executeStatement(context, statement, caller);
       if (traces()) {
         const name = statement.kind === "call" ? statement.operation : statement.name;

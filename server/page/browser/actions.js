@@ -168,9 +168,7 @@ export function restartAction(cluster, chosen = "--all") {
     }],
     command: ({ nodes }) => `pgraft ctl restart ${nodes}`,
     async plan({ nodes: where }) {
-      if (Number(where) > 0) {
-        return await planOneRestart(Number(where));
-      }
+      if (Number(where) > 0) return await planOneRestart(Number(where));
       /** @type {BodyFor<"POST /v1/schedule">} */
       const job = { kind: "restart", pending: where === "--pending" };
       const { nodes } = await check(job);

@@ -77,11 +77,9 @@ export function requestTo(route, ...request) {
   const { body = {}, ...params } = request[0] ?? {};
   const [method = "", pattern = ""] = route.split(" ");
   const path = pattern.replace(/:(\w+)\*?/g, (_, key) => encodeURIComponent(`${params[key]}`));
-  const query = Object.entries(params).filter(([key, value]) =>
-    value !== null && !pattern.split(/[/*]/).includes(`:${key}`)
-  ).map((
-    [key, value],
-  ) => [key, `${value}`]);
+  const query = Object.entries(params)
+    .filter(([key, value]) => value !== null && !pattern.split(/[/*]/).includes(`:${key}`))
+    .map(([key, value]) => [key, `${value}`]);
   return { route, method, path: query.length === 0 ? path : `${path}?${new URLSearchParams(query)}`, body };
 }
 

@@ -155,9 +155,7 @@ function readView() {
         (error) => ({ value: state.answers[route]?.value ?? null, error: errorText(error) }),
       );
       UNDER_WAY.delete(path);
-      if (wantedReads().some((one) => one.path === path)) {
-        update({ answers: { ...state.answers, [route]: answer } });
-      }
+      if (wantedReads().some((one) => one.path === path)) update({ answers: { ...state.answers, [route]: answer } });
     }),
   );
 }
@@ -173,9 +171,7 @@ async function extendCharts({ sample }) {
   update({ samples: withSample(samples, sample) });
   if (gapMs <= MAX_SAMPLE_GAP_MS) return;
   const hour = await call("GET /v1/charts").catch(() => null);
-  if (hour && hour.samples.length >= samples.length) {
-    update({ samples: hour.samples });
-  }
+  if (hour && hour.samples.length >= samples.length) update({ samples: hour.samples });
 }
 
 function drawPage() {

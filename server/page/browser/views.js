@@ -290,9 +290,7 @@ function versionsOf() {
 }
 
 function callsOf() {
-  if (!tokenMay("administer")) {
-    return quiet("Only administrators see this.");
-  }
+  if (!tokenMay("administer")) return quiet("Only administrators see this.");
   return whenRead("GET /v1/audit", ({ calls, missing }) => [
     dataTable(
       ["When", "Who", "What", "Outcome"],

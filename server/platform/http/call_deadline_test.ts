@@ -11,40 +11,40 @@ import {
 interface Bench {
   nowMs: number;
   readonly caller: AbortController;
-  readonly end: CallDeadline;
+  readonly deadline: CallDeadline;
 }
 
 function createBench(): Bench {
   const caller = new AbortController();
   const bench = { nowMs: 100 };
-  const end = createCallDeadline({ nowMs: () => bench.nowMs, endMs: 150, signal: caller.signal, id: "change 1" });
-  return Object.assign(bench, { caller, end });
+  const deadline = createCallDeadline({ nowMs: () => bench.nowMs, endMs: 150, signal: caller.signal, id: "change 1" });
+  return Object.assign(bench, { caller, deadline });
 }
 
 Deno.test("no step of a call starts after its deadline", () => {
   const bench = createBench();
-  requireTimeLeft(bench.end);
-  assertEquals(bench.end.remainingMs(), 50);
+  requireTimeLeft(bench.deadline);
+  assertEquals(bench.deadline.remainingMs(), 50);
 
   bench.nowMs = 150;
-  const { code } = assertThrows(() => requireTimeLeft(bench.end), Problem);
-  assertEquals([code, bench.end.remainingMs()], ["no_quorum", 0]);
+  const { code } = assertThrows(() => requireTimeLeft(bench.deadline), Problem);
+  assertEquals([code, bench.deadline.remainingMs()], ["no_quorum", 0]);
 });
 
 Deno.test("no step of a call starts once its caller has hung up", () => {
-  const { caller, end } = createBench();
+  const { caller, deadline } = createBench();
   caller.abort();
 
-  assertThrows(() => requireTimeLeft(end), Problem, "nothing happened");
+  assertThrows(() => requireTimeLeft(deadline), Problem, "nothing happened");
 });
 
 Deno.test("the steps after a committed one run without the caller", () => {
   const bench = createBench();
-  bench.end.markCommitted();
+  bench.deadline.markCommitted();
   bench.nowMs = 1000;
   bench.caller.abort();
 
-  requireTimeLeft(bench.end);
+  requireTimeLeft(bench.deadline);
   requireTimeLeft(NO_CALL_DEADLINE);
 });
 

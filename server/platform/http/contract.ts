@@ -8,7 +8,7 @@ import * as v from "valibot";
 
 /**
  * The access rights. The first three each include those before: read state; run routine operations and write keys and
- * entries; do and see everything. The others stand alone: use keys, and be a router that runs alone.
+ * entries; do and see everything. The others stand alone: use keys, and be a standalone router.
  */
 export const RIGHTS = ["read", "operate", "administer", "keys", "route"] as const;
 export type Right = typeof RIGHTS[number];

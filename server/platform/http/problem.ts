@@ -160,8 +160,8 @@ export function createCallDeadline({ nowMs, endMs, signal, id }: CallDeadlineOpt
 }
 
 /** The options for proposing a step: no leader receives it after the deadline, and the proposal settles by then. */
-export function proposeLimitsFor(end: CallDeadline): Required<Pick<ProposeOptions, "timeoutMs" | "isWanted">> {
-  return { timeoutMs: Math.min(STEP_TIMEOUT_MS, end.remainingMs()), isWanted: () => end.remainingMs() > 0 };
+export function proposeLimitsFor(deadline: CallDeadline): Required<Pick<ProposeOptions, "timeoutMs" | "isWanted">> {
+  return { timeoutMs: Math.min(STEP_TIMEOUT_MS, deadline.remainingMs()), isWanted: () => deadline.remainingMs() > 0 };
 }
 
 /**
@@ -169,14 +169,14 @@ export function proposeLimitsFor(end: CallDeadline): Required<Pick<ProposeOption
  *
  * @throws {Problem} If the deadline has passed.
  */
-export function requireTimeLeft(end: CallDeadline): void {
-  if (end.remainingMs() > 0) return;
+export function requireTimeLeft(deadline: CallDeadline): void {
+  if (deadline.remainingMs() > 0) return;
   throw new Problem("no_quorum", "The client's timeout expired before the change could start; nothing happened");
 }
 
 /** Converts the problem of one step to the problem of the whole call. */
-export function problemOfCall(problem: Problem, end: CallDeadline): Problem {
-  if (!end.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) return problem;
+export function problemOfCall(problem: Problem, deadline: CallDeadline): Problem {
+  if (!deadline.hasCommitted() || !NOTHING_HAPPENED.has(problem.code)) return problem;
   return new Problem(
     "outcome_unknown",
     "Only the first step of the change is committed: no leader accepted the next one. Check the cluster's state and repeat the request",

@@ -89,7 +89,7 @@ export class RequestHandler {
     const from = source.kind === "tcp" ? source.host : "unix socket";
     const query = search === "" ? NO_QUERY : new URLSearchParams(search);
     let identity: CallerIdentity | null = null;
-    let end = NO_CALL_DEADLINE;
+    let deadline = NO_CALL_DEADLINE;
     let body = "";
     let outcome = "done";
     let response: Response;
@@ -104,7 +104,7 @@ export class RequestHandler {
       identity = authenticate(rules, route, request, source);
       authorize(identity, route);
       if (isChange) {
-        end = createCallDeadline({
+        deadline = createCallDeadline({
           nowMs,
           endMs: startedAtMs + clientTimeoutOf(request),
           // Data writes arrive by the thousand per second and start at once, so skip the cost of the signal.
@@ -116,11 +116,11 @@ export class RequestHandler {
       if (route.access !== "open" && route.method !== "GET" && route.method !== "DELETE") {
         body = await readBodyText(request, maxBodyBytes, this.#bodies);
       }
-      requireTimeLeft(end);
-      const answer = await route.handle({ request, params, query, body, requestId, identity, from, end });
+      requireTimeLeft(deadline);
+      const answer = await route.handle({ request, params, query, body, requestId, identity, from, deadline });
       response = toHttpResponse(answer, requestId);
     } catch (error) {
-      const problem = problemOfCall(problemOf(error, isChange), end);
+      const problem = problemOfCall(problemOf(error, isChange), deadline);
       outcome = problem.code;
       if (outcome === "internal") this.#options.onError(error, requestId);
       response = this.#problemResponse(problem, path, requestId);

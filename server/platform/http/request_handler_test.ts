@@ -277,8 +277,8 @@ Deno.test("a change whose caller's time is over does not reach its handler; a re
 });
 
 Deno.test("a change whose first step is committed is not reported as without effect when the next fails", async () => {
-  const handler = handlerOf(({ end }) => {
-    end.markCommitted();
+  const handler = handlerOf(({ deadline }) => {
+    deadline.markCommitted();
     return Promise.reject(new RaftError("no_quorum", "Nothing happened"));
   });
   const { code, detail } = await (await handler(post("{}"))).json();

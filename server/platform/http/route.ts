@@ -32,7 +32,7 @@ export interface RouteCall {
   /** The client's address. */
   readonly from: string;
   /** The deadline for starting a change. */
-  readonly end: CallDeadline;
+  readonly deadline: CallDeadline;
 }
 
 /** A contract with its handler. */
@@ -130,9 +130,7 @@ export function parseJsonObject(text: string): Record<string, unknown> {
   } catch {
     throw new Problem("bad_request", "The body is not JSON");
   }
-  if (!isObject(value)) {
-    throw new Problem("bad_request", "The body is not a JSON object");
-  }
+  if (!isObject(value)) throw new Problem("bad_request", "The body is not a JSON object");
   return value;
 }
 

@@ -107,12 +107,12 @@ function revoke(table: TokenTable, name: string): Applied {
 export function tokenRoutes(node: LocalNode): Route[] {
   return bindRoutes(PLATFORM_API, {
     "GET /v1/changes/:id": ({ id }) => getChangeState(node, id),
-    "DELETE /v1/changes/:id": async ({ id }, { end }) => {
+    "DELETE /v1/changes/:id": async ({ id }, { deadline }) => {
       node.requireMember();
-      await node.internal.cancel(shortDigestOf(id), end);
+      await node.internal.cancel(shortDigestOf(id), deadline);
       return await getChangeState(node, id);
     },
-    "POST /v1/tokens": async ({ body: { name, right, prefix = "", expires_in_ms: lifeMs } }, { end }) => {
+    "POST /v1/tokens": async ({ body: { name, right, prefix = "", expires_in_ms: lifeMs } }, { deadline }) => {
       if (!isTokenName(name)) {
         throw new Problem(
           "bad_request",
@@ -132,7 +132,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
         createdAtMs,
         expiresAtMs: lifeMs === undefined ? null : createdAtMs + lifeMs,
       };
-      const result = await node.proposer.proposeStep(TOKENS, { type: "create", token }, end);
+      const result = await node.proposer.proposeStep(TOKENS, { type: "create", token }, deadline);
       if (result.kind === "refused") throw new Problem("conflict", result.why);
       return { ...tokenToJson(token), token: secret };
     },
@@ -142,9 +142,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
     },
     "DELETE /v1/tokens/:name": async ({ name }, call) => {
       const result = await node.proposer.proposeOnce(TOKENS, { type: "revoke", name }, call);
-      if (result.kind === "done") {
-        return { name, revoked: true };
-      }
+      if (result.kind === "done") return { name, revoked: true };
       throw new Problem("not_found", `There is no token "${name}"`);
     },
   });

@@ -21,10 +21,10 @@ export class Proposer {
 
   /** Commits the only command of a call. With an idempotency key it is applied once, and a retry gets its result. */
   async proposeOnce<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, call: RouteCall): Promise<R> {
-    const { end } = call;
-    const key = end.key();
-    if (key === null) return await this.propose(part, command, proposeLimitsFor(end));
-    const result = await this.#claim(operationOf(part, command, { key, fingerprint: fingerprintOf(call) }), end);
+    const { deadline } = call;
+    const key = deadline.key();
+    if (key === null) return await this.propose(part, command, proposeLimitsFor(deadline));
+    const result = await this.#claim(operationOf(part, command, { key, fingerprint: fingerprintOf(call) }), deadline);
     if (result) return part.results.decode(result);
     throw new Problem(
       "key_reused",
@@ -38,13 +38,15 @@ export class Proposer {
    *
    * @throws {Problem} When the call was cancelled.
    */
-  async proposeStep<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, end: CallDeadline): Promise<R> {
-    const key = end.key();
+  async proposeStep<S, C, R>(part: StatePart<S, C, R>, command: NoInfer<C>, deadline: CallDeadline): Promise<R> {
+    const key = deadline.key();
     // With a random fingerprint, an attempt never gets the stored result of another, which may have covered less.
     const idempotencyKey = key && { key, fingerprint: crypto.getRandomValues(new Uint8Array(key.length)) };
-    const claimed = idempotencyKey && await this.#claim(operationOf(part, command, idempotencyKey), end);
-    const result = claimed ? part.results.decode(claimed) : await this.propose(part, command, proposeLimitsFor(end));
-    end.markCommitted();
+    const claimed = idempotencyKey && await this.#claim(operationOf(part, command, idempotencyKey), deadline);
+    const result = claimed
+      ? part.results.decode(claimed)
+      : await this.propose(part, command, proposeLimitsFor(deadline));
+    deadline.markCommitted();
     return result;
   }
 
@@ -54,22 +56,22 @@ export class Proposer {
    *
    * @throws {Problem} When the call was cancelled.
    */
-  async beginCall(end: CallDeadline): Promise<void> {
-    const key = end.key();
-    if (key !== null) await this.#claim(markOf(key, BEGUN_FINGERPRINT), end);
+  async beginCall(deadline: CallDeadline): Promise<void> {
+    const key = deadline.key();
+    if (key !== null) await this.#claim(markOf(key, BEGUN_FINGERPRINT), deadline);
   }
 
   /** Cancels a change unless its first step is committed. Returns whether it is cancelled. */
-  async cancel(key: Uint8Array, end: CallDeadline): Promise<boolean> {
-    const [status] = await this.commit(markOf(key, CANCELLED_FINGERPRINT), proposeLimitsFor(end));
+  async cancel(key: Uint8Array, deadline: CallDeadline): Promise<boolean> {
+    const [status] = await this.commit(markOf(key, CANCELLED_FINGERPRINT), proposeLimitsFor(deadline));
     return status === IDEMPOTENCY_OK;
   }
 
   /** Commits an operation under its idempotency key. Returns null if another request has that key. */
-  async #claim(operation: PartOperation, end: CallDeadline): Promise<Uint8Array | null> {
-    const result = await this.commit(operation, proposeLimitsFor(end));
+  async #claim(operation: PartOperation, deadline: CallDeadline): Promise<Uint8Array | null> {
+    const result = await this.commit(operation, proposeLimitsFor(deadline));
     if (result[0] === IDEMPOTENCY_OK) return result.subarray(1);
-    if (!await this.cancel(present(operation.idempotencyKey, "a key").key, end)) return null;
+    if (!await this.cancel(present(operation.idempotencyKey, "a key").key, deadline)) return null;
     throw new Problem("conflict", "The change was cancelled; nothing happened");
   }
 }
