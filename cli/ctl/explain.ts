@@ -148,6 +148,7 @@ async function fetchHistory({ client, paint }: CtlSession, limit: number, isWide
         return isLoss ? paint("red", line) : line;
       })
     ),
+    ...history.flatMap(({ epoch, why }) => isWide && why ? [escapeLine(`Epoch ${epoch}: ${why}`)] : []),
   ];
   return { body: { ...answer, history }, text: lines };
 }
@@ -158,7 +159,7 @@ export const HISTORY_COMMAND: CliCommand = ctlCommand({
   summary: "List the changes of primary, newest first",
   about: [
     "GAP is how long no write was acknowledged, as the nodes' own probes saw it; with --wide, the columns " +
-    "from DETECT to OPEN are its phases. All in milliseconds. TO is empty while nobody was " +
+    "from DETECT to OPEN are its phases, and a line says why each member won or lost. All in milliseconds. TO is empty while nobody was " +
     "granted the epoch. Lines below the table show the WAL that members discarded to follow the new " +
     'primary. "Discarded, never acknowledged" is harmless: no client was told that it had committed. ' +
     '"Possibly lost" is not.',

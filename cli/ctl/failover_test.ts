@@ -212,6 +212,7 @@ Deno.test("history shows the changes as an aligned table", async () => {
     "EPOCH  WHEN                  KIND        FROM  TO  REASON      GAP  DETECT  SEAL  PROMOTE  BARRIER  OPEN",
     "4      1970-01-01T00:00:00Z  switchover  1     2   switchover  77   0       31    20       8        1",
     "Discarded, never acknowledged, in epoch 4: node 1: 2.0 kB, 3 commits",
+    "Epoch 4: node 2 was asked for",
     "",
   ]);
 });

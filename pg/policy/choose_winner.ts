@@ -143,45 +143,53 @@ export function isEligible({ tags, maintenance, leaving }: DataMember): boolean 
   return !tags.nofailover && !maintenance && !leaving;
 }
 
-/**
- * Chooses among equal positions. Prefers the requested target, then a member that has not just failed, then one that
- * runs and admits clients, then more logical slots, then a small replay backlog, then the higher priority, then the
- * previous primary (R16).
- */
+/** A member with a higher score is preferred. `lacks` says so of the other. */
+type Preference = readonly [lacks: string, score: (one: SealedMember) => number | boolean];
+
+/** What decides among equal positions, most important first (R16). */
+function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
+  const wasPrimary = ({ copy }: SealedMember): boolean => isSameCopy(copy, newestGrant(state)?.winner ?? null);
+  return [
+    ["was not the one asked for", ({ member }) => member.id === targetOf(phase)],
+    ["has just failed", ({ member }) => member.id !== failedOf(state, phase)],
+    ["does not run", ({ isRunning }) => isRunning],
+    ["refuses logins", ({ refusesLogins }) => !refusesLogins],
+    // In a switchover, the old primary wins only if no other member can.
+    ["is stepping down", (one) => phase.attempt.kind !== "planned" || !wasPrimary(one)],
+    ["has fewer logical slots", ({ logicalSlots }) => logicalSlots ?? 0],
+    ["has much WAL to replay", ({ position, replayLsn }) => position.lsn - replayLsn <= READY_BYTES],
+    ["has a lower priority", ({ member }) => member.tags.failoverPriority],
+    ["was not the primary", wasPrimary],
+    ["is as good, and has a higher ID", ({ member }) => -member.id],
+  ];
+}
+
+/** Chooses among equal positions. */
 export function chooseWinner(
   state: ClusterState,
   phase: SealingPhase,
   top: readonly SealedMember[],
 ): SealedMember | null {
-  const { attempt } = phase;
-  const failed = failedOf(state, phase);
-  const old = newestGrant(state)?.winner ?? null;
-  const target = targetOf(phase);
-  const isMove = attempt.kind === "planned";
-  const rank = (
-    { member, copy, position, replayLsn, isRunning, refusesLogins, logicalSlots }: SealedMember,
-  ): number[] => [
-    member.id === target ? 1 : 0,
-    member.id === failed ? 0 : 1,
-    isRunning ? 1 : 0,
-    refusesLogins ? 0 : 1,
-    // In a switchover, the old primary wins only if no other member can.
-    isMove && isSameCopy(copy, old) ? 0 : 1,
-    logicalSlots ?? 0,
-    position.lsn - replayLsn <= READY_BYTES ? 1 : 0,
-    member.tags.failoverPriority,
-    isSameCopy(copy, old) ? 1 : 0,
-    -member.id,
-  ];
-  return top.toSorted((a, b) => compareRanks(rank(b), rank(a)))[0] ?? null;
+  const scores = preferences(state, phase).map(([, score]) => score);
+  const compare = (a: SealedMember, b: SealedMember): number =>
+    scores.map((score) => Number(score(b)) - Number(score(a))).find((difference) => difference !== 0) ?? 0;
+  return top.toSorted(compare)[0] ?? null;
 }
 
-function compareRanks(a: readonly number[], b: readonly number[]): number {
-  for (const [i, value] of a.entries()) {
-    const difference = value - (b[i] ?? 0);
-    if (difference !== 0) return difference;
-  }
-  return 0;
+/** Says why a sealed member has not won, for the history. */
+export function whyNotChosen(
+  state: ClusterState,
+  phase: SealingPhase,
+  winner: SealedMember,
+  one: SealedMember,
+): string {
+  if (comparePositions(one.position, winner.position) < 0) return "is behind";
+  if (!one.isAlive) return "does not answer";
+  if (!isEligible(one.member)) return "has the tag nofailover, is in maintenance or is leaving";
+  if (!isSameCopy(copyOf(state, one.member.id), one.copy)) return "has a copy that is not registered yet";
+  if (!isReady(one)) return "needs a recovery first";
+  const [lacks] = preferences(state, phase).find(([, score]) => score(one) < score(winner)) ?? [];
+  return lacks ?? "was no candidate";
 }
 
 /** An old primary that has less WAL than it once sent. */

@@ -1,4 +1,4 @@
-import { assertEquals } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
 import {
   applyAccepted,
@@ -10,9 +10,10 @@ import {
   openState,
   sealingState,
 } from "../../tests/kits/pg/cluster/state_kit.ts";
-import { alive, sealedReport, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
+import { alive, policyInput, sealedReport, unheard } from "../../tests/kits/pg/policy/policy_kit.ts";
 import { fiveNodes, membersSealedAt, outcome } from "../../tests/kits/pg/policy/sealing_kit.ts";
 import type { ClusterState, EpochEndReason, Tags } from "../cluster/mod.ts";
+import { decide } from "./decide.ts";
 import type { Observation } from "./report.ts";
 
 Deno.test("the highest position wins, by epoch first (R14, R16)", () => {
@@ -94,4 +95,15 @@ Deno.test("among equals a member with a large replay backlog comes last (R13, R1
 Deno.test("among equals a member on which no client can log in does not win", () => {
   const locked = alive(sealedReport(2, 100, { loginsRefused: "a wrong rule" }));
   assertEquals(outcome({ ...membersSealedAt({ 3: 100 }), 2: locked }), ["grant", 3]);
+});
+
+Deno.test("a grant says why each other member was not chosen", () => {
+  const tags: Readonly<Record<number, Partial<Tags>>> = { 1: { nofailover: true }, 3: { failoverPriority: 200 } };
+  const state = sealingState({ members: membersById(...[1, 2, 3].map((id) => member(id, { tags: tags[id] ?? {} }))) });
+  const why = (lsns: Record<number, number>): string => {
+    const { command } = decide(state, policyInput(membersSealedAt(lsns), { phaseMs: 10_000 }));
+    return command?.type === "grant" ? command.why : "";
+  };
+  assertMatch(why({ 1: 100, 2: 100, 3: 100 }), /^Node 3 .*; node 1, .* nofailover.*; node 2, .* has a lower priority$/);
+  assertMatch(why({ 2: 100, 3: 99 }), /^Node 2 .*; node 3, at epoch 1, 0\/63, is behind$/);
 });

@@ -35,6 +35,7 @@ import {
   selectCandidates,
   targetOf,
   toSealedAt,
+  whyNotChosen,
 } from "./choose_winner.ts";
 import type { AgentReport, Decision, PolicyFinding, PolicyInput } from "./report.ts";
 import { nameNodes } from "./service.ts";
@@ -372,10 +373,11 @@ interface Choice {
   readonly input: PolicyInput;
 }
 
-function grant(state: ClusterState, { epoch }: SealingPhase, winner: SealedMember, choice: Choice): Decision {
+function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, choice: Choice): Decision {
+  const { epoch } = phase;
   const { sealed, others, coverage, uncovered, damage, input } = choice;
   const { copy, position } = winner;
-  const why = whyChosen(winner, sealed);
+  const why = whyChosen(state, phase, winner, sealed);
   return {
     command: {
       type: "grant",
@@ -468,11 +470,16 @@ function countOf({ members }: ClusterState): number {
   return [...members.values()].filter(countsForQuorum).length;
 }
 
-function whyChosen(winner: SealedMember, sealed: readonly SealedMember[]): string {
-  const others = sealed.filter((one) => one !== winner).map(({ member, position }) =>
-    `node ${member.id} ${formatPosition(position)}`
+function whyChosen(
+  state: ClusterState,
+  phase: SealingPhase,
+  winner: SealedMember,
+  sealed: readonly SealedMember[],
+): string {
+  const others = sealed.filter((one) => one !== winner).map((one) =>
+    `; node ${one.member.id}, at ${formatPosition(one.position)}, ${whyNotChosen(state, phase, winner, one)}`
   );
-  const rest = others.length === 0 ? "; nobody else is sealed" : `; sealed beside it: ${others.join(", ")}`;
+  const rest = others.join("") || "; nobody else is sealed";
   const best = mostAdvanced(sealed) ?? winner;
   const what = comparePositions(winner.position, best.position) === 0
     ? "has the highest position"
