@@ -3,9 +3,8 @@
  *
  * @module
  */
-import { main, ownProgramName, runThread, systemIo } from "./cli/mod.ts";
+import { main, ownProgramName, systemIo } from "./cli/mod.ts";
 
-if ("DedicatedWorkerGlobalScope" in globalThis) await runThread();
-else if (import.meta.main) {
+if (import.meta.main) {
   Deno.exit(await main(Deno.args, systemIo(), ownProgramName()));
 }

@@ -280,3 +280,11 @@ export function followText(
     [Symbol.asyncDispose]: () => reader.cancel().catch(() => {}),
   };
 }
+
+/**
+ * Returns freed memory to the system. Deno parses the whole program before it runs it, and the C library would keep
+ * the 50 MB that this took.
+ */
+export function releaseFreedMemory(): void {
+  withLibc({ malloc_trim: { parameters: ["usize"], result: "i32", optional: true } }, (call) => call.malloc_trim?.(0n));
+}

@@ -5,4 +5,4 @@
  */
 export { VERSION } from "./help.ts";
 export { type Io, systemIo, wrapText } from "./io.ts";
-export { main, ownProgramName, runThread } from "./main.ts";
+export { main, ownProgramName } from "./main.ts";

@@ -1,4 +1,4 @@
-import { messageOf, systemClock } from "../base/mod.ts";
+import { messageOf, releaseFreedMemory, systemClock } from "../base/mod.ts";
 import { refuseWipedNode } from "./members/local_commands.ts";
 import { Node } from "./node.ts";
 import type { LoadConfigResult } from "./platform/config/load.ts";
@@ -138,6 +138,7 @@ async function runOnce(
   }
   signals.reload = createReloadHandler({ config, load, logLevel: node.local.logLevel });
   held.defer(() => signals.reload = NO_HOST.reloadConfig);
+  releaseFreedMemory();
   service?.ready(() => node.describe());
   const end = await Promise.race([signals.request.promise, node.ended]);
   if (end === null) return 0;

@@ -5,7 +5,8 @@
  */
 import { join } from "node:path";
 import { BUNDLE_FLAGS, listNames, removeIfThere } from "../../base/mod.ts";
-import { fillTemplate, readSourceText, runBuildTool, stageText } from "./tools.ts";
+import { THREAD_MODULE } from "../../server/platform/os/thread_module.ts";
+import { fillTemplate, readSourceText, runBuildTool, SOURCE_ROOT, stageText } from "./tools.ts";
 
 /** pg/embedded reads its pins from beside its module, which is the bundle here. */
 const PIN_FILES = ["deno.json", "deno.lock"];
@@ -23,18 +24,29 @@ async function buildCtl(folder: string): Promise<void> {
   }
 }
 
-/** Writes `pgraft.js`, the files that it reads, and the launcher `pgraft` into a folder. */
-export async function buildBundle(folder: string): Promise<void> {
-  const script = join(folder, "pgraft.js");
-  // Not minified: the minifier inlines a `using` variable that is read once, and so never disposes of it.
-  const args = ["bundle", "--keep-names", "-o", script, "main.ts"];
-  await runBuildTool(Deno.execPath(), args);
-  await Deno.chmod(folder, 0o755);
-  await Deno.chmod(script, 0o644);
-  for (const name of PIN_FILES) {
-    const pins = await readSourceText(`pg/embedded/${name}`);
-    await stageText(join(folder, name), pins);
+/** V8 keeps a script's text in memory, and with two bytes for each character if a single one needs them. */
+function withAsciiComments(script: string): string {
+  return script.replace(/^ *(?:\/\/|\/?\*).*$/gm, (comment) => comment.replace(/[^ -~]/g, "?"));
+}
+
+/** Writes what a node runs into a folder, and returns the path of `pgraft.js`. */
+export async function bundleProgram(folder: string, root = SOURCE_ROOT): Promise<string> {
+  const entries = { "pgraft.js": "main.ts", [THREAD_MODULE.bundle]: THREAD_MODULE.source };
+  for (const [name, source] of Object.entries(entries)) {
+    // Not minified: the minifier inlines a `using` variable that is read once, and so never disposes of it.
+    const script = await runBuildTool(Deno.execPath(), ["bundle", source], { cwd: root });
+    await stageText(join(folder, name), withAsciiComments(script));
   }
+  for (const name of PIN_FILES) {
+    await stageText(join(folder, name), await readSourceText(`pg/embedded/${name}`));
+  }
+  await Deno.chmod(folder, 0o755);
+  return join(folder, "pgraft.js");
+}
+
+/** Writes the program and its launcher `pgraft` into a folder. */
+export async function buildBundle(folder: string): Promise<void> {
+  await bundleProgram(folder);
   await buildCtl(join(folder, "ctl"));
   const launcher = await fillTemplate("deploy/packaging/launcher.sh", { FLAGS: BUNDLE_FLAGS.join(" ") });
   await stageText(join(folder, "pgraft"), launcher, 0o755);

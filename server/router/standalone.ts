@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { createWaker, type HostPort, messageOf, present, systemClock } from "../../base/mod.ts";
+import { createWaker, type HostPort, messageOf, present, releaseFreedMemory, systemClock } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import { generateAuthority, generateTlsKey, issueNodeCertificate } from "../members/authority.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
@@ -106,6 +106,7 @@ export async function runStandaloneRouter(
       onReport: () => source.sendReport(),
     });
     stack.defer(() => started.stop());
+    releaseFreedMemory();
     source.sendReport();
     if (health === null) continue;
     const listen = { hostname: health.host, port: health.port, onListen: () => {} };

@@ -10,13 +10,11 @@ const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : "./", OWN_URL).href;
 /** Where this process can read that directory. */
 let readableRoot = PROGRAM_ROOT;
 
-function readableUrlOf(url: string): string {
-  return readableRoot + url.slice(PROGRAM_ROOT.length);
-}
+/** The module of the router's threads. Each thread keeps its own copy of the code, so it has a bundle of its own. */
+export const THREAD_MODULE = { source: "server/router/loop/worker.ts", bundle: "router.js" } as const;
 
-/** The URL by which a thread loads a source file. In a single-file bundle it runs the bundle itself. */
-export function threadModuleUrl(source: URL): string {
-  return readableUrlOf(IS_SOURCE ? source.href : OWN_URL);
+export function threadModuleUrl(): string {
+  return readableRoot + THREAD_MODULE[IS_SOURCE ? "source" : "bundle"];
 }
 
 /**
@@ -31,7 +29,7 @@ export function keepThreadModuleReadable(): () => void {
   return () => {
     if (canRead(OWN_URL)) return closeSync(directory);
     readableRoot = `file:///proc/self/fd/${directory}/`;
-    if (canRead(readableUrlOf(OWN_URL))) return;
+    if (canRead(OWN_URL.replace(PROGRAM_ROOT, readableRoot))) return;
     throw new Error(
       `The user as which pgraft runs can't read its program, ${
         fileURLToPath(OWN_URL)
@@ -48,5 +46,3 @@ function canRead(url: string): boolean {
     return false;
   }
 }
-/** The worker's name. A single-file bundle uses it to detect that it runs as a router thread. */
-export const THREAD_NAME = "pgraft_router";

@@ -5,7 +5,6 @@
  * @module
  */
 import { messageOf, openFileLimit, resetPriority, shareFiles } from "../../../base/mod.ts";
-import { THREAD_NAME } from "../../platform/os/thread_module.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
 import { adoptCancel, closeCancelConnections, dropOldCancels } from "./cancels.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
@@ -42,7 +41,6 @@ const SILENT_LOGIN_MS = 1000;
 const MAX_STEP_MS = 200;
 
 interface WorkerScope {
-  readonly name?: string;
   postMessage(event: ThreadEvent): void;
   close(): void;
   onmessage: ((event: MessageEvent) => void) | null;
@@ -388,7 +386,5 @@ function findClients({ sessions, libc }: Loop, backends: readonly string[]): Rec
 }
 
 const scope = self as unknown as WorkerScope;
-if (scope.name === THREAD_NAME) {
-  scope.onmessage = ({ data }): void => void runLoop(scope, data);
-  scope.postMessage({ kind: "loaded" });
-}
+scope.onmessage = ({ data }): void => void runLoop(scope, data);
+scope.postMessage({ kind: "loaded" });

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
+import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { ownerOf, untilLogged } from "../../kits/postgres/fault_kit.ts";
 import {
@@ -11,7 +12,6 @@ import {
   TEST_PASSWORD,
   withPgCluster,
 } from "../../kits/postgres/mod.ts";
-import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 /** Returns the first node whose output matches a pattern, or null. */
 function whoSaid(cluster: PgCluster, pattern: RegExp): PgNode | null {
@@ -89,12 +89,7 @@ async function packed(root: string): Promise<string[]> {
   const deno = join(root, "deno");
   await Deno.copyFile(Deno.execPath(), deno);
   await Deno.chmod(deno, 0o755);
-  const main = join(REPOSITORY_ROOT, "main.ts");
-  const script = join(root, "pgraft.js");
-  const { success, stderr } = await new Deno.Command(Deno.execPath(), { args: ["bundle", "-o", script, main] })
-    .output();
-  assert(success, new TextDecoder().decode(stderr));
-  return [deno, "run", "-A", "--no-config", script];
+  return [deno, "run", "-A", "--no-config", await bundleProgram(root)];
 }
 
 Deno.test({

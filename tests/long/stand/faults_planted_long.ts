@@ -1,6 +1,6 @@
 import { assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { runTool } from "../../kits/containers/mod.ts";
+import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { tryFaultScript } from "../../kits/nodes/stand_kit.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 import { copyTree, patchedFiles, STAND_BUGS } from "../../sim/planted/mod.ts";
@@ -23,10 +23,10 @@ for (const bug of STAND_BUGS) {
     for (const [file, text] of await patchedFiles(bug, (file) => Deno.readTextFile(join(copy, file)))) {
       await Deno.writeTextFile(join(copy, file), text);
     }
-    await runTool([Deno.execPath(), "bundle", "-o", "pgraft.js", "main.ts"], { cwd: copy });
+    const script = await bundleProgram(join(copy, "bundle"), copy);
     let failure = null;
     for (let runs = 0; failure === null && runs < MAX_RUNS; runs++) {
-      failure = await tryFaultScript(bug.script, ["run", "-A", join(copy, "pgraft.js")]);
+      failure = await tryFaultScript(bug.script, ["run", "-A", script]);
     }
     const [reason = ""] = (failure ?? "not caught").split("\n");
     // Line 2 comes before any fault.

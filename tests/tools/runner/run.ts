@@ -2,6 +2,7 @@ import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { readTextFileIfExists } from "../../../base/mod.ts";
 import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { InstanceError } from "../../../pg/instance/mod.ts";
 import { findSharedPostgres } from "../../../server/ha/local_postgres.ts";
 import { LANE_VARIABLE } from "../../kits/base/ports.ts";
@@ -66,7 +67,8 @@ export async function runJobs(jobs: readonly Job[], options: RunOptions): Promis
     ...options.isLong ? { [LONG_VARIABLE]: "1" } : { [TEMPLATES_VARIABLE]: directory },
     PGRAFT_POSTGRESQL_PUBLIC_SOCKET: "false",
     ...jobs.some(({ needsPostgres }) => needsPostgres) && { PATH: await pathWithPostgres(directory) },
-    ...jobs.some(({ kind }) => kind === "cluster") && { [BUNDLE_VARIABLE]: await bundleProgram(directory) },
+    ...jobs.some(({ kind }) => kind === "cluster") &&
+      { [BUNDLE_VARIABLE]: await bundleProgram(join(directory, "bundle")) },
   };
 
   const cases: TestCase[] = [];
@@ -156,22 +158,6 @@ async function runJob(
 function asNodeUser(): string[] {
   const user = nodeAccount();
   return user === null ? [] : ["unshare", "--user", `--map-user=${user.uid}`, `--map-group=${user.gid}`];
-}
-
-/** Bundles the program once, for the hundreds of nodes that the tests start. */
-async function bundleProgram(directory: string): Promise<string> {
-  const folder = join(directory, "bundle");
-  const path = join(folder, "pgraft.js");
-  const { success, stderr } = await new Deno.Command(Deno.execPath(), {
-    args: ["bundle", "--keep-names", "-o", path, "main.ts"],
-    cwd: REPOSITORY_ROOT,
-  }).output();
-  if (!success) throw new Error(new TextDecoder().decode(stderr));
-  // The pinned versions of PostgreSQL are read from beside the program.
-  for (const name of ["deno.json", "deno.lock"]) {
-    await Deno.copyFile(join(REPOSITORY_ROOT, "pg/embedded", name), join(folder, name));
-  }
-  return path;
 }
 
 /** Writes a module that imports the test files. Loading their shared imports only once saves minutes. */
