@@ -419,7 +419,7 @@ export class Agent {
     const { options, stopping: { signal }, tasks } = this.#ctx;
     let isPinging = false;
     while (!signal.aborted) {
-      const intervalMs = heartbeatIntervalMs(options);
+      const intervalMs = delayToNextTick(this.#ctx.nowMs, heartbeatIntervalMs(options));
       await this.#ctx.pause(intervalMs);
       if (signal.aborted) return;
       const overdueMs = OVERDUE * options.electionTimeoutMs;

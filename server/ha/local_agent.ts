@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { decodeJson, encodeJson, systemRandom } from "../../base/mod.ts";
+import { systemRandom } from "../../base/mod.ts";
 import { type Agent, type AgentPorts, type ProbeTotals, startAgent } from "../../pg/agent/mod.ts";
 import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
@@ -15,6 +15,7 @@ import type { NodeId } from "../../raft/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
+import type { SendNote } from "../platform/peers/peers.ts";
 import type { AgentReports } from "./agent_reports.ts";
 import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
 import { agentGraceMs } from "./policy_loop.ts";
@@ -47,6 +48,7 @@ export class LocalAgent {
   readonly #node: LocalNode;
   readonly #local: LocalPostgres | null;
   readonly #reports: AgentReports;
+  readonly #sendReport: SendNote<AgentReport>;
   /** Null on a witness, and until the node is a member. */
   #running: { readonly agent: Agent; readonly hook: RoleHook } | null = null;
 
@@ -58,7 +60,7 @@ export class LocalAgent {
     node.peers.downloads.push((name) =>
       Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null)
     );
-    node.peers.on.note = (data) => reports.record(decodeJson(data));
+    this.#sendReport = node.peers.defineNote("report", (report) => reports.record(report));
     node.peers.on.presence = (id, isPresent) => {
       reports.presence(id, isPresent);
       if (!isPresent) this.#running?.agent.wake();
@@ -66,7 +68,7 @@ export class LocalAgent {
   }
 
   async start({ routerReport, ...services }: AgentServices): Promise<void> {
-    const [node, local, reports] = [this.#node, this.#local, this.#reports];
+    const [node, local, reports, sendReport] = [this.#node, this.#local, this.#reports, this.#sendReport];
     if (!local) return;
     const { id, raft, clock, config: { cluster, postgresql, node: { dataDir } } } = node;
     const state = (): ClusterState => node.state(CLUSTER);
@@ -110,10 +112,7 @@ export class LocalAgent {
           const [roleChange, router] = [hook.last, routerReport()];
           const report = { ...seen, ...roleChange && { roleChange }, ...router && { router } };
           reports.record(report);
-          const note = encodeJson(report);
-          for (const member of node.otherMembers()) {
-            node.peers.http.note(member.id, note);
-          }
+          sendReport(node.otherMembers(), report);
         },
         hasLeader: () => raft.leadership().leaderId !== 0,
         isAdmitted: (verifier) =>

@@ -94,10 +94,10 @@ export class PolicyLoop {
     return { input, decision: decide(state, input) };
   }
 
-  /** A follower can poll slowly: it is woken when it becomes the leader. */
-  #sleepMs(): number {
+  /** A follower needs no timer: it is woken when it becomes the leader. */
+  #sleepMs(): number | undefined {
     const node = this.#node;
-    if (node.raft.leadership().role !== "leader") return POLICY_IDLE_POLL_MS;
+    if (node.raft.leadership().role !== "leader") return undefined;
     return policyPollIntervalMs(
       node.state(CLUSTER),
       this.#reports.observations(),

@@ -12,11 +12,11 @@ import type { Members } from "../members/members.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { MetricRegistry } from "../platform/observe/metrics.ts";
-import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
+import { type GatheredAnswers, PeriodicQuestion, Question } from "../platform/peers/question.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import type { Routing } from "../router/service.ts";
 import { EventRecorder } from "./events.ts";
-import type { Examination, Vitals } from "./facts.ts";
+import type { Examination } from "./facts.ts";
 import { Findings, FINDINGS_GAUGE, withMeasurements } from "./findings.ts";
 import { MEASURE_TIMEOUT_MS, Meter } from "./meter.ts";
 import { CHART_INTERVAL_MS, Monitor } from "./monitor.ts";
@@ -49,7 +49,7 @@ export class Health {
     ha.reports.listeners.push(() => this.recorder.observeAll());
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     this.#questions = {
-      vitals: new Question<null, Vitals>(node, "vitals", meter.vitals),
+      vitals: new PeriodicQuestion(node, "vitals", meter.vitals, CHART_INTERVAL_MS),
       measure: new Question(node, "measure", (_input: null) => meter.measure()),
       samples: new Question(node, "samples", (_input: null) => this.monitor.samples),
     };

@@ -3,6 +3,7 @@ import { isIP } from "node:net";
 import {
   type Clock,
   createTasks,
+  delayToNextTick,
   every,
   type HostPort,
   messageOf,
@@ -330,7 +331,9 @@ export class Router {
   /** Files that can't be used are passed over: the agent reports them, and PostgreSQL keeps the former ones too. */
   async #watchCertificates(files: RouterCertificates): Promise<void> {
     const { signal } = this.#stopping;
-    for (let known = ""; !signal.aborted; await pause(this.#options.clock, CERTIFICATE_CHECK_MS, signal)) {
+    const { clock } = this.#options;
+    const nextCheck = (): Promise<void> => pause(clock, delayToNextTick(clock.nowMs(), CERTIFICATE_CHECK_MS), signal);
+    for (let known = ""; !signal.aborted; await nextCheck()) {
       const found = await readTls(files).then(JSON.stringify, () => known);
       if (found === known) continue;
       known = found;

@@ -1,4 +1,4 @@
-import type { Timer } from "../../base/mod.ts";
+import { delayToNextTick, type Timer } from "../../base/mod.ts";
 import type { ClusterJson, FindingJson } from "../ha/schemas.ts";
 import { stopsWrites, symptomsOf } from "../health/findings.ts";
 import type { Health } from "../health/health.ts";
@@ -70,7 +70,7 @@ export class HealthMonitor {
   /** The period is read again before each wait. */
   start(periodMs: () => number): void {
     const { node } = this.health;
-    this.#timer = node.clock.after(periodMs(), () => {
+    this.#timer = node.clock.after(delayToNextTick(node.clock.nowMs(), periodMs()), () => {
       if (node.stage === "running") void this.check();
       this.start(periodMs);
     });

@@ -4,7 +4,15 @@ import http from "node:http";
 import type { IncomingMessage } from "node:http";
 import net from "node:net";
 import tls from "node:tls";
-import { chunksOf, type Clock, formatHostPort, type HostPort, messageOf, type Timer } from "../../../base/mod.ts";
+import {
+  chunksOf,
+  type Clock,
+  every,
+  formatHostPort,
+  type HostPort,
+  messageOf,
+  type Timer,
+} from "../../../base/mod.ts";
 import {
   ConnectionTable,
   type HttpConnection,
@@ -88,7 +96,7 @@ export class HttpListener {
     const listener = new HttpListener(options, serve);
     await listener.#listen();
     if (options.tls) listener.#serveTls(options.tls, protocols);
-    listener.#sweep();
+    listener.#timer = every(options.clock, options.limits.sweepIntervalMs, () => listener.#sweep());
     return listener;
   }
 
@@ -137,13 +145,11 @@ export class HttpListener {
   }
 
   #sweep(): void {
-    const { clock, limits } = this.#options;
-    this.table.closeExpired(clock.nowMs());
+    this.table.closeExpired(this.#options.clock.nowMs());
     // After an accept has failed for lack of files, Deno reports nothing and accepts no more until it is told to listen.
     if (this.#server.listening) {
       Reflect.get(this.#server, "_handle")?.listen?.(BACKLOG);
     }
-    this.#timer = clock.after(limits.sweepIntervalMs, () => this.#sweep());
   }
 
   #accept(raw: net.Socket): void {

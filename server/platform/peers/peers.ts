@@ -28,6 +28,7 @@ import {
 const SEARCH_INTERVAL_MS = 1000;
 /** A download that is silent for this long counts as frozen or dead. */
 const DOWNLOAD_IDLE_TIMEOUT_MS = 30_000;
+const MAX_NOTE_BYTES = 64 * 1024;
 const LOG = logger("node");
 
 /** A member by its address. Without an ID, any node of the cluster may answer. */
@@ -46,6 +47,8 @@ export type RemoteCall<I, O> = (
   input: I,
   options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
 ) => Promise<O>;
+
+export type SendNote<T> = (members: readonly { readonly id: NodeId }[], value: T) => void;
 
 type CallResponse =
   | { readonly ok: true; readonly value: unknown }
@@ -74,7 +77,6 @@ export class Peers {
   };
   /** Each has one owner, which replaces it. */
   readonly on = {
-    note: (_data: Uint8Array): void => {},
     /** A peer's process was found up or gone. */
     presence: (_peer: NodeId, _isPresent: boolean): void => {},
     /** A peer says that this node was removed. */
@@ -85,6 +87,7 @@ export class Peers {
   readonly #config: NodeConfig;
   readonly #signal: AbortSignal;
   readonly #calls = new Map<string, (body: Uint8Array, caller: CallingNode) => unknown>();
+  readonly #notes = new Map<string, (value: never, from: NodeId) => void>();
   /** The members that were found at another address than the member list has. */
   readonly #moves = new Map<NodeId, { readonly from: KnownMember; readonly to: string }>();
   readonly #queryMembers = this.define("members", (_input: null) => this.committedMembers());
@@ -152,6 +155,7 @@ export class Peers {
       keys: this.membership,
       listen: { host, port },
       names: [host, raft.advertise.host],
+      limits: { maxNoteBytes: MAX_NOTE_BYTES },
       wire: createPeerDialer({
         clock,
         tls,
@@ -167,7 +171,10 @@ export class Peers {
         }
       },
       onTrouble: (peer, what) => LOG.info(what, { peer }),
-      onNote: (_peer, data) => this.on.note(data),
+      onNote: (peer, data) => {
+        const [name, value] = decodeJson<[string, never]>(data);
+        this.#notes.get(name)?.(value, peer);
+      },
       onDownload: (name) => this.#serveDownload(name),
       onCall: async (name, body, caller) => encodeJson(await this.serveCall(name, body, caller)),
     });
@@ -208,6 +215,19 @@ export class Peers {
       );
       if (response.ok) return response.value as O;
       throw new Problem(response.code, response.detail);
+    };
+  }
+
+  /**
+   * Receives a kind of note, and returns what sends one to members. A note rides on Raft's streams, so it
+   * costs far less than a call. It is lost if there is no stream, or if it is too large.
+   */
+  defineNote<T>(name: string, receive: (value: T, from: NodeId) => void): SendNote<T> {
+    this.#notes.set(name, receive);
+    return (members, value) => {
+      const note = encodeJson([name, value]);
+      if (note.length > MAX_NOTE_BYTES) return;
+      for (const { id } of members) this.#http?.note(id, note);
     };
   }
 

@@ -2,7 +2,7 @@ import { messageOf, withTimeout } from "../../../base/mod.ts";
 import { Problem, type ProblemCode } from "../http/problem.ts";
 import type { MissingMembersJson } from "../http/schemas.ts";
 import type { LocalNode } from "../local_node.ts";
-import type { RemoteCall } from "./peers.ts";
+import type { RemoteCall, SendNote } from "./peers.ts";
 
 /** Longer than a member waits for its PostgreSQL, so that it can still say that this hangs. */
 const READ_TIMEOUT_MS = 4000;
@@ -72,6 +72,34 @@ export class Question<I, O> {
       );
     }));
     return { answers: results.filter((one) => "answer" in one), missing: results.filter((one) => "why" in one) };
+  }
+}
+
+/**
+ * A question that all members ask each other periodically. Each would need a new TLS connection to every other, so a
+ * member that asks itself sends the answer to all. Only a member that has sent nothing new is called.
+ */
+export class PeriodicQuestion<O> {
+  readonly #node: LocalNode;
+  readonly #question: Question<null, O>;
+  readonly #send: SendNote<O>;
+  readonly #received = new Map<number, { readonly answer: O; readonly untilMs: number }>();
+
+  constructor(node: LocalNode, name: string, answer: () => Promise<O>, periodMs: number) {
+    this.#node = node;
+    this.#question = new Question(node, name, answer);
+    this.#send = node.peers.defineNote(name, (answer, from) => {
+      this.#received.set(from, { answer, untilMs: node.clock.nowMs() + periodMs });
+    });
+  }
+
+  async ask(id: number): Promise<O> {
+    const received = this.#received.get(id);
+    this.#received.delete(id);
+    if (received && this.#node.clock.nowMs() <= received.untilMs) return received.answer;
+    const answer = await this.#question.ask(id, null);
+    if (id === this.#node.id) this.#send(this.#node.otherMembers(), answer);
+    return answer;
   }
 }
 

@@ -2,7 +2,8 @@ import { assertEquals, assertRejects } from "@std/assert";
 import type { RaftStatus } from "../../../raft/mod.ts";
 import { callPeersBy, idleNode, runOn } from "../../../tests/kits/server/node_kit.ts";
 import { Problem } from "../http/problem.ts";
-import { Question } from "./question.ts";
+import type { LocalNode } from "../local_node.ts";
+import { PeriodicQuestion, Question } from "./question.ts";
 
 Deno.test("a signal to a starting member is refused, and one to a silent member has an unknown outcome", async () => {
   const refusal = (code: string): Uint8Array =>
@@ -20,4 +21,42 @@ Deno.test("a signal to a starting member is refused, and one to a silent member 
     const problem = await assertRejects(() => signal.ask(2, null), Problem, text);
     assertEquals(problem.code, code);
   }
+});
+
+const PERIOD_MS = 5000;
+
+Deno.test("a periodic question sends its own answer, and calls only a member that has sent nothing new", async () => {
+  let nowMs = 0;
+  let receive = (_answer: string, _from: number): void => {};
+  const sent: unknown[] = [];
+  const others = [{ id: 2 }];
+  const node = {
+    id: 1,
+    clock: { nowMs: () => nowMs, after: () => ({ cancel(): void {} }) },
+    otherMembers: () => others,
+    peers: {
+      define: () => () => Promise.resolve("called"),
+      defineNote(_name: string, given: typeof receive): unknown {
+        receive = given;
+        return (...note: unknown[]) => sent.push(note);
+      },
+    },
+  };
+  const question = new PeriodicQuestion(
+    node as unknown as LocalNode,
+    "vitals",
+    () => Promise.resolve("own"),
+    PERIOD_MS,
+  );
+
+  assertEquals([await question.ask(1), await question.ask(2)], ["own", "called"]);
+  assertEquals(sent, [[others, "own"]]);
+
+  receive("sent", 2);
+  nowMs += PERIOD_MS;
+  assertEquals([await question.ask(2), await question.ask(2)], ["sent", "called"]);
+
+  receive("old", 2);
+  nowMs += PERIOD_MS + 1;
+  assertEquals(await question.ask(2), "called");
 });
