@@ -1,99 +1,82 @@
 /**
- * Measures the CPU usage (as a share of one core) and resident memory of three idle nodes without PostgreSQL.
+ * Measures the CPU usage (as a share of one core) and the memory of three idle nodes, as users run them: the bundle,
+ * set up by `pgraft init`. PostgreSQL's own processes are not counted.
  *
  * @module
  */
 import { parseArgs } from "@std/cli";
-import { startCluster } from "../../kits/nodes/mod.ts";
+import { join } from "node:path";
+import { buildBundle } from "../../../deploy/packaging/bundle.ts";
+import { stagingFolder } from "../../../deploy/packaging/tools.ts";
+import { type ClusterNode, startCluster } from "../../kits/nodes/mod.ts";
+import { startPgCluster } from "../../kits/postgres/mod.ts";
 import { type FigureColumn, formatFigure, tableHead, tableRow } from "../measure/figures.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
-import { readUsage, type Usage } from "../measure/usage.ts";
+import { readUsage, sumCpuSeconds } from "../measure/usage.ts";
 
 const USAGE = `Usage: deno task bench idle [options]
 
-  --seconds N      how long the nodes are watched (20)
-  --settle N       how long they are left alone before (3)
-  --dir DIR        where the nodes' stores are made (the working directory)
-  --command WORDS  the program under test, up to "serve" (from source)
+  --seconds N      how long the nodes are watched (60)
+  --settle N       how long they are left alone before (60)
+  --raft-only      nodes without PostgreSQL, router and TLS
+  --dir DIR        where the nodes' directories are made (the machine's place for temporary files)
+  --command WORDS  the program under test, up to "serve" (a new bundle)
 `;
 
-const BAR_CPU_SHARE = 0.03;
-const GOAL_CPU_SHARE = 0.01;
-const BAR_BYTES = 120_000_000;
-const GOAL_BYTES = 80_000_000;
 const COLUMNS: readonly FigureColumn[] = [
-  { title: "node", width: 12, isText: true },
+  { title: "node", width: 10, isText: true },
   { title: "CPU of a core", width: 13 },
-  { title: "memory MB", width: 10 },
-  { title: "", width: 16, isText: true },
+  { title: "RSS MB", width: 8 },
+  { title: "PSS MB", width: 8 },
+  { title: "anonymous MB", width: 12 },
 ];
-
-interface Options {
-  readonly seconds: number;
-  readonly settleSeconds: number;
-  readonly dir: string;
-  readonly command: string | undefined;
-}
-
-function readOptions(args: string[]): Options | null {
-  const given = parseArgs(args, {
-    boolean: ["help"],
-    string: ["seconds", "settle", "dir", "command"],
-    alias: { help: "h" },
-    default: { seconds: "20", settle: "3", dir: "." },
-  });
-  if (given.help) return null;
-  return {
-    seconds: Number(given.seconds),
-    settleSeconds: Number(given.settle),
-    dir: given.dir,
-    command: given.command,
-  };
-}
-
-function verdict(value: number, bar: number, goal: number): string {
-  if (value <= goal) return "goal";
-  return value <= bar ? "bar" : "missed";
-}
-
-function row(name: string, before: Usage, after: Usage, tookSeconds: number): string {
-  const share = (after.cpuSeconds - before.cpuSeconds) / tookSeconds;
-  const bytes = after.residentBytes;
-  return tableRow(COLUMNS, [
-    name,
-    `${formatFigure(share * 100, 2)}%`,
-    formatFigure(bytes / 1_000_000),
-    `${verdict(share, BAR_CPU_SHARE, GOAL_CPU_SHARE)}, ` + verdict(bytes, BAR_BYTES, GOAL_BYTES),
-  ]);
-}
 
 function pass(seconds: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, seconds * 1000));
 }
 
+/** What is not anonymous is mostly Deno's code, which the kernel shares and may drop. */
+async function readMemory(pid: number): Promise<string[]> {
+  const text = await Deno.readTextFile(`/proc/${pid}/smaps_rollup`);
+  return ["Rss", "Pss", "Anonymous"].map((name) =>
+    formatFigure(Number(new RegExp(`^${name}: +(\\d+) kB$`, "m").exec(text)?.[1]) * 1024 / 1_000_000)
+  );
+}
+
+async function watch(node: ClusterNode, seconds: number): Promise<string[]> {
+  const { pid } = node.process();
+  const before = sumCpuSeconds(await readUsage([pid]));
+  await pass(seconds);
+  const share = (sumCpuSeconds(await readUsage([pid])) - before) / seconds;
+  return [`${formatFigure(share * 100, 2)}%`, ...await readMemory(pid)];
+}
+
 async function main(interrupted: Promise<never>): Promise<void> {
-  const options = readOptions(Deno.args);
-  if (options === null) return await printToTerminal(USAGE);
-  await using cluster = await startCluster({
-    directory: options.dir,
-    ...(options.command === undefined ? {} : { command: options.command.split(" ") }),
+  const given = parseArgs(Deno.args, {
+    boolean: ["help", "raft-only"],
+    string: ["seconds", "settle", "dir", "command"],
+    alias: { help: "h" },
+    default: { seconds: "60", settle: "60" },
   });
+  if (given.help) return await printToTerminal(USAGE);
+  await using stack = new AsyncDisposableStack();
+  const { path } = stack.use(await stagingFolder());
+  if (given.command === undefined) await buildBundle(path);
+  const options = {
+    command: given.command?.split(" ") ?? [join(path, "pgraft")],
+    ...given.dir === undefined ? {} : { directory: given.dir },
+  };
+  const postgres = given["raft-only"] ? null : stack.use(await startPgCluster(options));
+  const cluster = postgres?.cluster ?? stack.use(await startCluster(options));
+  // The primary's node also leads, so it shows the most that a node uses.
+  await postgres?.lead((await postgres.opened()).primary.agent);
   const leader = await cluster.leader();
-  const pids = cluster.nodes.map((node) => node.process().pid);
-  await Promise.race([interrupted, pass(options.settleSeconds)]);
-  const startMs = performance.now();
-  const before = await readUsage(pids);
-  await Promise.race([interrupted, pass(options.seconds)]);
-  const after = await readUsage(pids);
-  const tookSeconds = (performance.now() - startMs) / 1000;
-  await printToTerminal(tableHead(COLUMNS));
-  for (const [at, node] of cluster.nodes.entries()) {
-    const [first, last] = [before[at], after[at]];
-    if (first === undefined || last === undefined) continue;
-    const role = node === leader ? "leader" : "follower";
-    await printToTerminal(row(`${node.id} ${role}`, first, last, tookSeconds));
-  }
-  await printToTerminal("bars: 3% and 120 MB; goals: 1% and 80 MB\n");
+  await Promise.race([interrupted, pass(Number(given.settle))]);
+  const rows = cluster.nodes.map(async (node) =>
+    tableRow(COLUMNS, [node === leader ? "leader" : "follower", ...await watch(node, Number(given.seconds))])
+  );
+  await printToTerminal([tableHead(COLUMNS), ...await Promise.race([interrupted, Promise.all(rows)])].join(""));
+  await printToTerminal("bars: 1.2% and 115 MB of RSS; goals: 0.5% and 80 MB\n");
 }
 
 if (import.meta.main) await runBenchmark(main);
