@@ -3,7 +3,6 @@
  *
  * @module
  */
-import { main, ownProgramName, runThread, systemIo } from "./cli/mod.ts";
+import { main, ownProgramName, systemIo } from "./cli/mod.ts";
 
-if ("DedicatedWorkerGlobalScope" in globalThis) await runThread();
-else if (import.meta.main) Deno.exit(await main(Deno.args, systemIo(), ownProgramName()));
+if (import.meta.main) Deno.exit(await main(Deno.args, systemIo(), ownProgramName()));

@@ -1,6 +1,16 @@
 import { lookup } from "node:dns/promises";
 import { isIP } from "node:net";
-import { type Clock, every, type HostPort, messageOf, pause, present, Tasks, withTimeout } from "../../base/mod.ts";
+import {
+  type Clock,
+  delayToNextTick,
+  every,
+  type HostPort,
+  messageOf,
+  pause,
+  present,
+  Tasks,
+  withTimeout,
+} from "../../base/mod.ts";
 import type { Epoch, MemberId } from "../../pg/cluster/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
@@ -310,7 +320,9 @@ export class Router {
   /** Unusable files are ignored: the agent reports them, and PostgreSQL keeps the former ones too. */
   async #watchCertificates(files: RouterCertificates): Promise<void> {
     const { signal } = this.#stopping;
-    for (let known = ""; !signal.aborted; await pause(this.#options.clock, CERTIFICATE_CHECK_MS, signal)) {
+    const { clock } = this.#options;
+    const nextCheck = (): Promise<void> => pause(clock, delayToNextTick(clock.nowMs(), CERTIFICATE_CHECK_MS), signal);
+    for (let known = ""; !signal.aborted; await nextCheck()) {
       const found = await readTls(files).then(JSON.stringify, () => known);
       if (found === known) continue;
       known = found;

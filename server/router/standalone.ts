@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { type HostPort, messageOf, present, systemClock, Waker } from "../../base/mod.ts";
+import { type HostPort, messageOf, present, releaseFreedMemory, systemClock, Waker } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
 import { generateAuthority, generateTlsKey, issueNodeCertificate } from "../members/authority.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
@@ -102,6 +102,7 @@ export async function runStandaloneRouter(
       onReport: () => source.sendReport(),
     });
     stack.defer(() => started.stop());
+    releaseFreedMemory();
     source.sendReport();
     if (health === null) continue;
     const listen = { hostname: health.host, port: health.port, onListen: () => {} };
