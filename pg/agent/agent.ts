@@ -258,6 +258,7 @@ export class Agent {
     this.#primary.keepCheckpointed();
     jobs.endStale();
     const step = plan(ctx.state, view);
+    ctx.options.onStep?.(step);
     if (isWaiting(step)) {
       if (!ctx.job && !jobs.isFoundingFailed) ctx.failures.stepSucceeded();
       this.#observer.standby.hurry(view);

@@ -4,5 +4,6 @@
  * @module
  */
 export * from "./agent.ts";
+export * from "./peers.ts";
 export * from "./ports.ts";
 export * from "./stores.ts";

@@ -37,7 +37,7 @@ import type {
   Wal,
   WalFile,
 } from "../instance/mod.ts";
-import type { AgentReport, SourceView } from "../policy/mod.ts";
+import type { AgentReport, AgentStep, SourceView } from "../policy/mod.ts";
 
 /** What an agent needs of its node. */
 export interface AgentPorts {
@@ -195,6 +195,8 @@ export interface AgentOptions {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: InstanceLog;
+  /** Sees each planned step before it runs. The simulator uses it to crash an agent within a step. */
+  readonly onStep?: (step: AgentStep) => void;
 }
 
 /** The write probe's commits since the agent's start, and how long they took together without the standbys. */

@@ -6,8 +6,8 @@ import { type DurableState, EMPTY_DURABLE_STATE, patchDurableState } from "../po
 import { createScramVerifier } from "../protocol/mod.ts";
 import { localMachine, type Machine } from "./ports.ts";
 
-const STATE_FILE = "agent.json";
-const PASSWORD_FILE = "replication.json";
+export const STATE_FILE = "agent.json";
+export const PASSWORD_FILE = "replication.json";
 const PASSWORD_BYTES = 24;
 
 /** The password of this member's role, known only locally, and its verifier. */

@@ -1,8 +1,8 @@
 import type * as v from "valibot";
 import { formatLsn } from "../../base/mod.ts";
+import { isPostgresRunning } from "../../pg/agent/mod.ts";
 import { continuesTimeline, copyOfName, type DataMember, grantOf, NO_TAGS, type Tags } from "../../pg/cluster/mod.ts";
 import type { AgentReport, InstanceState } from "../../pg/policy/mod.ts";
-import { isPostgresRunning } from "../ha/agent_reports.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { liveReportOf, openPrimaryOf, syncRoleOf, unixSeconds } from "../ha/status.ts";

@@ -1,4 +1,5 @@
 import { join } from "node:path";
+import { AgentReports } from "../../pg/agent/mod.ts";
 import type { ClusterCommand, ClusterState, CommandResult } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
 import { RaftError, type Term } from "../../raft/mod.ts";
@@ -6,7 +7,6 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
 import type { RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { AgentReports } from "./agent_reports.ts";
 import { createInspectConnection, type InspectQuery } from "./inspect.ts";
 import { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./local_postgres.ts";

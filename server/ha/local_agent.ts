@@ -1,21 +1,19 @@
 import { join } from "node:path";
 import { decodeJson, encodeJson, systemRandom } from "../../base/mod.ts";
-import { type Agent, type AgentPorts, type ProbeTotals, startAgent } from "../../pg/agent/mod.ts";
-import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
-import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
 import {
-  type AgentReport,
-  areSessionsHeld,
-  plannedStopOf,
-  type RouterReport,
-  type SourceView,
-  verifierFingerprint,
-} from "../../pg/policy/mod.ts";
-import type { NodeId } from "../../raft/mod.ts";
+  type Agent,
+  type AgentPorts,
+  type AgentReports,
+  peerAgentPorts,
+  type ProbeTotals,
+  startAgent,
+} from "../../pg/agent/mod.ts";
+import type { ClusterState } from "../../pg/cluster/mod.ts";
+import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
+import type { RouterReport } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import type { AgentReports } from "./agent_reports.ts";
 import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
 import { agentGraceMs } from "./policy_loop.ts";
 import { RoleHook } from "./role_hook.ts";
@@ -116,10 +114,6 @@ export class LocalAgent {
           }
         },
         hasLeader: () => raft.leadership().leaderId !== 0,
-        isAdmitted: (verifier) =>
-          reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted.includes(
-            verifierFingerprint(verifier),
-          ) === true,
         isRemoved: () => node.stage === "removed",
         openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
         wallMs: () => Date.now(),
@@ -142,48 +136,6 @@ export class LocalAgent {
     await this.#running?.agent.stop(onStop);
     await this.#running?.hook.stop(onStop === "stop");
   }
-}
-
-type PeerAgentPorts = Pick<
-  AgentPorts,
-  | "isAgentLost"
-  | "silentMsOf"
-  | "reportOf"
-  | "isStreaming"
-  | "awaitsCheckpoint"
-  | "sourceOf"
-  | "hasRoom"
-  | "oldestLogOf"
-  | "areSessionsHeld"
-  | "logicalSlotsOf"
->;
-
-/** The agent's view of the other agents. The report of a lost agent is ignored. */
-function peerAgentPorts(reports: AgentReports, state: () => ClusterState): PeerAgentPorts {
-  const report = (id: NodeId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
-  return {
-    isAgentLost: (id) => reports.isLost(id),
-    silentMsOf: (id) => reports.observations().get(id)?.reportMs ?? Infinity,
-    reportOf: report,
-    isStreaming(id, epoch): boolean {
-      const following = report(id)?.following;
-      return following?.epoch === epoch && following.streaming;
-    },
-    awaitsCheckpoint: (id) => report(id)?.awaitsCheckpoint === true,
-    sourceOf(id, epoch): SourceView {
-      const primary = report(id)?.primary;
-      if (primary?.epoch !== epoch) return "unheard";
-      return primary.hasCheckpoint ? "checkpointed" : "promoted";
-    },
-    hasRoom: (id) => report(id)?.state === "streaming" && report(id)?.hasRoom === true,
-    oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
-    areSessionsHeld(waitedMs): boolean {
-      const seen = reports.observations();
-      const stop = plannedStopOf(state(), seen);
-      return !stop || areSessionsHeld(seen, stop, waitedMs);
-    },
-    logicalSlotsOf: (id) => report(id) && (report(id)?.logicalSlots ?? []),
-  };
 }
 
 /** Each base backup costs the primary a session, a slot and a full read of its data. */

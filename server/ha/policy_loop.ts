@@ -1,10 +1,10 @@
 import { createWaker, messageOf, type Waker } from "../../base/mod.ts";
+import type { AgentReports } from "../../pg/agent/mod.ts";
 import type { ClusterPhase, DataMember, MemberId } from "../../pg/cluster/mod.ts";
 import { decide, type Decision, isStopPrepared, type Observation, type PolicyInput } from "../../pg/policy/mod.ts";
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import type { AgentReports } from "./agent_reports.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */

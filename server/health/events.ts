@@ -1,4 +1,5 @@
 import { type ServerSentEventMessage, ServerSentEventStream } from "@std/http";
+import type { AgentReports } from "../../pg/agent/mod.ts";
 import {
   type ClusterPhase,
   type ClusterState,
@@ -8,7 +9,6 @@ import {
 } from "../../pg/cluster/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../raft/mod.ts";
-import type { AgentReports } from "../ha/agent_reports.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
 import { AGENT_IS_SILENT, orderToJson, tagsToJson } from "../ha/responses.ts";
 import { CLUSTER } from "../ha/state.ts";

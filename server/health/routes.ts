@@ -1,7 +1,7 @@
 import * as v from "valibot";
 import { shareResult } from "../../base/mod.ts";
+import { isPostgresRunning } from "../../pg/agent/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
-import { isPostgresRunning } from "../ha/agent_reports.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
 import { explainToJson, historyToJson, primaryToJson, whyPrimaryRefusesLogins } from "../ha/responses.ts";
 import {

@@ -19,7 +19,7 @@ const SIMULATORS = [
 
 async function runAll(kind: "ci" | "fresh"): Promise<number> {
   const from = kind === "ci" ? 1 : 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
-  let code = runPgSimulator(["--scenarios"]);
+  let code = await runPgSimulator(["--scenarios"]);
   for (const { name, run, [kind]: seeds } of SIMULATORS) {
     const line = `${name}: ${seeds} seeds from ${from}\n`;
     await Deno.stdout.write(new TextEncoder().encode(line));
@@ -33,7 +33,7 @@ async function run(args: string[]): Promise<number> {
   if (args.join() === "--ci") return await runAll("ci");
   if (args.join() === "--fresh") return await runAll("fresh");
   if (args.includes("--planted")) return await runPlanted(args);
-  if (args.includes("--pg")) return runPgSimulator(args);
+  if (args.includes("--pg")) return await runPgSimulator(args);
   if (args.includes("--archive")) return await runArchiveSimulator(args);
   return runSimulator(args);
 }

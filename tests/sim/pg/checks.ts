@@ -250,7 +250,9 @@ function checkCovered(sim: PgSim, rule: SyncRule, epoch: number, winner: SimPgNo
     const one = sim.nodes.get(copy.id);
     if (!one || one.saved.incarnation !== copy.incarnation) return false;
     if (one === winner) return false;
-    const mayStream = one.proc?.receiver?.upstream === node || one.proc?.conninfo?.upstream === node.id ||
+    // A conninfo that the server has read earlier needs the password of the files (R12).
+    const mayStream = one.proc?.receiver?.upstream === node ||
+      one.proc?.conninfo?.upstream === node.id && one.disk.conninfo !== null ||
       one.disk.conninfo?.upstream === node.id || one.saved.upstream?.id === node.id;
     return mayStream || one.saved.pledge <= rule.epoch;
   });

@@ -1,7 +1,7 @@
 import { grantOf } from "../../../pg/cluster/mod.ts";
 import type { DurableState } from "../../../pg/policy/mod.ts";
 import { Violation } from "../raft/mod.ts";
-import { committedState, type PgSim, type SimPgNode } from "./node.ts";
+import { committedState, hasWholeCopy, type PgSim, type SimPgNode } from "./node.ts";
 import { hasWalRecord, isPrefix, simWalEnd, timelineOf } from "./wal.ts";
 
 /** Checks the durable state that an agent is about to save. */
@@ -38,6 +38,11 @@ export function checkStartAsPrimary(sim: PgSim, { id, disk }: SimPgNode, epoch: 
   throw new Violation(`Node ${id} starts as a primary without a clean shutdown or a grant`);
 }
 
+/** A grant is good for one promotion (R10, R17). */
+export function checkPromotion({ id, disk }: SimPgNode, epoch: number): void {
+  if (disk.wal.records.at(-1)?.epoch === epoch) throw new Violation(`Node ${id} is promoted twice in epoch ${epoch}`);
+}
+
 /** When PostgreSQL accepts a stream, the standby's WAL must be a prefix of the upstream's (R29, T27). */
 export function checkJoin(_sim: PgSim, node: SimPgNode, upstream: SimPgNode): void {
   if (node.disk.isDamaged) {
@@ -49,9 +54,7 @@ export function checkJoin(_sim: PgSim, node: SimPgNode, upstream: SimPgNode): vo
 
 /** A copy that is discarded must not be the only one with an acknowledged row (R4). */
 export function checkDiscard(sim: PgSim, node: SimPgNode, what: string): void {
-  const others = [...sim.nodes.values()].filter((one) =>
-    one !== node && one.disk.kind === "present" && !one.disk.marker
-  );
+  const others = [...sim.nodes.values()].filter((one) => one !== node && hasWholeCopy(one));
   for (const [row, { record }] of sim.checks.acknowledged) {
     if (!hasWalRecord(node.disk.wal, record)) continue;
     if (others.some(({ disk }) => hasWalRecord(disk.wal, record))) continue;

@@ -119,8 +119,7 @@ function announceCommit(sim: PgSim, leader: SimPgNode): void {
         agent.term = Math.max(agent.term, term);
         agent.leaderHint = leader.id;
         agent.commit = Math.max(agent.commit, index);
-        // Contact counts only once the leader's log is applied: it may end this node's epoch (R28).
-        if (agent.applied >= index) agent.leaderAtMs = sim.world.nowMs;
+        agent.leaderAtMs = sim.world.nowMs;
         applySoon(sim, node);
       };
       hear();
@@ -141,7 +140,8 @@ function applySoon(sim: PgSim, node: SimPgNode): void {
       return;
     }
     agent.applied = chance(world, 0.3) ? agent.applied + 1 : agent.commit;
-    if (agent.applied === agent.commit) agent.leaderAtMs = world.nowMs;
+    for (const listener of agent.listeners) listener();
+    sim.hasWokenAgent = true;
     if (chance(world, 0.5)) node.durableApplied = agent.applied;
     applySoon(sim, node);
   });

@@ -1,14 +1,11 @@
-import { type ClusterCommand, NO_TAGS } from "../../../pg/cluster/mod.ts";
+import { type ClusterCommand, DEFAULT_STALL_TIMEOUT_MS, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { crashAgent, startSimAgent } from "./agent.ts";
-import { writeProbe } from "./commit.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
-import { lockCatalog, unlockCatalog } from "./locks.ts";
+import { lockCatalog } from "./locks.ts";
 import { setPgLinkCut } from "./net.ts";
-import { committedState, countSimEvent, type PgSim, type SimPgNode } from "./node.ts";
-import { FREEZE_MS } from "./observe.ts";
-import { endSimSession } from "./process.ts";
-import { killServer, orphanServer, promoteSimServer, startSimServer } from "./server.ts";
+import { committedState, countSimEvent, hasWholeCopy, type PgSim, type SimPgNode } from "./node.ts";
+import { killServer, orphanServer, promoteSimServer, shutDownSimServer, startSimServer } from "./server.ts";
 import { cancelWaits } from "./waits.ts";
 import { simWalEnd, truncateWal } from "./wal.ts";
 
@@ -38,6 +35,9 @@ const STEP_KINDS = [
   "propose",
 ];
 
+/** Long enough that the write probe times out in about half of the cases (R9). */
+const MAX_STALL_MS = 2 * DEFAULT_STALL_TIMEOUT_MS;
+
 type Fault = (sim: PgSim) => void;
 
 function dataNodes(sim: PgSim): SimPgNode[] {
@@ -65,7 +65,7 @@ function reviveLater(sim: PgSim, node: SimPgNode): void {
   schedule(sim.world, downMs, () => startSimAgent(sim, node));
 }
 
-/** Crashes the next agent that runs a step of this kind, after `after` sub-actions, and restarts it later. */
+/** Crashes the next agent that runs a step of this kind, after `after` actions, and restarts it later. */
 export function setCrashPoint(sim: PgSim, kind: string, after: number): void {
   const strike = (node: SimPgNode): void => {
     crashAgent(sim, node);
@@ -75,8 +75,9 @@ export function setCrashPoint(sim: PgSim, kind: string, after: number): void {
   sim.crashPoint = { kind, after, strike };
 }
 
-/** Kills a node's agent and PostgreSQL at once. */
+/** Kills a node's agent, guard and PostgreSQL at once. */
 export function killNode(sim: PgSim, node: SimPgNode): void {
+  node.guard = null;
   crashAgent(sim, node);
   killServer(sim, node);
 }
@@ -128,9 +129,7 @@ export function isFullyReplicated(sim: PgSim): boolean {
 
 /** Checks that every copy is complete and on a granted timeline. Only one at a time may be promoted manually. */
 function areCopiesIntact(sim: PgSim): boolean {
-  return dataNodes(sim).every(({ disk }) =>
-    disk.kind === "present" && !disk.marker && disk.wal.records.at(-1)?.epoch !== -1
-  );
+  return dataNodes(sim).every((node) => hasWholeCopy(node) && node.disk.wal.records.at(-1)?.epoch !== -1);
 }
 
 /**
@@ -173,19 +172,13 @@ export function damageWal({ disk }: SimPgNode, count: number): void {
 /** Promotes a standby manually, bypassing pgraft. */
 export function promoteByHand(sim: PgSim, node: SimPgNode): void {
   const { proc } = node;
-  if (!proc?.hasPostmaster || proc.mode !== "standby" || proc.promoting) return;
-  promoteSimServer(sim, node, proc, { epoch: -1, timeline: 0 });
+  if (!proc?.hasPostmaster || proc.mode !== "standby" || proc.promoting || proc.isStopping) return;
+  promoteSimServer(sim, node, proc, -1);
 }
 
-/** Shuts PostgreSQL down cleanly, as a requested restart or a reboot does. */
-export function shutDownCleanly(sim: PgSim, node: SimPgNode): void {
-  const { proc, disk } = node;
-  if (proc?.mode !== "primary" || !proc.hasPostmaster) return;
-  for (const session of [...proc.sessions]) endSimSession(proc, session);
-  unlockCatalog(sim, node);
-  writeProbe(sim, node, proc, "checkpoint");
-  killServer(sim, node);
-  disk.shutdownLsn = disk.wal.records.at(-1)?.lsn ?? null;
+/** An operator's request to restart a node where it is. */
+export function restartOf({ world }: PgSim, { id }: SimPgNode): ClusterCommand {
+  return { type: "order", id, kind: "restart", inPlace: true, atMs: Math.round(world.nowMs) };
 }
 
 const FAULTS: readonly (readonly [string, number, Fault])[] = [
@@ -195,7 +188,11 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   }],
   ["clean restart", 5, (sim) => {
     const node = grantedSimPrimary(sim);
-    if (node) shutDownCleanly(sim, node);
+    if (node) proposeAsOperator(sim, restartOf(sim, node));
+  }],
+  ["shutdown by hand", 2, (sim) => {
+    const node = victim(sim);
+    if (node?.proc?.hasPostmaster) shutDownSimServer(sim, node, node.proc);
   }],
   ["kill postmaster only", 3, (sim) => {
     const node = victim(sim);
@@ -228,7 +225,7 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   }],
   ["freeze postmaster", 2, (sim) => {
     const { proc } = victim(sim) ?? {};
-    if (proc) proc.postmasterFrozenUntilMs = sim.world.nowMs + FREEZE_MS;
+    if (proc) proc.postmasterFrozenUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, MAX_STALL_MS);
   }],
   ["cut node off", 9, (sim) => {
     const node = victim(sim);
@@ -269,11 +266,12 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
   ["hung disk", 2, (sim) => {
     const node = victim(sim);
     if (!node) return;
-    node.diskHungUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, 5000);
+    node.diskHungUntilMs = sim.world.nowMs + randomBetween(sim.world, 200, MAX_STALL_MS);
   }],
   ["ambush", 14, (sim) => {
     const kind = pickRandom(sim.world, STEP_KINDS) ?? "pledge";
-    setCrashPoint(sim, kind, Math.floor(randomBetween(sim.world, 0, 6)));
+    // Most steps have few actions, and a job has up to ten.
+    setCrashPoint(sim, kind, Math.floor(10 * randomBetween(sim.world, 0, 1) ** 3));
   }],
   ["change leader", 5, (sim) => electSimLeader(sim)],
   ["lagging applier", 4, (sim) => {
@@ -322,7 +320,9 @@ const FAULTS: readonly (readonly [string, number, Fault])[] = [
     if (node && sim.hasArchive) recycleWal(node);
   }],
   ["start by the system", 3, (sim) => {
-    const node = dataNodes(sim).find(({ proc, disk }) => !proc && disk.kind === "present" && !disk.marker);
+    const node = dataNodes(sim).find(({ proc, disk, agent }) =>
+      !proc && !agent?.isCopying && disk.kind === "present" && !disk.marker
+    );
     if (node) startSimServer(sim, node);
   }],
   ["promotion by hand", 1, (sim) => {

@@ -1,17 +1,6 @@
 import { writeProbe } from "./commit.ts";
-import { type SimCoroutine, type SimStepContext, StepFailed } from "./coroutine.ts";
 import { isCatalogLocked, type PgSim, type SimPgNode } from "./node.ts";
 import { scheduleInServer } from "./process.ts";
-
-/** How long a step waits for a query that a lock blocks. */
-const LOCK_WAIT_MS = 100;
-
-/** Fails a step that needs a query while a catalog is locked. */
-export function* requireSql({ node }: SimStepContext): SimCoroutine {
-  if (!isCatalogLocked(node)) return;
-  yield LOCK_WAIT_MS;
-  throw new StepFailed("A catalog is locked");
-}
 
 /** A transaction on a primary locks a catalog for a time. */
 export function lockCatalog(sim: PgSim, node: SimPgNode, ms: number): void {

@@ -36,12 +36,12 @@ export interface PgSeeds {
 }
 
 /** Runs seeds and prints what they did; returns how many failed. */
-function runPgSeeds(options: PgSeeds): number {
+async function runPgSeeds(options: PgSeeds): Promise<number> {
   const { from, seeds, untilFailure } = options;
   const totals: Totals = { runs: 0, failed: 0, simulatedMs: 0, events: 0, counts: new Map() };
   for (let seed = from; seed < from + seeds; seed++) {
     totals.runs += 1;
-    if (!runOne(seed, totals)) {
+    if (!await runOne(seed, totals)) {
       totals.failed += 1;
       if (untilFailure) break;
     }
@@ -50,9 +50,9 @@ function runPgSeeds(options: PgSeeds): number {
   return totals.failed;
 }
 
-function runOne(seed: number, totals: Totals): boolean {
+async function runOne(seed: number, totals: Totals): Promise<boolean> {
   try {
-    const { simulatedMs, events, counts } = simulatePg({ seed });
+    const { simulatedMs, events, counts } = await simulatePg({ seed });
     totals.simulatedMs += simulatedMs;
     totals.events += events;
     for (const [name, times] of counts) {
@@ -74,9 +74,9 @@ function printTotals(totals: Totals): void {
   print(sorted.map(([name, times]) => `${name} ${times}`).join(", "));
 }
 
-function replay(seed: number): number {
+async function replay(seed: number): Promise<number> {
   try {
-    simulatePg({ seed, trace: print });
+    await simulatePg({ seed, trace: print });
     print(`seed ${seed} holds`);
     return 0;
   } catch (error) {
@@ -86,11 +86,11 @@ function replay(seed: number): number {
 }
 
 /** Prints a failure in the format of a failed seed, so that a planted bug counts as caught. */
-function playScenarios(untilFailure: boolean): number {
+async function playScenarios(untilFailure: boolean): Promise<number> {
   let failed = 0;
   for (const scenario of SCENARIOS) {
     try {
-      runScenario(scenario);
+      await runScenario(scenario);
     } catch (error) {
       failed += 1;
       const said = error instanceof Error ? error.message : String(error);
@@ -108,20 +108,20 @@ function playScenarios(untilFailure: boolean): number {
  * @param args The arguments.
  * @returns The exit code: 0 if no invariant was violated.
  */
-export function runPgSimulator(args: string[]): number {
+export async function runPgSimulator(args: string[]): Promise<number> {
   const flags = parseArgs(args, {
     string: ["seed", "seeds", "from"],
     boolean: ["pg", "until-failure", "scenarios"],
     unknown: rejectUnknownOption,
   });
   if (flags.scenarios) {
-    const broken = playScenarios(flags["until-failure"] === true);
+    const broken = await playScenarios(flags["until-failure"] === true);
     if (broken > 0 || flags.seeds === undefined) return Math.min(1, broken);
   }
   if (flags.seed !== undefined) {
-    return replay(parseIntegerOption("seed", flags.seed, 1));
+    return await replay(parseIntegerOption("seed", flags.seed, 1));
   }
-  const failed = runPgSeeds({
+  const failed = await runPgSeeds({
     from: parseIntegerOption("from", flags.from, 1),
     seeds: parseIntegerOption("seeds", flags.seeds, DEFAULT_SEEDS),
     untilFailure: flags["until-failure"] === true,
@@ -129,4 +129,4 @@ export function runPgSimulator(args: string[]): number {
   return failed === 0 ? 0 : 1;
 }
 
-if (import.meta.main) Deno.exitCode = runPgSimulator(Deno.args);
+if (import.meta.main) Deno.exitCode = await runPgSimulator(Deno.args);

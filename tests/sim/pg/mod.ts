@@ -1,6 +1,6 @@
 /**
- * The simulator of PostgreSQL's failover: the real state, policy and plan, on modelled servers, agents
- * and a modelled log. Only tests import it.
+ * The simulator of PostgreSQL's failover: the real state, policy and agent, on modelled servers and a
+ * modelled log. Only tests import it.
  *
  * @module
  */

@@ -1,11 +1,7 @@
-import {
-  type ClusterCommand,
-  type ClusterState,
-  type CommandResult,
-  type CopyIncarnation,
-  roleName,
-} from "../../../pg/cluster/mod.ts";
-import type { AgentReport, DurableState, Job, PrimaryServer, RenderedState } from "../../../pg/policy/mod.ts";
+import { type Agent, type AgentReports, PASSWORD_FILE } from "../../../pg/agent/mod.ts";
+import { type ClusterCommand, type ClusterState, type CommandResult, roleName } from "../../../pg/cluster/mod.ts";
+import type { GuardOptions } from "../../../pg/instance/mod.ts";
+import type { AgentStep, DurableState } from "../../../pg/policy/mod.ts";
 import type { World } from "../raft/mod.ts";
 import type { PgSimNetwork } from "./net.ts";
 import type { Wal, WalRecord } from "./wal.ts";
@@ -26,8 +22,10 @@ export interface Conninfo {
 /** The content of a data directory, which survives crashes. */
 export interface PgDisk {
   kind: "empty" | "present";
-  /** Set while an unfinished job has left the directory half written. */
-  marker: "rewind" | "clone" | null;
+  /** Set while an unfinished rewind has left the directory half written. */
+  marker: "rewind" | null;
+  /** The incarnation that the directory names as its own. */
+  mark: string | null;
   systemId: string;
   wal: Wal;
   /** A rewound copy accepts no connections until replay reaches this LSN. */
@@ -42,7 +40,7 @@ export interface PgDisk {
   wiped: { readonly wal: Wal; readonly atMs: number } | null;
   /** The highest timeline with a history file, from fillers or streaming. */
   knownTimeline: number;
-  /** The configuration that the next start reads. */
+  /** The configuration that the next reload reads. So does a start, but that is always closed (R25). */
   hbaOpen: boolean;
   conninfo: Conninfo | null;
   syncList: string;
@@ -131,51 +129,30 @@ export interface PgProcess {
   epoch: number;
   readCursor: number;
   promoting: boolean;
+  /** Whether a fast shutdown has begun. */
+  isStopping: boolean;
+  /** Called when the postmaster exits. */
+  readonly exitListeners: (() => void)[];
 }
 
-/** The last report and heartbeat that an agent received from a member. */
-export interface SimReceivedReport {
-  report: AgentReport | null;
-  boot: number;
-  sequence: number;
-  reportAtMs: number;
-  heardAtMs: number;
-}
-
-/** An agent's in-memory state, which a crash loses. */
+/** The in-memory state of a node's process, which a crash loses. */
 export interface SimAgent {
-  readonly life: number;
-  readonly bootedAtMs: number;
-  isObserving: boolean;
-  isActing: boolean;
-  /** Whether a read-index has confirmed the agent's state (R15). */
-  confirmed: boolean;
-  rendered: RenderedState;
-  job: Job | null;
-  barrier: number;
-  checkpointed: number;
-  checkpointingFor: number;
-  /** The epoch of the agent's last checkpoint; 0 for none. */
-  checkpointEpoch: number;
-  mayHaveBeenEmpty: boolean;
-  rewindFailed: number;
-  failures: number;
-  failure: string;
-  failedKind: string;
+  /** The real agent; null on a witness, and until it has read its files. */
+  running: Agent | null;
+  readonly reports: AgentReports;
+  /** The members whose process was found gone. */
+  readonly gone: Set<number>;
+  /** Called when an entry is applied. */
+  readonly listeners: Set<() => void>;
+  /** The kind of the step that runs, or ran last. */
+  step: AgentStep["kind"];
+  /** The guards that it has not released. */
+  readonly guards: Set<GuardOptions>;
+  /** Whether a clone or a rewind works in the data directory. */
+  isCopying: boolean;
+  isRemoved: boolean;
+  /** When it last heard a leader. */
   leaderAtMs: number;
-  acknowledgedAtMs: number;
-  probeLsn: number;
-  confirmedLsn: number;
-  /** What the primary said when it last answered a query. */
-  lastAnswer: PrimaryServer | null;
-  phaseKey: string;
-  phaseSinceMs: number;
-  state: string;
-  stateSinceMs: number;
-  lostSinceMs: number | null;
-  readonly absentSinceMs: Map<number, number>;
-  sequence: number;
-  readonly heard: Map<number, SimReceivedReport>;
   /** Raft: the applied index, the commit index, and the term that the node believes it leads. */
   applied: number;
   commit: number;
@@ -194,10 +171,12 @@ export interface SimAgent {
 export interface SimPgNode {
   readonly id: number;
   readonly isWitness: boolean;
-  /** Whether the server's files were last written as closed. Survives an agent's restart. */
-  areFilesClosed: boolean;
   readonly disk: PgDisk;
   saved: DurableState;
+  /** The agent's other files. */
+  readonly files: Map<string, unknown>;
+  /** The newest guard. It replaces all earlier ones. */
+  guard: GuardOptions | null;
   slots: string[];
   proc: PgProcess | null;
   agent: SimAgent | null;
@@ -209,6 +188,8 @@ export interface SimPgNode {
   portCutUntilMs: number;
   /** How much longer than usual its next start takes. */
   slowStartMs: number;
+  /** Until when the search for the end of its WAL goes on. */
+  readingWalUntilMs: number;
   readonly clockRate: number;
   /** The applied index that survives a crash. */
   durableApplied: number;
@@ -275,10 +256,11 @@ export interface PgSim {
   readonly nodes: Map<number, SimPgNode>;
   readonly consensus: Consensus;
   readonly checks: PgChecks;
-  /** The pending crash, which happens after a number of sub-actions of a given step. */
+  /** The pending crash, which happens after a number of actions of a given step. */
   crashPoint: CrashPoint | null;
   nextRow: number;
-  nextIncarnation: CopyIncarnation;
+  /** Whether the last event has resumed an agent, whose promises must run before the next event. */
+  hasWokenAgent: boolean;
   running: boolean;
   /** The probability that a rewind fails midway. */
   rewindFailure: number;
@@ -325,6 +307,7 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
     disk: {
       kind: "empty",
       marker: null,
+      mark: null,
       systemId: "",
       wal: { records: [], tail: 0, history: [] },
       consistentLsn: 0,
@@ -339,7 +322,8 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
       roles: new Map(),
     },
     saved,
-    areFilesClosed: true,
+    files: new Map([[PASSWORD_FILE, { password: "", verifier: simVerifierOf(id) }]]),
+    guard: null,
     slots: [],
     proc: null,
     agent: null,
@@ -349,6 +333,7 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
     diskFullUntilMs: 0,
     portCutUntilMs: 0,
     slowStartMs: 0,
+    readingWalUntilMs: 0,
     clockRate,
     durableApplied: 0,
   };
@@ -364,4 +349,14 @@ export function isCatalogLocked({ proc, disk }: SimPgNode): boolean {
 /** Whether a standby's packets reach the PostgreSQL of its upstream. */
 export function isPortOpen({ world }: PgSim, upstream: SimPgNode): boolean {
   return world.nowMs >= upstream.portCutUntilMs;
+}
+
+/** Whether a node's postmaster reacts to connections and signals. */
+export function isPostmasterAwake({ world }: PgSim, { proc }: SimPgNode): boolean {
+  return proc !== null && proc.hasPostmaster && world.nowMs >= proc.postmasterFrozenUntilMs;
+}
+
+/** Whether the data directory is complete, and is the copy that the durable state names. */
+export function hasWholeCopy({ disk, saved }: SimPgNode): boolean {
+  return disk.kind === "present" && !disk.marker && disk.mark === String(saved.incarnation);
 }

@@ -2,7 +2,7 @@ import type { Copy, SyncRule } from "../../../pg/cluster/mod.ts";
 import { randomBetween, traceLine, Violation } from "../raft/mod.ts";
 import { isCopyOf } from "./checks.ts";
 import { grantedSimPrimary, killNode } from "./faults.ts";
-import { committedState, countSimEvent, type PgSim, type SimPgNode } from "./node.ts";
+import { committedState, countSimEvent, hasWholeCopy, type PgSim, type SimPgNode } from "./node.ts";
 
 /** The maximum delay between the end of the faults and the loss of the primary. */
 const LATEST_LOSS_MS = 4000;
@@ -17,16 +17,19 @@ const WRITES_RESUME_MS = 30_000;
  * @param runUntil Advances time until a condition holds.
  * @throws {Violation} When writes do not resume although the other copies are intact.
  */
-export function losePrimary(sim: PgSim, runUntil: (ms: number, holds: () => boolean) => boolean): void {
+export async function losePrimary(
+  sim: PgSim,
+  runUntil: (ms: number, holds: () => boolean) => Promise<boolean>,
+): Promise<void> {
   const { world } = sim;
-  runUntil(randomBetween(world, 0, LATEST_LOSS_MS), () => false);
+  await runUntil(randomBetween(world, 0, LATEST_LOSS_MS), () => false);
   const victim = grantedSimPrimary(sim);
   if (!victim || !mustSurviveLoss(sim, victim)) return;
   traceLine(world, () => `== ${victim.id} is lost for good`);
   sim.gone = victim.id;
   killNode(sim, victim);
   const before = sim.counts.get("acknowledged") ?? 0;
-  const isOutlived = runUntil(WRITES_RESUME_MS, () => (sim.counts.get("acknowledged") ?? 0) > before);
+  const isOutlived = await runUntil(WRITES_RESUME_MS, () => (sim.counts.get("acknowledged") ?? 0) > before);
   if (!isOutlived) {
     throw new Violation(`Node ${victim.id} is lost, and nobody writes for ${WRITES_RESUME_MS} ms`);
   }
@@ -60,6 +63,6 @@ function mustSurviveLoss(sim: PgSim, victim: SimPgNode): boolean {
   return others.some(isIntact) && opened.every(counts);
 }
 
-function isIntact({ disk, saved }: SimPgNode): boolean {
-  return disk.kind === "present" && !disk.marker && saved.rewound === 0;
+function isIntact(node: SimPgNode): boolean {
+  return hasWholeCopy(node) && node.saved.rewound === 0;
 }

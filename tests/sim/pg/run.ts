@@ -1,3 +1,4 @@
+import { nextTick } from "node:process";
 import { NO_TAGS, requiredStandbyCount } from "../../../pg/cluster/mod.ts";
 import { EMPTY_DURABLE_STATE } from "../../../pg/policy/mod.ts";
 import {
@@ -78,7 +79,7 @@ export function createPgSim(
     checks: createPgChecks(),
     crashPoint: null,
     nextRow: 1,
-    nextIncarnation: 1001,
+    hasWokenAgent: false,
     running: true,
     rewindFailure: 1 / 6,
     hasArchive: seed % 2 === 0,
@@ -97,27 +98,33 @@ export function createPgSim(
  * @returns The run's statistics.
  * @throws {Violation} When an invariant is violated.
  */
-export function simulatePg(options: PgSimOptions): PgSimReport {
+export async function simulatePg(options: PgSimOptions): Promise<PgSimReport> {
   const { seed, faultsMs = FAULTS_MS, trace = null } = options;
   const sim = createPgSim(seed, null, trace);
   const { world } = sim;
   startPgSimClients(sim, 3 + Math.floor(randomBetween(world, 0, 4)));
-  if (chance(world, 0.8)) runUntil(sim, 8000, () => isFullyReplicated(sim));
+  if (chance(world, 0.8)) await runUntil(sim, 8000, () => isFullyReplicated(sim));
   startFaults(sim);
-  runUntil(sim, faultsMs, () => false);
+  await runUntil(sim, faultsMs, () => false);
   sim.running = false;
   healPgSim(sim);
   if (chance(world, 0.5)) {
-    losePrimary(sim, (ms, holds) => runUntil(sim, ms, holds));
+    await losePrimary(sim, (ms, holds) => runUntil(sim, ms, holds));
   }
-  checkPgRecovery(sim);
+  await checkPgRecovery(sim);
   return { seed, simulatedMs: world.nowMs, events: world.ran, counts: sim.counts };
 }
 
 /** Advances time until a condition holds. Returns false on timeout. */
-export function runUntil({ world }: PgSim, ms: number, holds: () => boolean): boolean {
+export async function runUntil(sim: PgSim, ms: number, holds: () => boolean): Promise<boolean> {
+  const { world } = sim;
   const endMs = world.nowMs + ms;
-  while (world.nowMs < endMs && runNext(world)) if (holds()) return true;
+  while (world.nowMs < endMs && runNext(world)) {
+    // The next tick comes when no promise is left to run. So all agents wait again before time goes on.
+    if (sim.hasWokenAgent) await new Promise((resolve) => nextTick(resolve));
+    sim.hasWokenAgent = false;
+    if (holds()) return true;
+  }
   return false;
 }
 
@@ -181,11 +188,11 @@ function isOnlyOneLost(sim: PgSim): boolean {
 }
 
 /** Checks that a healed cluster recovers fully and accepts writes in time. */
-export function checkPgRecovery(sim: PgSim): void {
+export async function checkPgRecovery(sim: PgSim): Promise<void> {
   const before = sim.counts.get("acknowledged") ?? 0;
   const isWritten = (): boolean => (sim.counts.get("acknowledged") ?? 0) > before;
   let nextLookMs = 0;
-  const isDone = runUntil(sim, RECOVERY_MS, () => {
+  const isDone = await runUntil(sim, RECOVERY_MS, () => {
     if (sim.world.nowMs < nextLookMs) return false;
     nextLookMs = sim.world.nowMs + 50;
     return isWritten() && isFullyReplicated(sim) && isComplete(sim);

@@ -12,9 +12,9 @@ import { checkPgRecovery, createPgSim, healPgSim, runUntil, type SimTopology } f
 export interface ScenarioCluster {
   readonly sim: PgSim;
   /** Advances time. */
-  wait(ms: number): void;
+  wait(ms: number): Promise<void>;
   /** Advances time until a condition holds. Fails on timeout. */
-  until(what: string, holds: () => boolean, ms?: number): void;
+  until(what: string, holds: () => boolean, ms?: number): Promise<void>;
   /** The primary according to the committed log. */
   primary(): SimPgNode;
   /** The other data members, lowest number first. */
@@ -40,21 +40,21 @@ export interface ScenarioCluster {
 export interface SimScenario {
   readonly name: string;
   readonly shape: SimTopology;
-  readonly play: (cluster: ScenarioCluster) => void;
+  readonly play: (cluster: ScenarioCluster) => Promise<void>;
 }
 
 /** Bootstraps a cluster and starts its clients. */
-export function createScenarioCluster(
+export async function createScenarioCluster(
   seed: number,
   shape: SimTopology,
   trace: ((line: string) => void) | null,
-): ScenarioCluster {
+): Promise<ScenarioCluster> {
   const sim = createPgSim(seed, shape, trace);
   startPgSimClients(sim, 6);
   const cluster = controlsOf(sim);
   const hasFormed = (): boolean => committedState(sim).members.size === shape.data && isFullyReplicated(sim);
-  cluster.until("the cluster has formed", hasFormed, 15_000);
-  cluster.wait(300);
+  await cluster.until("the cluster has formed", hasFormed, 15_000);
+  await cluster.wait(300);
   return cluster;
 }
 
@@ -69,8 +69,9 @@ function controlsOf(sim: PgSim): ScenarioCluster {
   const cluster: ScenarioCluster = {
     sim,
     expect,
-    wait: (ms) => void runUntil(sim, ms, () => false),
-    until: (what, holds, ms = 20_000) => expect(holds() || runUntil(sim, ms, holds), `Not in ${ms} ms: ${what}`),
+    wait: async (ms) => void await runUntil(sim, ms, () => false),
+    until: async (what, holds, ms = 20_000) =>
+      expect(holds() || await runUntil(sim, ms, holds), `Not in ${ms} ms: ${what}`),
     primary: () => present(grantedSimPrimary(sim)),
     standbys: () => [...sim.nodes.values()].filter((node) => !node.isWitness && node !== grantedSimPrimary(sim)),
     node: (id) => present(sim.nodes.get(id)),
@@ -101,8 +102,8 @@ export function forceSimLeader({ sim }: ScenarioCluster, node: SimPgNode): void 
 }
 
 /** Ends a scenario: heals the cluster, and checks that it recovers without violations. */
-export function finishScenario({ sim }: ScenarioCluster): void {
+export async function finishScenario({ sim }: ScenarioCluster): Promise<void> {
   sim.running = false;
   healPgSim(sim);
-  checkPgRecovery(sim);
+  await checkPgRecovery(sim);
 }

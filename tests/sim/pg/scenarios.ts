@@ -17,84 +17,85 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
   {
     name: "R1: a winner acted on a grant that nobody heard of",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a] = cluster.standbys();
       cluster.kill(cluster.primary());
       const granted = (): boolean => committedState(cluster.sim).phase.kind === "granted";
-      cluster.until("a grant", granted);
-      cluster.wait(60);
+      await cluster.until("a grant", granted);
+      await cluster.wait(60);
       cluster.kill(cluster.primary());
       if (a) cluster.revive(a);
-      cluster.wait(2000);
+      await cluster.wait(2000);
     },
   },
   {
     name: "R2, R12, T13: a standby still streams from the primary that is lost",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const old = cluster.primary();
       const [a, b] = cluster.standbys();
       if (!a || !b) return;
       forceSimLeader(cluster, b);
       cluster.cut(old, b);
-      cluster.until("the next epoch", () => cluster.openEpoch() > 1, 30_000);
-      cluster.wait(1500);
+      await cluster.until("the next epoch", () => cluster.openEpoch() > 1, 30_000);
+      await cluster.wait(1500);
     },
   },
   {
     name: "R3, R15: a standby streams a reign that it was not told of",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const first = cluster.primary();
       const [a, b] = cluster.standbys();
       if (!a || !b) return;
       // Without an agent, the standby keeps this epoch's conninfo.
       cluster.kill(a);
       forceSimLeader(cluster, b);
-      cluster.wait(200);
+      await cluster.wait(200);
       const epoch = cluster.openEpoch();
       cluster.propose({ type: "handover", epoch, target: b.id });
-      cluster.until("a switchover", () => cluster.openEpoch() > epoch);
-      cluster.wait(300);
+      await cluster.until("a switchover", () => cluster.openEpoch() > epoch);
+      await cluster.wait(300);
       const next = cluster.openEpoch();
       cluster.propose({ type: "handover", epoch: next, target: first.id });
-      cluster.until("and back", () => cluster.openEpoch() > next);
+      await cluster.until("and back", () => cluster.openEpoch() > next);
       a.disk.conninfo = { upstream: first.id, name: nameBefore(a, epoch) };
       startSimServer(cluster.sim, a);
-      cluster.until("it streams", () => Boolean(a.proc?.receiver));
+      await cluster.until("it streams", () => Boolean(a.proc?.receiver));
       cluster.isolate(b);
-      cluster.wait(400);
+      await cluster.wait(400);
       cluster.healLinks();
       cluster.kill(first);
       cluster.revive(a);
-      cluster.wait(3000);
+      await cluster.wait(3000);
     },
   },
   {
     name: "R12, R25: the system starts a server just when its files are closed",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const old = cluster.primary();
       const [a, b] = cluster.standbys();
       if (!a || !b) return;
       cluster.isolate(old);
       forceSimLeader(cluster, a);
       const isSealing = (): boolean => committedState(cluster.sim).phase.kind === "sealing";
-      cluster.until("an attempt", isSealing, 5000);
+      await cluster.until("an attempt", isSealing, 5000);
       cluster.kill(b);
       // The server read its files before they were closed, and streams as soon as it reaches the old primary.
       b.saved = { ...b.saved, upstream: null };
       startSimServer(cluster.sim, b);
+      b.disk.conninfo = null;
       cluster.revive(b);
-      cluster.until("another opens", () => cluster.openEpoch() > 1, 8000);
+      await cluster.until("another opens", () => cluster.openEpoch() > 1, 8000);
       cluster.healLinks();
-      cluster.wait(2000);
+      await cluster.wait(2000);
     },
   },
   {
     name: "R3, R14: who streams a reign unseen covers it, when its disk is lost",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const old = cluster.primary();
       const [a, b] = cluster.standbys();
       if (!a || !b) return;
@@ -102,65 +103,65 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
       cluster.crashAgent(b);
       // With equal WAL, the standby would be preferred to a primary that has crashed.
       cluster.cut(old, a);
-      cluster.wait(200);
+      await cluster.wait(200);
       killServer(cluster.sim, old);
       cluster.healLinks();
       const isUnseen = (): boolean => timelineOf(b.disk.wal) > before;
-      cluster.until("it streams the next reign", isUnseen, 3000);
-      cluster.until("that reign opens", () => cluster.openEpoch() === 2);
+      await cluster.until("it streams the next reign", isUnseen, 3000);
+      await cluster.until("that reign opens", () => cluster.openEpoch() === 2);
       cluster.expect(b.saved.epoch === 1, "It was told of that reign");
       const epoch = newestEpoch(committedState(cluster.sim));
       loseDirectory(cluster.sim, old);
       cluster.isolate(old);
-      cluster.wait(4000);
+      await cluster.wait(4000);
       cluster.revive(b);
-      cluster.until("another opens", () => cluster.openEpoch() > epoch, 8000);
+      await cluster.until("another opens", () => cluster.openEpoch() > epoch, 8000);
       cluster.expect(cluster.primary() === a, "Another than who knows it won");
     },
   },
   {
     name: "R4: a copy that holds commits is replaced",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a] = cluster.standbys();
       if (!a) return;
       killServer(cluster.sim, a);
       a.disk.kind = "empty";
       a.disk.wal = { records: [], tail: 0, history: [] };
-      cluster.wait(40);
+      await cluster.wait(40);
       cluster.kill(cluster.primary());
-      cluster.wait(3000);
+      await cluster.wait(3000);
     },
   },
   {
     name: "R5, T8: the list was empty, and the checkpointer is late",
     shape: TWO,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [other] = cluster.standbys();
       if (!other) return;
       cluster.kill(other);
-      cluster.until("the survivor goes on alone", () => committedState(cluster.sim).rules.at(-1)?.required === 0);
+      await cluster.until("the survivor goes on alone", () => committedState(cluster.sim).rules.at(-1)?.required === 0);
       const { proc } = cluster.primary();
-      cluster.wait(1500);
+      await cluster.wait(1500);
       if (proc) {
         proc.checkpointerStalledUntilMs = cluster.sim.world.nowMs + 3000;
       }
       cluster.revive(other);
-      cluster.until("k = 1 again", () => isFullyReplicated(cluster.sim), 30_000);
+      await cluster.until("k = 1 again", () => isFullyReplicated(cluster.sim), 30_000);
       cluster.isolate(cluster.primary());
-      cluster.wait(4000);
+      await cluster.wait(4000);
     },
   },
   {
     name: "R7, R8: an agent restarts and nobody is deposed",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const primary = cluster.primary();
       cluster.crashAgent(primary);
-      cluster.wait(2000);
+      await cluster.wait(2000);
       const before = cluster.acknowledged();
       cluster.revive(primary);
-      cluster.wait(2500);
+      await cluster.wait(2500);
       cluster.expect(cluster.openEpoch() === 1, "Its restart cost the reign");
       cluster.expect(cluster.acknowledged() > before, "Its restart cost writes");
     },
@@ -168,63 +169,63 @@ const EARLIER_SCENARIOS: readonly SimScenario[] = [
   {
     name: "R7: a dead node is replaced within its grace",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       cluster.kill(cluster.primary());
-      cluster.until("the next epoch", () => cluster.openEpoch() > 1, 2500);
+      await cluster.until("the next epoch", () => cluster.openEpoch() > 1, 2500);
     },
   },
   {
     name: "R14, R17, T27: an island promotes by hand and comes back",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a, b] = cluster.standbys();
       if (!a || !b) return;
       cluster.isolate(a);
-      cluster.wait(200);
+      await cluster.wait(200);
       promoteByHand(cluster.sim, a);
-      cluster.wait(100);
+      await cluster.wait(100);
       cluster.kill(cluster.primary());
       cluster.healLinks();
-      cluster.wait(2500);
+      await cluster.wait(2500);
       cluster.expect(cluster.sim.nodes.get(a.id)?.proc?.epoch !== -1, "What was promoted by hand is left running");
     },
   },
   {
     name: "R16: who must not win has the most, and another streams it first",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a, b] = cluster.standbys();
       if (!a || !b) return;
       const tags = { ...NO_TAGS, nofailover: true };
       cluster.propose({ type: "tags", id: a.id, tags });
-      cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
+      await cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
       const old = cluster.primary();
       cluster.cut(old, b);
-      cluster.wait(700);
+      await cluster.wait(700);
       cluster.kill(old);
       cluster.healLinks();
-      cluster.until("the other is the primary", () => cluster.openEpoch() > 1, 10_000);
+      await cluster.until("the other is the primary", () => cluster.openEpoch() > 1, 10_000);
       cluster.expect(cluster.primary() !== a, "Who must not win has won");
     },
   },
   {
     name: "R14, R16: it streams a reign first that it never saw",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a, b] = cluster.standbys();
       const old = cluster.primary();
       if (!a || !b) return;
       const tags = { ...NO_TAGS, nofailover: true };
       cluster.propose({ type: "tags", id: a.id, tags });
-      cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
+      await cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
       cluster.isolate(b);
-      cluster.wait(1500);
+      await cluster.wait(1500);
       killServer(cluster.sim, old);
-      cluster.until("the old primary goes on", () => cluster.openEpoch() === 2);
-      cluster.wait(700);
+      await cluster.until("the old primary goes on", () => cluster.openEpoch() === 2);
+      await cluster.wait(700);
       cluster.kill(old);
       cluster.healLinks();
-      cluster.until("the other is the primary", () => cluster.openEpoch() > 2, 10_000);
+      await cluster.until("the other is the primary", () => cluster.openEpoch() > 2, 10_000);
       cluster.expect(cluster.primary() === b, "Who must not win has won");
     },
   },
@@ -242,10 +243,13 @@ export const SCENARIOS: readonly SimScenario[] = [...EARLIER_SCENARIOS, ...LATER
  * @param trace Receives the trace lines.
  * @throws {Violation} When an invariant is violated.
  */
-export function runScenario({ shape, play }: SimScenario, trace: ((line: string) => void) | null = null): void {
+export async function runScenario(
+  { shape, play }: SimScenario,
+  trace: ((line: string) => void) | null = null,
+): Promise<void> {
   for (let seed = 1; seed <= SEEDS_EACH; seed++) {
-    const cluster = createScenarioCluster(seed, shape, trace);
-    play(cluster);
-    finishScenario(cluster);
+    const cluster = await createScenarioCluster(seed, shape, trace);
+    await play(cluster);
+    await finishScenario(cluster);
   }
 }

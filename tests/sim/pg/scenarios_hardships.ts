@@ -1,10 +1,10 @@
 import { present } from "../../../base/mod.ts";
 import { newestEpoch } from "../../../pg/cluster/mod.ts";
-import { damageWal, loseDirectory, recycleWal, shutDownCleanly } from "./faults.ts";
+import { damageWal, loseDirectory, recycleWal, restartOf } from "./faults.ts";
 import { lockCatalog } from "./locks.ts";
 import { committedState, isCatalogLocked, type SimPgNode } from "./node.ts";
 import type { SimTopology } from "./run.ts";
-import type { ScenarioCluster, SimScenario } from "./scenario_cluster.ts";
+import { forceSimLeader, type ScenarioCluster, type SimScenario } from "./scenario_cluster.ts";
 import { killServer } from "./server.ts";
 import { endReceiver } from "./streaming.ts";
 import { hasWalRecord, truncateWal } from "./wal.ts";
@@ -18,15 +18,23 @@ function both(cluster: ScenarioCluster): [SimPgNode, SimPgNode] {
   return [present(a, "a standby"), present(b, "a second standby")];
 }
 
-function untilWritten(cluster: ScenarioCluster, ms: number): void {
-  cluster.wait(100);
+async function untilWritten(cluster: ScenarioCluster, ms: number): Promise<void> {
+  await cluster.wait(100);
   const before = cluster.acknowledged();
-  cluster.until("writes go on", () => cluster.acknowledged() > before, ms);
+  await cluster.until("writes go on", () => cluster.acknowledged() > before, ms);
 }
 
-function untilLocked(cluster: ScenarioCluster): void {
+async function untilLocked(cluster: ScenarioCluster): Promise<void> {
   lockCatalog(cluster.sim, cluster.primary(), 30_000);
-  cluster.until("the standbys have the lock", () => cluster.standbys().every(isCatalogLocked));
+  await cluster.until("the standbys have the lock", () => cluster.standbys().every(isCatalogLocked));
+}
+
+/** Requests a restart once everybody knows a leader, and waits until the server has shut down. */
+async function beginRestart(cluster: ScenarioCluster, node: SimPgNode): Promise<void> {
+  forceSimLeader(cluster, node);
+  await cluster.wait(100);
+  cluster.propose(restartOf(cluster.sim, node));
+  await cluster.until("it has shut down", () => node.proc === null);
 }
 
 function blockReplay(...nodes: SimPgNode[]): void {
@@ -38,14 +46,14 @@ function epochs(cluster: ScenarioCluster): number {
 }
 
 /** Kills the primary right after a flushed position is committed, and damages what it has written since. */
-function damageAboveFlushed(cluster: ScenarioCluster, behind: SimPgNode | null): SimPgNode {
+async function damageAboveFlushed(cluster: ScenarioCluster, behind: SimPgNode | null): Promise<SimPgNode> {
   const old = cluster.primary();
   const before = committedState(cluster.sim).flushed;
-  cluster.until("a flushed position", () => committedState(cluster.sim).flushed !== before);
+  await cluster.until("a flushed position", () => committedState(cluster.sim).flushed !== before);
   if (behind) cluster.kill(behind);
   const count = old.disk.wal.records.length;
-  untilWritten(cluster, 1000);
-  cluster.wait(400);
+  await untilWritten(cluster, 1000);
+  await cluster.wait(400);
   for (const node of cluster.sim.nodes.values()) cluster.kill(node);
   damageWal(old, count);
   return old;
@@ -56,70 +64,75 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
   {
     name: "R37: a catalog is locked for 30 s, and nobody is deposed",
     shape: THREE,
-    play: (cluster) => {
-      untilLocked(cluster);
-      cluster.wait(31_000);
+    play: async (cluster) => {
+      await untilLocked(cluster);
+      await cluster.wait(31_000);
       cluster.expect(epochs(cluster) === 1, "The lock cost the primary its epoch");
     },
   },
   {
     name: "R37: the primary dies with a catalog locked",
     shape: THREE,
-    play: (cluster) => {
-      untilLocked(cluster);
-      for (const node of cluster.standbys()) node.slots = [];
+    play: async (cluster) => {
+      await untilLocked(cluster);
+      // A new agent can't ask which slots there are.
+      for (const node of cluster.standbys()) {
+        cluster.crashAgent(node);
+        cluster.revive(node);
+      }
+      await cluster.wait(1500);
       cluster.kill(cluster.primary());
-      untilWritten(cluster, 5000);
+      await untilWritten(cluster, 5000);
       cluster.expect(epochs(cluster) === 2, "The takeover needed a second attempt");
     },
   },
   {
     name: "R6, R37: the only standby dies while a catalog is locked",
     shape: TWO,
-    play: (cluster) => {
-      untilLocked(cluster);
+    play: async (cluster) => {
+      await untilLocked(cluster);
       for (const node of cluster.standbys()) cluster.kill(node);
-      untilWritten(cluster, 5000);
+      await untilWritten(cluster, 5000);
     },
   },
   {
     name: "R38: the primary's WAL loses its tail, and the standbys come late",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a, b] = both(cluster);
-      const old = damageAboveFlushed(cluster, a);
+      const old = await damageAboveFlushed(cluster, a);
       b.slowStartMs = 5000;
       for (const node of [old, a, b]) cluster.revive(node);
-      // Its first report is late, as if it had much WAL to read.
-      if (b.agent) b.agent.lagUntilMs = cluster.sim.world.nowMs + 3000;
-      untilWritten(cluster, 20_000);
+      // Its seal is late, because it has much WAL to read.
+      b.readingWalUntilMs = cluster.sim.world.nowMs + 3000;
+      await untilWritten(cluster, 20_000);
     },
   },
   {
     name: "R38: a standby shows that the primary has lost WAL, and the one with the rest is down",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a, b] = both(cluster);
       const old = cluster.primary();
       const count = old.disk.wal.records.length;
-      damageAboveFlushed(cluster, a);
+      await damageAboveFlushed(cluster, a);
       damageWal(old, count);
       cluster.revive(old);
       cluster.revive(a);
-      cluster.wait(8000);
+      await cluster.wait(8000);
       cluster.revive(b);
-      untilWritten(cluster, 10_000);
+      await untilWritten(cluster, 10_000);
     },
   },
   {
     name: "R38: two copies are below what standbys had flushed, and the third is down",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a, b] = both(cluster);
       const old = cluster.primary();
       cluster.kill(a);
       const count = a.disk.wal.records.length;
-      cluster.wait(7000);
+      await cluster.wait(7000);
       cluster.kill(old);
       // As an old snapshot of a standby's disk: it confirmed more than it has.
       cluster.kill(b);
@@ -127,19 +140,19 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       truncateWal(b.disk.wal, count);
       cluster.revive(a);
       cluster.revive(b);
-      cluster.wait(5000);
+      await cluster.wait(5000);
       cluster.expect(b.disk.wal.records.length < records.length, "It has its WAL again");
       cluster.revive(old);
-      untilWritten(cluster, 10_000);
+      await untilWritten(cluster, 10_000);
     },
   },
   {
     name: "R38: a standby returns with WAL that its primary has lost, and is kept",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const { sim } = cluster;
       const [a, b] = both(cluster);
-      const old = damageAboveFlushed(cluster, a);
+      const old = await damageAboveFlushed(cluster, a);
       // Nothing can show this loss before the standby is back, so the promise does not cover the grant.
       const promised = new Map(sim.checks.acknowledged);
       sim.checks.acknowledged.clear();
@@ -147,9 +160,9 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       old.disk.isDamaged = false;
       cluster.revive(old);
       cluster.revive(a);
-      untilWritten(cluster, 10_000);
+      await untilWritten(cluster, 10_000);
       cluster.revive(b);
-      cluster.wait(8000);
+      await cluster.wait(8000);
       cluster.expect(
         [...promised.values()].every(({ record }) => hasWalRecord(b.disk.wal, record)),
         "The only copy of acknowledged rows was destroyed",
@@ -160,44 +173,44 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
   {
     name: "R39: a single node's disk hangs, and it is not stopped",
     shape: ONE,
-    play: (cluster) => {
-      cluster.primary().diskHungUntilMs = cluster.sim.world.nowMs + 5000;
-      cluster.wait(6000);
+    play: async (cluster) => {
+      cluster.primary().diskHungUntilMs = cluster.sim.world.nowMs + 8000;
+      await cluster.wait(9000);
       cluster.expect(epochs(cluster) === 1, "It was stopped although nobody could take over");
     },
   },
   {
     name: "R33, R39: the primary crashes during a pause, and restarts where it is",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const old = cluster.primary();
       cluster.propose({ type: "pause", paused: true });
-      cluster.until("the pause", () => committedState(cluster.sim).paused);
+      await cluster.until("the pause", () => committedState(cluster.sim).paused);
       old.slowStartMs = 1000;
       killServer(cluster.sim, old);
-      untilWritten(cluster, 5000);
+      await untilWritten(cluster, 5000);
       cluster.expect(cluster.primary() === old, "Another node took over during the pause");
     },
   },
   {
     name: "R40: queries block the replay of both standbys, and the primary dies",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       blockReplay(...both(cluster));
-      cluster.wait(1000);
+      await cluster.wait(1000);
       cluster.kill(cluster.primary());
-      untilWritten(cluster, 3000);
+      await untilWritten(cluster, 3000);
     },
   },
   {
     name: "R40: a standby that commits do not wait for keeps its readers",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a] = both(cluster);
       blockReplay(a);
-      cluster.wait(500);
+      await cluster.wait(500);
       if (a.proc?.receiver) endReceiver(cluster.sim, a.proc.receiver);
-      cluster.wait(3000);
+      await cluster.wait(3000);
       cluster.expect(a.proc?.isReplayBlocked === true, "Its readers were ended for nothing");
       if (a.proc) a.proc.isReplayBlocked = false;
     },
@@ -205,22 +218,22 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
   {
     name: "R40: the standbys can't reach the primary's port",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       cluster.primary().portCutUntilMs = Infinity;
-      untilWritten(cluster, 8000);
+      await untilWritten(cluster, 8000);
     },
   },
   {
     name: "R41: a standby returns after its WAL was recycled",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [a] = both(cluster);
       const { incarnation } = a.saved;
       cluster.kill(a);
-      cluster.wait(2000);
+      await cluster.wait(2000);
       recycleWal(cluster.primary());
       cluster.revive(a);
-      cluster.until("it streams", () => Boolean(a.proc?.receiver));
+      await cluster.until("it streams", () => Boolean(a.proc?.receiver));
       cluster.expect(
         !cluster.sim.hasArchive || a.saved.incarnation === incarnation,
         "It was cloned although the archive had its WAL",
@@ -230,31 +243,31 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
   {
     name: "R42: the primary restarts without recovery, while a standby's agent is down",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const [old, [a]] = [cluster.primary(), both(cluster)];
       const { incarnation } = a.saved;
       cluster.crashAgent(a);
-      shutDownCleanly(cluster.sim, old);
-      untilWritten(cluster, 3000);
+      await beginRestart(cluster, old);
+      await untilWritten(cluster, 3000);
       cluster.expect(
         cluster.primary() === old && cluster.sim.counts.has("starts without recovery"),
         "Recovery has emptied its unlogged relations",
       );
-      cluster.wait(1000);
+      await cluster.wait(1000);
       cluster.revive(a);
-      cluster.until("it follows", () => a.saved.epoch === epochs(cluster));
+      await cluster.until("it follows", () => a.saved.epoch === epochs(cluster));
       cluster.expect(a.saved.incarnation === incarnation, "It was cloned");
     },
   },
   {
     name: "R42: the primary crashes right after its start without recovery",
     shape: THREE,
-    play: (cluster) => {
+    play: async (cluster) => {
       const old = cluster.primary();
-      shutDownCleanly(cluster.sim, old);
-      cluster.until("it starts", () => old.proc?.mode === "primary");
+      await beginRestart(cluster, old);
+      await cluster.until("it starts", () => old.proc?.mode === "primary");
       killServer(cluster.sim, old);
-      untilWritten(cluster, 5000);
+      await untilWritten(cluster, 5000);
     },
   },
 ];

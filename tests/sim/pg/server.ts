@@ -1,14 +1,18 @@
-import { DEFAULT_STALL_TIMEOUT_MS, PLACEHOLDER_LIST } from "../../../pg/cluster/mod.ts";
+import { DEFAULT_STALL_TIMEOUT_MS } from "../../../pg/cluster/mod.ts";
 import { chance, randomBetween, traceLine } from "../raft/mod.ts";
 import { checkStart } from "./checks_local.ts";
+import { writeProbe } from "./commit.ts";
+import { unlockCatalog } from "./locks.ts";
 import { countSimEvent, type PgProcess, type PgSim, type SimPgNode, type SimWalStream } from "./node.ts";
-import { scheduleInServer } from "./process.ts";
+import { endSimSession, scheduleInServer } from "./process.ts";
 import { endReceiver, endSender, sendPendingWal, tryConnect } from "./streaming.ts";
 import { endAllCommitWaits, parseSimSyncList } from "./waits.ts";
 import { endAfter, timelineOf, writeWalRecord } from "./wal.ts";
 
 /** The interval of a server's background work. */
 const TICK_MS = 20;
+/** How long a shutdown waits for its standbys to have the last record. */
+const SHUTDOWN_MS = 3000;
 
 /** Starts a postmaster, always as a standby (R25). */
 export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
@@ -24,7 +28,7 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
     mode: "starting",
     hasPostmaster: true,
     postmasterFrozenUntilMs: 0,
-    hbaOpen: disk.hbaOpen,
+    hbaOpen: false,
     conninfo: disk.conninfo,
     list,
     isListDefined: list.required > 0,
@@ -44,6 +48,8 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
     epoch: 0,
     readCursor: 0,
     promoting: false,
+    isStopping: false,
+    exitListeners: [],
   };
   node.proc = proc;
   disk.shutdownLsn = null;
@@ -97,11 +103,7 @@ export function killServer(sim: PgSim, node: SimPgNode): void {
   const { proc } = node;
   if (!proc) return;
   traceLine(sim.world, () => `${node.id} PostgreSQL is gone (${proc.mode})`);
-  endAllCommitWaits(proc, "lost");
-  for (const session of proc.sessions) session.ended = true;
-  proc.sessions.clear();
-  dropStreams(sim, proc);
-  proc.hasPostmaster = false;
+  endPostmaster(sim, proc);
   node.proc = null;
 }
 
@@ -110,36 +112,52 @@ export function orphanServer(sim: PgSim, node: SimPgNode): void {
   const { proc } = node;
   if (!proc?.hasPostmaster) return;
   traceLine(sim.world, () => `${node.id} the postmaster is gone, backends are left`);
+  endPostmaster(sim, proc);
+}
+
+function endPostmaster(sim: PgSim, proc: PgProcess): void {
   endAllCommitWaits(proc, "lost");
   for (const session of proc.sessions) session.ended = true;
   proc.sessions.clear();
-  dropStreams(sim, proc);
-  proc.hasPostmaster = false;
-}
-
-function dropStreams(sim: PgSim, proc: PgProcess): void {
   if (proc.receiver) endReceiver(sim, proc.receiver);
   for (const stream of proc.senders) endSender(stream);
+  proc.hasPostmaster = false;
+  for (const listener of proc.exitListeners.splice(0)) listener();
 }
 
-/** Rewrites the files that the next start reads, for a closed standby without upstream. */
-export function renderClosed(node: SimPgNode): void {
-  const { disk } = node;
-  node.areFilesClosed = true;
-  disk.hbaOpen = false;
-  disk.conninfo = null;
-  disk.syncList = PLACEHOLDER_LIST;
+/** Begins a fast shutdown. A primary writes a checkpoint, and waits until its standbys have it. */
+export function shutDownSimServer(sim: PgSim, node: SimPgNode, proc: PgProcess): void {
+  const { world } = sim;
+  if (proc.isStopping) return;
+  proc.isStopping = true;
+  proc.hbaOpen = false;
+  for (const session of [...proc.sessions]) endSimSession(proc, session);
+  scheduleInServer(sim, node, proc, randomBetween(world, 1, 10), () => {
+    if (proc.mode !== "primary") return killServer(sim, node);
+    unlockCatalog(sim, node);
+    const lsn = writeProbe(sim, node, proc, "checkpoint");
+    const endMs = world.nowMs + SHUTDOWN_MS;
+    const exitWhenSent = (): void => {
+      if (world.nowMs < endMs && [...proc.senders].some(({ flushLsn }) => flushLsn < lsn)) {
+        return scheduleInServer(sim, node, proc, 2, exitWhenSent);
+      }
+      killServer(sim, node);
+      const last = node.disk.wal.records.at(-1);
+      // A commit after the checkpoint means that the shutdown was not clean.
+      node.disk.shutdownLsn = last?.end === lsn ? last.lsn : null;
+    };
+    exitWhenSent();
+  });
 }
 
 /** Reloads the configuration. Each process applies it after its own delay. */
-export function reloadSimServer(sim: PgSim, node: SimPgNode): void {
+export function reloadSimServer(sim: PgSim, node: SimPgNode, onLoaded?: () => void): void {
   const { proc, disk } = node;
   if (!proc?.hasPostmaster) return;
   const { world } = sim;
   const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - world.nowMs);
   scheduleInServer(sim, node, proc, frozenMs + randomBetween(world, 0.2, 6), () => {
-    // A running primary can be open while its file is closed for the next start (R25). See `setHba`.
-    if (proc.mode !== "primary") proc.hbaOpen = disk.hbaOpen;
+    proc.hbaOpen = disk.hbaOpen && !proc.isStopping;
     proc.list = parseSimSyncList(disk.syncList);
     if (proc.list.required === 0) {
       endAllCommitWaits(proc, "acknowledged", sim, node);
@@ -149,6 +167,7 @@ export function reloadSimServer(sim: PgSim, node: SimPgNode): void {
       reloadWalsender(sim, node, proc, stream);
     }
     publishListDefined(sim, node, proc);
+    onLoaded?.();
   });
 }
 
@@ -181,30 +200,13 @@ function publishListDefined(sim: PgSim, node: SimPgNode, proc: PgProcess): void 
   });
 }
 
-/** Opens or closes the server to new clients. Existing sessions stay. */
-export function setHba(sim: PgSim, node: SimPgNode, isOpen: boolean): void {
-  const { proc, disk } = node;
-  if (!proc?.hasPostmaster) return;
-  node.areFilesClosed = !isOpen;
-  disk.hbaOpen = isOpen && proc.mode !== "primary";
-  const frozenMs = Math.max(0, proc.postmasterFrozenUntilMs - sim.world.nowMs);
-  scheduleInServer(sim, node, proc, frozenMs + randomBetween(sim.world, 0.2, 5), () => {
-    proc.hbaOpen = isOpen;
-  });
-}
-
-/** Promotes a standby, and returns its new timeline. */
-export function promoteSimServer(
-  sim: PgSim,
-  node: SimPgNode,
-  proc: PgProcess,
-  { epoch, timeline }: { readonly epoch: number; readonly timeline: number },
-): number {
+/** Promotes a standby to the first timeline that has no history file. */
+export function promoteSimServer(sim: PgSim, node: SimPgNode, proc: PgProcess, epoch: number): void {
   const { wal } = node.disk;
   if (proc.receiver) endReceiver(sim, proc.receiver);
   proc.conninfo = null;
   wal.tail = 0;
-  const next = Math.max(timeline, timelineOf(wal) + 1, node.disk.knownTimeline + 1);
+  const next = Math.max(timelineOf(wal), node.disk.knownTimeline) + 1;
   node.disk.knownTimeline = next;
   proc.mode = "primary";
   proc.epoch = epoch;
@@ -214,5 +216,4 @@ export function promoteSimServer(
   countSimEvent(sim, epoch > 0 ? "promotions" : "promotions without a grant");
   traceLine(sim.world, () => `${node.id} promotes to timeline ${next} (${epoch})`);
   sendPendingWal(sim, proc);
-  return next;
 }

@@ -101,3 +101,8 @@ export function truncateWal(wal: Wal, count: number): void {
   wal.records = wal.records.slice(0, count);
   wal.tail = 0;
 }
+
+/** Whether the present timeline has a checkpoint. */
+export function hasCheckpoint({ records }: Wal): boolean {
+  return records.findLast(({ kind }) => kind === "checkpoint" || kind === "switch")?.kind === "checkpoint";
+}

@@ -3,7 +3,7 @@ import { PG_EPOCH_BUGS } from "./pg_epoch.ts";
 import { PG_HARDSHIP_BUGS } from "./pg_hardships.ts";
 import { PG_SEALING_BUGS } from "./pg_sealing.ts";
 
-/** Bugs in `pg/cluster` and `pg/policy`. The simulator runs its scenarios first, then seeds. */
+/** Bugs in `pg/cluster`, `pg/policy` and `pg/agent`. The simulator runs its scenarios first, then seeds. */
 export const PG_BUGS: readonly PlantedBug[] = [...PG_SEALING_BUGS, ...PG_EPOCH_BUGS, ...PG_HARDSHIP_BUGS].map((
   bug,
 ) => ({ ...bug, simulator: "pg" }));

@@ -100,6 +100,11 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old: `  if (
     timeline >= grant.timeline || isUngrantedTimeline`,
       new: "  if (isUngrantedTimeline",
+    }, {
+      // PostgreSQL's port refuses such a timeline too.
+      file: "tests/sim/pg/postgres.ts",
+      old: "if (target <= timelineOf(disk.wal))",
+      new: "if (target < 0)",
     }],
     seeds: 300,
   },
@@ -128,7 +133,7 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
       old:
         '  if (rendered.hba !== "closed" || server.sessions > 0) {\n    return { kind: "close" };\n  }\n  if (!server.isEndKnown)',
       new: "  if (!server.isEndKnown)",
-    }],
+    }, { file: "pg/agent/primary.ts", old: "this.#server.close({ names }),", new: "this.#files.apply({ names })," }],
     seeds: 1500,
   },
   {
@@ -187,9 +192,9 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
     wrong: "What an earlier agent wrote to be closed is taken for closed.",
     standsFor: "R22, R28, R30",
     edits: [{
-      file: "tests/sim/pg/agent.ts",
-      old: `      hba: node.areFilesClosed ? "closing" : null,`,
-      new: `      hba: node.areFilesClosed ? "closed" : null,`,
+      file: "pg/agent/server_files.ts",
+      old: `this.loaded({ hba: "closing" });`,
+      new: `this.loaded({ hba: "closed" });`,
     }],
     says: "the next one closes",
     seeds: 1,
@@ -227,7 +232,8 @@ export const PG_EPOCH_BUGS: readonly PgBug[] = [
         old: "_${incarnation.toString(36)}_${epoch}`;",
         new: "_${incarnation.toString(36)}_${Math.min(epoch, 1)}`;",
       },
-      { file: "tests/sim/pg/observe.ts", old: "    return named?.epoch === node.saved.epoch", new: "    return named" },
+      { file: "pg/agent/observer.ts", old: "return named?.epoch === saved.epoch", new: "return named" },
+      { file: "pg/agent/primary.ts", old: "named?.epoch !== rule.epoch ||", new: "!named ||" },
       { file: "tests/sim/pg/scenarios.ts", old: "_${epoch}`;", new: "_${Math.min(epoch, 1)}`;" },
     ],
     seeds: 400,

@@ -32,9 +32,9 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
         new: "  if (view.saved.pledge > phase.epoch + 1000) {",
       },
       {
-        file: "tests/sim/pg/agent.ts",
-        old: "  while (agent.applied < index || index === Infinity) {",
-        new: "  while (agent.applied < 0) {",
+        file: "pg/agent/agent.ts",
+        old: "await ports.confirm();",
+        new: "",
       },
     ],
     seeds: 100,

@@ -1,7 +1,7 @@
 import { assert, assertEquals } from "@std/assert";
-import type { AgentReport } from "../../pg/policy/mod.ts";
 import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
-import { AgentReports } from "./agent_reports.ts";
+import type { AgentReport } from "../policy/mod.ts";
+import { AgentReports } from "./peers.ts";
 
 /** What an agent tells that has nothing to tell. */
 function report(id: number, patch: Partial<AgentReport> = {}): AgentReport {

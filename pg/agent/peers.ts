@@ -1,6 +1,14 @@
-import type { AgentReport, Observation, Observations } from "../../pg/policy/mod.ts";
-import type { NodeId } from "../../raft/mod.ts";
-import type { LocalNode } from "../platform/local_node.ts";
+import { type ClusterState, currentPrimary, type MemberId } from "../cluster/mod.ts";
+import {
+  type AgentReport,
+  areSessionsHeld,
+  type Observation,
+  type Observations,
+  plannedStopOf,
+  type SourceView,
+  verifierFingerprint,
+} from "../policy/mod.ts";
+import type { AgentOptions, AgentPorts } from "./ports.ts";
 
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
@@ -22,11 +30,11 @@ export class AgentReports {
   readonly counts = { all: 0, down: 0 };
   /** Called after each report, and when a process is found up or gone. */
   readonly listeners: (() => void)[] = [];
-  readonly #node: Pick<LocalNode, "clock" | "electionTimeoutMs">;
-  readonly #agents = new Map<NodeId, AgentRecord>();
+  readonly #node: Pick<AgentOptions, "clock" | "electionTimeoutMs">;
+  readonly #agents = new Map<MemberId, AgentRecord>();
   #startedAtMs: number | null = null;
 
-  constructor(node: Pick<LocalNode, "clock" | "electionTimeoutMs">) {
+  constructor(node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {
     this.#node = node;
   }
 
@@ -53,7 +61,7 @@ export class AgentReports {
   }
 
   /** Records that a member's process is up or gone. */
-  presence(id: NodeId, isPresent: boolean): void {
+  presence(id: MemberId, isPresent: boolean): void {
     if (!this.isStarted) return;
     const agent = this.#agentOf(id);
     // Only a report proves that the agent is back: its process may still be starting.
@@ -67,16 +75,16 @@ export class AgentReports {
   }
 
   /** Whether a member's agent is gone or silent. */
-  isLost(id: NodeId): boolean {
+  isLost(id: MemberId): boolean {
     return this.#observe(this.#agentOf(id)).agent !== "alive";
   }
 
   /** A member's newest report, however old. */
-  report(id: NodeId): AgentReport | null {
+  report(id: MemberId): AgentReport | null {
     return this.#agents.get(id)?.report ?? null;
   }
 
-  #agentOf(id: NodeId): AgentRecord {
+  #agentOf(id: MemberId): AgentRecord {
     const atMs = this.#startedAtMs ?? this.#node.clock.nowMs();
     const agent = this.#agents.get(id) ?? { report: null, heardAtMs: atMs, presentAtMs: atMs, goneSinceMs: null };
     if (this.isStarted) this.#agents.set(id, agent);
@@ -101,4 +109,50 @@ export class AgentReports {
 /** Sequence numbers are comparable only within one boot of the agent (R10). */
 function isOlder(report: AgentReport, known: AgentReport | null): boolean {
   return known !== null && known.boot === report.boot && known.sequence >= report.sequence;
+}
+
+type PeerAgentPorts = Pick<
+  AgentPorts,
+  | "isAgentLost"
+  | "silentMsOf"
+  | "reportOf"
+  | "isStreaming"
+  | "awaitsCheckpoint"
+  | "sourceOf"
+  | "hasRoom"
+  | "oldestLogOf"
+  | "areSessionsHeld"
+  | "logicalSlotsOf"
+  | "isAdmitted"
+>;
+
+/** The agent's view of the other agents. The report of a lost agent is ignored. */
+export function peerAgentPorts(reports: AgentReports, state: () => ClusterState): PeerAgentPorts {
+  const report = (id: MemberId): AgentReport | null => reports.isLost(id) ? null : reports.report(id);
+  return {
+    isAgentLost: (id) => reports.isLost(id),
+    silentMsOf: (id) => reports.observations().get(id)?.reportMs ?? Infinity,
+    reportOf: report,
+    isStreaming(id, epoch): boolean {
+      const following = report(id)?.following;
+      return following?.epoch === epoch && following.streaming;
+    },
+    awaitsCheckpoint: (id) => report(id)?.awaitsCheckpoint === true,
+    sourceOf(id, epoch): SourceView {
+      const primary = report(id)?.primary;
+      if (primary?.epoch !== epoch) return "unheard";
+      return primary.hasCheckpoint ? "checkpointed" : "promoted";
+    },
+    isAdmitted: (verifier) =>
+      reports.report(currentPrimary(state())?.id ?? 0)?.primary?.admitted.includes(verifierFingerprint(verifier)) ===
+        true,
+    hasRoom: (id) => report(id)?.state === "streaming" && report(id)?.hasRoom === true,
+    oldestLogOf: (id) => report(id)?.oldestLsn ?? null,
+    areSessionsHeld(waitedMs): boolean {
+      const seen = reports.observations();
+      const stop = plannedStopOf(state(), seen);
+      return !stop || areSessionsHeld(seen, stop, waitedMs);
+    },
+    logicalSlotsOf: (id) => report(id) && (report(id)?.logicalSlots ?? []),
+  };
 }

@@ -1,0 +1,12 @@
+import { assertEquals } from "@std/assert";
+import { simulatePg } from "./run.ts";
+
+async function traceOf(seed: number): Promise<string[]> {
+  const lines: string[] = [];
+  await simulatePg({ seed, faultsMs: 20_000, trace: (line) => lines.push(line) });
+  return lines;
+}
+
+Deno.test("a seed gives the same run of the real agents each time", async () => {
+  assertEquals(await traceOf(3), await traceOf(3));
+});
