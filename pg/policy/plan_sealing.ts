@@ -117,7 +117,9 @@ function needsCatchUp(
 ): boolean {
   if (!isSameCopy(target, localCopy(view))) return false;
   // While WAL arrives, its end may be a partial record.
-  const endLsn = server.isEndKnown ? server.endLsn : server.replayLsn;
+  // Without a query, replay is known only to the segment and would never seem to arrive (R37). The files decide after the cut.
+  const isBlind = server.unanswered !== null && server.streaming;
+  const endLsn = server.isEndKnown || isBlind ? server.endLsn : server.replayLsn;
   const position = positionOf(state, view.saved.epoch, endLsn);
   return comparePositions(position, { epoch, lsn }) < 0;
 }

@@ -1,5 +1,5 @@
 import { present } from "../../../base/mod.ts";
-import { newestEpoch } from "../../../pg/cluster/mod.ts";
+import { newestEpoch, NO_TAGS } from "../../../pg/cluster/mod.ts";
 import { damageWal, loseDirectory, recycleWal, restartOf } from "./faults.ts";
 import { lockCatalog } from "./locks.ts";
 import { committedState, isCatalogLocked, type SimPgNode } from "./node.ts";
@@ -84,6 +84,24 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
       cluster.kill(cluster.primary());
       await untilWritten(cluster, 5000);
       cluster.expect(epochs(cluster) === 2, "The takeover needed a second attempt");
+    },
+  },
+  {
+    name: "R16, R37: the winner must catch up while a catalog is locked",
+    shape: THREE,
+    play: async (cluster) => {
+      const old = cluster.primary();
+      const [a, b] = both(cluster);
+      cluster.propose({ type: "tags", id: a.id, tags: { ...NO_TAGS, nofailover: true } });
+      await cluster.until("the tag", () => committedState(cluster.sim).members.get(a.id)?.tags.nofailover === true);
+      cluster.cut(old, b);
+      await cluster.wait(300);
+      // The source lets the winner in only because it has not replayed the lock yet.
+      if (a.proc) a.proc.replayHeldUntilMs = cluster.sim.world.nowMs + 3000;
+      lockCatalog(cluster.sim, old, 30_000);
+      await cluster.until("the source has received the lock", () => a.disk.wal.records.at(-1)?.isLocked === true);
+      cluster.kill(old);
+      await untilWritten(cluster, 10_000);
     },
   },
   {
