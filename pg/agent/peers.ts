@@ -32,6 +32,8 @@ export class AgentReports {
   readonly listeners: (() => void)[] = [];
   readonly #node: Pick<AgentOptions, "clock" | "electionTimeoutMs">;
   readonly #agents = new Map<MemberId, AgentRecord>();
+  /** The members whose process is connected, and has not reported since. It may connect before this node has started. */
+  readonly #starting = new Set<MemberId>();
   #startedAtMs: number | null = null;
 
   constructor(node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {
@@ -57,11 +59,14 @@ export class AgentReports {
     agent.report = report;
     agent.heardAtMs = this.#node.clock.nowMs();
     agent.goneSinceMs = null;
+    this.#starting.delete(report.id);
     for (const listener of this.listeners) listener();
   }
 
   /** Records that a member's process is up or gone. */
   presence(id: MemberId, isPresent: boolean): void {
+    if (isPresent) this.#starting.add(id);
+    else this.#starting.delete(id);
     if (!this.isStarted) return;
     const agent = this.#agentOf(id);
     // Only a report proves that the agent is back: its process may still be starting.
@@ -71,12 +76,12 @@ export class AgentReports {
   }
 
   observations(): Observations {
-    return new Map([...this.#agents].map(([id, agent]) => [id, this.#observe(agent)]));
+    return new Map([...this.#agents.keys(), ...this.#starting].map((id) => [id, this.#observe(id)]));
   }
 
   /** Whether a member's agent is gone or silent. */
   isLost(id: MemberId): boolean {
-    return this.#observe(this.#agentOf(id)).agent !== "alive";
+    return this.#observe(id).agent !== "alive";
   }
 
   /** A member's newest report, however old. */
@@ -91,7 +96,8 @@ export class AgentReports {
     return agent;
   }
 
-  #observe({ heardAtMs, presentAtMs, goneSinceMs, report }: AgentRecord): Observation {
+  #observe(id: MemberId): Observation {
+    const { heardAtMs, presentAtMs, goneSinceMs, report } = this.#agentOf(id);
     const { clock, electionTimeoutMs } = this.#node;
     const reportMs = clock.nowMs() - heardAtMs;
     // An agent that reports running late gets that much extra time, up to twice the timeout in total.
@@ -102,6 +108,7 @@ export class AgentReports {
       absentMs: clock.nowMs() - Math.max(heardAtMs, presentAtMs),
       report,
       reportMs,
+      ...this.#starting.has(id) && { isStarting: true },
     };
   }
 }

@@ -241,9 +241,7 @@ export function awaitedEvidence(
   if (phaseMs >= EVIDENCE_WAIT_MS) return [];
   return [...state.members.values()].filter(({ id, incarnation, stopped }) => {
     const seen = observations.get(id);
-    // An agent that was gone may be starting again, and have sent no report yet.
-    const isUp = (seen?.absentMs ?? phaseMs) < settings.electionTimeoutMs &&
-      (seen?.agent !== "gone" || seen.absentMs < seen.silentMs);
+    const isUp = seen?.isStarting || (seen?.absentMs ?? phaseMs) < settings.electionTimeoutMs && seen?.agent !== "gone";
     const report = seen?.agent === "alive" ? seen.report : null;
     const hasNothing = report && (report.sealed === epoch || report.incarnation === null || report.state === "failed");
     return incarnation !== null && !stopped && isUp && !hasNothing && !sealed.some(({ member }) => member.id === id);

@@ -37,7 +37,10 @@ function flushedTo(lsn: number, attempt: AttemptKind = { kind: "automatic" }): C
 Deno.test("an old primary does not win on its own report while another member may have more WAL (R38)", () => {
   const rows: [string, ObservedMembers, SealingOutcome][] = [
     ["a standby is not sealed yet", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(report(3)) }, ["evidence", null]],
-    ["its agent starts", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: { ...GONE, absentMs: 10 } }, ["evidence", null]],
+    ["its agent starts", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: { ...GONE, isStarting: true } }, [
+      "evidence",
+      null,
+    ]],
     ["it is gone", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: GONE }, ["grant", 1]],
     ["it has failed", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(report(3, { state: "failed" })) }, ["grant", 1]],
     ["it starts, and has less", { ...membersSealedAt({ 1: 90, 2: 80 }), 3: alive(sealedReport(3, 85, RECOVERING)) }, [
@@ -94,4 +97,14 @@ Deno.test("the flushed position is committed every few seconds, and never while 
   });
   assertEquals(degraded.flushed, null);
   applyRefused(degraded, command);
+});
+
+Deno.test("a restart is not waited for if the primary's data directory is gone", () => {
+  const phase = { kind: "sealing", epoch: 2, attempt: { kind: "restart", target: 1 }, catchUp: null } as const;
+  const seen = (incarnation: number | null): ObservedMembers => ({
+    ...membersSealedAt({ 2: 80, 3: 85 }),
+    1: alive(report(1, { state: "stopped", incarnation })),
+  });
+  assertEquals(outcome(seen(report(1).incarnation), sealingState({ phase })), ["restart", null]);
+  assertEquals(outcome(seen(null), sealingState({ phase })), ["grant", 3]);
 });

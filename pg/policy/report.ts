@@ -212,6 +212,8 @@ export interface Observation {
   readonly silentMs: number;
   /** Like `silentMs`, but a new process at the member's address also resets it: that may still be starting (R7 c). */
   readonly absentMs: number;
+  /** Its process has connected, and has sent no report since: it may still be confirming its state (R15). */
+  readonly isStarting?: true;
   readonly report: AgentReport | null;
   /** How old its report is. */
   readonly reportMs: number;

@@ -134,7 +134,8 @@ function awaitsRestart(
 ): boolean {
   if (attempt.kind !== "restart") return false;
   const seen = observations.get(attempt.target);
-  return paused || phaseMs < RESTART_WAIT_MS && seen?.agent === "alive" && seen.report?.state !== "failed";
+  const mayStart = seen?.agent === "alive" && seen.report?.state !== "failed" && seen.report?.incarnation !== null;
+  return paused || phaseMs < RESTART_WAIT_MS && mayStart;
 }
 
 /** The target of a forced failover, if it is a copy that was kept for WAL which its primary had lost (R38). */

@@ -63,7 +63,7 @@ export function startSimAgent(sim: PgSim, node: SimPgNode): void {
   reports.start();
   const agent: SimAgent = node.agent = {
     reports,
-    gone: new Set(),
+    present: new Map(),
     listeners: new Set(),
     running: null,
     step: "idle",
@@ -208,7 +208,7 @@ function broadcast({ sim, node, agent }: Scheduler, report: AgentReport): void {
     if (other === node) continue;
     sendOverPgLink(sim.net, node.id, other.id, () => {
       if (!other.agent || isFrozen(sim, other)) return;
-      other.agent.gone.delete(node.id);
+      other.agent.present.set(node.id, true);
       other.agent.reports.record(report);
     });
   }
@@ -253,14 +253,13 @@ function machineOf(scheduler: Scheduler): Machine {
 function watchProcesses({ sim, node, agent }: Scheduler): void {
   for (const other of sim.nodes.values()) {
     const isGone = other.agent === null;
-    if (isGone === agent.gone.has(other.id) || isFrozen(sim, other)) continue;
+    if (other === node || agent.present.get(other.id) === !isGone || isFrozen(sim, other)) continue;
     if (!isPgLinkUpBothWays(sim.net, node.id, other.id)) continue;
     agent.reports.presence(other.id, !isGone);
-    if (isGone) {
-      agent.gone.add(other.id);
-      agent.running?.wake();
-      sim.hasWokenAgent = true;
-    } else agent.gone.delete(other.id);
+    agent.present.set(other.id, !isGone);
+    if (!isGone) continue;
+    agent.running?.wake();
+    sim.hasWokenAgent = true;
   }
 }
 

@@ -140,8 +140,8 @@ export interface SimAgent {
   /** The real agent; null on a witness, and until it has read its files. */
   running: Agent | null;
   readonly reports: AgentReports;
-  /** The members whose process was found gone. */
-  readonly gone: Set<number>;
+  /** Whether each other node's process was found connected or gone, if it was either. */
+  readonly present: Map<number, boolean>;
   /** Called when an entry is applied. */
   readonly listeners: Set<() => void>;
   /** The kind of the step that runs, or ran last. */

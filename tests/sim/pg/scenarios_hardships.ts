@@ -127,6 +127,17 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
+    name: "R38: the primary's WAL loses its tail, and a standby's agent needs long to confirm its state",
+    shape: THREE,
+    play: async (cluster) => {
+      const [a, b] = both(cluster);
+      const old = await damageAboveFlushed(cluster, a);
+      for (const node of [old, a, b]) cluster.revive(node);
+      if (b.agent) b.agent.lagUntilMs = cluster.sim.world.nowMs + 4000;
+      await untilWritten(cluster, 20_000);
+    },
+  },
+  {
     name: "R38: a standby shows that the primary has lost WAL, and the one with the rest is down",
     shape: THREE,
     play: async (cluster) => {
