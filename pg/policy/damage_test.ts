@@ -101,10 +101,10 @@ Deno.test("the flushed position is committed every few seconds, and never while 
 
 Deno.test("a restart is not waited for if the primary's data directory is gone", () => {
   const phase = { kind: "sealing", epoch: 2, attempt: { kind: "restart", target: 1 }, catchUp: null } as const;
-  const seen = (incarnation: number | null): ObservedMembers => ({
+  const seen = (sealed: number): ObservedMembers => ({
     ...membersSealedAt({ 2: 80, 3: 85 }),
-    1: alive(report(1, { state: "stopped", incarnation })),
+    1: alive(report(1, { state: "stopped", sealed, position: null })),
   });
-  assertEquals(outcome(seen(report(1).incarnation), sealingState({ phase })), ["restart", null]);
-  assertEquals(outcome(seen(null), sealingState({ phase })), ["grant", 3]);
+  assertEquals(outcome(seen(0), sealingState({ phase })), ["restart", null]);
+  assertEquals(outcome(seen(2), sealingState({ phase })), ["grant", 3]);
 });

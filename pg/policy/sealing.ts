@@ -129,12 +129,13 @@ function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): 
 /** Whether only the old primary may win: during a pause always, and otherwise while its start may still succeed. */
 function awaitsRestart(
   { paused }: ClusterState,
-  { attempt }: SealingPhase,
+  { attempt, epoch }: SealingPhase,
   { observations, phaseMs }: PolicyInput,
 ): boolean {
   if (attempt.kind !== "restart") return false;
   const seen = observations.get(attempt.target);
-  const mayStart = seen?.agent === "alive" && seen.report?.state !== "failed" && seen.report?.incarnation !== null;
+  const hasNoData = seen?.report?.sealed === epoch && seen.report.position === null;
+  const mayStart = seen?.agent === "alive" && seen.report?.state !== "failed" && !hasNoData;
   return paused || phaseMs < RESTART_WAIT_MS && mayStart;
 }
 
