@@ -196,7 +196,7 @@ export class Agent {
     try {
       const view = await this.#observe();
       if (this.#isConfirmed || ctx.ports.isRemoved() || !mayStartUnconfirmed(ctx.state, view)) return;
-      await this.#executeWhileReporting({ kind: "start" });
+      await this.#whileReporting(() => this.#execute({ kind: "start" }));
     } catch (error) {
       ctx.warn(error);
     }
@@ -250,11 +250,13 @@ export class Agent {
     ctx.isViewReusable = false;
     const isKeptStopped = ctx.state.members.get(view.id)?.stopped;
     if (view.server.kind === "leftovers" && before !== "leftovers" && !isKeptStopped) await this.#observer.endOrphans();
-    await server.noteStarted(view.server);
-    await this.#files.undoDrift();
-    await this.#slots.reconcileLogical(view);
-    await server.restartWithPrimaryLimits();
-    await server.leaveDeadTimeline();
+    await this.#whileReporting(async () => {
+      await server.noteStarted(view.server);
+      await this.#files.undoDrift();
+      await this.#slots.reconcileLogical(view);
+      await server.restartWithPrimaryLimits();
+      await server.leaveDeadTimeline();
+    });
     this.#primary.keepCheckpointed();
     jobs.endStale();
     const step = plan(ctx.state, view);
@@ -263,13 +265,15 @@ export class Agent {
       if (!ctx.job && !jobs.isFoundingFailed) ctx.failures.stepSucceeded();
       this.#observer.standby.hurry(view);
       if (step.kind === "keep") ctx.failures.alarm(step.why);
-      await server.reconcileGuard();
-      await this.#slots.retainWal();
-      await this.#files.reconcileLogin();
-      await this.#parameters.reconcile();
-      await this.#rules.reconcile();
-      jobs.dropOldData();
-      await server.maintain();
+      await this.#whileReporting(async () => {
+        await server.reconcileGuard();
+        await this.#slots.retainWal();
+        await this.#files.reconcileLogin();
+        await this.#parameters.reconcile();
+        await this.#rules.reconcile();
+        jobs.dropOldData();
+        await server.maintain();
+      });
       // Run tasks last: they may stop the server, which the calls above assume is running.
       await this.#duties.runTask();
       return await ctx.waker.sleep(this.#pollIntervalMs());
@@ -279,7 +283,7 @@ export class Agent {
       // Sleep at most one poll interval, so that reports continue.
       return await ctx.waker.sleep(Math.min(jobs.retryAtMs - startedAtMs, this.#pollIntervalMs()));
     }
-    await this.#executeWhileReporting(step);
+    await this.#whileReporting(() => this.#execute(step));
     ctx.log("debug", `Did ${step.kind}`, { ms: Math.round(ctx.nowMs - startedAtMs) });
     // A job's outcome is known only when it ends.
     if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
@@ -287,7 +291,8 @@ export class Agent {
     else ctx.expireView();
   }
 
-  async #executeWhileReporting(step: AgentStep): Promise<void> {
+  /** Goes on observing during work that may wait for PostgreSQL, or this node would look dead (R37). */
+  async #whileReporting(work: () => Promise<void>): Promise<void> {
     const ended = new AbortController();
     const reporting = (async () => {
       while (!ended.signal.aborted) {
@@ -298,7 +303,7 @@ export class Agent {
       }
     })();
     try {
-      await this.#execute(step);
+      await work();
     } finally {
       ended.abort();
       await reporting;
@@ -526,7 +531,7 @@ export class Agent {
       failures: failures.count,
       failure: failures.message,
       config: this.#parameters.view(this.#rules.fault),
-      loginsRefused: this.#rules.whyLoginsFail(),
+      loginsRefused: this.#observer.probe.whyUnreachable() ?? this.#rules.whyLoginsFail(),
       cascade: cascadeOf(ctx),
       lonelyMs: nowMs - this.#leaderSeenAtMs,
       unacknowledgedMs: nowMs - this.#observer.probe.acknowledgedAtMs,

@@ -44,6 +44,8 @@ const OLDEST_WAL_INTERVAL_MS = 2000;
 const CANNOT_CONNECT_NOW = "57P03";
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;
+/** The interval between new connections to a standby. Each costs a fork. */
+const PING_INTERVAL_MS = 2000;
 /** So many probes of a lagging cluster are remembered: the oldest ones, and the newest. */
 const MAX_UNCONFIRMED = 16;
 
@@ -160,7 +162,17 @@ export class Observer {
       this.#oldestLsn = await wal.oldestLog(lsn);
       this.#oldestCheckedAtMs = nowMs;
     }
-    return seen.inRecovery ? await this.standby.observe(pid, seen) : this.#primary(seen);
+    if (!seen.inRecovery) return this.#primary(seen);
+    const unanswered = this.probe.whyUnreachable();
+    if (unanswered && this.probe.silentMs >= this.#standbyLimitMs()) return { kind: "hung", detail: unanswered };
+    const standby = await this.standby.observe(pid, seen);
+    return unanswered ? { ...standby, unanswered } : standby;
+  }
+
+  /** How long a standby may be silent. While a primary is open, its crash recovery would cost more than waiting (R9). */
+  #standbyLimitMs(): number {
+    const { state } = this.#ctx;
+    return (state.phase.kind === "open" ? 2 : 1) * stallTimeoutMs(state);
   }
 
   async #unanswering({ pid, isForeign }: Postmaster, error: unknown): Promise<ServerView> {
@@ -180,16 +192,14 @@ export class Observer {
     if (outside?.state === "stopping" && this.#isOpenPrimary()) this.#isShutDownByHand = true;
     // The queue of a frozen postmaster fills up, and then connections fail too.
     const isRefused = error.sqlState === CANNOT_CONNECT_NOW ||
-      error.code === "no_connection" && this.probe.failing === null;
+      error.code === "no_connection" && this.probe.failing === null && this.probe.silentMs === 0;
     if (!outside || outside.state === "stopping" || isRefused) return { kind: "starting" };
     this.#watchExit(pid);
     if (outside.state === "primary") return await this.#blindPrimary(error.message);
-    const { nowMs, state } = this.#ctx;
+    const { nowMs } = this.#ctx;
     this.#hungSinceMs = error.code === "timeout" ? this.#hungSinceMs ?? nowMs - OBSERVE_TIMEOUT_MS : null;
-    const silentMs = Math.round(nowMs - (this.#hungSinceMs ?? nowMs));
-    // While a primary is open, a standby's crash recovery would cost more than waiting (R9).
-    const limitMs = (state.phase.kind === "open" ? 2 : 1) * stallTimeoutMs(state);
-    return silentMs < limitMs
+    const silentMs = Math.round(Math.max(nowMs - (this.#hungSinceMs ?? nowMs), this.probe.silentMs));
+    return silentMs < this.#standbyLimitMs()
       ? await this.standby.observeFromOutside(pid, outside, this.#files.written.upstream !== null, error.message)
       : { kind: "hung", detail: `PostgreSQL has not answered for ${silentMs} ms` };
   }
@@ -358,13 +368,15 @@ function dataOf(state: DataState, isRunning: boolean): DataView {
   }
 }
 
-/** The write probe of a primary (R9), and the free space of every member. */
+/** The write probe of a primary and the ping of a standby (R9), and the free space of every member. */
 class WriteProbe {
   failing: PrimaryServer["failing"] = null;
   /** When the last commit was made that k standbys are known to hold (R28). */
   acknowledgedAtMs: number;
   totals: ProbeTotals = { commits: 0, tookMs: 0 };
   hasRoom = false;
+  /** How long a standby's postmaster has answered no new connection; 0 if it has answered the last. */
+  silentMs = 0;
   readonly #ctx: Context;
   readonly #lateness: Lateness;
   /** The successful probes that k standbys are not known to have flushed, oldest first. */
@@ -374,6 +386,7 @@ class WriteProbe {
   /** Counts the stops of PostgreSQL, so that a late result is not taken for the next server's. */
   #stops = 0;
   #recentFreeBytes = [Infinity];
+  #pingAtMs = 0;
 
   constructor(ctx: Context, lateness: Lateness) {
     this.#ctx = ctx;
@@ -385,6 +398,7 @@ class WriteProbe {
     const ctx = this.#ctx;
     while (!ctx.stopping.signal.aborted) {
       if (ctx.server?.kind === "primary") await this.#probe();
+      else if (ctx.nowMs >= this.#pingAtMs) await this.#ping();
       await ctx.pause(delayToNextTick(ctx.nowMs, PROBE_INTERVAL_MS));
     }
   }
@@ -401,7 +415,34 @@ class WriteProbe {
     }
   }
 
+  /** Why no client can connect to this standby; null if that is not known. */
+  whyUnreachable(): string | null {
+    const limitMs = stallTimeoutMs(this.#ctx.state);
+    return this.silentMs < limitMs ? null : `The postmaster has answered no new connection for ${limitMs} ms or more`;
+  }
+
+  /** The agent's sessions and the stream go on while the postmaster is frozen. Only a new connection shows that. */
+  async #ping(): Promise<void> {
+    const ctx = this.#ctx;
+    const { server, state, nowMs: startedAtMs } = ctx;
+    // A server whose queue of connections is full looks like one that starts.
+    if (server?.kind !== "standby" && server?.kind !== "starting" && this.silentMs === 0) return;
+    const timeoutMs = stallTimeoutMs(state) + this.#lateness.worstMs;
+    const stops = this.#stops;
+    const answer = await ctx.pg.processes.ping(timeoutMs);
+    if (this.#stops !== stops) return;
+    if (answer !== "silent") {
+      this.silentMs = 0;
+      this.#pingAtMs = startedAtMs + PING_INTERVAL_MS;
+      return;
+    }
+    // A full queue fails at once, so the pause until the next ping counts too. A freeze of the agent does not.
+    this.silentMs += Math.min(ctx.nowMs - startedAtMs + PROBE_INTERVAL_MS, timeoutMs);
+    ctx.waker.wake();
+  }
+
   async #probe(): Promise<void> {
+    this.silentMs = 0;
     const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
     // Allow more time on an overloaded machine.
     const timeoutMs = patienceMs(ports.state(), ports.wallMs()) + this.#lateness.worstMs;
@@ -450,7 +491,7 @@ class WriteProbe {
   forget(): void {
     this.failing = null;
     this.#unconfirmed = [];
-    this.#confirmedLsn = 0;
+    this.#confirmedLsn = this.silentMs = 0;
     this.#stops += 1;
   }
 }

@@ -122,7 +122,7 @@ export interface Postgres extends
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch">;
   readonly processes: Pick<
     Processes,
-    "postmaster" | "isOccupied" | "endOrphans" | "signal" | "waitForExit" | "startGuard"
+    "postmaster" | "ping" | "isOccupied" | "endOrphans" | "signal" | "waitForExit" | "startGuard"
   >;
   readonly files: Pick<
     ConfigFiles,

@@ -250,7 +250,7 @@ export interface LocalView {
   readonly failures: number;
   readonly failure: string;
   readonly config: ConfigReport;
-  /** Why pg_hba.conf admits no client although the server is open; absent or null if it does. */
+  /** Why no client can log in although the server is open; absent or null if they can. */
   readonly loginsRefused?: string | null;
   /** The standby to stream from instead of the primary, as long as that standby streams in this epoch. */
   readonly cascade: MemberId | null;

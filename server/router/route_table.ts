@@ -226,11 +226,12 @@ function targetOf({ id, host, port }: DataMember, epoch: Epoch): RoutingTarget {
 }
 
 function mayRead(
-  { role, state, following, replayLsn, isClosed, serverStop }: AgentReport,
+  { role, state, following, replayLsn, isClosed, loginsRefused, serverStop }: AgentReport,
   epoch: Epoch,
   leastLsn: number,
 ): boolean {
-  return role === "standby" && state === "streaming" && !isClosed && !serverStop && following?.epoch === epoch &&
+  return role === "standby" && state === "streaming" && !isClosed && loginsRefused === undefined && !serverStop &&
+    following?.epoch === epoch &&
     following.streaming && replayLsn >= leastLsn;
 }
 

@@ -92,6 +92,14 @@ const REPORTS: readonly (readonly [string, Observations, unknown[]])[] = [
     [4, 1, [3], 1, [2, 3]],
   ],
   [
+    "a standby streams, and no client can log in there",
+    reportsByMember([1, routedPrimaryReport(1, 4)], [2, routedStandbyReport(2, 4, { loginsRefused: "It is frozen" })], [
+      3,
+      routedStandbyReport(3, 4),
+    ]),
+    [4, 1, [3], 1, [2, 3]],
+  ],
+  [
     "a standby's agent is silent",
     reportsByMember([1, routedPrimaryReport(1, 4)], [2, { ...routedStandbyReport(2, 4), agent: "silent" }], [
       3,

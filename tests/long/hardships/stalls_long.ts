@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { pause, present, sendSignal, systemClock } from "../../../base/mod.ts";
+import { AGENT_IS_SILENT } from "../../../server/ha/responses.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,
@@ -8,10 +9,12 @@ import {
   reportGap,
   testUnderLoad,
   untilFinding,
+  untilTrouble,
   valueOn,
 } from "../../kits/postgres/hardship_kit.ts";
-import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { readersOf, routedTo } from "../../kits/postgres/router_kit.ts";
 
 /** A stall is a fault that lasts so long. */
 function stall(ms: number): Promise<void> {
@@ -157,3 +160,54 @@ Deno.test("R30: in mode off, a primary whose agent hangs is stopped before anoth
     primary.agent.thaw();
   });
 });
+
+/** Freezes only the postmaster: open sessions and the stream go on. Returns its PID. */
+function freezePostmaster(node: PgNode): number {
+  const pid = present(node.postmaster(), "its postmaster");
+  sendSignal(pid, "SIGSTOP");
+  return pid;
+}
+
+/** Waits until a node's agent has ended a postmaster, and fails if that agent counts as silent meanwhile. */
+async function untilReplaced(cluster: PgCluster, node: PgNode, pid: number): Promise<void> {
+  const troubles = new Set<string | null | undefined>();
+  await until(async () => {
+    troubles.add((await cluster.view()).members.find(({ id }) => id === node.id)?.trouble);
+    return troubles.has(AGENT_IS_SILENT) || node.postmaster() !== pid || null;
+  }, { what: "the frozen postmaster is gone" });
+  assert(!troubles.has(AGENT_IS_SILENT), "Its agent stopped reporting");
+}
+
+Deno.test("R9: a standby with a frozen postmaster gets no readers, and is restarted", () =>
+  withPgCluster({}, async (cluster) => {
+    const reign = await cluster.settled();
+    const [frozen, other] = await bothStandbys(cluster);
+    const pid = freezePostmaster(frozen);
+    await untilTrouble(cluster, frozen, /answered no new connection/);
+    const response = await frozen.agent.client.fetchAsStranger("/replica");
+    await response.body?.cancel();
+    assertEquals(response.status, 503);
+    assertMatch((await tryCtl(cluster, "health")).out, /answered no new connection/);
+    for (const _ of [1, 2]) assertEquals((await routedTo(readersOf(frozen))).port, other.port);
+    await untilReplaced(cluster, frozen, pid);
+    assertEquals(await cluster.settled(), reign);
+  }));
+
+Deno.test("R9, R37: a standby with a frozen postmaster reports during a switchover, and is restarted", () =>
+  withPgCluster({}, async (cluster) => {
+    await cluster.settled();
+    const [frozen, other] = await bothStandbys(cluster);
+    const pid = freezePostmaster(frozen);
+    await Promise.all([runCtl(cluster, `switchover ${other.id} --yes`), untilReplaced(cluster, frozen, pid)]);
+    assertEquals((await cluster.settled()).primary, other);
+  }));
+
+Deno.test("R37: an agent reports while its reload waits for a frozen postmaster", () =>
+  withPgCluster({ flags: IMPATIENT_FLAGS }, async (cluster) => {
+    await cluster.settled();
+    const [frozen] = await bothStandbys(cluster);
+    const pid = freezePostmaster(frozen);
+    await Promise.all([tryCtl(cluster, "config set work_mem=5MB"), untilReplaced(cluster, frozen, pid)]);
+    await cluster.settled();
+    assertEquals(await valueOn(frozen, "show work_mem"), "5MB");
+  }));

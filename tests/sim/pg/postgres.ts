@@ -99,6 +99,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     processes: {
       postmaster: () =>
         Promise.resolve(node.proc?.hasPostmaster ? { pid: node.proc.life, startTime: "", isForeign: false } : null),
+      ping: (timeoutMs) => server.ping(timeoutMs),
       isOccupied: () => node.proc !== null,
       endOrphans: () =>
         scheduler.after([0.5, 10], () => {
@@ -257,6 +258,15 @@ class ServerModel {
   async #ping(proc: PgProcess, timeoutMs: number): Promise<void> {
     if (await this.#until(proc, timeoutMs, () => isPostmasterAwake(this.#sim, this.#node))) return;
     throw new InstanceError("timeout", "The postmaster does not answer");
+  }
+
+  async ping(timeoutMs: number): ReturnType<Postgres["processes"]["ping"]> {
+    try {
+      await this.#ping(requireServer(this.#node), timeoutMs);
+      return "answered";
+    } catch (error) {
+      return hasCode(error, "timeout") ? "silent" : "refused";
+    }
   }
 
   /** Returns whether a condition came true in time. Fails if the server ends. */
