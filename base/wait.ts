@@ -66,7 +66,7 @@ export async function withDeadline<T>(
 ): Promise<T> {
   const controller = new AbortController();
   const cancel = atLimit({ clock, timeoutMs, signal: parent }, () => {
-    const message = `Timed out after ${timeoutMs} ms`;
+    const message = `Timed out after ${Math.round(timeoutMs)} ms`;
     controller.abort(parent?.aborted ? parent.reason : new DOMException(message, "TimeoutError"));
   });
   try {

@@ -139,7 +139,7 @@ export class Node {
       ...sqlRoutes(ha),
       ...patroniStatusRoutes(health),
       ...patroniChangeRoutes(ha),
-      ...ramdStatusRoutes(ha),
+      ...ramdStatusRoutes(health),
       ...ramdChangeRoutes(members),
     ];
     this.routes = [...routes.map((route) => withClusterCheck(node, route)), openapiRoute(node.version, routes)];

@@ -40,8 +40,13 @@ export const BASE64_INPUT_OPTION: OptionSpec<boolean> = flagOption("Decode the i
 
 export const BASE64_OUTPUT_OPTION: OptionSpec<boolean> = flagOption("Print the data as base64");
 
+/** A URL drops the path segments `.` and `..`, even escaped ones. */
+function keyParameters(key: string): { key: string; exact_key?: string } {
+  return key === "." || key === ".." ? { key: "-", exact_key: key } : { key };
+}
+
 async function put(session: CtlSession, key: string, body: BodyFor<"PUT /v1/kv/:key*">): Outcome {
-  const answer = await session.client.call("PUT /v1/kv/:key*", { key, body });
+  const answer = await session.client.call("PUT /v1/kv/:key*", { ...keyParameters(key), body });
   const what = "created" in answer && answer.created ? "Created" : "Changed";
   await session.printSuccess(answer, `${what} at revision ${answer.revision}`);
 }
@@ -148,7 +153,10 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     options: { stale: STALE_OPTION, base64: BASE64_OUTPUT_OPTION },
     args: { key: requiredArgument(KEY_TYPE, "The key") },
     run: async ({ options, args }, session) => {
-      const answer = await session.client.call("GET /v1/kv/:key*", { key: args.key, stale: options.stale });
+      const answer = await session.client.call("GET /v1/kv/:key*", {
+        ...keyParameters(args.key),
+        stale: options.stale,
+      });
       await printPayload(session, answer, "value", options.base64);
     },
   }),
@@ -193,7 +201,10 @@ export const KV_COMMANDS: readonly CliCommand[] = [
     args: { key: requiredArgument(KEY_TYPE, "The key") },
     run: async ({ options, args }, session) => {
       const { ifRevision } = options;
-      const answer = await session.client.call("DELETE /v1/kv/:key*", { key: args.key, if_revision: ifRevision });
+      const answer = await session.client.call("DELETE /v1/kv/:key*", {
+        ...keyParameters(args.key),
+        if_revision: ifRevision,
+      });
       const isGone = answer.deleted === 0;
       const words = isGone ? "There was no such key" : `Deleted at revision ${answer.revision}`;
       await session.printSuccess(answer, words);

@@ -126,7 +126,7 @@ export const FAILOVER_PHASES = ["detect", "seal", "promote", "barrier", "open"] 
 export function formatPhases(record: Pick<HistoryRecordJson, "phases_ms"> | null): string {
   return FAILOVER_PHASES.flatMap((phase) => {
     const ms = record?.phases_ms[phase] ?? null;
-    return ms === null ? [] : [`${phase} ${ms} ms`];
+    return ms === null ? [] : [`${phase} ${Math.round(ms)} ms`];
   }).join(", ");
 }
 

@@ -334,10 +334,10 @@ export class Status {
     const committed = first.kind === "refused" ? await this.#commit(timeoutMs) : first;
     // The transaction that holds the lock may itself wait for a hung disk.
     if (committed.kind === "locked" && !await this.#data.syncsInTime(timeoutMs)) {
-      return { kind: "hung", why: `The disk of "${path}" has not synced a write for ${timeoutMs} ms` };
+      return { kind: "hung", why: `The disk of "${path}" has not synced a write for ${Math.round(timeoutMs)} ms` };
     }
     if (committed.kind === "hung" || ping !== "silent") return committed;
-    return { kind: "hung", why: `The postmaster did not answer a new connection within ${timeoutMs} ms` };
+    return { kind: "hung", why: `The postmaster did not answer a new connection within ${Math.round(timeoutMs)} ms` };
   }
 
   async #commit(timeoutMs: number): Promise<ProbeResult> {

@@ -13,6 +13,9 @@ import {
 } from "../cluster/mod.ts";
 import type { Observation, Observations, PolicyFinding, PolicyInput } from "./report.ts";
 
+/** A shorter absence may only mean that the standby's report is newer than the primary's. */
+const MIN_ABSENT_MS = 1000;
+
 /** Whether clients can write, and if not, why. */
 export type ServiceCode =
   | "writable"
@@ -163,7 +166,7 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
       ].filter(Boolean).join(". "),
     );
   }
-  return writable(state, id, spareNodes(state, rule, streaming, group));
+  return writable(state, id, spareNodes(state, rule, streaming, group), countFailoverCandidates(state, observations));
 }
 
 /** Why each standby of the sync rule does not stream, as it reports it. */
@@ -172,8 +175,32 @@ function whyStandbysAreMissing(state: ClusterState, observations: Observations):
     const seen = observations.get(id);
     if (seen?.agent !== "alive") return `Node ${id}: its agent does not answer`;
     const { state, trouble } = seen.report ?? {};
-    return state === "streaming" ? [] : `Node ${id}: ${trouble ?? state}`;
+    const why = state === "streaming" ? whyUnconfirmed(observations, id) : trouble ?? state;
+    return why === null ? [] : `Node ${id}: ${why}`;
   }).join(". ");
+}
+
+/**
+ * Says that the primary misses a standby which reports that it streams from there; null otherwise. A frozen WAL
+ * receiver keeps its status, so only the primary notices it.
+ */
+export function whyUnconfirmed(observations: Observations, id: MemberId): string | null {
+  const { state, following } = observations.get(id)?.report ?? {};
+  if (state !== "streaming" || !following) return null;
+  const upstream = observations.get(following.upstream);
+  const absent = upstream?.report?.primary?.absent.find((one) => one.id === id);
+  if (upstream?.agent !== "alive" || !absent || absent.ms < MIN_ABSENT_MS) return null;
+  return "The primary gets no confirmations from it. Unless it still catches up, its WAL receiver, its disk or the network stands still";
+}
+
+/** Counts the streaming standbys that may become primary; null with fewer than two data members. */
+export function countFailoverCandidates({ members }: ClusterState, observations: Observations): number | null {
+  if (members.size < 2) return null;
+  return [...members.values()].filter(({ id, tags, maintenance, leaving }) => {
+    const seen = observations.get(id);
+    return !tags.nofailover && !maintenance && !leaving && seen?.agent === "alive" &&
+      seen.report?.state === "streaming" && whyUnconfirmed(observations, id) === null;
+  }).length;
 }
 
 function whyUnknown(seen: Observation | undefined): string {
@@ -193,11 +220,18 @@ function countStreaming(rule: SyncRule | null, observations: Observations, prima
   return views.filter(({ copy, streaming }) => streaming && isNamed(copy.id)).length;
 }
 
-function writable({ members, mode, paused }: ClusterState, id: MemberId, spare: number): Service {
+function writable(
+  { members, mode, paused }: ClusterState,
+  id: MemberId,
+  spare: number,
+  candidates: number | null,
+): Service {
   const rest = paused
     ? "Failover is paused"
     : spare === 0
     ? "No further node may fail"
+    : candidates === 0
+    ? "The primary must not fail"
     : `${spare} more node${spare === 1 ? "" : "s"} may fail`;
   const isAlone = members.size > 1 && spare === 0 && mode !== "off";
   return {

@@ -12,7 +12,7 @@ import { alive, policyInput, primaryReport, report, unheard } from "../../tests/
 import { type ClusterState, EMPTY_STATE } from "../cluster/mod.ts";
 import { decide } from "./decide.ts";
 import type { Observation, StandbyView } from "./report.ts";
-import { describeService, type GroupView, type Service } from "./service.ts";
+import { describeService, type GroupView, type Service, whyUnconfirmed } from "./service.ts";
 
 /** A group of nodes 1 to `size`, of which the missing ones are not reached. */
 function group(size: number, missing: readonly number[] = []): GroupView {
@@ -113,4 +113,35 @@ Deno.test("a primary where no client can log in is not writable, and no failure"
   assertStringIncludes(service.next ?? "", "ctl config set");
   const { command } = decide(openState(), policyInput({ ...HEALTHY, 1: refusing }));
   assertEquals(command, decide(openState(), policyInput(HEALTHY)).command);
+});
+
+Deno.test("a standby that believes it streams is named if the primary misses it", () => {
+  const standby = (id: number, upstream: number): Observation =>
+    alive(
+      report(id, { following: { epoch: 1, upstream, streaming: true, silentMs: 0, refused: false, unreachedMs: 0 } }),
+    );
+  const seen = (ms: number, upstream: number): Record<number, Observation> => ({
+    1: alive(primaryReport({ standbys: [], absent: [{ id: 2, ms }, { id: 3, ms }] })),
+    2: standby(2, 1),
+    3: standby(3, upstream),
+  });
+  const cases = [
+    ["its WAL receiver is frozen", seen(5000, 1), true],
+    ["it has just connected", seen(100, 1), false],
+    ["it streams from another standby", seen(5000, 2), false],
+    ["the primary's report is old", { ...seen(5000, 1), 1: unheard("gone", 50) }, false],
+  ] as const;
+  for (const [name, all, expected] of cases) {
+    assertEquals(whyUnconfirmed(policyInput(all).observations, 3) !== null, expected, name);
+  }
+  assertStringIncludes(serviceOf(openState(), seen(5000, 1)).next ?? "", "Node 3: The primary gets no confirmations");
+});
+
+Deno.test("the primary must not fail while no standby may replace it", () => {
+  const members = membersById(
+    member(1),
+    { ...member(2), maintenance: true },
+    { ...member(3), tags: { ...member(3).tags, nofailover: true } },
+  );
+  assertEquals(serviceOf(openState({ members })).text, "Writable on node 1. The primary must not fail");
 });

@@ -106,7 +106,7 @@ export class PeerClient {
     { timeoutMs, signal }: CallTimeout,
   ): Promise<Uint8Array> {
     using watchdog = new Watchdog(this.#context.clock, signal);
-    watchdog.arm(timeoutMs, `${peer.address} did not answer in ${timeoutMs} ms`);
+    watchdog.arm(timeoutMs, `${peer.address} did not answer in ${Math.round(timeoutMs)} ms`);
     const [request, response] = await this.#request(peer, path, body, watchdog.signal);
     const content = await response.bytes();
     await this.#verify(request, response, content);

@@ -1,6 +1,7 @@
 import { parseHostPort } from "../../base/mod.ts";
 import { copyOfName, type HistoryRecord, newestRule, requiredStandbyCount } from "../../pg/cluster/mod.ts";
 import type { Ha } from "../ha/ha.ts";
+import type { ClusterJson } from "../ha/schemas.ts";
 import { liveReportOf, openPrimaryOf, unixSeconds } from "../ha/status.ts";
 import type { ServerFacts } from "../health/facts.ts";
 import type { Health } from "../health/health.ts";
@@ -40,19 +41,20 @@ type RamdNodeJson = JsonOf<typeof RAMD_NODE_RESPONSE>["data"];
 type RamdClusterJson = JsonOf<typeof RAMD_CLUSTER_RESPONSE>;
 
 /** ramd's routes that change nothing. */
-export function ramdStatusRoutes(ha: Ha): Route[] {
+export function ramdStatusRoutes(health: Health): Route[] {
+  const { ha } = health;
   return [
     defineRoute("GET /api/v1/cluster/status", {
       access: "read",
       summary: "ramd: the cluster",
       response: RAMD_CLUSTER_RESPONSE,
-    }, () => ramdClusterOf(ha)),
+    }, () => ramdStatusOf(health)),
     defineRoute("GET /api/v1/cluster/health", {
       access: "read",
       summary: "ramd: the cluster's health",
       response: RAMD_CLUSTER_HEALTH_RESPONSE,
-    }, () => {
-      const cluster = ramdClusterOf(ha);
+    }, async () => {
+      const cluster = await ramdStatusOf(health);
       return success({
         cluster_status: cluster.status,
         healthy_nodes: cluster.healthy_nodes,
@@ -162,7 +164,18 @@ export function requireRamdNode(ha: Ha, id: number): RamdNodeJson {
   throw new Problem("not_found", "Node not found");
 }
 
-function ramdClusterOf(ha: Ha): RamdClusterJson {
+/** The findings in ramd's words. */
+export function ramdConditionOf({ findings }: ClusterJson): RamdClusterJson["status"] {
+  return findings.some(({ severity }) => severity === "problem") ? "degraded" : "operational";
+}
+
+async function ramdStatusOf(health: Health): Promise<RamdClusterJson> {
+  const status = ramdConditionOf(await health.checked());
+  const { cluster_name, ...rest } = ramdClusterOf(health.ha);
+  return { cluster_name, status: rest.primary_node_id === -1 ? "degraded" : status, ...rest };
+}
+
+function ramdClusterOf(ha: Ha): Omit<RamdClusterJson, "status"> {
   const { leaderId } = ha.node.status();
   const nodes = ramdNodesOf(ha);
   const healthy = nodes.filter((one) => one.is_healthy).length;
@@ -172,7 +185,7 @@ function ramdClusterOf(ha: Ha): RamdClusterJson {
   const isLost = kind === "open" && primary === null;
   return {
     cluster_name: ha.node.clusterName,
-    status: primary !== null && healthy === nodes.length ? "operational" : "degraded",
+
     primary_node_id: primary ?? -1,
     node_count: nodes.length,
     healthy_nodes: healthy,
@@ -215,7 +228,7 @@ interface Changes {
 
 interface Source {
   readonly ha: Ha;
-  readonly cluster: RamdClusterJson;
+  readonly cluster: Omit<RamdClusterJson, "status">;
   readonly nodes: readonly RamdNodeJson[];
   readonly facts: ServerFacts | null;
   /** pgraft's own metrics. */

@@ -101,7 +101,7 @@ export const PATRONI_CONFIG_RESPONSE = responseSchema(
 
 const CONDITION = described(
   v.picklist(["operational", "degraded"]),
-  "Operational with a primary and only healthy members",
+  "Operational with a primary, and no finding that is a problem",
 );
 
 export const RAMD_HEALTH_RESPONSE = responseSchema("The result of `/health`", {

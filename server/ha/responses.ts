@@ -18,6 +18,7 @@ import {
   explainMembers,
   type GroupView,
   type RoleChange,
+  whyUnconfirmed,
 } from "../../pg/policy/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
@@ -86,9 +87,10 @@ export function memberPostgresToJson(
   const seen = ha.reports.observations().get(id);
   const report = seen?.report ?? null;
   const isHeard = seen?.agent === "alive";
+  const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
   return {
     role: isHeard ? roleOf(state, member, report) : "none",
-    state: isHeard ? report?.state ?? "starting" : "stopped",
+    state: !isHeard ? "stopped" : unconfirmed ? "running" : report?.state ?? "starting",
     host: member.host,
     port: member.port,
     postgresql_version: report?.version ?? member.version,
@@ -96,10 +98,10 @@ export function memberPostgresToJson(
     lsn: report?.position ? formatLsn(report.position.lsn) : null,
     lag_bytes: lagOf(ha, report),
     replay_lag_bytes: replayLagOf(report),
-    upstream_id: isHeard && report?.following?.streaming ? report.following.upstream : null,
+    upstream_id: isHeard && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
-    trouble: isHeard ? report?.trouble ?? subscriptionTrouble(state, report) : AGENT_IS_SILENT,
+    trouble: isHeard ? report?.trouble ?? unconfirmed ?? subscriptionTrouble(state, report) : AGENT_IS_SILENT,
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     order: member.order ? orderToJson(member.order) : null,
@@ -224,16 +226,6 @@ export function lagOf(ha: Ha, report: AgentReport | null): number | null {
 
 export function replayLagOf(report: AgentReport | null): number | null {
   return report?.role === "standby" && report.position ? Math.max(0, report.position.lsn - report.replayLsn) : null;
-}
-
-/** Counts the streaming standbys that may become primary; null with fewer than two data members. */
-export function countFailoverCandidates(ha: Ha): number | null {
-  const { members } = ha.state();
-  if (members.size < 2) return null;
-  return [...members.values()].filter(({ id, tags, maintenance, leaving }) =>
-    !tags.nofailover && !maintenance && !leaving && !ha.reports.isLost(id) &&
-    ha.reports.report(id)?.state === "streaming"
-  ).length;
 }
 
 /** The policy's findings and next command (`/v1/explain`). */

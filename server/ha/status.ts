@@ -1,6 +1,6 @@
 import { parseByteSize } from "../../base/mod.ts";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
-import type { AgentReport, GroupView } from "../../pg/policy/mod.ts";
+import { type AgentReport, countFailoverCandidates, type GroupView } from "../../pg/policy/mod.ts";
 import type { RaftStatus } from "../../raft/mod.ts";
 import { type Parameter, stringParameter } from "../platform/http/contract.ts";
 import { defineRoute, type Route } from "../platform/http/route.ts";
@@ -8,15 +8,7 @@ import { ROLE_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { Ha } from "./ha.ts";
 import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
-import {
-  acceptsClients,
-  countFailoverCandidates,
-  lagOf,
-  replayLagOf,
-  serviceToJson,
-  syncToJson,
-  tagsToJson,
-} from "./responses.ts";
+import { acceptsClients, lagOf, replayLagOf, serviceToJson, syncToJson, tagsToJson } from "./responses.ts";
 import type { ServiceJson } from "./schemas.ts";
 import { CLUSTER } from "./state.ts";
 
@@ -49,7 +41,7 @@ function availabilityOf(ha: Ha): ClusterAvailability | null {
     code: service.code,
     writable: service.writable,
     spareNodes: service.spare_nodes,
-    failoverCandidates: countFailoverCandidates(ha),
+    failoverCandidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
   };
 }
 

@@ -79,8 +79,8 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [expiry(-1), /^certificates problem/],
   [{ measured: { withoutTls: ["api"] } }, /^certificates warning .*\[api\]/],
   [slot({ managed: true, active: false }), null],
-  [slot({ active: false }), /^slots warning .*pg_drop_replication_slot\('s'\)/],
-  [logical({ isFailover: false }), /^slots warning n1 .*"s" \(FAILOVER true\)/],
+  [slot({ active: false }), /^slots warning .*on n1, as root.* ctl query -m 1 .*pg_drop_replication_slot\('s'\)/],
+  [logical({ isFailover: false }), /^slots warning n1 .*on n1, as root.* psql -h \/run\/pg .*"s" \(FAILOVER true\)/],
   [logical({ isUsable: false }), null],
   [logical({ active: false, isCopy: true, isUsable: false }), null],
   [slot({ wal_status: "lost" }), /^slots problem/],
@@ -92,9 +92,12 @@ const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [config(["shared_buffers"], null), /^settings ok .*--pending/],
   [config([], "too large"), /^settings problem .*rollback/],
   [{ measured: { settings: { "api.trust_loopback": "true" } } }, /^settings warning/],
-  [{ server: { oldestXidAge: 1.1e9 } }, /^database problem .*vacuumdb/],
+  [{ server: { oldestXidAge: 1.1e9 } }, /^database problem .*on n1, as root.* vacuumdb -h \/run\/pg /],
   [{ server: { isArchiveFailing: true } }, /^database problem .*Archiving/],
-  [{ measured: { weakCommits: [{ role: null, database: "a" }] } }, /role all in database "a" reset/],
+  [
+    { measured: { weakCommits: [{ role: null, database: "a" }] } },
+    /on n1, as root.* ctl query -m 1 .*role all in database "a" reset/,
+  ],
 ];
 
 Deno.test("the doctor gives one finding for each fault, and none without", () => {

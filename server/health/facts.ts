@@ -15,6 +15,8 @@ const LONG_LOCK_WAIT_MS = 3000;
 export interface Measured {
   readonly nowMs: number;
   readonly superuser: string;
+  /** The directory of PostgreSQL's socket; null without PostgreSQL. */
+  readonly socketDir: string | null;
   readonly disks: readonly Disk[];
   /** Whether the Raft log's writes wait for space, as they may also at a quota. */
   readonly isRaftDiskFull: boolean;
@@ -112,6 +114,8 @@ export interface ServerFacts {
   readonly nextXid: number;
   readonly oldestXidAge: number;
   readonly isArchiveFailing: boolean;
+  /** The file that turns `default_transaction_read_only` on; null for none, and on a standby. */
+  readonly readOnlyFile: string | null;
 }
 
 /** A default of a role or a database with which commits do not wait for a standby's flush. */
@@ -151,7 +155,10 @@ const SLOT_COLUMNS = `
   greatest(0, case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn()
     else pg_catalog.pg_current_wal_lsn() end - restart_lsn) as retained_bytes`;
 
-/** Columns that not every version has are read through JSON. */
+/**
+ * Columns that not every version has are read through JSON. The read-only default is read from the files, because
+ * pgraft's own sessions override it.
+ */
 const SERVER = `
 select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "startedAtMs",
   pg_catalog.current_setting('server_version_num')::int as version,
@@ -180,7 +187,10 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
   pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint as "nextXid",
   (select pg_catalog.max(pg_catalog.age(datfrozenxid)) from pg_catalog.pg_database) as "oldestXidAge",
   pg_catalog.current_setting('archive_mode') <> 'off' and exists (select from pg_catalog.pg_stat_archiver
-    where last_failed_time > coalesce(last_archived_time, '-infinity')) as "isArchiveFailing"
+    where last_failed_time > coalesce(last_archived_time, '-infinity')) as "isArchiveFailing",
+  case when not pg_catalog.pg_is_in_recovery() then (
+    select case when setting::boolean then sourcefile end from pg_catalog.pg_file_settings
+    where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile"
 from ${CLIENT_ACTIVITY}`;
 
 const LOCK_WAITS = `

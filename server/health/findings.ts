@@ -12,6 +12,7 @@ import {
   WRITES_STOP,
 } from "./rules.ts";
 import type { DoctorJson, OverviewJson } from "./schemas.ts";
+import type { ClusterView } from "./status.ts";
 
 /** A hundred abandoned slots must not make a hundred findings. The doctor lists them all. */
 const MAX_PER_RULE_AND_MEMBER = 5;
@@ -59,11 +60,19 @@ export function symptomsOf(findings: readonly FindingJson[]): SymptomJson[] {
 }
 
 function isStop({ code }: SymptomJson): boolean {
-  return WRITES_STOP.some(([stop]) => stop === code);
+  return code === "read_only" || WRITES_STOP.some(([stop]) => stop === code);
 }
 
 export function stopsWrites(findings: readonly FindingJson[]): boolean {
   return symptomsOf(findings).some(isStop);
+}
+
+/** Adds the findings to a view. The agents write in spite of a read-only default, so only a finding knows of it. */
+export function withFindings(view: ClusterView, findings: FindingJson[]): ClusterJson {
+  const readOnly = symptomsOf(findings).find(({ code }) => code === "read_only");
+  if (!readOnly || !view.service?.writable) return { ...view, findings };
+  const text = `Reads work on node ${readOnly.member_id}, but writes are refused`;
+  return { ...view, service: { code: "read_only", writable: false, spare_nodes: 0, text, next: null }, findings };
 }
 
 /** Applies the rules, and remembers since when each finding holds. */

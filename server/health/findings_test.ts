@@ -11,10 +11,11 @@ import {
   SAMPLE_SLOT,
   senderWith,
 } from "../../tests/kits/server/facts_kit.ts";
+import { ramdConditionOf } from "../compat/ramd_status.ts";
 import { AGENT_IS_SILENT } from "../ha/responses.ts";
 import { type ClusterJson, JOB_RESPONSE, type ServiceJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
 import { rateCluster } from "../sql/health.ts";
-import { Findings, FINDINGS_GAUGE, summarizeCluster, withMeasurements } from "./findings.ts";
+import { Findings, FINDINGS_GAUGE, summarizeCluster, withFindings, withMeasurements } from "./findings.ts";
 
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
@@ -41,7 +42,7 @@ function failover(agoMs: number, fields: Partial<HistoryRecord> = {}): HistoryRe
 
 function clusterWith(change: FactsChange): ClusterJson {
   const facts = factsWith(change);
-  return { ...facts, findings: new Findings().of(facts) };
+  return withFindings(facts, new Findings().of(facts));
 }
 
 /** The headline, and the first finding's text with its command; null for no finding. */
@@ -156,6 +157,24 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     },
     "Writable, but the archive ends 5 min ago.",
     /check it/,
+  ],
+  [
+    "a primary that the configuration makes read-only",
+    { server: { readOnlyFile: "/data/pgraft.conf" } },
+    "Reads work on node 1, but writes are refused.",
+    / \$ pgraft ctl config set default_transaction_read_only=off$/,
+  ],
+  [
+    "a primary that ALTER SYSTEM makes read-only",
+    { server: { readOnlyFile: "/data/postgresql.auto.conf" } },
+    "Reads work on node 1, but writes are refused.",
+    /on n1, as root.* \$ pgraft ctl query -m 1 .*alter system reset default_transaction_read_only.*pg_reload_conf/,
+  ],
+  [
+    "a server that an operator has stopped",
+    { each: { 2: { state: "stopped", trouble: "Stopped", maintenance: true, isKeptStopped: true } } },
+    "Writable, but an operator has stopped the server of n2.",
+    /Consequences: maintenance is on for n2 \$ pgraft ctl start 2$/,
   ],
   ["a pause", { cluster: { paused: true } }, "Writable, but failover is paused.", /pgraft ctl resume/],
   ["maintenance", { member: { maintenance: true } }, CALM, /pgraft ctl maintenance 2 off/],
@@ -457,7 +476,7 @@ Deno.test("a cluster is not healthy until the disks and the server of every memb
   }
 });
 
-Deno.test("ctl, the page, SQL, the metrics and the doctor agree on every case", async () => {
+Deno.test("ctl, the page, SQL, ramd, the metrics and the doctor agree on every case", async () => {
   for (const [name, change] of [...CASES, ...FAULTS]) {
     const cluster = clusterWith(change);
     const { findings } = cluster;
@@ -481,6 +500,7 @@ Deno.test("ctl, the page, SQL, the metrics and the doctor agree on every case", 
     const isCalm = isHealthy && warnings.length === 0;
     assertEquals(summarizeCluster(cluster).level === "ok", isCalm, name);
 
+    assertEquals(ramdConditionOf(cluster), isHealthy ? "operational" : "degraded", name);
     const sql = rateCluster(cluster);
     assertEquals([sql.overall_status === "ok", sql.errors.length, sql.warnings.length], [
       isCalm,

@@ -1,11 +1,11 @@
 import { delayToNextTick, messageOf, pause, shareResult, withTimeout } from "../../base/mod.ts";
 import { activeBackupJob } from "../../pg/archive/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
+import { countFailoverCandidates } from "../../pg/policy/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
 import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
 import type { Ha } from "../ha/ha.ts";
 import { SCHEDULE } from "../ha/jobs.ts";
-import { countFailoverCandidates } from "../ha/responses.ts";
 import { jobToJson } from "../ha/routes.ts";
 import type { ClusterJson } from "../ha/schemas.ts";
 import type { Members } from "../members/members.ts";
@@ -17,7 +17,7 @@ import type { MoveRisks } from "../router/queries.ts";
 import type { Routing } from "../router/service.ts";
 import { EventRecorder } from "./events.ts";
 import type { Examination } from "./facts.ts";
-import { Findings, FINDINGS_GAUGE, withMeasurements } from "./findings.ts";
+import { Findings, FINDINGS_GAUGE, withFindings, withMeasurements } from "./findings.ts";
 import { MEASURE_TIMEOUT_MS, Meter } from "./meter.ts";
 import { CHART_INTERVAL_MS, Monitor } from "./monitor.ts";
 import { type Facts, lacksMeasurement, type MemberFacts } from "./rules.ts";
@@ -58,7 +58,7 @@ export class Health {
   /** The cluster with its findings, from the current state and the last vitals. It needs no leader, and asks nobody. */
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
-    return { ...view, findings: this.#findings.of(this.#facts(view, this.monitor.vitals)) };
+    return withFindings(view, this.#findings.of(this.#facts(view, this.monitor.vitals)));
   }
 
   /**
@@ -145,11 +145,15 @@ export class Health {
       ...view,
       members: view.members.map((one) => {
         const { upstream = null, unreachedMs = 0 } = ha.reports.report(one.id)?.following ?? {};
-        return withMeasurements({ ...one, unreached: unreachedMs > 0 ? upstream : null }, measured.get(one.id));
+        const isKeptStopped = ha.state().members.get(one.id)?.stopped ?? false;
+        return withMeasurements(
+          { ...one, unreached: unreachedMs > 0 ? upstream : null, isKeptStopped },
+          measured.get(one.id),
+        );
       }),
       nowMs: Date.now(),
       history: ha.state().history,
-      candidates: countFailoverCandidates(ha),
+      candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
       jobs: node.state(SCHEDULE).map(jobToJson),
       backupJob: backupJob ? backupJobToJson(backupJob) : null,
       backupProblems: currentBackupHealth(node)?.problems ?? [],

@@ -233,6 +233,7 @@ export class Meter {
     return {
       nowMs: Date.now(),
       superuser: config.postgresql.superuser,
+      socketDir: this.#ha.local?.instance.data.socketDir ?? null,
       disks: this.#diskUsage(),
       isRaftDiskFull: this.#ha.node.isDiskFull,
       certificates: [...ends].map(([path, expiresAtMs]) => ({ path, expiresAtMs })),

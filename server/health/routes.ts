@@ -56,7 +56,7 @@ export function healthRoutes(health: Health): Route[] {
     ),
     defineRoute("GET /health", {
       access: "open",
-      summary: "Whether the cluster can commit and this node's PostgreSQL runs, in etcd's format",
+      summary: "Whether Raft has a leader and this node's PostgreSQL runs; not whether SQL can commit",
       params: { exclude: stringParameter("With `postgresql`, this node's PostgreSQL need not run") },
       response: HEALTH_RESPONSE,
     }, ({ exclude }) => {

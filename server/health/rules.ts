@@ -54,6 +54,8 @@ const HBA_MODEL = "'host DATABASE USER NETWORK scram-sha-256'";
 export type MemberFacts = MemberJson & Partial<Examination> & {
   /** The upstream that a standby tries in vain to stream from, though nothing is wrong with the standby. */
   readonly unreached?: number | null;
+  /** Whether `ctl stop` keeps its PostgreSQL stopped. */
+  readonly isKeptStopped?: boolean;
 };
 
 /** All that the rules read. */
@@ -216,11 +218,27 @@ export const RULES: readonly Rule[] = [{
     const { id, server } = member;
     // The standbys have the same catalog.
     if (!server || id !== primary?.id) return;
+    if (server.readOnlyFile) {
+      const text = `Writes fail, because ${server.readOnlyFile} turns default_transaction_read_only on`;
+      const isAltered = server.readOnlyFile.endsWith("/postgresql.auto.conf");
+      yield problem(
+        "read_only",
+        `the primary ${member.name} is read-only`,
+        isAltered ? `${text}. Run this ${asSuperuser(member)}` : text,
+        isAltered
+          ? `${queryOn(member)} 'alter system reset default_transaction_read_only' && ${
+            queryOn(member)
+          } 'select pg_reload_conf()'`
+          : "pgraft ctl config set default_transaction_read_only=off",
+      );
+    }
     if (server.oldestXidAge > MAX_XID_AGE) {
       yield problem(
         "wraparound",
         "transaction IDs run out",
-        `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; near 2 billion PostgreSQL refuses writes`,
+        `Vacuum does not keep up. The oldest transaction ID has the age ${server.oldestXidAge}; near 2 billion PostgreSQL refuses writes. Run this ${
+          asSuperuser(member)
+        }`,
         `vacuumdb ${clientOptions(member)} --all`,
       );
     }
@@ -271,12 +289,12 @@ export const RULES: readonly Rule[] = [{
       const readers = members.filter(({ id }) => slotName(id) === name);
       const keeps = `keeps ${megabytes(slot.retained_bytes)} of WAL`;
       // PostgreSQL allows only letters, digits and underscores in the name.
-      const drop = `psql ${clientOptions(member)} -d postgres -c "select pg_drop_replication_slot('${name}')"`;
+      const drop = `${queryOn(member)} "select pg_drop_replication_slot('${name}')"`;
       if (slot.wal_status === "lost") {
         yield problem(
           "slot_lost",
           `a replication slot on ${member.name} is lost`,
-          `The slot ${name} has lost WAL that its reader needs`,
+          `The slot ${name} has lost WAL that its reader needs${managed ? "" : `. Drop it ${asSuperuser(member)}`}`,
           managed ? KEEP_SIZE : drop,
           readers.flatMap(outageOf),
         );
@@ -284,7 +302,9 @@ export const RULES: readonly Rule[] = [{
         yield warning(
           "slot",
           title,
-          `${danger}. Nobody reads the slot ${name}, which ${keeps}. If its reader is gone for good`,
+          `${danger}. Nobody reads the slot ${name}, which ${keeps}. If its reader is gone for good, run this ${
+            asSuperuser(member)
+          }`,
           drop,
         );
       } else if (slot.retained_bytes > (slot.safe_bytes ?? Infinity)) {
@@ -328,6 +348,13 @@ export const RULES: readonly Rule[] = [{
         failure ?? "Check its machine and its network, and start pgraft there",
         START_AGENT,
       );
+    } else if (member.isKeptStopped && state === "stopped") {
+      yield problem(
+        "server",
+        `an operator has stopped the server of ${name}`,
+        "It counts as lost until you start it",
+        `pgraft ctl start ${id}`,
+      );
     } else if (trouble || !isServing(member) || kind === "data" && role !== "primary" && state !== "streaming") {
       const how = isServing(member)
         ? trouble ? "is in trouble" : "is starting"
@@ -354,7 +381,7 @@ export const RULES: readonly Rule[] = [{
   },
 }, {
   check: "settings",
-  *member({ id, name, config, role_change: hook, maintenance }): Drafts {
+  *member({ id, name, config, role_change: hook, maintenance, isKeptStopped }): Drafts {
     if (config?.fault) {
       yield problem(
         "config",
@@ -376,7 +403,8 @@ export const RULES: readonly Rule[] = [{
         "maintenance",
         `maintenance is on for ${name}`,
         "It gets no clients, and is never promoted",
-        `pgraft ctl maintenance ${id} off`,
+        isKeptStopped ? `pgraft ctl start ${id}` : `pgraft ctl maintenance ${id} off`,
+        isKeptStopped ? [["server", id]] : [],
       );
     }
   },
@@ -724,7 +752,9 @@ export const RULES: readonly Rule[] = [{
         yield warning(
           "slot_failover",
           title,
-          `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. Set that option of its subscription, or stop its reader and run`,
+          `The logical slot ${slot.name} lacks failover = true, so a change of primary loses it. Set that option of its subscription, or stop its reader and run this ${
+            asSuperuser(member)
+          }`,
           `psql ${clientOptions(member)} -d ${target} -c 'ALTER_REPLICATION_SLOT "${slot.name}" (FAILOVER true)'`,
         );
       }
@@ -771,8 +801,8 @@ export const RULES: readonly Rule[] = [{
       yield warning(
         "weak_commits",
         `synchronous_commit is lowered for ${who}`,
-        "So a failover may lose those commits",
-        `psql ${clientOptions(member)} -d postgres -c ${commandWord(`alter role ${who} reset synchronous_commit`)}`,
+        `So a failover may lose those commits. Run this ${asSuperuser(member)}`,
+        `${queryOn(member)} ${commandWord(`alter role ${who} reset synchronous_commit`)}`,
       );
     }
   },
@@ -912,8 +942,17 @@ function serverLog(id: number): string {
   return `pgraft ctl logs ${id} --postgresql`;
 }
 
-function clientOptions({ host = "HOST", port, superuser = "USER" }: MemberFacts): string {
-  return `-h ${commandWord(host)} -p ${port ?? "PORT"} -U ${commandWord(superuser)}`;
+/** The superuser may have no password. It can always log in over the socket, which the next two functions use. */
+function asSuperuser({ name }: MemberFacts): string {
+  return `on ${name}, as root or as the node's OS user`;
+}
+
+function queryOn({ id }: MemberFacts): string {
+  return `pgraft ctl query -m ${id}`;
+}
+
+function clientOptions({ socketDir, port, superuser = "USER" }: MemberFacts): string {
+  return `-h ${commandWord(socketDir ?? "SOCKET_DIRECTORY")} -p ${port ?? "PORT"} -U ${commandWord(superuser)}`;
 }
 
 function doubleParameter(parameter: string, now: number): string {

@@ -34,7 +34,8 @@ export function kvRoutes(node: LocalNode): Route[] {
         const { records, count, more } = listing;
         return { kvs: records.map(kvRecordToJson), count, more, revision };
       },
-      "GET /v1/kv/:key*": async ({ key: name, stale }, { identity }) => {
+      "GET /v1/kv/:key*": async ({ key: inPath, exact_key: exact, stale }, { identity }) => {
+        const name = exact || inPath;
         const kv = node.state(KV);
         const key = textToByteString(name);
         requireKeys(identity, { key });
@@ -43,12 +44,12 @@ export function kvRoutes(node: LocalNode): Route[] {
         const detail = `The key "${name}" does not exist`;
         throw new Problem("not_found", detail, { extra: { revision } });
       },
-      "PUT /v1/kv/:key*": async ({ key: name, body }, call) => {
+      "PUT /v1/kv/:key*": async ({ key: name, exact_key: exact, body }, call) => {
         const value = parseBytesField("value", body.value, body.value_base64);
         if (value === undefined) throw new Problem("bad_request", "value: send value or value_base64");
         const ifValue = parseBytesField("if_value", body.if_value, body.if_value_base64);
         const expected = expectationOf(body.if_revision, ifValue);
-        const key = textToByteString(name);
+        const key = textToByteString(exact || name);
         const atMs = Date.now();
         const operation: KvOperation = expected
           ? { type: "compare_and_set", key, expected, value, atMs }
@@ -56,8 +57,8 @@ export function kvRoutes(node: LocalNode): Route[] {
         const result = await commitKvOperation(node, call, operation);
         return { revision: result.revision };
       },
-      "DELETE /v1/kv/:key*": async ({ key: name, if_revision: modRevision }, call) => {
-        const key = textToByteString(name);
+      "DELETE /v1/kv/:key*": async ({ key: name, exact_key: exact, if_revision: modRevision }, call) => {
+        const key = textToByteString(exact || name);
         if (modRevision === null) {
           const result = await commitKvOperation(node, call, {
             type: "delete",

@@ -119,3 +119,13 @@ Deno.test("malformed requests of the store are refused, and name their field", (
     }
     assertEquals((await ask("GET", "/v1/kv/k")).status, 404);
   }));
+
+Deno.test("the keys that a path can't hold are given in the query", () =>
+  withNode(async ({ ask }) => {
+    for (const key of [".", ".."]) {
+      const path = `/v1/kv/-?exact_key=${key}`;
+      await ask("PUT", path, { value: "v" });
+      assertEquals((await ask("GET", path)).body.key, key);
+      assertEquals((await ask("DELETE", path)).body.deleted, 1);
+    }
+  }));

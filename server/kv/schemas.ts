@@ -172,7 +172,10 @@ const MAX_RANGE = 1000;
 const DEFAULT_RANGE = 100;
 const MAX_WAIT_MS = 60_000;
 const DEFAULT_WAIT_MS = 5000;
-const KEY = { key: requiredStringParameter("The key; slashes need no escaping") };
+const KEY = {
+  key: requiredStringParameter("The key; slashes need no escaping"),
+  exact_key: stringParameter("Replaces the key of the path, which can't be `.` or `..`"),
+};
 const STALE = { stale: booleanParameter("Reads this node's own copy") };
 
 export const KV_API = {

@@ -8,6 +8,7 @@ import {
   databaseFactsOf,
   type DatabaseMoveFacts,
   hasUnloggedSequence,
+  OPERATION_TABLE,
   UNUSED_SEQUENCES,
 } from "./scripts/database_facts.ts";
 
@@ -92,7 +93,8 @@ export async function queryMoveRisks(instance: Instance, clock: Clock, from: str
       obstacles.push(...facts.obstacles.map(({ reason, text }) => ({ database, reason, text })));
       for (const [relation, parts] of Map.groupBy(facts.unlogged, ({ name }) => name)) {
         const bytes = parts.reduce((sum, one) => sum + one.bytes, 0);
-        if (bytes > 0) unlogged.push({ database, relation, bytes, cache: parts.some(({ isCache }) => isCache) });
+        if (bytes === 0 || relation === OPERATION_TABLE) continue;
+        unlogged.push({ database, relation, bytes, cache: parts.some(({ isCache }) => isCache) });
       }
     } catch (error) {
       unexamined.push({ database, why: messageOf(error) });

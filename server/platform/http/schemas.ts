@@ -84,7 +84,7 @@ export const READY_RESPONSE = responseSchema("Whether the node is ready", {
 
 export const ROLE_RESPONSE = responseSchema("Whether the node has this role", { ok: v.boolean() });
 
-export const HEALTH_RESPONSE = responseSchema("Whether the cluster can commit", {
+export const HEALTH_RESPONSE = responseSchema("This node's health, in etcd's format", {
   health: v.picklist(["true", "false"]),
   reason: v.string(),
 });

@@ -123,6 +123,9 @@ export function hasUnloggedSequence(rows: RawRows): boolean {
   return rows.some(([kind, , , extra]) => kind === "unlogged" && extra?.includes("S"));
 }
 
+/** pgraft's own unlogged table. Its row is useless on another server, so no session misses it. */
+export const OPERATION_TABLE = "pgraft._operation";
+
 /** An unlogged table or sequence. */
 interface UnloggedRelation {
   /** With its schema. A sequence that belongs to a table has that table's name. */
@@ -219,7 +222,7 @@ export function databaseFactsOf(rows: RawRows): DatabaseMoveFacts {
       name: decodeRawText(name),
       files: files.split(" ").map((one) => `${oid}/${one}`),
       bytes: unused.has(files) ? 0 : parseInt(extra),
-      isCache: isAmong(caches, name),
+      isCache: name === OPERATION_TABLE || isAmong(caches, name),
       isUsable: extra.endsWith("t"),
     })),
   };

@@ -1,5 +1,6 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
+import * as v from "valibot";
 import { present } from "../../../base/mod.ts";
 import type { ClusterJson, FindingJson } from "../../../server/ha/schemas.ts";
 import type { DoctorJson, SessionJson } from "../../../server/health/schemas.ts";
@@ -7,6 +8,7 @@ import { type CliResult, type FakeIoOptions, runMain } from "../../kits/cli/cli_
 import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { until } from "../../kits/nodes/mod.ts";
+import { untilResponse } from "../../kits/postgres/foreign_api_kit.ts";
 import {
   authorityFileOf,
   type PgCluster,
@@ -254,8 +256,51 @@ async function mendsFindings(scene: Scene): Promise<void> {
   );
   const { checks }: DoctorJson = JSON.parse(await shows(scene, "doctor --json", /forgotten/, /alter role/));
   const commands = checks.flatMap(({ findings }) => findings).map(({ command }) => command);
-  await runBesideNode(near.agent, commands.filter((one) => one.startsWith("psql")).join("\n"));
+  await runWithoutPassword(primary, commands.filter((one) => one.startsWith("pgraft ctl query")).join("\n"));
   await shows(scene, "doctor", /slots +ok/, /database +ok/);
+}
+
+/** After `pgraft init` the superuser has no password. */
+function runWithoutPassword({ agent }: PgNode, script: string): Promise<string> {
+  return runBesideNode(agent, `unset PGPASSWORD\n${script}`);
+}
+
+async function findsReadOnlyDefault(scene: Scene): Promise<void> {
+  const { primary } = scene;
+  const mend = async (): Promise<void> => {
+    const [finding] = await untilProblems(scene, `read_only ${primary.id}`);
+    await shows(scene, "status", /^Reads work on node \d, but writes are refused/);
+    await untilResponse(scene.near, "/api/v1/cluster/status", v.object({ status: v.literal("degraded") }), () => {});
+    await runWithoutPassword(primary, present(finding, "a finding").command);
+    await untilProblems(scene);
+  };
+  await shows(scene, "config set default_transaction_read_only=on", /exit 0$/);
+  await mend();
+  await primary.query("alter system set default_transaction_read_only = yes");
+  await primary.query("select pg_reload_conf()");
+  await mend();
+}
+
+async function namesFrozenReceiver(scene: Scene): Promise<void> {
+  const { far } = scene;
+  const pid = Number((await far.query("select pid from pg_stat_wal_receiver")).rows[0]?.[0]);
+  Deno.kill(pid, "SIGSTOP");
+  try {
+    await untilProblems(scene, `server ${far.id}`);
+    await shows(scene, "status", `node${far.id} +standby +\\w+ +running`, /gets no confirmations/);
+  } finally {
+    Deno.kill(pid, "SIGCONT");
+  }
+  await untilProblems(scene);
+}
+
+async function takesDotKeys(scene: Scene): Promise<void> {
+  for (const key of [".", ".."]) {
+    await shows(scene, `kv put ${key} dots`, /exit 0$/);
+    await shows(scene, `kv get ${key}`, /^dots/);
+    await shows(scene, `kv delete ${key}`, /exit 0$/);
+    await shows(scene, `kv get ${key}`, /does not exist/);
+  }
 }
 
 async function reportsWithoutSecrets(scene: Scene): Promise<void> {
@@ -355,7 +400,10 @@ Deno.test("an operator who looks for trouble through one node", (t) =>
           await run({ cluster, primary, near, far });
         },
       });
-    await step("mends the doctor's findings with its commands", mendsFindings, "psql");
+    await step("mends the doctor's findings with its commands", mendsFindings);
+    await step("learns of a read-only default, and mends it", findsReadOnlyDefault);
+    await step("learns which standby's WAL receiver is frozen", namesFrozenReceiver);
+    await step("uses the keys . and ..", takesDotKeys);
     // On a busy machine a failover would end the sessions that the steps look at.
     await step("is told of a pause", async (scene) => {
       await shows(scene, "pause", /exit 0$/);

@@ -43,6 +43,7 @@ const SERVER: ServerFacts = {
   nextXid: 1,
   oldestXidAge: 9,
   isArchiveFailing: false,
+  readOnlyFile: null,
 };
 
 /** How a cluster differs from a healthy one whose primary is n1. */
@@ -68,6 +69,7 @@ export function measuredWith({ measured, server }: FactsChange = {}): Examinatio
     system: "",
     nowMs: FACTS_MS,
     superuser: "postgres",
+    socketDir: "/run/pg",
     settings: {},
     disks: [],
     isRaftDiskFull: false,
