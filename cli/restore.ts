@@ -1,5 +1,6 @@
 import { messageOf, parseDurationMs, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
-import type { OpenPreview, RestoreOptions } from "../server/backup/restore.ts";
+import type { OpenPreview } from "../server/backup/preview.ts";
+import type { RestoreOptions } from "../server/backup/restore.ts";
 import {
   type CliCommand,
   type CliContext,

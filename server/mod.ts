@@ -4,7 +4,8 @@
  *
  * @module
  */
-export { previewRestore, restoreLocalNode } from "./backup/restore.ts";
+export { previewRestore } from "./backup/preview.ts";
+export { restoreLocalNode } from "./backup/restore.ts";
 export { reportAdoption } from "./ha/local_postgres.ts";
 export { checkHost, dropRootPrivileges } from "./members/host_checks.ts";
 export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";

@@ -72,11 +72,16 @@ export function backupKeys(id: string): {
   };
 }
 
+/** What is in the archive is wrong or missing. A target that is away, or a lack of room, is no damage. */
+export class ArchiveDamage extends Error {
+  override readonly name = "ArchiveDamage";
+}
+
 /** Reads an object that must exist. */
 export async function readObject(store: ObjectStore, key: string): Promise<Bytes> {
   const bytes = await store.read(key);
   if (bytes !== null) return bytes;
-  throw new Error(
+  throw new ArchiveDamage(
     `The archive lacks ${key}. If it has not just expired, find out who removes objects, and make a full backup`,
   );
 }

@@ -47,6 +47,8 @@ interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" |
   readonly maxRate: number;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
+  /** Gets a sentence that names a page with a wrong checksum. The backup goes on unless it throws. */
+  readonly onBadPage: (text: string) => void;
 }
 
 /** The part that is being filled. */

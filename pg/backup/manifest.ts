@@ -1,7 +1,7 @@
 import { createHash } from "node:crypto";
 import * as v from "valibot";
 import { decodeJson, encodeJson } from "../../base/mod.ts";
-import { backupKeys, type BaseBackup, type ObjectStore, readObject } from "../archive/mod.ts";
+import { ArchiveDamage, backupKeys, type BaseBackup, type ObjectStore, readObject } from "../archive/mod.ts";
 import type { ConfigVersion } from "../cluster/mod.ts";
 import type { BackupListing, Piece } from "../instance/mod.ts";
 
@@ -59,7 +59,7 @@ export async function readManifest(
   const key = backupKeys(id).manifest;
   const bytes = await readObject(store, key);
   if (digestOf(bytes) !== manifestDigest) {
-    throw new Error(
+    throw new ArchiveDamage(
       `The object ${key} is not the one in the catalog, so it may be forged. Find out who writes to the target, and make a full backup`,
     );
   }

@@ -1,6 +1,6 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
 import { forEachInParallel, type Lsn, numbersBetween, readFully } from "../../base/mod.ts";
-import { backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
+import { ArchiveDamage, backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
 import {
   type Binaries,
   type FilePieces,
@@ -40,11 +40,16 @@ export interface RestoreSite {
   readonly onProgress: BackupProgress;
 }
 
+/** A restore does not fit on its disk. */
+export class NoRoom extends Error {
+  override readonly name = "NoRoom";
+}
+
 /** Throws unless a directory's disk has room for so many bytes, and a reserve. */
 export async function requireRestoreRoom({ dataDir: directory, purpose }: RestoreSite, bytes: number): Promise<void> {
   const freeBytes = await freeBytesAt(directory);
   if (freeBytes >= bytes + RESERVE_BYTES[purpose]) return;
-  throw new Error(
+  throw new NoRoom(
     `The restore needs ${Math.ceil((bytes + RESERVE_BYTES[purpose]) / MB)} MB in ${dirname(directory)}, and ${
       Math.floor(freeBytes / MB)
     } MB are free: free some, or use another machine`,
@@ -177,7 +182,7 @@ export async function verifyPageChecksums(site: RestoreSite): Promise<number> {
       length = await readFully(file, buffer);
       for (let at = 0; at + DATA_PAGE_BYTES <= length; at += DATA_PAGE_BYTES, block++, pages++) {
         if (hasValidChecksum(new Int32Array(buffer.buffer, at, DATA_PAGE_BYTES / 4), block)) continue;
-        throw new Error(
+        throw new ArchiveDamage(
           `Block ${block} of ${path} has a wrong checksum. Check the disk of the member that made the backup, clone it anew, and make a full backup`,
         );
       }

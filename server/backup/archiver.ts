@@ -13,7 +13,8 @@ import {
 import { logger } from "../platform/observe/logger.ts";
 import { moveSlot, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import { archivingMembers, type BackupMember, generateBackupKey, type ServingCopy } from "./member.ts";
-import { ARCHIVES_FOLDER, type TargetCheck } from "./target.ts";
+import { ARCHIVES_FOLDER } from "./target.ts";
+import type { TargetCheck } from "./target_check.ts";
 
 /** How long a segment that no member gives is waited for. All later WAL waits with it. */
 const MISSING_WAIT_MS = 300_000;
@@ -73,7 +74,7 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
   if (own && own.marker !== archive?.marker) return await beginArchive(member, copy, own);
   if (!archive) return;
   if (archive.epoch !== epoch) return await member.propose({ type: "resume", epoch, history });
-  const { maxBacklogBytes } = member.node.config.backup;
+  const { maxBacklogBytes } = member.settings;
   const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn ?? 0;
   const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, segmentBytes);
   const keptLsn = await firstPresentLsn(member, copy, archive.position.lsn, limitLsn);

@@ -76,7 +76,7 @@ function wantedSegments(member: BackupMember, copy: ServingCopy, endLsn: Lsn): n
   const [own, users] = [numberOf(archive?.position.lsn), numberOf(command?.lsn)];
   const first = Math.max(
     Math.min(own, users),
-    numberOf(backlogStartLsn(endLsn, member.node.config.backup.maxBacklogBytes, copy.segmentBytes)),
+    numberOf(backlogStartLsn(endLsn, member.settings.maxBacklogBytes, copy.segmentBytes)),
   );
   return [...numbersBetween(first, numberOf(endLsn))].filter((segment) => segment >= own || segment < commandEnd);
 }

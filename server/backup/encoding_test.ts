@@ -13,10 +13,10 @@ const ENCODINGS = [false, true].flatMap((encrypts) =>
 );
 const TEXT = new TextEncoder().encode("a row ".repeat(12));
 
-function encodingOf(protection: Partial<Protection>, marker = "marker"): ObjectEncoding {
+function encodingOf(protection: Partial<Protection>): ObjectEncoding {
   return {
     compress: true,
-    sealer: new Sealer(marker, () => ({ keys: [KEY], encrypts: false, waivers: null, ...protection })),
+    sealer: new Sealer(() => ({ keys: [KEY], encrypts: false, waivers: null, ...protection })),
   };
 }
 
@@ -70,8 +70,6 @@ Deno.test("only the key in use proves an object, unless an operator waives that"
   const none = { oldKeys: false, unverified: false };
   const [oldKeys, unverified] = [{ ...none, oldKeys: true }, { ...none, unverified: true }];
   const cases: [string, boolean, ObjectEncoding, RegExp][] = [
-    ["a", false, encodingOf({}, "another marker"), /damaged or forged/],
-    ["a", false, encodingOf({ waivers: unverified }, "another marker"), /damaged or forged/],
     ["a", false, encodingOf({ keys: [other] }), /unknown key.*who writes to the target$/],
     ["a", false, encodingOf({ keys: [], waivers: none }), /may be forged.*add --unverified/],
     ["a", false, encodingOf({ keys: [other], waivers: oldKeys }), /unknown key/],

@@ -1,27 +1,18 @@
-import { basename, dirname, join } from "node:path";
-import { formatLsn, messageOf, nullIfMissing, pollUntil, withTimeout } from "../../base/mod.ts";
+import { formatLsn, messageOf, pollUntil, withTimeout } from "../../base/mod.ts";
 import {
   activeBackupJob,
   type BackupJob,
   backupKeys,
   type BaseBackup,
-  commonBackupPolicy,
   createJsonObject,
-  dueBackupTask,
-  expiredBackups,
-  failedBackupJobs,
   findBackup,
   headOfHistory,
   newestBackup,
-  oldestNeededLsn,
   planRestore,
   readArchiveContent,
   removeBackupObjects,
-  removeLateBackups,
-  removeNeedlessWal,
   timelineEndLsn,
   type WalArchive,
-  whyNotDelete,
 } from "../../pg/archive/mod.ts";
 import {
   type BackupProgress,
@@ -29,121 +20,21 @@ import {
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
-  type TemporaryServerSite,
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
 import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
-import type { LocalPostgres } from "../ha/local_postgres.ts";
-import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { archivingMembers, type BackupMember, type ServingCopy } from "./member.ts";
-import type { BackupTarget, TargetCheck } from "./target.ts";
+import type { BackupMember } from "./member.ts";
+import { temporarySiteOf } from "./sites.ts";
+import type { BackupTarget } from "./target.ts";
+import type { TargetCheck } from "./target_check.ts";
 
-/** A standby that has more to replay makes no backup. */
-const MAX_STANDBY_LAG_BYTES = 256 * 1024 ** 2;
-const CHECKPOINT_TIMEOUT_MS = 3_600_000;
-/** A job fails when its member has been away for this long. */
-const MEMBER_WAIT_MS = 15_000;
-const TAIL_CLEANUP_INTERVAL_MS = 15_000;
 const POLL_MS = 20;
 const PROGRESS_INTERVAL_MS = 1000;
 const CONNECT_TIMEOUT_MS = 30_000;
 const REPLAY_WAIT_MS = 120_000;
 const ARCHIVE_WAIT_MS = 3_600_000;
 const LOG = logger("backup");
-/** The numbers of the sockets. Number 1 is that of a new database's first start. */
-const SOCKET_NUMBERS = { test: 2, preview: 3 };
-
-/** Prefers a standby. After a failure, such as too little room, the next member has its turn. */
-function chooseMember(member: BackupMember, archive: WalArchive, { task }: BackupJob): number {
-  const { ha, node } = member;
-  const replayed = (id: number): number => ha.reports.report(id)?.replayLsn ?? 0;
-  const standbys = archivingMembers(ha.state()).filter((id) => {
-    const report = member.state().targets[id];
-    return member.roleIn(archive.epoch, id) === "standby" && !ha.state().members.get(id)?.maintenance &&
-      report?.kind === "usable" && report.marker === archive.marker &&
-      archive.position.lsn - replayed(id) <= MAX_STANDBY_LAG_BYTES;
-  });
-  const failed = failedBackupJobs(archive, task.kind === "test" ? "test" : "backup").map((job) => job.member);
-  return [...standbys, node.id].sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b))[0] ?? node.id;
-}
-
-async function assign(member: BackupMember, copy: ServingCopy, archive: WalArchive, job: BackupJob): Promise<void> {
-  const chosen = chooseMember(member, archive, job);
-  // A standby's backup starts at the last checkpoint that it has replayed.
-  if (job.task.kind !== "test" && chosen !== member.node.id) {
-    await member.local.instance.checkpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS });
-  }
-  await member.propose({
-    type: "assign",
-    epoch: copy.epoch,
-    id: job.id,
-    member: chosen,
-    checkpointLsn: await member.walEnd(copy),
-  });
-}
-
-/** What the primary does about jobs and old backups. */
-export class Scheduler {
-  readonly #member: BackupMember;
-  readonly #targets: TargetCheck;
-  /** When the member of the running job was last there. */
-  #seen = { job: "", atMs: 0 };
-  #removedLsn = 0;
-  #tailsDueMs = 0;
-
-  constructor(member: BackupMember, targets: TargetCheck) {
-    this.#member = member;
-    this.#targets = targets;
-  }
-
-  /** Starts, assigns and watches jobs, and lets backups expire. */
-  async run(copy: ServingCopy): Promise<void> {
-    const member = this.#member;
-    const { ha, node: { clock } } = member;
-    const { archive } = member.state();
-    if (archive?.epoch !== copy.epoch) return;
-    const job = activeBackupJob(archive);
-    const atMs = Date.now();
-    if (job === null) {
-      const policy = commonBackupPolicy(member.state(), archivingMembers(ha.state()));
-      if (policy === null) return;
-      const ids = expiredBackups(archive, policy, atMs);
-      if (ids.length > 0 && whyNotDelete(archive, ids) === null) return await member.propose({ type: "delete", ids });
-      const task = dueBackupTask(archive, policy, atMs);
-      if (task) await member.propose({ type: "request", task, atMs });
-      return;
-    }
-    if (job.state === "waiting") return await assign(member, copy, archive, job);
-    const isThere = ha.state().members.has(job.member) && ha.reports.report(job.member) !== null &&
-      !ha.reports.isLost(job.member);
-    if (isThere || this.#seen.job !== job.id) this.#seen = { job: job.id, atMs: clock.nowMs() };
-    if (clock.nowMs() - this.#seen.atMs >= MEMBER_WAIT_MS) {
-      await member.propose({ type: "fail", id: job.id, atMs, text: `Node ${job.member} has gone` });
-    }
-  }
-
-  /** Removes the objects which the cluster's state no longer needs. */
-  async cleanUp({ epoch }: ServingCopy): Promise<void> {
-    const { archive } = this.#member.state();
-    if (archive?.epoch !== epoch || archive.trouble !== null) return;
-    const target = await this.#targets.require(archive);
-    const store = target.archive(archive.id);
-    for (const id of archive.garbage) {
-      await removeBackupObjects(store, id);
-      await target.confirm();
-      await this.#member.propose({ type: "removed", id });
-    }
-    const neededLsn = oldestNeededLsn(archive);
-    if (this.#removedLsn !== neededLsn) await removeNeedlessWal(store, archive, "wal");
-    this.#removedLsn = neededLsn;
-    const nowMs = this.#member.node.clock.nowMs();
-    if (nowMs < this.#tailsDueMs) return;
-    this.#tailsDueMs = nowMs + TAIL_CLEANUP_INTERVAL_MS;
-    await removeNeedlessWal(store, archive, "tail");
-    await removeLateBackups(store, archive);
-  }
-}
 
 /** A job on the member that runs it. */
 interface Work {
@@ -172,7 +63,8 @@ async function waitFor<T>(
 
 async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
   const { member, job, archive, target, signal, onProgress } = work;
-  const { postgresql: { dataDir, superuser }, backup: { maxRate } } = member.node.config;
+  const { dataDir, superuser } = member.node.config.postgresql;
+  const { maxRate } = member.settings;
   const { history } = await waitFor(work, "the checkpoint to be replayed", REPLAY_WAIT_MS, async () => {
     const copy = await member.servingCopy();
     return copy?.epoch === job.epoch && await member.walEnd(copy) >= job.checkpointLsn ? copy : null;
@@ -193,6 +85,7 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
     maxRate,
     signal,
     onProgress,
+    onBadPage: () => {},
     requestedAtMs: job.createdAtMs,
     major: member.local.binaries.major,
     config: newestConfig(member.ha.state()),
@@ -316,24 +209,4 @@ export async function runOwnJob(member: BackupMember, targets: TargetCheck): Pro
     const hasFailed = member.state().archive?.jobs.some((one) => one.id === id && one.state === "failed");
     if (hasFailed) await removeBackupObjects((await targets.require(archive)).archive(archive.id), id);
   }
-}
-
-/** Where a node keeps a temporary copy: beside its data directory. */
-export async function temporarySiteOf(
-  config: NodeConfig,
-  { instance, binaries }: LocalPostgres,
-  use: "test" | "preview",
-): Promise<Omit<TemporaryServerSite, "signal" | "onProgress">> {
-  const socketDir = instance.data.socketDir;
-  const { dataDir, parameters } = config.postgresql;
-  const real = await nullIfMissing(Deno.realPath(dataDir)) ??
-    join(await Deno.realPath(dirname(dataDir)), basename(dataDir));
-  return {
-    binaries,
-    socketDir,
-    parameters,
-    port: SOCKET_NUMBERS[use],
-    purpose: "temporary",
-    dataDir: `${real}.pgraft-${use}`,
-  };
 }

@@ -55,6 +55,11 @@ export class BackupMember {
     this.node = ha.node;
   }
 
+  /** `[backup]`, as it is in force on this member. */
+  get settings(): NodeConfig["backup"] {
+    return this.node.config.backup;
+  }
+
   state(): ArchiveState {
     return this.node.state(ARCHIVE);
   }

@@ -8,7 +8,7 @@ import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
 import { encodeJson, present } from "../../base/mod.ts";
-import { BACKUP_KEYS_FILE, type BackupKey, type Bytes, type ObjectStore } from "../../pg/archive/mod.ts";
+import { ArchiveDamage, BACKUP_KEYS_FILE, type BackupKey, type Bytes, type ObjectStore } from "../../pg/archive/mod.ts";
 import { KEY_ID_BYTES } from "./member.ts";
 
 /** The first byte. The key's ID and the nonce follow. */
@@ -17,7 +17,7 @@ const NONCE_AT = 1 + KEY_ID_BYTES;
 const HEADER_BYTES = NONCE_AT + 12;
 const TAG_BYTES = 16;
 /** An archive's identity and its histories outlive a key. They only point to objects that need their own proof. */
-const OUTLIVES_KEY = /^archives\/|^[^/]+\/history\//;
+const OUTLIVES_KEY = /^archives\/[^/.]+$|^[^/]+\/history\//;
 const EMPTY = new Uint8Array();
 /** Compression runs on the node's event loop, so it gives way after each block. */
 const BLOCK_BYTES = 512 * 1024;
@@ -46,7 +46,7 @@ export interface Protection {
 
 /** The error for an object that fails a check. */
 function damagedObject(name: string, cause?: unknown): Error {
-  return new Error(
+  return new ArchiveDamage(
     `The object ${name} is damaged or forged. Check the target's storage and who can write to it, and make a full backup`,
     { cause },
   );
@@ -70,13 +70,10 @@ function whyOld(id: string, isAsked: boolean): string {
 
 /** Seals and opens the objects of one target. */
 export class Sealer {
-  readonly #marker: string;
   readonly #protection: () => Protection;
   readonly #derived = new Map<string, CryptoKey>();
 
-  /** With another `marker`, no object has a valid proof. */
-  constructor(marker: string, protection: () => Protection) {
-    this.#marker = marker;
+  constructor(protection: () => Protection) {
     this.#protection = protection;
   }
 
@@ -101,7 +98,7 @@ export class Sealer {
     const key = keys.find((one) => one.id === id);
     if (!key) {
       if (isPlain && waivers?.unverified) return plain;
-      throw new Error(`The object ${name} ${whyUnknown(id, isPlain, waivers !== null)}`);
+      throw new ArchiveDamage(`The object ${name} ${whyUnknown(id, isPlain, waivers !== null)}`);
     }
     const hidden = await crypto.subtle.decrypt(
       cipherOf(name, bytes.subarray(0, HEADER_BYTES), plain),
@@ -111,7 +108,7 @@ export class Sealer {
       throw damagedObject(name, cause);
     });
     if (key !== keys.at(-1) && !waivers?.oldKeys && !OUTLIVES_KEY.test(name)) {
-      throw new Error(`The object ${name} ${whyOld(id, waivers !== null)}`);
+      throw new ArchiveDamage(`The object ${name} ${whyOld(id, waivers !== null)}`);
     }
     return isPlain ? plain : new Uint8Array(hidden);
   }
@@ -121,7 +118,8 @@ export class Sealer {
       {
         name: "HKDF",
         hash: "SHA-256",
-        salt: new TextEncoder().encode(this.#marker),
+        // The secret is random, so it needs no salt, which could be lost.
+        salt: EMPTY,
         info: new TextEncoder().encode("pgraft backup key"),
       },
       await crypto.subtle.importKey("raw", Uint8Array.fromHex(secret), "HKDF", false, ["deriveKey"]),

@@ -21,10 +21,12 @@ import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { CommandHandover } from "./archive_command.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import { WalBacklog } from "./backlog.ts";
-import { runOwnJob, Scheduler, temporarySiteOf } from "./jobs.ts";
+import { runOwnJob } from "./jobs.ts";
 import { BackupMember, keepKeys, type ServingCopy } from "./member.ts";
+import { Scheduler } from "./scheduler.ts";
 import type { BackupsJson } from "./schemas.ts";
-import { TargetCheck } from "./target.ts";
+import { temporarySiteOf } from "./sites.ts";
+import { TargetCheck } from "./target_check.ts";
 
 const INTERVAL_MS = 1000;
 /** A step fails a few times in each failover. */
@@ -142,12 +144,12 @@ export class BackupService {
 
   /** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
   readonly copyFromArchive: AgentPorts["copyFromArchive"] = async (epoch, dataDir, signal) => {
-    const { ha, node, local: { binaries } } = this.#member;
+    const { ha, local: { binaries } } = this.#member;
     const { archive } = this.#member.state();
     const backup = archive && trustedBackup(archive);
     const grant = grantOf(ha.state(), epoch);
     if (
-      !node.config.backup.useForClones || !backup || backup.timeline !== grant?.timeline ||
+      !this.#member.settings.useForClones || !backup || backup.timeline !== grant?.timeline ||
       this.#copiedEpoch === epoch || backup.startLsn < (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
     ) return false;
     this.#copiedEpoch = epoch;
@@ -169,7 +171,7 @@ export class BackupService {
   };
 
   #isOn({ archive, command }: ArchiveState): boolean {
-    return this.#member.node.config.backup.target !== null || archive !== null || command !== null;
+    return this.#member.settings.target !== null || archive !== null || command !== null;
   }
 
   async #repeat(task: string, step: Step): Promise<void> {

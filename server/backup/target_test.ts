@@ -18,8 +18,8 @@ import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { findRestorePlan } from "./find_plan.ts";
 import { BackupMember, generateBackupKey } from "./member.ts";
-import { findRestorePlan } from "./restore.ts";
 import {
   accessTarget,
   ARCHIVES_FOLDER,
@@ -27,8 +27,8 @@ import {
   createTargetMarker,
   requireWritableTarget,
   type TargetAccess,
-  TargetCheck,
 } from "./target.ts";
+import { TargetCheck } from "./target_check.ts";
 
 const CONFIG = await configFrom({ args: MINIMAL_ARGS });
 const KEYS = [generateBackupKey()];

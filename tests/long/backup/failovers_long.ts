@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { formatLsn, numbersBetween, present } from "../../../base/mod.ts";
 import { headOfHistory } from "../../../pg/archive/mod.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
-import { findRestorePlan } from "../../../server/backup/restore.ts";
+import { findRestorePlan } from "../../../server/backup/find_plan.ts";
 import { accessTarget } from "../../../server/backup/target.ts";
 import type { NodeConfig } from "../../../server/platform/config/node_config.ts";
 import {

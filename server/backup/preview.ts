@@ -1,0 +1,62 @@
+import { join } from "node:path";
+import { systemClock, withTimeout } from "../../base/mod.ts";
+import {
+  checkRestoreSite,
+  removeTemporaryCopy,
+  requireRestoreRoom,
+  restoreDatabase,
+  startTemporaryServer,
+  type TemporaryServer,
+  type TemporaryServerSite,
+} from "../../pg/backup/mod.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { describeState, prepare, type RestoreOptions } from "./restore.ts";
+
+const ROOM_INTERVAL_MS = 5000;
+/** A preview that was forgotten gives its room back. */
+const MAX_PREVIEW_MS = 7 * 86_400_000;
+
+/** How to connect to a preview. */
+export interface OpenPreview {
+  readonly socketDir: string;
+  readonly port: number;
+  readonly superuser: string;
+  /** Its state, in words. */
+  readonly text: string;
+}
+
+async function keepOpen(server: TemporaryServer, site: TemporaryServerSite): Promise<void> {
+  const limits = { clock: systemClock(), timeoutMs: ROOM_INTERVAL_MS, signal: site.signal };
+  for (let leftMs = MAX_PREVIEW_MS; leftMs > 0 && !site.signal.aborted; leftMs -= ROOM_INTERVAL_MS) {
+    await requireRestoreRoom(site, 0);
+    const ended = await withTimeout(server.ended, limits);
+    if (ended) throw new Error(`The preview's PostgreSQL has ended: ${ended.value}`);
+  }
+}
+
+/** Opens a past state read-only beside this machine's node, until the signal. Then the copy is removed. */
+export async function previewRestore(
+  config: NodeConfig,
+  options: RestoreOptions,
+  onOpen: (preview: OpenPreview) => Promise<void>,
+): Promise<void> {
+  using stack = new DisposableStack();
+  const prepared = await prepare(config, options, stack);
+  const { plan, manifest, site } = prepared;
+  if (options.isDryRun) return await checkRestoreSite(manifest, site);
+  try {
+    const text = describeState(await restoreDatabase(plan, manifest, site));
+    await Deno.writeTextFile(join(site.dataDir, "standby.signal"), "");
+    await using server = await startTemporaryServer(
+      site,
+      { hot_standby: "on", wal_retrieve_retry_interval: "1h" },
+      null,
+    );
+    if (await server.untilReady()) {
+      await onOpen({ socketDir: site.socketDir, port: site.port, superuser: manifest.superuser, text });
+    }
+    await keepOpen(server, site);
+  } finally {
+    await removeTemporaryCopy(site.dataDir);
+  }
+}
