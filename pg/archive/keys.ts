@@ -61,6 +61,7 @@ export function backupKeys(id: string): {
   readonly entry: string;
   readonly folder: string;
   readonly manifest: string;
+  readonly manifestCopy: string;
   readonly part: (number: number) => string;
 } {
   const folder = `base/${id}`;
@@ -68,6 +69,7 @@ export function backupKeys(id: string): {
     entry: `catalog/${id}`,
     folder,
     manifest: `${folder}/manifest`,
+    manifestCopy: `${folder}/manifest.copy`,
     part: (number) => `${folder}/${hex(number, 8)}`,
   };
 }

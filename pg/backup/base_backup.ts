@@ -21,7 +21,7 @@ import {
   percentOf,
   readManifest,
 } from "./manifest.ts";
-import { DATA_PAGE_BYTES, databaseOfMainFork, isPageUnchanged } from "./unpack.ts";
+import { DATA_PAGE_BYTES, databaseOfMainFork, findBadPage, isPageUnchanged } from "./pages.ts";
 
 const PART_BYTES = 8 * 1024 * 1024;
 const READ_BYTES = 1024 * 1024;
@@ -29,6 +29,8 @@ const READ_BYTES = 1024 * 1024;
 const MAX_PIECES = 512;
 const INDEX_BYTES = 1024 * 1024;
 const MAX_UPLOADS = 4;
+/** Each takes a second to confirm, and more would tell nothing new. */
+const MAX_BAD_PAGES = 10;
 /** The start includes a checkpoint. */
 const STATEMENT_TIMEOUT_MS = 3_600_000;
 
@@ -81,7 +83,7 @@ function keepChanges(part: Part, { path, offset, data }: Piece, knownBytes: numb
 
 /**
  * `known` has the parent's sizes of the files whose pages tell when they changed. `sizes` receives those that were
- * read.
+ * read. `checkedLsn` is the backup's start, or null if pages can't be checked.
  */
 async function* readParts(
   options: BaseBackupOptions,
@@ -89,15 +91,21 @@ async function* readParts(
   known: ReadonlyMap<string, number>,
   sizes: Map<string, number>,
   spare: Part["buffer"][],
+  checkedLsn: Lsn | null,
 ): AsyncGenerator<Part> {
   const { dataDir, signal, maxRate, parent } = options;
   const totalBytes = totalBytesOf(listed);
-  let [part, doneBytes, dueMs] = [emptyPart(spare), 0, CLOCK.nowMs()];
+  let [part, doneBytes, badPages, dueMs] = [emptyPart(spare), 0, 0, CLOCK.nowMs()];
   const buffer = new Uint8Array(READ_BYTES);
   for (const { path, bytes } of listed) {
     // A relation's later growth is in the WAL. Other files may have been replaced by longer ones.
     for await (const piece of readPieces(dataDir, path, buffer, databaseOfMainFork(path) === null ? Infinity : bytes)) {
       signal.throwIfAborted();
+      const bad = checkedLsn !== null && badPages < MAX_BAD_PAGES && await findBadPage(dataDir, piece, checkedLsn);
+      if (bad) {
+        badPages += 1;
+        options.onBadPage(bad);
+      }
       const { length } = piece.data;
       keepChanges(part, piece, known.get(path) ?? 0, parent?.startLsn ?? 0);
       sizes.set(path, piece.offset + length);
@@ -133,7 +141,9 @@ async function refuseNewTablespace({ dataDir, requestedAtMs }: BaseBackupOptions
 /** Copies a running server's files into the archive. The caller enters it in the catalog once its WAL is there. */
 export async function copyBaseBackup(
   options: BaseBackupOptions,
-): Promise<Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest">> {
+): Promise<
+  Pick<BaseBackup, "parent" | "startLsn" | "endLsn" | "databaseBytes" | "manifestDigest"> & { readonly parts: number }
+> {
   const { id, store, dataDir, session, major, superuser, config, parent } = options;
   const control = await readControl(dataDir);
   if (typeof control === "string") {
@@ -143,7 +153,7 @@ export async function copyBaseBackup(
   const former = parent && await readManifest(store, parent);
   const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
   const rows = await session.run<{ oid: string; xmin: string }>(
-    "select oid::pg_catalog.text, xmin::pg_catalog.text from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1",
+    "select oid::pg_catalog.text, xmin::pg_catalog.text from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1 and pg_catalog.current_setting('segment_size') = '1GB'",
     [String(DATA_PAGE_BYTES)],
     STATEMENT_TIMEOUT_MS,
   );
@@ -156,7 +166,7 @@ export async function copyBaseBackup(
   const spare: Part["buffer"][] = [];
   let parts = 0;
   await forEachInParallel(
-    readParts(options, listing.files, known, sizes, spare),
+    readParts(options, listing.files, known, sizes, spare, hasChecksums && rows.length > 0 ? backup.startLsn : null),
     MAX_UPLOADS,
     async ({ buffer, bytes, pieces }) => {
       await store.create(keys.part(parts++), encodePart(buffer, bytes, pieces));
@@ -186,6 +196,7 @@ export async function copyBaseBackup(
     parent: parent && known.size > 0 ? parent.id : null,
     startLsn: backup.startLsn,
     endLsn,
+    parts,
     databaseBytes: totalBytesOf(files),
   };
 }

@@ -44,19 +44,31 @@ function digestOf(bytes: Uint8Array): string {
   return createHash("sha256").update(bytes).digest("hex");
 }
 
-/** Stores a backup's manifest, and returns its digest for the catalog. */
+/** Stores a backup's manifest twice, since no part is of use without it. Returns its digest for the catalog. */
 export async function createManifest(store: ObjectStore, id: string, manifest: BackupManifest): Promise<string> {
   const bytes = encodeJson(manifest);
   await store.create(backupKeys(id).manifest, bytes);
+  await store.create(backupKeys(id).manifestCopy, bytes);
   return digestOf(bytes);
 }
 
-/** Reads the manifest that a backup's entry in the catalog names. */
+/** Reads the manifest that a backup's entry in the catalog names, or its copy if it is missing or damaged. */
 export async function readManifest(
   store: ObjectStore,
   { id, manifestDigest }: Pick<BaseBackup, "id" | "manifestDigest">,
 ): Promise<BackupManifest> {
-  const key = backupKeys(id).manifest;
+  const { manifest, manifestCopy } = backupKeys(id);
+  try {
+    return await readManifestAt(store, manifest, manifestDigest);
+  } catch (first) {
+    if (!(first instanceof ArchiveDamage)) throw first;
+    return await readManifestAt(store, manifestCopy, manifestDigest).catch((second) => {
+      throw second instanceof ArchiveDamage ? first : second;
+    });
+  }
+}
+
+async function readManifestAt(store: ObjectStore, key: string, manifestDigest: string): Promise<BackupManifest> {
   const bytes = await readObject(store, key);
   if (digestOf(bytes) !== manifestDigest) {
     throw new ArchiveDamage(

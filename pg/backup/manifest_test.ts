@@ -15,19 +15,23 @@ const MANIFEST: BackupManifest = {
   parts: 1,
 };
 
-Deno.test("a manifest must be the catalog's, and have the right shape", async () => {
-  let stored: Uint8Array<ArrayBuffer> | null = null;
+Deno.test("a manifest or its copy must be the catalog's, and have the right shape", async () => {
+  const stored = new Map<string, Uint8Array<ArrayBuffer>>();
   const store: ObjectStore = {
-    create(_key, bytes): Promise<"created"> {
-      stored = bytes;
+    create(key, bytes): Promise<"created"> {
+      stored.set(key, bytes);
       return Promise.resolve("created");
     },
-    read: () => Promise.resolve(stored),
+    read: (key) => Promise.resolve(stored.get(key) ?? null),
     list: () => Promise.resolve([]),
     remove: () => Promise.resolve(),
   };
   const read = (manifestDigest: string): Promise<BackupManifest> => readManifest(store, { id: "1", manifestDigest });
   const good = await createManifest(store, "1", MANIFEST);
+  assertEquals(await read(good), MANIFEST);
+  stored.set("base/1/manifest", Uint8Array.of(1));
+  assertEquals(await read(good), MANIFEST);
+  stored.delete("base/1/manifest");
   assertEquals(await read(good), MANIFEST);
   const other = await createManifest(store, "1", { ...MANIFEST, parts: -1 });
   await assertRejects(() => read(good), Error, "base/1/manifest is not the one in the catalog");

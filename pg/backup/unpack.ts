@@ -1,5 +1,5 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
-import { forEachInParallel, type Lsn, numbersBetween, readFully } from "../../base/mod.ts";
+import { forEachInParallel, numbersBetween, readFully } from "../../base/mod.ts";
 import { ArchiveDamage, backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
 import {
   type Binaries,
@@ -15,20 +15,14 @@ import {
   writePieces,
 } from "../instance/mod.ts";
 import { type BackupManifest, type BackupProgress, decodePart, percentOf, readManifest } from "./manifest.ts";
+import { DATA_PAGE_BYTES, firstCheckedBlock, hasValidChecksum } from "./pages.ts";
 
 const MAX_DOWNLOADS = 4;
 const MB = 1024 * 1024;
 /** A restore ends before less than this is free. A temporary copy shares the disk with a running node. */
 const RESERVE_BYTES = { node: 256 * MB, temporary: 1024 * MB };
 const SYNC_TIMEOUT_MS = 86_400_000;
-/** The size of a page of a table or index. */
-export const DATA_PAGE_BYTES = 8192;
-const PAGES_PER_FILE = 131_072;
 const READ_BYTES = 1024 * 1024;
-const RELATION = /^(?:global|(?:base|pg_tblspc\/\d+\/PG_\w+)\/(\d+))\/\d+(_[a-z]+)?(?:\.(\d+))?$/;
-const FNV_PRIME = 16_777_619;
-/** The checksum is the low half of this 32-bit word of a page. */
-const CHECKSUM_WORD = 2;
 
 /** Where a backup is restored. */
 export interface RestoreSite {
@@ -123,65 +117,21 @@ export async function syncRestoredData({ binaries, dataDir, signal }: RestoreSit
   if (code !== 0) throw new Error(`${dataDir} could not be synced: ${stderr.trim()}. Check the disk`);
 }
 
-/** The start values of the 32 sums, which are part of PostgreSQL's page format. */
-// deno-fmt-ignore
-const SEEDS = [
-  0x5b1f36e9, 0xb8525960, 0x02ab50aa, 0x1de66d2a, 0x79ff467a, 0x9bb9f8a3, 0x217e7cd2, 0x83e13d2c,
-  0xf8d4474f, 0xe39eb970, 0x42c6ae16, 0x993216fa, 0x7b093b5d, 0x98daff3c, 0xf718902a, 0x0b1c9cdb,
-  0xe58f764b, 0x187636bc, 0x5d7b3bb1, 0xe73de7de, 0x92bec979, 0xcca6c0b2, 0x304a0979, 0x85aa43d4,
-  0x783125bb, 0x6ca8eaa2, 0xe407eac6, 0x4b5cfc3e, 0x9fbf8c76, 0x15ca20be, 0xf2ca9fd3, 0x959bd756,
-];
-
-/** The database whose table or index a file is the main fork of; null for all other files. */
-export function databaseOfMainFork(path: string): string | null {
-  const [, database = null, fork] = RELATION.exec(path) ?? [];
-  return fork === undefined ? database : null;
-}
-
-/** Whether a page is as it was at a position. A page that no WAL record has touched yet tells nothing. */
-export function isPageUnchanged(page: Uint8Array, sinceLsn: Lsn): boolean {
-  if (page.length < DATA_PAGE_BYTES) return false;
-  const view = new DataView(page.buffer, page.byteOffset);
-  const lsn = view.getUint32(0, true) * 2 ** 32 + view.getUint32(4, true);
-  // An index build writes 1 at first.
-  return lsn > 1 && lsn < sinceLsn;
-}
-
-/** Clears the stored checksum, which the sum leaves out. */
-function hasValidChecksum(words: Int32Array, block: number): boolean {
-  const word = words[CHECKSUM_WORD] ?? 0;
-  const stored = word & 0xffff;
-  if (stored === 0) return words.every((one) => one === 0);
-  words[CHECKSUM_WORD] = word ^ stored;
-  const total = SEEDS.reduce((others, seed, column) => {
-    let sum = seed | 0;
-    // Two rounds of zeros follow the page.
-    for (let at = column; at < words.length + 2 * SEEDS.length; at += SEEDS.length) {
-      const mixed = at < words.length ? sum ^ (words[at] ?? 0) : sum;
-      sum = Math.imul(mixed, FNV_PRIME) ^ (mixed >>> 17);
-    }
-    return others ^ sum;
-  }, block);
-  return (total >>> 0) % 0xffff + 1 === stored;
-}
-
 /** Checks every page of a stopped database that has checksums. Returns their number, or throws at a damaged one. */
 export async function verifyPageChecksums(site: RestoreSite): Promise<number> {
   const { dataDir, signal } = site;
   const buffer = new Uint8Array(READ_BYTES);
   let pages = 0;
   for (const { path, bytes } of (await listBackup(dataDir)).files) {
-    const match = RELATION.exec(path);
-    // The free space map is not logged, so a backup may have a torn page of it. PostgreSQL rebuilds that.
-    if (!match || match[2] === "_fsm" || bytes === 0) continue;
+    let block = firstCheckedBlock(path);
+    if (block === null || bytes === 0) continue;
     if (bytes > READ_BYTES) await requireRestoreRoom(site, 0);
     using file = await Deno.open(join(dataDir, path));
-    let block = Number(match[3] ?? 0) * PAGES_PER_FILE;
     for (let length = READ_BYTES; length === READ_BYTES;) {
       signal.throwIfAborted();
       length = await readFully(file, buffer);
       for (let at = 0; at + DATA_PAGE_BYTES <= length; at += DATA_PAGE_BYTES, block++, pages++) {
-        if (hasValidChecksum(new Int32Array(buffer.buffer, at, DATA_PAGE_BYTES / 4), block)) continue;
+        if (hasValidChecksum(buffer.subarray(at, at + DATA_PAGE_BYTES), block)) continue;
         throw new ArchiveDamage(
           `Block ${block} of ${path} has a wrong checksum. Check the disk of the member that made the backup, clone it anew, and make a full backup`,
         );

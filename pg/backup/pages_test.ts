@@ -1,0 +1,42 @@
+import { assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { DATA_PAGE_BYTES, findBadPage, pageChecksum } from "./pages.ts";
+
+const START_LSN = 1000;
+const PATH = "base/5/16384.1";
+const FIRST_BLOCK = 131_072;
+
+function pageAt(lsn: number): Uint8Array {
+  const page = new Uint8Array(DATA_PAGE_BYTES).fill(7);
+  const view = new DataView(page.buffer);
+  view.setUint32(0, Math.floor(lsn / 2 ** 32), true);
+  view.setUint32(4, lsn % 2 ** 32, true);
+  view.setUint16(8, pageChecksum(page, FIRST_BLOCK), true);
+  return page;
+}
+
+Deno.test("a page is bad only if it stays so, and the WAL will not replace it", async () => {
+  const dataDir = await Deno.makeTempDir();
+  await using stack = new AsyncDisposableStack();
+  stack.defer(() => Deno.remove(dataDir, { recursive: true }));
+  await Deno.mkdir(join(dataDir, "base/5"), { recursive: true });
+  const good = pageAt(START_LSN - 1);
+  const torn = good.with(5000, 0);
+  const garbage = new Uint8Array(DATA_PAGE_BYTES).fill(0x55);
+  const cases: [name: string, read: Uint8Array, onDisk: Uint8Array, isBad: boolean][] = [
+    ["good", good, torn, false],
+    ["new", new Uint8Array(DATA_PAGE_BYTES), torn, false],
+    ["torn by a write", torn, good, false],
+    ["changed after the start", pageAt(START_LSN).with(5000, 0), torn, false],
+    ["truncated meanwhile", torn, new Uint8Array(), false],
+    ["garbage, with a position in the far future", garbage, garbage, true],
+  ];
+  for (const [name, read, onDisk, isBad] of cases) {
+    await Deno.writeFile(join(dataDir, PATH), onDisk);
+    assertEquals(
+      await findBadPage(dataDir, { path: PATH, offset: 0, data: read.slice() }, START_LSN),
+      isBad ? `Block ${FIRST_BLOCK} of ${PATH} has a wrong checksum` : null,
+      name,
+    );
+  }
+});
