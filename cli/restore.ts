@@ -13,6 +13,7 @@ import {
   valueOption,
   type Values,
   valueType,
+  wholeNumberType,
 } from "./command.ts";
 import { parseTimestamp, timeOfDay } from "./ctl/schedule.ts";
 import { CONFIRM_OPTIONS, CTL_OPTIONS } from "./ctl/session.ts";
@@ -22,6 +23,8 @@ import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
 const SHARED_OPTIONS = {
   archive: valueOption(textType("ID"), "Which of the target's archives, if several have that state"),
   from: valueOption(textType("BACKUP"), "Begin with this backup, if a newer one is damaged"),
+  timeline: valueOption(wholeNumberType("N", 1), "Follow this timeline, which a failover has abandoned"),
+  allowShort: flagOption("With latest, stop at a hole or a damaged object instead of failing"),
   oldKeys: flagOption("Trust objects with a replaced key, which whoever knew it could forge"),
   unverified: flagOption(
     "Trust an unencrypted archive without its key; whoever could write to it can then run programs here",
@@ -64,7 +67,7 @@ function previewText({ text, socketDir, port, superuser }: OpenPreview): string 
 }
 
 async function restore(
-  { to, archive, from, oldKeys, unverified, dryRun, preview, here, settings }: RestoreRequest,
+  { to, archive, from, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, settings }: RestoreRequest,
   context: CliContext,
 ): Outcome {
   const { io } = context;
@@ -84,6 +87,8 @@ async function restore(
     to: to(io.now()),
     archive,
     from,
+    timeline,
+    allowShort,
     oldKeys,
     unverified,
     isHere: here,

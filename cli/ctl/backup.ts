@@ -19,7 +19,10 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
     name,
     hint: `${LIST_COMMAND} shows it; pgraft ctl backup cancel ends it`,
     look: async () => {
-      const job = (await session.client.call("GET /v1/backups")).jobs.find(({ id }) => id === started.id) ?? started;
+      let job = started;
+      for (const one of (await session.client.call("GET /v1/backups")).jobs) {
+        if (one.id === (job.next ?? job.id)) job = one;
+      }
       return job.state === "done" || job.state === "failed"
         ? { text: "", result: job }
         : { text: job.text && `Node ${job.member_id}: ${job.text}`, result: null };
@@ -29,11 +32,12 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
   await session.printSuccess(ended, escapeLine(ended.text));
 }
 
-function* summaryLines({ health, archive, key, jobs }: BackupsJson): Generator<string> {
+function* summaryLines({ health, warnings, archive, key, jobs }: BackupsJson): Generator<string> {
   yield health?.text ?? "There are no backups: set target in [backup] on all data members";
-  yield* health?.problems ?? [];
+  yield* [...health?.problems ?? [], ...warnings];
   if (!archive) return;
   yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;
+  if (archive.audited_at_ms !== null) yield `The target was last audited at ${formatUtc(archive.audited_at_ms)}`;
   if (key) {
     yield `Objects are ${key.encrypts ? "encrypted" : "proven, not encrypted,"} with the key ${key.id}. ${
       key.is_kept ? "A copy is confirmed" : "Keep a copy; see pgraft ctl backup key --help"
@@ -45,10 +49,24 @@ function* summaryLines({ health, archive, key, jobs }: BackupsJson): Generator<s
   yield* archive.gaps.map((gap) =>
     `Gap after ${formatUtc(gap.after_ms)}, from ${gap.from_lsn} to ${gap.to_lsn}: ${gap.why}`
   );
+  yield* archive.branches.map((one) =>
+    `A failover abandoned timeline ${one.timeline} from ${one.fork_lsn} to ${one.end_lsn}. ` +
+    `--time ${new Date(one.until_ms).toISOString()} or --timeline ${one.timeline} restores it`
+  );
   const job = jobs.at(-1);
   if (job && job.state !== "done") {
     yield `Job ${job.id}, ${job.kind}, ${job.state}${job.text && ` on node ${job.member_id}: ${job.text}`}`;
   }
+}
+
+function marksOf(backup: BackupJson): string {
+  return Object.entries({
+    "DAMAGED": backup.damage,
+    "BAD PAGE": backup.bad_page,
+    "tested": backup.is_tested,
+    "kept": backup.is_kept,
+    "no later WAL": backup.is_standalone,
+  }).flatMap(([mark, holds]) => holds ? mark : []).join(", ");
 }
 
 function backupLines(backup: BackupJson): string[] {
@@ -61,6 +79,7 @@ function backupLines(backup: BackupJson): string[] {
     `Size:      ${formatRoundedBytes(backup.database_bytes)}, stored in ${formatRoundedBytes(backup.stored_bytes)}`,
     `WAL:       ${backup.start_lsn} to ${backup.end_lsn} on timeline ${backup.timeline}`,
     `Later WAL: ${backup.reaches_present ? "whole, up to the present" : "ends before the present"}`,
+    `Marks:     ${[marksOf(backup), backup.damage, backup.bad_page].filter(Boolean).join(". ") || "none"}`,
   ].map((line) => escapeLine(line));
 }
 
@@ -82,10 +101,11 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
         formatUtc(one.ended_at_ms),
         formatRoundedBytes(one.stored_bytes),
         formatCell(one.name),
+        marksOf(one),
       ]);
       const table = rows.length === 0
         ? []
-        : ["", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "NAME"], rows, session.paint)];
+        : ["", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "NAME", "MARKS"], rows, session.paint)];
       await session.print(session.output === "csv" ? { backups: all.backups } : all, [
         ...summaryLines(all).map((line) => escapeLine(line)),
         ...table,
@@ -108,16 +128,38 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl backup create",
     summary: "Make a base backup now, on a standby if there is one",
-    about: ["It stores the pages that have changed since the last backup. A named backup expires like any other."],
+    about: [
+      "It stores the pages that have changed since the last backup. Without --keep it expires, also if it has a name.",
+    ],
     examples: { "pgraft ctl backup create before-migration": "Make one with a name, and wait for it" },
-    options: { full: flagOption("Store all pages"), ...WAIT_OPTIONS },
+    options: { full: flagOption("Store all pages"), keep: flagOption("Keep it for good"), ...WAIT_OPTIONS },
     args: { name: optionalArgument(textType("NAME"), "A name to restore it by") },
     run: ({ options, args }, session) =>
-      runJob(session, { kind: options.full ? "full" : "incremental", name: args.name }),
+      runJob(session, { kind: options.full ? "full" : "incremental", name: args.name, keep: options.keep }),
+  }),
+  ctlCommand({
+    path: "ctl backup keep",
+    summary: "Keep a base backup for good",
+    about: [
+      "The backups that it builds on stay too. Past keep_for, only its own state can be restored, by its ID or name.",
+    ],
+    examples: { "pgraft ctl backup keep end-of-year": "Never let it expire" },
+    options: { off: flagOption("Let it expire again") },
+    args: { backup: requiredArgument(BACKUP_TYPE, "Its ID or name") },
+    run: async ({ options, args }, session) => {
+      const backup = await session.client.call("PUT /v1/backups/:backup/keep", {
+        ...args,
+        body: { keep: !options.off },
+      });
+      await session.printSuccess(
+        backup,
+        escapeLine(`Backup ${backup.id} ${options.off ? "expires like any other" : "is kept for good"}`),
+      );
+    },
   }),
   ctlCommand({
     path: "ctl backup verify",
-    summary: "Restore on a member as a test, and check every page",
+    summary: "Read every object, restore on a member as a test, and check every page",
     examples: { "pgraft ctl backup verify": "Prove that the present can be restored" },
     options: WAIT_OPTIONS,
     args: { backup: optionalArgument(BACKUP_TYPE, "Its ID or name; by default the newest with all WAL after it") },

@@ -1,5 +1,15 @@
 import { backoffMs, type Lsn } from "../../base/mod.ts";
-import type { ArchiveState, BackupJob, BackupPolicy, BackupTask, BaseBackup, WalArchive } from "./types.ts";
+import type {
+  ArchiveState,
+  BackupChange,
+  BackupJob,
+  BackupPolicy,
+  BackupTask,
+  BaseBackup,
+  Defect,
+  WalArchive,
+  WalSpan,
+} from "./types.ts";
 
 /** So many failed backups in a row are no accident. The next is a full one, in case its parent is the cause. */
 export const REPEATED_FAILURES = 3;
@@ -35,15 +45,50 @@ export function backupChain(backups: readonly BaseBackup[], backup: BaseBackup):
   return chain;
 }
 
-/** Whether WAL between two positions was given up. */
-export function hasGapWithin({ gaps }: WalArchive, startLsn: Lsn, endLsn: Lsn): boolean {
-  return gaps.some(({ fromLsn, toLsn }) => fromLsn < endLsn && toLsn > startLsn);
+export function overlaps({ fromLsn, toLsn }: WalSpan, startLsn: Lsn, endLsn: Lsn): boolean {
+  return fromLsn < endLsn && toLsn > startLsn;
+}
+
+/** The WAL that makes a backup consistent. It begins with a segment, because PostgreSQL reads its header. */
+export function walOfBackup({ segmentBytes }: WalArchive, { startLsn, endLsn }: BaseBackup): WalSpan {
+  return { fromLsn: startLsn - startLsn % segmentBytes, toLsn: endLsn };
+}
+
+/** The defects that still matter. */
+export function defectsOf(archive: WalArchive): Defect[] {
+  const { backups, missing, damaged } = archive;
+  const unrestored = backups.flatMap(({ id, damage }): Defect[] => damage ? [{ kind: "backup", id, why: damage }] : []);
+  return [...missing, ...damaged, ...unrestored].filter((defect) => {
+    if (defect.kind === "backup") return backups.some(({ id }) => id === defect.id);
+    return defect.kind === "copy" || defect.toLsn > oldestNeededLsn(archive) ||
+      backups.some(({ startLsn, endLsn }) => overlaps(defect, startLsn, endLsn));
+  });
+}
+
+/** Whether WAL between two positions was given up, or is missing or damaged in the target. */
+export function hasGapWithin({ gaps, missing, damaged }: WalArchive, startLsn: Lsn, endLsn: Lsn): boolean {
+  return [...gaps, ...missing, ...damaged].some((one) => "toLsn" in one && overlaps(one, startLsn, endLsn));
+}
+
+/** The backups of which nothing is known to be missing or damaged: nor of their WAL, nor of those that they build on. */
+export function soundBackups(archive: WalArchive): BaseBackup[] {
+  const unsound = new Set(defectsOf(archive).flatMap((one) => one.kind === "backup" ? one.id : []));
+  for (const { id, parent } of archive.backups) if (parent !== null && unsound.has(parent)) unsound.add(id);
+  return archive.backups.filter(({ id, isAbandoned, startLsn, endLsn }) =>
+    !unsound.has(id) && (isAbandoned || !hasGapWithin(archive, startLsn, endLsn))
+  );
+}
+
+/** What an incremental backup builds on; null if it must be full. A bad page would stay in the chain. */
+export function parentForIncremental(archive: WalArchive): BaseBackup | null {
+  const newest = newestBackup(archive);
+  return newest && !newest.hasOldKey && !newest.badPage && soundBackups(archive).includes(newest) ? newest : null;
 }
 
 /** The backups from which the newest archived state can be reached. */
 export function currentBackups(archive: WalArchive): BaseBackup[] {
-  return archive.backups.filter(({ isAbandoned, startLsn }) =>
-    !isAbandoned && !hasGapWithin(archive, startLsn, Infinity)
+  return soundBackups(archive).filter(({ isAbandoned, isStandalone, startLsn }) =>
+    !isAbandoned && !isStandalone && !hasGapWithin(archive, startLsn, Infinity)
   );
 }
 
@@ -61,16 +106,18 @@ export function whyNotDelete(archive: WalArchive, ids: readonly string[]): strin
   if (backups.length + ids.length !== archive.backups.length) return "It is deleted already";
   const child = backups.find(({ parent }) => parent !== null && ids.includes(parent));
   if (child) return `Backup ${child.id} builds on it; delete that first`;
-  return currentBackups({ ...archive, backups }).length > 0
+  // A damaged backup protects nothing, and may be what fills the target.
+  const isProtecting = soundBackups(archive).some(({ id }) => ids.includes(id));
+  return !isProtecting || currentBackups({ ...archive, backups }).length > 0
     ? null
     : "No backup of the present would be left; run pgraft ctl backup create --full first";
 }
 
-/** No backup needs the WAL before this position. It is the start of a segment, because PostgreSQL reads its header. */
+/** Before this position only standalone backups need WAL. */
 export function oldestNeededLsn(archive: WalArchive): Lsn {
-  if (newestBackup(archive) === null) return 0;
-  const startLsn = Math.min(...archive.backups.map((one) => one.startLsn));
-  return startLsn - startLsn % archive.segmentBytes;
+  const whole = archive.backups.filter(({ isStandalone }) => !isStandalone);
+  if (whole.every(({ isAbandoned }) => isAbandoned)) return 0;
+  return Math.min(...whole.map((one) => walOfBackup(archive, one).fromLsn));
 }
 
 /** The most careful of the members' settings, so that a failover never lets a backup expire. Null without a target. */
@@ -86,6 +133,8 @@ export function commonBackupPolicy({ targets }: ArchiveState, members: readonly 
     testIntervalMs: shortest("testIntervalMs"),
     keepForMs: most("keepForMs"),
     keepFull: most("keepFull"),
+    keepMonthly: most("keepMonthly"),
+    auditIntervalMs: shortest("auditIntervalMs"),
   };
 }
 
@@ -117,28 +166,53 @@ export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: 
     mayTry(failedBackupJobs(archive, "backup"), BACKUP_RETRY)
   ) {
     const [full] = newest ? backupChain(archive.backups, newest) : [];
-    const isFull = failedTests.length > 0 || failedBackupJobs(archive, "backup").length >= REPEATED_FAILURES ||
+    const isFull = failedBackupJobs(archive, "backup").length >= REPEATED_FAILURES ||
       isDue(full?.startedAtMs, policy.fullIntervalMs);
     return { kind: isFull ? "full" : "incremental", name: null };
   }
-  return isTestDue ? { kind: "test", backup: null } : null;
+  return isTestDue ? { kind: "test", backup: null, isScheduled: true } : null;
 }
 
 function periodOf(atMs: number, intervalMs: number, { startTimeMs }: BackupPolicy): number {
   return Math.floor((atMs - FIRST_SUNDAY_MS - startTimeMs) / intervalMs);
 }
 
-/** The backups that are needed neither for a time within `keepForMs`, nor for the number of full backups. */
-export function expiredBackups(archive: WalArchive, { keepForMs, keepFull }: BackupPolicy, nowMs: number): string[] {
+/** The backups that stay past `keep_for`: by an operator's wish, one for each month, and the newest that passed a test. */
+function lastingBackups(archive: WalArchive, { keepMonthly }: BackupPolicy, nowMs: number): BaseBackup[] {
+  const sound = soundBackups(archive).filter(({ isAbandoned }) => !isAbandoned);
+  const monthOf = (atMs: number): number => 12 * new Date(atMs).getUTCFullYear() + new Date(atMs).getUTCMonth();
+  const byMonth = Map.groupBy(sound.filter(({ parent }) => parent === null), ({ endedAtMs }) => monthOf(endedAtMs));
+  return [
+    ...archive.backups.filter(({ isKept }) => isKept),
+    ...[...byMonth].flatMap(([month, fulls]) => monthOf(nowMs) - month < keepMonthly ? fulls.slice(0, 1) : []),
+    ...sound.filter(({ isTested }) => isTested).slice(-1),
+  ];
+}
+
+/**
+ * What to do about the backups that are needed neither for a time within `keepForMs`, nor for the number of full
+ * backups; null for nothing. Only sound backups count for these.
+ */
+export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: number): BackupChange | null {
   const { backups } = archive;
-  const usable = backups.filter(({ isAbandoned }) => !isAbandoned);
-  const byAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - keepForMs);
-  const byNumber = usable.filter(({ parent }) => parent === null).at(-keepFull);
-  if (!byAge || !byNumber) return [];
-  const kept = backups.slice(Math.min(backups.indexOf(byAge), backups.indexOf(byNumber)));
-  const needed = new Set(kept.map(({ id }) => id));
-  for (const { id, parent } of backups.toReversed()) {
-    if (needed.has(id) && parent !== null) needed.add(parent);
-  }
-  return backups.map(({ id }) => id).filter((id) => !needed.has(id));
+  const usable = soundBackups(archive).filter(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone);
+  const byAge = usable.findLast(({ endedAtMs }) => endedAtMs <= nowMs - policy.keepForMs);
+  const fulls = usable.filter(({ parent }) => parent === null);
+  // With too few, all stay. Only standalone backups, which have expired before, may then still go.
+  const byNumber = fulls.at(-policy.keepFull);
+  const first = byAge && byNumber ? Math.min(backups.indexOf(byAge), backups.indexOf(byNumber)) : 0;
+  const withParents = (some: readonly BaseBackup[]): Set<string> => {
+    const needed = new Set(some.map(({ id }) => id));
+    for (const { id, parent } of backups.toReversed()) if (needed.has(id) && parent !== null) needed.add(parent);
+    return needed;
+  };
+  const recent = withParents(backups.slice(first).filter(({ isStandalone }) => !isStandalone));
+  const lasting = withParents(lastingBackups(archive, policy, nowMs));
+  const old = backups.filter(({ id }) => !recent.has(id));
+  const expired = old.filter(({ id }) => !lasting.has(id)).map(({ id }) => id);
+  if (expired.length > 0) return whyNotDelete(archive, expired) === null ? { type: "delete", ids: expired } : null;
+  const trimmed = old.filter(({ isStandalone }) => !isStandalone).map(({ id }) => id);
+  return trimmed.length > 0 && currentBackups(archive).some(({ id }) => recent.has(id))
+    ? { type: "trim", ids: trimmed }
+    : null;
 }

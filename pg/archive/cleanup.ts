@@ -1,6 +1,6 @@
 import { forEachInParallel } from "../../base/mod.ts";
-import { hasGapWithin, oldestNeededLsn } from "./catalog.ts";
-import { backupKeys, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
+import { hasGapWithin, oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
+import { backupKeys, listCatalog, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
 import { headOfHistory, type ObjectStore, timelineOfSegment, type WalArchive } from "./types.ts";
 
 const MAX_REMOVALS = 4;
@@ -35,11 +35,14 @@ export async function removeNeedlessWal(
   folder: WalObject["folder"],
 ): Promise<void> {
   const neededLsn = oldestNeededLsn(archive);
+  const spans = archive.backups.map((one) => walOfBackup(archive, one));
   const known = (await listWalObjects(store, folder)).filter(({ timeline }) =>
     timeline <= headOfHistory(archive.history).timeline
   );
   const needless = new Set([
-    ...known.filter(({ endLsn }) => endLsn <= neededLsn),
+    ...known.filter((one) =>
+      one.endLsn <= neededLsn && !spans.some((span) => overlaps(span, one.startLsn, one.endLsn))
+    ),
     ...folder === "tail"
       ? [...known.filter((one) => hasWholeSegment(archive, one)), ...repeatedTails(archive, known)]
       : [],
@@ -48,8 +51,8 @@ export async function removeNeedlessWal(
 }
 
 export async function removeBackupObjects(store: ObjectStore, id: string): Promise<void> {
-  const { entry, folder } = backupKeys(id);
-  await store.remove(entry);
+  const { entries, folder } = backupKeys(id);
+  for (const key of entries) await store.remove(key);
   await forEachInParallel(await store.list(folder), MAX_REMOVALS, (name) => store.remove(`${folder}/${name}`));
 }
 
@@ -57,7 +60,7 @@ export async function removeBackupObjects(store: ObjectStore, id: string): Promi
 export async function removeLateBackups(store: ObjectStore, { jobs }: WalArchive): Promise<void> {
   const failed = jobs.filter(({ state, task }) => state === "failed" && task.kind !== "test");
   if (failed.length === 0) return;
-  const listed = await store.list("catalog");
+  const listed = await listCatalog(store);
   for (const { id } of failed) {
     if (listed.includes(id)) await removeBackupObjects(store, id);
   }

@@ -1,5 +1,5 @@
 import { formatLsn } from "../../base/mod.ts";
-import { commonBackupPolicy, currentBackups, failedBackupJobs, REPEATED_FAILURES } from "./catalog.ts";
+import { commonBackupPolicy, currentBackups, defectsOf, failedBackupJobs, REPEATED_FAILURES } from "./catalog.ts";
 import { areKeysKept, BACKUP_KEYS_FILE, isEncrypting } from "./reducer.ts";
 import type { ArchiveState, BackupPolicy, WalArchive } from "./types.ts";
 
@@ -11,6 +11,8 @@ const UNITS = [[86_400_000, "days"], [3_600_000, "h"], [60_000, "min"]] as const
 export interface BackupProblem {
   /** The code of its finding. */
   readonly code: `backup_${string}`;
+  /** A warning does not keep the present from being restored. */
+  readonly severity: "problem" | "warning";
   /** A clause that names it. */
   readonly title: string;
   /** The whole message, which is also shown without the title. */
@@ -25,7 +27,11 @@ export interface BackupHealth {
 }
 
 function problem(code: BackupProblem["code"], title: string, text: string): BackupProblem {
-  return { code, title, text };
+  return { code, title, text, severity: "problem" };
+}
+
+function warning(code: BackupProblem["code"], title: string, text: string): BackupProblem {
+  return { code, title, text, severity: "warning" };
 }
 
 function ago(elapsedMs: number): string {
@@ -52,67 +58,115 @@ export function targetProblems({ targets }: ArchiveState, members: readonly numb
   ];
 }
 
-function* archiveProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
-  const { trouble, position, beganAtMs, tested } = archive;
-  const isOverdue = (lastMs: number, intervalMs: number): boolean =>
-    intervalMs > 0 && nowMs - lastMs > 2 * intervalMs + GRACE_MS;
+function isOverdue(elapsedMs: number, intervalMs: number): boolean {
+  return intervalMs > 0 && elapsedMs > 2 * intervalMs + GRACE_MS;
+}
+
+function* walProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+  const { trouble, position, beganAtMs, auditedAtMs } = archive;
   const lagMs = nowMs - (position.atMs || beganAtMs);
-  if (trouble !== null) {
-    yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}`);
-  } else if (lagMs > MAX_LAG_MS) {
+  if (trouble !== null) yield problem("backup_upload", "WAL is not archived", `WAL is not archived. ${trouble}`);
+  else if (lagMs > MAX_LAG_MS) {
     yield problem(
       "backup_behind",
       `the archive ends ${ago(lagMs)}`,
       `The archive ends ${ago(lagMs)}: check the primary's log, its clock and the target's speed`,
     );
+  } else if (isOverdue(nowMs - (auditedAtMs ?? beganAtMs), policy.auditIntervalMs)) {
+    yield problem(
+      "backup_unaudited",
+      "the backup target has not been audited",
+      "The target can't be listed, so objects may be missing there; see the primary's log",
+    );
   }
+}
+
+/** A defect that leaves no backup of the present is the problem. Any other only costs some of the past. */
+function* baseBackupProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
   const newest = currentBackups(archive).at(-1);
   const gap = archive.gaps.at(-1);
+  const defects = defectsOf(archive);
+  const costly = defects.filter(({ kind }) => kind !== "copy");
+  const more = costly.length > 1 ? `. There are ${costly.length - 1} more defects` : "";
+  if (costly.length > 0) {
+    const what = `${costly.at(-1)?.why}${more}`;
+    yield newest
+      ? warning(
+        "backup_past_damaged",
+        "some of the past can't be restored",
+        `Some of the past can't be restored, though all since backup ${currentBackups(archive)[0]?.id} can. ${what}. ` +
+          "This ends when the objects are back and pgraft ctl backup verify passes, or the older backups are deleted",
+      )
+      : problem(
+        "backup_damaged",
+        "the archive is damaged",
+        `The present can't be restored until the next backup. ${what}. Find out who changes the target`,
+      );
+  } else if (defects.length > 0) {
+    yield warning(
+      "backup_copy_damaged",
+      "an object in the backup target is damaged",
+      `No restore needs it yet. ${defects[0]?.why}. Remove it, and pgraft ctl backup verify writes it again`,
+    );
+  }
+  if (!newest && costly.length > 0) return;
   if (!newest && gap) {
     yield problem(
       "backup_gap",
       "the archive has a gap",
-      `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${
-        formatLsn(gap.toLsn)
-      }: ${gap.why}. Nothing after it can be restored until the next backup`,
+      `The archive has a gap from ${formatLsn(gap.fromLsn)} to ${formatLsn(gap.toLsn)}: ${gap.why}. ` +
+        "Nothing after it can be restored until the next backup",
     );
-  } else if (!newest) {
-    yield problem(
-      "backup_missing",
-      "there is no base backup yet",
-      "There is no base backup yet; pgraft ctl backup list shows whether one is under way",
-    );
-  } else if (newest.hasOldKey) {
-    yield problem(
-      "backup_missing",
-      "there is no base backup with the new key yet",
-      "There is no base backup with the new key yet; pgraft ctl backup list shows whether one is under way",
-    );
-  } else if (isOverdue(newest.endedAtMs, policy.intervalMs)) {
+  } else if (!newest || newest.hasOldKey) {
+    const what = `here is no base backup ${newest ? "with the new key " : ""}yet`;
+    yield problem("backup_missing", `t${what}`, `T${what}; pgraft ctl backup list shows whether one is under way`);
+  } else if (isOverdue(nowMs - newest.endedAtMs, policy.intervalMs)) {
     yield problem(
       "backup_overdue",
       "a backup is overdue",
       `The last backup ended ${ago(nowMs - newest.endedAtMs)}; see pgraft ctl backup list`,
     );
   }
-  const failedBackups = failedBackupJobs(archive, "backup");
+}
+
+function* jobProblems(archive: WalArchive, policy: BackupPolicy, nowMs: number): Generator<BackupProblem> {
+  const failedBackups = failedBackupJobs(archive, "backup").filter(({ next }) => next === undefined);
   if (failedBackups.length >= REPEATED_FAILURES) {
     yield problem("backup_failed", "backups keep failing", `Backups keep failing: ${failedBackups.at(-1)?.text}`);
   }
-  const failed = failedBackupJobs(archive, "test").at(-1);
-  if (failed) {
+  const failedTests = failedBackupJobs(archive, "test");
+  const damage = failedTests.findLast(({ isDamage }) => isDamage);
+  if (damage) {
     yield problem(
       "backup_test_failed",
-      "the last test restore failed",
-      `The last test restore failed: ${failed.text}. Repeat it with pgraft ctl backup verify`,
+      "a test restore has failed",
+      `A test restore has failed: ${damage.text}. Repeat it with pgraft ctl backup verify`,
     );
-  } else if (isOverdue(tested?.atMs ?? beganAtMs, policy.testIntervalMs)) {
+  } else if (isOverdue(nowMs - (archive.tested?.atMs ?? archive.beganAtMs), policy.testIntervalMs)) {
     yield problem(
       "backup_test_overdue",
       "a test restore is overdue",
       "A test restore is overdue; run pgraft ctl backup verify",
     );
+  } else if (failedTests.length > 0 && defectsOf(archive).length === 0) {
+    yield warning(
+      "backup_untested",
+      "the backups could not be tested",
+      `The last test did not finish, which says nothing about the backups: ${failedTests.at(-1)?.text}. ` +
+        "Repeat it with pgraft ctl backup verify",
+    );
   }
+}
+
+function badPageProblems({ badPages }: WalArchive, members: readonly number[]): BackupProblem[] {
+  const bad = members.filter((id) => id in badPages);
+  if (bad.length === 0) return [];
+  const remedy = bad.length < members.length
+    ? "Check that disk, and replace the copy with pgraft ctl reinit, after a switchover if it is the primary's. " +
+      "This ends with the next backup"
+    : "No member has a good copy, so the newest backup has the page too. Get the table back with pgraft ctl rescue";
+  const text = `${bad.map((id) => `Node ${id}: ${badPages[id]}`).join(". ")}. ${remedy}`;
+  return [problem("backup_bad_page", `a data page is damaged on ${bad.map((id) => `node ${id}`).join(" and ")}`, text)];
 }
 
 /** Judges the backups; null if no data member has a target. */
@@ -140,11 +194,16 @@ export function backupHealthOf(state: ArchiveState, members: readonly number[], 
       ),
     );
   }
-  const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}` : "not tested yet";
+  const how = archive.tested?.isRestored ? "" : " by reading only";
+  const tested = archive.tested ? `tested ${ago(nowMs - archive.tested.atMs)}${how}` : "not tested yet";
   return {
     text: currentBackups(archive).length > 0
       ? `Restorable to ${ago(nowMs - archive.position.atMs)}, ${tested}`
       : "The present can't be restored",
-    problems: [...archiveProblems(archive, policy, nowMs), ...problems],
+    problems: [
+      ...[walProblems, baseBackupProblems, jobProblems].flatMap((find) => [...find(archive, policy, nowMs)]),
+      ...badPageProblems(archive, members),
+      ...problems,
+    ],
   };
 }

@@ -29,6 +29,7 @@ Deno.test("backupHealthOf() says how far a restore reaches", () => {
 
 Deno.test("backupHealthOf() names each problem of the archive", () => {
   const gaps = [{ fromLsn: 48, toLsn: 64, afterMs: 0, why: "lost" }];
+  const lostPart = { kind: "backup", id: "0", why: "Gone" } as const;
   const cases: [Partial<WalArchive>, RegExp][] = [
     [{ trouble: "Away" }, /^WAL is not archived. Away$/],
     [{ position: { timeline: 2, lsn: 99, atMs: backupDay(0.5) } }, /ends 12 h/],
@@ -36,7 +37,17 @@ Deno.test("backupHealthOf() names each problem of the archive", () => {
     [{ gaps, backups: [sampleBackup(1)] }, /^$/],
     [{ backups: [sampleBackup(0, { isAbandoned: true })] }, /no base backup/],
     [{ backups: [sampleBackup(-2)] }, /last backup ended 3 days ago/],
-    [{ jobs: [sampleBackupJob("test", 1)] }, /restore failed: No room/],
+    [{ jobs: [sampleBackupJob("test", 1)] }, /says nothing about the backups: No room/],
+    [{ jobs: [{ ...sampleBackupJob("test", 1), isDamage: true }] }, /^A test restore has failed/],
+    [{ missing: [lostPart] }, /^The present can't be restored until the next backup. Gone/],
+    [{ missing: [lostPart], backups: [sampleBackup(0), sampleBackup(1, { parent: "0" })] }, /^The present can't/],
+    [{ missing: [lostPart], backups: [sampleBackup(0), sampleBackup(1)] }, /^Some of the past.* since backup 1 can/],
+    [{ missing: [lostPart], backups: [sampleBackup(1)] }, /^$/],
+    [{ damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "Rot" }] }, /^The present can't.*Rot/],
+    [{ damaged: [{ kind: "copy", why: "Rot" }] }, /^No restore needs it yet. Rot/],
+    [{ auditedAtMs: backupDay(0) }, /can't be listed/],
+    [{ badPages: { 2: "Block 7", 9: "has left" } }, /^Node 2: Block 7. Check that disk/],
+    [{ badPages: { 1: "Block 7", 2: "Block 7" } }, /No member has a good copy/],
     [{ tested: null }, /^$/],
     [{ tested: null, beganAtMs: backupDay(-14) }, /overdue/],
   ];

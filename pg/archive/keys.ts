@@ -1,5 +1,21 @@
-import { decodeJson, encodeJson, type Lsn } from "../../base/mod.ts";
-import { type Bytes, type ObjectStore, parseWalHistory, type WalHistory } from "./types.ts";
+import { decodeJson, encodeJson, type Lsn, numbersBetween } from "../../base/mod.ts";
+import {
+  type BaseBackup,
+  type Bytes,
+  type CatalogEntry,
+  historyUpTo,
+  type ObjectStore,
+  parseWalHistory,
+  type StoredIdentity,
+  type WalArchive,
+  type WalHistory,
+} from "./types.ts";
+
+/** The folder that lists a target's archives, with a copy of each one's catalog. */
+export const ARCHIVES_FOLDER = "archives";
+export const IDENTITY_KEY = "index/identity";
+/** Each entry is stored in both, so that the loss of one object loses no backup. */
+export const CATALOG_FOLDERS = ["catalog", "index"];
 
 /** A part of one segment file. */
 export interface WalRange {
@@ -47,18 +63,23 @@ export function historyKey(timeline: number): string {
   return `history/${hex(timeline, 8)}`;
 }
 
-/** The newest timeline whose primary has archived; 0 for none. */
+/** The timelines whose primaries have archived, oldest first. */
+export async function listArchivedTimelines(store: ObjectStore): Promise<number[]> {
+  return (await store.list("history")).filter((name) => /^[0-9A-F]{8}$/.test(name)).map((name) => parseInt(name, 16));
+}
+
+/** The newest of them; 0 for none. */
 export async function newestArchivedTimeline(store: ObjectStore): Promise<number> {
-  return parseInt((await store.list("history")).findLast((name) => /^[0-9A-F]{8}$/.test(name)) ?? "0", 16);
+  return (await listArchivedTimelines(store)).at(-1) ?? 0;
 }
 
 export async function readArchivedHistory(store: ObjectStore, timeline: number): Promise<WalHistory> {
   return parseWalHistory(timeline, new TextDecoder().decode(await readObject(store, historyKey(timeline))));
 }
 
-/** The keys of a backup. Its entry in the catalog is written last and removed first. */
+/** The keys of a backup. Its entries in the catalog are written last and removed first. */
 export function backupKeys(id: string): {
-  readonly entry: string;
+  readonly entries: readonly string[];
   readonly folder: string;
   readonly manifest: string;
   readonly manifestCopy: string;
@@ -66,12 +87,45 @@ export function backupKeys(id: string): {
 } {
   const folder = `base/${id}`;
   return {
-    entry: `catalog/${id}`,
+    entries: CATALOG_FOLDERS.map((one) => `${one}/${id}`),
     folder,
     manifest: `${folder}/manifest`,
     manifestCopy: `${folder}/manifest.copy`,
     part: (number) => `${folder}/${hex(number, 8)}`,
   };
+}
+
+/** Lists the keys in folders. */
+export async function listKeys(store: ObjectStore, ...folders: string[]): Promise<string[]> {
+  const lists = await Promise.all(folders.map(async (one) => (await store.list(one)).map((name) => `${one}/${name}`)));
+  return lists.flat();
+}
+
+/** The IDs of the backups that have an entry in the catalog, oldest first. */
+export async function listCatalog(store: ObjectStore): Promise<string[]> {
+  const keys = await listKeys(store, ...CATALOG_FOLDERS);
+  return [...new Set(keys.flatMap((key) => /\/([\d-]+)$/.exec(key)?.[1] ?? []))].sort();
+}
+
+/** What a backup lacks of its own objects, given the keys in its folder; null if it has all. */
+export function findLackedKey({ id, parts }: BaseBackup, present: ReadonlySet<string>): string | null {
+  const { manifest, manifestCopy, part } = backupKeys(id);
+  if (!present.has(manifest) && !present.has(manifestCopy)) return manifest;
+  return numbersBetween(0, parts).map(part).find((key) => !present.has(key)) ?? null;
+}
+
+export function storedIdentityOf(archive: WalArchive): StoredIdentity {
+  const { id, cluster, target, marker, systemId, segmentBytes, beganAtMs } = archive;
+  return { id, cluster, target, marker, systemId, segmentBytes, beganAtMs };
+}
+
+/** Enters a backup on the archive's history in the target's catalog. */
+export async function createCatalogEntry(store: ObjectStore, archive: WalArchive, backup: BaseBackup): Promise<void> {
+  // What the cluster learns of a backup later stays in its state.
+  const { isKept: _1, isTested: _2, damage: _3, isStandalone: _4, isAbandoned: _5, hasOldKey: _6, ...facts } = backup;
+  const history = historyUpTo(archive.history, backup.timeline);
+  const entry: CatalogEntry = { ...facts, identity: storedIdentityOf(archive), history };
+  for (const key of backupKeys(backup.id).entries) await createJsonObject(store, key, entry);
 }
 
 /** What is in the archive is wrong or missing. A target that is away, or a lack of room, is no damage. */
@@ -98,12 +152,25 @@ export function createJsonObject(store: ObjectStore, key: string, value: object)
   return store.create(key, encodeJson(value));
 }
 
-/** The part of a target that one archive has. */
+/** The part of a target that one archive has. A listing shows no folders, so its `index` is in {@linkcode ARCHIVES_FOLDER}. */
 export function storeOfArchive(store: ObjectStore, id: string): ObjectStore {
+  const own = `${ARCHIVES_FOLDER}/${id}`;
+  const pathOf = (key: string): string =>
+    key === IDENTITY_KEY ? own : key.startsWith("index/") ? key.replace("index/", `${own}.`) : `${id}/${key}`;
   return {
-    create: (key, bytes) => store.create(`${id}/${key}`, bytes),
-    read: (key) => store.read(`${id}/${key}`),
-    list: (folder) => store.list(`${id}/${folder}`),
-    remove: (key) => store.remove(`${id}/${key}`),
+    create: (key, bytes) => store.create(pathOf(key), bytes),
+    read: (key) => store.read(pathOf(key)),
+    remove: (key) => store.remove(pathOf(key)),
+    async list(folder): Promise<string[]> {
+      if (folder !== "index") return await store.list(`${id}/${folder}`);
+      return (await store.list(ARCHIVES_FOLDER)).map((name) => name.split(".")).filter(([archive]) => archive === id)
+        .map(([, name = "identity"]) => name);
+    },
   };
+}
+
+/** For `catch()`: other errors, such as a target that is away, say nothing about the object. */
+export function nullIfDamaged(error: unknown): null {
+  if (error instanceof ArchiveDamage) return null;
+  throw error;
 }

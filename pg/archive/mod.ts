@@ -4,6 +4,7 @@
  *
  * @module
  */
+export * from "./audit.ts";
 export * from "./catalog.ts";
 export * from "./cleanup.ts";
 export * from "./health.ts";
@@ -12,3 +13,4 @@ export * from "./reducer.ts";
 export * from "./restore_plan.ts";
 export * from "./types.ts";
 export * from "./wal.ts";
+export * from "./wal_records.ts";

@@ -11,6 +11,8 @@ import {
   type BackupKey,
   type BackupTask,
   type BaseBackup,
+  type Defect,
+  type JobFault,
   type KeyChange,
   type PrimaryArchiveChange,
   sharedWalEnd,
@@ -26,6 +28,8 @@ const MAX_JOBS = 12;
 /** Including those that wait for their removal. */
 const MAX_BACKUPS = 2000;
 const MAX_KEYS = 1000;
+/** The target has them all. The state only lists the newest. */
+const MAX_BRANCHES = 20;
 
 /** The file in a data member's directory that holds the keys. */
 export const BACKUP_KEYS_FILE = "backup_keys";
@@ -73,6 +77,11 @@ function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistor
     backups: [],
     garbage: [],
     jobs: [],
+    branches: [],
+    auditedAtMs: null,
+    missing: [],
+    damaged: [],
+    badPages: {},
     tested: null,
   };
 }
@@ -93,6 +102,13 @@ function applyPrimaryChange(
       return withGap(archive, change.toLsn, change.why);
     case "trouble":
       return { ...archive, trouble: change.why };
+    case "audit": {
+      const isMended = (one: Defect): boolean =>
+        one.kind === "wal" &&
+        change.mended.some(({ fromLsn, toLsn }) => fromLsn === one.fromLsn && toLsn === one.toLsn);
+      const damaged = archive.damaged.filter((one) => !isMended(one));
+      return { ...archive, auditedAtMs: change.atMs, missing: change.missing, damaged };
+    }
     case "assign":
       return assignBackupJob(archive, change, epoch);
   }
@@ -112,75 +128,113 @@ function withGap(archive: WalArchive, toLsn: number, why: string): WalArchive {
   };
 }
 
-/** The old primary may have archived WAL that the new one lacks. The new one continues from where they part. */
-function onHistory(archive: WalArchive, history: WalHistory): WalArchive {
-  const lsn = Math.min(archive.position.lsn, sharedWalEnd(history, archive.history));
+/** The old primary may have archived WAL that the new one lacks. The new one goes on from where they part. */
+function onHistory(archive: WalArchive, given: WalHistory): WalArchive {
+  const { position } = archive;
+  // A timeline keeps its time, so that its history in the target never gets a second content.
+  const history = given.map((one) =>
+    archive.history.find(({ timeline, beginLsn }) => timeline === one.timeline && beginLsn === one.beginLsn) ?? one
+  );
+  const lsn = Math.min(position.lsn, sharedWalEnd(history, archive.history));
+  const branch = { timeline: position.timeline, forkLsn: lsn, endLsn: position.lsn, atMs: position.atMs };
+  const isBeforeFork = (one: Defect): boolean => one.kind !== "wal" || one.fromLsn < lsn;
   return {
     ...archive,
     history,
     firstLsn: Math.min(archive.firstLsn, lsn),
-    position: { ...archive.position, lsn },
+    position: { ...position, lsn },
     gaps: archive.gaps.filter(({ fromLsn }) => fromLsn < lsn).map((gap) => ({
       ...gap,
       toLsn: Math.min(gap.toLsn, lsn),
     })),
     backups: archive.backups.map((one) => one.endLsn <= lsn ? one : { ...one, isAbandoned: true }),
+    branches: [...archive.branches, ...lsn < position.lsn && position.timeline > 0 ? [branch] : []].slice(
+      -MAX_BRANCHES,
+    ),
+    missing: archive.missing.filter(isBeforeFork),
+    damaged: archive.damaged.filter(isBeforeFork),
   };
 }
 
 /** Applies a change of jobs and backups, or returns why it is refused. */
-function applyBackupChange(
-  archive: WalArchive,
-  change: BackupChange,
-  { index, openEpoch }: ArchiveEntry,
-): WalArchive | string {
+function applyBackupChange(archive: WalArchive, change: BackupChange, entry: ArchiveEntry): WalArchive | string {
   const { backups, garbage } = archive;
   switch (change.type) {
     case "request":
-      return whyNoJob(archive, change.task) ??
-        withNewJob(archive, change.task, `${compactTime(change.atMs)}-${index}`, change.atMs);
+      return whyNoJob(archive, change.task) ?? withNewJob(archive, change.task, change.atMs, entry);
     case "delete":
       return whyNotDelete(archive, change.ids) ?? {
         ...archive,
         backups: backups.filter(({ id }) => !change.ids.includes(id)),
         garbage: [...garbage, ...change.ids.toReversed()],
       };
+    case "trim":
+      return withMarks(archive, change.ids, { isStandalone: true });
+    case "keep":
+      return findBackup(backups, change.id)
+        ? withMarks(archive, [change.id], { isKept: change.isKept })
+        : "It is deleted";
     case "removed":
       return { ...archive, garbage: garbage.filter((id) => id !== change.id) };
   }
   const job = activeBackupJob(archive);
   if (job?.id !== change.id) return `Job ${change.id} has ended`;
+  if (change.type === "read") return { ...archive, damaged: change.damaged };
   const { text } = change;
   if (change.type === "progress") return withJob(archive, { ...job, state: "running", text });
   const ended = { ...job, text, endedAtMs: change.atMs };
-  if (change.type === "fail") {
-    return {
-      ...withJob(archive, { ...ended, state: "failed" }),
-      garbage: job.task.kind === "test" ? garbage : [...garbage, job.id],
-    };
-  }
+  if (change.type === "fail") return failJob(archive, { ...ended, state: "failed" }, change.fault, entry);
   const done = withJob(archive, { ...ended, state: "done" });
-  if (change.backup === null) {
-    const isOfNewest = job.task.kind === "test" && job.task.backup === null;
-    return isOfNewest
-      ? { ...done, tested: { atMs: change.atMs, tookMs: Math.max(0, change.atMs - job.createdAtMs) } }
-      : done;
+  const { result, atMs } = change;
+  if (result.kind === "test") {
+    const isOfAll = job.task.kind === "test" && job.task.backup === null;
+    const tested = { atMs, tookMs: Math.max(0, atMs - job.createdAtMs), isRestored: result.isRestored };
+    return withMarks(isOfAll ? { ...done, tested } : done, result.passed, { isTested: true, damage: null });
   }
-  if (job.epoch !== openEpoch) return "The primary has changed";
-  return hasWalOf(archive, change.backup)
-    ? { ...done, backups: [...backups, change.backup] }
-    : "The archive lacks WAL that the backup needs";
+  if (job.epoch !== entry.openEpoch) return "The primary has changed";
+  if (!hasWalOf(archive, result.backup)) return "The archive lacks WAL that the backup needs";
+  return withBadPage({ ...done, backups: [...backups, result.backup] }, job.member, result.backup.badPage);
+}
+
+function failJob(
+  archive: WalArchive,
+  job: BackupJob & { readonly endedAtMs: number },
+  fault: JobFault | undefined,
+  entry: ArchiveEntry,
+): WalArchive {
+  const { id, task, member, text, endedAtMs } = job;
+  if (task.kind === "test") {
+    if (fault?.kind !== "damage") return withJob(archive, job);
+    return withMarks(withJob(archive, { ...job, isDamage: true }), fault.backups, { damage: text });
+  }
+  const failed = { ...withJob(archive, job), garbage: [...archive.garbage, id] };
+  if (fault?.kind !== "bad_page") return failed;
+  const handedOn = withJob(withBadPage(failed, member, text), { ...job, next: jobIdOf(endedAtMs, entry) });
+  return withNewJob(handedOn, { ...task, tried: [...task.tried ?? [], member] }, endedAtMs, entry);
+}
+
+function withMarks(archive: WalArchive, ids: readonly string[], marks: Partial<BaseBackup>): WalArchive {
+  return { ...archive, backups: archive.backups.map((one) => ids.includes(one.id) ? { ...one, ...marks } : one) };
+}
+
+function withBadPage(archive: WalArchive, member: number, text: string | undefined): WalArchive {
+  const { [member]: _former, ...others } = archive.badPages;
+  return { ...archive, badPages: text === undefined ? others : { ...others, [member]: text } };
+}
+
+function jobIdOf(atMs: number, { index }: ArchiveEntry): string {
+  return `${compactTime(atMs)}-${index}`;
 }
 
 /** Gives the waiting job to a member. */
 function assignBackupJob(
   archive: WalArchive,
-  { id, member, checkpointLsn }: Pick<BackupJob, "id" | "member" | "checkpointLsn">,
+  { id, member, checkpointLsn, isLastTry = false }: Pick<BackupJob, "id" | "member" | "checkpointLsn" | "isLastTry">,
   epoch: number,
 ): WalArchive | string {
   const job = activeBackupJob(archive);
   if (job?.id !== id || job.state !== "waiting") return `Job ${id} does not wait`;
-  return withJob(archive, { ...job, state: "assigned", member, epoch, checkpointLsn });
+  return withJob(archive, { ...job, state: "assigned", member, epoch, checkpointLsn, isLastTry });
 }
 
 function hasWalOf(archive: WalArchive, { startLsn, endLsn }: BaseBackup): boolean {
@@ -192,9 +246,9 @@ function withJob(archive: WalArchive, job: BackupJob): WalArchive {
   return { ...archive, jobs: archive.jobs.with(-1, job) };
 }
 
-function withNewJob(archive: WalArchive, task: BackupTask, id: string, createdAtMs: number): WalArchive {
+function withNewJob(archive: WalArchive, task: BackupTask, createdAtMs: number, entry: ArchiveEntry): WalArchive {
   const job: BackupJob = {
-    id,
+    id: jobIdOf(createdAtMs, entry),
     task,
     state: "waiting",
     member: 0,

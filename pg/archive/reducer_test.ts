@@ -1,5 +1,7 @@
-import { assert, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { present } from "../../base/mod.ts";
 import { sampleArchive, sampleBackup, sampleBackupJob } from "../../tests/kits/pg/archive/archive_kit.ts";
+import { parentForIncremental } from "./catalog.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
@@ -11,7 +13,7 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
     id: "j",
     text: "",
     atMs: 1,
-    backup: sampleBackup(day),
+    result: { kind: "backup", backup: sampleBackup(day) },
   });
   const remove = (id: string): ArchiveCommand => ({ type: "delete", ids: [id] });
   const create = { type: "request", atMs: 1, task: { kind: "full", name: "0" } } as const;
@@ -47,4 +49,40 @@ Deno.test("a refused archive command says why, and changes nothing", () => {
     assertStringIncludes(result.kind === "refused" ? result.why : "", want);
     assert(state === before, want);
   }
+});
+
+function applied(archive: Partial<WalArchive>, command: ArchiveCommand): WalArchive {
+  const before = { ...NO_ARCHIVE, archive: sampleArchive(archive) };
+  return present(applyArchiveCommand(before, command, { index: 9, openEpoch: 2 }).state.archive, "an archive");
+}
+
+Deno.test("a bad page hands the backup to another member, and stays a finding until its member makes a good one", () => {
+  const fault = { kind: "bad_page" } as const;
+  const handed = applied({ jobs: [sampleBackupJob("full")] }, {
+    type: "fail",
+    id: "j",
+    text: "Block 7",
+    atMs: 1,
+    fault,
+  });
+  const [failed, next] = handed.jobs;
+  assertEquals([failed?.next, next?.state, next?.task], [next?.id, "waiting", {
+    kind: "full",
+    name: null,
+    tried: [1],
+  }]);
+  assertEquals(handed.badPages, { 1: "Block 7" });
+  for (const [member, left] of [[2, { 1: "Block 7" }], [1, {}]] as const) {
+    const jobs = [{ ...sampleBackupJob("full"), member }];
+    const result = { kind: "backup", backup: sampleBackup(1) } as const;
+    assertEquals(applied({ ...handed, jobs }, { type: "finish", id: "j", text: "", atMs: 1, result }).badPages, left);
+  }
+});
+
+Deno.test("only a test that finds damage makes the next backup a full one", () => {
+  const fail = { type: "fail", id: "j", text: "", atMs: 1 } as const;
+  const jobs = [sampleBackupJob("test")];
+  assertEquals(parentForIncremental(applied({ jobs }, fail))?.id, "0");
+  const fault = { kind: "damage", backups: ["0"] } as const;
+  assertEquals(parentForIncremental(applied({ jobs }, { ...fail, text: "Block 7", fault })), null);
 });

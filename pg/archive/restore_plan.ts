@@ -1,19 +1,36 @@
-import { forEachInParallel, formatLsn, type Lsn, messageOf } from "../../base/mod.ts";
-import { backupChain, findBackup } from "./catalog.ts";
-import { backupKeys, newestArchivedTimeline, readArchivedHistory, readJsonObject } from "./keys.ts";
-import { type BaseBackup, type ObjectStore, timelineEndLsn } from "./types.ts";
+import { forEachInParallel, formatLsn, type Lsn, messageOf, present } from "../../base/mod.ts";
+import { backupChain, findBackup, hasGapWithin, soundBackups } from "./catalog.ts";
+import {
+  ArchiveDamage,
+  backupKeys,
+  findLackedKey,
+  historyKey,
+  listArchivedTimelines,
+  listArchivedWal,
+  listCatalog,
+  listKeys,
+  nullIfDamaged,
+  readArchivedHistory,
+  readJsonObject,
+  type WalObject,
+} from "./keys.ts";
+import {
+  type AbandonedBranch,
+  type BaseBackup,
+  type CatalogEntry,
+  headOfHistory,
+  historyUpTo,
+  type ObjectStore,
+  sharedWalEnd,
+  type StoredIdentity,
+  timelineEndLsn,
+  type WalArchive,
+  type WalHistory,
+} from "./types.ts";
 import { type ArchivedWal, openArchivedWal, type WalStretch } from "./wal.ts";
+import { createWalScanner } from "./wal_records.ts";
 
 const MAX_READS = 8;
-const PAGE_BYTES = 8192;
-const PAGE_HEADER_BYTES = { short: 24, long: 40 };
-const PAGE_FLAGS = { continuesRecord: 1, longHeader: 2 };
-const RECORD_HEADER_BYTES = 24;
-/** Where a record has its flags, followed by its resource manager. */
-const INFO_AT = 16;
-/** The bytes that each kind of header between a record's own header and its data takes. */
-const DATA_HEADER_BYTES: Readonly<Record<number, number>> = { 255: 2, 254: 5, 253: 3, 252: 5 };
-const FIRST_LENGTH_HEADER = 254;
 
 /** Where recovery stops: after the last commit up to a time, or before a position. */
 export type RecoveryStop =
@@ -24,13 +41,27 @@ export type RecoveryStop =
 /** What an operator asks for. A name is that of a backup, or one given to `pg_create_restore_point()`. */
 export type RestoreTarget = RecoveryStop | { readonly kind: "name"; readonly name: string };
 
+/** An abandoned branch in the target, with the time in which its timeline was the primary's. */
+export interface ArchivedBranch extends AbandonedBranch {
+  /** Null if it is lost. */
+  readonly history: WalHistory | null;
+  readonly fromMs: number;
+  readonly untilMs: number;
+}
+
 /** What an archive holds. It is read from the target alone. */
 export interface ArchiveContent {
   readonly store: ObjectStore;
+  readonly identity: StoredIdentity;
   /** Oldest first. */
   readonly backups: readonly BaseBackup[];
+  /** On the newest history that is known. */
   readonly wal: ArchivedWal;
-  /** The entries of the catalog that are not trusted or can't be read, oldest first. */
+  /** By timeline. */
+  readonly histories: ReadonlyMap<number, WalHistory>;
+  /** The WAL that is not on that history, oldest first. */
+  readonly branches: readonly ArchivedBranch[];
+  /** The backups that are not trusted, can't be read or lack an object, oldest first. */
   readonly refused: readonly { readonly id: string; readonly why: string }[];
 }
 
@@ -44,33 +75,87 @@ export interface RestorePlan {
   /** The WAL that can be replayed after it. */
   readonly stretch: WalStretch;
   readonly stop: RecoveryStop;
+  /** Whether a damaged object ends a restore of the latest state, instead of failing it. */
+  readonly mayEndEarly?: boolean;
+}
+
+async function readEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
+  const { entries: [first = "", second = ""], folder } = backupKeys(id);
+  const entry = await readJsonObject<CatalogEntry>(store, first).catch((error) =>
+    nullIfDamaged(error) ??
+      readJsonObject<CatalogEntry>(store, second).catch((again) => nullIfDamaged(again) ?? Promise.reject(error))
+  );
+  const lacked = findLackedKey(entry, new Set(await listKeys(store, folder)));
+  if (lacked === null) return entry;
+  throw new ArchiveDamage(`Backup ${id} can't be used: the object ${entry.identity.id}/${lacked} is missing`);
+}
+
+/** Each history also gives those of its older timelines, so the loss of one rarely matters. */
+async function readHistories(store: ObjectStore, entries: readonly CatalogEntry[]): Promise<Map<number, WalHistory>> {
+  const found = entries.map(({ history }) => history);
+  await forEachInParallel(await listArchivedTimelines(store), MAX_READS, async (timeline) => {
+    found.push(await readArchivedHistory(store, timeline).catch(nullIfDamaged) ?? []);
+  });
+  const histories = new Map<number, WalHistory>();
+  for (const history of found) {
+    for (const { timeline } of history) {
+      if (!histories.has(timeline)) histories.set(timeline, historyUpTo(history, timeline));
+    }
+  }
+  return histories;
+}
+
+function findBranches(
+  objects: readonly WalObject[],
+  histories: ArchiveContent["histories"],
+  newest: WalHistory,
+): ArchivedBranch[] {
+  const heads = [...histories.values()].map(headOfHistory).sort((a, b) => a.timeline - b.timeline);
+  return [...Map.groupBy(objects, ({ timeline }) => timeline)].flatMap(([timeline, own]) => {
+    const history = histories.get(timeline) ?? null;
+    const { endLsn, atMs } = own.reduce((last, one) => one.endLsn > last.endLsn ? one : last);
+    const forkLsn = history ? sharedWalEnd(history, newest) : 0;
+    const fromMs = heads.findLast((one) => one.timeline <= timeline)?.beganAtMs ?? 0;
+    const untilMs = heads.find((one) => one.timeline > timeline)?.beganAtMs ?? Infinity;
+    return endLsn > forkLsn ? [{ timeline, history, forkLsn, endLsn, atMs, fromMs, untilMs }] : [];
+  }).sort((a, b) => a.timeline - b.timeline);
 }
 
 /** Reads an archive, on the history of its last primary. Returns null if it has no backup. */
-export async function readArchiveContent(store: ObjectStore, segmentBytes: number): Promise<ArchiveContent | null> {
-  const backups: BaseBackup[] = [];
-  const ids = (await store.list("catalog")).filter((name) => /^[\d-]+$/.test(name));
+export async function readArchiveContent(store: ObjectStore): Promise<ArchiveContent | null> {
+  const backups: CatalogEntry[] = [];
+  const ids = await listCatalog(store);
   const refused: { id: string; why: string }[] = [];
-  // One damaged entry must not hide the other backups.
-  await forEachInParallel(
-    ids,
-    MAX_READS,
-    (id) =>
-      readJsonObject<BaseBackup>(store, backupKeys(id).entry).then(
-        (one) => backups.push(one),
-        (error) => refused.push({ id, why: messageOf(error) }),
-      ),
-  );
+  // One damaged backup must not hide the others.
+  await forEachInParallel(ids, MAX_READS, (id) =>
+    readEntry(store, id).then(
+      (one) => backups.push(one),
+      (error) => nullIfDamaged(error) ?? refused.push({ id, why: messageOf(error) }),
+    ));
   refused.sort((a, b) => ids.indexOf(a.id) - ids.indexOf(b.id));
-  if (backups.length === 0 && refused.length > 0) throw new Error(refused.at(-1)?.why);
-  if (backups.length === 0) return null;
-  backups.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
-  const history = await readArchivedHistory(store, await newestArchivedTimeline(store));
-  return { store, backups, refused, wal: await openArchivedWal(store, history, segmentBytes) };
+  const [{ identity } = { identity: null }] = backups.sort((a, b) => a.timeline - b.timeline || a.endLsn - b.endLsn);
+  if (identity === null && refused.length > 0) throw new ArchiveDamage(refused.at(-1)?.why);
+  if (identity === null) return null;
+  // In this order, WAL of a running cluster's new timeline is not seen without its history.
+  const objects = await listArchivedWal(store);
+  const histories = await readHistories(store, backups);
+  const history = present(histories.get(Math.max(...histories.keys())), "a history");
+  const wal = await openArchivedWal(store, history, identity.segmentBytes);
+  return { store, identity, backups, refused, wal, histories, branches: findBranches(objects, histories, history) };
+}
+
+/** The same archive on the history of another timeline; null if that is not known. */
+export async function contentOnTimeline(content: ArchiveContent, timeline: number): Promise<ArchiveContent | null> {
+  const history = content.histories.get(timeline);
+  if (!history) return null;
+  return { ...content, branches: [], wal: await openArchivedWal(content.store, history, content.wal.segmentBytes) };
 }
 
 /** One plan for each backup that can be restored, oldest first. */
-function plansOf({ store, backups, wal }: ArchiveContent, stop: RecoveryStop): RestorePlan[] {
+export function plansOf(
+  { store, backups, wal }: Pick<ArchiveContent, "store" | "backups" | "wal">,
+  stop: RecoveryStop,
+): RestorePlan[] {
   return backups.flatMap((backup) => {
     const firstLsn = backup.startLsn - backup.startLsn % wal.segmentBytes;
     const stretch = wal.stretches.find(({ startLsn, endLsn }) => startLsn <= firstLsn && endLsn >= backup.endLsn);
@@ -87,13 +172,69 @@ function reachesStop({ backup, stretch, stop }: RestorePlan): boolean {
 
 /** Chooses the newest backup from which the target can be reached; null if there is none. */
 export async function planRestore(content: ArchiveContent, target: RestoreTarget): Promise<RestorePlan | null> {
+  if (target.kind === "time") return await planTime(content, target);
   if (target.kind !== "name") return plansOf(content, target).findLast(reachesStop) ?? null;
   const named = findBackup(content.backups, target.name);
   if (!named) return await planRestorePoint(content, target.name);
-  const { store } = content;
-  const wal = await openArchivedWal(store, await readArchivedHistory(store, named.timeline), content.wal.segmentBytes);
-  return plansOf({ ...content, wal }, { kind: "lsn", lsn: named.endLsn }).find(({ backup }) => backup === named) ??
-    null;
+  const own = await contentOnTimeline(content, named.timeline);
+  return own && (plansOf(own, { kind: "lsn", lsn: named.endLsn }).find(({ backup }) => backup === named) ?? null);
+}
+
+/** A time means the timeline that was the primary's at that time, even if a failover has abandoned it since. */
+async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "time" }): Promise<RestorePlan | null> {
+  const newest = headOfHistory(content.wal.history).timeline;
+  const branch = content.branches.findLast(({ timeline, fromMs, untilMs }) =>
+    timeline < newest && fromMs <= stop.atMs && stop.atMs < untilMs
+  );
+  if (!branch) return plansOf(content, stop).findLast(reachesStop) ?? null;
+  const own = await contentOnTimeline(content, branch.timeline);
+  if (own === null) {
+    throw new ArchiveDamage(
+      `Timeline ${branch.timeline} may have been the primary's at that time, but its history is lost. Put the object ` +
+        `${content.identity.id}/${
+          historyKey(branch.timeline)
+        } back, or restore without its commits by --timeline ${newest}`,
+    );
+  }
+  // Between the end of its WAL and the next primary, nothing more is to be had.
+  return plansOf(own, stop).findLast((plan) =>
+    reachesStop(plan) || plan.backup.endedAtMs <= stop.atMs && plan.stretch === own.wal.stretches.at(-1)
+  ) ?? null;
+}
+
+/** Says what the archive has, or had, beyond the end of a plan for its latest state; null if nothing is known. */
+export function whyShort({ wal, branches, identity }: ArchiveContent, { stretch }: RestorePlan): string | null {
+  const unplaced = branches.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
+  if (unplaced) {
+    return `The archive has WAL of timeline ${unplaced.timeline} up to ${new Date(unplaced.atMs).toISOString()}, ` +
+      `but the object ${identity.id}/${historyKey(unplaced.timeline)}, which places it, is missing or damaged`;
+  }
+  const next = wal.stretches.find(({ startLsn }) => startLsn > stretch.endLsn);
+  return next
+    ? `The archive lacks the WAL from ${formatLsn(stretch.endLsn)} to ${formatLsn(next.startLsn)}, so its WAL up to ${
+      new Date(wal.stretches.at(-1)?.atMs ?? 0).toISOString()
+    } can't be used`
+    : null;
+}
+
+/**
+ * Plans a scheduled test: a random second of the oldest chain that the cluster counts on, after an incremental backup
+ * if the chain has one. A restore needs that chain longest, and no other test reads it. `random` is below 1.
+ */
+export function planRandomSecond(content: ArchiveContent, archive: WalArchive, random: number): RestorePlan | null {
+  const trusted = soundBackups(archive).filter(({ isStandalone, hasOldKey }) => !isStandalone && !hasOldKey);
+  const all = plansOf(content, { kind: "latest" }).filter(({ backup }) => findBackup(trusted, backup.id));
+  const windows = all.map((plan, at) => ({ plan, next: all[at + 1]?.backup })).filter((
+    { plan: { backup, stretch }, next },
+  ) => !hasGapWithin(archive, backup.startLsn, Math.min(stretch.endLsn, next?.endLsn ?? Infinity)));
+  const chain = windows.filter(({ plan }) => plan.chain[0] === windows[0]?.plan.chain[0]);
+  const choices = chain.length > 1 ? chain.slice(1) : chain;
+  const { plan, next } = choices[Math.floor(random * choices.length)] ?? {};
+  if (!plan) return null;
+  const { endedAtMs, endLsn } = plan.backup;
+  const lengthMs = Math.min(plan.stretch.atMs, next?.endedAtMs ?? Infinity) - endedAtMs;
+  const atMs = endedAtMs + Math.floor(random * choices.length % 1 * lengthMs);
+  return { ...plan, stop: lengthMs > 0 ? { kind: "time", atMs } : { kind: "lsn", lsn: endLsn } };
 }
 
 /** Reads the WAL after each backup, the newest first, to find the last restore point of that name. */
@@ -118,118 +259,23 @@ async function planRestorePoint(content: ArchiveContent, name: string): Promise<
   return null;
 }
 
-/** Says which times and positions can be restored, one line for each stretch of WAL. */
+/** Says which times and positions can be restored: one line for each stretch of WAL, and each abandoned branch. */
 export function describeRestorable(content: ArchiveContent): string[] {
-  return plansOf(content, { kind: "latest" }).filter((plan, at, all) => plan.stretch !== all[at - 1]?.stretch).map(
-    ({ backup, stretch }) => {
+  const firsts = plansOf(content, { kind: "latest" }).filter((plan, at, all) => plan.stretch !== all[at - 1]?.stretch);
+  return [
+    ...firsts.map(({ backup, stretch }) => {
       const times = [backup.endedAtMs, stretch.atMs].map((atMs) => new Date(atMs).toISOString());
-      return `${stretch.atMs < backup.endedAtMs ? `backup ${backup.id}` : times.join(" to ")} (${
-        formatLsn(backup.endLsn)
-      } to ${formatLsn(stretch.endLsn)})`;
-    },
-  );
+      const what = stretch.atMs < backup.endedAtMs ? `backup ${backup.id}` : times.join(" to ");
+      return `${what} (${formatLsn(backup.endLsn)} to ${formatLsn(stretch.endLsn)})`;
+    }),
+    ...content.branches.map((branch) =>
+      branch.history ? describeBranch(branch) : `timeline ${branch.timeline} has WAL, but its history is lost`
+    ),
+  ];
 }
 
-/** The records that matter, by resource manager and operation, with the place of the text in their data. */
-const KINDS: ReadonlyMap<number, { readonly kind: NotableWalRecord["kind"]; readonly textAt: number }> = new Map([[
-  0x0070,
-  { kind: "restore_point", textAt: 8 },
-], [0x0500, { kind: "create_tablespace", textAt: 4 }]]);
-
-/** A restore point with its name, or a new tablespace with its directory. */
-export interface NotableWalRecord {
-  readonly kind: "restore_point" | "create_tablespace";
-  readonly lsn: Lsn;
-  readonly text: string;
-}
-
-/** Finds the records in consecutive segments. PostgreSQL checks their content when it replays them. */
-interface WalScanner {
-  /** Returns the notable records that end in a segment, up to `endLsn`. */
-  scan(segment: Uint8Array, startLsn: Lsn, endLsn: Lsn): NotableWalRecord[];
-  /** Where the last whole record begins. */
-  lastRecordLsn(): Lsn;
-}
-
-/** The record that is being read. It may span pages and segments. */
-interface Cursor {
-  lsn: Lsn;
-  seenBytes: number;
-  operation: number;
-  /** What follows the header of a notable record. */
-  body: number[];
-  lastRecordLsn: Lsn;
-}
-
-function notableRecordOf({ operation, body, lsn }: Cursor): NotableWalRecord | null {
-  const known = KINDS.get(operation);
-  if (!known) return null;
-  let at = 0;
-  for (let id = 0; id < FIRST_LENGTH_HEADER && at < body.length; at += DATA_HEADER_BYTES[id] ?? Infinity) {
-    id = body[at] ?? 0;
-  }
-  const [text = ""] = new TextDecoder().decode(Uint8Array.from(body.slice(at + known.textAt))).split("\0");
-  return { kind: known.kind, lsn, text };
-}
-
-function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, found: NotableWalRecord[]): void {
-  if (page.length < PAGE_HEADER_BYTES.short) return;
-  const view = new DataView(page.buffer, page.byteOffset);
-  const flags = view.getUint16(2, true);
-  let leftBytes = flags & PAGE_FLAGS.continuesRecord ? view.getUint32(16, true) : 0;
-  let at = flags & PAGE_FLAGS.longHeader ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
-  while (at < page.length) {
-    if (leftBytes === 0) {
-      leftBytes = view.getUint32(at, true);
-      if (leftBytes === 0) return;
-      cursor.lsn = pageLsn + at;
-      cursor.seenBytes = cursor.body.length = 0;
-      cursor.operation = -1;
-    }
-    const { seenBytes } = cursor;
-    const count = Math.min(leftBytes, page.length - at);
-    if (seenBytes <= INFO_AT && seenBytes + count > INFO_AT) {
-      cursor.operation = view.getUint16(at + INFO_AT - seenBytes, true) & 0xfff0;
-    }
-    if (KINDS.has(cursor.operation)) {
-      cursor.body.push(...page.subarray(at + Math.max(0, RECORD_HEADER_BYTES - seenBytes), at + count));
-    }
-    cursor.seenBytes += count;
-    leftBytes -= count;
-    if (leftBytes > 0) return;
-    cursor.lastRecordLsn = cursor.lsn;
-    const record = notableRecordOf(cursor);
-    if (record) found.push(record);
-    at += Math.ceil(count / 8) * 8;
-  }
-}
-
-/** Creates a scanner. It skips the rest of a record that began before its first segment. */
-export function createWalScanner(): WalScanner {
-  const cursor: Cursor = { lsn: 0, seenBytes: Infinity, operation: -1, body: [], lastRecordLsn: 0 };
-  return {
-    scan(segment, startLsn, endLsn): NotableWalRecord[] {
-      const bytes = segment.subarray(0, endLsn - startLsn);
-      const found: NotableWalRecord[] = [];
-      for (let at = 0; at < bytes.length; at += PAGE_BYTES) {
-        scanPage(cursor, bytes.subarray(at, at + PAGE_BYTES), startLsn + at, found);
-      }
-      return found;
-    },
-    lastRecordLsn: () => cursor.lastRecordLsn,
-  };
-}
-
-/** Whether all pages that begin in these bytes are at their own position, or unused. A recycled file has older ones. */
-export function hasOwnWalPages(bytes: Uint8Array, startLsn: Lsn): boolean {
-  const view = new DataView(bytes.buffer, bytes.byteOffset);
-  for (
-    let at = (PAGE_BYTES - startLsn % PAGE_BYTES) % PAGE_BYTES;
-    at + PAGE_HEADER_BYTES.short <= bytes.length;
-    at += PAGE_BYTES
-  ) {
-    const address = Number(view.getBigUint64(at + 8, true));
-    if (address !== 0 && address !== startLsn + at) return false;
-  }
-  return true;
+export function describeBranch({ timeline, forkLsn, endLsn, atMs }: AbandonedBranch): string {
+  return `the abandoned timeline ${timeline} up to ${new Date(atMs).toISOString()} (${formatLsn(forkLsn)} to ${
+    formatLsn(endLsn)
+  })`;
 }

@@ -7,8 +7,8 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
-import { commonBackupPolicy, dueBackupTask, expiredBackups } from "./catalog.ts";
-import { type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
+import { commonBackupPolicy, dueBackupTask, dueExpiry } from "./catalog.ts";
+import { type BackupPolicy, type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {
   const gaps = [{ fromLsn: 50, toLsn: 60, afterMs: 0, why: "" }];
@@ -30,7 +30,9 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
     ["failed a while ago", failed, 1.001, "incremental"],
     ["a test has just failed", badTest, 0.001, null],
     ["a test is repeated", badTest, 0.1, "test"],
-    ["the night after a failed test", badTest, 1, "full"],
+    ["the night after a failed test", badTest, 1, "incremental"],
+    ["a part is missing", { missing: [{ kind: "backup", id: "0", why: "" }] }, 0.5, "full"],
+    ["WAL is damaged", { damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "" }] }, 0.5, "full"],
     ["a clock ran ahead", { backups: [sampleBackup(30)] }, 1, "full"],
   ];
   for (const [name, archive, day, want] of cases) {
@@ -41,7 +43,12 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
   assertEquals(dueBackupTask(sampleArchive(), never, backupDay(30)), null);
 });
 
-Deno.test("expiredBackups() keeps what the age, the number or a child needs", () => {
+function expiryOf(backups: BaseBackup[], policy: BackupPolicy): string[] {
+  const change = dueExpiry(sampleArchive({ backups }), policy, backupDay(30));
+  return change && "ids" in change ? [...change.type === "trim" ? ["trim"] : [], ...change.ids] : [];
+}
+
+Deno.test("dueExpiry() keeps what the age, the number, a child, a test or an operator needs", () => {
   const full = (...days: number[]): BaseBackup[] => days.map((day) => sampleBackup(day));
   const child = sampleBackup(2, { parent: "1" });
   const abandoned = sampleBackup(2, { isAbandoned: true });
@@ -55,10 +62,21 @@ Deno.test("expiredBackups() keeps what the age, the number or a child needs", ()
     ["a whole chain", [...full(1), child, ...full(3, 4)], ["1", "2"]],
     ["abandoned ones do not count", [...full(0, 1), abandoned], []],
     ["abandoned ones expire", [abandoned, ...full(3, 4)], ["2"]],
+    ["damaged ones do not count", [...full(0, 1), sampleBackup(2, { damage: "rot" })], []],
+    ["the newest tested one loses its WAL", [sampleBackup(0, { isTested: true }), ...full(2, 3)], ["trim", "0"]],
+    ["and then stays", [sampleBackup(0, { isTested: true, isStandalone: true }), ...full(2, 3)], []],
+    [
+      "until a newer one passes",
+      [sampleBackup(0, { isTested: true, isStandalone: true }), sampleBackup(20, { isTested: true })],
+      ["0"],
+    ],
+    ["a kept one has its parent", [...full(1), { ...child, isKept: true }, ...full(3, 4)], ["trim", "1", "2"]],
   ];
   for (const [name, backups, want] of cases) {
-    assertEquals(expiredBackups(sampleArchive({ backups }), POLICY, backupDay(30)), want, name);
+    assertEquals(expiryOf(backups, POLICY), want, name);
   }
+  // Day 30 is in February.
+  assertEquals(expiryOf(full(-40, -30, -20, 0, 1, 2, 3), { ...POLICY, keepMonthly: 3 }), ["-40", "-20", "1"]);
 });
 
 Deno.test("commonBackupPolicy() takes the most careful settings of the members", () => {

@@ -15,12 +15,50 @@ export interface BaseBackup {
   readonly endedAtMs: number;
   readonly databaseBytes: number;
   readonly storedBytes: number;
+  readonly parts: number;
   /** The SHA-256 of its manifest. */
   readonly manifestDigest: string;
   /** Its key was replaced, so no member reads it by itself. */
   readonly hasOldKey?: true;
   /** A failover has discarded WAL before its end. Only its own state can be restored. */
   readonly isAbandoned?: true;
+  /** Names a page with a wrong checksum. No member could make the backup without one. */
+  readonly badPage?: string;
+  /** An operator keeps it for good. */
+  readonly isKept?: boolean;
+  /** It has passed a test. */
+  readonly isTested?: boolean;
+  /** Why a test could not restore it. */
+  readonly damage?: string | null;
+  /** It stays past `keep_for`, with only the WAL that makes it consistent. */
+  readonly isStandalone?: true;
+}
+
+/** A backup in the target. With what stands here, it can be restored when all other small objects are lost. */
+export interface CatalogEntry extends BaseBackup {
+  readonly identity: StoredIdentity;
+  /** Up to its own timeline. */
+  readonly history: WalHistory;
+}
+
+/** What is missing or damaged in the target, by what it costs. */
+export type Defect =
+  & { readonly why: string }
+  & (
+    | { readonly kind: "backup"; readonly id: string }
+    /** It ends with its segment, whose later part PostgreSQL can't read without the start. */
+    | { readonly kind: "wal"; readonly fromLsn: Lsn; readonly toLsn: Lsn }
+    /** Another object has the same content. */
+    | { readonly kind: "copy" }
+  );
+
+/** Archived WAL that a failover has left behind. */
+export interface AbandonedBranch {
+  readonly timeline: number;
+  readonly forkLsn: Lsn;
+  readonly endLsn: Lsn;
+  /** It has the commits up to this time. */
+  readonly atMs: number;
 }
 
 /** WAL that was given up. */
@@ -34,9 +72,20 @@ interface WalGap {
 
 /** What a job does. An incremental backup is full if there is nothing to build on. */
 export type BackupTask =
-  | { readonly kind: "full" | "incremental"; readonly name: string | null }
-  /** A test restore of one backup; with null, of the newest one and all WAL after it. */
-  | { readonly kind: "test"; readonly backup: string | null };
+  | {
+    readonly kind: "full" | "incremental";
+    readonly name: string | null;
+    readonly isKept?: boolean;
+    /** The members that have given this backup up because of a bad page. */
+    readonly tried?: readonly number[];
+  }
+  | {
+    readonly kind: "test";
+    /** Null reads every object, and restores the present. */
+    readonly backup: string | null;
+    /** Restores a random second of the oldest chain instead of the present. */
+    readonly isScheduled?: true;
+  };
 
 /** A backup or a test restore. One runs at a time. */
 export interface BackupJob {
@@ -53,12 +102,19 @@ export interface BackupJob {
   readonly text: string;
   readonly createdAtMs: number;
   readonly endedAtMs: number | null;
+  /** No other member is left to try, so a bad page does not end the backup. */
+  readonly isLastTry?: boolean;
+  /** The job that tries again on another member. */
+  readonly next?: string;
+  /** The test has failed because of what is in the archive. */
+  readonly isDamage?: true;
 }
 
 /** What never changes about an archive. Each database gets its own, so none writes over another's. */
 export interface ArchiveIdentity {
   /** Its folder in the target. */
   readonly id: string;
+  readonly cluster: string;
   readonly target: string;
   /** The ID in the target's marker. */
   readonly marker: string;
@@ -67,6 +123,9 @@ export interface ArchiveIdentity {
   readonly firstLsn: Lsn;
   readonly beganAtMs: number;
 }
+
+/** The part of an identity that the target has. */
+export type StoredIdentity = Omit<ArchiveIdentity, "firstLsn">;
 
 /** How far an archive is whole. */
 export interface ArchivedPosition {
@@ -91,8 +150,17 @@ export interface WalArchive extends ArchiveIdentity {
   /** Failed, deleted and expired backups whose objects are still to be removed. */
   readonly garbage: readonly string[];
   readonly jobs: readonly BackupJob[];
-  /** The last test restore of the newest state that passed. */
-  readonly tested: { readonly atMs: number; readonly tookMs: number } | null;
+  readonly branches: readonly AbandonedBranch[];
+  /** When the target was last listed and compared with this state. */
+  readonly auditedAtMs: number | null;
+  /** What that audit could not find or write again. */
+  readonly missing: readonly Defect[];
+  /** What the last test could not read. */
+  readonly damaged: readonly Defect[];
+  /** By member ID, a page with a wrong checksum that its last backup has met. */
+  readonly badPages: Readonly<Record<number, string>>;
+  /** The last test of the whole archive that passed. Without room for a copy it only reads. */
+  readonly tested: { readonly atMs: number; readonly tookMs: number; readonly isRestored: boolean } | null;
 }
 
 /** When backups are made, and how long they stay. An interval of 0 means never. */
@@ -102,8 +170,10 @@ export interface BackupPolicy {
   readonly startTimeMs: number;
   readonly fullIntervalMs: number;
   readonly testIntervalMs: number;
+  readonly auditIntervalMs: number;
   readonly keepForMs: number;
   readonly keepFull: number;
+  readonly keepMonthly: number;
 }
 
 /** What a member finds at its configured target. */
@@ -158,21 +228,33 @@ export type PrimaryArchiveChange =
   | { readonly type: "advance"; readonly archive: string; readonly fromLsn: Lsn; readonly to: ArchivedPosition }
   | { readonly type: "gap"; readonly toLsn: Lsn; readonly why: string }
   | { readonly type: "trouble"; readonly why: string }
-  | { readonly type: "assign"; readonly id: string; readonly member: number; readonly checkpointLsn: Lsn };
+  | { readonly type: "audit"; readonly atMs: number; readonly missing: readonly Defect[]; readonly mended: readonly WalSpan[] }
+  | { readonly type: "assign" } & Pick<BackupJob, "id" | "member" | "checkpointLsn" | "isLastTry">;
+
+/** WAL between two positions. */
+export type WalSpan = Pick<WalGap, "fromLsn" | "toLsn">;
+
+/** What a job has made or found. */
+export type JobResult =
+  | { readonly kind: "backup"; readonly backup: BaseBackup }
+  | { readonly kind: "test"; readonly passed: readonly string[]; readonly isRestored: boolean };
+
+/** Why a job has failed, if that says something about the data. */
+export type JobFault =
+  | { readonly kind: "bad_page" }
+  | { readonly kind: "damage"; readonly backups: readonly string[] };
 
 /** A change of jobs and backups. */
 export type BackupChange =
   | { readonly type: "request"; readonly task: BackupTask; readonly atMs: number }
   | { readonly type: "progress"; readonly id: string; readonly text: string }
-  | {
-    readonly type: "finish";
-    readonly id: string;
-    readonly text: string;
-    readonly atMs: number;
-    readonly backup: BaseBackup | null;
-  }
-  | { readonly type: "fail"; readonly id: string; readonly text: string; readonly atMs: number }
+  | { readonly type: "read"; readonly id: string; readonly damaged: readonly Defect[] }
+  | { readonly type: "finish"; readonly id: string; readonly text: string; readonly atMs: number; readonly result: JobResult }
+  | { readonly type: "fail"; readonly id: string; readonly text: string; readonly atMs: number; readonly fault?: JobFault }
   | { readonly type: "delete"; readonly ids: readonly string[] }
+  /** Lets the WAL after these backups expire. */
+  | { readonly type: "trim"; readonly ids: readonly string[] }
+  | { readonly type: "keep"; readonly id: string; readonly isKept: boolean }
   | { readonly type: "removed"; readonly id: string };
 
 /** A change of {@linkcode ArchiveState}. */
@@ -197,23 +279,28 @@ export interface ArchiveEntry {
 /** The state of a cluster that has never archived. */
 export const NO_ARCHIVE: ArchiveState = { targets: {}, archive: null, command: null, keys: [], keptKeys: 0 };
 
-/** The timelines that lead to one, oldest first, with the position at which each begins. */
-export type WalHistory = readonly { readonly timeline: number; readonly beginLsn: Lsn }[];
+/** The timelines that lead to one, oldest first, with the position and, if known, the time at which each begins. */
+export type WalHistory = readonly { readonly timeline: number; readonly beginLsn: Lsn; readonly beganAtMs?: number }[];
 
 /** Parses PostgreSQL's history file of a timeline. */
 export function parseWalHistory(timeline: number, text: string): WalHistory {
-  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)/gm)];
-  return [...lines.map(([, number]) => Number(number)), timeline].map((one, at) => ({
-    timeline: one,
-    beginLsn: parseLsn(lines[at - 1]?.[2] ?? "") ?? 0,
-  }));
+  const lines = [...text.matchAll(/^\s*(\d+)\s+(\w+\/\w+)(?:\tpgraft (\d+))?/gm)];
+  return [...lines.map(([, number]) => Number(number)), timeline].map((one, at) => {
+    const [, , lsn = "", time] = lines[at - 1] ?? [];
+    return { timeline: one, beginLsn: parseLsn(lsn) ?? 0, ...time && { beganAtMs: Number(time) } };
+  });
 }
 
-/** Writes a history file. */
+/** Writes a history file. PostgreSQL ignores the third column. */
 export function formatWalHistory(history: WalHistory): string {
-  return history.slice(1).map(({ beginLsn }, at) => `${history[at]?.timeline}\t${formatLsn(beginLsn)}\tpgraft\n`).join(
-    "",
-  );
+  return history.slice(1).map(({ beginLsn, beganAtMs }, at) =>
+    `${history[at]?.timeline}\t${formatLsn(beginLsn)}\tpgraft${beganAtMs === undefined ? "" : ` ${beganAtMs}`}\n`
+  ).join("");
+}
+
+/** The history of one of a history's timelines; empty if it has no such timeline. */
+export function historyUpTo(history: WalHistory, timeline: number): WalHistory {
+  return history.slice(0, history.findIndex((one) => one.timeline === timeline) + 1);
 }
 
 /** The newest timeline of a history. */

@@ -1,8 +1,10 @@
 import { forEachInParallel, formatLsn, type Lsn } from "../../base/mod.ts";
 import {
+  ArchiveDamage,
   historyKey,
   listArchivedWal,
   newestArchivedTimeline,
+  nullIfDamaged,
   readArchivedHistory,
   type WalObject,
   walObjectKey,
@@ -52,7 +54,22 @@ export interface ArchivedWal {
   proveTime(stretch: WalStretch): Promise<void>;
   /** Returns a segment, with zeros from `endLsn` on. */
   readSegment(segment: number, endLsn: Lsn): Promise<Bytes>;
+  /** Like `readSegment`, but a damaged or lost object only ends the WAL early. */
+  readUpToDamage(segment: number, endLsn: Lsn): Promise<SegmentRead>;
 }
+
+/** A segment, with zeros from `endLsn` on. */
+export interface SegmentRead {
+  readonly bytes: Bytes;
+  readonly endLsn: Lsn;
+  /** It has the commits up to this time; 0 if no object of it was read. */
+  readonly atMs: number;
+  /** Why it ends before the position that was asked for. */
+  readonly damage: ArchiveDamage | null;
+}
+
+/** By timeline, up to where its WAL is that of a history. */
+export type TimelineEnds = ReadonlyMap<number, Lsn>;
 
 /** An object, up to where the history leaves its timeline. */
 interface Piece extends WalStretch {
@@ -64,58 +81,80 @@ async function usableEndLsn(store: ObjectStore, history: WalHistory, timeline: n
   const endLsn = timelineEndLsn(history, timeline);
   if (endLsn > 0) return endLsn;
   // It is rarely needed, so its damage must not prevent every restore.
-  const bytes = await store.read(historyKey(timeline)).catch(() => null);
+  const bytes = await store.read(historyKey(timeline)).catch(nullIfDamaged);
   return bytes === null ? 0 : sharedWalEnd(history, parseWalHistory(timeline, new TextDecoder().decode(bytes)));
 }
 
-async function listPieces(store: ObjectStore, history: WalHistory): Promise<Piece[]> {
-  const objects = await listArchivedWal(store);
+export async function readTimelineEnds(
+  store: ObjectStore,
+  history: WalHistory,
+  objects: readonly WalObject[],
+): Promise<TimelineEnds> {
   const ends = new Map<number, Lsn>();
   await forEachInParallel(
     new Set(objects.map(({ timeline }) => timeline)),
     MAX_DOWNLOADS,
     async (one) => ends.set(one, await usableEndLsn(store, history, one)),
   );
+  return ends;
+}
+
+export function piecesOf(objects: readonly WalObject[], ends: TimelineEnds): Piece[] {
   return objects.map((object) => ({
     ...object,
     object,
     endLsn: Math.min(object.endLsn, ends.get(object.timeline) ?? 0),
-  })).filter(({ startLsn, endLsn }) => startLsn < endLsn).sort((a, b) =>
-    a.startLsn - b.startLsn || b.endLsn - a.endLsn
-  );
+  }))
+    .filter(({ startLsn, endLsn }) => startLsn < endLsn)
+    .sort((a, b) => a.startLsn - b.startLsn || b.endLsn - a.endLsn);
 }
 
-function stretchesOf(pieces: readonly Piece[]): WalStretch[] {
+async function listPieces(store: ObjectStore, history: WalHistory): Promise<Piece[]> {
+  const objects = await listArchivedWal(store);
+  return piecesOf(objects, await readTimelineEnds(store, history, objects));
+}
+
+export function stretchesOf(pieces: readonly Piece[]): WalStretch[] {
   const stretches: { startLsn: Lsn; endLsn: Lsn; atMs: number }[] = [];
   for (const { startLsn, endLsn, atMs } of pieces) {
     const last = stretches.at(-1);
     if (!last || startLsn > last.endLsn) stretches.push({ startLsn, endLsn, atMs });
-    else if (endLsn >= last.endLsn) Object.assign(last, { endLsn, atMs });
+    // A segment that was written again has no time.
+    else if (endLsn >= last.endLsn) Object.assign(last, { endLsn, atMs: atMs || last.atMs });
   }
   return stretches;
 }
 
-/** Fills a buffer with the WAL from `startLsn` on. Returns false if some is missing. */
+/**
+ * Fills a buffer with the WAL from `startLsn` on, and returns how far that has worked. `failed` receives the objects
+ * that are damaged, or gone (null).
+ */
 async function assemble(
   store: ObjectStore,
   pieces: readonly Piece[],
   startLsn: Lsn,
   into: Uint8Array,
-): Promise<boolean> {
+  failed: Map<string, ArchiveDamage | null>,
+): Promise<Pick<SegmentRead, "endLsn" | "atMs">> {
   const endLsn = startLsn + into.length;
   let lsn = startLsn;
   const needed = pieces.filter((piece) => {
-    const isNext = lsn < endLsn && piece.startLsn <= lsn && piece.endLsn > lsn;
+    const isNext = lsn < endLsn && piece.startLsn <= lsn && piece.endLsn > lsn &&
+      !failed.has(walObjectKey(piece.object));
     if (isNext) lsn = piece.endLsn;
     return isNext;
   });
-  let isWhole = lsn >= endLsn;
+  const before = failed.size;
   await forEachInParallel(needed, MAX_DOWNLOADS, async ({ object, ...piece }) => {
-    const bytes = await store.read(walObjectKey(object));
-    if (bytes?.length !== object.endLsn - object.startLsn) isWhole = false;
+    const key = walObjectKey(object);
+    const bytes = await store.read(key).catch((error) => nullIfDamaged(error) ?? error as ArchiveDamage);
+    if (bytes instanceof ArchiveDamage) failed.set(key, bytes);
+    else if (bytes?.length !== object.endLsn - object.startLsn) failed.set(key, null);
     else into.set(bytes.subarray(0, Math.min(piece.endLsn, endLsn) - piece.startLsn), piece.startLsn - startLsn);
   });
-  return isWhole;
+  // Other objects may have the same WAL.
+  if (failed.size > before) return await assemble(store, pieces, startLsn, into, failed);
+  return { endLsn: Math.min(lsn, endLsn), atMs: needed.at(-1)?.atMs ?? 0 };
 }
 
 /** Lists the WAL of a history. What a former primary archived after the fork is left out. */
@@ -125,29 +164,34 @@ export async function openArchivedWal(
   segmentBytes: number,
 ): Promise<ArchivedWal> {
   let pieces = await listPieces(store, history);
+  async function readUpToDamage(segment: number, wantedLsn: Lsn): Promise<SegmentRead> {
+    const startLsn = segment * segmentBytes;
+    const bytes = new Uint8Array(segmentBytes);
+    const into = bytes.subarray(0, wantedLsn - startLsn);
+    const failed = new Map<string, ArchiveDamage | null>();
+    for (let listings = 1;; listings++) {
+      const { endLsn, atMs } = await assemble(store, pieces, startLsn, into, failed);
+      if (endLsn === startLsn + into.length) return { bytes, endLsn, atMs, damage: null };
+      const damage = failed.values().find((one) => one !== null);
+      if (damage || listings === MAX_LISTINGS) {
+        const lost = `The archive has lost WAL after ${formatLsn(endLsn)}; it may have just expired`;
+        return { bytes: bytes.fill(0, endLsn - startLsn), endLsn, atMs, damage: damage ?? new ArchiveDamage(lost) };
+      }
+      pieces = await listPieces(store, history);
+    }
+  }
   return {
     history,
     segmentBytes,
     stretches: stretchesOf(pieces),
+    readUpToDamage,
     async proveTime({ endLsn, atMs }): Promise<void> {
       const last = pieces.findLast((one) => one.endLsn === endLsn && one.atMs === atMs);
       if (last) await store.read(walObjectKey(last.object));
     },
     async readSegment(segment, endLsn): Promise<Bytes> {
-      const startLsn = segment * segmentBytes;
-      const bytes = new Uint8Array(segmentBytes);
-      for (
-        let listings = 1;
-        !await assemble(store, pieces, startLsn, bytes.subarray(0, endLsn - startLsn));
-        listings++
-      ) {
-        if (listings === MAX_LISTINGS) {
-          throw new Error(
-            `The archive has lost WAL after ${formatLsn(startLsn)}; it may have just expired. Choose another time`,
-          );
-        }
-        pieces = await listPieces(store, history);
-      }
+      const { bytes, damage } = await readUpToDamage(segment, endLsn);
+      if (damage) throw damage;
       return bytes;
     },
   };
@@ -160,7 +204,7 @@ export interface FlushedWal {
 }
 
 /** Reads WAL of the primary's history; null if no member has it. */
-type ReadWalRange = (range: WalRange) => Promise<Bytes | null>;
+export type ReadWalRange = (range: WalRange) => Promise<Bytes | null>;
 
 /** Returns the objects that continue an archive. */
 export function nextWalObjects({ history, position, segmentBytes }: WalArchive, flushed: FlushedWal): WalObject[] {
@@ -211,7 +255,8 @@ export async function claimTimeline(store: ObjectStore, { history }: WalArchive)
   if (await newestArchivedTimeline(store) > timeline) return false;
   const text = formatWalHistory(history);
   return await store.create(historyKey(timeline), new TextEncoder().encode(text)) === "created" ||
-    formatWalHistory(await readArchivedHistory(store, timeline)) === text;
+    // A damaged history proves nothing, so it counts as another primary's.
+    formatWalHistory(await readArchivedHistory(store, timeline).catch(nullIfDamaged) ?? []) === text;
 }
 
 /** Members keep no WAL before this position for an archive. */

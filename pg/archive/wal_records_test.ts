@@ -1,5 +1,5 @@
 import { assertEquals } from "@std/assert";
-import { createWalScanner, hasOwnWalPages } from "./restore_plan.ts";
+import { createWalScanner, hasOnlyProbes, hasOwnWalPages } from "./wal_records.ts";
 
 const PAGE = 8192;
 const SEGMENT = 2 * PAGE;
@@ -81,4 +81,31 @@ Deno.test("hasOwnWalPages() notices the pages of a recycled file", () => {
   assertEquals(hasOwnWalPages(bytes, 0), true);
   assertEquals(hasOwnWalPages(bytes.subarray(96), 96), true);
   assertEquals(hasOwnWalPages(bytes.subarray(96), SEGMENT + 96), false);
+});
+
+Deno.test("hasOnlyProbes() is true only for whole records of pgraft's probes and their housekeeping", () => {
+  const record = (operation: number, xid: number, data = ""): number[] => {
+    const bytes = new Uint8Array(Math.ceil((24 + data.length) / 8) * 8);
+    const view = new DataView(bytes.buffer);
+    view.setUint32(0, 24 + data.length, true);
+    view.setUint32(4, xid, true);
+    view.setUint16(16, operation, true);
+    bytes.set(new TextEncoder().encode(data), 24);
+    return [...bytes];
+  };
+  const message = (prefix: string): number[] => record(0x1500, 7, `${prefix}\0`.padStart(33));
+  const probe = [...message("pgraft"), ...record(0x0100, 7)];
+  const pageHeader = [0, 0, 1, ...Array(21).fill(0)];
+  const cases: [string, number[], number, boolean][] = [
+    ["probes and a checkpoint", [...probe, ...record(0x0010, 0), ...probe], 64, true],
+    ["across a page", probe.toSpliced(16, 0, ...pageHeader), 8192 - 16, true],
+    ["the rest of a record", [...pageHeader, ...probe], 8192, false],
+    ["half a record", probe.slice(0, -8), 64, false],
+    ["another's message", [...message("tenant"), ...record(0x0100, 7)], 64, false],
+    ["the commit of an earlier change", [...probe, ...record(0x0100, 6)], 64, false],
+    ["an insert", [...probe, ...record(0x0a00, 8)], 64, false],
+  ];
+  for (const [name, bytes, startLsn, want] of cases) {
+    assertEquals(hasOnlyProbes(Uint8Array.from(bytes), startLsn), want, name);
+  }
 });

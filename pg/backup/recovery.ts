@@ -1,12 +1,15 @@
 import { join } from "node:path";
-import { formatLsn, listNames, type Lsn, numbersBetween, present } from "../../base/mod.ts";
+import { formatLsn, listNames, type Lsn, messageOf, numbersBetween, present } from "../../base/mod.ts";
 import {
+  ArchiveDamage,
   createWalScanner,
   formatWalHistory,
   headOfHistory,
+  historyUpTo,
   type NotableWalRecord,
   type RecoveryStop,
   type RestorePlan,
+  type SegmentRead,
   timelineOfSegment,
 } from "../archive/mod.ts";
 import { historyFileName, requireLsn, segmentOf, segmentOfName, walSegmentName } from "../instance/mod.ts";
@@ -74,7 +77,7 @@ async function replay(
     feed.requireNothingWithheld();
     // PostgreSQL takes a damaged record for the end.
     if (!feed.isEnd(lsn)) {
-      throw new Error(
+      throw new ArchiveDamage(
         `The archived WAL is damaged after ${formatLsn(lsn)}. Restore to that position, or from a later backup`,
       );
     }
@@ -113,7 +116,7 @@ export async function restoreDatabase(
     // The primary has raised this limit, and the next start reads it from pg_control.
     const isAtLimit = result.includes("maximum number of prepared transactions");
     if (starts === MAX_STARTS || !isAtEnd && !isAtLimit) {
-      throw new Error(`PostgreSQL could not recover backup ${plan.backup.id}: ${result}`);
+      throw new ArchiveDamage(`PostgreSQL could not recover backup ${plan.backup.id}: ${result}`);
     }
     if (isAtEnd) stop = { kind: "latest" };
   }
@@ -145,11 +148,13 @@ function nameInHistory({ wal: { history, segmentBytes } }: RestorePlan, segment:
 class WalFeed {
   readonly #plan: RestorePlan;
   readonly #site: RestoreSite;
-  readonly #downloads = new Map<number, Promise<Uint8Array>>();
+  readonly #downloads = new Map<number, Promise<SegmentRead>>();
   readonly #scanner = createWalScanner();
   readonly #ownLocations = new Set<string>();
   #unscanned: number;
   #withheld: NotableWalRecord | null = null;
+  /** The segment in which a damaged object ends the WAL. That matters only if recovery needs more. */
+  #cut: SegmentRead | null = null;
 
   constructor(plan: RestorePlan, site: RestoreSite) {
     this.#plan = plan;
@@ -165,30 +170,30 @@ class WalFeed {
   async provide(name: string): Promise<Uint8Array | null> {
     const { backup: { startLsn }, stretch: { endLsn }, wal: { history, segmentBytes } } = this.#plan;
     if (name.endsWith(".history")) {
-      const at = history.findIndex(({ timeline }) => historyFileName(timeline) === name);
-      return at > 0 ? new TextEncoder().encode(formatWalHistory(history.slice(0, at + 1))) : null;
+      const wanted = historyUpTo(history, parseInt(name, 16));
+      return wanted.length > 1 ? new TextEncoder().encode(formatWalHistory(wanted)) : null;
     }
     const segment = segmentOfName(name, segmentBytes);
     const segmentLsn = segment * segmentBytes;
     const isArchived = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn &&
       name === nameInHistory(this.#plan, segment);
     if (!isArchived) return null;
-    for (; this.#unscanned <= segment && !this.#withheld; this.#unscanned++) {
-      for (
-        const record of this.#scanner.scan(await this.#read(this.#unscanned), this.#unscanned * segmentBytes, endLsn)
-      ) {
+    for (; this.#unscanned <= segment && !this.#withheld && !this.#cut; this.#unscanned++) {
+      const read = await this.#read(this.#unscanned);
+      if (read.damage) this.#cut = read;
+      for (const record of this.#scanner.scan(read.bytes, this.#unscanned * segmentBytes, read.endLsn)) {
         if (record.lsn >= startLsn && !await this.#mayReplay(record)) this.#withheld ??= record;
       }
     }
-    const usableBytes = (this.#withheld?.lsn ?? endLsn) - segmentLsn;
+    const usableBytes = (this.#withheld?.lsn ?? this.#cut?.endLsn ?? endLsn) - segmentLsn;
     if (usableBytes <= 0) return null;
     await requireRestoreRoom(this.#site, 0);
     this.#site.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
-    return (await this.#read(segment)).fill(0, usableBytes);
+    return (await this.#read(segment)).bytes.fill(0, usableBytes);
   }
 
   /** Downloads a segment, and begins with the next ones. */
-  async #read(segment: number): Promise<Uint8Array> {
+  async #read(segment: number): Promise<SegmentRead> {
     const { wal, stretch: { endLsn } } = this.#plan;
     const started = this.#downloads;
     const wanted = [
@@ -200,7 +205,7 @@ class WalFeed {
       started.delete(number);
     }
     for (const number of wanted.filter((one) => !started.has(one))) {
-      const download = wal.readSegment(number, endLsn);
+      const download = wal.readUpToDamage(number, endLsn);
       // It fails the recovery only if that comes so far.
       download.catch(() => {});
       started.set(number, download);
@@ -218,8 +223,16 @@ class WalFeed {
     return true;
   }
 
-  /** Throws if WAL was held back because its replay would do harm. */
+  /** Throws if WAL that the plan needs is damaged, or was held back because its replay would do harm. */
   requireNothingWithheld(): void {
+    const { stop, mayEndEarly } = this.#plan;
+    if (this.#cut && !this.#withheld) {
+      const { endLsn, atMs, damage } = this.#cut;
+      if (stop.kind === "time" ? stop.atMs <= atMs : stop.kind === "lsn" && stop.lsn <= endLsn) return;
+      const what = `The WAL ends at ${formatLsn(endLsn)}. ${messageOf(damage)}`;
+      if (stop.kind === "latest" && mayEndEarly) return this.#site.onProgress(what);
+      throw new ArchiveDamage(`${what}. To restore all before that, use --to latest --allow-short`);
+    }
     if (!this.#withheld) return;
     const { lsn, text } = this.#withheld;
     throw new Error(
@@ -232,6 +245,7 @@ class WalFeed {
   /** Whether a recovery that ended here has replayed every record. */
   isEnd(lsn: Lsn): boolean {
     const { wal, stretch } = this.#plan;
-    return this.#unscanned * wal.segmentBytes >= stretch.endLsn && lsn > this.#scanner.lastRecordLsn();
+    return this.#unscanned * wal.segmentBytes >= (this.#cut?.endLsn ?? stretch.endLsn) &&
+      lsn > this.#scanner.lastRecordLsn();
   }
 }

@@ -1,33 +1,50 @@
 import { formatByteSize, formatLsn, type Lsn, messageOf, pathExists } from "../../base/mod.ts";
 import {
-  type ArchiveIdentity,
+  activeBackupJob,
   backlogStartLsn,
   claimTimeline,
   compactTime,
   createJsonObject,
   type FlushedWal,
+  hasOnlyProbes,
+  headOfHistory,
+  IDENTITY_KEY,
   nextWalObjects,
+  storedIdentityOf,
   uploadWalObjects,
   type WalArchive,
+  type WalHistory,
 } from "../../pg/archive/mod.ts";
+import { grantOf } from "../../pg/cluster/mod.ts";
+import { segmentOf } from "../../pg/instance/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { moveSlot, type WalBacklog, walFileOf, wholeSegmentOf } from "./backlog.ts";
 import { archivingMembers, type BackupMember, generateBackupKey, type ServingCopy } from "./member.ts";
-import { ARCHIVES_FOLDER } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
 /** How long a segment that no member gives is waited for. All later WAL waits with it. */
 const MISSING_WAIT_MS = 300_000;
 /** Several segments are in memory at a time. */
 const MAX_SEGMENT_BYTES = 64 * 1024 ** 2;
+/** More WAL in one round is not searched for anything but probes. */
+const MAX_PROBE_BYTES = 64 * 1024;
 const LOG = logger("backup");
+
+/** Adds the time of each timeline's grant, by which a restore finds the timeline of a past second. */
+function timedHistory({ ha }: BackupMember, { history }: ServingCopy): WalHistory {
+  const state = ha.state();
+  return history.map((one) => {
+    const record = state.history.find(({ epoch }) => grantOf(state, epoch)?.timeline === one.timeline);
+    return record?.grantedAtMs ? { ...one, beganAtMs: record.grantedAtMs } : one;
+  });
+}
 
 async function beginArchive(
   member: BackupMember,
   copy: ServingCopy,
   { target, marker }: Pick<WalArchive, "target" | "marker">,
 ): Promise<void> {
-  const { epoch, history, systemId, segmentBytes } = copy;
+  const { epoch, systemId, segmentBytes } = copy;
   if (member.state().keys.length === 0) {
     const keys = [generateBackupKey()];
     await member.propose({ type: "keys", keys, replaces: false, atMs: Date.now() });
@@ -37,8 +54,18 @@ async function beginArchive(
   const lsn = await member.walEnd(copy);
   const beganAtMs = Date.now();
   const id = `${compactTime(beganAtMs)}-${crypto.randomUUID().slice(0, 8)}`;
-  const identity = { id, target, marker, systemId, segmentBytes, beganAtMs, firstLsn: lsn - lsn % segmentBytes };
-  await member.propose({ type: "begin", epoch, history, identity });
+  const cluster = member.node.clusterName;
+  const identity = {
+    id,
+    cluster,
+    target,
+    marker,
+    systemId,
+    segmentBytes,
+    beganAtMs,
+    firstLsn: lsn - lsn % segmentBytes,
+  };
+  await member.propose({ type: "begin", epoch, history: timedHistory(member, copy), identity });
   LOG.info("A new archive has begun", { target, archive: id });
 }
 
@@ -64,7 +91,7 @@ async function firstPresentLsn(member: BackupMember, copy: ServingCopy, fromLsn:
 
 /** Begins, ends and resumes the archive, and bounds its backlog. This needs no answer from the target. */
 export async function manageArchive(member: BackupMember, copy: ServingCopy): Promise<void> {
-  const { epoch, history, segmentBytes } = copy;
+  const { epoch, segmentBytes } = copy;
   const { archive, targets } = member.state();
   const members = archivingMembers(member.ha.state());
   if (archive && (archive.systemId !== copy.systemId || !members.some((id) => id in targets))) {
@@ -73,7 +100,9 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
   const own = member.readyTarget();
   if (own && own.marker !== archive?.marker) return await beginArchive(member, copy, own);
   if (!archive) return;
-  if (archive.epoch !== epoch) return await member.propose({ type: "resume", epoch, history });
+  if (archive.epoch !== epoch) {
+    return await member.propose({ type: "resume", epoch, history: timedHistory(member, copy) });
+  }
   const { maxBacklogBytes } = member.settings;
   const reportedLsn = member.ha.reports.report(member.node.id)?.position?.lsn ?? 0;
   const limitLsn = backlogStartLsn(reportedLsn, maxBacklogBytes, segmentBytes);
@@ -93,6 +122,8 @@ export class Archiver {
   /** The ID of the key of the last upload. */
   #keyId: string | undefined;
   #missingSinceMs: number | null = null;
+  /** From the archive's position up to here, the WAL has only probes. */
+  #idle = { claim: "", lsn: 0 };
 
   constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog) {
     this.#member = member;
@@ -106,6 +137,7 @@ export class Archiver {
     const { epoch } = copy;
     if (member.state().archive?.epoch !== epoch) return;
     const flushed = { atMs: Date.now(), lsn: await member.walEnd(copy) };
+    if (await this.#skipProbes(copy, flushed)) return;
     for (;;) {
       const { archive } = member.state();
       if (archive?.epoch !== epoch || archive.position.lsn >= flushed.lsn) return;
@@ -120,9 +152,36 @@ export class Archiver {
     }
   }
 
+  /** An idle database would cost a request each second. Its commits are all archived, so only the time moves on. */
+  async #skipProbes(copy: ServingCopy, { lsn: endLsn, atMs }: FlushedWal): Promise<boolean> {
+    const { archive, keys } = this.#member.state();
+    if (!archive) return false;
+    const { id, epoch, position, segmentBytes, trouble } = archive;
+    const { timeline } = headOfHistory(archive.history);
+    const claim = `${id} ${epoch}`;
+    const startLsn = Math.max(position.lsn, this.#idle.claim === claim ? this.#idle.lsn : 0);
+    // A base backup waits for the WAL up to its end.
+    const isAwaited = (activeBackupJob(archive)?.task.kind ?? "test") !== "test";
+    const isSteady = this.#claimed === claim && position.timeline === timeline && keys.at(-1)?.id === this.#keyId;
+    const isSmall = endLsn - startLsn <= MAX_PROBE_BYTES &&
+      segmentOf(endLsn, segmentBytes) === segmentOf(position.lsn, segmentBytes);
+    if (isAwaited || trouble !== null || !isSteady || !isSmall || endLsn < startLsn) return false;
+    const bytes = await this.#backlog.read(copy, { timeline, startLsn, endLsn });
+    if (!bytes || !hasOnlyProbes(bytes, startLsn)) return false;
+    this.#idle = { claim, lsn: endLsn };
+    await this.#member.propose({
+      type: "advance",
+      epoch,
+      archive: id,
+      fromLsn: position.lsn,
+      to: { ...position, atMs },
+    });
+    return true;
+  }
+
   async #uploadNext(copy: ServingCopy, archive: WalArchive, flushed: FlushedWal): Promise<void> {
     const member = this.#member;
-    const { id, epoch, position, marker, systemId, segmentBytes, firstLsn, beganAtMs } = archive;
+    const { id, epoch, position, segmentBytes } = archive;
     if (segmentBytes > MAX_SEGMENT_BYTES) {
       throw new Error(
         `pgraft archives segments of up to ${formatByteSize(MAX_SEGMENT_BYTES)}: use archive_command instead`,
@@ -133,16 +192,7 @@ export class Archiver {
     await target.confirm();
     const claim = `${id} ${epoch}`;
     if (this.#claimed !== claim) {
-      const identity: ArchiveIdentity = {
-        id,
-        target: archive.target,
-        marker,
-        systemId,
-        segmentBytes,
-        firstLsn,
-        beganAtMs,
-      };
-      await createJsonObject(target.store, `${ARCHIVES_FOLDER}/${id}`, identity);
+      await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
       if (!await claimTimeline(store, archive)) return await beginArchive(member, copy, archive);
       this.#missingSinceMs = null;
     }

@@ -1,23 +1,29 @@
 import { formatLsn, type Lsn, messageOf } from "../../base/mod.ts";
 import {
   type ArchiveContent,
-  type ArchiveIdentity,
+  ArchiveDamage,
+  ARCHIVES_FOLDER,
   backupChain,
   type BackupKey,
+  contentOnTimeline,
+  describeBranch,
   describeRestorable,
   findBackup,
+  headOfHistory,
   planRestore,
   readArchiveContent,
-  readJsonObject,
   type RestorePlan,
   type RestoreTarget,
+  type StoredIdentity,
+  whyShort,
 } from "../../pg/archive/mod.ts";
 import type { Waivers } from "./seal.ts";
-import { ARCHIVES_FOLDER, type BackupTarget, openTarget, type TargetAccess } from "./target.ts";
+import { type BackupTarget, openForRestore, type TargetAccess } from "./target.ts";
 
 /** A plan, and what an operator should know about it. */
 interface FoundPlan {
   readonly plan: RestorePlan;
+  readonly identity: StoredIdentity;
   readonly notes: readonly string[];
 }
 
@@ -28,6 +34,10 @@ export interface RestoreChoice extends Waivers {
   readonly archive: string | null;
   /** The backup to begin with; null for the newest that fits. */
   readonly from: string | null;
+  /** An abandoned timeline to follow; by default that of the wanted time, or else the newest. */
+  readonly timeline?: number | null;
+  /** Whether the latest state may be one before a hole. */
+  readonly allowShort?: boolean;
   /** How far a running cluster says that its archive reaches. An idle one uploads nothing, so the target can't tell. */
   readonly known?: { readonly archive: string; readonly lsn: Lsn; readonly atMs: number };
 }
@@ -38,14 +48,39 @@ interface Candidate {
   readonly plan: RestorePlan | null;
 }
 
-async function readCandidate(target: BackupTarget, id: string, { to, from }: RestoreChoice): Promise<Candidate | null> {
-  const identity = await readJsonObject<ArchiveIdentity>(target.store, `${ARCHIVES_FOLDER}/${id}`);
-  const content = await readArchiveContent(target.archive(id), identity.segmentBytes);
+/** The IDs of a target's archives, oldest first. */
+export async function listArchives({ store }: Pick<BackupTarget, "store">): Promise<string[]> {
+  return [
+    ...new Set((await store.list(ARCHIVES_FOLDER)).flatMap((name) => /^[\da-f-]+(?=\.|$)/.exec(name)?.[0] ?? [])),
+  ];
+}
+
+async function readCandidate(target: BackupTarget, id: string, choice: RestoreChoice): Promise<Candidate | null> {
+  const { to, from, timeline = null, known } = choice;
+  const content = await readArchiveContent(target.archive(id));
   if (content === null) return null;
+  const followed = timeline === null ? content : await contentOnTimeline(content, timeline);
+  if (followed === null) return { id, content, plan: null };
   const first = from === null ? null : findBackup(content.backups, from);
-  const chain = first ? backupChain(content.backups, first) : [];
-  const plan = await planRestore(from === null ? content : { ...content, backups: chain }, to);
-  return { id, content, plan };
+  const usable = from === null ? followed : { ...followed, backups: first ? backupChain(content.backups, first) : [] };
+  const plan = await planRestore(usable, to);
+  if (plan || to.kind !== "time" || known?.archive !== id || to.atMs > known.atMs) return { id, content, plan };
+  const latest = await planRestore(usable, { kind: "latest" });
+  const isIdleSince = latest && latest.stretch.endLsn >= known.lsn && latest.backup.endedAtMs <= to.atMs;
+  return { id, content, plan: isIdleSince ? { ...latest, stop: to } : null };
+}
+
+/** Why a plan for the latest state ends before the archive did; null if nothing shows that. */
+function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: RestoreChoice): string | null {
+  const { known, timeline = null } = choice;
+  if (timeline !== null) return whyShort({ ...content, wal: plan.wal, branches: [] }, plan);
+  if (known?.archive !== id) return whyShort(content, plan);
+  // A running cluster uploads several segments at once, so a hole beyond its position may be closed in a moment.
+  return plan.stretch.endLsn >= known.lsn
+    ? null
+    : `The cluster has archived WAL up to ${formatLsn(known.lsn)}, but the target lacks it after ${
+      formatLsn(plan.stretch.endLsn)
+    }`;
 }
 
 function offers(candidates: readonly Candidate[]): string {
@@ -81,11 +116,11 @@ export async function findRestorePlan(
   choice: RestoreChoice,
 ): Promise<FoundPlan> {
   const { to, archive: only, from, unverified } = choice;
-  const target = await openTarget(access, () => ({ keys, encrypts: false, waivers: choice }));
-  if (target === null) {
+  const target = openForRestore(access, () => ({ keys, encrypts: false, waivers: choice }));
+  const ids = await listArchives(target);
+  if (ids.length === 0) {
     throw new Error(`${access.name} holds no archive of pgraft: check the target, and that it is mounted`);
   }
-  const ids = (await target.store.list(ARCHIVES_FOLDER)).filter((id) => /^[\da-f-]+$/.test(id));
   if (only !== null && !ids.includes(only)) {
     throw new Error(`${access.name} has no archive ${only}, but: ${ids.join(", ")}`);
   }
@@ -120,10 +155,19 @@ export async function findRestorePlan(
     throw new Error(`Not all archives can be read. Choose one with --archive:${offers(fitting)}${unreadLines}`);
   }
   const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
+  const end = await describeEnd(plan);
+  const shortfall = to.kind === "latest" ? findShortfall(chosen, plan, choice) : null;
+  if (shortfall !== null && !choice.allowShort) {
+    throw new ArchiveDamage(
+      `${shortfall}. Put what is missing back, or add --allow-short to restore only up to ${end}`,
+    );
+  }
   return {
-    plan,
+    plan: { ...plan, mayEndEarly: choice.allowShort === true },
+    identity: content.identity,
     notes: [
-      ...notesOn(plan, content, target.cluster, await describeEnd(plan)),
+      ...notesOn(plan, content, end),
+      ...shortfall === null ? [] : [shortfall],
       ...unused,
       ...unverified ? ["With --unverified, a forged object is not noticed"] : [],
     ],
@@ -138,16 +182,14 @@ function describeEnd({ wal, stretch }: RestorePlan): Promise<string> {
 }
 
 function* notesOn(
-  { backup, chain, stretch, stop, wal }: RestorePlan,
-  { backups, refused }: ArchiveContent,
-  cluster: string,
+  { backup, chain, wal }: RestorePlan,
+  { identity, backups, refused, branches }: ArchiveContent,
   end: string,
 ): Generator<string> {
-  yield `Backup ${backup.id} of the cluster ${cluster}, with WAL up to ${end}`;
+  yield `Backup ${backup.id} of the cluster ${identity.cluster}, with WAL up to ${end}`;
   yield* refused.filter(({ id }) => id > backup.id).map(({ why }) => why);
-  if (stop.kind === "latest" && stretch !== wal.stretches.at(-1)) {
-    yield `The archive has a gap at ${formatLsn(stretch.endLsn)}. The WAL after it can't be used`;
-  }
+  const branch = branches.find(({ timeline }) => timeline === headOfHistory(wal.history).timeline);
+  if (branch) yield `This follows ${describeBranch(branch)}, which a failover has left behind`;
   const older = backups.findLast(({ endLsn }) => endLsn < (chain[0]?.endLsn ?? 0));
   if (older) yield `If that backup is damaged, --from ${older.id} begins with an older one`;
 }

@@ -1,22 +1,36 @@
 import { formatLsn, messageOf, pollUntil, withTimeout } from "../../base/mod.ts";
 import {
   activeBackupJob,
+  ArchiveDamage,
   type BackupJob,
   backupKeys,
+  type BackupTask,
   type BaseBackup,
-  createJsonObject,
+  createCatalogEntry,
+  type Defect,
+  defectsOfDamage,
   findBackup,
   headOfHistory,
+  type JobFault,
+  type JobResult,
+  keysWithReplacedKey,
   newestBackup,
+  parentForIncremental,
+  planRandomSecond,
   planRestore,
   readArchiveContent,
   removeBackupObjects,
-  timelineEndLsn,
+  type RestorePlan,
+  sharedWalEnd,
+  takeInventory,
   type WalArchive,
+  walObjectKey,
 } from "../../pg/archive/mod.ts";
 import {
   type BackupProgress,
   copyBaseBackup,
+  NoRoom,
+  percentOf,
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
@@ -25,6 +39,7 @@ import {
 import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { BackupMember } from "./member.ts";
+import { REPLACED_KEY } from "./seal.ts";
 import { temporarySiteOf } from "./sites.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
@@ -34,6 +49,8 @@ const PROGRESS_INTERVAL_MS = 1000;
 const CONNECT_TIMEOUT_MS = 30_000;
 const REPLAY_WAIT_MS = 120_000;
 const ARCHIVE_WAIT_MS = 3_600_000;
+/** So many objects are read between two reports of progress. */
+const KEYS_PER_READ = 64;
 const LOG = logger("backup");
 
 /** A job on the member that runs it. */
@@ -46,7 +63,16 @@ interface Work {
   readonly onProgress: BackupProgress;
 }
 
-type Outcome = { readonly text: string; readonly backup: BaseBackup | null };
+type Outcome = { readonly text: string; readonly result: JobResult };
+
+/** A failure that says something about the data. */
+class JobFailure extends Error {
+  override readonly name = "JobFailure";
+
+  constructor(message: string, readonly fault: JobFault) {
+    super(message);
+  }
+}
 
 async function waitFor<T>(
   { member, signal, onProgress }: Work,
@@ -61,7 +87,7 @@ async function waitFor<T>(
   return found;
 }
 
-async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
+async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { kind: "test" }>): Promise<Outcome> {
   const { member, job, archive, target, signal, onProgress } = work;
   const { dataDir, superuser } = member.node.config.postgresql;
   const { maxRate } = member.settings;
@@ -75,7 +101,7 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
   const session = await member.local.instance.open({ timeoutMs: CONNECT_TIMEOUT_MS });
   // This also ends the wait for a long checkpoint.
   signal.addEventListener("abort", () => void session.end().catch(() => {}));
-  const newest = newestBackup(archive);
+  let badPage = "";
   const copied = await copyBaseBackup({
     id,
     store,
@@ -85,11 +111,14 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
     maxRate,
     signal,
     onProgress,
-    onBadPage: () => {},
+    onBadPage(text): void {
+      if (!job.isLastTry) throw new JobFailure(text, { kind: "bad_page" });
+      badPage ||= text;
+    },
     requestedAtMs: job.createdAtMs,
     major: member.local.binaries.major,
     config: newestConfig(member.ha.state()),
-    parent: job.task.kind === "full" || newest?.hasOldKey ? null : newest,
+    parent: job.task.kind === "full" ? null : parentForIncremental(archive),
   }).finally(() => session.end());
   const copiedAtMs = Date.now();
   // This wakes the primary's uploader.
@@ -107,52 +136,111 @@ async function makeBackup(work: Work, name: string | null): Promise<Outcome> {
     timeline: headOfHistory(history).timeline,
     startedAtMs: job.createdAtMs,
     endedAtMs: Math.max(copiedAtMs, atMs),
+    ...isKept && { isKept },
+    ...badPage && { badPage },
   };
-  await createJsonObject(store, backupKeys(id).entry, backup);
+  await createCatalogEntry(store, archive, backup);
   await target.confirm();
-  return { text: `Backup ${id} is complete`, backup };
+  const text = `Backup ${id} is complete${badPage && `, but no member could make it without a bad page. ${badPage}`}`;
+  return { text, result: { kind: "backup", backup } };
 }
 
-/** Reads the target as a restore after a disaster would, and compares it with what the cluster believes. */
-async function testRestore(
-  { member, archive, target, signal, onProgress }: Work,
-  name: string | null,
-): Promise<Outcome> {
-  const content = await readArchiveContent(target.archive(archive.id), archive.segmentBytes);
-  const plan = content && await planRestore(content, name === null ? { kind: "latest" } : { kind: "name", name });
-  const refused = content?.refused.findLast(({ id }) =>
-    name === null ? id > (plan?.backup.id ?? "") : id === findBackup(archive.backups, name)?.id
-  );
-  if (refused) throw new Error(refused.why);
-  if (!plan || name === null && plan.backup.id !== newestBackup(member.state().archive ?? archive)?.id) {
-    throw new Error("The target lacks the backup or its WAL. Find out who removes objects, and make a full backup");
+/** Reads and checks every object of the archive, which needs no disk. Returns what the damaged ones cost. */
+async function readEveryObject({ member, job, archive, target, signal, onProgress }: Work): Promise<Defect[]> {
+  const store = target.archive(archive.id);
+  const found = await takeInventory(store, archive);
+  const keys = [...found.keys, ...found.wal.map(walObjectKey)];
+  const damage = new Map<string, string>();
+  for (let at = 0; at < keys.length; at += KEYS_PER_READ) {
+    onProgress(`Reading all objects, ${percentOf(at, keys.length)}`);
+    for (const [key, why] of await target.verify(archive.id, keys.slice(at, at + KEYS_PER_READ), signal)) {
+      damage.set(key, why);
+    }
+  }
+  // Tails are replaced meanwhile. What is gone is the audit's matter, and the inventory must match the state.
+  const now = member.state().archive ?? archive;
+  const after = await takeInventory(store, now);
+  const listed = new Set([...after.keys, ...after.wal.map(walObjectKey)]);
+  const old = keysWithReplacedKey(now, after);
+  for (const [key, why] of damage) {
+    if (!listed.has(key) || old.has(key) && why.includes(REPLACED_KEY)) damage.delete(key);
+  }
+  const damaged = defectsOfDamage(now, after, damage);
+  await target.confirm();
+  await member.propose({ type: "read", id: job.id, damaged });
+  return damaged;
+}
+
+/** Plans as a restore after a disaster would, and compares that with what the cluster believes. */
+async function planTest({ member, archive, target }: Work, task: BackupTask & { kind: "test" }): Promise<RestorePlan> {
+  const now = member.state().archive ?? archive;
+  const content = await readArchiveContent(target.archive(archive.id));
+  const wanted = task.backup === null ? newestBackup(now) : findBackup(now.backups, task.backup);
+  const plan = content &&
+    (task.isScheduled
+      ? planRandomSecond(content, now, Math.random())
+      : await planRestore(content, task.backup === null ? { kind: "latest" } : { kind: "name", name: task.backup }));
+  if (!plan || !task.isScheduled && plan.backup.id !== wanted?.id) {
+    throw new ArchiveDamage(
+      content?.refused.findLast(({ id }) => id >= (wanted?.id ?? ""))?.why ??
+        "The target lacks the backup or its WAL. Find out who removes objects, and make a full backup",
+    );
   }
   for (const { id, manifestDigest } of plan.chain) {
-    if (findBackup(archive.backups, id)?.manifestDigest === manifestDigest) continue;
-    throw new Error(
+    if (findBackup(now.backups, id)?.manifestDigest === manifestDigest) continue;
+    throw new ArchiveDamage(
       `The object ${archive.id}/${
-        backupKeys(id).entry
-      } is not in the cluster's catalog, so it may be forged or put back. Find out who writes to the target, and make a full backup`,
+        backupKeys(id).entries[0]
+      } is not in the cluster's catalog, so it may be forged or put back. ` +
+        "Find out who writes to the target, and make a full backup",
     );
   }
   const { endLsn } = plan.stretch;
-  if (
-    name === null &&
-    endLsn < Math.min(archive.position.lsn, timelineEndLsn(plan.wal.history, archive.position.timeline))
-  ) {
-    throw new Error(`The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`);
+  if (plan.stop.kind === "latest" && endLsn < Math.min(now.position.lsn, sharedWalEnd(plan.wal.history, now.history))) {
+    throw new ArchiveDamage(`The target lacks the WAL after ${formatLsn(endLsn)}. Make a new backup`);
   }
+  return plan;
+}
+
+/** Restores a plan, checks its pages, and says so. */
+async function restoreAsTest({ member, signal, onProgress }: Work, plan: RestorePlan): Promise<string> {
   const site = { ...await temporarySiteOf(member.node.config, member.local, "test"), signal, onProgress };
   const manifest = await readPlannedManifest(plan);
   try {
     const { lsn } = await restoreDatabase(plan, manifest, site);
     onProgress("Checking pages");
-    const pages = manifest.hasChecksums
+    const pages = plan.backup.badPage
+      ? "it is known to have a bad page"
+      : manifest.hasChecksums
       ? `${await verifyPageChecksums(site)} pages have the right checksum`
       : "the database has no page checksums";
-    return { text: `Backup ${plan.backup.id} was restored to ${formatLsn(lsn)}, and ${pages}`, backup: null };
+    const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
+    return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;
   } finally {
     await removeTemporaryCopy(site.dataDir);
+  }
+}
+
+async function testRestore(work: Work, task: BackupTask & { kind: "test" }): Promise<Outcome> {
+  const isOfAll = task.backup === null;
+  const [defect] = isOfAll ? await readEveryObject(work) : [];
+  // The schedule goes on with what is left, since the defect is a finding by now.
+  if (defect && !task.isScheduled) throw new Error(defect.why);
+  let chain: string[] = [];
+  try {
+    const plan = await planTest(work, task);
+    chain = plan.chain.map(({ id }) => id);
+    const passed = plan.backup.badPage ? [] : chain;
+    return await restoreAsTest(work, plan).then(
+      (text) => ({ text, result: { kind: "test", passed, isRestored: true } }),
+      (error) => {
+        if (!(error instanceof NoRoom) || !isOfAll) throw error;
+        const text = `Every object was read and checked, but no backup was restored. ${error.message}`;
+        return { text, result: { kind: "test", passed, isRestored: false } };
+      },
+    );
+  } catch (error) {
+    throw error instanceof ArchiveDamage ? new JobFailure(error.message, { kind: "damage", backups: chain }) : error;
   }
 }
 
@@ -172,7 +260,7 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
     signal: AbortSignal.any([member.node.signal, abort.signal]),
     onProgress: (now) => text = now,
   };
-  const running = task.kind === "test" ? testRestore(work, task.backup) : makeBackup(work, task.name);
+  const running = task.kind === "test" ? testRestore(work, task) : makeBackup(work, task);
   const settled = Promise.allSettled([running]);
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {
     const why = whyAborted(member, given.job);
@@ -190,7 +278,14 @@ export async function runOwnJob(member: BackupMember, targets: TargetCheck): Pro
   const job = archive && activeBackupJob(archive);
   if (!archive || job?.member !== member.node.id) return;
   const { id } = job;
-  const fail = (text: string): Promise<void> => member.propose({ type: "fail", id, atMs: Date.now(), text });
+  const fail = (text: string, error?: unknown): Promise<void> =>
+    member.propose({
+      type: "fail",
+      id,
+      atMs: Date.now(),
+      text,
+      ...error instanceof JobFailure && { fault: error.fault },
+    });
   // A second run would mix its parts with those of the first.
   await member.ha.confirm();
   if (member.state().archive?.jobs.at(-1) !== job) return;
@@ -204,7 +299,7 @@ export async function runOwnJob(member: BackupMember, targets: TargetCheck): Pro
     if (member.node.signal.aborted) return;
     const why = messageOf(error);
     LOG.warning("A backup job has failed", { job: id, why });
-    await fail(why).catch(() => {});
+    await fail(why, error).catch(() => {});
     // The primary may have removed its objects before the last ones came.
     const hasFailed = member.state().archive?.jobs.some((one) => one.id === id && one.state === "failed");
     if (hasFailed) await removeBackupObjects((await targets.require(archive)).archive(archive.id), id);

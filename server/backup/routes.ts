@@ -6,12 +6,15 @@ import {
   type BackupHealth,
   backupHealthOf,
   type BackupJob,
+  type BackupProblem,
   type BaseBackup,
   currentBackups,
+  defectsOf,
   findBackup,
   isEncrypting,
   type KeyChange,
   oldestNeededLsn,
+  soundBackups,
   type WalArchive,
   whyNotDelete,
 } from "../../pg/archive/mod.ts";
@@ -32,6 +35,12 @@ async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
     backupHealthToJson(ha.node)?.problems.join(". ") ??
       "There is no backup target: set target in [backup] on all data members, and restart pgraft",
   );
+}
+
+function requireBackup({ backups }: WalArchive, word: string): BaseBackup {
+  const backup = findBackup(backups, word);
+  if (backup) return backup;
+  throw new Problem("not_found", "There is no such backup; pgraft ctl backup list shows them");
 }
 
 /** Returns the newest job after the change. */
@@ -58,18 +67,24 @@ export function backupRoutes(ha: Ha): Route[] {
     "GET /v1/backups": () => backupsToJson(ha.node),
     "DELETE /v1/backups/:backup": async ({ backup: wanted, dry_run: isDryRun }, call) => {
       const archive = await requireArchive(ha, call);
-      const backup = findBackup(archive.backups, wanted);
-      if (!backup) throw new Problem("not_found", "There is no such backup; pgraft ctl backup list shows them");
+      const backup = requireBackup(archive, wanted);
       const why = whyNotDelete(archive, [backup.id]);
       if (why !== null) throw new Problem("conflict", why);
       if (!isDryRun) await changeBackups(ha.node, call, { type: "delete", ids: [backup.id] });
-      return backupToJson(backup, currentBackups(archive).includes(backup));
+      return backupWriter(archive)(backup);
+    },
+    "PUT /v1/backups/:backup/keep": async ({ backup: wanted, body: { keep: isKept } }, call) => {
+      const archive = await requireArchive(ha, call);
+      const backup = requireBackup(archive, wanted);
+      await propose(ha.node, call, { type: "keep", id: backup.id, isKept });
+      return { ...backupWriter(archive)(backup), is_kept: isKept };
     },
     "POST /v1/backup-key": (_input, call) =>
       changeKeys(ha, call, { type: "keys", keys: [generateBackupKey()], replaces: true, atMs: Date.now() }),
     "PUT /v1/backup-key/copy": ({ body }, call) => changeKeys(ha, call, { type: "keys_kept", ids: body.key_ids }),
-    "POST /v1/backup-job": async ({ body: task }, call) => {
+    "POST /v1/backup-job": async ({ body }, call) => {
       await requireArchive(ha, call);
+      const task = body.kind === "test" ? body : { kind: body.kind, name: body.name, isKept: body.keep };
 
       return await changeBackups(ha.node, call, { type: "request", task, atMs: Date.now() });
     },
@@ -91,9 +106,13 @@ export function currentBackupHealth({ machine }: LocalNode): BackupHealth | null
   return backupHealthOf(machine.get(ARCHIVE), archivingMembers(machine.get(CLUSTER)), Date.now());
 }
 
+function textsOf(health: BackupHealth | null, severity: BackupProblem["severity"]): string[] {
+  return health?.problems.filter((one) => one.severity === severity).map(({ text }) => text) ?? [];
+}
+
 export function backupHealthToJson(node: LocalNode): BackupsJson["health"] {
   const health = currentBackupHealth(node);
-  return health && { ...health, problems: health.problems.map(({ text }) => text) };
+  return health && { ...health, problems: textsOf(health, "problem") };
 }
 
 /** The key in use, without its secret; null before the first archive. */
@@ -109,19 +128,21 @@ function backupKeyToJson({ machine }: LocalNode): BackupKeyJson | null {
     : null;
 }
 
-/** A job, for the API. */
-export function backupJobToJson({ id, task, state, member, text }: BackupJob): BackupJobJson {
-  return { id, kind: task.kind, state, member_id: member, text };
+export function backupJobToJson({ id, task, state, member, text, next }: BackupJob): BackupJobJson {
+  return { id, kind: task.kind, state, member_id: member, text, next: next ?? null };
 }
 
-/** A backup, for the API. */
-function backupToJson(backup: BaseBackup, reachesPresent: boolean): BackupJson {
-  const { id, name, parent, timeline } = backup;
-  return {
-    id,
-    name,
-    parent,
-    timeline,
+/** Returns the function that converts this archive's backups. */
+function backupWriter(archive: WalArchive): (backup: BaseBackup) => BackupJson {
+  const [current, sound] = [new Set(currentBackups(archive)), new Set(soundBackups(archive))];
+  const damageOf = ({ id }: BaseBackup): string =>
+    defectsOf(archive).find((one) => one.kind === "backup" && one.id === id)?.why ??
+      "Its WAL, or a backup that it builds on, is missing or damaged";
+  return (backup) => ({
+    id: backup.id,
+    name: backup.name,
+    parent: backup.parent,
+    timeline: backup.timeline,
     member_id: backup.member,
     start_lsn: formatLsn(backup.startLsn),
     end_lsn: formatLsn(backup.endLsn),
@@ -129,8 +150,13 @@ function backupToJson(backup: BaseBackup, reachesPresent: boolean): BackupJson {
     ended_at_ms: backup.endedAtMs,
     database_bytes: backup.databaseBytes,
     stored_bytes: backup.storedBytes,
-    reaches_present: reachesPresent,
-  };
+    reaches_present: current.has(backup),
+    is_kept: backup.isKept === true,
+    is_standalone: backup.isStandalone === true,
+    is_tested: backup.isTested === true,
+    damage: sound.has(backup) ? null : damageOf(backup),
+    bad_page: backup.badPage ?? null,
+  });
 }
 
 function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
@@ -144,6 +170,13 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
     restorable_from_ms: currentBackups(archive)[0]?.endedAtMs ?? null,
     tested_at_ms: tested?.atMs ?? null,
     test_took_ms: tested?.tookMs ?? null,
+    audited_at_ms: archive.auditedAtMs,
+    branches: archive.branches.filter(({ forkLsn }) => forkLsn > oldestNeededLsn(archive)).map((one) => ({
+      timeline: one.timeline,
+      fork_lsn: formatLsn(one.forkLsn),
+      end_lsn: formatLsn(one.endLsn),
+      until_ms: one.atMs,
+    })),
     gaps: gaps.filter(({ toLsn }) => toLsn > oldestNeededLsn(archive)).map(({ fromLsn, toLsn, afterMs, why }) => ({
       from_lsn: formatLsn(fromLsn),
       to_lsn: formatLsn(toLsn),
@@ -156,12 +189,12 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
 /** The archive and its backups, as a node knows them. */
 export function backupsToJson(node: LocalNode): BackupsJson {
   const { archive } = node.state(ARCHIVE);
-  const current = new Set(archive && currentBackups(archive));
   return {
     health: backupHealthToJson(node),
+    warnings: textsOf(currentBackupHealth(node), "warning"),
     archive: archive && archiveToJson(archive),
     key: backupKeyToJson(node),
-    backups: archive?.backups.map((one) => backupToJson(one, current.has(one))) ?? [],
+    backups: archive?.backups.map(backupWriter(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
   };
 }

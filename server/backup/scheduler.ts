@@ -1,18 +1,24 @@
+import { messageOf } from "../../base/mod.ts";
 import {
   activeBackupJob,
+  auditArchive,
   type BackupJob,
+  type BackupPolicy,
   commonBackupPolicy,
   dueBackupTask,
-  expiredBackups,
+  dueExpiry,
   failedBackupJobs,
+  headOfHistory,
   oldestNeededLsn,
   removeBackupObjects,
   removeLateBackups,
   removeNeedlessWal,
   type WalArchive,
-  whyNotDelete,
 } from "../../pg/archive/mod.ts";
+import { logger } from "../platform/observe/logger.ts";
+import type { WalBacklog } from "./backlog.ts";
 import { archivingMembers, type BackupMember, type ServingCopy } from "./member.ts";
+import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
 /** A standby that has more to replay makes no backup. */
@@ -21,9 +27,13 @@ const CHECKPOINT_TIMEOUT_MS = 3_600_000;
 /** A job fails when its member has been away for this long. */
 const MEMBER_WAIT_MS = 15_000;
 const TAIL_CLEANUP_INTERVAL_MS = 15_000;
+const LOG = logger("backup");
 
-/** Prefers a standby. After a failure, such as too little room, the next member has its turn. */
-function chooseMember(member: BackupMember, archive: WalArchive, { task }: BackupJob): number {
+/**
+ * The members that can run a job, best first: one whose bad page may be gone by now, then standbys. After a failure,
+ * such as too little room, the next member has its turn.
+ */
+function rankMembers(member: BackupMember, archive: WalArchive, { task }: BackupJob): number[] {
   const { ha, node } = member;
   const replayed = (id: number): number => ha.reports.report(id)?.replayLsn ?? 0;
   const standbys = archivingMembers(ha.state()).filter((id) => {
@@ -33,11 +43,13 @@ function chooseMember(member: BackupMember, archive: WalArchive, { task }: Backu
       archive.position.lsn - replayed(id) <= MAX_STANDBY_LAG_BYTES;
   });
   const failed = failedBackupJobs(archive, task.kind === "test" ? "test" : "backup").map((job) => job.member);
-  return [...standbys, node.id].sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b))[0] ?? node.id;
+  const isSuspect = (id: number): number => Number(task.kind !== "test" && id in archive.badPages);
+  const untried = [...standbys, node.id].filter((id) => task.kind === "test" || !task.tried?.includes(id));
+  return untried.sort((a, b) => failed.lastIndexOf(a) - failed.lastIndexOf(b) || isSuspect(b) - isSuspect(a));
 }
 
 async function assign(member: BackupMember, copy: ServingCopy, archive: WalArchive, job: BackupJob): Promise<void> {
-  const chosen = chooseMember(member, archive, job);
+  const [chosen = member.node.id, ...others] = rankMembers(member, archive, job);
   // A standby's backup starts at the last checkpoint that it has replayed.
   if (job.task.kind !== "test" && chosen !== member.node.id) {
     await member.local.instance.checkpoint({ timeoutMs: CHECKPOINT_TIMEOUT_MS });
@@ -47,22 +59,28 @@ async function assign(member: BackupMember, copy: ServingCopy, archive: WalArchi
     epoch: copy.epoch,
     id: job.id,
     member: chosen,
+    isLastTry: others.length === 0,
     checkpointLsn: await member.walEnd(copy),
   });
 }
 
-/** What the primary does about jobs and old backups. */
+/** What the primary does about jobs, old backups and the audit. */
 export class Scheduler {
   readonly #member: BackupMember;
   readonly #targets: TargetCheck;
+  readonly #backlog: WalBacklog;
   /** When the member of the running job was last there. */
   #seen = { job: "", atMs: 0 };
-  #removedLsn = 0;
-  #tailsDueMs = 0;
+  /** The job for which the last audit was made. Each waits for one, so that it builds on nothing that is gone. */
+  #auditedFor = "";
+  /** The backups whose WAL was needed at the last removal. */
+  #walKeptFor = "";
+  #tails = { dueMs: 0, lsn: 0 };
 
-  constructor(member: BackupMember, targets: TargetCheck) {
+  constructor(member: BackupMember, targets: TargetCheck, backlog: WalBacklog) {
     this.#member = member;
     this.#targets = targets;
+    this.#backlog = backlog;
   }
 
   /** Starts, assigns and watches jobs, and lets backups expire. */
@@ -74,15 +92,17 @@ export class Scheduler {
     const job = activeBackupJob(archive);
     const atMs = Date.now();
     if (job === null) {
-      const policy = commonBackupPolicy(member.state(), archivingMembers(ha.state()));
+      const policy = this.#policy();
       if (policy === null) return;
-      const ids = expiredBackups(archive, policy, atMs);
-      if (ids.length > 0 && whyNotDelete(archive, ids) === null) return await member.propose({ type: "delete", ids });
+      const expiry = dueExpiry(archive, policy, atMs);
+      if (expiry) return await member.propose(expiry);
       const task = dueBackupTask(archive, policy, atMs);
       if (task) await member.propose({ type: "request", task, atMs });
       return;
     }
-    if (job.state === "waiting") return await assign(member, copy, archive, job);
+    if (job.state === "waiting") {
+      return this.#auditedFor === job.id ? await assign(member, copy, archive, job) : undefined;
+    }
     const isThere = ha.state().members.has(job.member) && ha.reports.report(job.member) !== null &&
       !ha.reports.isLost(job.member);
     if (isThere || this.#seen.job !== job.id) this.#seen = { job: job.id, atMs: clock.nowMs() };
@@ -91,24 +111,64 @@ export class Scheduler {
     }
   }
 
-  /** Removes the objects which the cluster's state no longer needs. */
-  async cleanUp({ epoch }: ServingCopy): Promise<void> {
+  /** Removes the objects which the state no longer needs, and audits the rest. One loop does both, so they never race. */
+  async tendTarget(copy: ServingCopy): Promise<void> {
     const { archive } = this.#member.state();
-    if (archive?.epoch !== epoch || archive.trouble !== null) return;
-    const target = await this.#targets.require(archive);
+    if (archive?.epoch !== copy.epoch) return;
+    const job = activeBackupJob(archive);
+    try {
+      const target = await this.#targets.require(archive);
+      // Also while uploads fail: a removal needs no room, and may be what they wait for.
+      await this.#cleanUp(target, archive);
+      await this.#auditIfDue(target, copy);
+    } catch (error) {
+      if (job?.state !== "waiting" || this.#auditedFor === job.id) throw error;
+      await this.#member.propose({ type: "fail", id: job.id, atMs: Date.now(), text: messageOf(error) });
+    }
+  }
+
+  #policy(): BackupPolicy | null {
+    return commonBackupPolicy(this.#member.state(), archivingMembers(this.#member.ha.state()));
+  }
+
+  async #cleanUp(target: BackupTarget, archive: WalArchive): Promise<void> {
     const store = target.archive(archive.id);
     for (const id of archive.garbage) {
       await removeBackupObjects(store, id);
       await target.confirm();
       await this.#member.propose({ type: "removed", id });
     }
-    const neededLsn = oldestNeededLsn(archive);
-    if (this.#removedLsn !== neededLsn) await removeNeedlessWal(store, archive, "wal");
-    this.#removedLsn = neededLsn;
+    const keptFor = `${oldestNeededLsn(archive)} ${archive.backups.filter(({ isStandalone }) => isStandalone).length}`;
+    if (this.#walKeptFor !== keptFor) await removeNeedlessWal(store, archive, "wal");
+    this.#walKeptFor = keptFor;
     const nowMs = this.#member.node.clock.nowMs();
-    if (nowMs < this.#tailsDueMs) return;
-    this.#tailsDueMs = nowMs + TAIL_CLEANUP_INTERVAL_MS;
+    if (nowMs < this.#tails.dueMs || archive.position.lsn === this.#tails.lsn) return;
+    this.#tails = { dueMs: nowMs + TAIL_CLEANUP_INTERVAL_MS, lsn: archive.position.lsn };
     await removeNeedlessWal(store, archive, "tail");
     await removeLateBackups(store, archive);
+  }
+
+  async #auditIfDue(target: BackupTarget, copy: ServingCopy): Promise<void> {
+    const member = this.#member;
+    const { epoch } = copy;
+    const { archive } = member.state();
+    if (archive?.epoch !== epoch) return;
+    const job = activeBackupJob(archive);
+    const atMs = Date.now();
+    const intervalMs = this.#policy()?.auditIntervalMs || Infinity;
+    const isAwaited = job?.state === "waiting" && job.id !== this.#auditedFor;
+    if (!isAwaited && Math.abs(atMs - (archive.auditedAtMs ?? archive.beganAtMs)) < intervalMs) return;
+    // Until this primary has uploaded, the target may still describe its predecessor.
+    if (archive.position.timeline !== headOfHistory(archive.history).timeline) {
+      if (archive.trouble === null) return;
+      throw new Error(archive.trouble);
+    }
+    // What is written again must not go into a directory that is no longer mounted.
+    await target.confirm();
+    const found = await auditArchive(target.archive(archive.id), archive, (range) => this.#backlog.read(copy, range));
+    await target.confirm();
+    await member.propose({ type: "audit", epoch, atMs, ...found });
+    for (const { why } of found.missing) LOG.error("The backup target has lost an object", { why });
+    if (isAwaited) this.#auditedFor = job.id;
   }
 }

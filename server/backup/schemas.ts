@@ -19,6 +19,11 @@ const BACKUP_RESPONSE = responseSchema("A base backup", {
   database_bytes: UINT,
   stored_bytes: UINT,
   reaches_present: described(v.boolean(), "Whether the archive has all WAL from it on"),
+  is_kept: described(v.boolean(), "Whether it is kept for good"),
+  is_standalone: described(v.boolean(), "Whether the WAL after it has expired, so that only its own state is left"),
+  is_tested: v.boolean(),
+  damage: described(v.nullable(v.string()), "Why it can't be restored"),
+  bad_page: described(v.nullable(v.string()), "A page in it with a wrong checksum"),
 });
 /** A base backup. */
 export type BackupJson = JsonOf<typeof BACKUP_RESPONSE>;
@@ -29,6 +34,7 @@ const BACKUP_JOB_RESPONSE = responseSchema("A backup or a test restore that a me
   state: v.picklist(["waiting", "assigned", "running", "done", "failed"]),
   member_id: described(UINT, "0 while it waits"),
   text: described(v.string(), "What it does now, or how it ended"),
+  next: described(v.nullable(v.string()), "The job that tries again on another member, after a bad page"),
 });
 /** A backup or a test restore. */
 export type BackupJobJson = JsonOf<typeof BACKUP_JOB_RESPONSE>;
@@ -43,6 +49,7 @@ export type BackupKeyJson = JsonOf<typeof BACKUP_KEY_RESPONSE>;
 
 export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as this node knows them", {
   health: BACKUP_HEALTH_SCHEMA,
+  warnings: described(v.array(v.string()), "What is wrong, though the present can be restored"),
   archive: v.nullable(v.object({
     id: v.string(),
     target: v.string(),
@@ -52,6 +59,11 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
     restorable_from_ms: described(v.nullable(v.number()), "Every second since then can be restored"),
     tested_at_ms: described(v.nullable(v.number()), "The last test restore that passed"),
     test_took_ms: v.nullable(v.number()),
+    audited_at_ms: described(v.nullable(v.number()), "When the target was last compared with the catalog"),
+    branches: described(
+      v.array(v.object({ timeline: UINT, fork_lsn: v.string(), end_lsn: v.string(), until_ms: v.number() })),
+      "Archived WAL that failovers have abandoned",
+    ),
     gaps: v.array(v.object({ from_lsn: v.string(), to_lsn: v.string(), after_ms: v.number(), why: v.string() })),
   })),
   key: v.nullable(BACKUP_KEY_RESPONSE),
@@ -78,6 +90,14 @@ export const BACKUP_API = {
     },
     response: BACKUP_RESPONSE,
   },
+  "PUT /v1/backups/:backup/keep": {
+    access: "administer",
+    summary: "Keep a backup for good, or let it expire again",
+    params: { backup: requiredStringParameter("Its ID or name") },
+    body: v.strictObject({ keep: v.boolean() }),
+    response: BACKUP_RESPONSE,
+    isIdempotent: true,
+  },
   "POST /v1/backup-key": {
     access: "administer",
     summary: "Replace the backup key by a new one",
@@ -96,7 +116,11 @@ export const BACKUP_API = {
     access: "operate",
     summary: "Start a backup or a test restore",
     body: v.variant("kind", [
-      v.strictObject({ kind: v.picklist(["full", "incremental"]), name: v.optional(v.nullable(NAME), null) }),
+      v.strictObject({
+        kind: v.picklist(["full", "incremental"]),
+        name: v.optional(v.nullable(NAME), null),
+        keep: v.optional(v.boolean(), false),
+      }),
       v.strictObject({
         kind: v.literal("test"),
         backup: v.optional(v.nullable(v.pipe(v.string(), v.maxLength(63))), null),

@@ -62,8 +62,11 @@ function whyUnknown(id: string, isPlain: boolean, isAsked: boolean): string {
   }`;
 }
 
+/** Part of the error for an object that is intact, but has a key which is no longer trusted. */
+export const REPLACED_KEY = "has the replaced key";
+
 function whyOld(id: string, isAsked: boolean): string {
-  return `has the replaced key ${id}, and whoever knows that key could have forged it${
+  return `${REPLACED_KEY} ${id}, and whoever knows that key could have forged it${
     isAsked ? ". If none of them could write to the target, add --old-keys" : ""
   }`;
 }

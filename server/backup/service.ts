@@ -5,7 +5,7 @@ import {
   type ArchiveState,
   NO_ARCHIVE,
   openArchivedWal,
-  planRestore,
+  plansOf,
   timelineOfSegment,
   trustedBackup,
   type WalHistory,
@@ -37,7 +37,7 @@ const LOG = logger("backup");
 /** How many segments one call reads, all at once. */
 const MAX_SEGMENTS = 4;
 /** A job goes from one member to the next, and has its last WAL archived, without waiting for the ticks of these. */
-const JOB_STEPS = ["schedule", "job", "upload"];
+const JOB_STEPS = ["tend", "schedule", "job", "upload"];
 
 /**
  * One round of a loop. False if it needs a serving copy and found none: no event tells of one, so it keeps its timer.
@@ -74,7 +74,7 @@ export class BackupService {
     const targets = this.#targets = new TargetCheck(member);
     const backlog = new WalBacklog(member);
     const archiver = new Archiver(member, targets, backlog);
-    const scheduler = new Scheduler(member, targets);
+    const scheduler = new Scheduler(member, targets, backlog);
     const handover = new CommandHandover(member, backlog);
     peers.downloads.push(async (name) => {
       const segment = await backlog.serve(name);
@@ -99,7 +99,7 @@ export class BackupService {
       archive: on("primary", (copy) => manageArchive(member, copy)),
       upload: on("primary", (copy) => archiver.run(copy)),
       schedule: on("primary", (copy) => scheduler.run(copy)),
-      cleanup: on("primary", (copy) => scheduler.cleanUp(copy)),
+      tend: on("primary", (copy) => scheduler.tendTarget(copy)),
       archive_command: on("primary", (copy) => handover.run(copy)),
       async job(): Promise<void> {
         if (!isClean) await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir);
@@ -158,8 +158,10 @@ export class BackupService {
       const { backups, history, segmentBytes } = archive;
       // The catalog and the history are the replicated ones, not the target's.
       const wal = await openArchivedWal(store, history, segmentBytes);
-      const plan = await planRestore({ store, backups, wal, refused: [] }, { kind: "lsn", lsn: backup.endLsn });
-      if (plan?.backup !== backup) return false;
+      const plan = plansOf({ store, backups, wal }, { kind: "lsn", lsn: backup.endLsn }).find((one) =>
+        one.backup === backup
+      );
+      if (!plan) return false;
       await restoreForStandby(plan, { binaries, dataDir, signal, purpose: "node", onProgress: () => {} });
       LOG.info("The copy came from the archive", { backup: backup.id });
       return true;
@@ -206,7 +208,8 @@ export class BackupService {
       epoch = openEpochOf(machine);
       if (state === former && epoch === formerEpoch) return;
       const wakesAll = !this.#isOn(former) || !this.#isOn(state);
-      const hasNewJobs = state.archive?.jobs !== former.archive?.jobs;
+      const hasNewJobs = state.archive?.jobs !== former.archive?.jobs ||
+        state.archive?.missing !== former.archive?.missing;
       for (const [task, waker] of this.#wakers) {
         if (wakesAll || hasNewJobs && JOB_STEPS.includes(task)) waker.wake();
       }

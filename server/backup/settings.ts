@@ -91,6 +91,12 @@ export const BACKUP_SETTINGS = {
     default: "7d",
     help: "How often a test restore is made; 0 is only on request",
   }),
+  auditIntervalMs: defineSetting({
+    key: "audit_interval",
+    type: PERIOD_TYPE,
+    default: "1h",
+    help: "How often the target is listed and compared with the catalog; 0 is only before backups and tests",
+  }),
   keepForMs: defineSetting({
     key: "keep_for",
     type: PERIOD_TYPE,
@@ -102,6 +108,12 @@ export const BACKUP_SETTINGS = {
     type: integerType({ min: 1, max: 1000 }),
     default: "2",
     help: "How many full backups stay, whatever their age",
+  }),
+  keepMonthly: defineSetting({
+    key: "keep_monthly",
+    type: integerType({ min: 0, max: 1000 }),
+    default: "0",
+    help: "For how many months the first full backup of each month stays",
   }),
   maxRate: defineSetting({
     key: "max_rate",

@@ -7,9 +7,6 @@ import { type Protection, Sealer, withEncoding } from "./seal.ts";
 
 const MARKER_KEY = "pgraft-target.json";
 const MAX_READS = 4;
-/** The folder that lists a target's archives. */
-export const ARCHIVES_FOLDER = "archives";
-
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
@@ -71,13 +68,24 @@ export function markerIsGone(name: string): Error {
 }
 
 /**
- * Opens a target; null if it has no marker. It changes nothing. The marker has no say in how objects are checked, and
- * each object's proof covers it.
+ * Opens a target; null if it has no marker. It changes nothing.
  */
 export async function openTarget(access: TargetAccess, protection: () => Protection): Promise<BackupTarget | null> {
-  const { name, raw, settings: { compress } } = access;
   const marker = await readMarker(access);
-  if (marker === null) return null;
+  return marker && targetWith(marker, access, protection);
+}
+
+/** Opens a target to read from it, which needs no marker. */
+export function openForRestore(access: TargetAccess, protection: () => Protection): BackupTarget {
+  return targetWith({ id: "", cluster: "" }, access, protection);
+}
+
+function targetWith(
+  marker: { id: string; cluster: string },
+  access: TargetAccess,
+  protection: () => Protection,
+): BackupTarget {
+  const { name, raw, settings: { compress } } = access;
   const { id, cluster } = marker;
   const sealer = new Sealer(protection);
   return {

@@ -29,11 +29,30 @@ export class TargetCheck {
   #dueMs = -Infinity;
 
   constructor(member: BackupMember) {
-    const { intervalMs, startTimeMs, fullIntervalMs, testIntervalMs, keepForMs, keepFull, encrypt, keyFile } =
-      member.node.config.backup;
+    const {
+      intervalMs,
+      startTimeMs,
+      fullIntervalMs,
+      testIntervalMs,
+      auditIntervalMs,
+      keepForMs,
+      keepFull,
+      keepMonthly,
+      encrypt,
+      keyFile,
+    } = member.node.config.backup;
     this.#member = member;
     this.#wishes = {
-      policy: { intervalMs, startTimeMs, fullIntervalMs, testIntervalMs, keepForMs, keepFull },
+      policy: {
+        intervalMs,
+        startTimeMs,
+        fullIntervalMs,
+        testIntervalMs,
+        auditIntervalMs,
+        keepForMs,
+        keepFull,
+        keepMonthly,
+      },
       encrypts: encrypt || keyFile !== null,
     };
   }

@@ -3,17 +3,19 @@ import { listNames, messageOf } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveCommand,
+  ARCHIVES_FOLDER,
   type ArchiveState,
-  backupKeys,
   claimTimeline,
   createJsonObject,
+  IDENTITY_KEY,
   NO_ARCHIVE,
   type ObjectStore,
   type RestoreTarget,
+  storedIdentityOf,
   targetProblems,
   walObjectKey,
 } from "../../pg/archive/mod.ts";
-import { backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
+import { addSampleBackup, backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import { configFrom, MINIMAL_ARGS } from "../../tests/kits/server/config/config_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
@@ -22,7 +24,6 @@ import { findRestorePlan } from "./find_plan.ts";
 import { BackupMember, generateBackupKey } from "./member.ts";
 import {
   accessTarget,
-  ARCHIVES_FOLDER,
   type BackupTarget,
   createTargetMarker,
   requireWritableTarget,
@@ -131,11 +132,9 @@ testTarget("a store that overwrites or forgets is refused", async (access) => {
 /** Adds an archive with WAL up to day 5, and more after a gap. */
 async function addArchive(target: BackupTarget, id: string, days: number[]): Promise<void> {
   const [archive, store] = [sampleArchive({ id }), target.archive(id)];
-  await createJsonObject(target.store, `${ARCHIVES_FOLDER}/${id}`, archive);
+  await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
   await claimTimeline(store, archive);
-  for (const day of days) {
-    await createJsonObject(store, backupKeys(String(day)).entry, sampleBackup(day));
-  }
+  for (const day of days) await addSampleBackup(store, archive, sampleBackup(day));
   for (const [startLsn, day] of [[0, 5], [8192, 9]] as const) {
     const key = walObjectKey({ folder: "wal", timeline: 2, startLsn, endLsn: startLsn + 4096, atMs: backupDay(day) });
     await store.create(key, new Uint8Array(4096));
@@ -144,19 +143,26 @@ async function addArchive(target: BackupTarget, id: string, days: number[]): Pro
 
 testTarget("findRestorePlan() takes the newest backup that fits, or says what would work", async (access) => {
   const find = (to: RestoreTarget, only: string | null = null): Promise<string> =>
-    findRestorePlan(access, KEYS, { to, archive: only, from: null, oldKeys: false, unverified: false }).then(
+    findRestorePlan(access, KEYS, {
+      to,
+      archive: only,
+      from: null,
+      oldKeys: false,
+      unverified: false,
+      allowShort: true,
+    }).then(
       ({ notes }) => notes.join(),
       messageOf,
     );
   const latest = { kind: "latest" } as const;
   assertMatch(await find(latest), /holds no archive/);
   await createTargetMarker(access, "shop");
-  assertMatch(await find(latest), /no finished backup/);
+  assertMatch(await find(latest), /holds no archive/);
   const target = await openAsWriter(access.name, KEYS);
   await addArchive(target, "a", [1, 3]);
   const offer = /It has\n {2}archive a: 2027-01-04T02:01\S+ to 2027-01-08T02:00/;
   const cases: [RestoreTarget, RegExp][] = [
-    [latest, /^Backup 3 .* gap at 0\/1000/],
+    [latest, /^Backup 3 .* lacks the WAL from 0\/1000/],
     [{ kind: "time", atMs: backupDay(1) }, offer],
     [{ kind: "time", atMs: backupDay(3) }, /^Backup 1 /],
     [{ kind: "time", atMs: backupDay(5) }, /^Backup 3 /],
@@ -172,9 +178,9 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
   assertMatch(await find(latest, "a"), /newer archive b is not used/);
   assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
-  await createJsonObject(forger.archive("b"), backupKeys("5").entry, sampleBackup(5));
+  await createJsonObject(forger.archive("b"), "catalog/5", sampleBackup(5));
   assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 has the unknown key/);
-  await access.raw.remove(`${ARCHIVES_FOLDER}/b`);
+  for (const name of ["b", "b.4"]) await access.raw.remove(`${ARCHIVES_FOLDER}/${name}`);
   await addArchive(forger, "c", [4]);
   assertMatch(await find(latest), /^Not all .*\n {2}archive a.*\n {2}archive c: .*unknown key/);
   assertMatch(await find(latest, "a"), /^Backup 3 /);

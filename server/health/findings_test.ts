@@ -141,7 +141,12 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   [
     "archiving that stands still",
     {
-      backupProblems: [{ code: "backup_upload", title: "WAL is not archived", text: "WAL is not archived. No route" }],
+      backupProblems: [{
+        severity: "problem",
+        code: "backup_upload",
+        title: "WAL is not archived",
+        text: "WAL is not archived. No route",
+      }],
     },
     "Writable, but WAL is not archived.",
     /No route. n1 uploads it.* \$ pgraft ctl backup list/,
@@ -150,6 +155,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "an archive that is behind",
     {
       backupProblems: [{
+        severity: "problem",
         code: "backup_behind",
         title: "the archive ends 5 min ago",
         text: "The archive ends 5 min ago: check it",
@@ -289,7 +295,7 @@ const HUNG = { trouble: "PostgreSQL did not answer" };
 const CUT_OFF = { state: "running", trouble: "It does not reach PostgreSQL on node 1", unreached: 1 } as const;
 const SEALED = { state: "sealed", trouble: "Sealed" } as const;
 const DEGRADED = { mode: "quorum", standbys: [], required: 0, degraded: true } as const;
-const BEHIND = [{ code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
+const BEHIND = [{ severity: "problem", code: "backup_behind", title: "the archive ends 5 min ago", text: "" }] as const;
 const SLOT_OF_N2 = { ...SLOT, name: "pgraft_2", managed: true, safe_bytes: MB };
 
 function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Partial<ClusterJson> {
@@ -539,7 +545,7 @@ Deno.test("whatever needs an operator is a problem", () => {
     { member: { state: "stopped", maintenance: true } },
     { member: { trouble: "It waits" } },
     { member: { config } },
-    { backupProblems: [{ code: "backup_gap", title: "", text: "" }] },
+    { backupProblems: [{ severity: "problem", code: "backup_gap", title: "", text: "" }] },
   ];
   for (const change of changes) {
     assertEquals(clusterWith(change).findings[0]?.severity, "problem", JSON.stringify(change));

@@ -459,11 +459,11 @@ export const RULES: readonly Rule[] = [{
   check: "backups",
   *cluster(facts): Drafts {
     const { backupProblems, backupJob, primary } = facts;
-    for (const { code, title, text } of backupProblems) {
+    for (const { severity, code, title, text } of backupProblems) {
       const meanwhile = code === "backup_upload" && primary
         ? `. ${nameOf(facts, primary.id)} uploads it, and the members keep it on their disks meanwhile`
         : "";
-      yield problem(code, title, text + meanwhile, BACKUP_LIST, code === "backup_behind" ? WRITES_STOP : []);
+      yield drafter(severity)(code, title, text + meanwhile, BACKUP_LIST, code === "backup_behind" ? WRITES_STOP : []);
     }
     if (backupJob === null) return;
     yield notice(

@@ -102,6 +102,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/drill", { body: {}, status: 409 }],
   ["GET /v1/backups", { status: 200 }],
   ["DELETE /v1/backups/:backup", { path: "/v1/backups/a", status: 409 }],
+  ["PUT /v1/backups/:backup/keep", { path: "/v1/backups/a/keep", body: { keep: true }, status: 409 }],
   ["POST /v1/backup-job", { body: { kind: "full" }, status: 409 }],
   ["DELETE /v1/backup-job", { status: 409 }],
   ["POST /v1/backup-key", { status: 409 }],

@@ -7,13 +7,17 @@ import {
   type BaseBackup,
   currentBackups,
   hasGapWithin,
+  listArchivedWal,
   listWalObjects,
+  nullIfDamaged,
   planRestore,
   readArchiveContent,
   type RestorePlan,
   sharedWalEnd,
+  soundBackups,
   timelineEndLsn,
   type WalArchive,
+  whyShort,
 } from "../../../pg/archive/mod.ts";
 import { Violation } from "../raft/mod.ts";
 import { type ArchiveSim, committedArchive, newestBranch, SIM_SEGMENT_BYTES, trueWal } from "./model.ts";
@@ -34,8 +38,8 @@ async function checkBytes(sim: ArchiveSim, wal: ArchivedWal, startLsn: Lsn, endL
 }
 
 function hasObjects({ objects }: ArchiveSim, { chain }: RestorePlan): boolean {
-  return chain.map(({ id }) => backupKeys(id)).every(({ manifest, part }) =>
-    objects.has(manifest) && objects.has(part(0))
+  return chain.map(({ id }) => backupKeys(id)).every(({ manifest, manifestCopy, part }) =>
+    (objects.has(manifest) || objects.has(manifestCopy)) && objects.has(part(0))
   );
 }
 
@@ -59,7 +63,8 @@ function checkWhole(archive: WalArchive, { history, stretches }: ArchivedWal): v
   // The target learns of a new history a moment after the state.
   const endLsn = Math.min(archive.position.lsn, sharedWalEnd(history, archive.history));
   const covered = [...stretches, ...archive.gaps.map(({ fromLsn, toLsn }) => ({ startLsn: fromLsn, endLsn: toLsn }))];
-  let lsn = archive.backups.find(({ isAbandoned }) => !isAbandoned)?.startLsn ?? Infinity;
+  let lsn = archive.backups.find(({ isAbandoned, isStandalone }) => !isAbandoned && !isStandalone)?.startLsn ??
+    Infinity;
   for (const one of covered.sort((a, b) => a.startLsn - b.startLsn)) {
     if (one.startLsn <= lsn) lsn = Math.max(lsn, one.endLsn);
   }
@@ -79,7 +84,7 @@ function checkPromise(sim: ArchiveSim, commits: ArchiveSim["commits"], atMs: num
 /** Restores from the target alone, and compares that with the truth and with what the state promises. */
 export async function checkArchive(sim: ArchiveSim): Promise<void> {
   const archive = committedArchive(sim);
-  const content = await readArchiveContent(faultlessStore(sim), SIM_SEGMENT_BYTES);
+  const content = await readArchiveContent(faultlessStore(sim));
   checkPromise(sim, sim.commits, archive.position.atMs, archive.position.lsn);
   for (const one of archive.backups) await checkBackup(sim, content, one);
   if (content === null) return;
@@ -112,7 +117,7 @@ async function checkTails(sim: ArchiveSim, idleFromLsn: Lsn): Promise<void> {
 /** Checks that the archive has caught up and is tidy. The database has been idle from a position on. */
 export async function checkHealedArchive(sim: ArchiveSim, idleFromLsn: Lsn): Promise<void> {
   const archive = committedArchive(sim);
-  const content = await readArchiveContent(faultlessStore(sim), SIM_SEGMENT_BYTES);
+  const content = await readArchiveContent(faultlessStore(sim));
   const plan = content && await planRestore(content, { kind: "latest" });
   const dueLsn = sim.commits.findLast(({ atMs }) => atMs < sim.world.nowMs - MAX_HEALED_LAG_MS)?.lsn ?? 0;
   if (
@@ -126,4 +131,28 @@ export async function checkHealedArchive(sim: ArchiveSim, idleFromLsn: Lsn): Pro
     throw new Violation(`Healed, but the target offers the failed backup ${stray.id}`);
   }
   await checkTails(sim, idleFromLsn);
+}
+
+/** Right after a loss, a restore of the latest state reaches the newest object of the newest timeline, or says why not. */
+export async function checkNotSilentlyShort(sim: ArchiveSim): Promise<void> {
+  const store = faultlessStore(sim);
+  const content = await readArchiveContent(store).catch(nullIfDamaged);
+  const plan = content && await planRestore(content, { kind: "latest" });
+  if (!plan || whyShort(content, plan) !== null) return;
+  const newest = (await listArchivedWal(store)).filter(({ timeline }) => timeline === newestBranch(sim).epoch);
+  if (newest.some(({ endLsn }) => endLsn > plan.stretch.endLsn) || !hasObjects(sim, plan)) {
+    throw new Violation(`A restore silently ends at ${plan.stretch.endLsn}`);
+  }
+}
+
+/** After an audit, all that the state still promises can be restored. */
+export async function checkPromisedBackups(sim: ArchiveSim): Promise<void> {
+  const archive = committedArchive(sim);
+  const content = await readArchiveContent(faultlessStore(sim)).catch(nullIfDamaged);
+  for (const one of soundBackups(archive)) if (!one.isAbandoned) await checkBackup(sim, content, one);
+  if (currentBackups(archive).length === 0) return;
+  const plan = content && await planRestore(content, { kind: "latest" });
+  if (!plan || plan.stretch.endLsn < archive.position.lsn) {
+    throw new Violation("The state says that the present can be restored, but the target has lost it");
+  }
 }

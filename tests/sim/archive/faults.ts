@@ -79,6 +79,10 @@ const FAULTS: Readonly<Record<string, (sim: ArchiveSim) => void>> = {
       commitArchiveCommand(sim, { type: "fail", id: job.id, text: "", atMs: job.createdAtMs });
     }
   },
+  operator_keeps(sim): void {
+    const backup = pickRandom(sim.world, committedArchive(sim).backups);
+    if (backup) commitArchiveCommand(sim, { type: "keep", id: backup.id, isKept: !backup.isKept });
+  },
   operator_deletes(sim): void {
     const backup = pickRandom(sim.world, committedArchive(sim).backups);
     if (backup) commitArchiveCommand(sim, { type: "delete", ids: [backup.id] });
@@ -104,4 +108,15 @@ export function scheduleArchiveFaults(sim: ArchiveSim, untilMs: number): void {
       inject(sim);
     });
   }
+}
+
+/** Removes an object behind the cluster's back. Each kind is as likely, and in half of the runs no member has its WAL. */
+export function loseObject(sim: ArchiveSim): void {
+  const { world, objects } = sim;
+  const kinds = Map.groupBy(objects.keys(), (key) => key.split("/")[0]);
+  const key = pickRandom(world, pickRandom(world, [...kinds.values()]) ?? []) ?? "";
+  noteArchiveEvent(sim, "lost_object", key);
+  objects.delete(key);
+  sim.hasLostObjects = true;
+  sim.isWalRecycled = chance(world, 0.5);
 }

@@ -1,24 +1,27 @@
 import {
   activeBackupJob,
+  auditArchive,
   backlogStartLsn,
   type BackupJob,
   backupKeys,
   type BaseBackup,
   claimTimeline,
+  createCatalogEntry,
   createJsonObject,
+  defectsOf,
   dueBackupTask,
-  expiredBackups,
+  dueExpiry,
   type FlushedWal,
-  newestBackup,
   nextWalObjects,
   oldestNeededLsn,
+  parentForIncremental,
   removeBackupObjects,
   removeLateBackups,
   removeNeedlessWal,
   uploadWalObjects,
-  whyNotDelete,
+  type WalArchive,
 } from "../../../pg/archive/mod.ts";
-import { chance, randomBetween } from "../raft/mod.ts";
+import { chance, randomBetween, Violation } from "../raft/mod.ts";
 import {
   type ArchiveProcess,
   type ArchiveSim,
@@ -110,43 +113,56 @@ function scheduler({ sim, process, propose }: ArchivePorts): Step {
       }
       return;
     }
-    const ids = expiredBackups(view, sim.policy, atMs);
-    if (ids.length > 0 && whyNotDelete(view, ids) === null) {
-      return await propose({ type: "delete", ids });
-    }
+    const expiry = dueExpiry(view, sim.policy, atMs);
+    if (expiry) return await propose(expiry);
     const task = dueBackupTask(view, sim.policy, atMs);
     if (task) await propose({ type: "request", task, atMs });
   };
 }
 
-function cleaner({ sim: { world }, process, store, propose }: ArchivePorts): Step {
-  let [removedLsn, tailsDueMs] = [0, 0];
+function cleaner({ sim, process, store, propose }: ArchivePorts): Step {
+  const { world, policy } = sim;
+  const { epoch, history } = process.branch;
+  let [keptFor, tailsDueMs, auditDueMs] = ["", 0, 0];
+  async function audit(view: WalArchive): Promise<void> {
+    const found = await auditArchive(
+      store,
+      view,
+      ({ startLsn, endLsn }) =>
+        Promise.resolve(sim.isWalRecycled ? null : trueWal(sim, history, startLsn, endLsn).slice()),
+    );
+    await propose({ type: "audit", epoch, atMs: wallClockOf(sim, process), ...found });
+    const [alarm] = defectsOf(committedArchive(sim));
+    if (alarm && !sim.hasLostObjects) throw new Violation(`A false alarm: ${alarm.why}`);
+    auditDueMs = world.nowMs + policy.auditIntervalMs;
+  }
   return async () => {
-    const { view, branch } = process;
-    if (view.epoch !== branch.epoch || view.trouble !== null) return;
+    const { view } = process;
+    if (view.epoch !== epoch) return;
     for (const id of view.garbage) {
       await removeBackupObjects(store, id);
       await propose({ type: "removed", id });
     }
-    if (removedLsn !== oldestNeededLsn(view)) {
-      await removeNeedlessWal(store, view, "wal");
+    const needed = `${oldestNeededLsn(view)} ${view.backups.filter(({ isStandalone }) => isStandalone).length}`;
+    if (keptFor !== needed) await removeNeedlessWal(store, view, "wal");
+    keptFor = needed;
+    if (world.nowMs >= tailsDueMs) {
+      tailsDueMs = world.nowMs + TAIL_CLEANUP_INTERVAL_MS;
+      await removeNeedlessWal(store, view, "tail");
+      await removeLateBackups(store, view);
     }
-    removedLsn = oldestNeededLsn(view);
-    if (world.nowMs < tailsDueMs) return;
-    tailsDueMs = world.nowMs + TAIL_CLEANUP_INTERVAL_MS;
-    await removeNeedlessWal(store, view, "tail");
-    await removeLateBackups(store, view);
+    if (world.nowMs >= auditDueMs && process.view.position.timeline === epoch) await audit(process.view);
   };
 }
 
 async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: BackupJob): Promise<BaseBackup> {
   const { id, task, checkpointLsn: startLsn } = job;
   const keys = backupKeys(id);
-  const parent = task.kind === "full" ? null : newestBackup(process.view)?.id ?? null;
+  const parent = task.kind === "full" ? null : parentForIncremental(process.view)?.id ?? null;
   await createJsonObject(store, keys.part(0), { copiedAtMs: sim.world.nowMs });
   await sleep(randomBetween(sim.world, 0, 3 * INTERVAL_MS));
   const endLsn = ++process.branch.flushedLsn;
-  await createJsonObject(store, keys.manifest, { endLsn });
+  for (const key of [keys.manifest, keys.manifestCopy]) await createJsonObject(store, key, { endLsn });
   const copiedAtMs = wallClockOf(sim, process);
   while (process.view.position.lsn < endLsn) {
     if (activeBackupJob(process.view)?.id !== id) {
@@ -157,11 +173,12 @@ async function makeBackup({ sim, process, store, sleep }: ArchivePorts, job: Bac
   const backup = {
     ...{ id, parent, startLsn, endLsn, timeline: job.epoch },
     ...{ name: null, member: 1, databaseBytes: 0, storedBytes: 0 },
+    parts: 1,
     manifestDigest: "",
     startedAtMs: job.createdAtMs,
     endedAtMs: Math.max(copiedAtMs, process.view.position.atMs),
   };
-  await createJsonObject(store, keys.entry, backup);
+  await createCatalogEntry(store, process.view, backup);
   return backup;
 }
 
@@ -178,7 +195,13 @@ function worker(ports: ArchivePorts): Step {
     await propose({ type: "progress", id, text: "" });
     try {
       const backup = await makeBackup(ports, job);
-      await propose({ type: "finish", id, atMs: wallClockOf(sim, process), text: "", backup });
+      await propose({
+        type: "finish",
+        id,
+        atMs: wallClockOf(sim, process),
+        text: "",
+        result: { kind: "backup", backup },
+      });
     } catch (error) {
       ignoreInjectedFault(error);
       await fail().catch(ignoreInjectedFault);

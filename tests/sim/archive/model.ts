@@ -37,6 +37,10 @@ export interface ArchiveSim {
   readonly objects: Map<string, Uint8Array<ArrayBuffer>>;
   /** The first content of each key, also after its removal. */
   readonly written: Map<string, Uint8Array>;
+  /** Until then, whatever an audit misses is a false alarm. */
+  hasLostObjects: boolean;
+  /** Whether WAL that is archived is gone from the members. */
+  isWalRecycled: boolean;
   /** Oldest first. */
   readonly branches: WalBranch[];
   /** The true segment files, by timeline and number. */

@@ -1,8 +1,8 @@
 import { setImmediate } from "node:timers/promises";
 import { NO_ARCHIVE } from "../../../pg/archive/mod.ts";
 import { chance, createWorld, pickRandom, randomBetween, runNext, schedule, type World } from "../raft/mod.ts";
-import { checkArchive, checkHealedArchive } from "./checks.ts";
-import { MAX_ARCHIVE_FAULT_MS, requestSimBackup, scheduleArchiveFaults } from "./faults.ts";
+import { checkArchive, checkHealedArchive, checkNotSilentlyShort, checkPromisedBackups } from "./checks.ts";
+import { loseObject, MAX_ARCHIVE_FAULT_MS, requestSimBackup, scheduleArchiveFaults } from "./faults.ts";
 import { startArchiveProcess } from "./member.ts";
 import { type ArchiveSim, newestBranch, SIM_SEGMENT_BYTES } from "./model.ts";
 import { commitArchiveCommand } from "./ports.ts";
@@ -10,6 +10,9 @@ import { commitArchiveCommand } from "./ports.ts";
 const FAULTS_MS = 150_000;
 const IDLE_MS = 45_000;
 const IDLE_WRITE_BYTES = 5;
+const LOST_OBJECTS = 2;
+/** An audit waits for the cleaner's other work. */
+const AUDIT_SLACK_MS = 5000;
 const WRITE_INTERVAL_MS = 500;
 const CHECK_INTERVAL_MS = 6000;
 
@@ -25,10 +28,14 @@ function createSim(world: World): ArchiveSim {
       testIntervalMs: 0,
       keepForMs: oneOf(0, 20_000, 60_000),
       keepFull: oneOf(1, 2),
+      keepMonthly: 0,
+      auditIntervalMs: oneOf(3000, 10_000),
     },
     maxBacklogBytes: oneOf(2, 8, 1000) * SIM_SEGMENT_BYTES,
     objects: new Map(),
     written: new Map(),
+    hasLostObjects: false,
+    isWalRecycled: false,
     branches: [{ epoch: 2, history, flushedLsn: 2 * SIM_SEGMENT_BYTES + 1 }],
     files: new Map(),
     trueTimes: new Map(),
@@ -63,14 +70,14 @@ function keepWriting(sim: ArchiveSim): void {
   schedule(world, WRITE_INTERVAL_MS, () => keepWriting(sim));
 }
 
-async function runFor(sim: ArchiveSim, lengthMs: number, checkEveryMs = Infinity): Promise<void> {
+async function runFor(sim: ArchiveSim, lengthMs: number, checkEveryMs: number | null = Infinity): Promise<void> {
   const { world, errors } = sim;
   const endMs = world.nowMs + lengthMs;
   for (let checkAtMs = 0; world.nowMs < endMs && runNext(world);) {
     // All that the event has woken runs before the next one, so the seed alone decides the order.
     await setImmediate();
     if (errors.length > 0) throw errors[0];
-    if (world.nowMs < checkAtMs) continue;
+    if (checkEveryMs === null || world.nowMs < checkAtMs) continue;
     checkAtMs = world.nowMs + checkEveryMs;
     await checkArchive(sim);
   }
@@ -81,7 +88,7 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
   const sim = createSim({ ...createWorld(seed), trace });
   const { epoch, history } = newestBranch(sim);
   const identity = {
-    ...{ id: "a", target: "/t", marker: "m", systemId: "1", beganAtMs: 0 },
+    ...{ id: "a", cluster: "c", target: "/t", marker: "m", systemId: "1", beganAtMs: 0 },
     segmentBytes: SIM_SEGMENT_BYTES,
     firstLsn: 2 * SIM_SEGMENT_BYTES,
   };
@@ -99,5 +106,12 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
   await runFor(sim, IDLE_MS);
   await checkArchive(sim);
   await checkHealedArchive(sim, idleFromLsn);
+
+  for (let losses = 0; losses < LOST_OBJECTS; losses++) {
+    loseObject(sim);
+    if (losses === 0) await checkNotSilentlyShort(sim);
+    await runFor(sim, 2 * sim.policy.auditIntervalMs + AUDIT_SLACK_MS, null);
+    await checkPromisedBackups(sim);
+  }
   return sim.counts;
 }

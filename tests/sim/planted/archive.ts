@@ -38,8 +38,8 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     standsFor: "Only what nothing needs is removed",
     edits: [{
       file: "pg/archive/cleanup.ts",
-      old: "({ endLsn }) => endLsn <= neededLsn",
-      new: "({ startLsn }) => startLsn <= neededLsn",
+      old: "one.endLsn <= neededLsn && !spans.some((span) => overlaps(span, one.startLsn, one.endLsn))",
+      new: "one.startLsn <= neededLsn && spans.length > 0",
     }],
   },
   {
@@ -91,5 +91,29 @@ export const ARCHIVE_BUGS: readonly PlantedBug[] = [
     wrong: "The entry of a failed backup stays if it arrives after the removal",
     standsFor: "A listed backup can be restored",
     edits: [{ file: "pg/archive/cleanup.ts", old: "if (failed.length === 0) return;", new: "return;" }],
+  },
+  {
+    name: "archive_kept_backup_loses_wal",
+    wrong: "The WAL of a backup that is kept for good expires",
+    standsFor: "Only what nothing needs is removed",
+    edits: [{ file: "pg/archive/cleanup.ts", old: "spans.some((span) =>", new: "spans.slice(0, 0).some((span) =>" }],
+  },
+  {
+    name: "archive_audit_skips_wal",
+    wrong: "The audit does not look for holes",
+    standsFor: "Restorable is a fact about the target",
+    edits: [{ file: "pg/archive/audit.ts", old: "const holes = findHoles(archive, found);", new: "const holes = [];" }],
+  },
+  {
+    name: "archive_child_of_lost_part",
+    wrong: "A backup counts although its parent lacks a part",
+    standsFor: "Restorable is a fact about the target",
+    edits: [{ file: "pg/archive/catalog.ts", old: "unsound.add(id);", new: "continue;" }],
+  },
+  {
+    name: "archive_latest_ignores_hole",
+    wrong: "A restore of the latest state ends at a hole without a word",
+    standsFor: "No restore is silently short",
+    edits: [{ file: "pg/archive/restore_plan.ts", old: "startLsn > stretch.endLsn", new: "startLsn < 0" }],
   },
 ].map((bug) => ({ ...bug, simulator: "archive", seeds: 500, says: "Violation" }));

@@ -1,4 +1,14 @@
-import type { BackupJob, BackupPolicy, BaseBackup, TargetReport, WalArchive } from "../../../../pg/archive/mod.ts";
+import {
+  type BackupJob,
+  backupKeys,
+  type BackupPolicy,
+  type BaseBackup,
+  createCatalogEntry,
+  createJsonObject,
+  type ObjectStore,
+  type TargetReport,
+  type WalArchive,
+} from "../../../../pg/archive/mod.ts";
 
 /** A time, in days after 02:00 UTC on a Sunday. */
 export function backupDay(days: number): number {
@@ -13,6 +23,8 @@ export const SAMPLE_BACKUP_POLICY: BackupPolicy = {
   testIntervalMs: 7 * 86_400_000,
   keepForMs: 14 * 86_400_000,
   keepFull: 2,
+  keepMonthly: 0,
+  auditIntervalMs: 3_600_000,
 };
 
 /** A member's report of a usable target. */
@@ -34,6 +46,7 @@ export function sampleBackup(day: number, more: Partial<BaseBackup> = {}): BaseB
     endedAtMs: backupDay(day) + 60_000,
     databaseBytes: 1,
     storedBytes: 1,
+    parts: 1,
     manifestDigest: "",
     ...more,
   };
@@ -58,6 +71,7 @@ export function sampleBackupJob(kind: "full" | "test", failedAtMs: number | null
 export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
   return {
     id: "a",
+    cluster: "shop",
     target: "/t",
     marker: "m",
     systemId: "1",
@@ -72,7 +86,19 @@ export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
     backups: [sampleBackup(0)],
     garbage: [],
     jobs: [],
-    tested: { atMs: backupDay(0), tookMs: 1 },
+    branches: [],
+    auditedAtMs: backupDay(1),
+    missing: [],
+    damaged: [],
+    badPages: {},
+    tested: { atMs: backupDay(0), tookMs: 1, isRestored: true },
     ...more,
   };
+}
+
+/** Stores a backup's objects, with no real content. */
+export async function addSampleBackup(store: ObjectStore, archive: WalArchive, backup: BaseBackup): Promise<void> {
+  const { manifest, manifestCopy, part } = backupKeys(backup.id);
+  for (const key of [manifest, manifestCopy, part(0)]) await createJsonObject(store, key, {});
+  await createCatalogEntry(store, archive, backup);
 }

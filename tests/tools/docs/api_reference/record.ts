@@ -209,6 +209,7 @@ async function recordBackups(): Promise<ApiExample[]> {
     await untilRestorable(cluster);
     await recordCall(node, "/v1/backup-job", { kind: "test" });
     const cancelled = await recordCall(node, "/v1/backup-job", undefined, "DELETE");
+    const kept = await recordCall(node, "/v1/backups/before-migration/keep", { keep: true }, "PUT");
     const deleted = await recordCall(node, "/v1/backups/before-migration", undefined, "DELETE");
     const confirmed = await recordCall(
       node,
@@ -220,6 +221,7 @@ async function recordBackups(): Promise<ApiExample[]> {
     return [
       { ...listed, response: listed.response.replace(target.path, "/mnt/backups/shop") },
       started,
+      kept,
       deleted,
       cancelled,
       confirmed,

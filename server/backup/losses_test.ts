@@ -1,0 +1,189 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { messageOf, pathExists, present } from "../../base/mod.ts";
+import {
+  auditArchive,
+  claimTimeline,
+  createJsonObject,
+  currentBackups,
+  defectsOfDamage,
+  headOfHistory,
+  historyUpTo,
+  IDENTITY_KEY,
+  type ObjectStore,
+  openArchivedWal,
+  planRandomSecond,
+  readArchiveContent,
+  type RestoreTarget,
+  storedIdentityOf,
+  takeInventory,
+  type WalObject,
+  walObjectKey,
+} from "../../pg/archive/mod.ts";
+import { addSampleBackup, backupDay, sampleArchive, sampleBackup } from "../../tests/kits/pg/archive/archive_kit.ts";
+import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { findRestorePlan } from "./find_plan.ts";
+import { generateBackupKey } from "./member.ts";
+import { accessTarget, type BackupTarget, createTargetMarker } from "./target.ts";
+
+const SEGMENT = 4096;
+const KEYS = [generateBackupKey()];
+const LATEST = { kind: "latest" } as const;
+/** Timeline 2 went on to day 7, but the failover on day 8 left it at the end of day 3. */
+const HISTORY = [
+  { timeline: 1, beginLsn: 0 },
+  { timeline: 2, beginLsn: 8, beganAtMs: backupDay(0) },
+  { timeline: 3, beginLsn: 2 * SEGMENT + 100, beganAtMs: backupDay(8) },
+];
+const WAL: readonly WalObject[] = [
+  { folder: "wal", timeline: 2, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(2.5) },
+  { folder: "wal", timeline: 2, startLsn: SEGMENT, endLsn: 2 * SEGMENT, atMs: backupDay(3) },
+  { folder: "tail", timeline: 2, startLsn: 2 * SEGMENT, endLsn: 2 * SEGMENT + 900, atMs: backupDay(7) },
+  { folder: "wal", timeline: 3, startLsn: 2 * SEGMENT, endLsn: 3 * SEGMENT, atMs: backupDay(9) },
+  { folder: "tail", timeline: 3, startLsn: 3 * SEGMENT, endLsn: 3 * SEGMENT + 50, atMs: backupDay(10) },
+  { folder: "tail", timeline: 3, startLsn: 3 * SEGMENT + 50, endLsn: 3 * SEGMENT + 90, atMs: backupDay(11) },
+];
+const ARCHIVE = sampleArchive({
+  history: HISTORY,
+  position: { timeline: 3, lsn: 3 * SEGMENT + 90, atMs: backupDay(11) },
+  backups: [sampleBackup(1), sampleBackup(2, { parent: "1" })],
+});
+
+interface Scene {
+  readonly root: string;
+  readonly target: BackupTarget;
+  readonly store: ObjectStore;
+  /** Says which backup and timeline a restore uses and where its WAL ends, or why it is refused. */
+  find(to: RestoreTarget, more?: object): Promise<string>;
+}
+
+async function withArchive(run: (scene: Scene) => Promise<void>): Promise<void> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-losses-" });
+  try {
+    using access = await accessTarget(root, {} as NodeConfig["backup"], new AbortController().signal);
+    await createTargetMarker(access, "shop");
+    const target = await openAsWriter(root, KEYS);
+    const store = target.archive("a");
+    await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(ARCHIVE));
+    for (const timeline of [2, 3]) await claimTimeline(store, { ...ARCHIVE, history: historyUpTo(HISTORY, timeline) });
+    for (const one of ARCHIVE.backups) await addSampleBackup(store, ARCHIVE, one);
+    for (const one of WAL) await store.create(walObjectKey(one), new Uint8Array(one.endLsn - one.startLsn));
+    const find: Scene["find"] = (to, more) =>
+      findRestorePlan(access, KEYS, { to, archive: null, from: null, oldKeys: false, unverified: false, ...more }).then(
+        ({ plan }) => `${plan.backup.id} on ${headOfHistory(plan.wal.history).timeline} to ${plan.stretch.endLsn}`,
+        messageOf,
+      );
+    await run({ root, target, store, find });
+  } finally {
+    await Deno.remove(root, { recursive: true });
+  }
+}
+
+const WHOLE = /^2 on 3 to 12378$/;
+const walFile = (at: number): string => `a/${walObjectKey(present(WAL[at], "an object"))}`;
+/** A file, what a restore of the latest state then says, and whether the cluster can write it again without a disk. */
+const LOSSES: readonly (readonly [string, RegExp, boolean])[] = [
+  ["archives/a", WHOLE, true],
+  ["archives/a.2", WHOLE, true],
+  ["a/catalog/1", WHOLE, true],
+  ["a/catalog/2", WHOLE, true],
+  ["a/base/1/manifest", WHOLE, true],
+  ["a/base/2/manifest.copy", WHOLE, true],
+  ["a/history/00000003", /WAL of timeline 3 .*history.00000003.*--allow-short to restore only up to 2027-01-10/, true],
+  ["a/base/1/00000000", /does not have the latest state[^]*a.base.1.00000000 is missing/, false],
+  ["a/base/2/00000000", /^1 on 3 to 12378$/, false],
+  [walFile(0), /does not have the latest state/, false],
+  [walFile(1), /lacks the WAL from 0.1000 to 0.2000.*--allow-short/, false],
+  [walFile(4), /lacks the WAL from 0.3000 to 0.3032.*--allow-short/, false],
+  // Nothing in the target refers to the newest object. The restore prints its time.
+  [walFile(5), /^2 on 3 to 12338$/, false],
+];
+
+Deno.test("with any one object removed, no restore is silently short, and an audit writes it again or reports it", async () => {
+  for (const [file, restored, isWrittenAgain] of LOSSES) {
+    await withArchive(async ({ root, store, find }) => {
+      await Deno.remove(join(root, file));
+      assertMatch(await find(LATEST), restored, file);
+      const { missing } = await auditArchive(store, ARCHIVE, () => Promise.resolve(null));
+      assertEquals(
+        [await pathExists(join(root, file)), missing.length],
+        [isWrittenAgain, isWrittenAgain ? 0 : 1],
+        file,
+      );
+      if (missing[0]?.kind !== "wal") return;
+      assertEquals(currentBackups({ ...ARCHIVE, missing }), [], file);
+      const again = await auditArchive(
+        store,
+        ARCHIVE,
+        (one) => Promise.resolve(new Uint8Array(one.endLsn - one.startLsn)),
+      );
+      assertEquals(again.missing, [], file);
+      assertMatch(await find(LATEST), WHOLE, file);
+    });
+  }
+});
+
+Deno.test("reading every object finds any damaged one, and says what it costs", async () => {
+  for (const [file, , hasCopy] of LOSSES) {
+    await withArchive(async ({ root, target, store }) => {
+      await Deno.writeTextFile(join(root, file), "rot");
+      const found = await takeInventory(store, ARCHIVE);
+      const damage = await target.verify(
+        "a",
+        [...found.keys, ...found.wal.map(walObjectKey)],
+        new AbortController().signal,
+      );
+      const [defect, ...more] = defectsOfDamage(ARCHIVE, found, damage);
+      assert(defect?.why.includes(file) && more.length === 0, file);
+      assertEquals(defect?.kind === "copy", hasCopy && !file.includes("history"), file);
+    });
+  }
+});
+
+Deno.test("a restore needs no marker, and ends before a hole only on request", () =>
+  withArchive(async ({ root, find }) => {
+    await Deno.remove(join(root, "pgraft-target.json"));
+    assertMatch(await find(LATEST), WHOLE);
+    await Deno.remove(join(root, walFile(5)));
+    assertMatch(await find(LATEST, { known: { archive: "a", ...ARCHIVE.position } }), /has archived WAL up to 0.305A/);
+    await Deno.remove(join(root, walFile(1)));
+    assertEquals(await find(LATEST, { allowShort: true }), "2 on 3 to 4096");
+  }));
+
+Deno.test("a time means the timeline that was the primary's then", () =>
+  withArchive(async ({ find }) => {
+    const at = (day: number): RestoreTarget => ({ kind: "time", atMs: backupDay(day) });
+    assertEquals(await find(at(6)), "2 on 2 to 9092");
+    assertEquals(await find(at(7.5)), "2 on 2 to 9092");
+    assertMatch(await find(at(8)), WHOLE);
+    assertEquals(await find(LATEST, { timeline: 2 }), "2 on 2 to 9092");
+    assertMatch(await find(at(12)), /It has\n.*\n.*the abandoned timeline 2 up to 2027-01-10/);
+    const known = { archive: "a", lsn: ARCHIVE.position.lsn, atMs: backupDay(13) };
+    assertMatch(await find(at(12), { known }), WHOLE);
+  }));
+
+Deno.test("a damaged tail ends the WAL there, and what is before it can be read", () =>
+  withArchive(async ({ root, store }) => {
+    await Deno.writeTextFile(join(root, walFile(5)), "rot");
+    const { endLsn, atMs, damage } = await (await openArchivedWal(store, HISTORY, SEGMENT)).readUpToDamage(
+      3,
+      ARCHIVE.position.lsn,
+    );
+    assertEquals([endLsn, atMs], [3 * SEGMENT + 50, backupDay(10)]);
+    assertMatch(messageOf(damage), /is damaged or forged/);
+  }));
+
+Deno.test("a scheduled test restores a second after an incremental backup of the oldest chain", () =>
+  withArchive(async ({ store }) => {
+    const archive = { ...ARCHIVE, backups: [...ARCHIVE.backups, sampleBackup(3)] };
+    await addSampleBackup(store, archive, sampleBackup(3));
+    const content = present(await readArchiveContent(store), "an archive");
+    const plan = planRandomSecond(content, archive, 0.5);
+    assertEquals([plan?.chain.map(({ id }) => id), plan?.stop], [["1", "2"], {
+      kind: "time",
+      atMs: backupDay(2.5) + 60_000,
+    }]);
+    const missing = [{ kind: "backup", id: "1", why: "" }] as const;
+    assertEquals(planRandomSecond(content, { ...archive, missing }, 0.5)?.backup.id, "3");
+  }));

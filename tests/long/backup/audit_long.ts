@@ -1,0 +1,165 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { listNames, pathExists, present } from "../../../base/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  finishSegments,
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  runWithNodeFlags,
+  type TestTarget,
+  untilBackups,
+  untilRestorable,
+  withPreview,
+} from "../../kits/postgres/backup_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+
+const FAST_AUDITS = { "backup-audit-interval": "2s", "backup-test-interval": "0" };
+/** So many rounds of the archiver must pass without an upload. */
+const IDLE_ROUNDS = 5;
+
+async function archiveOf(cluster: PgCluster, target: TestTarget): Promise<string> {
+  return join(target.path, present((await untilRestorable(cluster)).archive, "an archive").id);
+}
+
+async function uploadsNothingWhileIdle(cluster: PgCluster): Promise<void> {
+  const rounds = new Map<string, Set<number | null>>();
+  await untilBackups(cluster, "the time moves on, and the position does not", ({ archive }) => {
+    const times = rounds.get(archive?.lsn ?? "") ?? new Set();
+    rounds.set(archive?.lsn ?? "", times.add(archive?.archived_at_ms ?? null));
+    return times.size > IDLE_ROUNDS;
+  });
+  const before = (await untilRestorable(cluster)).archive?.lsn;
+  // Such a commit has no record but its own and a message, like a probe.
+  await onPrimary(cluster, "select pg_logical_emit_message(true, 'tenant', '')");
+  assert((await untilRestorable(cluster)).archive?.lsn !== before);
+}
+
+async function writesSmallObjectsAgain(cluster: PgCluster, target: TestTarget): Promise<void> {
+  const root = await archiveOf(cluster, target);
+  await finishSegments(cluster, 1);
+  await untilRestorable(cluster);
+  const newestIn = async (folder: string): Promise<string> =>
+    join(folder, present((await listNames(folder)).sort().at(-1), "an object"));
+  const files = await Promise.all(
+    [join(target.path, "archives"), join(root, "catalog"), join(root, "history")].map(newestIn),
+  );
+  const segments = (await listNames(join(root, "wal"))).length;
+  for (const file of [...files, await newestIn(join(root, "wal"))]) await Deno.remove(file);
+  await until(
+    async () =>
+      (await Promise.all(files.map(pathExists))).every(Boolean) &&
+        (await listNames(join(root, "wal"))).length >= segments || null,
+    { what: "all are written again", timeoutMs: BACKUP_WAIT_MS },
+  );
+  await runBackupCtl(cluster, "verify");
+}
+
+async function keepsABackup(cluster: PgCluster): Promise<void> {
+  await runBesideNode(cluster.node(1).agent, docBlock("docs/backup.md#keep"));
+  assertMatch(await runCtl(cluster, "backup list"), /end-of-year +kept/);
+  await runCtl(cluster, "backup keep end-of-year --off");
+  assertEquals((await untilRestorable(cluster)).backups.at(-1)?.is_kept, false);
+}
+
+async function buildsOnNoLostPart(cluster: PgCluster, target: TestTarget): Promise<void> {
+  const [first] = (await untilRestorable(cluster)).backups;
+  await Deno.remove(join(await archiveOf(cluster, target), `base/${first?.id}/00000000`));
+  const { backups, warnings } = await untilBackups(cluster, "a new backup is made", (now) => now.backups.length === 2);
+  assertMatch(backups[0]?.damage ?? "", /00000000 is missing/);
+  assertEquals([backups[1]?.parent, backups[1]?.damage], [null, null]);
+  assertMatch(warnings.join(), /Some of the past can't be restored/);
+  await runCtl(cluster, `backup delete ${first?.id} --yes`);
+  await untilBackups(cluster, "the warning ends", (now) => now.warnings.length === 0);
+}
+
+async function findsADamagedPart(cluster: PgCluster, target: TestTarget): Promise<void> {
+  const { id } = present((await untilRestorable(cluster)).backups.at(-1), "a backup");
+  await Deno.writeTextFile(join(await archiveOf(cluster, target), `base/${id}/00000001`), "rot");
+  assertMatch((await tryCtl(cluster, "backup verify -t 240")).err, /00000001 is damaged or forged/);
+  await untilBackups(
+    cluster,
+    "a full backup follows",
+    ({ backups }) => backups.at(-1)?.id !== id && !backups.at(-1)?.parent,
+  );
+  await untilRestorable(cluster);
+  await runCtl(cluster, `backup delete ${id} --yes`);
+}
+
+async function handsOverAtABadPage(cluster: PgCluster): Promise<void> {
+  await onPrimary(
+    cluster,
+    "create table rot with (autovacuum_enabled = off) as select generate_series(1, 1000) as id",
+    "vacuum freeze rot",
+  );
+  const path = await onPrimary(cluster, "select pg_relation_filepath('rot')");
+  await runBackupCtl(cluster, "create --full");
+  await runBackupCtl(cluster, "verify");
+  const spoil = async (node: PgNode): Promise<void> => {
+    using session = await node.connect();
+    await session.query("checkpoint", BACKUP_WAIT_MS);
+    using file = await Deno.open(join(node.dataDir, path), { write: true });
+    await file.seek(8000, Deno.SeekMode.Start);
+    await file.write(Uint8Array.of(1, 2, 3, 4));
+  };
+  const maker = present((await untilRestorable(cluster)).backups.at(-1), "a backup").member_id;
+  await spoil(cluster.node(maker));
+  await runBackupCtl(cluster, "create");
+  const { backups, health } = await untilRestorable(cluster);
+  assert(backups.at(-1)?.member_id !== maker && backups.at(-1)?.bad_page === null);
+  assertMatch(health?.problems.join() ?? "", new RegExp(`Node ${maker}: .*${path}.*reinit`));
+
+  for (const node of cluster.nodes) if (node.id !== maker) await spoil(node);
+  assertMatch(await runBackupCtl(cluster, "create"), /is complete, but no member could make it without a bad page/);
+  assertMatch(await runCtl(cluster, "backup list"), /No member has a good copy[^]* tested[^]*BAD PAGE/);
+}
+
+Deno.test("what is said of the backups is a fact about the target:", async (t) => {
+  await using target = await makeTestTarget();
+  await withPgCluster({ flags: { ...PATIENT_FLAGS, ...target.flags, ...FAST_AUDITS } }, async (cluster) => {
+    await untilRestorable(cluster);
+    await t.step("no tail is uploaded while only probes are new", () => uploadsNothingWhileIdle(cluster));
+    await t.step("small objects and recent WAL are written again", () => writesSmallObjectsAgain(cluster, target));
+    await t.step("a lost part is reported, and the next backup is full", () => buildsOnNoLostPart(cluster, target));
+    await t.step("a test finds a damaged part", () => findsADamagedPart(cluster, target));
+    await t.step("a backup can be kept for good", () => keepsABackup(cluster));
+    await t.step("another member takes over at a bad page", () => handsOverAtABadPage(cluster));
+  });
+});
+
+Deno.test("a restore ends at a damaged tail only if it needs what is after it, and then only on request", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...PATIENT_FLAGS, ...target.flags, "backup-test-interval": "0" };
+  await withPgCluster({ flags, size: 1 }, async (cluster) => {
+    await untilRestorable(cluster);
+    await onPrimary(cluster, "create table notes as select 1 as id");
+    const { archive } = await untilRestorable(cluster);
+    const tails = join(await archiveOf(cluster, target), "tail");
+    const before = await listNames(tails);
+    await onPrimary(cluster, "insert into notes values (2)");
+    await untilRestorable(cluster);
+    for (const name of await listNames(tails)) {
+      if (!before.includes(name)) await Deno.writeTextFile(join(tails, name), "rot");
+    }
+    const node = cluster.node(1);
+    const count = (words: string): Promise<string | undefined> =>
+      withPreview(
+        node,
+        `pgraft restore --preview --to ${words}`,
+        async (session) => (await session.query("select count(*) from notes")).rows[0]?.[0] ?? "",
+      );
+    assertEquals(await count(archive?.lsn ?? ""), "1");
+    assertMatch(
+      await runWithNodeFlags(flagsOfNode(node), "pgraft restore --preview --to latest", 1),
+      /is damaged.*--allow-short/,
+    );
+    assertEquals(await count("latest --allow-short"), "1");
+  });
+});
