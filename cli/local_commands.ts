@@ -25,18 +25,32 @@ async function askForLost(io: Io, lost: readonly number[]): Promise<number[] | n
   return words.length === 0 ? null : words.map(Number);
 }
 
-async function recover(given: readonly number[], args: readonly string[], context: CliContext): Outcome {
+interface RecoverFlags {
+  readonly lost: readonly number[];
+  readonly skipArchive: boolean;
+  readonly dryRun: boolean;
+}
+
+async function recover(
+  { lost: given, skipArchive, dryRun }: RecoverFlags,
+  args: readonly string[],
+  context: CliContext,
+): Outcome {
   const { io } = context;
   const config = await loadLocalConfig(context, args);
-  const { openQuorumRecovery, STATE_PARTS } = await import("../server/mod.ts");
+  const { openQuorumRecovery, readArchiveReach, STATE_PARTS } = await import("../server/mod.ts");
   let done: string;
   try {
-    await using recovery = await openQuorumRecovery(config, STATE_PARTS);
+    await using recovery = await openQuorumRecovery(config, STATE_PARTS, { readArchiveReach, skipArchive });
     const { lines, lost } = recovery;
     await io.err(
       formatLines(...lines) +
         "If they ever start again with their old data, they can open a second primary: docs/operations.md says how to bar them\n",
     );
+    if (dryRun) {
+      await io.err("Dry run: nothing was changed.\n");
+      return EXIT.ok;
+    }
     const named = given.length > 0 ? given : await askForLost(io, lost);
     if (named === null || !recovery.isLost(named)) {
       await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${lost.join(",")}\n`);
@@ -58,15 +72,20 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
   summary: "Go on with one node when the majority is lost for good",
   about: [
     "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
+    "It first replays what the archive has beyond this node. " +
     "The node is then the only member of its cluster; pgraft rejoin brings the others back.",
   ],
   examples: {
     "pgraft recover --config /etc/pgraft/pgraft.conf": "Show what this node has, and ask which nodes are off for good",
     "pgraft recover --lost 2,3": "Skip the prompt: nodes 2 and 3 never start again with their old data",
   },
-  options: { lost: listOption(NODE_ID_TYPE, "The nodes that are off for good: all others", { fallback: "asked for" }) },
+  options: {
+    lost: listOption(NODE_ID_TYPE, "The nodes that are off for good: all others", { fallback: "asked for" }),
+    skipArchive: flagOption("Replay nothing from the archive, and give up what only it has"),
+    dryRun: flagOption("Say what would happen, and change nothing"),
+  },
   ...NODE_ARGUMENTS,
-  run: ({ options, args }, context) => recover(options.lost, args.settings, context),
+  run: ({ options, args }, context) => recover(options, args.settings, context),
 });
 
 function isPatronis(path: string, text: string): boolean {

@@ -34,6 +34,7 @@ export class Member {
     this.started = backups === null ? Promise.resolve() : ha.agent.start({
       copyFromArchive: backups.copyFromArchive,
       readArchivedWal: backups.readArchivedWal,
+      readReplayedWal: backups.readReplayedWal,
       hasArchive: () => node.state(ARCHIVE).archive !== null,
       keepsUnarchivedWal: () => node.state(ARCHIVE).command !== null,
       configurationLoaded: () => sql.configurationLoaded(),

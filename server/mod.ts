@@ -5,6 +5,7 @@
  * @module
  */
 export { previewRestore } from "./backup/preview.ts";
+export { readArchiveReach } from "./backup/reach.ts";
 export { restoreLocalNode } from "./backup/restore.ts";
 export { reportAdoption } from "./ha/local_postgres.ts";
 export { checkHost, dropRootPrivileges } from "./members/host_checks.ts";

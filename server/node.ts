@@ -3,6 +3,7 @@ import type { ClusterState } from "../pg/cluster/mod.ts";
 import { createFileLogStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
+import { defineReachQuestion } from "./backup/reach.ts";
 import { backupRoutes, backupsToJson } from "./backup/routes.ts";
 import { BACKUP_METRICS } from "./backup/service.ts";
 import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
@@ -122,7 +123,7 @@ export class Node {
       }),
       ...tokenRoutes(node),
       ...pageRoutes(node, roleRoutes(ha)),
-      ...haRoutes(ha),
+      ...haRoutes(ha, defineReachQuestion(node)),
       ...configRoutes(ha),
       ...membershipRoutes(members),
       ...backupRoutes(ha),

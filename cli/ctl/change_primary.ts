@@ -223,7 +223,7 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
     "Use this if the primary is broken but pgraft considers it alive, or if the cluster " +
     "does not become writable by itself. If acknowledged commits could be lost, the failover is refused, " +
     "and the nodes and rules are named; --allow-data-loss gives those rules up and records it in " +
-    "the history. Try pgraft ctl switchover first.",
+    "the history. It first replays what the archive has beyond the reachable nodes. Try pgraft ctl switchover first.",
   ],
   examples: {
     "pgraft ctl failover": "Let the best standby take over",
@@ -233,20 +233,29 @@ export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   },
   options: {
     allowDataLoss: flagOption("Accept the loss of commits that no reachable node is known to hold"),
+    skipArchive: flagOption("With --allow-data-loss: replay nothing from the archive, and give up what only it has"),
     candidate: CANDIDATE,
     ...CONFIRM_OPTIONS,
     timeout: TIMEOUT,
   },
   args: { target: TARGET },
   run: async ({ options, args }, session) => {
+    const { allowDataLoss, skipArchive, dryRun, yes } = options;
+    if (skipArchive && !allowDataLoss) throw usageFailure("--skip-archive needs --allow-data-loss");
     const { candidate } = await resolveNodeNames(session.client, options);
     const target = onlyTarget(args.target, candidate);
-    const { allowDataLoss, dryRun } = options;
     // Reading first moves a responsive node to the front, where it gets the whole timeout.
     const explained = await session.client.call("GET /v1/explain");
-    const body = { ...target !== null && { target }, ...allowDataLoss && { allow_data_loss: true } };
-    if (dryRun) await session.checkAction({ kind: "failover", ...body });
-    if (!await session.mayProceed(options, warnings(explained, allowDataLoss))) return;
+    const body = {
+      ...target !== null && { target },
+      ...allowDataLoss && { allow_data_loss: true },
+      ...skipArchive && { skip_archive: true },
+    };
+    const checked = dryRun || allowDataLoss && !yes
+      ? await session.client.call("POST /v1/dry-run", { body: { kind: "failover", ...body } })
+      : null;
+    const lines = [...warnings(explained, allowDataLoss), ...checked?.archive ? [`${checked.archive}.`] : []];
+    if (!await session.mayProceed(options, lines)) return;
     return await changePrimary(session, "POST /v1/failover", body);
   },
 });

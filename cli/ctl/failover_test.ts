@@ -41,6 +41,7 @@ const NODE = fakeRoutes({
   "GET /v1/cluster": { primary: { id: 1 } },
   "POST /v1/switchover": CHANGED,
   "POST /v1/failover": CHANGED,
+  "POST /v1/dry-run": { nodes: [1], archive: "The archive has more" },
 });
 
 const CHANGED_TEXT = `Node 2 is the primary in epoch 4
@@ -110,6 +111,7 @@ for (const [typed, want, changes] of answersOf) {
 Deno.test("failover --allow-data-loss shows the rules before it asks", async () => {
   const { err } = await ctl(["failover", "--allow-data-loss"], NODE, { typed: "no\n" });
   assertStringIncludes(err, "Acknowledged commits may be lost for good");
+  assertStringIncludes(err, "The archive has more");
   assertStringIncludes(err, "  node 1 needs 1 of 2, 3 (epoch 3)");
   assertStringIncludes(err, "Nothing was done");
 });

@@ -343,6 +343,8 @@ export class Agent {
         return await jobs.moveAside(step.why);
       case "fetch_wal":
         return await jobs.fetchWal(step);
+      case "replay_archive":
+        return await jobs.replayArchive(step);
       case "stop":
         return await server.stop(step.mode, step.why);
       case "start":

@@ -7,7 +7,7 @@ import {
   randomIdentity,
   withTimeout,
 } from "../../base/mod.ts";
-import { type ClusterState, type Epoch, type MemberId, newestEpoch, slotName } from "../cluster/mod.ts";
+import { archivedEnd, type ClusterState, type Epoch, type MemberId, newestEpoch, slotName } from "../cluster/mod.ts";
 import type { WalFile } from "../instance/mod.ts";
 import {
   type AgentStep,
@@ -59,15 +59,18 @@ export class Jobs {
   #fetched = { lsn: 0, tries: 0 };
   /** The copy and epoch for which the archive was of no use. */
   #archiveLackedBy = "";
+  /** How far the archive is copied, and for which attempt. */
+  #replayed = { epoch: 0, lsn: 0 };
 
   constructor(ctx: Context, server: ServerControl) {
     this.#ctx = ctx;
     this.#server = server;
   }
 
-  view(): Pick<LocalView, "mustClone" | "rewindFailed" | "mayFetchWal"> {
-    const { ports, saved } = this.#ctx;
+  view(): Pick<LocalView, "mustClone" | "rewindFailed" | "mayFetchWal" | "replayedArchiveLsn"> {
+    const { ports, saved, state } = this.#ctx;
     return {
+      replayedArchiveLsn: this.#replayed.epoch === newestEpoch(state) ? this.#replayed.lsn : 0,
       mustClone: this.mustClone,
       rewindFailed: this.#rewindFailed,
       mayFetchWal: ports.hasArchive() && this.#archiveLackedBy !== copyInEpoch(saved),
@@ -294,6 +297,26 @@ export class Jobs {
     log("warning", `The archive does not give the WAL at ${formatLsn(fromLsn)} either, so a clone follows`);
   }
 
+  /** Copies the next segments that the archive has beyond this copy. It has no upstream, and is not sealed yet (R43). */
+  async replayArchive({ epoch, replay, fromLsn }: Step<"replay_archive">): Promise<void> {
+    const { pg, ports, log, state, store } = this.#ctx;
+    const read = ports.readReplayedWal(replay, fromLsn);
+    const { segments, endLsn, timeline, history } = await this.#awaitArchive(epoch, fromLsn, read);
+    await store.update({ epoch: archivedEnd(state, replay).epoch });
+    // Not earlier, or a promotion before the fork would name this timeline as its parent.
+    if (await pg.wal.history(timeline) === null) {
+      // A start aims at the newest timeline, also if the running server aims at that of a failed takeover.
+      await this.#server.stop("fast", `The archive goes on with timeline ${timeline}`);
+      if (timeline > await pg.wal.newestTimeline()) await pg.wal.createFillerHistory(timeline);
+      await pg.wal.putWalFile(history);
+    }
+    for (const segment of segments) await pg.wal.putWalFile(segment);
+    // A save makes the agent repeat an observation that began before the last file was there (R12).
+    await store.update({});
+    this.#replayed = { epoch, lsn: endLsn };
+    log("info", `Took WAL from the archive, up to ${formatLsn(endLsn)} of ${formatLsn(replay.endLsn)}`);
+  }
+
   /** Copies the archived segment that has an LSN, for a rewind. Returns false if it can't. */
   async #restoreSegment(epoch: Epoch, lsn: Lsn): Promise<boolean> {
     const { pg, ports, warn } = this.#ctx;
@@ -308,14 +331,18 @@ export class Jobs {
     }
   }
 
-  /** An attempt ends the wait, because sealing must not wait for the archive. */
-  async #readArchive(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]> {
+  #readArchive(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]> {
+    return this.#awaitArchive(epoch, fromLsn, this.#ctx.ports.readArchivedWal(epoch, fromLsn, toLsn));
+  }
+
+  /** A new attempt ends the wait, because sealing must not wait for the archive. */
+  async #awaitArchive<T>(epoch: Epoch, fromLsn: Lsn, reading: Promise<T>): Promise<T> {
     const { ports, clock, stopping } = this.#ctx;
     const over = new AbortController();
     const forget = ports.onChange(() => {
       if (newestEpoch(ports.state()) !== epoch) over.abort();
     });
-    const read = await withTimeout(ports.readArchivedWal(epoch, fromLsn, toLsn), {
+    const read = await withTimeout(reading, {
       clock,
       timeoutMs: FETCH_TIMEOUT_MS,
       signal: AbortSignal.any([over.signal, stopping.signal]),

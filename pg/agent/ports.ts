@@ -12,6 +12,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import type {
+  ArchiveReplay,
   ClusterCommand,
   ClusterSettings,
   ClusterState,
@@ -20,6 +21,7 @@ import type {
   MemberId,
   NamedHbaRule,
   SyncMode,
+  Timeline,
 } from "../cluster/mod.ts";
 import type {
   BootstrapContent,
@@ -85,6 +87,8 @@ export interface AgentPorts {
   hasArchive(): boolean;
   /** Reads the first few archived segments of a range in an epoch's history. None if the archive lacks the first. */
   readArchivedWal(epoch: Epoch, fromLsn: Lsn, toLsn: Lsn): Promise<WalFile[]>;
+  /** Reads the next few segments of a replay, the unfinished last one too. Rejects if the archive lacks them (R43). */
+  readReplayedWal(replay: ArchiveReplay, fromLsn: Lsn): Promise<ReplayedWal>;
   /** Whether the standbys keep what `archive_command` lacks, for the next primary. */
   keepsUnarchivedWal(): boolean;
   /** Unix milliseconds, for the history. */
@@ -93,6 +97,15 @@ export interface AgentPorts {
   configurationLoaded(): void;
   /** Returns and clears a pending request to reload settings. */
   takeReloadRequest(): boolean;
+}
+
+/** Some segments of a replay. */
+export interface ReplayedWal {
+  readonly segments: readonly WalFile[];
+  readonly endLsn: Lsn;
+  /** The timeline on which they end, and its history file. */
+  readonly timeline: Timeline;
+  readonly history: WalFile;
 }
 
 /** The public members of a class, which a model can implement. */

@@ -1,5 +1,6 @@
 import type { Lsn } from "../../base/mod.ts";
 import type {
+  ArchiveFinding,
   AttemptKind,
   CatchUp,
   ClusterSettings,
@@ -112,6 +113,7 @@ export interface ForceCommand {
   readonly type: "force";
   readonly epoch: Epoch;
   readonly target: MemberId | null;
+  readonly archive?: ArchiveFinding;
   readonly atMs: number;
 }
 

@@ -4,6 +4,7 @@
  * @module
  */
 export * from "./apply_config.ts";
+export * from "./archived.ts";
 export * from "./commands.ts";
 export * from "./lineage.ts";
 export * from "./reducer.ts";

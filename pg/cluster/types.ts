@@ -234,7 +234,28 @@ export type AttemptKind =
   /** The old primary restarts in place: on request, or after a crash during a pause (R33). */
   | { readonly kind: "restart"; readonly target: MemberId }
   /** A forced failover: uncovered sync rules are abandoned (R31). */
-  | { readonly kind: "forced"; readonly target: MemberId | null };
+  | { readonly kind: "forced"; readonly target: MemberId | null; readonly archive?: ArchiveFinding };
+
+/** The timelines that lead to the archive's newest, oldest first. */
+export type ArchivedTimelines = readonly { readonly timeline: Timeline; readonly beginLsn: Lsn }[];
+
+/** One member takes the archived WAL beyond its own before it seals (R43). */
+export interface ArchiveReplay {
+  readonly member: MemberId;
+  readonly history: ArchivedTimelines;
+  readonly endLsn: Lsn;
+}
+
+/** What the archive had when an operator forced an attempt (R43). */
+export interface ArchiveFinding {
+  /** For the operator and the history. */
+  readonly text: string;
+  /** Its highest timeline; 0 if it could not be read. */
+  readonly timeline: Timeline;
+  /** Whether it is known to have WAL that no reachable member has. */
+  readonly isAhead: boolean;
+  readonly replay: ArchiveReplay | null;
+}
 
 /** A standby streams missing WAL from another member before it can win (R16). */
 export interface CatchUp {

@@ -131,7 +131,7 @@ function planStarting(
 }
 
 /** How far WAL from the archive may be ahead of replay. It bounds the disk space. */
-const FETCH_AHEAD_BYTES = 128 << 20;
+export const FETCH_AHEAD_BYTES = 128 << 20;
 
 /** If the upstream has removed the WAL that comes next, takes it from the archive, or else clones (R41). */
 function planGap(

@@ -1,4 +1,6 @@
 import {
+  archivedEnd,
+  archiveReplayOf,
   type CatchUp,
   type ClusterPhase,
   type ClusterState,
@@ -6,17 +8,20 @@ import {
   isSameCopy,
   newestRule,
   positionOf,
+  relationTo,
 } from "../cluster/mod.ts";
 import {
   hasData,
   idle,
   knownEnd,
+  knownPosition,
   localCopy,
   localEpoch,
   markDataUngranted,
   READING_WAL,
   stopBrokenServer,
 } from "./local_copy.ts";
+import { FETCH_AHEAD_BYTES } from "./plan_following.ts";
 import type { AgentStep, LocalView, StandbyServer } from "./view.ts";
 
 type Sealing = Extract<ClusterPhase, { kind: "sealing" }>;
@@ -102,10 +107,22 @@ function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, serve
     if (!isCut) return { kind: "cut_upstream" };
     return server.isEndKnown ? step : idle(READING_WAL);
   }
+  const next = isCut && nextFromArchive(state, phase, view);
+  if (next) return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? next : { kind: "unblock_replay" };
   if (isCut) return idle(server.isEndKnown ? "Sealed" : READING_WAL);
   // The old primary's last record should arrive before the standby disconnects.
   if (isOrderly(phase, view) && server.streaming) return idle("Waiting for the end of the old primary's log");
   return { kind: "cut_upstream" };
+}
+
+/** The step that this copy owes to a forced attempt before it may seal (R43). */
+function nextFromArchive(state: ClusterState, { attempt, epoch }: Sealing, view: LocalView): AgentStep | null {
+  const replay = archiveReplayOf(attempt);
+  const position = replay?.member === view.id ? knownPosition(state, view) : null;
+  if (!replay || !position) return null;
+  const fromLsn = Math.max(position.lsn, view.replayedArchiveLsn);
+  const isPrefix = relationTo(state, position, archivedEnd(state, replay).epoch).kind === "prefix";
+  return isPrefix && fromLsn < replay.endLsn ? { kind: "replay_archive", epoch, replay, fromLsn } : null;
 }
 
 /** Whether this copy is the catch-up target and may still lack WAL. */
@@ -130,6 +147,7 @@ export function isSealed(state: ClusterState, view: LocalView): boolean {
   const { saved, server, job } = view;
   if (phase.kind !== "sealing" || job || !hasData(state, view)) return false;
   if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
+  if (nextFromArchive(state, phase, view)) return false;
   const isReceiving = "receiver" in server && server.receiver === true;
   return !isReceiving && knownEnd(view) !== null;
 }

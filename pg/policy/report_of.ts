@@ -243,7 +243,7 @@ function troubleOf(view: LocalView, step: AgentStep): string | null {
   if (view.data.kind === "unusable") return view.data.why;
   if (step.kind === "idle" || step.kind === "keep") return step.why;
   if (step.kind === "unblock_replay") return "It replays its local WAL";
-  if (step.kind === "fetch_wal") return "It takes WAL from the archive";
+  if (step.kind === "fetch_wal" || step.kind === "replay_archive") return "It takes WAL from the archive";
   return step.kind === "await_checkpoint"
     ? `The standby must be rewound: waiting for a checkpoint of node ${step.source}`
     : null;

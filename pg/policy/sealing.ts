@@ -1,4 +1,7 @@
+import { formatLsn } from "../../base/mod.ts";
 import {
+  archivedEnd,
+  archiveReplayOf,
   type ClusterState,
   comparePositions,
   type Copy,
@@ -16,9 +19,11 @@ import {
   mayContinueTimeline,
   newestGrant,
   type Position,
+  relationTo,
   requiredStandbyCount,
   type SealedAt,
   type SyncRule,
+  type Timeline,
   uncoveredRules,
 } from "../cluster/mod.ts";
 import {
@@ -68,7 +73,9 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const covering = [...sound.map(toSealedAt), ...others];
   const uncovered = uncoveredRules(state, covering);
   const isShort = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
-  const coverage = coverageOf(state, phase, uncovered, isShort, input);
+  const archive = judgeArchive(state, phase, usable, input);
+  if (archive.wait) return say("archive", archive.wait);
+  const coverage = coverageOf(state, phase, uncovered, isShort || archive.isLacked, input);
   if (coverage === null) return waitFor(state, phase, { all, covering, uncovered, damage });
   const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
   if (awaited.length > 0) {
@@ -82,6 +89,35 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   if (kept) return grant(state, phase, kept, { ...choice, coverage: "forced", sealed: usable });
   const sealed = awaitsRestart(state, phase, input) ? usable : selectCandidates(state, phase, usable, others, coverage);
   return chooseAmong(state, phase, { ...choice, sealed });
+}
+
+/**
+ * Whether the grant must wait for a replay, and whether the archive proves that the members lacked WAL. They then
+ * cover nothing, whatever the rules say that a log from before the loss knows (R43).
+ */
+function judgeArchive(
+  state: ClusterState,
+  { attempt }: SealingPhase,
+  sealed: readonly SealedMember[],
+  { observations }: PolicyInput,
+): { readonly wait: string | null; readonly isLacked: boolean } {
+  const replay = archiveReplayOf(attempt);
+  if (!replay) return { wait: null, isLacked: attempt.kind === "forced" && attempt.archive?.isAhead === true };
+  const end = archivedEnd(state, replay);
+  const hasAll = sealed.some((one) => one.member.id !== replay.member && comparePositions(one.position, end) >= 0);
+  if (hasAll) return { wait: null, isLacked: false };
+  // The archive may end within a record, so the member's seal says that it is done, and not its position.
+  const own = sealed.find(({ member }) => member.id === replay.member)?.position;
+  const isDone = own && (comparePositions(own, end) >= 0 || relationTo(state, own, end.epoch).kind === "prefix");
+  if (isDone) return { wait: null, isLacked: true };
+  const { position, trouble } = observations.get(replay.member)?.report ?? {};
+  const wait = [
+    `Node ${replay.member} replays the archive up to ${formatLsn(end.lsn)}`,
+    ...position ? [`It is at ${formatLsn(position.lsn)}`] : [],
+    ...trouble ? [trouble] : [],
+    "To go on without the rest: pgraft ctl failover --allow-data-loss --skip-archive",
+  ].join(". ");
+  return { wait, isLacked: true };
 }
 
 function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): Decision {
@@ -379,13 +415,14 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
   const { epoch } = phase;
   const { sealed, others, coverage, uncovered, damage, input } = choice;
   const { copy, position } = winner;
-  const why = whyChosen(state, phase, winner, sealed);
+  const archive = phase.attempt.kind === "forced" ? phase.attempt.archive : undefined;
+  const why = whyChosen(state, phase, winner, sealed) + (archive ? `. ${archive.text}` : "");
   return {
     command: {
       type: "grant",
       epoch,
       winner: copy,
-      timeline: timelineFor(state, winner, coverage, input),
+      timeline: timelineFor(state, winner, coverage, input, archive?.timeline ?? 0),
       parent: position.epoch,
       startLsn: position.lsn,
       ...ruleFor(state, copy, input),
@@ -432,13 +469,14 @@ function timelineFor(
   { copy, position, isShutDown }: SealedMember,
   coverage: Coverage,
   { observations }: PolicyInput,
+  archived: Timeline,
 ): number {
   const last = newestGrant(state);
   const isRestart = isShutDown && coverage === "covered" && mayContinueTimeline(state, copy, position.epoch);
-  if (last && isRestart) return last.timeline;
+  if (last && isRestart && last.timeline >= archived) return last.timeline;
   const seen = [...observations.values()].map(({ report }) => report?.timeline ?? 0);
   const granted = state.grants.map(({ timeline }) => timeline);
-  return Math.max(1, ...seen, ...granted) + TIMELINE_STEP;
+  return Math.max(1, archived, ...seen, ...granted) + TIMELINE_STEP;
 }
 
 /**

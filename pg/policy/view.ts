@@ -1,5 +1,6 @@
 import type { Lsn } from "../../base/mod.ts";
 import type {
+  ArchiveReplay,
   ClusterCommand,
   CopyIncarnation,
   Epoch,
@@ -240,6 +241,8 @@ export interface LocalView {
   readonly upstreamOldestLsn: Lsn | null;
   /** Whether there is an archive, and it has not turned out to lack the WAL that this copy needs next. */
   readonly mayFetchWal: boolean;
+  /** How far this agent has copied the archive for the current attempt; 0 for not at all (R43). */
+  readonly replayedArchiveLsn: Lsn;
   /** Whether fewer than k standbys of the sync rule stream, so that commits wait. */
   readonly areCommitsWaiting: boolean;
   /** Whether somebody else has shut down the primary that this agent had seen running. */
@@ -348,6 +351,8 @@ export type AgentStep =
     /** From here on the upstream can stream. */
     readonly toLsn: Lsn;
   }
+  /** Copies the next WAL that the archive has beyond this copy, within the attempt for `epoch` (R43). */
+  | { readonly kind: "replay_archive"; readonly epoch: Epoch; readonly replay: ArchiveReplay; readonly fromLsn: Lsn }
   /** Saves the epoch that the local data belongs to. */
   | { readonly kind: "own"; readonly epoch: Epoch }
   /** Promotes to a timeline of that number (R17, R19). */

@@ -1,8 +1,10 @@
-import { delayToNextTick, messageOf, numbersBetween, Waker, withTimeout } from "../../base/mod.ts";
+import { delayToNextTick, messageOf, numbersBetween, present, Waker, withTimeout } from "../../base/mod.ts";
 import type { AgentPorts } from "../../pg/agent/mod.ts";
 import {
   type ArchivedWal,
   type ArchiveState,
+  formatWalHistory,
+  headOfHistory,
   NO_ARCHIVE,
   openArchivedWal,
   plansOf,
@@ -11,8 +13,8 @@ import {
   type WalHistory,
 } from "../../pg/archive/mod.ts";
 import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
-import { branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
-import { segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
+import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
+import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { openEpochOf } from "../ha/state.ts";
@@ -65,6 +67,8 @@ export class BackupService {
   readonly #running: Promise<unknown>;
   /** Listing an archive is slow, so a listing is used for as long as it has what is asked for. */
   #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
+  /** The same for the replay of a forced attempt. */
+  #replayed: { readonly replay: ArchiveReplay; readonly wal: ArchivedWal } | null = null;
   /** The epoch of the last copy from the archive. If that is of no use, the next one comes from the primary. */
   #copiedEpoch = 0;
 
@@ -140,6 +144,30 @@ export class BackupService {
         bytes: await wal.readSegment(segment, (segment + 1) * segmentBytes),
       })),
     );
+  };
+
+  /** Lets the survivor of a forced attempt take all that the archive has beyond it (R43). */
+  readonly readReplayedWal: AgentPorts["readReplayedWal"] = async (replay, fromLsn) => {
+    const archive = present(this.#member.state().archive, "the archive");
+    const { history } = replay;
+    const { segmentBytes } = archive;
+    if (this.#replayed?.replay !== replay) {
+      const store = (await this.#targets.require(archive)).archive(archive.id);
+      this.#replayed = { replay, wal: await openArchivedWal(store, history, segmentBytes) };
+    }
+    const { wal } = this.#replayed;
+    const first = segmentOf(fromLsn, segmentBytes);
+    const endLsn = Math.min(replay.endLsn, (first + MAX_SEGMENTS) * segmentBytes);
+    const segments = await Promise.all(
+      [...numbersBetween(first, Math.ceil(endLsn / segmentBytes))].map(async (segment) => ({
+        name: walSegmentName(timelineOfSegment(history, segment, segmentBytes), segment, segmentBytes),
+        bytes: await wal.readSegment(segment, Math.min(endLsn, (segment + 1) * segmentBytes)),
+      })),
+    );
+    const reached = history.filter(({ beginLsn }) => beginLsn < endLsn);
+    const { timeline } = headOfHistory(reached);
+    const bytes = new TextEncoder().encode(formatWalHistory(reached));
+    return { segments, endLsn, timeline, history: { name: historyFileName(timeline), bytes } };
   };
 
   /** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */

@@ -35,6 +35,7 @@ type AgentServices =
     | "copyFromArchive"
     | "hasArchive"
     | "readArchivedWal"
+    | "readReplayedWal"
     | "keepsUnarchivedWal"
     | "configurationLoaded"
     | "takeReloadRequest"

@@ -1,5 +1,7 @@
 import { invariant, present, sendSignal, waitForChange } from "../../base/mod.ts";
 import {
+  type ArchiveFinding,
+  type ArchiveReach,
   type ClusterCommand,
   type ClusterState,
   copyOf,
@@ -7,6 +9,7 @@ import {
   type DataMember,
   describeRule,
   type Epoch,
+  findInArchive,
   hasLeftRules,
   type HistoryRecord,
   type MemberId,
@@ -14,6 +17,7 @@ import {
   newestRule,
   NO_TAGS,
   relationTo,
+  type Survivor,
   type Tags,
   type TaskKind,
   uncoveredRules,
@@ -108,6 +112,34 @@ interface FailoverRequest {
   readonly target: MemberId | null;
   /** Permission to discard commits that no reachable member has (R31). */
   readonly allowDataLoss: boolean;
+  /** From {@linkcode surveyArchive}. */
+  readonly archive?: ArchiveFinding | undefined;
+}
+
+/** Has a member read how far the archive reaches. Returns why it can't, or null without an archive. */
+export type AskArchiveReach = (id: MemberId) => Promise<ArchiveReach | string | null>;
+
+/**
+ * Compares the archive with the members that can be reached, for a forced failover (R43).
+ *
+ * @throws {Problem} If it may have commits that can't be replayed, and the operator has not given them up.
+ */
+export async function surveyArchive(
+  ha: Ha,
+  askReach: AskArchiveReach,
+  request: { readonly target: MemberId | null; readonly skipArchive: boolean },
+): Promise<ArchiveFinding | undefined> {
+  await ha.confirm();
+  checkFailover(ha, { target: request.target, allowDataLoss: true });
+  const survivors = (): Survivor[] =>
+    [...ha.reports.observations()].flatMap(([id, { agent, report }]) =>
+      agent === "alive" && report?.position ? [{ id, position: report.position }] : []
+    );
+  const reach = await askReach(request.target ?? survivors()[0]?.id ?? ha.node.id);
+  if (reach === null) return;
+  const found = findInArchive(ha.state(), reach, survivors(), request);
+  if (typeof found === "string") throw new Problem("conflict", found);
+  return found;
 }
 
 /**
@@ -115,7 +147,10 @@ interface FailoverRequest {
  *
  * @throws {Problem} If commits could be lost without permission. The error names what would be discarded.
  */
-export async function failOver(ha: Ha, { target, allowDataLoss }: FailoverRequest): Promise<PrimaryChangeResult> {
+export async function failOver(
+  ha: Ha,
+  { target, allowDataLoss, archive }: FailoverRequest,
+): Promise<PrimaryChangeResult> {
   await ha.confirm();
   const state = ha.state();
   const { phase } = state;
@@ -124,7 +159,7 @@ export async function failOver(ha: Ha, { target, allowDataLoss }: FailoverReques
   const kind = allowDataLoss ? "forced" : "planned";
   if (phase.kind === "sealing") {
     const { epoch } = phase;
-    await proposeRequest(ha, { type: "force", epoch, target, atMs: Date.now() });
+    await proposeRequest(ha, { type: "force", epoch, target, ...archive && { archive }, atMs: Date.now() });
     return await waitForNewPrimary(ha, epoch - 1, target);
   }
   const epoch = newestEpoch(state);
@@ -132,7 +167,7 @@ export async function failOver(ha: Ha, { target, allowDataLoss }: FailoverReques
     type: "attempt",
     epoch: epoch + 1,
     expected: { kind: phase.kind, epoch: phase.epoch },
-    attempt: { kind, target },
+    attempt: { kind, target, ...archive && { archive } },
     // The history says "forced" only where commits may be lost.
     reason: allowDataLoss ? "forced" : "requested",
     detail: "An operator asked for a failover",

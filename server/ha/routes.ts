@@ -19,6 +19,7 @@ import {
   whyNoNewJob,
 } from "./jobs.ts";
 import {
+  type AskArchiveReach,
   checkDrill,
   checkFailover,
   checkMemberStop,
@@ -31,6 +32,7 @@ import {
   setPaused,
   setTags,
   stopMember,
+  surveyArchive,
   switchOver,
   waitForEpochAfter,
 } from "./operator_requests.ts";
@@ -42,7 +44,7 @@ const MAX_AHEAD_MS = 366 * 86_400_000;
 const CRASH = { timeoutMs: 20_000, isChange: true };
 
 /** The routes of PostgreSQL's high availability. */
-export function haRoutes(shared: Ha): Route[] {
+export function haRoutes(shared: Ha, askReach: AskArchiveReach): Route[] {
   const { node } = shared;
   const crash = new Question(
     node,
@@ -72,10 +74,14 @@ export function haRoutes(shared: Ha): Route[] {
     "GET /v1/failover/history": () => historyToJson(shared.joined()),
     "POST /v1/switchover": async ({ body: { target = null, from } }, call) =>
       newPrimaryToJson(await switchOver(shared.forCall(call), target, from)),
-    "POST /v1/failover": async ({ body: { target = null, allow_data_loss: allowDataLoss } }, call) => {
+    "POST /v1/failover": async (
+      { body: { target = null, allow_data_loss: allowDataLoss, skip_archive: skipArchive } },
+      call,
+    ) => {
       const ha = shared.forCall(call);
       requireMajority(ha);
-      return newPrimaryToJson(await failOver(ha, { target, allowDataLoss }));
+      const archive = allowDataLoss ? await surveyArchive(ha, askReach, { target, skipArchive }) : undefined;
+      return newPrimaryToJson(await failOver(ha, { target, allowDataLoss, archive }));
     },
     "POST /v1/pause": (_input, call) => pause(call, true),
     "POST /v1/resume": (_input, call) => pause(call, false),
@@ -112,7 +118,13 @@ export function haRoutes(shared: Ha): Route[] {
     "POST /v1/schedule": async ({ body }, call) =>
       jobToJson(await scheduleJob(shared, call, actionOf(body), body.at_ms, body.author)),
     "DELETE /v1/schedule/:id": async ({ id }, call) => jobToJson(await cancelScheduledJob(shared, call, id)),
-    "POST /v1/dry-run": async ({ body }, call) => ({ nodes: dryRun(await shared.confirmedFor(call), body) }),
+    "POST /v1/dry-run": async ({ body }, call) => {
+      const ha = await shared.confirmedFor(call);
+      const nodes = dryRun(ha, body);
+      if (body.kind !== "failover" || !body.allow_data_loss) return { nodes };
+      const archive = await surveyArchive(ha, askReach, { target: body.target, skipArchive: body.skip_archive });
+      return { nodes, ...archive && { archive: archive.text } };
+    },
     "POST /v1/nodes/:id/stop": async ({ id }, call) => {
       const ha = await shared.confirmedFor(call);
       if ([...ha.state().members.values()].filter(countsForQuorum).length === 2) {

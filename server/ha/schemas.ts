@@ -387,7 +387,7 @@ export const JOB_BODY = v.variant("kind", JOB_BODIES);
 export const DRY_RUN_BODY = v.variant("kind", [
   ...JOB_BODIES,
   v.strictObject({ kind: v.literal("drill") }),
-  v.strictObject({ kind: v.literal("failover"), target: NODE, allow_data_loss: FLAG }),
+  v.strictObject({ kind: v.literal("failover"), target: NODE, allow_data_loss: FLAG, skip_archive: FLAG }),
   v.strictObject({ kind: v.literal("stop"), node: MEMBER_ID_FIELD }),
 ]);
 
@@ -431,6 +431,7 @@ export const HA_API = {
     body: v.strictObject({
       target: v.optional(MEMBER_ID_FIELD),
       allow_data_loss: v.optional(v.boolean(), false),
+      skip_archive: v.optional(v.boolean(), false),
     }),
     response: NEW_PRIMARY_RESPONSE,
     isLong: true,
@@ -509,6 +510,7 @@ export const HA_API = {
     body: DRY_RUN_BODY,
     response: responseSchema("The action would be accepted now", {
       nodes: described(v.array(UINT), "The members whose sessions would end, in order"),
+      archive: v.optional(described(v.string(), "What a forced failover finds in the archive")),
     }),
   },
   "POST /v1/nodes/:id/stop": {

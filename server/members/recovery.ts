@@ -1,15 +1,22 @@
 import { join } from "node:path";
 import { parseHostPort, probePort } from "../../base/mod.ts";
+import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
+  type ArchiveFinding,
+  type ArchiveReach,
   type ClusterCommand,
   type ClusterState,
   copyOf,
   currentPrimary,
   describeRule,
+  findInArchive,
   newestEpoch,
   newestGrant,
+  type Position,
+  positionOf,
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
+import { readControl, WalReader } from "../../pg/instance/mod.ts";
 import { nameNodes } from "../../pg/policy/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
 import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../raft/mod.ts";
@@ -46,12 +53,23 @@ interface QuorumRecovery extends AsyncDisposable {
   readonly wasRunning: boolean;
 }
 
+/** How a recovery uses the archive (R43). */
+interface ArchiveUse {
+  /** Returns why it can't be read, or null if there is none. */
+  readonly readArchiveReach: (config: NodeConfig, machine: NodeMachine) => Promise<ArchiveReach | string | null>;
+  readonly skipArchive: boolean;
+}
+
 /**
  * Examines a survivor. A running one is suspended until the result is disposed of.
  *
  * @throws {Error} When the node must not continue without the others.
  */
-export async function openQuorumRecovery(config: NodeConfig, parts: readonly StatePart[]): Promise<QuorumRecovery> {
+export async function openQuorumRecovery(
+  config: NodeConfig,
+  parts: readonly StatePart[],
+  archiveUse: ArchiveUse,
+): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
   held.use(await lockLocalNode(config));
   await refuseBeforeSuspending(config);
@@ -61,7 +79,7 @@ export async function openQuorumRecovery(config: NodeConfig, parts: readonly Sta
   held.defer(() => group.close());
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-  const survey = await checkRecoverable(config, group, machine);
+  const survey = await checkRecoverable(config, group, machine, archiveUse);
   const kept = held.move();
   return {
     wasRunning,
@@ -69,10 +87,10 @@ export async function openQuorumRecovery(config: NodeConfig, parts: readonly Sta
     lost: lostMemberIds(survey),
     isLost: (named) => namesAllLostMembers(survey, named),
     commit: async () => {
-      // A member may have come back while the operator was answering.
-      await checkRecoverable(config, group, machine);
+      // A member may have come back while the operator was answering, or have archived more.
+      const latest = await checkRecoverable(config, group, machine, archiveUse);
       const secret = await generateNextSecret(config);
-      await proposeRecovery(config, group, survey, secret);
+      await proposeRecovery(config, group, latest, secret);
       await group.keep();
       return { secret };
     },
@@ -114,10 +132,12 @@ async function openGroup({ cluster, node, raft }: NodeConfig, stateMachine: Node
 }
 
 async function checkRecoverable(
-  { node: { id } }: NodeConfig,
+  config: NodeConfig,
   { former: { members } }: SingleMemberCluster,
   machine: NodeMachine,
+  { readArchiveReach, skipArchive }: ArchiveUse,
 ): Promise<RecoverySurvey> {
+  const { id } = config.node;
   const others = members.filter((member) => member.id !== id);
   const survey = {
     id,
@@ -127,7 +147,22 @@ async function checkRecoverable(
   };
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(why);
-  return survey;
+  const reach = await readArchiveReach(config, machine);
+  if (reach === null) return survey;
+  const position = await readLocalPosition(config, survey.state);
+  const archive = findInArchive(survey.state, reach, position ? [{ id, position }] : [], { target: id, skipArchive });
+  if (typeof archive === "string") throw new Error(archive);
+  return { ...survey, archive };
+}
+
+/** Reads the position from the files, because no agent runs (R13). */
+async function readLocalPosition({ node, postgresql }: NodeConfig, state: ClusterState): Promise<Position | null> {
+  const { epoch } = await loadDurableState(join(node.dataDir, "ha"));
+  const control = await readControl(postgresql.dataDir);
+  if (typeof control === "string" || epoch <= 0) return null;
+  const reader = new WalReader(postgresql.dataDir, control.segmentBytes, control.redoLsn);
+  await reader.read(Infinity);
+  return positionOf(state, epoch, reader.endLsn);
 }
 
 /** Returns the members at whose address any process listens, even a frozen one. */
@@ -167,6 +202,8 @@ export interface RecoverySurvey {
   readonly answering: readonly NodeId[];
   /** The state that the survivor has. */
   readonly state: ClusterState;
+  /** Absent if the survivor knows of no archive. */
+  readonly archive?: ArchiveFinding;
 }
 
 /** Returns all members except the survivor. */
@@ -203,7 +240,7 @@ export function namesAllLostMembers(survey: RecoverySurvey, named: readonly Node
 
 /** Describes the survivor's data and the possible loss, one sentence per line. */
 export function describeRecovery(survey: RecoverySurvey): string[] {
-  const { id, members, state } = survey;
+  const { id, members, state, archive } = survey;
   const lost = nameNodes(lostMemberIds(survey));
   const voters = members.filter(({ role }) => role !== "learner");
   const lostVoters = voters.filter((member) => member.id !== id).length;
@@ -214,14 +251,13 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
     lines.push(`It knows epoch ${newestEpoch(state)}; the last primary was node ${primary?.id ?? 0}`);
     const sealed = [{ ...copy, position: { epoch: 0, lsn: 0 } }];
     const missing = uncoveredRules(state, sealed).map(describeRule);
-    lines.push(
-      missing.length === 0
-        ? "As far as it knows, it has every commit that was acknowledged"
-        : `Commits that were acknowledged may be missing here: ${missing.join("; ")}`,
-    );
+    if (missing.length > 0) lines.push(`Commits that were acknowledged may be missing here: ${missing.join("; ")}`);
+    else if (!archive?.isAhead) lines.push("As far as it knows, it has every commit that was acknowledged");
   }
+  if (archive) lines.push(archive.text);
   if (lostVoters > voters.length / 2) {
-    lines.push(`Any writes that ${lost} committed without node ${id} will be discarded`);
+    const unless = archive?.replay ? " and did not archive" : "";
+    lines.push(`Any writes that ${lost} committed without node ${id}${unless} will be discarded`);
   }
   return lines;
 }
@@ -230,17 +266,17 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
  * Builds the survivor's first commands as the only voter: it takes over with its own data, under a sync rule that waits
  * for no standby (R31). {@linkcode whyNotRecover} must have accepted the survey.
  */
-export function recoveryCommands({ id, state }: RecoverySurvey, atMs: number): ClusterCommand[] {
+export function recoveryCommands({ id, state, archive }: RecoverySurvey, atMs: number): ClusterCommand[] {
   const { phase, members } = state;
   const own = members.get(id);
   if (own === undefined || phase.kind === "unformed") return [];
   if (phase.kind === "founding") return [];
   const commands: ClusterCommand[] = [
-    phase.kind === "sealing" ? { type: "force", epoch: phase.epoch, target: id, atMs } : {
+    phase.kind === "sealing" ? { type: "force", epoch: phase.epoch, target: id, ...archive && { archive }, atMs } : {
       type: "attempt",
       epoch: newestEpoch(state) + 1,
       expected: { kind: phase.kind, epoch: phase.epoch },
-      attempt: { kind: "forced", target: id },
+      attempt: { kind: "forced", target: id, ...archive && { archive } },
       reason: "forced",
       detail: `The majority was lost, and node ${id} goes on without it`,
       lostAtMs: atMs,

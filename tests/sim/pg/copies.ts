@@ -1,6 +1,6 @@
 import { type Lsn, messageOf, present } from "../../../base/mod.ts";
-import type { Postgres } from "../../../pg/agent/mod.ts";
-import { type Epoch, grantOf } from "../../../pg/cluster/mod.ts";
+import type { Postgres, ReplayedWal } from "../../../pg/agent/mod.ts";
+import { type ArchiveReplay, type Epoch, grantOf } from "../../../pg/cluster/mod.ts";
 import { type CloneOptions, InstanceError, type WalFile } from "../../../pg/instance/mod.ts";
 import { chance } from "../raft/mod.ts";
 import { checkDiscard, checkJoin } from "./checks_local.ts";
@@ -131,6 +131,19 @@ export function readSimArchive(sim: PgSim, node: SimPgNode, epoch: Epoch, toLsn:
   const file = { name: "", bytes: new Uint8Array() };
   ARCHIVED.set(file, { wal: { ...wal, records: wal.records.filter(({ lsn }) => lsn < toLsn) }, roles });
   return [file];
+}
+
+/** Reads a third of the archive at most, so that a replay can take several steps (R43). */
+export function readSimReplay(sim: PgSim, replay: ArchiveReplay, fromLsn: Lsn): ReplayedWal {
+  const { wal, roles } = present(sim.archived, "an archive");
+  const fileUpTo = (lsn: Lsn): WalFile => {
+    const file = { name: "", bytes: new Uint8Array() };
+    ARCHIVED.set(file, { wal: { ...wal, records: wal.records.filter(({ end }) => end <= lsn) }, roles });
+    return file;
+  };
+  const endLsn = Math.min(replay.endLsn, fromLsn + Math.ceil(replay.endLsn / 3));
+  const { timeline } = present(replay.history.findLast(({ beginLsn }) => beginLsn < endLsn), "a timeline");
+  return { segments: [fileUpTo(endLsn)], endLsn, timeline, history: fileUpTo(0) };
 }
 
 /** Appends the records of an archived file that the node lacks. */

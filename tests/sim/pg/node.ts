@@ -266,6 +266,8 @@ export interface PgSim {
   rewindFailure: number;
   /** Whether recycled WAL can be had from an archive. */
   hasArchive: boolean;
+  /** What a forced attempt can replay (R43). */
+  archived: Pick<PgDisk, "wal" | "roles"> | null;
   /** The node that is never restarted; 0 for none. */
   gone: number;
   readonly counts: Map<string, number>;

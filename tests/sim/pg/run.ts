@@ -83,6 +83,7 @@ export function createPgSim(
     running: true,
     rewindFailure: 1 / 6,
     hasArchive: seed % 2 === 0,
+    archived: null,
     gone: 0,
     counts: new Map(),
   };

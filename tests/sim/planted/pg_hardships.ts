@@ -187,6 +187,28 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     seeds: 1,
   },
   {
+    name: "pg_seals_before_replay",
+    wrong: "The survivor of a forced failover seals before it has taken the archive's WAL.",
+    standsFor: "R43",
+    edits: [{
+      file: "pg/policy/plan_sealing.ts",
+      old: "if (nextFromArchive(state, phase, view)) return false;",
+      new: "",
+    }],
+    seeds: 1,
+  },
+  {
+    name: "pg_old_seal_outlives_replay",
+    wrong: "A seal from before the operator asked for a replay still counts.",
+    standsFor: "R43",
+    edits: [{
+      file: "pg/cluster/apply_epoch.ts",
+      old: "sealsAgain ? phase.epoch + 1 : phase.epoch",
+      new: "sealsAgain ? phase.epoch : phase.epoch",
+    }],
+    seeds: 1,
+  },
+  {
     name: "pg_waits_for_recycled_wal",
     wrong: "A standby waits for ever for WAL that is nowhere.",
     standsFor: "R41",
@@ -201,7 +223,7 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_restart_through_recovery",
     wrong: "A clean restart goes through recovery, which empties unlogged relations.",
     standsFor: "R42",
-    edits: [{ file: "pg/policy/sealing.ts", old: "  if (last && isRestart) return last.timeline;\n", new: "" }],
+    edits: [{ file: "pg/policy/sealing.ts", old: "if (last && isRestart &&", new: "if (last && isRestart && archived < 0 &&" }],
     seeds: 1,
   },
   {
