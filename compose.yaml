@@ -8,6 +8,8 @@ x-node: &node
     PGRAFT_SECRET: ${PGRAFT_SECRET:?put a line PGRAFT_SECRET=... with 32 random characters into the file .env}
     PGRAFT_NODES: pg1,pg2,pg3
     PGRAFT_RAFT_TLS_NAMES: db
+    PGRAFT_RESTORE_TO: ${PGRAFT_RESTORE_TO:-}
+    PGRAFT_RESTORE_OPTIONS: ${PGRAFT_RESTORE_OPTIONS:-}
   networks:
     default:
       aliases: [db]

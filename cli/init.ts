@@ -24,7 +24,7 @@ import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 const MAX_ANSWERS = 5;
 
 /** The address of one machine. */
-const MACHINE_TYPE = valueType("HOST", "an IP address or a host name that others can reach, without a port", (text) => {
+export const MACHINE_TYPE: ValueType<string> = valueType("HOST", "an IP address or a host name that others can reach, without a port", (text) => {
   const host = parseHost(text);
   return host === null || isUnspecified(host) ? null : host;
 });
@@ -71,9 +71,7 @@ async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io
   const usual = dirname(DEFAULT_CONFIG_FILE);
   const directory = resolve(options.dir ?? usual);
   await checkInitDirectory(directory);
-  const ask: AskOperator = io.inIsTerminal && !options.yes
-    ? askOnTerminal(io)
-    : (_question, _type, fallback) => Promise.resolve(fallback);
+  const ask: AskOperator = askerOf(io, options.yes);
   // An unset variable in a script must not bootstrap a second cluster.
   const token = options.join ?? (await ask("Join token (empty for a new cluster)", textType("TOKEN"), "") || null);
   const host = options.address ?? await askForAddress(ask);
@@ -109,7 +107,8 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
     const node = await init(options, readWrittenFlags(args.settings), io);
-    await io.out(formatNextSteps(node, io));
+    const { configFile, config: { node: { id }, cluster: { name } } } = node;
+    await io.out(`Wrote ${configFile}, secrets and certificates for node ${id} of ${name}.\n${formatNextSteps(node, io)}`);
   },
 });
 
@@ -127,8 +126,8 @@ function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] 
   return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${shellWord(firstUserPasswordFile)}) psql ${shellWord(url)}`];
 }
 
-/** Tells the operator what was written and what to run next. */
-function formatNextSteps(
+/** Tells the operator what to run next. */
+export function formatNextSteps(
   { config, configFile, tokens }: InitializedNode,
   { isRoot }: { readonly isRoot: boolean },
 ): string {
@@ -139,7 +138,6 @@ function formatNextSteps(
     `  ${sudo}pgraft init${isService ? "" : ` --dir node${at + 2}`} --join ${shellWord(token)}`
   );
   return [
-    `Wrote ${configFile}, secrets and certificates for node ${config.node.id} of ${config.cluster.name}.`,
     "",
     "Start the node, and see the cluster:",
     `  ${sudo}${isService ? "systemctl enable --now pgraft" : `pgraft serve${flag}`}`,
@@ -169,6 +167,11 @@ function splitNetworks(text: string): string[] {
   return text.split(",").map((part) => part.trim());
 }
 
+/** Without a terminal, or with `takesDefaults`, it does not ask. */
+export function askerOf(io: Io, takesDefaults: boolean): AskOperator {
+  return io.inIsTerminal && !takesDefaults ? askOnTerminal(io) : (_question, _type, fallback) => Promise.resolve(fallback);
+}
+
 /** Returns a function that asks on the terminal until the answer is valid. */
 function askOnTerminal(io: Io): AskOperator {
   return async (question, type, fallback) => {
@@ -185,7 +188,7 @@ function askOnTerminal(io: Io): AskOperator {
 }
 
 /** Asks for this machine's address. It has a default only if there is no choice. */
-async function askForAddress(ask: AskOperator): Promise<string> {
+export async function askForAddress(ask: AskOperator): Promise<string> {
   const found = Deno.networkInterfaces().filter(({ family, address }) => family === "IPv4" && !isLoopback(address)).map(
     ({ address }) => address,
   );

@@ -5,6 +5,7 @@ import {
   type CliCommand,
   type CliContext,
   defineCommand,
+  FILE_TYPE,
   flagOption,
   type Outcome,
   requiredArgument,
@@ -17,8 +18,10 @@ import {
 } from "./command.ts";
 import { parseTimestamp, timeOfDay } from "./ctl/schedule.ts";
 import { CONFIRM_OPTIONS, CTL_OPTIONS } from "./ctl/session.ts";
-import { EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import { MACHINE_TYPE } from "./init.ts";
+import { CommandFailure, EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
+import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
 const SHARED_OPTIONS = {
   archive: valueOption(textType("ID"), "Which of the target's archives, if several have that state"),
@@ -48,12 +51,10 @@ const WHEN_OPTION = requiredOption(
 const ABOUT_PREVIEW = "Run it on a member's machine that has room for a second copy. The cluster is not changed. " +
   "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
 
-interface RestoreRequest extends Values<typeof SHARED_OPTIONS> {
+interface RestoreRequest extends Values<typeof SHARED_OPTIONS>, NodeRequest {
   readonly to: WantedState;
   readonly preview: boolean;
   readonly here: boolean;
-  /** The node's settings, as flags. */
-  readonly settings: readonly string[];
 }
 
 function previewText({ text, socketDir, port, superuser }: OpenPreview): string {
@@ -67,13 +68,10 @@ function previewText({ text, socketDir, port, superuser }: OpenPreview): string 
 }
 
 async function restore(
-  { to, archive, from, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, settings }: RestoreRequest,
+  { to, archive, from, timeline, allowShort, oldKeys, unverified, dryRun, preview, here, ...node }: RestoreRequest,
   context: CliContext,
 ): Outcome {
   const { io } = context;
-  const config = await loadLocalConfig(context, settings, { makesDirectories: true });
-  // A restore must not run at a higher CPU priority than PostgreSQL.
-  resetPriority();
   const server = await import("../server/mod.ts");
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
   let [printed, printing] = ["", Promise.resolve()];
@@ -97,10 +95,15 @@ async function restore(
     onProgress,
   };
   try {
-    if (preview) await server.previewRestore(config, options, (open) => print(previewText(open)));
-    else await print((await server.restoreLocalNode(config, options)).join("\n"));
+    if (preview) {
+      const config = await loadLocalConfig(context, node.settings, { makesDirectories: true });
+      // A restore must not run at a higher CPU priority than PostgreSQL.
+      resetPriority();
+      await server.previewRestore(config, options, (open) => print(previewText(open)));
+    } else await print(await restoreNode(node, options, context));
     return EXIT.ok;
   } catch (error) {
+    if (error instanceof CommandFailure) throw error;
     onProgress(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
     return signal.aborted ? EXIT.interrupted : EXIT.failure;
   } finally {
@@ -116,7 +119,16 @@ function previewHere(to: WantedState, options: Values<typeof PREVIEW_OPTIONS>, c
     );
   }
   return restore(
-    { ...options, to, preview: true, here: false, settings: config === null ? [] : ["--config", config] },
+    {
+      ...options,
+      to,
+      preview: true,
+      here: false,
+      dir: null,
+      address: null,
+      ifEmpty: false,
+      settings: config === null ? [] : ["--config", config],
+    },
     context,
   );
 }
@@ -125,17 +137,27 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
   path: "restore",
   summary: "Found a new cluster from a backup, at any second of its archive",
   about: [
-    "Run it before the nodes' first start, on the member with the lowest ID or on all. That one restores, and the others " +
-    "clone it once they are started. It overwrites nothing. docs/backup.md has the steps.",
+    "On an empty machine it sets a node up as pgraft init does, and prints the lines with which the others join. " +
+    "On nodes that have their configuration, run it on the member with the lowest ID or on all. " +
+    "It overwrites nothing. docs/backup.md has the steps.",
   ],
   examples: {
-    "pgraft restore --to latest --backup-key-file backup_keys": "Restore all that the archive has",
+    "pgraft restore --target s3://backups/shop --to latest --backup-key-file backup_keys":
+      "Restore all that the archive has",
     "pgraft restore --to 14:05:30 --preview": "Look at that second beside the running cluster",
   },
   options: {
     to: WHEN_OPTION,
     target: valueOption(textType("TARGET"), "Where the backups are; by default target in [backup]"),
     here: flagOption("Restore on this node, whatever its ID; never on two, which would make two clusters"),
+    address: valueOption(MACHINE_TYPE, "On an empty machine: where other nodes and clients reach it"),
+    dir: valueOption(
+      { ...FILE_TYPE, placeholder: "DIRECTORY" },
+      "Keep the node there, not in /etc/pgraft and /var/lib/pgraft",
+    ),
+    ifEmpty: flagOption(
+      "Before each start, as in the image: leave a node with data alone, and wait for the one that restores",
+    ),
     preview: flagOption("Open the state read-only until Ctrl-C, and found nothing"),
     ...SHARED_OPTIONS,
   },

@@ -2,7 +2,8 @@ import { ARCHIVE } from "./backup/member.ts";
 import { BackupService } from "./backup/service.ts";
 import type { Ha } from "./ha/ha.ts";
 import { runScheduledJobs } from "./ha/jobs.ts";
-import { runLeaseClock } from "./kv/state.ts";
+import { exportKeys } from "./kv/export.ts";
+import { KV, runLeaseClock } from "./kv/state.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
 import type { Routing } from "./router/service.ts";
 import type { SqlServices } from "./sql/services.ts";
@@ -29,7 +30,7 @@ export class Member {
     const { node, local } = this.#ha = ha;
     ha.reports.start();
     this.#policy = ha.policy.run(this.#stopPolicy.signal);
-    const backups = this.#backups = local && new BackupService(ha, local);
+    const backups = this.#backups = local && new BackupService(ha, local, () => exportKeys(node.state(KV)));
     this.#loops = Promise.all([runScheduledJobs(ha), runLeaseClock(node)]);
     this.started = backups === null ? Promise.resolve() : ha.agent.start({
       copyFromArchive: backups.copyFromArchive,

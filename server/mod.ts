@@ -4,11 +4,13 @@
  *
  * @module
  */
+export { setUpForRestore } from "./backup/empty_machine.ts";
 export { previewRestore } from "./backup/preview.ts";
 export { readArchiveReach } from "./backup/reach.ts";
 export { restoreLocalNode } from "./backup/restore.ts";
 export { reportAdoption } from "./ha/local_postgres.ts";
 export { checkHost, dropRootPrivileges } from "./members/host_checks.ts";
+export { firstJoinTokens } from "./members/init.ts";
 export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";
 export { rehearseMajorUpgrade, upgradeMajor } from "./members/major_upgrade.ts";
 export { openQuorumRecovery } from "./members/recovery.ts";

@@ -29,11 +29,12 @@ import { kvRoutes } from "./kv/routes.ts";
 import { defineKvMetrics, keyUsageOf, KV, REPLICATED_LOG } from "./kv/state.ts";
 import { WatchHub, watchRoutes } from "./kv/watch.ts";
 import { Member } from "./member.ts";
-import { configAfterRestore, forgetRestoreOnceFounded, refuseSecondBootstrap } from "./members/bootstrap.ts";
+import { refuseSecondBootstrap } from "./members/bootstrap.ts";
 import { checkPortsAvailable } from "./members/host_checks.ts";
 import { USED_JOIN_TOKENS } from "./members/join_token.ts";
 import { Members } from "./members/members.ts";
 import { OwnMembership, tryToRenewCertificate } from "./members/membership.ts";
+import { commitRestored, configAfterRestore, forgetRestoreOnceFounded } from "./members/restored.ts";
 import { membershipRoutes } from "./members/routes.ts";
 import { pageRoutes } from "./page/routes.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
@@ -210,6 +211,7 @@ export class Node {
   }
 
   async #join(): Promise<void> {
+    await commitRestored(this.local, KV);
     if (!await this.membership.join()) return;
     const member = this.#running.member = await Member.start({ ha: this.#ha, routing: this.#routing, sql: this.sql });
     await member?.started;

@@ -1,6 +1,7 @@
 import { statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { listNames, nullIfMissing, pathExists, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
 import { type Environment, formatConfigProblem } from "../../server/platform/config/sources.ts";
@@ -97,7 +98,7 @@ async function bootstrapSettings(env: Environment): Promise<Record<string, strin
 
 /** Returns the rules of a database that another image made. Null if pgraft made the database, or there is none. */
 async function findAdoptedHba(env: Environment, layout: VolumeLayout): Promise<string | null> {
-  if (layout.database === "none") return null;
+  if (layout.database === "none" || await pathExists(join(layout.nodeDir, RESTORED_FILE))) return null;
   if (await pathExists(join(layout.nodeDir, "raft"))) {
     return await readTextFileIfExists(join(layout.nodeDir, ADOPTED_HBA_FILE));
   }

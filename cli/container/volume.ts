@@ -1,5 +1,6 @@
 import { dirname, join, resolve } from "node:path";
 import { canChange, listNames, pathExists, readTextFileIfExists, syncPath } from "../../base/mod.ts";
+import { RESTORED_FILE } from "../../server/members/restored.ts";
 import type { Environment } from "../../server/platform/config/sources.ts";
 import { usageFailure } from "../io.ts";
 
@@ -78,7 +79,8 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
     }
     return { ...places, database: directory === dataDir ? "in_place" : "at_top" };
   }
-  if (!await pathExists(join(places.nodeDir, "raft"))) {
+  // An interrupted restore has left a database beside the data directory.
+  if (!await pathExists(join(places.nodeDir, "raft")) && !await pathExists(join(places.nodeDir, RESTORED_FILE))) {
     await refuseOtherDatabase(volume, SEARCH_DEPTH);
     if (volume === home && !query.pgdata) await refuseAnonymousVolume(home);
   }

@@ -39,6 +39,7 @@ import {
 import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { BackupMember } from "./member.ts";
+import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
 import { REPLACED_KEY } from "./seal.ts";
 import { temporarySiteOf } from "./sites.ts";
 import type { BackupTarget } from "./target.ts";
@@ -59,6 +60,7 @@ interface Work {
   readonly job: BackupJob;
   readonly archive: WalArchive;
   readonly target: BackupTarget;
+  readonly exportKeys: () => Promise<KeySnapshot>;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
 }
@@ -120,6 +122,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     config: newestConfig(member.ha.state()),
     parent: job.task.kind === "full" ? null : parentForIncremental(archive),
   }).finally(() => session.end());
+  await saveKeySnapshot(store, id, await work.exportKeys());
   const copiedAtMs = Date.now();
   // This wakes the primary's uploader.
   await member.propose({ type: "progress", id, text: "Copied" });
@@ -273,7 +276,11 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
 }
 
 /** Runs the job that this member was given, if there is one. */
-export async function runOwnJob(member: BackupMember, targets: TargetCheck): Promise<void> {
+export async function runOwnJob(
+  member: BackupMember,
+  targets: TargetCheck,
+  exportKeys: Work["exportKeys"],
+): Promise<void> {
   const { archive } = member.state();
   const job = archive && activeBackupJob(archive);
   if (!archive || job?.member !== member.node.id) return;
@@ -292,7 +299,7 @@ export async function runOwnJob(member: BackupMember, targets: TargetCheck): Pro
   if (job.state === "running") return await fail(`It was interrupted on node ${job.member}`);
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
-    const outcome = await supervise({ member, job, archive, target: await targets.require(archive) });
+    const outcome = await supervise({ member, job, archive, exportKeys, target: await targets.require(archive) });
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
     LOG.info(outcome.text);
   } catch (error) {

@@ -1,6 +1,14 @@
 import { join } from "node:path";
-import { formatHostPort, formatLsn, listNames, probePort } from "../../base/mod.ts";
-import { type BackupKey, type RestorePlan, withKeys } from "../../pg/archive/mod.ts";
+import {
+  formatHostPort,
+  formatLsn,
+  type HostPort,
+  listNames,
+  pollUntil,
+  probePort,
+  systemClock,
+} from "../../base/mod.ts";
+import { ArchiveDamage, type BackupKey, type RestorePlan, withKeys } from "../../pg/archive/mod.ts";
 import {
   type BackupManifest,
   checkRestoreSite,
@@ -12,16 +20,23 @@ import {
 } from "../../pg/backup/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
-import { markRestored } from "../members/bootstrap.ts";
 import { lockLocalNode } from "../members/local_commands.ts";
 import { tryToRenewCertificate } from "../members/membership.ts";
+import { markRestored } from "../members/restored.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import { readClusterPast } from "./cluster_records.ts";
 import { findRestorePlan, type RestoreChoice } from "./find_plan.ts";
 import { keepKeys, readLocalKeys } from "./member.ts";
+import { restoredClusterOf } from "./restored_cluster.ts";
+import { readKeySnapshot } from "./saved_keys.ts";
 import { temporarySiteOf } from "./sites.ts";
 import { accessTarget } from "./target.ts";
 
 const PROBE_TIMEOUT_MS = 2000;
+const FOUNDER_POLL_MS = 500;
+const FOUNDER_WAIT_MS = 7 * 86_400_000;
+const NOT_RESTORED =
+  "Not restored: the members, keys with a lease, the replicated log, scheduled jobs, Raft's timing, the archive_* parameters, and the schedule and retention of backups";
 
 /** Options of {@linkcode restoreLocalNode} and {@linkcode previewRestore}. */
 export interface RestoreOptions extends RestoreChoice {
@@ -82,13 +97,24 @@ export function describeState({ lsn, atMs }: RecoveredState): string {
   }`;
 }
 
-async function refuseUsedNode({ node, postgresql }: NodeConfig): Promise<void> {
-  const names = [...await listNames(postgresql.dataDir), ...await listNames(join(node.dataDir, "raft"))];
-  if (names.length === 0) return;
+async function hasData({ node, postgresql }: NodeConfig): Promise<boolean> {
+  return [...await listNames(postgresql.dataDir), ...await listNames(join(node.dataDir, "raft"))].length > 0;
+}
+
+async function refuseUsedNode(config: NodeConfig): Promise<void> {
+  const { node, postgresql } = config;
+  if (!await hasData(config)) return;
   throw new Error(
-    `Node ${node.id} has data, and a restore founds a new cluster. Use --preview to look at the past beside it, ` +
+    `Node ${node.id} has data, and a restore founds a new cluster. Use pgraft ctl rescue to look at the past beside it, ` +
       `or stop all members and move ${node.dataDir} and ${postgresql.dataDir} away on each`,
   );
+}
+
+async function findListening(addresses: readonly HostPort[]): Promise<HostPort | null> {
+  for (const address of addresses) {
+    if ((await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind === "listening") return address;
+  }
+  return null;
 }
 
 /** By default PostgreSQL outlives its node, and would go on taking writes that nobody archives. */
@@ -97,32 +123,119 @@ async function refuseRunningMembers(
   isFounder: boolean,
 ): Promise<void> {
   const others = cluster.members.flatMap(({ address }) => [address, { host: address.host, port: advertise.port }]);
-  for (const address of [advertise, ...isFounder ? others : []]) {
-    if ((await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind !== "listening") continue;
-    throw new Error(
-      `A node or its PostgreSQL runs at ${
-        formatHostPort(address)
-      }: run pgraft stop --postgres on all members first, or there would be two clusters`,
-    );
+  const address = await findListening([advertise, ...isFounder ? others : []]);
+  if (address === null) return;
+  throw new Error(
+    `A node or its PostgreSQL runs at ${
+      formatHostPort(address)
+    }: run pgraft stop --postgres on all members first, or there would be two clusters`,
+  );
+}
+
+/** The node that restores would take this one for a member of the former cluster, so it must be the first to run. */
+async function waitForFounder(
+  { cluster: { members } }: NodeConfig,
+  { signal, onProgress }: RestoreOptions,
+): Promise<void> {
+  const [first] = members;
+  if (!first) return;
+  onProgress(`Waiting until node ${first.id} has restored the database`);
+  const limits = { clock: systemClock(), everyMs: FOUNDER_POLL_MS, timeoutMs: FOUNDER_WAIT_MS, signal };
+  if (await pollUntil(() => findListening(members.map(({ address }) => address)), limits)) return;
+  throw new Error(`Node ${first.id} has not started: see its log`);
+}
+
+/** The key-value store of the backup, and the sentence about it. */
+async function readKeyValues(
+  { raft }: NodeConfig,
+  { store, backup }: RestorePlan,
+): Promise<{ commands: Uint8Array[]; note: string }> {
+  const snapshot = await readKeySnapshot(store, backup.id);
+  if (snapshot instanceof ArchiveDamage) {
+    const note =
+      `Warning: the key-value store is not restored; --from takes that of an older backup. ${snapshot.message}`;
+    return { commands: [], note };
   }
+  const commands = [...snapshot.commands];
+  if (commands.some(({ length }) => length >= raft.maxEntrySizeBytes)) {
+    throw new Error("The key-value store needs larger entries than this node takes: raise max_entry_size in [raft]");
+  }
+  const time = new Date(backup.endedAtMs).toISOString();
+  return { commands, note: `Restored the key-value store as it was at ${time}; keys: ${snapshot.count}` };
+}
+
+/** The time of the wanted state; null if only the replay shows it. An idle cluster's WAL ends before its last change. */
+function timeOf({ stop }: RestorePlan, { timeline, allowShort }: RestoreChoice): number | null {
+  if (stop.kind === "time") return stop.atMs;
+  return stop.kind === "latest" && !timeline && !allowShort ? Infinity : null;
+}
+
+async function readRestoredCluster(
+  { cluster, postgresql: { parameters, hba } }: NodeConfig,
+  { plan, manifest }: Prepared,
+  flags: readonly string[],
+  atMs: number,
+): Promise<ReturnType<typeof restoredClusterOf>> {
+  const { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes } = cluster;
+  return restoredClusterOf({
+    past: await readClusterPast(plan.store, Math.max(atMs, plan.backup.endedAtMs)),
+    ofBackup: manifest.config,
+    own: {
+      parameters: Object.fromEntries(parameters),
+      hba,
+      cluster: { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes },
+    },
+    flags,
+  });
+}
+
+/** The former cluster may have had that setting from another member, and the new one makes a backup at once. */
+async function refuseLostEncryption({ backup }: NodeConfig, { store }: RestorePlan, flags: readonly string[]): Promise<void> {
+  const isDecided = backup.encrypt || flags.includes("backup.encrypt") ||
+    backup.keyFile !== null && !flags.includes("backup.key_file");
+  if (isDecided || !(await readClusterPast(store, Infinity)).newest?.encrypts) return;
+  throw new Error(
+    "The former cluster encrypted its backups, and this node would not: set encrypt = true in [backup], or add --backup-encrypt=false",
+  );
+}
+
+/** Options of {@linkcode restoreLocalNode}. */
+export interface FoundingOptions extends RestoreOptions {
+  /** Whether the command runs before each start of each node, as in a container. */
+  readonly isIfEmpty: boolean;
+  /** The names of the settings that were given as flags. */
+  readonly flags: readonly string[];
+}
+
+/** What a restore has done. */
+export interface RestoreOutcome {
+  /** One sentence for each line. */
+  readonly lines: readonly string[];
+  /** Whether the node founds a cluster at its next start. */
+  readonly isRestored: boolean;
 }
 
 /**
- * Restores the database of a new cluster's first member. On the other members it only checks that they are empty, so
- * the same command on all of them makes one cluster.
- *
- * @returns What was done, one sentence for each line.
+ * Restores the first member of a new cluster. On the other members it only checks that they are empty, so the same
+ * command on all of them makes one cluster.
  */
-export async function restoreLocalNode(config: NodeConfig, options: RestoreOptions): Promise<string[]> {
+export async function restoreLocalNode(config: NodeConfig, founding: FoundingOptions): Promise<RestoreOutcome> {
+  const { isIfEmpty, flags, ...options } = founding;
   const { node, cluster: { members: [first] }, postgresql } = config;
+  const skipped = (...lines: string[]): RestoreOutcome => ({ lines, isRestored: false });
+  if (isIfEmpty && await hasData(config)) return skipped(`Node ${node.id} has data, so nothing is restored`);
   await refuseUsedNode(config);
   const isFounder = options.isHere || first?.id === node.id;
   await refuseRunningMembers(config, isFounder);
+  if (!isFounder && isIfEmpty) {
+    await waitForFounder(config, options);
+    return skipped(`Node ${node.id} restores nothing itself, and joins`);
+  }
   if (!isFounder) {
     const founder = first ? `node ${first.id}` : "the node that has members in [cluster]";
-    return [
+    return skipped(
       `Node ${node.id} is ready, and restores nothing itself. Run pgraft restore on ${founder}; this node clones it when both are started. If that node is a witness or gone, add --here on one node`,
-    ];
+    );
   }
   using stack = new DisposableStack();
   const prepared = await prepare(config, options, stack);
@@ -132,14 +245,26 @@ export async function restoreLocalNode(config: NodeConfig, options: RestoreOptio
     throw new Error(`The backup's superuser is ${manifest.superuser}: set superuser in [postgresql] to that`);
   }
   await checkRestoreSite(manifest, site);
-  if (options.isDryRun) return ["Dry run: this can be restored here."];
+  await refuseLostEncryption(config, plan, flags);
+  const keyValues = await readKeyValues(config, plan);
+  const atMs = timeOf(plan, options);
+  let restored = await readRestoredCluster(config, prepared, flags, atMs ?? 0);
+  if (options.isDryRun) {
+    const warnings = [...restored.notes, keyValues.note].filter((note) => note.startsWith("Warning"));
+    return skipped(...warnings, "Dry run: this can be restored here.");
+  }
   using _lock = await lockLocalNode(config);
   await refuseUsedNode(config);
   await keepKeys(node.dataDir, prepared.keys);
-  await markRestored(config, manifest.config);
-  const reached = await instance.data.install((dataDir) => restoreDatabase(plan, manifest, { ...site, dataDir }));
-  return [
-    describeState(reached),
-    `Start node ${node.id}, and it founds the cluster. Start the others with empty directories, and they join`,
-  ];
+  await markRestored(config, restored.cluster, keyValues.commands);
+  const reached = await instance.data.install(async (dataDir) => {
+    const state = await restoreDatabase(plan, manifest, { ...site, dataDir });
+    // Members that still have their data may have been started together with this one.
+    if (isIfEmpty) await refuseRunningMembers(config, true);
+    if (atMs !== null) return state;
+    restored = await readRestoredCluster(config, prepared, flags, state.atMs ?? 0);
+    await markRestored(config, restored.cluster, keyValues.commands);
+    return state;
+  });
+  return { lines: [describeState(reached), ...restored.notes, keyValues.note, NOT_RESTORED], isRestored: true };
 }

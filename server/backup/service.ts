@@ -23,8 +23,10 @@ import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { CommandHandover } from "./archive_command.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import { WalBacklog } from "./backlog.ts";
+import { ClusterRecorder } from "./cluster_records.ts";
 import { runOwnJob } from "./jobs.ts";
 import { BackupMember, keepKeys, type ServingCopy } from "./member.ts";
+import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import type { BackupsJson } from "./schemas.ts";
 import { temporarySiteOf } from "./sites.ts";
@@ -72,13 +74,14 @@ export class BackupService {
   /** The epoch of the last copy from the archive. If that is of no use, the next one comes from the primary. */
   #copiedEpoch = 0;
 
-  constructor(ha: Ha, local: LocalPostgres) {
+  constructor(ha: Ha, local: LocalPostgres, exportKeys: () => Promise<KeySnapshot>) {
     const { config, peers } = ha.node;
     const member = this.#member = new BackupMember(ha, local);
     const targets = this.#targets = new TargetCheck(member);
     const backlog = new WalBacklog(member);
     const archiver = new Archiver(member, targets, backlog);
     const scheduler = new Scheduler(member, targets, backlog);
+    const recorder = new ClusterRecorder(member, targets);
     const handover = new CommandHandover(member, backlog);
     peers.downloads.push(async (name) => {
       const segment = await backlog.serve(name);
@@ -102,13 +105,14 @@ export class BackupService {
       backlog: on("any", (copy) => backlog.keep(copy)),
       archive: on("primary", (copy) => manageArchive(member, copy)),
       upload: on("primary", (copy) => archiver.run(copy)),
+      cluster: on("primary", (copy) => recorder.run(copy)),
       schedule: on("primary", (copy) => scheduler.run(copy)),
       tend: on("primary", (copy) => scheduler.tendTarget(copy)),
       archive_command: on("primary", (copy) => handover.run(copy)),
       async job(): Promise<void> {
         if (!isClean) await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir);
         isClean = true;
-        await runOwnJob(member, targets);
+        await runOwnJob(member, targets, exportKeys);
       },
     };
     this.#running = Promise.all(Object.entries(steps).map(([task, step]) => this.#repeat(task, step))).finally(

@@ -8,7 +8,7 @@ import type { StatePart } from "../platform/state/machine.ts";
 import { ARCHIVE, BackupMember } from "./member.ts";
 import { BackupService } from "./service.ts";
 
-const LOOPS = 9;
+const LOOPS = 10;
 
 Deno.test("the backup service has timers only while there is something to archive", async () => {
   const root = await Deno.makeTempDir();
@@ -30,7 +30,7 @@ Deno.test("the backup service has timers only while there is something to archiv
   const { servingCopy } = BackupMember.prototype;
   Object.assign(BackupMember.prototype, { servingCopy: () => Promise.resolve(copy) });
   const instance = { data: { socketDir: root } };
-  const service = new BackupService(ha, { instance } as unknown as LocalPostgres);
+  const service = new BackupService(ha, { instance } as unknown as LocalPostgres, () => Promise.reject());
   const timersAfter = async (command: CommandProgress | null, count: number): Promise<void> => {
     state = { ...NO_ARCHIVE, command };
     changed();

@@ -207,7 +207,7 @@ async function validateParameters(ha: Ha, current: ConfigVersion, { parameters, 
 }
 
 /** The settings of `[cluster]` that all nodes share. */
-const SHARED = [
+export const SHARED_SETTINGS = [
   "synchronousMode",
   "maximumLagBytes",
   "stallTimeoutMs",
@@ -230,7 +230,7 @@ export function parseClusterChanges(changes: ClusterChanges): Partial<ClusterSet
       `${JSON.stringify(unknown)} is no setting of the cluster; there are ${CLUSTER_SETTING_NAMES.join(", ")}`,
     );
   }
-  return Object.fromEntries(SHARED.flatMap((property) => {
+  return Object.fromEntries(SHARED_SETTINGS.flatMap((property) => {
     const { key, type } = CLUSTER_SETTINGS[property];
     const text = changes[key];
     if (text === undefined) return [];
@@ -242,7 +242,7 @@ export function parseClusterChanges(changes: ClusterChanges): Partial<ClusterSet
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
-  return Object.fromEntries(SHARED.map((property) => {
+  return Object.fromEntries(SHARED_SETTINGS.map((property) => {
     const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
     return [key, type.format(settings[property])];
   }));

@@ -264,6 +264,9 @@ export class KvMachine implements RaftStateMachine {
         return { type: "clock", revision: this.revision(), clockMs: this.clockMs() };
       case "compact":
         return this.#compact(operation.revision);
+      case "load":
+        this.#store.load(operation.records, operation.revision);
+        return { type: "compact", revision: this.revision() };
     }
   }
 

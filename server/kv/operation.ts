@@ -103,6 +103,8 @@ export const KV_OPERATION = union({
   tick: { fromMs: NUMBER, byMs: NUMBER },
   /** Discards the history up to a revision, on all members. */
   compact: { revision: NUMBER },
+  /** Adds the keys of a backup as they were, unless they exist. The history then begins after `revision`. */
+  load: { revision: NUMBER, records: listOf(KV_RECORD) },
 });
 
 export type KvOperationOf<T> = Extract<KvOperation, { type: T }>;

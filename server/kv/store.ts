@@ -124,6 +124,18 @@ export class KvStore {
     });
   }
 
+  /** Adds records without a lease as they are, unless their keys exist. */
+  load(records: readonly KvRecord[], revision: number): void {
+    for (const record of records) {
+      if (record.key === "" || record.lease !== 0 || this.get(record.key)) continue;
+      this.#beforeChange?.(record.key, null, "put");
+      this.keys.insert(record.key);
+      this.#add(record);
+    }
+    this.compacted = this.revision = Math.max(this.revision, revision);
+    this.history.forget(this.revision);
+  }
+
   #add(record: KvRecord): void {
     this.#records.shardOf(record.key).set(record.key, record);
     this.sizeBytes += recordBytes(record);

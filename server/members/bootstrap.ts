@@ -1,16 +1,10 @@
 import { createHash } from "node:crypto";
 import { dirname, join } from "node:path";
 import { listNames, pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
-import type { BackupManifest } from "../../pg/backup/mod.ts";
 import type { Incarnation, NodeId } from "../../raft/mod.ts";
-import { openEpochOf } from "../ha/state.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { LocalNode } from "../platform/local_node.ts";
 import type { NodeIntroduction } from "./join_token.ts";
 
-/** Marks a node whose database was restored, until it has bootstrapped its cluster. */
-export const RESTORED_FILE = "restored.json";
-const FOUNDING_WAIT_MS = 60_000;
 /** Lists the founding members. It is kept beside the log for founders that ask later. */
 const FILE = "founding.json";
 
@@ -108,51 +102,6 @@ export function foundersOf(
     founders.push({ id, address, incarnation, key });
   }
   return founders.sort((a, b) => a.id - b.id);
-}
-
-/** Makes a node bootstrap a cluster alone at its next start, with the configuration that a backup has recorded. */
-export function markRestored({ node }: NodeConfig, former: BackupManifest["config"]): Promise<void> {
-  return writePrivateFile(join(node.dataDir, RESTORED_FILE), JSON.stringify(former));
-}
-
-/**
- * The configuration with which a restored node bootstraps its cluster; null for any other node. The others then join.
- */
-export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig | null> {
-  const { node, cluster, postgresql, raft } = config;
-  // A directory that can't be read is reported later, with its remedy.
-  const text = await readTextFileIfExists(join(node.dataDir, RESTORED_FILE)).catch(() => null);
-  if (text === null) return null;
-  if (!await pathExists(join(postgresql.dataDir, "PG_VERSION"))) {
-    throw new Error(
-      `The restore has not finished: run pgraft restore again, or delete ${
-        join(node.dataDir, RESTORED_FILE)
-      } to begin with an empty database`,
-    );
-  }
-  const former: BackupManifest["config"] = JSON.parse(text);
-  // A copy must not write to the archive of the cluster that it came from.
-  const inherited = Object.entries(former?.parameters ?? {}).filter(([name]) => !name.startsWith("archive_"));
-  const rules = [...former?.hba ?? [], ...postgresql.hba];
-  return {
-    ...config,
-    cluster: { ...cluster, adopt: true, join: [], members: [{ id: node.id, address: raft.advertise }] },
-    postgresql: {
-      ...postgresql,
-      parameters: new Map([["archive_mode", "off"], ...inherited, ...postgresql.parameters]),
-      hba: [...new Map(rules.map((rule) => [rule.name, rule])).values()],
-    },
-  };
-}
-
-/** Removes the mark, so that a node which later loses its Raft log joins instead of bootstrapping again. */
-export async function forgetRestoreOnceFounded(node: LocalNode): Promise<void> {
-  const { dataDir } = node.config.node;
-  const path = join(dataDir, RESTORED_FILE);
-  if (!await pathExists(path)) return;
-  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, FOUNDING_WAIT_MS)) if (node.signal.aborted) return;
-  await Deno.remove(path);
-  await syncPath(dataDir);
 }
 
 /** A node that bootstrapped alone and lost its disk would serve an empty database beside the real one. */

@@ -13,7 +13,6 @@ import {
   parseHostPort,
   pathExists,
   pause,
-  present,
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
@@ -39,7 +38,7 @@ import {
   pinOf,
 } from "./join_token.ts";
 import { JOIN_RESPONSE, JOIN_TOKEN_LIFETIME_MS } from "./schemas.ts";
-import { generateClusterSecret, makeOwnCertificate, readApiPin } from "./secret.ts";
+import { generateClusterSecret, makeOwnCertificate, readApiPin, readOwnSecret } from "./secret.ts";
 
 /** Together with the first node, these tokens make a cluster of three. */
 const FIRST_TOKENS = 2;
@@ -153,11 +152,17 @@ export async function initFirstNode(
     caCertificates: authority.certificate.toString(),
     caKey: authority.key,
   });
-  const address = config.api.advertise;
-  const pin = present(await readApiPin(config), "a certificate in tls_cert of [api]");
+  return { ...node, tokens: await firstJoinTokens(config) };
+}
+
+/** Makes the join tokens of a node that is yet to found its cluster; none if it can't give certificates to others. */
+export async function firstJoinTokens(config: NodeConfig): Promise<string[]> {
+  const pin = await readApiPin(config);
+  if (pin === null || config.raft.tlsCaKey === null) return [];
+  const secret = await readOwnSecret(config);
   const expiresAtMs = Date.now() + JOIN_TOKEN_LIFETIME_MS;
-  const tokens = Array.from({ length: FIRST_TOKENS }, () => createJoinToken({ secret, pin, address, expiresAtMs }));
-  return { ...node, tokens };
+  const address = config.api.advertise;
+  return Array.from({ length: FIRST_TOKENS }, () => createJoinToken({ secret, pin, address, expiresAtMs }));
 }
 
 /**
@@ -223,13 +228,15 @@ export async function checkNewNode(settings: SettingTexts): Promise<NodeConfig> 
 }
 
 /** What the operator has chosen for a node. */
-interface NodeChoices {
+export interface NodeChoices {
   /** The absolute path of the configuration directory. */
   readonly directory: string;
   /** Where other nodes and clients reach this machine. */
   readonly host: string;
   /** They override the defaults of `pgraft init`. */
   readonly settings: SettingTexts;
+  /** Whether the users, databases and pg_hba rules come from a backup. */
+  readonly isRestored?: boolean;
 }
 
 /** The files in the configuration directory. */
@@ -304,7 +311,7 @@ export function firstNodeSettings(choices: NodeChoices, networks: readonly strin
       networks.map((network, at) => [`postgresql.hba.clients${at + 1}`, `hostssl all all ${network} scram-sha-256`]),
     ),
   };
-  return merge(choices, hasPostgres(choices) ? database : {}, {
+  return merge(choices, hasPostgres(choices) && !choices.isRestored ? database : {}, {
     "node.id": "1",
     "cluster.members": `1@${raftAddressOf(choices)}`,
     "cluster.bootstrap_file": join(dataDirOf(choices), "may_bootstrap"),

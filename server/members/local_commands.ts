@@ -9,8 +9,8 @@ import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
 import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/os/data_directory.ts";
-import { RESTORED_FILE } from "./bootstrap.ts";
 import { REMOVAL_FILE } from "./membership.ts";
+import { RESTORED_FILE, RESTORED_KEYS_FILE } from "./restored.ts";
 import { JOIN_SECRET_FILE } from "./secret.ts";
 
 /** How long a command waits for a node that is starting, or for another command. */
@@ -94,6 +94,7 @@ const MEMBER_FILES = [
   BACKLOG_DIRECTORY,
   BACKUP_KEYS_FILE,
   RESTORED_FILE,
+  RESTORED_KEYS_FILE,
 ];
 
 /** Refuses to start a wiped node. Otherwise a service manager would restart it, and it would ask to join. */

@@ -1,0 +1,74 @@
+import { dirname } from "node:path";
+import { withKeys } from "../../pg/archive/mod.ts";
+import { readPlannedManifest } from "../../pg/backup/mod.ts";
+import { removeBootstrapFile } from "../members/bootstrap.ts";
+import {
+  checkInitDirectory,
+  checkNewNode,
+  firstNodeSettings,
+  INIT_FILES,
+  initFirstNode,
+  type NodeChoices,
+} from "../members/init.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { readClusterPast } from "./cluster_records.ts";
+import { findRestorePlan } from "./find_plan.ts";
+import { keepKeys, readLocalKeys } from "./member.ts";
+import type { RestoreOptions } from "./restore.ts";
+import { accessTarget } from "./target.ts";
+
+/** A node that was set up for a restore. */
+export interface RestoringNode {
+  /** Null in a dry run. It names the target to restore from, even if the file does not. */
+  readonly config: NodeConfig | null;
+  readonly notes: readonly string[];
+}
+
+/**
+ * Writes the files of a first node as `pgraft init` does, with the names that the archive has. It reads the archive
+ * first, so a wrong target, key or time changes nothing. Root is the node's user afterwards.
+ */
+export async function setUpForRestore(
+  given: NodeChoices,
+  { signal, isDryRun, ...choice }: RestoreOptions,
+): Promise<RestoringNode> {
+  const choices = { ...given, isRestored: true };
+  await checkInitDirectory(choices.directory);
+  const planned = await checkNewNode(firstNodeSettings(choices, ["all"]));
+  const { backup } = planned;
+  if (backup.target === null) {
+    throw new Error("This machine has no configuration, so no archive is named: give --target");
+  }
+  const local = await readLocalKeys(planned);
+  const keys = withKeys(local.kept, local.given, true);
+  using access = await accessTarget(backup.target, backup, signal);
+  const { plan, notes, identity: { cluster: former } } = await findRestorePlan(access, keys, choice);
+  const { superuser } = await readPlannedManifest(plan);
+  if (isDryRun) {
+    const done = "Dry run: the key fits, and the target has that state. The version and the room were not checked.";
+    return { config: null, notes: [...notes, done] };
+  }
+  const name = given.settings["cluster.name"] ?? former;
+  // In doubt, what was encrypted must not go on in clear.
+  const encrypts = (await readClusterPast(plan.store, Infinity)).newest?.encrypts ?? true;
+  // The key file is a copy that goes back into its safe, and a cluster of another name may not write to this target.
+  const kept = Object.entries(given.settings).filter(([setting]) =>
+    setting !== "backup.key_file" && (name === former || !setting.startsWith("backup."))
+  );
+  const settings = { "cluster.name": name, "postgresql.superuser": superuser, "backup.encrypt": String(encrypts), ...Object.fromEntries(kept) };
+  const { config, configFile } = await initFirstNode({ ...choices, settings }, ["all"], []);
+  // If the restore fails, a start must not found an empty database.
+  await removeBootstrapFile(config);
+  await keepKeys(config.node.dataDir, keys);
+  return {
+    config: { ...config, backup: { ...backup, keyFile: null, encrypt: config.backup.encrypt } },
+    notes: [
+      `Wrote the configuration of ${name}, a new secret and a new certificate authority to ${
+        dirname(configFile)
+      }. Clients that verify the server need its ${INIT_FILES.caCertificates}`,
+      name === former
+        ? `Backups go on to ${backup.target}, in a new archive`
+        : `This cluster makes no backups, because ${backup.target} belongs to ${former}`,
+    ],
+  };
+}

@@ -1,0 +1,102 @@
+/**
+ * What `pgraft restore` leaves in a node's directory, and how the node founds a cluster from it.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+import { join } from "node:path";
+import { pathExists, readTextFileIfExists, syncPath, writePrivateFile } from "../../base/mod.ts";
+import type { ConfigVersion } from "../../pg/cluster/mod.ts";
+import { openEpochOf } from "../ha/state.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
+import { type NamedToken, TOKENS } from "../platform/http/tokens.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import type { StatePart } from "../platform/state/machine.ts";
+
+/** Marks a node whose database was restored, until it has bootstrapped its cluster. */
+export const RESTORED_FILE = "restored.json";
+/** The commands for the key-value store. It exists until they and the tokens are committed. */
+export const RESTORED_KEYS_FILE = "restored_keys";
+const FOUNDING_WAIT_MS = 60_000;
+const LENGTH_BYTES = 4;
+
+/** What a restored cluster begins with. */
+export interface RestoredCluster extends Pick<ConfigVersion, "parameters" | "hba" | "cluster"> {
+  readonly tokens: readonly NamedToken[];
+}
+
+/** Puts its length before each command. */
+export function joinCommands(commands: Iterable<Uint8Array>): Uint8Array<ArrayBuffer> {
+  return Buffer.concat([...commands].flatMap((command) => {
+    const length = Buffer.alloc(LENGTH_BYTES);
+    length.writeUInt32BE(command.length);
+    return [length, command];
+  }));
+}
+
+export function* splitCommands(bytes: Uint8Array): Generator<Uint8Array> {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  for (let at = 0; at < bytes.length;) yield bytes.subarray(at + LENGTH_BYTES, at += LENGTH_BYTES + view.getUint32(at));
+}
+
+/** Makes a node bootstrap a cluster alone at its next start. */
+export async function markRestored(
+  { node: { dataDir } }: NodeConfig,
+  cluster: RestoredCluster,
+  keyCommands: Iterable<Uint8Array>,
+): Promise<void> {
+  await writePrivateFile(join(dataDir, RESTORED_FILE), JSON.stringify(cluster));
+  await writePrivateFile(join(dataDir, RESTORED_KEYS_FILE), joinCommands(keyCommands));
+}
+
+async function readRestored({ node }: NodeConfig): Promise<RestoredCluster | null> {
+  // A directory that can't be read is reported later, with its remedy.
+  return JSON.parse(await readTextFileIfExists(join(node.dataDir, RESTORED_FILE)).catch(() => null) ?? "null");
+}
+
+/**
+ * The configuration with which a restored node bootstraps its cluster; null for any other node. The others then join.
+ */
+export async function configAfterRestore(config: NodeConfig): Promise<NodeConfig | null> {
+  const { node, cluster, postgresql, raft } = config;
+  const restored = await readRestored(config);
+  if (restored === null) return null;
+  if (!await pathExists(join(postgresql.dataDir, "PG_VERSION"))) {
+    throw new Error(
+      `The restore has not finished: run pgraft restore again, or delete ${
+        join(node.dataDir, RESTORED_FILE)
+      } to begin with an empty database`,
+    );
+  }
+  const members = [{ id: node.id, address: raft.advertise }];
+  return {
+    ...config,
+    cluster: { ...cluster, ...restored.cluster, adopt: true, join: [], members },
+    postgresql: { ...postgresql, parameters: new Map(Object.entries(restored.parameters)), hba: restored.hba },
+  };
+}
+
+/** Commits the restored tokens and keys. Call it before the node serves clients: after a crash it begins again. */
+export async function commitRestored(node: LocalNode, kv: StatePart<unknown, Uint8Array>): Promise<void> {
+  const { dataDir } = node.config.node;
+  const path = join(dataDir, RESTORED_KEYS_FILE);
+  const restored = await readRestored(node.config);
+  if (restored === null || !node.raftRuns || !await pathExists(path)) return;
+  node.waitingFor = "The node is loading the restored tokens and keys";
+  await node.waitFor(() => node.raft.leadership().leaderId !== 0, FOUNDING_WAIT_MS);
+  const options = { timeoutMs: FOUNDING_WAIT_MS };
+  for (const token of restored.tokens) await node.internal.propose(TOKENS, { type: "create", token }, options);
+  for (const command of splitCommands(await Deno.readFile(path))) await node.internal.propose(kv, command, options);
+  await Deno.remove(path);
+  await syncPath(dataDir);
+}
+
+/** Removes the mark, so that a node which later loses its Raft log joins instead of bootstrapping again. */
+export async function forgetRestoreOnceFounded(node: LocalNode): Promise<void> {
+  const { dataDir } = node.config.node;
+  const path = join(dataDir, RESTORED_FILE);
+  if (!await pathExists(path)) return;
+  while (!await node.waitFor(() => openEpochOf(node.machine) !== 0, FOUNDING_WAIT_MS)) if (node.signal.aborted) return;
+  await Deno.remove(path);
+  await syncPath(dataDir);
+}

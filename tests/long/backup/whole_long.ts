@@ -1,0 +1,123 @@
+import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { join } from "node:path";
+import { pathExists } from "../../../base/mod.ts";
+import { generateBackupKey } from "../../../server/backup/member.ts";
+import type { BackupsJson } from "../../../server/backup/schemas.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { type InitMachine, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { BACKUP_WAIT_MS, makeTestTarget } from "../../kits/postgres/backup_kit.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+
+Deno.test("a cluster made by init comes back from the target and the key alone:", async (t) => {
+  await using target = await makeTestTarget();
+  await using shell = await openInitShell();
+  const { run, serve, machine, root } = shell;
+  const [old, one, two, three] = [machine("old"), machine("a"), machine("b"), machine("c")];
+  const ctl = (at: InitMachine, words: string): Promise<string> => run(`pgraft ctl --config ${at.config} ${words}`);
+  const eventually = (what: string, look: () => Promise<string>, pattern = /^/): Promise<void> =>
+    until(async () => assertMatch(await look(), pattern), {
+      what,
+      timeoutMs: BACKUP_WAIT_MS,
+      longestPauseMs: 2000,
+      vain: shell.failure,
+    });
+  const asApp = (at: InitMachine, sql: string): Promise<string> =>
+    run(
+      `PGPASSWORD=$(cat password) ${findProgram("psql")} -Atc "${sql}" ` +
+        `"host=127.0.0.1 port=${at.routerPort} user=app sslmode=verify-full sslrootcert=${at.directory}/ca.crt"`,
+    );
+  const untilArchived = (at: InitMachine, afterMs: number): Promise<void> =>
+    eventually("the archive has the present", async () => {
+      const { archive }: BackupsJson = JSON.parse(await ctl(at, "backup list --json"));
+      return String(Boolean(archive?.restorable_from_ms) && (archive?.archived_at_ms ?? 0) > afterMs);
+    }, /true/);
+  const untilRecorded = (number: number): Promise<void> =>
+    eventually(`record ${number} is there`, () => run(`ls ${target.path}/*/cluster/*${number}-*.b`));
+  const restore = (changes: Record<string, string>, code = 0): Promise<string> =>
+    run(
+      docBlock("docs/backup.md#restore", { "s3://backups/shop": target.path, "/media/safe": root, ...changes }).trim() +
+        ` ${one.flags}`,
+      code,
+    );
+
+  await run(
+    `pgraft init ${old.flags} --cluster-name shop --postgresql-superuser boss --backup-target ${target.path} ` +
+      "--backup-encrypt --backup-interval 0 --backup-test-interval 0 --set 'postgresql.hba.door=host all all all trust'",
+  );
+  const founder = serve(old);
+  await run(`cp ${old.directory}/first_user.password password`);
+  await eventually(
+    "it writes",
+    () => asApp(old, "create table if not exists ledger as select generate_series(1, 5) as n"),
+  );
+  await ctl(old, "kv put early 1");
+  await eventually("a backup is made", () => ctl(old, "backup create"));
+  await ctl(old, "kv put late 2");
+  await asApp(old, "insert into ledger values (6)");
+  const [token] = /pgraft_\S+/.exec(await ctl(old, "token create grafana --right read")) ?? [];
+  await ctl(old, "config set work_mem=7MB synchronous_mode=strict");
+  await ctl(old, "config set --unset hba.door");
+  const chosen = new Date();
+  await untilRecorded(4);
+  await ctl(old, "token revoke grafana");
+  await ctl(old, "config set work_mem=9MB synchronous_mode=quorum");
+  await asApp(old, "delete from ledger");
+  await untilArchived(old, Date.now());
+  await untilRecorded(6);
+  await run(`cp ${old.directory}/data/backup_keys .; cp ${old.directory}/secret old_secret`);
+  await run(`pgraft stop --postgres --config ${old.config}`);
+  await founder.ended;
+  await Deno.remove(old.directory, { recursive: true });
+
+  await t.step("a wrong key or time leaves the machine empty", async () => {
+    await Deno.writeTextFile(join(root, "wrong"), generateBackupKey().secret, { mode: 0o600 });
+    assertMatch(await restore({ backup_keys: "wrong" }, 1), /unknown key/);
+    assertMatch(await restore({ latest: "2020-01-01T00:00Z" }, 1), /does not have 2020/);
+    assertEquals(await pathExists(one.directory), false);
+  });
+
+  const printed = await restore({ latest: chosen.toISOString() });
+
+  await t.step("the command says what is back, and what is not", async () => {
+    for (const said of [/in the mode strict/, /revoked later.*: grafana/, /keys: 1$/m, /^Not restored: /m]) {
+      assertMatch(printed, said);
+    }
+    assertNotEquals(await run(`cat ${one.directory}/secret`), await run("cat old_secret"));
+    assertMatch(await Deno.readTextFile(one.config), /^name = shop$[^]*^encrypt = true$/m);
+  });
+
+  await t.step("two nodes join by the printed lines, and the application finds its ledger", async () => {
+    serve(one);
+    const lines = printed.match(/pgraft init .*--join.*/g) ?? [];
+    for (const [at, other] of [two, three].entries()) {
+      await run(`${lines[at]?.replace(/ --dir \S+/, "")} ${other.flags}`);
+      serve(other);
+    }
+    await eventually("two standbys stream", () => ctl(one, "status"), /streaming[^]*streaming/);
+    await eventually(
+      "it reads",
+      () => asApp(three, "select sum(n), current_setting('work_mem') from ledger"),
+      /^21\|7MB/,
+    );
+    await asApp(two, "insert into ledger values (7)");
+  });
+
+  await t.step(
+    "the rules, the mode and the token are those of that second, and the keys those of the backup",
+    async () => {
+      const config = await ctl(two, "config show");
+      assertMatch(config, /synchronous_mode\W+strict/);
+      assertEquals(config.includes("hba.door"), false);
+      await run(`umask 077; echo ${token} > token`);
+      const api = `--api https://${three.api} --ca-file ${three.directory}/ca.crt --token-file token`;
+      assertMatch(await run(`pgraft ctl ${api} status`), /shop/);
+      assertEquals((await ctl(three, "kv get early")).trim(), "1");
+      assertMatch(await ctl(three, "kv get late || true"), /does not exist/);
+    },
+  );
+
+  await t.step("it goes on making backups", async () => {
+    await eventually("a backup is made", () => ctl(one, "backup create"));
+  });
+});
