@@ -51,7 +51,7 @@ export interface Inventory {
 
 export async function takeInventory(store: ObjectStore, { backups, history }: WalArchive): Promise<Inventory> {
   const keys = new Set<string>();
-  const folders = [...CATALOG_FOLDERS, "history", ...backups.map(({ id }) => backupKeys(id).folder)];
+  const folders = [...CATALOG_FOLDERS, "history", "cluster", ...backups.map(({ id }) => backupKeys(id).folder)];
   await forEachInParallel(folders, MAX_LISTINGS, async (folder) => {
     for (const key of await listKeys(store, folder)) keys.add(key);
   });
@@ -127,6 +127,10 @@ async function mendWal(
   return true;
 }
 
+function findLacked(backup: BaseBackup, keys: ReadonlySet<string>): string | null {
+  return findLackedKey(backup, keys) ?? backup.extras?.find((key) => !keys.has(key)) ?? null;
+}
+
 /** Returns why a backup can't be restored, after writing again what another copy or the state has. */
 async function mendBackup(
   store: ObjectStore,
@@ -134,7 +138,7 @@ async function mendBackup(
   backup: BaseBackup,
   { keys }: Inventory,
 ): Promise<string | null> {
-  const lacked = findLackedKey(backup, keys);
+  const lacked = findLacked(backup, keys);
   if (lacked !== null) return `The object ${archive.id}/${lacked} is missing`;
   const { entries, manifest, manifestCopy } = backupKeys(backup.id);
   for (const copies of [[manifest, manifestCopy], entries]) {
@@ -193,7 +197,7 @@ export function defectsOfDamage(archive: WalArchive, found: Inventory, damage: R
   const defects: Defect[] = [];
   for (const backup of archive.backups) {
     const { entries, manifest, manifestCopy } = backupKeys(backup.id);
-    const lacked = findLackedKey(backup, keys);
+    const lacked = findLacked(backup, keys);
     const suspects = [
       ...entries.some((key) => keys.has(key)) ? [] : entries,
       ...lacked === null ? [] : [lacked, ...lacked === manifest ? [manifestCopy] : []],
@@ -223,7 +227,7 @@ export function keysWithReplacedKey({ backups }: WalArchive, { keys, wal }: Inve
   const firstLsn = backups.find(({ hasOldKey }) => !hasOldKey)?.startLsn ?? Infinity;
   const old = new Set(backups.filter(({ hasOldKey }) => hasOldKey).map(({ id }) => id));
   return new Set([
-    ...keys.values().filter((key) => old.has(key.split("/")[1] ?? "")),
+    ...keys.values().filter((key) => key.startsWith("cluster/") || old.has(key.split("/")[1] ?? "")),
     ...wal.filter(({ startLsn }) => startLsn < firstLsn).map(walObjectKey),
   ]);
 }

@@ -16,6 +16,8 @@ export interface BaseBackup {
   readonly databaseBytes: number;
   readonly storedBytes: number;
   readonly parts: number;
+  /** The keys of its objects beside the database. A restore does without them, and says so. */
+  readonly extras?: readonly string[];
   /** The SHA-256 of its manifest. */
   readonly manifestDigest: string;
   /** Its key was replaced, so no member reads it by itself. */
@@ -228,7 +230,12 @@ export type PrimaryArchiveChange =
   | { readonly type: "advance"; readonly archive: string; readonly fromLsn: Lsn; readonly to: ArchivedPosition }
   | { readonly type: "gap"; readonly toLsn: Lsn; readonly why: string }
   | { readonly type: "trouble"; readonly why: string }
-  | { readonly type: "audit"; readonly atMs: number; readonly missing: readonly Defect[]; readonly mended: readonly WalSpan[] }
+  | {
+    readonly type: "audit";
+    readonly atMs: number;
+    readonly missing: readonly Defect[];
+    readonly mended: readonly WalSpan[];
+  }
   | { readonly type: "assign" } & Pick<BackupJob, "id" | "member" | "checkpointLsn" | "isLastTry">;
 
 /** WAL between two positions. */
@@ -249,8 +256,20 @@ export type BackupChange =
   | { readonly type: "request"; readonly task: BackupTask; readonly atMs: number }
   | { readonly type: "progress"; readonly id: string; readonly text: string }
   | { readonly type: "read"; readonly id: string; readonly damaged: readonly Defect[] }
-  | { readonly type: "finish"; readonly id: string; readonly text: string; readonly atMs: number; readonly result: JobResult }
-  | { readonly type: "fail"; readonly id: string; readonly text: string; readonly atMs: number; readonly fault?: JobFault }
+  | {
+    readonly type: "finish";
+    readonly id: string;
+    readonly text: string;
+    readonly atMs: number;
+    readonly result: JobResult;
+  }
+  | {
+    readonly type: "fail";
+    readonly id: string;
+    readonly text: string;
+    readonly atMs: number;
+    readonly fault?: JobFault;
+  }
   | { readonly type: "delete"; readonly ids: readonly string[] }
   /** Lets the WAL after these backups expire. */
   | { readonly type: "trim"; readonly ids: readonly string[] }

@@ -122,7 +122,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     config: newestConfig(member.ha.state()),
     parent: job.task.kind === "full" ? null : parentForIncremental(archive),
   }).finally(() => session.end());
-  await saveKeySnapshot(store, id, await work.exportKeys());
+  const extras = await saveKeySnapshot(store, id, await work.exportKeys());
   const copiedAtMs = Date.now();
   // This wakes the primary's uploader.
   await member.propose({ type: "progress", id, text: "Copied" });
@@ -135,6 +135,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     name,
     storedBytes,
     ...copied,
+    extras,
     member: member.node.id,
     timeline: headOfHistory(history).timeline,
     startedAtMs: job.createdAtMs,

@@ -47,7 +47,7 @@ const WAL: readonly WalObject[] = [
 const ARCHIVE = sampleArchive({
   history: HISTORY,
   position: { timeline: 3, lsn: 3 * SEGMENT + 90, atMs: backupDay(11) },
-  backups: [sampleBackup(1), sampleBackup(2, { parent: "1" })],
+  backups: [sampleBackup(1), sampleBackup(2, { parent: "1", extras: ["base/2/kv"] })],
 });
 
 interface Scene {
@@ -93,6 +93,8 @@ const LOSSES: readonly (readonly [string, RegExp, boolean])[] = [
   ["a/history/00000003", /WAL of timeline 3 .*history.00000003.*--allow-short to restore only up to 2027-01-10/, true],
   ["a/base/1/00000000", /does not have the latest state[^]*a.base.1.00000000 is missing/, false],
   ["a/base/2/00000000", /^1 on 3 to 12378$/, false],
+  // The restore itself warns that the key-value store is missing.
+  ["a/base/2/kv", WHOLE, false],
   [walFile(0), /does not have the latest state/, false],
   [walFile(1), /lacks the WAL from 0.1000 to 0.2000.*--allow-short/, false],
   [walFile(4), /lacks the WAL from 0.3000 to 0.3032.*--allow-short/, false],

@@ -4,6 +4,7 @@
  * @module
  */
 import { setImmediate } from "node:timers/promises";
+import { numbersBetween } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   backupKeys,
@@ -40,11 +41,12 @@ function partKey(backup: string, revision: number, part: number): string {
   return `${indexKey(backup)}-${revision}-${part}`;
 }
 
+/** Returns the keys of the objects. */
 export async function saveKeySnapshot(
   store: ObjectStore,
   backup: string,
   { revision, count, commands }: KeySnapshot,
-): Promise<void> {
+): Promise<string[]> {
   let [parts, bytes] = [0, 0];
   const waiting: Uint8Array[] = [];
   const flush = (): Promise<unknown> =>
@@ -59,6 +61,7 @@ export async function saveKeySnapshot(
   }
   if (waiting.length > 0) await flush();
   await createJsonObject(store, indexKey(backup), { revision, count, parts } satisfies KeyIndex);
+  return [indexKey(backup), ...numbersBetween(0, parts).map((part) => partKey(backup, revision, part))];
 }
 
 /** Returns the error if an object is lost or damaged, which must not keep the database from being restored. */

@@ -99,6 +99,6 @@ export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
 /** Stores a backup's objects, with no real content. */
 export async function addSampleBackup(store: ObjectStore, archive: WalArchive, backup: BaseBackup): Promise<void> {
   const { manifest, manifestCopy, part } = backupKeys(backup.id);
-  for (const key of [manifest, manifestCopy, part(0)]) await createJsonObject(store, key, {});
+  for (const key of [manifest, manifestCopy, part(0), ...backup.extras ?? []]) await createJsonObject(store, key, {});
   await createCatalogEntry(store, archive, backup);
 }
