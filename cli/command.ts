@@ -47,6 +47,8 @@ export interface CliCommand<O = OptionTable, A = ArgumentTable> {
   readonly settingFlags?: SettingFlags;
   /** Leaves a group that holds only aliases out of the help. */
   readonly hidden?: boolean;
+  /** The exit code of every failure, also of a wrong line, for a caller that takes the usual codes for an answer. */
+  readonly failureCode?: number;
   run?(input: { readonly options: Values<O>; readonly args: Values<A> }, context: CliContext): Outcome;
 }
 

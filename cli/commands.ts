@@ -1,4 +1,5 @@
 import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./adopt.ts";
+import { ARCHIVE_COMMANDS } from "./archive.ts";
 import { type CliCommand, CommandNode } from "./command.ts";
 import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/access.ts";
@@ -56,6 +57,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...LOCAL_COMMANDS,
   RECOVER_COMMAND,
   RESTORE_COMMAND,
+  ...ARCHIVE_COMMANDS,
   DEMO_COMMAND,
   STAND_COMMAND,
   {

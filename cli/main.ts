@@ -34,9 +34,13 @@ async function runLine({ program, args }: Invocation, io: Io): Outcome {
       return await io.out(versionText());
     case "wrong":
       await io.err(usageError(node, escapeLine(parsed.message)));
-      return EXIT.usage;
+      return node.row.failureCode ?? EXIT.usage;
     case "run":
-      return await node.row.run?.(parsed, { io, root });
+      return await node.row.run?.(parsed, { io, root }).catch((error) => {
+        const { failureCode } = node.row;
+        if (failureCode === undefined) throw error;
+        throw new CommandFailure(messageOf(error), failureCode, error instanceof CommandFailure ? error.hints : []);
+      });
   }
 }
 

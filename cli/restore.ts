@@ -23,7 +23,7 @@ import { CommandFailure, EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS
 import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
-const SHARED_OPTIONS = {
+export const SHARED_OPTIONS = {
   archive: valueOption(textType("ID"), "Which of the target's archives, if several have that state"),
   from: valueOption(textType("BACKUP"), "Begin with this backup, if a newer one is damaged"),
   timeline: valueOption(wholeNumberType("N", 1), "Follow this timeline, which a failover has abandoned"),

@@ -5,6 +5,7 @@
  * @module
  */
 export { setUpForRestore } from "./backup/empty_machine.ts";
+export { exportFromTarget, listTarget, readWalFile } from "./backup/open_archive.ts";
 export { previewRestore } from "./backup/preview.ts";
 export { readArchiveReach } from "./backup/reach.ts";
 export { restoreLocalNode } from "./backup/restore.ts";

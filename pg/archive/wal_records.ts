@@ -39,16 +39,31 @@ interface Cursor {
   /** What follows the header of a notable record. */
   body: number[];
   lastRecordLsn: Lsn;
+  readonly onCommit: ((lsn: Lsn, atMs: number) => void) | undefined;
 }
 
-function notableRecordOf({ operation, body, lsn }: Cursor): NotableWalRecord | null {
-  const known = KINDS.get(operation);
-  if (!known) return null;
+function isWantedCommit({ operation, onCommit }: Cursor): boolean {
+  return onCommit !== undefined && [COMMIT, COMMIT_PREPARED].includes(operation & ~HAS_INFO);
+}
+
+function dataOf({ body }: Cursor): Uint8Array {
   let at = 0;
   for (let id = 0; id < FIRST_LENGTH_HEADER && at < body.length; at += DATA_HEADER_BYTES[id] ?? Infinity) {
     id = body[at] ?? 0;
   }
-  const [text = ""] = new TextDecoder().decode(Uint8Array.from(body.slice(at + known.textAt))).split("\0");
+  return Uint8Array.from(body.slice(at));
+}
+
+/** A commit's data begins with its time, in microseconds since 2000. */
+function commitTimeMs(cursor: Cursor): number {
+  return Date.UTC(2000, 0) + Number(new DataView(dataOf(cursor).buffer).getBigInt64(0, true)) / 1000;
+}
+
+function notableRecordOf(cursor: Cursor): NotableWalRecord | null {
+  const { operation, lsn } = cursor;
+  const known = KINDS.get(operation);
+  if (!known) return null;
+  const [text = ""] = new TextDecoder().decode(dataOf(cursor).subarray(known.textAt)).split("\0");
   return { kind: known.kind, lsn, text };
 }
 
@@ -71,7 +86,7 @@ function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, found: Notable
     if (seenBytes <= INFO_AT && seenBytes + count > INFO_AT) {
       cursor.operation = view.getUint16(at + INFO_AT - seenBytes, true) & 0xfff0;
     }
-    if (KINDS.has(cursor.operation)) {
+    if (KINDS.has(cursor.operation) || isWantedCommit(cursor)) {
       cursor.body.push(...page.subarray(at + Math.max(0, RECORD_HEADER_BYTES - seenBytes), at + count));
     }
     cursor.seenBytes += count;
@@ -80,13 +95,14 @@ function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, found: Notable
     cursor.lastRecordLsn = cursor.lsn;
     const record = notableRecordOf(cursor);
     if (record) found.push(record);
+    if (isWantedCommit(cursor)) cursor.onCommit?.(cursor.lsn, commitTimeMs(cursor));
     at += Math.ceil(count / 8) * 8;
   }
 }
 
 /** Creates a scanner. It skips the rest of a record that began before its first segment. */
-export function createWalScanner(): WalScanner {
-  const cursor: Cursor = { lsn: 0, seenBytes: Infinity, operation: -1, body: [], lastRecordLsn: 0 };
+export function createWalScanner(onCommit?: Cursor["onCommit"]): WalScanner {
+  const cursor: Cursor = { lsn: 0, seenBytes: Infinity, operation: -1, body: [], lastRecordLsn: 0, onCommit };
   return {
     scan(segment, startLsn, endLsn): NotableWalRecord[] {
       const bytes = segment.subarray(0, endLsn - startLsn);
@@ -116,6 +132,7 @@ export function hasOwnWalPages(bytes: Uint8Array, startLsn: Lsn): boolean {
 
 /** A resource manager and an operation, as in {@linkcode KINDS}. */
 const COMMIT = 0x0100;
+const COMMIT_PREPARED = 0x0130;
 const LOGICAL_MESSAGE = 0x1500;
 /** The commit's flag that says that it has more fields. */
 const HAS_INFO = 0x80;

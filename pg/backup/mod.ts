@@ -4,7 +4,9 @@
  * @module
  */
 export * from "./base_backup.ts";
+export * from "./export.ts";
 export * from "./manifest.ts";
 export * from "./recovery.ts";
 export * from "./temporary_server.ts";
 export * from "./unpack.ts";
+export * from "./wal_files.ts";

@@ -34,13 +34,16 @@ export interface RestoreSite {
   readonly onProgress: BackupProgress;
 }
 
+/** Where files are only written, which needs no PostgreSQL. */
+export type UnpackSite = Omit<RestoreSite, "binaries"> & Partial<RestoreSite>;
+
 /** A restore does not fit on its disk. */
 export class NoRoom extends Error {
   override readonly name = "NoRoom";
 }
 
 /** Throws unless a directory's disk has room for so many bytes, and a reserve. */
-export async function requireRestoreRoom({ dataDir: directory, purpose }: RestoreSite, bytes: number): Promise<void> {
+export async function requireRestoreRoom({ dataDir: directory, purpose }: UnpackSite, bytes: number): Promise<void> {
   const freeBytes = await freeBytesAt(directory);
   if (freeBytes >= bytes + RESERVE_BYTES[purpose]) return;
   throw new NoRoom(
@@ -55,9 +58,9 @@ export function readPlannedManifest({ store, backup }: RestorePlan): Promise<Bac
 }
 
 /** Throws if a backup can't be restored at a site. It changes nothing. */
-export async function checkRestoreSite({ major, files }: BackupManifest, site: RestoreSite): Promise<void> {
+export async function checkRestoreSite({ major, files }: BackupManifest, site: UnpackSite): Promise<void> {
   const { binaries, purpose } = site;
-  if (major !== binaries.major) {
+  if (binaries && major !== binaries.major) {
     throw new Error(
       `The backup is of PostgreSQL ${major}, and ${binaries.dir} has ${binaries.version}: install ${major}, and name it with bin_dir in [postgresql]`,
     );
@@ -66,7 +69,7 @@ export async function checkRestoreSite({ major, files }: BackupManifest, site: R
   await requireRestoreRoom(site, totalBytesOf(here));
 }
 
-async function placeTablespace({ dataDir, purpose }: RestoreSite, { path, location }: Tablespace): Promise<string> {
+async function placeTablespace({ dataDir, purpose }: UnpackSite, { path, location }: Tablespace): Promise<string> {
   if (purpose === "node" && isAbsolute(location)) return await makeLocation(location, dataDir);
   const inside = join("..", "pgraft_tablespaces", basename(path));
   await makePrivate(join(dataDir, "pg_tblspc", inside));
@@ -86,7 +89,7 @@ function wantedPieces(part: Uint8Array, sizes: ReadonlyMap<string, number>): Ite
 export async function unpackBackup(
   { store, chain }: RestorePlan,
   manifest: BackupManifest,
-  site: RestoreSite,
+  site: UnpackSite,
 ): Promise<void> {
   const { dataDir, signal } = site;
   await checkRestoreSite(manifest, site);

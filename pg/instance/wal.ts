@@ -6,7 +6,7 @@ import { InstanceError } from "./errors.ts";
 import { hasRecordAfter, segmentOf, segmentOfName, WalReader } from "./wal_reader.ts";
 
 /** PostgreSQL skips comments in history files, so a filler is one that has nothing else. */
-const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
+export const FILLER_TEXT = "# Filler of pgraft: no server ever wrote this timeline.\n";
 
 /** How far a timeline may jump ahead. Each skipped number needs a filler file. */
 const MAX_FILLERS = 10_000;

@@ -148,18 +148,21 @@ export function parseBackupKeys(text: string, path: string): BackupKey[] {
   });
 }
 
-async function readKeptKeys(directory: string): Promise<BackupKey[]> {
+export async function readKeptKeys(directory: string): Promise<BackupKey[]> {
   const path = join(directory, BACKUP_KEYS_FILE);
   const text = await readTextFileIfExists(path);
   return text === null ? [] : parseBackupKeys(text, path);
 }
 
+export async function readGivenKeys(keyFile: string | null): Promise<BackupKey[]> {
+  if (keyFile === null) return [];
+  await checkSecretAccess(keyFile);
+  return parseBackupKeys(await Deno.readTextFile(keyFile), keyFile);
+}
+
 /** Reads the keys on a node's machine. */
 export async function readLocalKeys({ node, backup: { keyFile } }: NodeConfig): Promise<LocalKeys> {
-  const kept = await readKeptKeys(node.dataDir);
-  if (keyFile === null) return { kept, given: [] };
-  await checkSecretAccess(keyFile);
-  return { kept, given: parseBackupKeys(await Deno.readTextFile(keyFile), keyFile) };
+  return { kept: await readKeptKeys(node.dataDir), given: await readGivenKeys(keyFile) };
 }
 
 /** What gives a cluster the local keys that it lacks. */

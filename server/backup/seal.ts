@@ -55,7 +55,7 @@ function damagedObject(name: string, cause?: unknown): Error {
 function whyUnknown(id: string, isPlain: boolean, isAsked: boolean): string {
   const what = `has the unknown key ${id}, so it may be forged`;
   if (!isAsked) return `${what}. Find out who writes to the target`;
-  return `${what}. Give pgraft restore a copy of the members' file ${BACKUP_KEYS_FILE} with --backup-key-file. ${
+  return `${what}. Give a copy of the members' file ${BACKUP_KEYS_FILE} with --backup-key-file. ${
     isPlain
       ? "The object is not encrypted: if that is as you set it up, all copies are lost, and you trust everybody who could write to the target, add --unverified"
       : "The object is encrypted, and can't be read without that key"

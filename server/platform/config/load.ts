@@ -184,3 +184,21 @@ export async function findApiSocket(
   if (wrong) throw new Error(formatConfigProblem(wrong));
   return present(values.get(API_SETTINGS.socket), "api.socket");
 }
+
+/** Reads `[backup]` and `data_dir` as a node would, on a machine that may have no node. No other setting is needed. */
+export async function loadBackupSettings(
+  args: readonly string[],
+  env: Environment,
+  readFile: ConfigFileReader,
+): Promise<{ readonly backup: NodeConfig["backup"]; readonly dataDir: string }> {
+  const flags = readFlagLayer(args);
+  const file = await readFileLayer(flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null), readFile);
+  const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
+  for (const { section, row } of KNOWN_SETTINGS) {
+    if (section === "backup" || row === NODE_SETTINGS.dataDir) values.resolve(row, row.default);
+  }
+  const [wrong] = values.errors;
+  if (wrong) throw new Error(formatConfigProblem(wrong));
+  const { backup, node } = buildConfig(values);
+  return { backup, dataDir: node.dataDir };
+}
