@@ -87,7 +87,10 @@ async function loadSource(
   return { ...source, signal };
 }
 
-function archiveLines({ id, cluster, is_readable, restorable, backups, problems }: ListedArchive, paint: Paint): string[] {
+function archiveLines(
+  { id, cluster, is_readable, restorable, backups, problems }: ListedArchive,
+  paint: Paint,
+): string[] {
   const rows = backups.map((one) => [
     one.id,
     one.parent ? "incr" : "full",
@@ -99,7 +102,10 @@ function archiveLines({ id, cluster, is_readable, restorable, backups, problems 
   const verdict = is_readable ? "Nothing in it can be restored" : "It can't be read";
   return [
     paint("bold", escapeLine(`Archive ${id}${cluster === null ? "" : ` of the cluster ${cluster}`}`)),
-    ...[...restorable.length > 0 ? ["It can restore:", ...restorable.map((line) => `  ${line}`)] : [verdict], ...problems].map(
+    ...[
+      ...restorable.length > 0 ? ["It can restore:", ...restorable.map((line) => `  ${line}`)] : [verdict],
+      ...problems,
+    ].map(
       escapeLine,
     ),
     ...rows.length === 0

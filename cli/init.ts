@@ -24,10 +24,14 @@ import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 const MAX_ANSWERS = 5;
 
 /** The address of one machine. */
-export const MACHINE_TYPE: ValueType<string> = valueType("HOST", "an IP address or a host name that others can reach, without a port", (text) => {
-  const host = parseHost(text);
-  return host === null || isUnspecified(host) ? null : host;
-});
+export const MACHINE_TYPE: ValueType<string> = valueType(
+  "HOST",
+  "an IP address or a host name that others can reach, without a port",
+  (text) => {
+    const host = parseHost(text);
+    return host === null || isUnspecified(host) ? null : host;
+  },
+);
 
 /** The networks that may log in. */
 const NETWORKS_TYPE = valueType(
@@ -108,7 +112,9 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   run: async ({ options, args }, { io }) => {
     const node = await init(options, readWrittenFlags(args.settings), io);
     const { configFile, config: { node: { id }, cluster: { name } } } = node;
-    await io.out(`Wrote ${configFile}, secrets and certificates for node ${id} of ${name}.\n${formatNextSteps(node, io)}`);
+    await io.out(
+      `Wrote ${configFile}, secrets and certificates for node ${id} of ${name}.\n${formatNextSteps(node, io)}`,
+    );
   },
 });
 
@@ -169,7 +175,9 @@ function splitNetworks(text: string): string[] {
 
 /** Without a terminal, or with `takesDefaults`, it does not ask. */
 export function askerOf(io: Io, takesDefaults: boolean): AskOperator {
-  return io.inIsTerminal && !takesDefaults ? askOnTerminal(io) : (_question, _type, fallback) => Promise.resolve(fallback);
+  return io.inIsTerminal && !takesDefaults
+    ? askOnTerminal(io)
+    : (_question, _type, fallback) => Promise.resolve(fallback);
 }
 
 /** Returns a function that asks on the terminal until the answer is valid. */

@@ -159,14 +159,17 @@ export function hasOnlyProbes(wal: Uint8Array, startLsn: Lsn): boolean {
   }
   const view = new DataView(bytes.buffer);
   const probes = new Set<number>();
-  for (let at = 0, size = 0; at < length; at += Math.ceil(size / 8) * 8) {
-    size = at + RECORD_HEADER_BYTES <= length ? view.getUint32(at, true) : 0;
+  for (let at = 0; at < length;) {
+    const size = at + RECORD_HEADER_BYTES <= length ? view.getUint32(at, true) : 0;
     if (size < RECORD_HEADER_BYTES || at + size > length) return false;
     const xid = view.getUint32(at + 4, true);
     const operation = view.getUint16(at + INFO_AT, true) & 0xfff0;
     const ending = String.fromCharCode(...bytes.subarray(at + size - PROBE_END.length, at + size));
     if (operation === LOGICAL_MESSAGE && size === PROBE_BYTES && ending === PROBE_END) probes.add(xid);
-    else if (!HOUSEKEEPING.includes(operation) && !((operation & ~HAS_INFO) === COMMIT && probes.has(xid))) return false;
+    else if (!HOUSEKEEPING.includes(operation) && !((operation & ~HAS_INFO) === COMMIT && probes.has(xid))) {
+      return false;
+    }
+    at += Math.ceil(size / 8) * 8;
   }
   return true;
 }

@@ -61,7 +61,7 @@ function rangesOf(history: WalHistory, fromLsn: Lsn, toLsn: Lsn): WalRange[] {
  * that no commit follows.
  */
 async function writeWal(plan: RestorePlan, site: UnpackSite): Promise<ExportedBackup> {
- const { backup, stretch, stop, wal } = plan;
+  const { backup, stretch, stop, wal } = plan;
   const { history, segmentBytes } = wal;
   const { startLsn } = backup;
   let endLsn = stop.kind === "lsn" ? stop.lsn : stretch.endLsn;

@@ -55,7 +55,12 @@ export async function setUpForRestore(
   const kept = Object.entries(given.settings).filter(([setting]) =>
     setting !== "backup.key_file" && (name === former || !setting.startsWith("backup."))
   );
-  const settings = { "cluster.name": name, "postgresql.superuser": superuser, "backup.encrypt": String(encrypts), ...Object.fromEntries(kept) };
+  const settings = {
+    "cluster.name": name,
+    "postgresql.superuser": superuser,
+    "backup.encrypt": String(encrypts),
+    ...Object.fromEntries(kept),
+  };
   const { config, configFile } = await initFirstNode({ ...choices, settings }, ["all"], []);
   // If the restore fails, a start must not found an empty database.
   await removeBootstrapFile(config);

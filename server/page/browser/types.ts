@@ -4,10 +4,7 @@
  *
  * @module
  */
-import type { BackupsJson } from "../../backup/schemas.ts";
-import type * as ha from "../../ha/schemas.ts";
 import type * as health from "../../health/schemas.ts";
-import type { JsonOf } from "../../platform/http/schemas.ts";
 import type { ResponseFrom, RouteName } from "../../api.ts";
 
 export type * from "../../api.ts";

@@ -406,13 +406,16 @@ export const BACKUPS_VIEW = {
         "Base backups",
         null,
         dataTable(
-          ["Ended", "Backup", "Type", "Stored", "Made on"],
+          ["Ended", "Backup", "Type", "Stored", "Made on", "State"],
           all.backups.toReversed().map((one) => [
             timeText(one.ended_at_ms),
             one.name ? `${one.id}, ${one.name}` : one.id,
             one.parent ? "incremental" : "full",
             sizeText(one.stored_bytes),
             nodeName(one.member_id),
+            one.damage ?? one.bad_page ??
+              [one.is_tested && "tested", one.is_kept && "kept", one.is_standalone && "no later WAL"].filter(Boolean)
+                .join(", "),
           ]),
           "There is none yet.",
         ),

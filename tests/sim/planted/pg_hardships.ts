@@ -223,7 +223,11 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     name: "pg_restart_through_recovery",
     wrong: "A clean restart goes through recovery, which empties unlogged relations.",
     standsFor: "R42",
-    edits: [{ file: "pg/policy/sealing.ts", old: "if (last && isRestart &&", new: "if (last && isRestart && archived < 0 &&" }],
+    edits: [{
+      file: "pg/policy/sealing.ts",
+      old: "if (last && isRestart &&",
+      new: "if (last && isRestart && archived < 0 &&",
+    }],
     seeds: 1,
   },
   {
