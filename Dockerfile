@@ -29,10 +29,11 @@ ARG PG_MAJOR=17
 RUN groupadd --system --gid 999 postgres \
   && useradd --system --uid 999 --gid postgres --home-dir /var/lib/postgresql --shell /bin/bash postgres
 # libnss-unknown gives any uid a name, which PostgreSQL needs. tini reaps children. socat makes the health check.
+# rclone reaches backup targets other than directories and S3.
 # A version that the distribution lacks comes from the PostgreSQL project's packages.
 RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
   && apt-get install -y --no-install-recommends \
-    ca-certificates libnss-unknown locales postgresql-common socat tini xz-utils zstd \
+    ca-certificates libnss-unknown locales postgresql-common rclone socat tini xz-utils zstd \
   && echo 'create_main_cluster = false' >>/etc/postgresql-common/createcluster.conf \
   && echo 'en_US.UTF-8 UTF-8' >>/etc/locale.gen && locale-gen \
   && { apt-cache show "postgresql-$PG_MAJOR" | grep -q ^Version || /usr/share/postgresql-common/pgdg/apt.*.sh -y; } \

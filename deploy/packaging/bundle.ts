@@ -5,6 +5,7 @@
  */
 import { join } from "node:path";
 import { BUNDLE_FLAGS, listNames, removeIfThere } from "../../base/mod.ts";
+import { AWS_MODULE } from "../../server/platform/os/aws_module.ts";
 import { THREAD_MODULE } from "../../server/platform/os/thread_module.ts";
 import { fillTemplate, readSourceText, runBuildTool, SOURCE_ROOT, stageText } from "./tools.ts";
 
@@ -31,7 +32,11 @@ function withAsciiComments(script: string): string {
 
 /** Writes what a node runs into a folder, and returns the path of `pgraft.js`. */
 export async function bundleProgram(folder: string, root = SOURCE_ROOT): Promise<string> {
-  const entries = { "pgraft.js": "main.ts", [THREAD_MODULE.bundle]: THREAD_MODULE.source };
+  const entries = {
+    "pgraft.js": "main.ts",
+    [THREAD_MODULE.bundle]: THREAD_MODULE.source,
+    [AWS_MODULE.bundle]: AWS_MODULE.source,
+  };
   for (const [name, source] of Object.entries(entries)) {
     // Not minified: the minifier inlines a `using` variable that is read once, and so never disposes of it.
     const script = await runBuildTool(Deno.execPath(), ["bundle", source], { cwd: root });

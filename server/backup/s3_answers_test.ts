@@ -1,5 +1,6 @@
 // Answers that a healthy server never gives. tests/long/install/s3_long.ts uses a real one.
 import { assertEquals, assertRejects } from "@std/assert";
+import { createHash } from "node:crypto";
 import { pollUntil, systemClock } from "../../base/mod.ts";
 import { allocatePorts } from "../../tests/kits/base/ports.ts";
 import { makeAuthority, withCertificates } from "../../tests/kits/certificates/mod.ts";
@@ -10,13 +11,13 @@ import { createS3Store, type S3StoreOptions } from "./s3_target.ts";
 const POLLING = { clock: systemClock(), timeoutMs: 120_000, everyMs: 10 };
 
 function serve(
-  answer: () => Response | Promise<Response>,
+  answer: (request: Request) => Response | Promise<Response>,
   tls: Partial<Deno.TlsCertifiedKeyPem> = {},
 ): Deno.HttpServer<Deno.NetAddr> {
   const [port = 0] = allocatePorts(1);
   return Deno.serve({ hostname: "127.0.0.1", port, onListen: () => {}, ...tls }, async (request) => {
     await request.arrayBuffer().catch(() => {});
-    return answer();
+    return answer(request);
   });
 }
 
@@ -45,6 +46,8 @@ Deno.test("a strange answer is a failure, and only a passing one is retried", as
       ["create", 503, "<Code>SlowDown</Code>", "503 SlowDown", 5],
       ["create", 400, "<Code>RequestTimeout</Code>", "RequestTimeout", 5],
       ["create", 501, "<Code>NotImplemented</Code>", "If-None-Match", 1],
+      ["create", 400, "<Code>KMS.DisabledException</Code>", "check s3_kms_key", 1],
+      ["read", 403, "<Code>InvalidObjectState</Code>", "archive class", 1],
       ["create", 200, "<html>", "as S3 does", 1],
       ["read", 307, "", "redirects", 1],
       ["read", 404, "<html>", "answers 404", 1],
@@ -116,3 +119,33 @@ Deno.test("an S3 server is trusted only with its CA", () =>
     using store = open(server, { endpoint, caCerts: [await Deno.readTextFile(authority.ca)] });
     assertEquals((await store.read("a"))?.length, 1);
   }));
+
+Deno.test("a put has a checksum and the encryption, and only what is large and lasts has the storage class", async () => {
+  let headers = new Headers();
+  await using server = serve((request) => {
+    headers = new Headers(request.headers);
+    return new Response("", { headers: { etag: '"1"' } });
+  });
+  using store = open(server, {
+    storage: { s3Encryption: "aws:kms", s3KmsKey: "alias/a", s3StorageClass: "GLACIER_IR" },
+  });
+  const names = ["checksum-sha256", "server-side-encryption", "server-side-encryption-aws-kms-key-id", "storage-class"];
+  for (
+    const [key, size, storageClass] of [
+      ["a/base/b/0", 200_000, "GLACIER_IR"],
+      ["a/wal/b", 200_000, "GLACIER_IR"],
+      ["a/wal/c", 1000, null],
+      ["a/tail/b", 200_000, null],
+      ["probes/a", 1, "GLACIER_IR"],
+    ] as const
+  ) {
+    const bytes = new Uint8Array(size);
+    await store.create(key, bytes);
+    const checksum = createHash("sha256").update(bytes).digest("base64");
+    assertEquals(
+      names.map((name) => headers.get(`x-amz-${name}`)),
+      [checksum, "aws:kms", "alias/a", storageClass],
+      key,
+    );
+  }
+});

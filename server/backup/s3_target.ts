@@ -3,6 +3,7 @@ import { backoffMs, type Clock, pause, systemClock, tlsErrorCodeOf, withDeadline
 import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
+import { AwsRole } from "./aws_role.ts";
 import { MAX_TRANSFER_BYTES, readTransfer, slowestTransferMs } from "./directory_target.ts";
 
 /** How long a server may send nothing, not counting the time for an upload. */
@@ -18,6 +19,11 @@ const MAX_PAGES = 5000;
 const MAX_NAMES = 2_000_000;
 /** A smaller upload fits into the buffers of the sockets. */
 const LARGE_UPLOAD_BYTES = 65_536;
+/** The cheaper storage classes bill a smaller object as if it had this size. */
+const MIN_CLASSED_BYTES = 128 * 1024;
+
+/** How the server is asked to keep objects. */
+export type S3Storage = Partial<Pick<NodeConfig["backup"], "s3Encryption" | "s3KmsKey" | "s3StorageClass">>;
 
 /** Where a bucket is, and how to get in. */
 export interface S3StoreOptions {
@@ -31,6 +37,7 @@ export interface S3StoreOptions {
   readonly caCerts: readonly string[];
   /** Called for each request, so that renewed credentials count at once. */
   readonly credentials: () => Promise<S3Credentials>;
+  readonly storage?: S3Storage;
   /** Ends all calls. */
   readonly signal: AbortSignal;
 }
@@ -155,7 +162,7 @@ export function xmlTexts(xml: string, name: string): string[] {
 
 /** Only single words of a server reach a message: its sentences may quote a token or a request ID. */
 function wordOrNull(text: string | null | undefined): string | null {
-  return text && /^[\w.-]{1,64}$/.test(text) ? text : null;
+  return text && /^[\w.:-]{1,64}$/.test(text) ? text : null;
 }
 
 /** Returns a field of an error response, such as `Code`. */
@@ -189,14 +196,29 @@ function explainCode(code: string | null): S3Failure | null {
     case "PermanentRedirect":
       return refusal("the region is refused", "set the region and the endpoint of the bucket");
     case "NotImplemented":
-      return refusal("the server lacks If-None-Match or ListObjectsV2", "upgrade it, or use another target");
+      return refusal(
+        "the server lacks If-None-Match, ListObjectsV2 or the encryption that is asked for",
+        "upgrade it, leave s3_encryption empty, or use another target",
+      );
+    case "InvalidStorageClass":
+      return refusal("the server lacks the storage class", "correct s3_storage_class, or leave it empty");
+    case "InvalidObjectState":
+      return refusal("an object was moved to an archive class", "restore it there, and remove that lifecycle rule");
     default:
-      return null;
+      return /^kms\b/i.test(code ?? "") && !code?.includes("Throttling")
+        ? refusal(`the KMS key can't be used: ${code}`, "check s3_kms_key, and that the key is enabled in this region")
+        : null;
   }
 }
 
 /** These come with status 400 when an upload was cut or damaged on its way. */
-const UPLOAD_CODES: readonly (string | null)[] = ["RequestTimeout", "IncompleteBody", "XAmzContentSHA256Mismatch"];
+const UPLOAD_CODES: readonly (string | null)[] = [
+  "RequestTimeout",
+  "IncompleteBody",
+  "XAmzContentSHA256Mismatch",
+  "BadDigest",
+  "XAmzContentChecksumMismatch",
+];
 
 /** Explains an unwanted response to a request that was signed for `region` and needs the right `action`. */
 function explainS3Response(response: S3Response, region: string, action: string): S3Failure {
@@ -286,6 +308,8 @@ export async function signAwsRequest(
   const sent = {
     ...headers,
     "x-amz-content-sha256": bodyHash,
+    // AWS takes no object without a checksum into a bucket with Object Lock. This one costs nothing more.
+    ...(method === "PUT" && body ? { "x-amz-checksum-sha256": new Uint8Array(digest).toBase64() } : {}),
     "x-amz-date": time,
     ...(sessionToken ? { "x-amz-security-token": sessionToken } : {}),
   };
@@ -430,6 +454,24 @@ function awsEndpoint(region: string): string {
 }
 
 /**
+ * Cheaper classes bill each object for a month or more, and a tail lives for minutes. A probe gets the class, so that a
+ * server that lacks it is found out before the first backup.
+ */
+function putHeaders(
+  { s3Encryption, s3KmsKey, s3StorageClass }: S3Storage,
+  key: string,
+  sizeBytes: number,
+): Record<string, string> {
+  const isClassed = key.startsWith("probes/") || (sizeBytes >= MIN_CLASSED_BYTES && !key.includes("/tail/"));
+  return {
+    "if-none-match": "*",
+    ...(s3Encryption ? { "x-amz-server-side-encryption": s3Encryption } : {}),
+    ...(s3KmsKey ? { "x-amz-server-side-encryption-aws-kms-key-id": s3KmsKey } : {}),
+    ...(s3StorageClass && isClassed ? { "x-amz-storage-class": s3StorageClass } : {}),
+  };
+}
+
+/**
  * Keeps objects in an S3 bucket. The server must honour `If-None-Match`. After a lost answer, `create` says "exists" of
  * the object that it has stored itself.
  *
@@ -443,12 +485,14 @@ export function createS3Store(options: S3StoreOptions, clock: Clock = systemCloc
   const signal = AbortSignal.any([options.signal, closing.signal]);
   const session = { ...options, base, client, clock, signal };
   const root = options.prefix === "" ? "" : `${options.prefix}/`;
+  const { storage = {} } = options;
+  const usesKms = storage.s3Encryption === "aws:kms";
   return {
     async create(key, body): Promise<"created" | "exists"> {
       const { status } = await call(
         session,
-        "s3:PutObject",
-        { method: "PUT", key: root + key, headers: { "if-none-match": "*" }, body },
+        `s3:PutObject${usesKms ? " and kms:GenerateDataKey" : ""}`,
+        { method: "PUT", key: root + key, headers: putHeaders(storage, key, body.length), body },
         // Some web servers answer 200 to anything.
         ({ status, headers }) => status === 412 || (status === 200 && headers.has("etag")),
       );
@@ -458,7 +502,7 @@ export function createS3Store(options: S3StoreOptions, clock: Clock = systemCloc
       const { status, body } = await call(
         session,
         // Without the second, AWS answers 403 for a missing object.
-        "s3:GetObject and s3:ListBucket",
+        `s3:GetObject and s3:ListBucket${usesKms ? " and kms:Decrypt" : ""}`,
         { method: "GET", key: root + key },
         (response) => response.status === 200 || isMissing(response),
       );
@@ -482,7 +526,7 @@ export function createS3Store(options: S3StoreOptions, clock: Clock = systemCloc
 }
 
 /** They are read for each request, because temporary ones are replaced. */
-async function readS3Credentials(file: string | null): Promise<S3Credentials> {
+async function readS3Credentials(file: string | null, role: AwsRole): Promise<S3Credentials> {
   if (file !== null) return parseS3Credentials(await readSecretFile(file));
   const [accessKeyId, secretAccessKey, sessionToken] = [
     "AWS_ACCESS_KEY_ID",
@@ -490,15 +534,21 @@ async function readS3Credentials(file: string | null): Promise<S3Credentials> {
     "AWS_SESSION_TOKEN",
   ].map((name) => Deno.env.get(name));
   if (accessKeyId && secretAccessKey) return { accessKeyId, secretAccessKey, sessionToken: sessionToken || null };
-  throw new Error("There are no credentials for S3: set s3_credentials_file in [backup]");
+  const keys = await role.keys();
+  return { ...keys, sessionToken: keys.sessionToken ?? null };
 }
 
 /** Opens a target of the form `s3://BUCKET/PREFIX`. */
 export async function openS3Target(
   name: string,
-  { s3Endpoint: endpoint, s3Region: region, s3CaFile, s3CredentialsFile }: NodeConfig["backup"],
+  settings: NodeConfig["backup"],
   signal: AbortSignal,
 ): Promise<ObjectStore & Disposable> {
+  const { s3Endpoint: endpoint, s3Region: region, s3CaFile, s3CredentialsFile } = settings;
+  if (settings.s3KmsKey !== null && settings.s3Encryption !== "aws:kms") {
+    throw new Error("s3_kms_key has no effect by itself: set s3_encryption to aws:kms, or leave the key empty");
+  }
+  const role = new AwsRole(region, systemClock(), signal);
   const [, bucket = "", prefix = ""] = /^s3:\/\/([^/]+)\/?(.*)/.exec(name) ?? [];
   const caCerts = s3CaFile === null ? [] : [await Deno.readTextFile(s3CaFile)];
   return createS3Store({
@@ -508,6 +558,7 @@ export async function openS3Target(
     region,
     caCerts,
     signal,
-    credentials: () => readS3Credentials(s3CredentialsFile),
+    storage: settings,
+    credentials: () => readS3Credentials(s3CredentialsFile, role),
   });
 }

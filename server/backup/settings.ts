@@ -4,6 +4,7 @@ import {
   byteSizeType,
   defineSetting,
   durationType,
+  enumSettingType,
   integerType,
   NAME_TYPE,
   optionalType,
@@ -15,12 +16,16 @@ const MB = 1024 ** 2;
 const TB = 1024 ** 4;
 const PERIOD_TYPE = durationType({ min: 0, max: 3650 * 86_400_000 }, "d");
 
+/** Only a remote's name: rclone's other forms carry options, which may be secrets or programs to run. */
+const RCLONE_TARGET = /^rclone:\w[\w.-]*:\/?\w[\w.-]*(?:\/\w[\w.-]*)*$/;
+
 const TARGET_TYPE: SettingType<string> = {
   placeholder: "TARGET",
-  allowed: "an absolute path, s3://BUCKET/PREFIX or exec:/PROGRAM",
+  allowed: "an absolute path, s3://BUCKET/PREFIX, rclone:REMOTE:PATH or exec:/PROGRAM",
   parse: (given) => {
     const text = given.replace(/(?<=.)\/+$/, "");
-    const isValid = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/.test(text) || PATH_TYPE.parse(text.replace(/^exec:/, "")).ok;
+    const isValid = /^s3:\/\/\w[\w.-]*(?:\/\w[\w.-]*)*$/.test(text) || RCLONE_TARGET.test(text) ||
+      PATH_TYPE.parse(text.replace(/^exec:/, "")).ok;
     return parsedValue(isValid ? text : null);
   },
   format: String,
@@ -30,6 +35,22 @@ const ENDPOINT_TYPE: SettingType<string> = {
   placeholder: "URL",
   allowed: "https://HOST or http://HOST, with an optional port",
   parse: (text) => parsedValue(/^https?:\/\/[^/@?#]+\/?$/.test(text) ? URL.parse(text)?.origin : null),
+  format: String,
+};
+
+const STORAGE_CLASS_TYPE = enumSettingType([
+  "STANDARD",
+  "STANDARD_IA",
+  "ONEZONE_IA",
+  "INTELLIGENT_TIERING",
+  "GLACIER_IR",
+  "REDUCED_REDUNDANCY",
+]);
+
+const KMS_KEY_TYPE: SettingType<string> = {
+  placeholder: "KEY",
+  allowed: "the ID, alias or ARN of a KMS key",
+  parse: (text) => parsedValue(/^[\w:/-]{1,2048}$/.test(text) ? text : null),
   format: String,
 };
 
@@ -142,10 +163,32 @@ export const BACKUP_SETTINGS = {
   s3Region: defineSetting({ key: "s3_region", type: NAME_TYPE, default: "us-east-1", help: "The bucket's region" }),
   s3CredentialsFile: defineSetting({
     key: "s3_credentials_file",
-    type: optionalType(PATH_TYPE, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+    type: optionalType(PATH_TYPE, "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or else a role"),
     default: "",
     leadsToSecret: true,
     help: "A file with the lines aws_access_key_id and aws_secret_access_key",
+  }),
+  s3Encryption: defineSetting({
+    key: "s3_encryption",
+    type: optionalType(enumSettingType(["AES256", "aws:kms"]), "the bucket's default"),
+    default: "",
+    help: "How the S3 service encrypts what it stores",
+  }),
+  s3KmsKey: defineSetting({
+    key: "s3_kms_key",
+    type: optionalType(KMS_KEY_TYPE, "the key that AWS manages"),
+    default: "",
+    help: "The key for s3_encryption = aws:kms",
+  }),
+  s3StorageClass: defineSetting({
+    key: "s3_storage_class",
+    type: optionalType({
+      ...STORAGE_CLASS_TYPE,
+      placeholder: "CLASS",
+      allowed: `a class that can be read at once (${STORAGE_CLASS_TYPE.allowed})`,
+    }, "the usual one"),
+    default: "",
+    help: "The storage class of base backups and whole WAL segments",
   }),
   s3CaFile: defineSetting({
     key: "s3_ca_file",

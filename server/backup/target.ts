@@ -46,6 +46,11 @@ export async function accessTarget(
     const raw = await openS3Target(name, settings, signal);
     return { name, settings, raw, [Symbol.dispose]: raw[Symbol.dispose] };
   }
+  if (name.startsWith("rclone:")) {
+    const { RcloneStore } = await import("./rclone_target.ts");
+    const raw = new RcloneStore(name.slice("rclone:".length), signal);
+    return { name, settings, raw, [Symbol.dispose]: () => void raw[Symbol.asyncDispose]() };
+  }
   const raw = name.startsWith("/")
     ? createDirectoryStore(name, signal)
     : (await import("./program_target.ts")).createProgramStore(name.slice("exec:".length), signal);

@@ -14,6 +14,7 @@ import { checkSecretAccess } from "../platform/config/secret_file.ts";
 import { KNOWN_SETTINGS } from "../platform/config/setting_names.ts";
 import type { ConfigProblem } from "../platform/config/sources.ts";
 import { certificateProblems } from "../platform/http/credentials.ts";
+import { keepAwsModuleLoadable } from "../platform/os/aws_module.ts";
 import { createConfiguredDirectory } from "../platform/os/data_directory.ts";
 import { raisePriority } from "../platform/os/priority.ts";
 import {
@@ -232,6 +233,7 @@ export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
     // If os_user can edit the paths, root must not give that user ownership of them.
     if (await isConfigRootOnly(loaded)) await makeDirectories(config, account);
   }
+  await keepAwsModuleLoadable();
   const findProgram = keepThreadModuleReadable();
   becomeUser(account, { lowPorts: privilegedPortSettings(config).length > 0 });
   findProgram();

@@ -82,7 +82,7 @@ export function enumSettingType<const W extends string>(
     allowed: words.join(", "),
     parse: (text) => {
       const wanted = text.toLowerCase();
-      const word = words.find((known) => known === wanted) ?? others.get(wanted);
+      const word = words.find((known) => known.toLowerCase() === wanted) ?? others.get(wanted);
       return parsedValue(word);
     },
     format: (word) => word,

@@ -13,8 +13,13 @@ let readableRoot = PROGRAM_ROOT;
 /** The module of the router's threads. Each thread keeps its own copy of the code, so it has a bundle of its own. */
 export const THREAD_MODULE = { source: "server/router/loop/worker.ts", bundle: "router.js" } as const;
 
+/** Where a module is that has a bundle of its own. */
+export function moduleUrl(module: { readonly source: string; readonly bundle: string }): string {
+  return readableRoot + module[IS_SOURCE ? "source" : "bundle"];
+}
+
 export function threadModuleUrl(): string {
-  return readableRoot + THREAD_MODULE[IS_SOURCE ? "source" : "bundle"];
+  return moduleUrl(THREAD_MODULE);
 }
 
 /**

@@ -19,6 +19,8 @@ export interface S3Server extends S3Proxy, S3Credentials {
   readonly region: string;
   /** Returns temporary credentials with only these rights, such as `s3:GetObject`. */
   credentialsFor(actions: readonly string[]): Promise<S3Credentials>;
+  /** Sends a request with all rights, to a path such as `backups?versions=`. */
+  request(method: string, path: string, headers?: Record<string, string>, text?: string): Promise<Response>;
 }
 
 function findMinio(): string | undefined {
@@ -49,6 +51,20 @@ async function administer(url: URL, root: S3Credentials, form: Record<string, st
   const text = await response.text();
   if (response.ok || text.includes("BucketAlreadyOwnedByYou")) return text;
   throw new Error(text);
+}
+
+async function send(
+  url: URL,
+  root: S3Credentials,
+  method: string,
+  more: Record<string, string>,
+  text?: string,
+): Promise<Response> {
+  using client = Deno.createHttpClient({});
+  const body = text === undefined ? null : new TextEncoder().encode(text);
+  const headers = await signAwsRequest({ method, url, body, region: REGION, service: "s3", headers: more }, root);
+  const response = await fetch(url, { method, headers, body, client });
+  return new Response(await response.text() || null, response);
 }
 
 async function assumeRole(endpoint: string, root: S3Credentials, actions: readonly string[]): Promise<S3Credentials> {
@@ -83,6 +99,7 @@ export async function startS3Server(): Promise<S3Server> {
       MINIO_ROOT_USER: root.accessKeyId,
       MINIO_ROOT_PASSWORD: root.secretAccessKey,
       MINIO_SITE_REGION: REGION,
+      MINIO_KMS_SECRET_KEY: `test-key:${crypto.getRandomValues(new Uint8Array(32)).toBase64()}`,
       MINIO_BROWSER: "off",
       MINIO_UPDATE: "off",
       MINIO_CALLHOME_ENABLE: "off",
@@ -109,6 +126,7 @@ export async function startS3Server(): Promise<S3Server> {
     region: REGION,
     setFault,
     credentialsFor: (actions) => assumeRole(directEndpoint, root, actions),
+    request: (method, path, headers = {}, text) => send(new URL(path, directEndpoint), root, method, headers, text),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };
 }

@@ -1,4 +1,5 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { createHash } from "node:crypto";
 import { createS3Store, type S3Credentials, type S3StoreOptions } from "../../../server/backup/s3_target.ts";
 import { isS3ServerInstalled, type S3Server, startS3Server } from "../../kits/s3/mod.ts";
 import { assertStored, checkStoreContract, createPatientClock, randomObject } from "../../kits/server/store/mod.ts";
@@ -89,6 +90,45 @@ async function checkBadInput(t: Deno.TestContext, server: S3Server): Promise<voi
   });
 }
 
+const DEFAULT_LOCK = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>" +
+  "<Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+
+async function checkStorage(t: Deno.TestContext, server: S3Server): Promise<void> {
+  const bytes = randomObject(200_000);
+  await t.step("a locked bucket checks and takes an object, and keeps its version when it is removed", async () => {
+    assert((await server.request("PUT", "locked", { "x-amz-bucket-object-lock-enabled": "true" })).ok);
+    const md5 = createHash("md5").update(DEFAULT_LOCK).digest("base64");
+    assert((await server.request("PUT", "locked?object-lock=", { "content-md5": md5 }, DEFAULT_LOCK)).ok);
+    using store = open(server, { bucket: "locked" });
+    assertEquals([await store.create("x", bytes), await store.create("x", bytes)], ["created", "exists"]);
+    const { headers } = await server.request("HEAD", "locked/x", { "x-amz-checksum-mode": "ENABLED" });
+    assertEquals(headers.get("x-amz-checksum-sha256"), createHash("sha256").update(bytes).digest("base64"));
+    await store.remove("x");
+    assertEquals([await store.read("x"), await store.list("")], [null, []]);
+    const version = `locked/x?versionId=${headers.get("x-amz-version-id")}`;
+    assert(!(await server.request("DELETE", version)).ok);
+    assert((await server.request("HEAD", version)).ok);
+    assertEquals(await store.create("x", bytes), "created");
+  });
+  for (const [s3Encryption, s3KmsKey] of [["AES256", null], ["aws:kms", "test-key"]] as const) {
+    await t.step(`the server encrypts with ${s3Encryption}, in the storage class`, async () => {
+      using store = open(server, { storage: { s3Encryption, s3KmsKey, s3StorageClass: "REDUCED_REDUNDANCY" } });
+      const key = `sealed/${s3KmsKey}`;
+      await store.create(key, bytes);
+      await assertStored(store, key, bytes);
+      const { headers } = await server.request("HEAD", `${server.bucket}/${key}`);
+      assertEquals(headers.get("x-amz-server-side-encryption"), s3Encryption);
+      assertEquals(headers.get("x-amz-storage-class"), "REDUCED_REDUNDANCY");
+    });
+  }
+  await t.step("a wrong storage class or KMS key is named by the first probe", async () => {
+    using cold = open(server, { storage: { s3StorageClass: "GLACIER_IR" } });
+    await assertRejects(() => cold.create("probes/x", randomObject(1)), Error, "correct s3_storage_class");
+    using keyless = open(server, { storage: { s3Encryption: "aws:kms", s3KmsKey: "other" } });
+    await assertRejects(() => keyless.create("probes/x", randomObject(1)), Error, "check s3_kms_key");
+  });
+}
+
 const ignore = !isS3ServerInstalled();
 
 Deno.test(`a bucket of a real S3 server is a backup target${ignore ? " (needs minio)" : ""}`, { ignore }, async (t) => {
@@ -99,6 +139,7 @@ Deno.test(`a bucket of a real S3 server is a backup target${ignore ? " (needs mi
     ...await server.credentialsFor(["s3:PutObject", "s3:GetObject", "s3:ListBucket", "s3:DeleteObject"]),
   });
   await checkStoreContract(t, store);
+  await checkStorage(t, server);
   await checkBadInput(t, server);
   await checkFaults(t, server);
 });

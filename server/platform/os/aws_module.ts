@@ -1,0 +1,33 @@
+import { messageOf, readTextFileIfExists } from "../../../base/mod.ts";
+import { moduleUrl } from "./thread_module.ts";
+
+/** AWS's credential library is large, and few nodes need it. */
+export const AWS_MODULE = { source: "server/backup/aws_library.ts", bundle: "aws.js" } as const;
+
+let loaded: unknown = null;
+
+/** Loads that module. Its address is computed, so that the bundler leaves it out of the program. */
+export async function importAwsModule<Exports>(): Promise<Exports> {
+  try {
+    return (loaded ??= await import(moduleUrl(AWS_MODULE))) as Exports;
+  } catch (error) {
+    throw new Error(
+      `AWS's credential library can't be loaded (${
+        messageOf(error)
+      }): set s3_credentials_file in [backup], or start pgraft as its own user`,
+    );
+  }
+}
+
+/**
+ * Run from source, the library is in root's cache, which the next user can't read. So where AWS may give a role, it is
+ * loaded before root is dropped. A failure is reported when the library is needed.
+ */
+export async function keepAwsModuleLoadable(): Promise<void> {
+  if (Deno.build.standalone || !import.meta.url.endsWith(".ts")) return;
+  const hasVariable = Object.keys(Deno.env.toObject()).some((name) =>
+    /^AWS_(WEB|CONTAINER|EC2_METADATA_SERVICE)_/.test(name)
+  );
+  const hardware = await readTextFileIfExists("/sys/class/dmi/id/modalias").catch(() => null);
+  if (hasVariable || /amazon/i.test(hardware ?? "")) await importAwsModule().catch(() => {});
+}

@@ -1,0 +1,144 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { listNames, listPids, readCommandLine, readProcessStat, sendSignal } from "../../../base/mod.ts";
+import { RcloneStore } from "../../../server/backup/rclone_target.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { RUN_PGRAFT, startProcess, until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  makeTestTarget,
+  runBackupCtl,
+  type TestTarget,
+  untilRestorable,
+} from "../../kits/postgres/backup_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { startS3Server } from "../../kits/s3/mod.ts";
+import { checkStoreContract, createPatientClock, randomObject } from "../../kits/server/store/mod.ts";
+
+const { signal } = new AbortController();
+
+/** Defines the remote `vault` for this process and its children. */
+function defineRemote(options: Record<string, string>): Disposable {
+  const stack = new DisposableStack();
+  // With it, rclone 1.60 fails to reach any bucket of S3.
+  Deno.env.delete("AWS_CA_BUNDLE");
+  const variables = Object.entries(options).map(([name, value]) => [`_VAULT_${name.toUpperCase()}`, value]);
+  for (const [name, value = ""] of [...variables, ["", "/dev/null"]]) {
+    Deno.env.set(`RCLONE_CONFIG${name}`, value);
+    stack.defer(() => Deno.env.delete(`RCLONE_CONFIG${name}`));
+  }
+  return stack;
+}
+
+/** Serves a directory by SFTP, as the remote `vault`. */
+async function serveSftp({ root, path }: TestTarget, port: number): Promise<AsyncDisposable> {
+  await using stack = new AsyncDisposableStack();
+  const server = stack.use(startProcess({
+    name: "sftp",
+    command: "rclone",
+    args: [
+      "serve",
+      "sftp",
+      path,
+      `--addr=127.0.0.1:${port}`,
+      "--user=u",
+      "--pass=p",
+      // With 0, newer versions spin.
+      "--dir-cache-time=1s",
+      `--cache-dir=${root}/cache`,
+    ],
+  }));
+  const { stdout } = await new Deno.Command("rclone", { args: ["obscure", "p"] }).output();
+  const pass = new TextDecoder().decode(stdout).trim();
+  stack.use(defineRemote({ type: "sftp", host: "127.0.0.1", port: `${port}`, user: "u", pass }));
+  await until(() => server.output().includes("listening") || null, {
+    what: "the SFTP server listens",
+    timeoutMs: BACKUP_WAIT_MS,
+  });
+  return stack.move();
+}
+
+function findDaemons(parent = Deno.pid): number[] {
+  return listPids().filter((pid) => readProcessStat(pid)?.parent === parent && readCommandLine(pid)[1] === "rcd");
+}
+
+Deno.test("an SFTP server is a backup target", async (t) => {
+  await using target = await makeTestTarget();
+  const [port = 0] = allocatePorts(1);
+  const drafts = join(target.path, "shop/.drafts");
+  await Deno.mkdir(drafts, { recursive: true });
+  await Deno.writeTextFile(join(drafts, "1000000000000-old"), "");
+  await using store = new RcloneStore("vault:shop", signal, createPatientClock());
+  {
+    await using _server = await serveSftp(target, port);
+    await checkStoreContract(t, { ...store }, async (key) => {
+      await Deno.writeTextFile(join(target.path, "shop", key), "");
+      if (key !== "many/1000") return;
+      await until(async () => (await store.list("many")).length > 1000 || null, {
+        what: "the server's cache sees the files",
+      });
+    });
+    await t.step("no draft stays, and another process does not replace an object", async () => {
+      assertEquals(await listNames(drafts), []);
+      await using other = new RcloneStore("vault:shop", signal, createPatientClock());
+      assertEquals(await other.create("top", randomObject(5)), "exists");
+    });
+  }
+  await t.step("a server that is away is not an empty one", async () => {
+    for (const call of ["read", "list", "remove", "create"] as const) {
+      using _remote = defineRemote({ type: "sftp", host: "127.0.0.1", port: `${port}` });
+      await assertRejects(() => store[call]("top", randomObject(1)), Error, "rclone failed");
+    }
+  });
+  await t.step("calls work again when the server is back, and after rclone was killed", async () => {
+    await using _server = await serveSftp(target, port);
+    assertEquals(await store.list(""), ["top"]);
+    for (const pid of findDaemons()) sendSignal(pid, "SIGKILL");
+    assertEquals(await until(() => store.list(""), { what: "a new rclone answers" }), ["top"]);
+  });
+});
+
+Deno.test("a bucket that rclone reaches is a backup target", async (t) => {
+  await using s3 = await startS3Server();
+  using _remote = defineRemote({
+    type: "s3",
+    provider: "Minio",
+    endpoint: s3.directEndpoint,
+    region: s3.region,
+    access_key_id: s3.accessKeyId,
+    secret_access_key: s3.secretAccessKey,
+  });
+  await using store = new RcloneStore(`vault:${s3.bucket}/shop`, signal, createPatientClock());
+  await checkStoreContract(t, store, (key) => s3.request("PUT", `${s3.bucket}/shop/${key}`, {}, "x"));
+});
+
+Deno.test("an unknown remote and a missing rclone are named", async () => {
+  await using store = new RcloneStore("nowhere:shop", signal, createPatientClock());
+  await assertRejects(() => store.read("x"), Error, "didn't find section in config file");
+  const path = Deno.env.get("PATH") ?? "";
+  await using target = await makeTestTarget();
+  for (const name of ["rm", "nice"]) await Deno.symlink(`/usr/bin/${name}`, join(target.path, name));
+  Deno.env.set("PATH", target.path);
+  await assertRejects(() => store.read("x"), Error, "is not installed").finally(() => Deno.env.set("PATH", path));
+});
+
+Deno.test("a cluster is backed up and tested by SFTP, and rclone ends with a node that is killed", async () => {
+  await using target = await makeTestTarget();
+  await using _server = await serveSftp(target, allocatePorts(1)[0] ?? 0);
+  const flags = { ...target.flags, "backup-target": "rclone:vault:shop", "backup-test-interval": "0" };
+  const command = ["env", `TMPDIR=${target.root}`, Deno.execPath(), ...RUN_PGRAFT];
+  await withPgCluster({ size: 1, flags, command }, async (cluster) => {
+    await untilRestorable(cluster);
+    await runBackupCtl(cluster, "verify");
+    const { pid } = (await cluster.opened()).primary.agent.process();
+    const daemons = findDaemons(pid);
+    const folders = listPids().filter((one) => daemons.includes(readProcessStat(one)?.parent ?? 0))
+      .map((one) => readCommandLine(one)[4] ?? "");
+    assert(folders.length > 0 && folders.every(existsSync));
+    sendSignal(pid, "SIGKILL");
+    await until(() => !daemons.some((one) => readCommandLine(one)[0]) && !folders.some(existsSync) || null, {
+      what: "rclone ends",
+    });
+  });
+});

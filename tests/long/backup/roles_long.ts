@@ -1,0 +1,135 @@
+import { assert, assertEquals, assertRejects } from "@std/assert";
+import { join } from "node:path";
+import { BUNDLE_FLAGS } from "../../../base/mod.ts";
+import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { AwsRole } from "../../../server/backup/aws_role.ts";
+import type { S3Credentials } from "../../../server/backup/s3_target.ts";
+import { allocatePorts } from "../../kits/base/ports.ts";
+import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { startS3Server } from "../../kits/s3/mod.ts";
+import { createPatientClock } from "../../kits/server/store/mod.ts";
+
+const ROLES = "/latest/meta-data/iam/security-credentials/";
+const SOURCES = ["instance role", "container role", "web identity"] as const;
+const TOKEN = "proof-of-identity";
+
+/** The metadata service, the container's agent and STS in one. Each wants its token. */
+class FakeAws implements AsyncDisposable {
+  keys: S3Credentials = { accessKeyId: "first", secretAccessKey: "hunter2", sessionToken: "session" };
+  lifetimeMs = 3_600_000;
+  isGarbled = false;
+  given = 0;
+  readonly folder = Deno.makeTempDirSync({ prefix: "pgraft-roles-" });
+  readonly #server = Deno.serve(
+    { hostname: "127.0.0.1", port: allocatePorts(1)[0] ?? 0, onListen: () => {} },
+    async (request) => {
+      const text = await this.#answer(request);
+      return new Response(text, { status: text === null ? 401 : 200, headers: { connection: "close" } });
+    },
+  );
+
+  async variablesFor(source: typeof SOURCES[number]): Promise<Record<string, string>> {
+    const [origin, file] = [`http://127.0.0.1:${this.#server.addr.port}`, join(this.folder, "token")];
+    await Deno.writeTextFile(file, TOKEN);
+    await giveToNodes(this.folder);
+    switch (source) {
+      case "instance role":
+        return { AWS_EC2_METADATA_SERVICE_ENDPOINT: origin };
+      case "container role":
+        return { AWS_CONTAINER_CREDENTIALS_FULL_URI: `${origin}/pod`, AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE: file };
+      case "web identity":
+        return {
+          AWS_ENDPOINT_URL_STS: origin,
+          AWS_WEB_IDENTITY_TOKEN_FILE: file,
+          AWS_ROLE_ARN: "arn:aws:iam::1:role/a",
+        };
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#server.shutdown();
+    await Deno.remove(this.folder, { recursive: true });
+  }
+
+  async #answer(request: Request): Promise<string | null> {
+    const { pathname } = new URL(request.url);
+    if (pathname === "/latest/api/token") return TOKEN;
+    const form = new URLSearchParams(await request.text());
+    const { headers } = request;
+    const proof = form.get("WebIdentityToken") ?? headers.get("x-aws-ec2-metadata-token") ??
+      headers.get("authorization");
+    if (proof !== TOKEN) return null;
+    if (pathname === ROLES) return "backups";
+    const { accessKeyId: AccessKeyId, secretAccessKey: SecretAccessKey, sessionToken } = this.keys;
+    if (this.isGarbled) return SecretAccessKey;
+    this.given += 1;
+    const fields = { AccessKeyId, SecretAccessKey, Expiration: new Date(Date.now() + this.lifetimeMs).toISOString() };
+    if (request.method === "GET") return JSON.stringify({ ...fields, Token: sessionToken });
+    const xml = Object.entries({ ...fields, SessionToken: sessionToken }).map(([name, text]) =>
+      `<${name}>${text}</${name}>`
+    );
+    return ["Credentials", "AssumeRoleWithWebIdentityResult", "AssumeRoleWithWebIdentityResponse"]
+      .reduce((inner, name) => `<${name}>${inner}</${name}>`, xml.join(""));
+  }
+}
+
+for (const source of SOURCES) {
+  Deno.test(`the credentials of the ${source} are kept until shortly before they expire`, async () => {
+    await using aws = new FakeAws();
+    using stack = new DisposableStack();
+    for (const [name, value] of Object.entries(await aws.variablesFor(source))) {
+      Deno.env.set(name, value);
+      stack.defer(() => Deno.env.delete(name));
+    }
+    const { now } = Date;
+    stack.defer(() => Date.now = now);
+    let minutes = 0;
+    Date.now = () => now() + minutes * 60_000;
+    const role = new AwsRole(
+      "eu-west-1",
+      { ...createPatientClock(), nowMs: () => minutes * 60_000 },
+      new AbortController().signal,
+    );
+    const at = async (minute: number): Promise<[string, number]> => {
+      minutes = minute;
+      const [keys] = await Promise.all([role.keys(), role.keys()]);
+      assertEquals([keys.secretAccessKey, keys.sessionToken], ["hunter2", "session"]);
+      return [keys.accessKeyId, aws.given];
+    };
+    assertEquals(await at(0), ["first", 1]);
+    aws.keys = { ...aws.keys, accessKeyId: "second" };
+    assertEquals(await at(45), ["first", 1]);
+    aws.isGarbled = true;
+    assertEquals(await at(55), ["first", 1]);
+    const { message } = await assertRejects(() => at(61), Error, `the ${source} gives none`);
+    assert(!message.includes("hunter2") && !message.includes(TOKEN), message);
+    aws.isGarbled = false;
+    assertEquals(await at(61), ["second", 2]);
+    assertEquals(await at(62), ["second", 2]);
+  });
+}
+
+for (const [form, source] of [["source", "web identity"], ["bundle", "instance role"]] as const) {
+  Deno.test(`a node that runs from its ${form} archives with the ${source}, also after it has dropped root`, async () => {
+    await using s3 = await startS3Server();
+    await using aws = new FakeAws();
+    aws.keys = await s3.credentialsFor(["s3:PutObject", "s3:GetObject", "s3:ListBucket", "s3:DeleteObject"]);
+    const variables = Object.entries(await aws.variablesFor(source)).map((pair) => pair.join("="));
+    const program = form === "source"
+      ? ["-A", join(REPOSITORY_ROOT, "main.ts")]
+      : [...BUNDLE_FLAGS, await bundleProgram(join(aws.folder, "bundle"))];
+    await withPgCluster({
+      size: 1,
+      command: ["env", ...variables, Deno.execPath(), "run", ...program],
+      flags: {
+        "backup-target": `s3://${s3.bucket}/shop`,
+        "backup-s3-endpoint": s3.endpoint,
+        "backup-s3-region": s3.region,
+        "backup-test-interval": "0",
+      },
+    }, untilRestorable);
+  });
+}
