@@ -69,3 +69,12 @@ export function findNearestWord(word: string, known: Iterable<string>): string |
 export function didYouMean(meant: string | null): string {
   return meant === null ? "" : `; did you mean ${meant}`;
 }
+
+/** The longest name that PostgreSQL keeps. */
+const MAX_IDENTIFIER_BYTES = 63;
+
+/** Shortens a name at a character, as PostgreSQL does, so that a suffix of ASCII still fits. */
+export function clipIdentifier(name: string, suffix = ""): string {
+  const { read } = new TextEncoder().encodeInto(name, new Uint8Array(MAX_IDENTIFIER_BYTES - suffix.length));
+  return name.slice(0, read) + suffix;
+}

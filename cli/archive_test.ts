@@ -82,6 +82,7 @@ async function storeBackup(
     superuser: "postgres",
     hasChecksums: true,
     databases: {},
+    databaseNames: {},
     config: null,
     label: `label ${id}`,
     parts: 1,

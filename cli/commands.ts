@@ -33,7 +33,8 @@ import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
 import { DEMO_COMMAND, STAND_COMMAND } from "./lab/command.ts";
 import { IMPORT_COMMAND, LOCAL_COMMANDS, RECOVER_COMMAND } from "./local_commands.ts";
-import { PREVIEW_COMMANDS, RESTORE_COMMAND } from "./restore.ts";
+import { PREVIEW_COMMANDS } from "./rescue.ts";
+import { RESTORE_COMMAND } from "./restore.ts";
 import { ROUTER_COMMAND, SERVE_COMMAND } from "./serve.ts";
 
 const PROGRAM: CliCommand = {

@@ -8,7 +8,6 @@ import {
   FILE_TYPE,
   flagOption,
   type Outcome,
-  requiredArgument,
   requiredOption,
   textType,
   valueOption,
@@ -17,9 +16,9 @@ import {
   wholeNumberType,
 } from "./command.ts";
 import { parseTimestamp, timeOfDay } from "./ctl/schedule.ts";
-import { CONFIRM_OPTIONS, CTL_OPTIONS } from "./ctl/session.ts";
+import { CONFIRM_OPTIONS } from "./ctl/session.ts";
 import { MACHINE_TYPE } from "./init.ts";
-import { CommandFailure, EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import { CommandFailure, EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
@@ -34,7 +33,6 @@ export const SHARED_OPTIONS = {
   ),
   dryRun: CONFIRM_OPTIONS.dryRun,
 };
-const PREVIEW_OPTIONS = { ...CTL_OPTIONS, ...SHARED_OPTIONS };
 
 /** A state to restore. */
 export const WANTED_STATE_TYPE: ValueType<WantedState> = valueType(
@@ -48,16 +46,13 @@ const WHEN_OPTION = requiredOption(
   `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
 );
 
-const ABOUT_PREVIEW = "Run it on a member's machine that has room for a second copy. The cluster is not changed. " +
-  "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
-
 interface RestoreRequest extends Values<typeof SHARED_OPTIONS>, NodeRequest {
   readonly to: WantedState;
   readonly preview: boolean;
   readonly here: boolean;
 }
 
-function previewText({ text, socketDir, port, superuser }: OpenPreview): string {
+export function previewText({ text, socketDir, port, superuser }: OpenPreview): string {
   const login = `-h ${socketDir} -p ${port} -U ${superuser}`;
   return [
     text,
@@ -111,28 +106,6 @@ async function restore(
   }
 }
 
-function previewHere(to: WantedState, options: Values<typeof PREVIEW_OPTIONS>, context: CliContext): Outcome {
-  const { api, cluster, config, json, output } = options;
-  if (api.length > 0 || cluster !== null || json || output !== null) {
-    throw usageFailure(
-      "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
-    );
-  }
-  return restore(
-    {
-      ...options,
-      to,
-      preview: true,
-      here: false,
-      dir: null,
-      address: null,
-      ifEmpty: false,
-      settings: config === null ? [] : ["--config", config],
-    },
-    context,
-  );
-}
-
 export const RESTORE_COMMAND: CliCommand = defineCommand({
   path: "restore",
   summary: "Found a new cluster from a backup, at any second of its archive",
@@ -168,26 +141,6 @@ export const RESTORE_COMMAND: CliCommand = defineCommand({
       settings: [...args.settings, ...options.target === null ? [] : [`--backup-target=${options.target}`]],
     }, context),
 });
-
-export const PREVIEW_COMMANDS: readonly CliCommand[] = [
-  defineCommand({
-    path: "ctl backup restore",
-    summary: "Open a backup read-only beside the cluster",
-    about: [ABOUT_PREVIEW],
-    examples: { "pgraft ctl backup restore before-migration": "See the database as that backup has it" },
-    options: PREVIEW_OPTIONS,
-    args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
-    run: ({ options, args }, context) => previewHere(() => ({ kind: "name", name: args.backup }), options, context),
-  }),
-  defineCommand({
-    path: "ctl rescue",
-    summary: "Open a past second read-only beside the cluster, to copy data back",
-    about: [ABOUT_PREVIEW],
-    examples: { "pgraft ctl rescue --time 14:05:30": "See the database before a DROP TABLE" },
-    options: { time: WHEN_OPTION, ...PREVIEW_OPTIONS },
-    run: ({ options }, context) => previewHere(options.time, options, context),
-  }),
-];
 
 /** Resolves to the restore target, given the current time. */
 type WantedState = (now: Date) => RestoreOptions["to"];

@@ -152,8 +152,8 @@ export async function copyBaseBackup(
   const { hasChecksums } = control;
   const former = parent && await readManifest(store, parent);
   const backup = await startBackup(session, major, `pgraft ${id}`, STATEMENT_TIMEOUT_MS);
-  const rows = await session.run<{ oid: string; xmin: string }>(
-    "select oid::pg_catalog.text, xmin::pg_catalog.text from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1 and pg_catalog.current_setting('segment_size') = '1GB'",
+  const rows = await session.run<{ oid: string; xmin: string; name: string }>(
+    "select oid::pg_catalog.text, xmin::pg_catalog.text, datname as name from pg_catalog.pg_database where pg_catalog.current_setting('block_size') = $1 and pg_catalog.current_setting('segment_size') = '1GB'",
     [String(DATA_PAGE_BYTES)],
     STATEMENT_TIMEOUT_MS,
   );
@@ -189,6 +189,7 @@ export async function copyBaseBackup(
     config,
     hasChecksums,
     databases,
+    databaseNames: Object.fromEntries(rows.map(({ oid, name }) => [oid, name])),
     label,
   };
   return {

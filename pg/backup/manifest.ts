@@ -12,6 +12,8 @@ export interface BackupManifest extends BackupListing {
   readonly hasChecksums: boolean;
   /** By directory name, the transaction that last changed a database's row in `pg_database`. */
   readonly databases: Readonly<Record<string, string>>;
+  /** By directory name, so that one database can be restored alone. */
+  readonly databaseNames: Readonly<Record<string, string>>;
   /** The cluster's parameters and pg_hba rules, for the cluster that is founded from it. */
   readonly config: Pick<ConfigVersion, "parameters" | "hba"> | null;
   /** The text of `backup_label`. */
@@ -31,6 +33,7 @@ const MANIFEST = v.pipe(
     superuser: v.string(),
     hasChecksums: v.boolean(),
     databases: v.record(v.string(), v.string()),
+    databaseNames: v.record(v.string(), v.string()),
     config: v.nullable(v.object({
       parameters: v.record(v.string(), v.string()),
       hba: v.array(v.object({ name: v.string(), rule: v.string() })),

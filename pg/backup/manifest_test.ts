@@ -10,6 +10,7 @@ const MANIFEST: BackupManifest = {
   superuser: "postgres",
   hasChecksums: true,
   databases: {},
+  databaseNames: {},
   config: null,
   label: "",
   parts: 1,

@@ -6,6 +6,7 @@
 export * from "./base_backup.ts";
 export * from "./export.ts";
 export * from "./manifest.ts";
+export * from "./pages.ts";
 export * from "./recovery.ts";
 export * from "./temporary_server.ts";
 export * from "./unpack.ts";

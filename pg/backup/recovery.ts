@@ -92,13 +92,22 @@ async function replay(
   return { lsn, atMs: row?.atMs ?? null };
 }
 
-/** Restores a plan into an empty directory, which then holds a primary that was shut down cleanly. */
+/**
+ * Restores a plan into an empty directory, which then holds a primary that was shut down cleanly.
+ *
+ * @param unwanted Files that were taken out of the manifest. The WAL has their pages too, so they get holes.
+ */
 export async function restoreDatabase(
   plan: RestorePlan,
   manifest: BackupManifest,
   site: TemporaryServerSite,
+  unwanted: BackupManifest["files"] = [],
 ): Promise<RecoveredState> {
   await unpackBackup(plan, manifest, site);
+  for (const { path, bytes } of unwanted) {
+    using file = await Deno.open(join(site.dataDir, path), { create: true, write: true, mode: 0o600 });
+    await file.truncate(bytes);
+  }
   await Deno.writeTextFile(join(site.dataDir, "recovery.signal"), "");
   // A copy must not write to the archive of the cluster that it came from, whatever `ALTER SYSTEM` has set there.
   const auto = join(site.dataDir, "postgresql.auto.conf");

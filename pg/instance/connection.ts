@@ -13,7 +13,7 @@ type Settings = Readonly<Record<string, string>>;
  * Startup settings of every session. They override database and role defaults; with `role` a database owner could
  * otherwise choose the session's privileges.
  */
-const START_SETTINGS: Settings = {
+export const START_SETTINGS: Settings = {
   role: "none",
   standard_conforming_strings: "on",
   default_transaction_read_only: "off",

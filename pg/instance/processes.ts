@@ -107,7 +107,11 @@ export interface SubprocessResult {
   readonly stderr: string;
 }
 
-async function collect(stream: ReadableStream<BufferSource>, seen?: (text: string) => void): Promise<string> {
+/** Returns the end of what a command has printed. */
+export async function collectOutput(
+  stream: ReadableStream<BufferSource>,
+  seen?: (text: string) => void,
+): Promise<string> {
   let text = "";
   for await (const piece of stream.pipeThrough(new TextDecoderStream())) {
     seen?.(piece);
@@ -152,8 +156,8 @@ export async function runCommand(
   try {
     const [, stdout, stderr, { code }] = await Promise.all([
       feed(child.stdin.getWriter(), options.stdin ?? ""),
-      collect(child.stdout),
-      collect(child.stderr, options.onError),
+      collectOutput(child.stdout),
+      collectOutput(child.stderr, options.onError),
       child.status,
     ]);
     if (failure) throw failure;

@@ -21,7 +21,7 @@ import type { Waivers } from "./seal.ts";
 import { type BackupTarget, openForRestore, type TargetAccess } from "./target.ts";
 
 /** A plan, and what an operator should know about it. */
-interface FoundPlan {
+export interface FoundPlan {
   readonly plan: RestorePlan;
   readonly identity: StoredIdentity;
   readonly notes: readonly string[];

@@ -41,7 +41,7 @@ import { logger } from "../platform/observe/logger.ts";
 import type { BackupMember } from "./member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
 import { REPLACED_KEY } from "./seal.ts";
-import { temporarySiteOf } from "./sites.ts";
+import { requireScratchDirectory, temporarySiteOf } from "./sites.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
 
@@ -209,6 +209,7 @@ async function planTest({ member, archive, target }: Work, task: BackupTask & { 
 /** Restores a plan, checks its pages, and says so. */
 async function restoreAsTest({ member, signal, onProgress }: Work, plan: RestorePlan): Promise<string> {
   const site = { ...await temporarySiteOf(member.node.config, member.local, "test"), signal, onProgress };
+  await requireScratchDirectory(site);
   const manifest = await readPlannedManifest(plan);
   try {
     const { lsn } = await restoreDatabase(plan, manifest, site);

@@ -1,16 +1,13 @@
 import { join } from "node:path";
 import { systemClock, withTimeout } from "../../base/mod.ts";
 import {
-  checkRestoreSite,
-  removeTemporaryCopy,
   requireRestoreRoom,
-  restoreDatabase,
   startTemporaryServer,
   type TemporaryServer,
   type TemporaryServerSite,
 } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import { describeState, prepare, type RestoreOptions } from "./restore.ts";
+import { type CopyOptions, PastCopy } from "./past_copy.ts";
 
 const ROOM_INTERVAL_MS = 5000;
 /** A preview that was forgotten gives its room back. */
@@ -37,26 +34,17 @@ async function keepOpen(server: TemporaryServer, site: TemporaryServerSite): Pro
 /** Opens a past state read-only beside this machine's node, until the signal. Then the copy is removed. */
 export async function previewRestore(
   config: NodeConfig,
-  options: RestoreOptions,
+  options: CopyOptions,
   onOpen: (preview: OpenPreview) => Promise<void>,
 ): Promise<void> {
-  using stack = new DisposableStack();
-  const prepared = await prepare(config, options, stack);
-  const { plan, manifest, site } = prepared;
-  if (options.isDryRun) return await checkRestoreSite(manifest, site);
-  try {
-    const text = describeState(await restoreDatabase(plan, manifest, site));
-    await Deno.writeTextFile(join(site.dataDir, "standby.signal"), "");
-    await using server = await startTemporaryServer(
-      site,
-      { hot_standby: "on", wal_retrieve_retry_interval: "1h" },
-      null,
-    );
-    if (await server.untilReady()) {
-      await onOpen({ socketDir: site.socketDir, port: site.port, superuser: manifest.superuser, text });
-    }
-    await keepOpen(server, site);
-  } finally {
-    await removeTemporaryCopy(site.dataDir);
+  await using copy = await PastCopy.prepare(config, options);
+  const { site, superuser } = copy;
+  const restored = await copy.restore();
+  if (restored === null) return;
+  await Deno.writeTextFile(join(site.dataDir, "standby.signal"), "");
+  await using server = await startTemporaryServer(site, { hot_standby: "on", wal_retrieve_retry_interval: "1h" }, null);
+  if (await server.untilReady()) {
+    await onOpen({ socketDir: site.socketDir, port: site.port, superuser, text: restored.text });
   }
+  await keepOpen(server, site);
 }

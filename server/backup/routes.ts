@@ -24,6 +24,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { ARCHIVE, archivingMembers, generateBackupKey } from "./member.ts";
+import { relayScripts } from "./primary_script.ts";
 import { BACKUP_API, type BackupJobJson, type BackupJson, type BackupKeyJson, type BackupsJson } from "./schemas.ts";
 
 async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
@@ -63,7 +64,9 @@ async function changeKeys(ha: Ha, call: RouteCall, change: KeyChange): Promise<B
 }
 
 export function backupRoutes(ha: Ha): Route[] {
+  const runOfferedScript = relayScripts(ha);
   return bindRoutes(BACKUP_API, {
+    "POST /v1/rescue": ({ body }, call) => runOfferedScript(body.database, call),
     "GET /v1/backups": () => backupsToJson(ha.node),
     "DELETE /v1/backups/:backup": async ({ backup: wanted, dry_run: isDryRun }, call) => {
       const archive = await requireArchive(ha, call);

@@ -110,7 +110,12 @@ export class BackupService {
       tend: on("primary", (copy) => scheduler.tendTarget(copy)),
       archive_command: on("primary", (copy) => handover.run(copy)),
       async job(): Promise<void> {
-        if (!isClean) await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir);
+        // A scratch directory that can't be used must not keep backups from being made.
+        if (!isClean) {
+          await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir).catch((error) =>
+            LOG.warning("The copy of an earlier test restore could not be removed", { why: messageOf(error) })
+          );
+        }
         isClean = true;
         await runOwnJob(member, targets, exportKeys);
       },

@@ -148,6 +148,12 @@ export const BACKUP_SETTINGS = {
     default: "4GB",
     help: "How much unarchived WAL a member keeps before the oldest is given up",
   }),
+  scratchDir: defineSetting({
+    key: "scratch_dir",
+    type: optionalType(PATH_TYPE, "beside PostgreSQL's data directory"),
+    default: "",
+    help: "Where this node keeps the copy of a test restore or a rescue",
+  }),
   useForClones: defineSetting({
     key: "use_for_clones",
     type: BOOLEAN_TYPE,

@@ -118,10 +118,9 @@ async function restoresInPlace(cluster: PgCluster, target: TestTarget): Promise<
   assertEquals(await onPrimary(cluster, CONTENT_QUERY), content);
   assertEquals(await onPrimary(cluster, "show work_mem"), "7MB");
   assertEquals((await untilRestorable(cluster)).key, key);
-  assertMatch(
-    await runWithNodeFlags(flagsOfNode(cluster.node(1)), "pgraft ctl rescue --time latest", 1),
-    /Several archives/,
-  );
+  const flags = flagsOfNode(cluster.node(1));
+  assertMatch(await runWithNodeFlags(flags, "pgraft restore --preview --to latest", 1), /Several archives/);
+  assertMatch(await runWithNodeFlags(flags, "pgraft ctl rescue --time latest --dry-run"), /can be restored here/);
 }
 
 Deno.test("a cluster with a backup target", async (t) => {

@@ -1,8 +1,10 @@
+import { join } from "node:path";
 import * as v from "valibot";
 import { present } from "../../../../base/mod.ts";
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
+import { offerScript } from "../../../../server/backup/primary_script.ts";
 import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
-import { until } from "../../../kits/nodes/mod.ts";
+import { giveToNodes, until } from "../../../kits/nodes/mod.ts";
 import { makeTestTarget, untilBackups, untilRestorable } from "../../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../../kits/postgres/mod.ts";
 import { withJoinNode } from "../../../kits/server/api/join_kit.ts";
@@ -198,6 +200,18 @@ async function recordCall(
   return { ...request, path, response: (await response.text()).trim() };
 }
 
+/** Offers a script, as `ctl rescue` does. */
+async function recordRescue(node: PgNode): Promise<ApiExample> {
+  const { socket_directory: directory } = JSON.parse((await recordCall(node, "/v1/local-login")).response);
+  const example = Promise.withResolvers<ApiExample>();
+  await offerScript(directory, ["select 1;"], async () => {
+    await giveToNodes(join(directory, "rescue.sock"));
+    example.resolve(await recordCall(node, "/v1/rescue", { database: "postgres" }));
+    return JSON.parse((await example.promise).response);
+  });
+  return await example.promise;
+}
+
 /** These routes need a backup target. */
 async function recordBackups(): Promise<ApiExample[]> {
   await using target = await makeTestTarget();
@@ -224,6 +238,7 @@ async function recordBackups(): Promise<ApiExample[]> {
       kept,
       deleted,
       cancelled,
+      await recordRescue(node),
       confirmed,
       rotated,
     ];

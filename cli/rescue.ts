@@ -1,0 +1,186 @@
+import { resolve } from "node:path";
+import { clipIdentifier, messageOf, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
+import type { RestoreTarget } from "../pg/archive/mod.ts";
+import type { RestoreChoice } from "../server/backup/find_plan.ts";
+import type { TableName } from "../server/backup/past_copy.ts";
+import {
+  type CliCommand,
+  type CliContext,
+  defineCommand,
+  type Outcome,
+  requiredArgument,
+  textType,
+  valueOption,
+  type Values,
+  valueType,
+} from "./command.ts";
+import { CtlClient } from "./ctl/client.ts";
+import { CTL_OPTIONS } from "./ctl/session.ts";
+import { EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import { loadLocalConfig } from "./node_flags.ts";
+import { previewText, SHARED_OPTIONS, WANTED_STATE_TYPE } from "./restore.ts";
+
+const IDENTIFIER = String.raw`"(?:[^"]|"")+"|[^".\s]+`;
+const TABLE_PATTERN = new RegExp(`^(?:(${IDENTIFIER})\\.)?(${IDENTIFIER})$`);
+
+export const TABLE_TYPE: ValueType<TableName> = valueType(
+  "TABLE",
+  `a table as in SQL, such as orders, sales.orders or '"Open Orders"'`,
+  (text) => {
+    const [, schema, name] = TABLE_PATTERN.exec(text) ?? [];
+    return name === undefined ? null : { schema: schema === undefined ? null : unquote(schema), name: unquote(name) };
+  },
+);
+
+function unquote(identifier: string): string {
+  return clipIdentifier(
+    identifier.startsWith('"')
+      ? identifier.slice(1, -1).replaceAll('""', '"')
+      : identifier.replaceAll(/[A-Z]/g, (letter) => letter.toLowerCase()),
+  );
+}
+
+const COPY_OPTIONS = {
+  database: valueOption(textType("DATABASE"), "Restore only this database, which needs less room"),
+  dir: valueOption(textType("DIRECTORY"), "Where the copy is kept; by default scratch_dir in [backup]"),
+  ...CTL_OPTIONS,
+  ...SHARED_OPTIONS,
+};
+
+const ABOUT_COPY = "Run it on a data member's machine that has room for a second copy. " +
+  "The copy has only a socket, and Ctrl-C removes it. pgraft restore founds a new cluster instead.";
+
+interface RescueRequest extends Values<typeof COPY_OPTIONS> {
+  readonly to: RestoreTarget;
+  readonly beforeDrop: TableName | null;
+  /** Null opens the copy instead. */
+  readonly load: { readonly table: TableName; readonly into: string } | null;
+}
+
+/** A copy of the cluster may write to the same target. Without an answer from the node, all archives are searched. */
+async function askForOwnArchive(client: CtlClient, to: RestoreTarget): Promise<Partial<RestoreChoice>> {
+  const { archive, backups = [] } = await client.call("GET /v1/backups").catch(() => null) ?? {};
+  if (!archive) return {};
+  const known = { archive: archive.id, lsn: parseLsn(archive.lsn) ?? 0, atMs: archive.archived_at_ms ?? 0 };
+  // An earlier time may be in the archive from before a major upgrade or a restore.
+  const isEarlier = to.kind === "time" && backups.every(({ ended_at_ms }) => to.atMs < ended_at_ms);
+  return isEarlier ? { known } : { known, archive: archive.id };
+}
+
+async function rescue(request: RescueRequest, context: CliContext): Outcome {
+  const { api, cluster, clusterName, config: file, json, output, timeout, load, dir, archive, database } = request;
+  if (api.length > 0 || cluster !== null || json || output !== null) {
+    throw usageFailure(
+      "This command works on this machine's node, and prints text: leave out --api, PGRAFT_API, --cluster and --output",
+    );
+  }
+  const { io } = context;
+  const directory = dir === null ? null : resolve(dir);
+  const config = await loadLocalConfig(context, file === null ? [] : ["--config", file], { makesDirectories: true });
+  // A restore must not run at a higher CPU priority than PostgreSQL.
+  resetPriority();
+  const server = await import("../server/mod.ts");
+  using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
+  let [printed, printing] = ["", Promise.resolve()];
+  const onProgress = (text: string): void => {
+    const step = text.replace(/\d %$/, "");
+    if (step !== printed) printing = printing.then(() => io.err(formatLines(text))).catch(() => {});
+    printed = step;
+  };
+  const print = (text: string): Promise<void> => printing.then(() => io.out(formatLines(text)));
+  try {
+    using client = new CtlClient({
+      addresses: [{ socket: config.api.socket }],
+      token: null,
+      clusterName,
+      tls: {},
+      timeoutMs: server.MAX_SCRIPT_MS,
+      shortTimeoutMs: timeout,
+      signal,
+      onRetry: (why) => Promise.resolve(onProgress(`${why}; retrying`)),
+    });
+    const options = {
+      ...request,
+      ...await askForOwnArchive(client, request.to),
+      ...archive !== null && { archive },
+      dir: directory,
+      isDryRun: request.dryRun,
+      signal,
+      onProgress,
+    };
+    if (load === null) {
+      await server.previewRestore(config, options, (open) => print(previewText(open)));
+      return EXIT.ok;
+    }
+    const lines = await server.rescueTable(config, {
+      ...options,
+      ...load,
+      database: database ?? load.into,
+      runOffered: () => client.call("POST /v1/rescue", { body: { database: load.into } }),
+    });
+    for (const line of lines) await print(line);
+    return EXIT.ok;
+  } catch (error) {
+    if (error instanceof server.RescueInDoubt) {
+      onProgress(error.message);
+      return EXIT.unknown;
+    }
+    onProgress(`Nothing was restored. ${signal.aborted ? "It was interrupted" : messageOf(error)}`);
+    return signal.aborted ? EXIT.interrupted : EXIT.failure;
+  } finally {
+    await printing;
+  }
+}
+
+export const PREVIEW_COMMANDS: readonly CliCommand[] = [
+  defineCommand({
+    path: "ctl backup restore",
+    summary: "Open a backup read-only beside the cluster",
+    about: [ABOUT_COPY],
+    examples: { "pgraft ctl backup restore before-migration": "See the database as that backup has it" },
+    options: COPY_OPTIONS,
+    args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
+    run: ({ options, args }, context) =>
+      rescue({ ...options, to: { kind: "name", name: args.backup }, beforeDrop: null, load: null }, context),
+  }),
+  defineCommand({
+    path: "ctl rescue",
+    summary: "Get a table back, or open a past second beside the cluster",
+    about: [
+      "With --into, the table is loaded into the running cluster in one transaction, under a new name if its own is " +
+      "taken. Without, the past state is opened read-only, and the cluster is not changed.",
+      ABOUT_COPY,
+    ],
+    examples: {
+      "pgraft ctl rescue --table orders --into shop": "Get a dropped table back",
+      "pgraft ctl rescue --table orders --into shop --time 14:05:30": "Get it as it was before a wrong UPDATE",
+      "pgraft ctl rescue --before-drop orders": "See all databases just before the DROP TABLE",
+    },
+    options: {
+      time: valueOption(
+        WANTED_STATE_TYPE,
+        `The state: ${WANTED_STATE_TYPE.allowed}; without a zone, this machine's applies`,
+      ),
+      beforeDrop: valueOption(TABLE_TYPE, "The state just before the last commit that dropped this table"),
+      table: valueOption(TABLE_TYPE, "The table to get back; by default as it was when it was dropped"),
+      into: valueOption(
+        textType("DATABASE"),
+        "The database that gets the table, and had it unless --database is given",
+      ),
+      ...COPY_OPTIONS,
+    },
+    run: ({ options: { time, table: named, into, ...options } }, context) => {
+      if (time && options.beforeDrop) throw usageFailure("Give either --time or --before-drop");
+      const table = named ?? options.beforeDrop;
+      if (!time && !table) throw usageFailure("Give --time, --before-drop, or --table with --into");
+      if (named && into === null) throw usageFailure("--table needs --into, the database that gets it");
+      if (!table && into !== null) throw usageFailure("--into needs --table");
+      return rescue({
+        ...options,
+        to: time?.(context.io.now()) ?? { kind: "latest" },
+        beforeDrop: time ? null : options.beforeDrop ?? table,
+        load: table && into !== null ? { table, into } : null,
+      }, context);
+    },
+  }),
+];
