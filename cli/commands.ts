@@ -4,6 +4,7 @@ import { type CliCommand, CommandNode } from "./command.ts";
 import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/access.ts";
 import { BACKUP_COMMANDS } from "./ctl/backup.ts";
+import { BACKUP_SETUP_COMMANDS } from "./ctl/backup_setup.ts";
 import { DEMOTE_COMMAND, FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./ctl/change_primary.ts";
 import { CONFIG_COMMANDS } from "./ctl/config.ts";
 import { FAILOVER_SETTING_COMMANDS, HBA_COMMANDS } from "./ctl/config_changes.ts";
@@ -107,6 +108,7 @@ const COMMANDS: readonly CliCommand[] = [
   FAILOVER_COMMAND,
   DRILL_COMMAND,
   ...BACKUP_COMMANDS,
+  ...BACKUP_SETUP_COMMANDS,
   ...PREVIEW_COMMANDS,
   CHANGE_COMMAND,
   ...FAILOVER_SETTING_COMMANDS,

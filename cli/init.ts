@@ -1,5 +1,6 @@
 import { dirname, join, resolve } from "node:path";
 import { formatHostPort, ipBytes, isLoopback, isUnspecified, parseHost, type ValueType } from "../base/mod.ts";
+import { BACKUP_SETTINGS } from "../server/backup/settings.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
 import type { InitializedNode } from "../server/members/init.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
@@ -67,6 +68,13 @@ async function askForCluster(ask: AskOperator, given: SettingTexts): Promise<Set
   if (isManaged.ok && !isManaged.value) return settings;
   const user = settings["postgresql.first_user"] ??= await ask("First user", firstUser.type, "app");
   settings["postgresql.first_database"] ??= await ask("First database", firstDatabase.type, user);
+  const target = settings["backup.target"] ??
+    await ask(
+      "Backup target (a shared directory or s3://BUCKET/PREFIX; empty for later)",
+      BACKUP_SETTINGS.target.type,
+      "",
+    );
+  if (target !== "") settings["backup.target"] = target;
   return settings;
 }
 
@@ -132,6 +140,16 @@ function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] 
   return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${shellWord(firstUserPasswordFile)}) psql ${shellWord(url)}`];
 }
 
+function backupLines({ backup: { target }, postgresql }: NodeConfig, ctl: string): string[] {
+  if (!postgresql.managed) return [];
+  if (target === null) return ["", `There are no backups yet: ${ctl} backup setup TARGET turns them on.`];
+  const more = target.startsWith("s3:") ? "; --s3-credentials FILE gives all of them the bucket's credentials" : "";
+  return [
+    "",
+    `Nodes that join get the backup target. ${ctl} backup setup ${shellWord(target)} checks it from each${more}.`,
+  ];
+}
+
 /** Tells the operator what to run next. */
 export function formatNextSteps(
   { config, configFile, tokens }: InitializedNode,
@@ -154,6 +172,7 @@ export function formatNextSteps(
       ...joins,
       "pgraft ctl join-token makes more.",
     ],
+    ...tokens.length === 0 ? [] : backupLines(config, `${sudo}pgraft ctl${flag}`),
     ...loginLines(config, sudo),
     "",
   ].join("\n");

@@ -1,4 +1,5 @@
 import { messageOf } from "../base/mod.ts";
+import { withBackupSetup } from "../server/platform/config/backup_setup.ts";
 import { type LoadConfigResult, loadConfiguration } from "../server/platform/config/load.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import {
@@ -95,7 +96,7 @@ export async function loadLocalConfig(
     runs: makesDirectories,
     withSecrets: false,
   });
-  if (loaded.ok) return loaded.config;
+  if (loaded.ok) return await withBackupSetup(loaded.config, loaded.sources);
   await context.io.err(formatCheckReport(loaded));
   throw usageFailure("Nothing was done");
 }

@@ -3,7 +3,7 @@
  *
  * @module
  */
-import { BACKUP_API } from "./backup/schemas.ts";
+import { BACKUP_API, BACKUP_SETUP_API } from "./backup/schemas.ts";
 import { HA_API } from "./ha/schemas.ts";
 import { HEALTH_API } from "./health/schemas.ts";
 import { KV_API } from "./kv/schemas.ts";
@@ -18,6 +18,7 @@ export const API = {
   ...HA_API,
   ...MEMBERS_API,
   ...BACKUP_API,
+  ...BACKUP_SETUP_API,
   ...ROUTER_API,
   ...HEALTH_API,
   ...KV_API,

@@ -6,6 +6,8 @@ import { ARCHIVE } from "./backup/member.ts";
 import { defineReachQuestion } from "./backup/reach.ts";
 import { backupRoutes, backupsToJson } from "./backup/routes.ts";
 import { BACKUP_METRICS } from "./backup/service.ts";
+import { backupSetupRoutes } from "./backup/setup.ts";
+import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
 import { patroniStatusRoutes } from "./compat/patroni_status.ts";
 import { ramdChangeRoutes } from "./compat/ramd_changes.ts";
@@ -69,6 +71,7 @@ export const STATE_PARTS: readonly StatePart[] = [
   SCHEDULE,
   USED_JOIN_TOKENS,
   ARCHIVE,
+  BACKUP_SETUP,
   KV,
   REPLICATED_LOG,
   SQL_QUEUE,
@@ -128,6 +131,7 @@ export class Node {
       ...configRoutes(ha),
       ...membershipRoutes(members),
       ...backupRoutes(ha),
+      ...backupSetupRoutes(ha),
       ...routerRoutes(routing),
       ...healthRoutes(health),
       ...clusterRoutes(ha, () => health.checked()),

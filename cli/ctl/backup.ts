@@ -33,7 +33,7 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
 }
 
 function* summaryLines({ health, warnings, archive, key, jobs }: BackupsJson): Generator<string> {
-  yield health?.text ?? "There are no backups: set target in [backup] on all data members";
+  yield health?.text ?? "There are no backups: turn them on with pgraft ctl backup setup TARGET";
   yield* [...health?.problems ?? [], ...warnings];
   if (!archive) return;
   yield `Archive ${archive.id} in ${archive.target}, up to ${archive.lsn}`;

@@ -173,9 +173,9 @@ export class CommandHandover {
 
   /** The former primary may have archived a file just before it went, and some commands refuse one that they have. */
   async #withdraw(copy: ServingCopy, file: OwedFile, { archived }: ArchiverStats): Promise<void> {
-    const { config, clock } = this.#member.node;
+    const { clock } = this.#member.node;
     // Without its mark only the backlog keeps a segment, and that may give an old one up before its next try.
-    const safeLsn = await this.#member.walEnd(copy) - config.backup.maxBacklogBytes / 2;
+    const safeLsn = await this.#member.walEnd(copy) - this.#member.settings.maxBacklogBytes / 2;
     if ((file.segment ?? Infinity) * copy.segmentBytes < safeLsn) return;
     await this.#markDone(file.name);
     if (archived > file.refusedAt) file.refusals += 1;

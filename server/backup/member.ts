@@ -22,10 +22,12 @@ import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../p
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { openEpochOf } from "../ha/state.ts";
+import { backupSettingsOf } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess } from "../platform/config/secret_file.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
+import { BACKUP_SETUP } from "./setup_state.ts";
 
 const KEY_BYTES = 32;
 export const KEY_ID_BYTES = 8;
@@ -57,7 +59,7 @@ export class BackupMember {
 
   /** `[backup]`, as it is in force on this member. */
   get settings(): NodeConfig["backup"] {
-    return this.node.config.backup;
+    return backupSettingsOf(this.node.config, this.node.state(BACKUP_SETUP));
   }
 
   state(): ArchiveState {

@@ -8,12 +8,14 @@ import {
   withKeys,
 } from "../../pg/archive/mod.ts";
 import type { ArchiveReach, MemberId } from "../../pg/cluster/mod.ts";
+import { backupSettingsOf } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { Question } from "../platform/peers/question.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
 import { ARCHIVE, readLocalKeys } from "./member.ts";
 import type { Protection } from "./seal.ts";
+import { BACKUP_SETUP } from "./setup_state.ts";
 import { accessTarget, openForRestore, openTarget } from "./target.ts";
 
 /** How long a forced failover or a recovery waits for the target to say what it has. */
@@ -26,7 +28,7 @@ async function readReach(
   signal: AbortSignal,
 ): Promise<ArchiveReach> {
   const settings = config.backup;
-  if (settings.target === null) throw new Error(`node ${config.node.id} has no target in [backup]`);
+  if (settings.target === null) throw new Error(`node ${config.node.id} has no backup target`);
   // A node that was down may get a newer key from its key file.
   const keys = withKeys(machine.get(ARCHIVE).keys, (await readLocalKeys(config)).given, true);
   using access = await accessTarget(settings.target, settings, signal);
@@ -74,7 +76,8 @@ export async function readArchiveReach(
 
 /** Returns a function that has a data member read the archive's reach. A witness has no target. */
 export function defineReachQuestion(node: LocalNode): (id: MemberId) => Promise<ArchiveReach | string | null> {
-  const read = (): ReturnType<typeof readArchiveReach> => readArchiveReach(node.config, node.machine);
+  const read = (): ReturnType<typeof readArchiveReach> =>
+    readArchiveReach({ ...node.config, backup: backupSettingsOf(node.config, node.state(BACKUP_SETUP)) }, node.machine);
   const question = new Question<null, ArchiveReach | string | null>(node, "archive_reach", read, {
     timeoutMs: REACH_TIMEOUT_MS + 2000,
   });

@@ -135,3 +135,43 @@ export const BACKUP_API = {
     response: BACKUP_JOB_RESPONSE,
   },
 } satisfies Contracts;
+
+const BACKUP_SETTINGS_RESPONSE = responseSchema("The backup settings that are in force on this node", {
+  settings: v.array(v.object({
+    key: v.string(),
+    value: v.string(),
+    source: described(
+      v.picklist(["setup", "file", "member", "default"]),
+      "The cluster's setup, this node's own configuration, another member's, or none",
+    ),
+  })),
+  has_s3_credentials: described(v.boolean(), "Whether the cluster keeps credentials; they are never shown"),
+});
+/** The backup settings, without secrets. */
+export type BackupSettingsJson = JsonOf<typeof BACKUP_SETTINGS_RESPONSE>;
+
+const CREDENTIAL = v.pipe(v.string(), v.regex(/^[!-~]{1,256}$/, "a credential has 1 to 256 characters, and no space"));
+
+const SETTINGS_CHANGE = v.strictObject({
+  settings: described(v.record(v.string(), v.string()), "Keys of [backup]; an empty target turns backups off"),
+  s3_credentials: v.optional(v.nullable(v.strictObject({ access_key_id: CREDENTIAL, secret_access_key: CREDENTIAL }))),
+});
+/** A change of the cluster's backup settings. */
+export type BackupSettingsChange = JsonOf<typeof SETTINGS_CHANGE>;
+
+export const BACKUP_SETUP_API = {
+  "GET /v1/backup-settings": { access: "read", summary: "The backup settings", response: BACKUP_SETTINGS_RESPONSE },
+  "PATCH /v1/backup-settings": {
+    isDryRun: (_body, query) => ["true", ""].includes(query.get("dry_run") ?? "false"),
+    access: "administer",
+    summary: "Change the backup settings of all nodes, after each has checked the target",
+    params: { dry_run: booleanParameter("Only check the change") },
+    body: SETTINGS_CHANGE,
+    response: responseSchema("The settings after the change", {
+      ...BACKUP_SETTINGS_RESPONSE.entries,
+      down: described(v.array(v.string()), "The members that are down, and get the change when they return"),
+    }),
+    isIdempotent: true,
+    isLong: true,
+  },
+} satisfies Contracts;

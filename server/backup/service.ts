@@ -18,6 +18,7 @@ import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mo
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { openEpochOf } from "../ha/state.ts";
+import { changedBackupTexts } from "../platform/config/backup_setup.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { CommandHandover } from "./archive_command.ts";
@@ -29,6 +30,7 @@ import { BackupMember, keepKeys, type ServingCopy } from "./member.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import type { BackupsJson } from "./schemas.ts";
+import { BACKUP_SETUP } from "./setup_state.ts";
 import { temporarySiteOf } from "./sites.ts";
 import { TargetCheck } from "./target_check.ts";
 
@@ -95,13 +97,21 @@ export class BackupService {
     };
     let keptKeys = NO_ARCHIVE.keys;
     let isClean = false;
+    // A target in this node's file is offered once, to the members whose files name none.
+    let isShared = config.backup.target === null;
     const steps: Record<string, Step> = {
       async keys(): Promise<void> {
         const { keys } = member.state();
         if (keys !== keptKeys) await keepKeys(config.node.dataDir, keys);
         keptKeys = keys;
       },
-      target: () => targets.run(),
+      async target(): Promise<void> {
+        if (!isShared) {
+          await ha.node.internal.propose(BACKUP_SETUP, { type: "inherit", texts: changedBackupTexts(config) });
+        }
+        isShared = true;
+        await targets.run();
+      },
       backlog: on("any", (copy) => backlog.keep(copy)),
       archive: on("primary", (copy) => manageArchive(member, copy)),
       upload: on("primary", (copy) => archiver.run(copy)),
@@ -234,12 +244,14 @@ export class BackupService {
     const { raft, machine } = this.#member.node;
     let state = this.#member.state();
     let epoch = openEpochOf(machine);
+    let setup = machine.get(BACKUP_SETUP);
     return raft.onChange(() => {
-      const [former, formerEpoch] = [state, epoch];
+      const [former, formerEpoch, formerSetup] = [state, epoch, setup];
+      setup = machine.get(BACKUP_SETUP);
       state = this.#member.state();
       epoch = openEpochOf(machine);
-      if (state === former && epoch === formerEpoch) return;
-      const wakesAll = !this.#isOn(former) || !this.#isOn(state);
+      if (state === former && epoch === formerEpoch && setup === formerSetup) return;
+      const wakesAll = setup !== formerSetup || !this.#isOn(former) || !this.#isOn(state);
       const hasNewJobs = state.archive?.jobs !== former.archive?.jobs ||
         state.archive?.missing !== former.archive?.missing;
       for (const [task, waker] of this.#wakers) {

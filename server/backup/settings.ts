@@ -67,7 +67,7 @@ export const BACKUP_SETTINGS = {
     key: "target",
     type: optionalType(TARGET_TYPE, "no backups"),
     default: "",
-    help: "Where backups go; the same on all data members",
+    help: "Where backups go, until pgraft ctl backup setup names a target for all nodes",
   }),
   encrypt: defineSetting({
     key: "encrypt",

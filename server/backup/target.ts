@@ -68,7 +68,7 @@ async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<ty
 /** The error for a target that had a marker. */
 export function markerIsGone(name: string): Error {
   return new Error(
-    `${name} no longer holds this cluster's archive. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or set another target in [backup] to begin anew`,
+    `${name} no longer holds this cluster's archive. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or begin anew with pgraft ctl backup off and pgraft ctl backup setup`,
   );
 }
 
@@ -115,6 +115,11 @@ function targetWith(
   };
 }
 
+/** The target breaks what pgraft relies on, so nothing may be stored there. */
+export class UnfitTarget extends Error {
+  override readonly name = "UnfitTarget";
+}
+
 /** Throws unless this node may write to a target, and the target refuses to overwrite. */
 export async function requireWritableTarget({ raw, name }: TargetAccess): Promise<void> {
   const key = `probes/${crypto.randomUUID()}`;
@@ -124,14 +129,20 @@ export async function requireWritableTarget({ raw, name }: TargetAccess): Promis
   const isListed = (await raw.list("probes")).some((one) => key === `probes/${one}`);
   await raw.remove(key);
   if (kept?.[0] === 2) {
-    throw new Error(`${name} overwrites existing objects: use a target with conditional puts (If-None-Match)`);
+    throw new UnfitTarget(`${name} overwrites existing objects: use a target with conditional puts (If-None-Match)`);
   }
   if (kept?.[0] !== 1 || !isListed) {
-    throw new Error(`${name} does not return and list what was just stored there: correct it, or use another target`);
+    throw new UnfitTarget(
+      `${name} does not return and list what was just stored there: correct it, or use another target`,
+    );
   }
 }
 
 /** Gives a target to a cluster, unless it has a marker by now. */
-export async function createTargetMarker(access: TargetAccess, cluster: string): Promise<void> {
-  await createJsonObject(access.raw, MARKER_KEY, { format: 1, id: crypto.randomUUID(), cluster });
+export async function createTargetMarker(
+  access: TargetAccess,
+  cluster: string,
+  id: string = crypto.randomUUID(),
+): Promise<void> {
+  await createJsonObject(access.raw, MARKER_KEY, { format: 1, id, cluster });
 }

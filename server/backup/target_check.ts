@@ -1,48 +1,147 @@
 import { messageOf } from "../../base/mod.ts";
-import { isEncrypting, type TargetReport, type WalArchive } from "../../pg/archive/mod.ts";
+import {
+  ArchiveDamage,
+  ARCHIVES_FOLDER,
+  type ArchiveState,
+  isEncrypting,
+  type TargetReport,
+  type WalArchive,
+} from "../../pg/archive/mod.ts";
+import { keepBackupSetup } from "../platform/config/backup_setup.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { archivingMembers, type BackupMember, changesForLocalKeys, type LocalKeys, readLocalKeys } from "./member.ts";
 import type { Protection } from "./seal.ts";
+import { BACKUP_SETUP, NO_BACKUP_SETUP } from "./setup_state.ts";
 import {
   accessTarget,
   type BackupTarget,
   createTargetMarker,
   markerIsGone,
+  openForRestore,
   openTarget,
   requireWritableTarget,
   type TargetAccess,
+  UnfitTarget,
 } from "./target.ts";
 
 const CHECK_INTERVAL_MS = { usable: 60_000, unusable: 2000 };
+/** A job goes on with the settings that it began with, so the ways to the target outlast this many changes. */
+const MAX_ACCESSES = 16;
 const LOG = logger("backup");
+
+/** Whether an object of an archive passes its proof. A directory that is not mounted has none. */
+async function holdsArchive(access: TargetAccess, id: string, protection: () => Protection): Promise<boolean> {
+  const { store } = openForRestore(access, protection);
+  const keys = [`${ARCHIVES_FOLDER}/${id}`];
+  for (const folder of [`${id}/history`, `${id}/catalog`]) {
+    keys.push(...(await store.list(folder)).map((name) => `${folder}/${name}`));
+  }
+  for (const key of keys) {
+    const content = await store.read(key).catch((error) =>
+      error instanceof ArchiveDamage ? null : Promise.reject(error)
+    );
+    if (content !== null) return true;
+  }
+  return false;
+}
+
+/**
+ * The marker that a target has, or has lost although the archive is there; null for a new target. It changes nothing.
+ *
+ * @throws {Error} If the target is another cluster's, or no longer has the archive.
+ */
+export async function expectedMarker(
+  access: TargetAccess,
+  cluster: string,
+  { archive, keys }: ArchiveState,
+): Promise<string | null> {
+  const { name } = access;
+  const protection = (): Protection => ({ keys, encrypts: false, waivers: null });
+  const target = await openTarget(access, protection);
+  if (target && target.cluster !== cluster) {
+    throw new Error(`${name} belongs to the cluster ${target.cluster}: give this one a directory or prefix of its own`);
+  }
+  if (archive?.target !== name) return target?.marker ?? null;
+  if (target ? target.marker === archive.marker : await holdsArchive(access, archive.id, protection)) {
+    return archive.marker;
+  }
+  throw markerIsGone(name);
+}
 
 /** A member's view of its target. */
 export class TargetCheck {
   readonly #member: BackupMember;
-  /** What this member's configuration asks of the cluster. */
-  readonly #wishes: Pick<TargetReport, "policy" | "encrypts">;
+  /** The last is in use. */
+  readonly #accesses: TargetAccess[] = [];
+  /** The cluster's settings at the last look. They are in the node's directory. */
+  #setup = NO_BACKUP_SETUP;
   #keys: LocalKeys = { kept: [], given: [] };
-  #access: TargetAccess | null = null;
+  /** It can be read. The report says whether it can be written too. */
   #target: BackupTarget | null = null;
   #report: TargetReport | null = null;
   #looking: Promise<void> | null = null;
-  #dueMs = -Infinity;
+  #lookedMs = -Infinity;
 
   constructor(member: BackupMember) {
-    const {
-      intervalMs,
-      startTimeMs,
-      fullIntervalMs,
-      testIntervalMs,
-      auditIntervalMs,
-      keepForMs,
-      keepFull,
-      keepMonthly,
-      encrypt,
-      keyFile,
-    } = member.node.config.backup;
     this.#member = member;
-    this.#wishes = {
+  }
+
+  /** Looks at the target if that is due, and tells the cluster of a change. */
+  async run(): Promise<void> {
+    const member = this.#member;
+    const { id } = member.node;
+    await this.#lookIfDue();
+    // Before the report, so that the primary makes a key only if no member brings one.
+    for (const change of changesForLocalKeys(member.state().keys, this.#keys)) await member.propose(change);
+    if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(this.#report)) return;
+    // A node that replays its log must not report on settings of the past.
+    await member.ha.confirm();
+    if (this.#isCurrent() && !this.#looking) await member.propose({ type: "target", member: id, report: this.#report });
+  }
+
+  /** Returns the target, even if it is full, or throws why this member does not reach the archive's. */
+  async require(archive: WalArchive): Promise<BackupTarget> {
+    if (this.#report === null || !this.#isCurrent()) await this.#lookIfDue();
+    if (this.#target?.marker === archive.marker) return this.#target;
+    throw new Error(
+      this.#report?.kind === "unusable"
+        ? this.#report.why
+        : `Node ${this.#member.node.id} has another target than ${archive.target}: give all members one with pgraft ctl backup setup`,
+    );
+  }
+
+  close(): void {
+    for (const access of this.#accesses) access[Symbol.dispose]();
+  }
+
+  #isCurrent(): boolean {
+    return this.#setup === this.#member.node.state(BACKUP_SETUP);
+  }
+
+  async #lookIfDue(): Promise<void> {
+    // An upload may fail because the marker is lost.
+    const isWell = this.#report?.kind === "usable" && !this.#member.state().archive?.trouble;
+    const dueMs = this.#lookedMs + CHECK_INTERVAL_MS[isWell ? "usable" : "unusable"];
+    if (this.#isCurrent() && this.#member.node.clock.nowMs() < dueMs) return;
+    await (this.#looking ??= this.#look().finally(() => this.#looking = null));
+  }
+
+  async #look(): Promise<void> {
+    const { settings, node } = this.#member;
+    const setup = node.state(BACKUP_SETUP);
+    if (setup !== this.#setup) await keepBackupSetup(node.config.node.dataDir, setup);
+    if (settings.target === null) this.#target = this.#report = null;
+    else this.#report = await this.#reportOn(settings.target, settings);
+    this.#setup = setup;
+    this.#lookedMs = node.clock.nowMs();
+  }
+
+  async #reportOn(target: string, settings: NodeConfig["backup"]): Promise<TargetReport> {
+    const { config, signal } = this.#member.node;
+    const { intervalMs, startTimeMs, fullIntervalMs, testIntervalMs, auditIntervalMs } = settings;
+    const { keepForMs, keepFull, keepMonthly, encrypt, keyFile } = settings;
+    const wishes = {
       policy: {
         intervalMs,
         startTimeMs,
@@ -55,80 +154,54 @@ export class TargetCheck {
       },
       encrypts: encrypt || keyFile !== null,
     };
-  }
-
-  /** Looks at the target if that is due, and tells the cluster of a change. */
-  async run(): Promise<void> {
-    const member = this.#member;
-    const { id } = member.node;
-    await this.#lookIfDue();
-    // Before the report, so that the primary makes a key only if no member brings one.
-    for (const change of changesForLocalKeys(member.state().keys, this.#keys)) await member.propose(change);
-    const report = this.#report;
-    if (JSON.stringify(member.state().targets[id] ?? null) === JSON.stringify(report)) return;
-    await member.propose({ type: "target", member: id, report });
-  }
-
-  /** Returns the target, or throws why this member does not reach the archive's. */
-  async require(archive: WalArchive): Promise<BackupTarget> {
-    if (this.#report === null) await this.#lookIfDue();
-    if (this.#target?.marker === archive.marker) return this.#target;
-    throw new Error(
-      this.#report?.kind === "unusable"
-        ? this.#report.why
-        : `Node ${this.#member.node.id} has another target than ${archive.target}: set the same in [backup] on all members`,
-    );
-  }
-
-  close(): void {
-    this.#access?.[Symbol.dispose]();
-  }
-
-  async #lookIfDue(): Promise<void> {
-    const { config: { backup: { target } }, clock } = this.#member.node;
-    if (target === null || clock.nowMs() < this.#dueMs) return;
-    await (this.#looking ??= this.#look(target).finally(() => this.#looking = null));
-  }
-
-  async #look(target: string): Promise<void> {
-    const { config, signal, clock } = this.#member.node;
+    let opened: BackupTarget | null = null;
     try {
       this.#keys = await readLocalKeys(config);
-      this.#access ??= await accessTarget(target, config.backup, signal);
-      const { marker } = this.#target = await this.#open(this.#access);
-      this.#report = { kind: "usable", target, ...this.#wishes, marker };
+      const access = await this.#access(target, settings);
+      opened = await this.#open(access, wishes.encrypts);
+      if (this.#report?.kind !== "usable" || this.#report.marker !== opened.marker) await requireWritableTarget(access);
+      this.#target = opened;
+      return { kind: "usable", target, ...wishes, marker: opened.marker };
     } catch (error) {
       signal.throwIfAborted();
       const why = messageOf(error);
       if (this.#report?.kind !== "unusable") LOG.error("The backup target can't be used", { why });
-      this.#target = null;
-      this.#report = { kind: "unusable", target, ...this.#wishes, why };
+      // Removals need no room, and are what makes room.
+      this.#target = error instanceof UnfitTarget ? null : opened;
+      return { kind: "unusable", target, ...wishes, why };
     }
-    this.#dueMs = clock.nowMs() + CHECK_INTERVAL_MS[this.#report.kind];
   }
 
-  async #open(access: TargetAccess): Promise<BackupTarget> {
+  async #access(target: string, settings: NodeConfig["backup"]): Promise<TargetAccess> {
+    const last = this.#accesses.at(-1);
+    if (last && JSON.stringify(last.settings) === JSON.stringify(settings)) return last;
+    const access = await accessTarget(target, settings, this.#member.node.signal);
+    if (this.#accesses.push(access) > MAX_ACCESSES) this.#accesses.shift()?.[Symbol.dispose]();
+    return access;
+  }
+
+  async #open(access: TargetAccess, encrypts: boolean): Promise<BackupTarget> {
     const member = this.#member;
     const { ha, node: { clusterName } } = member;
-    const { name } = access;
     const protection = (): Protection => ({
       keys: member.state().keys,
-      encrypts: this.#wishes.encrypts || isEncrypting(member.state(), archivingMembers(ha.state())),
+      encrypts: encrypts || isEncrypting(member.state(), archivingMembers(ha.state())),
       waivers: null,
     });
-    let target = await openTarget(access, protection);
-    if (target && target.cluster !== clusterName) {
-      throw new Error(
-        `${name} belongs to the cluster ${target.cluster}: give this one a directory or prefix of its own`,
-      );
+    const found = await openTarget(access, protection);
+    if (found?.cluster === clusterName && found.marker === member.state().archive?.marker) return found;
+    if (found === null) await ha.confirm();
+    const marker = await expectedMarker(access, clusterName, member.state());
+    if (found === null) {
+      if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
+      await requireWritableTarget(access);
+      await createTargetMarker(access, clusterName, marker ?? undefined);
+      if (marker === member.state().archive?.marker) {
+        LOG.warning("The backup target had lost its marker, which is written again");
+      }
     }
-    if (target === null) await ha.confirm();
-    const { archive } = member.state();
-    if (archive?.target === name && target?.marker !== archive.marker) throw markerIsGone(name);
-    if (this.#target === null) await requireWritableTarget(access);
-    if (target === null) await createTargetMarker(access, clusterName);
-    target ??= await openTarget(access, protection);
-    if (target?.cluster !== clusterName) throw markerIsGone(name);
+    const target = found ?? await openTarget(access, protection);
+    if (target?.cluster !== clusterName) throw markerIsGone(access.name);
     return target;
   }
 }

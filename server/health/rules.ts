@@ -463,7 +463,8 @@ export const RULES: readonly Rule[] = [{
       const meanwhile = code === "backup_upload" && primary
         ? `. ${nameOf(facts, primary.id)} uploads it, and the members keep it on their disks meanwhile`
         : "";
-      yield drafter(severity)(code, title, text + meanwhile, BACKUP_LIST, code === "backup_behind" ? WRITES_STOP : []);
+      const command = code === "backup_target" ? "pgraft ctl backup setup TARGET" : BACKUP_LIST;
+      yield drafter(severity)(code, title, text + meanwhile, command, code === "backup_behind" ? WRITES_STOP : []);
     }
     if (backupJob === null) return;
     yield notice(

@@ -5,6 +5,7 @@ import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../ha/schemas.ts";
+import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../platform/config/backup_setup.ts";
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
@@ -93,6 +94,8 @@ const MEMBER_FILES = [
   REMOVAL_FILE,
   BACKLOG_DIRECTORY,
   BACKUP_KEYS_FILE,
+  BACKUP_SETUP_FILE,
+  BACKUP_CREDENTIALS_FILE,
   RESTORED_FILE,
   RESTORED_KEYS_FILE,
 ];

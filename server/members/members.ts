@@ -3,6 +3,7 @@ import { type NodeId, RaftError } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { removeFromSyncRules } from "../ha/operator_requests.ts";
+import { withBackupSetup } from "../platform/config/backup_setup.ts";
 import {
   type CallDeadline,
   createCallDeadline,
@@ -75,9 +76,12 @@ export class Members {
       isForNewcomers: true,
     });
     this.#rotateKey = peers.define("renew_key", (limit: WithDeadline) => this.rotateKey(node.id, endOf(limit)));
-    this.#digests = new Question(node, "secret_digests", (salt: string) => digestSecrets(node.config, salt), {
-      timeoutMs: DIGESTS_TIMEOUT_MS,
-    });
+    this.#digests = new Question(
+      node,
+      "secret_digests",
+      async (salt: string) => digestSecrets(await withBackupSetup(node.config), salt),
+      { timeoutMs: DIGESTS_TIMEOUT_MS },
+    );
   }
 
   /** Reads the node's secret, and opens the peer port. */

@@ -29,7 +29,8 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
   backup_target: {
     path: ({ backup }) => backup.target === null ? null : backup.s3CredentialsFile ?? "",
     what: "the access to the backup target",
-    change: "Replace the S3 credentials and revoke the old ones, or shut the machine out of the directory or service",
+    change:
+      "Replace the S3 credentials with pgraft ctl backup setup and revoke the old ones, or shut the machine out of the directory or service",
   },
   backup_key: {
     path: ({ backup }) => backup.target === null ? null : backup.keyFile ?? "",

@@ -413,7 +413,7 @@ export function signalAction(kind, session) {
 async function readArchive() {
   const all = await call("GET /v1/backups");
   if (all.archive) return { ...all, archive: all.archive };
-  throw new Error(all.health?.problems[0] ?? "There is no backup target: set target in [backup] on all data members");
+  throw new Error(all.health?.problems[0] ?? "There is no backup target: run pgraft ctl backup setup TARGET");
 }
 
 /** @param {BodyFor<"POST /v1/backup-job">} body */

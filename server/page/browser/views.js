@@ -358,9 +358,9 @@ function archivePanel({ health, archive, key, jobs }) {
       "No backups are set up",
       null,
       quiet(
-        "Standbys repeat a DROP TABLE at once. To go back to any second, set this on all data members and restart pgraft:",
+        "Standbys repeat a DROP TABLE at once. To go back to any second, run this on any member. Nothing restarts:",
       ),
-      tag("pre", "[backup]\ntarget = s3://BUCKET/PREFIX"),
+      tag("pre", "pgraft ctl backup setup s3://BUCKET/PREFIX"),
       quiet("The target may also be a directory that all members share."),
     );
   }

@@ -1,6 +1,7 @@
 import { formatHostPort, type HostPort, invariant, isLoopback, isUnspecified, present } from "../../../base/mod.ts";
 import { POSTGRESQL_SETTINGS } from "../../ha/settings.ts";
 import { ROUTER_SETTINGS } from "../../router/settings.ts";
+import { withBackupSetup } from "./backup_setup.ts";
 import { crossCheckSettings } from "./cross_checks.ts";
 import { buildConfig, type NodeConfig } from "./node_config.ts";
 import { KNOWN_SETTINGS, settingName } from "./setting_names.ts";
@@ -199,6 +200,10 @@ export async function loadBackupSettings(
   }
   const [wrong] = values.errors;
   if (wrong) throw new Error(formatConfigProblem(wrong));
-  const { backup, node } = buildConfig(values);
+  const config = buildConfig(values);
+  // Any user may read an archive with a key of their own, also beside a node whose directory is closed to them.
+  const { backup, node } = await withBackupSetup(config, sourcesOf(values)).catch((error) =>
+    error instanceof Deno.errors.PermissionDenied ? config : Promise.reject(error)
+  );
   return { backup, dataDir: node.dataDir };
 }

@@ -100,6 +100,8 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/dry-run", { body: { kind: "restart" }, status: 200 }],
   ["POST /v1/schedule", { body: { kind: "restart", at_ms: Date.now() + 86_400_000 }, status: 201 }],
   ["POST /v1/drill", { body: {}, status: 409 }],
+  ["GET /v1/backup-settings", { status: 200 }],
+  ["PATCH /v1/backup-settings", { body: { settings: { keep_for: "30d" } }, status: 200 }],
   ["GET /v1/backups", { status: 200 }],
   ["DELETE /v1/backups/:backup", { path: "/v1/backups/a", status: 409 }],
   ["PUT /v1/backups/:backup/keep", { path: "/v1/backups/a/keep", body: { keep: true }, status: 409 }],

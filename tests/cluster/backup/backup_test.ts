@@ -59,6 +59,7 @@ async function refusesBadInput(cluster: PgCluster): Promise<void> {
   }
   assertMatch((await tryCtl(cluster, "backup delete whole --yes")).err, /builds on it/);
   assertMatch((await tryCtl(cluster, "backup create whole")).err, /named whole already/);
+  assertMatch((await tryCtl(cluster, `backup setup ${cluster.root}/absent --yes`)).err, /node3: .*mount it/);
 }
 
 async function testsItsFirstBackup(cluster: PgCluster): Promise<void> {

@@ -134,6 +134,7 @@ longTest("pgraft init asks on a terminal, and again after a wrong answer", async
         [/cluster \[pgraft_cluster\]:$/, "shop"],
         [/user \[app\]:$/, "clerk"],
         [/database \[clerk\]:$/, ""],
+        [/Backup target.*:$/, "s3://backups/shop"],
         [/Networks.*\[all\]:$/, "10.0.0.0/8, 127.0.0.0/8"],
         [/ended with 0$/, ""],
       ] as const
@@ -151,6 +152,7 @@ longTest("pgraft init asks on a terminal, and again after a wrong answer", async
     await Deno.readTextFile(config),
     /^name = shop$[^]*^first_database = clerk$[^]*hostssl all all 127.0.0.0\/8 /m,
   );
+  assertMatch(await Deno.readTextFile(config), /^target = s3:..backups.shop$/m);
 });
 
 Deno.test("pgraft init refuses, and writes nothing:", async (t) => {

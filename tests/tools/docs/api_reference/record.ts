@@ -218,8 +218,13 @@ async function recordBackups(): Promise<ApiExample[]> {
       "PUT",
     );
     const rotated = await recordCall(node, "/v1/backup-key", undefined, "POST");
+    const changed = await recordCall(node, "/v1/backup-settings", { settings: { keep_for: "30d" } }, "PATCH");
+    const settings = await recordCall(node, "/v1/backup-settings");
     return [
-      { ...listed, response: listed.response.replace(target.path, "/mnt/backups/shop") },
+      ...[listed, settings, changed].map((one) => ({
+        ...one,
+        response: one.response.replace(target.path, "/mnt/backups/shop"),
+      })),
       started,
       kept,
       deleted,

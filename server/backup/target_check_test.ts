@@ -1,0 +1,80 @@
+import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { readTextFileIfExists } from "../../base/mod.ts";
+import {
+  applyArchiveCommand,
+  type ArchiveCommand,
+  ARCHIVES_FOLDER,
+  type ArchiveState,
+  createJsonObject,
+  NO_ARCHIVE,
+  targetProblems,
+  type WalArchive,
+} from "../../pg/archive/mod.ts";
+import { sampleArchive } from "../../tests/kits/pg/archive/archive_kit.ts";
+import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
+import { idleNode } from "../../tests/kits/server/node_kit.ts";
+import type { LocalPostgres } from "../ha/local_postgres.ts";
+import { BackupMember, generateBackupKey } from "./member.ts";
+import { accessTarget, createTargetMarker } from "./target.ts";
+import { TargetCheck } from "./target_check.ts";
+
+const KEYS = [generateBackupKey()];
+
+/** A member that has just started, with an archive in a directory. */
+async function withArchive(
+  run: (check: TargetCheck, archive: WalArchive, problems: () => string) => Promise<void>,
+): Promise<void> {
+  const root = await Deno.makeTempDir({ prefix: "pgraft-target-" });
+  try {
+    const { local, sql } = await idleNode([`--backup-target=${root}`, "--cluster-name=shop"]);
+    using access = await accessTarget(root, local.config.backup, local.signal);
+    await createTargetMarker(access, "shop");
+    const archive = sampleArchive({ target: root, marker: (await openAsWriter(root, KEYS)).marker });
+    let state: ArchiveState = { ...NO_ARCHIVE, keys: KEYS, archive };
+    const ha = Object.assign(sql.context.ha, { confirm: () => Promise.resolve() });
+    const member = Object.assign(new BackupMember(ha, {} as LocalPostgres), {
+      state: () => state,
+      propose(command: ArchiveCommand): Promise<void> {
+        ({ state } = applyArchiveCommand(state, command, { index: 1, openEpoch: 2 }));
+        return Promise.resolve();
+      },
+    });
+    await run(new TargetCheck(member), archive, () => targetProblems(state, [local.id]).join());
+  } finally {
+    await Deno.remove(root, { recursive: true });
+  }
+}
+
+Deno.test("a lost marker is written again only if an object proves that the archive is there", async () => {
+  const cases: [(id: string) => string, boolean][] = [
+    [(id) => `${ARCHIVES_FOLDER}/${id}`, true],
+    [(id) => `${id}/history/00000002`, true],
+    [(id) => `${id}/catalog/1`, true],
+    [(id) => `${id}/catalog/1`, false],
+  ];
+  for (const [keyOf, isGenuine] of cases) {
+    await withArchive(async (check, { id, target, marker }, problems) => {
+      const writer = await openAsWriter(target, isGenuine ? KEYS : [generateBackupKey()]);
+      await createJsonObject(writer.store, keyOf(id), {});
+      await Deno.remove(`${target}/pgraft-target.json`);
+      await check.run();
+      assertMatch(problems(), isGenuine ? /^$/ : /no longer holds/);
+      assertEquals((await readTextFileIfExists(`${target}/pgraft-target.json`))?.includes(marker) ?? false, isGenuine);
+    });
+  }
+});
+
+Deno.test("a target that takes no object is reported, and can still be emptied", () =>
+  withArchive(async (check, archive, problems) => {
+    const { store } = await openAsWriter(archive.target, KEYS);
+    await createJsonObject(store, "old/part", {});
+    // No draft can be written from now on, not even by root.
+    await Deno.remove(`${archive.target}/.drafts`);
+    await Deno.writeTextFile(`${archive.target}/.drafts`, "");
+    await check.run();
+    assertMatch(problems(), /can't be used/);
+    const target = await check.require(archive);
+    await assertRejects(() => createJsonObject(target.store, "old/other", {}));
+    await target.store.remove("old/part");
+    assertEquals(await store.list("old"), []);
+  }));

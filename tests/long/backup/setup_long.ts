@@ -1,0 +1,165 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { listNames, pathExists } from "../../../base/mod.ts";
+import type { BackupsJson } from "../../../server/backup/schemas.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { RUN_PGRAFT, until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  flagsOfNode,
+  makeTestTarget,
+  onPrimary,
+  runWithNodeFlags,
+  type TestTarget,
+  untilBackups,
+  untilRestorable,
+} from "../../kits/postgres/backup_kit.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { PATIENT_FLAGS, runSteps } from "../../kits/postgres/scenario_kit.ts";
+import { startS3Server } from "../../kits/s3/mod.ts";
+
+async function assertRefused(cluster: PgCluster, line: string, said: RegExp, input = ""): Promise<void> {
+  const before = await runCtl(cluster, "backup settings");
+  const { code, err } = await tryCtl(cluster, `backup setup ${line} --yes`, input);
+  assert(code !== 0, line);
+  assertMatch(err, said);
+  assertEquals(await runCtl(cluster, "backup settings"), before);
+}
+
+function untilSound(cluster: PgCluster, target: string): Promise<BackupsJson> {
+  return untilBackups(
+    cluster,
+    `all members archive to ${target}`,
+    ({ archive, health }) => archive?.target === target && health?.problems.length === 0,
+  );
+}
+
+async function refusesWhatCannotWork(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+  await assertRefused(cluster, `${root}/absent`, /Nothing was changed\. node1: .*mount it.*node2: /);
+  await assertRefused(cluster, "exec:/bin/true", /node1: Its own file does not name/);
+  await assertRefused(cluster, `${path} --keep-for soon`, /--keep-for is "soon"; allowed/);
+  await assertRefused(cluster, "''", /TARGET must be/);
+  await runCtl(cluster, `backup setup ${path} --dry-run`);
+  assertEquals((await Array.fromAsync(Deno.readDir(path))).filter(({ isFile }) => isFile), []);
+  assertEquals(await listNames(join(path, "probes")), []);
+  assertMatch(await runCtl(cluster, "backup list"), /There are no backups: .*backup setup/);
+}
+
+async function setsUp(cluster: PgCluster, { path }: TestTarget): Promise<void> {
+  const { agent } = cluster.node(2);
+  await runCtl(cluster, "backup setup --test-interval 0");
+  assertMatch(
+    await runBesideNode(agent, docBlock("docs/backup.md#setup", { "/mnt/backups/shop": path })),
+    /Backups go to/,
+  );
+  await untilSound(cluster, path);
+  assertMatch(
+    await runBesideNode(agent, docBlock("docs/backup.md#settings")),
+    /^keep_for +30d +ctl backup setup$/m,
+  );
+  await untilRestorable(cluster);
+  assertMatch(
+    await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl rescue --time latest --dry-run"),
+    /Backup /,
+  );
+}
+
+async function namesAMemberThatIsDown(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+  const node = await cluster.add(3);
+  await cluster.settled();
+  await untilSound(cluster, path);
+  assertMatch(await runBesideNode(node.agent, "pgraft ctl backup settings"), /^keep_for +30d/m);
+  await node.kill();
+  await assertRefused(cluster, root, /node3 does not answer/);
+  assertMatch(await runCtl(cluster, `backup setup ${path}`), /node3 is down/);
+}
+
+async function mendsTheMarker(cluster: PgCluster, { path }: TestTarget): Promise<void> {
+  const file = join(path, "pgraft-target.json");
+  const marker = await Deno.readTextFile(file);
+  await Deno.remove(file);
+  await onPrimary(cluster, "create table later ()");
+  await untilRestorable(cluster);
+  await until(async () => assertEquals(await Deno.readTextFile(file), marker), {
+    what: "the marker is back",
+    timeoutMs: BACKUP_WAIT_MS,
+  });
+}
+
+async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void> {
+  const { archive } = await untilRestorable(cluster);
+  await runBesideNode(cluster.node(1).agent, docBlock("docs/backup.md#off", { "backup off": "backup off --yes" }));
+  await untilBackups(cluster, "backups are off", ({ archive, health }) => archive === null && health === null);
+  assert(await pathExists(join(path, "archives", archive?.id ?? "none")));
+  cluster.node(3).restart();
+  await cluster.settled();
+}
+
+async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): Promise<void> {
+  await using s3 = await startS3Server();
+  const file = join(root, "credentials");
+  const withSecret = (secret: string): string =>
+    `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${secret}\n`;
+  const bucket = `s3://${s3.bucket}/shop`;
+  const where = `--s3-endpoint ${s3.directEndpoint} --s3-region ${s3.region}`;
+  await runCtl(cluster, `backup setup ${path}`);
+
+  await assertRefused(
+    cluster,
+    `${bucket} ${where} --s3-credentials -`,
+    /node3: .*check aws_secret_access_key/,
+    withSecret("hunter2"),
+  );
+  await Deno.writeTextFile(file, withSecret(s3.secretAccessKey));
+  await runBesideNode(
+    cluster.node(1).agent,
+    docBlock("docs/backup.md#setup-s3", {
+      "s3://backups/shop": bucket,
+      "--s3-region eu-west-1": `${where} --yes`,
+      "/root/s3-credentials": file,
+    }),
+  );
+  await untilSound(cluster, bucket);
+  await untilRestorable(cluster);
+  await runWithNodeFlags(flagsOfNode(cluster.node(2)), "pgraft ctl rescue --time latest --dry-run");
+  const shown = [await runCtl(cluster, "backup settings --json"), await runCtl(cluster, "report -"), cluster.output()];
+  assertEquals(shown.filter((text) => text.includes(s3.secretAccessKey)), []);
+}
+
+Deno.test("backups are set up for the whole cluster", async (t) => {
+  await using target = await makeTestTarget();
+  await withPgCluster({ size: 2, flags: PATIENT_FLAGS }, (cluster) =>
+    runSteps(t, cluster, [
+      ["a refused setup changes nothing", () => refusesWhatCannotWork(cluster, target)],
+      ["one command turns backups on, and local commands find the target", () => setsUp(cluster, target)],
+      [
+        "a node that joins has the target, and one that is down is named",
+        () => namesAMemberThatIsDown(cluster, target),
+      ],
+      ["a lost marker is written again", () => mendsTheMarker(cluster, target)],
+      ["backups are turned off while a member is down", () => turnsOff(cluster, target)],
+      ["the archive moves to a bucket, whose credentials stay secret", () => movesToABucket(cluster, target), "minio"],
+    ]));
+});
+
+Deno.test("a directory that the members do not share is refused", async () => {
+  await using target = await makeTestTarget();
+  // Each node runs in a directory of its own, so this one path leads to two places.
+  const script = 'cd "$(mktemp -d -p "$0")" && chmod 777 . && exec "$@"';
+  const command = ["sh", "-c", script, target.root, Deno.execPath(), ...RUN_PGRAFT];
+  await withPgCluster(
+    { size: 2, flags: PATIENT_FLAGS, command },
+    (cluster) => assertRefused(cluster, "/proc/self/cwd", /node\d: It does not see what another member has stored/),
+  );
+});
+
+Deno.test("a target in the first node's file reaches a node that has none", async () => {
+  await using target = await makeTestTarget();
+  const flags = { ...target.flags, "backup-test-interval": "0" };
+  await withPgCluster({ size: 2, flags: PATIENT_FLAGS, flagsOf: (id) => id === 1 ? flags : {} }, async (cluster) => {
+    await untilSound(cluster, target.path);
+    assertMatch(await runBesideNode(cluster.node(2).agent, "pgraft ctl backup settings"), /^target .* another member/m);
+  });
+});
