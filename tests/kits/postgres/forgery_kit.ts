@@ -40,5 +40,13 @@ export async function forgeObject(
     kind === "manifest" ? new TextEncoder().encode(`${new TextDecoder().decode(content)} `) : content,
   );
   await giveToNodes(path);
-  return { name, [Symbol.asyncDispose]: () => Deno.writeFile(path, stored) };
+  // A manifest's copy would be read in its place.
+  if (kind === "manifest") await Deno.rename(`${path}.copy`, `${path}.hidden`);
+  return {
+    name,
+    async [Symbol.asyncDispose](): Promise<void> {
+      await Deno.writeFile(path, stored);
+      if (kind === "manifest") await Deno.rename(`${path}.hidden`, `${path}.copy`);
+    },
+  };
 }
