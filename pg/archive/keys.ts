@@ -133,6 +133,11 @@ export class ArchiveDamage extends Error {
   override readonly name = "ArchiveDamage";
 }
 
+/** The target does not answer now, and another try may work. A refusal, as for wrong credentials, is a plain error. */
+export class TargetAway extends Error {
+  override readonly name = "TargetAway";
+}
+
 /** Reads an object that must exist. */
 export async function readObject(store: ObjectStore, key: string): Promise<Bytes> {
   const bytes = await store.read(key);

@@ -5,6 +5,7 @@
  */
 export * from "./base_backup.ts";
 export * from "./manifest.ts";
+export * from "./patience.ts";
 export * from "./recovery.ts";
 export * from "./temporary_server.ts";
 export * from "./unpack.ts";

@@ -12,7 +12,15 @@ import {
   type SegmentRead,
   timelineOfSegment,
 } from "../archive/mod.ts";
-import { historyFileName, requireLsn, segmentOf, segmentOfName, walSegmentName } from "../instance/mod.ts";
+import {
+  historyFileName,
+  type Instance,
+  requireLsn,
+  segmentOf,
+  segmentOfName,
+  walSegmentName,
+} from "../instance/mod.ts";
+import { countUnpacked } from "./journal.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
 import { startTemporaryServer, type TemporaryServerSite } from "./temporary_server.ts";
 import { readPlannedManifest, requireRestoreRoom, type RestoreSite, syncRestoredData, unpackBackup } from "./unpack.ts";
@@ -119,6 +127,25 @@ export async function restoreDatabase(
       throw new ArchiveDamage(`PostgreSQL could not recover backup ${plan.backup.id}: ${result}`);
     }
     if (isAtEnd) stop = { kind: "latest" };
+  }
+}
+
+/** Lets `fill` restore a node's data. A run that ends while it unpacks leaves its files, and the next goes on there. */
+export async function installRestore(
+  data: Instance["data"],
+  plan: RestorePlan,
+  site: Pick<RestoreSite, "onProgress">,
+  fill: (dataDir: string) => Promise<RecoveredState>,
+): Promise<RecoveredState> {
+  const canGoOn = async (): Promise<boolean> => await countUnpacked(plan, data.staging) > 0;
+  if (await canGoOn()) site.onProgress(`Going on with the files that an earlier restore has left in ${data.staging}`);
+  try {
+    return await data.install(fill, canGoOn);
+  } catch (error) {
+    if (await canGoOn()) {
+      site.onProgress(`The unpacked files stay in ${data.staging}, and the same command goes on there`);
+    }
+    throw error;
   }
 }
 

@@ -1,6 +1,6 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
-import { forEachInParallel, numbersBetween, readFully } from "../../base/mod.ts";
-import { ArchiveDamage, backupKeys, readObject, type RestorePlan } from "../archive/mod.ts";
+import { forEachInParallel, nullIfMissing, numbersBetween, readFully } from "../../base/mod.ts";
+import { ArchiveDamage, backupKeys, readObject, type RestorePlan, TargetAway } from "../archive/mod.ts";
 import {
   type Binaries,
   type FilePieces,
@@ -14,6 +14,7 @@ import {
   totalBytesOf,
   writePieces,
 } from "../instance/mod.ts";
+import { countUnpacked, UnpackJournal } from "./journal.ts";
 import { type BackupManifest, type BackupProgress, decodePart, percentOf, readManifest } from "./manifest.ts";
 import { DATA_PAGE_BYTES, firstCheckedBlock, hasValidChecksum } from "./pages.ts";
 
@@ -62,8 +63,10 @@ export async function checkRestoreSite({ major, files }: BackupManifest, site: R
       `The backup is of PostgreSQL ${major}, and ${binaries.dir} has ${binaries.version}: install ${major}, and name it with bin_dir in [postgresql]`,
     );
   }
-  const here = files.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/"));
-  await requireRestoreRoom(site, totalBytesOf(here));
+  const bytesHere = (all: BackupManifest["files"]): number =>
+    totalBytesOf(all.filter(({ path }) => purpose === "temporary" || !path.startsWith("pg_tblspc/")));
+  // What an earlier restore has left is either used or removed.
+  await requireRestoreRoom(site, bytesHere(files) - bytesHere((await listBackup(site.dataDir)).files));
 }
 
 async function placeTablespace({ dataDir, purpose }: RestoreSite, { path, location }: Tablespace): Promise<string> {
@@ -82,29 +85,52 @@ function wantedPieces(part: Uint8Array, sizes: ReadonlyMap<string, number>): Ite
   return Map.groupBy(wanted, ({ path }) => path);
 }
 
-/** Writes the files of a plan's backup into an empty directory, with its `backup_label`. */
-export async function unpackBackup(
-  { store, chain }: RestorePlan,
-  manifest: BackupManifest,
-  site: RestoreSite,
-): Promise<void> {
+/** Somebody may have removed files between two runs, as in a tablespace's directory. */
+async function requireWholeFiles(dataDir: string, { files }: BackupManifest): Promise<void> {
+  for (const { path, bytes } of files) {
+    if ((await nullIfMissing(Deno.stat(join(dataDir, path))))?.size === bytes) continue;
+    throw new Error(`${join(dataDir, path)} was changed since the earlier restore: run this again, and it begins anew`);
+  }
+}
+
+/**
+ * Writes the files of a plan's backup, with its `backup_label`. The directory must be empty, unless
+ * {@linkcode countUnpacked} finds parts in it.
+ */
+export async function unpackBackup(plan: RestorePlan, manifest: BackupManifest, site: RestoreSite): Promise<void> {
+  const { store, chain } = plan;
   const { dataDir, signal } = site;
   await checkRestoreSite(manifest, site);
-  await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(site, tablespace));
   const isDurable = site.purpose === "node";
+  const kept = await countUnpacked(plan, dataDir);
+  if (kept === 0) await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(site, tablespace));
+  const journal = isDurable ? new UnpackJournal(plan, dataDir, kept, manifest.directories) : null;
   const sizes = new Map(manifest.files.map(({ path, bytes }) => [path, bytes]));
-  for (const backup of chain) {
-    const { id } = backup;
-    const keys = backupKeys(id);
-    const { parts } = await readManifest(store, backup);
-    await forEachInParallel(numbersBetween(0, parts), MAX_DOWNLOADS, async (number) => {
-      signal.throwIfAborted();
-      site.onProgress(`Unpacking ${id}, ${percentOf(number, parts)}`);
-      await requireRestoreRoom(site, 0);
-      await writePieces(dataDir, wantedPieces(await readObject(store, keys.part(number)), sizes), isDurable);
-    });
+  let first = 0;
+  try {
+    for (const backup of chain) {
+      const { id } = backup;
+      const keys = backupKeys(id);
+      const { parts } = await readManifest(store, backup);
+      await forEachInParallel(numbersBetween(Math.max(0, kept - first), parts), MAX_DOWNLOADS, async (number) => {
+        signal.throwIfAborted();
+        site.onProgress(`Unpacking ${id}, ${percentOf(number, parts)}`);
+        await requireRestoreRoom(site, 0);
+        const files = [...wantedPieces(await readObject(store, keys.part(number)), sizes)];
+        await writePieces(dataDir, files, isDurable);
+        await journal?.add(first + number, files.map(([path]) => path));
+      });
+      first += parts;
+    }
+  } catch (error) {
+    // Any other error may be the disk's, and then what was written since the last save is in doubt.
+    const isDiskSound = signal.aborted || [TargetAway, ArchiveDamage, NoRoom].some((kind) => error instanceof kind);
+    if (isDiskSound) await journal?.save().catch(() => {});
+    throw error;
   }
+  await journal?.remove();
   await writePieces(dataDir, manifest.files.flatMap(({ path, bytes }) => bytes === 0 ? [[path, []]] : []), isDurable);
+  if (kept > 0) await requireWholeFiles(dataDir, manifest);
   await Deno.writeTextFile(join(dataDir, "backup_label"), manifest.label, { mode: 0o600 });
 }
 

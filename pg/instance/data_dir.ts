@@ -219,8 +219,11 @@ export class DataDir {
     }
   }
 
-  /** Runs `fill` in the staging directory, then renames that to the data directory, which must be empty. */
-  async install<T>(fill: (staging: string) => Promise<T>): Promise<T> {
+  /**
+   * Runs `fill` in the staging directory, then renames that to the data directory, which must be empty. What a failed
+   * run has left is removed, unless `canGoOn` says that the next one can use it.
+   */
+  async install<T>(fill: (staging: string) => Promise<T>, canGoOn?: () => Promise<boolean>): Promise<T> {
     const state = await this.inspect();
     if (state.kind !== "empty") {
       throw new InstanceError(
@@ -230,13 +233,13 @@ export class DataDir {
           : `"${this.path}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
       );
     }
-    await this.clearStaging();
+    if (!await canGoOn?.()) await this.clearStaging();
     try {
       const result = await fill(this.staging);
       await renameDurably(this.staging, this.path);
       return result;
     } finally {
-      await this.clearStaging();
+      if (!await canGoOn?.()) await this.clearStaging();
     }
   }
 

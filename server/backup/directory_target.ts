@@ -14,7 +14,7 @@ import {
   writeAll,
   writeBytes,
 } from "../../base/mod.ts";
-import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
+import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 
 const TIMEOUT_MS = 60_000;
 /** Objects are written here, and linked to their keys when they are whole. */
@@ -23,6 +23,8 @@ const DRAFT_LIFETIME_MS = 3_600_000;
 /** The most that a target may send for one object or listing. */
 export const MAX_TRANSFER_BYTES = 80 * 1024 * 1024;
 const SLOWEST_BYTES_PER_MS = 64;
+/** What a network file system gives while its server is away: ENOENT, EIO, ENOTCONN, ETIMEDOUT, EHOSTDOWN, ESTALE. */
+const AWAY = /does not answer|\(os error (2|5|107|110|112|116)\)/;
 
 /**
  * Runs a function with a path that leads to a folder of the target and nowhere else, even while somebody replaces that
@@ -130,7 +132,10 @@ export function createDirectoryStore(root: string, signal: AbortSignal): ObjectS
       signal.throwIfAborted();
       // The rest names a draft, and would make each failure look new.
       const [why] = messageOf(error).split(" (os error");
-      throw new Error(`The directory ${root} can't be used (${why}): ${adviceFor(error)}`, { cause: error });
+      throw new (AWAY.test(messageOf(error)) ? TargetAway : Error)(
+        `The directory ${root} can't be used (${why}): ${adviceFor(error)}`,
+        { cause: error },
+      );
     }
   };
   return {

@@ -30,6 +30,7 @@ import {
   type BackupProgress,
   copyBaseBackup,
   NoRoom,
+  type Patience,
   percentOf,
   readPlannedManifest,
   removeTemporaryCopy,
@@ -259,11 +260,11 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
   const { member, job: { id, task } } = given;
   const abort = new AbortController();
   let [text, reported] = ["", ""];
-  const work: Work = {
-    ...given,
+  const patience: Patience = {
     signal: AbortSignal.any([member.node.signal, abort.signal]),
     onProgress: (now) => text = now,
   };
+  const work: Work = { ...given, ...patience, target: given.target.patient(patience) };
   const running = task.kind === "test" ? testRestore(work, task) : makeBackup(work, task);
   const settled = Promise.allSettled([running]);
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {

@@ -9,7 +9,7 @@ import {
   withNormalPriority,
   withTimeout,
 } from "../../base/mod.ts";
-import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
+import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { readTransfer, slowestTransferMs } from "./directory_target.ts";
 
 /** "The key is taken" for put, and "no such key" otherwise. Shells, signals, curl, rsync and ssh use other codes. */
@@ -109,7 +109,9 @@ async function run(target: Target, call: Call): Promise<Bytes | null> {
   } catch (error) {
     signal.throwIfAborted();
     // The rest names the temporary file, and would make each failure look new.
-    throw errorOf(target, verb, messageOf(error).replace(/ \(os error.*/s, ""), advice);
+    const failure = errorOf(target, verb, messageOf(error).replace(/ \(os error.*/s, ""), advice);
+    // A shell has these codes for a program that it can't run. Of other failures it is not known whether they last.
+    throw /^exit code 12[67]\b/.test(messageOf(error)) ? failure : new TargetAway(failure.message);
   } finally {
     if (file !== null) await removeIfThere(file);
   }

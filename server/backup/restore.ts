@@ -12,10 +12,10 @@ import { ArchiveDamage, type BackupKey, type RestorePlan, withKeys } from "../..
 import {
   type BackupManifest,
   checkRestoreSite,
+  installRestore,
   readPlannedManifest,
   type RecoveredState,
   removeTemporaryCopy,
-  restoreDatabase,
   type TemporaryServerSite,
 } from "../../pg/backup/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
@@ -67,7 +67,7 @@ export async function prepare(
   const { kept, given } = await readLocalKeys(config);
   const keys = withKeys(kept, given, true);
   const { plan, notes } = await findRestorePlan(
-    stack.use(await accessTarget(backup.target, backup, signal)),
+    stack.use(await accessTarget(backup.target, backup, signal, onProgress)),
     keys,
     choice,
   );
@@ -240,7 +240,7 @@ export async function restoreLocalNode(config: NodeConfig, founding: FoundingOpt
   using stack = new DisposableStack();
   const prepared = await prepare(config, options, stack);
   const { plan, manifest, instance } = prepared;
-  const site = { ...prepared.site, purpose: "node" } as const;
+  const site = { ...prepared.site, purpose: "node", dataDir: instance.data.staging } as const;
   if (manifest.superuser !== postgresql.superuser) {
     throw new Error(`The backup's superuser is ${manifest.superuser}: set superuser in [postgresql] to that`);
   }
@@ -257,7 +257,7 @@ export async function restoreLocalNode(config: NodeConfig, founding: FoundingOpt
   await refuseUsedNode(config);
   await keepKeys(node.dataDir, prepared.keys);
   await markRestored(config, restored.cluster, keyValues.commands);
-  const reached = await instance.data.install(async (dataDir) => {
+  const reached = await installRestore(instance.data, plan, site, async (dataDir) => {
     const state = await restoreDatabase(plan, manifest, { ...site, dataDir });
     // Members that still have their data may have been started together with this one.
     if (isIfEmpty) await refuseRunningMembers(config, true);

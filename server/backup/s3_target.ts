@@ -1,6 +1,6 @@
 import { createHash, createHmac } from "node:crypto";
 import { backoffMs, type Clock, pause, systemClock, tlsErrorCodeOf, withDeadline } from "../../base/mod.ts";
-import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
+import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { MAX_TRANSFER_BYTES, readTransfer, slowestTransferMs } from "./directory_target.ts";
@@ -356,8 +356,10 @@ export function parseS3Credentials(text: string): S3Credentials {
   };
 }
 
-function errorOf({ bucket, base }: S3Session, { why, advice }: S3Failure): Error {
-  return new Error(`The bucket ${bucket} at ${base.origin} can't be used (${why}): ${advice}`);
+function errorOf({ bucket, base }: S3Session, { kind, why, advice }: S3Failure): Error {
+  return new (kind === "final" ? Error : TargetAway)(
+    `The bucket ${bucket} at ${base.origin} can't be used (${why}): ${advice}`,
+  );
 }
 
 /**

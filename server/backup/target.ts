@@ -1,6 +1,7 @@
 import * as v from "valibot";
 import { forEachInParallel } from "../../base/mod.ts";
 import { ArchiveDamage, createJsonObject, type ObjectStore, readObject, storeOfArchive } from "../../pg/archive/mod.ts";
+import { type BackupProgress, type Patience, withPatience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { type Protection, Sealer, withEncoding } from "./seal.ts";
@@ -19,6 +20,8 @@ export interface TargetAccess extends Disposable {
   readonly settings: NodeConfig["backup"];
   /** The objects as they are stored. */
   readonly raw: ObjectStore;
+  /** Unless null, calls wait for a target that goes away after its marker has been read. */
+  readonly patience: Patience | null;
 }
 
 /** A target whose marker has been read. */
@@ -33,23 +36,30 @@ export interface BackupTarget {
   verify(archive: string, keys: readonly string[], signal: AbortSignal): Promise<Map<string, string>>;
   /** Throws unless the marker is still there. An unmounted directory takes files too. */
   confirm(): Promise<void>;
+  /** The same target for long work, whose calls wait while it is away. */
+  patient(patience: Patience): BackupTarget;
 }
 
-/** Prepares the way to a target, and loads the code for its kind. The signal ends all its calls. */
+/**
+ * Prepares the way to a target, and loads the code for its kind. The signal ends all its calls. With `onProgress` it is
+ * for long work, which waits while the target is away.
+ */
 export async function accessTarget(
   name: string,
   settings: NodeConfig["backup"],
   signal: AbortSignal,
+  onProgress?: BackupProgress,
 ): Promise<TargetAccess> {
+  const patience = onProgress ? { signal, onProgress } : null;
   if (name.startsWith("s3:")) {
     const { openS3Target } = await import("./s3_target.ts");
     const raw = await openS3Target(name, settings, signal);
-    return { name, settings, raw, [Symbol.dispose]: raw[Symbol.dispose] };
+    return { name, settings, raw, patience, [Symbol.dispose]: raw[Symbol.dispose] };
   }
   const raw = name.startsWith("/")
     ? createDirectoryStore(name, signal)
     : (await import("./program_target.ts")).createProgramStore(name.slice("exec:".length), signal);
-  return { name, settings, raw, [Symbol.dispose]: () => {} };
+  return { name, settings, raw, patience, [Symbol.dispose]: () => {} };
 }
 
 async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
@@ -85,7 +95,8 @@ function targetWith(
   access: TargetAccess,
   protection: () => Protection,
 ): BackupTarget {
-  const { name, raw, settings: { compress } } = access;
+  const { name, patience, settings: { compress } } = access;
+  const raw = patience ? withPatience(access.raw, patience) : access.raw;
   const { id, cluster } = marker;
   const sealer = new Sealer(protection);
   return {
@@ -95,9 +106,11 @@ function targetWith(
     archive: (archive, onStored) => storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive),
     async verify(archive, keys, signal): Promise<Map<string, string>> {
       const damaged = new Map<string, string>();
+      const onProgress = patience?.onProgress ?? (() => {});
+      const store = targetWith(marker, { ...access, patience: { signal, onProgress } }, protection).archive(archive);
       await forEachInParallel(keys, MAX_READS, async (key) => {
         signal.throwIfAborted();
-        await readObject(storeOfArchive(withEncoding(raw, { compress, sealer }), archive), key).catch((error) => {
+        await readObject(store, key).catch((error) => {
           if (!(error instanceof ArchiveDamage)) throw error;
           damaged.set(key, error.message);
         });
@@ -105,8 +118,9 @@ function targetWith(
       return damaged;
     },
     async confirm(): Promise<void> {
-      if ((await readMarker(access))?.id !== marker.id) throw markerIsGone(name);
+      if ((await readMarker({ ...access, raw }))?.id !== marker.id) throw markerIsGone(name);
     },
+    patient: (patience) => targetWith(marker, { ...access, patience }, protection),
   };
 }
 
