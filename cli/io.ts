@@ -244,3 +244,19 @@ export function compact<T>(items: readonly (T | false | null | undefined)[]): T[
 export function quoteShell(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`;
 }
+
+const BAR_CHARACTERS = 20;
+const PROGRESS_END = /, (\d+) %(, [^,]+ left)?$/;
+
+/** What tells a progress text from the one before it: a line is printed for each 10 %. */
+export function progressStep(text: string): string {
+  return text.replace(/\d %(, [^,]+ left)?$/, "");
+}
+
+/** Draws a bar into a text such as `Copying, 42 %, 3 min left`. */
+export function withProgressBar(text: string): string {
+  return text.replace(PROGRESS_END, (_all, percent, left = "") => {
+    const bar = "#".repeat(Math.floor(Number(percent) * BAR_CHARACTERS / 100)).padEnd(BAR_CHARACTERS, "-");
+    return ` [${bar}] ${percent} %${left}`;
+  });
+}

@@ -17,6 +17,10 @@ const RAMCTRL_CODES = new Map<FailureKind | number, number>([["not_found", 3], [
 ], [EXIT.noLeader, 7]]);
 
 async function runLine({ program, args }: Invocation, io: Io): Outcome {
+  if (args[0] === "backup-worker") {
+    const { runBackupWorker } = await import("../server/backup/worker.ts");
+    return await runBackupWorker();
+  }
   const root = buildCommandTree();
   if (program === "ramd") {
     const { runRamd } = await import("./ramd.ts");

@@ -19,7 +19,16 @@ import {
 import { parseTimestamp, timeOfDay } from "./ctl/schedule.ts";
 import { CONFIRM_OPTIONS, CTL_OPTIONS } from "./ctl/session.ts";
 import { MACHINE_TYPE } from "./init.ts";
-import { CommandFailure, EXIT, formatLines, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import {
+  CommandFailure,
+  EXIT,
+  formatLines,
+  listenForInterrupt,
+  progressStep,
+  TERMINAL_SIGNALS,
+  usageFailure,
+  withProgressBar,
+} from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS } from "./node_flags.ts";
 import { type NodeRequest, restoreNode } from "./restore_node.ts";
 
@@ -76,8 +85,8 @@ async function restore(
   using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
   let [printed, printing] = ["", Promise.resolve()];
   const onProgress = (text: string): void => {
-    const step = text.replace(/\d %$/, "");
-    if (step !== printed) printing = printing.then(() => io.err(formatLines(text))).catch(() => {});
+    const step = progressStep(text);
+    if (step !== printed) printing = printing.then(() => io.err(formatLines(withProgressBar(text)))).catch(() => {});
     printed = step;
   };
   const print = (text: string): Promise<void> => printing.then(() => io.out(formatLines(text)));

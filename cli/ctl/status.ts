@@ -2,7 +2,7 @@ import { pollUntil, systemClock } from "../../base/mod.ts";
 import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
 import type { StatusJson } from "../../server/platform/http/schemas.ts";
 import { type CliCommand, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
-import { CommandFailure, compact, escapeLine, EXIT } from "../io.ts";
+import { CommandFailure, compact, escapeLine, EXIT, progressStep } from "../io.ts";
 import { formatCell, type TableCell, tableLinesWithout, WIDE_OPTION } from "./output.ts";
 import {
   findingLines,
@@ -170,8 +170,8 @@ export async function followWork<T>(session: CtlSession, { name, hint, look }: C
   let printed = "";
   const found = await pollUntil(async () => {
     const { text, result } = await look();
-    // Print one line per 10 % of a clone.
-    const step = text.replace(/\d %$/, "");
+    // Print one line per 10 % of a clone or a backup.
+    const step = progressStep(text);
     if (step !== printed && text !== "") await session.note(text);
     printed = step;
     return result;

@@ -4,31 +4,19 @@ import { backupKeys, type BaseBackup, type ObjectStore } from "../archive/mod.ts
 import {
   type BackupFile,
   CLOCK,
+  CONTROL_FILE,
   type DedicatedConnection,
   listBackup,
-  type Piece,
   readControl,
-  readPieces,
   startBackup,
   totalBytesOf,
 } from "../instance/mod.ts";
-import {
-  type BackupManifest,
-  type BackupProgress,
-  createManifest,
-  encodePart,
-  type PartPiece,
-  percentOf,
-  readManifest,
-} from "./manifest.ts";
-import { DATA_PAGE_BYTES, databaseOfMainFork, findBadPage, isPageUnchanged } from "./pages.ts";
+import { type BackupManifest, type BackupProgress, createManifest, readManifest, startProgress } from "./manifest.ts";
+import { DATA_PAGE_BYTES, databaseOfMainFork } from "./pages.ts";
+import { type FileRange, lanesOf, MAX_PIECES, PART_BYTES, runDataTask } from "./tasks.ts";
 
-const PART_BYTES = 8 * 1024 * 1024;
-const READ_BYTES = 1024 * 1024;
-/** A part ends at this many pieces, so that their list fits into the room for it. */
-const MAX_PIECES = 512;
-const INDEX_BYTES = 1024 * 1024;
-const MAX_UPLOADS = 4;
+/** Of a file that the parent has, a task reads this many times as much, since it keeps few of the pages. */
+const INCREMENTAL_FACTOR = 16;
 /** Each takes a second to confirm, and more would tell nothing new. */
 const MAX_BAD_PAGES = 10;
 /** The start includes a checkpoint. */
@@ -53,73 +41,70 @@ interface BaseBackupOptions extends Pick<BackupManifest, "major" | "superuser" |
   readonly onBadPage: (text: string) => void;
 }
 
-/** The part that is being filled. */
-interface Part {
-  readonly buffer: Uint8Array<ArrayBuffer>;
-  readonly pieces: PartPiece[];
-  bytes: number;
-}
-
-/** `spare` has the buffers of uploaded parts. A new one would cost a page fault for every 4 kB. */
-function emptyPart(spare: Part["buffer"][]): Part {
-  return { buffer: spare.pop() ?? new Uint8Array(PART_BYTES + READ_BYTES + INDEX_BYTES), pieces: [], bytes: 0 };
-}
-
-/** Adds to a part those pages of a piece that the parent lacks. */
-function keepChanges(part: Part, { path, offset, data }: Piece, knownBytes: number, sinceLsn: Lsn): void {
-  const { buffer, pieces } = part;
-  const step = knownBytes > offset ? DATA_PAGE_BYTES : data.length;
-  for (let at = 0; at < data.length; at += step) {
-    const page = data.subarray(at, at + step);
-    if (offset + at + step <= knownBytes && isPageUnchanged(page, sinceLsn)) continue;
-    buffer.set(page, part.bytes);
-    part.bytes += page.length;
-    const [lastPath, lastOffset = 0, lastLength = 0] = pieces.at(-1) ?? [];
-    if (lastPath === path && lastOffset + lastLength === offset + at) {
-      pieces[pieces.length - 1] = [path, lastOffset, lastLength + page.length];
-    } else pieces.push([path, offset + at, page.length]);
-  }
-}
-
-/**
- * `known` has the parent's sizes of the files whose pages tell when they changed. `sizes` receives those that were
- * read. `checkedLsn` is the backup's start, or null if pages can't be checked.
- */
-async function* readParts(
-  options: BaseBackupOptions,
-  listed: readonly BackupFile[],
+/** Groups files into the ranges of tasks. `known` has the parent's sizes of those whose pages tell when they changed. */
+function* planTasks(
+  files: readonly BackupFile[],
   known: ReadonlyMap<string, number>,
-  sizes: Map<string, number>,
-  spare: Part["buffer"][],
-  checkedLsn: Lsn | null,
-): AsyncGenerator<Part> {
-  const { dataDir, signal, maxRate, parent } = options;
-  const totalBytes = totalBytesOf(listed);
-  let [part, doneBytes, badPages, dueMs] = [emptyPart(spare), 0, 0, CLOCK.nowMs()];
-  const buffer = new Uint8Array(READ_BYTES);
-  for (const { path, bytes } of listed) {
-    // A relation's later growth is in the WAL. Other files may have been replaced by longer ones.
-    for await (const piece of readPieces(dataDir, path, buffer, databaseOfMainFork(path) === null ? Infinity : bytes)) {
-      signal.throwIfAborted();
-      const bad = checkedLsn !== null && badPages < MAX_BAD_PAGES && await findBadPage(dataDir, piece, checkedLsn);
-      if (bad) {
-        badPages += 1;
-        options.onBadPage(bad);
+  maxRate: number,
+): Generator<FileRange[]> {
+  // A task reads at full speed, so under a rate limit it gets no more than a part or a second's worth.
+  const factor = Math.max(1, Math.min(INCREMENTAL_FACTOR, (maxRate || Infinity) / PART_BYTES));
+  let ranges: FileRange[] = [];
+  let weight = 0;
+  for (const { path, bytes } of files) {
+    const knownBytes = known.get(path) ?? 0;
+    for (let offset = 0; offset === 0 || offset < bytes; offset += PART_BYTES) {
+      const end = Math.min(bytes, offset + PART_BYTES);
+      const added = (end - offset) / (end <= knownBytes ? factor : 1);
+      if (weight + added > PART_BYTES || ranges.length === MAX_PIECES) {
+        yield ranges;
+        [ranges, weight] = [[], 0];
       }
-      const { length } = piece.data;
-      keepChanges(part, piece, known.get(path) ?? 0, parent?.startLsn ?? 0);
-      sizes.set(path, piece.offset + length);
-      options.onProgress(`Copying, ${percentOf(doneBytes += length, totalBytes)}`);
-      if (part.bytes >= PART_BYTES || part.pieces.length >= MAX_PIECES) {
-        yield part;
-        part = emptyPart(spare);
-      }
-      // Rate limit: after a stall, allow a burst of at most one second.
-      if (maxRate > 0) dueMs = Math.max(dueMs, CLOCK.nowMs() - 1000) + 1000 * length / maxRate;
-      if (dueMs > CLOCK.nowMs()) await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
+      // A relation's later growth is in the WAL. Other files may have been replaced by longer ones.
+      ranges.push({ path, offset, knownBytes, end: end === bytes && databaseOfMainFork(path) === null ? null : end });
+      weight += added;
     }
   }
-  yield part;
+  yield ranges;
+}
+
+/** `checkedLsn` is the backup's start, or null if pages can't be checked. Returns the files as they were read. */
+async function storeParts(
+  { id, store, dataDir, parent, maxRate, signal, onProgress, onBadPage }: BaseBackupOptions,
+  listed: readonly BackupFile[],
+  known: ReadonlyMap<string, number>,
+  checkedLsn: Lsn | null,
+): Promise<Pick<BackupManifest, "files" | "parts">> {
+  const sizes = new Map<string, number>();
+  const advance = startProgress("Copying", totalBytesOf(listed), onProgress);
+  let [parts, badPages, dueMs] = [0, 0, CLOCK.nowMs()];
+  const copy = async (ranges: readonly FileRange[]): Promise<void> => {
+    while (ranges.length > 0) {
+      const { files, readBytes, badPage, rest } = await runDataTask(store, {
+        kind: "store",
+        key: backupKeys(id).part(parts++),
+        dataDir,
+        ranges,
+        sinceLsn: parent?.startLsn ?? 0,
+        checkedLsn: badPages < MAX_BAD_PAGES ? checkedLsn : null,
+      }, signal);
+      for (const { path, bytes } of files) sizes.set(path, Math.max(bytes, sizes.get(path) ?? 0));
+      if (badPage !== null && badPages++ < MAX_BAD_PAGES) onBadPage(badPage);
+      advance(readBytes);
+      // Rate limit: after a stall, allow a burst of at most one second.
+      if (maxRate > 0) dueMs = Math.max(dueMs, CLOCK.nowMs() - 1000) + 1000 * readBytes / maxRate;
+      if (dueMs > CLOCK.nowMs()) await pause(CLOCK, dueMs - CLOCK.nowMs(), signal);
+      ranges = rest;
+    }
+  };
+  await forEachInParallel(
+    planTasks(listed.filter(({ path }) => path !== CONTROL_FILE), known, maxRate),
+    lanesOf(store),
+    copy,
+  );
+  // On a standby it says how far the WAL must be replayed for all pages that were read before it.
+  await copy([{ path: CONTROL_FILE, offset: 0, end: null, knownBytes: 0 }]);
+  return { parts, files: Array.from(sizes, ([path, bytes]) => ({ path, bytes })) };
 }
 
 /** A database that was made or moved since the parent has copied pages, which look older than they are. */
@@ -161,25 +146,14 @@ export async function copyBaseBackup(
   // Enabling checksums changes all pages without a WAL record.
   const known = former?.hasChecksums === hasChecksums ? comparableFiles(former, databases) : new Map();
   const listing = await listBackup(dataDir);
-  const keys = backupKeys(id);
-  const sizes = new Map<string, number>();
-  const spare: Part["buffer"][] = [];
-  let parts = 0;
-  await forEachInParallel(
-    readParts(options, listing.files, known, sizes, spare, hasChecksums && rows.length > 0 ? backup.startLsn : null),
-    MAX_UPLOADS,
-    async ({ buffer, bytes, pieces }) => {
-      await store.create(keys.part(parts++), encodePart(buffer, bytes, pieces));
-      spare.push(buffer);
-    },
-  );
-  if ((await store.list(keys.folder)).length < parts) {
+  const checkedLsn = hasChecksums && rows.length > 0 ? backup.startLsn : null;
+  const { files, parts } = await storeParts(options, listing.files, known, checkedLsn);
+  if ((await store.list(backupKeys(id).folder)).length < parts) {
     throw new Error("The target lacks parts that it had taken: check its storage");
   }
   const { lsn, label } = await backup.stop();
   const endLsn = Math.max(lsn, await backup.walEnd(STATEMENT_TIMEOUT_MS));
   await refuseNewTablespace(options);
-  const files = Array.from(sizes, ([path, bytes]) => ({ path, bytes }));
   const manifest: BackupManifest = {
     ...listing,
     files,

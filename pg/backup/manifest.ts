@@ -3,7 +3,7 @@ import * as v from "valibot";
 import { decodeJson, encodeJson } from "../../base/mod.ts";
 import { ArchiveDamage, backupKeys, type BaseBackup, type ObjectStore, readObject } from "../archive/mod.ts";
 import type { ConfigVersion } from "../cluster/mod.ts";
-import type { BackupListing, Piece } from "../instance/mod.ts";
+import { type BackupListing, CLOCK, type Piece } from "../instance/mod.ts";
 
 /** Everything about a backup but its files' content. It lists all files, also those without a change. */
 export interface BackupManifest extends BackupListing {
@@ -80,7 +80,7 @@ async function readManifestAt(store: ObjectStore, key: string, manifestDigest: s
   throw new Error(`The object ${key} is no manifest that this pgraft knows: upgrade, or use another backup`);
 }
 
-/** Receives what long work does now. A text may end with a percentage. */
+/** Receives what long work does now. A text may end with a percentage, and the time left. */
 export type BackupProgress = (text: string) => void;
 
 /** Bytes of a file in a part. */
@@ -111,4 +111,34 @@ export function decodePart(part: Uint8Array): Piece[] {
 /** Formats a share for {@linkcode BackupProgress}. */
 export function percentOf(done: number, total: number): string {
   return `${Math.floor(100 * Math.max(0, done) / Math.max(1, done, total))} %`;
+}
+
+/** An earlier estimate would mostly measure the start. */
+const ESTIMATE_AFTER_MS = 3000;
+
+function formatTimeLeft(ms: number): string {
+  const minutes = Math.round(ms / 60_000);
+  if (minutes < 2) return `${Math.ceil(ms / 1000)} s`;
+  return minutes < 60 ? `${minutes} min` : `${Math.floor(minutes / 60)} h ${minutes % 60} min`;
+}
+
+/** Reports work like `Copying, 42 %, 3 min left`. The returned function takes each amount that is done. */
+export function startProgress(
+  what: string,
+  total: number,
+  onProgress: BackupProgress,
+  doneBefore = 0,
+): (amount: number) => void {
+  const startMs = CLOCK.nowMs();
+  let done = doneBefore;
+  const advance = (amount: number): void => {
+    done += amount;
+    const elapsedMs = CLOCK.nowMs() - startMs;
+    const left = elapsedMs >= ESTIMATE_AFTER_MS && done > doneBefore && done < total
+      ? `, ${formatTimeLeft(elapsedMs * (total - done) / (done - doneBefore))} left`
+      : "";
+    onProgress(`${what}, ${percentOf(done, total)}${left}`);
+  };
+  advance(0);
+  return advance;
 }

@@ -7,5 +7,6 @@ export * from "./base_backup.ts";
 export * from "./manifest.ts";
 export * from "./patience.ts";
 export * from "./recovery.ts";
+export * from "./tasks.ts";
 export * from "./temporary_server.ts";
 export * from "./unpack.ts";

@@ -1,9 +1,8 @@
 import { basename, dirname, isAbsolute, join } from "node:path";
-import { forEachInParallel, nullIfMissing, numbersBetween, readFully } from "../../base/mod.ts";
-import { ArchiveDamage, backupKeys, readObject, type RestorePlan, TargetAway } from "../archive/mod.ts";
+import { forEachInParallel, nullIfMissing, numbersBetween } from "../../base/mod.ts";
+import { ArchiveDamage, backupKeys, type RestorePlan, TargetAway } from "../archive/mod.ts";
 import {
   type Binaries,
-  type FilePieces,
   freeBytesAt,
   listBackup,
   makeDirectories,
@@ -15,15 +14,14 @@ import {
   writePieces,
 } from "../instance/mod.ts";
 import { countUnpacked, UnpackJournal } from "./journal.ts";
-import { type BackupManifest, type BackupProgress, decodePart, percentOf, readManifest } from "./manifest.ts";
-import { DATA_PAGE_BYTES, firstCheckedBlock, hasValidChecksum } from "./pages.ts";
+import { type BackupManifest, type BackupProgress, readManifest, startProgress } from "./manifest.ts";
+import { firstCheckedBlock } from "./pages.ts";
+import { lanesOf, runDataTask } from "./tasks.ts";
 
-const MAX_DOWNLOADS = 4;
 const MB = 1024 * 1024;
 /** A restore ends before less than this is free. A temporary copy shares the disk with a running node. */
 const RESERVE_BYTES = { node: 256 * MB, temporary: 1024 * MB };
 const SYNC_TIMEOUT_MS = 86_400_000;
-const READ_BYTES = 1024 * 1024;
 
 /** Where a backup is restored. */
 export interface RestoreSite {
@@ -76,15 +74,6 @@ async function placeTablespace({ dataDir, purpose }: RestoreSite, { path, locati
   return inside;
 }
 
-/** An older backup of the chain may have files that are shorter by now, or gone. */
-function wantedPieces(part: Uint8Array, sizes: ReadonlyMap<string, number>): Iterable<FilePieces> {
-  const wanted = decodePart(part).flatMap((piece) => {
-    const bytes = (sizes.get(piece.path) ?? 0) - piece.offset;
-    return bytes > 0 ? [{ ...piece, data: piece.data.subarray(0, bytes) }] : [];
-  });
-  return Map.groupBy(wanted, ({ path }) => path);
-}
-
 /** Somebody may have removed files between two runs, as in a tablespace's directory. */
 async function requireWholeFiles(dataDir: string, { files }: BackupManifest): Promise<void> {
   for (const { path, bytes } of files) {
@@ -106,19 +95,23 @@ export async function unpackBackup(plan: RestorePlan, manifest: BackupManifest, 
   if (kept === 0) await makeDirectories(dataDir, manifest, (tablespace) => placeTablespace(site, tablespace));
   const journal = isDurable ? new UnpackJournal(plan, dataDir, kept, manifest.directories) : null;
   const sizes = new Map(manifest.files.map(({ path, bytes }) => [path, bytes]));
+  const layers = [];
+  for (const backup of chain) {
+    const { parts, files } = await readManifest(store, backup);
+    // An older backup of the chain may have files that are shorter by now, or gone.
+    const shrunk = files.filter(({ path, bytes }) => (sizes.get(path) ?? 0) < bytes);
+    layers.push({ id: backup.id, parts, shrunk: shrunk.map(({ path }) => ({ path, bytes: sizes.get(path) ?? 0 })) });
+  }
+  const advance = startProgress("Unpacking", layers.reduce((sum, { parts }) => sum + parts, 0), site.onProgress, kept);
   let first = 0;
   try {
-    for (const backup of chain) {
-      const { id } = backup;
-      const keys = backupKeys(id);
-      const { parts } = await readManifest(store, backup);
-      await forEachInParallel(numbersBetween(Math.max(0, kept - first), parts), MAX_DOWNLOADS, async (number) => {
-        signal.throwIfAborted();
-        site.onProgress(`Unpacking ${id}, ${percentOf(number, parts)}`);
+    for (const { id, parts, shrunk } of layers) {
+      await forEachInParallel(numbersBetween(Math.max(0, kept - first), parts), lanesOf(store), async (number) => {
         await requireRestoreRoom(site, 0);
-        const files = [...wantedPieces(await readObject(store, keys.part(number)), sizes)];
-        await writePieces(dataDir, files, isDurable);
-        await journal?.add(first + number, files.map(([path]) => path));
+        const key = backupKeys(id).part(number);
+        const paths = await runDataTask(store, { kind: "unpack", key, dataDir, isDurable, shrunk }, signal);
+        advance(1);
+        await journal?.add(first + number, paths);
       });
       first += parts;
     }
@@ -144,25 +137,18 @@ export async function syncRestoredData({ binaries, dataDir, signal }: RestoreSit
 }
 
 /** Checks every page of a stopped database that has checksums. Returns their number, or throws at a damaged one. */
-export async function verifyPageChecksums(site: RestoreSite): Promise<number> {
+export async function verifyPageChecksums({ store }: RestorePlan, site: RestoreSite): Promise<number> {
   const { dataDir, signal } = site;
-  const buffer = new Uint8Array(READ_BYTES);
+  const files = (await listBackup(dataDir)).files.filter(({ path, bytes }) =>
+    bytes > 0 && firstCheckedBlock(path) !== null
+  );
+  const advance = startProgress("Checking pages", totalBytesOf(files), site.onProgress);
   let pages = 0;
-  for (const { path, bytes } of (await listBackup(dataDir)).files) {
-    let block = firstCheckedBlock(path);
-    if (block === null || bytes === 0) continue;
-    if (bytes > READ_BYTES) await requireRestoreRoom(site, 0);
-    using file = await Deno.open(join(dataDir, path));
-    for (let length = READ_BYTES; length === READ_BYTES;) {
-      signal.throwIfAborted();
-      length = await readFully(file, buffer);
-      for (let at = 0; at + DATA_PAGE_BYTES <= length; at += DATA_PAGE_BYTES, block++, pages++) {
-        if (hasValidChecksum(buffer.subarray(at, at + DATA_PAGE_BYTES), block)) continue;
-        throw new ArchiveDamage(
-          `Block ${block} of ${path} has a wrong checksum. Check the disk of the member that made the backup, clone it anew, and make a full backup`,
-        );
-      }
-    }
-  }
+  await forEachInParallel(files, lanesOf(store), async ({ path, bytes }) => {
+    if (bytes > MB) await requireRestoreRoom(site, 0);
+    const checked = await runDataTask(store, { kind: "check_pages", dataDir, path }, signal);
+    pages += checked;
+    advance(bytes);
+  });
   return pages;
 }

@@ -10,7 +10,7 @@ import { makePrivate } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
 /** pg_control is copied last, after all files that it may refer to. */
-const CONTROL_FILE = "global/pg_control";
+export const CONTROL_FILE = "global/pg_control";
 const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
 /** A temporary relation. */
 const SESSIONS_OWN = /^t\d+_\d+(?:_\w+)?(?:\.\d+)?$/;
@@ -189,7 +189,7 @@ export interface Piece {
 }
 
 /**
- * Reads a file up to its size of now, or `maxBytes`. An empty file gives one empty piece, and one that is gone none:
+ * Reads a file from `start` to its size of now, or `maxBytes`. An empty file gives one empty piece, and one that is gone none:
  * the WAL has all later changes. Each piece overwrites the last one in `buffer`.
  */
 export async function* readPieces(
@@ -197,12 +197,15 @@ export async function* readPieces(
   path: string,
   buffer: Uint8Array,
   maxBytes = Infinity,
+  start = 0,
 ): AsyncGenerator<Piece> {
   if (path === CONTROL_FILE) return yield { path, offset: 0, data: await readControlFile(join(dataDir, path)) };
   using file = await nullIfMissing(Deno.open(join(dataDir, path)));
   if (!file) return;
   const size = Math.min((await file.stat()).size, maxBytes);
-  for (let offset = 0;; offset += buffer.length) {
+  if (start > 0 && start >= size) return;
+  if (start > 0) await file.seek(start, Deno.SeekMode.Start);
+  for (let offset = start;; offset += buffer.length) {
     const length = await readFully(file, buffer.subarray(0, size - offset));
     yield { path, offset, data: buffer.subarray(0, length) };
     if (length < buffer.length || offset + length === size) return;

@@ -31,10 +31,10 @@ import {
   copyBaseBackup,
   NoRoom,
   type Patience,
-  percentOf,
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
+  startProgress,
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
 import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
@@ -156,11 +156,12 @@ async function readEveryObject({ member, job, archive, target, signal, onProgres
   const found = await takeInventory(store, archive);
   const keys = [...found.keys, ...found.wal.map(walObjectKey)];
   const damage = new Map<string, string>();
+  const advance = startProgress("Reading all objects", keys.length, onProgress);
   for (let at = 0; at < keys.length; at += KEYS_PER_READ) {
-    onProgress(`Reading all objects, ${percentOf(at, keys.length)}`);
     for (const [key, why] of await target.verify(archive.id, keys.slice(at, at + KEYS_PER_READ), signal)) {
       damage.set(key, why);
     }
+    advance(KEYS_PER_READ);
   }
   // Tails are replaced meanwhile. What is gone is the audit's matter, and the inventory must match the state.
   const now = member.state().archive ?? archive;
@@ -217,7 +218,7 @@ async function restoreAsTest({ member, signal, onProgress }: Work, plan: Restore
     const pages = plan.backup.badPage
       ? "it is known to have a bad page"
       : manifest.hasChecksums
-      ? `${await verifyPageChecksums(site)} pages have the right checksum`
+      ? `${await verifyPageChecksums(plan, site)} pages have the right checksum`
       : "the database has no page checksums";
     const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
     return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;

@@ -16,6 +16,7 @@ import {
   readPlannedManifest,
   type RecoveredState,
   removeTemporaryCopy,
+  restoreDatabase,
   type TemporaryServerSite,
 } from "../../pg/backup/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
@@ -190,7 +191,11 @@ async function readRestoredCluster(
 }
 
 /** The former cluster may have had that setting from another member, and the new one makes a backup at once. */
-async function refuseLostEncryption({ backup }: NodeConfig, { store }: RestorePlan, flags: readonly string[]): Promise<void> {
+async function refuseLostEncryption(
+  { backup }: NodeConfig,
+  { store }: RestorePlan,
+  flags: readonly string[],
+): Promise<void> {
   const isDecided = backup.encrypt || flags.includes("backup.encrypt") ||
     backup.keyFile !== null && !flags.includes("backup.key_file");
   if (isDecided || !(await readClusterPast(store, Infinity)).newest?.encrypts) return;

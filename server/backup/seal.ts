@@ -19,7 +19,7 @@ const TAG_BYTES = 16;
 /** An archive's identity and its histories outlive a key. They only point to objects that need their own proof. */
 const OUTLIVES_KEY = /^archives\/[^/.]+$|^[^/]+\/history\//;
 const EMPTY = new Uint8Array();
-/** Compression runs on the node's event loop, so it gives way after each block. */
+/** Compression gives way after each block, since it runs on the node's event loop if no worker starts. */
 const BLOCK_BYTES = 512 * 1024;
 const ZSTD = { params: { [constants.ZSTD_c_compressionLevel]: 1 }, chunkSize: 64 * 1024 };
 const FORMAT = 1;

@@ -121,6 +121,12 @@ export const BACKUP_SETTINGS = {
     default: "0",
     help: "How much a base backup may read per second; 0 is no limit",
   }),
+  workers: defineSetting({
+    key: "workers",
+    type: integerType({ min: 1, max: 64 }),
+    default: "2",
+    help: "How many cores a backup or a restore may use",
+  }),
   maxBacklogBytes: defineSetting({
     key: "max_backlog",
     type: byteSizeType({ min: 64 * MB, max: TB }),

@@ -1,13 +1,13 @@
 import * as v from "valibot";
 import { forEachInParallel } from "../../base/mod.ts";
-import { ArchiveDamage, createJsonObject, type ObjectStore, readObject, storeOfArchive } from "../../pg/archive/mod.ts";
-import { type BackupProgress, type Patience, withPatience } from "../../pg/backup/mod.ts";
+import { ArchiveDamage, createJsonObject, type ObjectStore, storeOfArchive } from "../../pg/archive/mod.ts";
+import { type BackupProgress, lanesOf, type Patience, runDataTask, withPatience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { type Protection, Sealer, withEncoding } from "./seal.ts";
+import { WorkerPool } from "./worker_pool.ts";
 
 const MARKER_KEY = "pgraft-target.json";
-const MAX_READS = 4;
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
@@ -20,8 +20,9 @@ export interface TargetAccess extends Disposable {
   readonly settings: NodeConfig["backup"];
   /** The objects as they are stored. */
   readonly raw: ObjectStore;
-  /** Unless null, calls wait for a target that goes away after its marker has been read. */
+  /** Unless null, calls wait for a target that has gone away. */
   readonly patience: Patience | null;
+  readonly workers: WorkerPool;
 }
 
 /** A target whose marker has been read. */
@@ -50,16 +51,19 @@ export async function accessTarget(
   signal: AbortSignal,
   onProgress?: BackupProgress,
 ): Promise<TargetAccess> {
-  const patience = onProgress ? { signal, onProgress } : null;
-  if (name.startsWith("s3:")) {
-    const { openS3Target } = await import("./s3_target.ts");
-    const raw = await openS3Target(name, settings, signal);
-    return { name, settings, raw, patience, [Symbol.dispose]: raw[Symbol.dispose] };
-  }
-  const raw = name.startsWith("/")
+  using stack = new DisposableStack();
+  const raw = name.startsWith("s3:")
+    ? stack.use(await (await import("./s3_target.ts")).openS3Target(name, settings, signal))
+    : name.startsWith("/")
     ? createDirectoryStore(name, signal)
     : (await import("./program_target.ts")).createProgramStore(name.slice("exec:".length), signal);
-  return { name, settings, raw, patience, [Symbol.dispose]: () => {} };
+  const workers = new WorkerPool(name, settings, signal);
+  stack.defer(workers.close);
+  // A wrong address is said at once, and not waited for.
+  if (onProgress) await raw.read(MARKER_KEY);
+  const owned = stack.move();
+  const patience = onProgress ? { signal, onProgress } : null;
+  return { name, settings, raw, patience, workers, [Symbol.dispose]: () => owned.dispose() };
 }
 
 async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
@@ -103,14 +107,19 @@ function targetWith(
     marker: id,
     cluster,
     store: withEncoding(raw, { compress, sealer }),
-    archive: (archive, onStored) => storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive),
+    archive: (archive, onStored) =>
+      access.workers.storeFor(storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive), {
+        archive,
+        protection,
+        patience,
+        onStored,
+      }),
     async verify(archive, keys, signal): Promise<Map<string, string>> {
       const damaged = new Map<string, string>();
       const onProgress = patience?.onProgress ?? (() => {});
       const store = targetWith(marker, { ...access, patience: { signal, onProgress } }, protection).archive(archive);
-      await forEachInParallel(keys, MAX_READS, async (key) => {
-        signal.throwIfAborted();
-        await readObject(store, key).catch((error) => {
+      await forEachInParallel(keys, lanesOf(store), async (key) => {
+        await runDataTask(store, { kind: "check_object", key }, signal).catch((error) => {
           if (!(error instanceof ArchiveDamage)) throw error;
           damaged.set(key, error.message);
         });

@@ -1,5 +1,6 @@
 import { closeSync, openSync } from "node:fs";
 import { fileURLToPath } from "node:url";
+import { BUNDLE_FLAGS } from "../../../base/mod.ts";
 
 const OWN_URL = import.meta.url;
 const IS_SOURCE = OWN_URL.endsWith(".ts");
@@ -45,4 +46,12 @@ function canRead(url: string): boolean {
   } catch {
     return false;
   }
+}
+
+/** The command line that starts this program again; null if these modules run in another program, such as a test. */
+export function programCommand(): readonly string[] | null {
+  if (Deno.build.standalone) return [Deno.execPath()];
+  const main = Deno.mainModule;
+  if (!main.startsWith("file:") || IS_SOURCE && main !== `${PROGRAM_ROOT}main.ts`) return null;
+  return [Deno.execPath(), "run", ...IS_SOURCE ? ["-A", "--cached-only"] : BUNDLE_FLAGS, fileURLToPath(main)];
 }

@@ -5,14 +5,18 @@
  * @module
  */
 import { parseArgs } from "@std/cli";
+import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
+import { runProgram } from "../../tools/programs.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { measureArchiving } from "./load.ts";
 import { measureBackupRates } from "./rates.ts";
 
-const PARTS = ["rates", "lag", "cost"];
+const PARTS = ["rates", "basebackup", "lag", "cost"];
 const USAGE = `Usage: deno task bench backup [options]
 
-  --parts LIST  of ${PARTS.join(", ")} (all)
+  --parts LIST  of ${PARTS.join(", ")} (all); basebackup adds pg_basebackup to the rates
+  --workers N   pgraft's workers, and pgBackRest's processes (2)
   --scale N     pgbench's scale, 15 MB each (30)
   --rounds N    runs of each tool, and of pgbench with a target (3)
   --seconds N   how long pgbench is counted in one; the lag is sampled for rounds times that (8)
@@ -20,21 +24,40 @@ const USAGE = `Usage: deno task bench backup [options]
 Data and backups are in TMPDIR.
 `;
 
+/** The nodes' user must be able to start workers, and may not read the sources' packages. */
+async function runOnBundle(): Promise<void> {
+  const folder = await Deno.makeTempDir({ prefix: "pgraft-bundle-" });
+  try {
+    Deno.env.set(BUNDLE_VARIABLE, await bundleProgram(folder));
+    Deno.exitCode = await runProgram(["", "./main.ts"], import.meta.url, Deno.args);
+  } finally {
+    await Deno.remove(folder, { recursive: true });
+  }
+}
+
 async function main(interrupted: Promise<never>): Promise<void> {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
-    string: ["parts", "scale", "rounds", "seconds"],
+    string: ["parts", "scale", "rounds", "seconds", "workers"],
     alias: { help: "h" },
-    default: { parts: PARTS.join(), scale: "30", rounds: "3", seconds: "8" },
+    default: { parts: PARTS.join(), scale: "30", rounds: "3", seconds: "8", workers: "2" },
   });
   const parts = given.parts.split(",");
-  const sizes = { scale: Number(given.scale), rounds: Number(given.rounds), seconds: Number(given.seconds) };
+  const sizes = {
+    scale: Number(given.scale),
+    rounds: Number(given.rounds),
+    seconds: Number(given.seconds),
+    workers: Number(given.workers),
+  };
   const isValid = parts.every((part) => PARTS.includes(part)) &&
     Object.values(sizes).every((one) => Number.isInteger(one) && one > 0);
   if (!isValid) Deno.exitCode = 2;
   if (given.help || !isValid) return await printToTerminal(USAGE);
-  if (parts.includes("rates")) await measureBackupRates(sizes, interrupted);
-  if (parts.some((part) => part !== "rates")) {
+  if (!Deno.env.has(BUNDLE_VARIABLE)) return await runOnBundle();
+  if (parts.includes("rates") || parts.includes("basebackup")) {
+    await measureBackupRates({ ...sizes, parts }, interrupted);
+  }
+  if (parts.includes("lag") || parts.includes("cost")) {
     await measureArchiving({ ...sizes, parts }, interrupted);
   }
 }

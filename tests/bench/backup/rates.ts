@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { removeIfThere } from "../../../base/mod.ts";
+import { every, removeIfThere, systemClock } from "../../../base/mod.ts";
 import { allocatePorts } from "../../kits/base/ports.ts";
 import {
   flagsOfNode,
@@ -23,6 +23,7 @@ import {
 import { type FigureColumn, formatFigure, median, tableHead, tableRow } from "../measure/figures.ts";
 import { initializePgbench } from "../measure/pgbench.ts";
 import { printToTerminal } from "../measure/terminal.ts";
+import { parseResidentBytes } from "../measure/usage.ts";
 
 /** A run's name, and its places, which do not exist yet. */
 interface Run {
@@ -47,6 +48,8 @@ interface Timings {
 
 const PHASES = ["backup", "restore"] as const;
 const BAR = 1;
+const GROWTH_BAR_MB = 20;
+const SAMPLE_MS = 50;
 const COLUMNS: readonly FigureColumn[] = [
   { title: "", width: 7, isText: true },
   { title: "tool", width: 20, isText: true },
@@ -61,11 +64,24 @@ function recover(dataDir: string): Promise<void> {
   return withRecoveredCopy(dataDir, () => Promise.resolve());
 }
 
-function pgraftTool(cluster: PgCluster): Tool {
+/** Returns how far a process's resident memory has grown while work ran. */
+async function growthDuring(pid: number, work: () => Promise<unknown>): Promise<number> {
+  const resident = (): number => parseResidentBytes(Deno.readTextFileSync(`/proc/${pid}/status`));
+  const before = resident();
+  let peak = before;
+  const sampling = every(systemClock(), SAMPLE_MS, () => peak = Math.max(peak, resident()));
+  await work().finally(() => sampling.cancel());
+  return peak - before;
+}
+
+/** `growths` receives the node's growth in each backup. */
+function pgraftTool(cluster: PgCluster, growths: number[]): Tool {
+  const { pid } = cluster.node(1).agent.process();
   const [port, pgPort] = allocatePorts(2);
   return {
     name: "pgraft",
-    backup: ({ name }) => runBackupCtl(cluster, `create ${name} --full`),
+    backup: async ({ name }) =>
+      growths.push(await growthDuring(pid, () => runBackupCtl(cluster, `create ${name} --full`))),
     restore: ({ name, scratch, dataDir }) =>
       runWithNodeFlags([
         ...flagsOfNode(cluster.node(1)),
@@ -104,13 +120,14 @@ function baseBackupTools({ port }: PgNode): Tool[] {
   ];
 }
 
-async function pgBackRestTool(tool: PgBackRest, node: PgNode): Promise<Tool> {
+async function pgBackRestTool(tool: PgBackRest, node: PgNode, workers: number): Promise<Tool> {
+  const processes = `--process-max=${workers}`;
   await tool.runOn(node, "stanza-create");
   return {
     name: "pgBackRest zst:1",
-    backup: () => tool.runOn(node, "backup", "--type=full"),
+    backup: () => tool.runOn(node, "backup", "--type=full", processes),
     restore: async ({ dataDir }) => {
-      await tool.run("restore", `--pg1-path=${dataDir}`, "--type=immediate", "--target-action=promote");
+      await tool.run("restore", `--pg1-path=${dataDir}`, "--type=immediate", "--target-action=promote", processes);
       await recover(dataDir);
     },
   };
@@ -151,7 +168,9 @@ function formatRates(timings: readonly Timings[], megabytes: number): string {
 
 /** Measures each tool on the same idle server, from the command to its end, without encryption. */
 export async function measureBackupRates(
-  { scale, rounds }: { readonly scale: number; readonly rounds: number },
+  { scale, rounds, workers, parts }: Readonly<Record<"scale" | "rounds" | "workers", number>> & {
+    readonly parts: readonly string[];
+  },
   interrupted: Promise<never>,
 ): Promise<void> {
   await using target = await makeTestTarget();
@@ -163,11 +182,21 @@ export async function measureBackupRates(
     isHandWritten: true,
     size: 1,
     hba: [REPLICATION_RULE],
-    flags: { "backup-target": target.path, "backup-interval": "0", "backup-test-interval": "0" },
+    flags: {
+      "backup-target": target.path,
+      "backup-interval": "0",
+      "backup-test-interval": "0",
+      "backup-workers": `${workers}`,
+    },
     parameters: { autovacuum: "off", ...other && { archive_mode: "on", archive_command: other.archiveCommand } },
   });
   const node = cluster.node(1);
-  const timings = [pgraftTool(cluster), ...baseBackupTools(node), ...other ? [await pgBackRestTool(other, node)] : []]
+  const growths: number[] = [];
+  const timings = [
+    pgraftTool(cluster, growths),
+    ...parts.includes("basebackup") ? baseBackupTools(node) : [],
+    ...other ? [await pgBackRestTool(other, node, workers)] : [],
+  ]
     .map((tool): Timings => ({ tool, backup: [], restore: [] }));
   await Promise.race([interrupted, initializePgbench(node.port, `${scale}`)]);
   const megabytes = Number(
@@ -184,6 +213,9 @@ export async function measureBackupRates(
     formatRates(timings, megabytes) +
       `Medians of ${rounds} runs on ${
         formatFigure(megabytes)
-      } MB, one worker each; ratios are medians of the rounds' own. The bar is ${BAR}.\n\n`,
+      } MB; pgraft and pgBackRest use ${workers} processes. Ratios are medians of the rounds' own. The bar is ${BAR}.\n` +
+      `The node's own memory grew by at most ${
+        formatFigure(Math.max(...growths) / 1024 ** 2)
+      } MB during a backup. The bar is ${GROWTH_BAR_MB} MB.\n\n`,
   );
 }

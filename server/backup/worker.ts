@@ -1,0 +1,65 @@
+import { messageOf, systemClock, Tasks, withTimeout } from "../../base/mod.ts";
+import { type Bytes, storeOfArchive } from "../../pg/archive/mod.ts";
+import { withPatience } from "../../pg/backup/mod.ts";
+import { Sealer, withEncoding } from "./seal.ts";
+import { accessTarget } from "./target.ts";
+import {
+  performWorkerTask,
+  readFrames,
+  sendFrame,
+  type TaskRequest,
+  WORKER_VERSION,
+  type WorkerRequest,
+} from "./worker_protocol.ts";
+
+/** How long the tasks get to end the target's programs, once the parent is gone. */
+const EXIT_TIMEOUT_MS = 2000;
+
+/** Runs tasks for the parent process, until that closes the standard input or dies. */
+export async function runBackupWorker(): Promise<void> {
+  // Ctrl-C reaches the parent too, which ends the tasks in good order.
+  Deno.addSignalListener("SIGINT", () => {});
+  const writer = Deno.stdout.writable.getWriter();
+  const frames = readFrames<WorkerRequest>(Deno.stdin.readable);
+  const first = await frames.next();
+  if (first.done || first.value.message.type !== "open") return;
+  const closing = new AbortController();
+  const { name, settings } = first.value.message;
+  using access = await accessTarget(name, settings, closing.signal);
+  sendFrame(writer, { type: "ready", version: WORKER_VERSION });
+  const running = new Map<number, AbortController>();
+  const tasks = new Tasks();
+
+  async function run({ id, archive, protection, isPatient, task }: TaskRequest, bytes: Bytes): Promise<void> {
+    const abort = new AbortController();
+    const { signal } = abort;
+    running.set(id, abort);
+    const onProgress = (text: string): void => sendFrame(writer, { type: "progress", id, text });
+    const raw = isPatient ? withPatience(access.raw, { signal, onProgress }) : access.raw;
+    const encoding = { compress: settings.compress, sealer: new Sealer(() => protection) };
+    let storedBytes = 0;
+    const store = storeOfArchive(withEncoding(raw, encoding, (size) => storedBytes += size), archive);
+    try {
+      const result = await performWorkerTask(store, task, bytes, signal);
+      if (result instanceof Uint8Array) sendFrame(writer, { type: "done", id, result: "bytes", storedBytes }, result);
+      else sendFrame(writer, { type: "done", id, result, storedBytes });
+    } catch (error) {
+      sendFrame(writer, {
+        type: "failed",
+        id,
+        name: error instanceof Error ? error.name : "",
+        message: messageOf(error),
+      });
+    } finally {
+      running.delete(id);
+    }
+  }
+
+  for await (const { message, bytes } of frames) {
+    if (message.type === "run") tasks.own(run(message, bytes));
+    else if (message.type === "cancel") running.get(message.id)?.abort();
+  }
+  closing.abort();
+  for (const abort of running.values()) abort.abort();
+  await withTimeout(tasks.settled(), { clock: systemClock(), timeoutMs: EXIT_TIMEOUT_MS });
+}

@@ -1,0 +1,102 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { pause, systemClock } from "../../../base/mod.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  runWithNodeFlags,
+  startWithNodeFlags,
+  untilBackups,
+  untilRestorable,
+} from "../../kits/postgres/backup_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { startS3Server } from "../../kits/s3/mod.ts";
+
+const AWAY_MS = 60_000;
+const WAITING = /Waiting up to 15 minutes for the target/;
+const FLAGS = { "backup-interval": "0", "backup-test-interval": "0" };
+const FILL = "create table filled as select generate_series(1, 300000) as id";
+const RESTORE = "pgraft restore --to latest";
+
+async function assertFilled(cluster: PgCluster): Promise<void> {
+  assertEquals(await onPrimary(cluster, "select count(*) from filled"), "300000");
+}
+
+Deno.test("a backup and a restore wait out a minute without S3", async () => {
+  await using target = await makeTestTarget();
+  await using s3 = await startS3Server();
+  const credentials = join(target.root, "credentials");
+  await Deno.writeTextFile(
+    credentials,
+    `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`,
+    { mode: 0o600 },
+  );
+  await giveToNodes(credentials);
+  const flags = {
+    ...target.encryptedFlags,
+    ...FLAGS,
+    "backup-target": `s3://${s3.bucket}/shop`,
+    "backup-s3-endpoint": s3.endpoint,
+    "backup-s3-region": s3.region,
+    "backup-s3-credentials-file": credentials,
+    "backup-max-rate": "4MB",
+  };
+  const stayAway = async (untilNoticed: () => Promise<unknown>): Promise<void> => {
+    s3.setFault("away");
+    await Promise.all([untilNoticed(), pause(systemClock(), AWAY_MS)]);
+    s3.setFault("none");
+  };
+  const options = { size: 1, flags, readyTimeoutMs: BACKUP_WAIT_MS };
+  await withPgCluster(options, async (cluster) => {
+    await onPrimary(cluster, FILL);
+    await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
+    const untilJobSays = (pattern: RegExp): Promise<unknown> =>
+      untilBackups(cluster, `the job says ${pattern}`, ({ jobs }) => pattern.test(jobs.at(-1)?.text ?? ""));
+    await Promise.all([
+      runBackupCtl(cluster, "create"),
+      untilJobSays(/Copying/).then(() => stayAway(() => untilJobSays(WAITING))),
+    ]);
+    await untilRestorable(cluster);
+  });
+  const beforeStart = async (nodeFlags: readonly string[]): Promise<void> => {
+    await using restore = startWithNodeFlags(nodeFlags, RESTORE);
+    const untilSaid = (pattern: RegExp): Promise<unknown> =>
+      until(() => pattern.exec(restore.output()), {
+        what: `the restore says ${pattern}`,
+        timeoutMs: BACKUP_WAIT_MS,
+        vain: () => restore.status() && new Error(restore.output()),
+      });
+    await untilSaid(/Unpacking/);
+    await stayAway(() => untilSaid(WAITING));
+    await until(restore.status, { what: "the restore ends", timeoutMs: BACKUP_WAIT_MS });
+    assertEquals((await restore.ended).code, 0, restore.output());
+  };
+  await withPgCluster({ ...options, beforeStart, settle: false }, assertFilled);
+});
+
+Deno.test("a restore that has failed goes on where it stopped", async () => {
+  await using target = await makeTestTarget();
+  const options = { size: 1, flags: { ...target.encryptedFlags, ...FLAGS }, readyTimeoutMs: BACKUP_WAIT_MS };
+  const folder = await withPgCluster(options, async (cluster) => {
+    await onPrimary(cluster, FILL);
+    await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
+    await runBackupCtl(cluster, "create");
+    assertMatch(await runBackupCtl(cluster, "verify"), /pages have the right checksum/);
+    const { archive, backups } = await untilRestorable(cluster);
+    return join(target.path, `${archive?.id}/base/${backups.at(-1)?.id}`);
+  });
+  const beforeStart = async (nodeFlags: readonly string[]): Promise<void> => {
+    const [first, third] = [join(folder, "00000000"), join(folder, "00000002")];
+    const intact = await Deno.readFile(third);
+    await Deno.truncate(third, 100);
+    assertMatch(await runWithNodeFlags(nodeFlags, RESTORE, 1), /The unpacked files stay in[^]*00000002 is damaged/);
+    await Deno.writeFile(third, intact);
+    // A restore that began anew would fail at it.
+    await Deno.truncate(first, 100);
+    assertMatch(await runWithNodeFlags(nodeFlags, RESTORE), /Going on with the files/);
+  };
+  await withPgCluster({ ...options, beforeStart, settle: false }, assertFilled);
+});
