@@ -46,7 +46,7 @@ export function targetProblems({ targets }: ArchiveState, members: readonly numb
   return [
     ...reports.flatMap(({ id, report }) => {
       if (!report) {
-        return [`Node ${id} has reported no backup target: set target in [backup] there, and restart pgraft`];
+        return [`Node ${id} has reported no backup target: run pgraft ctl backup setup TARGET`];
       }
       return report.kind === "usable" ? [] : [`Node ${id}: ${report.why}`];
     }),

@@ -1,5 +1,6 @@
 import * as v from "valibot";
 import { type Clock, withTimeout } from "../../base/mod.ts";
+import { TargetAway } from "../../pg/archive/mod.ts";
 import { importAwsModule } from "../platform/os/aws_module.ts";
 import type { fetchRoleKeys, RoleKeys, RoleSource } from "./aws_library.ts";
 
@@ -83,6 +84,6 @@ export class AwsRole {
     } finally {
       this.#askedAtMs = clock.nowMs();
     }
-    throw new Error(`There are no credentials for S3, and the ${source} gives none (${why}): ${ADVICE[source]}`);
+    throw new TargetAway(`There are no credentials for S3, and the ${source} gives none (${why}): ${ADVICE[source]}`);
   }
 }

@@ -30,10 +30,11 @@ import {
   type BackupProgress,
   copyBaseBackup,
   NoRoom,
-  percentOf,
+  type Patience,
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
+  startProgress,
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
 import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
@@ -155,11 +156,12 @@ async function readEveryObject({ member, job, archive, target, signal, onProgres
   const found = await takeInventory(store, archive);
   const keys = [...found.keys, ...found.wal.map(walObjectKey)];
   const damage = new Map<string, string>();
+  const advance = startProgress("Reading all objects", keys.length, onProgress);
   for (let at = 0; at < keys.length; at += KEYS_PER_READ) {
-    onProgress(`Reading all objects, ${percentOf(at, keys.length)}`);
     for (const [key, why] of await target.verify(archive.id, keys.slice(at, at + KEYS_PER_READ), signal)) {
       damage.set(key, why);
     }
+    advance(KEYS_PER_READ);
   }
   // Tails are replaced meanwhile. What is gone is the audit's matter, and the inventory must match the state.
   const now = member.state().archive ?? archive;
@@ -217,7 +219,7 @@ async function restoreAsTest({ member, signal, onProgress }: Work, plan: Restore
     const pages = plan.backup.badPage
       ? "it is known to have a bad page"
       : manifest.hasChecksums
-      ? `${await verifyPageChecksums(site)} pages have the right checksum`
+      ? `${await verifyPageChecksums(plan, site)} pages have the right checksum`
       : "the database has no page checksums";
     const to = plan.stop.kind === "time" ? new Date(plan.stop.atMs).toISOString() : formatLsn(lsn);
     return `Backup ${plan.backup.id} was restored to ${to}, and ${pages}`;
@@ -260,11 +262,11 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
   const { member, job: { id, task } } = given;
   const abort = new AbortController();
   let [text, reported] = ["", ""];
-  const work: Work = {
-    ...given,
+  const patience: Patience = {
     signal: AbortSignal.any([member.node.signal, abort.signal]),
     onProgress: (now) => text = now,
   };
+  const work: Work = { ...given, ...patience, target: given.target.patient(patience) };
   const running = task.kind === "test" ? testRestore(work, task) : makeBackup(work, task);
   const settled = Promise.allSettled([running]);
   while (!await withTimeout(settled, { clock: member.node.clock, timeoutMs: PROGRESS_INTERVAL_MS })) {

@@ -112,7 +112,7 @@ export class PastCopy implements AsyncDisposable {
     const { backup, postgresql } = config;
     const { signal, onProgress, dir } = options;
     if (!postgresql.managed) throw new Error("This node is a witness: run this on one with PostgreSQL");
-    if (backup.target === null) throw new Error("No archive is named: set target in [backup]");
+    if (backup.target === null) throw new Error("This node knows no backup target: run pgraft ctl backup setup TARGET");
     using held = new DisposableStack();
     const { kept, given } = await readLocalKeys(config);
     const access = held.use(await accessTarget(backup.target, backup, signal));

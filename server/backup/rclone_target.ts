@@ -16,7 +16,7 @@ import {
   withNormalPriority,
   withTimeout,
 } from "../../base/mod.ts";
-import type { Bytes, ObjectStore } from "../../pg/archive/mod.ts";
+import { type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { createDirectClient } from "../../raft/transport/mod.ts";
 import { MAX_TRANSFER_BYTES, readTransfer, slowestTransferMs } from "./directory_target.ts";
 
@@ -299,7 +299,9 @@ export class RcloneStore implements ObjectStore, AsyncDisposable {
       if (this.#current === daemon) this.#current = null;
       this.#signal.throwIfAborted();
       const why = rcloneReason(messageOf(error).replaceAll(basename(daemon.folder), ""));
-      throw new Error(`rclone failed to ${verb} in ${fs} (${why}): make "rclone lsf ${fs}" work for pgraft's user`);
+      throw new TargetAway(
+        `rclone failed to ${verb} in ${fs} (${why}): make "rclone lsf ${fs}" work for pgraft's user`,
+      );
     } finally {
       daemon.calls -= 1;
       if (daemon.calls === 0 && daemon !== this.#current) daemon.stop();

@@ -34,7 +34,7 @@ async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
   throw new Problem(
     "conflict",
     backupHealthToJson(ha.node)?.problems.join(". ") ??
-      "There is no backup target: set target in [backup] on all data members, and restart pgraft",
+      "There is no backup target: run pgraft ctl backup setup TARGET",
   );
 }
 

@@ -1,12 +1,13 @@
 import * as v from "valibot";
 import { forEachInParallel } from "../../base/mod.ts";
-import { ArchiveDamage, createJsonObject, type ObjectStore, readObject, storeOfArchive } from "../../pg/archive/mod.ts";
+import { ArchiveDamage, createJsonObject, type ObjectStore, storeOfArchive } from "../../pg/archive/mod.ts";
+import { type BackupProgress, lanesOf, type Patience, runDataTask, withPatience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
 import { type Protection, Sealer, withEncoding } from "./seal.ts";
+import { WorkerPool } from "./worker_pool.ts";
 
 const MARKER_KEY = "pgraft-target.json";
-const MAX_READS = 4;
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
@@ -19,6 +20,9 @@ export interface TargetAccess extends Disposable {
   readonly settings: NodeConfig["backup"];
   /** The objects as they are stored. */
   readonly raw: ObjectStore;
+  /** Unless null, calls wait for a target that has gone away. */
+  readonly patience: Patience | null;
+  readonly workers: WorkerPool;
 }
 
 /** A target whose marker has been read. */
@@ -33,28 +37,49 @@ export interface BackupTarget {
   verify(archive: string, keys: readonly string[], signal: AbortSignal): Promise<Map<string, string>>;
   /** Throws unless the marker is still there. An unmounted directory takes files too. */
   confirm(): Promise<void>;
+  /** The same target for long work, whose calls wait while it is away. */
+  patient(patience: Patience): BackupTarget;
 }
 
-/** Prepares the way to a target, and loads the code for its kind. The signal ends all its calls. */
+/**
+ * Prepares the way to a target, and loads the code for its kind. The signal ends all its calls. With `onProgress` it is
+ * for long work, which waits while the target is away.
+ */
 export async function accessTarget(
   name: string,
   settings: NodeConfig["backup"],
   signal: AbortSignal,
+  onProgress?: BackupProgress,
 ): Promise<TargetAccess> {
+  using stack = new DisposableStack();
+  const raw = await openStore(name, settings, signal, stack);
+  const workers = new WorkerPool(name, settings, signal);
+  stack.defer(workers.close);
+  // A wrong address is said at once, and not waited for.
+  if (onProgress) await raw.read(MARKER_KEY);
+  const owned = stack.move();
+  const patience = onProgress ? { signal, onProgress } : null;
+  return { name, settings, raw, patience, workers, [Symbol.dispose]: () => owned.dispose() };
+}
+
+async function openStore(
+  name: string,
+  settings: NodeConfig["backup"],
+  signal: AbortSignal,
+  stack: DisposableStack,
+): Promise<ObjectStore> {
+  if (name.startsWith("/")) return createDirectoryStore(name, signal);
   if (name.startsWith("s3:")) {
-    const { openS3Target } = await import("./s3_target.ts");
-    const raw = await openS3Target(name, settings, signal);
-    return { name, settings, raw, [Symbol.dispose]: raw[Symbol.dispose] };
+    return stack.use(await (await import("./s3_target.ts")).openS3Target(name, settings, signal));
   }
   if (name.startsWith("rclone:")) {
     const { RcloneStore } = await import("./rclone_target.ts");
-    const raw = new RcloneStore(name.slice("rclone:".length), signal);
-    return { name, settings, raw, [Symbol.dispose]: () => void raw[Symbol.asyncDispose]() };
+    return stack.adopt(
+      new RcloneStore(name.slice("rclone:".length), signal),
+      (store) => void store[Symbol.asyncDispose](),
+    );
   }
-  const raw = name.startsWith("/")
-    ? createDirectoryStore(name, signal)
-    : (await import("./program_target.ts")).createProgramStore(name.slice("exec:".length), signal);
-  return { name, settings, raw, [Symbol.dispose]: () => {} };
+  return (await import("./program_target.ts")).createProgramStore(name.slice("exec:".length), signal);
 }
 
 async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<typeof MARKER> | null> {
@@ -90,19 +115,27 @@ function targetWith(
   access: TargetAccess,
   protection: () => Protection,
 ): BackupTarget {
-  const { name, raw, settings: { compress } } = access;
+  const { name, patience, settings: { compress } } = access;
+  const raw = patience ? withPatience(access.raw, patience) : access.raw;
   const { id, cluster } = marker;
   const sealer = new Sealer(protection);
   return {
     marker: id,
     cluster,
     store: withEncoding(raw, { compress, sealer }),
-    archive: (archive, onStored) => storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive),
+    archive: (archive, onStored) =>
+      access.workers.storeFor(storeOfArchive(withEncoding(raw, { compress, sealer }, onStored), archive), {
+        archive,
+        protection,
+        patience,
+        onStored,
+      }),
     async verify(archive, keys, signal): Promise<Map<string, string>> {
       const damaged = new Map<string, string>();
-      await forEachInParallel(keys, MAX_READS, async (key) => {
-        signal.throwIfAborted();
-        await readObject(storeOfArchive(withEncoding(raw, { compress, sealer }), archive), key).catch((error) => {
+      const onProgress = patience?.onProgress ?? (() => {});
+      const store = targetWith(marker, { ...access, patience: { signal, onProgress } }, protection).archive(archive);
+      await forEachInParallel(keys, lanesOf(store), async (key) => {
+        await runDataTask(store, { kind: "check_object", key }, signal).catch((error) => {
           if (!(error instanceof ArchiveDamage)) throw error;
           damaged.set(key, error.message);
         });
@@ -110,8 +143,9 @@ function targetWith(
       return damaged;
     },
     async confirm(): Promise<void> {
-      if ((await readMarker(access))?.id !== marker.id) throw markerIsGone(name);
+      if ((await readMarker({ ...access, raw }))?.id !== marker.id) throw markerIsGone(name);
     },
+    patient: (patience) => targetWith(marker, { ...access, patience }, protection),
   };
 }
 
