@@ -21,6 +21,7 @@ const LAYOUT = {
   superuser: "postgres",
   hasChecksums: true,
   databases: {},
+  databaseNames: {},
   config: null,
   label: "label",
 };

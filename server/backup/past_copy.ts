@@ -115,7 +115,7 @@ export class PastCopy implements AsyncDisposable {
     if (backup.target === null) throw new Error("This node knows no backup target: run pgraft ctl backup setup TARGET");
     using held = new DisposableStack();
     const { kept, given } = await readLocalKeys(config);
-    const access = held.use(await accessTarget(backup.target, backup, signal));
+    const access = held.use(await accessTarget(backup.target, backup, signal, onProgress));
     const find = (to: RestoreTarget): Promise<FoundPlan> =>
       findRestorePlan(access, withKeys(kept, given, true), { ...options, to });
     const first = await find(options.to);
