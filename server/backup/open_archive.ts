@@ -11,6 +11,7 @@ import {
   withKeys,
 } from "../../pg/archive/mod.ts";
 import {
+  type BackupProgress,
   checkExportDirectories,
   exportBackup,
   mapTablespaces,
@@ -80,9 +81,9 @@ interface ExportOptions extends Omit<RestoreChoice, "to"> {
   readonly onProgress: (text: string) => void;
 }
 
-function accessOf({ backup, signal }: ArchiveSource): Promise<TargetAccess> {
+function accessOf({ backup, signal }: ArchiveSource, onProgress?: BackupProgress): Promise<TargetAccess> {
   if (backup.target === null) throw new Error("No target is named: give --target, or set target in [backup]");
-  return accessTarget(backup.target, backup, signal);
+  return accessTarget(backup.target, backup, signal, onProgress);
 }
 
 async function keysOf({ backup: { keyFile }, dataDir }: ArchiveSource): Promise<readonly BackupKey[]> {
@@ -186,7 +187,7 @@ export async function readWalFile(
 /** Writes a stock base backup. Returns what was done, one sentence for each line. */
 export async function exportFromTarget(source: ArchiveSource, options: ExportOptions): Promise<string[]> {
   const { directory: dataDir, from, onProgress } = options;
-  using access = await accessOf(source);
+  using access = await accessOf(source, onProgress);
   const to: RestoreTarget = options.to ?? (from === null ? { kind: "latest" } : { kind: "name", name: from });
   // The backup alone needs none of the WAL after it.
   const allowShort = options.to === null || options.allowShort === true;
