@@ -88,6 +88,8 @@ async function distrustsAReplacedKey(cluster: PgCluster, target: TestTarget): Pr
       new RegExp(`${forged.name} has the replaced key .* forged`),
     );
   }
+  await untilBackups(cluster, "another backup replaces it", (now) => now.backups.length > backups.length + 1);
+  await untilRestorable(cluster);
   // A standby has made it, so it begins in a segment that has tails with the old key.
   await runBackupCtl(cluster, "verify");
 }
