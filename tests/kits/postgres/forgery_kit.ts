@@ -41,12 +41,13 @@ export async function forgeObject(
   );
   await giveToNodes(path);
   // A manifest's copy would be read in its place.
-  if (kind === "manifest") await Deno.rename(`${path}.copy`, `${path}.hidden`);
+  const copy = kind === "manifest" ? await Deno.readFile(`${path}.copy`) : null;
+  if (copy) await Deno.remove(`${path}.copy`);
   return {
     name,
     async [Symbol.asyncDispose](): Promise<void> {
       await Deno.writeFile(path, stored);
-      if (kind === "manifest") await Deno.rename(`${path}.hidden`, `${path}.copy`);
+      if (copy) await Deno.writeFile(`${path}.copy`, copy).then(() => giveToNodes(`${path}.copy`));
     },
   };
 }

@@ -48,18 +48,21 @@ async function refusesForgeries(cluster: PgCluster, target: TestTarget): Promise
 
 async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<void> {
   await onPrimary(cluster, "create table kept as select 7 as id");
+  // A backup replaces each one that was forged.
+  const { length } = (await untilRestorable(cluster)).backups;
   await runBackupCtl(cluster, "create before");
   await runBesideNode(cluster.node(1).agent, docBlock("docs/backup.md#rotate", { rotate: "rotate --yes" }));
   const [old] = await untilKeys(cluster, 2);
   await untilBackups(
     cluster,
     "a full backup follows",
-    ({ backups }) => backups.length === 3 && backups.at(-1)?.parent === null,
+    ({ backups }) => backups.length === length + 2 && backups.at(-1)?.parent === null,
   );
   await finishSegments(cluster, 1);
   for (const kind of ["00000000", "wal"] as const) {
     assertMatch(await verifyForged(cluster, target, kind, present(old, "a key")), /has the replaced key/);
   }
+  await untilRestorable(cluster);
   await runBackupCtl(cluster, "verify");
   const line = "pgraft ctl backup restore before";
   assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), /add --old-keys/);
