@@ -236,6 +236,8 @@ async function testRestore(work: Work, task: BackupTask & { kind: "test" }): Pro
   let chain: string[] = [];
   try {
     const plan = await planTest(work, task);
+    // The schedule still proves that the rest can be restored. An operator who asks must not hear that all is well.
+    if (plan.backup.badPage && !task.isScheduled) throw new ArchiveDamage(plan.backup.badPage);
     chain = plan.chain.map(({ id }) => id);
     const passed = plan.backup.badPage ? [] : chain;
     return await restoreAsTest(work, plan).then(

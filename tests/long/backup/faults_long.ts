@@ -156,7 +156,7 @@ const STEPS: Readonly<Record<string, Step>> = {
     await onPrimary(cluster, "drop table rotten");
     await damage(await folderOf(cluster, target, "base", id, "00000000"));
     assertMatch((await tryCtl(cluster, "backup verify")).err, /00000000 is damaged/);
-    assertMatch((await tryCtl(cluster, "health")).out, /The last test restore failed/);
+    assertMatch((await tryCtl(cluster, "health")).out, /A test restore has failed/);
   },
 };
 
