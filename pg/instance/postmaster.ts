@@ -263,7 +263,8 @@ export class Processes {
     try {
       const path = findPipe(pid);
       if (path === null) return false;
-      using pipe = await Deno.open(path);
+      // Not on another thread: by the time that runs, the process and its path may be gone. This open never blocks.
+      using pipe = Deno.openSync(path);
       // Nobody ever writes to it.
       return await pipe.read(new Uint8Array(1)) === null;
     } catch {
