@@ -187,8 +187,9 @@ export async function copyPackage(destination: string, fetch: () => Promise<stri
   for (const name of await listNames(parent)) {
     const path = join(parent, name);
     if (!path.startsWith(`${destination}.draft-`)) continue;
-    const { mtime } = await Deno.stat(path);
-    if (Date.now() - (mtime?.getTime() ?? 0) >= OLD_DRAFT_MS) await removeIfThere(path);
+    // That process may have renamed it by now.
+    const stat = await nullIfMissing(Deno.stat(path));
+    if (stat && Date.now() - (stat.mtime?.getTime() ?? 0) >= OLD_DRAFT_MS) await removeIfThere(path);
   }
   const draft = `${destination}.draft-${crypto.randomUUID().slice(0, 8)}`;
   try {
