@@ -118,7 +118,7 @@ async function movesToABucket(cluster: PgCluster, { root, path }: TestTarget): P
     docBlock("docs/backup.md#setup-s3", {
       "s3://backups/shop": bucket,
       "--s3-region eu-west-1": `${where} --yes`,
-      "/root/s3-credentials": file,
+      "/media/safe/s3-credentials": file,
     }),
   );
   await untilSound(cluster, bucket);
