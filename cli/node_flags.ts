@@ -73,16 +73,17 @@ export async function loadConfigAsNodeUser(
   const first = await load();
   if (!first.ok) return first;
   // Imported lazily, so that other commands start faster.
-  const server = await import("../server/mod.ts");
+  const { checkHost, dropRootPrivileges } = await import("../server/members/host_checks.ts");
+  const { refuseOtherFormat, refuseUnmarkedDirectory } = await import("../server/platform/os/data_directory.ts");
   if (isRoot) {
-    await server.refuseUnmarkedDirectory(first.config.node.dataDir);
-    await server.dropRootPrivileges(first, { runs });
+    await refuseUnmarkedDirectory(first.config.node.dataDir);
+    await dropRootPrivileges(first, { runs });
   }
   // Load again as the new user, so that an unreadable file is reported now instead of on first use.
   const loaded = isRoot ? await load() : first;
   if (!loaded.ok) return loaded;
-  await server.refuseOtherFormat(loaded.config.node.dataDir);
-  return await server.checkHost(loaded, { withSecrets });
+  await refuseOtherFormat(loaded.config.node.dataDir);
+  return await checkHost(loaded, { withSecrets });
 }
 
 /** Loads the configuration for a command that works on this machine's node. Root becomes the node's user first. */
@@ -91,6 +92,8 @@ export async function loadLocalConfig(
   args: readonly string[],
   { makesDirectories } = { makesDirectories: false },
 ): Promise<NodeConfig> {
+  // Run from source, npm's packages are in root's cache, which the next user can't read.
+  await import("../server/mod.ts");
   const loaded = await loadConfigAsNodeUser(createConfigLoader(context, args), {
     isRoot: context.io.isRoot,
     runs: makesDirectories,

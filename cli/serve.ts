@@ -26,7 +26,7 @@ async function tryAdoption(config: NodeConfig, io: Io): Outcome {
     await io.err("--dry-run says what --adopt would change; give both\n");
     return EXIT.usage;
   }
-  const { reportAdoption } = await import("../server/mod.ts");
+  const { reportAdoption } = await import("../server/ha/local_postgres.ts");
   try {
     const { text, isOk } = await reportAdoption(config);
     await io.out(text);
@@ -64,13 +64,14 @@ export const SERVE_COMMAND: CliCommand = defineCommand({
   run: async ({ options: { check, adopt, dryRun }, args: { settings } }, context) => {
     const { io } = context;
     const load = createConfigLoader(context, adopt ? [...settings, "--cluster-adopt=true"] : settings);
+    // Before root is dropped, for the packages in its cache.
+    const { runNode } = await import("../server/run.ts");
     const loaded = await loadConfigAsNodeUser(load, { isRoot: io.isRoot, runs: !check && !dryRun, withSecrets: check });
     if (check || !loaded.ok) {
       await (check ? io.out : io.err)(formatCheckReport(loaded));
       return loaded.ok ? EXIT.ok : EXIT.usage;
     }
     if (dryRun) return await tryAdoption(loaded.config, io);
-    const { runNode } = await import("../server/mod.ts");
     return await runNode(loaded, { version: VERSION, load });
   },
 });

@@ -33,9 +33,7 @@ export class Member {
     const backups = this.#backups = local && new BackupService(ha, local, () => exportKeys(node.state(KV)));
     this.#loops = Promise.all([runScheduledJobs(ha), runLeaseClock(node)]);
     this.started = backups === null ? Promise.resolve() : ha.agent.start({
-      copyFromArchive: backups.copyFromArchive,
-      readArchivedWal: backups.readArchivedWal,
-      readReplayedWal: backups.readReplayedWal,
+      ...backups.ports,
       hasArchive: () => node.state(ARCHIVE).archive !== null,
       keepsUnarchivedWal: () => node.state(ARCHIVE).command !== null,
       configurationLoaded: () => sql.configurationLoaded(),

@@ -1,6 +1,5 @@
 /**
- * What the commands on a node's machine need. They load it on demand, so that `pgraft ctl` starts fast, and before they
- * drop root, which may be needed to read the program's files.
+ * What the commands on a node's machine need. They load it on demand, so that `pgraft ctl` starts fast.
  *
  * @module
  */
@@ -11,12 +10,10 @@ export { MAX_SCRIPT_MS } from "./backup/primary_script.ts";
 export { readArchiveReach } from "./backup/reach.ts";
 export { RescueInDoubt, rescueTable } from "./backup/rescue.ts";
 export { restoreLocalNode } from "./backup/restore.ts";
-export { reportAdoption } from "./ha/local_postgres.ts";
-export { checkHost, dropRootPrivileges } from "./members/host_checks.ts";
+export { dropRootPrivileges } from "./members/host_checks.ts";
 export { firstJoinTokens } from "./members/init.ts";
 export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";
 export { rehearseMajorUpgrade, upgradeMajor } from "./members/major_upgrade.ts";
 export { openQuorumRecovery } from "./members/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
-export { refuseOtherFormat, refuseUnmarkedDirectory } from "./platform/os/data_directory.ts";
-export { runNode } from "./run.ts";
+export { refuseOtherFormat } from "./platform/os/data_directory.ts";

@@ -3,9 +3,7 @@ import type { ClusterState } from "../pg/cluster/mod.ts";
 import { createFileLogStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
-import { defineReachQuestion } from "./backup/reach.ts";
-import { backupRoutes, backupsToJson } from "./backup/routes.ts";
-import { BACKUP_METRICS } from "./backup/service.ts";
+import { BACKUP_METRICS, backupRoutes, backupsToJson, defineReachQuestion } from "./backup/routes.ts";
 import { backupSetupRoutes } from "./backup/setup.ts";
 import { BACKUP_SETUP } from "./backup/setup_state.ts";
 import { patroniChangeRoutes } from "./compat/patroni_changes.ts";
@@ -17,6 +15,7 @@ import { Ha } from "./ha/ha.ts";
 import { SCHEDULE } from "./ha/jobs.ts";
 import { findPostgres, type LocalPostgres } from "./ha/local_postgres.ts";
 import { haRoutes } from "./ha/routes.ts";
+import type { ServiceJson } from "./ha/schemas.ts";
 import { CLUSTER } from "./ha/state.ts";
 import { defineHaMetrics, roleRoutes } from "./ha/status.ts";
 import { eventRoutes, RAFT_ROLE_WORDS } from "./health/events.ts";
@@ -115,7 +114,8 @@ export class Node {
     const { settings } = this.sql = new SqlServices(health, hub, () => void this.#end(null));
     this.membership = new OwnMembership(members);
     this.#onStop = node.config.postgresql.onStop;
-    defineHaMetrics(ha);
+    const service = (): ServiceJson | null => health.cluster().service;
+    defineHaMetrics(ha, service);
     node.metrics.collectors.read(() => backupsToJson(node), BACKUP_METRICS);
     defineKvMetrics(node);
     const aliases = createMetricAliases(health);
@@ -127,7 +127,7 @@ export class Node {
       }),
       ...tokenRoutes(node),
       ...pageRoutes(node, roleRoutes(ha)),
-      ...haRoutes(ha, defineReachQuestion(node)),
+      ...haRoutes(ha, defineReachQuestion(node), service),
       ...configRoutes(ha),
       ...membershipRoutes(members),
       ...backupRoutes(ha),

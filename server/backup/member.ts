@@ -29,6 +29,8 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
 
+/** How long a forced failover or a recovery waits for the target to say what it has. */
+export const REACH_TIMEOUT_MS = 20_000;
 const KEY_BYTES = 32;
 export const KEY_ID_BYTES = 8;
 /** Random digits have about 16 different ones. Fewer than this were typed or repeated. */
@@ -42,6 +44,9 @@ export interface ServingCopy {
   readonly segmentBytes: number;
   readonly history: WalHistory;
 }
+
+/** One round of a loop. False if it needs a serving copy and found none: no event tells of one, so it keeps its timer. */
+export type Step = () => Promise<void | boolean>;
 
 /** The members that must see the target. */
 export function archivingMembers({ members }: ClusterState): number[] {
@@ -94,6 +99,16 @@ export class BackupMember {
     if (typeof control === "string" || history.length < 2) return null;
     const { systemId, segmentBytes } = control;
     return this.#copy = { role, epoch, history, systemId, segmentBytes };
+  }
+
+  /** A step that runs while the local copy serves in a role. */
+  step(role: "primary" | "any", run: (copy: ServingCopy) => Promise<void>): Step {
+    return async () => {
+      const copy = await this.servingCopy();
+      if (copy === null) return false;
+      if (role === "any" || role === copy.role) await run(copy);
+      return true;
+    };
   }
 
   walPath(...names: string[]): string {

@@ -7,19 +7,12 @@ import {
   type WalArchive,
   withKeys,
 } from "../../pg/archive/mod.ts";
-import type { ArchiveReach, MemberId } from "../../pg/cluster/mod.ts";
-import { backupSettingsOf } from "../platform/config/backup_setup.ts";
+import type { ArchiveReach } from "../../pg/cluster/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
-import type { LocalNode } from "../platform/local_node.ts";
-import { Question } from "../platform/peers/question.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
-import { ARCHIVE, readLocalKeys } from "./member.ts";
+import { ARCHIVE, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
 import type { Protection } from "./seal.ts";
-import { BACKUP_SETUP } from "./setup_state.ts";
 import { accessTarget, openForRestore, openTarget } from "./target.ts";
-
-/** How long a forced failover or a recovery waits for the target to say what it has. */
-const REACH_TIMEOUT_MS = 20_000;
 
 async function readReach(
   config: NodeConfig,
@@ -72,14 +65,4 @@ export async function readArchiveReach(
   } finally {
     ended.abort();
   }
-}
-
-/** Returns a function that has a data member read the archive's reach. A witness has no target. */
-export function defineReachQuestion(node: LocalNode): (id: MemberId) => Promise<ArchiveReach | string | null> {
-  const read = (): ReturnType<typeof readArchiveReach> =>
-    readArchiveReach({ ...node.config, backup: backupSettingsOf(node.config, node.state(BACKUP_SETUP)) }, node.machine);
-  const question = new Question<null, ArchiveReach | string | null>(node, "archive_reach", read, {
-    timeoutMs: REACH_TIMEOUT_MS + 2000,
-  });
-  return async (id) => node.state(ARCHIVE).archive && await question.ask(id, null).catch(messageOf);
 }

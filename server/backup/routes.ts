@@ -1,4 +1,4 @@
-import { formatLsn, present } from "../../base/mod.ts";
+import { formatLsn, messageOf, present } from "../../base/mod.ts";
 import {
   activeBackupJob,
   areKeysKept,
@@ -19,13 +19,18 @@ import {
   whyNotDelete,
 } from "../../pg/archive/mod.ts";
 import type { Ha } from "../ha/ha.ts";
+import type { AskArchiveReach } from "../ha/operator_requests.ts";
 import { CLUSTER } from "../ha/state.ts";
+import { backupSettingsOf } from "../platform/config/backup_setup.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { ARCHIVE, archivingMembers, generateBackupKey } from "./member.ts";
+import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
+import { Question } from "../platform/peers/question.ts";
+import { ARCHIVE, archivingMembers, generateBackupKey, REACH_TIMEOUT_MS } from "./member.ts";
 import { relayScripts } from "./primary_script.ts";
 import { BACKUP_API, type BackupJobJson, type BackupJson, type BackupKeyJson, type BackupsJson } from "./schemas.ts";
+import { BACKUP_SETUP } from "./setup_state.ts";
 
 async function requireArchive(ha: Ha, call: RouteCall): Promise<WalArchive> {
   await ha.confirmedFor(call);
@@ -200,4 +205,51 @@ export function backupsToJson(node: LocalNode): BackupsJson {
     backups: archive?.backups.map(backupWriter(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
   };
+}
+
+function secondsSince(atMs: number | null | undefined): number | null {
+  return atMs ? Math.max(0, Date.now() - atMs) / 1000 : null;
+}
+
+export const BACKUP_METRICS: readonly CollectedMetric<BackupsJson>[] = [
+  gaugeOf(
+    "pgraft_backup_problems",
+    "The problems that pgraft ctl backup list names; absent without a backup target",
+    ({ health }) => health?.problems.length ?? null,
+  ),
+  gaugeOf(
+    "pgraft_backup_archive_lag_seconds",
+    "How far the archive is behind",
+    ({ archive }) => secondsSince(archive?.archived_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_archive_gaps",
+    "Gaps in the WAL since the oldest backup",
+    ({ archive }) => archive?.gaps.length ?? null,
+  ),
+  gaugeOf(
+    "pgraft_backup_age_seconds",
+    "Time since the last base backup ended",
+    ({ backups }) => secondsSince(backups.at(-1)?.ended_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_test_age_seconds",
+    "Time since the last test restore that passed",
+    ({ archive }) => secondsSince(archive?.tested_at_ms),
+  ),
+  gaugeOf(
+    "pgraft_backup_test_duration_seconds",
+    "How long that test restore took",
+    ({ archive }) => archive?.test_took_ms ? archive.test_took_ms / 1000 : null,
+  ),
+];
+
+/** Returns a function that has a data member read the archive's reach. A witness has no target. */
+export function defineReachQuestion(node: LocalNode): AskArchiveReach {
+  const question = new Question(node, "archive_reach", async (_input: null) => {
+    const { readArchiveReach } = await import("./reach.ts");
+    const backup = backupSettingsOf(node.config, node.state(BACKUP_SETUP));
+    return await readArchiveReach({ ...node.config, backup }, node.machine);
+  }, { timeoutMs: REACH_TIMEOUT_MS + 2000 });
+  return async (id) => node.state(ARCHIVE).archive && await question.ask(id, null).catch(messageOf);
 }

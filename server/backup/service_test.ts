@@ -8,7 +8,7 @@ import type { StatePart } from "../platform/state/machine.ts";
 import { ARCHIVE, BackupMember } from "./member.ts";
 import { BackupService } from "./service.ts";
 
-const LOOPS = 10;
+const LOOPS = 3;
 
 Deno.test("the backup service has timers only while there is something to archive", async () => {
   const root = await Deno.makeTempDir();

@@ -61,33 +61,8 @@ const TIME_OF_DAY_TYPE: SettingType<number> = {
   format: (ms) => new Date(ms).toISOString().slice(11, 16),
 };
 
-/** `[backup]`: the archive of WAL and base backups. */
-export const BACKUP_SETTINGS = {
-  target: defineSetting({
-    key: "target",
-    type: optionalType(TARGET_TYPE, "no backups"),
-    default: "",
-    help: "Where backups go, until pgraft ctl backup setup names a target for all nodes",
-  }),
-  encrypt: defineSetting({
-    key: "encrypt",
-    type: BOOLEAN_TYPE,
-    default: "false",
-    help: "Whether backups are encrypted; without a copy of the key they then can't be restored",
-  }),
-  keyFile: defineSetting({
-    key: "key_file",
-    type: optionalType(PATH_TYPE, "the key that pgraft makes"),
-    default: "",
-    leadsToSecret: true,
-    help: "A file with backup keys: for a restore, or to encrypt with a key of your own",
-  }),
-  compress: defineSetting({
-    key: "compress",
-    type: BOOLEAN_TYPE,
-    default: "true",
-    help: "Whether backups and WAL are compressed with zstd",
-  }),
+/** When backups are made, and how long they stay. Each member reports these to the cluster. */
+export const POLICY_SETTINGS = {
   intervalMs: defineSetting({
     key: "interval",
     type: PERIOD_TYPE,
@@ -136,6 +111,36 @@ export const BACKUP_SETTINGS = {
     default: "0",
     help: "For how many months the first full backup of each month stays",
   }),
+};
+
+/** `[backup]`: the archive of WAL and base backups. */
+export const BACKUP_SETTINGS = {
+  target: defineSetting({
+    key: "target",
+    type: optionalType(TARGET_TYPE, "no backups"),
+    default: "",
+    help: "Where backups go, until pgraft ctl backup setup names a target for all nodes",
+  }),
+  encrypt: defineSetting({
+    key: "encrypt",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help: "Whether backups are encrypted; without a copy of the key they then can't be restored",
+  }),
+  keyFile: defineSetting({
+    key: "key_file",
+    type: optionalType(PATH_TYPE, "the key that pgraft makes"),
+    default: "",
+    leadsToSecret: true,
+    help: "A file with backup keys: for a restore, or to encrypt with a key of your own",
+  }),
+  compress: defineSetting({
+    key: "compress",
+    type: BOOLEAN_TYPE,
+    default: "true",
+    help: "Whether backups and WAL are compressed with zstd",
+  }),
+  ...POLICY_SETTINGS,
   maxRate: defineSetting({
     key: "max_rate",
     type: byteSizeType({ min: 0, max: TB }),

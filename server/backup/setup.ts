@@ -1,5 +1,4 @@
-import { join } from "node:path";
-import { messageOf, removeIfThere, writePrivateFile } from "../../base/mod.ts";
+import { messageOf } from "../../base/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import {
   backupSettingsOf,
@@ -16,8 +15,7 @@ import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers } from "./member.ts";
 import { BACKUP_SETUP_API, type BackupSettingsChange, type BackupSettingsJson } from "./schemas.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
-import { accessTarget, requireWritableTarget } from "./target.ts";
-import { expectedMarker } from "./target_check.ts";
+import type { Trial } from "./target_check.ts";
 
 /** A target that needs longer for a few small objects is of no use, and an operator waits. */
 const CHECK_TIMEOUT_MS = 20_000;
@@ -25,47 +23,11 @@ const ANSWER_TIMEOUT_MS = CHECK_TIMEOUT_MS + 5000;
 const BEGIN_WAIT_MS = 10_000;
 const LOG = logger("backup");
 
-/** What a member does with a target that is not committed yet. The probe shows whether all members see one place. */
-interface Trial {
-  readonly setup: BackupSetup;
-  readonly probe: string;
-  readonly step: "check" | "put" | "find" | "remove";
-}
-
-/** Returns the target's marker, if it has one. Nothing but the probe stays in the target. */
-async function tryTarget(node: LocalNode, { setup, probe, step }: Trial, signal: AbortSignal): Promise<string | null> {
-  const settings = backupSettingsOf(node.config, setup);
-  if (settings.target === null) {
-    throw new Error(
-      "Its own file does not name this target, as it must for a program: set target in [backup] there, and restart pgraft",
-    );
-  }
-  await using stack = new AsyncDisposableStack();
-  const draft = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
-  if (setup.credentials !== null) {
-    stack.defer(async () => void await removeIfThere(draft));
-    await writePrivateFile(draft, setup.credentials);
-  }
-  const s3CredentialsFile = setup.credentials === null ? settings.s3CredentialsFile : draft;
-  const access = stack.use(await accessTarget(settings.target, { ...settings, s3CredentialsFile }, signal));
-  const key = `probes/${probe}`;
-  if (step === "put") await access.raw.create(key, Uint8Array.of(1));
-  if (step === "remove") await access.raw.remove(key);
-  if (step === "find" && await access.raw.read(key) === null) {
-    throw new Error(
-      `It does not see what another member has stored in ${access.name}: use a bucket, or a directory that all members share, such as an NFS mount`,
-    );
-  }
-  if (step !== "check") return null;
-  const marker = await expectedMarker(access, node.clusterName, node.state(ARCHIVE));
-  await requireWritableTarget(access);
-  return marker;
-}
-
 /** A refusal is an answer too, so that only a member that is down gives none. */
 async function answerTrial(node: LocalNode, trial: Trial): Promise<{ marker: string | null; why: string | null }> {
   const timeout = AbortSignal.timeout(CHECK_TIMEOUT_MS);
   try {
+    const { tryTarget } = await import("./target_check.ts");
     return { marker: await tryTarget(node, trial, AbortSignal.any([node.signal, timeout])), why: null };
   } catch (error) {
     const silence = `The target has not answered in ${CHECK_TIMEOUT_MS / 1000} s: check its address and the network`;

@@ -1,17 +1,28 @@
-import { messageOf } from "../../base/mod.ts";
+import { join } from "node:path";
+import { messageOf, removeIfThere, writePrivateFile } from "../../base/mod.ts";
 import {
   ArchiveDamage,
   ARCHIVES_FOLDER,
   type ArchiveState,
+  type BackupPolicy,
   isEncrypting,
   type TargetReport,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
-import { keepBackupSetup } from "../platform/config/backup_setup.ts";
+import { backupSettingsOf, type BackupSetup, keepBackupSetup } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { archivingMembers, type BackupMember, changesForLocalKeys, type LocalKeys, readLocalKeys } from "./member.ts";
+import {
+  ARCHIVE,
+  archivingMembers,
+  type BackupMember,
+  changesForLocalKeys,
+  type LocalKeys,
+  readLocalKeys,
+} from "./member.ts";
 import type { Protection } from "./seal.ts";
+import { POLICY_SETTINGS } from "./settings.ts";
 import { BACKUP_SETUP, NO_BACKUP_SETUP } from "./setup_state.ts";
 import {
   accessTarget,
@@ -139,21 +150,9 @@ export class TargetCheck {
 
   async #reportOn(target: string, settings: NodeConfig["backup"]): Promise<TargetReport> {
     const { config, signal } = this.#member.node;
-    const { intervalMs, startTimeMs, fullIntervalMs, testIntervalMs, auditIntervalMs } = settings;
-    const { keepForMs, keepFull, keepMonthly, encrypt, keyFile } = settings;
-    const wishes = {
-      policy: {
-        intervalMs,
-        startTimeMs,
-        fullIntervalMs,
-        testIntervalMs,
-        auditIntervalMs,
-        keepForMs,
-        keepFull,
-        keepMonthly,
-      },
-      encrypts: encrypt || keyFile !== null,
-    };
+    const keys = Object.keys(POLICY_SETTINGS) as (keyof BackupPolicy)[];
+    const policy = Object.fromEntries(keys.map((key) => [key, settings[key]])) as Record<keyof BackupPolicy, number>;
+    const wishes = { policy, encrypts: settings.encrypt || settings.keyFile !== null };
     let opened: BackupTarget | null = null;
     try {
       this.#keys = await readLocalKeys(config);
@@ -204,4 +203,45 @@ export class TargetCheck {
     if (target?.cluster !== clusterName) throw markerIsGone(access.name);
     return target;
   }
+}
+
+/** What a member does with a target that is not committed yet. The probe shows whether all members see one place. */
+export interface Trial {
+  readonly setup: BackupSetup;
+  readonly probe: string;
+  readonly step: "check" | "put" | "find" | "remove";
+}
+
+/** Returns the target's marker, if it has one. Nothing but the probe stays in the target. */
+export async function tryTarget(
+  node: LocalNode,
+  { setup, probe, step }: Trial,
+  signal: AbortSignal,
+): Promise<string | null> {
+  const settings = backupSettingsOf(node.config, setup);
+  if (settings.target === null) {
+    throw new Error(
+      "Its own file does not name this target, as it must for a program: set target in [backup] there, and restart pgraft",
+    );
+  }
+  await using stack = new AsyncDisposableStack();
+  const draft = join(node.config.node.dataDir, "run", `credentials-${crypto.randomUUID()}`);
+  if (setup.credentials !== null) {
+    stack.defer(async () => void await removeIfThere(draft));
+    await writePrivateFile(draft, setup.credentials);
+  }
+  const s3CredentialsFile = setup.credentials === null ? settings.s3CredentialsFile : draft;
+  const access = stack.use(await accessTarget(settings.target, { ...settings, s3CredentialsFile }, signal));
+  const key = `probes/${probe}`;
+  if (step === "put") await access.raw.create(key, Uint8Array.of(1));
+  if (step === "remove") await access.raw.remove(key);
+  if (step === "find" && await access.raw.read(key) === null) {
+    throw new Error(
+      `It does not see what another member has stored in ${access.name}: use a bucket, or a directory that all members share, such as an NFS mount`,
+    );
+  }
+  if (step !== "check") return null;
+  const marker = await expectedMarker(access, node.clusterName, node.state(ARCHIVE));
+  await requireWritableTarget(access);
+  return marker;
 }

@@ -37,14 +37,21 @@ import {
   waitForEpochAfter,
 } from "./operator_requests.ts";
 import { explainToJson, historyRecordToJson, historyToJson, tagsToJson } from "./responses.ts";
-import { type DRY_RUN_BODY, HA_API, type JOB_BODY, type JobJson, type NewPrimaryJson } from "./schemas.ts";
+import {
+  type DRY_RUN_BODY,
+  HA_API,
+  type JOB_BODY,
+  type JobJson,
+  type NewPrimaryJson,
+  type ServiceJson,
+} from "./schemas.ts";
 import { serviceStatusOf } from "./status.ts";
 
 const MAX_AHEAD_MS = 366 * 86_400_000;
 const CRASH = { timeoutMs: 20_000, isChange: true };
 
 /** The routes of PostgreSQL's high availability. */
-export function haRoutes(shared: Ha, askReach: AskArchiveReach): Route[] {
+export function haRoutes(shared: Ha, askReach: AskArchiveReach, service: () => ServiceJson | null): Route[] {
   const { node } = shared;
   const crash = new Question(
     node,
@@ -69,7 +76,7 @@ export function haRoutes(shared: Ha, askReach: AskArchiveReach): Route[] {
   return bindRoutes(HA_API, {
     "GET /v1/explain": () => {
       node.requireJoined();
-      return { service: serviceStatusOf(shared, node.status()), ...explainToJson(shared) };
+      return { service: service(), ...explainToJson(shared) };
     },
     "GET /v1/failover/history": () => historyToJson(shared.joined()),
     "POST /v1/switchover": async ({ body: { target = null, from } }, call) =>

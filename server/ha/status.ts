@@ -33,10 +33,8 @@ export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
   return serviceToJson(ha, groupOf(ha.node, raft));
 }
 
-/** The values for the metrics of the cluster; null if {@linkcode serviceStatusOf} is, and on a removed node. */
-function availabilityOf(ha: Ha): ClusterAvailability | null {
-  if (ha.node.stage !== "running") return null;
-  const service = serviceStatusOf(ha, ha.node.raft.status());
+/** The values for the metrics of the cluster. */
+function availabilityOf(ha: Ha, service: ServiceJson | null): ClusterAvailability | null {
   return service && {
     code: service.code,
     writable: service.writable,
@@ -165,11 +163,11 @@ export function unixSeconds(atMs: number = Date.now()): number {
   return Math.floor(atMs / 1000);
 }
 
-export function defineHaMetrics(ha: Ha): void {
+export function defineHaMetrics(ha: Ha, service: () => ServiceJson | null): void {
   const { metrics: { collectors }, id } = ha.node;
   collectors.read(
     () => ha.local && ha.reports.isStarted ? { ha, state: ha.state(), report: ha.reports.report(id) } : null,
     POSTGRES_METRICS,
   );
-  collectors.read(() => availabilityOf(ha), CLUSTER_METRICS);
+  collectors.read(() => ha.node.stage === "running" ? availabilityOf(ha, service()) : null, CLUSTER_METRICS);
 }

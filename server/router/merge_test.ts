@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
-import type { RouterStats } from "./loop/messages.ts";
-import { mergeProgress, mergeStats } from "./thread_pool.ts";
+import { mergeProgress, type RouterStats } from "./loop/messages.ts";
+import { mergeStats } from "./thread_pool.ts";
 
 /** A loop of whose figures each is a multiple of `unit`. */
 function statsOf(unit: number, change: Partial<RouterStats> = {}): RouterStats {

@@ -24,6 +24,7 @@ import {
   type LoopQuestion,
   type LoopRequest,
   type LoopSettings,
+  mergeProgress,
   mergeSessionAnswers,
   type RouterSettings,
   type RouterStats,
@@ -34,7 +35,7 @@ import {
 } from "./loop/messages.ts";
 import type { RouterCertificates } from "./loop/openssl.ts";
 import { EMPTY_ROUTING_TABLE, type Routes, type RoutingTable } from "./route_table.ts";
-import { mergeProgress, mergeStats, ThreadPool } from "./thread_pool.ts";
+import { mergeStats, ThreadPool } from "./thread_pool.ts";
 
 /** Route refreshes per election timeout. With several, one may be late. */
 const REFRESHES_PER_TIMEOUT = 4;

@@ -13,6 +13,7 @@ import { AttachedRouters, type ClusterDescription } from "./attached_routers.ts"
 import { type AgentQueries, ClusterRoutes } from "./cluster_routes.ts";
 import {
   type CancelLookupResult,
+  mergeProgress,
   mergeSessionAnswers,
   NO_SESSIONS,
   type SessionAnswer,
@@ -27,8 +28,7 @@ import {
   queryWalPosition,
 } from "./queries.ts";
 import { CANCELLING_ROLES, listedRoleName } from "./route_table.ts";
-import { Router } from "./router.ts";
-import { mergeProgress } from "./thread_pool.ts";
+import type { Router } from "./router.ts";
 import type { CancelRequest } from "./wire/startup.ts";
 
 const QUESTION_TIMEOUT_MS = 2000;
@@ -109,6 +109,7 @@ export class Routing {
     if (!this.attached) return;
     await this.#readAuthority();
     if (config.router.readWrite === null && config.router.readOnly === null) return;
+    const { Router } = await import("./router.ts");
     this.router = await Router.start({
       settings: config.router,
       certificates: postgresCertificatesOf(config.postgresql),

@@ -9,14 +9,12 @@ import {
   type LoopStart,
   type RouterStats,
   SESSION_END_REASONS,
-  type StopProgress,
   sumSessions,
   type ThreadCommand,
   type ThreadEvent,
 } from "./loop/messages.ts";
 import { SharedState } from "./loop/shared_state.ts";
 
-const STAGES = ["waiting", "quiet", "holding", "held"] as const;
 const LOG = logger("router");
 
 /** One of a router's loops in its thread. */
@@ -180,13 +178,4 @@ export function mergeStats(parts: readonly RouterStats[]): RouterStats {
 
 function addUp<K extends string, T extends Record<K, number>>(one: T, other: T, keys: readonly K[]): T {
   return { ...one, ...Object.fromEntries(keys.map((key) => [key, one[key] + other[key]])) };
-}
-
-/** Merges the progress of loops or routers towards a stop: that of the slowest, but `holding` once any holds. */
-export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
-  const stop = parts[0]?.stop ?? null;
-  const stages = parts.map((one) => one.stop === stop ? one.stage : "waiting");
-  const slowest = STAGES.find((stage) => stages.includes(stage)) ?? "waiting";
-  const isHolding = stages.includes("holding") || stages.includes("held");
-  return { stop, stage: isHolding && slowest !== "held" ? "holding" : slowest };
 }

@@ -258,3 +258,14 @@ export interface RouterStats {
   /** Sessions that moved to another server after a planned stop. */
   readonly moved: number;
 }
+
+const STAGES = ["waiting", "quiet", "holding", "held"] as const;
+
+/** Merges the progress of loops or routers towards a stop: that of the slowest, but `holding` once any holds. */
+export function mergeProgress(parts: readonly StopProgress[]): StopProgress {
+  const stop = parts[0]?.stop ?? null;
+  const stages = parts.map((one) => one.stop === stop ? one.stage : "waiting");
+  const slowest = STAGES.find((stage) => stages.includes(stage)) ?? "waiting";
+  const isHolding = stages.includes("holding") || stages.includes("held");
+  return { stop, stage: isHolding && slowest !== "held" ? "holding" : slowest };
+}

@@ -270,6 +270,7 @@ async function findsReadOnlyDefault(scene: Scene): Promise<void> {
   const mend = async (): Promise<void> => {
     const [finding] = await untilProblems(scene, `read_only ${primary.id}`);
     await shows(scene, "status", /^Reads work on node \d, but writes are refused/);
+    await shows(scene, "explain", /writes are refused/);
     await untilResponse(scene.near, "/api/v1/cluster/status", v.object({ status: v.literal("degraded") }), () => {});
     await runWithoutPassword(primary, present(finding, "a finding").command);
     await untilProblems(scene);

@@ -1,0 +1,179 @@
+import { messageOf, numbersBetween, present } from "../../base/mod.ts";
+import type { AgentPorts } from "../../pg/agent/mod.ts";
+import {
+  type ArchivedWal,
+  formatWalHistory,
+  headOfHistory,
+  NO_ARCHIVE,
+  openArchivedWal,
+  plansOf,
+  timelineOfSegment,
+  trustedBackup,
+  type WalHistory,
+} from "../../pg/archive/mod.ts";
+import { removeTemporaryCopy, restoreForStandby } from "../../pg/backup/mod.ts";
+import { type ArchiveReplay, branchesOf, type ClusterState, continuesTimeline, grantOf } from "../../pg/cluster/mod.ts";
+import { historyFileName, segmentOf, walSegmentName } from "../../pg/instance/mod.ts";
+import { changedBackupTexts } from "../platform/config/backup_setup.ts";
+import { logger } from "../platform/observe/logger.ts";
+import { Archiver, manageArchive } from "./archiver.ts";
+import type { WalBacklog } from "./backlog.ts";
+import { ClusterRecorder } from "./cluster_records.ts";
+import { runOwnJob } from "./jobs.ts";
+import { type BackupMember, keepKeys, type Step } from "./member.ts";
+import type { KeySnapshot } from "./saved_keys.ts";
+import { Scheduler } from "./scheduler.ts";
+import { BACKUP_SETUP } from "./setup_state.ts";
+import { temporarySiteOf } from "./sites.ts";
+import { TargetCheck } from "./target_check.ts";
+
+const LOG = logger("backup");
+/** How many segments one call reads, all at once. */
+const MAX_SEGMENTS = 4;
+
+/** An epoch's history by the committed grants. What a deposed primary archived beyond a fork is not in it. */
+function historyOf(state: ClusterState, epoch: number): WalHistory {
+  const grants = [...branchesOf(state, epoch).keys()]
+    .toReversed()
+    .flatMap((one) => grantOf(state, one) ?? [])
+    .filter((grant) => !continuesTimeline(state, grant));
+  return grants.map(({ timeline, startLsn }, at) => ({ timeline, beginLsn: at === 0 ? 0 : startLsn }));
+}
+
+/** A member's work with the backup target. Its code is loaded only in a cluster that has had one. */
+export class Archiving {
+  /** Each runs in a loop of its own. */
+  readonly steps: Readonly<Record<string, Step>>;
+  readonly #member: BackupMember;
+  readonly #targets: TargetCheck;
+  /** Listing an archive is slow, so a listing is used for as long as it has what is asked for. */
+  #listed: { readonly epoch: number; readonly wal: ArchivedWal } | null = null;
+  /** The same for the replay of a forced attempt. */
+  #replayed: { readonly replay: ArchiveReplay; readonly wal: ArchivedWal } | null = null;
+  /** The epoch of the last copy from the archive. If that is of no use, the next one comes from the primary. */
+  #copiedEpoch = 0;
+
+  constructor(member: BackupMember, backlog: WalBacklog, exportKeys: () => Promise<KeySnapshot>) {
+    const { ha, local, node: { config } } = this.#member = member;
+    const targets = this.#targets = new TargetCheck(member);
+    const archiver = new Archiver(member, targets, backlog);
+    const scheduler = new Scheduler(member, targets, backlog);
+    const recorder = new ClusterRecorder(member, targets);
+    let keptKeys = NO_ARCHIVE.keys;
+    let isClean = false;
+    // A target in this node's file is offered once, to the members whose files name none.
+    let isShared = config.backup.target === null;
+    this.steps = {
+      async keys(): Promise<void> {
+        const { keys } = member.state();
+        if (keys !== keptKeys) await keepKeys(config.node.dataDir, keys);
+        keptKeys = keys;
+      },
+      async target(): Promise<void> {
+        if (!isShared) {
+          await ha.node.internal.propose(BACKUP_SETUP, { type: "inherit", texts: changedBackupTexts(config) });
+        }
+        isShared = true;
+        await targets.run();
+      },
+      archive: member.step("primary", (copy) => manageArchive(member, copy)),
+      upload: member.step("primary", (copy) => archiver.run(copy)),
+      cluster: member.step("primary", (copy) => recorder.run(copy)),
+      schedule: member.step("primary", (copy) => scheduler.run(copy)),
+      tend: member.step("primary", (copy) => scheduler.tendTarget(copy)),
+      async job(): Promise<void> {
+        // A scratch directory that can't be used must not keep backups from being made.
+        if (!isClean) {
+          await removeTemporaryCopy((await temporarySiteOf(config, local, "test")).dataDir).catch((error) =>
+            LOG.warning("The copy of an earlier test restore could not be removed", { why: messageOf(error) })
+          );
+        }
+        isClean = true;
+        await runOwnJob(member, targets, exportKeys);
+      },
+    };
+  }
+
+  close(): void {
+    this.#targets.close();
+  }
+
+  /** Lets a standby take the WAL that its upstream has removed from the archive (R41). */
+  readonly readArchivedWal: AgentPorts["readArchivedWal"] = async (epoch, fromLsn, toLsn) => {
+    const { archive } = this.#member.state();
+    if (archive === null) return [];
+    const { segmentBytes } = archive;
+    const first = segmentOf(fromLsn, segmentBytes);
+    const wanted = [...numbersBetween(first, first + MAX_SEGMENTS)].filter((segment) => segment * segmentBytes < toLsn);
+    const foundIn = ({ stretches }: ArchivedWal): number[] => {
+      const { endLsn = 0 } = stretches.findLast(({ startLsn }) => startLsn <= first * segmentBytes) ?? {};
+      return wanted.filter((segment) => (segment + 1) * segmentBytes <= endLsn);
+    };
+    if (this.#listed?.epoch !== epoch || foundIn(this.#listed.wal).length === 0) {
+      const store = (await this.#targets.require(archive)).archive(archive.id);
+      const history = historyOf(this.#member.ha.state(), epoch);
+      this.#listed = { epoch, wal: await openArchivedWal(store, history, segmentBytes) };
+    }
+    const { wal } = this.#listed;
+    return await Promise.all(
+      foundIn(wal).map(async (segment) => ({
+        name: walSegmentName(timelineOfSegment(wal.history, segment, segmentBytes), segment, segmentBytes),
+        bytes: await wal.readSegment(segment, (segment + 1) * segmentBytes),
+      })),
+    );
+  };
+
+  /** Lets the survivor of a forced attempt take all that the archive has beyond it (R43). */
+  readonly readReplayedWal: AgentPorts["readReplayedWal"] = async (replay, fromLsn) => {
+    const archive = present(this.#member.state().archive, "the archive");
+    const { history } = replay;
+    const { segmentBytes } = archive;
+    if (this.#replayed?.replay !== replay) {
+      const store = (await this.#targets.require(archive)).archive(archive.id);
+      this.#replayed = { replay, wal: await openArchivedWal(store, history, segmentBytes) };
+    }
+    const { wal } = this.#replayed;
+    const first = segmentOf(fromLsn, segmentBytes);
+    const endLsn = Math.min(replay.endLsn, (first + MAX_SEGMENTS) * segmentBytes);
+    const segments = await Promise.all(
+      [...numbersBetween(first, Math.ceil(endLsn / segmentBytes))].map(async (segment) => ({
+        name: walSegmentName(timelineOfSegment(history, segment, segmentBytes), segment, segmentBytes),
+        bytes: await wal.readSegment(segment, Math.min(endLsn, (segment + 1) * segmentBytes)),
+      })),
+    );
+    const reached = history.filter(({ beginLsn }) => beginLsn < endLsn);
+    const { timeline } = headOfHistory(reached);
+    const bytes = new TextEncoder().encode(formatWalHistory(reached));
+    return { segments, endLsn, timeline, history: { name: historyFileName(timeline), bytes } };
+  };
+
+  /** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
+  readonly copyFromArchive: AgentPorts["copyFromArchive"] = async (epoch, dataDir, signal) => {
+    const { ha, local: { binaries } } = this.#member;
+    const { archive } = this.#member.state();
+    const backup = archive && trustedBackup(archive);
+    const grant = grantOf(ha.state(), epoch);
+    if (
+      !this.#member.settings.useForClones || !backup || backup.timeline !== grant?.timeline ||
+      this.#copiedEpoch === epoch || backup.startLsn < (ha.reports.report(grant.winner.id)?.oldestLsn ?? Infinity)
+    ) return false;
+    this.#copiedEpoch = epoch;
+    try {
+      const store = (await this.#targets.require(archive)).archive(archive.id);
+      const { backups, history, segmentBytes } = archive;
+      // The catalog and the history are the replicated ones, not the target's.
+      const wal = await openArchivedWal(store, history, segmentBytes);
+      const plan = plansOf({ store, backups, wal }, { kind: "lsn", lsn: backup.endLsn }).find((one) =>
+        one.backup === backup
+      );
+      if (!plan) return false;
+      await restoreForStandby(plan, { binaries, dataDir, signal, purpose: "node", onProgress: () => {} });
+      LOG.info("The copy came from the archive", { backup: backup.id });
+      return true;
+    } catch (error) {
+      signal.throwIfAborted();
+      LOG.warning("The archive gave no copy, so a member does", { why: messageOf(error) });
+      return false;
+    }
+  };
+}
