@@ -200,6 +200,18 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     },
   },
   {
+    name: "R9: the primary's disk hangs under a live agent, and a standby takes over",
+    shape: THREE,
+    play: async (cluster) => {
+      const old = cluster.primary();
+      old.diskHungUntilMs = cluster.sim.world.nowMs + 60_000;
+      await cluster.wait(20_000);
+      cluster.expect(epochs(cluster) === 2, "Nobody took over");
+      old.diskHungUntilMs = 0;
+      await untilWritten(cluster, 10_000);
+    },
+  },
+  {
     name: "R39: a single node's disk hangs, and it is not stopped",
     shape: ONE,
     play: async (cluster) => {

@@ -25,6 +25,13 @@ export const PG_HARDSHIP_BUGS: readonly PgBug[] = [
     seeds: 1,
   },
   {
+    name: "pg_hung_probe_ignored",
+    wrong: "A primary whose probe never commits stays the primary.",
+    standsFor: "R9",
+    edits: [{ file: "pg/agent/observer.ts", old: '{ reason: "postmaster_hung", detail: result.why }', new: "null" }],
+    seeds: 1,
+  },
+  {
     name: "pg_lock_deposes",
     wrong: "A primary that waits for a lock counts as hung.",
     standsFor: "R37",
