@@ -1,6 +1,7 @@
 import { join } from "node:path";
 import {
   type HostPort,
+  listNames,
   type Lsn,
   messageOf,
   parseLsn,
@@ -211,6 +212,8 @@ export class Rejoin {
     if (!state.hasChecksums && !state.walLogHints) return "the data has neither checksums nor wal_log_hints";
     // To end such a recovery, pg_rewind would run single-user mode, which ignores timelines (T20).
     if (controlState === "in archive recovery") return "the standby was not stopped cleanly";
+    const shared = await findSharedTablespace(path);
+    if (shared !== null) return `it would delete what else is in ${shared}`;
     await this.#processes.removeStaleFiles();
     await this.#files.writePassFile(options, options.source);
     // pg_rewind refuses a directory with a signal file if it must recover it first (T18).
@@ -319,4 +322,13 @@ async function eraseDivergedWal(dataDir: string, said: string, segmentBytes: num
     await syncPath(path);
   }
   return true;
+}
+
+/** pg_rewind removes all in a tablespace's directory that its source lacks, such as another copy or version. */
+async function findSharedTablespace(dataDir: string): Promise<string | null> {
+  for (const name of await listNames(join(dataDir, "pg_tblspc"))) {
+    const location = join(dataDir, "pg_tblspc", name);
+    if ((await listNames(location)).length > 1) return await Deno.realPath(location);
+  }
+  return null;
 }

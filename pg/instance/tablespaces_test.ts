@@ -92,7 +92,7 @@ longTest(
 );
 
 Deno.test({
-  name: "a clone falls back from pg_basebackup if a tablespace's location is in use",
+  name: "a clone falls back from pg_basebackup if a tablespace's location is in use, and no rewind deletes that copy",
   ignore: !PROGRAMS.hasBaseBackup,
   fn: () =>
     withKit(async (kit) => {
@@ -101,6 +101,13 @@ Deno.test({
       await copy.instance.rejoin.clone(cloneFrom(source));
       await streams(copy, source);
       assertEquals(await readRows(copy), [7]);
+      await source.instance.stop("fast");
+      const rewound = await source.instance.rejoin.rewind({
+        ...LOGIN,
+        source: { host: "127.0.0.1", port: copy.port },
+        timeoutMs: 60_000,
+      });
+      assertMatch(rewound.kind === "failed" ? rewound.why : "", /would delete what else is in .*space$/);
     }),
 });
 
