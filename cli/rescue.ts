@@ -61,7 +61,12 @@ interface RescueRequest extends Values<typeof COPY_OPTIONS> {
 async function askForOwnArchive(client: CtlClient, to: RestoreTarget): Promise<Partial<RestoreChoice>> {
   const { archive, backups = [] } = await client.call("GET /v1/backups").catch(() => null) ?? {};
   if (!archive) return {};
-  const known = { archive: archive.id, lsn: parseLsn(archive.lsn) ?? 0, atMs: archive.archived_at_ms ?? 0 };
+  const known = {
+    archive: archive.id,
+    lsn: parseLsn(archive.lsn) ?? 0,
+    atMs: archive.archived_at_ms ?? 0,
+    damaged: backups.flatMap(({ id, damage }) => damage === null ? [] : id),
+  };
   // An earlier time may be in the archive from before a major upgrade or a restore.
   const isEarlier = to.kind === "time" && backups.every(({ ended_at_ms }) => to.atMs < ended_at_ms);
   return isEarlier ? { known } : { known, archive: archive.id };

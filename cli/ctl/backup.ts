@@ -28,7 +28,8 @@ async function runJob(session: CtlSession, body: BodyFor<"POST /v1/backup-job">)
         : { text: job.text && `Node ${job.member_id}: ${withProgressBar(job.text)}`, result: null };
     },
   });
-  if (ended.state === "failed") throw commandFailure(`${name} has failed on node ${ended.member_id}. ${ended.text}`);
+  const where = ended.member_id === 0 ? "" : ` on node ${ended.member_id}`;
+  if (ended.state === "failed") throw commandFailure(`${name} has failed${where}. ${ended.text}`);
   await session.printSuccess(ended, escapeLine(ended.text));
 }
 

@@ -155,7 +155,9 @@ export function dueBackupTask(archive: WalArchive, policy: BackupPolicy, nowMs: 
     (lastMs === undefined || periodOf(lastMs, intervalMs, policy) !== periodOf(nowMs, intervalMs, policy));
   const mayTry = (failed: readonly BackupJob[], retry: typeof TEST_RETRY): boolean =>
     failed.length === 0 || Math.abs(nowMs - (failed.at(-1)?.endedAtMs ?? 0)) >= backoffMs(failed.length, retry);
-  const newest = trustedBackup(archive);
+  const last = newestBackup(archive);
+  // An older backup may still reach the present, but a restore without the cluster would begin with the damaged one.
+  const newest = last && soundBackups(archive).includes(last) ? trustedBackup(archive) : null;
   const failedTests = failedBackupJobs(archive, "test");
   const isTestDue = newest && isDue(archive.tested?.atMs, policy.testIntervalMs) && mayTry(failedTests, TEST_RETRY);
   // Backups that take longer than their interval must leave room for a test.

@@ -203,17 +203,28 @@ async function planTime(content: ArchiveContent, stop: RecoveryStop & { kind: "t
 }
 
 /** Says what the archive has, or had, beyond the end of a plan for its latest state; null if nothing is known. */
-export function whyShort({ wal, branches, identity }: ArchiveContent, { stretch }: RestorePlan): string | null {
+export function whyShort(
+  { wal, branches, identity, backups }: ArchiveContent,
+  { stretch }: RestorePlan,
+): string | null {
   const unplaced = branches.findLast(({ timeline }) => timeline > headOfHistory(wal.history).timeline);
   if (unplaced) {
     return `The archive has WAL of timeline ${unplaced.timeline} up to ${new Date(unplaced.atMs).toISOString()}, ` +
       `but the object ${identity.id}/${historyKey(unplaced.timeline)}, which places it, is missing or damaged`;
   }
+  const lacks = `The archive lacks the WAL from ${formatLsn(stretch.endLsn)}`;
   const next = wal.stretches.find(({ startLsn }) => startLsn > stretch.endLsn);
-  return next
-    ? `The archive lacks the WAL from ${formatLsn(stretch.endLsn)} to ${formatLsn(next.startLsn)}, so its WAL up to ${
-      new Date(wal.stretches.at(-1)?.atMs ?? 0).toISOString()
-    } can't be used`
+  if (next) {
+    const last = new Date(wal.stretches.at(-1)?.atMs ?? 0).toISOString();
+    return `${lacks} to ${formatLsn(next.startLsn)}, so its WAL up to ${last} can't be used`;
+  }
+  const later = backups.findLast(({ endLsn, timeline }) =>
+    endLsn > stretch.endLsn && endLsn <= timelineEndLsn(wal.history, timeline)
+  );
+  if (later) return `${lacks} on, although backup ${later.id} had it up to ${new Date(later.endedAtMs).toISOString()}`;
+  const { timeline, beginLsn } = headOfHistory(wal.history);
+  return beginLsn > stretch.endLsn
+    ? `${lacks} on, although timeline ${timeline} begins at ${formatLsn(beginLsn)}`
     : null;
 }
 

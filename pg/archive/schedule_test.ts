@@ -32,6 +32,12 @@ Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () 
     ["a test is repeated", badTest, 0.1, "test"],
     ["the night after a failed test", badTest, 1, "incremental"],
     ["a part is missing", { missing: [{ kind: "backup", id: "0", why: "" }] }, 0.5, "full"],
+    [
+      "only the newest backup is damaged",
+      { backups: [sampleBackup(0), sampleBackup(0.2)], damaged: [{ kind: "backup", id: "0.2", why: "" }] },
+      0.5,
+      "full",
+    ],
     ["WAL is damaged", { damaged: [{ kind: "wal", fromLsn: 50, toLsn: 60, why: "" }] }, 0.5, "full"],
     ["a clock ran ahead", { backups: [sampleBackup(30)] }, 1, "full"],
   ];

@@ -19,7 +19,7 @@ import { logger } from "../platform/observe/logger.ts";
 import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
-import { runOwnJob } from "./jobs.ts";
+import { defineComparison, runOwnJob } from "./jobs.ts";
 import { type BackupMember, keepKeys, type Step } from "./member.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
@@ -59,6 +59,7 @@ export class Archiving {
     const archiver = new Archiver(member, targets, backlog);
     const scheduler = new Scheduler(member, targets, backlog);
     const recorder = new ClusterRecorder(member, targets);
+    const compare = defineComparison(member, targets);
     let keptKeys = NO_ARCHIVE.keys;
     let isClean = false;
     // A target in this node's file is offered once, to the members whose files name none.
@@ -89,7 +90,7 @@ export class Archiving {
           );
         }
         isClean = true;
-        await runOwnJob(member, targets, exportKeys);
+        await runOwnJob(member, targets, { exportKeys, compare });
       },
     };
   }

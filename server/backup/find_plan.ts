@@ -18,7 +18,7 @@ import {
   whyShort,
 } from "../../pg/archive/mod.ts";
 import type { Waivers } from "./seal.ts";
-import { type BackupTarget, openForRestore, type TargetAccess } from "./target.ts";
+import { type BackupTarget, openForRestore, readEnding, type TargetAccess } from "./target.ts";
 
 /** A plan, and what an operator should know about it. */
 export interface FoundPlan {
@@ -39,7 +39,13 @@ export interface RestoreChoice extends Waivers {
   /** Whether the latest state may be one before a hole. */
   readonly allowShort?: boolean;
   /** How far a running cluster says that its archive reaches. An idle one uploads nothing, so the target can't tell. */
-  readonly known?: { readonly archive: string; readonly lsn: Lsn; readonly atMs: number };
+  readonly known?: {
+    readonly archive: string;
+    readonly lsn: Lsn;
+    readonly atMs: number;
+    /** The IDs of the backups in which it has found a defect. */
+    readonly damaged?: readonly string[];
+  };
 }
 
 interface Candidate {
@@ -62,7 +68,8 @@ async function readCandidate(target: BackupTarget, id: string, choice: RestoreCh
   const followed = timeline === null ? content : await contentOnTimeline(content, timeline);
   if (followed === null) return { id, content, plan: null };
   const first = from === null ? null : findBackup(content.backups, from);
-  const usable = from === null ? followed : { ...followed, backups: first ? backupChain(content.backups, first) : [] };
+  const sound = content.backups.filter((one) => !known?.damaged?.includes(one.id));
+  const usable = { ...followed, backups: from === null ? sound : first ? backupChain(content.backups, first) : [] };
   const plan = await planRestore(usable, to);
   if (plan || to.kind !== "time" || known?.archive !== id || to.atMs > known.atMs) return { id, content, plan };
   const latest = await planRestore(usable, { kind: "latest" });
@@ -155,11 +162,11 @@ export async function findRestorePlan(
     throw new Error(`Not all archives can be read. Choose one with --archive:${offers(fitting)}${unreadLines}`);
   }
   const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
-  const end = await describeEnd(plan);
-  const shortfall = to.kind === "latest" ? findShortfall(chosen, plan, choice) : null;
+  const end = await describeEnd(plan, choice);
+  const shortfall = to.kind === "latest" ? findShortfall(chosen, plan, choice) ?? await readEnding(access, id) : null;
   if (shortfall !== null && !choice.allowShort) {
     throw new ArchiveDamage(
-      `${shortfall}. Put what is missing back, or add --allow-short to restore only up to ${end}`,
+      `${shortfall}. Unless you can get what is missing, add --allow-short to restore only up to ${end}`,
     );
   }
   return {
@@ -174,10 +181,15 @@ export async function findRestorePlan(
   };
 }
 
-function describeEnd({ wal, stretch }: RestorePlan): Promise<string> {
+/** The latest state needs the last object, so a key that can't read it is refused here, and not hours later. */
+function describeEnd({ wal, stretch }: RestorePlan, { to, allowShort }: RestoreChoice): Promise<string> {
   return wal.proveTime(stretch).then(
     () => new Date(stretch.atMs).toISOString(),
-    (error) => `an unknown time: ${messageOf(error)}`,
+    (error) => {
+      if (to.kind !== "latest" || allowShort) return `an unknown time: ${messageOf(error)}`;
+      if (error instanceof ArchiveDamage) error.message += ". With --allow-short, the restore ends before that object";
+      throw error;
+    },
   );
 }
 

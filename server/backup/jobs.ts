@@ -1,4 +1,4 @@
-import { formatLsn, messageOf, pollUntil, withTimeout } from "../../base/mod.ts";
+import { formatLsn, messageOf, pollUntil, present, withTimeout } from "../../base/mod.ts";
 import {
   activeBackupJob,
   ArchiveDamage,
@@ -29,16 +29,19 @@ import {
 import {
   type BackupProgress,
   copyBaseBackup,
+  findLackedPage,
   NoRoom,
   type Patience,
+  readManifest,
   readPlannedManifest,
   removeTemporaryCopy,
   restoreDatabase,
   startProgress,
   verifyPageChecksums,
 } from "../../pg/backup/mod.ts";
-import { newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
+import { grantOf, newestConfig, newestEpoch } from "../../pg/cluster/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { Question } from "../platform/peers/question.ts";
 import type { BackupMember } from "./member.ts";
 import { type KeySnapshot, saveKeySnapshot } from "./saved_keys.ts";
 import { REPLACED_KEY } from "./seal.ts";
@@ -50,6 +53,7 @@ const POLL_MS = 20;
 const PROGRESS_INTERVAL_MS = 1000;
 const CONNECT_TIMEOUT_MS = 30_000;
 const REPLAY_WAIT_MS = 120_000;
+const COMPARE_TIMEOUT_MS = 600_000;
 const ARCHIVE_WAIT_MS = 3_600_000;
 /** So many objects are read between two reports of progress. */
 const KEYS_PER_READ = 64;
@@ -62,6 +66,7 @@ interface Work {
   readonly archive: WalArchive;
   readonly target: BackupTarget;
   readonly exportKeys: () => Promise<KeySnapshot>;
+  readonly compare: ReturnType<typeof defineComparison>;
   readonly signal: AbortSignal;
   readonly onProgress: BackupProgress;
 }
@@ -94,7 +99,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
   const { member, job, archive, target, signal, onProgress } = work;
   const { dataDir, superuser } = member.node.config.postgresql;
   const { maxRate } = member.settings;
-  const { history } = await waitFor(work, "the checkpoint to be replayed", REPLAY_WAIT_MS, async () => {
+  const { history, role } = await waitFor(work, "the checkpoint to be replayed", REPLAY_WAIT_MS, async () => {
     const copy = await member.servingCopy();
     return copy?.epoch === job.epoch && await member.walEnd(copy) >= job.checkpointLsn ? copy : null;
   });
@@ -105,6 +110,10 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
   // This also ends the wait for a long checkpoint.
   signal.addEventListener("abort", () => void session.end().catch(() => {}));
   let badPage = "";
+  const onBadPage = (text: string): void => {
+    if (!job.isLastTry) throw new JobFailure(text, { kind: "bad_page" });
+    badPage ||= text;
+  };
   const copied = await copyBaseBackup({
     id,
     store,
@@ -114,10 +123,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     maxRate,
     signal,
     onProgress,
-    onBadPage(text): void {
-      if (!job.isLastTry) throw new JobFailure(text, { kind: "bad_page" });
-      badPage ||= text;
-    },
+    onBadPage,
     requestedAtMs: job.createdAtMs,
     major: member.local.binaries.major,
     config: newestConfig(member.ha.state()),
@@ -131,6 +137,12 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     const { position } = member.state().archive ?? archive;
     return position.lsn >= copied.endLsn ? position : null;
   });
+  if (role === "standby") {
+    onProgress("Comparing the files with the primary's");
+    const primary = present(grantOf(member.ha.state(), job.epoch), "the job's grant").winner.id;
+    const lacked = await work.compare.ask(primary, { id, ...copied, startedAtMs: job.createdAtMs });
+    if (lacked !== null) onBadPage(lacked);
+  }
   const backup: BaseBackup = {
     id,
     name,
@@ -281,11 +293,24 @@ async function supervise(given: Omit<Work, "signal" | "onProgress">): Promise<Ou
   return await running;
 }
 
+/** Nobody reads a standby's cold files, so only the primary can tell that one of them is short or gone. */
+export function defineComparison(
+  member: BackupMember,
+  targets: TargetCheck,
+): Question<Pick<BaseBackup, "id" | "manifestDigest" | "startLsn" | "startedAtMs">, string | null> {
+  const { node } = member;
+  return new Question(node, "compare_backup", async (backup) => {
+    const archive = present(member.state().archive, "the archive");
+    const manifest = await readManifest((await targets.require(archive)).archive(archive.id), backup);
+    return await findLackedPage(node.config.postgresql.dataDir, manifest, backup);
+  }, { timeoutMs: COMPARE_TIMEOUT_MS });
+}
+
 /** Runs the job that this member was given, if there is one. */
 export async function runOwnJob(
   member: BackupMember,
   targets: TargetCheck,
-  exportKeys: Work["exportKeys"],
+  helpers: Pick<Work, "exportKeys" | "compare">,
 ): Promise<void> {
   const { archive } = member.state();
   const job = archive && activeBackupJob(archive);
@@ -305,7 +330,7 @@ export async function runOwnJob(
   if (job.state === "running") return await fail(`It was interrupted on node ${job.member}`);
   await member.propose({ type: "progress", id, text: "Starting" });
   try {
-    const outcome = await supervise({ member, job, archive, exportKeys, target: await targets.require(archive) });
+    const outcome = await supervise({ member, job, archive, ...helpers, target: await targets.require(archive) });
     await member.propose({ type: "finish", id, atMs: Date.now(), ...outcome });
     LOG.info(outcome.text);
   } catch (error) {

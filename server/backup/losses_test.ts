@@ -25,7 +25,7 @@ import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan } from "./find_plan.ts";
 import { generateBackupKey } from "./member.ts";
-import { accessTarget, type BackupTarget, createTargetMarker } from "./target.ts";
+import { accessTarget, type BackupTarget, createTargetMarker, writeEnding } from "./target.ts";
 
 const SEGMENT = 4096;
 const KEYS = [generateBackupKey()];
@@ -151,6 +151,37 @@ Deno.test("a restore needs no marker, and ends before a hole only on request", (
     assertMatch(await find(LATEST, { known: { archive: "a", ...ARCHIVE.position } }), /has archived WAL up to 0.305A/);
     await Deno.remove(join(root, walFile(1)));
     assertEquals(await find(LATEST, { allowShort: true }), "2 on 3 to 4096");
+  }));
+
+Deno.test("the latest state is refused if anything in the target shows that there was more", async () => {
+  const remove = async (root: string, ...objects: number[]): Promise<void> => {
+    for (const at of objects) await Deno.remove(join(root, walFile(at)));
+  };
+  await withArchive(async ({ root, find }) => {
+    await remove(root, 2, 3, 4, 5);
+    assertMatch(await find(LATEST), /although timeline 3 begins at 0.2064.*--allow-short/);
+  });
+  await withArchive(async ({ root, store, find }) => {
+    const lsn = 3 * SEGMENT;
+    await addSampleBackup(store, ARCHIVE, sampleBackup(10, { timeline: 3, startLsn: lsn, endLsn: lsn + 60 }));
+    await remove(root, 4, 5);
+    assertMatch(await find(LATEST), /although backup 10 had it.*--allow-short/);
+  });
+  await withArchive(async ({ root, find }) => {
+    using access = await accessTarget(root, {} as NodeConfig["backup"], new AbortController().signal);
+    await writeEnding(access, "a", "s3://new");
+    assertMatch(await find(LATEST), /left this archive .* in s3:..new.*--allow-short/);
+    assertMatch(await find(LATEST, { allowShort: true }), WHOLE);
+  });
+});
+
+Deno.test("a plan needs the key of the newest WAL, and passes over a backup that the cluster knows as damaged", () =>
+  withArchive(async ({ root, find }) => {
+    assertMatch(await find(LATEST, { known: { archive: "a", lsn: 0, atMs: 0, damaged: ["2"] } }), /^1 on 3/);
+    const rotated = (await openAsWriter(root, [...KEYS, generateBackupKey()])).archive("a");
+    const tail = { folder: "tail", timeline: 3, startLsn: 12378, endLsn: 12379, atMs: backupDay(12) } as const;
+    await rotated.create(walObjectKey(tail), new Uint8Array(1));
+    assertMatch(await find(LATEST), /unknown key/);
   }));
 
 Deno.test("a time means the timeline that was the primary's then", () =>

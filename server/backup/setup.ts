@@ -121,6 +121,13 @@ export function backupSetupRoutes(ha: Ha): Route[] {
     return all.filter((id) => !up.includes(id));
   }
 
+  /** Otherwise a restore from the former target would pass for the latest state. That target may be gone, though. */
+  async function endArchive(setup: BackupSetup, ended: string, next: string): Promise<void> {
+    const id = archivingMembers(ha.state()).find((one) => !isDown(one)) ?? node.id;
+    const why = await question.ask(id, { setup, probe: "", step: { ended, next } }).then(({ why }) => why, messageOf);
+    if (why !== null) LOG.warning("The former backup target was not told that its archive has ended", { why });
+  }
+
   function isDown(id: number): boolean {
     return id !== node.id && ha.reports.isLost(id);
   }
@@ -132,7 +139,8 @@ export function backupSetupRoutes(ha: Ha): Route[] {
     },
     "PATCH /v1/backup-settings": async ({ body, dry_run: isDryRun }, call) => {
       await ha.confirmedFor(call);
-      const setup = changedSetup(node.state(BACKUP_SETUP), body);
+      const [former, { archive }] = [node.state(BACKUP_SETUP), node.state(ARCHIVE)];
+      const setup = changedSetup(former, body);
       const target = targetOf(setup);
       // The schedule and the retention can be changed while the target is away or full.
       const needsCheck = target !== "" &&
@@ -157,6 +165,7 @@ export function backupSetupRoutes(ha: Ha): Route[] {
       if ("target" in body.settings) {
         await node.waitFor(() => (node.state(ARCHIVE).archive?.target ?? "") === target, BEGIN_WAIT_MS);
       }
+      if (archive && node.state(ARCHIVE).archive?.id !== archive.id) await endArchive(former, archive.id, target);
       return answer;
     },
   });

@@ -90,10 +90,24 @@ async function readMarker({ raw, name }: TargetAccess): Promise<v.InferOutput<ty
   throw new Error(`${MARKER_KEY} in ${name} is damaged, or from a newer pgraft: upgrade, or put a copy of it back`);
 }
 
+/** Leaves word in a target that the cluster goes on without one of its archives. */
+export async function writeEnding({ raw }: TargetAccess, archive: string, next: string): Promise<void> {
+  const text = `The cluster left this archive at ${new Date().toISOString()}, and went on ${
+    next === "" ? "without backups" : `in ${next}`
+  }`;
+  await raw.create(`${ENDINGS_FOLDER}/${archive}`, new TextEncoder().encode(text));
+}
+
+/** That word has no proof, since it can only make a restore ask for a flag. */
+export async function readEnding({ raw }: TargetAccess, archive: string): Promise<string | null> {
+  const bytes = await raw.read(`${ENDINGS_FOLDER}/${archive}`);
+  return bytes && new TextDecoder().decode(bytes.subarray(0, MAX_ENDING_BYTES)).replace(/[^ -~]/g, "?");
+}
+
 /** The error for a target that had a marker. */
 export function markerIsGone(name: string): Error {
   return new Error(
-    `${name} no longer holds this cluster's archive. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or begin anew with pgraft ctl backup off and pgraft ctl backup setup`,
+    `${name} no longer holds this cluster's archive. Mount it. If it is mounted, somebody has removed or forged ${MARKER_KEY}: put that back, or begin anew with pgraft ctl backup off and pgraft ctl backup setup`,
   );
 }
 
@@ -180,3 +194,5 @@ export async function createTargetMarker(
 ): Promise<void> {
   await createJsonObject(access.raw, MARKER_KEY, { format: 1, id, cluster });
 }
+const ENDINGS_FOLDER = "ended";
+const MAX_ENDING_BYTES = 500;

@@ -34,6 +34,7 @@ import {
   requireWritableTarget,
   type TargetAccess,
   UnfitTarget,
+  writeEnding,
 } from "./target.ts";
 
 const CHECK_INTERVAL_MS = { usable: 60_000, unusable: 2000 };
@@ -209,7 +210,7 @@ export class TargetCheck {
 export interface Trial {
   readonly setup: BackupSetup;
   readonly probe: string;
-  readonly step: "check" | "put" | "find" | "remove";
+  readonly step: "check" | "put" | "find" | "remove" | { readonly ended: string; readonly next: string };
 }
 
 /** Returns the target's marker, if it has one. Nothing but the probe stays in the target. */
@@ -233,6 +234,7 @@ export async function tryTarget(
   const s3CredentialsFile = setup.credentials === null ? settings.s3CredentialsFile : draft;
   const access = stack.use(await accessTarget(settings.target, { ...settings, s3CredentialsFile }, signal));
   const key = `probes/${probe}`;
+  if (typeof step === "object") await writeEnding(access, step.ended, step.next);
   if (step === "put") await access.raw.create(key, Uint8Array.of(1));
   if (step === "remove") await access.raw.remove(key);
   if (step === "find" && await access.raw.read(key) === null) {

@@ -93,6 +93,25 @@ async function findsADamagedPart(cluster: PgCluster, target: TestTarget): Promis
   await runCtl(cluster, `backup delete ${id} --yes`);
 }
 
+async function handsOverAtAShortFile(cluster: PgCluster): Promise<void> {
+  await onPrimary(
+    cluster,
+    "create table cold with (autovacuum_enabled = off) as select generate_series(1, 5000) as id",
+    "vacuum freeze cold",
+  );
+  const path = await onPrimary(cluster, "select pg_relation_filepath('cold')");
+  await runBackupCtl(cluster, "create");
+  const maker = present((await untilRestorable(cluster)).backups.at(-1), "a backup").member_id;
+  const file = join(cluster.node(maker).dataDir, path);
+  const whole = await Deno.readFile(file);
+  await Deno.truncate(file, 8192);
+  await runBackupCtl(cluster, "create");
+  const { backups, health } = await untilRestorable(cluster);
+  assert(backups.at(-1)?.member_id !== maker && backups.at(-1)?.bad_page === null);
+  assertMatch(health?.problems.join() ?? "", new RegExp(`${path} has 8192 bytes here, and ${whole.length} on the`));
+  await Deno.writeFile(file, whole);
+}
+
 async function handsOverAtABadPage(cluster: PgCluster): Promise<void> {
   await onPrimary(
     cluster,
@@ -130,6 +149,7 @@ Deno.test("what is said of the backups is a fact about the target:", async (t) =
     await t.step("a lost part is reported, and the next backup is full", () => buildsOnNoLostPart(cluster, target));
     await t.step("a test finds a damaged part", () => findsADamagedPart(cluster, target));
     await t.step("a backup can be kept for good", () => keepsABackup(cluster));
+    await t.step("another member takes over at a short file", () => handsOverAtAShortFile(cluster));
     await t.step("another member takes over at a bad page", () => handsOverAtABadPage(cluster));
   });
 });

@@ -93,6 +93,7 @@ async function turnsOff(cluster: PgCluster, { path }: TestTarget): Promise<void>
   await runBesideNode(cluster.node(1).agent, docBlock("docs/backup.md#off", { "backup off": "backup off --yes" }));
   await untilBackups(cluster, "backups are off", ({ archive, health }) => archive === null && health === null);
   assert(await pathExists(join(path, "archives", archive?.id ?? "none")));
+  assertMatch(await Deno.readTextFile(join(path, "ended", archive?.id ?? "none")), /went on without backups/);
   cluster.node(3).restart();
   await cluster.settled();
 }
