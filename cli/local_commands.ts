@@ -38,10 +38,10 @@ async function recover(
 ): Outcome {
   const { io } = context;
   const config = await loadLocalConfig(context, args);
-  const { openQuorumRecovery, readArchiveReach, STATE_PARTS } = await import("../server/mod.ts");
+  const { openQuorumRecovery, STATE_PARTS, surveyArchiveForRecovery: surveyArchive } = await import("../server/mod.ts");
   let done: string;
   try {
-    await using recovery = await openQuorumRecovery(config, STATE_PARTS, { readArchiveReach, skipArchive });
+    await using recovery = await openQuorumRecovery(config, STATE_PARTS, { surveyArchive, skipArchive });
     const { lines, lost } = recovery;
     await io.err(
       formatLines(...lines) +

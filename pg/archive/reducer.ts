@@ -1,4 +1,4 @@
-import { activeBackupJob, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
+import { activeBackupJob, backupChain, findBackup, hasGapWithin, newestBackup, whyNotDelete } from "./catalog.ts";
 import { compactTime } from "./keys.ts";
 import {
   type ArchiveCommand,
@@ -12,10 +12,13 @@ import {
   type BackupTask,
   type BaseBackup,
   type Defect,
+  type FoundArchive,
+  headOfHistory,
   type JobFault,
   type KeyChange,
   type PrimaryArchiveChange,
   sharedWalEnd,
+  timelineEndLsn,
   type WalArchive,
   type WalHistory,
 } from "./types.ts";
@@ -51,6 +54,7 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     const { [command.member]: _former, ...others } = state.targets;
     return { ...state, targets: command.report ? { ...others, [command.member]: command.report } : others };
   }
+  if (command.type === "recover") return { ...state, archive: afterRecovery(state.archive, command.found) };
   if (command.type === "keys" || command.type === "keys_kept") return applyKeyChange(state, command, entry);
   if ("epoch" in command && command.epoch !== entry.openEpoch) return `Epoch ${command.epoch} has ended`;
   if (command.type === "command") return { ...state, command: command.progress };
@@ -154,6 +158,38 @@ function onHistory(archive: WalArchive, given: WalHistory): WalArchive {
     missing: archive.missing.filter(isBeforeFork),
     damaged: archive.damaged.filter(isBeforeFork),
   };
+}
+
+/** The state of a node that was down is old, so the target says which backups there are. */
+function afterRecovery(stale: WalArchive | null, found: FoundArchive | null): WalArchive | null {
+  // That job may have made a backup since, whose objects would be removed if it failed now.
+  const known = stale && { ...stale, jobs: stale.jobs.filter(({ endedAtMs }) => endedAtMs !== null) };
+  if (!found?.stretches[0]) return known;
+  const { identity, history, stretches, listed } = found;
+  const own = known?.id === identity.id
+    ? known
+    : newArchive({ ...identity, firstLsn: found.stretches[0].startLsn }, 0, history);
+  if (headOfHistory(history).timeline < headOfHistory(own.history).timeline) return own;
+  const ended = [...own.garbage, ...own.jobs.map(({ id }) => id)];
+  const missed = found.backups.filter(({ id }) => !ended.includes(id))
+    .map((one) => one.endLsn <= timelineEndLsn(history, one.timeline) ? one : { ...one, isAbandoned: true as const });
+  if (own === known && missed.length === 0) return own;
+  let archive = onHistory(own, history);
+  // A hole after the last backup is left to the next primary, which may have that WAL.
+  const lastLsn = Math.max(archive.position.lsn, ...missed.map((one) => one.isAbandoned ? 0 : one.startLsn));
+  for (const { startLsn, endLsn, atMs } of stretches) {
+    if (startLsn > lastLsn || endLsn <= Math.max(startLsn, archive.position.lsn)) continue;
+    const position = {
+      timeline: history.findLast(({ beginLsn }) => beginLsn < endLsn)?.timeline ?? 0,
+      lsn: endLsn,
+      atMs,
+    };
+    archive = { ...withGap(archive, startLsn, "the target lacked that WAL at a recovery"), position };
+  }
+  const backups = [...archive.backups.filter(({ id }) => listed.includes(id)), ...missed].sort((a, b) =>
+    a.timeline - b.timeline || a.endLsn - b.endLsn
+  );
+  return { ...archive, backups: backups.filter((one) => backupChain(backups, one).length > 0) };
 }
 
 /** Applies a change of jobs and backups, or returns why it is refused. */

@@ -2,6 +2,7 @@ import { assert, assertEquals, assertStringIncludes } from "@std/assert";
 import { present } from "../../base/mod.ts";
 import { sampleArchive, sampleBackup, sampleBackupJob } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { parentForIncremental } from "./catalog.ts";
+import { storedIdentityOf } from "./keys.ts";
 import { applyArchiveCommand } from "./reducer.ts";
 import { type ArchiveCommand, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
@@ -85,4 +86,29 @@ Deno.test("only a test that finds damage makes the next backup a full one", () =
   assertEquals(parentForIncremental(applied({ jobs }, fail))?.id, "0");
   const fault = { kind: "damage", backups: ["0"] } as const;
   assertEquals(parentForIncremental(applied({ jobs }, { ...fail, text: "Block 7", fault })), null);
+});
+
+Deno.test("a recovery takes over what the survivor has missed, and lets nothing be removed", () => {
+  const history = [...sampleArchive().history, { timeline: 3, beginLsn: 5000 }];
+  const [missed, abandoned, afterGap] = [
+    sampleBackup(45, { id: "j", parent: "0" }),
+    sampleBackup(51),
+    sampleBackup(130, { timeline: 3 }),
+  ];
+  const found = {
+    identity: storedIdentityOf(sampleArchive()),
+    history,
+    stretches: [{ startLsn: 0, endLsn: 8192, atMs: 1 }, { startLsn: 12288, endLsn: 14000, atMs: 2 }],
+    listed: ["0", "j", "51", "130", "47"],
+    backups: [missed, abandoned, afterGap, sampleBackup(47)],
+  };
+  // Its job has ended since, and one of its backups has expired.
+  const stale = { jobs: [sampleBackupJob("full")], backups: [sampleBackup(0), sampleBackup(1)], garbage: ["47"] };
+  const { backups, jobs, garbage, gaps, position } = applied(stale, { type: "recover", found });
+  assertEquals(backups, [sampleBackup(0), missed, { ...abandoned, isAbandoned: true }, afterGap]);
+  assertEquals([jobs, garbage, position], [[], ["47"], { timeline: 3, lsn: 14000, atMs: 2 }]);
+  assertEquals(gaps.map(({ fromLsn, toLsn }) => [fromLsn, toLsn]), [[8192, 12288]]);
+  // The survivor may still have the WAL of a hole after which no backup was made.
+  assertEquals(applied({}, { type: "recover", found: { ...found, backups: [missed] } }).position.lsn, 8192);
+  assertEquals(applied(stale, { type: "recover", found: null }), sampleArchive({ ...stale, jobs: [] }));
 });

@@ -79,7 +79,8 @@ export interface RestorePlan {
   readonly mayEndEarly?: boolean;
 }
 
-async function readEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
+/** Throws unless the backup has all its objects. */
+export async function readCatalogEntry(store: ObjectStore, id: string): Promise<CatalogEntry> {
   const { entries: [first = "", second = ""], folder } = backupKeys(id);
   const entry = await readJsonObject<CatalogEntry>(store, first).catch((error) =>
     nullIfDamaged(error) ??
@@ -128,7 +129,7 @@ export async function readArchiveContent(store: ObjectStore): Promise<ArchiveCon
   const refused: { id: string; why: string }[] = [];
   // One damaged backup must not hide the others.
   await forEachInParallel(ids, MAX_READS, (id) =>
-    readEntry(store, id).then(
+    readCatalogEntry(store, id).then(
       (one) => backups.push(one),
       (error) => nullIfDamaged(error) ?? refused.push({ id, why: messageOf(error) }),
     ));

@@ -28,6 +28,8 @@ export interface BaseBackup {
   readonly badPage?: string;
   /** An operator keeps it for good. */
   readonly isKept?: boolean;
+  /** It was kept from the start. This never changes, so the target has it for a recovery. */
+  readonly isMadeToKeep?: true;
   /** It has passed a test. */
   readonly isTested?: boolean;
   /** Why a test could not restore it. */
@@ -123,6 +125,8 @@ export interface ArchiveIdentity {
   readonly systemId: string;
   readonly segmentBytes: number;
   readonly firstLsn: Lsn;
+  /** Of its cluster. A restore founds a new one. */
+  readonly foundedAtMs: number;
   readonly beganAtMs: number;
 }
 
@@ -276,9 +280,22 @@ export type BackupChange =
   | { readonly type: "keep"; readonly id: string; readonly isKept: boolean }
   | { readonly type: "removed"; readonly id: string };
 
+/** What `pgraft recover` has read in the target. */
+export interface FoundArchive {
+  readonly identity: StoredIdentity;
+  readonly history: WalHistory;
+  /** The WAL without holes, each from the start of a segment. */
+  readonly stretches: readonly { readonly startLsn: Lsn; readonly endLsn: Lsn; readonly atMs: number }[];
+  /** The IDs in the catalog. */
+  readonly listed: readonly string[];
+  /** Those of them that the survivor does not know, and that are whole. */
+  readonly backups: readonly BaseBackup[];
+}
+
 /** A change of {@linkcode ArchiveState}. */
 export type ArchiveCommand =
   | { readonly type: "target"; readonly member: number; readonly report: TargetReport | null }
+  | { readonly type: "recover"; readonly found: FoundArchive | null }
   | (PrimaryArchiveChange & { readonly epoch: number })
   | BackupChange
   | KeyChange;

@@ -21,6 +21,9 @@ export interface NotableWalRecord {
   readonly kind: "restore_point" | "create_tablespace";
   readonly lsn: Lsn;
   readonly text: string;
+  /** The length of the record, and where in it the text begins. */
+  readonly length: number;
+  readonly textAt: number;
 }
 
 /** Finds the records in consecutive segments. PostgreSQL checks their content when it replays them. */
@@ -29,6 +32,8 @@ interface WalScanner {
   scan(segment: Uint8Array, startLsn: Lsn, endLsn: Lsn): NotableWalRecord[];
   /** Where the last whole record begins. */
   lastRecordLsn(): Lsn;
+  /** Whether a notable record goes on in the next segment. */
+  isInNotableRecord(): boolean;
 }
 
 /** The record that is being read. It may span pages and segments. */
@@ -60,11 +65,12 @@ function commitTimeMs(cursor: Cursor): number {
 }
 
 function notableRecordOf(cursor: Cursor): NotableWalRecord | null {
-  const { operation, lsn } = cursor;
+  const { operation, lsn, seenBytes: length } = cursor;
   const known = KINDS.get(operation);
   if (!known) return null;
-  const [text = ""] = new TextDecoder().decode(dataOf(cursor).subarray(known.textAt)).split("\0");
-  return { kind: known.kind, lsn, text };
+  const rest = dataOf(cursor).subarray(known.textAt);
+  const [text = ""] = new TextDecoder().decode(rest).split("\0");
+  return { kind: known.kind, lsn, text, length, textAt: length - rest.length };
 }
 
 function scanPage(cursor: Cursor, page: Uint8Array, pageLsn: Lsn, found: NotableWalRecord[]): void {
@@ -113,7 +119,16 @@ export function createWalScanner(onCommit?: Cursor["onCommit"]): WalScanner {
       return found;
     },
     lastRecordLsn: () => cursor.lastRecordLsn,
+    isInNotableRecord: () => KINDS.has(cursor.operation) && cursor.lsn > cursor.lastRecordLsn,
   };
+}
+
+/** Where a byte of a record is. The headers of pages lie in between. */
+export function lsnInRecord(recordLsn: Lsn, offset: number, segmentBytes: number): Lsn {
+  const room = PAGE_BYTES - recordLsn % PAGE_BYTES;
+  if (offset < room) return recordLsn + offset;
+  const header = (recordLsn + room) % segmentBytes === 0 ? PAGE_HEADER_BYTES.long : PAGE_HEADER_BYTES.short;
+  return lsnInRecord(recordLsn + room + header, offset - room, segmentBytes);
 }
 
 /** Whether all pages that begin in these bytes are at their own position, or unused. A recycled file has older ones. */

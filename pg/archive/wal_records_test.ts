@@ -1,4 +1,7 @@
 import { assertEquals } from "@std/assert";
+import { Buffer } from "node:buffer";
+import { flipsToInPlace, withFlips } from "../backup/in_place.ts";
+import { crc32c } from "../instance/mod.ts";
 import { createWalScanner, hasOnlyProbes, hasOwnWalPages } from "./wal_records.ts";
 
 const PAGE = 8192;
@@ -43,7 +46,7 @@ function walOf(...records: Uint8Array[]): { bytes: Uint8Array; lsns: number[] } 
 function scan(bytes: Uint8Array, starts: number[], endLsn = Infinity): unknown {
   const scanner = createWalScanner();
   const found = starts.flatMap((lsn) => scanner.scan(bytes.subarray(lsn, lsn + SEGMENT), lsn, endLsn));
-  return [found, scanner.lastRecordLsn()];
+  return [found.map(({ kind, text, lsn }) => ({ kind, text, lsn })), scanner.lastRecordLsn()];
 }
 
 Deno.test("a record is found wherever a page or a segment cuts it", () => {
@@ -59,6 +62,32 @@ Deno.test("a record is found wherever a page or a segment cuts it", () => {
         const { bytes, lsns } = walOf(filler(room - left - 3), one, filler(30));
         assertEquals(scan(bytes, [0, SEGMENT]), [[{ kind, text, lsn: lsns[1] }], lsns[2]]);
       }
+    }
+  }
+});
+
+Deno.test("a tablespace is moved into the data directory wherever a page or a segment cuts its record", () => {
+  const creation = (path: string): Uint8Array => {
+    const bytes = record(5, 0, `\xff\x0aoid.${path}\0`);
+    new DataView(bytes.buffer).setUint32(
+      20,
+      crc32c(Uint8Array.of(...bytes.subarray(24), ...bytes.subarray(0, 20))),
+      true,
+    );
+    return bytes;
+  };
+  for (const room of [PAGE - 40, SEGMENT - 64]) {
+    for (let left = 0; left <= 48; left += 8) {
+      const { bytes } = walOf(filler(room - left), creation("/disk"), filler(30));
+      const scanner = createWalScanner();
+      const first = scanner.scan(bytes.subarray(0, SEGMENT), 0, Infinity);
+      // Only a segment that has the checksum must wait for the next.
+      assertEquals(scanner.isInNotableRecord(), room > PAGE && left > 20 && first.length === 0);
+      const flips = [...first, ...scanner.scan(bytes.subarray(SEGMENT), SEGMENT, Infinity)].flatMap((one) =>
+        flipsToInPlace(one, SEGMENT)
+      );
+      const changed = [0, SEGMENT].map((lsn) => withFlips(bytes.subarray(lsn, lsn + SEGMENT), lsn, flips));
+      assertEquals(Buffer.concat(changed).compare(walOf(filler(room - left), creation("\0disk"), filler(30)).bytes), 0);
     }
   }
 });

@@ -20,6 +20,7 @@ import {
   segmentOfName,
   walSegmentName,
 } from "../instance/mod.ts";
+import { type BitFlip, flipsToInPlace, hasInPlaceTablespaces, withFlips } from "./in_place.ts";
 import { countUnpacked } from "./journal.ts";
 import { type BackupManifest, percentOf } from "./manifest.ts";
 import { startTemporaryServer, type TemporaryServerSite } from "./temporary_server.ts";
@@ -187,6 +188,7 @@ class WalFeed {
   readonly #downloads = new Map<number, Promise<SegmentRead>>();
   readonly #scanner = createWalScanner();
   readonly #ownLocations = new Set<string>();
+  readonly #flips: BitFlip[] = [];
   #unscanned: number;
   #withheld: NotableWalRecord | null = null;
   /** The segment in which a damaged object ends the WAL. That matters only if recovery needs more. */
@@ -214,7 +216,10 @@ class WalFeed {
     const isArchived = segment >= segmentOf(startLsn, segmentBytes) && segmentLsn < endLsn &&
       name === nameInHistory(this.#plan, segment);
     if (!isArchived) return null;
-    for (; this.#unscanned <= segment && !this.#withheld && !this.#cut; this.#unscanned++) {
+    // A record that begins in this segment may have to be changed, which is only known at its end.
+    const isNeeded = (one: number): boolean =>
+      one <= segment || one === segment + 1 && one * segmentBytes < endLsn && this.#scanner.isInNotableRecord();
+    for (; isNeeded(this.#unscanned) && !this.#withheld && !this.#cut; this.#unscanned++) {
       const read = await this.#read(this.#unscanned);
       if (read.damage) this.#cut = read;
       for (const record of this.#scanner.scan(read.bytes, this.#unscanned * segmentBytes, read.endLsn)) {
@@ -225,7 +230,7 @@ class WalFeed {
     if (usableBytes <= 0) return null;
     await requireRestoreRoom(this.#site, 0);
     this.#site.onProgress(`Replaying WAL, ${percentOf(segmentLsn - startLsn, endLsn - startLsn)}`);
-    return (await this.#read(segment)).bytes.fill(0, usableBytes);
+    return withFlips((await this.#read(segment)).bytes, segmentLsn, this.#flips).fill(0, usableBytes);
   }
 
   /** Downloads a segment, and begins with the next ones. */
@@ -250,9 +255,15 @@ class WalFeed {
   }
 
   /** The replay of `CREATE TABLESPACE` uses the original directory, where a running member may have its files. */
-  async #mayReplay({ kind, text: location }: NotableWalRecord): Promise<boolean> {
+  async #mayReplay(record: NotableWalRecord): Promise<boolean> {
+    const { kind, text: location } = record;
     if (kind !== "create_tablespace" || location === "" || this.#ownLocations.has(location)) return true;
-    if (this.#site.purpose === "temporary" || (await listNames(location)).length > 0) return false;
+    if (this.#site.purpose === "temporary") {
+      if (!location.startsWith("/") || !hasInPlaceTablespaces(this.#site.binaries)) return false;
+      this.#flips.push(...flipsToInPlace(record, this.#plan.wal.segmentBytes));
+      return true;
+    }
+    if ((await listNames(location)).length > 0) return false;
     // If this fails, PostgreSQL names the directory, and only if recovery comes so far.
     await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(() => {});
     this.#ownLocations.add(location);

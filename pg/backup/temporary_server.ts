@@ -12,6 +12,7 @@ import {
   socketIn,
   spawnCommand,
 } from "../instance/mod.ts";
+import { hasInPlaceTablespaces } from "./in_place.ts";
 import type { RestoreSite } from "./unpack.ts";
 
 const POLL_MS = 50;
@@ -120,6 +121,7 @@ async function launch(
     ...Object.fromEntries([...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name))),
     ...SETTINGS,
     ...purpose === "node" && { shared_buffers: parameters.get("shared_buffers") ?? await replayBuffers() },
+    ...purpose === "temporary" && hasInPlaceTablespaces(binaries) && { allow_in_place_tablespaces: "on" },
     ...settings,
     // An adopted postgresql.conf may name the files of the member that it came from.
     data_directory: dataDir,

@@ -75,6 +75,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
     }),
     members,
     systemId: command.systemId,
+    foundedAtMs: atMs,
   };
   const granted = startEpoch(next, {
     epoch: 1,

@@ -357,6 +357,8 @@ export interface ClusterState {
   readonly systemId: string | null;
   /** The system identifier before the last major upgrade; absent if there was none. */
   readonly formerSystemId?: string;
+  /** It tells a restored cluster from its original, which has the same name and system identifier. */
+  readonly foundedAtMs?: number;
   readonly mode: SyncMode;
   /** See {@linkcode ClusterSettings}; null before there is a database. */
   readonly maximumLagBytes: number | null;

@@ -23,7 +23,7 @@ import { archivingMembers, type BackupMember, generateBackupKey, type ServingCop
 import type { TargetCheck } from "./target_check.ts";
 
 /** How long a segment that no member gives is waited for. All later WAL waits with it. */
-const MISSING_WAIT_MS = 300_000;
+const MISSING_WAIT_MS = { someAway: 300_000, allServing: 20_000 };
 /** Several segments are in memory at a time. */
 const MAX_SEGMENT_BYTES = 64 * 1024 ** 2;
 /** More WAL in one round is not searched for anything but probes. */
@@ -62,6 +62,7 @@ async function beginArchive(
     marker,
     systemId,
     segmentBytes,
+    foundedAtMs: member.ha.state().foundedAtMs ?? 0,
     beganAtMs,
     firstLsn: lsn - lsn % segmentBytes,
   };
@@ -121,7 +122,8 @@ export class Archiver {
   #claimed = "";
   /** The ID of the key of the last upload. */
   #keyId: string | undefined;
-  #missingSinceMs: number | null = null;
+  /** Since when a segment is missing, and since when all members have been there to be asked for it. */
+  #missing: { sinceMs: number; allAskedMs: number } | null = null;
   /** From the archive's position up to here, the WAL has only probes. */
   #idle = { claim: "", lsn: 0 };
 
@@ -194,7 +196,7 @@ export class Archiver {
     if (this.#claimed !== claim) {
       await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
       if (!await claimTimeline(store, archive)) return await beginArchive(member, copy, archive);
-      this.#missingSinceMs = null;
+      this.#missing = null;
     }
     // The first tail with a key begins with its segment, so that the next backup needs nothing with the former key.
     const keyId = member.state().keys.at(-1)?.id;
@@ -204,21 +206,26 @@ export class Archiver {
     await target.confirm();
     this.#claimed = claim;
     if (to === null) return await this.#skipMissing(archive, objects[0]?.endLsn ?? 0);
-    this.#missingSinceMs = null;
+    this.#missing = null;
     this.#keyId = keyId;
     await member.propose({ type: "advance", epoch, archive: id, fromLsn: position.lsn, to });
     if (archive.trouble !== null) LOG.info("WAL is archived again");
   }
 
   async #skipMissing(archive: WalArchive, toLsn: Lsn): Promise<void> {
-    const nowMs = this.#member.node.clock.nowMs();
-    this.#missingSinceMs ??= nowMs;
-    if (nowMs - this.#missingSinceMs >= MISSING_WAIT_MS) {
-      return await declareGap(this.#member, archive, toLsn, "no member that could be reached had that WAL");
+    const member = this.#member;
+    const nowMs = member.node.clock.nowMs();
+    const missing = this.#missing ??= { sinceMs: nowMs, allAskedMs: nowMs };
+    if (!archivingMembers(member.ha.state()).every((id) => member.roleIn(archive.epoch, id))) {
+      missing.allAskedMs = nowMs;
+    }
+    const { someAway, allServing } = MISSING_WAIT_MS;
+    if (nowMs - missing.sinceMs >= someAway || nowMs - missing.allAskedMs >= allServing) {
+      return await declareGap(member, archive, toLsn, "no member that could be reached had that WAL");
     }
     throw new Error(
-      `No member gives the WAL after ${formatLsn(archive.position.lsn)}: start those that are down within ${
-        MISSING_WAIT_MS / 60_000
+      `No member gives the WAL after ${formatLsn(archive.position.lsn)}: start any that is down within ${
+        someAway / 60_000
       } minutes`,
     );
   }

@@ -22,6 +22,7 @@ import {
   ARCHIVE_SLOT,
   freeBytesAt,
   requireLsn,
+  rewindMarker,
   segmentOf,
   segmentOfName,
   walSegmentName,
@@ -146,6 +147,19 @@ export class WalBacklog {
     }
   }
 
+  /** Saves the segments that are not due yet. The other members may have been cloned a moment ago, and lack them. */
+  async saveBeforeClone(): Promise<void> {
+    const { node } = this.#member;
+    if (this.#last === null || await pathExists(rewindMarker(node.config.postgresql.dataDir))) return;
+    const { copy } = this.#last;
+    for (const segment of [...this.#waiting.keys()]) {
+      if (node.signal.aborted || await freeBytesAt(this.#directory) < FREE_BYTES.toGrow) return;
+      const range = wholeSegmentOf(copy, segment);
+      const bytes = await readRange(this.#member.walPath(walFileOf(copy, range)), copy, range);
+      if (bytes) await this.#save(copy, segment, bytes);
+    }
+  }
+
   /** Reads WAL that a copy has reached, here or from another member; null if nobody gives it. */
   async read(copy: ServingCopy, range: WalRange): Promise<Bytes | null> {
     const { ha, node } = this.#member;
@@ -212,10 +226,14 @@ export class WalBacklog {
         this.#waiting.set(segment, { dueMs: clock.nowMs() + RETRY_MISSING_MS, isMissing: true });
         continue;
       }
-      await Deno.mkdir(this.#directory, { recursive: true, mode: 0o700 });
-      await writePrivateFile(join(this.#directory, savedNameOf(copy, range)), bytes);
-      this.#waiting.delete(segment);
+      await this.#save(copy, segment, bytes);
     }
+  }
+
+  async #save(copy: ServingCopy, segment: number, bytes: Bytes): Promise<void> {
+    await Deno.mkdir(this.#directory, { recursive: true, mode: 0o700 });
+    await writePrivateFile(join(this.#directory, savedNameOf(copy, wholeSegmentOf(copy, segment))), bytes);
+    this.#waiting.delete(segment);
   }
 
   async #keepNothing(): Promise<void> {

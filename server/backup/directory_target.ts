@@ -48,11 +48,22 @@ async function inFolder<T>(root: string, folder: string, run: (path: string) => 
   }
 }
 
+/** For a new name at the top of the target, the names of which one must be there already. Empty for none. */
+type Neighbors = (name: string) => readonly string[];
+
+/** `folder` is held open, so it can't be unmounted between this check and the write. */
+async function requireNeighbor(folder: string, path: string, neighbors: Neighbors): Promise<void> {
+  const names = dirname(path) === "." && path !== DRAFTS ? neighbors(path) : [];
+  if (names.length === 0) return;
+  await Promise.any(names.map((name) => Deno.lstat(folder + name))).catch(({ errors }) => Promise.reject(errors[0]));
+}
+
 /** Never makes the target itself: a missing one may be a file system that is not mounted. */
-async function makeFolder(root: string, folder: string): Promise<void> {
+async function makeFolder(root: string, folder: string, neighbors: Neighbors): Promise<void> {
   if (folder === "." || await nullIfMissing(Deno.stat(join(root, folder)))) return;
-  await makeFolder(root, dirname(folder));
+  await makeFolder(root, dirname(folder), neighbors);
   await inFolder(root, dirname(folder), async (parent) => {
+    await requireNeighbor(parent, folder, neighbors);
     await Deno.mkdir(parent + basename(folder), { mode: 0o700 }).catch((error) => {
       if (!(error instanceof Deno.errors.AlreadyExists)) throw error;
     });
@@ -66,11 +77,17 @@ async function writeDraft(draft: string, bytes: Uint8Array): Promise<void> {
   await file.sync();
 }
 
-async function createFile(root: string, key: string, bytes: Uint8Array): Promise<"created" | "exists"> {
-  await makeFolder(root, DRAFTS);
-  await makeFolder(root, dirname(key));
+async function createFile(
+  root: string,
+  key: string,
+  bytes: Uint8Array,
+  neighbors: Neighbors,
+): Promise<"created" | "exists"> {
+  await makeFolder(root, DRAFTS, neighbors);
+  await makeFolder(root, dirname(key), neighbors);
   return await inFolder(root, DRAFTS, (drafts) =>
     inFolder(root, dirname(key), async (folder) => {
+      await requireNeighbor(folder, key, neighbors);
       const draft = `${drafts}${Date.now()}-${crypto.randomUUID()}`;
       try {
         await writeDraft(draft, bytes);
@@ -113,7 +130,7 @@ function adviceFor(error: unknown): string {
  * @param root An existing directory.
  * @param signal Ends the wait for all calls.
  */
-export function createDirectoryStore(root: string, signal: AbortSignal): ObjectStore {
+export function createDirectoryStore(root: string, signal: AbortSignal, neighbors: Neighbors = () => []): ObjectStore {
   // A call on a hung mount holds a thread, and the node's own files need the same threads.
   let overdue = 0;
   let cleaning: Promise<void> | null = null;
@@ -142,7 +159,7 @@ export function createDirectoryStore(root: string, signal: AbortSignal): ObjectS
     create: (key, bytes) =>
       call(async () => {
         await (cleaning ??= removeOldDrafts(root).catch(() => {}));
-        return await createFile(root, key, bytes);
+        return await createFile(root, key, bytes, neighbors);
       }),
     read: (key) => call(() => nullIfMissing(readFile(join(root, key)))),
     list: (folder) =>

@@ -10,8 +10,11 @@ import {
   describeRestorable,
   findBackup,
   headOfHistory,
+  IDENTITY_KEY,
+  nullIfDamaged,
   planRestore,
   readArchiveContent,
+  readJsonObject,
   type RestorePlan,
   type RestoreTarget,
   type StoredIdentity,
@@ -90,11 +93,13 @@ function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: Re
     }`;
 }
 
-function offers(candidates: readonly Candidate[]): string {
+function offers(candidates: readonly Candidate[], isChoice = false): string {
   return candidates.flatMap(({ id, content }) =>
-    [...describeRestorable(content), ...content.refused.slice(-1).map(({ why }) => why)].map((line) =>
-      `\n  archive ${id}: ${line}`
-    )
+    [
+      ...describeRestorable(content),
+      ...isChoice ? [`its cluster was founded at ${new Date(content.identity.foundedAtMs).toISOString()}`] : [],
+      ...content.refused.slice(-1).map(({ why }) => why),
+    ].map((line) => `\n  archive ${id}: ${line}`)
   ).join("");
 }
 
@@ -133,10 +138,14 @@ export async function findRestorePlan(
   }
   const candidates: Candidate[] = [];
   const unread = new Map<string, string>();
+  const identities: StoredIdentity[] = [];
   for (const id of only === null ? ids : [only]) {
     try {
       const candidate = await readCandidate(target, id, choice);
       if (candidate) candidates.push(candidate);
+      const identity = candidate?.content.identity ??
+        await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch(nullIfDamaged);
+      if (identity) identities.push(identity);
     } catch (error) {
       if (only !== null || ids.length === 1) throw error;
       unread.set(id, messageOf(error));
@@ -154,12 +163,21 @@ export async function findRestorePlan(
   }
   // The newest may be that of an empty cluster which was started by mistake, so it is not simply taken.
   if (fitting.length > 1) {
-    throw new Error(`Several archives have ${describeTarget(to)}. Choose one with --archive:${offers(fitting)}`);
+    throw new Error(`Several archives have ${describeTarget(to)}. Choose one with --archive:${offers(fitting, true)}`);
   }
   const { plan, content, id } = chosen;
-  // An archive that has a time was the cluster's at that time. Any other state may be in one that can't be read.
-  if ([...unread.keys()].some((other) => to.kind !== "time" || other > id)) {
-    throw new Error(`Not all archives can be read. Choose one with --archive:${offers(fitting)}${unreadLines}`);
+  if (unread.size > 0) {
+    throw new Error(`Not all archives can be read. Choose one with --archive:${offers(fitting, true)}${unreadLines}`);
+  }
+  // Nothing in the target tells a cluster that was lost from one that is idle, or whose archive is damaged.
+  const original = identities.find(({ foundedAtMs }) => foundedAtMs < content.identity.foundedAtMs);
+  if (original && from === null) {
+    throw new Error(
+      `Only the archive ${id} has ${
+        describeTarget(to)
+      }, but it may be that of a rehearsal, because the cluster of ${original.id} is older. ` +
+        `Choose one with --archive:${offers(candidates, true)}`,
+    );
   }
   const unused = to.kind === "latest" && id !== ids.at(-1) ? [`The newer archive ${ids.at(-1)} is not used`] : [];
   const end = await describeEnd(plan, choice);

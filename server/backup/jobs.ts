@@ -153,7 +153,7 @@ async function makeBackup(work: Work, { name, isKept }: Exclude<BackupTask, { ki
     timeline: headOfHistory(history).timeline,
     startedAtMs: job.createdAtMs,
     endedAtMs: Math.max(copiedAtMs, atMs),
-    ...isKept && { isKept },
+    ...isKept && { isKept, isMadeToKeep: true },
     ...badPage && { badPage },
   };
   await createCatalogEntry(store, archive, backup);

@@ -13,7 +13,9 @@ import {
   type ObjectStore,
   openArchivedWal,
   planRandomSecond,
+  planRestore,
   readArchiveContent,
+  removeBackupObjects,
   type RestoreTarget,
   storedIdentityOf,
   takeInventory,
@@ -25,6 +27,7 @@ import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan } from "./find_plan.ts";
 import { generateBackupKey } from "./member.ts";
+import { describeState } from "./restore.ts";
 import { accessTarget, type BackupTarget, createTargetMarker, writeEnding } from "./target.ts";
 
 const SEGMENT = 4096;
@@ -219,4 +222,41 @@ Deno.test("a scheduled test restores a second after an incremental backup of the
     }]);
     const missing = [{ kind: "backup", id: "1", why: "" }] as const;
     assertEquals(planRandomSecond(content, { ...archive, missing }, 0.5)?.backup.id, "3");
+  }));
+
+Deno.test("the archive of a cluster that was founded later, as in a rehearsal, is never chosen without a word", () =>
+  withArchive(async ({ root, target, find }) => {
+    const backup = sampleBackup(12, { timeline: 3 });
+    const history = [{ timeline: 3, beginLsn: 0 }];
+    const rehearsal = sampleArchive({ id: "b", foundedAtMs: backupDay(11), history, backups: [backup] });
+    const store = target.archive("b");
+    await addSampleBackup(store, rehearsal, backup);
+    const wal = { folder: "wal", timeline: 3, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(14) } as const;
+    await store.create(walObjectKey(wal), new Uint8Array(SEGMENT));
+    const asks = /Choose one with --archive:[^]*archive b: .*founded at 2027-01-14/;
+    assertMatch(await find(LATEST), asks);
+    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), WHOLE);
+    // The first cluster may have been idle.
+    assertMatch(await find({ kind: "time", atMs: backupDay(13) }), asks);
+    await Deno.remove(join(root, walFile(0)));
+    assertMatch(await find(LATEST), asks);
+    for (const id of ["1", "2"]) await removeBackupObjects(target.archive("a"), id);
+    assertMatch(await find(LATEST), asks);
+    assertEquals(await find(LATEST, { archive: "b" }), "12 on 3 to 4096");
+  }));
+
+Deno.test("a restore that replays no commit still says up to which time it has restored", () =>
+  withArchive(async ({ store }) => {
+    const content = present(await readArchiveContent(store), "an archive");
+    const cases: [RestoreTarget, number][] = [
+      [LATEST, 11],
+      [{ kind: "time", atMs: backupDay(9) }, 9],
+      [{ kind: "name", name: "2" }, 2],
+    ];
+    for (const [to, day] of cases) {
+      assertEquals(
+        describeState({ lsn: 16, atMs: null }, present(await planRestore(content, to), "a plan")),
+        `Restored to 0/10, with all commits up to ${new Date(backupDay(day)).toISOString()}`,
+      );
+    }
   }));

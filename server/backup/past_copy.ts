@@ -218,13 +218,14 @@ export class PastCopy implements AsyncDisposable {
     }
     const text = describeState(
       await restoreDatabase(plan, needed, this.site, manifest.files.filter((file) => !isNeeded(file))),
+      plan,
     );
     if (!database) return text;
     const restoredOid = await this.whileOpen((queryIn) => removeOtherDatabases(queryIn("postgres"), database));
     if (others.length === 0 || restoredOid === oid) return text;
     onProgress(`${database} was made or renamed after the backup, so all databases are needed`);
     await removeTemporaryCopy(this.site.dataDir);
-    return describeState(await restoreDatabase(plan, manifest, this.site));
+    return describeState(await restoreDatabase(plan, manifest, this.site), plan);
   }
 }
 

@@ -1,31 +1,38 @@
-import { messageOf, systemClock, withTimeout } from "../../base/mod.ts";
+import { forEachInParallel, messageOf, systemClock, withTimeout } from "../../base/mod.ts";
 import {
+  type BaseBackup,
+  compactTime,
+  findBackup,
+  IDENTITY_KEY,
   listArchivedWal,
+  listCatalog,
   newestArchivedTimeline,
+  nullIfDamaged,
   openArchivedWal,
   readArchivedHistory,
-  type WalArchive,
+  readCatalogEntry,
+  readJsonObject,
+  type StoredIdentity,
+  storedIdentityOf,
   withKeys,
 } from "../../pg/archive/mod.ts";
 import type { ArchiveReach } from "../../pg/cluster/mod.ts";
+import { CLUSTER } from "../ha/state.ts";
+import type { SurveyArchive } from "../members/recovery.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
-import { ARCHIVE, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
+import { listArchives } from "./find_plan.ts";
+import { ARCHIVE, changesForLocalKeys, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
 import type { Protection } from "./seal.ts";
-import { accessTarget, openForRestore, openTarget } from "./target.ts";
+import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
+
+const MAX_READS = 8;
 
 async function readReach(
-  config: NodeConfig,
-  machine: NodeMachine,
-  { id, marker, segmentBytes }: WalArchive,
-  signal: AbortSignal,
+  access: TargetAccess,
+  protection: () => Protection,
+  { id, marker, segmentBytes }: StoredIdentity,
 ): Promise<ArchiveReach> {
-  const settings = config.backup;
-  if (settings.target === null) throw new Error(`node ${config.node.id} has no backup target`);
-  // A node that was down may get a newer key from its key file.
-  const keys = withKeys(machine.get(ARCHIVE).keys, (await readLocalKeys(config)).given, true);
-  using access = await accessTarget(settings.target, settings, signal);
-  const protection = (): Protection => ({ keys, encrypts: false, waivers: null });
   const store = openForRestore(access, protection).archive(id);
   // WAL is stored after its history, so in this order a higher timeline means that a history is lost.
   const objects = await listArchivedWal(store);
@@ -47,22 +54,95 @@ async function readReach(
   return { history: wal.history, stretches, timeline };
 }
 
+/** Returns what `read` finds in the target, or why it can't be read. */
+async function lookIntoTarget<T>(
+  config: NodeConfig,
+  machine: NodeMachine,
+  read: (access: TargetAccess, protection: () => Protection) => Promise<T>,
+): Promise<T | string> {
+  const { target } = config.backup;
+  if (target === null) return `node ${config.node.id} has no backup target`;
+  const ended = new AbortController();
+  const look = async (): Promise<T> => {
+    // A node that was down may get a newer key from its files.
+    const { kept, given } = await readLocalKeys(config);
+    const keys = withKeys(withKeys(machine.get(ARCHIVE).keys, kept, false), given, true);
+    using access = await accessTarget(target, config.backup, ended.signal);
+    return await read(access, () => ({ keys, encrypts: false, waivers: null }));
+  };
+  try {
+    // A hung mount heeds no signal.
+    const result = await withTimeout(look(), { clock: systemClock(), timeoutMs: REACH_TIMEOUT_MS });
+    return result ? result.value : `${target} does not answer`;
+  } catch (error) {
+    return messageOf(error);
+  } finally {
+    ended.abort();
+  }
+}
+
+/** The cluster may have begun an archive while the survivor was down. That of a restored copy must never count. */
+async function findNewestArchive(
+  access: TargetAccess,
+  protection: () => Protection,
+  machine: NodeMachine,
+): Promise<StoredIdentity | null> {
+  const { archive: known } = machine.get(ARCHIVE);
+  const { systemId, foundedAtMs = 0 } = machine.get(CLUSTER);
+  const target = openForRestore(access, protection);
+  const ids = await listArchives(target);
+  if (!known && ids.length === 0 && !await openTarget(access, protection)) {
+    throw new Error(`${access.name} has no marker; is it mounted?`);
+  }
+  for (const id of ids.filter((id) => id > (known?.id ?? "")).toReversed()) {
+    // Without an archive that can be replayed, one with an unknown key is likely to be this cluster's.
+    const identity = await readJsonObject<StoredIdentity>(target.archive(id), IDENTITY_KEY).catch((error) =>
+      known || id < compactTime(foundedAtMs) ? nullIfDamaged(error) : Promise.reject(error)
+    );
+    if (identity?.foundedAtMs === foundedAtMs && identity.systemId === systemId) return identity;
+  }
+  return known && storedIdentityOf(known);
+}
+
+/** Reads how far the archive reaches (R43), and what the survivor's state has missed of it. */
+export async function surveyArchiveForRecovery(config: NodeConfig, machine: NodeMachine): ReturnType<SurveyArchive> {
+  const { archive: known } = machine.get(ARCHIVE);
+  const hasNone = !known && (config.backup.target === null || machine.get(CLUSTER).systemId === null);
+  const read = hasNone ? null : await lookIntoTarget(config, machine, async (access, protection) => {
+    const identity = await findNewestArchive(access, protection, machine);
+    if (identity === null) return null;
+    const reach = await readReach(access, protection, identity);
+    const store = openForRestore(access, protection).archive(identity.id);
+    const listed = await listCatalog(store);
+    const backups: BaseBackup[] = [];
+    await forEachInParallel(listed.filter((id) => !findBackup(known?.backups ?? [], id)), MAX_READS, async (id) => {
+      const entry = await readCatalogEntry(store, id).catch(nullIfDamaged);
+      if (entry === null) return;
+      const { identity: _identity, history: _history, ...backup } = entry;
+      backups.push({ ...backup, ...backup.isMadeToKeep && { isKept: true } });
+    });
+    const found = { identity, history: reach.history, stretches: reach.stretches, listed, backups };
+    return { reach, found, local: await readLocalKeys(config) };
+  });
+  return {
+    reach: typeof read === "string" ? read : read?.reach ?? null,
+    async catchUp(proposer): Promise<void> {
+      const { found = null, local = { kept: [], given: [] } } = typeof read === "string" ? {} : read ?? {};
+      // A key that came after them would mark the missed backups as having an old one.
+      for (const change of changesForLocalKeys(machine.get(ARCHIVE).keys, local)) {
+        await proposer.propose(ARCHIVE, change);
+      }
+      await proposer.propose(ARCHIVE, { type: "recover", found });
+    },
+  };
+}
+
 /** Reads how far the archive reaches, from the target alone (R43). Returns why it can't, or null without an archive. */
 export async function readArchiveReach(
   config: NodeConfig,
   machine: NodeMachine,
 ): Promise<ArchiveReach | string | null> {
   const { archive } = machine.get(ARCHIVE);
-  if (archive === null) return null;
-  const ended = new AbortController();
-  try {
-    // A hung mount heeds no signal.
-    const limits = { clock: systemClock(), timeoutMs: REACH_TIMEOUT_MS };
-    const read = await withTimeout(readReach(config, machine, archive, ended.signal), limits);
-    return read?.value ?? `${archive.target} does not answer`;
-  } catch (error) {
-    return messageOf(error);
-  } finally {
-    ended.abort();
-  }
+  return archive &&
+    await lookIntoTarget(config, machine, (access, protection) => readReach(access, protection, archive));
 }

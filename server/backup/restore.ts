@@ -92,9 +92,17 @@ export async function prepare(
   return { keys, plan, manifest, instance, site };
 }
 
-export function describeState({ lsn, atMs }: RecoveredState): string {
-  return `Restored to ${formatLsn(lsn)}${
-    atMs === null ? "" : `, with the last commit at ${new Date(atMs).toISOString()}`
+export function describeState(
+  { lsn, atMs }: RecoveredState,
+  { backup, stretch, stop, mayEndEarly }: RestorePlan,
+): string {
+  if (atMs !== null) return `Restored to ${formatLsn(lsn)}, with the last commit at ${new Date(atMs).toISOString()}`;
+  // No commit was replayed. A position has no time, so only the backup's start is sure then.
+  const reachedMs = stop.kind === "lsn" || mayEndEarly
+    ? 0
+    : Math.min(stretch.atMs, stop.kind === "time" ? stop.atMs : Infinity);
+  return `Restored to ${formatLsn(lsn)}, with all commits up to ${
+    new Date(Math.max(backup.startedAtMs, reachedMs)).toISOString()
   }`;
 }
 
@@ -271,5 +279,5 @@ export async function restoreLocalNode(config: NodeConfig, founding: FoundingOpt
     await markRestored(config, restored.cluster, keyValues.commands);
     return state;
   });
-  return { lines: [describeState(reached), ...restored.notes, keyValues.note, NOT_RESTORED], isRestored: true };
+  return { lines: [describeState(reached, plan), ...restored.notes, keyValues.note, NOT_RESTORED], isRestored: true };
 }

@@ -58,7 +58,13 @@ export class BackupService {
   readonly ports: Pick<AgentPorts, "readArchivedWal" | "readReplayedWal" | "copyFromArchive"> = {
     readArchivedWal: async (...args) => this.#hasHadTarget() ? (await this.#load()).readArchivedWal(...args) : [],
     readReplayedWal: async (...args) => (await this.#load()).readReplayedWal(...args),
-    copyFromArchive: async (...args) => this.#hasHadTarget() && (await this.#load()).copyFromArchive(...args),
+    copyFromArchive: async (...args) => {
+      // Each clone begins here, while the former copy is still in place.
+      await this.#backlog.saveBeforeClone().catch((error) =>
+        LOG.warning("Unarchived WAL could not be saved before the clone", { why: messageOf(error) })
+      );
+      return this.#hasHadTarget() && (await this.#load()).copyFromArchive(...args);
+    },
   };
 
   /** Waits for the steps to end, once the node's signal is aborted. */

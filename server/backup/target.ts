@@ -1,6 +1,13 @@
 import * as v from "valibot";
 import { forEachInParallel } from "../../base/mod.ts";
-import { ArchiveDamage, createJsonObject, type ObjectStore, storeOfArchive } from "../../pg/archive/mod.ts";
+import {
+  ArchiveDamage,
+  type ArchiveIdentity,
+  ARCHIVES_FOLDER,
+  createJsonObject,
+  type ObjectStore,
+  storeOfArchive,
+} from "../../pg/archive/mod.ts";
 import { type BackupProgress, lanesOf, type Patience, runDataTask, withPatience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { createDirectoryStore } from "./directory_target.ts";
@@ -35,7 +42,7 @@ export interface BackupTarget {
   archive(id: string, onStored?: (bytes: number) => void): ObjectStore;
   /** Reads and checks objects of an archive. Returns why each damaged or missing one is, by its key. */
   verify(archive: string, keys: readonly string[], signal: AbortSignal): Promise<Map<string, string>>;
-  /** Throws unless the marker is still there. An unmounted directory takes files too. */
+  /** Throws unless the marker is still there. An unmounted directory looks empty. */
   confirm(): Promise<void>;
   /** The same target for long work, whose calls wait while it is away. */
   patient(patience: Patience): BackupTarget;
@@ -68,7 +75,10 @@ async function openStore(
   signal: AbortSignal,
   stack: DisposableStack,
 ): Promise<ObjectStore> {
-  if (name.startsWith("/")) return createDirectoryStore(name, signal);
+  if (name.startsWith("/")) {
+    // An object in a directory that is not mounted would be lost, and would pass for the archive.
+    return createDirectoryStore(name, signal, (top) => [MARKER_KEY, "probes"].includes(top) ? [] : [MARKER_KEY]);
+  }
   if (name.startsWith("s3:")) {
     return stack.use(await (await import("./s3_target.ts")).openS3Target(name, settings, signal));
   }
@@ -186,13 +196,16 @@ export async function requireWritableTarget({ raw, name }: TargetAccess): Promis
   }
 }
 
-/** Gives a target to a cluster, unless it has a marker by now. */
+/** Gives a target to a cluster, unless it has a marker by now. A lost marker goes only where its archive is. */
 export async function createTargetMarker(
-  access: TargetAccess,
+  { name, raw }: TargetAccess,
   cluster: string,
-  id: string = crypto.randomUUID(),
+  lost?: Pick<ArchiveIdentity, "id" | "marker">,
 ): Promise<void> {
-  await createJsonObject(access.raw, MARKER_KEY, { format: 1, id, cluster });
+  const store = lost && name.startsWith("/")
+    ? createDirectoryStore(name, new AbortController().signal, () => [lost.id, ARCHIVES_FOLDER])
+    : raw;
+  await createJsonObject(store, MARKER_KEY, { format: 1, id: lost?.marker ?? crypto.randomUUID(), cluster });
 }
 const ENDINGS_FOLDER = "ended";
 const MAX_ENDING_BYTES = 500;

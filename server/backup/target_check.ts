@@ -195,8 +195,10 @@ export class TargetCheck {
     if (found === null) {
       if (member.settings.target !== access.name) throw new Error("The backup target has just been changed");
       await requireWritableTarget(access);
-      await createTargetMarker(access, clusterName, marker ?? undefined);
-      if (marker === member.state().archive?.marker) {
+      const { archive } = member.state();
+      if (marker === null) await createTargetMarker(access, clusterName);
+      else if (marker === archive?.marker) {
+        await createTargetMarker(access, clusterName, archive);
         LOG.warning("The backup target had lost its marker, which is written again");
       }
     }

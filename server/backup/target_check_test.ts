@@ -1,11 +1,13 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
-import { readTextFileIfExists } from "../../base/mod.ts";
+import { listNames, readTextFileIfExists } from "../../base/mod.ts";
 import {
   applyArchiveCommand,
   type ArchiveCommand,
   ARCHIVES_FOLDER,
   type ArchiveState,
   createJsonObject,
+  historyKey,
+  IDENTITY_KEY,
   NO_ARCHIVE,
   targetProblems,
   type WalArchive,
@@ -14,6 +16,7 @@ import { sampleArchive } from "../../tests/kits/pg/archive/archive_kit.ts";
 import { openAsWriter } from "../../tests/kits/server/backup/writer_kit.ts";
 import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
+import type { NodeConfig } from "../platform/config/node_config.ts";
 import { BackupMember, generateBackupKey } from "./member.ts";
 import { accessTarget, createTargetMarker } from "./target.ts";
 import { TargetCheck } from "./target_check.ts";
@@ -77,4 +80,22 @@ Deno.test("a target that takes no object is reported, and can still be emptied",
     await assertRejects(() => createJsonObject(target.store, "old/other", {}));
     await target.store.remove("old/part");
     assertEquals(await store.list("old"), []);
+  }));
+
+Deno.test("neither an object nor the marker gets into a directory that has just been unmounted", () =>
+  withArchive(async (check, archive, problems) => {
+    const { id, target } = archive;
+    const store = (await openAsWriter(target, KEYS)).archive(id);
+    await createJsonObject(store, IDENTITY_KEY, {});
+    for (const name of await listNames(target)) await Deno.remove(`${target}/${name}`, { recursive: true });
+    // An upload that was under way would leave what passes for the archive.
+    for (const key of [IDENTITY_KEY, historyKey(2)]) {
+      await assertRejects(() => createJsonObject(store, key, {}), Error, "mount it");
+    }
+    await check.run();
+    assertMatch(problems(), /no longer holds/);
+    // A member that has seen the archive a moment ago.
+    using access = await accessTarget(target, {} as NodeConfig["backup"], new AbortController().signal);
+    await assertRejects(() => createTargetMarker(access, "shop", archive), Error, "mount it");
+    assertEquals((await listNames(target)).filter((name) => name !== ".drafts"), []);
   }));

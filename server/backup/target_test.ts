@@ -174,7 +174,7 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
   ];
   for (const [to, want] of cases) assertMatch(await find(to), want);
   await addArchive(target, "b", [4]);
-  assertMatch(await find(latest), /^Several.*\n {2}archive a.*\n {2}archive b/);
+  assertMatch(await find(latest), /^Several.*\n {2}archive a[^]*\n {2}archive b/);
   assertMatch(await find(latest, "a"), /newer archive b is not used/);
   assertMatch(await find(latest, "c"), /no archive c, but: a, b/);
   const forger = await openAsWriter(access.name, [generateBackupKey()]);
@@ -182,6 +182,6 @@ testTarget("findRestorePlan() takes the newest backup that fits, or says what wo
   assertMatch(await find(latest, "b"), /^Backup 4 .*catalog.5 has the unknown key/);
   for (const name of ["b", "b.4"]) await access.raw.remove(`${ARCHIVES_FOLDER}/${name}`);
   await addArchive(forger, "c", [4]);
-  assertMatch(await find(latest), /^Not all .*\n {2}archive a.*\n {2}archive c: .*unknown key/);
+  assertMatch(await find(latest), /^Not all .*\n {2}archive a[^]*\n {2}archive c: .*unknown key/);
   assertMatch(await find(latest, "a"), /^Backup 3 /);
 });

@@ -23,6 +23,7 @@ for (const [who, command] of Object.entries(COMMANDS)) {
     await using stack = new AsyncDisposableStack();
     stack.defer(() => Deno.remove(root, { recursive: true }));
     const { signal } = new AbortController();
+    await Deno.writeTextFile(`${root}/pgraft-target.json`, "");
     const pool = new WorkerPool(root, SETTINGS, signal, command);
     stack.defer(() => pool.ended());
     stack.defer(pool.close);

@@ -26,7 +26,7 @@ import { signalNode } from "../platform/os/data_directory.ts";
 import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { CLUSTER_SECRET } from "../platform/state/parts.ts";
-import { proposerOf } from "../platform/state/propose.ts";
+import { type Proposer, proposerOf } from "../platform/state/propose.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 import { generateNextSecret } from "./secret.ts";
 
@@ -53,10 +53,17 @@ interface QuorumRecovery extends AsyncDisposable {
   readonly wasRunning: boolean;
 }
 
+/** Looks into the backup target. That feature is above this one. */
+export type SurveyArchive = (config: NodeConfig, machine: NodeMachine) => Promise<{
+  /** Why it can't be read, or null if there is no archive. */
+  readonly reach: ArchiveReach | string | null;
+  /** Brings the survivor's state of the backups up to date. */
+  catchUp(proposer: Proposer): Promise<void>;
+}>;
+
 /** How a recovery uses the archive (R43). */
 interface ArchiveUse {
-  /** Returns why it can't be read, or null if there is none. */
-  readonly readArchiveReach: (config: NodeConfig, machine: NodeMachine) => Promise<ArchiveReach | string | null>;
+  readonly surveyArchive: SurveyArchive;
   readonly skipArchive: boolean;
 }
 
@@ -79,7 +86,7 @@ export async function openQuorumRecovery(
   held.defer(() => group.close());
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-  const survey = await checkRecoverable(config, group, machine, archiveUse);
+  const { survey } = await checkRecoverable(config, group, machine, archiveUse);
   const kept = held.move();
   return {
     wasRunning,
@@ -90,7 +97,8 @@ export async function openQuorumRecovery(
       // A member may have come back while the operator was answering, or have archived more.
       const latest = await checkRecoverable(config, group, machine, archiveUse);
       const secret = await generateNextSecret(config);
-      await proposeRecovery(config, group, latest, secret);
+      await latest.catchUp(proposerOf(group.raft));
+      await proposeRecovery(config, group, latest.survey, secret);
       await group.keep();
       return { secret };
     },
@@ -135,8 +143,8 @@ async function checkRecoverable(
   config: NodeConfig,
   { former: { members } }: SingleMemberCluster,
   machine: NodeMachine,
-  { readArchiveReach, skipArchive }: ArchiveUse,
-): Promise<RecoverySurvey> {
+  { surveyArchive, skipArchive }: ArchiveUse,
+): Promise<{ readonly survey: RecoverySurvey; catchUp(proposer: Proposer): Promise<void> }> {
   const { id } = config.node;
   const others = members.filter((member) => member.id !== id);
   const survey = {
@@ -147,12 +155,12 @@ async function checkRecoverable(
   };
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(why);
-  const reach = await readArchiveReach(config, machine);
-  if (reach === null) return survey;
+  const { reach, catchUp } = await surveyArchive(config, machine);
+  if (reach === null) return { survey, catchUp };
   const position = await readLocalPosition(config, survey.state);
   const archive = findInArchive(survey.state, reach, position ? [{ id, position }] : [], { target: id, skipArchive });
   if (typeof archive === "string") throw new Error(archive);
-  return { ...survey, archive };
+  return { survey: { ...survey, archive }, catchUp };
 }
 
 /** Reads the position from the files, because no agent runs (R13). */

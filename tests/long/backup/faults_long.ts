@@ -5,11 +5,9 @@ import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
   finishSegments,
-  flagsOfNode,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
-  runWithNodeFlags,
   type TestTarget,
   untilBackups,
   untilRestorable,
@@ -18,7 +16,7 @@ import {
 } from "../../kits/postgres/backup_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
 import { completeMemberTask, post } from "../../kits/postgres/scenario_kit.ts";
 
 type Step = (cluster: PgCluster, target: TestTarget) => Promise<void>;
@@ -34,18 +32,6 @@ async function previewValue(cluster: PgCluster, words: string, query: string): P
     `pgraft ${words}`,
     async (session) => (await session.query(query)).rows[0]?.[0],
   );
-}
-
-/** Waits until a member has the last finished segment in its backlog. It saves them in order. */
-async function untilSaved(cluster: PgCluster, { agent }: PgNode): Promise<void> {
-  const segment = await onPrimary(
-    cluster,
-    "select right(pg_walfile_name(pg_current_wal_insert_lsn() - pg_size_bytes(current_setting('wal_segment_size'))), 16)",
-  );
-  await until(async () => {
-    const saved = await listNames(join(agent.directory, "wal_backlog"));
-    assert(saved.some((name) => name.endsWith(segment)), saved.join());
-  }, { what: `node ${agent.id} has saved ${segment}` });
 }
 
 const STEPS: Readonly<Record<string, Step>> = {
@@ -81,8 +67,6 @@ const STEPS: Readonly<Record<string, Step>> = {
         await runCtl(cluster, "switchover --yes");
       }
       await cluster.settled();
-      // A clone and a switchover finish segments too.
-      await untilSaved(cluster, node);
       await completeMemberTask(cluster, node, "reinit");
     }
     await target.setBlocked(false);
@@ -197,10 +181,11 @@ Deno.test("a restore keeps out of a running member's tablespace, and forgets the
       "create table far tablespace space as select 1 as id",
     );
     await untilRestorable(cluster);
-    assertMatch(
-      await runWithNodeFlags(flagsOfNode(cluster.node(1)), "pgraft ctl rescue --time latest", 1),
-      new RegExp(`makes a tablespace in ${space},`),
-    );
+    const query = "select sum(id) || pg_relation_filepath('far') from far";
+    assertEquals(await previewValue(cluster, "ctl rescue --time latest", query), await onPrimary(cluster, query));
+    const place = "select pg_tablespace_location(oid) from pg_tablespace where spcname = 'space'";
+    assertMatch(`${await previewValue(cluster, "ctl rescue --time latest", place)}`, /^pg_tblspc\//);
+    assertMatch(await runBackupCtl(cluster, "verify"), /pages have the right checksum/);
     await runBackupCtl(cluster, "create");
     await post(cluster.node(1), "/v1/sql", { sql: "insert into far values (2)" });
     assertEquals(await previewValue(cluster, "ctl rescue --time latest", "select sum(id) from far"), "3");
