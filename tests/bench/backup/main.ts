@@ -1,18 +1,20 @@
 /**
- * Measures a full backup and a restore against pg_basebackup and pgBackRest, the archive's lag under pgbench, and
- * what archiving costs pgbench.
+ * Measures a full backup and a restore against pg_basebackup and pgBackRest, the archive's lag under pgbench,
+ * what archiving costs pgbench, and an idle cluster's requests to S3.
  *
  * @module
  */
 import { parseArgs } from "@std/cli";
 import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { BUNDLE_VARIABLE } from "../../kits/nodes/mod.ts";
+import { isS3ServerInstalled } from "../../kits/s3/mod.ts";
 import { runProgram } from "../../tools/programs.ts";
 import { printToTerminal, runBenchmark } from "../measure/terminal.ts";
 import { measureArchiving } from "./load.ts";
 import { measureBackupRates } from "./rates.ts";
+import { measureRequests } from "./requests.ts";
 
-const PARTS = ["rates", "basebackup", "lag", "cost"];
+const PARTS = ["rates", "basebackup", "lag", "cost", "requests"];
 const USAGE = `Usage: deno task bench backup [options]
 
   --parts LIST  of ${PARTS.join(", ")} (all); basebackup adds pg_basebackup to the rates
@@ -60,6 +62,9 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (parts.includes("lag") || parts.includes("cost")) {
     await measureArchiving({ ...sizes, parts }, interrupted);
   }
+  if (!parts.includes("requests")) return;
+  if (isS3ServerInstalled()) await measureRequests(interrupted);
+  else await printToTerminal("Left out: the requests to S3, because minio is not on PATH\n");
 }
 
 if (import.meta.main) await runBenchmark(main);

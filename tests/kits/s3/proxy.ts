@@ -11,6 +11,8 @@ export type S3Fault = "none" | "away" | "random mix" | typeof MIXED[number];
 export interface S3Proxy extends AsyncDisposable {
   /** Sets the fault for the next `count` requests; without a count, for all. */
   setFault(fault: S3Fault, count?: number): void;
+  /** The first line of each request so far. */
+  readonly requests: readonly string[];
 }
 
 /** Reads a request or a response. A reset ends it as a close does. */
@@ -39,19 +41,19 @@ function firstHalf(message: Buffer): Buffer {
 async function relay(
   client: Deno.Conn,
   port: number,
-  nextFault: () => S3Fault,
+  nextFault: (line: string) => S3Fault,
   track: (conn: Deno.Conn) => Disposable,
 ): Promise<void> {
   using _client = track(client);
   const received = await readMessage(client, "request");
   if (received.length === 0) return;
-  const fault = nextFault();
+  const lineEnd = received.indexOf("\r\n");
+  const fault = nextFault(received.toString("latin1", 0, lineEnd));
   if (fault === "away") return;
   if (fault === "500") {
     return await writeAll(client, "HTTP/1.1 500 Fault\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
   }
   if (fault === "slow") await pause(systemClock(), SLOW_MS);
-  const lineEnd = received.indexOf("\r\n");
   const request = Buffer.concat([
     received.subarray(0, lineEnd),
     Buffer.from("\r\nconnection: close"),
@@ -78,7 +80,9 @@ export function startS3Proxy(port: number, serverPort: number): S3Proxy {
   const open = new Set<Deno.Conn>();
   const relays = new Set<Promise<unknown>>();
   let plan: { fault: S3Fault; count: number } = { fault: "none", count: 0 };
-  const nextFault = (): S3Fault => {
+  const requests: string[] = [];
+  const nextFault = (line: string): S3Fault => {
+    requests.push(line);
     if (plan.count-- <= 0) return "none";
     if (plan.fault !== "random mix") return plan.fault;
     return MIXED[randomBelow(random, MIXED.length * 3)] ?? "none";
@@ -99,6 +103,7 @@ export function startS3Proxy(port: number, serverPort: number): S3Proxy {
     }
   })();
   return {
+    requests,
     setFault(fault, count = Infinity): void {
       plan = { fault, count };
     },

@@ -111,7 +111,7 @@ export async function startS3Server(): Promise<S3Server> {
     stderr: "null",
   }).spawn());
   stack.defer(() => child.kill("SIGKILL"));
-  const { setFault } = stack.use(startS3Proxy(proxyPort, port));
+  const { setFault, requests } = stack.use(startS3Proxy(proxyPort, port));
   const directEndpoint = `http://127.0.0.1:${port}`;
   await until(() => administer(new URL(BUCKET, directEndpoint), root, null), {
     what: "MinIO makes a bucket",
@@ -125,6 +125,7 @@ export async function startS3Server(): Promise<S3Server> {
     bucket: BUCKET,
     region: REGION,
     setFault,
+    requests,
     credentialsFor: (actions) => assumeRole(directEndpoint, root, actions),
     request: (method, path, headers = {}, text) => send(new URL(path, directEndpoint), root, method, headers, text),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
