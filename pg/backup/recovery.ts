@@ -1,5 +1,15 @@
 import { join } from "node:path";
-import { formatLsn, listNames, type Lsn, messageOf, numbersBetween, present } from "../../base/mod.ts";
+import {
+  formatLsn,
+  listNames,
+  type Lsn,
+  messageOf,
+  numbersBetween,
+  pathExists,
+  present,
+  readTextFileIfExists,
+  removeIfThere,
+} from "../../base/mod.ts";
 import {
   ArchiveDamage,
   createWalScanner,
@@ -15,10 +25,14 @@ import {
 import {
   historyFileName,
   type Instance,
+  killProcessesIn,
+  locationsOf,
+  readControl,
   requireLsn,
   segmentOf,
   segmentOfName,
   walSegmentName,
+  writeDurably,
 } from "../instance/mod.ts";
 import { type BitFlip, flipsToInPlace, hasInPlaceTablespaces, withFlips } from "./in_place.ts";
 import { countUnpacked } from "./journal.ts";
@@ -29,6 +43,10 @@ import { readPlannedManifest, requireRestoreRoom, type RestoreSite, syncRestored
 const STATEMENT_TIMEOUT_MS = 60_000;
 const MAX_STARTS = 5;
 const SEGMENTS_AHEAD = 3;
+/** PostgreSQL ignores its content, and removes it when it leaves recovery, from where there is no way back. */
+const SIGNAL_FILE = "recovery.signal";
+const REPLAY_BUFFERS_MB = { min: 128, max: 8192 };
+const MEMORY_LIMIT_FILES = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
 
 const REACHED = `
 select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
@@ -56,6 +74,38 @@ function stopSettings(stop: RecoveryStop): Record<string, string> {
   return stop.kind === "lsn" ? { recovery_target_lsn: formatLsn(stop.lsn), recovery_target_inclusive: "off" } : {};
 }
 
+/**
+ * A restored node has its machine to itself, so the replay takes a quarter of the memory, or of the container's. Setting
+ * that up takes time, and little WAL changes few pages.
+ */
+async function replayBuffers({ backup, stretch }: RestorePlan): Promise<string> {
+  const limits = await Promise.all(MEMORY_LIMIT_FILES.map((path) => Deno.readTextFile(path).then(Number, () => NaN)));
+  const memory = Math.min(Deno.systemMemoryInfo().available, ...limits.filter((limit) => limit > 0));
+  const megabytes = Math.floor(Math.min(memory / 4, 4 * (stretch.endLsn - backup.startLsn)) / 1024 ** 2);
+  return `${Math.max(REPLAY_BUFFERS_MB.min, Math.min(REPLAY_BUFFERS_MB.max, megabytes))}MB`;
+}
+
+/** A replay can't be undone, so it goes on only along the same history, and to the same stop. */
+function identityOfReplay({ backup, wal, stop }: RestorePlan): string {
+  return JSON.stringify([backup.id, backup.manifestDigest, formatWalHistory(wal.history), stop]);
+}
+
+/** Whether a directory holds an unfinished replay of this plan. */
+async function isReplaying(plan: RestorePlan, dataDir: string): Promise<boolean> {
+  if (await readTextFileIfExists(join(dataDir, SIGNAL_FILE)) !== identityOfReplay(plan)) return false;
+  // Somebody may have emptied a tablespace's directory between two runs, and PostgreSQL would not notice.
+  for (const name of await listNames(join(dataDir, "pg_tblspc"))) {
+    if ((await listNames(join(dataDir, "pg_tblspc", name))).length === 0) return false;
+  }
+  return true;
+}
+
+/** Where the next start of PostgreSQL begins to replay. */
+async function redoLsnOf({ backup }: RestorePlan, dataDir: string): Promise<Lsn> {
+  const control = await pathExists(join(dataDir, "backup_label")) ? "" : await readControl(dataDir);
+  return typeof control === "string" ? backup.startLsn : control.redoLsn;
+}
+
 /** Returns the errors of a server that gives up. */
 async function replay(
   plan: RestorePlan,
@@ -70,6 +120,12 @@ async function replay(
     recovery_target_action: "promote",
     // A hot standby stops at each limit that the primary has raised.
     hot_standby: "off",
+    ...site.purpose === "node" && {
+      // PostgreSQL then makes the result durable, and can go on from its last restartpoint after any interruption.
+      fsync: "on",
+      checkpoint_completion_target: "0",
+      shared_buffers: site.parameters.get("shared_buffers") ?? await replayBuffers(plan),
+    },
   }, (name) => feed.provide(name));
   const query = async <T>(database: string, text: string): Promise<T[]> => {
     const session = await server.connect(superuser, database);
@@ -101,8 +157,28 @@ async function replay(
   return { lsn, atMs: row?.atMs ?? null };
 }
 
+async function prepareReplay(
+  plan: RestorePlan,
+  manifest: BackupManifest,
+  site: RestoreSite,
+  unwanted: BackupManifest["files"],
+): Promise<void> {
+  await unpackBackup(plan, manifest, site);
+  for (const { path, bytes } of unwanted) {
+    using file = await Deno.open(join(site.dataDir, path), { create: true, write: true, mode: 0o600 });
+    await file.truncate(bytes);
+  }
+  // A copy must not write to the archive of the cluster that it came from, whatever `ALTER SYSTEM` has set there.
+  const auto = join(site.dataDir, "postgresql.auto.conf");
+  await Deno.writeTextFile(auto, (await Deno.readTextFile(auto)).replaceAll(/^\s*archive_.*/gim, ""));
+  // PostgreSQL syncs all files too, but only logs a failure.
+  if (site.purpose === "node") await syncRestoredData(site);
+  await writeDurably(join(site.dataDir, SIGNAL_FILE), site.purpose === "node" ? identityOfReplay(plan) : "");
+}
+
 /**
- * Restores a plan into an empty directory, which then holds a primary that was shut down cleanly.
+ * Restores a plan into a directory, which then holds a primary that was shut down cleanly. The directory must be empty,
+ * unless {@linkcode installRestore} has kept it.
  *
  * @param unwanted Files that were taken out of the manifest. The WAL has their pages too, so they get holes.
  */
@@ -112,21 +188,18 @@ export async function restoreDatabase(
   site: TemporaryServerSite,
   unwanted: BackupManifest["files"] = [],
 ): Promise<RecoveredState> {
-  await unpackBackup(plan, manifest, site);
-  for (const { path, bytes } of unwanted) {
-    using file = await Deno.open(join(site.dataDir, path), { create: true, write: true, mode: 0o600 });
-    await file.truncate(bytes);
-  }
-  await Deno.writeTextFile(join(site.dataDir, "recovery.signal"), "");
-  // A copy must not write to the archive of the cluster that it came from, whatever `ALTER SYSTEM` has set there.
-  const auto = join(site.dataDir, "postgresql.auto.conf");
-  await Deno.writeTextFile(auto, (await Deno.readTextFile(auto)).replaceAll(/^\s*archive_.*/gim, ""));
-  await using feed = new WalFeed(plan, site);
+  // After a restart of the machine, the former server's PID may be another process's.
+  if (await isReplaying(plan, site.dataDir)) await removeIfThere(join(site.dataDir, "postmaster.pid"));
+  else await prepareReplay(plan, manifest, site, unwanted);
+  const redoLsn = await redoLsnOf(plan, site.dataDir);
+  await using feed = new WalFeed(plan, site, redoLsn);
   let { stop } = plan;
   for (let starts = 1;; starts++) {
     const result = await replay(plan, manifest.superuser, site, feed, stop);
     if (typeof result !== "string") {
-      if (site.purpose === "node") await syncRestoredData(site);
+      if (result.atMs === null && redoLsn > plan.backup.endLsn) {
+        site.onProgress("Warning: this run has replayed no commit, so check the restored configuration and tokens");
+      }
       return result;
     }
     // The plan has shown that the WAL reaches the stop. So without a record after it, all of the WAL is wanted.
@@ -134,20 +207,25 @@ export async function restoreDatabase(
     // The primary has raised this limit, and the next start reads it from pg_control.
     const isAtLimit = result.includes("maximum number of prepared transactions");
     if (starts === MAX_STARTS || !isAtEnd && !isAtLimit) {
+      // The files may be the cause, so the next run begins anew.
+      await removeIfThere(join(site.dataDir, SIGNAL_FILE));
       throw new ArchiveDamage(`PostgreSQL could not recover backup ${plan.backup.id}: ${result}`);
     }
     if (isAtEnd) stop = { kind: "latest" };
   }
 }
 
-/** Lets `fill` restore a node's data. A run that ends while it unpacks leaves its files, and the next goes on there. */
+/** Lets `fill` restore a node's data. A run that ends early leaves its files, and the next goes on there. */
 export async function installRestore(
   data: Instance["data"],
   plan: RestorePlan,
   site: Pick<RestoreSite, "onProgress">,
   fill: (dataDir: string) => Promise<RecoveredState>,
 ): Promise<RecoveredState> {
-  const canGoOn = async (): Promise<boolean> => await countUnpacked(plan, data.staging) > 0;
+  const canGoOn = async (): Promise<boolean> =>
+    await countUnpacked(plan, data.staging) > 0 || await isReplaying(plan, data.staging);
+  // The server of a run that was killed may still be at work.
+  await killProcessesIn(data.staging);
   if (await canGoOn()) site.onProgress(`Going on with the files that an earlier restore has left in ${data.staging}`);
   try {
     return await data.install(fill, canGoOn);
@@ -163,7 +241,7 @@ export async function installRestore(
 export async function restoreForStandby(plan: RestorePlan, site: RestoreSite): Promise<void> {
   const { backup, stretch, wal: { history, segmentBytes } } = plan;
   await unpackBackup(plan, await readPlannedManifest(plan), site);
-  await using feed = new WalFeed(plan, site);
+  await using feed = new WalFeed(plan, site, backup.startLsn);
   const segments = numbersBetween(segmentOf(backup.startLsn, segmentBytes), Math.ceil(stretch.endLsn / segmentBytes));
   const names = [
     ...history.map(({ timeline }) => historyFileName(timeline)),
@@ -187,17 +265,16 @@ class WalFeed {
   readonly #site: RestoreSite;
   readonly #downloads = new Map<number, Promise<SegmentRead>>();
   readonly #scanner = createWalScanner();
-  readonly #ownLocations = new Set<string>();
   readonly #flips: BitFlip[] = [];
   #unscanned: number;
   #withheld: NotableWalRecord | null = null;
   /** The segment in which a damaged object ends the WAL. That matters only if recovery needs more. */
   #cut: SegmentRead | null = null;
 
-  constructor(plan: RestorePlan, site: RestoreSite) {
+  constructor(plan: RestorePlan, site: RestoreSite, redoLsn: Lsn) {
     this.#plan = plan;
     this.#site = site;
-    this.#unscanned = segmentOf(plan.backup.startLsn, plan.wal.segmentBytes);
+    this.#unscanned = segmentOf(redoLsn, plan.wal.segmentBytes);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -257,16 +334,16 @@ class WalFeed {
   /** The replay of `CREATE TABLESPACE` uses the original directory, where a running member may have its files. */
   async #mayReplay(record: NotableWalRecord): Promise<boolean> {
     const { kind, text: location } = record;
-    if (kind !== "create_tablespace" || location === "" || this.#ownLocations.has(location)) return true;
+    if (kind !== "create_tablespace" || location === "") return true;
     if (this.#site.purpose === "temporary") {
       if (!location.startsWith("/") || !hasInPlaceTablespaces(this.#site.binaries)) return false;
       this.#flips.push(...flipsToInPlace(record, this.#plan.wal.segmentBytes));
       return true;
     }
+    if ((await locationsOf(this.#site.dataDir)).includes(location)) return true;
     if ((await listNames(location)).length > 0) return false;
     // If this fails, PostgreSQL names the directory, and only if recovery comes so far.
     await Deno.mkdir(location, { recursive: true, mode: 0o700 }).catch(() => {});
-    this.#ownLocations.add(location);
     return true;
   }
 

@@ -19,8 +19,6 @@ const POLL_MS = 50;
 const STOP_TIMEOUT_MS = 3_600_000;
 const QUIT_TIMEOUT_MS = 5000;
 const LOG_CHARS = 8000;
-const REPLAY_BUFFERS_MB = { min: 128, max: 8192 };
-const MEMORY_LIMIT_FILES = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
 
 /**
  * Asks this process for each file, over the server's own input and output. If this process dies, the signal ends the
@@ -101,13 +99,6 @@ async function readErrors(child: Deno.ChildProcess): Promise<string> {
   return errors.join("; ") || (log.trimEnd().split("\n").at(-1) ?? "");
 }
 
-/** A restored node has its machine to itself, so the replay takes a quarter of the memory, or of the container's. */
-async function replayBuffers(): Promise<string> {
-  const limits = await Promise.all(MEMORY_LIMIT_FILES.map((path) => Deno.readTextFile(path).then(Number, () => NaN)));
-  const bytes = Math.min(Deno.systemMemoryInfo().available, ...limits.filter((limit) => limit > 0));
-  return `${Math.max(REPLAY_BUFFERS_MB.min, Math.min(REPLAY_BUFFERS_MB.max, Math.floor(bytes / 4 / 1024 ** 2)))}MB`;
-}
-
 async function launch(
   { binaries, dataDir, socketDir, port, parameters, purpose }: TemporaryServerSite,
   settings: Readonly<Record<string, string>>,
@@ -120,7 +111,6 @@ async function launch(
     ...typeof control !== "string" && Object.fromEntries(control.leastSettings),
     ...Object.fromEntries([...parameters].filter(([name]) => /^lc_|_preload_libraries$/.test(name))),
     ...SETTINGS,
-    ...purpose === "node" && { shared_buffers: parameters.get("shared_buffers") ?? await replayBuffers() },
     ...purpose === "temporary" && hasInPlaceTablespaces(binaries) && { allow_in_place_tablespaces: "on" },
     ...settings,
     // An adopted postgresql.conf may name the files of the member that it came from.

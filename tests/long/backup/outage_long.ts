@@ -1,9 +1,10 @@
-import { assertEquals, assertMatch } from "@std/assert";
+import { assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
-import { pause, systemClock } from "../../../base/mod.ts";
+import { listNames, pause, systemClock } from "../../../base/mod.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import {
   BACKUP_WAIT_MS,
+  finishSegments,
   makeTestTarget,
   onPrimary,
   runBackupCtl,
@@ -77,17 +78,31 @@ Deno.test("a backup and a restore wait out a minute without S3", async () => {
   await withPgCluster({ ...options, beforeStart, settle: false }, assertFilled);
 });
 
-Deno.test("a restore that has failed goes on where it stopped", async () => {
+Deno.test("a restore that has failed goes on where it stopped, in the backup and in the WAL", async () => {
   await using target = await makeTestTarget();
   const options = { size: 1, flags: { ...target.encryptedFlags, ...FLAGS }, readyTimeoutMs: BACKUP_WAIT_MS };
-  const folder = await withPgCluster(options, async (cluster) => {
+  const space = join(target.root, "space");
+  await Deno.mkdir(space, { mode: 0o700 });
+  await giveToNodes(space);
+  const { folder, wal } = await withPgCluster(options, async (cluster) => {
     await onPrimary(cluster, FILL);
     await untilBackups(cluster, "the archive has begun", ({ archive }) => archive);
     await runBackupCtl(cluster, "create");
     assertMatch(await runBackupCtl(cluster, "verify"), /pages have the right checksum/);
+    await finishSegments(cluster, 1);
+    await onPrimary(cluster, `create tablespace space location '${space}'`, "alter table filled set tablespace space");
+    // So much WAL makes the replay save the checkpoint. It reads ahead by half a megabyte of records.
+    await onPrimary(cluster, "checkpoint", "create table more as select generate_series(1, 30000)");
+    await finishSegments(cluster, 20);
+    await onPrimary(cluster, "create table late as select 1 as id");
+    await finishSegments(cluster, 1);
     const { archive, backups } = await untilRestorable(cluster);
-    return join(target.path, `${archive?.id}/base/${backups.at(-1)?.id}`);
+    return {
+      folder: join(target.path, `${archive?.id}/base/${backups.at(-1)?.id}`),
+      wal: join(target.path, `${archive?.id}/wal`),
+    };
   });
+  await Deno.remove(space, { recursive: true });
   const beforeStart = async (nodeFlags: readonly string[]): Promise<void> => {
     const [first, third] = [join(folder, "00000000"), join(folder, "00000002")];
     const intact = await Deno.readFile(third);
@@ -96,7 +111,19 @@ Deno.test("a restore that has failed goes on where it stopped", async () => {
     await Deno.writeFile(third, intact);
     // A restore that began anew would fail at it.
     await Deno.truncate(first, 100);
-    assertMatch(await runWithNodeFlags(nodeFlags, RESTORE), /Going on with the files/);
+    const segment = join(wal, (await listNames(wal)).sort().at(-1) ?? "");
+    await Deno.chmod(segment, 0);
+    const output = await runWithNodeFlags(nodeFlags, RESTORE, 1);
+    assertMatch(output, /Going on with the files[^]*Replaying WAL[^]*files stay in[^]*Permission denied/);
+    assertEquals((await listNames(space)).length, 1);
+    await Deno.chmod(segment, 0o600);
+    await Deno.truncate(third, 100);
+    const last = await runWithNodeFlags(nodeFlags, RESTORE);
+    assertMatch(last, /Going on with the files/);
+    assertNotMatch(last, /Unpacking/);
   };
-  await withPgCluster({ ...options, beforeStart, settle: false }, assertFilled);
+  await withPgCluster({ ...options, beforeStart, settle: false }, async (cluster) => {
+    await assertFilled(cluster);
+    assertEquals(await onPrimary(cluster, "select id from late"), "1");
+  });
 });
