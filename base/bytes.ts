@@ -181,3 +181,8 @@ export async function* chunksOf({ body }: Body, signal: AbortSignal): AsyncGener
     await cancel();
   }
 }
+
+/** Frees a large buffer that nobody else uses. Left to the garbage collector, each next one would cost page faults. */
+export function freeNow({ buffer }: Uint8Array<ArrayBuffer>): void {
+  buffer.transfer(0);
+}

@@ -6,7 +6,7 @@
 import { join } from "node:path";
 import { BUNDLE_FLAGS, listNames, removeIfThere } from "../../base/mod.ts";
 import { AWS_MODULE } from "../../server/platform/os/aws_module.ts";
-import { THREAD_MODULE } from "../../server/platform/os/thread_module.ts";
+import { THREAD_MODULE, WORKER_MODULE } from "../../server/platform/os/thread_module.ts";
 import { fillTemplate, readSourceText, runBuildTool, SOURCE_ROOT, stageText } from "./tools.ts";
 
 /** pg/embedded reads its pins from beside its module, which is the bundle here. */
@@ -35,6 +35,7 @@ export async function bundleProgram(folder: string, root = SOURCE_ROOT): Promise
   const entries = {
     "pgraft.js": "main.ts",
     [THREAD_MODULE.bundle]: THREAD_MODULE.source,
+    [WORKER_MODULE.bundle]: WORKER_MODULE.source,
     [AWS_MODULE.bundle]: AWS_MODULE.source,
   };
   for (const [name, source] of Object.entries(entries)) {

@@ -3,8 +3,9 @@
  *
  * @module
  */
+import { closeSync, openSync } from "node:fs";
 import { join } from "node:path";
-import { type Lsn, readFully } from "../../base/mod.ts";
+import { freeNow, type Lsn, readFully, withLibc } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, readObject } from "../archive/mod.ts";
 import { type BackupFile, type Piece, readPieces, writePieces } from "../instance/mod.ts";
 import { decodePart, encodePart, type PartPiece } from "./manifest.ts";
@@ -19,6 +20,8 @@ const INDEX_BYTES = 1024 * 1024;
 /** Only a file that has grown since it was listed fills a part so far. */
 const MAX_PART_BYTES = 2 * PART_BYTES;
 const OWN_LANES = 4;
+const FADVISE = { posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32" } } as const;
+const FADV_DONTNEED = 4;
 
 /** Bytes of a file to back up. */
 export interface FileRange {
@@ -172,15 +175,29 @@ async function storePart(store: ObjectStore, task: StoreTask, signal: AbortSigna
   return { files, readBytes, badPage, rest };
 }
 
+/** Frees the cache of a piece that is on disk. The next one then takes the same memory, which costs less than fresh. */
+function uncache(dataDir: string, { path, offset, data }: Piece): void {
+  if (Deno.build.os !== "linux") return;
+  const fd = openSync(join(dataDir, path), "r");
+  try {
+    withLibc(FADVISE, (call) => call.posix_fadvise(fd, BigInt(offset), BigInt(data.length), FADV_DONTNEED));
+  } finally {
+    closeSync(fd);
+  }
+}
+
 async function unpackPart(store: ObjectStore, task: UnpackTask, signal: AbortSignal): Promise<string[]> {
   const limits = new Map(task.shrunk.map(({ path, bytes }) => [path, bytes]));
-  const wanted = decodePart(await readObject(store, task.key)).flatMap((piece) => {
+  const part = await readObject(store, task.key);
+  const wanted = decodePart(part).flatMap((piece) => {
     const bytes = (limits.get(piece.path) ?? Infinity) - piece.offset;
     return bytes > 0 ? [{ ...piece, data: piece.data.subarray(0, bytes) }] : [];
   });
   const files = Map.groupBy(wanted, ({ path }) => path);
   signal.throwIfAborted();
   await writePieces(task.dataDir, files, task.isDurable);
+  if (task.isDurable) { for (const piece of wanted) if (piece.data.length >= READ_BYTES) uncache(task.dataDir, piece); }
+  freeNow(part);
   return [...files.keys()];
 }
 

@@ -36,7 +36,9 @@ async function makeChain(): Promise<
     create: (key, bytes) => Promise.resolve(objects.set(key, bytes) && "created"),
     read(key): Promise<Bytes | null> {
       if (!key.includes("manifest")) reads.push(key);
-      return away.delete(key) ? Promise.reject(new TargetAway("Away")) : Promise.resolve(objects.get(key) ?? null);
+      return away.delete(key)
+        ? Promise.reject(new TargetAway("Away"))
+        : Promise.resolve(objects.get(key)?.slice() ?? null);
     },
     list: () => Promise.resolve([]),
     remove: () => Promise.resolve(),

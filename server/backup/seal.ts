@@ -7,7 +7,7 @@
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import { constants, crc32, zstdCompressSync, zstdDecompressSync } from "node:zlib";
-import { encodeJson, present } from "../../base/mod.ts";
+import { encodeJson, freeNow, present } from "../../base/mod.ts";
 import { ArchiveDamage, BACKUP_KEYS_FILE, type BackupKey, type Bytes, type ObjectStore } from "../../pg/archive/mod.ts";
 import { KEY_ID_BYTES } from "./member.ts";
 
@@ -177,11 +177,12 @@ async function unpack(name: string, packed: Bytes): Promise<Bytes> {
     if (to > 0) await setImmediate();
     const stored = packed.subarray(from + 4, from += 4 + view.getUint32(from));
     const block = content.subarray(to, to + BLOCK_BYTES);
-    block.set(
-      stored.length === block.length
-        ? stored
-        : zstdDecompressSync(stored, { chunkSize: block.length + 64, maxOutputLength: block.length }),
-    );
+    const plain = stored.length === block.length
+      ? stored
+      : zstdDecompressSync(stored, { chunkSize: block.length + 64, maxOutputLength: block.length });
+    block.set(plain);
+    // A small buffer is shared with others.
+    if (plain !== stored && plain.length === BLOCK_BYTES) freeNow(plain as Bytes);
     crc = crc32(block, crc);
   }
   if (from !== packed.length) throw new RangeError("Its length is wrong");

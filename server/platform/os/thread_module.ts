@@ -14,6 +14,9 @@ let readableRoot = PROGRAM_ROOT;
 /** The module of the router's threads. Each thread keeps its own copy of the code, so it has a bundle of its own. */
 export const THREAD_MODULE = { source: "server/router/loop/worker.ts", bundle: "router.js" } as const;
 
+/** A backup worker would need half a second to load the whole program. */
+export const WORKER_MODULE = { source: "server/backup/worker_main.ts", bundle: "worker.js" } as const;
+
 /** Where a module is that has a bundle of its own. */
 export function moduleUrl(module: { readonly source: string; readonly bundle: string }): string {
   return readableRoot + module[IS_SOURCE ? "source" : "bundle"];
@@ -53,10 +56,11 @@ function canRead(url: string): boolean {
   }
 }
 
-/** The command line that starts this program again; null if these modules run in another program, such as a test. */
+/** The command line that starts this program again, as a backup worker; null if these modules run in another program, such as a test. */
 export function programCommand(): readonly string[] | null {
   if (Deno.build.standalone) return [Deno.execPath()];
   const main = Deno.mainModule;
   if (!main.startsWith("file:") || IS_SOURCE && main !== `${PROGRAM_ROOT}main.ts`) return null;
-  return [Deno.execPath(), "run", ...IS_SOURCE ? ["-A", "--cached-only"] : BUNDLE_FLAGS, fileURLToPath(main)];
+  const script = fileURLToPath(main).replace(/(?<=\/)pgraft\.js$/, WORKER_MODULE.bundle);
+  return [Deno.execPath(), "run", ...IS_SOURCE ? ["-A", "--cached-only"] : BUNDLE_FLAGS, script];
 }

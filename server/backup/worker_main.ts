@@ -1,0 +1,4 @@
+import { runBackupWorker } from "./worker.ts";
+
+await runBackupWorker();
+Deno.exit();
