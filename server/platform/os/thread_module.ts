@@ -5,8 +5,11 @@ import { BUNDLE_FLAGS } from "../../../base/mod.ts";
 const OWN_URL = import.meta.url;
 const IS_SOURCE = OWN_URL.endsWith(".ts");
 
+/** Whether this is one of the parts into which the bundle is split for `ctl`. They are in a folder of their own. */
+const IS_CTL_PART = /\/ctl\/(?!pgraft\.js$)[^/]+\.js$/.test(OWN_URL);
+
 /** The directory that contains all of the program's modules. */
-const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : "./", OWN_URL).href;
+const PROGRAM_ROOT = new URL(IS_SOURCE ? "../../../" : IS_CTL_PART ? "../" : "./", OWN_URL).href;
 
 /** Where this process can read that directory. */
 let readableRoot = PROGRAM_ROOT;
@@ -56,11 +59,11 @@ function canRead(url: string): boolean {
   }
 }
 
-/** The command line that starts this program again, as a backup worker; null if these modules run in another program, such as a test. */
+/** The command line that starts a backup worker; null if these modules run in another program, such as a test. */
 export function programCommand(): readonly string[] | null {
   if (Deno.build.standalone) return [Deno.execPath()];
   const main = Deno.mainModule;
   if (!main.startsWith("file:") || IS_SOURCE && main !== `${PROGRAM_ROOT}main.ts`) return null;
-  const script = fileURLToPath(main).replace(/(?<=\/)pgraft\.js$/, WORKER_MODULE.bundle);
+  const script = fileURLToPath(main).replace(/(?<=\/)(?:pgraft|ctl\/main)\.js$/, WORKER_MODULE.bundle);
   return [Deno.execPath(), "run", ...IS_SOURCE ? ["-A", "--cached-only"] : BUNDLE_FLAGS, script];
 }
