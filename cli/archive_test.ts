@@ -118,7 +118,6 @@ async function makeSample(encrypts = true): Promise<Sample> {
     PGRAFT_BACKUP_TARGET: path,
     PGRAFT_BACKUP_KEY_FILE: keyFile,
   };
-  await Deno.writeTextFile(env.PGRAFT_CONFIG, "");
   return {
     root,
     path,
@@ -234,5 +233,5 @@ Deno.test("archive export refuses bad input, and leaves nothing of a damaged bac
     assertMatch(err, said);
     assertEquals([code, await listNames(copy)], [1, []]);
   }
-  assertEquals(await listNames(sample.root), ["copy", "key", "none.conf", "target"]);
+  assertEquals(await listNames(sample.root), ["copy", "key", "target"]);
 });

@@ -10,6 +10,7 @@ import {
   CONFIG_FILE_VARIABLE,
   type ConfigFileReader,
   type ConfigProblem,
+  DEFAULT_CONFIG_FILE,
   type Environment,
   formatConfigProblem,
   formatOrigin,
@@ -193,7 +194,8 @@ export async function loadBackupSettings(
   readFile: ConfigFileReader,
 ): Promise<{ readonly backup: NodeConfig["backup"]; readonly dataDir: string }> {
   const flags = readFlagLayer(args);
-  const file = await readFileLayer(flags.configFile ?? (env[CONFIG_FILE_VARIABLE] || null), readFile);
+  // The image sets the variable, but only a container that runs a node has that file.
+  const file = await readFileLayer(flags.configFile, readFile, env[CONFIG_FILE_VARIABLE] || DEFAULT_CONFIG_FILE);
   const values = new SettingValues([file, readEnvironmentLayer(env), flags]);
   for (const { section, row } of KNOWN_SETTINGS) {
     if (section === "backup" || row === NODE_SETTINGS.dataDir) values.resolve(row, row.default);
