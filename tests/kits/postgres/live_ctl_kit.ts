@@ -6,7 +6,7 @@ import { TEST_PASSWORD } from "./wire.ts";
 
 /** The API socket of a node. */
 export function ctlSocketOf(cluster: PgCluster, id = 1): string {
-  return join(cluster.node(id).agent.directory, "api.sock");
+  return join(cluster.cluster.node(id).directory, "api.sock");
 }
 
 /** Runs a line of ctl against node 1. Single quotes join words. */

@@ -18,7 +18,8 @@ import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { post } from "../../kits/postgres/scenario_kit.ts";
 
-const FAILOVERS = 100;
+/** Twenty have each fault with the target there and with it blocked. Each takes some seconds. */
+const FAILOVERS = Number(Deno.env.get("FAILOVERS") ?? 20);
 const FAULTS: readonly ((primary: PgNode) => unknown)[] = [
   (primary) => primary.killPostmaster(),
   (primary) => post(primary, "/v1/switchover", {}).then(({ kind }) => kind === "ok" || primary.killPostmaster()),
@@ -64,7 +65,7 @@ async function countRecords({ root, path }: TestTarget): Promise<number> {
   return Number(/^Total +(\d+)/m.exec(new TextDecoder().decode(stdout))?.[1]);
 }
 
-Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 40 come while the target is blocked`, async (t) => {
+Deno.test(`the archive is whole after ${FAILOVERS} failovers, of which 8 in 20 come while the target is blocked`, async (t) => {
   await using target = await makeTestTarget();
   const flags = { ...target.flags, "backup-test-interval": "0" };
   const rows = await withPgCluster({

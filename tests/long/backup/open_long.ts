@@ -1,11 +1,9 @@
 import { assertEquals, assertMatch } from "@std/assert";
-import { dirname, join } from "node:path";
+import { join } from "node:path";
 import { listNames, parseLsn, present } from "../../../base/mod.ts";
-import { nodeAccount } from "../../../cli/lab/cluster.ts";
-import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
 import { segmentOf, walSegmentName } from "../../../pg/instance/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
-import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
 import { FormatReader } from "../../kits/pg/archive/format_reader.ts";
 import {
   BACKUP_WAIT_MS,
@@ -15,8 +13,8 @@ import {
   type TestTarget,
   untilRestorable,
 } from "../../kits/postgres/backup_kit.ts";
-import { findProgram } from "../../kits/postgres/fault_kit.ts";
 import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { installProgram, runWithoutNode } from "./without_node.ts";
 
 /** What is left of a cluster, beside its target. */
 interface Remains {
@@ -63,53 +61,19 @@ async function fillArchive(cluster: PgCluster, space: string): Promise<Remains> 
   };
 }
 
-/** Runs a script as a user who has the target, the key and PostgreSQL, and no node. */
-async function runScript(target: TestTarget, script: string, code = 0): Promise<string> {
-  const account = nodeAccount();
-  const ended = await new Deno.Command("sh", {
-    args: ["-ec", `exec 2>&1\n${script}`],
-    cwd: target.root,
-    clearEnv: true,
-    env: {
-      PATH: `${target.root}/bin:${dirname(findProgram("pg_verifybackup"))}:/usr/bin:/bin`,
-      PGHOST: target.root,
-      PGUSER: "postgres",
-      HOME: target.root,
-      PGRAFT_BACKUP_TARGET: target.path,
-      PGRAFT_BACKUP_KEY_FILE: target.keyFile,
-    },
-    ...account && { uid: account.uid, gid: account.gid },
-    signal: AbortSignal.timeout(BACKUP_WAIT_MS),
-  }).output();
-  const text = new TextDecoder().decode(ended.stdout);
-  assertEquals(ended.code, code, text);
-  return text;
-}
-
-/** Puts `pgraft` on the path of that user, who may not be able to read the sources. */
-async function installProgram({ root }: TestTarget): Promise<void> {
-  const bin = join(root, "bin");
-  await bundleProgram(bin);
-  await Deno.copyFile(Deno.execPath(), join(bin, "deno"));
-  await Deno.writeTextFile(join(bin, "pgraft"), `#!/bin/sh\nexec deno run -A --no-config ${bin}/pgraft.js "$@"\n`, {
-    mode: 0o755,
-  });
-  await giveToNodes(root);
-}
-
 /** Runs a script that starts PostgreSQL on `copy`, and returns the rows once it takes writes. Then removes the copy. */
 async function rowsAfter(target: TestTarget, script: string): Promise<string> {
   try {
-    await runScript(target, script);
+    await runWithoutNode(target, script);
     return await until(async () => {
-      const text = await runScript(
+      const text = await runWithoutNode(
         target,
         `psql -XAtq -c "create table probe (); ${ROWS}" || pg_ctl -D copy status >/dev/null || cat copy.log`,
       );
       return !/^(psql|ERROR):/.test(text) || text.includes("LOG:") ? text.trim() : null;
     }, { what: "the copy takes writes", timeoutMs: BACKUP_WAIT_MS });
   } finally {
-    await runScript(target, "pg_ctl -D copy stop -m immediate || true; rm -rf copy copy.log moved");
+    await runWithoutNode(target, "pg_ctl -D copy stop -m immediate || true; rm -rf copy copy.log moved");
   }
 }
 
@@ -125,24 +89,24 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
   const start = `pg_ctl -D copy -l copy.log -o "-h '' -k ${root}" start`;
   const startsOn = (words: string): Promise<string> =>
     rowsAfter(target, `pgraft archive export copy ${mapping} ${words}; pg_verifybackup copy; ${start}`);
-  const [archive] = JSON.parse(await runScript(target, "pgraft archive list --json")).archives;
+  const [archive] = JSON.parse(await runWithoutNode(target, "pgraft archive list --json")).archives;
 
   await t.step("list shows the backups", async () => {
     const line = docBlock("docs/backup.md#archive-list", {
       "s3://backups/shop": target.path,
       "/media/safe/backup_keys": target.keyFile,
     });
-    assertMatch(await runScript(target, line), /It can restore:[^]* full .* whole\n.* incr .* changes\n/);
+    assertMatch(await runWithoutNode(target, line), /It can restore:[^]* full .* whole\n.* incr .* changes\n/);
   });
   await t.step("export keeps out of a tablespace that is in use", async () => {
-    assertMatch(await runScript(target, "pgraft archive export copy", 1), /add --tablespace-mapping/);
+    assertMatch(await runWithoutNode(target, "pgraft archive export copy", 1), /add --tablespace-mapping/);
     assertMatch(
-      await runScript(target, `pgraft archive export copy --from ${archive.backups[0].id} --to latest`, 1),
+      await runWithoutNode(target, `pgraft archive export copy --from ${archive.backups[0].id} --to latest`, 1),
       /makes a tablespace in/,
     );
   });
   await t.step("export writes what an independent reader finds", async () => {
-    await runScript(target, `pgraft archive export copy ${mapping}`);
+    await runWithoutNode(target, `pgraft archive export copy ${mapping}`);
     const reader = new FormatReader(target.path, await Deno.readTextFile(target.keyFile));
     for (const [path, bytes] of reader.files(archive.id, backup)) {
       if (!/^postgresql\..*conf$/.test(path)) {
@@ -177,12 +141,12 @@ Deno.test("stock PostgreSQL gets the data out of an archive, with the target and
     const [timeline = 0, startLsn = 0] = last.split("-").map((part) => parseInt(part, 16));
     const name = walSegmentName(timeline, segmentOf(startLsn, 2 ** 24), 2 ** 24);
     const script = docBlock("docs/backup.md#archive-waldump", { "000000020000000000000003": name });
-    assertMatch(await runScript(target, script), /COMMIT .* rels: /);
+    assertMatch(await runWithoutNode(target, script), /COMMIT .* rels: /);
   });
   await t.step("damage stops a recovery instead of ending it", async () => {
     await Deno.writeTextFile(join(target.path, archive.id, "tail", last), "rot");
     assertMatch(
-      await runScript(target, `pgraft archive export copy ${mapping} --to latest`, 1),
+      await runWithoutNode(target, `pgraft archive export copy ${mapping} --to latest`, 1),
       /Nothing was exported.* is damaged/,
     );
     assertMatch(await startsOn("--to latest --allow-short"), /^12/);

@@ -1,13 +1,17 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { pathExists } from "../../../base/mod.ts";
 import { generateBackupKey } from "../../../server/backup/member.ts";
 import type { BackupsJson } from "../../../server/backup/schemas.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, openInitShell } from "../../kits/nodes/init_kit.ts";
-import { until } from "../../kits/nodes/mod.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { BACKUP_WAIT_MS, makeTestTarget } from "../../kits/postgres/backup_kit.ts";
 import { findProgram } from "../../kits/postgres/fault_kit.ts";
+import { needing } from "../../kits/programs.ts";
+import { startS3Server } from "../../kits/s3/mod.ts";
+import { followBackupGuide } from "./guide.ts";
+import { installProgram, runWithoutNode } from "./without_node.ts";
 
 Deno.test("a cluster made by init comes back from the target and the key alone:", async (t) => {
   await using target = await makeTestTarget();
@@ -119,5 +123,55 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
 
   await t.step("it goes on making backups", async () => {
     await eventually("a backup is made", () => ctl(one, "backup create"));
+  });
+});
+
+Deno.test(needing("the guide to backups works on a cluster made by init:", "minio"), async (t) => {
+  await using target = await makeTestTarget();
+  await using s3 = await startS3Server();
+  await using shell = await openInitShell();
+  const { root } = target;
+  await Deno.writeTextFile(
+    join(root, "s3-credentials"),
+    `aws_access_key_id = ${s3.accessKeyId}\naws_secret_access_key = ${s3.secretAccessKey}\n`,
+    { mode: 0o600 },
+  );
+  await installProgram(target);
+  let member = shell.machine("old");
+  await shell.run(`pgraft init ${member.flags} --postgresql-first-database shop`);
+  await shell.run(`cp ${member.directory}/first_user.password password`);
+  const founder = shell.serve(member);
+  const localized = (script: string): string =>
+    Object.entries({
+      "/mnt/backups/shop": target.path,
+      "/media/safe": root,
+      "/var/lib/pgraft": `${member.directory}/data`,
+      "-h db1 -p 7432": `-h 127.0.0.1 -p ${member.routerPort}`,
+      "/srv/copy start": `copy -o "-h '' -k ${root} -p 5432" start`,
+      "/srv/copy": "copy",
+    }).reduce((text, [from, to]) => text.replaceAll(from, to), script);
+  const programs = dirname(findProgram("pg_dump"));
+  await followBackupGuide(t, {
+    async onMember(script): Promise<string> {
+      const variables = `export PGRAFT_CONFIG=${member.config} PGPASSWORD=$(cat password) PATH=${programs}:$PATH`;
+      return (await shell.run(`${variables}\n${localized(script)}`)).trim();
+    },
+    async elsewhere(script): Promise<string> {
+      await giveToNodes(join(root, "backup_keys"));
+      return await runWithoutNode(target, `unset PGRAFT_BACKUP_TARGET PGRAFT_BACKUP_KEY_FILE\n${localized(script)}`);
+    },
+    s3: { endpoint: s3.directEndpoint, region: s3.region },
+    nodeFlags: `${shell.machine("unverified").settings} --address 127.0.0.1 --dir ${root}/unverified`,
+    async destroy(): Promise<void> {
+      await shell.run(`pgraft stop --postgres --config ${member.config}`);
+      await founder.ended;
+      await Deno.remove(member.directory, { recursive: true });
+    },
+    async comeBack(line): Promise<void> {
+      member = shell.machine("new");
+      // Root trusts no key that another user can change.
+      await shell.run(`chown $(id -u) ${root}/backup_keys\n${localized(line)} ${member.flags}`);
+      shell.serve(member);
+    },
   });
 });

@@ -1,41 +1,7 @@
-import { assert, assertEquals } from "@std/assert";
+import { assertEquals } from "@std/assert";
+import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
 import { type ClusterNode, until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, okValue, untilWritable } from "../../kits/nodes/node_kit.ts";
-
-/** Mounts a small disk; null where that is not allowed. */
-async function mountDisk(sizeMb: number): Promise<(AsyncDisposable & { path: string }) | null> {
-  const path = await Deno.makeTempDir({ prefix: "pgraft-disk-" });
-  const { success } = await run("mount", "-t", "tmpfs", "-o", `size=${sizeMb}m`, "tmpfs", path);
-  if (!success) {
-    await Deno.remove(path);
-    return null;
-  }
-  return {
-    path,
-    async [Symbol.asyncDispose](): Promise<void> {
-      await run("umount", path);
-      await Deno.remove(path);
-    },
-  };
-}
-
-async function run(command: string, ...args: string[]): Promise<{ success: boolean }> {
-  return await new Deno.Command(command, { args, stdout: "null", stderr: "null" }).output();
-}
-
-/** Writes into a file until there is no space. */
-async function fill(path: string): Promise<void> {
-  using file = await Deno.open(path, { write: true, create: true, append: true });
-  for (const size of [1 << 20, 4096]) {
-    try {
-      while (true) await file.write(new Uint8Array(size));
-    } catch (error) {
-      if (!/no space/i.test(String(error))) throw error;
-    }
-  }
-}
-
-const canMount = Deno.build.os === "linux" && Deno.uid() === 0;
 
 async function untilDisk(node: ClusterNode, isFull: boolean): Promise<void> {
   await until(async () => (await getStatus(node)).disk_full === isFull || null, {
@@ -45,15 +11,14 @@ async function untilDisk(node: ClusterNode, isFull: boolean): Promise<void> {
 
 Deno.test({
   name: "a node whose disk is full goes on reading, and writes again when there is space",
-  ignore: !canMount,
+  ignore: !CAN_MOUNT,
   async fn(): Promise<void> {
     await using disk = await mountDisk(64);
-    assert(disk, "root can't mount a tmpfs here");
     await withCluster({ size: 1, directory: disk.path }, async (cluster) => {
       const node = cluster.node(1);
       okValue(await node.client.put("a", "before"));
       const ballast = `${disk.path}/ballast`;
-      await fill(ballast);
+      await fillDisk(ballast);
 
       // What has its space already is still written; then a write waits.
       const value = "x".repeat(500_000);

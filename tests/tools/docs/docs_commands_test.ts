@@ -48,6 +48,15 @@ Deno.test("every shell block of the documentation has a name that a test refers 
   assertEquals(PAGES.flatMap(blockProblems), []);
 });
 
+Deno.test("every shell block of docs/backup.md is in the walk that runs after init and on compose", () => {
+  const walk = read("tests/long/backup/guide.ts");
+  const left = docBlocks("docs/backup.md").filter(({ language, name }) =>
+    SHELLS.includes(language) && !walk.includes(`docBlock("docs/backup.md#${name}"`)
+  );
+  // That one is compose's own way back, which its test adds.
+  assertEquals(left.map(({ name }) => name), ["restore-compose"]);
+});
+
 Deno.test("every pgraft command and flag that the documentation names exists", () => {
   const problems = PAGES.flatMap((page) => usageProblems(read(page)).map((problem) => `${page}: ${problem}`));
   assertEquals(problems, []);

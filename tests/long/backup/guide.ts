@@ -1,0 +1,156 @@
+/**
+ * Follows docs/backup.md from the first block to the loss of the cluster, on any way of installing.
+ *
+ * @module
+ */
+import { assertEquals, assertMatch } from "@std/assert";
+import type { BackupsJson } from "../../../server/backup/schemas.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { BACKUP_WAIT_MS } from "../../kits/postgres/backup_kit.ts";
+
+/** Scripts have the guide's paths and names. A site either has those, or replaces them by its own. */
+export interface GuideSite {
+  /** Runs a script on a data member. The user `app` owns the database `shop`, and needs no password. */
+  onMember(script: string): Promise<string>;
+  /** Runs a script as PostgreSQL's user on an empty machine that has the target and `/media/safe`. */
+  elsewhere(script: string): Promise<string>;
+  /** Where the bucket `backups` is. `/media/safe/s3-credentials` opens it. */
+  readonly s3: { readonly endpoint: string; readonly region: string };
+  /** Flags for a node that is set up elsewhere. */
+  readonly nodeFlags: string;
+  /** Removes all members, with their data and their configuration. */
+  destroy(): Promise<void>;
+  /** Restores and starts the cluster. A site that has no way of its own runs the guide's line. */
+  comeBack(line: string): Promise<void>;
+}
+
+const DIRECTORY = "/mnt/backups/shop";
+const IN_DIRECTORY = { "s3://backups/shop": DIRECTORY };
+const LEDGER = "select sum(n) from ledger";
+
+function eventually(what: string, look: () => Promise<unknown>): Promise<unknown> {
+  return until(look, { what, timeoutMs: BACKUP_WAIT_MS, longestPauseMs: 2000 });
+}
+
+function asApp(site: GuideSite, ...statements: string[]): Promise<string> {
+  const commands = statements.map((one) => `-c "${one}"`).join(" ");
+  return site.onMember(`psql -h db1 -p 7432 -U app shop -XAtq -v ON_ERROR_STOP=1 ${commands}`);
+}
+
+/** Waits until the present can be restored and nothing is wrong. Returns that time. */
+async function untilSound(site: GuideSite): Promise<string> {
+  const nowMs = Date.now();
+  await eventually("the archive has the present", async () => {
+    const { archive, health, jobs }: BackupsJson = JSON.parse(await site.onMember("pgraft ctl backup list --json"));
+    assertEquals([health?.problems, jobs.at(-1)?.state], [[], "done"]);
+    return (archive?.archived_at_ms ?? 0) > nowMs || null;
+  });
+  return new Date(nowMs).toISOString();
+}
+
+async function usesABucket(site: GuideSite): Promise<void> {
+  const { endpoint, region } = site.s3;
+  // The test restore of each new archive would only take time.
+  const more = `${region} --s3-endpoint ${endpoint} --test-interval 0`;
+  await site.onMember(docBlock("docs/backup.md#setup-s3", { "eu-west-1": more }));
+  await untilSound(site);
+  await site.onMember(docBlock("docs/backup.md#confirm"));
+  const listed = await site.elsewhere(
+    `export PGRAFT_BACKUP_S3_ENDPOINT=${endpoint} PGRAFT_BACKUP_S3_REGION=${region}
+    export PGRAFT_BACKUP_S3_CREDENTIALS_FILE=/media/safe/s3-credentials
+    ${docBlock("docs/backup.md#archive-list")}`,
+  );
+  assertMatch(listed, /It can restore:[^]* full /);
+  await site.onMember(docBlock("docs/backup.md#off", { "backup off": "backup off --yes" }));
+  await eventually(
+    "backups are off",
+    async () => assertMatch(await site.onMember("pgraft ctl backup list"), /no backups/),
+  );
+}
+
+async function usesADirectory(site: GuideSite): Promise<void> {
+  await site.onMember(docBlock("docs/backup.md#setup"));
+  await untilSound(site);
+  await site.onMember(docBlock("docs/backup.md#rotate", { rotate: "rotate --yes" }));
+  await untilSound(site);
+  await site.onMember(docBlock("docs/backup.md#confirm"));
+  await site.onMember(docBlock("docs/backup.md#keep"));
+  assertMatch(await site.onMember(docBlock("docs/backup.md#settings")), /^keep_for +30d +ctl backup setup$/m);
+  assertMatch(
+    await site.onMember(docBlock("docs/backup.md#list")),
+    /^Restorable to [^]*is confirmed[^]*end-of-year +kept/,
+  );
+}
+
+async function rescuesATable(site: GuideSite): Promise<void> {
+  await asApp(site, "create table orders as select generate_series(1, 7) as id", "drop table orders");
+  await untilSound(site);
+  await site.onMember(docBlock("docs/backup.md#rescue-table"));
+  assertEquals(await asApp(site, "select count(*) from orders"), "7");
+
+  const before = await untilSound(site);
+  await asApp(site, "drop table orders");
+  await untilSound(site);
+  await site.onMember(`said=$(mktemp)
+    ${docBlock("docs/backup.md#rescue", { "14:05:30": before }).trim()} >$said 2>&1 &
+    trap 'kill $! || true; wait; cat $said; rm $said' EXIT
+    until grep -q 'It is open' $said; do kill -0 $!; sleep 0.2; done
+    ${docBlock("docs/backup.md#copy-back")}`);
+  assertEquals(await asApp(site, "select count(*) from orders"), "7");
+}
+
+async function doesWithoutPgraft(site: GuideSite): Promise<void> {
+  const before = await untilSound(site);
+  const segment = await asApp(
+    site,
+    "insert into ledger values (6)",
+    "drop table orders",
+    "select pg_walfile_name(pg_current_wal_lsn())",
+  );
+  await untilSound(site);
+  const withArchive = (script: string): Promise<string> =>
+    site.elsewhere(
+      `export PGRAFT_BACKUP_TARGET=${DIRECTORY} PGRAFT_BACKUP_KEY_FILE=/media/safe/backup_keys\n${script}`,
+    );
+  const ledgerAfter = (script: string): Promise<string> =>
+    withArchive(`trap 'pg_ctl -D /srv/copy stop -m immediate; rm -r /srv/copy' EXIT
+      ${script}
+      until psql -U postgres shop -XAtqc "create table probe (); select 'ledger', (${LEDGER})"; do
+        pg_ctl -D /srv/copy status; sleep 0.2
+      done`);
+  assertMatch(await ledgerAfter(docBlock("docs/backup.md#archive-export", { "14:05:30": before })), /^ledger\|15$/m);
+  assertMatch(await ledgerAfter(docBlock("docs/backup.md#archive-recover")), /^ledger\|21$/m);
+  const dump = docBlock("docs/backup.md#archive-waldump", { "000000020000000000000003": segment });
+  assertMatch(await withArchive(dump), /COMMIT .* rels: /);
+}
+
+async function losesEverything(site: GuideSite): Promise<void> {
+  await site.destroy();
+  const unverified = docBlock("docs/backup.md#unverified", IN_DIRECTORY).trim();
+  assertMatch(await site.elsewhere(`${unverified} ${site.nodeFlags}`), /forged object is not noticed[^]*--join/);
+  await site.comeBack(docBlock("docs/backup.md#restore", IN_DIRECTORY).trim());
+  await eventually("the application logs in", () => asApp(site, "select"));
+  assertEquals(await asApp(site, LEDGER), "21");
+  assertEquals(await site.onMember("pgraft ctl kv get greeting"), "hello");
+}
+
+/** Begins with a cluster that has no target, and leaves a restored one. */
+export async function followBackupGuide(t: Deno.TestContext, site: GuideSite): Promise<void> {
+  await eventually(
+    "the application writes",
+    () => asApp(site, "create table if not exists ledger as select generate_series(1, 5) as n"),
+  );
+  await site.onMember("pgraft ctl kv put greeting hello");
+  for (
+    const [name, step] of [
+      ["backups go to a bucket, and are turned off", usesABucket],
+      ["backups go to a directory, with a new key", usesADirectory],
+      ["a table comes back, in both ways", rescuesATable],
+      ["stock PostgreSQL gets the data out", doesWithoutPgraft],
+      ["all is destroyed and restored, and the application finds its ledger", losesEverything],
+    ] as const
+  ) {
+    if (!await t.step(name, () => step(site))) throw new Error(`Not tried: what follows "${name}"`);
+  }
+}

@@ -1,0 +1,41 @@
+import { assertEquals } from "@std/assert";
+import { dirname, join } from "node:path";
+import { nodeAccount } from "../../../cli/lab/cluster.ts";
+import { bundleProgram } from "../../../deploy/packaging/bundle.ts";
+import { giveToNodes } from "../../kits/nodes/mod.ts";
+import { BACKUP_WAIT_MS, type TestTarget } from "../../kits/postgres/backup_kit.ts";
+import { findProgram } from "../../kits/postgres/fault_kit.ts";
+
+/** Runs a script as a user who has the target, the key and PostgreSQL, and no node. */
+export async function runWithoutNode(target: TestTarget, script: string, code = 0): Promise<string> {
+  const account = nodeAccount();
+  const ended = await new Deno.Command("sh", {
+    args: ["-ec", `exec 2>&1\n${script}`],
+    cwd: target.root,
+    clearEnv: true,
+    env: {
+      PATH: `${target.root}/bin:${dirname(findProgram("pg_verifybackup"))}:/usr/bin:/bin`,
+      PGHOST: target.root,
+      PGUSER: "postgres",
+      HOME: target.root,
+      PGRAFT_BACKUP_TARGET: target.path,
+      PGRAFT_BACKUP_KEY_FILE: target.keyFile,
+    },
+    ...account && { uid: account.uid, gid: account.gid },
+    signal: AbortSignal.timeout(BACKUP_WAIT_MS),
+  }).output();
+  const text = new TextDecoder().decode(ended.stdout);
+  assertEquals(ended.code, code, text);
+  return text;
+}
+
+/** Puts `pgraft` on the path of that user, who may not be able to read the sources. */
+export async function installProgram({ root }: TestTarget): Promise<void> {
+  const bin = join(root, "bin");
+  await bundleProgram(bin);
+  await Deno.copyFile(Deno.execPath(), join(bin, "deno"));
+  await Deno.writeTextFile(join(bin, "pgraft"), `#!/bin/sh\nexec deno run -A --no-config ${bin}/pgraft.js "$@"\n`, {
+    mode: 0o755,
+  });
+  await giveToNodes(root);
+}
