@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import type { ClusterState } from "../pg/cluster/mod.ts";
+import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
 import { createFileLogStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
@@ -49,7 +49,7 @@ import { logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe/routes.ts";
 import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/os/data_directory.ts";
 import type { StatePart } from "./platform/state/machine.ts";
-import { CLUSTER_SECRET, MEMBER_TABLE, RAFT_TIMING } from "./platform/state/parts.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE } from "./platform/state/parts.ts";
 import { routerRoutes } from "./router/routes.ts";
 import { Routing } from "./router/service.ts";
 import { SQL_QUEUE } from "./sql/queue.ts";
@@ -64,7 +64,6 @@ const LOG = logger("node");
 export const STATE_PARTS: readonly StatePart[] = [
   MEMBER_TABLE,
   CLUSTER_SECRET,
-  RAFT_TIMING,
   TOKENS,
   CLUSTER,
   SCHEDULE,
@@ -107,6 +106,7 @@ export class Node {
   constructor(options: LocalNodeOptions, postgres: LocalPostgres | null) {
     const node = this.local = new LocalNode(options, STATE_PARTS);
     const ha = this.#ha = Ha.create(node, postgres);
+    node.sharedSettings = () => newestConfig(ha.state())?.cluster.shared;
     const members = new Members(ha);
     const routing = this.#routing = new Routing(ha);
     const health = this.#health = new Health(members, routing, () => keyUsageOf(node));

@@ -66,7 +66,11 @@ function targetIn({ settings }: BackupSettingsJson): string {
 }
 
 /** Asks only if the archive in use would end. */
-async function change(session: CtlSession, flags: ConfirmFlags, body: BackupSettingsChange): Outcome {
+export async function changeBackupSettings(
+  session: CtlSession,
+  flags: ConfirmFlags,
+  body: BackupSettingsChange,
+): Outcome {
   const send = (isDryRun: boolean) =>
     session.client.call("PATCH /v1/backup-settings", { body, dry_run: isDryRun }, SETTINGS_LINE);
   const { archive } = await session.client.call("GET /v1/backups");
@@ -137,7 +141,7 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
       if (source === null && Object.keys(settings).length === 0) {
         throw usageFailure(`Give a TARGET or a setting; ${SETTINGS_LINE} shows those in force`);
       }
-      return await change(session, options, {
+      return await changeBackupSettings(session, options, {
         settings,
         ...source !== null && { s3_credentials: source === "none" ? null : await readCredentials(session.io, source) },
       });
@@ -160,6 +164,6 @@ export const BACKUP_SETUP_COMMANDS: readonly CliCommand[] = [
     summary: "Stop archiving and making backups; nothing in the target is deleted",
     examples: { "pgraft ctl backup off": "Ask, and turn backups off on all nodes" },
     options: { ...CONFIRM_OPTIONS, ...WAIT_OPTIONS },
-    run: ({ options }, session) => change(session, options, { settings: { target: "" } }),
+    run: ({ options }, session) => changeBackupSettings(session, options, { settings: { target: "" } }),
   }),
 ];

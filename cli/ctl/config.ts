@@ -1,7 +1,10 @@
+import type { ResponseFrom } from "../../server/api.ts";
 import type { ConfigHeadJson, ConfigJson } from "../../server/ha/schemas.ts";
+import { SHARED_BACKUP_SETTINGS } from "../../server/platform/config/backup_setup.ts";
 import { parseIni, quoteIniValue } from "../../server/platform/config/ini.ts";
-import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
+import { HBA_ORDER, HBA_PREFIX, hbaAsSettings, keyOfSetting } from "../../server/platform/config/setting_names.ts";
 import { CLUSTER_SETTING_NAMES } from "../../server/platform/config/settings.ts";
+import { isClusterSetting, SETTABLE_NAMES, SHARED_SETTINGS } from "../../server/platform/config/shared_settings.ts";
 import {
   type CliCommand,
   FILE_TYPE,
@@ -17,17 +20,20 @@ import {
   wholeNumberType,
 } from "../command.ts";
 import { commandFailure, compact, escapeLine, EXIT, type Io, readNamedText, usageFailure } from "../io.ts";
+import { changeBackupSettings } from "./backup_setup.ts";
 import {
   configChangeBody,
+  currentAuthor,
   diffSettings,
   fetchConfig,
   formatConfigChange,
-  isClusterSetting,
+  printConfigOutcome,
   settingsAt,
   submitConfigChange,
 } from "./config_changes.ts";
 import { formatCell } from "./output.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, YES_OPTION } from "./session.ts";
+import { waitTimeoutOption } from "./status.ts";
 
 const VERSION_TYPE = wholeNumberType("VERSION", 1, Number.MAX_SAFE_INTEGER);
 const NAME_TYPE = textType("NAME");
@@ -38,6 +44,7 @@ const BY_OPTIONS = {
   comment: valueOption(TEXT_TYPE, "The reason for the change, recorded in the history"),
   expect: valueOption(VERSION_TYPE, "Fail unless this is the current version"),
   dryRun: CONFIRM_OPTIONS.dryRun,
+  timeout: waitTimeoutOption(1),
 };
 
 function lineOf([name, text]: [string, string]): string {
@@ -65,6 +72,37 @@ function memberLines(config: ConfigJson): string[] {
       fault !== null && `Node ${id}: ${fault}`,
     ]).map(escapeLine);
   });
+}
+
+/** The backup settings have no versions, so that no rollback moves the archive. */
+async function backupSettingsAt({ client }: CtlSession): Promise<[string, string][]> {
+  const { settings = [] } = await client.call("GET /v1/backup-settings").catch(() => null) ?? {};
+  return settings.flatMap(({ key, value, source }) => source === "default" ? [] : [[`backup.${key}`, value]]);
+}
+
+async function setConfig(
+  session: CtlSession,
+  given: readonly [string, string | null][],
+  options: {
+    readonly comment: string | null;
+    readonly expect: number | null;
+    readonly dryRun: boolean;
+    readonly yes: boolean;
+  },
+): Outcome {
+  const backup = given.flatMap(([name, text]) => {
+    const { row } = SHARED_BACKUP_SETTINGS.find((one) => one.name === name) ?? {};
+    return row ? [[row.key, text ?? row.default ?? ""] as const] : [];
+  });
+  if (backup.length === 0) {
+    return await submitConfigChange(session, "POST /v1/config", configChangeBody(given), options);
+  }
+  if (backup.length === given.length) {
+    return await changeBackupSettings(session, options, { settings: Object.fromEntries(backup) });
+  }
+  throw usageFailure(
+    "Nothing was changed: give the backup settings in a command of their own, since they have no versions",
+  );
 }
 
 function readAssignment(text: string): [string, string] {
@@ -100,7 +138,7 @@ async function replaceConfig(
   const before = parseConfigSections(formatConfigSections(config));
   // The cluster's settings and the rules' order can't be unset.
   const changes = diffSettings(before, after).filter(({ name, to }) =>
-    to !== null || !(isClusterSetting(name) || name === HBA_ORDER)
+    to !== null || !(CLUSTER_SETTING_NAMES.includes(name) || name === HBA_ORDER)
   );
   const lines = changes.map(formatConfigChange);
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
@@ -156,7 +194,10 @@ function formatSection(name: string, entries: readonly (readonly [string, string
 /** Formats the cluster's configuration as sections of pgraft.conf. */
 function formatConfigSections(config: ConfigJson): string {
   return [
-    ...formatSection(CLUSTER, Object.entries(config.cluster)),
+    ...[...Map.groupBy(Object.entries(config.cluster), ([name]) => SHARED_SETTINGS.get(name)?.section ?? CLUSTER)]
+      .flatMap(
+        ([section, entries]) => formatSection(section, entries.map(([name, text]) => [keyOfSetting(name), text])),
+      ),
     ...formatSection(PARAMETERS, Object.entries(config.parameters)),
     ...formatSection(HBA, (config.hba ?? []).map(({ name, rule }) => [name, rule])),
   ].join("\n");
@@ -169,8 +210,10 @@ function formatConfigSections(config: ConfigJson): string {
  */
 function parseConfigSections(text: string): Map<string, string> {
   const { entries, errors } = parseIni(text);
-  const misplaced = entries.filter(({ section, key }) =>
-    section === CLUSTER ? !CLUSTER_SETTING_NAMES.includes(key) : section !== PARAMETERS && section !== HBA
+  const nameOf = ({ section, key }: typeof entries[number]): string =>
+    (section === CLUSTER || section === PARAMETERS ? key : `${section}.${key}`).toLowerCase();
+  const misplaced = entries.filter((one) =>
+    one.section !== PARAMETERS && one.section !== HBA && !isClusterSetting(nameOf(one))
   ).map(({ line, key }) => ({ line, message: `${key} belongs in [${PARAMETERS}], [${HBA}], or a node's own file` }));
   const wrong = [...errors, ...misplaced].map(({ line, message }) => `Line ${line}: ${message}`);
   // An empty file is more likely an accident than the wish to remove every rule.
@@ -178,7 +221,7 @@ function parseConfigSections(text: string): Map<string, string> {
   if (wrong.length > 0) throw usageFailure("The new configuration can't be read, and nothing was changed", ...wrong);
   const rules = entries.filter(({ section }) => section === HBA).map(({ key, value }) => ({ name: key, rule: value }));
   return new Map([
-    ...entries.filter(({ section }) => section !== HBA).map(({ key, value }) => [key.toLowerCase(), value] as const),
+    ...entries.filter(({ section }) => section !== HBA).map((one) => [nameOf(one), one.value] as const),
     ...Object.entries(hbaAsSettings(rules)),
   ]);
 }
@@ -194,7 +237,6 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     aliases: ["ctl show-config", "ctl show config"],
     summary: "Show PostgreSQL's parameters and the cluster's settings, the same for all members",
     about: [
-      `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(", ")}.`,
       "The values in the configuration files apply only at bootstrap.",
     ],
     examples: {
@@ -204,7 +246,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     args: { version: optionalArgument(VERSION_TYPE, "An earlier version") },
     run: async ({ args: { version } }, session) => {
       const config = await fetchConfig(session, version);
-      const lines = settingsAt(config).map(lineOf);
+      const lines = [...settingsAt(config), ...version === null ? await backupSettingsAt(session) : []].map(lineOf);
       const members = version === null ? memberLines(config) : [];
       const text = [formatVersionHeader(config), ...(lines.length === 0 ? ["Nothing is set"] : lines), ...members];
       await session.print(config, text);
@@ -218,13 +260,11 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { name } }, session) => {
       const key = name.startsWith(HBA_PREFIX) ? name : name.toLowerCase();
       const config = await fetchConfig(session, null);
-      const found = new Map(settingsAt(config)).get(key);
+      const found = new Map([...settingsAt(config), ...await backupSettingsAt(session)]).get(key);
       if (found === undefined) {
         throw commandFailure(
           `${quoteInput(key)} is not set; ${
-            isClusterSetting(key)
-              ? "the value in the leader's configuration file applies"
-              : "PostgreSQL's default applies"
+            isClusterSetting(key) ? "the value in each node's file applies" : "PostgreSQL's default applies"
           }`,
         );
       }
@@ -233,11 +273,13 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl config set",
-    summary: "Set PostgreSQL's parameters and pg_hba rules, and the cluster's settings",
+    summary: "Set PostgreSQL's parameters, pg_hba rules and pgraft's settings for all nodes",
     about: [
-      `The settings of the cluster are ${CLUSTER_SETTING_NAMES.join(", ")}; they apply at once and cannot be unset.`,
+      `The settings of pgraft are ${
+        SETTABLE_NAMES.join(", ")
+      }. They apply without a restart, and win over the nodes' files.`,
       "hba.NAME is a pg_hba rule. A new rule goes last; hba_order=NAME,... moves the named rules to the top.",
-      "PostgreSQL validates the values first. A parameter applies at once, unless it needs a restart.",
+      "Every member tries the values first. The command returns when they are in force, and says if a restart is needed.",
     ],
     examples: {
       "pgraft ctl config set work_mem=64MB log_min_duration_statement=1s": "Set two parameters in one version",
@@ -248,6 +290,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     },
     options: {
       ...BY_OPTIONS,
+      yes: YES_OPTION,
       unset: listOption(NAME_TYPE, "Reset a parameter to PostgreSQL's default", { fallback: "none" }),
     },
     args: { parameters: restArguments("NAME=VALUE", "The parameters, rules or settings to set") },
@@ -257,8 +300,34 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
         ...options.unset.map((name): [string, null] => [name, null]),
       ];
       if (given.length === 0) throw usageFailure("Nothing is to be set", "Write NAME=VALUE, or --unset NAME");
-      const body = configChangeBody(given);
-      return await submitConfigChange(session, "POST /v1/config", body, options);
+      return await setConfig(session, given, options);
+    },
+  }),
+  ctlCommand({
+    path: "ctl config adopt",
+    summary: "Take what ALTER SYSTEM has set on any member over for the whole cluster",
+    about: ["Where members differ, the primary's value counts. The lines are then removed from postgresql.auto.conf."],
+    examples: { "pgraft ctl config adopt": "Show the values, ask, and set them for all members" },
+    options: {
+      discard: flagOption("Remove the lines without taking them over"),
+      ...CONFIRM_OPTIONS,
+      timeout: waitTimeoutOption(1),
+    },
+    run: async ({ options }, session) => {
+      const send = (isDryRun: boolean): Promise<ResponseFrom<"POST /v1/config/adopt">> =>
+        session.client.call("POST /v1/config/adopt", {
+          body: { discard: options.discard, author: currentAuthor(session), dry_run: isDryRun },
+        }, "pgraft ctl config history");
+      const found = await send(true);
+      const lines = Object.entries(found.altered).map(lineOf);
+      if (lines.length === 0) {
+        return await session.printSuccess(found, "ALTER SYSTEM has set nothing on the members that are up");
+      }
+      const what = options.discard ? "These are undone:" : "These are set for all members:";
+      if (!await session.mayProceed(options, [what, ...lines])) return;
+      const answer = await send(false);
+      if (answer.changes.length > 0) return await printConfigOutcome(session, answer);
+      await session.printSuccess(answer, ["The cluster's values count again", ...memberLines(answer)]);
     },
   }),
   ctlCommand({

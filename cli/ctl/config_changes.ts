@@ -1,7 +1,9 @@
-import type { BodyFor } from "../../server/api.ts";
+import { didYouMean, findNearestWord } from "../../base/mod.ts";
+import type { BodyFor, ResponseFrom } from "../../server/api.ts";
 import type { ConfigChangeJson, ConfigJson, MemberJson } from "../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
-import { CLUSTER_SETTING_NAMES, CLUSTER_SETTINGS } from "../../server/platform/config/settings.ts";
+import { CLUSTER_SETTINGS } from "../../server/platform/config/settings.ts";
+import { isClusterSetting } from "../../server/platform/config/shared_settings.ts";
 import { BOOLEAN_TYPE } from "../../server/platform/config/value_types.ts";
 import {
   choiceType,
@@ -14,7 +16,7 @@ import {
   textType,
   valueOption,
 } from "../command.ts";
-import { type CommandFailure, commandFailure, escapeLine, usageFailure } from "../io.ts";
+import { type CommandFailure, commandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
 import { noDataMember } from "./postgres.ts";
 import {
   ALWAYS_WAIT_OPTION,
@@ -46,11 +48,6 @@ export function settingsAt(config: ConfigJson): [string, string][] {
     .map(([name, text]) => [name, text ?? HIDDEN_VALUE]);
 }
 
-/** Whether a name is a setting of the cluster, not one of PostgreSQL's. */
-export function isClusterSetting(name: string): boolean {
-  return CLUSTER_SETTING_NAMES.includes(name);
-}
-
 /** Returns the user name that the configuration history records as the author. */
 export function currentAuthor({ io }: CtlSession): string {
   return io.env["USER"] ?? io.env["LOGNAME"] ?? "";
@@ -74,20 +71,33 @@ export async function submitConfigChange(
     },
   }, "pgraft ctl config history");
   const lines = answer.changes.map(formatConfigChange);
-  if (lines.length === 0) return await session.printSuccess(answer, "Nothing differs from what is in force");
-  if (by.dryRun) {
+  if (by.dryRun && lines.length > 0) {
     const restarts = (answer.needs_restart ?? []).map((name) => `${name} takes effect after a restart.`);
     await session.mayProceed(by, [...lines, ...restarts]);
     return;
   }
-  const text = [`Version ${answer.version} is in force`, ...lines];
-  await session.printSuccess(answer, text);
-  if (answer.changes.every(({ name }) => name.startsWith(HBA_PREFIX) || name === HBA_ORDER || isClusterSetting(name))) {
-    return;
-  }
-  await session.note(
-    "pgraft ctl config show lists the nodes that need a restart; pgraft ctl restart --pending restarts them",
-  );
+  return await printConfigOutcome(session, answer);
+}
+
+/** Says where a new version is in force. Fails if a member has refused it. */
+export async function printConfigOutcome(session: CtlSession, answer: ResponseFrom<"POST /v1/config">): Outcome {
+  const { version, changes, missing = [] } = answer;
+  const members = answer.members.filter((one) => one.version >= version);
+  const refusals = members.flatMap(({ id, fault }) => fault === null ? [] : `Node ${id} refuses it: ${fault}`);
+  const pending = new Set(members.flatMap((one) => [...one.pending_restart, ...one.pending_primary]));
+  const waiting = changes.filter(({ name }) => pending.has(name)).map(({ name }) => name);
+  const where = missing.length + refusals.length > 0 ? " on the other members" : "";
+  await session.printSuccess(answer, [
+    changes.length === 0
+      ? "Nothing differs from what is in force"
+      : `Version ${version} is ${waiting.length > 0 ? "stored" : `in force${where}`}`,
+    ...changes.map(formatConfigChange),
+    ...[...missing.map(({ member, why }) => `${member} gets it later. ${why}`), ...refusals].map((one) =>
+      escapeLine(one)
+    ),
+    ...waiting.length > 0 ? [`A restart is needed for ${waiting.join(", ")}: run pgraft ctl restart --pending`] : [],
+  ]);
+  return refusals.length > 0 && changes.length > 0 ? EXIT.failure : EXIT.ok;
 }
 
 /** Formats one line of a diff. */
@@ -102,14 +112,14 @@ export function formatConfigChange({ name, from = null, to = null }: ConfigChang
 export function configChangeBody(given: readonly [string, string | null][]): BodyFor<"POST /v1/config"> {
   const body: {
     parameters: Record<string, string | null>;
-    cluster: Record<string, string>;
+    cluster: Record<string, string | null>;
     hba?: Record<string, string | null>;
     hba_order?: string[];
   } = { parameters: {}, cluster: {} };
   for (const [name, text] of given) {
     if (name.startsWith(HBA_PREFIX)) body.hba = { ...body.hba, [name.slice(HBA_PREFIX.length)]: text };
     else if (text !== null && name === HBA_ORDER) body.hba_order = text.split(",").map((one) => one.trim());
-    else if (text !== null && isClusterSetting(name)) body.cluster[name] = text;
+    else if (isClusterSetting(name)) body.cluster[name] = text;
     else body.parameters[name] = text;
   }
   return body;
@@ -138,7 +148,14 @@ function rulesOf({ hba }: ConfigJson): Rules {
 function positionOf(rules: Rules, name: string): number {
   const at = rules.findIndex((one) => one.name === name);
   if (at >= 0) return at;
-  throw commandFailure(`There is no rule ${quoteInput(name)}; pgraft ctl hba list shows them`);
+  throw commandFailure(
+    `There is no rule ${quoteInput(name)}${
+      didYouMean(findNearestWord(
+        name,
+        rules.map((one) => one.name),
+      ))
+    }; pgraft ctl hba list shows them`,
+  );
 }
 
 async function setPaused(session: CtlSession, paused: boolean): Outcome {

@@ -57,7 +57,7 @@ Deno.test("config set decides on the version that it saw", async () => {
   const line = [...["config", "set", "work_mem=64MB", "a.b=x=y", "synchronous_mode=off"], ...["--unset", "port"]];
   const { code, out, err, seen } = await ctl(line, NODE, { env: { USER: "ann" } });
   assertEquals([code, out], [0, `Version 4 is in force\n${SHOWN_CHANGES}`]);
-  assertStringIncludes(err, "restart --pending");
+  assertEquals(err, "");
   assertEquals(seen[1]?.body, {
     parameters: { work_mem: "64MB", "a.b": "x=y", port: null },
     cluster: { synchronous_mode: "off" },
@@ -65,6 +65,17 @@ Deno.test("config set decides on the version that it saw", async () => {
     comment: "",
     expected_version: 3,
   });
+});
+
+Deno.test("config set names the members that lack the change, and a restart that it needs", async () => {
+  const changes = [{ name: "max_connections", from: null, to: "200" }];
+  const missing = [{ member_id: 3, member: "n3", why: "It is down" }];
+  const node = fakeRoutes({ "GET /v1/config": CONFIG, "POST /v1/config": { ...CONFIG, changes, missing } });
+  assertEquals(
+    (await ctl(["config", "set", "max_connections=200"], node)).out,
+    "Version 3 is stored\n+ max_connections = 200\nn3 gets it later. It is down\n" +
+      "A restart is needed for max_connections: run pgraft ctl restart --pending\n",
+  );
 });
 
 Deno.test("config set --dry-run has the node check the change, and says what needs a restart", async () => {

@@ -140,6 +140,12 @@ export class Agent {
     ]);
   }
 
+  /** Says that somebody else has changed and reloaded PostgreSQL's settings. */
+  settingsChanged(): void {
+    this.#parameters.expireStatus();
+    this.wake();
+  }
+
   /** What the write probe has committed so far. */
   probeTotals(): ProbeTotals {
     return this.#observer.probe.totals;

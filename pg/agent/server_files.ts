@@ -227,7 +227,7 @@ export class ClusterParameters {
       );
     }
     const changed = await this.#write(newest);
-    this.#expireStatus();
+    this.expireStatus();
     if (!this.#ctx.isUp) return;
     // Some owned settings follow from the configuration.
     const isRendered = this.#files.isWritten && await this.#files.write();
@@ -267,7 +267,8 @@ export class ClusterParameters {
     }
   }
 
-  #expireStatus(): void {
+  /** Has the pending settings queried again. */
+  expireStatus(): void {
     this.#isStale = true;
     this.#queriedAtMs = -Infinity;
   }
@@ -275,7 +276,7 @@ export class ClusterParameters {
   /** Nothing is pending after a start. */
   resetStatus(): void {
     this.#pendingRestart = this.#pendingPrimary = [];
-    this.#expireStatus();
+    this.expireStatus();
   }
 
   /** Saves the version that PostgreSQL has started with as the new fallback. */

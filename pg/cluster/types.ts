@@ -132,6 +132,8 @@ export interface ClusterSettings {
   readonly stallTimeoutMs: number;
   /** How much memory keys may take, and how much of the replicated log is kept. */
   readonly kvQuotaBytes: number;
+  /** Settings of the nodes' files that are set for all, as texts by name. */
+  readonly shared?: Readonly<Record<string, string>>;
 }
 
 /** One line of pg_hba.conf that an operator has written. */

@@ -9,7 +9,7 @@ import { makePrivate, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 import { isOneLine, withoutPasswords } from "./hba.ts";
 import { commandFailed, lastLines, runCommand, settingFlags, type SubprocessResult } from "./processes.ts";
-import { formatSettings, ownedReason } from "./settings.ts";
+import { fixedSettings, formatSettings, ownedReason } from "./settings.ts";
 
 /** The timeout of an offline parameter check. */
 const CHECK_TIMEOUT_MS = 10_000;
@@ -25,7 +25,6 @@ const SETTINGS: Readonly<Record<string, string>> = {
   listen_addresses: "",
   unix_socket_directories: ".",
   shared_buffers: "128kB",
-  max_connections: "5",
   dynamic_shared_memory_type: "mmap",
 };
 const FAULT = / LOG: +(.*)\n(?:.* (?:DETAIL|HINT): .*\n)*.* CONTEXT: +line (\d+) of /g;
@@ -121,6 +120,44 @@ export async function findParameterFault(
   });
 }
 
+/** The libraries that parameters name: those that the server loads, and those that each session does. */
+export function librariesOf(parameters: Readonly<Record<string, string>>): Record<"server" | "session", string[]> {
+  const listed = (name: string): string[] =>
+    parameters[name]?.split(",").flatMap((one) => one.trim().replace(/^"(.*)"$/, "$1") || []) ?? [];
+  return {
+    server: ["shared_preload_libraries", "archive_library", "oauth_validator_libraries"].flatMap(listed),
+    session: [
+      ...listed("session_preload_libraries"),
+      ...listed("local_preload_libraries").map((one) => one.includes("/") ? one : `$libdir/plugins/${one}`),
+    ],
+  };
+}
+
+/**
+ * Returns why a server would not start with valid parameters, or null. Only a start loads libraries, checks their
+ * parameters and the ciphers, and compares limits with each other.
+ */
+export async function findStartFault(
+  site: CheckSite,
+  parameters: ReadonlyMap<string, string>,
+  tls: TlsFiles | null,
+): Promise<string | null> {
+  const { server, session } = librariesOf(Object.fromEntries(parameters));
+  const given = { parameters, least: new Map(), major: site.binaries.major };
+  const log = await runTrial(site, {
+    "pg_hba.conf": "local all all reject\n",
+    "postgresql.conf": formatSettings(new Map([...parameters, ...fixedSettings(given)])),
+  }, {
+    shared_preload_libraries: [...server, ...session].map((one) => `"${one}"`).join(),
+    // The running server has the huge pages.
+    huge_pages: "off",
+    ...{ logging_collector: "off", log_destination: "stderr", log_min_messages: "warning", log_line_prefix: "%m " },
+    ...tls ? { ssl: "on", ssl_cert_file: tls.cert, ssl_key_file: tls.key, ssl_ca_file: tls.ca } : { ssl: "off" },
+  });
+  const [, warning = null] = / WARNING: +(invalid .*|.* is outside the valid range.*)/.exec(log.stderr) ?? [];
+  return hasLoadedFiles(log) ? warning : /(?: FATAL|^postgres): +(.*)/m.exec(log.stderr)?.[1] ?? lastLines(log.stderr);
+}
+
 /** Runs `postgres -C` to print a setting of a directory. This starts no server. */
 export function showSetting(binaries: Binaries, directory: string, name: string): Promise<SubprocessResult> {
   return runCommand(join(binaries.dir, "postgres"), ["-C", name, "-D", directory], { timeoutMs: CHECK_TIMEOUT_MS });
@@ -164,16 +201,32 @@ export async function checkHbaRules(
 }
 
 /**
- * Starts a postmaster that loads certificates and pg_hba rules, and then exits for lack of data. Returns its log if it
- * refuses them, and otherwise null.
+ * Returns PostgreSQL's log if it refuses certificates or pg_hba rules, and otherwise null.
  *
  * @throws {InstanceError} If the trial could not run.
  */
-function runTrialStart(
-  { runDir, binaries, model }: CheckSite,
+async function runTrialStart(
+  site: CheckSite,
   files: Readonly<Record<string, string>>,
   settings: Readonly<Record<string, string>> = {},
 ): Promise<string | null> {
+  const result = await runTrial(site, files, { max_connections: "5", ...settings });
+  if (hasLoadedFiles(result)) return null;
+  if (/ FATAL: +(?:could not load|check of private|private key)/.test(result.stderr)) return result.stderr;
+  throw commandFailed("Asking PostgreSQL about rules or certificates", result, "Fix the cause; pgraft will retry");
+}
+
+/** The startup process runs only after the files and libraries were loaded. */
+function hasLoadedFiles({ stderr }: SubprocessResult): boolean {
+  return /startup process \(PID \d+\) exited/.test(stderr);
+}
+
+/** Starts a postmaster that loads its configuration, and then exits for lack of data. */
+function runTrial(
+  { runDir, binaries, model }: CheckSite,
+  files: Readonly<Record<string, string>>,
+  settings: Readonly<Record<string, string>>,
+): Promise<SubprocessResult> {
   const limit = { timeoutMs: TRIAL_TIMEOUT_MS };
   return inScratchDir(runDir, async (directory) => {
     const from = model ?? join(directory, "model");
@@ -191,18 +244,14 @@ function runTrialStart(
     for (const name of ["PG_VERSION", "global/pg_control"]) {
       await Deno.copyFile(join(from, name), join(directory, name));
     }
-    for (const [name, text] of Object.entries({ ...files, "pg_ident.conf": "", "postgresql.conf": "" })) {
+    for (const [name, text] of Object.entries({ "pg_ident.conf": "", "postgresql.conf": "", ...files })) {
       await Deno.writeTextFile(join(directory, name), text, { mode: 0o600 });
     }
-    const result = await runCommand(join(binaries.dir, "postgres"), [
+    return await runCommand(join(binaries.dir, "postgres"), [
       "-D",
       directory,
       ...settingFlags(Object.entries({ ...SETTINGS, ...settings })),
     ], limit);
-    // The startup process runs only after the files were loaded.
-    if (/startup process \(PID \d+\) exited/.test(result.stderr)) return null;
-    if (/ FATAL: +(?:could not load|check of private|private key)/.test(result.stderr)) return result.stderr;
-    throw commandFailed("Asking PostgreSQL about rules or certificates", result, "Fix the cause; pgraft will retry");
   });
 }
 

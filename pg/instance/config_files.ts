@@ -8,7 +8,7 @@ import {
   readTextFileIfExists,
 } from "../../base/mod.ts";
 import { type NamedHbaRule, NO_SLOT_SETTINGS, SLOT_SYNC_MAJOR, type SlotSettings } from "../cluster/mod.ts";
-import { checkHbaRules, findParameterFault, readTls, showSetting, templateDataDir } from "./checks.ts";
+import { checkHbaRules, findParameterFault, findStartFault, readTls, showSetting, templateDataDir } from "./checks.ts";
 import { type DataDir, type InstanceOptions, type TlsFiles, writeStandbySignal } from "./data_dir.ts";
 import { freeBytesAt, makePrivate, replaceIfChanged, writeDurably, writeIfChanged } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
@@ -247,8 +247,11 @@ export class ConfigFiles {
   }
 
   /** Returns PostgreSQL's error for invalid parameters; null if they are valid. Needs no server. */
-  checkParameters(parameters: ReadonlyMap<string, string>): Promise<string | null> {
-    return findParameterFault(this.#options.binaries, this.#data.runDir, parameters);
+  async checkParameters(parameters: ReadonlyMap<string, string>): Promise<string | null> {
+    const { runDir, path, options: { binaries, tls } } = this.#data;
+    const site = { binaries, runDir, model: await templateDataDir(path, binaries) };
+    return await findParameterFault(binaries, runDir, parameters) ??
+      await findStartFault(site, parameters, tls ? tlsPaths(this.#options) : null);
   }
 
   /**

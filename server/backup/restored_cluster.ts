@@ -1,6 +1,6 @@
 import type { BackupManifest } from "../../pg/backup/mod.ts";
 import type { ConfigVersion, NamedHbaRule } from "../../pg/cluster/mod.ts";
-import { SHARED_SETTINGS } from "../ha/cluster_config.ts";
+import { CLUSTER_PROPERTIES } from "../ha/cluster_config.ts";
 import type { RestoredCluster } from "../members/restored.ts";
 import { CLUSTER_SETTINGS } from "../platform/config/settings.ts";
 import { type ClusterPast, withoutArchiving } from "./cluster_records.ts";
@@ -58,7 +58,7 @@ export function restoredClusterOf(sources: RestoreSources): { cluster: RestoredC
     name.startsWith("archive_") || isFlag(`postgresql.parameters.${name}`)
   );
   const rules = own.hba.filter(({ name }) => isFlag(`postgresql.hba.${name}`));
-  const settings = SHARED_SETTINGS.filter((name) => isFlag(`cluster.${CLUSTER_SETTINGS[name].key}`));
+  const settings = CLUSTER_PROPERTIES.filter((name) => isFlag(`cluster.${CLUSTER_SETTINGS[name].key}`));
   const cluster = {
     parameters: { archive_mode: "off", ...withoutArchiving(former.parameters), ...Object.fromEntries(parameters) },
     hba: [...new Map([...former.hba, ...rules].map((rule) => [rule.name, rule])).values()],

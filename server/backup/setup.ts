@@ -134,7 +134,8 @@ export function backupSetupRoutes(ha: Ha): Route[] {
 
   return bindRoutes(BACKUP_SETUP_API, {
     "GET /v1/backup-settings": async (_input, call) => {
-      await ha.confirmedFor(call);
+      // Without a leader, what this node knows is still of use.
+      if (node.status().leaderId !== 0) await ha.confirmedFor(call);
       return settingsToJson(node, node.state(BACKUP_SETUP));
     },
     "PATCH /v1/backup-settings": async ({ body, dry_run: isDryRun }, call) => {

@@ -15,6 +15,8 @@ import { type Protection, Sealer, withEncoding } from "./seal.ts";
 import { WorkerPool } from "./worker_pool.ts";
 
 const MARKER_KEY = "pgraft-target.json";
+const ENDINGS_FOLDER = "ended";
+const MAX_ENDING_BYTES = 500;
 const MARKER = v.pipe(
   v.string(),
   v.parseJson(),
@@ -207,5 +209,3 @@ export async function createTargetMarker(
     : raw;
   await createJsonObject(store, MARKER_KEY, { format: 1, id: lost?.marker ?? crypto.randomUUID(), cluster });
 }
-const ENDINGS_FOLDER = "ended";
-const MAX_ENDING_BYTES = 500;

@@ -7,7 +7,7 @@ import {
   type SyncMode,
   type TaskOutcome,
 } from "../../pg/cluster/mod.ts";
-import { changeConfig, currentClusterConfig, type HbaChange, parseClusterChanges } from "../ha/cluster_config.ts";
+import { changeConfig, currentClusterConfig, type HbaChange } from "../ha/cluster_config.ts";
 import { parameterChangesOf } from "../ha/config_routes.ts";
 import type { Ha } from "../ha/ha.ts";
 import { failOver, requestMemberTask, setPaused, switchOver, waitForClusterState } from "../ha/operator_requests.ts";
@@ -132,10 +132,10 @@ async function change(shared: Ha, body: ConfigBody, call: RouteCall): Promise<Js
   await changeConfig(ha, {
     parameters: parameterChangesOf(parameters ?? {}),
     replaces,
-    cluster: parseClusterChanges({
+    cluster: {
       synchronous_mode: modeAfterPatch(cluster.synchronousMode, body),
       ...lag !== undefined && { maximum_lag_on_failover: String(lag) },
-    }),
+    },
     hba: lines ? hbaChangeOf(hba, lines, version + 1) : null,
     author: call.identity.caller,
     comment: `${method} /config`,

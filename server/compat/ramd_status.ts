@@ -382,10 +382,10 @@ function createRamdMetrics(ha: Ha): (facts: ServerFacts | null, samples: readonl
  * Returns a function that measures for the metrics of Patroni and ramd that are asked for, and returns their renderer.
  */
 export function createMetricAliases({ ha, meter }: Health): () => Promise<(collectors: MetricRegistry) => string> {
-  const aliases = ha.node.config.api.metricsAliases;
-  const has = (name: typeof aliases): boolean => aliases === name || aliases === "all";
   const [patroni, ramd] = [createPatroniMetrics(ha), createRamdMetrics(ha)];
   return async () => {
+    const aliases = ha.node.config.api.metricsAliases;
+    const has = (name: typeof aliases): boolean => aliases === name || aliases === "all";
     const facts = aliases === "none" ? null : await meter.serverFacts();
     return (collectors) =>
       (has("patroni") ? patroni(facts) : "") + (has("ramd") ? ramd(facts, collectors.samples()) : "");

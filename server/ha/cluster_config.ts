@@ -1,3 +1,4 @@
+import { didYouMean, findNearestWord, MIN_HEARTBEATS } from "../../base/mod.ts";
 import {
   type ClusterSettings,
   type ClusterState,
@@ -6,11 +7,19 @@ import {
   newestConfig,
   type SyncMode,
 } from "../../pg/cluster/mod.ts";
-import { ownedReason } from "../../pg/instance/mod.ts";
+import { librariesOf, ownedReason, TRUE_SETTING } from "../../pg/instance/mod.ts";
 import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule } from "../platform/config/setting_names.ts";
-import { CLUSTER_SETTING_NAMES, CLUSTER_SETTINGS } from "../platform/config/settings.ts";
+import { CLUSTER_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
+import {
+  findNearestSetting,
+  isClusterSetting,
+  SHARED_SETTINGS,
+  whyNoParameter,
+} from "../platform/config/shared_settings.ts";
 import type { SettingType } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { admitsSomebody, findValueTrap, withNearestMethod } from "./config_traps.ts";
 import type { Ha } from "./ha.ts";
 import { refuseSyncRaces } from "./local_postgres.ts";
 import { proposeRequest } from "./operator_requests.ts";
@@ -20,6 +29,7 @@ const MAX_PARAMETERS = 500;
 /** The maximum length of a value, which must fit on one line of the configuration file. */
 const MAX_VALUE_CHARS = 4000;
 const NAME = /^[a-z_][\w$]*(\.[a-z_][\w$]*)*$/;
+const TIMING = ["raft.heartbeat_interval", "raft.election_timeout"];
 const MAX_RULES = 500;
 const MAX_RULE_CHARS = 4000;
 const RULE_NAME = /^[a-z_][\w.-]{0,62}$/i;
@@ -32,8 +42,8 @@ export interface ConfigChange {
   /** All of PostgreSQL's parameters when `replaces`, else those that change. */
   readonly parameters: ParameterChanges;
   readonly replaces: boolean;
-  /** The cluster settings that change. */
-  readonly cluster: Partial<ClusterSettings>;
+  /** The settings of pgraft that change, as in a node's file. With null, each node's own value counts again. */
+  readonly cluster: ParameterChanges;
   /** Null leaves the pg_hba rules as they are. */
   readonly hba: HbaChange | null;
   readonly author: string;
@@ -41,6 +51,16 @@ export interface ConfigChange {
   /** The version that the change is based on; null for any. */
   readonly expectedVersion: number | null;
 }
+
+export const NO_CHANGE: ConfigChange = {
+  parameters: {},
+  replaces: false,
+  cluster: {},
+  hba: null,
+  author: "",
+  comment: "",
+  expectedVersion: null,
+};
 
 /** One parameter or setting that differs between two versions. */
 interface ParameterDifference {
@@ -106,7 +126,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
       { extra: { version: current.version } },
     );
   }
-  const cluster = { ...current.cluster, ...request.cluster };
+  const cluster = clusterSettingsOf(ha.node, current.cluster, request.cluster);
   const next = {
     parameters: parametersOf(request, current),
     cluster,
@@ -114,7 +134,8 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
   };
   const changes = diffParameters(flattenConfigVersion(current), flattenConfigVersion(next));
   if (changes.length > 0) {
-    await validateParameters(ha, current, next);
+    refuseTraps(ha, current, next, changes);
+    await askPostgres(ha, current, next);
     if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   }
   return { current, next, changes };
@@ -142,14 +163,7 @@ export async function setSynchronousMode(
 ): Promise<void> {
   await ha.confirm();
   if (newestConfig(ha.state()) !== null) {
-    await changeConfig(ha, {
-      parameters: {},
-      replaces: false,
-      cluster: { synchronousMode: mode },
-      hba: null,
-      ...by,
-      expectedVersion: null,
-    });
+    await changeConfig(ha, { ...NO_CHANGE, cluster: { synchronous_mode: mode }, ...by });
     return;
   }
   // The first configuration version will record the mode.
@@ -162,7 +176,10 @@ function parametersOf({ parameters: changes, replaces }: ConfigChange, current: 
   const faults: string[] = [];
   for (const [given, value] of Object.entries(changes)) {
     const name = given.toLowerCase();
-    const fault = faultOf(name, value);
+    const isAsBefore = Object.hasOwn(current.parameters, name) &&
+      (value === null || value === current.parameters[name]);
+    const meant = value === null && !isAsBefore ? findNearestWord(name, Object.keys(current.parameters)) : null;
+    const fault = isAsBefore ? null : faultOf(name, value) ?? (meant && `${name} is not set${didYouMean(meant)}`);
     if (fault !== null) faults.push(fault);
     else if (value === null) parameters.delete(name);
     else parameters.set(name, value);
@@ -176,9 +193,9 @@ function faultOf(name: string, value: string | null): string | null {
   if (!NAME.test(name)) return `${JSON.stringify(name)} is no parameter's name`;
   const reason = ownedReason(name);
   if (reason !== null) return `${name} is pgraft's own: ${reason}`;
-  if (CLUSTER_SETTING_NAMES.includes(name)) {
-    return `${name} is no parameter of PostgreSQL but a setting of the cluster, which has a value always`;
-  }
+  if (isClusterSetting(name)) return `${name} is a setting of pgraft: send it in "cluster", not in "parameters"`;
+  const why = whyNoParameter(name);
+  if (why !== null) return why;
   if (value === null) return null;
   if (name.startsWith(HBA_PREFIX)) return `${name} is a pg_hba rule: send it in "hba", not in "parameters"`;
   if (value.length > MAX_VALUE_CHARS) return `${name}: a value has at most ${MAX_VALUE_CHARS} characters`;
@@ -186,66 +203,111 @@ function faultOf(name: string, value: string | null): string | null {
   return /[\x00-\x1f]/.test(value) ? `${name}: a value has no line breaks or control characters` : null;
 }
 
-/** Lets PostgreSQL validate the parameters before anything is changed. */
-async function validateParameters(ha: Ha, current: ConfigVersion, { parameters, hba }: ConfigValues): Promise<void> {
-  const hasNewParameters = diffParameters(current.parameters, parameters).length > 0;
-  const hasNewRules = hba !== current.hba;
-  if (!hasNewParameters && !hasNewRules) return;
-  if (ha.local === null) {
-    throw new Problem(
-      "conflict",
-      "A witness has no PostgreSQL to check parameters and pg_hba rules with: send the change to a node that has one",
-    );
+function refuseTraps(
+  { node }: Ha,
+  current: ConfigValues,
+  next: ConfigValues,
+  changes: readonly ParameterDifference[],
+): void {
+  // A witness does not know, and has TLS itself if the others have.
+  const hasTls = (node.kind === "data" ? node.config.postgresql : node.config.raft).tlsCert !== null;
+  const faults = changes.flatMap(({ name, to }) => (to === null ? null : findValueTrap(name, to, hasTls)) ?? []);
+  const isOpen = ({ hba, parameters }: ConfigValues): boolean =>
+    admitsSomebody(hba, hasTls || TRUE_SETTING.test(parameters["ssl"] ?? ""));
+  if (isOpen(current) && !isOpen(next)) {
+    faults.push("No client could log in by these pg_hba rules: keep one that admits somebody");
   }
-  const faults = await Promise.all([
-    hasNewParameters ? ha.local.instance.files.checkParameters(new Map(Object.entries(parameters))) : null,
-    hasNewRules ? ha.local.instance.files.checkRules(hba) : null,
+  // In mode off, safety depends on the timing (R30), and nodes would not switch at the same moment.
+  if (
+    [current, next].some(({ cluster }) => cluster.synchronousMode === "off") &&
+    changes.some(({ name }) => TIMING.includes(name))
+  ) {
+    faults.push("with synchronous_mode off, failover is safe by these times: choose another mode first");
+  }
+  if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
+}
+
+/** Every member that is up tries the parameters. A new library needs all of them, since one that lacks it would fail. */
+async function askPostgres(ha: Ha, current: ConfigVersion, { parameters, hba }: ConfigValues): Promise<void> {
+  const [{ answers = [], missing = [] } = {}, rulesFault] = await Promise.all([
+    diffParameters(current.parameters, parameters).length > 0 ? ha.settings.checkParameters(parameters) : undefined,
+    hba === current.hba ? null : ha.settings.checkRules(hba),
   ]);
-  const why = faults.filter((fault) => fault !== null).join("; ");
-  if (why === "") return;
-  throw new Problem("bad_request", `PostgreSQL refuses this: ${why}`);
+  const refusals = [...Map.groupBy(answers.filter(({ answer }) => answer !== null), ({ answer }) => answer)];
+  const faults = [
+    ...refusals.map(([why, some]) =>
+      some.length === answers.length ? why : `on ${some.map(({ member }) => member).join(" and ")}, ${why}`
+    ),
+    ...rulesFault === null ? [] : [withNearestMethod(rulesFault)],
+  ];
+  if (faults.length > 0) throw new Problem("bad_request", `PostgreSQL refuses this: ${faults.join("; ")}`);
+  const namesIn = (some: ConfigValues["parameters"]): Set<string> => new Set(Object.values(librariesOf(some)).flat());
+  const [library] = namesIn(parameters).difference(namesIn(current.parameters));
+  const [absent] = missing;
+  if (!absent || library === undefined && answers.length > 0) return;
+  throw new Problem(
+    "conflict",
+    `${
+      library ?? "The change"
+    } can't be checked on ${absent.member}. ${absent.why}. Start it, or remove it from the cluster`,
+  );
 }
 
 /** The settings of `[cluster]` that all nodes share. */
-export const SHARED_SETTINGS = [
+export const CLUSTER_PROPERTIES = [
   "synchronousMode",
   "maximumLagBytes",
   "stallTimeoutMs",
   "kvQuotaBytes",
 ] as const satisfies (keyof ClusterSettings)[];
 
-/** New values of cluster-wide settings, in the syntax of `[cluster]`. */
-type ClusterChanges = Readonly<Record<string, string>>;
+function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
+  if (text === null) throw new Problem("bad_request", `${name} always has a value: give it another one`);
+  const parsed = type.parse(text);
+  if (parsed.ok) return parsed.value;
+  throw new Problem("bad_request", `${name} is ${JSON.stringify(text)}; allowed: ${type.allowed}`);
+}
 
-/**
- * Parses cluster-wide settings.
- *
- * @throws {Problem} If a name is unknown or a value is invalid.
- */
-export function parseClusterChanges(changes: ClusterChanges): Partial<ClusterSettings> {
-  const unknown = Object.keys(changes).find((name) => !CLUSTER_SETTING_NAMES.includes(name));
-  if (unknown !== undefined) {
-    throw new Problem(
-      "bad_request",
-      `${JSON.stringify(unknown)} is no setting of the cluster; there are ${CLUSTER_SETTING_NAMES.join(", ")}`,
+function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: ParameterChanges): ClusterSettings {
+  const next = { ...current };
+  const shared = new Map(Object.entries(current.shared ?? {}));
+  for (const [name, text] of Object.entries(changes)) {
+    const property = CLUSTER_PROPERTIES.find((one) => CLUSTER_SETTINGS[one].key === name);
+    const type = SHARED_SETTINGS.get(name)?.row.type;
+    if (property) Reflect.set(next, property, parseSetting(name, CLUSTER_SETTINGS[property].type, text));
+    else if (!type) {
+      throw new Problem(
+        "bad_request",
+        `${JSON.stringify(name)} is no setting of the cluster${didYouMean(findNearestSetting(name))}`,
+      );
+    } else if (text === null) shared.delete(name);
+    else shared.set(name, type.format(parseSetting(name, type, text)));
+  }
+  if (TIMING.some((name) => shared.has(name))) {
+    // The two must fit on every node, so the cluster has both or neither.
+    const { heartbeatIntervalMs, electionTimeoutMs } = node.configWith(Object.fromEntries(shared)).raft;
+    if (heartbeatIntervalMs * MIN_HEARTBEATS > electionTimeoutMs) {
+      throw new Problem(
+        "bad_request",
+        `election_timeout (${electionTimeoutMs} ms) must be at least ${MIN_HEARTBEATS} times heartbeat_interval (${heartbeatIntervalMs} ms)`,
+      );
+    }
+    const { format } = RAFT_SETTINGS.electionTimeoutMs.type;
+    shared.set("raft.heartbeat_interval", format(heartbeatIntervalMs)).set(
+      "raft.election_timeout",
+      format(electionTimeoutMs),
     );
   }
-  return Object.fromEntries(SHARED_SETTINGS.flatMap((property) => {
-    const { key, type } = CLUSTER_SETTINGS[property];
-    const text = changes[key];
-    if (text === undefined) return [];
-    const parsed = type.parse(text);
-    if (parsed.ok) return [[property, parsed.value]];
-    throw new Problem("bad_request", `${key} is ${JSON.stringify(text)}; allowed: ${type.allowed}`);
-  }));
+  return { ...next, shared: Object.fromEntries([...shared].toSorted(([a], [b]) => a < b ? -1 : 1)) };
 }
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
-  return Object.fromEntries(SHARED_SETTINGS.map((property) => {
+  const fixed = Object.fromEntries(CLUSTER_PROPERTIES.map((property) => {
     const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
     return [key, type.format(settings[property])];
   }));
+  return { ...fixed, ...settings.shared };
 }
 
 /** Merges a version's PostgreSQL parameters and cluster settings into one record. Their names never collide. */
@@ -275,7 +337,10 @@ export function changeHbaRules(current: readonly NamedHbaRule[], change: HbaChan
   const existing = (name: string): NamedHbaRule => {
     const rule = rules.get(name);
     if (rule !== undefined) return { name, rule };
-    throw refusal(name, "does not exist: pgraft ctl config show lists the rules");
+    throw refusal(
+      name,
+      `does not exist${didYouMean(findNearestWord(name, rules.keys()))}: pgraft ctl config show lists the rules`,
+    );
   };
   for (const [name, rule] of Object.entries(change.rules)) {
     if (rule === null) {

@@ -1,4 +1,6 @@
 import type * as v from "valibot";
+import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { type CallerIdentity, hasRight } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
@@ -9,10 +11,11 @@ import {
   currentClusterConfig,
   diffParameters,
   flattenConfigVersion,
+  formatClusterSettings,
   getConfigVersion,
   type HbaChange,
+  NO_CHANGE,
   type ParameterChanges,
-  parseClusterChanges,
 } from "./cluster_config.ts";
 import type { Ha } from "./ha.ts";
 import { configToJson, configVersionsToJson } from "./responses.ts";
@@ -62,9 +65,7 @@ export function configRoutes(ha: Ha): Route[] {
     },
     "POST /v1/config": ({ body }, call) => {
       const parameters = parameterChangesOf(body.parameters);
-      const cluster = parseClusterChanges(
-        Object.fromEntries(Object.entries(body.cluster).map(([name, value]) => [name, String(value)])),
-      );
+      const cluster = parameterChangesOf(body.cluster);
       const hba: HbaChange | null = body.hba || body.hba_order
         ? { kind: "edit", rules: body.hba ?? {}, order: body.hba_order ?? [] }
         : null;
@@ -72,10 +73,26 @@ export function configRoutes(ha: Ha): Route[] {
     },
     "POST /v1/config/rollback": async ({ body }, call) => {
       const confirmed = await ha.confirmedFor(call);
-      const { parameters, cluster, hba: rules } = getConfigVersion(confirmed.state(), body.version);
+      const { parameters, cluster: former, hba: rules } = getConfigVersion(confirmed.state(), body.version);
+      const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
+      const cluster = { ...unset, ...formatClusterSettings(former) };
       const hba: HbaChange = { kind: "replace", rules };
       const comment = body.comment || `Back to version ${body.version}`;
       return await put(confirmed, call, { parameters, replaces: true, cluster, hba }, { ...body, comment });
+    },
+    "POST /v1/config/adopt": async ({ body }, call) => {
+      const confirmed = await ha.confirmedFor(call);
+      const primary = currentPrimary(confirmed.state())?.id;
+      const { answers } = await ha.settings.altered();
+      // Where members differ, the primary's value is the one that clients have had.
+      const altered = Object.fromEntries(
+        answers.toSorted((a, b) => +(a.member_id === primary) - +(b.member_id === primary)).flatMap(({ answer }) =>
+          Object.entries(answer)
+        ),
+      );
+      const request = { ...NO_CHANGE, parameters: body.discard ? {} : altered };
+      const comment = body.comment || "Taken over from ALTER SYSTEM";
+      return { ...await put(confirmed, call, request, { ...body, comment }, Object.keys(altered)), altered };
     },
   });
 }
@@ -85,6 +102,7 @@ async function put(
   { identity }: RouteCall,
   request: Pick<ConfigChange, "parameters" | "replaces" | "cluster" | "hba">,
   body: Omit<v.InferOutput<typeof ROLLBACK_BODY>, "version">,
+  names = Object.keys(request.parameters).map((name) => name.toLowerCase()),
 ): Promise<JsonOf<typeof CONFIG_CHANGED_RESPONSE>> {
   const change = {
     ...request,
@@ -95,8 +113,12 @@ async function put(
   if (body.dry_run) return await preview(ha, change);
   const before = currentClusterConfig(ha.state());
   const after = await changeConfig(ha, change);
+  const { answers, missing } = await ha.settings.awaitVersion(after.version, names);
+  const json = configToJson(ha, after);
   return {
-    ...configToJson(ha, after),
+    ...json,
+    members: json.members.map((one) => ({ ...one, ...answers.find(({ member_id }) => member_id === one.id)?.answer })),
+    missing,
     changes: diffParameters(flattenConfigVersion(before), flattenConfigVersion(after)),
   };
 }

@@ -10,6 +10,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { createInspectConnection, type InspectQuery } from "./inspect.ts";
 import { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./local_postgres.ts";
+import { MemberSettings } from "./member_settings.ts";
 import { PolicyLoop } from "./policy_loop.ts";
 import { CLUSTER } from "./state.ts";
 
@@ -32,6 +33,7 @@ export class Ha {
     readonly reports: AgentReports,
     readonly policy: PolicyLoop,
     readonly agent: LocalAgent,
+    readonly settings: MemberSettings,
     /** Lends out the connection for operators' queries. */
     readonly inspect: <T>(use: (query: InspectQuery) => Promise<T>) => Promise<T>,
     private readonly limit: Limit,
@@ -40,12 +42,14 @@ export class Ha {
   static create(node: LocalNode, local: LocalPostgres | null): Ha {
     const reports = new AgentReports(node);
     const inspect = createInspectConnection(() => ha.requireQueryable(), node.clock);
+    const agent = new LocalAgent(node, local, reports);
     const ha: Ha = new Ha(
       node,
       local,
       reports,
       new PolicyLoop(node, reports),
-      new LocalAgent(node, local, reports),
+      agent,
+      new MemberSettings(node, local, reports, agent),
       inspect,
       null,
     );
@@ -119,7 +123,7 @@ export class Ha {
   }
 
   #limited(limit: Limit): Ha {
-    return new Ha(this.node, this.local, this.reports, this.policy, this.agent, this.inspect, limit);
+    return new Ha(this.node, this.local, this.reports, this.policy, this.agent, this.settings, this.inspect, limit);
   }
 }
 

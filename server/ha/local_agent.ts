@@ -127,6 +127,10 @@ export class LocalAgent {
     this.#running?.agent.report();
   }
 
+  settingsChanged(): void {
+    this.#running?.agent.settingsChanged();
+  }
+
   /** What the local write probe has committed. */
   probeTotals(): ProbeTotals | null {
     return this.#running?.agent.probeTotals() ?? null;

@@ -23,6 +23,7 @@ import {
 import type { JsonOf } from "../platform/http/contract.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
 import type { Ha } from "./ha.ts";
+import { memberConfigToJson } from "./member_settings.ts";
 import { describeHookFailure } from "./role_hook.ts";
 import type {
   ClusterJson,
@@ -32,7 +33,6 @@ import type {
   ExplainJson,
   HISTORY_RESPONSE,
   HistoryRecordJson,
-  MemberConfigJson,
   MemberJson,
   MemberPostgresJson,
   ServiceJson,
@@ -105,7 +105,7 @@ export function memberPostgresToJson(
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     order: member.order ? orderToJson(member.order) : null,
-    config: memberConfigToJson(report),
+    config: memberConfigToJson(report?.config),
     role_change: roleChangeToJson(report?.roleChange),
     tags: tagsToJson(member.tags),
   };
@@ -154,13 +154,6 @@ export function orderToJson({ number, kind, atMs, outcome }: MemberTask): NonNul
   };
 }
 
-/** The configuration version that a member has applied, and its pending parameters. */
-function memberConfigToJson(report: AgentReport | null): MemberConfigJson {
-  const { version, pendingRestart, pendingPrimary = [], fault } = report?.config ??
-    { version: 0, pendingRestart: [], fault: null };
-  return { version, pending_restart: pendingRestart, pending_primary: pendingPrimary, fault };
-}
-
 /** A configuration version, and each member's progress in applying the current one (`/v1/config`). */
 export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson> {
   const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
@@ -169,7 +162,7 @@ export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson
     parameters: config.parameters,
     hba: config.hba,
     cluster: formatClusterSettings(config.cluster),
-    members: members.map((id) => ({ id, ...memberConfigToJson(ha.reports.report(id)) })),
+    members: members.map((id) => ({ id, ...memberConfigToJson(ha.reports.report(id)?.config) })),
   };
 }
 

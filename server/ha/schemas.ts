@@ -8,7 +8,7 @@ import {
   MEMBER_ID_FIELD,
   optionalIntegerParameter,
 } from "../platform/http/contract.ts";
-import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
+import { described, MISSING, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 const TASK_KIND = v.picklist(["restart", "reload", "reinit", "password"]);
 
@@ -310,6 +310,7 @@ export type ConfigJson = JsonOf<typeof CONFIG_RESPONSE>;
 export const CONFIG_CHANGED_RESPONSE = responseSchema("The new configuration, and what changed", {
   ...CONFIG_RESPONSE.entries,
   changes: v.array(CHANGE),
+  missing: described(v.optional(MISSING), "The members on which the version is not in force yet"),
   needs_restart: described(
     v.optional(v.nullable(v.array(v.string()))),
     "For a dry run: the changed parameters that wait for a restart; null if PostgreSQL could not be asked",
@@ -412,6 +413,7 @@ const PAUSE = {
 const CONFIG_CHANGE = {
   access: "administer",
   response: CONFIG_CHANGED_RESPONSE,
+  isLong: true,
   isDryRun: (text: string) => v.safeParse(DRY_RUN_TEXT, text).success,
 } as const;
 
@@ -542,10 +544,19 @@ export const HA_API = {
     summary: "Change PostgreSQL's parameters and the cluster's settings",
     body: v.strictObject({
       parameters: v.optional(PARAMETER_VALUES, {}),
-      cluster: v.optional(v.record(v.string(), v.union([v.string(), v.number()])), {}),
+      cluster: v.optional(PARAMETER_VALUES, {}),
       hba: v.optional(v.record(v.string(), v.nullable(v.string()))),
       hba_order: v.optional(v.array(v.string())),
       ...CHANGE_FIELDS,
+    }),
+  },
+  "POST /v1/config/adopt": {
+    ...CONFIG_CHANGE,
+    summary: "Take what ALTER SYSTEM has set on any member over for all, or discard it",
+    body: v.strictObject({ discard: FLAG, ...CHANGE_FIELDS }),
+    response: responseSchema("The new configuration, and what changed", {
+      ...CONFIG_CHANGED_RESPONSE.entries,
+      altered: described(v.record(v.string(), v.string()), "What ALTER SYSTEM had set"),
     }),
   },
   "POST /v1/config/rollback": { ...CONFIG_CHANGE, summary: "Go back to a version of them", body: ROLLBACK_BODY },

@@ -19,7 +19,6 @@ import type { NOW_EVENT } from "../platform/http/schemas.ts";
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { EVENT_KINDS, type EventDraft, type EventJournal } from "../platform/observe/event_journal.ts";
-import { RAFT_TIMING, type RaftTimingSettings } from "../platform/state/parts.ts";
 import { HEALTH_API } from "./schemas.ts";
 
 /** More are refused as busy. */
@@ -47,7 +46,6 @@ export interface ObservedState {
   readonly raft: Leadership | null;
   readonly members: readonly Pick<MemberStatus, "id" | "role" | "address">[];
   readonly cluster: ClusterState;
-  readonly settings: RaftTimingSettings;
   readonly isDiskFull: boolean;
   /** By member id. */
   readonly postgres: ReadonlyMap<number, ObservedPostgres>;
@@ -83,7 +81,7 @@ export class EventRecorder {
     if (this.#replay !== "caught up") this.seen = { ...this.seen, ...replicated, members };
     const { seen } = this;
     const isSame = seen.stage === stage && seen.isDiskFull === isDiskFull && seen.cluster === replicated.cluster &&
-      seen.settings === replicated.settings && isSameRaft(seen.raft, raft);
+      isSameRaft(seen.raft, raft);
     if (!isSame) this.#take({ stage, waitingFor, isDiskFull, raft, members, ...replicated });
     if (this.#replay !== "behind" || !raft?.leaderId) return;
     this.#replay = "asking";
@@ -112,8 +110,8 @@ export class EventRecorder {
     if (hasChanged) this.#take({ postgres });
   }
 
-  #replicated(): Pick<ObservedState, "cluster" | "settings"> {
-    return { cluster: this.node.state(CLUSTER), settings: this.node.state(RAFT_TIMING) };
+  #replicated(): Pick<ObservedState, "cluster"> {
+    return { cluster: this.node.state(CLUSTER) };
   }
 
   #take(change: Partial<ObservedState>): void {
@@ -144,7 +142,7 @@ export function eventsBetween(before: ObservedState, after: ObservedState): Even
   return [
     ...nodeEvents(before, after),
     ...before.cluster === after.cluster ? [] : clusterEvents(before.cluster, after.cluster),
-    ...timingAndPostgresEvents(before, after),
+    ...postgresEvents(before, after),
   ];
 }
 
@@ -208,15 +206,7 @@ function* groupEvents(
   });
 }
 
-function* timingAndPostgresEvents(before: ObservedState, { settings, postgres }: ObservedState): Generator<EventDraft> {
-  const { heartbeatIntervalMs: heartbeatMs, electionTimeoutMs: electionMs } = settings;
-  if (before.settings.heartbeatIntervalMs !== heartbeatMs || before.settings.electionTimeoutMs !== electionMs) {
-    yield event(
-      "settings",
-      `All nodes have a heartbeat interval of ${heartbeatMs} ms and an election timeout of ${electionMs} ms`,
-      { heartbeat_interval_ms: heartbeatMs, election_timeout_ms: electionMs },
-    );
-  }
+function* postgresEvents(before: ObservedState, { postgres }: ObservedState): Generator<EventDraft> {
   for (const [id, now] of postgres) {
     if (isSamePostgres(before.postgres.get(id), now)) continue;
     const { role, state, trouble } = now;

@@ -2,6 +2,7 @@ import { present } from "../../base/mod.ts";
 import type { ProbeTotals } from "../../pg/agent/mod.ts";
 import { copyOfName } from "../../pg/cluster/mod.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
+import { ALTERED_SETTINGS } from "../ha/member_settings.ts";
 import type { RouterJson } from "../router/schemas.ts";
 import type { SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
@@ -116,6 +117,8 @@ export interface ServerFacts {
   readonly isArchiveFailing: boolean;
   /** The file that turns `default_transaction_read_only` on; null for none, and on a standby. */
   readonly readOnlyFile: string | null;
+  /** The names in postgresql.auto.conf. */
+  readonly altered: readonly string[];
 }
 
 /** A default of a role or a database with which commits do not wait for a standby's flush. */
@@ -190,7 +193,8 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
     where last_failed_time > coalesce(last_archived_time, '-infinity')) as "isArchiveFailing",
   case when not pg_catalog.pg_is_in_recovery() then (
     select case when setting::boolean then sourcefile end from pg_catalog.pg_file_settings
-    where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile"
+    where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile",
+  array(select name from (${ALTERED_SETTINGS}) as altered) as altered
 from ${CLIENT_ACTIVITY}`;
 
 const LOCK_WAITS = `

@@ -171,10 +171,10 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     / \$ pgraft ctl config set default_transaction_read_only=off$/,
   ],
   [
-    "a primary that ALTER SYSTEM makes read-only",
-    { server: { readOnlyFile: "/data/postgresql.auto.conf" } },
-    "Reads work on node 1, but writes are refused.",
-    /on n1, as root.* \$ pgraft ctl query -m 1 .*alter system reset default_transaction_read_only.*pg_reload_conf/,
+    "a setting that ALTER SYSTEM has made",
+    { server: { altered: ["primary_conninfo", "work_mem"] } },
+    "Writable, but ALTER SYSTEM was used on n1.",
+    /^work_mem may change with the next primary.* \$ pgraft ctl config adopt$/,
   ],
   [
     "a server that an operator has stopped",

@@ -11,7 +11,7 @@
 import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluster/mod.ts";
-import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
+import { endOfLifeWarning, ownedReason, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import { AGENT_IS_SILENT } from "../ha/responses.ts";
@@ -220,17 +220,8 @@ export const RULES: readonly Rule[] = [{
     if (!server || id !== primary?.id) return;
     if (server.readOnlyFile) {
       const text = `Writes fail, because ${server.readOnlyFile} turns default_transaction_read_only on`;
-      const isAltered = server.readOnlyFile.endsWith("/postgresql.auto.conf");
-      yield problem(
-        "read_only",
-        `the primary ${member.name} is read-only`,
-        isAltered ? `${text}. Run this ${asSuperuser(member)}` : text,
-        isAltered
-          ? `${queryOn(member)} 'alter system reset default_transaction_read_only' && ${
-            queryOn(member)
-          } 'select pg_reload_conf()'`
-          : "pgraft ctl config set default_transaction_read_only=off",
-      );
+      const remedy = "pgraft ctl config set default_transaction_read_only=off";
+      yield problem("read_only", `the primary ${member.name} is read-only`, text, remedy);
     }
     if (server.oldestXidAge > MAX_XID_AGE) {
       yield problem(
@@ -545,6 +536,20 @@ export const RULES: readonly Rule[] = [{
   *cluster({ paused, members }): Drafts {
     if (paused) {
       yield problem("paused", "failover is paused", "A primary that is lost is not replaced", "pgraft ctl resume");
+    }
+    const alteredOn = ({ server }: MemberFacts): string[] => server?.altered.filter((name) => !ownedReason(name)) ?? [];
+    const altered = members.filter((one) => alteredOn(one).length > 0);
+    if (altered.length > 0) {
+      yield warning(
+        "alter_system",
+        `ALTER SYSTEM was used on ${altered.map(({ name }) => name).join(" and ")}`,
+        `${
+          [...new Set(altered.flatMap(alteredOn))].join(", ")
+        } may change with the next primary, because ALTER SYSTEM ` +
+          "is for one server. Take that over for the whole cluster, or add --discard to undo it",
+        "pgraft ctl config adopt",
+        altered.map(({ id }) => ["read_only", id]),
+      );
     }
     const pending = new Set(members.flatMap(({ config }) => config?.pending_restart ?? []));
     if (pending.size === 0) return;

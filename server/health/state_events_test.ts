@@ -15,7 +15,6 @@ const BEFORE: ObservedState = {
   raft: { role: "follower", term: 3, leaderId: 1, removedAt: 0, configurationIndex: 1 },
   members: [1, 2, 3].map((id) => ({ id, role: "voter", address: `10.0.0.${id}:7400` })),
   cluster: EMPTY_STATE,
-  settings: { heartbeatIntervalMs: null, electionTimeoutMs: null },
   isDiskFull: false,
   postgres: new Map(),
 };
@@ -179,11 +178,6 @@ const CASES: readonly Case[] = [
     want: [
       "config: Version 1 of the configuration: jit, kv_quota, maximum_lag_on_failover, primary_conninfo, stall_timeout, synchronous_mode",
     ],
-  },
-  {
-    name: "timing of all nodes",
-    to: { settings: { heartbeatIntervalMs: 50, electionTimeoutMs: 500 } },
-    want: ["settings: All nodes have a heartbeat interval of 50 ms and an election timeout of 500 ms"],
   },
   {
     name: "a standby in trouble",

@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { formatHostPort, messageOf, systemClock, waitForChange } from "../../base/mod.ts";
+import type { ClusterSettings } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
   type DriverObserver,
@@ -12,6 +13,7 @@ import {
   type RaftStatus,
 } from "../../raft/mod.ts";
 import type { NodeConfig } from "./config/node_config.ts";
+import { withSharedSettings } from "./config/shared_settings.ts";
 import { browserOrigins } from "./http/access.ts";
 import type { HttpListenerStats } from "./http/connection_table.ts";
 import type { Credentials } from "./http/credentials.ts";
@@ -68,7 +70,6 @@ export interface LocalNodeOptions {
 
 /** What every feature builds on: this node's identity, its Raft server, and its metrics and logs. */
 export class LocalNode {
-  readonly config: NodeConfig;
   readonly version: string;
   readonly credentials: Credentials;
   readonly host: NodeHost;
@@ -101,6 +102,8 @@ export class LocalNode {
   readonly metrics: NodeMetrics;
   /** Null unless OpenTelemetry is on. */
   readonly telemetry: Telemetry | null;
+  readonly #ownConfig: NodeConfig;
+  #inForce: { readonly shared: ClusterSettings["shared"]; readonly config: NodeConfig };
   readonly #partNames: ReadonlyMap<number, string>;
   /** Identifies the data directory. */
   incarnation = 0;
@@ -111,11 +114,13 @@ export class LocalNode {
   isDiskFull = false;
   /** It can be changed for the whole cluster. */
   electionTimeoutMs: number;
+  sharedSettings: () => ClusterSettings["shared"] = () => undefined;
   apiStats: () => HttpListenerStats | null = () => null;
 
   constructor({ config, version, credentials, host, store }: LocalNodeOptions, parts: readonly StatePart[]) {
     const { node: { id, name }, cluster, raft, api, log } = config;
-    this.config = config;
+    this.#ownConfig = config;
+    this.#inForce = { shared: undefined, config };
     this.version = version;
     this.credentials = credentials;
     this.host = host;
@@ -161,6 +166,17 @@ export class LocalNode {
       },
     });
     this.internal = proposerOf(this.raft);
+  }
+
+  /** The node's own settings, and over them those that the cluster has set for all nodes. */
+  get config(): NodeConfig {
+    const shared = this.sharedSettings();
+    if (shared !== this.#inForce.shared) this.#inForce = { shared, config: this.configWith(shared) };
+    return this.#inForce.config;
+  }
+
+  configWith(shared: ClusterSettings["shared"]): NodeConfig {
+    return withSharedSettings(this.#ownConfig, shared ?? {});
   }
 
   /** Whether the node is past bootstrap and join, so that its Raft server can be used. */

@@ -26,7 +26,7 @@ export interface AgentQueries {
 
 export interface ClusterRoutesOptions {
   readonly id: MemberId;
-  readonly settings: NodeConfig["router"];
+  settings(): NodeConfig["router"];
   readonly electionTimeoutMs: number;
   readonly clock: Clock;
   readonly signal: AbortSignal;
@@ -79,7 +79,8 @@ export class ClusterRoutes implements RouteSource {
   }
 
   routes(): Routes {
-    const { id, settings, clock } = this.#node;
+    const { id, clock } = this.#node;
+    const settings = this.#node.settings();
     const [state, seen] = [this.#node.state(), this.#node.observations()];
     if (seen === null) return { table: EMPTY_ROUTING_TABLE, hba: new Map() };
     const stop = isStopPrepared(state, seen) ? plannedStopOf(state, seen)?.id ?? null : null;
@@ -101,7 +102,7 @@ export class ClusterRoutes implements RouteSource {
   }
 
   async #answer(question: LoopQuestion): Promise<string | null> {
-    const { agents, clock, signal, settings } = this.#node;
+    const { agents, clock, signal } = this.#node;
     switch (question.kind) {
       case "verifier":
         return await this.#provenVerifier(question);
@@ -115,7 +116,7 @@ export class ClusterRoutes implements RouteSource {
       case "replay":
         return await pollUntil(() => this.#hasReplayed(question).then((has) => has ? "" : null, () => null), {
           clock,
-          timeoutMs: settings.waitTimeoutMs,
+          timeoutMs: this.#node.settings().waitTimeoutMs,
           everyMs: RETRY_MS,
           signal,
         });

@@ -71,7 +71,8 @@ export interface RouteSource {
 }
 
 export interface RouterOptions {
-  readonly settings: RouterSettings;
+  /** A new object has new values. The ports and the number of threads stay as they were at the start. */
+  settings(): RouterSettings;
   /** The router's certificate and the authority of PostgreSQL's; null without TLS. */
   readonly certificates: RouterCertificates | null;
   /** The servers' client authentication rules. */
@@ -87,6 +88,7 @@ export interface RouterOptions {
 export class Router {
   readonly #options: RouterOptions;
   readonly #settings: LoopSettings;
+  #sentSettings: RouterSettings | null = null;
   readonly #addresses = new Map<string, { address: string | null; askedAtMs: number; isAsking: boolean }>();
   readonly #cancelGate: CancelGate;
   readonly #stopping = new AbortController();
@@ -127,7 +129,8 @@ export class Router {
    * @throws {Error} When it can't listen.
    */
   static async start(options: RouterOptions): Promise<Router> {
-    const { settings, certificates, electionTimeoutMs, clock } = options;
+    const { certificates, electionTimeoutMs, clock } = options;
+    const settings = options.settings();
     const router = new Router(options, {
       ...settings,
       access: options.access,
@@ -154,6 +157,9 @@ export class Router {
   /** Sends the routes to the loops if they have changed. */
   refreshRoutes(): void {
     if (!this.#pool) return;
+    const settings = this.#options.settings();
+    if (settings !== this.#sentSettings) this.#pool.send({ kind: "settings", settings });
+    this.#sentSettings = settings;
     const { table, hba } = this.#options.source.routes();
     this.#table = resolveHosts(table, (host) => this.#addressOf(host));
     const text = JSON.stringify(this.#table);
@@ -180,7 +186,7 @@ export class Router {
 
   /** The router's progress towards a planned stop; null once it has stopped. */
   report(): RouterReport | null {
-    const { quietTimeoutMs, holdTimeoutMs } = this.#settings;
+    const { quietTimeoutMs, holdTimeoutMs } = this.#options.settings();
     const patienceMs = quietTimeoutMs + holdTimeoutMs + STOP_SLACK_MS;
     if (this.#stopping.signal.aborted) return null;
     const parts = [...this.#progress.values()];
@@ -208,6 +214,7 @@ export class Router {
     const ports = this.#ports = await pool.start();
     this.#pool = pool;
     this.#sentTable = "";
+    this.#sentSettings = null;
     LOG.info("The router listens", { readWrite: ports.read_write, readOnly: ports.read_only });
     pool.sendTo(0, { kind: "drain", isDrained: this.#isDrained });
     this.#sendCertificates();

@@ -1,7 +1,7 @@
 import { type Clock, pause, pollUntil, shareResult } from "../../base/mod.ts";
 import { currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
 import type { RouterReport } from "../../pg/policy/mod.ts";
-import { changeConfig, currentClusterConfig } from "../ha/cluster_config.ts";
+import { changeConfig, currentClusterConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { type LocalPostgres, postgresCertificatesOf, routerAccessOf } from "../ha/local_postgres.ts";
 import { Problem } from "../platform/http/problem.ts";
@@ -86,7 +86,7 @@ export class Routing {
     );
     const source = new ClusterRoutes({
       id,
-      settings: config.router,
+      settings: () => this.ha.node.config.router,
       electionTimeoutMs: config.raft.electionTimeoutMs,
       clock,
       signal,
@@ -111,7 +111,7 @@ export class Routing {
     if (config.router.readWrite === null && config.router.readOnly === null) return;
     const { Router } = await import("./router.ts");
     this.router = await Router.start({
-      settings: config.router,
+      settings: () => this.ha.node.config.router,
       certificates: postgresCertificatesOf(config.postgresql),
       access: routerAccessOf(config),
       electionTimeoutMs: config.raft.electionTimeoutMs,
@@ -226,10 +226,8 @@ async function noteCancellingRole(ha: Ha, user: string): Promise<void> {
     if (listed.includes(listedRoleName(user)) || listed.includes("*")) return true;
     const roles = [...listed, listedRoleName(user)].join();
     return await changeConfig(ha, {
+      ...NO_CHANGE,
       parameters: { [CANCELLING_ROLES]: roles.length > MAX_ROLE_LIST_CHARS ? "*" : roles },
-      replaces: false,
-      cluster: {},
-      hba: null,
       author: "a router",
       comment: "The role cancels statements by process ID, so its sessions no longer move",
       expectedVersion: version,

@@ -93,7 +93,7 @@ export async function runStandaloneRouter(
     if (authority !== null && authority !== written) await Deno.writeTextFile(files.ca, written = authority);
     if (router) continue;
     const started = router = await Router.start({
-      settings,
+      settings: () => settings,
       certificates: authority === null ? null : files,
       access,
       electionTimeoutMs,

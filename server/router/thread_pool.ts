@@ -72,7 +72,9 @@ export class ThreadPool {
   }
 
   send(command: ThreadCommand): void {
-    if (["table", "lease", "certificates"].includes(command.kind)) this.#lastCommands.set(command.kind, command);
+    if (["table", "lease", "certificates", "settings"].includes(command.kind)) {
+      this.#lastCommands.set(command.kind, command);
+    }
     for (const thread of this.#threads) thread.send(command);
   }
 

@@ -5,7 +5,6 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { LOG_SETTINGS, RAFT_SETTINGS } from "../platform/config/settings.ts";
 import { BOOLEAN_TYPE, integerType, type SettingType } from "../platform/config/value_types.ts";
 import { logger, type LogLevel } from "../platform/observe/logger.ts";
-import { RAFT_TIMING, validateRaftTiming } from "../platform/state/parts.ts";
 
 /** The delay between a reload and reading PostgreSQL's files, so that a failover's own reloads can finish. */
 const READ_DELAY_MS = 200;
@@ -261,13 +260,30 @@ function show({ value }: Guc, source: GucSource): string {
   return String(found);
 }
 
+function defaultsOf(
+  { raft: { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance }, log }: NodeConfig,
+): LiveSettings {
+  return {
+    heartbeatIntervalMs,
+    electionTimeoutMs,
+    snapshotDistance,
+    logLevel: log.level,
+    batchSize: 4096,
+    healthPeriodMs: 5000,
+    healthVerbose: false,
+    metricsEnabled: true,
+    traceEnabled: false,
+    forwardWrites: false,
+  };
+}
+
 /** A node's `pgraft.*` settings. */
 export class GucService {
   live: Readonly<LiveSettings>;
   readonly #ha: Ha;
   readonly #tasks: TaskQueue;
-  /** The values from pgraft.conf. */
-  readonly #base: LiveSettings;
+  /** The values from pgraft.conf and the cluster's configuration. */
+  #base: LiveSettings;
   /** The users' values last read from PostgreSQL's files; null before the first read. */
   #files: ReadonlyMap<string, string> | null = null;
   /** The defaults last written to PostgreSQL's files. */
@@ -275,22 +291,10 @@ export class GucService {
   readonly #refusals = new Map<Guc, string>();
   #needsReload = false;
 
-  constructor(ha: Ha) {
-    const { raft: { heartbeatIntervalMs, electionTimeoutMs, snapshotDistance }, log } = ha.node.config;
+  constructor(ha: Ha, private readonly changeCluster: (settings: Record<string, string>) => Promise<unknown>) {
     this.#ha = ha;
     this.#tasks = new TaskQueue(ha.node.clock);
-    this.live = this.#base = {
-      heartbeatIntervalMs,
-      electionTimeoutMs,
-      snapshotDistance,
-      logLevel: log.level,
-      batchSize: 4096,
-      healthPeriodMs: 5000,
-      healthVerbose: false,
-      metricsEnabled: true,
-      traceEnabled: false,
-      forwardWrites: false,
-    };
+    this.live = this.#base = defaultsOf(ha.node.config);
   }
 
   /** Writes the defaults that PostgreSQL shows. Call it before PostgreSQL's first start. */
@@ -305,14 +309,12 @@ export class GucService {
     this.#tasks.after(READ_DELAY_MS, this.#readLater);
   }
 
-  /** Called when the Raft timing, the members or the primary have changed. */
+  /** Called when the configuration, the members or the primary have changed. */
   groupChanged(): void {
-    const timing = this.#ha.node.state(RAFT_TIMING);
-    const heartbeatIntervalMs = timing.heartbeatIntervalMs ?? this.#base.heartbeatIntervalMs;
-    const electionTimeoutMs = timing.electionTimeoutMs ?? this.#base.electionTimeoutMs;
-    if (this.#apply({ ...this.live, heartbeatIntervalMs, electionTimeoutMs })) {
-      LOG.info("The Raft timing changed for all nodes", { heartbeatIntervalMs, electionTimeoutMs });
-    }
+    const former = this.#base;
+    const base = this.#base = defaultsOf(this.#ha.node.config);
+    const changed = Object.entries(base).filter(([key, value]) => value !== Reflect.get(former, key));
+    this.#apply({ ...this.live, ...Object.fromEntries(changed) });
     if ([...this.#defaults()].some(([name, text]) => this.#written.get(name) !== text)) {
       this.#tasks.after(WRITE_DELAY_MS, this.#writeLater);
     }
@@ -373,7 +375,7 @@ export class GucService {
     const pending = new Map<Guc, string>();
     for (const guc of GUCS) {
       const name = PREFIX + guc.name;
-      const text = files.get(name) ?? (guc.kind === "live" ? this.#written.get(name) : undefined);
+      const text = files.get(name) ?? (guc.kind === "live" ? this.#defaults().get(name) : undefined);
       const now = show(guc, source);
       if (text === undefined) this.#refusals.delete(guc);
       else if (!("key" in guc)) {
@@ -405,25 +407,15 @@ export class GucService {
   }
 
   /** Returns why the timing is refused, or null. */
-  async #proposeTiming({ heartbeatIntervalMs, electionTimeoutMs }: LiveSettings): Promise<string | null> {
-    const change = { heartbeatIntervalMs, electionTimeoutMs };
-    const why = validateRaftTiming(change);
-    if (why !== null) return why;
-    // In mode off, safety depends on the timing (R30), and nodes would not switch at the same moment.
-    if (this.#ha.state().mode === "off") {
-      return "with synchronous_mode off, failover is safe by these times: choose another mode first";
-    }
-    try {
-      const result = await this.#ha.node.internal.propose(RAFT_TIMING, change);
-      return result.kind === "done" ? null : result.why;
-    } catch (error) {
-      return `the group did not agree to it (${messageOf(error)}); set it to another value and back to try again`;
-    }
+  #proposeTiming({ heartbeatIntervalMs, electionTimeoutMs }: LiveSettings): Promise<string | null> {
+    return this.changeCluster({
+      "raft.heartbeat_interval": `${heartbeatIntervalMs}ms`,
+      "raft.election_timeout": `${electionTimeoutMs}ms`,
+    }).then(() => null, (error) => `${messageOf(error)}; set it to another value and back to try again`);
   }
 
-  /** Puts settings into effect. Returns whether they are new. */
-  #apply(live: LiveSettings): boolean {
-    if (JSON.stringify(live) === JSON.stringify(this.live)) return false;
+  #apply(live: LiveSettings): void {
+    if (JSON.stringify(live) === JSON.stringify(this.live)) return;
     const { node } = this.#ha;
     const { logLevel, heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, batchSize } = this.live = live;
     node.logLevel.configure(logLevel);
@@ -431,7 +423,6 @@ export class GucService {
     if (node.hasJoined) {
       node.raft.tune({ heartbeatIntervalMs, electionTimeoutMs, snapshotDistance, maxAppendEntries: batchSize });
     }
-    return true;
   }
 
   #source(): GucSource {

@@ -1,13 +1,14 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import type { SyncMode } from "../../pg/cluster/mod.ts";
 import { type ManualClock, manualClock } from "../../tests/kits/raft/http/clock_kit.ts";
-import { applyTo, idleNode } from "../../tests/kits/server/node_kit.ts";
+import { idleNode } from "../../tests/kits/server/node_kit.ts";
 import { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { StatePart } from "../platform/state/machine.ts";
-import { RAFT_TIMING, type RaftTimingChange, type RaftTimingResult } from "../platform/state/parts.ts";
 import { GucService } from "./guc_service.ts";
+
+type Texts = Record<string, string>;
 
 interface Bench {
   readonly settings: GucService;
@@ -15,10 +16,10 @@ interface Bench {
   readonly files: Map<string, string>;
   /** What Raft was tuned with. */
   readonly applied: unknown[];
-  readonly proposed: RaftTimingChange[];
+  readonly proposed: Texts[];
   readonly group: { mode: SyncMode; isPrimary: boolean };
   /** Commits a timing for all nodes. */
-  commit(change: RaftTimingChange): RaftTimingResult;
+  commit(change: Texts): void;
   readonly written: Map<string, string>[];
   /** Has the server's files read, as after a reload. */
   reload(): Promise<void>;
@@ -28,25 +29,18 @@ async function bench(): Promise<Bench> {
   const clock = manualClock();
   const files = new Map<string, string>();
   const applied: unknown[] = [];
-  const proposed: RaftTimingChange[] = [];
+  const proposed: Texts[] = [];
   const written: Map<string, string>[] = [];
   const group: Bench["group"] = { mode: "quorum", isPrimary: false };
   const commit: Bench["commit"] = (change) => {
-    const result = applyTo(node.machine, RAFT_TIMING, change);
+    node.sharedSettings = () => change;
     settings.groupChanged();
-    return result;
   };
   const { local: node } = await idleNode();
   Object.assign(node, {
     clock,
     stage: "running",
     raft: { status: () => ({ members: [] }), tune: (options: unknown) => applied.push(options) },
-    internal: {
-      propose: (_part: unknown, change: RaftTimingChange) => {
-        proposed.push(change);
-        return Promise.resolve(commit(change));
-      },
-    },
   });
   const instance = {
     query: () => Promise.resolve([...files].map(([name, setting]) => ({ name: `pgraft.${name}`, setting }))),
@@ -58,11 +52,16 @@ async function bench(): Promise<Bench> {
     state: (part: StatePart) =>
       part !== CLUSTER ? node.machine.get(part) : {
         mode: group.mode,
+        configs: [],
         phase: { kind: "open", epoch: 1 },
         grants: [{ epoch: 1, winner: { id: group.isPrimary ? 1 : 2 } }],
       },
   });
-  const settings: GucService = new GucService(Ha.create(node, { instance } as unknown as LocalPostgres));
+  const settings: GucService = new GucService(Ha.create(node, { instance } as unknown as LocalPostgres), (change) => {
+    if (group.mode === "off") return Promise.reject(new Error("Not in this mode"));
+    proposed.push(change);
+    return Promise.resolve(commit(change));
+  });
   await settings.prepare();
   const reload = async (): Promise<void> => {
     settings.takeReloadRequest();
@@ -125,7 +124,7 @@ Deno.test("timeouts are proposed to the group once, and taken from it", async ()
   one.files.set("election_timeout", "2s");
   await one.reload();
   await one.reload();
-  assertEquals(one.proposed, [{ heartbeatIntervalMs: 200, electionTimeoutMs: 2000 }]);
+  assertEquals(one.proposed, [{ "raft.heartbeat_interval": "200ms", "raft.election_timeout": "2000ms" }]);
   assertEquals(one.settings.live.electionTimeoutMs, 2000);
   assertEquals(viewOf(one, "heartbeat_interval").state, "applied");
   await one.settings.stop();
@@ -141,16 +140,13 @@ Deno.test("timeouts that were in the files before the start are not proposed", a
   await one.settings.stop();
 });
 
-Deno.test("timeouts that are inconsistent, or can't change now, are refused", async () => {
+Deno.test("timeouts that the cluster refuses stay as they are, with its reason", async () => {
   const one = await bench();
   await one.reload();
-  one.files.set("heartbeat_interval", "900");
-  await one.reload();
-  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /at least 3 times/);
   one.group.mode = "off";
   one.files.set("heartbeat_interval", "200");
   await one.reload();
-  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /with synchronous_mode off/);
+  assertMatch(viewOf(one, "heartbeat_interval").reason ?? "", /Not in this mode/);
   assertEquals(one.proposed, []);
   await one.settings.stop();
 });
@@ -159,7 +155,7 @@ Deno.test("what others have set is taken over, shown by the server, and asks for
   const one = await bench();
   await one.reload();
   one.settings.takeReloadRequest();
-  one.commit({ heartbeatIntervalMs: 50, electionTimeoutMs: 500 });
+  one.commit({ "raft.heartbeat_interval": "50ms", "raft.election_timeout": "500ms" });
   one.clock.pass(1000);
   for (let turns = 0; turns < 20; turns++) await Promise.resolve();
   assertEquals(one.settings.live.heartbeatIntervalMs, 50);

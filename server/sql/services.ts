@@ -1,12 +1,12 @@
 import { formatHostPort } from "../../base/mod.ts";
 import { scramKeys } from "../../pg/protocol/mod.ts";
+import { changeConfig, NO_CHANGE } from "../ha/cluster_config.ts";
 import type { Ha } from "../ha/ha.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { Health } from "../health/health.ts";
 import type { WatchHub } from "../kv/watch.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { RAFT_TIMING } from "../platform/state/parts.ts";
 import type { BridgeUser } from "./authentication.ts";
 import { type BridgeListener, type BridgeOptions, startBridge } from "./bridge.ts";
 import type { BridgeContext } from "./context.ts";
@@ -36,7 +36,10 @@ export class SqlServices {
   constructor(health: Health, hub: WatchHub, stopNode: () => void) {
     const ha = this.#ha = health.ha;
     const { node, local } = ha;
-    const settings = this.settings = new GucService(ha);
+    const settings = this.settings = new GucService(
+      ha,
+      (cluster) => changeConfig(ha, { ...NO_CHANGE, cluster, author: "ALTER SYSTEM" }),
+    );
     this.#installer = local && node.config.bridge.createExtension ? new ExtensionInstaller(node, local.instance) : null;
     this.#executor = local && new SqlExecutor(ha, local.instance);
     this.context = {
@@ -77,10 +80,10 @@ export class SqlServices {
   /** Call it after every Raft change. That is each batch of puts, so only services whose state changed are told. */
   groupChanged(): void {
     const { node } = this.#ha;
-    const [timing, cluster, queue] = this.#seen;
-    const isNews = timing !== node.state(RAFT_TIMING) || cluster !== node.state(CLUSTER);
+    const [cluster, queue] = this.#seen;
+    const isNews = cluster !== node.state(CLUSTER);
     if (!isNews && queue === node.state(SQL_QUEUE)) return;
-    this.#seen = [node.state(RAFT_TIMING), node.state(CLUSTER), node.state(SQL_QUEUE)];
+    this.#seen = [node.state(CLUSTER), node.state(SQL_QUEUE)];
     this.#executor?.groupChanged();
     if (!isNews) return;
     this.settings.groupChanged();

@@ -3,7 +3,6 @@ import { CLUSTER } from "../../server/ha/state.ts";
 import { KV, REPLICATED_LOG } from "../../server/kv/state.ts";
 import { Problem } from "../../server/platform/http/problem.ts";
 import type { Route } from "../../server/platform/http/route.ts";
-import { RAFT_TIMING } from "../../server/platform/state/parts.ts";
 import type { BridgeContext } from "../../server/sql/context.ts";
 import { SQL_QUEUE } from "../../server/sql/queue.ts";
 import { idleNode } from "../kits/server/node_kit.ts";
@@ -42,7 +41,7 @@ export async function openMemoryNode(): Promise<MemoryNode> {
         revision: machine.get(KV).revision(),
         log: machine.get(REPLICATED_LOG).log.lastPosition(),
         configuration: raft.status().configuration,
-        settings: machine.get(RAFT_TIMING),
+
         cluster: machine.get(CLUSTER).phase,
         sql: machine.get(SQL_QUEUE),
         level: node.logLevel.current(),

@@ -168,6 +168,7 @@ export const RAFT_SETTINGS = {
   }),
   heartbeatIntervalMs: defineSetting({
     key: "heartbeat_interval",
+    isShared: true,
     type: durationType({ min: 10, max: MINUTE_MS }, "ms"),
     default: "100ms",
     help: "The interval between the leader's heartbeats",
@@ -175,6 +176,7 @@ export const RAFT_SETTINGS = {
   }),
   electionTimeoutMs: defineSetting({
     key: "election_timeout",
+    isShared: true,
     type: durationType({ min: 100, max: 5 * MINUTE_MS }, "ms"),
     default: "1s",
     help: "How long a leader may be silent before another is elected, at least 3 heartbeats",
@@ -182,6 +184,7 @@ export const RAFT_SETTINGS = {
   }),
   snapshotDistance: defineSetting({
     key: "snapshot_distance",
+    isShared: true,
     type: integerType({ min: 100, max: 100_000_000 }),
     default: "10000",
     help: "The fewest entries between two snapshots of the replicated state",
@@ -308,6 +311,7 @@ export const API_SETTINGS = {
   // These two are for tools that were made for Patroni or ramd.
   metricsAliases: defineSetting({
     key: "metrics_aliases",
+    isShared: true,
     type: enumSettingType(["none", "patroni", "ramd", "all"]),
     default: "none",
     help: "Whose metric names /metrics has besides pgraft's",
@@ -375,6 +379,7 @@ export const BRIDGE_SETTINGS = {
 export const LOG_SETTINGS = {
   level: defineSetting({
     key: "level",
+    isShared: true,
     type: enumSettingType(["debug", "info", "warning", "error", "fatal"], {
       "0": "debug",
       "1": "info",

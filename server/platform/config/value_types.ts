@@ -244,6 +244,8 @@ export interface SettingDefinition<T> {
   readonly leadsToSecret?: boolean;
   /** Describes how `load.ts` computes the value if it is unset, or empty although the type has no empty value. */
   readonly derived?: string;
+  /** Whether `ctl config set` can set it for all nodes. Read it from `node.config` at each use. */
+  readonly isShared?: boolean;
   /** One line for the help, without a period. */
   readonly help: string;
   readonly aliases?: readonly SettingAlias[];

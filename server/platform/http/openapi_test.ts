@@ -121,6 +121,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/config", { status: 409 }],
   ["GET /v1/config/history", { status: 200 }],
   ["POST /v1/config", { body: { parameters: {} }, status: 409 }],
+  ["POST /v1/config/adopt", { body: {}, status: 409 }],
   ["POST /v1/config/rollback", { body: { version: 9 }, status: 404 }],
   ["PUT /v1/nodes/:id/tags", { path: "/v1/nodes/1/tags", body: {}, status: 404 }],
   ["PUT /v1/nodes/:id/maintenance", { path: "/v1/nodes/1/maintenance", body: { maintenance: true }, status: 404 }],

@@ -19,7 +19,6 @@ export const EVENT_KINDS = [
   "maintenance",
   "order",
   "config",
-  "settings",
   "postgres",
   "log_level",
   "metrics_reset",

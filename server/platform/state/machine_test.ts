@@ -15,7 +15,7 @@ import { TOKENS } from "../http/tokens.ts";
 import { encodePartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_KEY_REUSED, IDEMPOTENCY_OK, type IdempotencyKey } from "./idempotency.ts";
 import { NodeMachine } from "./machine.ts";
-import { CLUSTER_SECRET, MEMBER_TABLE, type MemberInfo, RAFT_TIMING } from "./parts.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE, type MemberInfo } from "./parts.ts";
 
 const INFO: MemberInfo = { id: 2, name: "node2", api: "10.0.0.2:8008", kind: "witness", version: "1.2.3", protocol: 1 };
 
@@ -95,7 +95,6 @@ function contentOf(machine: NodeMachine): unknown {
     members: [...machine.get(MEMBER_TABLE)],
     cluster: machine.get(CLUSTER),
     terms: [1, 2, 150].map((position) => termAtPosition(terms, position)),
-    settings: machine.get(RAFT_TIMING),
     secret: machine.get(CLUSTER_SECRET),
     sql: machine.get(SQL_QUEUE),
     tokens: [...machine.get(TOKENS)],

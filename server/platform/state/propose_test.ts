@@ -1,4 +1,5 @@
 import { assertEquals, assertRejects } from "@std/assert";
+import { CLUSTER } from "../../ha/state.ts";
 import { encodeKvOperation } from "../../kv/operation.ts";
 import { KV } from "../../kv/state.ts";
 import { STATE_PARTS } from "../../node.ts";
@@ -6,7 +7,6 @@ import { createCallDeadline, NO_CALL_DEADLINE, Problem, shortDigestOf } from "..
 import { encodePartOperation, type PartOperation } from "./envelope.ts";
 import { IDEMPOTENCY_OK } from "./idempotency.ts";
 import { NodeMachine, type StatePart } from "./machine.ts";
-import { RAFT_TIMING } from "./parts.ts";
 import { Proposer } from "./propose.ts";
 
 const ID = "change 1";
@@ -121,7 +121,7 @@ Deno.test("only the first step of a call carries its key, and each attempt takes
 Deno.test("a change that the state refused has changed nothing, and says why", async () => {
   const refused = [
     [KV, Uint8Array.of(255), /no key-value operation/],
-    [RAFT_TIMING, { heartbeatIntervalMs: 2, electionTimeoutMs: 1 }, /must be at least/],
+    [CLUSTER, { type: "configure", after: 0 }, /no database yet/],
   ] as const;
   for (const [part, command, why] of refused) {
     const { machine, propose } = createGroup();

@@ -136,6 +136,7 @@ export type ThreadCommand =
   /** The host names in the table are resolved. */
   | ({ readonly kind: "table" } & Routes)
   | ({ readonly kind: "lease" } & RouteLease)
+  | { readonly kind: "settings"; readonly settings: RouterSettings }
   | { readonly kind: "drain"; readonly isDrained: boolean }
   /** The certificates are new or have changed. */
   | { readonly kind: "certificates"; readonly files: RouterCertificates }

@@ -187,7 +187,7 @@ export class Loop {
   constructor(
     readonly index: number,
     readonly shared: SharedState,
-    readonly settings: LoopSettings,
+    public settings: LoopSettings,
     readonly emit: (event: ThreadEvent) => void,
   ) {
     this.access = new HbaCheck(settings.access);

@@ -14,6 +14,7 @@ import {
   backendKeysOf,
   type LoopStart,
   NO_SESSIONS,
+  type RouterSettings,
   type RouterStats,
   type SessionAnswer,
   sumSessions,
@@ -143,18 +144,8 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
   const emit = (event: ThreadEvent): void => scope.postMessage(event);
   // Relaying client traffic needs no priority over PostgreSQL.
   resetPriority();
-  // Two descriptors for each session, and a reserve for clients in startup.
-  const limit = openFileLimit();
-  const fitting = Math.max(1, Math.floor((shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
-  const maxConnections = Math.min(fitting, settings.maxConnections);
-  const loop = new Loop(index, new SharedState(memory), { ...settings, maxConnections }, emit);
-  if (index === 0 && fitting < settings.maxConnections) {
-    loop.log(
-      "warning",
-      `The router takes ${maxConnections} sessions only, since this process may open ${limit} files: ` +
-        "raise its limit (LimitNOFILE, ulimit -n) or lower max_connections in [router]",
-    );
-  }
+  const loop = new Loop(index, new SharedState(memory), settings, emit);
+  useSettings(loop, settings);
   const { libc, poller, shared } = loop;
   const listeners = new Listeners(loop);
   const readClock = (): void => {
@@ -230,6 +221,8 @@ function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand)
     case "lease":
       loop.setLease(command);
       return retryWaitingSessions(loop);
+    case "settings":
+      return useSettings(loop, command.settings);
     case "drain":
       return listeners.setDrained(command.isDrained);
     case "certificates":
@@ -247,6 +240,25 @@ function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand)
       else answer({ clients: findClients(loop, request.backends) });
     }
   }
+}
+
+function useSettings(loop: Loop, settings: Pick<RouterSettings, "maxConnections">): void {
+  // Two descriptors for each session, and a reserve for clients in startup.
+  const limit = openFileLimit();
+  const fitting = Math.max(1, Math.floor((shareFiles(limit).router - MAX_CLIENTS_IN_STARTUP) / 2));
+  const { threads, maxConnections: former } = loop.settings;
+  loop.settings = {
+    ...loop.settings,
+    ...settings,
+    threads,
+    maxConnections: Math.min(fitting, settings.maxConnections),
+  };
+  if (loop.index !== 0 || fitting >= settings.maxConnections || former === fitting) return;
+  loop.log(
+    "warning",
+    `The router takes ${fitting} sessions only, since this process may open ${limit} files: ` +
+      "raise its limit (LimitNOFILE, ulimit -n) or lower max_connections in [router]",
+  );
 }
 
 function useRoutes(loop: Loop, { table, hba }: Routes): void {

@@ -56,13 +56,10 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
     },
   ],
   [
-    "health says first that clients cannot log in, and that causes no failover",
+    "the last rule can't be removed, and logins that fail otherwise are reported without a failover",
     async ({ cluster, reign: { primary, epoch } }) => {
-      const version = await change(primary, { hba: { clients1: null } });
-      await untilShown(primary, "/v1/cluster", /logins_refused.*there is no pg_hba rule/);
-      await untilShown(primary, "/health", /No client can log in/);
-      okValue(await post(primary, "/v1/config/rollback", { version: version - 1 }));
-      await untilLogins(cluster.nodes, /admitted/);
+      const last = await post(primary, "/v1/config", { hba: { clients1: null } });
+      assertMatch(JSON.stringify(last), /No client could log in/);
 
       // Only a real login finds this: the rules are right, and superusers get in.
       await primary.query("alter database postgres connection limit 0");

@@ -1,8 +1,10 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { present } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
-import type { PgNode } from "../../kits/postgres/mod.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { connectPostgres, type PgNode } from "../../kits/postgres/mod.ts";
+import { routedTo, writersOf } from "../../kits/postgres/router_kit.ts";
 import {
   CLONE_FROM_STANDBY,
   completeMemberTask,
@@ -98,15 +100,10 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
   ],
   [
     "what can change while a server runs counts at once, everywhere",
-    async (blow) => {
-      const { cluster, reign: { primary } } = blow;
-      const version = await set(primary, { work_mem: "7MB" });
-      const { members } = await whenAllHave(primary, version);
-      assertEquals(members.flatMap((one) => one.pending_restart), []);
+    async ({ cluster }) => {
+      assertMatch(await runCtl(cluster, "config set work_mem=7MB"), /^Version \d+ is in force\n[^\n]*\n$/);
       for (const node of cluster.nodes) {
-        await until(async () => await settingOf(node, "work_mem") === "7MB" || null, {
-          what: `node ${node.id} has it`,
-        });
+        assertEquals(await settingOf(node, "work_mem"), "7MB");
         await until(async () => {
           const { client } = node.agent;
           const answer = await client.request("GET", "/v1/restart");
@@ -126,6 +123,13 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
           [{ synchronous_commit: "off" }, /synchronous_mode/],
           [{ work_mem: "many" }, /invalid value for parameter "work_mem"/],
           [{ nosuch: "1" }, /unrecognized configuration parameter "nosuch"/],
+          [{ work_men: "1MB" }, /did you mean work_mem/],
+          [{ session_preload_libraries: "auto_explan" }, /"auto_explan".*did you mean auto_explain/],
+          [{ shared_preload_libraries: "pg_stat_statement" }, /did you mean pg_stat_statements/],
+          [{ shared_preload_libraries: "auto_explain", "auto_explain.log_format": "jsno" }, /invalid value/],
+          [{ local_preload_libraries: "auto_explain" }, /plugins.auto_explain/],
+          [{ max_connections: "4" }, /must be less than "?max_connections/],
+          [{ "router.max_lagg": "1MB" }, /did you mean router.max_lag/],
           [{ "work mem": "1MB" }, /no parameter's name/],
         ] as const
       ) {
@@ -168,7 +172,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       }
       const misplaced = await post(primary, "/v1/config", { parameters: settled });
       assert(misplaced.kind !== "ok");
-      assertMatch(misplaced.detail, /a setting of the cluster/);
+      assertMatch(misplaced.detail, /a setting of pgraft/);
       const both = await post(primary, "/v1/config", {
         parameters: { work_mem: "5MB" },
         cluster: { maximum_lag_on_failover: 4096 },
@@ -193,6 +197,38 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assert(back.kind === "ok", JSON.stringify(back));
       assertEquals((await config(primary)).cluster, former);
       assertEquals((await cluster.explain()).mode, "quorum");
+    },
+  ],
+  [
+    "a setting of pgraft counts on every node without a restart",
+    async ({ cluster }) => {
+      const place = writersOf(cluster.node(2));
+      using _held = await connectPostgres({ place, timeoutMs: 15_000 });
+      await runCtl(cluster, "config set api.metrics_aliases=patroni router.max_connections=1 app.tenant=7");
+      for (const node of cluster.nodes) {
+        assertMatch(await (await node.agent.client.fetchAsStranger("/metrics", {})).text(), /^patroni_/m);
+        assertEquals(await settingOf(node, "app.tenant"), "7");
+      }
+      await assertRejects(() => routedTo(place), Error, "1 sessions already");
+      assertMatch(await runCtl(cluster, "config export"), /^\[router\]\nmax_connections = 1$/m);
+      await runCtl(cluster, "config set --unset api.metrics_aliases --unset router.max_connections --unset app.tenant");
+      await routedTo(place);
+    },
+  ],
+  [
+    "what ALTER SYSTEM has set is noticed, and is taken over for all or replaced by config set",
+    async ({ cluster, reign: { primary } }) => {
+      const standby = present((await cluster.standbys())[0], "a standby");
+      await primary.query("alter system set temp_buffers = '9MB'");
+      await standby.query("alter system set temp_buffers = '10MB'");
+      await standby.query("alter system set geqo_effort = 7");
+      assertMatch((await tryCtl(cluster, "doctor")).out, /ALTER\s+SYSTEM\s+was\s+used[^]*config adopt/);
+      await runCtl(cluster, "config set geqo_effort=6");
+      await runCtl(cluster, "config adopt --yes");
+      for (const node of cluster.nodes) {
+        assertEquals([await settingOf(node, "temp_buffers"), await settingOf(node, "geqo_effort")], ["9MB", "6"]);
+      }
+      assertMatch(await runCtl(cluster, "config adopt"), /has set nothing/);
     },
   ],
   [

@@ -44,6 +44,7 @@ const SERVER: ServerFacts = {
   oldestXidAge: 9,
   isArchiveFailing: false,
   readOnlyFile: null,
+  altered: [],
 };
 
 /** How a cluster differs from a healthy one whose primary is n1. */

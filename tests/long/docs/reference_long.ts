@@ -32,6 +32,7 @@ async function connect({ run, retry }: DocMachine): Promise<void> {
 async function configure({ run, retry }: DocMachine): Promise<void> {
   await run(docBlock("docs/configuration.md#versions"));
   await retry(`test $(${routedSql("show work_mem")}) = 64MB`);
+  await run(docBlock("docs/configuration.md#adopt"));
   await run(docBlock("docs/configuration.md#hba"));
   await run(docBlock("docs/sessions.md#declare"));
   await run(docBlock("docs/security.md#rotate-secret"));

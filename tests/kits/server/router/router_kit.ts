@@ -172,7 +172,8 @@ export function startTestRouter(
     & Partial<Pick<AgentQueries, "syncWaiters">>,
   certificates: RouterOptions["certificates"] = null,
 ): Promise<Router> {
-  const node = { ...cluster, settings: { ...TEST_ROUTER_SETTINGS, ...settings }, clock: systemClock() };
+  const all = { ...TEST_ROUTER_SETTINGS, ...settings };
+  const node = { ...cluster, settings: () => all, clock: systemClock() };
   const source = new ClusterRoutes({
     ...node,
     id: 1,

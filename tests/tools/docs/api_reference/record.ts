@@ -66,6 +66,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["POST", "/v1/config", { parameters: { work_mem: "64MB" }, author: "ann" }],
   ["GET", "/v1/config"],
   ["GET", "/v1/config/history"],
+  ["POST", "/v1/config/adopt", {}],
   ["POST", "/v1/config/rollback", { version: 1 }],
   ["POST", "/v1/users", { name: "shop", verifier }],
   ["POST", "/v1/users/password", { name: "shop", verifier }],

@@ -1,0 +1,162 @@
+import {
+  didYouMean,
+  findNearestWord,
+  listNames,
+  messageOf,
+  pollUntil,
+  present,
+  quoteIdentifier,
+  quoteLiteral,
+} from "../../base/mod.ts";
+import type { AgentReports } from "../../pg/agent/mod.ts";
+import { type NamedHbaRule, newestConfig } from "../../pg/cluster/mod.ts";
+import { type Instance, librariesOf, ownedReason } from "../../pg/instance/mod.ts";
+import type { AgentReport } from "../../pg/policy/mod.ts";
+import { findNearestSetting } from "../platform/config/shared_settings.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
+import type { LocalAgent } from "./local_agent.ts";
+import type { LocalPostgres } from "./local_postgres.ts";
+import type { MemberConfigJson } from "./schemas.ts";
+import { CLUSTER } from "./state.ts";
+
+const CHECK_TIMEOUT_MS = 30_000;
+const IN_FORCE_WAIT_MS = 20_000;
+const POLL_MS = 20;
+const QUERY = { timeoutMs: 5000, connection: "waits" } as const;
+
+/** What `ALTER SYSTEM` has set. pgraft's own lines are in that file too. */
+export const ALTERED_SETTINGS = `
+select distinct on (1) pg_catalog.lower(name) as name, setting from pg_catalog.pg_file_settings
+where sourcefile like '%/postgresql.auto.conf' and name not ilike 'pgraft.%' and name not ilike 'hot_standby_feedback'
+order by 1, seqno desc`;
+
+type Parameters = Readonly<Record<string, string>>;
+
+/** What the cluster's configuration asks of each data member. */
+export class MemberSettings {
+  readonly #node: LocalNode;
+  readonly #local: LocalPostgres | null;
+  readonly #reports: AgentReports;
+  readonly #agent: LocalAgent;
+  readonly #questions;
+
+  constructor(node: LocalNode, local: LocalPostgres | null, reports: AgentReports, agent: LocalAgent) {
+    this.#node = node;
+    this.#local = local;
+    this.#reports = reports;
+    this.#agent = agent;
+    const patient = { timeoutMs: CHECK_TIMEOUT_MS };
+    this.#questions = {
+      check: new Question(node, "check_parameters", (next: Parameters) => this.#check(next), patient),
+      rules: new Question(
+        node,
+        "check_rules",
+        (rules: NamedHbaRule[]) => this.#instance().files.checkRules(rules),
+        patient,
+      ),
+      altered: new Question(node, "altered_settings", (_input: null) => this.#altered(), patient),
+      apply: new Question(node, "await_config", (input: [number, string[]]) => this.#awaitVersion(...input), patient),
+    };
+  }
+
+  /** Each member's reason to refuse the parameters, or null. */
+  checkParameters(next: Parameters): Promise<GatheredAnswers<string | null>> {
+    return this.#askAll(this.#questions.check, next);
+  }
+
+  /** Why PostgreSQL refuses the rules, or null. A witness asks a member that has it. */
+  checkRules(rules: readonly NamedHbaRule[]): Promise<string | null> {
+    const { id } = this.#node;
+    const other = this.#members().find((one) => !this.#reports.isLost(one.id));
+    return this.#questions.rules.ask(this.#local ? id : other?.id ?? id, [...rules]);
+  }
+
+  /** What `ALTER SYSTEM` has set on each member. */
+  altered(): Promise<GatheredAnswers<Parameters>> {
+    return this.#askAll(this.#questions.altered, null);
+  }
+
+  /** Waits until a version is in force. `ALTER SYSTEM` would hide it, so that is undone for the named parameters. */
+  awaitVersion(version: number, names: readonly string[]): Promise<GatheredAnswers<MemberConfigJson>> {
+    return this.#askAll(this.#questions.apply, [version, [...names]]);
+  }
+
+  #members(): { id: number; name: string }[] {
+    return [...this.#node.state(CLUSTER).members.keys()].map((id) => ({ id, name: this.#node.nameOf(id) }));
+  }
+
+  #askAll<I, O>(question: Question<I, O>, input: I): Promise<GatheredAnswers<O>> {
+    return question.askEach(this.#members(), input, (id) => id !== this.#node.id && this.#reports.isLost(id));
+  }
+
+  #instance(): Instance {
+    return present(this.#local, "a member with PostgreSQL").instance;
+  }
+
+  async #check(next: Parameters): Promise<string | null> {
+    const { files } = this.#instance();
+    const current = newestConfig(this.#node.state(CLUSTER))?.parameters ?? {};
+    const why = await files.checkParameters(new Map(Object.entries(next)));
+    // What is wrong already must not block every other change.
+    if (why !== null && why !== await files.checkParameters(new Map(Object.entries(current)))) {
+      return why + didYouMean(await this.#findMeant(why).catch(() => null));
+    }
+    const known = librariesOf(current).session;
+    for (const library of librariesOf(next).session.filter((one) => !known.includes(one))) {
+      // A library may refuse to be loaded after the server's start.
+      const session = await this.#instance().open(QUERY);
+      const refusal = await session.run(`load ${quoteLiteral(library)}`, [], QUERY.timeoutMs).then(
+        () => null,
+        messageOf,
+      );
+      await session.end();
+      if (refusal !== null) return refusal;
+    }
+    return null;
+  }
+
+  /** The nearest right name for the parameter or library in one of PostgreSQL's errors. */
+  async #findMeant(why: string): Promise<string | null> {
+    const names = async (sql: string): Promise<string[]> =>
+      (await this.#instance().query<{ name: string }>(sql, [], QUERY)).map(({ name }) => name);
+    const [, parameter] = /configuration parameter (?:name )?"([^"]+)"/.exec(why) ?? [];
+    if (parameter) return findNearestSetting(parameter, await names("select name from pg_catalog.pg_settings"));
+    const [, library] = /could not access file "([^"]+)"/.exec(why) ?? [];
+    if (!library) return null;
+    const [directory = ""] = await names("select setting as name from pg_catalog.pg_config where name = 'PKGLIBDIR'");
+    return findNearestWord(library, (await listNames(directory)).flatMap((one) => /^.*(?=\.so$)/.exec(one) ?? []));
+  }
+
+  async #altered(): Promise<Parameters> {
+    const rows = await this.#instance().query<{ name: string; setting: string }>(ALTERED_SETTINGS, [], QUERY);
+    return Object.fromEntries(rows.flatMap(({ name, setting }) => ownedReason(name) ? [] : [[name, setting]]));
+  }
+
+  async #awaitVersion(version: number, names: readonly string[]): Promise<MemberConfigJson> {
+    const { id, clock, signal } = this.#node;
+    const report = await pollUntil(() => {
+      const seen = this.#reports.report(id);
+      if (!seen || seen.role === "none") throw new Error("PostgreSQL does not run there");
+      const hasRules = Math.max(seen.hbaVersion ?? 0, seen.hbaRefusedVersion ?? 0) >= version;
+      return seen.config.version >= version && !seen.config.isStale && hasRules ? seen : null;
+    }, { clock, signal, everyMs: POLL_MS, timeoutMs: IN_FORCE_WAIT_MS });
+    if (report === null) {
+      throw new Error(`It has not applied it in ${IN_FORCE_WAIT_MS / 1000} s; see pgraft ctl status`);
+    }
+    const altered = names.length === 0 ? {} : await this.#altered();
+    const hiding = names.filter((name) => Object.hasOwn(altered, name));
+    if (hiding.length === 0) return memberConfigToJson(report.config);
+    const instance = this.#instance();
+    for (const name of hiding) await instance.query(`alter system reset ${quoteIdentifier(name)}`, [], QUERY);
+    await instance.reload({ of: "settings" });
+    this.#agent.settingsChanged();
+    return memberConfigToJson({ version, ...await instance.status.viewConfiguration(QUERY) });
+  }
+}
+
+/** The configuration version that a member has applied, and its pending parameters. */
+export function memberConfigToJson(config: AgentReport["config"] | undefined): MemberConfigJson {
+  const { version = 0, pendingRestart = [], pendingPrimary = [], fault = null } = config ?? {};
+  return { version, pending_restart: pendingRestart, pending_primary: pendingPrimary, fault };
+}

@@ -1,0 +1,83 @@
+/**
+ * The settings of pgraft that the cluster's configuration can set for all nodes. There they win over the nodes' files.
+ *
+ * @module
+ */
+import { didYouMean, editDistance, findNearestWord } from "../../../base/mod.ts";
+import { SHARED_BACKUP_SETTINGS } from "./backup_setup.ts";
+import type { NodeConfig } from "./node_config.ts";
+import { KNOWN_SETTINGS, type KnownSetting, lookUpSettingName } from "./setting_names.ts";
+import { CLUSTER_SETTING_NAMES, CONFIG_SECTIONS } from "./settings.ts";
+
+export const SHARED_SETTINGS: ReadonlyMap<string, KnownSetting> = new Map(
+  KNOWN_SETTINGS.filter(({ row }) => row.isShared).map((one) => [one.name, one]),
+);
+
+/** What the routers read from PostgreSQL's parameters. */
+const ROUTER_PARAMETERS = [
+  "cancelling_roles",
+  "move_sessions",
+  "read_after",
+  "session_settings",
+  "session_settings_complete",
+  "stateless",
+  "unlogged_caches",
+].map((key) => `pgraft.${key}`);
+
+/** All names of pgraft that `ctl config set` takes. */
+export const SETTABLE_NAMES: readonly string[] = [
+  ...CLUSTER_SETTING_NAMES,
+  ...SHARED_SETTINGS.keys(),
+  ...SHARED_BACKUP_SETTINGS.map(({ name }) => name),
+  ...ROUTER_PARAMETERS,
+];
+
+/** Whether a name is one of pgraft's settings in the cluster's configuration. */
+export function isClusterSetting(name: string): boolean {
+  return CLUSTER_SETTING_NAMES.includes(name) || SHARED_SETTINGS.has(name);
+}
+
+/** A node's configuration with the cluster's settings, which are texts by name. */
+export function withSharedSettings(own: NodeConfig, texts: Readonly<Record<string, string>>): NodeConfig {
+  let config = own;
+  for (const { name, section, property, row } of SHARED_SETTINGS.values()) {
+    const text = texts[name];
+    const parsed = text === undefined ? null : row.type.parse(text);
+    if (parsed?.ok) config = { ...config, [section]: { ...config[section], [property]: parsed.value } };
+  }
+  return config;
+}
+
+/**
+ * Says why a name with a dot is not for PostgreSQL, which would take any and do nothing with it. Null for a custom
+ * setting such as `app.tenant`.
+ */
+export function whyNoParameter(name: string): string | null {
+  const [, section = "", key = ""] = /^([^.]+)\.(.+)$/.exec(name) ?? [];
+  if (section === "" || ROUTER_PARAMETERS.includes(name)) return null;
+  if (section !== "pgraft" && !Object.hasOwn(CONFIG_SECTIONS, section)) {
+    const meant = SETTABLE_NAMES.find((one) => one.endsWith(`.${key}`) && editDistance(one, name) <= 1);
+    return meant ? `${name} would do nothing${didYouMean(meant)}` : null;
+  }
+  const target = lookUpSettingName(name, name);
+  if (target?.kind === "inert") return `${name} has no meaning here: ${target.reason}`;
+  if (target?.kind === "free") {
+    return `Write ${target.section.name.endsWith("hba") ? "hba." : ""}${target.key} instead of ${name}`;
+  }
+  if (!target) return `${name} is no setting of pgraft${didYouMean(findNearestSetting(name))}`;
+  const { setting } = target;
+  if (SHARED_BACKUP_SETTINGS.includes(setting)) return `${name} is set by pgraft ctl backup setup`;
+  const meant = SETTABLE_NAMES.find((one) => [one, `cluster.${one}`].includes(setting.name));
+  return meant
+    ? `Write ${meant} instead of ${name}`
+    : `${name} is each node's own: set ${setting.row.key} in [${setting.section}] of its file, and restart pgraft there`;
+}
+
+/** The nearest of the settable names and of `others`. A name's section may be missing or wrong. */
+export function findNearestSetting(name: string, others: readonly string[] = []): string | null {
+  const keyOf = (one: string): string => one.slice(one.indexOf(".") + 1);
+  const all = [...others, ...SETTABLE_NAMES];
+  const key = findNearestWord(keyOf(name), all.map(keyOf));
+  const fitting = all.filter((one) => keyOf(one) === key);
+  return findNearestWord(name, fitting) ?? fitting[0] ?? null;
+}
