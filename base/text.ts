@@ -78,3 +78,11 @@ export function clipIdentifier(name: string, suffix = ""): string {
   const { read } = new TextEncoder().encodeInto(name, new Uint8Array(MAX_IDENTIFIER_BYTES - suffix.length));
   return name.slice(0, read) + suffix;
 }
+
+/** Says whom commits wait for, if `required` of the standbys must confirm them. */
+export function describeQuorum(required: number, standbys: readonly string[]): string {
+  if (required === 0) return "no standby";
+  if (standbys.length === 0) return "the first standby";
+  if (required >= standbys.length) return standbys.join(" and ");
+  return required === 1 ? standbys.join(" or ") : `any ${required} of ${standbys.join(", ")}`;
+}

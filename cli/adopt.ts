@@ -38,7 +38,7 @@ const OPTIONS = {
 
 const PROMISE =
   "pgraft's promise that no acknowledged commit is lost begins at the first barrier, unless synchronous_mode is off.";
-const ADOPTED = `pgraft runs the cluster: see pgraft ctl list. Patroni is disabled and must stay so.\n${PROMISE}`;
+const ADOPTED = `pgraft runs the cluster: see pgraft ctl status. Patroni is disabled and must stay so.\n${PROMISE}`;
 
 /** Returns what to print at the end. */
 async function adopt(
@@ -113,6 +113,7 @@ export const ADOPT_COMMAND: CliCommand = defineCommand({
 
 export const ADOPT_STEP_COMMAND: CliCommand = defineCommand({
   path: "adopt-step",
+  hidden: true,
   summary: "Do one step on this member; pgraft adopt runs this",
   examples: { "pgraft adopt-step": "Read a step from standard input, and print its result" },
   run: async (_call, { io }) => {

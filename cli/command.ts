@@ -30,11 +30,26 @@ export type Values<Table> = {
   readonly [K in keyof Table]: Table[K] extends { read(...given: never): infer T } ? T : never;
 };
 
+/** The headings of `pgraft ctl --help`, which must fit one screen. */
+export const EVERYDAY_HEADINGS = ["See how it is", "Use the database", "Change settings", "Operate"] as const;
+/** The headings of `pgraft ctl help all`. */
+export const HEADINGS = [
+  ...EVERYDAY_HEADINGS,
+  "Look closer",
+  "Failover",
+  "Administer",
+  "Access",
+  "Building blocks",
+] as const;
+
 /** A row of the table of commands. Without `run` it is a group, whose options apply to all commands below it. */
 export interface CliCommand<O = OptionTable, A = ArgumentTable> {
   /** The words after `pgraft`; none for the whole program. */
   readonly path: string;
+  /** Other paths that work too. Help and completions do not offer them. */
   readonly aliases?: readonly string[];
+  /** Where the help lists it. Each command directly below `ctl` needs one, unless it is hidden. */
+  readonly heading?: typeof HEADINGS[number];
   /** One line, without a period. */
   readonly summary: string;
   /** Paragraphs, or preformatted lines. */
@@ -45,8 +60,10 @@ export interface CliCommand<O = OptionTable, A = ArgumentTable> {
   readonly args?: A;
   /** If set, all flags except the command's `options` count as arguments. */
   readonly settingFlags?: SettingFlags;
-  /** Leaves a group that holds only aliases out of the help. */
+  /** Leaves an internal command, or a group of aliases, out of help and completions. */
   readonly hidden?: boolean;
+  /** Hides a command that is there for another tool's sake, and names the line that does its job. */
+  readonly instead?: string;
   /** The exit code of every failure, also of a wrong line, for a caller that takes the usual codes for an answer. */
   readonly failureCode?: number;
   run?(input: { readonly options: Values<O>; readonly args: Values<A> }, context: CliContext): Outcome;
@@ -104,6 +121,11 @@ export class CommandNode {
   /** Lists this subtree in pre-order. */
   list(): CommandNode[] {
     return [this, ...this.children.values().flatMap((child) => child.list())];
+  }
+
+  /** The subcommands that help and completions offer. */
+  offered(): [word: string, CommandNode][] {
+    return [...this.children].filter(([, { row }]) => !row.hidden && !row.instead);
   }
 
   /** The options that the group above does not have. */

@@ -19,8 +19,8 @@ import { MAINTENANCE_COMMANDS, MEMBER_TASK_COMMANDS } from "./ctl/member_tasks.t
 import {
   JOIN_TOKEN_COMMAND,
   LEADERSHIP_COMMANDS,
-  MEMBER_LIST_COMMANDS,
   NODES_COMMANDS,
+  REPLICATION_COMMANDS,
   SECRET_COMMANDS,
 } from "./ctl/nodes.ts";
 import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND, UPGRADE_CHECK_COMMAND } from "./ctl/restart.ts";
@@ -28,7 +28,7 @@ import { ROUTER_COMMANDS } from "./ctl/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
 import { EXTENSION_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
-import { STATUS_COMMAND } from "./ctl/status.ts";
+import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
 import { TOP_COMMAND } from "./ctl/top.ts";
 import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
@@ -45,7 +45,6 @@ const PROGRAM: CliCommand = {
     "pgraft demo": "See a failover on this machine, with nothing installed",
     "pgraft serve --config /etc/pgraft/pgraft.conf": "Run a node",
     "pgraft ctl status": "See the cluster",
-    "pgraft ctl kv put greeting hello": "Store a value in the replicated store",
   },
 };
 
@@ -64,13 +63,12 @@ const COMMANDS: readonly CliCommand[] = [
   STAND_COMMAND,
   {
     path: "ctl",
-    summary: "See and change a running cluster, over the HTTP API of any of its nodes",
+    summary: "See and change a running cluster, from any of its nodes",
     about: [
       "Data goes to standard output, messages to standard error. While there is no leader, a call " +
       "is retried until --timeout. Retries use one idempotency key, so a change is applied once.",
       "A command that interrupts service or destroys data asks first, and knows --dry-run. " +
       "Without a terminal it needs --yes or --force; only nodes remove has a --force of its own.",
-      "If you know patronictl: leave the cluster's name out. Its leader is the primary here.",
       [
         "Exit codes:",
         "  0    Success",
@@ -91,8 +89,10 @@ const COMMANDS: readonly CliCommand[] = [
     options: CTL_OPTIONS,
   },
   STATUS_COMMAND,
-  ...MEMBER_LIST_COMMANDS,
+  LIST_COMMAND,
+  ...REPLICATION_COMMANDS,
   SLOTS_COMMAND,
+  aliasGroup("bootstrap"),
   ...LOOKUP_COMMANDS,
   ...NODES_COMMANDS,
   JOIN_TOKEN_COMMAND,
@@ -111,7 +111,6 @@ const COMMANDS: readonly CliCommand[] = [
   ...BACKUP_COMMANDS,
   ...BACKUP_SETUP_COMMANDS,
   ...PREVIEW_COMMANDS,
-  CHANGE_COMMAND,
   ...FAILOVER_SETTING_COMMANDS,
   ...CONFIG_COMMANDS,
   ...HBA_COMMANDS,
@@ -128,25 +127,23 @@ const COMMANDS: readonly CliCommand[] = [
   ...KV_COMMANDS,
   WATCH_KEYS_COMMAND,
   WATCH_COMMAND,
-  ...LOG_COMMANDS,
   ...LEADERSHIP_COMMANDS,
+  ...LOG_COMMANDS,
+  CHANGE_COMMAND,
   ...PROCESS_COMMANDS,
   ...EXTENSION_COMMANDS,
-  aliasGroup("show", "nodes", "nodes list"),
-  aliasGroup("cluster", "status", "status"),
-  aliasGroup("replica", "rebuild 3", "reinit 3"),
-  aliasGroup("set", "replication-mode quorum", "mode quorum"),
+  ...["show", "cluster", "replica", "set"].map(aliasGroup),
   PREPARE_CONTAINER_COMMAND,
   ADOPT_STEP_COMMAND,
   ...GENERAL_COMMANDS,
 ];
 
-function aliasGroup(name: string, example: string, ours: string): CliCommand {
+function aliasGroup(name: string): CliCommand {
   return {
     path: `ctl ${name}`,
-    summary: "ramctrl's names of commands",
+    summary: "These are ramctrl's words: pgraft ctl help ramctrl lists them",
     hidden: true,
-    examples: { [`pgraft ctl ${name} ${example}`]: `The same as pgraft ctl ${ours}` },
+    examples: { "pgraft ctl help ramctrl": "See all of them" },
   };
 }
 

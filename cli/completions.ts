@@ -30,10 +30,10 @@ function placeOf({ row }: CommandNode): string {
   return row.path && `/${row.path.replaceAll(" ", "/")}`;
 }
 
-function candidatesAt({ row, aliases, children, args, options, parent }: CommandNode): Candidate[] {
+function candidatesAt(node: CommandNode): Candidate[] {
+  const { row, args, options, parent } = node;
   return [
-    // A hidden group has only aliases, so offer those.
-    ...[...row.hidden ? aliases : children].map(([word, { row }]): Candidate => [word, row.summary]),
+    ...node.offered().map(([word, { row }]): Candidate => [word, row.summary]),
     ...args.flatMap(({ type: { offer = [] }, help }) =>
       typeof offer === "string" ? [] : offer.map((word): Candidate => [word, help])
     ),

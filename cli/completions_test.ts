@@ -48,10 +48,11 @@ printf '%s\\n' "\${COMPREPLY[@]}"`;
 
 const cases: Array<[string, string[], string[]]> = [
   ["a command", ["pgraft", "se"], ["serve"]],
-  ["a command below", ["pgraft", "ctl", "tr"], ["transfer"]],
-  ["past an option's value", ["pgraft", "ctl", "--api", "kv", "tr"], ["transfer"]],
+  ["a command below", ["pgraft", "ctl", "raft", "tr"], ["transfer"]],
+  ["past an option's value", ["pgraft", "ctl", "--api", "kv", "sw"], ["switchover"]],
   ["below another name", ["pgraft", "ctl", "node", "pro"], ["promote"]],
-  ["other names", ["pgraft", "ctl", "show", "no"], ["nodes"]],
+  ["native names only", ["pgraft", "ctl", "d"], ["dsn", "doctor", "drill", "database"]],
+  ["no internal command", ["pgraft", "ad"], ["adopt"]],
   ["an option", ["pgraft", "ctl", "kv", "put", "k", "--if"], ["--if-revision"]],
   ["the words of an option", ["pgraft", "ctl", "nodes", "add", "--role", "w"], ["witness"]],
   ["the words that the same option has elsewhere", ["pgraft", "ctl", "dsn", "--role", "p"], ["primary"]],
@@ -67,7 +68,7 @@ for (const [name, words, want] of cases) {
     name: `the bash script completes ${name}`,
     ignore: !hasBash,
     fn: async () => {
-      assertEquals(await completeInBash(words), want);
+      assertEquals((await completeInBash(words)).sort(), want.toSorted());
     },
   });
 }

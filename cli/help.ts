@@ -1,4 +1,4 @@
-import { didYouMean, findNearestWord } from "../base/mod.ts";
+import { present } from "../base/mod.ts";
 import manifest from "../deno.json" with { type: "json" };
 import {
   choiceType,
@@ -6,20 +6,38 @@ import {
   type CliContext,
   type CommandNode,
   defineCommand,
+  EVERYDAY_HEADINGS,
+  HEADINGS,
   longOptionName,
   type OptionSpec,
   type Outcome,
-  quoteInput,
   requiredArgument,
   restArguments,
 } from "./command.ts";
 import { completionScript, SHELLS } from "./completions.ts";
-import { compact, createPaint, EXIT, type Paint, wrapText } from "./io.ts";
+import { compact, createPaint, escapeLine, EXIT, formatLines, type Paint, wrapText } from "./io.ts";
+import { parseCommandLine } from "./parse.ts";
 
 /** The maximum line length of help text. */
 export const HELP_WIDTH = 100;
 /** The column at which descriptions start. */
 const TERM_WIDTH = 30;
+
+/** The help of ctl fits a small terminal. */
+const SCREEN_WIDTH = 80;
+const WORD_WIDTH = 15;
+
+/** The commands of other tools. All of them work after `pgraft ctl`. */
+export const OTHER_TOOLS: ReadonlyMap<string, string> = new Map([
+  [
+    "ramctrl",
+    "status,health,leader,watch,logs,metrics,version,start,stop,restart,promote,demote,switchover,failover,failover status,failover history,add-node,remove-node,list-nodes,enable-maintenance,disable-maintenance,replication-status,show cluster,show status,show nodes,show replication,show config,show logs,node add,node remove,node list,node status,node maintenance-on,node maintenance-off,replication status,replication set-mode,replication set-lag,replication slots,replica add,replica remove,replica list,replica status,replica rebuild,backup create,backup restore,backup list,backup delete,bootstrap init,bootstrap run,bootstrap validate,cluster create,cluster status,cluster failover,set replication-mode,set lag-threshold",
+  ],
+  [
+    "patronictl",
+    "list,topology,history,show-config,edit-config,switchover,failover,restart,reload,reinit,flush,pause,resume,remove,dsn,query,version",
+  ],
+]);
 
 export const VERSION: string = manifest.version;
 
@@ -27,16 +45,14 @@ function fullName({ path }: CliCommand): string {
   return `pgraft ${path}`.trim();
 }
 
-function wrapLines(text: string): string[] {
-  return text.split("\n").flatMap((line) => wrapText(line, HELP_WIDTH));
+function wrapLines(text: string, width = HELP_WIDTH): string[] {
+  return text.split("\n").flatMap((line) => wrapText(line, width));
 }
 
-function termLines(term: string, help: string): string[] {
+function termLines(term: string, help: string, column = TERM_WIDTH, width = HELP_WIDTH): string[] {
   const left = `  ${term}`;
-  const [first = "", ...others] = wrapLines(" ".repeat(TERM_WIDTH) + help);
-  return left.length + 2 > TERM_WIDTH
-    ? [left, first, ...others]
-    : [left.padEnd(TERM_WIDTH) + first.trimStart(), ...others];
+  const [first = "", ...others] = wrapLines(help.replaceAll(/^/gm, " ".repeat(column)), width);
+  return left.length + 2 > column ? [left, first, ...others] : [left.padEnd(column) + first.trimStart(), ...others];
 }
 
 function section(title: string, lines: readonly string[], paint: Paint): string[] {
@@ -61,12 +77,16 @@ function usageSection({ row, args }: CommandNode, paint: Paint): string[] {
   return section("Usage", [`  ${fullName(row)} ${row.run ? "" : "COMMAND "}[options]${words.join("")}`], paint);
 }
 
-/** Lists the aliases of a hidden group, or else the subcommands. */
-function commandSection({ row, aliases, children }: CommandNode, paint: Paint): string[] {
-  const lines = row.hidden
-    ? [...aliases].flatMap(([word, { row }]) => termLines(word, `The same as ${fullName(row)}`))
-    : [...children].flatMap(([word, { row }]) => row.hidden ? [] : termLines(word, row.summary));
-  return section("Commands", lines, paint);
+/** Lists commands under their headings. `isAll` adds those that are not for every day, and the subcommands. */
+function commandSections(node: CommandNode, paint: Paint, isAll: boolean): string[] {
+  const groups = Map.groupBy(node.offered(), ([, { row }]): string => row.heading ?? "Commands");
+  return [...isAll ? HEADINGS : EVERYDAY_HEADINGS, "Commands"].flatMap((heading) => {
+    const lines = groups.get(heading)?.flatMap(([word, child]) => {
+      const below = isAll ? child.offered().map(([name]) => name).join(", ") : "";
+      return termLines(word, child.row.summary + (below && `\n(${below})`), WORD_WIDTH, SCREEN_WIDTH);
+    });
+    return section(heading, lines ?? [], paint);
+  });
 }
 
 /** Formats the help of a command or group, examples first. */
@@ -81,10 +101,12 @@ export function fullHelp(node: CommandNode, color: boolean): string {
     "",
     ...section("Examples", examples, paint),
     ...usageSection(node, paint),
-    ...[...row.about ?? [], ...otherNames ? [`Other names: ${otherNames}`] : []].flatMap((text) =>
-      wrapLines(`${text}\n`)
-    ),
-    ...commandSection(node, paint),
+    ...compact([
+      ...row.about ?? [],
+      otherNames && `Other names: ${otherNames}`,
+      row.instead && `The usual way: pgraft ${row.instead}`,
+    ]).flatMap((text) => wrapLines(`${text}\n`)),
+    ...commandSections(node, paint, true),
     ...section("Arguments", node.args.flatMap(({ type, help }) => termLines(type.placeholder, help)), paint),
     ...section("Options", [
       ...node.ownOptions().flatMap(optionLines),
@@ -104,9 +126,20 @@ export function shortHelp(node: CommandNode, color: boolean): string {
     ...wrapLines(node.row.summary),
     "",
     ...usageSection(node, paint),
-    ...commandSection(node, paint),
-    `More: ${fullName(node.row)} --help\n`,
+    ...commandSections(node, paint, false),
+    isCtl(node)
+      ? "More: pgraft ctl help COMMAND\n      pgraft ctl help all          All commands, options and exit codes\n      pgraft ctl help patronictl   Its words work here, and so do ramctrl's\n"
+      : `More: ${fullName(node.row)} --help\n`,
   ].join("\n");
+}
+
+function isCtl({ row }: CommandNode): boolean {
+  return row.path === "ctl";
+}
+
+/** What `--help` prints. */
+export function helpOf(node: CommandNode, color: boolean): string {
+  return (isCtl(node) ? shortHelp : fullHelp)(node, color);
 }
 
 export function usageError(node: CommandNode, message: string): string {
@@ -118,12 +151,28 @@ export function versionText(): string {
   return `pgraft ${VERSION} (deno ${Deno.version.deno}, ${os} ${arch})\n`;
 }
 
+function otherToolHelp(ctl: CommandNode, tool: string, commands: string): string {
+  const lines = commands.split(",").flatMap((words) => {
+    const { row } = present(ctl.find(...words.split(" ")), words);
+    return termLines(words, `pgraft ${row.instead ?? row.path}`);
+  });
+  return formatLines(
+    `The commands of ${tool} work after pgraft ctl. Leave the cluster's name out.`,
+    "These are pgraft's own names for them:",
+    "",
+    ...lines,
+  );
+}
+
 async function printHelp(words: readonly string[], { io, root }: CliContext): Outcome {
-  const node = root.find(...words) ?? root.find("ctl", ...words);
-  if (node) return await io.out(fullHelp(node, io.color));
-  const path = words.join(" ");
-  const meant = findNearestWord(path, root.list().map(({ row }) => row.path));
-  await io.err(usageError(root, `There is no command ${quoteInput(path)}${didYouMean(meant)}`));
+  const ctl = present(root.find("ctl"), "ctl");
+  const topic = words.join(" ").replace(/^ctl /, "");
+  const commands = OTHER_TOOLS.get(topic);
+  if (commands) return await io.out(otherToolHelp(ctl, topic, commands));
+  if (topic === "all") return await io.out(fullHelp(ctl, io.color));
+  const parsed = parseCommandLine(root.find(words[0] ?? "ctl") ? root : ctl, [...words, "--help"], {});
+  if (parsed.kind !== "wrong") return await io.out(helpOf(parsed.node, io.color));
+  await io.err(usageError(parsed.node, escapeLine(parsed.message)));
   return EXIT.usage;
 }
 
@@ -151,7 +200,8 @@ export const GENERAL_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "ctl help",
-    summary: "Print the help of a command",
+    heading: "Look closer",
+    summary: "Print the help of a command, or of a topic: all, patronictl, ramctrl",
     examples: { "pgraft ctl help restart": "The same as pgraft ctl restart --help" },
     args: { words: restArguments("COMMAND", "The words after ctl") },
     run: ({ args }, context) => printHelp(["ctl", ...args.words], context),

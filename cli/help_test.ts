@@ -1,5 +1,8 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
+import { globSync } from "node:fs";
 import { runMain } from "../tests/kits/cli/cli_kit.ts";
+import { findUnknownUsage } from "../tests/kits/cli/usage_kit.ts";
+import { REPOSITORY_ROOT } from "../tests/kits/repository.ts";
 import { longOptionName } from "./command.ts";
 import { buildCommandTree } from "./commands.ts";
 import { fullHelp, HELP_WIDTH, shortHelp } from "./help.ts";
@@ -52,11 +55,11 @@ Deno.test("help suggests the nearest command for an unknown one", async () => {
   const { code, out, err } = await runMain(["help", "ctl", "kv", "putt"]);
 
   assertEquals([code, out], [2, ""]);
-  assertStringIncludes(err, "did you mean ctl kv put");
+  assertStringIncludes(err, "did you mean put");
 });
 
-Deno.test("ctl --help tells the exit codes", async () => {
-  const { out } = await runMain(["ctl", "--help"]);
+Deno.test("ctl help all tells the exit codes", async () => {
+  const { out } = await runMain(["ctl", "help", "all"]);
 
   assertStringIncludes(out, "3    There is no leader or no quorum");
 });
@@ -69,11 +72,51 @@ Deno.test("a group without a command prints short help", async () => {
   assertStringIncludes(out, "More: pgraft ctl nodes --help");
 });
 
-Deno.test("a group of aliases lists what they stand for", () => {
-  const node = ROOT.find("ctl", "show");
-  const text = node === undefined ? "" : shortHelp(node, false);
+Deno.test("each command of ctl has a heading, and ctl help all lists it", async () => {
+  const { out } = await runMain(["ctl", "help", "all"]);
+  for (const [word, { row }] of ROOT.find("ctl")?.offered() ?? []) {
+    assert(row.heading, `Give ${row.path} a heading; HEADINGS has the choice`);
+    assertMatch(out, new RegExp(`^  ${word}\\b`, "m"));
+  }
+  assertEquals(ROOT.list().filter(({ row }) => row.heading && !/^ctl \S+$/.test(row.path)), []);
+});
 
-  assertStringIncludes(text, "The same as pgraft ctl nodes list");
+Deno.test("ctl, ctl --help and ctl help show the everyday commands on one screen", async () => {
+  const { out } = await runMain(["ctl"]);
+  const lines = out.trimEnd().split("\n");
+
+  assert(lines.length <= 40 && lines.every((line) => line.length <= 80), out);
+  assert(lines.filter((line) => /^ {2}[a-z-]+ {2}/.test(line)).length <= 17, out);
+  assertMatch(out, /See how it is:\n {2}status /);
+  for (const word of ["--help", "help"]) assertEquals((await runMain(["ctl", word])).out, out);
+});
+
+Deno.test("pgraft --help leaves out internal commands", async () => {
+  assertNotMatch((await runMain(["--help"])).out, /prepare-container|adopt-step/);
+});
+
+Deno.test("the words of ramctrl and patronictl have help topics that name ours", async () => {
+  assertMatch((await runMain(["ctl", "help", "ramctrl"])).out, /show nodes +pgraft ctl nodes list\n/);
+  assertMatch(
+    (await runMain(["help", "patronictl"])).out,
+    /list +pgraft ctl status\n[^]*flush +pgraft ctl job cancel\n/,
+  );
+  for (const { row: { instead } } of ROOT.list()) if (instead) assertEquals(findUnknownUsage(instead.split(" ")), null);
+});
+
+Deno.test("messages and help advise native names", () => {
+  const sources = globSync("{cli,pg,server}/**/*.{ts,js}", { cwd: REPOSITORY_ROOT });
+  const foreign = sources.filter((file) => !file.endsWith("_test.ts")).flatMap((file) => {
+    const text = Deno.readTextFileSync(`${REPOSITORY_ROOT}/${file}`);
+    return [...text.matchAll(/pgraft (ctl [a-z-]+)( [a-z-]+)?/g)].flatMap(([advice, first = "", second = ""]) => {
+      const path = ROOT.find(...(first + second).split(" ")) ? first + second : first;
+      const row = ROOT.find(...path.split(" "))?.row;
+      // A hidden command's own examples name it.
+      const isNative = !row || row.path === path && (!row.instead || text.includes(`path: "${path}"`));
+      return isNative ? [] : `${file}: ${advice}; write pgraft ${row.instead ?? row.path}`;
+    });
+  });
+  assertEquals(foreign, []);
 });
 
 Deno.test("a wrong command line says what to read, on standard error", async () => {

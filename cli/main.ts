@@ -2,7 +2,7 @@ import { basename } from "node:path";
 import { messageOf, readCommandLine } from "../base/mod.ts";
 import type { CommandNode, Outcome } from "./command.ts";
 import { buildCommandTree } from "./commands.ts";
-import { fullHelp, shortHelp, usageError, versionText } from "./help.ts";
+import { helpOf, shortHelp, usageError, versionText } from "./help.ts";
 import { CommandFailure, commandFailure, escapeLine, EXIT, type FailureKind, type Io } from "./io.ts";
 import { parseCommandLine, type ParsedCommandLine } from "./parse.ts";
 
@@ -31,7 +31,7 @@ async function runLine({ program, args }: Invocation, io: Io): Outcome {
   const { node } = parsed;
   switch (parsed.kind) {
     case "help":
-      return await io.out(fullHelp(node, io.color));
+      return await io.out(helpOf(node, io.color));
     case "bare":
       return await io.out(shortHelp(node, io.color));
     case "version":

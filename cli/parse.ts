@@ -44,28 +44,39 @@ const EARLY_FLAGS: readonly string[] = ["-n", "--dry-run", "-f", "--force", "-v"
 /** Maps commands of repmgr, pg_autoctl, etcdctl, kubectl cnpg and others to our closest equivalent. */
 export const OTHER_COMMANDS: ReadonlyMap<string, string> = new Map(
   Object.entries({
-    "ctl list": ["ls", "ps", "members", "state"],
-    "ctl nodes": ["member"],
+    "ctl status": ["ls", "ps", "members", "state"],
+    "ctl nodes": [
+      "member",
+      "register",
+      "unregister",
+      "clone",
+      "rebuild",
+      "reinitialize",
+      "resync",
+      "cordon",
+      "uncordon",
+      "fencing",
+      "hibernate",
+    ],
     "ctl health": ["endpoint", "ping"],
     "ctl doctor": ["check", "diagnose", "crosscheck", "matrix"],
     "ctl top": ["activity", "sessions", "locks"],
     "ctl dsn": ["uri"],
     "ctl sql": ["shell", "connect"],
-    "ctl switchover": ["perform", "stepdown"],
-    "ctl transfer": ["move-leader"],
-    "ctl reinit": ["clone", "rebuild", "reinitialize", "resync"],
+    "ctl raft": ["move-leader"],
+    "ctl job": ["jobs"],
     "ctl resume": ["unpause"],
-    "ctl maintenance": ["cordon", "uncordon", "enable", "disable"],
-    "ctl stop": ["fencing", "hibernate"],
-    "ctl nodes remove": ["drop", "unregister"],
-    "ctl join-token": ["register", "join"],
-    "ctl config set": ["update-config", "settings"],
+    "ctl join-token": ["join"],
+    "ctl config": ["update-config", "settings"],
     "ctl user create": ["createuser", "role"],
     "ctl database create": ["createdb"],
     "ctl kv": ["get", "put", "del"],
-    "wipe": ["destroy"],
   }).flatMap(([ours, words]) => words.map((word) => [word, ours] as const)),
 );
+
+/** Commands that end or remove something without asking first. */
+const DESTRUCTIVE_VERBS =
+  /\b(cancel|compact|delete|drain|drop|election|password|pause|recover|rejoin|reset|restore|revoke|rollback|rotate|stop|transfer)\b/;
 
 /** What a command line asks for. `bare` is a group without a command. */
 export type ParsedCommandLine =
@@ -202,12 +213,17 @@ export class CommandScan {
   }
 }
 
+/** People paste a suggestion unread, so a guess never names a command that interrupts service or destroys data. */
 function suggestCommand(node: CommandNode, word: string): string | null {
   if (node.find("ctl", word)) return `pgraft ctl ${word}`;
-  const near = findNearestWord(word, [...node.children.keys(), ...node.aliases.keys()]);
-  const ours = OTHER_COMMANDS.get(word);
-  const isInSubgroup = node.row.path.includes(" ");
-  return ours === undefined || isInSubgroup && near ? near : `pgraft ${ours}`;
+  const ours = !node.row.path.includes(" ") && OTHER_COMMANDS.get(word);
+  if (ours) return `pgraft ${ours}`;
+  const harmless = [...node.offered(), ...node.aliases].filter(([, { row, options }]) =>
+    !options["yes"] && !DESTRUCTIVE_VERBS.test(row.path)
+  );
+  const near = findNearestWord(word, harmless.map(([name]) => name));
+  const alias = node.aliases.get(near ?? "");
+  return alias ? `pgraft ${alias.row.path}` : near;
 }
 
 export function parseCommandLine(root: CommandNode, line: readonly string[], env: Environment): ParsedCommandLine {

@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { freePort } from "../tests/kits/base/ports.ts";
 import { type CliResult, fakeProblem, type FakeResponder, runMain, startFakeNode } from "../tests/kits/cli/cli_kit.ts";
 import { buildCommandTree } from "./commands.ts";
-import { OTHER_COMMANDS } from "./parse.ts";
+import { OTHER_COMMANDS, parseCommandLine } from "./parse.ts";
 
 const NAMES = {
   "": "status health leader add-node remove-node promote demote failover switchover enable-maintenance " +
@@ -81,4 +81,37 @@ Deno.test("another tool's command suggests ours", async () => {
     assertMatch((await runMain(["ctl", word])).err, new RegExp(`did you mean pgraft ${ours}\n`), word);
   }
   assertMatch((await runMain(["switchover"])).err, /did you mean pgraft ctl switchover/);
+});
+
+Deno.test("the names from before commands were grouped by noun still work", () => {
+  const root = buildCommandTree();
+  const names = "list,topology,leader,watch,demote,transfer,election,snapshot,log tail,change,schedule,flush,cancel," +
+    "terminate,mode,password,reinit,maintenance,stop,start,tags,reload,backup restore";
+  assertEquals(names.split(",").filter((name) => !root.find("ctl", ...name.split(" "))?.row.run), []);
+});
+
+Deno.test("no word, in any group, leads to the suggestion of a destructive command", () => {
+  const root = buildCommandTree();
+  const nodes = root.list();
+  const unasked =
+    "stop,rejoin,recover,restore,ctl pause,ctl kv delete,ctl kv compact,ctl token revoke,ctl job cancel," +
+    "ctl backup cancel,ctl secret rotate,ctl router drain,ctl metrics reset,ctl config rollback";
+  const destructive = new Set([
+    ...nodes.filter(({ options }) => options["yes"]),
+    ...unasked.split(",").map((path) => root.find(...path.split(" "))),
+  ]);
+  const harmless = [...OTHER_COMMANDS.keys(), "drop", "stat", "restore", "remote", "select", "failovers", "top"];
+  for (const group of nodes.filter(({ row }) => !row.run)) {
+    const path = group.row.path.split(" ").filter(Boolean);
+    // A near miss of each name is the word that is most likely to suggest it.
+    const misses = [...group.children.keys(), ...group.aliases.keys()].map((name) => `${name}x`);
+    for (const word of [...harmless, ...misses]) {
+      const parsed = parseCommandLine(root, [...path, word], {});
+      const meant = parsed.kind === "wrong" && /did you mean (.*)/.exec(parsed.message)?.[1]?.split(" ");
+      // Whoever has left out only "ctl" has typed the command's own name.
+      if (!meant || meant.join(" ") === `pgraft ctl ${word}`) continue;
+      const target = meant[0] === "pgraft" ? root.find(...meant.slice(1)) : group.find(...meant);
+      assert(target && !destructive.has(target), `${path.join(" ")} ${word} suggests ${meant.join(" ")}`);
+    }
+  }
 });

@@ -139,10 +139,11 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
 
 export const PREVIEW_COMMANDS: readonly CliCommand[] = [
   defineCommand({
-    path: "ctl backup restore",
+    path: "ctl backup open",
+    aliases: ["ctl backup restore"],
     summary: "Open a backup read-only beside the cluster",
     about: [ABOUT_COPY],
-    examples: { "pgraft ctl backup restore before-migration": "See the database as that backup has it" },
+    examples: { "pgraft ctl backup open before-migration": "See the database as that backup has it" },
     options: COPY_OPTIONS,
     args: { backup: requiredArgument(textType("BACKUP"), "Its ID or name") },
     run: ({ options, args }, context) =>
@@ -150,6 +151,7 @@ export const PREVIEW_COMMANDS: readonly CliCommand[] = [
   }),
   defineCommand({
     path: "ctl rescue",
+    heading: "Operate",
     summary: "Get a table back, or open a past second beside the cluster",
     about: [
       "With --into, the table is loaded into the running cluster in one transaction, under a new name if its own is " +

@@ -3,6 +3,7 @@ import { usageFailure } from "../io.ts";
 
 export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
   path: "prepare-container",
+  hidden: true,
   summary: "Configure a container from its variables; the image runs this",
   about: [
     "It reads PGRAFT_NODES, PGRAFT_SECRET and the variables of the official PostgreSQL image, checks the volume, " +

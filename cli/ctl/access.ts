@@ -113,6 +113,7 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
 export const USER_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl user",
+    heading: "Use the database",
     summary: "Create and list PostgreSQL's users, and set their passwords",
     examples: CREATE_USER.examples,
   },
@@ -144,7 +145,12 @@ export const USER_COMMANDS: readonly CliCommand[] = [
       await session.printTable(body, ["USER", "SUPERUSER", "CREATEDB", "PASSWORD", "MEMBER OF"], rows);
     },
   }),
-  { path: "ctl database", summary: "Create and list databases", examples: CREATE_DATABASE.examples },
+  {
+    path: "ctl database",
+    heading: "Use the database",
+    summary: "Create and list databases",
+    examples: CREATE_DATABASE.examples,
+  },
   CREATE_DATABASE,
   ctlCommand({
     path: "ctl database list",
@@ -187,6 +193,7 @@ async function listTokens(session: CtlSession): Outcome {
 export const TOKEN_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl token",
+    heading: "Access",
     aliases: ["ctl tokens"],
     summary: "Make, list and revoke tokens for callers over TCP",
     examples: { "pgraft ctl token list": "List them" },

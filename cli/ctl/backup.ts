@@ -87,6 +87,7 @@ function backupLines(backup: BackupJson): string[] {
 export const BACKUP_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl backup",
+    heading: "Operate",
     summary: "Base backups and the WAL archive",
     examples: { [LIST_COMMAND]: "See what can be restored" },
   },

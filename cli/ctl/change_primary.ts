@@ -176,6 +176,7 @@ async function switchOver(
 
 export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl switchover",
+  heading: "Operate",
   aliases: ["ctl cluster switchover", "ctl promote", "ctl cluster promote"],
   summary: "Switch to another primary without losing a commit",
   about: [
@@ -206,6 +207,7 @@ export const SWITCHOVER_COMMAND: CliCommand = ctlCommand({
 
 export const DEMOTE_COMMAND: CliCommand = ctlCommand({
   path: "ctl demote",
+  instead: "ctl switchover",
   aliases: ["ctl cluster demote"],
   summary: "Switch over to the best standby, if a node is the primary",
   about: ["It fails if another node is the primary. So two operators who run it cause one switchover."],
@@ -217,6 +219,7 @@ export const DEMOTE_COMMAND: CliCommand = ctlCommand({
 
 export const FAILOVER_COMMAND: CliCommand = ctlCommand({
   path: "ctl failover",
+  heading: "Failover",
   aliases: ["ctl cluster failover"],
   summary: "Promote another node, even if the primary does not respond",
   about: [

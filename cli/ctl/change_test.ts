@@ -2,7 +2,7 @@ import { assertEquals, assertStringIncludes } from "@std/assert";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 const ANSWERS: [Record<string, string>, number, string][] = [
-  [{ state: "unknown" }, 4, "pgraft ctl change a/1 --cancel prevents that"],
+  [{ state: "unknown" }, 4, "pgraft ctl raft change a/1 --cancel prevents that"],
   [{ state: "committed" }, 0, "The change was committed"],
   [{ state: "begun" }, 4, "pgraft ctl nodes list shows"],
   [{ state: "refused", why: "It is taken" }, 0, "had no effect: It is taken"],

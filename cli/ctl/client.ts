@@ -451,7 +451,7 @@ class Call {
   /** How to find out the outcome of a change. Reads and local requests have none. */
   #changeHints(): string[] {
     if (!this.#isChange || this.#request.isLocal) return [];
-    return [`Whether it happened: pgraft ctl change ${this.#id} (--cancel prevents it from happening later)`];
+    return [`Whether it happened: pgraft ctl raft change ${this.#id} (--cancel prevents it from happening later)`];
   }
 }
 

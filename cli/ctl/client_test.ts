@@ -105,7 +105,7 @@ for (const [line, status, refusal, want] of refusedRetries) {
     assertEquals([code, node.seen.length], [want, 2]);
     assertStringIncludes(err, `Detail of ${refusal}`);
     assertEquals(err.includes("not known"), want === 4);
-    assertEquals(err.includes(`pgraft ctl change ${id}`), want === 4);
+    assertEquals(err.includes(`pgraft ctl raft change ${id}`), want === 4);
   });
 }
 
@@ -171,7 +171,7 @@ Deno.test("ctl exits 4 when nobody answers a change in time, and says what that 
 
     assertEquals(code, 4);
     assertStringIncludes(err, "not known whether this happened");
-    assertStringIncludes(err, "pgraft ctl change ");
+    assertStringIncludes(err, "pgraft ctl raft change ");
   });
 });
 

@@ -229,7 +229,8 @@ function parseConfigSections(text: string): Map<string, string> {
 export const CONFIG_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl config",
-    summary: "PostgreSQL's parameters and the cluster's settings, for all members",
+    heading: "Change settings",
+    summary: "PostgreSQL's parameters and the cluster's settings",
     examples: { "pgraft ctl config show": "Show the current configuration" },
   },
   ctlCommand({

@@ -213,6 +213,7 @@ async function showTags(session: CtlSession, node: number): Outcome {
 export const HBA_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl hba",
+    heading: "Change settings",
     summary: "Who may log in: the pg_hba rules of all members",
     examples: { "pgraft ctl hba list": "List the rules" },
   },
@@ -265,6 +266,7 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
 export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl pause",
+    heading: "Failover",
     summary: "Suspend failover: replace no primary, change no rule",
     about: [
       "A primary that is lost meanwhile is not replaced, and commits keep waiting for the same standbys. " +
@@ -276,14 +278,15 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl resume",
+    heading: "Failover",
     summary: "Resume automatic failover after a pause",
     examples: { "pgraft ctl resume": "After work on the machines" },
     options: { wait: ALWAYS_WAIT_OPTION },
     run: (_call, session) => setPaused(session, false),
   }),
   ctlCommand({
-    path: "ctl mode",
-    aliases: ["ctl replication set-mode", "ctl set replication-mode"],
+    path: "ctl replication mode",
+    aliases: ["ctl mode", "ctl replication set-mode", "ctl set replication-mode"],
     summary: "Show or set how many standbys must flush a commit before it is acknowledged",
     about: [
       [
@@ -295,7 +298,10 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
       "The synchronous_mode of the configuration files applies only at bootstrap. A change is a version " +
       "of the configuration (pgraft ctl config history).",
     ],
-    examples: { "pgraft ctl mode": "Show it", "pgraft ctl mode strict": "Block commits while no standby is available" },
+    examples: {
+      "pgraft ctl replication mode": "Show it",
+      "pgraft ctl replication mode strict": "Block commits while no standby is available",
+    },
     args: { mode: optionalArgument(choiceType("MODE", MODES), "quorum (or sync), strict, or off (or async)") },
     run: async ({ args: { mode: word } }, session) => {
       if (word === null) return await showMode(session);
@@ -309,6 +315,7 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl replication set-lag",
+    instead: "ctl config set maximum_lag_on_failover=SIZE",
     aliases: ["ctl set lag-threshold"],
     summary: "Set how far behind a standby may be and still take over in mode off",
     examples: { "pgraft ctl replication set-lag 16MB": "Lose at most about 16 MB in a failover" },
@@ -317,7 +324,8 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
       submitConfigChange(session, "POST /v1/config", { cluster: { [CLUSTER_SETTINGS.maximumLagBytes.key]: size } }),
   }),
   ctlCommand({
-    path: "ctl tags",
+    path: "ctl nodes tags",
+    aliases: ["ctl tags"],
     summary: "Show or set what a node with PostgreSQL may be used for",
     about: [
       [
@@ -331,9 +339,9 @@ export const FAILOVER_SETTING_COMMANDS: readonly CliCommand[] = [
       "Tags that are not named stay as they are.",
     ],
     examples: {
-      "pgraft ctl tags 3": "Show the tags of node 3",
-      "pgraft ctl tags 3 nofailover=true": "Node 3 shall never be the primary",
-      "pgraft ctl tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
+      "pgraft ctl nodes tags 3": "Show the tags of node 3",
+      "pgraft ctl nodes tags 3 nofailover=true": "Node 3 shall never be the primary",
+      "pgraft ctl nodes tags 2 failover_priority=200 clonefrom=false": "Prefer node 2, and copy from others",
     },
     args: { node: NODE_ARGUMENT, tags: restArguments("KEY=VALUE", "Tags to set; else they are shown") },
     run: async ({ args: { node, tags } }, session) => {

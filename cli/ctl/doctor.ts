@@ -78,6 +78,7 @@ async function followLog(session: CtlSession, start: string, read: (after: strin
 
 export const LOGS_COMMAND: CliCommand = ctlCommand({
   path: "ctl logs",
+  heading: "See how it is",
   aliases: ["ctl show logs", "ctl nodes logs"],
   summary: "Print the log of a node's agent or PostgreSQL",
   about: [
@@ -118,6 +119,7 @@ export const LOGS_COMMAND: CliCommand = ctlCommand({
 export const PROCESS_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl log-level",
+    heading: "Look closer",
     summary: "Show or set the contacted node's log level",
     about: [
       "The level applies until the node's process ends, whatever the configuration says; " +
@@ -138,6 +140,7 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl metrics",
+    heading: "Look closer",
     summary: "Print the contacted node's metrics in Prometheus's format",
     examples: { "pgraft ctl metrics --json": "Print them as a list of samples" },
     run: async (_call, session) => {
@@ -173,6 +176,7 @@ export const PROCESS_COMMANDS: readonly CliCommand[] = [
 export const DOCTOR_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl doctor",
+    heading: "See how it is",
     aliases: ["ctl bootstrap validate"],
     summary: "Find what will cause trouble later, and say how to mend it",
     about: [
@@ -195,6 +199,7 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl report",
+    heading: "Look closer",
     summary: "Write one file for a bug report, with secrets redacted",
     about: [
       "The file is JSON. It holds the cluster's state and history, the doctor's findings, and each member's settings " +

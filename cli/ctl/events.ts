@@ -49,6 +49,7 @@ async function print(session: CtlSession, event: StreamEvent): Promise<void> {
 
 export const EVENTS_COMMAND: CliCommand = ctlCommand({
   path: "ctl events",
+  heading: "Look closer",
   summary: "Follow what happens on a node and in its cluster",
   about: [
     "Each node reports events as it observes them. If the stream breaks, it is " +
@@ -85,6 +86,7 @@ const VIEWS: ReadonlyMap<string, (session: CtlSession) => Promise<WatchOutput>> 
 
 export const WATCH_COMMAND: CliCommand = ctlCommand({
   path: "ctl watch",
+  instead: "ctl status --watch",
   aliases: ["ctl monitor"],
   summary: "Watch the leader, the term and the members as the contacted node sees them",
   about: [

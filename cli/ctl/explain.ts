@@ -66,6 +66,7 @@ async function fetchExplanation(session: CtlSession, node: number | null): Promi
 
 export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
   path: "ctl explain",
+  heading: "Look closer",
   aliases: ["ctl failover status"],
   summary: "Explain the cluster's state, and why a node is not the primary",
   about: [
@@ -155,6 +156,7 @@ async function fetchHistory({ client, paint }: CtlSession, limit: number, isWide
 
 export const HISTORY_COMMAND: CliCommand = ctlCommand({
   path: "ctl history",
+  heading: "Look closer",
   aliases: ["ctl show history", "ctl cluster history", "ctl failover history"],
   summary: "List the changes of primary, newest first",
   about: [

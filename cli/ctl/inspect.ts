@@ -132,10 +132,11 @@ async function findSession(session: CtlSession, node: number, pid: number): Prom
 
 function signalCommand(kind: SessionRequest["kind"], summary: string, about: string): CliCommand {
   return ctlCommand({
-    path: `ctl ${kind}`,
+    path: `ctl session ${kind}`,
+    aliases: [`ctl ${kind}`],
     summary,
     about: [about, "It exits with 4 if the signal has had no effect after 2 s."],
-    examples: { [`pgraft ctl ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2" },
+    examples: { [`pgraft ctl session ${kind} 2 4711 --yes`]: "For the PID 4711 on node 2" },
     options: { yes: YES_OPTION, dryRun: flagOption("Only say what would happen") },
     args: {
       node: requiredArgument(NODE_TYPE, "The node that runs the session"),
@@ -157,6 +158,12 @@ function signalCommand(kind: SessionRequest["kind"], summary: string, about: str
 }
 
 export const SIGNAL_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl session",
+    heading: "Administer",
+    summary: "Cancel a client's statement, or end its session",
+    examples: { "pgraft ctl session cancel 2 4711": "Cancel what the PID 4711 runs on node 2" },
+  },
   signalCommand(
     "cancel",
     "Cancel the statement that a session runs",

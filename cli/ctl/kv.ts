@@ -136,6 +136,7 @@ export const FILE_OPTION: OptionSpec<string | null> = valueOption(
 export const KV_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl kv",
+    heading: "Building blocks",
     summary: "Read and change the replicated key-value store",
     examples: { "pgraft ctl kv put greeting hello": "Store a value", "pgraft ctl kv get greeting": "Print it" },
   },

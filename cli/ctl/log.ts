@@ -62,17 +62,21 @@ function awaitEntry(client: CtlClient, index: number, longestMs: number): Promis
 
 export const LOG_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl log",
+    path: "ctl raft log",
+    aliases: ["ctl log"],
     summary: "Append to and read the replicated log",
-    examples: { "pgraft ctl log append hello": "Append an entry", "pgraft ctl log tail --follow": "Follow the log" },
+    examples: {
+      "pgraft ctl raft log append hello": "Append an entry",
+      "pgraft ctl raft log tail --follow": "Follow the log",
+    },
   },
   ctlCommand({
-    path: "ctl log append",
+    path: "ctl raft log append",
     summary: "Append an entry to the log, and print its index once it is committed",
     examples: {
-      "pgraft ctl log append 'order 1 paid'": "Append a text",
-      "pgraft ctl log append --file event.bin": "Append a file",
-      "index=$(pgraft ctl log append hello) && pgraft ctl log wait $index":
+      "pgraft ctl raft log append 'order 1 paid'": "Append a text",
+      "pgraft ctl raft log append --file event.bin": "Append a file",
+      "index=$(pgraft ctl raft log append hello) && pgraft ctl raft log wait $index":
         "Append, then wait until the contacted node has it",
     },
     options: { file: FILE_OPTION, base64: BASE64_INPUT_OPTION },
@@ -85,15 +89,15 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl log read",
+    path: "ctl raft log read",
     summary: "Print an entry of the log, or many",
     about: [
       "One entry goes to a program byte for byte; many are lines of index and data, with control " +
       "characters escaped.",
     ],
     examples: {
-      "pgraft ctl log read 7": "Print the data of entry 7",
-      "pgraft ctl log read --from 100 --limit 50": "Print entries 100 to 149",
+      "pgraft ctl raft log read 7": "Print the data of entry 7",
+      "pgraft ctl raft log read --from 100 --limit 50": "Print entries 100 to 149",
     },
     options: {
       from: optionWithDefault(INDEX_TYPE, "1", "The first entry, if no INDEX is given"),
@@ -115,12 +119,12 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl log tail",
+    path: "ctl raft log tail",
     summary: "Print the last entries of the log, and optionally follow it",
     about: ["With --json: a line of JSON for each entry."],
     examples: {
-      "pgraft ctl log tail": "Print the last 10",
-      "pgraft ctl log tail -n 1 --follow": "Print the last, then each new one until Ctrl-C",
+      "pgraft ctl raft log tail": "Print the last 10",
+      "pgraft ctl raft log tail -n 1 --follow": "Print the last, then each new one until Ctrl-C",
     },
     options: {
       lines: optionWithDefault(wholeNumberType("N", 0), "10", "How many of the last entries", { short: "n" }),
@@ -143,10 +147,10 @@ export const LOG_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl log wait",
+    path: "ctl raft log wait",
     summary: "Wait until an entry is committed and applied on the contacted node",
     about: ["Exits 4 if the entry is not applied within --timeout."],
-    examples: { "pgraft ctl log wait 42 --timeout 1min": "Wait for entry 42 for up to a minute" },
+    examples: { "pgraft ctl raft log wait 42 --timeout 1min": "Wait for entry 42 for up to a minute" },
     args: { index: requiredArgument(INDEX_TYPE, "The entry") },
     run: async ({ args }, session) => {
       const { client, timeoutMs } = session;

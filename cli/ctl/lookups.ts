@@ -61,7 +61,7 @@ export async function chooseMember(
   const what = wanted === null
     ? `No member serves as ${role ?? "primary"} now`
     : `Node ${wanted} is no member with PostgreSQL`;
-  throw new CommandFailure(what, EXIT.failure, ["pgraft ctl list shows the members"], "not_found");
+  throw new CommandFailure(what, EXIT.failure, ["pgraft ctl status shows the members"], "not_found");
 }
 
 function healthProblems({ findings }: ClusterJson): string[] {
@@ -89,8 +89,9 @@ async function waitUntilHealthy(session: CtlSession): Promise<ClusterJson> {
 export const LOOKUP_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
     path: "ctl health",
+    heading: "Look closer",
     aliases: ["ctl cluster health", "ctl nodes health"],
-    summary: "Say whether all is well, or list what is not",
+    summary: "Check the cluster in a script, or wait until all is well",
     about: [
       "It exits with 0 only if no finding is a problem: clients can write, every member serves, failover is not paused, backups work if they are set up, and nothing has run out. It prints warnings too.",
     ],
@@ -103,7 +104,9 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
       const lines = [
         healthy ? "Healthy" : "Not healthy",
         ...cluster.backup ? [`  ${escapeLine(cluster.backup.text)}`] : [],
-        ...findingLines(cluster.findings).map((one) => `  ${escapeLine(one)}`),
+        ...findingLines(cluster.findings.filter(({ severity }) => severity !== "notice"), session.paint).map((one) =>
+          `  ${one}`
+        ),
       ];
       await session.print({ healthy, problems, findings: cluster.findings }, lines);
       if (!cluster.has_quorum) return EXIT.noLeader;
@@ -112,6 +115,7 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl leader",
+    instead: "ctl status",
     summary: "Name the primary and the Raft leader, which may be different nodes",
     examples: { "pgraft ctl leader --json": "Print their IDs and names" },
     run: async (_call, session) => {
@@ -126,6 +130,7 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl dsn",
+    heading: "Use the database",
     summary: "Print the connection string of the primary, or of another member",
     about: ["It leads straight to PostgreSQL. Applications should connect to the routers, which follow a failover."],
     examples: { "pgraft ctl dsn --role standby": "Name a standby that clients may read from" },
@@ -135,14 +140,9 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
       await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
     },
   }),
-  {
-    path: "ctl bootstrap",
-    summary: "The first start of a cluster",
-    about: ["bootstrap init is pgraft init, and bootstrap validate is pgraft ctl doctor."],
-    examples: { "pgraft ctl bootstrap run": "Wait until the cluster is ready" },
-  },
   ctlCommand({
     path: "ctl bootstrap run",
+    instead: "ctl health --wait",
     summary: "Follow a new cluster until it has a primary and all standbys stream",
     about: ["Started nodes create and copy the database by themselves, so this changes nothing."],
     examples: { "pgraft ctl bootstrap run": "In a script, after the nodes were started" },

@@ -27,7 +27,7 @@ export async function fetchDataMember(session: CtlSession, node: number): Promis
   const member = (await readMembers(session)).find(({ id }) => id === node);
   if (member) return member;
   throw new CommandFailure(`Node ${node} is no member with PostgreSQL`, EXIT.failure, [
-    "pgraft ctl list shows the members",
+    "pgraft ctl status shows the members",
   ], "not_found");
 }
 
@@ -141,10 +141,10 @@ async function setMaintenance(
 
 export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
-    path: "ctl reload",
-    aliases: ["ctl config reload"],
+    path: "ctl config reload",
+    aliases: ["ctl reload"],
     summary: "Reload PostgreSQL's configuration on a node, or on all",
-    examples: { "pgraft ctl reload --all": "Reload every node" },
+    examples: { "pgraft ctl config reload --all": "Reload every node" },
     options: {
       all: flagOption("Every node with PostgreSQL; the default without NODE"),
       yes: flagOption("Has no effect: reload does not ask"),
@@ -157,13 +157,14 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl password",
+    path: "ctl replication password",
+    aliases: ["ctl password"],
     summary: "Give a node another password for replication",
     about: [
       "The node generates the password and does not reveal it. Replication connections with the old password " +
       "are closed, and the node reconnects at once. No write is lost; commits may wait briefly.",
     ],
-    examples: { "pgraft ctl password --all": "Every node, one after the other" },
+    examples: { "pgraft ctl replication password --all": "Every node, one after the other" },
     options: { all: flagOption("Every node with PostgreSQL") },
     args: { node: OPTIONAL_NODE_ARGUMENT },
     run: async ({ options: { all }, args: { node } }, session) => {
@@ -173,14 +174,14 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl reinit",
-    aliases: ["ctl replica rebuild"],
+    path: "ctl nodes reinit",
+    aliases: ["ctl reinit", "ctl replica rebuild"],
     summary: "Replace a standby's data with a new clone",
     about: [
       "The standby keeps its old data until the new copy streams. If commits depend on this standby, it first " +
       "waits until other standbys confirm them.",
     ],
-    examples: { "pgraft ctl reinit 3 --yes": "Clone node 3 again" },
+    examples: { "pgraft ctl nodes reinit 3 --yes": "Clone node 3 again" },
     options: { ...CONFIRM_OPTIONS, wait: ALWAYS_WAIT_OPTION, timeout: waitTimeoutOption(360) },
     args: { node: NODE_ARGUMENT },
     run: async ({ options, args: { node } }, session) => {
@@ -196,15 +197,16 @@ export const MEMBER_TASK_COMMANDS: readonly CliCommand[] = [
 
 export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
   ctlCommand({
-    path: "ctl maintenance",
+    path: "ctl nodes maintenance",
+    aliases: ["ctl maintenance"],
     summary: "Turn a node's maintenance mode on or off",
     about: [
       "A node in maintenance gets no clients from the routers and is never promoted. It still streams and " +
       "confirms commits. A primary switches over first.",
     ],
     examples: {
-      "pgraft ctl maintenance 2 on": "Before work on node 2",
-      "pgraft ctl maintenance 2 off": "After the work",
+      "pgraft ctl nodes maintenance 2 on": "Before work on node 2",
+      "pgraft ctl nodes maintenance 2 off": "After the work",
     },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT, state: requiredArgument(choiceType("STATE", ["on", "off"]), "on or off") },
@@ -212,23 +214,24 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
   }),
   ctlCommand({
     path: "ctl nodes maintenance-on",
+    instead: "ctl nodes maintenance NODE on",
     aliases: ["ctl enable-maintenance"],
-    summary: "The same as pgraft ctl maintenance NODE on",
+    summary: "The same as pgraft ctl nodes maintenance NODE on",
     examples: { "pgraft ctl nodes maintenance-on 2": "Before work on node 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
     run: ({ options, args }, session) => setMaintenance(session, options, args.node, true),
   }),
   ctlCommand({
-    path: "ctl stop",
-    aliases: ["ctl cluster stop", "ctl nodes stop"],
+    path: "ctl nodes stop",
+    aliases: ["ctl stop", "ctl cluster stop"],
     summary: "Stop PostgreSQL on a node, and keep it stopped",
     about: [
-      "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl start, also after a reboot. " +
+      "pgraft keeps running there and still votes. The node is in maintenance until pgraft ctl nodes start, also after a reboot. " +
       "Meanwhile it counts as lost: of three nodes, the others can't fail over until you start it. " +
       "It is refused unless all other members serve, and writes go on without this one. To stop pgraft itself, use your service manager or pgraft stop.",
     ],
-    examples: { "pgraft ctl stop 2": "Before work on node 2's data disk" },
+    examples: { "pgraft ctl nodes stop 2": "Before work on node 2's data disk" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
     run: async ({ options, args: { node } }, session) => {
@@ -242,14 +245,14 @@ export const MAINTENANCE_COMMANDS: readonly CliCommand[] = [
       const answer = await session.client.call("POST /v1/nodes/:id/stop", { id: node }, "pgraft ctl status");
       // A member whose agent is silent is listed as stopped too, so wait for the agent's own word.
       await followMember(session, node, ({ trouble }) => /^Stopped by an operator/.test(trouble ?? ""));
-      await session.printSuccess(answer, `PostgreSQL is stopped on node ${node} until pgraft ctl start ${node}`);
+      await session.printSuccess(answer, `PostgreSQL is stopped on node ${node} until pgraft ctl nodes start ${node}`);
     },
   }),
   ctlCommand({
-    path: "ctl start",
-    aliases: ["ctl cluster start", "ctl nodes start", "ctl nodes maintenance-off", "ctl disable-maintenance"],
+    path: "ctl nodes start",
+    aliases: ["ctl start", "ctl cluster start", "ctl nodes maintenance-off", "ctl disable-maintenance"],
     summary: "End a node's maintenance, and start its PostgreSQL if it was stopped",
-    examples: { "pgraft ctl start 2": "After pgraft ctl stop 2" },
+    examples: { "pgraft ctl nodes start 2": "After pgraft ctl nodes stop 2" },
     options: OPTIONS,
     args: { node: NODE_ARGUMENT },
     run: ({ options, args }, session) => setMaintenance(session, options, args.node, false),

@@ -17,15 +17,7 @@ import {
 } from "../command.ts";
 import { CommandFailure, escapeLine, EXIT, usageFailure } from "../io.ts";
 import { formatCell, type TableCell, tableLines, tableLinesWithout, WIDE_OPTION } from "./output.ts";
-import {
-  findingLines,
-  formatMemberNotes,
-  hasPostgres,
-  POSTGRES_COLUMNS,
-  postgresCells,
-  serviceLines,
-  stateCell,
-} from "./postgres.ts";
+import { stateCell } from "./postgres.ts";
 import {
   CONFIRM_OPTIONS,
   ctlCommand,
@@ -39,9 +31,6 @@ import { formatElapsed } from "./status.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
 const MAX_PORT = 65535;
-/** Additional columns, shown if any member has PostgreSQL. */
-const MORE_COLUMNS = ["POSTGRESQL", "STATE", "ADDRESS", ...POSTGRES_COLUMNS];
-const MEMBER_COLUMNS = ["MEMBER", "ADDRESS", "ROLE", "STATE", "TL", "LAG", "SYNC"];
 const MIN_LIFE_MS = 1000;
 const MAX_LIFE_MS = 7 * 86_400_000;
 
@@ -61,17 +50,6 @@ function raftCells(node: NodeJson): TableCell[] {
   ];
 }
 
-function moreCells(cluster: ClusterJson, member: MemberJson | undefined): TableCell[] {
-  if (!member || !hasPostgres(member)) return MORE_COLUMNS.map(() => "-");
-  const { host = "", port } = member;
-  return [
-    member.role,
-    stateCell(member),
-    port === undefined ? "-" : formatHostPort({ host, port }),
-    ...postgresCells(cluster, member),
-  ];
-}
-
 /** The output of `pgraft ctl nodes list`, for all members or the one with the ID `only`. */
 export async function fetchNodeTable(
   { client, paint }: CtlSession,
@@ -87,13 +65,7 @@ export async function fetchNodeTable(
   }
   const cluster = await client.cluster();
   const members = cluster.members.filter(({ id }) => id === (only ?? id));
-  const isShown = isWide && members.some(hasPostgres);
-  const rows = nodes.map((node) => {
-    const member = members.find((one) => one.id === node.id);
-    return [...raftCells(node), ...(isShown ? moreCells(cluster, member) : [])];
-  });
-  const columns = [...COLUMNS, ...(isShown ? MORE_COLUMNS : [])];
-  const text = tableLinesWithout(isWide ? [] : ["MATCH", "LAST CONTACT"], columns, rows, paint).join("\n");
+  const text = tableLinesWithout(isWide ? [] : ["MATCH", "LAST CONTACT"], COLUMNS, nodes.map(raftCells), paint);
   return { body: { ...all, nodes, members }, text };
 }
 
@@ -105,111 +77,68 @@ function raftAddress(address: string, port: number | null): string {
   throw usageFailure(`"${address}" is not a valid node address; write HOST:PORT, such as 10.0.0.4:7400`);
 }
 
-/** A table of the members. */
-interface MemberView {
-  readonly columns: readonly string[];
-  readonly rows: (cluster: ClusterJson) => TableCell[][];
-}
-
-function listRow(cluster: ClusterJson, member: MemberJson, prefix = ""): TableCell[] {
-  const { name, host, port, kind, role } = member;
-  return [
-    prefix + name,
-    host && port ? formatHostPort({ host, port }) : "-",
-    kind === "witness" ? kind : role,
-    stateCell(member),
-    ...postgresCells(cluster, member),
-  ];
-}
-
-/** Reports come from different moments and may form a cycle, so each member is visited once. */
-function topologyRows(cluster: ClusterJson): TableCell[][] {
+/** Each standby below its upstream. Reports come from different moments and may form a cycle, so none is visited twice. */
+function replicationRows(cluster: ClusterJson): TableCell[][] {
   const rank = (one: MemberJson): number => one.role === "primary" ? 0 : one.upstream_id ? 2 : 1;
-  const members = cluster.members.toSorted((a, b) => rank(a) - rank(b));
+  const members = cluster.members.filter(({ kind }) => kind === "data").sort((a, b) => rank(a) - rank(b));
   const left = new Set(members);
   const branch = (member: MemberJson, depth: number): TableCell[][] =>
     !left.delete(member) ? [] : [
-      listRow(cluster, member, depth === 0 ? "" : "+ ".padStart(2 * depth)),
+      [
+        (depth === 0 ? "" : "+ ".padStart(2 * depth)) + member.name,
+        stateCell(member),
+        formatCell(members.find(({ id }) => id === member.upstream_id)?.name),
+        formatCell(member.lsn),
+        ...[member.lag_bytes, member.replay_lag_bytes].map((bytes) =>
+          member.role === "standby" && typeof bytes === "number" ? formatRoundedBytes(bytes) : "-"
+        ),
+      ],
       ...members.filter((one) => one.upstream_id === member.id).flatMap((one) => branch(one, depth + 1)),
     ];
   return members.flatMap((member) => branch(member, 0));
 }
 
-function replicationRows({ members }: ClusterJson): TableCell[][] {
-  return members.filter(({ kind }) => kind === "data").map((member) => [
-    member.name,
-    stateCell(member),
-    formatCell(members.find(({ id }) => id === member.upstream_id)?.name),
-    formatCell(member.lsn),
-    ...[member.lag_bytes, member.replay_lag_bytes].map((bytes) =>
-      member.role === "standby" && typeof bytes === "number" ? formatRoundedBytes(bytes) : "-"
-    ),
-  ]);
-}
-
-async function fetchView({ client, paint }: CtlSession, { columns, rows }: MemberView): Promise<WatchOutput> {
+/** The output of `pgraft ctl replication status`. */
+export async function fetchReplication({ client, paint }: CtlSession): Promise<WatchOutput> {
   const cluster = await client.cluster();
-  const { members } = cluster;
-  // Below the table, so that it fits 80 columns.
-  const notes = members.filter((one) => formatMemberNotes(one) !== "").map((one) =>
-    `${one.name}: ${formatMemberNotes(one)}`
-  );
-  const lines = [
-    ...tableLines(columns, rows(cluster), paint),
-    "",
-    ...[...notes, ...findingLines(cluster.findings.filter(({ member }) => member))].map(escapeLine),
-    ...serviceLines(cluster, paint),
-  ];
   return {
-    body: { members },
-    text: lines.join("\n").trimEnd(),
+    body: { members: cluster.members },
+    text: tableLines(
+      ["MEMBER", "STATE", "UPSTREAM", "LSN", "TO RECEIVE", "TO REPLAY"],
+      replicationRows(cluster),
+      paint,
+    ),
     exitCode: cluster.has_quorum ? EXIT.ok : EXIT.noLeader,
   };
 }
 
-const REPLICATION_VIEW: MemberView = {
-  columns: ["MEMBER", "STATE", "UPSTREAM", "LSN", "TO RECEIVE", "TO REPLAY"],
-  rows: replicationRows,
-};
-
-/** The output of `pgraft ctl replication status`. */
-export function fetchReplication(session: CtlSession): Promise<WatchOutput> {
-  return fetchView(session, REPLICATION_VIEW);
-}
-
-function viewCommand(path: string, aliases: readonly string[], summary: string, view: MemberView): CliCommand {
-  return ctlCommand({
-    path,
-    aliases,
-    summary,
-    about: ["It exits with 3 if the contacted node has no majority, because its view may then be out of date."],
-    examples: { [`pgraft ${path} --watch`]: "Refresh until Ctrl-C" },
-    options: { watch: WATCH_OPTION },
-    run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchView(session, view)),
-  });
-}
-
-export const MEMBER_LIST_COMMANDS: readonly CliCommand[] = [
-  viewCommand("ctl list", [], "List the members with their roles and lag", {
-    columns: MEMBER_COLUMNS,
-    rows: (cluster) => cluster.members.map((one) => listRow(cluster, one)),
-  }),
-  viewCommand("ctl topology", [], "Show who streams from whom", { columns: MEMBER_COLUMNS, rows: topologyRows }),
+export const REPLICATION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl replication",
+    heading: "Failover",
     summary: "Streaming between the members",
     examples: { "pgraft ctl replication status": "Show each standby's lag" },
   },
-  viewCommand(
-    "ctl replication status",
-    ["ctl replication-status", "ctl show replication", "ctl replica list", "ctl replica status"],
-    "Show how much WAL each standby has yet to receive and to replay",
-    REPLICATION_VIEW,
-  ),
+  ctlCommand({
+    path: "ctl replication status",
+    aliases: [
+      "ctl topology",
+      "ctl replication-status",
+      "ctl show replication",
+      "ctl replica list",
+      "ctl replica status",
+    ],
+    summary: "Show who streams from whom, and how much WAL each has yet to receive and to replay",
+    about: ["It exits with 3 if the contacted node has no majority, because its view may then be out of date."],
+    examples: { "pgraft ctl replication status --watch": "Refresh until Ctrl-C" },
+    options: { watch: WATCH_OPTION },
+    run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchReplication(session)),
+  }),
 ];
 
 export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
   path: "ctl join-token",
+  heading: "Access",
   summary: "Create a token with which one new node joins",
   about: [
     "The token alone goes to standard output. Its bearer gets a copy of all data. " +
@@ -236,6 +165,7 @@ function printSecret(session: CtlSession, answer: JsonOf<typeof SECRET_RESPONSE>
 export const SECRET_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl secret",
+    heading: "Access",
     summary: "Show or change the secret that lets new nodes into the cluster",
     examples: { "pgraft ctl secret show": "Print it" },
   },
@@ -268,25 +198,36 @@ async function moveLeadership(
 }
 
 export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl raft",
+    heading: "Building blocks",
+    summary: "The consensus group and its log; its leader need not be the primary",
+    examples: { "pgraft ctl raft transfer 2": "Make node 2 the Raft leader" },
+  },
   ctlCommand({
-    path: "ctl transfer",
+    path: "ctl raft transfer",
+    aliases: ["ctl transfer"],
     summary: "Hand the leadership of the Raft group to another node",
-    examples: { "pgraft ctl transfer": "Let the leader choose", "pgraft ctl transfer 2": "Hand it to node 2" },
+    examples: {
+      "pgraft ctl raft transfer": "Let the leader choose",
+      "pgraft ctl raft transfer 2": "Hand it to node 2",
+    },
     args: { target: optionalArgument(TARGET_TYPE, "The new leader; by default the current leader chooses") },
     run: ({ args }, session) =>
       moveLeadership(session, "POST /v1/transfer", args.target === null ? {} : { target: args.target }),
   }),
   ctlCommand({
-    path: "ctl election",
-    aliases: ["ctl force-election"],
+    path: "ctl raft election",
+    aliases: ["ctl election", "ctl force-election"],
     summary: "Start a Raft election on the contacted node",
-    examples: { "pgraft ctl --api 10.0.0.2:8008 election": "Make the node at 10.0.0.2 a candidate" },
+    examples: { "pgraft ctl --api 10.0.0.2:8008 raft election": "Make the node at 10.0.0.2 a candidate" },
     run: (_call, session) => moveLeadership(session, "POST /v1/election", {}),
   }),
   ctlCommand({
-    path: "ctl snapshot",
+    path: "ctl raft snapshot",
+    aliases: ["ctl snapshot"],
     summary: "Take a Raft snapshot on the contacted node",
-    examples: { "pgraft ctl snapshot": "Take one on this machine's node" },
+    examples: { "pgraft ctl raft snapshot": "Take one on this machine's node" },
     run: async (_call, session) => {
       const answer = await session.client.call("POST /v1/snapshot");
       await session.printSuccess(answer, "A snapshot is being taken");
@@ -297,14 +238,15 @@ export const LEADERSHIP_COMMANDS: readonly CliCommand[] = [
 export const NODES_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl nodes",
+    heading: "Operate",
     aliases: ["ctl node"],
-    summary: "List, add, remove and promote members, and change their keys",
+    summary: "List, remove, stop and rebuild members",
     examples: { "pgraft ctl nodes list": "List the members" },
   },
   ctlCommand({
     path: "ctl nodes list",
     aliases: ["ctl nodes ls", "ctl show nodes", "ctl list-nodes", "ctl nodes show", "ctl nodes status"],
-    summary: "List the members with their addresses and replication progress",
+    summary: "List the members with their votes and their Raft and API addresses",
     about: ["With --json: the answer of /v1/nodes, and the members of /v1/cluster, which show PostgreSQL."],
     examples: {
       "pgraft ctl nodes list": "List them",

@@ -1,10 +1,16 @@
 import { formatRoundedBytes } from "../../base/mod.ts";
-import type { ClusterJson, ExplainJson, FindingJson, HistoryRecordJson, MemberJson } from "../../server/ha/schemas.ts";
+import {
+  type ClusterJson,
+  type ExplainJson,
+  type FindingJson,
+  type HistoryRecordJson,
+  isMemberSilent,
+  type MemberJson,
+} from "../../server/ha/schemas.ts";
 import { type CommandFailure, commandFailure, compact, escapeLine, type Paint, type TextStyle } from "../io.ts";
 import { formatCell, type TableCell } from "./output.ts";
 
-/** Columns that {@linkcode postgresCells} fills. */
-export const POSTGRES_COLUMNS: readonly string[] = ["TIMELINE", "LAG", "SYNC"];
+const SEVERITY_STYLES = { problem: "red", warning: "yellow", notice: "reset" } as const;
 
 const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
   ["running", "green"],
@@ -19,6 +25,7 @@ const STATE_STYLES: ReadonlyMap<string, TextStyle> = new Map([
 
 /** Formats a member's state as a table cell. */
 export function stateCell(member: MemberJson): TableCell {
+  if (isMemberSilent(member)) return { text: "no answer", style: "red" };
   const style = STATE_STYLES.get(member.state);
   const text = formatMemberState(member);
   return style === undefined ? text : { text, style };
@@ -31,10 +38,6 @@ export function formatMemberState({ state, copy }: Pick<MemberJson, "state" | "c
   return `${state} ${Math.min(100, Math.floor(share * 100))} %`;
 }
 
-export function hasPostgres(member: MemberJson): boolean {
-  return member.timeline !== undefined;
-}
-
 function lagText(member: MemberJson): string {
   const bytes = member.lag_bytes ?? null;
   return bytes === null ? "-" : formatRoundedBytes(bytes);
@@ -42,13 +45,12 @@ function lagText(member: MemberJson): string {
 
 /** Formats a member's timeline, lag and sync state. */
 export function postgresCells(cluster: ClusterJson, member: MemberJson): TableCell[] {
-  if (!hasPostgres(member)) return POSTGRES_COLUMNS.map(() => "-");
-  const timeline = member.timeline ?? 0;
+  if (member.timeline === undefined || isMemberSilent(member)) return ["-", "-", "-"];
   const isStandby = member.role !== "primary";
   // The sync rule also lists a standby that is down, although commits do not wait for it.
   const holds = cluster.sync?.standbys.includes(member.id) && member.state === "streaming";
   return [
-    timeline === 0 ? "-" : String(timeline),
+    formatCell(member.timeline || null),
     isStandby ? lagText(member) : "-",
     isStandby ? holds ? "yes" : "no" : "-",
   ];
@@ -76,47 +78,16 @@ export function formatMemberNotes(member: MemberJson): string {
   ]).join(", ");
 }
 
-/** Describes the synchronous mode and the sync rule. */
-function describeSync({ sync }: ClusterJson): string[] {
-  if (sync === null) return [];
-  const { mode, required } = sync;
-  const held = required === 0
-    ? "commits wait for no standby"
-    : `commits need ${required} of ${sync.standbys.join(", ") || "nobody yet"}`;
-  const degraded = sync.degraded ? ["DEGRADED"] : [];
-  return [`mode ${mode}`, held, ...degraded];
-}
-
-/** Summarizes the cluster's primary and sync rule. */
-export function postgresLine(cluster: ClusterJson): { readonly text: string; readonly style: TextStyle } | null {
-  const { members } = cluster;
-  if (!members.some(hasPostgres)) return null;
-  const { primary } = cluster;
-  const member = members.find((one) => one.id === primary?.id);
-  const degraded = cluster.sync?.degraded;
-  // Only the member's own agent reports its role.
-  const isHeard = member?.role === "primary";
-  const words = [
-    ...(primary === null ? ["no open primary; pgraft ctl explain tells why"] : [
-      `primary ${formatCell(member?.name)} (${primary.id})`,
-      ...(isHeard ? [] : ["NOT REPORTING; pgraft ctl explain tells why"]),
-      `epoch ${primary.epoch}`,
-      `timeline ${primary.timeline}`,
-    ]),
-    ...describeSync(cluster),
-  ];
-  const style = !isHeard ? "red" : degraded ? "yellow" : "green";
-  return { text: words.join(", "), style };
-}
-
 export function describeFinding({ severity, title, text }: FindingJson): string {
   return `${severity}: ${title}. ${text}`;
 }
 
-/** The problems and warnings, each with its command. Nothing is wrapped, so that commands can be pasted. */
-export function findingLines(findings: readonly FindingJson[]): string[] {
-  return findings.filter(({ severity }) => severity !== "notice")
-    .flatMap((one) => [describeFinding(one), `  $ ${one.command}`]);
+/** Each finding with its command. Nothing is wrapped, so that commands can be pasted. */
+export function findingLines(findings: readonly FindingJson[], paint: Paint): string[] {
+  return findings.flatMap((one) => [
+    paint(SEVERITY_STYLES[one.severity] ?? "red", escapeLine(describeFinding(one))),
+    escapeLine(`  $ ${one.command}`),
+  ]);
 }
 
 /** The phases of a change of primary, in their order. */

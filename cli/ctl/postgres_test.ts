@@ -1,8 +1,8 @@
 import { assertEquals } from "@std/assert";
-import { formatRoundedBytes } from "../../base/mod.ts";
+import { describeQuorum, formatRoundedBytes } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type MemberJson } from "../../server/ha/schemas.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
-import { formatMemberState, formatPhases, postgresCells, postgresLine } from "./postgres.ts";
+import { formatMemberState, formatPhases, postgresCells } from "./postgres.ts";
 
 const PRIMARY = { id: 1, name: "node1", role: "primary", timeline: 2, lag_bytes: 0, trouble: null };
 const STANDBY = {
@@ -53,50 +53,16 @@ Deno.test("postgresCells() shows timeline, lag and whether commits count on a me
   assertEquals(postgresCells(CLUSTER, sampleOf(MEMBER, dead)), ["2", "1.5 kB", "no"]);
 });
 
-const lines: Array<[string, unknown, string, string]> = [
-  ["a primary", {}, "primary node1 (1), epoch 3, timeline 2, mode quorum, commits need 1 of 2", "green"],
-  [
-    "no primary",
-    { primary: null },
-    "no open primary; pgraft ctl explain tells why, mode quorum, commits need 1 of 2",
-    "red",
-  ],
-  [
-    "a primary whose node does not answer",
-    { members: [{ ...PRIMARY, role: "none" }, STANDBY] },
-    "primary node1 (1), NOT REPORTING; pgraft ctl explain tells why, epoch 3, timeline 2, " +
-    "mode quorum, commits need 1 of 2",
-    "red",
-  ],
-  [
-    "a degraded cluster",
-    { sync: { mode: "quorum", standbys: [], required: 0, degraded: true } },
-    "primary node1 (1), epoch 3, timeline 2, mode quorum, commits wait for no standby, DEGRADED",
-    "yellow",
-  ],
-  [
-    "a cluster whose first standbys clone",
-    { primary: null, sync: { mode: "quorum", standbys: [], required: 1, degraded: false } },
-    "no open primary; pgraft ctl explain tells why, mode quorum, commits need 1 of nobody yet",
-    "red",
-  ],
-  [
-    "a cluster before its founding",
-    { primary: null, sync: null },
-    "no open primary; pgraft ctl explain tells why",
-    "red",
-  ],
-];
-
-for (const [name, change, text, style] of lines) {
-  Deno.test(`postgresLine() shows ${name}`, () => {
-    const cluster = { ...CLUSTER, ...Object(change) };
-    assertEquals(postgresLine(cluster), { text, style } as never);
-  });
-}
-
-Deno.test("postgresLine() says nothing of a cluster without PostgreSQL", () => {
-  assertEquals(postgresLine(sampleOf(CLUSTER_RESPONSE, { members: [WITNESS] })), null);
+Deno.test("describeQuorum() names whom commits wait for", () => {
+  const cases = [
+    [0, [], "no standby"],
+    [1, [], "the first standby"],
+    [1, ["c"], "c"],
+    [1, ["a", "c"], "a or c"],
+    [2, ["a", "c"], "a and c"],
+    [2, ["a", "b", "c"], "any 2 of a, b, c"],
+  ] as const;
+  for (const [required, standbys, want] of cases) assertEquals(describeQuorum(required, standbys), want);
 });
 
 Deno.test("formatPhases() leaves out what is not known", () => {

@@ -84,8 +84,9 @@ async function restartByJob(session: CtlSession, options: RestartOptions, node: 
 
 export const RESTART_COMMAND: CliCommand = ctlCommand({
   path: "ctl restart",
+  heading: "Operate",
   aliases: ["ctl cluster restart", "ctl nodes restart"],
-  summary: "Restart PostgreSQL on a node, or on all of them one after the other",
+  summary: "Restart PostgreSQL on one node, or on each in turn",
   about: [
     "A primary switches over first, so writes pause only briefly. Without NODE the nodes restart " +
     "one at a time, standbys first. A standby can lower a limit such as max_connections only after the " +
@@ -189,6 +190,7 @@ async function checkUpgrade(session: CtlSession): Outcome {
 
 export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
   path: "ctl upgrade",
+  heading: "Administer",
   summary: "Show each node's versions, and whether an upgrade may go on",
   about: [
     "It names the node to upgrade next, the primary last, and exits with 1 while that node must not be " +
@@ -204,6 +206,7 @@ export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
 
 export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
   path: "ctl version",
+  heading: "Look closer",
   summary: "Print the versions of this program and, if a node answers, of all members",
   examples: { "pgraft ctl version": "See which pgraft and PostgreSQL run where" },
   run: async (_call, session) => {
@@ -263,6 +266,7 @@ function reportText({ record, ...report }: DrillReport): string {
 
 export const DRILL_COMMAND: CliCommand = ctlCommand({
   path: "ctl drill",
+  heading: "Failover",
   summary: "Rehearse a failover: crash the primary, measure the gap, and write a report",
   about: [
     "It is refused unless all members serve, commits wait for a standby, and one can take over at once. " +

@@ -52,6 +52,7 @@ async function drain(session: CtlSession, what: "drain" | "resume"): Outcome {
 export const ROUTER_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl router",
+    heading: "Administer",
     summary: "See and drain the router of the contacted node",
     examples: {
       "pgraft ctl router status": "See where this machine's sessions are routed",

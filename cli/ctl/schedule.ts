@@ -57,10 +57,10 @@ export async function submitJob(session: CtlSession, body: BodyFor<"POST /v1/sch
   const job = await session.client.call(
     "POST /v1/schedule",
     { body: { ...body, author: currentAuthor(session) } },
-    "pgraft ctl schedule",
+    "pgraft ctl job list",
   );
   const name = `Job ${job.id}`;
-  const hint = `pgraft ctl schedule shows it; pgraft ctl flush ${job.id} cancels it`;
+  const hint = `pgraft ctl job list shows it; pgraft ctl job cancel ${job.id} cancels it`;
   if (job.at_ms !== null && !wait) {
     return await session.printSuccess(
       job,
@@ -130,7 +130,7 @@ function describeChange(id: string, answer: ChangeJson): string {
     case "over":
       return "The change is too old for its outcome to be known, and can no longer be applied: check the current state";
     default:
-      return `The change is unknown and may still be applied: pgraft ctl change ${id} --cancel prevents that`;
+      return `The change is unknown and may still be applied: pgraft ctl raft change ${id} --cancel prevents that`;
   }
 }
 
@@ -142,15 +142,16 @@ async function printChange(session: CtlSession, id: string, cancels: boolean): O
 }
 
 export const CHANGE_COMMAND: CliCommand = ctlCommand({
-  path: "ctl change",
+  path: "ctl raft change",
+  aliases: ["ctl change"],
   summary: "Look up or cancel a change whose outcome is unknown",
   about: [
     "A command that can't know whether its change happened prints the change's ID and exits with 4. " +
     "The cluster remembers the last 100 000 changes that had an idempotency key. pgraft ctl always sends one.",
   ],
   examples: {
-    "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11": "Check whether the change was applied",
-    "pgraft ctl change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11 --cancel":
+    "pgraft ctl raft change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11": "Check whether the change was applied",
+    "pgraft ctl raft change 3f0c6a52-6f0e-4f0c-9d0c-2f8f2f5f7a11 --cancel":
       "Cancel the change, unless it was already applied",
   },
   options: { cancel: flagOption("Cancel the change, unless it is committed") },
@@ -159,14 +160,21 @@ export const CHANGE_COMMAND: CliCommand = ctlCommand({
 });
 
 export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
+  {
+    path: "ctl job",
+    heading: "Administer",
+    summary: "Scheduled and running switchovers and restarts",
+    examples: { "pgraft ctl job list": "List them" },
+  },
   ctlCommand({
-    path: "ctl schedule",
+    path: "ctl job list",
+    aliases: ["ctl schedule"],
     summary: "List scheduled and running switchovers and restarts, and how the last ended",
     about: [
       "switchover --at and restart --at add a job. The leader runs one at a time. " +
       "A job fails if the cluster is paused at its time, or if it is delayed by 10 minutes.",
     ],
-    examples: { "pgraft ctl schedule": "See whether last night's restart has worked" },
+    examples: { "pgraft ctl job list": "See whether last night's restart has worked" },
     run: async (_call, session) => {
       const jobs = await fetchJobs(session);
       const rows = jobs.map((
@@ -178,13 +186,14 @@ export const SCHEDULE_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl flush",
+    path: "ctl job cancel",
+    aliases: ["ctl flush"],
     summary: "Cancel scheduled switchovers or restarts, or the rest of a rolling restart",
     examples: {
-      "pgraft ctl flush switchover": "Cancel all scheduled switchovers",
-      "pgraft ctl flush 412": "Cancel one job",
+      "pgraft ctl job cancel switchover": "Cancel all scheduled switchovers",
+      "pgraft ctl job cancel 412": "Cancel one job",
     },
-    options: { ...CONFIRM_OPTIONS, yes: flagOption("Has no effect: flush does not ask") },
+    options: { ...CONFIRM_OPTIONS, yes: flagOption("Has no effect: it does not ask") },
     args: { what: requiredArgument(JOB_TYPE, JOB_TYPE.allowed) },
     run: async ({ options: { dryRun }, args: { what } }, session) => {
       const ids = /^\d/.test(what)

@@ -37,8 +37,9 @@ const ABOUT_LOGIN = "It logs in like any client, by the pg_hba rules, PGSSLMODE 
 
 const SQL: CliCommand = ctlCommand({
   path: "ctl sql",
+  heading: "Use the database",
   aliases: ["ctl psql"],
-  summary: "Open psql on the primary or another member; without psql, a small prompt",
+  summary: "Open psql on the primary or another member",
   about: [ABOUT_LOGIN],
   examples: {
     "pgraft ctl sql": "Work on the primary",
@@ -167,6 +168,7 @@ async function refuseOthersDirectory(directory: string): Promise<void> {
 export const EXTENSION_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl extension",
+    heading: "Administer",
     summary: "The SQL functions of pgraft in a database",
     examples: { "pgraft ctl extension install --database app": "Install the functions in the database app" },
   },
@@ -222,6 +224,7 @@ export const SQL_COMMANDS: readonly CliCommand[] = [
   SQL,
   ctlCommand({
     path: "ctl query",
+    heading: "Administer",
     summary: "Run SQL on the primary or another member, and print the result",
     about: [
       "Several statements run in one transaction, and the last rows are printed. Values are texts, also in JSON.",

@@ -1,19 +1,10 @@
-import { pollUntil, systemClock } from "../../base/mod.ts";
-import type { ClusterJson, MemberJson } from "../../server/ha/schemas.ts";
+import { describeQuorum, formatHostPort, pollUntil, systemClock } from "../../base/mod.ts";
+import { type ClusterJson, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
 import type { StatusJson } from "../../server/platform/http/schemas.ts";
-import { type CliCommand, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
-import { CommandFailure, compact, escapeLine, EXIT, progressStep } from "../io.ts";
-import { formatCell, type TableCell, tableLinesWithout, WIDE_OPTION } from "./output.ts";
-import {
-  findingLines,
-  formatMemberNotes,
-  hasPostgres,
-  POSTGRES_COLUMNS,
-  postgresCells,
-  postgresLine,
-  serviceLines,
-  stateCell,
-} from "./postgres.ts";
+import { type CliCommand, flagOption, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
+import { CommandFailure, compact, escapeLine, EXIT, type Paint, progressStep } from "../io.ts";
+import { formatCell, type TableCell, tableLinesWithout } from "./output.ts";
+import { findingLines, formatMemberNotes, postgresCells, stateCell } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
 import { printOrWatch, WATCH_OPTION, type WatchOutput } from "./watch.ts";
 
@@ -25,111 +16,89 @@ export function formatElapsed(ms: number | null): string {
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }
 
-function memberRow(member: MemberJson, cells: readonly TableCell[]): TableCell[] {
-  const { raft } = member;
+const COLUMNS = ["ID", "NAME", "ADDRESS", "ROLE", "STATE", "TIMELINE", "LAG", "SYNC", "RAFT", "LAST CONTACT"];
+const WIDE_COLUMNS = ["TIMELINE", "RAFT", "LAST CONTACT"];
+
+function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
+  const { host, port, kind, role } = member;
   return [
     formatCell(member.id),
     member.name,
-    member.kind,
-    member.role,
-    raft === "leader" ? { text: raft, style: "bold" } : raft,
+    host && port ? formatHostPort({ host, port }) : "-",
+    kind === "witness" ? kind : role === "none" ? "-" : role,
     stateCell(member),
-    ...cells,
+    ...postgresCells(cluster, member),
+    isMemberSilent(member) ? "-" : member.raft,
     formatElapsed(member.last_contact_ms),
   ];
 }
 
-/** Formats the member table. The PostgreSQL columns are omitted if no member has PostgreSQL. */
-function memberLines(cluster: ClusterJson, { paint }: CtlSession, isWide: boolean): string[] {
-  const { members } = cluster;
-  const isShown = members.some(hasPostgres);
-  const columns = ["ID", "NAME", "KIND", "ROLE", "RAFT", "STATE", ...(isShown ? POSTGRES_COLUMNS : []), "LAST CONTACT"];
-  const rows = members.map((one) => memberRow(one, isShown ? postgresCells(cluster, one) : []));
-  return tableLinesWithout(isWide || !isShown ? [] : ["KIND", "LAST CONTACT"], columns, rows, paint);
-}
-
-function hasLeader(cluster: ClusterJson): boolean {
-  return cluster.leader_id !== 0;
-}
-
-function describeLeader(cluster: ClusterJson): string {
-  if (!hasLeader(cluster)) return "no leader";
-  const id = cluster.leader_id;
-  const leader = cluster.members.find((one) => one.id === id);
-  return `leader ${formatCell(leader?.name)} (${id})`;
-}
-
-function clusterLine(cluster: ClusterJson, { paint }: CtlSession): string {
-  const isGood = cluster.has_quorum && hasLeader(cluster);
-  const words = [
-    describeLeader(cluster),
-    `term ${cluster.term}`,
-    cluster.has_quorum ? "quorum" : "no quorum",
-    ...(cluster.paused ? ["paused"] : []),
+/** Says whether all is well and whether clients can write, then what to do. */
+function verdictLines({ service, findings, has_quorum: hasQuorum }: ClusterJson, paint: Paint): string[] {
+  const { text, writable, next } = service ??
+    { text: hasQuorum ? "The key-value store is writable" : "Not writable: no leader is known", writable: hasQuorum };
+  const isWell = !next && findings.every(({ severity }) => severity === "notice");
+  const verdict = !writable ? "" : isWell ? "All is well. " : "Needs attention. ";
+  return [
+    paint(!writable ? "red" : isWell ? "green" : "yellow", escapeLine(verdict + text)),
+    ...next ? [escapeLine(`Next: ${next}`)] : [],
+    ...findingLines(findings, paint),
   ];
-  const text = escapeLine(words.join(", "));
-  const name = escapeLine(cluster.name);
-  return `Cluster ${name}: ${paint(isGood ? "green" : "red", text)}`;
 }
 
-function postgresLines(cluster: ClusterJson, { paint }: CtlSession): string[] {
-  const line = postgresLine(cluster);
-  return line === null ? [] : [`PostgreSQL: ${paint(line.style, escapeLine(line.text))}`];
-}
-
-/** Problems are printed below the table, which has no room for sentences. */
-function problemSection(cluster: ClusterJson, { paint }: CtlSession): string[] {
-  const notes = cluster.members.filter(formatMemberNotes).map((one) =>
-    `${one.name} (${one.id}): ${formatMemberNotes(one)}`
-  );
-  const lines = [...notes, ...findingLines(cluster.findings)];
-  return lines.length === 0 ? [] : ["", ...lines.map((line) => paint("yellow", escapeLine(line)))];
-}
-
-function nodeLine(node: StatusJson): string {
-  const { raft } = node;
-  const waiting = node.waiting_for ?? "";
-  const serverLog = node.server_log ?? "";
-  const words = compact([
-    node.state,
-    formatCell(raft?.role),
-    `applied ${formatCell(raft?.applied_index)} of ${formatCell(raft?.commit_index)}`,
-    `up ${formatElapsed(node.uptime_ms)}`,
-    `version ${node.version}`,
+function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): string[] {
+  const { primary, sync, backup, members } = cluster;
+  const nameOf = (id: number): string => members.find((one) => one.id === id)?.name ?? "none";
+  const troubles = compact([
     node.disk_full && "disk full",
-    serverLog !== "" && `PostgreSQL's log ${serverLog}`,
-    waiting !== "" && `waiting for ${waiting}`,
-  ]);
-  const name = `${node.name} (${node.id})`;
-  return escapeLine(`This node ${name}: ${words.join(", ")}`);
+    node.server_log && `PostgreSQL's log ${node.server_log}`,
+    node.waiting_for && `waiting for ${node.waiting_for}`,
+  ]).filter(Boolean);
+  return compact([
+    `Cluster ${cluster.name}${
+      sync ? `: commits wait for ${describeQuorum(sync.required, sync.standbys.map(nameOf))}` : ""
+    }`,
+    backup && `Backups: ${backup.text}`,
+    troubles.length > 0 && `This node, ${node.name}: ${troubles.join(", ")}`,
+    ...members.filter(formatMemberNotes).map((one) => `${one.name}: ${formatMemberNotes(one)}`),
+    isWide && primary && `PostgreSQL: epoch ${primary.epoch}, timeline ${primary.timeline}, mode ${sync?.mode}`,
+    isWide && `Raft: leader ${nameOf(cluster.leader_id)}, term ${cluster.term}`,
+    isWide &&
+    `Asked ${node.name}: ${node.state}, applied ${formatCell(node.raft?.applied_index)} of ${
+      formatCell(node.raft?.commit_index)
+    }, up ${formatElapsed(node.uptime_ms)}, version ${node.version}`,
+  ]).map(escapeLine);
 }
 
 /** The output of `pgraft ctl status`. */
-export async function fetchClusterStatus(session: CtlSession, isWide = false): Promise<WatchOutput> {
-  const { client } = session;
+export async function fetchClusterStatus(
+  { client, paint }: CtlSession,
+  isWide = false,
+): Promise<WatchOutput & { body: { cluster: ClusterJson; node: StatusJson } }> {
   const cluster = await client.cluster();
   const node = await client.call("GET /v1/status");
-  const isGood = cluster.has_quorum && hasLeader(cluster);
-  const lines = [
-    ...serviceLines(cluster, session.paint),
-    clusterLine(cluster, session),
-    ...postgresLines(cluster, session),
-    ...cluster.backup ? [`Backups: ${escapeLine(cluster.backup.text)}`] : [],
-    nodeLine(node),
+  const rows = cluster.members.map((one) => memberRow(cluster, one));
+  const text = [
+    ...verdictLines(cluster, paint),
     "",
-    ...memberLines(cluster, session, isWide),
-    ...problemSection(cluster, session),
+    ...tableLinesWithout(isWide ? [] : WIDE_COLUMNS, COLUMNS, rows, paint),
+    "",
+    ...factLines(cluster, node, isWide),
   ];
-  return { body: { cluster, node }, text: lines, exitCode: isGood ? EXIT.ok : EXIT.noLeader };
+  return { body: { cluster, node }, text, exitCode: cluster.has_quorum ? EXIT.ok : EXIT.noLeader };
 }
+
+const OPTIONS = { watch: WATCH_OPTION, wide: flagOption("Show timelines, epochs and Raft's roles and terms too") };
 
 export const STATUS_COMMAND: CliCommand = ctlCommand({
   path: "ctl status",
+  heading: "See how it is",
   aliases: ["ctl show status", "ctl show cluster", "ctl cluster status", "ctl cluster info"],
-  summary: "Show the cluster and the contacted node",
+  summary: "Say whether all is well, and if not, what to do",
   about: [
-    "SYNC shows whether a standby is synchronous. Exits 3 while the cluster has no leader or no " +
-    "quorum, whether or not there is a primary. With --json: the answers of " +
+    "The verdict comes first, then each finding with the command that mends it, then the members. " +
+    "SYNC shows whether a standby confirms commits. Exits 3 while the cluster has no leader or no " +
+    "quorum, whether or not there is a primary; a script that wants more uses pgraft ctl health. With --json: the answers of " +
     "/v1/cluster and /v1/status as cluster and node.",
   ],
   examples: {
@@ -137,8 +106,21 @@ export const STATUS_COMMAND: CliCommand = ctlCommand({
     "pgraft ctl --api 10.0.0.1:8008,10.0.0.2:8008 status": "Ask the first of two nodes that answers",
     "pgraft ctl status --watch": "Refresh until Ctrl-C",
   },
-  options: { watch: WATCH_OPTION, wide: WIDE_OPTION },
+  options: OPTIONS,
   run: ({ options }, session) => printOrWatch(session, options.watch, () => fetchClusterStatus(session, options.wide)),
+});
+
+export const LIST_COMMAND: CliCommand = ctlCommand({
+  path: "ctl list",
+  instead: "ctl status",
+  summary: "Show the status; as JSON, YAML or CSV only its members",
+  examples: { "pgraft ctl list -o csv": "Print a row for each member" },
+  options: OPTIONS,
+  run: ({ options }, session) =>
+    printOrWatch(session, options.watch, async () => {
+      const output = await fetchClusterStatus(session, options.wide);
+      return { ...output, body: { members: output.body.cluster.members } };
+    }),
 });
 
 /** `--timeout` of a command that waits for long work. */

@@ -1,5 +1,5 @@
-import { assert, assertEquals, assertStringIncludes } from "@std/assert";
-import { CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { AGENT_IS_SILENT, CLUSTER_RESPONSE } from "../../server/ha/schemas.ts";
 import { STATUS_RESPONSE } from "../../server/platform/http/schemas.ts";
 import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
@@ -40,19 +40,47 @@ const STATUS = sampleOf(STATUS_RESPONSE, {
 });
 const BOTH = fakeRoutes({ "GET /v1/cluster": CLUSTER, "GET /v1/status": STATUS });
 
-Deno.test("status shows the cluster, this node and an aligned table", async () => {
-  const { code, out, err } = await ctl(["status"], BOTH);
+const STANDBY = { role: "standby", state: "streaming", timeline: 2, lag_bytes: 0, trouble: null, raft: "follower" };
+const DATA_MEMBERS = [
+  { ...STANDBY, role: "primary", state: "running", raft: "leader" },
+  STANDBY,
+  STANDBY,
+].map((one, at) => ({ ...one, id: at + 1, name: `node${at + 1}`, kind: "data", host: `db${at + 1}`, port: 5432 }));
+const WELL = {
+  ...CLUSTER,
+  service: { writable: true, text: "Writable on node1. Survives the loss of one node", next: null },
+  primary: { id: 1, epoch: 3, timeline: 2 },
+  sync: { mode: "quorum", standbys: [2, 3], required: 1 },
+  backup: null,
+  members: DATA_MEMBERS,
+};
 
-  assertEquals([code, err], [0, ""]);
-  assertEquals(out.split("\n"), [
-    "Cluster c1: leader node1 (1), term 3, quorum",
-    "This node node1 (1): running, leader, applied 9 of 9, up 1.5 s, version 1.2.3",
+async function statusOf(cluster: object, ...flags: string[]): Promise<string> {
+  return (await ctl(["status", ...flags], fakeRoutes({ "GET /v1/cluster": cluster, "GET /v1/status": STATUS }))).out;
+}
+
+Deno.test("status says that all is well, and keeps epochs and terms for --wide", async () => {
+  assertEquals((await statusOf(WELL)).split("\n"), [
+    "All is well. Writable on node1. Survives the loss of one node",
     "",
-    "ID  NAME   KIND     ROLE  RAFT      STATE    LAST CONTACT",
-    "1   node1  data     none  leader    running  0 ms",
-    "2   node2  witness  none  follower  stopped  12.3 s",
+    "ID  NAME   ADDRESS   ROLE     STATE      LAG  SYNC",
+    "1   node1  db1:5432  primary  running    -    -",
+    "2   node2  db2:5432  standby  streaming  0 B  yes",
+    "3   node3  db3:5432  standby  streaming  0 B  yes",
+    "",
+    "Cluster c1: commits wait for node2 or node3",
     "",
   ]);
+  assertMatch(await statusOf(WELL, "--wide"), /follower[^]*epoch 3, timeline 2[^]*leader node1, term 3/);
+});
+
+Deno.test("status puts a finding and its remedy below the verdict, and calls no dead node a follower", async () => {
+  const dead = { ...DATA_MEMBERS[2], role: "none", state: "stopped", trouble: AGENT_IS_SILENT };
+  const findings = [{ severity: "warning", title: "node3 does not answer", text: "Start it", command: "start it" }];
+  const out = await statusOf({ ...WELL, findings, members: [...DATA_MEMBERS.slice(0, 2), dead] }, "--wide");
+
+  assertMatch(out, /^Needs attention\. Writable.*\nwarning: node3 does not answer\. Start it\n {2}\$ start it\n/);
+  assertMatch(out, /node3 +db3:5432 +- +no answer( +-){4}/);
 });
 
 Deno.test("status begins with what a client would find, and notes what an operator must know", async () => {
@@ -77,7 +105,7 @@ Deno.test("status begins with what a client would find, and notes what an operat
   const lines = out.split("\n");
   assertEquals(lines.slice(0, 2), [service.text, `Next: ${service.next}`]);
   assertStringIncludes(out, "restart pending, settings refused, nofailover");
-  assertStringIncludes(out, "): maintenance");
+  assertStringIncludes(out, "node2: maintenance");
 });
 
 Deno.test("status --json prints what the API answered", async () => {
@@ -91,7 +119,7 @@ Deno.test("status exits 3 while there is no leader, and still shows what there i
   const { code, out } = await ctl(["status"], fakeRoutes({ "GET /v1/cluster": lost, "GET /v1/status": STATUS }));
 
   assertEquals(code, 3);
-  assertStringIncludes(out, "no leader, term 3, no quorum");
+  assertStringIncludes(out, "Not writable: no leader is known");
 });
 
 Deno.test("status colours only what may be coloured", async () => {
@@ -99,7 +127,8 @@ Deno.test("status colours only what may be coloured", async () => {
   const coloured = await ctl(["status"], BOTH, { color: true });
 
   assertEquals(plain.out.includes("\x1b"), false);
-  assertStringIncludes(coloured.out, "\x1b[31mstopped");
+  assertStringIncludes(coloured.out, "\x1b[31mno answer");
+  assertStringIncludes(coloured.out, "\x1b[32mAll is well");
 });
 
 Deno.test("a table shows names from elsewhere without letting them act", async () => {
@@ -160,7 +189,7 @@ Deno.test("a response that does not fit its schema is refused with the field's n
   const change = await ctl(["kv", "put", "k", "v"], () => new Response("{}"));
   assertEquals(change.code, 4);
   assertStringIncludes(change.err, "revision is missing");
-  assertStringIncludes(change.err, "pgraft ctl change ");
+  assertStringIncludes(change.err, "pgraft ctl raft change ");
 });
 
 Deno.test("status accepts the new fields and states of a later version, and --json prints them", async () => {

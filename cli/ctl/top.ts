@@ -80,6 +80,7 @@ async function printFrames(session: CtlSession, { fetchFrame, view, intervalMs }
 
 export const TOP_COMMAND: CliCommand = ctlCommand({
   path: "ctl top",
+  heading: "Look closer",
   summary: "Watch roles, lag, slots, sessions and statements live",
   about: [
     "In a terminal, 1 to 6 choose the view, the arrow keys select a session, Enter shows its details, " +

@@ -91,7 +91,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: New commits exist only on the primary"
-          description: "Bring the standby back. The protection returns when it has caught up. `pgraft ctl mode strict` makes commits wait in future."
+          description: "Bring the standby back. The protection returns when it has caught up. `pgraft ctl replication mode strict` makes commits wait in future."
 
       - alert: PgraftFailoverPaused
         expr: max by (job) (pgraft_findings{code=~"paused"} and on (job, instance) pgraft_is_leader == 1)
@@ -289,7 +289,7 @@ groups:
           severity: info
         annotations:
           summary: "{{ or $labels.member $labels.instance $labels.job \"pgraft\" }}: The node is still in maintenance"
-          description: "Run `pgraft ctl maintenance NODE off` when the work is done."
+          description: "Run `pgraft ctl nodes maintenance NODE off` when the work is done."
 
       - alert: PgraftRouterDrained
         expr: pgraft_router_drained == 1

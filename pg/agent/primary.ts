@@ -1,4 +1,4 @@
-import { formatLsn, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
+import { describeQuorum, formatLsn, type Lsn, messageOf, pollUntil } from "../../base/mod.ts";
 import {
   continuesTimeline,
   copyOfName,
@@ -87,7 +87,7 @@ export class Primary {
     if (names === "") files.mayHaveBeenEmpty = true;
     if (rule) await this.#endOldSenders(rule);
     files.loaded({ rule: rule?.number ?? 0 });
-    if (rule && changed) log("info", `Commits wait for ${names || "nobody"}`);
+    if (rule && changed) log("info", `Commits wait for ${describeWait(rule)}`);
   }
 
   /**
@@ -104,7 +104,7 @@ export class Primary {
     ]);
     if (names === "") this.#files.mayHaveBeenEmpty = true;
     this.#files.loaded({ rule: rule.number });
-    log("info", `Commits will wait for ${names || "nobody"}`);
+    log("info", `Commits will wait for ${describeWait(rule)}`);
   }
 
   /**
@@ -232,10 +232,10 @@ export class Primary {
     if (seeWaiting) {
       await this.applyRule(null);
       if (!await pg.isCommitWaiting({ timeoutMs: SEE_WAITING_TIMEOUT_MS })) {
-        throw new Error("No commit was seen waiting under the placeholder name");
+        throw new Error("Could not check that commits wait for standbys");
       }
       this.#files.mayHaveBeenEmpty = false;
-      log("info", "A commit was seen waiting under the placeholder name");
+      log("info", "Checked that commits wait for standbys");
       await this.applyRule(rule);
     }
     const timeoutMs = BARRIER_TIMEOUT_MS;
@@ -253,7 +253,7 @@ export class Primary {
     }
     this.#server.barrierRule = rule.number;
     this.#barrierPassedAtMs = this.#observer.probe.acknowledgedAtMs = clock.nowMs();
-    log("info", `The barrier of rule ${rule.number} has passed`);
+    log("info", "A test commit is confirmed", { rule: rule.number });
   }
 
   async #countHolders(rule: SyncRule, lsn: Lsn): Promise<number> {
@@ -289,7 +289,7 @@ export class Primary {
     if (result.kind === "refused") throw new Error(result.why);
     await pg.reload({ settle: false });
     this.#files.loaded({ hba: "open" });
-    log("info", `Open as primary (epoch ${store.saved.epoch})`);
+    log("info", "Accepting clients as primary", { epoch: store.saved.epoch });
   }
 
   /**
@@ -332,4 +332,8 @@ export class Primary {
     }
     this.#isCheckpointing = false;
   }
+}
+
+function describeWait({ required, standbys }: SyncRule): string {
+  return describeQuorum(required, standbys.map(({ id }) => `node ${id}`));
 }

@@ -122,7 +122,7 @@ export class ServerControl {
     // The server may come up although its start reports an error, as on a full disk.
     files.loaded(rendered);
     await store.update({ upstream: null });
-    log("info", `Starting PostgreSQL as a closed ${rule ? "primary" : "standby"}`);
+    log("info", `Starting PostgreSQL as a ${rule ? "primary" : "standby"}, not yet open to clients`);
     this.#parameters.isStartPending = true;
     try {
       await start();
@@ -196,7 +196,7 @@ export class ServerControl {
     await this.#files.apply({ hba: "open" });
     this.#files.loaded({ hba: "open" });
     const { server, saved, log } = this.#ctx;
-    log("info", `Open as ${server?.kind === "primary" ? "primary" : "standby"} (epoch ${saved.epoch})`);
+    log("info", `Accepting clients as ${server?.kind === "primary" ? "primary" : "standby"}`, { epoch: saved.epoch });
   }
 
   /** Lets only control and replication in, and ends all other sessions (R22). */
@@ -241,7 +241,7 @@ export class ServerControl {
   async follow(upstream: UpstreamMember): Promise<void> {
     await this.#ctx.store.enterEpoch(upstream.epoch, { upstream });
     await this.#stream(upstream);
-    this.#ctx.log("info", `Following node ${upstream.id} (epoch ${upstream.epoch})`);
+    this.#ctx.log("info", `Following node ${upstream.id}`, { epoch: upstream.epoch });
   }
 
   /** Streams the WAL that a rewound copy needs to become consistent, without confirming commits (R29). */

@@ -162,7 +162,7 @@ function badPageProblems({ badPages }: WalArchive, members: readonly number[]): 
   const bad = members.filter((id) => id in badPages);
   if (bad.length === 0) return [];
   const remedy = bad.length < members.length
-    ? "Check that disk, and replace the copy with pgraft ctl reinit, after a switchover if it is the primary's. " +
+    ? "Check that disk, and replace the copy with pgraft ctl nodes reinit, after a switchover if it is the primary's. " +
       "This ends with the next backup"
     : "No member has a good copy, so the newest backup has the page too. Get the table back with pgraft ctl rescue";
   const text = `${bad.map((id) => `Node ${id}: ${badPages[id]}`).join(". ")}. ${remedy}`;

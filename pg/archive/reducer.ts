@@ -305,7 +305,7 @@ function whyNoJob(archive: WalArchive, task: BackupTask): string | null {
   if (task.kind === "test") {
     const backup = task.backup === null ? newestBackup(archive) : findBackup(archive.backups, task.backup);
     if (backup?.hasOldKey) {
-      return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup restore`;
+      return `Backup ${backup.id} has a replaced key, so no member runs it by itself; test a newer one, or open it with pgraft ctl backup open`;
     }
     return backup ? null : "There is no such backup; pgraft ctl backup list shows them";
   }

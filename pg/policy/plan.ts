@@ -23,7 +23,7 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
   if (state.members.get(view.id)?.stopped && !isPrimary) return planStopped(view);
   if (phase.kind === "sealing") return planSealing(state, phase, view);
   if (view.saved.pledge > phase.epoch) {
-    return idle(`Pledged to epoch ${view.saved.pledge}`);
+    return idle("Waiting for news of a change of primary");
   }
   const grant = grantOf(state, phase.epoch);
   if (!grant) return idle("The cluster state no longer has the grant of this epoch");
@@ -51,7 +51,7 @@ function planPledge(state: ClusterState, view: LocalView, epoch: Epoch): AgentSt
 }
 
 function planStopped({ id, server }: LocalView): AgentStep {
-  const why = `Stopped by an operator until pgraft ctl start ${id}`;
+  const why = `Stopped by an operator until pgraft ctl nodes start ${id}`;
   // Processes that remain in the data directory may be the operator's own tools.
   if (server.kind === "stopped" || server.kind === "leftovers") return idle(why);
   if (server.kind === "hung") return stopBrokenServer(server);

@@ -79,7 +79,7 @@ function planKeeping(state: ClusterState, { phase: { epoch } }: ActiveEpoch, vie
       `Its WAL reaches ${formatPosition(position)}, beyond what node ${
         grantOf(state, position.epoch)?.winner.id
       } had left of the WAL that it wrote. That node's disk has lost writes, and acknowledged commits may exist only here, so this copy is kept as it is. ` +
-      `Save what you need over its local socket, then run pgraft ctl reinit ${id}. ` +
+      `Save what you need over its local socket, then run pgraft ctl nodes reinit ${id}. ` +
       `Or make it the primary, and give up all commits since the failover: pgraft ctl failover ${id} --allow-data-loss`,
   };
 }

@@ -220,6 +220,13 @@ function countStreaming(rule: SyncRule | null, observations: Observations, prima
   return views.filter(({ copy, streaming }) => streaming && isNamed(copy.id)).length;
 }
 
+/** Says what the cluster survives, in a sentence without a period. */
+export function describeSpare(spare: number, isReplaceable: boolean): string {
+  if (spare === 0) return "Writes may stop if a node is lost";
+  if (!isReplaceable) return "Writes stop if the primary is lost";
+  return `Survives the loss of ${spare === 1 ? "one node" : `${spare} nodes`}`;
+}
+
 function writable(
   { members, mode, paused }: ClusterState,
   id: MemberId,
@@ -228,11 +235,9 @@ function writable(
 ): Service {
   const rest = paused
     ? "Failover is paused"
-    : spare === 0
-    ? "No further node may fail"
-    : candidates === 0
-    ? "The primary must not fail"
-    : `${spare} more node${spare === 1 ? "" : "s"} may fail`;
+    : mode === "off" && members.size > 1
+    ? "A failover may lose commits"
+    : describeSpare(spare, candidates !== 0);
   const isAlone = members.size > 1 && spare === 0 && mode !== "off";
   return {
     code: isAlone ? "unprotected" : "writable",
@@ -354,7 +359,7 @@ function explainIneligible(
   }
   if (leaving) return say(id, "leaving", `${name} can't: it is leaving`);
   if (stopped) {
-    return say(id, "maintenance", `${name} is kept stopped, and a failover may need it: pgraft ctl start ${id}`);
+    return say(id, "maintenance", `${name} is kept stopped, and a failover may need it: pgraft ctl nodes start ${id}`);
   }
   if (maintenance) return say(id, "maintenance", `${name} must not: it is in maintenance`);
   if (tags.nofailover) return say(id, "nofailover", `${name} must not: it has the tag nofailover`);

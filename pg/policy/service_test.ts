@@ -47,7 +47,7 @@ function fiveNodes(...left: readonly number[]): Service {
 Deno.test("a whole cluster is writable, and says how many nodes may fail", () => {
   const service = serviceOf(openState());
   assertEquals([service.code, service.spareNodes], ["writable", 1]);
-  assertEquals(service.text, "Writable on node 1. 1 more node may fail");
+  assertEquals(service.text, "Writable on node 1. Survives the loss of one node");
   assertEquals(service.next, null);
   assertEquals(fiveNodes(2, 3, 4, 5).spareNodes, 2);
   assertEquals(fiveNodes(2, 3, 4).spareNodes, 1);
@@ -93,7 +93,7 @@ Deno.test("a survivor that commits alone is writable and unprotected", () => {
   const seen = { 1: alive(primaryReport({ standbys: [] })) };
   const service = serviceOf(state, seen, group(3, [2]));
   assertEquals([service.code, service.writable], ["unprotected", true]);
-  assertEquals(service.text, "Writable on node 1. No further node may fail");
+  assertEquals(service.text, "Writable on node 1. Writes may stop if a node is lost");
 });
 
 Deno.test("two copies and a witness survive the loss of one copy in mode quorum, not in strict", () => {
@@ -143,5 +143,5 @@ Deno.test("the primary must not fail while no standby may replace it", () => {
     { ...member(2), maintenance: true },
     { ...member(3), tags: { ...member(3).tags, nofailover: true } },
   );
-  assertEquals(serviceOf(openState({ members })).text, "Writable on node 1. The primary must not fail");
+  assertEquals(serviceOf(openState({ members })).text, "Writable on node 1. Writes stop if the primary is lost");
 });

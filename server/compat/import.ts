@@ -153,7 +153,7 @@ const NO_EQUALS: readonly (readonly [RegExp, string])[] = [
   [/^postgresql\.pg_ident/, "pgraft owns pg_ident.conf"],
   [/^postgresql\.recovery_conf\.\w+/, "standbys only stream, without a delay"],
   [/^(slots|permanent_\w*slots)\.\w+/, "your own slots do not follow a failover"],
-  [/^tags\.[^.]+/, "tags are set in the running cluster: pgraft ctl tags"],
+  [/^tags\.[^.]+/, "tags are set in the running cluster: pgraft ctl nodes tags"],
   [/^bootstrap\.\w+/, "for a new database see postgresql.initdb_options, first_user and first_program"],
   [/^log\.\w+/, "pgraft logs to standard error or to log.file"],
   [/^(standby_cluster|citus)/, "pgraft cannot run such a cluster"],

@@ -109,7 +109,7 @@ export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null):
   if (!other) return null;
   return `Job ${other.id}, a ${other.action.kind} by ${other.author}, ${
     atMs === null ? "is under way" : "starts at that time"
-  }; wait for it, or cancel it with pgraft ctl flush ${other.id}`;
+  }; wait for it, or cancel it with pgraft ctl job cancel ${other.id}`;
 }
 
 function addJob(jobs: readonly ScheduledJob[], request: JobRequest, id: number): ScheduleResult {

@@ -243,7 +243,7 @@ function refuseLoss(ha: Ha, state: ClusterState): void {
     `Acknowledged commits could be lost: ${missing.map((id) => `node ${id}`).join(", ")} can't be sealed, ` +
       `and what is left does not cover: ${rules.map(describeRule).join("; ")}. ` +
       missing.filter((id) => state.members.get(id)?.stopped).map((id) =>
-        `An operator has stopped node ${id}: try pgraft ctl start ${id} first. `
+        `An operator has stopped node ${id}: try pgraft ctl nodes start ${id} first. `
       ).join("") +
       "Allow it with allow_data_loss (ctl: --allow-data-loss)",
     { extra: { missing, rules: rules.map(describeRule) } },
@@ -360,7 +360,7 @@ export async function requestMemberTask(ha: Ha, { id, kind, inPlace }: MemberTas
   if (stopped) {
     throw new Problem(
       "conflict",
-      `An operator has stopped node ${stopped.id}; run pgraft ctl start ${stopped.id} first`,
+      `An operator has stopped node ${stopped.id}; run pgraft ctl nodes start ${stopped.id} first`,
     );
   }
   requireLiveAgent(ha, id);

@@ -121,9 +121,11 @@ export class PolicyLoop {
   async #decide(): Promise<void> {
     const { command, findings } = this.evaluate().decision;
     if (!command) return;
-    const text = `Deciding: ${command.type}; ${findings.map(({ text }) => text).join("; ")}`;
-    const isGrave = command.type === "attempt" || command.type === "grant";
-    if (text !== this.#lastLogged) LOG[isGrave ? "warning" : "info"](text);
+    const grave = command.type === "attempt"
+      ? "to change the primary"
+      : command.type === "grant" && "on the next primary";
+    const text = `Deciding ${grave || `on ${command.type}`}: ${findings.map(({ text }) => text).join("; ")}`;
+    if (text !== this.#lastLogged) LOG[grave ? "warning" : "info"](text);
     this.#lastLogged = text;
     const result = await this.#node.internal.propose(CLUSTER, command, {
       timeoutMs: PROPOSE_TIMEOUT_MS,

@@ -25,22 +25,20 @@ import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./c
 import type { Ha } from "./ha.ts";
 import { memberConfigToJson } from "./member_settings.ts";
 import { describeHookFailure } from "./role_hook.ts";
-import type {
-  ClusterJson,
-  CONFIG_VERSIONS_RESPONSE,
-  ConfigHeadJson,
-  ConfigJson,
-  ExplainJson,
-  HISTORY_RESPONSE,
-  HistoryRecordJson,
-  MemberJson,
-  MemberPostgresJson,
-  ServiceJson,
-  TagsJson,
+import {
+  AGENT_IS_SILENT,
+  type ClusterJson,
+  type CONFIG_VERSIONS_RESPONSE,
+  type ConfigHeadJson,
+  type ConfigJson,
+  type ExplainJson,
+  type HISTORY_RESPONSE,
+  type HistoryRecordJson,
+  type MemberJson,
+  type MemberPostgresJson,
+  type ServiceJson,
+  type TagsJson,
 } from "./schemas.ts";
-
-/** A member's `trouble` while it sends no reports. */
-export const AGENT_IS_SILENT = "Its agent does not answer";
 
 /** The open primary for `/v1/cluster`; null if there is none. */
 export function primaryToJson(ha: Ha): ClusterJson["primary"] {

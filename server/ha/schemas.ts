@@ -96,6 +96,14 @@ const MEMBER = v.object({
 /** A member in `/v1/cluster`. */
 export type MemberJson = JsonOf<typeof MEMBER>;
 
+/** A member's `trouble` while it sends no reports. */
+export const AGENT_IS_SILENT = "Its agent does not answer";
+
+/** Whether a member's pgraft does not answer. A PostgreSQL that is stopped is something else. */
+export function isMemberSilent({ state, trouble }: MemberJson): boolean {
+  return trouble === undefined ? state === "stopped" : trouble === AGENT_IS_SILENT;
+}
+
 /** The service that a PostgreSQL client would get if it connected now. */
 const SERVICE_SCHEMA = described(
   v.nullable(v.object({

@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch } from "@std/assert";
 import { FACTS_MS, type FactsChange, factsWith, SAMPLE_SLOT } from "../../tests/kits/server/facts_kit.ts";
-import { AGENT_IS_SILENT } from "../ha/responses.ts";
+import { AGENT_IS_SILENT } from "../ha/schemas.ts";
 import type { LinkFacts, SlotFacts } from "./facts.ts";
 import { Findings } from "./findings.ts";
 import type { Facts } from "./rules.ts";

@@ -10,7 +10,8 @@ import {
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import type { Leadership, MemberStatus } from "../../raft/mod.ts";
 import { diffParameters, flattenConfigVersion } from "../ha/cluster_config.ts";
-import { AGENT_IS_SILENT, orderToJson, tagsToJson } from "../ha/responses.ts";
+import { orderToJson, tagsToJson } from "../ha/responses.ts";
+import { AGENT_IS_SILENT } from "../ha/schemas.ts";
 import { CLUSTER } from "../ha/state.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";

@@ -1,16 +1,15 @@
-import { type ClusterJson, type FindingJson, type MemberJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
+import { describeSpare } from "../../pg/policy/mod.ts";
+import {
+  type ClusterJson,
+  type FindingJson,
+  isMemberSilent,
+  type MemberJson,
+  SEVERITIES,
+  type SymptomJson,
+} from "../ha/schemas.ts";
 import type { CollectedMetric, MetricSample } from "../platform/observe/metrics.ts";
 import type { Examination } from "./facts.ts";
-import {
-  CHECKS,
-  type Draft,
-  type Facts,
-  isMemberSilent,
-  isServing,
-  type MemberFacts,
-  RULES,
-  WRITES_STOP,
-} from "./rules.ts";
+import { CHECKS, type Draft, type Facts, isServing, type MemberFacts, RULES, WRITES_STOP } from "./rules.ts";
 import type { DoctorJson, OverviewJson } from "./schemas.ts";
 import type { ClusterView } from "./status.ts";
 
@@ -18,7 +17,6 @@ import type { ClusterView } from "./status.ts";
 const MAX_PER_RULE_AND_MEMBER = 5;
 /** A finding that comes back within this time is the same. Measurements are missing during a failover, for example. */
 const SAME_FINDING_MS = 15_000;
-const NUMBER_WORDS = ["No", "One", "Two", "Three"];
 
 /** Joins a member's current state with its last measurements, without those that the state has overtaken. */
 export function withMeasurements(member: MemberFacts, measured: Partial<Examination> = {}): MemberFacts {
@@ -149,13 +147,6 @@ export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
   },
 };
 
-function spareSentence(spare: number, isReplaceable: boolean): string {
-  if (spare === 0) return "No further node may fail.";
-  if (!isReplaceable) return "The primary must not fail.";
-  const nodes = spare === 1 ? "node" : "nodes";
-  return `${NUMBER_WORDS[spare] ?? spare} more ${nodes} may fail.`;
-}
-
 /** Says in one sentence whether clients can write, and what is worst. */
 export function summarizeCluster({ service, backup, sync, findings }: ClusterJson): OverviewJson["summary"] {
   const [restorable = "", tested] = backup?.text.split(", ") ?? [];
@@ -169,10 +160,10 @@ export function summarizeCluster({ service, backup, sync, findings }: ClusterJso
     ? "No member has PostgreSQL."
     : sync?.mode === "off"
     ? "A failover may lose commits."
-    : spareSentence(
+    : describeSpare(
       service.spare_nodes,
       !symptomsOf(findings).some(({ code }) => code === "paused" || code === "no_candidate"),
-    );
+    ) + ".";
   if (worst) {
     const text = `${start}, but ${worst.title}.`;
     return { level: "warning", text, detail: `${spare} ${backups}` };

@@ -12,14 +12,20 @@ import {
   senderWith,
 } from "../../tests/kits/server/facts_kit.ts";
 import { ramdConditionOf } from "../compat/ramd_status.ts";
-import { AGENT_IS_SILENT } from "../ha/responses.ts";
-import { type ClusterJson, JOB_RESPONSE, type ServiceJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
+import {
+  AGENT_IS_SILENT,
+  type ClusterJson,
+  JOB_RESPONSE,
+  type ServiceJson,
+  SEVERITIES,
+  type SymptomJson,
+} from "../ha/schemas.ts";
 import { rateCluster } from "../sql/health.ts";
 import { Findings, FINDINGS_GAUGE, summarizeCluster, withFindings, withMeasurements } from "./findings.ts";
 
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
-const CALM = "Writable. One more node may fail. Restorable to 3 s ago.";
+const CALM = "Writable. Survives the loss of one node. Restorable to 3 s ago.";
 const SLOT = { ...SAMPLE_SLOT, name: "old", active: false, retained_bytes: 900 * MB, safe_bytes: null };
 const FULL_DISK = { disks: [{ directory: "", path: "/data", usage: { freeBytes: 0, sizeBytes: 100 * MB } }] };
 
@@ -48,7 +54,7 @@ function clusterWith(change: FactsChange): ClusterJson {
 /** The headline, and the first finding's text with its command; null for no finding. */
 const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] = [
   ["a healthy cluster", {}, CALM, null],
-  ["no backups", { cluster: { backup: null } }, "Writable. One more node may fail.", null],
+  ["no backups", { cluster: { backup: null } }, "Writable. Survives the loss of one node.", null],
   [
     "the mode off",
     { cluster: { backup: null, sync: { mode: "off", standbys: [], required: 0, degraded: false } } },
@@ -124,7 +130,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
       },
     },
     "Writable, but statements on n1 are blocked by a lock.",
-    /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl terminate 1 77/,
+    /3 sessions wait in the database shop. Session 77 .*idle in transaction. .* back \$ pgraft ctl session terminate 1 77/,
   ],
   [
     "a slot that holds the log",
@@ -180,10 +186,10 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     "a server that an operator has stopped",
     { each: { 2: { state: "stopped", trouble: "Stopped", maintenance: true, isKeptStopped: true } } },
     "Writable, but an operator has stopped the server of n2.",
-    /Consequences: maintenance is on for n2 \$ pgraft ctl start 2$/,
+    /Consequences: maintenance is on for n2 \$ pgraft ctl nodes start 2$/,
   ],
   ["a pause", { cluster: { paused: true } }, "Writable, but failover is paused.", /pgraft ctl resume/],
-  ["maintenance", { member: { maintenance: true } }, CALM, /pgraft ctl maintenance 2 off/],
+  ["maintenance", { member: { maintenance: true } }, CALM, /pgraft ctl nodes maintenance 2 off/],
   [
     "a running job",
     { jobs: [sampleOf(JOB_RESPONSE, { kind: "restart", state: "running", text: "Node 2 restarts" })] },

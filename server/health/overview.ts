@@ -1,5 +1,6 @@
 import { every, systemClock, type Timer } from "../../base/mod.ts";
 import { historyRecordToJson } from "../ha/responses.ts";
+import { isMemberSilent } from "../ha/schemas.ts";
 import type { Right } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, jsonResponse, type Route, type RouteResponse } from "../platform/http/route.ts";
@@ -9,7 +10,6 @@ import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { Vitals } from "./facts.ts";
 import { summarizeCluster } from "./findings.ts";
 import type { Health } from "./health.ts";
-import { isMemberSilent } from "./rules.ts";
 import { HEALTH_API, type MemberVitalsJson, type OverviewJson } from "./schemas.ts";
 
 /** How many pages a node serves at once; more are refused as busy, and go to another node. */

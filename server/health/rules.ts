@@ -14,8 +14,7 @@ import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluste
 import { endOfLifeWarning, ownedReason, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
-import { AGENT_IS_SILENT } from "../ha/responses.ts";
-import type { FindingJson, JobJson, MemberJson } from "../ha/schemas.ts";
+import { type FindingJson, isMemberSilent, type JobJson, type MemberJson } from "../ha/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import { type Disk, type Examination, type LinkFacts, senderTo } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
@@ -54,7 +53,7 @@ const HBA_MODEL = "'host DATABASE USER NETWORK scram-sha-256'";
 export type MemberFacts = MemberJson & Partial<Examination> & {
   /** The upstream that a standby tries in vain to stream from, though nothing is wrong with the standby. */
   readonly unreached?: number | null;
-  /** Whether `ctl stop` keeps its PostgreSQL stopped. */
+  /** Whether `ctl nodes stop` keeps its PostgreSQL stopped. */
   readonly isKeptStopped?: boolean;
 };
 
@@ -344,7 +343,7 @@ export const RULES: readonly Rule[] = [{
         "server",
         `an operator has stopped the server of ${name}`,
         "It counts as lost until you start it",
-        `pgraft ctl start ${id}`,
+        `pgraft ctl nodes start ${id}`,
       );
     } else if (trouble || !isServing(member) || kind === "data" && role !== "primary" && state !== "streaming") {
       const how = isServing(member)
@@ -394,7 +393,7 @@ export const RULES: readonly Rule[] = [{
         "maintenance",
         `maintenance is on for ${name}`,
         "It gets no clients, and is never promoted",
-        isKeptStopped ? `pgraft ctl start ${id}` : `pgraft ctl maintenance ${id} off`,
+        isKeptStopped ? `pgraft ctl nodes start ${id}` : `pgraft ctl nodes maintenance ${id} off`,
         isKeptStopped ? [["server", id]] : [],
       );
     }
@@ -415,7 +414,7 @@ export const RULES: readonly Rule[] = [{
         "locks",
         `statements on ${name} are blocked by a lock`,
         `${waits}${database ? ` in the database ${database}` : ""}. ${who}`,
-        holder ? `pgraft ctl terminate ${id} ${holder}` : `pgraft ctl top ${id}`,
+        holder ? `pgraft ctl session terminate ${id} ${holder}` : `pgraft ctl top ${id}`,
       ),
       since_ms: nowMs - longestMs,
     };
@@ -527,7 +526,7 @@ export const RULES: readonly Rule[] = [{
         "job",
         `a ${kind} is ${isLater ? "scheduled" : "under way"}`,
         isLater ? `${author} scheduled "${what}" for ${new Date(atMs).toISOString()}` : text || what,
-        "pgraft ctl schedule",
+        "pgraft ctl job list",
       );
     }
   },
@@ -563,12 +562,12 @@ export const RULES: readonly Rule[] = [{
     if (members.filter(({ raft }) => raft !== "learner").length < MIN_VOTERS) {
       yield warning(
         "few_voters",
-        "no node may fail",
+        "writes may stop if a node is lost",
         "There are fewer than three voters. Add a node or a witness",
         "pgraft ctl join-token",
       );
     } else if (service?.spare_nodes === 0 && members.every((one) => isServing(one) && !one.trouble)) {
-      yield warning("no_spare", "no node may fail", service.text, EXPLAIN);
+      yield warning("no_spare", "writes may stop if a node is lost", service.text, EXPLAIN);
     }
   },
 }, {
@@ -793,7 +792,7 @@ export const RULES: readonly Rule[] = [{
       "asynchronous",
       "replication is asynchronous",
       "So a failover may lose commits",
-      "pgraft ctl mode quorum",
+      "pgraft ctl replication mode quorum",
     );
   },
 }, {
@@ -917,11 +916,6 @@ export function isServing({ state }: MemberJson): boolean {
 export function bytesBehind(member: MemberJson): number | null {
   const { state, lag_bytes: unsent = null, replay_lag_bytes: unplayed } = member;
   return state === "streaming" && unsent !== null ? unsent + (unplayed ?? 0) : null;
-}
-
-/** Whether a member's pgraft does not answer. A PostgreSQL that is stopped is something else. */
-export function isMemberSilent({ state, trouble }: MemberJson): boolean {
-  return trouble === undefined ? state === "stopped" : trouble === AGENT_IS_SILENT;
 }
 
 /** Whether two clocks differ by more than the network's delay explains. */

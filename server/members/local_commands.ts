@@ -185,7 +185,7 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
   if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
   if (status?.raft?.leader_id) {
     throw new Error(
-      `Node ${id} is a member of a working cluster: pgraft ctl reinit ${id} gives it a new copy of the data`,
+      `Node ${id} is a member of a working cluster: pgraft ctl nodes reinit ${id} gives it a new copy of the data`,
     );
   }
   if (force) return;

@@ -20,7 +20,7 @@ const PLAN = v.object({
   id: v.string(),
   primary: MEMBER,
   standbys: v.array(MEMBER),
-  /** The arguments of each `pgraft ctl tags`. */
+  /** The arguments of each `pgraft ctl nodes tags`. */
   tags: v.array(LINES),
 });
 

@@ -71,7 +71,7 @@ function problemsOf(one: Found, primary: Found, given: SettingTexts): string[] {
   ].map((problem) => `${one.name}: ${problem}`);
 }
 
-/** Returns the arguments of `pgraft ctl tags`, or null for a tag that has no equivalent. */
+/** Returns the arguments of `pgraft ctl nodes tags`, or null for a tag that has no equivalent. */
 function translateTag(tag: string, value: string, all: readonly Found[]): string[] | null {
   if (FLAG_TAGS.includes(tag)) return isPatroniTrue(value) ? [`${tag}=true`] : [];
   if (tag === "replicatefrom") return all.filter(({ name }) => name === value).map(({ id }) => `cascade_from=${id}`);

@@ -204,7 +204,7 @@ export function reloadAction(cluster, chosen = "--all") {
       value: chosen,
       options: [["--all", "All nodes"], ...choicesOf(cluster.members)],
     }],
-    command: ({ nodes }) => `pgraft ctl reload ${nodes}`,
+    command: ({ nodes }) => `pgraft ctl config reload ${nodes}`,
     plan({ nodes }) {
       const members = dataMembers().filter(({ id }) => nodes === "--all" || `${id}` === nodes);
       const names = members.map(({ name }) => name).join(", ");
@@ -249,7 +249,7 @@ export function maintenanceAction({ id, name, maintenance: ends }) {
     title: `${ends ? "End" : "Begin"} maintenance of ${name}`,
     verb: `${ends ? "End" : "Begin"} maintenance`,
     right: "operate",
-    command: () => `pgraft ctl maintenance ${id} ${ends ? "off" : "on"}`,
+    command: () => `pgraft ctl nodes maintenance ${id} ${ends ? "off" : "on"}`,
     async plan() {
       const switching = ends ? [] : await switchoverFirst(id);
       return {
@@ -397,7 +397,7 @@ export function signalAction(kind, session) {
     title: `${cancels ? "Cancel the statement of" : "Terminate"} session ${pid}`,
     verb: cancels ? "Cancel the statement" : "Terminate",
     right: "operate",
-    command: () => `pgraft ctl ${kind} ${id} ${pid}`,
+    command: () => `pgraft ctl session ${kind} ${id} ${pid}`,
     plan: () => ({
       effects: [`It belongs to ${user ?? "autovacuum"} on ${member}.`, ...statement ? [statement] : [], effect],
       async run() {

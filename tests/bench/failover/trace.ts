@@ -11,7 +11,7 @@ export interface TracedStep {
 /** The flags with which nodes log their steps. */
 export const TRACE_FLAGS = { "log-level": "debug" };
 
-const STEP = /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|Deciding: (\w+))/;
+const STEP = /^(\S+) .*?(?:Did (\w+).* ms=(\d+)|Deciding ([^:]+))/;
 const PICTURE_COLUMNS = 70;
 
 /** Reads the steps between a fault and the next acknowledged write from the nodes' logs. Times are since 1970. */

@@ -72,7 +72,7 @@ async function measureFailover({ cluster, browser, rounds }: PageBench): Promise
       const { primary } = await cluster.settled();
       const standby = present((await cluster.standbys())[0], "a standby");
       const tab = await openPageOf(browser, served === "a standby" ? standby : primary);
-      await tab.untilText("h1", "One more node may fail");
+      await tab.untilText("h1", "Survives the loss of one node");
       await tab.run(`void (globalThis.seen = Promise.all([
         ${whenDrawn("!document.querySelector('.summary.ok')", "Date")},
         ${whenDrawn(`document.querySelector('li:not([data-node="${primary.id}"]) .node.primary')`, "Date")}]))`);

@@ -40,7 +40,7 @@ const SCENARIOS: readonly PgTestScenario[] = [
       reign.primary.restart();
       await cluster.settled();
       // R20: its list was empty, so the names go in only where a commit was seen to wait.
-      assertMatch(next.primary.agent.process().output().slice(said), /A commit was seen waiting/);
+      assertMatch(next.primary.agent.process().output().slice(said), /Checked that commits wait/);
     },
   ],
   [

@@ -288,7 +288,7 @@ async function namesFrozenReceiver(scene: Scene): Promise<void> {
   Deno.kill(pid, "SIGSTOP");
   try {
     await untilProblems(scene, `server ${far.id}`);
-    await shows(scene, "status", `node${far.id} +standby +\\w+ +running`, /gets no confirmations/);
+    await shows(scene, "status", `node${far.id} +\\S+ +standby +running`, /gets no confirmations/);
   } finally {
     Deno.kill(pid, "SIGCONT");
   }

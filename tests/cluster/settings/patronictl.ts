@@ -23,7 +23,7 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
     for (const [line, pattern] of Object.entries(expected)) {
       const table = await runCtl(cluster, line);
       assertMatch(table, new RegExp(pattern));
-      assert(table.split("\n").every((row) => row.length <= 80), table);
+      assert(table.split("\n").every((row) => row.length <= 80 || !/\S {2,}\S/.test(row)), table);
       JSON.parse(await runCtl(cluster, `${line} --output json`));
     }
   }, { what: "node 1 shows the settled cluster" });

@@ -64,7 +64,7 @@ async function changesItsKey(cluster: PgCluster, target: TestTarget): Promise<vo
   }
   await untilRestorable(cluster);
   await runBackupCtl(cluster, "verify");
-  const line = "pgraft ctl backup restore before";
+  const line = "pgraft ctl backup open before";
   assertMatch(await runWithNodeFlags(flagsOfNode(cluster.node(1)), line, 1), /add --old-keys/);
   await withPreview(cluster.node(1), `${line} --old-keys`, async (session) => {
     assertEquals((await session.query("select id from kept")).rows, [["7"]]);

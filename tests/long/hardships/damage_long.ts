@@ -110,7 +110,7 @@ Deno.test("R38: a standby that has what its primary lost is kept, and can be mad
     behind.restart();
     assertEquals(await valueOn((await cluster.opened(epoch)).primary, count), "0");
     good.restart();
-    await untilTrouble(cluster, good, /may exist only here.*pgraft ctl reinit/);
+    await untilTrouble(cluster, good, /may exist only here.*pgraft ctl nodes reinit/);
     assertEquals(await valueOn(good, count), "1000");
     assertEquals((await tryCtl(cluster, "health")).code, 1);
     assertMatch((await tryCtl(cluster, `failover ${good.id} --yes`)).err, /would give up all commits/);

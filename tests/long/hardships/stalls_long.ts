@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertNotMatch, assertRejects } from "@std/assert";
 import { pause, present, sendSignal, systemClock } from "../../../base/mod.ts";
-import { AGENT_IS_SILENT } from "../../../server/ha/responses.ts";
+import { AGENT_IS_SILENT } from "../../../server/ha/schemas.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import {
   bothStandbys,

@@ -81,7 +81,7 @@ async function assertPgraftRuns(site: Site): Promise<void> {
   const list = await operate(site, docBlock("docs/from-patroni.md#list"));
   assertMatch(list, /primary/);
   await onAll(site, "! journalctl -u pgraft | grep -E 'Cloning|wait for a restart'");
-  assertMatch(await operate(site, "sudo pgraft ctl tags 2"), /clonefrom\W+(true|yes)/);
+  assertMatch(await operate(site, "sudo pgraft ctl nodes tags 2"), /clonefrom\W+(true|yes)/);
 }
 
 const DEBIAN_STEPS: Steps = {

@@ -79,7 +79,12 @@ async function granted(cluster: PgCluster, since: number): Promise<PgNode> {
 }
 
 /** The winner's log lines, from the grant until it opens. */
-const STATES = [/Commits will wait for/, /Promoted to timeline/, /The barrier of rule/, /Open as primary/];
+const STATES = [
+  /Commits will wait for/,
+  /Promoted to timeline/,
+  /A test commit is confirmed/,
+  /Accepting clients as primary/,
+];
 
 const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
   `the winner's agent dies once it has written ${state}`,
@@ -100,7 +105,11 @@ const DEATHS: readonly PgTestScenario[] = STATES.map((state) => [
 ]);
 
 /** Scenarios that kill the agent that decides the failover or follows the winner. */
-const OTHERS: readonly PgTestScenario[] = [/Deciding: attempt/, /Deciding: grant/, /Following node/].map((state) => [
+const OTHERS: readonly PgTestScenario[] = [
+  /Deciding to change the primary/,
+  /Deciding on the next primary/,
+  /Following node/,
+].map((state) => [
   `an agent dies once it has written ${state}`,
   async (blow) => {
     const { cluster, reign } = blow;

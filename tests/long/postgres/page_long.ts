@@ -29,7 +29,7 @@ const DAY_MS = 86_400_000;
 const LONG_WAIT_MS = 600_000;
 /** Four fifths of the shortest axis, so that the charts show something. */
 const WARM_SAMPLES = 48;
-const CALM = /^Writable\. One more node may fail\. Restorable to \d+ s ago\.$/;
+const CALM = /^Writable\. Survives the loss of one node\. Restorable to \d+ s ago\.$/;
 
 interface Scene {
   readonly cluster: PgCluster;
@@ -85,7 +85,7 @@ const TROUBLES: readonly Trouble[] = [{
     });
   },
   headline: /^Writable, but statements on node\d are blocked by a lock\.$/,
-  card: /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl terminate \d \d+/,
+  card: /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl session terminate \d \d+/,
 }, {
   name: "a slot that holds the log",
   async cause({ cluster }, mend): Promise<void> {

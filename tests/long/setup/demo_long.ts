@@ -298,7 +298,7 @@ Deno.test({
         await tab.click("button", "Kill the primary");
         await tab.untilText(".demo", /none lost\. Node \d was killed: [\d.]+ s without writes; node \d is the primary/);
         await tab.click("button", "Bring it back");
-        await tab.untilText(".summary", "One more node may fail.");
+        await tab.untilText(".summary", "Survives the loss of one node.");
         assertEquals(scriptComplaints(tab), []);
       } finally {
         demo.signal("SIGINT");

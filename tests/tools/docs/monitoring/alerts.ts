@@ -120,7 +120,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     after: "5m",
     summary: "New commits exist only on the primary",
     advice:
-      "Bring the standby back. The protection returns when it has caught up. `pgraft ctl mode strict` makes commits wait in future.",
+      "Bring the standby back. The protection returns when it has caught up. `pgraft ctl replication mode strict` makes commits wait in future.",
   },
   {
     name: "PgraftFailoverPaused",
@@ -325,7 +325,7 @@ const NAMED_ALERTS: readonly AlertRule[] = [
     expr: ofMember("maintenance"),
     after: "1h",
     summary: "The node is still in maintenance",
-    advice: "Run `pgraft ctl maintenance NODE off` when the work is done.",
+    advice: "Run `pgraft ctl nodes maintenance NODE off` when the work is done.",
   },
   {
     name: "PgraftRouterDrained",
