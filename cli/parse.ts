@@ -1,4 +1,4 @@
-import { didYouMean, findNearestWord, messageOf } from "../base/mod.ts";
+import { didYouMean, editDistance, findNearestWord, messageOf } from "../base/mod.ts";
 import { formatArgument, splitArguments } from "../server/platform/config/arguments.ts";
 import type { Environment } from "../server/platform/config/sources.ts";
 import {
@@ -218,12 +218,17 @@ function suggestCommand(node: CommandNode, word: string): string | null {
   if (node.find("ctl", word)) return `pgraft ctl ${word}`;
   const ours = !node.row.path.includes(" ") && OTHER_COMMANDS.get(word);
   if (ours) return `pgraft ${ours}`;
-  const harmless = [...node.offered(), ...node.aliases].filter(([, { row, options }]) =>
-    !options["yes"] && !DESTRUCTIVE_VERBS.test(row.path)
+  const harmless = [...node.offered(), ...node.aliases].filter(([name, { row, options }]) =>
+    !options["yes"] && !DESTRUCTIVE_VERBS.test(row.path) || isMisspelling(word, name)
   );
   const near = findNearestWord(word, harmless.map(([name]) => name));
   const alias = node.aliases.get(near ?? "");
   return alias ? `pgraft ${alias.row.path}` : near;
+}
+
+/** One slip in a long name makes no other word, unless it adds an ending. */
+function isMisspelling(word: string, name: string): boolean {
+  return name.length >= 8 && editDistance(word, name) === 1 && !word.startsWith(name);
 }
 
 export function parseCommandLine(root: CommandNode, line: readonly string[], env: Environment): ParsedCommandLine {

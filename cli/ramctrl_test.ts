@@ -114,4 +114,6 @@ Deno.test("no word, in any group, leads to the suggestion of a destructive comma
       assert(target && !destructive.has(target), `${path.join(" ")} ${word} suggests ${meant.join(" ")}`);
     }
   }
+  const slip = parseCommandLine(root, ["ctl", "swichover"], {});
+  assert(slip.kind === "wrong" && slip.message.endsWith("did you mean switchover"));
 });
