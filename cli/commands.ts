@@ -30,6 +30,7 @@ import { CTL_OPTIONS } from "./ctl/session.ts";
 import { EXTENSION_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
 import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
 import { TOP_COMMAND } from "./ctl/top.ts";
+import { WEBHOOK_COMMANDS } from "./ctl/webhook.ts";
 import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
 import { DEMO_COMMAND, STAND_COMMAND } from "./lab/command.ts";
@@ -104,6 +105,7 @@ const COMMANDS: readonly CliCommand[] = [
   TOP_COMMAND,
   ...SIGNAL_COMMANDS,
   ...DOCTOR_COMMANDS,
+  ...WEBHOOK_COMMANDS,
   SWITCHOVER_COMMAND,
   DEMOTE_COMMAND,
   FAILOVER_COMMAND,

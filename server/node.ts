@@ -23,6 +23,8 @@ import { Health } from "./health/health.ts";
 import { overviewRoutes } from "./health/overview.ts";
 import { healthRoutes, serviceStatus } from "./health/routes.ts";
 import { clusterRoutes } from "./health/status.ts";
+import { webhookRoutes } from "./health/webhook.ts";
+import { WEBHOOK } from "./health/webhook_state.ts";
 import { etcdRoutes } from "./kv/etcd.ts";
 import { etcdLeaseRoutes } from "./kv/etcd_leases.ts";
 import { etcdWatchRoutes } from "./kv/etcd_watch.ts";
@@ -70,6 +72,7 @@ export const STATE_PARTS: readonly StatePart[] = [
   USED_JOIN_TOKENS,
   ARCHIVE,
   BACKUP_SETUP,
+  WEBHOOK,
   KV,
   REPLICATED_LOG,
   SQL_QUEUE,
@@ -136,6 +139,7 @@ export class Node {
       ...healthRoutes(health),
       ...clusterRoutes(ha, () => health.checked()),
       ...overviewRoutes(health),
+      ...webhookRoutes(ha),
       ...eventRoutes(node, health.recorder),
       ...kvRoutes(node),
       ...watchRoutes(node, hub),
@@ -203,7 +207,7 @@ export class Node {
       void health.meter.refresh();
       return node.metrics.collectors.scrape();
     });
-    running.loops = Promise.all([this.membership.runUpkeep(), health.run()]);
+    running.loops = Promise.all([this.membership.runUpkeep(), health.run(), health.webhook.run()]);
     running.sql = this.sql.listen();
     running.raft = running.sql.then(() => this.membership.startRaft()).then(() => this.#watchRaft());
     running.joined = running.raft.then(() => this.#join());
@@ -242,6 +246,7 @@ export class Node {
       last = { leaderId, role };
       if (now.removedAt !== 0) this.membership.markRemoved();
       this.#health.recorder.observe();
+      this.#health.webhook.observe();
       if (this.#ha.state() === routed) return;
       routed = this.#ha.state();
       this.#routing.refresh();

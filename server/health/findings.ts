@@ -57,7 +57,7 @@ export function symptomsOf(findings: readonly FindingJson[]): SymptomJson[] {
   return findings.flatMap((one) => [one, ...one.consequences]);
 }
 
-function isStop({ code }: SymptomJson): boolean {
+export function isStop({ code }: SymptomJson): boolean {
   return code === "read_only" || WRITES_STOP.some(([stop]) => stop === code);
 }
 

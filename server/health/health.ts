@@ -23,6 +23,7 @@ import { CHART_INTERVAL_MS, Monitor } from "./monitor.ts";
 import { type Facts, lacksMeasurement, type MemberFacts } from "./rules.ts";
 import type { DoctorJson } from "./schemas.ts";
 import { clusterToJson, type ClusterView } from "./status.ts";
+import { Webhook } from "./webhook.ts";
 
 /** Until the node runs, nothing announces a change of its stage. */
 const STARTING_POLL_MS = 500;
@@ -36,6 +37,7 @@ export class Health {
   readonly ha: Ha;
   readonly meter: Meter;
   readonly recorder: EventRecorder;
+  readonly webhook: Webhook;
   readonly monitor = new Monitor(() => Date.now());
   readonly #questions;
   readonly #findings = new Findings();
@@ -46,6 +48,7 @@ export class Health {
     const node = this.node = ha.node;
     const meter = this.meter = new Meter(members, routing);
     this.recorder = new EventRecorder(node, ha.reports);
+    this.webhook = new Webhook(node, () => this.cluster());
     ha.reports.listeners.push(() => this.recorder.observeAll());
     node.metrics.collectors.read(() => node.stage === "running" ? this.cluster().findings : null, [FINDINGS_GAUGE]);
     this.#questions = {
@@ -158,6 +161,7 @@ export class Health {
       backupJob: backupJob ? backupJobToJson(backupJob) : null,
       backupProblems: currentBackupHealth(node)?.problems ?? [],
       keys: this.keys(),
+      webhookFailure: this.webhook.failure,
     };
   }
 }

@@ -69,6 +69,7 @@ export interface Facts extends ClusterView {
   readonly backupJob: BackupJobJson | null;
   readonly backupProblems: readonly BackupProblem[];
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
+  readonly webhookFailure?: string | null;
   /** Whether the doctor asks. Only it gathers the rest. */
   readonly isDoctor?: boolean;
   /** Absent while the cluster's configuration has no rules of its own. */
@@ -532,7 +533,11 @@ export const RULES: readonly Rule[] = [{
   },
 }, {
   check: "settings",
-  *cluster({ paused, members }): Drafts {
+  *cluster({ paused, members, webhookFailure }): Drafts {
+    if (webhookFailure) {
+      const text = `Its messages wait, because ${webhookFailure}`;
+      yield warning("webhook", "the webhook fails", text, "pgraft ctl webhook test");
+    }
     if (paused) {
       yield problem("paused", "failover is paused", "A primary that is lost is not replaced", "pgraft ctl resume");
     }

@@ -200,6 +200,28 @@ const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
 /** The databases of PostgreSQL. */
 export type DatabasesJson = JsonOf<typeof DATABASES_RESPONSE>["databases"];
 
+const WEBHOOK_RESPONSE = responseSchema("The webhook, without its URL", {
+  enabled: v.boolean(),
+  host: described(v.nullable(v.string()), "Only for administrators"),
+  waiting: described(UINT, "Messages that are not delivered yet"),
+  dropped: described(UINT, "Messages that were given up, because too many were waiting"),
+  failure: described(v.nullable(v.string()), "Why the last delivery failed"),
+});
+export type WebhookJson = JsonOf<typeof WEBHOOK_RESPONSE>;
+
+const WEBHOOK_BODY = v.strictObject({
+  url: v.pipe(
+    v.string(),
+    v.regex(/^https?:\/\/\S{1,2000}$/, "it must begin with https:// or http://, and have no spaces"),
+    v.url("it is no valid URL"),
+  ),
+  secret: v.optional(v.pipe(
+    v.string(),
+    v.regex(/^whsec_[A-Za-z0-9+/]{32,86}={0,2}$/, "it must be whsec_ and 24 to 64 bytes in base64"),
+  )),
+});
+const WEBHOOK_CHANGE = { access: "administer", response: WEBHOOK_RESPONSE, isIdempotent: true, isLong: true } as const;
+
 const REPORT_LINES = 1000;
 const DEFAULT_LINES = 50;
 const MAX_PID = 2 ** 31 - 1;
@@ -268,6 +290,15 @@ export const HEALTH_API = {
     },
     answers: eventStreamAnswers(["now", "lost", "end", ...EVENT_KINDS]),
   },
+  "GET /v1/webhook": { access: "read", summary: "Whether the webhook takes its messages", response: WEBHOOK_RESPONSE },
+  "PUT /v1/webhook": {
+    ...WEBHOOK_CHANGE,
+    summary: "Set the cluster's webhook, if it takes a test message",
+    body: WEBHOOK_BODY,
+    response: responseSchema("The webhook and its signing secret", { ...WEBHOOK_RESPONSE.entries, secret: v.string() }),
+  },
+  "DELETE /v1/webhook": { ...WEBHOOK_CHANGE, summary: "Turn the webhook off" },
+  "POST /v1/webhook/test": { ...WEBHOOK_CHANGE, access: "operate", summary: "Send a test message from this node" },
   "GET /v1/doctor": {
     access: "administer",
     summary: "Check all members for what will cause trouble later",

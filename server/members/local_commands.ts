@@ -10,7 +10,7 @@ import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
 import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/os/data_directory.ts";
-import { REMOVAL_FILE } from "./membership.ts";
+import { REMOVAL_FILE, WEBHOOK_FILE } from "./membership.ts";
 import { RESTORED_FILE, RESTORED_KEYS_FILE } from "./restored.ts";
 import { JOIN_SECRET_FILE } from "./secret.ts";
 
@@ -84,6 +84,7 @@ export async function stopLocalNode(
 
 /** The files that make a node a member. Other files in its data directory may be the operator's. */
 const MEMBER_FILES = [
+  WEBHOOK_FILE,
   "ha",
   "run",
   "raft",

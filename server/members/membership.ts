@@ -40,6 +40,8 @@ const JOIN_INTERVAL_MS = 500;
 
 /** This file exists once the node knows that it was removed. */
 export const REMOVAL_FILE = "removed.json";
+/** The webhook and this node's own messages. After a restart without a majority, the replicated state is not known. */
+export const WEBHOOK_FILE = "webhook.json";
 
 interface Removal {
   readonly incarnation: number;
@@ -92,6 +94,8 @@ export class OwnMembership {
     const path = join(dataDir, REMOVAL_FILE);
     // After the node was emptied by hand, a stale record would let `pgraft wipe` delete the member that it becomes.
     if (isEmpty) await removeIfThere(path);
+    // A cluster that is restored here must not write to the former one's webhook.
+    if (isEmpty) await removeIfThere(join(dataDir, WEBHOOK_FILE));
     const removal: Removal | null = JSON.parse(await readTextFileIfExists(path) ?? "null");
     if (removal?.incarnation === incarnation) {
       node.peers.silence();

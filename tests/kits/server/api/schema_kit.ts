@@ -33,6 +33,7 @@ const CHECKS: Readonly<Record<string, (check: Check) => string[]>> = {
   type: ({ rule, value, path }) => isOfType(value, String(rule)) ? [] : [`${path}: this is no ${rule}`],
   enum: ({ rule, value, path }) =>
     Array.isArray(rule) && rule.includes(value) ? [] : [`${path}: ${value} is none of ${rule}`],
+  pattern: ({ rule, value, path }) => new RegExp(String(rule)).test(String(value)) ? [] : [`${path}: it is no ${rule}`],
   const: ({ rule, value, path }) => rule === value ? [] : [`${path}: ${value} is not ${rule}`],
   minimum: ({ rule, value, path }) => Number(value) >= Number(rule) ? [] : [`${path}: ${value} < ${rule}`],
   maximum: ({ rule, value, path }) => Number(value) <= Number(rule) ? [] : [`${path}: ${value} > ${rule}`],

@@ -182,6 +182,7 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
   return [
     ...examples,
     ...await recordSessions(cluster),
+    ...await recordWebhook(cluster.node(1)),
     ...await recordJoin(),
     ...await recordBackups(),
     ...await recordForeignRoutes(cluster),
@@ -199,6 +200,18 @@ async function recordCall(
   const response = await agent.client.fetch(path, { ...request, headers });
   if (!response.ok) throw new Error(await response.text());
   return { ...request, path, response: (await response.text()).trim() };
+}
+
+async function recordWebhook(node: PgNode): Promise<ApiExample[]> {
+  await using server = Deno.serve({ hostname: "127.0.0.1", port: 0, onListen: () => {} }, () => new Response());
+  const host = `127.0.0.1:${server.addr.port}`;
+  const shown = (text: string): string => text.replace(host, "chat.example.com").replace(/whsec_[^"]+/, "whsec_SECRET");
+  return [
+    await recordCall(node, "/v1/webhook", { url: `http://${host}/hooks/KEY` }, "PUT"),
+    await recordCall(node, "/v1/webhook"),
+    await recordCall(node, "/v1/webhook/test", undefined, "POST"),
+    await recordCall(node, "/v1/webhook", undefined, "DELETE"),
+  ].map((one) => ({ ...one, body: one.body && shown(one.body), response: shown(one.response) }));
 }
 
 /** Offers a script, as `ctl rescue` does. */

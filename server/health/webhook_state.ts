@@ -1,0 +1,151 @@
+import type { HistoryRecord } from "../../pg/cluster/mod.ts";
+import { type FindingJson, SEVERITIES, type SymptomJson } from "../ha/schemas.ts";
+import { valuePart } from "../platform/state/machine.ts";
+import { isStop, symptomsOf } from "./findings.ts";
+
+/** Beyond this, the oldest messages are dropped. */
+export const MAX_WAITING_MESSAGES = 100;
+/** A finding must hold this long, or be gone this long. What a switchover or a start causes is shorter. */
+export const SETTLE_MS = 10_000;
+/** A change of primary has its own message, and a backup runs every night. */
+const UNTOLD_CODES = ["failover", "backup_job"];
+
+export interface WebhookTarget {
+  readonly url: string;
+  readonly secret: string;
+}
+
+export type ToldFinding = Pick<SymptomJson, "code" | "severity" | "member" | "title" | "text" | "command">;
+
+/** What happened. docs/alerts.md describes the fields. */
+export type News =
+  & { readonly severity: SymptomJson["severity"]; readonly text: string }
+  & (
+    | { readonly event: "test" }
+    | { readonly event: "finding.began" | "finding.ended"; readonly finding: ToldFinding }
+    | { readonly event: "primary.changed"; readonly change: { readonly epoch: number } }
+  );
+
+export type WebhookMessage = News & { readonly id: string; readonly timestamp: string; readonly cluster: string };
+
+export interface WebhookState {
+  readonly target: WebhookTarget | null;
+  /** Counts the messages, so that one which was made from an older state is refused. */
+  readonly count: number;
+  /** The last change of primary that has a message. */
+  readonly epoch: number;
+  /** The findings whose begin has a message, and whose end has none: at most one for each code and member. */
+  readonly open: readonly ToldFinding[];
+  /** Not delivered yet, oldest first. */
+  readonly waiting: readonly WebhookMessage[];
+  readonly dropped: number;
+  /** Why the last delivery failed. */
+  readonly failure: string | null;
+}
+
+export type WebhookCommand =
+  | { readonly type: "set"; readonly target: WebhookTarget | null; readonly epoch: number }
+  | { readonly type: "add"; readonly count: number; readonly message: WebhookMessage }
+  | { readonly type: "tried"; readonly id: string; readonly failure: string | null };
+
+export const NO_WEBHOOK: WebhookState = {
+  target: null,
+  count: 0,
+  epoch: 0,
+  open: [],
+  waiting: [],
+  dropped: 0,
+  failure: null,
+};
+
+export const WEBHOOK = valuePart<WebhookState, WebhookCommand, { readonly kind: "done" }>({
+  id: 16,
+  name: "webhook",
+  empty: NO_WEBHOOK,
+  apply: (state, command) => ({ state: applyToWebhook(state, command), result: { kind: "done" } }),
+});
+
+export function applyToWebhook(state: WebhookState, command: WebhookCommand): WebhookState {
+  if (command.type === "set") {
+    const { target, epoch } = command;
+    // A new address gets what the old one has missed.
+    return { ...target && state.target ? state : { ...NO_WEBHOOK, count: state.count, epoch }, target, failure: null };
+  }
+  if (command.type === "tried") {
+    const { id, failure } = command;
+    const others = state.waiting.filter((one) => one.id !== id);
+    if (others.length === state.waiting.length) return state;
+    return { ...state, failure, waiting: failure === null ? others : state.waiting };
+  }
+  const { count, message } = command;
+  if (state.target === null || count !== state.count) return state;
+  const open = state.open.filter((one) => !("finding" in message) || keyOf(one) !== keyOf(message.finding));
+  return {
+    ...state,
+    count: count + 1,
+    epoch: "change" in message ? message.change.epoch : state.epoch,
+    open: message.event === "finding.began" ? [...open, message.finding] : open,
+    waiting: [...state.waiting, message].slice(-MAX_WAITING_MESSAGES),
+    dropped: state.dropped + Number(state.waiting.length === MAX_WAITING_MESSAGES),
+  };
+}
+
+function keyOf({ code, member }: ToldFinding): string {
+  return `${code} ${member}`;
+}
+
+/** The findings that deserve a message. Of the consequences, that is only a stop of writes. */
+export function findingsToTell(findings: readonly FindingJson[]): ToldFinding[] {
+  return symptomsOf(findings).filter((one) => "consequences" in one ? !UNTOLD_CODES.includes(one.code) : isStop(one))
+    .map(({ code, severity, member, title, text, command }) => ({ code, severity, member, title, text, command }));
+}
+
+/**
+ * How the present findings differ from those that were told, by a key that stays the same while the difference lasts.
+ * `others` are the symptoms that deserve no message, but whose end would be a lie.
+ */
+export function newsOfFindings(
+  open: readonly ToldFinding[],
+  present: readonly ToldFinding[],
+  others: readonly ToldFinding[],
+): Map<string, News> {
+  const news = new Map<string, News>();
+  for (const finding of present) {
+    const { severity, title, text, command } = finding;
+    const told = open.find((one) => keyOf(one) === keyOf(finding));
+    const key = `began ${keyOf(finding)}`;
+    if (news.has(key) || told && SEVERITIES.indexOf(told.severity) <= SEVERITIES.indexOf(severity)) continue;
+    news.set(key, {
+      event: "finding.began",
+      severity,
+      text: `${severity}: ${title}. ${text}: \`${command}\``,
+      finding,
+    });
+  }
+  for (const finding of open) {
+    // Nobody knows whether a disk is still full while its member can't be measured.
+    const mayHold = [...present, ...others].some((one) =>
+      keyOf(one) === keyOf(finding) || one.member === finding.member && ["silent", "unmeasured"].includes(one.code)
+    );
+    if (mayHold) continue;
+    const text = `this is over: ${finding.title}.`;
+    news.set(`ended ${keyOf(finding)}`, { event: "finding.ended", severity: "notice", text, finding });
+  }
+  return news;
+}
+
+export function newsOfChange(record: HistoryRecord, nameOf: (id: number) => string): News {
+  const { epoch, kind, reason, detail, possibleLoss } = record;
+  const [from, to] = [record.from === 0 ? null : nameOf(record.from), nameOf(record.to)];
+  const what = from === null || record.from === record.to
+    ? `${to} is the primary after a ${kind === "founding" ? "founding" : "restart"}`
+    : `${to} is the primary after a ${kind === "forced" ? "forced failover" : kind} from ${from}`;
+  const loss = possibleLoss ? `Commits may be missing, because ${possibleLoss}` : "No acknowledged commit was lost";
+  const change = { epoch, kind, reason, from, to, possible_loss: possibleLoss };
+  return {
+    event: "primary.changed",
+    severity: possibleLoss ? "problem" : kind === "failover" || kind === "forced" ? "warning" : "notice",
+    text: [what, detail, loss].filter(Boolean).join(". ") + ".",
+    change,
+  };
+}

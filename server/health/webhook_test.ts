@@ -1,0 +1,68 @@
+import { assert, assertEquals } from "@std/assert";
+import { webhookBody } from "./webhook_delivery.ts";
+import {
+  applyToWebhook,
+  MAX_WAITING_MESSAGES,
+  newsOfFindings,
+  NO_WEBHOOK,
+  type ToldFinding,
+  type WebhookMessage,
+} from "./webhook_state.ts";
+
+const TARGET = { url: "https://chat.example.com/hooks/KEY", secret: "whsec_a2V5" };
+const ON = applyToWebhook(NO_WEBHOOK, { type: "set", target: TARGET, epoch: 3 });
+
+function finding(code: string, severity: ToldFinding["severity"] = "problem", member = "n2"): ToldFinding {
+  return { code, severity, member, title: code, text: "", command: "" };
+}
+
+function began(id: string, text = ""): WebhookMessage {
+  return {
+    id,
+    timestamp: "",
+    cluster: "shop",
+    event: "finding.began",
+    severity: "problem",
+    text,
+    finding: finding("x"),
+  };
+}
+
+Deno.test("a finding is news when it begins, gets worse, or is known to have ended", () => {
+  const [low, full, silent] = [finding("disk", "warning"), finding("disk"), finding("silent")];
+  const cases: [open: ToldFinding[], present: ToldFinding[], others: ToldFinding[], news: string[]][] = [
+    [[], [low], [], ["began disk n2"]],
+    [[low], [low], [], []],
+    [[low], [full], [], ["began disk n2"]],
+    [[full], [low], [], []],
+    [[full], [], [], ["ended disk n2"]],
+    [[full], [], [full], []],
+    [[full], [silent], [], ["began silent n2"]],
+    [[full], [], [finding("silent", "problem", "n3")], ["ended disk n2"]],
+  ];
+  for (const [open, present, others, news] of cases) {
+    assertEquals([...newsOfFindings(open, present, others).keys()], news);
+  }
+});
+
+Deno.test("the outbox refuses a former leader's message, is bounded, and moves to a new URL", () => {
+  let state = ON;
+  for (let count = 0; count <= MAX_WAITING_MESSAGES; count++) {
+    state = applyToWebhook(state, { type: "add", count, message: began(`${count}`) });
+  }
+  assertEquals([state.waiting.length, state.dropped, state.open.length], [MAX_WAITING_MESSAGES, 1, 1]);
+  assertEquals(applyToWebhook(state, { type: "add", count: 7, message: began("late") }), state);
+  const failed = applyToWebhook(state, { type: "tried", id: "1", failure: "no" });
+  assertEquals(failed, { ...state, failure: "no" });
+  assertEquals(applyToWebhook(failed, { type: "set", target: TARGET, epoch: 9 }), state);
+  assertEquals(applyToWebhook(failed, { type: "tried", id: "1", failure: null }).waiting[0]?.id, "2");
+  assertEquals(applyToWebhook(failed, { type: "set", target: null, epoch: 9 }).waiting, []);
+});
+
+Deno.test("a body calls no channel, fits Discord, and has a card only for Teams", () => {
+  const message = began("1", `<!channel> @everyone ${"x".repeat(3000)}`);
+  const { text, content, type } = JSON.parse(webhookBody(message, "chat.example.com"));
+  assert(text === content && text.length <= 2000 && !/[<@]/.test(text) && type === undefined);
+  const { attachments } = JSON.parse(webhookBody(message, "a.westus.logic.azure.com"));
+  assertEquals(attachments[0].content.body[0].text, text);
+});
