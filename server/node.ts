@@ -181,7 +181,7 @@ export class Node {
 
   /** Describes the node's role, or what it waits for, in one line. */
   describe(): string {
-    return serviceStatus(this.#ha);
+    return this.local.named(serviceStatus(this.#ha));
   }
 
   /** Transfers leadership, closes all streams and releases all resources. */
@@ -239,7 +239,7 @@ export class Node {
       const { term, leaderId, role } = now;
       metrics.sawLeader(now);
       if (leaderId !== last.leaderId || role !== last.role) {
-        LOG.info(`This node is ${RAFT_ROLE_WORDS[role]}, ${leaderId === 0 ? "no leader" : `leader ${leaderId}`}`, {
+        LOG.info(`This node is ${RAFT_ROLE_WORDS[role]}, ${leaderId === 0 ? "no leader" : `leader node ${leaderId}`}`, {
           term,
         });
       }

@@ -109,7 +109,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
         ? []
         : ["", ...tableLines(["BACKUP", "TYPE", "ENDED", "STORED", "NAME", "MARKS"], rows, session.paint)];
       await session.print(session.output === "csv" ? { backups: all.backups } : all, [
-        ...summaryLines(all).map((line) => escapeLine(line)),
+        ...summaryLines(all).map((line) => escapeLine(session.named(line))),
         ...table,
       ]);
     },
@@ -124,7 +124,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
         [null, id, name].includes(args.backup)
       );
       if (!backup) throw commandFailure(`There is no such backup; ${LIST_COMMAND} shows them`);
-      await session.print(backup, backupLines(backup));
+      await session.print(backup, session.named(backupLines(backup)));
     },
   }),
   ctlCommand({

@@ -14,7 +14,13 @@ import {
 } from "../../base/mod.ts";
 import { API, type RequestArguments, type RequestTo, type ResponseFrom, type RouteName } from "../../server/api.ts";
 import type { ClusterJson } from "../../server/ha/schemas.ts";
-import { type Contract, type JsonOf, type Method, parseRouteName } from "../../server/platform/http/contract.ts";
+import {
+  type Contract,
+  type JsonOf,
+  type Method,
+  NAMES_HEADER,
+  parseRouteName,
+} from "../../server/platform/http/contract.ts";
 import { PROBLEM_RESPONSE } from "../../server/platform/http/schemas.ts";
 import { CommandFailure, commandFailure, compact, EXIT, type FailureKind, readBounded } from "../io.ts";
 
@@ -75,6 +81,7 @@ const TLS_REASONS: Partial<Record<TlsErrorCode, string>> = {
 
 /** An error can also come from a proxy, so no field is required. */
 const PROBLEM_BODY = v.partial(PROBLEM_RESPONSE);
+const NAMES = v.array(v.tuple([v.number(), v.pipe(v.string(), v.regex(/^[ -~]+$/))]));
 type ProblemBody = v.InferOutput<typeof PROBLEM_BODY>;
 
 /** An error response of the API. */
@@ -136,6 +143,8 @@ export interface ClientOptions {
   readonly signal: AbortSignal;
   /** Called before the first retry of a call. */
   readonly onRetry: (why: string) => Promise<void>;
+  /** Called with the members' names, if an answer has them. */
+  readonly onNames?: (names: ReadonlyMap<number, string>) => void;
 }
 
 interface Endpoint {
@@ -363,6 +372,7 @@ class Call {
     const { method, path, body = null, isStream } = this.#request;
     const headers = {
       accept: isStream ? "text/event-stream" : "application/json",
+      [NAMES_HEADER]: "1",
       ...this.#request.headers,
       ...clusterName && { "x-pgraft-cluster": encodeURIComponent(clusterName) },
       ...token && { authorization: `Bearer ${token}` },
@@ -384,6 +394,8 @@ class Call {
           signal,
           body,
         });
+        const names = parseJsonBody(response.headers.get(NAMES_HEADER) ?? "");
+        if (v.is(NAMES, names)) this.#options.onNames?.(new Map(names));
         return isStream && response.ok ? { kind: "answer", body: response.body } : await readResponse(response);
       } catch (error) {
         if (interrupt.aborted) throw this.#interruption();

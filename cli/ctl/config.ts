@@ -140,7 +140,7 @@ async function replaceConfig(
   const changes = diffSettings(before, after).filter(({ name, to }) =>
     to !== null || !(CLUSTER_SETTING_NAMES.includes(name) || name === HBA_ORDER)
   );
-  const lines = changes.map(formatConfigChange);
+  const lines = session.verbatim(changes).map(formatConfigChange);
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");
   await session.mayProceed({ yes }, lines);
   const body = configChangeBody(changes.map(({ name, to = null }) => [name, to]));
@@ -248,7 +248,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     run: async ({ args: { version } }, session) => {
       const config = await fetchConfig(session, version);
       const lines = [...settingsAt(config), ...version === null ? await backupSettingsAt(session) : []].map(lineOf);
-      const members = version === null ? memberLines(config) : [];
+      const members = version === null ? session.named(memberLines(config)) : [];
       const text = [formatVersionHeader(config), ...(lines.length === 0 ? ["Nothing is set"] : lines), ...members];
       await session.print(config, text);
     },
@@ -339,7 +339,7 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
     run: async (_call, session) => {
       const { version, members } = await fetchConfig(session, null);
       const problems = members.filter((one) => one.fault !== null || one.version !== version).map((one) =>
-        `Node ${one.id}: ${one.fault ?? `has version ${one.version}, not ${version}`}`
+        session.named(`Node ${one.id}: ${one.fault ?? `has version ${one.version}, not ${version}`}`)
       );
       await session.print(
         { version, problems },

@@ -70,7 +70,7 @@ export async function submitConfigChange(
       ...by.dryRun && { dry_run: true },
     },
   }, "pgraft ctl config history");
-  const lines = answer.changes.map(formatConfigChange);
+  const lines = session.verbatim(answer.changes).map(formatConfigChange);
   if (by.dryRun && lines.length > 0) {
     const restarts = (answer.needs_restart ?? []).map((name) => `${name} takes effect after a restart.`);
     await session.mayProceed(by, [...lines, ...restarts]);
@@ -207,7 +207,7 @@ async function showTags(session: CtlSession, node: number): Outcome {
   const member = cluster.members.find((one) => one.id === node);
   const tags = member?.tags ?? {};
   if (Object.keys(tags).length === 0) throw noDataMember(node);
-  await session.print({ id: node, tags }, tagsText(node, tags));
+  await session.print({ id: node, tags }, session.named(tagsText(node, tags)));
 }
 
 export const HBA_COMMANDS: readonly CliCommand[] = [

@@ -36,7 +36,8 @@ function noteOf(event: StreamEvent): string | null {
   if (event.event === "lost" || event.event === "end") return parseEventData(NOTICE_EVENT, event).detail;
   if (event.event !== "now") return null;
   const now = parseEventData(NOW_EVENT, event);
-  return `Following node ${now.node}, which is ${now.stage}: leader ${now.leader_id} in term ${now.term}, primary ${now.primary}`;
+  const [leader, primary] = [now.leader_id, now.primary].map((id) => id === 0 ? "none" : `node ${id}`);
+  return `Following node ${now.node}, which is ${now.stage}: leader ${leader} in term ${now.term}, primary ${primary}`;
 }
 
 async function print(session: CtlSession, event: StreamEvent): Promise<void> {
@@ -44,7 +45,7 @@ async function print(session: CtlSession, event: StreamEvent): Promise<void> {
     return await session.printItem({ event: event.event, id: event.id, ...parseEventData(v.object({}), event) });
   }
   const message = noteOf(event);
-  await (message === null ? session.io.out(`${lineOf(event)}\n`) : session.note(escapeLine(message)));
+  await (message === null ? session.io.out(`${session.named(lineOf(event))}\n`) : session.note(escapeLine(message)));
 }
 
 export const EVENTS_COMMAND: CliCommand = ctlCommand({

@@ -38,19 +38,19 @@ function section(title: string, lines: readonly string[]): string[] {
 }
 
 /** Prefixes a finding with its member, unless the text already starts with the node. */
-function findingText(finding: ExplanationJson): string {
-  const { text, member } = finding;
-  return escapeLine(member === null || /^node /i.test(text) ? text : `Node ${member}: ${text}`);
+function findingText({ text, member }: ExplanationJson, session: CtlSession): string {
+  const name = session.named(`Node ${member}`);
+  return escapeLine(member === null || /^node /i.test(text) || text.startsWith(`${name} `) ? text : `${name}: ${text}`);
 }
 
-function formatExplanation(answer: ExplainJson, { paint }: CtlSession): string {
+function formatExplanation(answer: ExplainJson, session: CtlSession): string {
   const { next } = answer;
   return [
-    ...serviceLines(answer, paint),
+    ...serviceLines(answer, session.paint),
     phaseLine(answer),
-    ...section("Members", answer.members.map(findingText)),
+    ...section("Members", answer.members.map((one) => findingText(one, session))),
     ...section("Rules in force", answer.rules.map(escapeLine)),
-    ...section("Findings", answer.findings.map(findingText)),
+    ...section("Findings", answer.findings.map((one) => findingText(one, session))),
     ...section("Next", next === null ? [] : [next]),
   ].join("\n");
 }
@@ -61,7 +61,10 @@ async function fetchExplanation(session: CtlSession, node: number | null): Promi
   const isOwn = ({ member }: ExplanationJson): boolean => member === node;
   const [members, findings] = [answer.members.filter(isOwn), answer.findings.filter(isOwn)];
   if (members.length === 0) throw noDataMember(node);
-  return { body: { ...answer, members, findings }, text: [...members, ...findings].map(findingText) };
+  return {
+    body: { ...answer, members, findings },
+    text: [...members, ...findings].map((one) => findingText(one, session)),
+  };
 }
 
 export const EXPLAIN_COMMAND: CliCommand = ctlCommand({
@@ -119,28 +122,28 @@ function discardedLines(
   ].filter(({ text }) => text !== "");
 }
 
-function recordRow(record: HistoryRecordJson): TableCell[] {
+function recordRow(record: HistoryRecordJson, session: CtlSession): TableCell[] {
   const phases = record.phases_ms;
   return [
     formatCell(record.epoch),
     formatUtc(record.lost_at_ms),
     record.kind,
-    formatCell(record.from || null),
-    formatCell(record.to || null),
+    ...[record.from, record.to].map((id) => formatCell(id ? session.named(`node ${id}`).replace(/^node /, "") : null)),
     record.reason,
     formatCell(record.gap_ms),
     ...FAILOVER_PHASES.map((phase) => formatCell(phases[phase])),
   ];
 }
 
-async function fetchHistory({ client, paint }: CtlSession, limit: number, isWide: boolean): Promise<WatchOutput> {
+async function fetchHistory(session: CtlSession, limit: number, isWide: boolean): Promise<WatchOutput> {
+  const { client, paint } = session;
   const answer = await client.call("GET /v1/failover/history");
   const history = answer.history.slice(0, limit);
   const lines = [
     ...tableLinesWithout(
       isWide ? [] : COLUMNS.slice(COLUMNS.indexOf("GAP") + 1),
       COLUMNS,
-      history.map(recordRow),
+      history.map((one) => recordRow(one, session)),
       paint,
     ),
     ...history.flatMap((record) =>

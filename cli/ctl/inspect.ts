@@ -143,7 +143,7 @@ function signalCommand(kind: SessionRequest["kind"], summary: string, about: str
       pid: requiredArgument(wholeNumberType("PID", 1), "The session, as pgraft ctl top shows it"),
     },
     run: async ({ options, args: { node, pid } }, session) => {
-      const order = { kind, target: await findSession(session, node, pid) };
+      const order = { kind, target: session.verbatim(await findSession(session, node, pid)) };
       const plan = describeSessionRequest(order);
       if (options.dryRun) {
         await session.print({ dry_run: true, plan, session: order.target }, plan);

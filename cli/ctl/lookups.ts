@@ -151,7 +151,7 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
       const { primary } = await waitUntilHealthy(session);
       await session.print(
         { primary },
-        `The cluster is ready; its primary is ${primary ? `node ${primary.id}` : "none"}`,
+        session.named(`The cluster is ready; its primary is ${primary ? `node ${primary.id}` : "none"}`),
       );
     },
   }),

@@ -1,4 +1,5 @@
 import { assertEquals, assertStringIncludes } from "@std/assert";
+import { NAMES_HEADER } from "../../server/platform/http/contract.ts";
 import type { FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl } from "../../tests/kits/cli/ctl_kit.ts";
 
@@ -45,4 +46,11 @@ Deno.test("a name that no node or more than one has is refused with the names th
     assertStringIncludes(err, why);
     assertStringIncludes(err, '"node1" (1), "twin" (2), "twin" (3)');
   }
+});
+
+Deno.test("ctl's sentences use the names that come with an answer, unless they quote such words of the user", async () => {
+  const named: FakeResponder = () =>
+    Response.json({ leader_id: 5, term: 1, name: "node 5" }, { headers: { [NAMES_HEADER]: '[[5,"node2"]]' } });
+  assertStringIncludes((await ctl(["transfer"], named)).out, "node2 leads");
+  assertStringIncludes((await ctl(["database", "create", "node 5"], named)).out, "database node 5 ");
 });

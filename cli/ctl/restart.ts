@@ -305,7 +305,7 @@ export const DRILL_COMMAND: CliCommand = ctlCommand({
       throw error;
     });
     await writeAll(file, `${reportText(report)}\n`);
-    await session.print(report, reportText(report));
+    await session.print(report, session.named(reportText(report)));
     await session.note(`The report is in ${path}; pgraft ctl switchover ${report.crashed} moves the primary back`);
     if (session.signal.aborted) return EXIT.interrupted;
     return report.passed ? EXIT.ok : EXIT.failure;

@@ -7,6 +7,7 @@ import {
   parseHost,
   parseHostPort,
   type ValueType,
+  withNodeNamesIn,
 } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import { parseIni } from "../../server/platform/config/ini.ts";
@@ -159,6 +160,8 @@ export class CtlSession implements Disposable {
   readonly timeoutMs: number;
   readonly paint: Paint;
   readonly #isQuiet: boolean;
+  #names: ReadonlyMap<number, string> = new Map();
+  #keepsIds = false;
 
   /** @param signal Aborted by Ctrl-C. */
   constructor(readonly io: Io, readonly signal: AbortSignal, options: CtlOptions, access: ClusterAccess) {
@@ -171,7 +174,19 @@ export class CtlSession implements Disposable {
       timeoutMs: options.timeout,
       signal,
       onRetry: (why) => this.note(`${escapeLine(why)}; retrying until --timeout`),
+      onNames: (names) => this.#names = names,
     });
+  }
+
+  /** Puts the members' names into ctl's own sentences. All but `print` and its like do so by themselves. */
+  named<T extends Lines>(text: T): T {
+    return this.#keepsIds ? text : withNodeNamesIn(text, (id) => this.#names.get(id));
+  }
+
+  /** Declares a user's data that ctl's sentences will quote. If names could garble it, the command prints IDs. */
+  verbatim<T>(data: T): T {
+    this.#keepsIds ||= /nodes? \d|pgraft ctl/i.test(JSON.stringify(data));
+    return data;
   }
 
   /** Prints a command's result: `text` in table format, otherwise `body` in the requested format. */
@@ -181,7 +196,7 @@ export class CtlSession implements Disposable {
 
   /** Like `print`, but `--quiet` suppresses the text. */
   async printSuccess(body: unknown, text: Lines): Promise<void> {
-    if (!this.#isQuiet || this.output !== "table") await this.print(body, text);
+    if (!this.#isQuiet || this.output !== "table") await this.print(body, this.named(text));
   }
 
   /** Prints one item of a stream. Without `text`, table format falls back to JSON. */
@@ -198,11 +213,12 @@ export class CtlSession implements Disposable {
 
   /** Prints to standard error, unless `--quiet` is given. */
   async note(text: string): Promise<void> {
-    if (!this.#isQuiet) await this.io.err(formatLines(`pgraft: ${text}`));
+    if (!this.#isQuiet) await this.io.err(formatLines(`pgraft: ${this.named(text)}`));
   }
 
   /** Asks, and throws if the user declines. With `--dry-run`, prints the consequences and returns false. */
-  async mayProceed({ yes, dryRun }: Partial<ConfirmFlags>, lines: readonly string[]): Promise<boolean> {
+  async mayProceed({ yes, dryRun }: Partial<ConfirmFlags>, effects: readonly string[]): Promise<boolean> {
+    const lines = this.named(effects);
     if (dryRun) {
       await this.print({ dry_run: true, effects: lines }, [...lines, "Dry run: nothing was changed."].map(escapeLines));
     } else if (!yes) await confirmAction(this.io, lines, this.signal);
@@ -264,7 +280,15 @@ export function ctlCommand<O extends OptionTable, A extends ArgumentTable>(
       using signal = listenForInterrupt(io);
       const access = await readAccess(io, common, row.options?.["timeout"] ? LOOKUP_TIMEOUT_MS : Infinity);
       using session = new CtlSession(io, signal, common, access);
-      return await row.run({ options, args: await resolveNodeNames(session.client, args) }, session);
+      try {
+        return await row.run(
+          session.verbatim({ options, args: await resolveNodeNames(session.client, args) }),
+          session,
+        );
+      } catch (error) {
+        if (!(error instanceof CommandFailure)) throw error;
+        throw new CommandFailure(session.named(error.message), error.exitCode, session.named(error.hints), error.kind);
+      }
     },
   });
 }

@@ -97,7 +97,7 @@ async function runOnce(session: CtlSession, login: SqlLogin, text: string): Outc
   await using sql = await connect(session, login);
   const error = await sql.run(text);
   if (error === null) return;
-  throw commandFailure(`Failed on node ${login.id}: ${error}`);
+  throw commandFailure(`Failed on node ${login.id}: ${session.verbatim(error)}`);
 }
 
 async function runPsql({ io }: CtlSession, login: SqlLogin, args: readonly string[]): Promise<number> {

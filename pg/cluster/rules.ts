@@ -149,10 +149,12 @@ export function synchronousStandbyNames(rule: Pick<SyncRule, "standbys" | "requi
   return `ANY ${rule.required} (${names.join(", ")})`;
 }
 
-/** Formats a sync rule: `node 1 needs 1 of 2, 3`. */
+/** Formats a sync rule: `node 1 needs 1 of nodes 2, 3`. */
 export function describeRule(rule: SyncRule): string {
-  const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b).join(", ") || "nobody yet";
-  const of = rule.required === 0 ? "nobody" : `${rule.required} of ${ids}`;
+  const ids = rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b).join(", ");
+  const of = rule.required === 0
+    ? "nobody"
+    : `${rule.required} of ${ids ? `node${ids.includes(",") ? "s" : ""} ${ids}` : "nobody yet"}`;
   return `node ${rule.primary.id} needs ${of} (epoch ${rule.epoch})`;
 }
 

@@ -197,14 +197,14 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
 /** The archive and its backups, as a node knows them. */
 export function backupsToJson(node: LocalNode): BackupsJson {
   const { archive } = node.state(ARCHIVE);
-  return {
+  return node.named({
     health: backupHealthToJson(node),
     warnings: textsOf(currentBackupHealth(node), "warning"),
     archive: archive && archiveToJson(archive),
     key: backupKeyToJson(node),
     backups: archive?.backups.map(backupWriter(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],
-  };
+  });
 }
 
 function secondsSince(atMs: number | null | undefined): number | null {

@@ -223,7 +223,7 @@ export function replayLagOf(report: AgentReport | null): number | null {
 export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
   const state = ha.state();
   const { input, decision } = ha.policy.evaluate();
-  return {
+  return ha.node.named({
     phase: state.phase.kind,
     epoch: "epoch" in state.phase ? state.phase.epoch : 0,
     paused: state.paused,
@@ -233,12 +233,12 @@ export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {
     next: decision.command?.type ?? null,
     findings: decision.findings,
     members: explainMembers(state, input),
-  };
+  });
 }
 
 /** The changes of primary, newest first (`/v1/failover/history`). */
 export function historyToJson(ha: Ha): JsonOf<typeof HISTORY_RESPONSE> {
-  return { history: ha.state().history.toReversed().map(historyRecordToJson) };
+  return ha.node.named({ history: ha.state().history.toReversed().map(historyRecordToJson) });
 }
 
 /** One history record. Times are Unix milliseconds; phases are durations in milliseconds. */

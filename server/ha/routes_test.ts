@@ -68,7 +68,7 @@ Deno.test("a member without PostgreSQL has no tags", () =>
   withNode(async ({ ask }) => {
     const tagged = await ask("PUT", "/v1/nodes/1/tags", { nofailover: true });
     assertEquals([tagged.status, tagged.body.code], [404, "not_found"]);
-    assertMatch(String(tagged.body.detail), /Node 1 is no data member/);
+    assertMatch(String(tagged.body.detail), /node1 is no data member/);
   }));
 
 Deno.test("malformed requests are refused, and name their field", () =>

@@ -118,7 +118,7 @@ export class EventRecorder {
   #take(change: Partial<ObservedState>): void {
     const before = this.seen;
     this.seen = { ...before, ...change };
-    for (const event of eventsBetween(before, this.seen)) this.node.journal.record(event);
+    for (const event of eventsBetween(before, this.seen)) this.node.journal.record(this.node.named(event));
   }
 }
 

@@ -31,6 +31,7 @@ function observed(): { world: World; journal: EventJournal; recorder: EventRecor
   const journal = new EventJournal();
   const node = {
     journal,
+    named: <T>(json: T): T => json,
     stage: "running",
     waitingFor: null,
     isDiskFull: false,

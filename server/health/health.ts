@@ -61,7 +61,7 @@ export class Health {
   /** The cluster with its findings, from the current state and the last vitals. It needs no leader, and asks nobody. */
   cluster(): ClusterJson {
     const view = clusterToJson(this.ha);
-    return withFindings(view, this.#findings.of(this.#facts(view, this.monitor.vitals)));
+    return this.node.named(withFindings(view, this.#findings.of(this.#facts(view, this.monitor.vitals))));
   }
 
   /**
@@ -80,12 +80,12 @@ export class Health {
     const measured = new Map<number, Partial<Examination>>();
     for (const { member_id, answer } of answers) measured.set(member_id, answer);
     for (const { member_id, why } of missing) measured.set(member_id, { failure: why });
-    return this.#findings.byCheck({
+    return this.node.named(this.#findings.byCheck({
       ...this.#facts(clusterToJson(this.ha), measured),
       isDoctor: true,
       hba: newestConfig(this.ha.state())?.hba,
       risks,
-    });
+    }));
   }
 
   /** Measures the cluster until the node stops, also while nobody asks: the charts and the findings' times need it. */

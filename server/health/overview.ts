@@ -76,7 +76,7 @@ function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
       ...vitalsToJson(monitor.vitals.get(member.id)),
     })),
     origins: node.memberOrigins(),
-    change: change ? historyRecordToJson(change) : null,
+    change: change ? health.node.named(historyRecordToJson(change)) : null,
     sample: monitor.samples.at(-1) ?? null,
   };
 }

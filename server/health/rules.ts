@@ -908,7 +908,7 @@ function memberOf({ members }: Facts, id?: number | null): MemberFacts | undefin
   return members.find((one) => one.id === id);
 }
 
-/** A member's name, also after its removal. */
+/** A removed member's ID becomes its name later. */
 function nameOf(facts: Facts, id: number): string {
   return memberOf(facts, id)?.name ?? `node ${id}`;
 }

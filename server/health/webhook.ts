@@ -35,7 +35,7 @@ const LOG = logger("webhook");
 
 function messageWith(node: LocalNode, news: News, atMs = Date.now()): WebhookMessage {
   const timestamp = new Date(atMs).toISOString();
-  return { id: `msg_${crypto.randomUUID()}`, timestamp, cluster: node.clusterName, ...news };
+  return { id: `msg_${crypto.randomUUID()}`, timestamp, cluster: node.clusterName, ...node.named(news) };
 }
 
 /** A message is stored before it is sent, and removed after. So it arrives at least once, always with the same ID. */
@@ -168,7 +168,7 @@ export class Webhook {
     let { epoch, count } = await node.read(() => node.state(WEBHOOK));
     for (const record of node.state(CLUSTER).history) {
       if (record.epoch <= epoch || record.openedAtMs === null) continue;
-      await box.add(newsOfChange(record, (id) => node.nameOf(id)), count++, record.openedAtMs);
+      await box.add(newsOfChange(record, (id) => node.knownName(id) ?? node.nameOf(id)), count++, record.openedAtMs);
     }
     const { findings } = this.#cluster();
     await box.compare(findingsToTell(findings), symptomsOf(findings));

@@ -86,7 +86,7 @@ Deno.test("all others must be named, and nobody else", () => {
 
 Deno.test("the possible loss is described before anything is done", () => {
   const standby = describeRecovery(survey()).join("\n");
-  assertMatch(standby, /may be missing here: node 1 needs 1 of 2, 3/);
+  assertMatch(standby, /may be missing here: node 1 needs 1 of nodes 2, 3/);
   assertMatch(standby, /writes that nodes 1, 3 committed without node/);
   const primary = describeRecovery(survey({ id: 1 })).join("\n");
   assertMatch(primary, /it has every commit/);

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { formatHostPort, messageOf, systemClock, waitForChange } from "../../base/mod.ts";
+import { formatHostPort, messageOf, type NameOf, systemClock, waitForChange, withNodeNamesIn } from "../../base/mod.ts";
 import type { ClusterSettings } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
@@ -49,6 +49,8 @@ export interface NodeHost {
   recentLogs(): readonly RecentLogEvent[];
   /** Changes the log level. */
   setLevel(level: LogLevel): void;
+  /** From now on, the log calls members by these names. */
+  useNames?(nameOf: NameOf): void;
   /** Reads the configuration file again. */
   readonly reloadConfig: () => Promise<ReloadOutcome>;
 }
@@ -166,6 +168,7 @@ export class LocalNode {
       },
     });
     this.internal = proposerOf(this.raft);
+    host.useNames?.(this.knownName);
   }
 
   /** The node's own settings, and over them those that the cluster has set for all nodes. */
@@ -237,6 +240,20 @@ export class LocalNode {
 
   nameOf(id: NodeId): string {
     return this.state(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
+  }
+
+  /** A removed member keeps its name, with a mark if its replacement has the same. */
+  readonly knownName: NameOf = (id) => {
+    const table = this.state(MEMBER_TABLE);
+    const name = table.get(id)?.name;
+    const isReplaced = this.raftRuns && table.values().some((one) => one.id !== id && one.name === name) &&
+      !this.raft.status().members.some((one) => one.id === id);
+    return isReplaced ? `${name} (former)` : name;
+  };
+
+  /** Puts the members' names into pgraft's own text, or into the sentences of an answer. */
+  named<T>(json: T): T {
+    return withNodeNamesIn(json, this.knownName);
   }
 
   /** @throws {Problem} Until the node has joined. */

@@ -93,6 +93,11 @@ function choicesOf(members) {
   return members.filter(({ kind }) => kind === "data").map(({ id, name }) => [`${id}`, name]);
 }
 
+/** A choice is a member's ID, or a flag. */
+function namedChoice(choice = "") {
+  return /^\d+$/.test(choice) ? nodeName(Number(choice)) : choice;
+}
+
 /**
  * @param {ClusterJson} cluster
  * @param {number} [chosen]
@@ -110,7 +115,7 @@ export function switchoverAction(cluster, chosen) {
       value: `${chosen ?? ""}`,
       options: [["", "The best standby"], ...choicesOf(standbys)],
     }],
-    command: ({ target }) => `pgraft ctl switchover ${target}`.trim(),
+    command: ({ target }) => `pgraft ctl switchover ${namedChoice(target)}`.trim(),
     async plan({ target }) {
       const to = target ? { target: Number(target) } : {};
       const { nodes: [from = 0] } = await check({ kind: "switchover", ...to });
@@ -166,7 +171,7 @@ export function restartAction(cluster, chosen = "--all") {
         ...choicesOf(cluster.members),
       ],
     }],
-    command: ({ nodes }) => `pgraft ctl restart ${nodes}`,
+    command: ({ nodes }) => `pgraft ctl restart ${namedChoice(nodes)}`,
     async plan({ nodes: where }) {
       if (Number(where) > 0) return await planOneRestart(Number(where));
       /** @type {BodyFor<"POST /v1/schedule">} */
@@ -204,7 +209,7 @@ export function reloadAction(cluster, chosen = "--all") {
       value: chosen,
       options: [["--all", "All nodes"], ...choicesOf(cluster.members)],
     }],
-    command: ({ nodes }) => `pgraft ctl config reload ${nodes}`,
+    command: ({ nodes }) => `pgraft ctl config reload ${namedChoice(nodes)}`,
     plan({ nodes }) {
       const members = dataMembers().filter(({ id }) => nodes === "--all" || `${id}` === nodes);
       const names = members.map(({ name }) => name).join(", ");
@@ -249,7 +254,7 @@ export function maintenanceAction({ id, name, maintenance: ends }) {
     title: `${ends ? "End" : "Begin"} maintenance of ${name}`,
     verb: `${ends ? "End" : "Begin"} maintenance`,
     right: "operate",
-    command: () => `pgraft ctl nodes maintenance ${id} ${ends ? "off" : "on"}`,
+    command: () => `pgraft ctl nodes maintenance ${name} ${ends ? "off" : "on"}`,
     async plan() {
       const switching = ends ? [] : await switchoverFirst(id);
       return {
@@ -397,7 +402,7 @@ export function signalAction(kind, session) {
     title: `${cancels ? "Cancel the statement of" : "Terminate"} session ${pid}`,
     verb: cancels ? "Cancel the statement" : "Terminate",
     right: "operate",
-    command: () => `pgraft ctl session ${kind} ${id} ${pid}`,
+    command: () => `pgraft ctl session ${kind} ${nodeName(id)} ${pid}`,
     plan: () => ({
       effects: [`It belongs to ${user ?? "autovacuum"} on ${member}.`, ...statement ? [statement] : [], effect],
       async run() {

@@ -99,6 +99,7 @@ function createHandler(node: LocalNode, routes: readonly Route[]): RequestHandle
     maxBodyBytes: BODY_OVERHEAD_BYTES + config.raft.maxEntrySizeBytes * BODY_OVERHEAD_RATIO,
     maxRequests: MAX_REQUESTS,
     apiOf: (id) => node.state(MEMBER_TABLE).get(id)?.api ?? "",
+    names: () => new Map(node.state(MEMBER_TABLE).keys().map((id) => [id, node.knownName(id)])),
     begin: (route) => {
       if (route) telemetry?.routed(route.method, route.path);
       metrics.requestsInFlight.add(1);

@@ -15,6 +15,9 @@ export type Right = typeof RIGHTS[number];
 /** The right that a route requires; "open" needs no authentication. */
 export type RouteAccess = "open" | Right;
 
+/** A request with this header gets the members' names in it, so that `ctl` needs no call to use them in sentences. */
+export const NAMES_HEADER = "x-pgraft-names";
+
 /** A JSON Schema, of the dialect that OpenAPI 3.1 takes. */
 export type JsonSchema = Readonly<Record<string, unknown>>;
 /** A valibot schema is converted only when the OpenAPI document is asked for. */

@@ -1,12 +1,14 @@
-import { Deadlines, messageOf, systemClock } from "../../../base/mod.ts";
+import { Deadlines, messageOf, systemClock, withNodeNames } from "../../../base/mod.ts";
 import { RaftError, type RaftErrorCode } from "../../../raft/mod.ts";
 import type { AuditLog } from "../observe/audit.ts";
 import { type AccessRules, authenticate, authorize, type RequestSource } from "./access.ts";
+import { NAMES_HEADER } from "./contract.ts";
 import {
   busyProblem,
   type CallerIdentity,
   clientTimeoutOf,
   createCallDeadline,
+  hasRight,
   NO_CALL_DEADLINE,
   Problem,
   PROBLEM_STATUS,
@@ -50,6 +52,8 @@ export interface RequestHandlerOptions {
   readonly maxRequests: number;
   /** Returns a leader's API address, if known. */
   readonly apiOf: (id: number) => string;
+  /** The names of the present and former members, by ID. */
+  readonly names?: () => ReadonlyMap<number, string | undefined>;
   /** Called when a request starts. */
   readonly begin: (route: Route | null) => void;
   /** Called when a request has been answered. */
@@ -123,9 +127,15 @@ export class RequestHandler {
       const problem = problemOfCall(problemOf(error, isChange), deadline);
       outcome = problem.code;
       if (outcome === "internal") this.#options.onError(error, requestId);
-      response = this.#problemResponse(problem, path, requestId);
+      // A refusal of a key or of SQL quotes the user's data.
+      const names = route?.isForKeys || path.startsWith("/v1/sql") ? undefined : this.#options.names?.();
+      const detail = withNodeNames(problem.message, (id) => names?.get(id));
+      response = this.#problemResponse({ ...problem, message: detail }, path, requestId);
     } finally {
       if (--this.#active === 0) this.#drained?.resolve();
+    }
+    if (!route?.isForKeys && identity && hasRight(identity, "read") && request.headers.has(NAMES_HEADER)) {
+      response.headers.set(NAMES_HEADER, JSON.stringify([...this.#options.names?.() ?? []]));
     }
     const tookMs = nowMs() - startedAtMs;
     observe(route, request, response.status, tookMs);
@@ -173,7 +183,7 @@ export class RequestHandler {
 
   /** Follows RFC 9457. */
   #problemResponse(
-    { code, message, options: { leader, extra, headers } }: Problem,
+    { code, message, options: { leader, extra, headers } }: Pick<Problem, "code" | "message" | "options">,
     path: string,
     requestId: string,
   ): Response {

@@ -72,7 +72,10 @@ export class Question<I, O> {
         (error) => ({ ...member, why: messageOf(error) }),
       );
     }));
-    return { answers: results.filter((one) => "answer" in one), missing: results.filter((one) => "why" in one) };
+    return {
+      answers: results.filter((one) => "answer" in one),
+      missing: this.#node.named(results.filter((one) => "why" in one)),
+    };
   }
 }
 

@@ -196,7 +196,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
     const early = await run(`recover --lost ${both}`);
     assertEquals(early.code, 1, early.text);
     assertEquals(countSuspensions(survivor), suspensions);
-    assertMatch(early.text, /Something still answers for node \d/);
+    assertMatch(early.text, /Something still answers for node ?\d/);
   }
   const asked = await run(`recover --lost=${other.id}`);
   assertEquals(asked.code, 1, asked.text);

@@ -20,7 +20,7 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
       const { service } = okValue(answer) as { service: { code: string; next: string } | null };
       return service?.code === "no_majority" ? service.next : null;
     }, { what: "the missing majority is named" });
-    assertStringIncludes(next, `Start nodes ${ids.join(", ")}, `);
+    assertStringIncludes(next, `Start node${ids.join(", node")}, `);
     assertStringIncludes(next, "pgraft recover");
 
     const failover = await survivor.client.request("POST", "/v1/failover", { allow_data_loss: true });

@@ -178,7 +178,7 @@ async function restartsWithoutOperator(cluster: PgCluster): Promise<void> {
 }
 
 async function stopsAndStarts(cluster: PgCluster): Promise<void> {
-  assertMatch(await runCtl(cluster, "restart --any --role replica --force"), /^Restarted node \d\n$/);
+  assertMatch(await runCtl(cluster, "restart --any --role replica --force"), /^Restarted node\d\n$/);
   await runCtl(cluster, "health --wait -t 60");
   const { primary } = await cluster.settled();
   await runCtl(cluster, "cluster stop --node=primary --force");

@@ -269,7 +269,7 @@ async function findsReadOnlyDefault(scene: Scene): Promise<void> {
   const { primary } = scene;
   const mend = async (): Promise<void> => {
     const [finding] = await untilProblems(scene, `read_only ${primary.id}`);
-    await shows(scene, "status", /^Reads work on node \d, but writes are refused/);
+    await shows(scene, "status", /^Reads work on node\d, but writes are refused/);
     await shows(scene, "explain", /writes are refused/);
     await untilResponse(scene.near, "/api/v1/cluster/status", v.object({ status: v.literal("degraded") }), () => {});
     await runWithoutPassword(primary, present(finding, "a finding").command);
@@ -375,7 +375,7 @@ async function measuresBeforeAnswering(scene: Scene): Promise<void> {
 async function worksWithOneNode(scene: Scene): Promise<void> {
   const { primary, near, far } = scene;
   await far.kill();
-  const sentence = `Node ${far.id} does not answer`;
+  const sentence = `node${far.id} does not answer`;
   for (const line of [`logs ${far.id}`, "top", "replication slots", "doctor", `cancel ${far.id} 1 --yes`]) {
     await shows(scene, line, sentence, /exit 1$/);
   }

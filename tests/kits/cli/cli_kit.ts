@@ -98,7 +98,7 @@ async function completed({ method, path }: RecordedRequest, response: Response):
   const isJson = response.headers.get("content-type") === "application/json";
   if (!response.ok || !isJson || !spec?.schema) return response;
   const body = withRequiredFields(jsonSchemaOf(spec.schema), await response.json());
-  return Response.json(body, { status: response.status });
+  return Response.json(body, { status: response.status, headers: response.headers });
 }
 
 /** Starts a fake of a node's API. */

@@ -129,7 +129,7 @@ export const CLONE_FROM_STANDBY: PgTestScenario = [
     assertEquals((await tag(true)).kind, "ok");
     await completeMemberTask(cluster, standby, "reinit");
     assertEquals((await tag(false)).kind, "ok");
-    assertMatch(standby.agent.output(), new RegExp(`Cloned from node ${source.id}`));
+    assertMatch(standby.agent.output(), new RegExp(`Cloned from node ?${source.id}`));
   },
   ONLY_LONG,
 ];

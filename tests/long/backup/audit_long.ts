@@ -133,7 +133,7 @@ async function handsOverAtABadPage(cluster: PgCluster): Promise<void> {
   await runBackupCtl(cluster, "create");
   const { backups, health } = await untilRestorable(cluster);
   assert(backups.at(-1)?.member_id !== maker && backups.at(-1)?.bad_page === null);
-  assertMatch(health?.problems.join() ?? "", new RegExp(`Node ${maker}: .*${path}.*reinit`));
+  assertMatch(health?.problems.join() ?? "", new RegExp(`node${maker}: .*${path}.*reinit`));
 
   for (const node of cluster.nodes) if (node.id !== maker) await spoil(node);
   assertMatch(await runBackupCtl(cluster, "create"), /is complete, but no member could make it without a bad page/);

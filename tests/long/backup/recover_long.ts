@@ -62,7 +62,7 @@ async function strike(cluster: PgCluster, failovers: number): Promise<Disaster> 
 async function assertRescued(t: Deno.TestContext, cluster: PgCluster, disaster: Disaster): Promise<void> {
   assertEquals(await onPrimary(cluster, COUNT), String(ROWS));
   const [record] = await cluster.history();
-  assertMatch(record?.why ?? "", /of WAL beyond node \d. That WAL is replayed first/);
+  assertMatch(record?.why ?? "", /of WAL beyond node ?\d. That WAL is replayed first/);
   assert(record?.possible_loss);
   const { ackedAtMs, lostAtMs } = disaster;
   const lossMs = lostAtMs - (ackedAtMs[Number(await onPrimary(cluster, "select count(*) from last"))] ?? lostAtMs);

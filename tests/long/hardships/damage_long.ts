@@ -55,7 +55,7 @@ testUnderLoad(
     await cluster.settled();
     assertMatch(
       await runCtl(cluster, "history"),
-      new RegExp(`Damage in epoch \\d+: The disk of node ${primary.id} has lost WAL`),
+      new RegExp(`Damage in epoch \\d+: The disk of node${primary.id} has lost WAL`),
     );
     // Its tables may have changes that its WAL no longer describes.
     assertMatch(primary.agent.process().output(), /Cloned from/);
@@ -78,9 +78,9 @@ testUnderLoad(
     // Until the other standby has started, the finding names both.
     const text = await until(async () => {
       const text = await untilFinding(cluster, /^wal_lost$/);
-      return text.includes(`Start node ${good.id}`) ? text : null;
+      return text.includes(`Start node${good.id}`) ? text : null;
     }, { what: "only the good copy is missing" });
-    assertStringIncludes(text, `node ${primary.id} has WAL up to`);
+    assertStringIncludes(text, `node${primary.id} has WAL up to`);
     assertStringIncludes(text, "pgraft ctl failover --allow-data-loss");
     good.restart();
     assertEquals((await cluster.opened(epoch)).primary, good);

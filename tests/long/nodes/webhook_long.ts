@@ -112,6 +112,14 @@ Deno.test("docs/alerts.md holds on a cluster made by init", async (t) => {
     await told(/this is over: pgraft on birch does not answer/);
   });
 
+  await t.step("messages, ctl and the log use names, also for a member that was removed", async () => {
+    await settled(one);
+    const said = await at(one, "pgraft ctl nodes remove birch --yes; pgraft ctl explain; pgraft ctl history --wide");
+    assertMatch(said, /birch is no longer a member.*cedar.*switchover +ash +birch/s);
+    for (const text of [said, ...received.map(({ message }) => message.text)]) assert(!/nodes? \d/i.test(text), text);
+    assertMatch(running.get(three)?.output() ?? "", /, leader (ash|cedar) /);
+  });
+
   await t.step("all was signed, no secret was logged, and off forgets it", async () => {
     for (const one of received) assert(await isSigned(one, secret), one.body);
     for (const { output } of processes) assert(!output().includes("hidden-key") && !output().includes(secret));

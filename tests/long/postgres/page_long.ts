@@ -65,7 +65,7 @@ const TROUBLES: readonly Trouble[] = [{
     mend.defer(async () => void await standby.query("select pg_wal_replay_resume()"));
   },
   headline: /^Writable, but the standby node\d lags\.$/,
-  card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl top \d/,
+  card: /since [^]* s behind[^]*paused replay[^]*pgraft ctl top node\d/,
 }, {
   name: "a blocked table",
   async cause({ cluster, tab }, mend): Promise<void> {
@@ -85,7 +85,7 @@ const TROUBLES: readonly Trouble[] = [{
     });
   },
   headline: /^Writable, but statements on node\d are blocked by a lock\.$/,
-  card: /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl session terminate \d \d+/,
+  card: /since [^]*2 sessions wait[^]*idle in transaction[^]*pgraft ctl session terminate node\d \d+/,
 }, {
   name: "a slot that holds the log",
   async cause({ cluster }, mend): Promise<void> {
@@ -131,7 +131,7 @@ const TROUBLES: readonly Trouble[] = [{
       mend.defer(() => node.restart());
     }
   },
-  headline: /^Not writable: 1 of 3 nodes are reached and 2 are needed; nodes \d, \d are missing\.$/,
+  headline: /^Not writable: 1 of 3 nodes are reached and 2 are needed; node\d, node\d are missing\.$/,
   card: /since [^]*Start node\d, node\d[^]*Run on each missing node[^]*systemctl start pgraft/,
 }, {
   name: "a failover in the night",

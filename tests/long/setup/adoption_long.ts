@@ -121,7 +121,7 @@ Deno.test("of two databases none is adopted or touched, and a dry run says what 
     const before = await listData();
     await until(async () => {
       const { findings } = await cluster.explain();
-      return findings.some(({ text }) => /Nodes 1, 2 have a database each.*move the others away/.test(text)) || null;
+      return findings.some(({ text }) => /node1, node2 have a database each.*move the others away/.test(text)) || null;
     }, { what: "explain says why nothing is founded" });
     const { code, text } = await dryRun(cluster, first, "boss");
     assertEquals(code, 0, text);
