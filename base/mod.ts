@@ -7,6 +7,7 @@
  */
 export * from "./address.ts";
 export * from "./bytes.ts";
+export * from "./cgroup.ts";
 export * from "./clock.ts";
 export * from "./errors.ts";
 export * from "./event_stream.ts";

@@ -30,6 +30,7 @@ import { CTL_OPTIONS } from "./ctl/session.ts";
 import { EXTENSION_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
 import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
 import { TOP_COMMAND } from "./ctl/top.ts";
+import { TUNE_COMMAND } from "./ctl/tune.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/webhook.ts";
 import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
@@ -115,6 +116,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...PREVIEW_COMMANDS,
   ...FAILOVER_SETTING_COMMANDS,
   ...CONFIG_COMMANDS,
+  TUNE_COMMAND,
   ...HBA_COMMANDS,
   ...USER_COMMANDS,
   ...SQL_COMMANDS,

@@ -2,6 +2,7 @@ import { dirname, join, resolve } from "node:path";
 import { formatHostPort, ipBytes, isLoopback, isUnspecified, parseHost, type ValueType } from "../base/mod.ts";
 import { BACKUP_SETTINGS } from "../server/backup/settings.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
+import { describeMachine, formatTuned, tuneAround } from "../server/ha/tuning.ts";
 import type { InitializedNode } from "../server/members/init.ts";
 import type { NodeConfig } from "../server/platform/config/node_config.ts";
 import type { SettingTexts } from "../server/platform/config/report.ts";
@@ -121,10 +122,24 @@ export const INIT_COMMAND: CliCommand = defineCommand({
     const node = await init(options, readWrittenFlags(args.settings), io);
     const { configFile, config: { node: { id }, cluster: { name } } } = node;
     await io.out(
-      `Wrote ${configFile}, secrets and certificates for node ${id} of ${name}.\n${formatNextSteps(node, io)}`,
+      `Wrote ${configFile}, secrets and certificates for node ${id} of ${name}.\n${await formatTuning(node.config)}${
+        formatNextSteps(node, io)
+      }`,
     );
   },
 });
+
+async function formatTuning(config: NodeConfig): Promise<string> {
+  const { tune, parameters, nodesPerMachine: nodes } = config.postgresql;
+  if (!tune || config.cluster.adopt) return "";
+  const { measureMachine } = await import("../server/ha/machine.ts");
+  const machine = await measureMachine(config);
+  return [
+    `\nPostgreSQL will be sized to ${describeMachine(machine)}${nodes > 1 ? `, as one of ${nodes} nodes here` : ""}:`,
+    ...tuneAround(machine, parameters).map((one) => `  ${formatTuned(one)}`),
+    "Your own values in [postgresql.parameters] win. Later, pgraft ctl tune sizes it anew.\n",
+  ].join("\n");
+}
 
 function shellWord(text: string): string {
   return /^[\w@:./-]+$/.test(text) ? text : quoteShell(text);

@@ -1,6 +1,13 @@
 import { statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
-import { listNames, nullIfMissing, pathExists, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
+import {
+  listNames,
+  nullIfMissing,
+  pathExists,
+  readMemoryLimit,
+  readTextFileIfExists,
+  writePrivateFile,
+} from "../../base/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
@@ -59,6 +66,11 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
     "postgresql.listen": `0.0.0.0:${env["PGPORT"] || 5432}`,
     "postgresql.data_dir": layout.dataDir,
     "postgresql.superuser": containerSuperuser(env),
+    "postgresql.tune": "true",
+    // Containers without a limit of their own are taken to share one machine, as those of compose.yaml do.
+    "postgresql.nodes_per_machine": String(
+      await readMemoryLimit() < Infinity ? 1 : env["PGRAFT_NODES"]?.match(/[^\s,]+/g)?.length ?? 1,
+    ),
     // PostgreSQL cannot outlive the container.
     "postgresql.on_stop": "stop",
     ...layout.database === "none" && await bootstrapSettings(env),

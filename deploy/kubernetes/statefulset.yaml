@@ -33,6 +33,9 @@ spec:
               value: pgraft-0.pgraft,pgraft-1.pgraft,pgraft-2.pgraft
             - name: PGRAFT_RAFT_TLS_NAMES
               value: pgraft-rw,pgraft-ro
+            # PostgreSQL is sized to this. Keep it equal to the memory that the pod requests.
+            - name: PGRAFT_POSTGRESQL_MEMORY
+              value: 1GB
           envFrom: [{ secretRef: { name: pgraft } }]
           resources: { requests: { cpu: 500m, memory: 1Gi } }
           livenessProbe:

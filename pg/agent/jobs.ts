@@ -166,17 +166,21 @@ export class Jobs {
       throw new Error("The new database is missing from the data directory");
     }
     const { systemId } = data;
+    const isAdopted = store.saved.adopted === systemId;
+    const tuned = isAdopted ? undefined : await this.#ctx.options.tune?.();
+    const own = Object.fromEntries([...parameters].map(([name, value]) => [name.toLowerCase(), value]));
     const result = await ports.propose({
       type: "found",
       founder: id,
       attempt,
       systemId,
       incarnation,
-      parameters: Object.fromEntries([...parameters].map(([name, value]) => [name.toLowerCase(), value])),
+      ...tuned,
+      parameters: { ...tuned?.parameters, ...own },
       cluster,
       hba,
       timeline: await pg.wal.newestTimeline() + 1,
-      isAdopted: store.saved.adopted === systemId,
+      isAdopted,
       atMs: ports.wallMs(),
     });
     if (result.kind === "done") log("info", `Founded the database ${systemId}`);

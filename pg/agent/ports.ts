@@ -17,6 +17,7 @@ import type {
   ClusterSettings,
   ClusterState,
   CommandResult,
+  ConfigVersion,
   Epoch,
   MemberId,
   NamedHbaRule,
@@ -200,6 +201,8 @@ export interface AgentOptions {
   readonly adopt: boolean;
   /** Reads the configured initial content of a new database. */
   readonly firstContent: () => Promise<BootstrapContent>;
+  /** Further parameters for a database that this node has created, and the comment of the first version. */
+  readonly tune?: () => Promise<Pick<ConfigVersion, "parameters" | "comment">>;
   /** The directory of the agent's durable state. */
   readonly directory: string;
   readonly electionTimeoutMs: number;

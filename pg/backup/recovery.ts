@@ -7,6 +7,7 @@ import {
   numbersBetween,
   pathExists,
   present,
+  readMemoryLimit,
   readTextFileIfExists,
   removeIfThere,
 } from "../../base/mod.ts";
@@ -46,7 +47,6 @@ const SEGMENTS_AHEAD = 3;
 /** PostgreSQL ignores its content, and removes it when it leaves recovery, from where there is no way back. */
 const SIGNAL_FILE = "recovery.signal";
 const REPLAY_BUFFERS_MB = { min: 128, max: 8192 };
-const MEMORY_LIMIT_FILES = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
 
 const REACHED = `
 select pg_catalog.pg_last_wal_replay_lsn()::pg_catalog.text as lsn,
@@ -79,8 +79,7 @@ function stopSettings(stop: RecoveryStop): Record<string, string> {
  * that up takes time, and little WAL changes few pages.
  */
 async function replayBuffers({ backup, stretch }: RestorePlan): Promise<string> {
-  const limits = await Promise.all(MEMORY_LIMIT_FILES.map((path) => Deno.readTextFile(path).then(Number, () => NaN)));
-  const memory = Math.min(Deno.systemMemoryInfo().available, ...limits.filter((limit) => limit > 0));
+  const memory = Math.min(Deno.systemMemoryInfo().available, await readMemoryLimit());
   const megabytes = Math.floor(Math.min(memory / 4, 4 * (stretch.endLsn - backup.startLsn)) / 1024 ** 2);
   return `${Math.max(REPLAY_BUFFERS_MB.min, Math.min(REPLAY_BUFFERS_MB.max, megabytes))}MB`;
 }

@@ -70,7 +70,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
       hba,
       cluster: { synchronousMode: state.mode, ...cluster },
       author: `node ${founder}`,
-      comment: "What its configuration file said at the founding",
+      comment: command.comment ?? "What its configuration file said at the founding",
       atMs,
     }),
     members,

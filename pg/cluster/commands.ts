@@ -59,6 +59,7 @@ export interface BootstrapDatabaseCommand {
   readonly incarnation: CopyIncarnation;
   /** The founder's parameters. They become the first version of the cluster's configuration. */
   readonly parameters: Readonly<Record<string, string>>;
+  readonly comment?: string;
   /** From the founder's configuration file. */
   readonly cluster: Omit<ClusterSettings, "synchronousMode">;
   /** The founder's pg_hba rules. */

@@ -28,6 +28,7 @@ import {
   DEFAULT_SETTINGS,
   fixedSettings,
   formatSettings,
+  logDestination,
   mergeAutoConf,
   retentionBytes,
   showDuration,
@@ -171,6 +172,7 @@ export class ConfigFiles {
       // The standby times out first, so that its report decides (R40).
       ["wal_sender_timeout", showDuration(2 * stallTimeoutMs)],
       ["hot_standby_feedback", sendsFeedback ? "on" : "off"],
+      ["log_destination", logDestination(this.#parameters)],
       ...STEADY_SETTINGS,
     ]);
     if (canSync) {

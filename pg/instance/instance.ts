@@ -1,4 +1,4 @@
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import {
   formatHostPort,
   type Lsn,
@@ -259,6 +259,11 @@ export class Instance {
       port: listen.port,
       unix_socket_directories: socketDirs.map((dir) => `"${dir}"`).join(", "),
       cluster_name: clusterName,
+      // The collector, which JSON and CSV need, appends to the same file, and leaves its rotation to the agent.
+      log_directory: this.data.runDir,
+      log_filename: basename(this.serverLog.path),
+      log_rotation_age: 0,
+      log_rotation_size: 0,
     };
     const { stdout } = await runCommand("/bin/sh", [
       "-c",

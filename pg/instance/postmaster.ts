@@ -369,13 +369,15 @@ export class ServerLog {
    * truncated. Lines written between the two steps are lost.
    */
   rotate(): Promise<boolean> {
-    const result = this.#rotating.then(() => this.#rotateOnce());
+    const result = this.#rotating.then(async () => {
+      for (const format of ["json", "csv"]) await this.#rotateOnce(this.path.replace(/log$/, format));
+      return await this.#rotateOnce(this.path);
+    });
     this.#rotating = result.catch(() => {});
     return result;
   }
 
-  async #rotateOnce(): Promise<boolean> {
-    const { path } = this;
+  async #rotateOnce(path: string): Promise<boolean> {
     const { maxBytes = MAX_LOG_BYTES, files = LOG_FILES } = this.#options.serverLog ?? {};
     if (!await pathExists(path) || (await Deno.stat(path)).size <= maxBytes) return false;
     try {

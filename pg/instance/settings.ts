@@ -26,7 +26,14 @@ const OWNED: Readonly<Record<string, readonly string[]>> = {
     "synchronous_commit",
   ],
   "without it a crash or a rejoin can lose data": ["fsync", "full_page_writes", "wal_log_hints"],
-  "pgraft keeps the server's log": ["lc_messages", "logging_collector", "log_destination"],
+  "pgraft keeps the server's log; log_destination adds jsonlog, csvlog or syslog": [
+    "lc_messages",
+    "logging_collector",
+    "log_directory",
+    "log_filename",
+    "log_rotation_age",
+    "log_rotation_size",
+  ],
   "a primary that crashed must be granted anew before it opens": ["restart_after_crash"],
   "pgraft needs it as it is to watch standbys": ["hot_standby", "update_process_title"],
   "pgraft sets it while logical slots with failover = true exist": [
@@ -94,6 +101,11 @@ function defaultLimits(major: number): Map<string, number> {
   ]);
 }
 
+/** pgraft reads what PostgreSQL writes to stderr, so the user's destinations come in addition. */
+export function logDestination(given: ReadonlyMap<string, string>): string {
+  return [...new Set(["stderr", ...given.get("log_destination")?.toLowerCase().match(/\w+/g) ?? []])].join(",");
+}
+
 function standingSettings(given: ReadonlyMap<string, string>): Map<string, string> {
   const atLeast = (name: string, least: number): [string, string] => {
     const value = given.get(name) ?? "";
@@ -106,8 +118,7 @@ function standingSettings(given: ReadonlyMap<string, string>): Map<string, strin
     ["update_process_title", "on"],
     // pgraft parses PostgreSQL's English messages about its files.
     ["lc_messages", "C"],
-    ["logging_collector", "off"],
-    ["log_destination", "stderr"],
+    ["logging_collector", /jsonlog|csvlog/.test(logDestination(given)) ? "on" : "off"],
     ["wal_log_hints", "on"],
     ["fsync", "on"],
     ["full_page_writes", "on"],
@@ -153,6 +164,7 @@ export const OWNED_NAMES: readonly string[] = [
   "wal_receiver_timeout",
   "wal_sender_timeout",
   "hot_standby_feedback",
+  "log_destination",
   ...STEADY_SETTINGS.map(([name]) => name),
 ];
 

@@ -30,7 +30,12 @@ const MAX_JOBS = 8;
 const CARRIED_OVER = /\.(conf|crt|crl|key|pem)$|^conf\.d$|^pgraft_copy$/;
 
 /** No standby confirms commits, no subscription may consume changes, and 17.0 to 17.5 refuse a limit on slots. */
-const ALONE = ["synchronous_standby_names=", "max_logical_replication_workers=0", "max_slot_wal_keep_size=-1"];
+const ALONE = [
+  "synchronous_standby_names=",
+  "max_logical_replication_workers=0",
+  "max_slot_wal_keep_size=-1",
+  "logging_collector=off",
+];
 /** A rehearsal copy must not write to the archive, nor take the memory of the server that runs beside it. */
 const AS_COPY = [...ALONE, "archive_mode=off", "shared_buffers=128MB", "huge_pages=off"];
 

@@ -21,6 +21,8 @@ import {
 } from "../../pg/backup/mod.ts";
 import { createInstance, type Instance } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
+import { measureMachine } from "../ha/machine.ts";
+import { findMisfit } from "../ha/tuning.ts";
 import { lockLocalNode } from "../members/local_commands.ts";
 import { tryToRenewCertificate } from "../members/membership.ts";
 import { markRestored } from "../members/restored.ts";
@@ -180,13 +182,14 @@ function timeOf({ stop }: RestorePlan, { timeline, allowShort }: RestoreChoice):
 }
 
 async function readRestoredCluster(
-  { cluster, postgresql: { parameters, hba } }: NodeConfig,
-  { plan, manifest }: Prepared,
+  config: NodeConfig,
+  { plan, manifest, site }: Prepared,
   flags: readonly string[],
   atMs: number,
 ): Promise<ReturnType<typeof restoredClusterOf>> {
-  const { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes } = cluster;
-  return restoredClusterOf({
+  const { synchronousMode, maximumLagBytes, stallTimeoutMs, kvQuotaBytes } = config.cluster;
+  const { parameters, hba } = config.postgresql;
+  const restored = restoredClusterOf({
     past: await readClusterPast(plan.store, Math.max(atMs, plan.backup.endedAtMs)),
     ofBackup: manifest.config,
     own: {
@@ -196,6 +199,11 @@ async function readRestoredCluster(
     },
     flags,
   });
+  const misfit = findMisfit(await measureMachine(config, site.binaries), restored.cluster.parameters);
+  if (misfit === null) return restored;
+  const text = `This machine has less than the cluster was set up for: ${misfit.text}`;
+  if (misfit.isFatal) throw new Error(`${text}. Mend that, or add --set postgresql.parameters.${misfit.setting}`);
+  return { ...restored, notes: [...restored.notes, `Warning: ${text}. Once it runs, run pgraft ctl tune --all`] };
 }
 
 /** The former cluster may have had that setting from another member, and the new one makes a backup at once. */

@@ -8,7 +8,7 @@ import {
   type ProbeTotals,
   startAgent,
 } from "../../pg/agent/mod.ts";
-import type { ClusterState } from "../../pg/cluster/mod.ts";
+import type { ClusterState, ConfigVersion } from "../../pg/cluster/mod.ts";
 import type { Instance, InstanceLog } from "../../pg/instance/mod.ts";
 import type { AgentReport, RouterReport } from "../../pg/policy/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -16,9 +16,11 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { SendNote } from "../platform/peers/peers.ts";
 import { type LocalPostgres, readBootstrapContent } from "./local_postgres.ts";
+import { measureMachine } from "./machine.ts";
 import { agentGraceMs } from "./policy_loop.ts";
 import { RoleHook } from "./role_hook.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
+import { describeMachine, formatTuned, tuneAround, tuningComment } from "./tuning.ts";
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
 const BACKUP_DOWNLOAD = "backup";
@@ -89,6 +91,18 @@ export class LocalAgent {
       hba: postgresql.hba,
       adopt: cluster.adopt,
       firstContent: () => readBootstrapContent(postgresql),
+      ...postgresql.tune && {
+        async tune(): Promise<Pick<ConfigVersion, "parameters" | "comment">> {
+          const machine = await measureMachine(node.config, local.binaries);
+          const tuned = tuneAround(machine, postgresql.parameters);
+          LOG.info(`PostgreSQL is sized to ${describeMachine(machine)}`);
+          for (const one of tuned) LOG.info(formatTuned(one));
+          return {
+            parameters: Object.fromEntries(tuned.map(({ name, value }) => [name, value])),
+            comment: tuningComment(tuned),
+          };
+        },
+      },
       directory: join(dataDir, "ha"),
       get electionTimeoutMs(): number {
         return node.electionTimeoutMs;

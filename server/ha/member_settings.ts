@@ -28,7 +28,8 @@ const QUERY = { timeoutMs: 5000, connection: "waits" } as const;
 /** What `ALTER SYSTEM` has set. pgraft's own lines are in that file too. */
 export const ALTERED_SETTINGS = `
 select distinct on (1) pg_catalog.lower(name) as name, setting from pg_catalog.pg_file_settings
-where sourcefile like '%/postgresql.auto.conf' and name not ilike 'pgraft.%' and name not ilike 'hot_standby_feedback'
+where sourcefile like '%/postgresql.auto.conf' and name not ilike 'pgraft.%'
+  and pg_catalog.lower(name) not in ('hot_standby_feedback', 'log_destination')
 order by 1, seqno desc`;
 
 type Parameters = Readonly<Record<string, string>>;

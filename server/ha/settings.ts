@@ -156,6 +156,24 @@ export const POSTGRESQL_SETTINGS = {
     default: "",
     help: "The authorities that sign the certificates of all members, PEM",
   }),
+  tune: defineSetting({
+    key: "tune",
+    type: BOOLEAN_TYPE,
+    default: "false",
+    help: "Whether a database that this node creates gets parameters that suit the machine",
+  }),
+  memory: defineSetting({
+    key: "memory",
+    type: optionalType(byteSizeType({ min: 256 * MB, max: 1024 * 1024 * 1024 * MB }), "its share of the machine's"),
+    default: "",
+    help: "The memory that tuning counts on for this node",
+  }),
+  nodesPerMachine: defineSetting({
+    key: "nodes_per_machine",
+    type: integerType({ min: 1, max: 1000 }),
+    default: "1",
+    help: "Among how many nodes tuning divides this machine's memory, cores and disk",
+  }),
   serverLogSize: defineSetting({
     key: "server_log_size",
     type: byteSizeType({ min: 64 * KB, max: 16 * 1024 * MB }),

@@ -19,6 +19,18 @@ function disk(free: number, size: number): FactsChange {
   return { measured: { disks: ["/d", "/d/pg_wal"].map((path) => ({ directory: "", path, usage })) } };
 }
 
+function memory(gigabytes: number, sharedBuffers: string): FactsChange {
+  const machine = {
+    memoryBytes: gigabytes * GB,
+    cores: 2,
+    diskBytes: GB,
+    shmBytes: GB,
+    isRotating: false,
+    hasStatements: true,
+  };
+  return { measured: { machine }, server: { sharedBuffers }, each: { 2: { machine }, 3: { machine } } };
+}
+
 function link(change: Partial<LinkFacts>): FactsChange {
   return { measured: { links: [{ to: 2, port: "Raft", address: "b:7", error: null, ...change }] } };
 }
@@ -41,6 +53,11 @@ function config(pending: string[], fault: string | null): FactsChange {
 
 const CASES: readonly (readonly [FactsChange, RegExp | null])[] = [
   [{}, null],
+  [{ cluster: { backup: null } }, /^backups warning .*no backups.*backup setup/],
+  [memory(16, "128MB"), /^settings warning .*stock 128 MB.*16.0 GB.*ctl tune/],
+  [memory(0.5, "128MB"), null],
+  [memory(0.75, "192MB"), null],
+  [memory(0.75, "512MB"), /^settings warning n1 .*too little memory.*ctl tune/],
   [{ cluster: { has_quorum: false, service: null } }, /^members problem .*no majority/],
   [{ cluster: { sync: { ...SYNC, degraded: true } } }, /^members problem .*no standby/],
   [{ ids: [1, 2] }, /^members warning .*join-token/],

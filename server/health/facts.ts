@@ -3,6 +3,7 @@ import type { ProbeTotals } from "../../pg/agent/mod.ts";
 import { copyOfName } from "../../pg/cluster/mod.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
 import { ALTERED_SETTINGS } from "../ha/member_settings.ts";
+import type { Machine } from "../ha/tuning.ts";
 import type { RouterJson } from "../router/schemas.ts";
 import type { SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
@@ -43,6 +44,8 @@ export interface Examination extends Measured {
   /** The node's settings by name. Of secrets they hold only the paths. */
   readonly settings: Readonly<Record<string, string>>;
   readonly maxOpenFiles: number | null;
+  /** Null on a witness. */
+  readonly machine: Machine | null;
   /** The sections whose port other machines reach without TLS. */
   readonly withoutTls: readonly string[];
   readonly links: readonly LinkFacts[];
@@ -112,6 +115,7 @@ export interface ServerFacts {
   readonly maxSlots: number;
   readonly isSlotWalUnlimited: boolean;
   readonly maxWalBytes: number;
+  readonly sharedBuffers: string;
   readonly nextXid: number;
   readonly oldestXidAge: number;
   readonly isArchiveFailing: boolean;
@@ -187,6 +191,7 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
   pg_catalog.current_setting('max_replication_slots')::int as "maxSlots",
   pg_catalog.current_setting('max_slot_wal_keep_size') = '-1' as "isSlotWalUnlimited",
   pg_catalog.pg_size_bytes(pg_catalog.current_setting('max_wal_size')) as "maxWalBytes",
+  pg_catalog.current_setting('shared_buffers') as "sharedBuffers",
   pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::pg_catalog.text::bigint as "nextXid",
   (select pg_catalog.max(pg_catalog.age(datfrozenxid)) from pg_catalog.pg_database) as "oldestXidAge",
   pg_catalog.current_setting('archive_mode') <> 'off' and exists (select from pg_catalog.pg_stat_archiver

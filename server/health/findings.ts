@@ -116,8 +116,7 @@ export class Findings {
     };
     const all = this.of(facts);
     return {
-      // A cluster without a target must not read "backups: ok".
-      checks: Object.entries(CHECKS).filter(([name]) => name !== "backups" || facts.backup).map(([name, needs]) => {
+      checks: Object.entries(CHECKS).map(([name, needs]) => {
         const findings = all.filter(({ check }) => check === name);
         // A consequence is listed under its cause, and still fails its own check.
         const { severity = "notice" } = symptomsOf(all).filter(({ check }) => check === name).sort(worstFirst)[0] ?? {};

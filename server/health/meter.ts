@@ -16,6 +16,7 @@ import {
 import { tlsPaths } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { jsonQueryOf } from "../ha/inspect.ts";
+import { measureMachine } from "../ha/machine.ts";
 import type { BootstrapPeer } from "../members/bootstrap.ts";
 import type { Members } from "../members/members.ts";
 import { configValue, type NodeConfig } from "../platform/config/node_config.ts";
@@ -159,6 +160,7 @@ export class Meter {
         ) => [name, row.type.format(configValue(config, section, property))]),
       ),
       maxOpenFiles: Number.isFinite(openFileLimit()) ? openFileLimit() : null,
+      machine: ha.local && await measureMachine(config, ha.local.binaries),
       withoutTls: tlsSections(config).filter((one) =>
         config[one].tlsCert === null && !isLoopback(config[one].listen.host)
       ),

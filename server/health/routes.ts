@@ -23,6 +23,7 @@ import {
 } from "./logs.ts";
 import { type BUG_REPORT_RESPONSE, HEALTH_API, type SESSIONS_RESPONSE, type SignalJson } from "./schemas.ts";
 import { querySessions, signalSession, type SignalTarget, watchForCancelledWait } from "./sessions.ts";
+import { tuningRoutes } from "./tuning_routes.ts";
 
 /** Entries that may be committed but not yet applied while a node still counts as ready. */
 const READY_LAG_ENTRIES = 10_000;
@@ -64,6 +65,7 @@ export function healthRoutes(health: Health): Route[] {
       return { health: reason ? "false" : "true", reason };
     }, ({ reason }) => reason === ""),
     ...doctorRoutes(health),
+    ...tuningRoutes(health.ha),
     ...inspectRoutes(health),
     ...catalogRoutes(health.ha),
   ];

@@ -15,6 +15,7 @@ import { endOfLifeWarning, ownedReason, syncRaceFixedIn } from "../../pg/instanc
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import { type FindingJson, isMemberSilent, type JobJson, type MemberJson } from "../ha/schemas.ts";
+import { findMisfit } from "../ha/tuning.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import { type Disk, type Examination, type LinkFacts, senderTo } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
@@ -41,6 +42,9 @@ const MAX_XID_AGE = 1_000_000_000;
 const FAILOVER_SHOWN_MS = DAY_MS;
 const PLANNED_REASONS = ["founding", "switchover", "requested", "restart", "upgrade"];
 
+/** With less memory, tuning would not even double the stock buffers. */
+const MIN_TUNED_BYTES = 1024 * MB;
+const TUNE = "pgraft ctl tune";
 const EXPLAIN = "pgraft ctl explain";
 const HISTORY = "pgraft ctl history";
 const BACKUP_LIST = "pgraft ctl backup list";
@@ -724,6 +728,37 @@ export const RULES: readonly Rule[] = [{
       );
       if (type === "host" && address.kind === "all" && isForAll) catchAll ??= name;
     }
+  },
+}, {
+  check: "backups",
+  onlyDoctor: true,
+  *cluster({ backup, members }): Drafts {
+    if (backup || !members.some(({ kind }) => kind === "data")) return;
+    yield warning(
+      "no_backups",
+      "pgraft makes no backups",
+      "Standbys repeat every mistake at once, so only a backup brings a dropped table back. Unless another tool makes them",
+      "pgraft ctl backup setup TARGET",
+    );
+  },
+}, {
+  check: "settings",
+  onlyDoctor: true,
+  *cluster({ members }): Drafts {
+    const least = Math.min(
+      ...members.map(({ kind, machine }) => kind === "data" ? machine?.memoryBytes ?? 0 : Infinity),
+    );
+    if (least < MIN_TUNED_BYTES || !members.some(({ server }) => server?.sharedBuffers === "128MB")) return;
+    yield warning(
+      "stock_memory",
+      "PostgreSQL is not sized to its machines",
+      `shared_buffers has the stock 128 MB, and each member has ${formatRoundedBytes(least)} of memory or more`,
+      TUNE,
+    );
+  },
+  *member({ name, machine, server }): Drafts {
+    const misfit = machine && server && findMisfit(machine, { shared_buffers: server.sharedBuffers });
+    if (misfit) yield warning("small_machine", `${name} has too little memory`, `There, ${misfit.text}`, TUNE);
   },
 }, {
   check: "certificates",

@@ -305,6 +305,21 @@ export const HEALTH_API = {
     response: DOCTOR_RESPONSE,
     isLong: true,
   },
+  "GET /v1/tuning": {
+    access: "administer",
+    summary: "The parameters that suit the smallest data member",
+    response: responseSchema("A proposal, which `POST /v1/config` can apply", {
+      version: described(UINT, "The version of the configuration that it was compared with"),
+      machine: v.string(),
+      parameters: v.array(v.object({
+        name: v.string(),
+        value: v.string(),
+        reason: v.string(),
+        current: v.nullable(v.string()),
+        by_operator: described(v.boolean(), "Whether the current value was set by hand, or restored"),
+      })),
+    }),
+  },
   "GET /v1/report": {
     access: "administer",
     summary: "State, settings and logs of all members, for a bug report",

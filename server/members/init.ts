@@ -16,6 +16,7 @@ import {
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
+import { measureMachine } from "../ha/machine.ts";
 import { type LoadConfigResult, loadConfiguration } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { formatConfigFile, loadSettingTexts, type SettingTexts } from "../platform/config/report.ts";
@@ -188,7 +189,9 @@ export async function initJoiningNode(
   const admission = await redeemJoinToken(token, {
     name: choices.settings["node.name"],
     raftAddress: formatHostPort(config.raft.advertise),
+    machine: config.postgresql.managed ? await measureMachine(config) : undefined,
   }, onWait);
+  if (admission.warning) await onWait(`Warning: ${admission.warning}`);
   const settings = joiningNodeSettings(choices, admission);
   return await writeNode(choices.directory, config, settings, admission);
 }
@@ -292,6 +295,7 @@ function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts):
     "node.data_dir": dataDirOf(choices),
     "raft.advertise": raftAddressOf(choices),
     ...listeners,
+    ...hasPostgres(choices) && isLoopback(host) && { "postgresql.nodes_per_machine": String(FIRST_TOKENS + 1) },
     ...hasPostgres(choices) && sharesMachine(host) && { "postgresql.public_socket": "false" },
     // The operator's pg_hba rules come first, because the first match counts.
     ...settings,
@@ -304,6 +308,7 @@ function merge(choices: NodeChoices, defaults: SettingTexts, own: SettingTexts):
 export function firstNodeSettings(choices: NodeChoices, networks: readonly string[]): SettingTexts {
   const user = choices.settings["postgresql.first_user"] ?? "app";
   const database = {
+    "postgresql.tune": "true",
     "postgresql.first_user": user,
     "postgresql.first_database": user,
     "postgresql.first_user_password_file": join(choices.directory, INIT_FILES.password),
@@ -397,7 +402,7 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
  */
 export async function redeemJoinToken(
   token: JoinToken,
-  node: Pick<AdmissionRequest, "name" | "raftAddress">,
+  node: Pick<AdmissionRequest, "name" | "raftAddress" | "machine">,
   onWait: (text: string) => Promise<void>,
 ): Promise<Admission> {
   const where = formatHostPort(token.address);

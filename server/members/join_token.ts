@@ -3,6 +3,7 @@ import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, 
 import * as v from "valibot";
 import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
+import { MACHINE } from "../ha/tuning.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import type { MemberTable } from "../platform/state/parts.ts";
@@ -202,6 +203,7 @@ export const ADMISSION_REQUEST = v.object({
   attempt: v.pipe(v.string(), v.uuid()),
   name: v.optional(v.string()),
   raftAddress: v.string(),
+  machine: v.optional(MACHINE),
   nowMs: v.number(),
 });
 
@@ -216,6 +218,7 @@ export const ADMISSION = v.object({
   caCertificates: v.string(),
   caKey: v.string(),
   tlsNames: v.array(LINE),
+  warning: v.optional(v.string()),
 });
 
 /** A new node's request. */

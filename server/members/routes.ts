@@ -1,6 +1,8 @@
 import * as v from "valibot";
 import { parseHostPort, present } from "../../base/mod.ts";
+import { newestConfig } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
+import { findMisfit } from "../ha/tuning.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { type CallDeadline, Problem, proposeLimitsFor } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
@@ -160,6 +162,7 @@ async function admit(
   if (members.secret() !== secret) throw invalidToken();
   refuseNewcomer(members.node, request, authority);
   requireReadyCluster(members.node);
+  const warning = checkMachine(members.node, request);
   const { attempt, raftAddress } = request;
   const nodeId = await useToken(members, { tokenId, attempt }, deadline);
   if (members.secret() !== secret) throw invalidToken();
@@ -173,6 +176,7 @@ async function admit(
     secret,
     caCertificates: authority.trusted,
     caKey: authority.key,
+    warning,
     tlsNames: [...members.node.config.raft.tlsNames],
   };
   return encryptJoinMessage(key, admission);
@@ -187,6 +191,18 @@ function refuseNewcomer({ id, raft, machine }: LocalNode, request: AdmissionRequ
     : newcomerObjection(request, { id, table: machine.get(MEMBER_TABLE), others }) ??
       limitObjection(authority, address ? [address.host] : []);
   if (objection !== null) throw new Problem("conflict", objection);
+}
+
+/** Refuses a machine on which PostgreSQL can't run, and returns a warning for one that is merely small. */
+function checkMachine(node: LocalNode, { machine }: AdmissionRequest): string | undefined {
+  const misfit = machine && findMisfit(machine, newestConfig(node.state(CLUSTER))?.parameters ?? {});
+  if (!misfit) return undefined;
+  const text = `This machine has less than the cluster is set up for: ${misfit.text}`;
+  if (!misfit.isFatal) return `${text}. Once the node runs, pgraft ctl tune sizes the cluster to it`;
+  throw new Problem(
+    "conflict",
+    `${text}. Mend that, or first run on a member: pgraft ctl config set ${misfit.setting}. The token stays valid`,
+  );
 }
 
 function requireReadyCluster({ kind, machine }: LocalNode): void {

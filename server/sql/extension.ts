@@ -178,6 +178,17 @@ function acceptInstalled(form: "extension" | "plain", version: string): Extensio
   );
 }
 
+/** The library's view shows all databases, so one extension is enough for the page. */
+const CREATE_STATEMENTS = `
+do $$ begin
+  if pg_catalog.current_setting('shared_preload_libraries') ~ 'pg_stat_statements'
+    and pg_catalog.to_regnamespace('public') is not null then
+    set local synchronous_commit = local;
+    set local lock_timeout = '${LOCK_TIMEOUT}';
+    create extension if not exists pg_stat_statements schema public;
+  end if;
+end $$`;
+
 /** Keeps the extension's files in place, and creates the extension in the control database on each new primary. */
 export class ExtensionInstaller {
   readonly #node: LocalNode;
@@ -221,6 +232,7 @@ export class ExtensionInstaller {
           ...files.kind === "not_writable" && { why: files.why },
         });
       }
+      await this.#instance.query(CREATE_STATEMENTS, [], { connection: "waits", timeoutMs: STATEMENT_TIMEOUT_MS });
       this.#doneEpoch = epoch;
       this.#failures = 0;
     } catch (error) {

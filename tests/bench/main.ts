@@ -20,4 +20,5 @@ await runNamedProgram("bench", import.meta.url, {
   router: ["pgbench through the router, against HAProxy and PgBouncer", "./router/main.ts"],
   soak: ["memory, files and latency under long load", "./soak/main.ts"],
   sql: ["what the SQL functions cost", "./sql/main.ts"],
+  tuning: ["pgbench on the tuned parameters, against the stock ones", "./tuning/main.ts"],
 });

@@ -146,6 +146,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
     [`POST /v1/nodes/:id/${kind}`, { path: `/v1/nodes/1/${kind}`, body: { pid: 7, start: "1" }, status: 409 }] as const
   ),
   ["GET /v1/doctor", { status: 200 }],
+  ["GET /v1/tuning", { status: 409 }],
   ["GET /v1/report", { status: 200 }],
   ["GET /v1/router", { status: 404 }],
   ["GET /readyz/router", { status: 503 }],

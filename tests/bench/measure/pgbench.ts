@@ -167,7 +167,7 @@ export async function initializePgbench(port: number, scale: string): Promise<vo
   throw new Error(`pgbench failed: ${new TextDecoder().decode(stderr)}`);
 }
 
-function pgbench(port: number, words: readonly string[]): Deno.ChildProcess {
+export function pgbench(port: number, words: readonly string[]): Deno.ChildProcess {
   const place = ["-h", "127.0.0.1", "-p", String(port), "-U", "postgres"];
   return new Deno.Command("pgbench", {
     args: [...words, ...place, "postgres"],

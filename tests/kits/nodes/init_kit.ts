@@ -39,6 +39,7 @@ function createMachine(directory: string): InitMachine {
     ...user ? [`--postgresql-os-user ${user.name}`] : [],
     "--bridge-create-extension false",
     "--postgresql-public-socket false",
+    "--postgresql-memory 512MB",
   ].join(" ");
   return {
     directory,

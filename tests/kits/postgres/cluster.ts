@@ -206,6 +206,8 @@ export async function startPgCluster(options: PgClusterOptions = {}): Promise<Pg
     flags: {
       "bridge-create-extension": String(options.extension ?? false),
       "postgresql-public-socket": "false",
+      // Tests must not depend on the size of the machine.
+      "postgresql-tune": "false",
       ...options.flags,
     },
     ownFlags: ({ id, directory, configFile }) => {

@@ -97,6 +97,9 @@ async function runsScripts(): Promise<void> {
   const facts = `select array(table t), current_setting('max_connections'), datcollate, datctype
     from pg_database where datname = current_database()`;
   assertEquals(await psqlFromOutside(node, "user=shop", facts), "{sql,gz,s3cret}|177|C|en_US.utf8");
+  assertMatch(await node.logs(), /sized to .* of memory[^]*work_mem = 4MB +an eighth for 177 sessions/);
+  const statements = () => psqlFromOutside(node, "user=shop dbname=postgres", "select from pg_stat_statements");
+  await untilInContainers([node], "pg_stat_statements is there", () => statements().then(() => true, () => null));
   await assertRejects(
     () => psqlFromOutside(node, "user=shop password=wrong", "select"),
     Error,

@@ -84,6 +84,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/slots?node=2"],
   ["GET", "/v1/doctor"],
   ["GET", "/v1/audit?limit=1"],
+  ["GET", "/v1/tuning"],
   ["GET", "/v1/report?lines=0"],
   ["GET", "/v1/router"],
   ["POST", "/v1/router/survey", {}],

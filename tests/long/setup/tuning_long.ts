@@ -1,0 +1,105 @@
+import { assertMatch, assertNotMatch } from "@std/assert";
+import { join } from "node:path";
+import { pathExists } from "../../../base/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { type InitMachine, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+
+Deno.test("a cluster of pgraft init is sized to its machines:", async (t) => {
+  await using shell = await openInitShell();
+  const { run, serve, machine } = shell;
+  const [one, two, three] = [machine("a"), machine("b"), machine("c")];
+  const flags = (at: InitMachine, memory: string): string =>
+    at.flags.replace("512MB", memory).replace("--bridge-create-extension false", "");
+  const on = (at: InitMachine, script: string): string => `export PGRAFT_CONFIG=${at.config}\n${script}`;
+  const ctl = (words: string, at = one): Promise<string> => run(on(at, `pgraft ctl ${words}`));
+  const block = (name: string): Promise<string> => run(on(one, docBlock(name)));
+  const eventually = (look: () => Promise<string>, pattern: RegExp): Promise<void> =>
+    until(async () => assertMatch(await look(), pattern), {
+      what: `${pattern}`,
+      timeoutMs: 120_000,
+      vain: shell.failure,
+    });
+  const query = (sql: string, at = one): Promise<string> => ctl(`query -m ${at === one ? 1 : 2} "${sql}"`, at);
+  const backups = join(shell.root, "backups");
+  await run(`mkdir -m 777 ${backups}`);
+
+  const printed = await run(docBlock("docs/tuning.md#init", { "--address 10.0.0.1": flags(one, "2GB"), "8GB": "2GB" }));
+  const [token = ""] = joinTokensIn(printed);
+  const founder = serve(one);
+
+  await t.step("init shows what and why, and the first start has it", async () => {
+    assertMatch(printed, /2.0 GB of memory.*one of 3 nodes[^]*shared_buffers = 512MB +a quarter/);
+    assertNotMatch(printed, / work_mem/);
+    await eventually(() => query("select count(*) > 0 as seen from public.pg_stat_statements"), /\bt(rue)?\b/);
+    assertMatch(await query("select current_setting('shared_buffers') || current_setting('work_mem')"), /512MB32MB/);
+    assertMatch(founder.output(), /shared_buffers = 512MB +a quarter/);
+    assertNotMatch(await ctl("config show"), /restart/);
+    assertMatch(await block("docs/tuning.md#propose"), /work_mem = 32MB stays.*\nThere is nothing to change/);
+    assertMatch(await ctl("doctor || true"), /backups +warning/);
+  });
+
+  await t.step("a restore onto a smaller machine says so", async () => {
+    await ctl(`backup setup ${backups}`);
+    await eventually(() => ctl("backup list"), /Restorable/);
+    await run(`cp ${one.directory}/data/backup_keys .`);
+    const restore = `pgraft restore --target ${backups} --to latest`;
+    assertMatch(
+      await run(`${restore} --backup-key-file ${shell.root}/backup_keys ${flags(three, "512MB")}`, 1),
+      /be killed.*--set postgresql.parameters.shared_buffers=128MB/,
+    );
+    assertMatch(
+      await run(`${restore} --dir ${three.directory} --postgresql-memory 1GB`),
+      /Warning: This machine has less.*ctl tune --all/,
+    );
+  });
+
+  await t.step("a machine that is too small is refused, and a smaller one is told", async () => {
+    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "512MB")}`, 1), /be killed.*shared_buffers=128MB/);
+    assertMatch(await run(`pgraft init --join ${token} ${flags(two, "1GB")}`), /Warning: .*512 MB of the 1.0 GB/);
+    serve(two);
+    await eventually(() => ctl("status"), /streaming/);
+    assertMatch(await ctl("doctor || true"), /node2 has too little memory/);
+  });
+
+  await t.step("ctl tune sizes to the smallest member, and keeps what an operator has set", async () => {
+    await ctl("config set shared_preload_libraries=auto_explain");
+    await query("alter system set random_page_cost = 3");
+    const proposal = await block("docs/tuning.md#propose");
+    assertMatch(proposal, /random_page_cost = 3 stays/);
+    await query("alter system reset random_page_cost");
+    assertMatch(proposal, /~ shared_buffers = 256MB \(was 512MB\): a quarter[^]*work_mem = 32MB stays/);
+    assertMatch(proposal, /shared_preload_libraries = auto_explain,pg_stat_statements/);
+    assertMatch(await ctl("tune --all --dry-run"), /work_mem = 4MB .*an operator's value/);
+    await block("docs/tuning.md#json");
+    await block("docs/tuning.md#accept");
+    await eventually(() => query("show shared_buffers", two), /256MB/);
+    assertMatch(await ctl("tune --yes"), /work_mem = 32MB stays.*\nThere is nothing to change/);
+    assertNotMatch(await ctl("doctor || true"), /memory|ALTER SYSTEM/);
+  });
+
+  await t.step("PostgreSQL also logs as JSON, and ctl logs goes on", async () => {
+    await run(on(one, `pgraft ctl query -m 1 "select 'marked'::int" || true`));
+    await eventually(() => ctl("logs 1 --postgresql"), /postgres@postgres ERROR: .*"marked"/);
+    await eventually(() => Deno.readTextFile(join(one.directory, "data/run/server.json")), /"message":".*marked/);
+    await block("docs/tuning.md#syslog");
+    await eventually(() => query("show log_destination"), /stderr,syslog/);
+  });
+});
+
+Deno.test("with the logging collector, a killed primary is replaced and returns, and each log is rotated", () =>
+  withPgCluster({
+    parameters: { log_destination: "csvlog" },
+    flags: { "postgresql-server-log-size": "64kB" },
+  }, async (cluster) => {
+    const { primary, epoch } = await cluster.settled();
+    await primary.query("do $$ begin raise log '%', repeat('x', 70000); end $$");
+    for (const name of ["server.log.1", "server.csv.1"]) {
+      await until(async () => await pathExists(join(primary.agent.directory, "run", name)) || null, { what: name });
+    }
+    primary.killPostmaster();
+    await cluster.opened(epoch);
+    await cluster.settled();
+    assertNotMatch(cluster.cluster.output(), /which pgraft undoes/);
+  }));
