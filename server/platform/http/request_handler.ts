@@ -218,7 +218,7 @@ function splitUrl(url: string): { path: string; search: string } {
 }
 
 function problemOfMiss(match: RouteMatch, method: string): Problem {
-  if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/api.md");
+  if (match.kind !== "other_methods") return new Problem("not_found", "Endpoint not found; see docs/reference/api.md");
   const allow = match.allow.join(", ");
   return new Problem("method_not_allowed", `The route does not support ${method}; allowed: ${allow}`, {
     headers: { allow },

@@ -25,7 +25,7 @@ async function connect({ run, retry }: DocMachine): Promise<void> {
   await run(docBlock("docs/sql.md#files"));
   const password = "export PGPASSWORD=$(cat /etc/pgraft/read_token)\n";
   assertMatch(await run(password + docBlock("docs/sql.md#bridge")), /3 rows/);
-  await run(`${docBlock("docs/api.md#variables")}
+  await run(`${docBlock("docs/reference/api.md#variables")}
     curl -f -H "$AUTH" "$API/v1/status"`);
 }
 
@@ -94,7 +94,7 @@ Deno.test(
     }),
 );
 
-Deno.test("a real cluster accepts the requests of docs/api.md", async () => {
+Deno.test("a real cluster accepts the requests of docs/reference/api.md", async () => {
   // Ids, ports, times, salts and indexes differ between runs.
   const request = ({ method, path, body }: ApiExample): string =>
     `${method} ${path} ${body}`.replaceAll(/SCRAM-[^"]*|\d+/g, "N");

@@ -18,7 +18,7 @@ function blockProblems(page: string): string[] {
   const names = docBlocks(page).filter(({ language }) => SHELLS.includes(language)).map(({ name }) => name);
   const named = names.filter((name) => name !== "");
   // The API's examples are recorded from real calls.
-  const recorded = page === "docs/api.md" ? parseApiExamples(read(page)).length : 0;
+  const recorded = page === "docs/reference/api.md" ? parseApiExamples(read(page)).length : 0;
   const unnamed = names.length - named.length - recorded;
   return [
     ...unnamed > 0 ? [`${page}: blocks without a name: ${unnamed}`] : [],
@@ -62,6 +62,6 @@ Deno.test("every pgraft command and flag that the documentation names exists", (
   assertEquals(problems, []);
 });
 
-Deno.test("docs/ctl.md shows the current help (deno task docs ctl writes it)", () => {
-  assertEquals(read("docs/ctl.md"), withCtlReference(read("docs/ctl.md")));
+Deno.test("docs/reference/ctl.md shows the current help (deno task docs ctl writes it)", () => {
+  assertEquals(read("docs/reference/ctl.md"), withCtlReference(read("docs/reference/ctl.md")));
 });
