@@ -4,12 +4,13 @@
  *
  * @module
  */
-import { join } from "node:path";
+import { globSync } from "node:fs";
+import { dirname, join } from "node:path";
 import { VERSION } from "../../cli/mod.ts";
 import { buildBundle } from "./bundle.ts";
 import { thirdPartyNotices } from "./dependencies.ts";
 import { sampleConfiguration } from "./sample_config.ts";
-import { fillTemplate, readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
+import { fillTemplate, readSourceText, runBuildTool, SOURCE_ROOT, stageText, stagingFolder } from "./tools.ts";
 
 const COMPLETIONS = {
   bash: "usr/share/bash-completion/completions/pgraft",
@@ -17,12 +18,24 @@ const COMPLETIONS = {
   fish: "usr/share/fish/vendor_completions.d/pgraft.fish",
 };
 
+const DOC_FOLDER = "usr/share/doc/pgraft";
+
 const COPIES = {
   "deploy/systemd/pgraft.service": "usr/lib/systemd/system/pgraft.service",
-  "docs/linux.md": "usr/share/doc/pgraft/linux.md",
-  "CHANGELOG.md": "usr/share/doc/pgraft/CHANGELOG.md",
-  "LICENSE": "usr/share/doc/pgraft/copyright",
+  "LICENSE": `${DOC_FOLDER}/copyright`,
 };
+
+/** The guides and the files that they link to. They keep their paths, so that the links work. */
+const DOCUMENTS = [
+  "docs/**/*.*",
+  "{CHANGELOG,SECURITY}.md",
+  "deploy/{grafana,kubernetes,prometheus,systemd}/**/*.{json,service,yaml,yml}",
+];
+
+/** Lists what the package carries as documentation, by the paths in the source tree. */
+export function packagedDocuments(): string[] {
+  return globSync(DOCUMENTS, { cwd: SOURCE_ROOT });
+}
 
 async function stageContent(root: string): Promise<void> {
   const lib = join(root, "usr/lib/pgraft");
@@ -38,8 +51,12 @@ async function stageContent(root: string): Promise<void> {
   for (const [from, to] of Object.entries(COPIES)) {
     await stageText(join(root, to), await readSourceText(from));
   }
+  for (const path of packagedDocuments()) {
+    await Deno.mkdir(join(root, DOC_FOLDER, dirname(path)), { recursive: true });
+    await Deno.copyFile(join(SOURCE_ROOT, path), join(root, DOC_FOLDER, path));
+  }
   await stageText(join(root, "usr/share/pgraft/pgraft.conf.sample"), sampleConfiguration());
-  await stageText(join(root, "usr/share/doc/pgraft/NOTICE"), await thirdPartyNotices());
+  await stageText(join(root, DOC_FOLDER, "NOTICE"), await thirdPartyNotices());
 }
 
 async function stageControl(root: string, architecture: string): Promise<void> {

@@ -28,7 +28,7 @@ const EXECUTE_BODY = `DECLARE
 
 /**
  * Every function of the extension: the script, the wrappers in `public`, the bridge's checks and the reference in
- * `docs/sql.md` are made from these rows.
+ * `docs/reference/sql.md` are made from these rows.
  */
 export const SQL_FUNCTIONS: readonly SqlFunction[] = [
   ...defineSqlFunctions("Node and members", [

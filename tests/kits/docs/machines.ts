@@ -26,20 +26,23 @@ const RETRY = { timeoutMs: 180_000, longestPauseMs: 500 };
 
 /** Stands in for systemd: it only starts and stops the node. */
 const SYSTEMCTL = `#!/bin/sh
+end() {
+  flock -n /run/service true || kill -$1 $(grep -ls "^PPid:.$(cat /run/service)$" /proc/[0-9]*/status | cut -d/ -f3)
+  flock /run/service true
+}
 case "$*" in
-  "enable --now pgraft")
+  "enable --now pgraft" | "start pgraft")
     setsid flock -o /run/service pgraft serve --config /etc/pgraft/pgraft.conf >> /run/pgraft.log 2>&1 &
     echo $! > /run/service ;;
-  "disable --now pgraft")
-    pid=$(cat /run/service)
-    flock -n /run/service true || kill $(grep -ls "^PPid:.$pid$" /proc/[0-9]*/status | cut -d/ -f3)
-    flock /run/service true ;;
+  "disable --now pgraft" | "stop pgraft") end QUIT ;;
+  "restart pgraft") end TERM; exec "$0" start pgraft ;;
   *) exit 1 ;;
 esac`;
 
 const BOOT = `
 mount -t tmpfs -o mode=755 none /run
 mount -t tmpfs -o mode=755 none /var/lib
+mount -t tmpfs none /dev/shm
 for top in /etc /usr/share/postgresql; do
   mkdir -p /run/upper$top /run/work$top
   mount -t overlay -o lowerdir=$top,upperdir=/run/upper$top,workdir=/run/work$top none $top
@@ -49,6 +52,7 @@ mount -t tmpfs -o mode=755 none /etc/pgraft
 mkdir -m 1777 /run/tmp
 echo "$1" > /run/bin/systemctl
 echo "$2" > /run/bin/pgraft
+printf '#!/bin/sh\\ntest "$1" != -u || { shift 2; set -- runuser -u postgres -- "$@"; }\\nexec "$@"\\n' > /run/bin/sudo
 chmod +x /run/bin/*
 ip link set lo up
 echo booted

@@ -24,7 +24,7 @@ export async function runBesideNode(node: ClusterNode, script: string, code = 0)
   const pgraft = `pgraft() { if [ "$1" = ctl ]; then ${program} "$@" ${api}; else ${program} "$@" ${settings}; fi; }`;
   const ended = await new Deno.Command("sh", {
     args: ["-ec", 'exec 2>&1; eval "$SCRIPT"'],
-    env: { PGPASSWORD: TEST_PASSWORD, SCRIPT: `${pgraft}\n${script}` },
+    env: { PGPASSWORD: TEST_PASSWORD, SCRIPT: `sudo() { "$@"; }\n${pgraft}\n${script}` },
     signal: AbortSignal.timeout(SCRIPT_TIMEOUT_MS),
   }).output();
   const text = new TextDecoder().decode(ended.stdout);

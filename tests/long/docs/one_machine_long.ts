@@ -21,7 +21,6 @@ Deno.test(`docs/one-machine.md works from top to bottom (${MACHINES_NEED})`, { i
     docBlock("docs/one-machine.md#start"),
     docBlock("docs/one-machine.md#connect"),
     docBlock("docs/one-machine.md#fail"),
-    docBlock("docs/one-machine.md#token"),
     docBlock("docs/one-machine.md#stop"),
     "wait",
   ], /INSERT 0 1/));

@@ -1,9 +1,10 @@
-import { assertMatch } from "@std/assert";
+import { assertEquals, assertMatch } from "@std/assert";
 import { runTool } from "../../kits/containers/mod.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 Deno.test("the README's first command shows a failover", async () => {
+  assertEquals(docBlock("docs/getting-started.md#demo"), docBlock("README.md#demo"));
   const script = docBlock("README.md#demo", { demo: "demo --check" });
   assertMatch(await runTool(["sh", "-ec", script], { cwd: REPOSITORY_ROOT }), /acknowledged rows lost +0\n/);
 });

@@ -1,11 +1,5 @@
 import { assertEquals, assertMatch, assertNotEquals } from "@std/assert";
-import {
-  type ExampleMachines,
-  makePrimaryOf,
-  routedSql,
-  startExampleCluster,
-  untilWhole,
-} from "../../kits/docs/example_cluster.ts";
+import { routedSql, startExampleCluster } from "../../kits/docs/example_cluster.ts";
 import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks, startProcess } from "../../kits/nodes/mod.ts";
@@ -19,9 +13,6 @@ const ignore = !canMakeNetworks();
 async function connect({ run, retry }: DocMachine): Promise<void> {
   await retry(routedSql("create database app"));
   await run(docBlock("docs/node.md#psql"));
-  await run(docBlock("docs/failover.md#psql"));
-  await run(docBlock("docs/router.md#connect"));
-  await run(docBlock("docs/router.md#drain"));
   await run(docBlock("docs/sql.md#files"));
   const password = "export PGPASSWORD=$(cat /etc/pgraft/read_token)\n";
   assertMatch(await run(password + docBlock("docs/sql.md#bridge")), /3 rows/);
@@ -34,19 +25,6 @@ async function configure({ run, retry }: DocMachine): Promise<void> {
   await retry(`test $(${routedSql("show work_mem")}) = 64MB`);
   await run(docBlock("docs/configuration.md#adopt"));
   await run(docBlock("docs/configuration.md#hba"));
-  await run(docBlock("docs/sessions.md#declare"));
-  await run(docBlock("docs/security.md#rotate-secret"));
-  await run(docBlock("docs/security.md#rotate-key"));
-}
-
-async function switchOver(machines: ExampleMachines): Promise<void> {
-  const [one] = machines;
-  const alternatives = docBlock("docs/failover.md#switchover").trim().split("\n");
-  for (const script of [...alternatives, docBlock("docs/security.md#tokens")]) {
-    await makePrimaryOf(one, 1);
-    await untilWhole(machines);
-    await one.run(script);
-  }
 }
 
 async function useCertificates({ run, retry }: DocMachine): Promise<void> {
@@ -74,8 +52,7 @@ Deno.test(
       const [one] = machines;
       await one.run("install -m 600 /etc/pgraft/token admin.token");
       await t.step("connections", () => connect(one));
-      await t.step("configuration and keys", () => configure(one));
-      await t.step("switchover and tokens", () => switchOver(machines));
+      await t.step("configuration", () => configure(one));
       await t.step("certificates", () => useCertificates(one));
     }),
 );

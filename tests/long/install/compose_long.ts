@@ -14,6 +14,9 @@ import {
 import { docBlock } from "../../kits/docs/mod.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { WireAddress } from "../../kits/postgres/mod.ts";
+import { followGuides } from "../docs/guides.ts";
+
+const SCRIPT_TIMEOUT = "240s";
 
 function nodesOf({ project }: DockerShell): TestContainer[] {
   return [1, 2, 3].map((id) => containerNamed(`${project}-pg${id}-1`));
@@ -75,6 +78,18 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
     // Their images can't be pulled here.
     const listed = await shell.run(docBlock("docs/docker.md#monitoring", { "up -d": "config --services" }));
     assertEquals(listed.split("\n").toSorted(), ["grafana", "pg1", "pg2", "pg3", "port", "prometheus"]);
+  });
+});
+
+containerTest("the guides work on compose.yaml:", ["docker-compose"], async (t) => {
+  await buildTestImage();
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(freePort()) });
+  await shell.run(docBlock("docs/docker.md#secrets") + docBlock("docs/docker.md#up"));
+  await untilContainersServe(nodesOf(shell));
+  const first = containerNamed(`${shell.project}-pg1-1`);
+  await followGuides(t, {
+    prefix: "pg",
+    run: (script) => first.exec("timeout", SCRIPT_TIMEOUT, "sh", "-ec", `cd /tmp\n${script.replaceAll("sudo ", "")}`),
   });
 });
 

@@ -46,6 +46,7 @@ async function untilChanged(machine: TestContainer, name: string, from: string):
 
 async function install(machine: TestContainer): Promise<void> {
   await sh(machine, docBlock("docs/linux.md#install"));
+  await sh(machine, "dpkg -L pgraft | grep -x /usr/share/doc/pgraft/docs/troubleshooting.md");
   assertEquals(await property(machine, "ActiveState"), "inactive");
   assertEquals(await property(machine, "UnitFileState"), "disabled");
   assertEquals(await sh(machine, "pg_lsclusters --no-header"), "");

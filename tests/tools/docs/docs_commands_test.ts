@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { globSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { withCtlReference } from "../../kits/cli/reference_kit.ts";
 import { findUnknownUsage } from "../../kits/cli/usage_kit.ts";
 import { docBlocks } from "../../kits/docs/mod.ts";
@@ -12,7 +12,22 @@ const read = (path: string): string => Deno.readTextFileSync(join(REPOSITORY_ROO
 
 const PAGES = ["README.md", ...find("docs/**/*.md")];
 const SHELLS = ["sh", "bash", "shell", "console"];
-const TESTS = [...find("tests/**/*.ts"), ...find("*/**/*_test.ts")].map(read).join("\n");
+const TESTS = testSources().join("\n");
+
+/** The code of all tests and of the helpers that they import, without comments. A helper that none imports runs nothing. */
+function testSources(): string[] {
+  const paths = new Set(find("{base,cli,deploy,pg,raft,server,tests}/**/*_{test,long}.ts"));
+  const sources: string[] = [];
+  for (const path of paths) {
+    const text = read(path).replace(/^ *(?:\/\/|\/?\*).*/gm, "");
+    sources.push(text);
+    for (const [, target = ""] of text.matchAll(/^(?:import |export |\} ).*?from "(\.[^"]*\.ts)";$/gm)) {
+      const imported = join(dirname(path), target);
+      if (imported.startsWith("tests/")) paths.add(imported);
+    }
+  }
+  return sources;
+}
 
 function blockProblems(page: string): string[] {
   const names = docBlocks(page).filter(({ language }) => SHELLS.includes(language)).map(({ name }) => name);
@@ -36,7 +51,7 @@ function usageProblems(markdown: string): string[] {
   const spans = parts.filter((_, at) => at % 2 === 0).join("").split("`").filter((_, at) => at % 2 === 1);
   const lines = parts.filter((part) => /^sh\b/.test(part)).join("").replaceAll("\\\n", "").split("\n");
   return [...spans, ...lines].flatMap((text) => {
-    const command = /^ *pgraft\s+([a-z-][^|<>&;#…]*)/.exec(text)?.[1];
+    const command = /^ *(?:sudo )?pgraft\s+([a-z-][^|<>&;#…]*)/.exec(text)?.[1];
     if (command === undefined) return [];
     const words = command.replaceAll(/'[^']*'|"[^"]*"|\$\([^)]*\)?/g, "TEXT").match(/[^\s[\]]+/g);
     const problem = findUnknownUsage(words ?? []);
@@ -44,7 +59,7 @@ function usageProblems(markdown: string): string[] {
   });
 }
 
-Deno.test("every shell block of the documentation has a name that a test refers to", () => {
+Deno.test("every shell block of the documentation has a name by which a test runs it", () => {
   assertEquals(PAGES.flatMap(blockProblems), []);
 });
 

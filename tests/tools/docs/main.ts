@@ -8,7 +8,7 @@ import { runNamedProgram } from "../programs.ts";
 await runNamedProgram("docs", import.meta.url, {
   api: ["the routes in docs/reference/api.md, with responses from a local cluster", "./api_reference/main.ts"],
   ctl: ["the commands in docs/reference/ctl.md", "./ctl_reference.ts"],
-  monitoring: ["the alert rules, the dashboard and docs/monitoring.md", "./monitoring/generate.ts"],
-  rights: ["who may call which route, in docs/security.md", "./api_rights.ts"],
-  sql: ["the functions in docs/sql.md", "./sql_reference.ts"],
+  film: ["the failover in the README, from a run of the demo", "./film.ts"],
+  monitoring: ["the alert rules, the dashboard and docs/reference/metrics.md", "./monitoring/generate.ts"],
+  tables: ["rights.md, settings.md and sql.md in docs/reference", "./tables.ts"],
 });

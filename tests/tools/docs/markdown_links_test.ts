@@ -1,9 +1,11 @@
 import { assertEquals, assertGreater } from "@std/assert";
 import { existsSync } from "node:fs";
 import { dirname, join } from "node:path";
+import { packagedDocuments } from "../../../deploy/packaging/deb.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
 
 const SKIPPED = /^(?:\..*|node_modules|dist|coverage)$/;
+const SOURCE_CODE = /^(?:\.github|base|cli|pg|raft|server|tests)\//;
 const CODE_BLOCK = /^ *```[^]*?^ *```/gm;
 /** The target of an inline link or of a link definition. */
 const TARGET = /(?<=\]\(|^\[[^\]\n]+\]: )[^\s)]+/gm;
@@ -50,4 +52,23 @@ Deno.test("every relative link and anchor in the Markdown files resolves", () =>
 
   assertGreater(pages.size, 10);
   assertEquals(brokenLinks(pages), []);
+});
+
+function linkedFiles(path: string): string[] {
+  const page = Deno.readTextFileSync(join(REPOSITORY_ROOT, path)).replace(CODE_BLOCK, "");
+  const files = [...page.matchAll(TARGET)].map(([target]) => target.replace(/#.*/, ""));
+  return files.filter((file) => file !== "" && !URL.canParse(file)).map((file) => join(dirname(path), file));
+}
+
+Deno.test("docs/README.md leads to every page", () => {
+  const listed = ["docs/README.md", ...linkedFiles("docs/README.md")];
+  assertEquals([...readPages("docs")].map(([path]) => path).filter((path) => !listed.includes(path)), []);
+});
+
+Deno.test("the Debian package has what its guides link to, except source code", () => {
+  const shipped = packagedDocuments();
+  const missing = shipped.filter((path) => path.endsWith(".md")).flatMap(linkedFiles).filter((file) =>
+    !SOURCE_CODE.test(file) && !shipped.some((path) => path === file || path.startsWith(`${file}/`))
+  );
+  assertEquals(missing, []);
 });

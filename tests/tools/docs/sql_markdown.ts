@@ -19,12 +19,13 @@ function returnsText({ returns }: SqlFunction): string {
   }
 }
 
-function table(head: readonly string[], rows: readonly (readonly string[])[]): string {
+/** Writes a Markdown table, without alignment. */
+export function table(head: readonly string[], rows: readonly (readonly string[])[]): string {
   const line = (cells: readonly string[]): string => `| ${cells.map(cell).join(" | ")} |`;
   return [line(head), line(head.map(() => "---")), ...rows.map(line)].join("\n");
 }
 
-/** Generates the Markdown reference of all functions and views for `docs/sql.md`. */
+/** Generates the Markdown reference of all functions and views for `docs/reference/sql.md`. */
 export function referenceMarkdown(): string {
   const topics = [...new Set<SqlTopic>(SQL_FUNCTIONS.map(({ topic }) => topic))];
   const functions = topics.map((topic) => {
@@ -32,7 +33,7 @@ export function referenceMarkdown(): string {
       row,
     ) => [`\`${row.name}(${row.arguments.map(fieldText).join(", ")})\``, returnsText(row), row.access, row.doc]);
     const head = ["function", "returns", "who", "what it does"];
-    return `### ${topic}\n\n${table(head, rows)}`;
+    return `## ${topic}\n\n${table(head, rows)}`;
   });
   const views = table(
     ["view", "columns", "what it shows"],
@@ -40,5 +41,5 @@ export function referenceMarkdown(): string {
       { schema, name, columns, doc },
     ) => [`\`${schema}.${name}\``, `\`${columns.map(fieldText).join(", ")}\``, doc]),
   );
-  return [...functions, `### Views\n\n${views}`].join("\n\n");
+  return [...functions, `## Views\n\n${views}`].join("\n\n");
 }

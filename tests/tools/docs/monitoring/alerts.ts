@@ -1,4 +1,4 @@
-/** One alert, for deploy/prometheus/rules.yml and docs/monitoring.md. */
+/** One alert, for deploy/prometheus/rules.yml and docs/reference/metrics.md. */
 export interface AlertRule {
   readonly name: string;
   readonly severity: "critical" | "warning" | "info";

@@ -8,7 +8,7 @@ import { definedMetrics, metricsOf, monitoringFiles } from "./generate.ts";
 import { DASHBOARD_ROWS } from "./panels.ts";
 import { hasPrometheus, outputOfScript } from "./programs.ts";
 
-Deno.test("the rules, the dashboard and docs/monitoring.md are current (deno task docs monitoring writes them)", async () => {
+Deno.test("the rules, the dashboard and their reference are current (deno task docs monitoring writes them)", async () => {
   for (const [path, text] of await monitoringFiles()) {
     assertEquals(await Deno.readTextFile(path), text, path);
   }

@@ -4,7 +4,7 @@ import { idleNode } from "../../../kits/server/node_kit.ts";
 import { ALERT_RULES, selectorsOf } from "./alerts.ts";
 import { dashboardJson } from "./dashboard.ts";
 
-const PAGE = "docs/monitoring.md";
+const PAGE = "docs/reference/metrics.md";
 const MARK = "<!-- deno task docs monitoring writes the rest of this page -->";
 
 const NODE = await idleNode();

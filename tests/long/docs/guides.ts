@@ -1,0 +1,51 @@
+import { assertMatch } from "@std/assert";
+import { docBlock } from "../../kits/docs/mod.ts";
+
+/** A healthy cluster of three, wherever it runs. */
+export interface GuideSite {
+  /** What precedes the number in a node's name. */
+  readonly prefix: string;
+  /** Runs a script on the first node, in a directory that it may write to, and returns its output. */
+  run(script: string): Promise<string>;
+}
+
+const UNTIL_CALM = "until pgraft ctl health && pgraft ctl restart --check 1; do sleep 1; done";
+const UNTIL_FIRST_IS_PRIMARY = `until pgraft ctl switchover --leader 1 --dry-run || pgraft ctl switchover 1 --yes
+do sleep 1; done
+${UNTIL_CALM}`;
+
+/** Runs the blocks of the guides that need nothing but `pgraft ctl` on a member. */
+export async function followGuides(t: Deno.TestContext, site: GuideSite): Promise<void> {
+  const run = (script: string): Promise<string> => site.run(script.replaceAll(/\bnode(?=\d)/g, site.prefix));
+  const follow = async (...references: string[]): Promise<void> => {
+    for (const reference of references) await run(`${UNTIL_CALM}\n${docBlock(reference)}`);
+  };
+  await t.step("looking at the cluster", () =>
+    follow(
+      "docs/production.md#check",
+      "docs/troubleshooting.md#first",
+      "docs/troubleshooting.md#doctor",
+      "docs/troubleshooting.md#look",
+      "docs/troubleshooting.md#read",
+      "docs/troubleshooting.md#report",
+      "docs/sessions.md#dry-run",
+      "docs/upgrade.md#check",
+    ));
+  await t.step("changing settings and keys", () =>
+    follow(
+      "docs/router.md#drain",
+      "docs/router.md#setting",
+      "docs/sessions.md#declare",
+      "docs/failover.md#pause",
+      "docs/failover.md#tags",
+      "docs/security.md#rotate-key",
+    ));
+  await t.step("switchovers and restarts", async () => {
+    for (const alternative of docBlock("docs/failover.md#switchover").trim().split("\n")) {
+      await run(`${UNTIL_FIRST_IS_PRIMARY}\n${alternative}`);
+    }
+    await follow("docs/logical.md#wal-level", "docs/upgrade.md#minor");
+    assertMatch(await run("pgraft ctl config show"), /wal_level\W+logical/);
+    await run(UNTIL_FIRST_IS_PRIMARY);
+  });
+}

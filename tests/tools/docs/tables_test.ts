@@ -1,0 +1,10 @@
+import { assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { TABLE_PAGES } from "./tables.ts";
+
+for (const [path, text] of Object.entries(TABLE_PAGES)) {
+  Deno.test(`${path} is current (deno task docs tables writes it)`, async () => {
+    assertEquals(await Deno.readTextFile(join(REPOSITORY_ROOT, path)), text);
+  });
+}
