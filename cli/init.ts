@@ -1,4 +1,4 @@
-import { dirname, join, resolve } from "node:path";
+import { basename, dirname, join, resolve } from "node:path";
 import { formatHostPort, ipBytes, isLoopback, isUnspecified, parseHost, type ValueType } from "../base/mod.ts";
 import { BACKUP_SETTINGS } from "../server/backup/settings.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
@@ -44,6 +44,7 @@ const NETWORKS_TYPE = valueType(
 
 const OPTIONS = {
   join: valueOption(textType("TOKEN"), "Join the cluster that made this token", { env: "PGRAFT_JOIN_TOKEN" }),
+  replace: valueOption(textType("NAME"), "With --join: take the name and the place of this dead or removed node"),
   address: valueOption(MACHINE_TYPE, "Where other nodes and clients reach this machine"),
   dir: valueOption(
     { ...FILE_TYPE, placeholder: "DIRECTORY" },
@@ -83,10 +84,14 @@ async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io
   const { checkInitDirectory, initFirstNode, initJoiningNode } = await import("../server/members/init.ts");
   const usual = dirname(DEFAULT_CONFIG_FILE);
   const directory = resolve(options.dir ?? usual);
-  await checkInitDirectory(directory);
+  const { replace } = options;
+  await checkInitDirectory(directory, replace !== null);
   const ask: AskOperator = askerOf(io, options.yes);
   // An unset variable in a script must not bootstrap a second cluster.
   const token = options.join ?? (await ask("Join token (empty for a new cluster)", textType("TOKEN"), "") || null);
+  if (token === null && replace !== null) {
+    throw usageFailure("--replace needs --join TOKEN: pgraft ctl join-token prints one on a member");
+  }
   const host = options.address ?? await askForAddress(ask);
   const settings = directory === usual ? given : { "node.data_dir": join(directory, "data"), ...given };
   if (token === null) {
@@ -99,7 +104,11 @@ async function init(options: Values<typeof OPTIONS>, given: SettingTexts, io: Io
       "A joining node takes the cluster's pg_hba rules and certificate authority: leave --allow and --domain out",
     );
   }
-  return await initJoiningNode({ directory, host, settings }, token, (text) => io.err(`${escapeLine(text)}\n`));
+  return await initJoiningNode(
+    { directory, host, settings, ...replace !== null && { replaces: replace } },
+    token,
+    (text) => io.err(`${escapeLine(text)}\n`),
+  );
 }
 
 export const INIT_COMMAND: CliCommand = defineCommand({
@@ -109,10 +118,12 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   about: [
     "Without --join the node is the first of a new cluster, and the command prints the lines for two more. " +
     "On a terminal it asks for what the flags leave open. It overwrites nothing and starts nothing.",
+    "--replace is refused while that node runs or is the primary. On its own machine, its files are moved aside.",
   ],
   examples: {
     "pgraft init": "Ask, and write /etc/pgraft; run it as root",
     "pgraft init --join TOKEN": "Set up a further node",
+    "pgraft init --join TOKEN --replace node2": "Set up a node that takes the place of node2",
     "pgraft init --dir node1 --address 127.0.0.1 --yes": "Set up a node in a directory, without root",
   },
   options: OPTIONS,
@@ -173,9 +184,22 @@ export function formatNextSteps(
   const sudo = isRoot ? "sudo " : "";
   const isService = configFile === DEFAULT_CONFIG_FILE;
   const flag = isService ? "" : ` --config ${shellWord(configFile)}`;
-  const joins = tokens.map((token, at) =>
-    `  ${sudo}pgraft init${isService ? "" : ` --dir node${at + 2}`} --join ${shellWord(token)}`
-  );
+  const { host } = config.raft.advertise;
+  // Other machines can't reach a loopback address, so the further nodes run beside this one.
+  const isLocal = host.startsWith("127.");
+  const directory = dirname(configFile);
+  const free = [2, 3, 4, 5].filter((n) => host !== `127.0.0.${n}` && basename(directory) !== `node${n}`);
+  const joins = tokens.map((token, at) => {
+    const name = `node${free[at]}`;
+    const where = isLocal
+      ? ` --dir ${shellWord(isService ? `/srv/pgraft/${name}` : join(directory, "..", name))} --address 127.0.0.${
+        free[at]
+      }`
+      : isService
+      ? ""
+      : ` --dir ${name}`;
+    return `  ${sudo}pgraft init${where} --join ${shellWord(token)}`;
+  });
   return [
     "",
     "Start the node, and see the cluster:",
@@ -183,7 +207,7 @@ export function formatNextSteps(
     `  ${sudo}pgraft ctl${flag} status`,
     ...joins.length === 0 ? [] : [
       "",
-      "Then run one of these on each other machine. Each works once, within an hour:",
+      `Then run ${isLocal ? "these on this" : "one of these on each other"} machine. Each works once, within an hour:`,
       ...joins,
       "pgraft ctl join-token makes more.",
     ],

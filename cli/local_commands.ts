@@ -58,7 +58,9 @@ async function recover(
     }
     const { secret } = await recovery.commit();
     const next = recovery.wasRunning ? "this node" : "start this node, and it";
-    done = `Done: ${next} becomes the primary. On each other machine, run pgraft rejoin with this secret:\n${secret}\n`;
+    done =
+      `Done: ${next} becomes the primary. Bring back each other node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
+      `A node that pgraft init did not set up runs pgraft rejoin with this secret:\n${secret}\n`;
   } catch (error) {
     await io.err(`Nothing was done. ${messageOf(error)}\n`);
     return EXIT.failure;
@@ -73,7 +75,7 @@ export const RECOVER_COMMAND: CliCommand = defineCommand({
   about: [
     "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
     "It first replays what the archive has beyond this node. " +
-    "The node is then the only member of its cluster; pgraft rejoin brings the others back.",
+    "The node is then the only member of its cluster; pgraft init --replace brings the others back.",
   ],
   examples: {
     "pgraft recover --config /etc/pgraft/pgraft.conf": "Show what this node has, and ask which nodes are off for good",
@@ -151,6 +153,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
     path: "rejoin",
     summary: "Make the removed node on this machine a new member",
     about: [
+      "This is for containers and hand-written files; otherwise use pgraft init --replace. " +
       "The node's data is moved aside, not deleted. A running node joins at once, a stopped one at its next start.",
       "The command reads the cluster's secret from standard input; pgraft ctl secret show prints it on a member. " +
       "With an empty line the node uses its secret_file.",

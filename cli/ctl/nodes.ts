@@ -154,7 +154,9 @@ export const JOIN_TOKEN_COMMAND: CliCommand = ctlCommand({
     });
     await session.print(body, body.token);
     const end = new Date(body.expires_at_ms).toISOString();
-    await session.note(`Give it to sudo pgraft init --join on the new machine; it works once, until ${end}`);
+    await session.note(
+      `Give it to sudo pgraft init --join on the new machine, with --replace NAME for a dead node; it works once, until ${end}`,
+    );
   },
 });
 
@@ -321,7 +323,7 @@ export const NODES_COMMANDS: readonly CliCommand[] = [
       ];
       if (!await session.mayProceed(options, lines)) return;
       const body = await session.client.call("DELETE /v1/nodes/:id", { id: args.id, force, keep_secret: keepSecret });
-      const rest = keepSecret ? "" : ". Nodes that join need the new secret: pgraft ctl secret show";
+      const rest = keepSecret ? "" : ". The cluster has a new secret, which revokes unused join tokens";
       await session.printSuccess(body, [
         `Node ${args.id} is no longer a member${rest}`,
         "",

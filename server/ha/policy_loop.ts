@@ -5,6 +5,7 @@ import { decide, type Decision, isStopPrepared, type Observation, type PolicyInp
 import type { Term } from "../../raft/mod.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { CLUSTER, onClusterChange } from "./state.ts";
 
 /** How long a new leader waits for its first entry to be applied before it retries. */
@@ -79,6 +80,10 @@ export class PolicyLoop {
     const name = `${phase.kind} ${epoch} ${handover} ${isStopPrepared(state, observations)}`;
     const nowMs = clock.nowMs();
     if (name !== this.#phase.name) this.#phase = { name, sinceMs: nowMs };
+    // A replacement leaves Raft for a moment. Forgetting the member then would lower k until its clone is done (R6).
+    const replaced = [...state.members.values()].filter(({ id, leaving }) =>
+      !leaving && this.#node.state(MEMBER_TABLE).get(id)?.isReplaced
+    );
     const input: PolicyInput = {
       observations,
       settings: {
@@ -88,7 +93,7 @@ export class PolicyLoop {
         adopts: cluster.adopt,
       },
       phaseMs: nowMs - this.#phase.sinceMs,
-      raftMembers: raft.status().members.map(({ id }) => id),
+      raftMembers: [...raft.status().members, ...replaced].map(({ id }) => id),
       wallMs: Date.now(),
     };
     return { input, decision: decide(state, input) };

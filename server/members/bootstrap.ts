@@ -114,7 +114,7 @@ export async function refuseSecondBootstrap({ cluster, node }: NodeConfig): Prom
   if (hasBootstrapped) return;
   throw new Error(
     `${node.dataDir} holds no cluster, and this node would found a second one: mount its disk, ` +
-      `or replace members in [cluster] by "join = MEMBER:7400", or create ${bootstrapFile} to begin anew`,
+      `or run pgraft init --join TOKEN --replace ${node.name}, or create ${bootstrapFile} to begin anew`,
   );
 }
 

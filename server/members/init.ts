@@ -13,6 +13,7 @@ import {
   parseHostPort,
   pathExists,
   pause,
+  probePort,
   systemClock,
   writePrivateFile,
 } from "../../base/mod.ts";
@@ -24,7 +25,12 @@ import { readFileIfThere } from "../platform/config/secret_file.ts";
 import { NODE_SETTINGS } from "../platform/config/settings.ts";
 import { formatConfigProblem } from "../platform/config/sources.ts";
 import { BOOLEAN_TYPE } from "../platform/config/value_types.ts";
-import { createConfigFiles, makeConfigDirectory, type NewConfigFile } from "../platform/os/root_files.ts";
+import {
+  createConfigFiles,
+  makeConfigDirectory,
+  moveConfigFilesAside,
+  type NewConfigFile,
+} from "../platform/os/root_files.ts";
 import { authorityKeyOf, generateAuthority, generateTlsKey } from "./authority.ts";
 import { checkHost, checkPortsAvailable, dropRootPrivileges, nodeAccount, type ValidConfig } from "./host_checks.ts";
 import {
@@ -47,6 +53,7 @@ const PORTS = { raft: 7400, api: 8008, postgresql: 5432 } as const;
 /** The first node may still be starting. */
 const JOIN_TIMEOUT_MS = 120_000;
 const CALL_TIMEOUT_MS = 15_000;
+const PROBE_TIMEOUT_MS = 1000;
 const RETRY_MS = 250;
 const MAX_RESPONSE_BYTES = 1024 * 1024;
 const RETRIED_STATUSES = [429, 503, 504];
@@ -67,6 +74,10 @@ function valid(loaded: LoadConfigResult): ValidConfig {
   throw new Error(loaded.errors.map(formatConfigProblem).join("; "));
 }
 
+async function loadFile(configFile: string): Promise<ValidConfig> {
+  return valid(await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere }));
+}
+
 function secretFile(name: string, text: string): NewConfigFile {
   return { name, text: `${text.trim()}\n`, readers: "node" };
 }
@@ -76,7 +87,7 @@ function secretFile(name: string, text: string): NewConfigFile {
  * it writes there.
  */
 export async function prepareDataDirectory(configFile: string): Promise<NodeConfig> {
-  const loaded = valid(await loadConfiguration({ args: ["--config", configFile], env: {}, readFile: readFileIfThere }));
+  const loaded = await loadFile(configFile);
   const { config } = loaded;
   if (Deno.uid() === 0) await dropRootPrivileges(loaded, { runs: true });
   await Deno.mkdir(config.node.dataDir, { recursive: true, mode: 0o700 });
@@ -169,31 +180,65 @@ export async function firstJoinTokens(config: NodeConfig): Promise<string[]> {
 /**
  * Redeems a join token, and writes the files of the new node. Root is the node's user afterwards.
  *
- * @param onWait Called with each new reason to wait.
+ * @param onNote Called with each new reason to wait, and with what was moved aside.
  */
 export async function initJoiningNode(
   choices: NodeChoices,
   tokenText: string,
-  onWait: (text: string) => Promise<void>,
+  onNote: (text: string) => Promise<void>,
 ): Promise<InitializedNode> {
+  const { directory, replaces } = choices;
   const token = parseJoinToken(tokenText);
+  const isAgain = await holdsReplacedNode(choices);
   // A mistake must not consume the token, so the check runs before the cluster's values are known.
-  const config = await checkNewNode(joiningNodeSettings(choices, {
-    nodeId: 1,
-    clusterName: "unknown",
-    superuser: "unknown",
-    tlsNames: [],
-    peers: [formatHostPort(token.address)],
-  }));
-  await makeConfigDirectory(choices.directory);
+  const config = await checkNewNode(
+    joiningNodeSettings(choices, {
+      nodeId: 1,
+      clusterName: "unknown",
+      superuser: "unknown",
+      tlsNames: [],
+      peers: [formatHostPort(token.address)],
+    }),
+    isAgain,
+  );
+  await makeConfigDirectory(directory);
+  // The node's user may be unable to load a module.
+  const { rejoinLocalNode } = isAgain ? await import("./local_commands.ts") : {};
   const admission = await redeemJoinToken(token, {
-    name: choices.settings["node.name"],
+    name: replaces ?? choices.settings["node.name"],
     raftAddress: formatHostPort(config.raft.advertise),
     machine: config.postgresql.managed ? await measureMachine(config) : undefined,
-  }, onWait);
-  if (admission.warning) await onWait(`Warning: ${admission.warning}`);
-  const settings = joiningNodeSettings(choices, admission);
-  return await writeNode(choices.directory, config, settings, admission);
+    tlsNames: [...config.raft.tlsNames],
+    ...replaces !== undefined && { replacesAs: config.postgresql.managed ? "data" : "witness" },
+  }, onNote);
+  if (admission.warning) await onNote(`Warning: ${admission.warning}`);
+  // The first user's password stays: this may be its only copy.
+  const aside = await moveConfigFilesAside(
+    directory,
+    Object.values(INIT_FILES).filter((name) => name !== INIT_FILES.password),
+  );
+  if (aside) await onNote(`The former configuration is kept in ${aside}: copy settings of your own from there`);
+  const node = await writeNode(directory, config, joiningNodeSettings(choices, admission), admission);
+  for (const line of await rejoinLocalNode?.(node.config, { secret: null, force: true }) ?? []) await onNote(line);
+  return node;
+}
+
+/** Whether the node to be replaced ran in this very directory. Throws if it still runs, or another one is there. */
+async function holdsReplacedNode({ directory, replaces }: NodeChoices): Promise<boolean> {
+  const file = join(directory, INIT_FILES.config);
+  if (replaces === undefined || !await pathExists(file)) return false;
+  const { config } = await loadFile(file);
+  const { name } = config.node;
+  if (name !== replaces) {
+    throw new Error(`${file} belongs to ${name}, not to ${replaces}: check the name and the machine`);
+  }
+  for (const address of [config.raft.listen, ...config.postgresql.managed ? [config.postgresql.listen] : []]) {
+    if ((await probePort(address, AbortSignal.timeout(PROBE_TIMEOUT_MS))).kind !== "listening") continue;
+    throw new Error(
+      `${name} still listens at ${formatHostPort(address)}: stop its service, or run pgraft stop --postgres`,
+    );
+  }
+  return true;
 }
 
 async function refuseUnwritable(directory: string): Promise<void> {
@@ -203,18 +248,21 @@ async function refuseUnwritable(directory: string): Promise<void> {
   throw new Error(`This user may not write to ${directory}: run sudo pgraft init, or give --dir DIRECTORY`);
 }
 
-/** Throws unless `pgraft init` can write into a directory without replacing a file. */
-export async function checkInitDirectory(directory: string): Promise<void> {
+/** Throws unless `pgraft init` can write into a directory. Only a replacement may find files there. */
+export async function checkInitDirectory(directory: string, isReplacement = false): Promise<void> {
   await refuseUnwritable(directory);
+  if (isReplacement) return;
   for (const name of Object.values(INIT_FILES)) {
     const path = join(directory, name);
     if (!await pathExists(path)) continue;
-    throw new Error(`${path} exists, and pgraft init overwrites nothing: move it away, or give another --dir`);
+    throw new Error(
+      `${path} exists, and pgraft init overwrites nothing: move it away, or give another --dir, or --replace with this node's name`,
+    );
   }
 }
 
 /** Checks the settings of a new node, and this machine against them. Changes nothing, and opens no file. */
-export async function checkNewNode(settings: SettingTexts): Promise<NodeConfig> {
+export async function checkNewNode(settings: SettingTexts, mayHaveData = false): Promise<NodeConfig> {
   const loaded = await loadSettingTexts(settings);
   if (!loaded.ok) throw new Error(loaded.errors.map(({ message }) => message).join("; "));
   const { config } = loaded;
@@ -223,7 +271,7 @@ export async function checkNewNode(settings: SettingTexts): Promise<NodeConfig> 
   await refuseUnwritable(node.dataDir);
   const traces = [join(node.dataDir, "raft"), ...cluster.adopt ? [] : [join(postgresql.dataDir, "PG_VERSION")]];
   for (const trace of traces) {
-    if (!await pathExists(trace)) continue;
+    if (mayHaveData || !await pathExists(trace)) continue;
     throw new Error(`${dirname(trace)} holds the data of another node: move it away, or give another --node-data-dir`);
   }
   checkPortsAvailable(config, "init");
@@ -240,6 +288,8 @@ export interface NodeChoices {
   readonly settings: SettingTexts;
   /** Whether the users, databases and pg_hba rules come from a backup. */
   readonly isRestored?: boolean;
+  /** The name of the node whose place it takes. */
+  readonly replaces?: string;
 }
 
 /** The files in the configuration directory. */
@@ -333,6 +383,7 @@ function joiningNodeSettings(
     ...tlsNames.length > 0 && { "raft.tls_names": tlsNames.join(", ") },
   }, {
     "node.id": String(cluster.nodeId),
+    ...choices.replaces !== undefined && { "node.name": choices.replaces },
     "cluster.name": cluster.clusterName,
     "cluster.join": cluster.peers.join(", "),
   });
@@ -402,7 +453,7 @@ async function callPinned({ id, address, pin }: JoinToken, message: string): Pro
  */
 export async function redeemJoinToken(
   token: JoinToken,
-  node: Pick<AdmissionRequest, "name" | "raftAddress" | "machine">,
+  node: Omit<AdmissionRequest, "attempt" | "nowMs">,
   onWait: (text: string) => Promise<void>,
 ): Promise<Admission> {
   const where = formatHostPort(token.address);

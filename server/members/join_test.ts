@@ -9,7 +9,13 @@ Deno.test("POST /v1/join", (t) =>
     const { token } = await create();
 
     await t.step("refuses a clock that is far off", async () => {
-      assertMatch(await redeem(token, { nowMs: 0 }), /clock is .* behind that of node 1/);
+      assertMatch(await redeem(token, { nowMs: 0 }), /clock is .* behind that of node ?1/);
+    });
+
+    await t.step("refuses to replace a node that runs, or that does not exist", async () => {
+      const replace = (name: string): Promise<string> => redeem(token, { name, replacesAs: "witness" });
+      assertMatch(await replace("node1"), /node ?1 is running/i);
+      assertMatch(await replace("ndoe1"), /no ndoe1 to replace.*did you mean node1/);
     });
 
     await t.step("admits one of ten that race with a token", async () => {

@@ -2,6 +2,7 @@ import { Buffer } from "node:buffer";
 import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes, X509Certificate } from "node:crypto";
 import * as v from "valibot";
 import { formatDuration, formatHostPort, type HostPort, isBlockedPort, parseHostPort } from "../../base/mod.ts";
+import { type ClusterState, currentPrimary } from "../../pg/cluster/mod.ts";
 import { WIRE_VERSION } from "../../raft/transport/mod.ts";
 import { MACHINE } from "../ha/tuning.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
@@ -140,7 +141,7 @@ export function nameObjection(
 ): string | null {
   const owner = others.find((other) => other.name === name);
   if (name === undefined || !owner) return null;
-  return `Node ${owner.id} has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name`;
+  return `Node ${owner.id} has the name ${name} already: write "name = ANOTHER" in [node], or give --node-name or --replace`;
 }
 
 /** Describes an address at which no member could be called; null if it is valid. */
@@ -162,12 +163,28 @@ export function newcomerObjection({ name, nowMs }: NodeIntroduction, member: {
   return nameObjection(name, named) ?? (nowMs === undefined ? null : clockObjection(nowMs - Date.now(), member.id));
 }
 
-/** A redeemed join token. Each permanently takes a node ID, which bounds their number. */
+/** Says why a member must keep its place: without another open primary, it may have the only good copy. */
+export function replacementObjection(state: ClusterState, id: number): string | null {
+  if (state.members.size === 0) return null;
+  if (currentPrimary(state)?.id === id) {
+    return `Node ${id} is the primary: run pgraft ctl switchover and stop it, or if it is down, wait for the failover`;
+  }
+  if (state.phase.kind !== "open") {
+    return `No primary is open, and the cluster may need the data of node ${id}: pgraft ctl explain says what to do first`;
+  }
+  return state.members.get(id)?.leaving
+    ? `Node ${id} is being removed: let pgraft ctl nodes remove finish, then try again`
+    : null;
+}
+
+/** A redeemed join token. */
 interface UsedJoinToken {
   readonly tokenId: string;
   /** The run of `pgraft init` that used it. Its retries get the same result. */
   readonly attempt: string;
   readonly nodeId: number;
+  /** The node whose ID the new one takes. Its incarnation is null if it is no member any more. */
+  readonly replaces: { readonly id: number; readonly incarnation: number | null } | null;
 }
 
 /** Redeems a token. */
@@ -182,18 +199,18 @@ export const USED_JOIN_TOKENS = valuePart<readonly UsedJoinToken[], UseJoinToken
   id: 8,
   name: "joins",
   empty: [],
-  // Gives the node the lowest ID that no node has had.
-  apply: (state, { tokenId, attempt, takenIds }) => {
+  // Gives the node the ID of the one that it replaces, or the lowest that no node has had.
+  apply: (state, { tokenId, attempt, replaces, takenIds }) => {
     const earlier = state.find((one) => one.tokenId === tokenId);
     if (earlier) {
       const kind = earlier.attempt === attempt ? "admitted" : "used";
       return { state, result: { kind, nodeId: earlier.nodeId } };
     }
     const taken = new Set([...takenIds, ...state.map(({ nodeId }) => nodeId)]);
-    let nodeId = 1;
-    while (taken.has(nodeId)) nodeId += 1;
+    let nodeId = replaces?.id ?? 1;
+    while (!replaces && taken.has(nodeId)) nodeId += 1;
     if (nodeId > MAX_NODE_ID) return { state, result: { kind: "full" } };
-    return { state: [...state, { tokenId, attempt, nodeId }], result: { kind: "admitted", nodeId } };
+    return { state: [...state, { tokenId, attempt, nodeId, replaces }], result: { kind: "admitted", nodeId } };
   },
 });
 
@@ -204,6 +221,10 @@ export const ADMISSION_REQUEST = v.object({
   name: v.optional(v.string()),
   raftAddress: v.string(),
   machine: v.optional(MACHINE),
+  /** The further names that its certificate must have. */
+  tlsNames: v.optional(v.array(v.string())),
+  /** Set if it takes the place of the node that has its name. */
+  replacesAs: v.optional(v.picklist(["data", "witness"])),
   nowMs: v.number(),
 });
 

@@ -98,7 +98,7 @@ for (const [why, bytes] of [["The response is incomplete", 1], ["The response is
 }
 
 function use(machine: NodeMachine, tokenId: string, attempt: string): unknown {
-  return applyTo(machine, USED_JOIN_TOKENS, { tokenId, attempt, takenIds: [1, 3] });
+  return applyTo(machine, USED_JOIN_TOKENS, { tokenId, attempt, replaces: null, takenIds: [1, 3] });
 }
 
 Deno.test("a join token admits one attempt with an ID of its own, also after a snapshot", () => {

@@ -1,5 +1,5 @@
 import { messageOf, present } from "../../base/mod.ts";
-import { type NodeId, RaftError } from "../../raft/mod.ts";
+import { type MemberStatus, type NodeId, RaftError } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import { removeFromSyncRules } from "../ha/operator_requests.ts";
@@ -18,7 +18,13 @@ import type { RemoteCall } from "../platform/peers/peers.ts";
 import { Question } from "../platform/peers/question.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { BootstrapPeer, BootstrapResponse } from "./bootstrap.ts";
-import { addressObjection, newcomerObjection, type NodeIntroduction } from "./join_token.ts";
+import {
+  addressObjection,
+  newcomerObjection,
+  type NodeIntroduction,
+  replacementObjection,
+  USED_JOIN_TOKENS,
+} from "./join_token.ts";
 import {
   authorizeRequest,
   executeMembershipRequest,
@@ -145,6 +151,7 @@ export class Members {
    * the member must not rejoin with the old one, nor learn the new one before its removal.
    */
   async remove(id: number, deadline: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
+    await this.#markReplaced(id, false);
     // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
     if (!force) await removeFromSyncRules(this.ha.forCall({ deadline }), id);
     if (keepsSecret) return await this.change({ kind: "remove", id, force }, deadline);
@@ -231,10 +238,26 @@ export class Members {
       const others = members.filter((member) => member !== former);
       const objection = newcomerObjection(call, { id: node.id, table: node.state(MEMBER_TABLE), others });
       if (objection !== null) throw new Problem("conflict", objection);
+      if (former) await this.#beginReplacement(former);
     }
     if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, endOf(call));
     else await this.onLeader(request, endOf(call));
     return request.kind === "join" ? node.peers.committedMembers() : null;
+  }
+
+  /** Checks a replacement by token again, since the former node may have come back after `pgraft init`. */
+  async #beginReplacement({ id, incarnation, active }: MemberStatus): Promise<void> {
+    const used = await this.node.read(() => this.node.state(USED_JOIN_TOKENS));
+    if (active || !used.some(({ replaces }) => replaces?.id === id && replaces.incarnation === incarnation)) return;
+    const objection = replacementObjection(this.ha.state(), id);
+    if (objection !== null) throw new Problem("conflict", objection);
+    await this.#markReplaced(id, true);
+  }
+
+  async #markReplaced(id: number, isReplaced: boolean): Promise<void> {
+    const info = this.node.state(MEMBER_TABLE).get(id);
+    if (!info || (info.isReplaced ?? false) === isReplaced) return;
+    await this.node.internal.propose(MEMBER_TABLE, { ...info, isReplaced });
   }
 
   /** Waits until this node knows a leader other than `formerId`, until the deadline at most. */

@@ -1,5 +1,5 @@
 import * as v from "valibot";
-import { parseHostPort, present } from "../../base/mod.ts";
+import { didYouMean, findNearestWord, parseHostPort, present } from "../../base/mod.ts";
 import { newestConfig } from "../../pg/cluster/mod.ts";
 import { CLUSTER } from "../ha/state.ts";
 import { findMisfit } from "../ha/tuning.ts";
@@ -20,6 +20,7 @@ import {
   joinTokenExpiryMs,
   joinTokenKey,
   newcomerObjection,
+  replacementObjection,
   USED_JOIN_TOKENS,
   type UseJoinToken,
 } from "./join_token.ts";
@@ -160,18 +161,19 @@ async function admit(
   await members.node.read(() => {});
   // This node may have been behind a change of the secret, and a revoked token must not use up an ID.
   if (members.secret() !== secret) throw invalidToken();
-  refuseNewcomer(members.node, request, authority);
+  const replaces = findReplaced(members.node, request);
+  refuseNewcomer(members.node, request, authority, replaces?.id);
   requireReadyCluster(members.node);
   const warning = checkMachine(members.node, request);
   const { attempt, raftAddress } = request;
-  const nodeId = await useToken(members, { tokenId, attempt }, deadline);
+  const nodeId = await useToken(members, { tokenId, attempt, replaces }, deadline);
   if (members.secret() !== secret) throw invalidToken();
   LOG.info("A join token was used", { newNode: nodeId, address: raftAddress });
   const admission: Admission = {
     attempt,
     nodeId,
     clusterName: members.node.clusterName,
-    peers: members.node.raft.status().members.map(({ address }) => address),
+    peers: members.node.raft.status().members.filter(({ id }) => id !== nodeId).map(({ address }) => address),
     superuser: members.node.config.postgresql.superuser,
     secret,
     caCertificates: authority.trusted,
@@ -182,14 +184,47 @@ async function admit(
   return encryptJoinMessage(key, admission);
 }
 
-function refuseNewcomer({ id, raft, machine }: LocalNode, request: AdmissionRequest, authority: LocalAuthority): void {
+/** Finds the present or former member that a new node asks to replace. It keeps its place until that node starts. */
+function findReplaced(node: LocalNode, { name = "", replacesAs }: AdmissionRequest): UseJoinToken["replaces"] {
+  if (replacesAs === undefined) return null;
+  const known = [...node.members(), ...node.state(MEMBER_TABLE).values()];
+  const found = known.find((one) => one.name === name);
+  if (!found) {
+    const names = node.members().map((one) => one.name);
+    const meant = didYouMean(findNearestWord(name, known.map((one) => one.name)));
+    throw new Problem("not_found", `There is no ${name} to replace among ${names.join(", ")}${meant}`);
+  }
+  const { id, kind } = found;
+  const member = node.status().members.find((one) => one.id === id);
+  const refuse = (why: string): never => {
+    throw new Problem("conflict", why);
+  };
+  const objection = replacementObjection(node.state(CLUSTER), id);
+  if (objection !== null) refuse(objection);
+  if (!member) return { id, incarnation: null };
+  if (node.isReachable(member)) {
+    refuse(`Node ${id} is running at ${member.address}: stop it first, or leave --replace out`);
+  }
+  // A member that has never registered has no known kind.
+  if (kind !== replacesAs && node.state(MEMBER_TABLE).has(id)) {
+    refuse(`Node ${id} is a ${kind} node, so its replacement needs --postgresql-managed ${kind === "data"}`);
+  }
+  return { id, incarnation: member.incarnation };
+}
+
+function refuseNewcomer(
+  { id, raft, machine }: LocalNode,
+  request: AdmissionRequest,
+  authority: LocalAuthority,
+  replacedId?: number,
+): void {
   const address = parseHostPort(request.raftAddress);
-  const others = raft.status().members;
+  const others = raft.status().members.filter((one) => one.id !== replacedId);
   const twin = others.find((one) => one.address === request.raftAddress);
   const objection = twin
-    ? `Node ${twin.id} has the address ${twin.address} already: give another --address, or run pgraft ctl nodes remove ${twin.id}`
+    ? `Node ${twin.id} has the address ${twin.address} already: give another --address, or --replace with its name`
     : newcomerObjection(request, { id, table: machine.get(MEMBER_TABLE), others }) ??
-      limitObjection(authority, address ? [address.host] : []);
+      limitObjection(authority, [...address ? [address.host] : [], ...request.tlsNames ?? []]);
   if (objection !== null) throw new Problem("conflict", objection);
 }
 
@@ -232,7 +267,7 @@ async function useToken(
     case "full":
       throw new Problem(
         "conflict",
-        "Every node ID has been used: configure the node by hand, with the ID of a removed one",
+        "Every node ID has been used: give --replace with the name of a removed node",
       );
   }
 }

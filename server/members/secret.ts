@@ -24,6 +24,7 @@ const FILE = "secret";
 /** The secret that `pgraft rejoin` was given. It overrides `secret_file`, which the node may not write. */
 export const JOIN_SECRET_FILE = "join_secret";
 const SECRET_BYTES = 32;
+const DNS_NAME = /^[a-z][a-z\d]*([.-][a-z\d]+)*$/;
 
 const LOG = logger("node");
 /**
@@ -58,9 +59,13 @@ export async function dueCertificate(config: NodeConfig): Promise<string | null>
   // The API may have the operator's certificate, for a name that the authority may not sign for.
   const isApiApart = api.tlsCert !== null && api.tlsCert !== raft.tlsCert;
   const advertised = [raft, postgresql, ...isApiApart ? [] : [api]].map(({ advertise }) => advertise.host);
+  // Clients may use the machine's own name, but a name that the authority may not sign for must not stop the node.
+  const machine = [Deno.hostname().toLowerCase()].filter((name) =>
+    DNS_NAME.test(name) && limitObjection(authority, [name]) === null
+  );
   const node = {
     name: config.node.name,
-    hosts: [...new Set([...advertised, ...raft.tlsNames, "localhost", "127.0.0.1"])],
+    hosts: [...new Set([...advertised, ...raft.tlsNames, ...machine, "localhost", "127.0.0.1"])],
     key: await readSecretFile(raft.tlsKey),
   };
   const [own] = parseCertificates(await readTextFileIfExists(raft.tlsCert) ?? "");

@@ -263,7 +263,7 @@ const UNTRUSTED =
   "its certificate is not signed by an authority that this node trusts; compare tls_ca of the two, or with auto_tls the secret";
 const REFUSED = "it does not accept this node's certificate; compare tls_ca of the two, or with auto_tls the secret";
 
-const EXPLANATIONS: Readonly<Record<TlsErrorCode, string | null>> = {
+const EXPLANATIONS: Readonly<Record<TlsErrorCode, string>> = {
   unknown_issuer: UNTRUSTED,
   ca_as_server: UNTRUSTED,
   expired: "its certificate has expired; renew it there",
@@ -275,7 +275,8 @@ const EXPLANATIONS: Readonly<Record<TlsErrorCode, string | null>> = {
   client_certificate_refused: REFUSED,
   closed: "it ended the TLS handshake; if it does so again, compare tls_ca of the two",
   not_tls: "it does not speak TLS; set tls_cert, tls_key and tls_ca there, or tls_optional here until it does",
-  unexpected_tls: null,
+  unexpected_tls:
+    "that port expects TLS, and this node has none; set it up with pgraft init --join, or set auto_tls in [raft]",
 };
 
 /** Explains a TLS error of `fetch` or a connection; null for any other error. */

@@ -1,7 +1,7 @@
 import { constants, open } from "node:fs/promises";
 import { lchownSync } from "node:fs";
 import { isAbsolute, join, resolve } from "node:path";
-import { nullIfMissing, type OsAccount, syncPath, writeAll } from "../../../base/mod.ts";
+import { listNames, nullIfMissing, type OsAccount, syncPath, writeAll } from "../../../base/mod.ts";
 
 /** More symlinks in one path count as a loop. */
 const MAX_LINKS = 40;
@@ -188,4 +188,15 @@ export async function resolveTrustedPath(path: string, trusted: TrustedOwners): 
 
 function partsOf(path: string): string[] {
   return path.split("/").filter((part) => part !== "" && part !== ".");
+}
+
+/** Moves those of the files that exist into a new folder of their directory, and returns that folder. */
+export async function moveConfigFilesAside(directory: string, names: readonly string[]): Promise<string | null> {
+  const present = await listNames(directory);
+  const found = names.filter((name) => present.includes(name));
+  if (found.length === 0) return null;
+  const aside = join(directory, `aside-${Date.now()}`);
+  await Deno.mkdir(aside, { mode: 0o700 });
+  for (const name of found) await Deno.rename(join(directory, name), join(aside, name));
+  return aside;
 }

@@ -14,6 +14,8 @@ export interface MemberInfo {
   readonly version: string;
   /** The protocol that the node speaks. */
   readonly protocol: number;
+  /** A new node is taking its ID. Its place in the sync rule's count is kept until that node registers. */
+  readonly isReplaced?: boolean;
 }
 
 /** What the nodes have registered, by ID. */

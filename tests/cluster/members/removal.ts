@@ -225,7 +225,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   }
 }
 
-/** The first node of `pgraft init` knows no other one. docs/operations.md says to name them before it rejoins. */
+/** The first node of `pgraft init` knows no other one. `pgraft rejoin` needs them. */
 async function nameOthersToFounder(cluster: PgCluster): Promise<void> {
   const { agent } = cluster.node(1);
   const others = cluster.nodes.slice(1).map((node) => node.agent.raft);

@@ -146,6 +146,21 @@ const STRANGERS: [what: string, two: (theirs: Authority) => PeerOptions][] = [[
   (theirs) => ({ authority: theirs }),
 ], ["no TLS", () => ({ authority: null })]];
 
+Deno.test("a peer without TLS is told that the other's port expects it", () =>
+  withCertificates(async (directory) => {
+    const peers = [{ authority: null }, { authority: await makeAuthority(directory, "ours") }] as const;
+    await withPeers(peers, async (first, second) => {
+      await assertRejects(
+        () =>
+          first.transport.call({ id: 2, address: addressOf(second) }, "echo", new Uint8Array(), {
+            timeoutMs: CALL_TIMEOUT_MS,
+          }),
+        HandshakeRefusedError,
+        "that port expects TLS",
+      );
+    });
+  }));
+
 for (const [what, two] of STRANGERS) {
   Deno.test(`a peer with ${what} is reported as untrusted once, and never talked to`, () =>
     withCertificates(async (directory) => {

@@ -58,7 +58,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
     await joinAs(two, second);
     const wrongPin = third.replace(/.(?=.@)/, (letter) => letter === "A" ? "B" : "A");
     assertMatch(await joinAs(three, wrongPin, 1), /does not have the key that the token names/);
-    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), /Node 1 has the name node1/);
+    assertMatch(await joinAs(three, `${third} --node-name node1`, 1), /has the name node1/);
     {
       using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(three.routerPort) });
       assertMatch(await joinAs(three, third, 1), /is taken .* set --router-read-write to/);
@@ -79,7 +79,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
     // A token ends with the pin and the address of the member that made it.
     const member = /.{43}@.*/;
     const atTwo = second.replace(member, member.exec(await newToken())?.[0] ?? "");
-    assertMatch(await joinAs(four, atTwo, 1), /already used, for node 2/);
+    assertMatch(await joinAs(four, atTwo, 1), /already used, for node ?2/);
     assertEquals(await listNames(four.directory), []);
   });
 

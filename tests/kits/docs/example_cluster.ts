@@ -5,7 +5,7 @@ import { docBlock } from "./mod.ts";
 export type ExampleMachines = readonly [DocMachine, DocMachine, DocMachine];
 
 /** Copies a text file to the same path on another machine, for root and PostgreSQL's user. */
-export async function copyBetween(from: DocMachine, to: DocMachine, path: string): Promise<void> {
+async function copyBetween(from: DocMachine, to: DocMachine, path: string): Promise<void> {
   const text = await from.run(`cat ${path}`);
   await to.run(`echo '${text}' | install -g postgres -m 640 /dev/stdin ${path}`);
 }
@@ -25,9 +25,6 @@ cat > /etc/pgraft/pgraft.conf <<EOF
 id = ${at + 1}
 [cluster]
 members = 1@10.0.0.1:7400, 2@10.0.0.2:7400, 3@10.0.0.3:7400
-[postgresql.parameters]
-# A killed server would leave its segments in /dev/shm.
-dynamic_shared_memory_type = sysv
 [postgresql.hba]
 network = host all postgres 10.0.0.0/8 trust
 loopback = host all postgres 127.0.0.1/32 trust

@@ -1,103 +1,273 @@
+/**
+ * Follows docs/init.md, docs/linux.md and docs/operations.md on clusters that `pgraft init` makes. The blocks that need
+ * apt or the real systemd are in tests/long/install/debian_long.ts.
+ *
+ * @module
+ */
 import { assertEquals, assertMatch } from "@std/assert";
-import {
-  copyBetween,
-  makePrimaryOf,
-  routedSql,
-  startExampleCluster,
-  untilWhole,
-} from "../../kits/docs/example_cluster.ts";
-import { type DocMachine, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
+import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
+import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
 
-const ignore = !canMakeNetworks();
+type Machines = readonly [DocMachine, ...DocMachine[]];
 
-/** Commits row number `n`, and waits until every machine has it and all earlier rows. */
-async function commitRow(machines: readonly [DocMachine, ...DocMachine[]], n: number): Promise<void> {
-  await untilWhole(machines);
-  await machines[0].retry(routedSql(`create table if not exists t (n int); insert into t values (${n})`));
+const ignore = !canMakeNetworks();
+const CURL = "curl -sS --fail-with-body --unix-socket /var/lib/pgraft/api.sock";
+const START = "systemctl enable --now pgraft";
+const PSQL = "PGPASSWORD=app psql -h 127.0.0.1 -p 7432 -U app -XAt";
+
+/** Waits until these machines are a primary and its synchronous standbys, and any one may fail. */
+async function untilWhole(machines: Machines): Promise<void> {
   for (const machine of machines) {
-    await machine.retry(`test $(psql -h 127.0.0.1 -Atc 'select count(distinct n) from t') = ${n}`);
+    await machine.retry(`${CURL} localhost/readyz
+      test $(${PSQL} -c 'show synchronous_standby_names' | grep -o 'pgraft_[0-9]' | wc -l) = ${machines.length - 1}
+      ${CURL} localhost/v1/restart`);
   }
-  await machines[0].run(docBlock("docs/operations.md#look"));
 }
 
-async function bringSecret(from: DocMachine, to: DocMachine): Promise<void> {
-  await from.run(docBlock("docs/operations.md#save-secret"));
-  await copyBetween(from, to, "secret");
+/** Commits row number `n`, and waits until every machine has it and all earlier rows. */
+async function commitRow(machines: Machines, n: number): Promise<void> {
+  await untilWhole(machines);
+  await machines[0].retry(`${PSQL} -c 'create table if not exists t (n int); insert into t values (${n})'`);
+  for (const machine of machines) {
+    await machine.retry(`test $(${PSQL} -p 5432 -c 'select count(distinct n) from t') = ${n}`);
+  }
+}
+
+async function makePrimary(machine: DocMachine, name: string): Promise<void> {
+  await machine.retry(`${CURL} localhost/primary || pgraft ctl switchover --yes ${name}`);
+}
+
+async function newToken(member: DocMachine, block = docBlock("docs/operations.md#token")): Promise<string> {
+  return joinTokensIn(await member.retry(block)).join();
+}
+
+/** Waits until a member has noticed that a node is gone, and another one is the primary. */
+async function untilMissed(member: DocMachine, id: number): Promise<void> {
+  await member.retry(`${PSQL} -c 'update t set n = n'
+    ${CURL} localhost/v1/nodes | tr '{' '\\n' | grep '"id":${id},' | grep '"active":false'`);
+}
+
+async function replace(member: DocMachine, machine: DocMachine, name: string): Promise<string> {
+  return await machine.run(docBlock("docs/operations.md#replace", { TOKEN: await newToken(member), node2: name }));
+}
+
+/** Makes the guides' cluster. `first` sets up and starts the first node. */
+async function found(
+  { add }: DocNetwork,
+  first: string,
+  join: (token: string) => string,
+): Promise<readonly [DocMachine, DocMachine, DocMachine]> {
+  const machines = [await add("10.0.0.1"), await add("10.0.0.2"), await add("10.0.0.3")] as const;
+  const [one, ...others] = machines;
+  for (const machine of machines) await machine.run("echo 10.0.0.1 pg1.example.com db.example.com >> /etc/hosts");
+  const tokens = joinTokensIn(await one.run(first));
+  for (const [at, machine] of others.entries()) await machine.run(join(tokens[at] ?? ""));
+  assertMatch(await one.retry(docBlock("docs/init.md#login")), /^ app$/m);
+  await one.retry(
+    `PGPASSWORD=$(cat /etc/pgraft/first_user.password) psql -h 127.0.0.1 -p 7432 -U app -c "alter role app password 'app'"`,
+  );
+  await commitRow(machines, 1);
+  return machines;
+}
+
+async function step(t: Deno.TestContext, name: string, run: () => Promise<void>): Promise<void> {
+  if (!await t.step(name, run)) throw new Error(`Not tried: what follows "${name}"`);
 }
 
 Deno.test(
-  `the runbooks grow, shrink, replace the primary's machine and move house, and keep all rows (${MACHINES_NEED})`,
+  `a cluster grows, shrinks and has machines replaced (${MACHINES_NEED})`,
   { ignore },
-  () =>
+  (t) =>
     withMachines(async (network) => {
-      const [one, two, three] = await startExampleCluster(network);
-      await commitRow([one, two, three], 1);
-
+      const join = (TOKEN: string): string => docBlock("docs/init.md#join", { TOKEN });
+      const [one, two, three] = await found(network, docBlock("docs/init.md#first"), join);
       const four = await network.add("10.0.0.4");
-      await bringSecret(one, four);
-      await four.run(docBlock("docs/operations.md#grow"));
-      await commitRow([one, two, three, four], 2);
-
-      await makePrimaryOf(three, 3);
-      await untilWhole([one, two, three, four]);
-      await one.run(docBlock("docs/operations.md#remove"));
-      await four.retry("test -e /var/lib/pgraft/removed.json");
-      await four.run(docBlock("docs/operations.md#wipe"));
-      await four.run("test ! -e /var/lib/pgraft/pg/PG_VERSION");
-      await commitRow([one, two, three], 3);
-
-      await three[Symbol.asyncDispose]();
       const five = await network.add("10.0.0.5");
-      await bringSecret(one, five);
-      await five.run(docBlock("docs/operations.md#replace"));
-      await commitRow([one, two, five], 4);
 
-      await makePrimaryOf(one, 1);
-      await one.run(docBlock("docs/operations.md#admit"));
-      const moving = [[five, 5], [two, 2], [one, 1]] as const;
-      for (const [machine, host] of moving) {
-        await machine.run(docBlock("docs/operations.md#move-out"));
-        await machine.run(`ip addr flush eth0; ip addr add 10.1.0.${host}/24 dev eth0`);
-      }
-      for (const [machine] of moving) {
-        await machine.run(docBlock("docs/operations.md#move-in"));
-      }
-      await commitRow([one, two, five], 5);
-      assertEquals((await one.run("pgraft ctl nodes list --json")).match(/10\.0\.0\.\d/g), null);
+      await step(t, "a node joins", async () => {
+        await four.run(docBlock("docs/operations.md#grow", { TOKEN: await newToken(two) }));
+        await commitRow([one, two, three, four], 2);
+        await four.run(docBlock("docs/operations.md#look"));
+      });
+
+      const token = await newToken(one, docBlock("docs/init.md#token"));
+      const refusal = (machine: DocMachine, flags: string): Promise<string> =>
+        machine.run(`if pgraft init --join ${token} --replace ${flags}; then exit 1; fi`);
+
+      await step(t, "mistakes change nothing", async () => {
+        await makePrimary(two, "node2");
+        await untilWhole([one, two, three, four]);
+        assertMatch(await refusal(five, "node2"), /node ?2 is the primary/i);
+        assertMatch(await refusal(five, "node3"), /node ?3 is running/i);
+        assertMatch(await refusal(five, "nod3"), /did you mean node3/);
+        assertMatch(await refusal(three, "node2"), /belongs to node3/);
+        assertMatch(await refusal(three, "node3"), /node3 still listens/);
+        assertEquals(await five.run("ls /etc/pgraft"), "");
+      });
+
+      await step(t, "a new machine replaces the dead primary, and commits never need fewer standbys", async () => {
+        await one.run("pgraft ctl tags node2 failover_priority=7");
+        await two[Symbol.asyncDispose]();
+        await untilMissed(one, 2);
+        assertMatch(await refusal(five, "node2 --postgresql-managed false"), /is a data node/);
+        // This run is never followed by a start, as if it was interrupted.
+        await five.run(`pgraft init --join ${token} --replace node2; rm /etc/pgraft/pgraft.conf`);
+        await one.run(
+          `while [ ! -e done ]; do ${PSQL} -c 'show synchronous_standby_names' || true; sleep 0.1; done > rules 2>&1 &`,
+        );
+        await replace(one, five, "node2");
+        await commitRow([one, five, three, four], 3);
+        assertEquals(await one.run("touch done; grep -o '^ANY [0-9]' rules | sort -u"), "ANY 2");
+        assertMatch(await one.run("pgraft ctl tags node2"), /failover_priority\W+7/);
+      });
+
+      await step(t, "a node is removed and wiped, and comes back under its name", async () => {
+        await makePrimary(three, "node3");
+        await untilWhole([one, five, three, four]);
+        await one.run(docBlock("docs/operations.md#remove"));
+        await four.retry("test -e /var/lib/pgraft/removed.json");
+        await four.run(`${docBlock("docs/operations.md#wipe")}test ! -e /var/lib/pgraft/pg/PG_VERSION`);
+        await commitRow([one, five, three], 4);
+        await replace(one, four, "node4");
+        await commitRow([one, five, three, four], 5);
+      });
+
+      await step(t, "the first node loses its disk, and is replaced on its own machine", async () => {
+        await one.run("systemctl stop pgraft; rm -r /var/lib/pgraft");
+        await untilMissed(three, 1);
+        assertMatch(await replace(three, one, "node1"), /former configuration is kept/);
+        await commitRow([one, five, three, four], 6);
+        await one.run("test -s /etc/pgraft/first_user.password");
+      });
     }),
 );
 
 Deno.test(
-  `the runbooks recover a standby that lost the majority, and move one node (${MACHINES_NEED})`,
+  `a cluster is patched, stopped and moved (${MACHINES_NEED})`,
+  { ignore },
+  (t) =>
+    withMachines(async (network) => {
+      const first = docBlock("docs/linux.md#first", {
+        "sudo pgraft init --address 10.0.0.1\n": docBlock("docs/init.md#names"),
+      });
+      const machines = await found(network, first, (TOKEN) => docBlock("docs/linux.md#join", { TOKEN }));
+      const [one, two, three] = machines;
+
+      await step(t, "a node that joined has the further name and its machine's name", async () => {
+        for (const host of ["db.example.com", "$(hostname)"]) {
+          await three.run(
+            `${PSQL} "host=${host} hostaddr=10.0.0.3 sslmode=verify-full sslrootcert=/etc/pgraft/ca.crt" -c select`,
+          );
+        }
+      });
+
+      await step(t, "a session lives through the reboot of the primary", async () => {
+        await makePrimary(two, "node2");
+        await two.retry(docBlock("docs/linux.md#row"));
+        await untilWhole(machines);
+        await two.run(docBlock("docs/operations.md#may-stop"));
+        await three.run(`{ echo 'select 1;'; until [ -e go ]; do sleep 0.1; done; echo "select 'lived';"; } |
+        { ${PSQL} -v ON_ERROR_STOP=1 || true; echo ended; } > session 2>&1 &`);
+        await three.retry("grep -x 1 session");
+        await two.run(docBlock("docs/linux.md#stop"));
+        assertEquals(await three.retry("touch go; grep -q ended session; cat session"), "1\nlived\nended");
+        await two.run(START);
+        assertMatch(await one.run(docBlock("docs/operations.md#healthy")), /^Healthy/m);
+        await three.run(docBlock("docs/linux.md#restart"));
+        await commitRow(machines, 2);
+      });
+
+      await step(t, "all nodes stop, and two of them bring the cluster back", async () => {
+        await makePrimary(one, "node1");
+        await untilWhole(machines);
+        for (const machine of [three, two, one]) await machine.run(docBlock("docs/operations.md#stop-all"));
+        for (const machine of [two, three]) await machine.run(docBlock("docs/operations.md#start-all"));
+        await two.retry(`${PSQL} -c 'insert into t values (3)'`);
+        await one.run(docBlock("docs/operations.md#start-all"));
+        await commitRow(machines, 3);
+      });
+
+      await step(t, "all addresses change, and then one", async () => {
+        await one.run(docBlock("docs/operations.md#admit"));
+        for (const [at, machine] of machines.entries()) {
+          await machine.run(docBlock("docs/operations.md#move-out"));
+          await machine.run(`ip addr flush eth0; ip addr add 10.1.0.${at + 1}/24 dev eth0`);
+        }
+        for (const machine of machines) await machine.run(docBlock("docs/operations.md#move-in"));
+        await commitRow(machines, 4);
+        await three.run(`ip addr flush eth0; ip addr add 10.1.0.9/24 dev eth0
+        ${docBlock("docs/operations.md#move-one", { "10.0.0.": "10.1.0." })}`);
+        await commitRow(machines, 5);
+        assertEquals((await one.run("pgraft ctl nodes list --json")).match(/10\.0\.0\.\d|10\.1\.0\.3/g), null);
+      });
+    }),
+);
+
+Deno.test(
+  `a cluster outlives a majority that falls silent (${MACHINES_NEED})`,
+  { ignore },
+  (t) =>
+    withMachines(async (network) => {
+      const certificate = `openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=pg1 \\
+      -addext subjectAltName=DNS:pg1.example.com -addext basicConstraints=CA:FALSE -keyout node1.key -out node1.crt
+      ${docBlock("docs/operations.md#renew")}`;
+      const first = certificate + docBlock("docs/init.md#own-certificate") + START;
+      const machines = await found(network, first, (TOKEN) => docBlock("docs/init.md#join", { TOKEN }));
+      const [one, two, three] = machines;
+
+      await step(t, "the API's own certificate is renewed", async () => {
+        await one.run(certificate);
+        await one.retry(
+          `{ ${docBlock("docs/operations.md#presented")} } | grep $(openssl x509 -noout -serial -in node1.crt)`,
+        );
+      });
+
+      await step(t, "the survivor names the lost majority, and recovers", async () => {
+        await makePrimary(two, "node2");
+        await commitRow(machines, 2);
+        for (const lost of [two, three]) await lost.run("ip link set eth0 down");
+        await one.retry("pgraft ctl status | grep '^Not writable: 1 of 3 nodes are reached and 2 are needed'");
+        for (const lost of [two, three]) await lost.run(docBlock("docs/operations.md#bar"));
+        // The command asks only in a terminal.
+        await one.run(`echo 2,3 | script -qec '${docBlock("docs/operations.md#recover")}' /dev/null`);
+        await one.retry(`${PSQL} -c 'insert into t values (3)'`);
+        assertMatch(await one.run(docBlock("docs/operations.md#logs")), /forced/);
+        await one.run(docBlock("docs/operations.md#debug"));
+      });
+
+      await step(t, "the lost nodes come back on their machines, and keep their old data aside", async () => {
+        for (const [lost, name] of [[two, "node2"], [three, "node3"]] as const) {
+          await lost.run("ip link set eth0 up");
+          assertMatch(await replace(one, lost, name), /former database is kept/);
+        }
+        await commitRow(machines, 4);
+      });
+
+      await step(t, "a node with a hand-written file joins by the secret", async () => {
+        const four = await network.add("10.0.0.4");
+        await four.run(
+          `echo ${await one.run("pgraft ctl secret show")} | install -g postgres -m 640 /dev/stdin /etc/pgraft/secret
+        echo '${docBlock("docs/init.md#secret-join")}' > /etc/pgraft/pgraft.conf
+        ${START}`,
+        );
+        await commitRow([...machines, four], 5);
+      });
+    }),
+);
+
+Deno.test(
+  `the printed lines make a cluster on one machine (${MACHINES_NEED})`,
   { ignore },
   () =>
-    withMachines(async (network) => {
-      const machines = await startExampleCluster(network);
-      const [one, two, three] = machines;
-      await makePrimaryOf(two, 2);
-      await commitRow(machines, 1);
-      for (const lost of [two, three]) await lost.run("ip link set eth0 down");
-      for (const lost of [two, three]) {
-        await lost.run(docBlock("docs/operations.md#bar"));
+    withMachines(async ({ add }) => {
+      const { run, retry } = await add("10.0.0.1");
+      const inBackground = (script: string): Promise<string> => run(`${script.trim()} >> /run/pgraft.log 2>&1 &`);
+      const printed = await inBackground(docBlock("docs/init.md#directory"));
+      for (const line of printed.match(/pgraft init .*--join.*/g) ?? []) {
+        await inBackground(/pgraft serve.*/.exec(await run(line))?.[0] ?? "false");
       }
-      // The command asks only in a terminal.
-      const said = await one.run(`echo 2,3 | script -qec '${docBlock("docs/operations.md#recover")}' /dev/null`);
-      const secret = said.split("\n").at(-1);
-      await one.retry(routedSql("insert into t values (2)"));
-      for (const lost of [two, three]) {
-        await lost.run("ip link set eth0 up");
-        await lost.run(`echo ${secret} | { ${docBlock("docs/operations.md#rejoin-lost")} }`);
-      }
-      await commitRow(machines, 3);
-
-      await three.run(`systemctl disable --now pgraft
-      ip addr flush eth0; ip addr add 10.0.0.9/24 dev eth0
-      sed -i s/10.0.0.3/10.0.0.9/ /etc/pgraft/pgraft.conf
-      systemctl enable --now pgraft`);
-      await commitRow(machines, 4);
-      assertMatch(await one.run(docBlock("docs/operations.md#logs")), /forced/);
-      await one.run(docBlock("docs/operations.md#debug"));
+      await retry("test $(pgraft ctl --config node3/pgraft.conf status | grep -c streaming) = 2");
     }),
 );

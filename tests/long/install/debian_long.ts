@@ -46,7 +46,9 @@ async function untilChanged(machine: TestContainer, name: string, from: string):
 
 async function install(machine: TestContainer): Promise<void> {
   await sh(machine, docBlock("docs/linux.md#install"));
-  await sh(machine, "dpkg -L pgraft | grep -x /usr/share/doc/pgraft/docs/troubleshooting.md");
+  // Only this machine reaches Debian's packages. Its copies boot afterwards.
+  await sh(machine, docBlock("docs/operations.md#patch", { "sudo reboot": "" }));
+  await sh(machine, "dpkg -L pgraft | grep /operations.md");
   assertEquals(await property(machine, "ActiveState"), "inactive");
   assertEquals(await property(machine, "UnitFileState"), "disabled");
   assertEquals(await sh(machine, "pg_lsclusters --no-header"), "");
@@ -138,6 +140,15 @@ async function replacesFrozenAgent(machines: Machines): Promise<void> {
   assertEquals(await query(await untilSettled(machines), "table hello"), "world");
 }
 
+async function stopsAndStartsAll(machines: Machines): Promise<void> {
+  const primary = await untilSettled(machines);
+  for (const one of [...machines.filter((one) => one !== primary), primary]) {
+    await sh(one, docBlock("docs/operations.md#stop-all"));
+  }
+  for (const one of machines) await sh(one, docBlock("docs/operations.md#start-all"));
+  assertEquals(await query(await untilSettled(machines), "table hello"), "world");
+}
+
 async function keepsData([machine]: Machines): Promise<void> {
   await sh(machine, docBlock("docs/linux.md#remove"));
   await sh(machine, `test ! -e ${PID_FILE}; test ! -e /usr/lib/pgraft`);
@@ -152,6 +163,7 @@ const STEPS = {
   "the sandbox still holds that PostgreSQL": confinesPostgres,
   "a stop ends PostgreSQL, and another node takes over": switchesOver,
   "the watchdog replaces a frozen agent": replacesFrozenAgent,
+  "the whole cluster stops and starts": stopsAndStartsAll,
   "a reload reaches the node": reloads,
   "a purge stops the node and keeps its data": keepsData,
 };
