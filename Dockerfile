@@ -55,6 +55,6 @@ ENTRYPOINT ["tini", "--", "pgraft-entrypoint"]
 CMD ["postgres"]
 COPY --from=program /out /usr/lib/pgraft
 COPY deploy/docker /usr/local/bin
-RUN ln -s /usr/lib/pgraft/pgraft /usr/local/bin && pgraft ctl extension files "/usr/share/postgresql/$PG_MAJOR/extension" \
+RUN ln -s /usr/lib/pgraft/pgraft /usr/local/bin && pgraft ctl functions files "/usr/share/postgresql/$PG_MAJOR/extension" \
   && touch /var/lib/postgresql/.pgraft-image
 USER 999:999

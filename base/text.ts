@@ -86,3 +86,12 @@ export function describeQuorum(required: number, standbys: readonly string[]): s
   if (required >= standbys.length) return standbys.join(" and ");
   return required === 1 ? standbys.join(" or ") : `any ${required} of ${standbys.join(", ")}`;
 }
+
+/** Adds to a value of `shared_preload_libraries` those that it lacks. Citus refuses to start unless it is the first. */
+export function withLibraries(value: string, wanted: readonly string[]): string {
+  const has = value.split(",").map((one) => one.replaceAll(/^.*\/|["\s]|\.so\b/g, ""));
+  return wanted.filter((one) => !has.includes(one)).reduce(
+    (text, one) => text.trim() === "" ? one : one === "citus" ? `${one},${text}` : `${text},${one}`,
+    value,
+  );
+}

@@ -9,8 +9,10 @@ import { DEMOTE_COMMAND, FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./ctl/chan
 import { CONFIG_COMMANDS } from "./ctl/config.ts";
 import { FAILOVER_SETTING_COMMANDS, HBA_COMMANDS } from "./ctl/config_changes.ts";
 import { DOCTOR_COMMANDS, LOGS_COMMAND, PROCESS_COMMANDS } from "./ctl/doctor.ts";
+import { DSN_COMMAND } from "./ctl/dsn.ts";
 import { EVENTS_COMMAND, WATCH_COMMAND } from "./ctl/events.ts";
 import { EXPLAIN_COMMAND, HISTORY_COMMAND } from "./ctl/explain.ts";
+import { EXTENSION_COMMANDS } from "./ctl/extension.ts";
 import { SIGNAL_COMMANDS, SLOTS_COMMAND } from "./ctl/inspect.ts";
 import { KV_COMMANDS, WATCH_KEYS_COMMAND } from "./ctl/kv.ts";
 import { LOG_COMMANDS } from "./ctl/log.ts";
@@ -27,7 +29,7 @@ import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND, UPGRADE_CHECK_COMM
 import { ROUTER_COMMANDS } from "./ctl/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
-import { EXTENSION_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
+import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
 import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
 import { TOP_COMMAND } from "./ctl/top.ts";
 import { TUNE_COMMAND } from "./ctl/tune.ts";
@@ -118,7 +120,9 @@ const COMMANDS: readonly CliCommand[] = [
   ...CONFIG_COMMANDS,
   TUNE_COMMAND,
   ...HBA_COMMANDS,
+  DSN_COMMAND,
   ...USER_COMMANDS,
+  ...EXTENSION_COMMANDS,
   ...SQL_COMMANDS,
   ...TOKEN_COMMANDS,
   RESTART_COMMAND,
@@ -135,7 +139,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...LOG_COMMANDS,
   CHANGE_COMMAND,
   ...PROCESS_COMMANDS,
-  ...EXTENSION_COMMANDS,
+  ...FUNCTIONS_COMMANDS,
   ...["show", "cluster", "replica", "set"].map(aliasGroup),
   PREPARE_CONTAINER_COMMAND,
   ADOPT_STEP_COMMAND,

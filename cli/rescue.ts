@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import { clipIdentifier, messageOf, parseLsn, resetPriority, type ValueType } from "../base/mod.ts";
+import { clipIdentifier, messageOf, parseLsn, present, resetPriority, type ValueType } from "../base/mod.ts";
 import type { RestoreTarget } from "../pg/archive/mod.ts";
 import type { RestoreChoice } from "../server/backup/find_plan.ts";
 import type { TableName } from "../server/backup/past_copy.ts";
@@ -99,7 +99,7 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
       token: null,
       clusterName,
       tls: {},
-      timeoutMs: server.MAX_SCRIPT_MS,
+      timeoutMs: timeout,
       shortTimeoutMs: timeout,
       signal,
       onRetry: (why) => Promise.resolve(onProgress(`${why}; retrying`)),
@@ -121,7 +121,11 @@ async function rescue(request: RescueRequest, context: CliContext): Outcome {
       ...options,
       ...load,
       database: database ?? load.into,
-      runOffered: () => client.call("POST /v1/rescue", { body: { database: load.into } }),
+      findPrimary: async () => {
+        const { socket } = await client.call("GET /v1/local-login");
+        const { directory: socketDir, port } = present(socket, "a data member's socket");
+        return { socketDir, port };
+      },
     });
     for (const line of lines) await print(line);
     return EXIT.ok;

@@ -6,7 +6,6 @@
 export { setUpForRestore } from "./backup/empty_machine.ts";
 export { exportFromTarget, listTarget, readWalFile } from "./backup/open_archive.ts";
 export { previewRestore } from "./backup/preview.ts";
-export { MAX_SCRIPT_MS } from "./backup/primary_script.ts";
 export { surveyArchiveForRecovery } from "./backup/reach.ts";
 export { RescueInDoubt, rescueTable } from "./backup/rescue.ts";
 export { restoreLocalNode } from "./backup/restore.ts";

@@ -16,7 +16,7 @@ import {
 } from "../command.ts";
 import { commandFailure, escapeLine, readExactText, usageFailure } from "../io.ts";
 import { formatCell, type TableCell } from "./output.ts";
-import { CONFIRM_OPTIONS, ctlCommand, type CtlSession, promptForPassword } from "./session.ts";
+import { CONFIRM_OPTIONS, type ConfirmFlags, ctlCommand, type CtlSession, promptForPassword } from "./session.ts";
 import { waitTimeoutOption } from "./status.ts";
 
 const PASSWORD_BYTES = 18;
@@ -110,11 +110,25 @@ const CREATE_DATABASE: CliCommand = ctlCommand({
   },
 });
 
+export const DROP_OPTIONS = { ...CONFIRM_OPTIONS, timeout: waitTimeoutOption(10) };
+
+/** Has the primary say what would go, asks, and drops it. */
+export async function dropAfterAsking(
+  session: CtlSession,
+  flags: ConfirmFlags,
+  body: BodyFor<"POST /v1/drop">,
+): Outcome {
+  const { effects } = await session.client.call("POST /v1/drop", { body, dry_run: true });
+  if (!await session.mayProceed(flags, effects)) return;
+  const answer = await session.client.call("POST /v1/drop", { body }, `pgraft ctl ${body.kind} list`);
+  await session.printSuccess(answer, escapeLine(`The ${body.kind} ${body.name} is dropped`));
+}
+
 export const USER_COMMANDS: readonly CliCommand[] = [
   {
     path: "ctl user",
     heading: "Use the database",
-    summary: "Create and list PostgreSQL's users, and set their passwords",
+    summary: "Create, list and drop PostgreSQL's users, and set their passwords",
     examples: CREATE_USER.examples,
   },
   CREATE_USER,
@@ -145,13 +159,30 @@ export const USER_COMMANDS: readonly CliCommand[] = [
       await session.printTable(body, ["USER", "SUPERUSER", "CREATEDB", "PASSWORD", "MEMBER OF"], rows);
     },
   }),
+  ctlCommand({
+    path: "ctl user drop",
+    summary: "Drop a user that owns nothing, and end its sessions",
+    examples: { "pgraft ctl user drop ann": "Say what would go, ask, and drop ann" },
+    options: DROP_OPTIONS,
+    args: { name: NAME },
+    run: ({ options, args: { name } }, session) => dropAfterAsking(session, options, { kind: "user", name }),
+  }),
   {
     path: "ctl database",
     heading: "Use the database",
-    summary: "Create and list databases",
+    summary: "Create, list and drop databases",
     examples: CREATE_DATABASE.examples,
   },
   CREATE_DATABASE,
+  ctlCommand({
+    path: "ctl database drop",
+    summary: "Drop a database with all its data",
+    examples: { "pgraft ctl database drop shop --dry-run": "See what would go" },
+    options: { endSessions: flagOption("End its sessions, instead of refusing while there are any"), ...DROP_OPTIONS },
+    args: { name: NAME },
+    run: ({ options, args: { name } }, session) =>
+      dropAfterAsking(session, options, { kind: "database", name, end_sessions: options.endSessions }),
+  }),
   ctlCommand({
     path: "ctl database list",
     summary: "List the databases, with their sessions on the primary",

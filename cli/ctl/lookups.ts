@@ -129,18 +129,6 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
     },
   }),
   ctlCommand({
-    path: "ctl dsn",
-    heading: "Use the database",
-    summary: "Print the connection string of the primary, or of another member",
-    about: ["It leads straight to PostgreSQL. Applications should connect to the routers, which follow a failover."],
-    examples: { "pgraft ctl dsn --role standby": "Name a standby that clients may read from" },
-    options: MEMBER_OPTIONS,
-    run: async ({ options }, session) => {
-      const { host, port } = await chooseMember(session, options);
-      await session.print({ host, port }, escapeLine(`host=${host} port=${port}`));
-    },
-  }),
-  ctlCommand({
     path: "ctl bootstrap run",
     instead: "ctl health --wait",
     summary: "Follow a new cluster until it has a primary and all standbys stream",

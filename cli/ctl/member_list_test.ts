@@ -23,12 +23,12 @@ Deno.test("topology puts a standby below its upstream, and loses no member in a 
 
 Deno.test("dsn names only a member that serves, and none without a majority", async () => {
   const cases = [
-    ["dsn", {}, 0, "host=b port=5432\n"],
+    ["dsn -r primary", {}, 0, "host=b port=5432\n"],
     ["dsn -r replica", {}, 0, "host=c port=5432\n"],
     ["dsn -m 1", {}, 0, "host=a port=5432\n"],
     ["dsn -m 9", {}, 1, ""],
-    ["dsn", { members: [{ ...MEMBERS[1], open: false }] }, 1, ""],
-    ["dsn", { has_quorum: false }, 3, ""],
+    ["dsn -r primary", { members: [{ ...MEMBERS[1], open: false }] }, 1, ""],
+    ["dsn -r primary", { has_quorum: false }, 3, ""],
   ] as const;
   for (const [line, cluster, ...expected] of cases) {
     const { code, out } = await ask(line, cluster);

@@ -53,7 +53,12 @@ export function startTimeLines(atMs: number | null): string[] {
 }
 
 /** Hands a job to the cluster. Waits for its end if it starts at once, or if `wait` is set. */
-export async function submitJob(session: CtlSession, body: BodyFor<"POST /v1/schedule">, wait: boolean): Outcome {
+export async function submitJob(
+  session: CtlSession,
+  body: BodyFor<"POST /v1/schedule">,
+  wait: boolean,
+  onDone = (job: JobJson): Promise<void> => session.printSuccess(job, escapeLine(job.text)),
+): Outcome {
   const job = await session.client.call(
     "POST /v1/schedule",
     { body: { ...body, author: currentAuthor(session) } },
@@ -82,7 +87,7 @@ export async function submitJob(session: CtlSession, body: BodyFor<"POST /v1/sch
       "pgraft ctl status shows the cluster as it is now",
     );
   }
-  await session.printSuccess(ended, escapeLine(ended.text));
+  await onDone(ended);
 }
 
 /** Resolves to Unix milliseconds, given the current time; null means now. */

@@ -32,8 +32,9 @@ const LOGIN_OPTIONS = {
 };
 
 const OPTIONS = { ...LOGIN_OPTIONS, timeout: waitTimeoutOption(60) };
-const ABOUT_LOGIN = "It logs in like any client, by the pg_hba rules, PGSSLMODE and PGSSLROOTCERT. " +
-  "On the member's own machine, root and the node's OS user are the superuser without a password.";
+const ABOUT_LOGIN =
+  "On the machine of any data member, root and the node's OS user are the superuser without a password. " +
+  "Everybody else logs in like any client, by the pg_hba rules, PGSSLMODE and PGSSLROOTCERT.";
 
 const SQL: CliCommand = ctlCommand({
   path: "ctl sql",
@@ -57,15 +58,17 @@ const SQL: CliCommand = ctlCommand({
   },
 });
 
-/** Finds the member. The superuser on the member's own machine uses the socket, which needs no password. */
+/** Finds the member. The superuser on a member's machine uses a socket, which needs no password. */
 async function resolveSqlLogin(session: CtlSession, options: Values<typeof LOGIN_OPTIONS>): Promise<SqlLogin> {
   const { client, io } = session;
   const member = await chooseMember(session, options);
-  const local = client.isLocal ? await client.call("GET /v1/local-login").catch(() => null) : null;
+  const local = client.isLocal ? await client.call("GET /v1/local-login", { node: member.id }) : null;
   const user = options.username ?? local?.superuser ?? "postgres";
-  const directory = local?.id === member.id && local.superuser === user ? local.socket_directory : null;
-  const isUsable = directory !== null && await Deno.stat(join(directory, `.s.PGSQL.${member.port}`)).catch(() => null);
-  const login = { ...member, ...isUsable && { host: directory }, user, database: options.dbname ?? "postgres" };
+  const socket = local?.superuser === user ? local.socket : null;
+  // The group of api.socket_group may call the API, but not enter that directory.
+  const isUsable = socket && await Deno.stat(join(socket.directory, `.s.PGSQL.${socket.port}`)).catch(() => null);
+  const place = isUsable && { host: socket.directory, port: socket.port };
+  const login = { ...member, ...place, user, database: options.dbname ?? "postgres" };
   const password = options.password ? await promptForPassword(io, `Password of ${user}`) : io.env["PGPASSWORD"] ||
     findInPgpass(await readPgpass(io), [member.host, String(member.port), login.database, user]);
   return { ...login, password };
@@ -145,7 +148,7 @@ function describeInstall(answer: ExtensionJson): string {
   const where = files.directory;
   const { action } = answer;
   const put = files.kind === "not_writable"
-    ? `The node may not put its files into ${where}; as root run there: pgraft ctl extension files ${where}`
+    ? `The node may not put its files into ${where}; as root run there: pgraft ctl functions files ${where}`
     : `Its files are in ${where}`;
   const version = answer.version === null ? "" : ` ${answer.version}`;
   const form = answer.form === "plain" ? " as plain SQL" : "";
@@ -165,39 +168,39 @@ async function refuseOthersDirectory(directory: string): Promise<void> {
   );
 }
 
-export const EXTENSION_COMMANDS: readonly CliCommand[] = [
+export const FUNCTIONS_COMMANDS: readonly CliCommand[] = [
   {
-    path: "ctl extension",
+    path: "ctl functions",
     heading: "Administer",
     summary: "The SQL functions of pgraft in a database",
-    examples: { "pgraft ctl extension install --database app": "Install the functions in the database app" },
+    examples: { "pgraft ctl functions install --database app": "Install the functions in the database app" },
   },
   ctlCommand({
-    path: "ctl extension install",
+    path: "ctl functions install",
     summary: "Install the extension's files, and create the extension",
     about: [
       "Ask the node of the primary. A standby puts only the files in place. Where the server's " +
       "extension directory can't be written, the functions are made as plain SQL.",
     ],
     examples: {
-      "pgraft ctl extension install": "Create the extension in the database postgres",
-      "pgraft ctl extension install --database app": "Create the extension in the database app",
+      "pgraft ctl functions install": "Create the extension in the database postgres",
+      "pgraft ctl functions install --database app": "Create the extension in the database app",
     },
     options: { database: optionWithDefault(DATABASE_TYPE, "postgres", "The database to install into") },
     run: async ({ options }, session) => {
-      const answer = await session.client.call("POST /v1/extension", { body: { database: options.database } });
+      const answer = await session.client.call("POST /v1/functions", { body: { database: options.database } });
       await session.printSuccess(answer, describeInstall(answer));
     },
   }),
   defineCommand({
-    path: "ctl extension files",
+    path: "ctl functions files",
     summary: "Put the extension's files where PostgreSQL looks for them",
     about: [
       "Run it as root on each machine with PostgreSQL: a node runs as the database's user, who may not write " +
       "there. Without them a node makes the functions as plain SQL. This command contacts no node.",
     ],
     examples: {
-      'pgraft ctl extension files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
+      'pgraft ctl functions files "$(pg_config --sharedir)/extension"': "Put them where the installed server looks",
     },
     args: { directory: requiredArgument(FILE_TYPE, "Where the server's extensions are") },
     run: async ({ args: { directory } }, { io }) => {
@@ -210,9 +213,9 @@ export const EXTENSION_COMMANDS: readonly CliCommand[] = [
     },
   }),
   defineCommand({
-    path: "ctl extension sql",
+    path: "ctl functions sql",
     summary: "Print the functions as plain SQL, to be run by a superuser",
-    examples: { "pgraft ctl extension sql | psql -1 -d app": "Create the functions without contacting a node" },
+    examples: { "pgraft ctl functions sql | psql -1 -d app": "Create the functions without contacting a node" },
     run: async (_call, { io }) => {
       const { plainSql } = await import("../../pg/sql/script.ts");
       await io.out(plainSql());

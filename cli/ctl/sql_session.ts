@@ -64,7 +64,7 @@ export class SqlSession implements AsyncDisposable {
       throw commandFailure(
         `${login.user} can't log in on node ${login.id}: ${messageOf(error)}`,
         "Give --username, and --password or PGPASSWORD; pgraft ctl hba list shows who is admitted",
-        `On the machine of node ${login.id}, root needs neither`,
+        "On the machine of a data member, root needs neither",
       );
     });
     return session;

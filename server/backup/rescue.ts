@@ -3,8 +3,16 @@
  * so that pg_dump's script runs as it is.
  */
 import { join } from "node:path";
-import { clipIdentifier, messageOf, pathExists, quoteIdentifier, quoteLiteral } from "../../base/mod.ts";
-import { collectOutput, faultLines, lastLines, type RunSql, spawnCommand } from "../../pg/instance/mod.ts";
+import { clipIdentifier, messageOf, pathExists, quoteIdentifier, quoteLiteral, sendSignal } from "../../base/mod.ts";
+import {
+  collectOutput,
+  faultLines,
+  lastLines,
+  type RunSql,
+  settingFlags,
+  spawnCommand,
+  START_SETTINGS,
+} from "../../pg/instance/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import {
   type CopyOptions,
@@ -14,7 +22,6 @@ import {
   rollBackPrepared,
   type TableName,
 } from "./past_copy.ts";
-import { offerScript, type ScriptResult, superuserEnvironment } from "./primary_script.ts";
 
 /** Rounds of asking the primary for free names. */
 const MAX_NAME_ROUNDS = 50;
@@ -23,16 +30,21 @@ const KEY_LOCK_TIMEOUT = "10s";
 /** psql's exit code when it stops at an error of the script. */
 const SCRIPT_FAILED = 3;
 
+interface ServerSocket {
+  readonly socketDir: string;
+  readonly port: number;
+}
+
 interface RescueOptions extends CopyOptions {
   readonly table: TableName;
   readonly database: string;
   readonly into: string;
-  /** Calls this machine's node. */
-  readonly runOffered: () => Promise<ScriptResult>;
+  /** Asks this machine's node for the socket that leads to the primary. */
+  readonly findPrimary: () => Promise<ServerSocket>;
 }
 
 /** Returns the lines that psql has printed on the primary. */
-type RunOnPrimary = (script: Parameters<typeof offerScript>[1]) => Promise<string[]>;
+type RunOnPrimary = (script: AsyncIterable<string | Uint8Array> | readonly string[]) => Promise<string[]>;
 
 /** The table, or one of its partitions, indexes and sequences. */
 interface Relation {
@@ -253,6 +265,60 @@ async function prepareLoad(query: RunSql, onPrimary: RunOnPrimary, table: FoundT
   };
 }
 
+/** The environment with which PostgreSQL's programs log in as the superuser, whatever a database's owner has set. */
+function superuserEnvironment(
+  { socketDir, port }: ServerSocket,
+  superuser: string,
+  database: string,
+): Record<string, string> {
+  const settings = { ...START_SETTINGS, search_path: "pg_catalog,pg_temp", local_preload_libraries: "" };
+  return {
+    PGHOST: socketDir,
+    PGPORT: String(port),
+    PGUSER: superuser,
+    PGDATABASE: database,
+    PGAPPNAME: "pgraft rescue",
+    PGCLIENTENCODING: "UTF8",
+    PGOPTIONS: settingFlags(Object.entries(settings)).join(" "),
+  };
+}
+
+/** Feeds scripts to psql, so that no table is held in memory or in a file. */
+function psqlOnPrimary({ site, superuser }: PastCopy, { findPrimary, into, signal }: RescueOptions): RunOnPrimary {
+  return async (script) => {
+    const env = superuserEnvironment(await findPrimary(), superuser, into);
+    const psql = spawnCommand(join(site.binaries.dir, "psql"), ["-XqAtw", "--set=ON_ERROR_STOP=on", "--file=-"], {
+      env,
+    });
+    const ended = Promise.all([collectOutput(psql.stdout), collectOutput(psql.stderr), psql.status]);
+    let isRunning = true;
+    void psql.status.then(() => isRunning = false);
+    const kill = (): void => void (isRunning && sendSignal(psql.pid, "SIGKILL"));
+    signal.addEventListener("abort", kill);
+    const input = psql.stdin.getWriter();
+    try {
+      for await (const piece of script) {
+        signal.throwIfAborted();
+        // A broken pipe means that psql is ending, and its own exit code tells why.
+        const bytes = typeof piece === "string" ? new TextEncoder().encode(piece) : piece;
+        if (!await input.write(bytes).then(() => true, () => false)) break;
+      }
+    } catch (error) {
+      kill();
+      throw error;
+    } finally {
+      await input.close().catch(() => {});
+      await ended;
+      signal.removeEventListener("abort", kill);
+    }
+    const [output, errors, { code }] = await ended;
+    if (code === 0) return output.trimEnd().split("\n");
+    // Earlier errors are those of foreign keys.
+    const why = lastLines(errors.split(/^psql:<stdin>:\d+: /m).at(-1) ?? "") || "psql was ended";
+    throw new (code === SCRIPT_FAILED ? ScriptFailure : Error)(`On the primary: ${why}`);
+  };
+}
+
 /** Loads the table in one transaction. Returns a note on each foreign key that could not be added. */
 async function load(
   copy: PastCopy,
@@ -307,19 +373,13 @@ async function load(
 
 /** Returns what was done, one sentence for each line. */
 export async function rescueTable(config: NodeConfig, options: RescueOptions): Promise<string[]> {
-  const { table: wanted, database, into, beforeDrop, runOffered, onProgress } = options;
+  const { table: wanted, database, into, beforeDrop, onProgress } = options;
   await using copy = await PastCopy.prepare(config, options);
-  const { binaries, socketDir } = copy.site;
+  const { binaries } = copy.site;
   if (!await pathExists(join(binaries.dir, "pg_dump"))) {
     throw new Error(`${binaries.dir} has no pg_dump: install the client programs of PostgreSQL ${binaries.major}`);
   }
-  const onPrimary: RunOnPrimary = async (script) => {
-    const { code, output, errors } = await offerScript(socketDir, script, runOffered);
-    if (code === 0) return output.trimEnd().split("\n");
-    // Earlier errors are those of foreign keys.
-    const why = lastLines(errors.split(/^psql:<stdin>:\d+: /m).at(-1) ?? "") || "psql was ended";
-    throw new (code === SCRIPT_FAILED ? ScriptFailure : Error)(`On the primary: ${why}`);
-  };
+  const onPrimary = psqlOnPrimary(copy, options);
   // A restore may take hours, so a wrong name or a node that is down shows first.
   await onPrimary([]);
   const restored = await copy.restore();

@@ -28,7 +28,6 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { type CollectedMetric, gaugeOf } from "../platform/observe/metrics.ts";
 import { Question } from "../platform/peers/question.ts";
 import { ARCHIVE, archivingMembers, generateBackupKey, REACH_TIMEOUT_MS } from "./member.ts";
-import { relayScripts } from "./primary_script.ts";
 import { BACKUP_API, type BackupJobJson, type BackupJson, type BackupKeyJson, type BackupsJson } from "./schemas.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
 
@@ -69,9 +68,7 @@ async function changeKeys(ha: Ha, call: RouteCall, change: KeyChange): Promise<B
 }
 
 export function backupRoutes(ha: Ha): Route[] {
-  const runOfferedScript = relayScripts(ha);
   return bindRoutes(BACKUP_API, {
-    "POST /v1/rescue": ({ body }, call) => runOfferedScript(body.database, call),
     "GET /v1/backups": () => backupsToJson(ha.node),
     "DELETE /v1/backups/:backup": async ({ backup: wanted, dry_run: isDryRun }, call) => {
       const archive = await requireArchive(ha, call);

@@ -98,14 +98,6 @@ export const BACKUP_API = {
     response: BACKUP_RESPONSE,
     isIdempotent: true,
   },
-  "POST /v1/rescue": {
-    access: "administer",
-    summary: "Have the primary run the script that pgraft ctl rescue offers on this node's machine",
-    body: v.strictObject({ database: v.pipe(v.string(), v.nonEmpty(), v.maxLength(63)) }),
-    response: responseSchema("How psql has ended", { code: UINT, output: v.string(), errors: v.string() }),
-    isLong: true,
-    isLocal: true,
-  },
   "POST /v1/backup-key": {
     access: "administer",
     summary: "Replace the backup key by a new one",

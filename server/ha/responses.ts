@@ -21,6 +21,8 @@ import {
   whyUnconfirmed,
 } from "../../pg/policy/mod.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
+import { Problem } from "../platform/http/problem.ts";
+import type { RouteCall } from "../platform/http/route.ts";
 import { diffParameters, flattenConfigVersion, formatClusterSettings } from "./cluster_config.ts";
 import type { Ha } from "./ha.ts";
 import { memberConfigToJson } from "./member_settings.ts";
@@ -286,4 +288,11 @@ export function historyRecordToJson(record: HistoryRecord): HistoryRecordJson {
 
 function between(from: number | null, to: number | null): number | null {
   return from === null || to === null ? null : to - from;
+}
+
+/** @throws {Problem} Unless a majority confirms that a primary is open. */
+export async function requirePrimaryId(ha: Ha, call: Pick<RouteCall, "deadline">): Promise<number> {
+  const primary = primaryToJson(await ha.confirmedFor(call));
+  if (primary) return primary.id;
+  throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
 }

@@ -2,7 +2,7 @@ import { shareResult } from "../../base/mod.ts";
 import { isPostgresRunning } from "../../pg/agent/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
-import { explainToJson, historyToJson, primaryToJson, whyPrimaryRefusesLogins } from "../ha/responses.ts";
+import { explainToJson, historyToJson, whyPrimaryRefusesLogins } from "../ha/responses.ts";
 import { type JsonOf, stringParameter } from "../platform/http/contract.ts";
 import { hasRight, Problem, requireTimeLeft } from "../platform/http/problem.ts";
 import { bindRoutes, defineRoute, type Route, type RouteCall } from "../platform/http/route.ts";
@@ -10,7 +10,7 @@ import { HEALTH_RESPONSE, LIVE_RESPONSE, READY_RESPONSE } from "../platform/http
 import type { LocalNode } from "../platform/local_node.ts";
 import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
 import { backendKeysOf } from "../router/loop/messages.ts";
-import { type CatalogChange, changeCatalog, queryDatabases, queryUsers } from "./catalog.ts";
+import { catalogRoutes } from "./catalog_routes.ts";
 import { querySlots } from "./facts.ts";
 import type { Health } from "./health.ts";
 import {
@@ -30,14 +30,10 @@ const READY_LAG_ENTRIES = 10_000;
 
 /** Shorter than the default timeout of `ctl`. */
 const SIGNAL = { timeoutMs: 9000, isChange: true };
-const CATALOG_CHANGE = { timeoutMs: 50_000, isChange: true };
 
 const NO_LOGINS = "No client can log in to PostgreSQL; pgraft ctl status says why";
 /** Each look at the sessions opens a connection on every member, and many pages may look. */
 const SHARED_SESSIONS_MS = 1500;
-
-/** PostgreSQL would cut a longer name, which could then be another's. */
-const MAX_NAME_BYTES = 63;
 
 /** The routes that say how a node and its cluster are, and look into any member. */
 export function healthRoutes(health: Health): Route[] {
@@ -259,65 +255,6 @@ function chosenMembers(node: LocalNode, only: number | null): ReturnType<LocalNo
   const chosen = node.members().filter(({ id, kind }) => only === null ? kind === "data" : id === only);
   if (only === null || chosen.length > 0) return chosen;
   throw new Problem("not_found", `Node ${only} is not a member`);
-}
-
-const SCRAM_VERIFIER = /^SCRAM-SHA-256\$[1-9]\d{3,6}:[A-Za-z0-9+/]{22}==\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=$/;
-
-/** The routes for PostgreSQL's users and databases. Any node passes them on to the primary. */
-function catalogRoutes(ha: Ha): Route[] {
-  const { node } = ha;
-  const { superuser } = node.config.postgresql;
-  const users = new Question(node, "users", (_input: null) => ha.inspect(queryUsers));
-  const databases = new Question(node, "databases", (_input: null) => ha.inspect(queryDatabases));
-  const catalog = new Question(
-    node,
-    "change_catalog",
-    (change: CatalogChange) => changeCatalog(ha.requireQueryable(), change),
-    CATALOG_CHANGE,
-  );
-
-  async function primaryId(call: RouteCall): Promise<number> {
-    const primary = primaryToJson(await ha.confirmedFor(call));
-    if (primary) return primary.id;
-    throw new Problem("conflict", "No primary is open; pgraft ctl explain says why");
-  }
-
-  async function change(call: RouteCall, wanted: CatalogChange): Promise<{ name: string }> {
-    const why = whyInvalid(wanted);
-    if (why !== null) throw new Problem("bad_request", why);
-    const id = await primaryId(call);
-    await node.internal.beginCall(call.deadline);
-    await catalog.ask(id, wanted);
-    return { name: wanted.name };
-  }
-
-  return bindRoutes(HEALTH_API, {
-    "GET /v1/users": async (_input, call) => ({ users: await users.ask(await primaryId(call), null) }),
-    "GET /v1/databases": async (_input, call) => ({ databases: await databases.ask(await primaryId(call), null) }),
-    "GET /v1/local-login": () => ({
-      id: node.id,
-      superuser,
-      socket_directory: ha.local?.instance.data.socketDir ?? null,
-    }),
-    "POST /v1/users": ({ body }, call) => change(call, { kind: "create_user", ...body }),
-    "POST /v1/users/password": ({ body }, call) => change(call, { kind: "set_password", ...body }),
-    "POST /v1/databases": ({ body: { name, owner = superuser } }, call) =>
-      change(call, { kind: "create_database", name, owner }),
-  });
-}
-
-function whyInvalid(change: CatalogChange): string | null {
-  const names = [change.name, ..."owner" in change ? [change.owner] : []];
-  if (names.some((name) => new TextEncoder().encode(name).length > MAX_NAME_BYTES || /\p{Cc}/u.test(name))) {
-    return `A name may have ${MAX_NAME_BYTES} bytes, and no control characters`;
-  }
-  if (change.kind === "create_database") return null;
-  if (change.name.startsWith("pgraft_")) {
-    return "Roles that begin with pgraft_ are managed by pgraft; choose another name";
-  }
-  return SCRAM_VERIFIER.test(change.verifier)
-    ? null
-    : "verifier: it must be a SCRAM-SHA-256 verifier, not the password itself";
 }
 
 /** The line of `systemctl status`. Every local user can read it, so it gives only the reasons that `/readyz` gives. */

@@ -242,6 +242,14 @@ const SIGNAL = {
   isLocal: true,
 } as const;
 
+const DATABASE = v.optional(NAME, "postgres");
+const CHECKED_CHANGE = {
+  access: "administer",
+  params: { dry_run: booleanParameter("Only check, and say what would happen") },
+  isDryRun: (_body: string, query: URLSearchParams) => query.has("dry_run") && query.get("dry_run") !== "false",
+  isLong: true,
+} as const;
+
 const CATALOG_CHANGE = {
   access: "administer",
   response: responseSchema("The change is committed under the sync rule", {
@@ -370,15 +378,6 @@ export const HEALTH_API = {
   "POST /v1/nodes/:id/terminate": { ...SIGNAL, summary: "End the session with this PID and session_start" },
   "GET /v1/users": { access: "administer", summary: "List PostgreSQL's users", response: USERS_RESPONSE },
   "GET /v1/databases": { access: "administer", summary: "List the databases", response: DATABASES_RESPONSE },
-  "GET /v1/local-login": {
-    access: "administer",
-    summary: "Where this node's PostgreSQL has its socket",
-    response: responseSchema("How root and the node's OS user log in on this machine", {
-      id: UINT,
-      socket_directory: v.nullable(v.string()),
-      superuser: v.string(),
-    }),
-  },
   "POST /v1/users": {
     ...CATALOG_CHANGE,
     summary: "Create a user, given a SCRAM verifier",
@@ -397,5 +396,44 @@ export const HEALTH_API = {
     ...CATALOG_CHANGE,
     summary: "Create a database",
     body: v.strictObject({ name: NAME, owner: v.optional(NAME) }),
+  },
+  "GET /v1/extensions": {
+    access: "administer",
+    summary: "List PostgreSQL's extensions",
+    params: { database: stringParameter("Where to look for installed ones; postgres if omitted") },
+    response: responseSchema("The extensions that the primary has the files of", {
+      extensions: v.array(v.object({
+        name: v.string(),
+        version: v.string(),
+        installed: described(v.nullable(v.string()), "The version in the database"),
+        comment: v.nullable(v.string()),
+        lacking: described(v.array(UINT), "The members without the files of that version"),
+      })),
+      missing: MISSING,
+    }),
+    isLong: true,
+  },
+  "POST /v1/extensions": {
+    ...CHECKED_CHANGE,
+    summary: "Create an extension, if every member has its files and has loaded what it needs",
+    body: v.strictObject({ name: NAME, database: DATABASE, preload: v.optional(v.boolean(), false) }),
+    response: responseSchema("What was done, or is to do", {
+      name: v.string(),
+      created: described(v.array(v.string()), "It and those that it requires, unless the database had them"),
+      preload: described(v.array(v.string()), "The libraries that it needs in shared_preload_libraries"),
+      libraries: described(v.string(), "That parameter on the primary"),
+      restart: described(v.array(UINT), "The members that have not loaded them"),
+    }),
+  },
+  "POST /v1/drop": {
+    ...CHECKED_CHANGE,
+    summary: "Drop a user, a database, or an extension from a database",
+    body: v.strictObject({
+      kind: v.picklist(["user", "database", "extension"]),
+      name: NAME,
+      database: DATABASE,
+      end_sessions: v.optional(v.boolean(), false),
+    }),
+    response: responseSchema("What went, or would go", { name: v.string(), effects: v.array(v.string()) }),
   },
 } satisfies Contracts;

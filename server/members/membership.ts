@@ -154,12 +154,22 @@ export class OwnMembership {
   async register(): Promise<void> {
     const node = this.#node;
     const { id, kind, version, apiAddress: api, raft, clock, signal } = node;
+    const { postgresql: { advertise: { host } }, router: { readWrite, readOnly } } = node.config;
+    const router = { host, read_write: readWrite?.port ?? null, read_only: readOnly?.port ?? null };
     while (!signal.aborted && node.stage === "running") {
       try {
         await this.#findMovedMembers();
         await this.#announceAddress();
         await raft.read(() => {});
-        const info: MemberInfo = { id, name: this.#nameToPublish(), api, kind, version, protocol: WIRE_VERSION };
+        const info: MemberInfo = {
+          id,
+          name: this.#nameToPublish(),
+          api,
+          kind,
+          version,
+          protocol: WIRE_VERSION,
+          ...kind === "data" && { router },
+        };
         if (!isDeepStrictEqual(node.state(MEMBER_TABLE).get(id), info)) await node.internal.propose(MEMBER_TABLE, info);
         return;
       } catch (error) {

@@ -5,6 +5,7 @@ import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, defineRoute, jsonResponse, type Route } from "../platform/http/route.ts";
 import { READY_RESPONSE } from "../platform/http/schemas.ts";
 import { logger } from "../platform/observe/logger.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
 import type { RouterStats } from "./loop/messages.ts";
 import type { Router } from "./router.ts";
@@ -60,6 +61,15 @@ export function routerRoutes(routing: Routing): Route[] {
   return [
     ...bindRoutes(ROUTER_API, {
       "GET /v1/router": () => queryRouter(routing, (router) => router.stats()),
+      "GET /v1/routers": () => {
+        const { node } = routing.ha;
+        const { postgresql, raft } = node.config;
+        return {
+          routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router ?? []),
+          // A witness has no PostgreSQL, and the same authority signs its own certificate.
+          ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
+        };
+      },
       "POST /v1/router/survey": async () => {
         const { survey, missing } = await routing.askRouters({ kind: "survey" });
         return {

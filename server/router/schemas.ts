@@ -68,6 +68,14 @@ export const ROUTER_API = {
     summary: "The state and statistics of this node's router",
     response: ROUTER_RESPONSE,
   },
+  "GET /v1/routers": {
+    access: "read",
+    summary: "Where applications connect",
+    response: responseSchema("The routers of all members, also of those that are down", {
+      routers: v.array(v.object({ host: v.string(), read_write: v.nullable(UINT), read_only: v.nullable(UINT) })),
+      ca_file: described(v.nullable(v.string()), "The CA of their certificates on this node; null without TLS"),
+    }),
+  },
   "POST /v1/router/survey": {
     isDryRun: () => true,
     access: "operate",

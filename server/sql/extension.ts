@@ -247,7 +247,7 @@ export class ExtensionInstaller {
       const { kind, directory, version } = await installFilesForInstance(this.#instance);
       this.#hasFiles = true;
       if (kind !== "not_writable") return;
-      const way = `as root, run pgraft ctl extension files ${directory}`;
+      const way = `as root, run pgraft ctl functions files ${directory}`;
       if (version === null) {
         LOG.info(`The functions are made as plain SQL: this node may not put the extension's files in place; ${way}`);
       } else {LOG.warning(

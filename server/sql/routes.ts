@@ -1,4 +1,6 @@
 import type { Ha } from "../ha/ha.ts";
+import { requirePrimaryId } from "../ha/responses.ts";
+import { LOCAL_OPERATOR } from "../platform/http/access.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route } from "../platform/http/route.ts";
 import { installExtension } from "./extension.ts";
@@ -11,6 +13,7 @@ import {
   waitForSqlOperation,
 } from "./queue.ts";
 import { SQL_API } from "./schemas.ts";
+import { SqlTunnels } from "./tunnel.ts";
 
 /** How long an operation is waited for. */
 const RUN_WAIT_MS = 55_000;
@@ -18,7 +21,15 @@ const RUN_WAIT_MS = 55_000;
 /** The routes of replicated SQL and of the extension. */
 export function sqlRoutes(ha: Ha): Route[] {
   const { node } = ha;
+  const tunnels = ha.local && new SqlTunnels(node, ha.local.instance.data.socketDir);
   return bindRoutes(SQL_API, {
+    "GET /v1/local-login": async ({ node: wanted }, call) => {
+      const { superuser } = node.config.postgresql;
+      if (!tunnels || call.identity !== LOCAL_OPERATOR) return { socket: null, superuser };
+      const id = wanted ?? await requirePrimaryId(ha, call);
+      if (!ha.state().members.has(id)) throw new Problem("not_found", `Node ${id} is no member with PostgreSQL`);
+      return { socket: await tunnels.socketOf(id), superuser };
+    },
     "POST /v1/sql": async ({ body }, call) => {
       node.requireMember();
       const role = body.role ?? node.config.postgresql.superuser;
@@ -35,7 +46,7 @@ export function sqlRoutes(ha: Ha): Route[] {
       if (operation) return operationToJson(operation);
       throw new Problem("not_found", `There is no operation ${index}, or its result is no longer kept`);
     },
-    "POST /v1/extension": async ({ body: { database } }) => {
+    "POST /v1/functions": async ({ body: { database } }) => {
       const instance = ha.local?.instance ?? null;
       if (!instance) throw new Problem("conflict", "This node has no PostgreSQL");
       const { files, action, form, version } = await installExtension(instance, database);

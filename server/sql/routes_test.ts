@@ -41,7 +41,7 @@ Deno.test("what can't be replicated is refused before it is logged", () =>
 
 Deno.test("a witness has no server to install the extension for", () =>
   withNode(async ({ ask }) => {
-    const answer = await ask("POST", "/v1/extension", {});
+    const answer = await ask("POST", "/v1/functions", {});
     assertEquals(answer.status, 409);
     assertMatch(String(answer.body.detail), /no PostgreSQL/);
   }));

@@ -1,5 +1,5 @@
 import * as v from "valibot";
-import { type Contracts, integerParameter, type JsonOf } from "../platform/http/contract.ts";
+import { type Contracts, integerParameter, type JsonOf, optionalIntegerParameter } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 export const CONTROL_DATABASE = "postgres";
@@ -57,9 +57,21 @@ export const SQL_API = {
     params: { index: integerParameter("The Raft index of the statements", { min: 1 }) },
     response: SQL_OPERATION_RESPONSE,
   },
-  "POST /v1/extension": {
+  "GET /v1/local-login": {
     access: "administer",
-    summary: "Install the extension",
+    summary: "Where a member's PostgreSQL has a socket on this machine",
+    params: { node: optionalIntegerParameter(null, "The member; the primary if omitted", { min: 1 }) },
+    response: responseSchema("How root and the node's OS user log in on this machine", {
+      socket: described(
+        v.nullable(v.object({ directory: v.string(), port: UINT })),
+        "Null on a witness, and for a caller over TCP",
+      ),
+      superuser: v.string(),
+    }),
+  },
+  "POST /v1/functions": {
+    access: "administer",
+    summary: "Install pgraft's SQL functions",
     body: v.strictObject({ database: v.optional(NAME, CONTROL_DATABASE) }),
     response: EXTENSION_RESPONSE,
     isLocal: true,

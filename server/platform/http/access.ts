@@ -3,7 +3,7 @@ import { type CallerIdentity, Problem, requireRight } from "./problem.ts";
 import { isMutatingRoute, type Route, type RouteRequest } from "./route.ts";
 
 /** The identity of a client on the Unix socket. */
-const LOCAL_OPERATOR: CallerIdentity = { caller: "local operator", right: "administer" };
+export const LOCAL_OPERATOR: CallerIdentity = { caller: "local operator", right: "administer" };
 const ANONYMOUS: CallerIdentity = { caller: "nobody", right: null };
 const TRUSTED: CallerIdentity = { caller: "loopback", right: "operate" };
 /** What a content security policy can name. It has no syntax for IPv6 addresses, or for other characters in names. */

@@ -16,6 +16,8 @@ export interface MemberInfo {
   readonly protocol: number;
   /** A new node is taking its ID. Its place in the sync rule's count is kept until that node registers. */
   readonly isReplaced?: boolean;
+  /** Where clients reach its router. A port that is off is null. */
+  readonly router?: { readonly host: string; readonly read_write: number | null; readonly read_only: number | null };
 }
 
 /** What the nodes have registered, by ID. */

@@ -15,7 +15,7 @@ async function showsMembers(cluster: PgCluster): Promise<void> {
       "list": `node${id} +127.0.0.1:${port} +primary +running`,
       "topology": `\nnode${id} .*\n\\+ node.*\n\\+ node`,
       "replication status": `streaming +node${id} +0/\\w+ +[\\d.]+ k?B +[\\d.]+ k?B`,
-      "dsn": `^host=127.0.0.1 port=${port}\n$`,
+      "dsn --role primary": `^host=127.0.0.1 port=${port}\n$`,
       "leader": `^Primary: node${id}\nRaft leader: node`,
       "health": "^Healthy\n$",
       "hba list": " scram-sha-256\n",

@@ -234,7 +234,7 @@ async function trustsNoOwner(cluster: PgCluster): Promise<void> {
     { database: "shop_dave", role: "dave" },
   );
   const { client } = primary.agent;
-  const install = (database: string) => client.request("POST", "/v1/extension", { database });
+  const install = (database: string) => client.request("POST", "/v1/functions", { database });
   const refused = await install("shop_carol");
   assertMatch(JSON.stringify(refused), /schema pgraft belongs to carol/);
   for (const role of ["carol", "dave"]) {

@@ -1,10 +1,8 @@
-import { join } from "node:path";
 import * as v from "valibot";
 import { present } from "../../../../base/mod.ts";
 import { createScramVerifier } from "../../../../pg/protocol/mod.ts";
-import { offerScript } from "../../../../server/backup/primary_script.ts";
 import { STATUS_RESPONSE } from "../../../../server/platform/http/schemas.ts";
-import { giveToNodes, until } from "../../../kits/nodes/mod.ts";
+import { until } from "../../../kits/nodes/mod.ts";
 import { makeTestTarget, untilBackups, untilRestorable } from "../../../kits/postgres/backup_kit.ts";
 import { type PgCluster, type PgNode, withPgCluster } from "../../../kits/postgres/mod.ts";
 import { withJoinNode } from "../../../kits/server/api/join_kit.ts";
@@ -73,8 +71,12 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/users"],
   ["POST", "/v1/databases", { name: "shop", owner: "shop" }],
   ["GET", "/v1/databases"],
+  ["POST", "/v1/extensions", { name: "pg_trgm", database: "shop" }],
+  ["GET", "/v1/extensions"],
+  ["POST", "/v1/drop", { kind: "database", name: "shop" }],
+  ["GET", "/v1/routers"],
   ["GET", "/v1/local-login"],
-  ["POST", "/v1/extension", {}],
+  ["POST", "/v1/functions", {}],
   ["POST", "/v1/sql", { sql: "create table orders (id int)" }],
   ["GET", "/v1/sql/INDEX"],
   ["POST", "/v1/tokens", { name: "grafana", right: "read" }],
@@ -215,18 +217,6 @@ async function recordWebhook(node: PgNode): Promise<ApiExample[]> {
   ].map((one) => ({ ...one, body: one.body && shown(one.body), response: shown(one.response) }));
 }
 
-/** Offers a script, as `ctl rescue` does. */
-async function recordRescue(node: PgNode): Promise<ApiExample> {
-  const { socket_directory: directory } = JSON.parse((await recordCall(node, "/v1/local-login")).response);
-  const example = Promise.withResolvers<ApiExample>();
-  await offerScript(directory, ["select 1;"], async () => {
-    await giveToNodes(join(directory, "rescue.sock"));
-    example.resolve(await recordCall(node, "/v1/rescue", { database: "postgres" }));
-    return JSON.parse((await example.promise).response);
-  });
-  return await example.promise;
-}
-
 /** These routes need a backup target. */
 async function recordBackups(): Promise<ApiExample[]> {
   await using target = await makeTestTarget();
@@ -258,7 +248,6 @@ async function recordBackups(): Promise<ApiExample[]> {
       kept,
       deleted,
       cancelled,
-      await recordRescue(node),
       confirmed,
       rotated,
     ];

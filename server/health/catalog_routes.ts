@@ -1,0 +1,125 @@
+import type { Ha } from "../ha/ha.ts";
+import { requirePrimaryId } from "../ha/responses.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
+import { Question } from "../platform/peers/question.ts";
+import {
+  type CatalogChange,
+  changeCatalog,
+  type Drop,
+  examineDrop,
+  inDatabase,
+  MAX_CATALOG_CHANGE_MS,
+  queryDatabases,
+  queryUsers,
+} from "./catalog.ts";
+import { type ExtensionSurvey, membersWithout, nodeList, planExtension, queryExtensions } from "./extensions.ts";
+import { HEALTH_API } from "./schemas.ts";
+
+const LOOK_TIMEOUT_MS = 15_000;
+/** PostgreSQL would cut a longer name, which could then be another's. */
+const MAX_NAME_BYTES = 63;
+const SCRAM_VERIFIER = /^SCRAM-SHA-256\$[1-9]\d{3,6}:[A-Za-z0-9+/]{22}==\$[A-Za-z0-9+/]{43}=:[A-Za-z0-9+/]{43}=$/;
+
+/** The routes for PostgreSQL's users, databases and extensions. Any node passes them on to the primary. */
+export function catalogRoutes(ha: Ha): Route[] {
+  const { node } = ha;
+  const { superuser } = node.config.postgresql;
+  const users = new Question(node, "users", (_input: null) => ha.inspect(queryUsers));
+  const databases = new Question(node, "databases", (_input: null) => ha.inspect(queryDatabases));
+  const extensions = new Question(
+    node,
+    "extensions",
+    (database: string) => inDatabase(ha.requireQueryable(), database, queryExtensions),
+    { timeoutMs: LOOK_TIMEOUT_MS },
+  );
+  const drops = new Question(
+    node,
+    "examine_drop",
+    (drop: Drop) => inDatabase(ha.requireQueryable(), drop.database, (query) => examineDrop(query, drop)),
+    { timeoutMs: LOOK_TIMEOUT_MS },
+  );
+  const catalog = new Question(
+    node,
+    "change_catalog",
+    (change: CatalogChange) => changeCatalog(ha.requireQueryable(), change),
+    { timeoutMs: MAX_CATALOG_CHANGE_MS, isChange: true },
+  );
+
+  async function change(call: RouteCall, wanted: CatalogChange): Promise<{ name: string }> {
+    const why = whyInvalid(wanted);
+    if (why !== null) throw new Problem("bad_request", why);
+    const id = await requirePrimaryId(ha, call);
+    await node.internal.beginCall(call.deadline);
+    await catalog.ask(id, wanted);
+    return { name: wanted.name };
+  }
+
+  async function survey(call: RouteCall, database: string): Promise<ExtensionSurvey> {
+    const id = await requirePrimaryId(ha, call);
+    const primary = await extensions.ask(id, database);
+    const standbys = node.members().filter((one) => one.kind === "data" && one.id !== id);
+    // A standby may not have replayed a new database yet, and its files are the same in all.
+    const { answers, missing } = await extensions.askEach(standbys, "postgres", (id) => ha.reports.isLost(id));
+    return { primary, members: [{ member_id: id, answer: primary }, ...answers], missing };
+  }
+
+  function isOwn({ kind, name }: Drop): boolean {
+    if (kind === "database") return ["postgres", "template0", "template1"].includes(name);
+    if (kind === "extension") return ["pgraft", "plpgsql"].includes(name);
+    return name === superuser || name.startsWith("pgraft_");
+  }
+
+  return bindRoutes(HEALTH_API, {
+    "GET /v1/users": async (_input, call) => ({ users: await users.ask(await requirePrimaryId(ha, call), null) }),
+    "GET /v1/databases": async (_input, call) => ({
+      databases: await databases.ask(await requirePrimaryId(ha, call), null),
+    }),
+    "POST /v1/users": ({ body }, call) => change(call, { kind: "create_user", ...body }),
+    "POST /v1/users/password": ({ body }, call) => change(call, { kind: "set_password", ...body }),
+    "POST /v1/databases": ({ body: { name, owner = superuser } }, call) =>
+      change(call, { kind: "create_database", name, owner }),
+    "GET /v1/extensions": async ({ database }, call) => {
+      const found = await survey(call, database || "postgres");
+      const extensions = found.primary.offered.map(({ requires: _, ...one }) => ({
+        ...one,
+        lacking: membersWithout(found, one),
+      }));
+      return { extensions, missing: found.missing };
+    },
+    "POST /v1/extensions": async ({ body, dry_run: isDryRun }, call) => {
+      const plan = planExtension(await survey(call, body.database), body);
+      if (isDryRun) return plan;
+      if (plan.restart.length > 0) {
+        throw new Problem(
+          "conflict",
+          `PostgreSQL on ${nodeList(plan.restart)} has not loaded ${plan.preload.join(", ")}: ` +
+            "see pgraft ctl config show, and run pgraft ctl extension add again",
+        );
+      }
+      await change(call, { kind: "create_extension", name: body.name, database: body.database });
+      return plan;
+    },
+    "POST /v1/drop": async ({ body, dry_run: isDryRun }, call) => {
+      const drop = { ...body, database: body.kind === "extension" ? body.database : "postgres" };
+      if (isOwn(drop)) throw new Problem("conflict", `pgraft needs the ${drop.kind} ${drop.name}, so it stays`);
+      const effects = await drops.ask(await requirePrimaryId(ha, call), drop);
+      if (!isDryRun) await change(call, { kind: "drop", name: drop.name, database: drop.database, drop });
+      return { name: drop.name, effects };
+    },
+  });
+}
+
+function whyInvalid(change: CatalogChange): string | null {
+  const names = [change.name, ..."owner" in change ? [change.owner] : []];
+  if (names.some((name) => new TextEncoder().encode(name).length > MAX_NAME_BYTES || /\p{Cc}/u.test(name))) {
+    return `A name may have ${MAX_NAME_BYTES} bytes, and no control characters`;
+  }
+  if (!("verifier" in change)) return null;
+  if (change.name.startsWith("pgraft_")) {
+    return "Roles that begin with pgraft_ are managed by pgraft; choose another name";
+  }
+  return SCRAM_VERIFIER.test(change.verifier)
+    ? null
+    : "verifier: it must be a SCRAM-SHA-256 verifier, not the password itself";
+}

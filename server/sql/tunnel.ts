@@ -1,0 +1,154 @@
+/**
+ * Carries the local operator's sessions to the PostgreSQL of another member, whose superuser may log in only over its
+ * own socket.
+ *
+ * The node offers a socket for that member beside its own server's, where only its OS user and root can connect. Each
+ * connection becomes two downloads over the members' channel, one in each direction. The bytes are not interpreted, so
+ * every client works, and a cancel request is just one more connection.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+import { join } from "node:path";
+import { messageOf, removeIfThere, withTimeout, writeAll } from "../../base/mod.ts";
+import { bytesOfRawText, errorResponse } from "../../pg/protocol/mod.ts";
+import type { LocalNode } from "../platform/local_node.ts";
+import { logger } from "../platform/observe/logger.ts";
+
+/** Each session takes a connection to both peer ports, which Raft needs too. */
+const MAX_SESSIONS = 20;
+/** Well below the idle limit of a download. */
+const KEEP_ALIVE_MS = 5000;
+/** A frame is its length in two bytes, and that many bytes. An empty one keeps the download alive. */
+const HEADER_BYTES = 2;
+const MAX_FRAME_BYTES = 0xffff;
+const LOG = logger("node");
+
+type Frames = ReadableStream<Uint8Array<ArrayBuffer>>;
+
+/** As libpq names a socket. */
+interface SocketPlace {
+  readonly directory: string;
+  readonly port: number;
+}
+
+function pathOf({ directory, port }: SocketPlace): string {
+  return join(directory, `.s.PGSQL.${port}`);
+}
+
+/** Both ends of the tunnels of one data member. */
+export class SqlTunnels {
+  readonly #node: LocalNode;
+  readonly #own: SocketPlace;
+  readonly #listeners = new Map<number, Promise<void>>();
+  /** The local clients, by the name under which the other member downloads what they send. */
+  readonly #clients = new Map<string, Deno.Conn>();
+
+  constructor(node: LocalNode, socketDir: string) {
+    this.#node = node;
+    this.#own = { directory: socketDir, port: node.config.postgresql.listen.port };
+    node.peers.downloads.push((name) => this.#serve(name));
+  }
+
+  /** Returns the socket on this machine that leads to a member's PostgreSQL. */
+  async socketOf(id: number): Promise<SocketPlace> {
+    if (id === this.#node.id) return this.#own;
+    const place = { directory: join(this.#own.directory, "sql"), port: id };
+    const listening = this.#listeners.get(id) ?? this.#listen(place);
+    this.#listeners.set(id, listening);
+    await listening.catch((error) => {
+      this.#listeners.delete(id);
+      throw error;
+    });
+    return place;
+  }
+
+  async #listen(place: SocketPlace): Promise<void> {
+    const { signal } = this.#node;
+    await Deno.mkdir(place.directory, { recursive: true, mode: 0o700 });
+    await removeIfThere(pathOf(place));
+    signal.throwIfAborted();
+    const listener = Deno.listen({ transport: "unix", path: pathOf(place) });
+    const close = (): void => listener.close();
+    signal.addEventListener("abort", close);
+    const accept = async (): Promise<void> => {
+      // Each session ends with the node's signal at the latest.
+      for await (const client of listener) void this.#carry(client, place.port);
+    };
+    // For example out of files. The next command listens again.
+    accept().catch(() => {
+      this.#listeners.delete(place.port);
+      signal.removeEventListener("abort", close);
+      listener[Symbol.dispose]();
+    });
+  }
+
+  async #carry(client: Deno.Conn, to: number): Promise<void> {
+    using _client = client;
+    const name = `${this.#node.id}-${crypto.randomUUID()}`;
+    this.#clients.set(`sql-client-${name}`, client);
+    const why = this.#clients.size > MAX_SESSIONS
+      ? `${MAX_SESSIONS} such sessions are open already`
+      : await this.#receive(client, to, `sql-server-${name}`);
+    this.#clients.delete(`sql-client-${name}`);
+    if (why === null) return;
+    const message = `The PostgreSQL of node ${to} can't be reached: ${why}`;
+    await writeAll(client, bytesOfRawText(errorResponse({ severity: "FATAL", sqlState: "08006", message }))).catch(
+      () => {},
+    );
+  }
+
+  async #serve(name: string): Promise<Frames | null> {
+    const client = this.#clients.get(name);
+    if (client) return this.#framesOf(client);
+    const [, session, from] = /^sql-server-((\d+)-[\da-f-]+)$/.exec(name) ?? [];
+    if (!session) return null;
+    const server = await Deno.connect({ transport: "unix", path: pathOf(this.#own) }).catch(() => null);
+    if (!server) return null;
+    LOG.info(`The local operator of node ${from} connects to this node's PostgreSQL`);
+    void this.#receive(server, Number(from), `sql-client-${session}`).then(() => server[Symbol.dispose]());
+    return this.#framesOf(server);
+  }
+
+  #framesOf(connection: Deno.Conn): Frames {
+    const { clock } = this.#node;
+    const buffer = new Uint8Array(HEADER_BYTES + MAX_FRAME_BYTES);
+    let reading: Promise<number | null> | null = null;
+    return new ReadableStream({
+      async pull(output): Promise<void> {
+        reading ??= connection.read(buffer.subarray(HEADER_BYTES)).catch(() => null);
+        const read = await withTimeout(reading, { clock, timeoutMs: KEEP_ALIVE_MS });
+        if (read === null) return output.enqueue(new Uint8Array(HEADER_BYTES));
+        if (read.value === null) return output.close();
+        reading = null;
+        new DataView(buffer.buffer).setUint16(0, read.value);
+        output.enqueue(buffer.slice(0, HEADER_BYTES + read.value));
+      },
+      cancel: () => connection[Symbol.dispose](),
+    });
+  }
+
+  /** Writes a download into a connection until it ends. Returns why it failed, if that was before its first byte. */
+  async #receive(connection: Deno.Conn, from: number, name: string): Promise<string | null> {
+    const node = this.#node;
+    const peer = node.otherMembers().find(({ id }) => id === from);
+    if (!peer) return "it is no member";
+    let rest: Uint8Array = new Uint8Array();
+    let hasWritten = false;
+    try {
+      for await (const chunk of node.peers.download(peer, name, node.signal)) {
+        for (rest = Buffer.concat([rest, chunk]); rest.length >= HEADER_BYTES;) {
+          const end = HEADER_BYTES + new DataView(rest.buffer, rest.byteOffset).getUint16(0);
+          if (rest.length < end) break;
+          hasWritten ||= end > HEADER_BYTES;
+          // If this side has closed, its last words are still on their way, and the other side closes after them.
+          await writeAll(connection, rest.subarray(HEADER_BYTES, end)).catch(() => {});
+          rest = rest.subarray(end);
+        }
+      }
+      return null;
+    } catch (error) {
+      return hasWritten ? null : messageOf(error);
+    }
+  }
+}

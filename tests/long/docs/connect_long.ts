@@ -1,0 +1,169 @@
+// Needs Debian's libpostgresql-jdbc-java and default-jdk-headless.
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
+import { type ManagedProcess, until } from "../../kits/nodes/mod.ts";
+import { makeInstallation } from "../../kits/postgres/installation.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { openTerminal } from "../../kits/terminal/mod.ts";
+
+const WAIT_MS = 120_000;
+
+const AS_SHOP = "export PGPASSWORD=$(cat shop.password)\n";
+const SLEEPERS = `pgraft ctl query "select 'count', count(*) from pg_stat_activity where wait_event = 'PgSleep'"`;
+
+interface Cluster {
+  readonly one: InitMachine;
+  readonly two: InitMachine;
+  readonly founder: ManagedProcess;
+  /** These run on the second machine. */
+  run(script: string, code?: number): Promise<string>;
+  ctl(words: string, code?: number): Promise<string>;
+  eventually(script: string, pattern: RegExp): Promise<void>;
+}
+
+/** The third member lacks the extension cube. */
+async function startCluster(shell: InitShell): Promise<Cluster> {
+  const { root, machine, serve } = shell;
+  const [one, two, three] = [machine("a"), machine("b"), machine("c")];
+  const run = (script: string, code = 0): Promise<string> =>
+    shell.run(`export PGRAFT_CONFIG=${two.config}\n${script}`, code);
+  const ctl = (words: string, code = 0): Promise<string> => run(`pgraft ctl ${words}`, code);
+  const eventually = (script: string, pattern: RegExp): Promise<void> =>
+    until(async () => assertMatch(await run(script), pattern), {
+      what: script,
+      timeoutMs: WAIT_MS,
+      longestPauseMs: 2000,
+    });
+
+  const tokens = joinTokensIn(
+    await run(`pgraft init ${one.flags} --raft-election-timeout 5s --postgresql-superuser boss`),
+  );
+  const founder = serve(one);
+  await eventually(`pgraft ctl --config ${one.config} query 'select 7'`, /7/);
+  const binDir = await makeInstallation(join(root, "other"));
+  await run("find other -name 'cube.control' -delete");
+  await run(`pgraft init --join ${tokens[0]} ${two.flags}`);
+  serve(two);
+  await run(`pgraft init --join ${tokens[1]} ${three.flags} --postgresql-bin-dir ${binDir}`);
+  serve(three);
+  await eventually("pgraft ctl list", /streaming[^]*streaming/);
+
+  return { one, two, founder, run, ctl, eventually };
+}
+
+Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) => {
+  await using shell = await openInitShell();
+  const { root } = shell;
+  const { one, two, founder, run, ctl, eventually } = await startCluster(shell);
+
+  await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
+    assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
+    await run(docBlock("docs/connect.md#create") + docBlock("docs/connect.md#rules"));
+    assertMatch(await run(docBlock("docs/connect.md#query")), /count \n-+\n +0/);
+    assertMatch(await ctl("query 'select user, pg_is_in_recovery()'"), /boss +f/);
+    const copied = await run(
+      `seq 1000000 > rows; pgraft ctl sql -d shop -- -qc '\\copy notes from rows' -c '\\copy notes to back' -c 'drop table notes'
+       cmp rows back; stat -c %a ${two.directory}/data/run/sql`,
+    );
+    assertEquals(copied.trim(), "700");
+    await run("umask 077; pgraft ctl token create all --right administer -q > token");
+    const asked = `curl -s --cacert ${two.directory}/ca.crt -H "Authorization: Bearer $(cat token)"`;
+    assertMatch(await run(`${asked} https://${two.api}/v1/local-login`), /"socket": ?null/);
+    const remote = `--api ${two.api} --ca-file ${two.directory}/ca.crt --token-file token`;
+    assertMatch(await ctl(`${remote} query -U boss 'select 1'`, 1), /can't log in/);
+  });
+
+  await t.step("Ctrl-C cancels a statement in psql, and a silent session lives on", async () => {
+    await using terminal = await openTerminal("pgraft ctl sql -- -X; echo ended $?", {
+      directory: root,
+      env: { PGRAFT_CONFIG: two.config },
+    });
+    await terminal.shows(/postgres=#$/);
+    await terminal.type("select pg_sleep(1000); ", "Enter");
+    await eventually(SLEEPERS, /count +1/);
+    // Longer than a download may be silent.
+    assertMatch(await ctl("query \"select pg_sleep(32), 'awake'\""), /awake/);
+    await terminal.type("C-c");
+    await terminal.shows(/canceling statement due to user request *\npostgres=#$/);
+    await terminal.type("\\q", "Enter");
+    await terminal.shows(/ended 0/);
+  });
+
+  await t.step("an extension is added only if all members have it, with its preload", async () => {
+    assertMatch(await ctl("extension add earthdistance", 1), /cube .* missing on node ?\d/i);
+    assertMatch(await ctl("extension add pg_trmg", 1), /did you mean pg_trgm/);
+    assertMatch(await ctl("extension add pg_trgm -d ap", 1), /did you mean app/);
+    await run(docBlock("docs/extensions.md#add"));
+    assertMatch(await run(docBlock("docs/extensions.md#list")), /pg_trgm +1[^]*\ncube +- +\S+ +node ?\d/i);
+    await ctl("config set shared_preload_libraries=auto_explain");
+    assertMatch(await ctl("extension add pg_prewarm --preload", 2), /becomes auto_explain,pg_prewarm/);
+    assertMatch(await run(docBlock("docs/extensions.md#preload")), /pg_prewarm is ready/);
+    for (const id of [1, 2, 3]) {
+      assertMatch(await ctl(`query -m ${id} 'show shared_preload_libraries'`), /auto_explain,pg_prewarm/);
+    }
+    assertMatch(await ctl("extension add pg_prewarm --preload -d shop"), /is ready/);
+    await run(docBlock("docs/extensions.md#update"));
+    await ctl(
+      "query -d app 'create table t (a text); create index fuzzy on public.t using gin (a public.gin_trgm_ops)'",
+    );
+    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), /used by: index public.fuzzy\. /);
+    await ctl("query -d app 'drop table t'");
+    await run(docBlock("docs/extensions.md#drop"));
+    assertMatch(await ctl("extension drop pg_trgm -d app --yes", 1), /no installed extension/);
+  });
+
+  await t.step("each form connects while the first host, which was the primary, is silent or dead", async () => {
+    assertMatch(await run(AS_SHOP + docBlock("docs/connect.md#read")), /\n [tf]\n/);
+    if (!(await ctl("leader")).includes("Primary: node1")) await ctl("switchover 1 --yes");
+    founder.signal("SIGSTOP");
+    await eventually("pgraft ctl leader", /Primary: node[23]/);
+    assertMatch(await run(docBlock("docs/connect.md#psql")), /shop[^]*shop/);
+    founder.signal("SIGKILL");
+    await founder.ended;
+    await run(`pgraft stop --postgres --config ${one.config}`);
+    await eventually("pgraft ctl query 'select pg_is_in_recovery()'", /\nf/);
+    assertMatch(await ctl("extension add pg_trgm", 1), /not known whether every member/);
+    assertMatch(await run(docBlock("docs/connect.md#dsn")), new RegExp(`port=${one.routerPort},\\d+,\\d+ `));
+    assertMatch(await run(docBlock("docs/connect.md#psql")), /shop[^]*shop/);
+    await run(docBlock("docs/connect.md#env"));
+    assertMatch(
+      await run("set -a; . ./.env; psql -Atc 'select user'; psql $DATABASE_URL -Atc 'select user'"),
+      /^shop\nshop/,
+    );
+    await Deno.writeTextFile(join(root, "app.mjs"), docBlock("docs/connect.md#node"));
+    const config = join(REPOSITORY_ROOT, "deno.json");
+    assertMatch(await run(`${Deno.execPath()} run -A --config ${config} --env-file=.env app.mjs`), /"shop"/);
+    await Deno.writeTextFile(
+      join(root, "App.java"),
+      `class App { public static void main(String[] args) throws Exception { ${docBlock("docs/connect.md#jdbc")} } }`,
+    );
+    const java =
+      "JDBC_URL=$(pgraft ctl dsn -U shop -d shop --format jdbc) java -cp /usr/share/java/postgresql.jar App.java";
+    assertMatch(await run(AS_SHOP + java), /^shop/);
+  });
+
+  await t.step("a drop says what stands in its way", async () => {
+    await run(`${AS_SHOP}for db in shop postgres; do
+      psql "$(pgraft ctl dsn -U shop -d $db)" -c 'select pg_sleep(1000)' > /dev/null 2>&1 & done`);
+    await eventually(SLEEPERS, /count +2/);
+    const refusals = [
+      ["user drop shpo", /did you mean shop/],
+      ["user drop shop", /owns or may use: database shop\. .*reassign owned/],
+      ["user drop boss", /pgraft needs/],
+      ["database drop postgres", /pgraft needs/],
+      ["database drop shop", /open sessions: 1 of shop in shop.*--end-sessions/],
+    ] as const;
+    for (const [line, said] of refusals) assertMatch(await ctl(`${line} --yes`, 1), said);
+    assertMatch(
+      await ctl("database drop shop --end-sessions", 2),
+      /give --yes[^]*kB, owned by shop[^]*sessions .* end/,
+    );
+    await ctl("database drop shop --end-sessions --yes");
+    await ctl("database create shop");
+    assertMatch(await run(docBlock("docs/connect.md#drop")), /nothing was changed[^]*The user shop is dropped/);
+    await eventually(SLEEPERS, /count +0/);
+    assert(!(await run("pgraft ctl user list; pgraft ctl database list")).includes("shop"));
+  });
+});
