@@ -1,5 +1,5 @@
 # A cluster of three. docs/docker.md explains it.
-# Other services connect to db:7432, and programs on this machine to localhost:5432.
+# Other services connect to db:7432, and programs on this machine to localhost:5432. The page is at localhost:8008.
 x-node: &node
   image: ${PGRAFT_IMAGE:-pgraft:17}
   pull_policy: never
@@ -8,6 +8,7 @@ x-node: &node
     PGRAFT_SECRET: ${PGRAFT_SECRET:?put a line PGRAFT_SECRET=... with 32 random characters into the file .env}
     PGRAFT_NODES: pg1,pg2,pg3
     PGRAFT_RAFT_TLS_NAMES: db
+    PGRAFT_API_PAGE_URL: http://localhost:${PAGE_PORT:-8008}
     PGRAFT_RESTORE_TO: ${PGRAFT_RESTORE_TO:-}
     PGRAFT_RESTORE_OPTIONS: ${PGRAFT_RESTORE_OPTIONS:-}
   networks:
@@ -36,11 +37,17 @@ services:
     volumes: ["pg3:/var/lib/postgresql"]
 
   # A port of this machine can lead to only one container. This one passes connections on to any node that runs.
+  # It ends the page's TLS, since a browser would warn of each node's certificate; so publish that port on loopback only.
   port:
     image: ${PGRAFT_IMAGE:-pgraft:17}
     pull_policy: never
-    command: socat TCP-LISTEN:5432,fork,reuseaddr,nodelay,backlog=1024 TCP4:db:7432,nodelay,keepalive,connect-timeout=0.2
-    ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:5432"]
+    command:
+      - bash
+      - -c
+      - |
+          socat TCP-LISTEN:8008,fork,reuseaddr,nodelay OPENSSL:db:8008,pf=ip4,verify=0,nodelay,connect-timeout=1 &
+          exec socat TCP-LISTEN:5432,fork,reuseaddr,nodelay,backlog=1024 TCP4:db:7432,nodelay,keepalive,connect-timeout=0.2
+    ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:5432", "127.0.0.1:${PAGE_PORT:-8008}:8008"]
     healthcheck:
       test: [CMD, pg_isready, --host=127.0.0.1]
       interval: 5s

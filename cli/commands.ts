@@ -25,6 +25,7 @@ import {
   REPLICATION_COMMANDS,
   SECRET_COMMANDS,
 } from "./ctl/nodes.ts";
+import { PAGE_COMMAND } from "./ctl/page.ts";
 import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND, UPGRADE_CHECK_COMMAND } from "./ctl/restart.ts";
 import { ROUTER_COMMANDS } from "./ctl/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
@@ -93,6 +94,7 @@ const COMMANDS: readonly CliCommand[] = [
     options: CTL_OPTIONS,
   },
   STATUS_COMMAND,
+  PAGE_COMMAND,
   LIST_COMMAND,
   ...REPLICATION_COMMANDS,
   SLOTS_COMMAND,

@@ -137,6 +137,8 @@ export const INIT_COMMAND: CliCommand = defineCommand({
         formatNextSteps(node, io)
       }`,
     );
+    const { firstLinkLines } = await import("../server/page/links.ts");
+    await io.out(`\n${await firstLinkLines(node.config)}`);
   },
 });
 

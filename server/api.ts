@@ -8,6 +8,7 @@ import { HA_API } from "./ha/schemas.ts";
 import { HEALTH_API } from "./health/schemas.ts";
 import { KV_API } from "./kv/schemas.ts";
 import { MEMBERS_API } from "./members/schemas.ts";
+import { PAGE_API } from "./page/schemas.ts";
 import type { RequestOf, ResponseOf } from "./platform/http/contract.ts";
 import { PLATFORM_API } from "./platform/http/schemas.ts";
 import { ROUTER_API } from "./router/schemas.ts";
@@ -21,6 +22,7 @@ export const API = {
   ...BACKUP_SETUP_API,
   ...ROUTER_API,
   ...HEALTH_API,
+  ...PAGE_API,
   ...KV_API,
   ...SQL_API,
 };

@@ -22,6 +22,7 @@ import { eventRoutes, RAFT_ROLE_WORDS } from "./health/events.ts";
 import { Health } from "./health/health.ts";
 import { overviewRoutes } from "./health/overview.ts";
 import { healthRoutes, serviceStatus } from "./health/routes.ts";
+import { statisticsRoutes } from "./health/statistics.ts";
 import { clusterRoutes } from "./health/status.ts";
 import { webhookRoutes } from "./health/webhook.ts";
 import { WEBHOOK } from "./health/webhook_state.ts";
@@ -47,6 +48,7 @@ import { Problem } from "./platform/http/problem.ts";
 import type { Route } from "./platform/http/route.ts";
 import { tokenRoutes, TOKENS } from "./platform/http/tokens.ts";
 import { LocalNode, type LocalNodeOptions, NO_HOST } from "./platform/local_node.ts";
+import { AUDIT_FILE } from "./platform/observe/audit.ts";
 import { logger } from "./platform/observe/logger.ts";
 import { processRoutes } from "./platform/observe/routes.ts";
 import { createConfiguredDirectory, markDirectory, refuseOtherFormat } from "./platform/os/data_directory.ts";
@@ -129,7 +131,7 @@ export class Node {
         return collectors.render() + render(collectors);
       }),
       ...tokenRoutes(node),
-      ...pageRoutes(node, roleRoutes(ha)),
+      ...pageRoutes(members, roleRoutes(ha)),
       ...haRoutes(ha, defineReachQuestion(node), service),
       ...configRoutes(ha),
       ...membershipRoutes(members),
@@ -140,6 +142,7 @@ export class Node {
       ...clusterRoutes(ha, () => health.checked()),
       ...overviewRoutes(health),
       ...webhookRoutes(ha),
+      ...statisticsRoutes(ha),
       ...eventRoutes(node, health.recorder),
       ...kvRoutes(node),
       ...watchRoutes(node, hub),
@@ -197,6 +200,7 @@ export class Node {
   async #serve(): Promise<void> {
     const [node, running, health] = [this.local, this.#running, this.#health];
     await this.membership.open();
+    await node.audit.keepChangesIn(join(node.config.node.dataDir, AUDIT_FILE));
     // Report a port conflict before other members rely on this node.
     await this.#routing.start();
     const { host, port } = running.api = await serveApi(node, this.routes);
@@ -268,7 +272,7 @@ export class Node {
     // If Raft never started, it does not stop the transport. Stopping it also aborts calls to a frozen member.
     await node.peers.transport.stop();
     await Promise.all([running.loops, running.member?.ended()]);
-    await node.credentials.close();
+    await Promise.all([node.credentials.close(), node.audit.saved()]);
     node.metrics.stop();
   }
 }

@@ -10,6 +10,7 @@ import {
 } from "../../base/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
+import type { NodeConfig } from "../../server/platform/config/node_config.ts";
 import { formatConfigFile } from "../../server/platform/config/report.ts";
 import { type Environment, formatConfigProblem } from "../../server/platform/config/sources.ts";
 import { type Io, usageFailure } from "../io.ts";
@@ -56,7 +57,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
   const { refuseOtherFormat } = await import("../../server/mod.ts");
   await refuseOtherFormat(layout.nodeDir);
   const adoptedHba = await findAdoptedHba(env, layout);
-  await writeConfiguration(env, file, {
+  const config = await writeConfiguration(env, file, {
     "node.data_dir": layout.nodeDir,
     ...clusterSettings(env),
     "cluster.adopt": String(adoptedHba !== null),
@@ -88,6 +89,11 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
   if (layout.database !== "none") await Deno.chmod(layout.dataDir, 0o700);
   for (const key of [AUTO_TLS_FILES.tlsKey, AUTO_TLS_FILES.tlsCaKey]) {
     await nullIfMissing(Deno.chmod(join(layout.nodeDir, AUTO_TLS_DIRECTORY, key), 0o600));
+  }
+  // A restore makes a new secret, which would not accept the link.
+  if (!env["PGRAFT_RESTORE_TO"] && !await pathExists(join(layout.nodeDir, "raft"))) {
+    const { firstLinkLines } = await import("../../server/page/links.ts");
+    await io.err(`pgraft: ${await firstLinkLines(config)}`);
   }
   return layout.nodeDir;
 }
@@ -141,7 +147,7 @@ async function writeConfiguration(
   env: Environment,
   file: string,
   settings: Readonly<Record<string, string>>,
-): Promise<void> {
+): Promise<NodeConfig> {
   const directory = dirname(file);
   await Deno.mkdir(directory, { recursive: true, mode: 0o700 }).catch(() =>
     refuseContainer(`${directory} can't be created`, "tmpfs: [/tmp, /run/postgresql]")
@@ -155,7 +161,7 @@ async function writeConfiguration(
   }
   await writePrivateFile(file, formatConfigFile(Object.fromEntries(entries)));
   const loaded = await loadConfiguration({ args: ["--config", file], env, readFile: readTextFileIfExists });
-  if (loaded.ok) return;
+  if (loaded.ok) return loaded.config;
   throw usageFailure(
     "The container's variables give a wrong configuration:",
     ...loaded.errors.map(formatConfigProblem),

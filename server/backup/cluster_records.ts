@@ -208,7 +208,7 @@ export class ClusterRecorder {
     const { ha, node } = this.#member;
     return {
       configs: ha.state().configs,
-      tokens: [...node.state(TOKENS).values()],
+      tokens: [...node.state(TOKENS).values()].filter(({ isSession }) => !isSession),
       encrypts: isEncrypting(this.#member.state(), archivingMembers(ha.state())),
     };
   }

@@ -13,6 +13,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { MetricRegistry } from "../platform/observe/metrics.ts";
 import { type GatheredAnswers, PeriodicQuestion, Question } from "../platform/peers/question.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import type { Routing } from "../router/service.ts";
 import { EventRecorder } from "./events.ts";
@@ -150,7 +151,12 @@ export class Health {
         const { upstream = null, unreachedMs = 0 } = ha.reports.report(one.id)?.following ?? {};
         const isKeptStopped = ha.state().members.get(one.id)?.stopped ?? false;
         return withMeasurements(
-          { ...one, unreached: unreachedMs > 0 ? upstream : null, isKeptStopped },
+          {
+            ...one,
+            unreached: unreachedMs > 0 ? upstream : null,
+            isKeptStopped,
+            runs: node.state(MEMBER_TABLE).get(one.id)?.runs,
+          },
           measured.get(one.id),
         );
       }),

@@ -1,4 +1,4 @@
-import { every, systemClock, type Timer } from "../../base/mod.ts";
+import { every, formatHostPort, systemClock, type Timer } from "../../base/mod.ts";
 import { historyRecordToJson } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
 import type { Right } from "../platform/http/contract.ts";
@@ -42,7 +42,7 @@ export function overviewRoutes(health: Health): Route[] {
 
 function vitalsToJson(
   { disks = [], server, router }: Partial<Vitals> = {},
-): Omit<MemberVitalsJson, "id" | "version" | "answers"> {
+): Omit<MemberVitalsJson, "id" | "version" | "runs" | "answers"> {
   const sessions = Map.groupBy(router?.sessions ?? [], ({ port }) => port);
   return {
     sessions: server?.sessions ?? null,
@@ -56,6 +56,15 @@ function vitalsToJson(
       read_only: (sessions.get("read_only") ?? []).map(({ node, count }) => ({ node, count })),
     },
   };
+}
+
+function dsnOf(node: LocalNode): string | null {
+  const routers = node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router ?? [])
+    .flatMap(({ host, read_write: port }) => port === null ? [] : formatHostPort({ host, port }));
+  const { postgresql, raft } = node.config;
+  const ca = postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null);
+  const tls = ca === null ? "" : `sslmode=verify-full&sslrootcert=${encodeURI(ca)}&`;
+  return routers.length === 0 ? null : `postgresql://USER@${routers.join()}/DATABASE?${tls}connect_timeout=5`;
 }
 
 /** Throws on a node that is starting or was removed: it does not know how the cluster is. */
@@ -72,9 +81,11 @@ function overviewToJson(health: Health): Omit<OverviewJson, "right"> {
     members: cluster.members.map((member) => ({
       id: member.id,
       version: node.state(MEMBER_TABLE).get(member.id)?.version ?? "",
+      runs: node.state(MEMBER_TABLE).get(member.id)?.runs ?? "systemd",
       answers: !isMemberSilent(member),
       ...vitalsToJson(monitor.vitals.get(member.id)),
     })),
+    dsn: dsnOf(node),
     origins: node.memberOrigins(),
     change: change ? health.node.named(historyRecordToJson(change)) : null,
     sample: monitor.samples.at(-1) ?? null,

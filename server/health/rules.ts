@@ -16,6 +16,7 @@ import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import { type FindingJson, isMemberSilent, type JobJson, type MemberJson } from "../ha/schemas.ts";
 import { findMisfit } from "../ha/tuning.ts";
+import type { RunsAs } from "../platform/http/schemas.ts";
 import type { MoveRisks } from "../router/queries.ts";
 import { type Disk, type Examination, type LinkFacts, senderTo } from "./facts.ts";
 import type { ClusterView } from "./status.ts";
@@ -48,8 +49,6 @@ const TUNE = "pgraft ctl tune";
 const EXPLAIN = "pgraft ctl explain";
 const HISTORY = "pgraft ctl history";
 const BACKUP_LIST = "pgraft ctl backup list";
-const START_AGENT = "systemctl start pgraft";
-const RESTART_AGENT = "systemctl restart pgraft";
 const KEEP_SIZE = "pgraft ctl config set max_slot_wal_keep_size=SIZE";
 const HBA_MODEL = "'host DATABASE USER NETWORK scram-sha-256'";
 
@@ -59,7 +58,33 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
   readonly unreached?: number | null;
   /** Whether `ctl nodes stop` keeps its PostgreSQL stopped. */
   readonly isKeptStopped?: boolean;
+  readonly runs?: RunsAs | undefined;
 };
+
+/** The commands that depend on what starts a member. */
+function commandsFor(
+  { name, runs = "systemd" }: Pick<MemberFacts, "name" | "runs">,
+): Record<"start" | "restart" | "files" | "grow", string> {
+  const [word, grow, serve] = [commandWord(name), "pgraft ctl join-token", "pgraft serve --config FILE"];
+  const [systemd, up] = ["systemctl restart pgraft", `docker compose up -d ${word}`];
+  const restart = `pgraft stop --config FILE && ${serve}`;
+  return {
+    systemd: { start: "systemctl start pgraft", restart: systemd, files: `systemctl edit pgraft && ${systemd}`, grow },
+    hand: { start: serve, restart, files: `ulimit -n NUMBER && ${restart}`, grow },
+    container: {
+      start: up,
+      restart: `${up} --force-recreate`,
+      files: up,
+      grow: "docker compose -f compose.yaml up -d",
+    },
+    kubernetes: {
+      start: `kubectl describe pod ${word}`,
+      restart: `kubectl delete pod ${word}`,
+      files: `kubectl delete pod ${word}`,
+      grow: "kubectl scale statefulset pgraft --replicas=3",
+    },
+  }[runs];
+}
 
 /** All that the rules read. */
 export interface Facts extends ClusterView {
@@ -151,7 +176,7 @@ export const RULES: readonly Rule[] = [{
         `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
           "If they run and only this node is cut off, they may take writes: open their pages. " +
           "If they are lost for good, pgraft recover goes on without them, and can lose commits",
-        START_AGENT,
+        [...new Set(members.filter(isMemberSilent).map((one) => commandsFor(one).start))].join("; ") || EXPLAIN,
       );
     } else if (service ? !service.writable : members.some(({ kind }) => kind === "data")) {
       yield problem(
@@ -341,7 +366,7 @@ export const RULES: readonly Rule[] = [{
         "silent",
         `pgraft on ${name} does not answer`,
         failure ?? "Check its machine and its network, and start pgraft there",
-        START_AGENT,
+        commandsFor(member).start,
       );
     } else if (member.isKeptStopped && state === "stopped") {
       yield problem(
@@ -573,7 +598,7 @@ export const RULES: readonly Rule[] = [{
         "few_voters",
         "writes may stop if a node is lost",
         "There are fewer than three voters. Add a node or a witness",
-        "pgraft ctl join-token",
+        commandsFor(members[0] ?? { name: "" }).grow,
       );
     } else if (service?.spare_nodes === 0 && members.every((one) => isServing(one) && !one.trouble)) {
       yield warning("no_spare", "writes may stop if a node is lost", service.text, EXPLAIN);
@@ -602,14 +627,14 @@ export const RULES: readonly Rule[] = [{
 }, {
   check: "versions",
   onlyDoctor: true,
-  *member({ id, name, version, postgresql_version: server }, facts): Drafts {
+  *member({ id, name, runs, version, postgresql_version: server }, facts): Drafts {
     const newestAgent = newestOf(facts, "version");
     if (version && version !== newestAgent) {
       yield warning(
         "old_pgraft",
         `pgraft on ${name} is behind`,
         `It runs pgraft ${version}, and another member ${newestAgent}. Install that, then`,
-        RESTART_AGENT,
+        commandsFor({ name, runs }).restart,
       );
     }
     if (!server) return;
@@ -671,14 +696,16 @@ export const RULES: readonly Rule[] = [{
 }, {
   check: "limits",
   onlyDoctor: true,
-  *member({ name, maxOpenFiles, server }): Drafts {
+  *member({ name, runs, maxOpenFiles, server }): Drafts {
     const needed = Math.max(MIN_OPEN_FILES, FILES_PER_CONNECTION * (server?.maxConnections ?? 0));
     if (maxOpenFiles && maxOpenFiles < needed) {
       yield warning(
         "open_files",
         `${name} may run out of files`,
-        `It may open only ${maxOpenFiles} files. Set LimitNOFILE to ${needed} or more`,
-        "systemctl edit pgraft && systemctl restart pgraft",
+        `It may open only ${maxOpenFiles} files. Set ${
+          runs === "systemd" || !runs ? "LimitNOFILE" : "its limit nofile"
+        } to ${needed} or more`,
+        commandsFor({ name, runs }).files,
       );
     }
     if (!server || server.slots.length < BUSY_SHARE * server.maxSlots) return;
@@ -763,14 +790,14 @@ export const RULES: readonly Rule[] = [{
 }, {
   check: "certificates",
   onlyDoctor: true,
-  *member({ name, withoutTls = [] }): Drafts {
+  *member({ name, runs, withoutTls = [] }): Drafts {
     if (withoutTls.length === 0) return;
     const sections = withoutTls.map((one) => `[${one}]`).join(", ");
     yield warning(
       "no_tls",
       `other machines reach ${name} without TLS`,
       `Set tls_cert, tls_key and tls_ca in ${sections} in the order of docs/security.md, then`,
-      RESTART_AGENT,
+      commandsFor({ name, runs }).restart,
     );
   },
 }, {
@@ -817,13 +844,13 @@ export const RULES: readonly Rule[] = [{
 }, {
   check: "settings",
   onlyDoctor: true,
-  *member({ name, settings }): Drafts {
+  *member({ name, runs, settings }): Drafts {
     if (settings?.["api.trust_loopback"] !== "true") return;
     yield warning(
       "trust_loopback",
       `${name} trusts its machine`,
       "Every program there may operate the cluster. Remove trust_loopback from [api], then",
-      RESTART_AGENT,
+      commandsFor({ name, runs }).restart,
     );
   },
   *cluster({ sync }): Drafts {

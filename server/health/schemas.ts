@@ -23,6 +23,7 @@ import {
   MISSING,
   OF_MEMBER,
   responseSchema,
+  RUNS_AS,
   STATUS_RESPONSE,
   UINT,
 } from "../platform/http/schemas.ts";
@@ -109,7 +110,7 @@ const DOCTOR_RESPONSE = responseSchema("The checks and their findings", {
 /** The doctor's checks. */
 export type DoctorJson = JsonOf<typeof DOCTOR_RESPONSE>;
 
-export const AUDIT_RESPONSE = responseSchema("The changing calls that the members have answered since their start", {
+export const AUDIT_RESPONSE = responseSchema("The changing calls that the members have answered lately", {
   calls: described(
     v.array(v.object({
       ...OF_MEMBER,
@@ -146,6 +147,7 @@ export type ChartSampleJson = JsonOf<typeof SAMPLE>;
 const MEMBER = v.object({
   id: UINT,
   version: described(v.string(), "Of pgraft"),
+  runs: described(RUNS_AS, "What starts it"),
   answers: described(v.boolean(), "Whether this node hears its pgraft"),
   sessions: v.nullable(UINT),
   connection_limit: v.nullable(UINT),
@@ -173,6 +175,7 @@ const OVERVIEW_RESPONSE = responseSchema("All that the page's first screen shows
   }),
   cluster: v.object(CLUSTER_RESPONSE.entries),
   members: v.array(MEMBER),
+  dsn: described(v.nullable(v.string()), "The connection string for applications; null without routers"),
   origins: described(v.array(v.string()), "The members' APIs, as a browser can call them"),
   change: described(v.nullable(HISTORY_RECORD_SCHEMA), "The newest change of primary, also while it is under way"),
   sample: described(v.nullable(SAMPLE), "The newest sample of the charts"),
@@ -221,6 +224,21 @@ const WEBHOOK_BODY = v.strictObject({
   )),
 });
 const WEBHOOK_CHANGE = { access: "administer", response: WEBHOOK_RESPONSE, isIdempotent: true, isLong: true } as const;
+
+const STATISTICS_RESPONSE = responseSchema("Figures of the primary, up to 15 seconds old", {
+  database_bytes: described(MEASURED, "All databases; null if adding them up takes too long"),
+  statements: described(
+    v.nullable(v.array(v.object({
+      statement: v.nullable(v.string()),
+      database: v.nullable(v.string()),
+      calls: UINT,
+      mean_ms: v.number(),
+      total_ms: v.number(),
+    }))),
+    "The slowest on average; null without pg_stat_statements",
+  ),
+});
+export type StatisticsJson = JsonOf<typeof STATISTICS_RESPONSE>;
 
 const REPORT_LINES = 1000;
 const DEFAULT_LINES = 50;
@@ -363,6 +381,12 @@ export const HEALTH_API = {
       shared: booleanParameter("Accept the answer that another caller got a moment ago; only without node and pid"),
     },
     response: SESSIONS_RESPONSE,
+    isLong: true,
+  },
+  "GET /v1/statistics": {
+    access: "read",
+    summary: "The primary's size and slowest statements; only administrators see their texts",
+    response: STATISTICS_RESPONSE,
     isLong: true,
   },
   "GET /v1/audit": {

@@ -9,6 +9,7 @@ import { BACKUP_CREDENTIALS_FILE, BACKUP_SETUP_FILE } from "../platform/config/b
 import { AUTO_TLS_DIRECTORY } from "../platform/config/load.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { STATUS_RESPONSE } from "../platform/http/schemas.ts";
+import { AUDIT_FILE } from "../platform/observe/audit.ts";
 import { BACKLOG_DIRECTORY, lockDataDirectory, signalNode } from "../platform/os/data_directory.ts";
 import { REMOVAL_FILE, WEBHOOK_FILE } from "./membership.ts";
 import { RESTORED_FILE, RESTORED_KEYS_FILE } from "./restored.ts";
@@ -92,6 +93,7 @@ const MEMBER_FILES = [
   "founding.json",
   AUTO_TLS_DIRECTORY,
   JOIN_SECRET_FILE,
+  AUDIT_FILE,
   REMOVAL_FILE,
   BACKLOG_DIRECTORY,
   BACKUP_KEYS_FILE,

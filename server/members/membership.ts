@@ -12,7 +12,9 @@ import {
 import type { NodeId } from "../../raft/mod.ts";
 import { HandshakeRefusedError, WIRE_VERSION } from "../../raft/transport/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
+import type { Environment } from "../platform/config/sources.ts";
 import { NO_CALL_DEADLINE } from "../platform/http/problem.ts";
+import type { RunsAs } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE, type MemberInfo } from "../platform/state/parts.ts";
@@ -168,6 +170,7 @@ export class OwnMembership {
           kind,
           version,
           protocol: WIRE_VERSION,
+          runs: runsAs(Deno.env.toObject()),
           ...kind === "data" && { router },
         };
         if (!isDeepStrictEqual(node.state(MEMBER_TABLE).get(id), info)) await node.internal.propose(MEMBER_TABLE, info);
@@ -376,4 +379,11 @@ function describeWait(
   const who = disagreeing.join(", ");
   return `Waiting for node ${who} to agree on the founding: it has not heard ` +
     "from all yet, or cluster.members or cluster.adopt differs there";
+}
+
+/** The image sets PG_MAJOR. A container of another kind does not tell how its node is started. */
+function runsAs(env: Environment): RunsAs {
+  if (env["NOTIFY_SOCKET"]) return "systemd";
+  if (!env["PG_MAJOR"]) return "hand";
+  return env["KUBERNETES_SERVICE_HOST"] ? "kubernetes" : "container";
 }

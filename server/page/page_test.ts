@@ -1,9 +1,10 @@
 import { assert, assertEquals } from "@std/assert";
 import { readdirSync } from "node:fs";
+import { present } from "../../base/mod.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
-import { SESSIONS_RESPONSE } from "../health/schemas.ts";
+import { AUDIT_RESPONSE, SESSIONS_RESPONSE } from "../health/schemas.ts";
 import { browserOrigins, isMemberOrigin } from "../platform/http/access.ts";
-import { sessionTree } from "./browser/views.js";
+import { deedText, sessionTree } from "./browser/views.js";
 import { PAGE_FILES } from "./files.ts";
 import { pageDocument } from "./routes.ts";
 
@@ -72,3 +73,20 @@ for (const [name, blockers, tree] of TREES) {
     );
   });
 }
+
+Deno.test("deedText() says in a sentence who did what", () => {
+  const [entry] = sampleOf(AUDIT_RESPONSE, { calls: [{ caller: "token ann-0123abcd", outcome: "done" }] }).calls;
+  const text = (fields: object): string => deedText({ ...present(entry, "a call"), ...fields });
+  assertEquals(
+    text({ call: "POST /v1/switchover", request: "target=2 role=null" }),
+    "ann asked to switch over (to node 2).",
+  );
+  assertEquals(
+    text({ call: "POST /v1/nodes/3/restart", outcome: "no_quorum" }),
+    "ann asked to restart node 3. The answer was: no quorum.",
+  );
+  assertEquals(
+    text({ call: "POST /v1/config", request: "parameters=(work_mem) comment expected_version=3" }),
+    "ann asked to change the configuration (parameters work_mem).",
+  );
+});

@@ -1,15 +1,66 @@
+import type { Members } from "../members/members.ts";
 import { requiredStringParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
-import { defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
+import { bindRoutes, defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
+import { isTokenName, makeToken, TOKENS } from "../platform/http/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
+import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";
+import { PAGE_API } from "./schemas.ts";
 
 /** A cached script of an older version would not fit the node's answers. */
 const HEADERS = { "cache-control": "no-store", "x-content-type-options": "nosniff" };
 
+const HOUR_MS = 3_600_000;
+/** How long a browser stays signed in. */
+const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, administer: 12 * HOUR_MS };
+
 /** The page's routes. It shares `GET /` with the role checks, which are returned too. */
-export function pageRoutes(node: LocalNode, roleChecks: readonly Route[]): Route[] {
-  return [...roleChecks.map((route) => withPageAtRoot(node, route)), pageFileRoute()];
+export function pageRoutes(members: Members, roleChecks: readonly Route[]): Route[] {
+  return [...roleChecks.map((route) => withPageAtRoot(members.node, route)), pageFileRoute(), ...signInRoutes(members)];
+}
+
+function signInRoutes(members: Members): Route[] {
+  const { node } = members;
+  return bindRoutes(PAGE_API, {
+    "POST /v1/page/links": ({ body }) => {
+      node.requireMember();
+      if (!isTokenName(body.name)) {
+        throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
+      }
+      return createPageLink(node.config, members.secret(), { ...body, expiresAtMs: Date.now() + LINK_LIFE_MS });
+    },
+    "POST /v1/page/session": async (_input, { request, from }) => {
+      node.requireMember();
+      const text = request.headers.get("authorization")?.replace("Bearer ", "") ?? "";
+      const link = verifyPageLink(members.secret(), text, Date.now());
+      if (!link) throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
+      const { name, right } = link;
+      const used = new Problem("unauthorized", "This link has been used already");
+      // Whoever finds a used link must not be able to fill the Raft log.
+      if (await node.read(() => node.state(TOKENS).values().some((one) => one.name === name))) throw used;
+      const { secret, token } = makeToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
+      const result = await node.proposer.propose(TOKENS, { type: "create", token });
+      if (result.kind === "refused") throw result.why.includes(name) ? used : new Problem("conflict", result.why);
+      const call = "POST /v1/page/session";
+      node.audit.record({
+        kind: "control",
+        caller: `token ${name}`,
+        from,
+        call,
+        request: { right },
+        outcome: "done",
+        tookMs: 0,
+      });
+      return { token: secret };
+    },
+    "DELETE /v1/page/session": async (_input, { identity }) => {
+      const own = node.state(TOKENS).values().find(({ name }) => identity.caller === `token ${name}`);
+      if (!own?.isSession) return { revoked: false };
+      await node.proposer.propose(TOKENS, { type: "revoke", name: own.name });
+      return { revoked: true };
+    },
+  });
 }
 
 /** The route of the page's scripts, styles and icon. They hold nothing of the cluster. */

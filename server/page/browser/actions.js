@@ -290,14 +290,49 @@ export function addNodeAction({ members }) {
         "You get a command for the new machine. It works once, for an hour, and its bearer gets a copy of all data.",
         "The new node clones the database, which reads all of it on a member. Writes go on.",
         `Of then ${countText(voters, "voter")}, ${spare} may fail.`,
+        ...state.overview?.members.filter(({ answers }) => !answers).map(({ id }) =>
+          `${nodeName(id)} does not answer. If it is lost for good, replace it instead.`
+        ) ?? [],
       ],
-      async run() {
-        const { token } = await call("POST /v1/join-tokens");
-        return {
-          text: "Install pgraft on the new machine, and run this there:",
-          command: `sudo pgraft init --join ${token}`,
-        };
-      },
+      run: () => joinLine(""),
+    }),
+  };
+}
+
+/** @param {string} flags */
+async function joinLine(flags) {
+  const { token } = await call("POST /v1/join-tokens");
+  return {
+    text: "Install pgraft on the new machine, and run this there:",
+    command: `sudo pgraft init --join ${token}${flags}`,
+  };
+}
+
+/**
+ * A container that starts with an empty volume takes its own place again, without a token.
+ *
+ * @param {MemberJson} member
+ * @returns {PageAction}
+ */
+export function replaceAction({ id, name }) {
+  const word = pastedWord(name);
+  const runs = byId(state.overview?.members, id)?.runs;
+  const line = runs === "container"
+    ? `docker compose rm -sf ${word} && docker volume rm PROJECT_${word} && docker compose up -d ${word}`
+    : runs === "kubernetes" && `kubectl delete pvc/data-${word} pod/${word}`;
+  return {
+    title: `Replace ${name}`,
+    verb: "Make a join token",
+    right: "administer",
+    command: () => line || "pgraft ctl join-token",
+    plan: () => ({
+      effects: [
+        `Do this only if ${name} is lost for good. If it can start again, it catches up by itself.`,
+        line
+          ? `The command below deletes the volume of ${name}, which then copies the database anew. Writes go on.`
+          : `You get a command for the new machine. It works once, for an hour. That machine takes the name and the place of ${name}, and copies the database. Writes go on.`,
+      ],
+      run: line ? null : () => joinLine(` --replace ${word}`),
     }),
   };
 }

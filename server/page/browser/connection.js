@@ -2,10 +2,14 @@
 import { errorText } from "./format.js";
 import { state, update } from "./state.js";
 
+/** Where the page came from, with the path that a proxy may put before it. */
+export const HOME = globalThis.location && new URL(".", location.href).href.slice(0, -1);
 /** A node sends a line every two seconds. After this silence it counts as gone. */
 export const SILENCE_MS = 3500;
 const ASK_TIMEOUT_MS = 1500;
 const RETRY_MS = 1000;
+/** Behind a load balancer, a request may reach a node that has yet to learn of a new token. */
+const MAX_REFUSALS = 3;
 /** A node also lacks a majority during an election. That is no reason to switch to another node. */
 const ELECTION_MS = 1500;
 /** A browser allows only six connections per host, so a background tab polls instead of holding one. */
@@ -23,8 +27,7 @@ export function allowedOrigins() {
 
 /** Whether other members accept calls from this page. They know only each other's advertised addresses. */
 export function isAtMemberAddress() {
-  const own = location.origin;
-  return allowedOrigins().some((one) => one === own || one === own.replace("//localhost:", "//127.0.0.1:"));
+  return allowedOrigins().some((one) => one === HOME || one === HOME.replace("//localhost:", "//127.0.0.1:"));
 }
 
 /**
@@ -33,13 +36,13 @@ export function isAtMemberAddress() {
  * @param {Connection} connection
  */
 function candidatesOf({ last }) {
-  if (!isAtMemberAddress()) return [location.origin];
+  if (!isAtMemberAddress()) return [HOME];
   const members = allowedOrigins().filter((one) => last?.origins.includes(one) ?? true);
-  return members.length > 0 ? members : [location.origin];
+  return members.length > 0 ? members : [HOME];
 }
 
 /**
- * @param {Connection} connection
+ * @param {Pick<Connection, "token" | "last">} connection
  * @param {string} url
  * @param {RequestInit} init
  * @returns {Promise<Response>} Rejects with the node's problem, and the status as its cause.
@@ -59,8 +62,17 @@ async function send({ token, last }, url, init) {
   throw new Error(detail ?? `The node answered with ${response.status}`, { cause: response.status });
 }
 
+/**
+ * @param {string} link
+ * @returns {Promise<string>} The token that the cluster gives for it, once.
+ */
+export async function redeemLink(link) {
+  const init = { method: "POST", signal: AbortSignal.timeout(CHANGE_TIMEOUT_MS) };
+  return (await (await send({ token: link, last: null }, `${HOME}/v1/page/session`, init)).json()).token;
+}
+
 /** @param {unknown} error */
-function statusOf(error) {
+export function statusOf(error) {
   return error instanceof Error && typeof error.cause === "number" ? error.cause : null;
 }
 
@@ -229,6 +241,7 @@ function rest({ ending: { signal } }, ms) {
 async function moveOn(connection, failure) {
   let origins = candidatesOf(connection).filter((one) => one !== connection.origin);
   let failures = [failure];
+  let refusals = 0;
   // A mistyped token is not tried on all members.
   if (connection.last === null && statusOf(failure) === 401) origins = [];
   while (!connection.ending.signal.aborted) {
@@ -241,8 +254,9 @@ async function moveOn(connection, failure) {
     }
     if (connection.ending.signal.aborted) return;
     const answers = failures.filter((one) => statusOf(one) !== null);
-    if (answers.length > 0 && answers.every((one) => statusOf(one) === 401)) return "refused";
-    update({ silence: answers.length > 0 ? errorText(answers[0]) : "No node answers" });
+    const isRefused = answers.length > 0 && answers.every((one) => statusOf(one) === 401);
+    if (isRefused && (!connection.isSession || ++refusals === MAX_REFUSALS)) return "refused";
+    if (!isRefused) update({ silence: answers.length > 0 ? errorText(answers[0]) : "No node answers" });
     await rest(connection, RETRY_MS);
     origins = candidatesOf(connection);
     failures = [];

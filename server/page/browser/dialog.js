@@ -46,7 +46,7 @@ export function actionButton(label, action) {
   return h("button", {
     type: "button",
     disabled: !may,
-    title: may ? action.title : `This needs a token with the right to ${action.right}`,
+    title: may ? action.title : `This needs the right to ${action.right}: run pgraft ctl page`,
     onclick: () => dryRun(action, values),
   }, label);
 }

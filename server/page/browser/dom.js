@@ -1,5 +1,5 @@
 /** @import { ConfigChangeJson, Markup, OverviewJson, Tag, ResponseFrom, RouteName } from "./types.ts" */
-import { asSentence } from "./format.js";
+import { asSentence, sizeText } from "./format.js";
 import { state } from "./state.js";
 
 const SVG = "http://www.w3.org/2000/svg";
@@ -102,6 +102,7 @@ export function drawInto(parent, markup) {
   }
 }
 
+const LOW_DISK_SHARE = 0.15;
 const RIGHTS = ["read", "operate", "administer"];
 
 /** @param {OverviewJson["right"]} right */
@@ -153,6 +154,18 @@ export function factList(facts) {
     facts.filter(([, value]) => value !== null && value !== "").map(([name, value]) =>
       h("div", { key: name }, tag("dt", name), tag("dd", value))
     ),
+  );
+}
+
+/**
+ * @param {string} label
+ * @param {{ free_bytes: number, size_bytes: number }} disk
+ */
+export function diskBar(label, { free_bytes: free, size_bytes: size }) {
+  return tag(
+    `div.disk.${free < LOW_DISK_SHARE * size ? "warning" : "ok"}`,
+    tag("div.row.spread", label, tag("small", `${sizeText(free)} of ${sizeText(size)} free`)),
+    h("span.bar", { style: { "--share": `${1 - free / size}` } }),
   );
 }
 

@@ -38,6 +38,11 @@ export function timeText(atMs) {
   return `${day === DAY.format(nodeNowMs()) ? "" : `${day}, `}${TIME.format(atMs)}`;
 }
 
+/** @param {number} atMs */
+export function clockText(atMs) {
+  return TIME.format(atMs).slice(0, 5);
+}
+
 /**
  * @param {number} count
  * @param {string} [noun] In the singular.

@@ -1,5 +1,5 @@
 /** @import { Connection, OverviewJson, PageView } from "./types.ts" */
-import { allowedOrigins, call, followCluster, isAtMemberAddress, perform, SILENCE_MS } from "./connection.js";
+import { allowedOrigins, call, followCluster, HOME, perform, redeemLink, SILENCE_MS, statusOf } from "./connection.js";
 import { actionDialog } from "./dialog.js";
 import { commandBox, drawInto, h, quiet, tag } from "./dom.js";
 import { ageText, asSentence, errorText, nodeName, timeText } from "./format.js";
@@ -56,7 +56,7 @@ function headlineOf(overview) {
 
 /** @param {string} name */
 function brand(name) {
-  return tag("div.brand", h("img", { src: "/page/icon.svg", alt: "" }), name);
+  return tag("div.brand", h("img", { src: "page/icon.svg", alt: "" }), name);
 }
 
 function signInForm() {
@@ -76,22 +76,21 @@ function signInForm() {
       { onsubmit },
       brand("pgraft"),
       tag("h1", "Sign in"),
+      h("p.flag", { role: "alert" }, trouble),
+      tag("p", "Run this on any node, and open the link that it prints:"),
+      commandBox("pgraft ctl page"),
       tag(
         "label",
-        "Token",
+        "Or paste a token",
         h("input", {
           name: "token",
           type: "password",
           autocomplete: "current-password",
           pattern: "\\s*[!-~]+\\s*",
           required: true,
-          autofocus: true,
         }),
       ),
-      h("p.flag", { role: "alert" }, trouble),
       tag("button.primary", "Sign in"),
-      quiet("This makes one on any node. The right operate allows actions, and administer allows all."),
-      commandBox("pgraft ctl token create NAME --right read"),
     ),
   );
 }
@@ -108,8 +107,11 @@ function topBar(overview) {
     h("nav.row", { "aria-label": "Views" }, tabs),
     tag(
       "div.row.quiet.source",
-      tag("span", `via ${nodeName(overview.node)}, may ${overview.right}`),
-      h("button.plain", { type: "button", onclick: () => signIn(null) }, "Sign out"),
+      tag(
+        "span",
+        `via ${nodeName(overview.node)}, ${overview.right === "read" ? "read-only" : `may ${overview.right}`}`,
+      ),
+      h("button.plain", { type: "button", onclick: signOut }, "Sign out"),
     ),
   );
 }
@@ -128,10 +130,7 @@ function wholePage(overview) {
       tag(`section.summary.${level}`, tag("h1", text), tag("p", detail)),
       h("p.unseen", { role: "status" }, announced),
       h("div.stack.view", { key: route.slice(0, 2).join("/"), tabindex: -1 }, shownView().render(overview)),
-      !isAtMemberAddress() && overview.cluster.members.length > 1 &&
-        quiet(
-          "The other members do not know this address, so the page can't go on with them. Open it at a member's advertised address for that.",
-        ),
+      overview.right === "read" && quiet("You can only look. pgraft ctl page prints a link that allows actions."),
     ),
     dialog && actionDialog(dialog),
   ];
@@ -196,7 +195,7 @@ function drawPage() {
  * @param {OverviewJson} overview
  */
 function reloadForNewMembers({ origins }) {
-  const isOwnNode = state.connection?.origin === location.origin;
+  const isOwnNode = state.connection?.origin === HOME;
   if (!isOwnNode || state.dialog || origins.every((one) => allowedOrigins().includes(one))) return;
   if (sessionStorage.getItem("reloaded for") === `${origins}`) return;
   sessionStorage.setItem("reloaded for", `${origins}`);
@@ -212,31 +211,67 @@ async function takeOverview(overview) {
 }
 
 /**
- * The token stays in this tab, and is gone with it.
+ * A pasted token may never expire, so it stays in this tab. All tabs share one that came from a link. Neither is a
+ * cookie, so another site can't make the browser send it.
  *
  * @param {string | null} token Null signs out.
  * @param {string | null} [refusal]
  */
 async function signIn(token, refusal = null) {
   state.connection?.ending.abort();
+  const isSession = token === localStorage.getItem(HOME);
   /** @type {Connection | null} */
   const connection = token === null
     ? null
-    : { token, origin: location.origin, last: null, ending: new AbortController(), onOverview: takeOverview };
+    : { token, isSession, origin: HOME, last: null, ending: new AbortController(), onOverview: takeOverview };
   update({ connection, refusal, overview: null, silence: null, answers: {}, samples: [], dialog: null });
-  if (!connection) return sessionStorage.removeItem("token");
-  sessionStorage.setItem("token", connection.token);
-  if (await followCluster(connection) === "refused") {
-    await signIn(null, "The token was refused. It may be mistyped, expired or revoked.");
+  if (connection && !isSession) sessionStorage.setItem("token", connection.token);
+  else sessionStorage.removeItem("token");
+  if (connection && await followCluster(connection) === "refused") {
+    const why = isSession
+      ? "Your sign-in has expired, or was revoked."
+      : "The token was refused. It may be mistyped, expired or revoked.";
+    // Why a new link has failed matters more than an old token.
+    await signIn(null, (connection.last ? null : refusal) ?? why);
   }
 }
 
-/** A link may bring the token after `#`, which no server sees. It is taken out of the address at once. */
+async function signOut() {
+  const isSession = state.connection?.isSession;
+  const failure = isSession && await call("DELETE /v1/page/session").then(() => null, errorText);
+  if (isSession) localStorage.removeItem(HOME);
+  await signIn(
+    null,
+    failure ? `This browser is signed out, but its token is not revoked. ${asSentence(failure)}` : null,
+  );
+}
+
+/**
+ * @param {string} link
+ * @returns {Promise<string | null>} Why it did not sign in.
+ */
+async function followLink(link) {
+  update({ refusal: "Signing in…" });
+  try {
+    localStorage.setItem(HOME, await redeemLink(link));
+    sessionStorage.removeItem("token");
+    return null;
+  } catch (error) {
+    const text = asSentence(errorText(error));
+    return statusOf(error) === 401
+      ? text
+      : `${text} Signing in needs a majority of the nodes: see pgraft ctl status, and open the link again.`;
+  }
+}
+
+/** A secret may come after `#`, which no server sees. It is taken out of the address at once. */
 async function followAddress() {
   const given = new URLSearchParams(location.hash.slice(1));
   if (given.has("demo")) sessionStorage.setItem("demo", "");
-  if (given.has("token")) history.replaceState(null, "", "/");
-  const token = given.get("token") ?? sessionStorage.getItem("token");
+  const link = given.get("link");
+  if (link || given.has("token")) history.replaceState(null, "", location.pathname);
+  const refusal = link && await followLink(link);
+  const token = given.get("token") ?? sessionStorage.getItem("token") ?? localStorage.getItem(HOME);
   const route = location.hash.split("/").slice(1);
   update({
     route,
@@ -244,7 +279,7 @@ async function followAddress() {
     replay: { step: 0, isPlaying: route[0] === "change" && !matchMedia("(prefers-reduced-motion)").matches },
     isDemo: sessionStorage.getItem("demo") !== null,
   });
-  await (token === (state.connection?.token ?? null) ? readView() : signIn(token));
+  await (token === state.connection?.token ? readView() : signIn(token, refusal));
 }
 
 function advanceReplay() {
@@ -262,6 +297,7 @@ setInterval(async () => {
   advanceReplay();
   await readView();
 }, TICK_MS);
+addEventListener("storage", ({ key }) => key === HOME && followAddress());
 addEventListener("resize", () => update());
 addEventListener("hashchange", async () => {
   const following = followAddress();

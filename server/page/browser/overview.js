@@ -4,13 +4,25 @@ import {
   maintenanceAction,
   pauseAction,
   reloadAction,
+  replaceAction,
   restartAction,
   switchoverAction,
 } from "./actions.js";
 import { call, requestTo } from "./connection.js";
 import { actionButton } from "./dialog.js";
-import { commandBox, factList, h, panel, quiet, tag } from "./dom.js";
-import { ageText, asSentence, byId, capitalized, countText, nodeName, sizeText, spanText, timeText } from "./format.js";
+import { commandBox, diskBar, factList, h, panel, quiet, tag } from "./dom.js";
+import {
+  ageText,
+  asSentence,
+  byId,
+  capitalized,
+  clockText,
+  countText,
+  nodeName,
+  sizeText,
+  spanText,
+  timeText,
+} from "./format.js";
 import { changeStrip, clusterPicture, liveScene } from "./picture.js";
 import { nodeNowMs, state, update } from "./state.js";
 
@@ -104,6 +116,10 @@ function chartOf(overview, samples, spanMs, [field, title, format, least]) {
       changeMs > endMs - spanMs && h("path.mark", { d: `M${Math.min(WIDTH, xOf(changeMs))},0V${HEIGHT}` }),
       pointedAtMs !== null && h("path.pointer", { d: `M${xOf(pointedAtMs)},0V${HEIGHT}` }),
     ),
+    tag(
+      "small.row.spread.axis",
+      [1, 0.5, 0].map((share) => tag("span", endMs > 0 && clockText(endMs - share * spanMs))),
+    ),
     tag("small", `peak ${format(peak)}`),
   );
 }
@@ -159,6 +175,11 @@ function demoPanel({ cluster }) {
   );
 }
 
+/** @param {OverviewJson} overview */
+function isInContainers({ members }) {
+  return members.every(({ runs }) => runs === "container" || runs === "kubernetes");
+}
+
 const URGENCIES = { problem: "Act now. Seen", warning: "Look soon. Seen", notice: "Seen" };
 
 /**
@@ -169,7 +190,8 @@ const URGENCIES = { problem: "Act now. Seen", warning: "Look soon. Seen", notice
  */
 function placeOf(overview, { command, member_id: id }) {
   const member = byId(overview.cluster.members, id);
-  if (command.startsWith("pgraft ctl")) return "on any node";
+  if (/^(docker|kubectl)/.test(command)) return "where you manage the containers";
+  if (command.startsWith("pgraft ctl")) return isInContainers(overview) ? "in any node's container" : "on any node";
   return member ? `on ${member.name} (${member.api.replace(/:\d+$/, "")})` : "on each missing node";
 }
 
@@ -187,6 +209,10 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
   const link = (href, text) => h("a.button", { href }, text);
   if (check === "backups") return link("#/backups", "Show the backups");
   switch (code) {
+    case "silent":
+      return member
+        ? [actionButton(`Replace ${member.name}…`, replaceAction(member)), link(`#/node/${id}`, `Show ${member.name}`)]
+        : null;
     case "paused":
       return actionButton("Resume…", pauseAction(false));
     case "restart":
@@ -230,17 +256,18 @@ function attentionPanel(overview) {
   const { cluster } = overview;
   const { findings } = cluster;
   const { sync, primary, members } = cluster;
-  const standbys = sync?.standbys.map(nodeName).join(", ");
+  const standbys = sync?.standbys.map(nodeName).join(sync.required === 1 ? " or " : ", ");
   const isCalm = findings.every(({ severity }) => severity === "notice");
   return panel(
     isCalm ? "Nothing needs you" : "What needs you",
     null,
-    tag("ul.stack", findings.map((finding) => findingCard(overview, finding))),
+    tag("ul.findings", findings.map((finding) => findingCard(overview, finding))),
     isCalm && factList([
       ["Primary", primary && nodeName(primary.id)],
-      ["Commits wait for", sync && (sync.required ? `${sync.required} of ${standbys}` : "no standby")],
-      ["Synchronous mode", sync?.mode ?? null],
-      ["Epoch, timeline", primary && `${primary.epoch}, ${primary.timeline}`],
+      [
+        "Commits wait for",
+        sync && (sync.required > 1 ? `${sync.required} of ${standbys}` : sync.required ? `${standbys}` : "no standby"),
+      ],
       ["PostgreSQL", [...new Set(members.flatMap((one) => one.postgresql_version ?? []))].join(", ")],
       ["Members", countText(members.length)],
     ]),
@@ -258,7 +285,7 @@ function clusterPanel(overview) {
       actionButton("Restart…", restartAction(cluster)),
       actionButton("Reload…", reloadAction(cluster)),
       actionButton(cluster.paused ? "Resume…" : "Pause…", pauseAction(!cluster.paused)),
-      actionButton("Add a node…", addNodeAction(cluster)),
+      !isInContainers(overview) && actionButton("Add a node…", addNodeAction(cluster)),
     ],
     clusterPicture(liveScene(overview), state.pictureRem),
     tag("small.legend", tag("span.writes", "writes, WAL"), tag("span.reads", "reads")),
@@ -266,16 +293,62 @@ function clusterPanel(overview) {
   );
 }
 
+/** @type {[string, string][]} */
+const TERMS = [
+  ["Primary", "The one PostgreSQL that takes writes. The standbys copy it, and one takes over if it fails."],
+  ["Router", "The port on each node that leads clients to the primary, wherever that is."],
+  ["WAL, lag", "PostgreSQL's log of changes, and how much of it a standby has yet to apply."],
+  ["Raft leader", "The node that coordinates the cluster's decisions. It need not be the primary."],
+  ["Witness", "A node that votes, and has no database."],
+  ["Epoch, timeline", "How pgraft and PostgreSQL count the changes of primary."],
+];
+
+/** @param {OverviewJson} overview */
+function databasePanels({ dsn, members }) {
+  const bytes = state.answers["GET /v1/statistics"]?.value?.database_bytes;
+  const disks = members.flatMap(({ id, disks }) =>
+    disks.toSorted((a, b) => a.free_bytes - b.free_bytes).slice(0, 1).map((disk) => diskBar(nodeName(id), disk))
+  );
+  return tag(
+    "div.columns",
+    panel(
+      "Connect",
+      null,
+      dsn
+        ? [
+          commandBox(dsn),
+          quiet("It names every router, so it works while a node is down. pgraft ctl dsn prints other formats."),
+        ]
+        : quiet("No node has a router."),
+      tag("details", tag("summary", "What the words on this page mean"), factList(TERMS)),
+    ),
+    panel("Disks", bytes ? tag("span.quiet", `The databases take ${sizeText(bytes)}`) : null, disks),
+  );
+}
+
+/** With more findings than this, they take the whole width. */
+const MAX_FINDINGS_BESIDE = 2;
+
 /** @type {PageView} The first screen. */
 export const OVERVIEW_VIEW = {
-  reads: () => state.isDemo ? [requestTo("GET /v1/kv/:key*", { key: "demo/status", stale: true })] : [],
+  reads: ({ cluster }) => [
+    ...state.isDemo ? [requestTo("GET /v1/kv/:key*", { key: "demo/status", stale: true })] : [],
+    ...cluster.primary && cluster.service?.writable ? [requestTo("GET /v1/statistics")] : [],
+  ],
   render: (overview) => [
     state.isDemo && demoPanel(overview),
     tag(
-      `div.columns.${overview.cluster.findings.length > 0 ? "troubled" : "calm"}`,
+      `div.columns.${
+        overview.cluster.findings.length > MAX_FINDINGS_BESIDE
+          ? "crowded"
+          : overview.cluster.findings.length > 0
+          ? "troubled"
+          : "calm"
+      }`,
       clusterPanel(overview),
       attentionPanel(overview),
     ),
     chartsPanel(overview),
+    databasePanels(overview),
   ],
 };

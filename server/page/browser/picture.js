@@ -20,10 +20,14 @@ export function stateText({ members }, { id, state, copy }) {
  * @param {ClusterJson} cluster
  * @param {MemberJson} member
  */
-export function roleText({ primary }, { id, kind, role }) {
+export function roleText({ primary, has_quorum: hasMajority }, { id, kind, role }) {
   if (kind === "witness") return "Witness";
   if (id === primary?.id) return "Primary";
-  return role === "primary" && primary === null ? "Taking over" : role === "standby" ? "Standby" : "Member";
+  return role === "primary" && primary === null && hasMajority
+    ? "Taking over"
+    : role === "standby"
+    ? "Standby"
+    : "Member";
 }
 
 /**
@@ -70,10 +74,11 @@ export function liveScene(overview) {
     return {
       id,
       name,
+      address: member.host ? `${member.host}:${member.port}` : member.api,
       role: roleText(cluster, member),
       state: member.maintenance ? "maintenance" : stateText(overview, member),
       note: [
-        isUp && (own.length > 0 ? `▲ ${own[0]?.code}` : sessions !== null && countText(sessions, "session")),
+        isUp && (own.length > 0 ? "▲ needs you" : sessions !== null && countText(sessions, "session")),
         member.raft !== "follower" && `Raft ${member.raft}`,
       ].filter(Boolean).join(" · "),
       tone: state === "stopped" || state === "failed"
@@ -182,7 +187,7 @@ function gridFor(count, width, buses) {
   if (width / count >= MIN_ROW_PITCH) {
     const pitch = width / count;
     const cardLength = Math.min(14, pitch - 1);
-    const cardEnd = cardLength < WIDE_CARD ? 13.4 : 12;
+    const cardEnd = cardLength < WIDE_CARD ? 14.6 : 12.6;
     const across = { routerEnd: 2.6, cardStart: 5.6, cardEnd, bus: cardEnd + 3, labelWidth: LABEL_WIDTH };
     return { point: (a, b) => [a, b], pitch, cardLength, routerLength: 6.5, ...across };
   }
@@ -195,7 +200,7 @@ function gridFor(count, width, buses) {
     bus,
     labelWidth: Math.min(LABEL_WIDTH, side - 1.1),
   };
-  return { point: (a, b) => [b, a], pitch: 7.4, cardLength: 6.6, routerLength: 2.6, ...across };
+  return { point: (a, b) => [b, a], pitch: 9, cardLength: 8.2, routerLength: 2.6, ...across };
 }
 
 /**
@@ -258,7 +263,7 @@ function flowPath(grid, from, to) {
  * @param {number} at
  */
 function nodeParts(grid, scene, node, at) {
-  const { id, name, role, state, note, tone, router, stream } = node;
+  const { id, name, address = "", role, state, note, tone, router, stream } = node;
   const { cardLength, cardStart, cardEnd, routerLength, routerEnd, bus } = grid;
   const upstream = byId(scene, stream?.from)?.name;
   const [left, top] = grid.point(at, (cardEnd + bus) / 2 + 0.1);
@@ -273,6 +278,7 @@ function nodeParts(grid, scene, node, at) {
       },
       h("strong", { title: name }, name),
       tag("span.role", role, tag("span", ` · ${state}`)),
+      h("small.address", { title: address }, address),
       tag("small", note),
     ),
     router &&
@@ -339,6 +345,13 @@ export function clusterPicture(scene, width) {
 }
 
 const PHASES = /** @type {const} */ (["detect", "seal", "promote", "barrier", "open"]);
+const PHASE_WORDS = {
+  detect: "the need is seen",
+  seal: "WAL is compared",
+  promote: "one takes over",
+  barrier: "a test commit",
+  open: "clients connect",
+};
 /** The steps of a replay: the time before, and the phases. */
 export const REPLAY_STEPS = PHASES.length + 1;
 
@@ -381,21 +394,28 @@ function reasonsOf(record) {
 }
 
 /**
- * The phases of a change of primary side by side. It fills while the change happens.
+ * The phases of a change of primary on one time axis. It fills while the change happens.
  *
  * @param {HistoryRecordJson} record
  */
 export function changeStrip(record) {
   const active = PHASES.findIndex((phase) => record.phases_ms[phase] === null);
   const isOver = record.opened_at_ms !== null;
+  /** @param {number} count */
+  const endOf = (count) =>
+    PHASES.slice(0, count).reduce((sum, one) => sum + Math.max(0, record.phases_ms[one] ?? 0), 0);
+  const totalMs = Math.max(1, endOf(PHASES.length));
   const steps = PHASES.map((phase, at) => {
     const ms = record.phases_ms[phase];
     const isActive = !isOver && at === active;
     return h(
       `li.${ms !== null ? "ok" : isActive ? "warning" : "ahead"}`,
       { "aria-current": isActive && "step" },
-      capitalized(phase),
-      tag("small", ms !== null ? spanText(ms) : isActive ? "now" : "–"),
+      tag("span", capitalized(phase), tag("span.quiet", `: ${PHASE_WORDS[phase]}`)),
+      h("span.span", {
+        style: { "--from": `${endOf(at) / totalMs}`, "--share": `${(endOf(at + 1) - endOf(at)) / totalMs}` },
+      }),
+      tag("small.number", ms !== null ? spanText(ms) : isActive ? "now" : "–"),
     );
   });
   return tag(
@@ -439,7 +459,7 @@ function replayOf(record) {
     panel(
       `Replay: ${changeTitle(record)}`,
       h("button", { type: "button", onclick: toggle }, isPlaying ? "Pause" : "Play"),
-      quiet(`At ${timeText(record.lost_at_ms)}, for epoch ${record.epoch}.${gap}`),
+      quiet(`At ${timeText(record.lost_at_ms)}.${gap}`),
       clusterPicture(pastScene(record, step), pictureRem),
     ),
     panel("Steps", null, tag("ol.steps", steps)),

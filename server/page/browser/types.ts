@@ -63,6 +63,8 @@ export interface PageState {
 /** A token, and the node that the page follows with it. */
 export interface Connection {
   readonly token: string;
+  /** Whether the token came from a link. */
+  readonly isSession: boolean;
   origin: string;
   last: health.OverviewJson | null;
   readonly ending: AbortController;
@@ -129,6 +131,7 @@ export interface ActionDialog {
 export interface SceneNode {
   readonly id: number;
   readonly name: string;
+  readonly address?: string;
   readonly role: string;
   readonly state: string;
   readonly note: string;

@@ -1,8 +1,9 @@
-/** @import { BackupsJson, MemberJson, MemberVitalsJson, OverviewJson, PageView, SessionJson } from "./types.ts" */
+/** @import { BackupsJson, MemberJson, MemberVitalsJson, OverviewJson, PageView, ResponseFrom, SessionJson } from "./types.ts" */
 import {
   backupAction,
   maintenanceAction,
   reloadAction,
+  replaceAction,
   restartAction,
   restoreAction,
   rollbackAction,
@@ -13,8 +14,10 @@ import {
 import { requestTo } from "./connection.js";
 import { actionButton } from "./dialog.js";
 import {
+  commandBox,
   dataTable,
   differenceText,
+  diskBar,
   factList,
   flag,
   h,
@@ -67,14 +70,7 @@ function factsOf(overview, member, vitals) {
 /** @param {MemberVitalsJson["disks"]} disks */
 function disksOf(disks) {
   if (disks.length === 0) return quiet("The node has not reported its disks.");
-  return disks.map(({ path, free_bytes: free, size_bytes: size }) =>
-    tag(
-      "div.disk",
-      tag("code", path),
-      h("span.bar", { style: { "--share": `${1 - free / size}` } }),
-      tag("small", `${sizeText(free)} of ${sizeText(size)} free`),
-    )
-  );
+  return disks.map((disk) => diskBar(disk.path, disk));
 }
 
 function slotsOf() {
@@ -142,7 +138,11 @@ export const NODE_VIEW = {
     return [
       tag(
         "div.columns",
-        panel(name, actions, factsOf(overview, member, vitals)),
+        panel(
+          name,
+          vitals?.answers ? actions : actionButton("Replace…", replaceAction(member)),
+          factsOf(overview, member, vitals),
+        ),
         panel("Disks", null, disksOf(vitals?.disks ?? [])),
       ),
       kind === "data" && panel("Replication slots", null, slotsOf()),
@@ -229,10 +229,32 @@ function sessionRow(session, depth) {
   );
 }
 
+function slowestOf() {
+  return whenRead("GET /v1/statistics", ({ statements }) =>
+    statements
+      ? dataTable(
+        ["Statement", "Database", "Calls", "Mean", "Total"],
+        statements.map((one) => [
+          one.statement === null ? quiet("Only administrators see it.") : tag("pre", one.statement),
+          one.database,
+          countText(one.calls),
+          spanText(one.mean_ms),
+          spanText(one.total_ms),
+        ]),
+        "None has run on this primary yet.",
+      )
+      : [
+        quiet(
+          "This needs pg_stat_statements in the database postgres. Adding it may restart the nodes, one at a time:",
+        ),
+        commandBox("pgraft ctl extension add pg_stat_statements --database postgres"),
+      ]);
+}
+
 /** @type {PageView} What the database does now. */
 export const ACTIVITY_VIEW = {
-  reads: () => [requestTo("GET /v1/sessions", { shared: true })],
-  render: (overview) =>
+  reads: () => [requestTo("GET /v1/sessions", { shared: true }), requestTo("GET /v1/statistics")],
+  render: (overview) => [
     whenRead("GET /v1/sessions", ({ sessions, totals, missing }) => {
       const primary = overview.cluster.primary?.id;
       const members = totals.toSorted((a, b) => Number(b.member_id === primary) - Number(a.member_id === primary));
@@ -250,6 +272,8 @@ export const ACTIVITY_VIEW = {
         missing.length > 0 && missingMembers(missing),
       ];
     }),
+    panel("Slowest statements", tag("span.quiet", "on the primary, by their mean time"), slowestOf()),
+  ],
 };
 
 function changesOf() {
@@ -289,21 +313,63 @@ function versionsOf() {
   );
 }
 
+/** @type {Record<string, string>} What a call asks for, by its method and path. `@` is the node or name in the path. */
+const DEEDS = {
+  "POST switchover": "switch over",
+  "POST failover": "fail over",
+  "POST pause": "pause failover",
+  "POST resume": "resume failover",
+  "POST config": "change the configuration",
+  "POST config/rollback": "go back to an earlier configuration",
+  "POST schedule": "run a job",
+  "POST backup-job": "run a backup job",
+  "POST nodes/@/restart": "restart @",
+  "POST nodes/@/reload": "reload @",
+  "POST nodes/@/stop": "stop @",
+  "POST nodes/@/reinit": "copy the database anew to @",
+  "POST nodes/@/cancel": "cancel a statement on @",
+  "POST nodes/@/terminate": "end a session on @",
+  "PUT nodes/@/maintenance": "switch the maintenance of @",
+  "DELETE nodes/@": "remove @",
+  "POST join-tokens": "make a join token",
+  "POST tokens": "make a token",
+  "DELETE tokens/@": "revoke the token @",
+  "POST page/links": "make a link to this page",
+  "POST page/session": "sign in",
+  "POST users": "create a user",
+  "POST users/password": "set a password",
+  "POST databases": "create a database",
+};
+
+/** @param {ResponseFrom<"GET /v1/audit">["calls"][number]} entry */
+export function deedText({ caller, call, request, outcome }) {
+  const [, what = ""] = /(?<=\/(?:nodes|tokens))\/([^/]+)/.exec(call) ?? [];
+  const deed = DEEDS[call.replace("/v1/", "").replace(what && `/${what}`, what && "/@")] ?? `call ${call}`;
+  const details = request.replaceAll(
+    /\S+=(null|false|\(\))|\b(expected_version|author|comment|verifier|start)\b\S*/g,
+    "",
+  )
+    .match(/\S+/g)?.join(", ")
+    .replaceAll(/\b(target|from)=(\d+)/g, (_, key, id) => `${key === "from" ? key : "to"} ${nodeName(+id)}`)
+    .replaceAll("=", " ").replaceAll(/[()]/g, "");
+  const who = caller === "local operator"
+    ? "An operator on the node"
+    : caller.replace(/^token (.+?)(-[\da-f]{8})?$/, "$1");
+  const end = outcome === "done" ? "" : ` The answer was: ${outcome.replaceAll("_", " ")}.`;
+  return `${who} asked to ${deed.replace("@", () => +what ? nodeName(+what) : what)}${
+    details ? ` (${details})` : ""
+  }.${end}`;
+}
+
 function callsOf() {
   if (!tokenMay("administer")) return quiet("Only administrators see this.");
   return whenRead("GET /v1/audit", ({ calls, missing }) => [
     dataTable(
-      ["When", "Who", "What", "Outcome"],
-      calls.map((one) => [
-        timeText(one.at_ms),
-        [one.caller, quiet(`from ${one.from}, on ${one.member}`)],
-        tag("pre", `${one.call} ${one.request === "{}" ? "" : one.request}`),
-        one.outcome,
-      ]),
-      "No node remembers a change.",
+      ["When", "What", "Where"],
+      calls.map((one) => [timeText(one.at_ms), deedText(one), quiet(`on ${one.member}, from ${one.from}`)]),
+      "Nobody has changed anything yet.",
     ),
     missingMembers(missing),
-    quiet("A node remembers the calls since its start. Older ones are in its log."),
   ]);
 }
 

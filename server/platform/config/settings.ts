@@ -15,6 +15,7 @@ import {
   NAME_TYPE,
   NICE_RANGE,
   optionalType,
+  PAGE_URL_TYPE,
   PATH_TYPE,
   PEERS_TYPE,
   USER_TYPE,
@@ -269,6 +270,13 @@ export const API_SETTINGS = {
     derived: "api.listen; the host of raft.advertise where that is every interface",
     help: "Where other nodes and pgraft ctl reach this node's HTTP interface",
     aliases: [{ name: "pgraft.advertise_client_urls", rewrite: addressFromUrl }],
+  }),
+  pageUrl: defineSetting({
+    key: "page_url",
+    isShared: true,
+    type: optionalType(PAGE_URL_TYPE, "the advertised address"),
+    default: "",
+    help: "Where browsers reach the page, as through a load balancer; links lead there",
   }),
   socket: defineSetting({
     key: "socket",

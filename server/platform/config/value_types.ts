@@ -112,6 +112,12 @@ export const USER_TYPE: SettingType<string> = textSettingType(
   (text) => new TextEncoder().encode(text).length <= 63 && !hasControlCharacter(text) && text,
 );
 
+export const PAGE_URL_TYPE: SettingType<string> = textSettingType(
+  "URL",
+  "an address such as https://db.example.com/pgraft/",
+  (text) => /^https?:\/\/[^\s#?@]+$/.test(text) && URL.parse(text)?.href || false,
+);
+
 /** An absolute path. A service has no meaningful working directory for relative ones. */
 export const PATH_TYPE: SettingType<string> = textSettingType(
   "PATH",

@@ -146,7 +146,7 @@ export async function serveApi(node: LocalNode, routes: readonly Route[]): Promi
     limits: { ...HTTP_LISTENER_LIMITS, maxConnections: shareFiles(openFileLimit()).api },
     clock,
     around: node.telemetry?.serve,
-    tls: source && { source, isOptional: false, onFailure: logTlsFailures("the API", clock) },
+    tls: source && { source, isOptional: false, redirects: true, onFailure: logTlsFailures("the API", clock) },
   });
   node.apiStats = () => server.stats();
   const socket = await serveSocket(config, (request) => handler.handle(request, { kind: "socket" })).catch((error) => {

@@ -2,7 +2,15 @@ import { assertEquals, assertRejects } from "@std/assert";
 import { serveSocket } from "./api_server.ts";
 
 function configOf(socket: string, socketGroup: string | null): { api: Parameters<typeof serveSocket>[0]["api"] } {
-  const none = { tokenFile: null, readTokenFile: null, autoTls: false, tlsCert: null, tlsKey: null, tlsCa: null };
+  const none = {
+    tokenFile: null,
+    readTokenFile: null,
+    pageUrl: null,
+    autoTls: false,
+    tlsCert: null,
+    tlsKey: null,
+    tlsCa: null,
+  };
   const address = { host: "127.0.0.1", port: 8008 };
   return {
     api: {

@@ -50,6 +50,8 @@ interface HttpListenerOptions {
     /** Whether clients without TLS are accepted too. */
     readonly isOptional: boolean;
     readonly onFailure: (why: string) => void;
+    /** Whether a browser that comes without TLS is redirected. */
+    readonly redirects?: boolean;
   } | null;
 }
 
@@ -169,6 +171,8 @@ export class HttpListener {
     raw.once("close", () => this.#handshakes.delete(ends));
     // Wait for the first bytes, so that a silent connection gets no TLS state.
     raw.once("data", (first: Uint8Array) => {
+      const redirect = tls.redirects && first[0] !== TLS_HANDSHAKE && redirectToHttps(first);
+      if (redirect) return void raw.end(redirect);
       raw.pause().unshift(first);
       if (first[0] === TLS_HANDSHAKE || !tls.isOptional) {
         if (!this.table.admitCostly(connection)) return;
@@ -205,6 +209,15 @@ export class HttpListener {
     });
     this.#unwatch = source.onChange(() => server.setSecureContext(context()));
   }
+}
+
+/** Only for a browser: load balancers count a redirect as a passed check, and would take a standby for the primary. */
+export function redirectToHttps(request: Uint8Array): string | null {
+  const text = new TextDecoder().decode(request.subarray(0, MAX_HEADER_BYTES));
+  const path = /^GET (\/[!-~]*) HTTP/.exec(text)?.[1];
+  const host = /^host: *([\w.:[\]-]+)\r/im.exec(text)?.[1];
+  if (!path || !host || !/^(upgrade-insecure-requests|sec-fetch-dest):/im.test(text)) return null;
+  return `HTTP/1.1 307 Temporary Redirect\r\nlocation: https://${host}${path}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n`;
 }
 
 /** A TLS socket exposes its addresses but not the underlying socket, so the addresses identify it. */

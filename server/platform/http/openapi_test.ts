@@ -138,6 +138,10 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["POST /v1/tokens", { body: { name: "ci", right: "read" }, status: 201 }],
   ["GET /v1/tokens", { status: 200 }],
   ["DELETE /v1/tokens/:name", { path: "/v1/tokens/ci", status: 200 }],
+  ["POST /v1/page/links", { body: { name: "ann", right: "read" }, status: 201 }],
+  ["POST /v1/page/session", { status: 401 }],
+  ["DELETE /v1/page/session", { status: 200 }],
+  ["GET /v1/statistics", { status: 409 }],
   ["POST /v1/join-tokens", { body: {}, status: 409 }],
   ["POST /v1/join", { path: "/v1/join?token_id=00&message=AA", status: 403 }],
   ["GET /v1/changes/:id", { path: "/v1/changes/a", status: 200 }],
@@ -180,6 +184,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
 const LOCAL: ReadonlySet<string> = new Set([
   "PUT /v1/log-level",
   "POST /v1/metrics/reset",
+  "POST /v1/page/links",
   "POST /v1/router/survey",
   "POST /v1/router/drain",
   "POST /v1/router/resume",

@@ -13,6 +13,8 @@ export const NO_TOKENS: TokenTable = new Map();
 
 /** The maximum number of tokens. A full table evicts an expired one. */
 export const MAX_TOKENS = 1000;
+/** How long an expired session stays in the table: much longer than any link is valid. */
+const SESSION_KEPT_MS = 86_400_000;
 const TOKEN_BYTES = 32;
 /** The prefix makes a leaked token recognizable. */
 const TOKEN_PREFIX = "pgraft_";
@@ -29,6 +31,8 @@ export interface NamedToken {
   readonly createdAtMs: number;
   /** Null if the token never expires. */
   readonly expiresAtMs: number | null;
+  /** Whether a browser got it for a link. Its name marks that link as used, so a revocation only makes it expire. */
+  readonly isSession?: true;
 }
 
 /** The tokens by their hashes, in the order in which they were made. Part of the replicated state. */
@@ -57,7 +61,8 @@ export function isTokenName(name: string): boolean {
 /** Finds a token; null if it is unknown or has expired by the wall-clock time `nowMs`. */
 export function findToken(table: TokenTable, hash: string, nowMs: number): NamedToken | null {
   const token = table.get(hash);
-  return token && !hasExpired(token, nowMs) ? token : null;
+  // A revoked session must not work again on a node whose clock is behind.
+  return token && !hasExpired(token, Math.max(nowMs, token.createdAtMs)) ? token : null;
 }
 
 export function hashToken(token: string): Buffer {
@@ -83,8 +88,10 @@ function create(table: TokenTable, token: NamedToken): Applied {
     const why = `There is a token "${name}" already; revoke it first`;
     return { state: table, result: { kind: "refused", why } };
   }
-  const after = new Map(table);
-  if (table.size >= MAX_TOKENS) {
+  const after = new Map(
+    [...table].filter(([, one]) => !one.isSession || !hasExpired(one, createdAtMs - SESSION_KEPT_MS)),
+  );
+  if (after.size >= MAX_TOKENS) {
     const expired = tokens.find((one) => hasExpired(one, createdAtMs));
     if (!expired) {
       const why = `There are ${MAX_TOKENS} tokens, the most there may be; revoke one first`;
@@ -97,10 +104,22 @@ function create(table: TokenTable, token: NamedToken): Applied {
 }
 
 function revoke(table: TokenTable, name: string): Applied {
-  const left = [...table].filter(([, token]) => token.name !== name);
-  return left.length === table.size
-    ? { state: table, result: { kind: "unknown" } }
-    : { state: new Map(left), result: { kind: "done" } };
+  const token = table.values().find((one) => one.name === name);
+  if (!token) return { state: table, result: { kind: "unknown" } };
+  const after = new Map(table);
+  if (token.isSession) after.set(token.hash, { ...token, expiresAtMs: token.createdAtMs });
+  else after.delete(token.hash);
+  return { state: after, result: { kind: "done" } };
+}
+
+export function makeToken(
+  fields: Pick<NamedToken, "name" | "right" | "prefix" | "isSession">,
+  lifeMs?: number,
+): { secret: string; token: NamedToken } {
+  const secret = TOKEN_PREFIX + randomBytes(TOKEN_BYTES).toString("base64url");
+  const createdAtMs = Date.now();
+  const expiresAtMs = lifeMs === undefined ? null : createdAtMs + lifeMs;
+  return { secret, token: { ...fields, hash: hashToken(secret).toString("hex"), createdAtMs, expiresAtMs } };
 }
 
 /** The routes for named tokens, and those to query or cancel a change whose response the client never received. */
@@ -122,16 +141,7 @@ export function tokenRoutes(node: LocalNode): Route[] {
       if (prefix !== "" && right !== "keys") {
         throw new Problem("bad_request", "prefix: only a token with the right keys can have one");
       }
-      const secret = TOKEN_PREFIX + randomBytes(TOKEN_BYTES).toString("base64url");
-      const createdAtMs = Date.now();
-      const token: NamedToken = {
-        name,
-        right,
-        prefix,
-        hash: hashToken(secret).toString("hex"),
-        createdAtMs,
-        expiresAtMs: lifeMs === undefined ? null : createdAtMs + lifeMs,
-      };
+      const { secret, token } = makeToken({ name, right, prefix }, lifeMs);
       const result = await node.proposer.proposeStep(TOKENS, { type: "create", token }, deadline);
       if (result.kind === "refused") throw new Problem("conflict", result.why);
       return { ...tokenToJson(token), token: secret };

@@ -1,3 +1,4 @@
+import { messageOf, writePrivateFile } from "../../../base/mod.ts";
 import type { AuditCaller } from "../http/problem.ts";
 import { MAX_AUDIT_ENTRIES } from "../http/schemas.ts";
 import { logger } from "./logger.ts";
@@ -11,6 +12,9 @@ const MAX_ANONYMOUS_CHARS = 200;
 
 /** A read that is repeated, as when the page follows a log, is logged once in this time. */
 const REPEATED_READ_MS = 60_000;
+
+/** The recent changes, in the node's directory. */
+export const AUDIT_FILE = "audit.json";
 
 const LOG = logger("audit");
 /** The longest text of a field. */
@@ -99,6 +103,9 @@ export class AuditTrail {
   #anonymous = { logged: 0, untilMs: -Infinity };
   /** The anonymous calls over the rate limit since the last one that was logged. */
   #skipped = 0;
+  #file: string | null = null;
+  #isSaveDue = false;
+  #saving = Promise.resolve();
 
   constructor(mode: AuditMode, nowMs = (): number => performance.now()) {
     this.#mode = mode;
@@ -118,6 +125,32 @@ export class AuditTrail {
   /** The same without dry runs, plain reads, and calls that had no token. */
   changes(): readonly AuditEntry[] {
     return this.#changes.entries;
+  }
+
+  /** Reads the changes of earlier runs from a file, and keeps that up to date. The log has them all in any case. */
+  async keepChangesIn(file: string): Promise<void> {
+    try {
+      const earlier: AuditEntry[] = JSON.parse(await Deno.readTextFile(file));
+      for (const entry of earlier) this.#changes.add(`${entry.caller} ${entry.outcome}`, entry);
+    } catch (error) {
+      LOG.debug("No earlier changes were read", { reason: messageOf(error) });
+    }
+    this.#file = file;
+  }
+
+  /** Resolves when the file has all changes so far. */
+  saved(): Promise<void> {
+    return this.#saving;
+  }
+
+  #save(): void {
+    const file = this.#file;
+    if (file === null || this.#isSaveDue) return;
+    this.#isSaveDue = true;
+    this.#saving = this.#saving.then(() => {
+      this.#isSaveDue = false;
+      return writePrivateFile(file, JSON.stringify(this.#changes.entries));
+    }).catch((error) => LOG.debug("The changes were not saved", { reason: messageOf(error) }));
   }
 
   record(entry: AuditedCall): void {
@@ -140,7 +173,10 @@ export class AuditTrail {
       };
       const group = [caller, call.split(" ")[0], route, outcome, isDryRun].join(" ");
       this.#recent.add(group, kept);
-      if (!isAnonymous && !isDryRun && (kind === "control" || isRefused)) this.#changes.add(group, kept);
+      if (!isAnonymous && !isDryRun && (kind === "control" || isRefused)) {
+        this.#changes.add(group, kept);
+        this.#save();
+      }
     }
     // The log omits fields that are undefined.
     LOG[isRefused ? "warning" : "info"](

@@ -1,4 +1,5 @@
 import type { NodeId } from "../../../raft/mod.ts";
+import type { RunsAs } from "../http/schemas.ts";
 import { MAP_CODEC, valuePart } from "./machine.ts";
 
 const DONE = { kind: "done" };
@@ -18,6 +19,7 @@ export interface MemberInfo {
   readonly isReplaced?: boolean;
   /** Where clients reach its router. A port that is off is null. */
   readonly router?: { readonly host: string; readonly read_write: number | null; readonly read_only: number | null };
+  readonly runs?: RunsAs;
 }
 
 /** What the nodes have registered, by ID. */

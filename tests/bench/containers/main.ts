@@ -42,6 +42,7 @@ await writeAll(Deno.stdout, `image: ${Math.round(bytes / 1e6)} MB unpacked\n`);
 const place = { host: "127.0.0.1", port: freePort(), password: SECRET };
 await using shell = await openDockerShell({
   POSTGRES_PORT: String(place.port),
+  PAGE_PORT: String(freePort()),
   POSTGRES_PASSWORD: SECRET,
   PGRAFT_SECRET: SECRET,
 });

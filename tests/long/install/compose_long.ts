@@ -29,8 +29,8 @@ async function writeSecrets(shell: DockerShell, port: number): Promise<WireAddre
 
 containerTest("compose.yaml runs a cluster behind one address", ["docker-compose"], async (t) => {
   await buildTestImage();
-  const port = freePort();
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port) });
+  const [port, pagePort] = [freePort(), freePort()];
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(pagePort) });
   await assertRejects(() => shell.run("docker compose up"), Error, "into the file .env");
   const place = await writeSecrets(shell, port);
   await shell.run(docBlock("docs/docker.md#up"));
@@ -38,6 +38,20 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
   await untilContainersServe(nodes);
   assertMatch(await shell.run(docBlock("docs/docker.md#look")), /pg3[^]*CREATE TABLE/);
   await using ledger = await startRoutedLedger([place]);
+
+  await t.step("the first start prints a link to the page, which signs in to read", async () => {
+    const [page, link] = (await shell.run("docker compose logs pg1 2>&1 | grep -o 'http.*#link=.*'")).split("#link=");
+    assertEquals(page, `http://localhost:${pagePort}/`);
+    const call = async (method: string, path: string, secret?: string): Promise<Record<string, string>> =>
+      await (await fetch(`http://127.0.0.1:${pagePort}/v1/${path}`, {
+        method,
+        headers: { authorization: `Bearer ${secret}` },
+      })).json();
+    const { token } = await call("POST", "page/session", link);
+    await until(async () => (await call("GET", "overview", token)).right === "read" || null, {
+      what: "the token can read",
+    });
+  });
 
   await t.step("replication uses TLS, and a client can verify the shared name", async () => {
     await shell.run(docBlock("docs/docker.md#authority"));
@@ -96,7 +110,7 @@ containerTest("the guides work on compose.yaml:", ["docker-compose"], async (t) 
 containerTest("one node grows to three, which then outlive it", ["docker-compose"], async () => {
   await buildTestImage();
   const port = freePort();
-  await using shell = await openDockerShell({ POSTGRES_PORT: String(port) });
+  await using shell = await openDockerShell({ POSTGRES_PORT: String(port), PAGE_PORT: String(freePort()) });
   const place = await writeSecrets(shell, port);
   await shell.run(docBlock("docs/docker.md#single"));
   await using ledger = await startRoutedLedger([place]);

@@ -140,7 +140,7 @@ async function changesSettings({ cluster, tab }: Scene): Promise<void> {
   await showView(tab, "");
   await tab.untilText("[data-code=restart]", "shared_buffers");
   await showView(tab, "history");
-  await tab.untilText("main", /shared_buffers = 48MB[^]*Who did what[^]*token token_file[^]*POST \/v1\/config/);
+  await tab.untilText("main", /shared_buffers = 48MB[^]*Who did what[^]*token_file asked to change the configuration/);
   assertStringIncludes(await tab.textOf("main"), HOSTILE);
   assertEquals((await tab.textOf("main")).includes("dry_run"), false);
   assertStringIncludes(await plan(tab, "Back to"), "shared_buffers");
@@ -255,7 +255,7 @@ async function sparesWaitingCommit({ cluster, tab }: Scene): Promise<void> {
 async function outlivesItsNode({ cluster, browser }: Scene): Promise<void> {
   const { primary, epoch } = await cluster.settled();
   const tab = await openPageOf(browser, primary);
-  await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+peak/);
+  await tab.untilText("[data-chart=commit_ms]", /\d m?s\s+(\d\d:\d\d\s+){3}peak/);
   await plan(tab, "Reload");
   await tab.run(`globalThis.mostPrimaries = 0; new MutationObserver(() => {
     const roles = [...document.querySelectorAll(".role")].filter((one) => one.textContent.startsWith("Primary"));

@@ -132,7 +132,7 @@ const TROUBLES: readonly Trouble[] = [{
     }
   },
   headline: /^Not writable: 1 of 3 nodes are reached and 2 are needed; node\d, node\d are missing\.$/,
-  card: /since [^]*Start node\d, node\d[^]*Run on each missing node[^]*systemctl start pgraft/,
+  card: /since [^]*Start node\d, node\d[^]*Run on each missing node[^]*pgraft serve/,
 }, {
   name: "a failover in the night",
   async cause({ cluster, tab }): Promise<void> {

@@ -87,6 +87,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/doctor"],
   ["GET", "/v1/audit?limit=1"],
   ["GET", "/v1/tuning"],
+  ["GET", "/v1/statistics"],
   ["GET", "/v1/report?lines=0"],
   ["GET", "/v1/router"],
   ["POST", "/v1/router/survey", {}],
@@ -186,6 +187,7 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
     ...examples,
     ...await recordSessions(cluster),
     ...await recordWebhook(cluster.node(1)),
+    ...await recordSignIn(cluster.node(1)),
     ...await recordJoin(),
     ...await recordBackups(),
     ...await recordForeignRoutes(cluster),
@@ -269,6 +271,22 @@ async function recordSessions(cluster: PgCluster): Promise<ApiExample[]> {
   const cancel = await record(`${node}/cancel`, { pid, start: statement_start });
   await sleeping;
   return [listed, cancel, await record(`${node}/terminate`, { pid, start: session_start })];
+}
+
+/** Each of these routes needs the secret that the one before gives. */
+async function recordSignIn(node: PgNode): Promise<ApiExample[]> {
+  const link = await recordCall(node, "/v1/page/links", { name: "ann", right: "read" });
+  const call = async (method: string, secret: string): Promise<ApiExample> => {
+    const [path, headers] = ["/v1/page/session", { authorization: `Bearer ${secret}` }];
+    const response = await node.agent.client.fetchAsStranger(path, { method, headers });
+    return { method, path, body: null, response: (await response.text()).trim() };
+  };
+  const begun = await call("POST", JSON.parse(link.response).url.split("#link=")[1]);
+  const ended = await call("DELETE", JSON.parse(begun.response).token);
+  return [link, begun, ended].map((one) => ({
+    ...one,
+    response: one.response.replace(/(#link=|"token":")[^"]*/, "$1REDACTED"),
+  }));
 }
 
 /** These routes need a node with a certificate authority. */

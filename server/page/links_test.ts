@@ -1,0 +1,92 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { type ApiTestResponse, withNode } from "../../tests/kits/server/api/api_kit.ts";
+import { factsWith } from "../../tests/kits/server/facts_kit.ts";
+import { idleNode } from "../../tests/kits/server/node_kit.ts";
+import { AGENT_IS_SILENT } from "../ha/schemas.ts";
+import { Findings } from "../health/findings.ts";
+import { redirectToHttps } from "../platform/http/listener.ts";
+import { AUDIT_FILE, AuditTrail } from "../platform/observe/audit.ts";
+import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";
+
+Deno.test("a link is valid only as it was signed, for its cluster, until it expires", async () => {
+  const { config } = (await idleNode()).local;
+  const { url, name } = createPageLink(config, "secret", { name: "ann", right: "read", expiresAtMs: LINK_LIFE_MS });
+  const text = new URL(url).hash.replace("#link=", "");
+  assertEquals(verifyPageLink("secret", text, LINK_LIFE_MS - 1), { name, right: "read", expiresAtMs: LINK_LIFE_MS });
+  assertEquals(verifyPageLink("secret", text, LINK_LIFE_MS), null);
+  assertEquals(verifyPageLink("another", text, 0), null);
+  const forged = [
+    text.replace("read", "administer"),
+    text.replace("ann", "bob"),
+    text.replace("read~", "read~z"),
+    `${text}0`,
+    "",
+  ];
+  for (const one of forged) assertEquals(verifyPageLink("secret", one, 0), null, one);
+});
+
+Deno.test("a link signs in once, also if two race or the first has signed out", () =>
+  withNode(async ({ ask }) => {
+    const bearer = (secret: unknown): Record<string, string> => ({ authorization: `Bearer ${secret}` });
+    const { url } = (await ask("POST", "/v1/page/links", { name: "ann", right: "read" })).body;
+    const [page, link = ""] = String(url).split("#link=");
+    assertEquals(page, "https://lb.example/db/");
+    assertEquals((await ask("GET", "/v1/overview", undefined, bearer(link))).status, 401);
+    const redeem = (): Promise<ApiTestResponse> => ask("POST", "/v1/page/session", undefined, bearer(link));
+    const answers = await Promise.all([redeem(), redeem()]);
+    assertEquals(answers.map(({ status }) => status).sort(), [201, 401]);
+    const token = answers.find(({ status }) => status === 201)?.body.token;
+    assertEquals((await ask("GET", "/v1/overview", undefined, bearer(token))).body.right, "read");
+    assertEquals(
+      (await ask("POST", "/v1/page/links", { name: "ann", right: "administer" }, bearer(token))).status,
+      403,
+    );
+    assertEquals((await ask("DELETE", "/v1/page/session", undefined, bearer(token))).body, { revoked: true });
+    assertEquals((await ask("GET", "/v1/overview", undefined, bearer(token))).status, 401);
+    assertMatch(String((await redeem()).body.detail), /used already/);
+    assertEquals((await ask("DELETE", "/v1/page/session")).body, { revoked: false });
+    const audit = JSON.stringify((await ask("GET", "/v1/audit")).body);
+    assertMatch(audit, /token ann-\w{8}[^}]*POST \/v1\/page\/session/);
+    assert(!audit.includes(link) && !audit.includes(String(token)));
+  }, ["--api-page-url=https://lb.example/db"]));
+
+Deno.test("only a browser is redirected to HTTPS, so that no health check passes by a redirect", () => {
+  const answer = (head: string): string | undefined =>
+    redirectToHttps(new TextEncoder().encode(`${head}\r\n\r\n`))?.split("\r\n")[1];
+  const browser = "\r\nUpgrade-Insecure-Requests: 1";
+  assertEquals(answer(`GET / HTTP/1.1\r\nHost: localhost:9000${browser}`), "location: https://localhost:9000/");
+  assertEquals(answer("GET /primary HTTP/1.1\r\nHost: a"), undefined);
+  assertEquals(answer(`GET / HTTP/1.1\r\nHost: a/b${browser}`), undefined);
+});
+
+Deno.test("who did what survives a restart, and a damaged file does not stop one", async () => {
+  const directory = await Deno.makeTempDir();
+  try {
+    const file = `${directory}/${AUDIT_FILE}`;
+    await Deno.writeTextFile(file, "[{");
+    const [before, after] = [new AuditTrail("control"), new AuditTrail("control")];
+    await before.keepChangesIn(file);
+    for (const call of ["POST /v1/pause", "POST /v1/resume"]) {
+      before.record({ kind: "control", caller: "token ann", from: "a", call, request: "", outcome: "done", tookMs: 0 });
+    }
+    await before.saved();
+    await after.keepChangesIn(file);
+    assertEquals([after.changes().length, after.changes()], [2, before.changes()]);
+  } finally {
+    await Deno.remove(directory, { recursive: true });
+  }
+});
+
+for (
+  const [runs, command] of [
+    ["systemd", "systemctl start pgraft"],
+    ["container", "docker compose up -d n2"],
+    ["kubernetes", "kubectl describe pod n2"],
+    ["hand", "pgraft serve --config FILE"],
+  ] as const
+) {
+  Deno.test(`the advice for a silent node fits ${runs}`, () => {
+    const facts = factsWith({ member: { state: "stopped", trouble: AGENT_IS_SILENT }, each: { 2: { runs } } });
+    assertEquals(new Findings().of(facts).map((one) => one.command), [command]);
+  });
+}

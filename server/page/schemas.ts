@@ -1,0 +1,37 @@
+import * as v from "valibot";
+import type { Contracts } from "../platform/http/contract.ts";
+import { described, responseSchema } from "../platform/http/schemas.ts";
+
+/** A token's name has room for that and a random suffix. */
+const MAX_NAME_CHARS = 40;
+
+export const PAGE_RIGHTS = ["read", "operate", "administer"] as const;
+
+export const PAGE_API = {
+  "POST /v1/page/links": {
+    access: "administer",
+    summary: "Make a link that signs one browser in to the page, within ten minutes",
+    body: v.strictObject({
+      name: v.pipe(v.string(), v.maxLength(MAX_NAME_CHARS)),
+      right: v.picklist(PAGE_RIGHTS),
+    }),
+    status: 201,
+    response: responseSchema("The link", {
+      url: v.string(),
+      name: described(v.string(), "Of the token that the browser will get"),
+    }),
+    isIdempotent: true,
+    isLocal: true,
+  },
+  "POST /v1/page/session": {
+    access: "open",
+    summary: "Exchange the secret of a link, sent as Bearer, for a token",
+    status: 201,
+    response: responseSchema("The browser's token", { token: v.string() }),
+  },
+  "DELETE /v1/page/session": {
+    access: "read",
+    summary: "Sign out: revoke the caller's token, if it came from a link",
+    response: responseSchema("Whether it was revoked", { revoked: v.boolean() }),
+  },
+} satisfies Contracts;

@@ -1,0 +1,115 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { AUDIT_FILE } from "../../../server/platform/observe/audit.ts";
+import { freePort } from "../../kits/base/ports.ts";
+import { accessibilityFaults, type BrowserTab, startBrowser } from "../../kits/browser/browser.ts";
+import { closeDialog, planAction, scriptComplaints, showView } from "../../kits/browser/page_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { runCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import { type PgCluster, withPgCluster } from "../../kits/postgres/mod.ts";
+import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
+import { needing } from "../../kits/programs.ts";
+
+/** Spreads requests over the nodes that run, under another port and a path. */
+function balance(cluster: PgCluster, seen: string[]): Deno.HttpServer<Deno.NetAddr> {
+  let turn = 0;
+  return Deno.serve({ hostname: "127.0.0.1", port: freePort(), onListen: () => {} }, async (request) => {
+    const { pathname, search } = new URL(request.url);
+    seen.push(`${request.url} ${request.headers.get("referer")}`);
+    if (!pathname.startsWith("/db/")) return new Response(null, { status: 404 });
+    const { method, headers } = request;
+    const body = await request.text() || null;
+    for (const _ of cluster.nodes) {
+      const { client } = cluster.node(turn++ % cluster.nodes.length + 1).agent;
+      const response = await client.fetchAsStranger(pathname.slice(3) + search, { method, headers, body }).catch(() =>
+        null
+      );
+      if (response) return response;
+    }
+    return new Response(null, { status: 502 });
+  });
+}
+
+Deno.test({
+  ...needing("a link to the page, behind a load balancer", "chromium"),
+  async fn(t): Promise<void> {
+    await using browser = await startBrowser();
+    await withPgCluster(
+      { flags: PATIENT_FLAGS, parameters: { shared_preload_libraries: "pg_stat_statements" } },
+      async (cluster) => {
+        const { primary, epoch } = await cluster.settled();
+        const seen: string[] = [];
+        const balancer = balance(cluster, seen);
+        const home = `http://127.0.0.1:${balancer.addr.port}/db/`;
+        const linkFor = async (right: string): Promise<string> =>
+          (await runCtl(cluster, `page --name ann --right ${right} --url ${home}`)).trim();
+        const open = async (url: string): Promise<BrowserTab> => {
+          const tab = await browser.openTab();
+          await tab.goTo(url);
+          return tab;
+        };
+        await primary.query("create extension if not exists pg_stat_statements");
+        await primary.query("select pg_sleep(0.3)");
+        const link = await linkFor("administer");
+        const tab = await open(link);
+        await t.step("signs in, stays so after a reload, and shows how to connect", async () => {
+          await tab.untilText(".node", "Primary");
+          assertEquals(await tab.run("location.href"), home);
+          await tab.run("sessionStorage.clear()");
+          await tab.tools.send("Page.reload");
+          await tab.untilText("main", /postgresql:[^,]+,[^,]+,[^,]+connect_timeout[^]*databases take [\d.]+ MB/);
+          assertEquals(await accessibilityFaults(tab), []);
+          await showView(tab, "activity");
+          await tab.untilText("table", "pg_sleep");
+          await runCtl(cluster, "config set api.page_url=https://lb.example/db");
+          assertMatch(await runCtl(cluster, "page"), /^https:\/\/lb.example\/db\/#link=/);
+        });
+        await t.step("is refused a second time by every node", async () => {
+          const headers = { authorization: `Bearer ${link.split("#link=")[1]}` };
+          for (const { agent } of cluster.nodes) {
+            const response = await agent.client.fetchAsStranger("/v1/page/session", { method: "POST", headers });
+            assertMatch((await response.json()).detail, /used already/);
+          }
+        });
+        await t.step("hides statements from a reader, who can be revoked", async () => {
+          const second = await open(link);
+          await second.untilText("[role=alert]", "used already");
+          const readLink = await linkFor("read");
+          await second.goTo(readLink);
+          await second.untilText(".source", "read-only");
+          await showView(second, "activity");
+          assertEquals((await second.untilText("table", "Only administrators")).includes("pg_sleep"), false);
+          await runCtl(cluster, `token revoke ${/link=([^~]+)/.exec(readLink)?.[1]}`);
+          await second.tools.send("Page.reload");
+          await second.untilText("[role=alert]", "expired, or was revoked");
+          await second.goTo("about:blank");
+        });
+        await t.step("goes on through a failover, offers to replace the node, and remembers its calls", async () => {
+          await (await primary.agent.client.fetch("/v1/page/links", {
+            method: "POST",
+            body: '{"name":"bob","right":"read"}',
+          })).body?.cancel();
+          await until(
+            async () => (await Deno.readTextFile(`${primary.agent.directory}/${AUDIT_FILE}`)).includes("bob") || null,
+            { what: "the call is saved" },
+          );
+          await showView(tab, "");
+          await primary.kill();
+          await cluster.opened(epoch);
+          await tab.untilText("[data-code=silent]", "pgraft serve");
+          assertMatch(await planAction(tab, "Replace"), /takes the name and the place of node\d/);
+          await closeDialog(tab);
+          primary.restart();
+          await cluster.settled();
+          await showView(tab, "history");
+          await tab.untilText("main", /asked to make a link to this page \(name bob, right read\)/);
+          await tab.click("button", "Sign out");
+          await tab.untilText("h1", "Sign in");
+          assertEquals([await tab.run("localStorage.length"), await tab.textOf("[role=alert]")], [0, ""]);
+        });
+        assertEquals([scriptComplaints(tab), seen.filter((one) => /~|pgraft_/.test(one))], [[], []]);
+        await tab.goTo("about:blank");
+        await balancer.shutdown();
+      },
+    );
+  },
+});
