@@ -204,11 +204,11 @@ export const HARDSHIP_SCENARIOS: readonly SimScenario[] = [
     shape: THREE,
     play: async (cluster) => {
       const old = cluster.primary();
-      old.diskHungUntilMs = cluster.sim.world.nowMs + 60_000;
-      await cluster.wait(20_000);
-      cluster.expect(epochs(cluster) === 2, "Nobody took over");
-      old.diskHungUntilMs = 0;
-      await untilWritten(cluster, 10_000);
+      old.diskHungUntilMs = cluster.sim.world.nowMs + 20_000;
+      await cluster.wait(15_000);
+      const { phase } = committedState(cluster.sim);
+      cluster.expect(phase.kind === "open" && cluster.primary() !== old, `Nobody took over: ${phase.kind}`);
+      await untilWritten(cluster, 15_000);
     },
   },
   {
