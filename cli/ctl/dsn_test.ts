@@ -1,6 +1,6 @@
 import { assertEquals } from "@std/assert";
 import { withLibraries } from "../../base/mod.ts";
-import { formatConnection } from "./dsn.ts";
+import { formatConnection } from "../../server/router/dsn.ts";
 
 Deno.test("each form of a connection string quotes odd names, and brackets IPv6 addresses in a URL", () => {
   const routers = [{ host: "fd00::1", port: 1 }, { host: "b", port: 2 }];

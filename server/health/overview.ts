@@ -1,4 +1,4 @@
-import { every, formatHostPort, systemClock, type Timer } from "../../base/mod.ts";
+import { every, systemClock, type Timer } from "../../base/mod.ts";
 import { historyRecordToJson } from "../ha/responses.ts";
 import { isMemberSilent } from "../ha/schemas.ts";
 import type { Right } from "../platform/http/contract.ts";
@@ -7,6 +7,8 @@ import { bindRoutes, jsonResponse, type Route, type RouteResponse } from "../pla
 import { followStream } from "../platform/http/streams.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { formatConnection } from "../router/dsn.ts";
+import { routersToJson } from "../router/routes.ts";
 import type { Vitals } from "./facts.ts";
 import { summarizeCluster } from "./findings.ts";
 import type { Health } from "./health.ts";
@@ -59,12 +61,9 @@ function vitalsToJson(
 }
 
 function dsnOf(node: LocalNode): string | null {
-  const routers = node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router ?? [])
-    .flatMap(({ host, read_write: port }) => port === null ? [] : formatHostPort({ host, port }));
-  const { postgresql, raft } = node.config;
-  const ca = postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null);
-  const tls = ca === null ? "" : `sslmode=verify-full&sslrootcert=${encodeURI(ca)}&`;
-  return routers.length === 0 ? null : `postgresql://USER@${routers.join()}/DATABASE?${tls}connect_timeout=5`;
+  const { routers: all, ca_file: caFile } = routersToJson(node);
+  const routers = all.flatMap(({ host, read_write: port }) => port === null ? [] : { host, port });
+  return routers.length === 0 ? null : formatConnection("url", { routers, user: "USER", database: "DATABASE", caFile });
 }
 
 /** Throws on a node that is starting or was removed: it does not know how the cluster is. */

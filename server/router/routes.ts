@@ -1,9 +1,10 @@
 import * as v from "valibot";
 import { messageOf } from "../../base/mod.ts";
-import { MEMBER_ID_FIELD } from "../platform/http/contract.ts";
+import { MEMBER_ID_FIELD, type ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, defineRoute, jsonResponse, type Route } from "../platform/http/route.ts";
 import { READY_RESPONSE } from "../platform/http/schemas.ts";
+import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import type { AttachedRouters } from "./attached_routers.ts";
@@ -61,15 +62,7 @@ export function routerRoutes(routing: Routing): Route[] {
   return [
     ...bindRoutes(ROUTER_API, {
       "GET /v1/router": () => queryRouter(routing, (router) => router.stats()),
-      "GET /v1/routers": () => {
-        const { node } = routing.ha;
-        const { postgresql, raft } = node.config;
-        return {
-          routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router ?? []),
-          // A witness has no PostgreSQL, and the same authority signs its own certificate.
-          ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
-        };
-      },
+      "GET /v1/routers": () => routersToJson(routing.ha.node),
       "POST /v1/router/survey": async () => {
         const { survey, missing } = await routing.askRouters({ kind: "survey" });
         return {
@@ -164,5 +157,14 @@ export function routerToJson(stats: RouterStats): Required<RouterJson> {
     dropped_cancels: stats.droppedCancels,
     bytes_from_clients: stats.bytesFromClients,
     bytes_from_servers: stats.bytesFromServers,
+  };
+}
+
+export function routersToJson(node: LocalNode): ResponseOf<typeof ROUTER_API["GET /v1/routers"]> {
+  const { postgresql, raft } = node.config;
+  return {
+    routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router ?? []),
+    // A witness has no PostgreSQL, and the same authority signs its own certificate.
+    ca_file: postgresql.tlsCa ?? (node.kind === "witness" ? raft.tlsCa : null),
   };
 }
