@@ -320,7 +320,11 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
           body: { discard: options.discard, author: currentAuthor(session), dry_run: isDryRun },
         }, "pgraft ctl config history");
       const found = await send(true);
-      const lines = Object.entries(found.altered).map(lineOf);
+      const isTaken = (name: string): boolean =>
+        options.discard || name in found.parameters || found.changes.some((one) => one.name === name);
+      const lines = Object.entries(found.altered).map(([name, text]) =>
+        lineOf([name, text]) + (isTaken(name) ? "" : " (only removed, because pgraft owns it)")
+      );
       if (lines.length === 0) {
         return await session.printSuccess(found, "ALTER SYSTEM has set nothing on the members that are up");
       }

@@ -29,6 +29,7 @@ const COPIES = {
 const DOCUMENTS = [
   "docs/**/*.*",
   "{CHANGELOG,SECURITY}.md",
+  "compose.yaml",
   "deploy/{grafana,kubernetes,prometheus,systemd}/**/*.{json,service,yaml,yml}",
 ];
 

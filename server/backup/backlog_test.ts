@@ -26,10 +26,8 @@ Deno.test("a clone first saves the segments that wait, unless a rewind may have 
     const root = stack.adopt(await Deno.makeTempDir(), (path) => Deno.remove(path, { recursive: true }));
     const dataDir = join(root, "data");
     const { local, sql } = await idleNode([`--postgresql-data-dir=${dataDir}`]);
-    Object.assign(local, {
-      clock: manualClock(),
-      config: { ...local.config, node: { ...local.config.node, dataDir: root } },
-    });
+    Object.assign(local, { clock: manualClock() });
+    Object.assign(local.config.node, { dataDir: root });
     const member = Object.assign(new BackupMember(sql.context.ha, {} as LocalPostgres), {
       state: () => ({
         ...NO_ARCHIVE,

@@ -1,5 +1,6 @@
 import type * as v from "valibot";
 import { currentPrimary } from "../../pg/cluster/mod.ts";
+import { ownedReason } from "../../pg/instance/mod.ts";
 import { SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
 import { type CallerIdentity, hasRight } from "../platform/http/problem.ts";
@@ -90,7 +91,8 @@ export function configRoutes(ha: Ha): Route[] {
           Object.entries(answer)
         ),
       );
-      const request = { ...NO_CHANGE, parameters: body.discard ? {} : altered };
+      const taken = Object.entries(altered).filter(([name]) => !body.discard && ownedReason(name) === null);
+      const request = { ...NO_CHANGE, parameters: Object.fromEntries(taken) };
       const comment = body.comment || "Taken over from ALTER SYSTEM";
       return { ...await put(confirmed, call, request, { ...body, comment }, Object.keys(altered)), altered };
     },

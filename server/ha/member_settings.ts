@@ -10,7 +10,7 @@ import {
 } from "../../base/mod.ts";
 import type { AgentReports } from "../../pg/agent/mod.ts";
 import { type NamedHbaRule, newestConfig } from "../../pg/cluster/mod.ts";
-import { type Instance, librariesOf, ownedReason } from "../../pg/instance/mod.ts";
+import { type Instance, librariesOf, OWNED_NAMES } from "../../pg/instance/mod.ts";
 import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
@@ -29,7 +29,9 @@ const QUERY = { timeoutMs: 5000, connection: "waits" } as const;
 export const ALTERED_SETTINGS = `
 select distinct on (1) pg_catalog.lower(name) as name, setting from pg_catalog.pg_file_settings
 where sourcefile like '%/postgresql.auto.conf' and name not ilike 'pgraft.%'
-  and pg_catalog.lower(name) not in ('hot_standby_feedback', 'log_destination')
+  and pg_catalog.lower(name) not in (${
+  [...OWNED_NAMES, "sync_replication_slots", "synchronized_standby_slots"].map(quoteLiteral).join()
+})
 order by 1, seqno desc`;
 
 type Parameters = Readonly<Record<string, string>>;
@@ -131,7 +133,7 @@ export class MemberSettings {
 
   async #altered(): Promise<Parameters> {
     const rows = await this.#instance().query<{ name: string; setting: string }>(ALTERED_SETTINGS, [], QUERY);
-    return Object.fromEntries(rows.flatMap(({ name, setting }) => ownedReason(name) ? [] : [[name, setting]]));
+    return Object.fromEntries(rows.map(({ name, setting }) => [name, setting]));
   }
 
   async #awaitVersion(version: number, names: readonly string[]): Promise<MemberConfigJson> {

@@ -158,7 +158,7 @@ export function orderToJson({ number, kind, atMs, outcome }: MemberTask): NonNul
 export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson> {
   const members = [...ha.state().members.keys()].toSorted((a, b) => a - b);
   return {
-    ...configHeadToJson(config),
+    ...configHeadToJson(ha, config),
     parameters: config.parameters,
     hba: config.hba,
     cluster: formatClusterSettings(config.cluster),
@@ -166,8 +166,8 @@ export function configToJson(ha: Ha, config: ConfigVersion): Required<ConfigJson
   };
 }
 
-function configHeadToJson({ version, author, comment, atMs }: ConfigVersion): ConfigHeadJson {
-  return { version, author, comment, at_ms: atMs };
+function configHeadToJson({ node }: Ha, { version, author, comment, atMs }: ConfigVersion): ConfigHeadJson {
+  return { version, author: version === 1 ? node.named(author) : author, comment, at_ms: atMs };
 }
 
 /** The retained versions, newest first, each with its changes (`/v1/config/history`). */
@@ -175,7 +175,7 @@ export function configVersionsToJson(ha: Ha): JsonOf<typeof CONFIG_VERSIONS_RESP
   const { configs } = ha.state();
   const values = configs.map(flattenConfigVersion);
   const versions = configs.map((config, at) => ({
-    ...configHeadToJson(config),
+    ...configHeadToJson(ha, config),
     // The changes of the oldest version are unknown once its predecessor is dropped.
     changes: at === 0 && config.version > 1 ? null : diffParameters(values[at - 1] ?? {}, flattenConfigVersion(config)),
   }));

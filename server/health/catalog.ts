@@ -56,7 +56,8 @@ export function queryDatabases(query: InspectQuery): Promise<DatabasesJson> {
 }
 
 export function unknownName(what: string, name: string, known: readonly string[]): Problem {
-  return new Problem("not_found", `There is no ${what} ${name}${didYouMean(findNearestWord(name, known))}`);
+  const meant = findNearestWord(name, known);
+  return new Problem("not_found", `There is no ${what} ${commandWord(name)}${didYouMean(meant && commandWord(meant))}`);
 }
 
 /** Runs queries in a database of the local server. */
@@ -111,14 +112,17 @@ export async function examineDrop(query: InspectQuery, drop: Drop): Promise<stri
     if (sessions && !drop.end_sessions) {
       throw new Problem(
         "conflict",
-        `${name} has open sessions: ${sessions}. Stop their programs, or give --end-sessions`,
+        `${commandWord(name)} has open sessions: ${sessions}. Stop their programs, or give --end-sessions`,
       );
     }
     const what = await list(
       `select pg_catalog.format('%s, owned by %s', pg_catalog.pg_size_pretty(pg_catalog.pg_database_size(oid)),
       pg_catalog.pg_get_userbyid(datdba)) as text from pg_catalog.pg_database where oid = $1::pg_catalog.oid`,
     );
-    return [`The database ${name} (${what}) is deleted on all members, with all its data.`, ...ending(sessions)];
+    return [
+      `The database ${commandWord(name)} (${what}) is deleted on all members, with all its data.`,
+      ...ending(sessions),
+    ];
   }
   if (kind === "user") {
     const held = await list(`select case when dbid = 0 then pg_catalog.pg_describe_object(classid, objid, 0)
@@ -126,12 +130,17 @@ export async function examineDrop(query: InspectQuery, drop: Drop): Promise<stri
       from pg_catalog.pg_shdepend left join pg_catalog.pg_database as d on d.oid = dbid
       where refclassid = 'pg_authid'::pg_catalog.regclass and refobjid = $1::pg_catalog.oid group by 1`);
     if (!held) {
-      return [`The user ${name} is deleted, and can no longer log in.`, ...ending(await sessionsBy("usesysid"))];
+      return [
+        `The user ${commandWord(name)} is deleted, and can no longer log in.`,
+        ...ending(await sessionsBy("usesysid")),
+      ];
     }
     const role = quoteIdentifier(name);
     throw new Problem(
       "conflict",
-      `${name} still owns or may use: ${held}. Hand that over in each database with: pgraft ctl query -d DATABASE ` +
+      `${
+        commandWord(name)
+      } still owns or may use: ${held}. Hand that over in each database with: pgraft ctl query -d DATABASE ` +
         commandWord(`reassign owned by ${role} to NEW_OWNER; drop owned by ${role}`),
     );
   }
@@ -143,11 +152,16 @@ export async function examineDrop(query: InspectQuery, drop: Drop): Promise<stri
     `${parts} select distinct pg_catalog.pg_describe_object(classid, objid, objsubid) as text from pg_catalog.pg_depend
     where (refclassid, refobjid) in (table parts) and (classid, objid) not in (table parts)`,
   );
-  if (users) throw new Problem("conflict", `The extension ${name} is used by: ${users}. Drop or change these first`);
+  if (users) {
+    throw new Problem(
+      "conflict",
+      `The extension ${commandWord(name)} is used by: ${users}. Drop or change these first`,
+    );
+  }
   const tables = await list(`${parts} select oid::pg_catalog.regclass::pg_catalog.text as text from pg_catalog.pg_class
     where (tableoid, oid) in (table parts) and relkind in ('r', 'p')`);
   return [
-    `The extension ${name} is removed from the database ${database}, with its functions and types.`,
+    `The extension ${commandWord(name)} is removed from the database ${database}, with its functions and types.`,
     ...tables ? [`These tables go with it, and their rows: ${tables}.`] : [],
   ];
 }

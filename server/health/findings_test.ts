@@ -178,7 +178,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
   ],
   [
     "a setting that ALTER SYSTEM has made",
-    { server: { altered: ["primary_conninfo", "work_mem"] } },
+    { server: { altered: ["work_mem"] } },
     "Writable, but ALTER SYSTEM was used on n1.",
     /^work_mem may change with the next primary.* \$ pgraft ctl config adopt$/,
   ],

@@ -11,7 +11,7 @@
 import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluster/mod.ts";
-import { endOfLifeWarning, ownedReason, syncRaceFixedIn } from "../../pg/instance/mod.ts";
+import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import { type FindingJson, isMemberSilent, type JobJson, type MemberJson } from "../ha/schemas.ts";
@@ -570,7 +570,7 @@ export const RULES: readonly Rule[] = [{
     if (paused) {
       yield problem("paused", "failover is paused", "A primary that is lost is not replaced", "pgraft ctl resume");
     }
-    const alteredOn = ({ server }: MemberFacts): string[] => server?.altered.filter((name) => !ownedReason(name)) ?? [];
+    const alteredOn = ({ server }: MemberFacts): readonly string[] => server?.altered ?? [];
     const altered = members.filter((one) => alteredOn(one).length > 0);
     if (altered.length > 0) {
       yield warning(
@@ -664,9 +664,9 @@ export const RULES: readonly Rule[] = [{
   // A directory is also missing before a clone, and the agent reports a disk that hangs.
   check: "disks",
   onlyDoctor: true,
-  *member({ name, disks = [] }): Drafts {
-    for (const { path, usage } of disks) {
-      if (usage) continue;
+  *member({ name, state, disks = [] }): Drafts {
+    for (const { directory, path, usage } of disks) {
+      if (usage || directory !== "node" && (state === "cloning" || state === "starting")) continue;
       yield warning(
         "disk_unknown",
         `a disk of ${name} can't be measured`,

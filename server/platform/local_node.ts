@@ -246,6 +246,10 @@ export class LocalNode {
   readonly knownName: NameOf = (id) => {
     const table = this.state(MEMBER_TABLE);
     const name = table.get(id)?.name;
+    // A member that has not registered yet is called as in the tables.
+    if (name === undefined) {
+      return this.hasJoined && this.members().some((one) => one.id === id) ? this.nameOf(id) : name;
+    }
     const isReplaced = this.raftRuns && table.values().some((one) => one.id !== id && one.name === name) &&
       !this.raft.status().members.some((one) => one.id === id);
     return isReplaced ? `${name} (former)` : name;

@@ -66,8 +66,6 @@ function termOf(machine: NodeMachine): number {
   return 1 + Math.floor(machine.getLastAppliedIndex() / 100);
 }
 
-const SETTINGS = { heartbeatIntervalMs: 50, electionTimeoutMs: 500 };
-
 function submission(sql: string): Uint8Array {
   return encodeJson({ type: "submit", kind: "custom", sql, database: "postgres", role: "app", atMs: 1 });
 }
@@ -135,7 +133,6 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
   }
   apply("members", encodeJson(INFO));
   apply("cluster", encodeClusterCommand(REGISTER));
-  apply("settings", encodeJson(SETTINGS));
   apply("secret", encodeJson("another"));
   apply("sql", submission("select 1"));
   apply("tokens", tokenOf("a"));
@@ -152,7 +149,6 @@ Deno.test("a snapshot holds all parts of one moment, whatever is applied while i
     apply("log", append("after"));
     apply("members", encodeJson({ ...INFO, name: `after ${n}` }));
     apply("cluster", encodeClusterCommand({ ...REGISTER, port: n }));
-    apply("settings", encodeJson({ ...SETTINGS, heartbeatIntervalMs: n }));
     apply("sql", submission(`select ${n}`));
     apply("tokens", tokenOf(`after ${n}`));
   }
