@@ -19,7 +19,8 @@ import {
 import type { SettingType } from "../platform/config/value_types.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { admitsSomebody, findValueTrap, withNearestMethod } from "./config_traps.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import { findRulesTrap, findValueTrap, withNearestMethod } from "./config_traps.ts";
 import type { Ha } from "./ha.ts";
 import { refuseSyncRaces } from "./local_postgres.ts";
 import { proposeRequest } from "./operator_requests.ts";
@@ -203,20 +204,32 @@ function faultOf(name: string, value: string | null): string | null {
   return /[\x00-\x1f]/.test(value) ? `${name}: a value has no line breaks or control characters` : null;
 }
 
+/** A witness does not know whether PostgreSQL has certificates, but has its own if the others have. */
+function hasCertificates({ kind, config }: LocalNode): boolean {
+  return (kind === "data" ? config.postgresql : config.raft).tlsCert !== null;
+}
+
+async function checkRules({ node, settings }: Ha, current: ConfigValues, next: ConfigValues): Promise<string | null> {
+  if (next.hba === current.hba) return null;
+  const { fault, catalog } = await settings.checkRules(next.hba);
+  if (fault !== null) return withNearestMethod(fault);
+  const trap = findRulesTrap(current.hba, next.hba, {
+    catalog,
+    hasTls: hasCertificates(node) || TRUE_SETTING.test(next.parameters["ssl"] ?? ""),
+    routers: node.members().flatMap(({ id }) => node.state(MEMBER_TABLE).get(id)?.router?.host ?? []),
+  });
+  if (trap !== null) throw new Problem("bad_request", trap);
+  return null;
+}
+
 function refuseTraps(
   { node }: Ha,
   current: ConfigValues,
   next: ConfigValues,
   changes: readonly ParameterDifference[],
 ): void {
-  // A witness does not know, and has TLS itself if the others have.
-  const hasTls = (node.kind === "data" ? node.config.postgresql : node.config.raft).tlsCert !== null;
+  const hasTls = hasCertificates(node);
   const faults = changes.flatMap(({ name, to }) => (to === null ? null : findValueTrap(name, to, hasTls)) ?? []);
-  const isOpen = ({ hba, parameters }: ConfigValues): boolean =>
-    admitsSomebody(hba, hasTls || TRUE_SETTING.test(parameters["ssl"] ?? ""));
-  if (isOpen(current) && !isOpen(next)) {
-    faults.push("No client could log in by these pg_hba rules: keep one that admits somebody");
-  }
   // In mode off, safety depends on the timing (R30), and nodes would not switch at the same moment.
   if (
     [current, next].some(({ cluster }) => cluster.synchronousMode === "off") &&
@@ -228,17 +241,18 @@ function refuseTraps(
 }
 
 /** Every member that is up tries the parameters. A new library needs all of them, since one that lacks it would fail. */
-async function askPostgres(ha: Ha, current: ConfigVersion, { parameters, hba }: ConfigValues): Promise<void> {
+async function askPostgres(ha: Ha, current: ConfigVersion, next: ConfigValues): Promise<void> {
+  const { parameters } = next;
   const [{ answers = [], missing = [] } = {}, rulesFault] = await Promise.all([
     diffParameters(current.parameters, parameters).length > 0 ? ha.settings.checkParameters(parameters) : undefined,
-    hba === current.hba ? null : ha.settings.checkRules(hba),
+    checkRules(ha, current, next),
   ]);
   const refusals = [...Map.groupBy(answers.filter(({ answer }) => answer !== null), ({ answer }) => answer)];
   const faults = [
     ...refusals.map(([why, some]) =>
       some.length === answers.length ? why : `on ${some.map(({ member }) => member).join(" and ")}, ${why}`
     ),
-    ...rulesFault === null ? [] : [withNearestMethod(rulesFault)],
+    ...rulesFault === null ? [] : [rulesFault],
   ];
   if (faults.length > 0) throw new Problem("bad_request", `PostgreSQL refuses this: ${faults.join("; ")}`);
   const namesIn = (some: ConfigValues["parameters"]): Set<string> => new Set(Object.values(librariesOf(some)).flat());

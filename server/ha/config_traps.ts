@@ -3,14 +3,24 @@
  *
  * @module
  */
-import { didYouMean, findNearestWord } from "../../base/mod.ts";
+import { didYouMean, editDistance, findNearestWord, ipBytes } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../../pg/cluster/mod.ts";
 import { fixedSettings } from "../../pg/instance/mod.ts";
-import { parseHba } from "../../pg/protocol/mod.ts";
+import { isInNetwork, parseHba } from "../../pg/protocol/mod.ts";
 
 /** A shorter limit is nearly always a number of seconds without its unit, and ends what a driver sends first. */
 const MIN_TIMEOUT_MS = 100;
 const TIMEOUT = /^(?:(?:statement|transaction|idle_session|idle_in_transaction_session)_|router\.idle_)timeout$/;
+/** A list must have one of these, or libpq, the standbys and most drivers can't agree with the server. */
+const USUAL_TLS: Readonly<Record<string, RegExp>> = {
+  ssl_tls13_ciphers: /^$|_GCM_|CHACHA20/i,
+  ssl_groups: /X25519(?!\w)|prime256v1|secp(?:256|384|521)r1|P-(?:256|384|521)/i,
+  ssl_ecdh_curve: /X25519|prime256v1|secp(?:256|384|521)r1/i,
+  ssl_max_protocol_version: /^$|1\.[23]/,
+};
+/** A router's new sessions wait for a moment also while all is well. */
+const MIN_WAITING = 10;
+const HBA_KEYWORDS = ["all", "replication", "sameuser", "samerole", "samegroup"];
 const HBA_METHODS = "trust reject scram-sha-256 md5 password gss ident peer ldap radius cert pam oauth".split(" ");
 
 /** Says why a new value of a parameter or setting is refused; null if it is not. */
@@ -23,6 +33,21 @@ export function findValueTrap(name: string, value: string, hasTls: boolean): str
   if (/^(?:pre|post)_auth_delay$/.test(name) && value !== "0") {
     return `${name} is for debuggers, and holds up every login`;
   }
+  if (
+    name === "router.max_waiting" && Number(value) < MIN_WAITING ||
+    name === "router.wait_timeout" && /^\d\d?ms$/.test(value)
+  ) {
+    return `${name} = ${value} would turn clients away while all is well: allow ${MIN_WAITING} sessions and ${MIN_TIMEOUT_MS} ms at least`;
+  }
+  if (USUAL_TLS[name]?.test(value) === false) {
+    return `${name} = ${value} has nothing that usual clients offer, so none could connect`;
+  }
+  if (name === "default_transaction_isolation" && /serializable/i.test(value)) {
+    return `${name} = ${value} makes every statement on a standby fail: set it for the application with ALTER ROLE`;
+  }
+  if (/^transaction_(?:read_only|isolation|deferrable)$/.test(name)) {
+    return `${name} would do nothing${didYouMean(`default_${name}`)}`;
+  }
   if (hasTls && /^ssl(?:_(?:cert|key|ca|crl)_file|_passphrase_command)?$/.test(name)) {
     return `${name} follows from tls_cert, tls_key and tls_ca in [postgresql] of each node's file`;
   }
@@ -30,23 +55,67 @@ export function findValueTrap(name: string, value: string, hasTls: boolean): str
   return fixed === value ? null : `${name} would stay ${fixed}, which pgraft needs at least`;
 }
 
-/** Whether the rules let any client in over TCP. */
-export function admitsSomebody(rules: readonly NamedHbaRule[], hasTls: boolean): boolean {
-  const parsed = parseHba(rules.map(({ rule }) => rule).join("\n"));
-  const isAll = (names: readonly { text: string; isQuoted: boolean }[]): boolean =>
-    names.some(({ text, isQuoted }) => text === "all" && !isQuoted);
-  return [...hasTls ? ["hostnossl"] : [], "hostssl"].some((unfit) =>
-    [4, 16].some((addressBytes) => {
+/** What the pg_hba rules are compared with. */
+export interface HbaSurroundings {
+  readonly hasTls: boolean;
+  /** Null if PostgreSQL could not be asked. */
+  readonly catalog: Readonly<Record<"databases" | "users", readonly string[]>> | null;
+  /** The hosts of the routers, from which PostgreSQL sees their clients come. */
+  readonly routers: readonly string[];
+}
+
+type HbaRule = ReturnType<typeof parseHba>[number];
+
+function parseRules(rules: readonly NamedHbaRule[]): HbaRule[] {
+  return parseHba(rules.map(({ rule }) => rule).join("\n"));
+}
+
+/** The names in a rule that no database or role has. Groups, files and patterns are not judged. */
+function unknownNames(rule: HbaRule, field: "databases" | "users", { catalog }: HbaSurroundings): HbaRule["users"] {
+  return rule[field].filter(({ text }) =>
+    catalog && !/^[+@/]/.test(text) && !HBA_KEYWORDS.includes(text) && !catalog[field].includes(text)
+  );
+}
+
+/** Whether the rules let any client in over TCP, and through a router if there is one. */
+export function admitsSomebody(rules: readonly NamedHbaRule[], around: HbaSurroundings): boolean {
+  const isAll = (names: HbaRule["users"]): boolean => names.some(({ text, isQuoted }) => text === "all" && !isQuoted);
+  const origins = around.routers.flatMap((host) => host.startsWith("127.") ? [host, "127.0.0.1"] : host).map(ipBytes);
+  const parsed = parseRules(rules).filter((rule) =>
+    (["databases", "users"] as const).every((field) => unknownNames(rule, field, around).length < rule[field].length)
+  );
+  return [...around.hasTls ? ["hostnossl"] : [], "hostssl"].some((unfit) =>
+    (origins.length > 0 ? origins : [null]).some((origin) => {
       for (const { type, databases, users, address, method } of parsed) {
         const isNetwork = address.kind === "network";
-        if (type === unfit || isNetwork && address.mask.length !== addressBytes) continue;
+        if (type === unfit || isNetwork && origin && !isInNetwork(origin, address.address, address.mask)) continue;
         if (method !== "reject" && databases.some(({ text }) => text !== "replication")) return true;
-        const isEverywhere = address.kind === "all" || isNetwork && address.mask.every((byte) => byte === 0);
-        if (method === "reject" && isEverywhere && isAll(databases) && isAll(users)) return false;
+        const isCertain = address.kind === "all" || isNetwork && origin !== null;
+        if (method === "reject" && isCertain && isAll(databases) && isAll(users)) return false;
       }
       return false;
     })
   );
+}
+
+/** Says why a change of the rules is refused; null if it is not. */
+export function findRulesTrap(
+  current: readonly NamedHbaRule[],
+  next: readonly NamedHbaRule[],
+  around: HbaSurroundings,
+): string | null {
+  for (const rule of parseRules(next.filter((one) => !current.some(({ rule }) => rule === one.rule)))) {
+    for (const field of ["databases", "users"] as const) {
+      for (const { text, isQuoted } of unknownNames(rule, field, around)) {
+        const meant = ["all", ...around.catalog?.[field] ?? []].find((one) => editDistance(one, text) === 1);
+        if (!meant || isQuoted) continue;
+        return `${text} is none of the ${field}${didYouMean(meant)}? If it is yet to be made, put it in double quotes`;
+      }
+    }
+  }
+  if (admitsSomebody(next, around) || !admitsSomebody(current, around)) return null;
+  const routers = around.routers.length === 0 ? "" : `, also from the routers at ${around.routers.join(", ")}`;
+  return `No client could log in by these pg_hba rules: keep one that admits an existing user${routers}`;
 }
 
 /** Adds the nearest method to PostgreSQL's refusal of a rule. */

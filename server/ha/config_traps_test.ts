@@ -32,6 +32,13 @@ Deno.test("a value that would lock clients out, or would not count, is refused",
     ["router.idle_timeout", "5ms", /cut every client off/],
     ["lock_timeout", "5", /^null$/],
     ["pre_auth_delay", "60", /holds up every login/],
+    ["transaction_read_only", "on", /did you mean default_transaction_read_only/],
+    ["router.max_waiting", "0", /turn clients away/],
+    ["router.wait_timeout", "0ms", /turn clients away/],
+    ["router.wait_timeout", "2s", /^null$/],
+    ["ssl_groups", "ffdhe8192", /none could connect/],
+    ["ssl_groups", "X25519:ffdhe8192", /^null$/],
+    ["default_transaction_isolation", "serializable", /on a standby/],
     ["ssl", "off", /follows from tls_cert/],
     ["wal_level", "minimal", /would stay replica/],
     ["wal_level", "logical", /^null$/],
@@ -46,6 +53,9 @@ Deno.test("pg_hba rules that admit nobody are recognized", () => {
   const cases: [string[], boolean, boolean][] = [
     [[], true, false],
     [[open], false, true],
+    [["host al all all md5"], true, false],
+    [["host shop +staff all md5"], true, true],
+    [["host all all 10.9.9.9/32 md5"], true, false],
     [["local all all peer"], true, false],
     [["host replication all all scram-sha-256"], true, false],
     [["host all all all reject", open], true, false],
@@ -57,6 +67,7 @@ Deno.test("pg_hba rules that admit nobody are recognized", () => {
     [["host all all 10.0.0.0/8 md5", "host all all all reject"], true, true],
   ];
   for (const [lines, hasTls, want] of cases) {
-    assertEquals(admitsSomebody(lines.map((rule) => ({ name: "", rule })), hasTls), want, lines.join("; "));
+    const around = { hasTls, catalog: { databases: ["shop"], users: ["app", "intern"] }, routers: ["10.0.0.1"] };
+    assertEquals(admitsSomebody(lines.map((rule) => ({ name: "", rule })), around), want, lines.join("; "));
   }
 });

@@ -15,10 +15,13 @@ import type { AgentReport } from "../../pg/policy/mod.ts";
 import { findNearestSetting } from "../platform/config/shared_settings.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { type GatheredAnswers, Question } from "../platform/peers/question.ts";
+import type { HbaSurroundings } from "./config_traps.ts";
 import type { LocalAgent } from "./local_agent.ts";
 import type { LocalPostgres } from "./local_postgres.ts";
+import { measureMachine } from "./machine.ts";
 import type { MemberConfigJson } from "./schemas.ts";
 import { CLUSTER } from "./state.ts";
+import { findMisfit } from "./tuning.ts";
 
 const CHECK_TIMEOUT_MS = 30_000;
 const IN_FORCE_WAIT_MS = 20_000;
@@ -33,6 +36,20 @@ where sourcefile like '%/postgresql.auto.conf' and name not ilike 'pgraft.%'
   [...OWNED_NAMES, "sync_replication_slots", "synchronized_standby_slots"].map(quoteLiteral).join()
 })
 order by 1, seqno desc`;
+
+const TRY_VALUE = `
+select pg_catalog.set_config(name, $2, true) from pg_catalog.pg_settings
+where pg_catalog.lower(name) = $1 and vartype = 'string' and context in ('user', 'superuser')
+  and name not like '%preload_libraries'`;
+
+const CATALOG = `
+select array(select datname::pg_catalog.text from pg_catalog.pg_database) as databases,
+  array(select rolname::pg_catalog.text from pg_catalog.pg_roles) as users`;
+
+interface CheckedRules extends Pick<HbaSurroundings, "catalog"> {
+  /** Why PostgreSQL refuses them, or null. */
+  readonly fault: string | null;
+}
 
 type Parameters = Readonly<Record<string, string>>;
 
@@ -55,7 +72,7 @@ export class MemberSettings {
       rules: new Question(
         node,
         "check_rules",
-        (rules: NamedHbaRule[]) => this.#instance().files.checkRules(rules),
+        (rules: NamedHbaRule[]) => this.#checkRules(rules),
         patient,
       ),
       altered: new Question(node, "altered_settings", (_input: null) => this.#altered(), patient),
@@ -68,8 +85,8 @@ export class MemberSettings {
     return this.#askAll(this.#questions.check, next);
   }
 
-  /** Why PostgreSQL refuses the rules, or null. A witness asks a member that has it. */
-  checkRules(rules: readonly NamedHbaRule[]): Promise<string | null> {
+  /** A witness asks a member that has PostgreSQL. */
+  checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
     const { id } = this.#node;
     const other = this.#members().find((one) => !this.#reports.isLost(one.id));
     return this.#questions.rules.ask(this.#local ? id : other?.id ?? id, [...rules]);
@@ -97,6 +114,13 @@ export class MemberSettings {
     return present(this.#local, "a member with PostgreSQL").instance;
   }
 
+  async #checkRules(rules: readonly NamedHbaRule[]): Promise<CheckedRules> {
+    const instance = this.#instance();
+    const sql = `select pg_catalog.to_json(one)::pg_catalog.text as json from (${CATALOG}) as one`;
+    const [row] = await instance.query<{ json: string }>(sql, [], QUERY).catch(() => []);
+    return { fault: await instance.files.checkRules(rules), catalog: JSON.parse(row?.json ?? "null") };
+  }
+
   async #check(next: Parameters): Promise<string | null> {
     const { files } = this.#instance();
     const current = newestConfig(this.#node.state(CLUSTER))?.parameters ?? {};
@@ -105,18 +129,31 @@ export class MemberSettings {
     if (why !== null && why !== await files.checkParameters(new Map(Object.entries(current)))) {
       return why + didYouMean(await this.#findMeant(why).catch(() => null));
     }
-    const known = librariesOf(current).session;
-    for (const library of librariesOf(next).session.filter((one) => !known.includes(one))) {
-      // A library may refuse to be loaded after the server's start.
-      const session = await this.#instance().open(QUERY);
-      const refusal = await session.run(`load ${quoteLiteral(library)}`, [], QUERY.timeoutMs).then(
-        () => null,
-        messageOf,
-      );
-      await session.end();
-      if (refusal !== null) return refusal;
+    const changed = Object.entries(next).filter(([name, value]) => value !== current[name]);
+    if (changed.some(([name]) => name === "shared_buffers")) {
+      // The node's share of the machine is advice. The whole machine is a limit.
+      const { config } = this.#node;
+      const whole = { ...config, postgresql: { ...config.postgresql, memory: null, nodesPerMachine: 1 } };
+      const misfit = findMisfit({ ...await measureMachine(whole), hasStatements: null }, next);
+      if (misfit?.isFatal) return `${misfit.text}; ${misfit.setting} would fit`;
     }
-    return null;
+    const known = librariesOf(current).session;
+    return await this.#tryInSession(changed, librariesOf(next).session.filter((one) => !known.includes(one)));
+  }
+
+  /** Only a session looks into the catalog, as for a tablespace or an encoding. A library may refuse to load there. */
+  async #tryInSession(values: readonly [string, string][], libraries: readonly string[]): Promise<string | null> {
+    if (this.#reports.report(this.#node.id)?.role === "none") return null;
+    const session = await this.#instance().open(QUERY);
+    try {
+      for (const [name, value] of values) await session.run(TRY_VALUE, [name, value], QUERY.timeoutMs);
+      for (const library of libraries) await session.run(`load ${quoteLiteral(library)}`, [], QUERY.timeoutMs);
+      return null;
+    } catch (error) {
+      return messageOf(error).replace(/^PostgreSQL refused: /, "");
+    } finally {
+      await session.end();
+    }
   }
 
   /** The nearest right name for the parameter or library in one of PostgreSQL's errors. */

@@ -60,6 +60,8 @@ export const HBA_SCENARIOS: readonly PgTestScenario[] = [
     async ({ cluster, reign: { primary, epoch } }) => {
       const last = await post(primary, "/v1/config", { hba: { clients1: null } });
       assertMatch(JSON.stringify(last), /No client could log in/);
+      const typo = await post(primary, "/v1/config", { hba: { clients1: "hostssl postgrse all all scram-sha-256" } });
+      assertMatch(JSON.stringify(typo), /did you mean postgres/);
 
       // Only a real login finds this: the rules are right, and superusers get in.
       await primary.query("alter database postgres connection limit 0");

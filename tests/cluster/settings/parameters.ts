@@ -128,6 +128,9 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
           [{ shared_preload_libraries: "pg_stat_statement" }, /did you mean pg_stat_statements/],
           [{ shared_preload_libraries: "auto_explain", "auto_explain.log_format": "jsno" }, /invalid value/],
           [{ local_preload_libraries: "auto_explain" }, /plugins.auto_explain/],
+          [{ client_encoding: "MULE_INTERNAL" }, /invalid value for parameter "client_encoding"/],
+          [{ default_tablespace: "nosuch" }, /nosuch/],
+          [{ shared_buffers: "4TB" }, /would not start/],
           [{ max_connections: "4" }, /must be less than "?max_connections/],
           [{ "router.max_lagg": "1MB" }, /did you mean router.max_lag/],
           [{ "work mem": "1MB" }, /no parameter's name/],
@@ -292,7 +295,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const [standby] = await cluster.standbys();
       assert(standby);
       const { version: good } = await config(primary);
-      await whenAllHave(primary, await set(primary, { shared_buffers: "800GB" }));
+      await whenAllHave(primary, await set(primary, { huge_pages: "on", huge_page_size: "3MB" }));
       await completeMemberTask(cluster, standby, "restart");
       const { members } = await config(primary);
       const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
@@ -302,7 +305,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const { version } = back.value as { version: number };
       const seen = await whenAllHave(primary, version);
       assertEquals(seen.members.map((one) => one.fault), [null, null, null]);
-      assertEquals(seen.parameters["shared_buffers"], undefined);
+      assertEquals(seen.parameters["huge_pages"], undefined);
     },
     ONLY_LONG,
   ],
