@@ -206,6 +206,8 @@ function timeText(ms: number | null): string | null {
 function expiryCell(token: TokenJson): TableCell {
   const end = timeText(token.expires_at_ms);
   if (end === null) return "never";
+  // A browser's token stays in the table after its revocation, so that its link can't be used again.
+  if (token.expires_at_ms === token.created_at_ms) return { text: "revoked", style: "red" };
   const hasExpired = Date.parse(end) <= Date.now();
   return hasExpired ? { text: `${end} (expired)`, style: "red" } : end;
 }

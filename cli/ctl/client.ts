@@ -65,7 +65,7 @@ const ADVICE: ReadonlyMap<string, string> = new Map([
 /** Hints for a user who cannot connect to the Unix socket. */
 const SOCKET_ADVICE: readonly string[] = [
   "Is the node running? Name its configuration with --config FILE, or its socket with --api PATH",
-  "The socket is for the OS user that runs the node, and the group of api.socket_group",
+  "The socket is for root (use sudo), the OS user that runs the node, and the group of api.socket_group",
   "To connect over TCP, use --api HOST:PORT and --token-file FILE",
 ];
 

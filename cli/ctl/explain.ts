@@ -51,7 +51,7 @@ function formatExplanation(answer: ExplainJson, session: CtlSession): string {
     ...section("Members", answer.members.map((one) => findingText(one, session))),
     ...section("Rules in force", answer.rules.map(escapeLine)),
     ...section("Findings", answer.findings.map((one) => findingText(one, session))),
-    ...section("Next", next === null ? [] : [next]),
+    ...section("The leader's next step", next === null ? [] : [next]),
   ].join("\n");
 }
 

@@ -39,6 +39,8 @@ export class Context {
   isViewReusable = false;
   /** The background job on the data directory. */
   job: Job | null = null;
+  /** When this member was last open or streamed in an open epoch. */
+  servedAtMs = -Infinity;
   #observedAtMs = -Infinity;
 
   constructor(options: AgentOptions, machine: Machine, store: Store) {

@@ -21,6 +21,8 @@ import type { Observer } from "./observer.ts";
 import type { ServerControl, ServerParts } from "./server.ts";
 import type { ClusterParameters, ServerFiles } from "./server_files.ts";
 
+/** If the winner last served this much earlier than the leader thinks, nobody has seen when writes stopped. */
+const UNSEEN_GAP_MS = 10_000;
 /** How long a promotion may take before it counts as failed. */
 const PROMOTE_TIMEOUT_MS = 10_000;
 /** How long one try of the barrier lasts. */
@@ -274,13 +276,16 @@ export class Primary {
     if (incarnation === null) throw new Error("This node has no valid data directory");
     const atMs = ports.wallMs();
     const record = state.history.find((one) => one.epoch === epoch);
+    const gapMs = record ? Math.max(0, Math.round(atMs - record.lostAtMs)) : 0;
+    // After a stop of all nodes, the leader counts only from its own start.
+    const isGapKnown = record && record.kind !== "founding" && nowMs - this.#ctx.servedAtMs <= gapMs + UNSEEN_GAP_MS;
     const proposed = ports.propose({
       type: "opened",
       epoch,
       winner: { id, incarnation },
       rule,
       barrierAtMs: Math.round(atMs - (nowMs - this.#barrierPassedAtMs)),
-      gapMs: !record || record.kind === "founding" ? null : Math.max(0, Math.round(atMs - record.lostAtMs)),
+      gapMs: isGapKnown ? gapMs : null,
       atMs,
     });
     // The open pg_hba.conf is written while the proposal is pending, but reloaded only after it is committed.

@@ -123,7 +123,9 @@ export async function findParameterFault(
 /** The libraries that parameters name: those that the server loads, and those that each session does. */
 export function librariesOf(parameters: Readonly<Record<string, string>>): Record<"server" | "session", string[]> {
   const listed = (name: string): string[] =>
-    parameters[name]?.split(",").flatMap((one) => one.trim().replace(/^"(.*)"$/, "$1") || []) ?? [];
+    [...parameters[name]?.matchAll(/\s*"([^"]*)"|[^,]+/g) ?? []].flatMap(([one, quoted]) =>
+      quoted ?? (one.trim() || [])
+    );
   return {
     server: ["shared_preload_libraries", "archive_library", "oauth_validator_libraries"].flatMap(listed),
     session: [
@@ -154,7 +156,8 @@ export async function findStartFault(
     ...{ logging_collector: "off", log_destination: "stderr", log_min_messages: "warning", log_line_prefix: "%m " },
     ...tls ? { ssl: "on", ssl_cert_file: tls.cert, ssl_key_file: tls.key, ssl_ca_file: tls.ca } : { ssl: "off" },
   });
-  const [, warning = null] = / WARNING: +(invalid .*|.* is outside the valid range.*)/.exec(log.stderr) ?? [];
+  const [, warning = null] =
+    / (?:WARNING|LOG(?=: +invalid list)): +(invalid .*|.* is outside the valid range.*)/.exec(log.stderr) ?? [];
   return hasLoadedFiles(log) ? warning : /(?: FATAL|^postgres): +(.*)/m.exec(log.stderr)?.[1] ?? lastLines(log.stderr);
 }
 

@@ -101,7 +101,11 @@ export function memberPostgresToJson(
     upstream_id: isHeard && !unconfirmed && report?.following?.streaming ? report.following.upstream : null,
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
-    trouble: isHeard ? report?.trouble ?? unconfirmed ?? subscriptionTrouble(state, report) : AGENT_IS_SILENT,
+    trouble: isHeard
+      ? report?.trouble ?? unconfirmed ?? subscriptionTrouble(state, report)
+      : member.id === ha.node.id
+      ? "It has just started, and waits for a majority"
+      : AGENT_IS_SILENT,
     copy: copyToJson(report?.copy),
     maintenance: member.maintenance,
     order: member.order ? orderToJson(member.order) : null,
@@ -220,6 +224,14 @@ export function lagOf(ha: Ha, report: AgentReport | null): number | null {
 export function replayLagOf(report: AgentReport | null): number | null {
   return report?.role === "standby" && report.position ? Math.max(0, report.position.lsn - report.replayLsn) : null;
 }
+
+export const REMOVED_SERVICE = {
+  code: "no_majority",
+  writable: false,
+  spare_nodes: 0,
+  text: "This node was removed or replaced, and does not know how the cluster is",
+  next: "Ask a member. On this machine, pgraft rejoin makes it a new member, and pgraft wipe deletes its data",
+} as const;
 
 /** The policy's findings and next command (`/v1/explain`). */
 export function explainToJson(ha: Ha): Omit<ExplainJson, "service"> {

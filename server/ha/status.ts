@@ -8,7 +8,15 @@ import { ROLE_RESPONSE } from "../platform/http/schemas.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import type { Ha } from "./ha.ts";
 import { CLUSTER_METRICS, type ClusterAvailability, POSTGRES_METRICS } from "./metrics.ts";
-import { acceptsClients, lagOf, replayLagOf, serviceToJson, syncToJson, tagsToJson } from "./responses.ts";
+import {
+  acceptsClients,
+  lagOf,
+  REMOVED_SERVICE,
+  replayLagOf,
+  serviceToJson,
+  syncToJson,
+  tagsToJson,
+} from "./responses.ts";
 import type { ServiceJson } from "./schemas.ts";
 import { CLUSTER } from "./state.ts";
 
@@ -28,6 +36,8 @@ export function groupOf(node: LocalNode, { leaderId, members }: RaftStatus): Gro
  * cluster without PostgreSQL while there is a leader.
  */
 export function serviceStatusOf(ha: Ha, raft: RaftStatus): ServiceJson | null {
+  // What it still knows of the others would look like a lost majority, and lead to a second cluster.
+  if (ha.node.stage === "removed") return REMOVED_SERVICE;
   if (!ha.reports.isStarted) return null;
   if (raft.leaderId !== 0 && ha.state().members.size === 0) return null;
   return serviceToJson(ha, groupOf(ha.node, raft));

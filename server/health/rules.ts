@@ -14,6 +14,7 @@ import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluste
 import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
+import { REMOVED_SERVICE } from "../ha/responses.ts";
 import { type FindingJson, isMemberSilent, type JobJson, type MemberJson } from "../ha/schemas.ts";
 import { findMisfit } from "../ha/tuning.ts";
 import type { RunsAs } from "../platform/http/schemas.ts";
@@ -168,7 +169,14 @@ export const RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const { service, sync, members, candidates, primary } = facts;
     const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
-    if (lacksMajority(facts)) {
+    if (service?.text === REMOVED_SERVICE.text) {
+      yield problem(
+        "no_majority",
+        "this node is no member any more",
+        REMOVED_SERVICE.next,
+        "pgraft ctl --api MEMBER status",
+      );
+    } else if (lacksMajority(facts)) {
       const missing = members.filter(isMemberSilent).map(({ name }) => name).join(", ");
       yield problem(
         "no_majority",
@@ -504,16 +512,27 @@ export const RULES: readonly Rule[] = [{
     const record = recent.findLast(({ possibleLoss }) => possibleLoss) ??
       recent.findLast(({ reason, openedAtMs }) => openedAtMs !== null && !PLANNED_REASONS.includes(reason));
     if (!record) return;
-    const { from, to, detail, gapMs, possibleLoss } = record;
+    const { from, to, detail, gapMs, possibleLoss, kind } = record;
+    if (kind === "forced" && facts.members.filter((one) => one.kind === "data").length === 1) {
+      yield warning(
+        "one_copy",
+        "the data exists only once",
+        "Bring each lost node back: make a token, and run pgraft init --join TOKEN --replace NAME on its machine",
+        "pgraft ctl join-token",
+      );
+    }
     const [before, after] = [nameOf(facts, from), nameOf(facts, to)];
     const back = memberOf(facts, from)?.state === "streaming" ? ` By now ${before} is back as a standby.` : "";
-    const pause = gapMs === null ? "" : ` Writes paused for at most ${Math.ceil(gapMs / 100) / 10} s.`;
+    // Nobody has measured how long writes had stopped before an operator forced it.
+    const pause = gapMs === null || kind === "forced"
+      ? ""
+      : ` Writes paused for at most ${Math.ceil(gapMs / 100) / 10} s.`;
     const text = `${detail}.${pause}${back}`;
     const draft = possibleLoss === null
       ? notice(
         "failover",
         from === to
-          ? `the primary ${after} was restarted after a failure`
+          ? `the primary ${after} ${kind === "forced" ? "goes on alone" : "was restarted after a failure"}`
           : `there was a failover from ${before} to ${after}`,
         `${text} No acknowledged commit was lost`,
         HISTORY,

@@ -238,7 +238,7 @@ export class Members {
       const others = members.filter((member) => member !== former);
       const objection = newcomerObjection(call, { id: node.id, table: node.state(MEMBER_TABLE), others });
       if (objection !== null) throw new Problem("conflict", objection);
-      if (former) await this.#beginReplacement(former);
+      if (former) await this.#beginReplacement(former, request.address);
     }
     if (leaderId === node.id || !mayForward) await executeMembershipRequest(node.raft, request, endOf(call));
     else await this.onLeader(request, endOf(call));
@@ -246,9 +246,17 @@ export class Members {
   }
 
   /** Checks a replacement by token again, since the former node may have come back after `pgraft init`. */
-  async #beginReplacement({ id, incarnation, active }: MemberStatus): Promise<void> {
+  async #beginReplacement({ id, incarnation, active, address }: MemberStatus, newAddress: string): Promise<void> {
     const used = await this.node.read(() => this.node.state(USED_JOIN_TOKENS));
-    if (active || !used.some(({ replaces }) => replaces?.id === id && replaces.incarnation === incarnation)) return;
+    const claim = used.findLast(({ replaces }) => replaces?.id === id)?.replaces;
+    // Otherwise the loser of two replacements would wait, and take the winner's place at its next restart.
+    if (claim && claim.incarnation !== incarnation && newAddress !== address) {
+      throw new Problem(
+        "conflict",
+        `Node ${id} has been replaced by the one at ${address}: stop this one, or run pgraft init --replace with a new token`,
+      );
+    }
+    if (active || claim?.incarnation !== incarnation) return;
     const objection = replacementObjection(this.ha.state(), id);
     if (objection !== null) throw new Problem("conflict", objection);
     await this.#markReplaced(id, true);

@@ -354,6 +354,7 @@ export class GucService {
   readonly #writeLater = (): Promise<void> => this.prepare().catch(this.#retry);
 
   readonly #readLater = async (): Promise<void> => {
+    if (this.#ha.node.stage === "removed") return;
     const { kind } = this.#ha.state().phase;
     // PostgreSQL is left alone during a failover.
     if (kind === "sealing" || kind === "granted") this.#tasks.after(BUSY_DELAY_MS, this.#readLater);

@@ -291,6 +291,10 @@ function reroute(session: Session): void {
     );
   }
   const why = table.servers.length === 0 && table.why || "the primary is changing";
+  // No statement has run, so a pool may simply try again, and libpq goes on to the next host.
+  if (session.hasLogin) {
+    return session.terminate("epoch_over", { code: "57P03", message: `pgraft: ${why}; connect again` });
+  }
   session.terminate("epoch_over", {
     code: "08006",
     message: `pgraft: the connection to the server is lost: ${why}`,

@@ -127,6 +127,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
           [{ session_preload_libraries: "auto_explan" }, /"auto_explan".*did you mean auto_explain/],
           [{ shared_preload_libraries: "pg_stat_statement" }, /did you mean pg_stat_statements/],
           [{ shared_preload_libraries: "auto_explain", "auto_explain.log_format": "jsno" }, /invalid value/],
+          [{ shared_preload_libraries: '"auto_explain,pg_stat_statements"' }, /could not access file/],
           [{ local_preload_libraries: "auto_explain" }, /plugins.auto_explain/],
           [{ client_encoding: "MULE_INTERNAL" }, /invalid value for parameter "client_encoding"/],
           [{ default_tablespace: "nosuch" }, /nosuch/],

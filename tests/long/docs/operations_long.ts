@@ -85,6 +85,7 @@ Deno.test(
       const [one, two, three] = await found(network, docBlock("docs/init.md#first"), join);
       const four = await network.add("10.0.0.4");
       const five = await network.add("10.0.0.5");
+      const late = await network.add("10.0.0.6");
 
       await step(t, "a node joins", async () => {
         await four.run(docBlock("docs/operations.md#grow", { TOKEN: await newToken(two) }));
@@ -112,8 +113,8 @@ Deno.test(
         await two[Symbol.asyncDispose]();
         await untilMissed(one, 2);
         assertMatch(await refusal(five, "node2 --postgresql-managed false"), /is a data node/);
-        // This run is never followed by a start, as if it was interrupted.
-        await five.run(`pgraft init --join ${token} --replace node2; rm /etc/pgraft/pgraft.conf`);
+        // This machine starts only after another has taken the place.
+        await late.run(`pgraft init --join ${token} --replace node2`);
         await one.run(
           `while [ ! -e done ]; do ${PSQL} -c 'show synchronous_standby_names' || true; sleep 0.1; done > rules 2>&1 &`,
         );
@@ -123,11 +124,18 @@ Deno.test(
         assertMatch(await one.run("pgraft ctl tags node2"), /failover_priority\W+7/);
       });
 
+      await step(t, "the loser of two replacements never takes the winner's place", async () => {
+        await late.run("systemctl start pgraft");
+        await late.retry("pgraft ctl status 2>&1 | grep 'has been replaced by the one at 10.0.0.5'");
+        await late.run("systemctl stop pgraft");
+      });
+
       await step(t, "a node is removed and wiped, and comes back under its name", async () => {
         await makePrimary(three, "node3");
         await untilWhole([one, five, three, four]);
         await one.run(docBlock("docs/operations.md#remove"));
         await four.retry("test -e /var/lib/pgraft/removed.json");
+        assertMatch(await four.run("pgraft ctl status || true"), /^This node was removed(?![^]*pgraft recover)/);
         await four.run(`${docBlock("docs/operations.md#wipe")}test ! -e /var/lib/pgraft/pg/PG_VERSION`);
         await commitRow([one, five, three], 4);
         await replace(one, four, "node4");
