@@ -202,6 +202,8 @@ export class Reports {
 
   send(report: Report, madeAtMs = this.#ctx.nowMs): void {
     const lateMs = Math.round(this.lateness.worstMs);
+    const isServing = report.primary?.open || report.following?.streaming;
+    if (isServing && this.#ctx.state.phase.kind === "open") this.#ctx.servedAtMs = madeAtMs;
     this.#last = { report, sentAtMs: this.#ctx.nowMs, madeAtMs };
     this.#ctx.ports.broadcast({
       ...report,

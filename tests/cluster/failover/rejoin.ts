@@ -23,6 +23,7 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const { hasRewind } = await findBinaries(null);
       assertMatch(primary.agent.process().output(), hasRewind ? /Rewound to node/ : /Cloned from node/);
       const [record] = await cluster.history();
+      assertEquals(typeof record?.gap_ms, "number");
       const given = record?.given_up.find(({ id }) => id === primary.id);
       assert(given);
       assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);
