@@ -181,6 +181,10 @@ export class ClusterParameters {
   /** Whether the pending settings must be queried again. */
   #isStale = true;
   #queriedAtMs = -Infinity;
+  /** What was pending when the server last started. */
+  #triedAtStart: readonly string[] = [];
+  /** The values with which a start has failed. A later version that still has them would fail too. */
+  #failed: { readonly values: readonly (readonly [string, string | undefined])[]; readonly why: string } | null = null;
 
   constructor(ctx: Context, files: ServerFiles) {
     this.#ctx = ctx;
@@ -197,7 +201,7 @@ export class ClusterParameters {
       pendingRestart: this.#pendingRestart,
       pendingPrimary: this.#pendingPrimary,
       ...this.#isStale && { isStale: true },
-      fault: this.fault ?? otherFault,
+      fault: this.fault ?? this.#failed?.why ?? otherFault,
     };
   }
 
@@ -240,6 +244,7 @@ export class ClusterParameters {
     const changed = await this.#ctx.pg.files.configure(new Map(Object.entries(parameters)));
     this.#version = version;
     this.fault = null;
+    if (this.#failed?.values.some(([name, value]) => parameters[name] !== value)) this.#failed = null;
     return changed;
   }
 
@@ -275,6 +280,7 @@ export class ClusterParameters {
 
   /** Nothing is pending after a start. */
   resetStatus(): void {
+    if (this.#pendingRestart.length > 0) this.#triedAtStart = this.#pendingRestart;
     this.#pendingRestart = this.#pendingPrimary = [];
     this.expireStatus();
   }
@@ -284,6 +290,8 @@ export class ClusterParameters {
     this.isStartPending = false;
     const config = this.#ctx.state.configs.find(({ version }) => version === this.#version);
     this.resetStatus();
+    this.#triedAtStart = [];
+    if (this.fault === null) this.#failed = null;
     if (!config || this.fault !== null || this.#proven?.version === config.version) return;
     const proven = { version: config.version, parameters: config.parameters };
     await this.#ctx.machine.save(PROVEN_CONFIG_FILE, proven);
@@ -300,6 +308,10 @@ export class ClusterParameters {
     await this.#ctx.pg.files.configure(new Map(Object.entries(proven.parameters)));
     this.fault =
       `PostgreSQL does not start with configuration ${this.#version} and has that of ${proven.version}: ${why}`;
+    const { parameters } = this.#ctx.state.configs.find(({ version }) => version === this.#version) ?? {};
+    const names = this.#triedAtStart.length > 0 ? this.#triedAtStart : this.#pendingRestart;
+    const values = names.map((name) => [name, parameters?.[name]] as const);
+    this.#failed = names.length > 0 ? { values, why: this.fault } : null;
     this.#ctx.log("warning", this.fault);
     return true;
   }

@@ -301,6 +301,8 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       const { members } = await config(primary);
       const fault = members.find(({ id }) => id === standby.id)?.fault ?? "";
       assertMatch(fault, /does not start with configuration/);
+      const later = await tryCtl(cluster, "config set work_mem=6MB");
+      assertMatch(later.out, /refuses it: PostgreSQL does not start/);
       const back = await post(primary, "/v1/config/rollback", { version: good });
       assert(back.kind === "ok", JSON.stringify(back));
       const { version } = back.value as { version: number };
