@@ -93,9 +93,9 @@ Deno.test("a cluster made by init comes back from the target and the key alone:"
 
   await t.step("two nodes join by the printed lines, and the application finds its ledger", async () => {
     serve(one);
-    const lines = printed.match(/pgraft init .*--join.*/g) ?? [];
+    const tokens = printed.match(/(?<=--join )\S+/g) ?? [];
     for (const [at, other] of [two, three].entries()) {
-      await run(`${lines[at]?.replace(/ --dir \S+/, "")} ${other.flags}`);
+      await run(`pgraft init --join ${tokens[at]} ${other.flags}`);
       serve(other);
     }
     await eventually("two standbys stream", () => ctl(one, "status"), /streaming[^]*streaming/);
