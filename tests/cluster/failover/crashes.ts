@@ -9,6 +9,7 @@ export const CRASH_SCENARIOS: readonly PgTestScenario[] = [
   ["the primary's postmaster is killed", async (blow) => {
     blow.reign.primary.killPostmaster();
     await untilFailedOver(blow);
+    assertEquals(typeof (await blow.cluster.history())[0]?.gap_ms, "number");
   }],
   ["the primary's node is killed with all processes", async (blow) => {
     const { primary } = blow.reign;

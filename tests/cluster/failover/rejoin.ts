@@ -23,7 +23,8 @@ export const REJOIN_SCENARIOS: readonly PgTestScenario[] = [
       const { hasRewind } = await findBinaries(null);
       assertMatch(primary.agent.process().output(), hasRewind ? /Rewound to node/ : /Cloned from node/);
       const [record] = await cluster.history();
-      assertEquals(typeof record?.gap_ms, "number");
+      // All nodes were down, so none can say when writes stopped.
+      assertEquals(record?.gap_ms, null);
       const given = record?.given_up.find(({ id }) => id === primary.id);
       assert(given);
       assert((given.commits ?? 0) >= TAIL && (given.bytes ?? 0) > 0);
