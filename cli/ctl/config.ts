@@ -332,7 +332,13 @@ export const CONFIG_COMMANDS: readonly CliCommand[] = [
       if (!await session.mayProceed(options, [what, ...lines])) return;
       const answer = await send(false);
       if (answer.changes.length > 0) return await printConfigOutcome(session, answer);
-      await session.printSuccess(answer, ["The cluster's values count again", ...memberLines(answer)]);
+      const failed = (answer.missing ?? []).map(({ member, why }) => escapeLine(`Not undone on ${member}. ${why}`));
+      const where = failed.length > 0 ? " on the other members" : "";
+      await session.printSuccess(answer, [
+        `The cluster's values count again${where}`,
+        ...failed,
+        ...memberLines(answer),
+      ]);
     },
   }),
   ctlCommand({
