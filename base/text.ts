@@ -11,7 +11,7 @@ export function quoteLiteral(text: string): string {
 
 /** Quotes a word of a suggested command. Database users choose some of the names, and an operator pastes them. */
 export function commandWord(text: string): string {
-  return /^[\w./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+  return /^[\w@./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
 /** Counts the insertions, deletions, replacements and swaps of neighbours between two words. */

@@ -1,5 +1,13 @@
 import { basename, dirname, join, resolve } from "node:path";
-import { formatHostPort, ipBytes, isLoopback, isUnspecified, parseHost, type ValueType } from "../base/mod.ts";
+import {
+  commandWord,
+  formatHostPort,
+  ipBytes,
+  isLoopback,
+  isUnspecified,
+  parseHost,
+  type ValueType,
+} from "../base/mod.ts";
 import { BACKUP_SETTINGS } from "../server/backup/settings.ts";
 import { POSTGRESQL_SETTINGS } from "../server/ha/settings.ts";
 import { describeMachine, formatTuned, tuneAround } from "../server/ha/tuning.ts";
@@ -20,7 +28,7 @@ import {
   type Values,
   valueType,
 } from "./command.ts";
-import { escapeLine, type Io, quoteShell, usageFailure } from "./io.ts";
+import { escapeLine, type Io, usageFailure } from "./io.ts";
 import { readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 const MAX_ANSWERS = 5;
@@ -154,10 +162,6 @@ async function formatTuning(config: NodeConfig): Promise<string> {
   ].join("\n");
 }
 
-function shellWord(text: string): string {
-  return /^[\w@:./-]+$/.test(text) ? text : quoteShell(text);
-}
-
 function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] {
   const { firstUser, firstDatabase, firstUserPasswordFile, advertise, tlsCa } = postgresql;
   if (!firstUser || !firstUserPasswordFile || !tlsCa) return [];
@@ -165,7 +169,7 @@ function loginLines({ postgresql, router }: NodeConfig, sudo: string): string[] 
   const [user, database] = [firstUser, firstDatabase ?? "postgres"].map(encodeURIComponent);
   const ca = tlsCa.split("/").map(encodeURIComponent).join("/");
   const url = `postgresql://${user}@${where}/${database}?sslmode=verify-full&sslrootcert=${ca}`;
-  return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${shellWord(firstUserPasswordFile)}) psql ${shellWord(url)}`];
+  return ["", "Log in:", `  PGPASSWORD=$(${sudo}cat ${commandWord(firstUserPasswordFile)}) psql ${commandWord(url)}`];
 }
 
 function backupLines({ backup: { target }, postgresql }: NodeConfig, ctl: string): string[] {
@@ -174,7 +178,7 @@ function backupLines({ backup: { target }, postgresql }: NodeConfig, ctl: string
   const more = target.startsWith("s3:") ? "; --s3-credentials FILE gives all of them the bucket's credentials" : "";
   return [
     "",
-    `Nodes that join get the backup target. ${ctl} backup setup ${shellWord(target)} checks it from each${more}.`,
+    `Nodes that join get the backup target. ${ctl} backup setup ${commandWord(target)} checks it from each${more}.`,
   ];
 }
 
@@ -185,7 +189,7 @@ export function formatNextSteps(
 ): string {
   const sudo = isRoot ? "sudo " : "";
   const isService = configFile === DEFAULT_CONFIG_FILE;
-  const flag = isService ? "" : ` --config ${shellWord(configFile)}`;
+  const flag = isService ? "" : ` --config ${commandWord(configFile)}`;
   const { host } = config.raft.advertise;
   // Other machines can't reach a loopback address, so the further nodes run beside this one.
   const isLocal = host.startsWith("127.");
@@ -194,13 +198,13 @@ export function formatNextSteps(
   const joins = tokens.map((token, at) => {
     const name = `node${free[at]}`;
     const where = isLocal
-      ? ` --dir ${shellWord(isService ? `/srv/pgraft/${name}` : join(directory, "..", name))} --address 127.0.0.${
+      ? ` --dir ${commandWord(isService ? `/srv/pgraft/${name}` : join(directory, "..", name))} --address 127.0.0.${
         free[at]
       }`
       : isService
       ? ""
       : ` --dir ${name}`;
-    return `  ${sudo}pgraft init${where} --join ${shellWord(token)}`;
+    return `  ${sudo}pgraft init${where} --join ${commandWord(token)}`;
   });
   return [
     "",

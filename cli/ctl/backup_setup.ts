@@ -92,7 +92,11 @@ export async function changeBackupSettings(
         ? "Backups are off; pgraft ctl backup setup TARGET turns them on"
         : `Backups go to ${target}; pgraft ctl backup list says what can be restored`,
       ...answer.down.map((name) => `${name} is down, and gets the settings when it returns`),
-      ...target !== "" && archive === null ? ["Keep a copy of the key; see pgraft ctl backup key --help"] : [],
+      ...target !== "" && archive === null
+        ? [
+          "Copy the file backup_keys from a member's data directory to a safe place, and have the copy checked with pgraft ctl backup key confirm FILE",
+        ]
+        : [],
     ].map((line) => escapeLine(line)),
   );
 }

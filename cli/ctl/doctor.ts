@@ -11,11 +11,20 @@ import {
   type Outcome,
   wholeNumberType,
 } from "../command.ts";
-import { CommandFailure, commandFailure, escapeLine, escapeLines, EXIT, formatLines, wrapText } from "../io.ts";
+import {
+  CommandFailure,
+  commandFailure,
+  escapeLine,
+  escapeLines,
+  EXIT,
+  formatLines,
+  type Io,
+  wrapText,
+} from "../io.ts";
 import { ApiFailure } from "./client.ts";
 import { PLAIN_COLUMNS } from "./inspect.ts";
 import { formatData } from "./output.ts";
-import { describeFinding } from "./postgres.ts";
+import { describeFinding, remedyLine } from "./postgres.ts";
 import { ctlCommand, type CtlSession, NODE_TYPE } from "./session.ts";
 
 const STYLES = { ok: "green", incomplete: "yellow", warning: "yellow", problem: "red" } as const;
@@ -28,13 +37,13 @@ const FINAL_STATUSES: readonly number[] = [400, 401, 403, 404];
 const LEVEL_TYPE = choiceType("LEVEL", ["debug", "info", "warning", "error", "configured"]);
 
 /** Groups the members that have the same finding. Commands are not wrapped, so that they can be pasted. */
-function groupedLines(findings: readonly FindingJson[]): string[] {
+function groupedLines(findings: readonly FindingJson[], io: Io): string[] {
   const groups = Map.groupBy(findings, ({ text, command }) => text + command);
   return [...groups.values()].flatMap((same) => {
     const title = same.map((one) => one.title).join("; ");
     return same.slice(0, 1).flatMap((one) => [
       ...wrapText(escapeLine(`  ${describeFinding({ ...one, title })}`), PLAIN_COLUMNS),
-      `    $ ${escapeLine(one.command)}`,
+      `    ${remedyLine(one, io)}`,
     ]);
   });
 }
@@ -190,7 +199,7 @@ export const DOCTOR_COMMANDS: readonly CliCommand[] = [
       const { checks } = await session.client.call("GET /v1/doctor");
       const lines = checks.flatMap(({ name, status, findings }) => [
         escapeLine(name).padEnd(NAME_COLUMNS) + session.paint(STYLES[status] ?? "red", escapeLine(status)),
-        ...groupedLines(findings),
+        ...groupedLines(findings, session.io),
       ]);
       await session.print({ checks }, lines);
       const fails = checks.some(({ status }) => options.strict ? status !== "ok" : status === "problem");

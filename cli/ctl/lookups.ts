@@ -104,7 +104,7 @@ export const LOOKUP_COMMANDS: readonly CliCommand[] = [
       const lines = [
         healthy ? "Healthy" : "Not healthy",
         ...cluster.backup ? [`  ${escapeLine(cluster.backup.text)}`] : [],
-        ...findingLines(cluster.findings.filter(({ severity }) => severity !== "notice"), session.paint).map((one) =>
+        ...findingLines(cluster.findings.filter(({ severity }) => severity !== "notice"), session).map((one) =>
           `  ${one}`
         ),
       ];

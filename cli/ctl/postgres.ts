@@ -7,8 +7,17 @@ import {
   isMemberSilent,
   type MemberJson,
 } from "../../server/ha/schemas.ts";
-import { type CommandFailure, commandFailure, compact, escapeLine, type Paint, type TextStyle } from "../io.ts";
+import {
+  type CommandFailure,
+  commandFailure,
+  compact,
+  escapeLine,
+  type Io,
+  type Paint,
+  type TextStyle,
+} from "../io.ts";
 import { formatCell, type TableCell } from "./output.ts";
+import type { CtlSession } from "./session.ts";
 
 const SEVERITY_STYLES = { problem: "red", warning: "yellow", notice: "reset" } as const;
 
@@ -82,11 +91,16 @@ export function describeFinding({ severity, title, text }: FindingJson): string 
   return `${severity}: ${title}. ${text}`;
 }
 
+/** A finding's command. Whoever needed sudo to ask needs it for that too. */
+export function remedyLine({ command }: FindingJson, { env }: Io): string {
+  return escapeLine(`$ ${env["SUDO_USER"] ? command.replaceAll(/(?<=^|&& )(?=pgraft )/g, "sudo ") : command}`);
+}
+
 /** Each finding with its command. Nothing is wrapped, so that commands can be pasted. */
-export function findingLines(findings: readonly FindingJson[], paint: Paint): string[] {
+export function findingLines(findings: readonly FindingJson[], { paint, io }: CtlSession): string[] {
   return findings.flatMap((one) => [
     paint(SEVERITY_STYLES[one.severity] ?? "red", escapeLine(describeFinding(one))),
-    escapeLine(`  $ ${one.command}`),
+    `  ${remedyLine(one, io)}`,
   ]);
 }
 

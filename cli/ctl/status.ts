@@ -2,7 +2,7 @@ import { describeQuorum, formatHostPort, pollUntil, systemClock } from "../../ba
 import { type ClusterJson, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
 import type { StatusJson } from "../../server/platform/http/schemas.ts";
 import { type CliCommand, flagOption, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
-import { CommandFailure, compact, escapeLine, EXIT, type Paint, progressStep } from "../io.ts";
+import { CommandFailure, compact, escapeLine, EXIT, progressStep } from "../io.ts";
 import { formatCell, type TableCell, tableLinesWithout } from "./output.ts";
 import { findingLines, formatMemberNotes, postgresCells, stateCell } from "./postgres.ts";
 import { ctlCommand, type CtlSession } from "./session.ts";
@@ -34,15 +34,15 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
 }
 
 /** Says whether all is well and whether clients can write, then what to do. */
-function verdictLines({ service, findings, has_quorum: hasQuorum }: ClusterJson, paint: Paint): string[] {
+function verdictLines({ service, findings, has_quorum: hasQuorum }: ClusterJson, session: CtlSession): string[] {
   const { text, writable, next } = service ??
     { text: hasQuorum ? "The key-value store is writable" : "Not writable: no leader is known", writable: hasQuorum };
   const isWell = !next && findings.every(({ severity }) => severity === "notice");
   const verdict = !writable ? "" : isWell ? "All is well. " : "Needs attention. ";
   return [
-    paint(!writable ? "red" : isWell ? "green" : "yellow", escapeLine(verdict + text)),
+    session.paint(!writable ? "red" : isWell ? "green" : "yellow", escapeLine(verdict + text)),
     ...next ? [escapeLine(`Next: ${next}`)] : [],
-    ...findingLines(findings, paint),
+    ...findingLines(findings, session),
   ];
 }
 
@@ -72,14 +72,15 @@ function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): str
 
 /** The output of `pgraft ctl status`. */
 export async function fetchClusterStatus(
-  { client, paint }: CtlSession,
+  session: CtlSession,
   isWide = false,
 ): Promise<WatchOutput & { body: { cluster: ClusterJson; node: StatusJson } }> {
+  const { client, paint } = session;
   const cluster = await client.cluster();
   const node = await client.call("GET /v1/status");
   const rows = cluster.members.map((one) => memberRow(cluster, one));
   const text = [
-    ...verdictLines(cluster, paint),
+    ...verdictLines(cluster, session),
     "",
     ...tableLinesWithout(isWide ? [] : WIDE_COLUMNS, COLUMNS, rows, paint),
     "",

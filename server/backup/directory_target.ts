@@ -2,6 +2,7 @@ import { open } from "node:fs/promises";
 import { constants } from "node:fs";
 import { basename, dirname, join, resolve } from "node:path";
 import {
+  commandWord,
   createByteWriter,
   currentUserAndGroup,
   listNames,
@@ -116,12 +117,14 @@ async function readFile(path: string): Promise<Bytes> {
   return await Deno.readFile(path);
 }
 
-function adviceFor(error: unknown): string {
+function adviceFor(error: unknown, root: string): string {
   const { user } = currentUserAndGroup();
   if (error instanceof Deno.errors.PermissionDenied) {
     return `let the user ${user} read and write it, with one user ID on all members`;
   }
-  return error instanceof Deno.errors.NotFound ? `mount it, or make it for the user ${user}` : "check its file system";
+  return error instanceof Deno.errors.NotFound
+    ? `mount it, or make it with sudo install -d -o ${user} ${commandWord(root)}`
+    : "check its file system";
 }
 
 /**
@@ -150,7 +153,7 @@ export function createDirectoryStore(root: string, signal: AbortSignal, neighbor
       // The rest names a draft, and would make each failure look new.
       const [why] = messageOf(error).split(" (os error");
       throw new (AWAY.test(messageOf(error)) ? TargetAway : Error)(
-        `The directory ${root} can't be used (${why}): ${adviceFor(error)}`,
+        `The directory ${root} can't be used (${why}): ${adviceFor(error, root)}`,
         { cause: error },
       );
     }

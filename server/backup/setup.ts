@@ -96,7 +96,8 @@ export function backupSetupRoutes(ha: Ha): Route[] {
     const ask = async (ids: readonly number[], step: Trial["step"], mayMiss = (_marker: string | null) => false) => {
       const members = ids.map((id) => ({ id, name: node.nameOf(id) }));
       const { answers, missing } = await question.askEach(members, { setup, probe, step }, isDown);
-      const reasons = answers.flatMap(({ member, answer: { why } }) => why === null ? [] : `${member}: ${why}`);
+      const reasons = [...Map.groupBy(answers, ({ answer }) => answer.why)]
+        .flatMap(([why, same]) => why === null ? [] : `${same.map(({ member }) => member).join(", ")}: ${why}`);
       if (!mayMiss(answers[0]?.answer.marker ?? null)) {
         reasons.push(
           ...missing.map(({ member }) =>

@@ -77,7 +77,7 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
       member: { state: "stopped", trouble: AGENT_IS_SILENT },
     },
     "Not writable: 1 of 3.",
-    /^Start n2, or mend.*can lose commits \$ systemctl start pgraft$/,
+    /^Start n2, or mend.*can lose commits \$ sudo systemctl start pgraft {2}# on n2$/,
   ],
   [
     "a silent member",

@@ -62,16 +62,23 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
   readonly runs?: RunsAs | undefined;
 };
 
-/** The commands that depend on what starts a member. */
+/** The commands that depend on what starts some members. */
 function commandsFor(
-  { name, runs = "systemd" }: Pick<MemberFacts, "name" | "runs">,
+  ...members: readonly Pick<MemberFacts, "name" | "runs">[]
 ): Record<"start" | "restart" | "files" | "grow", string> {
-  const [word, grow, serve] = [commandWord(name), "pgraft ctl join-token", "pgraft serve --config FILE"];
-  const [systemd, up] = ["systemctl restart pgraft", `docker compose up -d ${word}`];
-  const restart = `pgraft stop --config FILE && ${serve}`;
+  const word = members.map(({ name }) => commandWord(name)).join(" ");
+  const there = (command: string) => `${command}  # on ${word.replaceAll(" ", ", ")}`;
+  const [grow, serve] = ["pgraft ctl join-token", "pgraft serve --config FILE"];
+  const [systemd, up] = [there("sudo systemctl restart pgraft"), `docker compose up -d ${word}`];
+  const restart = there(`pgraft stop --config FILE && ${serve}`);
   return {
-    systemd: { start: "systemctl start pgraft", restart: systemd, files: `systemctl edit pgraft && ${systemd}`, grow },
-    hand: { start: serve, restart, files: `ulimit -n NUMBER && ${restart}`, grow },
+    systemd: {
+      start: there("sudo systemctl start pgraft"),
+      restart: systemd,
+      files: `sudo systemctl edit pgraft && ${systemd}`,
+      grow,
+    },
+    hand: { start: there(serve), restart, files: `ulimit -n NUMBER && ${restart}`, grow },
     container: {
       start: up,
       restart: `${up} --force-recreate`,
@@ -84,7 +91,7 @@ function commandsFor(
       files: `kubectl delete pod ${word}`,
       grow: "kubectl scale statefulset pgraft --replicas=3",
     },
-  }[runs];
+  }[members[0]?.runs ?? "systemd"];
 }
 
 /** All that the rules read. */
@@ -184,7 +191,7 @@ export const RULES: readonly Rule[] = [{
         `Start ${missing || "the others"}, or mend the network. Waiting loses no commit. ` +
           "If they run and only this node is cut off, they may take writes: open their pages. " +
           "If they are lost for good, pgraft recover goes on without them, and can lose commits",
-        [...new Set(members.filter(isMemberSilent).map((one) => commandsFor(one).start))].join("; ") || EXPLAIN,
+        missing ? commandsFor(...members.filter(isMemberSilent)).start : EXPLAIN,
       );
     } else if (service ? !service.writable : members.some(({ kind }) => kind === "data")) {
       yield problem(
@@ -617,7 +624,7 @@ export const RULES: readonly Rule[] = [{
         "few_voters",
         "writes may stop if a node is lost",
         "There are fewer than three voters. Add a node or a witness",
-        commandsFor(members[0] ?? { name: "" }).grow,
+        commandsFor(...members).grow,
       );
     } else if (service?.spare_nodes === 0 && members.every((one) => isServing(one) && !one.trouble)) {
       yield warning("no_spare", "writes may stop if a node is lost", service.text, EXPLAIN);

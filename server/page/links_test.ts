@@ -79,10 +79,10 @@ Deno.test("who did what survives a restart, and a damaged file does not stop one
 
 for (
   const [runs, command] of [
-    ["systemd", "systemctl start pgraft"],
+    ["systemd", "sudo systemctl start pgraft  # on n2"],
     ["container", "docker compose up -d n2"],
     ["kubernetes", "kubectl describe pod n2"],
-    ["hand", "pgraft serve --config FILE"],
+    ["hand", "pgraft serve --config FILE  # on n2"],
   ] as const
 ) {
   Deno.test(`the advice for a silent node fits ${runs}`, () => {

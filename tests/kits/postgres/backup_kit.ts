@@ -123,7 +123,7 @@ export function startWithNodeFlags(flags: readonly string[], line: string): Mana
   return startProcess({
     name: line,
     command: "sh",
-    args: ["-c", line.replace(/^pgraft/, 'exec "$@"'), "sh", Deno.execPath(), ...RUN_PGRAFT],
+    args: ["-c", line.replace(/^(sudo )?pgraft/, 'exec "$@"'), "sh", Deno.execPath(), ...RUN_PGRAFT],
     env,
   });
 }

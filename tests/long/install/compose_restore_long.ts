@@ -64,7 +64,10 @@ containerTest("the guide to backups works on compose.yaml:", ["docker-compose", 
     container("empty").exec("sh", "-ec", `exec 2>&1; cd /srv\n${script}`);
   await followBackupGuide(t, {
     onMember(script): Promise<string> {
-      const here = script.replaceAll("/var/lib/pgraft", MEMBER_DIRECTORY).replaceAll("-h db1", "-h db");
+      const here = script.replaceAll("sudo ", "").replaceAll("/var/lib/pgraft", MEMBER_DIRECTORY).replaceAll(
+        "-h db1",
+        "-h db",
+      );
       return container("pg2").exec("env", "PGPASSWORD=of app", "sh", "-ec", here);
     },
     elsewhere,
