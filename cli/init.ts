@@ -139,11 +139,11 @@ export const INIT_COMMAND: CliCommand = defineCommand({
   settingFlags: WRITTEN_FLAGS,
   run: async ({ options, args }, { io }) => {
     const node = await init(options, readWrittenFlags(args.settings), io);
-    const { configFile, config: { node: { id }, cluster: { name } } } = node;
+    const { configFile, config: { node: { id, name }, cluster } } = node;
     await io.out(
-      `Wrote ${configFile}, secrets and certificates for node ${id} of ${name}.\n${await formatTuning(node.config)}${
-        formatNextSteps(node, io)
-      }`,
+      `Wrote ${configFile}, secrets and certificates for ${name} (ID ${id}) of ${cluster.name}.\n${await formatTuning(
+        node.config,
+      )}${formatNextSteps(node, io)}`,
     );
     const { firstLinkLines } = await import("../server/page/links.ts");
     await io.out(`\n${await firstLinkLines(node.config)}`);

@@ -17,9 +17,10 @@ import { confirmAction, EXIT, formatLines, type Io, listenForInterrupt, TERMINAL
 import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 /** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
-async function askForLost(io: Io, lost: readonly number[]): Promise<number[] | null> {
+async function askForLost(io: Io, lost: ReadonlyMap<number, string>): Promise<number[] | null> {
   if (!io.inIsTerminal) return null;
-  await io.err(`Type the numbers of the nodes that are off for good (${lost.join(", ")}): `);
+  const choices = [...lost].map(([id, name]) => `${id} for ${name}`).join(", ");
+  await io.err(`Type the IDs of the nodes that are off for good (${choices}): `);
   const answer = await io.readLine();
   const words = (answer ?? "").split(/[\s,]+/).filter((word) => word !== "");
   return words.length === 0 ? null : words.map(Number);
@@ -53,14 +54,14 @@ async function recover(
     }
     const named = given.length > 0 ? given : await askForLost(io, lost);
     if (named === null || !recovery.isLost(named)) {
-      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${lost.join(",")}\n`);
+      await io.err(`Nothing was done. To go on, name all nodes that are off for good: --lost ${[...lost.keys()]}\n`);
       return named === null ? EXIT.usage : EXIT.failure;
     }
-    const { secret } = await recovery.commit();
+    await recovery.commit();
     const next = recovery.wasRunning ? "this node" : "start this node, and it";
     done =
       `Done: ${next} becomes the primary. Bring back each other node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
-      `A node that pgraft init did not set up runs pgraft rejoin with this secret:\n${secret}\n`;
+      "A node that pgraft init did not set up runs pgraft rejoin, with the new secret that pgraft ctl secret show prints here.\n";
   } catch (error) {
     await io.err(`Nothing was done. ${messageOf(error)}\n`);
     return EXIT.failure;
@@ -180,7 +181,7 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
     run: async ({ options: { yes }, args }, context) => {
       const { io } = context;
       const config = await loadLocalConfig(context, args.settings);
-      if (!yes) await confirmAction(io, [`The database and the Raft log of node ${config.node.id} will be deleted.`]);
+      if (!yes) await confirmAction(io, [`The database and the Raft log of ${config.node.name} will be deleted.`]);
       const { wipeLocalNode } = await import("../server/mod.ts");
       await io.out(formatLines(...await wipeLocalNode(config)));
     },

@@ -51,7 +51,7 @@ export async function restoreNode(
     const tokens = ifEmpty || config.cluster.members.length > 1 ? [] : await server.firstJoinTokens(config);
     const next = tokens.length > 0
       ? formatNextSteps({ config, configFile, tokens }, io).trimEnd()
-      : `Start node ${config.node.id}, and it founds the cluster. Start the others with empty directories, and they join`;
+      : `Start ${config.node.name}, and it founds the cluster. Start the others with empty directories, and they join`;
     return [...lines, ...notes, next].join("\n");
   };
   if (hasFile || hasId && dir === null) {

@@ -43,21 +43,28 @@ function findingText({ text, member }: ExplanationJson, session: CtlSession): st
   return escapeLine(member === null || /^node /i.test(text) || text.startsWith(`${name} `) ? text : `${name}: ${text}`);
 }
 
+function isLeaderless({ service }: ExplainJson): boolean {
+  return service?.code === "no_majority" || service?.code === "no_leader";
+}
+
 function formatExplanation(answer: ExplainJson, session: CtlSession): string {
+  // Recording how far the standbys have flushed is routine, and explains nothing.
   const { next } = answer;
   return [
     ...serviceLines(answer, session.paint),
-    phaseLine(answer),
+    isLeaderless(answer) ? "Without a leader nothing is decided. This is what this node knew last." : phaseLine(answer),
     ...section("Members", answer.members.map((one) => findingText(one, session))),
     ...section("Rules in force", answer.rules.map(escapeLine)),
     ...section("Findings", answer.findings.map((one) => findingText(one, session))),
-    ...section("The leader's next step", next === null ? [] : [next]),
+    ...section("The leader's next step", next === null || next === "flushed" ? [] : [next]),
   ].join("\n");
 }
 
 async function fetchExplanation(session: CtlSession, node: number | null): Promise<WatchOutput> {
-  const answer = await session.client.call("GET /v1/explain");
-  if (node === null) return { body: answer, text: formatExplanation(answer, session) };
+  const body = await session.client.call("GET /v1/explain");
+  // What a leader would conclude from old reports misleads.
+  const answer = isLeaderless(body) ? { ...body, findings: [], next: null } : body;
+  if (node === null) return { body, text: formatExplanation(answer, session) };
   const isOwn = ({ member }: ExplanationJson): boolean => member === node;
   const [members, findings] = [answer.members.filter(isOwn), answer.findings.filter(isOwn)];
   if (members.length === 0) throw noDataMember(node);

@@ -263,6 +263,13 @@ Deno.test("explain tells the phase, the members, the rules and the findings", as
   ]);
 });
 
+Deno.test("explain without a majority tells only what the node knew last", async () => {
+  const service = { code: "no_majority", writable: false, spare_nodes: 0, text: "Not writable", next: "Start them" };
+  const { out } = await ctl(["explain"], fakeRoutes({ "GET /v1/explain": { ...EXPLAINED, service, next: "attempt" } }));
+  assertStringIncludes(out, "Node 3 stands by at 3/0/3000060");
+  assert(!/Phase|Findings|attempt/.test(out), out);
+});
+
 Deno.test("explain NODE tells only what concerns it", async () => {
   const one = await ctl(["explain", "2"], NODE);
   assertEquals([one.code, one.out], [0, "Node 2 can't: its agent is gone\n"]);

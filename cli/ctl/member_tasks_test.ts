@@ -125,7 +125,7 @@ for (const line of wrong) {
 }
 
 Deno.test("restart --check asks whether a node may be restarted, and restarts none", async () => {
-  const why = "PostgreSQL on node 3 does not stream: it is cloning";
+  const why = "PostgreSQL on node 3 is cloning";
   const answer: FakeResponder = ({ path }) =>
     path === "/v1/restart?node=2" ? Response.json({ allowed: true }) : fakeProblem(409, "conflict", { detail: why });
 

@@ -119,7 +119,7 @@ export class LiveDemo {
     if (event) event.gapMs = this.#demo.gapMs;
     if (!event || !primary || this.#demo.sinceMark < ROWS_AFTER) return null;
     const { id, epoch } = primary;
-    event.outcome = `node ${id} is the primary${epoch === this.#formerEpoch ? " as before" : `, in epoch ${epoch}`}`;
+    event.outcome = `node${id} is the primary${epoch === this.#formerEpoch ? " as before" : `, in epoch ${epoch}`}`;
     this.#measured = null;
     return event;
   }
@@ -216,8 +216,8 @@ async function act(
   ): Promise<string> => {
     if (some.length === 0) throw new Error(refusal);
     for (const node of some) await node[method]();
-    const ids = some.map(({ id }) => id).join(", ");
-    return some.length === 1 ? `node ${ids} was ${done}` : `nodes ${ids} were ${done}`;
+    const names = some.map(({ id }) => `node${id}`).join(", ");
+    return `${names} ${some.length === 1 ? "was" : "were"} ${done}`;
   };
   switch (action) {
     case "kill":

@@ -56,7 +56,7 @@ async function verifyServers(demo: Demo, killed: LocalNode): Promise<[primary: R
     return returned && returned.lost <= primary.lost || null;
   });
   if (returned) return [primary, returned];
-  throw new Error(`Node ${killed.id} does not let clients in`);
+  throw new Error(`node${killed.id} does not let clients in`);
 }
 
 function problemsOf(where: string, { lost, twice }: RowCheck): string[] {
@@ -76,7 +76,7 @@ async function checkDemo(demo: Demo, startedMs: number, say: LabOptions["say"]):
   demo.mark();
   await demo.waitForRows(ROWS_PER_PHASE);
   const killed = demo.node(before?.id);
-  await say(`Killing node ${killed.id}, the primary: its agent and its PostgreSQL`);
+  await say(`Killing node${killed.id}, the primary: its agent and its PostgreSQL`);
   demo.mark();
   await killed.kill();
   await demo.waitForRows(ROWS_PER_PHASE);
@@ -85,16 +85,16 @@ async function checkDemo(demo: Demo, startedMs: number, say: LabOptions["say"]):
     "another node is the primary",
     ({ primary }) => (primary?.epoch ?? 0) > (before?.epoch ?? 0),
   );
-  await say(`Node ${after.primary?.id} has taken over; bringing node ${killed.id} back`);
+  await say(`node${after.primary?.id} has taken over; bringing node${killed.id} back`);
   const returnedMs = performance.now();
   killed.start();
-  const last = await demo.waitForView(`node ${killed.id} streams again`, isDemoHealthy);
+  const last = await demo.waitForView(`node${killed.id} streams again`, isDemoHealthy);
   const backMs = since(returnedMs);
   await writer.stop();
   const [primary, returned] = await verifyServers(demo, killed);
   const problems = [
     ...problemsOf("the primary", primary),
-    ...problemsOf(`node ${killed.id}, which came back,`, returned),
+    ...problemsOf(`node${killed.id}, which came back,`, returned),
   ];
   return {
     ok: problems.length === 0,
@@ -119,8 +119,8 @@ export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
   const rows = [
     ["start of three nodes until the first row", formatSeconds(report.writable_ms)],
     ["start until both standbys streamed", formatSeconds(report.whole_ms)],
-    [`node ${report.killed} killed: longest time without writes`, formatSeconds(report.write_gap_ms)],
-    [`node ${report.killed} started until it streamed again`, formatSeconds(report.back_ms)],
+    [`node${report.killed} killed: longest time without writes`, formatSeconds(report.write_gap_ms)],
+    [`node${report.killed} started until it streamed again`, formatSeconds(report.back_ms)],
     ["total time", formatSeconds(report.total_ms)],
     ["rows acknowledged", String(report.rows_acknowledged)],
     ["rows with an unknown outcome", String(report.rows_doubtful)],
@@ -128,7 +128,7 @@ export function reportLines(report: DemoCheckReport, paint: Paint): string[] {
     ["duplicate rows", String(report.rows_twice)],
   ];
   const verdict = report.ok
-    ? paint("green", `As promised: node ${report.primary} is the primary, in epoch ${report.epoch}`)
+    ? paint("green", `As promised: node${report.primary} is the primary, in epoch ${report.epoch}`)
     : paint("red", `Not as promised: ${report.problems.join("; ")}`);
   return [
     `pgraft demo --check, ${report.postgresql}`,

@@ -14,7 +14,7 @@ interface ScreenNode {
 
 /** An action on the cluster, and the write gap that it caused. */
 export interface ScreenEvent {
-  /** Such as `node 1 was killed`. */
+  /** Such as `node1 was killed`. */
   readonly what: string;
   /** The longest time without an acknowledged row since then. */
   gapMs: number;

@@ -27,7 +27,7 @@ const PICTURE: DemoScreen = {
   acknowledged: 1234,
   silentMs: 12,
   lost: 0,
-  events: [{ what: "node 1 was killed", gapMs: 231, outcome: "node 2 is the primary, in epoch 2" }],
+  events: [{ what: "node1 was killed", gapMs: 231, outcome: "node2 is the primary, in epoch 2" }],
   note: "",
 };
 
@@ -41,7 +41,7 @@ Deno.test("renderDemoScreen() shows the nodes, what was done and what it cost, a
     "3     running  standby  streaming  follower  3         2.0 kB  127.0.0.1:5433",
     "",
     "A client writes: 1234 rows acknowledged, none lost",
-    "  node 1 was killed: 0.23 s without writes; node 2 is the primary, in epoch 2",
+    "  node1 was killed: 0.23 s without writes; node2 is the primary, in epoch 2",
     "",
     "Keys: k kill the primary's node, f freeze it, t thaw, b bring back what was killed, s switch over, q quit",
     "",

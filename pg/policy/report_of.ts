@@ -234,6 +234,9 @@ function followReport({ server, saved }: LocalView, step: AgentStep): FollowRepo
   };
 }
 
+/** Matches what {@linkcode troubleOf} says of work that is no fault. */
+export const ROUTINE_WORK = /^(Under way:|It replays its|It takes WAL|The standby must be rewound: waiting)/;
+
 /** Describes the member's problem or what it waits for; null if there is neither. */
 function troubleOf(view: LocalView, step: AgentStep): string | null {
   if (view.failures > 0) return view.failure;

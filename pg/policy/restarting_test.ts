@@ -36,7 +36,7 @@ const cases: Array<[string, Case, string | null]> = [
   [
     "another node's copy",
     { seen: { 3: alive(report(3, { state: "cloning" })) } },
-    "PostgreSQL on node 3 does not stream: it is cloning",
+    "PostgreSQL on node 3 is cloning",
   ],
   ["the node's own failure", { seen: { 3: alive(report(3, { state: "failed" })) }, node: 3 }, null],
   [

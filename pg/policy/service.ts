@@ -129,7 +129,7 @@ function withPrimary(state: ClusterState, observations: Observations, group: Gro
     return stopped(
       "no_primary",
       `Not writable: node ${id} is the primary and is closed to clients`,
-      `pgraft ctl explain ${id} says why`,
+      "pgraft ctl explain says why",
     );
   }
   const loginsRefused = seen.report?.loginsRefused;
@@ -180,6 +180,9 @@ function whyStandbysAreMissing(state: ClusterState, observations: Observations):
   }).join(". ");
 }
 
+/** What {@linkcode whyUnconfirmed} says while WAL arrives, as after every start. */
+export const CATCHES_UP = "It catches up with the primary";
+
 /**
  * Says that the primary misses a standby which reports that it streams from there; null otherwise. A frozen WAL
  * receiver keeps its status, so only the primary notices it.
@@ -190,7 +193,8 @@ export function whyUnconfirmed(observations: Observations, id: MemberId): string
   const upstream = observations.get(following.upstream);
   const absent = upstream?.report?.primary?.absent.find((one) => one.id === id);
   if (upstream?.agent !== "alive" || !absent || absent.ms < MIN_ABSENT_MS) return null;
-  return "The primary gets no confirmations from it. Unless it still catches up, its WAL receiver, its disk or the network stands still";
+  if (following.silentMs < MIN_ABSENT_MS) return CATCHES_UP;
+  return "The primary gets no confirmations from it: its WAL receiver, its disk or the network stands still";
 }
 
 /** Counts the streaming standbys that may become primary; null with fewer than two data members. */
@@ -320,7 +324,10 @@ function whyNotServing({ id, away }: DataMember, observations: Observations): st
   if (report === null) return `Node ${id} has not reported yet`;
   const { primary, state } = report;
   if (primary !== null) return primary.open ? null : `Node ${id} is closed to clients`;
-  return state === "streaming" ? null : `PostgreSQL on node ${id} does not stream: it is ${state}`;
+  if (state === "streaming") return null;
+  return `PostgreSQL on node ${id} ${
+    state === "running" ? "does not stream yet" : `${state === "failed" ? "has" : "is"} ${state}`
+  }`;
 }
 
 /** Answers for each member: is it the primary, and if not, why not? */

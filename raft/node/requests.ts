@@ -372,7 +372,7 @@ function behindError(): RaftError {
 }
 
 function unconfirmedError(): RaftError {
-  return new RaftError("no_quorum", "No leader with a majority confirmed the read in time; try again, or read stale");
+  return new RaftError("no_quorum", "No leader with a majority has answered in time; try again");
 }
 
 interface PendingChange extends Waiter {

@@ -310,7 +310,8 @@ function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView
   const fault = observations.get(id)?.report?.config.fault;
   // The other members would fail too.
   if (fault) return end("failed", `Node ${id} runs with its former settings: ${fault}`);
-  return advance({ queue, restarted: [...job.restarted, id], text: `Node ${id} is restarted` }, view);
+  const restarted = [...job.restarted, id];
+  return advance({ queue, restarted, text: `Restarted so far: node ${restarted.join(", node ")}` }, view);
 }
 
 function endPass(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {

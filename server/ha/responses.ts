@@ -13,6 +13,7 @@ import {
 } from "../../pg/cluster/mod.ts";
 import {
   type AgentReport,
+  CATCHES_UP,
   type CopyProgress,
   describeService,
   explainMembers,
@@ -102,7 +103,7 @@ export function memberPostgresToJson(
     open: acceptsClients(report),
     sync_waiters: report?.primary?.syncWaiters ?? 0,
     trouble: isHeard
-      ? report?.trouble ?? unconfirmed ?? subscriptionTrouble(state, report)
+      ? report?.trouble ?? (unconfirmed === CATCHES_UP ? null : unconfirmed) ?? subscriptionTrouble(state, report)
       : member.id === ha.node.id
       ? "It has just started, and waits for a majority"
       : AGENT_IS_SILENT,

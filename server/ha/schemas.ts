@@ -86,7 +86,10 @@ const MEMBER = v.object({
     v.picklist(["running", "streaming", "starting", "stopped", "rewinding", "cloning", "failed", "sealed"]),
     "A member whose agent does not respond counts as stopped",
   ),
-  raft: v.picklist(["leader", "follower", "learner"]),
+  raft: described(
+    v.picklist(["leader", "follower", "learner", "unavailable"]),
+    "A voter that does not respond is unavailable",
+  ),
   raft_address: v.string(),
   api: v.string(),
   last_contact_ms: v.nullable(UINT),

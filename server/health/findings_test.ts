@@ -244,6 +244,18 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     /until it streams/,
   ],
   [
+    "a standby that fetches WAL after its start",
+    { member: { state: "running", trouble: "It takes WAL from the archive" } },
+    "Writable, but the server of n2 is starting.",
+    /archive. That is normal/,
+  ],
+  [
+    "a standby that stands still",
+    { member: { state: "running", trouble: "The primary gets no confirmations from it" } },
+    "Writable, but the server of n2 is in trouble.",
+    /no confirmations/,
+  ],
+  [
     "a member without a role yet",
     { member: { state: "running", role: "none" } },
     "Writable, but the server of n2 is starting.",

@@ -12,6 +12,7 @@ import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from 
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluster/mod.ts";
 import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
+import { ROUTINE_WORK } from "../../pg/policy/mod.ts";
 import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
@@ -46,6 +47,7 @@ const PLANNED_REASONS = ["founding", "switchover", "requested", "restart", "upgr
 
 /** With less memory, tuning would not even double the stock buffers. */
 const MIN_TUNED_BYTES = 1024 * MB;
+const NO_COPY = "It is no copy to count on until it streams";
 const TUNE = "pgraft ctl tune";
 const EXPLAIN = "pgraft ctl explain";
 const HISTORY = "pgraft ctl history";
@@ -391,13 +393,18 @@ export const RULES: readonly Rule[] = [{
         `pgraft ctl nodes start ${id}`,
       );
     } else if (trouble || !isServing(member) || kind === "data" && role !== "primary" && state !== "streaming") {
+      const isComingUp = trouble
+        ? ROUTINE_WORK.test(trouble)
+        : state !== "stopped" && state !== "failed" && state !== "sealed";
       const how = isServing(member)
-        ? trouble ? "is in trouble" : "is starting"
+        ? isComingUp ? "is starting" : "is in trouble"
         : `${state === "failed" ? "has" : "is"} ${state}`;
       yield problem(
         "server",
         `the server of ${name} ${how}`,
-        trouble ?? "It is no copy to count on until it streams",
+        isComingUp
+          ? `${trouble ? `${trouble}. ` : ""}That is normal for a while after a join, a start or a failover. ${NO_COPY}`
+          : trouble ?? NO_COPY,
         serverLog(id),
         whyNotServing(member, facts),
       );

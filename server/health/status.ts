@@ -91,11 +91,13 @@ export function clusterToJson(ha: Ha): ClusterView {
 
 function memberToJson(ha: Ha, raft: RaftStatus, member: MemberStatus): MemberJson {
   const { api, ...identity } = ha.node.describe(member);
+  const isReachable = ha.node.isReachable(member);
+  const voter = isReachable ? "follower" : "unavailable";
   return {
     ...identity,
     role: "none",
-    state: ha.node.isReachable(member) ? "running" : "stopped",
-    raft: member.id === raft.leaderId ? "leader" : member.role === "learner" ? "learner" : "follower",
+    state: isReachable ? "running" : "stopped",
+    raft: member.id === raft.leaderId ? "leader" : member.role === "learner" ? "learner" : voter,
     raft_address: member.address,
     api,
     last_contact_ms: ha.node.lastContactMs(member),

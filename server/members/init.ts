@@ -203,7 +203,7 @@ export async function initJoiningNode(
   );
   await makeConfigDirectory(directory);
   // The node's user may be unable to load a module.
-  const { rejoinLocalNode } = isAgain ? await import("./local_commands.ts") : {};
+  const { resetLocalNode } = isAgain ? await import("./local_commands.ts") : {};
   const admission = await redeemJoinToken(token, {
     name: replaces ?? choices.settings["node.name"],
     raftAddress: formatHostPort(config.raft.advertise),
@@ -219,7 +219,8 @@ export async function initJoiningNode(
   );
   if (aside) await onNote(`The former configuration is kept in ${aside}: copy settings of your own from there`);
   const node = await writeNode(directory, config, joiningNodeSettings(choices, admission), admission);
-  for (const line of await rejoinLocalNode?.(node.config, { secret: null, force: true }) ?? []) await onNote(line);
+  const reset = await resetLocalNode?.(node.config, { secret: null, force: true });
+  for (const line of reset?.lines ?? []) await onNote(line);
   return node;
 }
 

@@ -73,10 +73,10 @@ export async function stopLocalNode(
   config: NodeConfig,
   { postgres }: { readonly postgres: boolean },
 ): Promise<string[]> {
-  const { node: { id, dataDir }, postgresql: { managed, onStop } } = config;
+  const { node: { name, dataDir }, postgresql: { managed, onStop } } = config;
   using _lock = await lockLocalNode(config);
   const wasRunning = await signalNode(dataDir, postgres ? "stop_postgres" : "stop");
-  const lines = [`Node ${id} ${wasRunning ? "has stopped" : "was not running"}`];
+  const lines = [`${name} ${wasRunning ? "has stopped" : "was not running"}`];
   if (!managed) return lines;
   if (!postgres && onStop === "keep") return [...lines, "PostgreSQL is left as it is: pgraft stop --postgres stops it"];
   await stopLocalPostgres(config, lines);
@@ -123,11 +123,12 @@ async function wasRemoved(directory: string): Promise<boolean> {
  * @throws {Error} When the node has not been removed.
  */
 export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
-  const { id, dataDir } = config.node;
+  const { id, name, dataDir } = config.node;
   using _lock = await lockLocalNode(config);
   if (!await wasRemoved(dataDir)) {
+    // The command takes the ID, because a replacement has the same name.
     throw new Error(
-      `Node ${id} knows of no removal, so nothing was deleted: run pgraft ctl nodes remove ${id}, and let the node hear of it`,
+      `${name} knows of no removal, so nothing was deleted: run pgraft ctl nodes remove ${id}, and let the node hear of it`,
     );
   }
   await signalNode(dataDir, "stop");
@@ -135,8 +136,8 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
   const lines: string[] = [];
   const instance = await stopLocalPostgres(config, lines);
   await instance?.data.removeData();
-  for (const name of MEMBER_FILES) await removeIfThere(join(dataDir, name));
-  return [...lines, `The data of node ${id} is deleted. Disable its service`];
+  for (const file of MEMBER_FILES) await removeIfThere(join(dataDir, file));
+  return [...lines, `The data of ${name} is deleted. Disable its service`];
 }
 
 /**
@@ -145,38 +146,47 @@ export async function wipeLocalNode(config: NodeConfig): Promise<string[]> {
  *
  * @throws {Error} When the node is still a member, or the cluster does not admit it.
  */
-export async function rejoinLocalNode(config: NodeConfig, { secret, force }: {
-  /** The cluster's current secret; null for the one in `secret_file`. */
-  readonly secret: string | null;
-  /** Accept a node that has not heard of its removal. */
-  readonly force: boolean;
-}): Promise<string[]> {
-  const { id, dataDir } = config.node;
-  const lines: string[] = [];
-  {
-    using _lock = await lockLocalNode(config);
-    await refuseRejoin(config, force);
-    const wasRunning = await signalNode(dataDir, "suspend");
-    await writePrivateFile(join(dataDir, WIPED_FILE), "");
-    lines.push(...await moveMemberAside(config));
-    if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
-    await Deno.remove(join(dataDir, WIPED_FILE));
-    if (!wasRunning) return [...lines, `Start node ${id}, and it joins the cluster`];
-  }
+export async function rejoinLocalNode(config: NodeConfig, options: RejoinOptions): Promise<string[]> {
+  const { name } = config.node;
+  const { lines, wasRunning } = await resetLocalNode(config, options);
+  if (!wasRunning) return [...lines, `Start ${name}, and it joins the cluster`];
   const why = await waitForMembership(config);
-  if (why === null) return [...lines, `Node ${id} has joined: pgraft ctl status shows how far its copy is`];
+  if (why === null) return [...lines, `${name} has joined: pgraft ctl status shows how far its copy is`];
   throw new Error([
     ...lines,
-    `Node ${id} has not joined yet, and keeps trying: ${why}`,
+    `${name} has not joined yet, and keeps trying: ${why}`,
     "If the secret was wrong, run pgraft rejoin again",
   ].join(". "));
 }
 
+interface RejoinOptions {
+  /** The cluster's current secret; null for the one in `secret_file`. */
+  readonly secret: string | null;
+  /** Accept a node that has not heard of its removal. */
+  readonly force: boolean;
+}
+
+/** Moves a former member's data aside. The lines say where to. */
+export async function resetLocalNode(
+  config: NodeConfig,
+  { secret, force }: RejoinOptions,
+): Promise<{ readonly lines: string[]; readonly wasRunning: boolean }> {
+  const { dataDir } = config.node;
+  using _lock = await lockLocalNode(config);
+  await refuseRejoin(config, force);
+  const wasRunning = await signalNode(dataDir, "suspend");
+  await writePrivateFile(join(dataDir, WIPED_FILE), "");
+  const lines = await moveMemberAside(config);
+  if (secret !== null) await writePrivateFile(join(dataDir, JOIN_SECRET_FILE), `${secret}\n`);
+  await Deno.remove(join(dataDir, WIPED_FILE));
+  return { lines, wasRunning };
+}
+
 async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
-  const { node: { id, dataDir }, cluster } = config;
+  const { node: { id, name, dataDir }, cluster } = config;
   if (cluster.join.length === 0 && cluster.members.every((member) => member.id === id)) {
     throw new Error(
-      `Node ${id} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
+      `${name} knows no other node, and would found a new cluster: replace members in [cluster] by join`,
     );
   }
   if (await wasRemoved(dataDir)) return;
@@ -188,11 +198,11 @@ async function refuseRejoin(config: NodeConfig, force: boolean): Promise<void> {
   if (isNew && !await hasFile(config.postgresql.dataDir, "PG_VERSION")) return;
   if (status?.raft?.leader_id) {
     throw new Error(
-      `Node ${id} is a member of a working cluster: pgraft ctl nodes reinit ${id} gives it a new copy of the data`,
+      `${name} is a member of a working cluster: pgraft ctl nodes reinit ${id} gives it a new copy of the data`,
     );
   }
   if (force) return;
-  throw new Error(`Node ${id} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
+  throw new Error(`${name} knows of no removal, and the cluster may need its data: if it was removed, add --force`);
 }
 
 async function moveMemberAside(config: NodeConfig): Promise<string[]> {

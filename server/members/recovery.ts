@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { parseHostPort, probePort } from "../../base/mod.ts";
+import { type NameOf, parseHostPort, probePort, withNodeNames } from "../../base/mod.ts";
 import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   type ArchiveFinding,
@@ -25,7 +25,7 @@ import type { NodeConfig } from "../platform/config/node_config.ts";
 import { signalNode } from "../platform/os/data_directory.ts";
 import { openKeyRing } from "../platform/peers/member_keys.ts";
 import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
-import { CLUSTER_SECRET } from "../platform/state/parts.ts";
+import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import { type Proposer, proposerOf } from "../platform/state/propose.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
 import { generateNextSecret } from "./secret.ts";
@@ -39,8 +39,8 @@ const APPLY_TIMEOUT_MS = 60_000;
 interface QuorumRecovery extends AsyncDisposable {
   /** Describes the survivor's data and the possible loss, one sentence per line. */
   readonly lines: readonly string[];
-  /** The nodes that must stay off permanently. */
-  readonly lost: readonly number[];
+  /** The names of the nodes that must stay off permanently, by ID. */
+  readonly lost: ReadonlyMap<NodeId, string>;
   /** Whether `named` lists exactly the lost nodes. */
   isLost(named: readonly number[]): boolean;
   /**
@@ -48,7 +48,7 @@ interface QuorumRecovery extends AsyncDisposable {
    *
    * @throws {Error} When a member has come back meanwhile.
    */
-  commit(): Promise<{ readonly secret: string }>;
+  commit(): Promise<void>;
   /** Whether the node was running. It then starts again by itself when this object is disposed of. */
   readonly wasRunning: boolean;
 }
@@ -87,11 +87,12 @@ export async function openQuorumRecovery(
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
   const { survey } = await checkRecoverable(config, group, machine, archiveUse);
+  const nameOf = namesIn(machine);
   const kept = held.move();
   return {
     wasRunning,
-    lines: describeRecovery(survey),
-    lost: lostMemberIds(survey),
+    lines: describeRecovery(survey).map((line) => withNodeNames(line, nameOf)),
+    lost: new Map(lostMemberIds(survey).map((id) => [id, nameOf(id) ?? `node${id}`])),
     isLost: (named) => namesAllLostMembers(survey, named),
     commit: async () => {
       // A member may have come back while the operator was answering, or have archived more.
@@ -100,23 +101,28 @@ export async function openQuorumRecovery(
       await latest.catchUp(proposerOf(group.raft));
       await proposeRecovery(config, group, latest.survey, secret);
       await group.keep();
-      return { secret };
     },
     [Symbol.asyncDispose]: () => kept.disposeAsync(),
   };
+}
+
+function namesIn(machine: NodeMachine): NameOf {
+  return (id) => machine.get(MEMBER_TABLE).get(id)?.name;
 }
 
 /** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
 async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
   const cluster = await queryLocalCluster(config);
   if (cluster === null) return;
-  if (cluster.leader_id !== 0) throw new Error(`The cluster has a majority: node ${cluster.leader_id} is its leader`);
+  const refusal = (why: string): Error =>
+    new Error(withNodeNames(why, (id) => cluster.members.find((one) => one.id === id)?.name));
+  if (cluster.leader_id !== 0) throw refusal(`The cluster has a majority: node ${cluster.leader_id} is its leader`);
   const others = cluster.members.filter(({ id }) => id !== config.node.id).map(({ id, raft_address: address }) => ({
     id,
     address,
   }));
   const answering = await answeringOf(others);
-  if (answering.length > 0) throw new Error(describeAnsweringMembers(answering));
+  if (answering.length > 0) throw refusal(describeAnsweringMembers(answering));
 }
 
 async function openGroup({ cluster, node, raft }: NodeConfig, stateMachine: NodeMachine): Promise<SingleMemberCluster> {
@@ -133,7 +139,7 @@ async function openGroup({ cluster, node, raft }: NodeConfig, stateMachine: Node
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) throw new Error(`There is no node in ${node.dataDir}`, { cause: error });
     if (!(error instanceof StoreLockedError)) throw error;
-    throw new Error(`Node ${node.id} runs: stop its service first, so that nobody else decides meanwhile`, {
+    throw new Error(`${node.name} runs: stop its service first, so that nobody else decides meanwhile`, {
       cause: error,
     });
   }
@@ -154,12 +160,12 @@ async function checkRecoverable(
     state: machine.get(CLUSTER),
   };
   const why = whyNotRecover(survey);
-  if (why !== null) throw new Error(why);
+  if (why !== null) throw new Error(withNodeNames(why, namesIn(machine)));
   const { reach, catchUp } = await surveyArchive(config, machine);
   if (reach === null) return { survey, catchUp };
   const position = await readLocalPosition(config, survey.state);
   const archive = findInArchive(survey.state, reach, position ? [{ id, position }] : [], { target: id, skipArchive });
-  if (typeof archive === "string") throw new Error(archive);
+  if (typeof archive === "string") throw new Error(withNodeNames(archive, namesIn(machine)));
   return { survey: { ...survey, archive }, catchUp };
 }
 

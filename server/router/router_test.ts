@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects, assertStringIncludes } from "@std/assert";
 import {
   echo,
   establishSession,
@@ -91,6 +91,14 @@ Deno.test("a router ends sessions of an epoch when it applies the attempt on the
   await echo(reader.client, reader.server, "still here");
   const { ended } = await scene.router.stats();
   assertEquals(ended.epoch_over, 1);
+});
+
+Deno.test("a login that a change of primary cuts off is told to connect again", async () => {
+  await using scene = await openRouterFixture();
+  const client = await scene.login();
+  await (await fakeServerOf(scene, 1).next()).take(startupPacket().length);
+  scene.know({ phase: sealingPhase(2) });
+  assertMatch(await client.rest(), /57P03.*connect again/);
 });
 
 Deno.test("a router ends readers of the standby that takes over", async () => {

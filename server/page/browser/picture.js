@@ -79,7 +79,7 @@ export function liveScene(overview) {
       state: member.maintenance ? "maintenance" : stateText(overview, member),
       note: [
         isUp && (own.length > 0 ? "▲ needs you" : sessions !== null && countText(sessions, "session")),
-        member.raft !== "follower" && `Raft ${member.raft}`,
+        ["leader", "learner"].includes(member.raft) && `Raft ${member.raft}`,
       ].filter(Boolean).join(" · "),
       tone: state === "stopped" || state === "failed"
         ? "down"

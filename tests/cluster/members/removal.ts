@@ -2,7 +2,7 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import { handOutSecret, localCommandOf } from "../../kits/nodes/recover_kit.ts";
+import { handOutSecret, localCommandOf, secretOf } from "../../kits/nodes/recover_kit.ts";
 import { untilLogged } from "../../kits/postgres/fault_kit.ts";
 import { connectPostgres, type PgCluster, type PgNode } from "../../kits/postgres/mod.ts";
 import {
@@ -216,7 +216,7 @@ async function loseMajority(cluster: PgCluster): Promise<void> {
   for (const node of lost) {
     await untilLogged(node, /The node was removed/);
     await node.stopped();
-    await rejoin(node, done.text.trim().split("\n").at(-1) ?? "");
+    await rejoin(node, await secretOf(survivor.agent));
   }
   const whole = await cluster.settled();
   assertEquals(whole.primary, survivor);

@@ -1,4 +1,5 @@
-import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch, assertStringIncludes } from "@std/assert";
+import type { ClusterJson } from "../../../server/ha/schemas.ts";
 import { until, withCluster } from "../../kits/nodes/mod.ts";
 import { getStatus, okValue, untilWritten } from "../../kits/nodes/node_kit.ts";
 import { localCommandOf } from "../../kits/nodes/recover_kit.ts";
@@ -23,6 +24,11 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     assertStringIncludes(next, `Start node${ids.join(", node")}, `);
     assertStringIncludes(next, "pgraft recover");
 
+    await until(async () => {
+      const { members } = okValue(await survivor.client.request("GET", "/v1/cluster")) as ClusterJson;
+      return members.every(({ id, raft }) => (raft === "unavailable") === ids.includes(id)) || null;
+    }, { what: "the lost nodes are no followers" });
+
     const failover = await survivor.client.request("POST", "/v1/failover", { allow_data_loss: true });
     assert(failover.kind === "refused", JSON.stringify(failover));
     assertStringIncludes(failover.detail, "pgraft recover");
@@ -30,6 +36,8 @@ Deno.test("two of three nodes are lost for good: the third goes on alone, and th
     await survivor.terminate();
     const { code, text } = await run(`recover --lost=${ids}`);
     assertEquals(code, 0, text);
+    assertStringIncludes(text, `node${survivor.id} would go on without node${ids.join(", node")}`);
+    assertNotMatch(text, /[0-9a-f]{32}/, "no secret is printed");
     survivor.restart();
     await survivor.ready();
     assertEquals(okValue(await survivor.client.get("kept"))?.value, "1");

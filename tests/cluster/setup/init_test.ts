@@ -63,7 +63,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
       using _taken = Deno.listen({ hostname: "127.0.0.1", port: Number(three.routerPort) });
       assertMatch(await joinAs(three, third, 1), /is taken .* set --router-read-write to/);
     }
-    assertMatch(await joinAs(three, third), /for node 3 of/);
+    assertMatch(await joinAs(three, third), /for node3 \(ID 3\) of/);
     serve(two);
     serve(three);
     await streaming(one);
@@ -94,7 +94,7 @@ longTest("pgraft init makes a cluster:", async (t) => {
     const older = await newToken();
     await eventually("node 1 is removed", () => ctl(two, "nodes remove 1 --yes || true"), /removed|no member/);
     assertMatch(await joinAs(four, older, 1), /revoked/);
-    assertMatch(await joinAs(four, await newToken()), /for node 4 of/);
+    assertMatch(await joinAs(four, await newToken()), /\(ID 4\) of/);
     await Deno.remove(join(four.directory, "data", "node.crt"));
     serve(four);
     await streaming(four);

@@ -294,7 +294,7 @@ async function initNodes(nodes: ClusterNode[], root: string, options: ClusterOpt
 
 async function initJoiningNode(root: string, options: ClusterOptions, id: number, token: string): Promise<ClusterNode> {
   const place = placeOf(root, options, id);
-  assertStringIncludes(await runInit(root, options, place, ["--join", token]), `for node ${id} of`);
+  assertStringIncludes(await runInit(root, options, place, ["--join", token]), `(ID ${id}) of`);
   return await serveInitialized(root, options, place);
 }
 

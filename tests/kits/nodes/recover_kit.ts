@@ -32,10 +32,13 @@ export async function localCommandOf(node: ClusterNode): Promise<LocalCommand> {
   };
 }
 
-/** Writes the cluster's current secret to a node's `secret_file`, as docs/security.md describes. */
-export async function handOutSecret(member: ClusterNode, to = member): Promise<void> {
+export async function secretOf(member: ClusterNode): Promise<string> {
   const answer = await member.client.request("GET", "/v1/secret");
   assert(answer.kind === "ok", JSON.stringify(answer));
-  const { secret } = answer.value as { readonly secret: string };
-  await Deno.writeTextFile(to.secretFile, secret);
+  return (answer.value as { readonly secret: string }).secret;
+}
+
+/** Writes the cluster's current secret to a node's `secret_file`, as docs/security.md describes. */
+export async function handOutSecret(member: ClusterNode, to = member): Promise<void> {
+  await Deno.writeTextFile(to.secretFile, await secretOf(member));
 }

@@ -83,7 +83,7 @@ Deno.test("demo --check finds all as promised without a PostgreSQL, also beside 
     assertEquals([report.ok, report.rows_lost, report.rows_twice, report.problems], [true, 0, 0, []]);
     assert(report.rows_acknowledged >= 200 && report.epoch === 2);
     assert(report.primary !== report.killed);
-    assertMatch(other.output(), /As promised: node \d is the primary/);
+    assertMatch(other.output(), /As promised: node\d is the primary/);
   }));
 
 function outputOf(...processes: { output(): string }[]): string {
@@ -219,35 +219,35 @@ Deno.test({
         await wait(
           "a killed primary and its successor",
           ["killed - -", ...left],
-          /^ {2}node \d was killed: T without writes; node \d is the primary, in epoch 2$/,
+          /^ {2}node\d was killed: T without writes; node\d is the primary, in epoch 2$/,
         );
 
         await screen.press("b");
         await wait(
           "that it is back",
           HEALTHY,
-          /^ {2}node \d was brought back: T without writes; node \d is the primary as before$/,
+          /^ {2}node\d was brought back: T without writes; node\d is the primary as before$/,
         );
 
         await screen.press("f");
         await wait(
           "a frozen primary and its successor",
           ["frozen - -", ...left],
-          /^ {2}node \d was frozen: T without writes; node \d is the primary, in epoch 3$/,
+          /^ {2}node\d was frozen: T without writes; node\d is the primary, in epoch 3$/,
         );
 
         await screen.press("t");
         await wait(
           "that it goes on, as a standby",
           HEALTHY,
-          /^ {2}node \d was thawed: T without writes; node \d is the primary as before$/,
+          /^ {2}node\d was thawed: T without writes; node\d is the primary as before$/,
         );
 
         await screen.press("s");
         await wait(
           "another primary",
           HEALTHY,
-          /^ {2}the primary was changed: T without writes; node \d is the primary, in epoch 4$/,
+          /^ {2}the primary was changed: T without writes; node\d is the primary, in epoch 4$/,
         );
         await wait("that no row was lost", HEALTHY, /N rows .*, none lost$/);
 
@@ -296,7 +296,7 @@ Deno.test({
         const tab = await browser.openTab();
         await tab.goTo(address);
         await tab.click("button", "Kill the primary");
-        await tab.untilText(".demo", /none lost\. Node \d was killed: [\d.]+ s without writes; node \d is the primary/);
+        await tab.untilText(".demo", /none lost\. Node\d was killed: [\d.]+ s without writes; node\d is the primary/);
         await tab.click("button", "Bring it back");
         await tab.untilText(".summary", "Survives the loss of one node.");
         assertEquals(scriptComplaints(tab), []);
