@@ -87,9 +87,14 @@ export function describeQuorum(required: number, standbys: readonly string[]): s
   return required === 1 ? standbys.join(" or ") : `any ${required} of ${standbys.join(", ")}`;
 }
 
+/** The names in a list such as `shared_preload_libraries`. As in PostgreSQL, a comma in quotes separates nothing. */
+export function splitLibraries(list = ""): string[] {
+  return [...list.matchAll(/\s*"([^"]*)"|[^,]+/g)].flatMap(([one, quoted]) => quoted ?? (one.trim() || []));
+}
+
 /** Adds to a value of `shared_preload_libraries` those that it lacks. Citus refuses to start unless it is the first. */
 export function withLibraries(value: string, wanted: readonly string[]): string {
-  const has = value.split(",").map((one) => one.replaceAll(/^.*\/|["\s]|\.so\b/g, ""));
+  const has = splitLibraries(value).map((one) => one.replaceAll(/^.*\/|\.so$/g, ""));
   return wanted.filter((one) => !has.includes(one)).reduce(
     (text, one) => text.trim() === "" ? one : one === "citus" ? `${one},${text}` : `${text},${one}`,
     value,

@@ -1,4 +1,5 @@
 import { didYouMean, findNearestWord } from "../../base/mod.ts";
+import { hidesRule, parseHba } from "../../pg/protocol/mod.ts";
 import type { BodyFor, ResponseFrom } from "../../server/api.ts";
 import type { ConfigChangeJson, ConfigJson, MemberJson } from "../../server/ha/schemas.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings } from "../../server/platform/config/setting_names.ts";
@@ -241,7 +242,16 @@ export const HBA_COMMANDS: readonly CliCommand[] = [
       }
       const earlier = before === null ? rules : rules.slice(0, positionOf(rules, before));
       const body = { hba: { [name]: rule }, hba_order: [...earlier.map((one) => one.name), name] };
-      return await submitConfigChange(session, "POST /v1/config", body, { expect: config.version });
+      const outcome = await submitConfigChange(session, "POST /v1/config", body, { expect: config.version });
+      const [added] = parseHba(rule);
+      const first = added && earlier.find((one) => parseHba(one.rule ?? "").some((each) => hidesRule(each, added)));
+      if (first) {
+        await session.note(
+          `The rule ${name} never applies, because ${first.name} comes first and matches all its clients. ` +
+            `Narrow ${first.name}, or remove ${name} and add it again with --before ${first.name}`,
+        );
+      }
+      return outcome;
     },
   }),
   ctlCommand({

@@ -26,7 +26,7 @@ export const PAGE_COMMAND: CliCommand = ctlCommand({
     const link = await session.client.call("POST /v1/page/links", {
       body: { name: options.name ?? login, right: options.right },
     });
-    const url = options.url === null ? link.url : options.url.replace(/\/?$/, "/") + new URL(link.url).hash;
+    const url = options.url === null ? link.url : options.url.replace(/\/?$/, "/page") + new URL(link.url).hash;
     await session.print({ ...link, url }, url);
     await session.note(
       `It works once, within ten minutes. To sign that browser out: pgraft ctl token revoke ${link.name}`,

@@ -140,7 +140,13 @@ export interface Postgres extends
   >;
   readonly files: Pick<
     ConfigFiles,
-    "render" | "configure" | "settingsToLower" | "wantRules" | "validateWantedRules" | "acceptedRules"
+    | "render"
+    | "configure"
+    | "disableFatalAlterations"
+    | "settingsToLower"
+    | "wantRules"
+    | "validateWantedRules"
+    | "acceptedRules"
   >;
   readonly status: Public<Status>;
   readonly sessions: Public<Sessions>;

@@ -127,8 +127,10 @@ export class ServerControl {
     try {
       await start();
     } catch (error) {
-      if (hasCode(error, "start_failed") && !await this.#parameters.revert(messageOf(error))) {
-        failures.failedStarts += 1;
+      if (hasCode(error, "start_failed")) {
+        const why = messageOf(error);
+        const isMended = await this.#ctx.pg.files.disableFatalAlterations(why).catch(() => false);
+        if (!isMended && !await this.#parameters.revert(why)) failures.failedStarts += 1;
       }
       if (!hasCode(error, "timeout")) throw error;
       log("info", "PostgreSQL is still starting");

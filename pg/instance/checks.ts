@@ -1,7 +1,7 @@
 /** Validates parameters, pg_hba rules and certificates with PostgreSQL's own binary, without a running server. */
 import { createPrivateKey, X509Certificate } from "node:crypto";
 import { join } from "node:path";
-import { explainReadPermission, messageOf, pathExists, removeIfThere } from "../../base/mod.ts";
+import { explainReadPermission, messageOf, pathExists, removeIfThere, splitLibraries } from "../../base/mod.ts";
 import type { NamedHbaRule } from "../cluster/mod.ts";
 import type { Binaries } from "./binaries.ts";
 import type { InstanceOptions, TlsFiles } from "./data_dir.ts";
@@ -122,10 +122,7 @@ export async function findParameterFault(
 
 /** The libraries that parameters name: those that the server loads, and those that each session does. */
 export function librariesOf(parameters: Readonly<Record<string, string>>): Record<"server" | "session", string[]> {
-  const listed = (name: string): string[] =>
-    [...parameters[name]?.matchAll(/\s*"([^"]*)"|[^,]+/g) ?? []].flatMap(([one, quoted]) =>
-      quoted ?? (one.trim() || [])
-    );
+  const listed = (name: string): string[] => splitLibraries(parameters[name]);
   return {
     server: ["shared_preload_libraries", "archive_library", "oauth_validator_libraries"].flatMap(listed),
     session: [

@@ -30,6 +30,7 @@ import {
   formatSettings,
   logDestination,
   mergeAutoConf,
+  ownedReason,
   retentionBytes,
   showDuration,
   STEADY_SETTINGS,
@@ -415,6 +416,33 @@ export class ConfigFiles {
       why,
       name,
     }));
+  }
+
+  /**
+   * After a start has failed for `why`, comments out the lines of ALTER SYSTEM that are shown to be the cause. Returns
+   * whether there were any.
+   */
+  async disableFatalAlterations(why: string): Promise<boolean> {
+    const file = this.#data.file("postgresql.auto.conf");
+    const lines = (await readTextFileIfExists(file) ?? "").split("\n").flatMap((text, at) => {
+      const [, name, quoted = ""] = /^([\w.]+) = '(.*)'$/.exec(text) ?? [];
+      if (!name || this.rendered.has(name) || ownedReason(name)) return [];
+      return { line: at + 1, setting: [name, quoted.replaceAll(/(['\\])\1/g, "$1")] as const };
+    });
+    const faultWith = (some: typeof lines): Promise<string | null> =>
+      this.checkParameters(new Map([...this.#parameters, ...some.map(({ setting }) => setting)]));
+    const failsTrial = lines.length > 0 && await faultWith(lines) !== null && await faultWith([]) === null;
+    const bad: BadLine[] = [];
+    for (const one of lines) {
+      const [name] = one.setting;
+      // A trial takes hardly any memory, so it can't show these.
+      const isTooLarge = /^(?:shared_buffers|huge_pages)$/.test(name) &&
+        /could not (?:map|create) .*shared memory/.test(why);
+      const fault = isTooLarge ? "there is not enough memory" : failsTrial ? await faultWith([one]) : null;
+      if (fault !== null) bad.push({ file, line: one.line, name: null, why: `ALTER SYSTEM set ${name}: ${fault}` });
+    }
+    await this.disableBadLines(bad);
+    return bad.length > 0;
   }
 
   /**

@@ -135,6 +135,23 @@ function readWord(line: string, start: number): HbaToken & { readonly end: numbe
   return { text, isQuoted, end: at };
 }
 
+/** Whether a rule certainly matches every login that a later one would. */
+export function hidesRule(first: ParsedHbaRule, later: ParsedHbaRule): boolean {
+  const has = (tokens: readonly HbaToken[], { text, isQuoted }: HbaToken): boolean =>
+    tokens.some((one) =>
+      // "all" does not match replication connections, which a file may name.
+      one.text === text && one.isQuoted === isQuoted ||
+      one.text === "all" && !one.isQuoted && !/^(?:replication$|@)/.test(text)
+    );
+  const [wide, narrow] = [first.address, later.address];
+  const hasAddress = wide.kind === "all" || wide.kind === "network" && narrow.kind === "network" &&
+      isInNetwork(narrow.address, wide.address, wide.mask) && wide.mask.every((byte, at) =>
+        byte <= (narrow.mask[at] ?? 0)
+      );
+  return hasAddress && (first.type === "host" || first.type === later.type) &&
+    later.databases.every((one) => has(first.databases, one)) && later.users.every((one) => has(first.users, one));
+}
+
 /** Whether a rule matches. `maybe` means that only the server can decide. */
 export type HbaMatch = "yes" | "no" | "maybe";
 

@@ -3,7 +3,7 @@ import { currentPrimary } from "../../pg/cluster/mod.ts";
 import { ownedReason } from "../../pg/instance/mod.ts";
 import { SHARED_SETTINGS } from "../platform/config/shared_settings.ts";
 import type { JsonOf } from "../platform/http/contract.ts";
-import { type CallerIdentity, hasRight } from "../platform/http/problem.ts";
+import { type CallerIdentity, hasRight, Problem } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
 import {
   changeConfig,
@@ -94,7 +94,19 @@ export function configRoutes(ha: Ha): Route[] {
       const taken = Object.entries(altered).filter(([name]) => !body.discard && ownedReason(name) === null);
       const request = { ...NO_CHANGE, parameters: Object.fromEntries(taken) };
       const comment = body.comment || "Taken over from ALTER SYSTEM";
-      return { ...await put(confirmed, call, request, { ...body, comment }, Object.keys(altered)), altered };
+      try {
+        return { ...await put(confirmed, call, request, { ...body, comment }, Object.keys(altered)), altered };
+      } catch (error) {
+        if (!(error instanceof Problem) || error.code !== "bad_request" || taken.length === 0) throw error;
+        const origins = answers.flatMap(({ member_id: id, answer }) =>
+          Object.keys(answer).length > 0 ? `${Object.keys(answer).join(", ")} on node ${id}` : []
+        );
+        throw new Problem(
+          error.code,
+          `${error.message.replace(/\.$/, "")}. ALTER SYSTEM has set ${origins.join("; ")}. ` +
+            "Undo the wrong value there with ALTER SYSTEM RESET, or all with pgraft ctl config adopt --discard",
+        );
+      }
     },
   });
 }

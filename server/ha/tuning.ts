@@ -1,5 +1,5 @@
 import * as v from "valibot";
-import { formatByteSize, formatRoundedBytes, parseByteSize } from "../../base/mod.ts";
+import { formatByteSize, formatRoundedBytes, parseByteSize, splitLibraries } from "../../base/mod.ts";
 import type { ConfigVersion } from "../../pg/cluster/mod.ts";
 
 const MB = 1024 ** 2;
@@ -46,19 +46,15 @@ function size(bytes: number, min: number, max = Infinity): string {
   return formatByteSize(clamp(bytes - bytes % step, min, max));
 }
 
-function librariesIn(list = ""): string[] {
-  return list.split(",").map((one) => one.trim()).filter((one) => one !== "");
-}
-
 function loadsStatements(parameters: Parameters): boolean {
-  return librariesIn(parameters[PRELOAD]).some((one) => one.includes(STATEMENTS));
+  return splitLibraries(parameters[PRELOAD]).some((one) => one.includes(STATEMENTS));
 }
 
 /** The parameters that suit a machine. Of the `given` ones it reads `max_connections` and the preloaded libraries. */
 export function tuneFor(machine: Machine, given: Parameters): TunedParameter[] {
   const { memoryBytes: memory, cores, diskBytes, shmBytes, isRotating, hasStatements } = machine;
   const connections = Number(given["max_connections"]) || 100;
-  const libraries = [...librariesIn(given[PRELOAD]), ...loadsStatements(given) ? [] : [STATEMENTS]];
+  const libraries = [...splitLibraries(given[PRELOAD]), ...loadsStatements(given) ? [] : [STATEMENTS]];
   const disk = isRotating ? "the disk rotates" : "the disk does not rotate";
   const rows: (readonly [string, string | number, string])[] = [
     ["shared_buffers", size(memory / 4, 16 * MB), "a quarter of the memory"],
@@ -153,7 +149,7 @@ export function findMisfit({ memoryBytes, hasStatements }: Machine, parameters: 
     return {
       isFatal: true,
       text: `PostgreSQL can't start without ${STATEMENTS}, which is in its contrib package and not installed`,
-      setting: `${PRELOAD}=${librariesIn(parameters[PRELOAD]).filter((one) => !one.includes(STATEMENTS)).join(",")}`,
+      setting: `${PRELOAD}=${splitLibraries(parameters[PRELOAD]).filter((one) => !one.includes(STATEMENTS)).join(",")}`,
     };
   }
   const text = parameters["shared_buffers"] ?? "";

@@ -69,6 +69,14 @@ export async function inDatabase<T>(
   if (database !== "postgres") {
     await inDatabase(instance, "postgres", (query) => requireNamed(query, "database", database));
   }
+  return await inKnownDatabase(instance, database, use);
+}
+
+export async function inKnownDatabase<T>(
+  instance: Pick<Instance, "open">,
+  database: string,
+  use: (query: InspectQuery) => Promise<T>,
+): Promise<T> {
   const connection = await instance.open({ timeoutMs: WAIT_TIMEOUT_MS, database });
   try {
     return await use(jsonQueryOf((text, params) => connection.run(text, params, WAIT_TIMEOUT_MS)));

@@ -81,7 +81,7 @@ export function catalogRoutes(ha: Ha): Route[] {
       change(call, { kind: "create_database", name, owner }),
     "GET /v1/extensions": async ({ database }, call) => {
       const found = await survey(call, database || "postgres");
-      const extensions = found.primary.offered.map(({ requires: _, ...one }) => ({
+      const extensions = found.primary.offered.map(({ requires: _, hasLibrary: __, ...one }) => ({
         ...one,
         lacking: membersWithout(found, one),
       }));

@@ -1,9 +1,10 @@
 import { withLibraries } from "../../base/mod.ts";
+import type { Ha } from "../ha/ha.ts";
 import type { InspectQuery } from "../ha/inspect.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { MissingMembersJson } from "../platform/http/schemas.ts";
-import { unknownName } from "./catalog.ts";
+import { inKnownDatabase, unknownName } from "./catalog.ts";
 import type { HEALTH_API } from "./schemas.ts";
 
 /** Extensions that work only if their library, of the same name, is loaded at the server's start. */
@@ -12,6 +13,86 @@ const PRELOADED: ReadonlySet<string> = new Set(
     "pg_stat_monitor pg_stat_statements pg_tle pg_wait_sampling pgaudit pglogical timescaledb vchord").split(" "),
 );
 
+/** The pause after a look into all databases, for each of them. So an idle node's cost does not grow with their number. */
+const PAUSE_PER_DATABASE_MS = 30_000;
+
+function installed(directory: "PKGLIBDIR" | "SHAREDIR"): string {
+  return `(select setting from pg_catalog.pg_config where name = '${directory}')`;
+}
+
+/** Searches as PostgreSQL does. To load the library would run its code. */
+function hasLibrary(name: string): string {
+  return `exists (
+    select from pg_catalog.unnest(array['', '.so', '.dylib']) as suffix,
+      pg_catalog.unnest(pg_catalog.string_to_array(pg_catalog.current_setting('dynamic_library_path') || ':$libdir', ':')) as directory,
+      pg_catalog.regexp_replace(${name}, '^[$]libdir/', '') as file
+    where not (pg_catalog.pg_stat_file(pg_catalog.replace(
+      case when file like '/%' then file else directory || '/' || file end, '$libdir', ${installed("PKGLIBDIR")}
+    ) || suffix, true)).isdir)`;
+}
+
+const MODULE = `coalesce(pg_catalog.substring(pg_catalog.encode(pg_catalog.pg_read_binary_file(
+  ${installed("SHAREDIR")} || '/extension/' || e.name || '.control', 0, 65536, true), 'escape'),
+  '(?n)^ *module_pathname[ =]+''([^'']+)'), e.name)`;
+
+const DATABASES = `
+select datname as name from pg_catalog.pg_database where datallowconn and not datistemplate and datconnlimit <> -2`;
+
+const LACKING = `
+select extname as name, pg_catalog.current_database() as database from pg_catalog.pg_extension as e
+where extname <> 'pgraft' and (extname not in (select name from pg_catalog.pg_available_extensions) or exists (
+  select from (
+    select distinct probin from pg_catalog.pg_depend join pg_catalog.pg_proc as p on p.oid = objid
+    where refobjid = e.oid and deptype = 'e' and classid = 'pg_catalog.pg_proc'::pg_catalog.regclass and probin <> ''
+  ) as used where not ${hasLibrary("probin")}))
+order by 1`;
+
+export interface LackingExtension {
+  readonly name: string;
+  readonly database: string;
+}
+
+/** Finds the extensions that a database has, and whose files this member lacks. A standby has the same catalog. */
+export class ExtensionWatch {
+  lacking: readonly LackingExtension[] = [];
+  readonly #ha: Ha;
+  #dueAtMs = -Infinity;
+  #looking: Promise<void> | null = null;
+
+  constructor(ha: Ha) {
+    this.#ha = ha;
+  }
+
+  /** Begins a look if one is due, and does not wait for it. */
+  tick(): void {
+    if (this.#ha.node.clock.nowMs() >= this.#dueAtMs) this.#looking ??= this.#look();
+  }
+
+  /** Looks now. Never rejects. */
+  async refresh(): Promise<void> {
+    await (this.#looking ??= this.#look());
+  }
+
+  async #look(): Promise<void> {
+    const databases = await this.#query<{ name: string }>("postgres", DATABASES);
+    const found: LackingExtension[] = [];
+    for (const { name } of databases ?? []) {
+      const rows = await this.#query<LackingExtension>(name, LACKING);
+      found.push(...rows ?? this.lacking.filter(({ database }) => database === name));
+    }
+    if (databases) this.lacking = found;
+    const pauses = databases?.length ?? (this.#ha.servingInstance() ? 1 : 0);
+    this.#dueAtMs = this.#ha.node.clock.nowMs() + pauses * PAUSE_PER_DATABASE_MS;
+    this.#looking = null;
+  }
+
+  /** Null if the server can't be asked, which has its own finding. */
+  async #query<T>(database: string, sql: string): Promise<T[] | null> {
+    const instance = this.#ha.node.signal.aborted ? null : this.#ha.servingInstance();
+    return instance && await inKnownDatabase(instance, database, (query) => query<T>(sql)).catch(() => null);
+  }
+}
+
 interface Offered {
   readonly name: string;
   /** The one that CREATE EXTENSION takes. */
@@ -19,6 +100,8 @@ interface Offered {
   readonly installed: string | null;
   readonly comment: string | null;
   readonly requires: readonly string[] | null;
+  /** Also false for one that needs none. */
+  readonly hasLibrary: boolean;
 }
 
 interface MemberExtensions {
@@ -37,7 +120,8 @@ export interface ExtensionSurvey {
 /** PostgreSQL reads the files anew for each query, and names a version only if its script is there. */
 export async function queryExtensions(query: InspectQuery): Promise<MemberExtensions> {
   const offered = await query<Offered>(
-    `select name, version, installed_version as installed, e.comment, requires
+    `select name, version, installed_version as installed, e.comment, requires,
+       ${hasLibrary(MODULE)} as "hasLibrary"
      from pg_catalog.pg_available_extensions as e join pg_catalog.pg_available_extension_versions using (name)
      where version = default_version order by name`,
   );
@@ -47,9 +131,14 @@ export async function queryExtensions(query: InspectQuery): Promise<MemberExtens
   return { offered, libraries: row?.libraries ?? "" };
 }
 
-export function membersWithout({ members }: ExtensionSurvey, { name, version }: Omit<Offered, "requires">): number[] {
-  return members.filter(({ answer }) => !answer.offered.some((one) => one.name === name && one.version === version))
-    .map(({ member_id: id }) => id);
+export function membersWithout(
+  { members }: ExtensionSurvey,
+  { name, version }: Pick<Offered, "name" | "version">,
+): number[] {
+  const own = members.map(({ answer }) => answer.offered.find((one) => one.name === name && one.version === version));
+  // Some control files name a library that is never built. Then no member has it.
+  const needsLibrary = own.some((one) => one?.hasLibrary);
+  return members.filter((_, at) => needsLibrary ? !own[at]?.hasLibrary : !own[at]).map(({ member_id: id }) => id);
 }
 
 export function nodeList(ids: readonly number[]): string {

@@ -5,6 +5,7 @@ import type { InspectQuery } from "../ha/inspect.ts";
 import { ALTERED_SETTINGS } from "../ha/member_settings.ts";
 import type { Machine } from "../ha/tuning.ts";
 import type { RouterJson } from "../router/schemas.ts";
+import type { LackingExtension } from "./extensions.ts";
 import type { SlotJson } from "./schemas.ts";
 import { CLIENT_ACTIVITY, millisecondsSince } from "./sessions.ts";
 
@@ -25,6 +26,7 @@ export interface Measured {
   readonly certificates: readonly { readonly path: string; readonly expiresAtMs: number }[];
   /** Null unless PostgreSQL serves and answers in time. */
   readonly server: ServerFacts | null;
+  readonly lackingExtensions?: readonly LackingExtension[];
   /** Null unless a wait is long. */
   readonly locks: LockWaits | null;
   /** Why the member or its PostgreSQL could not be asked. */
@@ -123,6 +125,8 @@ export interface ServerFacts {
   readonly readOnlyFile: string | null;
   /** The names in postgresql.auto.conf. */
   readonly altered: readonly string[];
+  /** The names whose lines there pgraft has made comments. */
+  readonly disabled: readonly string[];
 }
 
 /** A default of a role or a database with which commits do not wait for a standby's flush. */
@@ -199,7 +203,10 @@ select extract(epoch from pg_catalog.pg_postmaster_start_time()) * 1000 as "star
   case when not pg_catalog.pg_is_in_recovery() then (
     select case when setting::boolean then sourcefile end from pg_catalog.pg_file_settings
     where applied and pg_catalog.lower(name) = 'default_transaction_read_only' order by seqno desc limit 1) end as "readOnlyFile",
-  array(select name from (${ALTERED_SETTINGS}) as altered) as altered
+  array(select name from (${ALTERED_SETTINGS}) as altered) as altered,
+  array(select (pg_catalog.regexp_matches(
+    pg_catalog.encode(pg_catalog.pg_read_binary_file('postgresql.auto.conf', 0, 65536, true), 'escape'),
+    '^# pgraft: ([A-Za-z0-9_.]+) *=', 'gn'))[1]) as disabled
 from ${CLIENT_ACTIVITY}`;
 
 const LOCK_WAITS = `

@@ -22,6 +22,7 @@ import {
 } from "../ha/schemas.ts";
 import { rateCluster } from "../sql/health.ts";
 import { Findings, FINDINGS_GAUGE, summarizeCluster, withFindings, withMeasurements } from "./findings.ts";
+import { findingsToTell } from "./webhook_state.ts";
 
 const MB = 1024 ** 2;
 const HOUR_MS = 3_600_000;
@@ -181,6 +182,24 @@ const CASES: readonly (readonly [string, FactsChange, string, RegExp | null])[] 
     { server: { altered: ["work_mem"] } },
     "Writable, but ALTER SYSTEM was used on n1.",
     /^work_mem may change with the next primary.* \$ pgraft ctl config adopt$/,
+  ],
+  [
+    "a member that lacks the files of an extension",
+    { each: { 2: { lackingExtensions: [{ name: "cube", database: "app" }] } } },
+    "Writable, but n2 lacks the files of cube.",
+    /the database app.* \$ pgraft ctl extension list --database app$/,
+  ],
+  [
+    "a setting of ALTER SYSTEM that pgraft overrides",
+    { server: { altered: ["fsync"] } },
+    "Writable, but ALTER SYSTEM was used on n1.",
+    /^It has no effect on fsync, which pgraft owns/,
+  ],
+  [
+    "a setting of ALTER SYSTEM with which the server did not start",
+    { server: { disabled: ["huge_pages"] } },
+    "Writable, but PostgreSQL on n1 could not use a value of ALTER SYSTEM.",
+    /huge_pages.*alter system reset huge_pages/,
   ],
   [
     "a server that an operator has stopped",
@@ -606,4 +625,10 @@ Deno.test("a finding keeps its time while its numbers change or a measurement is
 Deno.test("a cluster with a member that can't be measured is not healthy", () => {
   const { findings } = clusterWith({ measured: { failure: "Timed out" } });
   assertEquals(findings.map(({ code, severity }) => [code, severity]), [["unmeasured", "problem"]]);
+});
+
+Deno.test("a version that all members refuse is one finding, and so one message", () => {
+  const config = { version: 2, pending_restart: [], pending_primary: [], fault: "no such tablespace" };
+  const findings = new Findings().of(factsWith({ each: { 1: { config }, 2: { config }, 3: { config } } }));
+  assertEquals(findingsToTell(findings).map(({ code }) => code), ["config"]);
 });

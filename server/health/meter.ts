@@ -26,6 +26,7 @@ import type { CollectedMetric } from "../platform/observe/metrics.ts";
 import { defineListenerMetrics } from "../platform/observe/node_metrics.ts";
 import { routerToJson } from "../router/routes.ts";
 import type { Routing } from "../router/service.ts";
+import { ExtensionWatch } from "./extensions.ts";
 import {
   type CommitCounters,
   commitRateBetween,
@@ -49,6 +50,8 @@ export const MEASURE_TIMEOUT_MS = 500;
 /** Every member asks once for each sample. They share a measurement, and the next sample gets a new one. */
 const SHARED_MS = 0.8 * CHART_INTERVAL_MS;
 const PROBE_TIMEOUT_MS = 2000;
+/** With very many databases, the doctor shows what the look before has found. */
+const EXTENSIONS_TIMEOUT_MS = 2000;
 
 /**
  * A value that takes I/O to get. One attempt runs at a time, so a hung disk holds one thread and not one per scrape.
@@ -92,6 +95,7 @@ export class Meter {
   readonly #disks: readonly (Omit<Disk, "usage"> & { usage: Measurement<Disk["usage"]> })[];
   readonly #server: Measurement<ServerFacts>;
   readonly #serverExpiry: Measurement<Date>;
+  readonly #extensions: ExtensionWatch;
   /** Of the last query, and of the last vitals. */
   #counters: CommitCounters | null = null;
   #reported: CommitCounters | null = null;
@@ -105,6 +109,7 @@ export class Meter {
       ...managed && { postgresql: dataDir, wal: join(dataDir, "pg_wal") },
     }).map(([directory, path]) => ({ directory, path, usage: new Measurement(clock, () => measureDisk(path)) }));
     this.#server = new Measurement(clock, () => this.#queryServer());
+    this.#extensions = new ExtensionWatch(this.#ha);
     this.#serverExpiry = new Measurement(clock, () => readServerExpiry(config));
     this.vitals = shareResult(() => this.#measureVitals(), { nowMs: () => clock.nowMs(), forMs: SHARED_MS });
     collectors.read(
@@ -149,6 +154,7 @@ export class Meter {
         const locks = server.mayWaitForLock ? await queryLocks(query) : null;
         return { server, locks, weakCommits: await queryWeakCommits(query) };
       }).catch((error) => ({ failure: messageOf(error) })),
+      withTimeout(this.#extensions.refresh(), { clock: node.clock, timeoutMs: EXTENSIONS_TIMEOUT_MS }),
     ]);
     const { os, arch } = Deno.build;
     return {
@@ -168,16 +174,19 @@ export class Meter {
       weakCommits: [],
       ...machine,
       ...database,
+      lackingExtensions: this.#extensions.lacking,
     };
   }
 
   /** Measures what the findings need. */
   async measure(): Promise<Measured> {
     const [machine, server] = await Promise.all([this.#measureMachine(), this.serverFacts()]);
+    if (server) this.#extensions.tick();
     return {
       ...machine,
       server,
       failure: this.#server.failure,
+      lackingExtensions: this.#extensions.lacking,
       // pg_locks can be large, so it is read on a connection of its own.
       ...server?.mayWaitForLock &&
         await this.#ha.inspect(queryLocks).then((locks) => ({ locks }), (error) => ({ failure: messageOf(error) })),

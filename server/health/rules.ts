@@ -11,9 +11,9 @@
 import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
 import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluster/mod.ts";
-import { endOfLifeWarning, syncRaceFixedIn } from "../../pg/instance/mod.ts";
+import { endOfLifeWarning, ownedReason, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { ROUTINE_WORK } from "../../pg/policy/mod.ts";
-import { type HbaAddress, parseHba } from "../../pg/protocol/mod.ts";
+import { type HbaAddress, hidesRule, parseHba } from "../../pg/protocol/mod.ts";
 import type { BackupJobJson } from "../backup/schemas.ts";
 import { REMOVED_SERVICE } from "../ha/responses.ts";
 import { type FindingJson, isMemberSilent, type JobJson, type MemberJson } from "../ha/schemas.ts";
@@ -423,13 +423,33 @@ export const RULES: readonly Rule[] = [{
   },
 }, {
   check: "settings",
-  *member({ id, name, config, role_change: hook, maintenance, isKeptStopped }): Drafts {
+  *member(member, { members }): Drafts {
+    const { id, name, config, role_change: hook, maintenance, isKeptStopped, lackingExtensions = [] } = member;
+    for (const [database, lacking] of Map.groupBy(lackingExtensions, (one) => one.database)) {
+      yield problem(
+        "extension",
+        `${name} lacks the files of ${lacking.map((one) => one.name).join(", ")}`,
+        `In the database ${database}, statements that need them fail on ${name}, also as the primary. Install the same packages on every member`,
+        `pgraft ctl extension list --database ${commandWord(database)}`,
+      );
+    }
+    for (const parameter of member.server?.disabled ?? []) {
+      yield warning(
+        "alter_system_disabled",
+        `PostgreSQL on ${name} could not use a value of ALTER SYSTEM`,
+        `So pgraft has made the line of ${parameter} a comment in postgresql.auto.conf; pgraft ctl logs ${id} says why. Set a right value with pgraft ctl config set. To remove the comment, run this ${
+          asSuperuser(member)
+        }`,
+        `${queryOn(member)} "alter system reset ${parameter}"`,
+      );
+    }
     if (config?.fault) {
       yield problem(
         "config",
         `the server of ${name} refuses the configuration`,
         config.fault,
         "pgraft ctl config rollback VERSION",
+        members.filter((one) => one.config?.fault === config.fault).map((one) => ["config", one.id]),
       );
     }
     if (hook?.trouble) {
@@ -606,13 +626,22 @@ export const RULES: readonly Rule[] = [{
     const alteredOn = ({ server }: MemberFacts): readonly string[] => server?.altered ?? [];
     const altered = members.filter((one) => alteredOn(one).length > 0);
     if (altered.length > 0) {
+      const { owned, free } = Object.groupBy(
+        new Set(altered.flatMap(alteredOn)),
+        (one) => ownedReason(one) ? "owned" : "free",
+      );
       yield warning(
         "alter_system",
         `ALTER SYSTEM was used on ${altered.map(({ name }) => name).join(" and ")}`,
-        `${
-          [...new Set(altered.flatMap(alteredOn))].join(", ")
-        } may change with the next primary, because ALTER SYSTEM ` +
-          "is for one server. Take that over for the whole cluster, or add --discard to undo it",
+        [
+          ...owned ? [`It has no effect on ${owned.join(", ")}, which pgraft owns and this command only removes`] : [],
+          ...free
+            ? [
+              `${free.join(", ")} may change with the next primary, because ALTER SYSTEM is for one server. ` +
+              "Take that over for the whole cluster, or add --discard to undo it",
+            ]
+            : [],
+        ].join(". "),
         "pgraft ctl config adopt",
         altered.map(({ id }) => ["read_only", id]),
       );
@@ -764,16 +793,16 @@ export const RULES: readonly Rule[] = [{
         `pgraft ctl hba add NAME ${HBA_MODEL}`,
       );
     }
-    let catchAll: string | null = null;
-    for (const { name, type, databases, users, address, method } of rules) {
+    for (const [at, rule] of rules.entries()) {
+      const { name, type, address, method } = rule;
+      const earlier = rules.slice(0, at).find((one) => hidesRule(one, rule));
       const unsafe = `the rule ${name} is unsafe`;
       const replace = `pgraft ctl config set ${commandWord(`hba.${name}`)}=${HBA_MODEL}`;
-      // "all" does not match replication connections.
-      if (catchAll !== null && databases.every(({ text }) => text !== "replication")) {
+      if (earlier) {
         yield warning(
           "hba_unused",
           `the rule ${name} never applies`,
-          `${catchAll} comes first and matches everybody`,
+          `${earlier.name} comes first and matches all its clients`,
           `pgraft ctl hba remove ${commandWord(name)}`,
         );
       } else if (method === "trust") {
@@ -783,10 +812,6 @@ export const RULES: readonly Rule[] = [{
       } else if (method === "password" && type !== "hostssl") {
         yield warning("hba_password", unsafe, "It has passwords sent in clear text", replace);
       }
-      const isForAll = [databases, users].every((tokens) =>
-        tokens.some(({ text, isQuoted }) => text === "all" && !isQuoted)
-      );
-      if (type === "host" && address.kind === "all" && isForAll) catchAll ??= name;
     }
   },
 }, {

@@ -19,10 +19,12 @@ export interface PageLink {
   readonly name: string;
   readonly right: typeof PAGE_RIGHTS[number];
   readonly expiresAtMs: number;
+  /** How the hash of the named token that made it begins. The link ends with that token. */
+  readonly by?: string;
 }
 
-function signed(secret: string, { name, right, expiresAtMs }: PageLink): string {
-  const text = `${name}~${right}~${expiresAtMs.toString(36)}`;
+function signed(secret: string, { name, right, expiresAtMs, by = "" }: PageLink): string {
+  const text = `${name}~${right}~${expiresAtMs.toString(36)}~${by}`;
   return `${text}~${createHmac("sha256", secret).update(`page link ${text}`).digest("hex").slice(0, 32)}`;
 }
 
@@ -34,14 +36,14 @@ export function createPageLink(
 ): { url: string; name: string } {
   const name = `${wanted.name}-${randomBytes(4).toString("hex")}`;
   const page = api.pageUrl ?? `${api.tlsCert === null ? "http" : "https"}://${formatHostPort(api.advertise)}`;
-  return { name, url: `${page.replace(/\/?$/, "/")}#link=${signed(secret, { ...wanted, name })}` };
+  return { name, url: `${page.replace(/\/?$/, "/")}page#link=${signed(secret, { ...wanted, name })}` };
 }
 
 /** Null unless the text is a link of this cluster that has not expired. */
 export function verifyPageLink(secret: string, text: string, nowMs: number): PageLink | null {
-  const [name = "", word, end = ""] = text.split("~");
+  const [name = "", word, end = "", by = ""] = text.split("~");
   const right = PAGE_RIGHTS.find((one) => one === word);
-  const link = right && { name, right, expiresAtMs: parseInt(end, 36) };
+  const link = right && { name, right, expiresAtMs: parseInt(end, 36), by };
   return link && nowMs < link.expiresAtMs && timingSafeEqual(hashToken(text), hashToken(signed(secret, link)))
     ? link
     : null;

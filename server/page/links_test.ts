@@ -12,7 +12,12 @@ Deno.test("a link is valid only as it was signed, for its cluster, until it expi
   const { config } = (await idleNode()).local;
   const { url, name } = createPageLink(config, "secret", { name: "ann", right: "read", expiresAtMs: LINK_LIFE_MS });
   const text = new URL(url).hash.replace("#link=", "");
-  assertEquals(verifyPageLink("secret", text, LINK_LIFE_MS - 1), { name, right: "read", expiresAtMs: LINK_LIFE_MS });
+  assertEquals(verifyPageLink("secret", text, LINK_LIFE_MS - 1), {
+    name,
+    right: "read",
+    expiresAtMs: LINK_LIFE_MS,
+    by: "",
+  });
   assertEquals(verifyPageLink("secret", text, LINK_LIFE_MS), null);
   assertEquals(verifyPageLink("another", text, 0), null);
   const forged = [
@@ -30,7 +35,7 @@ Deno.test("a link signs in once, also if two race or the first has signed out", 
     const bearer = (secret: unknown): Record<string, string> => ({ authorization: `Bearer ${secret}` });
     const { url } = (await ask("POST", "/v1/page/links", { name: "ann", right: "read" })).body;
     const [page, link = ""] = String(url).split("#link=");
-    assertEquals(page, "https://lb.example/db/");
+    assertEquals(page, "https://lb.example/db/page");
     assertEquals((await ask("GET", "/v1/overview", undefined, bearer(link))).status, 401);
     const redeem = (): Promise<ApiTestResponse> => ask("POST", "/v1/page/session", undefined, bearer(link));
     const answers = await Promise.all([redeem(), redeem()]);
@@ -49,6 +54,22 @@ Deno.test("a link signs in once, also if two race or the first has signed out", 
     assertMatch(audit, /token ann-\w{8}[^}]*POST \/v1\/page\/session/);
     assert(!audit.includes(link) && !audit.includes(String(token)));
   }, ["--api-page-url=https://lb.example/db"]));
+
+Deno.test("a link ends with the token that made it, also if another takes its name", () =>
+  withNode(async ({ ask }) => {
+    const bearer = (secret: unknown): Record<string, string> => ({ authorization: `Bearer ${secret}` });
+    const create = (): Promise<ApiTestResponse> => ask("POST", "/v1/tokens", { name: "eve", right: "administer" });
+    const eve = bearer((await create()).body.token);
+    const link = async (): Promise<Record<string, string>> => {
+      const { url } = (await ask("POST", "/v1/page/links", { name: "ann", right: "administer" }, eve)).body;
+      return bearer(String(url).split("#link=")[1]);
+    };
+    const [first, second] = [await link(), await link()];
+    assertEquals((await ask("POST", "/v1/page/session", undefined, first)).status, 201);
+    await ask("DELETE", "/v1/tokens/eve");
+    await create();
+    assertMatch(String((await ask("POST", "/v1/page/session", undefined, second)).body.detail), /revoked/);
+  }));
 
 Deno.test("only a browser is redirected to HTTPS, so that no health check passes by a redirect", () => {
   const answer = (head: string): string | undefined =>

@@ -2,7 +2,7 @@ import type { Members } from "../members/members.ts";
 import { requiredStringParameter } from "../platform/http/contract.ts";
 import { Problem } from "../platform/http/problem.ts";
 import { bindRoutes, defineRoute, type Route, type RouteCall, type RouteResponse } from "../platform/http/route.ts";
-import { isTokenName, makeToken, TOKENS } from "../platform/http/tokens.ts";
+import { findToken, isTokenName, makeToken, TOKENS } from "../platform/http/tokens.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { PAGE_FILES, PAGE_TEMPLATE } from "./files.ts";
 import { createPageLink, LINK_LIFE_MS, verifyPageLink } from "./links.ts";
@@ -11,34 +11,49 @@ import { PAGE_API } from "./schemas.ts";
 /** A cached script of an older version would not fit the node's answers. */
 const HEADERS = { "cache-control": "no-store", "x-content-type-options": "nosniff" };
 
+/** Enough of a token's hash to tell it from all others. */
+const MAKER_DIGITS = 16;
 const HOUR_MS = 3_600_000;
 /** How long a browser stays signed in. */
 const SESSION_LIFE_MS = { read: 7 * 24 * HOUR_MS, operate: 12 * HOUR_MS, administer: 12 * HOUR_MS };
 
 /** The page's routes. It shares `GET /` with the role checks, which are returned too. */
 export function pageRoutes(members: Members, roleChecks: readonly Route[]): Route[] {
-  return [...roleChecks.map((route) => withPageAtRoot(members.node, route)), pageFileRoute(), ...signInRoutes(members)];
+  return [
+    ...roleChecks.map((route) => withPageAtRoot(members.node, route)),
+    pageRoute(members.node),
+    pageFileRoute(),
+    ...signInRoutes(members),
+  ];
 }
 
 function signInRoutes(members: Members): Route[] {
   const { node } = members;
   return bindRoutes(PAGE_API, {
-    "POST /v1/page/links": ({ body }) => {
+    "POST /v1/page/links": ({ body }, { identity }) => {
       node.requireMember();
       if (!isTokenName(body.name)) {
         throw new Problem("bad_request", "name: it must be letters, digits, dots and hyphens");
       }
-      return createPageLink(node.config, members.secret(), { ...body, expiresAtMs: Date.now() + LINK_LIFE_MS });
+      const [, maker = ""] = /^token (.*)/.exec(identity.caller) ?? [];
+      const by = node.state(TOKENS).values().find(({ name }) => name === maker)?.hash.slice(0, MAKER_DIGITS) ?? "";
+      // It may have been revoked while the request's body arrived.
+      if (by === "" && isTokenName(maker)) throw new Problem("unauthorized", "Your token has been revoked");
+      return createPageLink(node.config, members.secret(), { ...body, by, expiresAtMs: Date.now() + LINK_LIFE_MS });
     },
     "POST /v1/page/session": async (_input, { request, from }) => {
       node.requireMember();
       const text = request.headers.get("authorization")?.replace("Bearer ", "") ?? "";
       const link = verifyPageLink(members.secret(), text, Date.now());
       if (!link) throw new Problem("unauthorized", "This link has expired, or is not for this cluster");
-      const { name, right } = link;
+      const { name, right, by } = link;
       const used = new Problem("unauthorized", "This link has been used already");
       // Whoever finds a used link must not be able to fill the Raft log.
       if (await node.read(() => node.state(TOKENS).values().some((one) => one.name === name))) throw used;
+      const tokens = node.state(TOKENS);
+      if (by && !tokens.keys().some((hash) => hash.startsWith(by) && findToken(tokens, hash, Date.now()))) {
+        throw new Problem("unauthorized", "The token that made this link has expired or was revoked");
+      }
       const { secret, token } = makeToken({ name, right, prefix: "", isSession: true }, SESSION_LIFE_MS[right]);
       const result = await node.proposer.propose(TOKENS, { type: "create", token });
       if (result.kind === "refused") throw result.why.includes(name) ? used : new Problem("conflict", result.why);
@@ -61,6 +76,15 @@ function signInRoutes(members: Members): Route[] {
       return { revoked: true };
     },
   });
+}
+
+/** Where links lead, because the status of `/` says whether the node is the primary. */
+function pageRoute(node: LocalNode): Route {
+  return defineRoute("GET /page", {
+    access: "open",
+    summary: "The page, with the status 200 on every node",
+    answers: { 200: { summary: "Its HTML", contentType: "text/html; charset=utf-8", schema: null } },
+  }, () => pageDocument(node.memberOrigins()));
 }
 
 /** The route of the page's scripts, styles and icon. They hold nothing of the cluster. */

@@ -53,6 +53,7 @@ const SAMPLES: readonly (readonly [route: string, sample: Sample])[] = [
   ["GET /v1/overview", { status: 200 }],
   ["GET /v1/charts", { status: 200 }],
   ["GET /v1/audit", { status: 200 }],
+  ["GET /page", { status: 200 }],
   ["GET /page/:file", { path: "/page/icon.svg", status: 200 }],
   ["GET /v1/nodes", { status: 200 }],
   ["GET /v1/nodes/:id", { path: "/v1/nodes/1", status: 200 }],

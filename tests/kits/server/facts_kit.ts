@@ -46,6 +46,7 @@ const SERVER: ServerFacts = {
   isArchiveFailing: false,
   readOnlyFile: null,
   altered: [],
+  disabled: [],
 };
 
 /** How a cluster differs from a healthy one whose primary is n1. */

@@ -1,5 +1,5 @@
 // Needs Debian's libpostgresql-jdbc-java and default-jdk-headless.
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertNotMatch } from "@std/assert";
 import { join } from "node:path";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { type InitMachine, type InitShell, joinTokensIn, openInitShell } from "../../kits/nodes/init_kit.ts";
@@ -23,7 +23,7 @@ interface Cluster {
   eventually(script: string, pattern: RegExp): Promise<void>;
 }
 
-/** The third member lacks the extension cube. */
+/** The third member lacks the extension cube, and the library of intarray. */
 async function startCluster(shell: InitShell): Promise<Cluster> {
   const { root, machine, serve } = shell;
   const [one, two, three] = [machine("a"), machine("b"), machine("c")];
@@ -43,7 +43,7 @@ async function startCluster(shell: InitShell): Promise<Cluster> {
   const founder = serve(one);
   await eventually(`pgraft ctl --config ${one.config} query 'select 7'`, /7/);
   const binDir = await makeInstallation(join(root, "other"));
-  await run("find other -name 'cube.control' -delete");
+  await run("find other -name 'cube.control' -delete -o -name _int.so -delete");
   await run(`pgraft init --join ${tokens[0]} ${two.flags}`);
   serve(two);
   await run(`pgraft init --join ${tokens[1]} ${three.flags} --postgresql-bin-dir ${binDir}`);
@@ -60,7 +60,11 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
 
   await t.step("a standby's operator is the superuser on the primary, and nobody else is", async () => {
     assertMatch(await ctl("dsn"), /user=app dbname=app sslmode=verify-full/);
-    await run(docBlock("docs/connect.md#create") + docBlock("docs/connect.md#rules"));
+    await run(docBlock("docs/connect.md#create"));
+    assertMatch(await ctl("hba add late 'hostssl shop shop all reject' 2>&1"), /never applies.*--before clients1/);
+    await ctl("hba remove late --yes");
+    const rules = await run(docBlock("docs/connect.md#rules").replace("10.0.0.0/24", "127.0.0.0/8"));
+    assertNotMatch(rules + await ctl("doctor || true"), /never applies/);
     assertMatch(await run(docBlock("docs/connect.md#query")), /count \n-+\n +0/);
     assertMatch(await ctl("query 'select user, pg_is_in_recovery()'"), /boss +f/);
     const copied = await run(
@@ -93,6 +97,7 @@ Deno.test("connect.md and extensions.md on a cluster made by init:", async (t) =
 
   await t.step("an extension is added only if all members have it, with its preload", async () => {
     assertMatch(await ctl("extension add earthdistance", 1), /cube .* missing on node ?\d/i);
+    assertMatch(await ctl("extension add intarray", 1), /intarray .* missing on node ?\d/i);
     assertMatch(await ctl("extension add pg_trmg", 1), /did you mean pg_trgm/);
     assertMatch(await ctl("extension add pg_trgm -d ap", 1), /did you mean app/);
     await run(docBlock("docs/extensions.md#add"));

@@ -41,7 +41,7 @@ containerTest("compose.yaml runs a cluster behind one address", ["docker-compose
 
   await t.step("the first start prints a link to the page, which signs in to read", async () => {
     const [page, link] = (await shell.run("docker compose logs pg1 2>&1 | grep -o 'http.*#link=.*'")).split("#link=");
-    assertEquals(page, `http://localhost:${pagePort}/`);
+    assertEquals(page, `http://localhost:${pagePort}/page`);
     const call = async (method: string, path: string, secret?: string): Promise<Record<string, string>> =>
       await (await fetch(`http://127.0.0.1:${pagePort}/v1/${path}`, {
         method,

@@ -53,7 +53,7 @@ Deno.test({
         const tab = await open(link);
         await t.step("signs in, stays so after a reload, and shows how to connect", async () => {
           await tab.untilText(".node", "Primary");
-          assertEquals(await tab.run("location.href"), home);
+          assertEquals(await tab.run("location.href"), `${home}page`);
           await tab.run("sessionStorage.clear()");
           await tab.tools.send("Page.reload");
           await tab.untilText("main", /postgresql:[^,]+,[^,]+,[^,]+connect_timeout[^]*databases take [\d.]+ MB/);
@@ -61,7 +61,7 @@ Deno.test({
           await showView(tab, "activity");
           await tab.untilText("table", "pg_sleep");
           await runCtl(cluster, "config set api.page_url=https://lb.example/db");
-          assertMatch(await runCtl(cluster, "page"), /^https:\/\/lb.example\/db\/#link=/);
+          assertMatch(await runCtl(cluster, "page"), /^https:\/\/lb.example\/db\/page#link=/);
         });
         await t.step("is refused a second time by every node", async () => {
           const headers = { authorization: `Bearer ${link.split("#link=")[1]}` };

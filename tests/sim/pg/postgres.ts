@@ -128,6 +128,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
           return former !== JSON.stringify([disk.conninfo, disk.hbaOpen, disk.syncList]);
         }),
       configure: answering(false),
+      disableFatalAlterations: () => Promise.resolve(false),
       settingsToLower: answering([]),
       wantRules: () => {},
       validateWantedRules: answering(null),

@@ -45,6 +45,7 @@ const REQUESTS: readonly (readonly [string, string, object?])[] = [
   ["GET", "/v1/status"],
   ["GET", "/v1/cluster"],
   ["GET", "/v1/explain"],
+  ["GET", "/page"],
   ["GET", "/page/icon.svg"],
   ["GET", "/v1/nodes"],
   ["GET", "/v1/nodes/2"],
@@ -330,7 +331,7 @@ async function readExcerpt(path: string, { body }: Response): Promise<string> {
     if (path.includes("/watch") && /"(changes|created)".*\n/.test(text)) break;
   }
   if (path === "/metrics") return text.split("\n", METRICS_LINES).join("\n");
-  if (path.startsWith("/page/")) return text.split("\n", 1).join("");
+  if (path.startsWith("/page")) return text.split("\n", 1).join("");
   if (path === "/v1/charts") {
     return JSON.stringify({ samples: JSON.parse(text).samples.slice(-1) });
   }
