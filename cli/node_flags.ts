@@ -11,7 +11,7 @@ import {
 import { readFileIfThere } from "../server/platform/config/secret_file.ts";
 import { CONFIG_FILE_VARIABLE, type Environment, SETTING_FLAG_NAMES } from "../server/platform/config/sources.ts";
 import { type CliContext, restArguments, type SettingFlags } from "./command.ts";
-import { usageFailure } from "./io.ts";
+import { refuseWithoutSudo, usageFailure } from "./io.ts";
 
 export const NODE_FLAGS: SettingFlags = {
   names: SETTING_FLAG_NAMES,
@@ -100,6 +100,8 @@ export async function loadLocalConfig(
     withSecrets: false,
   });
   if (loaded.ok) return await withBackupSetup(loaded.config, loaded.sources);
-  await context.io.err(formatCheckReport(loaded));
+  const report = formatCheckReport(loaded);
+  refuseWithoutSudo(context.io, report);
+  await context.io.err(report);
   throw usageFailure("Nothing was done");
 }

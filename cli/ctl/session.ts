@@ -50,6 +50,7 @@ import {
   listenForInterrupt,
   type Paint,
   readNamedText,
+  refuseWithoutSudo,
   usageFailure,
 } from "../io.ts";
 import { type ApiAddress, type ClientOptions, CtlClient } from "./client.ts";
@@ -247,11 +248,7 @@ async function readAccess(io: Io, options: CtlOptions, shortTimeoutMs: number): 
   const token = tokenFile === null ? null : await readSecretFile(tokenFile);
   const addresses = api.length > 0 ? api : [{
     socket: await findApiSocket(config, io.env, (path) => readCtlConfigFile(io, path)).catch((error) => {
-      if (!io.isRoot && /may not (?:read|enter)/.test(messageOf(error))) {
-        throw commandFailure(
-          "Only root and the node's user may read its configuration: run this with sudo, or give --api and a token",
-        );
-      }
+      refuseWithoutSudo(io, messageOf(error), ", or give --api and a token");
       throw commandFailure(
         messageOf(error),
         "The configuration is needed to find the local node's socket; otherwise name a node with --api",

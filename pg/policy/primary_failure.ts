@@ -165,7 +165,12 @@ function assessUnheard(
   if (isAway) return { kind: "watch", why: `${what}, on purpose` };
   const absentMs = seen?.absentMs ?? input.phaseMs;
   if (absentMs >= settings.agentGraceMs) {
-    return { kind: "lost", reason: "agent_gone", detail: `${what} for ${Math.round(silentMs)} ms`, lostMs: silentMs };
+    return {
+      kind: "lost",
+      reason: "agent_gone",
+      detail: `The agent of ${name} had not answered for at least ${Math.round(silentMs)} ms`,
+      lostMs: silentMs,
+    };
   }
   return { kind: "watch", why: `${what}; its write-ahead log ${wal.kind}` };
 }

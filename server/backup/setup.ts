@@ -1,4 +1,6 @@
-import { messageOf } from "../../base/mod.ts";
+import { join } from "node:path";
+import { messageOf, pathExists, pollUntil } from "../../base/mod.ts";
+import { BACKUP_KEYS_FILE } from "../../pg/archive/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import {
   backupSettingsOf,
@@ -21,6 +23,7 @@ import type { Trial } from "./target_check.ts";
 const CHECK_TIMEOUT_MS = 20_000;
 const ANSWER_TIMEOUT_MS = CHECK_TIMEOUT_MS + 5000;
 const BEGIN_WAIT_MS = 10_000;
+const KEYS_POLL_MS = 50;
 const LOG = logger("backup");
 
 /** A refusal is an answer too, so that only a member that is down gives none. */
@@ -166,6 +169,11 @@ export function backupSetupRoutes(ha: Ha): Route[] {
       }
       if ("target" in body.settings) {
         await node.waitFor(() => (node.state(ARCHIVE).archive?.target ?? "") === target, BEGIN_WAIT_MS);
+      }
+      // The operator is told to copy that file next.
+      if (target !== "" && node.kind === "data") {
+        const limits = { clock: node.clock, timeoutMs: BEGIN_WAIT_MS, everyMs: KEYS_POLL_MS };
+        await pollUntil(async () => await pathExists(join(node.config.node.dataDir, BACKUP_KEYS_FILE)) || null, limits);
       }
       if (archive && node.state(ARCHIVE).archive?.id !== archive.id) await endArchive(former, archive.id, target);
       return answer;

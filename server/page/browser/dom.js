@@ -180,8 +180,10 @@ async function copyCommand({ currentTarget }) {
   else await navigator.clipboard.writeText(code.textContent ?? "").catch(() => {});
 }
 
-/** @param {string} command */
-export function commandBox(command) {
+/** @param {string} line */
+export function commandBox(line) {
+  const isService = state.overview?.members.some(({ runs }) => runs === "systemd");
+  const command = isService && line.startsWith("pgraft ") ? `sudo ${line}` : line;
   return tag(
     "div.command",
     tag("code", command),
