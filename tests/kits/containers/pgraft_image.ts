@@ -13,8 +13,8 @@ import { REPOSITORY_ROOT } from "../repository.ts";
 import { ensureBaseImage } from "./base_image.ts";
 import { runTool, type TestContainer, tryTool } from "./engine.ts";
 
-/** The tag of the image that the tests build. */
-export const TEST_IMAGE = "localhost/pgraft-test:17";
+/** The tag of the image that the tests build. Two checkouts on one machine need two. */
+export const TEST_IMAGE = Deno.env.get("TEST_IMAGE") ?? "localhost/pgraft-test:17";
 /** Containers start slowly on a busy machine. */
 const CLUSTER_TIMEOUT_MS = 90_000;
 
