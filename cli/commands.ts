@@ -3,6 +3,7 @@ import { ARCHIVE_COMMANDS } from "./archive.ts";
 import { type CliCommand, CommandNode } from "./command.ts";
 import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
 import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/access.ts";
+import { APPLY_COMMAND } from "./ctl/apply.ts";
 import { BACKUP_COMMANDS } from "./ctl/backup.ts";
 import { BACKUP_SETUP_COMMANDS } from "./ctl/backup_setup.ts";
 import { DEMOTE_COMMAND, FAILOVER_COMMAND, SWITCHOVER_COMMAND } from "./ctl/change_primary.ts";
@@ -121,6 +122,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...FAILOVER_SETTING_COMMANDS,
   ...CONFIG_COMMANDS,
   TUNE_COMMAND,
+  APPLY_COMMAND,
   ...HBA_COMMANDS,
   DSN_COMMAND,
   ...USER_COMMANDS,

@@ -47,6 +47,13 @@ async function readPassword(
   throw commandFailure("The two passwords differ; nothing was changed");
 }
 
+export function requireUsablePassword(password: string, user: string): void {
+  if (password !== "" && !UNSTABLE.test(password) && password === password.normalize("NFKC")) return;
+  throw usageFailure(
+    `The password of ${user} is empty, or has characters that clients treat differently; choose another`,
+  );
+}
+
 async function sendWithPassword(
   session: CtlSession,
   options: Values<typeof PASSWORD_OPTIONS>,
@@ -55,9 +62,7 @@ async function sendWithPassword(
 ): Promise<void> {
   const given = await readPassword(session, options);
   const password = given ?? crypto.getRandomValues(new Uint8Array(PASSWORD_BYTES)).toHex();
-  if (password === "" || UNSTABLE.test(password) || password !== password.normalize("NFKC")) {
-    throw usageFailure("The password is empty, or has characters that clients treat differently; choose another");
-  }
+  requireUsablePassword(password, fields.name);
   // Imported lazily, so that other commands start faster.
   const { createScramVerifier } = await import("../../pg/protocol/scram.ts");
   const answer = await session.client.call(

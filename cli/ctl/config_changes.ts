@@ -44,7 +44,7 @@ export function fetchConfig(session: CtlSession, version: number | null): Promis
 }
 
 /** Lists the cluster settings, then PostgreSQL's parameters. */
-export function settingsAt(config: ConfigJson): [string, string][] {
+export function settingsAt(config: Pick<ConfigJson, "cluster" | "parameters" | "hba">): [string, string][] {
   return [config.cluster, config.parameters, hbaAsSettings(config.hba ?? [])].flatMap((some) => Object.entries(some))
     .map(([name, text]) => [name, text ?? HIDDEN_VALUE]);
 }

@@ -45,6 +45,24 @@ async function preloadAfterAsking(
   return true;
 }
 
+export async function addExtension(
+  session: CtlSession,
+  body: { name: string; database: string; preload: boolean },
+  options: ConfirmFlags,
+): Promise<void> {
+  const [{ name, database }, { dryRun }] = [body, options];
+  const plan = await session.client.call("POST /v1/extensions", { body, dry_run: true });
+  const effect = plan.created.length === 0
+    ? `The database ${database} has ${name} already.`
+    : `The database ${database} gets ${plan.created.join(", ")}.`;
+  const goesOn = plan.restart.length > 0
+    ? await preloadAfterAsking(session, options, plan, effect)
+    : await session.mayProceed({ yes: true, dryRun }, [effect]);
+  if (!goesOn) return;
+  const answer = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
+  await session.printSuccess(answer, escapeLine(`The extension ${name} is ready in the database ${database}`));
+}
+
 const ADD: CliCommand = ctlCommand({
   path: "ctl extension add",
   aliases: ["ctl extension create"],
@@ -58,20 +76,8 @@ const ADD: CliCommand = ctlCommand({
     timeout: waitTimeoutOption(30),
   },
   args: { name: NAME },
-  run: async ({ options, args: { name } }, session) => {
-    const { database, preload, dryRun } = options;
-    const body = { name, database, preload };
-    const plan = await session.client.call("POST /v1/extensions", { body, dry_run: true });
-    const effect = plan.created.length === 0
-      ? `The database ${database} has ${name} already.`
-      : `The database ${database} gets ${plan.created.join(", ")}.`;
-    const goesOn = plan.restart.length > 0
-      ? await preloadAfterAsking(session, options, plan, effect)
-      : await session.mayProceed({ yes: true, dryRun }, [effect]);
-    if (!goesOn) return;
-    const answer = await session.client.call("POST /v1/extensions", { body }, "pgraft ctl extension list");
-    await session.printSuccess(answer, escapeLine(`The extension ${name} is ready in the database ${database}`));
-  },
+  run: ({ options, args: { name } }, session) =>
+    addExtension(session, { name, database: options.database, preload: options.preload }, options),
 });
 
 export const EXTENSION_COMMANDS: readonly CliCommand[] = [

@@ -52,9 +52,8 @@ function decodeKey(base64 = ""): Uint8Array {
   return bytesOfRawText(/^[A-Za-z0-9+/]{43}=$/.test(base64) ? atob(base64) : "");
 }
 
-/** Derives a password's keys with a new salt. */
-export function scramKeys(password: string): ScramKeys {
-  const salt = randomBytes(SALT_BYTES);
+/** Derives a password's keys, by default with a new salt. */
+export function scramKeys(password: string, salt: Uint8Array = randomBytes(SALT_BYTES)): ScramKeys {
   const salted = pbkdf2Sync(password.normalize("NFKC"), salt, ITERATIONS, KEY_BYTES, "sha256");
   return {
     salt: salt.toBase64(),
@@ -76,8 +75,8 @@ export function decoyKeys(user: string): ScramKeys {
 }
 
 /** Returns what PostgreSQL accepts and stores in place of a password: `SCRAM-SHA-256$4096:…$…:…`. */
-export function createScramVerifier(password: string): string {
-  const { salt, storedKey, serverKey } = scramKeys(password);
+export function createScramVerifier(password: string, formerSalt?: Uint8Array): string {
+  const { salt, storedKey, serverKey } = scramKeys(password, formerSalt);
   return `${SCRAM.plain}$${ITERATIONS}:${salt}$${storedKey.toBase64()}:${serverKey.toBase64()}`;
 }
 

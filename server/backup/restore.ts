@@ -128,6 +128,16 @@ async function findListening(addresses: readonly HostPort[]): Promise<HostPort |
   return null;
 }
 
+/** A member whose node and PostgreSQL both run. Nodes that are all empty would found an empty database instead. */
+async function findRunningDatabase({ cluster, postgresql }: NodeConfig): Promise<string | null> {
+  for (const { host, port } of cluster.members.map(({ address }) => address)) {
+    if (await findListening([{ host, port }]) && await findListening([{ host, port: postgresql.advertise.port }])) {
+      return host;
+    }
+  }
+  return null;
+}
+
 /** By default PostgreSQL outlives its node, and would go on taking writes that nobody archives. */
 async function refuseRunningMembers(
   { cluster, postgresql: { advertise } }: NodeConfig,
@@ -246,6 +256,8 @@ export async function restoreLocalNode(config: NodeConfig, founding: FoundingOpt
   const skipped = (...lines: string[]): RestoreOutcome => ({ lines, isRestored: false });
   if (isIfEmpty && await hasData(config)) return skipped(`Node ${node.id} has data, so nothing is restored`);
   await refuseUsedNode(config);
+  const running = isIfEmpty ? await findRunningDatabase(config) : null;
+  if (running !== null) return skipped(`The cluster runs on ${running}, so ${node.name} restores nothing, and joins`);
   const isFounder = options.isHere || first?.id === node.id;
   await refuseRunningMembers(config, isFounder);
   if (!isFounder && isIfEmpty) {

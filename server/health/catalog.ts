@@ -23,9 +23,10 @@ export type CatalogChange =
     readonly verifier: string;
     readonly superuser: boolean;
     readonly createdb: boolean;
+    readonly alter: boolean;
   }
   | { readonly kind: "set_password"; readonly name: string; readonly verifier: string }
-  | { readonly kind: "create_database"; readonly name: string; readonly owner: string }
+  | { readonly kind: "create_database"; readonly name: string; readonly owner: string; readonly alter: boolean }
   | { readonly kind: "create_extension"; readonly name: string; readonly database: string }
   | { readonly kind: "drop"; readonly name: string; readonly database: string; readonly drop: Drop };
 
@@ -40,6 +41,7 @@ export function queryUsers(query: InspectQuery): Promise<UsersJson> {
   return queryAll(
     query,
     `select rolname as name, rolsuper as superuser, rolcreatedb as createdb, rolpassword is not null as has_password,
+       pg_catalog.substring(rolpassword, '^SCRAM-SHA-256.[0-9]+:(.{22}==)') as salt,
        array(select distinct pg_catalog.pg_get_userbyid(roleid) from pg_catalog.pg_auth_members where member = a.oid order by 1) as member_of
      from pg_catalog.pg_authid as a where rolcanlogin and rolname !~ '^pgraft_'`,
   );
@@ -186,7 +188,10 @@ function dropStatement({ kind, name, end_sessions: endsSessions }: Drop): string
 
 function statementOf(change: CatalogChange): string {
   const name = quoteIdentifier(change.name);
-  if (change.kind === "create_database") return `create database ${name} owner ${quoteIdentifier(change.owner)}`;
+  if (change.kind === "create_database") {
+    const owner = quoteIdentifier(change.owner);
+    return change.alter ? `alter database ${name} owner to ${owner}` : `create database ${name} owner ${owner}`;
+  }
   if (change.kind === "drop") return dropStatement(change.drop);
   // The search path says where an extension goes that has no schema of its own.
   if (change.kind === "create_extension") {
@@ -194,8 +199,8 @@ function statementOf(change: CatalogChange): string {
   }
   const password = `password ${quoteLiteral(change.verifier)}`;
   if (change.kind === "set_password") return `alter role ${name} ${password}`;
-  const rights = (["superuser", "createdb"] as const).filter((right) => change[right]);
-  return `create role ${name} login ${rights.join(" ")} ${password}`;
+  const rights = (["superuser", "createdb"] as const).map((right) => change[right] ? right : `no${right}`);
+  return `${change.alter ? "alter" : "create"} role ${name} login ${rights.join(" ")} ${password}`;
 }
 
 /** Makes a change on the primary, and waits until the standbys have it. */

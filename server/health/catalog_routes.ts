@@ -75,10 +75,15 @@ export function catalogRoutes(ha: Ha): Route[] {
     "GET /v1/databases": async (_input, call) => ({
       databases: await databases.ask(await requirePrimaryId(ha, call), null),
     }),
-    "POST /v1/users": ({ body }, call) => change(call, { kind: "create_user", ...body }),
+    "POST /v1/users": ({ body }, call) => {
+      if (body.alter && body.name === superuser && !body.superuser) {
+        throw new Problem("conflict", `pgraft connects as ${superuser}, so it stays a superuser`);
+      }
+      return change(call, { kind: "create_user", ...body });
+    },
     "POST /v1/users/password": ({ body }, call) => change(call, { kind: "set_password", ...body }),
-    "POST /v1/databases": ({ body: { name, owner = superuser } }, call) =>
-      change(call, { kind: "create_database", name, owner }),
+    "POST /v1/databases": ({ body: { name, owner = superuser, alter } }, call) =>
+      change(call, { kind: "create_database", name, owner, alter }),
     "GET /v1/extensions": async ({ database }, call) => {
       const found = await survey(call, database || "postgres");
       const extensions = found.primary.offered.map(({ requires: _, hasLibrary: __, ...one }) => ({

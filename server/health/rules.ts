@@ -91,7 +91,7 @@ function commandsFor(
       start: `kubectl describe pod ${word}`,
       restart: `kubectl delete pod ${word}`,
       files: `kubectl delete pod ${word}`,
-      grow: "kubectl scale statefulset pgraft --replicas=3",
+      grow: "helm upgrade RELEASE CHART --reuse-values --set replicas=3",
     },
   }[members[0]?.runs ?? "systemd"];
 }

@@ -189,11 +189,14 @@ const USERS_RESPONSE = responseSchema("The roles that may log in, without those 
     superuser: v.boolean(),
     createdb: v.boolean(),
     has_password: v.boolean(),
+    salt: described(v.nullable(v.string()), "The salt of its SCRAM verifier, which every client is told"),
     member_of: v.array(v.string()),
   })),
 });
 /** The users of PostgreSQL. */
 export type UsersJson = JsonOf<typeof USERS_RESPONSE>["users"];
+
+const ALTER = described(v.optional(v.boolean(), false), "Change the one that exists, instead of creating it");
 
 const DATABASES_RESPONSE = responseSchema("The databases, without templates", {
   databases: v.array(
@@ -409,6 +412,7 @@ export const HEALTH_API = {
       ...PASSWORD_BODY.entries,
       superuser: v.optional(v.boolean(), false),
       createdb: v.optional(v.boolean(), false),
+      alter: ALTER,
     }),
   },
   "POST /v1/users/password": {
@@ -419,7 +423,7 @@ export const HEALTH_API = {
   "POST /v1/databases": {
     ...CATALOG_CHANGE,
     summary: "Create a database",
-    body: v.strictObject({ name: NAME, owner: v.optional(NAME) }),
+    body: v.strictObject({ name: NAME, owner: v.optional(NAME), alter: ALTER }),
   },
   "GET /v1/extensions": {
     access: "administer",

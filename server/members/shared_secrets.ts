@@ -21,6 +21,11 @@ const SHARED_SECRETS: Readonly<Record<string, SharedSecret>> = {
     what: "the token of read_token_file",
     change: "Write a new token into that file",
   },
+  route_token_file: {
+    path: ({ api }) => api.routeTokenFile,
+    what: "the token of route_token_file",
+    change: "Write a new token into that file",
+  },
   authority: {
     path: ({ raft }) => raft.tlsCaKey,
     what: "the key of the certificate authority",

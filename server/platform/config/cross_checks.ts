@@ -154,7 +154,8 @@ function checkPorts(values: SettingValues): void {
 }
 
 function checkApi(values: SettingValues): void {
-  const { listen, trustLoopback, tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, readTokenFile } = API_SETTINGS;
+  const { listen, trustLoopback, tlsCert, tlsKey, tlsCa, tlsVerifyClients, tokenFile, readTokenFile, routeTokenFile } =
+    API_SETTINGS;
   const isExposed = (address?: HostPort | null): boolean => !!address && !isLoopback(address.host);
   // Loopback trust needs a loopback listener: forwarded remote clients could otherwise appear to be local.
   if (values.get(trustLoopback) && isExposed(values.get(listen))) {
@@ -168,12 +169,13 @@ function checkApi(values: SettingValues): void {
   const isHalf = refuseAlone(values, tlsCert, tlsKey, "; set both or none") ||
     refuseAlone(values, tlsKey, tlsCert, "; set both or none");
   if (!isHalf) [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
-  refuseAlone(values, readTokenFile, tokenFile, "; set it too");
   refuseAlone(values, BRIDGE_SETTINGS.listen, tokenFile, ", whose token is the password there; set it too");
-  if (values.get(tokenFile) && values.get(tokenFile) === values.get(readTokenFile)) {
+  for (const weaker of [readTokenFile, routeTokenFile]) {
+    refuseAlone(values, weaker, tokenFile, "; set it too");
+    if (!values.get(tokenFile) || values.get(tokenFile) !== values.get(weaker)) continue;
     values.refuseValue(
-      readTokenFile,
-      ", the same as api.token_file; allowed: a file of its own, or the read token would allow changes too",
+      weaker,
+      ", the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
     );
   }
   // The SQL listener has no TLS, so an administrator's traffic must stay on loopback.

@@ -149,7 +149,7 @@ const FROM_FLAGS: readonly (readonly [string[], string[]])[] = [
   ]],
   [["--api-trust-loopback=true", "--api-listen=127.0.0.1:8008"], []],
   [["--api-token-file=/t", "--api-read-token-file=/t"], [
-    "--api-read-token-file: api.read_token_file is /t (--api-read-token-file), the same as api.token_file; allowed: a file of its own, or the read token would allow changes too",
+    "--api-read-token-file: api.read_token_file is /t (--api-read-token-file), the same as api.token_file; allowed: a file of its own, or its token would allow changes too",
   ]],
   [["--api-token-file=/t", "--api-read-token-file=/r"], []],
   [["--postgresql-data-dir=/var/lib"], [

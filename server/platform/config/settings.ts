@@ -310,6 +310,13 @@ export const API_SETTINGS = {
     leadsToSecret: true,
     help: "The file of a token that allows reading",
   }),
+  routeTokenFile: defineSetting({
+    key: "route_token_file",
+    type: optionalType(PATH_TYPE, "none"),
+    default: "",
+    leadsToSecret: true,
+    help: "The file of a token for pgraft router",
+  }),
   metricsNeedToken: defineSetting({
     key: "metrics_need_token",
     type: BOOLEAN_TYPE,

@@ -57,8 +57,12 @@ const PREFLIGHT_HEADERS = {
   "access-control-max-age": String(PREFLIGHT_SECONDS),
 };
 
-function hashFileTokens({ admin, read }: FileTokens): [hash: Uint8Array, CallerIdentity][] {
-  const rows = [["token_file", admin, "administer"], ["read_token_file", read, "read"]] as const;
+function hashFileTokens({ admin, read, route }: FileTokens): [hash: Uint8Array, CallerIdentity][] {
+  const rows = [["token_file", admin, "administer"], ["read_token_file", read, "read"], [
+    "route_token_file",
+    route,
+    "route",
+  ]] as const;
   return rows.flatMap(([name, token, right]) =>
     token === null ? [] : [[hashToken(token), { caller: `token ${name}`, right }]]
   );

@@ -5,6 +5,7 @@ function configOf(socket: string, socketGroup: string | null): { api: Parameters
   const none = {
     tokenFile: null,
     readTokenFile: null,
+    routeTokenFile: null,
     pageUrl: null,
     autoTls: false,
     tlsCert: null,

@@ -25,6 +25,10 @@ async function configure({ run, retry }: DocMachine): Promise<void> {
   await retry(`test $(${routedSql("show work_mem")}) = 64MB`);
   await run(docBlock("docs/configuration.md#adopt"));
   await run(docBlock("docs/configuration.md#hba"));
+  await run(
+    `echo a-password > shop.password; cat > cluster.yaml <<'END'\n${docBlock("docs/configuration.md#wanted")}END`,
+  );
+  await run(docBlock("docs/configuration.md#apply", { "cluster.yaml": "cluster.yaml --yes" }));
 }
 
 async function useCertificates({ run, retry }: DocMachine): Promise<void> {

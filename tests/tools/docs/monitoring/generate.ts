@@ -73,6 +73,8 @@ export async function monitoringFiles(): Promise<[string, string][]> {
   const page = await Deno.readTextFile(join(REPOSITORY_ROOT, PAGE));
   const files = {
     "deploy/prometheus/rules.yml": rulesYaml(),
+    // A chart can read only its own folder.
+    "deploy/chart/rules.yml": rulesYaml(),
     "deploy/grafana/dashboards/pgraft.json": dashboardJson(),
     [PAGE]: `${page.split(MARK)[0]}${MARK}\n\n${referenceTables()}\n`,
   };

@@ -1,0 +1,111 @@
+{{/* The labels that select the pods of one part: (list . "node"). */}}
+{{- define "pgraft.selector" -}}
+{ app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}, app.kubernetes.io/component: {{ last . }} }
+{{- end }}
+
+{{/* The metadata of an object that belongs to one part: (list . "NAME-SUFFIX" "node"). */}}
+{{- define "pgraft.metadata" -}}
+name: {{ (first .).Release.Name }}{{ index . 1 }}
+labels: {{ include "pgraft.selector" . }}
+{{- end }}
+
+{{- define "pgraft.secret" -}}
+{{ .Values.existingSecret | default (print .Release.Name "-cluster") }}
+{{- end }}
+
+{{/* A user's own Secret: (list . "app"). */}}
+{{- define "pgraft.userSecret" -}}
+{{ (first .).Release.Name }}-{{ last . | lower | replace "_" "-" }}
+{{- end }}
+
+{{/* The routers' certificate; empty if they make one. */}}
+{{- define "pgraft.tlsSecret" -}}
+{{ .Values.tls.secretName | default (empty .Values.existingSecret | ternary (print .Release.Name "-tls") "") }}
+{{- end }}
+
+{{/* Pods take their namespace from a variable, so that the plain manifest fits any. */}}
+{{- define "pgraft.namespaceVariable" -}}
+- name: NAMESPACE
+  valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+{{- end }}
+
+{{/* The founders as a list with commas: (list . "https://%s:8008"). It stays the same from three pods on. */}}
+{{- define "pgraft.founders" -}}
+{{- $ := first . }}{{ $format := last . }}{{ $name := $.Release.Name }}
+{{- range until (min 3 $.Values.replicas | int) }}
+{{- if . }},{{ end }}{{ printf $format (printf "%s-%d.%s-nodes.$(NAMESPACE).svc.%s" $name . $name $.Values.clusterDomain) }}
+{{- end }}
+{{- end }}
+
+{{/* All names of the clients' Services, with commas: (list . NAMESPACE). */}}
+{{- define "pgraft.serviceNames" -}}
+{{- $ := first . }}{{ $namespace := last . }}{{ $names := list }}
+{{- range list "rw" "ro" "pool" }}
+{{- $name := printf "%s-%s" $.Release.Name . }}{{ $long := printf "%s.%s" $name $namespace }}
+{{- $names = concat $names (list $name $long (print $long ".svc") (print $long ".svc." $.Values.clusterDomain)) }}
+{{- end }}
+{{- join "," $names }}
+{{- end }}
+
+{{- define "pgraft.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false # They would add variables named PGRAFT_….
+securityContext: {{ toJson .Values.podSecurityContext }}
+{{- with .Values.imagePullSecrets }}
+imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* (list . IMAGE) */}}
+{{- define "pgraft.container" -}}
+image: {{ printf "%s:%s" (last .).repository (last .).tag | quote }}
+imagePullPolicy: {{ (first .).Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+{{- end }}
+
+{{/* (list . SPREAD "node") */}}
+{{- define "pgraft.spread" -}}
+topologySpreadConstraints:
+{{- range $what, $key := dict "machines" "kubernetes.io/hostname" "zones" "topology.kubernetes.io/zone" }}
+  - maxSkew: 1
+    topologyKey: {{ $key }}
+    whenUnsatisfiable: {{ eq (get (index $ 1) $what) "require" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+    nodeTaintsPolicy: Honor
+    labelSelector: { matchLabels: {{ include "pgraft.selector" $ }} }
+{{- end }}
+{{- end }}
+
+{{/* Some keys of the cluster's Secret, as a source of a projected volume: (list . "KEY" …). */}}
+{{- define "pgraft.secretKeys" -}}
+- secret:
+    name: {{ include "pgraft.secret" (first .) }}
+    items:
+    {{- range rest . }}
+      - { key: {{ . }}, path: {{ . }} }
+    {{- end }}
+{{- end }}
+
+{{/* Each user's password as passwords/USER, as sources of a projected volume. */}}
+{{- define "pgraft.passwords" -}}
+{{- range $name, $user := .Values.users }}{{ if $user }}
+- secret:
+    name: {{ $user.passwordSecret | default (include "pgraft.userSecret" (list $ $name)) }}
+    items: [{ key: password, path: passwords/{{ $name }} }]
+{{- end }}{{ end }}
+{{- end }}
+
+{{/* (list . "NAME-SUFFIX" "node") */}}
+{{- define "pgraft.disruptionBudget" -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "pgraft.metadata" . | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: IfHealthyBudget
+  selector: { matchLabels: {{ include "pgraft.selector" . }} }
+{{- end }}

@@ -1,0 +1,51 @@
+{{- /* Values that contradict each other. The schema checks each value alone. */ -}}
+{{- $v := .Values }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" .Release.Name) }}
+{{- fail "The release's name becomes part of host names: begin it with a letter, use no dot, and keep it to 40 characters." }}
+{{- end }}
+{{- if eq (int $v.replicas) 2 }}
+{{- fail "Two servers stop when either is lost: set replicas to 3, or to 1 for a database without failover." }}
+{{- end }}
+{{- range $name, $user := $v.users }}{{ if $user }}
+{{- if or (eq $name "postgres") (hasPrefix "pg_" $name) (hasPrefix "pgraft_" $name) (has (lower $name) (list "cluster" "tls")) }}
+{{- fail (printf "The user name %s is reserved: choose another." $name) }}
+{{- end }}
+{{- if and $user.database (ne $user.database "postgres") (not (get $v.databases $user.database)) }}
+{{- fail (printf "The user %s connects to the database %s, which is not in databases: add it there." $name $user.database) }}
+{{- end }}
+{{- if and $v.existingSecret (not $user.passwordSecret) }}
+{{- fail (printf "With existingSecret the chart makes no passwords: set users.%s.passwordSecret." $name) }}
+{{- end }}
+{{- end }}{{ end }}
+{{- range $name, $database := $v.databases }}
+{{- if and $database $database.owner (ne $database.owner "postgres") (not (get $v.users $database.owner)) }}
+{{- fail (printf "The database %s is owned by %s, who is not in users: add that user." $name $database.owner) }}
+{{- end }}
+{{- end }}
+{{- if not $v.backup.target }}
+{{- if $v.restore.to }}{{ fail "restore.to needs the place of the backups: set backup.target." }}{{ end }}
+{{- if or $v.backup.settings $v.backup.claimName $v.backup.credentialsSecret }}
+{{- fail "The values under backup do nothing without a place for the backups: set backup.target." }}
+{{- end }}
+{{- end }}
+{{- if and (hasPrefix "/" $v.backup.target) (not (and $v.backup.claimName (eq $v.backup.target "/backups"))) }}
+{{- fail "A directory for backups must be shared by all pods: set backup.claimName, and backup.target to /backups." }}
+{{- end }}
+{{- if and $v.backup.claimName (ne $v.backup.target "/backups") }}
+{{- fail "backup.claimName is mounted at /backups: set backup.target to that, or leave the claim out." }}
+{{- end }}
+{{- if and $v.restore.options (not $v.restore.to) }}{{ fail "restore.options do nothing alone: set restore.to." }}{{ end }}
+{{- if and $v.tls.secretName (not $v.router.replicas) }}
+{{- fail "Only the routers in front show the certificate of tls.secretName: set router.replicas to 2." }}
+{{- end }}
+{{- if and $v.pgbouncer.enabled (not (include "pgraft.tlsSecret" .)) }}
+{{- fail "PgBouncer needs a certificate, and with existingSecret the chart makes none: set tls.secretName." }}
+{{- end }}
+{{- if and $v.monitoring.rules (not $v.monitoring.podMonitor) }}
+{{- fail "The alert rules would fire at once without metrics: set monitoring.podMonitor to true." }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if ne (len .spec.volumeClaimTemplates) (empty $v.storage.wal.size | ternary 1 2) }}
+{{- fail "Kubernetes can't add or remove the volumes of a running cluster: set storage.wal back, or restore into a new release." }}
+{{- end }}
+{{- end }}

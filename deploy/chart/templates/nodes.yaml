@@ -1,0 +1,57 @@
+{{- $revision := dict "pgraft/revision" (include "pgraft.revision" .) }}
+{{- $labels := merge (include "pgraft.selector" (list . "node") | fromYaml) $revision }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "pgraft.metadata" (list . "" "node") | nindent 2 }}
+  annotations: {{ toJson .Values.serviceAccount.annotations }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "pgraft.metadata" (list . "" "node") | nindent 2 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ .Release.Name }}-nodes
+  podManagementPolicy: Parallel # The founders wait for each other.
+  minReadySeconds: 5
+  selector: { matchLabels: {{ include "pgraft.selector" (list . "node") }} }
+  template:
+    metadata:
+      labels: {{ merge (dict) $labels .Values.podLabels | toJson }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "pgraft.nodePod" . | nindent 6 }}
+  volumeClaimTemplates:
+    {{- range $name, $volume := dict "data" .Values.storage "wal" .Values.storage.wal }}{{ if $volume.size }}
+    - metadata: { name: {{ $name }} }
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $volume.storageClass }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources: { requests: { storage: {{ $volume.size }} } }
+    {{- end }}{{ end }}
+---
+{{ include "pgraft.disruptionBudget" (list . "" "node") }}
+---
+# Gives each pod a name, also before it is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "pgraft.metadata" (list . "-nodes" "node") | nindent 2 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{ include "pgraft.selector" (list . "node") }}
+  ports: [{ name: api, port: 8008 }]
+---
+# Lists the ready pods of this revision. So the job sees the end of an update without a right in Kubernetes' API.
+apiVersion: v1
+kind: Service
+metadata:
+  {{- include "pgraft.metadata" (list . (print "-at-" (include "pgraft.revision" .)) "node") | nindent 2 }}
+spec:
+  clusterIP: None
+  selector: {{ toJson $labels }}
+  ports: [{ name: api, port: 8008 }]

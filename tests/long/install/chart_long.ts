@@ -1,0 +1,39 @@
+import { assertEquals, assertRejects } from "@std/assert";
+import { runTool } from "../../kits/containers/mod.ts";
+import { needing } from "../../kits/programs.ts";
+import { REPOSITORY_ROOT } from "../../kits/repository.ts";
+import { MANIFEST_FILE, renderManifest } from "../../tools/docs/manifest.ts";
+
+function template(values: string, release = "db"): Promise<string> {
+  return runTool(["helm", "template", release, "deploy/chart", `--set=${values}`], { cwd: REPOSITORY_ROOT });
+}
+
+Deno.test(
+  needing("the plain manifest is what the chart gives (deno task docs manifest writes it)", "helm"),
+  async () => {
+    assertEquals(await Deno.readTextFile(MANIFEST_FILE), await renderManifest());
+  },
+);
+
+Deno.test(needing("values that are wrong or contradict each other fail, with what to do", "helm"), async () => {
+  for (
+    const [values, sentence] of Object.entries({
+      "replicas=2": "set replicas to 3",
+      "replica=3": "replica",
+      "resources.limits=null": "limits",
+      "users.postgres.database=app": "is reserved",
+      "users.shop.database=shop": "not in databases",
+      "databases.shop.owner=shop": "not in users",
+      "existingSecret=own": "set users.app.passwordSecret",
+      "restore.to=latest": "set backup.target",
+      "backup.settings.keep_for=30d": "set backup.target",
+      "backup.target=/mnt": "set backup.claimName",
+      "backup.target=s3://a/b,backup.claimName=a": "leave the claim out",
+      "restore.options={--allow-short}": "set restore.to",
+      "tls.secretName=own,router.replicas=0": "set router.replicas",
+      "existingSecret=a,users.app.passwordSecret=b,pgbouncer.enabled=true": "set tls.secretName",
+      "monitoring.rules=true": "set monitoring.podMonitor",
+    })
+  ) await assertRejects(() => template(values), Error, sentence);
+  await assertRejects(() => template("replicas=3", "my.db"), Error, "host names");
+});
