@@ -2,8 +2,8 @@
 
 # A Debian image.
 ARG BASE=debian:13-slim
-# "binary", or "bundle" where deno compile can't download its runtime.
-ARG PROGRAM=binary
+# "bundle" runs on the official Deno, and is what the tests run. "binary" is the same bundle, compiled.
+ARG PROGRAM=bundle
 
 FROM ${BASE} AS deno
 ENV NODE_EXTRA_CA_CERTS=/etc/ssl/certs/ca-certificates.crt DENO_TLS_CA_STORE=system
@@ -12,6 +12,10 @@ RUN npm install --global deno@2.9.6
 
 FROM deno AS source
 WORKDIR /src
+# The libraries and the bundler are fetched first, so that a change of the source does not fetch them again.
+COPY deno.json deno.lock ./
+COPY tests/std tests/std
+RUN deno install && touch /tmp/empty.js && deno bundle /tmp/empty.js
 COPY . .
 
 # The task lists the program's permissions, and base/processes.ts explains each.
@@ -42,6 +46,11 @@ RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
   && install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data /run/postgresql \
   && mkdir /docker-entrypoint-initdb.d
 ENV PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH LANG=en_US.utf8
+# More of Debian's packages, such as "postgresql-17-pgvector". The chart can run PgBouncer.
+ARG PACKAGES=
+RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
+  && apt-get install -y --no-install-recommends pgbouncer $PACKAGES \
+  && apt-get clean && rm -rf /var/lib/apt/lists/*
 
 FROM postgresql
 ENV PGRAFT_CONFIG=/tmp/pgraft/pgraft.conf PGRAFT_API_SOCKET=/tmp/pgraft.sock DENO_DIR=/dev/null/deno
