@@ -16,7 +16,7 @@ import {
   valueOption,
 } from "./command.ts";
 import { VERSION } from "./help.ts";
-import { EXIT, type Io, listenForInterrupt, usageFailure } from "./io.ts";
+import { EXIT, type Io, usageFailure } from "./io.ts";
 import { createConfigLoader, loadConfigAsNodeUser, NODE_FLAGS } from "./node_flags.ts";
 
 const FILE = textType("FILE");
@@ -89,6 +89,9 @@ const DEFAULT_ADDRESSES: Readonly<Record<string, string>> = {
   read_only: "127.0.0.1:7433",
 };
 
+/** Less than the 10 s after which Docker kills. */
+const DRAIN_TIMEOUT = "5s";
+
 const OPTIONS = {
   api: requiredOption(textType("URLS"), "The APIs of some nodes, with commas; the router learns the others", {
     env: "PGRAFT_ROUTER_API",
@@ -101,6 +104,9 @@ const OPTIONS = {
   tlsKey: valueOption(FILE, "Its key", { env: "PGRAFT_ROUTER_TLS_KEY" }),
   health: valueOption(textType("HOST:PORT"), "Where /livez, /readyz and /metrics are served, without a token", {
     env: "PGRAFT_ROUTER_HEALTH",
+  }),
+  drainTimeout: valueOption(textType("TIME"), `How long sessions may go on after SIGTERM (default: ${DRAIN_TIMEOUT})`, {
+    env: "PGRAFT_ROUTER_DRAIN_TIMEOUT",
   }),
 };
 
@@ -156,14 +162,21 @@ export const ROUTER_COMMAND: CliCommand = defineCommand({
       caFile,
       tls: cert === null || key === null ? null : { cert, key },
       health: parseValue(ROUTER_SETTINGS.readWrite.type, health ?? "", "--health"),
+      drainTimeoutMs: parseValue(
+        ROUTER_SETTINGS.stallTimeoutMs.type,
+        options.drainTimeout ?? DRAIN_TIMEOUT,
+        "--drain-timeout",
+      ),
     };
     const { runStandaloneRouter } = await import("../server/router/standalone.ts");
     const { configureLogging } = await import("../server/platform/observe/logging.ts");
     const logging = configureLogging({ level: "info", format: "text", node: { id: 0, name: "router" } });
-    using signal = listenForInterrupt(io, ["SIGTERM"]);
+    const [first, second] = [new AbortController(), new AbortController()];
+    const release = io.onInterrupt(() => (first.signal.aborted ? second : first).abort(), ["SIGTERM"]);
     try {
-      await runStandaloneRouter({ ...given, signal });
+      await runStandaloneRouter({ ...given, signal: first.signal, force: second.signal });
     } finally {
+      release();
       await logging.dispose();
     }
   },

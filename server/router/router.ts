@@ -51,6 +51,9 @@ const MAX_DEFAULT_THREADS = 8;
 const RESTART_MS = 1000;
 /** The maximum number of concurrent requests to the loops. */
 const MAX_REQUESTS = 1000;
+/** The last part of a drain, in which sessions are ended between transactions. */
+const MAX_ENDING_MS = 30_000;
+const DRAIN_POLL_MS = 100;
 
 const LOG = logger("router");
 /** Clients can send any number of cancel requests, so all held ones share a query, and queries are this far apart. */
@@ -199,6 +202,20 @@ export class Router {
     this.#pool?.sendTo(0, { kind: "drain", isDrained });
     LOG.info(isDrained ? "The router is drained and accepts no new sessions" : "The router accepts sessions again");
     return this.#collectStats();
+  }
+
+  /** Takes no new sessions, and resolves when the last has ended, the time is over, or the signal aborts. */
+  async drain(timeoutMs: number, signal: AbortSignal): Promise<void> {
+    const { clock } = this.#options;
+    const deadlineMs = clock.nowMs() + timeoutMs;
+    const endingMs = deadlineMs - Math.min(MAX_ENDING_MS, timeoutMs / 2);
+    await this.setDrained(true).catch(() => {});
+    while (this.#pool && !signal.aborted && clock.nowMs() < deadlineMs) {
+      if (clock.nowMs() >= endingMs) this.#pool.send({ kind: "end_idle" });
+      const stats = await this.#collectStats().catch(() => null);
+      if (stats?.threads.every((clients) => clients === 0)) return;
+      await pause(clock, DRAIN_POLL_MS, signal);
+    }
   }
 
   /** Stops the router and ends all its sessions. */

@@ -22,8 +22,11 @@ export interface StandaloneRouterOptions {
   readonly tls: { readonly cert: string; readonly key: string } | null;
   /** Where it answers health checks; null for nowhere. */
   readonly health: HostPort | null;
-  /** Stops the router. */
+  readonly drainTimeoutMs: number;
+  /** Drains the router, and then stops it. */
   readonly signal: AbortSignal;
+  /** Cuts the drain short. */
+  readonly force: AbortSignal;
 }
 
 /** How often the token's file is read again. */
@@ -41,17 +44,19 @@ async function writeOwnCertificate(directory: string): Promise<{ cert: string; k
   return files;
 }
 
-async function answerHealthCheck(router: Router, { url }: Request): Promise<Response> {
+async function answerHealthCheck(router: Router | null, { url }: Request): Promise<Response> {
   const { pathname } = new URL(url);
   if (pathname === "/livez") return Response.json({ live: true });
   if (pathname !== "/readyz" && pathname !== "/metrics") return new Response(null, { status: 404 });
+  if (!router) return Response.json({ ready: false }, { status: 503 });
   const stats = await router.stats();
   if (pathname === "/metrics") {
     const collectors = new MetricRegistry();
     defineRouterMetrics(collectors, () => stats);
     return new Response(collectors.render(), { headers: { "content-type": METRICS_CONTENT_TYPE } });
   }
-  return Response.json({ ready: stats.isTrusted }, { status: stats.isTrusted ? 200 : 503 });
+  const ready = stats.isTrusted && !stats.isDrained;
+  return Response.json({ ready }, { status: ready ? 200 : 503 });
 }
 
 /**
@@ -60,14 +65,20 @@ async function answerHealthCheck(router: Router, { url }: Request): Promise<Resp
  * @throws {Error} If a file can't be read, or it can't listen.
  */
 export async function runStandaloneRouter(
-  { settings, apis, tokenFile, caFile, tls, health, signal }: StandaloneRouterOptions,
+  { settings, apis, tokenFile, caFile, tls, health, drainTimeoutMs, signal, force }: StandaloneRouterOptions,
 ): Promise<void> {
   await using stack = new AsyncDisposableStack();
   const clock = systemClock();
   const waker = new Waker(clock);
-  signal.addEventListener("abort", () => waker.wake());
-  let token = await readSecretFile(tokenFile);
   let router: Router | null = null;
+  let isOver = signal.aborted;
+  // The files are still followed during the drain.
+  signal.addEventListener("abort", async () => {
+    await router?.drain(drainTimeoutMs, force);
+    isOver = true;
+    waker.wake();
+  });
+  let token = await readSecretFile(tokenFile);
   const client = stack.use(Deno.createHttpClient({ caCerts: caFile ? [await Deno.readTextFile(caFile)] : [] }));
   const source = new RemoteRoutes({
     apis,
@@ -83,7 +94,11 @@ export async function runStandaloneRouter(
   stack.defer(() => Deno.remove(directory, { recursive: true }));
   const files = { ...tls ?? await writeOwnCertificate(directory), ca: join(directory, "ca.crt") };
   if (tls) await readTls({ ...tls, ca: tls.cert });
-  for (let written: string | null = null; !signal.aborted; await waker.sleep(REREAD_MS)) {
+  if (health) {
+    const listen = { hostname: health.host, port: health.port, onListen: () => {} };
+    stack.use(Deno.serve(listen, (request) => answerHealthCheck(router, request)));
+  }
+  for (let written: string | null = null; !isOver; await waker.sleep(REREAD_MS)) {
     token = await readSecretFile(tokenFile).catch((error) => {
       LOG.warning(`${messageOf(error)}; the token read before stays in use`);
       return token;
@@ -104,8 +119,5 @@ export async function runStandaloneRouter(
     stack.defer(() => started.stop());
     releaseFreedMemory();
     source.sendReport();
-    if (health === null) continue;
-    const listen = { hostname: health.host, port: health.port, onListen: () => {} };
-    stack.use(Deno.serve(listen, (request) => answerHealthCheck(started, request)));
   }
 }

@@ -138,6 +138,8 @@ export type ThreadCommand =
   | ({ readonly kind: "lease" } & RouteLease)
   | { readonly kind: "settings"; readonly settings: RouterSettings }
   | { readonly kind: "drain"; readonly isDrained: boolean }
+  /** The router is about to stop: from now on, sessions end between transactions. */
+  | { readonly kind: "end_idle" }
   /** The certificates are new or have changed. */
   | { readonly kind: "certificates"; readonly files: RouterCertificates }
   | { readonly kind: "request"; readonly id: number; readonly request: LoopRequest }
@@ -215,6 +217,8 @@ export const SESSION_END_REASONS = [
   "read_after",
   /** The session had moved, and then relied on something that a move does not keep. */
   "lost_state",
+  /** The router was about to stop, and the session was between transactions. */
+  "shutdown",
 ] as const;
 
 export type SessionEndReason = typeof SESSION_END_REASONS[number];

@@ -105,7 +105,7 @@ export function onRelayEvents(session: Session, events: number, isServer: boolea
     skipCancelledRequest(session);
     return relayUnsent(session);
   }
-  if (!isServer && loop.onTraffic?.(session)) return;
+  if (!isServer && (loop.isEnding && endIfIdle(session) || loop.onTraffic?.(session))) return;
   const got = from.receive();
   if (got > 0) {
     relayBytes(session, loop.poller.buffer, got, isServer);
@@ -116,6 +116,17 @@ export function onRelayEvents(session: Session, events: number, isServer: boolea
     from.toggle(POLL_EVENT.readable, false);
     if (to.pending === null) endWriting(session, from, to);
   } else if (got === SOCKET_ERROR) session.close();
+}
+
+/** Ends a session that is between transactions, because the router stops. Returns whether it did. */
+export function endIfIdle(session: Session): boolean {
+  if (!session.isIdle) return false;
+  session.terminate("shutdown", {
+    code: "57P01",
+    message: "pgraft: this router is stopping",
+    hint: session.outcomeHint,
+  });
+  return true;
 }
 
 /** Forwards bytes, as many as the other side accepts. Nothing may be pending for that side. */

@@ -152,6 +152,8 @@ export class Loop {
   isCalm = true;
   /** Whether a login slot was released since the waiting sessions were last retried. */
   isLoginFree = false;
+  /** Whether the router is about to stop, and so lets no transaction begin. */
+  isEnding = false;
 
   /** The last planned stop, and what the main thread was last told of it, as JSON. */
   stop: LoopStop | null = null;

@@ -21,6 +21,7 @@ import {
   type ThreadCommand,
   type ThreadEvent,
 } from "./messages.ts";
+import { endIfIdle } from "./relay.ts";
 import { restoreParkedSessions, returnReaders } from "./restoring.ts";
 import { type HandedClient, PORT_KINDS, type PortKind, SharedState } from "./shared_state.ts";
 import { POLL_EVENT, type Socket } from "./sockets.ts";
@@ -56,6 +57,7 @@ class Listeners {
   /** Where port 0 was configured, the port that was assigned first stays. */
   readonly ports: Record<PortKind, number | null> = { read_write: null, read_only: null };
   readonly #sockets: Socket[] = [];
+  readonly #accepts: (() => void)[] = [];
   /** The number of loops when another was last requested. */
   #loopsAtLastRequest = 0;
 
@@ -70,7 +72,9 @@ class Listeners {
       if (address === null) continue;
       const fd = libc.listen({ host: address.host, port: this.ports[portKind] ?? address.port });
       this.ports[portKind] = libc.ownAddress(fd).port;
-      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, () => this.#accept(portKind, fd)));
+      const accept = (): void => this.#accept(portKind, fd);
+      this.#accepts.push(accept);
+      this.#sockets.push(poller.add(fd, POLL_EVENT.readable, accept));
     }
   }
 
@@ -82,7 +86,11 @@ class Listeners {
   setDrained(isDrained: boolean): void {
     if (this.isDrained === isDrained) return;
     this.isDrained = isDrained;
-    if (isDrained) return this.close();
+    if (isDrained) {
+      // Closing a port would reset the clients in its backlog.
+      for (const accept of this.#accepts.splice(0)) accept();
+      return this.close();
+    }
     try {
       this.open();
     } catch (error) {
@@ -225,6 +233,9 @@ function handleCommand(loop: Loop, listeners: Listeners, command: ThreadCommand)
       return useSettings(loop, command.settings);
     case "drain":
       return listeners.setDrained(command.isDrained);
+    case "end_idle":
+      loop.isEnding = true;
+      return loop.sessions.forEach(endIfIdle);
     case "certificates":
       loop.certificates = command.files;
       return configureTls(loop);

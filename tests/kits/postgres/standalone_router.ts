@@ -11,10 +11,17 @@ export interface StandaloneRouter extends AsyncDisposable {
   readonly token: string;
   /** Whether `/readyz` says so. */
   isReady(): Promise<boolean>;
+  /** Sends SIGTERM. */
+  terminate(): void;
+  readonly exitCode: Promise<number>;
 }
 
 /** Starts a router that knows only node 1, with a new token of this name. Resolves when it is ready. */
-export async function startStandaloneRouter(cluster: PgCluster, name: string): Promise<StandaloneRouter> {
+export async function startStandaloneRouter(
+  cluster: PgCluster,
+  name: string,
+  ...args: string[]
+): Promise<StandaloneRouter> {
   const { agent } = cluster.node(1);
   const token = (await runCtl(cluster, `token create ${name} --right route`)).trim();
   const tokenFile = join(cluster.root, `${name}.token`);
@@ -30,6 +37,7 @@ export async function startStandaloneRouter(cluster: PgCluster, name: string): P
       `--read-write=127.0.0.1:${readWrite}`,
       `--read-only=127.0.0.1:${readOnly}`,
       `--health=127.0.0.1:${health}`,
+      ...args,
     ],
     stdin: "null",
     stdout: "null",
@@ -45,5 +53,14 @@ export async function startStandaloneRouter(cluster: PgCluster, name: string): P
   await until(async () => await isReady() || null, { what: "the router is ready" }).catch(async (cause) => {
     throw new Error(await stop(), { cause });
   });
-  return { readWrite, readOnly, token, isReady, [Symbol.asyncDispose]: async () => void await stop() };
+  const exitCode = output.then(({ code }) => code);
+  return {
+    readWrite,
+    readOnly,
+    token,
+    isReady,
+    terminate: () => child.kill(),
+    exitCode,
+    [Symbol.asyncDispose]: async () => void await stop(),
+  };
 }
