@@ -19,7 +19,7 @@ export {
   tryTool,
   uniqueEngineName,
 } from "./engine.ts";
-export { type KubernetesApi, startKubernetesApi } from "./kubernetes_api.ts";
+export { type Kubernetes, KUBERNETES_PROGRAMS, startKubernetes } from "./kubernetes.ts";
 export {
   assertNoRowLost,
   buildTestImage,
@@ -29,4 +29,3 @@ export {
   untilContainersServe,
   untilInContainers,
 } from "./pgraft_image.ts";
-export { type PlayedStatefulSet, playStatefulSet, type PodProbe, type StatefulSetSpec } from "./stateful_set.ts";
