@@ -7,7 +7,7 @@ import type { ClusterJson, ConfigJson } from "../../server/ha/schemas.ts";
 import { tuningComment } from "../../server/ha/tuning.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../server/platform/config/setting_names.ts";
 import { isClusterSetting } from "../../server/platform/config/shared_settings.ts";
-import { commandFailure, compact, escapeLine, readExactText, readNamedText, usageFailure } from "../io.ts";
+import { commandFailure, compact, escapeLine, readExactText, usageFailure } from "../io.ts";
 import { requireUsablePassword } from "./access.ts";
 import { ApiFailure } from "./client.ts";
 import { configChangeBody, currentAuthor, fetchConfig, formatConfigChange, settingsAt } from "./config_changes.ts";
@@ -306,7 +306,7 @@ class Applying {
 }
 
 export async function applyFile(session: CtlSession, path: string, flags: ConfirmFlags): Promise<void> {
-  const wanted = parseWanted(await readNamedText(session.io, path));
+  const wanted = parseWanted(await readExactText(session.io, path));
   const passwords = new Map<string, string>();
   for (const [name, user] of Object.entries(wanted.users)) {
     const password = (await readExactText(session.io, user.password_file)).replace(/\r?\n$/, "");

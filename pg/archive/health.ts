@@ -190,7 +190,7 @@ export function backupHealthOf(state: ArchiveState, members: readonly number[], 
       problem(
         "backup_key",
         "the backup key is not confirmed",
-        `The backup key may exist only on the members. Backups are encrypted, and lost without it: copy the file ${BACKUP_KEYS_FILE} from a data member's directory to a safe place, and run pgraft ctl backup key confirm with the copy`,
+        `The backup key may exist only on the members. Backups are encrypted, and lost without it: copy the file ${BACKUP_KEYS_FILE} from a data member's directory, or the Helm chart's Secret, to a safe place, and run pgraft ctl backup key confirm with the copy`,
       ),
     );
   }

@@ -213,12 +213,16 @@ function fieldsOf({ raw }: X509Certificate): Buffer[] {
   return derElements(derElements(raw)[0]);
 }
 
+/** The encoded value of a certificate's extension, if it has that. */
+function extensionOf(certificate: X509Certificate, name: Parameters<typeof oid>[0]): Buffer | undefined {
+  const [extensions] = derElements(fieldsOf(certificate).find(([tag]) => tag === DER_TAG.extensions));
+  const found = derElements(extensions).map(derElements).find(([id]) => id?.equals(oid(name)));
+  return derElements(found?.at(-1))[0];
+}
+
 /** Returns a CA's encoded name constraints: the domains and networks that it may sign for. */
 function limitsOf(certificate: X509Certificate): Buffer[] {
-  const [extensions] = derElements(fieldsOf(certificate).find(([tag]) => tag === DER_TAG.extensions));
-  const found = derElements(extensions).map(derElements).find(([id]) => id?.equals(oid("nameConstraints")));
-  const [constraints] = derElements(found?.at(-1));
-  const permitted = derElements(constraints).find(([tag]) => tag === DER_TAG.permitted);
+  const permitted = derElements(extensionOf(certificate, "nameConstraints")).find(([tag]) => tag === DER_TAG.permitted);
   return derElements(permitted).flatMap((one) => derElements(one).slice(0, 1));
 }
 
@@ -252,13 +256,15 @@ export function issueNodeCertificate(
     const ip = ipBytes(host);
     return ip ? der(DER_TAG.ipAddress, ip) : der(DER_TAG.dnsName, Buffer.from(host));
   });
+  // Tools derive this in different ways, and a verifier compares it with the CA's own.
+  const keyId = extensionOf(authority.certificate, "subjectKeyId");
   const until = new Date(nowMs + LIFETIME_MS);
   return certify(issuer, { name: commonName(name), key }, until, [
     extension("basicConstraints", sequence()),
     extension("keyUsage", SIGNS_DATA),
     extension("extendedKeyUsage", sequence(oid("serverAuth"), oid("clientAuth"))),
     extension("subjectAltName", sequence(...names)),
-    extension("authorityKeyId", sequence(der(DER_TAG.keyId, keyIdOf(issuer.key)))),
+    extension("authorityKeyId", sequence(der(DER_TAG.keyId, keyId ? derContent(keyId) : keyIdOf(issuer.key)))),
   ]);
 }
 

@@ -153,7 +153,7 @@ imageGCHighThresholdPercent: 100
 evictionHard: {memory.available: 1Mi}
 END
   start containerd --config=containerd.toml
-  ctr --address=containerd.sock --connect-timeout=3m --namespace=k8s.io images import ../pause.tar >/dev/null
+  until ctr --address=containerd.sock --namespace=k8s.io images import ../pause.tar &>/dev/null; do sleep 0.2; done
   start kubelet --config=kubelet.yaml --kubeconfig="$KUBECONFIG" --node-ip="$address" --housekeeping-interval=1m \
     --node-labels="topology.kubernetes.io/zone=zone-${zones[$1]}"
   wait
