@@ -65,5 +65,5 @@ CMD ["postgres"]
 COPY --from=program /out /usr/lib/pgraft
 COPY deploy/docker /usr/local/bin
 RUN ln -s /usr/lib/pgraft/pgraft /usr/local/bin && pgraft ctl functions files "/usr/share/postgresql/$PG_MAJOR/extension" \
-  && touch /var/lib/postgresql/.pgraft-image
+  && touch /var/lib/postgresql/.pgraft-image && install -d -o postgres -g postgres -m 1777 /var/backups/pgraft
 USER 999:999

@@ -4,8 +4,11 @@ services:
     extends: { file: compose.yaml, service: pg1 }
     environment:
       PGRAFT_NODES: pg1
-  port:
-    extends: { file: compose.yaml, service: port }
+  router:
+    extends: { file: compose.yaml, service: router }
+    environment:
+      PGRAFT_ROUTER_API: https://pg1:8008
 
 volumes:
   pg1:
+  backups:

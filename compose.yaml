@@ -1,5 +1,6 @@
 # A cluster of three. docs/docker.md explains it.
-# Other services connect to db:7432, and programs on this machine to localhost:5432. The page is at localhost:8008.
+# Other services connect to db:7432 or router:7432, and programs on this machine to localhost:5432.
+# For a link to the page, run: docker compose exec pg1 pgraft ctl page
 x-node: &node
   image: ${PGRAFT_IMAGE:-pgraft:17}
   pull_policy: never
@@ -9,6 +10,8 @@ x-node: &node
     PGRAFT_NODES: pg1,pg2,pg3
     PGRAFT_RAFT_TLS_NAMES: db
     PGRAFT_API_PAGE_URL: http://localhost:${PAGE_PORT:-8008}
+    PGRAFT_API_ROUTE_TOKEN_FILE: /tmp/pgraft/route_token
+    PGRAFT_BACKUP_TARGET: ${PGRAFT_BACKUP_TARGET-/var/backups/pgraft}
     PGRAFT_RESTORE_TO: ${PGRAFT_RESTORE_TO:-}
     PGRAFT_RESTORE_OPTIONS: ${PGRAFT_RESTORE_OPTIONS:-}
   networks:
@@ -26,32 +29,46 @@ services:
     <<: *node
     build: .
     hostname: pg1
-    volumes: ["pg1:/var/lib/postgresql"]
+    volumes: ["pg1:/var/lib/postgresql", "backups:/var/backups/pgraft"]
   pg2:
     <<: *node
     hostname: pg2
-    volumes: ["pg2:/var/lib/postgresql"]
+    volumes: ["pg2:/var/lib/postgresql", "backups:/var/backups/pgraft"]
   pg3:
     <<: *node
     hostname: pg3
-    volumes: ["pg3:/var/lib/postgresql"]
+    volumes: ["pg3:/var/lib/postgresql", "backups:/var/backups/pgraft"]
 
-  # A port of this machine can lead to only one container. This one passes connections on to any node that runs.
-  # It ends the page's TLS, since a browser would warn of each node's certificate; so publish that port on loopback only.
-  port:
+  # A router without a database: sessions through it outlive the update of every node.
+  # socat passes the page on to any node that runs. It ends the page's TLS, since a browser would warn of each node's
+  # certificate; so publish that port on loopback only.
+  router:
     image: ${PGRAFT_IMAGE:-pgraft:17}
     pull_policy: never
+    hostname: router
+    environment:
+      PGRAFT_SECRET: ${PGRAFT_SECRET:-}
+      PGRAFT_ROUTER_API: https://pg1:8008,https://pg2:8008,https://pg3:8008
+      PGRAFT_ROUTER_TOKEN_FILE: /tmp/route_token
+      PGRAFT_ROUTER_CA_FILE: /tmp/ca.crt
+      PGRAFT_ROUTER_TLS_CERT: /tmp/router.crt
+      PGRAFT_ROUTER_TLS_KEY: /tmp/router.key
+      PGRAFT_ROUTER_READ_WRITE: 0.0.0.0:7432
+      PGRAFT_ROUTER_READ_ONLY: 0.0.0.0:7433
     command:
       - bash
-      - -c
+      - -ec
       - |
+          pgraft prepare-router /tmp
+          unset PGRAFT_SECRET
           socat TCP-LISTEN:8008,fork,reuseaddr,nodelay OPENSSL:db:8008,pf=ip4,verify=0,nodelay,connect-timeout=1 &
-          exec socat TCP-LISTEN:5432,fork,reuseaddr,nodelay,backlog=1024 TCP4:db:7432,nodelay,keepalive,connect-timeout=0.2
-    ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:5432", "127.0.0.1:${PAGE_PORT:-8008}:8008"]
+          exec pgraft router
+    ports: ["127.0.0.1:${POSTGRES_PORT:-5432}:7432", "127.0.0.1:${PAGE_PORT:-8008}:8008"]
     healthcheck:
-      test: [CMD, pg_isready, --host=127.0.0.1]
+      test: [CMD, pg_isready, --host=127.0.0.1, --port=7432]
       interval: 5s
     read_only: true
+    tmpfs: [/tmp]
     cap_drop: [ALL]
     restart: unless-stopped
 
@@ -74,3 +91,4 @@ volumes:
   pg1:
   pg2:
   pg3:
+  backups:

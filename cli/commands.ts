@@ -1,7 +1,7 @@
 import { ADOPT_COMMAND, ADOPT_STEP_COMMAND } from "./adopt.ts";
 import { ARCHIVE_COMMANDS } from "./archive.ts";
 import { type CliCommand, CommandNode } from "./command.ts";
-import { PREPARE_CONTAINER_COMMAND } from "./container/command.ts";
+import { PREPARE_CONTAINER_COMMAND, PREPARE_ROUTER_COMMAND } from "./container/command.ts";
 import { TOKEN_COMMANDS, USER_COMMANDS } from "./ctl/access.ts";
 import { APPLY_COMMAND } from "./ctl/apply.ts";
 import { BACKUP_COMMANDS } from "./ctl/backup.ts";
@@ -146,6 +146,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...FUNCTIONS_COMMANDS,
   ...["show", "cluster", "replica", "set"].map(aliasGroup),
   PREPARE_CONTAINER_COMMAND,
+  PREPARE_ROUTER_COMMAND,
   ADOPT_STEP_COMMAND,
   ...GENERAL_COMMANDS,
 ];

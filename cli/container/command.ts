@@ -1,4 +1,4 @@
-import { type CliCommand, defineCommand, FILE_TYPE, requiredArgument, restArguments } from "../command.ts";
+import { type CliCommand, defineCommand, FILE_TYPE, requiredArgument, restArguments, textType } from "../command.ts";
 import { usageFailure } from "../io.ts";
 
 export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
@@ -21,5 +21,17 @@ export const PREPARE_CONTAINER_COMMAND: CliCommand = defineCommand({
     if (io.isRoot) throw usageFailure("Root prepares no volume; run this as PostgreSQL's user");
     const { prepareContainer } = await import("./prepare.ts");
     await io.out(`${await prepareContainer(io, args.file, args.parameters)}\n`);
+  },
+});
+
+export const PREPARE_ROUTER_COMMAND: CliCommand = defineCommand({
+  path: "prepare-router",
+  hidden: true,
+  summary: "Derive a router's token and certificates from PGRAFT_SECRET; compose.yaml runs this",
+  examples: { "pgraft prepare-router /tmp": "Write route_token, ca.crt, router.crt and router.key there" },
+  args: { directory: requiredArgument(textType("DIRECTORY"), "Where the files go") },
+  run: async ({ args }, { io }) => {
+    const { prepareRouter } = await import("./prepare.ts");
+    await prepareRouter(io.env, args.directory);
   },
 });

@@ -1,3 +1,4 @@
+import { createHmac } from "node:crypto";
 import { statfs } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import {
@@ -8,6 +9,7 @@ import {
   readTextFileIfExists,
   writePrivateFile,
 } from "../../base/mod.ts";
+import { authorityKeyOf, generateAuthority } from "../../server/members/authority.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
@@ -98,6 +100,24 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
   return layout.nodeDir;
 }
 
+/** It follows from the authority's key, which stays when the secret is rotated. */
+async function writeRouteToken(directory: string, authorityKey: string): Promise<void> {
+  await writePrivateFile(
+    join(directory, "route_token"),
+    createHmac("sha256", authorityKey).update("route").digest("hex"),
+  );
+}
+
+/** Writes what a router needs to serve the nodes that have the same PGRAFT_SECRET. */
+export async function prepareRouter({ PGRAFT_SECRET: secret }: Environment, directory: string): Promise<void> {
+  if (!secret) refuseContainer("The router needs the nodes' secret", "PGRAFT_SECRET: the same as on the nodes");
+  const authority = generateAuthority(authorityKeyOf(secret.trim()));
+  const { writeRouterCertificate } = await import("../../server/router/standalone.ts");
+  await writeRouterCertificate(directory, authority);
+  await writeRouteToken(directory, authority.key);
+  await writePrivateFile(join(directory, "ca.crt"), authority.certificate.toString());
+}
+
 function clusterSettings(env: Environment): Record<string, string> {
   if (env["PGRAFT_CLUSTER_MEMBERS"] || env["PGRAFT_CLUSTER_JOIN"]) return {};
   const nodes = env["PGRAFT_NODES"] ?? "";
@@ -159,6 +179,8 @@ async function writeConfiguration(
     await writePrivateFile(path, `${env[variable]}\n`);
     entries.push([setting, path]);
   }
+  // It counts only where api.route_token_file names it, as in compose.yaml.
+  if (env["PGRAFT_SECRET"]) await writeRouteToken(directory, authorityKeyOf(env["PGRAFT_SECRET"].trim()));
   await writePrivateFile(file, formatConfigFile(Object.fromEntries(entries)));
   const loaded = await loadConfiguration({ args: ["--config", file], env, readFile: readTextFileIfExists });
   if (loaded.ok) return loaded.config;

@@ -2,7 +2,7 @@ import { formatRoundedBytes } from "../../base/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import type { BackupJson, BackupsJson } from "../../server/backup/schemas.ts";
 import { type CliCommand, flagOption, optionalArgument, type Outcome, requiredArgument, textType } from "../command.ts";
-import { commandFailure, escapeLine, readNamedText, withProgressBar } from "../io.ts";
+import { commandFailure, escapeLine, readExactText, withProgressBar } from "../io.ts";
 import { formatCell, formatUtc, tableLines } from "./output.ts";
 import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "./session.ts";
 import { followWork, formatElapsed, waitTimeoutOption } from "./status.ts";
@@ -205,10 +205,10 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
     summary: "Check a copy of the keys, and confirm that it is kept elsewhere",
     about: ["Only the IDs of its keys are sent."],
     examples: { [CONFIRM_LINE]: "End the warning of an encrypted archive" },
-    args: { file: requiredArgument(textType("FILE"), "Your copy of backup_keys") },
+    args: { file: requiredArgument(textType("FILE"), "Your copy of backup_keys, or - for standard input") },
     run: async ({ args: { file } }, session) => {
       const { parseBackupKeys } = await import("../../server/backup/member.ts");
-      const text = await readNamedText(session.io, file);
+      const text = await readExactText(session.io, file);
       const key = await session.client.call("PUT /v1/backup-key/copy", {
         body: { key_ids: parseBackupKeys(text, file).map(({ id }) => id) },
       });

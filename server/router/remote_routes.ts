@@ -10,7 +10,8 @@ interface RemoteRoutesOptions {
   /** The URLs of some nodes' APIs. The others are learnt from them. */
   readonly apis: readonly string[];
   readonly clock: Clock;
-  readonly client: Deno.HttpClient;
+  /** The authorities of the APIs' certificates, as PEM. Read for each new connection, so that they can be replaced. */
+  authorities(): string[];
   /** Read for each request, so that the token can be replaced. */
   token(): string;
   report(): RouterReport | null;
@@ -25,6 +26,8 @@ const POLL_TIMEOUT_MS = 2 * POLL_MS;
 const QUESTION_TIMEOUT_MS = 15_000;
 /** How long routes are kept although all nodes that answer are behind them. Only a restored cluster stays behind. */
 const BEHIND_MS = 5000;
+/** How often a router without routes says why. */
+const WAIT_LINE_MS = 30_000;
 const REFUSED = [401, 403];
 
 const LOG = logger("router");
@@ -32,10 +35,17 @@ const LOG = logger("router");
 interface NodeLink {
   readonly url: string;
   readonly stopping: AbortController;
+  /** Dropped after a failure: it would keep its connection to an address that the node no longer has. */
+  client: Deno.HttpClient | null;
   /** The newest answer; null while the node does not answer. */
   update: RouterUpdate | null;
   isRefusing: boolean;
   lastError: string;
+}
+
+function dropClient(link: NodeLink): void {
+  link.client?.close();
+  link.client = null;
 }
 
 /** The routes of a standalone router. It reports to all nodes, and follows the routes of one. */
@@ -47,6 +57,7 @@ export class RemoteRoutes implements RouteSource {
   #followed: NodeLink | null = null;
   #routes: SentRoutes | null = null;
   #followedAtMs = 0;
+  #nextWaitLineMs = -Infinity;
   #sequence = 0;
   #isStopped = false;
 
@@ -96,7 +107,7 @@ export class RemoteRoutes implements RouteSource {
 
   #link(url: string): void {
     if (this.#links.has(url) || this.#isStopped) return;
-    const link = { url, stopping: new AbortController(), update: null, isRefusing: false, lastError: "" };
+    const link = { url, stopping: new AbortController(), client: null, update: null, isRefusing: false, lastError: "" };
     this.#links.set(url, link);
     this.#tasks.own(this.#follow(link));
   }
@@ -109,15 +120,31 @@ export class RemoteRoutes implements RouteSource {
         link.lastError = "";
       } catch (error) {
         link.update = null;
-        if (signal.aborted) return;
-        if (link.lastError !== messageOf(error)) {
-          link.lastError = messageOf(error);
-          LOG.warning(`The node at ${link.url} gives no routes: ${link.lastError}`);
-        }
+        if (signal.aborted) break;
+        dropClient(link);
+        this.#logFailure(link, error);
         this.#choose();
         await pause(this.#options.clock, RETRY_MS, signal);
       }
     }
+    dropClient(link);
+  }
+
+  #logFailure(link: NodeLink, error: unknown): void {
+    // The end of the text has the cause. Its beginning has a local port, which differs each time.
+    const why = messageOf(error instanceof TypeError && error.cause || error).replace(
+      /^error sending request.*?\): /,
+      "",
+    );
+    if (this.#routes && link.lastError !== why) LOG.warning(`The node at ${link.url} gives no routes: ${why}`);
+    link.lastError = why;
+    const [links, nowMs] = [[...this.#links.values()], this.#options.clock.nowMs()];
+    if (this.#routes || nowMs < this.#nextWaitLineMs || links.some(({ lastError }) => lastError === "")) return;
+    this.#nextWaitLineMs = nowMs + WAIT_LINE_MS;
+    const causes = [...Map.groupBy(links, ({ lastError }) => lastError)].map(([cause, same]) =>
+      `${same.map(({ url }) => url).join(", ")}: ${cause}`
+    );
+    LOG.warning(`The router waits for a node that gives it routes; ${causes.join("; ")}`);
   }
 
   /** A lost report is repeated by the next request, and a lost answer ends in the node's timeout. */
@@ -148,7 +175,9 @@ export class RemoteRoutes implements RouteSource {
   }
 
   async #post<T>(link: NodeLink, path: string, body: unknown, timeoutMs: number): Promise<T> {
-    const { clock, client, token } = this.#options;
+    const { clock, authorities, token } = this.#options;
+    link.stopping.signal.throwIfAborted();
+    const client = link.client ??= Deno.createHttpClient({ caCerts: authorities() });
     return await withDeadline(clock, timeoutMs, link.stopping.signal, async (signal) => {
       const response = await fetch(`${link.url}/v1/routers/${path}`, {
         method: "POST",

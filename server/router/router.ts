@@ -61,6 +61,7 @@ const QUERY_INTERVAL_MS = 20;
 const CERTIFICATE_CHECK_MS = 5000;
 /** How long a resolved address is cached. */
 const ADDRESS_TTL_MS = 5000;
+const LOOKUP_RETRY_MS = 1000;
 /** The size of that cache. A cluster has far fewer members. */
 const MAX_HOSTS = 1000;
 
@@ -92,7 +93,7 @@ export class Router {
   readonly #options: RouterOptions;
   readonly #settings: LoopSettings;
   #sentSettings: RouterSettings | null = null;
-  readonly #addresses = new Map<string, { address: string | null; askedAtMs: number; isAsking: boolean }>();
+  readonly #addresses = new Map<string, { address: string | null; dueMs: number; isAsking: boolean }>();
   readonly #cancelGate: CancelGate;
   readonly #stopping = new AbortController();
   /** The answers that are in progress, and the watch of the certificates. */
@@ -168,6 +169,8 @@ export class Router {
     const text = JSON.stringify(this.#table);
     if (text === this.#sentTable) return;
     this.#sentTable = text;
+    // A node that has come back, as a new container, may have another address.
+    for (const known of this.#addresses.values()) known.dueMs = -Infinity;
     this.#pool.send({ kind: "table", table: this.#table, hba });
   }
 
@@ -359,18 +362,18 @@ export class Router {
   /** Returns the cached address of a host, and resolves it in the background; null until a lookup has succeeded. */
   #addressOf(host: string): string | null {
     if (isIP(host) !== 0) return host;
-    const known = this.#addresses.get(host) ?? { address: null, askedAtMs: -Infinity, isAsking: false };
+    const known = this.#addresses.get(host) ?? { address: null, dueMs: -Infinity, isAsking: false };
     if (this.#addresses.size < MAX_HOSTS) this.#addresses.set(host, known);
     const nowMs = this.#options.clock.nowMs();
-    if (known.isAsking || nowMs - known.askedAtMs < ADDRESS_TTL_MS) return known.address;
+    if (known.isAsking || nowMs < known.dueMs) return known.address;
     known.isAsking = true;
-    known.askedAtMs = nowMs;
+    known.dueMs = nowMs + ADDRESS_TTL_MS;
     // After a failure the last known address stays.
     lookup(host).then(({ address }) => {
       if (address === known.address) return;
       known.address = address;
       this.refreshRoutes();
-    }).catch(() => {}).finally(() => known.isAsking = false);
+    }).catch(() => known.dueMs = nowMs + LOOKUP_RETRY_MS).finally(() => known.isAsking = false);
     return known.address;
   }
 }

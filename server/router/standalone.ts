@@ -1,7 +1,12 @@
 import { join } from "node:path";
 import { type HostPort, messageOf, present, releaseFreedMemory, systemClock, Waker } from "../../base/mod.ts";
 import { readTls } from "../../pg/instance/mod.ts";
-import { generateAuthority, generateTlsKey, issueNodeCertificate } from "../members/authority.ts";
+import {
+  type ClusterAuthority,
+  generateAuthority,
+  generateTlsKey,
+  issueNodeCertificate,
+} from "../members/authority.ts";
 import { readSecretFile } from "../platform/config/secret_file.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { MetricRegistry, METRICS_CONTENT_TYPE } from "../platform/observe/metrics.ts";
@@ -29,16 +34,19 @@ export interface StandaloneRouterOptions {
   readonly force: AbortSignal;
 }
 
-/** How often the token's file is read again. */
+/** How often the files of the token and of the authorities are read again. */
 const REREAD_MS = 5000;
 const LOG = logger("router");
 
-/** Writes a self-signed certificate. It is enough for `sslmode=require` and for channel binding. */
-async function writeOwnCertificate(directory: string): Promise<{ cert: string; key: string }> {
+/** Without the cluster's authority, the certificate is still enough for `sslmode=require` and for channel binding. */
+export async function writeRouterCertificate(
+  directory: string,
+  authority: ClusterAuthority = generateAuthority(),
+): Promise<{ cert: string; key: string }> {
   const files = { cert: join(directory, "router.crt"), key: join(directory, "router.key") };
   const key = generateTlsKey();
-  const node = { name: "pgraft router", hosts: [Deno.hostname()], key };
-  const certificate = issueNodeCertificate(generateAuthority(), node, Date.now());
+  const node = { name: "pgraft router", hosts: [Deno.hostname(), "localhost", "127.0.0.1"], key };
+  const certificate = issueNodeCertificate(authority, node, Date.now());
   await Deno.writeTextFile(files.key, key, { mode: 0o600 });
   await Deno.writeTextFile(files.cert, certificate.toString());
   return files;
@@ -79,11 +87,12 @@ export async function runStandaloneRouter(
     waker.wake();
   });
   let token = await readSecretFile(tokenFile);
-  const client = stack.use(Deno.createHttpClient({ caCerts: caFile ? [await Deno.readTextFile(caFile)] : [] }));
+  const readAuthorities = async (): Promise<string[]> => caFile ? [await Deno.readTextFile(caFile)] : [];
+  let authorities = await readAuthorities();
   const source = new RemoteRoutes({
     apis,
     clock,
-    client,
+    authorities: () => authorities,
     token: () => token,
     report: () => router?.report() ?? null,
     query: (query) => present(router, "a router that reports").query(query),
@@ -92,7 +101,7 @@ export async function runStandaloneRouter(
   stack.defer(() => source.stop());
   const directory = await Deno.makeTempDir({ prefix: "pgraft-router-" });
   stack.defer(() => Deno.remove(directory, { recursive: true }));
-  const files = { ...tls ?? await writeOwnCertificate(directory), ca: join(directory, "ca.crt") };
+  const files = { ...tls ?? await writeRouterCertificate(directory), ca: join(directory, "ca.crt") };
   if (tls) await readTls({ ...tls, ca: tls.cert });
   if (health) {
     const listen = { hostname: health.host, port: health.port, onListen: () => {} };
@@ -103,6 +112,7 @@ export async function runStandaloneRouter(
       LOG.warning(`${messageOf(error)}; the token read before stays in use`);
       return token;
     });
+    authorities = await readAuthorities().catch(() => authorities);
     if (source.sent === null) continue;
     const { authority, access, electionTimeoutMs } = source.sent;
     if (authority !== null && authority !== written) await Deno.writeTextFile(files.ca, written = authority);

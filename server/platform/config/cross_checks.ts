@@ -170,8 +170,8 @@ function checkApi(values: SettingValues): void {
     refuseAlone(values, tlsKey, tlsCert, "; set both or none");
   if (!isHalf) [tlsCert, tlsCa].some((needed) => refuseAlone(values, tlsVerifyClients, needed, "; set it too"));
   refuseAlone(values, BRIDGE_SETTINGS.listen, tokenFile, ", whose token is the password there; set it too");
+  refuseAlone(values, readTokenFile, tokenFile, "; set it too");
   for (const weaker of [readTokenFile, routeTokenFile]) {
-    refuseAlone(values, weaker, tokenFile, "; set it too");
     if (!values.get(tokenFile) || values.get(tokenFile) !== values.get(weaker)) continue;
     values.refuseValue(
       weaker,

@@ -128,7 +128,7 @@ export async function openCredentials(config: NodeConfig): Promise<Credentials> 
     (why) => LOG.error(`${why}; the tokens read before stay in use`),
   );
   tokens.onChange(() => LOG.info("New tokens are in use; the old ones are no longer accepted"));
-  if (config.api.tokenFile !== null) tokens.start();
+  if (config.api.tokenFile ?? config.api.routeTokenFile) tokens.start();
   opened.defer(() => tokens.stop());
   const held = opened.move();
   return { certificates, tokens, close: () => held.disposeAsync() };

@@ -11,13 +11,14 @@ export interface StandaloneRouter extends AsyncDisposable {
   readonly token: string;
   /** Whether `/readyz` says so. */
   isReady(): Promise<boolean>;
+  log(): string;
   /** Sends SIGTERM. */
   terminate(): void;
   readonly exitCode: Promise<number>;
 }
 
-/** Starts a router that knows only node 1, with a new token of this name. Resolves when it is ready. */
-export async function startStandaloneRouter(
+/** Starts a router that knows only node 1, with a new token of this name. */
+export async function spawnStandaloneRouter(
   cluster: PgCluster,
   name: string,
   ...args: string[]
@@ -33,34 +34,50 @@ export async function startStandaloneRouter(
       "router",
       `--api=https://${agent.api}`,
       `--token-file=${tokenFile}`,
-      `--ca-file=${authorityFileOf(agent)}`,
       `--read-write=127.0.0.1:${readWrite}`,
       `--read-only=127.0.0.1:${readOnly}`,
       `--health=127.0.0.1:${health}`,
       ...args,
     ],
+    env: { PGRAFT_ROUTER_CA_FILE: authorityFileOf(agent) },
     stdin: "null",
     stdout: "null",
     stderr: "piped",
   }).spawn();
-  const output = child.output();
-  const stop = async (): Promise<string> => {
-    await Promise.try(() => child.kill()).catch(() => {});
-    return new TextDecoder().decode((await output).stderr);
-  };
-  const isReady = (): Promise<boolean> =>
-    fetch(`http://127.0.0.1:${health}/readyz`).then((answer) => answer.json()).then(({ ready }) => ready, () => false);
-  await until(async () => await isReady() || null, { what: "the router is ready" }).catch(async (cause) => {
-    throw new Error(await stop(), { cause });
-  });
-  const exitCode = output.then(({ code }) => code);
+  let log = "";
+  const reading = child.stderr.pipeThrough(new TextDecoderStream()).pipeTo(
+    new WritableStream({ write: (text) => void (log += text) }),
+  );
+  const exitCode = reading.then(() => child.status).then(({ code }) => code);
   return {
     readWrite,
     readOnly,
     token,
-    isReady,
-    terminate: () => child.kill(),
     exitCode,
-    [Symbol.asyncDispose]: async () => void await stop(),
+    log: () => log,
+    isReady: () =>
+      fetch(`http://127.0.0.1:${health}/readyz`).then((answer) => answer.json()).then(
+        ({ ready }) => ready,
+        () => false,
+      ),
+    terminate: () => child.kill(),
+    async [Symbol.asyncDispose](): Promise<void> {
+      await Promise.try(() => child.kill()).catch(() => {});
+      await exitCode;
+    },
   };
+}
+
+/** Like {@linkcode spawnStandaloneRouter}, and resolves when it is ready. */
+export async function startStandaloneRouter(
+  cluster: PgCluster,
+  name: string,
+  ...args: string[]
+): Promise<StandaloneRouter> {
+  const router = await spawnStandaloneRouter(cluster, name, ...args);
+  await until(async () => await router.isReady() || null, { what: "the router is ready" }).catch(async (cause) => {
+    await router[Symbol.asyncDispose]();
+    throw new Error(router.log(), { cause });
+  });
+  return router;
 }

@@ -54,7 +54,7 @@ containerTest("the guide to backups works on compose.yaml:", ["docker-compose", 
   const nodes = ["pg1", "pg2", "pg3"].map(container);
   await shell.run(`${docBlock("docs/docker.md#secrets")}\n${PREPARE}`);
   const place = { host: "127.0.0.1", port, password: await shell.run(". ./.env; echo $POSTGRES_PASSWORD") };
-  await writeOverride(shell, {});
+  await writeOverride(shell, { PGRAFT_BACKUP_TARGET: "" });
   await shell.run(docBlock("docs/docker.md#up"));
   await untilContainersServe(nodes);
   await queryWhenOpen(place, "create role app login password 'of app'");

@@ -1,11 +1,26 @@
 import { assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { join } from "node:path";
+import { pause, systemClock } from "../../../base/mod.ts";
 import { bytesOfRawText, CANCEL_REQUEST, encodeRawMessage, rawInteger } from "../../../pg/protocol/mod.ts";
+import { generateAuthority } from "../../../server/members/authority.ts";
+import { writeRouterCertificate } from "../../../server/router/standalone.ts";
 import { until } from "../../kits/nodes/mod.ts";
-import type { PgCluster } from "../../kits/postgres/mod.ts";
+import { authorityFileOf, type PgCluster } from "../../kits/postgres/mod.ts";
 import { testOnCluster } from "../../kits/postgres/scenario_kit.ts";
-import { openTestSession, OVER_TLS, switchOverAndSettle, type TestSession } from "../../kits/postgres/session_kit.ts";
-import { type StandaloneRouter, startStandaloneRouter } from "../../kits/postgres/standalone_router.ts";
+import {
+  openTestSession,
+  OVER_TLS,
+  type PgQuery,
+  switchOverAndSettle,
+  type TestSession,
+} from "../../kits/postgres/session_kit.ts";
+import {
+  spawnStandaloneRouter,
+  type StandaloneRouter,
+  startStandaloneRouter,
+} from "../../kits/postgres/standalone_router.ts";
 
+const TURN_MS = 20;
 const SLEEPERS = "select count(*) from pg_stat_activity where wait_event = 'PgSleep'";
 
 async function startDrain(router: StandaloneRouter): Promise<void> {
@@ -63,7 +78,76 @@ async function endsBetweenTransactions(cluster: PgCluster): Promise<void> {
   assertEquals(await router.exitCode, 0);
 }
 
+async function outlivesRollingRestart(cluster: PgCluster): Promise<void> {
+  await using router = await startStandaloneRouter(cluster, "front");
+  await (await cluster.settled()).primary.query("create table turns (n int); grant all on turns to app");
+  await using writer = await openTestSession(router.readWrite, OVER_TLS);
+  await using reader = await openTestSession(router.readOnly, OVER_TLS);
+  const write = { name: "write", text: "insert into turns values ($1)", values: [1] };
+  const read = { name: "read", text: "select $1::int", values: [1] };
+  const logInAnd = async (port: number, query: PgQuery): Promise<void> => {
+    await using session = await openTestSession(port, OVER_TLS);
+    await session.value(query);
+  };
+  const clients = Object.entries({
+    writer: () => writer.value(write),
+    reader: () => reader.value(read),
+    "new writer": () => logInAnd(router.readWrite, write),
+    "new reader": () => logInAnd(router.readOnly, read),
+  });
+  const errors = new Set<string>();
+  let isDone = false;
+  const running = clients.map(async ([name, act]) => {
+    for (; !isDone; await pause(systemClock(), TURN_MS)) {
+      await act().catch((error: unknown) => errors.add(`${name}: ${error}`));
+    }
+  });
+  try {
+    const { primary } = await cluster.settled();
+    for (const node of [primary, ...await cluster.standbys()]) {
+      await node.agent.terminate();
+      node.restart();
+      await cluster.settled();
+    }
+  } finally {
+    isDone = true;
+    await Promise.all(running);
+  }
+  assertEquals([...errors], []);
+}
+
+async function followsItsFiles(cluster: PgCluster): Promise<void> {
+  const link = join(cluster.root, "mounted");
+  /** Replaces the files as Kubernetes does, and returns the authority of the router's certificate. */
+  const mount = async (apiAuthority?: string): Promise<string> => {
+    const directory = await Deno.makeTempDir({ dir: cluster.root });
+    const authority = generateAuthority();
+    await writeRouterCertificate(directory, authority);
+    await Deno.writeTextFile(join(directory, "ca.crt"), apiAuthority ?? authority.certificate.toString());
+    await Deno.symlink(directory, `${link}.new`);
+    await Deno.rename(`${link}.new`, link);
+    return authority.certificate.toString();
+  };
+  const right = await Deno.readTextFile(authorityFileOf(cluster.node(1).agent));
+  await mount();
+  const files = [`--ca-file=${link}/ca.crt`, `--tls-cert=${link}/router.crt`, `--tls-key=${link}/router.key`];
+  await using router = await spawnStandaloneRouter(cluster, "renewed", ...files);
+  await until(() => /waits for a node that gives it routes; https:.*certificate/.test(router.log()) || null, {
+    what: "it says why it waits",
+  });
+  assertEquals(await router.isReady(), false);
+  for (let left = 2; left > 0; left--) {
+    const ssl = { ca: await mount(right), servername: "localhost" };
+    await until(async () => {
+      await using session = await openTestSession(router.readWrite, { ssl });
+      return await session.value("select 1");
+    }, { what: "it has the new files" });
+  }
+}
+
 testOnCluster("a router that runs alone", { flags: { "postgresql-on-stop": "stop" } }, [
   ["drains through a switchover, and gets the cancels that arrive at another", drainsUntilEmpty],
   ["ends sessions between transactions near its deadline", endsBetweenTransactions],
+  ["says what it waits for, and takes new certificates", followsItsFiles],
+  ["shows its clients no error while each node is restarted in turn", outlivesRollingRestart],
 ]);
