@@ -2,30 +2,27 @@
 
 # A Debian image.
 ARG BASE=debian:13-slim
-# "bundle" runs on the official Deno, and is what the tests run. "binary" is the same bundle, compiled.
-ARG PROGRAM=bundle
 
 FROM ${BASE} AS deno
 ENV NODE_EXTRA_CA_CERTS=/etc/ssl/certs/ca-certificates.crt DENO_TLS_CA_STORE=system
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates npm
 RUN npm install --global deno@2.9.6
 
-FROM deno AS source
+FROM deno AS program
 WORKDIR /src
 # The libraries and the bundler are fetched first, so that a change of the source does not fetch them again.
 COPY deno.json deno.lock ./
 COPY tests/std tests/std
 RUN deno install && touch /tmp/empty.js && deno bundle /tmp/empty.js
+# "bundle" runs on the official Deno, and is what the tests run. "binary" is the same bundle, compiled.
+ARG PROGRAM=bundle
+RUN mkdir /runtime && case $PROGRAM in \
+    bundle) install "$(deno eval 'console.log(Deno.execPath())')" /runtime/deno ;; \
+    binary) ;; \
+    *) echo "PROGRAM is bundle or binary, and not $PROGRAM" >&2 && exit 2 ;; \
+  esac
 COPY . .
-
-# The task lists the program's permissions, and base/processes.ts explains each.
-FROM source AS binary
-RUN deno task compile && install -D dist/pgraft /out/pgraft
-
-FROM source AS bundle
-RUN deno task package bundle && mv dist/bundle /out && install "$(deno eval 'console.log(Deno.execPath())')" /out/deno
-
-FROM ${PROGRAM} AS program
+RUN deno task package "$PROGRAM" && if [ -d dist/bundle ]; then mv dist/bundle /out; else mv dist /out; fi
 
 FROM ${BASE} AS postgresql
 ARG PG_MAJOR=17
@@ -46,11 +43,15 @@ RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
   && install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data /run/postgresql \
   && mkdir /docker-entrypoint-initdb.d
 ENV PG_MAJOR=$PG_MAJOR PATH=/usr/lib/postgresql/$PG_MAJOR/bin:$PATH LANG=en_US.utf8
+# A second major version, for an upgrade.
+ARG PG_NEXT_MAJOR=
 # More of Debian's packages, such as "postgresql-17-pgvector". The chart can run PgBouncer.
 ARG PACKAGES=
-RUN export DEBIAN_FRONTEND=noninteractive && apt-get update \
-  && apt-get install -y --no-install-recommends pgbouncer $PACKAGES \
+RUN export DEBIAN_FRONTEND=noninteractive next=${PG_NEXT_MAJOR:+postgresql-$PG_NEXT_MAJOR} && apt-get update \
+  && { [ -z "$next" ] || apt-cache show "$next" | grep -q ^Version || /usr/share/postgresql-common/pgdg/apt.*.sh -y; } \
+  && apt-get install -y --no-install-recommends pgbouncer $next $PACKAGES \
   && apt-get clean && rm -rf /var/lib/apt/lists/*
+ENV PG_NEXT_MAJOR=$PG_NEXT_MAJOR
 
 FROM postgresql
 ENV PGRAFT_CONFIG=/tmp/pgraft/pgraft.conf PGRAFT_API_SOCKET=/tmp/pgraft.sock DENO_DIR=/dev/null/deno
@@ -62,8 +63,10 @@ HEALTHCHECK --interval=5s --timeout=5s --start-period=60s CMD ["pgraft-check", "
 EXPOSE 5432 7432 7433 8008
 ENTRYPOINT ["tini", "--", "pgraft-entrypoint"]
 CMD ["postgres"]
+COPY --from=program /runtime /usr/lib/pgraft
 COPY --from=program /out /usr/lib/pgraft
 COPY deploy/docker /usr/local/bin
-RUN ln -s /usr/lib/pgraft/pgraft /usr/local/bin && pgraft ctl functions files "/usr/share/postgresql/$PG_MAJOR/extension" \
-  && touch /var/lib/postgresql/.pgraft-image && install -d -o postgres -g postgres -m 1777 /var/backups/pgraft
+RUN ln -s /usr/lib/pgraft/pgraft /usr/local/bin && touch /var/lib/postgresql/.pgraft-image \
+  && install -d -o postgres -g postgres -m 1777 /var/backups/pgraft \
+  && for major in $PG_MAJOR $PG_NEXT_MAJOR; do pgraft ctl functions files "/usr/share/postgresql/$major/extension" || exit; done
 USER 999:999

@@ -16,6 +16,7 @@ export * from "./lsn.ts";
 export * from "./node_names.ts";
 export * from "./ports.ts";
 export * from "./processes.ts";
+export * from "./program.ts";
 export * from "./random.ts";
 export * from "./sequence_map.ts";
 export * from "./text.ts";

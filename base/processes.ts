@@ -10,7 +10,7 @@ const FIELDS = { name: 0, uid: 16, gid: 20, home: 32 } as const;
 const GROUP_NUMBER = 16;
 const WRITE_AND_ENTER = 0o3;
 /**
- * The heap settings of a node. V8 reads flags only from the command line, so they are compiled into the binary.
+ * The heap settings of a node. V8 reads flags only from the command line.
  *
  * The young generation is 4 MB instead of 16: most objects of a request are dead by then, and each collection, which
  * delays all requests, is shorter. The old generation is first collected at 48 MB: a start then needs no full
@@ -213,7 +213,7 @@ export function canChange(directory: string): boolean {
  * node needs /proc to find and fence PostgreSQL's processes. So none can be narrowed, and the sandbox is that of the
  * systemd unit or the container.
  */
-export const PERMISSION_FLAGS: readonly string[] = [
+const PERMISSION_FLAGS: readonly string[] = [
   "--allow-read", // The configuration, the data and /proc.
   "--allow-write", // The data, sockets and logs.
   "--allow-net", // Peers, the API, the router and PostgreSQL.

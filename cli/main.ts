@@ -1,5 +1,5 @@
 import { basename } from "node:path";
-import { messageOf, readCommandLine } from "../base/mod.ts";
+import { messageOf } from "../base/mod.ts";
 import type { CommandNode, Outcome } from "./command.ts";
 import { buildCommandTree } from "./commands.ts";
 import { helpOf, shortHelp, usageError, versionText } from "./help.ts";
@@ -16,6 +16,14 @@ const RAMCTRL_CODES = new Map<FailureKind | number, number>([["not_found", 3], [
   6,
 ], [EXIT.noLeader, 7]]);
 
+const PORTABLE_COMMAND = /^(?:ctl|completions|help|version)\b/;
+
+/** A node needs /proc and glibc. */
+function requireLinux(command: string): void {
+  if (Deno.build.os === "linux") return;
+  throw commandFailure(`${command} needs Linux, and only pgraft ctl runs here: use a container or a virtual machine`);
+}
+
 async function runLine({ program, args }: Invocation, io: Io): Outcome {
   if (args[0] === "backup-worker") {
     const { runBackupWorker } = await import("../server/backup/worker.ts");
@@ -23,6 +31,7 @@ async function runLine({ program, args }: Invocation, io: Io): Outcome {
   }
   const root = buildCommandTree();
   if (program === "ramd") {
+    requireLinux(program);
     const { runRamd } = await import("./ramd.ts");
     return await runRamd(args, { io, root });
   }
@@ -40,6 +49,7 @@ async function runLine({ program, args }: Invocation, io: Io): Outcome {
       await io.err(usageError(node, escapeLine(parsed.message)));
       return node.row.failureCode ?? EXIT.usage;
     case "run":
+      if (!PORTABLE_COMMAND.test(node.row.path)) requireLinux(`pgraft ${node.row.path}`);
       return await node.row.run?.(parsed, { io, root }).catch((error) => {
         const { failureCode } = node.row;
         if (failureCode === undefined) throw error;
@@ -77,11 +87,6 @@ export function resolveInvocation(calledAs: string, words: readonly string[]): I
     : [basename(calledAs), words];
   if (name === "ramd") return { program: "ramd", args };
   return { program: "pgraft", args: name === "ramctrl" ? ["ctl", "--ramctrl", ...args] : args };
-}
-
-/** The name that this process was started under (argv[0]). Unlike the executable's path, it is that of a symlink. */
-export function ownProgramName(): string {
-  return readCommandLine(Deno.pid)[0] ?? Deno.execPath();
 }
 
 /** Whether the program was started under the name ramctrl. */

@@ -5,4 +5,5 @@
  */
 export { VERSION } from "./help.ts";
 export { type Io, systemIo, wrapText } from "./io.ts";
-export { main, ownProgramName } from "./main.ts";
+export { ownProgramName } from "../base/mod.ts";
+export { main } from "./main.ts";

@@ -1,4 +1,4 @@
-import { messageOf, openSocketPath, pollUntil, readCommandLine, systemClock, writeAll } from "../base/mod.ts";
+import { messageOf, openSocketPath, ownCommand, pollUntil, systemClock, writeAll } from "../base/mod.ts";
 import { formatImported, importRam, mergeImported, parseRamFile } from "../server/compat/import.ts";
 import { formatArgument, splitArguments } from "../server/platform/config/arguments.ts";
 import { type LoadConfigResult, loadConfiguration } from "../server/platform/config/load.ts";
@@ -174,9 +174,8 @@ async function isListening({ api }: NodeConfig): Promise<boolean> {
 /** Daemonizes: runs this command line again in a new session, and waits until that node's API listens. */
 async function startRamdDaemon(config: NodeConfig, args: readonly string[]): Promise<void> {
   if (await isListening(config)) throw new Error(`A node already runs in ${config.node.dataDir}: stop it first`);
-  // The command line ends with an empty string. A compiled binary has no runtime arguments.
-  const runtimeWords = readCommandLine(Deno.pid).slice(1, -Deno.args.length - 1);
-  const child = new Deno.Command(Deno.execPath(), {
+  const [program = "", ...runtimeWords] = ownCommand();
+  const child = new Deno.Command(program, {
     args: [...runtimeWords, "--program-name=ramd", ...args, "--foreground"],
     detached: true,
     stdin: "null",

@@ -24,9 +24,15 @@ jobs:
       - uses: denoland/setup-deno@667a34cdef165d8d2b2e98dde39547c9daac7282 # v2.0.4
         with:
           deno-version: 2.9.6
+      # On Linux, this fails unless the compiled binary passes pgraft demo --check.
       - run: deno task release ${{ github.event_name != 'push' && '--check' || '' }}
         env:
           DEBEMAIL: ${{ vars.DEBEMAIL }}
+      - name: Try the image's compiled form
+        if: runner.os == 'Linux'
+        run: |
+          docker build --build-arg PROGRAM=binary -t pgraft:binary .
+          docker run --rm pgraft:binary pgraft demo --check
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: ${{ matrix.runner }}

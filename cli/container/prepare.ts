@@ -53,6 +53,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
     home: DATA_HOME,
     pgdata: env["PGDATA"] ?? "",
     major: env["PG_MAJOR"] ?? "",
+    nextMajor: env["PG_NEXT_MAJOR"] ?? "",
     mounts: parseMountPoints(await Deno.readTextFile("/proc/self/mountinfo")),
   });
   // Imported lazily, so that other commands start faster.
@@ -68,6 +69,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
     "api.auto_tls": env["PGRAFT_RAFT_AUTO_TLS"] || "true",
     "postgresql.listen": `0.0.0.0:${env["PGPORT"] || 5432}`,
     "postgresql.data_dir": layout.dataDir,
+    "postgresql.version": layout.major,
     "postgresql.superuser": containerSuperuser(env),
     "postgresql.tune": "true",
     // Containers without a limit of their own are taken to share one machine, as those of compose.yaml do.

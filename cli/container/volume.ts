@@ -26,6 +26,8 @@ export interface VolumeQuery {
   readonly pgdata: string;
   /** The major version of the image's PostgreSQL. */
   readonly major: string;
+  /** The image's second major version; empty if it has none. */
+  readonly nextMajor: string;
   /** The container's mount points. */
   readonly mounts: readonly string[];
 }
@@ -36,6 +38,8 @@ export interface VolumeLayout {
   readonly nodeDir: string;
   /** `[postgresql] data_dir`. */
   readonly dataDir: string;
+  /** The major version to run: that of the database, or the image's first for a new one. */
+  readonly major: string;
   /** The database: none yet, in `dataDir`, or still at the top of the volume. */
   readonly database: "none" | "in_place" | "at_top";
 }
@@ -54,6 +58,7 @@ export function parseMountPoints(mountinfo: string): string[] {
  */
 export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout> {
   const { home, major, mounts } = query;
+  const majors = [major, query.nextMajor].filter((one) => one !== "");
   const official = query.pgdata ? resolve(query.pgdata) : await findOfficialDataDir(query);
   const volume = mounts.filter((mount) => `${official}/`.startsWith(`${mount}/`)).toSorted().at(-1);
   if (volume === undefined) {
@@ -71,20 +76,20 @@ export async function findVolumeLayout(query: VolumeQuery): Promise<VolumeLayout
   for (const directory of candidates) {
     const version = (await readTextFileIfExists(join(directory, "PG_VERSION")))?.trim();
     if (version === undefined) continue;
-    if (version !== major) {
+    if (!majors.includes(version)) {
       refuseContainer(
-        `${directory} holds data of PostgreSQL ${version}, and this image has ${major}`,
+        `${directory} holds data of PostgreSQL ${version}, and this image has ${majors.join(" and ")}`,
         `image: pgraft:${version}`,
       );
     }
-    return { ...places, database: directory === dataDir ? "in_place" : "at_top" };
+    return { ...places, major: version, database: directory === dataDir ? "in_place" : "at_top" };
   }
   // An interrupted restore has left a database beside the data directory.
   if (!await pathExists(join(places.nodeDir, "raft")) && !await pathExists(join(places.nodeDir, RESTORED_FILE))) {
     await refuseOtherDatabase(volume, SEARCH_DEPTH);
     if (volume === home && !query.pgdata) await refuseAnonymousVolume(home);
   }
-  return { ...places, database: "none" };
+  return { ...places, major, database: "none" };
 }
 
 /** After a mistake in PGDATA or the mount point, a new empty database must not serve the real one's clients. */

@@ -15,7 +15,7 @@ async function withVolume(
       await Deno.mkdir(dirname(join(home, file)), { recursive: true });
       await Deno.writeTextFile(join(home, file), "17\n");
     }
-    await run({ home, pgdata: "", major: "17", mounts: ["/", join(home, mount)] });
+    await run({ home, pgdata: "", major: "17", nextMajor: "", mounts: ["/", join(home, mount)] });
   } finally {
     await Deno.remove(home, { recursive: true });
   }
@@ -50,6 +50,24 @@ Deno.test("findVolumeLayout() starts no empty database beside one that it would 
   });
   await withVolume("", ["data/.empty"], async (query) => {
     await assertRejects(() => findVolumeLayout(query), Error, "unnamed volume");
+  });
+});
+
+Deno.test("findVolumeLayout() of an image with two versions takes that of the data, else the first", async () => {
+  const cases = [
+    [[], "16", "17", "16"],
+    [["17/docker/PG_VERSION"], "17", "18", "17"],
+    [["17/docker/PG_VERSION"], "16", "17", "17"],
+    // An upgrade keeps the directory's name.
+    [["16/docker/PG_VERSION"], "16", "17", "17"],
+  ] as const;
+  for (const [files, major, nextMajor, expected] of cases) {
+    await withVolume("", files, async (query) => {
+      assertEquals((await findVolumeLayout({ ...query, major, nextMajor })).major, expected);
+    });
+  }
+  await withVolume("", ["17/docker/PG_VERSION"], async (query) => {
+    await assertRejects(() => findVolumeLayout({ ...query, major: "18", nextMajor: "19" }), Error, "has 18 and 19");
   });
 });
 

@@ -1,15 +1,13 @@
 /** Launches a cluster on this machine, for the demo, the stand and the tests. */
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import * as v from "valibot";
 import {
-  BUNDLE_FLAGS,
   findAccount,
   type OsAccount,
+  ownCommand,
   readCommandLine,
   sendSignal,
   systemClock,
-  V8_FLAGS,
   withTimeout,
 } from "../../base/mod.ts";
 import { CLUSTER_RESPONSE, type ClusterJson } from "../../server/ha/schemas.ts";
@@ -73,14 +71,6 @@ export async function findLabPostgres(root: string, { major, say }: LabOptions):
     await say(`There is no user ${USER}: PostgreSQL runs as ${account.name}, in ${root}`);
   }
   return { binDir, account, words: `PostgreSQL ${version} ${isFromNpm ? "from npm" : `of ${binDir}`}` };
-}
-
-/** Returns the command line that starts this program. */
-export function ownCommand(): string[] {
-  if (Deno.build.standalone) return [Deno.execPath()];
-  const main = fileURLToPath(Deno.mainModule);
-  const flags = main.endsWith(".ts") ? ["-A", V8_FLAGS] : BUNDLE_FLAGS;
-  return [Deno.execPath(), "run", ...flags, main];
 }
 
 export function randomHex(bytes: number): string {

@@ -43,10 +43,6 @@ export const DEMO_COMMAND: CliCommand = defineCommand({
       await io.err("pgraft: --json goes with --check\n");
       return EXIT.usage;
     }
-    if (Deno.build.os !== "linux") {
-      await io.err("pgraft: Nodes need Linux: run the demo in a container or a virtual machine\n");
-      return EXIT.failure;
-    }
     const { runDemo } = await import("../demo/run.ts");
     return await runDemo({ check, json, major: postgres }, io);
   },

@@ -1,6 +1,6 @@
-import { findNearestWord, messageOf, pause, systemClock } from "../../base/mod.ts";
+import { findNearestWord, messageOf, ownCommand, pause, systemClock } from "../../base/mod.ts";
 import { createPaint, EXIT, formatLines, type Io, readNamedText, untilInterrupted } from "../io.ts";
-import { findLabPostgres, formatStopwatch, type LabOptions, ownCommand } from "../lab/cluster.ts";
+import { findLabPostgres, formatStopwatch, type LabOptions } from "../lab/cluster.ts";
 import { createLabDirectory, removeLabDirectory, StopListener } from "../lab/processes.ts";
 import { FAULT_COMMANDS, type StandCommand } from "./commands.ts";
 import { MACHINE_PARTS } from "./machine.ts";

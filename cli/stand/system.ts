@@ -87,7 +87,6 @@ export function hasPrivateNetwork(): boolean {
  * the machine's own, and the kernel removes them all with the last process.
  */
 export async function enterPrivateNetwork(line: readonly string[]): Promise<never> {
-  if (Deno.build.os !== "linux") throw new StandRefusal("The stand needs Linux: run it in a virtual machine");
   for (const [program, from] of Object.entries(NETWORK_PROGRAMS)) {
     if (!findSystemProgram(program)) throw new StandRefusal(`The stand needs the program ${program}: install ${from}`);
   }

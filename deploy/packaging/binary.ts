@@ -1,13 +1,18 @@
 import { join } from "node:path";
+import { BUNDLE_FLAGS, SIDE_MODULES } from "../../base/mod.ts";
 import { VERSION } from "../../cli/mod.ts";
-import config from "../../deno.json" with { type: "json" };
+import { bundleProgram } from "./bundle.ts";
 import { thirdPartyNotices } from "./dependencies.ts";
 import { readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
-/** Runs the command of `deno task compile` with another output file. Types are left to `deno task check`. */
+/** Compiles the bundle, with the flags that its launcher has. */
 export async function compileBinary(file: string, env: Record<string, string> = {}): Promise<void> {
-  const [, , ...args] = config.tasks.compile.command.split(" ");
-  await runBuildTool(Deno.execPath(), ["compile", "--no-check", ...args.with(args.indexOf("-o") + 1, file)], { env });
+  await using staging = await stagingFolder();
+  const script = await bundleProgram(staging.path);
+  const includes = Object.keys(SIDE_MODULES).map((name) => `--include=${name}`);
+  // A binary would keep its code cache in /tmp, where another user could plant code.
+  const args = ["compile", "--no-check", "--no-code-cache", ...BUNDLE_FLAGS, ...includes, "-o", file, script];
+  await runBuildTool(Deno.execPath(), args, { cwd: staging.path, env });
 }
 
 /** Checks the flags and the embedded files without the compiler's runtime. The result cannot run. */
@@ -22,6 +27,5 @@ export async function archiveBinary(from: string, to: string): Promise<void> {
   await stageText(join(from, "NOTICE"), await thirdPartyNotices());
   const archive = join(to, `pgraft-${VERSION}-${Deno.build.target}.tar.gz`);
   // Root keeps the archive's owner when it unpacks.
-  const owner = Deno.build.os === "linux" ? ["--owner=0", "--group=0"] : ["--uid=0", "--gid=0"];
-  await runBuildTool("tar", [...owner, "-czf", archive, "pgraft", "LICENSE", "NOTICE"], { cwd: from });
+  await runBuildTool("tar", ["--owner=0", "--group=0", "-czf", archive, "pgraft", "LICENSE", "NOTICE"], { cwd: from });
 }

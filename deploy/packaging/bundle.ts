@@ -4,13 +4,8 @@
  * @module
  */
 import { join } from "node:path";
-import { BUNDLE_FLAGS, listNames, removeIfThere } from "../../base/mod.ts";
-import { AWS_MODULE } from "../../server/platform/os/aws_module.ts";
-import { THREAD_MODULE, WORKER_MODULE } from "../../server/platform/os/thread_module.ts";
-import { fillTemplate, readSourceText, runBuildTool, SOURCE_ROOT, stageText } from "./tools.ts";
-
-/** pg/embedded reads its pins from beside its module, which is the bundle here. */
-const PIN_FILES = ["deno.json", "deno.lock"];
+import { BUNDLE_FLAGS, listNames, removeIfThere, SIDE_MODULES } from "../../base/mod.ts";
+import { fillTemplate, runBuildTool, SOURCE_ROOT, stageText } from "./tools.ts";
 
 /**
  * The same program in parts, of which ctl loads few and so starts sooner. A node runs the single file, because an
@@ -32,19 +27,10 @@ function withAsciiComments(script: string): string {
 
 /** Writes what a node runs into a folder, and returns the path of `pgraft.js`. */
 export async function bundleProgram(folder: string, root = SOURCE_ROOT): Promise<string> {
-  const entries = {
-    "pgraft.js": "main.ts",
-    [THREAD_MODULE.bundle]: THREAD_MODULE.source,
-    [WORKER_MODULE.bundle]: WORKER_MODULE.source,
-    [AWS_MODULE.bundle]: AWS_MODULE.source,
-  };
-  for (const [name, source] of Object.entries(entries)) {
+  for (const [name, source] of Object.entries({ "pgraft.js": "main.ts", ...SIDE_MODULES })) {
     // Not minified: the minifier inlines a `using` variable that is read once, and so never disposes of it.
     const script = await runBuildTool(Deno.execPath(), ["bundle", source], { cwd: root });
     await stageText(join(folder, name), withAsciiComments(script));
-  }
-  for (const name of PIN_FILES) {
-    await stageText(join(folder, name), await readSourceText(`pg/embedded/${name}`));
   }
   await Deno.chmod(folder, 0o755);
   return join(folder, "pgraft.js");

@@ -1,9 +1,10 @@
 /**
- * `deno task package bundle|deb|npm [FOLDER]` builds one form of the program, by default in `dist`.
+ * `deno task package bundle|binary|deb|npm [FOLDER]` builds one form of the program, by default in `dist`.
  *
  * @module
  */
 import { join, resolve } from "node:path";
+import { compileBinary } from "./binary.ts";
 import { buildBundle } from "./bundle.ts";
 import { buildDeb } from "./deb.ts";
 import { buildNpmPackage } from "./npm.ts";
@@ -11,10 +12,11 @@ import { DIST, printBuilt } from "./tools.ts";
 
 const [form, folder = DIST] = Deno.args;
 if (form === "bundle") await buildBundle(join(resolve(folder), "bundle"));
+else if (form === "binary") await compileBinary(join(resolve(folder), "pgraft"));
 else if (form === "deb") await printBuilt(await buildDeb(resolve(folder)));
 else if (form === "npm") {
   await printBuilt(await buildNpmPackage(resolve(folder)));
 } else {
-  await Deno.stderr.write(new TextEncoder().encode("Usage: deno task package bundle|deb|npm [FOLDER]\n"));
+  await Deno.stderr.write(new TextEncoder().encode("Usage: deno task package bundle|binary|deb|npm [FOLDER]\n"));
   Deno.exitCode = 2;
 }

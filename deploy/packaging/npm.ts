@@ -16,7 +16,7 @@ function packageJson(): string {
   const manifest = {
     name: "pgraft",
     version: VERSION,
-    description: "High availability for PostgreSQL, without other services",
+    description: "High availability for PostgreSQL, without other services. On macOS, only pgraft ctl runs",
     keywords: ["postgresql", "high-availability", "failover", "raft"],
     license: "Apache-2.0",
     // npm compares it with the provenance.

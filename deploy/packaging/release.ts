@@ -16,8 +16,6 @@ import { buildNpmPackage } from "./npm.ts";
 import { releaseNotes, releaseObstacles, type ReleaseSource } from "./release_rules.ts";
 import { DIST, printBuilt, readSourceText, runBuildTool, stageText, stagingFolder } from "./tools.ts";
 
-const IS_LINUX = Deno.build.os === "linux";
-
 async function readSource(): Promise<ReleaseSource> {
   const tags = await runBuildTool("git", ["tag", "--points-at", "HEAD"]);
   return {
@@ -62,9 +60,7 @@ async function releaseBinary(folder: string, { check }: { readonly check: boolea
   }
   await requireVersion("The binary", binary);
   // No test runs the compiled program, so it must show a failover here.
-  if (IS_LINUX) {
-    await printBuilt(await runBuildTool(binary, ["demo", "--check"]));
-  }
+  await printBuilt(await runBuildTool(binary, ["demo", "--check"]));
   await archiveBinary(root.path, folder);
 }
 
@@ -94,8 +90,11 @@ async function release(args: string[]): Promise<void> {
   }
   await using built = await stagingFolder();
   await releaseNpmPackage(built.path);
-  if (IS_LINUX) await releaseDeb(built.path);
-  await releaseBinary(built.path, { check });
+  // Elsewhere only ctl runs, and the npm package provides it.
+  if (Deno.build.os === "linux") {
+    await releaseDeb(built.path);
+    await releaseBinary(built.path, { check });
+  }
   await stageText(join(built.path, `pgraft-${VERSION}.cdx.json`), await billOfMaterials());
   const sums = await deliver(built.path, out);
   await stageText(join(out, "SHA256SUMS"), sums);

@@ -1,10 +1,9 @@
 import { getPriority } from "node:os";
-import { followText, messageOf, systemClock, type Timer, withTimeout } from "../../base/mod.ts";
+import { backupWorkerCommand, followText, messageOf, systemClock, type Timer, withTimeout } from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { type BackupProgress, type DelegatingStore, NoRoom, type Patience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { programCommand } from "../platform/os/thread_module.ts";
 import type { Protection } from "./seal.ts";
 import {
   performWorkerTask,
@@ -183,7 +182,7 @@ export class WorkerPool {
   #workers: WorkerProcess[] = [];
   #startsAgainMs = -Infinity;
 
-  constructor(name: string, settings: NodeConfig["backup"], signal: AbortSignal, command = programCommand()) {
+  constructor(name: string, settings: NodeConfig["backup"], signal: AbortSignal, command = backupWorkerCommand()) {
     this.#open = { type: "open", name, settings };
     this.#signal = signal;
     this.#command = command;

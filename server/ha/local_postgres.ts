@@ -99,7 +99,7 @@ export async function resolveNodeBinaries(
   const written = version === null ? await dataMajor(dataDir) : null;
   const found = await findInstalled(binDir, version ?? written);
   if (!(found instanceof InstanceError)) return found;
-  const majors = await embeddedMajors();
+  const majors = embeddedMajors();
   if (written !== null && !majors.includes(written)) {
     // With any other version, the later check of the data reports the mismatch and gives advice.
     const other = await findInstalled(null, null);

@@ -4,6 +4,7 @@ import {
   findAccount,
   formatHostPort,
   type HostPort,
+  keepProgramReadable,
   messageOf,
   type OsAccount,
 } from "../../base/mod.ts";
@@ -24,7 +25,6 @@ import {
   ROOT_ONLY,
   type TrustedOwners,
 } from "../platform/os/root_files.ts";
-import { keepThreadModuleReadable } from "../platform/os/thread_module.ts";
 import { becomeUser, raiseHardFileLimit } from "../platform/os/user.ts";
 import { dueCertificate, withoutUnmadeTls } from "./secret.ts";
 
@@ -234,7 +234,7 @@ export async function dropRootPrivileges(loaded: ValidConfig, { runs }: {
     if (await isConfigRootOnly(loaded)) await makeDirectories(config, account);
   }
   await keepAwsModuleLoadable();
-  const findProgram = keepThreadModuleReadable();
+  const findProgram = keepProgramReadable();
   becomeUser(account, { lowPorts: privilegedPortSettings(config).length > 0 });
   findProgram();
   // Set the environment as a login does, so that programs use this user's home directory.

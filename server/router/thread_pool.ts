@@ -1,6 +1,5 @@
-import { messageOf } from "../../base/mod.ts";
+import { messageOf, sideModuleUrl } from "../../base/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
-import { threadModuleUrl } from "../platform/os/thread_module.ts";
 import { Libc } from "./loop/libc.ts";
 import {
   CLIENT_REFUSAL_REASONS,
@@ -114,7 +113,7 @@ export class ThreadPool {
     const [wakeFd, handFd] = [libc.openEventFd(), libc.openEventFd()];
     this.#eventFds.push(wakeFd, handFd);
     const start: LoopStart = { settings, index, memory: this.#shared.memory, wakeFd, handFd };
-    const worker = new Worker(threadModuleUrl(), { type: "module", name: "pgraft_router" });
+    const worker = new Worker(sideModuleUrl("router.js"), { type: "module", name: "pgraft_router" });
     const ready = Promise.withResolvers<ListeningPorts>();
     const ended = Promise.withResolvers<string | null>();
     let isOver = false;

@@ -1,15 +1,11 @@
-import { messageOf, readTextFileIfExists } from "../../../base/mod.ts";
-import { moduleUrl } from "./thread_module.ts";
-
-/** AWS's credential library is large, and few nodes need it. */
-export const AWS_MODULE = { source: "server/backup/aws_library.ts", bundle: "aws.js" } as const;
+import { IS_SOURCE, messageOf, readTextFileIfExists, sideModuleUrl } from "../../../base/mod.ts";
 
 let loaded: unknown = null;
 
-/** Loads that module. Its address is computed, so that the bundler leaves it out of the program. */
+/** Loads AWS's credential library. Its address is computed, so that the bundler leaves it out of the program. */
 export async function importAwsModule<Exports>(): Promise<Exports> {
   try {
-    return (loaded ??= await import(moduleUrl(AWS_MODULE))) as Exports;
+    return (loaded ??= await import(sideModuleUrl("aws.js"))) as Exports;
   } catch (error) {
     throw new Error(
       `AWS's credential library can't be loaded (${
@@ -24,7 +20,7 @@ export async function importAwsModule<Exports>(): Promise<Exports> {
  * loaded before root is dropped. A failure is reported when the library is needed.
  */
 export async function keepAwsModuleLoadable(): Promise<void> {
-  if (Deno.build.standalone || !import.meta.url.endsWith(".ts")) return;
+  if (!IS_SOURCE) return;
   const hasVariable = Object.keys(Deno.env.toObject()).some((name) =>
     /^AWS_(WEB|CONTAINER|EC2_METADATA_SERVICE)_/.test(name)
   );

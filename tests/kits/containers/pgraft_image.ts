@@ -18,12 +18,12 @@ export const TEST_IMAGE = Deno.env.get("TEST_IMAGE") ?? "localhost/pgraft-test:1
 /** Containers start slowly on a busy machine. */
 const CLUSTER_TIMEOUT_MS = 90_000;
 
-/** Builds the image with the documented command, from the stand-in base and with the bundle. */
-export async function buildTestImage(): Promise<void> {
+/** Builds the image with a documented command, from the stand-in base. */
+export async function buildTestImage(block = "docs/docker.md#build", tag = TEST_IMAGE): Promise<void> {
   const base = await ensureBaseImage();
-  const script = docBlock("docs/docker.md#build", {
-    "docker build": `podman build --network host --build-arg BASE=${base} --build-arg PROGRAM=bundle`,
-    "pgraft:17": TEST_IMAGE,
+  const script = docBlock(block, {
+    "docker build": `podman build --network host --build-arg BASE=${base}`,
+    "pgraft:17": tag,
   });
   await runTool(["bash", "-ec", script], { cwd: REPOSITORY_ROOT, env: { TMPDIR: "/tmp" } });
 }

@@ -25,6 +25,7 @@ export {
   startCluster,
   withCluster,
 } from "./cluster.ts";
+export { imitateRuntime } from "./imitation.ts";
 export { canMakeNetworks, type Host, type HostNetwork, runInOwnNetwork, startNetwork } from "./network.ts";
 export { type ManagedProcess, type ProcessOptions, startProcess } from "./process.ts";
 export { BUNDLE_VARIABLE, RUN_PGRAFT } from "./program.ts";

@@ -18,6 +18,9 @@ containerTest(
     const verified = await runTool(["sh", "-ec", verify], { cwd: out.path, env: { LC_ALL: "C" } });
     assertEquals(verified.match(/\w+(?=: OK)/g), ["json", "tgz", "deb"]);
 
+    const content = await runTool(["sh", "-ec", "dpkg-deb --contents *.deb"], { cwd: out.path });
+    assertMatch(content, /usr\/share\/doc\/pgraft\/docs\/README\.md/);
+
     const bom = await Deno.readTextFile(`${out.path}/pgraft-${VERSION}.cdx.json`);
     assertMatch(bom, /"pkg:npm\/postgres@/);
     assert(!bom.includes("pkg:npm/pg@"), "Only the tests use the package pg");

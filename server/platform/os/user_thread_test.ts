@@ -7,11 +7,11 @@ const ROOT = new URL("../../../", import.meta.url).pathname;
 /** Becomes another user, who can't get to the program any more, and starts a thread. */
 const PROGRAM = `
 import { becomeUser } from "./server/platform/os/user.ts";
-import { keepThreadModuleReadable, threadModuleUrl } from "./server/platform/os/thread_module.ts";
-const find = keepThreadModuleReadable();
+import { keepProgramReadable, sideModuleUrl } from "./base/program.ts";
+const find = keepProgramReadable();
 becomeUser(JSON.parse(Deno.args[0]), { lowPorts: false });
 find();
-const thread = new Worker(threadModuleUrl(), { type: "module" });
+const thread = new Worker(sideModuleUrl("router.js"), { type: "module" });
 thread.onmessage = ({ data }) => {
   console.log(data.kind);
   Deno.exit(0);
