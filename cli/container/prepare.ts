@@ -10,6 +10,7 @@ import {
   writePrivateFile,
 } from "../../base/mod.ts";
 import { authorityKeyOf, generateAuthority } from "../../server/members/authority.ts";
+import { parseMountPoints } from "../../pg/instance/mod.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";
@@ -22,7 +23,6 @@ import {
   findVolumeLayout,
   moveDatabaseDown,
   newDatabaseSettings,
-  parseMountPoints,
   readDatabaseFile,
   refuseContainer,
   refuseUncleanDatabase,
@@ -70,6 +70,7 @@ export async function prepareContainer(io: Io, file: string, args: readonly stri
     "postgresql.listen": `0.0.0.0:${env["PGPORT"] || 5432}`,
     "postgresql.data_dir": layout.dataDir,
     "postgresql.version": layout.major,
+    "postgresql.wal_dir": env["POSTGRES_INITDB_WALDIR"] ?? "",
     "postgresql.superuser": containerSuperuser(env),
     "postgresql.tune": "true",
     // Containers without a limit of their own are taken to share one machine, as those of compose.yaml do.

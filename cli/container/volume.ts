@@ -44,13 +44,6 @@ export interface VolumeLayout {
   readonly database: "none" | "in_place" | "at_top";
 }
 
-/** Reads the mount points from the text of /proc/self/mountinfo. */
-export function parseMountPoints(mountinfo: string): string[] {
-  return mountinfo.trim().split("\n").map((line) =>
-    (line.split(" ")[4] ?? "").replaceAll(/\\(\d{3})/g, (_, code) => String.fromCharCode(parseInt(code, 8)))
-  );
-}
-
 /**
  * Finds the data in either layout of the official image, and checks that this image can use it. Changes nothing.
  *
@@ -201,12 +194,6 @@ export function newDatabaseSettings(env: Environment): Record<string, string> {
     refuseContainer(
       "The volume has no database yet, and the superuser needs a password",
       "POSTGRES_PASSWORD: a-long-password",
-    );
-  }
-  if (env["POSTGRES_INITDB_WALDIR"]) {
-    refuseContainer(
-      "pgraft replaces a data directory together with its WAL, so the WAL can't be elsewhere",
-      'POSTGRES_INITDB_WALDIR: ""',
     );
   }
   const options = splitInitdbArguments(env["POSTGRES_INITDB_ARGS"] ?? "");

@@ -58,7 +58,7 @@ const MAX_SUBSCRIPTIONS = 10;
 const NO_LOGICAL_SLOTS = { failoverSlots: [], slotReaderPids: [], slotSyncPid: null };
 const FOREIGN_DATA: DataView = {
   kind: "unusable",
-  isForeign: true,
+  barsClone: true,
   why:
     "The data directory holds a database of another cluster or version: correct data_dir in [postgresql], or move it away to have this node cloned",
 };
@@ -356,7 +356,7 @@ function dataOf(state: DataState, isRunning: boolean): DataView {
     case "empty":
       return { kind: "empty" };
     case "unusable":
-      return { kind: "unusable", why: state.reason };
+      return { kind: "unusable", why: state.reason, ...state.awaitsDisk && { barsClone: true } };
     case "present":
       return {
         kind: "present",
@@ -454,7 +454,7 @@ class WriteProbe {
         this.#unconfirmed = [...this.#unconfirmed.slice(0, MAX_UNCONFIRMED - 1), { lsn: result.lsn, startedAtMs }];
         this.totals = { commits: this.totals.commits + 1, tookMs: this.totals.tookMs + result.tookMs };
         this.failing = yieldsForFullDisk(ports.state(), Math.max(...this.#recentFreeBytes), ports.hasRoom)
-          ? { reason: "disk_full", detail: "The data disk is full" }
+          ? { reason: "disk_full", detail: "The disk of the data or of its WAL is full" }
           : null;
         if (this.failing === null) return;
         break;

@@ -324,7 +324,7 @@ async function checkSource(
       `The server at ${wants.from} is version ${major}, and "${binaries.dir}" is ${binaries.version}: use one major version on all nodes`,
     );
   }
-  const freeBytes = await data.diskFreeBytes();
+  const freeBytes = await data.diskFreeBytes({ withWal: false });
   if (freeBytes !== null && totalBytes > freeBytes) throw noRoomForClone(data, totalBytes, freeBytes);
 }
 

@@ -5,6 +5,7 @@ import {
   currentUserAndGroup,
   type HostPort,
   listNames,
+  nullIfMissing,
   pathExists,
   readTextFileIfExists,
   removeIfThere,
@@ -22,6 +23,7 @@ import {
   settleWithin,
   type SubprocessResult,
 } from "./processes.ts";
+import { linkTarget, WalDisk } from "./wal_disk.ts";
 
 /** The kernel limits a socket path to 108 bytes, including the terminating zero. */
 const MAX_SOCKET_PATH_BYTES = 106;
@@ -52,6 +54,8 @@ export type InstanceLog = (
 export interface InstanceOptions {
   readonly binaries: Binaries;
   readonly dataDir: string;
+  /** A directory on a disk of its own, for the WAL. */
+  readonly walDir?: string | null;
   /** pgraft's own directory for this instance; it is made if missing. */
   readonly runDir: string;
   /** Whether to add a socket in the system's directory, if this user may write there. */
@@ -87,6 +91,10 @@ export type DataState =
     readonly reason: string;
     /** Set if the data is of another major version. */
     readonly isOtherVersion?: true;
+    /** Set if its WAL is missing. */
+    readonly lacksWal?: true;
+    /** Set if a clone must wait for the WAL disk. */
+    readonly awaitsDisk?: true;
   };
 
 /** A data directory that PostgreSQL can start from. */
@@ -122,6 +130,7 @@ export class DataDir {
   readonly socketDirs: readonly string[];
   /** Where new data is made before it is renamed into place. */
   readonly staging: string;
+  readonly walDisk: WalDisk;
   /** The write of `syncsInTime` that is in flight. */
   #probing: Promise<void> | null = null;
 
@@ -134,6 +143,7 @@ export class DataDir {
       ? [socketDir, PUBLIC_SOCKET_DIR]
       : [socketDir];
     this.staging = `${path}.pgraft-new`;
+    this.walDisk = new WalDisk(path, options.walDir ?? null, options.log);
   }
 
   /** Makes the run directory and finds the real paths. */
@@ -148,7 +158,9 @@ export class DataDir {
     await makePrivate(options.runDir);
     const runDir = await Deno.realPath(options.runDir);
     const fits = new TextEncoder().encode(join(runDir, LONGEST_SOCKET_NAME)).length <= MAX_SOCKET_PATH_BYTES;
-    return new DataDir(options, path, runDir, fits ? runDir : await fallbackSocketDir(runDir));
+    const data = new DataDir(options, path, runDir, fits ? runDir : await fallbackSocketDir(runDir));
+    await data.walDisk.undoBrokenMove();
+    return data;
   }
 
   /** The path of a file in the data directory. */
@@ -167,8 +179,10 @@ export class DataDir {
     return typeof control === "string" ? null : control;
   }
 
-  inspect(): Promise<DataState> {
-    return inspectDataDir(this.path, this.options.binaries);
+  async inspect(): Promise<DataState> {
+    const state = await inspectDataDir(this.path, this.options.binaries);
+    const fault = state.kind === "unusable" && state.lacksWal ? await this.walDisk.findFault() : null;
+    return fault === null ? state : { kind: "unusable", reason: fault, awaitsDisk: true };
   }
 
   /** Records the identity of this copy in the data directory (R3, R4). */
@@ -180,15 +194,18 @@ export class DataDir {
     return (await readTextFileIfExists(this.file(MARK_FILE)))?.trim() ?? null;
   }
 
-  /** The free bytes on the data directory's file system; null on a timeout. */
-  async diskFreeBytes(): Promise<number | null> {
-    return (await settleWithin(STATFS_TIMEOUT_MS, freeBytesAt(this.path)))?.value ?? null;
+  /** The free bytes on the data's disk, or on the WAL's if that has less; null on a timeout. */
+  async diskFreeBytes({ withWal } = { withWal: true }): Promise<number | null> {
+    const free = [freeBytesAt(this.path), withWal ? freeBytesAt(this.file("pg_wal")).catch(() => Infinity) : Infinity];
+    const measured = await settleWithin(STATFS_TIMEOUT_MS, Promise.all(free));
+    return measured && Math.min(...measured.value);
   }
 
-  /** Whether a probe write to the data directory returns in time, even with an error. */
+  /** Whether a probe write to the data directory and to its WAL returns in time, even with an error. */
   async syncsInTime(timeoutMs: number): Promise<boolean> {
     // A hung write blocks a thread, so only one may be in flight.
-    this.#probing ??= writeAndSync(this.file(PROBE_FILE)).catch(() => {}).finally(() => this.#probing = null);
+    this.#probing ??= writeAndSync(this.file(PROBE_FILE)).finally(() => writeAndSync(this.file(`pg_wal/${PROBE_FILE}`)))
+      .catch(() => {}).finally(() => this.#probing = null);
     return await settleWithin(timeoutMs, this.#probing) !== null;
   }
 
@@ -233,6 +250,8 @@ export class DataDir {
           : `"${this.path}" holds the data of cluster ${state.systemId}: adopt it, or choose an empty directory`,
       );
     }
+    // The first start moves the WAL there.
+    await this.walDisk.requireUsable();
     if (!await canGoOn?.()) await this.clearStaging();
     try {
       const result = await fill(this.staging);
@@ -252,6 +271,7 @@ export class DataDir {
   /** Removes the data directory or a copy beside it. A copy leaves the tablespaces that the data directory uses. */
   async removeCopy(copy: string): Promise<void> {
     if (!await pathExists(copy)) return;
+    await this.walDisk.remove(copy);
     const kept = copy === this.path ? [] : await locationsOf(this.path);
     await removeWithTablespaces(copy, kept, (message) => this.options.log("warning", message));
   }
@@ -273,6 +293,7 @@ export class DataDir {
   /** Removes the old data that a clone set aside. */
   async dropOld(): Promise<void> {
     await this.removeCopy(`${this.path}.old`);
+    await this.walDisk.reportStrays();
   }
 
   /** Deletes the data directory, and what clones and rewinds have left beside it. */
@@ -417,6 +438,14 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
       return unusable(
         `The pg_control of "${dataDir}" cannot be used, ${control}: clone the directory anew, or restore a backup`,
       );
+    }
+    const wal = join(dataDir, "pg_wal");
+    // The first look may fall between the two renames of a move.
+    if (!await nullIfMissing(Deno.stat(wal)) && !await nullIfMissing(Deno.stat(wal))) {
+      const target = await linkTarget(wal) ?? wal;
+      const reason =
+        `The WAL of "${dataDir}" is missing from "${target}": mount the disk that has it. Otherwise this node is cloned once another is the primary`;
+      return { kind: "unusable", lacksWal: true, reason };
     }
     const origin = await readTextFileIfExists(join(dataDir, UPGRADE_MARK_FILE));
     return { kind: "present", major, ...control, ...origin !== null && { origin: JSON.parse(origin) } };

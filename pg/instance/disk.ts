@@ -160,3 +160,10 @@ export async function removeWithTablespaces(
   }
   await removeIfThere(copy);
 }
+
+/** Reads the mount points from the text of /proc/self/mountinfo. */
+export function parseMountPoints(mountinfo: string): string[] {
+  return mountinfo.trim().split("\n").map((line) =>
+    (line.split(" ")[4] ?? "").replaceAll(/\\(\d{3})/g, (_, code) => String.fromCharCode(parseInt(code, 8)))
+  );
+}

@@ -2,6 +2,7 @@ import { basename, join } from "node:path";
 import {
   formatHostPort,
   type Lsn,
+  messageOf,
   parseLsn,
   present,
   readProcessStat,
@@ -240,6 +241,9 @@ export class Instance {
       );
     }
     await processes.removeStaleFiles();
+    await data.walDisk.place().catch((error) =>
+      data.options.log("warning", `The WAL stays where it is until the next start: ${messageOf(error)}`)
+    );
     await this.files.writeClosed();
     await this.wal.removeFillerHistory();
     await removeIfThere(data.file("promote"));

@@ -26,4 +26,5 @@ export * from "./settings.ts";
 export * from "./status.ts";
 export * from "./upgrade.ts";
 export * from "./wal.ts";
+export * from "./wal_disk.ts";
 export * from "./wal_reader.ts";

@@ -85,6 +85,7 @@ export class Rejoin {
     const data = this.#data;
     const { staging } = data;
     data.requireStopped("clone");
+    await data.walDisk.requireUsable();
     await data.clearStaging();
     await this.#files.writePassFile(options, options.source);
     if (!options.keepOld) {
@@ -114,8 +115,9 @@ export class Rejoin {
   /** Tries the archive, then pg_basebackup, then the source's agent. */
   async #copy(options: CloneOptions): Promise<void> {
     const { openBackup, copyFromArchive, source, systemId, signal, onProgress } = options;
-    const { staging, options: { binaries } } = this.#data;
+    const { staging, walDisk, options: { binaries } } = this.#data;
     if (copyFromArchive) {
+      await walDisk.place(staging);
       if (await copyFromArchive(staging)) return;
       await this.#data.removeCopy(staging);
       await makePrivate(staging);
@@ -138,6 +140,7 @@ export class Rejoin {
       );
     }
     const from = `${source.host}:${source.port}`;
+    await walDisk.place(staging);
     try {
       await writeBackup(this.#data, staging, openBackup(signal), { systemId, from, onProgress });
     } catch (error) {
@@ -153,7 +156,8 @@ export class Rejoin {
   /** Reads pg_basebackup's progress, and stops it when the copy cannot fit. */
   async #runBaseBackup({ source, slotName, signal, onProgress }: CloneOptions): Promise<void> {
     const data = this.#data;
-    const freeBytes = await data.diskFreeBytes();
+    const freeBytes = await data.diskFreeBytes({ withWal: false });
+    const walDir = await data.walDisk.newDirectory();
     const tooSmall = new AbortController();
     // The name is in no sync rule (T10).
     const target = conninfo(this.#files.conninfo(source, "pgraft_clone"));
@@ -161,6 +165,7 @@ export class Rejoin {
       const result = await data.run("pg_basebackup", [
         "-D",
         data.staging,
+        ...walDir ? ["--waldir", walDir] : [],
         "-X",
         "stream",
         ...slotName ? ["--slot", slotName] : [],

@@ -371,6 +371,7 @@ export class Status {
     );
     const asked = (await this.#data.control())?.leastSettings;
     const byRestart = new Set(pending.map(({ name }) => name));
+    if (!await this.#data.walDisk.isPlaced()) byRestart.add("wal_dir");
     const byPrimary: string[] = [];
     // A primary lowers a limit at a restart, a standby only once its WAL allows it (T30).
     for (const { name, has, standby } of rows) {

@@ -263,7 +263,7 @@ function asFlags(settings: readonly string[]): string[] {
 /** A full disk would stop the primary. */
 async function checkSpace(data: DataDir, copies: number): Promise<void> {
   const needBytes = SPARE_BYTES + copies * totalBytesOf((await listBackup(data.path)).files);
-  const freeBytes = await data.diskFreeBytes() ?? 0;
+  const freeBytes = await data.diskFreeBytes({ withWal: false }) ?? 0;
   if (freeBytes >= needBytes) return;
   throw new InstanceError(
     "disk_full",

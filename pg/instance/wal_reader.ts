@@ -4,7 +4,7 @@
  * @module
  */
 import { join } from "node:path";
-import { type Lsn, nullIfMissing, readFully } from "../../base/mod.ts";
+import { type Lsn, readFully } from "../../base/mod.ts";
 import { extendCrc32c } from "./control_file.ts";
 
 const PAGE_BYTES = 8192;
@@ -96,8 +96,8 @@ export class WalReader {
     // A new timeline's first file begins with a copy of the old one's, so the newest has the current history.
     const name = names.findLast((one) => one.endsWith(suffix));
     if (name === undefined) return false;
-    using file = await nullIfMissing(Deno.open(join(this.#dataDir, "pg_wal", name)));
-    if (file === null) return false;
+    // A file that has gone since it was listed, as with its disk, is an error and not the end of WAL.
+    using file = await Deno.open(join(this.#dataDir, "pg_wal", name));
     const bytes = new Uint8Array(size);
     await file.seek(startLsn % this.#segmentBytes, Deno.SeekMode.Start);
     const length = await readFully(file, bytes);

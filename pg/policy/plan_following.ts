@@ -277,7 +277,7 @@ function planClone(
   // A dead primary cannot be cloned, and as long as this copy is intact it can still be sealed.
   if (view.source === "unheard") return idle(`Waiting to hear node ${grant.winner.id}, to clone it`);
   const { data } = view;
-  if (data.kind === "unusable" && data.isForeign) return idle(data.why);
+  if (data.kind === "unusable" && data.barsClone) return idle(data.why);
   if (view.isShutOut) return idle(shutOutBy(grant.winner.id));
   return { kind: "clone", epoch, source: grant.winner.id, lost };
 }

@@ -161,7 +161,7 @@ Deno.test("unusable data is cloned over, unless it is another cluster's", () => 
     nextStepKind(followed({ rules: [] }), testView(3, { data, server: { kind: "stopped" } }));
   const data = { kind: "unusable", why: "It is another copy" } as const;
   assertEquals(kindFor(data), "clone");
-  assertEquals(kindFor({ ...data, isForeign: true }), "idle");
+  assertEquals(kindFor({ ...data, barsClone: true }), "idle");
 });
 
 Deno.test("no copy is discarded for a clone while the primary does not report (R4, R12)", () => {

@@ -93,8 +93,8 @@ export type DataView =
   | {
     readonly kind: "unusable";
     readonly why: string;
-    /** It may be the only copy of another database, so no clone replaces it. */
-    readonly isForeign?: true;
+    /** Set if no clone may replace it: it is foreign, or its WAL disk is not mounted. */
+    readonly barsClone?: true;
   };
 
 /** Where the whole records in `pg_wal` end, as read from the files (R37). */

@@ -17,6 +17,7 @@ import {
   InstanceError,
   type InstanceLog,
   type InstanceOptions,
+  linkTarget,
   ownedReason,
   surveyAdoption,
   syncRaceFixedIn,
@@ -173,6 +174,7 @@ export function instanceOptions(config: NodeConfig, found: Pick<InstanceOptions,
     ...found,
     ...hbaOptions(config),
     dataDir: postgresql.dataDir,
+    walDir: postgresql.walDir,
     runDir: join(node.dataDir, "run"),
     listen: postgresql.listen,
     hasPublicSocket: postgresql.publicSocket,
@@ -349,6 +351,13 @@ export async function findPostgres(
   if (isNew && cluster.adopt) await checkAdoptable(options, log);
   const instance = await createInstance(options);
   if (isNew && !cluster.adopt) await refuseForeign(instance, postgresql.dataDir);
+  if (isNew) await instance.data.walDisk.requireUsable();
+  if (
+    postgresql.walDir === null && await instance.data.walDisk.isPlaced() &&
+    await linkTarget(instance.data.file("pg_wal"))
+  ) {
+    LOG.warning("pg_wal is a link, but a clone would put the WAL on the data's disk: set wal_dir in [postgresql]");
+  }
   await refuseTakenPort(instance, postgresql.listen);
   await refuseBadDirectory(instance, postgresql.dataDir);
   return { instance, binaries };

@@ -27,17 +27,21 @@ async function hasStatements(binDir: string): Promise<boolean> {
 /** Measures a node's share of this machine. Its data directory need not exist yet. */
 export async function measureMachine({ postgresql }: NodeConfig, binaries?: Binaries): Promise<Machine> {
   const { memory, nodesPerMachine: nodes, binDir, version } = postgresql;
-  let path = postgresql.dataDir;
-  while (!await pathExists(path).catch(() => false)) path = dirname(path);
+  const path = await nearestExisting(postgresql.dataDir);
+  const walPath = await nearestExisting(postgresql.walDir ?? path);
   const sizeOf = (path: string): Promise<number> => statfs(path).then(({ blocks, bsize }) => blocks * bsize);
   const total = Math.min(Deno.systemMemoryInfo().total, await readMemoryLimit());
   const dir = binaries?.dir ?? binDir ?? (await findBinaries(null, version).catch(() => null))?.dir;
   return {
     memoryBytes: Math.min(total, memory ?? Math.floor(total / nodes)),
     cores: Math.ceil(navigator.hardwareConcurrency / nodes),
-    diskBytes: Math.floor(await sizeOf(path) / nodes),
+    diskBytes: Math.floor(await sizeOf(walPath) / nodes),
     shmBytes: await sizeOf("/dev/shm").catch(() => 0) || total,
     isRotating: await isRotating(path).catch(() => false),
     hasStatements: dir ? await hasStatements(dir).catch(() => null) : null,
   };
+}
+
+async function nearestExisting(path: string): Promise<string> {
+  return await pathExists(path).catch(() => false) ? path : nearestExisting(dirname(path));
 }

@@ -80,6 +80,12 @@ export const POSTGRESQL_SETTINGS = {
     help: "PostgreSQL's data directory",
     aliases: ["data_directory", "postgresql_data_dir"],
   }),
+  walDir: defineSetting({
+    key: "wal_dir",
+    type: optionalType(PATH_TYPE, "none"),
+    default: "",
+    help: "A directory on a disk of its own for PostgreSQL's WAL, which moves at PostgreSQL's next start",
+  }),
   listen: defineSetting({
     key: "listen",
     type: ADDRESS_TYPE,

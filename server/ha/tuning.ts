@@ -19,6 +19,7 @@ const TUNED = "Sized to the machine: ";
 export const MACHINE = v.object({
   memoryBytes: v.number(),
   cores: v.number(),
+  /** The disk that has the WAL. */
   diskBytes: v.number(),
   /** The size of /dev/shm, where parallel workers share their memory. */
   shmBytes: v.number(),

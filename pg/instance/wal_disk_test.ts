@@ -1,0 +1,104 @@
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { basename, dirname, join } from "node:path";
+import { listNames, removeIfThere } from "../../base/mod.ts";
+import { longTest } from "../../tests/kits/long.ts";
+import {
+  backupSentBy,
+  following,
+  type InstanceKit,
+  isStreaming,
+  LOGIN,
+  PROGRAMS,
+  STANDALONE,
+  untilInstance,
+  withKit,
+} from "../../tests/kits/pg/instance/instance_kit.ts";
+import { createInstance } from "./instance.ts";
+
+/** A directory on another mount than the kit's, which needs no root. */
+async function otherDisk(kit: InstanceKit): Promise<string> {
+  const disk = await Deno.makeTempDir({ dir: "/dev/shm" });
+  kit.defer(() => removeIfThere(disk));
+  return disk;
+}
+
+function walOf(dataDir: string): Promise<string> {
+  return Deno.realPath(join(dataDir, "pg_wal"));
+}
+
+longTest(
+  "each copy from an agent's stream has its own WAL directory, which goes with it",
+  () =>
+    withKit(async (kit) => {
+      const walDir = await otherDisk(kit);
+      const source = await kit.primary("a");
+      await source.instance.sessions.setSlots(["pgraft_b"]);
+      const copy = await kit.make("b", { walDir, binaries: { ...PROGRAMS, hasBaseBackup: false } });
+      const { data, rejoin } = copy.instance;
+      const clone = (openBackup: () => AsyncIterable<Uint8Array> = () => backupSentBy(source)): Promise<void> =>
+        rejoin.clone({
+          source: { host: "127.0.0.1", port: source.port },
+          ...LOGIN,
+          systemId: null,
+          keepOld: true,
+          openBackup,
+        });
+      const names = (...paths: string[]): string[] => paths.map((path) => basename(path)).sort();
+
+      // What a crash in the middle of a clone leaves.
+      await Deno.mkdir(data.staging);
+      await data.walDisk.place(data.staging);
+      await clone();
+      const first = await walOf(data.path);
+      await assertRejects(() =>
+        clone(async function* (): AsyncGenerator<Uint8Array> {
+          yield* (await Array.fromAsync(backupSentBy(source))).slice(0, -1);
+        })
+      );
+      assertEquals(await listNames(walDir), names(first));
+      await clone();
+      const second = await walOf(data.path);
+      assertEquals(await listNames(walDir), names(first, second));
+      await copy.instance.files.render(following(source, "b"));
+      await copy.instance.start();
+      await untilInstance("it streams", () => isStreaming(copy));
+      await copy.instance.stop("fast");
+      await data.dropOld();
+      assertEquals(await walOf(await data.moveAside("aside")), second);
+      await clone();
+      await data.removeData();
+      assertEquals(await listNames(walDir), names(second));
+      await data.dropOld();
+      assert(!copy.log.join().includes("links to the WAL"));
+      await removeIfThere(`${data.path}.aside`);
+      await data.dropOld();
+      assertMatch(copy.log.join(), /links to the WAL/);
+      assertEquals(await listNames(walDir), names(second));
+    }),
+);
+
+longTest(
+  "the operator's own link stays until wal_dir leads elsewhere, and its files are not removed",
+  () =>
+    withKit(async (kit) => {
+      const walDir = await otherDisk(kit);
+      const made = await kit.initialized("a");
+      const [link, own] = [join(made.dataDir, "pg_wal"), join(kit.root, "own")];
+      await Deno.rename(link, own);
+      await Deno.symlink(own, link);
+      await made.instance.files.render(STANDALONE);
+      await made.instance.start();
+      assertEquals(await walOf(made.dataDir), own);
+
+      const instance = await createInstance({ ...made.options, walDir });
+      kit.defer(() => instance.close());
+      const pending = async (): Promise<boolean> =>
+        (await instance.status.viewConfiguration({ timeoutMs: 60_000 })).pendingRestart.includes("wal_dir");
+      assert(await pending());
+      await instance.stop("fast");
+      await instance.start();
+      assert(!await pending());
+      assertEquals(dirname(await walOf(made.dataDir)), walDir);
+      assert((await listNames(own)).length > 0);
+    }),
+);

@@ -1,0 +1,176 @@
+import { assert, assertEquals, assertMatch, assertNotEquals } from "@std/assert";
+import { basename, dirname, join } from "node:path";
+import { listNames, present } from "../../../base/mod.ts";
+import { CAN_MOUNT, fillDisk, mountDisk } from "../../kits/base/disk.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import {
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  untilRestorable,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { killWithUnreplicatedWal, untilLogged } from "../../kits/postgres/fault_kit.ts";
+import { bothStandbys } from "../../kits/postgres/hardship_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+import { completeMemberTask, underLoad } from "../../kits/postgres/scenario_kit.ts";
+
+const DISK_MB = 512;
+const test = CAN_MOUNT ? Deno.test : Deno.test.ignore;
+
+function walOf({ dataDir }: PgNode): Promise<string> {
+  return Deno.realPath(join(dataDir, "pg_wal"));
+}
+
+/** Waits until a disk has the WAL of the node's copy, and of no other. */
+async function untilOnlyWal(node: PgNode, disk: string): Promise<void> {
+  assertEquals(dirname(await walOf(node)), disk);
+  const expected = ["lost+found", basename(await walOf(node))].join();
+  await until(async () => (await listNames(disk)).join() === expected || null, { what: `${disk} has one copy's WAL` });
+}
+
+async function run(command: string, ...args: string[]): Promise<void> {
+  assert((await new Deno.Command(command, { args }).output()).success, `${command} failed`);
+}
+
+/** Like a new volume in Kubernetes: it belongs to root, and has lost+found. */
+async function mountVolume(): ReturnType<typeof mountDisk> {
+  const disk = await mountDisk(DISK_MB);
+  await Deno.mkdir(join(disk.path, "lost+found"), { mode: 0o700 });
+  return disk;
+}
+
+async function untilSaid(cluster: PgCluster, text: RegExp): Promise<void> {
+  await until(async () => text.test(JSON.stringify(await cluster.view())) || null, { what: `a node says ${text}` });
+}
+
+test("WAL stays on its own disk through a failover, a rewind, clones and the loss of that disk", async () => {
+  await using first = await mountVolume();
+  await using second = await mountVolume();
+  await using third = await mountVolume();
+  const diskOf = ({ id }: { id: number }): string => present([first, second, third][id - 1], "a disk").path;
+  await withPgCluster(
+    { flagsOf: (id) => ({ "postgresql-wal-dir": diskOf({ id }) }) },
+    (cluster) =>
+      underLoad(cluster, async (blow) => {
+        const old = blow.reign.primary;
+        const disk = diskOf(old);
+        for (const node of cluster.nodes) await untilOnlyWal(node, diskOf(node));
+        const rewound = await walOf(old);
+        await killWithUnreplicatedWal(blow, 1);
+        await cluster.opened(blow.reign.epoch);
+        old.restart();
+        await cluster.settled();
+        assertMatch(old.agent.process().output(), /Rewound to/);
+        assertEquals(await walOf(old), rewound);
+
+        await completeMemberTask(cluster, old, "reinit");
+        await cluster.settled();
+        assertNotEquals(await walOf(old), rewound);
+        await untilOnlyWal(old, disk);
+
+        // A disk that is not mounted is waited for.
+        const [cloned, aside] = [await walOf(old), join(cluster.root, "aside")];
+        await old.kill();
+        await Deno.mkdir(aside);
+        await run("mount", "--bind", disk, aside);
+        try {
+          await run("umount", "--lazy", disk);
+          await Deno.chmod(disk, 0o777);
+          old.restart();
+          await untilSaid(cluster, /No disk of its own is mounted/);
+          assertEquals(await listNames(disk), []);
+          await run("mount", "--bind", aside, disk);
+        } finally {
+          await run("umount", "--lazy", aside);
+        }
+        const { primary, epoch } = await cluster.settled();
+        assertEquals(await walOf(old), cloned);
+
+        // The primary comes back with an empty disk.
+        await primary.kill();
+        await Deno.remove(await walOf(primary), { recursive: true });
+        primary.restart();
+        assertNotEquals((await cluster.opened(epoch)).primary.id, primary.id);
+        const next = await cluster.settled();
+        await untilOnlyWal(primary, diskOf(primary));
+
+        const filler = join(diskOf(next.primary), "filler");
+        await fillDisk(filler);
+        assertNotEquals((await cluster.opened(next.epoch)).primary.id, next.primary.id);
+        await Deno.remove(filler);
+        await cluster.settled();
+      }, "light"),
+  );
+});
+
+test("The WAL of a node with data moves to wal_dir and back, also after a crash in the middle", async () => {
+  await using disk = await mountVolume();
+  await withPgCluster({}, (cluster) =>
+    underLoad(cluster, async () => {
+      const [node] = await bothStandbys(cluster);
+      const { configFile } = node.agent;
+      const [plain, wal] = [await Deno.readTextFile(configFile), await walOf(node)];
+      await Deno.writeTextFile(configFile, plain.replace(/^\[postgresql\]$/m, `$&\nwal_dir = ${disk.path}`));
+      await node.killAgent();
+      node.restart();
+      await until(async () => /wal_dir/.test(node.agent.process().output()) || await walOf(node) !== wal || null, {
+        what: "wal_dir waits for a restart, or the guard has stopped PostgreSQL",
+      });
+
+      // A move has ended between its two renames.
+      await node.kill();
+      const unfinished = join(disk.path, "pgraft-wal-00000000");
+      await Deno.mkdir(unfinished);
+      await giveToNodes(unfinished);
+      await Deno.symlink(unfinished, `${wal}.pgraft-new`);
+      await Deno.rename(wal, `${wal}.pgraft-old`);
+      node.restart();
+      await untilStreams(cluster, node);
+      await untilOnlyWal(node, disk.path);
+
+      await node.kill();
+      await Deno.writeTextFile(configFile, plain);
+      node.restart();
+      await untilStreams(cluster, node);
+      assertEquals([await walOf(node), await listNames(disk.path)], [wal, ["lost+found"]]);
+      assertEquals((await listNames(node.dataDir)).filter((name) => name.startsWith("pg_wal")), ["pg_wal"]);
+    }, "light"));
+});
+
+async function untilStreams(cluster: PgCluster, node: PgNode): Promise<void> {
+  await until(() => node.postmaster(), { what: "PostgreSQL runs" });
+  await cluster.settled();
+  assert(!node.agent.process().output().includes("Cloning from"));
+}
+
+test("A backup of a cluster with WAL disks is restored and cloned onto WAL disks", async () => {
+  await using target = await makeTestTarget();
+  await using source = await mountVolume();
+  await withPgCluster({ size: 1, flags: { ...target.flags, "postgresql-wal-dir": source.path } }, async (cluster) => {
+    await onPrimary(cluster, "insert into ledger values (1, 7)");
+    await untilRestorable(cluster);
+    await untilOnlyWal(cluster.node(1), source.path);
+  });
+  await using first = await mountVolume();
+  await using second = await mountVolume();
+  await using third = await mountVolume();
+  const diskOf = (id: number): string => present([first, second, third][id - 1], "a disk").path;
+  const options = {
+    flags: { ...target.flags, "backup-use-for-clones": "true" },
+    flagsOf: (id: number) => ({ "postgresql-wal-dir": diskOf(id) }),
+  };
+  await withRestoredCluster(options, "pgraft restore --to latest --unverified", async (cluster) => {
+    await cluster.settled();
+    assertEquals(await onPrimary(cluster, "select number from ledger"), "7");
+    for (const node of cluster.nodes) await untilOnlyWal(node, diskOf(node.id));
+
+    await untilRestorable(cluster);
+    await runBackupCtl(cluster, "create");
+    const standby = present((await cluster.standbys())[0], "a standby");
+    await completeMemberTask(cluster, standby, "reinit");
+    await cluster.settled();
+    await untilLogged(standby, /The copy came from the archive(?![^]*Cloning from)/);
+    await untilOnlyWal(standby, diskOf(standby.id));
+  });
+});
