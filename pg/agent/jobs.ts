@@ -238,8 +238,9 @@ export class Jobs {
 
   /** Removes the replaced data in the background once the clone streams (R29). */
   dropOldData(): void {
-    const { server, pg, warn, tasks } = this.#ctx;
-    if (!this.#mayHaveOldData || server?.kind !== "standby" || !server.streaming) return;
+    const { job, server, pg, warn, tasks } = this.#ctx;
+    // When a clone begins, the copy that it will set aside may still stream.
+    if (job || !this.#mayHaveOldData || server?.kind !== "standby" || !server.streaming) return;
     this.#mayHaveOldData = false;
     this.#oldDataDropped = pg.data.dropOld().catch(warn);
     tasks.own(this.#oldDataDropped);
