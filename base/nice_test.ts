@@ -1,6 +1,6 @@
 import { assertEquals, assertMatch, assertThrows } from "@std/assert";
 import { getPriority } from "node:os";
-import { type CommandLine, resetPriority, setNice, withNormalPriority } from "./processes.ts";
+import { type CommandLine, normalNice, resetPriority, setNice, withNormalPriority } from "./processes.ts";
 
 /** How nice a process is that is started so. */
 function niceOf({ program, args }: CommandLine): number {
@@ -15,7 +15,7 @@ Deno.test("withNormalPriority() starts a child at normal priority, and the paren
   if (refused !== null) {
     // Whoever may not claim anything is told so, and is as before.
     assertMatch(refused, /EACCES|EPERM|permi/i);
-    assertEquals(withNormalPriority("nice", []), PLAIN);
+    assertEquals(niceOf(withNormalPriority("nice", [])), Math.max(normalNice(), getPriority(0)));
     return;
   }
   try {

@@ -1,10 +1,12 @@
 import { existsSync } from "node:fs";
 import { getPriority, setPriority } from "node:os";
+import { readCpuGroup } from "./cgroup.ts";
 import { messageOf } from "./errors.ts";
 import { type WaitLimits, withTimeout } from "./wait.ts";
 
 /** The default nice value. */
 const NORMAL_NICE = 0;
+const LOWEST_NICE = 19;
 /** Field offsets in `struct passwd` and `struct group`. They are the same on all 64-bit Linux systems. */
 const FIELDS = { name: 0, uid: 16, gid: 20, home: 32 } as const;
 const GROUP_NUMBER = 16;
@@ -112,6 +114,23 @@ export function resetPriority(): void {
   if (getPriority(0) < NORMAL_NICE) setNice(NORMAL_NICE);
 }
 
+/**
+ * The nice value for all that must not delay the calling thread. If that could not raise its priority, the rest steps
+ * back instead, but only in a cgroup of its own: there nice values do not count against other programs.
+ */
+export function normalNice(): number {
+  return getPriority(0) >= NORMAL_NICE && readCpuGroup() ? LOWEST_NICE : NORMAL_NICE;
+}
+
+/** How long a process has waited for a processor since its start; 0 if that is not known. */
+export function readCpuWaitMs(pid: number): number {
+  try {
+    return Number(Deno.readTextFileSync(`/proc/${pid}/schedstat`).split(" ")[1]) / 1e6;
+  } catch {
+    return 0;
+  }
+}
+
 /** A program and its arguments. */
 export interface CommandLine {
   readonly program: string;
@@ -125,10 +144,10 @@ export interface CommandLine {
  * @throws {Deno.errors.NotFound} When the program is a path that does not exist.
  */
 export function withNormalPriority(program: string, args: readonly string[]): CommandLine {
-  const own = getPriority(0);
-  if (own >= NORMAL_NICE) return { program, args };
+  const steps = normalNice() - getPriority(0);
+  if (steps <= 0) return { program, args };
   if (program.includes("/")) Deno.statSync(program);
-  return { program: "nice", args: ["-n", String(NORMAL_NICE - own), program, ...args] };
+  return { program: "nice", args: ["-n", String(steps), program, ...args] };
 }
 
 /** A user of the operating system. */

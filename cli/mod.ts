@@ -3,7 +3,7 @@
  *
  * @module
  */
+export { ownProgramName } from "../base/mod.ts";
 export { VERSION } from "./help.ts";
 export { type Io, systemIo, wrapText } from "./io.ts";
-export { ownProgramName } from "../base/mod.ts";
 export { main } from "./main.ts";

@@ -9,8 +9,8 @@ import {
   readTextFileIfExists,
   writePrivateFile,
 } from "../../base/mod.ts";
-import { authorityKeyOf, generateAuthority } from "../../server/members/authority.ts";
 import { parseMountPoints } from "../../pg/instance/mod.ts";
+import { authorityKeyOf, generateAuthority } from "../../server/members/authority.ts";
 import { RESTORED_FILE } from "../../server/members/restored.ts";
 import { AUTO_TLS_DIRECTORY, AUTO_TLS_FILES, loadConfiguration } from "../../server/platform/config/load.ts";
 import type { NodeConfig } from "../../server/platform/config/node_config.ts";

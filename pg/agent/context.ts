@@ -1,5 +1,5 @@
 import { type Clock, messageOf, pause, Tasks, Waker } from "../../base/mod.ts";
-import { type ClusterState, patienceMs, roleName } from "../cluster/mod.ts";
+import { type ClusterState, patienceMs, roleName, starvedMs } from "../cluster/mod.ts";
 import type { InstanceLog, ReplicationLogin } from "../instance/mod.ts";
 import type { AgentReport, DurableState, Job, LocalView, ServerView } from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts, Machine, Postgres } from "./ports.ts";
@@ -170,6 +170,8 @@ export class Lateness {
   worstMs = 0;
   #worstAtMs = -Infinity;
   #tickedAtMs = Infinity;
+  /** The worst since, which takes its place: one lucky sample must not end a shortage. */
+  #nextMs = 0;
 
   /**
    * Records a tick that was due `dueAfterMs` after the last. A delay of `stopMs` or more is a freeze, and is ignored.
@@ -177,20 +179,27 @@ export class Lateness {
   tick(nowMs: number, dueAfterMs: number, stopMs: number): void {
     const lateMs = Math.max(0, nowMs - this.#tickedAtMs - dueAfterMs);
     this.#tickedAtMs = nowMs;
-    const isForgotten = nowMs - this.#worstAtMs >= REMEMBERED_MS;
-    if (lateMs < stopMs && (isForgotten || lateMs > this.worstMs)) {
-      this.worstMs = lateMs;
-      this.#worstAtMs = nowMs;
-    } else if (isForgotten) this.worstMs = 0;
+    this.record(nowMs, lateMs < stopMs ? lateMs : 0);
+  }
+
+  record(nowMs: number, lateMs: number): void {
+    this.#nextMs = Math.max(this.#nextMs, lateMs);
+    if (lateMs <= this.worstMs && nowMs - this.#worstAtMs < REMEMBERED_MS) return;
+    this.worstMs = this.#nextMs;
+    this.#nextMs = 0;
+    this.#worstAtMs = nowMs;
   }
 }
 
 /** Sends this member's reports to all members. */
 export class Reports {
   readonly lateness: Lateness = new Lateness();
+  /** The agent's and the postmaster's waits for a processor. */
+  readonly cpuWait: Lateness = new Lateness();
   readonly #ctx: Context;
   readonly #boot = crypto.randomUUID();
   #sequence = 0;
+  #ownWaitMs = Infinity;
   /** The last report, when it was last sent, and when PostgreSQL was observed for it. */
   #last: { report: Report; sentAtMs: number; madeAtMs: number } | null = null;
   #isStopping = false;
@@ -202,6 +211,7 @@ export class Reports {
 
   send(report: Report, madeAtMs = this.#ctx.nowMs): void {
     const lateMs = Math.round(this.lateness.worstMs);
+    const cpuWaitMs = Math.floor(this.cpuWait.worstMs);
     const isServing = report.primary?.open || report.following?.streaming;
     if (isServing && this.#ctx.state.phase.kind === "open") this.#ctx.servedAtMs = madeAtMs;
     this.#last = { report, sentAtMs: this.#ctx.nowMs, madeAtMs };
@@ -210,6 +220,7 @@ export class Reports {
       boot: this.#boot,
       sequence: ++this.#sequence,
       ...lateMs > 0 && { lateMs },
+      ...cpuWaitMs > 0 && { cpuWaitMs },
       ...this.#isStopping && { isStopping: true },
       ...this.#serverStop !== null && { serverStop: this.#serverStop },
     });
@@ -223,7 +234,7 @@ export class Reports {
     const { nowMs, state, ports } = this.#ctx;
     const last = this.#last;
     if (last === null || nowMs - last.sentAtMs < overdueMs) return;
-    if (nowMs - last.madeAtMs > patienceMs(state, ports.wallMs())) return;
+    if (nowMs - last.madeAtMs > patienceMs(state, ports.wallMs()) + starvedMs(state, this.cpuWait.worstMs)) return;
     this.send(last.report, last.madeAtMs);
   }
 
@@ -242,6 +253,9 @@ export class Reports {
   /** Records a tick of the agent's timer, which was due so long after the last. */
   tick(dueAfterMs: number): void {
     const { nowMs, options, log } = this.#ctx;
+    const ownWaitMs = this.#ctx.machine.cpuWaitMs();
+    this.cpuWait.record(nowMs, Math.max(0, ownWaitMs - this.#ownWaitMs));
+    this.#ownWaitMs = ownWaitMs;
     const { worstMs } = this.lateness;
     this.lateness.tick(nowMs, dueAfterMs, options.electionTimeoutMs);
     const lateMs = Math.round(this.lateness.worstMs);

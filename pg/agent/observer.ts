@@ -9,6 +9,7 @@ import {
   newestRule,
   patienceMs,
   stallTimeoutMs,
+  starvedMs,
 } from "../cluster/mod.ts";
 import {
   type DataState,
@@ -33,7 +34,7 @@ import {
   type WalEnd,
   yieldsForFullDisk,
 } from "../policy/mod.ts";
-import { BRIEFLY, type Context, type Lateness, OBSERVE_TIMEOUT_MS, type Reports, Stopwatch } from "./context.ts";
+import { BRIEFLY, type Context, OBSERVE_TIMEOUT_MS, type Reports, Stopwatch } from "./context.ts";
 import type { ProbeTotals } from "./ports.ts";
 import type { ServerFiles } from "./server_files.ts";
 import { Standby } from "./standby.ts";
@@ -44,6 +45,8 @@ const OLDEST_WAL_INTERVAL_MS = 2000;
 const CANNOT_CONNECT_NOW = "57P03";
 /** The interval of the write probe. Its WAL lets standbys treat silence as a failure (R7). */
 const PROBE_INTERVAL_MS = 500;
+/** A probe is repeated if its deadline has grown by this factor meanwhile. */
+const MUCH_LONGER = 1.5;
 /** The interval between new connections to a standby. Each costs a fork. */
 const PING_INTERVAL_MS = 2000;
 /** So many probes of a lagging cluster are remembered: the oldest ones, and the newest. */
@@ -92,7 +95,7 @@ export class Observer {
     this.#ctx = ctx;
     this.#files = files;
     this.standby = new Standby(ctx);
-    this.probe = new WriteProbe(ctx, reports.lateness);
+    this.probe = new WriteProbe(ctx, reports);
   }
 
   view(): Pick<LocalView, "slots" | "idleSlots" | "logins" | "isShutDownByHand"> {
@@ -172,7 +175,7 @@ export class Observer {
   /** How long a standby may be silent. While a primary is open, its crash recovery would cost more than waiting (R9). */
   #standbyLimitMs(): number {
     const { state } = this.#ctx;
-    return (state.phase.kind === "open" ? 2 : 1) * stallTimeoutMs(state);
+    return (state.phase.kind === "open" ? 2 : 1) * stallTimeoutMs(state) + this.probe.extraMs;
   }
 
   async #unanswering({ pid, isForeign }: Postmaster, error: unknown): Promise<ServerView> {
@@ -378,7 +381,7 @@ class WriteProbe {
   /** How long a standby's postmaster has answered no new connection; 0 if it has answered the last. */
   silentMs = 0;
   readonly #ctx: Context;
-  readonly #lateness: Lateness;
+  readonly #reports: Reports;
   /** The successful probes that k standbys are not known to have flushed, oldest first. */
   #unconfirmed: readonly { readonly lsn: Lsn; readonly startedAtMs: number }[] = [];
   /** The end of the newest probe's record that they have flushed; 0 for none. */
@@ -387,11 +390,24 @@ class WriteProbe {
   #stops = 0;
   #recentFreeBytes = [Infinity];
   #pingAtMs = 0;
+  #cpuWaitMs = Infinity;
 
-  constructor(ctx: Context, lateness: Lateness) {
+  constructor(ctx: Context, reports: Reports) {
     this.#ctx = ctx;
-    this.#lateness = lateness;
+    this.#reports = reports;
     this.acknowledgedAtMs = ctx.nowMs;
+  }
+
+  /** What a deadline gets on top while processor time is short (R39). */
+  get extraMs(): number {
+    const { lateness, cpuWait } = this.#reports;
+    return lateness.worstMs + starvedMs(this.#ctx.state, cpuWait.worstMs);
+  }
+
+  #measureCpuWait(): void {
+    const totalMs = this.#ctx.pg.processes.cpuWaitMs();
+    this.#reports.cpuWait.record(this.#ctx.nowMs, Math.max(0, totalMs - this.#cpuWaitMs));
+    this.#cpuWaitMs = totalMs || Infinity;
   }
 
   async probeUntilStopped(): Promise<void> {
@@ -427,9 +443,10 @@ class WriteProbe {
     const { server, state, nowMs: startedAtMs } = ctx;
     // A server whose queue of connections is full looks like one that starts.
     if (server?.kind !== "standby" && server?.kind !== "starting" && this.silentMs === 0) return;
-    const timeoutMs = stallTimeoutMs(state) + this.#lateness.worstMs;
+    const timeoutMs = stallTimeoutMs(state) + this.extraMs;
     const stops = this.#stops;
     const answer = await ctx.pg.processes.ping(timeoutMs);
+    this.#measureCpuWait();
     if (this.#stops !== stops) return;
     if (answer !== "silent") {
       this.silentMs = 0;
@@ -444,10 +461,11 @@ class WriteProbe {
   async #probe(): Promise<void> {
     this.silentMs = 0;
     const { pg, ports, waker, nowMs: startedAtMs } = this.#ctx;
-    // Allow more time on an overloaded machine.
-    const timeoutMs = patienceMs(ports.state(), ports.wallMs()) + this.#lateness.worstMs;
+    const deadlineMs = (): number => patienceMs(ports.state(), ports.wallMs()) + this.extraMs;
+    const timeoutMs = deadlineMs();
     const stops = this.#stops;
     const result = await pg.status.probe({ timeoutMs });
+    this.#measureCpuWait();
     if (this.#stops !== stops) return;
     switch (result.kind) {
       case "ok":
@@ -464,6 +482,8 @@ class WriteProbe {
         this.failing = /no space left|disk full/i.test(result.why) ? { reason: "disk_full", detail: result.why } : null;
         break;
       case "hung":
+        // Processor time became short during this probe. The next one has the deadline that fits.
+        if (deadlineMs() > MUCH_LONGER * timeoutMs) return;
         this.failing = { reason: "postmaster_hung", detail: result.why };
     }
     waker.wake();

@@ -10,6 +10,9 @@ import {
 } from "../policy/mod.ts";
 import type { AgentOptions, AgentPorts } from "./ports.ts";
 
+/** A wait for a processor counts from `fromMs` on, and for `forMs`. It gives a multiple of itself, up to `maxMs`. */
+const STARVED = { fromMs: 200, forMs: 30_000, factor: 10, maxMs: 10_000 };
+
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
   report: AgentReport | null;
@@ -35,6 +38,8 @@ export class AgentReports {
   /** The members whose process is connected, and has not reported since. It may connect before this node has started. */
   readonly #starting = new Set<MemberId>();
   #startedAtMs: number | null = null;
+  /** It only grows while the shortage lasts, because each change restarts the election timer. */
+  #starved = { ms: 0, atMs: -Infinity };
 
   constructor(node: Pick<AgentOptions, "clock" | "electionTimeoutMs">) {
     this.#node = node;
@@ -43,6 +48,14 @@ export class AgentReports {
   /** Whether the node runs as a member. Until then it ignores reports. */
   get isStarted(): boolean {
     return this.#startedAtMs !== null;
+  }
+
+  /**
+   * How much longer silence is tolerated, in whole seconds. One starved member is enough: its load would follow a
+   * failover, faster than the next primary could report it (R39).
+   */
+  get starvedMs(): number {
+    return this.#node.clock.nowMs() - this.#starved.atMs < STARVED.forMs ? this.#starved.ms : 0;
   }
 
   /** An agent that is never heard counts as silent from now on. */
@@ -59,6 +72,11 @@ export class AgentReports {
     agent.report = report;
     agent.heardAtMs = this.#node.clock.nowMs();
     agent.goneSinceMs = null;
+    const { cpuWaitMs = 0 } = report;
+    if (cpuWaitMs >= STARVED.fromMs) {
+      const ms = Math.min(1000 * Math.round(STARVED.factor * cpuWaitMs / 1000), STARVED.maxMs);
+      this.#starved = { ms: Math.max(ms, this.starvedMs), atMs: agent.heardAtMs };
+    }
     this.#starting.delete(report.id);
     for (const listener of this.listeners) listener();
   }
@@ -101,7 +119,10 @@ export class AgentReports {
     const { clock, electionTimeoutMs } = this.#node;
     const reportMs = clock.nowMs() - heardAtMs;
     // An agent that reports running late gets that much extra time, up to twice the timeout in total.
-    const silentMs = Math.max(0, reportMs - Math.min(report?.lateMs ?? 0, electionTimeoutMs));
+    const silentMs = Math.max(
+      0,
+      reportMs - Math.min(report?.lateMs ?? 0, electionTimeoutMs) - (goneSinceMs === null ? this.starvedMs : 0),
+    );
     return {
       agent: goneSinceMs !== null ? "gone" : silentMs >= electionTimeoutMs ? "silent" : "alive",
       silentMs,

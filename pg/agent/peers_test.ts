@@ -111,3 +111,22 @@ Deno.test("an agent's silence counts from when this node became a member", () =>
   reports.start();
   assertEquals([reports.isLost(2), reports.report(3)], [false, null]);
 });
+
+Deno.test("while a member waits for a processor, silence is tolerated for longer, and a dead process is not (R39)", () => {
+  const { clock, watch: reports } = watching();
+  reports.record(report(2));
+  reports.record(report(3, { cpuWaitMs: 199 }));
+  assertEquals(reports.starvedMs, 0);
+  reports.record(report(3, { sequence: 2, cpuWaitMs: 400 }));
+  reports.record(report(3, { sequence: 3, cpuWaitMs: 200 }));
+  clock.pass(4999);
+  assert(!reports.isLost(2));
+  reports.presence(3, false);
+  assertEquals([reports.isLost(3), reports.observations().get(3)?.silentMs], [true, 4999]);
+  clock.pass(1);
+  assert(reports.isLost(2));
+  reports.record(report(2, { sequence: 2, cpuWaitMs: 60_000 }));
+  assertEquals(reports.starvedMs, 10_000);
+  clock.pass(30_000);
+  assertEquals(reports.starvedMs, 0);
+});

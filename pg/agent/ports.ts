@@ -8,6 +8,7 @@ import {
   type PortState,
   probePort,
   type Random,
+  readCpuWaitMs,
   readTextFileIfExists,
   writePrivateFile,
 } from "../../base/mod.ts";
@@ -136,7 +137,7 @@ export interface Postgres extends
   readonly wal: Omit<Wal, "removeFillerHistory" | "forgetSearch">;
   readonly processes: Pick<
     Processes,
-    "postmaster" | "ping" | "isOccupied" | "endOrphans" | "signal" | "waitForExit" | "startGuard"
+    "postmaster" | "ping" | "cpuWaitMs" | "isOccupied" | "endOrphans" | "signal" | "waitForExit" | "startGuard"
   >;
   readonly files: Pick<
     ConfigFiles,
@@ -158,6 +159,8 @@ export interface Postgres extends
 
 /** What an agent needs of its machine: a directory of JSON files, and two ways to reach another member's port. */
 export interface Machine {
+  /** How long the agent has waited for a processor since its start. */
+  cpuWaitMs(): number;
   makeDirectory(): Promise<void>;
   /** Returns null if the file is missing. */
   load<T>(name: string): Promise<T | null>;
@@ -177,6 +180,7 @@ export function localMachine(directory: string): Machine {
     save: (name, value) => writePrivateFile(join(directory, name), `${JSON.stringify(value)}\n`),
     saveUnsynced: (name, value) => Deno.writeTextFile(join(directory, name), JSON.stringify(value), { mode: 0o600 }),
     probePort,
+    cpuWaitMs: () => readCpuWaitMs(Deno.pid),
     // The kernel accepts a connection even for a frozen postmaster. Only a live one closes it, and logs nothing.
     async ping(address, signal): Promise<void> {
       const connection = await connectTo(address, signal);

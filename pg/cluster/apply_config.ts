@@ -11,6 +11,9 @@ const REMEMBERED_MS = 600_000;
 
 const MAX_DOUBLINGS = 4;
 
+/** The longer the queue, the more often a login or a commit waits in it: once for each so much of the wait. */
+const WAIT_STEP_MS = 10;
+
 /** The current configuration; null before bootstrap. */
 export function newestConfig({ configs }: ClusterState): ConfigVersion | null {
   return configs.at(-1) ?? null;
@@ -54,6 +57,14 @@ export function patienceMs(state: ClusterState, wallMs: number): number {
   );
   const doublings = Math.min(Math.max(0, recent.length - 1), MAX_DOUBLINGS);
   return stallTimeoutMs(state) * 2 ** doublings;
+}
+
+/**
+ * The time that a server gets beyond its deadline if its postmaster waits for a processor. The load would follow a
+ * failover, and starve the next primary too (R39).
+ */
+export function starvedMs(state: ClusterState, cpuWaitMs = 0): number {
+  return Math.min(cpuWaitMs * cpuWaitMs / WAIT_STEP_MS, stallTimeoutMs(state) * 2 ** MAX_DOUBLINGS);
 }
 
 /** Reports that the stall timeout is currently raised above its setting; null if it is not. */

@@ -4,6 +4,7 @@ import {
   messageOf,
   nullIfMissing,
   pathExists,
+  readCpuWaitMs,
   readProcessStat,
   readTextFileIfExists,
   removeIfThere,
@@ -198,6 +199,11 @@ export class Processes {
         ? "refused" as const
         : "silent" as const);
     return (await settleWithin(timeoutMs, attempt))?.value ?? "silent";
+  }
+
+  /** How long the postmaster has waited for a processor since its start. */
+  cpuWaitMs(): number {
+    return this.#last ? readCpuWaitMs(this.#last.pid) : 0;
   }
 
   /** Whether a process's working directory is the data directory. This guards against PID reuse. */

@@ -11,6 +11,7 @@ import {
   newestRule,
   patienceMs,
   type SealedAt,
+  starvedMs,
   uncoveredRules,
 } from "../cluster/mod.ts";
 import { isEligible } from "./choose_winner.ts";
@@ -69,7 +70,9 @@ function assessAlive(
       : { kind: "watch", why: `Node ${primary.id} has not reported yet` };
   }
   const lostMs = unreachedMs(state, primary, input);
-  if (lostMs < patienceMs(state, input.wallMs)) return { kind: "fine", why: `Node ${primary.id} says that it serves` };
+  if (lostMs < patienceMs(state, input.wallMs) + starvedMs(state, report.cpuWaitMs)) {
+    return { kind: "fine", why: `Node ${primary.id} says that it serves` };
+  }
   const since = `on node ${primary.id} for ${Math.round(lostMs)} ms`;
   // If its own agent gets no answer either, the network is not to blame.
   const isHung = report.primary?.isBlind ?? false;

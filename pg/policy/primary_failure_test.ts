@@ -203,6 +203,13 @@ Deno.test("a primary that too few standbys reach is replaced, later if that repe
   const kindAt = (second: number, third: number, state = openState()): string =>
     assessPrimary(state, policyInput({ 1: alive(primaryReport()), 2: cutOff(2, second), 3: cutOff(3, third) })).kind;
   assertEquals([kindAt(5000, 9000), kindAt(4999, 9000), kindAt(0, 9000)], ["lost", "fine", "fine"]);
+  // A primary that waits for a processor gets more time, but not for ever.
+  const starvedAt = (ms: number, cpuWaitMs: number): string =>
+    assessPrimary(
+      openState(),
+      policyInput({ 1: alive(primaryReport({}, { cpuWaitMs })), 2: cutOff(2, ms), 3: cutOff(3, ms) }),
+    ).kind;
+  assertEquals([starvedAt(13_999, 300), starvedAt(14_000, 300), starvedAt(85_000, 60_000)], ["fine", "lost", "lost"]);
   const once = afterFailovers(openState(), "unreachable", 1);
   const twice = afterFailovers(openState(), "unreachable", 2);
   assertEquals([kindAt(5000, 9000, once), kindAt(9999, 20_000, twice), kindAt(10_000, 20_000, twice)], [

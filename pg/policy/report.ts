@@ -188,6 +188,8 @@ export interface AgentReport {
   readonly trouble: string | null;
   /** The worst recent delay of the reports on an overloaded machine; absent if they are on time. */
   readonly lateMs?: number;
+  /** The agent's or the postmaster's longest recent wait for a processor; absent for none. */
+  readonly cpuWaitMs?: number;
   /** The oldest LSN from which others can stream from this server; absent if not yet checked. */
   readonly oldestLsn?: Lsn;
   /** Set while the disk has enough free space to take over from a full one. */

@@ -44,3 +44,12 @@ Deno.test("a partition is no evidence that a peer is gone, and the streams come 
     assertEquals([a.refusals, b.refusals], [[], []]);
   });
 });
+
+Deno.test("a peer that is too slow for the handshake's timeout gets a longer one", async () => {
+  await withNodes([{ limits: { openTimeoutMs: 100 } }, {}], async (a, b) => {
+    await using toB = new CutProxy(b.address);
+    toB.fromNode.delayMs = 101;
+    a.transport.setPeers(new Map([[b.id, toB.address]]));
+    await untilTransport("the stream stands", () => receives(a, b));
+  });
+});

@@ -22,6 +22,8 @@ const PROBES_AFTER_BREAK = 3;
  * which triggers a reconnect at once.
  */
 const MANY_REFUSALS = 64;
+/** A slow peer gets this multiple of the timeouts, and for so long after the last one. */
+const SLOW = { factor: 8, forMs: 60_000 };
 /** These are sent in a request of their own while the peer has no stream from this node. Others are dropped. */
 const BY_REQUEST: ReadonlySet<Message["kind"]> = new Set([
   "pre_vote",
@@ -93,10 +95,16 @@ export class Peer {
   /** The boot id of the process that last answered. */
   #bootId: string | null = null;
   #isProbing = false;
+  #hasTimedOut = false;
   #requestsInFlight = 0;
   #failedRequests = 0;
   #received = 0;
   #rttMs: number | null = null;
+  /**
+   * When the peer was last slow: its machine accepted connections, but its process did not answer in time. Each new handshake
+   * would take more of the processor time that it lacks, and none might ever finish.
+   */
+  #slowAtMs = -Infinity;
 
   constructor(id: NodeId, context: PeerContext, client: PeerClient, events: TransportEvents & PeerCallbacks) {
     this.#id = id;
@@ -105,6 +113,10 @@ export class Peer {
     this.#events = events;
     this.#retry = new Waker(context.clock);
     this.outbox = new Outbox(context.limits);
+  }
+
+  get #slowFactor(): number {
+    return this.#context.clock.nowMs() - this.#slowAtMs < SLOW.forMs ? SLOW.factor : 1;
   }
 
   get isUnused(): boolean {
@@ -170,9 +182,9 @@ export class Peer {
     const { probeTimeoutMs } = this.#context.limits;
     const { signal } = this.#stopping;
     this.#tasks.own(
-      this.#isRefused(this.#address, probeTimeoutMs, signal).then((isGone) => {
+      this.#probePort(this.#address, probeTimeoutMs, signal).then((port) => {
         this.#isProbing = false;
-        this.#events[isGone ? "gone" : "present"](this.#id);
+        this.#events[port === "refused" ? "gone" : "present"](this.#id);
       }),
     );
   }
@@ -181,10 +193,19 @@ export class Peer {
   tick(): void {
     const { clock, limits } = this.#context;
     this.outbox.tick(clock.nowMs());
-    if (this.#incoming === null) return;
-    this.#incoming.silentMs += limits.pingIntervalMs;
-    if (this.#incoming.silentMs <= limits.silenceMs) return;
-    this.#incoming.watchdog.abort("The peer sent no data within the timeout");
+    const [stream, address] = [this.#incoming, this.#address];
+    if (stream === null || address === null) return;
+    const wasSilent = stream.silentMs > limits.silenceMs;
+    stream.silentMs += limits.pingIntervalMs;
+    const abort = (): void => stream.watchdog.abort("The peer sent no data within the timeout");
+    if (stream.silentMs > limits.silenceMs * SLOW.factor) return abort();
+    if (wasSilent || stream.silentMs <= limits.silenceMs) return;
+    // If the port answers, the network is not to blame, and the stream is kept for longer.
+    this.#tasks.own(
+      this.#probePort(address, limits.pingIntervalMs, this.#stopping.signal).then((port) => {
+        if (port !== "listening" && stream.silentMs > limits.silenceMs) abort();
+      }),
+    );
   }
 
   async stop(): Promise<void> {
@@ -199,7 +220,7 @@ export class Peer {
     this.#requestsInFlight += 1;
     try {
       await this.#client.post({ id: this.#id, address }, MESSAGE_PATH, body, {
-        timeoutMs: this.#context.limits.requestTimeoutMs,
+        timeoutMs: this.#context.limits.requestTimeoutMs * this.#slowFactor,
         signal: this.#stopping.signal,
       });
     } catch (error) {
@@ -220,20 +241,30 @@ export class Peer {
   }
 
   /** Connects without `fetch`, which is slower and names the cause of a failure only in a text. */
-  async #isRefused(address: string, timeoutMs: number, signal: AbortSignal): Promise<boolean> {
+  async #probePort(
+    address: string,
+    timeoutMs: number,
+    signal: AbortSignal,
+  ): Promise<"listening" | "refused" | "unknown"> {
     const { kind } = await withDeadline(
       this.#context.clock,
       timeoutMs,
       signal,
       (within) => probePort(parseAddress(address), within),
     );
-    return kind === "refused" && !signal.aborted;
+    return signal.aborted ? "unknown" : kind;
   }
 
   /** Reconnects the stream in a loop. Emits `gone` when a stream broke and a connection is then refused. */
   async #keepReceiving(address: string, signal: AbortSignal): Promise<void> {
     const { clock, limits, random } = this.#context;
-    const probe = (): Promise<boolean> => this.#isRefused(address, limits.openTimeoutMs, signal);
+    const probe = async (): Promise<boolean> => {
+      const port = await this.#probePort(address, limits.openTimeoutMs, signal);
+      if (port !== "listening") this.#slowAtMs = -Infinity;
+      else if (this.#hasTimedOut) this.#slowAtMs = clock.nowMs();
+      this.#hasTimedOut = false;
+      return port === "refused";
+    };
     let failures = 0;
     let quickBreaks = 0;
     let hasBroken = false;
@@ -271,7 +302,8 @@ export class Peer {
     const { self, clock, limits } = this.#context;
     const id = this.#id;
     using watchdog = new Watchdog(clock, signal);
-    watchdog.arm(limits.openTimeoutMs, "The peer did not answer in time");
+    watchdog.signal.addEventListener("abort", () => this.#hasTimedOut = !signal.aborted);
+    watchdog.arm(limits.openTimeoutMs * this.#slowFactor, "The peer did not answer in time");
     const opened = await this.#client.open({ id, address }, STREAM_PATH, watchdog.signal).catch((error) =>
       this.#reportRefusal(error)
     );

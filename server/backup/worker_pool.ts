@@ -1,5 +1,13 @@
 import { getPriority } from "node:os";
-import { backupWorkerCommand, followText, messageOf, systemClock, type Timer, withTimeout } from "../../base/mod.ts";
+import {
+  backupWorkerCommand,
+  followText,
+  messageOf,
+  normalNice,
+  systemClock,
+  type Timer,
+  withTimeout,
+} from "../../base/mod.ts";
 import { ArchiveDamage, type Bytes, type ObjectStore, TargetAway } from "../../pg/archive/mod.ts";
 import { type BackupProgress, type DelegatingStore, NoRoom, type Patience } from "../../pg/backup/mod.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
@@ -59,7 +67,7 @@ class WorkerProcess {
   constructor(command: readonly string[], open: OpenRequest, priority: Priority) {
     this.priority = priority;
     this.#child = new Deno.Command("nice", {
-      args: ["-n", String(Math.max(0, priority.nice - getPriority(0))), ...command, WORKER_COMMAND],
+      args: ["-n", String(Math.max(0, normalNice() + priority.nice - getPriority(0))), ...command, WORKER_COMMAND],
       cwd: "/",
       env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1" },
       stdin: "piped",

@@ -25,6 +25,9 @@ const REPORT_OVERDUE_MS = 600;
 /** How long the fastest polling lasts. */
 const ALERT_MS = 3000;
 
+/** A leader that waits so long for a processor hands over to a member that waits that share of it at most. */
+const YIELD = { waitMs: 1000, share: 0.25, everyMs: 30_000 };
+
 /** PostgreSQL may run without its agent for so many election timeouts, and at least this long (R7, R8). */
 const AGENT_GRACE_TIMEOUTS = 3;
 const MIN_AGENT_GRACE_MS = 3000;
@@ -43,12 +46,22 @@ export class PolicyLoop {
   #confirmedTerm: Term = 0;
   #phase = { name: "", sinceMs: 0 };
   #lastLogged = "";
+  #stretchMs = 0;
+  #yieldedAtMs = -Infinity;
 
   constructor(node: LocalNode, reports: AgentReports) {
     this.#node = node;
     this.#reports = reports;
     this.#waker = new Waker(node.clock);
     reports.listeners.push(this.#waker.wake);
+  }
+
+  /** Starved nodes would elect one leader after the other, and routers admit nobody meanwhile (R39). */
+  #stretchElections(): void {
+    const { starvedMs } = this.#reports;
+    if (starvedMs === this.#stretchMs) return;
+    this.#stretchMs = starvedMs;
+    this.#node.raft.tune({ electionTimeoutMs: this.#node.electionTimeoutMs + starvedMs });
   }
 
   /** Runs until the signal aborts. It continues while the node stops, since its own agent may need a switchover. */
@@ -59,7 +72,11 @@ export class PolicyLoop {
     this.#phase = { name: "", sinceMs: this.#node.clock.nowMs() };
     while (!signal.aborted) {
       try {
-        if (await this.#mayDecide()) await this.#decide();
+        this.#stretchElections();
+        if (await this.#mayDecide()) {
+ await this.#decide();
+ await this.#yieldIfStarved();
+}
       } catch (error) {
         LOG.info("A decision was not committed", { reason: messageOf(error) });
       }
@@ -97,6 +114,21 @@ export class PolicyLoop {
       wallMs: Date.now(),
     };
     return { input, decision: decide(state, input) };
+  }
+
+  /** Every router needs a prompt leader to admit clients. Unlike a failover, this ends no session. */
+  async #yieldIfStarved(): Promise<void> {
+    const { id, raft, clock } = this.#node;
+    const waitMs = this.#reports.report(id)?.cpuWaitMs ?? 0;
+    if (waitMs < YIELD.waitMs || clock.nowMs() - this.#yieldedAtMs < YIELD.everyMs) return;
+    if (this.#node.state(CLUSTER).phase.kind !== "open") return;
+    const [target] = [...this.#reports.observations()].find(([, { report, reportMs }]) =>
+      report?.state === "streaming" && reportMs < REPORT_OVERDUE_MS && (report.cpuWaitMs ?? 0) <= YIELD.share * waitMs
+    ) ?? [];
+    if (target === undefined) return;
+    this.#yieldedAtMs = clock.nowMs();
+    LOG.info(`This node is short of processor time, and hands the leadership to node ${target}`);
+    await raft.transferLeadership(target);
   }
 
   /** A follower needs no timer: it is woken when it becomes the leader. */

@@ -370,6 +370,8 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
     { server: { connections: 95 }, cluster: stopped("logins_refused") },
     "connections n1: not_writable",
   ],
+  ["a starved node", { each: { 2: { cpuWaitMs: 1000, failure: "It did not answer" } } }, "cpu n2: unmeasured n2"],
+  ["waits at the CPU limit", { each: { 1: { cpuWaitMs: 250 }, 2: { cpuWaitMs: 250, throttledAtCores: 1 } } }, "cpu n2"],
   ["the last candidate dead", { each: { 2: DEAD }, candidates: 0 }, "silent n2: no_candidate"],
   [
     "a dead standby that was no candidate",

@@ -9,6 +9,7 @@ import {
   messageOf,
   openFileLimit,
   probePort,
+  readCpuGroup,
   shareResult,
   withDeadline,
   withTimeout,
@@ -99,6 +100,7 @@ export class Meter {
   /** Of the last query, and of the last vitals. */
   #counters: CommitCounters | null = null;
   #reported: CommitCounters | null = null;
+  #throttled = { periods: 0, atMs: -Infinity };
 
   constructor(private readonly members: Members, private readonly routing: Routing) {
     const { node } = this.#ha = members.ha;
@@ -241,8 +243,12 @@ export class Meter {
       note(tlsCert, this.#expiry()[section]);
       note(tlsCa, await readAuthorityExpiry(tlsCa));
     }
+    const cpu = readCpuGroup();
+    const nowMs = Date.now();
+    if (cpu && cpu.throttled > this.#throttled.periods) this.#throttled = { periods: cpu.throttled, atMs: nowMs };
     return {
-      nowMs: Date.now(),
+      ...cpu && nowMs - this.#throttled.atMs < CHART_INTERVAL_MS && { throttledAtCores: cpu.cores },
+      nowMs,
       superuser: config.postgresql.superuser,
       socketDir: this.#ha.local?.instance.data.socketDir ?? null,
       disks: this.#diskUsage(),

@@ -34,6 +34,8 @@ const FULL_DISK_SHARE = 0.05;
 /** A disk is full if it has no room for another WAL segment. */
 const FULL_DISK_BYTES = 16 * MB;
 const BUSY_SHARE = 0.8;
+/** A node is short of processor time from such a wait on. A quota that is used up confirms a shorter one. */
+const CPU_WAIT_MS = { throttled: 250, otherwise: 1000 };
 const MAX_CLOCK_OFFSET_MS = 1000;
 const MIN_OPEN_FILES = 4096;
 /** A routed session has two sockets, and the router has two ports. */
@@ -61,6 +63,8 @@ export type MemberFacts = MemberJson & Partial<Examination> & {
   readonly unreached?: number | null;
   /** Whether `ctl nodes stop` keeps its PostgreSQL stopped. */
   readonly isKeptStopped?: boolean;
+  /** How long its agent or its postmaster has lately waited for a processor. */
+  readonly cpuWaitMs?: number;
   readonly runs?: RunsAs | undefined;
 };
 
@@ -313,6 +317,21 @@ export const RULES: readonly Rule[] = [{
     );
   },
 }, {
+  check: "limits",
+  *member(member): Drafts {
+    const { id, name, cpuWaitMs = 0, throttledAtCores: cores } = member;
+    if (isMemberSilent(member) || cpuWaitMs < CPU_WAIT_MS[cores ? "throttled" : "otherwise"]) return;
+    const remedy = cores
+      ? `It uses up its CPU limit of ${cores} cores: raise the limit`
+      : `Give it more processors${member.runs === "kubernetes" ? " with a higher CPU request" : ""}`;
+    yield warning(
+      "cpu",
+      `${name} is short of processor time`,
+      `Its processes wait up to ${cpuWaitMs} ms for a processor. ${remedy}, or find the statements that keep it busy`,
+      `pgraft ctl top ${id}`,
+    );
+  },
+}, {
   check: "slots",
   *member(member, { primary, members }): Drafts {
     const title = `a replication slot on ${member.name} holds WAL back`;
@@ -406,7 +425,7 @@ export const RULES: readonly Rule[] = [{
           ? `${trouble ? `${trouble}. ` : ""}That is normal for a while after a join, a start or a failover. ${NO_COPY}`
           : trouble ?? NO_COPY,
         serverLog(id),
-        whyNotServing(member, facts),
+        [...whyNotServing(member, facts), ...trouble?.includes("did not answer") ? [["cpu", id] as const] : []],
       );
     } else if (failure || lacksMeasurement(member, facts)) {
       // What could not be checked must not count as healthy.
@@ -417,7 +436,7 @@ export const RULES: readonly Rule[] = [{
           failure ?? "No whole measurement has arrived yet"
         }`,
         `pgraft ctl top ${id}`,
-        [["disk_unknown", id], ...fullDiskOf(member), ...id === facts.primary?.id ? WRITES_STOP : []],
+        [["disk_unknown", id], ["cpu", id], ...fullDiskOf(member), ...id === facts.primary?.id ? WRITES_STOP : []],
       );
     }
   },

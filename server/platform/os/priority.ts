@@ -1,4 +1,4 @@
-import { readProcessStat, setNice } from "../../../base/mod.ts";
+import { normalNice, readProcessStat, setNice } from "../../../base/mod.ts";
 import { logger } from "../observe/logger.ts";
 
 const LOG = logger("node");
@@ -13,6 +13,7 @@ export function raisePriority(nice: number): void {
   if (nice === 0) return;
   const refused = setNice(nice);
   if (refused !== null) {
+    if (normalNice() > 0) return LOG.info("This node may not raise its scheduling priority, so it lowers PostgreSQL's");
     return LOG.info(
       "This node may not raise its scheduling priority, so PostgreSQL's sessions can delay it: " +
         "grant it CAP_SYS_NICE, or set nice = 0 in [node]",

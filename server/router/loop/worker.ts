@@ -4,7 +4,8 @@
  *
  * @module
  */
-import { messageOf, openFileLimit, resetPriority, shareFiles } from "../../../base/mod.ts";
+import { getPriority } from "node:os";
+import { messageOf, normalNice, openFileLimit, setNice, shareFiles } from "../../../base/mod.ts";
 import type { Routes, RoutingTable } from "../route_table.ts";
 import { adoptCancel, closeCancelConnections, dropOldCancels } from "./cancels.ts";
 import { MAX_CLIENTS_IN_STARTUP, startSession } from "./client_startup.ts";
@@ -151,7 +152,7 @@ async function runLoop(scope: WorkerScope, { settings, index, memory, wakeFd, ha
   };
   const emit = (event: ThreadEvent): void => scope.postMessage(event);
   // Relaying client traffic needs no priority over PostgreSQL.
-  resetPriority();
+  setNice(Math.max(normalNice(), getPriority(0)));
   const loop = new Loop(index, new SharedState(memory), settings, emit);
   useSettings(loop, settings);
   const { libc, poller, shared } = loop;

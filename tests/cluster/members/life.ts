@@ -1,5 +1,5 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
-import { present, readProcessStat } from "../../../base/mod.ts";
+import { normalNice, present, readProcessStat } from "../../../base/mod.ts";
 import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import { type PgCluster, type PgNode, processesNaming } from "../../kits/postgres/mod.ts";
@@ -48,12 +48,12 @@ export const LIFE_SCENARIOS: readonly PgTestScenario[] = [
     ({ reign: { primary } }) => {
       const { agent, dataDir } = primary;
       const nice = niceOf(agent.process().pid);
-      const isTold = /may not raise its scheduling priority.*CAP_SYS_NICE/.test(agent.output());
+      const isTold = /may not raise its scheduling priority/.test(agent.output());
       assertEquals([nice, isTold], isTold ? [0, true] : [-19, false]);
       const named = processesNaming(dataDir).filter((pid) => pid !== agent.process().pid);
       assert(named.length > 0);
       const started = [...primary.processes(), ...named].map(niceOf);
-      assertEquals(new Set(started), new Set([0]));
+      assertEquals(new Set(started), new Set([isTold ? normalNice() : 0]));
       return Promise.resolve();
     },
   ],

@@ -241,6 +241,7 @@ function machineOf(scheduler: Scheduler): Machine {
         ? scheduler.after([0.1, 2], () => ({ kind: other.proc?.hasPostmaster ? "listening" : "refused" }))
         : scheduler.after([CONNECT_TIMEOUT_MS, CONNECT_TIMEOUT_MS], () => ({ kind: "unknown", why: "No answer" }));
     },
+    cpuWaitMs: () => 0,
     ping: (address) =>
       scheduler.after([0.1, 2], () => {
         const other = reach(address);

@@ -100,6 +100,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       postmaster: () =>
         Promise.resolve(node.proc?.hasPostmaster ? { pid: node.proc.life, startTime: "", isForeign: false } : null),
       ping: (timeoutMs) => server.ping(timeoutMs),
+      cpuWaitMs: () => 0,
       isOccupied: () => node.proc !== null,
       endOrphans: () =>
         scheduler.after([0.5, 10], () => {

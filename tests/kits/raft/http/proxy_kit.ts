@@ -2,6 +2,8 @@ import { freePort } from "../../base/ports.ts";
 
 /** Holds back the bytes of one direction, and the end of their connection, as a cut in the network does. */
 export class Valve {
+  /** How long everything is held back. */
+  delayMs = 0;
   #opened: PromiseWithResolvers<void> | null = null;
 
   cut(): void {
@@ -14,6 +16,7 @@ export class Valve {
   }
 
   async untilOpen(): Promise<void> {
+    if (this.delayMs > 0) await new Promise((resolve) => setTimeout(resolve, this.delayMs));
     await this.#opened?.promise;
   }
 }
