@@ -28,7 +28,7 @@ const TEXTS = v.record(
   v.pipe(v.union([v.string(), v.number(), v.boolean()]), v.transform(String)),
 );
 const FLAG = v.optional(v.boolean(), false);
-const NAMES = v.pipe(v.array(v.string()), v.nonEmpty());
+const NAMES = v.pipe(v.array(v.string()), v.nonEmpty("the list is empty"));
 
 /** What a file leaves out stays as it is. */
 const FILE_SCHEMA = v.strictObject({
@@ -65,7 +65,9 @@ export function parseWanted(text: string): Wanted {
   if (result.success) return result.output;
   throw usageFailure(
     "The file is wrong, and nothing was changed:",
-    ...result.issues.map((issue) => `${v.getDotPath(issue) ?? "the file"}: ${issue.message}`),
+    ...result.issues.map((issue) =>
+      `${v.getDotPath(issue) ?? "the file"}: ${issue.expected === "never" ? "there is no such key" : issue.message}`
+    ),
   );
 }
 
@@ -109,14 +111,19 @@ class Applying {
 
   /** Lists what differs now, as far as that can be known before the first change. */
   async preview(): Promise<string[]> {
-    const steps = [
-      await this.#users(),
-      await this.#databases(),
-      await this.#removals(),
-      await this.#settings(true),
-      await this.#backup(),
+    const { members, hba } = this.#wanted;
+    const catalog = [...await this.#users(), ...await this.#databases()].flatMap(({ lines }) => lines);
+    // The cluster refuses rules that name a user or database which does not exist yet.
+    const checksRules = !catalog.some((line) => line.startsWith("+"));
+    const rest = [await this.#removals(), await this.#settings(checksRules), await this.#backup()];
+    const known = (await this.#session.client.cluster()).members.map(({ name }) => name);
+    return [
+      ...catalog,
+      ...members?.filter((name) => !known.includes(name)).map((name) => `${name} is no member, and is waited for`) ??
+        [],
+      ...rest.flat().flatMap(({ lines }) => lines),
+      ...checksRules ? [] : hba?.map((rule) => `= rule ${rule}`) ?? [],
     ];
-    return steps.flat().flatMap(({ lines }) => lines);
   }
 
   /** Returns whether anything has changed. */
@@ -136,7 +143,7 @@ class Applying {
     await carryOut(this.#databases());
     await this.#untilServing(this.#wanted.members ?? []);
     await carryOut(this.#removals());
-    await carryOut(this.#settings(false));
+    await carryOut(this.#settings(true));
     if (tune) await carryOut(this.#tuning());
     if (parameters || tune) await carryOut(this.#restart());
     await carryOut(this.#extensions());
@@ -156,7 +163,7 @@ class Applying {
     const look = (): Promise<string | null> =>
       session.client.cluster().then(whyNot, (error) => {
         if (error instanceof ApiFailure && error.problem.status < 500 || session.signal.aborted) throw error;
-        return "Waiting for a node that answers";
+        return `Waiting for a node that answers. ${messageOf(error)}`;
       });
     if (await look() === null) return;
     await followWork(session, {
@@ -229,15 +236,11 @@ class Applying {
     ]);
   }
 
-  /** Rules may name users and databases that do not exist yet, so a preview compares them without the cluster's check. */
-  async #settings(isPreview: boolean): Promise<Change[]> {
+  async #settings(withRules: boolean): Promise<Change[]> {
     const { parameters, hba } = this.#wanted;
     if (!parameters && !hba) return [];
-    const config = await fetchConfig(this.#session, null);
-    const given = settingsToSend(config, isPreview ? { parameters } : this.#wanted);
-    const changes = await this.#configure(configChangeBody(given), "ctl apply");
-    const isSame = !isPreview || !hba || hba.join("\n") === config.hba?.map(({ rule }) => rule).join("\n");
-    return isSame ? changes : [...changes, { lines: ["~ all pg_hba rules"], run: () => Promise.resolve() }];
+    const given = settingsToSend(await fetchConfig(this.#session, null), withRules ? this.#wanted : { parameters });
+    return await this.#configure(configChangeBody(given), "ctl apply");
   }
 
   async #tuning(): Promise<Change[]> {

@@ -455,7 +455,9 @@ export class ClientRules {
 
   async #checkRules(wanted: HbaRuleSet): Promise<void> {
     const { pg, log, options: { hba } } = this.#ctx;
-    if (this.#checkedVersion === null && hba.length > 0 && JSON.stringify(hba) !== JSON.stringify(wanted.rules)) {
+    // The image writes its first rules into the file at each start.
+    const isOperators = hba.some(({ name }) => !name.startsWith("image_"));
+    if (this.#checkedVersion === null && isOperators && JSON.stringify(hba) !== JSON.stringify(wanted.rules)) {
       log("warning", "[postgresql.hba] differs from the cluster's rules and is ignored: see pgraft ctl config show");
     }
     pg.files.wantRules(wanted);

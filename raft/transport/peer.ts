@@ -92,6 +92,8 @@ export class Peer {
   /** Ends the delay before the next attempt to open a stream. */
   #retry: Waker;
   #incoming: IncomingStream | null = null;
+  /** The attempt to open that stream. */
+  #opening: Omit<IncomingStream, "silentMs"> | null = null;
   /** The boot id of the process that last answered. */
   #bootId: string | null = null;
   #isProbing = false;
@@ -151,8 +153,19 @@ export class Peer {
     this.#tasks.own(this.#keepReceiving(address, this.#dialing.signal));
   }
 
-  /** Returns the body for the stream that the peer has opened. The peer is up, so a reconnect need not wait. */
+  /**
+   * Returns the body for the stream that the peer has opened. The peer is up, so a reconnect need not wait. Nor need it
+   * wait for a connection that has long been silent, which may lead to the address that a replaced container had.
+   */
   acceptStream(): ReadableStream<Uint8Array> {
+    const { clock, limits } = this.#context;
+    const opening = this.#opening;
+    if (opening && clock.nowMs() - opening.sinceMs > limits.openTimeoutMs) {
+      opening.watchdog.abort("The peer has started anew");
+    }
+    if (this.#incoming && this.#incoming.silentMs > limits.silenceMs) {
+      this.#incoming.watchdog.abort("The peer has started anew");
+    }
     this.#retry.wake();
     return this.outbox.open();
   }
@@ -304,9 +317,11 @@ export class Peer {
     using watchdog = new Watchdog(clock, signal);
     watchdog.signal.addEventListener("abort", () => this.#hasTimedOut = !signal.aborted);
     watchdog.arm(limits.openTimeoutMs * this.#slowFactor, "The peer did not answer in time");
+    this.#opening = { watchdog, sinceMs: clock.nowMs() };
     const opened = await this.#client.open({ id, address }, STREAM_PATH, watchdog.signal).catch((error) =>
       this.#reportRefusal(error)
     );
+    if (this.#opening?.watchdog === watchdog) this.#opening = null;
     if (!opened) return null;
     watchdog.disarm();
     const stream = { watchdog, sinceMs: clock.nowMs(), silentMs: 0 };

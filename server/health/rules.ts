@@ -256,7 +256,7 @@ export const RULES: readonly Rule[] = [{
         yield warning(
           "disk",
           title,
-          `${text}, which is less than max_wal_size. Enlarge the disk, or`,
+          `${text}, which is less than max_wal_size. Enlarge the disk, or lower that`,
           "pgraft ctl config set max_wal_size=SIZE",
         );
       }

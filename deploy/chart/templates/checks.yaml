@@ -1,5 +1,6 @@
 {{- /* Values that contradict each other. The schema checks each value alone. */ -}}
 {{- $v := .Values }}
+{{- $secrets := dict }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" .Release.Name) }}
 {{- fail "The release's name becomes part of host names: begin it with a letter, use no dot, and keep it to 40 characters." }}
 {{- end }}
@@ -10,7 +11,12 @@
 {{- if or (eq $name "postgres") (hasPrefix "pg_" $name) (hasPrefix "pgraft_" $name) (has (lower $name) (list "cluster" "tls")) }}
 {{- fail (printf "The user name %s is reserved: choose another." $name) }}
 {{- end }}
-{{- if and $user.database (ne $user.database "postgres") (not (get $v.databases $user.database)) }}
+{{- $secret := include "pgraft.userSecret" (list $ $name) }}
+{{- if hasKey $secrets $secret }}
+{{- fail (printf "The users %s and %s would share the Secret %s: rename one." (get $secrets $secret) $name $secret) }}
+{{- end }}
+{{- $_ := set $secrets $secret $name }}
+{{- if and $user.database (ne $user.database "postgres") (not (get ($v.databases | default dict) $user.database)) }}
 {{- fail (printf "The user %s connects to the database %s, which is not in databases: add it there." $name $user.database) }}
 {{- end }}
 {{- if and $v.existingSecret (not $user.passwordSecret) }}
@@ -18,7 +24,7 @@
 {{- end }}
 {{- end }}{{ end }}
 {{- range $name, $database := $v.databases }}
-{{- if and $database $database.owner (ne $database.owner "postgres") (not (get $v.users $database.owner)) }}
+{{- if and $database $database.owner (ne $database.owner "postgres") (not (get ($v.users | default dict) $database.owner)) }}
 {{- fail (printf "The database %s is owned by %s, who is not in users: add that user." $name $database.owner) }}
 {{- end }}
 {{- end }}

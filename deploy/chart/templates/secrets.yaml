@@ -1,16 +1,19 @@
 {{- /*
-Each value is made once, and read back from then on. The Secrets outlive helm uninstall, as the volumes do.
+Each value is made once, and read back from then on. The Secrets are hooks that run only if something differs, so that
+neither helm uninstall nor helm rollback touches them, as with the volumes.
 */ -}}
 {{- define "pgraft.keptSecret" -}}
+{{- $data := dict }}
+{{- range $key, $value := last . }}{{ $_ := set $data $key (b64enc $value) }}{{ end }}
+{{- if not (deepEqual $data (lookup "v1" "Secret" (first .).Release.Namespace (index . 1)).data) }}
+---
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ index . 1 }}
   labels: {{ include "pgraft.selector" (list (first .) "secret") }}
-  annotations: { helm.sh/resource-policy: keep }
-data:
-{{- range $key, $value := last . }}
-  {{ $key }}: {{ toString $value | b64enc | quote }}
+  annotations: { helm.sh/hook: "pre-install,pre-upgrade", helm.sh/hook-weight: "-1" }
+data: {{ toJson $data }}
 {{- end }}
 {{- end }}
 
@@ -23,6 +26,10 @@ data:
 {{- end }}
 
 {{- if not .Values.existingSecret }}
+{{- $kept := lookup "v1" "Secret" .Release.Namespace (include "pgraft.secret" .) }}
+{{- if and (not $kept) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name)) }}
+{{- fail (printf "The volumes of %s exist, and its Secret %s is gone. A new one would not fit the pods or the backups: create it from your copy. If there is none, make one as docs/kubernetes.md shows for existingSecret." .Release.Name (include "pgraft.secret" .)) }}
+{{- end }}
 {{- $days := 36500 }}
 {{- $new := genCAWithKey (printf "pgraft %s/%s" .Release.Namespace .Release.Name) $days (genPrivateKey "ecdsa") }}
 {{- $cluster := dict "ca.crt" $new.Cert "ca.key" $new.Key }}
@@ -31,7 +38,7 @@ data:
 {{- end }}
 {{- include "pgraft.readBack" (list . (include "pgraft.secret" .) $cluster) }}
 {{- $authority := get $cluster "ca.crt" }}
-{{ include "pgraft.keptSecret" (list . (include "pgraft.secret" .) $cluster) }}
+{{- if not $kept }}{{ include "pgraft.keptSecret" (list . (include "pgraft.secret" .) $cluster) }}{{ end }}
 
 {{- if not .Values.tls.secretName }}
 {{- $name := include "pgraft.tlsSecret" . }}
@@ -42,8 +49,7 @@ data:
 {{- if eq (dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace $name)) (b64enc $authority) }}
 {{- include "pgraft.readBack" (list . $name $tls) }}
 {{- end }}
----
-{{ include "pgraft.keptSecret" (list . $name $tls) | replace "  annotations: { helm.sh/resource-policy: keep }\n" "" }}
+{{ include "pgraft.keptSecret" (list . $name $tls) }}
 {{- end }}
 
 {{- range $user, $wanted := .Values.users }}{{ if and $wanted (not $wanted.passwordSecret) }}
@@ -63,7 +69,6 @@ data:
 {{- end }}
 {{- $_ := merge $login (dict "username" $user "dbname" $database "port" "5432") }}
 {{- if not $.Values.tls.secretName }}{{ $_ := set $login "ca.crt" $authority }}{{ end }}
----
 {{ include "pgraft.keptSecret" (list $ $name $login) }}
 {{- end }}{{ end }}
 {{- end }}

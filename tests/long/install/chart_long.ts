@@ -24,6 +24,8 @@ Deno.test(needing("values that are wrong or contradict each other fail, with wha
       "users.postgres.database=app": "is reserved",
       "users.shop.database=shop": "not in databases",
       "databases.shop.owner=shop": "not in users",
+      "users=null": "not in users",
+      "users.APP.database=app": "would share the Secret",
       "existingSecret=own": "set users.app.passwordSecret",
       "restore.to=latest": "set backup.target",
       "backup.settings.keep_for=30d": "set backup.target",

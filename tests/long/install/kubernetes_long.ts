@@ -188,6 +188,17 @@ containerTest("the chart keeps an application writing through a cluster's life",
     const uri = await release.run("kubectl get secret db-app -o 'jsonpath={.data.pool-uri}' | base64 -d");
     await release.retry(`kubectl exec app -- psql '${uri}' -c 'table ledger'`);
   });
+  await step("a new password survives a rollback, and a lost Secret is not replaced", async () => {
+    await release.run(`kubectl patch secret db-shop -p '{"stringData": {"password": "a new one"}}'`);
+    await release.upgrade("");
+    await release.run("helm rollback db");
+    const uri = await release.run("kubectl get secret db-shop -o 'jsonpath={.data.uri}' | base64 -d");
+    assertMatch(uri, /a%20new%20one/);
+    await release.inApplication(`psql '${uri}' -c ''`);
+    await release.run("kubectl delete secret db-cluster");
+    await assertRejects(() => release.upgrade(""), Error, "create it from your copy");
+    await release.run("kubectl create -f db-cluster.yaml");
+  });
   await step("no row is lost when the primary's pod is killed", async () => {
     await release.run(`kubectl delete pod ${await release.untilHealthy()} --grace-period=1`);
     await release.check();
