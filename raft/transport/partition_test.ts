@@ -53,3 +53,17 @@ Deno.test("a peer that is too slow for the handshake's timeout gets a longer one
     await untilTransport("the stream stands", () => receives(a, b));
   });
 });
+
+Deno.test("a silent stream is given up when its peer calls anew, as a replaced container does", async () => {
+  // Its port still answers, so the stream would be kept for longer than this test waits.
+  const silenceMs = 1600;
+  await withNodes([{ limits: { silenceMs } }, {}], async (a, b) => {
+    await using toB = new CutProxy(b.address);
+    a.transport.setPeers(new Map([[b.id, toB.address]]));
+    await untilTransport("the stream stands", () => receives(a, b));
+    toB.fromNode.cut();
+    await untilTransport("silence", () => (a.transport.stats().get(b.id)?.silentMs ?? 0) > silenceMs);
+    b.transport.setPeers(new Map([[a.id, a.address]]));
+    await untilTransport("the stream is given up", () => !receives(a, b));
+  });
+});
