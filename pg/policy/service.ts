@@ -92,12 +92,20 @@ function withoutPrimary(state: ClusterState, observations: Observations): Servic
       return stopped("no_database", "There is no database yet", null);
     case "founding":
       return stopped("no_database", `There is no database yet: node ${phase.founder} makes it`, null);
-    case "sealing":
+    case "sealing": {
+      const reports = [...observations.values()].flatMap(({ agent, report }) =>
+        agent === "alive" && report ? [report] : []
+      );
+      const isEmpty = reports.length === state.members.size &&
+        reports.every(({ state, position }) => state === "failed" && position === null);
       return stopped(
         "no_primary",
-        "Not writable: the next primary is being chosen",
-        "pgraft ctl explain names what is waited for",
+        isEmpty ? "Not writable: no member has usable data" : "Not writable: the next primary is being chosen",
+        isEmpty
+          ? "Mount what is missing. If it is lost, restore a backup (docs/backup.md)"
+          : "pgraft ctl explain names what is waited for",
       );
+    }
     case "granted": {
       const id = currentPrimary(state)?.id ?? 0;
       const waits = newestGrant(state)?.promoted &&

@@ -50,8 +50,14 @@
 {{- if and $v.monitoring.rules (not $v.monitoring.podMonitor) }}
 {{- fail "The alert rules would fire at once without metrics: set monitoring.podMonitor to true." }}
 {{- end }}
+{{- $hasWal := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "wal-%s-0" .Release.Name) | empty | not }}
+{{- $exists := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name) | empty | not }}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-{{- if ne (len .spec.volumeClaimTemplates) (empty $v.storage.wal.size | ternary 1 2) }}
-{{- fail "Kubernetes can't add or remove the volumes of a running cluster: set storage.wal back, or restore into a new release." }}
+{{- $exists = true }}{{ $hasWal = gt (len .spec.volumeClaimTemplates) 1 }}
+{{- else }}
+{{- /* Without a StatefulSet, a WAL volume may be added: the pods move their WAL there. */}}
+{{- $exists = and $exists $hasWal }}
 {{- end }}
+{{- if and $exists (eq $hasWal (empty $v.storage.wal.size)) }}
+{{- fail (printf "This cluster has %s WAL volumes, and Kubernetes can't change that: set storage.wal.size back." (ternary "its" "no" $hasWal)) }}
 {{- end }}

@@ -103,6 +103,7 @@ storage: { wal: { size: 4Gi } }`);
   const startMs = performance.now();
   await release.run(docBlock("docs/kubernetes.md#install"));
   await release.startApplication();
+  // deno-lint-ignore no-console
   console.log(`From helm install to the application's first commit: ${Math.round(performance.now() - startMs)} ms`);
   assertMatch(await release.run(docBlock("docs/kubernetes.md#status")), /db-2/);
   assertEquals(await release.sql("show shared_buffers"), "256MB");

@@ -11,7 +11,7 @@ type Report = (node: Node, message: string) => void;
 
 /** What each top-level folder may import. A folder that is not listed may not exist. */
 const ARROWS: Readonly<Record<string, readonly string[]>> = {
-  "main.ts": ["cli"],
+  "main.ts": ["cli", "base"],
   cli: ["server", "pg", "base"],
   server: ["raft", "pg", "base"],
   raft: ["base"],
