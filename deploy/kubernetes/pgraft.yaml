@@ -269,6 +269,72 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
+  name: db-shrink
+  labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: job }
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  # A refusal would only be repeated. A pod that is evicted begins again.
+  backoffLimit: 0
+  podFailurePolicy:
+    rules: [{ action: Ignore, onPodConditions: [{ type: DisruptionTarget, status: "True" }] }]
+  activeDeadlineSeconds: 86400
+  ttlSecondsAfterFinished: 600
+  template:
+    metadata: { labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: job } }
+    spec:
+      restartPolicy: Never
+      terminationGracePeriodSeconds: 1
+      automountServiceAccountToken: false
+      enableServiceLinks: false # They would add variables named PGRAFT_….
+      securityContext: {"fsGroup":999,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"seccompProfile":{"type":"RuntimeDefault"}}
+      containers:
+        - name: apply
+          image: "pgraft:17"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          resources: { requests: { cpu: 50m, memory: 128Mi } }
+          env:
+            - name: NAMESPACE
+              valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            - { name: USER, value: chart }
+            - { name: PGRAFT_API, value: "https://db-0.db-nodes.$(NAMESPACE).svc.cluster.local:8008,https://db-1.db-nodes.$(NAMESPACE).svc.cluster.local:8008,https://db-2.db-nodes.$(NAMESPACE).svc.cluster.local:8008" }
+            - { name: PGRAFT_TOKEN_FILE, value: /run/secrets/pgraft/admin-token }
+            - { name: PGRAFT_CA_FILE, value: /run/secrets/pgraft/ca.crt }
+            - name: WANTED
+              value: |
+                members:
+                - db-0
+                - db-1
+                - db-2
+          args:
+            - bash
+            - -ec
+            - |
+              getent hosts db-3.db-nodes || exit 0
+              printenv WANTED | pgraft ctl apply - --yes --timeout 24h
+          volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
+      volumes:
+        - name: secrets
+          projected:
+            defaultMode: 288 # 0440
+            sources:
+              - secret:
+                  name: db-cluster
+                  items:
+                    - { key: admin-token, path: admin-token }
+                    - { key: superuser-password, path: superuser-password }
+                    - { key: ca.crt, path: ca.crt }
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
   name: db-apply
   labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: job }
   annotations:

@@ -60,10 +60,9 @@ until [ "`getent ahostsv4 {{ $service }} | grep -c STREAM`" -ge {{ .Values.repli
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}{{ $members = append $members (printf "%s-%d" $.Release.Name .) }}{{ end }}
 
-{{- /* Members leave while their pods still run. No other upgrade waits for the cluster first: it may be the repair. */}}
-{{- if gt (dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) | int) (int .Values.replicas) }}
-{{ include "pgraft.job" (list . "-shrink" "pre-upgrade" (dict "members" $members) "") }}
-{{- end }}
+{{- /* Members leave while their pods still run. No other change waits for the cluster first: it may be the repair. */}}
+{{- $unlessSurplus := printf "getent hosts %s-%d.%s-nodes || exit 0" .Release.Name (int .Values.replicas) .Release.Name }}
+{{ include "pgraft.job" (list . "-shrink" "pre-upgrade,pre-rollback" (dict "members" $members) $unlessSurplus) }}
 
 {{- $users := dict "postgres" (dict "password_file" "/run/secrets/pgraft/superuser-password" "superuser" true "createdb" true) }}
 {{- range $name, $user := .Values.users }}{{ if $user }}

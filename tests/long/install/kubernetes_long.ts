@@ -222,7 +222,9 @@ containerTest("the chart keeps an application writing through a cluster's life",
     await release.upgrade("replicas: 3");
     assertEquals(await members(), 3);
     await release.upgrade("replicas: 4");
-    await release.upgrade("replicas: 3");
+    await release.run("helm rollback db");
+    await release.addValues("replicas: 3");
+    assertEquals(await members(), 3);
     await release.check();
   });
   await step("all is destroyed, and comes back from the backups", () => destroyAndRestore(release));
