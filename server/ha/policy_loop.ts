@@ -74,9 +74,9 @@ export class PolicyLoop {
       try {
         this.#stretchElections();
         if (await this.#mayDecide()) {
- await this.#decide();
- await this.#yieldIfStarved();
-}
+          await this.#decide();
+          await this.#yieldIfStarved();
+        }
       } catch (error) {
         LOG.info("A decision was not committed", { reason: messageOf(error) });
       }
@@ -122,9 +122,10 @@ export class PolicyLoop {
     const waitMs = this.#reports.report(id)?.cpuWaitMs ?? 0;
     if (waitMs < YIELD.waitMs || clock.nowMs() - this.#yieldedAtMs < YIELD.everyMs) return;
     if (this.#node.state(CLUSTER).phase.kind !== "open") return;
-    const [target] = [...this.#reports.observations()].find(([, { report, reportMs }]) =>
-      report?.state === "streaming" && reportMs < REPORT_OVERDUE_MS && (report.cpuWaitMs ?? 0) <= YIELD.share * waitMs
-    ) ?? [];
+    const [target] =
+      [...this.#reports.observations()].find(([, { report, reportMs }]) =>
+        report?.state === "streaming" && reportMs < REPORT_OVERDUE_MS && (report.cpuWaitMs ?? 0) <= YIELD.share * waitMs
+      ) ?? [];
     if (target === undefined) return;
     this.#yieldedAtMs = clock.nowMs();
     LOG.info(`This node is short of processor time, and hands the leadership to node ${target}`);
