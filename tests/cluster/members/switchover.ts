@@ -4,6 +4,7 @@ import { ONLY_LONG } from "../../kits/long.ts";
 import { until } from "../../kits/nodes/mod.ts";
 import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
 import { type PgTestScenario, post, ROWS, untilFailedOver } from "../../kits/postgres/scenario_kit.ts";
+import { readCluster } from "../../kits/postgres/views.ts";
 
 /** Why something is refused; it must be. */
 async function refusal(node: PgNode, path: string, body: unknown): Promise<string> {
@@ -64,7 +65,8 @@ export const SWITCHOVER_SCENARIOS: readonly PgTestScenario[] = [
       other.freeze();
       try {
         await until(async () => {
-          const { members } = await cluster.view();
+          // Each node judges by what it has heard itself.
+          const { members } = await readCluster(primary.agent);
           const seen = members.find(({ id }) => id === other.id);
           return seen?.state !== "streaming" || null;
         }, { what: `node ${other.id} is missed` });

@@ -299,6 +299,8 @@ function openServer(): FakeServer {
   // Accept eagerly, to count even the connections that the test never asks for.
   const accepting = (async (): Promise<void> => {
     for await (const conn of listener) {
+      // It may have been accepted just before the listener was closed.
+      if (isClosed) return conn.close();
       wires.push(wireOf(conn));
       arrived.resolve();
     }
