@@ -27,7 +27,7 @@ import {
   SECRET_COMMANDS,
 } from "./ctl/nodes.ts";
 import { PAGE_COMMAND } from "./ctl/page.ts";
-import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND, UPGRADE_CHECK_COMMAND } from "./ctl/restart.ts";
+import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND } from "./ctl/restart.ts";
 import { ROUTER_COMMANDS } from "./ctl/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
@@ -35,6 +35,7 @@ import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
 import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
 import { TOP_COMMAND } from "./ctl/top.ts";
 import { TUNE_COMMAND } from "./ctl/tune.ts";
+import { UPGRADE_COMMANDS } from "./ctl/upgrade.ts";
 import { WEBHOOK_COMMANDS } from "./ctl/webhook.ts";
 import { GENERAL_COMMANDS } from "./help.ts";
 import { INIT_COMMAND } from "./init.ts";
@@ -133,7 +134,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...SCHEDULE_COMMANDS,
   ...MEMBER_TASK_COMMANDS,
   ...MAINTENANCE_COMMANDS,
-  UPGRADE_CHECK_COMMAND,
+  ...UPGRADE_COMMANDS,
   CTL_VERSION_COMMAND,
   ...ROUTER_COMMANDS,
   ...KV_COMMANDS,

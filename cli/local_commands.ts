@@ -8,12 +8,10 @@ import {
   listOption,
   type Outcome,
   requiredArgument,
-  requiredOption,
   restArguments,
-  textType,
 } from "./command.ts";
 import { NODE_ID_TYPE, YES_OPTION } from "./ctl/session.ts";
-import { confirmAction, EXIT, formatLines, type Io, listenForInterrupt, TERMINAL_SIGNALS, usageFailure } from "./io.ts";
+import { confirmAction, EXIT, formatLines, type Io, usageFailure } from "./io.ts";
 import { loadLocalConfig, NODE_ARGUMENTS, readWrittenFlags, WRITTEN_FLAGS } from "./node_flags.ts";
 
 /** Prompts for the IDs of the lost nodes. Returns null without a terminal, or for an empty answer. */
@@ -184,40 +182,6 @@ export const LOCAL_COMMANDS: readonly CliCommand[] = [
       if (!yes) await confirmAction(io, [`The database and the Raft log of ${config.node.name} will be deleted.`]);
       const { wipeLocalNode } = await import("../server/mod.ts");
       await io.out(formatLines(...await wipeLocalNode(config)));
-    },
-  }),
-  defineCommand({
-    path: "upgrade",
-    summary: "Upgrade the primary on this machine to a new major PostgreSQL",
-    about: [
-      "It runs pg_upgrade and keeps the old data. Clients cannot write until you have restarted the nodes with " +
-      "the new version. Rehearse first; docs/upgrade.md has all steps.",
-    ],
-    examples: {
-      "pgraft upgrade --to /usr/lib/postgresql/18/bin --rehearse": "Try it on a copy, and see how long it takes",
-    },
-    options: {
-      to: requiredOption(textType("DIR"), "The directory of the new version's programs"),
-      rehearse: flagOption("Upgrade only a copy, while clients go on writing"),
-      yes: YES_OPTION,
-    },
-    ...NODE_ARGUMENTS,
-    run: async ({ options: { to, rehearse, yes }, args }, context) => {
-      const { io } = context;
-      const config = await loadLocalConfig(context, args.settings);
-      if (!rehearse && !yes) await confirmAction(io, ["Clients cannot write until the upgrade is finished."]);
-      const server = await import("../server/mod.ts");
-      const run = rehearse ? server.rehearseMajorUpgrade : server.upgradeMajor;
-      const onProgress = (line: string): Promise<void> => io.err(`${line}\n`);
-      // A lost SSH session must not leave pg_upgrade running beside the node.
-      using signal = listenForInterrupt(io, TERMINAL_SIGNALS);
-      try {
-        await io.out(formatLines(...await run(config, { binDir: to, signal, onProgress })));
-        return EXIT.ok;
-      } catch (error) {
-        await io.err(formatLines(messageOf(error)));
-        return signal.aborted ? EXIT.interrupted : EXIT.failure;
-      }
     },
   }),
 ];

@@ -5,6 +5,7 @@
  */
 import { BACKUP_API, BACKUP_SETUP_API } from "./backup/schemas.ts";
 import { HA_API } from "./ha/schemas.ts";
+import { UPGRADE_API } from "./ha/upgrade_schemas.ts";
 import { HEALTH_API } from "./health/schemas.ts";
 import { KV_API } from "./kv/schemas.ts";
 import { MEMBERS_API } from "./members/schemas.ts";
@@ -17,6 +18,7 @@ import { SQL_API } from "./sql/schemas.ts";
 export const API = {
   ...PLATFORM_API,
   ...HA_API,
+  ...UPGRADE_API,
   ...MEMBERS_API,
   ...BACKUP_API,
   ...BACKUP_SETUP_API,

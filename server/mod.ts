@@ -12,7 +12,6 @@ export { restoreLocalNode } from "./backup/restore.ts";
 export { dropRootPrivileges } from "./members/host_checks.ts";
 export { firstJoinTokens } from "./members/init.ts";
 export { rejoinLocalNode, stopLocalNode, wipeLocalNode } from "./members/local_commands.ts";
-export { rehearseMajorUpgrade, upgradeMajor } from "./members/major_upgrade.ts";
 export { openQuorumRecovery } from "./members/recovery.ts";
 export { STATE_PARTS } from "./node.ts";
 export { refuseOtherFormat } from "./platform/os/data_directory.ts";

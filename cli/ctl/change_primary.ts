@@ -106,7 +106,7 @@ function onlyTarget(target: number | null, candidate: number | null): number | n
   throw usageFailure("Give either TARGET or --candidate");
 }
 
-async function surveyLines({ client }: CtlSession): Promise<string[]> {
+export async function surveyLines({ client }: CtlSession): Promise<string[]> {
   const { movable, ending, missing } = await client.call("POST /v1/router/survey");
   const count = ending.reduce((sum, one) => sum + one.count, 0);
   return [

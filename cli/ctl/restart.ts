@@ -168,7 +168,7 @@ async function whyWait({ client }: CtlSession, id: number): Promise<string | nul
   }
 }
 
-async function checkUpgrade(session: CtlSession): Outcome {
+export async function checkUpgrade(session: CtlSession): Outcome {
   const nodes = await readVersions(session);
   const ordered = nodes.toSorted((a, b) => Number(a.role === "primary") - Number(b.role === "primary"));
   const behind = ordered.filter((node) => nodes.some((other) => isBehind(node, other))).map(({ id }) => id);
@@ -187,22 +187,6 @@ async function checkUpgrade(session: CtlSession): Outcome {
   await session.printSuccess(body, lines);
   return why === null ? EXIT.ok : EXIT.failure;
 }
-
-export const UPGRADE_CHECK_COMMAND: CliCommand = ctlCommand({
-  path: "ctl upgrade",
-  heading: "Administer",
-  summary: "Show each node's versions, and whether an upgrade may go on",
-  about: [
-    "It names the node to upgrade next, the primary last, and exits with 1 while that node must not be " +
-    "restarted. For a new major version of PostgreSQL, see pgraft upgrade.",
-  ],
-  examples: { "pgraft ctl upgrade --check": "Before each node of an upgrade" },
-  options: { check: flagOption("Only check; required") },
-  run: async ({ options: { check } }, session) => {
-    if (check) return await checkUpgrade(session);
-    throw usageFailure("Give --check: this command installs nothing", "docs/upgrade.md has the steps of an upgrade");
-  },
-});
 
 export const CTL_VERSION_COMMAND: CliCommand = ctlCommand({
   path: "ctl version",

@@ -26,6 +26,7 @@ import { heartbeatIntervalMs, ServerControl, type ServerParts } from "./server.t
 import { ClientRules, ClusterParameters, ServerFiles } from "./server_files.ts";
 import { Slots } from "./slots.ts";
 import { Store } from "./stores.ts";
+import { Upgrading } from "./upgrading.ts";
 
 /** The interval between reports during a long step. */
 const STEP_REPORT_MS = 200;
@@ -75,6 +76,7 @@ export async function startAgent(
   machine: Machine = localMachine(options.directory),
 ): Promise<Agent> {
   const ctx = new Context(options, machine, await Store.open(machine));
+  await ctx.pg.upgrade.recover();
   const files = new ServerFiles(ctx);
   const parameters = new ClusterParameters(ctx, files);
   await parameters.load();
@@ -96,6 +98,7 @@ export class Agent {
   readonly #server: ServerControl;
   readonly #primary: Primary;
   readonly #jobs: Jobs;
+  readonly #upgrading: Upgrading;
   readonly #slots: Slots;
   readonly #duties: MemberDuties;
   readonly #unsubscribe: () => void;
@@ -126,6 +129,7 @@ export class Agent {
     const server = this.#server = new ServerControl(parts);
     this.#primary = new Primary(parts, server);
     this.#jobs = new Jobs(ctx, server);
+    this.#upgrading = new Upgrading(ctx, server);
     this.#slots = new Slots(parts);
     this.#duties = new MemberDuties(parts, server, this.#jobs);
     this.#leaderSeenAtMs = ctx.nowMs;
@@ -265,6 +269,7 @@ export class Agent {
     });
     this.#primary.keepCheckpointed();
     jobs.endStale();
+    this.#upgrading.keepUp(view);
     const step = plan(ctx.state, view);
     ctx.options.onStep?.(step);
     if (isWaiting(step)) {
@@ -334,7 +339,10 @@ export class Agent {
       case "own":
         return await store.enterEpoch(step.epoch);
       case "propose": {
-        const result = await ports.propose(step.command);
+        // A plan has no clock.
+        const result = await ports.propose(
+          step.command.type === "upgrade" ? { ...step.command, atMs: ports.wallMs() } : step.command,
+        );
         if (result.kind !== "refused") return;
         throw new Error(`The cluster refused "${step.command.type}": ${result.why}`);
       }
@@ -343,6 +351,12 @@ export class Agent {
       case "clone":
       case "rewind":
         return jobs.start(step);
+      case "upgrade_work":
+        return this.#upgrading.start(step.work);
+      case "swap":
+        return await this.#upgrading.swap(step.epoch);
+      case "use_programs":
+        return await this.#upgrading.usePrograms(step.programs);
       case "announce_founding":
         return await jobs.announceFounding(step.attempt);
       case "move_aside":
@@ -404,6 +418,8 @@ export class Agent {
   #pollIntervalMs(): number {
     const { options, ports, state, saved: { upstream }, view, server, nowMs } = this.#ctx;
     if (this.#observer.standby.isReading) return 0;
+    // pg_upgrade needs the processor, and its end wakes all members.
+    if (state.upgrade?.stage === "paused") return server?.kind === "stopped" ? AWAY_POLL_MS : LATE_POLL_MS;
     if (state.phase.kind === "sealing" || state.phase.kind === "granted") {
       // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
       const isDone = view && view.server.kind !== "starting" && isSealed(state, view);
@@ -464,7 +480,8 @@ export class Agent {
   async #observeOnce(): Promise<LocalView> {
     const ctx = this.#ctx;
     const { job, saved } = ctx;
-    const server = await this.#observer.observeServer();
+    // The servers that pg_upgrade starts are its own.
+    const server: ServerView = job?.kind === "upgrade" ? { kind: "stopped" } : await this.#observer.observeServer();
     const data = await this.#observer.observeData(server);
     // A job ended meanwhile. The observation may miss its result, which would repeat the job.
     const isOld = job !== null && ctx.job !== job;
@@ -521,6 +538,7 @@ export class Agent {
       ...this.#observer.view(),
       ...this.#primary.view(),
       ...this.#jobs.view(),
+      upgrade: this.#upgrading.view(),
       id: options.id,
       saved,
       data,

@@ -83,7 +83,7 @@ export class Jobs {
   }
 
   /** Runs a job in the background. After a failure the next job is delayed. */
-  start(step: Step<Job["kind"]>): void {
+  start(step: Step<Exclude<Job["kind"], "upgrade">>): void {
     const ctx = this.#ctx;
     ctx.job = { kind: step.kind, epoch: "epoch" in step ? step.epoch : 0 };
     this.#abort = new AbortController();
@@ -102,7 +102,7 @@ export class Jobs {
     );
   }
 
-  #run(step: Step<Job["kind"]>, signal: AbortSignal): Promise<void> {
+  #run(step: Step<Exclude<Job["kind"], "upgrade">>, signal: AbortSignal): Promise<void> {
     switch (step.kind) {
       case "initialize":
         return this.#initialize(step.attempt);

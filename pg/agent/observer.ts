@@ -364,7 +364,7 @@ function dataOf(state: DataState, isRunning: boolean): DataView {
       return {
         kind: "present",
         systemId: state.systemId,
-        ...state.origin && { origin: state.origin },
+
         timeline: Math.max(state.timeline, state.minRecoveryTimeline),
         shutdownLsn: !isRunning && state.controlState === "shut down" ? state.checkpointLsn : null,
       };

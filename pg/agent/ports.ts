@@ -32,6 +32,7 @@ import type {
   Founding,
   Instance,
   InstanceLog,
+  MajorUpgrade,
   MemberLogins,
   Processes,
   Rejoin,
@@ -83,6 +84,8 @@ export interface AgentPorts {
   logicalSlotsOf(id: MemberId): readonly string[] | null;
   /** Requests a backup from another member's agent, in place of pg_basebackup. */
   openBackup(from: MemberId, signal: AbortSignal | undefined): AsyncIterable<Uint8Array>;
+  /** Requests the upgraded directory from the primary's agent (R44). */
+  openUpgrade(from: MemberId, signal: AbortSignal): AsyncIterable<Uint8Array>;
   /** Fills a directory with an archived base backup that can stream from an epoch's primary. False if it has not. */
   copyFromArchive(epoch: Epoch, staging: string, signal: AbortSignal): Promise<boolean>;
   /** Whether this node can read an archive of the cluster's WAL. */
@@ -126,6 +129,7 @@ export interface Postgres extends
     | "logins"
     | "founding"
     | "rejoin"
+    | "upgrade"
     | "serverLog"
     | "open"
     | "backup"
@@ -154,6 +158,7 @@ export interface Postgres extends
   readonly logins: Public<MemberLogins>;
   readonly founding: Pick<Founding, "initialize" | "adopt">;
   readonly rejoin: Public<Rejoin>;
+  readonly upgrade: Omit<MajorUpgrade, "send">;
   readonly serverLog: Pick<ServerLog, "rotate">;
 }
 

@@ -152,12 +152,15 @@ export class ServerControl {
 
   /** Ends PostgreSQL with all of its processes (R23). */
   async stop(mode: "fast" | "immediate", why: string): Promise<void> {
-    const { pg, log, ports, server } = this.#ctx;
+    const { pg, log, ports, server, state: { upgrade } } = this.#ctx;
     if (mode === "fast") await this.awaitHeldReaders();
     log("info", `Stopping PostgreSQL (${mode}): ${why}`);
     await pg.stop(mode, {
       skipsArchiver: ports.state().phase.kind === "sealing" && ports.keepsUnarchivedWal(),
-      ends: this.#observer.logical.slotReaderPids,
+      // pg_upgrade takes a logical slot along only if its consumer has confirmed all WAL.
+      ...upgrade?.stage === "paused"
+        ? { timeoutMs: upgrade.maxPauseMs }
+        : { ends: this.#observer.logical.slotReaderPids },
     });
     this.forget();
     if (server?.kind === "primary" && mode === "fast") this.#listingUnlogged = this.#listUnlogged();

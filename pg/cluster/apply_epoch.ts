@@ -11,7 +11,6 @@ import type {
   OpenedCommand,
   PrepareSwitchoverCommand,
   PromotedCommand,
-  UpgradedCommand,
 } from "./commands.ts";
 import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
 import {
@@ -102,52 +101,6 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
   });
 }
 
-/**
- * Accepts the primary's upgraded data, unless its epoch has ended: a later primary may have commits that it lacks. WAL
- * of the old version is of no use to the new one, so grants, sync rules and the other copies are dropped.
- */
-export function applyUpgrade(state: ClusterState, { primary, origin, systemId }: UpgradedCommand): Transition {
-  const { phase } = state;
-  const isCurrent = phase.kind === "open" && phase.epoch === origin.epoch && state.systemId === origin.systemId &&
-    isSameCopy(currentPrimary(state), primary);
-  if (!isCurrent) return "The primary has changed since the upgrade began";
-  const members = new Map(
-    [...state.members].map(([id, one]) => [id, id === primary.id ? one : { ...one, incarnation: null }]),
-  );
-  const next: ClusterState = {
-    ...state,
-    systemId,
-    formerSystemId: origin.systemId,
-    // The pause protected the epoch during the upgrade. Now it would keep the new copies out of the sync rule.
-    paused: false,
-    members,
-    grants: [],
-    flushed: null,
-    rules: [],
-  };
-  const epoch = origin.epoch + 1;
-  // pg_upgrade starts again at timeline 1.
-  const timeline = 2;
-  const granted = startEpoch(next, {
-    epoch,
-    winner: primary,
-    timeline,
-    parent: origin.epoch,
-    startLsn: 0,
-    promoted: false,
-    proof: "none",
-  }, { standbys: [], required: requiredStandbyCount(next) });
-  return beginRecord(granted, {
-    epoch,
-    kind: "restart",
-    reason: "upgrade",
-    detail: "PostgreSQL was upgraded to another major version",
-    from: primary.id,
-    lostAtMs: origin.stoppedAtMs,
-    detectedAtMs: origin.stoppedAtMs,
-  }, { to: primary.id, timeline, grantedAtMs: origin.upgradedAtMs, why: "It has the upgraded database" });
-}
-
 function startEpoch(
   state: ClusterState,
   grant: Grant,
@@ -174,6 +127,7 @@ export function applyAttempt(state: ClusterState, command: AttemptCommand): Tran
     return `The cluster is ${phase.kind} in epoch ${phase.epoch} by now`;
   }
   if (epoch !== newestEpoch(state) + 1) return "Another epoch is next";
+  if (command.attempt.kind === "upgrade" && state.upgrade?.stage !== "holding") return "The upgrade is over";
   if (state.paused && command.attempt.kind === "automatic") return "Failover is paused";
   const from = currentPrimary(state)?.id ?? 0;
   const next: ClusterState = {
@@ -206,7 +160,7 @@ function withReplayedEpochs(state: ClusterState, leastEpoch: Epoch): ClusterStat
 
 function recordKindOf({ attempt: { kind }, reason }: AttemptCommand): HistoryRecord["kind"] {
   if (kind === "automatic" || reason === "requested") return "failover";
-  return kind === "planned" ? "switchover" : kind;
+  return kind === "planned" ? "switchover" : kind === "upgrade" ? "restart" : kind;
 }
 
 /** Makes a preferred member stream the WAL that it lacks (R16). */
@@ -233,6 +187,7 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
   const { phase } = state;
   const { epoch, winner, timeline, parent, startLsn, atMs } = command;
   if (phase.kind !== "sealing" || phase.epoch !== epoch) return "That attempt is over";
+  if (phase.attempt.kind === "upgrade") return "No epoch is granted during the pause of an upgrade";
   const entered = withWinner(state, command);
   if (typeof entered === "string") return entered;
   const highest = Math.max(1, ...state.grants.map((one) => one.timeline));

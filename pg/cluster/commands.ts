@@ -3,6 +3,7 @@ import type {
   ArchiveFinding,
   AttemptKind,
   CatchUp,
+  CleanEnd,
   ClusterSettings,
   ClusterState,
   ConfigVersion,
@@ -21,6 +22,7 @@ import type {
   TaskKind,
   TaskOutcome,
   Timeline,
+  UpgradeRequest,
 } from "./types.ts";
 
 /** An agent registers its member, or updates the member's data. */
@@ -71,23 +73,26 @@ export interface BootstrapDatabaseCommand {
   readonly atMs: number;
 }
 
-/** The database from which pg_upgrade made a data directory. */
-export interface UpgradeOrigin {
-  readonly systemId: string;
-  /** The epoch whose primary was stopped for it. */
-  readonly epoch: Epoch;
-  readonly stoppedAtMs: number;
-  readonly upgradedAtMs: number;
-}
-
-/** The primary's data was upgraded to another major version, and becomes the cluster's database. */
-export interface UpgradedCommand {
-  readonly type: "upgraded";
-  readonly primary: Copy;
-  readonly origin: UpgradeOrigin;
-  /** The new system identifier. */
-  readonly systemId: string;
-}
+/** A step of the major upgrade that has this number (R44). */
+export type UpgradeCommand =
+  & { readonly type: "upgrade"; readonly number: number; readonly atMs: number }
+  & (
+    | { readonly step: "begin"; readonly request: UpgradeRequest }
+    /** A member has the programs and the libraries. The primary has also rehearsed. */
+    | {
+      readonly step: "prepared";
+      readonly id: MemberId;
+      readonly major: number;
+      readonly rehearsalMs: number | null;
+      readonly notes: readonly string[];
+    }
+    | { readonly step: "stopped"; readonly end: CleanEnd }
+    | { readonly step: "linked"; readonly copy: Copy; readonly systemId: string }
+    | { readonly step: "left_out"; readonly id: MemberId; readonly why: string }
+    | { readonly step: "fail"; readonly why: string }
+    | { readonly step: "analyzed"; readonly notes: readonly string[] }
+    | { readonly step: "commit" | "release" | "finish" | "rollback" }
+  );
 
 /** Ends the current epoch: every data member must seal (R11). */
 export interface AttemptCommand {
@@ -304,7 +309,7 @@ export type ClusterCommand =
   | RegisterCommand
   | AppointCommand
   | BootstrapDatabaseCommand
-  | UpgradedCommand
+  | UpgradeCommand
   | AttemptCommand
   | CatchUpCommand
   | ForceCommand

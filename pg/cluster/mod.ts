@@ -10,3 +10,4 @@ export * from "./lineage.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
 export * from "./types.ts";
+export * from "./upgrade.ts";

@@ -3,7 +3,6 @@ import {
   applyAttempt,
   applyBootstrap,
   applyCatchUp,
-  applyUpgrade,
   appointFounder,
   cancelSwitchover,
   forceAttempt,
@@ -38,6 +37,7 @@ import type {
 import { comparePositions } from "./lineage.ts";
 import { grantOf, isSameCopy, newestRule } from "./rules.ts";
 import { type ClusterState, MAX_RULES, type Transition } from "./types.ts";
+import { applyUpgrade, followPhase } from "./upgrade.ts";
 
 /** The state after a command, and the command's result. */
 interface AppliedClusterCommand {
@@ -53,7 +53,7 @@ export function applyCommand(state: ClusterState, command: ClusterCommand): Appl
   const change = changeOf(state, command);
   return typeof change === "string"
     ? { state, result: { kind: "refused", why: change } }
-    : { state: change, result: { kind: "done" } };
+    : { state: followPhase(change, "atMs" in command ? command.atMs : 0), result: { kind: "done" } };
 }
 
 function changeOf(state: ClusterState, command: ClusterCommand): Transition {
@@ -64,7 +64,7 @@ function changeOf(state: ClusterState, command: ClusterCommand): Transition {
       return appointFounder(state, command);
     case "found":
       return applyBootstrap(state, command);
-    case "upgraded":
+    case "upgrade":
       return applyUpgrade(state, command);
     case "attempt":
       return applyAttempt(state, command);
@@ -94,7 +94,7 @@ type MemberCommand = Exclude<ClusterCommand, {
     | "register"
     | "appoint"
     | "found"
-    | "upgraded"
+    | "upgrade"
     | "attempt"
     | "catch_up"
     | "force"

@@ -235,6 +235,8 @@ export type AttemptKind =
   | { readonly kind: "planned"; readonly target: MemberId | null }
   /** The old primary restarts in place: on request, or after a crash during a pause (R33). */
   | { readonly kind: "restart"; readonly target: MemberId }
+  /** The pause of a major upgrade. Nobody seals, until it becomes a restart on the old or the new version (R44). */
+  | { readonly kind: "upgrade"; readonly target: MemberId }
   /** A forced failover: uncovered sync rules are abandoned (R31). */
   | { readonly kind: "forced"; readonly target: MemberId | null; readonly archive?: ArchiveFinding };
 
@@ -353,12 +355,84 @@ export interface DiscardedWal {
   readonly mayBeAcknowledged: boolean;
 }
 
+/** PostgreSQL's programs: in a directory, or else those of a major version in the usual places. */
+export interface Programs {
+  readonly major: number | null;
+  readonly binDir: string | null;
+}
+
+/** The stages of an upgrade that has not ended, in their order, and its four ends. */
+export const UPGRADE_STAGES = [
+  "preparing",
+  "holding",
+  "paused",
+  "committed",
+  "open",
+  "rehearsed",
+  "failed",
+  "finished",
+  "rolled_back",
+] as const;
+export type UpgradeStage = typeof UPGRADE_STAGES[number];
+
+/** What an operator asks for. */
+export interface UpgradeRequest {
+  readonly to: Programs;
+  readonly isDryRun: boolean;
+  /** Whether a standby stays on the old version until the operator finishes the upgrade. */
+  readonly keepsOld: boolean;
+  /** A longer pause brings the old version back. */
+  readonly maxPauseMs: number;
+  readonly author: string;
+}
+
+/** The last WAL record of a primary that was shut down cleanly. */
+export interface CleanEnd {
+  readonly systemId: string;
+  readonly timeline: Timeline;
+  readonly checkpointLsn: Lsn;
+}
+
+/** A major upgrade in place (R44). */
+export interface Upgrade extends UpgradeRequest {
+  readonly number: number;
+  readonly stage: UpgradeStage;
+  /** The open epoch in which it began, and that epoch's primary. */
+  readonly epoch: Epoch;
+  readonly primary: Copy;
+  readonly formerMajor: number;
+  readonly prepared: readonly MemberId[];
+  /** How long the rehearsal's pg_upgrade took. */
+  readonly rehearsalMs: number | null;
+  /** What the operator should know or do. */
+  readonly notes: readonly string[];
+  /** Where the old version's WAL ends. */
+  readonly end: CleanEnd | null;
+  /** The new system identifier, once the primary has the new directory. */
+  readonly systemId: string | null;
+  /** The copies that hold the new directory durably. */
+  readonly linked: readonly Copy[];
+  /** The standbys that can't, and are cloned afterwards. */
+  readonly leftOut: readonly MemberId[];
+  /** The linked copy that stays on the old version, as the way back. */
+  readonly kept: Copy | null;
+  /** What a rollback brings back. */
+  readonly former: Pick<ClusterState, "systemId" | "grants" | "rules"> | null;
+  readonly isAnalyzed: boolean;
+  /** What has happened, oldest first. The last says why it ended. Times are Unix milliseconds. */
+  readonly steps: readonly { readonly stage: UpgradeStage; readonly text: string; readonly atMs: number }[];
+}
+
 /** The replicated state of PostgreSQL. */
 export interface ClusterState {
   /** The system identifier; null before there is a database. */
   readonly systemId: string | null;
-  /** The system identifier before the last major upgrade; absent if there was none. */
+  /** The system identifier before the last major upgrade or its rollback; absent if there was none. */
   readonly formerSystemId?: string;
+  /** The programs that all members run since then. */
+  readonly programs?: Programs;
+  /** The latest major upgrade or rehearsal. */
+  readonly upgrade?: Upgrade;
   /** It tells a restored cluster from its original, which has the same name and system identifier. */
   readonly foundedAtMs?: number;
   readonly mode: SyncMode;

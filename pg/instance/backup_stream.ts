@@ -48,7 +48,7 @@ select pg_catalog.pg_is_in_recovery() as standby,
 /** The limit on concurrent fsyncs. */
 const MAX_SYNCING = 16;
 /** How many bytes of a file a piece holds at most. */
-const MAX_PIECE_BYTES = 256 * 1024;
+export const MAX_PIECE_BYTES = 256 * 1024;
 /** The first frame lists all directories. */
 const MAX_HEADER_BYTES = 16 * 1024 * 1024;
 const PREFIX_BYTES = 8;
@@ -68,6 +68,8 @@ type BackupFrame =
   }
   /** Bytes of a file; an empty piece makes an empty file. */
   | { readonly type: "piece"; readonly path: string; readonly offset: number }
+  /** Relations whose files the receiver links from its own data, in a major upgrade. */
+  | { readonly type: "links"; readonly relations: readonly string[] }
   /** The last frame. Without it the backup is incomplete. */
   | {
     readonly type: "end";
@@ -138,7 +140,7 @@ type Frames = AsyncGenerator<Uint8Array<ArrayBuffer>>;
  * is a valid source: it has the WAL up to the minimum recovery point in pg_control, which is sent last.
  */
 export function streamBackup(data: DataDir, connections: Connections): ReadableStream<Uint8Array<ArrayBuffer>> {
-  const frames = sendOrSayWhyNot(data, connections);
+  const frames = backupFrames(data, connections);
   let timer: Timer | null = null;
   const end = async (): Promise<void> => {
     timer?.cancel();
@@ -164,12 +166,17 @@ export function streamBackup(data: DataDir, connections: Connections): ReadableS
   });
 }
 
-async function* sendOrSayWhyNot(data: DataDir, connections: Connections): Frames {
+/** A file that `isHollow` is sent as a hole of its size. */
+export async function* backupFrames(
+  data: DataDir,
+  connections: Connections,
+  isHollow = (_path: string) => false,
+): Frames {
   let session: DedicatedConnection | null = null;
   try {
     // The session may be idle for the whole backup, which no session of the agent has a timeout for.
     session = await connections.open({ timeoutMs: STATEMENT_TIMEOUT_MS });
-    yield* send(data, session);
+    yield* send(data, session, isHollow);
   } catch (error) {
     const why = messageOf(error);
     data.options.log("warning", `A copy for another node failed: ${why}`);
@@ -230,7 +237,7 @@ async function beginBackup(
   return { ...control, ...backup };
 }
 
-async function* send(data: DataDir, session: DedicatedConnection): Frames {
+async function* send(data: DataDir, session: DedicatedConnection, isHollow: (path: string) => boolean): Frames {
   const { major } = data.options.binaries;
   const slot = `pgraft_backup_${crypto.randomUUID().slice(0, 8)}`;
   const { systemId, segmentBytes, timeline, startLsn, walEnd, stop } = yield* keepAlive(
@@ -270,8 +277,19 @@ async function* send(data: DataDir, session: DedicatedConnection): Frames {
   }
 
   const { files, ...layout } = await listBackup(data.path);
-  yield encodeBackup({ type: "begin", systemId, major, totalBytes: totalBytesOf(files), ...layout });
-  for (const { path } of files) {
+  yield encodeBackup({
+    type: "begin",
+    systemId,
+    major,
+    totalBytes: totalBytesOf(files.filter(({ path }) => !isHollow(path))),
+    ...layout,
+  });
+  for (const { path, bytes } of files) {
+    if (bytes > 0 && isHollow(path)) {
+      yield encodeBackup({ type: "piece", path, offset: bytes - 1 }, Uint8Array.of(0));
+      pieces += 1;
+      continue;
+    }
     for await (const piece of sendFile(path)) {
       yield piece;
       if (bytesSinceWal >= LOG_EVERY_BYTES) yield* sendWal(segmentOf(await walEnd(STATEMENT_TIMEOUT_MS), segmentBytes));
@@ -361,7 +379,7 @@ export async function writeBackup(
     let doneBytes = 0;
     let pieces = 0;
     for await (const { frame, data } of decodeBackup(bytes)) {
-      if (frame.type === "wait") continue;
+      if (frame.type === "wait" || frame.type === "links") continue;
       if (frame.type === "failed") throw new InstanceError("command_failed", frame.why);
       if (frame.type === "begin") {
         await checkSource(dataDir, wants, frame);

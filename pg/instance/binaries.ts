@@ -1,5 +1,5 @@
 import { join } from "node:path";
-import { numbersBetween } from "../../base/mod.ts";
+import { numbersBetween, readTextFileIfExists, writePrivateFile } from "../../base/mod.ts";
 import { InstanceError } from "./errors.ts";
 import { runCommand } from "./processes.ts";
 
@@ -110,4 +110,19 @@ export async function findBinaries(binDir: string | null, wanted: number | null 
     "no_binaries",
     `No postgres${what} with an initdb beside it was found ${where}: install PostgreSQL ${which}, or set bin_dir`,
   );
+}
+
+function rememberedFile(runDir: string, major: number | null): string {
+  return join(runDir, `programs-${major}`);
+}
+
+/** Keeps where the programs of a major version are, because `bin_dir` names only one side of an upgrade. */
+export async function rememberBinaries(runDir: string, { dir, major }: Binaries): Promise<void> {
+  await writePrivateFile(rememberedFile(runDir, major), dir);
+}
+
+/** The programs of that version that an upgrade has used; null if there were none, or they are gone. */
+export async function findRememberedBinaries(runDir: string, major: number | null): Promise<Binaries | null> {
+  const dir = await readTextFileIfExists(rememberedFile(runDir, major));
+  return dir === null ? null : await findBinaries(dir, major).catch(() => null);
 }

@@ -15,7 +15,7 @@ const TEMPORARY = /^pgsql_tmp|\.pgraft-new$|^pg_internal\.init/;
 /** A temporary relation. */
 const SESSIONS_OWN = /^t\d+_\d+(?:_\w+)?(?:\.\d+)?$/;
 /** A relation's number, its fork and its part. */
-const RELATION = /^(\d+)(?:_(\w+))?(?:\.\d+)?$/;
+export const RELATION = /^(\d+)(?:_(\w+))?(?:\.\d+)?$/;
 
 const MAX_CONTROL_READS = 3;
 const MAX_OPEN_FILES = 8;

@@ -35,8 +35,6 @@ const STATFS_TIMEOUT_MS = 2_000;
 const PROBE_FILE = "pgsql_tmp_pgraft_probe";
 /** In the data directory, so that clones and rewinds copy it with the data. */
 const MARK_FILE = "pgraft_copy";
-/** In the data directory, so that one rename puts the data and its origin in place. */
-export const UPGRADE_MARK_FILE = "pgraft_upgrade.json";
 const INIT_FORK = "_init";
 /** The page header has a WAL position and a checksum, which differ between equal pages. */
 const PAGE_HEADER_BYTES = 24;
@@ -52,7 +50,8 @@ export type InstanceLog = (
 
 /** The settings of an instance. */
 export interface InstanceOptions {
-  readonly binaries: Binaries;
+  /** A major upgrade replaces them while the server is stopped. */
+  binaries: Binaries;
   readonly dataDir: string;
   /** A directory on a disk of its own, for the WAL. */
   readonly walDir?: string | null;
@@ -102,20 +101,6 @@ export interface PresentData extends Omit<ControlData, "leastSettings"> {
   readonly kind: "present";
   /** The major version that wrote it. */
   readonly major: number;
-  /** Present if pg_upgrade made this database. */
-  readonly origin?: UpgradeMark;
-}
-
-/** Which database pg_upgrade read, and when. */
-export interface UpgradeMark {
-  /** The old system identifier. */
-  readonly systemId: string;
-  /** The epoch in which the old server was the primary. */
-  readonly epoch: number;
-  /** When the old server was stopped, in Unix milliseconds. */
-  readonly stoppedAtMs: number;
-  /** When pg_upgrade ended. */
-  readonly upgradedAtMs: number;
 }
 
 /** An instance's data directory, with the copies beside it and the run directory. */
@@ -301,6 +286,9 @@ export class DataDir {
     this.requireStopped("directory is deleted");
     await this.clearStaging();
     await this.dropOld();
+    for (const suffix of ["upgrade/new", "upgrade/copy", "upgrade", "former"]) {
+      await this.removeCopy(`${this.path}.pgraft-${suffix}`);
+    }
     await this.removeCopy(this.path);
     await removeIfThere(rewindMarker(this.path));
   }
@@ -447,8 +435,8 @@ export async function inspectDataDir(dataDir: string, binaries: Binaries): Promi
         `The WAL of "${dataDir}" is missing from "${target}": mount the disk that has it. Otherwise this node is cloned once another is the primary`;
       return { kind: "unusable", lacksWal: true, reason };
     }
-    const origin = await readTextFileIfExists(join(dataDir, UPGRADE_MARK_FILE));
-    return { kind: "present", major, ...control, ...origin !== null && { origin: JSON.parse(origin) } };
+
+    return { kind: "present", major, ...control };
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) {
       return unusable(

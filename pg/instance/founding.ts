@@ -229,7 +229,7 @@ export class Founding {
    */
   async adoptStandby(end: ShutdownCheckpoint, { isDryRun }: { readonly isDryRun: boolean }): Promise<void> {
     const data = this.#data;
-    const why = await this.#whyNotAt(end);
+    const why = await this.whyNotAt(end);
     if (why !== null) throw new InstanceError("foreign_data", `"${data.path}" cannot be adopted as a standby: ${why}`);
     if (isDryRun) return;
     for (const name of REPLACED_FILES) await keepOriginal(data.file(name));
@@ -237,7 +237,8 @@ export class Founding {
     await syncPath(data.path);
   }
 
-  async #whyNotAt(end: ShutdownCheckpoint): Promise<string | null> {
+  /** Why the data is not a stopped standby that has replayed a primary's WAL exactly to its end; null if it is. */
+  async whyNotAt(end: ShutdownCheckpoint): Promise<string | null> {
     const [pid] = pidsIn(this.#data.path);
     if (pid !== undefined) return `process ${pid} works in it`;
     const data = await this.#data.inspect();

@@ -41,6 +41,7 @@ import { Rejoin } from "./rejoin.ts";
 import { Sessions } from "./sessions.ts";
 import { fixedSettings } from "./settings.ts";
 import { HBA_FAULT, Status } from "./status.ts";
+import { MajorUpgrade } from "./upgrade.ts";
 import { Wal } from "./wal.ts";
 
 const DEFAULT_START_TIMEOUT_MS = 60_000;
@@ -124,6 +125,7 @@ export class Instance {
   readonly logins: MemberLogins;
   readonly founding: Founding;
   readonly rejoin: Rejoin;
+  readonly upgrade: MajorUpgrade;
   readonly #connections: Connections;
 
   constructor(data: DataDir) {
@@ -144,6 +146,7 @@ export class Instance {
     this.logins = new MemberLogins(data.options, connections);
     this.founding = new Founding(data, this.wal, processes, files);
     this.rejoin = new Rejoin(data, processes, files);
+    this.upgrade = new MajorUpgrade(data, connections, this.founding);
   }
 
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */

@@ -1,221 +1,499 @@
 import { cp } from "node:fs/promises";
 import { join } from "node:path";
-import { listNames, pathExists, removeIfThere } from "../../base/mod.ts";
-import { writeBackup } from "./backup_stream.ts";
-import type { Binaries } from "./binaries.ts";
-import { listBackup, totalBytesOf } from "./copying.ts";
 import {
-  type DataDir,
-  type InstanceOptions,
-  UPGRADE_MARK_FILE,
-  type UpgradeMark,
-  writeStandbySignal,
-} from "./data_dir.ts";
-import { makePrivate, renameDurably, writeDurably } from "./disk.ts";
+  commandWord,
+  formatRoundedBytes,
+  listNames,
+  messageOf,
+  pathExists,
+  present,
+  quoteIdentifier,
+  quoteLiteral,
+  readTextFileIfExists,
+  removeIfThere,
+  sendSignal,
+  syncPath,
+} from "../../base/mod.ts";
+import { type Programs, SLOT_SYNC_MAJOR } from "../cluster/mod.ts";
+import { backupFrames, writeBackup } from "./backup_stream.ts";
+import { type Binaries, findBinaries, findRememberedBinaries, rememberBinaries, syncRaceFixedIn } from "./binaries.ts";
+import type { Connections } from "./connection.ts";
+import type { ShutdownCheckpoint } from "./control_file.ts";
+import { CONTROL_FILE, listBackup, totalBytesOf } from "./copying.ts";
+import { type DataDir, dataMajor, writeStandbySignal } from "./data_dir.ts";
+import { locationsOf, makePrivate, renameDurably, writeDurably } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
-import { createInstance, type Instance } from "./instance.ts";
-import { CLOCK, killProcessesIn, runCommand } from "./processes.ts";
+import type { Founding } from "./founding.ts";
+import {
+  CLOCK,
+  commandFailed,
+  holdsWithin,
+  KILL_TIMEOUT_MS,
+  killProcessesIn,
+  pidsIn,
+  runCommand,
+} from "./processes.ts";
+import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
 
-/** pg_upgrade needs a clean shutdown, whose checkpoint may be long. */
-const STOP_TIMEOUT_MS = 3_600_000;
 const MIB = 1024 * 1024;
-/** Room for the new catalogs and for WAL. */
+/** Room for WAL and for the empty database. */
 const SPARE_BYTES = 256 * MIB;
-const REPORTS = "pg_upgrade_output.d";
-/** A step of an upgrade that runs for a week is considered stuck. */
-const STEP_TIMEOUT_MS = 7 * 24 * 3_600_000;
-const MAX_SHOWN_LINES = 20;
+/** The primary keeps a copy of the catalogs, and their upgraded form twice. */
+const CATALOG_COPIES = 3;
+/** A step that runs for a day is considered stuck. The cluster limits the pause. */
+const STEP_TIMEOUT_MS = 24 * 3_600_000;
+const QUERY = { timeoutMs: 60_000 };
+const MAX_SHOWN_LINES = 12;
 const MAX_JOBS = 8;
 /** What pg_upgrade does not carry over: configuration, certificates and the copy's mark. */
 const CARRIED_OVER = /\.(conf|crt|crl|key|pem)$|^conf\.d$|^pgraft_copy$/;
-
-/** No standby confirms commits, no subscription may consume changes, and 17.0 to 17.5 refuse a limit on slots. */
+/**
+ * No standby confirms commits, no subscription may consume changes, and 17.0 to 17.5 refuse a limit on slots. Little
+ * memory starts sooner, and a rehearsal must not take that of the server beside it.
+ */
 const ALONE = [
   "synchronous_standby_names=",
   "max_logical_replication_workers=0",
   "max_slot_wal_keep_size=-1",
   "logging_collector=off",
+  "shared_buffers=128MB",
+  "huge_pages=off",
 ];
-/** A rehearsal copy must not write to the archive, nor take the memory of the server that runs beside it. */
-const AS_COPY = [...ALONE, "archive_mode=off", "shared_buffers=128MB", "huge_pages=off"];
+const AS_COPY = [...ALONE, "archive_mode=off"];
 
-/** The version that an upgrade leads to. */
-interface UpgradeTarget {
-  /** The new programs. */
-  readonly binaries: Binaries;
-  /** More options of initdb. Up to version 15, pg_upgrade needs the old locale from them. */
-  readonly initdbOptions: readonly string[];
-  /** Ends the upgrade early. */
-  readonly signal: AbortSignal;
+const DATABASES = "select datname as name from pg_catalog.pg_database where datallowconn and datconnlimit <> -2";
+/** The libraries and extensions that a database needs, and the files that hold its rows. 2613 and 2683 have large objects. */
+const CONTENTS = `
+select distinct 'library' as kind, probin as name from pg_catalog.pg_proc where oid >= 16384 and probin <> ''
+union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
+union all select 'relation', pg_catalog.pg_relation_filepath(oid) from pg_catalog.pg_class
+  where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
+const LOCALE = `
+select pg_catalog.pg_encoding_to_char(encoding) as encoding, datcollate as "lc-collate", datctype as "lc-ctype"
+from pg_catalog.pg_database where datname = 'template0'`;
+const DEFAULTS = `
+select name, coalesce(boot_val, '') as value from pg_catalog.pg_settings
+where source = 'default' and context <> 'internal' and name !~ '[.]' and category <> 'Developer Options'`;
+const LOGICAL_SLOTS =
+  "select slot_name as name, active from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
+const OUTDATED = `
+select name from pg_catalog.pg_available_extensions where installed_version <> default_version and name <> 'pgraft'`;
+
+type Contents = Record<"library" | "extension" | "relation", ReadonlySet<string>>;
+
+/** What is beside the data directory. `linked` is the system identifier of a whole and durable new directory. */
+interface StagedFiles {
+  readonly isStaged: boolean;
+  readonly linked: string | null;
+  readonly hasFormer: boolean;
+}
+
+/** What a member has found before an upgrade. */
+export interface Preparation {
+  readonly major: number;
+  /** How long pg_upgrade took in the rehearsal; null on a standby. */
+  readonly rehearsalMs: number | null;
+  readonly notes: readonly string[];
 }
 
 /**
- * Checks and prepares all that needs no downtime.
- *
- * @throws {InstanceError} When the data cannot be upgraded.
+ * The files of a major upgrade in place (R44). The new directory is made in a staging directory, and shares the
+ * tables' files with the old one. So the old one can start until the new one has, and never afterwards.
  */
-export async function prepareDataUpgrade(options: InstanceOptions, target: UpgradeTarget): Promise<DataUpgrade> {
-  const upgrade = new DataUpgrade(await createInstance(options), target);
-  try {
-    await upgrade.prepare();
-    return upgrade;
-  } catch (error) {
-    await upgrade[Symbol.asyncDispose]();
-    throw error;
-  }
-}
-
-/** A major upgrade of a running primary's data. Disposal removes the copies that were not put in place. */
-export class DataUpgrade {
-  readonly #instance: Instance;
+export class MajorUpgrade {
   readonly #data: DataDir;
-  readonly #target: UpgradeTarget;
-  readonly #held = new AsyncDisposableStack();
-  /** Holds the two directories below, and pg_upgrade's reports after a failure. */
-  readonly #workDir: string;
+  readonly #connections: Connections;
+  readonly #founding: Founding;
+  readonly #staging: string;
   readonly #newDir: string;
-  /** The copy of the old data for a rehearsal. */
+  /** The rehearsal's copy of the catalogs. */
   readonly #copyDir: string;
-  /** Where the old data stays after the upgrade. */
-  readonly #keptDir: string;
-  #systemId = "";
+  /** Holds the new system identifier. It is written when the new directory is whole and durable. */
+  readonly #mark: string;
+  /** Where the old directory stays until the operator finishes the upgrade. */
+  readonly #formerDir: string;
+  #files: StagedFiles = { isStaged: false, linked: null, hasFormer: false };
 
-  constructor(instance: Instance, target: UpgradeTarget) {
-    const { path, options } = this.#data = instance.data;
-    this.#instance = instance;
-    this.#target = target;
-    this.#workDir = `${path}.pgraft-upgrade`;
-    this.#newDir = join(this.#workDir, "new");
-    this.#copyDir = join(this.#workDir, "copy");
-    this.#keptDir = `${path}.pg${options.binaries.major}`;
-    this.#held.defer(() => instance.close());
+  constructor(data: DataDir, connections: Connections, founding: Founding) {
+    this.#data = data;
+    this.#connections = connections;
+    this.#founding = founding;
+    this.#staging = `${data.path}.pgraft-upgrade`;
+    this.#newDir = join(this.#staging, "new");
+    this.#copyDir = join(this.#staging, "copy");
+    this.#mark = join(this.#staging, "linked");
+    this.#formerDir = `${data.path}.pgraft-former`;
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.#held.disposeAsync();
+  view(): StagedFiles & { readonly major: number } {
+    return { ...this.#files, major: this.#data.options.binaries.major };
   }
 
-  /** Makes the empty database of the new version, and checks that it accepts the old configuration. */
-  async prepare(): Promise<void> {
-    const { path, runDir, options } = this.#data;
-    const { binaries, initdbOptions } = this.#target;
-    const newDir = this.#newDir;
-    const lock = this.#held.use(await Deno.open(join(runDir, "upgrade.lock"), { create: true, write: true }));
-    if (!await lock.tryLock(true)) {
-      throw new InstanceError("bad_directory", `Another upgrade of "${path}" runs: wait for it`);
+  /** Ends what an earlier agent has left running, and makes the old directory whole again. */
+  async recover(): Promise<void> {
+    if (await pathExists(this.#staging)) await this.#endPrograms();
+    await this.#look();
+  }
+
+  async #look(): Promise<void> {
+    this.#files = {
+      isStaged: await pathExists(this.#staging),
+      linked: await pathExists(this.#newDir) ? await readTextFileIfExists(this.#mark) : null,
+      hasFormer: await pathExists(this.#formerDir),
+    };
+  }
+
+  /** pg_upgrade runs its servers without a TCP port, so no client has reached them (R25). */
+  async #endPrograms(): Promise<void> {
+    const { path } = this.#data;
+    for (const directory of [this.#staging, this.#newDir, this.#copyDir]) await killProcessesIn(directory);
+    const running = join(this.#staging, "running");
+    if (await pathExists(running)) {
+      await this.#stopOldServer();
+      await writeStandbySignal(path);
     }
-    await checkPrograms(options.binaries, binaries);
-    const state = await this.#data.inspect();
-    if (state.kind !== "present") {
-      throw new InstanceError(
-        "unreadable_data",
-        state.kind === "empty" ? `"${path}" is empty: correct data_dir in [postgresql]` : state.reason,
-      );
+    const control = join(path, CONTROL_FILE);
+    if (await pathExists(`${control}.old`) && !await pathExists(control)) {
+      await renameDurably(`${control}.old`, control);
     }
-    if ((await listNames(join(path, "pg_tblspc"))).length > 0) {
-      throw new InstanceError(
-        "bad_directory",
-        `"${path}" has tablespaces, which the old and the new data would share: move their objects to pg_default and drop them`,
-      );
+    await removeIfThere(running);
+  }
+
+  /** A clean shutdown keeps the unlogged tables. */
+  async #stopOldServer(): Promise<void> {
+    const { path } = this.#data;
+    const pid = parseInt(await readTextFileIfExists(join(path, "postmaster.pid")) ?? "", 10);
+    if (pidsIn(path).includes(pid)) sendSignal(pid, "SIGINT");
+    if (!await holdsWithin(KILL_TIMEOUT_MS, () => pidsIn(path).length === 0)) await killProcessesIn(path);
+  }
+
+  /** Checks the new programs against this member's data, and on the primary rehearses, while the server runs. */
+  async prepare(to: Programs, isPrimary: boolean, signal: AbortSignal): Promise<Preparation> {
+    const { runDir, options: { binaries: old } } = this.#data;
+    const binaries = await findBinaries(to.binDir, to.major);
+    await checkPrograms(old, binaries);
+    await this.discard();
+    await this.dropFormer();
+    const contents = await this.#listContents();
+    await this.#checkRoom(binaries, contents);
+    for (const one of [old, binaries]) await rememberBinaries(runDir, one);
+    await makePrivate(this.#staging);
+    await this.#look();
+    await this.#makeEmptyDatabase(binaries, signal);
+    const settings = await this.#tryLibraries(binaries, contents, signal);
+    if (!isPrimary) {
+      await this.discard();
+      return { major: binaries.major, rehearsalMs: null, notes: [] };
     }
-    if (await pathExists(this.#keptDir)) {
-      throw new InstanceError(
-        "bad_directory",
-        `"${this.#keptDir}" exists, and the old data needs that name: move it away`,
-      );
+    const notes = [...await this.#slotNotes(), ...await this.#settingNotes(settings)];
+    const rehearsalMs = await this.#rehearse(binaries, contents, signal);
+    await this.#makeEmptyDatabase(binaries, signal);
+    return { major: binaries.major, rehearsalMs, notes };
+  }
+
+  async #query<T>(database: string, text: string): Promise<T[]> {
+    const connection = await this.#connections.open({ ...QUERY, database });
+    try {
+      return await connection.run<T>(text, [], QUERY.timeoutMs);
+    } finally {
+      await connection.end();
     }
-    this.#systemId = state.systemId;
-    await this.#clearCopies();
-    await removeIfThere(this.#workDir);
-    await checkSpace(this.#data, 1);
-    await makePrivate(this.#workDir);
-    this.#held.defer(() => this.#clearCopies());
-    const noChecksums = binaries.major < 18 ? [] : ["--no-data-checksums"];
-    await this.#run(binaries, "initdb", [
-      `--pgdata=${newDir}`,
-      `--username=${options.superuser}`,
-      "--encoding=UTF8",
-      ...initdbOptions,
-      `--wal-segsize=${state.segmentBytes / MIB}`,
-      ...state.hasChecksums ? ["--data-checksums"] : noChecksums,
-    ]);
-    for (const name of await listNames(path)) {
-      if (CARRIED_OVER.test(name)) {
-        await cp(join(path, name), join(newDir, name), { recursive: true, dereference: true });
+  }
+
+  async #databases(): Promise<string[]> {
+    return (await this.#query<{ name: string }>("postgres", DATABASES)).map(({ name }) => name);
+  }
+
+  async #listContents(): Promise<Contents> {
+    const found = { library: new Set<string>(), extension: new Set<string>(), relation: new Set<string>() };
+    for (const database of await this.#databases()) {
+      for (const { kind, name } of await this.#query<{ kind: keyof Contents; name: string }>(database, CONTENTS)) {
+        found[kind].add(name);
       }
     }
-    await this.#run(binaries, "postgres", ["-C", "port", "-D", newDir]);
+    return found;
   }
 
-  /** Keeps only the reports that a failed pg_upgrade refers to. */
-  async #clearCopies(): Promise<void> {
-    const newDir = this.#newDir;
-    await killProcessesIn(this.#copyDir);
-    await killProcessesIn(newDir);
-    if (!await pathExists(join(newDir, REPORTS))) return await removeIfThere(this.#workDir);
-    await removeIfThere(this.#copyDir);
-    for (const name of await listNames(newDir)) {
-      if (name !== REPORTS) await removeIfThere(join(newDir, name));
+  async #checkRoom({ major }: Binaries, { relation }: Contents): Promise<void> {
+    const data = this.#data;
+    for (const location of await locationsOf(data.path)) {
+      const taken = (await listNames(location)).find((name) => name.startsWith(`PG_${major}_`));
+      if (taken) throw new Error(`The new version needs the name "${join(location, taken)}": move that directory away`);
+    }
+    const catalogs = (await listBackup(data.path)).files.filter(({ path }) => !relation.has(relationOf(path) ?? ""));
+    const [needed, free] = [SPARE_BYTES + CATALOG_COPIES * totalBytesOf(catalogs), await data.diskFreeBytes() ?? 0];
+    if (free >= needed) return;
+    throw new Error(
+      `The upgrade needs ${formatRoundedBytes(needed)} beside "${data.path}", and ${
+        formatRoundedBytes(free)
+      } are free: free some space`,
+    );
+  }
+
+  async #makeEmptyDatabase(binaries: Binaries, signal: AbortSignal): Promise<void> {
+    const data = this.#data;
+    const { segmentBytes, hasChecksums } = present(await data.control(), "the pg_control of a running server");
+    const [locale = {}] = await this.#query<Record<string, string>>("postgres", LOCALE);
+    await this.#run(binaries, "initdb", signal, [
+      `--pgdata=${this.#newDir}`,
+      `--username=${data.options.superuser}`,
+      ...Object.entries(locale).map(([name, value]) => `--${name}=${value}`),
+      `--wal-segsize=${segmentBytes / MIB}`,
+      ...hasChecksums ? ["--data-checksums"] : binaries.major < 18 ? [] : ["--no-data-checksums"],
+      "--no-sync",
+    ]);
+    await data.walDisk.place(this.#newDir);
+    await this.#carryOver();
+  }
+
+  async #carryOver(): Promise<void> {
+    const { path } = this.#data;
+    for (const name of await listNames(path)) {
+      if (CARRIED_OVER.test(name)) {
+        await cp(join(path, name), join(this.#newDir, name), { recursive: true, dereference: true });
+      }
     }
   }
 
-  /** Upgrades a copy while the server runs, and returns how long the two steps took. */
-  async rehearse(): Promise<{ readonly copyMs: number; readonly upgradeMs: number }> {
+  /** Starts the new version with this member's settings, and loads each library. Returns the defaults of its settings. */
+  async #tryLibraries(
+    binaries: Binaries,
+    { library, extension }: Contents,
+    signal: AbortSignal,
+  ): Promise<Map<string, string>> {
+    const file = join(this.#staging, "settings");
+    const statements = [
+      ...[...library].map((name) => `load ${quoteLiteral(name)}`),
+      ...[...extension].map((name) =>
+        `do ${
+          quoteLiteral(
+            `begin if not exists (select from pg_available_extensions where name = ${
+              quoteLiteral(name)
+            }) then raise 'The extension % is not installed', ${quoteLiteral(name)}; end if; end`,
+          )
+        }`
+      ),
+      `copy (select name, coalesce(boot_val, '') from pg_settings) to ${quoteLiteral(file)}`,
+    ];
+    const flags = asFlags([
+      ...AS_COPY,
+      "exit_on_error=on",
+      "log_min_error_statement=panic",
+      "log_line_prefix=",
+      "log_min_messages=error",
+    ]);
+    await this.#run(
+      binaries,
+      "postgres",
+      signal,
+      ["--single", "-D", this.#newDir, ...flags, "postgres"],
+      `${statements.join("\n")}\n`,
+    ).catch((cause) => {
+      throw new Error(
+        `${
+          messageOf(cause)
+        }\nInstall that library or extension for PostgreSQL ${binaries.major}, or remove what it refuses with pgraft ctl config set --unset or DROP EXTENSION`,
+        { cause },
+      );
+    });
+    return new Map(
+      (await Deno.readTextFile(file)).split("\n").map((line) => line.split("\t")).map((
+        [name = "", value = ""],
+      ) => [name, value]),
+    );
+  }
+
+  async #slotNotes(): Promise<string[]> {
+    const slots = await this.#query<{ name: string; active: boolean }>("postgres", LOGICAL_SLOTS);
+    if (slots.length === 0) return [];
+    if (this.#data.options.binaries.major < SLOT_SYNC_MAJOR) {
+      return [
+        `These logical slots will be gone, and their consumers must begin anew: ${
+          slots.map(({ name }) => name).join(", ")
+        }`,
+      ];
+    }
+    const idle = slots.find(({ active }) => !active);
+    if (idle) {
+      throw new Error(
+        `The logical slot ${idle.name} has no consumer, and pg_upgrade takes it only when all is consumed: start that, or drop the slot`,
+      );
+    }
+    return [];
+  }
+
+  async #settingNotes(defaults: ReadonlyMap<string, string>): Promise<string[]> {
+    const own = await this.#query<{ name: string; value: string }>("postgres", DEFAULTS);
+    const gone = own.filter(({ name }) => !defaults.has(name)).map(({ name }) => name);
+    const changed = own.filter(({ name, value }) => (defaults.get(name) ?? value) !== value).map(({ name, value }) =>
+      `${name} (${value || "empty"} to ${defaults.get(name) || "empty"})`
+    );
+    return [
+      ...gone.length > 0 ? [`These settings are gone, so no client may set them: ${gone.join(", ")}`] : [],
+      ...changed.length > 0 ? [`These settings get another default: ${changed.join(", ")}`] : [],
+    ];
+  }
+
+  /** Upgrades a copy that has the catalogs, and holes in place of the rows. Returns how long pg_upgrade took. */
+  async #rehearse(binaries: Binaries, { relation }: Contents, signal: AbortSignal): Promise<number> {
     const data = this.#data;
     const copyDir = this.#copyDir;
-    await checkSpace(data, 2);
-    const startMs = CLOCK.nowMs();
     await makePrivate(copyDir);
-    const backup = this.#instance.backup().pipeThrough(new TransformStream<Uint8Array, Uint8Array>(), {
-      signal: this.#target.signal,
+    const frames = backupFrames(data, this.#connections, (path) => relation.has(relationOf(path) ?? ""));
+    await writeBackup(data, copyDir, frames, {
+      systemId: null,
+      from: data.path,
+      onProgress: () => signal.throwIfAborted(),
     });
-    await writeBackup(data, copyDir, backup, { systemId: this.#systemId, from: data.path });
     // Replays the copy and shuts it down. Single-user mode starts no worker that could reach other servers.
-    await removeIfThere(join(copyDir, "standby.signal"));
-    await this.#run(data.options.binaries, "postgres", ["--single", "-D", copyDir, ...asFlags(AS_COPY), "postgres"]);
-    const copiedMs = CLOCK.nowMs();
-    await this.#runPgUpgrade(copyDir, AS_COPY);
-    return { copyMs: copiedMs - startMs, upgradeMs: CLOCK.nowMs() - copiedMs };
+    const flags = asFlags([...AS_COPY, "ignore_invalid_pages=on", "fsync=off"]);
+    await this.#run(data.options.binaries, "postgres", signal, ["--single", "-D", copyDir, ...flags, "postgres"]);
+    const startMs = CLOCK.nowMs();
+    await this.#runPgUpgrade(binaries, copyDir, AS_COPY, signal);
+    const tookMs = Math.round(CLOCK.nowMs() - startMs);
+    await this.#removeVersion(this.#newDir);
+    await data.removeCopy(copyDir);
+    return tookMs;
   }
 
-  /** Shuts the server down cleanly. */
-  stop(): Promise<void> {
-    return this.#instance.stop("fast", { timeoutMs: STOP_TIMEOUT_MS });
-  }
-
-  /** Replaces the stopped server's data with the upgraded data, and returns where the old data is kept. */
-  async replace(from: Pick<UpgradeMark, "epoch" | "stoppedAtMs">): Promise<string> {
+  /** Makes the new directory from the stopped primary's, which stays as it is but for a few more WAL records. */
+  async run(to: Programs, signal: AbortSignal): Promise<void> {
     const { path } = this.#data;
-    const newDir = this.#newDir;
     this.#data.requireStopped("upgrade");
-    // pg_upgrade refuses a standby. It starts the server without a TCP port, so no client reaches it (R25).
-    await removeIfThere(join(path, "standby.signal"));
+    if (!await pathExists(this.#newDir)) throw new Error("Its preparation is gone");
+    const binaries = await this.#find(to);
+    await this.#carryOver();
+    await writeDurably(join(this.#staging, "running"), "");
     try {
-      await this.#runPgUpgrade(path, ALONE);
+      await removeIfThere(join(path, "standby.signal"));
+      await this.#runPgUpgrade(binaries, path, ALONE, signal);
     } finally {
-      await writeStandbySignal(path);
-      // An interrupted pg_upgrade leaves its server running.
-      await this.#instance.stop("fast");
+      await this.#endPrograms();
     }
-    await writeStandbySignal(newDir);
-    const mark: UpgradeMark = { ...from, systemId: this.#systemId, upgradedAtMs: Date.now() };
-    await writeDurably(join(newDir, UPGRADE_MARK_FILE), `${JSON.stringify(mark)}\n`);
-    try {
-      await renameDurably(path, this.#keptDir);
-      await renameDurably(newDir, path);
-    } finally {
-      if (!await pathExists(path)) await renameDurably(this.#keptDir, path);
-    }
-    return this.#keptDir;
+    await this.#markLinked();
   }
 
-  /** pg_upgrade copies the files, so the old directory stays usable. */
-  async #runPgUpgrade(oldDir: string, oldSettings: readonly string[]): Promise<void> {
+  /** The new directory for a standby; null if there is none. */
+  send(): ReadableStream<Uint8Array<ArrayBuffer>> | null {
+    return this.#files.linked === null ? null : ReadableStream.from(upgradeFrames(this.#data.path, this.#newDir));
+  }
+
+  /** Makes a standby's new directory, if it has replayed all of the primary's WAL. Nothing else proves equal rows. */
+  async link(end: ShutdownCheckpoint, systemId: string, open: () => AsyncIterable<Uint8Array>): Promise<void> {
+    const why = await this.#founding.whyNotAt(end);
+    if (why !== null) throw new Error(`It can't prove that it has all of the primary's data: ${why}`);
+    await this.discard();
+    await makePrivate(this.#newDir);
+    await this.#look();
+    await this.#data.walDisk.place(this.#newDir);
+    await receiveUpgrade(this.#data.path, this.#newDir, systemId, open());
+    await this.#carryOver();
+    await this.#markLinked();
+  }
+
+  /** One sync of each file system costs far less than one of each new file. */
+  async #markLinked(): Promise<void> {
+    const newDir = this.#newDir;
+    await Deno.writeTextFile(join(newDir, "standby.signal"), "", { mode: 0o600 });
+    const places = [newDir, join(newDir, "pg_wal/"), ...await locationsOf(newDir)];
+    const result = await runCommand("sync", ["--file-system", ...places], { timeoutMs: STEP_TIMEOUT_MS });
+    if (result.code !== 0) throw commandFailed("Syncing the new directory", result, "Check the disk");
+    await writeDurably(this.#mark, present(await this.#data.control(newDir), "the new pg_control").systemId);
+    await this.#look();
+  }
+
+  /** Puts the new directory in place. The old one loses its pg_control first, so that nobody can start it any more. */
+  async swap(): Promise<void> {
+    const { path } = this.#data;
+    this.#data.requireStopped("upgrade");
+    const control = join(path, CONTROL_FILE);
+    if (await pathExists(control)) await renameDurably(control, `${control}.old`);
+    if (await pathExists(path)) await renameDurably(path, this.#formerDir);
+    await renameDurably(this.#newDir, path);
+    await this.#look();
+  }
+
+  async usePrograms(programs: Programs): Promise<void> {
+    const { options, runDir } = this.#data;
+    this.#data.requireStopped("change of programs");
+    const binaries = await this.#find(programs);
+    if (programs.binDir !== null) await rememberBinaries(runDir, binaries);
+    options.binaries = binaries;
+  }
+
+  async #find({ major, binDir }: Programs): Promise<Binaries> {
+    return await findRememberedBinaries(this.#data.runDir, major) ??
+      await findBinaries(binDir, major).catch(() => findBinaries(null, major));
+  }
+
+  /** Gathers the statistics that pg_upgrade has left behind, and returns the commands that update extensions. */
+  async analyze(signal: AbortSignal): Promise<string[]> {
+    const { socketDir, options: { binaries, listen, superuser } } = this.#data;
+    await this.#run(binaries, "vacuumdb", signal, [
+      `--host=${socketDir}`,
+      `--port=${listen.port}`,
+      `--username=${superuser}`,
+      "--all",
+      "--analyze-in-stages",
+      ...binaries.major < 18 ? [] : ["--missing-stats-only"],
+    ]);
+    const notes: string[] = [];
+    for (const database of await this.#databases()) {
+      for (const { name } of await this.#query<{ name: string }>(database, OUTDATED)) {
+        notes.push(
+          `An extension has a newer version: pgraft ctl query -d ${commandWord(database)} ${
+            commandWord(`alter extension ${quoteIdentifier(name)} update`)
+          }`,
+        );
+      }
+    }
+    return notes;
+  }
+
+  /** Removes the staging directory. Its links to the tables' files go, and the files stay. */
+  async discard(): Promise<void> {
+    if (!await pathExists(this.#staging)) return;
+    await this.#endPrograms();
+    await removeIfThere(this.#mark);
+    await syncPath(this.#staging);
+    await this.#look();
+    await this.#removeVersion(this.#newDir);
+    await this.#data.removeCopy(this.#copyDir);
+    await removeIfThere(this.#staging);
+    await this.#look();
+  }
+
+  async dropFormer(): Promise<void> {
+    await this.#removeVersion(this.#formerDir);
+    await this.#look();
+  }
+
+  /** Removes a directory whose tablespaces are beside those of the other version. */
+  async #removeVersion(directory: string): Promise<void> {
+    const data = this.#data;
+    const major = await dataMajor(directory);
+    const used = await dataMajor(data.path) === major ? await locationsOf(data.path) : [];
+    for (const location of await locationsOf(directory)) {
+      for (const name of used.includes(location) ? [] : await listNames(location)) {
+        if (name.startsWith(`PG_${major}_`)) await removeIfThere(join(location, name));
+      }
+    }
+    await data.walDisk.remove(directory);
+    await removeIfThere(directory);
+  }
+
+  async #runPgUpgrade(
+    binaries: Binaries,
+    oldDir: string,
+    oldSettings: readonly string[],
+    signal: AbortSignal,
+  ): Promise<void> {
     const { options, socketDir } = this.#data;
-    const { binaries } = this.#target;
     // Its servers have only a socket, whose name must differ from that of the node's server.
     const port = options.listen.port === 1 ? 2 : 1;
-    await this.#run(binaries, "pg_upgrade", [
+    await this.#run(binaries, "pg_upgrade", signal, [
+      "--link",
+      "--no-sync",
       `--old-bindir=${options.binaries.dir}`,
       `--new-bindir=${binaries.dir}`,
       `--old-datadir=${oldDir}`,
@@ -227,48 +505,58 @@ export class DataUpgrade {
       `--socketdir=${socketDir}`,
       `--username=${options.superuser}`,
       `--jobs=${Math.min(navigator.hardwareConcurrency, MAX_JOBS)}`,
-    ]);
+    ]).catch(async (cause) => {
+      throw new Error(await withReport(messageOf(cause), binaries), { cause });
+    });
   }
 
-  async #run({ dir }: Binaries, name: string, args: readonly string[]): Promise<void> {
-    const program = join(dir, name);
-    const { code, stdout, stderr } = await runCommand(program, args, {
-      signal: this.#target.signal,
+  async #run({ dir }: Binaries, name: string, signal: AbortSignal, args: readonly string[], stdin = ""): Promise<void> {
+    const directory = await pathExists(this.#staging) && name !== "vacuumdb" ? this.#staging : "/";
+    const { code, stdout, stderr } = await runCommand(join(dir, name), args, {
+      signal,
+      stdin,
+      directory,
       timeoutMs: STEP_TIMEOUT_MS,
-      directory: this.#workDir,
     });
     if (code === 0) return;
-    const lines = `${stdout}\n${stderr}`.split("\n").filter((line) => line.trim() !== "" && !line.endsWith(" ok"));
-    throw new InstanceError("command_failed", [`${program} failed:`, ...lines.slice(-MAX_SHOWN_LINES)].join("\n"));
+    const lines = `${stdin ? "" : stdout}\n${stderr}`.split("\n").map((line) => line.trim()).filter((line) =>
+      /\w/.test(line) && !line.endsWith(" ok")
+    );
+    throw new InstanceError("command_failed", [`${name} failed:`, ...lines.slice(-MAX_SHOWN_LINES)].join("\n"));
   }
 }
 
-async function checkPrograms(old: Binaries, binaries: Binaries): Promise<void> {
-  if (binaries.major <= old.major) {
-    throw new InstanceError(
-      "bad_version",
-      `"${binaries.dir}" is PostgreSQL ${binaries.version}, and this node is set to ${old.version}: name a newer major version, and change bin_dir only afterwards`,
+/** pg_upgrade names a file with the details, which is removed with the staging directory. */
+async function withReport(said: string, { version, major }: Binaries): Promise<string> {
+  const [file, kind] = /\/\S+\.(txt|log)/.exec(said) ?? [];
+  const text = file ? await readTextFileIfExists(file) : null;
+  if (text === null) return said;
+  const lines = text.split("\n").filter((line) => kind === "txt" ? line !== "" : /ERROR|FATAL|error:/.test(line));
+  const advice = kind === "log"
+    ? [
+      `If ${version} is not the newest release of PostgreSQL ${major}, install that: an older one may not know what a newer old version has stored`,
+    ]
+    : [];
+  return [said, "That file says:", ...lines.slice(0, MAX_SHOWN_LINES), ...advice].join("\n");
+}
+
+async function checkPrograms(old: Binaries, { dir, version, major }: Binaries): Promise<void> {
+  if (major <= old.major) {
+    throw new Error(
+      `"${dir}" is PostgreSQL ${version}, and the cluster runs ${old.version}: name a newer major version`,
     );
   }
-  for (const path of [join(binaries.dir, "pg_upgrade"), join(old.dir, "pg_controldata")]) {
-    if (await pathExists(path)) continue;
-    throw new InstanceError("no_binaries", `There is no "${path}": install the full server packages of both versions`);
+  const fixed = syncRaceFixedIn(version);
+  if (fixed !== null) {
+    throw new Error(`PostgreSQL ${version} can lose acknowledged commits at its start: install ${fixed} or later`);
+  }
+  for (const path of [join(dir, "pg_upgrade"), join(dir, "vacuumdb"), join(old.dir, "pg_controldata")]) {
+    if (!await pathExists(path)) {
+      throw new Error(`There is no "${path}": install the full server and client packages of both versions`);
+    }
   }
 }
 
 function asFlags(settings: readonly string[]): string[] {
   return settings.flatMap((setting) => ["-c", setting]);
-}
-
-/** A full disk would stop the primary. */
-async function checkSpace(data: DataDir, copies: number): Promise<void> {
-  const needBytes = SPARE_BYTES + copies * totalBytesOf((await listBackup(data.path)).files);
-  const freeBytes = await data.diskFreeBytes({ withWal: false }) ?? 0;
-  if (freeBytes >= needBytes) return;
-  throw new InstanceError(
-    "disk_full",
-    `The upgrade needs ${Math.round(needBytes / MIB)} MB beside "${data.path}", and ${
-      Math.round(freeBytes / MIB)
-    } MB are free: free some space`,
-  );
 }

@@ -52,6 +52,7 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
   if (!isThere || input.phaseMs >= HANDOVER_TIMEOUT_MS) return { type: "drop_handover", epoch, number };
   if (!maySwitchOver(state, input)) return null;
   const from = currentPrimary(state)?.id ?? 0;
+  const { upgrade } = state;
   return {
     type: "attempt",
     epoch: epoch + 1,
@@ -65,6 +66,11 @@ function switchover(state: ClusterState, phase: ActivePhase, input: PolicyInput)
       : `A switchover to node ${target} was asked for`,
     lostAtMs: input.wallMs,
     atMs: input.wallMs,
+    ...upgrade?.stage === "holding" && {
+      attempt: { kind: "upgrade", target: from },
+      reason: "upgrade",
+      detail: `PostgreSQL is upgraded from ${upgrade.formerMajor} to ${upgrade.to.major}`,
+    },
   };
 }
 

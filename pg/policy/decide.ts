@@ -10,6 +10,7 @@ import { decideActiveEpoch } from "./active_epoch.ts";
 import { assessPrimary } from "./primary_failure.ts";
 import type { Decision, PolicyFinding, PolicyInput } from "./report.ts";
 import { decideSealing } from "./sealing.ts";
+import { decideUpgrade } from "./upgrade.ts";
 
 /** This many primary failures within the window are a crash loop. Further attempts are delayed. */
 const LOOP_LOSSES = 20;
@@ -26,6 +27,11 @@ const ADOPTION_GATHER_MS = 5000;
  */
 export function decide(state: ClusterState, input: PolicyInput): Decision {
   const { phase } = state;
+  const command = decideUpgrade(state, input);
+  if (command || state.upgrade?.stage === "paused") {
+    const text = command?.step === "fail" ? command.why : state.upgrade?.steps.at(-1)?.text ?? "";
+    return { command, findings: [{ member: null, code: "upgrade", text }] };
+  }
   switch (phase.kind) {
     case "unformed":
     case "founding":

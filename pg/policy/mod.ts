@@ -16,4 +16,5 @@ export * from "./primary_failure.ts";
 export * from "./report.ts";
 export * from "./report_of.ts";
 export * from "./service.ts";
+export * from "./upgrade.ts";
 export * from "./view.ts";

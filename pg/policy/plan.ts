@@ -1,8 +1,9 @@
 import { type ClusterPhase, type ClusterState, type Epoch, grantOf, isSameCopy, newestGrant } from "../cluster/mod.ts";
-import { hasData, idle, localCopy, localEpoch, stopBrokenServer } from "./local_copy.ts";
+import { hasData, idle, localCopy, stopBrokenServer } from "./local_copy.ts";
 import { planFollowing } from "./plan_following.ts";
 import { planPrimary } from "./plan_primary.ts";
 import { isShutDown, planSealing } from "./plan_sealing.ts";
+import { planUpgrade } from "./upgrade.ts";
 import type { AgentStep, LocalView } from "./view.ts";
 
 /**
@@ -37,6 +38,8 @@ export function plan(state: ClusterState, view: LocalView): AgentStep {
  * whatever the cluster has decided meanwhile (R15, R25).
  */
 export function mayStartUnconfirmed(state: ClusterState, view: LocalView): boolean {
+  // The old version must not start on files that the new one may have changed (R44).
+  if (view.upgrade?.linked) return false;
   // After a clean shutdown there is nothing to recover, and recovery would empty the unlogged relations (R42).
   return view.server.kind === "stopped" && hasData(state, view) && !isShutDown(view) &&
     state.members.get(view.id)?.stopped !== true;
@@ -94,25 +97,4 @@ function planForeignData(state: ClusterState, view: LocalView): AgentStep | null
   }
   const why = "Another member made the database";
   return server.kind === "stopped" ? { kind: "move_aside", why } : { kind: "stop", mode: "fast", why };
-}
-
-/** Plans for data that is one major upgrade behind the cluster, or ahead of it. Returns null for other data. */
-function planUpgrade(state: ClusterState, view: LocalView): AgentStep | null {
-  const { data, server } = view;
-  if (data.kind !== "present") return null;
-  const { systemId, origin } = data;
-  if (systemId === state.formerSystemId) {
-    const why =
-      "The cluster has a newer major version of PostgreSQL: set bin_dir in [postgresql] to it, and restart this node";
-    return server.kind === "stopped" ? idle(why) : { kind: "stop", mode: "fast", why };
-  }
-  if (origin === undefined || origin.systemId !== state.systemId) return null;
-  const active = localEpoch(state, view);
-  if (active?.phase.epoch !== origin.epoch) {
-    return idle(
-      "The cluster went on without this node's upgrade: put the old data directory back, as docs/upgrade.md describes",
-    );
-  }
-  const primary = active.grant.winner;
-  return { kind: "propose", command: { type: "upgraded", primary, origin, systemId } };
 }

@@ -145,7 +145,7 @@ function needsCatchUp(
 export function isSealed(state: ClusterState, view: LocalView): boolean {
   const { phase } = state;
   const { saved, server, job } = view;
-  if (phase.kind !== "sealing" || job || !hasData(state, view)) return false;
+  if (phase.kind !== "sealing" || phase.attempt.kind === "upgrade" || job || !hasData(state, view)) return false;
   if (saved.pledge < phase.epoch || saved.upstream !== null) return false;
   if (nextFromArchive(state, phase, view)) return false;
   const isReceiving = "receiver" in server && server.receiver === true;

@@ -1,5 +1,6 @@
 import { type ClusterState, currentPrimary, type MemberId } from "../cluster/mod.ts";
 import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
+import { areStandbysReady } from "./upgrade.ts";
 
 /** A target may lack this much WAL when a switchover begins. */
 const TARGET_LAG_BYTES = 64 << 10;
@@ -19,7 +20,7 @@ export interface PlannedStop {
 export function plannedStopOf(state: ClusterState, observations: Observations = new Map()): PlannedStop | null {
   const { phase, members, lastHandover } = state;
   const switchover = { id: `switchover ${lastHandover}`, members: [...members.keys()] };
-  if (phase.kind === "sealing") return phase.attempt.kind === "planned" ? switchover : null;
+  if (phase.kind === "sealing") return ["planned", "upgrade"].includes(phase.attempt.kind) ? switchover : null;
   if (phase.kind !== "open") return null;
   if (phase.handover) {
     const { target } = phase.handover;
@@ -61,6 +62,7 @@ export function isStopPrepared(state: ClusterState, observations: Observations):
 export function isTargetReady(state: ClusterState, observations: Observations, preparedMs: number): boolean {
   const { phase, members } = state;
   if (phase.kind !== "open" || !phase.handover) return true;
+  if (state.upgrade?.stage === "holding") return areStandbysReady(state, observations);
   const { number, target } = phase.handover;
   const primary = observations.get(currentPrimary(state)?.id ?? 0)?.report;
   const leastLsn = preparedMs >= TARGET_PATIENCE_MS ? 0 : (primary?.replayLsn ?? 0) - TARGET_LAG_BYTES;

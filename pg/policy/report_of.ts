@@ -12,6 +12,7 @@ import { plan } from "./plan.ts";
 import { isPastTakeover } from "./plan_primary.ts";
 import { isDetachedWithoutData, isSealed, isShutDown } from "./plan_sealing.ts";
 import type { AgentReport, FollowReport, InstanceState, PrimaryReport } from "./report.ts";
+import { planUpgrade } from "./upgrade.ts";
 import type { AgentStep, LocalView, ServerView } from "./view.ts";
 
 /** After this many failed takeover steps, another member is chosen. */
@@ -36,15 +37,15 @@ export function reportOf(state: ClusterState, view: LocalView): UnnumberedReport
   const sealed = isSealed(state, view);
   const blank = isDetachedWithoutData(state, view);
   const { phase } = state;
-  const isOut = phase.kind === "sealing" && (sealed || (blank && saved.pledge >= phase.epoch));
+  // A member that is about to get its new directory must not be taken for one without data (R44).
+  const isOut = phase.kind === "sealing" && !planUpgrade(state, view) &&
+    (sealed || (blank && saved.pledge >= phase.epoch));
   const loss = primaryFailureOf(state, view);
   const step = plan(state, view);
   return {
     id,
     pledge: saved.pledge,
-    incarnation: blank || (data.kind === "present" && !view.job && !isUpgradePending(state, view))
-      ? saved.incarnation
-      : null,
+    incarnation: blank || (data.kind === "present" && !view.job) ? saved.incarnation : null,
     state: step.kind === "keep" ? "failed" : stateOf(state, view, sealed),
     role: server.kind === "primary" || server.kind === "standby" ? server.kind : "none",
     sealed: isOut ? phase.epoch : 0,
@@ -87,6 +88,7 @@ function stateOf(state: ClusterState, view: LocalView, sealed: boolean): Instanc
   if (job?.kind === "rewind") return "rewinding";
   if (job) return "starting";
   if (sealed) return "sealed";
+  if (planUpgrade(state, view) && server.kind === "stopped" && view.failures === 0) return "stopped";
   if (isForeignDatabase(state, view)) return "failed";
   switch (server.kind) {
     case "stopped":
@@ -264,9 +266,4 @@ export function redactParameterValues({ configs }: ClusterState, text: string | 
     // Longest first: one value may contain another.
     .toSorted((one, other) => other.length - one.length);
   return values.reduce((rest, value) => rest.replaceAll(value, "…"), text);
-}
-
-/** Data from pg_upgrade does not count as a copy until the cluster has accepted it. */
-function isUpgradePending({ systemId }: ClusterState, { data }: LocalView): boolean {
-  return data.kind === "present" && data.origin?.systemId === systemId;
 }

@@ -6,6 +6,7 @@ import {
   type DataMember,
   formatPosition,
   isSameCopy,
+  isUncommitted,
   type MemberId,
   newestGrant,
   newestRule,
@@ -93,6 +94,13 @@ function withoutPrimary(state: ClusterState, observations: Observations): Servic
     case "founding":
       return stopped("no_database", `There is no database yet: node ${phase.founder} makes it`, null);
     case "sealing": {
+      if (state.upgrade?.stage === "paused" || state.upgrade?.stage === "committed") {
+        return stopped(
+          "no_primary",
+          "Not writable: clients wait for a major upgrade",
+          "pgraft ctl upgrade status shows how far it is",
+        );
+      }
       const reports = [...observations.values()].flatMap(({ agent, report }) =>
         agent === "alive" && report ? [report] : []
       );
@@ -314,7 +322,8 @@ function whyNoMajority(group: GroupView, node: MemberId | null): string | null {
   return `Without ${without} there would be ${left} of ${voters.length} voting nodes, and ${needed} are needed`;
 }
 
-function whyUnderWay({ phase, members }: ClusterState): string | null {
+function whyUnderWay({ phase, members, upgrade }: ClusterState): string | null {
+  if (upgrade && isUncommitted(upgrade)) return "A major upgrade is under way";
   if (phase.kind !== "open" && members.size > 0) return "No primary is open";
   return phase.kind === "open" && phase.handover !== null ? "A switchover is under way" : null;
 }

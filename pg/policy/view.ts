@@ -6,9 +6,9 @@ import type {
   Epoch,
   EpochEndReason,
   MemberId,
+  Programs,
   SyncRule,
   Timeline,
-  UpgradeOrigin,
 } from "../cluster/mod.ts";
 import type { ConfigReport, StandbyView } from "./report.ts";
 
@@ -86,8 +86,6 @@ export type DataView =
     readonly timeline: Timeline;
     /** The LSN of the shutdown checkpoint; null after an unclean stop, or while PostgreSQL runs. */
     readonly shutdownLsn: Lsn | null;
-    /** Present if pg_upgrade made this database. */
-    readonly origin?: UpgradeOrigin;
   }
   /** Incomplete, or not usable by this PostgreSQL version. */
   | {
@@ -201,10 +199,27 @@ export interface Logins {
 
 /** A long operation that runs in the background of the agent's loop. */
 export interface Job {
-  readonly kind: "initialize" | "adopt" | "clone" | "rewind";
+  readonly kind: "initialize" | "adopt" | "clone" | "rewind" | "upgrade";
   /** The epoch in which the job started. */
   readonly epoch: Epoch;
 }
+
+/** What this member has of a major upgrade (R44). */
+export interface UpgradeView {
+  /** The major version of the programs in use. */
+  readonly major: number;
+  /** Whether there is a staging directory. */
+  readonly isStaged: boolean;
+  /** The system identifier of the new directory in it, once that is whole and durable. */
+  readonly linked: string | null;
+  /** Whether the old version's files are still beside the data. */
+  readonly hasFormer: boolean;
+  /** Whether work runs in the background, or has just failed. */
+  readonly isBusy: boolean;
+}
+
+/** Work of a major upgrade. It runs in the background, and proposes its result itself. */
+export type UpgradeWork = "prepare" | "upgrade" | "link" | "analyze" | "discard" | "drop_former";
 
 /** The state of the local PostgreSQL: the only input of {@linkcode plan} besides the replicated state. */
 export interface LocalView {
@@ -216,6 +231,7 @@ export interface LocalView {
   readonly server: ServerView;
   readonly rendered: RenderedState;
   readonly job: Job | null;
+  readonly upgrade?: UpgradeView;
   /** The sync rule whose barrier has passed since PostgreSQL started; 0 for none. */
   readonly barrier: number;
   /** The existing replication slots. */
@@ -299,6 +315,11 @@ export type AgentStep =
   | { readonly kind: "initialize"; readonly attempt: number }
   /** Adopts the existing database, as a job. */
   | { readonly kind: "adopt"; readonly attempt: number }
+  /** Begins work of a major upgrade (R44). */
+  | { readonly kind: "upgrade_work"; readonly work: UpgradeWork }
+  /** Puts the new version's directory in the place of the old one. */
+  | { readonly kind: "swap"; readonly epoch: Epoch }
+  | { readonly kind: "use_programs"; readonly programs: Programs }
   /** Proposes a command to the Raft log. */
   | { readonly kind: "propose"; readonly command: ClusterCommand }
   /** Proposes the new database as the cluster's. */

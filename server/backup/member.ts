@@ -95,8 +95,12 @@ export class BackupMember {
     if (this.#copy?.epoch === epoch) return this.#copy;
     const { timeline } = present(grantOf(this.ha.state(), epoch), "the open epoch's grant");
     const control = await readControl(this.node.config.postgresql.dataDir);
-    const history = parseWalHistory(timeline, await Deno.readTextFile(this.walPath(historyFileName(timeline))));
-    if (typeof control === "string" || history.length < 2) return null;
+    // The first timeline, on which pg_upgrade begins again, has no history file.
+    const history = parseWalHistory(
+      timeline,
+      timeline === 1 ? "" : await Deno.readTextFile(this.walPath(historyFileName(timeline))),
+    );
+    if (typeof control === "string" || timeline > 1 && history.length < 2) return null;
     const { systemId, segmentBytes } = control;
     return this.#copy = { role, epoch, history, systemId, segmentBytes };
   }

@@ -10,7 +10,14 @@ import {
   startTemporaryServer,
   type TemporaryServerSite,
 } from "../../pg/backup/mod.ts";
-import { type Binaries, DataDir, findBinaries, hasCode, type RunSql } from "../../pg/instance/mod.ts";
+import {
+  type Binaries,
+  DataDir,
+  findBinaries,
+  findRememberedBinaries,
+  hasCode,
+  type RunSql,
+} from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { findRestorePlan, type FoundPlan, type RestoreChoice } from "./find_plan.ts";
@@ -72,8 +79,10 @@ export function findTables(query: RunSql, { schema, name }: TableName): Promise<
 /** After a major upgrade, `bin_dir` names programs that can't read an earlier backup. */
 async function binariesOfMajor(config: NodeConfig, major: number): Promise<Binaries> {
   const { postgresql, node } = config;
-  const own = postgresql.binDir === null ? null : await findBinaries(postgresql.binDir);
+  const own = postgresql.binDir === null ? null : await findBinaries(postgresql.binDir).catch(() => null);
   if (own?.major === major) return own;
+  const remembered = await findRememberedBinaries(join(node.dataDir, "run"), major);
+  if (remembered) return remembered;
   return await resolveNodeBinaries(
     { ...config, postgresql: { ...postgresql, binDir: null, version: major } },
     () => Deno.mkdir(node.dataDir, { recursive: true, mode: 0o700 }),

@@ -24,6 +24,7 @@ import { describeMachine, formatTuned, tuneAround, tuningComment } from "./tunin
 
 /** The name of the download that a node without pg_basebackup requests from a peer. */
 const BACKUP_DOWNLOAD = "backup";
+const UPGRADE_DOWNLOAD = "upgrade";
 
 /** The timeout of the linearizable read that confirms the state (R15). The agent then retries. */
 const CONFIRM_TIMEOUT_MS = 1000;
@@ -61,6 +62,9 @@ export class LocalAgent {
     node.peers.downloads.push((name) =>
       Promise.resolve(name === BACKUP_DOWNLOAD && reports.isStarted ? openBackup() : null)
     );
+    node.peers.downloads.push((name) =>
+      Promise.resolve(name === UPGRADE_DOWNLOAD ? local?.instance.upgrade.send() ?? null : null)
+    );
     this.#sendReport = node.peers.defineNote("report", (report) => reports.record(report));
     node.peers.on.presence = (id, isPresent) => {
       reports.presence(id, isPresent);
@@ -78,8 +82,12 @@ export class LocalAgent {
     const agent = await startAgent({
       id,
       instance: local.instance,
-      version: local.binaries.version,
-      canRewind: local.binaries.hasRewind,
+      get version(): string {
+        return local.binaries.version;
+      },
+      get canRewind(): boolean {
+        return local.binaries.hasRewind;
+      },
       address: postgresql.advertise,
       mode: cluster.synchronousMode,
       cluster: {
@@ -130,6 +138,7 @@ export class LocalAgent {
         hasLeader: () => raft.leadership().leaderId !== 0,
         isRemoved: () => node.stage === "removed",
         openBackup: (from, signal) => node.download(from, BACKUP_DOWNLOAD, signal),
+        openUpgrade: (from, signal) => node.download(from, UPGRADE_DOWNLOAD, signal),
         wallMs: () => Date.now(),
       },
     });

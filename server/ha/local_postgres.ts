@@ -11,6 +11,7 @@ import {
   dataMajor,
   endOfLifeWarning,
   findBinaries,
+  findRememberedBinaries,
   formatHba,
   type HbaOptions,
   type Instance,
@@ -337,7 +338,7 @@ export async function findPostgres(
     );
   }
   await refuseBadCommand(postgresql.onRoleChange);
-  const binaries = await resolveNodeBinaries(config, makeDirectory);
+  const binaries = await findDataBinaries(config, makeDirectory);
   refuseSyncRace(binaries.version, cluster.synchronousMode);
   const endOfLife = endOfLifeWarning(binaries.major);
   if (endOfLife !== null) LOG.warning(endOfLife);
@@ -360,7 +361,21 @@ export async function findPostgres(
   }
   await refuseTakenPort(instance, postgresql.listen);
   await refuseBadDirectory(instance, postgresql.dataDir);
-  return { instance, binaries };
+  return {
+    instance,
+    get binaries(): Binaries {
+      return options.binaries;
+    },
+  };
+}
+
+/** After a major upgrade, the data's programs count instead of `bin_dir` and `version`, which may be the old ones. */
+async function findDataBinaries(config: NodeConfig, makeDirectory: () => Promise<void>): Promise<Binaries> {
+  const major = await dataMajor(config.postgresql.dataDir).catch(() => null);
+  const upgraded = await findRememberedBinaries(join(config.node.dataDir, "run"), major).catch(() => null);
+  if (upgraded === null) return await resolveNodeBinaries(config, makeDirectory);
+  const named = await findBinaries(config.postgresql.binDir, major).catch(() => null);
+  return named && config.postgresql.binDir !== null ? named : upgraded;
 }
 
 async function refuseBadCommand(path: string | null): Promise<void> {

@@ -285,6 +285,10 @@ function phaseEvent(phase: ClusterPhase): EventDraft {
       const { attempt: { kind }, catchUp } = phase;
       const how = kind === "planned"
         ? "for a switchover"
+        : kind === "upgrade"
+        ? "for a major upgrade"
+        : kind === "restart"
+        ? "for a restart"
         : kind === "forced"
         ? "for a forced failover"
         : "because the primary is lost";

@@ -739,7 +739,7 @@ export const RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const newest = newestOf(facts, "postgresql_version");
     const text = newest && endOfLifeWarning(parseInt(newest, 10));
-    if (text) yield warning("end_of_life", "PostgreSQL needs an upgrade", text, "pgraft upgrade --help");
+    if (text) yield warning("end_of_life", "PostgreSQL needs an upgrade", text, "pgraft ctl upgrade --help");
   },
 }, {
   // A directory is also missing before a clone, and the agent reports a disk that hangs.

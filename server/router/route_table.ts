@@ -22,6 +22,8 @@ import {
 
 /** A session that is held for longer than this many epochs does not move. */
 const MAX_FORKS = 8;
+/** How long sessions wait for the new version to open, after the longest pause. */
+const UPGRADE_OPENING_MS = 60_000;
 /** The parameter in which the routers record the roles that cancel by process ID. */
 export const CANCELLING_ROLES = "pgraft.cancelling_roles";
 /** PostgreSQL's default. */
@@ -66,6 +68,8 @@ export interface RoutingTable {
   /** What the last primaries had in their unlogged relations when they shut down. */
   readonly unlogged: readonly UnloggedReport[];
   readonly stop: RoutedStop | null;
+  /** How long sessions may wait for a major upgrade, beyond `wait_timeout`; 0 while none makes them wait. */
+  readonly upgradeWaitMs: number;
   /** The roles that cancel statements by process ID; `*` for all. */
   readonly cancellingRoles: readonly string[];
   /** All servers, to which a cancel request may have to go. */
@@ -103,6 +107,7 @@ export const EMPTY_ROUTING_TABLE: RoutingTable = {
   keptUnlogged: [],
   unlogged: [],
   stop: null,
+  upgradeWaitMs: 0,
   cancellingRoles: [],
   servers: [],
   drained: [],
@@ -128,7 +133,7 @@ export interface RoutingSettings {
  * ends the primary's sessions as soon as this node applies it. A report can only hold back new sessions.
  */
 export function computeRoutingTable(state: ClusterState, seen: Observations, rules: RoutingSettings): RoutingTable {
-  const { phase, members } = state;
+  const { phase, members, upgrade } = state;
   const grant = "epoch" in phase ? grantOf(state, phase.epoch) : null;
   // The winner of a grant loses its read-only sessions; a sealing standby keeps them (R12, R19 in docs/rules.md).
   const winner = phase.kind === "sealing" ? 0 : grant?.winner.id ?? 0;
@@ -146,6 +151,9 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
     hbaVersions,
     tlsParameters: Object.fromEntries(Object.entries(parameters).filter(([name]) => name.startsWith("ssl_"))),
     stop: routedStopOf(state, seen, rules.preparedMs),
+    upgradeWaitMs: upgrade?.stage === "paused" || upgrade?.stage === "committed"
+      ? upgrade.maxPauseMs + UPGRADE_OPENING_MS
+      : 0,
     cancellingRoles: parameters[CANCELLING_ROLES]?.split(",").map((one) => one.trim()) ?? [],
     servers: [...members.values()].map((one) => targetOf(one, one.id === winner ? epoch : 0)),
     lastResort: own && isReadable && readers.includes(own.id) && !isExcludedFromReads(own) ? targetOf(own, 0) : null,
@@ -164,10 +172,16 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
       mayRead(about.report, epoch, flushLsn - rules.maxLagBytes);
   });
   const forks = branchesOf(state, epoch, MAX_FORKS);
+  const keptUnlogged = [...forks.keys()].filter((one) => grantOf(state, one)?.timeline === grant?.timeline);
+  // The upgraded database's first epoch continues the old one's last, with all of its commits.
+  if (upgrade?.end && upgrade.systemId === state.systemId && forks.has(upgrade.epoch + 1)) {
+    forks.set(upgrade.epoch, upgrade.end.checkpointLsn);
+    if (keptUnlogged.includes(upgrade.epoch + 1)) keptUnlogged.push(upgrade.epoch);
+  }
   return {
     ...always,
     forks: Object.fromEntries(forks),
-    keptUnlogged: [...forks.keys()].filter((one) => grantOf(state, one)?.timeline === grant?.timeline),
+    keptUnlogged,
     unlogged: [...seen.values()].flatMap(({ report }) => report?.unlogged ?? []),
     drained: [...members.values()].filter(isExcludedFromReads).map(({ id }) => id),
     epoch,

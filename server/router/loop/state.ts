@@ -138,6 +138,8 @@ export class Loop {
   table = EMPTY_ROUTING_TABLE;
   /** Since when the table has named its current primary, and its current standbys. */
   primarySinceMs = 0;
+  /** Until then, the time that a session waits for a major upgrade does not count. */
+  upgradeUntilMs = 0;
   standbysSinceMs = 0;
   /** The roles that this loop has reported as cancelling by process ID, and that the table does not have yet. */
   readonly reportedRoles = new Set<string>();

@@ -278,6 +278,7 @@ function useRoutes(loop: Loop, { table, hba }: Routes): void {
   const differs = (key: keyof RoutingTable): boolean => JSON.stringify(table[key]) !== JSON.stringify(former[key]);
   if (differs("primary")) loop.primarySinceMs = loop.nowMs;
   if (differs("standbys")) loop.standbysSinceMs = loop.nowMs;
+  if (differs("upgradeWaitMs")) loop.upgradeUntilMs = loop.nowMs + table.upgradeWaitMs;
   loop.table = table;
   loop.access.setRules(hba);
   if (differs("tlsParameters")) configureTls(loop);
@@ -305,7 +306,10 @@ function sweep(loop: Loop, passedMs: number): void {
       loop.counters.refused.startup_timeout += 1;
       session.abandon("it did not go on with its login while others waited");
     } else if (session.stage === "open") sweepOpen(session);
-    else if (session.deadlineMs <= loop.nowMs) expire(session);
+    else if (loop.nowMs < loop.upgradeUntilMs && (session.stage === "parked" || session.stage === "waiting")) {
+      session.routingSinceMs = loop.nowMs;
+      session.deadlineMs = loop.nowMs + loop.settings.waitTimeoutMs;
+    } else if (session.deadlineMs <= loop.nowMs) expire(session);
   }
   closeCancelConnections(loop, loop.nowMs);
   retryWaitingSessions(loop);

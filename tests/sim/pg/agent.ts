@@ -163,6 +163,7 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     hasLeader: () => agent.leaderHint !== 0 && sim.world.nowMs - agent.leaderAtMs < ELECTION_TIMEOUT_MS,
     isRemoved: () => agent.isRemoved,
     openBackup: notModelled,
+    openUpgrade: notModelled,
     copyFromArchive: notModelled,
     hasArchive: () => sim.hasArchive,
     readArchivedWal: (epoch, _fromLsn, toLsn) =>

@@ -81,6 +81,18 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       if (!await server.ask(() => hasCheckpoint(disk.wal))) await server.checkpoint(timeoutMs);
     },
     serverLog: { rotate: answering(false) },
+    upgrade: {
+      view: () => ({ isStaged: false, linked: null, hasFormer: false, major: 17 }),
+      recover: () => Promise.resolve(),
+      prepare: notModelled,
+      run: notModelled,
+      link: notModelled,
+      swap: notModelled,
+      usePrograms: notModelled,
+      analyze: notModelled,
+      discard: notModelled,
+      dropFormer: notModelled,
+    },
     data: {
       inspect: () => scheduler.after([0.1, 1], () => inspect(node)),
       readMark: () => Promise.resolve(disk.mark),

@@ -1,0 +1,134 @@
+import { messageOf, pause, present } from "../../base/mod.ts";
+import type { Epoch, MemberId, Programs, Upgrade, UpgradeCommand } from "../cluster/mod.ts";
+import {
+  type LocalView,
+  planUpgradeChore,
+  redactParameterValues,
+  stageOfWork,
+  type UpgradeView,
+  type UpgradeWork,
+} from "../policy/mod.ts";
+import type { Context } from "./context.ts";
+import type { ServerControl } from "./server.ts";
+
+/** The pause after failed work that nobody was told of. */
+const RETRY_MS = 5000;
+
+type Outcome = UpgradeCommand extends infer Each ? Each extends unknown ? Omit<Each, "type" | "number" | "atMs"> : never
+  : never;
+
+/** This member's part of a major upgrade (R44). One piece of work runs at a time. */
+export class Upgrading {
+  readonly #ctx: Context;
+  readonly #server: ServerControl;
+  #running: { readonly work: UpgradeWork; readonly number: number; readonly abort: AbortController } | null = null;
+
+  constructor(ctx: Context, server: ServerControl) {
+    this.#ctx = ctx;
+    this.#server = server;
+  }
+
+  view(): UpgradeView {
+    return { ...this.#ctx.pg.upgrade.view(), isBusy: this.#running !== null };
+  }
+
+  /** Ends work that is of no use any more, and begins the next chore. */
+  keepUp(view: LocalView): void {
+    const { state } = this.#ctx;
+    const running = this.#running;
+    if (running) {
+      const stage = stageOfWork(running.work);
+      const isOver = state.upgrade?.number !== running.number || state.upgrade.stage !== stage;
+      // Statistics are of use also after the operator has finished the upgrade.
+      const goesOn = stage === null || stage === "open" && state.upgrade?.stage === "finished";
+      if (isOver && !goesOn) running.abort.abort();
+      return;
+    }
+    const chore = planUpgradeChore(state, { ...view, upgrade: this.view() });
+    if (chore) this.start(chore);
+  }
+
+  start(work: UpgradeWork): void {
+    const ctx = this.#ctx;
+    const abort = new AbortController();
+    const upgrade = present(ctx.state.upgrade ?? null, "an upgrade");
+    const signal = AbortSignal.any([ctx.stopping.signal, abort.signal]);
+    const ownsData = stageOfWork(work) === "paused";
+    this.#running = { work, number: upgrade.number, abort };
+    if (ownsData) ctx.job = { kind: "upgrade", epoch: 0 };
+    ctx.tasks.own(
+      this.#run(work, upgrade, signal).catch(async (error) => {
+        if (signal.aborted) return;
+        ctx.log("warning", `A step of the major upgrade has failed: ${messageOf(error)}`, { step: work });
+        const outcome = failureOf(work, ctx.options.id, redactParameterValues(ctx.state, messageOf(error)) ?? "");
+        const isTold = outcome && await this.#propose(upgrade, outcome).then(() => true, () => false);
+        if (!isTold) await pause(ctx.clock, RETRY_MS, signal);
+      }).finally(() => {
+        this.#running = null;
+        if (ownsData) ctx.job = null;
+        ctx.expireView();
+        ctx.waker.wake();
+      }),
+    );
+  }
+
+  async #run(work: UpgradeWork, upgrade: Upgrade, signal: AbortSignal): Promise<void> {
+    const { pg, ports, log, options: { id } } = this.#ctx;
+    const { to, primary, end, systemId } = upgrade;
+    switch (work) {
+      case "prepare": {
+        const found = await pg.upgrade.prepare(to, primary.id === id, signal);
+        return await this.#propose(upgrade, { step: "prepared", id, ...found });
+      }
+      case "upgrade": {
+        // After a restart of this agent, the first pg_upgrade has written WAL that no standby has.
+        if (end !== null) throw new Error("It was interrupted during pg_upgrade");
+        const data = await pg.data.inspect();
+        if (data.kind !== "present" || data.controlState !== "shut down") {
+          throw new Error("It has not shut down cleanly");
+        }
+        const own = { systemId: data.systemId, timeline: data.timeline, checkpointLsn: data.checkpointLsn };
+        await this.#propose(upgrade, { step: "stopped", end: own });
+        log("info", `Running pg_upgrade to PostgreSQL ${to.major}`);
+        return await pg.upgrade.run(to, signal);
+      }
+      case "link": {
+        const bytes = (): AsyncIterable<Uint8Array> => ports.openUpgrade(primary.id, signal);
+        return await pg.upgrade.link(present(end, "the primary's end"), present(systemId, "the new database"), bytes);
+      }
+      case "analyze":
+        return await this.#propose(upgrade, { step: "analyzed", notes: await pg.upgrade.analyze(signal) });
+      case "discard":
+        return await pg.upgrade.discard();
+      case "drop_former":
+        return await pg.upgrade.dropFormer();
+    }
+  }
+
+  async #propose({ number }: Upgrade, outcome: Outcome): Promise<void> {
+    const { ports } = this.#ctx;
+    const result = await ports.propose({ type: "upgrade", number, atMs: ports.wallMs(), ...outcome });
+    if (result.kind === "refused") throw new Error(result.why);
+  }
+
+  /** The new directory begins the new database's first epoch. That is saved first: it says nothing of the old one. */
+  async swap(epoch: Epoch): Promise<void> {
+    const { pg, store, log } = this.#ctx;
+    await store.update({ epoch, upstream: null });
+    await pg.upgrade.swap();
+    this.#server.forget();
+    log("info", "The upgraded data is in place");
+  }
+
+  async usePrograms(programs: Programs): Promise<void> {
+    const { pg, log, failures } = this.#ctx;
+    await pg.upgrade.usePrograms(programs);
+    failures.failedStarts = 0;
+    log("info", `Using the programs of PostgreSQL ${programs.major}`);
+  }
+}
+
+function failureOf(work: UpgradeWork, id: MemberId, why: string): Outcome | null {
+  if (work === "link") return { step: "left_out", id, why };
+  return work === "prepare" || work === "upgrade" ? { step: "fail", why: `On node ${id}: ${why}` } : null;
+}

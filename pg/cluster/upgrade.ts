@@ -1,0 +1,322 @@
+/**
+ * The replicated state of a major upgrade in place (R44).
+ *
+ * @module
+ */
+import { prepareSwitchover } from "./apply_epoch.ts";
+import type { UpgradeCommand } from "./commands.ts";
+import {
+  copyOf,
+  countsForQuorum,
+  currentPrimary,
+  hasCopy,
+  isSameCopy,
+  newestEpoch,
+  requiredStandbyCount,
+} from "./rules.ts";
+import {
+  amendRecord,
+  type AttemptKind,
+  beginRecord,
+  type ClusterState,
+  type Copy,
+  type Grant,
+  type HistoryRecord,
+  patchMember,
+  type Transition,
+  type Upgrade,
+  type UpgradeRequest,
+} from "./types.ts";
+
+/** pg_upgrade begins a new history. */
+const FIRST_TIMELINE = 1;
+
+type Step<Name> = Extract<UpgradeCommand, { step: Name }>;
+
+/** Whether any failure still brings the old version back. */
+export function isUncommitted({ stage }: Upgrade): boolean {
+  return stage === "preparing" || stage === "holding" || stage === "paused";
+}
+
+/** The upgrade that has not ended; null for none. */
+export function activeUpgrade({ upgrade }: ClusterState): Upgrade | null {
+  return upgrade && (isUncommitted(upgrade) || upgrade.stage === "committed" || upgrade.stage === "open")
+    ? upgrade
+    : null;
+}
+
+/** How many standbys must hold the new directory before the commit, so that the new primary can pass its barrier. */
+export function standbysNeeded(state: ClusterState, { keepsOld }: UpgradeRequest): number {
+  return requiredStandbyCount(state) + Number(keepsOld);
+}
+
+/** The linked standbys that can confirm commits. */
+export function linkedStandbys({ members }: ClusterState, { linked, primary }: Upgrade): Copy[] {
+  return linked.filter(({ id }) => {
+    const member = members.get(id);
+    return id !== primary.id && member !== undefined && countsForQuorum(member);
+  });
+}
+
+export function applyUpgrade(state: ClusterState, command: UpgradeCommand): Transition {
+  if (command.step === "begin") return begin(state, command);
+  const upgrade = activeUpgrade(state);
+  if (upgrade?.number !== command.number) return "That upgrade is over";
+  const { stage } = upgrade;
+  const { atMs } = command;
+  const record = (text: string, patch: Partial<Upgrade>): ClusterState => withStep(state, upgrade, text, atMs, patch);
+  switch (command.step) {
+    case "prepared":
+      return stage === "preparing" ? recordPrepared(state, upgrade, command) : "The preparation is over";
+    case "stopped":
+      if (stage !== "paused" || upgrade.end) return "The primary's end is known already, or is not awaited";
+      return record(`Node ${upgrade.primary.id} has stopped, and runs pg_upgrade`, { end: command.end });
+    case "linked":
+      return stage === "paused" ? recordLinked(state, upgrade, command) : "The pause is over";
+    case "left_out":
+      if (stage !== "paused" || upgrade.leftOut.includes(command.id)) return "The pause is over for that member";
+      return record(`Node ${command.id} will be cloned: ${command.why}`, { leftOut: [...upgrade.leftOut, command.id] });
+    case "fail":
+      return isUncommitted(upgrade) ? fail(state, upgrade, command.why, atMs) : "The upgrade is committed, and goes on";
+    case "commit":
+      return stage === "paused" ? commit(state, upgrade, atMs) : "The pause is over";
+    case "release":
+      return upgrade.kept ? release(state, upgrade, atMs) : "No member is kept on the old version";
+    case "analyzed":
+      if (stage !== "open" || upgrade.isAnalyzed) return "No statistics are awaited";
+      return record("The planner's statistics are complete", { isAnalyzed: true, notes: command.notes });
+    case "finish":
+      if (isUncommitted(upgrade)) return "The upgrade is not committed yet";
+      return finish(upgrade.kept ? release(state, upgrade, atMs) : state, atMs);
+    case "rollback":
+      return rollBack(state, upgrade, atMs);
+  }
+}
+
+/** Brings an upgrade in line with the phase after any command. Any other change of primary before the commit ends it. */
+export function followPhase(state: ClusterState, atMs: number): ClusterState {
+  const { phase } = state;
+  const upgrade = activeUpgrade(state);
+  if (!upgrade || upgrade.stage === "open") return state;
+  const { stage, epoch } = upgrade;
+  const time = atMs || (upgrade.steps.at(-1)?.atMs ?? 0);
+  if (stage === "committed") {
+    if (phase.kind !== "open") return state;
+    return withStep(state, upgrade, `PostgreSQL ${upgrade.to.major} takes clients`, time, { stage: "open" });
+  }
+  if (phase.kind === "sealing" && phase.attempt.kind === "upgrade") {
+    return stage === "paused"
+      ? state
+      : withStep(state, upgrade, "The routers hold the sessions", time, { stage: "paused" });
+  }
+  const isSameEpoch = phase.kind === "open" && phase.epoch === epoch;
+  if (isSameEpoch && (phase.handover !== null) === (stage === "holding")) return state;
+  const why = isSameEpoch && stage === "holding"
+    ? "The primary's checkpoint, or a standby, was not ready in time"
+    : "The primary is being changed";
+  return withStep(state, upgrade, why, time, { stage: "failed" });
+}
+
+function withStep(
+  state: ClusterState,
+  upgrade: Upgrade,
+  text: string,
+  atMs: number,
+  patch: Partial<Upgrade>,
+): ClusterState {
+  const next = { ...upgrade, ...patch };
+  return { ...state, upgrade: { ...next, steps: [...upgrade.steps, { stage: next.stage, text, atMs }] } };
+}
+
+/** Moves an attempt to the next epoch, so that no report and no timer from before counts. */
+function withNextAttempt(state: ClusterState, attempt: AttemptKind, patch: Partial<HistoryRecord>): ClusterState {
+  const former = newestEpoch(state);
+  const epoch = former + 1;
+  return amendRecord({ ...state, phase: { kind: "sealing", epoch, attempt, catchUp: null } }, former, {
+    ...patch,
+    epoch,
+  });
+}
+
+function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): Transition {
+  const { phase, members, upgrade: former } = state;
+  const primary = currentPrimary(state);
+  if (former && isUncommitted(former)) return "Another upgrade is under way: pgraft ctl upgrade status shows it";
+  if (activeUpgrade(state)) return "The last upgrade is not finished: run pgraft ctl upgrade finish first";
+  if (number !== (former?.number ?? 0) + 1) return "Another upgrade has begun meanwhile";
+  if (phase.kind !== "open" || phase.handover || !primary) return "The primary is being changed: try again";
+  if (state.paused) return "Failover is paused, and an upgrade relies on it: run pgraft ctl resume first";
+  const standbys = [...members.values()].filter((one) => one.id !== primary.id && countsForQuorum(one));
+  if (standbys.length < standbysNeeded(state, request)) {
+    return "No standby can be spared to keep the old version: leave --keep-old out, or add a member";
+  }
+  const upgrade: Upgrade = {
+    ...request,
+    number,
+    stage: "preparing",
+    epoch: phase.epoch,
+    primary,
+    formerMajor: parseInt(members.get(primary.id)?.version ?? "", 10),
+    prepared: [],
+    rehearsalMs: null,
+    notes: [],
+    end: null,
+    systemId: null,
+    linked: [],
+    leftOut: [],
+    kept: null,
+    former: null,
+    isAnalyzed: false,
+    steps: [],
+  };
+  return withStep(state, upgrade, "The members check the new programs, and the primary rehearses", atMs, {});
+}
+
+function recordPrepared(
+  state: ClusterState,
+  upgrade: Upgrade,
+  { id, major, rehearsalMs, notes, atMs }: Step<"prepared">,
+): Transition {
+  if (upgrade.prepared.includes(id)) return "That member is prepared already";
+  if ((upgrade.to.major ?? major) !== major) {
+    return fail(
+      state,
+      upgrade,
+      `Node ${id} finds PostgreSQL ${major} in that directory, and another member ${upgrade.to.major}`,
+      atMs,
+    );
+  }
+  const next: Upgrade = {
+    ...upgrade,
+    to: { ...upgrade.to, major },
+    prepared: [...upgrade.prepared, id],
+    rehearsalMs: rehearsalMs ?? upgrade.rehearsalMs,
+    notes: [...upgrade.notes, ...notes],
+  };
+  if (!state.members.keys().every((one) => next.prepared.includes(one))) return { ...state, upgrade: next };
+  if (upgrade.isDryRun) {
+    return withStep(state, next, "The rehearsal has passed, and nothing was changed", atMs, { stage: "rehearsed" });
+  }
+  const holding = prepareSwitchover(state, { type: "handover", epoch: upgrade.epoch, target: null });
+  if (typeof holding === "string") return holding;
+  return withStep(holding, next, "The rehearsal has passed, and the primary makes a checkpoint", atMs, {
+    stage: "holding",
+  });
+}
+
+function recordLinked(state: ClusterState, upgrade: Upgrade, { copy, systemId, atMs }: Step<"linked">): Transition {
+  const isPrimary = isSameCopy(copy, upgrade.primary);
+  if (upgrade.end === null || hasCopy(upgrade.linked, copy)) return "That copy is not awaited";
+  if (!isSameCopy(copyOf(state, copy.id), copy)) return "That copy is not registered";
+  if (!isPrimary && systemId !== upgrade.systemId) return "That is another database";
+  const text = isPrimary ? "pg_upgrade has finished" : `Node ${copy.id} has replayed all, and has linked its files`;
+  return withStep(state, upgrade, text, atMs, { systemId, linked: [...upgrade.linked, copy] });
+}
+
+function fail(state: ClusterState, upgrade: Upgrade, why: string, atMs: number): ClusterState {
+  const { phase } = state;
+  const failed = withStep(state, upgrade, why, atMs, { stage: "failed" });
+  if (upgrade.stage === "paused") {
+    return withNextAttempt(failed, { kind: "restart", target: upgrade.primary.id }, {
+      detail: `A major upgrade was given up. ${why}`,
+    });
+  }
+  return upgrade.stage === "holding" && phase.kind === "open"
+    ? { ...failed, phase: { ...phase, handover: null } }
+    : failed;
+}
+
+/**
+ * The new database gets a history of its own, whose first epoch ends where pg_upgrade has left it. All linked copies
+ * are equal, and no client has written to them, so no sync rule is in force. The primary then restarts as usual (R42).
+ */
+function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
+  const { systemId, primary, linked, to } = upgrade;
+  const standbys = linkedStandbys(state, upgrade);
+  if (systemId === null || state.systemId === null) return "The primary does not have the new directory";
+  if (standbys.length < standbysNeeded(state, upgrade)) return "Too few standbys have the new directory";
+  const kept = standbys.length > requiredStandbyCount(state) ? standbys.at(-1) ?? null : null;
+  const members = new Map([...state.members].map(([id, one]) => {
+    const copy = copyOf(state, id);
+    return [id, copy && hasCopy(linked, copy) && !isSameCopy(copy, kept) ? one : { ...one, incarnation: null }];
+  }));
+  const first: Grant = {
+    epoch: newestEpoch(state),
+    winner: primary,
+    timeline: FIRST_TIMELINE,
+    parent: 0,
+    startLsn: 0,
+    promoted: true,
+    proof: "none",
+  };
+  const next = {
+    ...state,
+    systemId,
+    formerSystemId: state.systemId,
+    programs: to,
+    members,
+    grants: [first],
+    rules: [],
+    flushed: null,
+  };
+  const former = { systemId: state.systemId, grants: state.grants, rules: state.rules };
+  return withStep(
+    withNextAttempt(next, { kind: "restart", target: primary.id }, {}),
+    upgrade,
+    `The upgrade is committed${kept ? `; node ${kept.id} stays on PostgreSQL ${upgrade.formerMajor} for now` : ""}`,
+    atMs,
+    { stage: "committed", kept, former: kept && former, notes: [] },
+  );
+}
+
+/** Registers the kept copy, which then takes its new directory. That ends the way back. */
+function release(state: ClusterState, upgrade: Upgrade, atMs: number): ClusterState {
+  const { id, incarnation } = upgrade.kept ?? upgrade.primary;
+  const member = state.members.get(id);
+  const next = member?.incarnation === null ? patchMember(state, id, { ...member, incarnation }) : state;
+  return withStep(next, upgrade, `Node ${id} goes over to PostgreSQL ${upgrade.to.major}`, atMs, {
+    kept: null,
+    former: null,
+  });
+}
+
+/** The routers and the statistics still need an upgrade that has not opened, so only its way back ends then. */
+function finish(state: ClusterState, atMs: number): ClusterState {
+  const { upgrade } = state;
+  return upgrade?.stage === "open"
+    ? withStep(state, upgrade, "The members remove the old files", atMs, { stage: "finished" })
+    : state;
+}
+
+/** A forced failover to the kept copy, in the old database's history (R31). */
+function rollBack(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
+  const { kept, former, formerMajor, to } = upgrade;
+  if (!kept || !former || !state.members.has(kept.id) || state.systemId === null) {
+    return "No member has the old version any more: restore a backup from before the upgrade";
+  }
+  const members = new Map(
+    [...state.members].map(([id, one]) => [id, { ...one, incarnation: id === kept.id ? kept.incarnation : null }]),
+  );
+  const epoch = newestEpoch(state) + 1;
+  const next: ClusterState = {
+    ...state,
+    ...former,
+    formerSystemId: state.systemId,
+    programs: { major: formerMajor, binDir: null },
+    members,
+    flushed: null,
+    phase: { kind: "sealing", epoch, attempt: { kind: "forced", target: kept.id }, catchUp: null },
+  };
+  const detail = `An operator went back to PostgreSQL ${formerMajor}, and gave up all commits made on ${to.major}`;
+  const from = currentPrimary(state)?.id ?? 0;
+  const begun = beginRecord(next, {
+    epoch,
+    kind: "forced",
+    reason: "forced",
+    detail,
+    from,
+    lostAtMs: atMs,
+    detectedAtMs: atMs,
+  });
+  return withStep(begun, upgrade, detail, atMs, { stage: "rolled_back", kept: null, former: null });
+}

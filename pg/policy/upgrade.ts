@@ -1,0 +1,165 @@
+/**
+ * The decisions of a major upgrade in place (R44): the leader's, and each agent's.
+ *
+ * @module
+ */
+import {
+  activeUpgrade,
+  type ClusterState,
+  countsForQuorum,
+  currentPrimary,
+  hasCopy,
+  isSameCopy,
+  isUncommitted,
+  linkedStandbys,
+  type MemberId,
+  standbysNeeded,
+  type Upgrade,
+  type UpgradeCommand,
+  type UpgradeStage,
+} from "../cluster/mod.ts";
+import { idle, isRegisteredCopy, localCopy } from "./local_copy.ts";
+import type { Observations, PolicyInput } from "./report.ts";
+import type { AgentStep, LocalView, UpgradeView, UpgradeWork } from "./view.ts";
+
+/** How long the commit waits for the other standbys once it has enough. They are cloned if they miss it. */
+const LINK_PATIENCE_MS = 15_000;
+/** How long the new primary may take to open before the kept member is needed more than the way back. */
+const OPENING_PATIENCE_MS = 15_000;
+/** pg_upgrade keeps the machines busy, and a member that is given up too soon costs a clone or the whole pause. */
+const SILENT_TIMEOUTS = 3;
+
+/** The leader's next command for an upgrade, if any. */
+export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeCommand | null {
+  const upgrade = activeUpgrade(state);
+  if (!upgrade) return null;
+  const { number, stage, kept, keepsOld } = upgrade;
+  const head = { type: "upgrade", number, atMs: input.wallMs } as const;
+  const isLost = (id: MemberId): boolean => {
+    const seen = input.observations.get(id);
+    return seen?.agent === "gone" ||
+      (seen?.silentMs ?? input.phaseMs) >= SILENT_TIMEOUTS * input.settings.electionTimeoutMs;
+  };
+  if (stage === "preparing" || stage === "holding") {
+    const lost = state.members.keys().find(isLost);
+    return lost === undefined
+      ? null
+      : { ...head, step: "fail", why: `Node ${lost} does not answer: start it, and try again` };
+  }
+  if (stage === "paused") {
+    const outcome = judgePause(state, upgrade, isLost, input);
+    return outcome === null ? null : { ...head, ...outcome };
+  }
+  const isNeeded = stage === "open" || input.phaseMs >= OPENING_PATIENCE_MS;
+  return kept && !keepsOld && isNeeded ? { ...head, step: "release" } : null;
+}
+
+function judgePause(
+  state: ClusterState,
+  upgrade: Upgrade,
+  isLost: (id: MemberId) => boolean,
+  { wallMs, phaseMs }: PolicyInput,
+): { step: "commit" } | { step: "fail"; why: string } | null {
+  const { primary, linked, leftOut, systemId, maxPauseMs, steps } = upgrade;
+  if (isLost(primary.id)) return { step: "fail", why: `Node ${primary.id}, the primary, was lost during the pause` };
+  const done = linkedStandbys(state, upgrade).filter(({ id }) => !isLost(id));
+  const awaited = [...state.members.values()].filter(({ id }) =>
+    id !== primary.id && !linked.some((one) => one.id === id) && !leftOut.includes(id) && !isLost(id)
+  );
+  const needed = standbysNeeded(state, upgrade);
+  if (done.length + awaited.filter(countsForQuorum).length < needed) {
+    return { step: "fail", why: "Too few standbys are left that can take the new version without a clone" };
+  }
+  const sinceMs = (at: number | undefined): number => wallMs - (at ?? wallMs);
+  const isOverdue = Math.max(phaseMs, sinceMs(steps.find(({ stage }) => stage === "paused")?.atMs)) >= maxPauseMs;
+  const isPatient = awaited.length > 0 && !isOverdue && sinceMs(steps.at(-1)?.atMs) < LINK_PATIENCE_MS;
+  if (systemId !== null && done.length >= needed && !isPatient) return { step: "commit" };
+  return isOverdue
+    ? { step: "fail", why: `The pause has reached its limit of ${maxPauseMs / 1000} s: allow more with --max-pause` }
+    : null;
+}
+
+/** Whether every standby streams, so that it gets the primary's last WAL. */
+export function areStandbysReady(state: ClusterState, observations: Observations): boolean {
+  const primary = currentPrimary(state)?.id;
+  return state.members.keys().every((id) => id === primary || observations.get(id)?.report?.following?.streaming);
+}
+
+/** An agent's step that goes before all others: in the pause, and while its data or programs are of the other version. */
+export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | null {
+  const own = view.upgrade;
+  const upgrade = activeUpgrade(state);
+  if (!own) return null;
+  if (upgrade?.stage === "paused") return planPause(upgrade, own, view);
+  const { programs, systemId, formerSystemId } = state;
+  const { data, server } = view;
+  const isKept = isSameCopy(upgrade?.kept ?? null, localCopy(view));
+  const isLinked = own.linked === systemId && isRegisteredCopy(state, view);
+  const isFormer = data.kind === "present" && data.systemId === formerSystemId;
+  const hasOtherPrograms = programs !== undefined && programs.major !== own.major;
+  if (!programs || !isKept && !isLinked && !isFormer && !hasOtherPrograms) return null;
+  if (server.kind !== "stopped") {
+    return {
+      kind: "stop",
+      mode: server.kind === "standby" ? "fast" : "immediate",
+      why: `The cluster runs PostgreSQL ${programs.major}`,
+    };
+  }
+  if (isKept) return idle(`It keeps PostgreSQL ${own.major} as the way back from the upgrade`);
+  // A copy that is older than every grant is cloned (R29).
+  if (isLinked) return { kind: "swap", epoch: state.grants.find(({ parent }) => parent === 0)?.epoch ?? 0 };
+  if (isFormer && own.major > (programs.major ?? 0)) return { kind: "move_aside", why: "The upgrade was rolled back" };
+  return { kind: "use_programs", programs };
+}
+
+function planPause(upgrade: Upgrade, own: UpgradeView, view: LocalView): AgentStep {
+  const { number, primary, end, systemId, linked, leftOut } = upgrade;
+  const { id, server } = view;
+  const copy = localCopy(view);
+  const isPrimary = isSameCopy(primary, copy);
+  if (copy && own.linked !== null && !hasCopy(linked, copy) && (isPrimary || own.linked === systemId)) {
+    return {
+      kind: "propose",
+      command: { type: "upgrade", number, atMs: 0, step: "linked", copy, systemId: own.linked },
+    };
+  }
+  if (copy && hasCopy(linked, copy) || leftOut.includes(id) || own.isBusy) return idle("Under way: upgrade");
+  if (server.kind === "stopped") {
+    return isPrimary ? work("upgrade") : systemId === null ? idle("Under way: upgrade") : work("link");
+  }
+  // The stream ends after the primary's last record. What the standby has then replayed is proven from its files.
+  const awaitsWal = server.kind === "standby" &&
+    (end === null || server.replayLsn <= end.checkpointLsn && (server.streaming || !server.replayDone));
+  if (awaitsWal) return server.isReplayBlocked ? { kind: "unblock_replay" } : idle("Under way: upgrade");
+  const isSound = server.kind === "primary" || server.kind === "standby";
+  return { kind: "stop", mode: isSound ? "fast" : "immediate", why: "The major upgrade begins" };
+}
+
+/** Work beside the serving PostgreSQL: the preparation, the statistics, and the removal of what is no longer needed. */
+export function planUpgradeChore(state: ClusterState, view: LocalView): UpgradeWork | null {
+  const own = view.upgrade;
+  const upgrade = activeUpgrade(state);
+  if (!own || own.isBusy || view.job) return null;
+  if (upgrade?.stage === "preparing") return upgrade.prepared.includes(view.id) ? null : "prepare";
+  if (upgrade && isUncommitted(upgrade) || planUpgrade(state, view)) return null;
+  if (own.isStaged) return "discard";
+  if (!upgrade) return own.hasFormer ? "drop_former" : null;
+  const isOpen = upgrade.stage === "open" && view.server.kind === "primary" && view.rendered.hba === "open";
+  return isOpen && !upgrade.isAnalyzed ? "analyze" : null;
+}
+
+/** The stage in which work is of use; null if it always is. */
+export function stageOfWork(name: UpgradeWork): UpgradeStage | null {
+  return ({
+    prepare: "preparing",
+    upgrade: "paused",
+    link: "paused",
+    analyze: "open",
+    discard: null,
+    drop_former: null,
+  } as const)[name];
+}
+
+function work(name: UpgradeWork): AgentStep {
+  return { kind: "upgrade_work", work: name };
+}

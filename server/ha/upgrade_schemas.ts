@@ -1,0 +1,75 @@
+import * as v from "valibot";
+import { UPGRADE_STAGES } from "../../pg/cluster/mod.ts";
+import { type Contracts, EMPTY_BODY, type JsonOf } from "../platform/http/contract.ts";
+import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
+
+const MAX_PAUSE_MS = 86_400_000;
+const DEFAULT_PAUSE_MS = 300_000;
+
+const UPGRADE = v.object({
+  number: UINT,
+  stage: described(v.picklist(UPGRADE_STAGES), "It has ended with rehearsed, failed, finished or rolled_back"),
+  from: described(UINT, "The old major version"),
+  to: described(v.nullable(UINT), "The new one; null until a member has looked into the directory"),
+  dry_run: v.boolean(),
+  author: v.string(),
+  rehearsal_ms: described(v.nullable(UINT), "How long pg_upgrade took on a copy of the schema"),
+  pause_ms: described(v.nullable(UINT), "How long clients waited; null until the new version is open"),
+  kept: described(v.nullable(UINT), "The member that is still on the old version"),
+  analyzed: v.boolean(),
+  notes: described(v.array(v.string()), "Before the commit, what does not come along; afterwards, what to do"),
+  steps: v.array(v.object({ stage: v.picklist(UPGRADE_STAGES), text: v.string(), at_ms: UINT })),
+});
+export type UpgradeJson = JsonOf<typeof UPGRADE>;
+
+const RESPONSE = responseSchema("The latest major upgrade or rehearsal", { upgrade: v.nullable(UPGRADE) });
+
+export const UPGRADE_API = {
+  "GET /v1/upgrade": {
+    access: "read",
+    summary: "How far the latest major upgrade of PostgreSQL is",
+    response: RESPONSE,
+  },
+  "POST /v1/upgrade": {
+    access: "administer",
+    summary: "Begin a major upgrade, or its rehearsal",
+    body: v.strictObject({
+      to: described(
+        v.pipe(v.string(), v.regex(/^(?:\d\d|\/[^\0\n]{1,1000})$/, "it must be a major version or an absolute path")),
+        "The major version, or the directory of its programs on every member",
+      ),
+      dry_run: v.optional(v.boolean(), false),
+      keep_old: described(
+        v.optional(v.boolean(), false),
+        "Keep a standby on the old version until the upgrade is finished",
+      ),
+      max_pause_ms: described(
+        v.optional(v.pipe(UINT, v.minValue(1000), v.maxValue(MAX_PAUSE_MS)), DEFAULT_PAUSE_MS),
+        "A longer pause brings the old version back",
+      ),
+      author: v.optional(v.pipe(v.string(), v.maxLength(100)), ""),
+    }),
+    response: RESPONSE,
+  },
+  "POST /v1/upgrade/cancel": {
+    access: "administer",
+    summary: "Give up an upgrade that is not committed",
+    body: EMPTY_BODY,
+    response: RESPONSE,
+  },
+  "POST /v1/upgrade/finish": {
+    access: "administer",
+    summary: "Give up the way back, and remove the old version's files",
+    body: EMPTY_BODY,
+    response: RESPONSE,
+  },
+  "POST /v1/upgrade/rollback": {
+    access: "administer",
+    summary: "Return to the member that has kept the old version, and discard all commits since",
+    body: v.strictObject({ dry_run: v.optional(v.boolean(), false) }),
+    response: responseSchema("What is discarded", {
+      since_ms: described(v.nullable(UINT), "When the new version opened; null if it has not"),
+      commits: described(v.nullable(UINT), "Null if they can't be counted"),
+    }),
+  },
+} as const satisfies Contracts;
