@@ -146,7 +146,7 @@ export class Instance {
     this.logins = new MemberLogins(data.options, connections);
     this.founding = new Founding(data, this.wal, processes, files);
     this.rejoin = new Rejoin(data, processes, files);
-    this.upgrade = new MajorUpgrade(data, connections, this.founding);
+    this.upgrade = new MajorUpgrade(data, connections, this.founding, this.wal);
   }
 
   /** Runs one statement on a persistent connection. It must be idempotent: it is retried if the connection breaks. */

@@ -34,6 +34,7 @@ import {
   runCommand,
 } from "./processes.ts";
 import { receiveUpgrade, relationOf, upgradeFrames } from "./upgrade_stream.ts";
+import type { Wal } from "./wal.ts";
 
 const MIB = 1024 * 1024;
 /** Room for WAL and for the empty database. */
@@ -104,6 +105,7 @@ export class MajorUpgrade {
   readonly #data: DataDir;
   readonly #connections: Connections;
   readonly #founding: Founding;
+  readonly #wal: Wal;
   readonly #staging: string;
   readonly #newDir: string;
   /** The rehearsal's copy of the catalogs. */
@@ -114,7 +116,8 @@ export class MajorUpgrade {
   readonly #formerDir: string;
   #files: StagedFiles = { isStaged: false, linked: null, hasFormer: false };
 
-  constructor(data: DataDir, connections: Connections, founding: Founding) {
+  constructor(data: DataDir, connections: Connections, founding: Founding, wal: Wal) {
+    this.#wal = wal;
     this.#data = data;
     this.#connections = connections;
     this.#founding = founding;
@@ -150,6 +153,7 @@ export class MajorUpgrade {
     const running = join(this.#staging, "running");
     if (await pathExists(running)) {
       await this.#stopOldServer();
+      this.#wal.forgetSearch();
       await writeStandbySignal(path);
     }
     const control = join(path, CONTROL_FILE);
@@ -410,6 +414,7 @@ export class MajorUpgrade {
     if (await pathExists(control)) await renameDurably(control, `${control}.old`);
     if (await pathExists(path)) await renameDurably(path, this.#formerDir);
     await renameDurably(this.#newDir, path);
+    this.#wal.forgetSearch();
     await this.#look();
   }
 

@@ -1,0 +1,153 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { join } from "node:path";
+import { listNames, pathExists } from "../../../base/mod.ts";
+import { dataMajor } from "../../../pg/instance/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { giveToNodes, until } from "../../kits/nodes/mod.ts";
+import { makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { checkLedger, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { sqlValue, untilInstalled } from "../../kits/postgres/sql_kit.ts";
+import { assertWhole, CONTENT, LACKS_NEW, NEW, OLD, sumsOf, UPGRADE_WAIT_MS, upgradeBlock } from "./kit.ts";
+
+const ignore = LACKS_NEW !== "";
+const OPTIONS = { flags: { "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
+
+Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACKS_NEW}`, { ignore }, async (t) => {
+  await using target = await makeTestTarget();
+  await using stack = new AsyncDisposableStack();
+  // WAL needs a file system of its own.
+  const walDisk = stack.adopt(
+    await Deno.makeTempDir({ dir: "/dev/shm" }),
+    (path) => Deno.remove(path, { recursive: true }),
+  );
+  await giveToNodes(walDisk);
+  const options = {
+    ...OPTIONS,
+    flags: {
+      ...OPTIONS.flags,
+      ...target.encryptedFlags,
+      "bridge-create-extension": "true",
+      "backup-test-interval": "0",
+    },
+  };
+  await withPgCluster({
+    ...options,
+    flagsOf: (id) => id === 3 ? {} : { "postgresql-wal-dir": join(walDisk, String(id)) },
+  }, async (cluster) => {
+    const step = async (name: string, run: () => Promise<unknown>): Promise<void> =>
+      assert(await t.step(name, async () => void await run()));
+    const { primary } = await cluster.settled();
+    const run = (script: string, code = 0): Promise<string> => runBesideNode(primary.agent, script, code);
+    await untilInstalled(cluster);
+    await onPrimary(cluster, ...CONTENT);
+    await untilRestorable(cluster);
+    const sums = await sumsOf(primary);
+    await using ledger = startLedger({
+      hosts: cluster.routers(),
+      spread: true,
+      writers: 3,
+      everyMs: 20,
+      statementMs: UPGRADE_WAIT_MS,
+    });
+    const fileOf = async (node: PgNode): Promise<number | null> =>
+      (await Deno.stat(join(node.dataDir, await sqlValue(node, "select pg_relation_filepath('plain')") ?? ""))).ino;
+    const files = await Promise.all(cluster.nodes.map(fileOf));
+
+    await step("an obstacle is named before any session is held", async () => {
+      assertMatch(await run(`pgraft ctl upgrade --to ${OLD.dir} --yes`, 1), /a newer major/);
+      await primary.query("create table obstacle (name regproc)");
+      assertMatch(await run(upgradeBlock("major"), 1), /obstacle/);
+      await primary.query("drop table obstacle");
+      assertEquals((await cluster.history()).length, 1);
+    });
+    await step("the rehearsal tells the pause", async () => {
+      const said = await run(upgradeBlock("rehearse"));
+      console.log(said);
+      assertMatch(said, /expect clients to wait/);
+    });
+    await step("no client sees an error, and the tables keep their files", async () => {
+      console.log(await run(upgradeBlock("major")));
+      await ledger.untilAcknowledged(ROWS);
+      await assertWhole(cluster, NEW.major, sums);
+      assertEquals(ledger.rows().filter(({ outcome }) => outcome !== "acknowledged"), []);
+      assertEquals(await Promise.all(cluster.nodes.map(fileOf)), files);
+      assertEquals(await sqlValue(primary, "select count(*) from scratch"), "100");
+      assertEquals(await sqlValue(primary, "select pgraft_get_leader() > 0"), "t");
+      assertMatch(await run(upgradeBlock("status")), /takes clients/);
+    });
+    await step("a new base backup follows by itself, and both archives can be read", async () => {
+      console.log(await run("pgraft ctl backup list; pgraft ctl status || true"));
+      await untilRestorable(cluster);
+      console.log(await run("pgraft ctl backup list; pgraft ctl backup test; pgraft ctl backup verify"));
+    });
+    await step("each member takes over, after the old files are gone", async () => {
+      await run(upgradeBlock("finish"));
+      for (const node of cluster.nodes) {
+        await until(async () => !await pathExists(`${node.dataDir}.pgraft-former`) || null, {
+          what: "the old files are gone",
+        });
+      }
+      for (const node of cluster.nodes) {
+        const { primary: current } = await cluster.settled();
+        if (current !== node) await runBesideNode(node.agent, `pgraft ctl switchover ${node.id} --yes`);
+        const { epoch } = await cluster.settled();
+        await node.query("insert into scratch select max(id) + 1 from scratch having count(*) > 0");
+        await node.kill();
+        await cluster.opened(epoch);
+        node.restart();
+        await ledger.untilAcknowledged(ROWS);
+      }
+      await assertWhole(cluster, NEW.major, sums);
+    });
+    assertSound(await checkLedger(cluster, ledger));
+  });
+});
+
+Deno.test(
+  `a rollback returns to the kept member, and says what it discards${LACKS_NEW}`,
+  { ignore },
+  () =>
+    withPgCluster(OPTIONS, async (cluster) => {
+      await onPrimary(cluster, ...CONTENT);
+      const { primary } = await cluster.settled();
+      const sums = await sumsOf(primary);
+      console.log(await runBesideNode(primary.agent, upgradeBlock("keep-old")));
+      const majors = await Promise.all(cluster.nodes.map(({ dataDir }) => dataMajor(dataDir)));
+      assertEquals(majors.toSorted(), [OLD.major, NEW.major, NEW.major]);
+      await primary.query("delete from plain");
+      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback")), /ARE DISCARDED: \d+ so far/);
+      await until(async () => await dataMajor(primary.dataDir) === OLD.major || null, {
+        what: "the primary is cloned",
+        timeoutMs: UPGRADE_WAIT_MS,
+      });
+      await assertWhole(cluster, OLD.major, sums);
+      await runBesideNode(primary.agent, upgradeBlock("major"));
+      await assertWhole(cluster, NEW.major, sums);
+    }),
+);
+
+Deno.test(
+  `a single node upgrades, and a later one joins with the new programs${LACKS_NEW}`,
+  { ignore },
+  () =>
+    withPgCluster({ ...OPTIONS, size: 1 }, async (cluster) => {
+      const { primary } = await cluster.settled();
+      const location = join(cluster.root, "space");
+      await Deno.mkdir(location);
+      await giveToNodes(location);
+      await onPrimary(
+        cluster,
+        `create tablespace space location '${location}'`,
+        ...CONTENT,
+        "alter table part1 set tablespace space",
+      );
+      const sums = await sumsOf(primary);
+      await runBesideNode(primary.agent, `${upgradeBlock("major")}\n${upgradeBlock("finish")}`);
+      await until(async () => (await listNames(location)).length === 1 || null, { what: "the old files are gone" });
+      await assertWhole(cluster, NEW.major, sums);
+      await onPrimary(cluster, "alter table part1 set tablespace pg_default", "drop tablespace space");
+      await cluster.add(2);
+      await assertWhole(cluster, NEW.major, sums);
+    }),
+);

@@ -1,0 +1,47 @@
+import { assertEquals } from "@std/assert";
+import { join } from "node:path";
+import { findBinaries } from "../../../pg/instance/mod.ts";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { checkLedger, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
+import { LACKS_NEW, NEW, UPGRADE_WAIT_MS } from "./kit.ts";
+
+/** An earlier minor version of the major in `TEST_NEW_BIN_DIR`. */
+const EARLIER_BIN = Deno.env.get("TEST_EARLIER_MINOR_BIN_DIR") ?? "";
+const LACKS_MINOR = EARLIER_BIN === "" ? " (lacks an earlier minor version in TEST_EARLIER_MINOR_BIN_DIR)" : LACKS_NEW;
+
+async function runningVersions({ agent }: PgNode): Promise<string[]> {
+  const said = await runBesideNode(agent, docBlock("docs/upgrade.md#check"));
+  return (said.match(/\d+\.\d+$/gm) ?? []).slice(-3);
+}
+
+Deno.test({
+  name: `a minor upgrade and its way back lose no acknowledged row${LACKS_MINOR}`,
+  ignore: LACKS_MINOR !== "",
+  fn: () => {
+    let link = "";
+    return withPgCluster({
+      readyTimeoutMs: UPGRADE_WAIT_MS,
+      flagsOf: () => ({ "postgresql-bin-dir": link }),
+      prepare: (root) => {
+        link = join(root, "bin");
+        return Deno.symlink(EARLIER_BIN, link);
+      },
+    }, async (cluster) => {
+      const node = cluster.node(1);
+      await using ledger = startLedger({ hosts: cluster.hosts(), everyMs: 20 });
+      for (const binDir of [NEW.dir, EARLIER_BIN]) {
+        const before = await runningVersions(node);
+        await Deno.remove(link);
+        await Deno.symlink(binDir, link);
+        assertEquals(await runningVersions(node), before);
+        await runBesideNode(node.agent, docBlock("docs/upgrade.md#minor"));
+        const { version } = await findBinaries(binDir);
+        assertEquals(await runningVersions(node), [version, version, version]);
+        await ledger.untilAcknowledged(ROWS);
+      }
+      assertSound(await checkLedger(cluster, ledger));
+    });
+  },
+});
