@@ -8,7 +8,10 @@ services:
     extends: { file: compose.yaml, service: router }
     environment:
       PGRAFT_ROUTER_API: https://pg1:8008
+  upgrade:
+    extends: { file: compose.yaml, service: upgrade }
 
 volumes:
   pg1:
   backups:
+  socket:

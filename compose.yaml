@@ -4,7 +4,7 @@
 x-node: &node
   image: ${PGRAFT_IMAGE:-pgraft:17}
   pull_policy: never
-  environment:
+  environment: &environment
     POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?put a line POSTGRES_PASSWORD=... into the file .env}
     PGRAFT_SECRET: ${PGRAFT_SECRET:?put a line PGRAFT_SECRET=... with 32 random characters into the file .env}
     PGRAFT_NODES: pg1,pg2,pg3
@@ -29,7 +29,10 @@ services:
     <<: *node
     build: .
     hostname: pg1
-    volumes: ["pg1:/var/lib/postgresql", "backups:/var/backups/pgraft"]
+    environment:
+      <<: *environment
+      PGRAFT_API_SOCKET: /run/pgraft/api.sock
+    volumes: ["pg1:/var/lib/postgresql", "backups:/var/backups/pgraft", "socket:/run/pgraft"]
   pg2:
     <<: *node
     hostname: pg2
@@ -72,6 +75,27 @@ services:
     cap_drop: [ALL]
     restart: unless-stopped
 
+  # With a line such as PGRAFT_UPGRADE_TO=18 in .env, this upgrades PostgreSQL through pg1's socket, and ends.
+  upgrade:
+    image: ${PGRAFT_IMAGE:-pgraft:17}
+    pull_policy: never
+    deploy:
+      replicas: 0${PGRAFT_UPGRADE_TO:+1}
+    environment:
+      USER: compose
+      PGRAFT_API: /run/pgraft/api.sock
+      PGRAFT_API_SOCKET: /run/pgraft/api.sock
+    command:
+      - bash
+      - -ec
+      - |
+          timeout 600 sh -c 'until pgraft-check /readyz; do sleep 1; done'
+          echo "upgrade_to: ${PGRAFT_UPGRADE_TO:-}" | pgraft ctl apply - --yes --timeout 1h
+    volumes: ["socket:/run/pgraft"]
+    healthcheck: { disable: true }
+    read_only: true
+    cap_drop: [ALL]
+
   prometheus:
     profiles: [monitoring]
     image: prom/prometheus:v3.5.0
@@ -92,3 +116,4 @@ volumes:
   pg2:
   pg3:
   backups:
+  socket:

@@ -115,7 +115,10 @@ async function findOfficialDataDir({ home, major, mounts }: VolumeQuery): Promis
   // The last two are an older volume that is now mounted in the newer place.
   for (const directory of [own, ...others, older, home, join(home, INNER_DATA_DIR)]) {
     const isData = await pathExists(join(directory, "PG_VERSION")).catch(() => true);
-    if (isData || await pathExists(join(directory, MOVING_DIR))) return directory;
+    // An upgrade renames the directory for a moment.
+    if (isData || await pathExists(join(directory, MOVING_DIR)) || await pathExists(`${directory}.pgraft-former`)) {
+      return directory;
+    }
   }
   return own;
 }

@@ -27,6 +27,9 @@ Deno.test("findVolumeLayout() finds the database wherever its volume is mounted"
     ["", [".pgraft-image", "data/.empty"], "17/docker", "none"],
     ["", ["17/docker/PG_VERSION"], "17/docker", "in_place"],
     ["", ["data/PG_VERSION"], "data", "in_place"],
+    // An upgrade keeps the directory's name, and may be interrupted between its two renames.
+    ["", ["16/docker/PG_VERSION", "16/docker.pgraft-former/PG_VERSION"], "16/docker", "in_place"],
+    ["", ["pgraft/raft/log", "data.pgraft-former/PG_VERSION"], "data", "none"],
     ["", ["PG_VERSION"], "pgdata", "at_top"],
     ["", ["pgdata/PG_VERSION"], "pgdata", "in_place"],
     ["data", [], "data/pgdata", "none"],

@@ -16,6 +16,7 @@ import { isMemberServing } from "./member_tasks.ts";
 import { submitJob } from "./schedule.ts";
 import type { ConfirmFlags, CtlSession } from "./session.ts";
 import { followWork } from "./status.ts";
+import { followUpgrade, runUpgrade, summaryLines, UPGRADE_UNDER_WAY } from "./upgrade.ts";
 
 /**
  * A custom parameter that lists the parameters of the last file. So one that leaves the file is reset, and the list is
@@ -45,6 +46,7 @@ const FILE_SCHEMA = v.strictObject({
   hba: v.optional(NAMES),
   tune: FLAG,
   backup: v.optional(TEXTS),
+  upgrade_to: v.optional(v.pipe(v.number(), v.integer(), v.minValue(10), v.maxValue(99))),
 });
 type Wanted = v.InferOutput<typeof FILE_SCHEMA>;
 
@@ -115,7 +117,12 @@ class Applying {
     const catalog = [...await this.#users(), ...await this.#databases()].flatMap(({ lines }) => lines);
     // The cluster refuses rules that name a user or database which does not exist yet.
     const checksRules = !catalog.some((line) => line.startsWith("+"));
-    const rest = [await this.#removals(), await this.#settings(checksRules), await this.#backup()];
+    const rest = [
+      await this.#removals(),
+      await this.#settings(checksRules),
+      await this.#backup(),
+      await this.#upgrade(),
+    ];
     const known = (await this.#session.client.cluster()).members.map(({ name }) => name);
     return [
       ...catalog,
@@ -148,6 +155,8 @@ class Applying {
     if (parameters || tune) await carryOut(this.#restart());
     await carryOut(this.#extensions());
     await carryOut(this.#backup());
+    // Last, because a change of the settings may be what removes an obstacle.
+    await carryOut(this.#upgrade());
     return hasChanged;
   }
 
@@ -290,6 +299,31 @@ class Applying {
       }
     }
     return changes;
+  }
+
+  async #upgrade(): Promise<Change[]> {
+    const session = this.#session;
+    const to = this.#wanted.upgrade_to;
+    if (to === undefined) return [];
+    const { members, primary } = await session.client.cluster();
+    const from = parseInt(members.find(({ id }) => id === primary?.id)?.postgresql_version ?? "", 10);
+    if (from >= to) return [];
+    const { upgrade } = await session.client.call("GET /v1/upgrade");
+    if (upgrade?.stage === "rolled_back" && upgrade.to === to) {
+      throw commandFailure(
+        `The upgrade to ${to} was rolled back: stop asking for it here, or run pgraft ctl upgrade --to ${to}`,
+      );
+    }
+    // An earlier run may have been interrupted.
+    const isBegun = upgrade?.to === to && !upgrade.dry_run && UPGRADE_UNDER_WAY.includes(upgrade.stage);
+    return [{
+      lines: [`~ PostgreSQL ${from} becomes ${to}, for good`],
+      run: async () => {
+        if (!isBegun) await this.#untilServing(members.map(({ name }) => name));
+        const done = await (isBegun ? followUpgrade(session, upgrade.number) : runUpgrade(session, { to: `${to}` }));
+        for (const line of summaryLines(done)) await session.note(escapeLine(line));
+      },
+    }];
   }
 
   async #backup(): Promise<Change[]> {

@@ -1,4 +1,8 @@
 import { assertEquals, assertThrows } from "@std/assert";
+import { UPGRADE_API } from "../../server/ha/upgrade_schemas.ts";
+import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
+import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
+import { factsWith } from "../../tests/kits/server/facts_kit.ts";
 import { parseWanted, settingsToSend } from "./apply_file.ts";
 
 const APPLIED = "pgraft_apply.parameters";
@@ -41,10 +45,38 @@ for (
     "member: [a]",
     "members: []",
     "hba: []",
+    "upgrade_to: 18.1",
     "users: { a: { password: b } }",
     "parameters: { a: [1] }",
   ]
 ) {
   Deno.test(`ctl apply refuses the file "${file}"`, () =>
     void assertThrows(() => parseWanted(file), Error, "The file is"));
+}
+
+for (
+  const [promise, version, before, posts, code] of [
+    ["upgrades an older cluster", "17.10", null, 1, 0],
+    ["tries again after a failure", "17.10", "failed", 1, 0],
+    ["follows an upgrade that an earlier run began", "17.10", "preparing", 0, 0],
+    ["leaves a cluster of that version alone", "18.6", "open", 0, 0],
+    ["leaves a newer cluster alone", "19.1", null, 0, 0],
+    ["does not repeat an upgrade that was rolled back", "17.10", "rolled_back", 0, 1],
+  ] as const
+) {
+  Deno.test(`ctl apply with upgrade_to ${promise}`, async () => {
+    const at = (stage: string | null): object =>
+      sampleOf(UPGRADE_API["GET /v1/upgrade"].response, {
+        upgrade: stage && { number: 1, stage, from: 17, to: 18, dry_run: false, analyzed: true },
+      });
+    const answers = [at(before)];
+    const others = fakeRoutes({ "GET /v1/cluster": { ...factsWith({ postgres: version }), findings: [] } });
+    const ended = await ctl(
+      ["apply", "-", "--yes"],
+      (request, count) =>
+        request.path === "/v1/upgrade" ? Response.json(answers.pop() ?? at("open")) : others(request, count),
+      { input: "upgrade_to: 18" },
+    );
+    assertEquals([ended.seen.filter(({ method }) => method === "POST").length, ended.code], [posts, code], ended.err);
+  });
 }

@@ -19,6 +19,7 @@ import { CONFIRM_OPTIONS, ctlCommand, type CtlSession } from "./session.ts";
 import { followWork, formatElapsed, waitTimeoutOption } from "./status.ts";
 
 const STATUS_LINE = "pgraft ctl upgrade status";
+export const UPGRADE_UNDER_WAY = ["preparing", "holding", "paused", "committed"];
 const DAY_MS = 86_400_000;
 /** The stop, the standbys' links and the start add about this much to pg_upgrade. */
 const PAUSE_FACTOR = 1.5;
@@ -45,7 +46,7 @@ function stepLines({ steps }: UpgradeJson): string[] {
   return steps.map(({ text, at_ms: atMs }) => `${((atMs - startMs) / 1000).toFixed(1).padStart(6)} s  ${text}`);
 }
 
-function summaryLines({ stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson): string[] {
+export function summaryLines({ stage, from, to, kept, pause_ms: pauseMs, notes }: UpgradeJson): string[] {
   if (stage === "failed") return [`The cluster stays on PostgreSQL ${from}.`];
   if (stage === "rolled_back") return [`The cluster is back on PostgreSQL ${from}.`];
   if (pauseMs === null) return [...notes];
@@ -66,6 +67,11 @@ export async function runUpgrade(session: CtlSession, body: BodyFor<"POST /v1/up
     { body: { ...body, author: currentAuthor(session) } },
     STATUS_LINE,
   );
+  return await followUpgrade(session, begun.upgrade?.number);
+}
+
+export async function followUpgrade(session: CtlSession, number: number | undefined): Promise<UpgradeJson> {
+  const { client } = session;
   let printed = 0;
   const ended = await followWork(session, {
     name: "The upgrade",
@@ -73,13 +79,11 @@ export async function runUpgrade(session: CtlSession, body: BodyFor<"POST /v1/up
     look: async () => {
       const { upgrade } = await client.call("GET /v1/upgrade");
       // Another node may not have heard of it yet.
-      if (!upgrade || upgrade.number !== begun.upgrade?.number) return { text: "", result: null };
+      if (!upgrade || upgrade.number !== number) return { text: "", result: null };
       const lines = stepLines(upgrade).slice(printed, upgrade.stage === "failed" ? -1 : undefined);
       for (const line of lines) await session.note(line);
       printed += lines.length;
-      const isDone = upgrade.stage === "open"
-        ? upgrade.analyzed
-        : !["preparing", "holding", "paused", "committed"].includes(upgrade.stage);
+      const isDone = upgrade.stage === "open" ? upgrade.analyzed : !UPGRADE_UNDER_WAY.includes(upgrade.stage);
       return { text: "", result: isDone ? upgrade : null };
     },
   });

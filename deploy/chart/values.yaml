@@ -6,6 +6,9 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# A major version of PostgreSQL to upgrade to, such as 18. The image must have both; a new image alone upgrades nothing.
+upgradeTo: ""
+
 # The number of PostgreSQL servers: 1, or 3 to 9.
 replicas: 3
 

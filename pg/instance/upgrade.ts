@@ -422,7 +422,7 @@ export class MajorUpgrade {
     const { options, runDir } = this.#data;
     this.#data.requireStopped("change of programs");
     const binaries = await this.#find(programs);
-    if (programs.binDir !== null) await rememberBinaries(runDir, binaries);
+    await rememberBinaries(runDir, binaries);
     options.binaries = binaries;
   }
 

@@ -94,3 +94,13 @@ Deno.test("a founder that lost the bootstrap moves its database aside and clones
     assertEquals(at(0, primaryServer()), "idle");
   }
 });
+
+Deno.test("an empty member takes the programs of the primary's version before it clones", () => {
+  const open = openState();
+  const state = { ...open, members: new Map([...open.members].map(([id, one]) => [id, { ...one, version: "18.6" }])) };
+  const switches = (major: number, patch: ViewPatch): boolean => {
+    const upgrade = { major, linked: null, isStaged: false, hasFormer: false, isBusy: false };
+    return plan(state, { ...testView(2, { server: STOPPED, ...patch }), upgrade }).kind === "use_programs";
+  };
+  assertEquals([switches(17, { data: EMPTY }), switches(18, { data: EMPTY }), switches(17, {})], [true, false, false]);
+});

@@ -248,7 +248,7 @@ export function describeSpare(spare: number, isReplaceable: boolean): string {
 }
 
 function writable(
-  { members, mode, paused }: ClusterState,
+  { members, mode, paused, upgrade }: ClusterState,
   id: MemberId,
   spare: number,
   candidates: number | null,
@@ -264,7 +264,11 @@ function writable(
     writable: true,
     spareNodes: spare,
     text: `Writable on node ${id}. ${rest}`,
-    next: isAlone ? "Bring the missing nodes back" : null,
+    next: !isAlone
+      ? null
+      : upgrade?.kept
+      ? "Run pgraft ctl upgrade finish when you trust the new version"
+      : "Bring the missing nodes back",
   };
 }
 
@@ -380,6 +384,9 @@ function explainIneligible(
   if (seen === null || seen.agent !== "alive") {
     const what = seen?.agent === "gone" ? "is gone" : "is silent";
     return say(id, "agent_lost", `${name} can't: its agent ${what}`);
+  }
+  if (state.upgrade?.kept?.id === id) {
+    return say(id, "no_data", `${name} can't: it keeps the old version until pgraft ctl upgrade finish`);
   }
   if (leaving) return say(id, "leaving", `${name} can't: it is leaving`);
   if (stopped) {

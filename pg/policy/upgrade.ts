@@ -13,6 +13,7 @@ import {
   isUncommitted,
   linkedStandbys,
   type MemberId,
+  type Programs,
   standbysNeeded,
   type Upgrade,
   type UpgradeCommand,
@@ -91,7 +92,7 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
   const upgrade = activeUpgrade(state);
   if (!own) return null;
   if (upgrade?.stage === "paused") return planPause(upgrade, own, view);
-  const { programs, systemId, formerSystemId } = state;
+  const { programs = programsToClone(state, view), systemId, formerSystemId } = state;
   const { data, server } = view;
   const isKept = isSameCopy(upgrade?.kept ?? null, localCopy(view));
   const isLinked = own.linked === systemId && isRegisteredCopy(state, view);
@@ -110,6 +111,12 @@ export function planUpgrade(state: ClusterState, view: LocalView): AgentStep | n
   if (isLinked) return { kind: "swap", epoch: state.grants.find(({ parent }) => parent === 0)?.epoch ?? 0 };
   if (isFormer && own.major > (programs.major ?? 0)) return { kind: "move_aside", why: "The upgrade was rolled back" };
   return { kind: "use_programs", programs };
+}
+
+/** An empty member may have several versions, and have begun with another than a founder or a restore has chosen. */
+function programsToClone(state: ClusterState, { data, job }: LocalView): Programs | undefined {
+  const major = parseInt(state.members.get(currentPrimary(state)?.id ?? 0)?.version ?? "", 10);
+  return data.kind === "empty" && !job && major > 0 ? { major, binDir: null } : undefined;
 }
 
 function planPause(upgrade: Upgrade, own: UpgradeView, view: LocalView): AgentStep {

@@ -19,7 +19,7 @@ import {
   restoreDatabase,
   type TemporaryServerSite,
 } from "../../pg/backup/mod.ts";
-import { createInstance, type Instance } from "../../pg/instance/mod.ts";
+import { createInstance, type Instance, rememberBinaries } from "../../pg/instance/mod.ts";
 import { instanceOptions, resolveNodeBinaries } from "../ha/local_postgres.ts";
 import { measureMachine } from "../ha/machine.ts";
 import { findMisfit } from "../ha/tuning.ts";
@@ -91,6 +91,8 @@ export async function prepare(
   const lock = stack.use(await Deno.open(join(site.socketDir, "restore.lock"), { create: true, write: true }));
   if (!await lock.tryLock(true)) throw new Error("Another restore or preview runs on this node: end it first");
   await removeTemporaryCopy(site.dataDir);
+  // The image sets the version for an empty volume before it knows that of the backup.
+  if ((postgresql.version ?? binaries.major) !== binaries.major) await rememberBinaries(instance.data.runDir, binaries);
   return { keys, plan, manifest, instance, site };
 }
 

@@ -1,6 +1,6 @@
 import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
 import { describeFinding } from "../../cli/ctl/postgres.ts";
-import type { HistoryRecord } from "../../pg/cluster/mod.ts";
+import type { HistoryRecord, UpgradeStage } from "../../pg/cluster/mod.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import {
@@ -339,6 +339,21 @@ function stopped(code: ServiceJson["code"], more: Partial<ClusterJson> = {}): Pa
   return { service: { code, writable: false, spare_nodes: 0, text: "Not writable", next: null }, ...more };
 }
 
+const HALTED = { role: "none", state: "stopped", trouble: "Under way: upgrade" } as const;
+const KEPT = { ...HALTED, postgresql_version: "15.18", trouble: "It keeps PostgreSQL 15" } as const;
+
+function upgradeAt(stage: UpgradeStage, keptId?: number): Pick<FactsChange, "upgrade"> {
+  const kept = keptId ? { id: keptId, incarnation: 1 } : null;
+  return { upgrade: { stage, isDryRun: false, formerMajor: 15, kept, steps: [{ stage, text: "A step", atMs: 0 }] } };
+}
+
+Deno.test("the doctor does not advise a restart of a member that an upgrade has left on the old version", () => {
+  for (const change of [upgradeAt("open", 2), upgradeAt("committed")]) {
+    const findings = new Findings().of(factsWith({ ...change, each: { 2: KEPT }, isDoctor: true }));
+    assertEquals(findings.filter(({ code }) => code === "old_postgresql" || code === "server"), []);
+  }
+});
+
 /** Faults with several symptoms. Each finding is given as its code and member, then those of its consequences. */
 const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   [
@@ -372,6 +387,33 @@ const FAULTS: readonly (readonly [string, FactsChange, ...string[]])[] = [
   ],
   ["a starved node", { each: { 2: { cpuWaitMs: 1000, failure: "It did not answer" } } }, "cpu n2: unmeasured n2"],
   ["waits at the CPU limit", { each: { 1: { cpuWaitMs: 250 }, 2: { cpuWaitMs: 250, throttledAtCores: 1 } } }, "cpu n2"],
+  ["the preparation of an upgrade", upgradeAt("preparing"), "upgrade"],
+  [
+    "the pause of an upgrade",
+    {
+      ...upgradeAt("paused"),
+      each: { 1: HALTED, 2: HALTED, 3: HALTED },
+      cluster: stopped("no_primary", { primary: null }),
+    },
+    "upgrade: not_writable",
+  ],
+  [
+    "a standby that dies in the pause of an upgrade",
+    {
+      ...upgradeAt("paused"),
+      each: { 1: HALTED, 2: DEAD, 3: HALTED },
+      cluster: stopped("no_primary", { primary: null }),
+    },
+    "silent n2",
+    "upgrade: not_writable",
+  ],
+  [
+    "a member that keeps the old version, and its slot",
+    { ...upgradeAt("open", 2), each: { 2: KEPT }, server: { slots: [SLOT_OF_N2] } },
+    "upgrade_kept n2: slot n1",
+  ],
+  ["a dead member that keeps the old version", { ...upgradeAt("open", 2), each: { 2: DEAD } }, "silent n2"],
+  ["an upgrade that is not finished", upgradeAt("open"), "upgrade_files"],
   ["the last candidate dead", { each: { 2: DEAD }, candidates: 0 }, "silent n2: no_candidate"],
   [
     "a dead standby that was no candidate",

@@ -1,6 +1,6 @@
 import { delayToNextTick, messageOf, pause, shareResult, withTimeout } from "../../base/mod.ts";
 import { activeBackupJob } from "../../pg/archive/mod.ts";
-import { newestConfig } from "../../pg/cluster/mod.ts";
+import { activeUpgrade, newestConfig } from "../../pg/cluster/mod.ts";
 import { countFailoverCandidates } from "../../pg/policy/mod.ts";
 import { ARCHIVE } from "../backup/member.ts";
 import { backupJobToJson, currentBackupHealth } from "../backup/routes.ts";
@@ -165,6 +165,7 @@ export class Health {
       nowMs: Date.now(),
       history: ha.state().history,
       candidates: countFailoverCandidates(ha.state(), ha.reports.observations()),
+      upgrade: activeUpgrade(ha.state()),
       jobs: node.state(SCHEDULE).map(jobToJson),
       backupJob: backupJob ? backupJobToJson(backupJob) : null,
       backupProblems: currentBackupHealth(node)?.problems ?? [],

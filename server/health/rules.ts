@@ -10,7 +10,7 @@
  */
 import { commandWord, formatRoundedBytes, quoteIdentifier, splitHostPort } from "../../base/mod.ts";
 import type { BackupProblem } from "../../pg/archive/mod.ts";
-import { type HistoryRecord, type NamedHbaRule, slotName } from "../../pg/cluster/mod.ts";
+import { type HistoryRecord, type NamedHbaRule, slotName, type Upgrade } from "../../pg/cluster/mod.ts";
 import { endOfLifeWarning, ownedReason, syncRaceFixedIn } from "../../pg/instance/mod.ts";
 import { ROUTINE_WORK } from "../../pg/policy/mod.ts";
 import { type HbaAddress, hidesRule, parseHba } from "../../pg/protocol/mod.ts";
@@ -53,6 +53,7 @@ const NO_COPY = "It is no copy to count on until it streams";
 const TUNE = "pgraft ctl tune";
 const EXPLAIN = "pgraft ctl explain";
 const HISTORY = "pgraft ctl history";
+const FINISH = "pgraft ctl upgrade finish";
 const BACKUP_LIST = "pgraft ctl backup list";
 const KEEP_SIZE = "pgraft ctl config set max_slot_wal_keep_size=SIZE";
 const HBA_MODEL = "'host DATABASE USER NETWORK scram-sha-256'";
@@ -109,6 +110,8 @@ export interface Facts extends ClusterView {
   /** How many standbys may be promoted; null with fewer than two data members. */
   readonly candidates: number | null;
   readonly jobs: readonly JobJson[];
+  /** The major upgrade that has not ended. */
+  readonly upgrade: Pick<Upgrade, "stage" | "isDryRun" | "formerMajor" | "kept" | "steps"> | null;
   readonly backupJob: BackupJobJson | null;
   readonly backupProblems: readonly BackupProblem[];
   readonly keys: { readonly bytes: number; readonly quotaBytes: number };
@@ -205,7 +208,7 @@ export const RULES: readonly Rule[] = [{
         "clients can't write",
         `${service?.text ?? "There is no database yet"}. ${service?.next ?? "pgraft works on it"}`,
         EXPLAIN,
-        whyNotWritable(facts),
+        [...whyNotWritable(facts), ...isUpgradePause(facts) ? [["upgrade"] as const] : []],
       );
     } else if (sync?.degraded) {
       yield problem(
@@ -403,6 +406,16 @@ export const RULES: readonly Rule[] = [{
         `pgraft on ${name} does not answer`,
         failure ?? "Check its machine and its network, and start pgraft there",
         commandsFor(member).start,
+      );
+    } else if (isUpgradePause(facts) && state !== "failed") {
+      return;
+    } else if (id === facts.upgrade?.kept?.id && state !== "failed") {
+      yield warning(
+        "upgrade_kept",
+        `${name} is kept on PostgreSQL ${facts.upgrade.formerMajor}`,
+        "It confirms no commits, serves no reads and can't take over. pgraft ctl upgrade rollback returns to it, " +
+          "and discards all commits since the upgrade. Do that, or",
+        FINISH,
       );
     } else if (member.isKeptStopped && state === "stopped") {
       yield problem(
@@ -633,6 +646,19 @@ export const RULES: readonly Rule[] = [{
     }
   },
 }, {
+  check: "changes",
+  *cluster({ upgrade }): Drafts {
+    if (!upgrade) return;
+    const { stage, isDryRun, formerMajor, kept, steps } = upgrade;
+    if (stage !== "open") {
+      const title = `a major upgrade is ${isDryRun ? "being rehearsed" : "under way"}`;
+      yield notice("upgrade", title, steps.at(-1)?.text ?? "", "pgraft ctl upgrade status");
+    } else if (!kept) {
+      const text = "They keep the space of tables that you drop or rewrite, until you finish the upgrade";
+      yield notice("upgrade_files", `the files of PostgreSQL ${formerMajor} are still on the disks`, text, FINISH);
+    }
+  },
+}, {
   check: "settings",
   *cluster({ paused, members, webhookFailure }): Drafts {
     if (webhookFailure) {
@@ -718,7 +744,7 @@ export const RULES: readonly Rule[] = [{
         commandsFor({ name, runs }).restart,
       );
     }
-    if (!server) return;
+    if (!server || isUpgradePause(facts) || id === facts.upgrade?.kept?.id) return;
     const [newest, fixedIn] = [newestOf(facts, "postgresql_version"), syncRaceFixedIn(server)];
     if (fixedIn !== null) {
       yield problem(
@@ -1002,9 +1028,16 @@ function fullDiskOf(member: MemberFacts): Cause[] {
   return member.disks?.some((disk) => isDiskFull(member, disk)) ? [["disk", member.id]] : [];
 }
 
+/** Whether an upgrade has stopped the servers on purpose. */
+function isUpgradePause({ upgrade }: Facts): boolean {
+  return upgrade?.stage === "paused" || upgrade?.stage === "committed";
+}
+
 /** The findings that say that a member's PostgreSQL does not do its work. */
 function outageOf(member: MemberFacts | undefined): Cause[] {
-  return member ? [["silent", member.id], ["server", member.id], ...fullDiskOf(member)] : [];
+  return member
+    ? [["silent", member.id], ["server", member.id], ["upgrade_kept", member.id], ...fullDiskOf(member)]
+    : [];
 }
 
 function whyNotWritable(facts: Facts): Cause[] {

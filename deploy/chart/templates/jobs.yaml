@@ -71,6 +71,7 @@ until [ "`getent ahostsv4 {{ $service }} | grep -c STREAM`" -ge {{ .Values.repli
 {{- $databases := dict }}
 {{- range $name, $database := .Values.databases }}{{ if $database }}{{ $_ := set $databases $name $database }}{{ end }}{{ end }}
 {{- $wanted := dict "members" $members "users" $users "databases" $databases "parameters" .Values.parameters "hba" .Values.hba "tune" true }}
+{{- with .Values.upgradeTo }}{{ $_ := set $wanted "upgrade_to" (int .) }}{{ end }}
 {{- /* A value that was forgotten must not turn backups off. */}}
 {{- if .Values.backup.target }}
 {{- $_ := set $wanted "backup" (merge (dict "target" .Values.backup.target) .Values.backup.settings) }}

@@ -1,7 +1,7 @@
-/** @import { ActionPlan, BackupsJson, BodyFor, ClusterJson, MemberJson, PageAction, SessionJson } from "./types.ts" */
+/** @import { ActionPlan, BackupsJson, BodyFor, ClusterJson, MemberJson, PageAction, ResponseFrom, SessionJson } from "./types.ts" */
 import { call } from "./connection.js";
 import { differenceText } from "./dom.js";
-import { byId, countText, nodeName, pastedWord, sizeText, spanText, timeText } from "./format.js";
+import { byId, capitalized, countText, nodeName, pastedWord, sizeText, spanText, timeText } from "./format.js";
 import { state } from "./state.js";
 
 const TASK_POLL_MS = 100;
@@ -16,10 +16,21 @@ function check(body) {
   return call("POST /v1/dry-run", { body });
 }
 
+/** Which sessions would outlive their server. */
+async function sessionCost() {
+  const { movable, ending, missing } = await call("POST /v1/router/survey");
+  const count = ending.reduce((sum, one) => sum + one.count, 0);
+  return [
+    `Of the routers' sessions on the primary, ${movable} would move and ${count} would end. Sessions that bypass the routers end.`,
+    ...ending.map((one) => `${one.count} × a session that ${one.text}.`),
+    ...missing.map(({ why }) => `Not counted: ${why}.`),
+  ];
+}
+
 /** What moving the primary costs, by this cluster's own sessions and history. */
 async function switchoverCost() {
-  const [{ movable, ending, missing }, risks, { history }] = await Promise.all([
-    call("POST /v1/router/survey"),
+  const [sessions, risks, { history }] = await Promise.all([
+    sessionCost(),
     call("GET /v1/router/risks").catch((error) => ({
       unlogged: [],
       obstacles: [],
@@ -29,14 +40,11 @@ async function switchoverCost() {
     call("GET /v1/failover/history"),
   ]);
   const gapMs = history.find(({ kind }) => kind === "switchover")?.gap_ms ?? null;
-  const count = ending.reduce((sum, one) => sum + one.count, 0);
   return [
     gapMs === null
       ? "Writes pause briefly, and no commit is lost."
       : `Writes pause; last time for at most ${spanText(gapMs)}. No commit is lost.`,
-    `Of the routers' sessions on the primary, ${movable} would move and ${count} would end. Sessions that bypass the routers end.`,
-    ...ending.map((one) => `${one.count} × a session that ${one.text}.`),
-    ...missing.map(({ why }) => `Not counted: ${why}.`),
+    ...sessions,
     ...risks.next === null
       ? []
       : [`The databases from ${risks.next} on were not examined; see pgraft ctl switchover --dry-run.`],
@@ -540,5 +548,65 @@ export function restoreAction(newestMs) {
         run: () => startBackupJob({ kind: "test", backup: base.id }),
       };
     },
+  };
+}
+
+/**
+ * @param {ResponseFrom<"GET /v1/upgrade">["upgrade"]} last
+ * @returns {PageAction}
+ */
+export function upgradeAction(last) {
+  const rehearsed = last?.stage === "rehearsed" ? last : null;
+  return {
+    title: "Upgrade PostgreSQL to a new major version",
+    verb: "Begin",
+    right: "administer",
+    fields: [
+      {
+        name: "to",
+        label: "Version, or the directory of its programs",
+        value: `${rehearsed?.to ?? ""}`,
+        isRequired: true,
+      },
+      {
+        name: "how",
+        label: "What to do",
+        options: [["--dry-run", "Only rehearse"], ["", "Upgrade"], ["--keep-old", "Upgrade, and keep a way back"]],
+      },
+    ],
+    command: ({ to = "", how }) => `pgraft ctl upgrade --to ${pastedWord(to.trim() || "VERSION")} ${how}`.trim(),
+    async plan({ to = "", how }) {
+      const body = { to: to.trim(), dry_run: how === "--dry-run", keep_old: how === "--keep-old" };
+      return {
+        effects: [
+          "Every member checks the new programs, and the primary tries pg_upgrade on a copy of the schema. Writes go on.",
+          ...body.dry_run ? [] : [
+            "Then clients wait while pg_upgrade runs. A failure, or a pause of 5 min, brings the old version back.",
+            body.keep_old
+              ? "One standby stays on the old version until you finish. It confirms no commits, and can't take over."
+              : "Once the new version takes clients, only a backup leads back.",
+            ...await sessionCost(),
+          ],
+        ],
+        run: () => call("POST /v1/upgrade", { body }).then(() => "It has begun. This page shows its steps."),
+      };
+    },
+  };
+}
+
+/**
+ * @param {"cancel" | "finish"} word
+ * @returns {PageAction}
+ */
+export function endUpgradeAction(word) {
+  const effect = word === "cancel"
+    ? "The cluster stays on the old version, and no commit is lost."
+    : "All members go over to the new version, and remove the old one's files. Then only a backup leads back.";
+  return {
+    title: `${capitalized(word)} the upgrade`,
+    verb: `${capitalized(word)} the upgrade`,
+    right: "administer",
+    command: () => `pgraft ctl upgrade ${word}`,
+    plan: () => ({ effects: [effect], run: () => call(`POST /v1/upgrade/${word}`).then(() => effect) }),
   };
 }

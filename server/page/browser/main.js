@@ -6,7 +6,7 @@ import { ageText, asSentence, errorText, nodeName, timeText } from "./format.js"
 import { MAX_SAMPLE_GAP_MS, OVERVIEW_VIEW, withSample } from "./overview.js";
 import { REPLAY_STEPS, REPLAY_VIEW } from "./picture.js";
 import { drawWith, nodeNowMs, state, update } from "./state.js";
-import { ACTIVITY_VIEW, BACKUPS_VIEW, HISTORY_VIEW, NODE_VIEW, SETTINGS_VIEW } from "./views.js";
+import { ACTIVITY_VIEW, BACKUPS_VIEW, HISTORY_VIEW, NODE_VIEW, SETTINGS_VIEW, UPGRADE_VIEW } from "./views.js";
 
 const TICK_MS = 1000;
 /** In ticks: how often a view reads again, and how long a replay shows a step. */
@@ -25,6 +25,7 @@ const VIEWS = new Map([
   ["history", [HISTORY_VIEW, "History"]],
   ["settings", [SETTINGS_VIEW, "Settings"]],
   ["backups", [BACKUPS_VIEW, "Backups"]],
+  ["upgrade", [UPGRADE_VIEW, "Upgrade"]],
   ["node", [NODE_VIEW]],
   ["change", [REPLAY_VIEW]],
 ]);

@@ -208,6 +208,7 @@ function helpFor(overview, { code, check, member_id: id, since_ms: sinceMs }) {
   /** @type {(href: string, text: string) => Markup} */
   const link = (href, text) => h("a.button", { href }, text);
   if (check === "backups") return link("#/backups", "Show the backups");
+  if (code.startsWith("upgrade")) return link("#/upgrade", "Show the upgrade");
   switch (code) {
     case "silent":
       return member
@@ -239,11 +240,13 @@ function findingCard(overview, finding) {
   const { code, severity, title, text, command, member_id: id, since_ms: sinceMs } = finding;
   const [time, age] = [timeText(sinceMs), ageText(nodeNowMs() - sinceMs)];
   const help = helpFor(overview, finding);
+  // The pause of an upgrade stops writes, but needs nobody.
+  const urgency = URGENCIES[code === "upgrade" ? "notice" : severity];
   return h(
     `li.finding.${severity}`,
     { key: `${code} ${id}`, "data-code": code },
     tag("h3", capitalized(title)),
-    tag("small", code === "failover" ? `At ${time}, ${age} ago` : `${URGENCIES[severity]} since ${time}, for ${age}`),
+    tag("small", code === "failover" ? `At ${time}, ${age} ago` : `${urgency} since ${time}, for ${age}`),
     // A text may end in words that introduce its command.
     tag("p", /, (or|then)$|for good$/.test(text) ? `${text}:` : asSentence(text)),
     severity !== "notice" && [tag("small", `Run ${placeOf(overview, finding)}:`), commandBox(command)],

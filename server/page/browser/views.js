@@ -1,6 +1,7 @@
 /** @import { BackupsJson, MemberJson, MemberVitalsJson, OverviewJson, PageView, ResponseFrom, SessionJson } from "./types.ts" */
 import {
   backupAction,
+  endUpgradeAction,
   maintenanceAction,
   reloadAction,
   replaceAction,
@@ -10,6 +11,7 @@ import {
   settingAction,
   signalAction,
   switchoverAction,
+  upgradeAction,
 } from "./actions.js";
 import { requestTo } from "./connection.js";
 import { actionButton } from "./dialog.js";
@@ -322,6 +324,7 @@ const DEEDS = {
   "POST config": "change the configuration",
   "POST config/rollback": "go back to an earlier configuration",
   "POST schedule": "run a job",
+  "POST upgrade": "upgrade PostgreSQL",
   "POST backup-job": "run a backup job",
   "POST nodes/@/restart": "restart @",
   "POST nodes/@/reload": "reload @",
@@ -415,6 +418,41 @@ export const SETTINGS_VIEW = {
         ];
       }),
     ),
+};
+
+/** @param {ResponseFrom<"GET /v1/upgrade">} answer */
+function upgradePanel({ upgrade }) {
+  const { stage = "", steps = [], notes = [] } = upgrade ?? {};
+  const startMs = steps[0]?.at_ms ?? 0;
+  return panel(
+    "Major upgrade",
+    ["preparing", "holding", "paused"].includes(stage)
+      ? actionButton("Cancel…", endUpgradeAction("cancel"))
+      : stage === "open"
+      ? actionButton("Finish…", endUpgradeAction("finish"))
+      : stage !== "committed" && actionButton("Rehearse or upgrade…", upgradeAction(upgrade)),
+    upgrade && factList([
+      [
+        upgrade.dry_run ? "Rehearsal" : "Upgrade",
+        `${upgrade.from} to ${upgrade.to ?? "?"}: ${stage.replace("_", " ")}`,
+      ],
+      ["Begun", `${timeText(startMs)} by ${upgrade.author}`],
+      ["pg_upgrade in the rehearsal", upgrade.rehearsal_ms && spanText(upgrade.rehearsal_ms)],
+      ["Clients waited", upgrade.pause_ms && spanText(upgrade.pause_ms)],
+    ]),
+    dataTable(
+      ["After", "Step"],
+      steps.map(({ at_ms, text }) => [spanText(at_ms - startMs), text]),
+      "There was none yet.",
+    ),
+    notes.map((note) => flag(note)),
+  );
+}
+
+/** @type {PageView} */
+export const UPGRADE_VIEW = {
+  reads: () => [requestTo("GET /v1/upgrade")],
+  render: () => whenRead("GET /v1/upgrade", upgradePanel),
 };
 
 /** @param {BackupsJson} backups */

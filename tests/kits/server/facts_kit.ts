@@ -50,8 +50,10 @@ const SERVER: ServerFacts = {
 };
 
 /** How a cluster differs from a healthy one whose primary is n1. */
-export interface FactsChange
-  extends Partial<Pick<Facts, "nowMs" | "history" | "candidates" | "jobs" | "backupProblems" | "keys" | "isDoctor">> {
+export interface FactsChange extends
+  Partial<
+    Pick<Facts, "nowMs" | "history" | "candidates" | "jobs" | "upgrade" | "backupProblems" | "keys" | "isDoctor">
+  > {
   readonly cluster?: Partial<ClusterView>;
   readonly ids?: readonly number[];
   readonly postgres?: string;
@@ -147,6 +149,7 @@ export function factsWith(change: FactsChange = {}): Facts {
     history: [],
     candidates: 2,
     jobs: [],
+    upgrade: null,
     backupJob: null,
     backupProblems: [],
     keys: { bytes: 0, quotaBytes: 100 },

@@ -20,6 +20,7 @@ Deno.test(needing("values that are wrong or contradict each other fail, with wha
     const [values, sentence] of Object.entries({
       "replicas=2": "set replicas to 3",
       "replica=3": "replica",
+      "upgradeTo=18.1": "upgradeTo",
       "resources.limits=null": "limits",
       "users.postgres.database=app": "is reserved",
       "users.shop.database=shop": "not in databases",
@@ -39,3 +40,13 @@ Deno.test(needing("values that are wrong or contradict each other fail, with wha
   ) await assertRejects(() => template(values), Error, sentence);
   await assertRejects(() => template("replicas=3", "my.db"), Error, "host names");
 });
+
+Deno.test(
+  needing("upgradeTo reaches the job and replaces no pod, and a new image alone upgrades nothing", "helm"),
+  async () => {
+    const rest = "existingSecret=a,users.app.passwordSecret=b,image.tag=17-18";
+    const [without, asked] = [await template(rest), await template(`${rest},upgradeTo=18`)];
+    assertEquals([without.includes("upgrade_to"), asked.includes("upgrade_to")], [false, true]);
+    assertEquals(asked.replace(/^ *upgrade_to: 18\n/m, ""), without);
+  },
+);

@@ -26,7 +26,7 @@ import { PATIENT_FLAGS } from "../../kits/postgres/scenario_kit.ts";
 import { needing } from "../../kits/programs.ts";
 
 const HOSTILE = "<script>hit()</script><img src=//a.invalid onerror=hit()>";
-const VIEWS = ["", "activity", "history", "settings", "backups", "node/1", "node/1/postgresql", "change/2"];
+const VIEWS = ["", "activity", "history", "settings", "backups", "upgrade", "node/1", "node/1/postgresql", "change/2"];
 const LONG_WAIT_MS = 600_000;
 
 interface Scene {
@@ -290,6 +290,13 @@ function requestsElsewhere({ nodes }: PgCluster, { requests }: BrowserTab): stri
   return requests.filter((url) => !["data:", ...members].some((one) => url.startsWith(one)));
 }
 
+async function rehearsesUpgrade({ tab }: Scene): Promise<void> {
+  await showView(tab, "upgrade");
+  assertMatch(await plan(tab, "Rehearse or upgrade…", { to: "/nowhere" }), /copy of the schema[^]*--dry-run/);
+  await confirmPlan(tab);
+  await tab.untilText(".view", /failed[^]*\d m?s\s+On .*No postgres.*nowhere/);
+}
+
 const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [
   ["refuses a wrong or revoked token, and gives a reader no buttons", signsIn],
   ["switches over by button after a dry run, and replays that", switchesOver],
@@ -297,6 +304,7 @@ const STEPS: readonly (readonly [string, (scene: Scene) => Promise<void>])[] = [
   ["checks and changes a setting, names its author, and goes back", changesSettings],
   ["shows a node, and maintains, reloads and restarts it", actsOnNode],
   ["makes a backup, and plans a restore", backsUp],
+  ["rehearses an upgrade, and shows its obstacle", rehearsesUpgrade],
   ["shows who blocks whom, shows markup as text, and passes axe in every view", showsBlockers],
   ["offers no cancel for a commit that waits for standbys", sparesWaitingCommit],
 ];

@@ -82,7 +82,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
     },
     serverLog: { rotate: answering(false) },
     upgrade: {
-      view: () => ({ isStaged: false, linked: null, hasFormer: false, major: 17 }),
+      view: () => ({ isStaged: false, linked: null, hasFormer: false, major: parseInt(SIM_VERSION, 10) }),
       recover: () => Promise.resolve(),
       prepare: notModelled,
       run: notModelled,
