@@ -79,12 +79,15 @@ export class CommandNode {
   readonly children = new Map<string, CommandNode>();
   /** An alias may point anywhere in the tree. */
   readonly aliases = new Map<string, CommandNode>();
+  /** The options of the groups above. Those of a command that has subcommands are for its own action alone. */
+  readonly inherited: OptionTable;
   /** Includes the inherited ones. */
   readonly options: OptionTable;
   readonly args: readonly ArgumentSpec<unknown>[];
 
   constructor(readonly row: CliCommand, readonly parent: CommandNode | null = null) {
-    this.options = { ...parent?.options, ...row.options };
+    this.inherited = (parent?.row.run ? parent.inherited : parent?.options) ?? {};
+    this.options = { ...this.inherited, ...row.options };
     this.args = Object.values(row.args ?? {});
   }
 
@@ -130,7 +133,7 @@ export class CommandNode {
 
   /** The options that the group above does not have. */
   ownOptions(): [string, OptionSpec<unknown>][] {
-    return Object.entries(this.options).filter(([key, spec]) => this.parent?.options[key] !== spec);
+    return Object.entries(this.options).filter(([key, spec]) => this.inherited[key] !== spec);
   }
 }
 

@@ -58,6 +58,9 @@ const cases: Array<[string, string[], string[]]> = [
   ["the words that the same option has elsewhere", ["pgraft", "ctl", "dsn", "--role", "p"], ["primary"]],
   ["the words of a group's option", ["pgraft", "ctl", "hba", "list", "-o", "y"], ["yaml"]],
   ["the words of an argument", ["pgraft", "completions", "f"], ["fish"]],
+  ["a command below one that has an action", ["pgraft", "ctl", "upgrade", "f"], ["finish"]],
+  ["an option of that action", ["pgraft", "ctl", "upgrade", "--kee"], ["--keep-old"]],
+  ["no such option below it", ["pgraft", "ctl", "upgrade", "cancel", "--d"], [""]],
   ["a setting", ["pgraft", "serve", "--raft-el"], ["--raft-election-timeout"]],
 ];
 

@@ -95,7 +95,7 @@ export function fullHelp(node: CommandNode, color: boolean): string {
   const paint = createPaint(color);
   const examples = Object.entries(row.examples).flatMap(([line, does]) => [...wrapLines(`  ${does}`), `    $ ${line}`]);
   const otherNames = row.aliases?.map((alias) => `pgraft ${alias}`).join(", ");
-  const inherited = Object.entries(parent?.options ?? {}).filter(([key, spec]) => node.options[key] === spec);
+  const inherited = Object.entries(node.inherited).filter(([key, spec]) => node.options[key] === spec);
   const lines = [
     ...wrapLines(row.summary),
     "",

@@ -128,7 +128,7 @@ export const UPGRADE_COMMANDS: readonly CliCommand[] = [
     heading: "Administer",
     summary: "Upgrade PostgreSQL to a new major version, while the routers hold the sessions",
     about: [
-      "It rehearses on a copy of the schema first. No data is copied, so the pause does not grow with the tables. Until the " +
+      "It rehearses on a copy of the schema first. No data is copied, so the pause does not grow with its size. Until the " +
       "upgrade is committed, any failure brings the old version back. The cluster goes on with it if ctl ends.",
       "--check is for new releases of pgraft and minor versions, which you install node by node. It names the next node, and exits with 1 while that must not be restarted.",
     ],

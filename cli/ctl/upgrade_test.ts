@@ -1,6 +1,7 @@
-import { assertEquals, assertStringIncludes } from "@std/assert";
+import { assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import type { UpgradeJson } from "../../server/ha/upgrade_schemas.ts";
 import { fakeProblem, type FakeResponder } from "../../tests/kits/cli/cli_kit.ts";
-import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
+import { ctl, type CtlTestResult, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 
 type Versions = readonly [pgraft: string, protocol: number, postgresql: string];
 
@@ -41,5 +42,73 @@ Deno.test("upgrade --check names the next node, the primary last, and says wheth
       assertStringIncludes(ended.out, text, ended.err);
       assertEquals(ended.code, code);
     }
+  }
+});
+
+const BEGUN: UpgradeJson = {
+  number: 1,
+  stage: "preparing",
+  from: 15,
+  to: 18,
+  dry_run: false,
+  author: "ann",
+  rehearsal_ms: 2000,
+  pause_ms: null,
+  kept: null,
+  analyzed: false,
+  notes: [],
+  steps: [{ stage: "preparing", text: "The members check", at_ms: 1000 }],
+};
+const OPEN: Partial<UpgradeJson> = { stage: "open", pause_ms: 3000, kept: 3, analyzed: true };
+
+function upgradeThatEnds(end: Partial<UpgradeJson>): FakeResponder {
+  return fakeRoutes({
+    "POST /v1/upgrade": { upgrade: BEGUN },
+    "GET /v1/upgrade": { upgrade: { ...BEGUN, ...end } },
+    "POST /v1/router/survey": { movable: 2, ending: [], missing: [] },
+    "POST /v1/upgrade/cancel": { upgrade: { ...BEGUN, stage: "failed" } },
+    "POST /v1/upgrade/finish": { upgrade: { ...BEGUN, stage: "finished" } },
+    "POST /v1/upgrade/rollback": { since_ms: 4000, commits: 7 },
+  });
+}
+
+/** The requests that change the cluster. */
+function changesOf({ seen }: CtlTestResult): string[] {
+  return seen.filter(({ method, path, body }) =>
+    method === "POST" && path.startsWith("/v1/upgrade") && !JSON.stringify(body).includes('"dry_run":true')
+  ).map(({ path }) => path);
+}
+
+Deno.test("upgrade and its subcommands say what happens, and change nothing unless confirmed", async () => {
+  const rehearsed: Partial<UpgradeJson> = { stage: "rehearsed", notes: ["A slot will be gone"] };
+  const failed: Partial<UpgradeJson> = {
+    stage: "failed",
+    steps: [...BEGUN.steps, { stage: "failed", text: "A library is missing", at_ms: 2000 }],
+  };
+  const cases: [line: string, end: Partial<UpgradeJson>, code: number, said: RegExp, changes: string[]][] = [
+    ["--to 18 --dry-run", rehearsed, 0, /15 becomes 18[^]*2 would move[^]*A slot will be gone/, []],
+    ["--to 18 --dry-run --yes", rehearsed, 0, /nothing was changed/, []],
+    ["--to 18", rehearsed, 2, /--yes/, []],
+    ["--to 18 --keep-old --yes", OPEN, 0, /runs PostgreSQL 18[^]*node ?3 keeps PostgreSQL 15/i, ["/v1/upgrade"]],
+    ["--to 18 --yes", failed, 1, /A library is missing[^]*stays on PostgreSQL 15/, ["/v1/upgrade"]],
+    ["status", OPEN, 0, /from 15 to 18, begun by ann[^]*The members check/, []],
+    ["cancel", {}, 0, /stays on PostgreSQL 15/, ["/v1/upgrade/cancel"]],
+    ["finish", OPEN, 2, /--yes/, []],
+    ["finish --yes", OPEN, 0, /is finished/, ["/v1/upgrade/finish"]],
+    ["rollback --dry-run", OPEN, 0, /DISCARDED: 7/, []],
+    ["rollback", OPEN, 2, /--yes/, []],
+    ["rollback --yes", OPEN, 0, /DISCARDED: 7/, ["/v1/upgrade/rollback"]],
+  ];
+  for (const [line, end, code, said, changes] of cases) {
+    const ended = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(end));
+    assertMatch(ended.out + ended.err, said, `${line}: ${ended.out}${ended.err}`);
+    assertEquals([ended.code, changesOf(ended)], [code, changes], line);
+  }
+});
+
+Deno.test("upgrade refuses an option that would be ignored, before it asks the cluster", async () => {
+  for (const line of ["--yes", "--to 18 --check", "cancel --dry-run", "--dry-run cancel", "--to 18 finish --yes"]) {
+    const { code, seen } = await ctl(["upgrade", ...line.split(" ")], upgradeThatEnds(OPEN));
+    assertEquals([code, seen], [2, []], line);
   }
 });

@@ -28,7 +28,7 @@ async function readsEverything(cluster: PgCluster): Promise<void> {
   const lines =
     "status,nodes list,nodes show 2,failover status,failover history,mode,tags 1,config show,config history," +
     "config export,config validate,token list,secret show,router status,kv list,kv get a,log read 1,log-level,metrics," +
-    "schedule,version,upgrade --check,restart --check,user list,database list,bootstrap run,query 'select 1'";
+    "schedule,version,upgrade --check,upgrade status,restart --check,user list,database list,bootstrap run,query 'select 1'";
   for (const line of lines.split(",")) {
     const rows = (await runCtl(cluster, line)).split("\n").filter((row) => /\S {2,}\S.* {2,}\S/.test(row));
     assertEquals(rows.filter((row) => row.length > 80), [], line);

@@ -1,4 +1,4 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertMatch } from "@std/assert";
 import { type DocMachine, type DocNetwork, MACHINES_NEED, withMachines } from "../../kits/docs/machines.ts";
 import { docBlock } from "../../kits/docs/mod.ts";
 import { canMakeNetworks } from "../../kits/nodes/mod.ts";
@@ -6,8 +6,6 @@ import { followGuides } from "./guides.ts";
 
 type Machines = readonly [DocMachine, DocMachine, DocMachine];
 
-/** A full build of a newer major version, such as conda-forge's. */
-const NEW_BIN = Deno.env.get("TEST_NEW_BIN_DIR");
 const WRITE = docBlock("docs/getting-started.md#write");
 /** The variables that the reader's shell keeps. */
 const LOGIN = WRITE.replace(/^psql .*/m, "");
@@ -46,29 +44,6 @@ async function connect([one]: Machines): Promise<void> {
     ${docBlock("docs/security.md#https")}`);
 }
 
-async function upgrade(machines: Machines): Promise<void> {
-  const [one] = machines;
-  const toNew = { "/usr/lib/postgresql/18/bin": NEW_BIN ?? "" };
-  await one.retry("pgraft ctl switchover --leader node1 --dry-run || pgraft ctl switchover node1 --yes");
-  await one.retry(HEALTHY);
-  // All nodes share one disk here, and the rehearsal's writes may stall it.
-  await one.run("pgraft ctl pause");
-  await one.run(docBlock("docs/upgrade.md#rehearse", toNew));
-  await one.run(docBlock("docs/upgrade.md#major", toNew));
-  const setting = docBlock("docs/upgrade.md#bin-dir", toNew).trim().replace("\n", "\\n");
-  for (const machine of machines) {
-    await machine.run(
-      `grep -qx '\\[postgresql]' /etc/pgraft/pgraft.conf || echo '[postgresql]' >> /etc/pgraft/pgraft.conf
-      sed -i 's|^\\[postgresql]$|${setting}|' /etc/pgraft/pgraft.conf
-      systemctl restart pgraft`,
-    );
-  }
-  await one.retry(
-    `${HEALTHY}; test $(cat /var/lib/pgraft/pg/PG_VERSION) = $(${NEW_BIN}/pg_config --version | grep -oE '[0-9]+' | head -1)`,
-  );
-  assertEquals(await one.retry(`${LOGIN} psql "$DB" -Atc 'table hello'`), "world");
-}
-
 Deno.test(
   `the guides work on a cluster made by init (${MACHINES_NEED})`,
   { ignore: !canMakeNetworks() },
@@ -79,11 +54,6 @@ Deno.test(
         await t.step("getting started", () => getStarted(machines)),
         await t.step("the commands on a member", (t) => followGuides(t, { prefix: "node", run: machines[0].run })),
         await t.step("logins and tokens", () => connect(machines)),
-        await t.step({
-          name: "a major upgrade (needs a newer PostgreSQL in TEST_NEW_BIN_DIR)",
-          ignore: !NEW_BIN,
-          fn: () => upgrade(machines),
-        }) || !NEW_BIN,
       ];
       // Only an error of the whole test shows the nodes' logs.
       assert(passed.every(Boolean), "A step has failed");

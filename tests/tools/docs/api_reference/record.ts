@@ -8,6 +8,7 @@ import { type PgCluster, type PgNode, withPgCluster } from "../../../kits/postgr
 import { withJoinNode } from "../../../kits/server/api/join_kit.ts";
 import type { ApiExample } from "./markdown.ts";
 import { recordForeignRoutes } from "./record_foreign.ts";
+import { UPGRADE_EXAMPLES } from "./upgrade_examples.ts";
 
 const verifier = createScramVerifier(crypto.randomUUID());
 const key = "YQ==";
@@ -191,6 +192,7 @@ export async function recordExamples(cluster: PgCluster): Promise<ApiExample[]> 
     ...await recordSignIn(cluster.node(1)),
     ...await recordJoin(),
     ...await recordBackups(),
+    ...UPGRADE_EXAMPLES,
     ...await recordForeignRoutes(cluster),
   ];
 }
