@@ -3,7 +3,16 @@ import { until } from "../../kits/nodes/mod.ts";
 import { onPrimary } from "../../kits/postgres/backup_kit.ts";
 import { checkLedger, type PgCluster, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertSound, post, ROWS } from "../../kits/postgres/scenario_kit.ts";
-import { assertWhole, CONTENT, LACKS_NEW, NEW, OLD, sumsOf, untilUpgrade, UPGRADE_WAIT_MS } from "./kit.ts";
+import {
+  assertWhole,
+  CONTENT,
+  LACKS_NEW,
+  NEW,
+  OLD,
+  sumsOf,
+  untilUpgrade,
+  UPGRADE_WAIT_MS,
+} from "../../kits/postgres/upgrade_kit.ts";
 
 /** The step after which the victim is killed. Those that mostly end on the old version come first, to share a cluster. */
 const MOMENTS: Readonly<Record<string, RegExp>> = {

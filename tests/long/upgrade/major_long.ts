@@ -4,11 +4,20 @@ import { listNames, pathExists } from "../../../base/mod.ts";
 import { dataMajor } from "../../../pg/instance/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
-import { makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { makeTestTarget, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { checkLedger, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { sqlValue, untilInstalled } from "../../kits/postgres/sql_kit.ts";
-import { assertWhole, CONTENT, LACKS_NEW, NEW, OLD, sumsOf, UPGRADE_WAIT_MS, upgradeBlock } from "./kit.ts";
+import {
+  assertWhole,
+  CONTENT,
+  LACKS_NEW,
+  NEW,
+  OLD,
+  sumsOf,
+  UPGRADE_WAIT_MS,
+  upgradeBlock,
+} from "../../kits/postgres/upgrade_kit.ts";
 
 const ignore = LACKS_NEW !== "";
 const OPTIONS = { flags: { "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
@@ -63,11 +72,10 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
     });
     await step("the rehearsal tells the pause", async () => {
       const said = await run(upgradeBlock("rehearse"));
-      console.log(said);
       assertMatch(said, /expect clients to wait/);
     });
     await step("no client sees an error, and the tables keep their files", async () => {
-      console.log(await run(upgradeBlock("major")));
+      await run(upgradeBlock("major"));
       await ledger.untilAcknowledged(ROWS);
       await assertWhole(cluster, NEW.major, sums);
       assertEquals(ledger.rows().filter(({ outcome }) => outcome !== "acknowledged"), []);
@@ -76,10 +84,9 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       assertEquals(await sqlValue(primary, "select pgraft_get_leader() > 0"), "t");
       assertMatch(await run(upgradeBlock("status")), /takes clients/);
     });
-    await step("a new base backup follows by itself, and both archives can be read", async () => {
-      console.log(await run("pgraft ctl backup list; pgraft ctl status || true"));
+    await step("a new base backup follows by itself", async () => {
       await untilRestorable(cluster);
-      console.log(await run("pgraft ctl backup list; pgraft ctl backup test; pgraft ctl backup verify"));
+      await runBackupCtl(cluster, "verify");
     });
     await step("each member takes over, after the old files are gone", async () => {
       await run(upgradeBlock("finish"));
@@ -112,7 +119,7 @@ Deno.test(
       await onPrimary(cluster, ...CONTENT);
       const { primary } = await cluster.settled();
       const sums = await sumsOf(primary);
-      console.log(await runBesideNode(primary.agent, upgradeBlock("keep-old")));
+      await runBesideNode(primary.agent, upgradeBlock("keep-old"));
       const majors = await Promise.all(cluster.nodes.map(({ dataDir }) => dataMajor(dataDir)));
       assertEquals(majors.toSorted(), [OLD.major, NEW.major, NEW.major]);
       await primary.query("delete from plain");

@@ -5,7 +5,7 @@ import { docBlock } from "../../kits/docs/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { checkLedger, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
-import { LACKS_NEW, NEW, UPGRADE_WAIT_MS } from "./kit.ts";
+import { LACKS_NEW, NEW, UPGRADE_WAIT_MS } from "../../kits/postgres/upgrade_kit.ts";
 
 /** An earlier minor version of the major in `TEST_NEW_BIN_DIR`. */
 const EARLIER_BIN = Deno.env.get("TEST_EARLIER_MINOR_BIN_DIR") ?? "";

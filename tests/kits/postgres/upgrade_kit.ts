@@ -1,11 +1,12 @@
 import { assertEquals } from "@std/assert";
 import { dataMajor, findBinaries } from "../../../pg/instance/mod.ts";
 import type { UpgradeJson } from "../../../server/ha/upgrade_schemas.ts";
-import { docBlock } from "../../kits/docs/mod.ts";
-import { until } from "../../kits/nodes/mod.ts";
-import { makeInstallation } from "../../kits/postgres/installation.ts";
-import type { PgCluster, PgNode } from "../../kits/postgres/mod.ts";
-import { runClient } from "../../kits/postgres/router_kit.ts";
+import { docBlock } from "../docs/mod.ts";
+import { until } from "../nodes/mod.ts";
+import type { PgCluster } from "./cluster.ts";
+import { makeInstallation } from "./installation.ts";
+import type { PgNode } from "./node.ts";
+import { runClient } from "./router_kit.ts";
 
 /** A full build of a major version after the installed one. `.ci/install --long` gets one. */
 const NEW_FROM = Deno.env.get("TEST_NEW_BIN_DIR");
