@@ -32,6 +32,7 @@ jobs:
           - test:long setup
           - test:long stand
           - test:long tools
+          - test:long upgrade
     runs-on: ubuntu-24.04
     # The tests need Debian's packages, and root with namespaces and a container engine.
     container:
@@ -45,3 +46,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@add3a49764cedee8ee24e82dfde87f5bc2914462 # v2.0.7
       - run: .ci/install --long /opt/tools
       - run: PATH=$PATH:/opt/tools/bin npx -y deno@2.9.6 task ${{ matrix.task }}
+        env:
+          TEST_OLD_BIN_DIR: /opt/tools/old/bin
+          TEST_NEW_BIN_DIR: /opt/tools/new/bin

@@ -21,4 +21,5 @@ await runNamedProgram("bench", import.meta.url, {
   soak: ["memory, files and latency under long load", "./soak/main.ts"],
   sql: ["what the SQL functions cost", "./sql/main.ts"],
   tuning: ["pgbench on the tuned parameters, against the stock ones", "./tuning/main.ts"],
+  upgrade: ["how long a major upgrade stops writes, against a bare pg_upgrade", "./upgrade/main.ts"],
 });
