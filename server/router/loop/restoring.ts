@@ -7,7 +7,7 @@ import { messageOf, present } from "../../../base/mod.ts";
 import { bytesOfRawText, encodeRawMessage } from "../../../pg/protocol/mod.ts";
 import type { RoutingTarget } from "../route_table.ts";
 import { unloggedObstacle } from "../scripts/database_facts.ts";
-import { rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
+import { compareColumns, rebuildSession, type SessionSnapshot } from "../scripts/inspect_session.ts";
 import { MoveObstacle, MoveRefusal, type RouterScript, ServerRefusal } from "../scripts/line.ts";
 import { logInAgain } from "../scripts/log_in.ts";
 import { lowerAscii } from "../wire/hidden_state.ts";
@@ -152,6 +152,9 @@ function* moveSession(
   );
   if (obstacle) return obstacle;
   const parameters = new Map(server.others.filter(({ type }) => type === "S").map(({ body }) => splitParameter(body)));
+  const isOtherVersion = parameters.get("server_version") !== backend.parameters.get("server_version");
+  const changed = isOtherVersion && (yield* compareColumns(server, snapshot));
+  if (changed) return changed;
   for (const [name, value] of parameters) {
     if (backend.parameters.get(name) === value) continue;
     backend.parameters.set(name, value);

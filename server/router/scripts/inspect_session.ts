@@ -1,4 +1,4 @@
-import { type Lsn, parseLsn } from "../../../base/mod.ts";
+import { type Lsn, parseLsn, present } from "../../../base/mod.ts";
 import { decodeRawText, encodeRawMessage, type RawText } from "../../../pg/protocol/mod.ts";
 import { type HiddenState, READ_AFTER_SETTING, splitSql, splitStatements } from "../wire/hidden_state.ts";
 import {
@@ -52,6 +52,8 @@ interface SessionStatement {
   readonly name: RawText;
   readonly text: RawText;
   readonly types: readonly number[];
+  /** The description of its result, which the client may have kept. */
+  readonly columns?: RawText;
 }
 
 /** Everything that an idle session has set up. */
@@ -218,10 +220,13 @@ export function* inspectSession(
   }
   // This fails where a table has changed, and a new server would return other columns than the client expects.
   for (let at = 0; at < statements.length; at++) {
-    const describe = statements.slice(at).map(({ name }) => encodeRawMessage("D", `S${name}\0`));
-    const answer = yield* request(LIMITS + describe.join(""));
+    const answer = yield* request(LIMITS + statements.slice(at).map(encodeDescribe).join(""));
+    for (const columns of answer.descriptions) {
+      statements[at] = { ...present(statements[at], "a described statement"), columns };
+      at += 1;
+    }
     if (answer.error === null) break;
-    const stale = statements[at += answer.descriptions];
+    const stale = statements[at];
     if (!stale || !isStaleStatementError(answer.error.code)) return unreadable(answer);
     statements[at] = { ...stale, kind: "stale" };
   }
@@ -270,6 +275,22 @@ function differingSettings(former: SessionSettings, rebuilt: SessionSettings): R
       JSON.stringify(former[kind].get(name)) !== JSON.stringify(rebuilt[kind].get(name))
     )
   );
+}
+
+function encodeDescribe({ name }: SessionStatement): RawText {
+  return encodeRawMessage("D", `S${name}\0`);
+}
+
+/** Another version of PostgreSQL may give the same statement other columns, which its client would misread. */
+export function* compareColumns(
+  server: ScriptLine,
+  { statements }: SessionSnapshot,
+): RouterScript<MoveObstacle | null> {
+  const described = statements.filter(({ kind }) => kind !== "stale");
+  yield* server.send(described.map(encodeDescribe).join("") + SYNC_MESSAGE);
+  const { descriptions } = yield* receiveAnswer(server);
+  const changed = described.find(({ columns }, at) => columns !== descriptions[at]);
+  return changed ? new MoveObstacle("prepared_statement", decodeRawText(changed.name)) : null;
 }
 
 /** A stale statement keeps its name, which the client may still deallocate, and fails whenever it is executed. */

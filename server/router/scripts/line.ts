@@ -66,8 +66,8 @@ export type RawRows = readonly (readonly RawText[])[];
 /** The server's answer to one request. */
 export interface ServerAnswer {
   readonly rows: RawRows;
-  /** How many statements were described. */
-  readonly descriptions: number;
+  /** The columns of each statement that was described. */
+  readonly descriptions: readonly RawText[];
   readonly error: ServerRefusal | null;
 }
 
@@ -75,11 +75,11 @@ export interface ServerAnswer {
 export function* receiveAnswer(server: ScriptLine): RouterScript<ServerAnswer> {
   const rows: RawText[][] = [];
   let error: ServerRefusal | null = null;
-  for (let descriptions = 0;;) {
+  for (const descriptions: RawText[] = [];;) {
     const message = yield* server.receive();
     const { type, body } = message;
     if (type === "Z") return { rows, descriptions, error };
-    if (type === "T" || type === "n") descriptions += 1;
+    if (type === "T" || type === "n") descriptions.push(body);
     if (type === "D") rows.push(valuesOf(body));
     if (type === "E") error = new ServerRefusal(body);
     if (type === "A" || type === "S") server.others.push(message);

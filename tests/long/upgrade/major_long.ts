@@ -1,11 +1,12 @@
-import { assert, assertEquals, assertMatch } from "@std/assert";
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
 import { listNames, pathExists } from "../../../base/mod.ts";
 import { dataMajor } from "../../../pg/instance/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
-import { checkLedger, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { checkLedger, connectPostgres, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
+import { writersOf } from "../../kits/postgres/router_kit.ts";
 import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { sqlValue, untilInstalled } from "../../kits/postgres/sql_kit.ts";
 import {
@@ -75,7 +76,15 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       assertMatch(said, /expect clients to wait/);
     });
     await step("no client sees an error, and the tables keep their files", async () => {
+      using same = await connectPostgres({ place: writersOf(primary) });
+      using changed = await connectPostgres({ place: writersOf(primary) });
+      await same.query("set work_mem = '7MB'; prepare mine as select id from plain where id = 1");
+      // Each major version adds columns to this view.
+      await changed.query("prepare theirs as select * from pg_stat_user_tables");
       await run(upgradeBlock("major"));
+      assertEquals((await same.query("execute mine")).rows, [["1"]]);
+      assertEquals((await same.query("show work_mem")).rows, [["7MB"]]);
+      await assertRejects(() => changed.query("execute theirs"), Error, "theirs");
       await ledger.untilAcknowledged(ROWS);
       await assertWhole(cluster, NEW.major, sums);
       assertEquals(ledger.rows().filter(({ outcome }) => outcome !== "acknowledged"), []);
