@@ -14,6 +14,7 @@ import {
   linkedStandbys,
   type MemberId,
   type Programs,
+  requiredStandbyCount,
   standbysNeeded,
   type Upgrade,
   type UpgradeCommand,
@@ -51,7 +52,9 @@ export function decideUpgrade(state: ClusterState, input: PolicyInput): UpgradeC
     const outcome = judgePause(state, upgrade, isLost, input);
     return outcome === null ? null : { ...head, ...outcome };
   }
-  const isNeeded = stage === "open" || input.phaseMs >= OPENING_PATIENCE_MS;
+  const upgraded = [...state.members.values()].filter((one) => one.incarnation !== null && countsForQuorum(one));
+  const canOpen = upgraded.filter(({ id }) => !isLost(id)).length > requiredStandbyCount(state);
+  const isNeeded = stage === "open" || !canOpen || input.phaseMs >= OPENING_PATIENCE_MS;
   return kept && !keepsOld && isNeeded ? { ...head, step: "release" } : null;
 }
 
