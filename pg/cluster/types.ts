@@ -417,7 +417,7 @@ export interface Upgrade extends UpgradeRequest {
   /** The linked copy that stays on the old version, as the way back. */
   readonly kept: Copy | null;
   /** What a rollback brings back. */
-  readonly former: Pick<ClusterState, "systemId" | "grants" | "rules"> | null;
+  readonly former: Pick<ClusterState, "systemId" | "grants"> | null;
   readonly isAnalyzed: boolean;
   /** What has happened, oldest first. The last says why it ended. Times are Unix milliseconds. */
   readonly steps: readonly { readonly stage: UpgradeStage; readonly text: string; readonly atMs: number }[];

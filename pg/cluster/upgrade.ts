@@ -45,6 +45,11 @@ export function activeUpgrade({ upgrade }: ClusterState): Upgrade | null {
     : null;
 }
 
+/** Whether an upgrade was rolled back, and the old version has not opened since. */
+export function isRollingBack({ upgrade, rules, flushed }: ClusterState): boolean {
+  return upgrade?.stage === "rolled_back" && rules.length === 0 && flushed?.epoch === upgrade.epoch;
+}
+
 /** How many standbys must hold the new directory before the commit, so that the new primary can pass its barrier. */
 export function standbysNeeded(state: ClusterState, { keepsOld }: UpgradeRequest): number {
   return requiredStandbyCount(state) + Number(keepsOld);
@@ -259,7 +264,7 @@ function commit(state: ClusterState, upgrade: Upgrade, atMs: number): Transition
     rules: [],
     flushed: null,
   };
-  const former = { systemId: state.systemId, grants: state.grants, rules: state.rules };
+  const former = { systemId: state.systemId, grants: state.grants };
   return withStep(
     withNextAttempt(next, { kind: "restart", target: primary.id }, {}),
     upgrade,
@@ -288,10 +293,13 @@ function finish(state: ClusterState, atMs: number): ClusterState {
     : state;
 }
 
-/** A forced failover to the kept copy, in the old database's history (R31). */
+/**
+ * Restarts the kept copy in the old database's history. It is not forced: a copy that was left out of the upgrade may
+ * lack commits, so none may win below the old version's end (R38).
+ */
 function rollBack(state: ClusterState, upgrade: Upgrade, atMs: number): Transition {
-  const { kept, former, formerMajor, to } = upgrade;
-  if (!kept || !former || !state.members.has(kept.id) || state.systemId === null) {
+  const { kept, former, formerMajor, to, end } = upgrade;
+  if (!kept || !former || !end || !state.members.has(kept.id) || state.systemId === null) {
     return "No member has the old version any more: restore a backup from before the upgrade";
   }
   const members = new Map(
@@ -304,8 +312,9 @@ function rollBack(state: ClusterState, upgrade: Upgrade, atMs: number): Transiti
     formerSystemId: state.systemId,
     programs: { major: formerMajor, binDir: null },
     members,
-    flushed: null,
-    phase: { kind: "sealing", epoch, attempt: { kind: "forced", target: kept.id }, catchUp: null },
+    rules: [],
+    flushed: { epoch: upgrade.epoch, lsn: end.checkpointLsn, atMs },
+    phase: { kind: "sealing", epoch, attempt: { kind: "restart", target: kept.id }, catchUp: null },
   };
   const detail = `An operator went back to PostgreSQL ${formerMajor}, and gave up all commits made on ${to.major}`;
   const from = currentPrimary(state)?.id ?? 0;

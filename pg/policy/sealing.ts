@@ -15,6 +15,7 @@ import {
   hasCopy,
   holdsLostWal,
   isBelowFlushed,
+  isRollingBack,
   isSameCopy,
   mayContinueTimeline,
   newestGrant,
@@ -58,7 +59,10 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const abandoned = abandonCatchUp(phase, input);
   if (abandoned) return abandoned;
   const isForced = phase.attempt.kind === "forced";
-  const reports = sealReports(state, phase.epoch, input);
+  // An old copy that has begun to change over may be ahead of the kept one, with nothing that a client wrote (R44).
+  const reports = sealReports(state, phase.epoch, input).filter(({ copy }) =>
+    isForced || !isRollingBack(state) || isSameCopy(copyOf(state, copy.id), copy)
+  );
   // A forced failover may lose data, so it ignores members that died after their report (R31).
   const all = withoutLaggards(phase, sealedMembers(reports).filter((one) => one.isAlive || !isForced), input);
   const damage = findDamage(state, all);
@@ -445,6 +449,7 @@ function damageFindings(damage: readonly Damage[]): PolicyFinding[] {
 function possibleLossOf(state: ClusterState, position: Position, { coverage, damage }: Choice): string | null {
   if (coverage === "time") return "the synchronous mode was off";
   if (coverage === "covered") {
+    if (isRollingBack(state)) return "a major upgrade was rolled back";
     return damage.some(({ wasAlone }) => wasAlone) ? "its disk lost WAL while commits waited for no standby" : null;
   }
   return state.flushed && isBelowFlushed(state, position)
