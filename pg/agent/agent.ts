@@ -67,6 +67,8 @@ const REUSES_VIEW: ReadonlySet<AgentStep["kind"]> = new Set([
   "propose",
 ]);
 
+/** Steps after which the last observation is of other data. A pledge would reuse it even if it has expired. */
+const CHANGES_DATA: ReadonlySet<AgentStep["kind"]> = new Set(["swap", "use_programs"]);
 /** Steps that only start a background job. */
 const IS_JOB: ReadonlySet<AgentStep["kind"]> = new Set(["initialize", "adopt", "clone", "rewind"]);
 
@@ -299,6 +301,7 @@ export class Agent {
     // A job's outcome is known only when it ends.
     if (!IS_JOB.has(step.kind)) ctx.failures.stepSucceeded();
     if (REUSES_VIEW.has(step.kind)) ctx.isViewReusable = true;
+    else if (CHANGES_DATA.has(step.kind)) await this.#observe();
     else ctx.expireView();
   }
 
