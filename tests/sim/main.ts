@@ -14,12 +14,13 @@ import { ArgumentsError, runSimulator } from "./raft/mod.ts";
 const SIMULATORS = [
   { name: "Raft", run: runSimulator, ci: 250, fresh: 3000 },
   { name: "PostgreSQL", run: runPgSimulator, ci: 80, fresh: 1000 },
+  { name: "Upgrades", run: (args: string[]) => runPgSimulator(["--upgrades", ...args]), ci: 5, fresh: 400 },
   { name: "Archive", run: runArchiveSimulator, ci: 40, fresh: 400 },
 ] as const;
 
 async function runAll(kind: "ci" | "fresh"): Promise<number> {
   const from = kind === "ci" ? 1 : 1_000_000 + randomBelow(systemRandom(), 1_000_000_000);
-  let code = await runPgSimulator(["--scenarios"]);
+  let code = Math.max(await runPgSimulator(["--scenarios"]), await runPgSimulator(["--upgrades", "--scenarios"]));
   for (const { name, run, [kind]: seeds } of SIMULATORS) {
     const line = `${name}: ${seeds} seeds from ${from}\n`;
     await Deno.stdout.write(new TextEncoder().encode(line));

@@ -26,6 +26,7 @@ import {
   appliedSimState,
   clockOf,
   countSimEvent,
+  FIRST_MAJOR,
   isFrozen,
   isPortOpen,
   isPostmasterAwake,
@@ -33,9 +34,10 @@ import {
   type SimAgent,
   type SimPgNode,
 } from "./node.ts";
-import { modelPostgres, notModelled, SIM_VERSION } from "./postgres.ts";
+import { modelPostgres, notModelled } from "./postgres.ts";
 import { Scheduler } from "./scheduler.ts";
 import { killServer } from "./server.ts";
+import { openSimUpgrade } from "./upgrade_files.ts";
 
 /** The process of a node: the real agent, its ports to the modelled log and network, and the leader's policy. */
 
@@ -55,6 +57,7 @@ const CONNECT_TIMEOUT_MS = 50;
 export function startSimAgent(sim: PgSim, node: SimPgNode): void {
   if (node.agent || node.id === sim.gone) return;
   const { world } = sim;
+  node.programs = node.disk.kind === "present" ? node.disk.major : FIRST_MAJOR;
   const floor = Math.floor(node.durableApplied * randomBetween(world, 0.5, 1));
   const reports = new AgentReports({
     clock: { nowMs: () => clockOf(sim, node), after: (delayMs, run) => scheduler.clock.after(delayMs, run) },
@@ -118,7 +121,9 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     instance: modelPostgres(scheduler),
     ports: portsOf(scheduler),
     address: { host: `node${id}`, port: id },
-    version: SIM_VERSION,
+    get version(): string {
+      return `${scheduler.node.programs}.10`;
+    },
     canRewind: id % 2 === 1 || id % 3 === 0,
     mode: "quorum",
     cluster: { kvQuotaBytes: 1 << 26, maximumLagBytes: MAXIMUM_LAG_BYTES, stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS },
@@ -163,7 +168,7 @@ function portsOf(scheduler: Scheduler): AgentPorts {
     hasLeader: () => agent.leaderHint !== 0 && sim.world.nowMs - agent.leaderAtMs < ELECTION_TIMEOUT_MS,
     isRemoved: () => agent.isRemoved,
     openBackup: notModelled,
-    openUpgrade: notModelled,
+    openUpgrade: (from) => openSimUpgrade(scheduler, from),
     copyFromArchive: notModelled,
     hasArchive: () => sim.hasArchive,
     readArchivedWal: (epoch, _fromLsn, toLsn) =>

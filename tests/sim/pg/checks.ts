@@ -5,9 +5,12 @@ import {
   type Copy,
   countsForQuorum,
   grantOf,
+  isRollingBack,
   isSameCopy,
+  newestEpoch,
   type SyncRule,
   transitionalRules,
+  type Upgrade,
 } from "../../../pg/cluster/mod.ts";
 import { traceLine, Violation } from "../raft/mod.ts";
 import { committedState, countSimEvent, type PgChecks, type PgProcess, type PgSim, type SimPgNode } from "./node.ts";
@@ -168,7 +171,20 @@ export function checkCommitted(
     checkRequired(sim, command.required);
     countSimEvent(sim, "rules proposed");
   }
+  if (command.type === "force") countSimEvent(sim, "forced");
   if (command.type === "catch_up") countSimEvent(sim, "catch-ups");
+  const { upgrade } = after;
+  if (!upgrade || upgrade.stage === before.upgrade?.stage) return;
+  countSimEvent(sim, `upgrade ${upgrade.stage}`);
+  if (upgrade.stage === "rolled_back") noteRollback(sim, upgrade, newestEpoch(after));
+}
+
+/** A rollback gives up the commits of the new version, and no others (R44). */
+function noteRollback({ checks }: PgSim, upgrade: Upgrade, epoch: number): void {
+  checks.voidBelow = epoch;
+  for (const promised of [checks.acknowledged, checks.seen]) {
+    for (const [row, { record }] of promised) if (record.epoch > upgrade.epoch) promised.delete(row);
+  }
 }
 
 type GrantCommand = Extract<ClusterCommand, { type: "grant" }>;
@@ -191,6 +207,9 @@ function checkGrant(
     checkSealed(sim, epoch, { id, incarnation });
   }
   checkRequired(sim, required);
+  if (coverage !== "covered" && isRollingBack(before) && !sim.counts.has("forced")) {
+    checkHolds(sim, node, "ends a rollback");
+  }
   if (coverage !== "covered") {
     dropGuarantees(sim, node, epoch);
     return;

@@ -2,7 +2,7 @@ import { grantOf } from "../../../pg/cluster/mod.ts";
 import type { DurableState } from "../../../pg/policy/mod.ts";
 import { Violation } from "../raft/mod.ts";
 import { committedState, hasWholeCopy, type PgSim, type SimPgNode } from "./node.ts";
-import { hasWalRecord, isPrefix, simWalEnd, timelineOf } from "./wal.ts";
+import { hasWalRecord, isPrefix, simWalEnd, timelineOf, type Wal } from "./wal.ts";
 
 /** Checks the durable state that an agent is about to save. */
 export function checkSaved(node: SimPgNode, next: DurableState): void {
@@ -31,7 +31,8 @@ export function checkStart(_sim: PgSim, node: SimPgNode): void {
 
 /** A start without recovery needs a clean shutdown, and a grant to this copy from exactly there (R42). */
 export function checkStartAsPrimary(sim: PgSim, { id, disk }: SimPgNode, epoch: number): void {
-  const grant = grantOf(committedState(sim), epoch);
+  // An upgrade or its rollback drops all grants, which a node may learn late.
+  const grant = grantOf(sim.consensus.states.findLast((state) => grantOf(state, epoch)) ?? committedState(sim), epoch);
   const isGranted = grant?.winner.id === id && grant.startLsn === simWalEnd(disk.wal) &&
     grant.timeline === timelineOf(disk.wal);
   if (isGranted && disk.shutdownLsn !== null) return;
@@ -60,4 +61,23 @@ export function checkDiscard(sim: PgSim, node: SimPgNode, what: string): void {
     if (others.some(({ disk }) => hasWalRecord(disk.wal, record))) continue;
     throw new Violation(`Node ${node.id} ${what} the only copy that holds row ${row}`);
   }
+}
+
+/** The linked files are the new version's from the commit on, and no programs run another version's data (R44). */
+export function checkVersion(sim: PgSim, { id, disk, beside, programs }: SimPgNode): void {
+  if (disk.major !== programs) throw new Violation(`Node ${id} starts version ${programs} on data of ${disk.major}`);
+  if (beside.linked?.systemId !== committedState(sim).systemId) return;
+  throw new Violation(`Node ${id} starts the old version after the commit, on files that the new one shares`);
+}
+
+/** A standby takes only the catalogs from the primary, so its own files must have every row (R44). */
+export function checkLink({ id, disk }: SimPgNode, upgraded: Wal): void {
+  const lacked = upgraded.records.find((record) => record.row !== 0 && !hasWalRecord(disk.wal, record));
+  if (lacked) throw new Violation(`Node ${id} links its files without row ${lacked.row}`);
+}
+
+/** The old directory can't start after a swap, so an entry must have committed the new one (R44). */
+export function checkSwap({ consensus }: PgSim, { id }: SimPgNode, systemId: string): void {
+  if (consensus.states.some((state) => state.systemId === systemId)) return;
+  throw new Violation(`Node ${id} gives up its old directory before the commit`);
 }

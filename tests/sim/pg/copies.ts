@@ -52,17 +52,20 @@ function reachSource({ sim, node }: Scheduler, id: number, server?: PgProcess): 
   if (!source || !proc?.hasPostmaster || proc.mode === "starting" || proc !== (server ?? proc)) throw fail("is down");
   if (!isPgLinkUpBothWays(sim.net, node.id, id) || !isPortOpen(sim, source)) throw fail("is not reached");
   if (!acceptsMemberLogin(source, node.id)) throw fail("does not let it in");
+  if (source.disk.major !== node.programs) throw fail("has another version");
   return [source, proc];
 }
 
 /** What a clone or a rewind takes from its source. */
 function contentOf({ disk }: SimPgNode): Partial<PgDisk> {
-  const { systemId, roles, mark, oldestLsn } = disk;
+  const { systemId, major, roles, mark, oldestLsn } = disk;
   const wal = copyWal(disk.wal);
-  return { systemId, roles, mark, oldestLsn, wal, knownTimeline: timelineOf(wal), conninfo: null, shutdownLsn: null };
+  const unstarted = { conninfo: null, shutdownLsn: null, restartLsn: null };
+  return { systemId, major, roles, mark, oldestLsn, wal, knownTimeline: timelineOf(wal), ...unstarted };
 }
 
-async function whileCopying<T>(scheduler: Scheduler, copy: () => Promise<T>): Promise<T> {
+/** Runs work that needs the data directory for itself. */
+export async function whileCopying<T>(scheduler: Scheduler, copy: () => Promise<T>): Promise<T> {
   const { node, agent } = scheduler;
   if (node.proc) throw new InstanceError("not_stopped", "Processes are left");
   agent.isCopying = true;

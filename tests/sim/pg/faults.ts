@@ -416,7 +416,8 @@ export function startFaults(sim: PgSim): void {
   });
 }
 
-function injectFault(sim: PgSim): void {
+/** Injects one random fault. */
+export function injectFault(sim: PgSim): void {
   let left = randomBetween(sim.world, 0, TOTAL_WEIGHT);
   for (const [name, weight, fault] of FAULTS) {
     left -= weight;

@@ -4,6 +4,7 @@
  * - `--seeds 200` runs many seeds, `--from N` the first of them
  * - `--seed N` replays one, with a readable trace
  * - `--until-failure` ends at the first seed that fails
+ * - `--upgrades` takes the seeds or scenarios in which an operator upgrades
  * - `--scenarios` runs the scripted scenarios for the rules in docs/rules.md
  *
  * @module
@@ -12,7 +13,9 @@ import { parseArgs } from "@std/cli/parse-args";
 import { rejectUnknownOption } from "../raft/arguments.ts";
 import { parseIntegerOption } from "../raft/mod.ts";
 import { simulatePg } from "./run.ts";
+import type { SimScenario } from "./scenario_cluster.ts";
 import { runScenario, SCENARIOS } from "./scenarios.ts";
+import { UPGRADE_SCENARIOS } from "./scenarios_upgrade.ts";
 
 const DEFAULT_SEEDS = 200;
 
@@ -33,15 +36,16 @@ export interface PgSeeds {
   readonly from: number;
   readonly seeds: number;
   readonly untilFailure: boolean;
+  readonly upgrades: boolean;
 }
 
 /** Runs seeds and prints what they did; returns how many failed. */
 async function runPgSeeds(options: PgSeeds): Promise<number> {
-  const { from, seeds, untilFailure } = options;
+  const { from, seeds, untilFailure, upgrades } = options;
   const totals: Totals = { runs: 0, failed: 0, simulatedMs: 0, events: 0, counts: new Map() };
   for (let seed = from; seed < from + seeds; seed++) {
     totals.runs += 1;
-    if (!await runOne(seed, totals)) {
+    if (!await runOne(seed, upgrades, totals)) {
       totals.failed += 1;
       if (untilFailure) break;
     }
@@ -50,9 +54,9 @@ async function runPgSeeds(options: PgSeeds): Promise<number> {
   return totals.failed;
 }
 
-async function runOne(seed: number, totals: Totals): Promise<boolean> {
+async function runOne(seed: number, upgrades: boolean, totals: Totals): Promise<boolean> {
   try {
-    const { simulatedMs, events, counts } = await simulatePg({ seed });
+    const { simulatedMs, events, counts } = await simulatePg({ seed, upgrades });
     totals.simulatedMs += simulatedMs;
     totals.events += events;
     for (const [name, times] of counts) {
@@ -61,7 +65,7 @@ async function runOne(seed: number, totals: Totals): Promise<boolean> {
     return true;
   } catch (error) {
     print(`seed ${seed}: ${error instanceof Error ? error.stack : error}`);
-    print(`replay: deno task sim --pg --seed ${seed}`);
+    print(`replay: deno task sim --pg${upgrades ? " --upgrades" : ""} --seed ${seed}`);
     return false;
   }
 }
@@ -74,9 +78,9 @@ function printTotals(totals: Totals): void {
   print(sorted.map(([name, times]) => `${name} ${times}`).join(", "));
 }
 
-async function replay(seed: number): Promise<number> {
+async function replay(seed: number, upgrades: boolean): Promise<number> {
   try {
-    await simulatePg({ seed, trace: print });
+    await simulatePg({ seed, upgrades, trace: print });
     print(`seed ${seed} holds`);
     return 0;
   } catch (error) {
@@ -86,9 +90,9 @@ async function replay(seed: number): Promise<number> {
 }
 
 /** Prints a failure in the format of a failed seed, so that a planted bug counts as caught. */
-async function playScenarios(untilFailure: boolean): Promise<number> {
+async function playScenarios(scenarios: readonly SimScenario[], untilFailure: boolean): Promise<number> {
   let failed = 0;
-  for (const scenario of SCENARIOS) {
+  for (const scenario of scenarios) {
     try {
       await runScenario(scenario);
     } catch (error) {
@@ -98,7 +102,7 @@ async function playScenarios(untilFailure: boolean): Promise<number> {
       if (untilFailure) return failed;
     }
   }
-  print(`${SCENARIOS.length} scenarios, ${failed} failed`);
+  print(`${scenarios.length} scenarios, ${failed} failed`);
   return failed;
 }
 
@@ -111,20 +115,22 @@ async function playScenarios(untilFailure: boolean): Promise<number> {
 export async function runPgSimulator(args: string[]): Promise<number> {
   const flags = parseArgs(args, {
     string: ["seed", "seeds", "from"],
-    boolean: ["pg", "until-failure", "scenarios"],
+    boolean: ["pg", "until-failure", "scenarios", "upgrades"],
     unknown: rejectUnknownOption,
   });
+  const upgrades = flags.upgrades === true;
   if (flags.scenarios) {
-    const broken = await playScenarios(flags["until-failure"] === true);
+    const broken = await playScenarios(upgrades ? UPGRADE_SCENARIOS : SCENARIOS, flags["until-failure"] === true);
     if (broken > 0 || flags.seeds === undefined) return Math.min(1, broken);
   }
   if (flags.seed !== undefined) {
-    return await replay(parseIntegerOption("seed", flags.seed, 1));
+    return await replay(parseIntegerOption("seed", flags.seed, 1), upgrades);
   }
   const failed = await runPgSeeds({
     from: parseIntegerOption("from", flags.from, 1),
     seeds: parseIntegerOption("seeds", flags.seeds, DEFAULT_SEEDS),
     untilFailure: flags["until-failure"] === true,
+    upgrades,
   });
   return failed === 0 ? 0 : 1;
 }

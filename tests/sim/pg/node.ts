@@ -27,6 +27,8 @@ export interface PgDisk {
   /** The incarnation that the directory names as its own. */
   mark: string | null;
   systemId: string;
+  /** The major version that wrote it. */
+  major: number;
   wal: Wal;
   /** A rewound copy accepts no connections until replay reaches this LSN. */
   consistentLsn: number;
@@ -36,6 +38,8 @@ export interface PgDisk {
   isDamaged: boolean;
   /** The LSN of the shutdown checkpoint after a primary's clean shutdown. */
   shutdownLsn: number | null;
+  /** The LSN of the last replayed record after a standby's clean shutdown. */
+  restartLsn: number | null;
   /** The WAL of a wiped directory. Its server's confirmations may still be in flight. */
   wiped: { readonly wal: Wal; readonly atMs: number } | null;
   /** The highest timeline with a history file, from fillers or streaming. */
@@ -47,6 +51,15 @@ export interface PgDisk {
   /** The password verifiers of the members' roles, by role name, as replicated through WAL. */
   roles: ReadonlyMap<string, string>;
 }
+
+/** The major version of a new cluster. */
+export const FIRST_MAJOR = 15;
+
+/** The new version's directory, before it is in place (R44). */
+export type UpgradedDirectory = Pick<
+  PgDisk,
+  "major" | "systemId" | "wal" | "roles" | "mark" | "shutdownLsn" | "oldestLsn"
+>;
 
 /** Returns the password verifier of a member's role. */
 export function simVerifierOf(id: number): string {
@@ -148,7 +161,7 @@ export interface SimAgent {
   step: AgentStep["kind"];
   /** The guards that it has not released. */
   readonly guards: Set<GuardOptions>;
-  /** Whether a clone or a rewind works in the data directory. */
+  /** Whether a clone, a rewind or an upgrade works in the data directory. */
   isCopying: boolean;
   isRemoved: boolean;
   /** When it last heard a leader. */
@@ -172,6 +185,10 @@ export interface SimPgNode {
   readonly id: number;
   readonly isWitness: boolean;
   readonly disk: PgDisk;
+  /** What a major upgrade has beside the data directory. */
+  readonly beside: { isStaged: boolean; linked: UpgradedDirectory | null; hasFormer: boolean };
+  /** The major version of the programs that the agent uses. */
+  programs: number;
   saved: DurableState;
   /** The agent's other files. */
   readonly files: Map<string, unknown>;
@@ -311,11 +328,13 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
       marker: null,
       mark: null,
       systemId: "",
+      major: FIRST_MAJOR,
       wal: { records: [], tail: 0, history: [] },
       consistentLsn: 0,
       oldestLsn: 0,
       isDamaged: false,
       shutdownLsn: null,
+      restartLsn: null,
       wiped: null,
       knownTimeline: 1,
       hbaOpen: false,
@@ -324,6 +343,8 @@ export function createSimPgNode(id: number, isWitness: boolean, clockRate: numbe
       roles: new Map(),
     },
     saved,
+    beside: { isStaged: false, linked: null, hasFormer: false },
+    programs: FIRST_MAJOR,
     files: new Map([[PASSWORD_FILE, { password: "", verifier: simVerifierOf(id) }]]),
     guard: null,
     slots: [],

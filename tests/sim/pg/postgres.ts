@@ -10,7 +10,7 @@ import {
   type ServerObservation,
 } from "../../../pg/instance/mod.ts";
 import { chance, randomBetween } from "../raft/mod.ts";
-import { checkPromotion, checkStartAsPrimary } from "./checks_local.ts";
+import { checkPromotion, checkStartAsPrimary, checkVersion } from "./checks_local.ts";
 import { writeProbe } from "./commit.ts";
 import { cloneSimData, initializeSimData, putArchivedWal, rewindSimData } from "./copies.ts";
 import { unlockCatalog } from "./locks.ts";
@@ -27,12 +27,12 @@ import { endSimSession, scheduleInServer } from "./process.ts";
 import type { Scheduler } from "./scheduler.ts";
 import { killServer, promoteSimServer, reloadSimServer, shutDownSimServer, startSimServer } from "./server.ts";
 import { endSender } from "./streaming.ts";
+import { modelUpgrade } from "./upgrade_files.ts";
 import { flushedBy, isPlaceholder } from "./waits.ts";
 import { endAfter, hasCheckpoint, SEGMENT_BYTES, simWalEnd, timelineOf } from "./wal.ts";
 
 /** The agent's port to PostgreSQL, over the model. Each call does what its namesake in pg/instance does. */
 
-export const SIM_VERSION = "15.10";
 /** The longest that an observation takes on a busy machine, and on an idle one. */
 export const SLOW_LOOK_MS = 300;
 const LOOK_MS = 3;
@@ -81,18 +81,7 @@ export function modelPostgres(scheduler: Scheduler): Postgres {
       if (!await server.ask(() => hasCheckpoint(disk.wal))) await server.checkpoint(timeoutMs);
     },
     serverLog: { rotate: answering(false) },
-    upgrade: {
-      view: () => ({ isStaged: false, linked: null, hasFormer: false, major: parseInt(SIM_VERSION, 10) }),
-      recover: () => Promise.resolve(),
-      prepare: notModelled,
-      run: notModelled,
-      link: notModelled,
-      swap: notModelled,
-      usePrograms: notModelled,
-      analyze: notModelled,
-      discard: notModelled,
-      dropFormer: notModelled,
-    },
+    upgrade: modelUpgrade(scheduler),
     data: {
       inspect: () => scheduler.after([0.1, 1], () => inspect(node)),
       readMark: () => Promise.resolve(disk.mark),
@@ -329,6 +318,7 @@ class ServerModel {
       throw new InstanceError("unreadable_data", "There is no data to start on");
     }
     if (proc) throw new InstanceError("not_stopped", "Processes are left");
+    checkVersion(this.#sim, this.#node);
     // Fillers must not be there when a standby starts (R17).
     disk.knownTimeline = timelineOf(disk.wal);
   }
@@ -459,16 +449,17 @@ function endSenders(proc: PgProcess, matches: (stream: SimWalStream) => boolean)
   for (const stream of [...proc.senders].filter(matches)) endSender(stream);
 }
 
-function inspect({ disk }: SimPgNode): DataState {
+function inspect({ disk, programs }: SimPgNode): DataState {
   if (disk.marker) return { kind: "unusable", reason: `A ${disk.marker} broke` };
   if (disk.kind === "empty") return { kind: "empty" };
+  if (disk.major !== programs) return { kind: "unusable", isOtherVersion: true, reason: "It is of another version" };
   return {
     kind: "present",
-    major: parseInt(SIM_VERSION, 10),
+    major: disk.major,
     systemId: disk.systemId,
     controlState: disk.shutdownLsn === null ? "in archive recovery" : "shut down",
     timeline: timelineOf(disk.wal),
-    checkpointLsn: disk.shutdownLsn ?? 0,
+    checkpointLsn: disk.shutdownLsn ?? disk.restartLsn ?? 0,
     redoLsn: disk.shutdownLsn ?? 0,
     minRecoveryLsn: disk.consistentLsn,
     minRecoveryTimeline: 0,
@@ -513,7 +504,7 @@ function observe({ world }: PgSim, node: SimPgNode, proc: PgProcess): ServerObse
     settings: new Map([["primary_conninfo", proc.conninfo?.name ?? ""]]),
     drift: [],
     systemId,
-    version: SIM_VERSION,
+    version: `${node.disk.major}.10`,
     loadedAt: "",
     slots: node.slots,
     idleSlots: [],

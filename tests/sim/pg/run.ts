@@ -19,12 +19,15 @@ import { grantedSimPrimary, isFullyReplicated, isInAnySyncRule, proposeAsOperato
 import { createNet, healNet } from "./net.ts";
 import { committedState, countSimEvent, createSimPgNode, type PgSim, type SimPgNode } from "./node.ts";
 import { losePrimary } from "./primary_loss.ts";
+import { endSimUpgrade, isOnOneVersion, startUpgrades } from "./upgrade_operator.ts";
 
 /** Options of {@linkcode simulatePg}. */
 export interface PgSimOptions {
   readonly seed: number;
   /** The virtual time with faults, excluding recovery. */
   readonly faultsMs?: number;
+  /** Whether an operator upgrades meanwhile. */
+  readonly upgrades?: boolean;
   readonly trace?: ((line: string) => void) | undefined;
 }
 
@@ -105,7 +108,8 @@ export async function simulatePg(options: PgSimOptions): Promise<PgSimReport> {
   const { world } = sim;
   startPgSimClients(sim, 3 + Math.floor(randomBetween(world, 0, 4)));
   if (chance(world, 0.8)) await runUntil(sim, 8000, () => isFullyReplicated(sim));
-  startFaults(sim);
+  if (options.upgrades) startUpgrades(sim);
+  else startFaults(sim);
   await runUntil(sim, faultsMs, () => false);
   sim.running = false;
   healPgSim(sim);
@@ -129,7 +133,7 @@ export async function runUntil(sim: PgSim, ms: number, holds: () => boolean): Pr
   return false;
 }
 
-/** Removes all faults, and undoes the operator's pause, tags and mode `off`. */
+/** Removes all faults, and undoes the operator's pause, tags and mode `off`, and finishes an upgrade. */
 export function healPgSim(sim: PgSim): void {
   traceLine(sim.world, () => "== the faults end");
   const { world, net, nodes, consensus } = sim;
@@ -161,6 +165,8 @@ export function healPgSim(sim: PgSim): void {
     if (state.mode === "off") {
       proposeAsOperator(sim, { type: "mode", mode: "quorum" });
     }
+    // Only with --keep-old may the opening need the operator.
+    if (state.upgrade?.stage === "open" || state.upgrade?.kept && state.upgrade.keepsOld) endSimUpgrade(sim, "finish");
     if (state.paused) proposeAsOperator(sim, { type: "pause", paused: false });
     for (const { id, tags } of state.members.values()) {
       if (tags.nofailover || tags.nosync || tags.cascadeFrom !== null) {
@@ -196,7 +202,7 @@ export async function checkPgRecovery(sim: PgSim): Promise<void> {
   const isDone = await runUntil(sim, RECOVERY_MS, () => {
     if (sim.world.nowMs < nextLookMs) return false;
     nextLookMs = sim.world.nowMs + 50;
-    return isWritten() && isFullyReplicated(sim) && isComplete(sim);
+    return isWritten() && isFullyReplicated(sim) && isComplete(sim) && isOnOneVersion(sim);
   });
   if (!isDone && isLeftToAdoption(sim)) {
     countSimEvent(sim, "left to adoption");
@@ -225,12 +231,14 @@ function isComplete(sim: PgSim): boolean {
 
 function describe(sim: PgSim): string {
   const { phase, rules, members } = committedState(sim);
-  const nodes = [...sim.nodes.values()].map(({ id, saved, disk, proc }) =>
-    `${id}: ${JSON.stringify(saved)} ${disk.marker ?? disk.kind} ${proc?.mode ?? "stopped"} conninfo=${
-      JSON.stringify(proc?.conninfo)
-    } receiver=${Boolean(proc?.receiver)} ${disk.wal.records.length - (proc?.replayed ?? 0)} to replay, end ${
-      disk.wal.records.at(-1)?.end
-    }, timelines ${disk.wal.history.map(({ timeline, lsn }) => `${timeline}@${lsn}`).slice(-4)}`
+  const nodes = [...sim.nodes.values()].map(({ id, saved, disk, proc, programs }) =>
+    `${id}: ${JSON.stringify(saved)} ${disk.marker ?? disk.kind} ${disk.major}/${programs} ${
+      proc?.mode ?? "stopped"
+    } conninfo=${JSON.stringify(proc?.conninfo)} receiver=${Boolean(proc?.receiver)} ${
+      disk.wal.records.length - (proc?.replayed ?? 0)
+    } to replay, end ${disk.wal.records.at(-1)?.end}, timelines ${
+      disk.wal.history.map(({ timeline, lsn }) => `${timeline}@${lsn}`).slice(-4)
+    }`
   );
   const leader = sim.nodes.get(sim.consensus.leader);
   return [

@@ -40,7 +40,7 @@ export interface ScenarioCluster {
 export interface SimScenario {
   readonly name: string;
   readonly shape: SimTopology;
-  readonly play: (cluster: ScenarioCluster) => Promise<void>;
+  readonly play: (cluster: ScenarioCluster, seed: number) => Promise<void>;
 }
 
 /** Bootstraps a cluster and starts its clients. */

@@ -249,7 +249,7 @@ export async function runScenario(
 ): Promise<void> {
   for (let seed = 1; seed <= SEEDS_EACH; seed++) {
     const cluster = await createScenarioCluster(seed, shape, trace);
-    await play(cluster);
+    await play(cluster, seed);
     await finishScenario(cluster);
   }
 }

@@ -52,7 +52,7 @@ export function startSimServer(sim: PgSim, node: SimPgNode): PgProcess {
     exitListeners: [],
   };
   node.proc = proc;
-  disk.shutdownLsn = null;
+  disk.shutdownLsn = disk.restartLsn = null;
   countSimEvent(sim, "starts");
   traceLine(world, () => `${node.id} PostgreSQL starts`);
   recoverSoon(sim, node, proc, node.slowStartMs + randomBetween(world, 10, 150));
@@ -133,7 +133,10 @@ export function shutDownSimServer(sim: PgSim, node: SimPgNode, proc: PgProcess):
   proc.hbaOpen = false;
   for (const session of [...proc.sessions]) endSimSession(proc, session);
   scheduleInServer(sim, node, proc, randomBetween(world, 1, 10), () => {
-    if (proc.mode !== "primary") return killServer(sim, node);
+    if (proc.mode !== "primary") {
+      node.disk.restartLsn = node.disk.wal.records[proc.replayed - 1]?.lsn ?? null;
+      return killServer(sim, node);
+    }
     unlockCatalog(sim, node);
     const lsn = writeProbe(sim, node, proc, "checkpoint");
     const endMs = world.nowMs + SHUTDOWN_MS;

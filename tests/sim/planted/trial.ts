@@ -62,6 +62,7 @@ async function simulate(copy: string, bug: PlantedBug): Promise<string> {
   const which = {
     raft: ["tests/sim/raft/main.ts", "--steps", String(steps)],
     pg: ["tests/sim/pg/main.ts", "--scenarios"],
+    upgrade: ["tests/sim/pg/main.ts", "--upgrades", "--scenarios"],
     archive: ["tests/sim/archive/main.ts"],
   }[simulator];
   const child = new Deno.Command(Deno.execPath(), {

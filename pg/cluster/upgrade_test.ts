@@ -1,0 +1,89 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { attemptCommand } from "../../tests/kits/pg/cluster/command_kit.ts";
+import {
+  applyAccepted,
+  applyRefused,
+  copy,
+  grantCommand,
+  member,
+  membersById,
+  openState,
+  sealingState,
+} from "../../tests/kits/pg/cluster/state_kit.ts";
+import {
+  beginUpgrade,
+  committedUpgradeState,
+  holdingState,
+  linkedState,
+  linkedStep,
+  pausedState,
+  preparingState,
+  upgradeStep,
+} from "../../tests/kits/pg/cluster/upgrade_kit.ts";
+import type { ClusterCommand } from "./commands.ts";
+import { copyOf } from "./rules.ts";
+import type { ClusterPhase, ClusterState } from "./types.ts";
+
+Deno.test("an upgrade passes its stages, and only the commit changes the database (R44)", () => {
+  const states = [preparingState(), holdingState(), pausedState(), linkedState(1, 2, 3), committedUpgradeState()];
+  assertEquals(states.map(({ upgrade, phase, systemId }) => [upgrade?.stage, phase.kind, systemId]), [
+    ["preparing", "open", "7000"],
+    ["holding", "open", "7000"],
+    ["paused", "sealing", "7000"],
+    ["paused", "sealing", "7000"],
+    ["committed", "sealing", "8000"],
+  ]);
+});
+
+Deno.test("a step that is out of turn changes nothing (R44)", () => {
+  const table: [ClusterState, ClusterCommand, RegExp][] = [
+    [sealingState(), beginUpgrade(), /primary is being changed/],
+    [openState({ paused: true }), beginUpgrade(), /ctl resume/],
+    [openState({ members: membersById(member(1), member(2)) }), beginUpgrade({ keepsOld: true }), /--keep-old/],
+    [preparingState(), beginUpgrade(), /Another upgrade/],
+    [committedUpgradeState(), beginUpgrade(), /upgrade finish/],
+    [preparingState(), upgradeStep({ step: "commit" }), /pause is over/],
+    [pausedState(), linkedStep(1), /not awaited/],
+    [pausedState(), grantCommand(), /No epoch is granted/],
+    [linkedState(), linkedStep(2), /another database/],
+    [linkedState(), upgradeStep({ step: "commit" }), /primary does not have/],
+    [linkedState(1), upgradeStep({ step: "commit" }), /Too few standbys/],
+    [linkedState(1), upgradeStep({ step: "linked", copy: copy(2, 99), systemId: "8000" }), /not registered/],
+    [linkedState(1, 2), upgradeStep({ step: "finish" }), /not committed/],
+    [committedUpgradeState(), upgradeStep({ step: "fail", why: "" }), /is committed/],
+    [
+      applyAccepted(committedUpgradeState(), upgradeStep({ step: "release" })),
+      upgradeStep({ step: "rollback" }),
+      /restore/,
+    ],
+  ];
+  for (const [state, command, why] of table) assertMatch(applyRefused(state, command), why);
+});
+
+Deno.test("before the commit, a failure brings the old version back (R44)", () => {
+  const cancel = upgradeStep({ step: "fail", why: "Cancelled" });
+  const restart = { kind: "sealing", epoch: 3, attempt: { kind: "restart", target: 1 }, catchUp: null } as const;
+  const table: [ClusterState, ClusterCommand, ClusterPhase][] = [
+    [preparingState(), cancel, openState().phase],
+    [holdingState(), cancel, openState().phase],
+    [holdingState(), attemptCommand(), sealingState().phase],
+    [linkedState(1, 2, 3), cancel, restart],
+  ];
+  for (const [state, command, wanted] of table) {
+    const { upgrade, phase, systemId, rules } = applyAccepted(state, command);
+    assertEquals([upgrade?.stage, phase, systemId, rules], ["failed", wanted, "7000", state.rules]);
+  }
+});
+
+Deno.test("after the commit only linked copies count, and after a rollback only the kept one (R44)", () => {
+  const table: [ClusterState, "commit" | "release" | "rollback", string, number[]][] = [
+    [linkedState(1, 3), "commit", "8000", [1, 3]],
+    [linkedState(1, 2, 3), "commit", "8000", [1, 2]],
+    [committedUpgradeState(), "release", "8000", [1, 2, 3]],
+    [committedUpgradeState(), "rollback", "7000", [3]],
+  ];
+  for (const [before, step, systemId, ids] of table) {
+    const state = applyAccepted(before, upgradeStep({ step }));
+    assertEquals([state.systemId, [1, 2, 3].filter((id) => copyOf(state, id))], [systemId, ids]);
+  }
+});
