@@ -161,7 +161,8 @@ function begin(state: ClusterState, { number, request, atMs }: Step<"begin">): T
     stage: "preparing",
     epoch: phase.epoch,
     primary,
-    formerMajor: parseInt(members.get(primary.id)?.version ?? "", 10),
+    // Just after an upgrade, the members may not have registered their new version yet.
+    formerMajor: state.programs?.major ?? parseInt(members.get(primary.id)?.version ?? "", 10),
     prepared: [],
     rehearsalMs: null,
     notes: [],

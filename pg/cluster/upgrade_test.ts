@@ -87,3 +87,8 @@ Deno.test("after the commit only linked copies count, and after a rollback only 
     assertEquals([state.systemId, [1, 2, 3].filter((id) => copyOf(state, id))], [systemId, ids]);
   }
 });
+
+Deno.test("the way back is to the version that runs, even if no member has registered it yet (R44)", () => {
+  const state = applyAccepted(openState({ programs: { major: 17, binDir: null } }), beginUpgrade());
+  assertEquals(state.upgrade?.formerMajor, 17);
+});
