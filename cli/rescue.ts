@@ -59,17 +59,23 @@ interface RescueRequest extends Values<typeof COPY_OPTIONS> {
 
 /** A copy of the cluster may write to the same target. Without an answer from the node, all archives are searched. */
 async function askForOwnArchive(client: CtlClient, to: RestoreTarget): Promise<Partial<RestoreChoice>> {
-  const { archive, backups = [] } = await client.call("GET /v1/backups").catch(() => null) ?? {};
-  if (!archive) return {};
+  const { archive, backups: current = [], former_archives: former = [] } =
+    await client.call("GET /v1/backups").catch(() => null) ?? {};
+  const old = former.findLast((one) =>
+    to.kind === "time" && to.atMs <= one.archived_at_ms && one.backups.some(({ ended_at_ms }) => ended_at_ms <= to.atMs)
+  );
+  const own = old ?? archive;
+  if (!own) return {};
+  const backups = old?.backups ?? current;
   const known = {
-    archive: archive.id,
-    lsn: parseLsn(archive.lsn) ?? 0,
-    atMs: archive.archived_at_ms ?? 0,
+    archive: own.id,
+    lsn: parseLsn(own.lsn) ?? 0,
+    atMs: own.archived_at_ms ?? 0,
     damaged: backups.flatMap(({ id, damage }) => damage === null ? [] : id),
   };
-  // An earlier time may be in the archive from before a major upgrade or a restore.
+  // An earlier time may be in the archive from before a restore.
   const isEarlier = to.kind === "time" && backups.every(({ ended_at_ms }) => to.atMs < ended_at_ms);
-  return isEarlier ? { known } : { known, archive: archive.id };
+  return isEarlier ? { known } : { known, archive: own.id };
 }
 
 async function rescue(request: RescueRequest, context: CliContext): Outcome {

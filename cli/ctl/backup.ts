@@ -60,6 +60,19 @@ function* summaryLines({ health, warnings, archive, key, jobs }: BackupsJson): G
   }
 }
 
+function* formerLines({ former_archives: former }: BackupsJson): Generator<string> {
+  for (const { id, major, archived_at_ms: untilMs, backups } of former) {
+    yield "";
+    yield `The former archive ${id} has PostgreSQL ${major} up to ${formatUtc(untilMs)}, and needs its programs`;
+    yield `  Look into it with pgraft ctl rescue --archive ${id} --time WHEN; pgraft restore takes --archive too`;
+    for (const one of backups.filter((one, at) => at === 0 || one.is_kept)) {
+      yield `  ${one.is_kept ? "It stays for the kept" : "It begins with the"} backup ${one.name ?? one.id} of ${
+        formatUtc(one.ended_at_ms)
+      }`;
+    }
+  }
+}
+
 function marksOf(backup: BackupJson): string {
   return Object.entries({
     "DAMAGED": backup.damage,
@@ -111,6 +124,7 @@ export const BACKUP_COMMANDS: readonly CliCommand[] = [
       await session.print(session.output === "csv" ? { backups: all.backups } : all, [
         ...summaryLines(all).map((line) => escapeLine(session.named(line))),
         ...table,
+        ...formerLines(all).map((line) => escapeLine(line)),
       ]);
     },
   }),

@@ -7,6 +7,7 @@ import type {
   BackupTask,
   BaseBackup,
   Defect,
+  FormerArchive,
   WalArchive,
   WalSpan,
 } from "./types.ts";
@@ -217,4 +218,25 @@ export function dueExpiry(archive: WalArchive, policy: BackupPolicy, nowMs: numb
   return trimmed.length > 0 && currentBackups(archive).some(({ id }) => recent.has(id))
     ? { type: "trim", ids: trimmed }
     : null;
+}
+
+/**
+ * The archive from before a major upgrade that the present one has replaced for every purpose of the policy; null for
+ * none. The caller knows that no upgrade can be rolled back.
+ */
+export function dueFormerArchive(
+  { archive, former }: ArchiveState,
+  policy: BackupPolicy,
+  nowMs: number,
+): FormerArchive | null {
+  const current = archive ? currentBackups(archive) : [];
+  const sinceMs = nowMs - policy.keepForMs;
+  const fulls = current.filter(({ parent }) => parent === null);
+  if (!archive || fulls.length < policy.keepFull || !current.some(({ endedAtMs }) => endedAtMs <= sinceMs)) return null;
+  const isAnyTested = soundBackups(archive).some(({ isTested }) => isTested);
+  return former.find((old) => {
+    const backups = old.backups.map((one) => isAnyTested ? { ...one, isTested: false } : one);
+    return old.major < archive.major && old.position.atMs <= sinceMs &&
+      lastingBackups({ ...old, backups }, policy, nowMs).length === 0;
+  }) ?? null;
 }

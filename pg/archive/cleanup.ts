@@ -1,6 +1,6 @@
 import { forEachInParallel } from "../../base/mod.ts";
 import { hasGapWithin, oldestNeededLsn, overlaps, walOfBackup } from "./catalog.ts";
-import { backupKeys, listCatalog, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
+import { backupKeys, listCatalog, listKeys, listWalObjects, type WalObject, walObjectKey } from "./keys.ts";
 import { headOfHistory, type ObjectStore, timelineOfSegment, type WalArchive } from "./types.ts";
 
 const MAX_REMOVALS = 4;
@@ -63,5 +63,15 @@ export async function removeLateBackups(store: ObjectStore, { jobs }: WalArchive
   const listed = await listCatalog(store);
   for (const { id } of failed) {
     if (listed.includes(id)) await removeBackupObjects(store, id);
+  }
+}
+
+/** Removes a whole archive. Its backups go first, so that no restore begins with one whose WAL is gone. */
+export async function removeArchive(store: ObjectStore, { garbage, jobs }: WalArchive): Promise<void> {
+  for (const id of new Set([...await listCatalog(store), ...garbage, ...jobs.map(({ id }) => id)])) {
+    await removeBackupObjects(store, id);
+  }
+  for (const folder of ["wal", "tail", "history", "cluster", "index"]) {
+    await forEachInParallel(await listKeys(store, folder), MAX_REMOVALS, (key) => store.remove(key));
   }
 }

@@ -54,13 +54,41 @@ function nextState(state: ArchiveState, command: ArchiveCommand, entry: ArchiveE
     const { [command.member]: _former, ...others } = state.targets;
     return { ...state, targets: command.report ? { ...others, [command.member]: command.report } : others };
   }
-  if (command.type === "recover") return { ...state, archive: afterRecovery(state.archive, command.found) };
+  const { former } = state;
+  if (command.type === "recover") {
+    const archive = afterRecovery(state.archive, command.found);
+    return { ...state, archive, former: former.filter(({ id }) => id !== archive?.id) };
+  }
   if (command.type === "keys" || command.type === "keys_kept") return applyKeyChange(state, command, entry);
   if ("epoch" in command && command.epoch !== entry.openEpoch) return `Epoch ${command.epoch} has ended`;
   if (command.type === "command") return { ...state, command: command.progress };
-  if (command.type === "end") return { ...state, archive: null };
+  if (command.type === "end") {
+    return {
+      ...state,
+      archive: null,
+      former: command.isFollowed && state.archive ? [...former, state.archive] : former,
+    };
+  }
+  if (command.type === "forget") return { ...state, former: former.filter(({ id }) => id !== command.archive) };
+  if (command.type === "expire") {
+    const old = former.find(({ id, backups }) => id === command.archive && !backups.some(({ isKept }) => isKept));
+    if (!old) return "That archive is kept, or gone";
+    return {
+      ...state,
+      former: former.with(former.indexOf(old), {
+        ...old,
+        backups: [],
+        garbage: [...old.garbage, ...old.backups.map(({ id }) => id)],
+        isExpired: true,
+      }),
+    };
+  }
+  if (command.type === "keep" && former.some(({ backups }) => findBackup(backups, command.id))) {
+    return { ...state, former: former.map((one) => withMarks(one, [command.id], { isKept: command.isKept })) };
+  }
   if (command.type === "begin") {
-    return { ...state, archive: newArchive(command.identity, command.epoch, command.history) };
+    const archive = newArchive(command.identity, command.epoch, command.history);
+    return { ...state, archive, former: former.filter(({ marker }) => marker === archive.marker) };
   }
   if (state.archive === null) return NOT_BEGUN;
   const archive = "epoch" in command
@@ -92,7 +120,7 @@ function newArchive(identity: ArchiveIdentity, epoch: number, history: WalHistor
 
 function applyPrimaryChange(
   archive: WalArchive,
-  change: Exclude<PrimaryArchiveChange, { type: "begin" | "end" | "command" }>,
+  change: Exclude<PrimaryArchiveChange, { type: "begin" | "end" | "expire" | "forget" | "command" }>,
   epoch: number,
 ): WalArchive | string {
   switch (change.type) {

@@ -4,7 +4,7 @@ import { sampleArchive, sampleBackup, sampleBackupJob } from "../../tests/kits/p
 import { parentForIncremental } from "./catalog.ts";
 import { storedIdentityOf } from "./keys.ts";
 import { applyArchiveCommand } from "./reducer.ts";
-import { type ArchiveCommand, NO_ARCHIVE, type WalArchive } from "./types.ts";
+import { type ArchiveCommand, type ArchiveState, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("a refused archive command says why, and changes nothing", () => {
   const to = { timeline: 2, lsn: 5000, atMs: 1 };
@@ -111,4 +111,35 @@ Deno.test("a recovery takes over what the survivor has missed, and lets nothing 
   // The survivor may still have the WAL of a hole after which no backup was made.
   assertEquals(applied({}, { type: "recover", found: { ...found, backups: [missed] } }).position.lsn, 8192);
   assertEquals(applied(stale, { type: "recover", found: null }), sampleArchive({ ...stale, jobs: [] }));
+});
+
+Deno.test("only an archive that an upgrade has left can expire, and not with a kept backup", () => {
+  const end = { type: "end", epoch: 2, isFollowed: true } as const;
+  const begin = (marker: string): ArchiveCommand => ({
+    type: "begin",
+    epoch: 2,
+    history: [],
+    identity: sampleArchive({ id: "b", marker }),
+  });
+  const expire = { type: "expire", epoch: 2, archive: "a" } as const;
+  const keep = (isKept: boolean): ArchiveCommand => ({ type: "keep", id: "0", isKept });
+  const cases: [string, ArchiveCommand[], string[]][] = [
+    ["backups were turned off", [{ type: "end", epoch: 2 }, begin("m"), expire], []],
+    ["it was replaced", [begin("m"), expire], []],
+    ["an upgrade", [end, begin("m")], ["a"]],
+    ["another target", [end, begin("n")], []],
+    ["expired", [end, begin("m"), expire, keep(true)], ["a expired"]],
+    ["by a former primary", [end, begin("m"), { ...expire, epoch: 1 }], ["a"]],
+    ["kept before", [keep(true), end, begin("m"), expire], ["a"]],
+    ["kept afterwards", [end, begin("m"), keep(true), expire], ["a"]],
+    ["no longer kept", [keep(true), end, begin("m"), keep(false), expire], ["a expired"]],
+    ["removed", [end, begin("m"), expire, { ...expire, type: "forget" }], []],
+  ];
+  for (const [name, commands, want] of cases) {
+    const { former } = commands.reduce<ArchiveState>(
+      (state, command) => applyArchiveCommand(state, command, { index: 9, openEpoch: 2 }).state,
+      { ...NO_ARCHIVE, archive: sampleArchive() },
+    );
+    assertEquals(former.map(({ id, isExpired }) => isExpired ? `${id} expired` : id), want, name);
+  }
 });

@@ -7,7 +7,7 @@ import {
   sampleBackupJob,
   usableTarget,
 } from "../../tests/kits/pg/archive/archive_kit.ts";
-import { commonBackupPolicy, dueBackupTask, dueExpiry } from "./catalog.ts";
+import { commonBackupPolicy, dueBackupTask, dueExpiry, dueFormerArchive } from "./catalog.ts";
 import { type BackupPolicy, type BaseBackup, NO_ARCHIVE, type WalArchive } from "./types.ts";
 
 Deno.test("dueBackupTask() follows the calendar, and waits after a failure", () => {
@@ -94,4 +94,31 @@ Deno.test("commonBackupPolicy() takes the most careful settings of the members",
   const state = { ...NO_ARCHIVE, targets };
   assertEquals(commonBackupPolicy(state, [1, 2]), { ...POLICY, keepFull: 5, testIntervalMs: 9 });
   assertEquals(commonBackupPolicy(state, [4]), null);
+});
+
+Deno.test("dueFormerArchive() waits until the new archive serves the whole policy", () => {
+  const backups = [sampleBackup(2, { isTested: true }), sampleBackup(7)];
+  const untested = { backups: [sampleBackup(2), sampleBackup(7)] };
+  const tested = { backups: [sampleBackup(0, { isTested: true })] };
+  const gaps = [{ fromLsn: 300, toLsn: 310, afterMs: 0, why: "" }];
+  const cases: [string, Partial<WalArchive>, Partial<WalArchive>, Partial<BackupPolicy>, number, boolean][] = [
+    ["the window has passed it", {}, {}, {}, 16.1, true],
+    ["the window begins before the first new backup", {}, {}, {}, 15.9, false],
+    ["it reaches into the window", { position: { timeline: 2, lsn: 4000, atMs: backupDay(3) } }, {}, {}, 16.1, false],
+    ["no new backup", {}, { backups: [] }, { keepFull: 1 }, 99, false],
+    ["too few full backups", {}, {}, { keepFull: 3 }, 99, false],
+    ["a gap in the new archive", {}, { gaps }, { keepFull: 1 }, 16.1, false],
+    ["a kept backup", { backups: [sampleBackup(0, { isKept: true })] }, {}, {}, 999, false],
+    ["a monthly backup", {}, {}, { keepMonthly: 2 }, 40, false],
+    ["a monthly backup that is too old", {}, {}, { keepMonthly: 2 }, 70, true],
+    ["the only tested backup", tested, untested, {}, 99, false],
+    ["a newer tested backup", tested, {}, {}, 99, true],
+    ["before an upgrade that was rolled back", {}, { major: 15 }, {}, 99, false],
+    ["abandoned by a rollback", { major: 18 }, { major: 15 }, {}, 99, false],
+  ];
+  for (const [name, old, next, policy, day, isDue] of cases) {
+    const archive = sampleArchive({ id: "b", major: 18, backups, ...next });
+    const state = { ...NO_ARCHIVE, archive, former: [sampleArchive(old)] };
+    assertEquals(dueFormerArchive(state, { ...POLICY, ...policy }, backupDay(day))?.id, isDue ? "a" : undefined, name);
+  }
 });

@@ -123,6 +123,9 @@ export interface ArchiveIdentity {
   /** The ID in the target's marker. */
   readonly marker: string;
   readonly systemId: string;
+  readonly major: number;
+  /** The IDs of the archives that its cluster has left at major upgrades and their rollbacks. */
+  readonly follows: readonly string[];
   readonly segmentBytes: number;
   readonly firstLsn: Lsn;
   /** Of its cluster. A restore founds a new one. */
@@ -169,6 +172,12 @@ export interface WalArchive extends ArchiveIdentity {
   readonly tested: { readonly atMs: number; readonly tookMs: number; readonly isRestored: boolean } | null;
 }
 
+/** An archive that the cluster has left at a major upgrade, or at its rollback. */
+export interface FormerArchive extends WalArchive {
+  /** Its objects are being removed. */
+  readonly isExpired?: true;
+}
+
 /** When backups are made, and how long they stay. An interval of 0 means never. */
 export interface BackupPolicy {
   readonly intervalMs: number;
@@ -208,6 +217,8 @@ export interface ArchiveState {
   /** By member ID. A member without a target is absent. */
   readonly targets: Readonly<Record<number, TargetReport>>;
   readonly archive: WalArchive | null;
+  /** Oldest first. */
+  readonly former: readonly FormerArchive[];
   readonly command: CommandProgress | null;
   /** Oldest first. None is ever dropped, and the last is in use. */
   readonly keys: readonly BackupKey[];
@@ -228,7 +239,9 @@ export type KeyChange =
 /** A change that only the open primary may make. */
 export type PrimaryArchiveChange =
   | { readonly type: "begin"; readonly identity: ArchiveIdentity; readonly history: WalHistory }
-  | { readonly type: "end" }
+  | { readonly type: "end"; readonly isFollowed?: boolean }
+  | { readonly type: "expire"; readonly archive: string }
+  | { readonly type: "forget"; readonly archive: string }
   | { readonly type: "command"; readonly progress: CommandProgress | null }
   | { readonly type: "resume"; readonly history: WalHistory }
   | { readonly type: "advance"; readonly archive: string; readonly fromLsn: Lsn; readonly to: ArchivedPosition }
@@ -313,7 +326,14 @@ export interface ArchiveEntry {
 }
 
 /** The state of a cluster that has never archived. */
-export const NO_ARCHIVE: ArchiveState = { targets: {}, archive: null, command: null, keys: [], keptKeys: 0 };
+export const NO_ARCHIVE: ArchiveState = {
+  targets: {},
+  archive: null,
+  former: [],
+  command: null,
+  keys: [],
+  keptKeys: 0,
+};
 
 /** The timelines that lead to one, oldest first, with the position and, if known, the time at which each begins. */
 export type WalHistory = readonly { readonly timeline: number; readonly beginLsn: Lsn; readonly beganAtMs?: number }[];

@@ -61,6 +61,8 @@ async function beginArchive(
     target,
     marker,
     systemId,
+    major: member.local.binaries.major,
+    follows: member.state().former.map(({ id }) => id),
     segmentBytes,
     foundedAtMs: member.ha.state().foundedAtMs ?? 0,
     beganAtMs,
@@ -96,7 +98,8 @@ export async function manageArchive(member: BackupMember, copy: ServingCopy): Pr
   const { archive, targets } = member.state();
   const members = archivingMembers(member.ha.state());
   if (archive && (archive.systemId !== copy.systemId || !members.some((id) => id in targets))) {
-    return await member.propose({ type: "end", epoch });
+    // Only a major upgrade and its rollback change a cluster's system identifier.
+    return await member.propose({ type: "end", epoch, isFollowed: archive.systemId !== copy.systemId });
   }
   const own = member.readyTarget();
   if (own && own.marker !== archive?.marker) return await beginArchive(member, copy, own);

@@ -20,7 +20,7 @@ import { Archiver, manageArchive } from "./archiver.ts";
 import type { WalBacklog } from "./backlog.ts";
 import { ClusterRecorder } from "./cluster_records.ts";
 import { defineComparison, runOwnJob } from "./jobs.ts";
-import { type BackupMember, keepKeys, type Step } from "./member.ts";
+import { archiveOfDatabase, type BackupMember, keepKeys, type Step } from "./member.ts";
 import type { KeySnapshot } from "./saved_keys.ts";
 import { Scheduler } from "./scheduler.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
@@ -82,6 +82,7 @@ export class Archiving {
       cluster: member.step("primary", (copy) => recorder.run(copy)),
       schedule: member.step("primary", (copy) => scheduler.run(copy)),
       tend: member.step("primary", (copy) => scheduler.tendTarget(copy)),
+      expire: member.step("primary", (copy) => scheduler.expireFormer(copy)),
       async job(): Promise<void> {
         // A scratch directory that can't be used must not keep backups from being made.
         if (!isClean) {
@@ -101,7 +102,7 @@ export class Archiving {
 
   /** Lets a standby take the WAL that its upstream has removed from the archive (R41). */
   readonly readArchivedWal: AgentPorts["readArchivedWal"] = async (epoch, fromLsn, toLsn) => {
-    const { archive } = this.#member.state();
+    const archive = archiveOfDatabase(this.#member.node.machine);
     if (archive === null) return [];
     const { segmentBytes } = archive;
     const first = segmentOf(fromLsn, segmentBytes);
@@ -151,7 +152,7 @@ export class Archiving {
   /** Lets a clone take the newest backup, if it is of this epoch and the primary still has all WAL since its start. */
   readonly copyFromArchive: AgentPorts["copyFromArchive"] = async (epoch, dataDir, signal) => {
     const { ha, local: { binaries } } = this.#member;
-    const { archive } = this.#member.state();
+    const archive = archiveOfDatabase(ha.node.machine);
     const backup = archive && trustedBackup(archive);
     const grant = grantOf(ha.state(), epoch);
     if (

@@ -93,6 +93,17 @@ function findShortfall({ id, content }: Candidate, plan: RestorePlan, choice: Re
     }`;
 }
 
+/**
+ * The IDs that an upgrade or a rollback has left, even if the next archive has no backup yet. None if one of them went
+ * on later, as after a recovery on a member that had missed the upgrade.
+ */
+function leftArchives(identities: readonly StoredIdentity[], candidates: readonly Candidate[]): string[] {
+  const wentOn = identities.some(({ follows, beganAtMs }) =>
+    candidates.some(({ id, plan }) => follows.includes(id) && (plan?.stretch.atMs ?? 0) > beganAtMs)
+  );
+  return wentOn ? [] : identities.flatMap(({ follows }) => follows);
+}
+
 function offers(candidates: readonly Candidate[], isChoice = false): string {
   return candidates.flatMap(({ id, content }) =>
     [
@@ -152,13 +163,14 @@ export async function findRestorePlan(
     }
   }
   const unreadLines = [...unread].map(([id, why]) => `\n  archive ${id}: ${why}`).join("");
-  const fitting = candidates.filter(({ plan }) => plan !== null);
+  const left = to.kind === "latest" && from === null ? leftArchives(identities, candidates) : [];
+  const fitting = candidates.filter(({ id, plan }) => plan !== null && !left.includes(id));
   const chosen = fitting.at(-1);
   if (!chosen?.plan) {
     throw new Error(
       `${access.name} does not have ${describeTarget(to)}${from === null ? "" : ` after a backup ${from}`}. It has${
         offers(candidates) + unreadLines || " no finished backup"
-      }`,
+      }${left.length > 0 ? "\nAn archive that a major upgrade or its rollback has left needs --archive" : ""}`,
     );
   }
   // The newest may be that of an empty cluster which was started by mistake, so it is not simply taken.

@@ -260,3 +260,31 @@ Deno.test("a restore that replays no commit still says up to which time it has r
       );
     }
   }));
+
+Deno.test("the latest state is in no archive that an upgrade or a rollback has left", () =>
+  withArchive(async ({ target, find }) => {
+    const begin = async (id: string, follows: string[], day: number): Promise<() => Promise<void>> => {
+      const archive = sampleArchive({ id, follows, beganAtMs: backupDay(day), history: [{ timeline: 1, beginLsn: 0 }] });
+      const store = target.archive(id);
+      await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
+      assert(await claimTimeline(store, archive) && await claimTimeline(store, archive));
+      return async () => {
+        await addSampleBackup(store, archive, sampleBackup(day, { timeline: 1 }));
+        const wal = { folder: "wal", timeline: 1, startLsn: 0, endLsn: SEGMENT, atMs: backupDay(day + 0.5) } as const;
+        await store.create(walObjectKey(wal), new Uint8Array(SEGMENT));
+      };
+    };
+    const before = await find(LATEST);
+    const backUpNew = await begin("b", ["a"], 12);
+    assertMatch(await find(LATEST), /needs --archive/);
+    assertEquals(await find(LATEST, { archive: "a" }), before);
+    await backUpNew();
+    assertMatch(await find(LATEST), /^12 /);
+    assertMatch(await find({ kind: "time", atMs: backupDay(10) }), /^2 /);
+    const backUpOld = await begin("c", ["a", "b"], 13);
+    assertMatch(await find(LATEST), /needs --archive/);
+    await backUpOld();
+    assertMatch(await find(LATEST), /^13 /);
+    await begin("d", ["c"], 13.2);
+    assertMatch(await find(LATEST), /Several archives/);
+  }));

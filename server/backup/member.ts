@@ -21,12 +21,12 @@ import { type ClusterState, grantOf } from "../../pg/cluster/mod.ts";
 import { historyFileName, readControl, requireLsn, WAL_END_QUERY } from "../../pg/instance/mod.ts";
 import type { Ha } from "../ha/ha.ts";
 import type { LocalPostgres } from "../ha/local_postgres.ts";
-import { openEpochOf } from "../ha/state.ts";
+import { CLUSTER, openEpochOf } from "../ha/state.ts";
 import { backupSettingsOf } from "../platform/config/backup_setup.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import { checkSecretAccess } from "../platform/config/secret_file.ts";
 import type { LocalNode } from "../platform/local_node.ts";
-import { valuePart } from "../platform/state/machine.ts";
+import { type NodeMachine, valuePart } from "../platform/state/machine.ts";
 import { BACKUP_SETUP } from "./setup_state.ts";
 
 /** How long a forced failover or a recovery waits for the target to say what it has. */
@@ -51,6 +51,12 @@ export type Step = () => Promise<void | boolean>;
 /** The members that must see the target. */
 export function archivingMembers({ members }: ClusterState): number[] {
   return [...members.values()].filter(({ leaving }) => !leaving).map(({ id }) => id);
+}
+
+/** Just after a major upgrade or its rollback, the state still has the archive of the other version. */
+export function archiveOfDatabase(machine: NodeMachine): WalArchive | null {
+  const { archive } = machine.get(ARCHIVE);
+  return archive?.systemId === machine.get(CLUSTER).systemId ? archive : null;
 }
 
 /** A data member as all steps of the backup service see it: its PostgreSQL, and the archive's state. */

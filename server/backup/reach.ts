@@ -22,7 +22,7 @@ import type { SurveyArchive } from "../members/recovery.ts";
 import type { NodeConfig } from "../platform/config/node_config.ts";
 import type { NodeMachine } from "../platform/state/machine.ts";
 import { listArchives } from "./find_plan.ts";
-import { ARCHIVE, changesForLocalKeys, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
+import { ARCHIVE, archiveOfDatabase, changesForLocalKeys, REACH_TIMEOUT_MS, readLocalKeys } from "./member.ts";
 import type { Protection } from "./seal.ts";
 import { accessTarget, openForRestore, openTarget, type TargetAccess } from "./target.ts";
 
@@ -87,7 +87,7 @@ async function findNewestArchive(
   protection: () => Protection,
   machine: NodeMachine,
 ): Promise<StoredIdentity | null> {
-  const { archive: known } = machine.get(ARCHIVE);
+  const known = archiveOfDatabase(machine);
   const { systemId, foundedAtMs = 0 } = machine.get(CLUSTER);
   const target = openForRestore(access, protection);
   const ids = await listArchives(target);
@@ -142,7 +142,7 @@ export async function readArchiveReach(
   config: NodeConfig,
   machine: NodeMachine,
 ): Promise<ArchiveReach | string | null> {
-  const { archive } = machine.get(ARCHIVE);
+  const archive = archiveOfDatabase(machine);
   return archive &&
     await lookIntoTarget(config, machine, (access, protection) => readReach(access, protection, archive));
 }

@@ -79,7 +79,9 @@ export function backupRoutes(ha: Ha): Route[] {
       return backupWriter(archive)(backup);
     },
     "PUT /v1/backups/:backup/keep": async ({ backup: wanted, body: { keep: isKept } }, call) => {
-      const archive = await requireArchive(ha, call);
+      const own = await requireArchive(ha, call);
+      const archive = [...ha.node.state(ARCHIVE).former, own].findLast(({ backups }) => findBackup(backups, wanted)) ??
+        own;
       const backup = requireBackup(archive, wanted);
       await propose(ha.node, call, { type: "keep", id: backup.id, isKept });
       return { ...backupWriter(archive)(backup), is_kept: isKept };
@@ -193,11 +195,18 @@ function archiveToJson(archive: WalArchive): BackupsJson["archive"] {
 
 /** The archive and its backups, as a node knows them. */
 export function backupsToJson(node: LocalNode): BackupsJson {
-  const { archive } = node.state(ARCHIVE);
+  const { archive, former } = node.state(ARCHIVE);
   return node.named({
     health: backupHealthToJson(node),
     warnings: textsOf(currentBackupHealth(node), "warning"),
     archive: archive && archiveToJson(archive),
+    former_archives: former.filter(({ backups }) => backups.length > 0).map((one) => ({
+      id: one.id,
+      major: one.major,
+      lsn: formatLsn(one.position.lsn),
+      archived_at_ms: one.position.atMs,
+      backups: one.backups.map(backupWriter(one)).map((backup) => ({ ...backup, reaches_present: false })),
+    })),
     key: backupKeyToJson(node),
     backups: archive?.backups.map(backupWriter(archive)) ?? [],
     jobs: archive?.jobs.map(backupJobToJson) ?? [],

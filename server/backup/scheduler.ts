@@ -7,16 +7,20 @@ import {
   commonBackupPolicy,
   dueBackupTask,
   dueExpiry,
+  dueFormerArchive,
   failedBackupJobs,
   headOfHistory,
   oldestNeededLsn,
+  removeArchive,
   removeBackupObjects,
   removeLateBackups,
   removeNeedlessWal,
   type WalArchive,
 } from "../../pg/archive/mod.ts";
+import { activeUpgrade } from "../../pg/cluster/mod.ts";
 import { logger } from "../platform/observe/logger.ts";
 import type { WalBacklog } from "./backlog.ts";
+import { listArchives } from "./find_plan.ts";
 import { archivingMembers, type BackupMember, type ServingCopy } from "./member.ts";
 import type { BackupTarget } from "./target.ts";
 import type { TargetCheck } from "./target_check.ts";
@@ -127,6 +131,23 @@ export class Scheduler {
     }
   }
 
+  /** Lets the archive from before a major upgrade expire. That may take long, so it has a loop of its own. */
+  async expireFormer({ epoch }: ServingCopy): Promise<void> {
+    const member = this.#member;
+    const { archive, former } = member.state();
+    const policy = this.#policy();
+    if (archive?.epoch !== epoch || policy === null || activeUpgrade(member.ha.state())) return;
+    const old = former.find(({ isExpired }) => isExpired) ?? dueFormerArchive(member.state(), policy, Date.now());
+    if (!old) return;
+    // After this entry, nobody can mark one of its backups to keep.
+    if (!old.isExpired) return await member.propose({ type: "expire", epoch, archive: old.id });
+    const target = await this.#targets.require(archive);
+    await removeArchive(target.archive(old.id), old);
+    await target.confirm();
+    await member.propose({ type: "forget", epoch, archive: old.id });
+    LOG.info("An archive from before a major upgrade has expired", { archive: old.id });
+  }
+
   #policy(): BackupPolicy | null {
     return commonBackupPolicy(this.#member.state(), archivingMembers(this.#member.ha.state()));
   }
@@ -166,8 +187,13 @@ export class Scheduler {
     // What is written again must not go into a directory that is no longer mounted.
     await target.confirm();
     const found = await auditArchive(target.archive(archive.id), archive, (range) => this.#backlog.read(copy, range));
+    const listed = await listArchives(target);
     await target.confirm();
     await member.propose({ type: "audit", epoch, atMs, ...found });
+    // An operator may have deleted one.
+    for (const { id } of member.state().former) {
+      if (!listed.includes(id)) await member.propose({ type: "forget", epoch, archive: id });
+    }
     for (const { why } of found.missing) LOG.error("The backup target has lost an object", { why });
     if (isAwaited) this.#auditedFor = job.id;
   }

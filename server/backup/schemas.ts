@@ -68,6 +68,18 @@ export const BACKUPS_RESPONSE = responseSchema("The archive and its backups, as 
   })),
   key: v.nullable(BACKUP_KEY_RESPONSE),
   backups: v.array(BACKUP_RESPONSE),
+  former_archives: described(
+    v.array(
+      v.object({
+        id: v.string(),
+        major: UINT,
+        lsn: v.string(),
+        archived_at_ms: v.number(),
+        backups: v.array(BACKUP_RESPONSE),
+      }),
+    ),
+    "Those that a major upgrade or its rollback has left, oldest first",
+  ),
   jobs: described(v.array(BACKUP_JOB_RESPONSE), "The last jobs, oldest first"),
 });
 /** The archive and its backups. */

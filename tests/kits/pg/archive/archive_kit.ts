@@ -74,7 +74,7 @@ export function sampleArchive(more: Partial<WalArchive> = {}): WalArchive {
     cluster: "shop",
     target: "/t",
     marker: "m",
-    systemId: "1",
+    systemId: "1", major: 15, follows: [],
     segmentBytes: 4096,
     firstLsn: 0,
     foundedAtMs: backupDay(0),

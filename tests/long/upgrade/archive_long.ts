@@ -1,0 +1,85 @@
+import { assert, assertEquals, assertMatch, assertStringIncludes } from "@std/assert";
+import { join } from "node:path";
+import { listNames, present } from "../../../base/mod.ts";
+import { ARCHIVES_FOLDER } from "../../../pg/archive/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import {
+  BACKUP_WAIT_MS,
+  makeTestTarget,
+  onPrimary,
+  runBackupCtl,
+  untilBackups,
+  untilRestorable,
+  withPreview,
+  withRestoredCluster,
+} from "../../kits/postgres/backup_kit.ts";
+import { withPgCluster } from "../../kits/postgres/mod.ts";
+import { LACKS_NEW, NEW, OLD, UPGRADE_WAIT_MS, upgradeBlock } from "../../kits/postgres/upgrade_kit.ts";
+
+const NOTES = "select string_agg(note, ' ' order by note) from notes";
+
+Deno.test(`the archive from before an upgrade is listed, can be read, and expires${LACKS_NEW}`, {
+  ignore: LACKS_NEW !== "",
+}, async (t) => {
+  await using target = await makeTestTarget();
+  const flags = {
+    ...target.encryptedFlags,
+    "backup-test-interval": "0",
+    "backup-keep-for": "1s",
+    "backup-keep-full": "1",
+  };
+  const step = async (name: string, run: () => Promise<unknown>): Promise<void> =>
+    assert(await t.step(name, async () => void await run()));
+  const options = { size: 1, flags: { ...flags, "postgresql-bin-dir": OLD.dir }, readyTimeoutMs: UPGRADE_WAIT_MS };
+  await withPgCluster(options, async (cluster) => {
+    const { primary } = await cluster.settled();
+    const run = (script: string): Promise<string> => runBesideNode(primary.agent, script);
+    const notesAt = (line: string): Promise<unknown> =>
+      withPreview(primary, line, async (session) => (await session.query(NOTES)).rows[0]?.[0]);
+    const filesOf = async (id: string): Promise<string> =>
+      (await run(`find ${target.path} -type f -path '*${id}*'`)).trim();
+    await untilRestorable(cluster);
+    await onPrimary(cluster, "create table notes (note text)", "insert into notes values ('first')");
+    const { archive } = await untilRestorable(cluster);
+    const { id, archived_at_ms: firstMs } = present(archive, "an archive");
+    await onPrimary(cluster, "insert into notes values ('old')");
+    await untilRestorable(cluster);
+    await run(upgradeBlock("major"));
+    await untilBackups(cluster, "a new archive begins", ({ archive }) => archive && archive.id !== id);
+    await onPrimary(cluster, "insert into notes values ('young')");
+    const { former_archives: [former] } = await untilRestorable(cluster);
+    const backup = present(former?.backups[0], "an old backup").id;
+
+    await step("it is listed, and a time in it is opened with the old programs", async () => {
+      const listed = await run("pgraft ctl backup list");
+      assertMatch(listed, new RegExp(`former archive ${id} has PostgreSQL ${OLD.major}`));
+      assertStringIncludes(listed, `--archive ${id}`);
+      assertEquals(await notesAt(`pgraft ctl rescue --time ${new Date(firstMs ?? 0).toISOString()}`), "first");
+    });
+    await step("the latest state is in the new archive, on the first timeline", async () => {
+      const restored = { size: 1, flags: { ...flags, "postgresql-bin-dir": NEW.dir } };
+      await withRestoredCluster(restored, "pgraft restore --to latest", async (copy) => {
+        assertEquals(await onPrimary(copy, NOTES), "first old young");
+        assertEquals((await untilRestorable(copy)).former_archives, []);
+      });
+    });
+    await step("it outlasts keep_for until the upgrade is finished, and while a backup is kept", async () => {
+      await run(`pgraft ctl backup keep ${backup}\n${upgradeBlock("finish")}`);
+      await runBackupCtl(cluster, "create");
+      assertMatch(await run("pgraft ctl backup list"), new RegExp(`kept backup ${backup}`));
+      assertStringIncludes(await filesOf(id), backup);
+    });
+    await step("then it expires, and the other archives stay", async () => {
+      await run(`pgraft ctl backup keep ${backup} --off`);
+      await until(async () => await filesOf(id) === "" || null, {
+        what: "its objects are gone",
+        timeoutMs: BACKUP_WAIT_MS,
+      });
+      assertEquals((await untilRestorable(cluster)).former_archives, []);
+      const names = await listNames(join(target.path, ARCHIVES_FOLDER));
+      assertEquals(names.filter((name) => !name.includes(".")).length, 2);
+      await runBackupCtl(cluster, "verify");
+    });
+  });
+});
