@@ -158,7 +158,7 @@ export interface Postgres extends
   readonly logins: Public<MemberLogins>;
   readonly founding: Pick<Founding, "initialize" | "adopt">;
   readonly rejoin: Public<Rejoin>;
-  readonly upgrade: Omit<MajorUpgrade, "send">;
+  readonly upgrade: Omit<MajorUpgrade, "send" | "whyNoWayBack">;
   readonly serverLog: Pick<ServerLog, "rotate">;
 }
 

@@ -66,6 +66,10 @@ const DATABASES = "select datname as name from pg_catalog.pg_database where data
 /** The libraries and extensions that a database needs, and the files that hold its rows. 2613 and 2683 have large objects. */
 const CONTENTS = `
 select distinct 'library' as kind, probin as name from pg_catalog.pg_proc where oid >= 16384 and probin <> ''
+union all select 'library', case when setting like 'local%' and name !~ '/' then '$libdir/plugins/' else '' end || name
+  from pg_catalog.pg_db_role_setting, unnest(setconfig) setting,
+    regexp_split_to_table(translate(split_part(setting, '=', 2), '" ', ''), ',') name
+  where setting ~ '^(session|local)_preload_libraries=' and name <> ''
 union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
 union all select 'relation', pg_catalog.pg_relation_filepath(oid) from pg_catalog.pg_class
   where relkind in ('r', 'm', 'i', 't') and (oid >= 16384 or oid in (2613, 2683))`;
@@ -77,6 +81,7 @@ select name, coalesce(boot_val, '') as value from pg_catalog.pg_settings
 where source = 'default' and context <> 'internal' and name !~ '[.]' and category <> 'Developer Options'`;
 const LOGICAL_SLOTS =
   "select slot_name as name, active from pg_catalog.pg_replication_slots where slot_type = 'logical' and not temporary";
+const SUBSCRIPTIONS = "select subname as name from pg_catalog.pg_subscription";
 const OUTDATED = `
 select name from pg_catalog.pg_available_extensions where installed_version <> default_version and name <> 'pgraft'`;
 
@@ -180,6 +185,7 @@ export class MajorUpgrade {
     await this.dropFormer();
     const contents = await this.#listContents();
     await this.#checkRoom(binaries, contents);
+    await this.#checkSubscriptions();
     for (const one of [old, binaries]) await rememberBinaries(runDir, one);
     await makePrivate(this.#staging);
     await this.#look();
@@ -296,7 +302,7 @@ export class MajorUpgrade {
       throw new Error(
         `${
           messageOf(cause)
-        }\nInstall that library or extension for PostgreSQL ${binaries.major}, or remove what it refuses with pgraft ctl config set --unset or DROP EXTENSION`,
+        }\nInstall that library or extension for PostgreSQL ${binaries.major}, or remove what it refuses with pgraft ctl config set --unset, ALTER ROLE or DROP EXTENSION`,
         { cause },
       );
     });
@@ -305,6 +311,26 @@ export class MajorUpgrade {
         [name = "", value = ""],
       ) => [name, value]),
     );
+  }
+
+  /** Before 17, pg_upgrade keeps a subscription but not its tables. Once enabled, it confirms rows and drops them. */
+  async #checkSubscriptions(): Promise<void> {
+    if (this.#data.options.binaries.major >= SLOT_SYNC_MAJOR) return;
+    const names = (await this.#query<{ name: string }>("postgres", SUBSCRIPTIONS)).map(({ name }) => name);
+    if (names.length === 0) return;
+    throw new Error(
+      `Before PostgreSQL 17, pg_upgrade loses the tables and the position of a subscription: drop ${
+        names.join(", ")
+      }, and subscribe again afterwards`,
+    );
+  }
+
+  /** Why this copy could not start on the old version of a database; null if it could. */
+  async whyNoWayBack(systemId: string | null): Promise<string | null> {
+    const data = await this.#data.inspect();
+    if (data.kind !== "present" || data.systemId !== systemId) return "its old data is gone or damaged";
+    const { dir, major } = this.#data.options.binaries;
+    return await findBinaries(dir, major).then(() => null, messageOf);
   }
 
   async #slotNotes(): Promise<string[]> {

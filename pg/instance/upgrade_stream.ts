@@ -129,6 +129,11 @@ export async function receiveUpgrade(
   await writePieces(newDir, receive(), false);
   const control = await readControl(newDir);
   if (typeof control === "string") throw new BackupFormatError(`The received pg_control cannot be used, ${control}`);
+  const own = await readControl(oldDir);
+  // The linked pages stay its own, and the new pg_control says whether they are verified.
+  if (typeof own === "string" || own.hasChecksums !== control.hasChecksums) {
+    throw new Error("Its data checksums are not set as on the primary");
+  }
   for (const name of await listWalFiles(newDir, /^[0-9A-F]{24}$/)) {
     await Deno.truncate(join(newDir, "pg_wal", name), control.segmentBytes);
   }

@@ -53,6 +53,13 @@ export function upgradeRoutes(shared: Ha): Route[] {
     return counted?.commits ?? null;
   }, { timeoutMs: COUNT_TIMEOUT_MS });
 
+  const wayBack = new Question(
+    node,
+    "way_back",
+    (systemId: string | null) => shared.requireInstance().upgrade.whyNoWayBack(systemId),
+    { timeoutMs: COUNT_TIMEOUT_MS },
+  );
+
   async function countNewCommits(ha: Ha): Promise<number | null> {
     const state = ha.state();
     const [id, fromLsn] = [currentPrimary(state)?.id, state.grants[1]?.startLsn];
@@ -104,8 +111,12 @@ export function upgradeRoutes(shared: Ha): Route[] {
       if (!kept) {
         throw new Problem("conflict", "No member keeps the old version: restore a backup from before the upgrade");
       }
-      if (ha.reports.isLost(kept.id) && kept.id !== node.id) {
-        throw new Problem("conflict", `Node ${kept.id} has the old version, and does not answer: start it`);
+      const why = await wayBack.ask(kept.id, upgrade.former?.systemId ?? null).catch(() => "it does not answer");
+      if (why !== null) {
+        throw new Problem(
+          "conflict",
+          `Node ${kept.id} was kept as the way back, but ${why}. Mend that, or stay on the new version with pgraft ctl upgrade finish`,
+        );
       }
       const discarded = { since_ms: beganAtMs(upgrade, "open"), commits: await countNewCommits(ha) };
       if (!body.dry_run) await proposeRequest(ha, { type: "upgrade", step: "rollback", number, atMs: Date.now() });

@@ -6,6 +6,7 @@
  */
 import { parseArgs } from "@std/cli";
 import { join } from "node:path";
+import { removeIfThere } from "../../../base/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes } from "../../kits/nodes/mod.ts";
 import { ownerOf } from "../../kits/postgres/fault_kit.ts";
@@ -43,10 +44,11 @@ async function bareUpgradeMs(cluster: PgCluster): Promise<number> {
   };
   await run(
     OLD.dir,
-    `pg_basebackup -h ${join(primary.agent.directory, "run")} -p ${primary.port} -U postgres -c fast -D old`,
+    `pg_basebackup -h 127.0.0.1 -p ${primary.port} -U postgres -c fast -D old`,
   );
   for (const name of ["postgresql.conf", "postgresql.auto.conf"]) await Deno.writeTextFile(join(cwd, "old", name), "");
   await Deno.writeTextFile(join(cwd, "old", "pg_hba.conf"), "local all all trust\n");
+  await removeIfThere(join(cwd, "old", "standby.signal"));
   await run(OLD.dir, "postgres --single -D old postgres");
   const { rows } = await primary.query("select datcollate from pg_database where datname = 'template0'");
   await run(NEW.dir, `initdb -D new -U postgres -k -E UTF8 --locale=${rows[0]?.[0]}`);
@@ -83,7 +85,11 @@ async function main(interrupted: Promise<never>): Promise<void> {
   if (given.help || LACKS_NEW) return await printToTerminal(USAGE);
   let before: { readonly name: string; readonly ms: number } | null = null;
   for (const scale of given.scales.split(",")) {
-    await using cluster = await startPgCluster({ isHandWritten: true, flags: { "postgresql-bin-dir": OLD.dir } });
+    await using cluster = await startPgCluster({
+      isHandWritten: true,
+      hba: ["host replication postgres 127.0.0.1/32 trust"],
+      flags: { "postgresql-bin-dir": OLD.dir },
+    });
     const { primary } = await cluster.settled();
     await primary.query(TABLES, UPGRADE_WAIT_MS);
     await Promise.race([interrupted, initializePgbench(primary.port, scale)]);

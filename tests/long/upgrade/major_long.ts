@@ -1,12 +1,12 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { listNames, pathExists } from "../../../base/mod.ts";
+import { listNames, pathExists, present } from "../../../base/mod.ts";
 import { dataMajor } from "../../../pg/instance/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
 import { checkLedger, connectPostgres, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
-import { writersOf } from "../../kits/postgres/router_kit.ts";
+import { runClient, writersOf } from "../../kits/postgres/router_kit.ts";
 import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
 import { sqlValue, untilInstalled } from "../../kits/postgres/sql_kit.ts";
 import {
@@ -69,6 +69,16 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       await primary.query("create table obstacle (name regproc)");
       assertMatch(await run(upgradeBlock("major"), 1), /obstacle/);
       await primary.query("drop table obstacle");
+      await primary.query(
+        "create role picky; alter role picky set session_preload_libraries = auto_explain, old_snapshot",
+      );
+      assertMatch(await run(upgradeBlock("major"), 1), /old_snapshot/);
+      await primary.query("drop role picky");
+      await primary.query(
+        "create subscription feed connection '' publication p with (connect = false, slot_name = none)",
+      );
+      assertMatch(await run(upgradeBlock("major"), 1), /drop feed/);
+      await primary.query("drop subscription feed");
       assertEquals((await cluster.history()).length, 1);
     });
     await step("the rehearsal tells the pause", async () => {
@@ -132,6 +142,10 @@ Deno.test(
       const majors = await Promise.all(cluster.nodes.map(({ dataDir }) => dataMajor(dataDir)));
       assertEquals(majors.toSorted(), [OLD.major, NEW.major, NEW.major]);
       await primary.query("delete from plain");
+      const { dataDir } = present(cluster.nodes[majors.indexOf(OLD.major)], "the kept member");
+      await Deno.rename(join(dataDir, "global"), join(dataDir, "away"));
+      assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback"), 1), /old data is gone/);
+      await Deno.rename(join(dataDir, "away"), join(dataDir, "global"));
       assertMatch(await runBesideNode(primary.agent, upgradeBlock("rollback")), /ARE DISCARDED: \d+ so far/);
       await until(async () => await dataMajor(primary.dataDir) === OLD.major || null, {
         what: "the primary is cloned",
@@ -164,6 +178,29 @@ Deno.test(
       await assertWhole(cluster, NEW.major, sums);
       await onPrimary(cluster, "alter table part1 set tablespace pg_default", "drop tablespace space");
       await cluster.add(2);
+      await assertWhole(cluster, NEW.major, sums);
+    }),
+);
+
+Deno.test(
+  `a standby with other data checksums is cloned instead of linked${LACKS_NEW}`,
+  { ignore },
+  () =>
+    withPgCluster({ ...OPTIONS, flags: { ...OPTIONS.flags, "postgresql-on-stop": "stop" } }, async (cluster) => {
+      await onPrimary(cluster, ...CONTENT);
+      const { primary } = await cluster.settled();
+      const [odd = primary] = await cluster.standbys();
+      const sums = await sumsOf(primary);
+      await odd.agent.terminate();
+      await odd.stopped();
+      await runClient("pg_checksums", ["--disable", odd.dataDir]);
+      odd.restart();
+      await primary.query("update plain set note = note");
+      await cluster.settled();
+      assertMatch(
+        await runBesideNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`),
+        /will be cloned: Its data checksums/,
+      );
       await assertWhole(cluster, NEW.major, sums);
     }),
 );
