@@ -106,8 +106,11 @@ function onlyTarget(target: number | null, candidate: number | null): number | n
   throw usageFailure("Give either TARGET or --candidate");
 }
 
-export async function surveyLines({ client }: CtlSession): Promise<string[]> {
-  const { movable, ending, missing } = await client.call("POST /v1/router/survey");
+/** `keepsUnlogged` is for a stop after which the same primary goes on. */
+export async function surveyLines({ client }: CtlSession, keepsUnlogged = false): Promise<string[]> {
+  const { missing, ...survey } = await client.call("POST /v1/router/survey");
+  const ending = survey.ending.filter(({ reason }) => !keepsUnlogged || reason !== "unlogged");
+  const movable = survey.ending.reduce((sum, one) => sum + (ending.includes(one) ? 0 : one.count), survey.movable);
   const count = ending.reduce((sum, one) => sum + one.count, 0);
   return [
     `Of the routers' sessions on the primary, ${movable} would move and ${count} would end.`,

@@ -102,7 +102,7 @@ async function upgrade(session: CtlSession, options: Values<typeof OPTIONS>, to:
         formatElapsed(pauseMs)
       }.`,
       pauseMs > options.maxPause && "That is more than --max-pause allows.",
-      ...await surveyLines(session),
+      ...await surveyLines(session, true),
       ...notes,
       !options.keepOld && "Once the new version takes clients, only a backup leads back; --keep-old keeps a way back.",
     ]);

@@ -139,6 +139,9 @@ export function applyMaintenance(state: ClusterState, command: MaintenanceComman
 export function applyAssignTask(state: ClusterState, { id, kind, inPlace, atMs }: AssignTaskCommand): Transition {
   const member = state.members.get(id);
   if (!member) return "The node is not a member";
+  if (state.upgrade?.kept?.id === id) {
+    return "That node is the way back from the upgrade: run pgraft ctl upgrade finish first";
+  }
   const number = state.lastOrder + 1;
   const next = { number, kind, inPlace, atMs, outcome: null };
   return { ...patchMember(state, id, { ...member, order: next }), lastOrder: number };

@@ -84,23 +84,27 @@ export async function* upgradeFrames(oldDir: string, newDir: string): AsyncGener
     path: `pg_wal/${walSegmentName(timeline, one, segmentBytes)}`,
     bytes: Math.min(segmentBytes, checkpointLsn + RECORD_BYTES - one * segmentBytes),
   }));
-  let batch: Uint8Array[] = [];
-  let [pieces, batchBytes] = [0, 0];
+  const { small = [], large = [] } = Object.groupBy(sent, ({ bytes }) => bytes <= MAX_PIECE_BYTES ? "small" : "large");
+  let pieces = small.length;
+  // Most files are a few pages. Reading them one by one would take longer than sending them.
+  while (small.length > 0) {
+    const batch = small.splice(-MAX_OPEN_FILES).map(async ({ path }) =>
+      encodeBackup({ type: "piece", path, offset: 0 }, await Deno.readFile(join(newDir, path)))
+    );
+    yield new Uint8Array(Buffer.concat(await Promise.all(batch)));
+  }
   const buffer = new Uint8Array(MAX_PIECE_BYTES);
-  for (const { path, bytes } of [...wal, ...sent]) {
+  for (const { path, bytes } of [...wal, ...large]) {
     const before = pieces;
     for await (const { offset, data } of readPieces(newDir, path, buffer, bytes)) {
-      batch.push(encodeBackup({ type: "piece", path, offset }, data));
       pieces += 1;
-      batchBytes += data.length;
-      if (batchBytes < MAX_PIECE_BYTES) continue;
-      yield new Uint8Array(Buffer.concat(batch));
-      [batch, batchBytes] = [[], 0];
+      yield encodeBackup({ type: "piece", path, offset }, data);
     }
-    // The directory is renamed before its server starts, so a file that was opened is still as pg_upgrade left it.
     if (pieces === before && !path.startsWith("pg_wal/")) throw new Error(`${path} is gone: the upgrade has gone on`);
   }
-  yield new Uint8Array(Buffer.concat([...batch, encodeBackup({ type: "end", label: "", pieces })]));
+  // The directory is renamed before its server starts, so all that was read is as pg_upgrade left it.
+  await Deno.stat(newDir);
+  yield encodeBackup({ type: "end", label: "", pieces });
 }
 
 /** Fills `newDir` from such a stream. The caller has proven that the data in `oldDir` equals the primary's. */
