@@ -264,7 +264,12 @@ Deno.test("a restore that replays no commit still says up to which time it has r
 Deno.test("the latest state is in no archive that an upgrade or a rollback has left", () =>
   withArchive(async ({ target, find }) => {
     const begin = async (id: string, follows: string[], day: number): Promise<() => Promise<void>> => {
-      const archive = sampleArchive({ id, follows, beganAtMs: backupDay(day), history: [{ timeline: 1, beginLsn: 0 }] });
+      const archive = sampleArchive({
+        id,
+        follows,
+        beganAtMs: backupDay(day),
+        history: [{ timeline: 1, beginLsn: 0 }],
+      });
       const store = target.archive(id);
       await createJsonObject(store, IDENTITY_KEY, storedIdentityOf(archive));
       assert(await claimTimeline(store, archive) && await claimTimeline(store, archive));

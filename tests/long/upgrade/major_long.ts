@@ -1,7 +1,7 @@
 import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
 import { join } from "node:path";
-import { listNames, pathExists, present } from "../../../base/mod.ts";
-import { dataMajor } from "../../../pg/instance/mod.ts";
+import { listNames, pathExists, present, sendSignal } from "../../../base/mod.ts";
+import { dataMajor, runCommand } from "../../../pg/instance/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
@@ -127,6 +127,18 @@ Deno.test(`a major upgrade keeps every row and session, and clones nothing${LACK
       await assertWhole(cluster, NEW.major, sums);
     });
     assertSound(await checkLedger(cluster, ledger));
+    await step("every page of every member has its checksum", async () => {
+      for (const node of cluster.nodes) await node.agent.terminate();
+      for (const node of cluster.nodes) {
+        const pid = node.postmaster();
+        if (pid !== null) sendSignal(pid, "SIGINT");
+        await node.stopped();
+        const { code, stderr } = await runCommand(join(NEW.dir, "pg_checksums"), ["--check", node.dataDir], {
+          timeoutMs: UPGRADE_WAIT_MS,
+        });
+        assertEquals(code, 0, stderr);
+      }
+    });
   });
 });
 

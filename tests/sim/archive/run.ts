@@ -88,7 +88,17 @@ export async function simulateArchive(seed: number, trace: World["trace"]): Prom
   const sim = createSim({ ...createWorld(seed), trace });
   const { epoch, history } = newestBranch(sim);
   const identity = {
-    ...{ id: "a", cluster: "c", target: "/t", marker: "m", systemId: "1", major: 15, follows: [], foundedAtMs: 0, beganAtMs: 0 },
+    ...{
+      id: "a",
+      cluster: "c",
+      target: "/t",
+      marker: "m",
+      systemId: "1",
+      major: 15,
+      follows: [],
+      foundedAtMs: 0,
+      beganAtMs: 0,
+    },
     segmentBytes: SIM_SEGMENT_BYTES,
     firstLsn: 2 * SIM_SEGMENT_BYTES,
   };
