@@ -67,8 +67,9 @@ const DATABASES = "select datname as name from pg_catalog.pg_database where data
 const CONTENTS = `
 select distinct 'library' as kind, probin as name from pg_catalog.pg_proc where oid >= 16384 and probin <> ''
 union all select 'library', case when setting like 'local%' and name !~ '/' then '$libdir/plugins/' else '' end || name
-  from pg_catalog.pg_db_role_setting, unnest(setconfig) setting,
-    regexp_split_to_table(translate(split_part(setting, '=', 2), '" ', ''), ',') name
+  from pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) setting,
+    pg_catalog.regexp_split_to_table(
+      pg_catalog.translate(pg_catalog.split_part(setting, '=', 2), '" ', ''), ',') name
   where setting ~ '^(session|local)_preload_libraries=' and name <> ''
 union all select 'extension', extname from pg_catalog.pg_extension where extname <> 'pgraft'
 union all select 'relation', pg_catalog.pg_relation_filepath(oid) from pg_catalog.pg_class
