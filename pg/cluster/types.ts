@@ -362,18 +362,16 @@ export interface Programs {
 }
 
 /** The stages of an upgrade that has not ended, in their order, and its four ends. */
-export const UPGRADE_STAGES = [
-  "preparing",
-  "holding",
-  "paused",
-  "committed",
-  "open",
-  "rehearsed",
-  "failed",
-  "finished",
-  "rolled_back",
-] as const;
-export type UpgradeStage = typeof UPGRADE_STAGES[number];
+export type UpgradeStage =
+  | "preparing"
+  | "holding"
+  | "paused"
+  | "committed"
+  | "open"
+  | "rehearsed"
+  | "failed"
+  | "finished"
+  | "rolled_back";
 
 /** What an operator asks for. */
 export interface UpgradeRequest {

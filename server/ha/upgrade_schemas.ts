@@ -1,14 +1,24 @@
 import * as v from "valibot";
-import { UPGRADE_STAGES } from "../../pg/cluster/mod.ts";
 import { type Contracts, EMPTY_BODY, type JsonOf } from "../platform/http/contract.ts";
 import { described, responseSchema, UINT } from "../platform/http/schemas.ts";
 
 const MAX_PAUSE_MS = 86_400_000;
 const DEFAULT_PAUSE_MS = 300_000;
 
+const STAGE = v.picklist([
+  "preparing",
+  "holding",
+  "paused",
+  "committed",
+  "open",
+  "rehearsed",
+  "failed",
+  "finished",
+  "rolled_back",
+]);
 const UPGRADE = v.object({
   number: UINT,
-  stage: described(v.picklist(UPGRADE_STAGES), "It has ended with rehearsed, failed, finished or rolled_back"),
+  stage: described(STAGE, "It has ended with rehearsed, failed, finished or rolled_back"),
   from: described(UINT, "The old major version"),
   to: described(v.nullable(UINT), "The new one; null until a member has looked into the directory"),
   dry_run: v.boolean(),
@@ -18,7 +28,7 @@ const UPGRADE = v.object({
   kept: described(v.nullable(UINT), "The member that is still on the old version"),
   analyzed: v.boolean(),
   notes: described(v.array(v.string()), "Before the commit, what does not come along; afterwards, what to do"),
-  steps: v.array(v.object({ stage: v.picklist(UPGRADE_STAGES), text: v.string(), at_ms: UINT })),
+  steps: v.array(v.object({ stage: STAGE, text: v.string(), at_ms: UINT })),
 });
 export type UpgradeJson = JsonOf<typeof UPGRADE>;
 
