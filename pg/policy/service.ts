@@ -209,7 +209,8 @@ export function whyUnconfirmed(observations: Observations, id: MemberId): string
   const upstream = observations.get(following.upstream);
   const absent = upstream?.report?.primary?.absent.find((one) => one.id === id);
   if (upstream?.agent !== "alive" || !absent || absent.ms < MIN_ABSENT_MS) return null;
-  if (following.silentMs < MIN_ABSENT_MS) return CATCHES_UP;
+  // The last report of a frozen node still says that WAL arrives.
+  if (Math.max(following.silentMs, observations.get(id)?.reportMs ?? 0) < MIN_ABSENT_MS) return CATCHES_UP;
   return "The primary gets no confirmations from it: its WAL receiver, its disk or the network stands still";
 }
 

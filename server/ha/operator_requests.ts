@@ -23,7 +23,7 @@ import {
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { whyNotSettled } from "../../pg/policy/mod.ts";
+import { CATCHES_UP, whyNotSettled, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
 import { onClusterChange } from "./state.ts";
@@ -86,7 +86,10 @@ function whyNoSwitchover(ha: Ha, id: MemberId): string | null {
   const task = state.members.get(id)?.order;
   if (task?.kind === "reinit" && task.outcome === null) return `${name} is being reinitialized`;
   const report = ha.reports.report(id);
-  if (!report?.following?.streaming) return `${name} does not stream`;
+  const unconfirmed = whyUnconfirmed(ha.reports.observations(), id);
+  if (!report?.following?.streaming || unconfirmed !== null && unconfirmed !== CATCHES_UP) {
+    return `${name} does not stream`;
+  }
   const primary = currentPrimary(state);
   const sent = ha.reports.report(primary?.id ?? 0)?.primary;
   // The two reports are from different moments, which under load looks like lag.
