@@ -6,6 +6,7 @@ import { isAbsolute, join } from "node:path";
 import { forEachInParallel, type Lsn, nullIfMissing, parseLsn, readFully, writeAll } from "../../base/mod.ts";
 import type { DedicatedConnection } from "./connection.ts";
 import { parseControl } from "./control_file.ts";
+import { dataMajor } from "./data_dir.ts";
 import { makePrivate } from "./disk.ts";
 import { InstanceError } from "./errors.ts";
 
@@ -144,6 +145,8 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
   const directories: string[] = [];
   const tablespaces: Tablespace[] = [];
   const files: BackupFile[] = [];
+  // Two versions share a tablespace until an upgrade is finished. A partly restored directory may have no version yet.
+  const ownVersion = new RegExp(`^PG_${await dataMajor(dataDir) ?? "\\d+"}_\\d+$`);
   // A directory or file may have been dropped since its parent was read.
   const entriesOf = async (directory: string): Promise<Deno.DirEntry[]> =>
     await nullIfMissing(Array.fromAsync(Deno.readDir(join(dataDir, directory)))) ?? [];
@@ -165,7 +168,7 @@ export async function listBackup(dataDir: string): Promise<BackupListing> {
         tablespaces.push({ path, location: await Deno.readLink(join(dataDir, path)) });
         // Only PostgreSQL's own subdirectories of a tablespace are copied.
         for (const entry of await entriesOf(path)) {
-          if (entry.isDirectory && /^PG_\d+_\d+$/.test(entry.name)) await list(join(path, entry.name));
+          if (entry.isDirectory && ownVersion.test(entry.name)) await list(join(path, entry.name));
         }
       } else if ((isDirectory || isSymlink && path === "pg_wal") && !TEMPORARY.test(name)) await list(path);
     }
