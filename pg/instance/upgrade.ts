@@ -1,4 +1,4 @@
-import { cp } from "node:fs/promises";
+import { cp, readFile } from "node:fs/promises";
 import { join } from "node:path";
 import {
   commandWord,
@@ -118,6 +118,8 @@ export class MajorUpgrade {
   readonly #copyDir: string;
   /** Holds the new system identifier. It is written when the new directory is whole and durable. */
   readonly #mark: string;
+  /** A standby's old pg_control, as it was when it proved that it had all of the data. */
+  readonly #proof: string;
   /** Where the old directory stays until the operator finishes the upgrade. */
   readonly #formerDir: string;
   #files: StagedFiles = { isStaged: false, linked: null, hasFormer: false };
@@ -131,6 +133,7 @@ export class MajorUpgrade {
     this.#newDir = join(this.#staging, "new");
     this.#copyDir = join(this.#staging, "copy");
     this.#mark = join(this.#staging, "linked");
+    this.#proof = join(this.#staging, "proof");
     this.#formerDir = `${data.path}.pgraft-former`;
   }
 
@@ -416,6 +419,7 @@ export class MajorUpgrade {
     await this.discard();
     await makePrivate(this.#newDir);
     await this.#look();
+    await cp(this.#data.file(CONTROL_FILE), this.#proof);
     await this.#data.walDisk.place(this.#newDir);
     await receiveUpgrade(this.#data.path, this.#newDir, systemId, open());
     await this.#carryOver();
@@ -438,11 +442,21 @@ export class MajorUpgrade {
     const { path } = this.#data;
     this.#data.requireStopped("upgrade");
     const control = join(path, CONTROL_FILE);
-    if (await pathExists(control)) await renameDurably(control, `${control}.old`);
+    if (await pathExists(control)) {
+      await this.#checkProof(control);
+      await renameDurably(control, `${control}.old`);
+    }
     if (await pathExists(path)) await renameDurably(path, this.#formerDir);
     await renameDurably(this.#newDir, path);
     this.#wal.forgetSearch();
     await this.#look();
+  }
+
+  /** A kept member may wait for days. An old server that ran meanwhile may have written to the shared files. */
+  async #checkProof(control: string): Promise<void> {
+    if (!await pathExists(this.#proof) || (await readFile(this.#proof)).equals(await readFile(control))) return;
+    await this.discard();
+    throw new Error("The old version was started after its files were linked, so this member will be cloned");
   }
 
   async usePrograms(programs: Programs): Promise<void> {

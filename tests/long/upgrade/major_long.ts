@@ -5,6 +5,7 @@ import { dataMajor, runCommand } from "../../../pg/instance/mod.ts";
 import { runBesideNode } from "../../kits/docs/shell_kit.ts";
 import { giveToNodes, until } from "../../kits/nodes/mod.ts";
 import { makeTestTarget, onPrimary, runBackupCtl, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { ownerOf } from "../../kits/postgres/fault_kit.ts";
 import { checkLedger, connectPostgres, type PgNode, startLedger, withPgCluster } from "../../kits/postgres/mod.ts";
 import { runClient, writersOf } from "../../kits/postgres/router_kit.ts";
 import { assertSound, ROWS } from "../../kits/postgres/scenario_kit.ts";
@@ -213,6 +214,33 @@ Deno.test(
         await runBesideNode(primary.agent, `pgraft ctl health --wait\n${upgradeBlock("major")}`),
         /will be cloned: Its data checksums/,
       );
+      await assertWhole(cluster, NEW.major, sums);
+    }),
+);
+
+Deno.test(
+  `a kept member whose old version was started by hand is cloned instead of linked${LACKS_NEW}`,
+  { ignore },
+  () =>
+    withPgCluster(OPTIONS, async (cluster) => {
+      await onPrimary(cluster, ...CONTENT);
+      const { primary } = await cluster.settled();
+      const sums = await sumsOf(primary);
+      await runBesideNode(primary.agent, upgradeBlock("keep-old"));
+      const majors = await Promise.all(cluster.nodes.map(({ dataDir }) => dataMajor(dataDir)));
+      const kept = present(cluster.nodes[majors.indexOf(OLD.major)], "the kept member");
+      await kept.agent.terminate();
+      await Deno.remove(join(kept.dataDir, "standby.signal"));
+      const script = `printf 'delete from parted where id > 100\\nvacuum parted\\n' |
+        "$0" --single -D . -c synchronous_commit=local -c exit_on_error=on postgres`;
+      const { success, stderr } = await new Deno.Command("sh", {
+        args: ["-c", script, join(OLD.dir, "postgres")],
+        cwd: kept.dataDir,
+        ...await ownerOf("postgres"),
+      }).output();
+      assert(success, new TextDecoder().decode(stderr));
+      kept.restart();
+      await runBesideNode(primary.agent, `${upgradeBlock("finish")}\npgraft ctl health --wait --timeout 1min`);
       await assertWhole(cluster, NEW.major, sums);
     }),
 );
