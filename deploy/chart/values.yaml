@@ -12,9 +12,9 @@ upgradeTo: ""
 # The number of PostgreSQL servers: 1, or 3 to 9.
 replicas: 3
 
-# PostgreSQL's parameters follow limits.memory.
+# PostgreSQL's parameters follow limits.memory. Kubernetes reserves as much, unless you set requests.memory.
 resources:
-  requests: { cpu: 500m, memory: 1Gi }
+  requests: { cpu: 500m }
   limits: { memory: 1Gi }
 
 storage:

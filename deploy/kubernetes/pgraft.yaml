@@ -56,11 +56,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: db-at-4dcddcef
+  name: db-at-ac26de39
   labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node }
 spec:
   clusterIP: None
-  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"4dcddcef"}
+  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"ac26de39"}
   ports: [{ name: api, port: 8008 }]
 ---
 # Every router leads to the right server, so no label has to change at a failover.
@@ -172,7 +172,7 @@ spec:
   selector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
   template:
     metadata:
-      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"4dcddcef"}
+      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"ac26de39"}
       annotations: {}
     spec:
       serviceAccountName: db
@@ -200,7 +200,7 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
-          resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m","memory":"1Gi"}}
+          resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"500m"}}
           env:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
@@ -398,7 +398,7 @@ spec:
             - -ec
             - |
               echo "Waiting until all 3 pods are up to date and ready"
-              until [ "`getent ahostsv4 db-at-4dcddcef | grep -c STREAM`" -ge 3 ]; do sleep 1; done
+              until [ "`getent ahostsv4 db-at-ac26de39 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
               printenv WANTED | pgraft ctl apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:

@@ -1,4 +1,4 @@
-import { assertEquals, assertRejects } from "@std/assert";
+import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
 import { runTool } from "../../kits/containers/mod.ts";
 import { needing } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -50,3 +50,10 @@ Deno.test(
     assertEquals(asked.replace(/^ *upgrade_to: 18\n/m, ""), without);
   },
 );
+
+Deno.test(needing("the limit alone sets a server's memory, since no request stands in its way", "helm"), async () => {
+  assertStringIncludes(
+    await template("resources.limits.memory=512Mi"),
+    'resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"500m"}}',
+  );
+});
