@@ -109,3 +109,10 @@ spec:
   unhealthyPodEvictionPolicy: IfHealthyBudget
   selector: { matchLabels: {{ include "pgraft.selector" . }} }
 {{- end }}
+
+{{/* A quantity of Kubernetes, such as 500m or 1Gi, as a plain number. */}}
+{{- define "pgraft.quantity" -}}
+{{- $factors := dict "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 }}
+{{- $unit := toString . | regexFind "[A-Za-z]*$" }}
+{{- mulf (toString . | trimSuffix $unit) (get $factors $unit | default 1) }}
+{{- end }}

@@ -34,6 +34,9 @@
 {{- fail "The values under backup do nothing without a place for the backups: set backup.target." }}
 {{- end }}
 {{- end }}
+{{- if ($v.backup.settings).target }}
+{{- fail "Only backup.target names the place of the backups: remove backup.settings.target." }}
+{{- end }}
 {{- if and (hasPrefix "/" $v.backup.target) (not (and $v.backup.claimName (eq $v.backup.target "/backups"))) }}
 {{- fail "A directory for backups must be shared by all pods: set backup.claimName, and backup.target to /backups." }}
 {{- end }}
@@ -49,6 +52,20 @@
 {{- end }}
 {{- if and $v.monitoring.rules (not $v.monitoring.podMonitor) }}
 {{- fail "The alert rules would fire at once without metrics: set monitoring.podMonitor to true." }}
+{{- end }}
+{{- if and $v.networkPolicy.clients (not $v.networkPolicy.enabled) }}
+{{- fail "networkPolicy.clients keeps nobody out without the policy: set networkPolicy.enabled to true." }}
+{{- end }}
+{{- range $path, $resources := dict "resources" $v.resources "router.resources" $v.router.resources "pgbouncer.resources" $v.pgbouncer.resources }}
+{{- range $name, $limit := ($resources).limits }}
+{{- $request := get ($resources.requests | default dict) $name }}
+{{- if and $request $limit (gt (include "pgraft.quantity" $request | float64) (include "pgraft.quantity" $limit | float64)) }}
+{{- fail (printf "A pod can't request %v with a limit of %v: lower %s.requests.%s, or raise the limit." $request $limit $path $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- if and $v.storage.wal.storageClass (not $v.storage.wal.size) }}
+{{- fail "storage.wal.storageClass alone gives WAL no volume: set storage.wal.size, or leave the class out." }}
 {{- end }}
 {{- $hasWal := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "wal-%s-0" .Release.Name) | empty | not }}
 {{- $exists := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name) | empty | not }}

@@ -35,6 +35,13 @@ Deno.test(needing("values that are wrong or contradict each other fail, with wha
       "restore.options={--allow-short}": "set restore.to",
       "tls.secretName=own,router.replicas=0": "set router.replicas",
       "existingSecret=a,users.app.passwordSecret=b,pgbouncer.enabled=true": "set tls.secretName",
+      "resources.requests.memory=1100M": "lower resources.requests.memory",
+      "resources.limits.cpu=0.25": "lower resources.requests.cpu",
+      "router.resources.limits.memory=100Mi": "lower router.resources.requests.memory",
+      "storage.size=null": "size",
+      "storage.wal.storageClass=fast": "set storage.wal.size",
+      "backup.target=s3://a/b,backup.settings.target=s3://c/d": "remove backup.settings.target",
+      "networkPolicy.enabled=false,networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8": "set networkPolicy.enabled",
       "monitoring.rules=true": "set monitoring.podMonitor",
     })
   ) await assertRejects(() => template(values), Error, sentence);
@@ -56,4 +63,10 @@ Deno.test(needing("the limit alone sets a server's memory, since no request stan
     await template("resources.limits.memory=512Mi"),
     'resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"500m"}}',
   );
+});
+
+Deno.test(needing("a request may reach its limit, in any unit", "helm"), async () => {
+  await template("resources.requests.memory=1024Mi,resources.limits.cpu=0.5");
+  await template("resources.requests.memory=1e9,resources.requests.cpu=700m,resources.limits.cpu=0.7");
+  await template("resources.requests=null,router.resources=null");
 });
