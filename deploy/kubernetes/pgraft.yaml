@@ -318,6 +318,9 @@ spec:
             - -ec
             - |
               getent hosts db-3.db-nodes || exit 0
+              if members=`pgraft ctl nodes list --json`; then
+                [[ $members == *\"db-[3-9]\"* ]] || exit 0
+              fi
               printenv WANTED | pgraft ctl apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:

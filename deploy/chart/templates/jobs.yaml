@@ -57,12 +57,19 @@ echo "Waiting until all {{ .Values.replicas }} pods are up to date and ready"
 until [ "`getent ahostsv4 {{ $service }} | grep -c STREAM`" -ge {{ .Values.replicas }} ]; do sleep 1; done
 {{- end }}
 
+{{- /* A pod that still stops may be no member any more. The job would then wait for pods that come only after it. */}}
+{{- define "pgraft.unlessSurplus" -}}
+getent hosts {{ .Release.Name }}-{{ .Values.replicas }}.{{ .Release.Name }}-nodes || exit 0
+if members=`pgraft ctl nodes list --json`; then
+  [[ $members == *\"{{ .Release.Name }}-[{{ .Values.replicas }}-9]\"* ]] || exit 0
+fi
+{{- end }}
+
 {{- $members := list }}
 {{- range until (int .Values.replicas) }}{{ $members = append $members (printf "%s-%d" $.Release.Name .) }}{{ end }}
 
 {{- /* Members leave while their pods still run. No other change waits for the cluster first: it may be the repair. */}}
-{{- $unlessSurplus := printf "getent hosts %s-%d.%s-nodes || exit 0" .Release.Name (int .Values.replicas) .Release.Name }}
-{{ include "pgraft.job" (list . "-shrink" "pre-upgrade,pre-rollback" (dict "members" $members) $unlessSurplus) }}
+{{ include "pgraft.job" (list . "-shrink" "pre-upgrade,pre-rollback" (dict "members" $members) (include "pgraft.unlessSurplus" .)) }}
 
 {{- $users := dict "postgres" (dict "password_file" "/run/secrets/pgraft/superuser-password" "superuser" true "createdb" true) }}
 {{- range $name, $user := .Values.users }}{{ if $user }}

@@ -1,4 +1,5 @@
 import { assertEquals, assertRejects, assertStringIncludes } from "@std/assert";
+import { loadAll } from "js-yaml";
 import { runTool } from "../../kits/containers/mod.ts";
 import { needing } from "../../kits/programs.ts";
 import { REPOSITORY_ROOT } from "../../kits/repository.ts";
@@ -69,4 +70,25 @@ Deno.test(needing("a request may reach its limit, in any unit", "helm"), async (
   await template("resources.requests.memory=1024Mi,resources.limits.cpu=0.5");
   await template("resources.requests.memory=1e9,resources.requests.cpu=700m,resources.limits.cpu=0.7");
   await template("resources.requests=null,router.resources=null");
+});
+
+interface RenderedJob {
+  readonly metadata: { readonly name: string };
+  readonly spec: { readonly template: { readonly spec: { readonly containers: readonly { args: string[] }[] } } };
+}
+
+Deno.test(needing("the pod of a removed member, which is still stopping, holds up no growth", "helm"), async () => {
+  const objects = loadAll(await template("replicas=4")) as (RenderedJob | null)[];
+  const script = objects.find((one) => one?.metadata.name === "db-shrink")?.spec.template.spec.containers[0]?.args[2];
+  for (
+    const [listMembers, expected] of [
+      [`echo '"db-0" "db-1" "db-2"'`, ""],
+      [`echo '"db-0" "db-1" "db-2" "db-3" "db-4"'`, "applied"],
+      [`echo '"db-0" "db-1" "db-2" "db-3" "db-5"'`, "applied"],
+      ["false", "applied"],
+    ]
+  ) {
+    const stubs = `getent() { :; }; pgraft() { if [ $2 = apply ]; then echo applied; else ${listMembers}; fi; }`;
+    assertEquals(await runTool(["bash", "-ec", `${stubs}\n${script}`]), expected, listMembers);
+  }
 });
