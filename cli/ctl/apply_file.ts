@@ -1,6 +1,6 @@
 import { load } from "js-yaml";
 import * as v from "valibot";
-import { messageOf, present } from "../../base/mod.ts";
+import { messageOf, pause, present, systemClock } from "../../base/mod.ts";
 import { createScramVerifier } from "../../pg/protocol/mod.ts";
 import type { BodyFor } from "../../server/api.ts";
 import type { ClusterJson, ConfigJson } from "../../server/ha/schemas.ts";
@@ -18,6 +18,7 @@ import type { ConfirmFlags, CtlSession } from "./session.ts";
 import { followWork } from "./status.ts";
 import { followUpgrade, runUpgrade, summaryLines, UPGRADE_UNDER_WAY } from "./upgrade.ts";
 
+const SWITCHOVER = { tries: 4, retryMs: 3000 };
 /**
  * A custom parameter that lists the parameters of the last file. So one that leaves the file is reset, and the list is
  * rolled back and restored together with them.
@@ -233,7 +234,7 @@ class Applying {
     }
     const switchover = heir && leaving.some(({ role }) => role === "primary") && {
       lines: [`${heir.name} becomes the primary`],
-      run: () => client.call("POST /v1/switchover", { body: { target: heir.id } }),
+      run: () => this.#movePrimary(heir.id, names),
     };
     // Whatever starts the members holds the secret, and would give the old one to the next.
     return compact([
@@ -243,6 +244,21 @@ class Applying {
         run: () => client.call("DELETE /v1/nodes/:id", { id, force: false, keep_secret: true }),
       })),
     ]);
+  }
+
+  /** Another standby takes over if the target is slow (R32). That will do if it stays a member. */
+  async #movePrimary(target: number, staying: readonly string[]): Promise<void> {
+    const { client } = this.#session;
+    for (let tries = 1;; tries++) {
+      try {
+        return void await client.call("POST /v1/switchover", { body: { target } });
+      } catch (error) {
+        const { members, primary } = await client.cluster();
+        if (members.some(({ id, name }) => id === primary?.id && staying.includes(name))) return;
+        if (tries === SWITCHOVER.tries || !(error instanceof ApiFailure)) throw error;
+        await pause(systemClock(), SWITCHOVER.retryMs, this.#session.signal);
+      }
+    }
   }
 
   async #settings(withRules: boolean): Promise<Change[]> {

@@ -1,5 +1,6 @@
 import { assertEquals, assertThrows } from "@std/assert";
 import { UPGRADE_API } from "../../server/ha/upgrade_schemas.ts";
+import { fakeProblem } from "../../tests/kits/cli/cli_kit.ts";
 import { ctl, fakeRoutes } from "../../tests/kits/cli/ctl_kit.ts";
 import { sampleOf } from "../../tests/kits/server/api/sample_kit.ts";
 import { factsWith } from "../../tests/kits/server/facts_kit.ts";
@@ -80,3 +81,15 @@ for (
     assertEquals([ended.seen.filter(({ method }) => method === "POST").length, ended.code], [posts, code], ended.err);
   });
 }
+
+Deno.test("ctl apply removes the primary also if another staying member than its target took over", async () => {
+  const cluster = { ...factsWith({}), findings: [] };
+  const [old, target, other] = cluster.members;
+  const ended = await ctl(["apply", "-", "--yes"], ({ method }) => {
+    if (method === "GET") return Response.json(cluster);
+    if (method === "POST") cluster.primary = cluster.primary && { ...cluster.primary, id: other?.id ?? 0 };
+    return fakeProblem(409, "conflict");
+  }, { input: `members: [${target?.name}, ${other?.name}]` });
+  const changes = ended.seen.filter(({ method }) => method !== "GET").map(({ path }) => path.split("?")[0]);
+  assertEquals(changes, ["/v1/switchover", `/v1/nodes/${old?.id}`]);
+});

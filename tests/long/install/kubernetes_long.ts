@@ -97,7 +97,7 @@ ${env.replaceAll(/^(?=.)/gm, "    ")}END`);
 
 async function install(release: Release): Promise<void> {
   await release.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted");
-  await release.addValues(`${docBlock("docs/kubernetes.md#images")}
+  await release.addValues(`${docBlock("docs/kubernetes.md#images")}  drainSeconds: 5
 resources: { requests: { cpu: 100m, memory: 512Mi }, limits: { memory: 1Gi } }
 storage: { wal: { size: 4Gi } }`);
   const startMs = performance.now();
@@ -206,7 +206,6 @@ containerTest("the chart keeps an application writing through a cluster's life",
   });
   await step("nor when a machine is drained", async () => {
     await release.untilHealthy();
-    await release.upgrade("router: { drainSeconds: 5 }");
     await release.run(
       "kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --force; kubectl uncordon node-2",
     );
