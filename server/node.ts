@@ -1,6 +1,6 @@
 import { join } from "node:path";
 import { type ClusterState, newestConfig } from "../pg/cluster/mod.ts";
-import { createFileLogStore } from "../raft/log/mod.ts";
+import { createFileLogStore, refuseForeignStore } from "../raft/log/mod.ts";
 import type { Leadership } from "../raft/mod.ts";
 import { ARCHIVE } from "./backup/member.ts";
 import { BACKUP_METRICS, backupRoutes, backupsToJson, defineReachQuestion } from "./backup/routes.ts";
@@ -168,6 +168,7 @@ export class Node {
     const restored = await configAfterRestore(given);
     if (restored === null) await refuseSecondBootstrap(given);
     const config = restored ?? given;
+    await refuseForeignStore(join(dataDir, "raft"), { clusterId: config.cluster.name, nodeId: config.node.id });
     const unrenewed = await tryToRenewCertificate(config);
     if (unrenewed !== null) LOG.warning(unrenewed);
     const credentials = await openCredentials(config);

@@ -416,7 +416,7 @@ export function encodeSegmentHeader(header: SegmentHeader): Uint8Array {
  *
  * @throws {NewerFormatError} When a newer version wrote it.
  */
-function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHeaderInspection {
+export function inspectSegmentHeader(bytes: Uint8Array, name: string): SegmentHeaderInspection {
   if (bytes.length < SEGMENT_HEADER_BYTES) return isUnwritten(bytes) ? { state: "blank" } : { state: "torn" };
   const head = bytes.subarray(0, SEGMENT_HEADER_BYTES);
   const view = dataViewOf(head);

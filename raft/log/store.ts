@@ -1,4 +1,4 @@
-import { invariant, present } from "../../base/mod.ts";
+import { invariant, listNames, present } from "../../base/mod.ts";
 import type { Entry, Index } from "../core/mod.ts";
 import type { LogIdentity, RaftLogStore, SnapshotWriter, StoredLog } from "../ports.ts";
 import { denoFileSystem, type FileLock, type FileSystem, readStoreFile } from "./file_system.ts";
@@ -14,6 +14,7 @@ import {
 } from "./log_writer.ts";
 import {
   encodeSegmentHeader,
+  inspectSegmentHeader,
   logSegmentName,
   type RecoveredLog,
   recoverSegments,
@@ -178,7 +179,22 @@ async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
   return segments;
 }
 
-function requireOwner(directory: string, found: LogIdentity, wanted: LogIdentity): void {
+/**
+ * Checks whose log a directory holds, without opening or changing it.
+ *
+ * @throws {ForeignStoreError} If it is another cluster's or another node's.
+ */
+export async function refuseForeignStore(directory: string, wanted: Omit<LogIdentity, "incarnation">): Promise<void> {
+  const [name] = (await listNames(directory)).filter((one) => segmentSequence(one) !== null).sort();
+  if (name === undefined) return;
+  using file = await Deno.open(`${directory}/${name}`);
+  const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
+  await file.read(bytes);
+  const found = inspectSegmentHeader(bytes, `${directory}/${name}`);
+  if (found.state === "header") requireOwner(directory, found.header.identity, wanted);
+}
+
+function requireOwner(directory: string, found: LogIdentity, wanted: Omit<LogIdentity, "incarnation">): void {
   const same = found.clusterId === wanted.clusterId && found.nodeId === wanted.nodeId;
   if (same) return;
   throw new ForeignStoreError(

@@ -1,6 +1,7 @@
 import { assert, assertEquals, assertMatch } from "@std/assert";
 import { join } from "node:path";
-import { present } from "../../../base/mod.ts";
+import { pathExists, present } from "../../../base/mod.ts";
+import { AUTO_TLS_DIRECTORY } from "../../../server/platform/config/load.ts";
 import { longTest } from "../../kits/long.ts";
 import { type ClusterNode, giveToNodes, RUN_PGRAFT, startProcess, until, withCluster } from "../../kits/nodes/mod.ts";
 import {
@@ -140,8 +141,10 @@ longTest(
         "cluster-join": one.raft,
         "cluster-name": "another",
         "node-data-dir": two.directory,
+        "raft-auto-tls": "true",
       });
       assertEquals((await foreign.process().ended).code, 1);
+      assertEquals(await pathExists(`${two.directory}/${AUTO_TLS_DIRECTORY}`), false, "it made no certificate there");
       assertMatch(
         foreign.output(),
         /belongs to node 2 of cluster "pgraft_cluster", not to node 2 of cluster "another"/,
