@@ -247,7 +247,8 @@ export class Meter {
     const nowMs = Date.now();
     if (cpu && cpu.throttled > this.#throttled.periods) this.#throttled = { periods: cpu.throttled, atMs: nowMs };
     return {
-      ...cpu && nowMs - this.#throttled.atMs < CHART_INTERVAL_MS && { throttledAtCores: cpu.cores },
+      ...cpu && cpu.cores < Infinity && nowMs - this.#throttled.atMs < CHART_INTERVAL_MS &&
+        { throttledAtCores: cpu.cores },
       nowMs,
       superuser: config.postgresql.superuser,
       socketDir: this.#ha.local?.instance.data.socketDir ?? null,
