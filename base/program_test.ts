@@ -11,11 +11,11 @@ Deno.test("a binary starts itself, needs no file of its modules, and runs no scr
 const program = await import("${root}/base/program.ts");
 Deno.removeSync("${root}", { recursive: true });
 program.keepProgramReadable()();
-console.log(JSON.stringify([program.ownCommand(), program.backupWorkerCommand(), program.SCRIPT_RUNTIME]));`;
+console.log(JSON.stringify([program.ownCommand(), program.backupWorkerCommand(), program.SCRIPT_RUNTIMES.map(([name]) => name)]));`;
     const { stdout, stderr } = await new Deno.Command(Deno.execPath(), { args: ["eval", "--no-config", script] })
       .output();
     const decoder = new TextDecoder();
-    assertEquals(decoder.decode(stdout), '[["/opt/pgraft"],["/opt/pgraft"],"deno"]\n', decoder.decode(stderr));
+    assertEquals(decoder.decode(stdout), '[["/opt/pgraft"],["/opt/pgraft"],["deno","npx"]]\n', decoder.decode(stderr));
   } finally {
     await removeIfThere(root);
   }

@@ -6,7 +6,7 @@ import {
   nullIfMissing,
   pathExists,
   removeIfThere,
-  SCRIPT_RUNTIME,
+  SCRIPT_RUNTIMES,
   syncPath,
   systemClock,
   withDeadline,
@@ -209,16 +209,19 @@ async function fetchPackage({ name, specifier, lock: ownLock }: PinnedPackage): 
       name,
     ];
     return await withDeadline(systemClock(), FETCH_TIMEOUT_MS, undefined, async (signal) => {
-      const run = async (): Promise<Deno.CommandOutput> =>
-        await new Deno.Command(SCRIPT_RUNTIME, {
-          args,
+      const run = async (command: string, first: readonly string[]): Promise<Deno.CommandOutput> =>
+        await new Deno.Command(command, {
+          args: [...first, ...args],
           cwd,
           env: { NO_COLOR: "1", DENO_NO_UPDATE_CHECK: "1" },
           stdin: "null",
           signal,
         }).output();
-      const result = await nullIfMissing(run());
-      if (!result) throw new EmbeddedError(`There is no deno in PATH: install Deno to download ${specifier}`);
+      let result: Deno.CommandOutput | null = null;
+      for (const [command, ...first] of SCRIPT_RUNTIMES) result ??= await nullIfMissing(run(command, first));
+      if (!result) {
+        throw new EmbeddedError(`Neither deno nor npx is in PATH: install one of them to download ${specifier}`);
+      }
       const said = new TextDecoder().decode(result.success ? result.stdout : result.stderr).trim();
       // The script prints `<package>/native/bin/postgres`.
       if (result.success) return join(said, "../../..");
