@@ -1,4 +1,5 @@
 /** A base backup as a stream of frames from one agent to another, for a clone without pg_basebackup. */
+import { Buffer } from "node:buffer";
 import { isAbsolute, join } from "node:path";
 import {
   decodeJson,
@@ -110,16 +111,21 @@ function readPrefix(bytes: Uint8Array): { header: number; data: number } {
 export async function* decodeBackup(
   bytes: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<{ frame: BackupFrame; data: Uint8Array }> {
-  let held: Uint8Array = NOTHING;
+  let held: Uint8Array[] = [];
+  let missingBytes = 0;
   for await (const more of bytes) {
-    const joined = new Uint8Array(held.length + more.length);
-    joined.set(held);
-    joined.set(more, held.length);
+    held.push(more);
+    // Joining after every chunk would copy a large frame dozens of times.
+    missingBytes -= more.length;
+    if (missingBytes > 0) continue;
+    const { buffer, byteOffset, length } = Buffer.concat(held);
+    const joined = new Uint8Array(buffer, byteOffset, length);
     let at = 0;
     while (joined.length - at >= PREFIX_BYTES) {
       const { header, data } = readPrefix(joined.subarray(at));
       const end = at + PREFIX_BYTES + header + data;
-      if (joined.length < end) break;
+      missingBytes = end - joined.length;
+      if (missingBytes > 0) break;
       const text = joined.subarray(at + PREFIX_BYTES, end - data);
       yield {
         // Peers share a secret and a version: what they send is a frame.
@@ -128,7 +134,7 @@ export async function* decodeBackup(
       };
       at = end;
     }
-    held = joined.subarray(at);
+    held = at < joined.length ? [joined.subarray(at)] : [];
   }
   if (held.length > 0) throw new BackupFormatError("The backup stream ends within a frame");
 }

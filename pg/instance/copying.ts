@@ -266,8 +266,10 @@ export function writePieces(
 ): Promise<void> {
   return forEachInParallel(files, MAX_OPEN_FILES, async ([path, pieces]) => {
     using file = await Deno.open(pathInCopy(copy, path), { write: true, create: true, mode: 0o600 });
+    let position = 0;
     for (const { offset, data } of pieces) {
-      await file.seek(offset, Deno.SeekMode.Start);
+      if (offset !== position) await file.seek(offset, Deno.SeekMode.Start);
+      position = offset + data.length;
       await writeAll(file, data);
       if (isDurable && offset % EARLY_SYNC_BYTES + data.length >= EARLY_SYNC_BYTES) await file.syncData();
     }

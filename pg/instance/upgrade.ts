@@ -202,6 +202,8 @@ export class MajorUpgrade {
     const notes = [...await this.#slotNotes(), ...await this.#settingNotes(settings)];
     const rehearsalMs = await this.#rehearse(binaries, contents, signal);
     await this.#makeEmptyDatabase(binaries, signal);
+    // Otherwise the pause would wait for what the rehearsal has written.
+    await syncFileSystems(this.#newDir);
     return { major: binaries.major, rehearsalMs, notes };
   }
 
@@ -426,13 +428,10 @@ export class MajorUpgrade {
     await this.#markLinked();
   }
 
-  /** One sync of each file system costs far less than one of each new file. */
   async #markLinked(): Promise<void> {
     const newDir = this.#newDir;
     await Deno.writeTextFile(join(newDir, "standby.signal"), "", { mode: 0o600 });
-    const places = [newDir, join(newDir, "pg_wal/"), ...await locationsOf(newDir)];
-    const result = await runCommand("sync", ["--file-system", ...places], { timeoutMs: STEP_TIMEOUT_MS });
-    if (result.code !== 0) throw commandFailed("Syncing the new directory", result, "Check the disk");
+    await syncFileSystems(newDir);
     await writeDurably(this.#mark, present(await this.#data.control(newDir), "the new pg_control").systemId);
     await this.#look();
   }
@@ -605,4 +604,11 @@ async function checkPrograms(old: Binaries, { dir, version, major }: Binaries): 
 
 function asFlags(settings: readonly string[]): string[] {
   return settings.flatMap((setting) => ["-c", setting]);
+}
+
+/** One sync of each file system of a data directory costs far less than one of each new file. */
+async function syncFileSystems(directory: string): Promise<void> {
+  const places = [directory, join(directory, "pg_wal/"), ...await locationsOf(directory)];
+  const result = await runCommand("sync", ["--file-system", ...places], { timeoutMs: STEP_TIMEOUT_MS });
+  if (result.code !== 0) throw commandFailed(`Syncing "${directory}"`, result, "Check the disk");
 }
