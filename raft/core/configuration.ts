@@ -14,6 +14,7 @@ export type ConfigurationChange =
   }
   | { readonly kind: "remove"; readonly id: NodeId }
   | { readonly kind: "promote"; readonly id: NodeId; readonly role: "voter" | "witness" }
+  | { readonly kind: "demote"; readonly id: NodeId }
   | { readonly kind: "move"; readonly id: NodeId; readonly address: string }
   | { readonly kind: "rekey"; readonly id: NodeId; readonly key: string };
 
@@ -29,6 +30,7 @@ export type ChangeRefusal =
   | "unknown_member"
   | "not_a_learner"
   | "not_caught_up"
+  | "is_leader"
   | "last_voter"
   | "would_lose_quorum";
 
@@ -80,6 +82,8 @@ export function changeConfiguration(
     case "promote":
       if (existing.role !== "learner") return "not_a_learner";
       return withMember(configuration, { ...existing, role: change.role, promoteTo: null });
+    case "demote":
+      return withMember(configuration, { ...existing, role: "learner", promoteTo: null });
     case "move":
       return withMember(configuration, { ...existing, address: change.address });
     case "rekey":

@@ -40,6 +40,7 @@ function decideChange(core: Core, leader: LeaderState, input: ChangeInput): Conf
   if (obstacle) return obstacle;
   const latest = latestConfiguration(core.configurations);
   if (expectedIndex !== null && expectedIndex !== latest.index) return "stale";
+  if (change.kind === "demote" && change.id === core.id) return "is_leader";
   const next = changeConfiguration(latest.configuration, change);
   if (typeof next === "string") return next;
   const behind = change.kind === "promote" && !hasCaughtUp(core, leader.progress.get(change.id));

@@ -397,6 +397,7 @@ const CHANGE_REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
   unknown_member: "no member has this id; look at the list of members",
   not_a_learner: "the member votes already",
   not_caught_up: "the learner is too far behind; wait until it has caught up",
+  is_leader: "it is the leader; transfer the leadership first",
   last_voter: "it is the only voter; add another one first",
   would_lose_quorum: "too few of the voters would be alive afterwards; bring one back first",
 };

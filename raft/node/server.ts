@@ -305,6 +305,10 @@ class Server implements RaftServer {
     return this.#change({ kind: "promote", id, role }, options);
   }
 
+  demoteMember(id: NodeId, options?: ChangeOptions): Promise<void> {
+    return this.#change({ kind: "demote", id }, options);
+  }
+
   moveMember(id: NodeId, address: string, options?: ChangeOptions): Promise<void> {
     return this.#change({ kind: "move", id, address }, options);
   }

@@ -185,6 +185,8 @@ export interface RaftServer {
   removeMember(id: NodeId, options?: ChangeOptions): Promise<void>;
   /** Promotes a learner that has caught up to voter or witness. Only on the leader. */
   promoteMember(id: NodeId, role?: "voter" | "witness", options?: ChangeOptions): Promise<void>;
+  /** Makes another member a learner. Only on the leader. */
+  demoteMember(id: NodeId, options?: ChangeOptions): Promise<void>;
   /** Changes a member's peer address. Only on the leader. */
   moveMember(id: NodeId, address: string, options?: ChangeOptions): Promise<void>;
   /** Changes a member's key. Only on the leader. */

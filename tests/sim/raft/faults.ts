@@ -336,7 +336,7 @@ function changeOf(cluster: SimCluster, configuration: Configuration, id: NodeId)
   if (!member) return committed ? null : additionOf(cluster, id);
   if (member.role === "learner") return { kind: "promote", id, role: "voter" };
   if (votersOf(configuration).length <= 2) return null;
-  return chance(world, 0.5) ? { kind: "remove", id } : null;
+  return chance(world, 0.5) ? { kind: "remove", id } : { kind: "demote", id };
 }
 
 function additionOf(cluster: SimCluster, id: NodeId): ConfigurationChange {
