@@ -31,6 +31,7 @@ import { CTL_VERSION_COMMAND, DRILL_COMMAND, RESTART_COMMAND } from "./ctl/resta
 import { ROUTER_COMMANDS } from "./ctl/router.ts";
 import { CHANGE_COMMAND, SCHEDULE_COMMANDS } from "./ctl/schedule.ts";
 import { CTL_OPTIONS } from "./ctl/session.ts";
+import { SITE_COMMANDS } from "./ctl/site.ts";
 import { FUNCTIONS_COMMANDS, SQL_COMMANDS } from "./ctl/sql.ts";
 import { LIST_COMMAND, STATUS_COMMAND } from "./ctl/status.ts";
 import { TOP_COMMAND } from "./ctl/top.ts";
@@ -132,6 +133,7 @@ const COMMANDS: readonly CliCommand[] = [
   ...TOKEN_COMMANDS,
   RESTART_COMMAND,
   ...SCHEDULE_COMMANDS,
+  ...SITE_COMMANDS,
   ...MEMBER_TASK_COMMANDS,
   ...MAINTENANCE_COMMANDS,
   ...UPGRADE_COMMANDS,

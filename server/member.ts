@@ -2,6 +2,7 @@ import { ARCHIVE } from "./backup/member.ts";
 import { BackupService } from "./backup/service.ts";
 import type { Ha } from "./ha/ha.ts";
 import { runScheduledJobs } from "./ha/jobs.ts";
+import { Placement } from "./ha/placement.ts";
 import { exportKeys } from "./kv/export.ts";
 import { KV, runLeaseClock } from "./kv/state.ts";
 import type { NodeConfig } from "./platform/config/node_config.ts";
@@ -31,7 +32,7 @@ export class Member {
     ha.reports.start();
     this.#policy = ha.policy.run(this.#stopPolicy.signal);
     const backups = this.#backups = local && new BackupService(ha, local, () => exportKeys(node.state(KV)));
-    this.#loops = Promise.all([runScheduledJobs(ha), runLeaseClock(node)]);
+    this.#loops = Promise.all([runScheduledJobs(ha), new Placement(ha).run(), runLeaseClock(node)]);
     this.started = backups === null ? Promise.resolve() : ha.agent.start({
       ...backups.ports,
       hasArchive: () => node.state(ARCHIVE).archive !== null,

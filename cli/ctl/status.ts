@@ -16,7 +16,20 @@ export function formatElapsed(ms: number | null): string {
   return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
 }
 
-const COLUMNS = ["ID", "NAME", "ADDRESS", "ROLE", "STATE", "TIMELINE", "LAG", "SYNC", "RAFT", "LAST CONTACT"];
+const COLUMNS = [
+  "ID",
+  "NAME",
+  "SITE",
+  "ZONE",
+  "ADDRESS",
+  "ROLE",
+  "STATE",
+  "TIMELINE",
+  "LAG",
+  "SYNC",
+  "RAFT",
+  "LAST CONTACT",
+];
 const WIDE_COLUMNS = ["TIMELINE", "RAFT", "LAST CONTACT"];
 
 function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
@@ -24,6 +37,8 @@ function memberRow(cluster: ClusterJson, member: MemberJson): TableCell[] {
   return [
     formatCell(member.id),
     member.name,
+    cluster.layout?.sites.find(({ members }) => members.includes(member.id))?.name ?? "-",
+    member.zone ?? "-",
     host && port ? formatHostPort({ host, port }) : "-",
     kind === "witness" ? kind : role === "none" ? "-" : role,
     stateCell(member),
@@ -47,7 +62,7 @@ function verdictLines({ service, findings, has_quorum: hasQuorum }: ClusterJson,
 }
 
 function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): string[] {
-  const { primary, sync, backup, members } = cluster;
+  const { primary, sync, backup, members, layout } = cluster;
   const nameOf = (id: number): string => members.find((one) => one.id === id)?.name ?? "none";
   const troubles = compact([
     node.disk_full && "disk full",
@@ -58,6 +73,10 @@ function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): str
     `Cluster ${cluster.name}${
       sync ? `: commits wait for ${describeQuorum(sync.required, sync.standbys.map(nameOf))}` : ""
     }`,
+    layout?.zones?.text,
+    ...(layout?.sites ?? []).filter(({ active }) => !active).map(({ name, behind_seconds: seconds }) =>
+      `Site ${name} is ${seconds === null ? "not known to be current" : `at most ${seconds} s behind`}`
+    ),
     backup && `Backups: ${backup.text}`,
     troubles.length > 0 && `This node, ${node.name}: ${troubles.join(", ")}`,
     ...members.filter(formatMemberNotes).map((one) => `${one.name}: ${formatMemberNotes(one)}`),
@@ -79,10 +98,15 @@ export async function fetchClusterStatus(
   const cluster = await client.cluster();
   const node = await client.call("GET /v1/status");
   const rows = cluster.members.map((one) => memberRow(cluster, one));
+  const hidden = compact([
+    ...isWide ? [] : WIDE_COLUMNS,
+    !cluster.layout?.sites[1] && "SITE",
+    !cluster.members.some(({ zone }) => zone) && "ZONE",
+  ]);
   const text = [
     ...verdictLines(cluster, session),
     "",
-    ...tableLinesWithout(isWide ? [] : WIDE_COLUMNS, COLUMNS, rows, paint),
+    ...tableLinesWithout(hidden, COLUMNS, rows, paint),
     "",
     ...factLines(cluster, node, isWide),
   ];

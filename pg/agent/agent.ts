@@ -13,6 +13,7 @@ import {
   plan,
   plannedStopOf,
   primaryFailureOf,
+  relayFor,
   reportOf,
   type ServerView,
 } from "../policy/mod.ts";
@@ -601,7 +602,7 @@ function areCommitsWaiting({ options: { id }, ports, state }: Context): boolean 
 }
 
 function cascadeOf({ options: { id }, ports, state }: Context): MemberId | null {
-  const source = state.members.get(id)?.tags.cascadeFrom ?? null;
+  const source = state.members.get(id)?.tags.cascadeFrom ?? relayFor(state, id, ports.reportOf);
   if (source === null || currentPrimary(state)?.id === source || state.phase.kind !== "open") return null;
   return ports.isStreaming(source, state.phase.epoch) ? source : null;
 }

@@ -7,7 +7,15 @@ import {
   randomIdentity,
   withTimeout,
 } from "../../base/mod.ts";
-import { archivedEnd, type ClusterState, type Epoch, type MemberId, newestEpoch, slotName } from "../cluster/mod.ts";
+import {
+  archivedEnd,
+  type ClusterState,
+  type Epoch,
+  type MemberId,
+  nearestTo,
+  newestEpoch,
+  slotName,
+} from "../cluster/mod.ts";
 import type { WalFile } from "../instance/mod.ts";
 import {
   type AgentStep,
@@ -197,14 +205,12 @@ export class Jobs {
   /** Takes a new copy of the primary's data; the old one is kept until the new one streams (R4, R29). */
   async #clone({ epoch, source, lost }: Step<"clone">, signal: AbortSignal): Promise<void> {
     const { pg, ports, state, store, log, failures, options } = this.#ctx;
-    // A `clonefrom` standby that streams in this epoch shares the primary's history. After a failure, the primary is
-    // the source.
-    const standby = failures.count > 0
-      ? null
-      : state.members.values().find(({ id, tags }) =>
-        id !== options.id && tags.clonefrom && ports.isStreaming(id, epoch)
-      );
-    const from = standby?.id ?? source;
+    // A standby that streams in this epoch shares the primary's history. After a failure, the primary is the source.
+    const standbys = [...state.members.values()].filter(({ id }) =>
+      failures.count === 0 && id !== options.id && ports.isStreaming(id, epoch)
+    );
+    const [nearest] = nearestTo(options.place, [state.members.get(source) ?? [], standbys].flat());
+    const from = (standbys.find(({ tags }) => tags.clonefrom) ?? nearest)?.id ?? source;
     const address = addressOf(state, from);
     log("info", `Cloning from node ${from}`);
     // A pending removal could otherwise delete the data that this clone sets aside.

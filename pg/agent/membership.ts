@@ -5,8 +5,9 @@ import {
   newestEpoch,
   requiredStandbyCount,
   type TaskOutcome,
+  zoneSidesOf,
 } from "../cluster/mod.ts";
-import { isEligible } from "../policy/mod.ts";
+import { countLocalMembers, isEligible } from "../policy/mod.ts";
 import { type Context, Stopwatch } from "./context.ts";
 import type { Jobs } from "./jobs.ts";
 import type { AgentPorts } from "./ports.ts";
@@ -47,12 +48,13 @@ export class MemberDuties {
 
   /** Keeps the member, its address and its password registered, and reports that its agent is back (R8). */
   async register(): Promise<void> {
-    const { ports, state, store, waker, stopping, options: { id, address: { host, port }, version, mode } } = this.#ctx;
+    const { ports, state, store, waker, stopping, options: { id, address: { host, port }, version, mode, place } } =
+      this.#ctx;
     const known = state.members.get(id);
     const { verifier } = store.password;
     const isKnown = known?.host === host && known.port === port && known.version === version &&
-      known.verifier === verifier;
-    const command = { type: "register", id, host, port, version, mode } as const;
+      known.verifier === verifier && known.zone === place?.zone;
+    const command = { type: "register", id, host, port, version, mode, ...place } as const;
     if (this.#mustRotate) {
       await store.rotatePassword((verifier) => ports.propose({ ...command, verifier }));
       this.#mustRotate = false;
@@ -144,12 +146,14 @@ function whyNot({ server, ports }: Context, { kind, inPlace, atMs }: MemberTask)
 /** Whether a standby that stays could take over, and enough others stay to confirm its commits. */
 function hasSuccessor(ports: AgentPorts): boolean {
   const state = ports.state();
-  const staying = [...state.members.values()].filter(({ id }) => {
+  const staying = [...state.members.values()].filter(({ id, isRemote }) => {
     const report = ports.reportOf(id);
-    return report?.role === "standby" && !report.isStopping;
+    return !isRemote && report?.role === "standby" && !report.isStopping;
   });
-  const mayDegrade = state.mode === "quorum" && state.members.size === 2;
-  return staying.some(isEligible) && (mayDegrade || staying.length > requiredStandbyCount(state));
+  const mayDegrade = state.mode === "quorum" && countLocalMembers(state) === 2;
+  return staying.some(isEligible) &&
+    (mayDegrade ||
+      staying.length > (zoneSidesOf(state, currentPrimary(state)?.id ?? 0) ? 1 : requiredStandbyCount(state)));
 }
 
 async function handOver({ ports, clock, options: { id } }: Context): Promise<void> {

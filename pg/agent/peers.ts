@@ -1,4 +1,4 @@
-import { type ClusterState, currentPrimary, type MemberId } from "../cluster/mod.ts";
+import { type ClusterState, comparePositions, currentPrimary, type MemberId, type Position } from "../cluster/mod.ts";
 import {
   type AgentReport,
   areSessionsHeld,
@@ -12,6 +12,9 @@ import type { AgentOptions, AgentPorts } from "./ports.ts";
 
 /** A wait for a processor counts from `fromMs` on, and for `forMs`. It gives a multiple of itself, up to `maxMs`. */
 const STARVED = { fromMs: 200, forMs: 30_000, factor: 10, maxMs: 10_000 };
+
+/** How many of the primary's positions are kept. The older they are, the further apart. */
+const MAX_POSITIONS = 256;
 
 /** The last report and the liveness of one member's agent. */
 interface AgentRecord {
@@ -38,6 +41,8 @@ export class AgentReports {
   /** The members whose process is connected, and has not reported since. It may connect before this node has started. */
   readonly #starting = new Set<MemberId>();
   #startedAtMs: number | null = null;
+  /** Where the open primary was when, oldest first. */
+  #positions: (Position & { readonly atMs: number })[] = [];
   /** It only grows while the shortage lasts, because each change restarts the election timer. */
   #starved = { ms: 0, atMs: -Infinity };
 
@@ -72,6 +77,7 @@ export class AgentReports {
     agent.report = report;
     agent.heardAtMs = this.#node.clock.nowMs();
     agent.goneSinceMs = null;
+    if (report.primary?.open && report.position) this.#recordPosition(report.position, agent.heardAtMs);
     const { cpuWaitMs = 0 } = report;
     if (cpuWaitMs >= STARVED.fromMs) {
       const ms = Math.min(1000 * Math.round(STARVED.factor * cpuWaitMs / 1000), STARVED.maxMs);
@@ -79,6 +85,21 @@ export class AgentReports {
     }
     this.#starting.delete(report.id);
     for (const listener of this.listeners) listener();
+  }
+
+  #recordPosition(position: Position, atMs: number): void {
+    const last = this.#positions.at(-1);
+    // A deposed primary may still report.
+    if (last && position.epoch < last.epoch) return;
+    if (this.#positions.push({ ...position, atMs }) <= MAX_POSITIONS) return;
+    this.#positions = this.#positions.filter((_, at) => at % 2 === 0 || at > MAX_POSITIONS / 2);
+  }
+
+  /** How long ago the primary last reported no more WAL than a member has; null if this node never saw that. */
+  behindMs(id: MemberId): number | null {
+    const position = this.report(id)?.position;
+    const reached = position && this.#positions.findLast((one) => comparePositions(one, position) <= 0);
+    return reached ? this.#node.clock.nowMs() - reached.atMs : null;
   }
 
   /** Records that a member's process is up or gone. */

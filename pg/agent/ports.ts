@@ -22,6 +22,7 @@ import type {
   Epoch,
   MemberId,
   NamedHbaRule,
+  Place,
   SyncMode,
   Timeline,
 } from "../cluster/mod.ts";
@@ -202,6 +203,7 @@ export interface AgentOptions {
   readonly ports: AgentPorts;
   /** Where other nodes reach this PostgreSQL. */
   readonly address: HostPort;
+  readonly place?: Place;
   readonly version: string;
   readonly canRewind: boolean;
   /** The mode from the node's file; used only at bootstrap. */

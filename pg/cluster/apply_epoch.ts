@@ -13,6 +13,7 @@ import type {
   PromotedCommand,
 } from "./commands.ts";
 import { isBelowFlushed, mayContinueTimeline } from "./lineage.ts";
+import { siteOf, withActiveSite } from "./places.ts";
 import {
   bindingRules,
   currentPrimary,
@@ -84,7 +85,7 @@ export function applyBootstrap(state: ClusterState, command: BootstrapDatabaseCo
     startLsn: 0,
     promoted: false,
     proof: "none",
-  }, { standbys: [], required: requiredStandbyCount(next) });
+  }, { standbys: [], required: requiredStandbyCount(withActiveSite(next, siteOf(member))) });
   return beginRecord(granted, {
     epoch: 1,
     kind: "founding",

@@ -20,10 +20,12 @@ import { amendRecord, type ClusterState, type DataMember, NEW_MEMBER, patchMembe
 /** Adds or updates a member with the data that its agent sent. */
 export function registerMember(
   state: ClusterState,
-  { id, host, port, version, mode: seed, verifier }: RegisterCommand,
+  { id, host, port, version, mode: seed, verifier, zone, site }: RegisterCommand,
 ): Transition {
   const known = state.members.get(id);
-  const member: DataMember = { ...NEW_MEMBER, ...known, id, host, port, version, verifier };
+  // A member keeps its site. Otherwise a typo in one file could take all standbys out of the sync rule (R46).
+  const { zone: _, ...kept }: Partial<DataMember> = known ?? { ...site && { site } };
+  const member: DataMember = { ...NEW_MEMBER, ...kept, ...zone && { zone }, id, host, port, version, verifier };
   const next = patchMember(state, id, member);
   return state.seeded || state.systemId !== null ? next : { ...next, mode: seed };
 }

@@ -15,6 +15,7 @@ import type {
   FlushedPosition,
   MemberId,
   NamedHbaRule,
+  Place,
   SealedAt,
   SyncMode,
   SyncRule,
@@ -26,7 +27,7 @@ import type {
 } from "./types.ts";
 
 /** An agent registers its member, or updates the member's data. */
-export interface RegisterCommand {
+export interface RegisterCommand extends Place {
   readonly type: "register";
   readonly id: MemberId;
   readonly host: string;

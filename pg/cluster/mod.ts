@@ -7,6 +7,7 @@ export * from "./apply_config.ts";
 export * from "./archived.ts";
 export * from "./commands.ts";
 export * from "./lineage.ts";
+export * from "./places.ts";
 export * from "./reducer.ts";
 export * from "./rules.ts";
 export * from "./types.ts";

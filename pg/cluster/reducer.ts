@@ -35,6 +35,7 @@ import type {
   RetireRulesCommand,
 } from "./commands.ts";
 import { comparePositions } from "./lineage.ts";
+import { activeSite, withActiveSite } from "./places.ts";
 import { grantOf, isSameCopy, newestRule } from "./rules.ts";
 import { type ClusterState, MAX_RULES, type Transition } from "./types.ts";
 import { applyUpgrade, followPhase } from "./upgrade.ts";
@@ -51,9 +52,10 @@ interface AppliedClusterCommand {
  */
 export function applyCommand(state: ClusterState, command: ClusterCommand): AppliedClusterCommand {
   const change = changeOf(state, command);
-  return typeof change === "string"
-    ? { state, result: { kind: "refused", why: change } }
-    : { state: followPhase(change, "atMs" in command ? command.atMs : 0), result: { kind: "done" } };
+  return typeof change === "string" ? { state, result: { kind: "refused", why: change } } : {
+    state: followPhase(withActiveSite(change, activeSite(change)), "atMs" in command ? command.atMs : 0),
+    result: { kind: "done" },
+  };
 }
 
 function changeOf(state: ClusterState, command: ClusterCommand): Transition {

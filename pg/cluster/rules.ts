@@ -94,8 +94,10 @@ export function mustReconnect({ rules }: ClusterState, rule: SyncRule, copy: Cop
 }
 
 /** Whether a member is included in n. A cascading standby is not: it confirms nothing to the primary (R6). */
-export function countsForQuorum({ counted, tags, leaving }: Pick<DataMember, "counted" | "tags" | "leaving">): boolean {
-  return counted && !tags.nosync && tags.cascadeFrom === null && !leaving;
+export function countsForQuorum(
+  { counted, tags, leaving, isRemote }: Pick<DataMember, "counted" | "tags" | "leaving" | "isRemote">,
+): boolean {
+  return counted && !tags.nosync && tags.cascadeFrom === null && !leaving && !isRemote;
 }
 
 /** How many standbys must flush a commit. k depends on the membership, not on which members are alive (R6). */

@@ -57,9 +57,21 @@ export const NO_TAGS: Tags = {
   cascadeFrom: null,
 };
 
+/** The site of a node that names none. */
+export const DEFAULT_SITE = "main";
+
+/** Where a node runs. Zones are near each other and fail separately. Sites are far apart. */
+export interface Place {
+  readonly zone?: string | undefined;
+  /** Absent for the default site. */
+  readonly site?: string | undefined;
+}
+
 /** A member with PostgreSQL. */
-export interface DataMember {
+export interface DataMember extends Place {
   readonly id: MemberId;
+  /** Set while the primary is in another site. No commit waits for the member, and it wins only on request (R46). */
+  readonly isRemote?: true;
   /** The address of the member's PostgreSQL. */
   readonly host: string;
   readonly port: number;
@@ -132,6 +144,10 @@ export interface ClusterSettings {
   readonly stallTimeoutMs: number;
   /** How much memory keys may take, and how much of the replicated log is kept. */
   readonly kvQuotaBytes: number;
+  /** With `zone`, every acknowledged commit is in two zones (R45). */
+  readonly survive?: "node" | "zone";
+  /** The zone to which the primary returns. */
+  readonly preferredZone?: string | null;
   /** Settings of the nodes' files that are set for all, as texts by name. */
   readonly shared?: Readonly<Record<string, string>>;
 }

@@ -16,6 +16,8 @@ import {
   newestRule,
   type ProposedRule,
   requiredStandbyCount,
+  type ZoneSides,
+  zoneSidesOf,
 } from "../cluster/mod.ts";
 import { areSessionsHeld, findLackedSlots, isStopPrepared, isTargetReady, plannedStopOf } from "./planned_stop.ts";
 import type { PolicyFinding, PolicyInput, PrimaryReport } from "./report.ts";
@@ -163,6 +165,8 @@ function wantedRule(
 ): ProposedRule {
   const required = requiredStandbyCount(state);
   if (required === 0) return { standbys: [], required: 0 };
+  const sides = zoneSidesOf(state, currentPrimary(state)?.id ?? 0);
+  if (sides) return wantedZoneRule(state, sides, rule, primary, input);
   const standbys = wantedStandbys(state, rule, primary, input);
   const [other, ...others] = othersOf(state);
   if (state.mode !== "quorum" || !other || others.length > 0) return { standbys, required };
@@ -176,6 +180,42 @@ function wantedRule(
     return { standbys: [], required: 0 };
   }
   return standbys.length === 0 && rule.required === 0 ? { standbys: [], required: 0 } : { standbys, required };
+}
+
+/**
+ * Any one standby in another zone, or in mode `quorum` one of the own zone while there is none (R45). A failover needs
+ * every standby of such a rule, so one that is lost leaves it.
+ */
+function wantedZoneRule(
+  state: ClusterState,
+  { inside, outside }: ZoneSides,
+  rule: ProposedRule,
+  primary: PrimaryReport,
+  input: PolicyInput,
+): ProposedRule {
+  const copiesOf = (members: readonly DataMember[]): Copy[] =>
+    members.flatMap(({ id }) => input.observations.get(id)?.report?.needsClone ? [] : copyOf(state, id) ?? []);
+  const confirms = (copy: Copy): boolean => {
+    if (hasCopy(rule.standbys, copy)) {
+      const isSilent = isUnheard(copy.id, input) && primary.absent.some(({ id }) => id === copy.id);
+      return !isSilent && !isLost(copy, primary, input);
+    }
+    if (isUnheard(copy.id, input)) return false;
+    return primary.isBlind
+      ? input.observations.get(copy.id)?.report?.following?.streaming === true
+      : isCaughtUp(primary, copy);
+  };
+  // The first rule of a new database names nobody, because the others still clone.
+  const awaitsClones = rule.standbys.length < rule.required && outside.some(({ id }) => !isUnheard(id, input));
+  const mayDegrade = state.mode === "quorum" && !awaitsClones;
+  const choices = (mayDegrade ? [outside, inside] : [outside]).map(copiesOf);
+  const standbys = choices.map((copies) => copies.filter(confirms)).find(({ length }) => length > 0);
+  if (standbys) return { standbys, required: 1 };
+  if (mayDegrade && inside.length === 0) return { standbys: [], required: 0 };
+  const named = choices.map((copies) => copies.filter((copy) => hasCopy(rule.standbys, copy))).find(({ length }) =>
+    length > 0
+  );
+  return { standbys: named ?? copiesOf(outside), required: 1 };
 }
 
 /** The members included in n, except the primary. */

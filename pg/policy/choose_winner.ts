@@ -12,10 +12,13 @@ import {
   isBelowFlushed,
   isSameCopy,
   type MemberId,
+  nearness,
+  newestConfig,
   newestGrant,
   type Position,
   relationTo,
   type SealedAt,
+  siteOf,
   uncoveredRules,
 } from "../cluster/mod.ts";
 import type { PolicyInput } from "./report.ts";
@@ -135,12 +138,18 @@ export function mostAdvanced(sealed: readonly SealedMember[]): SealedMember | nu
  */
 export function mayWin(state: ClusterState, { member, copy, isAlive }: SealedMember, coverage: Coverage): boolean {
   const isEntered = isSameCopy(copyOf(state, member.id), copy);
-  return isAlive && isEligible(member) && (isEntered || coverage === "forced");
+  return isAlive && isEligibleNow(state, member) && (isEntered || coverage === "forced");
 }
 
 /** Whether the operator lets a member become primary. */
-export function isEligible({ tags, maintenance, leaving }: DataMember): boolean {
-  return !tags.nofailover && !maintenance && !leaving;
+export function isEligible({ tags, maintenance, leaving, isRemote }: DataMember): boolean {
+  return !tags.nofailover && !maintenance && !leaving && !isRemote;
+}
+
+/** A member of another site may win only an attempt whose target is in that site (R46). */
+function isEligibleNow({ phase, members }: ClusterState, { isRemote, ...member }: DataMember): boolean {
+  const target = phase.kind === "sealing" ? members.get(targetOf(phase) ?? 0) : undefined;
+  return isEligible(member) && (!isRemote || target !== undefined && siteOf(target) === siteOf(member));
 }
 
 /** A member with a higher score is preferred. `lacks` says so of the other. */
@@ -159,7 +168,15 @@ function preferences(state: ClusterState, phase: SealingPhase): Preference[] {
     ["has fewer logical slots", ({ logicalSlots }) => logicalSlots ?? 0],
     ["has much WAL to replay", ({ position, replayLsn }) => position.lsn - replayLsn <= READY_BYTES],
     ["has a lower priority", ({ member }) => member.tags.failoverPriority],
+    [
+      "is not in the preferred zone",
+      ({ member }) => member.zone === (newestConfig(state)?.cluster.preferredZone ?? null),
+    ],
     ["was not the primary", wasPrimary],
+    [
+      "is further from the old primary",
+      ({ member }) => nearness(member, state.members.get(newestGrant(state)?.winner.id ?? 0)),
+    ],
     ["is as good, and has a higher ID", ({ member }) => -member.id],
   ];
 }
@@ -185,7 +202,9 @@ export function whyNotChosen(
 ): string {
   if (comparePositions(one.position, winner.position) < 0) return "is behind";
   if (!one.isAlive) return "does not answer";
-  if (!isEligible(one.member)) return "has the tag nofailover, is in maintenance or is leaving";
+  if (!isEligibleNow(state, one.member)) {
+    return one.member.isRemote ? "is in another site" : "has the tag nofailover, is in maintenance or is leaving";
+  }
   if (!isSameCopy(copyOf(state, one.member.id), one.copy)) return "has a copy that is not registered yet";
   if (!isReady(one)) return "needs a recovery first";
   const [lacks] = preferences(state, phase).find(([, score]) => score(one) < score(winner)) ?? [];

@@ -17,6 +17,7 @@ import {
   slotName,
   type Timeline,
 } from "../cluster/mod.ts";
+import { isEligible } from "./choose_winner.ts";
 import type { AgentStep, Job, LocalView } from "./view.ts";
 
 /** The step of a primary that serves clients, or of a standby that streams. */
@@ -237,6 +238,6 @@ export function yieldsForFullDisk(
   if (state.mode === "strict" && rule.standbys.length <= rule.required) return false;
   return rule.standbys.every(({ id }) => hasRoom(id)) && rule.standbys.some(({ id }) => {
     const member = state.members.get(id);
-    return member && !member.tags.nofailover && !member.maintenance && !member.leaving;
+    return member && isEligible(member);
   });
 }

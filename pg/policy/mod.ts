@@ -16,5 +16,7 @@ export * from "./primary_failure.ts";
 export * from "./report.ts";
 export * from "./report_of.ts";
 export * from "./service.ts";
+export * from "./sites.ts";
 export * from "./upgrade.ts";
 export * from "./view.ts";
+export * from "./zones.ts";

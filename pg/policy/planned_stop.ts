@@ -1,4 +1,5 @@
 import { type ClusterState, currentPrimary, type MemberId } from "../cluster/mod.ts";
+import { isEligible } from "./choose_winner.ts";
 import type { AgentReport, Observations, PolicyFinding, PolicyInput, RouterReport } from "./report.ts";
 import { areStandbysReady } from "./upgrade.ts";
 
@@ -69,9 +70,7 @@ export function isTargetReady(state: ClusterState, observations: Observations, p
   return liveReports(observations).some((report) => {
     const { id, following, replayLsn, readyForSwitchover } = report;
     const member = members.get(id);
-    const isWanted = target === null
-      ? member && !member.tags.nofailover && !member.maintenance && !member.leaving
-      : id === target;
+    const isWanted = target === null ? member && isEligible(member) : id === target;
     const hasSlots = preparedMs >= SLOT_WAIT_MS || lackedSlots(state, observations, id).length === 0;
     return isWanted && hasSlots && !report.isStopping && readyForSwitchover === number &&
       following?.epoch === phase.epoch && following.streaming && replayLsn >= leastLsn;
@@ -105,9 +104,8 @@ function lackedSlots(state: ClusterState, observations: Observations, id: Member
 
 /** The live standbys that may become the primary. */
 function successors(state: ClusterState, { observations }: PolicyInput): MemberId[] {
-  return [...state.members.values()].filter(({ id, tags, maintenance, leaving }) =>
-    id !== currentPrimary(state)?.id && !tags.nofailover && !maintenance && !leaving &&
-    observations.get(id)?.agent === "alive"
+  return [...state.members.values()].filter((member) =>
+    member.id !== currentPrimary(state)?.id && isEligible(member) && observations.get(member.id)?.agent === "alive"
   ).map(({ id }) => id);
 }
 

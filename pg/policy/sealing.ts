@@ -6,7 +6,7 @@ import {
   comparePositions,
   type Copy,
   copyOf,
-  countsForQuorum,
+  countedMembers,
   type Coverage,
   type DataMember,
   describeRule,
@@ -23,9 +23,12 @@ import {
   relationTo,
   requiredStandbyCount,
   type SealedAt,
+  siteOf,
   type SyncRule,
   type Timeline,
   uncoveredRules,
+  withActiveSite,
+  zoneSidesOf,
 } from "../cluster/mod.ts";
 import {
   awaitedEvidence,
@@ -429,7 +432,7 @@ function grant(state: ClusterState, phase: SealingPhase, winner: SealedMember, c
       timeline: timelineFor(state, winner, coverage, input, archive?.timeline ?? 0),
       parent: position.epoch,
       startLsn: position.lsn,
-      ...ruleFor(state, copy, input),
+      ...ruleFor(withActiveSite(state, siteOf(winner.member)), copy, input),
       coverage,
       sealed: [...sealed.map(toSealedAt), ...others],
       why,
@@ -486,6 +489,7 @@ function timelineFor(
 
 /**
  * The first sync rule of an epoch: all other members in n, dead or alive, or the degraded rule if none is left (R6).
+ * Where that would not survive a zone, any one of those that are reached in other zones (R45).
  */
 function ruleFor(
   state: ClusterState,
@@ -494,25 +498,21 @@ function ruleFor(
 ): { readonly standbys: readonly Copy[]; readonly required: number } {
   const required = requiredStandbyCount(state);
   if (required === 0) return { standbys: [], required };
-  const standbys: Copy[] = [];
-  let isAnyReached = false;
-  for (const member of state.members.values()) {
-    const { id } = member;
-    if (id === winner.id || !countsForQuorum(member)) continue;
+  const isReached = ({ id }: DataMember): boolean => {
     const seen = observations.get(id);
     // A new leader may have no observation of the member yet. That is no reason to degrade.
-    const isReached = seen ? seen.agent === "alive" : phaseMs < settings.electionTimeoutMs;
-    isAnyReached ||= isReached;
-    const copy = copyOf(state, id);
-    if (copy) standbys.push(copy);
-  }
-  const isAlone = !isAnyReached && required === 1 && countOf(state) === 2;
-  return isAlone && state.mode === "quorum" ? { standbys: [], required: 0 } : { standbys, required };
-}
-
-/** Returns n, the number of data members from which k is computed. */
-function countOf({ members }: ClusterState): number {
-  return [...members.values()].filter(countsForQuorum).length;
+    return seen ? seen.agent === "alive" : phaseMs < settings.electionTimeoutMs;
+  };
+  const copiesOf = (members: readonly DataMember[]): Copy[] => members.flatMap(({ id }) => copyOf(state, id) ?? []);
+  const counted = countedMembers(state);
+  const others = counted.filter(({ id }) => id !== winner.id);
+  const sides = zoneSidesOf(state, winner.id);
+  const mayDegrade = state.mode === "quorum";
+  const isAlone = !others.some(isReached) && (sides ? sides.inside.length === 0 : counted.length === 2);
+  if (isAlone && mayDegrade) return { standbys: [], required: 0 };
+  if (!sides) return { standbys: copiesOf(others), required };
+  const reached = [sides.outside, mayDegrade ? sides.inside : []].map((side) => side.filter(isReached));
+  return { standbys: copiesOf(reached.find(({ length }) => length > 0) ?? sides.outside), required: 1 };
 }
 
 function whyChosen(

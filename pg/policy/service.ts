@@ -5,6 +5,7 @@ import {
   currentPrimary,
   type DataMember,
   formatPosition,
+  isInOneZone,
   isSameCopy,
   isUncommitted,
   type MemberId,
@@ -12,6 +13,7 @@ import {
   newestRule,
   type SyncRule,
 } from "../cluster/mod.ts";
+import { isEligible } from "./choose_winner.ts";
 import type { Observation, Observations, PolicyFinding, PolicyInput } from "./report.ts";
 
 /** A shorter absence may only mean that the standby's report is newer than the primary's. */
@@ -216,12 +218,19 @@ export function whyUnconfirmed(observations: Observations, id: MemberId): string
 
 /** Counts the streaming standbys that may become primary; null with fewer than two data members. */
 export function countFailoverCandidates({ members }: ClusterState, observations: Observations): number | null {
-  if (members.size < 2) return null;
-  return [...members.values()].filter(({ id, tags, maintenance, leaving }) => {
-    const seen = observations.get(id);
-    return !tags.nofailover && !maintenance && !leaving && seen?.agent === "alive" &&
-      seen.report?.state === "streaming" && whyUnconfirmed(observations, id) === null;
-  }).length;
+  if (countLocalMembers({ members }) < 2) return null;
+  return [...members.values()].filter((member) => isEligible(member) && isStreaming(observations, member.id)).length;
+}
+
+/** Whether a standby says that it streams, and its upstream does not contradict. */
+export function isStreaming(observations: Observations, id: MemberId): boolean {
+  const seen = observations.get(id);
+  return seen?.agent === "alive" && seen.report?.state === "streaming" && whyUnconfirmed(observations, id) === null;
+}
+
+/** How many data members the primary's site has. */
+export function countLocalMembers({ members }: Pick<ClusterState, "members">): number {
+  return [...members.values()].filter(({ isRemote }) => !isRemote).length;
 }
 
 function whyUnknown(seen: Observation | undefined): string {
@@ -259,7 +268,7 @@ function writable(
     : mode === "off" && members.size > 1
     ? "A failover may lose commits"
     : describeSpare(spare, candidates !== 0);
-  const isAlone = members.size > 1 && spare === 0 && mode !== "off";
+  const isAlone = countLocalMembers({ members }) > 1 && spare === 0 && mode !== "off";
   return {
     code: isAlone ? "unprotected" : "writable",
     writable: true,
@@ -274,7 +283,7 @@ function writable(
 }
 
 /** How many nodes may fail in the worst case while a majority remains and the sync rule can be met. */
-function spareNodes({ mode }: ClusterState, rule: SyncRule | null, streaming: number, group: GroupView): number {
+function spareNodes(state: ClusterState, rule: SyncRule | null, streaming: number, group: GroupView): number {
   const reached = group.voters.filter(({ isReached }) => isReached).length;
   const byMajority = reached - majorityOf(group);
   if (rule === null || rule.required === 0) return 0;
@@ -282,7 +291,7 @@ function spareNodes({ mode }: ClusterState, rule: SyncRule | null, streaming: nu
   // If the primary fails too, fewer than `required` standbys may be missing (R2).
   const byCoverage = streaming - (standbys.length - required);
   // If only standbys fail, `required` must remain. With two copies in mode quorum, the survivor commits alone (R6).
-  const mayDegrade = mode === "quorum" && standbys.length === 1;
+  const mayDegrade = state.mode === "quorum" && standbys.length === 1 && !isInOneZone(state);
   const byCommits = mayDegrade ? streaming : streaming - required;
   return Math.max(0, Math.min(byMajority, byCoverage, byCommits));
 }
@@ -378,7 +387,7 @@ function isOpen({ phase }: ClusterState): boolean {
 /** Returns the reason why a member cannot be chosen in its current state; null if it can. */
 function explainIneligible(
   state: ClusterState,
-  { id, tags, leaving, maintenance, stopped, incarnation }: DataMember,
+  { id, tags, leaving, maintenance, stopped, incarnation, isRemote }: DataMember,
   seen: Observation | null,
 ): PolicyFinding | null {
   const name = `Node ${id}`;
@@ -394,6 +403,7 @@ function explainIneligible(
     return say(id, "maintenance", `${name} is kept stopped, and a failover may need it: pgraft ctl nodes start ${id}`);
   }
   if (maintenance) return say(id, "maintenance", `${name} must not: it is in maintenance`);
+  if (isRemote) return say(id, "remote", `${name} must not: it is in another site than the primary`);
   if (tags.nofailover) return say(id, "nofailover", `${name} must not: it has the tag nofailover`);
   const { report } = seen;
   if (!report) return say(id, "no_report", `${name} has not reported yet`);

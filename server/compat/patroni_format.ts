@@ -54,7 +54,7 @@ export function nextScheduledJob(
 ): ScheduledJob | undefined {
   return machine.get(SCHEDULE).filter(({ state, atMs, action }) =>
     state === "waiting" && atMs !== null && action.kind === kind &&
-    (action.kind === "switchover" || action.nodes?.length === 1 && action.nodes[0] === id)
+    (action.kind === "switchover" || action.kind === "restart" && action.nodes?.length === 1 && action.nodes[0] === id)
   ).toSorted((a, b) => Number(a.atMs) - Number(b.atMs))[0];
 }
 

@@ -1,11 +1,13 @@
 import { didYouMean, findNearestWord, MIN_HEARTBEATS } from "../../base/mod.ts";
 import {
+  addConfig,
   type ClusterSettings,
   type ClusterState,
   type ConfigVersion,
   type NamedHbaRule,
   newestConfig,
   type SyncMode,
+  zonesOf,
 } from "../../pg/cluster/mod.ts";
 import { librariesOf, ownedReason, TRUE_SETTING } from "../../pg/instance/mod.ts";
 import { HBA_PREFIX, hbaAsSettings, whyNoHbaRule } from "../platform/config/setting_names.ts";
@@ -22,6 +24,7 @@ import type { LocalNode } from "../platform/local_node.ts";
 import { MEMBER_TABLE } from "../platform/state/parts.ts";
 import { findRulesTrap, findValueTrap, withNearestMethod } from "./config_traps.ts";
 import type { Ha } from "./ha.ts";
+import { refuseUnfitLayout } from "./layout.ts";
 import { refuseSyncRaces } from "./local_postgres.ts";
 import { proposeRequest } from "./operator_requests.ts";
 
@@ -136,6 +139,7 @@ export async function checkConfigChange(ha: Ha, request: ConfigChange): Promise<
   const changes = diffParameters(flattenConfigVersion(current), flattenConfigVersion(next));
   if (changes.length > 0) {
     refuseTraps(ha, current, next, changes);
+    refuseZoneSettings(ha, current, next);
     await askPostgres(ha, current, next);
     if (cluster.synchronousMode !== "off") refuseSyncRaces(state);
   }
@@ -240,6 +244,14 @@ function refuseTraps(
   if (faults.length > 0) throw new Problem("bad_request", faults.join("; "));
 }
 
+function refuseZoneSettings(ha: Ha, current: ConfigVersion, { cluster }: ConfigValues): void {
+  refuseUnfitLayout(ha, addConfig(ha.state(), { ...current, cluster }));
+  const zone = cluster.preferredZone;
+  const zones = zonesOf([...ha.state().members.values()]);
+  if (!zone || zone === current.cluster.preferredZone || zones.includes(zone)) return;
+  throw new Problem("bad_request", `No data member is in zone ${zone}${didYouMean(findNearestWord(zone, zones))}`);
+}
+
 /** Every member that is up tries the parameters. A new library needs all of them, since one that lacks it would fail. */
 async function askPostgres(ha: Ha, current: ConfigVersion, next: ConfigValues): Promise<void> {
   const { parameters } = next;
@@ -273,6 +285,8 @@ export const CLUSTER_PROPERTIES = [
   "maximumLagBytes",
   "stallTimeoutMs",
   "kvQuotaBytes",
+  "survive",
+  "preferredZone",
 ] as const satisfies (keyof ClusterSettings)[];
 
 function parseSetting(name: string, type: SettingType<unknown>, text: string | null): unknown {
@@ -288,7 +302,8 @@ function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: P
   for (const [name, text] of Object.entries(changes)) {
     const property = CLUSTER_PROPERTIES.find((one) => CLUSTER_SETTINGS[one].key === name);
     const type = SHARED_SETTINGS.get(name)?.row.type;
-    if (property) Reflect.set(next, property, parseSetting(name, CLUSTER_SETTINGS[property].type, text));
+    if (property === "preferredZone" && text === null) next.preferredZone = null;
+    else if (property) Reflect.set(next, property, parseSetting(name, CLUSTER_SETTINGS[property].type, text));
     else if (!type) {
       throw new Problem(
         "bad_request",
@@ -317,10 +332,12 @@ function clusterSettingsOf(node: LocalNode, current: ClusterSettings, changes: P
 
 /** Formats cluster-wide settings in the syntax of `[cluster]`. */
 export function formatClusterSettings(settings: ClusterSettings): Record<string, string> {
-  const fixed = Object.fromEntries(CLUSTER_PROPERTIES.map((property) => {
-    const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
-    return [key, type.format(settings[property])];
-  }));
+  const fixed = Object.fromEntries(
+    CLUSTER_PROPERTIES.filter((property) => (settings[property] ?? null) !== null).map((property) => {
+      const { key, type }: { key: string; type: SettingType<unknown> } = CLUSTER_SETTINGS[property];
+      return [key, type.format(settings[property])];
+    }),
+  );
   return { ...fixed, ...settings.shared };
 }
 

@@ -1,12 +1,19 @@
 import { messageOf, pause } from "../../base/mod.ts";
-import { type ClusterState, currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
-import { type Observations, whyNotSettled } from "../../pg/policy/mod.ts";
+import { activeSite, type ClusterState, currentPrimary, newestEpoch } from "../../pg/cluster/mod.ts";
+import {
+  chooseSiteTarget,
+  nextVoteChange,
+  type Observations,
+  type PlacedNode,
+  whyNotSettled,
+} from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { LocalNode } from "../platform/local_node.ts";
 import { logger } from "../platform/observe/logger.ts";
 import { valuePart } from "../platform/state/machine.ts";
 import type { Ha } from "./ha.ts";
-import { requestMemberTask, switchOver } from "./operator_requests.ts";
+import { placedNodes } from "./layout.ts";
+import { proposeRequest, requestMemberTask, switchOver, waitForNewPrimary } from "./operator_requests.ts";
 
 const MAX_ACTIVE_JOBS = 20;
 const MAX_ENDED_JOBS = 20;
@@ -19,9 +26,10 @@ const LOG = logger("postgresql");
  */
 const MAX_JOB_DELAY_MS = 600_000;
 
-/** A switchover or a rolling restart. */
+/** A switchover, a switch of site or a rolling restart. */
 export type JobAction =
   | { readonly kind: "switchover"; readonly target: number | null; readonly from: number | null }
+  | { readonly kind: "site"; readonly site: string }
   | RestartAction;
 
 /** Restarts the members that meet all conditions when the job starts. */
@@ -107,7 +115,9 @@ export function whyNoNewJob(jobs: readonly ScheduledJob[], atMs: number | null):
   if (active.length >= MAX_ACTIVE_JOBS) return `${MAX_ACTIVE_JOBS} jobs are scheduled already; cancel one first`;
   const other = active.find((job) => job.atMs === atMs || atMs === null && job.state === "running");
   if (!other) return null;
-  return `Job ${other.id}, a ${other.action.kind} by ${other.author}, ${
+  return `Job ${other.id}, a ${
+    other.action.kind === "site" ? "switch of site" : other.action.kind
+  } by ${other.author}, ${
     atMs === null ? "is under way" : "starts at that time"
   }; wait for it, or cancel it with pgraft ctl job cancel ${other.id}`;
 }
@@ -142,7 +152,7 @@ function changeJob(jobs: readonly ScheduledJob[], command: Exclude<ScheduleComma
       ? { kind: "done", job: { ...next, ...command.progress } }
       : { kind: "conflict", why: `Job ${id} has changed meanwhile` };
   }
-  if (job.state === "running" && job.action.kind === "switchover") {
+  if (job.state === "running" && job.action.kind !== "restart") {
     return { kind: "conflict", why: `The switchover of job ${id} has begun; wait for its end` };
   }
   const text = job.state === "running" ? "Cancelled; a restart that has begun goes on" : "Cancelled before its start";
@@ -159,7 +169,7 @@ export const SCHEDULE = valuePart<readonly ScheduledJob[], ScheduleCommand, Sche
 
 /** The input for a job's next step. */
 export function jobViewOf(ha: Ha): JobView {
-  return { state: ha.state(), observations: ha.reports.observations(), nowMs: Date.now() };
+  return { state: ha.state(), observations: ha.reports.observations(), nodes: placedNodes(ha), nowMs: Date.now() };
 }
 
 /** Carries out the jobs that are due whenever this node leads, until it stops. Without a job it has no timer. */
@@ -191,7 +201,10 @@ async function takeStep(ha: Ha): Promise<void> {
   }
   try {
     if (step.kind === "restart") await requestMemberTask(asLeader, step);
-    else await switchOver(asLeader, step.target, step.from ?? undefined);
+    else if (step.kind === "handover") {
+      await proposeRequest(asLeader, { type: "handover", epoch: job.epoch, target: step.target });
+      await waitForNewPrimary(asLeader, job.epoch, null);
+    } else await switchOver(asLeader, step.target, step.from ?? undefined);
   } catch (error) {
     if (!(error instanceof Problem) || error.code === "outcome_unknown") throw error;
     await save(node, job, { state: "failed", text: error.message, sinceMs: Date.now() });
@@ -207,6 +220,7 @@ async function save(node: LocalNode, { id, revision }: ScheduledJob, progress: P
 export interface JobView {
   readonly state: ClusterState;
   readonly observations: Observations;
+  readonly nodes: readonly PlacedNode[];
   readonly nowMs: number;
 }
 
@@ -215,6 +229,7 @@ type JobStep =
   | { readonly kind: "wait"; readonly why: string }
   | { readonly kind: "update"; readonly progress: Partial<JobProgress> }
   | Extract<JobAction, { kind: "switchover" }>
+  | { readonly kind: "handover"; readonly target: number }
   | { readonly kind: "restart"; readonly id: number; readonly inPlace: boolean };
 
 /** Returns the job to work on. Only one runs at a time. */
@@ -230,6 +245,8 @@ export function nextJobStep(job: ScheduledJob, view: JobView): JobStep {
     ? startJob(job, view)
     : action.kind === "restart"
     ? continueRestart(job, action, view)
+    : action.kind === "site"
+    ? continueSiteSwitch(job, action.site, view)
     : continueSwitchover(job, action, view);
   const isEnd = step.kind === "update" && step.progress.state !== "running";
   if (isEnd || view.nowMs - job.sinceMs <= MAX_JOB_DELAY_MS) return step;
@@ -260,7 +277,7 @@ function startJob({ action, atMs }: ScheduledJob, view: JobView): JobStep {
   const { state, observations } = view;
   if (state.paused && atMs !== null) return end("failed", "The cluster was paused at the scheduled time");
   if (state.phase.kind !== "open") return { kind: "wait", why: "No primary is open" };
-  if (action.kind === "switchover") return advance({ epoch: newestEpoch(state) }, view);
+  if (action.kind !== "restart") return advance({ epoch: newestEpoch(state) }, view);
   const version = state.configs.at(-1)?.version ?? 0;
   const behind = [...state.members.keys()].find((id) => {
     const config = observations.get(id)?.report?.config;
@@ -289,6 +306,27 @@ function continueSwitchover(
   return primary !== former && primary === (action.target ?? primary)
     ? end("done", `Node ${primary} is the primary in epoch ${phase.epoch}`)
     : end("failed", `The target did not take over; node ${primary} is the primary`);
+}
+
+/** The grant moves the sync rule, and the votes follow by themselves. So there is no step to undo (R47). */
+function continueSiteSwitch(job: ScheduledJob, site: string, { state, observations, nodes }: JobView): JobStep {
+  const { phase } = state;
+  if (phase.kind !== "open" || phase.handover) return { kind: "wait", why: "The primary is changing" };
+  const primary = currentPrimary(state)?.id ?? 0;
+  if (activeSite(state) === site) {
+    const change = nextVoteChange(state, nodes, primary);
+    return change
+      ? {
+        kind: "wait",
+        why: `Node ${primary} is the primary, and node ${change.id} has yet to ${
+          change.kind === "promote" ? "get" : "give up"
+        } its vote`,
+      }
+      : end("done", `Site ${site} has the votes, and node ${primary} is the primary`);
+  }
+  if (phase.epoch !== job.epoch) return end("failed", `Site ${site} did not take over; node ${primary} is the primary`);
+  const target = chooseSiteTarget(state, observations, nodes, site);
+  return typeof target === "string" ? end("failed", target) : { kind: "handover", target };
 }
 
 function continueRestart(job: ScheduledJob, action: RestartAction, view: JobView): JobStep {

@@ -89,11 +89,14 @@ export class LocalAgent {
         return local.binaries.hasRewind;
       },
       address: postgresql.advertise,
+      place: node.place,
       mode: cluster.synchronousMode,
       cluster: {
         maximumLagBytes: cluster.maximumLagBytes,
         stallTimeoutMs: cluster.stallTimeoutMs,
         kvQuotaBytes: cluster.kvQuotaBytes,
+        survive: cluster.survive,
+        preferredZone: cluster.preferredZone,
       },
       parameters: postgresql.parameters,
       hba: postgresql.hba,

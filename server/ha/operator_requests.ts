@@ -16,16 +16,19 @@ import {
   newestEpoch,
   newestRule,
   NO_TAGS,
+  patchMember,
   relationTo,
+  siteOf,
   type Survivor,
   type Tags,
   type TaskKind,
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
 import type { Instance } from "../../pg/instance/mod.ts";
-import { CATCHES_UP, whyNotSettled, whyUnconfirmed } from "../../pg/policy/mod.ts";
+import { CATCHES_UP, countLocalMembers, whyNotSettled, whyUnconfirmed } from "../../pg/policy/mod.ts";
 import { Problem } from "../platform/http/problem.ts";
 import type { Ha } from "./ha.ts";
+import { refuseUnfitLayout } from "./layout.ts";
 import { onClusterChange } from "./state.ts";
 
 /** The maximum lag of a switchover target. The target receives the remaining WAL before the grant. */
@@ -103,6 +106,10 @@ function whyIneligible(ha: Ha, id: MemberId): string | null {
   const state = ha.state();
   const name = `node ${id}`;
   if (currentPrimary(state)?.id === id) return `${name} is the primary`;
+  const member = state.members.get(id);
+  if (member?.isRemote) {
+    return `${name} is in another site: pgraft ctl site switch ${siteOf(member)} moves the primary there`;
+  }
   const barred = whyBarred(state, id);
   if (barred !== null) return barred;
   const seen = ha.reports.observations().get(id);
@@ -263,7 +270,7 @@ export async function waitForEpochAfter(ha: Ha, since: Epoch): Promise<PrimaryCh
 }
 
 /** Waits until an epoch after `since` is open, or the switchover is cancelled. */
-async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId | null): Promise<PrimaryChangeResult> {
+export async function waitForNewPrimary(ha: Ha, since: Epoch, target: MemberId | null): Promise<PrimaryChangeResult> {
   const state = await waitForClusterState(
     ha,
     CHANGE_TIMEOUT_MS,
@@ -291,6 +298,7 @@ export async function setTags(ha: Ha, id: MemberId, change: Partial<Tags>): Prom
   await ha.confirm();
   const member = memberOf(ha.state(), id);
   const tags = { ...NO_TAGS, ...member.tags, ...change };
+  refuseUnfitLayout(ha, patchMember(ha.state(), id, { ...member, tags }));
   await proposeRequest(ha, { type: "tags", id, tags });
   return tags;
 }
@@ -388,7 +396,7 @@ export async function setMaintenance(ha: Ha, id: MemberId, maintenance: boolean)
 /** Whether commits would wait if any one member were gone. */
 function needsEveryMember(state: ClusterState): boolean {
   const { standbys = [], required = 0 } = newestRule(state) ?? {};
-  const goesOnAlone = state.mode === "quorum" && state.members.size === 2 && !state.paused;
+  const goesOnAlone = state.mode === "quorum" && countLocalMembers(state) === 2 && !state.paused;
   return state.mode !== "off" && !goesOnAlone && standbys.length <= required;
 }
 
@@ -397,7 +405,7 @@ export function checkMemberStop(ha: Ha, id: MemberId): void {
   const state = ha.state();
   memberOf(state, id);
   requireLiveAgent(ha, id);
-  const why = needsEveryMember(state)
+  const why = needsEveryMember(state) && !memberOf(state, id).isRemote
     ? "Commits would wait for it"
     : whyNotSettled(state, ha.reports.observations(), id);
   if (why !== null) throw new Problem("conflict", `Node ${id} can't be stopped now. ${why}`);

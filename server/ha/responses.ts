@@ -15,6 +15,7 @@ import {
   type AgentReport,
   CATCHES_UP,
   type CopyProgress,
+  countLocalMembers,
   describeService,
   explainMembers,
   type GroupView,
@@ -73,7 +74,7 @@ export function syncToJson(ha: Ha): ClusterJson["sync"] {
     mode: state.mode,
     standbys: rule.standbys.map(({ id }) => id).toSorted((a, b) => a - b),
     required: rule.required,
-    degraded: state.mode !== "off" && rule.required === 0 && state.members.size > 1,
+    degraded: state.mode !== "off" && rule.required === 0 && countLocalMembers(state) > 1,
   };
 }
 

@@ -1,6 +1,6 @@
 import type * as v from "valibot";
 import { countsForQuorum, currentPrimary, type MemberTask } from "../../pg/cluster/mod.ts";
-import { whyNotSettled } from "../../pg/policy/mod.ts";
+import { chooseSiteTarget, whyNotSettled } from "../../pg/policy/mod.ts";
 import type { ResponseOf } from "../platform/http/contract.ts";
 import { Problem, requireRight } from "../platform/http/problem.ts";
 import { bindRoutes, type Route, type RouteCall } from "../platform/http/route.ts";
@@ -181,6 +181,7 @@ function dryRun(ha: Ha, body: v.InferOutput<typeof DRY_RUN_BODY>): number[] {
 }
 
 function actionOf(body: v.InferOutput<typeof JOB_BODY>): JobAction {
+  if (body.kind === "site") return { kind: body.kind, site: body.site };
   if (body.kind === "switchover") return { kind: body.kind, target: body.target, from: body.from };
   const { kind, nodes, role, pending, in_place: inPlace } = body;
   return { kind, nodes: nodes && [...new Set(nodes)], role, pending, inPlace };
@@ -231,6 +232,11 @@ function checkJob(ha: Ha, action: JobAction, atMs: number | null): number[] {
     checkSwitchover(ha, action.target, action.from ?? undefined);
     return primaryIds(ha);
   }
+  if (action.kind === "site") {
+    const target = chooseSiteTarget(state, observations, view.nodes, action.site);
+    if (typeof target === "string") refuse(target);
+    return primaryIds(ha);
+  }
   const unknown = action.nodes?.find((id) => !state.members.has(id));
   if (unknown !== undefined) throw new Problem("not_found", `Node ${unknown} is no data member`);
   const nodes = membersToRestart(action, view);
@@ -244,6 +250,7 @@ function refuse(why: string | null): void {
 }
 
 function describeAction(action: JobAction): string {
+  if (action.kind === "site") return `switch to site ${action.site}`;
   const words = action.kind === "switchover"
     ? [action.from && `from ${action.from}`, action.target && `to ${action.target}`]
     : [action.nodes?.join(","), action.role, action.pending && "if pending", action.inPlace && "in place"];

@@ -93,6 +93,8 @@ const MEMBER = v.object({
   raft_address: v.string(),
   api: v.string(),
   last_contact_ms: v.nullable(UINT),
+  zone: v.optional(v.string()),
+  site: described(v.optional(v.string()), "Absent for the site main"),
   tags: v.partial(TAGS),
   ...v.partial(POSTGRES).entries,
 });
@@ -154,6 +156,25 @@ export const FINDING_SCHEMA = v.object({
 /** Something that is wrong, or worth knowing. The rules are in server/health/rules.ts. */
 export type FindingJson = JsonOf<typeof FINDING_SCHEMA>;
 
+const LAYOUT = v.object({
+  survive: v.picklist(["node", "zone"]),
+  zones: described(
+    v.nullable(v.object({
+      survives: described(v.boolean(), "Whether writes would go on, with every commit, if any one zone were lost now"),
+      degraded: described(v.boolean(), "Commits may be in one zone only, although survive asks for two"),
+      text: v.string(),
+    })),
+    "Null without zones",
+  ),
+  sites: v.array(v.object({
+    name: v.string(),
+    active: described(v.boolean(), "Whether the primary is there"),
+    members: v.array(UINT),
+    behind_seconds: described(v.nullable(UINT), "Its best copy has all WAL up to so long ago; null if unknown"),
+  })),
+});
+export type LayoutJson = JsonOf<typeof LAYOUT>;
+
 export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it", {
   name: v.string(),
   leader_id: described(UINT, "The Raft leader; 0 for none"),
@@ -178,6 +199,7 @@ export const CLUSTER_RESPONSE = responseSchema("The cluster as this node sees it
     })),
     "The newest sync rule",
   ),
+  layout: described(v.optional(LAYOUT), "Absent without zones and with one site"),
   backup: v.optional(BACKUP_HEALTH_SCHEMA),
   members: v.array(MEMBER),
   findings: described(v.array(FINDING_SCHEMA), "What is wrong or worth knowing, the worst first"),
@@ -337,7 +359,7 @@ export const CONFIG_VERSIONS_RESPONSE = responseSchema("The retained versions, n
 
 export const JOB_RESPONSE = responseSchema("A switchover or rolling restart that the leader carries out", {
   id: UINT,
-  kind: v.picklist(["switchover", "restart"]),
+  kind: v.picklist(["switchover", "restart", "site"]),
   what: described(v.string(), "The action and its options, in words"),
   at_ms: described(v.nullable(v.number()), "When it starts; null for at once"),
   author: v.string(),
@@ -393,6 +415,7 @@ const JOB_BODIES = [
     in_place: FLAG,
     ...JOB_FIELDS,
   }),
+  v.strictObject({ kind: v.literal("site"), site: v.pipe(v.string(), v.maxLength(63)), ...JOB_FIELDS }),
 ] as const;
 
 export const JOB_BODY = v.variant("kind", JOB_BODIES);
@@ -504,7 +527,7 @@ export const HA_API = {
   },
   "POST /v1/schedule": {
     access: "operate",
-    summary: "Start a switchover or rolling restart, now or later",
+    summary: "Start a switchover, switch of site or rolling restart, now or later",
     body: JOB_BODY,
     status: 201,
     response: JOB_RESPONSE,

@@ -26,6 +26,7 @@ import type { ClusterView } from "./status.ts";
 const MB = 1024 ** 2;
 const DAY_MS = 86_400_000;
 const MIN_VOTERS = 3;
+const MAX_SITE_LAG_SECONDS = 30;
 /** A standby lags if it is one WAL segment behind, or this long. */
 const MAX_LAG_BYTES = 16 * MB;
 const MAX_LAG_MS = 10_000;
@@ -225,6 +226,41 @@ export const RULES: readonly Rule[] = [{
         "Each is down, in maintenance or tagged nofailover, so a primary that is lost is not replaced",
         EXPLAIN,
         standbys.filter(({ maintenance, tags }) => !maintenance && !tags.nofailover).flatMap(outageOf),
+      );
+    }
+  },
+}, {
+  check: "members",
+  *cluster({ layout, service, members }): Drafts {
+    if (!layout || !service?.writable) return;
+    const { survive, zones, sites } = layout;
+    if (zones?.degraded) {
+      yield problem(
+        "one_zone",
+        "commits are in one zone only",
+        `They would be lost with the primary's zone. ${zones.text}`,
+        EXPLAIN,
+      );
+    } else if (survive === "zone" && zones?.survives === false) {
+      yield warning("zones", "writes may stop if a zone is lost", zones.text, EXPLAIN);
+    }
+    for (const { name, behind_seconds: seconds, members: ids } of sites.filter(({ active }) => !active)) {
+      const own = members.filter(({ id }) => ids.includes(id));
+      if (own.some(({ raft }) => raft !== "learner")) {
+        yield warning(
+          "site_votes",
+          `site ${name} still votes`,
+          "A cut of the link may stop writes. The votes move once all members of the primary's site are up",
+          "pgraft ctl status --wide",
+        );
+      }
+      if (seconds !== null && seconds <= MAX_SITE_LAG_SECONDS) continue;
+      yield warning(
+        "site_behind",
+        `site ${name} is ${seconds === null ? "not known to be current" : `${seconds} s behind`}`,
+        "It would lack the latest commits after a disaster. Check its data members, and the link",
+        "pgraft ctl status --wide",
+        own.flatMap(outageOf),
       );
     }
   },

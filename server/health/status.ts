@@ -3,6 +3,7 @@ import { whyNotRestart } from "../../pg/policy/mod.ts";
 import type { MemberStatus, RaftStatus } from "../../raft/mod.ts";
 import { backupHealthToJson } from "../backup/routes.ts";
 import { type Ha, serverLogOf } from "../ha/ha.ts";
+import { layoutToJson, placeOf } from "../ha/layout.ts";
 import { memberPostgresToJson, primaryToJson, syncToJson } from "../ha/responses.ts";
 import type { ClusterJson, MemberJson, NodeJson, NODES_RESPONSE } from "../ha/schemas.ts";
 import { groupOf, serviceStatusOf } from "../ha/status.ts";
@@ -73,6 +74,8 @@ export type ClusterView = Omit<ClusterJson, "findings">;
 export function clusterToJson(ha: Ha): ClusterView {
   const raft = ha.node.status();
   const patience = describePatience(ha.state(), Date.now());
+  const service = serviceStatusOf(ha, raft);
+  const layout = layoutToJson(ha, service?.writable === true);
   return {
     name: ha.node.clusterName,
     leader_id: raft.leaderId,
@@ -81,7 +84,8 @@ export function clusterToJson(ha: Ha): ClusterView {
     has_quorum: raft.leaderId !== 0,
     paused: ha.state().paused,
     ...patience && { patience },
-    service: serviceStatusOf(ha, raft),
+    service,
+    ...layout && { layout },
     primary: primaryToJson(ha),
     sync: syncToJson(ha),
     backup: backupHealthToJson(ha.node),
@@ -95,6 +99,7 @@ function memberToJson(ha: Ha, raft: RaftStatus, member: MemberStatus): MemberJso
   const voter = isReachable ? "follower" : "unavailable";
   return {
     ...identity,
+    ...placeOf(ha, member.id),
     role: "none",
     state: isReachable ? "running" : "stopped",
     raft: member.id === raft.leaderId ? "leader" : member.role === "learner" ? "learner" : voter,

@@ -1,3 +1,4 @@
+import type { Place } from "../../pg/cluster/mod.ts";
 import type { RaftServer } from "../../raft/mod.ts";
 import { type CallingNode, isPublicKey } from "../../raft/transport/mod.ts";
 import { type CallDeadline, Problem, requireTimeLeft } from "../platform/http/problem.ts";
@@ -21,6 +22,9 @@ const MEMBERSHIP_TIMEOUT_MS = 10_000;
 /** A node's request to join the cluster. */
 export interface JoinRequest extends Founder {
   readonly kind: "join";
+  readonly place?: Place;
+  /** Set by the leader for a node of another site. */
+  readonly role?: "voter" | "learner";
 }
 
 /** A member's request to replace its public key. */
@@ -106,7 +110,7 @@ async function addJoiningNode(raft: RaftServer, request: JoinRequest): Promise<v
     if (former.address === request.address) return;
     return await raft.moveMember(request.id, request.address, { timeoutMs });
   }
-  const { kind: _, ...member } = request;
+  const { kind: _, place: _place, ...member } = request;
   if (former) {
     if (status.role === "leader" && former.active === true) {
       throw new Problem(

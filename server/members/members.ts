@@ -2,6 +2,7 @@ import { messageOf, present } from "../../base/mod.ts";
 import { type MemberStatus, type NodeId, RaftError } from "../../raft/mod.ts";
 import type { CallingNode } from "../../raft/transport/mod.ts";
 import type { Ha } from "../ha/ha.ts";
+import { joiningRole, refuseUnfitRemoval, whyMisplaced } from "../ha/layout.ts";
 import { removeFromSyncRules } from "../ha/operator_requests.ts";
 import { withBackupSetup } from "../platform/config/backup_setup.ts";
 import {
@@ -118,8 +119,8 @@ export class Members {
   }
 
   joinRequest(): JoinRequest {
-    const { id, incarnation, raftAddress: address, peers } = this.node;
-    return { kind: "join", id, incarnation, address, key: peers.publicKey };
+    const { id, incarnation, raftAddress: address, peers, place } = this.node;
+    return { kind: "join", id, incarnation, address, key: peers.publicKey, place };
   }
 
   /** Makes a change that an operator asks for. */
@@ -151,6 +152,7 @@ export class Members {
    * the member must not rejoin with the old one, nor learn the new one before its removal.
    */
   async remove(id: number, deadline: CallDeadline, { force = false, keepsSecret = false } = {}): Promise<void> {
+    if (!force) refuseUnfitRemoval(this.ha, id);
     await this.#markReplaced(id, false);
     // Remove the member from the sync rule and drop its walsender and slot before it leaves Raft (R18).
     if (!force) await removeFromSyncRules(this.ha.forCall({ deadline }), id);
@@ -229,14 +231,18 @@ export class Members {
 
   async #serveRequest(call: MembershipCall, caller: CallingNode): Promise<MemberList | null> {
     const { node } = this;
-    const { request, mayForward } = call;
+    const { mayForward } = call;
+    const request = call.request.kind === "join"
+      ? { ...call.request, role: joiningRole(this.ha, call.request.place) }
+      : call.request;
     authorizeRequest(request, caller);
     if (!node.hasJoined) throw new Problem("no_quorum", "The node has not joined yet");
     const { members, leaderId } = node.raft.status();
     const former = request.kind === "join" ? members.find(({ id }) => id === request.id) : undefined;
     if (request.kind === "join" && former?.incarnation !== request.incarnation) {
       const others = members.filter((member) => member !== former);
-      const objection = newcomerObjection(call, { id: node.id, table: node.state(MEMBER_TABLE), others });
+      const objection = newcomerObjection(call, { id: node.id, table: node.state(MEMBER_TABLE), others }) ??
+        whyMisplaced(this.ha, request.id, request.place);
       if (objection !== null) throw new Problem("conflict", objection);
       if (former) await this.#beginReplacement(former, request.address);
     }

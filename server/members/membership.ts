@@ -169,6 +169,7 @@ export class OwnMembership {
           api,
           kind,
           version,
+          ...node.place,
           protocol: WIRE_VERSION,
           runs: runsAs(Deno.env.toObject()),
           ...kind === "data" && { router },
@@ -243,7 +244,7 @@ export class OwnMembership {
   async #bootstrap(): Promise<boolean> {
     const { config, raft, clock, signal } = this.#node;
     const [name, listed] = [this.#bootstrapName, this.#founders()];
-    const { kind: _, ...own } = this.#members.joinRequest();
+    const { kind: _, place: _place, ...own } = this.#members.joinRequest();
     if (listed.length === 0) return true;
     while (!signal.aborted) {
       const refusals = new Map<NodeId, string>();

@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { formatHostPort, messageOf, type NameOf, systemClock, waitForChange, withNodeNamesIn } from "../../base/mod.ts";
-import type { ClusterSettings } from "../../pg/cluster/mod.ts";
+import { type ClusterSettings, DEFAULT_SITE, type Place } from "../../pg/cluster/mod.ts";
 import {
   createRaftServer,
   type DriverObserver,
@@ -236,6 +236,11 @@ export class LocalNode {
   describe({ id, role }: Pick<MemberStatus, "id" | "role">): Pick<MemberInfo, "id" | "name" | "kind" | "api"> {
     const { kind = role === "witness" ? "witness" : "data", api = "" } = this.state(MEMBER_TABLE).get(id) ?? {};
     return { id, name: this.nameOf(id), kind, api };
+  }
+
+  get place(): Place {
+    const { zone, site } = this.config.node;
+    return { ...zone && { zone }, ...site !== DEFAULT_SITE && { site } };
   }
 
   nameOf(id: NodeId): string {

@@ -87,6 +87,7 @@ export class ClusterRoutes implements RouteSource {
     if (stop !== this.#prepared.id) this.#prepared = { id: stop, sinceMs: clock.nowMs() };
     const table = computeRoutingTable(state, seen, {
       ...settings,
+      near: id,
       lastResort: settings.readOnlyWithoutLeader && !this.#node.hasLeader() ? id : null,
       preparedMs: clock.nowMs() - this.#prepared.sinceMs,
     });

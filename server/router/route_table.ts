@@ -6,6 +6,7 @@ import {
   type Epoch,
   grantOf,
   type MemberId,
+  nearestTo,
   newestConfig,
 } from "../../pg/cluster/mod.ts";
 import {
@@ -124,6 +125,8 @@ export interface RoutingSettings {
   readonly maxLogins: number;
   /** The member whose standby takes readers even if it does not stream; null for none. */
   readonly lastResort: MemberId | null;
+  /** The member beside which the router runs. Its readers go to the nearest standbys. */
+  readonly near?: MemberId;
   /** How long the planned stop has been prepared. */
   readonly preparedMs: number;
 }
@@ -191,7 +194,7 @@ export function computeRoutingTable(state: ClusterState, seen: Observations, rul
       : isOpen
       ? `The pg_hba rules of node ${winner} are not known here`
       : `Node ${winner} has not opened yet`,
-    standbys: standbys.map((one) => targetOf(one, 0)),
+    standbys: nearestTo(members.get(rules.near ?? winner), standbys).map((one) => targetOf(one, 0)),
     fallback: rules.readOnlyFallback ? primary : null,
   };
 }

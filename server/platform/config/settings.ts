@@ -40,6 +40,18 @@ export const NODE_SETTINGS = {
     help: "The name of this node in lists and logs",
     aliases: ["node_name", "pgraft.node_name", "pgraft.name"],
   }),
+  zone: defineSetting({
+    key: "zone",
+    type: optionalType(NAME_TYPE, "none"),
+    default: "",
+    help: "The data centre or availability zone in which this node runs",
+  }),
+  site: defineSetting({
+    key: "site",
+    type: NAME_TYPE,
+    default: "main",
+    help: "The region in which this node runs, fixed when it joins; only the primary's site votes and confirms commits",
+  }),
   dataDir: defineSetting({
     key: "data_dir",
     type: PATH_TYPE,
@@ -132,6 +144,20 @@ export const CLUSTER_SETTINGS = {
     help:
       "How long a primary that is slow but alive gets before it is replaced; used at bootstrap only, after which the replicated value applies",
   }),
+  survive: defineSetting({
+    key: "survive",
+    type: enumSettingType(["node", "zone"]),
+    default: "node",
+    help:
+      "With zone, every commit waits for a second zone; used at bootstrap only, after which the replicated value applies",
+  }),
+  preferredZone: defineSetting({
+    key: "preferred_zone",
+    type: optionalType(NAME_TYPE, "none"),
+    default: "",
+    help:
+      "The zone that gets the primary back by a switchover; used at bootstrap only, after which the replicated value applies",
+  }),
   kvQuotaBytes: defineSetting({
     key: "kv_quota",
     type: byteSizeType({ min: MB, max: 1024 * MB }),
@@ -147,6 +173,8 @@ export const CLUSTER_SETTING_NAMES: readonly string[] = [
   CLUSTER_SETTINGS.maximumLagBytes.key,
   CLUSTER_SETTINGS.stallTimeoutMs.key,
   CLUSTER_SETTINGS.kvQuotaBytes.key,
+  CLUSTER_SETTINGS.survive.key,
+  CLUSTER_SETTINGS.preferredZone.key,
 ];
 
 /** `[raft]`: consensus between the nodes. */

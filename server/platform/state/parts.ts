@@ -1,3 +1,4 @@
+import type { Place } from "../../../pg/cluster/mod.ts";
 import type { NodeId } from "../../../raft/mod.ts";
 import type { RunsAs } from "../http/schemas.ts";
 import { MAP_CODEC, valuePart } from "./machine.ts";
@@ -5,7 +6,7 @@ import { MAP_CODEC, valuePart } from "./machine.ts";
 const DONE = { kind: "done" };
 
 /** The information that a node registers about itself. */
-export interface MemberInfo {
+export interface MemberInfo extends Place {
   readonly id: NodeId;
   readonly name: string;
   /** The advertised address of the HTTP API. */

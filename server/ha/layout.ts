@@ -1,0 +1,95 @@
+import {
+  activeSite,
+  type ClusterState,
+  isInOneZone,
+  type MemberId,
+  mustSurviveZone,
+  newestConfig,
+  type Place,
+  siteOf,
+  zonesOf,
+} from "../../pg/cluster/mod.ts";
+import { type PlacedNode, whyUnfitForZones, whyZoneLossStops } from "../../pg/policy/mod.ts";
+import { Problem } from "../platform/http/problem.ts";
+import { MEMBER_TABLE } from "../platform/state/parts.ts";
+import type { Ha } from "./ha.ts";
+import type { LayoutJson } from "./schemas.ts";
+
+/** Undefined until the member has registered. */
+export function placeOf(ha: Ha, id: MemberId): Place | undefined {
+  const known = ha.state().members.get(id) ?? ha.node.state(MEMBER_TABLE).get(id);
+  return known && { ...known.zone && { zone: known.zone }, ...known.site && { site: known.site } };
+}
+
+/** The Raft group. A voter that has not registered yet counts for the primary's site, and such a learner for none. */
+export function placedNodes(ha: Ha): PlacedNode[] {
+  return ha.node.status().members.flatMap((member) => {
+    const isVoter = member.role !== "learner";
+    const place = placeOf(ha, member.id) ?? (isVoter && { site: activeSite(ha.state()) ?? undefined });
+    return place ? [{ ...place, id: member.id, isVoter, isReached: ha.node.isReachable(member) }] : [];
+  });
+}
+
+function votersOf(ha: Ha): PlacedNode[] {
+  return placedNodes(ha).filter(({ isVoter }) => isVoter);
+}
+
+function whyUnfit(state: ClusterState, voters: readonly PlacedNode[]): string | null {
+  return newestConfig(state)?.cluster.survive === "zone" ? whyUnfitForZones(state, voters) : null;
+}
+
+/** Refuses a change after which the layout can't keep what `survive` asks. One that is unfit already may be repaired. */
+export function refuseUnfitLayout(ha: Ha, next: ClusterState, voters = votersOf(ha)): void {
+  const why = whyUnfit(next, voters);
+  if (why === null || whyUnfit(ha.state(), votersOf(ha)) !== null) return;
+  throw new Problem("conflict", `The cluster would not survive the loss of a zone, as survive=zone asks: ${why}`);
+}
+
+export function refuseUnfitRemoval(ha: Ha, id: MemberId): void {
+  const members = new Map([...ha.state().members].filter(([one]) => one !== id));
+  refuseUnfitLayout(ha, { ...ha.state(), members }, votersOf(ha).filter((one) => one.id !== id));
+}
+
+export function joiningRole(ha: Ha, place: Place = {}): "voter" | "learner" {
+  return [null, siteOf(place)].includes(activeSite(ha.state())) ? "voter" : "learner";
+}
+
+/** Why a node may not join in that place; null if it may. */
+export function whyMisplaced(ha: Ha, id: MemberId, place: Place = {}): string | null {
+  const former = ha.state().members.get(id);
+  if (former && siteOf(former) !== siteOf(place)) {
+    return `Node ${id} is in site ${siteOf(former)}: set that as site in [node], or remove the member first`;
+  }
+  const needsZone = mustSurviveZone(ha.state()) && joiningRole(ha, place) === "voter" && !place.zone;
+  return needsZone
+    ? "The cluster has survive=zone, so each node needs a zone: set zone in [node], and restart pgraft"
+    : null;
+}
+
+/** What the cluster survives, and its sites. Undefined for a cluster without zones and with one site. */
+export function layoutToJson(ha: Ha, isWritable: boolean): LayoutJson | undefined {
+  const state = ha.state();
+  const nodes = placedNodes(ha);
+  const voters = votersOf(ha);
+  const names = [...new Set(nodes.map(siteOf))].sort();
+  const { survive = "node" } = newestConfig(state)?.cluster ?? {};
+  const hasZones = survive === "zone" || zonesOf(voters).length > 0;
+  if (activeSite(state) === null || !hasZones && names.length < 2) return;
+  const why = isWritable ? whyZoneLossStops(state, ha.reports.observations(), voters) : "it is not writable now";
+  const text = why === null ? "Survives the loss of any one zone" : `Does not survive the loss of every zone: ${why}`;
+  return {
+    survive,
+    zones: hasZones ? { survives: why === null, degraded: isInOneZone(state), text: ha.node.named(text) } : null,
+    sites: names.map((name) => {
+      const own = nodes.filter((one) => siteOf(one) === name);
+      const active = name === activeSite(state);
+      const lags = active ? [0] : own.flatMap(({ id }) => ha.reports.behindMs(id) ?? []);
+      return {
+        name,
+        active,
+        members: own.map(({ id }) => id),
+        behind_seconds: lags.length === 0 ? null : Math.ceil(Math.min(...lags) / 1000),
+      };
+    }),
+  };
+}
