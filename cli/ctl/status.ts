@@ -1,5 +1,5 @@
 import { describeQuorum, formatHostPort, pollUntil, systemClock } from "../../base/mod.ts";
-import { type ClusterJson, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
+import { type ClusterJson, describeLayout, isMemberSilent, type MemberJson } from "../../server/ha/schemas.ts";
 import type { StatusJson } from "../../server/platform/http/schemas.ts";
 import { type CliCommand, flagOption, type OptionSpec, optionWithDefault, secondsType } from "../command.ts";
 import { CommandFailure, compact, escapeLine, EXIT, progressStep } from "../io.ts";
@@ -62,7 +62,7 @@ function verdictLines({ service, findings, has_quorum: hasQuorum }: ClusterJson,
 }
 
 function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): string[] {
-  const { primary, sync, backup, members, layout } = cluster;
+  const { primary, sync, backup, members } = cluster;
   const nameOf = (id: number): string => members.find((one) => one.id === id)?.name ?? "none";
   const troubles = compact([
     node.disk_full && "disk full",
@@ -73,10 +73,7 @@ function factLines(cluster: ClusterJson, node: StatusJson, isWide: boolean): str
     `Cluster ${cluster.name}${
       sync ? `: commits wait for ${describeQuorum(sync.required, sync.standbys.map(nameOf))}` : ""
     }`,
-    layout?.zones?.text,
-    ...(layout?.sites ?? []).filter(({ active }) => !active).map(({ name, behind_seconds: seconds }) =>
-      `Site ${name} is ${seconds === null ? "not known to be current" : `at most ${seconds} s behind`}`
-    ),
+    ...describeLayout(cluster),
     backup && `Backups: ${backup.text}`,
     troubles.length > 0 && `This node, ${node.name}: ${troubles.join(", ")}`,
     ...members.filter(formatMemberNotes).map((one) => `${one.name}: ${formatMemberNotes(one)}`),

@@ -6,6 +6,7 @@ import {
   type ClusterState,
   comparePositions,
   isSameCopy,
+  newestGrant,
   newestRule,
   positionOf,
   relationTo,
@@ -110,8 +111,11 @@ function sealStandby(state: ClusterState, phase: Sealing, view: LocalView, serve
   const next = isCut && nextFromArchive(state, phase, view);
   if (next) return server.endLsn - server.replayLsn < FETCH_AHEAD_BYTES ? next : { kind: "unblock_replay" };
   if (isCut) return idle(server.isEndKnown ? "Sealed" : READING_WAL);
-  // The old primary's last record should arrive before the standby disconnects.
-  if (isOrderly(phase, view) && server.streaming) return idle("Waiting for the end of the old primary's log");
+  // The old primary's last record should arrive before the standby disconnects. A stream from a standby never ends.
+  const isDirect = saved.upstream?.id === newestGrant(state)?.winner.id;
+  if (isOrderly(phase, view) && server.streaming && isDirect) {
+    return idle("Waiting for the end of the old primary's log");
+  }
   return { kind: "cut_upstream" };
 }
 

@@ -304,6 +304,7 @@ function isTooEarly(
   const awaited = attempt.kind === "forced" || attempt.target === null ? [...state.members.keys()] : [attempt.target];
   return awaited.some((id) => {
     if (id === old && attempt.kind === "planned") return false;
+    if (attempt.kind === "planned" && id !== attempt.target && state.members.get(id)?.isRemote) return false;
     const seen = observations.get(id);
     return seen?.agent === "alive" && seen.report?.sealed !== epoch;
   });

@@ -595,3 +595,11 @@ export const HA_API = {
   },
   "POST /v1/config/rollback": { ...CONFIG_CHANGE, summary: "Go back to a version of them", body: ROLLBACK_BODY },
 } satisfies Contracts;
+
+/** What the cluster survives, and how far each other site is behind, in sentences without a period. */
+export function describeLayout({ layout }: Pick<ClusterJson, "layout">): string[] {
+  const sites = (layout?.sites ?? []).filter(({ active }) => !active).map(({ name, behind_seconds: seconds }) =>
+    `Site ${name} is ${seconds === null ? "not known to be current" : `at most ${seconds} s behind`}`
+  );
+  return layout?.zones ? [layout.zones.text, ...sites] : sites;
+}

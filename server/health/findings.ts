@@ -1,6 +1,7 @@
 import { describeSpare } from "../../pg/policy/mod.ts";
 import {
   type ClusterJson,
+  describeLayout,
   type FindingJson,
   isMemberSilent,
   type MemberJson,
@@ -147,7 +148,7 @@ export const FINDINGS_GAUGE: CollectedMetric<readonly FindingJson[]> = {
 };
 
 /** Says in one sentence whether clients can write, and what is worst. */
-export function summarizeCluster({ service, backup, sync, findings }: ClusterJson): OverviewJson["summary"] {
+export function summarizeCluster({ service, backup, sync, findings, layout }: ClusterJson): OverviewJson["summary"] {
   const [restorable = "", tested] = backup?.text.split(", ") ?? [];
   const backups = backup ? `${backup.text}.` : "No backups are set up.";
   if (stopsWrites(findings)) {
@@ -163,13 +164,14 @@ export function summarizeCluster({ service, backup, sync, findings }: ClusterJso
       service.spare_nodes,
       !symptomsOf(findings).some(({ code }) => code === "paused" || code === "no_candidate"),
     ) + ".";
+  const places = describeLayout({ layout }).map((one) => `${one}. `).join("");
   if (worst) {
     const text = `${start}, but ${worst.title}.`;
-    return { level: "warning", text, detail: `${spare} ${backups}` };
+    return { level: "warning", text, detail: `${spare} ${places}${backups}` };
   }
   return {
     level: "ok",
     text: `${start}. ${spare}${backup ? ` ${restorable}.` : ""}`,
-    detail: backup ? `Backups: ${tested}.` : backups,
+    detail: places + (backup ? `Backups: ${tested}.` : backups),
   };
 }

@@ -29,6 +29,8 @@ containers:
       - { name: PGRAFT_RAFT_TLS_NAMES, value: {{ include "pgraft.serviceNames" (list . "$(NAMESPACE)") | quote }} }
       - { name: PGRAFT_API_PAGE_URL, value: "https://localhost:8008" } # Through kubectl port-forward.
       - { name: PGRAFT_POSTGRESQL_NODES_PER_MACHINE, value: "1" }
+      - name: PGRAFT_NODE_ZONE
+        valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
       - name: PGRAFT_POSTGRESQL_MEMORY
         valueFrom: { resourceFieldRef: { resource: limits.memory } }
       {{- if $v.storage.wal.size }}

@@ -62,7 +62,12 @@ function routerOf({ cluster, members }, { id }) {
  */
 export function liveScene(overview) {
   const { cluster } = overview;
-  return cluster.members.map((member) => {
+  /** @param {MemberJson} member */
+  const areaOf = ({ id, zone }) => {
+    const site = cluster.layout?.sites[1] && cluster.layout.sites.find(({ members }) => members.includes(id));
+    return [site && `Site ${site.name}`, zone && `Zone ${zone}`].filter(Boolean).join(" · ");
+  };
+  return cluster.members.toSorted((a, b) => areaOf(a).localeCompare(areaOf(b))).map((member) => {
     const { id, name, state, upstream_id: from } = member;
     const own = cluster.findings.flatMap((one) => [one, ...one.consequences]).filter((one) =>
       one.member_id === id && one.severity !== "notice"
@@ -74,6 +79,7 @@ export function liveScene(overview) {
     return {
       id,
       name,
+      area: areaOf(member),
       address: member.host ? `${member.host}:${member.port}` : member.api,
       role: roleText(cluster, member),
       state: member.maintenance ? "maintenance" : stateText(overview, member),
@@ -160,6 +166,7 @@ const MIN_ROW_PITCH = 9;
 const WIDE_CARD = 10;
 const LABEL_WIDTH = 5.6;
 const CORNER = 0.7;
+const AREA_GAP = 0.15;
 const ARROW = 0.35;
 /** The distance between the lines of two upstreams. */
 const BUS_PITCH = 0.6;
@@ -335,10 +342,20 @@ export function clusterPicture(scene, width) {
       })]
       : [],
   ]);
+  const areas = [...new Set(scene.flatMap(({ area }) => area || []))].map((name) => {
+    const first = scene.findIndex(({ area }) => area === name);
+    const count = scene.filter(({ area }) => area === name).length;
+    const style = boxStyle(grid, [first * grid.pitch + AREA_GAP, -2 * AREA_GAP], [
+      count * grid.pitch - 2 * AREA_GAP,
+      grid.bus + BUS_PITCH * buses,
+    ]);
+    return h("div.area", { key: name, style }, tag("small", name));
+  });
   const [, height] = grid.point(scene.length * grid.pitch, grid.bus + BUS_PITCH * buses);
   return h(
     "div.picture",
     { style: { height: `${height}rem` } },
+    h("div", {}, areas),
     h("svg", { viewBox: `0 0 ${width} ${height}`, "aria-hidden": "true" }, lines),
     h("ul", { "aria-label": "Nodes" }, scene.map((node) => nodeParts(grid, scene, node, placeOf(node.id)))),
   );

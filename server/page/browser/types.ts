@@ -132,6 +132,8 @@ export interface SceneNode {
   readonly id: number;
   readonly name: string;
   readonly address?: string;
+  /** Its site and zone, in words. */
+  readonly area?: string;
   readonly role: string;
   readonly state: string;
   readonly note: string;

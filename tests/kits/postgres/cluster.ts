@@ -428,21 +428,26 @@ async function leaderOf(cluster: NodeCluster): Promise<ClusterNode> {
  */
 async function settledReign(cluster: NodeCluster, nodes: readonly PgNode[]): Promise<PrimaryEpoch> {
   const at = await leaderOf(cluster);
-  const { primary, members, sync } = await readCluster(at);
+  const { primary, members, sync, layout } = await readCluster(at);
+  const isRemote = (id: number): boolean =>
+    layout?.sites.some((site) => !site.active && site.members.includes(id)) ?? false;
   const { rules } = await readExplain(at);
   const data = members.filter(({ kind }) => kind === "data");
   if (!primary || data.length !== nodes.length) {
     throw new Error("no primary is open");
   }
-  const learner = members.find(({ raft }) => raft === "learner");
-  if (learner) throw new Error(`node ${learner.id} does not vote yet`);
+  const learner = members.find(({ id, raft }) => (raft === "learner") !== isRemote(id));
+  if (learner) throw new Error(`node ${learner.id} is still a ${learner.raft}`);
   for (const { id, role, state, open } of data) {
     const isRight = id === primary.id
       ? role === "primary" && open === true
       : role === "standby" && state === "streaming";
     if (!isRight) throw new Error(`node ${id} is ${role}, ${state}`);
   }
-  const isWhole = sync?.required === Math.floor(nodes.length / 2) && sync.standbys.length === nodes.length - 1;
+  const count = nodes.filter(({ id }) => !isRemote(id)).length;
+  const isWhole = layout?.survive === "zone"
+    ? layout.zones?.survives
+    : sync?.required === Math.floor(count / 2) && sync.standbys.length === count - 1;
   if (!isWhole || rules.length !== 1) {
     throw new Error(`rules: ${rules.join("; ")}`);
   }

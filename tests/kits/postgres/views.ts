@@ -1,3 +1,4 @@
+import type { LayoutJson } from "../../../server/ha/schemas.ts";
 import type { ClusterNode, NodeClientResult } from "../nodes/mod.ts";
 
 /** The fields of `GET /v1/cluster` that tests use. */
@@ -13,6 +14,7 @@ export interface PgClusterView {
     readonly required: number;
     readonly degraded: boolean;
   } | null;
+  readonly layout?: LayoutJson;
   readonly members: readonly PgMemberView[];
 }
 
@@ -28,6 +30,7 @@ export interface PgMemberView {
   readonly config?: { readonly fault: string | null };
   readonly role_change?: { readonly exit_code: number | null } | null;
   readonly timeline?: number;
+  readonly upstream_id?: number | null;
 }
 
 /** The fields of `GET /v1/explain` that tests use. */

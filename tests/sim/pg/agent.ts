@@ -115,9 +115,10 @@ export function crashAgent(sim: PgSim, node: SimPgNode): void {
 }
 
 function optionsOf(scheduler: Scheduler): AgentOptions {
-  const { sim: { world }, node: { id }, clock } = scheduler;
+  const { sim: { world, places }, node: { id }, clock } = scheduler;
   return {
     id,
+    place: places[id - 1] ?? {},
     instance: modelPostgres(scheduler),
     ports: portsOf(scheduler),
     address: { host: `node${id}`, port: id },
@@ -126,7 +127,12 @@ function optionsOf(scheduler: Scheduler): AgentOptions {
     },
     canRewind: id % 2 === 1 || id % 3 === 0,
     mode: "quorum",
-    cluster: { kvQuotaBytes: 1 << 26, maximumLagBytes: MAXIMUM_LAG_BYTES, stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS },
+    cluster: {
+      kvQuotaBytes: 1 << 26,
+      maximumLagBytes: MAXIMUM_LAG_BYTES,
+      stallTimeoutMs: DEFAULT_STALL_TIMEOUT_MS,
+      survive: places[0]?.zone ? "zone" : "node",
+    },
     parameters: new Map(),
     hba: [],
     adopt: false,

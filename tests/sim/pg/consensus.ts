@@ -1,8 +1,17 @@
 import { applyCommand, type ClusterCommand, EMPTY_STATE } from "../../../pg/cluster/mod.ts";
+import { nextVoteChange, type PlacedNode } from "../../../pg/policy/mod.ts";
 import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { checkCommitted } from "./checks.ts";
 import { isPgLinkUp, isPgLinkUpBothWays, sendOverPgLink } from "./net.ts";
-import { type Consensus, countSimEvent, isFrozen, type PgSim, type SimPgNode, type SimProposal } from "./node.ts";
+import {
+  committedState,
+  type Consensus,
+  countSimEvent,
+  isFrozen,
+  type PgSim,
+  type SimPgNode,
+  type SimProposal,
+} from "./node.ts";
 
 /** How long a leader may be silent before an election. */
 export const ELECTION_TIMEOUT_MS = 1000;
@@ -15,6 +24,7 @@ export function createConsensus(members: Iterable<number>): Consensus {
     states: [EMPTY_STATE],
     results: [],
     members: new Set(members),
+    learners: new Set(),
     term: 0,
     leader: 0,
     leaderGoodAtMs: -Infinity,
@@ -27,9 +37,9 @@ function isUp(sim: PgSim, node: SimPgNode | undefined): node is SimPgNode {
   return node?.agent !== null && node !== undefined && !isFrozen(sim, node);
 }
 
-/** Whether a node reaches a majority of the members, itself included. */
+/** Whether a node reaches a majority of the voters, itself included. */
 function hasMajority(sim: PgSim, node: SimPgNode): boolean {
-  const { members } = sim.consensus;
+  const members = sim.consensus.members.difference(sim.consensus.learners);
   let reached = 0;
   for (const id of members) {
     const other = sim.nodes.get(id);
@@ -47,6 +57,7 @@ export function superviseElections(sim: PgSim): void {
   const leads = leader?.agent?.leads === consensus.term;
   if (isUp(sim, leader) && leads && hasMajority(sim, leader)) {
     consensus.leaderGoodAtMs = world.nowMs;
+    if (sim.places.length > 0) moveVote(sim);
   } else {
     const goneMs = world.nowMs - consensus.leaderGoodAtMs;
     const isGone = !leads && leader !== undefined && !isFrozen(sim, leader);
@@ -55,11 +66,31 @@ export function superviseElections(sim: PgSim): void {
   schedule(world, 20, () => superviseElections(sim));
 }
 
+/** The Raft group as its leader sees it. */
+export function placedSimNodes(sim: PgSim): PlacedNode[] {
+  const { members, learners, leader } = sim.consensus;
+  return [...members].map((id) => ({
+    ...sim.places[id - 1],
+    id,
+    isVoter: !learners.has(id),
+    isReached: isUp(sim, sim.nodes.get(id)) && isPgLinkUpBothWays(sim.net, leader, id),
+  }));
+}
+
+function moveVote(sim: PgSim): void {
+  const { learners, leader } = sim.consensus;
+  const nodes = placedSimNodes(sim);
+  const change = nextVoteChange(committedState(sim), nodes, leader);
+  if (change?.kind === "transfer") electSimLeader(sim);
+  else if (change?.kind === "demote") learners.add(change.id);
+  else if (change && nodes.some(({ id, isReached }) => id === change.id && isReached)) learners.delete(change.id);
+}
+
 /** Starts a new term, led by a random node that reaches a majority. */
 export function electSimLeader(sim: PgSim): void {
   const { world, consensus, nodes } = sim;
   const able = [...nodes.values()].filter((node) =>
-    consensus.members.has(node.id) && isUp(sim, node) && hasMajority(sim, node)
+    consensus.members.has(node.id) && !consensus.learners.has(node.id) && isUp(sim, node) && hasMajority(sim, node)
   );
   const winner = pickRandom(world, able);
   if (!winner?.agent) return;

@@ -1,4 +1,4 @@
-import { type ClusterCommand, DEFAULT_STALL_TIMEOUT_MS, NO_TAGS } from "../../../pg/cluster/mod.ts";
+import { type ClusterCommand, DEFAULT_STALL_TIMEOUT_MS, NO_TAGS, zoneSidesOf } from "../../../pg/cluster/mod.ts";
 import { chance, pickRandom, randomBetween, schedule, traceLine } from "../raft/mod.ts";
 import { crashAgent, startSimAgent } from "./agent.ts";
 import { electSimLeader, proposeSimCommand } from "./consensus.ts";
@@ -117,14 +117,22 @@ export function proposeAsOperator(sim: PgSim, one: ClusterCommand): void {
 
 /** Checks that all standbys stream and are in the only sync rule. Only then may a fault destroy a copy. */
 export function isFullyReplicated(sim: PgSim): boolean {
-  const { phase, rules, members } = committedState(sim);
+  const state = committedState(sim);
+  const { phase, rules, members } = state;
   if (phase.kind !== "open" || rules.length !== 1) return false;
   const primary = grantedSimPrimary(sim);
-  return dataNodes(sim).every((node) =>
-    node === primary || !members.has(node.id) ||
-    (node.proc?.receiver?.upstream === primary && members.get(node.id)?.incarnation === node.saved.incarnation &&
-      rules[0]?.standbys.some((copy) => copy.id === node.id && copy.incarnation === node.saved.incarnation))
-  ) && primary?.proc?.mode === "primary";
+  const inside = zoneSidesOf(state, primary?.id ?? 0)?.inside ?? [];
+  return dataNodes(sim).every((node) => {
+    const member = members.get(node.id);
+    if (node === primary || !member) return true;
+    const upstream = node.proc?.receiver?.upstream;
+    const streams = upstream === primary || member.isRemote && upstream?.proc?.receiver?.upstream === primary;
+    const isNamed = rules[0]?.standbys.some((copy) =>
+      copy.id === node.id && copy.incarnation === node.saved.incarnation
+    );
+    return streams && member.incarnation === node.saved.incarnation &&
+      isNamed === !(member.isRemote || inside.includes(member));
+  }) && primary?.proc?.mode === "primary";
 }
 
 /** Checks that every copy is complete and on a granted timeline. Only one at a time may be promoted manually. */

@@ -1,5 +1,11 @@
 import { type Agent, type AgentReports, PASSWORD_FILE } from "../../../pg/agent/mod.ts";
-import { type ClusterCommand, type ClusterState, type CommandResult, roleName } from "../../../pg/cluster/mod.ts";
+import {
+  type ClusterCommand,
+  type ClusterState,
+  type CommandResult,
+  type Place,
+  roleName,
+} from "../../../pg/cluster/mod.ts";
 import type { GuardOptions } from "../../../pg/instance/mod.ts";
 import type { AgentStep, DurableState } from "../../../pg/policy/mod.ts";
 import type { World } from "../raft/mod.ts";
@@ -240,6 +246,7 @@ export interface PgChecks {
  * The real Raft code has its own simulator.
  */
 export interface Consensus {
+  readonly learners: Set<number>;
   /** The initial state, then the state after each committed entry. */
   readonly states: ClusterState[];
   readonly results: CommandResult[];
@@ -268,6 +275,8 @@ export interface CrashPoint {
 
 /** The whole state of a simulation run. */
 export interface PgSim {
+  /** By ID, from 1. With zones, the cluster has `survive = zone`. */
+  readonly places: readonly Place[];
   readonly world: World;
   readonly net: PgSimNetwork;
   readonly nodes: Map<number, SimPgNode>;

@@ -1,5 +1,5 @@
 import { nextTick } from "node:process";
-import { NO_TAGS, requiredStandbyCount } from "../../../pg/cluster/mod.ts";
+import { countedMembers, NO_TAGS, type Place, requiredStandbyCount, zoneSidesOf } from "../../../pg/cluster/mod.ts";
 import { EMPTY_DURABLE_STATE } from "../../../pg/policy/mod.ts";
 import {
   chance,
@@ -52,6 +52,7 @@ export interface SimTopology {
   readonly witness: boolean;
   /** @default {0} */
   readonly moreWitnesses?: number;
+  readonly places?: readonly Place[];
 }
 
 /** Creates empty nodes and starts their agents, which bootstrap the cluster. */
@@ -75,6 +76,7 @@ export function createPgSim(
     nodes.set(id, createSimPgNode(id, id > data, rate, EMPTY_DURABLE_STATE));
   }
   const sim: PgSim = {
+    places: shape?.places ?? [],
     world,
     net: createNet(world),
     nodes,
@@ -222,11 +224,16 @@ function isLeftToAdoption(sim: PgSim): boolean {
 }
 
 function isComplete(sim: PgSim): boolean {
-  const { members, rules } = committedState(sim);
+  const state = committedState(sim);
+  const { members, rules } = state;
   const data = [...sim.nodes.values()].filter(({ isWitness }) => !isWitness);
-  return members.size === data.length && [...members.values()].every(({ counted, leaving }) => counted && !leaving) &&
-    rules.length === 1 && rules[0]?.required === requiredStandbyCount(committedState(sim)) &&
-    rules[0].standbys.length === data.length - 1 && grantedSimPrimary(sim)?.proc?.hbaOpen === true;
+  const primary = grantedSimPrimary(sim);
+  const sides = zoneSidesOf(state, primary?.id ?? 0);
+  return members.size === data.length &&
+    [...members.values()].every(({ counted, isRemote, leaving }) => (counted || isRemote) && !leaving) &&
+    rules.length === 1 && rules[0]?.required === (sides ? 1 : requiredStandbyCount(state)) &&
+    rules[0].standbys.length === (sides?.outside.length ?? countedMembers(state).length - 1) &&
+    primary?.proc?.hbaOpen === true;
 }
 
 function describe(sim: PgSim): string {

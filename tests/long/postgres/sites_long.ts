@@ -1,0 +1,53 @@
+import { assert, assertEquals, assertMatch } from "@std/assert";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import type { PgCluster } from "../../kits/postgres/mod.ts";
+import { stepsUnderLoad, testOnCluster } from "../../kits/postgres/scenario_kit.ts";
+
+const WEST = [3, 4];
+
+/** Waits until only one of the members streams from outside, and returns it. */
+function untilRelay(cluster: PgCluster, ids: readonly number[]): Promise<number> {
+  return until(async () => {
+    const { members, primary } = await cluster.view();
+    const [relay, second] = members.filter(({ id, upstream_id: from }) => ids.includes(id) && !ids.includes(from ?? 0));
+    return relay && !second && relay.upstream_id === primary?.id ? relay.id : null;
+  }, { what: "one member streams across the link" });
+}
+
+testOnCluster("a second site", {
+  size: 4,
+  witness: true,
+  flagsOf: (id) => WEST.includes(id) ? { "node-site": "west" } : {},
+}, [
+  ["confirms no commit, and status shows how far behind it is", async (cluster) => {
+    assertEquals((await cluster.view()).sync?.standbys, [2]);
+    await until(async () => /Site west is at most \d+ s behind/.test(await runCtl(cluster, "status")) || null, {
+      what: "it is shown",
+    });
+    assertMatch((await tryCtl(cluster, "switchover 3 --yes")).err, /site switch west/);
+    assertMatch((await tryCtl(cluster, "site switch east --yes")).err, /no site east/);
+  }],
+  ...stepsUnderLoad([[
+    "another member crosses the link when the first dies, and no switch begins then",
+    async ({ cluster }) => {
+      const relay = cluster.node(await untilRelay(cluster, WEST));
+      await relay.kill();
+      await untilRelay(cluster, WEST.filter((id) => id !== relay.id));
+      assertMatch((await tryCtl(cluster, "site switch west --yes")).err, /does not answer/);
+      relay.restart();
+      await untilRelay(cluster, WEST);
+    },
+  ], ["takes the primary and the votes, and gives them back, without a clone", async ({ cluster }) => {
+    const countClones = (): number => cluster.output().split("Cloning from").length;
+    const clones = countClones();
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/layouts.md#switch"));
+    assert(WEST.includes((await cluster.settled()).primary.id));
+    await untilRelay(cluster, [1, 2]);
+    await runCtl(cluster, "site switch main --yes");
+    assert(!WEST.includes((await cluster.settled()).primary.id));
+    assertEquals(countClones(), clones);
+  }]], "light"),
+]);

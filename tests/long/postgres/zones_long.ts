@@ -1,0 +1,52 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import { docBlock } from "../../kits/docs/mod.ts";
+import { runBesideNode } from "../../kits/docs/shell_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { runCtl, tryCtl } from "../../kits/postgres/live_ctl_kit.ts";
+import {
+  CHANGE_TIMEOUT_MS,
+  ROWS,
+  stepsUnderLoad,
+  testOnCluster,
+  untilFailedOver,
+} from "../../kits/postgres/scenario_kit.ts";
+
+function zoneOf(id: number): string {
+  return id <= 2 ? "a" : "b";
+}
+
+testOnCluster("two zones of two and a witness", {
+  size: 4,
+  witness: true,
+  flags: { "node-zone": "c" },
+  flagsOf: (id) => ({ "node-zone": zoneOf(id) }),
+}, [
+  ["status says what is missing, and what would break survive=zone is refused", async (cluster) => {
+    assertMatch(await runCtl(cluster, "status"), /Does not survive.*survive=zone/);
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/layouts.md#survive"));
+    await cluster.settled();
+    assertMatch(await runCtl(cluster, "status"), /Survives the loss of any one zone/);
+    assertMatch((await tryCtl(cluster, "nodes remove 5 --yes")).err, /2 of the 4 votes. Add a witness/);
+    assertMatch((await tryCtl(cluster, "config set synchronous_mode=off --yes")).err, /would not survive/);
+    assertMatch((await tryCtl(cluster, "config set preferred_zone=c --yes")).err, /No data member is in zone c/);
+  }],
+  ...stepsUnderLoad([["writes go on without the other zone, and status says so", async ({ cluster, ledger }) => {
+    const lost = [3, 4].map(cluster.node);
+    for (const node of lost) node.freeze();
+    await until(async () => /commits are in one zone only/.test((await tryCtl(cluster, "status")).out) || null, {
+      what: "it is shown",
+      timeoutMs: CHANGE_TIMEOUT_MS,
+    });
+    await ledger.untilAcknowledged(ROWS);
+    for (const node of lost) node.thaw();
+  }], ["no row is lost with the primary's zone, which gets the primary back if it is preferred", async (blow) => {
+    const { cluster } = blow;
+    await runBesideNode(cluster.node(1).agent, docBlock("docs/layouts.md#prefer"));
+    const lost = [1, 2].map(cluster.node);
+    await Promise.all(lost.map((node) => node.kill()));
+    const { epoch } = await untilFailedOver(blow);
+    for (const node of lost) node.restart();
+    assertEquals(zoneOf((await cluster.opened(epoch)).primary.id), "a");
+    assertEquals((await cluster.history())[0]?.kind, "switchover");
+  }]], "light"),
+]);
