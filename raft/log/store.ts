@@ -185,7 +185,8 @@ async function readSegments(settings: StoreSettings): Promise<SegmentBytes[]> {
  * @throws {ForeignStoreError} If it is another cluster's or another node's.
  */
 export async function refuseForeignStore(directory: string, wanted: Omit<LogIdentity, "incarnation">): Promise<void> {
-  const [name] = (await listNames(directory)).filter((one) => segmentSequence(one) !== null).sort();
+  // Opening the store says what is wrong with a directory that can't be read.
+  const [name] = (await listNames(directory).catch(() => [])).filter((one) => segmentSequence(one) !== null).sort();
   if (name === undefined) return;
   using file = await Deno.open(`${directory}/${name}`);
   const bytes = new Uint8Array(SEGMENT_HEADER_BYTES);
