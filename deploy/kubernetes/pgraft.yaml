@@ -56,11 +56,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: db-at-ac26de39
+  name: db-at-7330cbbc
   labels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node }
 spec:
   clusterIP: None
-  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"ac26de39"}
+  selector: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"7330cbbc"}
   ports: [{ name: api, port: 8008 }]
 ---
 # Every router leads to the right server, so no label has to change at a failover.
@@ -172,7 +172,7 @@ spec:
   selector: { matchLabels: { app.kubernetes.io/name: pgraft, app.kubernetes.io/instance: "db", app.kubernetes.io/component: node } }
   template:
     metadata:
-      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"ac26de39"}
+      labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/instance":"db","app.kubernetes.io/name":"pgraft","pgraft/revision":"7330cbbc"}
       annotations: {}
     spec:
       serviceAccountName: db
@@ -217,6 +217,8 @@ spec:
             - { name: PGRAFT_RAFT_TLS_NAMES, value: "db-rw,db-rw.$(NAMESPACE),db-rw.$(NAMESPACE).svc,db-rw.$(NAMESPACE).svc.cluster.local,db-ro,db-ro.$(NAMESPACE),db-ro.$(NAMESPACE).svc,db-ro.$(NAMESPACE).svc.cluster.local,db-pool,db-pool.$(NAMESPACE),db-pool.$(NAMESPACE).svc,db-pool.$(NAMESPACE).svc.cluster.local" }
             - { name: PGRAFT_API_PAGE_URL, value: "https://localhost:8008" } # Through kubectl port-forward.
             - { name: PGRAFT_POSTGRESQL_NODES_PER_MACHINE, value: "1" }
+            - name: PGRAFT_NODE_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             - name: PGRAFT_POSTGRESQL_MEMORY
               valueFrom: { resourceFieldRef: { resource: limits.memory } }
           ports: [{ name: api, containerPort: 8008 }]
@@ -401,7 +403,7 @@ spec:
             - -ec
             - |
               echo "Waiting until all 3 pods are up to date and ready"
-              until [ "`getent ahostsv4 db-at-ac26de39 | grep -c STREAM`" -ge 3 ]; do sleep 1; done
+              until [ "`getent ahostsv4 db-at-7330cbbc | grep -c STREAM`" -ge 3 ]; do sleep 1; done
               printenv WANTED | pgraft ctl apply - --yes --timeout 24h
           volumeMounts: [{ name: secrets, mountPath: /run/secrets/pgraft, readOnly: true }]
       volumes:

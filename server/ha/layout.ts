@@ -34,20 +34,21 @@ function votersOf(ha: Ha): PlacedNode[] {
   return placedNodes(ha).filter(({ isVoter }) => isVoter);
 }
 
-function whyUnfit(state: ClusterState, voters: readonly PlacedNode[]): string | null {
-  return newestConfig(state)?.cluster.survive === "zone" ? whyUnfitForZones(state, voters) : null;
+function whyUnfit(ha: Ha, state: ClusterState, leaving?: MemberId): string | null {
+  if (newestConfig(state)?.cluster.survive !== "zone") return null;
+  return whyUnfitForZones(state, votersOf(ha).filter(({ id }) => id !== leaving));
 }
 
 /** Refuses a change after which the layout can't keep what `survive` asks. One that is unfit already may be repaired. */
-export function refuseUnfitLayout(ha: Ha, next: ClusterState, voters = votersOf(ha)): void {
-  const why = whyUnfit(next, voters);
-  if (why === null || whyUnfit(ha.state(), votersOf(ha)) !== null) return;
+export function refuseUnfitLayout(ha: Ha, next: ClusterState, leaving?: MemberId): void {
+  const why = whyUnfit(ha, next, leaving);
+  if (why === null || whyUnfit(ha, ha.state()) !== null) return;
   throw new Problem("conflict", `The cluster would not survive the loss of a zone, as survive=zone asks: ${why}`);
 }
 
 export function refuseUnfitRemoval(ha: Ha, id: MemberId): void {
   const members = new Map([...ha.state().members].filter(([one]) => one !== id));
-  refuseUnfitLayout(ha, { ...ha.state(), members }, votersOf(ha).filter((one) => one.id !== id));
+  refuseUnfitLayout(ha, { ...ha.state(), members }, id);
 }
 
 export function joiningRole(ha: Ha, place: Place = {}): "voter" | "learner" {

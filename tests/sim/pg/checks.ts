@@ -224,17 +224,26 @@ function checkGrant(
 const DECISION_LAG = 50;
 
 /** Checks that k follows from the membership. With two data members, the survivor may commit alone (R6). */
-function checkRequired({ consensus }: PgSim, required: number): void {
+function checkRequired({ consensus, places }: PgSim, required: number): void {
+  // Across zones any one standby will do (R45).
+  if (places[0]?.zone && required === 1) return;
   // The mode and members may have changed since the decision. The next decision corrects that.
   const lately = consensus.states.slice(-DECISION_LAG);
   if (lately.some((state) => mayRequire(state, required))) return;
   throw new Violation(`A rule asks for ${required} standbys, which the membership does not`);
 }
 
-function mayRequire({ members, mode }: ClusterState, required: number): boolean {
+function isAloneInZone({ members, rules }: ClusterState): boolean {
+  const own = members.get(rules.at(-1)?.primary.id ?? 0);
+  return own?.zone !== undefined &&
+    !members.values().some((one) => one !== own && one.zone === own.zone && countsForQuorum(one));
+}
+
+function mayRequire(state: ClusterState, required: number): boolean {
+  const { members, mode } = state;
   const counting = [...members.values()].filter(countsForQuorum).length;
   const wanted = mode === "off" ? 0 : Math.floor(counting / 2);
-  const isAlone = required === 0 && mode === "quorum" && counting === 2;
+  const isAlone = required === 0 && mode === "quorum" && (counting === 2 || isAloneInZone(state));
   return required === wanted || isAlone;
 }
 

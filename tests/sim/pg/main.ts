@@ -5,7 +5,6 @@
  * - `--seed N` replays one, with a readable trace
  * - `--until-failure` ends at the first seed that fails
  * - `--upgrades` takes the seeds or scenarios in which an operator upgrades
- * - `--places` with `--scenarios` takes those of zones and sites
  * - `--scenarios` runs the scripted scenarios for the rules in docs/rules.md
  *
  * @module
@@ -16,7 +15,6 @@ import { parseIntegerOption } from "../raft/mod.ts";
 import { simulatePg } from "./run.ts";
 import type { SimScenario } from "./scenario_cluster.ts";
 import { runScenario, SCENARIOS } from "./scenarios.ts";
-import { PLACE_SCENARIOS } from "./scenarios_places.ts";
 import { UPGRADE_SCENARIOS } from "./scenarios_upgrade.ts";
 
 const DEFAULT_SEEDS = 200;
@@ -117,13 +115,13 @@ async function playScenarios(scenarios: readonly SimScenario[], untilFailure: bo
 export async function runPgSimulator(args: string[]): Promise<number> {
   const flags = parseArgs(args, {
     string: ["seed", "seeds", "from"],
-    boolean: ["pg", "until-failure", "scenarios", "upgrades", "places"],
+    boolean: ["pg", "until-failure", "scenarios", "upgrades"],
     unknown: rejectUnknownOption,
   });
   const upgrades = flags.upgrades === true;
   if (flags.scenarios) {
     const broken = await playScenarios(
-      upgrades ? UPGRADE_SCENARIOS : flags.places ? PLACE_SCENARIOS : SCENARIOS,
+      upgrades ? UPGRADE_SCENARIOS : SCENARIOS,
       flags["until-failure"] === true,
     );
     if (broken > 0 || flags.seeds === undefined) return Math.min(1, broken);

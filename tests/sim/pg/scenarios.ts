@@ -5,6 +5,7 @@ import type { SimTopology } from "./run.ts";
 import { createScenarioCluster, finishScenario, forceSimLeader, type SimScenario } from "./scenario_cluster.ts";
 import { HARDSHIP_SCENARIOS } from "./scenarios_hardships.ts";
 import { LATER_SCENARIOS } from "./scenarios_later.ts";
+import { PLACE_SCENARIOS } from "./scenarios_places.ts";
 import { killServer, startSimServer } from "./server.ts";
 import { timelineOf } from "./wal.ts";
 
@@ -235,7 +236,12 @@ function nameBefore({ id, saved }: SimPgNode, epoch: number): string {
   return `pgraft_${id}_${(saved.incarnation ?? 0).toString(36)}_${epoch}`;
 }
 
-export const SCENARIOS: readonly SimScenario[] = [...EARLIER_SCENARIOS, ...LATER_SCENARIOS, ...HARDSHIP_SCENARIOS];
+export const SCENARIOS: readonly SimScenario[] = [
+  ...EARLIER_SCENARIOS,
+  ...LATER_SCENARIOS,
+  ...HARDSHIP_SCENARIOS,
+  ...PLACE_SCENARIOS,
+];
 
 /**
  * Runs a scenario, heals the cluster and checks all invariants.

@@ -135,22 +135,33 @@ export const PG_SEALING_BUGS: readonly PgBug[] = [
     seeds: 1,
   },
   {
+    name: "pg_strict_within_zone",
+    wrong: "Mode strict goes on within the primary's zone.",
+    standsFor: "R45",
+    edits: [{
+      file: "pg/policy/active_epoch.ts",
+      old: `state.mode === "quorum" && !awaitsClones`,
+      new: "!awaitsClones",
+    }],
+    seeds: 1,
+    says: "One zone has acknowledged",
+  },
+  {
+    name: "pg_remote_in_quorum",
+    wrong: "Commits wait for the second site.",
+    standsFor: "R46",
+    edits: [{ file: "pg/cluster/rules.ts", old: "!leaving && !isRemote", new: "!leaving" }],
+    seeds: 1,
+    says: "R46",
+  },
+  {
     name: "pg_living_rule",
     wrong: "A reign's k follows from who is alive.",
     standsFor: "R6",
     edits: [{
       file: "pg/policy/sealing.ts",
-      old: `    : { standbys, required };
-}`,
-      new: `    : {
-      standbys,
-      required: standbys.every(({ id }) =>
-          observations.get(id)?.agent === "alive"
-        )
-        ? required
-        : 0,
-    };
-}`,
+      old: "copiesOf(others), required }",
+      new: "copiesOf(others), required: others.every(isReached) ? required : 0 }",
     }],
     seeds: 100,
   },

@@ -1,0 +1,142 @@
+import { assertEquals, assertMatch } from "@std/assert";
+import {
+  alive,
+  applyAccepted,
+  member,
+  membersById,
+  openState,
+  primaryReport,
+  report,
+  rule,
+} from "../../tests/kits/pg/policy/policy_kit.ts";
+import { addConfig, type ClusterState, isInOneZone, nearestTo, withActiveSite } from "../cluster/mod.ts";
+import type { AgentReport, Observations } from "./report.ts";
+import { chooseSiteTarget, nextVoteChange, relayFor } from "./sites.ts";
+import { type PlacedNode, whyZoneLossStops } from "./zones.ts";
+
+/** One letter for each node. A capital is a witness, and a dash a node without a zone. */
+function zoned(
+  letters: string,
+  survive: "node" | "zone",
+  mode: "quorum" | "strict" = "quorum",
+): [ClusterState, PlacedNode[]] {
+  const nodes = [...letters].map((letter, at) => ({
+    id: at + 1,
+    zone: letter === "-" ? undefined : letter.toLowerCase(),
+    isVoter: true,
+    isReached: true,
+  }));
+  const members = membersById(
+    ...nodes.filter(({ id }) => !/[A-Z]/.test(letters.charAt(id - 1))).map(({ id, zone }) => member(id, { zone })),
+  );
+  const cluster = { synchronousMode: mode, survive, maximumLagBytes: 0, stallTimeoutMs: 5000, kvQuotaBytes: 0 };
+  return [
+    addConfig(openState({ members }), { cluster, parameters: {}, hba: [], author: "", comment: "", atMs: 0 }),
+    nodes,
+  ];
+}
+
+function observed({ members }: ClusterState, patches: Record<number, Partial<AgentReport>> = {}): Observations {
+  return new Map(
+    members.keys().map((id) => [id, alive(id === 1 ? primaryReport({}, patches[id]) : report(id, patches[id]))]),
+  );
+}
+
+for (
+  const [name, [state, nodes], rules, down, answer] of [
+    ["three zones", zoned("abc", "node"), [rule([2, 3], 1)], 0, /^null/],
+    ["two members and a witness", zoned("abC", "node"), [rule([2], 1)], 0, /^null/],
+    ["two zones of two", zoned("aabbC", "zone"), [rule([3, 4], 1)], 0, /^null/],
+    ["those under the majority rule", zoned("aabbC", "node"), [rule([2, 3, 4], 2)], 0, /set survive=zone/],
+    ["those in mode strict", zoned("aabbC", "zone", "strict"), [rule([3, 4], 1)], 0, /commits would wait/],
+    ["those with a standby down", zoned("aabbC", "zone"), [rule([3, 4], 1)], 2, /without zone b.*missing nodes/],
+    [
+      "those before the barrier of a returning zone",
+      zoned("aabbC", "zone"),
+      [rule([2], 1), rule([3, 4], 1)],
+      0,
+      /could be missing/,
+    ],
+    ["those without a witness", zoned("aabb", "zone"), [], 0, /Add a witness/],
+    ["two nodes in one of two zones", zoned("aab", "zone"), [], 0, /zone a has 2 of the 3 votes. Add 2 witnesses/],
+    ["data in one zone", zoned("aaBCD", "zone"), [], 0, /Add a data member/],
+    ["a node without a zone", zoned("ab-", "zone"), [], 0, /zone of node 3 is not known/],
+  ] as const
+) {
+  Deno.test(`R45: whyZoneLossStops() judges ${name}`, () =>
+    assertMatch(
+      String(whyZoneLossStops({ ...state, rules }, observed(state, { [down]: { state: "stopped" } }), nodes)),
+      answer,
+    ));
+}
+
+Deno.test("R45: commits count as in one zone until the rule within that zone is retired", () => {
+  const [state] = zoned("aabbC", "zone");
+  const cases = [[rule([], 0)], [rule([2], 1), rule([3], 1)], [rule([3], 1)], [rule([2, 3, 4], 2)]];
+  assertEquals(cases.map((rules) => isInOneZone({ ...state, rules })), [true, true, false, false]);
+});
+
+Deno.test("nearestTo() prefers the own zone, then the own site", () => {
+  const [far, near, own] = [{ site: "west", zone: "a" }, { zone: "b" }, { zone: "a" }];
+  assertEquals([[far, near, own], [far, near], [far]].map((places) => nearestTo(own, places)), [[own], [near], [far]]);
+});
+
+const SITES = withActiveSite(
+  openState({
+    members: membersById(member(1), member(2), member(3, { site: "west" }), member(4, { site: "west" })),
+    rules: [rule([2], 1)],
+  }),
+  "main",
+);
+
+function group(voters: readonly number[], down = 0): PlacedNode[] {
+  return [...SITES.members.values()].map(({ id, site }) => ({
+    id,
+    site,
+    isVoter: voters.includes(id),
+    isReached: id !== down,
+  }));
+}
+
+Deno.test("R46: a member that registers again keeps its site", () => {
+  const { members } = applyAccepted(SITES, { ...member(2), type: "register", mode: "quorum", site: "west", zone: "z" });
+  assertEquals(members.get(2), member(2, { zone: "z" }));
+});
+
+for (
+  const [name, patches, relays] of [
+    ["the lower of two stays on the link", {}, [null, 3]],
+    ["one that returns streams from the other", { 3: { following: null } }, [4, null]],
+    ["nobody goes behind one that lags", { 4: { position: { epoch: 1, lsn: 1 << 30 } } }, [null, null]],
+  ] as const
+) {
+  Deno.test(`R46: ${name}`, () =>
+    assertEquals([3, 4].map((id) => relayFor(SITES, id, (one) => observed(SITES, patches).get(one)?.report ?? null)), [
+      ...relays,
+    ]));
+}
+
+for (
+  const [name, patches, down, answer] of [
+    ["begins although a standby of the old site is down", { 2: { state: "stopped" } }, 2, /^3$/],
+    ["does not begin while a node is missing", {}, 4, /Node 4 of site west does not answer/],
+    ["does not begin during a clone", { 4: { state: "cloning" } }, 0, /is cloning/],
+    ["does not begin while the site is behind", { 1: { replayLsn: 1 << 30 } }, 0, /behind/],
+  ] as const
+) {
+  Deno.test(`R47: a switch of site ${name}`, () =>
+    assertMatch(String(chooseSiteTarget(SITES, observed(SITES, patches), group([1, 2], down), "west")), answer));
+}
+
+Deno.test("R47: the primary's site gets all its votes and the leadership before the other loses a vote", () => {
+  const steps = [[group([1, 3, 4], 2), 3], [group([1, 2, 3, 4]), 3], [group([1, 2, 3, 4], 4), 1], [
+    group([1, 2]),
+    1,
+  ]] as const;
+  assertEquals(steps.map(([nodes, leader]) => nextVoteChange(SITES, nodes, leader)), [
+    { kind: "promote", id: 2 },
+    { kind: "transfer", id: 1 },
+    { kind: "demote", id: 4 },
+    null,
+  ]);
+});
