@@ -30,7 +30,7 @@ function job(action: JobAction, more: Partial<ScheduledJob> = {}): ScheduledJob 
 
 function view(state = openState(), second: Partial<AgentReport> = {}): JobView {
   const reports = [primaryReport(), report(2, second), report(3)];
-  return { state, nowMs: 5, observations: new Map(reports.map((one, at) => [at + 1, alive(one)])) };
+  return { state, nodes: [], nowMs: 5, observations: new Map(reports.map((one, at) => [at + 1, alive(one)])) };
 }
 
 function config(more: Partial<AgentReport["config"]>): Partial<AgentReport> {
