@@ -223,9 +223,11 @@ export interface Damage {
  * Finds the sealed primaries that have lost WAL. A primary sends only what it has flushed, so within its epoch no
  * standby is ever ahead of it (R38).
  */
-export function findDamage({ rules, flushed }: ClusterState, sealed: readonly SealedMember[]): Damage[] {
-  const known: Position[] = [...sealed.map(({ position }) => position), ...flushed ? [flushed] : []].toSorted((a, b) =>
-    comparePositions(b, a)
+export function findDamage({ rules, flushed, grants }: ClusterState, sealed: readonly SealedMember[]): Damage[] {
+  // A winner that was lost before it opened may not seal, but its grant says what it had received.
+  const forks = grants.map(({ parent, startLsn }) => ({ epoch: parent, lsn: startLsn }));
+  const known: Position[] = [...sealed.map(({ position }) => position), ...forks, ...flushed ? [flushed] : []].toSorted(
+    (a, b) => comparePositions(b, a),
   );
   return sealed.flatMap((primary) => {
     const own = rules.filter((rule) => isSameCopy(rule.primary, primary.copy));

@@ -2,6 +2,8 @@ import { assert, assertEquals, assertMatch } from "@std/assert";
 import {
   applyAccepted,
   applyRefused,
+  copy,
+  grantAt,
   grantCommand,
   openState,
   sealingState,
@@ -107,4 +109,18 @@ Deno.test("a restart is not waited for if the primary's data directory is gone",
   });
   assertEquals(outcome(seen(0), sealingState({ phase })), ["restart", null]);
   assertEquals(outcome(seen(2), sealingState({ phase })), ["grant", 3]);
+});
+
+Deno.test("an old primary does not win with less WAL than a lost winner had from it (R38)", () => {
+  const state = sealingState({
+    phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
+    grants: [grantAt(1), grantAt(2, { winner: copy(2), startLsn: 100 })],
+  });
+  const seen = (lsn: number): ObservedMembers => ({
+    1: alive(sealedReport(1, lsn, { sealed: 3 })),
+    2: GONE,
+    3: alive(sealedReport(3, 80, { sealed: 3 })),
+  });
+  assertEquals(outcome(seen(90), state), ["wal_lost", null]);
+  assertEquals(outcome(seen(100), state), ["grant", 1]);
 });

@@ -42,7 +42,7 @@ Deno.test("an epoch waits until what is sealed covers every rule in force (R2)",
     phase: { kind: "sealing", epoch: 3, attempt: { kind: "automatic" }, catchUp: null },
     grants: [grantAt(1), grantAt(2, { winner: copy(2) })],
   });
-  const for3 = (id: number): Observation => alive(sealedReport(id, 50, { sealed: 3, pledge: 3 }));
+  const for3 = (id: number): Observation => alive(sealedReport(id, 100, { sealed: 3, pledge: 3 }));
   assertEquals(outcome({ 1: for3(1) }, two), ["uncovered", null]);
   assertEquals(outcome({ 1: for3(1), 3: for3(3) }, two), ["grant", 1]);
 });
