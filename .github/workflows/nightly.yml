@@ -17,6 +17,7 @@ jobs:
         task:
           - sim --fresh
           - sim --planted
+          - sim --search
           - test:long chaos --minutes 30
           - test:long fuzz --minutes 20
           - test:long operators --minutes 20

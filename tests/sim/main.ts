@@ -1,6 +1,7 @@
 /**
  * `deno task sim` simulates Raft by default, PostgreSQL failover with `--pg`, backups with `--archive`. All three
  * run with `--ci`, from seed 1, and with `--fresh`, from a random seed. `--planted` checks that the simulators catch deliberate bugs.
+ * `--search` tries every order of events in small clusters.
  *
  * @module
  */
@@ -9,6 +10,7 @@ import { runArchiveSimulator } from "./archive/mod.ts";
 import { runPgSimulator } from "./pg/mod.ts";
 import { runPlanted } from "./planted/mod.ts";
 import { ArgumentsError, runSimulator } from "./raft/mod.ts";
+import { runSearch } from "./search/main.ts";
 
 /** Each simulator, with its number of seeds for `--ci` and for `--fresh`. */
 const SIMULATORS = [
@@ -26,7 +28,7 @@ async function runAll(kind: "ci" | "fresh"): Promise<number> {
     await Deno.stdout.write(new TextEncoder().encode(line));
     code = Math.max(code, await run([`--from=${from}`, `--seeds=${seeds}`]));
   }
-  return code;
+  return kind === "ci" ? Math.max(code, runSearch(["small"])) : code;
 }
 
 async function run(args: string[]): Promise<number> {
@@ -34,6 +36,7 @@ async function run(args: string[]): Promise<number> {
   if (args.join() === "--ci") return await runAll("ci");
   if (args.join() === "--fresh") return await runAll("fresh");
   if (args.includes("--planted")) return await runPlanted(args);
+  if (args.includes("--search")) return runSearch(args);
   if (args.includes("--pg")) return await runPgSimulator(args);
   if (args.includes("--archive")) return await runArchiveSimulator(args);
   return runSimulator(args);
