@@ -4,9 +4,10 @@ import { ARCHIVE_BUGS } from "./archive.ts";
 import { PatchError, type PlantedBug } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
+import { SEARCH_BUGS } from "./search.ts";
 import { type Trial, tryBug } from "./trial.ts";
 
-const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS];
+const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS, ...SEARCH_BUGS];
 /** How many bugs are tried at the same time. */
 const TRIALS_AT_ONCE = 2;
 const MAX_SAID_CHARACTERS = 90;
@@ -58,7 +59,7 @@ function describe({ bug, seed, said, tookMs }: Trial): string {
   const found = seed === null
     ? `NOT CAUGHT in ${bug.seeds}`
     : seed === 0
-    ? "a scenario"
+    ? bug.simulator === "search" ? "the search" : "a scenario"
     : `seed ${String(seed).padStart(4)} of ${bug.seeds}`;
   const seconds = (tookMs / 1000).toFixed(1).padStart(6);
   const short = said.length > MAX_SAID_CHARACTERS ? said.slice(0, MAX_SAID_CHARACTERS - 1) + "…" : said;

@@ -30,7 +30,7 @@ export interface PlantedBug {
    *
    * @default {"raft"}
    */
-  readonly simulator?: "raft" | "pg" | "upgrade" | "archive";
+  readonly simulator?: "raft" | "pg" | "upgrade" | "archive" | "search";
   /** Text that the violation must contain. Set it if any other violation would mean that the patch is wrong. */
   readonly says?: string;
 }

@@ -5,9 +5,10 @@ import { ARCHIVE_BUGS } from "./archive.ts";
 import { patchedFiles } from "./patch.ts";
 import { PG_BUGS } from "./pg.ts";
 import { RAFT_BUGS } from "./raft.ts";
+import { SEARCH_BUGS } from "./search.ts";
 import { STAND_BUGS } from "./stand.ts";
 
-const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS];
+const BUGS = [...RAFT_BUGS, ...PG_BUGS, ...ARCHIVE_BUGS, ...SEARCH_BUGS];
 
 function readFile(file: string): Promise<string> {
   return Deno.readTextFile(join(REPOSITORY_ROOT, file));

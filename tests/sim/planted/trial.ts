@@ -2,7 +2,7 @@ import { dirname, join } from "node:path";
 import { patchedFiles, type PlantedBug } from "./patch.ts";
 
 /** The parts of the repository that the simulator needs. */
-const NEEDED = ["base", "pg", "raft", "tests/sim", "tests/std", "deno.json", "deno.lock"];
+const NEEDED = ["base", "pg", "raft", "tests/kits/pg", "tests/sim", "tests/std", "deno.json", "deno.lock"];
 const DEFAULT_STEPS = 20_000;
 /** Stops a simulation that a bug has sent into an endless loop. */
 const TRIAL_TIMEOUT_MS = 600_000;
@@ -10,7 +10,7 @@ const TRIAL_TIMEOUT_MS = 600_000;
 /** The result of simulating a planted bug. */
 export interface Trial {
   readonly bug: PlantedBug;
-  /** The seed that caught the bug, 0 for a scenario, or null if it was not caught. */
+  /** The seed that caught the bug, 0 for a scenario or the search, or null if it was not caught. */
   readonly seed: number | null;
   /** The first line of the violation, or else of the simulator's output. */
   readonly said: string;
@@ -64,9 +64,10 @@ async function simulate(copy: string, bug: PlantedBug): Promise<string> {
     pg: ["tests/sim/pg/main.ts", "--scenarios"],
     upgrade: ["tests/sim/pg/main.ts", "--upgrades", "--scenarios"],
     archive: ["tests/sim/archive/main.ts"],
+    search: ["tests/sim/search/main.ts", "small", "three_changes"],
   }[simulator];
   const child = new Deno.Command(Deno.execPath(), {
-    args: [...["run", "-A", ...which], ...["--until-failure", "--seeds", String(seeds)]],
+    args: [...["run", "-A", ...which], ...simulator === "search" ? [] : ["--until-failure", "--seeds", String(seeds)]],
     cwd: copy,
     env: { NO_COLOR: "1" },
     stdin: "null",
@@ -80,7 +81,7 @@ async function simulate(copy: string, bug: PlantedBug): Promise<string> {
 
 /** Only a reported violation counts as caught. A patched copy that fails to start does not. */
 function judge(bug: PlantedBug, output: string, tookMs: number): Trial {
-  const caught = /^seed (\d+): (.*)$/m.exec(output);
+  const caught = (bug.simulator === "search" ? /^()Violation: (.*)$/m : /^seed (\d+): (.*)$/m).exec(output);
   const said = caught?.[2] ?? output.trim().split("\n").at(0) ?? "";
   const fits = caught !== null && said.includes(bug.says ?? "");
   return { bug, seed: fits ? Number(caught[1]) : null, said, tookMs };
