@@ -4,6 +4,7 @@ import {
   messageOf,
   MIN_HEARTBEATS,
   pause,
+  pollUntil,
   type Random,
   randomIdentity,
   systemClock,
@@ -25,10 +26,12 @@ import {
   type Index,
   isRecentlyActive,
   lastIndex,
+  lastTerm,
   latestConfiguration,
   type Member,
   memberOf,
   type NodeId,
+  type SnapshotMeta,
   type Term,
 } from "../core/mod.ts";
 import { DiskFullError, RaftError, type RaftErrorCode } from "../errors.ts";
@@ -78,6 +81,10 @@ const DEFAULT_SNAPSHOT_DISTANCE = 10_000;
 
 /** The size of one read while a snapshot is restored or copied. */
 const SNAPSHOT_READ_BYTES = 1 << 20;
+
+/** More than a cluster adds while some of its members are cut off. */
+const LEAP = { entries: 10_000_000_000, terms: 1_000_000 };
+const SNAPSHOT_WAIT = { timeoutMs: 300_000, everyMs: 10 };
 
 /** The file store frees space in segments of this size, so compacting a smaller log gains nothing. */
 const SNAPSHOT_MIN_LOG_BYTES = 16 << 20;
@@ -406,6 +413,7 @@ class Server implements RaftServer {
       commitIndex: core.commit,
       appliedIndex: applier.applied,
       lastIndex: lastIndex(log),
+      lastTerm: lastTerm(log),
       durableIndex: log.stableIndex,
       firstIndex: log.baseIndex + 1,
       snapshotIndex: core.snapshot?.index ?? 0,
@@ -665,13 +673,17 @@ function coreOptionsOf({
 export interface SingleMemberCluster {
   /** The configuration of the old cluster. */
   readonly former: Configuration;
+  /** Where the member's log ended in the old cluster. */
+  readonly formerEnd: Pick<RaftStatus, "lastTerm" | "lastIndex">;
   /** The member. It is the leader, and commits to memory only. */
   readonly raft: RaftServer;
   /**
    * Stops the in-memory cluster and writes its new entries to the member's store atomically. From then on the member
    * belongs to the new cluster.
+   *
+   * @param followers Former members that stay. They get a snapshot in place of their logs, and vote once they have it.
    */
-  keep(): Promise<void>;
+  keep(followers?: readonly NodeId[]): Promise<void>;
   /** Closes the store. Without a call of `keep`, all changes are discarded. */
   close(): Promise<void>;
 }
@@ -707,8 +719,13 @@ export async function startSingleMemberCluster(
     raft.forceElection();
     return {
       former,
+      formerEnd: { lastIndex: first.index - 1, lastTerm: (stored.entries.at(-1) ?? stored.snapshot)?.term ?? 0 },
       raft,
-      keep: async () => {
+      keep: async (followers) => {
+        if (followers) {
+          const staying = former.members.filter((one) => one.id !== id && followers.includes(one.id));
+          return await keepAsSnapshot(raft, draft, store, stored, staying);
+        }
         await raft.stop({ handOver: false });
         const { hardState, entries } = await draft.open(stored.identity);
         const made = entries.filter(({ index }) => index >= first.index);
@@ -723,6 +740,48 @@ export async function startSingleMemberCluster(
     await store.close();
     throw error;
   }
+}
+
+/**
+ * Stores the draft as a snapshot far beyond every index and term of the old cluster, which may have gone on unseen. So
+ * no follower takes an old entry for a new one, and every former member finds the new configuration newer than its own.
+ */
+async function keepAsSnapshot(
+  raft: RaftServer,
+  draft: RaftLogStore,
+  store: RaftLogStore,
+  { identity, hardState }: StoredLog,
+  followers: readonly Member[],
+): Promise<void> {
+  const { appliedIndex } = raft.status();
+  raft.takeSnapshot();
+  const isTaken = (): Promise<true | null> => Promise.resolve(raft.status().snapshotIndex >= appliedIndex || null);
+  await pollUntil(isTaken, { clock: systemClock(), ...SNAPSHOT_WAIT });
+  await raft.stop({ handOver: false });
+  const { snapshot } = await draft.open(identity);
+  check(snapshot !== null && snapshot.index >= appliedIndex, "The snapshot took too long; try again");
+  const [index, term] = [snapshot.index + LEAP.entries, snapshot.term + LEAP.terms];
+  const learners = followers.map((one): Member => ({
+    ...one,
+    role: "learner",
+    promoteTo: one.role === "witness" ? "witness" : "voter",
+  }));
+  const members = [...snapshot.configuration.members, ...learners].sort((a, b) => a.id - b.id);
+  // A higher term alone changes nothing. The snapshot's commit is the one step that does.
+  await store.append({ hardState: { ...hardState, term, votedFor: 0 }, entries: [] });
+  const writer = await store.beginSnapshot({ index, term, configuration: { members }, configurationIndex: index });
+  await copySnapshot(draft, snapshot, writer);
+  await store.reset(index, term);
+}
+
+async function copySnapshot(from: RaftLogStore, { index, sizeBytes }: SnapshotMeta, to: SnapshotWriter): Promise<void> {
+  for (let at = 0; at < sizeBytes;) {
+    const piece = await from.readSnapshot(index, at, SNAPSHOT_READ_BYTES);
+    invariant(piece.length > 0, "a snapshot is as long as its metadata says");
+    await to.write(piece);
+    at += piece.length;
+  }
+  await to.commit();
 }
 
 function newestConfiguration({ entries, snapshot }: StoredLog): Configuration {
@@ -740,14 +799,7 @@ async function copyLog(
   await draft.open(identity);
   if (snapshot !== null) {
     const { index, term } = snapshot;
-    const writer = await draft.beginSnapshot(snapshot);
-    for (let at = 0; at < snapshot.sizeBytes;) {
-      const piece = await store.readSnapshot(index, at, SNAPSHOT_READ_BYTES);
-      invariant(piece.length > 0, "a snapshot is as long as its metadata says");
-      await writer.write(piece);
-      at += piece.length;
-    }
-    await writer.commit();
+    await copySnapshot(store, snapshot, await draft.beginSnapshot(snapshot));
     await draft.reset(index, term);
   }
   const from = snapshot?.index ?? baseIndex;

@@ -276,6 +276,8 @@ export interface RaftStatus {
   readonly commitIndex: Index;
   readonly appliedIndex: Index;
   readonly lastIndex: Index;
+  /** The term of the last entry. */
+  readonly lastTerm: Term;
   readonly durableIndex: Index;
   readonly firstIndex: Index;
   readonly snapshotIndex: Index;

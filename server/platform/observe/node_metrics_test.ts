@@ -30,6 +30,7 @@ const STATUS: RaftStatus = {
   commitIndex: 41,
   appliedIndex: 40,
   lastIndex: 42,
+  lastTerm: 1,
   durableIndex: 39,
   firstIndex: 11,
   snapshotIndex: 20,
