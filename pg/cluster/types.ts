@@ -254,7 +254,13 @@ export type AttemptKind =
   /** The pause of a major upgrade. Nobody seals, until it becomes a restart on the old or the new version (R44). */
   | { readonly kind: "upgrade"; readonly target: MemberId }
   /** A forced failover: uncovered sync rules are abandoned (R31). */
-  | { readonly kind: "forced"; readonly target: MemberId | null; readonly archive?: ArchiveFinding };
+  | {
+    readonly kind: "forced";
+    readonly target: MemberId | null;
+    readonly archive?: ArchiveFinding;
+    /** Nothing is granted before the target has sealed, because it is known to have the best copy (R48). */
+    readonly awaitsTarget?: true;
+  };
 
 /** The timelines that lead to the archive's newest, oldest first. */
 export type ArchivedTimelines = readonly { readonly timeline: Timeline; readonly beginLsn: Lsn }[];

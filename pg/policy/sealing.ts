@@ -82,6 +82,14 @@ export function decideSealing(state: ClusterState, phase: SealingPhase, input: P
   const isShort = state.flushed !== null && usable.every(({ position }) => isBelowFlushed(state, position));
   const archive = judgeArchive(state, phase, usable, input);
   if (archive.wait) return say("archive", archive.wait);
+  if (lacksTarget(phase, all)) {
+    return say(
+      "best_copy",
+      `Waiting for node ${
+        targetOf(phase)
+      }, which has the best copy. To go on without it: pgraft ctl failover NODE --allow-data-loss`,
+    );
+  }
   const coverage = coverageOf(state, phase, uncovered, isShort || archive.isLacked, input);
   if (coverage === null) return waitFor(state, phase, { all, covering, uncovered, damage });
   const awaited = isForced ? [] : awaitedEvidence(state, phase, sound, others, input);
@@ -125,6 +133,12 @@ function judgeArchive(
     "To go on without the rest: pgraft ctl failover --allow-data-loss --skip-archive",
   ].join(". ");
   return { wait, isLacked: true };
+}
+
+/** A leader that has only just started has heard from nobody, and would grant the epoch to its own copy (R48). */
+function lacksTarget({ attempt }: SealingPhase, sealed: readonly SealedMember[]): boolean {
+  if (attempt.kind !== "forced" || !attempt.awaitsTarget) return false;
+  return !sealed.some((one) => one.member.id === attempt.target && isReady(one));
 }
 
 function chooseAmong(state: ClusterState, phase: SealingPhase, choice: Choice): Decision {

@@ -302,3 +302,10 @@ Deno.test("a member that is leaving or has an unregistered copy does not win (R3
   const members = membersById(member(1, { tags: { nofailover: true } }), member(2), member(3));
   assertEquals(outcome(fresh, sealingState({ members })), ["catch_up", 3]);
 });
+
+Deno.test("the recovery of a site grants nothing before its best copy has sealed (R48)", () => {
+  const attempt = { kind: "forced", target: 3, awaitsTarget: true } as const;
+  const state = sealingState({ phase: { kind: "sealing", epoch: 2, attempt, catchUp: null } });
+  assertEquals(outcome(membersSealedAt({ 2: 90 }), state), ["best_copy", null]);
+  assertEquals(outcome(membersSealedAt({ 2: 90, 3: 100 }), state), ["grant", 3]);
+});
