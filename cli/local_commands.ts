@@ -9,6 +9,8 @@ import {
   type Outcome,
   requiredArgument,
   restArguments,
+  textType,
+  valueOption,
 } from "./command.ts";
 import { NODE_ID_TYPE, YES_OPTION } from "./ctl/session.ts";
 import { confirmAction, EXIT, formatLines, type Io, usageFailure } from "./io.ts";
@@ -26,12 +28,13 @@ async function askForLost(io: Io, lost: ReadonlyMap<number, string>): Promise<nu
 
 interface RecoverFlags {
   readonly lost: readonly number[];
+  readonly site: string | null;
   readonly skipArchive: boolean;
   readonly dryRun: boolean;
 }
 
 async function recover(
-  { lost: given, skipArchive, dryRun }: RecoverFlags,
+  { lost: given, site, skipArchive, dryRun }: RecoverFlags,
   args: readonly string[],
   context: CliContext,
 ): Outcome {
@@ -40,7 +43,8 @@ async function recover(
   const { openQuorumRecovery, STATE_PARTS, surveyArchiveForRecovery: surveyArchive } = await import("../server/mod.ts");
   let done: string;
   try {
-    await using recovery = await openQuorumRecovery(config, STATE_PARTS, { surveyArchive, skipArchive });
+    const request = site === null ? null : { name: site, lost: given };
+    await using recovery = await openQuorumRecovery(config, STATE_PARTS, { surveyArchive, skipArchive }, request);
     const { lines, lost } = recovery;
     await io.err(
       formatLines(...lines) +
@@ -57,8 +61,9 @@ async function recover(
     }
     await recovery.commit();
     const next = recovery.wasRunning ? "this node" : "start this node, and it";
+    const outcome = site === null ? "becomes the primary" : `opens site ${site}, whose other members need no command`;
     done =
-      `Done: ${next} becomes the primary. Bring back each other node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
+      `Done: ${next} ${outcome}. Bring back each lost node with pgraft ctl join-token here, and pgraft init --join TOKEN --replace NAME there.\n` +
       "A node that pgraft init did not set up runs pgraft rejoin, with the new secret that pgraft ctl secret show prints here.\n";
   } catch (error) {
     await io.err(`Nothing was done. ${messageOf(error)}\n`);
@@ -70,18 +75,21 @@ async function recover(
 
 export const RECOVER_COMMAND: CliCommand = defineCommand({
   path: "recover",
-  summary: "Go on with one node when the majority is lost for good",
+  summary: "Go on with one node or site when the majority is lost for good",
   about: [
     "Run it on the survivor with the best data; its service may run. It shows what may be lost and asks. " +
     "It first replays what the archive has beyond this node. " +
     "The node is then the only member of its cluster; pgraft init --replace brings the others back.",
+    "With --site, all members of that site stay, and the best of their copies becomes the primary. They must be running.",
   ],
   examples: {
     "pgraft recover --config /etc/pgraft/pgraft.conf": "Show what this node has, and ask which nodes are off for good",
     "pgraft recover --lost 2,3": "Skip the prompt: nodes 2 and 3 never start again with their old data",
+    "pgraft recover --site b": "Go on with the members of site b, after the primary's site is lost",
   },
   options: {
     lost: listOption(NODE_ID_TYPE, "The nodes that are off for good: all others", { fallback: "asked for" }),
+    site: valueOption(textType("SITE"), "Keep all members of this node's site"),
     skipArchive: flagOption("Replay nothing from the archive, and give up what only it has"),
     dryRun: flagOption("Say what would happen, and change nothing"),
   },

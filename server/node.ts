@@ -37,6 +37,7 @@ import { Member } from "./member.ts";
 import { refuseSecondBootstrap } from "./members/bootstrap.ts";
 import { checkPortsAvailable } from "./members/host_checks.ts";
 import { USED_JOIN_TOKENS } from "./members/join_token.ts";
+import { ForkNotice, LOST_SITE } from "./members/lost_site.ts";
 import { Members } from "./members/members.ts";
 import { OwnMembership, tryToRenewCertificate } from "./members/membership.ts";
 import { commitRestored, configAfterRestore, forgetRestoreOnceFounded } from "./members/restored.ts";
@@ -73,6 +74,7 @@ export const STATE_PARTS: readonly StatePart[] = [
   CLUSTER,
   SCHEDULE,
   USED_JOIN_TOKENS,
+  LOST_SITE,
   ARCHIVE,
   BACKUP_SETUP,
   WEBHOOK,
@@ -93,6 +95,7 @@ export class Node {
   readonly #ha: Ha;
   readonly #routing: Routing;
   readonly #health: Health;
+  readonly #forkNotice: ForkNotice;
   readonly #ended = Promise.withResolvers<Error | null>();
   /** Resolves when the node has ended, with the error that ended it, or null. */
   readonly ended = this.#ended.promise;
@@ -119,6 +122,7 @@ export class Node {
     const hub = new WatchHub(node);
     const { settings } = this.sql = new SqlServices(health, hub, () => void this.#end(null));
     this.membership = new OwnMembership(members);
+    this.#forkNotice = new ForkNotice(ha);
     this.#onStop = node.config.postgresql.onStop;
     const service = (): ServiceJson | null => health.cluster().service;
     defineHaMetrics(ha, service);
@@ -214,7 +218,12 @@ export class Node {
       void health.meter.refresh();
       return node.metrics.collectors.scrape();
     });
-    running.loops = Promise.all([this.membership.runUpkeep(), health.run(), health.webhook.run()]);
+    running.loops = Promise.all([
+      this.membership.runUpkeep(),
+      health.run(),
+      health.webhook.run(),
+      this.#forkNotice.run(),
+    ]);
     running.sql = this.sql.listen();
     running.raft = running.sql.then(() => this.membership.startRaft()).then(() => this.#watchRaft());
     running.joined = running.raft.then(() => this.#join());

@@ -186,7 +186,7 @@ export const RULES: readonly Rule[] = [{
   *cluster(facts): Drafts {
     const { service, sync, members, candidates, primary } = facts;
     const standbys = members.filter(({ id, kind }) => kind === "data" && id !== primary?.id);
-    if (service?.text === REMOVED_SERVICE.text) {
+    if (service?.text.startsWith(REMOVED_SERVICE.text)) {
       yield problem(
         "no_majority",
         "this node is no member any more",

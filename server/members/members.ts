@@ -36,6 +36,7 @@ import {
 import type { StillKnownJson } from "./schemas.ts";
 import { generateClusterSecret, generateNextSecret, readOwnSecret } from "./secret.ts";
 import { digestSecrets, listStillKnown, type SecretDigests } from "./shared_secrets.ts";
+import { serveStanding } from "./site_recovery.ts";
 
 /** How long one call to a peer may take. */
 const CALL_TIMEOUT_MS = 12_000;
@@ -82,6 +83,7 @@ export class Members {
     this.#request = peers.define("membership", (call: MembershipCall, caller) => this.#serveRequest(call, caller), {
       isForNewcomers: true,
     });
+    serveStanding(ha);
     this.#rotateKey = peers.define("renew_key", (limit: WithDeadline) => this.rotateKey(node.id, endOf(limit)));
     this.#digests = new Question(
       node,

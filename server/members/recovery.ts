@@ -1,22 +1,22 @@
 import { join } from "node:path";
 import { type NameOf, parseHostPort, probePort, withNodeNames } from "../../base/mod.ts";
-import { loadDurableState } from "../../pg/agent/mod.ts";
 import {
   type ArchiveFinding,
   type ArchiveReach,
   type ClusterCommand,
   type ClusterState,
+  comparePositions,
   copyOf,
   currentPrimary,
   describeRule,
   findInArchive,
+  formatPosition,
   newestEpoch,
   newestGrant,
-  type Position,
   positionOf,
+  type Survivor,
   uncoveredRules,
 } from "../../pg/cluster/mod.ts";
-import { readControl, WalReader } from "../../pg/instance/mod.ts";
 import { nameNodes } from "../../pg/policy/mod.ts";
 import { createFileLogStore, StoreLockedError } from "../../raft/log/mod.ts";
 import { type Member, type NodeId, type SingleMemberCluster, startSingleMemberCluster } from "../../raft/mod.ts";
@@ -28,10 +28,18 @@ import { NodeMachine, type StatePart } from "../platform/state/machine.ts";
 import { CLUSTER_SECRET, MEMBER_TABLE } from "../platform/state/parts.ts";
 import { type Proposer, proposerOf } from "../platform/state/propose.ts";
 import { lockLocalNode, queryLocalCluster } from "./local_commands.ts";
+import { LOST_SITE } from "./lost_site.ts";
 import { generateNextSecret } from "./secret.ts";
+import {
+  openSiteSurvey,
+  REACH_TIMEOUT_MS,
+  readWalEnd,
+  type SiteRequest,
+  type SiteSurvey,
+  survivorsOf,
+  whyNotRecoverSite,
+} from "./site_recovery.ts";
 
-/** How long another member has to answer. */
-const REACH_TIMEOUT_MS = 3000;
 /** How long reading the whole state may take. */
 const APPLY_TIMEOUT_MS = 60_000;
 
@@ -44,7 +52,7 @@ interface QuorumRecovery extends AsyncDisposable {
   /** Whether `named` lists exactly the lost nodes. */
   isLost(named: readonly number[]): boolean;
   /**
-   * Makes the survivor the only member, with a new key and a new secret. It takes over at its next start.
+   * Makes the survivor the only voter, with a new key and a new secret. It takes over at its next start.
    *
    * @throws {Error} When a member has come back meanwhile.
    */
@@ -76,17 +84,19 @@ export async function openQuorumRecovery(
   config: NodeConfig,
   parts: readonly StatePart[],
   archiveUse: ArchiveUse,
+  site: SiteRequest | null = null,
 ): Promise<QuorumRecovery> {
   await using held = new AsyncDisposableStack();
   held.use(await lockLocalNode(config));
-  await refuseBeforeSuspending(config);
+  await refuseBeforeSuspending(config, site !== null);
   const wasRunning = await signalNode(config.node.dataDir, "suspend");
   const machine = new NodeMachine(parts);
   const group = await openGroup(config, machine);
   held.defer(() => group.close());
   // The state is complete once the node has applied the first entry of its own term.
   await group.raft.read(() => {}, { timeoutMs: APPLY_TIMEOUT_MS });
-  const { survey } = await checkRecoverable(config, group, machine, archiveUse);
+  const surveySite = site && await openSiteSurvey(config, group, machine, site, held);
+  const { survey } = await checkRecoverable(config, group, machine, archiveUse, await surveySite?.());
   const nameOf = namesIn(machine);
   const kept = held.move();
   return {
@@ -96,11 +106,19 @@ export async function openQuorumRecovery(
     isLost: (named) => namesAllLostMembers(survey, named),
     commit: async () => {
       // A member may have come back while the operator was answering, or have archived more.
-      const latest = await checkRecoverable(config, group, machine, archiveUse);
+      const latest = await checkRecoverable(config, group, machine, archiveUse, await surveySite?.());
       const secret = await generateNextSecret(config);
       await latest.catchUp(proposerOf(group.raft));
       await proposeRecovery(config, group, latest.survey, secret);
-      await group.keep();
+      if (site) {
+        const members = survey.members.filter(({ id }) => lostMemberIds(survey).includes(id));
+        await proposerOf(group.raft).propose(LOST_SITE, {
+          epoch: newestEpoch(machine.get(CLUSTER)),
+          atMs: Date.now(),
+          members,
+        });
+      }
+      await group.keep(latest.survey.site?.kept);
     },
     [Symbol.asyncDispose]: () => kept.disposeAsync(),
   };
@@ -111,12 +129,13 @@ function namesIn(machine: NodeMachine): NameOf {
 }
 
 /** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
-async function refuseBeforeSuspending(config: NodeConfig): Promise<void> {
+async function refuseBeforeSuspending(config: NodeConfig, isForSite: boolean): Promise<void> {
   const cluster = await queryLocalCluster(config);
   if (cluster === null) return;
   const refusal = (why: string): Error =>
     new Error(withNodeNames(why, (id) => cluster.members.find((one) => one.id === id)?.name));
   if (cluster.leader_id !== 0) throw refusal(`The cluster has a majority: node ${cluster.leader_id} is its leader`);
+  if (isForSite) return;
   const others = cluster.members.filter(({ id }) => id !== config.node.id).map(({ id, raft_address: address }) => ({
     id,
     address,
@@ -150,6 +169,7 @@ async function checkRecoverable(
   { former: { members } }: SingleMemberCluster,
   machine: NodeMachine,
   { surveyArchive, skipArchive }: ArchiveUse,
+  site: SiteSurvey | undefined,
 ): Promise<{ readonly survey: RecoverySurvey; catchUp(proposer: Proposer): Promise<void> }> {
   const { id } = config.node;
   const others = members.filter((member) => member.id !== id);
@@ -158,25 +178,21 @@ async function checkRecoverable(
     members,
     answering: (await answeringOf(others)).map((member) => member.id),
     state: machine.get(CLUSTER),
+    ...site && { site },
   };
   const why = whyNotRecover(survey);
   if (why !== null) throw new Error(withNodeNames(why, namesIn(machine)));
   const { reach, catchUp } = await surveyArchive(config, machine);
   if (reach === null) return { survey, catchUp };
-  const position = await readLocalPosition(config, survey.state);
-  const archive = findInArchive(survey.state, reach, position ? [{ id, position }] : [], { target: id, skipArchive });
+  const survivors = site ? survivorsOf(survey.state, site) : await readLocalCopy(config, survey.state);
+  const archive = findInArchive(survey.state, reach, survivors, { target: successorOf(survey), skipArchive });
   if (typeof archive === "string") throw new Error(withNodeNames(archive, namesIn(machine)));
   return { survey: { ...survey, archive }, catchUp };
 }
 
-/** Reads the position from the files, because no agent runs (R13). */
-async function readLocalPosition({ node, postgresql }: NodeConfig, state: ClusterState): Promise<Position | null> {
-  const { epoch } = await loadDurableState(join(node.dataDir, "ha"));
-  const control = await readControl(postgresql.dataDir);
-  if (typeof control === "string" || epoch <= 0) return null;
-  const reader = new WalReader(postgresql.dataDir, control.segmentBytes, control.redoLsn);
-  await reader.read(Infinity);
-  return positionOf(state, epoch, reader.endLsn);
+async function readLocalCopy(config: NodeConfig, state: ClusterState): Promise<Survivor[]> {
+  const end = await readWalEnd(config);
+  return end ? [{ id: config.node.id, position: positionOf(state, end.epoch, end.lsn) }] : [];
 }
 
 /** Returns the members at whose address any process listens, even a frozen one. */
@@ -218,16 +234,35 @@ export interface RecoverySurvey {
   readonly state: ClusterState;
   /** Absent if the survivor knows of no archive. */
   readonly archive?: ArchiveFinding;
+  /** Present if the survivor's site goes on with it. */
+  readonly site?: SiteSurvey;
 }
 
-/** Returns all members except the survivor. */
-function lostMemberIds({ id, members }: RecoverySurvey): NodeId[] {
-  return members.map((member) => member.id).filter((one) => one !== id);
+function keptMemberIds({ id, site }: RecoverySurvey): readonly NodeId[] {
+  return site?.kept ?? [id];
+}
+
+function lostMemberIds(survey: RecoverySurvey): NodeId[] {
+  return survey.members.map(({ id }) => id).filter((id) => !keptMemberIds(survey).includes(id));
+}
+
+/** The member that becomes the primary: the one with the best copy, once the archive is replayed. */
+function successorOf({ id, state, site, archive }: RecoverySurvey): NodeId {
+  if (!site) return id;
+  const isBarred = (one: Survivor): number => {
+    const member = state.members.get(one.id);
+    return Number(member?.tags.nofailover || member?.maintenance);
+  };
+  const [best] = survivorsOf(state, site).sort((a, b) =>
+    comparePositions(b.position, a.position) || isBarred(a) - isBarred(b)
+  );
+  return archive?.replay?.member ?? best?.id ?? id;
 }
 
 /** Returns why the survivor may not continue alone, with advice; null if only the operator's confirmation is needed. */
 export function whyNotRecover(survey: RecoverySurvey): string | null {
-  const { id, answering, state } = survey;
+  const { id, answering, state, site } = survey;
+  if (site) return whyNotRecoverSite(survey, site);
   const others = lostMemberIds(survey);
   if (others.length === 0) return `Node ${id} is the only member already, so no majority is missing: start it`;
   if (answering.length > 0) {
@@ -254,7 +289,8 @@ export function namesAllLostMembers(survey: RecoverySurvey, named: readonly Node
 
 /** Describes the survivor's data and the possible loss, one sentence per line. */
 export function describeRecovery(survey: RecoverySurvey): string[] {
-  const { id, members, state, archive } = survey;
+  const { id, members, state, archive, site } = survey;
+  if (site) return describeSiteRecovery(survey, site);
   const lost = nameNodes(lostMemberIds(survey));
   const voters = members.filter(({ role }) => role !== "learner");
   const lostVoters = voters.filter((member) => member.id !== id).length;
@@ -276,31 +312,52 @@ export function describeRecovery(survey: RecoverySurvey): string[] {
   return lines;
 }
 
+function describeSiteRecovery(survey: RecoverySurvey, site: SiteSurvey): string[] {
+  const { state, archive } = survey;
+  const lost = lostMemberIds(survey);
+  const running = lost.filter((id) => site.standings.get(id) && copyOf(state, id));
+  return [
+    `Site ${site.name} would go on with ${nameNodes(site.kept)}, and without ${nameNodes(lost)}`,
+    ...survivorsOf(state, site).map(({ id, position }) => `Node ${id} is at ${formatPosition(position)}`),
+    ...state.flushed ? [`Commits were acknowledged at least up to ${formatPosition(state.flushed)}`] : [],
+    archive?.text ?? "There is no archive",
+    `Node ${successorOf(survey)} would become the primary`,
+    `Commits that had not reached site ${site.name}${
+      archive?.replay ? " or the archive" : ""
+    } will be missing, although they were acknowledged`,
+    ...running.map((id) => `Node ${id} still answers and may have them, but its copy is not used`),
+  ];
+}
+
 /**
- * Builds the survivor's first commands as the only voter: it takes over with its own data, under a sync rule that waits
- * for no standby (R31). {@linkcode whyNotRecover} must have accepted the survey.
+ * Builds the survivor's first commands as the only voter: the successor takes over, under a sync rule that waits for
+ * no lost member (R31). {@linkcode whyNotRecover} must have accepted the survey.
  */
-export function recoveryCommands({ id, state, archive }: RecoverySurvey, atMs: number): ClusterCommand[] {
+export function recoveryCommands(survey: RecoverySurvey, atMs: number): ClusterCommand[] {
+  const { state, archive, site } = survey;
+  const id = successorOf(survey);
   const { phase, members } = state;
   const own = members.get(id);
   if (own === undefined || phase.kind === "unformed") return [];
   if (phase.kind === "founding") return [];
   const commands: ClusterCommand[] = [
-    phase.kind === "sealing" ? { type: "force", epoch: phase.epoch, target: id, ...archive && { archive }, atMs } : {
-      type: "attempt",
-      epoch: newestEpoch(state) + 1,
-      expected: { kind: phase.kind, epoch: phase.epoch },
-      attempt: { kind: "forced", target: id, ...archive && { archive } },
-      reason: "forced",
-      detail: `The majority was lost, and node ${id} goes on without it`,
-      lostAtMs: atMs,
-      atMs,
-    },
+    phase.kind === "sealing" && !site
+      ? { type: "force", epoch: phase.epoch, target: id, ...archive && { archive }, atMs }
+      : {
+        type: "attempt",
+        epoch: newestEpoch(state) + 1,
+        expected: { kind: phase.kind, epoch: phase.epoch },
+        attempt: { kind: "forced", target: id, ...archive && { archive }, ...site && { awaitsTarget: true } },
+        reason: "forced",
+        detail: `The majority was lost, and ${site ? `site ${site.name}` : `node ${id}`} goes on without it`,
+        lostAtMs: atMs,
+        atMs,
+      },
   ];
   for (const other of members.keys()) {
-    if (other !== id) commands.push({ type: "leave", id: other });
+    if (!keptMemberIds(survey).includes(other)) commands.push({ type: "leave", id: other });
   }
-  // The survivor is the only candidate, so it must be eligible.
+  // The successor may be the only candidate, so it must be eligible.
   const { tags, maintenance } = own;
   if (tags.nofailover) commands.push({ type: "tags", id, tags: { ...tags, nofailover: false } });
   if (maintenance) commands.push({ type: "maintenance", id, maintenance: false });
@@ -312,5 +369,6 @@ function describeAnsweringMembers(members: readonly Pick<Member, "id" | "address
   const places = members.map(({ id, address }) => `node ${id} at ${address}`);
   return `Something still answers for ${places.join(" and ")}. ` +
     "Where a majority can be brought back, do that: nothing is lost then. " +
+    "If they are in a second site with this node, add --site. " +
     "Else stop those nodes too, and recover the one with the best data";
 }

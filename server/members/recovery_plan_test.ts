@@ -14,6 +14,7 @@ import {
   type RecoverySurvey,
   whyNotRecover,
 } from "./recovery.ts";
+import type { SiteSurvey, Standing } from "./site_recovery.ts";
 
 /** Three data members; node 1 reigns in epoch 1, and needs one of the others. */
 function stateIn(phase: ClusterPhase): ClusterState {
@@ -121,3 +122,49 @@ for (const [what, state] of STATES) {
     });
   }
 }
+
+/** Nodes 2 and 3 are site b, and the voters 1, 4 and 5 are elsewhere. Null makes a member silent. */
+function siteSurvey(answers: Record<number, Partial<Standing> | null>, site: Partial<SiteSurvey> = {}): RecoverySurvey {
+  const usual = { lastTerm: 2, lastIndex: 50, isLeader: false, isOpenPrimary: false, walEnd: { epoch: 1, lsn: 100 } };
+  const inside = [2, 3];
+  const standings = new Map(
+    Object.entries({ 2: {}, 3: {}, ...answers }).flatMap(([id, one]) =>
+      one ? [[Number(id), { ...usual, ...one }]] : []
+    ),
+  );
+  return survey({
+    members: [1, 2, 3, 4, 5].map((id) => ({ id, address: "", role: inside.includes(id) ? "learner" : "voter" })),
+    site: { name: "b", inside, kept: inside, standings, serving: inside, ...site },
+  });
+}
+
+Deno.test("a site is recovered only by one member, and only if the other site can't go on (R48)", () => {
+  const cases: [RecoverySurvey, RegExp][] = [
+    [siteSurvey({}), /^allowed/],
+    [siteSurvey({ 1: { lastIndex: 99 } }), /^allowed/],
+    [{ ...siteSurvey({}), id: 3 }, /on node 2/],
+    [siteSurvey({ 3: { lastIndex: 51 } }), /on node 3/],
+    [siteSurvey({ 3: { lastTerm: 3, lastIndex: 40 } }), /on node 3/],
+    [siteSurvey({ 2: { walEnd: null } }), /on node 3/],
+    [siteSurvey({ 3: { isLeader: true } }), /node 3 is its leader/],
+    [siteSurvey({ 1: { isOpenPrimary: true } }), /Node 1 may be an open primary/],
+    [siteSurvey({ 4: {}, 5: {} }), /majority of the voters/],
+    [siteSurvey({}, { serving: [1] }), /listens for node 1/],
+    [{ ...siteSurvey({}), answering: [4] }, /listens for node 4/],
+    [siteSurvey({}, { inside: [2], kept: [2] }), /its own site/],
+    [siteSurvey({ 3: null }), /No answer from node 3/],
+    [siteSurvey({}, { kept: [2] }), /not lost/],
+    [siteSurvey({ 3: null }, { kept: [2], serving: [] }), /No majority of site b/],
+    [siteSurvey({}, { inside: [2, 3, 4] }), /^allowed/],
+    [siteSurvey({}, { inside: [], kept: [] }), /no survivor in site b/],
+    [siteSurvey({}, { inside: [1, 2, 3, 4, 5] }), /in site b already/],
+    [siteSurvey({ 2: { walEnd: null }, 3: { walEnd: null } }), /has a copy/],
+  ];
+  for (const [given, expected] of cases) assertMatch(whyNotRecover(given) ?? "allowed", expected);
+});
+
+Deno.test("a site's recovery waits for its best copy, and only the lost members leave (R48)", () => {
+  const [first, ...rest] = recoveryCommands(siteSurvey({ 3: { walEnd: { epoch: 1, lsn: 101 } } }), 0);
+  assertEquals(first?.type === "attempt" && first.attempt, { kind: "forced", target: 3, awaitsTarget: true });
+  assertEquals(rest, [{ type: "leave", id: 1 }]);
+});

@@ -112,6 +112,8 @@ export class LocalNode {
   stage: NodeStage = "starting";
   /** Why the node is not running yet. */
   waitingFor: string | null = null;
+  /** What only this node holds, after another site has gone on without it (R48). */
+  leftBehind: string | null = null;
   raftRuns = false;
   isDiskFull = false;
   /** It can be changed for the whole cluster. */

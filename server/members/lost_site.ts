@@ -1,0 +1,97 @@
+import { formatLsn, type Lsn, pause } from "../../base/mod.ts";
+import { branchesOf, type ClusterState, type Epoch, grantOf, type Timeline } from "../../pg/cluster/mod.ts";
+import type { Member } from "../../raft/mod.ts";
+import type { Ha } from "../ha/ha.ts";
+import type { RemoteCall } from "../platform/peers/peers.ts";
+import { valuePart } from "../platform/state/machine.ts";
+import { REACH_TIMEOUT_MS, readWalEnd } from "./site_recovery.ts";
+
+const NOTICE = { everyMs: 5000, forMs: 30 * 86_400_000 };
+const IDLE_MS = 600_000;
+
+/** The last recovery of a site: the epoch of its attempt, and the members that it left behind. */
+interface LostSite {
+  readonly epoch: Epoch;
+  readonly atMs: number;
+  readonly members: readonly Pick<Member, "id" | "address">[];
+}
+
+export const LOST_SITE = valuePart<LostSite | null, LostSite, { readonly kind: "done" }>({
+  id: 17,
+  name: "lost_site",
+  empty: null,
+  apply: (_former, state) => ({ state, result: { kind: "done" } }),
+});
+
+/** Where the cluster has left the lost site's history. */
+interface Fork {
+  readonly timeline: Timeline;
+  readonly lsn: Lsn;
+}
+
+function forkBefore(state: ClusterState, epoch: Epoch): Fork | null {
+  if (state.phase.kind !== "open") return null;
+  const [parent = 0, lsn = 0] = [...branchesOf(state, state.phase.epoch)].find(([one]) => one < epoch) ?? [];
+  const grant = grantOf(state, parent);
+  return grant ? { timeline: grant.timeline, lsn } : null;
+}
+
+/**
+ * Tells the members of a lost site where the histories fork, so that each can count the commits beyond (R48). They
+ * can't ask, because they are no members any more. But they still know the keys of those that went on.
+ */
+export class ForkNotice {
+  readonly #ha: Ha;
+  readonly #tell: RemoteCall<Fork, void>;
+  #counting: Promise<void> | null = null;
+
+  constructor(ha: Ha) {
+    this.#ha = ha;
+    this.#tell = ha.node.peers.define("fork", (fork: Fork) => {
+      // A server that still runs could add commits.
+      if (ha.node.stage !== "removed" || !ha.local || ha.local.instance.processes.isOccupied()) return;
+      return this.#counting ??= this.#describe(fork);
+    });
+  }
+
+  /** Runs until the node stops. It does not poll unless a lost member is still away. */
+  async run(): Promise<void> {
+    const { node } = this.#ha;
+    const { signal } = node;
+    while (!signal.aborted) {
+      if (!await node.waitFor(() => this.#away().length > 0, IDLE_MS)) continue;
+      const fork = forkBefore(this.#ha.state(), node.state(LOST_SITE)?.epoch ?? 0);
+      const limits = { timeoutMs: REACH_TIMEOUT_MS, signal };
+      // Every call fails, because the answer of a former member proves nothing.
+      if (fork) await Promise.allSettled(this.#away().map((one) => this.#tell(one, fork, limits)));
+      await pause(node.clock, NOTICE.everyMs, signal);
+    }
+  }
+
+  #away(): LostSite["members"] {
+    const { node } = this.#ha;
+    const lost = node.state(LOST_SITE);
+    if (!lost || node.stage !== "running" || Date.now() - lost.atMs > NOTICE.forMs) return [];
+    return lost.members.filter(({ id }) => !node.peers.membership.memberOf(id));
+  }
+
+  async #describe(fork: Fork): Promise<void> {
+    const commits = await this.#countBeyond(fork).catch(() => null);
+    this.#ha.node.leftBehind = `Another site went on from ${formatLsn(fork.lsn)} of timeline ${fork.timeline}. ` +
+      `This node holds ${commits ?? "an unknown number of"} commit${commits === 1 ? "" : "s"} that the cluster lacks`;
+  }
+
+  /** Null if this copy's WAL does not lead through the fork's timeline, or is gone. */
+  async #countBeyond(fork: Fork): Promise<number | null> {
+    const wal = this.#ha.local?.instance.wal;
+    const end = await readWalEnd(this.#ha.node.config);
+    if (!wal || !end) return null;
+    let timeline = await wal.timelineAt(end.lsn) ?? 0;
+    while (timeline !== fork.timeline) {
+      const start = await wal.history(timeline);
+      if (!start || start.switchLsn < fork.lsn || start.parent >= timeline) return null;
+      timeline = start.parent;
+    }
+    return end.lsn <= fork.lsn ? 0 : (await wal.countDiscardedWal(fork.lsn))?.commits ?? null;
+  }
+}

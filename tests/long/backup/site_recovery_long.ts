@@ -1,0 +1,177 @@
+import { assert, assertEquals, assertMatch, assertRejects } from "@std/assert";
+import { dirname, join } from "node:path";
+import { present } from "../../../base/mod.ts";
+import { runMain } from "../../kits/cli/cli_kit.ts";
+import { joinTokensIn } from "../../kits/nodes/init_kit.ts";
+import { until } from "../../kits/nodes/mod.ts";
+import { getStatus, okValue } from "../../kits/nodes/node_kit.ts";
+import { RUN_PGRAFT } from "../../kits/nodes/program.ts";
+import { localCommandOf, type RecoverOutput } from "../../kits/nodes/recover_kit.ts";
+import { BACKUP_WAIT_MS, makeTestTarget, onPrimary, untilRestorable } from "../../kits/postgres/backup_kit.ts";
+import { type PgCluster, type PgNode, withPgCluster } from "../../kits/postgres/mod.ts";
+
+const LAYOUT = { size: 2, flagsOf: (id: number) => ({ "node-site": id <= 2 ? "a" : "b" }) };
+const RECOVER = "recover --site b --lost 1,2";
+const INSERT = "insert into kept select generate_series(1, 100)";
+const COUNT = "select count(*) from kept";
+
+interface Sites {
+  readonly a: readonly PgNode[];
+  readonly b: readonly PgNode[];
+  run(id: number, line: string, input?: string): Promise<RecoverOutput>;
+  /** Checks that both members of site b vote, and have the rows in the files that they had before. */
+  assertRecovered(rows: number): Promise<void>;
+}
+
+async function untilRows(nodes: readonly PgNode[], rows: number): Promise<void> {
+  for (const node of nodes) {
+    await until(async () => assertEquals((await node.query(COUNT)).rows, [[`${rows}`]]) ?? true, {
+      what: `node ${node.id} has ${rows} rows`,
+      timeoutMs: BACKUP_WAIT_MS,
+    });
+  }
+}
+
+async function addSite(cluster: PgCluster): Promise<Sites> {
+  const a = [...cluster.nodes];
+  await onPrimary(cluster, "create table kept (n int)", INSERT);
+  const b = [await cluster.add(3), await cluster.add(4)];
+  await untilRows(b, 100);
+  const commands = await Promise.all(cluster.nodes.map(({ agent }) => localCommandOf(agent)));
+  const files = (): unknown[] => b.map(({ dataDir }) => Deno.statSync(`${dataDir}/PG_VERSION`).ino);
+  const before = files();
+  return {
+    a,
+    b,
+    run: (id, line, input) => present(commands[id - 1], "a node")(line, input),
+    async assertRecovered(rows): Promise<void> {
+      await onPrimary(cluster, INSERT);
+      await untilRows(b, rows + 100);
+      assertEquals(files(), before);
+      for (const { agent } of b) await cluster.lead(agent);
+    },
+  };
+}
+
+async function lose(nodes: readonly PgNode[]): Promise<void> {
+  for (const { agent } of nodes) agent.freeze();
+  await Promise.all(nodes.map((node) => node.kill()));
+}
+
+async function start(nodes: readonly PgNode[]): Promise<void> {
+  for (const node of nodes) node.restart();
+  for (const { agent } of nodes) await until(async () => (await getStatus(agent)).raft, { what: "it runs" });
+}
+
+async function untilLeftWith(node: PgNode, commits: string): Promise<void> {
+  const status = ["ctl", "--api", `${node.agent.directory}/api.sock`, "status"];
+  const expected = new RegExp(`holds\\s+${commits}\\s+commits`);
+  await until(async () => assertMatch((await runMain(status)).out, expected) ?? true, { what: "it counts" });
+  await assertRejects(() => node.query(COUNT));
+}
+
+function assertOutput({ code, text }: RecoverOutput, expected: number, pattern: RegExp): void {
+  assertEquals(code, expected, text);
+  assertMatch(text, pattern);
+}
+
+Deno.test("a site goes on with its best copy, although another member has the newest log (R48)", () =>
+  withPgCluster(LAYOUT, async (cluster) => {
+    const { a, b, run, assertRecovered } = await addSite(cluster);
+    const [best, newest] = [cluster.node(3), cluster.node(4)];
+    assertOutput(await run(3, RECOVER), 1, /has a majority/);
+    await newest.kill();
+    await onPrimary(cluster, INSERT);
+    await untilRows([best], 200);
+    await best.kill();
+    // The log of site a goes on, but it sends no more WAL.
+    const { agent } = cluster.node(1);
+    okValue(await agent.client.request("POST", "/v1/pause", {}));
+    for (const node of a) Deno.kill(parseInt(await Deno.readTextFile(`${node.dataDir}/postmaster.pid`)), "SIGSTOP");
+    await start([newest]);
+    await until(async () => okValue(await newest.agent.client.put("late", "1")), { what: "it has the log" });
+    await lose(a);
+
+    await until(async () => assertOutput(await run(4, RECOVER), 1, /No answer from node3/) ?? true, {
+      what: "a refusal",
+    });
+    await start([best]);
+    assertOutput(await run(3, RECOVER), 1, /Run the command on node4/);
+    assertOutput(await run(4, RECOVER), 0, /node3 would become the primary/);
+    await assertRecovered(200);
+    assertEquals(okValue(await best.agent.client.get("late"))?.value, "1");
+
+    // Nothing closes the old site while it reaches no recovered member. The first contact does.
+    await lose(b);
+    await start(a);
+    await onPrimary(cluster, INSERT, INSERT);
+    await start(b);
+    // A new primary soon makes a commit of its own.
+    for (const node of a) await untilLeftWith(node, "[23]");
+    await assertRecovered(300);
+  }));
+
+Deno.test("a site that was cut off recovers once, with the archive, and the old site stays out (R48)", async (t) => {
+  await using target = await makeTestTarget();
+  await withPgCluster({ ...LAYOUT, flags: { ...target.flags, "backup-test-interval": "0" } }, async (cluster) => {
+    const { a, b, run, assertRecovered } = await addSite(cluster);
+    await untilRestorable(cluster);
+    await lose(b);
+    // Site b sees none of these terms, entries, configurations and timelines.
+    for (const { agent } of a) await cluster.lead(agent);
+    const { primary, epoch } = await cluster.opened();
+    for (let n = 0; n < 200; n++) okValue(await primary.agent.client.put("unseen", `${n}`));
+    okValue(await primary.agent.client.request("POST", "/v1/nodes/1/key"));
+    primary.killPostmaster();
+    await cluster.opened(epoch);
+    await onPrimary(cluster, INSERT);
+    await untilRestorable(cluster);
+    await target.setBlocked(true);
+    for (let n = 0; n < 3; n++) await onPrimary(cluster, INSERT);
+    await lose(a);
+    await target.setBlocked(false);
+    await start(b);
+
+    await t.step("of two commands at once, one goes on", async () => {
+      const outputs = await Promise.all(b.map(({ id }) => run(id, RECOVER)));
+      const text = outputs.map((one) => one.text).join("\n");
+      assertEquals(outputs.map(({ code }) => code).sort(), [0, 1], text);
+      assertMatch(text, /That WAL is replayed first/);
+      await assertRecovered(200);
+      for (const { id } of b) assertOutput(await run(id, RECOVER), 1, /has a majority/);
+      assertEquals((await untilRestorable(cluster)).archive?.gaps, []);
+    });
+
+    await t.step("the old site returns closed", async () => {
+      await start(a);
+      for (const node of a) await untilLeftWith(node, "3");
+      await untilRows(b, 300);
+    });
+
+    await t.step("init --replace brings a member back, and keeps its WAL", async () => {
+      const node = cluster.node(2);
+      await node.kill();
+      const [token = ""] = joinTokensIn(
+        JSON.stringify(await cluster.node(3).agent.client.request("POST", "/v1/join-tokens", {})),
+      );
+      const file = join(dirname(node.agent.directory), "pgraft.conf");
+      let section = "";
+      const flags = (await Deno.readTextFile(file)).split("\n").flatMap((line) => {
+        section = /^\[(.*)\]/.exec(line)?.[1] ?? section;
+        const [, key, value] =
+          /^(site|listen|data_dir|os_user|bin_dir|public_socket|read_write|read_only) = (.*)/.exec(line) ?? [];
+        return key ? [`--${section}-${key.replace("_", "-")}=${value}`] : [];
+      });
+      const words = `init --yes --address 127.0.0.1 --join ${token} --replace node2 --dir`.split(" ");
+      const { stdout, stderr } = await new Deno.Command(Deno.execPath(), {
+        args: [...RUN_PGRAFT, ...words, dirname(file), ...flags],
+      }).output();
+      const text = await new Blob([stdout, stderr]).text();
+      const aside = /database is kept in (\S+)/.exec(text)?.[1];
+      assert(aside, text);
+      node.restart();
+      await untilRows([node], 300);
+      assert((await Deno.stat(join(aside, "pg_wal"))).isDirectory);
+    });
+  });
+});
