@@ -55,6 +55,13 @@ Deno.test("the leader waits a while for all members to report, witnesses too (R3
   assertEquals(appointed(all, state(), 0), [1, 0]);
 });
 
+Deno.test("of two sites that start together, main makes the database (R34)", () => {
+  const sites = { ...state(), members: membersById(member(1, { site: "west" }), member(2), member(3)) };
+  assertEquals(appointed({ 1: empty(1), 2: empty(2), 3: empty(3) }, sites), [2, 0]);
+  assertEquals(appointed({ 1: empty(1) }, sites, 4999), null);
+  assertEquals(appointed({ 1: empty(1) }, sites, 5000), [1, 0]);
+});
+
 Deno.test("a founder that is lost is replaced, one that works is not (R34)", () => {
   const rest = { 2: empty(2), 3: empty(3) };
   const of = state(4);

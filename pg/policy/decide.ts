@@ -2,9 +2,11 @@ import {
   type ClusterPhase,
   type ClusterState,
   currentPrimary,
+  DEFAULT_SITE,
   describePatience,
   type MemberId,
   newestEpoch,
+  siteOf,
 } from "../cluster/mod.ts";
 import { decideActiveEpoch } from "./active_epoch.ts";
 import { assessPrimary } from "./primary_failure.ts";
@@ -18,6 +20,8 @@ const LOOP_WINDOW_MS = 60_000;
 const LOOP_PAUSE_MS = 5000;
 /** How long the leader waits for all members to report before it appoints a founder. */
 const GATHER_MS = 500;
+/** How long a founder in another site waits for one in the site main. */
+const SITE_GATHER_MS = 5000;
 /** The same wait for an adoption. It is longer, so that a second existing database is not overlooked. */
 const ADOPTION_GATHER_MS = 5000;
 
@@ -117,10 +121,14 @@ function decideDatabaseBootstrap(state: ClusterState, input: PolicyInput): Decis
       findings: founding(`Node ${founder} is lost before it made the database`).findings,
     };
   }
-  const [first] = able;
+  const inMain = able.find((id) => siteOf(state.members.get(id)) === DEFAULT_SITE);
+  const first = inMain ?? able[0];
   const isUnheard = input.raftMembers.some((id) => input.observations.get(id)?.agent !== "alive");
   if (first === undefined) return founding("No data member with an empty directory has registered yet");
   if (isUnheard && input.phaseMs < GATHER_MS) return founding("Waiting for the members to report");
+  // The founder's site gets the primary and the votes, so the fastest node must not decide that.
+  const mayBeOvertaken = inMain === undefined && able.length < input.raftMembers.length;
+  if (mayBeOvertaken && input.phaseMs < SITE_GATHER_MS) return founding("Waiting for the members to report");
   return appoint(first);
 }
 
