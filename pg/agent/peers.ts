@@ -69,7 +69,8 @@ export class AgentReports {
     this.#startedAtMs = this.#node.clock.nowMs();
   }
 
-  record(report: AgentReport): void {
+  /** A member of a remote site takes no part in a failover, so its load must not delay one. */
+  record(report: AgentReport, isRemote = false): void {
     const agent = this.#agentOf(report.id);
     if (!this.isStarted || isOlder(report, agent.report)) return;
     this.counts.all += 1;
@@ -79,7 +80,7 @@ export class AgentReports {
     agent.goneSinceMs = null;
     if (report.primary?.open && report.position) this.#recordPosition(report.position, agent.heardAtMs);
     const { cpuWaitMs = 0 } = report;
-    if (cpuWaitMs >= STARVED.fromMs) {
+    if (cpuWaitMs >= STARVED.fromMs && !isRemote) {
       const ms = Math.min(1000 * Math.round(STARVED.factor * cpuWaitMs / 1000), STARVED.maxMs);
       this.#starved = { ms: Math.max(ms, this.starvedMs), atMs: agent.heardAtMs };
     }

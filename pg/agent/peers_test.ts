@@ -112,6 +112,12 @@ Deno.test("an agent's silence counts from when this node became a member", () =>
   assertEquals([reports.isLost(2), reports.report(3)], [false, null]);
 });
 
+Deno.test("a starved member of a remote site delays no failover (R39)", () => {
+  const { watch: reports } = watching();
+  reports.record(report(3, { cpuWaitMs: 60_000 }), true);
+  assertEquals(reports.starvedMs, 0);
+});
+
 Deno.test("while a member waits for a processor, silence is tolerated for longer, and a dead process is not (R39)", () => {
   const { clock, watch: reports } = watching();
   reports.record(report(2));

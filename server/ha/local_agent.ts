@@ -65,7 +65,10 @@ export class LocalAgent {
     node.peers.downloads.push((name) =>
       Promise.resolve(name === UPGRADE_DOWNLOAD ? local?.instance.upgrade.send() ?? null : null)
     );
-    this.#sendReport = node.peers.defineNote("report", (report) => reports.record(report));
+    this.#sendReport = node.peers.defineNote(
+      "report",
+      (report) => reports.record(report, node.state(CLUSTER).members.get(report.id)?.isRemote),
+    );
     node.peers.on.presence = (id, isPresent) => {
       reports.presence(id, isPresent);
       if (!isPresent) this.#running?.agent.wake();
