@@ -427,7 +427,9 @@ export class Agent {
     if (state.phase.kind === "sealing" || state.phase.kind === "granted") {
       // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
       const isDone = view && view.server.kind !== "starting" && isSealed(state, view);
-      return isDone ? LATE_POLL_MS : ALARM_POLL_MS;
+      // No opening waits for a remote site, and the end of a clone or rewind wakes the agent.
+      const isBystander = state.phase.kind === "granted" && state.members.get(options.id)?.isRemote;
+      return isDone || isBystander || view?.job ? LATE_POLL_MS : ALARM_POLL_MS;
     }
     if (plannedStopOf(state)?.members.includes(options.id)) return LATE_POLL_MS;
     const isCatchingUp = server?.kind === "standby"
