@@ -20,6 +20,7 @@ const USER = "postgres";
 /** This user exists on every machine, and is good enough for throwaway data. */
 const FALLBACK_USER = "nobody";
 const SECRET_BYTES = 32;
+const DATA_MEMBER_SETTING = /^(?:router\.|postgresql\.(?!managed|os_user))/;
 const LOG_LINES = 12;
 /** The shell redirects output to the log file, then execs the node. */
 const START_SCRIPT = 'log=$1; shift; exec "$@" </dev/null >>"$log" 2>&1';
@@ -218,26 +219,26 @@ export async function launchCluster(
   const secretFile = join(root, "secret");
   await writeSecret(secretFile, postgres);
   for (const node of nodes) {
-    await Deno.writeTextFile(
-      node.configFile,
-      formatConfigFile({
-        "node.id": String(node.id),
-        "node.data_dir": node.directory,
-        "cluster.members": nodes.map((one) => `${one.id}@${one.address("raft")}`).join(", "),
-        "cluster.secret_file": secretFile,
-        "raft.listen": node.address("raft"),
-        "api.listen": node.address("api"),
-        "postgresql.bin_dir": postgres.binDir,
-        "postgresql.listen": node.address("postgres"),
-        ...postgres.account && { "postgresql.os_user": postgres.account.name },
-        "postgresql.on_stop": "stop",
-        "postgresql.public_socket": "false",
-        "postgresql.parameters.shared_buffers": "32MB",
-        "router.read_write": node.address("readWrite"),
-        "router.read_only": node.address("readOnly"),
-        ...settingsOf(node),
-      }),
-    );
+    const settings: SettingTexts = {
+      "node.id": String(node.id),
+      "node.data_dir": node.directory,
+      "cluster.members": nodes.map((one) => `${one.id}@${one.address("raft")}`).join(", "),
+      "cluster.secret_file": secretFile,
+      "raft.listen": node.address("raft"),
+      "api.listen": node.address("api"),
+      "postgresql.bin_dir": postgres.binDir,
+      "postgresql.listen": node.address("postgres"),
+      ...postgres.account && { "postgresql.os_user": postgres.account.name },
+      "postgresql.on_stop": "stop",
+      "postgresql.public_socket": "false",
+      "postgresql.parameters.shared_buffers": "32MB",
+      "router.read_write": node.address("readWrite"),
+      "router.read_only": node.address("readOnly"),
+      ...settingsOf(node),
+    };
+    const isWitness = settings["postgresql.managed"] === "false";
+    const own = Object.entries(settings).filter(([name]) => !isWitness || !DATA_MEMBER_SETTING.test(name));
+    await Deno.writeTextFile(node.configFile, formatConfigFile(Object.fromEntries(own)));
   }
   for (const node of nodes) node.start();
 }

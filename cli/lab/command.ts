@@ -1,4 +1,5 @@
 import {
+  choiceType,
   type CliCommand,
   defineCommand,
   FILE_TYPE,
@@ -62,6 +63,10 @@ export const STAND_COMMAND: CliCommand = defineCommand({
   },
   options: {
     nodes: valueOption(wholeNumberType("N", 1, 9), "The number of nodes; by default 3"),
+    layout: valueOption(
+      choiceType("LAYOUT", ["zones", "sites"]),
+      "Two zones of two and a witness, or two sites of three",
+    ),
     config: valueOption(FILE_TYPE, "A pg_leader.config with N_NODES, NETWORK and IPv4_CLUSTER"),
     postgres: valueOption(MAJOR_TYPE, "The version of PostgreSQL; by default the newest installed"),
   },

@@ -3,7 +3,7 @@ import { messageOf, parseDurationMs, pathExists, present, removeIfThere } from "
 import { tableLines } from "../ctl/output.ts";
 import { createPaint } from "../io.ts";
 import { damageWal, DISK_STATES, MACHINE_PARTS, type MachinePart, type StandMachine } from "./machine.ts";
-import { type LinkFilter, WHOLE_LINK } from "./network.ts";
+import type { LinkFilter } from "./network.ts";
 import { EXPECT_TIMEOUT_MS, type Stand } from "./stand.ts";
 import { runSystemProgram, StandRefusal } from "./system.ts";
 
@@ -48,10 +48,6 @@ function between(stand: Stand, [one, another, both, ...more]: readonly string[])
 function touching(stand: Stand, words: readonly string[]): LinkFilter {
   const machines = stand.named(words);
   return (from, to) => machines.some(({ id }) => id === from || id === to);
-}
-
-function flushNetwork({ network }: Stand): Promise<void> {
-  return network.change(() => true, WHOLE_LINK);
 }
 
 async function printStatistics({ network, say }: Stand): Promise<void> {
@@ -145,7 +141,7 @@ async function rollBack(machine: StandMachine, { root }: Stand): Promise<void> {
 
 async function heal(stand: Stand): Promise<void> {
   await stand.setHogs(0);
-  await flushNetwork(stand);
+  await stand.mendLinks();
   for (const machine of stand.machines) {
     await machine.clock.set(0);
     await machine.setDisk("ok");
@@ -158,7 +154,7 @@ function expectWrites(stand: Stand, nodes: readonly string[]): Promise<unknown> 
   const sinceMs = performance.now();
   const writes = ({ id }: StandMachine): boolean =>
     stand.clients.some((one) => one.id === id && one.via === "router" && one.writer.acknowledgedSentMs > sinceMs);
-  const machines = stand.named(nodes, "all");
+  const machines = stand.named(nodes, "all").filter((one) => stand.dataMachines.includes(one));
   return stand.expect("clients write", () => nodes.length === 0 ? machines.some(writes) : machines.every(writes));
 }
 
@@ -195,24 +191,26 @@ async function expectHealthy(stand: Stand): Promise<void> {
   const ended = stand.clients.map(({ id, via, writer }) => `client = '${via}${id}' and number <= ${writer.last}`);
   const digest = `select count(*), sum(hashtext(client || number)) from stand_rows where ${ended.join(" or ")}`;
   await stand.expect("all copies have the same rows", async () => {
-    const all = await Promise.all(stand.machines.map((one) => one.query(digest, PROBE_TIMEOUT_MS)));
+    const all = await Promise.all(stand.dataMachines.map((one) => one.query(digest, PROBE_TIMEOUT_MS)));
     if (new Set(all.map((rows) => JSON.stringify(rows))).size === 1) return true;
     throw new Error(`they have ${JSON.stringify(all.flat())}`);
   });
   stand.roles = await stand.expectHealthy();
 }
 
-/** Runs `pgraft ctl` on the leader. A word such as `@standby` stands for a node's ID. */
+/** Runs `pgraft ctl` on the leader. A word such as `@standby` stands for a node's ID, or after `site` for its site. */
 async function runCtl(stand: Stand, words: readonly string[]): Promise<string> {
   const machine = stand.machine((await stand.leadingView())?.leader_id) ??
     stand.machines.find(({ isWhole }) => isWhole);
   if (!machine) throw new StandRefusal("No node runs; type start first");
-  const args = words.map((word) => word.startsWith("@") ? String(stand.named([word.slice(1)])[0]?.id) : word);
-  const [program = "", ...flags] = stand.options.program;
-  return await runSystemProgram(program, ...flags, "ctl", "--api", join(machine.node.directory, "api.sock"), ...args)
-    .catch((error) => {
-      throw new StandRefusal(messageOf(error).replace(/^[^]*? failed: /, "ctl failed. "));
-    });
+  const args = words.map((word) => {
+    if (!word.startsWith("@")) return word;
+    const id = stand.named([word.slice(1)])[0]?.id;
+    return String(words[0] === "site" ? stand.placeOf(id) : id);
+  });
+  return await stand.ctl(machine, ...args).catch((error) => {
+    throw new StandRefusal(messageOf(error).replace(/^[^]*? failed: /, "ctl failed. "));
+  });
 }
 
 export const FAULT_COMMANDS: readonly StandCommand[] = [
@@ -258,7 +256,7 @@ export const FAULT_COMMANDS: readonly StandCommand[] = [
     (stand, [share, ...nodes]) =>
       stand.network.change(touching(stand, nodes), { lossPercent: numberArgument(share, "a percentage", 0, 99) }),
   ],
-  ["flush, f", "", "Mend all links", flushNetwork],
+  ["flush, f", "", "Mend all links", (stand) => stand.mendLinks()],
   ["statistics, stat", "", "Show the links' faults and drops", printStatistics],
 
   ["start, st", "[NODES]", "Start nodes; by default all", onEach((one) => one.start(), "all")],

@@ -1,5 +1,5 @@
 import { assertEquals, assertThrows } from "@std/assert";
-import { parseStandLayout } from "./system.ts";
+import { parseStandLayout, STAND_SPREADS } from "./system.ts";
 
 Deno.test("a pg_leader.config gives the size and the addresses", () => {
   const text =
@@ -10,6 +10,11 @@ Deno.test("a pg_leader.config gives the size and the addresses", () => {
     logLevel: "debug",
     ignored: ["MIN_TIMEOUT"],
   });
+});
+
+Deno.test("--layout gives the size, and --nodes must not contradict it", () => {
+  assertEquals(parseStandLayout(null, "", STAND_SPREADS.sites).raftPorts.length, 6);
+  assertThrows(() => parseStandLayout(3, "", STAND_SPREADS.zones), Error, "--nodes: 3, --layout: 5");
 });
 
 Deno.test("a configuration that contradicts itself is refused", () => {

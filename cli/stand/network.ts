@@ -12,10 +12,11 @@ import {
 
 /** The network device whose packets are held back. */
 const DELAY_DEVICE = "delay";
-const TICK_MS = 4;
+const TICK_MS = 1;
 /** Packets beyond this are dropped, as by a congested router. */
 const MAX_HELD_PACKETS = 20_000;
-const MAX_PACKET_BYTES = 2048;
+/** Jumbo frames, because the delay line pays for each packet, and a rewind may have to pass it. */
+const MAX_PACKET_BYTES = 9000;
 const O_RDWR_NONBLOCK = 0o4002;
 const TUNSETIFF = 0x400454can;
 const IFF_TUN_NO_PI = 0x1001;
@@ -97,8 +98,17 @@ export class StandNetwork implements AsyncDisposable {
     for (const id of this.#ids) {
       const pid = await holdNamespace(this.#stack);
       this.#holders.set(id, pid);
-      await ip([], `link add port${id} type veth peer name eth0 netns ${pid}`, `link set port${id} master hub up`);
-      await ip(this.enter(id), "link set lo up", `addr add ${this.hostOf(id)}/24 dev eth0`, "link set eth0 up");
+      await ip(
+        [],
+        `link add port${id} type veth peer name eth0 netns ${pid}`,
+        `link set port${id} master hub mtu ${MAX_PACKET_BYTES} up`,
+      );
+      await ip(
+        this.enter(id),
+        "link set lo up",
+        `addr add ${this.hostOf(id)}/24 dev eth0`,
+        `link set eth0 mtu ${MAX_PACKET_BYTES} up`,
+      );
     }
     await this.#writeRules();
   }
@@ -166,7 +176,7 @@ export class StandNetwork implements AsyncDisposable {
       }
       await ip(
         [],
-        `link set dev ${DELAY_DEVICE} up`,
+        `link set dev ${DELAY_DEVICE} mtu ${MAX_PACKET_BYTES} txqueuelen ${MAX_HELD_PACKETS} up`,
         `route add default dev ${DELAY_DEVICE} table 7`,
         "rule add iif hub table 7",
       );
@@ -211,7 +221,8 @@ function startDelayLine(delayMsOf: (source: number, destination: number) => numb
     const nowMs = clock.nowMs();
     for (let size; held.length < MAX_HELD_PACKETS && (size = device.read(buffer)) > 0;) {
       const delayMs = delayMsOf(buffer[LAST_BYTE.source] ?? 0, buffer[LAST_BYTE.destination] ?? 0);
-      held.push({ dueMs: nowMs + delayMs, packet: buffer.slice(0, size) });
+      // The packet has waited for this tick already.
+      held.push({ dueMs: nowMs + delayMs - TICK_MS, packet: buffer.slice(0, size) });
     }
     for (const { dueMs, packet } of held) {
       if (dueMs <= nowMs) device.write(packet);

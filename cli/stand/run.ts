@@ -5,7 +5,7 @@ import { createLabDirectory, removeLabDirectory, StopListener } from "../lab/pro
 import { FAULT_COMMANDS, type StandCommand } from "./commands.ts";
 import { MACHINE_PARTS } from "./machine.ts";
 import { Stand } from "./stand.ts";
-import { enterPrivateNetwork, hasPrivateNetwork, parseStandLayout, StandRefusal } from "./system.ts";
+import { enterPrivateNetwork, hasPrivateNetwork, parseStandLayout, STAND_SPREADS, StandRefusal } from "./system.ts";
 
 const LOG_LINES = 25;
 const REDRAW_MS = 400;
@@ -16,6 +16,7 @@ const USAGE_WIDTH = 37;
 /** The command line of `pgraft stand`. */
 interface StandRequest {
   readonly nodes: number | null;
+  readonly layout: keyof typeof STAND_SPREADS | null;
   readonly config: string | null;
   readonly postgres: number | null;
   readonly scripts: readonly string[];
@@ -59,10 +60,12 @@ async function runUnattended(stand: Stand, scripts: readonly string[], io: Io): 
 }
 
 /** Runs `pgraft stand`, and returns the exit code. */
-export async function runStand({ nodes, config, postgres: major, scripts }: StandRequest, io: Io): Promise<number> {
+export async function runStand(request: StandRequest, io: Io): Promise<number> {
+  const { nodes, config, postgres: major, scripts } = request;
   // The stand must still clean up after its terminal was closed.
   const say = (line: string): Promise<void> => io.out(formatLines(line)).catch(() => {});
-  const layout = parseStandLayout(nodes, config === null ? "" : await readNamedText(io, config));
+  const spread = request.layout ? STAND_SPREADS[request.layout] : undefined;
+  const layout = parseStandLayout(nodes, config === null ? "" : await readNamedText(io, config), spread);
   for (const path of scripts) await readStandScript(path);
   await isolateStand({ major, say });
   if (layout.ignored.length > 0) await say(`Without meaning here: ${layout.ignored.join(", ")}`);
@@ -140,6 +143,7 @@ export function standHelp(): string {
   return [
     ...COMMANDS.map(([names, usage, help]) => `${names} ${usage}`.padEnd(USAGE_WIDTH) + help),
     "NODES: 1,2 or primary (the default), leader, standby1, standby2, standbys, all",
+    "  with --layout: near (the primary's zone or site), far (the other), far1",
     `PART: ${MACHINE_PARTS.join(", ")}; by default all`,
   ].join("\n");
 }

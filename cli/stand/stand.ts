@@ -8,8 +8,8 @@ import { errorWithLogs, findLabPostgres, type LabOptions, launchCluster, LocalNo
 import { type LabSession, LedgerWriter, verifyRows } from "../lab/ledger.ts";
 import { createLabDirectory, removeStaleDirectories } from "../lab/processes.ts";
 import { removeStandDirectory, StandClock, StandDisk, StandMachine } from "./machine.ts";
-import { StandNetwork } from "./network.ts";
-import { STAND_PORTS, type StandLayout, StandRefusal } from "./system.ts";
+import { type LinkFilter, StandNetwork, WHOLE_LINK } from "./network.ts";
+import { runSystemProgram, STAND_PORTS, type StandLayout, StandRefusal } from "./system.ts";
 
 /**
  * The fault stand: a cluster whose nodes have their own network, disk and clock, and clients that keep a ledger.
@@ -70,6 +70,34 @@ export class Stand implements AsyncDisposable {
     this.network = new StandNetwork(raftPorts.map((_, at) => at + 1), network);
   }
 
+  /** All machines but the witness. */
+  get dataMachines(): StandMachine[] {
+    return this.machines.filter(({ id }) => id !== this.options.layout.spread?.witness);
+  }
+
+  /** A node's zone or site, if the stand has any. */
+  placeOf(id = 0): string | undefined {
+    return this.options.layout.spread?.places[id - 1];
+  }
+
+  #distanceMs(from: number, to: number): number {
+    return this.placeOf(from) === this.placeOf(to) ? 0 : (this.options.layout.spread?.roundTripMs ?? 0) / 2;
+  }
+
+  /** Ends the faults of all links. The distance between zones or sites stays. */
+  async mendLinks(): Promise<void> {
+    const { spread } = this.options.layout;
+    const isLong: LinkFilter = (from, to) => this.#distanceMs(from, to) > 0;
+    await this.network.change((from, to) => !isLong(from, to), WHOLE_LINK);
+    if (spread) await this.network.change(isLong, { ...WHOLE_LINK, delayMs: spread.roundTripMs / 2 });
+  }
+
+  /** Runs `pgraft ctl` on a machine, and returns its output. */
+  ctl({ node }: StandMachine, ...args: readonly string[]): Promise<string> {
+    const [program = "", ...flags] = this.options.program;
+    return runSystemProgram(program, ...flags, "ctl", "--api", join(node.directory, "api.sock"), ...args);
+  }
+
   /** Starts the cluster and its clients, and waits until it is healthy. */
   async start(): Promise<void> {
     const { say, network, machines, options: { layout, program, hasBackups } } = this;
@@ -103,6 +131,8 @@ export class Stand implements AsyncDisposable {
     const nodes = machines.map(({ node }) => node);
     await launchCluster(root, postgres, nodes, ({ id }) => ({
       "cluster.name": "stand",
+      ...layout.spread && { [`node.${layout.spread.kind}`]: present(this.placeOf(id), "its place") },
+      ...id === layout.spread?.witness && { "postgresql.managed": "false" },
       "log.level": layout.logLevel,
       "postgresql.bin_dir": present(binDirs.get(id), "its programs"),
       "postgresql.parameters.max_wal_size": "128MB",
@@ -116,6 +146,11 @@ export class Stand implements AsyncDisposable {
     this.roles = await this.expectHealthy(nodes.length * EXPECT_TIMEOUT_MS).catch(async (error) => {
       throw await errorWithLogs(messageOf(error), nodes);
     });
+    await this.mendLinks();
+    if (layout.spread?.kind === "zone") {
+      await this.ctl(present(machines[0], "a machine"), "config", "set", "survive=zone", "--yes");
+      this.roles = await this.expectHealthy();
+    }
     await this.expect(
       "the clients have a table",
       () =>
@@ -125,7 +160,7 @@ export class Stand implements AsyncDisposable {
           ),
         ),
     );
-    for (const machine of machines) {
+    for (const machine of this.dataMachines) {
       this.#startClient(machine, "router", STAND_PORTS.readWrite);
       this.#startClient(machine, "direct", STAND_PORTS.postgres);
     }
@@ -205,7 +240,12 @@ export class Stand implements AsyncDisposable {
   #idsOf(word: string): (number | undefined)[] {
     const primary = this.roles?.primary?.id;
     const all = this.machines.map(({ id }) => id);
-    const standbys = all.filter((id) => id !== primary);
+    const standbys = this.dataMachines.map(({ id }) => id).filter((id) => id !== primary);
+    const near = all.filter((id) => this.placeOf(id) === this.placeOf(primary));
+    const far = standbys.filter((id) => !near.includes(id));
+    if (word === "near") return near;
+    if (word === "far" && far.length > 0) return far;
+    if (/^far\d$/.test(word)) return [far[Number(word.at(-1)) - 1]];
     if (word === "all") return all;
     if (word === "standbys") return standbys;
     if (word === "primary") return [primary];
@@ -241,21 +281,26 @@ export class Stand implements AsyncDisposable {
     throw new Error(`Waited ${timeoutMs / 1000} s in vain until ${what}${last}`);
   }
 
-  /** Waits until every node votes and serves, and the sync rule names all standbys. */
+  /** Waits until every node serves, those of the primary's site vote, and the sync rule names all that it should. */
   expectHealthy(timeoutMs?: number): Promise<ClusterJson> {
     const size = this.machines.length;
     return this.expect("the cluster is healthy", async () => {
       const view = await this.leadingView();
       if (!view?.primary || !view.sync) throw new Error(view?.service?.text ?? "There is no leader");
-      const { members, sync } = view;
+      const { members, sync, layout } = view;
+      const primary = members.find(({ id }) => id === view.primary?.id);
       const ailing = members.find((one) =>
-        one.raft === "learner" || one.order?.state === "under way" || one.trouble ||
-        !(one.open || one.state === "streaming")
+        (one.raft === "learner") === (one.site === primary?.site) || one.order?.state === "under way" || one.trouble ||
+        !(one.kind === "witness" ? one.raft !== "unavailable" : one.open || one.state === "streaming")
       );
       if (ailing) throw new Error(`${ailing.name} is ${ailing.state}; ${ailing.trouble ?? ailing.raft}`);
+      const local = members.filter(({ kind, site }) => kind === "data" && site === primary?.site);
       const isGuarded = sync.mode === "off"
         ? sync.required === 0
-        : sync.standbys.length === size - 1 && sync.required === Math.floor(size / 2);
+        : layout?.survive === "zone"
+        ? layout.zones?.survives &&
+          local.every(({ id, zone }) => sync.standbys.includes(id) === (zone !== primary?.zone))
+        : sync.standbys.length === local.length - 1 && sync.required === Math.floor(local.length / 2);
       return members.length === size && isGuarded ? view : null;
     }, timeoutMs);
   }
@@ -298,7 +343,7 @@ export class Stand implements AsyncDisposable {
       ...[...frozen].map((part) => `${part} frozen`),
       disk.state !== "ok" && `disk ${disk.state}`,
       clock.offsetSeconds !== 0 && `clock ${clock.offsetSeconds} s`,
-      links.some(({ delayMs }) => delayMs > 0) && "slow",
+      links.some(({ from, delayMs }) => delayMs > this.#distanceMs(from, id)) && "slow",
       links.some(({ lossPercent }) => lossPercent > 0) && "loss",
     ]);
     return [
@@ -310,7 +355,8 @@ export class Stand implements AsyncDisposable {
 }
 
 function clientCell(writer?: LedgerWriter): TableCell {
-  const waitedMs = performance.now() - (writer?.waitingSinceMs ?? Infinity);
+  if (!writer) return formatCell(null);
+  const waitedMs = performance.now() - (writer.waitingSinceMs ?? Infinity);
   if (waitedMs > WAITING_MS) return { text: `waits ${Math.round(waitedMs / 1000)} s`, style: "yellow" };
-  return writer?.outcome === "writes" ? { text: "writes", style: "green" } : { text: "fails", style: "red" };
+  return writer.outcome === "writes" ? { text: "writes", style: "green" } : { text: "fails", style: "red" };
 }

@@ -110,23 +110,40 @@ export async function enterPrivateNetwork(line: readonly string[]): Promise<neve
 /** Each node has its own address, so all use the same ports. */
 export const STAND_PORTS = { raft: 7400, api: 8008, postgres: 5432, readWrite: 6432, readOnly: 6433 };
 
+/** Nodes in several zones or sites. */
+interface StandSpread {
+  readonly kind: "zone" | "site";
+  /** The name of each node's zone or site. */
+  readonly places: readonly string[];
+  readonly witness?: number;
+  /** Between two places. */
+  readonly roundTripMs: number;
+}
+
+/** The values of `--layout`. */
+export const STAND_SPREADS = {
+  zones: { kind: "zone", places: ["a", "a", "b", "b", "c"], witness: 5, roundTripMs: 2 },
+  sites: { kind: "site", places: ["main", "main", "main", "west", "west", "west"], roundTripMs: 40 },
+} satisfies Record<string, StandSpread>;
+
 /** The size and addresses of a stand. */
 export interface StandLayout {
   /** The first three bytes of all addresses. */
   readonly network: string;
   /** One for each node. */
   readonly raftPorts: readonly number[];
+  readonly spread?: StandSpread;
   readonly logLevel: "debug" | "info";
   /** The keys of the file that have no meaning here. */
   readonly ignored: readonly string[];
 }
 
 /**
- * Combines `--nodes` with the text of a pg_leader.config, which is read and never run.
+ * Combines `--nodes` and `--layout` with the text of a pg_leader.config, which is read and never run.
  *
  * @throws {StandRefusal} If they contradict each other or themselves.
  */
-export function parseStandLayout(nodes: number | null, text: string): StandLayout {
+export function parseStandLayout(nodes: number | null, text: string, spread?: StandSpread): StandLayout {
   const assignments = text.replaceAll("\\\n", "").matchAll(/^[ \t]*(?:export )?(\w+)=(?:"([^"]*)"|'([^']*)'|(\S*))/gm);
   const values = new Map<string, string>();
   for (const [, key = "", ...forms] of assignments) {
@@ -139,7 +156,12 @@ export function parseStandLayout(nodes: number | null, text: string): StandLayou
   const ports = values.get("IPv4_CLUSTER")?.split(",").map((one, at) =>
     raftPortOf(one.trim(), `${network}.${at + 1 + HOST_OFFSET}`)
   );
-  const sizes = Object.entries({ "--nodes": nodes, N_NODES: values.get("N_NODES"), IPv4_CLUSTER: ports?.length })
+  const sizes = Object.entries({
+    "--nodes": nodes,
+    "--layout": spread?.places.length,
+    N_NODES: values.get("N_NODES"),
+    IPv4_CLUSTER: ports?.length,
+  })
     .filter(([, size]) => (size ?? null) !== null);
   const size = Number(sizes[0]?.[1] ?? DEFAULT_NODES);
   if (!Number.isInteger(size) || size < 1 || size > MAX_NODES) {
@@ -153,6 +175,7 @@ export function parseStandLayout(nodes: number | null, text: string): StandLayou
   return {
     network,
     raftPorts: ports ?? Array(size).fill(STAND_PORTS.raft),
+    ...spread && { spread },
     logLevel: /^(?:1|true|on|yes)$/i.test(values.get("ENABLE_LOG") ?? "") ? "debug" : "info",
     ignored: [...values.keys()].filter((key) => !READ_KEYS.includes(key)),
   };
