@@ -13,6 +13,7 @@ await runNamedProgram("bench", import.meta.url, {
   election: ["how long writes stop when the Raft leader is lost", "./election/main.ts"],
   failover: ["how long writes stop when the primary is lost", "./failover/main.ts"],
   idle: ["what idle nodes use", "./idle/main.ts"],
+  layouts: ["what the loss of a zone, a second site and a switch of site cost", "./layouts/main.ts"],
   page: ["the page's speed, cost and memory", "./page/main.ts"],
   peers: ["the latency between two nodes", "./peers/main.ts"],
   raft: ["replicated puts and reads, against etcd", "./raft/main.ts"],

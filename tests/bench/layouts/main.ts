@@ -1,0 +1,123 @@
+/**
+ * Measures on the fault stand what the loss of a zone, a second site and a switch of site cost a client.
+ *
+ * @module
+ */
+import { parseArgs } from "@std/cli";
+import { present } from "../../../base/mod.ts";
+import { LedgerWriter } from "../../../cli/lab/ledger.ts";
+import { StopListener } from "../../../cli/lab/processes.ts";
+import { isolateStand, printStandEvidence, runStandLine } from "../../../cli/stand/run.ts";
+import { EXPECT_TIMEOUT_MS, Stand } from "../../../cli/stand/stand.ts";
+import { parseStandLayout, STAND_PORTS, STAND_SPREADS } from "../../../cli/stand/system.ts";
+import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
+import { median } from "../measure/figures.ts";
+import { printToTerminal } from "../measure/terminal.ts";
+import { type Acknowledged, longestWriteGap } from "../measure/write_probe.ts";
+
+const USAGE = `Usage: deno task bench layouts zones|sites [--rounds N]   (as root)
+
+It fails if one of the stand's clients loses an acknowledged row.`;
+const PAUSE_MS = 20;
+const LOG_LINES = 40;
+
+/** What one client saw. */
+interface Figures {
+  readonly gapMs: number;
+  readonly commitMs: number;
+  readonly errors: number;
+}
+
+function say(line: string): Promise<void> {
+  return printToTerminal(`${line}\n`);
+}
+
+async function run(stand: Stand, ...lines: string[]): Promise<void> {
+  for (const line of lines) await runStandLine(stand, line);
+}
+
+/** Runs commands of the stand while a client writes through a node's router. */
+async function measure(stand: Stand, node: string, ...lines: string[]): Promise<Figures> {
+  const machine = present(stand.named([node])[0], "a machine");
+  const commits: Acknowledged[] = [];
+  const writer = new LedgerWriter({
+    everyMs: PAUSE_MS,
+    retryMs: PAUSE_MS,
+    connect: () => machine.connect(STAND_PORTS.readWrite),
+    insert: async (session, number) => {
+      const sentMs = performance.now();
+      await session.run(`insert into stand_rows values ('bench', ${number})`, EXPECT_TIMEOUT_MS);
+      commits.push({ sentMs, ackMs: performance.now() });
+    },
+  });
+  await using _writing = { [Symbol.asyncDispose]: () => writer.stop() };
+  await stand.expect("the client writes", () => commits.length > 0);
+  const fromMs = performance.now();
+  await run(stand, ...lines);
+  const untilMs = performance.now();
+  await stand.expect("the client writes again", () => writer.acknowledgedSentMs > untilMs);
+  return {
+    gapMs: Math.round(longestWriteGap(commits, fromMs, untilMs).lengthMs),
+    commitMs: median(commits.map(({ sentMs, ackMs }) => ackMs - sentMs)),
+    errors: writer.doubtful.length,
+  };
+}
+
+async function loseZones(stand: Stand): Promise<void> {
+  for (const [lost, left, name] of [["near", "far", "primary's"], ["far", "near", "other"]] as const) {
+    const leader = stand.named([lost]).some(({ id }) => id === stand.roles?.leader_id) ? "with" : "without";
+    const { gapMs } = await measure(stand, left, `brainsplit ${lost}`, "wait 1s");
+    await run(stand, "heal", "expect healthy");
+    await say(`The ${name} zone goes silent, ${leader} the leader: gap ${gapMs} ms, no row lost`);
+  }
+}
+
+async function switchSite(stand: Stand): Promise<void> {
+  const both = await measure(stand, "primary", "wait 3s");
+  await run(stand, "stop far");
+  const one = await measure(stand, "primary", "wait 3s");
+  await say(
+    `A commit takes ${both.commitMs.toFixed(2)} ms, and ${one.commitMs.toFixed(2)} ms with the second site stopped`,
+  );
+  await run(stand, "heal", "expect healthy");
+  const countErrors = (): number =>
+    stand.clients.flatMap(({ via, writer }) => via === "router" ? writer.doubtful : []).length;
+  const before = countErrors();
+  const { gapMs, errors } = await measure(stand, "primary", "ctl site switch @far --yes", "expect healthy");
+  await say(`A switch of site: pause ${gapMs} ms, ${errors + countErrors() - before} client errors, no row lost`);
+}
+
+async function main(): Promise<number> {
+  const { _: [name], rounds, help } = parseArgs(Deno.args, {
+    boolean: ["help"],
+    string: ["rounds"],
+    default: { rounds: "5" },
+  });
+  if (help || name !== "zones" && name !== "sites" || !(Number(rounds) >= 1)) {
+    await say(USAGE);
+    return help ? 0 : 2;
+  }
+  await isolateStand({ major: null, say });
+  using stop = new StopListener();
+  await using stand = new Stand({
+    layout: parseStandLayout(null, "", STAND_SPREADS[name]),
+    major: null,
+    program: [Deno.execPath(), ...RUN_PGRAFT],
+    say,
+    signal: stop.signal,
+  });
+  await stand.start();
+  try {
+    await run(stand, "expect healthy");
+    for (let round = 1; round <= Number(rounds); round++) {
+      await say(`Round ${round}, at a load of ${Deno.loadavg()[0]?.toFixed(1)}`);
+      await (name === "zones" ? loseZones(stand) : switchSite(stand));
+    }
+  } catch (error) {
+    if (!stop.signal.aborted) await printStandEvidence(stand, LOG_LINES);
+    throw error;
+  }
+  return 0;
+}
+
+if (import.meta.main) Deno.exit(await main());
