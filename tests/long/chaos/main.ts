@@ -9,7 +9,7 @@ import { every, messageOf, pause, systemClock } from "../../../base/mod.ts";
 import { StopListener } from "../../../cli/lab/processes.ts";
 import { isolateStand, printStandEvidence, runStandLine } from "../../../cli/stand/run.ts";
 import { Stand } from "../../../cli/stand/stand.ts";
-import { parseStandLayout, StandRefusal } from "../../../cli/stand/system.ts";
+import { parseStandLayout, STAND_SPREADS, StandRefusal } from "../../../cli/stand/system.ts";
 import { printToTerminal } from "../../bench/measure/terminal.ts";
 import { RUN_PGRAFT } from "../../kits/nodes/mod.ts";
 import { awaitFirstBackup, checkChaosArchive } from "./archive.ts";
@@ -22,6 +22,7 @@ const USAGE = `Usage: deno task test:long chaos [options]   (as root)
   --minutes N    how long (10)
   --seed S       which faults, in which order (drawn)
   --nodes N      3 to 9 (3)
+  --layout L     zones or sites, instead of --nodes; most faults are then theirs
   --from R       skip the rounds before round R (1)
   --every S      seconds from one round's start to the next, at least (15)
   --megabytes N  the size of the database (1000)
@@ -88,7 +89,7 @@ async function runRounds(stand: Stand, recorder: ChaosRecorder, plan: ChaosPlan)
 async function main(): Promise<number> {
   const given = parseArgs(Deno.args, {
     boolean: ["help"],
-    string: ["minutes", "seed", "nodes", "from", "every", "megabytes", "postgres", "other"],
+    string: ["minutes", "seed", "nodes", "layout", "from", "every", "megabytes", "postgres", "other"],
     default: {
       minutes: "10",
       nodes: "3",
@@ -98,21 +99,30 @@ async function main(): Promise<number> {
       seed: String(crypto.getRandomValues(new Uint16Array(1))[0]),
     },
   });
-  const numbers = [given.minutes, given.seed, given.nodes, given.from, given.every, given.megabytes].map(Number);
+  const layout = (["zones", "sites"] as const).find((one) => one === given.layout);
+  const spread = layout && STAND_SPREADS[layout];
+  const numbers = [
+    given.minutes,
+    given.seed,
+    spread?.places.length ?? given.nodes,
+    given.from,
+    given.every,
+    given.megabytes,
+  ].map(Number);
   const [minutes = 0, seed = 0, nodes = 0, from = 0, seconds = 0, megabytes = 0] = numbers;
-  if (given.help || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)) {
+  if (given.help || layout !== given.layout || nodes < 3 || from < 1 || !numbers.every((one) => one >= 0)) {
     await printToTerminal(USAGE);
     return given.help ? 0 : 2;
   }
   const major = given.postgres ? Number(given.postgres) : null;
   await isolateStand({ major, say });
-  const replay =
-    `deno task test:long chaos --minutes ${minutes} --nodes ${nodes} --megabytes ${megabytes} --seed ${seed}`;
+  const shape = layout ? `--layout ${layout}` : `--nodes ${nodes}`;
+  const replay = `deno task test:long chaos --minutes ${minutes} ${shape} --megabytes ${megabytes} --seed ${seed}`;
   await say(replay);
   using stop = new StopListener();
   const recorder = createChaosRecorder(() => performance.now());
   await using stand = new Stand({
-    layout: parseStandLayout(nodes, ""),
+    layout: parseStandLayout(nodes, "", spread),
     major,
     program: [Deno.execPath(), ...RUN_PGRAFT],
     say,
@@ -122,9 +132,8 @@ async function main(): Promise<number> {
   });
   await stand.start();
   const timer = every(systemClock(), SAMPLE_MS, () => recorder.sample(isMajorityWhole(stand)));
-  const rounds = chaosSchedule({ seed, nodes, otherProgram: given.other ?? null }).map((round, at) =>
-    [at + 1, round] as const
-  ).drop(from - 1);
+  const rounds = chaosSchedule({ seed, nodes: stand.dataMachines.length, layout, otherProgram: given.other ?? null })
+    .map((round, at) => [at + 1, round] as const).drop(from - 1);
   const verdict = await runRounds(stand, recorder, { rounds, minutes, everyMs: seconds * 1000, megabytes }).then(
     (violation) => violation && `VIOLATION by ${violation}`,
     (error) => `Not finished: ${stop.failure?.stack ?? messageOf(error)}`,
@@ -134,9 +143,10 @@ async function main(): Promise<number> {
   return verdict === null ? 0 : 1;
 }
 
-/** Whether more than half of the machines work, and reach each other both ways. */
-function isMajorityWhole({ machines, network }: Stand): boolean {
-  const cuts = network.links.filter(({ isCut }) => isCut);
+/** Whether more than half of the voters work, and reach each other both ways. */
+function isMajorityWhole(stand: Stand): boolean {
+  const machines = stand.options.layout.spread?.kind === "site" ? stand.named(["near"]) : stand.machines;
+  const cuts = stand.network.links.filter(({ isCut }) => isCut);
   const groups = machines.filter(({ isWhole }) => isWhole).reduce<number[][]>(
     (all, { id }) => all.flatMap((group) => [group, [...group, id]]),
     [[]],

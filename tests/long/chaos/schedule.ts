@@ -8,7 +8,9 @@ export interface ChaosRound {
 
 export interface ChaosScheduleOptions {
   readonly seed: number;
+  /** How many have data. */
   readonly nodes: number;
+  readonly layout?: "zones" | "sites" | undefined;
   /** Another version's program, to which nodes change and back; null for none. */
   readonly otherProgram: string | null;
 }
@@ -22,6 +24,7 @@ interface Dice extends ChaosScheduleOptions {
 type Fault = (dice: Dice) => string[];
 
 const TWO_FAULTS_SHARE = 0.25;
+const LAYOUT_FAULTS_SHARE = 0.7;
 const LASTING_MS = { min: 500, max: 7000 };
 
 /** Faults that destroy a copy or a vote. With a second fault they may leave no majority, so they come alone. */
@@ -44,6 +47,11 @@ const ALONE: Readonly<Record<string, Fault>> = {
   },
 };
 
+const FLAP: Fault = ({ node, pick }) =>
+  [1, 2, 3].flatMap(
+    () => [`brainsplit ${node}`, `wait ${pick(200, 700, 1300)}ms`, "flush", `wait ${pick(100, 500, 1000)}ms`],
+  );
+
 const FAULTS: Readonly<Record<string, Fault>> = {
   "node killed": ({ node }) => [`kill ${node}`],
   "process killed": ({ node, pick }) => [`kill ${pick("agent", "postgres", "checkpointer")} ${node}`],
@@ -60,10 +68,7 @@ const FAULTS: Readonly<Record<string, Fault>> = {
   "one-way cut": (
     { node, pick },
   ) => [pick(`disconnect ${node} others`, "disconnect standbys primary", "disconnect standby1 primary")],
-  "flapping": ({ node, pick }) =>
-    [1, 2, 3].flatMap(
-      () => [`brainsplit ${node}`, `wait ${pick(200, 700, 1300)}ms`, "flush", `wait ${pick(100, 500, 1000)}ms`],
-    ),
+  "flapping": FLAP,
   "delay": ({ node, pick }) => [`slow ${pick(20, 100, 250)} ${node}`],
   "loss": ({ node, pick }) => [`loss ${pick(5, 15, 30)} ${node}`],
   "disk full": ({ node }) => [`disk full ${node}`],
@@ -78,6 +83,27 @@ const FAULTS: Readonly<Record<string, Fault>> = {
     { pick },
   ) => [`ctl config set ${pick("work_mem=8MB", "work_mem=16MB", "max_connections=90", "max_connections=110")}`],
   "restart or clone": ({ node, pick }) => [`ctl ${pick(`restart @${node}`, "reinit @standby1")} --yes -t 10`],
+};
+
+const LINK_FAULTS: Readonly<Record<string, Fault>> = {
+  "link cut": ({ pick }) => [`disconnect ${pick("near far both", "near far", "far near")}`],
+  "link flaps": (dice) => FLAP({ ...dice, node: dice.pick("near", "far") }),
+};
+
+const LOSE_PLACE: Fault = ({ pick }) => [`${pick("brainsplit", "poweroff", "freeze")} ${pick("near", "far")}`];
+
+const LAYOUT_FAULTS: Readonly<Record<"zones" | "sites", Readonly<Record<string, Fault>>>> = {
+  zones: { ...LINK_FAULTS, "zone lost": LOSE_PLACE },
+  sites: {
+    ...LINK_FAULTS,
+    "site lost": LOSE_PLACE,
+    "site switch": () => ["ctl site switch @far --yes -t 30"],
+    "site switch broken": ({ pick }) => [
+      "ctl site switch @far --yes -t 1",
+      `wait ${pick(0, 300, 700, 1200, 2000)}ms`,
+      pick("brainsplit far", "slow 250 far", "kill leader", "kill far1", "poweroff near", "poweroff far"),
+    ],
+  },
 };
 
 /** ctl stops watching, so that the job meets the next fault. */
@@ -96,7 +122,15 @@ function drawRound(random: Random, options: ChaosScheduleOptions): ChaosRound {
     // The other version may know no backups.
     ...options.otherProgram === null ? { "backup or restore": BACK_UP } : { "version changed": CHANGE_VERSION },
   });
-  const drawn = Array.from({ length: isDouble ? 2 : 1 }, () => pick(...faults));
+  const drawn = Array.from(
+    { length: isDouble ? 2 : 1 },
+    () =>
+      pick(
+        ...options.layout && random.next() < LAYOUT_FAULTS_SHARE
+          ? Object.entries(LAYOUT_FAULTS[options.layout])
+          : faults,
+      ),
+  );
   const lines = drawn.flatMap(([, fault]) => {
     const node = pick("primary", "primary", "leader", `standby${1 + randomBelow(random, options.nodes - 1)}`);
     return [

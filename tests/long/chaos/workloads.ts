@@ -43,7 +43,7 @@ function below(limit: number): number {
   return randomBelow(systemRandom(), limit);
 }
 
-function anyMachine({ machines }: Stand): StandMachine {
+function anyMachine({ dataMachines: machines }: Stand): StandMachine {
   return present(machines[below(machines.length)], "a machine");
 }
 
