@@ -159,7 +159,9 @@ export function isFenced(state: ClusterState, view: LocalView): boolean {
   const { lonelyMs, unacknowledgedMs, electionTimeoutMs } = view;
   if (state.mode === "off") return lonelyMs >= electionTimeoutMs;
   const rule = newestRule(state);
-  if (!rule || rule.required === 0) return false;
+  if (rule?.required === 0) return false;
+  // An agent that restarts without a majority may know no rule, so none of its probes counts as confirmed.
+  if (!rule && view.server.kind === "primary" && view.server.standbys.some(({ streaming }) => streaming)) return false;
   const limitMs = LONELY_TIMEOUTS * electionTimeoutMs;
   return lonelyMs >= limitMs && unacknowledgedMs >= limitMs;
 }
