@@ -6,7 +6,7 @@ import type { BodyFor } from "../../server/api.ts";
 import type { ClusterJson, ConfigJson } from "../../server/ha/schemas.ts";
 import { tuningComment } from "../../server/ha/tuning.ts";
 import { HBA_ORDER, HBA_PREFIX } from "../../server/platform/config/setting_names.ts";
-import { isClusterSetting } from "../../server/platform/config/shared_settings.ts";
+import { alwaysHasValue } from "../../server/platform/config/shared_settings.ts";
 import { commandFailure, compact, escapeLine, readExactText, usageFailure } from "../io.ts";
 import { requireUsablePassword } from "./access.ts";
 import { ApiFailure } from "./client.ts";
@@ -82,10 +82,7 @@ export function settingsToSend(
   const current = new Map(settingsAt(config));
   const wanted = new Map<string, string | null>();
   if (parameters) {
-    // The settings of [cluster] always have a value.
-    const former = current.get(APPLIED_NAMES)?.split(" ").filter((name) =>
-      name.includes(".") || !isClusterSetting(name)
-    );
+    const former = current.get(APPLIED_NAMES)?.split(" ").filter((name) => !alwaysHasValue(name));
     for (const name of former ?? []) wanted.set(name, null);
     const given = Object.entries(parameters).map(([name, value]) => [name.toLowerCase(), value] as const);
     for (const [name, value] of given) wanted.set(name, value);

@@ -3,8 +3,12 @@ import type { ConfigHeadJson, ConfigJson } from "../../server/ha/schemas.ts";
 import { SHARED_BACKUP_SETTINGS } from "../../server/platform/config/backup_setup.ts";
 import { parseIni, quoteIniValue } from "../../server/platform/config/ini.ts";
 import { HBA_ORDER, HBA_PREFIX, hbaAsSettings, keyOfSetting } from "../../server/platform/config/setting_names.ts";
-import { CLUSTER_SETTING_NAMES } from "../../server/platform/config/settings.ts";
-import { isClusterSetting, SETTABLE_NAMES, SHARED_SETTINGS } from "../../server/platform/config/shared_settings.ts";
+import {
+  alwaysHasValue,
+  isClusterSetting,
+  SETTABLE_NAMES,
+  SHARED_SETTINGS,
+} from "../../server/platform/config/shared_settings.ts";
 import {
   type CliCommand,
   FILE_TYPE,
@@ -138,7 +142,7 @@ async function replaceConfig(
   const before = parseConfigSections(formatConfigSections(config));
   // The cluster's settings and the rules' order can't be unset.
   const changes = diffSettings(before, after).filter(({ name, to }) =>
-    to !== null || !(CLUSTER_SETTING_NAMES.includes(name) || name === HBA_ORDER)
+    to !== null || !(alwaysHasValue(name) || name === HBA_ORDER)
   );
   const lines = session.verbatim(changes).map(formatConfigChange);
   if (dryRun || changes.length === 0) return await session.print({ changes }, lines.join("\n") || "Nothing differs");

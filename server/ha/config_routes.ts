@@ -76,7 +76,7 @@ export function configRoutes(ha: Ha): Route[] {
       const confirmed = await ha.confirmedFor(call);
       const { parameters, cluster: former, hba: rules } = getConfigVersion(confirmed.state(), body.version);
       const unset = Object.fromEntries([...SHARED_SETTINGS.keys()].map((name) => [name, null]));
-      const cluster = { ...unset, ...formatClusterSettings(former) };
+      const cluster = { ...unset, preferred_zone: null, ...formatClusterSettings(former) };
       const hba: HbaChange = { kind: "replace", rules };
       const comment = body.comment || `Back to version ${body.version}`;
       return await put(confirmed, call, { parameters, replaces: true, cluster, hba }, { ...body, comment });

@@ -37,6 +37,11 @@ export function isClusterSetting(name: string): boolean {
   return CLUSTER_SETTING_NAMES.includes(name) || SHARED_SETTINGS.has(name);
 }
 
+/** Whether a setting of the cluster can only be changed, and not be unset. */
+export function alwaysHasValue(name: string): boolean {
+  return CLUSTER_SETTING_NAMES.includes(name) && name !== "preferred_zone";
+}
+
 /** A node's configuration with the cluster's settings, which are texts by name. */
 export function withSharedSettings(own: NodeConfig, texts: Readonly<Record<string, string>>): NodeConfig {
   let config = own;

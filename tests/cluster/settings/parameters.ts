@@ -158,6 +158,7 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
         maximum_lag_on_failover: "1MB",
         stall_timeout: "5s",
         kv_quota: "64MB",
+        survive: "node",
       });
       const settled = { synchronous_mode: "strict" };
       const { client } = primary.agent;
@@ -184,7 +185,13 @@ export const PARAMETER_SCENARIOS: readonly PgTestScenario[] = [
       assert(both.kind === "ok", JSON.stringify(both));
       await blow.ledger.untilAcknowledged(ROWS);
       const now = await config(primary);
-      assertEquals(now.cluster, { ...settled, maximum_lag_on_failover: "4kB", stall_timeout: "5s", kv_quota: "64MB" });
+      assertEquals(now.cluster, {
+        ...settled,
+        maximum_lag_on_failover: "4kB",
+        stall_timeout: "5s",
+        kv_quota: "64MB",
+        survive: "node",
+      });
       assertEquals((await cluster.explain()).mode, "strict");
       const history = await client.request("GET", "/v1/config/history");
       assert(history.kind === "ok");

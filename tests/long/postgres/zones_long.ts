@@ -49,4 +49,9 @@ testOnCluster("two zones of two and a witness", {
     assertEquals(zoneOf((await cluster.opened(epoch)).primary.id), "a");
     assertEquals((await cluster.history())[0]?.kind, "switchover");
   }]], "light"),
+  ["a rollback of the settings ends the preference", async (cluster) => {
+    assertMatch(await runCtl(cluster, "config show"), /preferred_zone/);
+    await runCtl(cluster, "config rollback 1 --yes");
+    assertEquals(/preferred_zone/.test(await runCtl(cluster, "config show")), false);
+  }],
 ]);
