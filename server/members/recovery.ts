@@ -125,7 +125,7 @@ export async function openQuorumRecovery(
 }
 
 function namesIn(machine: NodeMachine): NameOf {
-  return (id) => machine.get(MEMBER_TABLE).get(id)?.name;
+  return (id) => machine.get(MEMBER_TABLE).get(id)?.name ?? `node${id}`;
 }
 
 /** Suspending a node could take the majority away, so a running node is first asked whether others are left. */
