@@ -51,7 +51,7 @@ testOnCluster("two zones of two and a witness", {
   }]], "light"),
   ["a rollback of the settings ends the preference", async (cluster) => {
     assertMatch(await runCtl(cluster, "config show"), /preferred_zone/);
-    await runCtl(cluster, "config rollback 1 --yes");
+    await runCtl(cluster, "config rollback 1");
     assertEquals(/preferred_zone/.test(await runCtl(cluster, "config show")), false);
   }],
 ]);
