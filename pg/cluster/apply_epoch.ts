@@ -21,6 +21,7 @@ import {
   isSameCopy,
   newestEpoch,
   newestGrant,
+  newestRule,
   requiredStandbyCount,
   uncoveredRules,
 } from "./rules.ts";
@@ -196,6 +197,7 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
   if (timeline <= highest && !isContinued) return `Timeline ${timeline} was granted before`;
   const refusal = refuseUncovered(state, command);
   if (refusal !== null) return refusal;
+  const lastOpened = newestRule(state)?.epoch ?? 0;
   const next = startEpoch(entered, {
     epoch,
     winner,
@@ -204,6 +206,7 @@ export function grantEpoch(state: ClusterState, command: GrantCommand): Transiti
     startLsn,
     promoted: false,
     proof: proofOf(state, command),
+    ...command.coverage === "covered" && parent < lastOpened && { lostEpoch: lastOpened },
   }, command);
   const record = state.history.find((one) => one.epoch === epoch);
   const isNamedByWinner = record?.kind === "failover" || record?.kind === "restart";
@@ -280,7 +283,9 @@ export function openEpoch(state: ClusterState, command: OpenedCommand): Transiti
   const rules = state.rules.filter(({ number }) => number >= command.rule);
   const [rule] = rules;
   if (!rule || rule.number !== command.rule || rule.epoch !== epoch) return `Rule ${command.rule} is not in force`;
-  return amendRecord({ ...state, rules, phase: { kind: "open", epoch, handover: null } }, epoch, {
+  // The barrier's commit lies beyond the fork, so a disk that drops the whole epoch is noticed from now on (R38).
+  const flushed = rules.every(({ required }) => required > 0) ? { epoch, lsn: granted.startLsn + 1, atMs: 0 } : null;
+  return amendRecord({ ...state, rules, flushed, phase: { kind: "open", epoch, handover: null } }, epoch, {
     barrierAtMs: command.barrierAtMs,
     openedAtMs: command.atMs,
     gapMs: command.gapMs,

@@ -110,7 +110,10 @@ export function isBelowFlushed({ flushed }: ClusterState, position: Position): b
  */
 export function holdsLostWal(state: ClusterState, position: Position, epoch: Epoch): boolean {
   let grant = grantOf(state, epoch);
-  while (grant && grant.parent !== position.epoch) grant = grantOf(state, grant.parent);
+  while (grant && grant.parent !== position.epoch) {
+    if (grant.lostEpoch === position.epoch) return true;
+    grant = grantOf(state, grant.parent);
+  }
   return grant?.proof === "primary" && position.lsn > grant.startLsn;
 }
 

@@ -199,6 +199,8 @@ export interface Grant {
   readonly startLsn: Lsn;
   readonly promoted: boolean;
   readonly proof: GrantProof;
+  /** An epoch that had opened, and of which its sealed primary had no WAL left (R38). */
+  readonly lostEpoch?: Epoch;
 }
 
 /**

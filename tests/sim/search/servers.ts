@@ -82,8 +82,7 @@ function* primarySteps(world: World, server: Server, primary: Primary): Generato
   if (world.left.damages === 0 || world.cluster.rules.some(({ required }) => required === 0)) return;
   const flushed = commit(world, { type: "flushed", epoch, lsn: world.acknowledged.length, atMs: 0 });
   if (flushed) yield ["the leader commits the flushed position", flushed];
-  // The first record of its epoch stays. docs/guarantees.md says what happens otherwise.
-  for (let lsn = wal.indexOf(String(epoch)) + 1; lsn < wal.length; lsn++) {
+  for (let lsn = wal.indexOf(String(epoch)); lsn < wal.length; lsn++) {
     const next = patch(spend(world, "damages"), server, { wal: wal.slice(0, lsn), primary: null });
     yield [`node ${id} crashes and loses WAL`, { ...next, dropped: wal.slice(0, lsn + 1) }];
   }

@@ -141,7 +141,7 @@ export function keyOf({ cluster, servers, left, acknowledged, inherited, dropped
   return [
     phase.kind,
     rules.map((one) => `${one.number}${one.epoch}${one.required}`),
-    grants.map((one) => `${one.parent}${one.startLsn}${one.proof[0]}${Number(one.promoted)}`),
+    grants.map((one) => `${one.parent}${one.startLsn}${one.proof[0]}${Number(one.promoted)}${one.lostEpoch ?? ""}`),
     flushed?.epoch,
     flushed?.lsn,
     Object.values(left).join(""),
