@@ -169,7 +169,8 @@ function campaignIfLeaderGone(core: Core): void {
 /** Counts a vote or pre-vote. */
 export function onVoteResponse(core: Core, response: VoteResponse): void {
   const ownIndex = latestConfiguration(core.configurations).index;
-  const isNews = response.removedAt > 0 && response.removedAt >= ownIndex;
+  // A configuration with a higher index, but of an earlier term, was never committed.
+  const isNews = response.removedAt > 0 && (response.removedAt >= ownIndex || response.term > lastTerm(core.log));
   if (isNews && core.role !== "leader") {
     core.removedAt = response.removedAt;
     becomeFollower(core, core.term, 0);

@@ -11,6 +11,7 @@ import {
   healCluster,
   isolate,
   persist,
+  proposeAt,
   restartCore,
   startCores,
   stepCore,
@@ -206,6 +207,25 @@ Deno.test("a removed member that missed its removal is told so and stops asking"
   const before = cluster.sent.length;
   elapse(cluster, 3000, [3]);
   assertEquals(cluster.sent.slice(before).filter(({ from }) => from === 3), []);
+});
+
+Deno.test("a removed member is told so, although it has a later configuration that was never committed", () => {
+  const cluster = startCores("1 2 3 4");
+  const remove = (leader: number, id: number): void => {
+    const change = { kind: "remove", id } as const;
+    stepCore(cluster, leader, { kind: "change", requestId: 1, change, expectedIndex: null, force: true });
+  };
+  electNode(cluster, 4);
+  isolate(cluster, 4);
+  proposeAt(cluster, 4, 4);
+  remove(4, 3);
+  elapse(cluster, 3000);
+  const leader = [1, 2, 3].find((id) => coreAt(cluster, id).role === "leader") ?? 0;
+  remove(leader, 4);
+  elapse(cluster, 2000);
+  healCluster(cluster);
+  elapse(cluster, 4000);
+  assertEquals(coreAt(cluster, 4).removedAt, coreAt(cluster, leader).commit);
 });
 
 Deno.test("a member that comes back after a long time does not depose the leader", () => {
