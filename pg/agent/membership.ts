@@ -19,8 +19,8 @@ const DONE: TaskOutcome = { done: true, why: "" };
 const MAX_AGE_MS = 600_000;
 /** How long a shutdown waits for its announcement, and then for the new primary. */
 const LEAVE_TIMEOUT_MS = 1500;
-/** How long a switchover may be prepared. A container gets ten seconds for all of its stop. */
-const PREPARE_TIMEOUT_MS = 6000;
+/** How long a switchover may be prepared. After it no router holds sessions, and a checkpoint can take many seconds. */
+const PREPARE_TIMEOUT_MS = 40_000;
 /** When all nodes are stopped at once, the reports that say so arrive within this time. */
 const OTHERS_STOP_MS = 150;
 

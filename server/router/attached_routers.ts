@@ -66,8 +66,10 @@ export interface RouterUpdate {
 
 /** How long a long poll stays open if nothing changes. */
 export const POLL_MS = 1000;
-/** A router that has sent no request for this long is forgotten, and no stop waits for it. */
+/** A router that has sent no request for this long gets no queries. */
 const ABSENT_MS = 2 * POLL_MS;
+/** After this time no planned stop waits for it. The other routers must still have time to hold their sessions then. */
+const FORGOTTEN_MS = 5 * POLL_MS;
 const QUERY_TIMEOUT_MS = 3500;
 const MAX_ROUTERS = 256;
 const MAX_QUERIES = 1000;
@@ -135,7 +137,7 @@ export class AttachedRouters {
 
   /** Each router's progress towards a planned stop. */
   reports(): RouterReport[] {
-    return this.#present().flatMap(({ poll }) => poll.report ?? []);
+    return this.#present(FORGOTTEN_MS).flatMap(({ poll }) => poll.report ?? []);
   }
 
   /** Queries the sessions of the routers that follow this node. */
@@ -163,11 +165,12 @@ export class AttachedRouters {
     throw new Problem("conflict", "A router that runs alone does not answer");
   }
 
-  #present(): AttachedRouter[] {
+  #present(withinMs = ABSENT_MS): AttachedRouter[] {
+    const nowMs = this.#clock.nowMs();
     for (const [id, { heardAtMs }] of this.#routers) {
-      if (this.#clock.nowMs() - heardAtMs > ABSENT_MS) this.#routers.delete(id);
+      if (nowMs - heardAtMs > FORGOTTEN_MS) this.#routers.delete(id);
     }
-    return this.#isStopped ? [] : [...this.#routers.values()];
+    return this.#isStopped ? [] : [...this.#routers.values()].filter(({ heardAtMs }) => nowMs - heardAtMs <= withinMs);
   }
 
   #record(poll: RouterPoll): AttachedRouter {

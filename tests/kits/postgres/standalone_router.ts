@@ -8,6 +8,7 @@ import { runCtl } from "./live_ctl_kit.ts";
 export interface StandaloneRouter extends AsyncDisposable {
   readonly readWrite: number;
   readonly readOnly: number;
+  readonly pid: number;
   readonly token: string;
   /** Whether `/readyz` says so. */
   isReady(): Promise<boolean>;
@@ -52,6 +53,7 @@ export async function spawnStandaloneRouter(
   return {
     readWrite,
     readOnly,
+    pid: child.pid,
     token,
     exitCode,
     log: () => log,

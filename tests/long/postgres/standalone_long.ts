@@ -116,6 +116,29 @@ async function outlivesRollingRestart(cluster: PgCluster): Promise<void> {
   assertEquals([...errors], []);
 }
 
+/** The primary's node stops while a process is frozen for so many seconds before that, and so many after. */
+async function outlivesSlowStop(
+  cluster: PgCluster,
+  slow: "checkpointer" | "router",
+  before: number,
+  after: number,
+): Promise<void> {
+  await using router = await startStandaloneRouter(cluster, slow);
+  const { primary } = await cluster.settled();
+  const [standby = primary] = await cluster.standbys();
+  await using session = await openTestSession(router.readWrite, OVER_TLS);
+  await session.value("set app.tenant = 'a'");
+  const { rows } = await primary.query("select pid from pg_stat_activity where backend_type = 'checkpointer'");
+  const pid = slow === "router" ? router.pid : Number(rows[0]?.[0]);
+  Deno.kill(pid, "SIGSTOP");
+  await standby.query(`select pg_sleep(${before})`);
+  const stall = standby.query(`select pg_sleep(${after})`).finally(() => Deno.kill(pid, "SIGCONT"));
+  await Promise.allSettled([primary.agent.terminate(), stall]);
+  primary.restart();
+  await cluster.settled();
+  assertEquals(await session.value("show app.tenant"), "a");
+}
+
 async function followsItsFiles(cluster: PgCluster): Promise<void> {
   const link = join(cluster.root, "mounted");
   /** Replaces the files as Kubernetes does, and returns the authority of the router's certificate. */
@@ -150,4 +173,9 @@ testOnCluster("a router that runs alone", { flags: { "postgresql-on-stop": "stop
   ["ends sessions between transactions near its deadline", endsBetweenTransactions],
   ["says what it waits for, and takes new certificates", followsItsFiles],
   ["shows its clients no error while each node is restarted in turn", outlivesRollingRestart],
+  [
+    "keeps a session while a stopping primary's checkpoint is slow",
+    (one) => outlivesSlowStop(one, "checkpointer", 0, 8),
+  ],
+  ["keeps a session if it stalls itself while the primary stops", (one) => outlivesSlowStop(one, "router", 2.5, 1)],
 ]);
