@@ -121,9 +121,11 @@ export class PolicyLoop {
     const { id, raft, clock } = this.#node;
     const waitMs = this.#reports.report(id)?.cpuWaitMs ?? 0;
     if (waitMs < YIELD.waitMs || clock.nowMs() - this.#yieldedAtMs < YIELD.everyMs) return;
-    if (this.#node.state(CLUSTER).phase.kind !== "open") return;
+    const { phase, members } = this.#node.state(CLUSTER);
+    if (phase.kind !== "open") return;
     const [target] =
-      [...this.#reports.observations()].find(([, { report, reportMs }]) =>
+      [...this.#reports.observations()].find(([one, { report, reportMs }]) =>
+        !members.get(one)?.isRemote &&
         report?.state === "streaming" && reportMs < REPORT_OVERDUE_MS && (report.cpuWaitMs ?? 0) <= YIELD.share * waitMs
       ) ?? [];
     if (target === undefined) return;
