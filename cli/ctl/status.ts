@@ -173,7 +173,10 @@ export async function followWork<T>(session: CtlSession, { name, hint, look }: C
   const startedMs = clock.nowMs();
   let printed = "";
   const found = await pollUntil(async () => {
-    const { text, result } = await look();
+    const { text, result } = await look().catch((error) => {
+      if (!(error instanceof CommandFailure) || error.exitCode !== EXIT.noLeader) throw error;
+      return { text: "Waiting for a leader", result: null };
+    });
     // Print one line per 10 % of a clone or a backup.
     const step = progressStep(text);
     if (step !== printed && text !== "") await session.note(text);
