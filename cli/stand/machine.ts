@@ -124,9 +124,9 @@ export class StandClock {
   readonly prefix: readonly string[];
   readonly #file: string;
 
-  constructor(file: string) {
+  constructor(file: string, isSettable = true) {
     this.#file = file;
-    this.prefix = !FAKETIME_LIBRARY ? [] : [
+    this.prefix = !FAKETIME_LIBRARY || !isSettable ? [] : [
       "env",
       `LD_PRELOAD=${FAKETIME_LIBRARY}`,
       `FAKETIME_TIMESTAMP_FILE=${file}`,
@@ -139,7 +139,7 @@ export class StandClock {
 
   /** Takes effect within a second. */
   async set(seconds: number): Promise<void> {
-    if (!FAKETIME_LIBRARY && seconds !== 0) {
+    if (this.prefix.length === 0 && seconds !== 0) {
       throw new StandRefusal("A clock fault needs libfaketime: install it, and start the stand again");
     }
     await Deno.writeTextFile(`${this.#file}.new`, `${seconds < 0 ? "" : "+"}${seconds}\n`, { mode: 0o644 });
@@ -152,7 +152,7 @@ export class StandClock {
    * on.
    */
   async wrapPrograms(programs: string, binDir: string): Promise<string> {
-    if (!FAKETIME_LIBRARY) return programs;
+    if (this.prefix.length === 0) return programs;
     await this.set(0);
     await Deno.mkdir(binDir);
     for (const name of await listNames(programs)) {

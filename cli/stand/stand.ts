@@ -32,6 +32,8 @@ interface StandOptions extends LabOptions {
   readonly program: readonly string[];
   /** Whether the nodes archive to a directory that no fault reaches. */
   readonly hasBackups?: boolean;
+  /** False for measurements: a clock that can be set slows every process. */
+  readonly hasOwnClocks?: boolean;
   /** Ends all waiting. */
   readonly signal: AbortSignal;
   /** Called for each row that is acknowledged through a router. */
@@ -116,7 +118,7 @@ export class Stand implements AsyncDisposable {
       const id = at + 1;
       const disk = new StandDisk(join(root, `disk${id}`));
       await disk.create();
-      const clock = new StandClock(join(root, `clock${id}`));
+      const clock = new StandClock(join(root, `clock${id}`), this.options.hasOwnClocks);
       binDirs.set(id, await clock.wrapPrograms(postgres.binDir, join(root, `bin${id}`)));
       const node = new LocalNode(root, {
         id,

@@ -64,8 +64,6 @@ async function measure(stand: Stand, node: string, ...lines: string[]): Promise<
 }
 
 async function loseZones(stand: Stand): Promise<void> {
-  // Starts and rewinds starve the nodes of one machine, which then tolerate more silence for half a minute (R39).
-  await run(stand, "wait 40s");
   for (const [lost, left, name] of [["near", "far", "primary's"], ["far", "near", "other"]] as const) {
     const leader = stand.named([lost]).some(({ id }) => id === stand.roles?.leader_id) ? "with" : "without";
     const { gapMs } = await measure(stand, left, `brainsplit ${lost}`, "wait 1s");
@@ -106,6 +104,7 @@ async function main(): Promise<number> {
     major: null,
     program: [Deno.execPath(), ...RUN_PGRAFT],
     say,
+    hasOwnClocks: false,
     signal: stop.signal,
   });
   await stand.start();
