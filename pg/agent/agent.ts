@@ -54,6 +54,8 @@ const ALARM_POLL_MS = 10;
 /** How long fast polling lasts after the primary's agent is lost, and the interval afterwards. */
 const ALARM_MS = 500;
 const LATE_POLL_MS = 50;
+/** A cluster with more members polls less often while its primary changes. */
+const POLL_SCALE = { members: 3, maxFactor: 4 };
 /** By this time after an opening, every held session has moved or ended. */
 const UNLOGGED_REPORT_MS = 60_000;
 
@@ -427,9 +429,11 @@ export class Agent {
     if (state.phase.kind === "sealing" || state.phase.kind === "granted") {
       // The grant wakes a sealed member. Until then its observations would only take the processor from the others.
       const isDone = view && view.server.kind !== "starting" && isSealed(state, view);
-      // No opening waits for a remote site, and the end of a clone or rewind wakes the agent.
-      const isBystander = state.phase.kind === "granted" && state.members.get(options.id)?.isRemote;
-      return isDone || isBystander || view?.job ? LATE_POLL_MS : ALARM_POLL_MS;
+      // A remote site waits for the opening. That wakes the agent, and so does the end of a clone or rewind.
+      if (state.phase.kind === "granted" && state.members.get(options.id)?.isRemote) return AWAY_POLL_MS;
+      // Each observation is reported to all members, so their number grows with the square of the cluster's size.
+      const factor = Math.min(Math.max(1, state.members.size / POLL_SCALE.members) ** 2, POLL_SCALE.maxFactor);
+      return factor * (isDone || view?.job ? LATE_POLL_MS : ALARM_POLL_MS);
     }
     if (plannedStopOf(state)?.members.includes(options.id)) return LATE_POLL_MS;
     const isCatchingUp = server?.kind === "standby"
